@@ -90,18 +90,18 @@ const eventFloor = 100 * time.Microsecond
 
 var groups = []group{
 	{load: loadKeys, tests: []test{
-		{"put, 1 writer", by(1, put), medianAtMost(1.7, 0)},
-		{"put, 16 writers", by(16, put), rateAtLeast(0)},
-		{"put, 128 writers", by(128, put), rateAtLeast(1.5)},
-		{"put, 512 writers", by(512, put), rateAtLeast(2)},
+		{"put, 1 writer", by(1, put), medianAtMost(1.5, 0)},
+		{"put, 16 writers", by(16, put), rateAtLeast(0.85)},
+		{"put, 128 writers", by(128, put), rateAtLeast(1.8)},
+		{"put, 512 writers", by(512, put), rateAtLeast(2.4)},
 	}},
-	{tests: []test{{"put of new keys, 128 writers", by(128, putNew), rateAtLeast(0)}}},
-	{tests: []test{{"create, 128 writers", by(128, create), rateAtLeast(1.5)}}},
-	{tests: []test{{"update, 128 writers", by(128, update), rateAtLeast(1.5)}}},
+	{tests: []test{{"put of new keys, 128 writers", by(128, putNew), rateAtLeast(1.2)}}},
+	{tests: []test{{"create, 128 writers", by(128, create), rateAtLeast(1.8)}}},
+	{tests: []test{{"update, 128 writers", by(128, update), rateAtLeast(1.8)}}},
 	{load: loadKeys, tests: []test{
-		{"txn of 2 keys, 1 writer", by(1, putPairs(keyCount)), medianAtMost(0, 0)},
-		{"txn of 2 keys, 16 writers", by(16, putPairs(keyCount)), rateAtLeast(0)},
-		{"txn of 2 keys, 128 writers", by(128, putPairs(keyCount)), rateAtLeast(0)},
+		{"txn of 2 keys, 1 writer", by(1, putPairs(keyCount)), rateAtLeast(0.33)},
+		{"txn of 2 keys, 16 writers", by(16, putPairs(keyCount)), rateAtLeast(0.7)},
+		{"txn of 2 keys, 128 writers", by(128, putPairs(keyCount)), rateAtLeast(1)},
 		{"txn of 2 of 10 hot keys, 1 writer", by(1, putPairs(hotKeys)), medianAtMost(0, 0)},
 		{"txn of 2 of 10 hot keys, 16 writers", by(16, putPairs(hotKeys)), rateAtLeast(0)},
 		{"txn of 2 of 10 hot keys, 128 writers", by(128, putPairs(hotKeys)), rateAtLeast(0)},
@@ -110,13 +110,13 @@ var groups = []group{
 		{"swap of 2 keys, 128 writers", by(128, swapPairs), rateAtLeast(0)},
 	}},
 	{load: loadKeys, tests: []test{
-		{"get, 1 reader", by(1, get()), medianAtMost(0, 0)},
-		{"get, 128 readers", by(128, get()), rateAtLeast(0.8)},
+		{"get, 1 reader", by(1, get()), medianAtMost(1.35, 0)},
+		{"get, 128 readers", by(128, get()), rateAtLeast(2.5)},
 		{"serializable get, 1 reader", by(1, get(clientv3.WithSerializable())), rateAtLeast(0.95)},
 		{"serializable get, 128 readers", by(128, get(clientv3.WithSerializable())), rateAtLeast(0.95)},
 	}},
 	{tests: []test{
-		{"list of 1,000, 1 reader", by(1, list), rateAtLeast(0.95)},
+		{"list of 1,000, 1 reader", by(1, list), rateAtLeast(1)},
 		{"list of 1,000, 16 readers", by(16, list), rateAtLeast(0.95)},
 	}},
 	{sharding: metaetcd.Sharding{Segments: 3}, tests: []test{

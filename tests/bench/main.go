@@ -54,7 +54,7 @@ func bench(ctx context.Context, args []string) (err error) {
 		return runCharts(ctx, o)
 	}
 	out := &table{w: os.Stdout}
-	for _, run := range []func(context.Context, *options, *table) error{runComparisons, runAllocations, runClock, runLeases} {
+	for _, run := range []func(context.Context, *options, *table) error{runComparisons, runAllocations, runLogged, runClock, runLeases} {
 		if err := run(ctx, o, out); err != nil {
 			return err
 		}

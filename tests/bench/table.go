@@ -65,6 +65,19 @@ func (t *table) allocRow(name string, order []side, results pair[allocation]) {
 	fmt.Fprintf(t.w, titleFormat, name, sides[plain], sides[meta], factor, "", "")
 }
 
+func (t *table) bytesRow(name string, order []side, bytes pair[float64]) {
+	t.title()
+	var sides pair[string]
+	for _, s := range order {
+		sides[s] = fmt.Sprintf("%.0f bytes", bytes[s])
+	}
+	factor, aim := "", ""
+	if len(order) == len(bytes) {
+		factor, aim = fmt.Sprintf("%.2f", bytes[meta]/bytes[plain]), "≤ 1.00 "+reached(bytes[meta] <= bytes[plain])
+	}
+	fmt.Fprintf(t.w, titleFormat, name, sides[plain], sides[meta], factor, "", aim)
+}
+
 func (t *table) clockRow(name string, rates []float64) {
 	t.title()
 	slices.Sort(rates)

@@ -18,6 +18,7 @@ type Layout struct {
 	Cgroup         func(name string) (string, error)   // control groups for members and plain etcds; nil: none
 	MaxTxnOps      uint                                // --max-txn-ops of members and plain etcds; 0: etcd's default
 	Sharding       metaetcd.Sharding                   // of the meta cluster
+	Bare           bool                                // see Target
 }
 
 // Cluster is the running servers of a target.
@@ -45,7 +46,7 @@ func MemberNames(members int) []string {
 }
 
 func (l Layout) run(coordinator string, names ...string) (_ *Cluster, err error) {
-	c := &Cluster{Target: Target{MaxTxnOps: l.MaxTxnOps, Sharding: l.Sharding}}
+	c := &Cluster{Target: Target{MaxTxnOps: l.MaxTxnOps, Sharding: l.Sharding, Bare: l.Bare}}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, c.Stop())

@@ -46,6 +46,7 @@ func (c *Comparison) Flags(fs *flag.FlagSet, round time.Duration) {
 	fs.StringVar(&c.run, "run", ".", "only benchmarks whose name this regular expression matches")
 	fs.StringVar(&c.Sides, "side", Both, "plain, meta or both")
 	fs.BoolVar(&c.Procs, "procs", false, "every etcd in a process of its own")
+	fs.BoolVar(&c.Layout.Bare, "bare", false, "in the place of the library, sharding and batching without any protocol or guarantee: a yardstick for gets, puts and swaps")
 	fs.StringVar(&c.Layout.Dir, "dir", "", "where members and the plain etcd keep their data (default: the system's temporary directory)")
 	fs.StringVar(&c.Layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
 	fs.UintVar(&c.Layout.MaxTxnOps, "max-txn-ops", 0, "the etcds' --max-txn-ops; 0: etcd's default")

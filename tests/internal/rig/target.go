@@ -24,6 +24,7 @@ type Target struct {
 	Coordinator string // its endpoint; empty: the only member is a plain etcd
 	MaxTxnOps   uint   // of the members; 0: etcd's default
 	Sharding    metaetcd.Sharding
+	Bare        bool // a meta cluster is opened without the library; see bare
 
 	Metrics  prometheus.Registerer `json:"-"` // of the meta cluster's client; nil: none
 	Received *atomic.Int64         `json:"-"` // counts the bytes of messages that come from the servers; nil: nobody does
@@ -35,7 +36,7 @@ type Side struct {
 	clientv3.KV
 	clientv3.Watcher
 	clientv3.Lease
-	Meta  *metaetcd.Client // nil: a plain etcd
+	Meta  *metaetcd.Client // nil: a plain etcd, or bare members
 	Peers []string         // names of the members that the compared meta cluster has; of a plain etcd, too
 
 	Others []*Side // the same target, opened again, as by other processes; each is closed by itself
@@ -58,6 +59,9 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 		}
 		s.KV, s.Watcher, s.Lease = cli.KV, cli.Watcher, cli.Lease
 		return s, nil
+	}
+	if t.Bare {
+		return s, s.openBare(ctx, t)
 	}
 	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Metrics: t.Metrics}
 	if cfg.Coordinator, err = s.dial(ctx, t, t.Coordinator); err != nil {

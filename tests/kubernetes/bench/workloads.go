@@ -19,15 +19,15 @@ const pageSize = 500
 
 // Lists come first: later tests add pods.
 var tests = []test{
-	{"list all in pages of 500, 1 reader", 1, 0.8, by(list)},
+	{"list all in pages of 500, 1 reader", 1, 0.95, by(list)},
 	{"list all in pages of 500, 4 readers", 4, 0, by(list)},
 	{"get, 1 reader", 1, 0, by(get)},
 	{"get, 64 readers", 64, 0, by(get)},
-	{"GuaranteedUpdate, 1 writer", 1, 0, by(update)},
-	{"GuaranteedUpdate, 64 writers", 64, 1, by(update)},
+	{"GuaranteedUpdate, 1 writer", 1, 0.65, by(update)},
+	{"GuaranteedUpdate, 64 writers", 64, 1.2, by(update)},
 	{"GuaranteedUpdate seen by 100 cached watches, 16", 16, 0, fanOut},
 	{"create, 1 writer", 1, 0, by(create)},
-	{"create, 64 writers", 64, 1, by(create)},
+	{"create, 64 writers", 64, 1.5, by(create)},
 }
 
 // by is a test that starts nothing.

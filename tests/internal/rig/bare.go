@@ -1,0 +1,159 @@
+package rig
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/topology"
+	"github.com/metaetcd/metaetcd/internal/validate"
+)
+
+// bare shards and batches as the library does, and does nothing else: no clock, no guards, no manifests, no streams, no atomicity across
+// members. It is no store, but a yardstick: what the library would reach on this machine if its protocol cost nothing.
+type bare struct {
+	pb.KVClient // nil: benchmarks use nothing else
+
+	life          *lifetime.Life
+	ring          *ring.Ring
+	reads, writes []chan *bareCall // by member
+}
+
+// bareCall is one operation on one key, with the compares and the alternative that it may have.
+type bareCall struct {
+	key  string
+	req  *pb.TxnRequest
+	resp *pb.TxnResponse
+	done chan error
+}
+
+var errBare = errors.New("-bare can get, put and swap one key, and put several: choose such benchmarks with -run")
+
+// openBare opens the members without the library.
+func (s *Side) openBare(ctx context.Context, t Target) (err error) {
+	b := &bare{life: lifetime.New(context.WithoutCancel(ctx))}
+	s.close = append(s.close, func() error {
+		b.life.End(nil)
+		b.life.Wait()
+		return nil
+	})
+	if b.ring, err = ring.New(MemberNames(len(t.Members)), topology.DefaultSlots, ring.Policy{Separator: '/'}); err != nil {
+		return err
+	}
+	most := cmp.Or(int(t.MaxTxnOps), validate.MaxTxnOps)
+	for _, m := range t.Members {
+		cli, err := s.dial(ctx, t, m.Endpoint)
+		if err != nil {
+			return err
+		}
+		for _, lanes := range []*[]chan *bareCall{&b.reads, &b.writes} {
+			lane := make(chan *bareCall, most)
+			*lanes = append(*lanes, lane)
+			b.life.Spawn(func() { serveBare(b.life.Context(), clientv3.RetryKVClient(cli), lane) }) //nolint:contextcheck // until Close
+		}
+	}
+	s.KV = clientv3.NewKVFromKVClient(b, nil)
+	return nil
+}
+
+// serveBare sends all that waits in a lane in one request, one request at a time.
+func serveBare(ctx context.Context, kv pb.KVClient, lane chan *bareCall) {
+	var waiting []*bareCall
+	for keys := map[string]bool{}; ; clear(keys) {
+		if len(waiting) == 0 {
+			select {
+			case c := <-lane:
+				waiting = append(waiting, c)
+			case <-ctx.Done():
+				return
+			}
+		}
+		runtime.Gosched() // as the library's lanes wait for those whom they woke
+		runtime.Gosched()
+		for len(lane) > 0 && len(waiting) < cap(lane) {
+			waiting = append(waiting, <-lane)
+		}
+		var batch []*bareCall
+		waiting = slices.DeleteFunc(waiting, func(c *bareCall) bool {
+			if keys[c.key] {
+				return false
+			}
+			keys[c.key], batch = true, append(batch, c)
+			return true
+		})
+		sendBare(ctx, kv, batch)
+	}
+}
+
+// sendBare answers calls by one transaction, or by one each where a compare fails.
+func sendBare(ctx context.Context, kv pb.KVClient, batch []*bareCall) {
+	all := &pb.TxnRequest{}
+	for _, c := range batch {
+		all.Compare, all.Success = append(all.Compare, c.req.Compare...), append(all.Success, c.req.Success...)
+	}
+	resp, err := kv.Txn(ctx, all)
+	for i, c := range batch {
+		switch {
+		case err != nil:
+		case resp.Succeeded:
+			c.resp = &pb.TxnResponse{Header: resp.Header, Succeeded: true, Responses: resp.Responses[i : i+1]}
+		default:
+			c.resp, err = kv.Txn(ctx, c.req)
+		}
+		c.done <- err
+	}
+}
+
+func (b *bare) start(lanes []chan *bareCall, key []byte, req *pb.TxnRequest) *bareCall {
+	c := &bareCall{key: string(key), req: req, done: make(chan error, 1)}
+	lanes[b.ring.MemberOf(key)] <- c
+	return c
+}
+
+func only(op *pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: []*pb.RequestOp{op}} }
+
+// Range implements pb.KVClient.
+func (b *bare) Range(_ context.Context, r *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
+	if len(r.RangeEnd) > 0 {
+		return nil, errBare
+	}
+	c := b.start(b.reads, r.Key, only(request.Range(r)))
+	if err := <-c.done; err != nil {
+		return nil, err
+	}
+	return c.resp.Responses[0].GetResponseRange(), nil
+}
+
+// Put implements pb.KVClient.
+func (b *bare) Put(ctx context.Context, r *pb.PutRequest, _ ...grpc.CallOption) (*pb.PutResponse, error) {
+	resp, err := b.Txn(ctx, only(request.Put(r)))
+	if err != nil {
+		return nil, err
+	}
+	return resp.Responses[0].GetResponsePut(), nil
+}
+
+// Txn implements pb.KVClient. Of several puts it waits for the first, as the library waits for a decision; the others follow it.
+func (b *bare) Txn(_ context.Context, r *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
+	other := func(op *pb.RequestOp) bool { return op.GetRequestPut() == nil }
+	if len(r.Success) == 0 || len(r.Compare) > 1 || slices.ContainsFunc(r.Success, other) {
+		return nil, errBare
+	}
+	c := b.start(b.writes, r.Success[0].GetRequestPut().Key, &pb.TxnRequest{Compare: r.Compare, Success: r.Success[:1], Failure: r.Failure})
+	if err := <-c.done; err != nil || !c.resp.Succeeded {
+		return c.resp, err
+	}
+	for _, op := range r.Success[1:] {
+		b.start(b.writes, op.GetRequestPut().Key, only(op))
+	}
+	return c.resp, nil
+}
