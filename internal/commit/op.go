@@ -37,7 +37,8 @@ type Op struct {
 	asked  bool          // what is missing is being read, or was
 	stamp  int64
 	epoch  int64
-	result chan Result
+	result Result
+	done   chan struct{} // closed when there is one
 }
 
 // Result is what became of an operation: it landed, or it was refused and may be tried again with a new stamp.
@@ -73,7 +74,8 @@ func (o *Op) ready() bool {
 
 func (o *Op) finish(r Result) {
 	o.p.leave(o, r.Err)
-	o.result <- r
+	o.result = r
+	close(o.done)
 }
 
 func (o *Op) caller() context.Context { return o.ctx }

@@ -168,7 +168,7 @@ func (p *Pipeline) stopped() bool {
 // Do lands op on a member: it returns when the operation landed, was refused or failed, or when ctx ends. In the last
 // case the error is ctx's, and an operation that was already in flight may still land. op's functions may run on the caller's goroutine.
 func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
-	op.ctx, op.result = ctx, make(chan Result, 1)
+	op.ctx, op.done = ctx, make(chan struct{})
 	if len(op.Missing) > 0 {
 		op.known = make(chan struct{})
 	}
@@ -182,14 +182,14 @@ func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 		op.finish(Result{Err: err})
 	}
 	select {
-	case r := <-op.result:
-		return r, r.Err
+	case <-op.done:
+		return op.result, op.result.Err
 	case <-ctx.Done():
 		l.wake() // it gives up the stamp
 	}
 	select {
-	case r := <-op.result: // known all the same
-		return r, r.Err
+	case <-op.done: // known all the same
+		return op.result, op.result.Err
 	default:
 		return Result{}, ctx.Err()
 	}

@@ -42,6 +42,11 @@ type built struct {
 // sendLoop schedules flights and sends them, until the lane is closed and empty.
 func (l *lane) sendLoop() {
 	defer l.p.wg.Done()
+	pilots := lifetime.NewCrew(func(fn func()) bool {
+		l.p.wg.Go(fn)
+		return true
+	})
+	defer pilots.Dismiss()
 	for {
 		f := l.schedule()
 		if f == nil {
@@ -55,7 +60,7 @@ func (l *lane) sendLoop() {
 				return
 			}
 		}
-		l.p.wg.Go(f.fly)
+		pilots.Go(f.fly)
 		lifetime.Wake(l.wakeStamp)
 	}
 }
@@ -132,7 +137,7 @@ func (l *lane) pick() (*flight, []*Op) {
 	var size int // bytes
 	f.riders, size = l.ridersLocked(0)
 	room := l.maxOps() - len(f.riders)
-	var picked []*Op
+	picked := make([]*Op, 0, len(l.stamped))
 	var waiting map[string]struct{} // keys of operations that stay: later operations on these keys stay as well
 	rest := l.stamped[:0]
 	for _, op := range l.stamped {
@@ -350,6 +355,7 @@ func (l *lane) freeKeys(op *Op) {
 // went back until another flight has landed.
 func (f *flight) build(picked []*Op) (waits bool) {
 	l, limit := f.l, f.l.p.cfg.MaxTxnOps
+	f.ops = make([]built, 0, len(picked))
 	costliest := 0
 	var back []*Op
 	wanted := map[int]struct{}{} // slot clocks that the operations in back set: what needs one of these must not overtake them

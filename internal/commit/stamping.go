@@ -81,6 +81,7 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 		return nil, false
 	}
 	room, seen := l.maxOps()-len(l.stamped), 0
+	ops = make([]*Op, 0, max(min(room, len(l.queue)), 0))
 	for _, op := range l.queue {
 		if len(ops) >= room || op.exclusive() && len(ops) > 0 {
 			break

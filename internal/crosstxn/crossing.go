@@ -24,7 +24,7 @@ import (
 // commit.ErrUnknown if it cannot be found out whether the transaction happened. When ctx ends, the transaction goes on behind the
 // caller's back, but not further than it must: it may still happen if it was about to be decided.
 func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
-	simple := plan.Simple() && translate.NewCrowd(r.cfg.Ring, r.cfg.MaxTxnOps).Add(plan)
+	simple := plan.Simple() && translate.NewCrowd(r.cfg.Ring, r.cfg.MaxTxnOps).Fits(plan)
 	for locks, wary := !simple, false; ; {
 		var resp *pb.TxnResponse
 		var err error
@@ -83,7 +83,7 @@ func (r *Runner) runAlone(ctx context.Context, plan *translate.Plan) (*pb.TxnRes
 func (r *Runner) cross(ctx context.Context, x *crossing) (*pb.TxnResponse, error) {
 	x.callers.Add(ctx)
 	answered := make(chan answer, 1)
-	if !r.cfg.Life.Spawn(func() {
+	if !r.crew.Go(func() {
 		resp, err := x.run(ctx)
 		answered <- answer{resp, err}
 	}) {

@@ -235,9 +235,10 @@ func (o *occupation) giveBack(ctx context.Context, i int, doubts []*passage) {
 }
 
 // claimsOf are the latches of a transaction's shares.
-func claimsOf(shares []translate.Share) (claims []latch.Claim) {
-	for _, s := range shares {
-		claims = append(claims, latch.Claim{Member: s.Member, Slots: s.Slots})
+func claimsOf(shares []translate.Share) []latch.Claim {
+	claims := make([]latch.Claim, len(shares))
+	for i := range shares {
+		claims[i] = latch.Claim{Member: shares[i].Member, Slots: shares[i].Slots}
 	}
 	return claims
 }

@@ -13,7 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/commit"
 	"github.com/metaetcd/metaetcd/internal/feed"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/latch"
 	"github.com/metaetcd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/internal/statecache"
@@ -32,17 +32,18 @@ type passage struct {
 	id     record.TxnID
 	ctx    context.Context // the caller's
 	wary   bool            // what the process knew was wrong: the members are asked
-	frees  []func()        // by share: let others have its slots; set before a decision is sent
+	held   *latch.Held     // set before a decision is sent
+	freed  []sync.Once     // by share; see release
 
 	mu      sync.Mutex         // guards the rest
 	quit    context.CancelFunc // ends the waiting of a decision that was not sent
 	free    *translate.Free    // as it was built last
 	sent    bool               // the decision may be on its way, or have landed
 	decided bool
-	stopped bool         // no decision is sent any more
-	doubted bool         // the members were given back before the outcome was known
-	left    map[int]bool // members that are to take their parts
-	ended   bool         // this process does nothing more for the transaction
+	stopped bool  // no decision is sent any more
+	doubted bool  // the members were given back before the outcome was known
+	left    []int // members that are to take their parts
+	ended   bool  // this process does nothing more for the transaction
 }
 
 var (
@@ -69,9 +70,14 @@ type passed struct {
 // pass runs a transaction in an occupation. wary: what this process knows of its keys may be wrong. It fails as Run does, or with errLeft, errLocks or
 // errIdle.
 func (r *Runner) pass(ctx context.Context, o *occupation, plan *translate.Plan, wary bool) (*pb.TxnResponse, error) {
-	x := &passage{r: r, o: o, plan: plan, wary: wary, shares: plan.Shares(r.cfg.Ring, r.cfg.MaxTxnOps), id: record.NewTxnID(), ctx: ctx, left: map[int]bool{}}
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	x := &passage{r: r, o: o, plan: plan, wary: wary, shares: plan.Shares(r.cfg.Ring, r.cfg.MaxTxnOps), id: record.NewTxnID(), ctx: ctx}
+	awaited, gone := context.WithCancel(tracing.Follow(o.ctx, ctx))
+	defer gone()
 	told := make(chan passed, 1)
-	if !r.cfg.Life.Spawn(func() { x.cross(told) }) { //nolint:contextcheck // what is cleaned up is the process's
+	if !r.crew.Go(func() { x.cross(awaited, told) }) { //nolint:contextcheck // it ends with the occupation, too
 		return nil, r.cfg.Life.Cause()
 	}
 	select {
@@ -85,8 +91,9 @@ func (r *Runner) pass(ctx context.Context, o *occupation, plan *translate.Plan, 
 	}
 }
 
-// cross has the transaction's slots for itself until its parts have landed. It tells the outcome as soon as that is known.
-func (x *passage) cross(told chan<- passed) {
+// cross has the transaction's slots for itself until its parts have landed. It tells the outcome as soon as that is known. ctx bounds
+// what comes before the decision.
+func (x *passage) cross(ctx context.Context, told chan<- passed) {
 	if !x.o.begin(x) {
 		told <- passed{err: errLeft}
 		return
@@ -94,15 +101,13 @@ func (x *passage) cross(told chan<- passed) {
 	defer x.o.finish(x)
 	x.r.open.Store(x.id, struct{}{})
 	defer x.over()
-	ctx, done := lifetime.Until(x.ctx, x.o.ctx)
-	defer func() { _ = done(nil) }()
 	held, err := x.r.latches.Acquire(ctx, claimsOf(x.shares))
 	if err != nil {
 		told <- passed{err: x.why(err)}
 		return
 	}
 	defer held.Release()
-	var slots []int
+	slots := make([]int, 0, len(x.plan.Keys))
 	for _, s := range x.shares {
 		slots = append(slots, s.Slots...)
 	}
@@ -115,24 +120,31 @@ func (x *passage) cross(told chan<- passed) {
 		told <- passed{err: errLeft}
 		return
 	}
-	for i, s := range x.shares {
-		x.frees = append(x.frees, sync.OnceFunc(func() {
-			x.r.cfg.Commit.OpenSlots(s.Slots...)
-			held.ReleaseClaim(i)
-		}))
-		defer x.frees[i]()
-	}
+	x.held, x.freed = held, make([]sync.Once, len(x.shares))
+	defer func() {
+		for i := range x.shares {
+			x.release(i)
+		}
+	}()
 	p := x.decide(ctx)
 	told <- p
 	switch {
 	case p.err == nil:
 		x.r.cfg.OnDecided()
 		x.r.cfg.OnPassed()
-		x.frees[0]() // its part has landed
+		x.release(0) // its part has landed
 		x.bring(p)
 	case errors.Is(p.err, commit.ErrUnknown): // its slots stay as they are until their members were given back
 		_ = x.o.end(x.r.cfg.Life.Context(), x.o.all()...)
 	}
+}
+
+// release lets others have the slots of a share.
+func (x *passage) release(share int) {
+	x.freed[share].Do(func() {
+		x.r.cfg.Commit.OpenSlots(x.shares[share].Slots...)
+		x.held.ReleaseClaim(share)
+	})
 }
 
 // over ends the work on the transaction. What it has locked although it was not decided, the resolvers free.
@@ -190,13 +202,27 @@ func (x *passage) decide(ctx context.Context) passed {
 // the rest.
 func (x *passage) look(ctx context.Context) (*translate.Cross, error) {
 	locked := make([]*translate.Locked, len(x.shares))
+	for i := range x.shares {
+		if states, known := x.known(&x.shares[i]); known {
+			locked[i] = x.shares[i].Pin(states)
+		}
+	}
+	if slices.Contains(locked, nil) {
+		if err := x.read(ctx, locked); err != nil {
+			return nil, err
+		}
+	}
+	return x.plan.NewCross(x.r.cfg.Ring, x.shares, locked), nil
+}
+
+// read asks the members for the shares that are missing in locked.
+func (x *passage) read(ctx context.Context, locked []*translate.Locked) error {
 	reads, reading := errgroup.WithContext(ctx)
 	for i := range x.shares {
-		s := &x.shares[i]
-		if states, known := x.known(s); known {
-			locked[i] = s.Pin(states)
+		if locked[i] != nil {
 			continue
 		}
+		s := &x.shares[i]
 		reads.Go(func() error {
 			once, cancel := context.WithTimeout(reading, x.r.cfg.Timeout)
 			defer cancel()
@@ -216,10 +242,7 @@ func (x *passage) look(ctx context.Context) (*translate.Cross, error) {
 			return nil
 		})
 	}
-	if err := reads.Wait(); err != nil {
-		return nil, err
-	}
-	return x.plan.NewCross(x.r.cfg.Ring, x.shares, locked), nil
+	return reads.Wait()
 }
 
 func (x *passage) known(s *translate.Share) (states []translate.State, known bool) {
@@ -270,7 +293,7 @@ func (x *passage) send(cross *translate.Cross, run *translate.Run) (commit.Resul
 	x.decided = err == nil && res.Outcome.Landed
 	x.sent = x.sent && errors.Is(err, commit.ErrUnknown)
 	for i := 1; x.decided && i < len(x.shares); i++ {
-		x.left[x.shares[i].Member] = true
+		x.left = append(x.left, x.shares[i].Member)
 	}
 	return res, err
 }
@@ -371,16 +394,16 @@ func (x *passage) brought(p passed, part *translate.FreePart, rev int64) {
 		}
 	}
 	x.mu.Lock()
-	delete(x.left, part.Member)
+	x.left = slices.DeleteFunc(x.left, func(m int) bool { return m == part.Member })
 	x.mu.Unlock()
-	x.frees[i]()
+	x.release(i)
 	x.o.note()
 }
 
 // freeOn lets others have the transaction's slots on a member that was given back: what it still needs there is locked.
 func (x *passage) freeOn(member int) {
 	if i := slices.IndexFunc(x.shares, func(s translate.Share) bool { return s.Member == member }); i >= 0 {
-		x.frees[i]()
+		x.release(i)
 	}
 }
 
@@ -395,7 +418,7 @@ func (x *passage) brings() bool {
 func (x *passage) bringsTo(member int) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.left[member]
+	return slices.Contains(x.left, member)
 }
 
 // end ends the work on the transaction. It reports whether nothing of it is left: no part, and no doubt.

@@ -25,6 +25,7 @@ import (
 // Runner runs the transactions across members of one process, and finishes those of others. Safe for concurrent use.
 type Runner struct {
 	cfg      Config
+	crew     *lifetime.Crew // runs transactions beside their callers
 	latches  *latch.Set
 	ferries  sync.Map // *ferry by the members that it takes transactions over; see ferryOver
 	cleaner  *decisionCleaner
@@ -93,7 +94,7 @@ type Reads interface {
 
 // New makes a Runner. It starts nothing by itself.
 func New(cfg Config) *Runner {
-	r := &Runner{cfg: cfg, latches: latch.New(len(cfg.Members))}
+	r := &Runner{cfg: cfg, crew: cfg.Life.Crew(), latches: latch.New(len(cfg.Members))}
 	r.cleaner, r.occupier = newDecisionCleaner(r), newOccupier(r)
 	return r
 }

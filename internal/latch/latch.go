@@ -8,6 +8,7 @@ import (
 	"context"
 	"math"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/semaphore"
 )
@@ -24,6 +25,7 @@ type Set struct {
 
 	mu    sync.Mutex
 	slots map[slot]*slotLatch
+	spare []*slotLatch // that nobody holds or waits for: at most as many as there are slots
 }
 
 type slot struct{ member, slot int }
@@ -47,22 +49,45 @@ func New(members int) *Set {
 
 // Held is what somebody has taken. It is released claim by claim, or all at once. Releasing what was released does nothing.
 // It is safe for concurrent use. A nil Held has nothing.
-type Held struct{ releases []func() } // by claim
+type Held struct {
+	set    *Set
+	claims []heldClaim
+}
+
+// heldClaim is a claim whose member was taken, and so many of its slots.
+type heldClaim struct {
+	Claim
+	taken    int
+	released atomic.Bool
+}
+
+// weight is how much of its member a claim takes.
+func (c Claim) weight() int64 {
+	if len(c.Slots) == 0 {
+		return everything
+	}
+	return 1
+}
 
 // Release releases all that is left.
 func (h *Held) Release() {
 	if h == nil {
 		return
 	}
-	for i := range h.releases {
+	for i := range h.claims {
 		h.ReleaseClaim(i)
 	}
 }
 
 // ReleaseClaim releases one of the claims that were taken, by its index.
 func (h *Held) ReleaseClaim(claim int) {
-	if h != nil {
-		h.releases[claim]()
+	if h == nil || h.claims[claim].released.Swap(true) {
+		return
+	}
+	c := &h.claims[claim]
+	h.set.members[c.Member].Release(c.weight())
+	for _, number := range c.Slots[:c.taken] {
+		h.set.leave(slot{c.Member, number}, true)
 	}
 }
 
@@ -73,49 +98,33 @@ func (s *Set) Busy(member, number int) bool {
 	return s.slots[slot{member, number}] != nil
 }
 
-// Acquire waits for all claims, which are in the order of members. On error nothing is taken.
+// Acquire waits for all claims, which are in the order of members and must not change. On error nothing is taken.
 func (s *Set) Acquire(ctx context.Context, claims []Claim) (*Held, error) {
-	held := &Held{}
+	h := &Held{set: s, claims: make([]heldClaim, 0, len(claims))}
 	for _, c := range claims {
-		release, err := s.acquire(ctx, c)
-		held.releases = append(held.releases, sync.OnceFunc(release))
-		if err != nil {
-			held.Release()
+		if err := h.acquire(ctx, c); err != nil {
+			h.Release()
 			return nil, err
 		}
 	}
-	return held, nil
+	return h, nil
 }
 
-// acquire takes one claim. What release gives back is, on error, what was taken before.
-func (s *Set) acquire(ctx context.Context, c Claim) (release func(), err error) {
-	var held []func()
-	release = func() {
-		for _, r := range held {
-			r()
-		}
+// acquire takes one more claim, or on error a part of it.
+func (h *Held) acquire(ctx context.Context, c Claim) error {
+	if err := h.set.members[c.Member].Acquire(ctx, c.weight()); err != nil {
+		return err
 	}
-	take := func(sem *semaphore.Weighted, n int64, done func()) error {
-		if err := sem.Acquire(ctx, n); err != nil {
-			done()
+	h.claims = append(h.claims, heldClaim{Claim: c})
+	for _, number := range c.Slots {
+		at := slot{c.Member, number}
+		if err := h.set.join(at).Acquire(ctx, 1); err != nil {
+			h.set.leave(at, false)
 			return err
 		}
-		held = append(held, func() {
-			sem.Release(n)
-			done()
-		})
-		return nil
+		h.claims[len(h.claims)-1].taken++
 	}
-	n := int64(1)
-	if len(c.Slots) == 0 {
-		n = everything
-	}
-	err = take(s.members[c.Member], n, func() {})
-	for i := 0; err == nil && i < len(c.Slots); i++ {
-		at := slot{c.Member, c.Slots[i]}
-		err = take(s.join(at), 1, func() { s.leave(at) })
-	}
-	return release, err
+	return nil
 }
 
 // join makes the caller a holder or waiter of a slot's latch, until it leaves.
@@ -124,17 +133,26 @@ func (s *Set) join(at slot) *semaphore.Weighted {
 	defer s.mu.Unlock()
 	l := s.slots[at]
 	if l == nil {
-		l = &slotLatch{sem: semaphore.NewWeighted(1)}
+		if n := len(s.spare); n > 0 {
+			l, s.spare = s.spare[n-1], s.spare[:n-1]
+		} else {
+			l = &slotLatch{sem: semaphore.NewWeighted(1)}
+		}
 		s.slots[at] = l
 	}
 	l.refs++
 	return l.sem
 }
 
-func (s *Set) leave(at slot) {
+func (s *Set) leave(at slot, holder bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.slots[at].refs--; s.slots[at].refs == 0 {
+	l := s.slots[at]
+	if holder {
+		l.sem.Release(1)
+	}
+	if l.refs--; l.refs == 0 {
 		delete(s.slots, at)
+		s.spare = append(s.spare, l)
 	}
 }

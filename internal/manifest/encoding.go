@@ -137,6 +137,13 @@ func (d *Decoder) Reset() {
 	d.Entries, d.names, d.shares, d.text = d.Entries[:0], d.names[:0], d.shares[:0], d.text[:0]
 }
 
+// Leave is Reset where somebody keeps the names that were decoded: the next ones get memory of their own, about as much.
+func (d *Decoder) Leave() {
+	clear(d.Entries)
+	d.names, d.text = make([]Name, 0, len(d.names)), make([]byte, 0, len(d.text))
+	d.Reset()
+}
+
 // Decode decodes one manifest behind those before. It fails with record.ErrMalformed.
 func (d *Decoder) Decode(b []byte) error {
 	if len(b) == 0 || b[0] != Version {

@@ -95,8 +95,10 @@ func (d *Doubts) Track(member int, epoch int64, sent ...Sent) {
 	defer d.mu.Unlock()
 	o := d.members[member]
 	after := o.known.Load()
-	for _, s := range sent {
-		o.sent[doubt{epoch, s.Stamp}] = &question{txn: s.Txn, after: after}
+	qs := make([]question, len(sent))
+	for i, s := range sent {
+		qs[i] = question{txn: s.Txn, after: after}
+		o.sent[doubt{epoch, s.Stamp}] = &qs[i]
 	}
 }
 

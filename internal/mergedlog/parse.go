@@ -52,7 +52,7 @@ type parser struct {
 // parse reads one revision. Manifests come first: they name what the events belong to.
 func (p *parser) parse(r *MemberRevision) error {
 	if p.lent {
-		p.manifest = manifest.Decoder{}
+		p.manifest.Leave()
 	}
 	*p = parser{
 		member: p.member, onRecord: p.onRecord, bare: p.bare, some: p.some,

@@ -30,7 +30,7 @@ func (ps *partials) add(stamp int64, part manifest.Part, evs []Event) []Event {
 	p := ps.byStamp[stamp]
 	if p == nil {
 		of := part.Of()
-		p = &partial{of: slices.Clone(part.Shares), seen: make([]bool, of), missing: of, evs: []Event{}}
+		p = &partial{of: slices.Clone(part.Shares), seen: make([]bool, of), missing: of, evs: make([]Event, 0, len(evs)+len(part.Shares)-1)}
 		if ps.byStamp == nil {
 			ps.byStamp = map[int64]*partial{}
 		}

@@ -26,9 +26,7 @@ func (p *parser) parseScoped(evs []*mvccpb.Event, users int, whole keyrange.Set)
 			if err := p.parseShown(e, n, shown); err != nil {
 				return err
 			}
-			for _, rest := range unshown(n, shown, whole) {
-				p.unread(e.Stamp, rest)
-			}
+			p.parseUnshown(e.Stamp, n, shown, whole)
 			if len(n.End) > 0 { // those of one operation are in the order of their keys
 				slices.SortFunc(p.evs[first:], func(a, b Event) int { return slices.Compare(a.Kv.Key, b.Kv.Key) })
 			}
@@ -89,27 +87,26 @@ func (p *parser) parseShown(e *manifest.Entry, n *manifest.Name, all []shown) er
 	return nil
 }
 
-// unshown names what an operation may have written without an event that is shown.
-func unshown(n *manifest.Name, all []shown, whole keyrange.Set) []*manifest.Name {
+// parseUnshown makes unread events of what an operation may have written without an event that is shown.
+func (p *parser) parseUnshown(stamp int64, n *manifest.Name, all []shown, whole keyrange.Set) {
 	if keys := n.Keys(); !keys.Single() && !n.Cut {
-		var out []*manifest.Name
 		for _, rest := range whole.Outside(keys) {
-			out = append(out, &manifest.Name{Touch: n.Touch, Op: n.Op, Key: rest.Key, End: rest.End})
+			p.unread(stamp, &manifest.Name{Touch: n.Touch, Op: n.Op, Key: rest.Key, End: rest.End})
 		}
-		return out
+		return
 	}
 	for _, s := range from(all, n.Key) {
 		if n.Names(s.ev.Kv.Key) {
-			return nil
+			return
 		}
 		if !n.Cut {
 			break
 		}
 	}
 	if !n.Cut && whole.Contains(n.Key) && n.Touch == manifest.Deleted {
-		return nil // there was nothing to delete
+		return // there was nothing to delete
 	}
-	return []*manifest.Name{n}
+	p.unread(stamp, n)
 }
 
 // unread adds an event that is known by its name, which is the event's from now on.

@@ -46,7 +46,12 @@ func ValueBelow(key, value []byte) *pb.Compare { return compareValue(key, pb.Com
 func ValueAbove(key, value []byte) *pb.Compare { return compareValue(key, pb.Compare_GREATER, value) }
 
 func compareValue(key []byte, result pb.Compare_CompareResult, value []byte) *pb.Compare {
-	return &pb.Compare{Key: key, Target: pb.Compare_VALUE, Result: result, TargetUnion: &pb.Compare_Value{Value: value}}
+	x := &struct { // as in Put
+		pb.Compare
+		with pb.Compare_Value
+	}{}
+	x.Key, x.Target, x.Result, x.TargetUnion, x.with.Value = key, pb.Compare_VALUE, result, &x.with, value
+	return &x.Compare
 }
 
 // Absent holds while there is no key in a range.

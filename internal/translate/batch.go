@@ -122,7 +122,7 @@ func (b *Batch) Request() *pb.TxnRequest {
 	} else {
 		req.Compare = b.Sole.guard(guardMember(b.Epoch, low, b.Lock))
 	}
-	entries := make([]manifest.Entry, 0, len(b.Ops)+len(b.Surrender))
+	entries := make([]manifest.Entry, 0, len(b.Ops)+len(b.Riders)+len(b.Surrender))
 	if b.Together {
 		entries = b.together(req, entries)
 	} else {

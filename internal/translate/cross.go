@@ -1,6 +1,7 @@
 package translate
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 
@@ -22,21 +23,18 @@ type Cross struct {
 	shares []Share
 	locked []*Locked
 
-	states  map[string]State
 	ranges  map[string][]*mvccpb.KeyValue // compared, by Range.String
 	deleted []map[string]int              // by share: the places of its deleted ranges, by Range.String
 }
 
 // NewCross puts together what was read under the locks of the plan's shares.
 func (p *Plan) NewCross(r *ring.Ring, shares []Share, locked []*Locked) *Cross {
-	x := &Cross{
-		plan: p, ring: r, shares: shares, locked: locked,
-		states: make(map[string]State, len(p.Keys)), ranges: map[string][]*mvccpb.KeyValue{}, deleted: make([]map[string]int, len(shares)),
+	x := &Cross{plan: p, ring: r, shares: shares, locked: locked}
+	if !p.Exclusive() {
+		return x
 	}
+	x.ranges, x.deleted = map[string][]*mvccpb.KeyValue{}, make([]map[string]int, len(shares))
 	for i, s := range shares {
-		for j, k := range s.Keys {
-			x.states[string(k)] = locked[i].states[j]
-		}
 		seen := make(map[string]bool, len(s.Compared)) // a range may be compared several times
 		for j, c := range s.Compared {
 			if name := c.String(); !seen[name] {
@@ -53,10 +51,17 @@ func (p *Plan) NewCross(r *ring.Ring, shares []Share, locked []*Locked) *Cross {
 }
 
 // Get implements View.
-func (x *Cross) Get(key []byte) *mvccpb.KeyValue { return x.states[string(key)].KV }
+func (x *Cross) Get(key []byte) *mvccpb.KeyValue { return x.State(key).KV }
 
 // State is the state of one of the plan's keys.
-func (x *Cross) State(key []byte) State { return x.states[string(key)] }
+func (x *Cross) State(key []byte) State {
+	for i := range x.shares {
+		if j, found := slices.BinarySearchFunc(x.shares[i].Keys, key, bytes.Compare); found {
+			return x.locked[i].states[j]
+		}
+	}
+	return State{}
+}
 
 // Range implements View.
 func (x *Cross) Range(r Range) []*mvccpb.KeyValue { return x.ranges[r.String()] }
@@ -215,7 +220,8 @@ func (w *work) remove(x Range, at place, events int) {
 }
 
 // finished returns the parts of all members, in the order in which each member has to take its own.
-func finished(works []work) (parts []part) {
+func finished(works []work) []part {
+	parts := make([]part, 0, len(works))
 	for _, w := range works {
 		if len(w.parts) == 0 {
 			w.parts = []part{{share: w.share}}
@@ -231,8 +237,9 @@ func finished(works []work) (parts []part) {
 // so that what there is of them is known.
 func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
 	works := make([]work, len(x.shares))
+	one := !slices.ContainsFunc(runs, (*Run).Rounds)
 	for i := range x.shares {
-		works[i].share = &x.shares[i]
+		works[i].share, works[i].rounds.one = &x.shares[i], one
 	}
 	there := x.presence()
 	results := make([][]Result, len(runs))
@@ -250,7 +257,7 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 		at := place{index, i}
 		switch {
 		case s.Put != nil:
-			state := x.states[string(s.Put.Key)]
+			state := x.State(s.Put.Key)
 			if there.count(s.Put.Key) == 0 {
 				state = State{} // deleted before, or never there: the put creates it
 			}
@@ -268,7 +275,7 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 		default:
 			r, empty := userRange(s.Delete)
 			name := r.String()
-			for j := range works {
+			for j := range x.deleted {
 				deleted, concerned := x.deleted[j][name]
 				if empty || !concerned {
 					continue
@@ -279,23 +286,32 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 			}
 		}
 	}
+	x.attach(works, run)
+	return results
+}
+
+// attach gives the members what keeps the leases' entries in step with a run.
+func (x *Cross) attach(works []work, run *Run) {
+	all := run.touched()
+	if !run.leased(all, x.State) {
+		return
+	}
 	rounds := run.Rounds()
 	state := func(key []byte) State {
-		s := x.states[string(key)]
+		s := x.State(key)
 		if rounds { // the key may be absent between two parts, and its entry be dropped then: it is put again
 			s.NativeMod = 0
 		}
 		return s
 	}
 	touched := make([][]touch, len(works))
-	for _, t := range run.touched() {
+	for _, t := range all {
 		i := x.shareOf(t.key)
 		touched[i] = append(touched[i], t)
 	}
 	for i := range works {
 		works[i].entries = run.attach(works[i].entries, touched[i], state)
 	}
-	return results
 }
 
 // frame is what a part leaves behind its operations: the manifest that says which part it is, and the clock. The last part of a

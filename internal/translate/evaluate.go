@@ -52,7 +52,13 @@ type Run struct {
 // deletes: etcd overlooks that, and every one of its servers panics when it runs the put. With an error comes what of the
 // run was found before it.
 func (p *Plan) Evaluate(v View) (*Run, error) {
-	run := &Run{}
+	x := &struct { // as in NewPlan
+		Run
+		steps [2]Step
+		path  [1]bool
+	}{}
+	run := &x.Run
+	run.Steps, run.Path = x.steps[:0], x.path[:0]
 	err := run.add(p.Req, v)
 	run.Kept = distinct(run.Kept)
 	return run, err
@@ -146,6 +152,9 @@ func holds(cs []*pb.Compare, v View) bool {
 	return true
 }
 
+// absent is what compares see of a key that is not there.
+var absent = &mvccpb.KeyValue{}
+
 func compareHolds(c *pb.Compare, v View) bool {
 	var kvs []*mvccpb.KeyValue
 	if len(c.RangeEnd) > 0 {
@@ -157,7 +166,7 @@ func compareHolds(c *pb.Compare, v View) bool {
 	}
 	if len(kvs) == 0 {
 		// etcd: a value compare on what is not there never holds, every other target is 0.
-		return c.Target != pb.Compare_VALUE && compareKV(c, &mvccpb.KeyValue{})
+		return c.Target != pb.Compare_VALUE && compareKV(c, absent)
 	}
 	for _, kv := range kvs {
 		if !compareKV(c, kv) {

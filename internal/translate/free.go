@@ -1,6 +1,7 @@
 package translate
 
 import (
+	"bytes"
 	"slices"
 	"sync/atomic"
 
@@ -32,7 +33,7 @@ type FreePart struct {
 // revision that the sender knows to be closed. sole is the batch's, or nil. It fails as Decide does, and with ErrStale.
 func (x *Cross) DecideFree(run *Run, id record.TxnID, stamp, epoch, closed int64, index int, sole *Sole) (*Free, error) {
 	parts, results := x.parts([]*Run{run}, stamp)
-	at := landing{first: stamp, last: stamp, epoch: epoch, closed: closed, slotOf: x.ring.Slot}
+	at := landing{first: stamp, last: stamp, epoch: epoch, closed: closed, slotOf: x.ring.Slot, shares: make([]manifest.Share, 0, len(parts))}
 	for i := range parts {
 		at.add(x.ring.Number(parts[i].share.Member))
 	}
@@ -59,7 +60,7 @@ func (x *Cross) DecideFree(run *Run, id record.TxnID, stamp, epoch, closed int64
 	g := f.Decision
 	g.index = index
 	for _, k := range parts[0].share.Keys { // nobody can have changed them; it is noticed if somebody has
-		st := x.states[string(k)]
+		st := x.State(k)
 		if sole.knows(st) && st.KV.GetModRevision() < stamp {
 			continue
 		}
@@ -82,6 +83,7 @@ func (x *Cross) DecideFree(run *Run, id record.TxnID, stamp, epoch, closed int64
 // Decisions is a record of decisions that have landed together.
 type Decisions struct {
 	ID   record.TxnID // whose name it has
+	put  *pb.RequestOp
 	left atomic.Int64
 }
 
@@ -93,13 +95,14 @@ func decide(gs ...*Guarded) *pb.RequestOp {
 	first := gs[0].Decides
 	in := &Decisions{ID: first.ID}
 	in.left.Store(int64(len(gs)))
-	d := record.Decision{Stamp: first.Stamp, Parts: first.Parts}
+	d := record.Decision{Stamp: first.Stamp, Parts: first.Parts, With: make([]record.Decided, 0, len(gs)-1)}
 	for i, g := range gs {
 		if g.In = in; i > 0 {
 			d.With = append(d.With, *g.Decides)
 		}
 	}
-	return request.Put(&pb.PutRequest{Key: record.TxnKey(first.ID), Value: d.Value()})
+	in.put = request.Put(&pb.PutRequest{Key: record.TxnKey(first.ID), Value: d.Value()})
+	return in.put
 }
 
 // unlocked is a part as an operation of a batch, without guards. A key that is put has the stamp in its header; the slots of others get it as their
@@ -112,15 +115,9 @@ func (p *part) unlocked(at landing, index int) *Guarded {
 	if len(p.names) > 0 {
 		g.Names = manifest.Fit(p.names[0], at.slotOf)
 	}
-	put := finder[string]{}
-	for _, op := range p.ops {
-		if k := op.GetRequestPut().GetKey(); k != nil {
-			put.find(string(k))
-		}
-	}
 	var set finder[int]
-	for _, k := range p.share.Keys {
-		if _, other := put.find(string(k)); other {
+	for _, k := range p.share.Keys { // of a simple run, they are few
+		if !slices.ContainsFunc(p.ops, func(op *pb.RequestOp) bool { return bytes.Equal(op.GetRequestPut().GetKey(), k) }) {
 			set.find(at.slotOf(k))
 		}
 	}
@@ -141,7 +138,7 @@ func (x *Cross) onceOnly(g *Guarded, s *Share) *pb.Compare {
 	be := record.Number(g.Stamp)
 	if len(g.Slots) == 0 { // all keys are put
 		for _, k := range s.Keys {
-			if x.states[string(k)].KV != nil {
+			if x.State(k).KV != nil {
 				return request.ValueBelow(k, be)
 			}
 		}
@@ -152,9 +149,9 @@ func (x *Cross) onceOnly(g *Guarded, s *Share) *pb.Compare {
 
 // stored is a part as the decision has it: anybody may send it by itself. It is refused where the slots are locked, and tells by whom.
 func (p *part) stored(g *Guarded, at landing) *pb.TxnRequest {
-	ops := append(slices.Clone(g.Txn.Success), Note(g.landed()), raiseClock(at.epoch, at.last, at.closed))
+	ops := append(slices.Clip(g.Txn.Success), Note(g.landed()), raiseClock(at.epoch, at.last, at.closed))
 	txn := &pb.TxnRequest{
-		Compare: append(slices.Clone(g.Txn.Compare), request.ValueBelow(record.SlotKey(p.share.Slots[0]), record.Infinity())),
+		Compare: append(slices.Clip(g.Txn.Compare), request.ValueBelow(record.SlotKey(p.share.Slots[0]), record.Infinity())),
 		Success: grouped(ops, p.share.maxOps),
 	}
 	for _, s := range p.share.Slots {

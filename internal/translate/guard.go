@@ -1,6 +1,7 @@
 package translate
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 
@@ -51,11 +52,20 @@ type touch struct {
 
 func (r *Run) touched() []touch {
 	ts := make([]touch, 0, len(r.Steps)+len(r.Compared))
-	places := finder[string]{}
+	var places map[string]int // nil: they are few
+	if cap(ts) > few {
+		places = make(map[string]int, cap(ts))
+	}
 	at := func(key []byte) *touch {
-		i, added := places.find(string(key))
-		if added {
-			ts = append(ts, touch{key: key})
+		i, found := places[string(key)]
+		if places == nil {
+			i = slices.IndexFunc(ts, func(t touch) bool { return bytes.Equal(t.key, key) })
+			found = i >= 0
+		}
+		if !found {
+			if i, ts = len(ts), append(ts, touch{key: key}); places != nil {
+				places[string(key)] = i
+			}
 		}
 		return &ts[i]
 	}
@@ -80,15 +90,21 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 	if run.Rounds() {
 		return nil, ErrRounds
 	}
-	g := &Guarded{Stamp: stamp, Txn: &pb.TxnRequest{}, index: index}
+	x := &struct { // one allocation for all that most operations need
+		Guarded
+		txn  pb.TxnRequest
+		key  [1][]byte
+		slot [1]int
+	}{}
+	g := &x.Guarded
+	g.Stamp, g.Txn, g.keys, g.index = stamp, &x.txn, x.key[:0], index
 	be := record.Number(stamp)
 	touched := run.touched()
 	if run.Sole == nil { // else there are mostly none
 		g.Txn.Compare = make([]*pb.Compare, 0, 3*len(touched))
 	}
-	g.keys = make([][]byte, 0, len(touched))
 	var set, compared finder[int]
-	below := finder[int]{names: make([]int, 0, len(touched))}
+	below := finder[int]{names: x.slot[:0]}
 	for _, t := range touched {
 		s, known := slotOf(t.key), state(t.key)
 		_, first := below.find(s)
@@ -148,7 +164,7 @@ func (g *Guarded) Sent() *pb.TxnRequest {
 	if g.In == nil {
 		return g.Txn
 	}
-	return &pb.TxnRequest{Success: append(slices.Clip(g.Txn.Success), request.Put(&pb.PutRequest{Key: record.TxnKey(g.In.ID)}))}
+	return &pb.TxnRequest{Success: append(slices.Clip(g.Txn.Success), g.In.put)}
 }
 
 // landed and refused are what a manifest says of the operation.

@@ -35,7 +35,13 @@ type Plan struct {
 
 // NewPlan analyses a transaction that validate.Txn has accepted.
 func NewPlan(req *pb.TxnRequest, r *ring.Ring) *Plan {
-	p := &Plan{Req: req}
+	x := &struct { // one allocation for all that most transactions need
+		Plan
+		keys    [2][]byte
+		members [2]int
+	}{}
+	p := &x.Plan
+	p.Req, p.Keys = req, x.keys[:0]
 	p.walk(req)
 	slices.SortFunc(p.Keys, bytes.Compare)
 	p.Keys = slices.CompactFunc(p.Keys, bytes.Equal)
@@ -48,7 +54,7 @@ func NewPlan(req *pb.TxnRequest, r *ring.Ring) *Plan {
 			}
 		}
 	}
-	p.Members = p.members(r)
+	p.Members = p.members(x.members[:0], r)
 	p.blind = len(req.Compare) == 0 && len(req.Success) == 1 && isPlainPut(req.Success[0].GetRequestPut())
 	return p
 }
@@ -104,8 +110,7 @@ func (p *Plan) walkOp(op *pb.RequestOp) {
 	}
 }
 
-func (p *Plan) members(r *ring.Ring) []int {
-	var ms []int
+func (p *Plan) members(ms []int, r *ring.Ring) []int {
 	for _, k := range p.Keys {
 		if m := r.MemberOf(k); !slices.Contains(ms, m) {
 			ms = append(ms, m)

@@ -16,6 +16,7 @@ var ErrRounds = errors.New("the transaction puts a key and deletes it")
 // compacted at such a revision may lose the key, and one that is stricter than today's refuses the request. Every key is changed
 // in the order of the operations. A key is put at most once in a run.
 type rounds struct {
+	one     bool               // it is known that no key is put and deleted
 	puts    []adt.IntervalTree // keys, by round
 	deletes []cover            // by round
 	last    int                // round of the latest delete; they ascend
@@ -23,6 +24,9 @@ type rounds struct {
 
 // put returns the round of a put: the first behind the deletes of its key.
 func (r *rounds) put(key []byte) int {
+	if r.one {
+		return 0
+	}
 	round := len(r.deletes)
 	for round > 0 && !r.deletes[round-1].has(key) {
 		round--
@@ -36,7 +40,7 @@ func (r *rounds) put(key []byte) int {
 // the same keys.
 func (r *rounds) remove(x Range) int {
 	ivl, empty := interval(x)
-	if empty {
+	if empty || r.one {
 		return r.last
 	}
 	for round := len(r.puts); round > r.last; round-- {

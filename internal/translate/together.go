@@ -31,13 +31,12 @@ const crowdBytes = 256 << 10
 
 // NewCrowd returns an empty one.
 func NewCrowd(r *ring.Ring, maxTxnOps int) *Crowd {
-	return &Crowd{ring: r, slots: Width(maxTxnOps) - shareGuards, bytes: crowdBytes, keys: map[string]struct{}{}, members: map[int]int{}}
+	return &Crowd{ring: r, slots: Width(maxTxnOps) - shareGuards, bytes: crowdBytes}
 }
 
-// Add takes a plan in. False: it does not fit.
-func (c *Crowd) Add(p *Plan) bool {
-	size := p.Size()
-	on := make(map[int]int, len(p.Members))
+// Fits reports whether Add would take a plan.
+func (c *Crowd) Fits(p *Plan) bool {
+	on := map[int]int{}
 	for _, k := range p.Keys {
 		m := c.ring.MemberOf(k)
 		on[m]++
@@ -45,15 +44,21 @@ func (c *Crowd) Add(p *Plan) bool {
 			return false
 		}
 	}
-	if size > c.bytes {
+	return p.Size() <= c.bytes
+}
+
+// Add takes a plan in. False: it does not fit.
+func (c *Crowd) Add(p *Plan) bool {
+	if !c.Fits(p) {
 		return false
 	}
-	c.bytes -= size
+	if c.keys == nil {
+		c.keys, c.members = map[string]struct{}{}, map[int]int{}
+	}
+	c.bytes -= p.Size()
 	for _, k := range p.Keys {
 		c.keys[string(k)] = struct{}{}
-	}
-	for m, n := range on {
-		c.members[m] += n
+		c.members[c.ring.MemberOf(k)]++
 	}
 	c.Plans = append(c.Plans, p)
 	return true

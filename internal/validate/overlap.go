@@ -1,6 +1,9 @@
 package validate
 
 import (
+	"bytes"
+	"slices"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/pkg/v3/adt"
@@ -14,14 +17,29 @@ import (
 //   - a delete in a nested transaction that stands behind the nested transaction with the put.
 func checkOverlap(r *pb.TxnRequest) error {
 	for _, branch := range branches(r) {
-		if len(branch) == 0 || len(branch) == 1 && branch[0].GetRequestTxn() == nil {
-			continue // the usual compare-and-swap collides with nothing and should cost nothing
+		if plainlyApart(branch) {
+			continue
 		}
 		if _, err := overlap(branch); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// plainlyApart recognises, without any allocation, the usual branches in which nothing collides: one operation, or a few puts of different keys.
+func plainlyApart(ops []*pb.RequestOp) bool {
+	const few = 8
+	if len(ops) == 1 {
+		return ops[0].GetRequestTxn() == nil
+	}
+	for i, op := range ops {
+		put := op.GetRequestPut()
+		if i == few || put == nil || slices.ContainsFunc(ops[:i], func(o *pb.RequestOp) bool { return bytes.Equal(o.GetRequestPut().Key, put.Key) }) {
+			return false
+		}
+	}
+	return true
 }
 
 // everything is the interval that all user keys are in.
