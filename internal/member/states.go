@@ -51,8 +51,12 @@ const manyKeys = 16
 // ReadKeys reads keys' states on their member, at one member revision. What is not linearizable may be outdated; guards notice. There
 // are at most MaxTxnOps keys.
 func (m *Member) ReadKeys(ctx context.Context, keys [][]byte, linearizable bool) (*Reading, error) {
-	if len(keys) == 1 && !linearizable {
-		resp, err := m.ReadPoint(ctx, &pb.RangeRequest{Key: keys[0]})
+	if len(keys) == 1 { // it may share a request
+		read := m.ReadPoint
+		if linearizable {
+			read = m.ReadPresent
+		}
+		resp, err := read(ctx, &pb.RangeRequest{Key: keys[0]})
 		if err != nil {
 			return nil, err
 		}

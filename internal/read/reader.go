@@ -36,10 +36,11 @@ type Config struct {
 
 // Reader serves the reads of one process from snapshots. Safe for concurrent use.
 type Reader struct {
-	cfg     Config
-	guesses guesses // of single keys that are read at the closed revision
-	proofs  guesses // of lists that prove a hold
-	sizes   sizes
+	cfg       Config
+	guesses   guesses // of single keys that are read at the closed revision
+	proofs    guesses // of lists that prove a hold
+	sizes     sizes
+	bookmarks bookmarks
 }
 
 // New returns a reader. It starts nothing.

@@ -135,14 +135,10 @@ func (s *stream) whole(ctx context.Context, f *feed.Feed) error {
 func (s *stream) pieces(ctx context.Context, f *feed.Feed, end []byte, members []int) error {
 	shown, answered := snapshot.Levels(s.req)
 	b := s.reader.newBases(f, members, s.moment, shown, answered)
-	if err := b.locate(ctx, s.next, end); err != nil {
+	p, err := s.open(ctx, b, end)
+	if err != nil {
 		return err
 	}
-	tails := make([][]*mergedlog.Event, len(members))
-	for i := range tails {
-		tails[i] = b.snaps[i].Tail
-	}
-	p := snapshot.NewPieces(s.next, end, tails)
 	before, limit := s.sent, s.req.Limit
 	if limit <= 0 {
 		limit = math.MaxInt64
@@ -173,11 +169,36 @@ func (s *stream) pieces(ctx context.Context, f *feed.Feed, end []byte, members [
 		if s.sent = sent; len(kvs) > 0 {
 			s.next = append(bytes.Clone(kvs[len(kvs)-1].Key), 0)
 		}
+		if resp.More && sent >= large {
+			s.reader.bookmarks.leave(s.rest(b, end), bookmark{pieces: p, snaps: b.snaps})
+		}
 		// In this process what was sent is the receiver's.
 		if err := s.send(resp); err != nil || last {
 			return err
 		}
 	}
+}
+
+// rest names what has not been sent yet.
+func (s *stream) rest(b *bases, end []byte) page {
+	return page{f: b.f, at: s.at, key: string(s.next), end: string(end), members: len(b.members), shown: b.shown}
+}
+
+// open locates the bases, and begins the list; or it goes on with one whose last page has ended here.
+func (s *stream) open(ctx context.Context, b *bases, end []byte) (*snapshot.Pieces, error) {
+	if mark, found := s.reader.bookmarks.take(s.rest(b, end)); found {
+		b.snaps = mark.snaps
+		mark.pieces.Resume()
+		return mark.pieces, nil
+	}
+	if err := b.locate(ctx, s.next, end); err != nil {
+		return nil, err
+	}
+	tails := make([][]*mergedlog.Event, len(b.snaps))
+	for i := range tails {
+		tails[i] = b.snaps[i].Tail
+	}
+	return snapshot.NewPieces(bytes.Clone(s.next), bytes.Clone(end), tails), nil // it may outlive the request
 }
 
 // take reads what the next n keys need, and returns as many of them as that shows: all, or those that are left, or at least one.

@@ -22,6 +22,8 @@ type Pieces struct {
 	blocked int      // sources that must show more before anything else is listed
 	last    []byte   // the key listed last
 	total   int64
+	listed  int64 // of total
+	ahead   bool  // see Resume
 }
 
 // source is one member's share.
@@ -47,11 +49,15 @@ func NewPieces(key, end []byte, tails [][]*mergedlog.Event) *Pieces {
 // or the sharding put more of them on one member, and it takes another Plan.
 func (p *Pieces) Plan(n int64) []*pb.RangeRequest {
 	want := share(n, len(p.sources))
+	fill := want
+	if p.ahead {
+		fill = saturatingAdd(want, want)
+	}
 	reqs := make([]*pb.RangeRequest, len(p.sources))
 	for i := range p.sources {
 		s := &p.sources[i]
 		if have := int64(len(s.base)); s.blocked || s.more && have < want/2 {
-			reqs[i] = &pb.RangeRequest{Key: s.next, RangeEnd: p.end, Limit: saturatingAdd(want-have, removals(s.changes))}
+			reqs[i] = &pb.RangeRequest{Key: s.next, RangeEnd: p.end, Limit: saturatingAdd(fill-have, removals(s.changes))}
 		}
 	}
 	return reqs
@@ -83,6 +89,10 @@ func (p *Pieces) Add(i int, resp *pb.RangeResponse) {
 // Total is the number of keys in the whole range, once every member has answered.
 func (p *Pieces) Total() int64 { return p.total }
 
+// Resume makes it the list of what has not been taken yet. Who comes back for more is likely to want all: from now on members are asked for
+// two pieces at a time, because they count the whole rest of the range for every request.
+func (p *Pieces) Resume() { p.total, p.listed, p.ahead = p.total-p.listed, 0, true }
+
 // Take lists the next keys: at most n, fewer when the members must show more first, or when these are the last ones. The error
 // is ErrOverlap, or nil.
 func (p *Pieces) Take(n int64) ([]*mvccpb.KeyValue, error) {
@@ -95,6 +105,7 @@ func (p *Pieces) Take(n int64) ([]*mvccpb.KeyValue, error) {
 		kvs, p.last = append(kvs, kv), kv.Key
 		p.advance()
 	}
+	p.listed += int64(len(kvs))
 	p.last = bytes.Clone(p.last) // the pairs are the caller's
 	return kvs, nil
 }
