@@ -146,20 +146,37 @@ func (e *ForeignKeyError) Error() string { return (*member.ForeignKeyError)(e).E
 
 // namedError is an error of one cluster as a Client's own methods return it. clientv3 makes etcd's own error of one whose gRPC status
 // has etcd's text; so this one has another.
-type namedError struct{ *MemberError }
+type namedError struct {
+	*MemberError
+	ended error // of the context, if the cluster was waited for until its end
+}
 
 func (e namedError) Unwrap() error { return e.MemberError }
+
+// Is implements the interface that errors.Is looks for.
+func (e namedError) Is(target error) bool { return e.ended != nil && target == e.ended }
 
 // GRPCStatus implements the interface that package status looks for.
 func (e namedError) GRPCStatus() *status.Status {
 	return status.New(status.Code(e.MemberError), e.Error())
 }
 
-// named lets an error of a service keep its cluster, if it is to.
-func named(names bool, err error) error {
+// named lets an error of a service keep its cluster, if it is to. Where ctx has ended the waiting for a cluster, the error is the context's, as from
+// etcd, or is that as well.
+func named(ctx context.Context, names bool, err error) error {
+	if err == nil || errors.Is(err, ErrUnknownOutcome) {
+		return err
+	}
+	var ended error
+	if status.Code(err) == codes.Unavailable {
+		ended = ctx.Err()
+	}
 	e, ok := errors.AsType[*wire.Error](err)
-	if ok && names && !errors.Is(err, ErrUnknownOutcome) && status.Code(e) != codes.InvalidArgument { // that is the request's own fault
-		return namedError{(*MemberError)(e)}
+	switch {
+	case ok && names && status.Code(e) != codes.InvalidArgument: // that is the request's own fault
+		return namedError{(*MemberError)(e), ended}
+	case ended != nil:
+		return status.FromContextError(ended).Err()
 	}
 	return err
 }

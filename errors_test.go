@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -94,8 +95,23 @@ func TestErrorsOfTheRoomsArePublic(t *testing.T) {
 	}
 	require.NoError(t, public(nil))
 	require.ErrorIs(t, public(below[0]), rpctypes.ErrNoSpace, "etcd's own error, as clientv3 has it")
-	require.Equal(t, codes.ResourceExhausted, status.Code(named(true, below[0])))
+	require.Equal(t, codes.ResourceExhausted, status.Code(named(t.Context(), true, below[0])))
 	var own *MemberError
-	require.ErrorAs(t, named(true, fmt.Errorf("more: %w", below[0])), &own)
-	require.Equal(t, below[0], named(false, below[0]), "who is written for etcd compares it with ==")
+	require.ErrorAs(t, named(t.Context(), true, fmt.Errorf("more: %w", below[0])), &own)
+	require.Equal(t, below[0], named(t.Context(), false, below[0]), "who is written for etcd compares it with ==")
+}
+
+// Who has waited for a cluster until the context ended gets the context's error, as from etcd.
+func TestTheEndOfWaitingIsTheContextsError(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	away := wire.Name("ash", status.Error(codes.Unavailable, "connection refused"))
+	told := func(names bool, err error) error {
+		return clientv3.ContextError(ctx, named(ctx, names, grpcError(err)))
+	}
+	require.NotErrorIs(t, told(true, away), context.Canceled)
+	cancel()
+	require.Equal(t, context.Canceled, told(false, away))
+	require.ErrorIs(t, told(true, away), context.Canceled)
+	require.ErrorContains(t, told(true, away), "ash")
+	require.Equal(t, rpctypes.ErrNoSpace, told(false, wire.Name("ash", rpctypes.ErrGRPCNoSpace)), "that is an answer")
 }

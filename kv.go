@@ -148,7 +148,7 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (_ *pb.
 
 // fault is what the service returns for an error of a request.
 func (s *kvServer) fault(ctx context.Context, err error) error {
-	return named(s.names, grpcError(s.e.Over(ctx, err)))
+	return named(ctx, s.names, grpcError(s.e.Over(ctx, err)))
 }
 
 var _ pb.KVServer = (*kvServer)(nil)

@@ -258,7 +258,7 @@ func (o *outbox) send(stream pb.Lease_LeaseKeepAliveServer) error {
 }
 
 func (s *leaseServer) fault(ctx context.Context, err error) error {
-	return named(s.names, grpcError(s.e.Over(ctx, err)))
+	return named(ctx, s.names, grpcError(s.e.Over(ctx, err)))
 }
 
 var _ pb.LeaseServer = (*leaseServer)(nil)

@@ -93,7 +93,7 @@ type awaitingServer struct {
 // Watch implements pb.WatchServer.
 func (s *awaitingServer) Watch(stream pb.Watch_WatchServer) error {
 	ctx, done := s.e.AwaitingOn(stream.Context(), s.members)
-	return named(s.names, grpcError(done(s.e.Watch(within{stream, ctx}))))
+	return named(stream.Context(), s.names, grpcError(done(s.e.Watch(within{stream, ctx}))))
 }
 
 // within is a stream with another context.
