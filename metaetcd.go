@@ -32,8 +32,8 @@ type Config struct {
 	// default is that of Sharding's fields: each key by itself.
 	Sharding Sharding
 
-	// Logger is told of outages, once when they begin and once when they end, and of what stops the client. Keys and values are not
-	// logged. The default is none.
+	// Logger is told of outages, once when they begin and once when they end, of holds of the clock, and of what stops the client.
+	// Values are not logged, and keys only by Canary. The default is none.
 	Logger *zap.Logger
 	// Metrics is where the client's collectors are registered until it is closed. Their names begin with metaetcd_, so that two clients
 	// of one process need two registerers; see prometheus.WrapRegistererWith. The default is none.
@@ -66,6 +66,10 @@ type Config struct {
 	// ProgressInterval is how long a watcher with clientv3.WithProgressNotify is idle before it is told of progress. The default is 10
 	// minutes, as etcd's.
 	ProgressInterval time.Duration
+	// Canary has the members check what the process knows of its keys also while it is the only one that writes, when it would rely on its memory.
+	// Where it was wrong, the write is made again on what is there, metaetcd_canary_refusals_total counts that, and Logger gets an error with the
+	// key. That must never happen. It costs throughput, and is meant for tests and for trying a new version. The default is false.
+	Canary bool
 }
 
 // engine is the configuration as the engine takes it.
@@ -74,7 +78,7 @@ func (cfg *Config) engine(counters *metrics.Set) engine.Config {
 		Coordinator: cfg.Coordinator,
 		Slots:       cfg.Sharding.Slots, Policy: ring.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
 		MaxTxnOps: cfg.MemberTxnOps, Timeout: cfg.MemberTimeout, AwayTimeout: cfg.AwayTimeout, CacheEntries: cfg.CacheEntries, LogBytes: cfg.LogBytes,
-		ProgressInterval: cfg.ProgressInterval, Logger: cfg.Logger, Metrics: counters, Tracer: tracing.New(cfg.Tracing),
+		ProgressInterval: cfg.ProgressInterval, Canary: cfg.Canary, Logger: cfg.Logger, Metrics: counters, Tracer: tracing.New(cfg.Tracing),
 	}
 	for _, m := range cfg.Members {
 		e.Members = append(e.Members, engine.Member{Name: m.Name, Client: m.Client})

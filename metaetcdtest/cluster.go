@@ -24,8 +24,9 @@ type Cluster struct {
 	// Members are named member-0, member-1, … They do not change.
 	Members []*Node
 
-	t    testing.TB
-	opts *options
+	t      testing.TB
+	opts   *options
+	census census
 }
 
 // New starts a coordinator and the given number of members, at least one, and waits until they serve, for a minute at most.
@@ -42,6 +43,7 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 		c.Members = append(c.Members, newNode(t, fmt.Sprintf("member-%d", i), o.servers, t.TempDir(), o.noFsync, o))
 	}
 	nodes := c.Nodes()
+	t.Cleanup(func() { c.census.report(t) })
 	t.Cleanup(func() { closeNodes(nodes) })
 	startNodes(t, nodes)
 	return c
@@ -65,6 +67,9 @@ func (c *Cluster) Nodes() []*Node {
 
 // Config returns the configuration of the meta cluster with etcd clients of its own, closed when the test ends. Each
 // metaetcd.New on a Config of its own is what another process would be.
+//
+// Every second one has [metaetcd.Config.Canary] set, and all have where the environment variable METAETCDTEST_CANARY is not empty. What a
+// canary finds fails the test, unless the Logger was replaced.
 func (c *Cluster) Config() metaetcd.Config {
 	c.t.Helper()
 	return c.config(c.t, (*Node).Client)
@@ -82,7 +87,8 @@ func (c *Cluster) config(t testing.TB, client func(*Node, testing.TB) *clientv3.
 	cfg := metaetcd.Config{
 		Coordinator: client(c.Coordinator, t),
 		Sharding:    c.opts.sharding,
-		Logger:      c.opts.logger,
+		Logger:      c.census.logger(c.opts.logger),
+		Canary:      c.census.canary(),
 	}
 	for _, m := range c.Members {
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name(), Client: client(m, t)})

@@ -14,6 +14,16 @@ groups:
             Every request of this process fails. Its log says why, at "client stops". If a member holds a foreign write, stop all processes, delete the
             key and start them again; otherwise find out what changed a member or the coordinator, and restart the process.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#after-a-foreign-write
+      - alert: MetaetcdCanaryRefused
+        expr: metaetcd_canary_refusals_total > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} was wrong about a key that only it writes"
+          description: >-
+            Its guards have kept that from doing harm; a process without Config.Canary has none there. Its log names the key. Unless somebody writes to the
+            member directly, this is a bug: set Config.Canary in all processes, and report it.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#log-messages
       - alert: MetaetcdMemberAway
         expr: max by (job, member) (metaetcd_member_up) == 0
         for: 1m

@@ -162,9 +162,13 @@ var (
 	errIdle   = errors.New("it is not used")
 )
 
+// HeldMessage is logged when a hold begins.
+const HeldMessage = "this process holds the clock"
+
 // keepHold holds the clock until there is a reason to give it back, and does so.
 func (c *Clock) keepHold(taken *records) {
 	begin := time.Now()
+	c.log.Info(HeldMessage, zap.Int64("epoch", taken.epoch.Epoch))
 	why := c.watchHold(taken.hand.Nonce)
 	if c.cfg.Yield != nil {
 		ctx, cancel := c.life.Lingering(yieldMost, yieldMost)
@@ -179,7 +183,7 @@ func (c *Clock) keepHold(taken *records) {
 	if !errors.Is(why, errIdle) {
 		c.solitude.lost(time.Since(begin))
 	}
-	c.log.Debug("this process held the clock", zap.Duration("for", time.Since(begin)), zap.NamedError("until", why), zap.Error(err))
+	c.log.Info("this process no longer holds the clock", zap.Duration("after", time.Since(begin)), zap.NamedError("because", why), zap.Error(err))
 	if c.cfg.Hooks.Held != nil {
 		c.cfg.Hooks.Held(false)
 	}

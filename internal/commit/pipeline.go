@@ -63,6 +63,8 @@ type Config struct {
 	OnBatch   func(member, ops int)
 	OnRefusal func(member int, fenced bool)
 	OnUnknown func() // the outcome of an operation will not be found out
+	// Canary makes flights keep all guards. It is told the key of each that has refused one, and that would have been left out.
+	Canary func(member int, key []byte)
 }
 
 // Pipeline is the group commit of one process. Safe for concurrent use.

@@ -1,6 +1,7 @@
 package commit
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -42,11 +43,12 @@ type built struct {
 // sendLoop schedules flights and sends them, until the lane is closed and empty.
 func (l *lane) sendLoop() {
 	defer l.p.wg.Done()
-	pilots := lifetime.NewCrew(func(fn func()) bool {
+	sending, over := context.WithCancel(context.Background()) // not the pipeline's: what was scheduled has to fly
+	defer over()
+	pilots := lifetime.NewCrew(sending, func(fn func()) bool {
 		l.p.wg.Go(fn)
 		return true
 	})
-	defer pilots.Dismiss()
 	for {
 		f := l.schedule()
 		if f == nil {
@@ -192,7 +194,11 @@ func (l *lane) awaitsLocked() bool {
 func (l *lane) waitsLocked() bool { return l.laden > 0 && l.careful.over() && l.solitude.wants() }
 
 // lookLocked says whether a flight is to look for others that write.
-func (l *lane) lookLocked(f *flight) { f.looks = l.solitude.fly(l.flights == 1 && l.careful.over()) }
+func (l *lane) lookLocked(f *flight) {
+	if f.looks = l.solitude.fly(l.flights == 1 && l.careful.over()); f.looks.sole != nil {
+		f.looks.sole.Canary = l.p.cfg.Canary != nil
+	}
+}
 
 // takeSurrendered takes up to n of the epoch's surrendered stamps. It drops those of older epochs: they are dead by definition, and
 // their marks could be mistaken for those of new stamps.
@@ -216,7 +222,7 @@ func (l *lane) takeSurrendered(epoch int64, n int) []int64 {
 // writes.
 func (l *lane) maxOps() int {
 	each := 2
-	if l.solitude.relies() && l.careful.over() && l.flights == l.laden { // one that is not alone in the air keeps its guards
+	if l.solitude.relies() && l.careful.over() && l.p.cfg.Canary == nil && l.flights == l.laden { // one that is not alone in the air keeps its guards
 		each = 1
 	}
 	return min(max((l.p.cfg.MaxTxnOps-10)/each, 1), maxBatch)

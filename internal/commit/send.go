@@ -173,6 +173,7 @@ func (f *flight) conclude(r reply) {
 		if r.together && len(r.outs) > 0 && f.looks.sole == nil && !r.outs[0].Fenced {
 			f.l.landedTogether(r.outs[0].Landed)
 		}
+		f.blame(r)
 		if r.refused != nil && len(ops)+len(surrender) > 0 {
 			f.mark(r.refused, r.outs)
 		}

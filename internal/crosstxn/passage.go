@@ -9,7 +9,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/commit"
 	"github.com/metaetcd/metaetcd/internal/feed"
@@ -196,68 +195,6 @@ func (x *passage) decide(ctx context.Context) passed {
 	}
 	x.o.leave()
 	return passed{err: errLeft}
-}
-
-// look finds out what the transaction is evaluated on. What this process has put last itself, since nobody else writes, it knows; and the members tell
-// the rest.
-func (x *passage) look(ctx context.Context) (*translate.Cross, error) {
-	locked := make([]*translate.Locked, len(x.shares))
-	for i := range x.shares {
-		if states, known := x.known(&x.shares[i]); known {
-			locked[i] = x.shares[i].Pin(states)
-		}
-	}
-	if slices.Contains(locked, nil) {
-		if err := x.read(ctx, locked); err != nil {
-			return nil, err
-		}
-	}
-	return x.plan.NewCross(x.r.cfg.Ring, x.shares, locked), nil
-}
-
-// read asks the members for the shares that are missing in locked.
-func (x *passage) read(ctx context.Context, locked []*translate.Locked) error {
-	reads, reading := errgroup.WithContext(ctx)
-	for i := range x.shares {
-		if locked[i] != nil {
-			continue
-		}
-		s := &x.shares[i]
-		reads.Go(func() error {
-			once, cancel := context.WithTimeout(reading, x.r.cfg.Timeout)
-			defer cancel()
-			m := x.r.cfg.Members[s.Member]
-			rd, err := m.ReadKeys(once, s.Keys, true)
-			if err != nil {
-				if ctx.Err() == nil && !commit.Definite(err) {
-					m.NoteAway()
-					x.o.leave()
-				}
-				return err
-			}
-			for j, k := range s.Keys {
-				x.r.cfg.Cache.Learn(k, member.Cached(rd.States[j], rd.Rev))
-			}
-			locked[i] = s.Pin(rd.States)
-			return nil
-		})
-	}
-	return reads.Wait()
-}
-
-func (x *passage) known(s *translate.Share) (states []translate.State, known bool) {
-	if x.wary || x.plan.NeedValue {
-		return nil, false
-	}
-	since := x.o.since(s.Member)
-	for _, k := range s.Keys {
-		st, ok := x.r.cfg.Cache.Get(k)
-		if !ok || !st.Own || st.NativeMod <= since {
-			return nil, false
-		}
-		states = append(states, member.Uncached(k, st))
-	}
-	return states, true
 }
 
 // send sends the decision with the writes to the primary.

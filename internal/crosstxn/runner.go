@@ -34,7 +34,7 @@ type Runner struct {
 	open     sync.Map    // record.TxnID of the transactions that this process is at work on
 }
 
-// Config is what a Runner works with. All of it is needed.
+// Config is what a Runner works with. All of it is needed, but for Canary.
 type Config struct {
 	Life    *lifetime.Life   // of the process: nothing is started after its end
 	Feeds   *feed.Current    // shows when locks are free
@@ -57,6 +57,8 @@ type Config struct {
 	OnDecided, OnLockWait, OnRollForward, OnAbort func()
 	// This process has begun to occupy the members; a transaction was decided without locks.
 	OnOccupied, OnPassed func()
+	// Canary makes transactions without locks read what the process knows, too. It is told each key that was otherwise. May be nil.
+	Canary func(member int, key []byte)
 }
 
 // Clock is the epoch that locks and decisions are guarded with, and who takes stamps; see internal/clock.

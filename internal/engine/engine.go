@@ -32,6 +32,7 @@ func (e *Engine) commitConfig() commit.Config {
 		Lock:      func(member int) []byte { return e.cross.Lock(member) },
 		Sweep:     func(member, most int) ([][]byte, func()) { return e.cross.Sweep(member, most) },
 		OnUnknown: func() { e.cross.Doubt() },
+		Canary:    e.canary(),
 	}
 	for _, m := range e.Members {
 		cfg.Members = append(cfg.Members, commit.Member{Name: m.Name, Txn: m.Send, States: m.States, Present: m.Revision, Raise: func(ctx context.Context, epoch, stamp int64) error {

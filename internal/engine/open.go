@@ -78,6 +78,7 @@ type Config struct {
 	CacheEntries     int           // keys whose state is remembered
 	LogBytes         int64         // of recent events in memory, about
 	ProgressInterval time.Duration // between the progress notifications of a watch
+	Canary           bool          // see Engine.canary
 	Logger           *zap.Logger
 	Metrics          *metrics.Set // registered; the engine unregisters it when it ends, also when it cannot be opened
 	Tracer           *tracing.Tracer
@@ -152,6 +153,7 @@ func (e *Engine) wire() {
 		OnRangeDelete: func(stamp int64) { e.Writes.DropEntriesBehind(stamp) },
 		OnDecided:     e.Metrics.Crossings.Inc, OnLockWait: e.Metrics.LockWaits.Inc,
 		OnRollForward: e.Metrics.RollForwards.Inc, OnAbort: e.Metrics.Aborts.Inc, OnOccupied: e.Metrics.Occupations.Inc, OnPassed: e.Metrics.Passages.Inc,
+		Canary: e.canary(),
 	})
 	e.Writes = write.New(write.Config{
 		Life: e.Life, Feeds: e.Feeds, Reads: e.Reads, Cross: e.cross, Members: e.Members, Ring: e.ring, Commit: e.commit, Cache: e.cache, Leases: e.Leases,

@@ -33,16 +33,19 @@ type Cluster struct {
 	Gates       []*Gate            // of the requests to the members
 	cfg         engine.Config
 
+	Slots int // may be set before the first process is opened
+
 	// Of the processes that are opened next.
 	MaxTxnOps    int // the members' limit of operations
 	CacheEntries int // how many keys' states they remember
+	Canary       bool
 }
 
 // New makes a cluster. The member of a key is told by its first segment, so that a test finds keys of one member easily: see Key.
 func New(t testing.TB, members int) *Cluster {
-	c := &Cluster{t: t, Coordinator: etcdfake.New(100), Clock: &Gate{}, MaxTxnOps: 128, CacheEntries: 1024}
+	c := &Cluster{t: t, Coordinator: etcdfake.New(100), Clock: &Gate{}, Slots: 8 * members, MaxTxnOps: 128, CacheEntries: 1024}
 	c.cfg = engine.Config{
-		Coordinator: c.dial(c.Coordinator, c.Clock), Slots: 8 * members, Policy: ring.Policy{Segments: 1},
+		Coordinator: c.dial(c.Coordinator, c.Clock), Policy: ring.Policy{Segments: 1},
 		Timeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute, Logger: zap.NewNop(),
 		LeaseEnds: func() clientv3.Watcher { return silent{} },
 	}
@@ -50,12 +53,13 @@ func New(t testing.TB, members int) *Cluster {
 		m, g := etcdfake.New(uint64(i+1)), &Gate{}
 		m.SetVersion("3.7.0")
 		c.Members, c.Gates = append(c.Members, m), append(c.Gates, g)
-		c.cfg.Members = append(c.cfg.Members, engine.Member{Name: name(i), Client: c.dial(m, g)})
+		c.cfg.Members = append(c.cfg.Members, engine.Member{Name: Name(i), Client: c.dial(m, g)})
 	}
 	return c
 }
 
-func name(i int) string { return fmt.Sprintf("m%d", i) }
+// Name is that of a member.
+func Name(i int) string { return fmt.Sprintf("m%d", i) }
 
 func (c *Cluster) dial(s *etcdfake.Server, g *Gate) *clientv3.Client {
 	cli, stop, err := s.Dial(g.pass)
@@ -84,21 +88,29 @@ func (c *Cluster) Open() *engine.Engine {
 // OpenApart starts a process with clients of its own. All that it sends passes the gate.
 func (c *Cluster) OpenApart(g *Gate) *engine.Engine {
 	c.t.Helper()
+	return c.OpenCounted(g, nil)
+}
+
+// OpenCounted is OpenApart for a process whose metrics are registered with reg.
+func (c *Cluster) OpenCounted(g *Gate, reg prometheus.Registerer) *engine.Engine {
+	c.t.Helper()
 	shared := c.cfg
 	defer func() { c.cfg = shared }()
 	c.cfg.Coordinator = c.dial(c.Coordinator, g)
 	c.cfg.Members = nil
 	for i, m := range c.Members {
-		c.cfg.Members = append(c.cfg.Members, engine.Member{Name: name(i), Client: c.dial(m, g)})
+		c.cfg.Members = append(c.cfg.Members, engine.Member{Name: Name(i), Client: c.dial(m, g)})
 	}
-	return c.Open()
+	e, err := c.Try(context.Background(), reg)
+	require.NoError(c.t, err)
+	return e
 }
 
 // Try is Open where that may fail, or should end with ctx. The process's metrics are registered with reg; nil: nowhere.
 func (c *Cluster) Try(ctx context.Context, reg prometheus.Registerer) (*engine.Engine, error) {
 	c.t.Helper()
 	cfg := c.cfg
-	cfg.MaxTxnOps, cfg.CacheEntries = c.MaxTxnOps, c.CacheEntries
+	cfg.Slots, cfg.MaxTxnOps, cfg.CacheEntries, cfg.Canary = c.Slots, c.MaxTxnOps, c.CacheEntries, c.Canary
 	var err error
 	cfg.Metrics, err = metrics.New(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
 	require.NoError(c.t, err)
@@ -128,9 +140,9 @@ func Run(t *testing.T, members int, test func(t *testing.T, w World)) {
 func (c *Cluster) Key(member, n int) string {
 	names := make([]string, len(c.Members))
 	for i := range names {
-		names[i] = name(i)
+		names[i] = Name(i)
 	}
-	r, err := ring.New(names, c.cfg.Slots, c.cfg.Policy)
+	r, err := ring.New(names, c.Slots, c.cfg.Policy)
 	require.NoError(c.t, err)
 	seen := map[int]bool{}
 	for i := 0; ; i++ {

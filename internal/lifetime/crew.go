@@ -12,53 +12,50 @@ const maxIdle = 256
 // Crew runs short tasks on goroutines that have run others before. A new goroutine has to grow its stack several times on its way into
 // gRPC, and that costs more than most tasks do. It is safe for concurrent use.
 type Crew struct {
+	ctx   context.Context
 	start func(fn func()) bool
-	tasks chan func() // idle goroutines wait here
+	tasks chan func() // idle goroutines wait here, and for nothing else: a select would cost each task a second lock
 	idle  atomic.Int32
-
-	mu        sync.RWMutex // of sending tasks against closing the channel
-	dismissed bool
+	mu    sync.RWMutex // of sending tasks against closing the channel
 }
 
-// NewCrew returns one that gets new goroutines from start, which reports whether fn runs. They end only after Dismiss.
-func NewCrew(start func(fn func()) bool) *Crew { return &Crew{start: start, tasks: make(chan func())} }
+// NewCrew returns one that gets new goroutines from start, which reports whether fn runs. They end with ctx, as soon as they have no task.
+func NewCrew(ctx context.Context, start func(fn func()) bool) *Crew {
+	c := &Crew{ctx: ctx, start: start, tasks: make(chan func())}
+	context.AfterFunc(ctx, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		close(c.tasks)
+	})
+	return c
+}
 
-// Go runs a task beside its caller, at once. False: it does not run, because the crew was dismissed, or start has refused.
+// Crew returns a crew whose Go is as the life's Spawn.
+func (l *Life) Crew() *Crew { return NewCrew(l.ctx, l.Spawn) }
+
+// Go runs a task beside its caller, at once. False: it does not run, because the crew's context has ended, or start has refused.
 func (c *Crew) Go(task func()) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	if c.dismissed {
+	if c.ctx.Err() != nil {
 		return false
 	}
 	select {
 	case c.tasks <- task:
 		return true
 	default:
-		return c.start(func() { c.work(task) })
+		first := task
+		return c.start(func() { c.work(&first) })
 	}
 }
 
-func (c *Crew) work(task func()) {
-	for task != nil {
-		task()
-		if task = nil; c.idle.Add(1) <= maxIdle {
-			task = <-c.tasks
+// work runs tasks, and keeps none that is done, not even the first: they may hold large values.
+func (c *Crew) work(task *func()) {
+	for *task != nil {
+		(*task)()
+		if *task = nil; c.idle.Add(1) <= maxIdle {
+			*task = <-c.tasks
 		}
 		c.idle.Add(-1)
 	}
-}
-
-// Dismiss ends every goroutine as soon as it has no task. It is called once, and does not wait.
-func (c *Crew) Dismiss() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.dismissed = true
-	close(c.tasks)
-}
-
-// Crew returns a crew whose goroutines the life spawns, and which is dismissed when it ends.
-func (l *Life) Crew() *Crew {
-	c := NewCrew(l.Spawn)
-	context.AfterFunc(l.ctx, c.Dismiss)
-	return c
 }

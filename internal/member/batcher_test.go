@@ -154,6 +154,7 @@ func TestSharesFitTheMember(t *testing.T) {
 		require.Equal(t, [][]string{{"a", "b", "c"}}, s.batches)
 		require.Equal(t, []string{"1", "2", "d"}, s.lone)
 		require.Len(t, errs, 6)
+		m.Life.End(lifetime.ErrClosed)
 		m.Life.Wait()
 	})
 }

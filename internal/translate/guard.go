@@ -32,6 +32,7 @@ var ErrStale = errors.New("state is newer than the stamp")
 type Guarded struct {
 	Stamp int64
 	Txn   *pb.TxnRequest // the guards and the effects; see nested
+	Spare []*pb.Compare  // those of the guards that only Sole.Canary has kept
 	Names []manifest.Name
 	Slots []int          // slots whose clocks it sets; of all operations of a member transaction they are disjoint
 	Below []int          // slots whose clocks must be below the stamp; Slots are among them
@@ -112,7 +113,8 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 			set.find(s)
 		}
 		g.keys = append(g.keys, t.key)
-		if run.Sole.knows(known) {
+		spare, from := run.Sole.knows(known), len(g.Txn.Compare)
+		if spare && !run.Sole.Canary {
 			if known.KV.GetModRevision() >= stamp {
 				return nil, ErrStale
 			}
@@ -127,6 +129,9 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 		var err error
 		if g.Txn.Compare, err = p.pin(g.Txn.Compare, t.key, known, stamp, be); err != nil {
 			return nil, err
+		}
+		if spare {
+			g.Spare = append(g.Spare, g.Txn.Compare[from:]...)
 		}
 	}
 	g.Txn.Compare = run.pinLeases(g.Txn.Compare)

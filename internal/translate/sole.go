@@ -12,6 +12,8 @@ import (
 type Sole struct {
 	Since int64 // the member's revisions that put the manifest are the process's from here on
 	Last  int64 // the last of them
+	// Canary keeps the guards that could be left out, as Guarded.Spare. None of them may ever refuse while nobody else writes.
+	Canary bool
 }
 
 // knows reports whether the state is that of the key as long as nobody else writes.
@@ -23,6 +25,20 @@ func (s *Sole) guard(cs []*pb.Compare) []*pb.Compare {
 		return cs
 	}
 	return append(cs, request.ModIs([]byte(record.KeyManifest), s.Last))
+}
+
+// Probe builds a read that succeeds while nobody else has written; then Refuses tells whether a spare guard does not hold. beside: other
+// operations of the guard's batch have landed, in Last. They may have set slot clocks, so for the guard of one of these there is no probe: nil.
+func (s *Sole) Probe(guard *pb.Compare, beside bool) *pb.TxnRequest {
+	if beside && record.KindOf(guard.Key) != record.User {
+		return nil
+	}
+	return &pb.TxnRequest{Compare: s.guard(nil), Success: []*pb.RequestOp{request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{guard}})}}
+}
+
+// Refuses reads the answer to a probe that has succeeded.
+func Refuses(resp *pb.TxnResponse) bool {
+	return len(resp.Responses) == 1 && !resp.Responses[0].GetResponseTxn().GetSucceeded()
 }
 
 // whoseLast reads which revision has put the manifest last, before the batch does.

@@ -1,0 +1,46 @@
+package metaetcdtest
+
+import (
+	"io"
+	"os"
+	"sync/atomic"
+	"testing"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/engine"
+)
+
+// census counts what the processes of a Cluster log of writing alone. Safe for concurrent use.
+type census struct{ processes, holds, refusals atomic.Int64 }
+
+// canary reports whether the next process is one. The others run as they do by default, so that both ways are tested.
+func (c *census) canary() bool {
+	return c.processes.Add(1)%2 == 0 || os.Getenv("METAETCDTEST_CANARY") != ""
+}
+
+// logger is lg, and counts.
+func (c *census) logger(lg *zap.Logger) *zap.Logger {
+	nowhere := zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), zapcore.AddSync(io.Discard), zap.InfoLevel)
+	counting := zapcore.RegisterHooks(nowhere, func(e zapcore.Entry) error {
+		switch e.Message {
+		case clock.HeldMessage:
+			c.holds.Add(1)
+		case engine.CanaryMessage:
+			c.refusals.Add(1)
+		}
+		return nil
+	})
+	return lg.WithOptions(zap.WrapCore(func(core zapcore.Core) zapcore.Core { return zapcore.NewTee(core, counting) }))
+}
+
+func (c *census) report(t testing.TB) {
+	if n := c.holds.Load(); n > 0 {
+		t.Logf("metaetcdtest: holds of the clock: %d", n)
+	}
+	if n := c.refusals.Load(); n > 0 {
+		t.Errorf("metaetcdtest: %d times (WithLogger shows the keys): %s", n, engine.CanaryMessage)
+	}
+}
