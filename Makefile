@@ -29,6 +29,13 @@ endif
 		$(patsubst %,./%/...,$(filter-out tests/robustness sim,$(MODULES)))
 	go test -count=1 -p $(P) -timeout $(TIMEOUT) ./sim/...
 
+.PHONY: canary
+canary: ## the tests on real servers with Config.Canary in every process, and how often the clock was held in each suite
+	@METAETCDTEST_CANARY=1 go test -v -count=1 -p $(P) -timeout $(TIMEOUT) \
+		$(addprefix ./tests/,faults client conformance hands integration linearizability recipes kubernetes) 2>&1 | awk ' \
+		/holds of the clock: / { n += $$NF; all += $$NF } /--- FAIL|canary: / { print } /^FAIL/ { failed = 1 } \
+		/^(ok|FAIL)[ \t]/ { print $$0 "\t" n + 0 " holds"; n = 0 } END { exit failed || !all }'
+
 .PHONY: sim
 sim: ## the simulator of the protocol (SIM='-n 20000 -x 30 -f xNote' takes a rule away: it must be caught)
 	@cd sim && go run . $(or $(SIM),-n 2000 -x 30 -maxloss 2)

@@ -23,6 +23,7 @@ var well = []string{
 	`metaetcd_member_up{job="m",instance="q",member="ash"} 1x20`,
 	`metaetcd_coordinator_up{job="m",instance="p"} 1x20`,
 	`metaetcd_clock_rebuilds_total{job="m",instance="p"} 1x20`,
+	`metaetcd_canary_refusals_total{job="m",instance="p"} 0x20`,
 	`metaetcd_closed_revision{job="m",instance="p"} 100+600x20`,
 	`metaetcd_highest_stamp{job="m",instance="p"} 105+600x20`,
 	`metaetcd_member_requests_total{job="m",instance="p",member="ash",method="txn",code="OK"} 0+600x20`,
@@ -48,6 +49,7 @@ var well = []string{
 // ills are what each alert is there for: series in the place of those of well that have the same labels, or beside these.
 var ills = map[string][]string{
 	"MetaetcdClientStopped":       {`metaetcd_up{job="m",instance="p"} 1x19 0`},
+	"MetaetcdCanaryRefused":       {`metaetcd_canary_refusals_total{job="m",instance="p"} 0x19 1`},
 	"MetaetcdMemberAway":          {`metaetcd_member_up{job="m",instance="p",member="ash"} 0x20`, `metaetcd_member_up{job="m",instance="q",member="ash"} 0x20`},
 	"MetaetcdMemberUnreachable":   {`metaetcd_member_up{job="m",instance="p",member="ash"} 0x20`},
 	"MetaetcdCoordinatorAway":     {`metaetcd_coordinator_up{job="m",instance="p"} 0x20`},

@@ -3,8 +3,10 @@ package faults
 import (
 	"context"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -16,6 +18,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/ring"
 	"github.com/metaetcd/metaetcd/internal/topology"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
@@ -42,6 +46,7 @@ type bench struct {
 	run     *workload.Run
 	steps   chan struct{} // see wire
 
+	opened    atomic.Int32
 	processes []*process
 }
 
@@ -116,7 +121,7 @@ func (b *bench) open() *process {
 // start is open for goroutines other than the test's.
 func (b *bench) start(ctx context.Context) (*process, error) {
 	core, logs := observer.New(zap.InfoLevel)
-	p := &process{wire: &wire{steps: b.steps}, logs: logs, metrics: prometheus.NewRegistry()}
+	p := &process{wire: &wire{steps: b.steps, canary: b.opened.Add(1)%2 == 0 || os.Getenv("METAETCDTEST_CANARY") != ""}, logs: logs, metrics: prometheus.NewRegistry()}
 	meta, err := p.wire.open(ctx, serversOf(b.cluster), zap.New(core), p.metrics)
 	if err != nil {
 		p.wire.close()
@@ -127,7 +132,13 @@ func (b *bench) start(ctx context.Context) (*process, error) {
 		_ = meta.Close()
 		p.wire.close()
 	})
-	b.t.Cleanup(p.end)
+	b.t.Cleanup(func() {
+		p.end()
+		if n := logs.FilterMessage(clock.HeldMessage).Len(); n > 0 {
+			b.t.Logf("holds of the clock: %d", n)
+		}
+		require.Empty(b.t, logs.FilterMessage(engine.CanaryMessage).All())
+	})
 	return p, nil
 }
 
@@ -143,19 +154,6 @@ func (p *process) metric(name string) float64 {
 		if f.GetName() == name {
 			m := f.GetMetric()[0]
 			return m.GetGauge().GetValue() + m.GetCounter().GetValue()
-		}
-	}
-	return 0
-}
-
-// metricOf is the present value of a counter with one label.
-func (p *process) metricOf(name, label string) float64 {
-	families, _ := p.metrics.Gather()
-	for _, f := range families {
-		for _, m := range f.GetMetric() {
-			if f.GetName() == name && m.GetLabel()[0].GetValue() == label {
-				return m.GetCounter().GetValue()
-			}
 		}
 	}
 	return 0

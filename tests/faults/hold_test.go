@@ -1,89 +1,62 @@
 package faults
 
 import (
-	"math/rand/v2"
-	"sync"
+	"context"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sync/errgroup"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// TestTheClockChangesHands: processes write alone until they hold the clock; then another one writes, or both, or the holder stands still
-// meanwhile with all that it has in hand, and goes on when others have the clock. All of them list all the time. No write fails.
-func TestTheClockChangesHands(t *testing.T) {
-	for range rounds(1) { // each with new processes: they take the clock ever more rarely when they lose it again
-		t.Run("", changeHands)
+// TestTheHolderNeedsNoCoordinator: with the coordinator down, the process that holds the clock puts, gets, lists, watches and makes transactions
+// across members. Keys are attached to leases that there are. Grants and renewals wait for the coordinator.
+func TestTheHolderNeedsNoCoordinator(t *testing.T) {
+	b := newBench(t, 1)
+	p, c := b.processes[0], b.cluster.Coordinator
+	ctx, cancel := context.WithTimeout(t.Context(), workload.Patience)
+	defer cancel()
+	lease, err := p.meta.Grant(ctx, 3600)
+	require.NoError(t, err)
+	p.Work(b.load())
+	holds := func() bool { return p.metric("metaetcd_clock_held") == 1 }
+	for {
+		require.Eventually(t, holds, workload.Patience, pace)
+		if c.Stop(); holds() { // else it was given back just before, as when a member is slow
+			break
+		}
+		c.Start()
 	}
-}
 
-func changeHands(t *testing.T) {
-	const changes = 9
-	b := newBench(t, 3)
-	for _, p := range b.processes {
-		p.Work(workload.Load{Lists: true, Pace: pace})
+	key, other := b.groups[0][0]+"held", b.groups[1][0]+"held"
+	events := p.meta.Watch(ctx, key)
+	rev, err := p.Put(ctx, key)
+	require.NoError(t, err)
+	require.Equal(t, rev, (<-events).Events[0].Kv.ModRevision)
+	require.NoError(t, p.PutBoth(ctx, key, other))
+	require.NoError(t, p.List(ctx, 0))
+
+	leased := &workload.Write{Client: p.Name, Effects: []workload.Effect{{Key: key, Value: b.run.Value(p.Name)}}}
+	resp, err := p.meta.Put(ctx, key, leased.Effects[0].Value, clientv3.WithLease(lease.ID))
+	require.NoError(t, err)
+	leased.Rev = resp.Header.Revision
+	b.run.Record(leased)
+	for _, waits := range []func(ctx context.Context) error{
+		func(ctx context.Context) error { _, err := p.meta.Grant(ctx, 60); return err },
+		func(ctx context.Context) error { _, err := p.meta.KeepAliveOnce(ctx, lease.ID); return err },
+	} {
+		soon, cancel := context.WithTimeout(ctx, time.Second)
+		require.ErrorIs(t, waits(soon), context.DeadlineExceeded)
+		cancel()
 	}
-	for i := range changes {
-		order := rand.Perm(len(b.processes))
-		holder, other := b.processes[order[0]], b.processes[order[1]]
-		b.writeUntil(holder, func() bool { return holder.metric("metaetcd_clock_held") == 1 })
-		thaw, both := func() {}, i%3 == 1
-		if i%3 == 2 {
-			thaw = holder.freeze()
-		}
-		var g errgroup.Group
-		if both || i%3 == 2 {
-			g.Go(func() error { return b.write(holder, 20) })
-		}
-		require.NoError(t, b.write(other, 20))
-		thaw()
-		require.NoError(t, g.Wait())
-	}
-	taken, ended := 0.0, 0.0
-	for _, p := range b.processes {
-		taken += p.metricOf("metaetcd_clock_holds_total", "taken")
-		ended += p.metricOf("metaetcd_clock_holds_total", "ended")
-	}
+	kv, err := p.Get(ctx, key)
+	require.NoError(t, err)
+	require.EqualValues(t, lease.ID, kv.Lease)
+
+	c.Start()
+	_, err = p.meta.KeepAliveOnce(ctx, lease.ID)
+	require.NoError(t, err)
 	b.finish()
-	t.Logf("the clock was taken %.0f times, and %.0f holds were ended", taken, ended)
-	require.GreaterOrEqual(t, taken, float64(changes))
-	require.GreaterOrEqual(t, ended, float64(changes/3))
-}
-
-// write has a process write n times, one after the other, to groups of all members.
-func (b *bench) write(p *process, n int) error {
-	groups := b.all()
-	for i := range n {
-		if _, err := p.Put(b.t.Context(), groups[i%len(groups)]+"held"); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// writeUntil has a process write until something is so.
-func (b *bench) writeUntil(p *process, so func() bool) {
-	b.t.Helper()
-	for begin := time.Now(); !so(); {
-		require.NoError(b.t, b.write(p, 5))
-		require.Less(b.t, time.Since(begin), workload.Patience)
-	}
-}
-
-// freeze holds up every request of the process, and every answer, until thaw is called.
-func (p *process) freeze() (thaw func()) {
-	frozen := make(chan struct{})
-	stop := func(phase.Phase) func() {
-		<-frozen
-		return func() {}
-	}
-	p.wire.around.Store(&stop)
-	return sync.OnceFunc(func() {
-		p.wire.around.Store(nil)
-		close(frozen)
-	})
 }

@@ -26,6 +26,7 @@ const openTimeout = 3 * time.Minute
 
 // wire is between one process and all of its servers. Every request of the process passes it.
 type wire struct {
+	canary  bool            // see metaetcd.Config
 	onDeath func()          // called by the request that the process dies of
 	steps   chan<- struct{} // gets a token for each step of rebuilding the clock, if there is room; may be nil
 
@@ -133,7 +134,7 @@ func serversOf(c *metaetcdtest.Cluster) servers {
 func (w *wire) open(ctx context.Context, s servers, lg *zap.Logger, metrics prometheus.Registerer) (*metaetcd.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	cfg := metaetcd.Config{Sharding: sharding, Logger: lg, Metrics: metrics}
+	cfg := metaetcd.Config{Sharding: sharding, Logger: lg, Metrics: metrics, Canary: w.canary}
 	var err error
 	if cfg.Coordinator, err = w.dial(s.Coordinator); err != nil {
 		return nil, err

@@ -87,7 +87,10 @@ func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step) {
 
 	all := slices.Clone(troubles)
 	for _, s := range steps {
-		all = append(all, standStillAt(s))
+		all = append(all, standStillAt(s, time.Second))
+		if long() {
+			all = append(all, standStillAt(s, 100*time.Millisecond), standStillAt(s, 10*time.Second))
+		}
 	}
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for _, trouble := range all {
@@ -149,16 +152,19 @@ func (w *world) untilHeld(holder *process) {
 // trouble is what happens while a process holds the clock.
 type trouble func(w *world, holder *process, others []*process)
 
-// standStillAt stops the holder, by SIGSTOP, with a request in hand. Others end its hold, and go on. Then it wakes up.
-func standStillAt(s step) trouble {
+// standStillAt stops the holder, by SIGSTOP, with a request in hand. It wakes up after a time; unless that is too short for it, others have ended its
+// hold and gone on by then.
+func standStillAt(s step, d time.Duration) trouble {
 	return func(w *world, holder *process, others []*process) {
 		ask := w.connect(holder)
 		holder.stopAt(s)
 		stop := w.work(others...)
 		defer stop()
-		w.witness.more()
+		if time.Sleep(d); d >= time.Second {
+			w.witness.more()
+		}
 		answered := ask()
-		time.Sleep(rand.N(time.Second))
+		time.Sleep(rand.N(d / 10))
 		require.NoError(w.t, holder.child.Thaw())
 		answered()
 	}

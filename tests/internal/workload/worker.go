@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -32,32 +33,43 @@ const counterKey = "/counter"
 func patienceOfHasty() time.Duration { return time.Millisecond << rand.N(9) }
 
 // Work starts workers, which end with the run or the client.
-func (c *Client) Work(l Load) {
+func (c *Client) Work(l Load) { c.Burst(l) }
+
+// Burst is Work until pause is called, which waits for the requests under way.
+func (c *Client) Burst(l Load) (pause func()) {
+	working, stop := context.WithCancel(c.resting)
+	var these sync.WaitGroup
+	start := func(pace time.Duration, request func(ctx context.Context)) {
+		these.Go(func() { c.loop(working, pace, request) })
+	}
 	for _, g := range l.Groups {
-		c.workers.Go(func() { c.loop(l.Pace, func(ctx context.Context) { c.one(ctx, l, g) }) })
+		start(l.Pace, func(ctx context.Context) { c.one(ctx, l, g) })
 	}
 	for range l.Tellers {
-		c.workers.Go(func() {
-			c.loop(l.Pace, func(ctx context.Context) { _, _ = c.Transfer(ctx, l.Bank.some(2+rand.N(2))...) })
-		})
+		start(l.Pace, func(ctx context.Context) { _, _ = c.Transfer(ctx, l.Bank.some(2+rand.N(2))...) })
 	}
 	if l.Lists {
-		c.workers.Go(func() { c.loop(4*l.Pace, c.list) })
+		start(4*l.Pace, c.list)
 	}
 	if l.Shapes {
-		c.workers.Go(func() { c.loop(2*l.Pace, func(ctx context.Context) { c.listShape(ctx, l) }) })
+		start(2*l.Pace, func(ctx context.Context) { c.listShape(ctx, l) })
 	}
 	if l.Listens {
-		c.workers.Go(func() { c.loop(4*l.Pace, func(ctx context.Context) { c.listen(ctx, l) }) })
+		start(4*l.Pace, func(ctx context.Context) { c.listen(ctx, l) })
+	}
+	c.workers.Go(these.Wait)
+	return func() {
+		stop()
+		these.Wait()
 	}
 }
 
-func (c *Client) loop(pace time.Duration, request func(ctx context.Context)) {
-	for c.resting.Err() == nil {
-		request(c.ctx)
+func (c *Client) loop(working context.Context, pace time.Duration, request func(ctx context.Context)) {
+	for working.Err() == nil {
+		request(c.ctx) //nolint:contextcheck // what has begun is finished
 		select {
 		case <-time.After(rand.N(2*pace + 1)):
-		case <-c.resting.Done():
+		case <-working.Done():
 		}
 	}
 }
@@ -162,7 +174,7 @@ func (c *Client) listen(ctx context.Context, l Load) {
 func (c *Client) Count(group string, workers int, pace time.Duration) {
 	for range workers {
 		c.workers.Go(func() {
-			c.loop(pace, func(ctx context.Context) { _ = c.Increment(ctx, strings.TrimSuffix(group, "/")+counterKey) })
+			c.loop(c.resting, pace, func(ctx context.Context) { _ = c.Increment(ctx, strings.TrimSuffix(group, "/")+counterKey) })
 		})
 	}
 }
@@ -183,7 +195,7 @@ func Number(value []byte) int64 {
 // Probe starts a worker that only puts and reads one key, in turn.
 func (c *Client) Probe(key string, pace time.Duration) {
 	c.workers.Go(func() {
-		c.loop(pace, func(ctx context.Context) {
+		c.loop(c.resting, pace, func(ctx context.Context) {
 			_, _ = c.Put(ctx, key)
 			_, _ = c.Get(ctx, key)
 		})
