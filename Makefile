@@ -30,7 +30,7 @@ endif
 	go test -count=1 -p $(P) -timeout $(TIMEOUT) ./sim/...
 
 .PHONY: canary
-canary: ## the tests on real servers with Config.Canary in every process, and how often the clock was held in each suite
+canary: ## eight suites on real servers with Config.Canary in every process, and how often the clock was held in each suite
 	@METAETCDTEST_CANARY=1 go test -v -count=1 -p $(P) -timeout $(TIMEOUT) \
 		$(addprefix ./tests/,faults client conformance hands integration linearizability recipes kubernetes) 2>&1 | awk ' \
 		/holds of the clock: / { n += $$NF; all += $$NF } /--- FAIL|canary: / { print } /^FAIL/ { failed = 1 } \

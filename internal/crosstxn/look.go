@@ -44,7 +44,7 @@ func (x *passage) read(ctx context.Context, locked []*translate.Locked) error {
 			believed, _ := x.known(s)
 			rd, err := m.ReadKeys(once, s.Keys, true)
 			if err != nil {
-				if ctx.Err() == nil && !commit.Definite(err) {
+				if reading.Err() == nil && !commit.Definite(err) { // else it was not this member that failed
 					m.NoteAway()
 					x.o.leave()
 				}
@@ -64,7 +64,9 @@ func (x *passage) read(ctx context.Context, locked []*translate.Locked) error {
 // blame tells the canary of keys that were not as the process believed, unless somebody had ended the occupation by then.
 func (x *passage) blame(ctx context.Context, s *translate.Share, believed []translate.State, rd *member.Reading) {
 	for i, st := range believed {
-		if x.r.cfg.Canary == nil || st.NativeMod == rd.States[i].NativeMod {
+		was, is := member.Cached(st, rd.Rev), member.Cached(rd.States[i], rd.Rev)
+		was.Version = max(was.Version, is.Version) // a blind put leaves a lower bound
+		if x.r.cfg.Canary == nil || was == is {
 			continue
 		}
 		g, err := x.r.cfg.Members[s.Member].Glance(ctx, s.Keys[i], x.r.cfg.Ring.Slot(s.Keys[i]))

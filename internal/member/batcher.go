@@ -10,7 +10,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/request"
 	"github.com/metaetcd/metaetcd/internal/share"
-	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
 const (
@@ -68,9 +67,7 @@ func (m *Member) ReadPresent(ctx context.Context, req *pb.RangeRequest) (*pb.Ran
 func (m *Member) RangeNow(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	ctx, cancel := m.Life.Within(ctx)
 	defer cancel()
-	resp, err := m.KV.Range(ctx, req)
-	m.Seen(m.Index, "range", err)
-	return resp, wire.Name(m.Name, err)
+	return m.rangeNow(ctx, req)
 }
 
 // pointsAt reads several keys by one transaction. etcd answers one of which all ranges are serializable off a server that may lag.

@@ -266,14 +266,15 @@ func TestASharedRequestIsBounded(t *testing.T) {
 
 func TestReadKeys(t *testing.T) {
 	s := created(t)
-	var sent []*pb.TxnRequest
+	var sent []bool // of each request: it is linearizable
 	server := s.Client(nil)
 	m := open(t, funcs{
 		get: func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+			sent = append(sent, !req.Serializable)
 			return server.Range(ctx, req)
 		},
 		txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-			sent = append(sent, req)
+			sent = append(sent, !serializable(req))
 			return server.Txn(ctx, req)
 		},
 	})
@@ -288,10 +289,7 @@ func TestReadKeys(t *testing.T) {
 			rd, err := m.ReadKeys(t.Context(), ks, linearizable)
 			require.NoError(t, err)
 			require.Equal(t, s.Revision(), rd.Rev)
-			require.Equal(t, linearizable || len(keys) > 1, len(sent) == 1)
-			if len(sent) == 1 {
-				require.Equal(t, !linearizable, sent[0].Success[0].GetRequestRange().Serializable)
-			}
+			require.Equal(t, []bool{linearizable}, sent)
 			for _, k := range keys {
 				st, rev, read := rd.State([]byte(k))
 				require.True(t, read)
@@ -325,5 +323,17 @@ func TestStatesOfManyKeys(t *testing.T) {
 		}
 		_, _, read := rd.State([]byte("other"))
 		require.False(t, read)
+	}
+}
+
+// Only a linearizable answer shows that a member has gone back: any other may be of a server that lags.
+func TestReadKeysNoticesAMemberThatWentBack(t *testing.T) {
+	s := created(t)
+	m := open(t, s.Client(nil))
+	m.NoteShown(s.Revision() + 1)
+	for _, linearizable := range []bool{false, true} {
+		_, err := m.ReadKeys(t.Context(), [][]byte{[]byte("k")}, linearizable)
+		require.NoError(t, err)
+		require.Equal(t, linearizable, m.WentBack())
 	}
 }

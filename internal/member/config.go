@@ -18,6 +18,7 @@ type Member struct {
 	Config
 
 	points, present *points
+	states          *points // as present, for writes: they may hold locks, and do not queue behind users' gets
 	glances         *glances
 
 	away     atomic.Bool // see NoteAway
@@ -59,7 +60,7 @@ type Config struct {
 // New returns a member to which nothing has been sent yet. It starts nothing.
 func New(cfg Config) *Member {
 	m := &Member{Config: cfg, stream: newPresence(cfg.Name, cfg.AwayTimeout)}
-	m.points, m.present, m.glances = m.newPoints(), m.newPresent(), m.newGlances()
+	m.points, m.present, m.states, m.glances = m.newPoints(), m.newPresent(), m.newPresent(), m.newGlances()
 	return m
 }
 

@@ -88,15 +88,22 @@ func (m *Member) RangesAt(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.R
 
 // Revision returns the member's present revision, linearizably. It ends with ctx alone, as Send does.
 func (m *Member) Revision(ctx context.Context) (int64, error) {
+	resp, err := m.rangeNow(ctx, &pb.RangeRequest{Key: []byte(record.KeyTopology), CountOnly: true})
+	return resp.GetHeader().GetRevision(), err
+}
+
+// rangeNow reads linearizably, and takes note of where the member is.
+func (m *Member) rangeNow(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	newest := m.newest.Load()
-	resp, err := m.KV.Range(ctx, &pb.RangeRequest{Key: []byte(record.KeyTopology), CountOnly: true})
+	req.Serializable = false
+	resp, err := m.KV.Range(ctx, req)
 	m.Seen(m.Index, "range", err)
 	if err != nil {
-		return 0, wire.Name(m.Name, err)
+		return nil, wire.Name(m.Name, err)
 	}
-	m.Reached(m.Index, resp.Header.Revision)
-	m.look(newest, resp.Header.Revision)
-	return resp.Header.Revision, nil
+	m.Reached(m.Index, resp.Header.GetRevision())
+	m.look(newest, resp.Header.GetRevision())
+	return resp, nil
 }
 
 // TellsProgress reports whether the progress of its watches can be relied on: its servers are new enough, and say so.

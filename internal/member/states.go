@@ -54,7 +54,7 @@ func (m *Member) ReadKeys(ctx context.Context, keys [][]byte, linearizable bool)
 	if len(keys) == 1 { // it may share a request
 		read := m.ReadPoint
 		if linearizable {
-			read = m.ReadPresent
+			read = m.states.Do
 		}
 		resp, err := read(ctx, &pb.RangeRequest{Key: keys[0]})
 		if err != nil {

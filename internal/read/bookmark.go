@@ -1,6 +1,7 @@
 package read
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -27,6 +28,7 @@ type page struct {
 
 // bookmark is where a list stands, with what its members have shown beyond that.
 type bookmark struct {
+	next   page
 	pieces *snapshot.Pieces
 	snaps  []mergedlog.MemberSnapshot
 	expiry *time.Timer
@@ -35,32 +37,35 @@ type bookmark struct {
 // bookmarks let a page go on where the one before has ended. Without one, it reads again what that one had read too much, and has every member
 // count the rest of the range. The zero value has none. Safe for concurrent use.
 type bookmarks struct {
-	mu sync.Mutex
-	at map[page]bookmark
+	mu  sync.Mutex
+	all []bookmark // the oldest first
 }
 
-// leave keeps a bookmark for a while, if there is room.
-func (bs *bookmarks) leave(next page, b bookmark) {
+// leave keeps a bookmark for a while, if need be in the place of the oldest: that list has most likely been given up.
+func (bs *bookmarks) leave(b bookmark) {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
-	if _, there := bs.at[next]; there || len(bs.at) == maxBookmarks {
-		return
+	if len(bs.all) == maxBookmarks {
+		bs.removeLocked(0)
 	}
-	if bs.at == nil {
-		bs.at = map[page]bookmark{}
-	}
+	next := b.next
 	b.expiry = time.AfterFunc(bookmarkTTL, func() { bs.take(next) })
-	bs.at[next] = b
+	bs.all = append(bs.all, b)
 }
 
 // take removes a bookmark, which is the caller's from then on.
-func (bs *bookmarks) take(p page) (bookmark, bool) {
+func (bs *bookmarks) take(p page) (_ bookmark, found bool) {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
-	b, found := bs.at[p]
-	if found {
-		b.expiry.Stop()
-		delete(bs.at, p)
+	if i := slices.IndexFunc(bs.all, func(b bookmark) bool { return b.next == p }); i >= 0 {
+		return bs.removeLocked(i), true
 	}
-	return b, found
+	return bookmark{}, false
+}
+
+func (bs *bookmarks) removeLocked(i int) bookmark {
+	b := bs.all[i]
+	b.expiry.Stop()
+	bs.all = slices.Delete(bs.all, i, i+1)
+	return b
 }

@@ -170,7 +170,7 @@ func (s *stream) pieces(ctx context.Context, f *feed.Feed, end []byte, members [
 			s.next = append(bytes.Clone(kvs[len(kvs)-1].Key), 0)
 		}
 		if resp.More && sent >= large {
-			s.reader.bookmarks.leave(s.rest(b, end), bookmark{pieces: p, snaps: b.snaps})
+			s.reader.bookmarks.leave(bookmark{next: s.rest(b, end), pieces: p, snaps: b.snaps})
 		}
 		// In this process what was sent is the receiver's.
 		if err := s.send(resp); err != nil || last {

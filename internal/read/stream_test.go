@@ -2,6 +2,7 @@ package read
 
 import (
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 )
@@ -36,4 +37,18 @@ func TestSizes(t *testing.T) {
 	require.EqualValues(t, mostFirst, s.first(keys))
 	require.Equal(t, 2*chunkBytes, s.learn(pods, large, 2*chunkBytes*large))
 	require.EqualValues(t, 1, s.first(pods))
+}
+
+func TestTheOldestBookmarkMakesRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var bs bookmarks
+		for at := range int64(maxBookmarks + 1) {
+			bs.leave(bookmark{next: page{at: at}})
+		}
+		for at := range int64(maxBookmarks + 1) {
+			_, found := bs.take(page{at: at})
+			require.Equal(t, at > 0, found)
+		}
+		require.Empty(t, bs.all)
+	})
 }

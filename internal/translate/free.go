@@ -61,16 +61,12 @@ func (x *Cross) DecideFree(run *Run, id record.TxnID, stamp, epoch, closed int64
 	g.index = index
 	for _, k := range parts[0].share.Keys { // nobody can have changed them; it is noticed if somebody has
 		st := x.State(k)
-		spare, from := sole.knows(st), len(g.Txn.Compare)
-		if spare && !sole.Canary && st.KV.GetModRevision() < stamp {
+		if sole.knows(st) && st.KV.GetModRevision() < stamp {
 			continue
 		}
 		var err error
 		if g.Txn.Compare, err = x.plan.pin(g.Txn.Compare, k, st, stamp, record.Number(stamp)); err != nil {
 			return nil, err
-		}
-		if spare {
-			g.Spare = append(g.Spare, g.Txn.Compare[from:]...)
 		}
 	}
 	if len(parts) == 1 {

@@ -27,18 +27,14 @@ func (s *Sole) guard(cs []*pb.Compare) []*pb.Compare {
 	return append(cs, request.ModIs([]byte(record.KeyManifest), s.Last))
 }
 
-// Probe builds a read that succeeds while nobody else has written; then Refuses tells whether a spare guard does not hold. beside: other
-// operations of the guard's batch have landed, in Last. They may have set slot clocks, so for the guard of one of these there is no probe: nil.
-func (s *Sole) Probe(guard *pb.Compare, beside bool) *pb.TxnRequest {
-	if beside && record.KindOf(guard.Key) != record.User {
-		return nil
-	}
-	return &pb.TxnRequest{Compare: s.guard(nil), Success: []*pb.RequestOp{request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{guard}})}}
+// Probe builds a request that tries guards, and changes nothing.
+func (s *Sole) Probe(guards []*pb.Compare) *pb.TxnRequest {
+	return &pb.TxnRequest{Compare: s.guard(nil), Success: []*pb.RequestOp{request.Txn(&pb.TxnRequest{Compare: guards})}}
 }
 
-// Refuses reads the answer to a probe that has succeeded.
+// Refuses reports whether the answer to Probe says that some guard does not hold, though nobody else has written.
 func Refuses(resp *pb.TxnResponse) bool {
-	return len(resp.Responses) == 1 && !resp.Responses[0].GetResponseTxn().GetSucceeded()
+	return resp.Succeeded && len(resp.Responses) == 1 && !resp.Responses[0].GetResponseTxn().GetSucceeded()
 }
 
 // whoseLast reads which revision has put the manifest last, before the batch does.

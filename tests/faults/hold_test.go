@@ -12,13 +12,20 @@ import (
 )
 
 // TestTheHolderNeedsNoCoordinator: with the coordinator down, the process that holds the clock puts, gets, lists, watches and makes transactions
-// across members. Keys are attached to leases that there are. Grants and renewals wait for the coordinator.
+// across members. Keys are attached to leases that there are. Grants, renewals and revocations wait for the coordinator, and in a long run the
+// outage outlasts a lease's TTL without ending it.
 func TestTheHolderNeedsNoCoordinator(t *testing.T) {
 	b := newBench(t, 1)
 	p, c := b.processes[0], b.cluster.Coordinator
 	ctx, cancel := context.WithTimeout(t.Context(), workload.Patience)
 	defer cancel()
-	lease, err := p.meta.Grant(ctx, 3600)
+	ttl, outage := int64(3600), time.Duration(0)
+	if long() {
+		ttl, outage = 10, 15*time.Second
+	}
+	lease, err := p.meta.Grant(ctx, ttl)
+	require.NoError(t, err)
+	spare, err := p.meta.Grant(ctx, ttl)
 	require.NoError(t, err)
 	p.Work(b.load())
 	holds := func() bool { return p.metric("metaetcd_clock_held") == 1 }
@@ -31,32 +38,28 @@ func TestTheHolderNeedsNoCoordinator(t *testing.T) {
 	}
 
 	key, other := b.groups[0][0]+"held", b.groups[1][0]+"held"
-	events := p.meta.Watch(ctx, key)
-	rev, err := p.Put(ctx, key)
-	require.NoError(t, err)
-	require.Equal(t, rev, (<-events).Events[0].Kv.ModRevision)
 	require.NoError(t, p.PutBoth(ctx, key, other))
-	require.NoError(t, p.List(ctx, 0))
+	b.writesAgain()
+	b.finish() // which puts, lists and watches, from the past too
 
-	leased := &workload.Write{Client: p.Name, Effects: []workload.Effect{{Key: key, Value: b.run.Value(p.Name)}}}
-	resp, err := p.meta.Put(ctx, key, leased.Effects[0].Value, clientv3.WithLease(lease.ID))
+	_, err = p.meta.Put(ctx, key, "leased", clientv3.WithLease(lease.ID))
 	require.NoError(t, err)
-	leased.Rev = resp.Header.Revision
-	b.run.Record(leased)
 	for _, waits := range []func(ctx context.Context) error{
 		func(ctx context.Context) error { _, err := p.meta.Grant(ctx, 60); return err },
 		func(ctx context.Context) error { _, err := p.meta.KeepAliveOnce(ctx, lease.ID); return err },
+		func(ctx context.Context) error { _, err := p.meta.Revoke(ctx, spare.ID); return err },
 	} {
-		soon, cancel := context.WithTimeout(ctx, time.Second)
+		soon, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 		require.ErrorIs(t, waits(soon), context.DeadlineExceeded)
 		cancel()
 	}
-	kv, err := p.Get(ctx, key)
+	time.Sleep(outage)
+	resp, err := p.meta.Get(ctx, key)
 	require.NoError(t, err)
-	require.EqualValues(t, lease.ID, kv.Lease)
+	require.Len(t, resp.Kvs, 1)
+	require.EqualValues(t, lease.ID, resp.Kvs[0].Lease)
 
 	c.Start()
 	_, err = p.meta.KeepAliveOnce(ctx, lease.ID)
 	require.NoError(t, err)
-	b.finish()
 }

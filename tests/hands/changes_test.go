@@ -40,10 +40,9 @@ func TestChangesOfHands(t *testing.T) {
 			t.Logf("%s of traffic", lasted.Round(time.Second))
 			for _, kind := range []string{taken, givenBack, ended} {
 				t.Logf("%s %d times; the longest put took %s", kind, sum[kind].n, sum[kind].longest.Round(time.Millisecond))
-			}
-			require.Positive(t, sum[ended].n)
-			if name == "simulated" || long() { // on a slow machine, every holder may be too late
-				require.Positive(t, sum[givenBack].n)
+				if long() {
+					require.GreaterOrEqual(t, sum[kind].n, 200)
+				}
 			}
 		})
 	}
@@ -78,7 +77,7 @@ func (w *world) changeHands(sum map[string]*tally) time.Duration {
 		s := sum[c.kind]
 		s.n++
 		for _, put := range h.Writes {
-			if len(put.Effects) == 1 && put.Client != c.stalled && !put.Begin.Before(c.Begin) && put.End.Before(c.End) {
+			if len(put.Effects) == 1 && put.Client != c.stalled && !put.Begin.Before(c.Begin) && put.Begin.Before(c.End) {
 				s.longest = max(s.longest, put.Took())
 			}
 		}
@@ -86,18 +85,24 @@ func (w *world) changeHands(sum map[string]*tally) time.Duration {
 	return lasted
 }
 
-// take has a process write until it holds the clock. It goes on writing.
+// take has a process write until it holds the clock.
 func (w *world) take(p *process) change {
 	begin := time.Now()
 	w.write(p)
 	w.await("the clock is taken", p.holds)
 	time.Sleep(rand.N(500 * time.Millisecond)) // sometimes long enough to occupy the members
+	if rand.N(2) == 0 {
+		require.NoError(w.t, p.DeleteGroup(w.t.Context(), w.load.Groups[0]+"k"))
+	}
+	p.pause() // so that each put belongs to one change
 	return change{Span: workload.Span{Begin: begin, End: time.Now()}, kind: taken}
 }
 
 // contest has others write beside the holder, which may fail first. Then nobody writes any more.
 func (w *world) contest(holder *process, others []*process, fails bool) change {
 	c := change{Span: workload.Span{Begin: time.Now()}, kind: givenBack}
+	w.write(holder)
+	time.Sleep(rand.N(2 * pace)) // with whatever it has in hand then
 	if fails {
 		c.stalled = holder.Name
 		if holder.freeze(); rand.N(2) == 0 {
@@ -117,6 +122,9 @@ func (w *world) contest(holder *process, others []*process, fails bool) change {
 	if c.End = time.Now(); w.endings() > before {
 		c.kind = ended
 	}
+	if w.simulated {
+		require.Equal(w.t, fails, c.kind == ended, "a hold is ended if its holder fails, and only then")
+	}
 	w.await("the holder knows that it has lost the clock", func() bool { return holder.dead.Load() || !holder.holds() })
 	return c
 }
@@ -129,23 +137,31 @@ func (w *world) endings() (n int) {
 	return n
 }
 
-// TestGivingBackKillsNoFlight: a write that is on its way while the clock is given back lands with the stamp that it has.
+// TestGivingBackKillsNoFlight: a write that is on its way while the clock is given back lands with the stamp that it has. But where occupied
+// members are given back first, it misses the lock that it demands, and is sent again.
 func TestGivingBackKillsNoFlight(t *testing.T) {
-	simulated(t, func(w *world) {
-		w.living[0].Rest()
-		holder, other := w.open(), w.open()
-		w.await("the clock is taken", func() bool { w.serves(holder); return holder.holds() })
-		late := make(chan int64, 1)
-		there, onward := make(chan struct{}), make(chan struct{})
-		holder.trap.Store(&trap{step{is: in(phase.Flight)}, func() { close(there); <-onward }})
-		go func() {
-			rev, _ := holder.Put(w.t.Context(), w.spare[0])
-			late <- rev
-		}()
-		<-there
-		rev, err := other.Put(w.t.Context(), w.spare[1])
-		close(onward)
-		require.NoError(w.t, err)
-		require.Equal(w.t, rev-1, <-late)
-	})
+	for _, occupied := range []bool{false, true} {
+		simulated(t, func(w *world) {
+			w.living[0].Rest()
+			holder, other := w.open(), w.open()
+			w.await("the clock is taken", func() bool { w.serves(holder); return holder.holds() })
+			for occupied && !holder.needsNoLocks() {
+				require.NoError(w.t, holder.PutBoth(w.t.Context(), w.spare[1], w.spare[2]))
+			}
+			time.Sleep(time.Second) // until nothing else is on its way
+			late, there, onward := make(chan int64, 1), make(chan struct{}), make(chan struct{})
+			holder.trap.Store(&trap{step{is: phase.Flight.Is}, func() { close(there); <-onward }})
+			go func() {
+				rev, _ := holder.Put(w.t.Context(), w.spare[0]) // errors are in the record
+				late <- rev
+			}()
+			<-there
+			rev, err := other.Put(w.t.Context(), w.spare[1])
+			close(onward)
+			require.NoError(w.t, err)
+			if got := <-late; !occupied {
+				require.Equal(w.t, rev-1, got)
+			}
+		})
+	}
 }

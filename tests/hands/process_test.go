@@ -10,8 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -30,7 +28,7 @@ type process struct {
 
 // step is a moment in what a process does: a request is about to be sent, or was carried out and the process has not heard of it.
 type step struct {
-	is    func(req proto.Message) bool
+	is    func(req any) bool
 	after bool
 }
 
@@ -110,37 +108,20 @@ func (p *process) holds() bool {
 
 func (p *process) needsNoLocks() bool { return p.count("unlocked_transactions") > 0 }
 
-// has recognises transactions by one of their operations.
-func has(is func(op *pb.RequestOp) bool) func(proto.Message) bool {
-	return func(req proto.Message) bool {
-		txn, _ := req.(*pb.TxnRequest)
-		return slices.ContainsFunc(phase.Operations(txn.GetSuccess()), is)
-	}
-}
-
 // puts recognises requests by the end of a record's name, and something in its value.
-func puts(name, value string) func(proto.Message) bool {
-	return has(func(op *pb.RequestOp) bool {
-		put := op.GetRequestPut()
-		return strings.HasSuffix(string(put.GetKey()), name) && strings.Contains(string(put.GetValue()), value)
-	})
-}
-
-func in(p phase.Phase) func(proto.Message) bool {
-	return func(req proto.Message) bool { return phase.Of(req) == p }
-}
-
-// bringsPart recognises the flights that parts of decided transactions travel with.
-var bringsPart = has(func(op *pb.RequestOp) bool {
-	if string(op.GetRequestPut().GetKey()) != record.KeyManifest {
-		return false
+func puts(name, value string) func(req any) bool {
+	return func(req any) bool {
+		txn, _ := req.(*pb.TxnRequest)
+		return slices.ContainsFunc(phase.Operations(txn.GetSuccess()), func(op *pb.RequestOp) bool {
+			put := op.GetRequestPut()
+			return strings.HasSuffix(string(put.GetKey()), name) && strings.Contains(string(put.GetValue()), value)
+		})
 	}
-	entries, _ := manifest.Decode(op.GetRequestPut().Value)
-	return slices.ContainsFunc(entries, func(e manifest.Entry) bool { return e.Part.Index > 0 })
-})
+}
 
-// around calls f with the steps before and after each kind of request.
-func around(name string, is func(proto.Message) bool, f func(name string, s step)) {
-	f("before "+name, step{is, false})
-	f("after "+name, step{is, true})
+// around calls f with some of the steps before and after a kind of request.
+func around(name string, is func(req any) bool, f func(name string, s step)) {
+	for _, when := range some("before ", "after ") {
+		f(when+name, step{is, when == "after "})
+	}
 }

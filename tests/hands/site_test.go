@@ -26,6 +26,9 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func long() bool { return os.Getenv("METAETCD_LONG") != "" }
 
+// canary reports whether the next process is one.
+func canary() bool { return rand.N(2) == 0 || os.Getenv("METAETCDTEST_CANARY") != "" }
+
 const (
 	members = 3
 	slots   = 64
@@ -35,6 +38,7 @@ const (
 type site struct {
 	coordinator node
 	members     []node
+	simulated   bool // nothing is late because the machine is slow
 	// open starts a process all of whose requests pass via.
 	open func(via etcdfake.Interceptor, metrics prometheus.Registerer) (_ workload.Store, end func())
 }
@@ -72,7 +76,7 @@ func embedded(t *testing.T, scenario func(w *world)) {
 	s.open = func(via etcdfake.Interceptor, metrics prometheus.Registerer) (workload.Store, func()) {
 		next = via
 		cfg := c.Config()
-		next, cfg.Metrics = nil, metrics
+		next, cfg.Metrics, cfg.Canary = nil, metrics, canary()
 		ctx, cancel := context.WithTimeout(t.Context(), workload.Patience)
 		defer cancel()
 		cli, err := metaetcd.New(ctx, cfg)
@@ -94,17 +98,17 @@ func through(via etcdfake.Interceptor) grpc.DialOption {
 func simulated(t *testing.T, scenario func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := fakemeta.New(t, members)
-		s := site{coordinator: fakeNode{c.Coordinator, "coordinator"}}
+		s := site{coordinator: fakeNode{c.Coordinator, "coordinator"}, simulated: true}
 		for i, m := range c.Members {
 			s.members = append(s.members, fakeNode{m, fakemeta.Name(i)})
 		}
-		c.Slots, c.Canary = slots, rand.N(2) == 0
+		c.Slots = slots
 		s.open = func(via etcdfake.Interceptor, metrics prometheus.Registerer) (workload.Store, func()) {
 			g, net := &fakemeta.Gate{}, etcdfake.Faults{MaxDelay: time.Millisecond}.Interceptor()
 			g.Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				return via(ctx, req, func() (proto.Message, error) { return net(ctx, req, do) })
 			})
-			c.Canary = !c.Canary // every second one, as in metaetcdtest
+			c.Canary = canary()
 			e := c.OpenCounted(g, metrics)
 			return storeOf(e), e.Close
 		}

@@ -6,18 +6,17 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
+	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
 // TestTheHolderFailsAtEveryStep: a holder whose transactions need no locks is killed, or stands still and goes on, with something in hand,
 // while another process wants to write.
 func TestTheHolderFailsAtEveryStep(t *testing.T) {
-	for name, is := range map[string]func(proto.Message) bool{
-		"occupying": puts(record.KeyLock, ""), "a read": in(phase.Read), "a write": in(phase.Flight),
-		"a decision": in(phase.Decide), "a part": bringsPart, "tidying": in(phase.Tidy),
+	for name, is := range map[string]func(req any) bool{
+		"occupying": puts(record.KeyLock, ""), "a read": phase.Get.Is, "a write": phase.Flight.Is,
+		"a decision": phase.Decide.Is, "a part": phase.Ride.Is, "tidying": phase.Tidy.Is,
 	} {
 		occupied := name != "occupying"
 		around(name, is, func(name string, s step) {
@@ -52,8 +51,11 @@ func (w *world) failAt(s step, occupied bool, still time.Duration) {
 		w.kill(holder)
 	}
 	time.Sleep(still)
-	if still > time.Second {
+	if still >= time.Second {
 		w.serves(other)
+		holder.Count(w.load.Groups[0], 1, pace) // it is asked before it wakes
+		holder.Work(workload.Load{Lists: true, Pace: pace})
+		time.Sleep(pace)
 	}
 	w.goOn()
 }
@@ -87,6 +89,7 @@ func holding(w *world, holder, _ *process, s step) *process {
 
 func wanting(w *world, holder, other *process, s step) *process {
 	w.take(holder)
+	w.write(holder)
 	return taking(w, other, nil, s)
 }
 
@@ -100,7 +103,7 @@ func givingBack(w *world, holder, other *process, s step) *process {
 }
 
 func ending(w *world, holder, other *process, s step) *process {
-	holding(w, holder, nil, step{in(phase.Decide), true})
+	holding(w, holder, nil, step{phase.Decide.Is, true})
 	return taking(w, other, nil, s)
 }
 
@@ -151,11 +154,11 @@ func away(n node, first, last func()) {
 func TestServersFailAtEveryStep(t *testing.T) {
 	for name, tt := range map[string]struct {
 		moment moment
-		is     func(proto.Message) bool
+		is     func(req any) bool
 	}{
 		"taking":      {taking, puts("/hand", `"held":true`)},
-		"a decision":  {holding, in(phase.Decide)},
-		"a part":      {holding, bringsPart},
+		"a decision":  {holding, phase.Decide.Is},
+		"a part":      {holding, phase.Ride.Is},
 		"wanting":     {wanting, puts("/wanted", "")},
 		"vacating":    {givingBack, puts(record.KeyLock, "")},
 		"giving back": {givingBack, puts("/hand", `"held":false`)},

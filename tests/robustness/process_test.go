@@ -148,6 +148,7 @@ func (p *process) clock() (c clock) {
 func (p *process) stopAt(s step) {
 	p.t.Helper()
 	p.ask("stop?"+s.query(), nil)
+	require.NoError(p.t, p.child.Freeze())
 }
 
 func (p *process) ask(what string, answer any) {

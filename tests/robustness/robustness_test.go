@@ -32,7 +32,8 @@ var futureRev = mvcc.ErrFutureRev.Error()
 // TestRobustness: processes take the clock, and meanwhile something happens to them or to the clusters. What clients were told is what one
 // etcd could have told them.
 func TestRobustness(t *testing.T) {
-	onOne, across := []phase.Phase{phase.Read, phase.Flight}, []phase.Phase{phase.Read, phase.Flight, phase.Lock, phase.Decide, phase.Part, phase.Tidy}
+	onOne := []phase.Phase{phase.Get, phase.Flight}
+	across := []phase.Phase{phase.Get, phase.Flight, phase.Lock, phase.Decide, phase.Part, phase.Ride, phase.Tidy}
 	for name, tt := range map[string]struct {
 		traffic traffic.Traffic
 		prefix  string        // of its keys
@@ -45,12 +46,24 @@ func TestRobustness(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			steps := stepsOf(tt.phases...)
 			rand.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
+			stalls := []time.Duration{time.Second, 100 * time.Millisecond, 10 * time.Second}
 			if !long() {
-				steps = steps[:atOnce]
+				steps, stalls = steps[:atOnce], stalls[:1]
 			}
+			undecided := 0
 			for some := range slices.Chunk(steps, atOnce) {
-				t.Run("", func(t *testing.T) { run(t, tt.traffic, tt.prefix, some) })
+				for _, d := range stalls {
+					t.Run(d.String(), func(t *testing.T) {
+						defer func() {
+							if t.Skipped() {
+								undecided++
+							}
+						}()
+						run(t, tt.traffic, tt.prefix, some, d)
+					})
+				}
 			}
+			require.LessOrEqual(t, undecided, len(steps)/atOnce, "runs that the model could not decide")
 		})
 	}
 }
@@ -70,7 +83,7 @@ type world struct {
 	params    traffic.RunTrafficLoopParam
 }
 
-func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step) {
+func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step, stall time.Duration) {
 	w := &world{t: t, traffic: tf, prefix: prefix, cluster: metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())}
 	w.witness = look(t, w.cluster.Client(t))
 	for range 3 {
@@ -87,10 +100,7 @@ func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step) {
 
 	all := slices.Clone(troubles)
 	for _, s := range steps {
-		all = append(all, standStillAt(s, time.Second))
-		if long() {
-			all = append(all, standStillAt(s, 100*time.Millisecond), standStillAt(s, 10*time.Second))
-		}
+		all = append(all, standStillAt(s, stall))
 	}
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for _, trouble := range all {

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"os/signal"
 	"strconv"
 	"sync/atomic"
 	"syscall"
@@ -46,21 +47,20 @@ type stop struct {
 }
 
 func (s *stepper) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	p := phase.Of(req)
-	s.pass(step{p, false})
+	s.pass(req, false)
 	err := invoke(ctx, method, req, reply, cc, opts...)
-	s.pass(step{p, true})
+	s.pass(req, true)
 	return err
 }
 
-func (s *stepper) pass(at step) {
-	if next := s.next.Load(); next != nil && next.at == at && s.next.CompareAndSwap(next, nil) {
+func (s *stepper) pass(req any, after bool) {
+	if next := s.next.Load(); next != nil && next.at.after == after && next.at.phase.Is(req) && s.next.CompareAndSwap(next, nil) {
 		close(next.reached)
 		<-next.end
 	}
 }
 
-// stop is asked to stop the process. It answers when the step has come, and then stops everything, itself included, by SIGSTOP.
+// stop answers when a step has come, and holds its request there until the process has been stopped and goes on.
 func (s *stepper) stop(w http.ResponseWriter, r *http.Request) {
 	at, err := stepOf(r.URL.Query())
 	if err != nil {
@@ -76,8 +76,11 @@ func (s *stepper) stop(w http.ResponseWriter, r *http.Request) {
 		s.next.CompareAndSwap(next, nil)
 		return
 	}
+	thawed := make(chan os.Signal, 1)
+	signal.Notify(thawed, syscall.SIGCONT)
+	defer signal.Stop(thawed)
 	w.Header().Set("Content-Length", "0")
 	w.WriteHeader(http.StatusOK)
 	_ = http.NewResponseController(w).Flush()
-	_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
+	<-thawed
 }
