@@ -100,6 +100,7 @@ func TestRulesAreNeeded(t *testing.T) {
 
 		// Members that one process occupies.
 		"oOthers": "",
+		"oSole":   "",
 		"oOnce":   "",
 		"oBusy":   "replay",
 		"oExact":  "replay",

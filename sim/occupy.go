@@ -41,6 +41,7 @@ type Passage struct {
 	d    *Decision // as it was sent; nil: it was not
 	done bool      // it is decided
 	left []Share   // where it still has something to land
+	knew []Sole    // by member, when the decision was sent
 	free int       // members where others may have its slots, as bits
 }
 
@@ -296,11 +297,13 @@ func (t *Task) decideFree(op *Op, shs []Share, x *Passage) (landed, idle bool) {
 		w.ids++
 		d := &Decision{id: w.ids, epoch: epoch, W: p.W, shares: shs, ops: []*Op{op}, stamps: []int64{T}, pinned: true, occ: o.id}
 		for k := range w.on(prim.id, keysOf(op.keys()...)).each {
-			d.pins = append(d.pins, Pin{key: k, n: st[k].nmod})
+			if w.relies == 0 { // nobody can have changed it
+				d.pins = append(d.pins, Pin{key: k, n: st[k].nmod})
+			}
 		}
 		evs, ans := op.try(st, T)
 		d.parts = w.split(evs, shs)
-		x.d = d
+		x.d, x.knew = d, slices.Clone(p.soles)
 		r, got := t.askOf(prim, "decide free", func() any { return w.decide(prim, epoch, d) })
 		switch {
 		case !got:
@@ -368,7 +371,7 @@ func (t *Task) landParts(o *Occupation, x *Passage) {
 		sh := x.left[w.rng.Intn(len(x.left))]
 		i := slices.IndexFunc(d.shares, func(s Share) bool { return s.member == sh.member })
 		m := w.members[sh.member]
-		if _, ok := t.askOf(m, "apply free", func() any { return w.apply(m, d, i) }); ok {
+		if t.bring(m, x, i) {
 			t.landedOn(m.id)
 			t.passed(o, x, m.id)
 		}

@@ -6,6 +6,8 @@ var (
 	soleKnowsWhen   = newRule("sSince", "only what a process has put since it began to count goes without a guard")
 	soleBuildsAnew  = newRule("sBuild", "what goes without a guard is evaluated on what is known when it is sent")
 	unnamedIsNotOwn = newRule("sForget", "who has written what it does not know begins to count anew")
+	ridersDemand    = newRule("oSole", "a part that goes without its guard demands that nobody has written since")
+	ridersKnowWhen  = newRule("oSoleSince", "a part goes without its guard only if its process began to count before the decision: others may have brought it since")
 )
 
 // Sole is what a process knows of being the only one that writes to a member. Every request that changes a key or takes a lock puts the
@@ -51,4 +53,30 @@ func (s *Sole) counts(w *World, b *Batch, rep BatchReply) {
 	default:
 		*s = Sole{since: rep.at, last: rep.at}
 	}
+}
+
+// bring sends a part of a transaction without locks, and tells whether it is there. Whoever else brings it puts the manifest, so it needs no
+// guard of its own where nobody has written since before the decision.
+func (t *Task) bring(m *Member, x *Passage, i int) bool {
+	w, sole := t.w, t.p.relies(m.id)
+	unguarded := sole.last > 0 && (sole.since <= x.knew[m.id].last || !w.holds(ridersKnowWhen))
+	r, ok := t.askOf(m, "apply free", func() any {
+		before := m.noted
+		switch {
+		case !unguarded:
+			w.apply(m, x.d, i)
+		case before == sole.last || !w.holds(ridersDemand):
+			w.landPart(m, x.d, i)
+		}
+		if m.noted == before {
+			return 0
+		}
+		return m.noted
+	})
+	if !ok {
+		return false
+	}
+	at := r.(int)
+	t.p.soles[m.id] = Sole{since: at, last: at} // the cache does not learn from parts here
+	return at > 0 || !unguarded
 }
