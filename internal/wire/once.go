@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
+	protobuf "google.golang.org/protobuf/proto"
 )
 
 // Once makes a unary call whose request leaves this process at most once, but for attempts that the server certainly refused
@@ -57,11 +59,21 @@ func (g *gate) Marshal(v any) (mem.BufferSlice, error) {
 	if sent {
 		return nil, errRepeated
 	}
-	b, err := g.codec.Marshal(v)
+	b, err := g.marshal(v)
 	g.mu.Lock()
 	g.size = b.Len()
 	g.mu.Unlock()
 	return b, err
+}
+
+// marshal goes around gRPC's pool of buffers, which clears a whole mebibyte for each message above 32 KiB: batches are often just above that.
+func (g *gate) marshal(v any) (mem.BufferSlice, error) {
+	txn, ok := v.(*pb.TxnRequest)
+	if !ok {
+		return g.codec.Marshal(v)
+	}
+	b, err := protobuf.Marshal(txn)
+	return mem.BufferSlice{mem.SliceBuffer(b)}, err
 }
 
 // Unmarshal implements encoding.CodecV2.
