@@ -34,6 +34,14 @@ func (p *Pipeline) Ride(member int, r *Rider) {
 	lifetime.Wake(l.wakeSend)
 }
 
+// Reached returns a revision that a member has reached, for translate.Guarded.After.
+func (p *Pipeline) Reached(member int) int64 {
+	l := p.lanes[member]
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.solitude.high
+}
+
 // Alight takes a part off its lane, unless it has left with a flight.
 func (p *Pipeline) Alight(member int, r *Rider) {
 	l := p.lanes[member]

@@ -2,6 +2,7 @@ package commit_test
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -92,6 +93,45 @@ func TestRidersThatDoNotLand(t *testing.T) {
 				if <-op.done; name != "process ended" {
 					require.NoError(t, op.err)
 				}
+			})
+		})
+	}
+}
+
+// A part goes without its guard where nobody else has written since before its decision, and lands once all the same.
+func TestRidersWithoutGuards(t *testing.T) {
+	for name, tt := range map[string]struct {
+		brought bool // by somebody else
+		since   int  // puts of the process after that
+		guarded bool
+	}{
+		"nobody else":                     {since: 20},
+		"somebody has just brought it":    {brought: true},
+		"somebody brought it a while ago": {brought: true, since: 20, guarded: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, 1, func(t *testing.T, c *cluster) {
+				p, keys := c.start(nil), c.keysOn(0, 2)
+				p.Trust(2, 3)
+				p.putSome(keys[1], 8)
+				r, over := c.rider(keys[0], c.stamp())
+				r.Part.After = p.Reached(0)
+				if tt.brought {
+					same, there := c.rider(keys[0], r.Part.Stamp)
+					c.start(nil).Ride(0, same)
+					require.Positive(t, <-there)
+				}
+				p.putSome(keys[1], tt.since)
+				var sent *pb.TxnRequest
+				c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+					sent = req
+					return do()
+				})
+				p.Ride(0, r)
+				require.Equal(t, tt.brought, <-over == 0)
+				require.Equal(t, []manifest.Kind{manifest.Parted}, c.fates(r.Part.Stamp))
+				require.True(t, relies(sent))
+				require.Equal(t, tt.guarded, slices.ContainsFunc(sent.Compare, func(c *pb.Compare) bool { return record.KindOf(c.Key) == record.Slot }))
 			})
 		})
 	}

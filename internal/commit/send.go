@@ -131,8 +131,9 @@ func (f *flight) ask(ctx context.Context, ops []built) reply {
 		b.Ops[i] = o.guarded
 	}
 	b.Together = f.l.together() && b.CanTogether(p.cfg.MaxTxnOps)
+	b.Sole = f.looks.sole
 	aboard := f.board(&b)
-	if len(ops) == 0 && f.looks.sole != nil {
+	if len(ops)+len(aboard) == 0 && f.looks.sole != nil {
 		f.looks.sole, f.looks.asks = nil, true // it need not be refused
 	}
 	b.Sole, b.Asks = f.looks.sole, f.looks.asks
@@ -217,7 +218,7 @@ func (f *flight) notice(r reply) {
 		if f.looks.sole != nil {
 			f.looks.sole.Last = r.rev // for the next part
 		}
-	case len(r.outs) > 0 && r.outs[0].Together:
+	case len(r.outs) > 0 && r.outs[0].Together, len(r.outs) == 0 && f.looks.sole != nil:
 		s.disturbed()
 	default:
 		s.forget()

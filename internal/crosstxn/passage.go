@@ -245,6 +245,9 @@ func (x *passage) build(cross *translate.Cross, run *translate.Run, stamp int64,
 	if err != nil {
 		return nil, err
 	}
+	for _, part := range f.Parts {
+		part.Guarded.After = x.r.cfg.Commit.Reached(part.Member)
+	}
 	x.free, x.sent = f, true
 	return f.Decision, nil
 }

@@ -79,6 +79,7 @@ type Stamps interface {
 
 	// The rest is for transactions without locks, which travel in the lanes.
 	Do(ctx context.Context, member int, op *commit.Op) (commit.Result, error)
+	Reached(member int) int64
 	Ride(member int, r *commit.Rider)
 	Alight(member int, r *commit.Rider)
 	ShutSlots(ctx context.Context, slots ...int) error

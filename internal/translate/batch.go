@@ -88,7 +88,7 @@ func (b *Batch) Room(maxTxnOps int) int {
 	compares, effects := memberGuards+soleGuards, frame+asks+decisions
 	for _, ops := range [][]*Guarded{b.Ops, b.Riders} {
 		for _, op := range ops {
-			compares += len(op.Txn.Compare)
+			compares += len(b.guardsOf(op))
 			effects += len(op.Txn.Success)
 		}
 	}
@@ -96,6 +96,14 @@ func (b *Batch) Room(maxTxnOps int) int {
 		return -1
 	}
 	return maxTxnOps - raiseCost - effects
+}
+
+// guardsOf are the compares that an operation or a rider needs in the batch.
+func (b *Batch) guardsOf(op *Guarded) []*pb.Compare {
+	if b.Sole.lacks(op) {
+		return nil
+	}
+	return op.Txn.Compare
 }
 
 // bounds are the lowest stamp of the operations, and the highest of all.
@@ -120,8 +128,9 @@ func (b *Batch) Request() *pb.TxnRequest {
 	if len(b.Ops) == 0 {
 		req.Compare = inEpoch(b.Epoch) // no fence and no lock are in the way of stamps that change nothing
 	} else {
-		req.Compare = b.Sole.guard(guardMember(b.Epoch, low, b.Lock))
+		req.Compare = guardMember(b.Epoch, low, b.Lock)
 	}
+	req.Compare = b.Sole.guard(req.Compare)
 	entries := make([]manifest.Entry, 0, len(b.Ops)+len(b.Riders)+len(b.Surrender))
 	if b.Together {
 		entries = b.together(req, entries)
@@ -148,7 +157,7 @@ func (b *Batch) together(req *pb.TxnRequest, entries []manifest.Entry) []manifes
 	all := [][]*Guarded{b.Ops, b.Riders}
 	for _, ops := range all {
 		for _, op := range ops {
-			compares += len(op.Txn.Compare)
+			compares += len(b.guardsOf(op))
 			effects += len(op.Txn.Success)
 		}
 	}
@@ -156,7 +165,7 @@ func (b *Batch) together(req *pb.TxnRequest, entries []manifest.Entry) []manifes
 	req.Success = make([]*pb.RequestOp, 0, effects)
 	for _, ops := range all {
 		for _, op := range ops {
-			req.Compare = append(req.Compare, op.Txn.Compare...)
+			req.Compare = append(req.Compare, b.guardsOf(op)...)
 			req.Success = append(req.Success, op.Txn.Success...)
 			entries = append(entries, op.landed())
 		}

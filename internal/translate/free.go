@@ -30,7 +30,7 @@ type FreePart struct {
 }
 
 // DecideFree builds what lands when a simple run is decided at a stamp, without locks. index is the decision's in its member transaction. closed is a
-// revision that the sender knows to be closed. sole is the batch's, or nil. It fails as Decide does, and with ErrStale.
+// revision that the sender knows to be closed. sole is the batch's, or nil. States that are Own must be exact. It fails as Decide does, and with ErrStale.
 func (x *Cross) DecideFree(run *Run, id record.TxnID, stamp, epoch, closed int64, index int, sole *Sole) (*Free, error) {
 	parts, results := x.parts([]*Run{run}, stamp)
 	at := landing{first: stamp, last: stamp, epoch: epoch, closed: closed, slotOf: x.ring.Slot, shares: make([]manifest.Share, 0, len(parts))}
@@ -59,9 +59,9 @@ func (x *Cross) DecideFree(run *Run, id record.TxnID, stamp, epoch, closed int64
 	}
 	g := f.Decision
 	g.index = index
-	for _, k := range parts[0].share.Keys { // nobody can have changed them; it is noticed if somebody has
+	for _, k := range parts[0].share.Keys {
 		st := x.State(k)
-		if sole.knows(st) && st.KV.GetModRevision() < stamp {
+		if sole != nil && st.Own && st.KV.GetModRevision() < stamp { // as for the other parts; what had to be read stays pinned
 			continue
 		}
 		var err error

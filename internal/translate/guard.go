@@ -38,6 +38,7 @@ type Guarded struct {
 	Below []int          // slots whose clocks must be below the stamp; Slots are among them
 	keys  [][]byte       // pinned keys, in the order of the refusal's reads
 	Part  *manifest.Part // of a transaction across members that needs no locks; nil: all of it is here
+	After int64          // of a rider: a revision that its member had reached before the transaction was decided; 0: none is known
 	// Decides is the decision that lands with it, or nil. In is the record that it has landed in.
 	Decides *record.Decided
 	In      *Decisions

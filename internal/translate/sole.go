@@ -19,6 +19,11 @@ type Sole struct {
 // knows reports whether the state is that of the key as long as nobody else writes.
 func (s *Sole) knows(st State) bool { return s != nil && st.Own && st.NativeMod >= s.Since }
 
+// lacks reports whether a part cannot have landed as long as nobody else writes: whoever brings it puts the manifest, and behind After.
+func (s *Sole) lacks(part *Guarded) bool {
+	return s != nil && !s.Canary && part.After > 0 && part.After >= s.Since
+}
+
 // guard holds while nobody else has written.
 func (s *Sole) guard(cs []*pb.Compare) []*pb.Compare {
 	if s == nil {
