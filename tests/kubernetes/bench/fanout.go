@@ -13,7 +13,12 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 )
 
-const watchers = 100
+const (
+	watchers = 100
+	// warmUp is how many updates the cache sees before it is watched. It sizes a watch's buffer by the rate that it has seen, 10 events at first, and
+	// ends a watch whose buffer stays full: a meta cluster's events come in batches.
+	warmUp = 4000
+)
 
 // fanOut is an update that ends when every watch of the cache has shown it.
 func fanOut(ctx context.Context, s *side) (_ load.Op, _ func(), err error) {
@@ -26,7 +31,11 @@ func fanOut(ctx context.Context, s *side) (_ load.Op, _ func(), err error) {
 		a.stop()
 		stopCache()
 	}
-	present, err := cached.GetCurrentResourceVersion(ctx)
+	var present uint64
+	err = load.Each(ctx, fillers, warmUp, func(ctx context.Context, _ int) error { return touch(ctx, cached, s.randomKey(), newMark()) })
+	if err == nil {
+		present, err = cached.GetCurrentResourceVersion(ctx)
+	}
 	if err != nil {
 		done()
 		return nil, nil, err
