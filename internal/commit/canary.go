@@ -5,7 +5,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/internal/translate"
 )
 
@@ -14,14 +13,7 @@ import (
 func (f *flight) blame(r reply) {
 	var suspects []*pb.Compare
 	for i, out := range r.outs {
-		if out.Landed || out.Fenced {
-			continue
-		}
-		for _, guard := range r.ops[i].guarded.Spare {
-			if out.Together || record.KindOf(guard.Key) == record.User { // what has landed beside it may have set its slots' clocks
-				suspects = append(suspects, guard)
-			}
-		}
+		suspects = append(suspects, r.ops[i].guarded.Suspects(out)...)
 	}
 	if len(suspects) > 0 {
 		ctx, cancel := context.WithTimeout(f.waited(), stallAfter)

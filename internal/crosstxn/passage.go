@@ -15,7 +15,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/latch"
 	"github.com/metaetcd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/statecache"
 	"github.com/metaetcd/metaetcd/internal/tracing"
 	"github.com/metaetcd/metaetcd/internal/translate"
 )
@@ -217,7 +216,7 @@ func (x *passage) send(cross *translate.Cross, run *translate.Run) (commit.Resul
 		},
 		Learn: func(stamp int64, o translate.Outcome) {
 			if o.Landed {
-				x.learn(cross, run, primary, stamp, o.MemberRev, o.Results != nil)
+				x.learn(cross, run, primary, member.Landing{Stamp: stamp, Rev: o.MemberRev, Answered: o.Results != nil})
 				return
 			}
 			for i, k := range o.Keys {
@@ -252,23 +251,11 @@ func (x *passage) build(cross *translate.Cross, run *translate.Run, stamp int64,
 	return f.Decision, nil
 }
 
-// learn keeps what a landing tells of the keys of a share. exact: it was the member that told it.
-func (x *passage) learn(cross *translate.Cross, run *translate.Run, s *translate.Share, stamp, rev int64, exact bool) {
+// learn keeps what a landing tells of the keys of a share.
+func (x *passage) learn(cross *translate.Cross, run *translate.Run, s *translate.Share, at member.Landing) {
 	for _, step := range run.Steps {
-		var st statecache.State
-		var key []byte
-		switch {
-		case step.Put != nil:
-			key = step.Put.Key
-			st = member.AfterPut(cross.State(key), step.Put, stamp, rev)
-			st.Own = exact
-		case step.Delete != nil:
-			key, st = step.Delete.Key, statecache.State{NativeMod: rev}
-		default:
-			continue
-		}
-		if x.r.cfg.Ring.MemberOf(key) == s.Member {
-			x.r.cfg.Cache.Learn(key, st)
+		if key := step.Changes(); key != nil && x.r.cfg.Ring.MemberOf(key) == s.Member {
+			x.r.cfg.Members[s.Member].Teach(x.r.cfg.Cache, step, cross.State(key), at)
 		}
 	}
 }
@@ -327,7 +314,7 @@ const rideMost = 300 * time.Millisecond
 func (x *passage) brought(p passed, part *translate.FreePart, rev int64) {
 	i := slices.IndexFunc(x.shares, func(s translate.Share) bool { return s.Member == part.Member })
 	if rev > 0 {
-		x.learn(p.cross, p.run, &x.shares[i], p.stamp, rev, true)
+		x.learn(p.cross, p.run, &x.shares[i], member.Landing{Stamp: p.stamp, Rev: rev, Answered: true})
 	} else {
 		for _, k := range x.shares[i].Keys {
 			x.r.cfg.Cache.Forget(k, math.MaxInt64)

@@ -24,6 +24,7 @@ type Member struct {
 	away     atomic.Bool // see NoteAway
 	stream   *presence
 	newest   lifetime.Watermark // the highest member revision that it has shown
+	streamed lifetime.Watermark // see NoteStreamed
 	wentBack atomic.Bool        // see WentBack
 
 	mu   sync.Mutex

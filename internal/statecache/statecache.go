@@ -112,6 +112,16 @@ func (c *Cache) Learn(key []byte, state State) {
 	s.learn(h, key, state)
 }
 
+// LearnOwn is Learn for a put of this process. It counts as Own unless the stream has gone past it: what that has told of a key which was not cached is
+// forgotten, and may have been a later change. streamed returns the last revision of the key's member of which the stream has begun to tell.
+func (c *Cache) LearnOwn(key []byte, state State, streamed func() int64) {
+	h, s := c.locate(key)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state.Own = streamed() <= state.NativeMod
+	s.learnLocked(h, key, state)
+}
+
 // Refresh replaces what is known of a key if the key is cached, unless something newer is known. It is no use of
 // the key.
 func (c *Cache) Refresh(key []byte, state State) {
@@ -161,6 +171,10 @@ func (s *shard) get(hash uint64, key []byte) (State, bool) {
 func (s *shard) learn(hash uint64, key []byte, state State) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.learnLocked(hash, key, state)
+}
+
+func (s *shard) learnLocked(hash uint64, key []byte, state State) {
 	if e, ok := s.lru.Peek(hash); ok && e.key == string(key) {
 		e.update(state)
 		return

@@ -28,6 +28,14 @@ type Step struct {
 	Range  *pb.RangeRequest
 }
 
+// Changes returns the one key that the step puts or deletes; nil: it reads, or deletes a range.
+func (s Step) Changes() []byte {
+	if s.Delete != nil && len(s.Delete.RangeEnd) == 0 {
+		return s.Delete.Key
+	}
+	return s.Put.GetKey()
+}
+
 // Run is a transaction evaluated on a view: the branches that run, as etcd's txn path, and their operations.
 type Run struct {
 	Path     []bool // of each transaction in depth-first order: its compares hold

@@ -32,7 +32,7 @@ var ErrStale = errors.New("state is newer than the stamp")
 type Guarded struct {
 	Stamp int64
 	Txn   *pb.TxnRequest // the guards and the effects; see nested
-	Spare []*pb.Compare  // those of the guards that only Sole.Canary has kept
+	spare []*pb.Compare  // those of the guards that only Sole.Canary has kept
 	Names []manifest.Name
 	Slots []int          // slots whose clocks it sets; of all operations of a member transaction they are disjoint
 	Below []int          // slots whose clocks must be below the stamp; Slots are among them
@@ -132,7 +132,7 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 			return nil, err
 		}
 		if spare {
-			g.Spare = append(g.Spare, g.Txn.Compare[from:]...)
+			g.spare = append(g.spare, g.Txn.Compare[from:]...)
 		}
 	}
 	g.Txn.Compare = run.pinLeases(g.Txn.Compare)

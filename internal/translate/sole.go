@@ -12,7 +12,7 @@ import (
 type Sole struct {
 	Since int64 // the member's revisions that put the manifest are the process's from here on
 	Last  int64 // the last of them
-	// Canary keeps the guards that could be left out, as Guarded.Spare. None of them may ever refuse while nobody else writes.
+	// Canary keeps the guards that could be left out. None of them may ever refuse while nobody else writes.
 	Canary bool
 }
 
@@ -30,6 +30,19 @@ func (s *Sole) guard(cs []*pb.Compare) []*pb.Compare {
 		return cs
 	}
 	return append(cs, request.ModIs([]byte(record.KeyManifest), s.Last))
+}
+
+// Suspects are the spare guards that may have refused an operation, and of which Probe can still tell.
+func (g *Guarded) Suspects(out Outcome) (guards []*pb.Compare) {
+	if out.Landed || out.Fenced {
+		return nil
+	}
+	for _, guard := range g.spare {
+		if out.Together || record.KindOf(guard.Key) == record.User { // what has landed beside it may have set its slots' clocks
+			guards = append(guards, guard)
+		}
+	}
+	return guards
 }
 
 // Probe builds a request that tries guards, and changes nothing.

@@ -130,14 +130,10 @@ func (t *transaction) learn(stamp int64, o translate.Outcome) {
 		}
 		return
 	}
+	at := member.Landing{Stamp: stamp, Rev: o.MemberRev, Answered: o.Results != nil}
 	for _, s := range t.run.Steps {
-		switch {
-		case s.Put != nil:
-			st := member.AfterPut(t.builtOf(s.Put.Key).state, s.Put, stamp, o.MemberRev)
-			st.Own = o.Results != nil // and not read off the log
-			t.writer.cfg.Cache.Learn(s.Put.Key, st)
-		case s.Delete != nil && len(s.Delete.RangeEnd) == 0:
-			t.writer.cfg.Cache.Learn(s.Delete.Key, statecache.State{NativeMod: o.MemberRev})
+		if key := s.Changes(); key != nil {
+			t.member.Teach(t.writer.cfg.Cache, s, t.builtOf(key).state, at)
 		}
 	}
 }
