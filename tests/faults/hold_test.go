@@ -54,6 +54,8 @@ func TestTheHolderNeedsNoCoordinator(t *testing.T) {
 		cancel()
 	}
 	time.Sleep(outage)
+	_, err = p.meta.Put(ctx, other, "by now it has noticed")
+	require.NoError(t, err)
 	resp, err := p.meta.Get(ctx, key)
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 1)
