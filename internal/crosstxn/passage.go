@@ -75,7 +75,7 @@ func (r *Runner) pass(ctx context.Context, o *occupation, plan *translate.Plan, 
 	awaited, gone := context.WithCancel(tracing.Follow(o.ctx, ctx))
 	defer gone()
 	told := make(chan passed, 1)
-	if !r.crew.Go(func() { x.cross(awaited, told) }) { //nolint:contextcheck // it ends with the occupation, too
+	if !r.crew.Go(func() { x.cross(awaited, told) }) {
 		return nil, r.cfg.Life.Cause()
 	}
 	select {
@@ -91,6 +91,8 @@ func (r *Runner) pass(ctx context.Context, o *occupation, plan *translate.Plan, 
 
 // cross has the transaction's slots for itself until its parts have landed. It tells the outcome as soon as that is known. ctx bounds
 // what comes before the decision.
+//
+//nolint:contextcheck // what comes after it is the process's
 func (x *passage) cross(ctx context.Context, told chan<- passed) {
 	if !x.o.begin(x) {
 		told <- passed{err: errLeft}
