@@ -75,6 +75,7 @@ func TestRulesAreNeeded(t *testing.T) {
 	for rule, how := range map[string]string{
 		"sCount":     "",
 		"sLock":      "",
+		"sSlot":      "",
 		"noFence":    "",
 		"xStale":     "",
 		"xFirstPart": "W=",

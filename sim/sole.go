@@ -4,6 +4,7 @@ var (
 	droppersDemand  = newRule("sCount", "who leaves out guards demands that nobody has written since")
 	locksCount      = newRule("sLock", "a lock counts as a write")
 	soleKnowsWhen   = newRule("sSince", "only what a process has put since it began to count goes without a guard")
+	slotsKnownWhen  = newRule("sSlot", "a slot goes without its guard only if that has held since the process began to count")
 	soleBuildsAnew  = newRule("sBuild", "what goes without a guard is evaluated on what is known when it is sent")
 	unnamedIsNotOwn = newRule("sForget", "who has written what it does not know begins to count anew")
 	ridersDemand    = newRule("oSole", "a part that goes without its guard demands that nobody has written since")
@@ -18,6 +19,28 @@ type Sole struct{ since, last int } // the member's revisions that put the manif
 // knows tells whether a key that the process has put last, at a revision, is still so as long as nobody else writes.
 func (s Sole) knows(w *World, nmod int) bool {
 	return s.last > 0 && (nmod >= s.since || !w.holds(soleKnowsWhen))
+}
+
+// Pass is a landing of a process at which the guard of a slot has held: the slot was not locked, and its clock was below the stamp.
+type Pass struct {
+	at int
+	T  int64
+}
+
+// open tells whether the guard of a slot holds for a stamp as long as nobody else writes.
+func (s Sole) open(w *World, last Pass, T int64) bool {
+	return last.at > 0 && last.T < T && (last.at >= s.since || !w.holds(slotsKnownWhen))
+}
+
+// notePasses takes in the answer to a batch.
+func (p *Process) notePasses(b *Batch, rep BatchReply) {
+	for i, o := range b.ops {
+		if rep.outs[i].st == done && !o.excl {
+			for _, s := range o.slots {
+				p.passes[s] = Pass{rep.at, o.T}
+			}
+		}
+	}
 }
 
 // ownOf are the keys of an operation that the process has put last, as far as it knows.

@@ -148,8 +148,8 @@ func (x *write) guard(T int64, sole Sole) *Guarded {
 			o.exact |= keysOf(k)
 			continue
 		}
-		if sole.last > 0 {
-			o.slots = append(o.slots, w.slotOf(k))
+		if s := w.slotOf(k); sole.last > 0 && !sole.open(w, x.t.p.passes[s], T) {
+			o.slots = append(o.slots, s)
 		}
 		pin := x.pin(k)
 		if o.pins = append(o.pins, pin); !pin.create || x.st[k].ver == 0 {
