@@ -31,10 +31,15 @@ endif
 
 .PHONY: canary
 canary: ## eight suites on real servers with Config.Canary in every process, and how often the clock was held in each suite
-	@METAETCDTEST_CANARY=1 go test -v -count=1 -p $(P) -timeout $(TIMEOUT) \
+	@METAETCDTEST_CANARY=1 go test -v -count=1 -p $(P) -timeout $(TIMEOUT) $(CANARY) \
 		$(addprefix ./tests/,faults client conformance hands integration linearizability recipes kubernetes) 2>&1 | awk ' \
 		/holds of the clock: / { n += $$NF; all += $$NF } /--- FAIL|canary: / { print } /^FAIL/ { failed = 1 } \
 		/^(ok|FAIL)[ \t]/ { print $$0 "\t" n + 0 " holds"; n = 0 } END { exit failed || !all }'
+
+# The two tests that are left out demand that reads ask the coordinator.
+.PHONY: held
+held: CANARY = -tags metaetcd_eager -skip '^Test(Metrics|Tracing)$$'
+held: canary ## the same with processes that take the clock at every opportunity: thousands of holds
 
 .PHONY: sim
 sim: ## the simulator of the protocol (SIM='-n 20000 -x 30 -f xNote' takes a rule away: it must be caught)

@@ -17,13 +17,6 @@ import (
 )
 
 const (
-	// restFirst is how long nobody else may have taken stamps before a process takes the clock. It doubles, up to restMost, each time the
-	// clock is asked back soon.
-	restFirst = 250 * time.Millisecond
-	restMost  = time.Minute
-	// addsFirst is how many adds, or readings, it must have made meanwhile: who asks for the clock now and then has nothing to win.
-	addsFirst = 16
-
 	// checkEvery is how often the holder makes sure that all members answer, and checkPatience how long they may take: with one of them
 	// away, nobody could end the hold of a process that dies.
 	checkEvery    = 250 * time.Millisecond
