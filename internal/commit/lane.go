@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/translate"
 )
 
 const (
@@ -31,6 +32,7 @@ type lane struct {
 	member Member
 
 	wakeStamp, wakeSend chan struct{}
+	passes              translate.Passes
 
 	mu          sync.Mutex
 	closed      bool    // no more operations, no more stamps

@@ -196,7 +196,7 @@ func (l *lane) waitsLocked() bool { return l.laden > 0 && l.careful.over() && l.
 // lookLocked says whether a flight is to look for others that write.
 func (l *lane) lookLocked(f *flight) {
 	if f.looks = l.solitude.fly(l.flights == 1 && l.careful.over()); f.looks.sole != nil {
-		f.looks.sole.Canary = l.p.cfg.Canary != nil
+		f.looks.sole.Passes, f.looks.sole.Canary = &l.passes, l.p.cfg.Canary != nil
 	}
 }
 

@@ -159,6 +159,8 @@ func (f *flight) ask(ctx context.Context, ops []built) reply {
 		var marks bool
 		if r.outs, marks, r.err = b.Decode(resp); marks {
 			r.refused = &b
+		} else if r.err == nil {
+			f.l.passes.Note(&b, r.outs)
 		}
 	}
 	return r

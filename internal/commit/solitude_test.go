@@ -1,6 +1,7 @@
 package commit_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"slices"
@@ -99,6 +100,46 @@ func TestALaneThatWasNotAlone(t *testing.T) {
 		other.stop()
 		c.settled(p, other)
 	})
+}
+
+// The guard of a slot is left out once it has held, until somebody else has written. A canary keeps it.
+func TestSlotsWithoutGuards(t *testing.T) {
+	for _, canary := range []bool{false, true} {
+		bubble(t, 1, func(t *testing.T, c *cluster) {
+			other := c.start(nil)
+			p := c.start(nil, func(cfg *commit.Config) {
+				if cfg.Canary = nil; canary {
+					cfg.Canary = func(_ int, key []byte) { t.Errorf("the canary has found %q", key) }
+				}
+			})
+			p.Trust(1, 0)
+			keys := c.keysOn(0, 2)
+			slot := c.ring.Slot([]byte(keys[0]))
+			var last *pb.TxnRequest
+			c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+				last = req
+				return do()
+			})
+			n := 0
+			guarded := func() bool { // is the put of a new key in the slot
+				for n++; c.ring.Slot(fmt.Append(nil, n)) != slot; {
+					n++
+				}
+				p.putSome(fmt.Sprint(n), 1)
+				require.True(t, relies(last))
+				return slices.ContainsFunc(last.Compare, func(c *pb.Compare) bool { return bytes.Equal(c.Key, record.SlotKey(slot)) })
+			}
+			for range 2 {
+				p.putSome(keys[1], 20)
+				require.True(t, guarded())
+				require.Equal(t, canary, guarded())
+				other.putSome(keys[0], 1)
+			}
+			p.stop()
+			other.stop()
+			c.settled(p, other)
+		})
+	}
 }
 
 // An operation lands that has one compare too many to land as its flight is planned.

@@ -117,6 +117,8 @@ func (w *world) send(epoch int64, ops []passenger, surrender []int64, by *proces
 	if marks {
 		require.Equal(w.t, before, resp.Header.Revision, "what is refused as a whole leaves nothing")
 		w.mark(&b, outs)
+	} else if by != nil {
+		by.passes.Note(&b, outs)
 	}
 	require.Equal(w.t, before+1, w.get("\x00", "").Header.Revision)
 	entries, clocks := w.marks(before + 1)

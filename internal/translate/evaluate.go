@@ -62,11 +62,12 @@ type Run struct {
 func (p *Plan) Evaluate(v View) (*Run, error) {
 	x := &struct { // as in NewPlan
 		Run
-		steps [2]Step
-		path  [1]bool
+		steps    [2]Step
+		path     [1]bool
+		compared [1][]byte
 	}{}
 	run := &x.Run
-	run.Steps, run.Path = x.steps[:0], x.path[:0]
+	run.Steps, run.Path, run.Compared = x.steps[:0], x.path[:0], x.compared[:0]
 	err := run.add(p.Req, v)
 	run.Kept = distinct(run.Kept)
 	return run, err

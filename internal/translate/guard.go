@@ -30,15 +30,16 @@ var ErrStale = errors.New("state is newer than the stamp")
 
 // Guarded is one operation of a member transaction: what lands at Stamp if its guards hold.
 type Guarded struct {
-	Stamp int64
-	Txn   *pb.TxnRequest // the guards and the effects; see nested
-	spare []*pb.Compare  // those of the guards that only Sole.Canary has kept
-	Names []manifest.Name
-	Slots []int          // slots whose clocks it sets; of all operations of a member transaction they are disjoint
-	Below []int          // slots whose clocks must be below the stamp; Slots are among them
-	keys  [][]byte       // pinned keys, in the order of the refusal's reads
-	Part  *manifest.Part // of a transaction across members that needs no locks; nil: all of it is here
-	After int64          // of a rider: a revision that its member had reached before the transaction was decided; 0: none is known
+	Stamp   int64
+	Txn     *pb.TxnRequest // the guards and the effects; see nested
+	spare   []*pb.Compare  // those of the guards that only Sole.Canary has kept
+	Names   []manifest.Name
+	Slots   []int          // slots whose clocks it sets; of all operations of a member transaction they are disjoint
+	Below   []int          // slots whose clocks must be below the stamp; Slots are among them
+	checked []int          // those of Below that need a guard
+	keys    [][]byte       // pinned keys, in the order of the refusal's reads
+	Part    *manifest.Part // of a transaction across members that needs no locks; nil: all of it is here
+	After   int64          // of a rider: a revision that its member had reached before the transaction was decided; 0: none is known
 	// Decides is the decision that lands with it, or nil. In is the record that it has landed in.
 	Decides *record.Decided
 	In      *Decisions
@@ -94,9 +95,9 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 	}
 	x := &struct { // one allocation for all that most operations need
 		Guarded
-		txn  pb.TxnRequest
-		key  [1][]byte
-		slot [1]int
+		txn           pb.TxnRequest
+		key           [1][]byte
+		slot, checked [1]int
 	}{}
 	g := &x.Guarded
 	g.Stamp, g.Txn, g.keys, g.index = stamp, &x.txn, x.key[:0], index
@@ -105,28 +106,26 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 	if run.Sole == nil { // else there are mostly none
 		g.Txn.Compare = make([]*pb.Compare, 0, 3*len(touched))
 	}
-	var set, compared finder[int]
-	below := finder[int]{names: x.slot[:0]}
+	var set finder[int]
+	below, checked := finder[int]{names: x.slot[:0]}, finder[int]{names: x.checked[:0]}
 	for _, t := range touched {
 		s, known := slotOf(t.key), state(t.key)
-		_, first := below.find(s)
+		below.find(s)
 		if !t.put { // a key that is put has the stamp in its header
 			set.find(s)
 		}
 		g.keys = append(g.keys, t.key)
-		spare, from := run.Sole.knows(known), len(g.Txn.Compare)
+		spare := run.Sole.knows(known)
+		if !spare && !run.Sole.open(s, stamp) {
+			checked.find(s)
+		}
 		if spare && !run.Sole.Canary {
 			if known.KV.GetModRevision() >= stamp {
 				return nil, ErrStale
 			}
 			continue
 		}
-		if run.Sole != nil { // the slot's first key may have gone without
-			_, first = compared.find(s)
-		}
-		if first {
-			g.Txn.Compare = append(g.Txn.Compare, request.ValueBelow(record.SlotKey(s), be))
-		}
+		from := len(g.Txn.Compare)
 		var err error
 		if g.Txn.Compare, err = p.pin(g.Txn.Compare, t.key, known, stamp, be); err != nil {
 			return nil, err
@@ -135,6 +134,8 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 			g.spare = append(g.spare, g.Txn.Compare[from:]...)
 		}
 	}
+	g.Slots, g.Below, g.checked, g.Names = set.names, below.names, checked.names, names(touched, slotOf)
+	g.guardSlots(run.Sole, be)
 	g.Txn.Compare = run.pinLeases(g.Txn.Compare)
 	g.Txn.Success = run.effects(state, stamp, len(set.names)+len(touched))
 	g.write = len(g.Txn.Success)
@@ -142,8 +143,21 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 	for _, s := range set.names {
 		g.Txn.Success = append(g.Txn.Success, request.Put(&pb.PutRequest{Key: record.SlotKey(s), Value: be}))
 	}
-	g.Slots, g.Below, g.Names = set.names, below.names, names(touched, slotOf)
 	return g, nil
+}
+
+// guardSlots demands that slots are not locked, and that their clocks are below the stamp, which be encodes.
+func (g *Guarded) guardSlots(sole *Sole, be []byte) {
+	slots, canary := g.checked, sole != nil && sole.Canary
+	if canary {
+		slots = g.Below
+	}
+	for _, s := range slots {
+		guard := request.ValueBelow(record.SlotKey(s), be)
+		if g.Txn.Compare = append(g.Txn.Compare, guard); canary && !slices.Contains(g.checked, s) {
+			g.spare = append(g.spare, guard)
+		}
+	}
 }
 
 // nested is the operation as a transaction of its own, with a manifest of its own in each branch: refused, it tells the pinned keys'

@@ -1,6 +1,8 @@
 package translate
 
 import (
+	"sync"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/record"
@@ -12,12 +14,51 @@ import (
 type Sole struct {
 	Since int64 // the member's revisions that put the manifest are the process's from here on
 	Last  int64 // the last of them
+	// Passes are the process's on the member; nil: none is known.
+	Passes *Passes
 	// Canary keeps the guards that could be left out. None of them may ever refuse while nobody else writes.
 	Canary bool
 }
 
 // knows reports whether the state is that of the key as long as nobody else writes.
 func (s *Sole) knows(st State) bool { return s != nil && st.Own && st.NativeMod >= s.Since }
+
+// open reports whether the guard of a slot holds for a stamp as long as nobody else writes.
+func (s *Sole) open(slot int, stamp int64) bool {
+	if s == nil || s.Passes == nil {
+		return false
+	}
+	p := s.Passes
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return stamp > p.high && p.revs[slot] >= s.Since
+}
+
+// Passes says when a process's guards of slots have held on a member: then the slot was not locked, and its clock was below the stamp. The zero
+// value is ready, and safe for concurrent use.
+type Passes struct {
+	mu   sync.Mutex
+	revs map[int]int64 // by slot, revisions of the member
+	high int64         // no stamp that has passed is higher, nor any slot clock that the batches have set
+}
+
+// Note takes in the outcomes of a batch that was not refused as a whole.
+func (p *Passes) Note(b *Batch, outs []Outcome) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.revs == nil {
+		p.revs = map[int]int64{}
+	}
+	_, high := b.bounds()
+	p.high = max(p.high, high)
+	for i, op := range b.Ops {
+		if outs[i].Landed {
+			for _, slot := range op.checked {
+				p.revs[slot] = outs[i].MemberRev
+			}
+		}
+	}
+}
 
 // lacks reports whether a part cannot have landed as long as nobody else writes: whoever brings it puts the manifest, and behind After.
 func (s *Sole) lacks(part *Guarded) bool {

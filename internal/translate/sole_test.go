@@ -13,9 +13,10 @@ import (
 
 // process is one of the writers: it knows its own changes as soon as it has made them, and may know that it is the only one that writes.
 type process struct {
-	sole  translate.Sole // Last 0: it does not know
-	known map[string]change
-	slots [slots]int64 // the highest stamps that it has set slot clocks to, or wanted to
+	sole   translate.Sole // Last 0: it does not know
+	known  map[string]change
+	passes translate.Passes
+	slots  [slots]int64 // the highest stamps that it has set slot clocks to, or wanted to
 }
 
 // passed says that the process itself has set a slot clock that an operation needs below its stamp. Its lanes keep such a one back.
@@ -62,6 +63,7 @@ func (p *process) relies(t *rapid.T) *translate.Sole {
 		return nil
 	}
 	sole := p.sole
+	sole.Passes = &p.passes
 	return &sole
 }
 
