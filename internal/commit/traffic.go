@@ -10,7 +10,7 @@ import (
 
 // traffic is what this process has on its way, as far as a read has to know it that goes past it; see Pipeline.Quiet.
 type traffic struct {
-	keys   [1 << 10]atomic.Int32 // operations, by a hash of their keys
+	keys   [1 << 14]atomic.Int32 // operations, by a hash of their keys; a read whose key shares the hash with one of them has to wait
 	any    atomic.Int64          // what may change any key: exclusive operations, and stamps that do not travel in a lane
 	unsure lifetime.Watermark    // the highest stamp of which nobody will find out whether it landed
 }
