@@ -131,7 +131,7 @@ func (t *Task) fly(member int, batch []*Queued) {
 	t.noteLandings(b, rep, epoch)
 	t.p.last[member] = max(t.p.last[member], rep.at)
 	t.p.soles[member].counts(w, b, rep)
-	t.p.notePasses(b, rep)
+	t.p.notePasses(member, b, rep)
 	t.p.careful[member] = rep.at == 0
 	for i, q := range sent {
 		q.out = rep.outs[i]

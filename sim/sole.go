@@ -23,8 +23,8 @@ func (s Sole) knows(w *World, nmod int) bool {
 
 // Pass is a landing of a process at which the guard of a slot has held: the slot was not locked, and its clock was below the stamp.
 type Pass struct {
-	at int
-	T  int64
+	member, at int
+	T          int64
 }
 
 // open tells whether the guard of a slot holds for a stamp as long as nobody else writes.
@@ -33,11 +33,11 @@ func (s Sole) open(w *World, last Pass, T int64) bool {
 }
 
 // notePasses takes in the answer to a batch.
-func (p *Process) notePasses(b *Batch, rep BatchReply) {
+func (p *Process) notePasses(member int, b *Batch, rep BatchReply) {
 	for i, o := range b.ops {
 		if rep.outs[i].st == done && !o.excl {
 			for _, s := range o.slots {
-				p.passes[s] = Pass{rep.at, o.T}
+				p.passes[s] = Pass{member, rep.at, o.T}
 			}
 		}
 	}
@@ -100,6 +100,11 @@ func (t *Task) bring(m *Member, x *Passage, i int) bool {
 		return false
 	}
 	at := r.(int)
+	for s, pass := range t.p.passes { // what is known of slots outlasts a part that has found nobody else
+		if unguarded && pass.member == m.id && pass.at >= sole.since {
+			t.p.passes[s] = Pass{m.id, at, max(pass.T, x.d.stamps[len(x.d.stamps)-1])}
+		}
+	}
 	t.p.soles[m.id] = Sole{since: at, last: at} // the cache does not learn from parts here
 	return at > 0 || !unguarded
 }

@@ -70,6 +70,75 @@ func TestBlindPutsGoOverOlderPutsOnly(t *testing.T) {
 	require.Equal(t, int64(60), m.users()["a"].CreateRevision)
 }
 
+// That the guard of a slot has held says nothing for lower stamps.
+func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
+	m := newMember(t)
+	require.True(t, m.land(put("a", "theirs"), m.look(), 10).Landed)
+	require.True(t, m.land(remove("a", ""), m.look(), 30).Landed)
+	neighbour := "b"
+	for m.ring.Slot([]byte(neighbour)) != m.ring.Slot([]byte("a")) {
+		neighbour += "b"
+	}
+	rev := m.look().rev
+	sole := &translate.Sole{Since: rev, Last: rev, Passes: &translate.Passes{}}
+	create := func(key string, stamp int64) (landed bool, guards int) {
+		plan, v := translate.NewPlan(put(key, "mine"), m.ring), m.look()
+		run, err := v.evaluate(plan)
+		require.NoError(t, err)
+		run.Sole = sole
+		g, err := plan.Guard(run, v.state, stamp, 0, m.ring.Slot)
+		require.NoError(t, err)
+		out := m.sendOne(g)
+		sole.Passes.Note(&translate.Batch{Ops: []*translate.Guarded{g}}, []translate.Outcome{out})
+		return out.Landed, len(g.Txn.Compare)
+	}
+	landed, guards := create(neighbour, 40)
+	require.True(t, landed)
+	require.Equal(t, 2, guards)
+	landed, _ = create("a", 20)
+	require.False(t, landed, "the key was deleted above the stamp")
+	landed, guards = create("a", 50)
+	require.True(t, landed)
+	require.Equal(t, 1, guards)
+}
+
+// Which landings spare a create at stamp 50 the guard of its slot. A canary keeps the guard, and suspects it in just these cases.
+func TestPasses(t *testing.T) {
+	m := newMember(t)
+	plan, v := translate.NewPlan(put("a", ""), m.ring), m.look()
+	create := func(stamp int64, sole *translate.Sole) *translate.Guarded {
+		run, err := v.evaluate(plan)
+		require.NoError(t, err)
+		run.Sole = sole
+		g, err := plan.Guard(run, v.state, stamp, 0, m.ring.Slot)
+		require.NoError(t, err)
+		return g
+	}
+	const since = 7
+	passing, landed := create(40, nil), translate.Outcome{Landed: true, MemberRev: since}
+	for name, tt := range map[string]struct {
+		op     *translate.Guarded
+		out    translate.Outcome
+		rider  int64 // of a batch whose answer came before
+		spared int
+	}{
+		"it has landed":               {op: passing, out: landed, rider: 49, spared: 1},
+		"it was refused":              {op: passing, out: translate.Outcome{MemberRev: since}},
+		"before somebody else wrote":  {op: passing, out: translate.Outcome{Landed: true, MemberRev: since - 1}},
+		"a higher rider has landed":   {op: passing, out: landed, rider: 51},
+		"a decision compares no slot": {op: &translate.Guarded{Stamp: 40, Below: passing.Below}, out: landed},
+	} {
+		sole := &translate.Sole{Since: since, Last: since, Passes: &translate.Passes{}}
+		sole.Passes.Note(&translate.Batch{Riders: []*translate.Guarded{{Stamp: tt.rider}}}, nil)
+		sole.Passes.Note(&translate.Batch{Ops: []*translate.Guarded{tt.op}}, []translate.Outcome{tt.out})
+		require.Len(t, create(50, sole).Txn.Compare, 2-tt.spared, name)
+		sole.Canary = true
+		g := create(50, sole)
+		require.Len(t, g.Txn.Compare, 2, name)
+		require.Len(t, g.Suspects(translate.Outcome{Together: true}), tt.spared, name)
+	}
+}
+
 func TestComparedKeysAreProtected(t *testing.T) {
 	m := newMember(t)
 	v := m.look()

@@ -23,7 +23,8 @@ type Sole struct {
 // knows reports whether the state is that of the key as long as nobody else writes.
 func (s *Sole) knows(st State) bool { return s != nil && st.Own && st.NativeMod >= s.Since }
 
-// open reports whether the guard of a slot holds for a stamp as long as nobody else writes.
+// open reports whether the guard of a slot holds for a stamp as long as nobody else writes. Of clocks that the process is about to set, its
+// lane has to take care.
 func (s *Sole) open(slot int, stamp int64) bool {
 	if s == nil || s.Passes == nil {
 		return false
