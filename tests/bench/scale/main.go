@@ -24,7 +24,7 @@ import (
 )
 
 // aim is the share of N times plain's throughput that N members should reach.
-const aim = 0.9
+const aim = 1.0
 
 type options struct {
 	members  []int
