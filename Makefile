@@ -33,12 +33,12 @@ endif
 canary: ## eight suites on real servers with Config.Canary in every process, and how often the clock was held in each suite
 	@METAETCDTEST_CANARY=1 go test -v -count=1 -p $(P) -timeout $(TIMEOUT) $(CANARY) \
 		$(addprefix ./tests/,faults client conformance hands integration linearizability recipes kubernetes) 2>&1 | awk ' \
-		/holds of the clock: / { n += $$NF; all += $$NF } /--- FAIL|canary: / { print } /^FAIL/ { failed = 1 } \
+		/holds of the clock: / { n += $$NF; all += $$NF } /Error Trace:/ { more = 8 } more-- > 0 || /--- FAIL|^panic|canary: / { print } /^FAIL/ { failed = 1 } \
 		/^(ok|FAIL)[ \t]/ { print $$0 "\t" n + 0 " holds"; n = 0 } END { exit failed || !all }'
 
-# The two tests that are left out demand that reads ask the coordinator.
+# The tests that are left out need a shared clock: they demand that reads ask the coordinator, or count the clock up by hand.
 .PHONY: held
-held: CANARY = -tags metaetcd_eager -skip '^Test(Metrics|Tracing)$$'
+held: CANARY = -tags metaetcd_eager -skip '^Test(Metrics|MetricsOfFailures|Tracing)$$'
 held: canary ## the same with processes that take the clock at every opportunity: thousands of holds
 
 .PHONY: sim

@@ -49,7 +49,7 @@ func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
 				cfg.Coordinator = w.coordinator.Client(space)
 				others.Coordinator = w.coordinator.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 					resp, err := space(ctx, req, do)
-					if txn, ok := req.(*pb.TxnRequest); ok && strings.HasSuffix(string(txn.Success[0].GetRequestPut().GetKey()), "wanted") && lastOne.CompareAndSwap(true, false) {
+					if wantsClock(req) && lastOne.CompareAndSwap(true, false) {
 						full.Store(true)
 					}
 					return resp, err
@@ -76,6 +76,39 @@ func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
 			})
 		})
 	}
+}
+
+func wantsClock(req proto.Message) bool {
+	txn, ok := req.(*pb.TxnRequest)
+	return ok && strings.HasSuffix(string(txn.Success[0].GetRequestPut().GetKey()), "wanted")
+}
+
+// The coordinator is silent for a while just when the clock is asked for. That is not the holder's fault, and its epoch goes on.
+func TestASilentCoordinatorEndsNoHold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		var a holds
+		var asked atomic.Pointer[time.Time]
+		silent := func(d time.Duration) pb.KVClient {
+			return w.coordinator.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				if at := asked.Load(); at != nil {
+					time.Sleep(time.Until(at.Add(d)))
+				} else if now := time.Now(); wantsClock(req) {
+					asked.Store(&now)
+				}
+				return do()
+			})
+		}
+		cfg, others := w.holder(nil, &a), w.config(nil)
+		cfg.Coordinator, others.Coordinator = silent(1100*time.Millisecond), silent(time.Second)
+		one, two := w.openConfig(cfg), w.openConfig(others)
+		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+		first, epoch, err := two.Take(within(t), 1)
+		time.Sleep(time.Second) // for what is still on its way
+		require.NoError(t, err)
+		require.EqualValues(t, 1, epoch)
+		require.Equal(t, last+1, first)
+	})
 }
 
 // An answer to the giving back that comes when the coordinator has lost its data, and has a new clock, says nothing of that.

@@ -247,6 +247,8 @@ const (
 	// lookFirst is how soon a process that wants the clock looks whether it has been given back, and lookMost how rarely.
 	lookFirst = 500 * time.Microsecond
 	lookMost  = 20 * time.Millisecond
+	// lookCounts is how much of the patience one look uses up at most: while the coordinator is silent, the holder cannot give the clock back.
+	lookCounts = patience / 4
 )
 
 // want asks for the clock, and returns when it has changed hands. If the process that holds it does not answer, its epoch is ended.
@@ -258,17 +260,19 @@ func (c *Clock) want(ctx context.Context, in *epochState) error {
 		return err
 	}
 	found, err := parseRecords(resp.Responses[len(resp.Responses)-1].GetResponseRange().Kvs)
-	for begin, wait := time.Now(), lookFirst; err != nil || bytes.Equal(found.handRaw, in.handRaw); wait = min(2*wait, lookMost) {
+	for left, wait := patience, lookFirst; err != nil || bytes.Equal(found.handRaw, in.handRaw); wait = min(2*wait, lookMost) {
 		if permanent(err) {
 			return err
 		}
-		if time.Since(begin) > patience {
+		if left <= 0 {
 			return c.endHold(ctx, in)
 		}
+		begin := time.Now()
 		if err := lifetime.Pause(ctx, wait); err != nil {
 			return err
 		}
 		found, err = c.readRecords(ctx)
+		left -= min(time.Since(begin), lookCounts)
 	}
 	return c.follow(ctx, in, found)
 }
