@@ -14,7 +14,7 @@ import (
 type Sole struct {
 	Since int64 // the member's revisions that put the manifest are the process's from here on
 	Last  int64 // the last of them
-	// Passes are the process's on the member; nil: none is known.
+	// Passes tells which slots need no guard; nil: only those of keys that are known.
 	Passes *Passes
 	// Canary keeps the guards that could be left out. None of them may ever refuse while nobody else writes.
 	Canary bool
@@ -43,7 +43,8 @@ type Passes struct {
 	high int64         // no stamp that has passed is higher, nor any slot clock that the batches have set
 }
 
-// Note takes in the outcomes of a batch that was not refused as a whole.
+// Note takes in the outcomes of a batch that was not refused as a whole, as Decode has them. It must be told of every landing from Sole.Since on,
+// before Sole.Last goes past it.
 func (p *Passes) Note(b *Batch, outs []Outcome) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
