@@ -2,6 +2,7 @@ package crosstxn_test
 
 import (
 	"context"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/manifest"
 	"github.com/metaetcd/metaetcd/internal/request"
 )
 
@@ -68,4 +70,44 @@ func TestAnEmptyRangeDoesNotDeleteItsFirstKey(t *testing.T) {
 		require.NoError(t, err)
 		require.False(t, swaps(t, w, key, 0, other))
 	})
+}
+
+// What a process has put before it held the clock is not read again, unless the stream shows that another one may have changed it.
+func TestWhatWasPutBeforeTheHoldIsKnown(t *testing.T) {
+	remove := func(key, end string) *pb.RequestOp {
+		return request.Delete(&pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end)})
+	}
+	for name, tt := range map[string]struct {
+		long   bool
+		others func(key string) *pb.RequestOp
+		known  bool
+	}{
+		"a put of another key": {others: func(key string) *pb.RequestOp { return putOf(key + "x") }, known: true},
+		"a put":                {others: putOf},
+		"a delete":             {others: func(key string) *pb.RequestOp { return remove(key, "") }},
+		"a delete of a range":  {others: func(key string) *pb.RequestOp { return remove("k", key+"x") }},
+		"a name that is cut":   {others: putOf, long: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+				key := w.Key(1, 1) // not on the primary: nothing pins it
+				if tt.long {
+					key += strings.Repeat("x", manifest.MaxName)
+				}
+				mine := putAll(t, w.Engine, "mine", key)
+				_, err := w.OpenApart(&fakemeta.Gate{}).Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{tt.others(key)}})
+				require.NoError(t, err)
+				occupy(t, w, w.Engine)
+				var read atomic.Bool
+				w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == key {
+						read.Store(true)
+					}
+					return do()
+				})
+				require.Equal(t, tt.known, swaps(t, w, key, mine, w.Key(0, 0)))
+				require.Equal(t, !tt.known, read.Load())
+			})
+		})
+	}
 }

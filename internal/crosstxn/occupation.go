@@ -23,7 +23,7 @@ type occupation struct {
 	r      *Runner
 	holder record.Holder
 	at     []int64         // by member: the revision of the lock
-	alone  []atomic.Int64  // by member: the revision behind which only this process has changed keys; 0: that of the lock
+	named  []atomic.Int64  // by member: see since; 0: its stream has not shown the lock yet
 	ctx    context.Context // ends when the occupation is to be left: no transaction begins in it any more
 	leave  context.CancelFunc
 	needed bool // somebody needs locks; guarded by the occupier's lock
@@ -78,22 +78,22 @@ func (o *occupation) take(i int) bool {
 	return o.ctx.Err() == nil
 }
 
-// since returns the revision of a member behind which nobody but this process has changed a key. The member's stream shows whether that was so
-// already before the lock.
+// since returns the revision of a member behind which a key that the state cache calls Own is as it is cached. Behind the lock nobody else writes; of
+// what others wrote before it, the member's stream has told the cache by the time it shows the lock, as far as the keys were named.
 func (o *occupation) since(i int) int64 {
-	if rev := o.alone[i].Load(); rev > 0 {
+	if rev := o.named[i].Load(); rev > 0 {
 		return rev
 	}
 	f := o.r.cfg.Feeds.Now()
 	if f == nil {
 		return o.at[i]
 	}
-	rev, ok := f.Log.Others(i, o.at[i])
+	rev, ok := f.Log.Named(i, o.at[i])
 	if !ok {
 		return o.at[i]
 	}
 	rev = min(rev, o.at[i])
-	o.alone[i].Store(max(rev, 1))
+	o.named[i].Store(max(rev, 1))
 	return rev
 }
 

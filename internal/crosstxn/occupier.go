@@ -92,7 +92,7 @@ func (c *occupier) wish() {
 	c.wishes = 0
 	o := &occupation{
 		r: c.r, holder: record.Holder{ID: record.NewTxnID(), Patience: feed.MinPatience}, at: make([]int64, len(c.r.cfg.Members)),
-		alone: make([]atomic.Int64, len(c.r.cfg.Members)), taken: make([]bool, len(c.r.cfg.Members)), passages: map[*passage]struct{}{},
+		named: make([]atomic.Int64, len(c.r.cfg.Members)), taken: make([]bool, len(c.r.cfg.Members)), passages: map[*passage]struct{}{},
 	}
 	for i := range o.taken {
 		o.taken[i] = true

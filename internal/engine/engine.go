@@ -53,7 +53,7 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 		Alone:   len(e.cfg.Coordinator.Endpoints()) < 2,
 		Watches: pb.NewWatchClient(e.cfg.Coordinator.ActiveConnection()),
 		Unused:  func(first, k, epoch int64) { e.commit.SurrenderAll(first, k, epoch) },
-		Yield:   e.yield,
+		Yield:   func(ctx context.Context) { e.cross.Yield(ctx) },
 		Restore: func(ctx context.Context, life []*pb.Compare) error { return e.Leases.Restore(ctx, life) },
 	}
 	for _, m := range e.Members {
@@ -63,7 +63,7 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 	counts := cfg.Hooks.Held
 	cfg.Hooks.Held = func(held bool) {
 		if counts(held); held {
-			e.held()
+			e.cross.Alone()
 		}
 	}
 	return cfg

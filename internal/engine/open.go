@@ -45,7 +45,6 @@ type Engine struct {
 	commit    *commit.Pipeline
 	cache     *statecache.Cache
 	cross     *crosstxn.Runner
-	solitude  solitude
 	feedCfg   feed.Config
 
 	Life    *lifetime.Life   // of the process

@@ -141,7 +141,6 @@ type Log struct {
 	minFence int64  // lowest fence seen over all members
 	window   window // stamps above W
 	partials partials
-	alone    alone
 	memory   memory // released events
 	waiters  waiters
 	shown    waiters       // for highest
@@ -159,7 +158,7 @@ type member struct {
 
 	MemberState
 	log     int   // of Doubts.open
-	others  int64 // see Others
+	unnamed int64 // see Named
 	ordered int64 // highest fence that a transaction set at its own stamp, for its order
 	locks   locks
 	raises  []raise // answers of raises that the stream has not reached yet
@@ -215,7 +214,7 @@ func (l *Log) Open(member int, s MemberState, held ...Lock) {
 	defer m.append.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	m.Rev = s.Rev
+	m.Rev, m.unnamed = s.Rev, s.Rev
 	l.noteFenceLocked(m, s.Epoch, s.Fence) // before the clock: a stamp is never seen without its epoch
 	l.noteClockLocked(m, s.Clock)
 	m.index.base = s.Clock

@@ -29,7 +29,6 @@ type parser struct {
 	empty    bool
 	manifest manifest.Decoder // of all manifests of the revision
 	highest  int64            // stamp
-	oldest   int64            // stamp that has landed; 0: none has
 	vague    bool             // something that has landed names a range, or a cut key
 	marks    []mark           // ascending, each stamp once
 	evs      []Event          // ascending stamps, each of which is in marks; in the member's order within a stamp
@@ -130,12 +129,7 @@ func (p *parser) readManifests() error {
 		e := &entries[i]
 		p.marks = append(p.marks, mark{e.Stamp, e.Kind})
 		p.highest = max(p.highest, e.Stamp)
-		if e.Kind.Landed() {
-			if p.oldest == 0 || e.Stamp < p.oldest {
-				p.oldest = e.Stamp
-			}
-			p.vague = p.vague || e.Vague()
-		}
+		p.vague = p.vague || e.Kind.Landed() && e.Vague()
 		switch e.Kind {
 		case manifest.Parted:
 			if p.part == nil {

@@ -12,16 +12,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/record"
 )
 
-// While a process is alone, changes with its own stamps are its own, as far as events tell of them.
-func TestOthers(t *testing.T) {
+// Changes are told by their keys from where the stream begins, but for ranges and names that are cut.
+func TestNamed(t *testing.T) {
 	long := strings.Repeat("k", manifest.MaxName+1)
 	for name, tt := range map[string]struct {
 		evs  []*mvccpb.Event
 		want int64
 	}{
-		"its own":             {noted([]*mvccpb.Event{put("a", 12, 12, 8)}), 11},
-		"a stamp from before": {noted([]*mvccpb.Event{put("a", 12, 12, 6)}), 12},
-		"nothing landed":      {[]*mvccpb.Event{markRec(0, 6, manifest.Surrendered)}, 11},
+		"a key":          {noted([]*mvccpb.Event{put("a", 12, 12, 8)}), begin.Rev},
+		"nothing landed": {[]*mvccpb.Event{markRec(0, 6, manifest.Surrendered)}, begin.Rev},
 		"a range": {[]*mvccpb.Event{
 			noteRec(0, named(8, manifest.Name{Touch: manifest.Deleted, Key: []byte("a"), End: []byte("b")})),
 		}, 12},
@@ -32,30 +31,13 @@ func TestOthers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := testLog(t, 1)
 			require.NoError(t, l.Append(0, at(11, put("b", 11, 11, 7))))
-			rev, ok := l.Others(0, 11)
-			require.True(t, ok)
-			require.Equal(t, int64(11), rev, "nobody has said that it is alone")
-			l.Alone(1, 7)
 			require.NoError(t, l.Append(0, raw(12, tt.evs...)))
-			_, ok = l.Others(0, 13)
+			_, ok := l.Named(0, 13)
 			require.False(t, ok, "the stream is not there yet")
 			require.NoError(t, l.Append(0, at(13, put("c", 13, 13, 9))))
-			rev, ok = l.Others(0, 13)
+			rev, ok := l.Named(0, 13)
 			require.True(t, ok)
 			require.Equal(t, tt.want, rev)
-
-			require.NoError(t, l.Append(0, raw(14, fenceRec(2, 9))))
-			require.NoError(t, l.Append(0, at(15, put("d", 15, 15, 10))))
-			rev, _ = l.Others(0, 15)
-			require.Equal(t, int64(15), rev, "another epoch")
-			l.Alone(2, 10)
-			require.NoError(t, l.Append(0, at(16, put("e", 16, 16, 11))))
-			rev, _ = l.Others(0, 16)
-			require.Equal(t, int64(15), rev)
-			l.Alone(0, 0)
-			require.NoError(t, l.Append(0, at(17, put("f", 17, 17, 12))))
-			rev, _ = l.Others(0, 16)
-			require.Equal(t, int64(17), rev)
 		})
 	}
 }
