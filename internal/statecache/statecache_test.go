@@ -101,6 +101,10 @@ func TestModel(t *testing.T) {
 				c.Overwrite(key, s.Stamp, s.NativeMod)
 				model.overwrite(string(key), s.Stamp, s.NativeMod)
 			}),
+			"forget": step(func(key []byte, s State) {
+				c.Forget(key, s.NativeMod)
+				model.entries = slices.DeleteFunc(model.entries, func(e entry) bool { return e.key == string(key) && e.state.NativeMod < s.NativeMod })
+			}),
 			"learn":   step(func(key []byte, s State) { c.Learn(key, s); model.learn(string(key), s) }),
 			"refresh": step(func(key []byte, s State) { c.Refresh(key, s); model.refresh(string(key), s) }),
 			"":        func(t *rapid.T) { require.Equal(t, len(model.entries), c.entries()) },
@@ -111,22 +115,21 @@ func TestModel(t *testing.T) {
 // entries counts what is cached.
 func (c *Cache) entries() (n int) {
 	for i := range c.shards {
-		n += c.shards[i].lru.Len()
+		n += c.shards[i].used
 	}
 	return n
 }
 
 func TestSize(t *testing.T) {
-	for _, tc := range []struct{ size, shards int }{
-		{-1, 1}, {0, 1}, {1, 1}, {511, 1}, {512, 2}, {1025, 4}, {4095, 8}, {4096, 16}, {1 << 16, 16},
-	} {
-		c := New(tc.size)
-		require.Len(t, c.shards, tc.shards, "size %d", tc.size)
-		for i := range 3*tc.size + 10 {
+	for _, size := range []int{-1, 0, 1, ways - 1, ways, ways + 1, 1025, 1 << 16} {
+		c := New(size)
+		for i := range 4*size + 200 {
 			c.Learn(fmt.Appendf(nil, "key-%d", i), State{NativeMod: int64(i + 1)})
+			if size > 1<<12 && i+1 == size*3/4 {
+				require.Greater(t, c.entries(), i*99/100, "little is forgotten while there is room")
+			}
 		}
-		require.LessOrEqual(t, c.entries(), max(tc.size, 1))
-		require.Greater(t, c.entries(), tc.size-tc.shards, "the shards fill")
+		require.Equal(t, max(size, 1), c.entries())
 	}
 }
 
@@ -143,23 +146,17 @@ func TestColdKeysDoNotComeBack(t *testing.T) {
 	require.False(t, ok, "a refresh does not insert")
 }
 
-// TestEqualHashes gives two keys one hash: the cache may forget, but never mix them up.
 func TestEqualHashes(t *testing.T) {
 	s := &New(8).shards[0]
 	a, b := []byte("a"), []byte("b")
 	s.learn(7, a, State{NativeMod: 9})
-	_, ok := s.get(7, b)
-	require.False(t, ok)
-	s.refresh(7, b, State{NativeMod: 10})
-	got, ok := s.get(7, a)
-	require.True(t, ok)
-	require.Equal(t, State{NativeMod: 9}, got)
+	got, _ := s.find(7, b)
+	require.Nil(t, got)
 	s.learn(7, b, State{NativeMod: 3})
-	_, ok = s.get(7, a)
-	require.False(t, ok)
-	got, ok = s.get(7, b)
-	require.True(t, ok)
-	require.Equal(t, State{NativeMod: 3}, got)
+	got, _ = s.find(7, a)
+	require.Equal(t, &State{NativeMod: 9}, got)
+	got, _ = s.find(7, b)
+	require.Equal(t, &State{NativeMod: 3}, got)
 }
 
 func TestLookupsDoNotAllocate(t *testing.T) {
