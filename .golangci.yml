@@ -198,6 +198,7 @@ linters:
           allow:
             - github.com/metaetcd/metaetcd/internal/hedge$
             - github.com/metaetcd/metaetcd/internal/lifetime$
+            - github.com/metaetcd/metaetcd/internal/request$
         room-validate:
           list-mode: lax
           files:

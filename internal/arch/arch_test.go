@@ -42,7 +42,7 @@ var rooms = []room{
 	{name: "ring", imports: []string{"keyrange"}, pure: true},
 	{name: "statecache", pure: true},
 	{name: "hedge"},
-	{name: "wire", imports: []string{"hedge", "lifetime"}},
+	{name: "wire", imports: []string{"hedge", "lifetime", "request"}},
 	{name: "validate", imports: []string{"keyrange", "record"}, pure: true},
 	{name: "etcdfake", imports: []string{"keyrange", "request", "validate"}},
 	{name: "translate", imports: []string{"keyrange", "manifest", "record", "request", "ring", "validate"}, pure: true},

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/request"
 )
 
 // A borrowed client may take less in one message than what is asked for: an interceptor or a service configuration bounds messages for
@@ -48,7 +50,7 @@ func (k *kv) rangeInPieces(ctx context.Context, in *pb.RangeRequest) (*pb.RangeR
 	}
 	values := &pb.TxnRequest{}
 	for _, kv := range resp.Kvs {
-		values.Success = append(values.Success, rangeOp(&pb.RangeRequest{Key: kv.Key, Revision: at, Serializable: true}))
+		values.Success = append(values.Success, request.Range(&pb.RangeRequest{Key: kv.Key, Revision: at, Serializable: true}))
 	}
 	var kvs []*mvccpb.KeyValue
 	for some := range slices.Chunk(values.Success, pieceKeys) {
@@ -95,7 +97,7 @@ func (k *kv) txnInPieces(ctx context.Context, in *pb.TxnRequest) (*pb.TxnRespons
 		if r.Revision == 0 {
 			r.Revision = first.Header.Revision
 		}
-		rest = append(rest, rangeOp(r))
+		rest = append(rest, request.Range(r))
 	}
 	second, err := k.Txn(ctx, &pb.TxnRequest{Success: rest})
 	if errors.Is(err, rpctypes.ErrGRPCFutureRev) {
@@ -114,17 +116,13 @@ func divisible(in *pb.TxnRequest) bool {
 		!slices.ContainsFunc(in.Success, func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil })
 }
 
-func rangeOp(r *pb.RangeRequest) *pb.RequestOp {
-	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
-}
-
 // linearizable are these ranges, of servers that do not lag.
 func linearizable(ops []*pb.RequestOp) []*pb.RequestOp {
 	out := make([]*pb.RequestOp, len(ops))
 	for i, op := range ops {
 		r := proto.CloneOf(op.GetRequestRange())
 		r.Serializable = false
-		out[i] = rangeOp(r)
+		out[i] = request.Range(r)
 	}
 	return out
 }

@@ -7,15 +7,11 @@ import (
 	"strings"
 	"sync"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
-	protobuf "google.golang.org/protobuf/proto"
 )
 
 // Once makes a unary call whose request leaves this process at most once, but for attempts that the server certainly refused
@@ -26,7 +22,7 @@ import (
 func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grpc.CallOption) (T, error)) (T, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	g := &gate{codec: protoCodec(), cancel: cancel}
+	g := &gate{codec: txnCodec{protoCodec()}, cancel: cancel}
 	// Without a buffer, gRPC itself sends nothing again once it has handed the request to a connection.
 	resp, err := call(ctx, grpc.ForceCodecV2(g), grpc.OnFinish(g.finished), grpc.MaxRetryRPCBufferSize(0))
 	if err != nil {
@@ -40,7 +36,7 @@ var errRepeated = errors.New("metaetcd: the request was sent already")
 
 // gate is the codec of one call. Requests are encoded once per attempt, at the last moment before they are sent.
 type gate struct {
-	codec  encoding.CodecV2
+	codec  txnCodec
 	cancel context.CancelFunc // ends the attempts that would come
 
 	mu    sync.Mutex
@@ -59,21 +55,11 @@ func (g *gate) Marshal(v any) (mem.BufferSlice, error) {
 	if sent {
 		return nil, errRepeated
 	}
-	b, err := g.marshal(v)
+	b, err := g.codec.Marshal(v)
 	g.mu.Lock()
 	g.size = b.Len()
 	g.mu.Unlock()
 	return b, err
-}
-
-// marshal goes around gRPC's pool of buffers, which clears a whole mebibyte for each message above 32 KiB: batches are often just above that.
-func (g *gate) marshal(v any) (mem.BufferSlice, error) {
-	txn, ok := v.(*pb.TxnRequest)
-	if !ok {
-		return g.codec.Marshal(v)
-	}
-	b, err := protobuf.Marshal(txn)
-	return mem.BufferSlice{mem.SliceBuffer(b)}, err
 }
 
 // Unmarshal implements encoding.CodecV2.
@@ -148,27 +134,4 @@ func untouched(err error) bool {
 		return true
 	}
 	return false
-}
-
-// protoCodec is the codec that gRPC uses by default, or what the process has registered in its place.
-func protoCodec() encoding.CodecV2 {
-	if c := encoding.GetCodecV2(proto.Name); c != nil {
-		return c
-	}
-	return codecV1{encoding.GetCodec(proto.Name)}
-}
-
-// codecV1 makes a CodecV2 of an older codec.
-type codecV1 struct{ encoding.Codec }
-
-func (c codecV1) Marshal(v any) (mem.BufferSlice, error) {
-	b, err := c.Codec.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	return mem.BufferSlice{mem.SliceBuffer(b)}, nil
-}
-
-func (c codecV1) Unmarshal(data mem.BufferSlice, v any) error {
-	return c.Codec.Unmarshal(data.Materialize(), v)
 }

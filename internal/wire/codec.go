@@ -1,0 +1,87 @@
+package wire
+
+import (
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/encoding/proto"
+	"google.golang.org/grpc/mem"
+
+	"github.com/metaetcd/metaetcd/internal/request"
+)
+
+// txnCodec is another codec, made faster for transactions.
+type txnCodec struct{ encoding.CodecV2 }
+
+func (c txnCodec) Marshal(v any) (mem.BufferSlice, error) {
+	txn, ok := v.(*pb.TxnRequest)
+	if !ok {
+		return c.CodecV2.Marshal(v)
+	}
+	buf := buffers.Get(0)
+	var err error
+	if *buf, err = request.AppendTxn(*buf, txn); err != nil {
+		return nil, err
+	}
+	return mem.BufferSlice{mem.NewBuffer(buf, &buffers)}, nil
+}
+
+func (c txnCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	txn, ok := v.(*pb.TxnResponse)
+	if !ok {
+		return c.CodecV2.Unmarshal(data, v)
+	}
+	buf := data.MaterializeToBuffer(&buffers)
+	defer buf.Free()
+	return request.UnmarshalTxn(buf.ReadOnlyData(), txn)
+}
+
+// buffers goes around gRPC's own pool, which clears a whole mebibyte for each message above 32 KiB: batches are often just above that.
+var buffers bufferPool
+
+// bufferPool is a mem.BufferPool whose buffers are not cleared.
+type bufferPool struct{ free sync.Pool }
+
+const (
+	leastBuffer = 4 << 10 // gRPC does not give back small ones
+	mostBuffer  = 2 << 20 // larger ones are rare, and are not kept
+)
+
+func (p *bufferPool) Get(length int) *[]byte {
+	buf, _ := p.free.Get().(*[]byte)
+	if buf == nil || cap(*buf) < length {
+		return new(make([]byte, length, max(length, leastBuffer)))
+	}
+	*buf = (*buf)[:length]
+	return buf
+}
+
+func (p *bufferPool) Put(buf *[]byte) {
+	if cap(*buf) <= mostBuffer {
+		p.free.Put(buf)
+	}
+}
+
+// protoCodec is the codec that gRPC uses by default, or what the process has registered in its place.
+func protoCodec() encoding.CodecV2 {
+	if c := encoding.GetCodecV2(proto.Name); c != nil {
+		return c
+	}
+	return codecV1{encoding.GetCodec(proto.Name)}
+}
+
+// codecV1 makes a CodecV2 of an older codec.
+type codecV1 struct{ encoding.Codec }
+
+func (c codecV1) Marshal(v any) (mem.BufferSlice, error) {
+	b, err := c.Codec.Marshal(v)
+	if err != nil {
+		return nil, err
+	}
+	return mem.BufferSlice{mem.SliceBuffer(b)}, nil
+}
+
+func (c codecV1) Unmarshal(data mem.BufferSlice, v any) error {
+	return c.Codec.Unmarshal(data.Materialize(), v)
+}
