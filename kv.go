@@ -100,13 +100,8 @@ func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (_ *pb.PutResponse
 	if err := validate.Put(r); err != nil {
 		return nil, err
 	}
-	resp, err := s.e.Writes.Do(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: r}}}})
-	if err != nil {
-		return nil, s.fault(ctx, err)
-	}
-	put := resp.Responses[0].GetResponsePut()
-	put.Header = resp.Header
-	return put, nil
+	resp, err := s.e.Writes.Put(ctx, r)
+	return resp, s.fault(ctx, err)
 }
 
 func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_ *pb.DeleteRangeResponse, err error) {

@@ -16,9 +16,12 @@ func (p *Pipeline) OpenSlots(slots ...int) { p.gate.Open(slots...) }
 
 // enter waits while somebody has shut a slot that an operation needs. It gets no stamp before that.
 func (p *Pipeline) enter(op *Op) error {
-	op.p = p
+	op.p, op.hashes = p, op.room.hashes[:0]
+	for _, k := range op.Keys {
+		op.hashes = append(op.hashes, hashOf(k))
+	}
 	if !op.Alone && p.cfg.Slots > 0 {
-		op.slots = op.room[:0]
+		op.slots = op.room.slots[:0]
 		for _, k := range op.Keys {
 			op.slots = append(op.slots, p.cfg.SlotOf(k))
 		}

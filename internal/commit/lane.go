@@ -44,7 +44,7 @@ type lane struct {
 	parked      []*Op   // what they lack takes long to read; see lookup
 	surrendered []Stamp // surrendered stamps to carry
 	riders      []*Rider
-	busyKeys    map[string]struct{}
+	busyKeys    map[keyHash]struct{}
 	busySlots   map[int]struct{}
 	// slotClocks are the highest stamps that operations of this process set the slots' clocks to, or wanted to.
 	slotClocks map[int]Stamp
@@ -66,7 +66,7 @@ func newLane(p *Pipeline, index int, m Member) *lane {
 	l := &lane{
 		p: p, index: index, member: m, stamping: true, nextPrune: pruneAt,
 		wakeStamp: make(chan struct{}, 1), wakeSend: make(chan struct{}, 1),
-		busyKeys: map[string]struct{}{}, busySlots: map[int]struct{}{}, slotClocks: map[int]Stamp{},
+		busyKeys: map[keyHash]struct{}{}, busySlots: map[int]struct{}{}, slotClocks: map[int]Stamp{},
 		careful: newRest(carefulRest, carefulRestMost), solitude: newSolitude(soleAfter, soleRest),
 	}
 	l.left = time.AfterFunc(leftMost, func() { lifetime.Wake(l.wakeSend) })

@@ -30,8 +30,12 @@ type Op struct {
 	Learn func(stamp int64, o translate.Outcome)
 
 	p      *Pipeline
-	slots  []int  // that it uses until its outcome is known
-	room   [2]int // for slots of most operations
+	slots  []int     // that it uses until its outcome is known
+	hashes []keyHash // of Keys
+	room   struct {  // for those of most operations
+		slots  [1]int
+		hashes [1]keyHash
+	}
 	ctx    context.Context
 	known  chan struct{} // closed when there is nothing to be known any more; nil: there never was
 	asked  bool          // what is missing is being read, or was

@@ -140,7 +140,7 @@ func (l *lane) pick() (*flight, []*Op) {
 	f.riders, size = l.ridersLocked(0)
 	room := l.maxOps() - len(f.riders)
 	picked := make([]*Op, 0, len(l.stamped))
-	var waiting map[string]struct{} // keys of operations that stay: later operations on these keys stay as well
+	var waiting map[keyHash]struct{} // keys of operations that stay: later operations on these keys stay as well
 	rest := l.stamped[:0]
 	for _, op := range l.stamped {
 		if len(picked) < room && (size == 0 || size+op.Size <= l.p.cfg.MaxBytes) && (f.epoch == 0 || f.epoch == op.epoch) && (op.ready() || op.ctx.Err() != nil) && l.free(op, waiting) {
@@ -155,10 +155,10 @@ func (l *lane) pick() (*flight, []*Op) {
 		}
 		rest = append(rest, op)
 		if waiting == nil {
-			waiting = map[string]struct{}{}
+			waiting = map[keyHash]struct{}{}
 		}
-		for _, k := range op.Keys {
-			waiting[string(k)] = struct{}{}
+		for _, k := range op.hashes {
+			waiting[k] = struct{}{}
 		}
 	}
 	clear(l.stamped[len(rest):])
@@ -229,12 +229,12 @@ func (l *lane) maxOps() int {
 }
 
 // free reports whether no flight and no operation that waits holds a key of an operation.
-func (l *lane) free(op *Op, waiting map[string]struct{}) bool {
-	for _, k := range op.Keys {
-		if _, busy := l.busyKeys[string(k)]; busy {
+func (l *lane) free(op *Op, waiting map[keyHash]struct{}) bool {
+	for _, k := range op.hashes {
+		if _, busy := l.busyKeys[k]; busy {
 			return false
 		}
-		if _, busy := waiting[string(k)]; busy {
+		if _, busy := waiting[k]; busy {
 			return false
 		}
 	}
@@ -346,14 +346,14 @@ func (l *lane) freeLocked(o built) {
 }
 
 func (l *lane) holdKeys(op *Op) {
-	for _, k := range op.Keys {
-		l.busyKeys[string(k)] = struct{}{}
+	for _, k := range op.hashes {
+		l.busyKeys[k] = struct{}{}
 	}
 }
 
 func (l *lane) freeKeys(op *Op) {
-	for _, k := range op.Keys {
-		delete(l.busyKeys, string(k))
+	for _, k := range op.hashes {
+		delete(l.busyKeys, k)
 	}
 }
 

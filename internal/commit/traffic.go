@@ -15,11 +15,16 @@ type traffic struct {
 	unsure lifetime.Watermark    // the highest stamp of which nobody will find out whether it landed
 }
 
-func (t *traffic) of(key []byte) *atomic.Int32 { return &t.keys[xxhash.Sum64(key)%uint64(len(t.keys))] }
+// keyHash stands for a key where it does no harm to take two for one: somebody waits without need.
+type keyHash uint64
+
+func hashOf(key []byte) keyHash { return keyHash(xxhash.Sum64(key)) }
+
+func (t *traffic) of(key keyHash) *atomic.Int32 { return &t.keys[key%keyHash(len(t.keys))] }
 
 // add counts an operation before it has a stamp, and with -1 when its outcome is known.
 func (t *traffic) add(op *Op, n int32) {
-	for _, k := range op.Keys {
+	for _, k := range op.hashes {
 		t.of(k).Add(n)
 	}
 	if op.exclusive() {
@@ -30,6 +35,6 @@ func (t *traffic) add(op *Op, n int32) {
 // Quiet reports whether nothing of this process is on its way that may change a key, but for what gets its stamp after the call. Of stamps up to unsure
 // nobody knows that but the log, when it is closed there.
 func (p *Pipeline) Quiet(key []byte) (unsure int64, quiet bool) {
-	quiet = p.traffic.of(key).Load() == 0 && p.traffic.any.Load() == 0 && (p.cfg.Slots == 0 || !p.gate.IsShut(p.cfg.SlotOf(key)))
+	quiet = p.traffic.of(hashOf(key)).Load() == 0 && p.traffic.any.Load() == 0 && (p.cfg.Slots == 0 || !p.gate.IsShut(p.cfg.SlotOf(key)))
 	return p.traffic.unsure.Load(), quiet
 }

@@ -147,6 +147,14 @@ func (c *Current) Header() *pb.ResponseHeader {
 	return &pb.ResponseHeader{ClusterId: c.id.ClusterID, MemberId: c.id.MemberID, RaftTerm: uint64(c.id.Epoch())}
 }
 
+// TellHeader is Tell, and the header that tells the revision.
+func (c *Current) TellHeader(rev int64) *pb.ResponseHeader {
+	c.Tell(rev)
+	h := c.Header()
+	h.Revision = rev
+	return h
+}
+
 // KnownHeader is a header that covers what this process's clients know.
 func (c *Current) KnownHeader() *pb.ResponseHeader {
 	h := c.Header()

@@ -137,10 +137,10 @@ func (d *Decoder) Reset() {
 	d.Entries, d.names, d.shares, d.text = d.Entries[:0], d.names[:0], d.shares[:0], d.text[:0]
 }
 
-// Leave is Reset where somebody keeps the names that were decoded: the next ones get memory of their own, about as much.
+// Leave is Reset where somebody keeps the keys that were decoded: the next ones get memory of their own, about as much.
 func (d *Decoder) Leave() {
-	clear(d.Entries)
-	d.names, d.text = make([]Name, 0, len(d.names)), make([]byte, 0, len(d.text))
+	clear(d.names)
+	d.text = make([]byte, 0, len(d.text))
 	d.Reset()
 }
 

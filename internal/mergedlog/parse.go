@@ -44,8 +44,8 @@ type parser struct {
 	created   map[string]struct{}      // keys that evs[:indexed] created, once a delete has asked
 	indexed   int                      // events that created knows of
 	looked    int                      // names looked at for events, and events for deletes: linear in both, says the test
-	kvs       []mvccpb.KeyValue        // for unread events
-	lent      bool                     // unread events have names of the manifest
+	room      []unreadKey              // for unread events
+	lent      bool                     // unread events have keys of the manifest
 }
 
 // parse reads one revision. Manifests come first: they name what the events belong to.

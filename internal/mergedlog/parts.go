@@ -126,8 +126,8 @@ func fromBefore(n int, at func(i int) *Event) {
 // lowestOn returns the lowest stamp above a given one of which parts of a member are missing, by its number; forever if there is none.
 func (ps *partials) lowestOn(member int, above int64) int64 {
 	lowest := int64(forever)
-	for stamp := range ps.byStamp {
-		if stamp > above && stamp < lowest && !ps.seenOn(stamp, member) {
+	for _, stamp := range ps.order { // low ones come early, so that few are looked up
+		if stamp > above && stamp < lowest && ps.byStamp[stamp] != nil && !ps.seenOn(stamp, member) {
 			lowest = stamp
 		}
 	}

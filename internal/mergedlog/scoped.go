@@ -109,20 +109,26 @@ func (p *parser) parseUnshown(stamp int64, n *manifest.Name, all []shown, whole 
 	p.unread(stamp, n)
 }
 
-// unread adds an event that is known by its name, which is the event's from now on.
+// unreadKey is what an unread event points to.
+type unreadKey struct {
+	kv   mvccpb.KeyValue
+	name manifest.Name
+}
+
+// unread adds an event that is known by its name, whose keys are the event's from now on.
 func (p *parser) unread(stamp int64, n *manifest.Name) {
-	if len(p.kvs) == 0 {
+	if len(p.room) == 0 {
 		names := 0
 		for i := range p.manifest.Entries {
 			names += len(p.manifest.Entries[i].Names)
 		}
-		p.kvs = make([]mvccpb.KeyValue, names)
+		p.room = make([]unreadKey, names)
 		p.evs = slices.Grow(p.evs, names)
 	}
-	kv := &p.kvs[0]
-	p.kvs, p.lent = p.kvs[1:], true
-	kv.Key, kv.ModRevision = n.Key, stamp
-	e := Event{Rev: stamp, Kv: kv, Member: p.member, MemberRev: p.rev, Order: n.Op, Unread: n}
+	u := &p.room[0]
+	p.room, p.lent = p.room[1:], true
+	u.kv.Key, u.kv.ModRevision, u.name = n.Key, stamp, *n
+	e := Event{Rev: stamp, Kv: &u.kv, Member: p.member, MemberRev: p.rev, Order: n.Op, Unread: &u.name}
 	if n.Touch == manifest.Deleted {
 		e.Type = mvccpb.Event_DELETE
 	}

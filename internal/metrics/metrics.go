@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -25,6 +26,7 @@ type Set struct {
 	registered []prometheus.Collector
 
 	requests   *prometheus.HistogramVec // method, code
+	successes  sync.Map                 // those of requests without an error, by method: labels take long to look up
 	memberReqs *prometheus.CounterVec   // member, method, code
 	stamps     prometheus.Histogram     // per add
 	ops        *prometheus.HistogramVec // per batch, by member
@@ -103,7 +105,18 @@ func (m *Set) Unregister() {
 
 // Request notes a user's request, by etcd's name of the method, which began at start and ended now with err.
 func (m *Set) Request(method string, start time.Time, err error) {
-	m.requests.WithLabelValues(method, code(err)).Observe(time.Since(start).Seconds())
+	m.durations(method, err).Observe(time.Since(start).Seconds())
+}
+
+func (m *Set) durations(method string, err error) prometheus.Observer {
+	if err != nil {
+		return m.requests.WithLabelValues(method, code(err))
+	}
+	o, ok := m.successes.Load(method)
+	if !ok {
+		o, _ = m.successes.LoadOrStore(method, m.requests.WithLabelValues(method, code(nil)))
+	}
+	return o.(prometheus.Observer)
 }
 
 // MemberRequest notes a request to a member that ended with err.

@@ -17,10 +17,8 @@ import (
 
 // Landed acknowledges a transaction that landed at stamp.
 func (r *Reader) Landed(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse {
-	r.cfg.Feeds.Tell(stamp)
 	resp := plan.Answer(run, stamp, true, results)
-	resp.Header = r.cfg.Feeds.Header()
-	resp.Header.Revision = stamp
+	resp.Header = r.cfg.Feeds.TellHeader(stamp)
 	return resp
 }
 

@@ -13,6 +13,16 @@ import (
 // Package proto goes through each oneof by reflection, and a batch has one in each operation, compare and answer. What batches are full of is
 // written here, with the field numbers of etcd's rpc.proto; all else is left to it.
 
+// MarshalTxn is AppendTxn to nothing.
+func MarshalTxn(t *pb.TxnRequest) ([]byte, error) {
+	const each = 64 // bytes of an operation beside what it puts, about
+	size := each * (len(t.GetCompare()) + len(t.GetSuccess()))
+	for _, op := range t.GetSuccess() {
+		size += len(op.GetRequestPut().GetValue())
+	}
+	return AppendTxn(make([]byte, 0, size), t)
+}
+
 // AppendTxn appends what proto.Marshal makes of a transaction, but for unknown fields of transactions, puts and compares.
 func AppendTxn(b []byte, t *pb.TxnRequest) (_ []byte, err error) {
 	for _, c := range t.GetCompare() {

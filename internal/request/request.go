@@ -31,6 +31,16 @@ func Txn(r *pb.TxnRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: r}}
 }
 
+// Only is a transaction of one operation, without compares.
+func Only(op *pb.RequestOp) *pb.TxnRequest {
+	x := &struct { // as in Put
+		txn pb.TxnRequest
+		ops [1]*pb.RequestOp
+	}{}
+	x.ops[0], x.txn.Success = op, x.ops[:]
+	return &x.txn
+}
+
 // Create is an operation that puts a key if it is absent.
 func Create(r *pb.PutRequest) *pb.RequestOp {
 	return Txn(&pb.TxnRequest{Compare: []*pb.Compare{Absent(r.Key, nil)}, Success: []*pb.RequestOp{Put(r)}})

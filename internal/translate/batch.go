@@ -342,18 +342,18 @@ func (b *Batch) DecodeMark(outs []Outcome, maxTxnOps int, resp *pb.TxnResponse) 
 }
 
 func (b *Batch) decodeTogether(resp *pb.TxnResponse, outs []Outcome) ([]Outcome, error) {
-	rest := resp.Responses
+	rest, room := resp.Responses, make([]Result, len(resp.Responses))
 	for i, op := range b.Ops {
 		n := len(op.Txn.Success)
 		if len(rest) < n {
 			return nil, errShape
 		}
-		rs, err := results(rest[:n], op.write)
+		rs, err := results(rest[:n], room[:op.write:op.write])
 		if err != nil {
 			return nil, err
 		}
 		outs[i] = Outcome{Landed: true, MemberRev: resp.Header.GetRevision(), Results: rs}
-		rest = rest[n:]
+		rest, room = rest[n:], room[n:]
 	}
 	return outs, nil
 }
@@ -384,7 +384,7 @@ func parseWrongEpoch(rs []*pb.ResponseOp) error {
 
 func (g *Guarded) decode(t *pb.TxnResponse) (Outcome, error) {
 	if t.Succeeded {
-		rs, err := results(t.Responses, g.write)
+		rs, err := results(t.Responses, make([]Result, g.write))
 		return Outcome{Landed: true, Results: rs}, err
 	}
 	if len(t.Responses) != 1+len(g.keys) {
@@ -417,11 +417,11 @@ func StateOf(r *pb.RangeResponse) (State, error) {
 	return s, err
 }
 
-func results(rs []*pb.ResponseOp, n int) ([]Result, error) {
-	if len(rs) < n {
+// results fills out with what the first answers say.
+func results(rs []*pb.ResponseOp, out []Result) ([]Result, error) {
+	if len(rs) < len(out) {
 		return nil, errShape
 	}
-	out := make([]Result, n)
 	for i := range out {
 		switch r := rs[i].Response.(type) {
 		case *pb.ResponseOp_ResponsePut:

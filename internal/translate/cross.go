@@ -8,7 +8,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/manifest"
 	"github.com/metaetcd/metaetcd/internal/record"
@@ -141,7 +140,7 @@ func (x *Cross) Decide(runs []*Run, h record.Holder, first, epoch, closed int64)
 		if cost(req) > parts[i].share.maxOps {
 			return nil, rpctypes.ErrGRPCTooManyOps
 		}
-		txn, err := proto.Marshal(req)
+		txn, err := request.MarshalTxn(req)
 		if err != nil {
 			return nil, err
 		}
@@ -241,7 +240,10 @@ func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
 	for i := range x.shares {
 		works[i].share, works[i].rounds.one = &x.shares[i], one
 	}
-	there := x.presence()
+	var there *presence // nil: nothing is deleted
+	if slices.ContainsFunc(runs, (*Run).hasDelete) {
+		there = x.presence()
+	}
 	results := make([][]Result, len(runs))
 	for i, run := range runs {
 		results[i] = x.spread(works, there, i, run, first+int64(i))
@@ -258,20 +260,19 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 		switch {
 		case s.Put != nil:
 			state := x.State(s.Put.Key)
-			if there.count(s.Put.Key) == 0 {
+			if there != nil && !there.set(s.Put.Key, true) {
 				state = State{} // deleted before, or never there: the put creates it
 			}
 			put := storedPut(s.Put, state, stamp)
 			put.PrevKv = false
 			w := of(s.Put.Key)
 			w.add(w.rounds.put(s.Put.Key), at, manifest.Name{Touch: manifest.Put, Key: s.Put.Key}, request.Put(put))
-			there.set(s.Put.Key, true)
 		case s.Delete == nil:
 		case len(s.Delete.RangeEnd) == 0:
-			n := there.count(s.Delete.Key)
-			of(s.Delete.Key).remove(Range{Key: s.Delete.Key}, at, n)
-			there.set(s.Delete.Key, false)
-			results[i].Deleted = int64(n)
+			if there.set(s.Delete.Key, false) {
+				of(s.Delete.Key).remove(Range{Key: s.Delete.Key}, at, 1)
+				results[i].Deleted = 1
+			}
 		default:
 			r, empty := userRange(s.Delete)
 			name := r.String()
@@ -292,7 +293,7 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 
 // attach gives the members what keeps the leases' entries in step with a run.
 func (x *Cross) attach(works []work, run *Run) {
-	all := run.touched()
+	all := run.touched(make([]touch, 4))
 	if !run.leased(all, x.State) {
 		return
 	}

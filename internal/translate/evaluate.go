@@ -121,6 +121,10 @@ func (r *Run) deletes(key []byte) bool {
 	return r.removed.has(key)
 }
 
+func (r *Run) hasDelete() bool {
+	return slices.ContainsFunc(r.Steps, func(s Step) bool { return s.Delete != nil })
+}
+
 // Writes reports whether the run would change anything in the view: it puts, or deletes a key that is there. Range deletes
 // count as changes: whether they find anything is not in the view.
 func (r *Run) Writes(v View) bool { return r.WritesBeside(nil, v) }

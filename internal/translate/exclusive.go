@@ -43,7 +43,7 @@ func (p *Plan) Exclude(run *Run, state func(key []byte) State, readRev, stamp, e
 		}
 	}
 	refused := []*pb.RequestOp{Note(manifest.Of(manifest.Pinned, stamp)...), raiseClock(epoch, stamp, closed)}
-	for _, t := range run.touched() {
+	for _, t := range run.touched(nil) {
 		var err error
 		if cs, err = p.pin(cs, t.key, state(t.key), stamp, be); err != nil {
 			return nil, err
@@ -54,7 +54,7 @@ func (p *Plan) Exclude(run *Run, state func(key []byte) State, readRev, stamp, e
 	cs = run.pinLeases(cs)
 	then := run.effects(state, stamp, 3)
 	x.write = len(then)
-	then = run.attach(then, run.touched(), state)
+	then = run.attach(then, run.touched(nil), state)
 	then = append(then,
 		request.Put(&pb.PutRequest{Key: []byte(record.KeyFence), Value: record.Pair(epoch, stamp)}),
 		request.Put(&pb.PutRequest{Key: []byte(record.KeyClock), Value: record.ClockRecord{Epoch: epoch, Highest: stamp, Closed: closed}.Value()}),
@@ -70,7 +70,7 @@ func (x *Exclusive) Cost() int { return cost(x.Txn) }
 func (x *Exclusive) Decode(resp *pb.TxnResponse) (Outcome, error) {
 	out := Outcome{MemberRev: resp.Header.GetRevision()}
 	if resp.Succeeded {
-		rs, err := results(resp.Responses, x.write)
+		rs, err := results(resp.Responses, make([]Result, x.write))
 		out.Landed, out.Results = true, rs
 		return out, err
 	}

@@ -7,7 +7,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/manifest"
 	"github.com/metaetcd/metaetcd/internal/record"
@@ -50,7 +49,7 @@ func (x *Cross) DecideFree(run *Run, id record.TxnID, stamp, epoch, closed int64
 		if cost(txn) > parts[i].share.maxOps {
 			return nil, rpctypes.ErrGRPCTooManyOps
 		}
-		raw, err := proto.Marshal(txn)
+		raw, err := request.MarshalTxn(txn)
 		if err != nil {
 			return nil, err
 		}
@@ -108,10 +107,14 @@ func decide(gs ...*Guarded) *pb.RequestOp {
 // unlocked is a part as an operation of a batch, without guards. A key that is put has the stamp in its header; the slots of others get it as their
 // clock.
 func (p *part) unlocked(at landing, index int) *Guarded {
-	g := &Guarded{
-		Stamp: at.first, Txn: &pb.TxnRequest{Success: slices.Clip(p.ops)}, Part: &manifest.Part{Index: index, Shares: at.shares},
-		Below: p.share.Slots, keys: p.share.Keys,
-	}
+	x := &struct { // as in Guard
+		Guarded
+		txn  pb.TxnRequest
+		part manifest.Part
+	}{}
+	x.txn.Success, x.part = slices.Clip(p.ops), manifest.Part{Index: index, Shares: at.shares}
+	g := &x.Guarded
+	g.Stamp, g.Txn, g.Part, g.Below, g.keys = at.first, &x.txn, &x.part, p.share.Slots, p.share.Keys
 	if len(p.names) > 0 {
 		g.Names = manifest.Fit(p.names[0], at.slotOf)
 	}

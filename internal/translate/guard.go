@@ -53,8 +53,9 @@ type touch struct {
 	put, deleted bool
 }
 
-func (r *Run) touched() []touch {
-	ts := make([]touch, 0, len(r.Steps)+len(r.Compared))
+// touched are the run's keys, each once; in room, if they fit.
+func (r *Run) touched(room []touch) []touch {
+	ts := slices.Grow(room[:0], len(r.Steps)+len(r.Compared))
 	var places map[string]int // nil: they are few
 	if cap(ts) > few {
 		places = make(map[string]int, cap(ts))
@@ -102,7 +103,7 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 	g := &x.Guarded
 	g.Stamp, g.Txn, g.keys, g.index = stamp, &x.txn, x.key[:0], index
 	be := record.Number(stamp)
-	touched := run.touched()
+	touched := run.touched(make([]touch, 2))
 	if run.Sole == nil { // else there are mostly none
 		g.Txn.Compare = make([]*pb.Compare, 0, 3*len(touched))
 	}

@@ -38,21 +38,12 @@ func (x *Cross) presence() *presence {
 	return p
 }
 
-// of finds a key that the transaction names.
-func (p *presence) of(key []byte) *keyThere {
+// set notes whether a key that the transaction names is there, and reports whether it was.
+func (p *presence) set(key []byte, there bool) (was bool) {
 	ks := p.known[p.x.shareOf(key)]
 	i, _ := slices.BinarySearchFunc(ks, key, func(k keyThere, key []byte) int { return bytes.Compare(k.key, key) })
-	return &ks[i]
-}
-
-func (p *presence) set(key []byte, there bool) { p.of(key).now = there }
-
-// count is how many keys there are of one.
-func (p *presence) count(key []byte) int {
-	if p.of(key).now {
-		return 1
-	}
-	return 0
+	was, ks[i].now = ks[i].now, there
+	return was
 }
 
 // remove takes away what there is of a share's deleted range, and returns how many keys that were. Where the range's keys were

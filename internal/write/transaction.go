@@ -28,6 +28,7 @@ type transaction struct {
 	read  *member.Reading // what was read for this transaction; nil: the state cache must do
 	run   *translate.Run  // as built last
 	built []builtKey      // the states it was evaluated and built on, in the order of the plan's keys
+	room  [1]builtKey     // for built of most transactions
 	stale bool            // the last attempt was built on a state that no longer held
 
 	novel bool // its key is unknown, and is taken for new
@@ -42,7 +43,7 @@ type builtKey struct {
 }
 
 // attempt tries to land the transaction once. done: resp is the answer.
-func (t *transaction) attempt(ctx context.Context) (resp *pb.TxnResponse, done bool, err error) {
+func (t *transaction) attempt(ctx context.Context, answer answerFunc) (resp *pb.TxnResponse, done bool, err error) {
 	if t.feed, err = t.writer.cfg.Feeds.Wait(ctx); err != nil {
 		return nil, false, err
 	}
@@ -80,7 +81,7 @@ func (t *transaction) attempt(ctx context.Context) (resp *pb.TxnResponse, done b
 	if len(t.plan.Deleted) > 0 {
 		t.writer.DropEntriesBehind(r.Stamp) //nolint:contextcheck // it goes on without the caller
 	}
-	resp, err = t.answer(ctx, r)
+	resp, err = answer(r)
 	return resp, true, err
 }
 
@@ -154,7 +155,7 @@ func (t *transaction) judged(op *commit.Op) (*commit.Op, bool, error) {
 // key) must be decided on a snapshot, like everything that writes nothing.
 func (t *transaction) wouldWrite() bool {
 	if t.built == nil {
-		t.built = make([]builtKey, len(t.plan.Keys))
+		t.built = slices.Grow(t.room[:0], len(t.plan.Keys))[:len(t.plan.Keys)]
 	}
 	clear(t.built)
 	run, err := t.plan.Evaluate(t)

@@ -16,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/internal/read"
+	"github.com/metaetcd/metaetcd/internal/request"
 	"github.com/metaetcd/metaetcd/internal/ring"
 	"github.com/metaetcd/metaetcd/internal/statecache"
 	"github.com/metaetcd/metaetcd/internal/translate"
@@ -52,11 +53,40 @@ func New(cfg Config) *Writer { return &Writer{cfg: cfg, rivals: rivals{slots: ma
 // maxLosses is how often a transaction of one member may meet others before it takes locks.
 const maxLosses = 3
 
-// Do runs a validated transaction; a put or a delete is one of a single operation. What changes nothing is answered
+// Do runs a validated transaction; a delete is one of a single operation. What changes nothing is answered
 // from a snapshot and takes no stamp, because etcd's revision would not move either. Errors are etcd's; commit.ErrUnknown says that
 // the transaction may have landed.
 func (w *Writer) Do(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	plan := translate.NewPlan(req, w.cfg.Ring)
+	t := &transaction{writer: w, plan: translate.NewPlan(req, w.cfg.Ring)}
+	return t.do(ctx, func(r commit.Result) (*pb.TxnResponse, error) { return t.answer(ctx, r) })
+}
+
+// Put is Do for a validated put.
+func (w *Writer) Put(ctx context.Context, req *pb.PutRequest) (*pb.PutResponse, error) {
+	t := &transaction{writer: w, plan: translate.NewPlan(request.Only(request.Put(req)), w.cfg.Ring)}
+	put := &pb.PutResponse{}
+	resp, err := t.do(ctx, func(r commit.Result) (*pb.TxnResponse, error) {
+		if req.PrevKv {
+			return t.answer(ctx, r)
+		}
+		put.Header = w.cfg.Feeds.TellHeader(r.Stamp) // there is no more to say
+		return nil, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if resp != nil {
+		put.Header, put.PrevKv = resp.Header, resp.Responses[0].GetResponsePut().PrevKv
+	}
+	return put, nil
+}
+
+// answerFunc answers a transaction that has landed by its member's lane.
+type answerFunc func(r commit.Result) (*pb.TxnResponse, error)
+
+// do takes the transaction the way that suits it.
+func (t *transaction) do(ctx context.Context, answer answerFunc) (*pb.TxnResponse, error) {
+	w, plan := t.writer, t.plan
 	if !plan.Writes || len(plan.Members) == 0 {
 		return w.cfg.Reads.ReadTxn(ctx, plan)
 	}
@@ -70,7 +100,7 @@ func (w *Writer) Do(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, e
 		}
 		defer over()
 	}
-	t := &transaction{writer: w, plan: plan, member: w.cfg.Members[plan.Members[0]]}
+	t.member = w.cfg.Members[plan.Members[0]]
 	for t.losses < maxLosses {
 		free, err := w.cfg.Feeds.AwaitUnlocked(ctx, w.cfg.Ring, t.member.Index, plan.Exclusive(), plan.Keys...)
 		if err != nil {
@@ -79,7 +109,7 @@ func (w *Writer) Do(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, e
 		if !free && plan.Exclusive() {
 			break // there may never be a moment without locks, unless it claims the member
 		}
-		resp, done, err := t.attempt(ctx)
+		resp, done, err := t.attempt(ctx, answer)
 		if errors.Is(err, rpctypes.ErrGRPCTooManyOps) || errors.Is(err, translate.ErrRounds) || commit.TooLarge(err) && plan.LongKeys() {
 			break
 		}
