@@ -58,7 +58,8 @@ type lane struct {
 	unseen     bool // sendLoop has not looked at what was stamped last
 	awaits     bool // see awaitsLocked
 	left       *time.Timer
-	crowd      int // operations that were on the lane when the last flight landed
+	linger     time.Time // see lingersLocked
+	crowd      int       // operations that were on the lane when the last flight landed
 	solitude   solitude
 }
 

@@ -26,6 +26,8 @@ type flight struct {
 	parts     [][]built // of a batch that the server refused: what is still to be sent, last first
 	bare      bool      // nothing else goes with them
 
+	carried     int // operations and riders
+	departed    time.Time
 	light       bool          // it carries only marks of surrendered stamps: nothing waits for it
 	late        *time.Timer   // see watch
 	lateHandled chan struct{} // closed when the lane knows
@@ -105,6 +107,7 @@ func (l *lane) launch(f *flight) bool {
 	case f.light:
 		l.laden--
 	}
+	f.carried, f.departed = len(f.ops)+len(f.riders), time.Now()
 	l.inAir = append(l.inAir, f)
 	return true
 }
@@ -132,7 +135,7 @@ func (l *lane) pick() (*flight, []*Op) {
 	if len(l.stamped) == 0 && len(l.riders) > 0 && len(l.queue) > 0 {
 		return nil, nil // riders wait for the operations that are about to get their stamps
 	}
-	if !fresh && l.awaitsLocked() {
+	if l.lingersLocked() || !fresh && l.awaitsLocked() {
 		return nil, nil
 	}
 	f := &flight{l: l, lock: l.p.cfg.Lock(l.index)}

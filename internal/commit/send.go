@@ -91,6 +91,7 @@ func (f *flight) land() {
 	l.flights--
 	if !f.light {
 		l.laden--
+		l.linger = f.lingerAfter()
 		l.crowd = len(f.ops) + len(l.stamped) + len(l.queue)
 	}
 	l.inAir = slices.DeleteFunc(l.inAir, func(x *flight) bool { return x == f })

@@ -275,7 +275,10 @@ func (x *passage) bring(p passed) {
 	x.mu.Unlock()
 	riders := make([]*commit.Rider, len(x.free.Parts))
 	for i, part := range x.free.Parts {
-		riders[i] = &commit.Rider{Part: part.Guarded, Size: x.plan.Size(), Over: func(rev int64) { arrived <- arrival{i, rev} }}
+		riders[i] = &commit.Rider{
+			Part: part.Guarded, Size: x.plan.Size(), Awaited: x.held.Awaited(x.shareOn(part.Member)),
+			Over: func(rev int64) { arrived <- arrival{i, rev} },
+		}
 		if alone {
 			riders[i].Over(0)
 			continue
@@ -314,7 +317,7 @@ const rideMost = 300 * time.Millisecond
 
 // brought notes that a part has landed, at a revision of its member; 0: somebody else has seen to that.
 func (x *passage) brought(p passed, part *translate.FreePart, rev int64) {
-	i := slices.IndexFunc(x.shares, func(s translate.Share) bool { return s.Member == part.Member })
+	i := x.shareOn(part.Member)
 	if rev > 0 {
 		x.learn(p.cross, p.run, &x.shares[i], member.Landing{Stamp: p.stamp, Rev: rev, Answered: true})
 	} else {
@@ -329,9 +332,12 @@ func (x *passage) brought(p passed, part *translate.FreePart, rev int64) {
 	x.o.note()
 }
 
+// shareOn returns the index of the share on a member; -1: there is none.
+func (x *passage) shareOn(member int) int { return slices.Index(x.plan.Members, member) }
+
 // freeOn lets others have the transaction's slots on a member that was given back: what it still needs there is locked.
 func (x *passage) freeOn(member int) {
-	if i := slices.IndexFunc(x.shares, func(s translate.Share) bool { return s.Member == member }); i >= 0 {
+	if i := x.shareOn(member); i >= 0 {
 		x.release(i)
 	}
 }
