@@ -120,6 +120,7 @@ func (s *side) openCache(ctx context.Context) (storage.Interface, func(), error)
 	stop := func() {
 		delegator.Stop()
 		c.Stop()
+		etcd3.TestOnlyResetResourceSizeEstimator(s.store) // or it keeps the cache, with all its history, for later tests to collect around
 	}
 	if err := c.Wait(ctx); err != nil {
 		stop()
