@@ -14,6 +14,8 @@ var (
 	besideIsOfThen = newRule("bLater", "nor has it a higher clock than what is answered, or the key may have been deleted later")
 	besideIsInIt   = newRule("bEpoch", "that stamp is of the hold's epoch: the next one may have begun below it, and changed the key")
 	besideIsGone   = newRule("bGone", "a key that is not there was not there at that stamp either only if none was counted since, where no clock of its slot says so")
+	besideHasParts = newRule("bParts", "the slot is left unread only if the process's transactions across members are closed for the key")
+	besideIsThere  = newRule("bThere", "without its slot, only a key that is there is answered")
 	besideIsShown  = newRule("bShown", "some member has shown the stamp that is answered, or a later one: or others would read less, and the next epoch would give it out again")
 )
 
@@ -43,6 +45,7 @@ func (t *Task) readBeside(op *Op) bool {
 		p.closedFor(op.reads) < p.hold.since && w.holds(besideIsAlone):
 		return false
 	}
+	brief := !quiet && (p.closedFor(op.reads) >= p.crossed || !w.holds(besideHasParts)) && w.coin(0.5) // no part is missing: the slot is not read
 	r, ok := t.askOf(m, "glance", func() any {
 		locked := m.lock[slot] != 0 || m.whole != 0 && m.whole != p.occ.of(m.id)
 		return glance{epoch: m.epoch, F: m.F, clock: m.slots[slot], locked: locked, keys: m.keys}
@@ -53,11 +56,14 @@ func (t *Task) readBeside(op *Op) bool {
 	g := r.(glance)
 	switch {
 	case g.epoch != epoch && w.holds(besideIsProved),
-		!quiet && g.locked && w.holds(besideIsFree),
-		!quiet && !g.locked && max(g.clock, g.F) > C && w.holds(besideIsOfThen):
+		!quiet && !brief && g.locked && w.holds(besideIsFree),
+		!quiet && !brief && !g.locked && max(g.clock, g.F) > C && w.holds(besideIsOfThen):
 		return false
 	}
 	for k := range op.reads.each {
+		if brief && g.keys[k].ver == 0 && w.holds(besideIsThere) {
+			return false
+		}
 		gone := quiet && g.keys[k].ver == 0
 		if g.keys[k].stamp > C || gone && (!p.counts() || p.hold.clock != C) && w.holds(besideIsGone) {
 			return false

@@ -305,6 +305,7 @@ func (t *Task) tryDecide(a *attempt, ops ...*Op) (next step, answered bool) {
 		if !ok || d.epoch != 0 && d.epoch != epoch {
 			return goOn, false
 		}
+		t.p.crossed = max(t.p.crossed, T)
 		own, ans := op.try(a.st, T)
 		d.epoch, d.stamps, evs, answers = epoch, append(d.stamps, T), append(evs, own...), append(answers, ans)
 	}

@@ -97,7 +97,8 @@ func TestRulesAreNeeded(t *testing.T) {
 		"hProve":   "real time",
 
 		// Reads beside writes.
-		"bFree": "replay",
+		"bFree":  "replay",
+		"bParts": "replay",
 
 		// Members that one process occupies.
 		"oOthers": "",

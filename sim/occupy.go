@@ -295,6 +295,7 @@ func (t *Task) decideFree(op *Op, shs []Share, x *Passage) (landed, idle bool) {
 			continue
 		}
 		w.ids++
+		p.crossed = max(p.crossed, T)
 		d := &Decision{id: w.ids, epoch: epoch, W: p.W, shares: shs, ops: []*Op{op}, stamps: []int64{T}, pinned: true, occ: o.id}
 		for k := range w.on(prim.id, keysOf(op.keys()...)).each {
 			if w.relies == 0 { // nobody can have changed it

@@ -19,7 +19,8 @@ type Process struct {
 	asked  map[int64]int // changes that it has asked for: 1; and that it has counted in: 2
 	hold   Hold
 
-	deciding int // transactions under locks that are about to be decided
+	crossed  int64 // the highest stamp of its transactions across members
+	deciding int   // transactions under locks that are about to be decided
 
 	// The merged log.
 	ready   bool // it has begun with all members

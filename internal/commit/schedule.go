@@ -386,6 +386,9 @@ func (f *flight) build(picked []*Op) (waits bool) {
 			f.drop(op, err)
 			continue
 		}
+		if g.Decides != nil {
+			l.p.traffic.crossed.Raise(op.stamp)
+		}
 		c := max(costliest, g.Cost())
 		switch n := len(f.ops); {
 		case !translate.Fits(1, g.Cost(), limit):

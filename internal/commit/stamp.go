@@ -19,6 +19,7 @@ func (p *Pipeline) Take(ctx context.Context, n int) ([]Stamp, error) {
 		return nil, err
 	}
 	p.hold(first, epoch, n)
+	p.traffic.crossed.Raise(first + int64(n) - 1)
 	return inARow(first, int64(n), epoch), nil
 }
 

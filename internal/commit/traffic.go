@@ -10,9 +10,10 @@ import (
 
 // traffic is what this process has on its way, as far as a read has to know it that goes past it; see Pipeline.Quiet.
 type traffic struct {
-	keys   [1 << 14]atomic.Int32 // operations, by a hash of their keys; a read whose key shares the hash with one of them has to wait
-	any    atomic.Int64          // what may change any key: exclusive operations, and stamps that do not travel in a lane
-	unsure lifetime.Watermark    // the highest stamp of which nobody will find out whether it landed
+	keys    [1 << 14]atomic.Int32 // operations, by a hash of their keys; a read whose key shares the hash with one of them has to wait
+	any     atomic.Int64          // what may change any key: exclusive operations, and stamps that do not travel in a lane
+	crossed lifetime.Watermark    // see Crossed
+	unsure  lifetime.Watermark    // the highest stamp of which nobody will find out whether it landed
 }
 
 // keyHash stands for a key where it does no harm to take two for one: somebody waits without need.
@@ -38,3 +39,7 @@ func (p *Pipeline) Quiet(key []byte) (unsure int64, quiet bool) {
 	quiet = p.traffic.of(hashOf(key)).Load() == 0 && p.traffic.any.Load() == 0 && (p.cfg.Slots == 0 || !p.gate.IsShut(p.cfg.SlotOf(key)))
 	return p.traffic.unsure.Load(), quiet
 }
+
+// Crossed is the highest stamp of this process that may have parts which land after its outcome is known. Asked after Quiet, it covers all that
+// Quiet has not seen on its way.
+func (p *Pipeline) Crossed() int64 { return p.traffic.crossed.Load() }

@@ -19,12 +19,19 @@ type Glance struct {
 	Lock  []byte            // that of the whole member; nil: nobody has it
 	fence int64
 	slot  []byte
+	brief bool // the slot was not read
 }
 
-// SeenAbove reports whether the member may have deleted the key at a stamp above rev, or somebody has locked its slot.
+// SeenAbove reports whether the member may have deleted the key at a stamp above rev, or somebody has locked its slot, if that was read.
 func (g *Glance) SeenAbove(rev int64) bool {
+	if g.brief {
+		return len(g.Key.GetKvs()) == 0
+	}
 	return g.fence > rev || bytes.Compare(g.slot, record.Number(rev)) > 0
 }
+
+// NoSlot makes a glance leave the slot unread.
+const NoSlot = -1
 
 // glanced is a key with its slot.
 type glanced struct {
@@ -32,7 +39,7 @@ type glanced struct {
 	slot int
 }
 
-// A glance at some keys reads glanceEach records for each, and glanceFrame for all.
+// A glance at some keys reads up to glanceEach records for each, and glanceFrame for all.
 const glanceFrame, glanceEach = 2, 2
 
 type glances = share.Calls[glanced, *Glance]
@@ -63,7 +70,10 @@ func (m *Member) glance(ctx context.Context, qs []glanced) ([]*Glance, error) {
 		txn.Success = append(txn.Success, request.Range(&pb.RangeRequest{Key: []byte(name)}))
 	}
 	for _, q := range qs {
-		txn.Success = append(txn.Success, request.Range(&pb.RangeRequest{Key: q.key}), request.Range(&pb.RangeRequest{Key: record.SlotKey(q.slot)}))
+		txn.Success = append(txn.Success, request.Range(&pb.RangeRequest{Key: q.key}))
+		if q.slot != NoSlot {
+			txn.Success = append(txn.Success, request.Range(&pb.RangeRequest{Key: record.SlotKey(q.slot)}))
+		}
 	}
 	resp, err := m.Txn(ctx, txn)
 	if err != nil {
@@ -79,10 +89,13 @@ func (m *Member) glance(ctx context.Context, qs []glanced) ([]*Glance, error) {
 	if err != nil {
 		return nil, err
 	}
-	gs := make([]*Glance, len(qs))
-	for i := range qs {
-		at := glanceFrame + glanceEach*i
-		gs[i] = &Glance{Key: resp.Responses[at].GetResponseRange(), Epoch: epoch, Lock: value(1), fence: fence, slot: value(at + 1)}
+	gs, at := make([]*Glance, len(qs)), glanceFrame
+	for i, q := range qs {
+		gs[i] = &Glance{Key: resp.Responses[at].GetResponseRange(), Epoch: epoch, Lock: value(1), fence: fence, brief: q.slot == NoSlot}
+		if at++; !gs[i].brief {
+			gs[i].slot = value(at)
+			at++
+		}
 	}
 	return gs, nil
 }

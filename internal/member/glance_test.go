@@ -33,10 +33,10 @@ func TestGlancesFitTheMember(t *testing.T) {
 				key := fmt.Sprint(i)
 				put(t, s, key, []byte(key))
 				all.Go(func() error {
-					g, err := m.Glance(t.Context(), []byte(key), i%2)
+					g, err := m.Glance(t.Context(), []byte(key), []int{0, 1, NoSlot}[i%3])
 					if err == nil {
 						require.Equal(t, key, string(g.Key.Kvs[0].Value))
-						require.Equal(t, i%2 == 1, g.SeenAbove(1<<39))
+						require.Equal(t, i%3 == 1, g.SeenAbove(1<<39))
 						require.False(t, g.SeenAbove(1<<40))
 					}
 					return err

@@ -20,7 +20,7 @@ func (r *Reader) readBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb
 		return nil, nil
 	}
 	m := r.cfg.Members[r.cfg.Ring.MemberOf(req.Key)]
-	g, err := m.Glance(ctx, req.Key, r.cfg.Ring.Slot(req.Key))
+	g, err := m.Glance(ctx, req.Key, r.slotToRead(req.Key, closed))
 	if err != nil || g.Epoch != n.Epoch {
 		return nil, nil //nolint:nilerr // the usual way waits for the member
 	}
@@ -30,6 +30,15 @@ func (r *Reader) readBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb
 		return r.headed(resp, n.Now), nil
 	}
 	return r.readFrom(ctx, f, ns, req, n.Now, n.Epoch)
+}
+
+// slotToRead is the key's slot, unless a glance can probably do without. The slot tells of parts that are missing, and of deletes: no part is
+// missing of what is closed, and a key that is there has its own stamp.
+func (r *Reader) slotToRead(key []byte, closed int64) int {
+	if s, _ := r.cfg.Cache.PeekOverwritten(key); s.NativeCreate != 0 && closed >= r.cfg.Commit.Crossed() {
+		return member.NoSlot
+	}
+	return r.cfg.Ring.Slot(key)
 }
 
 // glimpse is what a glance says of a key as of a revision. nil: it may have changed later, or a part of a transaction may be missing.

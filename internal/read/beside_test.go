@@ -29,7 +29,7 @@ func writes(value string) func(proto.Message) bool {
 func glances(key string) func(proto.Message) bool {
 	return func(req proto.Message) bool {
 		txn, ok := req.(*pb.TxnRequest)
-		if !ok || len(txn.Success) < 4 || string(txn.Success[0].GetRequestRange().GetKey()) != record.KeyFence {
+		if !ok || len(txn.Success) < 3 || string(txn.Success[0].GetRequestRange().GetKey()) != record.KeyFence {
 			return false
 		}
 		return string(txn.Success[2].GetRequestRange().GetKey()) == key
@@ -69,6 +69,31 @@ func TestReadsBesideWrites(t *testing.T) {
 		thaw()
 		slow()
 		require.Equal(t, []string{"slow"}, (<-own).values(t))
+	})
+}
+
+// TestReadsBesideWritesSpareTheSlot of a key that is known to be there. One that is not there needs it, and does not wait either.
+func TestReadsBesideWritesSpareTheSlot(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		w.hold()
+		thaw := w.Gates[0].Freeze(writes("slow"))
+		slow := w.begin(w.Key(0, 1), "slow")
+		w.put(w.Key(1, 0), "there")
+		for key, want := range map[string]record.Kind{w.Key(1, 0): record.User, w.Key(1, 1): record.Slot} {
+			var last []byte
+			w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				if glances(key)(req) {
+					reads := req.(*pb.TxnRequest).Success
+					last = reads[len(reads)-1].GetRequestRange().Key
+				}
+				return do()
+			})
+			require.Len(t, w.ask(get(key)), 1)
+			require.NotNil(t, last)
+			require.Equal(t, want, record.KindOf(last))
+		}
+		thaw()
+		slow()
 	})
 }
 
@@ -133,6 +158,7 @@ func TestReadsBesideWritesSeeTransactions(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
 		first, second := w.Key(0, 1), w.Key(1, 1)
+		w.put(second, "known") // of such keys, the slot is not always read
 		txn := func(value string) <-chan int64 {
 			done := make(chan int64, 1)
 			go func() {
