@@ -87,6 +87,8 @@ func (p *Process) learnOwn(o *Guarded, at int) {
 			if c := &p.cache[e.key]; c.at == at && !e.del {
 				c.own = true
 			}
+		} else if p.w.holds(blindPutsTeach) {
+			p.cache[e.key].own = false // the library keeps the new state, and never compares its version
 		}
 	}
 }

@@ -7,6 +7,7 @@ var (
 	slotsKnownWhen  = newRule("sSlot", "a slot goes without its guard only if that has held since the process began to count")
 	soleBuildsAnew  = newRule("sBuild", "what goes without a guard is evaluated on what is known when it is sent")
 	unnamedIsNotOwn = newRule("sForget", "who has written what it does not know begins to count anew")
+	blindPutsTeach  = newRule("sBlind", "what a process has put is outdated by its own blind put, also before the stream shows that")
 	ridersDemand    = newRule("oSole", "a part that goes without its guard demands that nobody has written since")
 	ridersKnowWhen  = newRule("oSoleSince", "a part goes without its guard only if its process began to count before the decision: others may have brought it since")
 )
