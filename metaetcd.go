@@ -57,7 +57,8 @@ type Config struct {
 	// [Client.Install] the error is ErrNoLeader itself, as from an etcd without one. Writes and transactions wait nevertheless, and so do the
 	// watches of [Client.Register]: gRPC clients could not tell why one of several has ended. The default is 0: all wait until their contexts end.
 	AwayTimeout time.Duration
-	// CacheEntries is the number of keys whose headers are remembered, so that writing them needs no read. The default is 65,536.
+	// CacheEntries is the number of keys whose headers are remembered, so that writing them needs no read. The default is 65,536;
+	// more than 16,777,216 are never kept.
 	CacheEntries int
 	// LogBytes is about how much memory recent events may take, in bytes. Watchers that lag and reads of the recent past are served from
 	// them; what is older is read from the members. While a member is away, what the others write waits for it, in up to twice as much

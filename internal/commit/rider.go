@@ -60,7 +60,7 @@ func (p *Pipeline) Alight(member int, r *Rider) {
 	}
 }
 
-// lingerMost bounds how long riders wait for company. Their writers do not wait for them, but watchers do.
+// lingerMost bounds how long riders wait for company. Their writers mostly have their answers; watchers wait, and whoever needs their keys.
 const lingerMost = 2 * time.Millisecond
 
 // lingerAfter returns until when riders may wait behind a flight that has just landed: as long as it took, if it was shared. A member that mostly takes

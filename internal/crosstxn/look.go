@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/translate"
 )
 
-// look finds out what the transaction is evaluated on. What this process has put last itself, since nobody else writes, it knows; and the members tell
+// look finds out what the transaction is evaluated on. What this process has put last itself it knows, see occupation.since; the members tell
 // the rest.
 func (x *passage) look(ctx context.Context) (*translate.Cross, error) {
 	locked := make([]*translate.Locked, len(x.shares))

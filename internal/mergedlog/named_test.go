@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/record"
 )
 
-// Changes are told by their keys from where the stream begins, but for ranges and names that are cut.
+// Changes are told by their keys from where the stream begins, but for ranges, names that are cut, and events that are lost.
 func TestNamed(t *testing.T) {
 	long := strings.Repeat("k", manifest.MaxName+1)
 	for name, tt := range map[string]struct {
@@ -21,6 +21,10 @@ func TestNamed(t *testing.T) {
 	}{
 		"a key":          {noted([]*mvccpb.Event{put("a", 12, 12, 8)}), begin.Rev},
 		"nothing landed": {[]*mvccpb.Event{markRec(0, 6, manifest.Surrendered)}, begin.Rev},
+		"a delete": {[]*mvccpb.Event{
+			with(del("b", 12), put("b", 11, 11, 7)), noteRec(0, named(8, manifest.Name{Touch: manifest.Deleted, Key: []byte("b")})),
+		}, begin.Rev},
+		"a delete whose event is lost": {[]*mvccpb.Event{noteRec(0, named(8, manifest.Name{Touch: manifest.Deleted, Key: []byte("b")}))}, 12},
 		"a range": {[]*mvccpb.Event{
 			noteRec(0, named(8, manifest.Name{Touch: manifest.Deleted, Key: []byte("a"), End: []byte("b")})),
 		}, 12},

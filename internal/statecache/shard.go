@@ -6,7 +6,7 @@ import "sync"
 const ways = 64
 
 // shard is a part of the cache, so small that it is searched from end to end. Each write looks its key up four times, and a map with a linked
-// list took twice as many misses of the processor's cache for that.
+// list has twice as many pointers to follow.
 type shard struct {
 	mu      sync.Mutex
 	entries []entry

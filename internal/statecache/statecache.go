@@ -2,9 +2,11 @@
 // write can pin the state it relies on without a read before it.
 //
 // What is cached may be out of date at any time: a write that is pinned to it is refused by the member then, and
-// reads. The cache promises only that it never goes back: while a key stays cached, its knowledge never becomes
+// reads. The cache promises that it never goes back: while a key stays cached, its knowledge never becomes
 // older. Which keys stay is decided by what the process itself uses; the stream of everybody's writes keeps
 // them fresh (Refresh, Forget) but brings in no others.
+//
+// States that are Own are used without a pin where nobody else writes. So whatever the stream tells of a later change has to end that.
 package statecache
 
 import "hash/maphash"
@@ -43,9 +45,12 @@ type Cache struct {
 	shards []shard
 }
 
+// mostEntries bounds a cache: each takes five bytes before it is used.
+const mostEntries = 1 << 24
+
 // New returns a cache of at most maxEntries keys; at least one is kept.
 func New(maxEntries int) *Cache {
-	maxEntries = max(maxEntries, 1)
+	maxEntries = min(max(maxEntries, 1), mostEntries)
 	n := (maxEntries-1)/ways + 1
 	c := &Cache{seed: maphash.MakeSeed(), shards: make([]shard, n)}
 	for i := range c.shards {

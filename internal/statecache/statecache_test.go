@@ -3,6 +3,7 @@ package statecache
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"testing"
@@ -132,6 +133,8 @@ func TestSize(t *testing.T) {
 		require.Equal(t, max(size, 1), c.entries())
 	}
 }
+
+func TestThereIsALargest(t *testing.T) { require.Len(t, New(math.MaxInt).shards, mostEntries/ways) }
 
 func TestColdKeysDoNotComeBack(t *testing.T) {
 	c := New(2)

@@ -22,7 +22,7 @@ type State struct {
 	NativeCreate int64            // native CreateRevision of a present key
 	VersionBase  int64            // what a present key's version has above the native one; every put hands it on
 	HasValue     bool             // KV.Value is the value (a cached header has none)
-	Own          bool             // the key's last change was this process's, and it has the member's answer
+	Own          bool             // this process has put it and has the member's answer; the stream has shown no later change
 }
 
 // ErrStale reports a state that is newer than the stamp: the stamp cannot land, another one must be taken.

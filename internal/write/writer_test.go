@@ -460,3 +460,21 @@ func TestAProcessThatEndsSettlesWhatWasLost(t *testing.T) {
 		require.NotErrorIs(t, err, commit.ErrUnknown)
 	})
 }
+
+// TestPutsAreKnownBeforeTheStreamShowsThem: where nobody else writes, no guard would notice that a compare was evaluated on an earlier put.
+func TestPutsAreKnownBeforeTheStreamShowsThem(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key, m := w.Key(0, 0), w.Cluster.Members[0]
+		for range 100 { // until one guard does for all
+			w.do(w.Engine, put(w.Key(0, 1), "", 0))
+		}
+		m.ShowUntil(m.Revision())
+		swap := put(key, "wrong", 0)
+		swap.Compare = []*pb.Compare{request.ModIs([]byte(key), w.do(w.Engine, put(key, "first", 0)))}
+		swap.Failure = put(key, "right", 0).Success
+		w.do(w.Engine, put(key, "second", 0))
+		w.do(w.Engine, swap)
+		m.ShowUntil(0)
+		require.Equal(t, "right", string(w.get(key).Value))
+	})
+}
