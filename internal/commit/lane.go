@@ -3,6 +3,7 @@ package commit
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/lifetime"
@@ -33,6 +34,7 @@ type lane struct {
 
 	wakeStamp, wakeSend chan struct{}
 	passes              translate.Passes
+	short               atomic.Bool // see expectsLocked
 
 	mu          sync.Mutex
 	closed      bool    // no more operations, no more stamps
@@ -58,8 +60,8 @@ type lane struct {
 	unseen     bool // sendLoop has not looked at what was stamped last
 	awaits     bool // see awaitsLocked
 	left       *time.Timer
-	linger     time.Time // see lingersLocked
-	crowd      int       // operations that were on the lane when the last flight landed
+	linger     linger
+	crowd      int // operations that were on the lane when the last flight landed
 	solitude   solitude
 }
 
@@ -71,6 +73,7 @@ func newLane(p *Pipeline, index int, m Member) *lane {
 		careful: newRest(carefulRest, carefulRestMost), solitude: newSolitude(soleAfter, soleRest),
 	}
 	l.left = time.AfterFunc(leftMost, func() { lifetime.Wake(l.wakeSend) })
+	l.linger.timer = time.AfterFunc(lingerMost, l.wake)
 	return l
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -72,6 +73,7 @@ type Pipeline struct {
 	cfg     Config
 	gate    *latch.Gate
 	traffic traffic
+	flying  atomic.Int32  // flights of all lanes that are in the air
 	closing chan struct{} // closed by Close
 	ctx     context.Context
 	cancel  context.CancelFunc

@@ -2,7 +2,6 @@ package commit
 
 import (
 	"slices"
-	"time"
 
 	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/translate"
@@ -58,30 +57,6 @@ func (p *Pipeline) Alight(member int, r *Rider) {
 	if i >= 0 {
 		r.Over(0)
 	}
-}
-
-// lingerMost bounds how long riders wait for company. Their writers mostly have their answers; watchers wait, and whoever needs their keys.
-const lingerMost = 2 * time.Millisecond
-
-// lingerAfter returns until when riders may wait behind a flight that has just landed: as long as it took, if it was shared. A member that mostly takes
-// parts gets half as many requests so.
-func (f *flight) lingerAfter() time.Time {
-	if f.carried < 2 {
-		return time.Time{}
-	}
-	return time.Now().Add(min(time.Since(f.departed), lingerMost))
-}
-
-// lingersLocked reports whether riders that would have a flight for themselves wait for more.
-func (l *lane) lingersLocked() bool {
-	if len(l.stamped)+len(l.surrendered) > 0 || len(l.riders) >= l.maxOps()/2 || slices.ContainsFunc(l.riders, func(r *Rider) bool { return r.Awaited }) {
-		return false
-	}
-	left := time.Until(l.linger)
-	if left > 0 {
-		l.left.Reset(left)
-	}
-	return left > 0
 }
 
 // ridersLocked takes the next ones off the lane, for a flight that has so many bytes. They get half of one at least: who waits for them lets nobody

@@ -64,49 +64,6 @@ func TestRidersTravelWithTheNextFlight(t *testing.T) {
 	})
 }
 
-// Behind a flight that was shared, a part waits as long for company as that took, within a bound; unless somebody would wait with it.
-func TestRidersLinger(t *testing.T) {
-	for name, tt := range map[string]struct {
-		before       int // riders of the flight before
-		took, waits  time.Duration
-		awaited, put bool
-	}{
-		"behind several":       {before: 2, took: time.Millisecond, waits: time.Millisecond},
-		"behind a slow flight": {before: 2, took: 50 * time.Millisecond, waits: 2 * time.Millisecond},
-		"behind one":           {before: 1, took: time.Millisecond},
-		"awaited":              {before: 2, took: time.Millisecond, awaited: true},
-		"with an operation":    {before: 2, took: time.Millisecond, put: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			bubble(t, 1, func(t *testing.T, c *cluster) {
-				p, keys := c.start(nil), c.keysOn(0, 5)
-				c.members[0].setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
-					time.Sleep(tt.took)
-					return do()
-				})
-				ride := func(key string, awaited bool) <-chan int64 {
-					r, over := c.rider(key, c.stamp())
-					r.Awaited = awaited
-					p.Ride(0, r)
-					synctest.Wait()
-					return over
-				}
-				var over <-chan int64
-				for _, key := range keys[:1+tt.before] { // the first flies at once
-					over = ride(key, false)
-				}
-				<-over
-				began := time.Now()
-				if over = ride(keys[3], tt.awaited); tt.put {
-					p.later(ctx, put(keys[4], "")).landed(c)
-				}
-				require.Positive(t, <-over)
-				require.Equal(t, tt.waits+tt.took, time.Since(began))
-			})
-		})
-	}
-}
-
 // What keeps a flight from landing is told to the owners of its riders, once, and the operations come to their end without them.
 func TestRidersThatDoNotLand(t *testing.T) {
 	for name, upset := range map[string]func(c *cluster, p *process, r *commit.Rider){

@@ -109,6 +109,7 @@ func (l *lane) launch(f *flight) bool {
 	}
 	f.carried, f.departed = len(f.ops)+len(f.riders), time.Now()
 	l.inAir = append(l.inAir, f)
+	l.p.flying.Add(1)
 	return true
 }
 

@@ -91,7 +91,7 @@ func (f *flight) land() {
 	l.flights--
 	if !f.light {
 		l.laden--
-		l.linger = f.lingerAfter()
+		l.linger.landed(f)
 		l.crowd = len(f.ops) + len(l.stamped) + len(l.queue)
 	}
 	l.inAir = slices.DeleteFunc(l.inAir, func(x *flight) bool { return x == f })
@@ -104,6 +104,7 @@ func (f *flight) land() {
 		recovered = l.stalled == 0
 	}
 	l.mu.Unlock()
+	l.p.grounded()
 	if recovered {
 		l.p.surrender(l.index, l.p.found()...)
 	}

@@ -80,6 +80,9 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 	if len(l.queue)+len(l.stamped) < l.maxOps() && (l.laden > 0 || l.unseen) {
 		return nil, false
 	}
+	if l.expectsLocked() && l.lingersLocked() {
+		return nil, false
+	}
 	room, seen := l.maxOps()-len(l.stamped), 0
 	ops = make([]*Op, 0, max(min(room, len(l.queue)), 0))
 	for _, op := range l.queue {

@@ -1,0 +1,141 @@
+package commit_test
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// takes makes the member's requests take time.
+func (m *member) takes(each func() time.Duration) {
+	m.setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+		time.Sleep(each())
+		return do()
+	})
+}
+
+// Behind a flight that was shared, a part waits as long for company as that took, within a bound; unless somebody would wait with it.
+func TestRidersLinger(t *testing.T) {
+	for name, tt := range map[string]struct {
+		before       int // riders of the flight before
+		took, waits  time.Duration
+		awaited, put bool
+	}{
+		"behind several":       {before: 2, took: time.Millisecond, waits: time.Millisecond},
+		"behind a slow flight": {before: 2, took: 50 * time.Millisecond, waits: 2 * time.Millisecond},
+		"behind one":           {before: 1, took: time.Millisecond},
+		"awaited":              {before: 2, took: time.Millisecond, awaited: true},
+		"with an operation":    {before: 2, took: time.Millisecond, put: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, 1, func(t *testing.T, c *cluster) {
+				p, keys := c.start(nil), c.keysOn(0, 5)
+				c.members[0].takes(func() time.Duration { return tt.took })
+				ride := func(key string, awaited bool) <-chan int64 {
+					r, over := c.rider(key, c.stamp())
+					r.Awaited = awaited
+					p.Ride(0, r)
+					synctest.Wait()
+					return over
+				}
+				var over <-chan int64
+				for _, key := range keys[:1+tt.before] { // the first flies at once
+					over = ride(key, false)
+				}
+				<-over
+				began := time.Now()
+				if over = ride(keys[3], tt.awaited); tt.put {
+					p.later(ctx, put(keys[4], "")).landed(c)
+				}
+				require.Positive(t, <-over)
+				require.Equal(t, tt.waits+tt.took, time.Since(began))
+			})
+		})
+	}
+}
+
+// Fewer operations than usual wait for more only while another member's flight is out, and no longer than the last flight took.
+func TestOperationsLinger(t *testing.T) {
+	const took, usual = time.Millisecond, 4
+	for name, tt := range map[string]struct {
+		other time.Duration // that a flight to another member takes; 0: there is none
+		ops   int
+		waits time.Duration
+	}{
+		"nobody to wait for":     {ops: 1},
+		"until the other lands":  {ops: 1, other: took / 4, waits: took / 4},
+		"the other takes long":   {ops: 1, other: 100 * took, waits: took},
+		"about as many as usual": {ops: usual - 1, other: 100 * took},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, 2, func(t *testing.T, c *cluster) {
+				p, keys := c.start(nil), c.keysOn(0, 2*usual)
+				c.members[0].takes(func() time.Duration { return took })
+				c.members[1].takes(func() time.Duration { return tt.other })
+				send := func(keys []string) (last *pending) {
+					for _, key := range keys {
+						last = p.later(ctx, put(key, ""))
+					}
+					return last
+				}
+				flying := send(keys[usual:][:1])
+				for i := range 20 { // each group waits for the one before it
+					next := send(keys[i%2*usual:][:usual])
+					flying.landed(c)
+					synctest.Wait()
+					flying = next
+				}
+				flying.landed(c)
+				synctest.Wait()
+				if tt.other > 0 {
+					defer send(c.keysOn(1, 1)).landed(c)
+				}
+				began := time.Now()
+				send(keys[:tt.ops]).landed(c)
+				require.Equal(t, tt.waits+took, time.Since(began))
+			})
+		})
+	}
+}
+
+// Where members take their time whatever they are sent, lingering saves requests and makes nobody slower: those who come later do not miss the flight. Without
+// it a flight has 3.9 writes, and a write takes 1.4 flights.
+func TestLingeringCostsNoTime(t *testing.T) {
+	const members, writers, each, flight = 3, 16, 300, time.Millisecond
+	bubble(t, members, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		var keys [members][]string
+		var flights, waited atomic.Int64
+		for i, m := range c.members {
+			keys[i] = c.keysOn(i, writers)
+			m.takes(func() time.Duration {
+				flights.Add(1)
+				return time.Duration(float64(flight) * (0.7 + 0.3*rand.ExpFloat64()))
+			})
+		}
+		var all sync.WaitGroup
+		began := time.Now()
+		for w := range writers {
+			all.Go(func() {
+				for range each {
+					_, err := p.write(ctx, put(keys[rand.IntN(members)][w], ""))
+					assert.NoError(t, err)
+				}
+				waited.Add(int64(time.Since(began)))
+			})
+		}
+		all.Wait()
+		shared, took := writers*each/float64(flights.Load()), float64(waited.Load())/float64(writers*each*flight)
+		t.Logf("%.2f writes in a flight, %.2f flights for a write", shared, took)
+		require.Greater(t, shared, 4.1)
+		require.Less(t, took, 1.55)
+	})
+}
