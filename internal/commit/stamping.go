@@ -1,7 +1,6 @@
 package commit
 
 import (
-	"runtime"
 	"slices"
 
 	"github.com/metaetcd/metaetcd/internal/lifetime"
@@ -19,7 +18,7 @@ func (l *lane) stampLoop() {
 		if len(ops) == 0 {
 			select {
 			case <-l.wakeStamp:
-				l.gather()
+				lifetime.Gather()
 				continue
 			case <-l.p.ctx.Done():
 				return
@@ -33,14 +32,6 @@ func (l *lane) stampLoop() {
 		}
 		l.stamp(ops, first, epoch)
 	}
-}
-
-// gather lets the callers that a landing woke come back before stamps are taken: they share one add, and one flight. The first time
-// those run that wait for this processor; the second time those that another one took over. A timer would be coarser than what it
-// waits for.
-func (l *lane) gather() {
-	runtime.Gosched()
-	runtime.Gosched()
 }
 
 // stamp gives operations their stamps. If the lane has stalled or closed meanwhile, they go back to the queue and the stamps are

@@ -10,6 +10,7 @@ package lifetime
 import (
 	"context"
 	"errors"
+	"runtime"
 	"sync"
 	"time"
 )
@@ -132,3 +133,10 @@ func Wake(c chan<- struct{}) {
 
 // Cause is why the life has ended; nil while it goes on.
 func (l *Life) Cause() error { return context.Cause(l.ctx) }
+
+// Gather lets those run that an answer has just woken, so that they come back and share the next request. The first time those run that wait for this
+// processor; the second time those that another one took over. A timer would be coarser than what it waits for.
+func Gather() {
+	runtime.Gosched()
+	runtime.Gosched()
+}

@@ -42,6 +42,7 @@ type Calls[Q, A any] struct {
 	out      int           // requests
 	most     int           // of them
 	queue    []*call[Q, A] // waits for one of them to come back
+	usual    float64       // calls of a request, smoothed
 	answered int           // requests that came back
 	watched  bool          // somebody looks whether they do; see look
 	era      int           // how often they did not
@@ -51,6 +52,8 @@ type Calls[Q, A any] struct {
 const (
 	// many calls that wait are better off in one request than in several, as long as it has room for all.
 	many = 3
+	// crowded is from how many calls in the usual request on a call expects others.
+	crowded = 1.5
 	// lateAfter is when a request that holds up others counts as one that hangs.
 	lateAfter = 50 * time.Millisecond
 )
@@ -71,8 +74,10 @@ func New[Q, A any](cfg Config[Q, A]) *Calls[Q, A] {
 // Do makes a call. When ctx ends first, what was sent may still be done; what waits is not sent any more.
 func (c *Calls[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 	c.mu.Lock()
-	if c.out < c.most && len(c.queue) == 0 {
+	free := c.out < c.most && len(c.queue) == 0
+	if free && c.usual < crowded {
 		c.out++
+		c.noteLocked(1)
 		era := c.era
 		c.mu.Unlock()
 		defer c.next(era)
@@ -80,8 +85,12 @@ func (c *Calls[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 	}
 	x := &call[Q, A]{ctx: ctx, q: q, done: make(chan struct{})}
 	c.queue = append(c.queue, x)
-	c.watchLocked()
-	c.mu.Unlock()
+	if free {
+		c.gather()
+	} else {
+		c.watchLocked()
+		c.mu.Unlock()
+	}
 	select {
 	case <-x.done:
 		return x.a, x.err
@@ -91,6 +100,23 @@ func (c *Calls[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 		return none, ctx.Err()
 	}
 }
+
+// gather sends what waits, with the calls of those who are about to run: callers come in bursts, as answers wake them. It releases the lock.
+func (c *Calls[Q, A]) gather() {
+	c.out++
+	c.mu.Unlock()
+	lifetime.Gather()
+	c.mu.Lock()
+	if len(c.queue) == 0 { // they have gone with another request
+		c.out--
+		c.mu.Unlock()
+		return
+	}
+	c.goOn()
+}
+
+// noteLocked takes in that a request is for so many calls.
+func (c *Calls[Q, A]) noteLocked(calls int) { c.usual += (float64(calls) - c.usual) / 8 }
 
 // drop takes a call whose caller has left out of the queue, if it is there.
 func (c *Calls[Q, A]) drop(x *call[Q, A]) {
@@ -121,6 +147,7 @@ func (c *Calls[Q, A]) next(era int) {
 // goOn sends what waits with a request that counts already. It releases the lock.
 func (c *Calls[Q, A]) goOn() {
 	n, era := min(len(c.queue), c.room), c.era
+	c.noteLocked(n)
 	batch := append([]*call[Q, A](nil), c.queue[:n]...)
 	c.queue = slices.Delete(c.queue, 0, n) // which keeps nothing of them: answers may be large
 	c.mu.Unlock()

@@ -3,11 +3,14 @@ package share
 import (
 	"context"
 	"errors"
+	"runtime"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -221,5 +224,46 @@ func TestManyWaitForOneRequest(t *testing.T) {
 		require.Zero(t, c.out)
 		life.End(lifetime.ErrClosed)
 		life.Wait()
+	})
+}
+
+// Where calls come in bursts, the first does not go ahead of the others. When they come one by one again, each is made by its caller.
+func TestBurstsShareOneRequest(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that who yields lets all others run
+	synctest.Test(t, func(t *testing.T) {
+		const bursts, each = 100, 8
+		life := lifetime.New(context.Background())
+		defer life.Wait()
+		defer life.End(lifetime.ErrClosed)
+		var requests atomic.Int32
+		var direct atomic.Bool
+		ask := func(ctx context.Context, qs []int) ([]int, error) {
+			requests.Add(1)
+			direct.Store(ctx == t.Context())
+			time.Sleep(time.Millisecond)
+			return qs, nil
+		}
+		calls := New(Config[int, int]{Life: life, Timeout: time.Second, Lone: 2, Most: each, Together: ask, Alone: func(ctx context.Context, q int) (int, error) {
+			_, err := ask(ctx, nil)
+			return q, err
+		}})
+		come := func(n int) {
+			for range bursts {
+				var all sync.WaitGroup
+				for q := range n {
+					all.Go(func() {
+						a, err := calls.Do(t.Context(), q)
+						assert.Equal(t, result{a: q}, result{a, err})
+					})
+				}
+				all.Wait()
+				synctest.Wait()
+			}
+		}
+		come(each)
+		require.Less(t, requests.Load(), int32(bursts*3/2))
+		come(1)
+		require.True(t, direct.Load())
+		require.Zero(t, calls.out)
 	})
 }
