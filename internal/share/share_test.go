@@ -241,7 +241,7 @@ func TestBurstsShareOneRequest(t *testing.T) {
 			requests.Add(1)
 			direct.Store(ctx == t.Context())
 			time.Sleep(time.Millisecond)
-			return qs, nil
+			return qs, ctx.Err()
 		}
 		calls := New(Config[int, int]{Life: life, Timeout: time.Second, Lone: 2, Most: each, Together: ask, Alone: func(ctx context.Context, q int) (int, error) {
 			_, err := ask(ctx, nil)
