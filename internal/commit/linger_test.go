@@ -66,13 +66,15 @@ func TestRidersLinger(t *testing.T) {
 func TestOperationsLinger(t *testing.T) {
 	const took, usual = time.Millisecond, 4
 	for name, tt := range map[string]struct {
-		other time.Duration // that a flight to another member takes; 0: there is none
-		ops   int
-		waits time.Duration
+		other   time.Duration // that a flight to another member takes; 0: there is none
+		ops     int
+		awaited bool // a part comes that must not wait
+		waits   time.Duration
 	}{
 		"nobody to wait for":     {ops: 1},
 		"until the other lands":  {ops: 1, other: took / 4, waits: took / 4},
 		"the other takes long":   {ops: 1, other: 100 * took, waits: took},
+		"a part is awaited":      {ops: 1, other: 100 * took, awaited: true},
 		"about as many as usual": {ops: usual - 1, other: 100 * took},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -99,16 +101,22 @@ func TestOperationsLinger(t *testing.T) {
 					defer send(c.keysOn(1, 1)).landed(c)
 				}
 				began := time.Now()
-				send(keys[:tt.ops]).landed(c)
+				last := send(keys[:tt.ops])
+				if tt.awaited {
+					r, _ := c.rider(keys[usual], c.stamp())
+					r.Awaited = true
+					p.Ride(0, r)
+				}
+				last.landed(c)
 				require.Equal(t, tt.waits+took, time.Since(began))
 			})
 		})
 	}
 }
 
-// Where members take their time whatever they are sent, lingering saves requests and makes nobody slower: those who come later do not miss the flight. Without
+// Where members take their time whatever they are sent, lingering saves requests and costs next to no time: those who come later do not miss the flight. Without
 // it a flight has 3.9 writes, and a write takes 1.4 flights.
-func TestLingeringCostsNoTime(t *testing.T) {
+func TestLingeringSavesRequests(t *testing.T) {
 	const members, writers, each, flight = 3, 16, 300, time.Millisecond
 	bubble(t, members, func(t *testing.T, c *cluster) {
 		p := c.start(nil)

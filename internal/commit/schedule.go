@@ -134,6 +134,9 @@ func (l *lane) pick() (*flight, []*Op) {
 		return nil, nil // they are better off in the next flight: every member transaction has a cost of its own
 	}
 	if len(l.stamped) == 0 && len(l.riders) > 0 && len(l.queue) > 0 {
+		if l.short.Load() && !l.lingersLocked() {
+			lifetime.Wake(l.wakeStamp)
+		}
 		return nil, nil // riders wait for the operations that are about to get their stamps
 	}
 	if l.lingersLocked() || !fresh && l.awaitsLocked() {

@@ -88,7 +88,9 @@ func TestReadsBesideWritesSpareTheSlot(t *testing.T) {
 				}
 				return do()
 			})
-			require.Len(t, w.ask(get(key)), 1)
+			asked := w.ask(get(key))
+			require.Len(t, asked, 1)
+			require.Equal(t, want == record.User, len((<-asked).values(t)) == 1)
 			require.NotNil(t, last)
 			require.Equal(t, want, record.KindOf(last))
 		}

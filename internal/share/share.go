@@ -76,21 +76,15 @@ func (c *Calls[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 	c.mu.Lock()
 	free := c.out < c.most && len(c.queue) == 0
 	if free && c.usual < crowded {
-		c.out++
-		c.noteLocked(1)
-		era := c.era
-		c.mu.Unlock()
-		defer c.next(era)
-		return c.cfg.Alone(ctx, q)
+		return c.alone(ctx, q)
 	}
 	x := &call[Q, A]{ctx: ctx, q: q, done: make(chan struct{})}
 	c.queue = append(c.queue, x)
-	if free {
-		c.gather()
-	} else {
-		c.watchLocked()
-		c.mu.Unlock()
+	if free && !c.gatherLocked(x) {
+		return c.alone(ctx, q)
 	}
+	c.watchLocked()
+	c.mu.Unlock()
 	select {
 	case <-x.done:
 		return x.a, x.err
@@ -101,18 +95,31 @@ func (c *Calls[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 	}
 }
 
-// gather sends what waits, with the calls of those who are about to run: callers come in bursts, as answers wake them. It releases the lock.
-func (c *Calls[Q, A]) gather() {
+// alone makes a request on its caller's goroutine. It releases the lock.
+func (c *Calls[Q, A]) alone(ctx context.Context, q Q) (A, error) {
 	c.out++
+	c.noteLocked(1)
+	defer c.next(c.era)
+	c.mu.Unlock()
+	return c.cfg.Alone(ctx, q)
+}
+
+// gatherLocked sends the first call of the queue with the calls of those who are about to run: they come in bursts, as answers wake them. It
+// lets go of the lock meanwhile. False: nobody came, and the call has left the queue.
+func (c *Calls[Q, A]) gatherLocked(first *call[Q, A]) bool {
 	c.mu.Unlock()
 	lifetime.Gather()
 	c.mu.Lock()
-	if len(c.queue) == 0 { // they have gone with another request
-		c.out--
-		c.mu.Unlock()
-		return
+	if len(c.queue) == 1 && c.queue[0] == first && c.out < c.most {
+		c.queue = slices.Delete(c.queue, 0, 1)
+		return false
 	}
-	c.goOn()
+	for len(c.queue) > 0 && c.out < c.most {
+		c.out++
+		c.goOn()
+		c.mu.Lock()
+	}
+	return true
 }
 
 // noteLocked takes in that a request is for so many calls.

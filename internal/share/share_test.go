@@ -227,7 +227,7 @@ func TestManyWaitForOneRequest(t *testing.T) {
 	})
 }
 
-// Where calls come in bursts, the first does not go ahead of the others. When they come one by one again, each is made by its caller.
+// Where calls come in bursts, the first does not go ahead of the others. One that nobody follows is made by its caller.
 func TestBurstsShareOneRequest(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that who yields lets all others run
 	synctest.Test(t, func(t *testing.T) {
@@ -247,7 +247,7 @@ func TestBurstsShareOneRequest(t *testing.T) {
 			_, err := ask(ctx, nil)
 			return q, err
 		}})
-		come := func(n int) {
+		come := func(bursts, n int) {
 			for range bursts {
 				var all sync.WaitGroup
 				for q := range n {
@@ -260,9 +260,12 @@ func TestBurstsShareOneRequest(t *testing.T) {
 				synctest.Wait()
 			}
 		}
-		come(each)
+		come(bursts, each)
 		require.Less(t, requests.Load(), int32(bursts*3/2))
-		come(1)
+		began := time.Now()
+		come(bursts, 2*each)
+		require.Less(t, time.Since(began), bursts*3/2*time.Millisecond, "what does not fit goes beside it")
+		come(1, 1)
 		require.True(t, direct.Load())
 		require.Zero(t, calls.out)
 	})

@@ -478,3 +478,28 @@ func TestPutsAreKnownBeforeTheStreamShowsThem(t *testing.T) {
 		require.Equal(t, "right", string(w.get(key).Value))
 	})
 }
+
+// TestPut: its answer is the same whether the member's arrives or not.
+func TestPut(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		for _, prev := range []bool{false, true} {
+			run(t, func(t *testing.T, w *world) {
+				key := w.Key(0, 0)
+				w.do(w.Engine, put(key, "before", 0))
+				var met atomic.Bool
+				w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					resp, err := do()
+					if lost && etcdfake.Writes(req) && !met.Swap(true) {
+						return nil, etcdfake.ErrLost
+					}
+					return resp, err
+				})
+				resp, err := w.Writes.Put(t.Context(), &pb.PutRequest{Key: []byte(key), PrevKv: prev})
+				require.NoError(t, err)
+				require.Equal(t, resp.Header.Revision, w.Feeds.Told())
+				require.Equal(t, resp.Header.Revision, w.get(key).ModRevision)
+				require.Equal(t, prev, string(resp.PrevKv.GetValue()) == "before")
+			})
+		}
+	}
+}

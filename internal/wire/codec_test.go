@@ -1,0 +1,39 @@
+package wire
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/request"
+)
+
+// Requests that gRPC still has, and answers that were decoded, stay as they are while buffers are used again.
+func TestCodecKeepsMessagesApart(t *testing.T) {
+	codec := txnCodec{protoCodec()}
+	for i, size := range []int{1, 2 * leastBuffer, leastBuffer / 2, mostBuffer + 1, 0, leastBuffer} {
+		value := bytes.Repeat([]byte{byte(i + 1)}, size)
+		req := request.Only(request.Put(&pb.PutRequest{Value: value}))
+		sent, err := codec.Marshal(req)
+		require.NoError(t, err)
+
+		put := &pb.ResponseOp_ResponsePut{ResponsePut: &pb.PutResponse{PrevKv: &mvccpb.KeyValue{Value: value}}}
+		resp, got := &pb.TxnResponse{Responses: []*pb.ResponseOp{{Response: put}}}, &pb.TxnResponse{}
+		b, err := proto.Marshal(resp)
+		require.NoError(t, err)
+		require.NoError(t, codec.Unmarshal(mem.BufferSlice{mem.SliceBuffer(b[:len(b)/2]), mem.SliceBuffer(b[len(b)/2:])}, got))
+
+		t.Cleanup(func() {
+			defer sent.Free()
+			arrived := &pb.TxnRequest{}
+			require.NoError(t, proto.Unmarshal(sent.Materialize(), arrived))
+			require.True(t, proto.Equal(req, arrived))
+			require.True(t, proto.Equal(resp, got))
+		})
+	}
+}
