@@ -26,18 +26,21 @@ func (m *member) takes(each func() time.Duration) {
 func TestRidersLinger(t *testing.T) {
 	for name, tt := range map[string]struct {
 		before       int // riders of the flight before
+		others       int // that wait already
 		took, waits  time.Duration
 		awaited, put bool
 	}{
-		"behind several":       {before: 2, took: time.Millisecond, waits: time.Millisecond},
-		"behind a slow flight": {before: 2, took: 50 * time.Millisecond, waits: 2 * time.Millisecond},
-		"behind one":           {before: 1, took: time.Millisecond},
-		"awaited":              {before: 2, took: time.Millisecond, awaited: true},
-		"with an operation":    {before: 2, took: time.Millisecond, put: true},
+		"behind several":          {before: 2, took: time.Millisecond, waits: time.Millisecond},
+		"behind a slow flight":    {before: 2, took: 50 * time.Millisecond, waits: 2 * time.Millisecond},
+		"behind one":              {before: 1, took: time.Millisecond},
+		"awaited":                 {before: 2, took: time.Millisecond, awaited: true},
+		"one of three is awaited": {before: 2, took: time.Millisecond, awaited: true, others: 2},
+		"one of four is awaited":  {before: 2, took: time.Millisecond, awaited: true, others: 3, waits: time.Millisecond},
+		"with an operation":       {before: 2, took: time.Millisecond, put: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, 1, func(t *testing.T, c *cluster) {
-				p, keys := c.start(nil), c.keysOn(0, 5)
+				p, keys := c.start(nil), c.keysOn(0, 5+tt.others)
 				c.members[0].takes(func() time.Duration { return tt.took })
 				ride := func(key string, awaited bool) <-chan int64 {
 					r, over := c.rider(key, c.stamp())
@@ -52,6 +55,9 @@ func TestRidersLinger(t *testing.T) {
 				}
 				<-over
 				began := time.Now()
+				for _, key := range keys[5:] {
+					ride(key, false)
+				}
 				if over = ride(keys[3], tt.awaited); tt.put {
 					p.later(ctx, put(keys[4], "")).landed(c)
 				}

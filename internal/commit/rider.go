@@ -12,7 +12,7 @@ import (
 type Rider struct {
 	Part *translate.Guarded
 	Size int // bytes, about
-	// Awaited says that another transaction waits for its keys: it does not linger.
+	// Awaited says that another transaction waits for its slots already, which speaks against lingering.
 	Awaited bool
 	// Over is told, once, the member's revision that the part has landed in; 0: it may have, or may yet. It must not wait, nor use the pipeline.
 	Over func(rev int64)
