@@ -48,11 +48,11 @@ func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
 				others.Logger = zap.New(core)
 				cfg.Coordinator = w.coordinator.Client(space)
 				others.Coordinator = w.coordinator.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-					resp, err := space(ctx, req, do)
 					if wantsClock(req) && lastOne.CompareAndSwap(true, false) {
-						full.Store(true)
+						full.Store(true) // first: the holder hears of the request before it is answered
+						return do()
 					}
-					return resp, err
+					return space(ctx, req, do)
 				})
 				one, two := w.openConfig(cfg), w.openConfig(others)
 				last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
