@@ -61,7 +61,8 @@ type lane struct {
 	awaits     bool // see awaitsLocked
 	left       *time.Timer
 	linger     linger
-	crowd      int // operations that were on the lane when the last flight landed
+	pause      *pause // nil: there is none
+	crowd      int    // operations that were on the lane when the last flight landed
 	solitude   solitude
 }
 

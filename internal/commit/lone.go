@@ -22,7 +22,7 @@ func (l *lane) claim(op *Op) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case l.closed, l.crowd > 1, l.laden > 0, l.stalled > 0, l.taking, l.alone, len(l.queue) > 0, len(l.stamped) > 0:
+	case l.closed, l.crowd > 1, l.laden > 0, l.stalled > 0, l.taking, l.alone, len(l.queue) > 0, len(l.stamped) > 0, l.pausedLocked():
 		return false
 	}
 	l.flights, l.laden = l.flights+1, l.laden+1

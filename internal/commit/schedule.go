@@ -127,7 +127,7 @@ func (l *lane) pick() (*flight, []*Op) {
 		lifetime.Wake(l.wakeStamp) // it waits while something is about to leave
 	}
 	load := len(l.stamped) + len(l.riders)
-	if l.flights >= maxFlights || l.waitsLocked() || l.stalled > 0 || load+len(l.surrendered) == 0 {
+	if l.pausedLocked() || l.flights >= maxFlights || l.waitsLocked() || l.stalled > 0 || load+len(l.surrendered) == 0 {
 		return nil, nil
 	}
 	if l.laden > 0 && load < l.maxOps() || l.flights > 0 && load == 0 {

@@ -65,7 +65,7 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 		l.stamping = false
 		return nil, true
 	}
-	if l.stalled > 0 || l.alone || len(l.queue) == 0 {
+	if l.stalled > 0 || l.alone || len(l.queue) == 0 || l.pausedLocked() {
 		return nil, false
 	}
 	if len(l.queue)+len(l.stamped) < l.maxOps() && (l.laden > 0 || l.unseen) {

@@ -137,9 +137,10 @@ func (w *world) endings() (n int) {
 	return n
 }
 
-// TestGivingBackKillsNoFlight: a write that is on its way while the clock is given back lands with the stamp that it has. But where occupied
-// members are given back first, it misses the lock that it demands, and is sent again.
+// TestGivingBackKillsNoFlight: a write that is on its way while the clock is given back lands with the stamp that it has. Members that are
+// occupied are given back behind it, and what comes meanwhile waits.
 func TestGivingBackKillsNoFlight(t *testing.T) {
+	const slow = 20 * time.Millisecond
 	for _, occupied := range []bool{false, true} {
 		simulated(t, func(w *world) {
 			w.living[0].Rest()
@@ -149,19 +150,20 @@ func TestGivingBackKillsNoFlight(t *testing.T) {
 				require.NoError(w.t, holder.PutBoth(w.t.Context(), w.spare[1], w.spare[2]))
 			}
 			time.Sleep(time.Second) // until nothing else is on its way
-			late, there, onward := make(chan int64, 1), make(chan struct{}), make(chan struct{})
-			holder.trap.Store(&trap{step{is: phase.Flight.Is}, func() { close(there); <-onward }})
+			refused := holder.count("conflicts")
+			late, there := make(chan int64, 3), make(chan struct{})
+			holder.trap.Store(&trap{step{is: phase.Flight.Is}, func() { close(there); time.Sleep(slow) }})
 			go func() {
-				rev, _ := holder.Put(w.t.Context(), w.spare[0]) // errors are in the record
-				late <- rev
+				for range cap(late) {
+					rev, _ := holder.Put(w.t.Context(), w.spare[0]) // errors are in the record
+					late <- rev
+				}
 			}()
 			<-there
 			rev, err := other.Put(w.t.Context(), w.spare[1])
-			close(onward)
 			require.NoError(w.t, err)
-			if got := <-late; !occupied {
-				require.Equal(w.t, rev-1, got)
-			}
+			require.Less(w.t, min(<-late, <-late, <-late), rev)
+			require.Equal(w.t, refused, holder.count("conflicts"))
 		})
 	}
 }
