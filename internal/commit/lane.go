@@ -61,8 +61,8 @@ type lane struct {
 	awaits     bool // see awaitsLocked
 	left       *time.Timer
 	linger     linger
-	pause      *pause // nil: there is none
-	crowd      int    // operations that were on the lane when the last flight landed
+	drained    chan struct{} // see Pause; nil: there is no pause
+	crowd      int           // operations that were on the lane when the last flight landed
 	solitude   solitude
 }
 
@@ -164,6 +164,7 @@ func (l *lane) overdue() bool {
 // of the meta cluster. Their operations stay and get new ones. The caller surrenders the stamps that it returns.
 func (l *lane) stallLocked() []Stamp {
 	l.stalled++
+	l.drainLocked()
 	given := append(l.surrendered, l.requeueLocked(l.stamped)...)
 	l.stamped, l.surrendered = nil, nil
 	arrived(l.riders, 0)

@@ -1,41 +1,45 @@
 package commit
 
 import (
-	"context"
+	"sync"
+	"time"
 
 	"github.com/metaetcd/metaetcd/internal/lifetime"
 )
 
-// pause is a time in which no flight leaves a lane.
-type pause struct {
-	ctx     context.Context // ends it
-	drained chan struct{}   // woken when no flight is out any more
-}
+// PauseMost bounds how long Pause waits, and how long the pause lasts after that: stamps may wait behind it, and readers for them.
+const PauseMost = 100 * time.Millisecond
 
-// Pause keeps flights from leaving for a member until ctx ends, which has to be soon: stamps may wait behind it. It returns when those that are out have
-// landed, or earlier with ctx or the pipeline. It is for a change of Config.Lock, which would refuse them. One caller may pause a member at a time.
-func (p *Pipeline) Pause(ctx context.Context, member int) {
+// Pause keeps flights from leaving for a member until resume is called, and returns when those that are out have landed or stalled. It is for a
+// change of Config.Lock, which would refuse them. One caller may pause a member at a time.
+func (p *Pipeline) Pause(member int) (resume func()) {
 	l, drained := p.lanes[member], make(chan struct{}, 1)
 	l.mu.Lock()
-	l.pause = &pause{ctx, drained}
+	l.drained = drained
+	l.drainLocked()
 	l.mu.Unlock()
-	context.AfterFunc(ctx, l.wake)
-	lifetime.Wake(l.wakeSend)
 	select {
 	case <-drained:
-	case <-ctx.Done():
-	case <-p.closing:
+	case <-time.After(PauseMost):
+	}
+	end := sync.OnceFunc(func() {
+		l.mu.Lock()
+		l.drained = nil
+		l.mu.Unlock()
+		l.wake()
+	})
+	timer := time.AfterFunc(PauseMost, end)
+	return func() {
+		timer.Stop()
+		end()
 	}
 }
 
-// pausedLocked reports whether no flight may leave, and tells Pause if none is out.
-func (l *lane) pausedLocked() bool {
-	switch {
-	case l.pause == nil:
-	case l.pause.ctx.Err() != nil:
-		l.pause = nil
-	case l.flights == 0:
-		lifetime.Wake(l.pause.drained)
+func (l *lane) pausedLocked() bool { return l.drained != nil }
+
+// drainLocked tells Pause if no flight is left to wait for.
+func (l *lane) drainLocked() {
+	if l.pausedLocked() && l.flights == l.stalled {
+		lifetime.Wake(l.drained)
 	}
-	return l.pause != nil
 }

@@ -1,35 +1,40 @@
 package commit_test
 
 import (
-	"context"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/commit"
 )
 
-const trip = 10 * time.Millisecond
-
-// pauseFor pauses member 0, and returns how long it has waited for flights.
-func (p *process) pauseFor(t *testing.T, d time.Duration) time.Duration {
-	t.Helper()
-	paused, resume := context.WithTimeout(ctx, d)
-	t.Cleanup(resume)
-	began := time.Now()
-	p.Pause(paused, 0)
-	return time.Since(began)
-}
-
 func TestPauseWaitsForFlights(t *testing.T) {
-	for _, lasts := range []time.Duration{trip / 2, 5 * trip} {
-		bubble(t, 1, func(t *testing.T, c *cluster) {
-			p := c.start(nil)
-			c.members[0].takes(func() time.Duration { return trip })
-			out := p.later(ctx, put("a", ""))
-			synctest.Wait()
-			require.Equal(t, min(trip, lasts), p.pauseFor(t, lasts))
-			out.landed(c)
+	const short = commit.PauseMost / 10
+	for name, tt := range map[string]struct {
+		takes, out, waits time.Duration // the flight takes, and has been out for
+		shut              bool
+	}{
+		"until it lands":           {takes: short, waits: short},
+		"also as the process ends": {takes: short, waits: short, shut: true},
+		"not for long":             {takes: 2 * commit.PauseMost, waits: commit.PauseMost},
+		"until it stalls":          {takes: 2 * time.Second, out: time.Second - short, waits: short},
+		"not if it has stalled":    {takes: 2 * time.Second, out: time.Second + short},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, 1, func(t *testing.T, c *cluster) {
+				p := c.start(nil)
+				c.members[0].takes(func() time.Duration { return tt.takes })
+				out := p.later(ctx, put("a", ""))
+				if time.Sleep(tt.out); tt.shut {
+					p.Shut()
+				}
+				began := time.Now()
+				p.Pause(0)()
+				require.Equal(t, tt.waits, time.Since(began))
+				out.landed(c)
+			})
 		})
 	}
 }
@@ -49,15 +54,15 @@ func TestNothingLeavesInAPause(t *testing.T) {
 			require.Positive(c.t, <-over)
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			bubble(t, 1, func(t *testing.T, c *cluster) {
-				p := c.start(nil)
-				time.Sleep(time.Second) // the lane's first timers would wake it
-				began := time.Now()
-				require.Zero(t, p.pauseFor(t, trip))
-				write(c, p)
-				require.Equal(t, trip, time.Since(began))
+		for _, resumed := range []time.Duration{commit.PauseMost / 2, time.Hour} {
+			t.Run(name+", resumed after "+resumed.String(), func(t *testing.T) {
+				bubble(t, 1, func(t *testing.T, c *cluster) {
+					p, began := c.start(nil), time.Now()
+					defer time.AfterFunc(resumed, p.Pause(0)).Stop()
+					write(c, p)
+					require.Equal(t, min(resumed, commit.PauseMost), time.Since(began))
+				})
 			})
-		})
+		}
 	}
 }

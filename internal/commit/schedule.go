@@ -114,7 +114,10 @@ func (l *lane) launch(f *flight) bool {
 }
 
 // leaveLocked gives up the place of a flight that carries nothing.
-func (l *lane) leaveLocked() { l.flights, l.laden = l.flights-1, l.laden-1 }
+func (l *lane) leaveLocked() {
+	l.flights, l.laden = l.flights-1, l.laden-1
+	l.drainLocked()
+}
 
 // pick takes the operations of the next flight off the stamped ones, in the order of their stamps: those that are ready and whose keys
 // no other flight holds. It also picks operations whose callers have gone, which build ends.

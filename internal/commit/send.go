@@ -103,6 +103,7 @@ func (f *flight) land() {
 		l.stalled--
 		recovered = l.stalled == 0
 	}
+	l.drainLocked()
 	l.mu.Unlock()
 	l.p.grounded()
 	if recovered {

@@ -190,9 +190,6 @@ func (o *occupation) vacate() {
 	all.Wait()
 }
 
-// pauseMost is how long a member's flights pause while it is given back. They demand its lock: one that is out for longer is refused, and sent again.
-const pauseMost = 100 * time.Millisecond
-
 // giveBack gives one member back. Transactions of which it is not known whether they are decided keep their slots locked there, each for itself, as if
 // they had locked them from the beginning: so the resolvers know what to do if this process goes.
 func (o *occupation) giveBack(ctx context.Context, i int, doubts []*passage) {
@@ -229,9 +226,9 @@ func (o *occupation) giveBack(ctx context.Context, i int, doubts []*passage) {
 		}
 		locks = locks[some:]
 	}
-	paused, resume := context.WithTimeout(ctx, pauseMost)
-	defer resume()
-	o.r.cfg.Commit.Pause(paused, i)
+	if o.r.Lock(i) != nil { // flights demand it
+		defer o.r.cfg.Commit.Pause(i)()
+	}
 	if send(translate.Vacate(o.holder)) {
 		o.r.occupier.locks[i].Store(nil)
 		for _, x := range doubts {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/commit"
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/fakemeta"
@@ -331,5 +333,44 @@ func TestASharedRecordStaysForTheLast(t *testing.T) {
 		require.Equal(t, 1, records)
 		thaw()
 		require.Equal(t, "decided", get(t, w.Engine, w.Key(2, 3)))
+	})
+}
+
+// A member is given back behind the flight that is out, and the next one leaves when that is answered: either would be refused otherwise.
+func TestAMemberIsGivenBackBetweenFlights(t *testing.T) {
+	const slow = commit.PauseMost * 3 / 5
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		other := w.OpenApart(&fakemeta.Gate{})
+		occupy(t, w, w.Engine)
+		time.Sleep(time.Second) // until nothing else is on its way
+		key := w.Key(0, 0)
+		var flights atomic.Int64
+		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			txn, _ := req.(*pb.TxnRequest)
+			for _, op := range txn.GetSuccess() {
+				switch string(op.GetRequestPut().GetKey()) {
+				case key:
+					if flights.Add(1) == 1 {
+						time.Sleep(slow)
+					}
+				case record.KeyLock:
+					resp, err := do()
+					time.Sleep(slow)
+					return resp, err
+				}
+			}
+			return do()
+		})
+		wanted := make(chan error, 1)
+		time.AfterFunc(time.Millisecond, func() {
+			_, err := other.Writes.Put(t.Context(), &pb.PutRequest{Key: []byte(w.Key(1, 1))})
+			wanted <- err
+		})
+		began := time.Now()
+		putAll(t, w.Engine, "before", key)
+		putAll(t, w.Engine, "behind", key)
+		require.EqualValues(t, 2, flights.Load())
+		require.Equal(t, 2*slow, time.Since(began))
+		require.NoError(t, <-wanted)
 	})
 }

@@ -84,7 +84,7 @@ type Stamps interface {
 	Alight(member int, r *commit.Rider)
 	ShutSlots(ctx context.Context, slots ...int) error
 	OpenSlots(slots ...int)
-	Pause(ctx context.Context, member int)
+	Pause(member int) (resume func())
 }
 
 // Reads are the reads that a transaction needs beside those under its locks; see internal/read.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/fencer"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -140,7 +141,7 @@ func (w *world) endings() (n int) {
 // TestGivingBackKillsNoFlight: a write that is on its way while the clock is given back lands with the stamp that it has. Members that are
 // occupied are given back behind it, and what comes meanwhile waits.
 func TestGivingBackKillsNoFlight(t *testing.T) {
-	const slow = 20 * time.Millisecond
+	const slow = fencer.MinGrace * 3 / 4 // a stamp that takes longer is fenced off, whoever has the clock
 	for _, occupied := range []bool{false, true} {
 		simulated(t, func(w *world) {
 			w.living[0].Rest()
