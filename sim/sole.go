@@ -3,6 +3,10 @@ package main
 var (
 	droppersDemand  = newRule("sCount", "who leaves out guards demands that nobody has written since")
 	locksCount      = newRule("sLock", "a lock counts as a write")
+	claimsCount     = newRule("sClaim", "a claim counts as a write")
+	freeWasFound    = newRule("sFree", "the lock goes without its guard only if the last landing has found none")
+	clockWasRaised  = newRule("sRaised", "clock is put without a compare only if the last landing has raised it")
+	clockStillRises = newRule("sRises", "clock is put without a compare only above what the last landing has left")
 	soleKnowsWhen   = newRule("sSince", "only what a process has put since it began to count goes without a guard")
 	slotsKnownWhen  = newRule("sSlot", "a slot goes without its guard only if that has held since the process began to count")
 	soleBuildsAnew  = newRule("sBuild", "what goes without a guard is evaluated on what is known when it is sent")
@@ -15,7 +19,47 @@ var (
 // Sole is what a process knows of being the only one that writes to a member. Every request that changes a key or takes a lock puts the
 // member's outer manifest. So one compare, that its last change was the process's own, stands for the guards of all keys that the process
 // itself has put last.
-type Sole struct{ since, last int } // the member's revisions that put the manifest are the process's from since to last; 0: it is not known
+type Sole struct {
+	since, last int      // the member's revisions that put the manifest are the process's from since to last; 0: it is not known
+	standing    Standing // behind last
+}
+
+// Standing is what a landing has shown of the member's own records. Whoever locks the member or raises clock puts the manifest, so the
+// same compare says that they are still so.
+type Standing struct {
+	free  bool  // nobody has the whole member
+	clock Clock // zero: it is not known
+}
+
+// standing is what the answer to a batch tells, which has found the member as before and left it as m.
+func (w *World) standing(before, m *Member, b *Batch) Standing {
+	s := Standing{free: before.whole == 0 || !w.holds(freeWasFound), clock: b.standing.clock}
+	switch {
+	case m.clock != before.clock:
+		s.clock = m.clock
+	case !w.holds(clockWasRaised):
+		s.clock = b.clock()
+	}
+	return s
+}
+
+// clock is what a batch raises the record to.
+func (b *Batch) clock() Clock {
+	c := Clock{W: b.W}
+	for _, T := range b.gone {
+		c.max = max(c.max, T)
+	}
+	for _, o := range b.ops {
+		c.max = max(c.max, o.T)
+	}
+	return c
+}
+
+// putsClock tells whether a batch puts clock without a compare.
+func (w *World) putsClock(b *Batch) bool {
+	known := b.standing.clock
+	return known.max > 0 && (b.clock().max > known.max || !w.holds(clockStillRises))
+}
 
 // knows tells whether a key that the process has put last, at a revision, is still so as long as nobody else writes.
 func (s Sole) knows(w *World, nmod int) bool {
@@ -73,9 +117,9 @@ func (s *Sole) counts(w *World, b *Batch, rep BatchReply) {
 	case rep.at == 0, b.ops[0].excl && w.holds(unnamedIsNotOwn):
 		*s = Sole{}
 	case s.last > 0 && rep.before == s.last:
-		s.last = rep.at
+		s.last, s.standing = rep.at, rep.standing
 	default:
-		*s = Sole{since: rep.at, last: rep.at}
+		*s = Sole{since: rep.at, last: rep.at, standing: rep.standing}
 	}
 }
 

@@ -1,6 +1,7 @@
 package commit_test
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"testing"
@@ -124,7 +125,7 @@ func TestRidersWithoutGuards(t *testing.T) {
 				p.putSome(keys[1], tt.since)
 				var sent *pb.TxnRequest
 				c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
-					sent = req
+					sent = cmp.Or(sent, req)
 					return do()
 				})
 				p.Ride(0, r)

@@ -122,7 +122,8 @@ type reply struct {
 	refused   *translate.Batch // as a whole: its stamps are to be marked; nil: it was not
 	err       error
 
-	rev, before int64 // see solitude.landed
+	standing translate.Standing // of the member, behind it
+	before   int64              // see solitude.landed
 }
 
 // ask sends operations and the surrendered stamps that are not sent yet in one member transaction. When ctx ends, the outcome is open.
@@ -149,7 +150,7 @@ func (f *flight) ask(ctx context.Context, ops []built) reply {
 	if h := p.cfg.OnBatch; h != nil {
 		h(f.l.index, len(ops))
 	}
-	resp, err := f.txn(callers(ops).In(ctx), req)
+	resp, err := f.send(callers(ops).In(ctx), &b, req)
 	r := reply{ops: ops, surrender: surrender, beside: len(aboard)+len(b.Sweep) > 0, together: b.Together, err: err}
 	if err == nil && resp.Succeeded {
 		arrived(aboard, resp.Header.GetRevision())
@@ -158,15 +159,31 @@ func (f *flight) ask(ctx context.Context, ops []built) reply {
 		unswept()
 	}
 	if err == nil {
-		r.rev, r.before = resp.Header.GetRevision(), b.Before(resp)
 		var marks bool
 		if r.outs, marks, r.err = b.Decode(resp); marks {
 			r.refused = &b
 		} else if r.err == nil {
+			r.standing, r.before = b.Standing(resp), b.Before(resp)
 			f.l.passes.Note(&b, r.outs)
 		}
 	}
 	return r
+}
+
+// send sends a batch's request, and finds out why if it is refused. Where that fails, it is as if the answer were lost.
+func (f *flight) send(ctx context.Context, b *translate.Batch, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+	resp, err := f.txn(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	if read := b.WhyNot(resp); read != nil {
+		why, err := f.txn(ctx, read)
+		if err != nil {
+			return nil, err
+		}
+		resp.Responses = why.Responses
+	}
+	return resp, nil
 }
 
 // conclude delivers the outcomes. If the member refused a part because of one operation, its halves become parts of the flight.
@@ -219,9 +236,10 @@ func (f *flight) notice(r reply) {
 	case r.err != nil:
 		s.forget()
 	case r.refused == nil:
-		s.landed(f.looks, r.rev, r.before, l.flights == 1)
+		s.landed(f.looks, r.standing.Rev, r.before, l.flights == 1)
+		s.standing = r.standing
 		if f.looks.sole != nil {
-			f.looks.sole.Last = r.rev // for the next part
+			f.looks.sole.Last = r.standing.Rev // for the next part
 		}
 	case len(r.outs) > 0 && r.outs[0].Together, len(r.outs) == 0 && f.looks.sole != nil:
 		s.disturbed()

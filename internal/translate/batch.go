@@ -123,14 +123,11 @@ func (b *Batch) bounds() (low, high int64) {
 
 // Request builds the member transaction. Its manifests name every stamp, and `clock` is raised to the highest of them.
 func (b *Batch) Request() *pb.TxnRequest {
-	low, high := b.bounds()
-	req := &pb.TxnRequest{Failure: whyNot()}
-	if len(b.Ops) == 0 {
-		req.Compare = inEpoch(b.Epoch) // no fence and no lock are in the way of stamps that change nothing
-	} else {
-		req.Compare = guardMember(b.Epoch, low, b.Lock)
+	low, _ := b.bounds()
+	req := &pb.TxnRequest{Compare: b.Sole.guard(b.guardMember(low))}
+	if b.known().Rev == 0 { // see WhyNot
+		req.Failure = whyNot()
 	}
-	req.Compare = b.Sole.guard(req.Compare)
 	entries := make([]manifest.Entry, 0, len(b.Ops)+len(b.Riders)+len(b.Surrender))
 	if b.Together {
 		entries = b.together(req, entries)
@@ -147,7 +144,7 @@ func (b *Batch) Request() *pb.TxnRequest {
 	if b.Asks {
 		req.Success = append(req.Success, whoseLast())
 	}
-	req.Success = append(req.Success, Note(entries...), raiseClock(b.Epoch, high, b.Closed))
+	req.Success = append(req.Success, Note(entries...), b.raiseClock())
 	return req
 }
 
@@ -225,7 +222,7 @@ func (e *WrongEpochError) Error() string { return fmt.Sprintf("member is in epoc
 
 var errShape = errors.New("metaetcd: a member's answer does not have the shape of its request")
 
-// Decode reads the member's answer to Request: the outcome of every operation, or *WrongEpochError. It rewrites the
+// Decode reads the member's answer to Request, behind WhyNot: the outcome of every operation, or *WrongEpochError. It rewrites the
 // pairs in resp into the user's view. If marks is true, nothing of the batch was left on the member, and Mark is to be sent.
 func (b *Batch) Decode(resp *pb.TxnResponse) (outs []Outcome, marks bool, err error) {
 	rev := resp.Header.GetRevision()
@@ -277,7 +274,6 @@ func (b *Batch) refusedBy(resp *pb.TxnResponse) (fenced bool, err error) {
 // Mark builds the request that marks the stamps of a batch that was refused as a whole, as Decode has it in outs. If it was some
 // operation's guard, it reads the states of the keys that the operations pin, as far as they keep within a member's max-txn-ops.
 func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
-	_, high := b.bounds()
 	kind := manifest.Fenced
 	if len(outs) > 0 && outs[0].Together {
 		kind = manifest.Pinned
@@ -289,7 +285,7 @@ func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
 	entries = append(entries, manifest.Of(manifest.Surrendered, b.Surrender...)...)
 	req := &pb.TxnRequest{
 		Compare: inEpoch(b.Epoch),
-		Success: []*pb.RequestOp{Note(entries...), raiseClock(b.Epoch, high, b.Closed)},
+		Success: []*pb.RequestOp{Note(entries...), raiseClockTo(b.clock())},
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(record.KeyFence)})},
 	}
 	if kind == manifest.Pinned {

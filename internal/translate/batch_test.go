@@ -85,7 +85,7 @@ func (w *world) passenger(keys map[string]bool, index int, by *process, sole *tr
 func (w *world) send(epoch int64, ops []passenger, surrender []int64, by *process, sole *translate.Sole) {
 	before := w.get("\x00", "").Header.Revision
 	b := translate.Batch{Epoch: epoch, Closed: known, Surrender: surrender, Asks: by != nil && sole == nil}
-	if len(ops) > 0 {
+	if len(ops) > 0 || sole != nil && w.alone(sole) { // as with nothing but riders
 		b.Sole = sole
 	}
 	alone := w.alone(b.Sole)
@@ -99,8 +99,11 @@ func (w *world) send(epoch int64, ops []passenger, surrender []int64, by *proces
 	}
 	b.Together = len(ops) > 0 && b.CanTogether(128) && rapid.Bool().Draw(w.t, "together")
 	resp := w.member.send(b.Request())
+	if read := b.WhyNot(resp); read != nil {
+		resp.Responses = w.member.send(read).Responses
+	}
 	if by != nil {
-		if by.landed(&b, resp); sole != nil {
+		if by.landed(&b, resp, w.rarely("late")); sole != nil {
 			sole.Last = by.sole.Last
 		}
 	}

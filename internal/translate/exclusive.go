@@ -57,7 +57,7 @@ func (p *Plan) Exclude(run *Run, state func(key []byte) State, readRev, stamp, e
 	then = run.attach(then, run.touched(nil), state)
 	then = append(then,
 		request.Put(&pb.PutRequest{Key: []byte(record.KeyFence), Value: record.Pair(epoch, stamp)}),
-		request.Put(&pb.PutRequest{Key: []byte(record.KeyClock), Value: record.ClockRecord{Epoch: epoch, Highest: stamp, Closed: closed}.Value()}),
+		putClock(record.ClockRecord{Epoch: epoch, Highest: stamp, Closed: closed}.Value()),
 		Note(manifest.Entry{Stamp: stamp, Kind: manifest.Exclusive, Names: run.names(p.Compared, slotOf)}))
 	x.Txn = &pb.TxnRequest{Compare: cs, Success: then, Failure: []*pb.RequestOp{ifEpoch(epoch, refused)}}
 	return x, nil

@@ -9,11 +9,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/request"
 )
 
-// Sole says that a process is the only one that writes to a member, as far as it knows. Whoever changes a key, or locks a slot, puts the
+// Sole says that a process is the only one that writes to a member, as far as it knows. Whoever changes a key, or takes a lock, puts the
 // member's manifest. So one compare of that stands for the guards of all keys whose last change was the process's own.
 type Sole struct {
 	Since int64 // the member's revisions that put the manifest are the process's from here on
 	Last  int64 // the last of them
+	// Standing counts if it is that behind Last.
+	Standing Standing
 	// Passes tells which slots need no guard; nil: only those of keys that are known.
 	Passes *Passes
 	// Canary keeps the guards that could be left out. None of them may ever refuse while nobody else writes.

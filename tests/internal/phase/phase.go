@@ -72,7 +72,7 @@ func Of(req any) Phase {
 		}
 	}
 	for _, op := range txn.Success {
-		if op.GetRequestTxn() != nil {
+		if op.GetRequestTxn() != nil || string(op.GetRequestPut().GetKey()) == record.KeyClock {
 			return Flight
 		}
 	}

@@ -1,0 +1,119 @@
+package commit_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/commit"
+	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/translate"
+)
+
+// alone starts a process whose next flight knows how the member stands.
+func alone(c *cluster, key string, configure ...func(*commit.Config)) *process {
+	p := c.start(nil, configure...)
+	p.Trust(1, 0)
+	p.putSome(key, 4)
+	return p
+}
+
+// The flight of a lane that is alone compares the fence and the manifest, and nothing else that its last landing has shown.
+func TestWhatALaneThatIsAloneSends(t *testing.T) {
+	occupation := record.Holder{ID: record.NewTxnID()}.Value()
+	for name, tt := range map[string]struct {
+		lock     []byte
+		canary   bool
+		compared []string
+	}{
+		"free":     {compared: []string{record.KeyFence, record.KeyManifest}},
+		"occupied": {lock: occupation, compared: []string{record.KeyFence, record.KeyLock, record.KeyManifest}},
+		"canary":   {canary: true, compared: []string{record.KeyFence, record.KeyFence, record.KeyLock, record.KeyManifest}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, 1, func(t *testing.T, c *cluster) {
+				key := c.keysOn(0, 1)[0]
+				c.members[0].put(record.KeyLock, tt.lock)
+				p := alone(c, key, func(cfg *commit.Config) {
+					cfg.Lock = func(int) []byte { return tt.lock }
+					if cfg.Canary = nil; tt.canary {
+						cfg.Canary = func(_ int, key []byte) { t.Errorf("the canary has found %q", key) }
+					}
+				})
+				var sent *pb.TxnRequest
+				c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+					sent = req
+					return do()
+				})
+				p.putSome(key, 1)
+				var compared []string
+				for _, c := range sent.Compare {
+					if record.Followed(c.Key) && record.KindOf(c.Key) != record.Slot {
+						compared = append(compared, string(c.Key))
+					}
+				}
+				require.Equal(t, tt.compared, compared)
+				require.Equal(t, tt.canary, len(sent.Failure) > 0)
+				require.Equal(t, tt.canary, sent.Success[len(sent.Success)-1].GetRequestTxn() != nil, "the clock is compared")
+			})
+		})
+	}
+}
+
+// What it does not compare refuses it all the same, and it finds out why.
+func TestALaneThatIsAloneIsRefused(t *testing.T) {
+	holder := record.Holder{ID: record.NewTxnID(), Primary: 1}
+	whole := translate.Occupied(0, 128)
+	for name, upset := range map[string]func(c *cluster) *pb.TxnRequest{
+		"lock":  func(*cluster) *pb.TxnRequest { return whole.Lock(1, holder) },
+		"claim": func(*cluster) *pb.TxnRequest { return whole.Claim(1, holder) },
+		"fence": func(c *cluster) *pb.TxnRequest { return put(record.KeyFence, string(record.Pair(1, c.stamp()+1))) },
+		"epoch": func(*cluster) *pb.TxnRequest { return put(record.KeyFence, string(record.Pair(2, 1))) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, 1, func(t *testing.T, c *cluster) {
+				key := c.keysOn(0, 1)[0]
+				p := alone(c, key)
+				resp, err := c.members[0].txn(ctx, nil, upset(c))
+				require.NoError(t, err)
+				require.True(t, resp.Succeeded)
+				r, err := p.try(ctx, put(key, "late"))
+				require.NoError(t, err)
+				require.False(t, r.Outcome.Landed)
+				require.True(t, r.Outcome.Fenced)
+				require.False(t, r.Settled)
+			})
+		})
+	}
+}
+
+// Where the member does not say why, the log tells that nothing has landed.
+func TestALaneThatIsAloneIsNotToldWhy(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		key := c.keysOn(0, 1)[0]
+		p, other := alone(c, key), c.start(nil)
+		other.putSome(key, 1)
+		c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+			if len(req.Compare) == 0 {
+				return nil, status.Error(codes.Unavailable, "gone")
+			}
+			return do()
+		})
+		r, err := p.try(ctx, put(key, "late"))
+		require.NoError(t, err)
+		require.False(t, r.Outcome.Landed)
+		require.True(t, r.Settled)
+		synctest.Wait()
+		p.putSome(key, 1)
+		time.Sleep(time.Second)
+		p.stop()
+		other.stop()
+		c.settled(p, other)
+	})
+}
