@@ -1,7 +1,6 @@
 package request
 
 import (
-	"bytes"
 	"encoding/binary"
 	"slices"
 
@@ -47,20 +46,24 @@ func appendOps(b []byte, field protowire.Number, ops []*pb.RequestOp) (_ []byte,
 	return b, nil
 }
 
-func appendOp(b []byte, op *pb.RequestOp) ([]byte, error) {
+func appendOp(b []byte, op *pb.RequestOp) (all []byte, err error) {
 	switch r := op.GetRequest().(type) {
 	case *pb.RequestOp_RequestPut:
 		b = open(b, 2)
 		return shut(appendPut(b, r.RequestPut), len(b)), nil
+	case *pb.RequestOp_RequestRange:
+		b = open(b, 1)
+		all, err = proto.MarshalOptions{}.MarshalAppend(b, r.RequestRange)
 	case *pb.RequestOp_RequestTxn:
 		b = open(b, 4)
-		all, err := AppendTxn(b, r.RequestTxn)
-		if err != nil {
-			return nil, err
-		}
-		return shut(all, len(b)), nil
+		all, err = AppendTxn(b, r.RequestTxn)
+	default:
+		return proto.MarshalOptions{}.MarshalAppend(b, op)
 	}
-	return proto.MarshalOptions{}.MarshalAppend(b, op)
+	if err != nil {
+		return nil, err
+	}
+	return shut(all, len(b)), nil
 }
 
 func appendPut(b []byte, p *pb.PutRequest) []byte {
@@ -127,27 +130,4 @@ func open(b []byte, field protowire.Number) []byte {
 func shut(b []byte, from int) []byte {
 	var length [binary.MaxVarintLen64]byte
 	return slices.Replace(b, from-lengthRoom, from, protowire.AppendVarint(length[:0], uint64(len(b)-from))...)
-}
-
-// UnmarshalTxn is proto.Unmarshal, but answers to puts that are alike and in a row are decoded once, and shared. Those of a batch are all alike, unless
-// they have a previous pair: a transaction puts no key twice.
-func UnmarshalTxn(b []byte, t *pb.TxnResponse) error {
-	proto.Reset(t)
-	for len(b) > 0 {
-		_, _, n := protowire.ConsumeField(b)
-		if n < 0 {
-			return protowire.ParseError(n)
-		}
-		field, before := b[:n], len(t.Responses)
-		if err := (proto.UnmarshalOptions{Merge: true}).Unmarshal(field, t); err != nil {
-			return err
-		}
-		b = b[n:]
-		if len(t.Responses) > before && t.Responses[before].GetResponsePut() != nil {
-			for ; bytes.HasPrefix(b, field); b = b[n:] {
-				t.Responses = append(t.Responses, t.Responses[before])
-			}
-		}
-	}
-	return nil
 }

@@ -77,16 +77,50 @@ func TestUnmarshalTxn(t *testing.T) {
 			b = b[:rapid.IntRange(0, len(b)).Draw(t, "length")]
 		}
 		got := &pb.TxnResponse{Responses: []*pb.ResponseOp{{}}}
-		if proto.Unmarshal(b, want) != nil {
-			require.Error(t, request.UnmarshalTxn(b, got))
-			return
-		}
-		require.NoError(t, request.UnmarshalTxn(b, got))
-		clear(b) // it is used again
-		require.True(t, proto.Equal(want, got))
+		sameAsProto(t, b, request.UnmarshalTxn, got)
 		for i := 1; i < len(got.Responses); i++ { // pairs are rewritten in place, so that reads must not be shared
 			a, b := got.Responses[i-1], got.Responses[i]
 			require.Equal(t, a.GetResponsePut() != nil && proto.Equal(a, b), a == b)
 		}
+	})
+}
+
+// sameAsProto decodes bytes both ways, into messages that are not empty.
+func sameAsProto[M proto.Message](t require.TestingT, b []byte, unmarshal func([]byte, M) error, got M) {
+	want := proto.CloneOf(got)
+	if proto.Unmarshal(b, want) != nil {
+		require.Error(t, unmarshal(b, got))
+		return
+	}
+	b = bytes.Clone(b)
+	require.NoError(t, unmarshal(b, got))
+	clear(b) // it is used again
+	require.True(t, proto.Equal(want, got))
+}
+
+func TestUnmarshalRange(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		resp := &pb.RangeResponse{}
+		fill(t, resp.ProtoReflect(), 2)
+		b, err := proto.Marshal(resp)
+		require.NoError(t, err)
+		sameAsProto(t, b, request.UnmarshalRange, &pb.RangeResponse{More: true})
+	})
+}
+
+func FuzzUnmarshal(f *testing.F) {
+	for _, list := range []string{
+		"\x12\x0e\x0a\x01k\x10\x01\x18\x02\x20\x03\x2a\x01v\x30\x04\x18\x01",
+		"\x12\x05\x0a\x01k\x38\x01", // a field that is not known
+		"\x12\x03\x2a\x02v",         // a value that is cut short
+		"\x12\x01\x10",
+	} {
+		f.Add([]byte(list))
+		f.Add(append([]byte{0x1a, byte(2 + len(list)), 0x0a, byte(len(list))}, list...)) // in a transaction
+	}
+	f.Add([]byte("\x1a\x04\x0a\x00\x12\x00")) // an answer that says two things
+	f.Fuzz(func(t *testing.T, b []byte) {
+		sameAsProto(t, b, request.UnmarshalRange, &pb.RangeResponse{More: true})
+		sameAsProto(t, b, request.UnmarshalTxn, &pb.TxnResponse{Succeeded: true})
 	})
 }

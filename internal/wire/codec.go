@@ -11,10 +11,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/request"
 )
 
-// txnCodec is another codec, made faster for transactions.
-type txnCodec struct{ encoding.CodecV2 }
+// codec is another codec, made faster for batches and lists.
+type codec struct{ encoding.CodecV2 }
 
-func (c txnCodec) Marshal(v any) (mem.BufferSlice, error) {
+func newCodec() codec { return codec{protoCodec()} }
+
+func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	txn, ok := v.(*pb.TxnRequest)
 	if !ok {
 		return c.CodecV2.Marshal(v)
@@ -27,17 +29,22 @@ func (c txnCodec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.NewBuffer(buf, &buffers)}, nil
 }
 
-func (c txnCodec) Unmarshal(data mem.BufferSlice, v any) error {
-	txn, ok := v.(*pb.TxnResponse)
-	if !ok {
-		return c.CodecV2.Unmarshal(data, v)
-	}
+func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	buf := data.MaterializeToBuffer(&buffers)
 	defer buf.Free()
-	return request.UnmarshalTxn(buf.ReadOnlyData(), txn)
+	switch v := v.(type) {
+	case *pb.TxnResponse:
+		return request.UnmarshalTxn(buf.ReadOnlyData(), v)
+	case *pb.RangeResponse:
+		return request.UnmarshalRange(buf.ReadOnlyData(), v)
+	}
+	return c.CodecV2.Unmarshal(mem.BufferSlice{buf}, v)
 }
 
-// buffers goes around gRPC's own pool, which clears a whole mebibyte for each message above 32 KiB: batches are often just above that.
+// Name is empty, so that the content type stays what it is by default.
+func (codec) Name() string { return "" }
+
+// buffers goes around gRPC's own pool, which clears a whole mebibyte for each message above 32 KiB: batches and lists are often just above that.
 var buffers bufferPool
 
 // bufferPool is a mem.BufferPool whose buffers are not cleared.

@@ -13,9 +13,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/request"
 )
 
+// decode has a message arrive in two frames.
+func decode(t *testing.T, sent, got proto.Message) {
+	t.Helper()
+	b, err := proto.Marshal(sent)
+	require.NoError(t, err)
+	require.NoError(t, newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(b[:len(b)/2]), mem.SliceBuffer(b[len(b)/2:])}, got))
+}
+
 // Requests that gRPC still has, and answers that were decoded, stay as they are while buffers are used again.
 func TestCodecKeepsMessagesApart(t *testing.T) {
-	codec := txnCodec{protoCodec()}
+	codec := newCodec()
 	for i, size := range []int{1, 2 * leastBuffer, leastBuffer / 2, mostBuffer + 1, 0, leastBuffer} {
 		value := bytes.Repeat([]byte{byte(i + 1)}, size)
 		req := request.Only(request.Put(&pb.PutRequest{Value: value}))
@@ -24,9 +32,11 @@ func TestCodecKeepsMessagesApart(t *testing.T) {
 
 		put := &pb.ResponseOp_ResponsePut{ResponsePut: &pb.PutResponse{PrevKv: &mvccpb.KeyValue{Value: value}}}
 		resp, got := &pb.TxnResponse{Responses: []*pb.ResponseOp{{Response: put}}}, &pb.TxnResponse{}
-		b, err := proto.Marshal(resp)
-		require.NoError(t, err)
-		require.NoError(t, codec.Unmarshal(mem.BufferSlice{mem.SliceBuffer(b[:len(b)/2]), mem.SliceBuffer(b[len(b)/2:])}, got))
+		decode(t, resp, got)
+		event, seen := &pb.WatchResponse{Events: []*mvccpb.Event{{Kv: put.ResponsePut.PrevKv}}}, &pb.WatchResponse{}
+		decode(t, event, seen)
+		list, listed := &pb.RangeResponse{Kvs: []*mvccpb.KeyValue{put.ResponsePut.PrevKv}}, &pb.RangeResponse{}
+		decode(t, list, listed)
 
 		t.Cleanup(func() {
 			defer sent.Free()
@@ -34,6 +44,8 @@ func TestCodecKeepsMessagesApart(t *testing.T) {
 			require.NoError(t, proto.Unmarshal(sent.Materialize(), arrived))
 			require.True(t, proto.Equal(req, arrived))
 			require.True(t, proto.Equal(resp, got))
+			require.True(t, proto.Equal(event, seen))
+			require.True(t, proto.Equal(list, listed))
 		})
 	}
 }

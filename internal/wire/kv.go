@@ -20,7 +20,7 @@ import (
 func KV(cli *clientv3.Client) pb.KVClient { return newKV(cli) }
 
 func newKV(cli *clientv3.Client) *kv {
-	return &kv{KVClient: clientv3.RetryKVClient(cli), cli: cli, opts: slices.Clip(append(slices.Clone(unbounded), awake(cli)))}
+	return &kv{KVClient: clientv3.RetryKVClient(cli), cli: cli, opts: slices.Clip(append(callOptions(), awake(cli)))}
 }
 
 type kv struct {
@@ -31,7 +31,10 @@ type kv struct {
 	servers       *Servers   // nil: transactions that write are waited for
 }
 
-var unbounded = []grpc.CallOption{grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32)}
+// callOptions lift the client's bounds of messages, and have these decoded by the codec.
+func callOptions() []grpc.CallOption {
+	return []grpc.CallOption{grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32), grpc.ForceCodecV2(newCodec())}
+}
 
 func (k *kv) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
 	resp, err := k.rangeWhole(ctx, in, opts...)

@@ -22,7 +22,7 @@ import (
 func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grpc.CallOption) (T, error)) (T, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	g := &gate{codec: txnCodec{protoCodec()}, cancel: cancel}
+	g := &gate{codec: newCodec(), cancel: cancel}
 	// Without a buffer, gRPC itself sends nothing again once it has handed the request to a connection.
 	resp, err := call(ctx, grpc.ForceCodecV2(g), grpc.OnFinish(g.finished), grpc.MaxRetryRPCBufferSize(0))
 	if err != nil {
@@ -36,7 +36,7 @@ var errRepeated = errors.New("metaetcd: the request was sent already")
 
 // gate is the codec of one call. Requests are encoded once per attempt, at the last moment before they are sent.
 type gate struct {
-	codec  txnCodec
+	codec
 	cancel context.CancelFunc // ends the attempts that would come
 
 	mu    sync.Mutex
@@ -61,12 +61,6 @@ func (g *gate) Marshal(v any) (mem.BufferSlice, error) {
 	g.mu.Unlock()
 	return b, err
 }
-
-// Unmarshal implements encoding.CodecV2.
-func (g *gate) Unmarshal(data mem.BufferSlice, v any) error { return g.codec.Unmarshal(data, v) }
-
-// Name implements encoding.CodecV2. Without one, the content type stays what it is by default.
-func (g *gate) Name() string { return "" }
 
 // finished learns how an attempt ended, before whoever made it does.
 func (g *gate) finished(err error) {

@@ -185,7 +185,7 @@ func (s *Servers) first(ctx context.Context) *grpc.ClientConn {
 	answers := make(chan *grpc.ClientConn, len(conns))
 	for _, c := range conns {
 		asking.Go(func() {
-			if _, err := pb.NewKVClient(c).Range(ctx, presence(), unbounded...); err != nil {
+			if _, err := pb.NewKVClient(c).Range(ctx, presence(), callOptions()...); err != nil {
 				c = nil
 			}
 			answers <- c

@@ -72,7 +72,7 @@ func Follow(ctx context.Context, c pb.WatchClient, begin func(s *Stream), fn fun
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	defer cancel(nil)
-	stream, err := c.Watch(ctx, unbounded...)
+	stream, err := c.Watch(ctx, callOptions()...)
 	if err != nil {
 		return err
 	}
