@@ -99,6 +99,11 @@ func (l *lane) wake() {
 	lifetime.Wake(l.wakeSend)
 }
 
+// idleLocked reports whether the loops have nothing to do until something comes, which wakes them.
+func (l *lane) idleLocked() bool {
+	return !l.closed && len(l.queue)+len(l.stamped)+len(l.riders)+len(l.surrendered) == 0
+}
+
 // pruneLocked ends the operations in the queue whose callers have gone: they need no stamp.
 func (l *lane) pruneLocked() {
 	l.queue = slices.DeleteFunc(l.queue, func(op *Op) bool {

@@ -104,12 +104,15 @@ func (f *flight) land() {
 		recovered = l.stalled == 0
 	}
 	l.drainLocked()
+	idle := l.idleLocked()
 	l.mu.Unlock()
 	l.p.grounded()
 	if recovered {
 		l.p.surrender(l.index, l.p.found()...)
 	}
-	l.wake()
+	if !idle { // a lone caller would pay for waking two goroutines and a thread
+		l.wake()
+	}
 }
 
 // reply is what came of a part of a flight that was sent.
