@@ -83,32 +83,38 @@ func wantsClock(req proto.Message) bool {
 	return ok && strings.HasSuffix(string(txn.Success[0].GetRequestPut().GetKey()), "wanted")
 }
 
-// The coordinator is silent for a while just when the clock is asked for. That is not the holder's fault, and its epoch goes on.
+// The coordinator is silent, or fails, for a while just when the clock is asked for. That is not the holder's fault, and its epoch goes on.
 func TestASilentCoordinatorEndsNoHold(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
-		var a holds
-		var asked atomic.Pointer[time.Time]
-		silent := func(d time.Duration) pb.KVClient {
-			return w.coordinator.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-				if at := asked.Load(); at != nil {
-					time.Sleep(time.Until(at.Add(d)))
-				} else if now := time.Now(); wantsClock(req) {
-					asked.Store(&now)
-				}
-				return do()
-			})
-		}
-		cfg, others := w.holder(nil, &a), w.config(nil)
-		cfg.Coordinator, others.Coordinator = silent(1100*time.Millisecond), silent(time.Second)
-		one, two := w.openConfig(cfg), w.openConfig(others)
-		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
-		first, epoch, err := two.Take(within(t), 1)
-		time.Sleep(time.Second) // for what is still on its way
-		require.NoError(t, err)
-		require.EqualValues(t, 1, epoch)
-		require.Equal(t, last+1, first)
-	})
+	for fails, outage := range map[bool]time.Duration{false: time.Second, true: 450 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWorld(t, 2)
+			var a holds
+			var asked atomic.Pointer[time.Time]
+			silent := func(d time.Duration) pb.KVClient {
+				return w.coordinator.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					switch at, now := asked.Load(), time.Now(); {
+					case at == nil && wantsClock(req):
+						asked.Store(&now)
+					case at == nil:
+					case fails && now.Sub(*at) < d:
+						return nil, rpctypes.ErrGRPCNoLeader
+					default:
+						time.Sleep(time.Until(at.Add(d)))
+					}
+					return do()
+				})
+			}
+			cfg, others := w.holder(nil, &a), w.config(nil)
+			cfg.Coordinator, others.Coordinator = silent(outage+100*time.Millisecond), silent(outage)
+			one, two := w.openConfig(cfg), w.openConfig(others)
+			last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+			first, epoch, err := two.Take(within(t), 1)
+			time.Sleep(time.Second) // for what is still on its way
+			require.NoError(t, err)
+			require.EqualValues(t, 1, epoch)
+			require.Equal(t, last+1, first)
+		})
+	}
 }
 
 // An answer to the giving back that comes when the coordinator has lost its data, and has a new clock, says nothing of that.

@@ -247,7 +247,7 @@ const (
 	// lookFirst is how soon a process that wants the clock looks whether it has been given back, and lookMost how rarely.
 	lookFirst = 500 * time.Microsecond
 	lookMost  = 20 * time.Millisecond
-	// lookCounts is how much of the patience one look uses up at most: while the coordinator is silent, the holder cannot give the clock back.
+	// lookCounts is how much of the patience one look uses up at most, and one that fails none: without the coordinator, the holder cannot give the clock back.
 	lookCounts = patience / 4
 )
 
@@ -271,8 +271,9 @@ func (c *Clock) want(ctx context.Context, in *epochState) error {
 		if err := lifetime.Pause(ctx, wait); err != nil {
 			return err
 		}
-		found, err = c.readRecords(ctx)
-		left -= min(time.Since(begin), lookCounts)
+		if found, err = c.readRecords(ctx); err == nil {
+			left -= min(time.Since(begin), lookCounts)
+		}
 	}
 	return c.follow(ctx, in, found)
 }
