@@ -75,6 +75,8 @@ func newLane(p *Pipeline, index int, m Member) *lane {
 	}
 	l.left = time.AfterFunc(leftMost, func() { lifetime.Wake(l.wakeSend) })
 	l.linger.timer = time.AfterFunc(lingerMost, l.wake)
+	l.left.Stop()
+	l.linger.timer.Stop()
 	return l
 }
 
@@ -99,9 +101,10 @@ func (l *lane) wake() {
 	lifetime.Wake(l.wakeSend)
 }
 
-// idleLocked reports whether the loops have nothing to do until something comes, which wakes them.
+// idleLocked reports whether the loops have nothing to do until something comes, which wakes them. What is being built counts among the flights:
+// it may come back, and wait for this landing.
 func (l *lane) idleLocked() bool {
-	return !l.closed && len(l.queue)+len(l.stamped)+len(l.riders)+len(l.surrendered) == 0
+	return !l.closed && l.flights+len(l.queue)+len(l.stamped)+len(l.riders)+len(l.surrendered) == 0
 }
 
 // pruneLocked ends the operations in the queue whose callers have gone: they need no stamp.

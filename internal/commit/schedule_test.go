@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -312,4 +313,43 @@ func TestSmallBudgets(t *testing.T) {
 			c.settled(p)
 		})
 	}
+}
+
+// A whole batch needs a slot clock, and the flight that holds it lands while the batch is being built. The lane looks empty then.
+func TestALandingWakesWhatIsBeingBuilt(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 20 })
+		p.Trust(1, 1<<30)
+		var keys []string
+		for i := 0; len(keys) < 6; i++ {
+			if key := strconv.Itoa(i); c.ring.Slot([]byte(key)) == 0 {
+				keys = append(keys, key)
+				p.putSome(key, 1)
+			}
+		}
+		release := c.members[0].hang()
+		head := p.later(ctx, remove(keys[0], ""))
+		land := sync.OnceFunc(func() {
+			release()
+			<-head.done
+			time.Sleep(time.Microsecond)
+		})
+		var batch []*pending
+		for _, key := range keys[1:] {
+			m, op := c.op(remove(key, ""))
+			build := op.Build
+			op.Build = func(stamp int64, index int, sole *translate.Sole) (*translate.Guarded, error) {
+				if index == len(keys)-2 {
+					land()
+				}
+				return build(stamp, index, sole)
+			}
+			batch = append(batch, p.doLater(ctx, m, op))
+		}
+		time.Sleep(time.Minute)
+		require.True(t, head.over())
+		for _, x := range batch {
+			require.True(t, x.over())
+		}
+	})
 }
