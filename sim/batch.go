@@ -48,19 +48,19 @@ type Batch struct {
 	ops      []*Guarded
 	W        int64 // the process's
 	gone     []int64
-	together bool     // it lands whole or not at all
-	last     int      // the last change of the outer manifest that it demands; 0: any
-	standing Standing // behind last: it needs no compares for that
+	together bool  // it lands whole or not at all
+	last     int   // the last change of the outer manifest that it demands; 0: any
+	known    Clock // behind last; zero: it is not
 }
 
 // BatchReply is the answer to a batch.
 type BatchReply struct {
-	wrong    bool // epoch
-	epoch    int64
-	at       int // the revision that it made; 0: it was refused as a whole
-	before   int // the one that put the outer manifest before
-	outs     []Outcome
-	standing Standing
+	wrong  bool // epoch
+	epoch  int64
+	at     int // the revision that it made; 0: it was refused as a whole
+	before int // the one that put the outer manifest before
+	outs   []Outcome
+	clock  Clock // behind it; zero: it does not tell
 }
 
 // batch lands what its guards let land. The guards see the state before all of it.
@@ -71,7 +71,7 @@ func (w *World) batch(m *Member, epoch int64, b *Batch) any {
 	if w.disturbed(m, b) {
 		return refuseAll(epoch, b)
 	}
-	before, land := *m, w.landEach
+	before, land := m.clock, w.landEach
 	if b.together {
 		land = w.landTogether
 	}
@@ -80,19 +80,19 @@ func (w *World) batch(m *Member, epoch int64, b *Batch) any {
 		return rep
 	}
 	if w.putsClock(b) {
-		if m.clock = b.clock(); m.clock.max < before.clock.max {
-			w.fail("clock of M%d goes back from %d to %d", m.id, before.clock.max, m.clock.max)
+		if m.clock = b.clock(); m.clock.max < before.max {
+			w.fail("clock of M%d goes back from %d to %d", m.id, before.max, m.clock.max)
 		}
 		m.log[rep.at-1].clock = m.clock
 	}
-	rep.standing = w.standing(&before, m, b)
+	rep.clock = w.clockLeft(b, m.clock != before)
 	return rep
 }
 
 // landTogether lands all operations with one manifest, or none: then nothing is written.
 func (w *World) landTogether(m *Member, epoch int64, b *Batch) BatchReply {
 	before, rep := *m, BatchReply{before: m.noted}
-	if slices.ContainsFunc(b.ops, func(o *Guarded) bool { return !w.guardHolds(&before, b, o) }) {
+	if slices.ContainsFunc(b.ops, func(o *Guarded) bool { return !w.guardHolds(&before, o) }) {
 		return refuseAll(epoch, b)
 	}
 	rv, mf := m.revision(), Manifest{W: b.W, entries: surrendered(b.gone)}
@@ -120,7 +120,7 @@ func (w *World) landEach(m *Member, epoch int64, b *Batch) BatchReply {
 	outer := Manifest{W: b.W, entries: surrendered(b.gone)}
 	for i, o := range b.ops {
 		e, out := Entry{T: o.T}, Outcome{T: o.T, epoch: epoch, st: refused}
-		ok := w.guardHolds(&before, b, o)
+		ok := w.guardHolds(&before, o)
 		if ok {
 			out = w.land(m, &before, o, &rv, epoch)
 		}
@@ -148,9 +148,8 @@ func surrendered(stamps []int64) (es []Entry) {
 }
 
 // guardHolds tells whether a guard lets its operation land.
-func (w *World) guardHolds(m *Member, b *Batch, o *Guarded) bool {
-	locked := m.whole != 0 && !b.standing.free
-	if m.F >= o.T && w.holds(fencesRefuse) || locked && w.holds(wholeLocksRefuse) && !w.admits(m, o) {
+func (w *World) guardHolds(m *Member, o *Guarded) bool {
+	if m.F >= o.T && w.holds(fencesRefuse) || m.whole != 0 && w.holds(wholeLocksRefuse) && !w.admits(m, o) {
 		return false
 	}
 	if o.excl { // the clock and the locks say it all

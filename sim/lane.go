@@ -93,7 +93,7 @@ func (t *Task) fly(member int, batch []*Queued) {
 	var sole Sole
 	if !batch[0].op.excl && !t.p.careful[member] {
 		b.together, sole = w.coin(0.5), t.p.relies(member)
-		b.last, b.standing = sole.last, sole.standing
+		b.last, b.known = sole.last, sole.clock
 	}
 	var sent []*Queued
 	for i, q := range batch {

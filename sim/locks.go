@@ -98,9 +98,6 @@ func (w *World) claim(m *Member, epoch, id int64, prim int) any {
 		return LockReply{st: refused}
 	}
 	m.whole, m.wholePrim = id, prim
-	if w.holds(claimsCount) {
-		m.noted = m.nextRevision()
-	}
 	m.commit(m.recorded())
 	return LockReply{}
 }

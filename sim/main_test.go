@@ -76,8 +76,6 @@ func TestRulesAreNeeded(t *testing.T) {
 		"sCount":     "",
 		"sLock":      "",
 		"sSlot":      "",
-		"sClaim":     "",
-		"sFree":      "",
 		"sRises":     "goes back",
 		"noFence":    "",
 		"xStale":     "",

@@ -3,8 +3,6 @@ package main
 var (
 	droppersDemand  = newRule("sCount", "who leaves out guards demands that nobody has written since")
 	locksCount      = newRule("sLock", "a lock counts as a write")
-	claimsCount     = newRule("sClaim", "a claim counts as a write")
-	freeWasFound    = newRule("sFree", "the lock goes without its guard only if the last landing has found none")
 	clockWasRaised  = newRule("sRaised", "clock is put without a compare only if the last landing has raised it")
 	clockStillRises = newRule("sRises", "clock is put without a compare only above what the last landing has left")
 	soleKnowsWhen   = newRule("sSince", "only what a process has put since it began to count goes without a guard")
@@ -16,31 +14,20 @@ var (
 	ridersKnowWhen  = newRule("oSoleSince", "a part goes without its guard only if its process began to count before the decision: others may have brought it since")
 )
 
-// Sole is what a process knows of being the only one that writes to a member. Every request that changes a key or takes a lock puts the
+// Sole is what a process knows of being the only one that writes to a member. Every request that changes a key, takes a lock or raises clock puts the
 // member's outer manifest. So one compare, that its last change was the process's own, stands for the guards of all keys that the process
-// itself has put last.
+// itself has put last, and for the compare of clock.
 type Sole struct {
-	since, last int      // the member's revisions that put the manifest are the process's from since to last; 0: it is not known
-	standing    Standing // behind last
+	since, last int   // the member's revisions that put the manifest are the process's from since to last; 0: it is not known
+	clock       Clock // behind last; zero: it is not known
 }
 
-// Standing is what a landing has shown of the member's own records. Whoever locks the member or raises clock puts the manifest, so the
-// same compare says that they are still so.
-type Standing struct {
-	free  bool  // nobody has the whole member
-	clock Clock // zero: it is not known
-}
-
-// standing is what the answer to a batch tells, which has found the member as before and left it as m.
-func (w *World) standing(before, m *Member, b *Batch) Standing {
-	s := Standing{free: before.whole == 0 || !w.holds(freeWasFound), clock: b.standing.clock}
-	switch {
-	case m.clock != before.clock:
-		s.clock = m.clock
-	case !w.holds(clockWasRaised):
-		s.clock = b.clock()
+// clockLeft is what the answer to a batch tells of clock.
+func (w *World) clockLeft(b *Batch, raised bool) Clock {
+	if raised || !w.holds(clockWasRaised) {
+		return b.clock()
 	}
-	return s
+	return b.known
 }
 
 // clock is what a batch raises the record to.
@@ -57,8 +44,7 @@ func (b *Batch) clock() Clock {
 
 // putsClock tells whether a batch puts clock without a compare.
 func (w *World) putsClock(b *Batch) bool {
-	known := b.standing.clock
-	return known.max > 0 && (b.clock().max > known.max || !w.holds(clockStillRises))
+	return b.known.max > 0 && (b.clock().max > b.known.max || !w.holds(clockStillRises))
 }
 
 // knows tells whether a key that the process has put last, at a revision, is still so as long as nobody else writes.
@@ -117,9 +103,9 @@ func (s *Sole) counts(w *World, b *Batch, rep BatchReply) {
 	case rep.at == 0, b.ops[0].excl && w.holds(unnamedIsNotOwn):
 		*s = Sole{}
 	case s.last > 0 && rep.before == s.last:
-		s.last, s.standing = rep.at, rep.standing
+		s.last, s.clock = rep.at, rep.clock
 	default:
-		*s = Sole{since: rep.at, last: rep.at, standing: rep.standing}
+		*s = Sole{since: rep.at, last: rep.at, clock: rep.clock}
 	}
 }
 

@@ -173,18 +173,17 @@ func (f *flight) ask(ctx context.Context, ops []built) reply {
 	return r
 }
 
-// send sends a batch's request, and finds out why if it is refused. Where that fails, it is as if the answer were lost.
+// send sends a batch's request, and finds out why if it is refused.
 func (f *flight) send(ctx context.Context, b *translate.Batch, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	resp, err := f.txn(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	if read := b.WhyNot(resp); read != nil {
-		why, err := f.txn(ctx, read)
-		if err != nil {
-			return nil, err
-		}
-		resp.Responses = why.Responses
+		ctx, cancel := context.WithTimeout(ctx, stallAfter)
+		defer cancel()
+		why, _ := f.txn(ctx, read) // the refusal is certain without it
+		resp.Responses = why.GetResponses()
 	}
 	return resp, nil
 }

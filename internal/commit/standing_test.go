@@ -8,8 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/commit"
 	"github.com/metaetcd/metaetcd/internal/record"
@@ -24,7 +23,7 @@ func alone(c *cluster, key string, configure ...func(*commit.Config)) *process {
 	return p
 }
 
-// The flight of a lane that is alone compares the fence and the manifest, and nothing else that its last landing has shown.
+// The flight of a lane that is alone does not compare what its last landing has shown.
 func TestWhatALaneThatIsAloneSends(t *testing.T) {
 	occupation := record.Holder{ID: record.NewTxnID()}.Value()
 	for name, tt := range map[string]struct {
@@ -32,7 +31,7 @@ func TestWhatALaneThatIsAloneSends(t *testing.T) {
 		canary   bool
 		compared []string
 	}{
-		"free":     {compared: []string{record.KeyFence, record.KeyManifest}},
+		"free":     {compared: []string{record.KeyFence, record.KeyLock, record.KeyManifest}},
 		"occupied": {lock: occupation, compared: []string{record.KeyFence, record.KeyLock, record.KeyManifest}},
 		"canary":   {canary: true, compared: []string{record.KeyFence, record.KeyFence, record.KeyLock, record.KeyManifest}},
 	} {
@@ -66,7 +65,7 @@ func TestWhatALaneThatIsAloneSends(t *testing.T) {
 	}
 }
 
-// What it does not compare refuses it all the same, and it finds out why.
+// It is refused as others are, and finds out why.
 func TestALaneThatIsAloneIsRefused(t *testing.T) {
 	holder := record.Holder{ID: record.NewTxnID(), Primary: 1}
 	whole := translate.Occupied(0, 128)
@@ -93,7 +92,7 @@ func TestALaneThatIsAloneIsRefused(t *testing.T) {
 	}
 }
 
-// Where the member does not say why, the log tells that nothing has landed.
+// Where the member does not say why, it is a refusal all the same.
 func TestALaneThatIsAloneIsNotToldWhy(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		key := c.keysOn(0, 1)[0]
@@ -101,14 +100,14 @@ func TestALaneThatIsAloneIsNotToldWhy(t *testing.T) {
 		other.putSome(key, 1)
 		c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			if len(req.Compare) == 0 {
-				return nil, status.Error(codes.Unavailable, "gone")
+				return nil, rpctypes.ErrGRPCInvalidAuthToken
 			}
 			return do()
 		})
 		r, err := p.try(ctx, put(key, "late"))
 		require.NoError(t, err)
 		require.False(t, r.Outcome.Landed)
-		require.True(t, r.Settled)
+		require.True(t, r.Outcome.Fenced, "nothing may be concluded from it")
 		synctest.Wait()
 		p.putSome(key, 1)
 		time.Sleep(time.Second)

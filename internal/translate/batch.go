@@ -125,7 +125,7 @@ func (b *Batch) bounds() (low, high int64) {
 func (b *Batch) Request() *pb.TxnRequest {
 	low, _ := b.bounds()
 	req := &pb.TxnRequest{Compare: b.Sole.guard(b.guardMember(low))}
-	if b.known().Rev == 0 { // see WhyNot
+	if !b.lean() { // see WhyNot
 		req.Failure = whyNot()
 	}
 	entries := make([]manifest.Entry, 0, len(b.Ops)+len(b.Riders)+len(b.Surrender))
@@ -262,6 +262,9 @@ func (b *Batch) Decode(resp *pb.TxnResponse) (outs []Outcome, marks bool, err er
 // refusedBy reports whether it was the fence or the lock that refused the whole batch; otherwise it was some guard. It fails with
 // *WrongEpochError.
 func (b *Batch) refusedBy(resp *pb.TxnResponse) (fenced bool, err error) {
+	if b.lean() && len(resp.Responses) == 0 { // see WhyNot
+		return true, nil
+	}
 	l := &Locked{}
 	fence, err := l.decodeRefusal(b.Epoch, resp)
 	if err != nil {

@@ -248,7 +248,7 @@ func (s *Share) claims(h record.Holder) []*pb.RequestOp {
 	for _, id := range s.Leases {
 		ops = append(ops, request.Put(&pb.PutRequest{Key: record.HeldKey(id, h.ID[:])}))
 	}
-	return append(ops, Note()) // see Standing
+	return ops
 }
 
 // Read builds the request that reads a claimed share when no slot is locked any more.

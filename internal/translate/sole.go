@@ -9,7 +9,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/request"
 )
 
-// Sole says that a process is the only one that writes to a member, as far as it knows. Whoever changes a key, or takes a lock, puts the
+// Sole says that a process is the only one that writes to a member, as far as it knows. Whoever changes a key, or locks a slot, puts the
 // member's manifest. So one compare of that stands for the guards of all keys whose last change was the process's own.
 type Sole struct {
 	Since int64 // the member's revisions that put the manifest are the process's from here on

@@ -6,17 +6,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
 )
 
-// Standing is what a landing has shown of its member's own records. Whoever locks the member or raises `clock` puts the manifest, and epochs do not go
-// back. So a batch that demands this landing to be the last one need not ask for these again: a compare costs a member about as much as a put.
-// Fences are raised without a manifest, and are always compared. The zero value knows nothing.
+// Standing is what a landing has shown of its member's own records. Whoever raises `clock` puts the manifest, and epochs do not go back. So a
+// batch that demands this landing to be the last one need not ask for these again: a compare costs a member about as much as a put. Fence and
+// lock change without a manifest, and are always compared. The zero value knows nothing.
 type Standing struct {
 	Rev int64 // of the landing
 
 	epoch int64
-	free  bool   // nobody has locked the member as a whole
 	clock []byte // the record; nil: it is not known
 }
 
@@ -24,7 +22,6 @@ type Standing struct {
 func (b *Batch) Standing(resp *pb.TxnResponse) Standing {
 	s := b.known()
 	s.Rev, s.epoch = resp.Header.GetRevision(), b.Epoch
-	s.free = s.free || len(b.Ops) > 0 && b.Lock == nil
 	if n := len(resp.Responses); n > 0 {
 		if raise := resp.Responses[n-1]; raise.GetResponsePut() != nil || raise.GetResponseTxn().GetSucceeded() {
 			s.clock = b.clock()
@@ -41,20 +38,19 @@ func (b *Batch) known() Standing {
 	return Standing{}
 }
 
+// lean reports whether the batch knows that.
+func (b *Batch) lean() bool { return b.known().Rev != 0 }
+
 // guardMember are the compares of the member's own records.
 func (b *Batch) guardMember(low int64) []*pb.Compare {
-	known := b.known()
-	switch {
-	case known.Rev == 0 && len(b.Ops) == 0:
-		return inEpoch(b.Epoch) // no fence and no lock are in the way of stamps that change nothing
-	case known.Rev == 0:
-		return guardMember(b.Epoch, low, b.Lock)
-	case len(b.Ops) == 0:
-		return []*pb.Compare{request.ValueBelow([]byte(record.KeyFence), record.Number(b.Epoch+1))}
+	var cs []*pb.Compare
+	if len(b.Ops) == 0 {
+		cs = inEpoch(b.Epoch) // no fence and no lock are in the way of stamps that change nothing
+	} else {
+		cs = guardMember(b.Epoch, low, b.Lock)
 	}
-	cs := append(make([]*pb.Compare, 0, memberGuards), request.ValueBelow([]byte(record.KeyFence), record.Pair(b.Epoch, low)))
-	if !known.free || b.Lock != nil {
-		cs = append(cs, request.ValueIs([]byte(record.KeyLock), b.Lock))
+	if b.lean() {
+		cs = cs[1:] // the first says that the epoch is not a lower one
 	}
 	return cs
 }
@@ -75,10 +71,10 @@ func (b *Batch) raiseClock() *pb.RequestOp {
 }
 
 // WhyNot builds the read that has to follow an answer before it is decoded; nil: it needs none. A batch that knows its member's standing is hardly
-// ever refused, so it does not say why. The read's Responses go into the answer. That it comes later does no harm: where it finds the batch's
-// epoch, the member has been in it since the last landing; and a fence or a lock that came in between is in the way of the next attempt.
+// ever refused, so it does not say why. The read's Responses go into the answer; without them, it counts as fenced. That the read comes later does no harm:
+// where it finds the batch's epoch, the member has been in it since the last landing.
 func (b *Batch) WhyNot(resp *pb.TxnResponse) *pb.TxnRequest {
-	if resp.Succeeded || b.known().Rev == 0 {
+	if resp.Succeeded || !b.lean() {
 		return nil
 	}
 	return &pb.TxnRequest{Success: whyNot()}

@@ -128,9 +128,7 @@ func (w *world) toggleLock() {
 	if w.lock == 0 && !w.rarely("lock") {
 		return
 	}
-	if w.lock = 1 - w.lock; w.lock == 1 {
-		w.put(record.KeyManifest, manifest.Encode())
-	}
+	w.lock = 1 - w.lock
 	w.lockRev = w.put(record.KeyLock, map[int64][]byte{1: infinity}[w.lock])
 }
 
