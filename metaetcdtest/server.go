@@ -23,6 +23,8 @@ const (
 	startTimeout = 60 * time.Second
 	// quotaBytes keeps a runaway test from filling the disk or, for the coordinator, the memory.
 	quotaBytes = 2 << 30
+	// bcryptCost is the least that etcd takes: with its default, a login takes seconds under the race detector.
+	bcryptCost = 4
 )
 
 // server is one etcd server. It listens on other ports each time it is started; its two proxies, for clients and for peers,
@@ -76,6 +78,7 @@ func (s *server) config(cluster []*server, noFsync bool, lg *zap.Logger) *embed.
 	cfg.EnableGRPCGateway = false
 	cfg.QuotaBackendBytes = quotaBytes
 	cfg.UnsafeNoFsync = noFsync
+	cfg.BcryptCost = bcryptCost
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(lg)
 	return cfg
 }
