@@ -61,14 +61,6 @@ linters:
           deny:
             - pkg: github.com/metaetcd/metaetcd
               desc: imports go one way, see internal/arch
-        room-bridge:
-          list-mode: lax
-          files:
-            - ${config-path}/internal/bridge/*.go
-            - "!$test"
-          deny:
-            - pkg: github.com/metaetcd/metaetcd
-              desc: imports go one way, see internal/arch
         room-keyrange:
           list-mode: lax
           files:
@@ -101,6 +93,16 @@ linters:
           deny:
             - pkg: github.com/metaetcd/metaetcd
               desc: imports go one way, see internal/arch
+        room-bridge:
+          list-mode: lax
+          files:
+            - ${config-path}/internal/bridge/*.go
+            - "!$test"
+          deny:
+            - pkg: github.com/metaetcd/metaetcd
+              desc: imports go one way, see internal/arch
+          allow:
+            - github.com/metaetcd/metaetcd/internal/lifetime$
         room-fencer:
           list-mode: lax
           files:

@@ -28,11 +28,11 @@ type room struct {
 // rooms lists the packages from the bottom to the top: each imports only what stands above it here.
 var rooms = []room{
 	{name: "arch"},
-	{name: "bridge"},
 	{name: "keyrange", pure: true},
 	{name: "latch", pure: true},
 	{name: "lifetime"},
 	{name: "tracing", pure: true},
+	{name: "bridge", imports: []string{"lifetime"}},
 	{name: "fencer", imports: []string{"lifetime"}},
 	{name: "share", imports: []string{"lifetime", "tracing"}},
 	{name: "backoff", imports: []string{"lifetime"}},

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 )
 
 // errClosing is what calls get whose life has ended: what gRPC answers on a connection that was closed.
@@ -81,12 +83,7 @@ func (l *Life) during(ctx context.Context) (context.Context, context.CancelFunc)
 	if l == nil {
 		return ctx, func() {}
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(l.over, cancel)
-	return ctx, func() {
-		stop()
-		cancel()
-	}
+	return lifetime.Join(ctx, l.over)
 }
 
 // toStatus is toStatus for the error of a call: where the life has ended it, that is what the caller is told.

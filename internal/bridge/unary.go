@@ -21,10 +21,10 @@ func invoke[S, Req, Resp any](ctx context.Context, life *Life, name string, s S,
 	if life.ended() {
 		return nil, errClosing
 	}
-	during, stop := life.during(ctx)
-	defer stop()
 	call := &call{method: name}
-	out, err := method(s, call.serverContext(during), in)
+	during, stop := life.during(call.serverContext(ctx)) // outermost, for lifetime.Await
+	defer stop()
+	out, err := method(s, during, in)
 	call.answer(opts)
 	if err != nil {
 		return nil, life.toStatus(ctx, err)

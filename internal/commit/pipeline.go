@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/latch"
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/translate"
 )
@@ -185,12 +186,10 @@ func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 	} else if err := l.enqueue(op); err != nil {
 		op.finish(Result{Err: err})
 	}
-	select {
-	case <-op.done:
+	if lifetime.Await(ctx, op.done) == nil {
 		return op.result, op.result.Err
-	case <-ctx.Done():
-		l.wake() // it gives up the stamp
 	}
+	l.wake() // it gives up the stamp
 	select {
 	case <-op.done: // known all the same
 		return op.result, op.result.Err

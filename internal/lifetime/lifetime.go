@@ -66,12 +66,7 @@ func (l *Life) Spawn(fn func()) bool {
 
 // Within is a caller's context that ends with the life, too. The function that it returns frees it, and must be called.
 func (l *Life) Within(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })
-	return ctx, func() {
-		stop()
-		cancel(nil)
-	}
+	return Join(ctx, l.ctx)
 }
 
 // Until is ctx, but ends with any of others, too. What it returns with it frees it, and must be called with the error of what ran in it: where

@@ -85,14 +85,12 @@ func (c *Calls[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 	}
 	c.watchLocked()
 	c.mu.Unlock()
-	select {
-	case <-x.done:
-		return x.a, x.err
-	case <-ctx.Done():
+	if err := lifetime.Await(ctx, x.done); err != nil {
 		c.drop(x)
 		var none A
-		return none, ctx.Err()
+		return none, err
 	}
+	return x.a, x.err
 }
 
 // alone makes a request on its caller's goroutine. It releases the lock.

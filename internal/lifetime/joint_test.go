@@ -1,0 +1,108 @@
+package lifetime_test
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/lifetime"
+)
+
+// A joint context is what one is that was registered with both from the beginning, whoever looks at it first, and when.
+func TestJoin(t *testing.T) {
+	errOwn, errOther := errors.New("own"), errors.New("other")
+	looks := map[string]func(ctx context.Context) error{
+		"Done":  func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
+		"Await": func(ctx context.Context) error { return lifetime.Await(ctx, nil) },
+		"child": func(ctx context.Context) error {
+			child, cancel := context.WithCancel(ctx)
+			defer cancel()
+			<-child.Done()
+			return child.Err()
+		},
+	}
+	for how, want := range map[string]struct{ err, cause error }{
+		"own": {context.Canceled, errOwn}, "other": {context.Canceled, errOther}, "freed": {context.Canceled, context.Canceled},
+		"deadline": {context.DeadlineExceeded, context.DeadlineExceeded},
+	} {
+		for name, look := range looks {
+			for _, before := range []bool{false, true} {
+				if how == "freed" && name == "Await" && before {
+					continue // nobody may
+				}
+				synctest.Test(t, func(t *testing.T) {
+					timed, stop := context.WithTimeout(context.WithValue(t.Context(), errOwn, "value"), time.Minute)
+					defer stop()
+					own, endOwn := context.WithCancelCause(timed)
+					other, endOther := context.WithCancelCause(t.Context())
+					ctx, free := lifetime.Join(own, other)
+					defer free()
+					require.NoError(t, ctx.Err())
+					require.Equal(t, "value", ctx.Value(errOwn))
+					seen := make(chan error, 1)
+					begin := sync.OnceFunc(func() { go func() { seen <- look(ctx) }() })
+					if before {
+						begin()
+						synctest.Wait()
+						require.Empty(t, seen)
+					}
+					map[string]func(){
+						"own": func() { endOwn(errOwn) }, "other": func() { endOther(errOther) }, "freed": free, "deadline": func() { time.Sleep(time.Hour) },
+					}[how]()
+					began := time.Now()
+					begin()
+					require.Equal(t, want.err, <-seen, "%s, %s, %t", how, name, before)
+					require.Zero(t, time.Since(began))
+					require.Equal(t, want.cause, context.Cause(ctx))
+					require.Equal(t, "value", ctx.Value(errOwn))
+				})
+			}
+		}
+	}
+}
+
+// Whoever is told an error finds the channel closed, also while the context is linked and ended at once.
+func TestJoinEndsOnce(t *testing.T) {
+	for i := range 2000 {
+		other, end := context.WithCancel(t.Context())
+		ctx, free := lifetime.Join(t.Context(), other)
+		var all sync.WaitGroup
+		all.Go(func() { <-ctx.Done() })
+		[]func(){end, free}[i%2]()
+		require.Error(t, ctx.Err())
+		select {
+		case <-ctx.Done():
+		default:
+			t.Fatal("it has an error, and has not ended")
+		}
+		all.Wait()
+		end()
+		free()
+	}
+}
+
+// asked counts how often a context is asked for values, as it is by each child.
+type asked struct {
+	context.Context
+	n *int
+}
+
+func (a asked) Value(key any) any {
+	*a.n++
+	return a.Context.Value(key)
+}
+
+func TestAwaitLinksNothing(t *testing.T) {
+	n, done := 0, make(chan struct{})
+	close(done)
+	ctx, free := lifetime.Join(asked{t.Context(), &n}, asked{t.Context(), &n})
+	require.NoError(t, lifetime.Await(ctx, done))
+	require.NoError(t, ctx.Err())
+	free()
+	require.Zero(t, n)
+}
