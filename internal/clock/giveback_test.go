@@ -117,6 +117,38 @@ func TestASilentCoordinatorEndsNoHold(t *testing.T) {
 	}
 }
 
+// The coordinator goes away for good just when the clock is asked for. The caller is told why, and nobody asks on after it has left.
+func TestTheCoordinatorFailsWhileTheClockIsWanted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		var a holds
+		var cut, down atomic.Bool
+		var requests atomic.Int64
+		one := w.openConfig(w.holder(unless(&cut), &a))
+		others := w.config(nil)
+		others.Coordinator = w.coordinator.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if requests.Add(1); down.Load() {
+				return nil, rpctypes.ErrGRPCNoLeader
+			}
+			down.Store(wantsClock(req))
+			return do()
+		})
+		two := w.openConfig(others)
+		takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+		cut.Store(true)
+
+		short, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		_, _, err := two.Take(short, 1)
+		require.ErrorContains(t, err, "no leader")
+		require.False(t, two.Answers())
+		time.Sleep(time.Minute)
+		before := requests.Load()
+		time.Sleep(time.Minute)
+		require.Equal(t, before, requests.Load())
+	})
+}
+
 // An answer to the giving back that comes when the coordinator has lost its data, and has a new clock, says nothing of that.
 func TestTheClockIsGivenBackInAnEpochThatIsOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -247,23 +247,20 @@ const (
 	// lookFirst is how soon a process that wants the clock looks whether it has been given back, and lookMost how rarely.
 	lookFirst = 500 * time.Microsecond
 	lookMost  = 20 * time.Millisecond
-	// lookCounts is how much of the patience one look uses up at most, and one that fails none: without the coordinator, the holder cannot give the clock back.
+	// lookCounts is how much of the patience one look uses up at most: while the coordinator is silent, the holder cannot give the clock back.
 	lookCounts = patience / 4
 )
 
 // want asks for the clock, and returns when it has changed hands. If the process that holds it does not answer, its epoch is ended.
+// A look that fails ends the wait, and the next one begins anew: the holder may have met the same failure.
 func (c *Clock) want(ctx context.Context, in *epochState) error {
-	resp, err := c.insist(ctx, &pb.TxnRequest{
+	found, err := foundIn(c.insist(ctx, &pb.TxnRequest{
 		Compare: in.same, Success: []*pb.RequestOp{put(keyWanted, []byte(in.hand.Nonce)), readRecords}, Failure: []*pb.RequestOp{readRecords},
-	})
+	}))
 	if err != nil {
 		return err
 	}
-	found, err := parseRecords(resp.Responses[len(resp.Responses)-1].GetResponseRange().Kvs)
-	for left, wait := patience, lookFirst; err != nil || bytes.Equal(found.handRaw, in.handRaw); wait = min(2*wait, lookMost) {
-		if permanent(err) {
-			return err
-		}
+	for left, wait := patience, lookFirst; bytes.Equal(found.handRaw, in.handRaw); wait = min(2*wait, lookMost) {
 		if left <= 0 {
 			return c.endHold(ctx, in)
 		}
@@ -271,9 +268,10 @@ func (c *Clock) want(ctx context.Context, in *epochState) error {
 		if err := lifetime.Pause(ctx, wait); err != nil {
 			return err
 		}
-		if found, err = c.readRecords(ctx); err == nil {
-			left -= min(time.Since(begin), lookCounts)
+		if found, err = c.readRecords(ctx); err != nil {
+			return err
 		}
+		left -= min(time.Since(begin), lookCounts)
 	}
 	return c.follow(ctx, in, found)
 }
