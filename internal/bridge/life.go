@@ -2,6 +2,7 @@ package bridge
 
 import (
 	"context"
+	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -88,9 +89,9 @@ func (l *Life) during(ctx context.Context) (context.Context, context.CancelFunc)
 
 // toStatus is toStatus for the error of a call: where the life has ended it, that is what the caller is told.
 func (l *Life) toStatus(ctx context.Context, err error) error {
-	err = toStatus(err)
-	if ctx.Err() == nil && status.Code(err) == codes.Canceled && l.ended() {
+	told := toStatus(err)
+	if err != nil && ctx.Err() == nil && l.ended() && (status.Code(told) == codes.Canceled || errors.Is(err, context.Cause(l.over))) {
 		return errClosing
 	}
-	return err
+	return told
 }

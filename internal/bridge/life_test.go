@@ -2,6 +2,7 @@ package bridge
 
 import (
 	"context"
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -78,6 +79,20 @@ func TestLife(t *testing.T) {
 			_, err = kv.RangeStream(t.Context(), &pb.RangeRequest{})
 			require.Equal(t, errClosing, err)
 		})
+	}
+}
+
+// TestWhyALifeEndsIsNotTold: a caller would take the life's deadline for its own.
+func TestWhyALifeEndsIsNotTold(t *testing.T) {
+	for _, cause := range []error{context.DeadlineExceeded, errors.New("shut down")} {
+		over, end := context.WithCancelCause(t.Context())
+		kv := LifeOfContext(over).KVClient(&fakeKV{rng: func(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
+			end(cause)
+			<-ctx.Done()
+			return nil, context.Cause(ctx)
+		}})
+		_, err := kv.Range(t.Context(), &pb.RangeRequest{})
+		require.Equal(t, errClosing, err)
 	}
 }
 

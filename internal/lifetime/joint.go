@@ -25,7 +25,7 @@ type link struct {
 }
 
 // Join returns ctx, which ends with other, too, and then has its cause. The function that it returns frees it, and must be called. It costs
-// next to nothing as long as nobody calls its Done: see Await.
+// next to nothing as long as nobody calls its Done: see Await. Where both have ended before anybody looks, ctx counts as the first.
 func Join(ctx, other context.Context) (context.Context, context.CancelFunc) {
 	j := &joint{Context: ctx, other: other}
 	return j, j.free
@@ -36,6 +36,9 @@ func (j *joint) linked() *link {
 		l := &link{}
 		l.ctx, l.cancel = context.WithCancelCause(j.Context)
 		l.stop = context.AfterFunc(j.other, func() { l.cancel(context.Cause(j.other)) })
+		if j.other.Err() != nil { // AfterFunc tells that in a goroutine
+			l.cancel(context.Cause(j.other))
+		}
 		j.link.Store(l)
 		if j.freed.Load() { // free may have missed the link
 			j.free()
@@ -76,14 +79,16 @@ func (j *joint) Value(key any) any {
 // Await waits until done is closed, or ctx has ended: then it returns ctx's error. It is for where most requests wait, because it does not call Done of
 // what Join has returned. That must not be freed meanwhile.
 func Await(ctx context.Context, done <-chan struct{}) error {
-	own, other := ctx, (<-chan struct{})(nil)
+	var own, other <-chan struct{}
 	if j, ok := ctx.(*joint); ok && !j.freed.Load() {
-		own, other = j.Context, j.other.Done()
+		own, other = j.Context.Done(), j.other.Done()
+	} else {
+		own = ctx.Done()
 	}
 	select {
 	case <-done:
 		return nil
-	case <-own.Done():
+	case <-own:
 	case <-other:
 	}
 	return ctx.Err()

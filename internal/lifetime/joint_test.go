@@ -13,7 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/lifetime"
 )
 
-// A joint context is what one is that was registered with both from the beginning, whoever looks at it first, and when.
+// A joint context ends as the one of its two that has ended, whoever looks at it first, and when.
 func TestJoin(t *testing.T) {
 	errOwn, errOther := errors.New("own"), errors.New("other")
 	looks := map[string]func(ctx context.Context) error{
@@ -105,4 +105,43 @@ func TestAwaitLinksNothing(t *testing.T) {
 	require.NoError(t, ctx.Err())
 	free()
 	require.Zero(t, n)
+}
+
+// A select that looks once must not go on with a life that is over.
+func TestJoinHasEndedAtTheFirstLook(t *testing.T) {
+	other, end := context.WithCancel(t.Context())
+	end()
+	for range 100 {
+		ctx, free := lifetime.Join(t.Context(), other)
+		select {
+		case <-ctx.Done():
+		default:
+			t.Fatal("it has not ended")
+		}
+		free()
+	}
+}
+
+// registry is a context that never ends, and counts the functions that wait for that.
+type registry struct {
+	context.Context
+	done    chan struct{}
+	waiting int
+}
+
+func (r *registry) Done() <-chan struct{} { return r.done }
+
+func (r *registry) AfterFunc(func()) (stop func() bool) {
+	r.waiting++
+	return func() bool { r.waiting--; return true }
+}
+
+// The other one lives as long as the client, and would keep every call.
+func TestJoinLeavesNothingWithTheOther(t *testing.T) {
+	other := &registry{Context: context.Background(), done: make(chan struct{})}
+	ctx, free := lifetime.Join(t.Context(), other)
+	ctx.Done()
+	require.Equal(t, 1, other.waiting)
+	free()
+	require.Zero(t, other.waiting)
 }
