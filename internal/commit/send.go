@@ -341,7 +341,7 @@ func (f *flight) waited() context.Context {
 func (f *flight) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	for {
 		sent, cancel := context.WithTimeout(ctx, f.l.p.cfg.Timeout)
-		resp, err := f.l.member.Txn(untold{sent}, req)
+		resp, err := f.l.member.Txn(untold{sent}, req) //nolint:contextcheck // it ends with sent
 		cancel()
 		if err == nil || rpctypes.ErrorDesc(err) != rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests) {
 			return resp, err

@@ -2,6 +2,7 @@ package commit_test
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -114,5 +115,50 @@ func TestALaneThatIsAloneIsNotToldWhy(t *testing.T) {
 		p.stop()
 		other.stop()
 		c.settled(p, other)
+	})
+}
+
+// Nor does it wait long to be told.
+func TestALaneThatIsAloneDoesNotWaitToBeToldWhy(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		key := c.keysOn(0, 1)[0]
+		p, other := alone(c, key), c.start(nil)
+		other.putSome(key, 1)
+		c.members[0].setFault(func(sent context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+			if len(req.Compare) == 0 {
+				<-sent.Done()
+				return nil, sent.Err()
+			}
+			return do()
+		})
+		begin := time.Now()
+		r, err := p.try(ctx, put(key, "late"))
+		require.NoError(t, err)
+		require.True(t, r.Outcome.Fenced)
+		require.Less(t, time.Since(begin), 2*time.Second)
+	})
+}
+
+// A member is not told a flight's deadline, but there is one.
+func TestAFlightHasADeadlineThatIsNotTold(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		key := c.keysOn(0, 1)[0]
+		p := alone(c, key, func(cfg *commit.Config) { cfg.Timeout = 3 * time.Second })
+		var first sync.Once
+		var told bool
+		var took time.Duration
+		c.members[0].setFault(func(sent context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+			resp, err := do()
+			first.Do(func() {
+				begin := time.Now()
+				_, told = sent.Deadline()
+				<-sent.Done()
+				resp, err, took = nil, sent.Err(), time.Since(begin)
+			})
+			return resp, err
+		})
+		p.putSome(key, 1)
+		require.False(t, told)
+		require.Equal(t, 3*time.Second, took)
 	})
 }

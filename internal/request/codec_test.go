@@ -113,6 +113,7 @@ func FuzzUnmarshal(f *testing.F) {
 		"\x12\x0e\x0a\x01k\x10\x01\x18\x02\x20\x03\x2a\x01v\x30\x04\x18\x01",
 		"\x12\x05\x0a\x01k\x38\x01", // a field that is not known
 		"\x12\x03\x2a\x02v",         // a value that is cut short
+		"\x12\x03\x0a\x02k",         // and a key
 		"\x12\x01\x10",
 	} {
 		f.Add([]byte(list))

@@ -1,0 +1,51 @@
+package translate_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/translate"
+)
+
+// lane gives up stamps, each in a batch that follows the last landing.
+type lane struct {
+	*member
+	sole *translate.Sole
+}
+
+func (l *lane) surrender(stamp int64) error {
+	b := &translate.Batch{Epoch: 1, Closed: known, Surrender: []int64{stamp}, Sole: l.sole}
+	resp := l.send(b.Request())
+	if read := b.WhyNot(resp); read != nil {
+		resp.Responses = l.send(read).Responses
+	}
+	if resp.Succeeded {
+		l.sole = &translate.Sole{Last: resp.Header.Revision, Standing: b.Standing(resp)}
+	}
+	_, _, err := b.Decode(resp)
+	return err
+}
+
+// A landing that did not raise the clock has not shown that it stands at its stamp.
+func TestALeanBatchDoesNotLowerTheClock(t *testing.T) {
+	l := &lane{member: newMember(t)}
+	for _, stamp := range []int64{30, 10, 20} {
+		require.NoError(t, l.surrender(stamp))
+		require.EqualValues(t, 30, l.clock())
+	}
+	require.NoError(t, l.surrender(40))
+	require.EqualValues(t, 40, l.clock())
+}
+
+// Epochs are raised without a manifest, so it has to see that by itself, also where it changes no key.
+func TestALeanBatchIsRefusedInALaterEpoch(t *testing.T) {
+	l := &lane{member: newMember(t)}
+	require.NoError(t, l.surrender(10))
+	rev := l.put(record.KeyFence, record.Pair(2, 0))
+	epoch, wrong := wrongEpoch(l.surrender(11))
+	require.True(t, wrong)
+	require.EqualValues(t, 2, epoch)
+	require.Equal(t, rev, l.get(record.KeyClock, "").Header.Revision)
+}
