@@ -71,6 +71,9 @@ func (l *Life) ended() bool {
 	return true
 }
 
+// cause is why the life has ended.
+func (l *Life) cause() error { return context.Cause(l.over) }
+
 // done is closed when the life has ended and somebody has noticed.
 func (l *Life) done() <-chan struct{} {
 	if l == nil {
@@ -90,7 +93,7 @@ func (l *Life) during(ctx context.Context) (context.Context, context.CancelFunc)
 // toStatus is toStatus for the error of a call: where the life has ended it, that is what the caller is told.
 func (l *Life) toStatus(ctx context.Context, err error) error {
 	told := toStatus(err)
-	if err != nil && ctx.Err() == nil && l.ended() && (status.Code(told) == codes.Canceled || errors.Is(err, context.Cause(l.over))) {
+	if err != nil && ctx.Err() == nil && l.ended() && (status.Code(told) == codes.Canceled || errors.Is(err, l.cause())) {
 		return errClosing
 	}
 	return told
