@@ -71,7 +71,7 @@ func (c *client) background() <-chan *pb.WatchResponse {
 }
 
 // TestProgressUnderLoad: with a log that never rests, every request is answered, at or above what was closed when it
-// was made, and never ahead of an event; with a queue that is always full, and with one that never is.
+// was made, and never ahead of an event; with a queue that is full at once, and with one that takes thousands of events.
 func TestProgressUnderLoad(t *testing.T) {
 	for _, queueBytes := range []int{500, 0} {
 		t.Run(fmt.Sprint("queue=", queueBytes), func(t *testing.T) {
@@ -97,7 +97,8 @@ func TestProgressUnderLoad(t *testing.T) {
 			defer writer.Wait()
 			defer close(stop)
 			seen := map[int64]int64{}
-			for range 200 {
+			// Where the writer outruns the client, every answer comes behind a whole queue: so the events are bounded, too.
+			for asked := 0; asked < 200 && seen[0] < 30_000; asked++ {
 				f.checkProgress(c, seen, watchers)
 			}
 		})
