@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strconv"
@@ -59,13 +60,19 @@ func TestSTM(t *testing.T) {
 					return nil
 				})
 			}
+			// One transfer may lose to all others in turn, so patience is for the next one of anybody's.
+			ctx, giveUp := context.WithCancelCause(t.Context())
+			defer giveUp(nil)
+			stalled := time.AfterFunc(patience, func() { giveUp(fmt.Errorf("no transfer for %s", patience)) })
+			defer stalled.Stop()
 			var g errgroup.Group
 			for i := range processes * workers {
 				g.Go(func() error {
 					for range transfers {
-						if err := b.transfer(within(t, patience), clients[i%processes]); err != nil {
-							return err
+						if err := b.transfer(ctx, clients[i%processes]); err != nil {
+							return errors.Join(err, context.Cause(ctx))
 						}
+						stalled.Reset(patience)
 					}
 					return nil
 				})
