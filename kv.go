@@ -16,7 +16,7 @@ import (
 // WithIgnoreValue), ErrLeaseNotFound, ErrRequestTooLarge and ErrNoSpace of the key's member, and [ErrReservedKey]. If ctx ends
 // or the client is closed first, the value may be put all the same; [ErrUnknownOutcome] says so where it is known.
 func (c *Client) Put(ctx context.Context, key, val string, opts ...clientv3.OpOption) (*clientv3.PutResponse, error) {
-	return c.kv.Put(ctx, key, val, opts...)
+	return c.KV.Put(ctx, key, val, opts...)
 }
 
 // Get reads a key, or with [clientv3.WithRange], WithPrefix or WithFromKey a range of keys over all members, as they are at one
@@ -26,30 +26,30 @@ func (c *Client) Put(ctx context.Context, key, val string, opts ...clientv3.OpOp
 // asks no coordinator, and the answer covers what this process knows; see [Client.ClosedRevision]. Limits, sort orders and filters
 // are etcd's. Errors are etcd's, among them rpctypes.ErrCompacted and ErrFutureRev.
 func (c *Client) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	return c.kv.Get(ctx, key, opts...)
+	return c.KV.Get(ctx, key, opts...)
 }
 
 // GetStream is Get in pieces, all of one revision: the channel carries the keys in order, and header, More and Count
 // with the last piece. It refuses what etcd's refuses: other orders than that of keys, and filters by revision. A stream that is
 // overtaken by a compaction ends with rpctypes.ErrCompacted.
 func (c *Client) GetStream(ctx context.Context, key string, opts ...clientv3.OpOption) (clientv3.GetStreamChan, error) {
-	return c.kv.GetStream(ctx, key, opts...)
+	return c.KV.GetStream(ctx, key, opts...)
 }
 
 // Delete deletes a key, or with [clientv3.WithRange], WithPrefix or WithFromKey a range of keys over all members, at one revision.
 // What deletes nothing takes no revision. Options and errors are etcd's; see [Client.Put] for contexts that end.
 func (c *Client) Delete(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.DeleteResponse, error) {
-	return c.kv.Delete(ctx, key, opts...)
+	return c.KV.Delete(ctx, key, opts...)
 }
 
 // Txn begins a transaction. Its compares, reads and writes may lie on any members: it takes effect as a whole, at one revision.
 // One whose compares and writes lie on one member costs what a Put costs; one over several locks the slots of its keys, see
 // docs/architecture. At most 128 operations, as in etcd. Errors are etcd's; see [Client.Put] for contexts that end.
-func (c *Client) Txn(ctx context.Context) clientv3.Txn { return c.kv.Txn(ctx) }
+func (c *Client) Txn(ctx context.Context) clientv3.Txn { return c.KV.Txn(ctx) }
 
 // Do runs an operation: Get, Put, Delete or Txn, as the method of its name.
 func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, error) {
-	return c.kv.Do(ctx, op)
+	return c.KV.Do(ctx, op)
 }
 
 // Compact drops the history below a revision on all members: reads of older revisions, and watches from them, fail with
@@ -59,7 +59,7 @@ func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, e
 // It waits for all members; if ctx ends before they have answered, their history goes with the next compaction. With
 // [clientv3.WithCompactPhysical] it returns when the space is free.
 func (c *Client) Compact(ctx context.Context, rev int64, opts ...clientv3.CompactOption) (*clientv3.CompactResponse, error) {
-	return c.kv.Compact(ctx, rev, opts...)
+	return c.KV.Compact(ctx, rev, opts...)
 }
 
 // kvServer is etcd's KV service over the meta cluster: validation, routing and answers are etcd's.

@@ -138,13 +138,17 @@ func invalid(format string, args ...any) error {
 // Requests wait for clusters that do not answer, until their context ends or the client is closed. Errors are etcd's own where etcd has
 // one (package rpctypes), as from any clientv3 client; the package's own are listed at the top.
 type Client struct {
+	// KV is the client's KV interface by itself, for code that takes or wraps
+	// one. Put, Get and the other KV methods of Client call it, so a wrapper
+	// that is assigned before the client is used applies to them, too.
+	clientv3.KV
+
 	engine *engine.Engine
 
 	// The services, and clientv3's types of them.
 	kvs     *kvServer
 	watches *watchServer
 	leases  *leaseServer
-	kv      clientv3.KV
 	watcher clientv3.Watcher
 	lessor  clientv3.Lease
 }
@@ -182,7 +186,7 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 	cli := &Client{engine: e, kvs: &kvServer{e: e}, watches: &watchServer{e: e}, leases: &leaseServer{e: e}}
 	// clientv3's watcher and lessor log through their client.
 	carrier := clientv3.NewCtxClient(context.Background(), clientv3.WithZapLogger(cfg.Logger)) //nolint:contextcheck // it outlives the call
-	cli.kv = clientv3.NewKVFromKVClient(bridge.KVClient(&kvServer{e: e, names: true}), carrier)
+	cli.KV = clientv3.NewKVFromKVClient(bridge.KVClient(&kvServer{e: e, names: true}), carrier)
 	cli.watcher = newWatcher(e, true, func(s pb.WatchServer) clientv3.Watcher {
 		return clientv3.NewWatchFromWatchClient(bridge.WatchClient(s), carrier)
 	})
