@@ -2,6 +2,7 @@
 package backoff
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"time"
@@ -16,14 +17,17 @@ const (
 
 // Backoff counts failures. Waits double from 5 to 320 milliseconds and are jittered by half. The zero value is ready;
 // it is not for concurrent use.
-type Backoff struct{ failures int }
+type Backoff struct {
+	failures int
+	maxDelay time.Duration // replaces longest if it is not zero
+}
 
 // Reset forgets the failures.
 func (b *Backoff) Reset() { b.failures = 0 }
 
 // Wait notes a failure and waits. It returns false when ctx ended first.
 func (b *Backoff) Wait(ctx context.Context) bool {
-	d := min(longest, shortest<<min(b.failures, 10))
+	d := min(cmp.Or(b.maxDelay, longest), shortest<<min(b.failures, 10))
 	b.failures++
 	return lifetime.Pause(ctx, d/2+rand.N(d/2)) == nil
 }
