@@ -13,9 +13,6 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// clockAim is how many stamps per second one process should get.
-const clockAim = 500_000
-
 // clockTests take stamps from one clock: one at a time, as writers do, and as many as a full batch of the group commit.
 var clockTests = []struct {
 	name    string

@@ -66,22 +66,21 @@ func by(workers int, prepare func(ctx context.Context, s *rig.Side, workers int)
 	}
 }
 
-// ratio is what is compared, and the project's aim.
+// ratio is the figure that a row compares.
 type ratio struct {
+	name string
 	of   func(r *load.Result) float64
-	aim  float64 // 0: none
-	most bool    // the aim is an upper bound
 }
 
-func rateAtLeast(aim float64) ratio { return ratio{of: (*load.Result).Rate, aim: aim} }
+var (
+	ofRate   = ratio{name: "rate", of: (*load.Result).Rate}
+	ofMedian = ofMedianAbove(0)
+)
 
-// medianAtMost compares median latencies, those below the floor as if they were the floor.
-func medianAtMost(aim float64, floor time.Duration) ratio {
-	return ratio{
-		of:   func(r *load.Result) float64 { return max(r.Latency.Quantile(0.5), floor).Seconds() },
-		aim:  aim,
-		most: true,
-	}
+// ofMedianAbove compares median latencies. It rounds those below the floor up
+// to the floor.
+func ofMedianAbove(floor time.Duration) ratio {
+	return ratio{name: "p50", of: func(r *load.Result) float64 { return max(r.Latency.Quantile(0.5), floor).Seconds() }}
 }
 
 // eventFloor keeps the ratio of events' delays meaningful: a plain etcd's single watcher often has the event before the writer
@@ -90,55 +89,61 @@ const eventFloor = 100 * time.Microsecond
 
 var groups = []group{
 	{load: loadKeys, tests: []test{
-		{"put, 1 writer", by(1, put), medianAtMost(1.5, 0)},
-		{"put, 16 writers", by(16, put), rateAtLeast(0.85)},
-		{"put, 128 writers", by(128, put), rateAtLeast(1.8)},
-		{"put, 512 writers", by(512, put), rateAtLeast(2.4)},
+		{"put, 1 writer", by(1, put), ofMedian},
+		{"put, 16 writers", by(16, put), ofRate},
+		{"put, 128 writers", by(128, put), ofRate},
+		{"put, 512 writers", by(512, put), ofRate},
 	}},
-	{tests: []test{{"put of new keys, 128 writers", by(128, putNew), rateAtLeast(1.2)}}},
-	{tests: []test{{"create, 128 writers", by(128, create), rateAtLeast(1.8)}}},
-	{tests: []test{{"update, 128 writers", by(128, update), rateAtLeast(1.8)}}},
+	{tests: []test{{"put of new keys, 128 writers", by(128, putNew), ofRate}}},
+	{tests: []test{{"create, 128 writers", by(128, create), ofRate}}},
+	{tests: []test{{"update, 128 writers", by(128, update), ofRate}}},
 	{load: loadKeys, tests: []test{
-		{"txn of 2 keys, 1 writer", by(1, putPairs(keyCount)), rateAtLeast(0.33)},
-		{"txn of 2 keys, 16 writers", by(16, putPairs(keyCount)), rateAtLeast(0.7)},
-		{"txn of 2 keys, 128 writers", by(128, putPairs(keyCount)), rateAtLeast(1)},
-		{"txn of 2 of 10 hot keys, 1 writer", by(1, putPairs(hotKeys)), medianAtMost(0, 0)},
-		{"txn of 2 of 10 hot keys, 16 writers", by(16, putPairs(hotKeys)), rateAtLeast(0)},
-		{"txn of 2 of 10 hot keys, 128 writers", by(128, putPairs(hotKeys)), rateAtLeast(0)},
-		{"swap of 2 keys, 1 writer", by(1, swapPairs), medianAtMost(0, 0)},
-		{"swap of 2 keys, 16 writers", by(16, swapPairs), rateAtLeast(0)},
-		{"swap of 2 keys, 128 writers", by(128, swapPairs), rateAtLeast(0)},
+		{"txn of 2 keys, 1 writer", by(1, putPairs(keyCount)), ofRate},
+		{"txn of 2 keys, 16 writers", by(16, putPairs(keyCount)), ofRate},
+		{"txn of 2 keys, 128 writers", by(128, putPairs(keyCount)), ofRate},
+		{"txn of 2 of 10 hot keys, 1 writer", by(1, putPairs(hotKeys)), ofMedian},
+		{"txn of 2 of 10 hot keys, 16 writers", by(16, putPairs(hotKeys)), ofRate},
+		{"txn of 2 of 10 hot keys, 128 writers", by(128, putPairs(hotKeys)), ofRate},
+		{"swap of 2 keys, 1 writer", by(1, swapPairs), ofMedian},
+		{"swap of 2 keys, 16 writers", by(16, swapPairs), ofRate},
+		{"swap of 2 keys, 128 writers", by(128, swapPairs), ofRate},
 	}},
 	{load: loadKeys, tests: []test{
-		{"get, 1 reader", by(1, get()), medianAtMost(1.35, 0)},
-		{"get, 128 readers", by(128, get()), rateAtLeast(2.5)},
-		{"serializable get, 1 reader", by(1, get(clientv3.WithSerializable())), rateAtLeast(0.95)},
-		{"serializable get, 128 readers", by(128, get(clientv3.WithSerializable())), rateAtLeast(0.95)},
+		{"get, 1 reader", by(1, get()), ofMedian},
+		{"get, 128 readers", by(128, get()), ofRate},
+		{"serializable get, 1 reader", by(1, get(clientv3.WithSerializable())), ofRate},
+		{"serializable get, 128 readers", by(128, get(clientv3.WithSerializable())), ofRate},
 	}},
 	{tests: []test{
-		{"list of 1,000, 1 reader", by(1, list), rateAtLeast(1)},
-		{"list of 1,000, 16 readers", by(16, list), rateAtLeast(0.95)},
+		{"list of 1,000, 1 reader", by(1, list), ofRate},
+		{"list of 1,000, 16 readers", by(16, list), ofRate},
 	}},
 	{sharding: metaetcd.Sharding{Segments: 3}, tests: []test{
-		{"list of 1,000 on one member, 1 reader", by(1, list), rateAtLeast(0.95)},
-		{"list of 1,000 on one member, 16 readers", by(16, list), rateAtLeast(0.95)},
+		{"list of 1,000 on one member, 1 reader", by(1, list), ofRate},
+		{"list of 1,000 on one member, 16 readers", by(16, list), ofRate},
 	}},
 	{processes: 2, load: loadKeys, tests: []test{
-		{"puts of 2 processes, 16 writers", by(16, put), rateAtLeast(0.35)},
-		{"puts of 2 processes, 128 writers", by(128, put), rateAtLeast(0.8)},
+		{"puts of 2 processes, 16 writers", by(16, put), ofRate},
+		{"puts of 2 processes, 128 writers", by(128, put), ofRate},
 	}},
 	{processes: 4, load: loadKeys, tests: []test{
-		{"puts of 4 processes, 128 writers", by(128, put), rateAtLeast(0.7)},
+		{"puts of 4 processes, 128 writers", by(128, put), ofRate},
 	}},
+	{processes: 3, sharding: metaetcd.Sharding{Segments: 3}, tests: []test{
+		{"create, delete in one slot, 3 processes", by(96, createAndDelete), ofRate},
+	}},
+	{processes: 2, tests: []test{{"txn of 100 new keys, 2 processes", by(32, putNewKeys(100)), ofRate}}},
+	{processes: 2, tests: []test{{"txn of 2 new keys, 2 processes", by(32, putNewKeys(2)), ofRate}}},
+	{processes: 2, tests: []test{{"grant, put, revoke, 2 processes", by(32, grantPutRevoke), ofRate}}},
 	{processes: 10, tests: []test{
-		{"counting on 10 keys, 10 processes", by(10, increment(hotKeys)), rateAtLeast(0.35)},
-		{"counting on 1 key, 10 processes", by(10, increment(1)), rateAtLeast(0.35)},
+		{"counting on 10 keys, 10 processes", by(10, increment(hotKeys)), ofRate},
+		{"counting on 1 key, 10 processes", by(10, increment(1)), ofRate},
 	}},
 	{tests: []test{
-		{"event after acknowledgement, 1 watcher", watch(1, sinceAck), medianAtMost(1.5, eventFloor)},
-		{"event after acknowledgement, 100 watchers", watch(100, sinceAck), medianAtMost(1.5, eventFloor)},
-		{"event after start of put, 1 watcher", watch(1, sincePut), medianAtMost(0, 0)},
-		{"event after start of put, 100 watchers", watch(100, sincePut), medianAtMost(0, 0)},
+		{"event after acknowledgement, 1 watcher", watch(1, sinceAck), ofMedianAbove(eventFloor)},
+		{"event after acknowledgement, 100 watchers", watch(100, sinceAck), ofMedianAbove(eventFloor)},
+		{"event after start of put, 1 watcher", watch(1, sincePut), ofMedian},
+		{"event after start of put, 100 watchers", watch(100, sincePut), ofMedian},
 	}},
 }
 

@@ -32,7 +32,7 @@ const (
 func (t *table) title() {
 	if !t.titled {
 		fmt.Fprintf(t.w, titleFormat, "", "plain etcd          ", "meta cluster         ", "", "", "")
-		fmt.Fprintf(t.w, titleFormat, "", sideHeader, sideHeader, "ratio", "min … max", "aim")
+		fmt.Fprintf(t.w, titleFormat, "", sideHeader, sideHeader, "ratio", "min … max", "of")
 		t.titled = true
 	}
 }
@@ -43,13 +43,13 @@ func (t *table) row(test test, rounds []pair[*load.Result]) {
 	for _, s := range []side{plain, meta} {
 		sides[s] = sideColumns(rounds, s)
 	}
-	factor, spread, aim := "", "", ""
+	factor, spread, of := "", "", ""
 	if ratios := pairRatios(test.compare, rounds); len(ratios) > 0 {
 		factor = fmt.Sprintf("%.2f", median(ratios))
 		spread = fmt.Sprintf("%.2f … %.2f", ratios[0], ratios[len(ratios)-1])
-		aim = test.compare.verdict(median(ratios))
+		of = test.compare.name
 	}
-	fmt.Fprintf(t.w, rowFormat, test.name, sides[plain], sides[meta], factor, spread, aim)
+	fmt.Fprintf(t.w, rowFormat, test.name, sides[plain], sides[meta], factor, spread, of)
 }
 
 func (t *table) allocRow(name string, order []side, results pair[allocation]) {
@@ -71,11 +71,11 @@ func (t *table) bytesRow(name string, order []side, bytes pair[float64]) {
 	for _, s := range order {
 		sides[s] = fmt.Sprintf("%.0f bytes", bytes[s])
 	}
-	factor, aim := "", ""
+	factor := ""
 	if len(order) == len(bytes) {
-		factor, aim = fmt.Sprintf("%.2f", bytes[meta]/bytes[plain]), "≤ 1.00 "+reached(bytes[meta] <= bytes[plain])
+		factor = fmt.Sprintf("%.2f", bytes[meta]/bytes[plain])
 	}
-	fmt.Fprintf(t.w, titleFormat, name, sides[plain], sides[meta], factor, "", aim)
+	fmt.Fprintf(t.w, titleFormat, name, sides[plain], sides[meta], factor, "", "")
 }
 
 func (t *table) clockRow(name string, rates []float64) {
@@ -83,8 +83,7 @@ func (t *table) clockRow(name string, rates []float64) {
 	slices.Sort(rates)
 	rate := median(rates)
 	spread := fmt.Sprintf("%.0fk … %.0fk", rates[0]/1000, rates[len(rates)-1]/1000)
-	verdict := fmt.Sprintf("≥ %d %s", clockAim, reached(rate >= clockAim))
-	fmt.Fprintf(t.w, titleFormat, name, "", fmt.Sprintf("%.0f stamps per s", rate), "", spread, verdict)
+	fmt.Fprintf(t.w, titleFormat, name, "", fmt.Sprintf("%.0f stamps per s", rate), "", spread, "")
 }
 
 // sideColumns are the medians over all rounds of a side.
@@ -118,26 +117,6 @@ func pairRatios(compare ratio, rounds []pair[*load.Result]) []float64 {
 	}
 	slices.Sort(ratios)
 	return ratios
-}
-
-// verdict is the aim, and whether the measured ratio reaches it. What is compared is the rate for a lower bound and the median
-// latency for an upper one.
-func (r ratio) verdict(measured float64) string {
-	switch {
-	case r.aim == 0:
-		return ""
-	case r.most:
-		return fmt.Sprintf("p50 ≤ %.2f %s", r.aim, reached(measured <= r.aim))
-	default:
-		return fmt.Sprintf("≥ %.2f %s", r.aim, reached(measured >= r.aim))
-	}
-}
-
-func reached(is bool) string {
-	if is {
-		return "reached"
-	}
-	return "missed"
 }
 
 // median of sorted values.

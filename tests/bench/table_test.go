@@ -23,18 +23,10 @@ func TestRatiosArePairwise(t *testing.T) {
 		{plain: result(10, time.Millisecond), meta: result(20, 3*time.Millisecond)}, // a slow moment of the machine
 		{plain: result(100, time.Millisecond), meta: result(100, time.Millisecond)},
 	}
-	require.Equal(t, []float64{1, 2, 3}, pairRatios(rateAtLeast(1.5), rounds))
-	require.InEpsilonSlice(t, []float64{1, 2, 3}, pairRatios(medianAtMost(1.7, 0), rounds), 0.02)
-	require.InEpsilonSlice(t, []float64{1, 1, 1}, pairRatios(medianAtMost(1.7, time.Second), rounds), 0.02)
-	require.Empty(t, pairRatios(rateAtLeast(1.5), []pair[*load.Result]{{plain: result(1, 1)}}), "a side was left out")
-}
-
-func TestVerdict(t *testing.T) {
-	require.Equal(t, "≥ 1.50 reached", rateAtLeast(1.5).verdict(1.5))
-	require.Equal(t, "≥ 1.50 missed", rateAtLeast(1.5).verdict(1.4))
-	require.Equal(t, "p50 ≤ 1.70 reached", medianAtMost(1.7, 0).verdict(1.7))
-	require.Equal(t, "p50 ≤ 1.70 missed", medianAtMost(1.7, 0).verdict(1.8))
-	require.Empty(t, rateAtLeast(0).verdict(1))
+	require.Equal(t, []float64{1, 2, 3}, pairRatios(ofRate, rounds))
+	require.InEpsilonSlice(t, []float64{1, 2, 3}, pairRatios(ofMedian, rounds), 0.02)
+	require.InEpsilonSlice(t, []float64{1, 1, 1}, pairRatios(ofMedianAbove(time.Second), rounds), 0.02)
+	require.Empty(t, pairRatios(ofRate, []pair[*load.Result]{{plain: result(1, 1)}}), "a side was left out")
 }
 
 func TestMedian(t *testing.T) {
