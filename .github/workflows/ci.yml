@@ -18,6 +18,8 @@ jobs:
     timeout-minutes: 350
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # tests build the released commits
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod

@@ -1,0 +1,145 @@
+// Package release builds programs from the released commits of this
+// repository, so that tests can run them beside today's code.
+//
+// It needs git and the repository's history.
+package release
+
+import (
+	"archive/tar"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Commit is the full hash of a released commit.
+type Commit string
+
+const (
+	// First is 883acb0. It stores format 1 and has no command.
+	First Commit = "883acb00d3c2eb64fd67d42556a7c9b9d6102be0"
+	// Second is 087d858. It stores formats 2 and 3.
+	Second Commit = "087d8586ce15531440791f8f941cb745277aab3c"
+)
+
+// String returns the short hash.
+func (c Commit) String() string { return string(c[:7]) }
+
+// Tree is an exported commit. Its files, and the programs built from it, are
+// removed when the test that exported it ends.
+type Tree struct {
+	// Dir is the root of the exported files.
+	Dir string
+
+	// The build cache keys a package by its directory. The go command therefore
+	// sees the files, through an overlay, below virtual: a path that does not
+	// exist and is the same in every run. A warm build then only links.
+	virtual string
+}
+
+// Export writes the files of a commit into a temporary directory. If the
+// history lacks the commit, Export fails the test when the variable CI is set
+// and skips it otherwise.
+func Export(tb testing.TB, c Commit) *Tree {
+	tb.Helper()
+	if out, err := exec.CommandContext(tb.Context(), "git", "cat-file", "-e", string(c)+"^{commit}").CombinedOutput(); err != nil {
+		report := tb.Skipf
+		if os.Getenv("CI") != "" {
+			report = tb.Fatalf
+		}
+		report("the released commit %s is not in the git history (%v: %s): run `git fetch --unshallow`, "+
+			"or set `fetch-depth: 0` for actions/checkout", c, err, bytes.TrimSpace(out))
+	}
+	root := strings.TrimSpace(string(output(tb, exec.CommandContext(tb.Context(), "git", "rev-parse", "--show-toplevel"))))
+	archive := output(tb, exec.CommandContext(tb.Context(), "git", "-C", root, "archive", "--format=tar", string(c)))
+	tree := &Tree{Dir: tb.TempDir(), virtual: filepath.Join(filepath.VolumeName(root)+string(filepath.Separator), "metaetcd-release-"+c.String())}
+	extract(tb, tar.NewReader(bytes.NewReader(archive)), tree.Dir)
+	return tree
+}
+
+// Command builds the tree's metaetcd command and returns the binary's path.
+func (t *Tree) Command(tb testing.TB) string {
+	tb.Helper()
+	require.DirExists(tb, filepath.Join(t.Dir, "cmd", "metaetcd"), "this release has no command")
+	return t.build(tb, "cmd/metaetcd")
+}
+
+// Program builds the main package in dir, such as "testdata/writer", against
+// the tree's library and returns the binary's path.
+func (t *Tree) Program(tb testing.TB, dir string) string {
+	tb.Helper()
+	pkg := "programs/" + filepath.Base(dir)
+	require.NoError(tb, os.RemoveAll(filepath.Join(t.Dir, pkg)))
+	require.NoError(tb, os.CopyFS(filepath.Join(t.Dir, pkg), os.DirFS(dir)))
+	return t.build(tb, pkg)
+}
+
+func (t *Tree) build(tb testing.TB, pkg string) string {
+	tb.Helper()
+	binary := filepath.Join(tb.TempDir(), filepath.Base(pkg))
+	output(tb, t.Go(tb, "build", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, "github.com/metaetcd/metaetcd/"+pkg))
+	return binary
+}
+
+// Go returns a go command, such as "build" or "list", that runs in the tree's
+// workspace. Name packages by their import paths.
+func (t *Tree) Go(tb testing.TB, verb string, args ...string) *exec.Cmd {
+	tb.Helper()
+	overlay := struct{ Replace map[string]string }{map[string]string{}}
+	require.NoError(tb, fs.WalkDir(os.DirFS(t.Dir), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
+			overlay.Replace[filepath.Join(t.virtual, name)] = filepath.Join(t.Dir, name)
+		}
+		return err
+	}))
+	encoded, err := json.Marshal(overlay)
+	require.NoError(tb, err)
+	dir := tb.TempDir()
+	file := filepath.Join(dir, "overlay.json")
+	require.NoError(tb, os.WriteFile(file, encoded, 0o600))
+
+	cmd := exec.CommandContext(tb.Context(), "go", append([]string{verb, "-overlay", file}, args...)...)
+	cmd.Dir = dir
+	cmd.Env = append(cmd.Environ(), "GOWORK="+filepath.Join(t.virtual, "go.work"))
+	return cmd
+}
+
+// extract writes the regular files of an archive below dir.
+func extract(tb testing.TB, archive *tar.Reader, dir string) {
+	tb.Helper()
+	root, err := os.OpenRoot(dir)
+	require.NoError(tb, err)
+	defer root.Close()
+	for {
+		header, err := archive.Next()
+		if errors.Is(err, io.EOF) {
+			return
+		}
+		require.NoError(tb, err)
+		if header.Typeflag != tar.TypeReg {
+			continue
+		}
+		content, err := io.ReadAll(archive)
+		require.NoError(tb, err)
+		require.NoError(tb, root.MkdirAll(filepath.Dir(header.Name), 0o700))
+		require.NoError(tb, root.WriteFile(header.Name, content, 0o600))
+	}
+}
+
+// output runs a command and returns its standard output.
+func output(tb testing.TB, cmd *exec.Cmd) []byte {
+	tb.Helper()
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	require.NoError(tb, err, "%s\n%s", cmd, &stderr)
+	return out
+}

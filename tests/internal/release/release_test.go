@@ -1,0 +1,21 @@
+package release_test
+
+import (
+	"os/exec"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/tests/internal/release"
+)
+
+func TestProgramUsesTheLibraryOfItsRelease(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compiles two releases")
+	}
+	for commit, want := range map[release.Commit]string{release.First: "false", release.Second: "true"} {
+		out, err := exec.CommandContext(t.Context(), release.Export(t, commit).Program(t, "testdata/hello")).Output()
+		require.NoError(t, err)
+		require.Equal(t, want, string(out), commit)
+	}
+}
