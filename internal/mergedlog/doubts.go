@@ -31,6 +31,10 @@ type Outcome struct {
 type Sent struct {
 	Stamp int64
 	Txn   *pb.TxnRequest // may be nil: then less can be told where the member is compacted
+
+	// SharesClock means that the batch may set a slot clock to Stamp even if
+	// this write is rejected, so such a clock does not prove that it committed.
+	SharesClock bool
 }
 
 // Doubts are the stamps that a process has sent, and does not know the outcomes of. The logs that they share tell them what the
@@ -67,6 +71,8 @@ type question struct {
 	txn     *pb.TxnRequest
 	after   int64 // if it has landed, unnoticed, then above this member revision
 	lost    bool  // what lies above it is gone
+
+	sharesClock bool // see Sent
 }
 
 // NewDoubts returns an empty set of doubts, for a cluster as Config has it.
@@ -97,7 +103,7 @@ func (d *Doubts) Track(member int, epoch int64, sent ...Sent) {
 	after := o.known.Load()
 	qs := make([]question, len(sent))
 	for i, s := range sent {
-		qs[i] = question{txn: s.Txn, after: after}
+		qs[i] = question{txn: s.Txn, after: after, sharesClock: s.SharesClock}
 		o.sent[doubt{epoch, s.Stamp}] = &qs[i]
 	}
 }

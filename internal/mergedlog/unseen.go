@@ -1,7 +1,6 @@
 package mergedlog
 
 import (
-	"math"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -108,23 +107,25 @@ type evidence struct {
 	epoch, fence int64 // of the fence record
 	clock        int64
 	marks        map[int64]found
+	slotClocks   map[int64]int64  // by stamp, the member revision that set a slot clock to it
 	stamps       map[string]int64 // of keys that are there: the stamp in the header, or of the slot's clock; math.MaxInt64: locked
 	slotOf       func(key []byte) int
 }
 
 func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
-	e := evidence{marks: map[int64]found{}, stamps: map[string]int64{}}
+	e := evidence{marks: map[int64]found{}, slotClocks: map[int64]int64{}, stamps: map[string]int64{}}
 	for _, kv := range kvs {
 		kind := record.KindOf(kv.Key)
 		// What cannot be read says nothing. A log that meets it ends.
 		switch kind {
 		case record.User:
 			if h, _, err := record.ParseHeader(kv.Value); err == nil {
-				e.stamp(kv, h.Stamp)
+				e.stamps[string(kv.Key)] = h.Stamp
+				e.mark(mark{h.Stamp, manifest.Landed}, kv.ModRevision)
 			}
 		case record.Slot:
 			if stamp, err := record.ParseNumber(kv.Value); err == nil {
-				e.stamp(kv, stamp)
+				e.stamps[string(kv.Key)], e.slotClocks[stamp] = stamp, kv.ModRevision
 			}
 		case record.Txn:
 			if dec, err := record.ParseDecision(kv.Value); err == nil && !dec.GivenUp {
@@ -147,11 +148,14 @@ func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 	return e
 }
 
-func (e *evidence) stamp(kv *mvccpb.KeyValue, stamp int64) {
-	e.stamps[string(kv.Key)] = stamp
-	if stamp < math.MaxInt64 {
-		e.mark(mark{stamp, manifest.Landed}, kv.ModRevision)
+// markOf returns what the evidence says of an in-doubt write. A slot clock at
+// the write's stamp proves a commit, unless its batch shared that clock.
+func (e *evidence) markOf(q *question, stamp int64) (found, bool) {
+	if mk, ok := e.marks[stamp]; ok || q.sharesClock {
+		return mk, ok
 	}
+	rev, ok := e.slotClocks[stamp]
+	return found{mark{stamp, manifest.Landed}, rev}, ok
 }
 
 // mark notes a mark. A manifest says more than an effect.
@@ -164,7 +168,7 @@ func (e *evidence) mark(mk mark, rev int64) {
 
 // judge takes what a member's keys were at member revision rev as the last word on what was before.
 func (q *question) judge(of doubt, rev int64, e evidence) {
-	mk, marked := e.marks[of.stamp]
+	mk, marked := e.markOf(q, of.stamp)
 	switch {
 	case q.after == rev, e.clock < of.stamp, e.epoch <= of.epoch && !marked && q.leftNothing(of.stamp, e):
 		q.after = rev
@@ -183,7 +187,7 @@ func (q *question) show(of doubt, rev int64, e evidence) {
 	fresh := rev > q.after
 	q.after = max(q.after, rev)
 	// Its marks belong to the epoch that it found.
-	if mk, ok := e.marks[of.stamp]; ok && fresh {
+	if mk, ok := e.markOf(q, of.stamp); ok && fresh {
 		q.settle(mk.mark, rev)
 	} else if e.epoch > of.epoch {
 		q.Outcome = Outcome{Kind: Dead, Rev: rev}
