@@ -346,7 +346,6 @@ linters:
             - pkg: github.com/metaetcd/metaetcd
               desc: imports go one way, see internal/arch
           allow:
-            - github.com/metaetcd/metaetcd/internal/latch$
             - github.com/metaetcd/metaetcd/internal/lifetime$
             - github.com/metaetcd/metaetcd/internal/manifest$
             - github.com/metaetcd/metaetcd/internal/mergedlog$

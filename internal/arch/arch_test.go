@@ -53,7 +53,7 @@ var rooms = []room{
 	{name: "clock", imports: []string{"backoff", "hedge", "lifetime", "record", "request", "tracing", "wire"}},
 	{name: "topology", imports: []string{"backoff", "clock", "record", "request", "ring", "wire"}},
 	{name: "lease", imports: []string{"backoff", "clock", "lifetime", "record", "request", "share", "tracing", "translate", "wire"}},
-	{name: "commit", imports: []string{"latch", "lifetime", "manifest", "mergedlog", "tracing", "translate", "wire"}},
+	{name: "commit", imports: []string{"lifetime", "manifest", "mergedlog", "tracing", "translate", "wire"}},
 	{name: "history", imports: []string{"backoff", "keyrange", "mergedlog", "record", "request", "watchhub", "wire"}},
 	{name: "metrics", imports: []string{
 		"clock",

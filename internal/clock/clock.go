@@ -77,10 +77,6 @@ type Config struct {
 	// holds the clock.
 	Watches pb.WatchClient
 
-	// Yield is called before this process gives the clock back, and when it has lost it. It ends what relies on nobody else writing, if that takes no
-	// longer than ctx lasts. May be nil.
-	Yield func(ctx context.Context)
-
 	ClusterID     uint64 // the meta cluster's id
 	CoordinatorID uint64 // the coordinator's etcd cluster id
 

@@ -25,8 +25,6 @@ const (
 	spaceEvery = 5 * time.Second
 	// idleAfter is how long the holder may have no use for the clock before it gives it back.
 	idleAfter = 10 * time.Second
-	// yieldMost bounds Config.Yield: others wait for the clock.
-	yieldMost = 200 * time.Millisecond
 	// lastWord bounds the giving back by a process that ends.
 	lastWord = 500 * time.Millisecond
 )
@@ -163,11 +161,6 @@ func (c *Clock) keepHold(taken *records) {
 	begin := time.Now()
 	c.log.Info(HeldMessage, zap.Int64("epoch", taken.epoch.Epoch))
 	why := c.watchHold(taken.hand.Nonce)
-	if c.cfg.Yield != nil {
-		ctx, cancel := c.life.Lingering(yieldMost, yieldMost)
-		c.cfg.Yield(ctx)
-		cancel()
-	}
 	var err error
 	if !errors.Is(why, errStartOver) { // else its epoch is over
 		err = c.giveBack(taken)

@@ -45,7 +45,6 @@ type lane struct {
 	stamped     []*Op   // in stamp order
 	parked      []*Op   // what they lack takes long to read; see lookup
 	surrendered []Stamp // surrendered stamps to carry
-	riders      []*Rider
 	busyKeys    map[keyHash]struct{}
 	busySlots   map[int]struct{}
 	// slotClocks are the highest stamps that operations of this process set the slots' clocks to, or wanted to.
@@ -61,8 +60,7 @@ type lane struct {
 	awaits     bool // see awaitsLocked
 	left       *time.Timer
 	linger     linger
-	drained    chan struct{} // see Pause; nil: there is no pause
-	crowd      int           // operations that were on the lane when the last flight landed
+	crowd      int // operations that were on the lane when the last flight landed
 	solitude   solitude
 }
 
@@ -104,7 +102,7 @@ func (l *lane) wake() {
 // idleLocked reports whether the loops have nothing to do until something comes, which wakes them. What is being built counts among the flights:
 // it may come back, and wait for this landing.
 func (l *lane) idleLocked() bool {
-	return !l.closed && l.flights+len(l.queue)+len(l.stamped)+len(l.riders)+len(l.surrendered) == 0
+	return !l.closed && l.flights+len(l.queue)+len(l.stamped)+len(l.surrendered) == 0
 }
 
 // pruneLocked ends the operations in the queue whose callers have gone: they need no stamp.
@@ -172,11 +170,8 @@ func (l *lane) overdue() bool {
 // of the meta cluster. Their operations stay and get new ones. The caller surrenders the stamps that it returns.
 func (l *lane) stallLocked() []Stamp {
 	l.stalled++
-	l.drainLocked()
 	given := append(l.surrendered, l.requeueLocked(l.stamped)...)
 	l.stamped, l.surrendered = nil, nil
-	arrived(l.riders, 0)
-	l.riders = nil
 	return given
 }
 
@@ -190,8 +185,7 @@ func (l *lane) close() {
 	if l.p.stopped() {
 		l.surrendered = nil
 	}
-	arrived(l.riders, 0)
-	l.queue, l.stamped, l.parked, l.riders, l.closed = nil, nil, nil, nil, true
+	l.queue, l.stamped, l.parked, l.closed = nil, nil, nil, true
 	l.mu.Unlock()
 	l.p.release(given...)
 	finish(ops, l.p.ended())

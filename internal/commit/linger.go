@@ -22,7 +22,7 @@ type linger struct {
 // landed takes in a flight that has just landed.
 func (g *linger) landed(f *flight) {
 	g.usual += (float64(len(f.ops)) - g.usual) / 8
-	if g.until = time.Now(); f.carried > 1 {
+	if g.until = time.Now(); len(f.ops) > 1 {
 		g.until = g.until.Add(min(g.until.Sub(f.departed), lingerMost))
 	}
 }
@@ -30,22 +30,11 @@ func (g *linger) landed(f *flight) {
 // lingersLocked reports whether there is time left to linger, and nothing has to leave at once. Then the lane is woken when that time is over.
 func (l *lane) lingersLocked() bool {
 	left := time.Until(l.linger.until)
-	if left <= 0 || len(l.stamped)+len(l.surrendered) > 0 || len(l.riders) >= l.maxOps()/2 || awaited(l.riders) {
+	if left <= 0 || len(l.stamped)+len(l.surrendered) > 0 {
 		return false
 	}
 	l.linger.timer.Reset(left)
 	return true
-}
-
-// awaited reports whether transactions wait for a third of the riders at least, as on hot keys. Among many there is always one, by chance.
-func awaited(riders []*Rider) bool {
-	n := 0
-	for _, r := range riders {
-		if r.Awaited {
-			n++
-		}
-	}
-	return n > 0 && 3*n >= len(riders)
 }
 
 // expectsLocked reports whether the queue is shorter than flights usually are while others are in the air, whose callers may come here next.

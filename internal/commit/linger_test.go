@@ -22,65 +22,17 @@ func (m *member) takes(each func() time.Duration) {
 	})
 }
 
-// Behind a flight that was shared, a part waits as long for company as that took, within a bound; unless somebody would wait with it.
-func TestRidersLinger(t *testing.T) {
-	for name, tt := range map[string]struct {
-		before       int // riders of the flight before
-		others       int // that wait already
-		took, waits  time.Duration
-		awaited, put bool
-	}{
-		"behind several":          {before: 2, took: time.Millisecond, waits: time.Millisecond},
-		"behind a slow flight":    {before: 2, took: 50 * time.Millisecond, waits: 2 * time.Millisecond},
-		"behind one":              {before: 1, took: time.Millisecond},
-		"awaited":                 {before: 2, took: time.Millisecond, awaited: true},
-		"one of three is awaited": {before: 2, took: time.Millisecond, awaited: true, others: 2},
-		"one of four is awaited":  {before: 2, took: time.Millisecond, awaited: true, others: 3, waits: time.Millisecond},
-		"with an operation":       {before: 2, took: time.Millisecond, put: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			bubble(t, 1, func(t *testing.T, c *cluster) {
-				p, keys := c.start(nil), c.keysOn(0, 5+tt.others)
-				c.members[0].takes(func() time.Duration { return tt.took })
-				ride := func(key string, awaited bool) <-chan int64 {
-					r, over := c.rider(key, c.stamp())
-					r.Awaited = awaited
-					p.Ride(0, r)
-					synctest.Wait()
-					return over
-				}
-				var over <-chan int64
-				for _, key := range keys[:1+tt.before] { // the first flies at once
-					over = ride(key, false)
-				}
-				<-over
-				began := time.Now()
-				for _, key := range keys[5:] {
-					ride(key, false)
-				}
-				if over = ride(keys[3], tt.awaited); tt.put {
-					p.later(ctx, put(keys[4], "")).landed(c)
-				}
-				require.Positive(t, <-over)
-				require.Equal(t, tt.waits+tt.took, time.Since(began))
-			})
-		})
-	}
-}
-
 // Fewer operations than usual wait for more only while another member's flight is out, and no longer than the last flight took.
 func TestOperationsLinger(t *testing.T) {
 	const took, usual = time.Millisecond, 4
 	for name, tt := range map[string]struct {
-		other   time.Duration // that a flight to another member takes; 0: there is none
-		ops     int
-		awaited bool // a part comes that must not wait
-		waits   time.Duration
+		other time.Duration // that a flight to another member takes; 0: there is none
+		ops   int
+		waits time.Duration
 	}{
 		"nobody to wait for":     {ops: 1},
 		"until the other lands":  {ops: 1, other: took / 4, waits: took / 4},
 		"the other takes long":   {ops: 1, other: 100 * took, waits: took},
-		"a part is awaited":      {ops: 1, other: 100 * took, awaited: true},
 		"about as many as usual": {ops: usual - 1, other: 100 * took},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -108,11 +60,6 @@ func TestOperationsLinger(t *testing.T) {
 				}
 				began := time.Now()
 				last := send(keys[:tt.ops])
-				if tt.awaited {
-					r, _ := c.rider(keys[usual], c.stamp())
-					r.Awaited = true
-					p.Ride(0, r)
-				}
 				last.landed(c)
 				require.Equal(t, tt.waits+took, time.Since(began))
 			})

@@ -22,7 +22,7 @@ func (l *lane) claim(op *Op) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case l.closed, l.crowd > 1, l.laden > 0, l.stalled > 0, l.taking, l.alone, len(l.queue) > 0, len(l.stamped) > 0, l.pausedLocked():
+	case l.closed, l.crowd > 1, l.laden > 0, l.stalled > 0, l.taking, l.alone, len(l.queue) > 0, len(l.stamped) > 0:
 		return false
 	}
 	l.flights, l.laden = l.flights+1, l.laden+1
@@ -80,8 +80,7 @@ func (l *lane) depart(op *Op, first, epoch int64) *flight {
 		l.wake()
 		return nil
 	}
-	f := &flight{l: l, epoch: epoch, surrender: l.takeSurrendered(epoch, maxSurrender), lock: l.p.cfg.Lock(l.index)}
-	f.riders, _ = l.ridersLocked(max(op.Size, 1))
+	f := &flight{l: l, epoch: epoch, surrender: l.takeSurrendered(epoch, maxSurrender)}
 	l.lookLocked(f)
 	l.mu.Unlock()
 	if f.build([]*Op{op}); !l.launch(f) {

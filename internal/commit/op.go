@@ -24,18 +24,12 @@ type Op struct {
 	Build func(stamp int64, index int, sole *translate.Sole) (*translate.Guarded, error)
 	// Exclude is Build for an operation that needs the member for itself; exactly one of the two is set.
 	Exclude func(stamp, epoch int64) (*translate.Exclusive, error)
-	// Alone says that the caller has shut the slots of the keys; see Pipeline.ShutSlots.
-	Alone bool
 	// Learn is told the outcome before any other operation on the same keys is built. May be nil.
 	Learn func(stamp int64, o translate.Outcome)
 
 	p      *Pipeline
-	slots  []int     // that it uses until its outcome is known
-	hashes []keyHash // of Keys
-	room   struct {  // for those of most operations
-		slots  [1]int
-		hashes [1]keyHash
-	}
+	hashes []keyHash  // of Keys
+	room   [1]keyHash // backs hashes for a single key
 	ctx    context.Context
 	known  chan struct{} // closed when there is nothing to be known any more; nil: there never was
 	asked  bool          // what is missing is being read, or was
@@ -77,7 +71,10 @@ func (o *Op) ready() bool {
 }
 
 func (o *Op) finish(r Result) {
-	o.p.leave(o, r.Err)
+	if errors.Is(r.Err, ErrUnknown) { // before Quiet reports its keys as quiet
+		o.p.traffic.unsure.Raise(o.stamp)
+	}
+	o.p.traffic.add(o, -1)
 	o.result = r
 	close(o.done)
 }

@@ -10,7 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/latch"
 	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/translate"
@@ -50,21 +49,15 @@ type Config struct {
 	Clock     Clock
 	Doubts    Doubts
 	Members   []Member
-	Slots     int                  // of all members; 0: nobody shuts any
-	SlotOf    func(key []byte) int // the slot of a key; needed where there are Slots
-	MaxTxnOps int                  // the members' max-txn-ops; 0: etcd's 128
-	MaxBytes  int                  // bytes of a batch, about; 0: 1 MiB
-	Timeout   time.Duration        // of a member transaction, after which it is settled on the log; 0: 10 s
+	MaxTxnOps int           // the members' max-txn-ops; 0: etcd's 128
+	MaxBytes  int           // bytes of a batch, about; 0: 1 MiB
+	Timeout   time.Duration // of a member transaction, after which it is settled on the log; 0: 10 s
 	Grace     func() time.Duration
 	Logger    *zap.Logger
 
-	Closed func() int64            // the highest revision that is known to be closed; nil: none is
-	Lock   func(member int) []byte // what a member's lock has to be: that of the process itself, if it occupies the member, or nil. nil: it never does
-	// Sweep takes up to most records of a member that are of no use any more, for a flight to remove; back takes them back. nil: there are none.
-	Sweep     func(member, most int) (keys [][]byte, back func())
+	Closed    func() int64 // the highest revision that is known to be closed; nil: none is
 	OnBatch   func(member, ops int)
 	OnRefusal func(member int, fenced bool)
-	OnUnknown func() // the outcome of an operation will not be found out
 	// Canary makes flights keep all guards. It is told the key of each that has refused one, and that would have been left out.
 	Canary func(member int, key []byte)
 }
@@ -72,7 +65,6 @@ type Config struct {
 // Pipeline is the group commit of one process. Safe for concurrent use.
 type Pipeline struct {
 	cfg     Config
-	gate    *latch.Gate
 	traffic traffic
 	flying  atomic.Int32  // flights of all lanes that are in the air
 	closing chan struct{} // closed by Close
@@ -105,13 +97,7 @@ func New(cfg Config) *Pipeline {
 	if cfg.Closed == nil {
 		cfg.Closed = func() int64 { return 0 }
 	}
-	if cfg.Lock == nil {
-		cfg.Lock = func(int) []byte { return nil }
-	}
-	if cfg.Sweep == nil {
-		cfg.Sweep = func(int, int) ([][]byte, func()) { return nil, func() {} }
-	}
-	p := &Pipeline{cfg: cfg, gate: latch.NewGate(cfg.Slots), closing: make(chan struct{}), held: map[int64]int64{}}
+	p := &Pipeline{cfg: cfg, closing: make(chan struct{}), held: map[int64]int64{}}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	for i, m := range cfg.Members {
 		p.lanes = append(p.lanes, newLane(p, i, m))
@@ -177,9 +163,11 @@ func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 	if len(op.Missing) > 0 {
 		op.known = make(chan struct{})
 	}
-	if err := p.enter(op); err != nil {
-		return Result{}, err
+	op.p, op.hashes = p, op.room[:0]
+	for _, k := range op.Keys {
+		op.hashes = append(op.hashes, hashOf(k))
 	}
+	p.traffic.add(op, 1)
 	l := p.lanes[member]
 	if l.claim(op) {
 		l.flyLone(op) //nolint:contextcheck // what is left of the flight outlives its caller

@@ -18,15 +18,11 @@ type flight struct {
 	epoch     int64
 	ops       []built
 	surrender []int64
-	riders    []*Rider
-	lock      []byte // see Config.Lock: as it was when the operations were built, which rely on it
 	looks     looks
 	exclusive *translate.Exclusive
 	alone     *Op       // the exclusive operation
 	parts     [][]built // of a batch that the server refused: what is still to be sent, last first
-	bare      bool      // nothing else goes with them
 
-	carried     int // operations and riders
 	departed    time.Time
 	light       bool          // it carries only marks of surrendered stamps: nothing waits for it
 	late        *time.Timer   // see watch
@@ -99,7 +95,7 @@ func (l *lane) schedule() *flight {
 func (l *lane) launch(f *flight) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f.light = len(f.ops) == 0 && f.exclusive == nil && len(f.riders) == 0
+	f.light = len(f.ops) == 0 && f.exclusive == nil
 	switch {
 	case f.light && len(f.surrender) == 0:
 		l.leaveLocked()
@@ -107,7 +103,7 @@ func (l *lane) launch(f *flight) bool {
 	case f.light:
 		l.laden--
 	}
-	f.carried, f.departed = len(f.ops)+len(f.riders), time.Now()
+	f.departed = time.Now()
 	l.inAir = append(l.inAir, f)
 	l.p.flying.Add(1)
 	return true
@@ -116,7 +112,6 @@ func (l *lane) launch(f *flight) bool {
 // leaveLocked gives up the place of a flight that carries nothing.
 func (l *lane) leaveLocked() {
 	l.flights, l.laden = l.flights-1, l.laden-1
-	l.drainLocked()
 }
 
 // pick takes the operations of the next flight off the stamped ones, in the order of their stamps: those that are ready and whose keys
@@ -129,26 +124,19 @@ func (l *lane) pick() (*flight, []*Op) {
 		l.unseen = false
 		lifetime.Wake(l.wakeStamp) // it waits while something is about to leave
 	}
-	load := len(l.stamped) + len(l.riders)
-	if l.pausedLocked() || l.flights >= maxFlights || l.waitsLocked() || l.stalled > 0 || load+len(l.surrendered) == 0 {
+	load := len(l.stamped)
+	if l.flights >= maxFlights || l.waitsLocked() || l.stalled > 0 || load+len(l.surrendered) == 0 {
 		return nil, nil
 	}
 	if l.laden > 0 && load < l.maxOps() || l.flights > 0 && load == 0 {
 		return nil, nil // they are better off in the next flight: every member transaction has a cost of its own
 	}
-	if len(l.stamped) == 0 && len(l.riders) > 0 && len(l.queue) > 0 {
-		if l.short.Load() && !l.lingersLocked() {
-			lifetime.Wake(l.wakeStamp)
-		}
-		return nil, nil // riders wait for the operations that are about to get their stamps
-	}
-	if l.lingersLocked() || !fresh && l.awaitsLocked() {
+	if !fresh && l.awaitsLocked() {
 		return nil, nil
 	}
-	f := &flight{l: l, lock: l.p.cfg.Lock(l.index)}
+	f := &flight{l: l}
 	var size int // bytes
-	f.riders, size = l.ridersLocked(0)
-	room := l.maxOps() - len(f.riders)
+	room := l.maxOps()
 	picked := make([]*Op, 0, len(l.stamped))
 	var waiting map[keyHash]struct{} // keys of operations that stay: later operations on these keys stay as well
 	rest := l.stamped[:0]
@@ -177,7 +165,7 @@ func (l *lane) pick() (*flight, []*Op) {
 		f.epoch = l.p.cfg.Clock.Epoch()
 	}
 	f.surrender = l.takeSurrendered(f.epoch, maxSurrender)
-	if len(picked)+len(f.surrender)+len(f.riders) == 0 {
+	if len(picked)+len(f.surrender) == 0 {
 		return nil, nil
 	}
 	l.flights, l.laden, l.awaits = l.flights+1, l.laden+1, false
@@ -393,9 +381,6 @@ func (f *flight) build(picked []*Op) (waits bool) {
 			f.drop(op, err)
 			continue
 		}
-		if g.Decides != nil {
-			l.p.traffic.crossed.Raise(op.stamp)
-		}
 		c := max(costliest, g.Cost())
 		switch n := len(f.ops); {
 		case !translate.Fits(1, g.Cost(), limit):
@@ -437,8 +422,6 @@ func (f *flight) buildExclusive(op *Op) {
 	f.exclusive, f.alone = x, op
 	f.giveUp(f.l.index, f.surrender...) // it travels alone
 	f.surrender = nil
-	arrived(f.riders, 0)
-	f.riders = nil
 }
 
 // drop takes an operation off the flight and surrenders its stamp. With translate.ErrStale the operation gets a new one; any other

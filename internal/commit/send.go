@@ -103,7 +103,6 @@ func (f *flight) land() {
 		l.stalled--
 		recovered = l.stalled == 0
 	}
-	l.drainLocked()
 	idle := l.idleLocked()
 	l.mu.Unlock()
 	l.p.grounded()
@@ -119,7 +118,6 @@ func (f *flight) land() {
 type reply struct {
 	ops       []built
 	surrender []int64
-	beside    bool // parts of transactions were in it, or records to remove
 	together  bool // all or none
 	outs      []translate.Outcome
 	refused   *translate.Batch // as a whole: its stamps are to be marked; nil: it was not
@@ -133,34 +131,22 @@ type reply struct {
 func (f *flight) ask(ctx context.Context, ops []built) reply {
 	p, surrender := f.l.p, f.surrender
 	f.surrender = nil
-	b := translate.Batch{Epoch: f.epoch, Closed: p.cfg.Closed(), Lock: f.lock, Surrender: surrender, Ops: make([]*translate.Guarded, len(ops))}
+	b := translate.Batch{Epoch: f.epoch, Closed: p.cfg.Closed(), Surrender: surrender, Ops: make([]*translate.Guarded, len(ops))}
 	for i, o := range ops {
 		b.Ops[i] = o.guarded
 	}
 	b.Together = f.l.together() && b.CanTogether(p.cfg.MaxTxnOps)
-	b.Sole = f.looks.sole
-	aboard := f.board(&b)
-	if len(ops)+len(aboard) == 0 && f.looks.sole != nil {
+	if len(ops) == 0 && f.looks.sole != nil {
 		f.looks.sole, f.looks.asks = nil, true // it need not be refused
 	}
 	b.Sole, b.Asks = f.looks.sole, f.looks.asks
-	unswept := func() {}
-	if b.Together && !f.bare {
-		b.Sweep, unswept = p.cfg.Sweep(f.l.index, b.Room(p.cfg.MaxTxnOps))
-	}
 	req := b.Request()
 	p.cfg.Doubts.Track(f.l.index, f.epoch, sentOf(ops)...)
 	if h := p.cfg.OnBatch; h != nil {
 		h(f.l.index, len(ops))
 	}
 	resp, err := f.send(callers(ops).In(ctx), &b, req)
-	r := reply{ops: ops, surrender: surrender, beside: len(aboard)+len(b.Sweep) > 0, together: b.Together, err: err}
-	if err == nil && resp.Succeeded {
-		arrived(aboard, resp.Header.GetRevision())
-	} else {
-		arrived(aboard, 0)
-		unswept()
-	}
+	r := reply{ops: ops, surrender: surrender, together: b.Together, err: err}
 	if err == nil {
 		var marks bool
 		if r.outs, marks, r.err = b.Decode(resp); marks {
@@ -214,8 +200,6 @@ func (f *flight) conclude(r reply) {
 		f.giveUp(f.l.index+1, surrender...) // they may have their mark; a second one does no harm
 		f.takeBack()
 		f.settle(ops, err)
-	case len(ops) > 0 && r.beside: // it may be theirs, or that of their size
-		f.surrender, f.parts, f.bare = surrender, append(f.parts, ops), true
 	case len(ops) > 1:
 		// The error is some operation's own, and does not say whose. Nothing landed, so the stamps may be sent again.
 		f.surrender = surrender
@@ -391,7 +375,7 @@ func (f *flight) sync() {
 func sentOf(ops []built) []mergedlog.Sent {
 	out := make([]mergedlog.Sent, len(ops))
 	for i, o := range ops {
-		out[i] = mergedlog.Sent{Stamp: o.stamp, Txn: o.guarded.Sent()}
+		out[i] = mergedlog.Sent{Stamp: o.stamp, Txn: o.guarded.Txn}
 	}
 	return out
 }

@@ -65,7 +65,7 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 		l.stamping = false
 		return nil, true
 	}
-	if l.stalled > 0 || l.alone || len(l.queue) == 0 || l.pausedLocked() {
+	if l.stalled > 0 || l.alone || len(l.queue) == 0 {
 		return nil, false
 	}
 	if len(l.queue)+len(l.stamped) < l.maxOps() && (l.laden > 0 || l.unseen) {
@@ -97,7 +97,7 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 	}
 	l.queue = slices.Delete(l.queue, 0, seen)
 	if l.taking = len(ops) > 0; !l.taking && seen > 0 {
-		lifetime.Wake(l.wakeSend) // riders may have waited for them
+		lifetime.Wake(l.wakeSend) // it may have waited for them; see awaitsLocked
 	}
 	return ops, false
 }

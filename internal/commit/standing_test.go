@@ -26,22 +26,17 @@ func alone(c *cluster, key string, configure ...func(*commit.Config)) *process {
 
 // The flight of a lane that is alone does not compare what its last landing has shown.
 func TestWhatALaneThatIsAloneSends(t *testing.T) {
-	occupation := record.Holder{ID: record.NewTxnID()}.Value()
 	for name, tt := range map[string]struct {
-		lock     []byte
 		canary   bool
 		compared []string
 	}{
-		"free":     {compared: []string{record.KeyFence, record.KeyLock, record.KeyManifest}},
-		"occupied": {lock: occupation, compared: []string{record.KeyFence, record.KeyLock, record.KeyManifest}},
-		"canary":   {canary: true, compared: []string{record.KeyFence, record.KeyFence, record.KeyLock, record.KeyManifest}},
+		"free":   {compared: []string{record.KeyFence, record.KeyLock, record.KeyManifest}},
+		"canary": {canary: true, compared: []string{record.KeyFence, record.KeyFence, record.KeyLock, record.KeyManifest}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, 1, func(t *testing.T, c *cluster) {
 				key := c.keysOn(0, 1)[0]
-				c.members[0].put(record.KeyLock, tt.lock)
 				p := alone(c, key, func(cfg *commit.Config) {
-					cfg.Lock = func(int) []byte { return tt.lock }
 					if cfg.Canary = nil; tt.canary {
 						cfg.Canary = func(_ int, key []byte) { t.Errorf("the canary has found %q", key) }
 					}
@@ -69,11 +64,13 @@ func TestWhatALaneThatIsAloneSends(t *testing.T) {
 // It is refused as others are, and finds out why.
 func TestALaneThatIsAloneIsRefused(t *testing.T) {
 	holder := record.Holder{ID: record.NewTxnID(), Primary: 1}
-	whole := translate.Occupied(0, 128)
+	whole := func(c *cluster) *translate.Share {
+		return &translate.NewPlan(remove("a", "z"), c.ring).Shares(c.ring, 128)[0]
+	}
 	for name, upset := range map[string]func(c *cluster) *pb.TxnRequest{
-		"lock":  func(*cluster) *pb.TxnRequest { return whole.Lock(1, holder) },
-		"claim": func(*cluster) *pb.TxnRequest { return whole.Claim(1, holder) },
-		"fence": func(c *cluster) *pb.TxnRequest { return put(record.KeyFence, string(record.Pair(1, c.stamp()+1))) },
+		"lock":  func(c *cluster) *pb.TxnRequest { return whole(c).Lock(1, holder) },
+		"claim": func(c *cluster) *pb.TxnRequest { return whole(c).Claim(1, holder) },
+		"fence": func(c *cluster) *pb.TxnRequest { return put(record.KeyFence, string(record.Pair(1, c.clock.next+1))) },
 		"epoch": func(*cluster) *pb.TxnRequest { return put(record.KeyFence, string(record.Pair(2, 1))) },
 	} {
 		t.Run(name, func(t *testing.T) {

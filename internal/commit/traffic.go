@@ -36,7 +36,7 @@ func (t *traffic) add(op *Op, n int32) {
 // Quiet reports whether nothing of this process is on its way that may change a key, but for what gets its stamp after the call. Of stamps up to unsure
 // nobody knows that but the log, when it is closed there.
 func (p *Pipeline) Quiet(key []byte) (unsure int64, quiet bool) {
-	quiet = p.traffic.of(hashOf(key)).Load() == 0 && p.traffic.any.Load() == 0 && (p.cfg.Slots == 0 || !p.gate.IsShut(p.cfg.SlotOf(key)))
+	quiet = p.traffic.of(hashOf(key)).Load() == 0 && p.traffic.any.Load() == 0
 	return p.traffic.unsure.Load(), quiet
 }
 

@@ -7,14 +7,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/commit"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/translate"
 )
 
 // TestQuiet: a key is quiet unless something is on its way that may change it.
 func TestQuiet(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
-		p := c.start(nil, func(cfg *commit.Config) { cfg.Slots, cfg.SlotOf = numSlots, c.ring.Slot })
+		p := c.start(nil)
 		keys, unknown := c.keysOn(0, 3), int64(0)
 		quiet := func(want ...bool) {
 			t.Helper()
@@ -49,12 +47,6 @@ func TestQuiet(t *testing.T) {
 			quiet(true, true, true)
 		}
 
-		slot := c.ring.Slot([]byte(keys[2]))
-		require.NoError(t, p.ShutSlots(ctx, slot))
-		quiet(true, true, false)
-		p.OpenSlots(slot)
-		quiet(true, true, true)
-
 		c.members[0].setFault(loseRequest)
 		lost, err := p.loose(setClock)
 		require.Error(t, err)
@@ -69,26 +61,12 @@ func TestQuiet(t *testing.T) {
 	})
 }
 
-// A stamp that may have parts counts before its outcome is known: a decision in doubt lets go of its other members' slots.
+// A stamp that may have parts counts before its outcome is known.
 func TestCrossed(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, key := c.start(nil), c.keysOn(0, 1)[0]
 		p.later(ctx, put(key, "")).landed(c)
 		require.Zero(t, p.Crossed())
-
-		member, op := p.op(put(key, ""))
-		build := op.Build
-		op.Build = func(stamp int64, index int, sole *translate.Sole) (*translate.Guarded, error) {
-			g, err := build(stamp, index, sole)
-			require.NoError(t, err)
-			g.Decides = &record.Decided{ID: record.NewTxnID(), Stamp: stamp}
-			return g, nil
-		}
-		release := c.members[0].hang()
-		decision := p.doLater(ctx, member, op)
-		crossed := p.Crossed()
-		release()
-		require.Equal(t, decision.landed(c).Stamp, crossed)
 
 		stamps, err := p.Take(ctx, 2)
 		require.NoError(t, err)

@@ -59,7 +59,7 @@ func (r *Runner) applyAll(ctx context.Context, d record.Decided, over func(membe
 				if err := proto.Unmarshal(p.Txn, req); err != nil {
 					return err
 				}
-				_, err := r.applyPart(ctx, member, req, d.ID, d.Stamp, func(err error) {
+				err := r.applyPart(ctx, member, req, d.ID, d.Stamp, func(err error) {
 					if err != nil || i == len(parts)-1 {
 						over(member)
 					}
@@ -74,20 +74,20 @@ func (r *Runner) applyAll(ctx context.Context, d record.Decided, over func(membe
 	return g.Wait()
 }
 
-// applyPart applies a part of the transaction that was decided at a stamp. It returns the member's revision that the part has landed in; 0: it had
-// landed before.
-func (r *Runner) applyPart(ctx context.Context, member int, part *pb.TxnRequest, id record.TxnID, stamp int64, tried ...func(error)) (rev int64, err error) {
+// applyPart applies a part of the transaction that was decided at stamp. It
+// also succeeds if the part was applied before.
+func (r *Runner) applyPart(ctx context.Context, member int, part *pb.TxnRequest, id record.TxnID, stamp int64, tried func(error)) error {
 	for {
-		resp, err := r.insist(ctx, member, part, tried...)
+		resp, err := r.insist(ctx, member, part, tried)
 		if err != nil || resp.Succeeded {
-			return resp.GetHeader().GetRevision(), err
+			return err
 		}
-		locked := translate.UnderLocks(part, resp, id, stamp)
+		locked := partUnderLocks(part, resp, id, stamp)
 		if locked == nil {
-			return 0, nil
+			return nil
 		}
 		if resp, err = r.insist(ctx, member, locked); err != nil || resp.Succeeded {
-			return resp.GetHeader().GetRevision(), err
+			return err
 		}
 	}
 }

@@ -143,35 +143,6 @@ func TestTheNextSweepTakesWhatCameDuringTheLast(t *testing.T) {
 	})
 }
 
-// What goes to a primary anyway takes with it what is to be removed there. The cleaner has the rest, and what was not removed after all.
-func TestOtherRequestsRemoveDecisions(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
-		p := w.start()
-		id := func(n byte) record.TxnID { return record.TxnID{n} }
-		for n := range byte(4) {
-			_, err := w.servers[0].Client(nil).Txn(t.Context(), decision(id(n)))
-			require.NoError(t, err)
-			p.cleaner.add(0, id(n))
-		}
-		time.Sleep(sweepEvery * 3 / 2) // they have waited, and go next
-		keys, _ := p.Sweep(0, 3)
-		require.Empty(t, keys, "others may write there")
-		p.occupier.now.Store(&occupation{})
-		keys, back := p.Sweep(0, 3)
-		require.Equal(t, [][]byte{record.TxnKey(id(0)), record.TxnKey(id(1)), record.TxnKey(id(2))}, keys)
-		time.Sleep(sweepEvery * 5 / 2)
-		synctest.Wait()
-		require.Len(t, w.decisions(), 3, "it sees to the others itself")
-		back()
-		time.Sleep(sweepEvery * 5 / 2)
-		synctest.Wait()
-		require.Empty(t, w.decisions())
-		require.Len(t, w.tried(), 2)
-		keys, _ = p.Sweep(0, 3)
-		require.Empty(t, keys)
-	})
-}
-
 // A primary that is out of space is asked by one request at a time, ever more rarely.
 func TestAFullPrimaryIsLeftAlone(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {

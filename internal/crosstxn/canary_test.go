@@ -15,15 +15,12 @@ import (
 // is made on what is there. It does not count what another process has done.
 func TestCanary(t *testing.T) {
 	for name, tt := range map[string]struct {
-		across, canary, byProcess bool
-		found                     float64
+		canary, byProcess bool
+		found             float64
 	}{
-		"a put":                               {canary: true, found: 1},
-		"a put after another process":         {canary: true, byProcess: true},
-		"a put without a canary":              {},
-		"a transaction":                       {across: true, canary: true, found: 1},
-		"a transaction after another process": {across: true, canary: true, byProcess: true},
-		"a transaction without a canary":      {across: true},
+		"a put":                       {canary: true, found: 1},
+		"a put after another process": {canary: true, byProcess: true},
+		"a put without a canary":      {},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -31,25 +28,18 @@ func TestCanary(t *testing.T) {
 				c.Canary = tt.canary
 				w, other := fakemeta.World{Cluster: c, Engine: c.Open()}, c.Open()
 				m, key := c.Members[1], c.Key(1, 0)
-				keys := []string{key}
-				if tt.across {
-					occupy(t, w, w.Engine)
-					keys = append(keys, c.Key(0, 0))
-				}
 				for range 100 {
-					putAll(t, w.Engine, "before", keys...)
+					putAll(t, w.Engine, "before", key)
 				}
 				synctest.Wait()
-				if !tt.across || !tt.byProcess {
-					m.ShowUntil(m.Revision()) // or the stream would tell
-				}
+				m.ShowUntil(m.Revision()) // or the stream would tell
 				if tt.byProcess {
 					putAll(t, other, "other", key)
 				} else {
 					_, err := m.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: m.Get(key)})
 					require.NoError(t, err)
 				}
-				putAll(t, w.Engine, "after", keys...)
+				putAll(t, w.Engine, "after", key)
 				synctest.Wait()
 				require.Contains(t, string(m.Get(key)), "after")
 				require.InDelta(t, tt.found, testutil.ToFloat64(w.Metrics.Canary), 0)

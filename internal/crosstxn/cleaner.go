@@ -16,8 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/translate"
 )
 
-// sweepEvery is how long a decision that is done waits on its primary for something that goes there and may remove it. Then many are removed by one
-// request.
+// sweepEvery is how long finished decisions collect, so that one request
+// removes many.
 const sweepEvery = 100 * time.Millisecond
 
 // mostUndecided bounds how many undecided transactions are remembered: of most of them, no lock is ever seen again.
@@ -31,13 +31,12 @@ type decisionCleaner struct {
 
 	mu    sync.Mutex
 	done  map[int][]record.TxnID // by primary
-	old   map[int]int            // how many of them, the first, have waited since clean last looked
 	awake map[int]bool           // clean runs for it
 }
 
 func newDecisionCleaner(r *Runner) *decisionCleaner {
 	undecided, _ := lru.New[record.TxnID, int](mostUndecided) // fails only without a size
-	return &decisionCleaner{runner: r, undecided: undecided, done: map[int][]record.TxnID{}, old: map[int]int{}, awake: map[int]bool{}}
+	return &decisionCleaner{runner: r, undecided: undecided, done: map[int][]record.TxnID{}, awake: map[int]bool{}}
 }
 
 // addUndecided takes a transaction that never will be decided: no request that could do it is under way. Others may have noted that they give it
@@ -64,40 +63,14 @@ func (s *decisionCleaner) add(primary int, ids ...record.TxnID) {
 	}
 }
 
-// Sweep takes up to most records that are done on a primary, for a request that goes there to remove. If it has not, back takes them back. There are some while
-// this process occupies the members: what is sent by itself then costs the next request its one guard.
-func (r *Runner) Sweep(primary, most int) (keys [][]byte, back func()) {
-	if r.occupier.now.Load() == nil || most <= 0 {
-		return nil, func() {}
-	}
-	ids := r.cleaner.take(primary, most)
-	if len(ids) == 0 {
-		return nil, func() {}
-	}
-	for _, id := range ids {
-		keys = append(keys, record.TxnKey(id))
-	}
-	return keys, func() { r.cleaner.add(primary, ids...) }
-}
-
-// take takes the first ones that are done on a primary, most at most.
-func (s *decisionCleaner) take(primary, most int) []record.TxnID {
+// take returns the finished decisions of a primary. If there are none, the
+// caller, clean, must return.
+func (s *decisionCleaner) take(primary int) []record.TxnID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	all := s.done[primary]
-	n := min(len(all), most)
-	s.done[primary], s.old[primary] = all[n:], max(s.old[primary]-n, 0)
-	return all[:n:n]
-}
-
-// late takes those that nothing has removed since it was last called. over: there are no others either, and who asks is to end.
-func (s *decisionCleaner) late(primary int) (ids []record.TxnID, over bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	all, n := s.done[primary], s.old[primary]
-	s.done[primary], s.old[primary] = all[n:], len(all)-n
-	s.awake[primary] = len(all) > 0
-	return all[:n:n], len(all) == 0
+	ids := s.done[primary]
+	s.done[primary], s.awake[primary] = nil, len(ids) > 0
+	return ids
 }
 
 // clean removes what is done on a primary until nothing is left. One that does not take it, as it may be out of space, is asked more rarely. When the
@@ -106,8 +79,8 @@ func (s *decisionCleaner) clean(primary int) {
 	cfg := &s.runner.cfg
 	for {
 		_ = lifetime.Pause(cfg.Life.Context(), sweepEvery)
-		ids, over := s.late(primary)
-		if over {
+		ids := s.take(primary)
+		if len(ids) == 0 {
 			return
 		}
 		for some := range slices.Chunk(ids, translate.Width(cfg.MaxTxnOps)) {

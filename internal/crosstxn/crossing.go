@@ -20,57 +20,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/translate"
 )
 
-// Run runs a transaction, under locks where it needs some. It returns etcd's answer or error; ctx's error when that ends first; why the process is over; or
+// Run runs a transaction, under locks. It returns etcd's answer or error; ctx's error when that ends first; why the process is over; or
 // commit.ErrUnknown if it cannot be found out whether the transaction happened. When ctx ends, the transaction goes on behind the
 // caller's back, but not further than it must: it may still happen if it was about to be decided.
 func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
 	simple := plan.Simple() && translate.NewCrowd(r.cfg.Ring, r.cfg.MaxTxnOps).Fits(plan)
-	for locks, wary := !simple, false; ; {
-		var resp *pb.TxnResponse
-		var err error
-		o := r.occupier.now.Load()
-		switch {
-		case locks:
-			return r.runLocked(ctx, plan, simple)
-		case o != nil:
-			resp, err = r.pass(ctx, o, plan, wary)
-		default:
-			r.occupier.wish() //nolint:contextcheck // an occupation is the process's
-			resp, err = r.runAlone(ctx, plan)
-		}
-		switch {
-		case errors.Is(err, errLocks):
-			locks = true
-		case errors.Is(err, errIdle):
-			if resp, err = r.unstamped(ctx, plan); !errors.Is(err, errAgain) {
-				return resp, err
-			}
-			wary = true
-		case errors.Is(err, errLeft):
-			if err := o.end(ctx, plan.Members...); err != nil {
-				return nil, err
-			}
-		case !errors.Is(err, errOccupied):
-			return resp, err
-		}
-	}
-}
-
-// runLocked runs a transaction that needs locks. Meanwhile this process does not occupy the members.
-func (r *Runner) runLocked(ctx context.Context, plan *translate.Plan, simple bool) (*pb.TxnResponse, error) {
-	over, err := r.NeedLocks(ctx, plan.Members...)
-	if err != nil {
-		return nil, err
-	}
-	defer over()
-	return r.cross(ctx, r.newCrossing(plan, simple))
-}
-
-// runAlone runs a simple transaction under locks, with others that arrive while some are on their way. It fails with errOccupied if this process occupies the
-// members meanwhile.
-func (r *Runner) runAlone(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
-	x := r.newCrossing(plan, true)
-	if r.there(plan.Members) {
+	x := r.newCrossing(plan, simple)
+	if simple && r.there(plan.Members) {
 		var a answer
 		if a, x.left = r.ferryOver(plan.Members).board(ctx, plan); x.left == nil {
 			return a.resp, a.err
@@ -106,7 +62,9 @@ type answer struct {
 func (r *Runner) newCrossing(plan *translate.Plan, simple bool) *crossing {
 	x := &crossing{runner: r, plan: plan, shares: plan.Shares(r.cfg.Ring, r.cfg.MaxTxnOps), patience: feed.MinPatience}
 	x.values, x.simple = make([]values, len(x.shares)), simple
-	x.claims = claimsOf(x.shares)
+	for _, s := range x.shares {
+		x.claims = append(x.claims, latch.Claim{Member: s.Member, Slots: s.Slots})
+	}
 	return x
 }
 
@@ -139,8 +97,6 @@ var (
 	errAgain = errors.New("the transaction starts over")
 	// errAway makes it start over when a member that was away is back.
 	errAway = fmt.Errorf("%w: a member is away", errAgain)
-	// errOccupied says that it needs no locks any more, as this process occupies the members.
-	errOccupied = errors.New("the members are occupied")
 )
 
 func (x *crossing) run(ctx context.Context) (*pb.TxnResponse, error) {
@@ -188,10 +144,7 @@ func (x *crossing) latch(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if x.held, err = x.runner.latches.Acquire(ctx, x.claims); err == nil && x.runner.occupier.now.Load() != nil {
-		x.unlatch()
-		err = errOccupied
-	}
+	x.held, err = x.runner.latches.Acquire(ctx, x.claims)
 	return err
 }
 

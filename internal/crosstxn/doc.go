@@ -13,8 +13,7 @@
 //
 // Mostly the primary need not be locked: the decision demands that its keys are as they were read. Where somebody else was met, or more than
 // single keys are concerned, it is locked as well, and first. Who has met somebody locks all in the order of members.
-// Simple transactions that arrive while others are on their way share all of this: see ferry. While this process is the only one that writes, it
-// occupies the members, and they need no locks at all: see occupation and passage.
+// Simple transactions that arrive while others are on their way share all of this: see ferry.
 //
 // The writer may die anywhere. Then the other processes see its locks in the members' streams, and finish what it began.
 //

@@ -89,7 +89,7 @@ func (x *crossing) wait(ctx context.Context, f *feed.Feed, held *heldError) erro
 	ctx, cancel := context.WithTimeout(ctx, 2*feed.MaxPatience)
 	defer cancel()
 	if held.occupied {
-		if err := x.askFor(ctx, f, held); err != nil && ctx.Err() == nil {
+		if err := x.awaitOccupation(ctx, f, held); err != nil && ctx.Err() == nil {
 			return err
 		}
 	}
@@ -101,19 +101,6 @@ func (x *crossing) wait(ctx context.Context, f *feed.Feed, held *heldError) erro
 		return err
 	}
 	return errAgain // also when compaction has overtaken the log: there will be another one
-}
-
-// askFor waits until a process does not occupy a member any more. One that lives has the clock, and gives the members back before it gives that away.
-func (x *crossing) askFor(ctx context.Context, f *feed.Feed, held *heldError) error {
-	stamps, err := x.runner.cfg.Commit.Take(ctx, 1)
-	if err != nil {
-		return err
-	}
-	x.runner.cfg.Commit.Surrender(stamps...)
-	if err := f.Log.WaitLeft(ctx, held.member, held.rev); err != nil && !f.Over() {
-		return err
-	}
-	return nil
 }
 
 // lockShare locks one share. It fails with a *heldError if somebody else has some of it.

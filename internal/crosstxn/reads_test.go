@@ -20,6 +20,17 @@ func put(key, value string) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: []byte(key), Value: []byte(value)})
 }
 
+// putAll puts a value at some keys in one transaction.
+func putAll(t *testing.T, e *engine.Engine, value string, keys ...string) {
+	t.Helper()
+	req := &pb.TxnRequest{}
+	for _, k := range keys {
+		req.Success = append(req.Success, put(k, value))
+	}
+	_, err := e.Writes.Do(t.Context(), req)
+	require.NoError(t, err)
+}
+
 // begin runs a transaction beside the test.
 func begin(t *testing.T, e *engine.Engine, txn *pb.TxnRequest) <-chan error {
 	done := make(chan error, 1)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -24,7 +23,7 @@ import (
 func (rs *resolver) resolve(ctx context.Context, h record.Holder) error {
 	r := rs.runner
 	if h.Occupies() {
-		return rs.evict(ctx, h)
+		return rs.endOccupation(ctx, h)
 	}
 	at, err := r.cfg.Ring.Member(h.Primary)
 	if err != nil {
@@ -103,7 +102,7 @@ func (r *Runner) giveUp(ctx context.Context, primary *member.Member, id record.T
 		d, err := translate.DecodeGiveUp(resp)
 		switch {
 		case err == nil && d == nil:
-			return decidedWith(ctx, primary, id)
+			return findSharedDecision(ctx, primary, id)
 		case !errors.As(err, new(*translate.WrongEpochError)):
 			return id, d, err
 		}
@@ -111,17 +110,6 @@ func (r *Runner) giveUp(ctx context.Context, primary *member.Member, id record.T
 			return id, nil, err
 		}
 	}
-}
-
-// decidedWith looks for the decision of a transaction in the records of others. It cannot be decided any more.
-func decidedWith(ctx context.Context, primary *member.Member, id record.TxnID) (record.TxnID, *record.Decision, error) {
-	decided, err := primary.ReadDecided(ctx)
-	for of, d := range decided {
-		if slices.ContainsFunc(d.With, func(t record.Decided) bool { return t.ID == id }) {
-			return of, &d, nil
-		}
-	}
-	return id, nil, err
 }
 
 // giveUpOn takes the locks of a transaction that cannot be decided any more, as far as the member's stream shows them: what it

@@ -51,7 +51,7 @@ type resolver struct {
 	stuck struct {
 		stamp int64
 		due   time.Time
-	} // see lookAtParts
+	} // see finishPartial
 }
 
 // NewResolver makes the resolver of a feed, which runs it.
@@ -99,7 +99,7 @@ func (rs *resolver) look(now time.Time) bool {
 		return false
 	}
 	if rs.view.Occupied() > 0 {
-		rs.lookAtParts(now)
+		rs.finishPartial(now)
 	}
 	locks := rs.view.Locks()
 	held := map[record.TxnID]bool{}

@@ -24,17 +24,16 @@ import (
 
 // Runner runs the transactions across members of one process, and finishes those of others. Safe for concurrent use.
 type Runner struct {
-	cfg      Config
-	crew     *lifetime.Crew // runs transactions beside their callers
-	latches  *latch.Set
-	ferries  sync.Map // *ferry by the members that it takes transactions over; see ferryOver
-	cleaner  *decisionCleaner
-	occupier *occupier
-	apart    atomic.Bool // answers to locks did not fit into messages: what is read under them is asked for by itself
-	open     sync.Map    // record.TxnID of the transactions that this process is at work on
+	cfg     Config
+	crew    *lifetime.Crew // runs transactions beside their callers
+	latches *latch.Set
+	ferries sync.Map // *ferry by the members that it takes transactions over; see ferryOver
+	cleaner *decisionCleaner
+	apart   atomic.Bool // answers to locks did not fit into messages: what is read under them is asked for by itself
+	open    sync.Map    // record.TxnID of the transactions that this process is at work on
 }
 
-// Config is what a Runner works with. All of it is needed, but for Canary.
+// Config is what a Runner works with. All of it is needed.
 type Config struct {
 	Life    *lifetime.Life   // of the process: nothing is started after its end
 	Feeds   *feed.Current    // shows when locks are free
@@ -55,10 +54,6 @@ type Config struct {
 	// The rest are counters: a transaction was decided here; it met somebody's locks; a decision of another writer is being
 	// applied; locks were taken from another writer, on one member.
 	OnDecided, OnLockWait, OnRollForward, OnAbort func()
-	// This process has begun to occupy the members; a transaction was decided without locks.
-	OnOccupied, OnPassed func()
-	// Canary makes transactions without locks read what the process knows, too. It is told each key that was otherwise. May be nil.
-	Canary func(member int, key []byte)
 }
 
 // Clock is the epoch that locks and decisions are guarded with, and who takes stamps; see internal/clock.
@@ -76,15 +71,6 @@ type Stamps interface {
 	Landed(stamps ...commit.Stamp)
 	Surrender(stamps ...commit.Stamp)
 	Settle(member int, s commit.Stamp, err error) (mergedlog.Outcome, error)
-
-	// The rest is for transactions without locks, which travel in the lanes.
-	Do(ctx context.Context, member int, op *commit.Op) (commit.Result, error)
-	Reached(member int) int64
-	Ride(member int, r *commit.Rider)
-	Alight(member int, r *commit.Rider)
-	ShutSlots(ctx context.Context, slots ...int) error
-	OpenSlots(slots ...int)
-	Pause(member int) (resume func())
 }
 
 // Reads are the reads that a transaction needs beside those under its locks; see internal/read.
@@ -99,7 +85,7 @@ type Reads interface {
 // New makes a Runner. It starts nothing by itself.
 func New(cfg Config) *Runner {
 	r := &Runner{cfg: cfg, crew: cfg.Life.Crew(), latches: latch.New(len(cfg.Members))}
-	r.cleaner, r.occupier = newDecisionCleaner(r), newOccupier(r)
+	r.cleaner = newDecisionCleaner(r)
 	return r
 }
 

@@ -191,9 +191,6 @@ func (x *crossing) together(ctx context.Context, ps []*passenger) (rest []*passe
 		return ps, err
 	}
 	defer x.unlatch()
-	if x.runner.occupier.now.Load() != nil {
-		return ps, errOccupied
-	}
 	x.begin(f)
 	decided := false
 	defer func() { //nolint:contextcheck // locks are given back whatever ends the attempt

@@ -110,24 +110,24 @@ func (b *bank) transfer(ctx context.Context, e *engine.Engine, rng *rand.Rand) e
 	return err
 }
 
-// Whatever becomes of processes and requests, money is neither lost nor made, at no revision; with locks, without them, and in between.
+// Whatever becomes of processes and requests, money is neither lost nor made, at no revision.
 func TestTransfers(t *testing.T) {
-	passed, aborted, seeds, runs := 0.0, 0.0, 8, 0
+	crossed, aborted, seeds, runs := 0.0, 0.0, 8, 0
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, a := transfers(t, int64(seed))
-				passed, aborted, runs = passed+p, aborted+a, runs+1
+				crossed, aborted, runs = crossed+p, aborted+a, runs+1
 			})
 		})
 	}
-	t.Log(passed, "transactions without locks,", aborted, "locks taken from others")
-	if runs == seeds && (passed < float64(10*seeds) || aborted == 0) {
-		t.Errorf("%v transactions without locks, and %v locks taken: these runs show less than they should", passed, aborted)
+	t.Log(crossed, "transactions across members,", aborted, "locks taken from others")
+	if runs == seeds && (crossed < float64(10*seeds) || aborted == 0) {
+		t.Errorf("%v transactions across members, and %v locks taken: these runs show less than they should", crossed, aborted)
 	}
 }
 
-func transfers(t *testing.T, seed int64) (passed, aborted float64) {
+func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 	rng := rand.New(rand.NewSource(seed))
 	c := fakemeta.New(t, 2+rng.Intn(2))
 	first := c.Open()
@@ -203,7 +203,7 @@ func transfers(t *testing.T, seed int64) (passed, aborted float64) {
 		if e.Life.Over() {
 			require.ErrorIs(t, e.Life.Cause(), lifetime.ErrClosed)
 		}
-		passed, aborted = passed+testutil.ToFloat64(e.Metrics.Passages), aborted+testutil.ToFloat64(e.Metrics.Aborts)
+		crossed, aborted = crossed+testutil.ToFloat64(e.Metrics.Crossings), aborted+testutil.ToFloat64(e.Metrics.Aborts)
 	}
 	last, stop := context.WithTimeout(t.Context(), 30*time.Second)
 	defer stop()
@@ -213,5 +213,5 @@ func transfers(t *testing.T, seed int64) (passed, aborted float64) {
 		_, err := first.Writes.Do(last, &pb.TxnRequest{Success: []*pb.RequestOp{put(a, "0")}})
 		require.NoError(t, err, "nobody holds it any more")
 	}
-	return passed, aborted
+	return crossed, aborted
 }

@@ -143,7 +143,7 @@ func (w *world) start(grace ...time.Duration) *process {
 		Life: p.life, Feeds: feed.NewCurrent(p.life, feed.Identity{}), Reads: noReads{w}, Ring: w.ring, Clock: inEpoch(1), Commit: w.stamps,
 		Doubts: mergedlog.NewDoubts(len(w.servers), w.ring.Slot), Cache: statecache.New(8), MaxTxnOps: 128, Timeout: 10 * time.Second, Logger: zap.NewNop(),
 		OnRangeDelete: func(int64) {}, OnDecided: func() { p.decided.Add(1) }, OnLockWait: func() { p.waits.Add(1) },
-		OnRollForward: func() { p.rolled.Add(1) }, OnAbort: func() { p.aborted.Add(1) }, OnOccupied: func() {}, OnPassed: func() {},
+		OnRollForward: func() { p.rolled.Add(1) }, OnAbort: func() { p.aborted.Add(1) },
 	}
 	cfg.Feeds.Set(w.feed)
 	for i, s := range w.servers {
@@ -321,8 +321,6 @@ func (x *crossing) decideNow(t *testing.T) (*translate.Decided, error) {
 
 // stamps hands out stamps, and takes note of what became of them.
 type stamps struct {
-	Stamps // what only transactions without locks need
-
 	settle func(s commit.Stamp) (mergedlog.Outcome, error) // nil: nothing can be found out
 
 	mu   sync.Mutex

@@ -28,10 +28,6 @@ func (e *Engine) commitConfig() commit.Config {
 		Closed:    e.Feeds.Closed,
 		OnBatch:   e.Metrics.Batch,
 		OnRefusal: e.Metrics.Refusal,
-		Slots:     e.ring.Slots(), SlotOf: e.ring.Slot,
-		Lock:      func(member int) []byte { return e.cross.Lock(member) },
-		Sweep:     func(member, most int) ([][]byte, func()) { return e.cross.Sweep(member, most) },
-		OnUnknown: func() { e.cross.Doubt() },
 		Canary:    e.canary(),
 	}
 	for _, m := range e.Members {
@@ -53,19 +49,12 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 		Alone:   len(e.cfg.Coordinator.Endpoints()) < 2,
 		Watches: pb.NewWatchClient(e.cfg.Coordinator.ActiveConnection()),
 		Unused:  func(first, k, epoch int64) { e.commit.SurrenderAll(first, k, epoch) },
-		Yield:   func(ctx context.Context) { e.cross.Yield(ctx) },
 		Restore: func(ctx context.Context, life []*pb.Compare) error { return e.Leases.Restore(ctx, life) },
 	}
 	for _, m := range e.Members {
 		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV})
 	}
 	cfg.Hooks = e.Metrics.ClockHooks()
-	counts := cfg.Hooks.Held
-	cfg.Hooks.Held = func(held bool) {
-		if counts(held); held {
-			e.cross.Alone()
-		}
-	}
 	return cfg
 }
 

@@ -143,7 +143,6 @@ func (e *Engine) wire() {
 	context.AfterFunc(e.Life.Context(), func() { time.AfterFunc(2*member.Linger, e.commit.Abandon) })
 	e.Reads = read.New(read.Config{
 		Life: e.Life, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactedOn(), Ring: e.ring, Clock: e.Clock, Commit: e.commit, Leases: e.Leases, Cache: e.cache,
-		Lock:         func(member int) []byte { return e.cross.Lock(member) },
 		CacheEntries: e.cfg.CacheEntries, MaxTxnOps: e.maxTxnOps,
 	})
 	e.cross = crosstxn.New(crosstxn.Config{
@@ -151,8 +150,7 @@ func (e *Engine) wire() {
 		MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, Logger: e.logger,
 		OnRangeDelete: func(stamp int64) { e.Writes.DropEntriesBehind(stamp) },
 		OnDecided:     e.Metrics.Crossings.Inc, OnLockWait: e.Metrics.LockWaits.Inc,
-		OnRollForward: e.Metrics.RollForwards.Inc, OnAbort: e.Metrics.Aborts.Inc, OnOccupied: e.Metrics.Occupations.Inc, OnPassed: e.Metrics.Passages.Inc,
-		Canary: e.canary(),
+		OnRollForward: e.Metrics.RollForwards.Inc, OnAbort: e.Metrics.Aborts.Inc,
 	})
 	e.Writes = write.New(write.Config{
 		Life: e.Life, Feeds: e.Feeds, Reads: e.Reads, Cross: e.cross, Members: e.Members, Ring: e.ring, Commit: e.commit, Cache: e.cache, Leases: e.Leases,

@@ -7,7 +7,6 @@ package latch
 import (
 	"context"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -90,17 +89,6 @@ func (h *Held) ReleaseClaim(claim int) {
 	for _, number := range c.Slots[:c.taken] {
 		h.set.leave(slot{c.Member, number}, true)
 	}
-}
-
-// Awaited reports whether somebody waits for a slot of one of the claims that are held, by its index.
-func (h *Held) Awaited(claim int) bool {
-	c := &h.claims[claim]
-	h.set.mu.Lock()
-	defer h.set.mu.Unlock()
-	return slices.ContainsFunc(c.Slots, func(number int) bool {
-		l := h.set.slots[slot{c.Member, number}]
-		return l != nil && l.refs > 1
-	})
 }
 
 // Busy reports whether somebody has a slot, or waits for it. Those who have the whole member do not count.

@@ -243,17 +243,3 @@ func meet(a, b []Claim) bool {
 	}
 	return false
 }
-
-func TestAwaited(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := New(2)
-		held, err := s.Acquire(t.Context(), []Claim{{0, []int{1}}, {1, []int{2, 3}}})
-		require.NoError(t, err)
-		require.False(t, held.Awaited(1))
-		go func() { _, _ = s.Acquire(t.Context(), []Claim{{1, []int{3}}}) }()
-		synctest.Wait()
-		require.False(t, held.Awaited(0))
-		require.True(t, held.Awaited(1))
-		held.Release()
-	})
-}

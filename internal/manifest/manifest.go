@@ -55,16 +55,6 @@ type Entry struct {
 	Names []Name // what it touched; nothing, if it was refused
 }
 
-// Vague reports whether the entry names something that is not a single, whole key.
-func (e *Entry) Vague() bool {
-	for i := range e.Names {
-		if n := &e.Names[i]; n.Cut || len(n.End) > 0 {
-			return true
-		}
-	}
-	return false
-}
-
 // Part says which part of a transaction across members this is.
 type Part struct {
 	Index  int

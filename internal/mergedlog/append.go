@@ -49,9 +49,6 @@ func (l *Log) integrateLocked(m *member) error {
 		m.index.add(p.rev, p.highest, m.closing.all)
 	}
 	l.noteLocksLocked(m, p.locks)
-	if p.vague {
-		m.unnamed = p.rev
-	}
 	// The marks come first: they belong to the epoch that the revision found.
 	if err := l.noteMarksLocked(m); err != nil {
 		return err

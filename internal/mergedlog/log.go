@@ -158,7 +158,6 @@ type member struct {
 
 	MemberState
 	log     int   // of Doubts.open
-	unnamed int64 // see Named
 	ordered int64 // highest fence that a transaction set at its own stamp, for its order
 	locks   locks
 	raises  []raise // answers of raises that the stream has not reached yet
@@ -214,7 +213,7 @@ func (l *Log) Open(member int, s MemberState, held ...Lock) {
 	defer m.append.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	m.Rev, m.unnamed = s.Rev, s.Rev
+	m.Rev = s.Rev
 	l.noteFenceLocked(m, s.Epoch, s.Fence) // before the clock: a stamp is never seen without its epoch
 	l.noteClockLocked(m, s.Clock)
 	m.index.base = s.Clock

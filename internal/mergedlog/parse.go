@@ -29,7 +29,6 @@ type parser struct {
 	empty    bool
 	manifest manifest.Decoder // of all manifests of the revision
 	highest  int64            // stamp
-	vague    bool             // something that has landed names a range, a cut key, or a delete that has no event
 	marks    []mark           // ascending, each stamp once
 	evs      []Event          // ascending stamps, each of which is in marks; in the member's order within a stamp
 
@@ -84,28 +83,8 @@ func (p *parser) parse(r *MemberRevision) error {
 	if err := parse(r.Events, users); err != nil {
 		return err
 	}
-	p.vague = p.vague || p.lacksDeletes()
 	p.sort()
 	return nil
-}
-
-// lacksDeletes reports whether more deletes are named than there are events of. Mostly there was nothing to delete; but some etcds lose the event
-// where they are compacted.
-func (p *parser) lacksDeletes() bool {
-	n := 0
-	for i := range p.manifest.Entries {
-		for _, name := range p.manifest.Entries[i].Names {
-			if name.Touch == manifest.Deleted {
-				n++
-			}
-		}
-	}
-	for i := 0; i < len(p.evs) && n > 0; i++ {
-		if p.evs[i].Type == mvccpb.Event_DELETE {
-			n--
-		}
-	}
-	return n > 0
 }
 
 func (p *parser) parseRecord(kind record.Kind, ev *mvccpb.Event) (err error) {
@@ -149,7 +128,6 @@ func (p *parser) readManifests() error {
 		e := &entries[i]
 		p.marks = append(p.marks, mark{e.Stamp, e.Kind})
 		p.highest = max(p.highest, e.Stamp)
-		p.vague = p.vague || e.Kind.Landed() && e.Vague()
 		switch e.Kind {
 		case manifest.Parted:
 			if p.part == nil {

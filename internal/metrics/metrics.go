@@ -20,7 +20,7 @@ type Set struct {
 	// Counters that the rooms raise by themselves. What each counts is in its help; see New.
 	Fences, Reaps, ReapedKeys                  prometheus.Counter
 	Crossings, LockWaits, RollForwards, Aborts prometheus.Counter
-	Occupations, Passages, Canary              prometheus.Counter
+	Canary                                     prometheus.Counter
 
 	reg        prometheus.Registerer
 	registered []prometheus.Collector
@@ -70,8 +70,6 @@ func New(reg prometheus.Registerer, state prometheus.Collector) (*Set, error) {
 		m.holds.WithLabelValues(event)
 	}
 	m.Crossings = counter("cross_member_transactions_total", "Transactions that this process decided across members, or under locks: they were too long for one request, or contended.")
-	m.Occupations = counter("occupations_total", "Times that this process occupied all members, so that its transactions across members needed no locks.")
-	m.Passages = counter("unlocked_transactions_total", "Transactions of cross_member_transactions_total that needed no locks.")
 	m.Canary = counter("canary_refusals_total", "With Config.Canary: keys that were not as this process knew them, though it wrote alone. It must stay 0.")
 	m.LockWaits = counter("lock_waits_total", "Times that a transaction met the locks of another and waited.")
 	m.RollForwards = counter("roll_forwards_total", "Decided transactions whose writer had gone and that this process finished.")
@@ -79,7 +77,9 @@ func New(reg prometheus.Registerer, state prometheus.Collector) (*Set, error) {
 	m.Reaps = counter("leases_reaped_total", "Leases that had expired or been revoked, and that this process brought to their end.")
 	m.ReapedKeys = counter("lease_keys_deleted_total", "Keys that this process deleted because their lease had expired or been revoked.")
 	all := []prometheus.Collector{
-		m.requests, m.memberReqs, m.stamps, m.ops, m.refusals, m.Fences, m.rebuilds, m.holds, m.Crossings, m.Occupations, m.Passages, m.Canary,
+		m.requests, m.memberReqs, m.stamps, m.ops, m.refusals, m.Fences, m.rebuilds, m.holds, m.Crossings, m.Canary,
+		// Released names stay registered, so that existing queries keep working.
+		counter("occupations_total", "Deprecated: always 0."), counter("unlocked_transactions_total", "Deprecated: always 0."),
 		m.LockWaits, m.RollForwards, m.Aborts, m.Reaps, m.ReapedKeys, state,
 	}
 	if reg == nil {

@@ -1,7 +1,6 @@
 package read
 
 import (
-	"bytes"
 	"context"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -25,7 +24,7 @@ func (r *Reader) readBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb
 		return nil, nil //nolint:nilerr // the usual way waits for the member
 	}
 	// Nobody has ended the hold. So all that was acknowledged before the call is at or below what was counted.
-	if resp := glimpse(g, req, n.Now, r.cfg.Lock(m.Index)); resp != nil && r.shown(ctx, f, n) {
+	if resp := glimpse(g, req, n.Now); resp != nil && r.shown(ctx, f, n) {
 		r.cfg.Feeds.Tell(n.Now)
 		return r.headed(resp, n.Now), nil
 	}
@@ -42,8 +41,8 @@ func (r *Reader) slotToRead(key []byte, closed int64) int {
 }
 
 // glimpse is what a glance says of a key as of a revision. nil: it may have changed later, or a part of a transaction may be missing.
-func glimpse(g *member.Glance, req *pb.RangeRequest, rev int64, lock []byte) *pb.RangeResponse {
-	if g.SeenAbove(rev) || !bytes.Equal(g.Lock, lock) {
+func glimpse(g *member.Glance, req *pb.RangeRequest, rev int64) *pb.RangeResponse {
+	if g.SeenAbove(rev) || len(g.Lock) > 0 {
 		return nil
 	}
 	return asOf(req, g.Key, rev)

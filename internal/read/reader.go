@@ -27,9 +27,6 @@ type Config struct {
 	Leases      *lease.Lessor
 	Cache       *statecache.Cache
 
-	// Lock is what a member's lock is if this process has it: see commit.Config.
-	Lock func(member int) []byte
-
 	CacheEntries int // of the cache
 	MaxTxnOps    int // the members' --max-txn-ops
 }

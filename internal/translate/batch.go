@@ -1,10 +1,10 @@
 package translate
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -32,23 +32,11 @@ type Batch struct {
 	Together  bool  // see CanTogether
 	Sole      *Sole // that the operations were guarded with; nil: somebody else may write
 	Asks      bool  // see Before
-
-	// Lock is what the member's lock has to be: nil, or that of the process itself, which occupies the member.
-	Lock []byte
-	// Riders are parts of transactions that are decided. They land with the rest, Together, and no fence is in their way. If anything refuses the
-	// batch, they have to go by themselves.
-	Riders []*Guarded
-	// Sweep are records that are of no use any more. They go if it lands.
-	Sweep [][]byte
 }
 
 // Cost is what an operation takes of a member's max-txn-ops as a nested transaction.
 func (g *Guarded) Cost() int {
-	effects := len(g.Txn.Success) + 1
-	if g.Decides != nil {
-		effects++
-	}
-	return max(len(g.Txn.Compare), effects, 1+len(g.keys))
+	return max(len(g.Txn.Compare), len(g.Txn.Success)+1, 1+len(g.keys))
 }
 
 func cost(t *pb.TxnRequest) int {
@@ -70,8 +58,6 @@ const (
 	raiseCost = 1
 	// soleGuards and asks are what Batch.Sole and Batch.Asks take.
 	soleGuards, asks = 1, 1
-	// decisions is the record of all that are decided together.
-	decisions = 1
 )
 
 // Fits reports whether a batch of n operations, the costliest of them of the given cost, stays within a member's
@@ -81,29 +67,18 @@ func Fits(n, costliest, maxTxnOps int) bool {
 }
 
 // CanTogether reports whether the operations may land together within a member's max-txn-ops.
-func (b *Batch) CanTogether(maxTxnOps int) bool { return b.Room(maxTxnOps) >= 0 }
-
-// Room is how many effects more may land together with the operations; less than 0: not even these can.
-func (b *Batch) Room(maxTxnOps int) int {
-	compares, effects := memberGuards+soleGuards, frame+asks+decisions
-	for _, ops := range [][]*Guarded{b.Ops, b.Riders} {
-		for _, op := range ops {
-			compares += len(b.guardsOf(op))
-			effects += len(op.Txn.Success)
-		}
-	}
-	if compares+raiseCost > maxTxnOps {
-		return -1
-	}
-	return maxTxnOps - raiseCost - effects
+func (b *Batch) CanTogether(maxTxnOps int) bool {
+	compares, effects := b.size()
+	return max(compares+memberGuards+soleGuards, effects+frame+asks)+raiseCost <= maxTxnOps
 }
 
-// guardsOf are the compares that an operation or a rider needs in the batch.
-func (b *Batch) guardsOf(op *Guarded) []*pb.Compare {
-	if b.Sole.lacks(op) {
-		return nil
+// size counts the compares and the effects of all operations.
+func (b *Batch) size() (compares, effects int) {
+	for _, op := range b.Ops {
+		compares += len(op.Txn.Compare)
+		effects += len(op.Txn.Success)
 	}
-	return op.Txn.Compare
+	return compares, effects
 }
 
 // bounds are the lowest stamp of the operations, and the highest of all.
@@ -115,9 +90,6 @@ func (b *Batch) bounds() (low, high int64) {
 	for _, s := range b.Surrender {
 		high = max(high, s)
 	}
-	for _, op := range b.Riders {
-		high = max(high, op.Stamp)
-	}
 	return low, high
 }
 
@@ -128,7 +100,7 @@ func (b *Batch) Request() *pb.TxnRequest {
 	if !b.lean() { // see WhyNot
 		req.Failure = whyNot()
 	}
-	entries := make([]manifest.Entry, 0, len(b.Ops)+len(b.Riders)+len(b.Surrender))
+	entries := make([]manifest.Entry, 0, len(b.Ops)+len(b.Surrender))
 	if b.Together {
 		entries = b.together(req, entries)
 	} else {
@@ -138,9 +110,6 @@ func (b *Batch) Request() *pb.TxnRequest {
 		}
 	}
 	entries = append(entries, manifest.Of(manifest.Surrendered, b.Surrender...)...)
-	for _, key := range b.Sweep {
-		req.Success = append(req.Success, request.Delete(&pb.DeleteRangeRequest{Key: key}))
-	}
 	if b.Asks {
 		req.Success = append(req.Success, whoseLast())
 	}
@@ -150,41 +119,23 @@ func (b *Batch) Request() *pb.TxnRequest {
 
 // together puts all guards and all effects on the outer level.
 func (b *Batch) together(req *pb.TxnRequest, entries []manifest.Entry) []manifest.Entry {
-	compares, effects := len(req.Compare), len(b.Sweep)+asks+frame+decisions
-	all := [][]*Guarded{b.Ops, b.Riders}
-	for _, ops := range all {
-		for _, op := range ops {
-			compares += len(b.guardsOf(op))
-			effects += len(op.Txn.Success)
-		}
-	}
-	req.Compare = append(make([]*pb.Compare, 0, compares), req.Compare...)
-	req.Success = make([]*pb.RequestOp, 0, effects)
-	for _, ops := range all {
-		for _, op := range ops {
-			req.Compare = append(req.Compare, b.guardsOf(op)...)
-			req.Success = append(req.Success, op.Txn.Success...)
-			entries = append(entries, op.landed())
-		}
-	}
-	var deciding []*Guarded
+	compares, effects := b.size()
+	req.Compare = slices.Grow(req.Compare, compares)
+	req.Success = make([]*pb.RequestOp, 0, effects+asks+frame)
 	for _, op := range b.Ops {
-		if op.Decides != nil {
-			deciding = append(deciding, op)
-		}
-	}
-	if len(deciding) > 0 {
-		req.Success = append(req.Success, decide(deciding...))
+		req.Compare = append(req.Compare, op.Txn.Compare...)
+		req.Success = append(req.Success, op.Txn.Success...)
+		entries = append(entries, op.landed())
 	}
 	return entries
 }
 
-// guardMember holds while the member works in epoch, its fence is below low and its lock is this one; nil: nobody holds it.
-func guardMember(epoch, low int64, lock []byte) []*pb.Compare {
+// guardMember holds while the member works in epoch, its fence is below low and it is not locked.
+func guardMember(epoch, low int64) []*pb.Compare {
 	return []*pb.Compare{
 		request.ValueAbove([]byte(record.KeyFence), record.Number(epoch)),
 		request.ValueBelow([]byte(record.KeyFence), record.Pair(epoch, low)),
-		request.ValueIs([]byte(record.KeyLock), lock),
+		request.ValueIs([]byte(record.KeyLock), nil),
 	}
 }
 
@@ -271,7 +222,7 @@ func (b *Batch) refusedBy(resp *pb.TxnResponse) (fenced bool, err error) {
 		return false, err
 	}
 	low, _ := b.bounds()
-	return len(b.Ops) > 0 && (fence >= low || l.Held != (b.Lock != nil) || l.Held && !bytes.Equal(l.Holder.Value(), b.Lock)), nil
+	return len(b.Ops) > 0 && (fence >= low || l.Held), nil
 }
 
 // Mark builds the request that marks the stamps of a batch that was refused as a whole, as Decode has it in outs. If it was some

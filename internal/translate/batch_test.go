@@ -85,7 +85,7 @@ func (w *world) passenger(keys map[string]bool, index int, by *process, sole *tr
 func (w *world) send(epoch int64, ops []passenger, surrender []int64, by *process, sole *translate.Sole) {
 	before := w.get("\x00", "").Header.Revision
 	b := translate.Batch{Epoch: epoch, Closed: known, Surrender: surrender, Asks: by != nil && sole == nil}
-	if len(ops) > 0 || sole != nil && w.alone(sole) { // as with nothing but riders
+	if len(ops) > 0 {
 		b.Sole = sole
 	}
 	alone := w.alone(b.Sole)

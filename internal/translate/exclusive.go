@@ -26,7 +26,7 @@ func (p *Plan) Exclude(run *Run, state func(key []byte) State, readRev, stamp, e
 	}
 	x := &Exclusive{Epoch: epoch, Stamp: stamp}
 	be := record.Number(stamp)
-	cs := append(guardMember(epoch, stamp, nil), request.ValueBelow([]byte(record.KeyClock), record.Pair(epoch, stamp)))
+	cs := append(guardMember(epoch, stamp), request.ValueBelow([]byte(record.KeyClock), record.Pair(epoch, stamp)))
 	slots := Range{}
 	slots.Key, slots.End = record.SlotRange()
 	unlocked := request.ValueBelow(slots.Key, record.Infinity())

@@ -34,17 +34,12 @@ type Guarded struct {
 	Txn     *pb.TxnRequest // the guards and the effects; see nested
 	spare   []*pb.Compare  // those of the guards that only Sole.Canary has kept
 	Names   []manifest.Name
-	Slots   []int          // slots whose clocks it sets; of all operations of a member transaction they are disjoint
-	Below   []int          // slots whose clocks must be below the stamp; Slots are among them
-	checked []int          // those of Below that need a guard
-	keys    [][]byte       // pinned keys, in the order of the refusal's reads
-	Part    *manifest.Part // of a transaction across members that needs no locks; nil: all of it is here
-	After   int64          // of a rider: a revision that its member had reached before the transaction was decided; 0: none is known
-	// Decides is the decision that lands with it, or nil. In is the record that it has landed in.
-	Decides *record.Decided
-	In      *Decisions
-	write   int // effects that answer the user, at the front of Success
-	index   int // in its member transaction
+	Slots   []int    // slots whose clocks it sets; of all operations of a member transaction they are disjoint
+	Below   []int    // slots whose clocks must be below the stamp; Slots are among them
+	checked []int    // those of Below that need a guard
+	keys    [][]byte // pinned keys, in the order of the refusal's reads
+	write   int      // effects that answer the user, at the front of Success
+	index   int      // in its member transaction
 }
 
 // touch is what a run does to one key.
@@ -164,13 +159,9 @@ func (g *Guarded) guardSlots(sole *Sole, be []byte) {
 // nested is the operation as a transaction of its own, with a manifest of its own in each branch: refused, it tells the pinned keys'
 // states.
 func (g *Guarded) nested() *pb.TxnRequest {
-	ops := slices.Clip(g.Txn.Success)
-	if g.Decides != nil {
-		ops = append(ops, decide(g))
-	}
 	t := &pb.TxnRequest{
 		Compare: g.Txn.Compare,
-		Success: append(ops, noteNested(g.index, g.landed())),
+		Success: append(slices.Clip(g.Txn.Success), noteNested(g.index, g.landed())),
 		Failure: make([]*pb.RequestOp, 0, 1+len(g.keys)),
 	}
 	t.Failure = append(t.Failure, noteNested(g.index, g.refused(manifest.Pinned)))
@@ -180,19 +171,8 @@ func (g *Guarded) nested() *pb.TxnRequest {
 	return t
 }
 
-// Sent is what a batch that was built sends for it, by which it can be recognised on the member.
-func (g *Guarded) Sent() *pb.TxnRequest {
-	if g.In == nil {
-		return g.Txn
-	}
-	return &pb.TxnRequest{Success: append(slices.Clip(g.Txn.Success), g.In.put)}
-}
-
 // landed and refused are what a manifest says of the operation.
 func (g *Guarded) landed() manifest.Entry {
-	if g.Part != nil {
-		return manifest.Entry{Stamp: g.Stamp, Kind: manifest.Parted, Part: *g.Part, Names: g.Names}
-	}
 	return manifest.Entry{Stamp: g.Stamp, Kind: manifest.Landed, Names: g.Names}
 }
 

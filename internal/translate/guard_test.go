@@ -119,17 +119,16 @@ func TestPasses(t *testing.T) {
 	for name, tt := range map[string]struct {
 		op     *translate.Guarded
 		out    translate.Outcome
-		rider  int64 // of a batch whose answer came before
+		before int64 // the stamp of a batch whose answer came before
 		spared int
 	}{
-		"it has landed":               {op: passing, out: landed, rider: 49, spared: 1},
-		"it was refused":              {op: passing, out: translate.Outcome{MemberRev: since}},
-		"before somebody else wrote":  {op: passing, out: translate.Outcome{Landed: true, MemberRev: since - 1}},
-		"a higher rider has landed":   {op: passing, out: landed, rider: 51},
-		"a decision compares no slot": {op: &translate.Guarded{Stamp: 40, Below: passing.Below}, out: landed},
+		"it has landed":              {op: passing, out: landed, before: 49, spared: 1},
+		"it was refused":             {op: passing, out: translate.Outcome{MemberRev: since}},
+		"before somebody else wrote": {op: passing, out: translate.Outcome{Landed: true, MemberRev: since - 1}},
+		"a higher stamp has landed":  {op: passing, out: landed, before: 51},
 	} {
 		sole := &translate.Sole{Since: since, Last: since, Passes: &translate.Passes{}}
-		sole.Passes.Note(&translate.Batch{Riders: []*translate.Guarded{{Stamp: tt.rider}}}, nil)
+		sole.Passes.Note(&translate.Batch{Ops: []*translate.Guarded{{Stamp: tt.before}}}, []translate.Outcome{landed})
 		sole.Passes.Note(&translate.Batch{Ops: []*translate.Guarded{tt.op}}, []translate.Outcome{tt.out})
 		require.Len(t, create(50, sole).Txn.Compare, 2-tt.spared, name)
 		sole.Canary = true

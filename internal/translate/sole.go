@@ -64,11 +64,6 @@ func (p *Passes) Note(b *Batch, outs []Outcome) {
 	}
 }
 
-// lacks reports whether a part cannot have landed as long as nobody else writes: whoever brings it puts the manifest, and behind After.
-func (s *Sole) lacks(part *Guarded) bool {
-	return s != nil && !s.Canary && part.After > 0 && part.After >= s.Since
-}
-
 // guard holds while nobody else has written.
 func (s *Sole) guard(cs []*pb.Compare) []*pb.Compare {
 	if s == nil {

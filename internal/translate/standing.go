@@ -47,7 +47,7 @@ func (b *Batch) guardMember(low int64) []*pb.Compare {
 	if len(b.Ops) == 0 {
 		cs = inEpoch(b.Epoch) // no fence and no lock are in the way of stamps that change nothing
 	} else {
-		cs = guardMember(b.Epoch, low, b.Lock)
+		cs = guardMember(b.Epoch, low)
 	}
 	if b.lean() {
 		cs = cs[1:] // the first says that the epoch is not a lower one

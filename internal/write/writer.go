@@ -93,13 +93,6 @@ func (t *transaction) do(ctx context.Context, answer answerFunc) (*pb.TxnRespons
 	if len(plan.Members) > 1 {
 		return w.cfg.Cross.Run(ctx, plan)
 	}
-	if plan.Exclusive() {
-		over, err := w.cfg.Cross.NeedLocks(ctx, plan.Members...)
-		if err != nil {
-			return nil, err
-		}
-		defer over()
-	}
 	t.member = w.cfg.Members[plan.Members[0]]
 	for t.losses < maxLosses {
 		free, err := w.cfg.Feeds.AwaitUnlocked(ctx, w.cfg.Ring, t.member.Index, plan.Exclusive(), plan.Keys...)

@@ -91,7 +91,7 @@ func (w *world) take(p *process) change {
 	begin := time.Now()
 	w.write(p)
 	w.await("the clock is taken", p.holds)
-	time.Sleep(rand.N(500 * time.Millisecond)) // sometimes long enough to occupy the members
+	time.Sleep(rand.N(500 * time.Millisecond))
 	if rand.N(2) == 0 {
 		require.NoError(w.t, p.DeleteGroup(w.t.Context(), w.load.Groups[0]+"k"))
 	}
@@ -138,33 +138,27 @@ func (w *world) endings() (n int) {
 	return n
 }
 
-// TestGivingBackKillsNoFlight: a write that is on its way while the clock is given back lands with the stamp that it has. Members that are
-// occupied are given back behind it, and what comes meanwhile waits.
+// TestGivingBackKillsNoFlight: a write that is on its way while the clock is given back lands with the stamp that it has.
 func TestGivingBackKillsNoFlight(t *testing.T) {
 	const slow = fencer.MinGrace * 3 / 4 // a stamp that takes longer is fenced off, whoever has the clock
-	for _, occupied := range []bool{false, true} {
-		simulated(t, func(w *world) {
-			w.living[0].Rest()
-			holder, other := w.open(), w.open()
-			w.await("the clock is taken", func() bool { w.serves(holder); return holder.holds() })
-			for occupied && !holder.needsNoLocks() {
-				require.NoError(w.t, holder.PutBoth(w.t.Context(), w.spare[1], w.spare[2]))
+	simulated(t, func(w *world) {
+		w.living[0].Rest()
+		holder, other := w.open(), w.open()
+		w.await("the clock is taken", func() bool { w.serves(holder); return holder.holds() })
+		time.Sleep(time.Second) // until nothing else is on its way
+		refused := holder.count("conflicts")
+		late, there := make(chan int64, 3), make(chan struct{})
+		holder.trap.Store(&trap{step{is: phase.Flight.Is}, func() { close(there); time.Sleep(slow) }})
+		go func() {
+			for range cap(late) {
+				rev, _ := holder.Put(w.t.Context(), w.spare[0]) // errors are in the record
+				late <- rev
 			}
-			time.Sleep(time.Second) // until nothing else is on its way
-			refused := holder.count("conflicts")
-			late, there := make(chan int64, 3), make(chan struct{})
-			holder.trap.Store(&trap{step{is: phase.Flight.Is}, func() { close(there); time.Sleep(slow) }})
-			go func() {
-				for range cap(late) {
-					rev, _ := holder.Put(w.t.Context(), w.spare[0]) // errors are in the record
-					late <- rev
-				}
-			}()
-			<-there
-			rev, err := other.Put(w.t.Context(), w.spare[1])
-			require.NoError(w.t, err)
-			require.Less(w.t, min(<-late, <-late, <-late), rev)
-			require.Equal(w.t, refused, holder.count("conflicts"))
-		})
-	}
+		}()
+		<-there
+		rev, err := other.Put(w.t.Context(), w.spare[1])
+		require.NoError(w.t, err)
+		require.Less(w.t, min(<-late, <-late, <-late), rev)
+		require.Equal(w.t, refused, holder.count("conflicts"))
+	})
 }

@@ -106,8 +106,6 @@ func (p *process) holds() bool {
 	return p.count("clock_holds", "taken") > p.count("clock_holds", "left")
 }
 
-func (p *process) needsNoLocks() bool { return p.count("unlocked_transactions") > 0 }
-
 // puts recognises requests by the end of a record's name, and something in its value.
 func puts(name, value string) func(req any) bool {
 	return func(req any) bool {

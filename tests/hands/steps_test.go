@@ -6,26 +6,24 @@ import (
 	"testing"
 	"time"
 
-	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// TestTheHolderFailsAtEveryStep: a holder whose transactions need no locks is killed, or stands still and goes on, with something in hand,
+// TestTheHolderFailsAtEveryStep: a holder is killed, or stands still and goes on, with something in hand,
 // while another process wants to write.
 func TestTheHolderFailsAtEveryStep(t *testing.T) {
 	for name, is := range map[string]func(req any) bool{
-		"occupying": puts(record.KeyLock, ""), "a read": phase.Get.Is, "a write": phase.Flight.Is,
-		"a decision": phase.Decide.Is, "a part": phase.Ride.Is, "tidying": phase.Tidy.Is,
+		"locking": phase.Lock.Is, "a read": phase.Get.Is, "a write": phase.Flight.Is,
+		"a decision": phase.Decide.Is, "a part": phase.Part.Is, "tidying": phase.Tidy.Is,
 	} {
-		occupied := name != "occupying"
 		around(name, is, func(name string, s step) {
 			for _, still := range some(0, 100*time.Millisecond, time.Second, 10*time.Second) {
 				fate := fmt.Sprint("frozen for ", still)
 				if still == 0 {
 					fate = "killed"
 				}
-				everywhere(t, name+"/"+fate, func(w *world) { w.failAt(s, occupied, still) })
+				everywhere(t, name+"/"+fate, func(w *world) { w.failAt(s, still) })
 			}
 		})
 	}
@@ -40,11 +38,10 @@ func some[T any](cases ...T) []T {
 }
 
 // failAt has a holder stand still at a step; 0: for ever.
-func (w *world) failAt(s step, occupied bool, still time.Duration) {
+func (w *world) failAt(s step, still time.Duration) {
 	holder, other := w.open(), w.open()
-	if w.write(holder); occupied {
-		w.await("the members are occupied", holder.needsNoLocks)
-	}
+	w.write(holder)
+	w.await("the clock is taken", holder.holds)
 	w.await("the step comes", holder.freezeAt(s))
 	w.write(other)
 	if still == 0 {
@@ -82,7 +79,7 @@ func taking(w *world, holder, _ *process, s step) *process {
 
 func holding(w *world, holder, _ *process, s step) *process {
 	w.write(holder)
-	w.await("the members are occupied", holder.needsNoLocks)
+	w.await("the clock is taken", holder.holds)
 	w.await("the step comes", holder.freezeAt(s))
 	return holder
 }
@@ -95,7 +92,7 @@ func wanting(w *world, holder, other *process, s step) *process {
 
 func givingBack(w *world, holder, other *process, s step) *process {
 	w.write(holder)
-	w.await("the members are occupied", holder.needsNoLocks)
+	w.await("the clock is taken", holder.holds)
 	there := holder.freezeAt(s)
 	w.write(other)
 	w.await("the step comes", there)
@@ -158,9 +155,8 @@ func TestServersFailAtEveryStep(t *testing.T) {
 	}{
 		"taking":      {taking, puts("/hand", `"held":true`)},
 		"a decision":  {holding, phase.Decide.Is},
-		"a part":      {holding, phase.Ride.Is},
+		"a part":      {holding, phase.Part.Is},
 		"wanting":     {wanting, puts("/wanted", "")},
-		"vacating":    {givingBack, puts(record.KeyLock, "")},
 		"giving back": {givingBack, puts("/hand", `"held":false`)},
 		"ending":      {ending, puts("/ended", "")},
 		"claiming":    {ending, puts("/claim", "")},

@@ -33,7 +33,7 @@ var futureRev = mvcc.ErrFutureRev.Error()
 // etcd could have told them.
 func TestRobustness(t *testing.T) {
 	onOne := []phase.Phase{phase.Get, phase.Flight}
-	across := []phase.Phase{phase.Get, phase.Flight, phase.Lock, phase.Decide, phase.Part, phase.Ride, phase.Tidy}
+	across := []phase.Phase{phase.Get, phase.Flight, phase.Lock, phase.Decide, phase.Part, phase.Tidy}
 	for name, tt := range map[string]struct {
 		traffic traffic.Traffic
 		prefix  string        // of its keys

@@ -27,31 +27,19 @@ const (
 	Note          // notes that there will be none
 	Read          // reads keys
 
-	// Only Is tells these from the others.
-	Ride // a flight brings a part of a transaction without locks
-	Get  // reads users' keys
+	// Only Is tells this from the others.
+	Get // reads users' keys
 )
 
 // Is reports whether a request is of the phase.
 func (p Phase) Is(req any) bool {
-	txn, _ := req.(*pb.TxnRequest)
-	switch p {
-	case Ride:
-		return Of(req) != Part && slices.ContainsFunc(txn.GetSuccess(), namesLaterPart)
-	case Get:
+	if p == Get {
+		txn, _ := req.(*pb.TxnRequest)
 		users := func(r *pb.RangeRequest) bool { return r != nil && record.KindOf(r.Key) == record.User }
 		r, _ := req.(*pb.RangeRequest)
 		return users(r) || len(txn.GetCompare()) == 0 && slices.ContainsFunc(txn.GetSuccess(), func(op *pb.RequestOp) bool { return users(op.GetRequestRange()) })
 	}
 	return Of(req) == p
-}
-
-func namesLaterPart(op *pb.RequestOp) bool {
-	if string(op.GetRequestPut().GetKey()) != record.KeyManifest {
-		return false
-	}
-	entries, _ := manifest.Decode(op.GetRequestPut().Value)
-	return slices.ContainsFunc(entries, func(e manifest.Entry) bool { return e.Part.Index > 0 })
 }
 
 // Of tells the phase of a request, by the records that it writes.

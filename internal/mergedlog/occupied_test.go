@@ -1,50 +1,13 @@
 package mergedlog
 
 import (
-	"strings"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/metaetcd/metaetcd/internal/manifest"
 	"github.com/metaetcd/metaetcd/internal/record"
 )
-
-// Changes are told by their keys from where the stream begins, but for ranges, names that are cut, and events that are lost.
-func TestNamed(t *testing.T) {
-	long := strings.Repeat("k", manifest.MaxName+1)
-	for name, tt := range map[string]struct {
-		evs  []*mvccpb.Event
-		want int64
-	}{
-		"a key":          {noted([]*mvccpb.Event{put("a", 12, 12, 8)}), begin.Rev},
-		"nothing landed": {[]*mvccpb.Event{markRec(0, 6, manifest.Surrendered)}, begin.Rev},
-		"a delete": {[]*mvccpb.Event{
-			with(del("b", 12), put("b", 11, 11, 7)), noteRec(0, named(8, manifest.Name{Touch: manifest.Deleted, Key: []byte("b")})),
-		}, begin.Rev},
-		"a delete whose event is lost": {[]*mvccpb.Event{noteRec(0, named(8, manifest.Name{Touch: manifest.Deleted, Key: []byte("b")}))}, 12},
-		"a range": {[]*mvccpb.Event{
-			noteRec(0, named(8, manifest.Name{Touch: manifest.Deleted, Key: []byte("a"), End: []byte("b")})),
-		}, 12},
-		"a cut name": {[]*mvccpb.Event{
-			noteRec(0, named(8, manifest.Name{Touch: manifest.Deleted, Key: []byte(long)}.Shorten(manifest.MaxName, func([]byte) int { return 0 }))),
-		}, 12},
-	} {
-		t.Run(name, func(t *testing.T) {
-			l := testLog(t, 1)
-			require.NoError(t, l.Append(0, at(11, put("b", 11, 11, 7))))
-			require.NoError(t, l.Append(0, raw(12, tt.evs...)))
-			_, ok := l.Named(0, 13)
-			require.False(t, ok, "the stream is not there yet")
-			require.NoError(t, l.Append(0, at(13, put("c", 13, 13, 9))))
-			rev, ok := l.Named(0, 13)
-			require.True(t, ok)
-			require.Equal(t, tt.want, rev)
-		})
-	}
-}
 
 // An occupation is no transaction that would end by itself. What was locked at its end may be as old as its beginning.
 func TestOccupied(t *testing.T) {
