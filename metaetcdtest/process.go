@@ -115,6 +115,7 @@ func flags(cfg *embed.Config, client, peer string) []string {
 		"--advertise-client-urls=" + join(cfg.AdvertiseClientUrls),
 		"--initial-advertise-peer-urls=" + join(cfg.AdvertisePeerUrls),
 		"--initial-cluster=" + cfg.InitialCluster,
+		"--initial-cluster-state=" + cfg.ClusterState,
 		"--initial-cluster-token=" + cfg.InitialClusterToken,
 		"--enable-grpc-gateway=" + strconv.FormatBool(cfg.EnableGRPCGateway),
 		"--unsafe-no-fsync=" + strconv.FormatBool(cfg.UnsafeNoFsync),
@@ -164,7 +165,9 @@ func (p *process) waitReady() {
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		p.cli.ActiveConnection().ResetConnectBackoff()
-		if _, err := p.cli.Get(ctx, "\x00", clientv3.WithCountOnly()); err == nil || errors.Is(err, rpctypes.ErrUserEmpty) {
+		_, err := p.cli.Get(ctx, "\x00", clientv3.WithCountOnly())
+		isLearner := errors.Is(rpctypes.Error(err), rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner))
+		if err == nil || errors.Is(err, rpctypes.ErrUserEmpty) || isLearner {
 			close(p.serves)
 			return
 		}

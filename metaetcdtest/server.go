@@ -33,6 +33,7 @@ type server struct {
 	name   string
 	dir    string
 	binary string // empty: embedded
+	joins  bool   // it was added to a running cluster
 	client *tcpproxy.Proxy
 	peer   *tcpproxy.Proxy
 	direct *tracker // the connections that go around the client proxy
@@ -72,6 +73,9 @@ func (s *server) config(cluster []*server, noFsync bool, lg *zap.Logger) *embed.
 		cfg.InitialCluster += other.name + "=http://" + other.peer.Addr()
 	}
 	cfg.InitialClusterToken = cluster[0].peer.Addr()
+	if s.joins {
+		cfg.ClusterState = embed.ClusterStateFlagExisting
+	}
 	if len(cluster) == 1 { // nobody else can be the leader, so it need not wait for a second to become it
 		cfg.TickMs, cfg.ElectionMs = 20, 100
 	}
@@ -155,6 +159,7 @@ func (s *server) wipe() error {
 	if s.etcd != nil {
 		return errors.New("the server is running")
 	}
+	s.joins = false
 	return os.RemoveAll(s.dir)
 }
 

@@ -1,0 +1,49 @@
+package metaetcdtest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+// AddLearner adds a learner to a running node as its last server, and waits
+// until it serves. Clients that are opened afterwards have it among their
+// endpoints. After Wipe it starts as a voting server.
+//
+// Call it from the test's own goroutine, while no other method of the node runs.
+func (n *Node) AddLearner() {
+	n.t.Helper()
+	first := n.servers[0]
+	s, err := newServer(fmt.Sprintf("%s-%d", n.name, len(n.servers)), filepath.Dir(first.dir))
+	if err == nil {
+		s.binary, s.joins = first.binary, true
+		err = n.announceLearner(s)
+		n.servers = append(n.servers, s)
+	}
+	if err != nil {
+		n.t.Fatalf("metaetcdtest: add a learner to %s: %v", n.name, err)
+	}
+	n.StartServer(len(n.servers) - 1)
+}
+
+// announceLearner adds s to the cluster's membership. Etcd rejects that as
+// unhealthy until its servers have been connected for a few seconds.
+func (n *Node) announceLearner(s *server) error {
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	cli := n.DirectClient(n.t)
+	defer func() { _ = cli.Close() }()
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	for {
+		_, err := cli.MemberAddAsLearner(ctx, []string{"http://" + s.peer.Addr()})
+		if !errors.Is(err, rpctypes.ErrUnhealthy) {
+			return err
+		}
+		<-tick.C
+	}
+}
