@@ -105,7 +105,7 @@ func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
 func (s *stream) begin(w *wire.Stream, reliable bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.wire = w
+	s.wire, s.refused = w, nil
 	s.obey(s.scope.Begin(s.f.Log.Position(s.m.Index).Rev, reliable))
 }
 

@@ -43,5 +43,9 @@ func (c conn) Invoke(ctx context.Context, method string, args, reply any, opts .
 }
 
 func (c conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	return c.ClientConnInterface.NewStream(ctx, desc, method, append(opts, c.awake)...)
+	stream, err := c.ClientConnInterface.NewStream(ctx, desc, method, append(opts, c.awake)...)
+	if err != nil {
+		return nil, err
+	}
+	return anyServerStream{stream}, nil
 }

@@ -33,7 +33,7 @@ func unlessOvertaken[T any](named bool, read func() (T, error)) (T, error) {
 
 // unfit reports whether an answer, or perhaps the request, was too large for a message.
 func unfit(err error) bool {
-	return status.Code(err) == codes.ResourceExhausted && strings.Contains(status.Convert(err).Message(), "larger than max")
+	return status.Code(err) == codes.ResourceExhausted && strings.Contains(status.Convert(err).Message(), " large")
 }
 
 // rangeInPieces is Range for an answer that does not fit: the keys that the request chooses, and then their values.
@@ -41,7 +41,10 @@ func (k *kv) rangeInPieces(ctx context.Context, in *pb.RangeRequest) (*pb.RangeR
 	keys := proto.CloneOf(in)
 	keys.KeysOnly = true
 	resp, err := k.rangeWhole(ctx, keys)
-	if err != nil || len(resp.Kvs) == 0 {
+	if unfit(err) && in.SortTarget == pb.RangeRequest_KEY && in.SortOrder != pb.RangeRequest_DESCEND {
+		resp, err = k.rangeInPages(ctx, keys)
+	}
+	if err != nil || len(resp.Kvs) == 0 || in.KeysOnly {
 		return resp, err
 	}
 	at := in.Revision
@@ -70,6 +73,42 @@ func (k *kv) rangeInPieces(ctx context.Context, in *pb.RangeRequest) (*pb.RangeR
 	}
 	resp.Kvs = kvs
 	return resp, nil
+}
+
+// maxPageKeys is the size of the first page of rangeInPages.
+const maxPageKeys = 1 << 15
+
+// rangeInPages reads a range in ascending key order, page by page at one
+// revision. It halves the pages until they fit into a message.
+func (k *kv) rangeInPages(ctx context.Context, in *pb.RangeRequest) (all *pb.RangeResponse, _ error) {
+	page := proto.CloneOf(in)
+	for page.Limit = maxPageKeys; ; {
+		if in.Limit > 0 {
+			page.Limit = min(page.Limit, in.Limit-int64(len(all.GetKvs())))
+		}
+		got, err := k.rangeWhole(ctx, page)
+		switch {
+		case unfit(err) && page.Limit > 1:
+			page.Limit /= 2
+			continue
+		case errors.Is(err, rpctypes.ErrGRPCFutureRev) && page.Serializable: // that server lags
+			page.Serializable = false
+			continue
+		case err != nil:
+			return nil, err
+		case all == nil:
+			all = got
+		default:
+			all.Kvs, all.More = append(all.Kvs, got.Kvs...), got.More
+		}
+		if !all.More || int64(len(all.Kvs)) == in.Limit {
+			return all, nil
+		}
+		if page.Revision <= 0 {
+			page.Revision = all.Header.Revision
+		}
+		page.Key = append(slices.Clip(all.Kvs[len(all.Kvs)-1].Key), 0)
+	}
 }
 
 // pieceKeys bounds the values that are asked for at once.

@@ -4,10 +4,12 @@ import (
 	"context"
 	"math"
 	"slices"
+	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -38,7 +40,7 @@ func callOptions() []grpc.CallOption {
 
 func (k *kv) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
 	resp, err := k.rangeWhole(ctx, in, opts...)
-	if unfit(err) && len(in.RangeEnd) > 0 && !in.KeysOnly && !in.CountOnly {
+	if unfit(err) && len(in.RangeEnd) > 0 && !in.CountOnly {
 		return unlessOvertaken(in.Revision > 0, func() (*pb.RangeResponse, error) { return k.rangeInPieces(ctx, in) })
 	}
 	return resp, err
@@ -73,9 +75,13 @@ func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption
 		})
 	}
 	if k.servers == nil {
-		return send(ctx, k.KVClient)
+		return skipRejecting(k.cli, func() (*pb.TxnResponse, error) { return send(ctx, k.KVClient) })
 	}
 	return write(ctx, k.servers, k.KVClient, pb.NewKVClient, send)
+}
+
+func (k *kv) Compact(ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption) (*pb.CompactionResponse, error) {
+	return skipRejecting(k.cli, func() (*pb.CompactionResponse, error) { return k.KVClient.Compact(ctx, in, opts...) })
 }
 
 // present returns when the cluster has answered a linearizable read.
@@ -92,11 +98,37 @@ func read[Req proto.Message, Resp any](
 		return send(ctx, in)
 	}
 	in = proto.CloneOf(in) // attempts may outlive the call
-	resp, err := hedge.Request[Resp]{Pace: pace, Passing: Passing, Send: func(ctx context.Context) (Resp, error) { return send(ctx, in) }}.Do(ctx)
+	var attempts atomic.Int32
+	resp, err := hedge.Request[Resp]{Pace: pace, Passing: Passing, Send: func(ctx context.Context) (none Resp, _ error) {
+		if attempts.Add(1) > maxBlindAttempts && scans(in) && allRespond(ctx, cli) {
+			return none, errNoHungServer
+		}
+		return onAnyServer(func() (Resp, error) { return send(ctx, in) })
+	}}.Do(ctx)
 	if err != nil && err == ctx.Err() { //nolint:errorlint // as gRPC has it
 		err = status.FromContextError(err).Err()
 	}
 	return resp, err
+}
+
+// maxBlindAttempts is how often a late scan is sent without evidence of a hung
+// server. A scan may be late because it is large, and each copy then slows the
+// servers down further.
+const maxBlindAttempts = 2
+
+// errNoHungServer ends an attempt that was not sent. The caller sees it only if
+// all other attempts have failed as well.
+var errNoHungServer = status.Error(codes.Unavailable, "metaetcd: no server has responded to a read")
+
+// scans reports whether a read covers a range of keys.
+func scans(in proto.Message) bool {
+	switch r := in.(type) {
+	case *pb.RangeRequest:
+		return len(r.GetRangeEnd()) > 0
+	case *pb.TxnRequest:
+		return slices.ContainsFunc(r.Success, func(op *pb.RequestOp) bool { return scans(op.GetRequestRange()) })
+	}
+	return false
 }
 
 // writes reports whether a transaction may change anything.

@@ -98,7 +98,7 @@ func write[C, T any](ctx context.Context, s *Servers, via C, around func(grpc.Cl
 			end(errHung)
 		}
 	})
-	resp, err := send(sending, via)
+	resp, err := onAnyServer(func() (T, error) { return send(sending, via) })
 	end(nil)
 	if !suspect.Stop() {
 		<-over

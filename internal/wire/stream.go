@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/lifetime"
 )
@@ -26,6 +27,8 @@ type Answer struct {
 
 // Stream is one call of the Watch service. Watchers come and go on it. Its methods return at once, and may be called concurrently.
 type Stream struct {
+	fragments bool // its watchers ask for fragments
+
 	mu    sync.Mutex
 	queue []*pb.WatchRequest
 	woken chan struct{}
@@ -33,7 +36,7 @@ type Stream struct {
 
 // Open asks for a watcher. Whoever opens several names each, by an id above 0 that was never used on the stream.
 func (s *Stream) Open(w *pb.WatchCreateRequest) {
-	w.Fragment = true
+	w.Fragment = s.fragments
 	s.ask(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: w}})
 }
 
@@ -62,42 +65,88 @@ func (s *Stream) take() []*pb.WatchRequest {
 	return rs
 }
 
-// Follow keeps a stream until it fails: nothing is resumed. begin opens its first watchers. fn is called with what comes, in order, and no more is
-// received before it returns.
+// maxWholeResponse is the size of the largest watch response that a stream
+// receives in one message. Etcd's time to cut a response into fragments is
+// quadratic in the events of a fragment: tens of seconds for each fragment of
+// small events. So streams use fragments only to bound their memory.
+const maxWholeResponse = 128 << 20
+
+var (
+	// errNeedFragments ends a stream whose next response does not fit into one
+	// message.
+	errNeedFragments = errors.New("metaetcd: a watch response needs fragments")
+	// errCaughtUp ends a stream that does not need fragments any more.
+	errCaughtUp = errors.New("metaetcd: a watch has caught up")
+)
+
+// Follow receives a watch stream until it fails. It calls fn with each response
+// in order, and receives the next one only after fn returns. It detects a hung
+// server within a few seconds.
 //
-// Responses come in fragments, of about the server's limit of a request each, whatever they hold together: what is kept is one
-// fragment and one revision of each watcher. A server that hangs is noticed after a few seconds, by requests for progress.
+// Follow replaces the stream, without failing, in three cases:
+//
+//   - A response exceeds maxWholeResponse or the client's own limit. The next
+//     stream asks for fragments.
+//   - That stream has caught up. The next one asks for whole responses again.
+//   - The server does not serve streams, like a learner. The next stream goes to
+//     the next server.
+//
+// It calls begin for each stream. begin must open the watchers after the last
+// revision that fn has consumed.
 func Follow(ctx context.Context, c pb.WatchClient, begin func(s *Stream), fn func(a Answer) error) error {
+	for fragments := false; ; fragments = !fragments {
+		_, err := onAnyServer(func() (struct{}, error) { return struct{}{}, followOne(ctx, c, fragments, begin, fn) })
+		if !errors.Is(err, errNeedFragments) && !errors.Is(err, errCaughtUp) {
+			return err
+		}
+	}
+}
+
+// followOne is Follow for a single stream.
+func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func(s *Stream), fn func(a Answer) error) error {
 	ctx, cancel := context.WithCancelCause(clientv3.WithRequireLeader(ctx))
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	defer cancel(nil)
-	stream, err := c.Watch(ctx, callOptions()...)
+	opts := callOptions()
+	if !fragments {
+		opts = append(opts, grpc.MaxCallRecvMsgSize(maxWholeResponse))
+	}
+	server, _ := c.(*watches)
+	var probe serverProbe
+	if server != nil {
+		c, probe = server.connect()
+	}
+	stream, err := c.Watch(ctx, opts...)
 	if err != nil {
 		return err
 	}
-	s := &Stream{woken: make(chan struct{}, 1)}
+	s := &Stream{fragments: fragments, woken: make(chan struct{}, 1)}
 	begin(s)
-	server, _ := c.(*watches)
 	suspected, leave := server.follow()
 	defer leave()
-	silent := newLimit(func() { cancel(errSilent) })
-	defer silent.stop()
+	silent := newWatchdog(probe, server.patience(maxBusy))
 	asking.Go(func() { s.send(ctx, stream, suspected, silent) })
+	asking.Go(func() {
+		if silent.expires(ctx) {
+			cancel(errSilent)
+		}
+	})
 	wait := server.patience(opening)
 	parts := map[int64][]*mvccpb.Event{} // of responses whose last revision may go on in the next fragment
+	gotFragment := false
 	for {
 		silent.start(wait)
 		resp, err := stream.Recv()
-		silent.stop()
+		silent.stop(resp.GetHeader())
 		switch {
 		case err != nil && errors.Is(context.Cause(ctx), errSilent):
 			server.heard(false) //nolint:contextcheck // the search is everybody's
 			return errSilent
+		case unfit(err) && !fragments:
+			return errNeedFragments
 		case err != nil:
 			return err
-		case !resp.Created:
-			server.heard(true) //nolint:contextcheck // it does not search then
 		}
 		wait = server.patience(silence)
 		a := Answer{
@@ -110,10 +159,21 @@ func Follow(ctx context.Context, c pb.WatchClient, begin func(s *Stream), fn fun
 		}
 		a.Events = append(a.Events, resp.Events...)
 		if resp.Fragment {
+			gotFragment = true
 			a.Events, parts[a.Watcher] = cut(a.Events)
 		}
-		if err := fn(a); err != nil {
+		// Events alone do not reset the timeouts: the response that a server was
+		// too slow to send may come after them again on the next stream.
+		caughtUp := a.Watcher == clientv3.InvalidWatchID && !a.Created
+		err = fn(a)
+		if caughtUp || err != nil {
+			server.heard(true) //nolint:contextcheck // it does not search then
+		}
+		switch {
+		case err != nil:
 			return err
+		case caughtUp && gotFragment:
+			return errCaughtUp
 		}
 	}
 }
@@ -129,7 +189,7 @@ func cut(evs []*mvccpb.Event) (whole, part []*mvccpb.Event) {
 
 // send sends what is asked for, and makes a server that lives send something now and then, until ctx ends. One that is suspected to hang is
 // given less time for it.
-func (s *Stream) send(ctx context.Context, stream pb.Watch_WatchClient, suspected <-chan struct{}, silent *limit) {
+func (s *Stream) send(ctx context.Context, stream pb.Watch_WatchClient, suspected <-chan struct{}, silent *watchdog) {
 	tick := time.NewTicker(askEvery)
 	defer tick.Stop()
 	for {
@@ -138,7 +198,7 @@ func (s *Stream) send(ctx context.Context, stream pb.Watch_WatchClient, suspecte
 		case <-tick.C:
 			s.AskProgress()
 		case <-suspected:
-			silent.shorten(suspectSilence)
+			silent.suspect()
 			s.AskProgress()
 		case <-ctx.Done():
 			return
@@ -148,40 +208,5 @@ func (s *Stream) send(ctx context.Context, stream pb.Watch_WatchClient, suspecte
 				return // Recv says why
 			}
 		}
-	}
-}
-
-// limit calls a function when a time has passed since it was started, unless it was stopped. It is safe for concurrent use.
-type limit struct {
-	mu    sync.Mutex
-	timer *time.Timer
-	on    bool
-}
-
-func newLimit(f func()) *limit {
-	l := &limit{timer: time.AfterFunc(time.Hour, f)}
-	l.stop()
-	return l
-}
-
-func (l *limit) start(d time.Duration) { l.set(d, true) }
-func (l *limit) stop()                 { l.set(0, false) }
-
-// shorten makes the time that is left shorter.
-func (l *limit) shorten(d time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.on {
-		l.timer.Reset(d)
-	}
-}
-
-func (l *limit) set(d time.Duration, on bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.on = on; on {
-		l.timer.Reset(d)
-	} else {
-		l.timer.Stop()
 	}
 }

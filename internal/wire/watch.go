@@ -38,31 +38,43 @@ const (
 	// askEvery is how often the server of a watch is asked for a sign of life.
 	askEvery = 500 * time.Millisecond
 	// silence is how long it may send nothing at all, and opening how long until its first answer. Both double with each watch of a
-	// client that ends so in a row, up to 64 times: a server may just be slow. One that sends what is behind it says nothing else meanwhile, and
-	// cutting much of it into fragments takes it long.
+	// client that ends so in a row, up to 64 times: a server may just be slow.
 	silence, opening = 2 * time.Second, time.Second
 	mostDoublings    = 6
+	// maxBusy limits the silence of a stream whose server responds to probes.
+	// It doubles like silence.
+	maxBusy = time.Minute
 	// suspectSilence is how long it may send nothing when a server of its cluster was found to hang.
 	suspectSilence = 500 * time.Millisecond
 )
 
 // Watches is the Watch service of the cluster. It remembers whether the last watches met servers that did not answer.
 func (s *Servers) Watches() pb.WatchClient {
-	return &watches{WatchClient: pb.NewWatchClient(connOf(s.cli)), servers: s}
+	return &watches{conn: connOf(s.cli), servers: s}
 }
 
 type watches struct {
-	pb.WatchClient
+	conn    conn
 	servers *Servers
 	silent  atomic.Int32 // watches in a row
 }
 
 // Watch implements pb.WatchClient. It goes around a server that hangs.
 func (w *watches) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.Watch_WatchClient, error) {
+	c, _ := w.connect()
+	return c.Watch(ctx, opts...)
+}
+
+// connect returns the client for the next stream, and a probe that uses the
+// same connection, so that it fails when that connection does.
+func (w *watches) connect() (pb.WatchClient, serverProbe) {
+	var via grpc.ClientConnInterface = w.conn
 	if c := w.servers.detour(); c != nil {
-		return pb.NewWatchClient(c).Watch(ctx, opts...)
+		via = c
 	}
-	return w.WatchClient.Watch(ctx, opts...)
+	return pb.NewWatchClient(via), func(ctx context.Context, server uint64, timeout time.Duration) bool {
+		return responds(ctx, pb.NewKVClient(via), len(w.servers.cli.Endpoints()), server, timeout)
+	}
 }
 
 // patience is how long a time is at present.
@@ -97,15 +109,19 @@ func (w *watches) heard(answered bool) {
 // It calls fn with events in order, whole revisions at a time, and receives no more before that returns; without any when the server
 // shows that it is there. Without prevKV previous values are left out.
 //
-// What is kept is one fragment and one revision, and a server that hangs is noticed, as [Follow] says.
+// [Follow] says how it handles large responses and hung servers.
 func Watch(ctx context.Context, c pb.WatchClient, from int64, prevKV bool, fn func(evs []*mvccpb.Event) error) error {
-	all := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: from, PrevKv: prevKV}
-	return Follow(ctx, c, func(s *Stream) { s.Open(all) }, func(a Answer) error {
+	begin := func(s *Stream) {
+		s.Open(&pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: from, PrevKv: prevKV})
+	}
+	return Follow(ctx, c, begin, func(a Answer) error {
 		switch {
 		case a.Compacted != 0:
 			return &CompactedError{a.Compacted}
 		case a.Canceled:
 			return status.Error(codes.FailedPrecondition, a.Reason)
+		case len(a.Events) > 0:
+			from = a.Events[len(a.Events)-1].Kv.ModRevision + 1
 		}
 		return fn(a.Events)
 	})

@@ -83,7 +83,6 @@ func TestFragments(t *testing.T) {
 	})
 	require.Equal(t, enough, err)
 	require.Equal(t, [][]int64{{5, 5, 6}, {7, 7, 7, 7}, {8, 8, 9}, {10, 11}}, got)
-	require.True(t, s.asked.Fragment)
 	require.True(t, s.asked.PrevKv)
 	require.EqualValues(t, 5, s.asked.StartRevision)
 }

@@ -1,0 +1,70 @@
+package wire
+
+import (
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// rejectedByServer reports whether a server rejected a call unread because of
+// its own role: it is a learner, or does not know the cluster's version yet.
+// Etcd sends both as FailedPrecondition, although another server would serve
+// the call.
+func rejectedByServer(err error) bool {
+	if err == nil {
+		return false
+	}
+	switch status.Convert(err).Message() {
+	case rpctypes.ErrorDesc(rpctypes.ErrGRPCNotSupportedForLearner), rpctypes.ErrorDesc(rpctypes.ErrGRPCNotCapable):
+		return true
+	}
+	return false
+}
+
+// asUnavailable gives such a rejection the code Unavailable, which callers
+// retry. It returns other errors unchanged.
+func asUnavailable(err error) error {
+	if rejectedByServer(err) {
+		return status.Error(codes.Unavailable, status.Convert(err).Message())
+	}
+	return err
+}
+
+// maxServerTries limits the attempts of onAnyServer. It exceeds the size of a
+// cluster, because concurrent calls also advance the client's round robin.
+const maxServerTries = 16
+
+// onAnyServer repeats a call at once while servers reject it because of their
+// role. If no other server is reached, the cluster is Unavailable.
+func onAnyServer[T any](call func() (T, error)) (T, error) {
+	for try := 1; ; try++ {
+		v, err := call()
+		if !rejectedByServer(err) || try == maxServerTries {
+			return v, asUnavailable(err)
+		}
+	}
+}
+
+// skipRejecting is onAnyServer if cli has several endpoints. A learner as the
+// only endpoint is a configuration error, which the caller must see as final.
+func skipRejecting[T any](cli *clientv3.Client, call func() (T, error)) (T, error) {
+	if len(cli.Endpoints()) < 2 {
+		return call()
+	}
+	return onAnyServer(call)
+}
+
+// anyServerStream is a stream that fails with Unavailable if its server rejects
+// it because of its role, so that the caller opens another one.
+type anyServerStream struct{ grpc.ClientStream }
+
+func (s anyServerStream) RecvMsg(m any) error { return asUnavailable(s.ClientStream.RecvMsg(m)) }
+
+// Watcher is clientv3.NewWatcher, except that its watches move on to the next
+// server when a learner rejects them. The caller must close it.
+func Watcher(cli *clientv3.Client) clientv3.Watcher {
+	return clientv3.NewWatchFromWatchClient(pb.NewWatchClient(connOf(cli)), cli)
+}
