@@ -3,7 +3,6 @@ package wire
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"sync"
 
@@ -11,7 +10,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // Once makes a unary call whose request leaves this process at most once, but for attempts that the server certainly refused
@@ -24,7 +25,7 @@ func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grp
 	defer cancel()
 	g := &gate{codec: newCodec(), cancel: cancel}
 	// Without a buffer, gRPC itself sends nothing again once it has handed the request to a connection.
-	resp, err := call(ctx, grpc.ForceCodecV2(g), grpc.OnFinish(g.finished), grpc.MaxRetryRPCBufferSize(0))
+	resp, err := call(ctx, grpc.ForceCodecV2(g), grpc.Header(&g.header), grpc.OnFinish(g.finished), grpc.MaxRetryRPCBufferSize(0))
 	if err != nil {
 		err = g.why(err)
 	}
@@ -41,9 +42,11 @@ type gate struct {
 
 	mu    sync.Mutex
 	sent  bool // a request has left, and may have been applied
-	size  int  // of the request
 	ended bool // … and its attempt is over
 	err   error
+
+	header  metadata.MD // gRPC sets it just before each call of finished
+	attempt attempt     // the one that was sent
 }
 
 // Marshal implements encoding.CodecV2.
@@ -57,7 +60,7 @@ func (g *gate) Marshal(v any) (mem.BufferSlice, error) {
 	}
 	b, err := g.codec.Marshal(v)
 	g.mu.Lock()
-	g.size = b.Len()
+	g.attempt.request, _ = v.(proto.Message)
 	g.mu.Unlock()
 	return b, err
 }
@@ -71,7 +74,7 @@ func (g *gate) finished(err error) {
 	case untouched(err):
 		g.sent = false
 	default:
-		g.ended, g.err = true, err
+		g.ended, g.err, g.attempt.responded = true, err, g.header != nil
 		if err != nil {
 			g.cancel()
 		}
@@ -85,27 +88,14 @@ func (g *gate) why(err error) error {
 	switch {
 	case !g.sent:
 		return err
-	case status.Code(g.err) == codes.ResourceExhausted && !g.refused(g.err):
+	case status.Code(g.err) == codes.ResourceExhausted && !g.attempt.rejected(g.err):
 		return Unfit(g.err)
+	case strings.Contains(status.Convert(g.err).Message(), httpTooLarge):
+		return status.Error(codes.ResourceExhausted, status.Convert(g.err).Message())
 	case g.err != nil:
 		return g.err
 	}
 	return status.Errorf(codes.Unknown, "the request was sent, and its answer was lost: %v", err)
-}
-
-// refused reports whether an error of exhausted resources comes from whoever did not take the request. Etcd's own do. Where a message
-// was too large it may have been the request, which was not applied then, or the answer, so that it was: the message's size tells.
-func (g *gate) refused(err error) bool {
-	if errors.As(rpctypes.Error(err), new(rpctypes.EtcdError)) {
-		return true
-	}
-	var size, limit int
-	for _, format := range []string{"grpc: received message larger than max (%d vs. %d)", "trying to send message larger than max (%d vs. %d)"} {
-		if n, _ := fmt.Sscanf(status.Convert(err).Message(), format, &size, &limit); n == 2 {
-			return size == g.size
-		}
-	}
-	return false
 }
 
 const unfitText = "the request was sent, and its answer did not fit"
@@ -123,9 +113,8 @@ func IsUnfit(err error) bool {
 func untouched(err error) bool {
 	switch rpctypes.ErrorDesc(err) {
 	case rpctypes.ErrorDesc(rpctypes.ErrGRPCInvalidAuthToken), rpctypes.ErrorDesc(rpctypes.ErrGRPCAuthOldRevision),
-		rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty), rpctypes.ErrorDesc(rpctypes.ErrGRPCNotSupportedForLearner),
-		rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests):
+		rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty), rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests):
 		return true
 	}
-	return false
+	return rejectedByServer(err)
 }
