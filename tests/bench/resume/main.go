@@ -1,5 +1,5 @@
-// Command resume shows what it costs to get what was missed: watchers after a member was away, watchers from the past, and the first
-// read of an old revision. Every etcd is a process of the operating system. A plain etcd and a meta cluster take turns.
+// Command resume shows what it costs to get what was missed: watchers after a member was away, watchers from the past, the first
+// read of an old revision, and the events of a large range delete. Every etcd is a process of the operating system. A plain etcd and a meta cluster take turns.
 //
 //	make bench-resume
 //	make bench-resume RESUME='-run outage -side meta -outage 300s -watchers 1'
@@ -106,6 +106,13 @@ func (o *options) benchmarks() []benchmark {
 		all = append(all, benchmark{fmt.Sprintf("past, %d watchers of all", n), func(ctx context.Context, c *rig.Cluster) (*row, error) { return o.past(ctx, c, n, false) }})
 	}
 	all = append(all, benchmark{"first get at an old revision", o.firstGet})
+	for _, n := range []int{100_000, 200_000} {
+		for _, when := range []string{"live", "past"} {
+			all = append(all, benchmark{fmt.Sprintf("range delete of %d keys, %s", n, when), func(ctx context.Context, c *rig.Cluster) (*row, error) {
+				return rangeDelete(ctx, c, n, when == "past")
+			}})
+		}
+	}
 	return slices.DeleteFunc(all, func(b benchmark) bool { return !o.run.MatchString(b.name) })
 }
 
