@@ -87,18 +87,9 @@ func (w *World) anyOf(keys Keys) int {
 func (w *World) waitsForAway(keys Keys) bool {
 	for k := range keys.each {
 		m, s := w.members[w.memberOf(k)], w.slotOf(k)
-		if m.whole != 0 && w.heldByAway(m) || m.lock[s] != 0 && w.isAway(w.members[m.lockPrim[s]]) {
+		if m.whole != 0 && w.isAway(w.members[m.wholePrim]) || m.lock[s] != 0 && w.isAway(w.members[m.lockPrim[s]]) {
 			return true
 		}
 	}
 	return false
-}
-
-// heldByAway tells whether the one who has locked a member as a whole cannot give it back: its transaction can only be ended by a member that is
-// away, or it occupied all members and has gone.
-func (w *World) heldByAway(m *Member) bool {
-	if m.wholePrim == noPrimary {
-		return !w.occupantLives(m.whole)
-	}
-	return w.isAway(w.members[m.wholePrim])
 }

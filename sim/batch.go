@@ -28,7 +28,6 @@ type Guarded struct {
 	exact Keys  // those of its keys whose last change is pinned, so that their versions are known
 	mark  []int // slots whose clocks it sets
 	excl  bool
-	occ   int64 // its member is occupied by the process; 0: it is not
 }
 
 // entry is what a manifest says of an operation, if it lands.
@@ -48,9 +47,8 @@ type Batch struct {
 	ops      []*Guarded
 	W        int64 // the process's
 	gone     []int64
-	together bool  // it lands whole or not at all
-	last     int   // the last change of the outer manifest that it demands; 0: any
-	known    Clock // behind last; zero: it is not
+	together bool // it lands whole or not at all
+	last     int  // the last change of the outer manifest that it demands; 0: any
 }
 
 // BatchReply is the answer to a batch.
@@ -60,7 +58,6 @@ type BatchReply struct {
 	at     int // the revision that it made; 0: it was refused as a whole
 	before int // the one that put the outer manifest before
 	outs   []Outcome
-	clock  Clock // behind it; zero: it does not tell
 }
 
 // batch lands what its guards let land. The guards see the state before all of it.
@@ -71,22 +68,10 @@ func (w *World) batch(m *Member, epoch int64, b *Batch) any {
 	if w.disturbed(m, b) {
 		return refuseAll(epoch, b)
 	}
-	before, land := m.clock, w.landEach
 	if b.together {
-		land = w.landTogether
+		return w.landTogether(m, epoch, b)
 	}
-	rep := land(m, epoch, b)
-	if rep.at == 0 {
-		return rep
-	}
-	if w.putsClock(b) {
-		if m.clock = b.clock(); m.clock.max < before.max {
-			w.fail("clock of M%d goes back from %d to %d", m.id, before.max, m.clock.max)
-		}
-		m.log[rep.at-1].clock = m.clock
-	}
-	rep.clock = w.clockLeft(b, m.clock != before)
-	return rep
+	return w.landEach(m, epoch, b)
 }
 
 // landTogether lands all operations with one manifest, or none: then nothing is written.
@@ -95,7 +80,7 @@ func (w *World) landTogether(m *Member, epoch int64, b *Batch) BatchReply {
 	if slices.ContainsFunc(b.ops, func(o *Guarded) bool { return !w.guardHolds(&before, o) }) {
 		return refuseAll(epoch, b)
 	}
-	rv, mf := m.revision(), Manifest{W: b.W, entries: surrendered(b.gone)}
+	rv, mf := m.revision(), Manifest{epoch: epoch, W: b.W, entries: surrendered(b.gone)}
 	for _, o := range b.ops {
 		rep.outs = append(rep.outs, w.land(m, &before, o, &rv, epoch))
 		mf.entries = append(mf.entries, w.entry(o))
@@ -117,7 +102,7 @@ func refuseAll(epoch int64, b *Batch) (rep BatchReply) {
 // landEach lands each operation by itself, or refuses it: its own record says which.
 func (w *World) landEach(m *Member, epoch int64, b *Batch) BatchReply {
 	rv, before, rep := m.revision(), *m, BatchReply{before: m.noted}
-	outer := Manifest{W: b.W, entries: surrendered(b.gone)}
+	outer := Manifest{epoch: epoch, W: b.W, entries: surrendered(b.gone)}
 	for i, o := range b.ops {
 		e, out := Entry{T: o.T}, Outcome{T: o.T, epoch: epoch, st: refused}
 		ok := w.guardHolds(&before, o)
@@ -129,7 +114,7 @@ func (w *World) landEach(m *Member, epoch int64, b *Batch) BatchReply {
 		}
 		rep.outs = append(rep.outs, out)
 		if w.holds(outerNamesCertain) {
-			w.note(m, &rv, Manifest{name: i + 1, W: b.W, entries: []Entry{e}}, ok || w.holds(refusalsRaiseClock))
+			w.note(m, &rv, Manifest{name: i + 1, epoch: epoch, W: b.W, entries: []Entry{e}}, ok || w.holds(refusalsRaiseClock))
 		} else {
 			outer.entries = append(outer.entries, e)
 		}
@@ -149,7 +134,7 @@ func surrendered(stamps []int64) (es []Entry) {
 
 // guardHolds tells whether a guard lets its operation land.
 func (w *World) guardHolds(m *Member, o *Guarded) bool {
-	if m.F >= o.T && w.holds(fencesRefuse) || m.whole != 0 && w.holds(wholeLocksRefuse) && !w.admits(m, o) {
+	if m.F >= o.T && w.holds(fencesRefuse) || m.whole != 0 && w.holds(wholeLocksRefuse) {
 		return false
 	}
 	if o.excl { // the clock and the locks say it all

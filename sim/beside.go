@@ -47,7 +47,7 @@ func (t *Task) readBeside(op *Op) bool {
 	}
 	brief := !quiet && (p.closedFor(op.reads) >= p.crossed || !w.holds(besideHasParts)) && w.coin(0.5) // no part is missing: the slot is not read
 	r, ok := t.askOf(m, "glance", func() any {
-		locked := m.lock[slot] != 0 || m.whole != 0 && m.whole != p.occ.of(m.id)
+		locked := m.lock[slot] != 0 || m.whole != 0
 		return glance{epoch: m.epoch, F: m.F, clock: m.slots[slot], locked: locked, keys: m.keys}
 	})
 	if !ok {

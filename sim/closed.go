@@ -85,9 +85,6 @@ func (p *Process) noteLocks(s *Stream) {
 			*st = Stand{}
 		case st.by != id:
 			at := max(s.F, s.top)
-			if s.whole.by != 0 && p.w.holds(doubtsStandLonger) { // the lock takes its place, and its transaction's stamp may be older
-				at = 0
-			}
 			if !p.w.holds(whereLocksCame) {
 				at = max(at, p.highest())
 			}

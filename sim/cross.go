@@ -63,7 +63,7 @@ func (t *Task) crossOp(op *Op) {
 		return
 	}
 	ops := []*Op{op}
-	if fellow := t.w.genFellow(t.p, op); fellow != nil && t.p.occ.id == 0 {
+	if fellow := t.w.genFellow(t.p, op); fellow != nil {
 		ops = append(ops, fellow)
 	}
 	for _, sh := range t.w.shares(ops...) {
@@ -74,7 +74,7 @@ func (t *Task) crossOp(op *Op) {
 		ops = t.crossTogether(ops)
 	}
 	for _, op := range ops {
-		for shs := t.w.shares(op); !t.pass(op, shs) && !t.attemptCross(op, shs); {
+		for shs := t.w.shares(op); !t.attemptCross(op, shs); {
 		}
 	}
 }

@@ -12,7 +12,6 @@ type Decision struct {
 	ops       []*Op
 	stamps    []int64 // of ops, ascending
 	pinned    bool    // the primary is not locked
-	occ       int64   // nothing is: the members are occupied
 	pins      []Pin   // but its keys are to be like that
 }
 
@@ -39,6 +38,7 @@ var (
 	decideNeedsLocks     = newRule("awDecide", "a decision demands that the primary's locks are held")
 	decisionsRaiseClock  = newRule("awDecClk", "a decision raises clock")
 	partsRaiseClock      = newRule("xPartClk", "the other parts raise clock, too")
+	partsKeepEpoch       = newRule("xPartEpoch", "")
 	wholePartsRaiseFence = newRule("xWholeFence", "a part on a whole member raises its fence")
 	togetherOrNotAtAll   = newRule("xLowest", "the fence is below the lowest stamp of a decision, or none of it lands")
 	slotsGetTheHighest   = newRule("xHighest", "the slots of a decision get its highest stamp as their clock")
@@ -67,7 +67,7 @@ func (w *World) decide(m *Member, epoch int64, d *Decision) any {
 
 func (w *World) refuseDecision(m *Member, d *Decision, held bool) any {
 	rv := m.revision()
-	w.note(m, &rv, Manifest{W: d.W, entries: surrendered(d.stamps)}, w.holds(refusalsRaiseClock))
+	w.note(m, &rv, Manifest{epoch: d.epoch, W: d.W, entries: surrendered(d.stamps)}, w.holds(refusalsRaiseClock))
 	m.commit(rv)
 	if held {
 		return LockReply{st: refused}
@@ -82,7 +82,7 @@ var (
 
 // pinsHold tells whether a primary that is not locked is as it was read.
 func (w *World) pinsHold(m *Member, d *Decision) bool {
-	return (m.whole == d.occ && !m.closing || d.occ != 0 && !w.holds(decidedByOccupant)) &&
+	return m.whole == 0 &&
 		!slices.ContainsFunc(d.shares[0].slots, func(s int) bool { return m.slots[s] >= d.lowest() || m.lock[s] != 0 }) &&
 		!slices.ContainsFunc(d.pins, func(p Pin) bool { return m.keys[p.key].nmod != p.n })
 }
@@ -90,9 +90,6 @@ func (w *World) pinsHold(m *Member, d *Decision) bool {
 // giveUp notes that a transaction never will be decided, unless it was and has a record of its own.
 func (w *World) giveUp(m *Member, id int64) any {
 	d := m.decisions[id]
-	if d != nil && d.occ != 0 { // its record may have the name of one that was decided with it
-		d = nil
-	}
 	if d == nil && !m.givenUp[id] {
 		m.givenUp[id] = true
 		m.commit(m.recorded())
@@ -102,7 +99,7 @@ func (w *World) giveUp(m *Member, id int64) any {
 
 // apply lands another part, once.
 func (w *World) apply(m *Member, d *Decision, i int) any {
-	if m.holdsLocks(d.id, d.shares[i]) || d.occ != 0 && w.lacks(m, d, d.shares[i]) {
+	if m.holdsLocks(d.id, d.shares[i]) {
 		w.landPart(m, d, i)
 	}
 	return LockReply{}
@@ -142,7 +139,11 @@ func (w *World) landPart(m *Member, d *Decision, i int) {
 	for _, T := range d.stamps {
 		es = append(es, Entry{T: T, landed: true, part: &Part{T, i, d.members()}, touches: w.touchesOf(of(d.parts[i], T))})
 	}
-	w.note(m, &rv, Manifest{W: d.W, entries: es}, first && w.holds(decisionsRaiseClock) || !first && w.holds(partsRaiseClock))
+	epoch := d.epoch
+	if !w.holds(partsKeepEpoch) {
+		epoch = m.epoch
+	}
+	w.note(m, &rv, Manifest{epoch: epoch, W: d.W, entries: es}, first && w.holds(decisionsRaiseClock) || !first && w.holds(partsRaiseClock))
 	for j, T := range d.stamps {
 		w.landedAt(d.ops[j], T, of(rv.evs, T), first)
 	}

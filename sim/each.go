@@ -16,12 +16,9 @@ type caught struct {
 // takeAway runs seeds without a rule until a promise is broken. The clock is in one process's hands if the rule is about that, and members are occupied
 // if it is about that.
 func takeAway(r *Rule, s Settings, from, n int64) caught {
-	s.hold, s.occupy = 0, 0
-	switch r.flag[0] {
-	case 'h', 'b':
+	s.hold = 0
+	if r.flag[0] == 'h' || r.flag[0] == 'b' {
 		s.hold = 100
-	case 'o':
-		s.occupy = 100
 	}
 	s.Without[r.n/64] |= 1 << (r.n % 64)
 	for seed := from; seed < from+n; seed++ {

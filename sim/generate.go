@@ -124,7 +124,7 @@ func (w *World) genCross(p *Process, op *Op, ks []int) {
 	if r.Intn(2) == 0 && len(op.cmps) > 0 {
 		op.els = append(op.els, w.genAction(ks[2]))
 	}
-	if r.Intn(5) == 0 && (w.occupies == 0 || w.coin(0.2)) { // a range, which takes whole members
+	if r.Intn(5) == 0 { // a range, which takes whole members
 		op.then = []Action{w.genDelete(ks[:2+r.Intn(len(ks)-1)])}
 	}
 }

@@ -93,7 +93,7 @@ func (t *Task) fly(member int, batch []*Queued) {
 	var sole Sole
 	if !batch[0].op.excl && !t.p.careful[member] {
 		b.together, sole = w.coin(0.5), t.p.relies(member)
-		b.last, b.known = sole.last, sole.clock
+		b.last = sole.last
 	}
 	var sent []*Queued
 	for i, q := range batch {
@@ -108,9 +108,6 @@ func (t *Task) fly(member int, batch []*Queued) {
 	}
 	if len(b.ops) == 0 {
 		return
-	}
-	for _, o := range b.ops {
-		o.occ = t.p.occ.of(member)
 	}
 	r, ok := t.askOf(w.members[member], w.describe(t.p, member, b.ops), func() any { return w.batch(w.members[member], epoch, b) })
 	if !ok {
@@ -129,9 +126,8 @@ func (t *Task) fly(member int, batch []*Queued) {
 		return
 	}
 	t.noteLandings(b, rep, epoch)
-	t.p.last[member] = max(t.p.last[member], rep.at)
 	t.p.soles[member].counts(w, b, rep)
-	t.p.notePasses(member, b, rep)
+	t.p.notePasses(b, rep)
 	t.p.careful[member] = rep.at == 0
 	for i, q := range sent {
 		q.out = rep.outs[i]

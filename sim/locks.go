@@ -157,7 +157,7 @@ func (w *World) abort(m *Member, id int64, whole bool, slots []int, epoch, stamp
 		for _, s := range slots {
 			m.lock[s], m.slots[s] = 0, stamp
 		}
-		w.note(m, &rv, Manifest{W: W, entries: []Entry{{T: stamp}}}, w.holds(abortsRaiseClock))
+		w.note(m, &rv, Manifest{epoch: epoch, W: W, entries: []Entry{{T: stamp}}}, w.holds(abortsRaiseClock))
 	}
 	m.commit(rv)
 	return LockReply{}

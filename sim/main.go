@@ -16,7 +16,6 @@ import (
 type tally struct {
 	seeds, steps, ops, landed, cross, watched, rebuilds, bad, live int
 	taken, given, ended                                            int // the clock
-	occupied, evicted, free                                        int // see Occupation
 	beside                                                         int // reads; see readBeside
 }
 
@@ -28,7 +27,6 @@ func (a *tally) add(w *World) {
 	a.watched += w.watched
 	a.rebuilds += w.rebuilds
 	a.taken, a.given, a.ended = a.taken+w.taken, a.given+w.given, a.ended+w.ended
-	a.occupied, a.evicted, a.free = a.occupied+w.occupied, a.evicted+w.evicted, a.free+w.free
 	a.beside += w.beside
 	for _, o := range w.landed {
 		if o.cross {
@@ -52,7 +50,7 @@ func main() {
 	flag.IntVar(&s.maxLoss, "maxloss", math.MaxInt32, "how often the coordinator is lost in a run at most")
 	flag.IntVar(&s.size, "size", 1, "factor on the length of a run")
 	flag.IntVar(&s.hold, "hold", 50, "percent of the runs in which processes take the clock into their hands")
-	flag.IntVar(&s.occupy, "occupy", 30, "percent of the runs in which processes occupy the members; with -x")
+	flag.Int("occupy", 0, "ignored")
 	flag.BoolVar(&s.trace, "v", false, "print every step")
 	flag.Parse()
 	if *list {
@@ -89,6 +87,6 @@ func main() {
 			fmt.Printf("seed %d step %d: %s\n", i, w.step, w.viol)
 		}
 	}
-	fmt.Printf("flags=%q x=%d seeds=%d steps=%d ops=%d landed=%d cross=%d watched=%d rebuilds=%d taken=%d given=%d ended=%d occupied=%d evicted=%d free=%d beside=%d BAD=%d live=%d in %v\n", *fl, s.cross,
-		all.seeds, all.steps, all.ops, all.landed, all.cross, all.watched, all.rebuilds, all.taken, all.given, all.ended, all.occupied, all.evicted, all.free, all.beside, all.bad, all.live, time.Since(begin).Round(time.Millisecond))
+	fmt.Printf("flags=%q x=%d seeds=%d steps=%d ops=%d landed=%d cross=%d watched=%d rebuilds=%d taken=%d given=%d ended=%d beside=%d BAD=%d live=%d in %v\n", *fl, s.cross,
+		all.seeds, all.steps, all.ops, all.landed, all.cross, all.watched, all.rebuilds, all.taken, all.given, all.ended, all.beside, all.bad, all.live, time.Since(begin).Round(time.Millisecond))
 }

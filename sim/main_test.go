@@ -53,30 +53,12 @@ func TestProtocolHoldsWithTheClockInHand(t *testing.T) {
 	}
 }
 
-// TestProtocolHoldsWithOccupiedMembers has processes lock all members for their transactions to come.
-func TestProtocolHoldsWithOccupiedMembers(t *testing.T) {
-	s := settings()
-	s.occupy = 100
-	free, evicted := 0, 0
-	for seed := int64(1); seed <= 300; seed++ {
-		w := run(seed, s)
-		if w.viol != "" {
-			t.Fatalf("seed %d: %s", seed, w.viol)
-		}
-		free, evicted = free+w.free, evicted+w.evicted
-	}
-	if free < 100 || evicted < 20 {
-		t.Fatalf("%d transactions without locks, %d occupations ended by others: these runs show less than they should", free, evicted)
-	}
-}
-
 // TestRulesAreNeeded takes rules away, one at a time, which not too many seeds show to be wrong.
 func TestRulesAreNeeded(t *testing.T) {
 	for rule, how := range map[string]string{
 		"sCount":     "",
 		"sLock":      "",
 		"sSlot":      "",
-		"sRises":     "goes back",
 		"noFence":    "",
 		"xStale":     "",
 		"xFirstPart": "W=",
@@ -101,20 +83,17 @@ func TestRulesAreNeeded(t *testing.T) {
 		"bFree":  "replay",
 		"bParts": "replay",
 
-		// Members that one process occupies.
-		"oOthers": "",
-		"oSole":   "",
-		"oOnce":   "",
-		"oBusy":   "replay",
-		"oExact":  "replay",
-		"oDecide": "",
-
 		// Manifests.
 		"mOuter":     "",
 		"mOneName":   "",
 		"mLower":     "for a foreign one",
 		"mSweep":     "for a foreign one",
-		"mClockDown": "replay",
+		"mClockDown": "clock record",
+		"xPartEpoch": "clock record",
+		"xPartClk":   "clock record",
+		"xAbortClk":  "clock record",
+		"awDecClk":   "clock record",
+		"awClkRef":   "clock record",
 		"mCarryW":    "replay",
 		"mNames":     "",
 		"mSkip":      "goes on behind the foreign revision",

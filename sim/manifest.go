@@ -1,9 +1,12 @@
 package main
 
+import "cmp"
+
 // Manifest is the record that a request leaves on a member beside what it writes: what became of the stamps that came with it. A
 // request may have several, one for each operation that is decided inside; together they say it all.
 type Manifest struct {
 	name    int   // 0: the outer one
+	epoch   int64 // of stamps
 	W       int64 // the writer's, when it sent the request: nothing at or below it lands in a later revision
 	entries []Entry
 }
@@ -27,11 +30,12 @@ type Touch struct {
 
 // Clock is the record of that name, which is raised by every request and can be compared: the highest stamp that arrived, and the W
 // of who brought it. W may go back.
-type Clock struct{ max, W int64 }
+type Clock struct{ epoch, max, W int64 }
 
 var (
 	manifestsAreAlwaysPut = newRule("mLower", "a manifest is put also where its highest stamp is below clock (A16)")
 	clockOnlyRises        = newRule("mClockDown", "clock is put only when it rises: two flights land in either order (A16)")
+	clockEqualsNamed      = newRule("noClkRec", "")
 	nestedHaveNames       = newRule("mOneName", "the nested operations of a request have records of different names (A1)")
 	writersCarryW         = newRule("mCarryW", "a manifest carries the W of its writer, not what its writer has heard of (A8)")
 	namesAreWhole         = newRule("mNames", "a manifest names all keys that its operation writes (A9)")
@@ -51,7 +55,7 @@ func (w *World) note(m *Member, rv *Revision, mf Manifest, raise bool) {
 		m.noted = m.nextRevision()
 	}
 	if raise && top > 0 {
-		m.raiseClock(top, mf.W, w.holds(clockOnlyRises))
+		m.raiseClock(Clock{mf.epoch, top, mf.W})
 	}
 	if !w.holds(nestedHaveNames) {
 		mf.name = min(mf.name, 1)
@@ -66,9 +70,22 @@ func (w *World) note(m *Member, rv *Revision, mf Manifest, raise bool) {
 }
 
 // raiseClock notes that a stamp arrived: a rebuilt clock begins above it.
-func (m *Member) raiseClock(T, W int64, onlyUp bool) {
-	if c := (Clock{T, W}); !onlyUp || c.max > m.clock.max || c.max == m.clock.max && c.W > m.clock.W {
+func (m *Member) raiseClock(c Clock) {
+	order := cmp.Or(cmp.Compare(c.epoch, m.clock.epoch), cmp.Compare(c.max, m.clock.max), cmp.Compare(c.W, m.clock.W))
+	if order > 0 || !m.w.holds(clockOnlyRises) {
 		m.clock = c
+	}
+}
+
+// checkClock checks.
+func (m *Member) checkClock(rv *Revision) {
+	for _, mf := range rv.manifests {
+		for _, e := range mf.entries {
+			m.named = max(m.named, e.T)
+		}
+	}
+	if m.clock.max != m.named && m.w.holds(clockEqualsNamed) {
+		m.w.fail("clock record of M%d is %d at revision %d, but the highest stamp in its manifests is %d", m.id, m.clock.max, m.nextRevision(), m.named)
 	}
 }
 

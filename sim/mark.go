@@ -54,7 +54,7 @@ func (t *Task) mark(es []Entry, epoch int64) {
 		_, ok := t.askOf(m, "mark", func() any {
 			if m.epoch == epoch || !w.holds(marksNameTheirEpoch) {
 				rv := m.revision()
-				w.note(m, &rv, Manifest{W: W, entries: es}, true)
+				w.note(m, &rv, Manifest{epoch: epoch, W: W, entries: es}, true)
 				m.commit(rv)
 			}
 			return nil

@@ -2,15 +2,16 @@ package main
 
 // Member is an etcd that stores part of the keys: the records of docs/architecture/ordering.md, and its log.
 type Member struct {
+	w         *World
 	id        int
 	epoch, F  int64
 	clock     Clock
+	named     int64          // highest named
 	slots     [maxKeys]int64 // clocks
 	lock      [maxKeys]int64 // who has locked the slot, or 0
 	lockPrim  [maxKeys]int   // the primary of who did
 	whole     int64          // who has locked all of it, or 0
 	wholePrim int
-	closing   bool // nothing is decided any more by who occupies it
 	keys      State
 	decisions map[int64]*Decision // of transactions whose primary it is
 	givenUp   map[int64]bool      // transactions that never will be decided
@@ -56,6 +57,7 @@ func (m *Member) nextRevision() int { return len(m.log) + 1 }
 func (m *Member) commit(rv Revision) {
 	rv.locks, rv.lockBy, rv.wholeBy = m.locks(), m.lock, m.whole
 	rv.clock, rv.keys = m.clock, m.keys
+	m.checkClock(&rv)
 	m.log = append(m.log, rv)
 }
 

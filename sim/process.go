@@ -47,15 +47,12 @@ type Process struct {
 	own     map[arrival]KV // what this process has written
 
 	// The lanes.
-	queue    [][]*Queued  // by member
-	busy     map[int]bool // slots of what is on its way
-	unsure   map[int]int  // and of what may have landed, or may yet
-	soles    []Sole       // by member
-	passes   map[int]Pass // by slot
-	occ      Occupation
-	occupied map[int64]bool // the ids of all that there were
-	last     []int          // by member: its last revision that is known to be of this process
-	careful  []bool         // by member: the last flight was refused as a whole, so the operations of the next land one by one
+	queue   [][]*Queued  // by member
+	busy    map[int]bool // slots of what is on its way
+	unsure  map[int]int  // and of what may have landed, or may yet
+	soles   []Sole       // by member
+	passes  map[int]Pass // by slot
+	careful []bool       // by member: the last flight was refused as a whole, so the operations of the next land one by one
 
 	tasks []*Task
 }
@@ -89,7 +86,7 @@ func (w *World) genBound() int64 {
 func (w *World) newProcess() {
 	p := &Process{
 		w: w, id: len(w.procs), up: true, epoch: 1, asked: map[int64]int{}, marks: map[int64]*Seen{}, places: map[int64][]Place{}, evs: map[int64][]Event{},
-		parts: map[int64]*Parting{}, arrived: map[arrival]bool{}, gone: map[place][]int64{}, own: map[arrival]KV{}, queue: make([][]*Queued, len(w.members)), soles: make([]Sole, len(w.members)), passes: map[int]Pass{}, careful: make([]bool, len(w.members)), busy: map[int]bool{}, unsure: map[int]int{}, last: make([]int, len(w.members)), occupied: map[int64]bool{},
+		parts: map[int64]*Parting{}, arrived: map[arrival]bool{}, gone: map[place][]int64{}, own: map[arrival]KV{}, queue: make([][]*Queued, len(w.members)), soles: make([]Sole, len(w.members)), passes: map[int]Pass{}, careful: make([]bool, len(w.members)), busy: map[int]bool{}, unsure: map[int]int{},
 		style: w.genStyle(), hull: w.coin(0.2), bound: w.genBound(),
 	}
 	for _, m := range w.members {
@@ -101,10 +98,6 @@ func (w *World) newProcess() {
 		w.spawn(p, false, func(t *Task) { t.resolver() })
 	}
 	w.spawn(p, false, func(t *Task) { t.prober() })
-	if w.occupies > 0 {
-		w.spawn(p, false, func(t *Task) { t.occupier() })
-		w.spawn(p, false, func(t *Task) { t.returnLate() })
-	}
 	if w.takes > 0 {
 		w.spawn(p, false, func(t *Task) { t.holder() })
 	}

@@ -1,12 +1,9 @@
 package main
 
-import "slices"
-
 var (
 	looksAtCurrentLocks = newRule("xStaleView", "a resolver looks at the locks where its stream has come as far as the member was when it began")
 	resolverLooks       = newRule("xNoDecLook", "a resolver looks for the decision")
 	abortsAreFresh      = newRule("xStale", "an abort has a fresh stamp")
-	notesFirst          = newRule("oWith", "who gives up a transaction looks for its decision in the records of others when the note is there, not before")
 	decisionGoesLast    = newRule("xDelEarly", "a decision is removed after all parts have landed")
 )
 
@@ -81,29 +78,14 @@ func (t *Task) resolve(id int64, prim int) {
 	if w.step < w.alone[id] {
 		return
 	}
-	if prim == noPrimary {
-		if id != t.p.occ.id {
-			t.evict(id)
-		}
+	pm := w.members[prim]
+	r, ok := t.askOf(pm, "giveup", func() any { return w.giveUp(pm, id) })
+	if !ok {
 		return
 	}
-	pm := w.members[prim]
-	asks := []func() any{func() any { return w.giveUp(pm, id) }, func() any { return pm.decisions[id] }}
-	if !w.holds(notesFirst) {
-		slices.Reverse(asks)
-	}
-	for i, ask := range asks {
-		if i > 0 && w.coin(0.3) { // later
-			t.idle()
-		}
-		r, ok := t.askOf(pm, "giveup", ask)
-		if !ok {
-			return
-		}
-		if d := r.(*Decision); d != nil && w.holds(resolverLooks) {
-			t.rollForward(d, prim)
-			return
-		}
+	if d := r.(*Decision); d != nil && w.holds(resolverLooks) {
+		t.rollForward(d, prim)
+		return
 	}
 	t.takeAll(id)
 }

@@ -27,7 +27,7 @@ func newWorld(seed int64, s Settings) *World {
 	r := rand.New(rand.NewSource(seed))
 	w := &World{Settings: s, rng: r, byStamp: map[int64]*Op{}, alone: map[int64]int{}}
 	for i := range 2 + r.Intn(2) {
-		w.members = append(w.members, &Member{id: i, epoch: 1, decisions: map[int64]*Decision{}, givenUp: map[int64]bool{}})
+		w.members = append(w.members, &Member{w: w, id: i, epoch: 1, decisions: map[int64]*Decision{}, givenUp: map[int64]bool{}})
 	}
 	w.keys = len(w.members) * 2 * (1 + r.Intn(2))
 	w.clients = 3 + 5*r.Intn(2)*r.Intn(2)
@@ -45,9 +45,6 @@ func newWorld(seed int64, s Settings) *World {
 	w.outages = pick(0, 0, 0.0005, 0.002)
 	w.foreign = max(0, r.Intn(6)-4)
 	w.relies = []float64{0, 0.5, 1}[seed%3]
-	if s.cross > 0 && r.Intn(100) < s.occupy {
-		w.occupies, w.size, w.cross = pick(0.1, 0.5), 4*w.size, 80
-	}
 	if w.watchful = r.Intn(3) == 0; w.watchful { // watchers, and what goes wrong with them
 		w.breaks, w.compactions, w.foreign, w.clients = pick(0.01, 0.05), pick(0, 0.02, 0.05), 0, 8
 	}
@@ -60,11 +57,7 @@ func newWorld(seed int64, s Settings) *World {
 			w.reads, w.single, w.takes, w.size = 0.4, true, 0.5, 4*w.size
 		}
 	}
-	others := 1 + r.Intn(3)
-	if w.occupies > 0 {
-		others = r.Intn(2)
-	}
-	for range 1 + others {
+	for range 2 + r.Intn(3) {
 		w.newProcess()
 	}
 	return w
@@ -72,7 +65,7 @@ func newWorld(seed int64, s Settings) *World {
 
 // finish ends the faults. Every client must come to an end then, and every lock must go.
 func (w *World) finish() {
-	w.fair, w.grace, w.takes, w.occupies = true, max(w.grace, 0.1), min(w.takes, 0.005), 0
+	w.fair, w.grace, w.takes = true, max(w.grace, 0.1), min(w.takes, 0.005)
 	w.log("FAIR")
 	if w.coin(0.5) {
 		w.goOnWithout()

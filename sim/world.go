@@ -13,7 +13,6 @@ type Settings struct {
 	maxLoss int     // how often it is lost at most
 	size    int     // factor on the length of a run
 	hold    int     // percent of the runs in which processes take the clock into their hands
-	occupy  int     // percent of the runs in which they occupy the members
 	trace   bool    // print every step
 }
 
@@ -22,7 +21,6 @@ type Rates struct {
 	timeout, drop, grace, crash, loss, slow, breaks, compactions, outages float64
 	takes, patience, copies, sleeps, reads                                float64 // of the clock in one process's hands
 	relies                                                                float64 // see Sole
-	occupies                                                              float64 // see Occupation
 }
 
 // World is one run: members and coordinator, which are atomic stores, processes, and the messages between them. A single
@@ -63,8 +61,7 @@ type World struct {
 
 	taken, given, ended int // how often the clock changed hands
 
-	occupied, evicted, free int // see Occupation
-	beside                  int // reads; see readBeside
+	beside int // reads; see readBeside
 }
 
 // fail notes that a promise was broken. Only the first counts.

@@ -32,9 +32,6 @@ func (t *Task) writeOp(op *Op) {
 // attempt is one try. True: the operation was answered.
 func (x *write) attempt() bool {
 	t, op := x.t, x.op
-	if op.excl {
-		t.leave([]Share{{member: x.member}})
-	}
 	if !x.learn() {
 		return false
 	}
