@@ -3,126 +3,131 @@ package main
 import "slices"
 
 var (
-	epochGuardsBatches  = newRule("noEpoch", "a batch names the epoch of its stamps, and lands in no other")
-	fencesRefuse        = newRule("noFence", "no stamp at or below the fence lands")
-	wholeLocksRefuse    = newRule("xWholeLock", "no batch lands on a member that is locked as a whole")
-	exclusiveNeedsFree  = newRule("awExclLock", "an exclusive operation lands only where no slot is locked")
-	fencedReadsAreAbove = newRule("awFb", "a fenced read has a stamp above that of the key")
-	refusalsRaiseClock  = newRule("awClkRef", "a stamp that is refused raises clock, too")
-	outerNamesCertain   = newRule("mOuter", "an outer manifest names only stamps whose outcome is certain; what is decided inside has its own record (A1)")
+	epochGuardsBatches   = newRule("noEpoch", "a batch commits only in the epoch of its stamps")
+	fencesReject         = newRule("noFence", "a member rejects stamps at or below its fence")
+	memberLocksReject    = newRule("xWholeLock", "a member that is locked as a whole rejects batches")
+	exclusiveNeedsFree   = newRule("awExclLock", "an exclusive operation commits only if no slot is locked")
+	fencedReadsAreAbove  = newRule("awFb", "a fenced read needs a stamp above the key's")
+	rejectionsRaiseClock = newRule("awClkRef", "a rejected stamp also raises the clock record")
+	outerNamesCertain    = newRule("mOuter", "the outer manifest names only stamps with a certain outcome; a nested operation has its own manifest")
 )
 
-// Pin is the state of a key that an operation counts on.
+// Pin is the state that a key must have for an operation to commit.
 type Pin struct {
 	key, n int
-	create bool // n is the revision of its creation, and the stamp decides
+	// create makes the guard compare n with the key's create revision instead
+	// of its mod revision. The key's stamp must then be below the operation's.
+	create bool
 }
 
-// Guarded is an operation with its stamp and its guard, as a batch carries it.
+// Guarded is an operation in a batch, with its stamp and its guard.
 type Guarded struct {
 	op    *Op
 	T     int64
 	slots []int
 	pins  []Pin
 	evs   []Event
-	exact Keys  // those of its keys whose last change is pinned, so that their versions are known
-	mark  []int // slots whose clocks it sets
+	exact Keys  // keys whose versions the guard makes certain
+	mark  []int // slots whose clocks the operation sets
 	excl  bool
 }
 
-// entry is what a manifest says of an operation, if it lands.
+// entry returns the manifest entry of an operation that commits.
 func (w *World) entry(o *Guarded) Entry {
-	e := Entry{T: o.T, landed: true}
+	e := Entry{T: o.T, committed: true}
 	switch {
-	case o.excl: // evaluated where it lands: it may write any of its keys
-		e.touches = []Touch{{among: keysOf(o.op.keys()...)}}
+	case o.excl: // the member evaluates it, so it may write any of its keys
+		e.touches = []Touch{{keys: keysOf(o.op.keys()...)}}
 	case o.op.read == noRead:
 		e.touches = w.touchesOf(o.evs)
 	}
 	return e
 }
 
-// Batch is a member transaction.
+// Batch is one member transaction of a write queue.
 type Batch struct {
-	ops      []*Guarded
-	W        int64 // the process's
-	gone     []int64
-	together bool // it lands whole or not at all
-	last     int  // the last change of the outer manifest that it demands; 0: any
+	ops         []*Guarded
+	W           int64 // the sender's closed revision
+	surrendered []int64
+	atomic      bool // all operations commit, or none
+	last        int  // required Member.lastManifest; 0: any
 }
 
-// BatchReply is the answer to a batch.
-type BatchReply struct {
-	wrong  bool // epoch
+// BatchResponse is a member's response to a batch.
+type BatchResponse struct {
+	wrong  bool // the member is in another epoch
 	epoch  int64
-	at     int // the revision that it made; 0: it was refused as a whole
-	before int // the one that put the outer manifest before
+	at     int // the new member revision; 0: rejected as a whole
+	before int // Member.lastManifest before the batch
 	outs   []Outcome
 }
 
-// batch lands what its guards let land. The guards see the state before all of it.
+// batch executes a batch on a member. All guards see the state before the
+// batch.
 func (w *World) batch(m *Member, epoch int64, b *Batch) any {
-	if m.epoch != epoch && w.holds(epochGuardsBatches) {
-		return BatchReply{wrong: true, epoch: m.epoch}
+	if m.epoch != epoch && w.enabled(epochGuardsBatches) {
+		return BatchResponse{wrong: true, epoch: m.epoch}
 	}
-	if w.disturbed(m, b) {
-		return refuseAll(epoch, b)
+	if w.otherWriterSince(m, b) {
+		return rejectAll(epoch, b)
 	}
-	if b.together {
-		return w.landTogether(m, epoch, b)
+	if b.atomic {
+		return w.applyAtomically(m, epoch, b)
 	}
-	return w.landEach(m, epoch, b)
+	return w.applyEach(m, epoch, b)
 }
 
-// landTogether lands all operations with one manifest, or none: then nothing is written.
-func (w *World) landTogether(m *Member, epoch int64, b *Batch) BatchReply {
-	before, rep := *m, BatchReply{before: m.noted}
+// applyAtomically commits all operations with one manifest. If any guard fails,
+// it writes nothing.
+func (w *World) applyAtomically(m *Member, epoch int64, b *Batch) BatchResponse {
+	before, resp := *m, BatchResponse{before: m.lastManifest}
 	if slices.ContainsFunc(b.ops, func(o *Guarded) bool { return !w.guardHolds(&before, o) }) {
-		return refuseAll(epoch, b)
+		return rejectAll(epoch, b)
 	}
-	rv, mf := m.revision(), Manifest{epoch: epoch, W: b.W, entries: surrendered(b.gone)}
+	rv, mf := m.revision(), Manifest{epoch: epoch, W: b.W, entries: surrendered(b.surrendered)}
 	for _, o := range b.ops {
-		rep.outs = append(rep.outs, w.land(m, &before, o, &rv, epoch))
+		resp.outs = append(resp.outs, w.applyOp(m, &before, o, &rv, epoch))
 		mf.entries = append(mf.entries, w.entry(o))
 	}
-	w.note(m, &rv, mf, true)
+	w.putManifest(m, &rv, mf, true)
 	m.commit(rv)
-	rep.at = len(m.log)
-	return rep
+	resp.at = len(m.log)
+	return resp
 }
 
-// refuseAll refuses a batch without a trace.
-func refuseAll(epoch int64, b *Batch) (rep BatchReply) {
+// rejectAll returns the response to a batch that wrote nothing.
+func rejectAll(epoch int64, b *Batch) (resp BatchResponse) {
 	for _, o := range b.ops {
-		rep.outs = append(rep.outs, Outcome{T: o.T, epoch: epoch, st: refused})
+		resp.outs = append(resp.outs, Outcome{T: o.T, epoch: epoch, status: rejected})
 	}
-	return rep
+	return resp
 }
 
-// landEach lands each operation by itself, or refuses it: its own record says which.
-func (w *World) landEach(m *Member, epoch int64, b *Batch) BatchReply {
-	rv, before, rep := m.revision(), *m, BatchReply{before: m.noted}
-	outer := Manifest{epoch: epoch, W: b.W, entries: surrendered(b.gone)}
+// applyEach commits or rejects each operation separately, and records the
+// outcome in a nested manifest.
+func (w *World) applyEach(m *Member, epoch int64, b *Batch) BatchResponse {
+	rv, before, resp := m.revision(), *m, BatchResponse{before: m.lastManifest}
+	outer := Manifest{epoch: epoch, W: b.W, entries: surrendered(b.surrendered)}
 	for i, o := range b.ops {
-		e, out := Entry{T: o.T}, Outcome{T: o.T, epoch: epoch, st: refused}
+		e, out := Entry{T: o.T}, Outcome{T: o.T, epoch: epoch, status: rejected}
 		ok := w.guardHolds(&before, o)
 		if ok {
-			out = w.land(m, &before, o, &rv, epoch)
+			out = w.applyOp(m, &before, o, &rv, epoch)
 		}
-		if ok || !w.holds(outerNamesCertain) {
+		if ok || !w.enabled(outerNamesCertain) {
 			e = w.entry(o)
 		}
-		rep.outs = append(rep.outs, out)
-		if w.holds(outerNamesCertain) {
-			w.note(m, &rv, Manifest{name: i + 1, epoch: epoch, W: b.W, entries: []Entry{e}}, ok || w.holds(refusalsRaiseClock))
+		resp.outs = append(resp.outs, out)
+		if w.enabled(outerNamesCertain) {
+			w.putManifest(m, &rv, Manifest{name: i + 1, epoch: epoch, W: b.W, entries: []Entry{e}}, ok || w.enabled(rejectionsRaiseClock))
 		} else {
 			outer.entries = append(outer.entries, e)
 		}
 	}
-	w.note(m, &rv, outer, true)
+	w.putManifest(m, &rv, outer, true)
 	m.commit(rv)
-	rep.at = len(m.log)
-	return rep
+	resp.at = len(m.log)
+	return resp
 }
 
 func surrendered(stamps []int64) (es []Entry) {
@@ -132,13 +137,13 @@ func surrendered(stamps []int64) (es []Entry) {
 	return es
 }
 
-// guardHolds tells whether a guard lets its operation land.
+// guardHolds reports whether an operation may commit on the member.
 func (w *World) guardHolds(m *Member, o *Guarded) bool {
-	if m.F >= o.T && w.holds(fencesRefuse) || m.whole != 0 && w.holds(wholeLocksRefuse) {
+	if m.F >= o.T && w.enabled(fencesReject) || m.whole != 0 && w.enabled(memberLocksReject) {
 		return false
 	}
-	if o.excl { // the clock and the locks say it all
-		return m.clock.max < o.T && (!m.slotsLocked() || !w.holds(exclusiveNeedsFree))
+	if o.excl { // the clock record and the locks replace the key guards
+		return m.clock.max < o.T && (!m.slotsLocked() || !w.enabled(exclusiveNeedsFree))
 	}
 	for _, s := range o.slots {
 		if m.slots[s] >= o.T || m.lock[s] != 0 {
@@ -146,45 +151,45 @@ func (w *World) guardHolds(m *Member, o *Guarded) bool {
 		}
 	}
 	for _, p := range o.pins {
-		if kv := &m.keys[p.key]; !kv.fits(p, o.T) {
+		if kv := &m.keys[p.key]; !kv.matches(p, o.T) {
 			return false
 		}
 	}
-	return o.op.read != fencedRead || m.keys[o.op.rkey].stamp < o.T || !w.holds(fencedReadsAreAbove)
+	return o.op.read != fencedRead || m.keys[o.op.rkey].stamp < o.T || !w.enabled(fencedReadsAreAbove)
 }
 
-// fits tells whether a key is as it was pinned.
-func (kv *KV) fits(p Pin, T int64) bool {
+// matches reports whether the key has its pinned state, for a write at stamp T.
+func (kv *KV) matches(p Pin, T int64) bool {
 	if p.create {
-		return kv.ncreate == p.n && kv.stamp < T
+		return kv.nativeCreate == p.n && kv.stamp < T
 	}
-	return kv.nmod == p.n
+	return kv.nativeMod == p.n
 }
 
-// land lands an operation in a revision.
-func (w *World) land(m, before *Member, o *Guarded, rv *Revision, epoch int64) Outcome {
+// applyOp adds an operation's effects to a revision.
+func (w *World) applyOp(m, before *Member, o *Guarded, rv *Revision, epoch int64) Outcome {
 	out := Outcome{T: o.T, epoch: epoch}
 	if o.op.read == fencedRead {
-		out.ans = w.landFencedRead(m, before, o)
+		out.result = w.applyFencedRead(m, before, o)
 		rv.record = true
 		return out
 	}
-	out.ans = w.landWrite(m, before, o, rv)
+	out.result = w.applyWrite(m, before, o, rv)
 	return out
 }
 
-func (w *World) landFencedRead(m, before *Member, o *Guarded) []int64 {
+func (w *World) applyFencedRead(m, before *Member, o *Guarded) []int64 {
 	m.setClocks(o.mark, o.T)
 	for _, p := range w.procs {
 		if p.ready && o.T <= p.W {
-			w.fail("fenced read stamp %d lands, p%d closed W=%d", o.T, p.id, p.W)
+			w.fail("fenced read stamp %d commits, but p%d closed W=%d", o.T, p.id, p.W)
 		}
 	}
 	return before.keys[o.op.rkey].encode()
 }
 
-func (w *World) landWrite(m, before *Member, o *Guarded, rv *Revision) []int64 {
-	evs, ans := o.op.try(before.keys, o.T)
+func (w *World) applyWrite(m, before *Member, o *Guarded, rv *Revision) []int64 {
+	evs, result := o.op.try(before.keys, o.T)
 	if o.excl {
 		m.F = o.T
 		rv.F, rv.fence, rv.record = o.T, true, true
@@ -201,8 +206,8 @@ func (w *World) landWrite(m, before *Member, o *Guarded, rv *Revision) []int64 {
 	m.setClocks(o.mark, o.T)
 	rv.record = rv.record || len(o.mark) > 0
 	rv.evs = append(rv.evs, done...)
-	w.landedAt(o.op, o.T, done, true)
-	return ans
+	w.recordCommit(o.op, o.T, done, true)
+	return result
 }
 
 func (m *Member) setClocks(slots []int, T int64) {

@@ -1,71 +1,74 @@
 package main
 
-// Known is what a process knows of a key: as of the member's revision at. A manifest has no values, so it may be less than all.
-type Known struct {
-	kv   KV
-	at   int
-	some bool // whether it is there, its stamp and its last revision
-	life bool // also create, ncreate and ver
-	val  bool // also val
-	own  bool // this process has put it last
+// CachedKey is what a process knows of a key as of member revision at.
+// Manifests carry no values, so some fields of kv may be unknown.
+type CachedKey struct {
+	kv        KV
+	at        int
+	known     bool // existence, stamp and nativeMod are valid
+	hasCreate bool // create, nativeCreate and ver are valid too
+	val       bool // val is valid too
+	own       bool // this process wrote the key last
 }
 
 var (
-	entriesGiveAll    = newRule("mLearnRev", "the cache learns a key's whole state from an entry, or does not know the rest (A2)")
-	unnamedIsForgot   = newRule("mForget", "the cache forgets what an entry may have written without naming it (A2)")
-	oldEntriesPass    = newRule("mOldEntry", "an entry below the revision that a key was read at changes nothing (A2)")
-	oldAnswersTeach   = newRule("mOldAnswer", "an answer teaches nothing of a key that a later revision has touched (A2)")
-	ownPutsNeedOldAll = newRule("mOwn", "an own landing teaches a key's version only if its state before was known and pinned (A2)")
+	entriesUpdateAllFields = newRule("mLearnRev", "a manifest entry updates each cached field of a key, or marks it as unknown")
+	rangesInvalidate       = newRule("mForget", "the cache forgets keys that an entry may have written without naming them")
+	staleEntriesIgnored    = newRule("mOldEntry", "the cache ignores an entry older than the revision at which it read the key")
+	staleResponsesIgnored  = newRule("mOldAnswer", "the cache ignores a response for a key that a later revision has touched")
+	ownVersionNeedsPin     = newRule("mOwn", "a process caches the version of its own write only if the previous state was known and pinned")
 )
 
-// learnEntry takes in what an entry of a member says of its keys. A range may name others, too.
+// learnEntry updates the cache from a member's manifest entry. It skips the
+// keys of other members, which a range may include.
 func (p *Process) learnEntry(m *Member, rev int, e Entry) {
 	for _, t := range e.touches {
-		for k := range p.w.on(m.id, t.among).each {
+		for k := range p.w.keysOn(m.id, t.keys).each {
 			p.touched[k] = max(p.touched[k], rev)
-			if c := &p.cache[k]; !c.some || c.at < rev || !p.w.holds(oldEntriesPass) {
+			if c := &p.cache[k]; !c.known || c.at < rev || !p.w.enabled(staleEntriesIgnored) {
 				c.learn(p.w, rev, e.T, t)
 			}
 		}
 	}
 }
 
-// learn takes in what an entry says of a key.
-func (c *Known) learn(w *World, rev int, T int64, t Touch) {
+// learn updates a key from what the entry of stamp T says about it.
+func (c *CachedKey) learn(w *World, rev int, T int64, t Touch) {
 	switch {
 	case !t.named:
-		if w.holds(unnamedIsForgot) {
-			*c = Known{}
+		if w.enabled(rangesInvalidate) {
+			*c = CachedKey{}
 		}
 	case t.del:
-		*c = Known{at: rev, some: true, life: true, val: true}
+		*c = CachedKey{at: rev, known: true, hasCreate: true, val: true}
 	case t.created:
-		*c = Known{at: rev, some: true, life: true, kv: KV{ver: 1, stamp: T, create: T, nmod: rev, ncreate: rev}}
+		*c = CachedKey{at: rev, known: true, hasCreate: true, kv: KV{ver: 1, stamp: T, create: T, nativeMod: rev, nativeCreate: rev}}
 	default:
-		known := c.some && c.life && c.kv.ver > 0
-		*c = Known{at: rev, some: true, life: known, val: c.val && !w.holds(entriesGiveAll), kv: c.kv}
-		c.kv.stamp, c.kv.nmod = T, rev
+		existed := c.known && c.hasCreate && c.kv.ver > 0
+		*c = CachedKey{at: rev, known: true, hasCreate: existed, val: c.val && !w.enabled(entriesUpdateAllFields), kv: c.kv}
+		c.kv.stamp, c.kv.nativeMod = T, rev
 		c.kv.ver = max(c.kv.ver, 1)
-		if known && w.holds(entriesGiveAll) {
+		if existed && w.enabled(entriesUpdateAllFields) {
 			c.kv.ver++
 		}
 	}
 }
 
-// learnRead takes in the keys of a member as they were read at a revision.
+// learnRead caches a member's keys as they were read at a revision.
 func (p *Process) learnRead(member int, st State, at int) {
-	for k := range p.w.on(member, p.w.allKeys()).each {
+	for k := range p.w.keysOn(member, p.w.allKeys()).each {
 		p.learnKey(k, st[k], at)
 	}
 }
 
 func (p *Process) learnKey(k int, kv KV, at int) {
-	if c := &p.cache[k]; at >= p.touched[k] && (!c.some || at >= c.at) || !p.w.holds(oldAnswersTeach) {
-		*c = Known{kv: kv, at: at, some: true, life: true, val: true}
+	if c := &p.cache[k]; at >= p.touched[k] && (!c.known || at >= c.at) || !p.w.enabled(staleResponsesIgnored) {
+		*c = CachedKey{kv: kv, at: at, known: true, hasCreate: true, val: true}
 	}
 }
 
-// learnOwn takes in what an operation that landed at a revision has written, where the states before were pinned.
+// learnOwn caches what the process's own operation wrote at a revision, for the
+// keys whose previous state was pinned.
 func (p *Process) learnOwn(o *Guarded, at int) {
 	if o.excl || o.op.read != noRead {
 		return
@@ -73,40 +76,43 @@ func (p *Process) learnOwn(o *Guarded, at int) {
 	for _, e := range o.evs {
 		kv := e.kv
 		if !e.del {
-			kv.nmod = at
+			kv.nativeMod = at
 			if kv.ver == 1 {
-				kv.ncreate = at
+				kv.nativeCreate = at
 			}
 		}
 		exact := o.exact.has(e.key)
-		if exact || !p.w.holds(ownTailsAreExact) {
+		if exact || !p.w.enabled(ownTailsAreExact) {
 			p.own[arrival{p.w.memberOf(e.key), at, e.key}] = kv
 		}
-		if exact || !p.w.holds(ownPutsNeedOldAll) {
+		if exact || !p.w.enabled(ownVersionNeedsPin) {
 			p.learnKey(e.key, kv, at)
 			if c := &p.cache[e.key]; c.at == at && !e.del {
 				c.own = true
 			}
-		} else if p.w.holds(blindPutsTeach) {
-			p.cache[e.key].own = false // the library keeps the new state, and never compares its version
+		} else if p.w.enabled(blindPutsInvalidate) {
+			// The library keeps the new state instead, and never compares its
+			// version.
+			p.cache[e.key].own = false
 		}
 	}
 }
 
-// states are what the cache has of the keys of an operation. Not ok: it is not enough to evaluate it.
+// states returns the cached states of an operation's keys, and whether they
+// suffice to evaluate it.
 func (p *Process) states(op *Op) (st State, ok bool) {
 	ok = true
 	for k := range keysOf(op.keys()...).each {
 		c := &p.cache[k]
 		st[k] = c.kv
-		ok = ok && c.some
+		ok = ok && c.known
 	}
 	for _, c := range op.cmps {
 		k := &p.cache[c.key]
-		ok = ok && (c.field == modField || c.field == valueField && k.val || c.field != valueField && k.life)
+		ok = ok && (c.field == modField || c.field == valueField && k.val || c.field != valueField && k.hasCreate)
 	}
 	for _, a := range op.actions() {
-		ok = ok && (!a.put || p.cache[a.key].life)
+		ok = ok && (!a.put || p.cache[a.key].hasCreate)
 	}
 	return st, ok
 }

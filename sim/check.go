@@ -5,18 +5,19 @@ import (
 	"sort"
 )
 
-// check replays everything that landed in the order of stamps, on one store, and compares what everybody was told.
+// check replays all committed operations on one store, in stamp order, and
+// compares the result with what clients and watchers received.
 func (w *World) check() {
-	sort.Slice(w.landed, func(i, j int) bool { return w.landed[i].T < w.landed[j].T })
+	sort.Slice(w.committed, func(i, j int) bool { return w.committed[i].T < w.committed[j].T })
 	h := newHistory()
-	for _, check := range []func(*history){w.checkLanded, w.checkAnswers, func(*history) { w.checkRealTime() }, w.checkReleased} {
-		if w.viol == "" {
+	for _, check := range []func(*history){w.checkCommitted, w.checkResponses, func(*history) { w.checkRealTime() }, w.checkWatchers} {
+		if w.violation == "" {
 			check(h)
 		}
 	}
 }
 
-// history is the replay: the states behind every stamp that landed, and all events.
+// history is the replay: the state after each committed stamp, and all events.
 type history struct {
 	stamps []int64
 	states []State
@@ -30,21 +31,22 @@ func (h *history) at(R int64) *State {
 	return &h.states[i-1]
 }
 
-// checkLanded compares the events that landed, and the answers to their operations.
-func (w *World) checkLanded(h *history) {
+// checkCommitted builds the replay, and checks the events and the response of
+// each committed operation.
+func (w *World) checkCommitted(h *history) {
 	var st State
-	for _, o := range w.landed {
+	for _, o := range w.committed {
 		before := st
-		evs, ans := o.eval(&st, o.T)
-		behind := st
+		evs, result := o.eval(&st, o.T)
+		after := st
 		want, got := byStamp(evs), byStamp(o.evs)
 		if len(want) != len(got) {
-			w.fail("op %d T=%d: landed events %v, replay says %v", o.id, o.T, got, want)
+			w.fail("op %d T=%d: committed events %v, replay says %v", o.id, o.T, got, want)
 			return
 		}
 		for i := range want {
 			if !want[i].same(got[i]) {
-				w.fail("op %d T=%d: landed event %+v, replay says %+v", o.id, o.T, got[i], want[i])
+				w.fail("op %d T=%d: committed event %+v, replay says %+v", o.id, o.T, got[i], want[i])
 				return
 			}
 		}
@@ -54,57 +56,58 @@ func (w *World) checkLanded(h *history) {
 			continue
 		}
 		if o.rev != o.T {
-			w.fail("op %d answered rev %d, landed at %d", o.id, o.rev, o.T)
+			w.fail("op %d returned rev %d, but committed at %d", o.id, o.rev, o.T)
 		}
-		if ans = o.withReads(ans, &before, &behind); !slices.Equal(ans, o.ans) {
-			w.fail("op %d T=%d: answer %v, replay says %v", o.id, o.T, o.ans, ans)
+		if result = o.withReads(result, &before, &after); !slices.Equal(result, o.result) {
+			w.fail("op %d T=%d: result %v, replay says %v", o.id, o.T, o.result, result)
 			return
 		}
 	}
 }
 
-// checkAnswers compares the answers to what did not land.
-func (w *World) checkAnswers(h *history) {
+// checkResponses checks the responses to operations that wrote nothing.
+func (w *World) checkResponses(h *history) {
 	for _, o := range w.ops {
 		if !o.done {
 			continue
 		}
 		switch {
 		case o.read == fencedRead:
-			if want := h.at(o.rev)[o.rkey].encode(); !slices.Equal(want, o.ans) {
-				w.fail("fenced read op %d key %d at T=%d: got %v, replay says %v", o.id, o.rkey, o.rev, o.ans, want)
+			if want := h.at(o.rev)[o.rkey].encode(); !slices.Equal(want, o.result) {
+				w.fail("fenced read op %d key %d at T=%d: got %v, replay says %v", o.id, o.rkey, o.rev, o.result, want)
 				return
 			}
 		case o.read != noRead:
-			if want := h.at(o.rev).encode(nil, o.reads); !slices.Equal(want, o.ans) {
-				w.fail("read op %d kind %d at R=%d: got %v, replay says %v", o.id, o.read, o.rev, o.ans, want)
+			if want := h.at(o.rev).encode(nil, o.reads); !slices.Equal(want, o.result) {
+				w.fail("read op %d kind %d at R=%d: got %v, replay says %v", o.id, o.read, o.rev, o.result, want)
 				return
 			}
-		case o.landed == 0:
+		case o.committed == 0:
 			st := *h.at(o.rev)
-			evs, ans := o.try(st, 1)
-			if ans = o.withReads(ans, &st, &st); len(evs) > 0 || !slices.Equal(ans, o.ans) {
-				w.fail("acknowledged op %d rev %d lost (or wrong no-op answer): ans %v replay %v evs %v", o.id, o.rev, o.ans, ans, evs)
+			evs, result := o.try(st, 1)
+			if result = o.withReads(result, &st, &st); len(evs) > 0 || !slices.Equal(result, o.result) {
+				w.fail("acknowledged op %d rev %d lost (or wrong no-op result): got %v replay %v evs %v", o.id, o.rev, o.result, result, evs)
 				return
 			}
 		}
 	}
 }
 
-// moment is the begin or the end of an operation.
-type moment struct {
+// boundary is the start or the end of an operation.
+type boundary struct {
 	step int
 	end  bool
 	o    *Op
 }
 
-// checkRealTime demands that what begins after an answer has a larger revision; reads may have the same.
+// checkRealTime requires an operation that starts after a response to have a
+// higher revision than that response. A read may have the same revision.
 func (w *World) checkRealTime() {
-	var ms []moment
+	var ms []boundary
 	for _, o := range w.ops {
-		ms = append(ms, moment{o.start, false, o})
+		ms = append(ms, boundary{o.start, false, o})
 		if o.done {
-			ms = append(ms, moment{o.end, true, o})
+			ms = append(ms, boundary{o.end, true, o})
 		}
 	}
 	sort.SliceStable(ms, func(i, j int) bool {
@@ -121,21 +124,22 @@ func (w *World) checkRealTime() {
 		case m.end && o.read != pastRead && o.rev > last:
 			last, who = o.rev, o.id
 		case m.end:
-		case o.landed > 0 && len(o.evs) > 0 && o.T <= last:
+		case o.committed > 0 && len(o.evs) > 0 && o.T <= last:
 			w.fail("real time: op %d T=%d started after op %d ended with rev %d", o.id, o.T, who, last)
-		case o.landed > 0 && o.T <= last:
+		case o.committed > 0 && o.T <= last:
 			w.fail("real time: op %d T=%d (no event) started after op %d ended with rev %d", o.id, o.T, who, last)
-		case o.done && o.current() && o.landed == 0 && o.rev < last:
+		case o.done && o.linearizable() && o.committed == 0 && o.rev < last:
 			w.fail("real time: read op %d rev=%d started after op %d ended with rev %d", o.id, o.rev, who, last)
 		}
 	}
 }
 
-// current operations may not be behind.
-func (op *Op) current() bool { return op.read < serializableRead || op.read == fencedRead }
+// linearizable reports whether the operation must see all earlier responses.
+func (op *Op) linearizable() bool { return op.read < serializableRead || op.read == fencedRead }
 
-// checkReleased demands that every watcher has got the events of its keys, in the order of stamps and operations.
-func (w *World) checkReleased(h *history) {
+// checkWatchers requires each watcher to have received exactly the events of
+// its keys, ordered by stamp and then by operation.
+func (w *World) checkWatchers(h *history) {
 	for _, p := range w.procs {
 		for _, wt := range p.watchers {
 			var want []Event
@@ -160,13 +164,13 @@ func (w *World) checkReleased(h *history) {
 	}
 }
 
-// same tells whether two events say the same. The members' own revisions do not count.
+// same reports whether two events are equal, ignoring member revisions.
 func (e Event) same(o Event) bool {
 	return e.T == o.T && e.key == o.key && e.del == o.del &&
 		e.kv.val == o.kv.val && e.kv.stamp == o.kv.stamp && e.kv.create == o.kv.create && e.kv.ver == o.kv.ver
 }
 
-// byStamp sorts events by stamp and key.
+// byStamp returns a copy of the events, sorted by stamp and key.
 func byStamp(evs []Event) []Event {
 	evs = slices.Clone(evs)
 	sort.SliceStable(evs, func(i, j int) bool {

@@ -1,90 +1,94 @@
 package main
 
-// Coord is the coordinator: the clock of one epoch, or what is there of it while it is rebuilt.
+// Coord is the coordinator. It holds the clock of one epoch, or the records of
+// a rebuild in progress.
 type Coord struct {
-	has          bool // a clock
+	has          bool // the clock exists
 	epoch, clock int64
 	nonce, claim int64
 
-	hand   int64 // names the last change of hands
-	held   bool  // a process counts; the clock stands still here
-	wanted bool  // by somebody else
+	owner  int64 // token of the last change of ownership
+	held   bool  // a process allocates stamps in memory
+	wanted bool  // another process has requested a release
 
-	refused bool // in an answer: nothing was added
+	rejected bool // only in a response: nothing was added
 }
 
-var backwardsIsJudgedBefore = newRule("awBack", "a clock that went backwards is told by what was closed before the add, not after it")
+var regressionCheckedBeforeAdd = newRule("awBack", "a process detects a clock that went back by the closed revision from before the add, not after it")
 
-// add takes k stamps: those behind T. Not ok: there was no answer, or none that was of this process's epoch.
+// add allocates the k stamps after T. With k = 0 it reads the clock. If ok is
+// false, the caller must retry: the response was lost, or the epoch or the
+// owner has changed.
 func (t *Task) add(k int64) (T, epoch int64, ok bool) {
 	w, p := t.w, t.p
-	if p.hold.giving && w.holds(stopsBeforeGives) {
-		t.wait(false, func() bool { return !p.hold.giving })
+	if p.hold.releasing && w.enabled(stopsBeforeRelease) {
+		t.wait(false, func() bool { return !p.hold.releasing })
 	}
 	switch {
-	case p.counts() && k > 0:
-		return p.hold.count(k)
-	case p.counts():
+	case p.holdsClock() && k > 0:
+		return p.hold.allocate(k)
+	case p.holdsClock():
 		return t.readHeld()
-	case p.others && k == 0:
+	case p.otherOwner && k == 0:
 		return t.readMembers()
-	case p.others:
-		if t.want() && w.coin(w.patience) {
-			t.endHold()
+	case p.otherOwner:
+		if t.requestRelease() && w.coin(w.revokes) {
+			t.revokeClock()
 		}
 		return 0, 0, false
-	case k > 0 && w.takes > 0 && w.coin(w.takes) && t.allAnswer():
-		t.take()
+	case k > 0 && w.acquires > 0 && w.coin(w.acquires) && t.allMembersRespond():
+		t.acquireClock()
 		return 0, 0, false
 	}
 	return t.addShared(k)
 }
 
-// addShared adds to the clock on the coordinator, if it is in nobody's hands.
+// addShared adds to the clock on the coordinator, unless a process holds it.
 func (t *Task) addShared(k int64) (T, epoch int64, ok bool) {
 	w, p := t.w, t.p
-	e, hand := p.epoch, p.hand
-	inHand := func(c *Coord) bool { return c.hand == hand && !c.held || !w.holds(handsAreCompared) }
-	r, got := t.askAgain("add", func() any {
-		if c := &w.coord; c.has && c.epoch == e && inHand(c) {
+	e, owner := p.epoch, p.owner
+	sameOwner := func(c *Coord) bool { return c.owner == owner && !c.held || !w.enabled(ownerIsCompared) }
+	r, got := t.callDuplicated("add", func() any {
+		if c := &w.coord; c.has && c.epoch == e && sameOwner(c) {
 			c.clock += k
 			return *c
 		}
 		c := w.coord
-		c.refused = true
+		c.rejected = true
 		return c
 	})
 	if !got {
 		return 0, 0, false
 	}
 	c := r.(Coord)
-	if c.refused {
-		t.see(c)
+	if c.rejected {
+		t.observeOwner(c)
 		return 0, 0, false
 	}
-	if !w.holds(backwardsIsJudgedBefore) && k > 0 && c.clock-k < p.W && e == p.epoch {
+	if !w.enabled(regressionCheckedBeforeAdd) && k > 0 && c.clock-k < p.W && e == p.epoch {
 		w.fail("false alarm: add gave %d <= W=%d (never went backwards)", c.clock-k+1, p.W)
 	}
 	return c.clock - k, e, true
 }
 
-// stamp takes one stamp.
+// stamp allocates one stamp.
 func (t *Task) stamp() (T, epoch int64, ok bool) {
 	T, epoch, ok = t.add(1)
 	return T + 1, epoch, ok
 }
 
-// syncEpoch asks for the epoch, after a store was of another.
+// syncEpoch reads the coordinator's epoch, after a member has reported another.
 func (t *Task) syncEpoch() {
 	w := t.w
 	t.addEpoch = t.p.epoch
-	if r, ok := t.ask("epoch?", func() any { return w.coord }); ok {
-		t.wrongClock(r.(Coord))
+	if r, ok := t.callCoordinator("read epoch", func() any { return w.coord }); ok {
+		t.followEpoch(r.(Coord))
 	}
 }
 
-// wrongClock follows the clock into its epoch, or rebuilds one that is lost: one task of the process, the others wait.
-func (t *Task) wrongClock(c Coord) {
+// followEpoch adopts the clock's epoch. If the clock is lost, one task of the
+// process rebuilds it while the others wait.
+func (t *Task) followEpoch(c Coord) {
 	p := t.p
 	switch {
 	case c.has:

@@ -1,40 +1,44 @@
 package main
 
-// A range of keys needs only its own members: what can still land there has to be closed, and nothing else. So a process knows for
-// each member up to where it is closed, and a range is closed up to the lowest of its members.
+// A revision is closed for a key when no stamp at or below it can still commit
+// on that key. A process tracks this for each member, and a range is closed up
+// to the minimum over its members. So a range never waits for other members.
 
 var (
-	rangesNeedTheirs = newRule("cRange", "a range waits for its own members only")
-	fencedByItself   = newRule("cFence", "a stamp of which nothing was seen is closed on a member that is fenced at or above it, whatever the others are")
-	partsOfEach      = newRule("cPart", "a stamp with parts is closed on a member when its part there was seen, if it has one")
-	lockedStandStill = newRule("cLock", "fences close nothing for keys that are locked by a transaction whose primary is elsewhere: its part lands whatever they are (S11)")
-	whereLocksCame   = newRule("cLockAt", "keys that are locked stand at the highest stamp that their member had seen when the lock came, and not above (S11)")
-	freeStayClosed   = newRule("cWhole", "a lock on the whole member takes nothing back of what is closed for keys that are free")
-	carriedForAll    = newRule("cCarry", "what a manifest says to be closed is so for all keys of its member, locked or not")
+	rangesUseOwnMembers    = newRule("cRange", "a range waits only for its own members")
+	ownFenceCloses         = newRule("cFence", "a member's own fence closes an unseen stamp on that member, regardless of other fences")
+	ownPartCloses          = newRule("cPart", "a stamp with parts closes on a member when that member's part, if any, was seen")
+	lockedKeysFreeze       = newRule("cLock", "a fence does not close keys locked by a transaction with another primary, because fences do not stop parts")
+	freezeAtOwnMember      = newRule("cLockAt", "locked keys freeze at the highest stamp that their own member had seen when they were locked")
+	freeStayClosed         = newRule("cWhole", "a lock on the whole member does not lower the closed revision of keys that were unlocked")
+	closedCoversLockedKeys = newRule("cCarry", "the closed revision in a manifest holds for all keys of the member, locked or not")
 )
 
-// Parting is what was seen of a stamp with parts: the members that have one, as bits, and those whose part has come.
-type Parting struct{ on, seen int }
+// PartSet tracks the parts of a stamp as two bit sets: the members that have a
+// part, and those whose part the process has seen.
+type PartSet struct{ on, seen int }
 
-// Stand is where the keys of a slot stand as long as a transaction of another primary has locked it.
-type Stand struct {
-	by int64 // the transaction, or 0
+// Freeze caps the closed revision of keys that are locked by a transaction
+// whose primary is another member.
+type Freeze struct {
+	by int64 // the transaction; 0: not frozen
 	at int64
 }
 
-// closesOn tells whether a stamp is closed for the free keys of a member. If it has a part that is still to land there, a fence at or
-// above it has shown that the part's keys are locked: they stand.
+// closesOn reports whether a stamp is closed for a member's unlocked keys. A
+// fence suffices even if a part is still to come: the stream has shown that
+// part's locks before the fence, so its keys are frozen.
 func (p *Process) closesOn(s *Stream, T int64) bool {
-	if T <= s.F || !p.w.holds(fencedByItself) && T <= p.streams[0].F {
+	if T <= s.F || !p.w.enabled(ownFenceCloses) && T <= p.streams[0].F {
 		return true
 	}
-	if pt := p.parts[T]; pt != nil && p.w.holds(partsOfEach) {
+	if pt := p.parts[T]; pt != nil && p.w.enabled(ownPartCloses) {
 		return (pt.on&^pt.seen)>>s.m.id&1 == 0
 	}
 	return p.marks[T] != nil
 }
 
-// closedOn is up to where some keys of a member are closed.
+// closedOn returns the closed revision of some keys of one member.
 func (p *Process) closedOn(s *Stream, keys Keys) int64 {
 	if !s.ready {
 		return 0
@@ -43,86 +47,88 @@ func (p *Process) closedOn(s *Stream, keys Keys) int64 {
 	if s.whole.by != 0 {
 		R = min(R, s.whole.at)
 	}
-	for k := range p.w.on(s.m.id, keys).each {
-		if st := s.stands[p.w.slotOf(k)]; st.by != 0 {
+	for k := range p.w.keysOn(s.m.id, keys).each {
+		if st := s.frozen[p.w.slotOf(k)]; st.by != 0 {
 			R = min(R, st.at)
 		}
 	}
 	return max(R, p.W)
 }
 
-// closedFor is up to where keys are closed, whatever members they are on.
+// closedFor returns the closed revision of keys on any members.
 func (p *Process) closedFor(keys Keys) int64 {
-	if !p.w.holds(rangesNeedTheirs) {
+	if !p.w.enabled(rangesUseOwnMembers) {
 		return p.W
 	}
 	R := int64(never)
 	for _, s := range p.streams {
-		if p.w.on(s.m.id, keys) != 0 {
+		if p.w.keysOn(s.m.id, keys) != 0 {
 			R = min(R, p.closedOn(s, keys))
 		}
 	}
 	return R
 }
 
-// noteLocks follows the locks of a member where its stream stands.
+// noteLocks freezes and thaws keys according to the locks at the stream's
+// position.
 func (p *Process) noteLocks(s *Stream) {
 	if s.pos == 0 {
 		return
 	}
 	rv := &s.m.log[s.pos-1]
-	foreign := func(id int64) bool {
+	remotePrimary := func(id int64) bool {
 		for _, l := range rv.locks {
 			if l.id == id {
-				return l.prim != s.m.id && p.w.holds(lockedStandStill)
+				return l.primary != s.m.id && p.w.enabled(lockedKeysFreeze)
 			}
 		}
 		return false
 	}
-	stand := func(st *Stand, id int64, keys Keys) {
+	freeze := func(st *Freeze, id int64, keys Keys) {
 		switch {
-		case !foreign(id):
-			*st = Stand{}
+		case !remotePrimary(id):
+			*st = Freeze{}
 		case st.by != id:
-			at := max(s.F, s.top)
-			if !p.w.holds(whereLocksCame) {
+			at := max(s.F, s.highestStamp)
+			if !p.w.enabled(freezeAtOwnMember) {
 				at = max(at, p.highest())
 			}
-			*st = Stand{id, max(at, p.closedOn(s, keys))}
+			*st = Freeze{id, max(at, p.closedOn(s, keys))}
 		}
 	}
-	for slot := range s.stands {
-		stand(&s.stands[slot], rv.lockBy[slot], p.w.keysIn(slot))
+	for slot := range s.frozen {
+		freeze(&s.frozen[slot], rv.slotOwners[slot], p.w.keysIn(slot))
 	}
 	free := Keys(0)
-	if !p.w.holds(freeStayClosed) {
+	if !p.w.enabled(freeStayClosed) {
 		free = p.w.allKeys()
 	}
-	stand(&s.whole, rv.wholeBy, free)
+	freeze(&s.whole, rv.memberOwner, free)
 }
 
-// begun says that everything up to C is closed: what is locked stands there at least.
-func (s *Stream) begun(C int64) {
+// startFrozenAt raises every freeze to C, which is closed for all keys.
+func (s *Stream) startFrozenAt(C int64) {
 	s.whole.at = max(s.whole.at, C)
-	for i := range s.stands {
-		s.stands[i].at = max(s.stands[i].at, C)
+	for i := range s.frozen {
+		s.frozen[i].at = max(s.frozen[i].at, C)
 	}
 }
 
-// highest is the highest stamp that any member has shown.
-func (p *Process) highest() (top int64) {
+// highest returns the highest stamp that the process has seen on any member.
+func (p *Process) highest() (highestStamp int64) {
 	for _, s := range p.streams {
-		top = max(top, s.top)
+		highestStamp = max(highestStamp, s.highestStamp)
 	}
-	return top
+	return highestStamp
 }
 
-// carries is the W that a process writes into its manifests on a member: nothing at or below it lands there later.
-func (p *Process) carries(m *Member) int64 {
+// closedForManifest returns the closed revision that the process writes into a
+// manifest: no stamp at or below it commits on that member later.
+func (p *Process) closedForManifest(m *Member) int64 {
 	switch s := p.streams[m.id]; {
-	case !p.w.holds(writersCarryW):
-		return max(p.W, p.streams[0].top)
-	case !p.w.holds(carriedForAll):
+	case !p.w.enabled(manifestHasClosed):
+		return max(p.W, p.streams[0].highestStamp)
+	case !p.w.enabled(closedCoversLockedKeys):
 		return s.W
 	default:
 		return p.closedOn(s, p.w.allKeys())

@@ -2,24 +2,25 @@ package main
 
 import "slices"
 
-// Decision is the record that makes the parts of a transaction sure: it lies on the primary, with all that is needed to land them. It may
-// be one of several transactions, each with its own stamp.
+// Decision is the commit record of a two-phase commit. The primary stores it,
+// with everything that is needed to apply the other parts. One decision may
+// commit several transactions, each at its own stamp.
 type Decision struct {
 	id, epoch int64
-	W         int64   // its manifests': the writer's
-	shares    []Share // the primary's is the first
+	W         int64   // the writer's closed revision
+	shares    []Share // the primary's comes first
 	parts     [][]Event
 	ops       []*Op
-	stamps    []int64 // of ops, ascending
-	pinned    bool    // the primary is not locked
-	pins      []Pin   // but its keys are to be like that
+	stamps    []int64 // one for each of ops, ascending
+	pinned    bool    // pins replace the primary's locks
+	pins      []Pin   // the required states of the primary's keys
 }
 
 func (d *Decision) lowest() int64  { return d.stamps[0] }
 func (d *Decision) highest() int64 { return d.stamps[len(d.stamps)-1] }
 
-// of are the events of one of its stamps.
-func of(evs []Event, T int64) (own []Event) {
+// eventsAt returns the events of stamp T.
+func eventsAt(evs []Event, T int64) (own []Event) {
 	for _, e := range evs {
 		if e.T == T {
 			own = append(own, e)
@@ -28,84 +29,87 @@ func of(evs []Event, T int64) (own []Event) {
 	return own
 }
 
-// Part says which part of a stamp a revision brought, and which members have one, as bits.
+// Part identifies part i of stamp T. on is the bit set of the members that have
+// a part.
 type Part struct {
 	T     int64
 	i, on int
 }
 
 var (
-	decideNeedsLocks     = newRule("awDecide", "a decision demands that the primary's locks are held")
-	decisionsRaiseClock  = newRule("awDecClk", "a decision raises clock")
-	partsRaiseClock      = newRule("xPartClk", "the other parts raise clock, too")
-	partsKeepEpoch       = newRule("xPartEpoch", "")
-	wholePartsRaiseFence = newRule("xWholeFence", "a part on a whole member raises its fence")
-	togetherOrNotAtAll   = newRule("xLowest", "the fence is below the lowest stamp of a decision, or none of it lands")
-	slotsGetTheHighest   = newRule("xHighest", "the slots of a decision get its highest stamp as their clock")
+	decideNeedsLocks      = newRule("awDecide", "a decision requires the primary's locks")
+	decisionsRaiseClock   = newRule("awDecClk", "a decision raises the clock record")
+	partsRaiseClock       = newRule("xPartClk", "a secondary part raises the clock record")
+	partsKeepEpoch        = newRule("xPartEpoch", "a part raises the clock record with the epoch of its stamp, not the member's present one")
+	wholePartsRaiseFence  = newRule("xWholeFence", "a part that locks a whole member raises its fence")
+	fenceBelowLowestStamp = newRule("xLowest", "a decision commits only if the fence is below its lowest stamp")
+	slotsGetTheHighest    = newRule("xHighest", "a decision sets its slots' clocks to its highest stamp")
 )
 
-// decide lands the primary's part, and the record that makes the others sure.
+// decide applies the primary's part and stores the decision, atomically.
 func (w *World) decide(m *Member, epoch int64, d *Decision) any {
 	if m.epoch != epoch {
-		return LockReply{st: wrongEpoch}
+		return LockResponse{status: wrongEpoch}
 	}
-	held := !d.pinned && m.holdsLocks(d.id, d.shares[0]) || d.pinned && (w.pinsHold(m, d) || !w.holds(pinsDecide))
-	held = held && (!m.givenUp[d.id] || !w.holds(notesAreFinal))
+	held := !d.pinned && m.holdsLocks(d.id, d.shares[0]) || d.pinned && (w.pinsHold(m, d) || !w.enabled(pinsDecide))
+	held = held && (!m.abortedTxns[d.id] || !w.enabled(abortRecordsAreFinal))
 	least := d.lowest()
-	if !w.holds(togetherOrNotAtAll) {
+	if !w.enabled(fenceBelowLowestStamp) {
 		least = d.highest()
 	}
-	if m.F >= least || !held && w.holds(decideNeedsLocks) {
-		return w.refuseDecision(m, d, held)
+	if m.F >= least || !held && w.enabled(decideNeedsLocks) {
+		return w.rejectDecision(m, d, held)
 	}
 	if len(d.shares) > 1 {
 		m.decisions[d.id] = d
 	}
-	w.landPart(m, d, 0)
-	return LockReply{}
+	w.applyPart(m, d, 0)
+	return LockResponse{}
 }
 
-func (w *World) refuseDecision(m *Member, d *Decision, held bool) any {
+func (w *World) rejectDecision(m *Member, d *Decision, held bool) any {
 	rv := m.revision()
-	w.note(m, &rv, Manifest{epoch: d.epoch, W: d.W, entries: surrendered(d.stamps)}, w.holds(refusalsRaiseClock))
+	w.putManifest(m, &rv, Manifest{epoch: d.epoch, W: d.W, entries: surrendered(d.stamps)}, w.enabled(rejectionsRaiseClock))
 	m.commit(rv)
 	if held {
-		return LockReply{st: refused}
+		return LockResponse{status: rejected}
 	}
-	return LockReply{st: locksLost}
+	return LockResponse{status: locksLost}
 }
 
 var (
-	pinsDecide    = newRule("xPins", "a decision on a primary that is not locked demands that its keys are as they were read, and no slot has a higher clock")
-	notesAreFinal = newRule("xNote", "who gives up a transaction leaves a note on its primary, which keeps it from being decided")
+	pinsDecide           = newRule("xPins", "a decision on an unlocked primary requires unchanged keys and lower slot clocks")
+	abortRecordsAreFinal = newRule("xNote", "a resolver writes an abort record on the primary, which prevents a later decision")
 )
 
-// pinsHold tells whether a primary that is not locked is as it was read.
+// pinsHold reports whether an unlocked primary is unchanged since it was read.
 func (w *World) pinsHold(m *Member, d *Decision) bool {
 	return m.whole == 0 &&
 		!slices.ContainsFunc(d.shares[0].slots, func(s int) bool { return m.slots[s] >= d.lowest() || m.lock[s] != 0 }) &&
-		!slices.ContainsFunc(d.pins, func(p Pin) bool { return m.keys[p.key].nmod != p.n })
+		!slices.ContainsFunc(d.pins, func(p Pin) bool { return m.keys[p.key].nativeMod != p.n })
 }
 
-// giveUp notes that a transaction never will be decided, unless it was and has a record of its own.
-func (w *World) giveUp(m *Member, id int64) any {
+// recordAbort returns a transaction's decision. If there is none, it writes an
+// abort record, which prevents a later one.
+func (w *World) recordAbort(m *Member, id int64) any {
 	d := m.decisions[id]
-	if d == nil && !m.givenUp[id] {
-		m.givenUp[id] = true
+	if d == nil && !m.abortedTxns[id] {
+		m.abortedTxns[id] = true
 		m.commit(m.recorded())
 	}
 	return d
 }
 
-// apply lands another part, once.
-func (w *World) apply(m *Member, d *Decision, i int) any {
+// applyPartOnce applies a secondary part if its locks are still held. Applying
+// releases them, so a repeated request has no effect.
+func (w *World) applyPartOnce(m *Member, d *Decision, i int) any {
 	if m.holdsLocks(d.id, d.shares[i]) {
-		w.landPart(m, d, i)
+		w.applyPart(m, d, i)
 	}
-	return LockReply{}
+	return LockResponse{}
 }
 
-// members are those that have a part, as bits.
+// members returns the bit set of the members that have a part.
 func (d *Decision) members() (on int) {
 	for _, sh := range d.shares {
 		on |= 1 << sh.member
@@ -113,8 +117,9 @@ func (d *Decision) members() (on int) {
 	return on
 }
 
-// landPart lands part i: events, locks, mark.
-func (w *World) landPart(m *Member, d *Decision, i int) {
+// applyPart writes the events of part i, releases its locks and puts its
+// manifest.
+func (w *World) applyPart(m *Member, d *Decision, i int) {
 	rev, first := m.nextRevision(), i == 0
 	rv := m.recorded()
 	for _, e := range d.parts[i] {
@@ -123,13 +128,13 @@ func (w *World) landPart(m *Member, d *Decision, i int) {
 	sh := d.shares[i]
 	if sh.whole {
 		m.whole = 0
-		if m.epoch == d.epoch && m.F < d.highest() && w.holds(wholePartsRaiseFence) {
+		if m.epoch == d.epoch && m.F < d.highest() && w.enabled(wholePartsRaiseFence) {
 			m.F = d.highest()
 			rv.F, rv.fence = d.highest(), true
 		}
 	}
 	clock := d.highest()
-	if !w.holds(slotsGetTheHighest) {
+	if !w.enabled(slotsGetTheHighest) {
 		clock = d.lowest()
 	}
 	for _, s := range sh.slots {
@@ -137,15 +142,15 @@ func (w *World) landPart(m *Member, d *Decision, i int) {
 	}
 	var es []Entry
 	for _, T := range d.stamps {
-		es = append(es, Entry{T: T, landed: true, part: &Part{T, i, d.members()}, touches: w.touchesOf(of(d.parts[i], T))})
+		es = append(es, Entry{T: T, committed: true, part: &Part{T, i, d.members()}, touches: w.touchesOf(eventsAt(d.parts[i], T))})
 	}
 	epoch := d.epoch
-	if !w.holds(partsKeepEpoch) {
+	if !w.enabled(partsKeepEpoch) {
 		epoch = m.epoch
 	}
-	w.note(m, &rv, Manifest{epoch: epoch, W: d.W, entries: es}, first && w.holds(decisionsRaiseClock) || !first && w.holds(partsRaiseClock))
+	w.putManifest(m, &rv, Manifest{epoch: epoch, W: d.W, entries: es}, first && w.enabled(decisionsRaiseClock) || !first && w.enabled(partsRaiseClock))
 	for j, T := range d.stamps {
-		w.landedAt(d.ops[j], T, of(rv.evs, T), first)
+		w.recordCommit(d.ops[j], T, eventsAt(rv.evs, T), first)
 	}
 	m.commit(rv)
 }

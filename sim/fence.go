@@ -1,12 +1,13 @@
 package main
 
-// FenceReply shows the records of a member, and where its log is.
-type FenceReply struct {
+// FenceResponse reports a member's epoch, fence, highest stamp and revision.
+type FenceResponse struct {
 	epoch, F, clk int64
 	pos           int
 }
 
-// raiseFence raises the fence, if the epoch is the member's: nothing at or below it lands any more.
+// raiseFence raises the fence to F if the member is in the given epoch. The
+// member then rejects stamps at or below F.
 func (w *World) raiseFence(m *Member, epoch, F int64) any {
 	if m.epoch == epoch && m.F < F {
 		m.F = F
@@ -14,10 +15,10 @@ func (w *World) raiseFence(m *Member, epoch, F int64) any {
 		rv.fence = true
 		m.commit(rv)
 	}
-	return FenceReply{epoch: m.epoch, F: m.F, pos: len(m.log)}
+	return FenceResponse{epoch: m.epoch, F: m.F, pos: len(m.log)}
 }
 
-// setEpoch raises the epoch.
+// setEpoch raises the member's epoch and keeps its fence.
 func (w *World) setEpoch(m *Member, epoch int64) any {
 	if m.epoch < epoch {
 		m.epoch = epoch
@@ -25,33 +26,34 @@ func (w *World) setEpoch(m *Member, epoch int64) any {
 		rv.fence = true
 		m.commit(rv)
 	}
-	return FenceReply{epoch: m.epoch, F: m.F, clk: m.clock.max}
+	return FenceResponse{epoch: m.epoch, F: m.F, clk: m.clock.max}
 }
 
-// fence raises the fence on the members that have some of the keys.
+// fence raises the fence to T on every member that stores some of the keys.
 func (t *Task) fence(keys Keys, T, epoch int64) {
 	w := t.w
 	for _, m := range w.members {
-		if w.on(m.id, keys) == 0 {
+		if w.keysOn(m.id, keys) == 0 {
 			continue
 		}
-		r, ok := t.askOf(m, "fence", func() any { return w.raiseFence(m, epoch, T) })
+		r, ok := t.callMember(m, "fence", func() any { return w.raiseFence(m, epoch, T) })
 		if !ok {
 			continue
 		}
-		if r.(FenceReply).epoch != epoch {
+		if r.(FenceResponse).epoch != epoch {
 			t.syncEpoch()
 			return
 		}
-		t.p.noteRaise(m.id, r.(FenceReply))
+		t.p.noteRaise(m.id, r.(FenceResponse))
 	}
 }
 
-var raisesAreNoted = newRule("awFenceStart", "a process that starts fences what it waits for, and the answer to a raise counts where the stream has reached it")
+var raisesAreNoted = newRule("awFenceStart", "a starting process raises the fences that it waits for, and trusts a raise once its stream has reached it")
 
-// noteRaise notes the answer to a raise: F holds at the member's revision pos. It is true for this process once its stream is there.
-func (p *Process) noteRaise(member int, r FenceReply) {
-	if !p.w.holds(raisesAreNoted) {
+// noteRaise records that a fence holds from member revision r.pos on. The
+// process may rely on it only when its stream has reached that revision.
+func (p *Process) noteRaise(member int, r FenceResponse) {
+	if !p.w.enabled(raisesAreNoted) {
 		return
 	}
 	s := p.streams[member]

@@ -5,7 +5,7 @@ import (
 	"sort"
 )
 
-// genOp makes a random operation for a client of p.
+// genOp returns a random operation for a client of p.
 func (w *World) genOp(p *Process) *Op {
 	op := &Op{id: len(w.ops), reads: w.genReads()}
 	w.ops = append(w.ops, op)
@@ -29,9 +29,9 @@ func (w *World) genOp(p *Process) *Op {
 	return op
 }
 
-// genReads are all keys, or those of some members, or one; or always one.
+// genReads picks the keys to read: all, one, or those of some members.
 func (w *World) genReads() (keys Keys) {
-	if w.single {
+	if w.singleKeyReads {
 		return keysOf(w.rng.Intn(w.keys))
 	}
 	switch w.rng.Intn(3) {
@@ -43,7 +43,7 @@ func (w *World) genReads() (keys Keys) {
 	for keys == 0 {
 		for _, m := range w.members {
 			if w.coin(0.5) {
-				keys |= w.on(m.id, w.allKeys())
+				keys |= w.keysOn(m.id, w.allKeys())
 			}
 		}
 	}
@@ -52,7 +52,7 @@ func (w *World) genReads() (keys Keys) {
 
 func (w *World) genWrite(p *Process, op *Op) {
 	r := w.rng
-	ks := w.keysOf(r.Intn(len(w.members)))
+	ks := w.keyListOf(r.Intn(len(w.members)))
 	if w.cross > 0 && r.Intn(100) < w.cross {
 		op.cross = true
 		ks = ks[:0]
@@ -77,7 +77,7 @@ func (w *World) genWrite(p *Process, op *Op) {
 	}
 }
 
-func (w *World) keysOf(member int) (ks []int) {
+func (w *World) keyListOf(member int) (ks []int) {
 	for k := range w.keys {
 		if w.memberOf(k) == member {
 			ks = append(ks, k)
@@ -95,14 +95,14 @@ func (w *World) genAction(key int) Action {
 	return Action{keys: []int{key}}
 }
 
-// genDelete deletes some keys, ascending.
+// genDelete returns a delete of the keys, in ascending order.
 func (w *World) genDelete(ks []int) Action {
 	ks = slices.Clone(ks)
 	sort.Ints(ks)
 	return Action{keys: ks}
 }
 
-// genCompare mostly compares with what p knows.
+// genCompare returns a compare that usually matches p's cache.
 func (w *World) genCompare(p *Process, key int) Compare {
 	c := Compare{key: key, field: w.rng.Intn(numFields)}
 	c.want = p.cache[key].kv.field(c.field)
@@ -124,17 +124,18 @@ func (w *World) genCross(p *Process, op *Op, ks []int) {
 	if r.Intn(2) == 0 && len(op.cmps) > 0 {
 		op.els = append(op.els, w.genAction(ks[2]))
 	}
-	if r.Intn(5) == 0 { // a range, which takes whole members
+	if r.Intn(5) == 0 { // a range delete, which locks whole members
 		op.then = []Action{w.genDelete(ks[:2+r.Intn(len(ks)-1)])}
 	}
 }
 
-// genFellow makes an operation that travels with op, if chance wants it: it has other keys, and no range.
-func (w *World) genFellow(p *Process, op *Op) *Op {
-	taken := op.keys()
+// genCompanion sometimes returns a transaction to batch with op. The two share
+// no key, and neither deletes a range.
+func (w *World) genCompanion(p *Process, op *Op) *Op {
+	acquired := op.keys()
 	var ks []int
 	for k := range w.keys {
-		if !slices.Contains(taken, k) {
+		if !slices.Contains(acquired, k) {
 			ks = append(ks, k)
 		}
 	}
@@ -161,7 +162,7 @@ func (w *World) genExclusive(p *Process, op *Op, ks []int) {
 	if r.Intn(2) == 0 && len(op.cmps) > 0 {
 		op.els = []Action{w.genPut(ks[0])}
 		if r.Intn(3) == 0 {
-			op.cmps[0].want = -1 // never
+			op.cmps[0].want = -1 // the compare always fails
 		}
 	}
 }

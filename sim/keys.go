@@ -1,9 +1,9 @@
 package main
 
-// Keys is a set of keys.
+// Keys is a bit set of keys.
 type Keys uint16
 
-// keysOf makes a set.
+// keysOf returns the set of the given keys.
 func keysOf(ks ...int) (s Keys) {
 	for _, k := range ks {
 		s |= 1 << k
@@ -13,7 +13,7 @@ func keysOf(ks ...int) (s Keys) {
 
 func (s Keys) has(k int) bool { return s>>k&1 == 1 }
 
-// each lists the keys, ascending.
+// each yields the keys in ascending order.
 func (s Keys) each(yield func(int) bool) {
 	for k := range maxKeys {
 		if s.has(k) && !yield(k) {
@@ -22,8 +22,8 @@ func (s Keys) each(yield func(int) bool) {
 	}
 }
 
-// on are those keys of a set that a member has.
-func (w *World) on(member int, s Keys) (on Keys) {
+// keysOn returns the keys of a set that a member stores.
+func (w *World) keysOn(member int, s Keys) (on Keys) {
 	for k := range s.each {
 		if w.memberOf(k) == member {
 			on |= keysOf(k)
@@ -32,7 +32,7 @@ func (w *World) on(member int, s Keys) (on Keys) {
 	return on
 }
 
-// keysIn are the keys of a slot.
+// keysIn returns the keys of a slot.
 func (w *World) keysIn(slot int) Keys { return keysOf(2*slot, 2*slot+1) & w.allKeys() }
 
 func (w *World) allKeys() Keys { return 1<<w.keys - 1 }

@@ -2,52 +2,52 @@ package main
 
 import "slices"
 
-// Transactions across members as the library builds them: an id without a stamp, the primary locked first, decide together
-// with the primary's part, no abort records. This file has what a member does about locks.
+// This file has the member's side of locking for two-phase commit. The writer's
+// side is in twophase.go.
 
-// inf is the clock of a slot that is locked.
+// inf is the clock of a locked slot. It is above every stamp.
 const inf = int64(1) << 61
 
-// Lock is a lock as a member's stream shows it.
+// Lock names a transaction that holds locks, and its primary.
 type Lock struct {
-	id   int64
-	prim int
+	id      int64
+	primary int
 }
 
-// Share is what a transaction takes of one member.
+// Share is what a transaction locks on one member: some slots, or all of it.
 type Share struct {
 	member int
 	slots  []int
 	whole  bool
 }
 
-// LockReply is the answer to what concerns locks.
-type LockReply struct {
-	st     status
-	keys   State
-	clocks []int64 // of the slots, before
-	slotsL bool    // refused: slots are locked, the member is not
-	pos    int
+// LockResponse is a member's response to a step of a two-phase commit.
+type LockResponse struct {
+	status      status
+	keys        State
+	clocks      []int64 // the slots' clocks before they were locked
+	slotsLocked bool    // rejected by slot locks, not by a member lock
+	pos         int
 }
 
-// slotsLocked tells whether any slot is locked.
+// slotsLocked reports whether any slot is locked.
 func (m *Member) slotsLocked() bool {
 	return slices.ContainsFunc(m.lock[:], func(l int64) bool { return l != 0 })
 }
 
 func (m *Member) locks() (ls []Lock) {
 	if m.whole != 0 {
-		ls = append(ls, Lock{m.whole, m.wholePrim})
+		ls = append(ls, Lock{m.whole, m.wholePrimary})
 	}
 	for s, l := range m.lock {
-		if l != 0 && !slices.Contains(ls, Lock{l, m.lockPrim[s]}) {
-			ls = append(ls, Lock{l, m.lockPrim[s]})
+		if l != 0 && !slices.Contains(ls, Lock{l, m.lockPrimary[s]}) {
+			ls = append(ls, Lock{l, m.lockPrimary[s]})
 		}
 	}
 	return ls
 }
 
-// holdsLocks tells whether a transaction has all the locks of its share.
+// holdsLocks reports whether a transaction holds all locks of its share.
 func (m *Member) holdsLocks(id int64, sh Share) bool {
 	if sh.whole {
 		return m.whole == id
@@ -55,100 +55,101 @@ func (m *Member) holdsLocks(id int64, sh Share) bool {
 	return !slices.ContainsFunc(sh.slots, func(s int) bool { return m.lock[s] != id })
 }
 
-// locksLeft tells whether there are locks that a resolver has to see to. A decision of which all parts are in may stay: the next
-// start removes it.
+// locksLeft reports whether any member has locks. A fully applied decision does
+// not count: the next process that starts removes it.
 func (w *World) locksLeft() bool {
 	return slices.ContainsFunc(w.members, func(m *Member) bool { return len(m.locks()) > 0 })
 }
 
-// prepare locks a share, and reads the member.
-func (w *World) prepare(m *Member, epoch, id int64, prim int, sh Share) any {
+// prepare locks a share and reads the member.
+func (w *World) prepare(m *Member, epoch, id int64, primary int, sh Share) any {
 	if m.epoch != epoch {
-		return LockReply{st: wrongEpoch}
+		return LockResponse{status: wrongEpoch}
 	}
 	if m.whole != 0 || sh.whole && m.slotsLocked() {
-		return LockReply{st: refused, slotsL: m.whole == 0, pos: len(m.log)}
+		return LockResponse{status: rejected, slotsLocked: m.whole == 0, pos: len(m.log)}
 	}
-	r := LockReply{keys: m.keys}
+	r := LockResponse{keys: m.keys}
 	for _, s := range sh.slots {
 		if m.lock[s] != 0 {
-			return LockReply{st: refused, pos: len(m.log)}
+			return LockResponse{status: rejected, pos: len(m.log)}
 		}
 	}
 	if sh.whole {
-		m.whole, m.wholePrim = id, prim
+		m.whole, m.wholePrimary = id, primary
 	}
 	for _, s := range sh.slots {
 		r.clocks = append(r.clocks, m.slots[s])
-		m.lock[s], m.lockPrim[s], m.slots[s] = id, prim, inf
+		m.lock[s], m.lockPrimary[s], m.slots[s] = id, primary, inf
 	}
-	if w.holds(locksCount) {
-		m.noted = m.nextRevision()
+	if w.enabled(locksPutManifest) {
+		m.lastManifest = m.nextRevision()
 	}
 	m.commit(m.recorded())
 	return r
 }
 
-// claim locks a member of which slots are locked.
-func (w *World) claim(m *Member, epoch, id int64, prim int) any {
+// claim locks a whole member while other transactions still hold slots there.
+func (w *World) claim(m *Member, epoch, id int64, primary int) any {
 	if m.epoch != epoch {
-		return LockReply{st: wrongEpoch}
+		return LockResponse{status: wrongEpoch}
 	}
 	if m.whole != 0 {
-		return LockReply{st: refused}
+		return LockResponse{status: rejected}
 	}
-	m.whole, m.wholePrim = id, prim
+	m.whole, m.wholePrimary = id, primary
 	m.commit(m.recorded())
-	return LockReply{}
+	return LockResponse{}
 }
 
-var claimsWaitForSlots = newRule("xClaimRead", "a claimed member is read when its slots are free")
+var claimsWaitForSlots = newRule("xClaimRead", "a claimed member is read only when its slots are unlocked")
 
-// readClaimed reads a claimed member, once its slots are free.
+// readClaimed reads a claimed member. It is rejected while slots are locked.
 func (w *World) readClaimed(m *Member, epoch, id int64) any {
 	switch {
 	case m.epoch != epoch:
-		return LockReply{st: wrongEpoch}
+		return LockResponse{status: wrongEpoch}
 	case m.whole != id:
-		return LockReply{st: locksLost}
-	case m.slotsLocked() && w.holds(claimsWaitForSlots):
-		return LockReply{st: refused}
+		return LockResponse{status: locksLost}
+	case m.slotsLocked() && w.enabled(claimsWaitForSlots):
+		return LockResponse{status: rejected}
 	}
-	return LockReply{keys: m.keys}
+	return LockResponse{keys: m.keys}
 }
 
-var unlockRestoresClocks = newRule("xNoRestore", "the writer gives slots back with their old clocks")
+var unlockRestoresClocks = newRule("xNoRestore", "a writer that unlocks slots restores their clocks")
 
-// unlock is the writer's own: it gives back what was found.
+// unlock releases the writer's own locks and restores the slots' clocks.
 func (w *World) unlock(m *Member, id int64, sh Share, clocks []int64) any {
 	if !m.holdsLocks(id, sh) {
-		return LockReply{}
+		return LockResponse{}
 	}
 	if sh.whole {
 		m.whole = 0
 	}
 	for i, s := range sh.slots {
 		c := clocks[i]
-		if !w.holds(unlockRestoresClocks) {
+		if !w.enabled(unlockRestoresClocks) {
 			c = 0
 		}
 		m.lock[s], m.slots[s] = 0, c
 	}
 	m.commit(m.recorded())
-	return LockReply{}
+	return LockResponse{}
 }
 
 var (
 	epochGuardsAborts = newRule("xAbortEpoch", "an abort is guarded by the epoch of its stamp")
-	abortsRaiseClock  = newRule("xAbortClk", "an abort raises clock")
+	abortsRaiseClock  = newRule("xAbortClk", "an abort raises the clock record")
 )
 
-// abort is anybody's: slots get a stamp of the taker's, which is closed by a manifest.
+// abort releases another process's locks. The old slot clocks are unknown, so
+// the slots get the resolver's stamp, which a manifest marks.
 func (w *World) abort(m *Member, id int64, whole bool, slots []int, epoch, stamp, W int64) any {
 	switch {
 	case !m.holdsLocks(id, Share{slots: slots, whole: whole}),
-		m.epoch != epoch && w.holds(epochGuardsAborts):
-		return LockReply{st: refused}
+		m.epoch != epoch && w.enabled(epochGuardsAborts):
+		return LockResponse{status: rejected}
 	}
 	rv := m.recorded()
 	if whole {
@@ -157,8 +158,8 @@ func (w *World) abort(m *Member, id int64, whole bool, slots []int, epoch, stamp
 		for _, s := range slots {
 			m.lock[s], m.slots[s] = 0, stamp
 		}
-		w.note(m, &rv, Manifest{epoch: epoch, W: W, entries: []Entry{{T: stamp}}}, w.holds(abortsRaiseClock))
+		w.putManifest(m, &rv, Manifest{epoch: epoch, W: W, entries: []Entry{{T: stamp}}}, w.enabled(abortsRaiseClock))
 	}
 	m.commit(rv)
-	return LockReply{}
+	return LockResponse{}
 }

@@ -1,86 +1,88 @@
 package main
 
-// Stream is what a process knows of a member by following its reserved range, and the watchers of user keys beside it.
+// Stream is a process's view of one member: a watch of the reserved keys, and
+// the sources of user events on the same connection.
 type Stream struct {
-	m          *Member
-	conn       *Conn
-	created    bool
-	begin, pos int // it has shown the revisions in (begin, pos]; -1: not open
-	epoch, F   int64
-	top        int64 // the highest stamp that it has shown
-	ready      bool  // it has begun, at C0
-	W, C0      int64 // closed for the keys that are not locked
-	stands     [maxKeys]Stand
-	whole      Stand
-	raises     []FenceReply // answers to raises that the stream has not reached
+	m            *Member
+	conn         *Conn
+	created      bool
+	begin, pos   int // revisions (begin, pos] were applied; pos -1: not open
+	epoch, F     int64
+	highestStamp int64 // in the applied revisions
+	ready        bool  // the process serves this member, from C0 on
+	W, C0        int64 // closed revision of unlocked keys, and its first value
+	frozen       [maxKeys]Freeze
+	whole        Freeze
+	raises       []FenceResponse // fences at revisions above pos
 
-	asked     bool // progress was asked for
-	redo      bool // the newest source was overrun
-	following Keys // what the newest source is for, or is going to be
+	asked     bool // progress was requested
+	redo      bool // compaction overran the newest source
+	following Keys // the keys of the newest source, or of the one being opened
 	sources   []*Source
 }
 
-// Seen is the entry of a stamp.
-type Seen struct {
-	landed bool
-	epoch  int64
-	member int
+// StampMark records a stamp's outcome, and where the process saw it.
+type StampMark struct {
+	committed bool
+	epoch     int64
+	member    int
 }
 
-// Place is where a stamp landed.
-type Place struct {
+// StampLocation is a member revision in which a stamp committed.
+type StampLocation struct {
 	s   *Stream
 	rev int
 	e   Entry
 }
 
 var (
-	skipsAreForeign    = newRule("mSkip", "a revision that the reserved stream skips is a foreign write: the client stops")
-	progressShowsSkips = newRule("mProgressSkip", "progress above the last reserved revision shows a foreign write, too (A20)")
+	skipsAreForeign    = newRule("mSkip", "a revision that the reserved stream skips is a foreign write, and stops the process")
+	progressShowsSkips = newRule("mProgressSkip", "progress beyond the last reserved revision also reveals a foreign write")
 )
 
-// open begins to follow a member behind a revision.
+// open starts watching a member's reserved keys after revision begin.
 func (p *Process) open(s *Stream, begin int) {
 	s.begin, s.pos = begin, begin
 	p.noteLocks(s)
-	s.conn.watch(&Native{reserved: true, start: begin + 1, take: func(r Response) { p.takeReserved(s, r) }})
+	s.conn.watch(&Native{reserved: true, start: begin + 1, handle: func(r Response) { p.handleReserved(s, r) }})
 }
 
-func (p *Process) takeReserved(s *Stream, r Response) {
+func (p *Process) handleReserved(s *Stream, r Response) {
 	switch {
 	case r.compacted > 0:
-		p.halted = true // its feed ends; another is opened
+		p.halted = true // the library opens a new feed; here the process restarts
 	case r.created:
 		s.created = true
 	case r.of == nil:
-		if s.created && r.header > s.pos && p.w.holds(progressShowsSkips) {
-			p.meetForeign(s, r.header)
+		if s.created && r.header > s.pos && p.w.enabled(progressShowsSkips) {
+			p.stopOnForeign(s, r.header)
 		}
-	case r.rev != s.pos+1 && p.w.holds(skipsAreForeign):
-		p.meetForeign(s, r.rev)
+	case r.rev != s.pos+1 && p.w.enabled(skipsAreForeign):
+		p.stopOnForeign(s, r.rev)
 	default:
-		p.show(s, r.rev)
+		p.applyRevision(s, r.rev)
 	}
 }
 
-// meetForeign stops the client for revisions of a member that are not of metaetcd, behind its position.
-func (p *Process) meetForeign(s *Stream, rev int) {
+// stopOnForeign stops the process because the stream skipped revisions up to
+// rev. It fails the run if none of them is a foreign write.
+func (p *Process) stopOnForeign(s *Stream, rev int) {
 	for i := s.pos; i < rev; i++ {
 		if s.m.log[i].foreign {
-			p.w.log("p%d meets the foreign revision %d of M%d", p.id, i+1, s.m.id)
+			p.w.log("p%d detects the foreign revision %d of M%d", p.id, i+1, s.m.id)
 			p.halted = true
 			return
 		}
 	}
-	p.w.fail("p%d takes revision %d of M%d for a foreign one", p.id, s.pos+1, s.m.id)
+	p.w.fail("p%d mistakes revision %d of M%d for a foreign write", p.id, s.pos+1, s.m.id)
 }
 
-// show takes in what the reserved range of a revision says.
-func (p *Process) show(s *Stream, rev int) {
+// applyRevision applies the reserved records of the stream's next revision.
+func (p *Process) applyRevision(s *Stream, rev int) {
 	rv := &s.m.log[rev-1]
 	for i := s.pos; i < rev; i++ {
 		if s.m.log[i].foreign {
-			p.w.fail("p%d goes on behind the foreign revision %d of M%d", p.id, i+1, s.m.id)
+			p.w.fail("p%d continues past the foreign revision %d of M%d", p.id, i+1, s.m.id)
 		}
 	}
 	s.pos = rev
@@ -95,38 +97,39 @@ func (p *Process) show(s *Stream, rev int) {
 	}
 	p.noteLocks(s)
 	s.reachRaises()
-	p.interpret(s)
+	p.assignStamps(s)
 	p.advance()
 }
 
 func (p *Process) noteEntry(s *Stream, epoch int64, rev int, e Entry) {
-	s.top = max(s.top, e.T)
+	s.highestStamp = max(s.highestStamp, e.T)
 	seen := p.marks[e.T]
-	again := seen != nil && e.landed && (!seen.landed || e.part != nil && e.part.i == 0) // the same number, in a later epoch
+	// A later epoch may allocate a stamp again that never committed.
+	again := seen != nil && e.committed && (!seen.committed || e.part != nil && e.part.i == 0)
 	if seen == nil || again {
-		p.marks[e.T] = &Seen{landed: e.landed, epoch: epoch, member: s.m.id}
+		p.marks[e.T] = &StampMark{committed: e.committed, epoch: epoch, member: s.m.id}
 	}
 	if e.part != nil {
 		if p.parts[e.T] == nil {
-			p.parts[e.T] = &Parting{on: e.part.on}
+			p.parts[e.T] = &PartSet{on: e.part.on}
 		}
 		p.parts[e.T].seen |= 1 << s.m.id
 	}
-	if e.landed && e.T <= p.W && e.T > p.C0 {
-		p.w.fail("p%d is shown stamp %d, landed at or below W=%d", p.id, e.T, p.W)
+	if e.committed && e.T <= p.W && e.T > p.C0 {
+		p.w.fail("p%d sees stamp %d commit at or below W=%d", p.id, e.T, p.W)
 	}
 	for _, t := range e.touches {
-		if W := p.closedFor(t.among); t.named && e.T <= W {
-			p.w.fail("p%d is shown stamp %d, landed at or below W=%d of its key %d", p.id, e.T, W, t.key())
+		if W := p.closedFor(t.keys); t.named && e.T <= W {
+			p.w.fail("p%d sees stamp %d commit at or below W=%d of its key %d", p.id, e.T, W, t.key())
 		}
 	}
 	if len(e.touches) > 0 {
-		p.places[e.T] = append(p.places[e.T], Place{s, rev, e})
+		p.locations[e.T] = append(p.locations[e.T], StampLocation{s, rev, e})
 	}
 	p.learnEntry(s.m, rev, e)
 }
 
-// reachRaises takes the fences whose revisions the stream has reached.
+// reachRaises applies the fences whose revisions the stream has reached.
 func (s *Stream) reachRaises() {
 	rest := s.raises[:0]
 	for _, r := range s.raises {
@@ -140,16 +143,16 @@ func (s *Stream) reachRaises() {
 }
 
 var (
-	partsCloseTogether = newRule("xFirstPart", "a stamp with parts is closed by all of them")
-	closedBelowClock   = newRule("noClkInv", "not a rule, but a check: nothing above the clock is closed")
+	partsCloseTogether = newRule("xFirstPart", "a stamp with parts closes only when all of them were seen")
+	closedBelowClock   = newRule("noClkInv", "a check, not a rule: no revision above the clock is closed")
 )
 
-// advance closes what can be closed, and brings the watchers up to it.
+// advance raises the closed revisions, and dispatches events to the watchers.
 func (p *Process) advance() {
 	fenced := p.fenced()
 	for p.ready && p.closes(p.W+1, fenced) {
 		p.W++
-		if c := &p.w.coord; c.has && !c.held && p.W > c.clock && p.w.holds(neverRestored) && p.w.holds(closedBelowClock) {
+		if c := &p.w.coord; c.has && !c.held && p.W > c.clock && p.w.enabled(coordinatorNotRestored) && p.w.enabled(closedBelowClock) {
 			p.w.fail("p%d closed W=%d above the clock %d (epoch %d)", p.id, p.W, c.clock, c.epoch)
 		}
 	}
@@ -158,10 +161,10 @@ func (p *Process) advance() {
 			s.W++
 		}
 	}
-	p.pump()
+	p.dispatch()
 }
 
-// fenced is the highest fence that all streams have shown.
+// fenced returns the lowest fence among the streams.
 func (p *Process) fenced() int64 {
 	fenced := int64(1 << 62)
 	for _, s := range p.streams {
@@ -170,9 +173,10 @@ func (p *Process) fenced() int64 {
 	return fenced
 }
 
-// closes tells whether a stamp is closed: all of it was seen, or every member is fenced above it.
+// closes reports whether a stamp is closed on all members. A stamp with parts
+// needs all of them; any other needs its mark, or a fence on every member.
 func (p *Process) closes(T, fenced int64) bool {
-	if pt := p.parts[T]; pt != nil && p.w.holds(partsCloseTogether) {
+	if pt := p.parts[T]; pt != nil && p.w.enabled(partsCloseTogether) {
 		return pt.seen == pt.on
 	}
 	return p.marks[T] != nil || T <= fenced

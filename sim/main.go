@@ -1,5 +1,6 @@
-// Command sim is a randomized simulator of the ordering protocol. README.md says what it models, and which rules can be taken away
-// to see what they are good for.
+// Command sim is a randomized simulator of the ordering protocol. It serves as
+// the protocol's specification: each rule can be disabled to show why it is
+// needed. See README.md.
 package main
 
 import (
@@ -12,23 +13,23 @@ import (
 	"time"
 )
 
-// tally is what the runs come to.
-type tally struct {
-	seeds, steps, ops, landed, cross, watched, rebuilds, bad, live int
-	taken, given, ended                                            int // the clock
-	beside                                                         int // reads; see readBeside
+// totals sums the counters of several runs.
+type totals struct {
+	seeds, steps, ops, committed, cross, watched, rebuilds, bad, live int
+	acquired, released, revoked                                       int // changes of clock ownership
+	fastGets                                                          int
 }
 
-func (a *tally) add(w *World) {
+func (a *totals) add(w *World) {
 	a.seeds++
 	a.steps += w.step
 	a.ops += len(w.ops)
-	a.landed += len(w.landed)
+	a.committed += len(w.committed)
 	a.watched += w.watched
 	a.rebuilds += w.rebuilds
-	a.taken, a.given, a.ended = a.taken+w.taken, a.given+w.given, a.ended+w.ended
-	a.beside += w.beside
-	for _, o := range w.landed {
+	a.acquired, a.released, a.revoked = a.acquired+w.acquired, a.released+w.released, a.revoked+w.revoked
+	a.fastGets += w.fastGets
+	for _, o := range w.committed {
 		if o.cross {
 			a.cross++
 		}
@@ -40,17 +41,17 @@ func main() {
 	seed := flag.Int64("seed", 1, "first seed")
 	n := flag.Int64("n", 1000, "number of seeds")
 	d := flag.Duration("d", time.Hour, "stop after this time")
-	stop := flag.Int("stop", 3, "stop after so many violations")
-	fl := flag.String("f", "", "rules to take away, with commas between them (-rules lists them)")
-	skip := flag.Bool("skiplive", false, "do not count clients that did not finish as a violation")
-	each := flag.String("each", "", "take away the rules whose flags begin so, one at a time, and say after how many seeds each was missed (\"all\": every rule)")
-	list := flag.Bool("rules", false, "list the rules that -f knows")
-	flag.IntVar(&s.cross, "x", 0, "percent of writes that may go to several members")
-	flag.Float64Var(&s.loss, "loss", 1, "factor on how often the coordinator is lost")
-	flag.IntVar(&s.maxLoss, "maxloss", math.MaxInt32, "how often the coordinator is lost in a run at most")
-	flag.IntVar(&s.size, "size", 1, "factor on the length of a run")
-	flag.IntVar(&s.hold, "hold", 50, "percent of the runs in which processes take the clock into their hands")
-	flag.Int("occupy", 0, "ignored")
+	stop := flag.Int("stop", 3, "stop after this many violations")
+	fl := flag.String("f", "", "comma-separated rules to disable (-rules lists them)")
+	skip := flag.Bool("skiplive", false, "do not count liveness failures as violations")
+	each := flag.String("each", "", "disable each rule with this prefix in turn, and print how many seeds it takes to find a violation (\"all\": every rule)")
+	list := flag.Bool("rules", false, "list the rules that -f can disable")
+	flag.IntVar(&s.cross, "x", 0, "percent of writes that may span members")
+	flag.Float64Var(&s.loss, "loss", 1, "scale how often the coordinator is lost")
+	flag.IntVar(&s.maxLoss, "maxloss", math.MaxInt32, "lose the coordinator at most this many times per run")
+	flag.IntVar(&s.size, "size", 1, "scale the length of a run")
+	flag.IntVar(&s.hold, "hold", 50, "percent of runs in which processes acquire the clock")
+	flag.Int("occupy", 0, "has no effect; accepted for compatibility")
 	flag.BoolVar(&s.trace, "v", false, "print every step")
 	flag.Parse()
 	if *list {
@@ -59,7 +60,7 @@ func main() {
 	}
 	if *fl != "" {
 		var err error
-		if s.Without, err = without(strings.Split(*fl, ",")...); err != nil {
+		if s.RuleSet, err = parseRules(strings.Split(*fl, ",")...); err != nil {
 			fmt.Println(err)
 			os.Exit(2)
 		}
@@ -67,26 +68,26 @@ func main() {
 
 	if *each != "" {
 		rs := slices.DeleteFunc(allRules(), func(r *Rule) bool { return *each != "all" && !strings.HasPrefix(r.flag, *each) })
-		if takeEach(rs, s, *seed, *n) > 0 {
+		if mutateEach(rs, s, *seed, *n) > 0 {
 			os.Exit(1)
 		}
 		return
 	}
 
-	var all tally
+	var all totals
 	begin := time.Now()
 	for i := *seed; i < *seed+*n && time.Since(begin) < *d && all.bad < *stop; i++ {
 		w := run(i, s)
 		all.add(w)
 		switch {
-		case w.viol == "":
-		case *skip && strings.HasPrefix(w.viol, "live"):
+		case w.violation == "":
+		case *skip && strings.HasPrefix(w.violation, "live"):
 			all.live++
 		default:
 			all.bad++
-			fmt.Printf("seed %d step %d: %s\n", i, w.step, w.viol)
+			fmt.Printf("seed %d step %d: %s\n", i, w.step, w.violation)
 		}
 	}
-	fmt.Printf("flags=%q x=%d seeds=%d steps=%d ops=%d landed=%d cross=%d watched=%d rebuilds=%d taken=%d given=%d ended=%d beside=%d BAD=%d live=%d in %v\n", *fl, s.cross,
-		all.seeds, all.steps, all.ops, all.landed, all.cross, all.watched, all.rebuilds, all.taken, all.given, all.ended, all.beside, all.bad, all.live, time.Since(begin).Round(time.Millisecond))
+	fmt.Printf("flags=%q x=%d seeds=%d steps=%d ops=%d committed=%d cross=%d watched=%d rebuilds=%d acquired=%d released=%d revoked=%d fastgets=%d BAD=%d live=%d in %v\n", *fl, s.cross,
+		all.seeds, all.steps, all.ops, all.committed, all.cross, all.watched, all.rebuilds, all.acquired, all.released, all.revoked, all.fastGets, all.bad, all.live, time.Since(begin).Round(time.Millisecond))
 }

@@ -1,17 +1,19 @@
 package main
 
 import (
+	"slices"
 	"strings"
 	"testing"
 )
 
-// few is how often the coordinator is lost at most: more often, and processes may need longer than a run lasts to come to an end.
-const few = 2
+// maxLosses limits how often a run loses the coordinator. With more losses,
+// clients may not finish within the step limit.
+const maxLosses = 2
 
-func settings() Settings { return Settings{cross: 30, loss: 1, maxLoss: few, size: 1} }
+func settings() Settings { return Settings{cross: 30, loss: 1, maxLoss: maxLosses, size: 1} }
 
-// held are settings in which the clock changes hands.
-func held() Settings {
+// heldClockSettings makes processes acquire the clock in every run.
+func heldClockSettings() Settings {
 	s := settings()
 	s.hold = 100
 	return s
@@ -21,41 +23,45 @@ func TestProtocolHolds(t *testing.T) {
 	cross, rebuilt, watched := 0, 0, 0
 	for seed := int64(1); seed <= 500; seed++ {
 		w := run(seed, settings())
-		if w.viol != "" {
-			t.Fatalf("seed %d: %s", seed, w.viol)
+		if w.violation != "" {
+			t.Fatalf("seed %d: %s", seed, w.violation)
 		}
 		rebuilt += w.rebuilds
 		watched += w.watched
-		for _, o := range w.landed {
+		for _, o := range w.committed {
 			if o.cross {
 				cross++
 			}
 		}
 	}
 	if cross == 0 || rebuilt == 0 || watched == 0 {
-		t.Fatalf("%d transactions across members, %d rebuilt clocks, %d events for watchers: these runs show less than they should",
+		t.Fatalf("%d transactions across members, %d rebuilt clocks, %d events for watchers: the runs cover too little",
 			cross, rebuilt, watched)
 	}
 }
 
-// TestProtocolHoldsWithTheClockInHand has processes take the clock, give it back and end each other's epochs.
-func TestProtocolHoldsWithTheClockInHand(t *testing.T) {
-	taken, given, ended := 0, 0, 0
+// Processes acquire, release and revoke the clock.
+func TestProtocolHoldsWithAHeldClock(t *testing.T) {
+	acquired, released, revoked := 0, 0, 0
 	for seed := int64(1); seed <= 500; seed++ {
-		w := run(seed, held())
-		if w.viol != "" {
-			t.Fatalf("seed %d: %s", seed, w.viol)
+		w := run(seed, heldClockSettings())
+		if w.violation != "" {
+			t.Fatalf("seed %d: %s", seed, w.violation)
 		}
-		taken, given, ended = taken+w.taken, given+w.given, ended+w.ended
+		acquired, released, revoked = acquired+w.acquired, released+w.released, revoked+w.revoked
 	}
-	if given < 100 || ended < 5 {
-		t.Fatalf("the clock was taken %d times, given back %d times, and ended %d times: these runs show less than they should", taken, given, ended)
+	if released < 100 || revoked < 5 {
+		t.Fatalf("the clock was acquired %d times, released %d times and revoked %d times: the runs cover too little", acquired, released, revoked)
 	}
 }
 
-// TestRulesAreNeeded takes rules away, one at a time, which not too many seeds show to be wrong.
+// rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
+var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts"}
+
+// Each rule that a few seeds show to be needed is disabled in turn. The run
+// must fail with a violation that contains the given text.
 func TestRulesAreNeeded(t *testing.T) {
-	for rule, how := range map[string]string{
+	for rule, violation := range map[string]string{
 		"sCount":     "",
 		"sLock":      "",
 		"sSlot":      "",
@@ -68,7 +74,7 @@ func TestRulesAreNeeded(t *testing.T) {
 		"xPins":      "",
 		"xLowest":    "W=",
 
-		// The clock in one process's hands.
+		// Clock ownership.
 		"hCompare": "",
 		"hStop":    "",
 		"hLast":    "",
@@ -79,15 +85,15 @@ func TestRulesAreNeeded(t *testing.T) {
 		"hFence":   "real time",
 		"hProve":   "real time",
 
-		// Reads beside writes.
+		// Fast gets.
 		"bFree":  "replay",
 		"bParts": "replay",
 
 		// Manifests.
 		"mOuter":     "",
 		"mOneName":   "",
-		"mLower":     "for a foreign one",
-		"mSweep":     "for a foreign one",
+		"mLower":     "for a foreign write",
+		"mSweep":     "for a foreign write",
 		"mClockDown": "clock record",
 		"xPartEpoch": "clock record",
 		"xPartClk":   "clock record",
@@ -96,7 +102,7 @@ func TestRulesAreNeeded(t *testing.T) {
 		"awClkRef":   "clock record",
 		"mCarryW":    "replay",
 		"mNames":     "",
-		"mSkip":      "goes on behind the foreign revision",
+		"mSkip":      "continues past the foreign revision",
 		"mLearnRev":  "replay",
 		"mOwn":       "replay",
 		"mOldEntry":  "replay",
@@ -118,13 +124,13 @@ func TestRulesAreNeeded(t *testing.T) {
 		"mReplay":   "watchers behind: true",
 		"mGone":     "watcher",
 
-		// Members that are away.
+		// Unavailable members.
 		"cRange": "liveness",
 		"cFence": "",
 		"cPart":  "",
 		"cLock":  "",
 
-		// Tails.
+		// Snapshots.
 		"mTail":        "replay",
 		"mTailR":       "replay",
 		"mHi":          "replay",
@@ -132,10 +138,13 @@ func TestRulesAreNeeded(t *testing.T) {
 		"mOwnTail":     "replay",
 	} {
 		t.Run(rule, func(t *testing.T) {
-			c := takeAway(rules[rule], settings(), 1, 5000)
-			t.Logf("seed %d: %s", c.seeds, c.how)
-			if c.how == "" || !strings.Contains(c.how, how) {
-				t.Errorf("after %d seeds: %q, want what contains %q", c.seeds, c.how, how)
+			if testing.Short() && slices.Contains(rareViolations, rule) {
+				t.Skip("needs hundreds of seeds")
+			}
+			c := mutate(rules[rule], settings(), 1, 5000)
+			t.Logf("seed %d: %s", c.seeds, c.violation)
+			if c.violation == "" || !strings.Contains(c.violation, violation) {
+				t.Errorf("after %d seeds: %q, want a violation that contains %q", c.seeds, c.violation, violation)
 			}
 		})
 	}

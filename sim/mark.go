@@ -6,32 +6,33 @@ import (
 )
 
 var (
-	marksNameTheirEpoch  = newRule("mMarkEpoch", "a mark of refused stamps is guarded by their epoch (A11)")
-	onlyAnsweredIsMarked = newRule("mMarkDoubt", "only a refusal that was answered is marked, never an outcome in doubt (A11)")
+	epochGuardsMarks   = newRule("mMarkEpoch", "a request that marks rejected stamps is guarded by their epoch")
+	inDoubtIsNotMarked = newRule("mMarkDoubt", "a stamp is marked as rejected only after a response, never while it is in doubt")
 )
 
-// noteLandings learns from what landed, and sees to the marks of what was refused without one.
-func (t *Task) noteLandings(b *Batch, rep BatchReply, epoch int64) {
+// recordResults caches what a batch committed. If the batch was rejected as a
+// whole, it has left no manifest, so its stamps are marked separately.
+func (t *Task) recordResults(b *Batch, resp BatchResponse, epoch int64) {
 	for i, o := range b.ops {
-		if rep.outs[i].st == done {
-			t.p.learnOwn(o, rep.at)
+		if resp.outs[i].status == done {
+			t.p.learnOwn(o, resp.at)
 		}
 	}
-	if rep.at == 0 {
-		t.markRefused(b, epoch)
+	if resp.at == 0 {
+		t.markRejected(b, epoch)
 	}
 }
 
-// markRefused has the stamps of a batch marked.
-func (t *Task) markRefused(b *Batch, epoch int64) {
-	es := surrendered(b.gone)
+// markRejected marks all stamps of a batch as not committed.
+func (t *Task) markRejected(b *Batch, epoch int64) {
+	es := surrendered(b.surrendered)
 	for _, o := range b.ops {
 		es = append(es, Entry{T: o.T})
 	}
 	t.markLater(es, epoch)
 }
 
-// markLater has stamps marked, beside what follows.
+// markLater marks stamps in a background task.
 func (t *Task) markLater(es []Entry, epoch int64) {
 	if len(es) == 0 {
 		return
@@ -44,17 +45,18 @@ func (t *Task) markLater(es []Entry, epoch int64) {
 	})
 }
 
-// mark puts a manifest on some member, until one has answered. What the fences have passed needs none.
+// mark sends a manifest to random members until one responds, or until fences
+// have closed the stamps.
 func (t *Task) mark(es []Entry, epoch int64) {
 	w, p := t.w, t.p
-	top := slices.MaxFunc(es, func(a, b Entry) int { return cmp.Compare(a.T, b.T) }).T
-	for p.fenced() < top {
+	highestStamp := slices.MaxFunc(es, func(a, b Entry) int { return cmp.Compare(a.T, b.T) }).T
+	for p.fenced() < highestStamp {
 		m := w.members[w.rng.Intn(len(w.members))]
-		W := p.carries(m)
-		_, ok := t.askOf(m, "mark", func() any {
-			if m.epoch == epoch || !w.holds(marksNameTheirEpoch) {
+		W := p.closedForManifest(m)
+		_, ok := t.callMember(m, "mark", func() any {
+			if m.epoch == epoch || !w.enabled(epochGuardsMarks) {
 				rv := m.revision()
-				w.note(m, &rv, Manifest{epoch: epoch, W: W, entries: es}, true)
+				w.putManifest(m, &rv, Manifest{epoch: epoch, W: W, entries: es}, true)
 				m.commit(rv)
 			}
 			return nil

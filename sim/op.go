@@ -6,51 +6,51 @@ import (
 	"sort"
 )
 
-// readKind is what an operation reads, if it only reads.
+// readKind is the kind of a read-only operation.
 type readKind int
 
 const (
 	noRead readKind = iota
 	linearizableRead
 	serializableRead
-	pastRead   // at a closed revision
-	fencedRead // of one key, with a stamp of its own
+	pastRead   // at an older closed revision
+	fencedRead // of one key, at a stamp of its own
 )
 
-// Action puts a key, or deletes keys.
+// Action puts a key or deletes keys.
 type Action struct {
 	put  bool
 	key  int
 	val  int
-	keys []int // to delete
+	keys []int // the keys to delete
 }
 
-// Compare compares a field of a key.
+// Compare requires a field of a key to have a value.
 type Compare struct {
 	key, field int
 	want       int64
 }
 
-// Op is an operation of a client, and what became of it.
+// Op is a client's operation and its outcome.
 type Op struct {
 	id         int
 	cmps       []Compare
 	then, els  []Action
-	pre, post  bool // reads everything before, or behind, its writes
-	excl       bool // takes a member for itself
-	cross      bool // of keys on any members
-	reads      Keys // what pre and post read, or the operation itself
+	pre, post  bool // it also reads before, or after, its writes
+	excl       bool // exclusive: it needs the whole member at its stamp
+	cross      bool // its keys may be on several members
+	reads      Keys // the keys that a read, pre or post returns
 	read       readKind
 	rkey       int
-	start, end int // steps
+	start, end int // the steps of the call and of the response
 
-	done bool // answered
-	rev  int64
-	ans  []int64
+	done   bool // the client has its response
+	rev    int64
+	result []int64
 
-	landed int // how often
-	T      int64
-	evs    []Event
+	committed int // how many times; must not exceed 1
+	T         int64
+	evs       []Event
 }
 
 func (op *Op) String() string {
@@ -60,7 +60,8 @@ func (op *Op) String() string {
 	return fmt.Sprintf("cmps=%v then=%v else=%v pre=%v post=%v excl=%v cross=%v", op.cmps, op.then, op.els, op.pre, op.post, op.excl, op.cross)
 }
 
-// keys are those that any branch compares or writes, ascending.
+// keys returns the keys that either branch compares or writes, in ascending
+// order.
 func (op *Op) keys() (ks []int) {
 	for _, c := range op.cmps {
 		ks = append(ks, c.key)
@@ -75,7 +76,7 @@ func (op *Op) keys() (ks []int) {
 	return sortedSet(ks)
 }
 
-// needs are the keys that an answer from a snapshot takes.
+// needs returns the keys that are needed to compute the result from a snapshot.
 func (op *Op) needs() Keys {
 	keys := keysOf(op.keys()...)
 	if op.pre || op.post {
@@ -84,15 +85,15 @@ func (op *Op) needs() Keys {
 	return keys
 }
 
-// actions are those of both branches.
+// actions returns the actions of both branches.
 func (op *Op) actions() []Action { return append(slices.Clone(op.then), op.els...) }
 
-// blind operations put one key, whatever there is.
+// blind reports whether the operation is an unconditional put of one key.
 func (op *Op) blind() bool {
 	return len(op.cmps) == 0 && !op.excl && op.then[0].put && len(op.then) == 1
 }
 
-// succeeds tells whether all compares hold.
+// succeeds reports whether all compares hold.
 func (op *Op) succeeds(st *State) bool {
 	for _, c := range op.cmps {
 		if st[c.key].field(c.field) != c.want {
@@ -102,7 +103,7 @@ func (op *Op) succeeds(st *State) bool {
 	return true
 }
 
-// branch has the actions that are due.
+// branch returns the actions for an outcome of the compares.
 func (op *Op) branch(succeeded bool) []Action {
 	if succeeded {
 		return op.then
@@ -110,18 +111,19 @@ func (op *Op) branch(succeeded bool) []Action {
 	return op.els
 }
 
-// eval is what the operation means on one store: it changes st, and gives the events and the answer.
-func (op *Op) eval(st *State, T int64) (evs []Event, ans []int64) {
+// eval defines the operation's meaning on a single store. It updates st, and
+// returns the events and the result.
+func (op *Op) eval(st *State, T int64) (evs []Event, result []int64) {
 	ok := op.succeeds(st)
-	ans = append(ans, 0)
+	result = append(result, 0)
 	if ok {
-		ans[0] = 1
+		result[0] = 1
 	}
 	for i, a := range op.branch(ok) {
 		if a.put {
 			o := st[a.key]
-			ans = append(ans, o.stamp, int64(o.val))
-			n := KV{val: a.val, ver: o.ver + 1, stamp: T, create: o.create, ncreate: o.ncreate}
+			result = append(result, o.stamp, int64(o.val))
+			n := KV{val: a.val, ver: o.ver + 1, stamp: T, create: o.create, nativeCreate: o.nativeCreate}
 			if o.ver == 0 {
 				n.create = T
 			}
@@ -131,30 +133,30 @@ func (op *Op) eval(st *State, T int64) (evs []Event, ans []int64) {
 		}
 		for _, k := range a.keys {
 			if st[k].ver > 0 {
-				ans = append(ans, int64(k), st[k].stamp)
+				result = append(result, int64(k), st[k].stamp)
 				st[k] = KV{}
 				evs = append(evs, Event{T: T, key: k, del: true, op: i, ranged: len(a.keys) > 1, span: keysOf(a.keys...)})
 			}
 		}
 	}
-	return evs, ans
+	return evs, result
 }
 
-// try evaluates the operation on a copy of a state.
+// try evaluates the operation on a copy of the state.
 func (op *Op) try(st State, T int64) ([]Event, []int64) { return op.eval(&st, T) }
 
-// withReads appends what pre and post read.
-func (op *Op) withReads(ans []int64, before, behind *State) []int64 {
+// withReads appends the reads of pre and post to a result.
+func (op *Op) withReads(result []int64, before, after *State) []int64 {
 	if op.pre {
-		ans = before.encode(ans, op.reads)
+		result = before.encode(result, op.reads)
 	}
 	if op.post {
-		ans = behind.encode(ans, op.reads)
+		result = after.encode(result, op.reads)
 	}
-	return ans
+	return result
 }
 
-// sortedSet sorts numbers, and leaves one of each.
+// sortedSet sorts a in place and removes duplicates.
 func sortedSet(a []int) []int {
 	sort.Ints(a)
 	return slices.Compact(a)

@@ -2,92 +2,98 @@ package main
 
 import "slices"
 
-// Process is a process that uses the meta cluster, with all that it knows. What is in it goes when it crashes.
+// Process is one instance of the library. A crash loses all of its state.
 type Process struct {
 	w  *World
 	id int
 	up bool
 
-	epoch      int64
-	rebuilding bool
-	halted     bool // it met a foreign write: it stops
-	asleep     int  // it does nothing before this step
+	epoch       int64
+	rebuilding  bool
+	halted      bool // it must stop, for example after a foreign write
+	pausedUntil int  // a step
 
-	// The clock's hands.
-	hand   int64         // the last change of hands that it knows of
-	others bool          // they are another process's
-	asked  map[int64]int // changes that it has asked for: 1; and that it has counted in: 2
-	hold   Hold
+	// Clock ownership.
+	owner      int64         // the last owner token that the process has seen
+	otherOwner bool          // another process holds the clock
+	requested  map[int64]int // by own token: 1 if requested, 2 once it was used
+	hold       HeldClock
 
-	crossed  int64 // the highest stamp of its transactions across members
-	deciding int   // transactions under locks that are about to be decided
+	lastCrossStamp int64 // the highest stamp of its two-phase commits
+	deciding       int   // how many of them are being decided
 
 	// The merged log.
-	ready   bool // it has begun with all members
-	streams []*Stream
-	marks   map[int64]*Seen    // by stamp
-	places  map[int64][]Place  // by stamp
-	parts   map[int64]*Parting // by stamp
-	W, C0   int64              // closed, and where the log begins
+	ready     bool // the process serves all members
+	streams   []*Stream
+	marks     map[int64]*StampMark      // by stamp
+	locations map[int64][]StampLocation // by stamp
+	parts     map[int64]*PartSet        // by stamp
+	W, C0     int64                     // the closed revision, and its first value
 
-	// The events of what is watched.
-	style    style
-	hull     bool // one source for all keys of a member, whatever is watched of it
-	watchers []*Watcher
-	covered  [maxKeys]int64    // the stamps from which the log has the events of the keys; 0: it has not
-	evs      map[int64][]Event // by stamp
-	arrived  map[arrival]bool
-	replays  []*Conn
-	bound    int64             // on the events that wait above W; 0: none
-	gone     map[place][]int64 // the stamps of a revision whose events were let go
+	// Watched events.
+	watchStyle         watchStyle
+	watchesWholeMember bool // one source covers a member, whatever is watched
+	watchers           []*Watcher
+	covered            [maxKeys]int64    // by key: the first stamp in the log; 0: none
+	evs                map[int64][]Event // by stamp
+	arrived            map[arrival]bool
+	replays            []*Conn
+	maxBuffered        int64                      // limit on events above W; 0: none
+	evicted            map[memberRevision][]int64 // the stamps whose events were evicted
 
 	// The state cache.
-	cache   [maxKeys]Known
-	touched [maxKeys]int   // the last revision that touched a key
-	own     map[arrival]KV // what this process has written
+	cache   [maxKeys]CachedKey
+	touched [maxKeys]int   // by key: the last member revision that named it
+	own     map[arrival]KV // the values that this process wrote
 
-	// The lanes.
-	queue   [][]*Queued  // by member
-	busy    map[int]bool // slots of what is on its way
-	unsure  map[int]int  // and of what may have landed, or may yet
-	soles   []Sole       // by member
-	passes  map[int]Pass // by slot
-	careful []bool       // by member: the last flight was refused as a whole, so the operations of the next land one by one
+	// The write queues.
+	queue         [][]*Queued       // by member
+	busy          map[int]bool      // slots with a write in flight
+	inDoubtSlots  map[int]int       // by slot: the number of in-doubt writes
+	singleWriters []SingleWriter    // by member
+	slotChecks    map[int]SlotCheck // by slot
+	// lastRejected is true for a member whose last batch was rejected as a
+	// whole. The next batch then commits its operations separately.
+	lastRejected []bool
 
 	tasks []*Task
 }
 
-// style is what a process watches.
-type style int
+// watchStyle selects the keys that a process watches.
+type watchStyle int
 
 const (
-	watchesNothing style = iota
-	watchesOne           // key at a time
+	watchesNothing watchStyle = iota
+	watchesOne                // one key at a time
 	watchesAll
 	watchesSome
 	numStyles
 )
 
-func (w *World) genStyle() style {
-	if w.watchful {
-		return style(1 + w.rng.Intn(int(numStyles)-1))
+func (w *World) genWatchStyle() watchStyle {
+	if w.watchHeavy {
+		return watchStyle(1 + w.rng.Intn(int(numStyles)-1))
 	}
-	return style(w.rng.Intn(int(numStyles)))
+	return watchStyle(w.rng.Intn(int(numStyles)))
 }
 
-func (w *World) genBound() int64 {
-	if w.watchful {
+func (w *World) genMaxBuffered() int64 {
+	if w.watchHeavy {
 		return w.rng.Int63n(3)
 	}
 	return max(0, w.rng.Int63n(6)-2)
 }
 
-// newProcess starts a process, with its clients.
+// newProcess starts a process, its background tasks and its clients.
 func (w *World) newProcess() {
+	members := len(w.members)
 	p := &Process{
-		w: w, id: len(w.procs), up: true, epoch: 1, asked: map[int64]int{}, marks: map[int64]*Seen{}, places: map[int64][]Place{}, evs: map[int64][]Event{},
-		parts: map[int64]*Parting{}, arrived: map[arrival]bool{}, gone: map[place][]int64{}, own: map[arrival]KV{}, queue: make([][]*Queued, len(w.members)), soles: make([]Sole, len(w.members)), passes: map[int]Pass{}, careful: make([]bool, len(w.members)), busy: map[int]bool{}, unsure: map[int]int{},
-		style: w.genStyle(), hull: w.coin(0.2), bound: w.genBound(),
+		w: w, id: len(w.procs), up: true, epoch: 1, requested: map[int64]int{},
+		marks: map[int64]*StampMark{}, locations: map[int64][]StampLocation{}, parts: map[int64]*PartSet{},
+		evs: map[int64][]Event{}, arrived: map[arrival]bool{}, evicted: map[memberRevision][]int64{}, own: map[arrival]KV{},
+		queue: make([][]*Queued, members), busy: map[int]bool{}, inDoubtSlots: map[int]int{},
+		singleWriters: make([]SingleWriter, members), slotChecks: map[int]SlotCheck{}, lastRejected: make([]bool, members),
+		watchStyle: w.genWatchStyle(), watchesWholeMember: w.coin(0.2), maxBuffered: w.genMaxBuffered(),
 	}
 	for _, m := range w.members {
 		p.streams = append(p.streams, &Stream{m: m, pos: -1, conn: &Conn{m: m}})
@@ -97,22 +103,22 @@ func (w *World) newProcess() {
 	if w.cross > 0 {
 		w.spawn(p, false, func(t *Task) { t.resolver() })
 	}
-	w.spawn(p, false, func(t *Task) { t.prober() })
-	if w.takes > 0 {
-		w.spawn(p, false, func(t *Task) { t.holder() })
+	w.spawn(p, false, func(t *Task) { t.requestProgress() })
+	if w.acquires > 0 {
+		w.spawn(p, false, func(t *Task) { t.clockOwner() })
 	}
-	if p.style != watchesNothing {
+	if p.watchStyle != watchesNothing {
 		for _, s := range p.streams {
-			w.spawn(p, false, func(t *Task) { t.follow(s) })
-			w.spawn(p, false, func(t *Task) { t.refill(s) })
+			w.spawn(p, false, func(t *Task) { t.followInterests(s) })
+			w.spawn(p, false, func(t *Task) { t.reloadEvicted(s) })
 		}
 		for range 1 + w.rng.Intn(4) {
-			w.spawn(p, false, func(t *Task) { t.watching() })
+			w.spawn(p, false, func(t *Task) { t.runWatchers() })
 		}
 	}
 	for mi := range w.members {
 		for range 2 {
-			w.spawn(p, false, func(t *Task) { t.lane(mi) })
+			w.spawn(p, false, func(t *Task) { t.writeQueue(mi) })
 		}
 	}
 	for range 1 + w.rng.Intn(w.clients) {
@@ -121,7 +127,7 @@ func (w *World) newProcess() {
 	}
 }
 
-// serves tells whether the process has begun with some member.
+// serves reports whether the process serves at least one member.
 func (p *Process) serves() bool {
 	return slices.ContainsFunc(p.streams, func(s *Stream) bool { return s.ready })
 }
@@ -146,9 +152,9 @@ func (t *Task) runClient(n int) {
 	}
 }
 
-// finish answers an operation.
-func (t *Task) finish(op *Op, rev int64, ans []int64) {
-	op.end, op.rev, op.ans, op.done = t.w.step, rev, ans, true
-	t.w.answered++
-	t.w.log("p%d op%d DONE rev=%d ans=%v", t.p.id, op.id, rev, ans)
+// complete returns an operation's response to its client.
+func (t *Task) complete(op *Op, rev int64, result []int64) {
+	op.end, op.rev, op.result, op.done = t.w.step, rev, result, true
+	t.w.responses++
+	t.w.log("p%d op%d DONE rev=%d result=%v", t.p.id, op.id, rev, result)
 }

@@ -3,37 +3,38 @@ package main
 import "slices"
 
 var (
-	readsWaitForClock = newRule("hdrC", "a linearizable read waits until the clock that it read is closed")
-	cleanIsAboveClock = newRule("mClean", "a linearizable read prefers clean revisions only at or above its reading of the clock (A9)")
+	readsWaitForClock = newRule("hdrC", "a linearizable read waits until its reading of the clock is closed")
+	cleanIsAboveClock = newRule("mClean", "a linearizable read prefers a revision without a tail only at or above its reading of the clock")
 )
 
-// cleanest is the highest revision from C on that is closed for keys, and of which none of their members has a tail; or else the highest
-// that is closed.
+// cleanest returns the highest closed revision from C on at which no member of
+// the keys has a tail. If there is none, it returns the closed revision.
 func (t *Task) cleanest(keys Keys, C int64) int64 {
 	p := t.p
 	W := p.closedFor(keys)
-	if !t.w.holds(cleanIsAboveClock) {
+	if !t.w.enabled(cleanIsAboveClock) {
 		C = max(C-10, p.C0)
 	}
 	for R := W; R >= C; R-- {
-		if !slices.ContainsFunc(p.streams, func(s *Stream) bool { return p.w.on(s.m.id, keys) != 0 && !s.clean(R) }) {
+		if !slices.ContainsFunc(p.streams, func(s *Stream) bool { return p.w.keysOn(s.m.id, keys) != 0 && !s.clean(R) }) {
 			return R
 		}
 	}
 	return W
 }
 
-// linearizableRevision is a revision that is closed for keys, at or above every stamp that was answered before.
+// linearizableRevision returns a revision that is closed for the keys and
+// covers every response before the call.
 func (t *Task) linearizableRevision(keys Keys) int64 {
 	for {
 		C, _, ok := t.add(0)
 		if !ok {
 			continue
 		}
-		if !t.w.holds(readsWaitForClock) {
+		if !t.w.enabled(readsWaitForClock) {
 			return C
 		}
-		if t.closed(keys, C, t.w.holds(waitsNameTheirEpoch)) {
+		if t.closed(keys, C, t.w.enabled(waitsUseStampEpoch)) {
 			return t.cleanest(keys, C)
 		}
 	}
@@ -46,7 +47,7 @@ func (t *Task) readOp(op *Op) {
 	}
 	switch op.read {
 	case linearizableRead:
-		if t.readBeside(op) {
+		if t.fastGet(op) {
 			return
 		}
 		R := t.linearizableRevision(op.reads)
@@ -63,46 +64,49 @@ func (t *Task) readOp(op *Op) {
 	}
 }
 
-// finishRead answers a read with the state at a closed revision. One that is compacted is an error.
+// finishRead responds with the state at the closed revision R. If R is
+// compacted, the client gets an error, which is not recorded.
 func (t *Task) finishRead(op *Op, rev, R int64) {
 	if st, ok := t.snapshot(op.reads, R); ok {
-		t.finish(op, rev, st.encode(nil, op.reads))
+		t.complete(op, rev, st.encode(nil, op.reads))
 	}
 }
 
-// readFenced reads a key on its member, at a stamp which it leaves on the slot: nothing lands below it later.
+// readFenced reads a key at a new stamp, and sets the slot's clock to that
+// stamp so that no lower one commits there later.
 func (t *Task) readFenced(op *Op) {
 	w := t.w
 	member, slots := w.memberOf(op.rkey), []int{w.slotOf(op.rkey)}
 	for {
-		out := t.submit(member, &Queued{op: op, slots: slots, build: func(T int64, _ Sole) *Guarded {
+		out := t.submit(member, &Queued{op: op, slots: slots, build: func(T int64, _ SingleWriter) *Guarded {
 			return &Guarded{op: op, T: T, slots: slots, mark: slots}
 		}})
-		if out.st == unknown { // it changes nothing
-			t.p.sure(slots)
+		if out.status == inDoubt { // a read needs no resolution
+			t.p.clearInDoubt(slots)
 		}
-		if out.st == done {
-			t.finish(op, out.T, out.ans)
+		if out.status == done {
+			t.complete(op, out.T, out.result)
 			return
 		}
-		if w.cross > 0 && out.st == refused {
-			t.helpLocks(member, slots)
+		if w.cross > 0 && out.status == rejected {
+			t.resolveBlockingLocks(member, slots)
 		}
 	}
 }
 
-// unstamped answers an operation from a snapshot, if it changes nothing there.
-func (t *Task) unstamped(op *Op) bool {
+// respondIfNoop responds from a snapshot if the operation changes nothing
+// there. It returns false if the operation has to write.
+func (t *Task) respondIfNoop(op *Op) bool {
 	keys := op.needs()
 	R := t.linearizableRevision(keys)
 	st, ok := t.snapshot(keys, min(R, t.p.closedFor(keys)))
 	if !ok {
-		return true // an error
+		return true // compacted: the client gets an error
 	}
-	evs, ans := op.try(st, 1)
+	evs, result := op.try(st, 1)
 	if len(evs) > 0 {
 		return false
 	}
-	t.finish(op, R, op.withReads(ans, &st, &st))
+	t.complete(op, R, op.withReads(result, &st, &st))
 	return true
 }

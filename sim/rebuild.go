@@ -1,19 +1,20 @@
 package main
 
 var (
-	rebuildsClaim     = newRule("awRebuild", "a clock is rebuilt under a nonce and a claim (caught together with awRebuildE)")
-	rebuildsFromEpoch = newRule("awRebuildE", "without a claim, a clock is rebuilt above the process's epoch of now, not of the add that failed")
+	rebuildsClaim     = newRule("awRebuild", "a rebuild is guarded by a nonce and a claimed epoch")
+	rebuildsFromEpoch = newRule("awRebuildE", "without a claim, a rebuild starts above the process's present epoch, not that of the failed add (needs awRebuild)")
 )
 
-// rebuild makes a lost clock anew: it claims an epoch, raises the members to it, and begins above all that they have seen.
+// rebuild recreates a lost clock. It claims an epoch, raises all members to it,
+// and starts the clock above every stamp and fence that they have.
 func (t *Task) rebuild() {
 	w, p := t.w, t.p
 	w.rebuilds++
 	epoch, nonce := p.epoch+1, int64(0)
-	if !w.holds(rebuildsFromEpoch) {
+	if !w.enabled(rebuildsFromEpoch) {
 		epoch = t.addEpoch + 1
 	}
-	if w.holds(rebuildsClaim) {
+	if w.enabled(rebuildsClaim) {
 		var ok bool
 		if epoch, nonce, ok = t.claimEpoch(); !ok {
 			return
@@ -27,7 +28,7 @@ func (t *Task) rebuild() {
 	if !ok {
 		return
 	}
-	r, ok := t.ask("createClock", func() any {
+	r, ok := t.callCoordinator("createClock", func() any {
 		if !w.coord.has && w.coord.nonce == nonce {
 			w.coord.has, w.coord.epoch, w.coord.clock = true, epoch, base
 		}
@@ -41,12 +42,13 @@ func (t *Task) rebuild() {
 	}
 }
 
-// claimEpoch fixes the coordinator's life by a nonce, and claims an epoch above the members' for it.
+// claimEpoch identifies the coordinator's present data by a nonce, and then
+// claims an epoch above those of all members, guarded by that nonce.
 func (t *Task) claimEpoch() (epoch, nonce int64, ok bool) {
 	w, p := t.w, t.p
 	w.nonces++
 	mine := w.nonces
-	r, ok := t.ask("nonce", func() any {
+	r, ok := t.callCoordinator("nonce", func() any {
 		if w.coord.nonce == 0 {
 			w.coord.nonce = mine
 		}
@@ -62,14 +64,14 @@ func (t *Task) claimEpoch() (epoch, nonce int64, ok bool) {
 	}
 	nonce = c.nonce
 	for _, m := range w.members {
-		r, ok := t.askOf(m, "repoch", func() any { return m.epoch })
+		r, ok := t.callMember(m, "read epoch", func() any { return m.epoch })
 		if !ok {
 			return 0, 0, false
 		}
 		epoch = max(epoch, r.(int64))
 	}
 	epoch++
-	r, ok = t.ask("claim", func() any {
+	r, ok = t.callCoordinator("claim", func() any {
 		if w.coord.nonce == nonce && w.coord.claim == 0 {
 			w.coord.claim = epoch
 		}
@@ -82,17 +84,19 @@ func (t *Task) claimEpoch() (epoch, nonce int64, ok bool) {
 	return c.claim, nonce, c.nonce == nonce && !c.has
 }
 
-// raiseEpochs raises every member to an epoch. A member above it says that somebody has rebuilt a later life of the coordinator.
+// raiseEpochs raises every member to an epoch. It gives up if a member is in a
+// higher one: the coordinator was lost again, and another process has rebuilt
+// it.
 func (t *Task) raiseEpochs(epoch int64) (int64, bool) {
 	w := t.w
 again:
 	for _, m := range w.members {
-		r, ok := t.askOf(m, "setEpoch", func() any { return w.setEpoch(m, epoch) })
+		r, ok := t.callMember(m, "setEpoch", func() any { return w.setEpoch(m, epoch) })
 		if !ok {
 			return 0, false
 		}
-		if theirs := r.(FenceReply).epoch; theirs > epoch {
-			if w.holds(rebuildsClaim) {
+		if theirs := r.(FenceResponse).epoch; theirs > epoch {
+			if w.enabled(rebuildsClaim) {
 				return 0, false
 			}
 			epoch = theirs
@@ -102,11 +106,11 @@ again:
 	return epoch, true
 }
 
-// readBase finds where the clock begins: at the highest fence or stamp that the members have seen.
+// readBase returns the highest fence or stamp on any member.
 func (t *Task) readBase() (int64, bool) {
 	base := int64(1)
 	for _, m := range t.w.members {
-		r, ok := t.askOf(m, "readB", func() any { return max(m.F, m.clock.max) })
+		r, ok := t.callMember(m, "read base", func() any { return max(m.F, m.clock.max) })
 		if !ok {
 			return 0, false
 		}

@@ -1,159 +1,164 @@
 package main
 
 var (
-	looksAtCurrentLocks = newRule("xStaleView", "a resolver looks at the locks where its stream has come as far as the member was when it began")
-	resolverLooks       = newRule("xNoDecLook", "a resolver looks for the decision")
-	abortsAreFresh      = newRule("xStale", "an abort has a fresh stamp")
-	decisionGoesLast    = newRule("xDelEarly", "a decision is removed after all parts have landed")
+	resolverCatchesUp     = newRule("xStaleView", "a resolver reads locks from its stream only after the stream has caught up with the member")
+	resolverReadsDecision = newRule("xNoDecLook", "a resolver checks for a decision before it aborts")
+	abortsAreFresh        = newRule("xStale", "an abort uses a new stamp")
+	decisionGoesLast      = newRule("xDelEarly", "a decision is deleted only after all its parts are applied")
 )
 
-// view is what a transaction has on a member, as a resolver sees it.
-type view struct {
+// lockView is a resolver's view of a transaction's locks on one member.
+type lockView struct {
 	whole bool
 	slots []int
 	epoch int64
 	pos   int
 }
 
-func (v view) free() bool { return !v.whole && len(v.slots) == 0 }
+func (v lockView) free() bool { return !v.whole && len(v.slots) == 0 }
 
-// look reads what a transaction has on a member: the locks from this process's stream, once that is where the member is now.
-func (t *Task) look(m *Member, id int64) (v view, ok bool) {
-	r, ok := t.askOf(m, "held", func() any { return view{epoch: m.epoch, pos: len(m.log)} })
+// readLocks returns a transaction's locks on a member. It reads the member's
+// revision, and takes the locks from the process's stream once that is there.
+func (t *Task) readLocks(m *Member, id int64) (v lockView, ok bool) {
+	r, ok := t.callMember(m, "read locks", func() any { return lockView{epoch: m.epoch, pos: len(m.log)} })
 	if !ok {
 		return v, false
 	}
-	v = r.(view)
+	v = r.(lockView)
 	s := t.p.streams[m.id]
-	if t.w.holds(looksAtCurrentLocks) {
+	if t.w.enabled(resolverCatchesUp) {
 		t.wait(false, func() bool { return s.pos >= v.pos })
 	}
-	v.whole, v.slots = s.shown(id)
+	v.whole, v.slots = s.locksOf(id)
 	return v, true
 }
 
-// shown are the locks of a transaction where the stream stands.
-func (s *Stream) shown(id int64) (whole bool, slots []int) {
+// locksOf returns a transaction's locks at the stream's position.
+func (s *Stream) locksOf(id int64) (whole bool, slots []int) {
 	if s.pos <= 0 {
 		return false, nil
 	}
 	rv := &s.m.log[s.pos-1]
-	for slot, l := range rv.lockBy {
+	for slot, l := range rv.slotOwners {
 		if l == id {
 			slots = append(slots, slot)
 		}
 	}
-	return rv.wholeBy == id, slots
+	return rv.memberOwner == id, slots
 }
 
-// takeLocks takes some of what a transaction has on a member. True: nothing is left there.
-func (t *Task) takeLocks(m *Member, id int64, v view) bool {
+// abortLocks releases some of a transaction's locks on a member, and reports
+// whether none are left.
+func (t *Task) abortLocks(m *Member, id int64, v lockView) bool {
 	w, p := t.w, t.p
 	if v.whole {
-		r, ok := t.askOf(m, "abortwhole", func() any { return w.abort(m, id, true, nil, v.epoch, 0, 0) })
-		return ok && r.(LockReply).st == done
+		r, ok := t.callMember(m, "abort member lock", func() any { return w.abort(m, id, true, nil, v.epoch, 0, 0) })
+		return ok && r.(LockResponse).status == done
 	}
 	all := true
-	if len(v.slots) > 1 && w.coin(0.3) { // more slots than one request takes
+	if len(v.slots) > 1 && w.coin(0.3) { // as if they exceeded one request
 		v.slots, all = v.slots[:1], false
 	}
 	T, epoch := p.W, v.epoch
-	if w.holds(abortsAreFresh) {
+	if w.enabled(abortsAreFresh) {
 		var ok bool
 		if T, epoch, ok = t.stamp(); !ok {
 			return false
 		}
 	}
-	W := p.carries(m)
-	r, ok := t.askOf(m, "abort", func() any { return w.abort(m, id, false, v.slots, epoch, T, W) })
-	if ok && r.(LockReply).st != done {
+	W := p.closedForManifest(m)
+	r, ok := t.callMember(m, "abort", func() any { return w.abort(m, id, false, v.slots, epoch, T, W) })
+	if ok && r.(LockResponse).status != done {
 		t.syncEpoch()
 	}
-	return all && ok && r.(LockReply).st == done
+	return all && ok && r.(LockResponse).status == done
 }
 
-// resolve finishes a transaction of somebody who may have gone: it lands what was decided, and gives up what was not.
-func (t *Task) resolve(id int64, prim int) {
+// resolve finishes a transaction whose locks have expired. It rolls the
+// transaction forward if the primary has its decision, and aborts it otherwise.
+func (t *Task) resolve(id int64, primary int) {
 	w := t.w
-	if w.step < w.alone[id] {
+	if w.step < w.lockExpiry[id] {
 		return
 	}
-	pm := w.members[prim]
-	r, ok := t.askOf(pm, "giveup", func() any { return w.giveUp(pm, id) })
+	pm := w.members[primary]
+	r, ok := t.callMember(pm, "record abort", func() any { return w.recordAbort(pm, id) })
 	if !ok {
 		return
 	}
-	if d := r.(*Decision); d != nil && w.holds(resolverLooks) {
-		t.rollForward(d, prim)
+	if d := r.(*Decision); d != nil && w.enabled(resolverReadsDecision) {
+		t.rollForward(d, primary)
 		return
 	}
-	t.takeAll(id)
+	t.abortAll(id)
 }
 
-// takeAll takes the locks of a transaction that never will be decided.
-func (t *Task) takeAll(id int64) {
+// abortAll releases the locks of an aborted transaction on all members.
+func (t *Task) abortAll(id int64) {
 	for _, m := range t.w.members {
 		for {
-			if whole, slots := t.p.streams[m.id].shown(id); !whole && slots == nil {
-				break // what the stream has not shown yet is seen later
+			if whole, slots := t.p.streams[m.id].locksOf(id); !whole && slots == nil {
+				break // locks that the stream shows later are resolved then
 			}
-			v, ok := t.look(m, id)
-			if !ok { // it may be away: the others are not to wait for it
+			v, ok := t.readLocks(m, id)
+			if !ok { // an unavailable member must not delay the others
 				break
 			}
-			if v.free() || t.takeLocks(m, id, v) {
+			if v.free() || t.abortLocks(m, id, v) {
 				break
 			}
 		}
 	}
 }
 
-var sweepsWrite = newRule("mSweep", "who removes a decision, which is not followed, writes a record that is (A15)")
+var sweepsWrite = newRule("mSweep", "deleting a decision, which streams do not watch, also puts a manifest")
 
-// sweep removes a decision.
+// sweep deletes a decision.
 func (w *World) sweep(m *Member, id, W int64) any {
 	if m.decisions[id] != nil {
 		delete(m.decisions, id)
 		rv := m.revision()
-		if w.holds(sweepsWrite) {
-			w.note(m, &rv, Manifest{W: W}, false)
+		if w.enabled(sweepsWrite) {
+			w.putManifest(m, &rv, Manifest{W: W}, false)
 		}
 		m.commit(rv)
 	}
-	return LockReply{}
+	return LockResponse{}
 }
 
-// rollForward lands the parts of a decision, and then removes it. False: some may not have landed.
-func (t *Task) rollForward(d *Decision, prim int) bool {
+// rollForward applies the secondary parts of a decision and then deletes it. It
+// returns false if some part may not have been applied.
+func (t *Task) rollForward(d *Decision, primary int) bool {
 	w := t.w
 	ok := true
 	for _, i := range w.rng.Perm(len(d.shares) - 1) {
 		m := w.members[d.shares[i+1].member]
-		_, landed := t.askOf(m, "apply", func() any { return w.apply(m, d, i+1) })
-		ok = ok && landed
+		_, committed := t.callMember(m, "apply", func() any { return w.applyPartOnce(m, d, i+1) })
+		ok = ok && committed
 	}
-	if ok || !w.holds(decisionGoesLast) {
-		if w.coin(0.5) { // later
+	if ok || !w.enabled(decisionGoesLast) {
+		if w.coin(0.5) { // delay the cleanup
 			t.idle()
 		}
-		W := t.p.carries(w.members[prim])
-		t.askOf(w.members[prim], "deldec", func() any { return w.sweep(w.members[prim], d.id, W) })
+		W := t.p.closedForManifest(w.members[primary])
+		t.callMember(w.members[primary], "delete decision", func() any { return w.sweep(w.members[primary], d.id, W) })
 	}
 	return ok
 }
 
-// helpLocks is some process's resolver, at once: it finishes what is in the way. Without slots, that is any lock of the member.
-func (t *Task) helpLocks(member int, slots []int) {
+// resolveBlockingLocks sometimes resolves a transaction that locks one of the
+// slots. With nil slots, any lock on the member counts.
+func (t *Task) resolveBlockingLocks(member int, slots []int) {
 	w := t.w
 	m := w.members[member]
-	r, ok := t.askOf(m, "locks", func() any {
+	r, ok := t.callMember(m, "locks", func() any {
 		if slots == nil || m.whole != 0 {
 			return m.locks()
 		}
 		ls := []Lock{}
 		for _, s := range slots {
 			if m.lock[s] != 0 {
-				ls = append(ls, Lock{m.lock[s], m.lockPrim[s]})
+				ls = append(ls, Lock{m.lock[s], m.lockPrimary[s]})
 			}
 		}
 		return ls
@@ -168,10 +173,11 @@ func (t *Task) helpLocks(member int, slots []int) {
 
 func (t *Task) resolveOne(ls []Lock) {
 	l := ls[t.w.rng.Intn(len(ls))]
-	t.resolve(l.id, l.prim)
+	t.resolve(l.id, l.primary)
 }
 
-// resolver finishes what the process's own streams show, which may be long over.
+// resolver is the task that resolves the locks which the process's streams
+// show. The streams may lag, so those locks may be long gone.
 func (t *Task) resolver() {
 	w, p := t.w, t.p
 	t.wait(false, p.serves)

@@ -6,49 +6,50 @@ import (
 	"slices"
 )
 
-// Rule is a rule of the protocol that a run can do without, to see what it is good for. It is declared beside the code that keeps
-// it, which asks World.holds.
+// Rule is a rule of the protocol that a run can disable, to show why it is
+// needed. It is declared next to the code that implements it, and that code
+// asks World.enabled.
 type Rule struct {
-	flag string // names the mutation on the command line
-	says string
-	n    int // its place in a set
+	flag        string // its name on the command line
+	description string
+	n           int // its bit in a RuleSet
 }
 
-// rules has every rule, by flag.
+// rules holds all rules, by flag.
 var rules = map[string]*Rule{}
 
-func newRule(flag, says string) *Rule {
-	if len(rules) == 64*len(Without{}) || rules[flag] != nil {
-		panic("rule " + flag + ": no room, or there already")
+func newRule(flag, description string) *Rule {
+	if len(rules) == 64*len(RuleSet{}) || rules[flag] != nil {
+		panic("rule " + flag + ": duplicate flag, or RuleSet is too small")
 	}
-	r := &Rule{flag: flag, says: says, n: len(rules)}
+	r := &Rule{flag: flag, description: description, n: len(rules)}
 	rules[flag] = r
 	return r
 }
 
-// Without is a set of rules that are taken away.
-type Without [3]uint64
+// RuleSet is the bit set of the disabled rules.
+type RuleSet [3]uint64
 
-// holds tells whether a rule is kept in this run.
-func (s Without) holds(r *Rule) bool { return s[r.n/64]>>(r.n%64)&1 == 0 }
+// enabled reports whether a rule applies in this run.
+func (s RuleSet) enabled(r *Rule) bool { return s[r.n/64]>>(r.n%64)&1 == 0 }
 
-// without makes the set of the rules that flags name.
-func without(flags ...string) (s Without, err error) {
+// parseRules returns the set of the rules that the flags name.
+func parseRules(flags ...string) (s RuleSet, err error) {
 	for _, f := range flags {
 		r := rules[f]
 		if r == nil {
-			return s, fmt.Errorf("no flag %s", f)
+			return s, fmt.Errorf("unknown rule %q; -rules lists the rules", f)
 		}
 		s[r.n/64] |= 1 << (r.n % 64)
 	}
 	return s, nil
 }
 
-// listRules prints the flags with what they take away.
+// listRules prints each rule's flag and description.
 func listRules() {
 	all := allRules()
 	slices.SortFunc(all, func(a, b *Rule) int { return cmp.Compare(a.flag, b.flag) })
 	for _, r := range all {
-		fmt.Printf("%-14s%s\n", r.flag, r.says)
+		fmt.Printf("%-14s%s\n", r.flag, r.description)
 	}
 }

@@ -5,19 +5,20 @@ import (
 	"math/rand"
 )
 
-// run makes a world from a seed, lets it go wrong for a while, then lets everybody finish, and checks what came of it.
+// run simulates one seed. It injects faults for a while, lets all clients
+// finish without faults, and then checks the history.
 func run(seed int64, s Settings) *World {
 	w := newWorld(seed, s)
 	steps := (500 + w.rng.Intn(6000)) * w.size
-	for w.step < steps && w.viol == "" && (w.live > 0 || len(w.procs) < 3) {
+	for w.step < steps && w.violation == "" && (w.live > 0 || len(w.procs) < 3) {
 		w.doStep()
 	}
-	w.finish()
-	if w.viol == "" {
+	w.runWithoutFaults()
+	if w.violation == "" {
 		w.drain()
 	}
 	w.stopTasks()
-	if w.viol == "" {
+	if w.violation == "" {
 		w.check()
 	}
 	return w
@@ -25,9 +26,9 @@ func run(seed int64, s Settings) *World {
 
 func newWorld(seed int64, s Settings) *World {
 	r := rand.New(rand.NewSource(seed))
-	w := &World{Settings: s, rng: r, byStamp: map[int64]*Op{}, alone: map[int64]int{}}
+	w := &World{Settings: s, rng: r, byStamp: map[int64]*Op{}, lockExpiry: map[int64]int{}}
 	for i := range 2 + r.Intn(2) {
-		w.members = append(w.members, &Member{w: w, id: i, epoch: 1, decisions: map[int64]*Decision{}, givenUp: map[int64]bool{}})
+		w.members = append(w.members, &Member{w: w, id: i, epoch: 1, decisions: map[int64]*Decision{}, abortedTxns: map[int64]bool{}})
 	}
 	w.keys = len(w.members) * 2 * (1 + r.Intn(2))
 	w.clients = 3 + 5*r.Intn(2)*r.Intn(2)
@@ -44,17 +45,17 @@ func newWorld(seed int64, s Settings) *World {
 	w.compactions = pick(0, 0, 0.002, 0.01)
 	w.outages = pick(0, 0, 0.0005, 0.002)
 	w.foreign = max(0, r.Intn(6)-4)
-	w.relies = []float64{0, 0.5, 1}[seed%3]
-	if w.watchful = r.Intn(3) == 0; w.watchful { // watchers, and what goes wrong with them
+	w.singleWriter = []float64{0, 0.5, 1}[seed%3]
+	if w.watchHeavy = r.Intn(3) == 0; w.watchHeavy { // stress the watchers
 		w.breaks, w.compactions, w.foreign, w.clients = pick(0.01, 0.05), pick(0, 0.02, 0.05), 0, 8
 	}
 	if s.hold > 0 && r.Intn(100) < s.hold {
-		w.takes, w.patience, w.copies, w.sleeps = pick(0.02, 0.1, 0.5), pick(0.1, 0.5), pick(0, 0.05, 0.2), pick(0, 0.001, 0.003)
+		w.acquires, w.revokes, w.duplicates, w.pauses = pick(0.02, 0.1, 0.5), pick(0.1, 0.5), pick(0, 0.05, 0.2), pick(0, 0.001, 0.003)
 		switch r.Intn(3) {
-		case 0: // mostly reads, off streams that lag
-			w.reads, w.slow, w.takes, w.copies = 0.8, 0.2, 0.5, 0.2
-		case 1: // reads of single keys beside writes
-			w.reads, w.single, w.takes, w.size = 0.4, true, 0.5, 4*w.size
+		case 0: // mostly reads, with lagging streams
+			w.reads, w.slow, w.acquires, w.duplicates = 0.8, 0.2, 0.5, 0.2
+		case 1: // single-key reads concurrent with writes
+			w.reads, w.singleKeyReads, w.acquires, w.size = 0.4, true, 0.5, 4*w.size
 		}
 	}
 	for range 2 + r.Intn(3) {
@@ -63,24 +64,27 @@ func newWorld(seed int64, s Settings) *World {
 	return w
 }
 
-// finish ends the faults. Every client must come to an end then, and every lock must go.
-func (w *World) finish() {
-	w.fair, w.grace, w.takes = true, max(w.grace, 0.1), min(w.takes, 0.005)
-	w.log("FAIR")
+// runWithoutFaults stops injecting faults. It fails the run unless all clients
+// finish, all locks are released and all watchers catch up.
+func (w *World) runWithoutFaults() {
+	w.faultFree, w.grace, w.acquires = true, max(w.grace, 0.1), min(w.acquires, 0.005)
+	w.log("FAULTS STOP")
 	if w.coin(0.5) {
-		w.goOnWithout()
+		w.checkDegraded()
 	}
 	all := func(Keys) bool { return true }
 	left := func() bool { return w.live > 0 || w.locksLeft() || w.watchersBehind(all) || w.foreignUnnoticed() }
-	for limit, answered := 0, -1; w.viol == "" && left(); w.doStep() {
-		if w.answered > answered { // whoever loses to others may have to wait for them, and they are finitely many
-			limit, answered = w.step+150000*w.size, w.answered
+	for limit, responses := 0, -1; w.violation == "" && left(); w.doStep() {
+		// Each response extends the limit: a client that loses conflicts may
+		// have to wait for all others, and they are finitely many.
+		if w.responses > responses {
+			limit, responses = w.step+150000*w.size, w.responses
 		}
 		if w.step >= limit {
 			break
 		}
 	}
-	if w.viol == "" && left() {
+	if w.violation == "" && left() {
 		w.fail("liveness: %d clients stuck, locks or decisions left: %v; watchers behind: %v; foreign writes unnoticed: %v; coord %+v",
 			w.live, w.locksLeft(), w.watchersBehind(all), w.foreignUnnoticed(), w.coord)
 		w.logStuck()
@@ -110,19 +114,20 @@ func (w *World) logStuck() {
 			fmt.Printf("  watcher of %b: [%d,%d) joined %v ended %v\n", wt.keys, wt.first, wt.next, wt.joined, wt.ended)
 		}
 		if len(p.watchers) > 0 {
-			fmt.Printf("  covered %v gone %v\n", p.covered, p.gone)
+			fmt.Printf("  covered %v gone %v\n", p.covered, p.evicted)
 		}
 	}
 }
 
-// drain lets what is still on its way arrive: it may break a promise, too.
+// drain delivers the requests and events that are still in flight, because a
+// late one may also cause a violation.
 func (w *World) drain() {
 	for range 20000 {
 		if len(w.messages) == 0 {
 			break
 		}
 		m := w.takeMessage(w.rng.Intn(len(w.messages)))
-		m.reply, m.done = m.exec(), true
+		m.response, m.done = m.exec(), true
 	}
 	for _, p := range w.procs {
 		if !p.up {
@@ -131,7 +136,7 @@ func (w *World) drain() {
 		for _, s := range p.streams {
 			for !s.conn.idle() {
 				w.serve(s.conn)
-				w.arrive(s.conn)
+				w.deliver(s.conn)
 			}
 		}
 	}

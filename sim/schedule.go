@@ -2,9 +2,10 @@ package main
 
 import "slices"
 
-var neverRestored = newRule("restore", "the coordinator loses everything or nothing: it is never put back to an earlier state")
+var coordinatorNotRestored = newRule("restore", "the coordinator loses all its data or none; it is never restored from a backup")
 
-// doStep lets one task, message or stream go on, whichever chance picks; and then, perhaps, something breaks.
+// doStep advances one random task, message or stream, and then may inject a
+// fault.
 func (w *World) doStep() {
 	w.step++
 	var acted bool
@@ -16,7 +17,7 @@ func (w *World) doStep() {
 	default:
 		acted = w.stepStream()
 	}
-	if acted && !w.fair {
+	if acted && !w.faultFree {
 		w.stepFaults()
 	}
 }
@@ -26,32 +27,33 @@ func (w *World) stepTask() bool {
 		return false
 	}
 	t := w.tasks[w.rng.Intn(len(w.tasks))]
-	if t.p.asleep > w.step {
+	if t.p.pausedUntil > w.step {
 		return false
 	}
 	switch {
 	case t.message != nil:
-		w.stepAnswer(t)
+		w.stepResponse(t)
 	case t.cond == nil || t.cond():
-		w.resume(t, came)
+		w.resume(t, wokenNormally)
 	case t.grace && w.coin(w.grace):
-		w.resume(t, graceOver)
+		w.resume(t, graceExpired)
 	}
 	return true
 }
 
-// stepAnswer brings a task the answer to its message, or lets it give up.
-func (w *World) stepAnswer(t *Task) {
+// stepResponse delivers the response to a task's request, loses it, or lets the
+// task time out.
+func (w *World) stepResponse(t *Task) {
 	m := t.message
 	switch {
-	case m.done && !w.fair && w.coin(w.drop):
-		w.log("lost reply %s p%d", m.desc, t.p.id)
-		w.resume(t, lostAnswer)
+	case m.done && !w.faultFree && w.coin(w.drop):
+		w.log("lost response %s p%d", m.desc, t.p.id)
+		w.resume(t, responseLost)
 	case m.done:
-		w.resume(t, came)
-	case m.gone || !w.fair && w.coin(w.timeout) || w.isAway(m.to) && w.coin(0.1):
+		w.resume(t, wokenNormally)
+	case m.dropped || !w.faultFree && w.coin(w.timeout) || w.isUnavailable(m.to) && w.coin(0.1):
 		w.log("timeout %s p%d", m.desc, t.p.id)
-		w.resume(t, lostAnswer)
+		w.resume(t, responseLost)
 	}
 }
 
@@ -60,24 +62,25 @@ func (w *World) stepMessage() bool {
 		return false
 	}
 	i := w.rng.Intn(len(w.messages))
-	if w.isAway(w.messages[i].to) {
-		if w.fair && w.coin(0.1) { // or there would be more and more of them, and the others hardly get a turn
-			w.takeMessage(i).gone = true
+	if w.isUnavailable(w.messages[i].to) {
+		// Drop some, or retries would pile up and starve the other messages.
+		if w.faultFree && w.coin(0.1) {
+			w.takeMessage(i).dropped = true
 		}
 		return false
 	}
-	if !w.fair && w.messages[i].slow > w.step {
+	if !w.faultFree && w.messages[i].slow > w.step {
 		return false
 	}
 	m := w.takeMessage(i)
-	if !w.fair && w.coin(w.drop) {
-		m.gone = true
+	if !w.faultFree && w.coin(w.drop) {
+		m.dropped = true
 		w.log("drop %s", m.desc)
 		return false
 	}
-	m.reply, m.done = m.exec(), true
+	m.response, m.done = m.exec(), true
 	if w.trace {
-		w.log("exec %s -> %+v", m.desc, m.reply)
+		w.log("exec %s -> %+v", m.desc, m.response)
 	}
 	return true
 }
@@ -91,7 +94,7 @@ func (w *World) takeMessage(i int) *Message {
 
 func (w *World) stepStream() bool {
 	p := w.procs[w.rng.Intn(len(w.procs))]
-	if !p.up || p.asleep > w.step {
+	if !p.up || p.pausedUntil > w.step {
 		return false
 	}
 	var c *Conn
@@ -100,27 +103,28 @@ func (w *World) stepStream() bool {
 	} else {
 		c = p.replays[i-len(w.members)]
 	}
-	if len(c.watches)+len(c.out) == 0 || !w.fair && c.slow > w.step || w.isAway(c.m) {
+	if len(c.watches)+len(c.out) == 0 || !w.faultFree && c.slow > w.step || w.isUnavailable(c.m) {
 		return false
 	}
-	if !w.fair && w.coin(w.slow/4) {
+	if !w.faultFree && w.coin(w.slow/4) {
 		c.slow = w.step + w.rng.Intn(1500)
 		return false
 	}
-	if !w.fair && w.coin(w.breaks) {
-		w.breakOff(c)
+	if !w.faultFree && w.coin(w.breaks) {
+		w.disconnect(c)
 	}
 	for range 3 {
 		w.serve(c)
 	}
 	for range 1 + w.rng.Intn(3) {
-		w.arrive(c)
+		w.deliver(c)
 		w.halt(p)
 	}
 	return true
 }
 
-// halt stops a process that met a foreign write. It begins anew, behind it.
+// halt replaces a process that has stopped with a new one, whose streams start
+// at the members' present revisions.
 func (w *World) halt(p *Process) {
 	if p.up && p.halted {
 		w.crash(p)
@@ -136,10 +140,10 @@ func (w *World) stepFaults() {
 		}
 	}
 	if w.coin(w.outages) {
-		w.takeAway(w.members[w.rng.Intn(len(w.members))], w.step+w.rng.Intn(3000))
+		w.makeUnavailable(w.members[w.rng.Intn(len(w.members))], w.step+w.rng.Intn(3000))
 	}
-	if w.sleeps > 0 && w.coin(w.sleeps) {
-		w.sleep()
+	if w.pauses > 0 && w.coin(w.pauses) {
+		w.pauseProcess()
 	}
 	if w.losses < w.maxLoss && w.coin(w.Rates.loss) {
 		w.losses++
@@ -157,27 +161,28 @@ func (w *World) stepFaults() {
 	}
 }
 
-// sleep stops a process for a while, mostly one that has the clock.
-func (w *World) sleep() {
+// pauseProcess suspends a process for a while, usually the clock's owner.
+func (w *World) pauseProcess() {
 	i := w.rng.Intn(len(w.procs))
-	if h := slices.IndexFunc(w.procs, (*Process).counts); h >= 0 && w.coin(0.8) {
+	if h := slices.IndexFunc(w.procs, (*Process).holdsClock); h >= 0 && w.coin(0.8) {
 		i = h
 	}
-	w.procs[i].asleep = w.step + w.rng.Intn(12000)
+	w.procs[i].pausedUntil = w.step + w.rng.Intn(12000)
 }
 
-// writeForeign writes what is not metaetcd's to a member.
+// writeForeign writes to a member as a client other than metaetcd would.
 func (w *World) writeForeign(m *Member) {
 	rv := m.revision()
 	rv.foreign = true
-	w.foreigns++
+	w.foreignWrites++
 	m.commit(rv)
 	w.log("FOREIGN write on M%d: %d", m.id, len(m.log))
 }
 
-// foreignUnnoticed tells whether a process still follows a member with a foreign write.
+// foreignUnnoticed reports whether a process still runs although one of its
+// streams covers a foreign write.
 func (w *World) foreignUnnoticed() bool {
-	return w.foreigns > 0 && slices.ContainsFunc(w.procs, func(p *Process) bool {
+	return w.foreignWrites > 0 && slices.ContainsFunc(w.procs, func(p *Process) bool {
 		return p.up && slices.ContainsFunc(p.streams, func(s *Stream) bool {
 			return s.pos >= 0 && slices.ContainsFunc(s.m.log[s.begin:], func(rv Revision) bool { return rv.foreign })
 		})
@@ -185,7 +190,7 @@ func (w *World) foreignUnnoticed() bool {
 }
 
 func (w *World) loseCoordinator() {
-	if w.holds(neverRestored) {
+	if w.enabled(coordinatorNotRestored) {
 		w.coord = Coord{}
 		w.log("COORD LOST")
 		return

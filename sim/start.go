@@ -2,10 +2,10 @@ package main
 
 import "slices"
 
-var startsFinishDecisions = newRule("awStartDec", "a process that starts finishes the decisions at or below where it begins")
+var startsFinishDecisions = newRule("awStartDec", "a starting process finishes the decisions at or below the start of its log")
 
-// start begins with each member as soon as it answers, and with the whole when all do: at a reading of the clock which is fenced on
-// every member.
+// start serves each member as soon as it responds. When all have, it fences
+// them at one reading of the clock, where the merged log starts.
 func (t *Task) start() {
 	w, p := t.w, t.p
 	for _, s := range p.streams {
@@ -18,12 +18,12 @@ func (t *Task) start() {
 			continue
 		}
 		t.waitForFences(C, epoch)
-		if w.holds(startsFinishDecisions) && !t.finishDecisions(C) {
+		if w.enabled(startsFinishDecisions) && !t.finishDecisions(C) {
 			continue
 		}
 		p.C0, p.W, p.ready = C, C, true
 		for _, s := range p.streams {
-			s.begun(C)
+			s.startFrozenAt(C)
 		}
 		p.advance()
 		w.log("p%d ready C=%d", p.id, C)
@@ -31,12 +31,13 @@ func (t *Task) start() {
 	}
 }
 
-// begin opens the stream of a member, and fences it at a reading of the clock: what is at or below that has landed there, but for
-// parts. Their keys are locked, and stand at nothing.
+// begin opens a member's stream and fences the member at a reading of the
+// clock. Only parts can then commit at or below that reading. Their keys are
+// locked, and stay frozen at revision 0.
 func (t *Task) begin(s *Stream) {
 	w, p := t.w, t.p
 	for s.pos < 0 {
-		if r, ok := t.askOf(s.m, "open", func() any { return len(s.m.log) }); ok {
+		if r, ok := t.callMember(s.m, "open", func() any { return len(s.m.log) }); ok {
 			p.open(s, r.(int))
 		}
 	}
@@ -45,32 +46,32 @@ func (t *Task) begin(s *Stream) {
 		if !ok {
 			continue
 		}
-		r, ok := t.askOf(s.m, "beginfence", func() any { return w.raiseFence(s.m, epoch, C) })
+		r, ok := t.callMember(s.m, "begin fence", func() any { return w.raiseFence(s.m, epoch, C) })
 		if !ok {
 			continue
 		}
-		if r.(FenceReply).epoch != epoch {
+		if r.(FenceResponse).epoch != epoch {
 			t.syncEpoch()
 			continue
 		}
-		p.noteRaise(s.m.id, r.(FenceReply))
+		p.noteRaise(s.m.id, r.(FenceResponse))
 		if t.wait(true, func() bool { return s.F >= C }) {
 			s.C0, s.W, s.ready = C, C, true
 			p.advance()
-			w.log("p%d has begun with M%d at %d", p.id, s.m.id, C)
+			w.log("p%d serves M%d at %d", p.id, s.m.id, C)
 			return
 		}
 	}
 }
 
-// fenceStart raises the fences to where the log begins.
+// fenceStart raises all fences to C, and reports whether it succeeded.
 func (t *Task) fenceStart(C, epoch int64) bool {
 	w, good := t.w, true
 	for _, m := range w.members {
-		r, ok := t.askOf(m, "startfence", func() any { return w.raiseFence(m, epoch, C) })
-		good = good && ok && r.(FenceReply).epoch == epoch
+		r, ok := t.callMember(m, "start fence", func() any { return w.raiseFence(m, epoch, C) })
+		good = good && ok && r.(FenceResponse).epoch == epoch
 		if good {
-			t.p.noteRaise(m.id, r.(FenceReply))
+			t.p.noteRaise(m.id, r.(FenceResponse))
 		}
 	}
 	return good
@@ -82,17 +83,18 @@ func (t *Task) waitForFences(C, epoch int64) {
 		return !slices.ContainsFunc(t.p.streams, func(s *Stream) bool { return s.F < C })
 	}
 	for !t.wait(true, shown) {
-		if t.w.holds(raisesAreNoted) {
+		if t.w.enabled(raisesAreNoted) {
 			t.fence(t.w.allKeys(), C, epoch)
 		}
 	}
 }
 
-// finishDecisions lands all parts of what was decided at or below C: their marks may lie before the streams' begin.
+// finishDecisions applies all parts of the decisions at or below C. The log
+// cannot wait for them, because their first parts may precede its streams.
 func (t *Task) finishDecisions(C int64) bool {
 	w, p := t.w, t.p
 	for _, m := range w.members {
-		r, ok := t.askOf(m, "decs", func() any { return m.decidedBelow(C) })
+		r, ok := t.callMember(m, "read decisions", func() any { return m.decidedBelow(C) })
 		if !ok {
 			return false
 		}
@@ -103,7 +105,7 @@ func (t *Task) finishDecisions(C int64) bool {
 		}
 	}
 	for _, m := range w.members {
-		r, ok := t.askOf(m, "pos", func() any { return len(m.log) })
+		r, ok := t.callMember(m, "read revision", func() any { return len(m.log) })
 		if !ok {
 			return false
 		}
@@ -118,6 +120,7 @@ func (m *Member) decidedBelow(C int64) (ds []*Decision) {
 			ds = append(ds, d)
 		}
 	}
-	slices.SortFunc(ds, func(a, b *Decision) int { return int(a.lowest() - b.lowest()) }) // map order must not leak
+	// Sort, because map order would make the run nondeterministic.
+	slices.SortFunc(ds, func(a, b *Decision) int { return int(a.lowest() - b.lowest()) })
 	return ds
 }

@@ -1,31 +1,32 @@
 package main
 
-// maxKeys is how many keys there can be.
+// maxKeys is the largest number of keys in a run.
 const maxKeys = 12
 
-// KV is a key's value as a member stores it. Version 0: there is none.
+// KV is a key's stored value. Version 0 means that the key does not exist.
 type KV struct {
-	val, ver      int
-	stamp, create int64
-	nmod, ncreate int // the member's own revisions
+	val, ver                int
+	stamp, create           int64
+	nativeMod, nativeCreate int // member revisions
 }
 
-// State is a value for every key.
+// State holds the value of every key.
 type State [maxKeys]KV
 
-// Event is a change of one key. A member's stream of a delete shows neither its stamp nor which operation it belongs to.
+// Event is a change of one key. For a delete, a member's watch reports neither
+// the stamp nor the operation, so the process takes both from the manifest.
 type Event struct {
 	T      int64
 	key    int
 	del    bool
 	kv     KV
-	at     int  // the member's revision
-	op     int  // which of the transaction's operations it belongs to
-	ranged bool // to one that deletes a range,
-	span   Keys // which is this
+	at     int  // the member revision
+	op     int  // the operation's index in its transaction
+	ranged bool // that operation is a range delete
+	span   Keys // its range
 }
 
-// Fields of a key that can be compared.
+// The fields of a key that a Compare can test.
 const (
 	modField = iota
 	versionField
@@ -46,17 +47,17 @@ func (kv *KV) field(f int) int64 {
 	return kv.create
 }
 
-// encode appends a read of keys to an answer.
-func (st *State) encode(ans []int64, keys Keys) []int64 {
+// encode appends a read of the keys to a result.
+func (st *State) encode(result []int64, keys Keys) []int64 {
 	for k := range keys.each {
 		if kv := &st[k]; kv.ver > 0 {
-			ans = append(ans, int64(k), int64(kv.val), kv.stamp, kv.create, int64(kv.ver))
+			result = append(result, int64(k), int64(kv.val), kv.stamp, kv.create, int64(kv.ver))
 		}
 	}
-	return append(ans, -1)
+	return append(result, -1)
 }
 
-// encode makes the answer to a read of one key.
+// encode returns the result of a read of one key.
 func (kv *KV) encode() []int64 {
 	if kv.ver == 0 {
 		return []int64{0}

@@ -2,47 +2,49 @@ package main
 
 import "iter"
 
-// Message is a request to a store. It takes effect when the schedule says so, or never.
+// Message is a request to a store. The scheduler decides when it takes effect,
+// if ever.
 type Message struct {
-	to    *Member // nil: the coordinator
-	desc  string
-	exec  func() any
-	reply any
-	done  bool // it took effect
-	gone  bool // it was lost before
-	slow  int  // it does not arrive before this step
+	to       *Member // nil: the coordinator
+	desc     string
+	exec     func() any
+	response any
+	done     bool // it has taken effect
+	dropped  bool // it was lost without taking effect
+	slow     int  // the first step at which it can arrive
 }
 
-// result is what a task that waited is woken with.
-type result int
+// wakeReason tells a resumed task why its wait ended.
+type wakeReason int
 
 const (
-	came       result = iota // the answer, or what was waited for
-	lostAnswer               // an answer that will not come
-	graceOver                // what was waited for was not there for a while
+	wokenNormally wakeReason = iota // the response came, or the condition holds
+	responseLost                    // no response will come
+	graceExpired                    // the condition stayed false for a while
 )
 
-// Task is a thread of a process. It runs until it asks a store or waits, and goes on when the schedule resumes it.
+// Task is a coroutine of a process. It runs until it sends a request or waits,
+// and continues when the scheduler resumes it.
 type Task struct {
 	w      *World
 	p      *Process
-	client bool // the run waits for it
+	client bool // the run waits for it to finish
 
 	next  func() (int, bool)
 	stop  func()
 	yield func(int) bool
 	done  bool
 
-	message *Message    // what it asked
-	cond    func() bool // what it waits for
-	grace   bool        // it may give up waiting
-	res     result
+	message *Message    // its pending request
+	cond    func() bool // the condition that it waits for
+	grace   bool        // the wait may time out
+	wakeup  wakeReason
 
-	lost     int   // how often the locks of its operation were taken
-	addEpoch int64 // the epoch of its last add, for a rebuild without a claim
+	lockLosses int   // how often its transaction lost its locks
+	addEpoch   int64 // the epoch of its last add; only for disabled rules
 }
 
-// crash unwinds a task of a process that crashed.
+// crash is the panic value that unwinds the tasks of a crashed process.
 type crash struct{}
 
 func (w *World) spawn(p *Process, client bool, fn func(t *Task)) {
@@ -72,11 +74,14 @@ func (t *Task) pause() {
 	}
 }
 
-// ask sends a request to the coordinator. False: no answer came, and nobody knows whether it took effect.
-func (t *Task) ask(desc string, exec func() any) (any, bool) { return t.askOf(nil, desc, exec) }
+// callCoordinator sends a request to the coordinator and waits for the
+// response. If it returns false, the request may or may not take effect.
+func (t *Task) callCoordinator(desc string, exec func() any) (any, bool) {
+	return t.callMember(nil, desc, exec)
+}
 
-// askOf sends a request to a member, as ask does.
-func (t *Task) askOf(to *Member, desc string, exec func() any) (any, bool) {
+// callMember is callCoordinator for a member.
+func (t *Task) callMember(to *Member, desc string, exec func() any) (any, bool) {
 	m := &Message{to: to, exec: exec, desc: desc}
 	w := t.w
 	if w.coin(w.slow) {
@@ -86,13 +91,14 @@ func (t *Task) askOf(to *Member, desc string, exec func() any) (any, bool) {
 	t.message = m
 	t.pause()
 	t.message = nil
-	if t.res == lostAnswer {
+	if t.wakeup == responseLost {
 		return nil, false
 	}
-	return m.reply, true
+	return m.response, true
 }
 
-// wait waits for a condition. False: the grace is over, if it has one.
+// wait blocks until cond is true. With grace, it may instead time out and
+// return false.
 func (t *Task) wait(grace bool, cond func() bool) bool {
 	if cond() {
 		return true
@@ -100,20 +106,20 @@ func (t *Task) wait(grace bool, cond func() bool) bool {
 	t.cond, t.grace = cond, grace
 	t.pause()
 	t.cond = nil
-	return t.res == came
+	return t.wakeup == wokenNormally
 }
 
-// idle waits for a grace.
+// idle waits for one grace period.
 func (t *Task) idle() { t.wait(true, func() bool { return false }) }
 
-func (w *World) resume(t *Task, res result) {
-	t.res = res
+func (w *World) resume(t *Task, wakeup wakeReason) {
+	t.wakeup = wakeup
 	if _, ok := t.next(); !ok {
 		w.end(t)
 	}
 }
 
-// end takes a task off the schedule.
+// end removes a task from the scheduler.
 func (w *World) end(t *Task) {
 	if t.done {
 		return

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// describe is a batch in the trace.
+// describe formats a batch for the trace.
 func (w *World) describe(p *Process, member int, ops []*Guarded) string {
 	if !w.trace {
 		return ""

@@ -5,31 +5,33 @@ import (
 	"sort"
 )
 
-// Watcher is a user's: it gets every event of its keys from a stamp on, in the order of stamps and of the operations of each.
+// Watcher is a client's watch. It receives every event of its keys from a stamp
+// on, ordered by stamp and then by operation.
 type Watcher struct {
 	keys        Keys
-	first, next int64 // it has all in [first, next)
+	first, next int64 // it has received the stamps in [first, next)
 	joined      bool
 	ended       bool
 	got         []Event
 }
 
 var (
-	eventsKeepOrder      = newRule("mOrder", "the events of a stamp are released in the order of its operations (A3)")
-	rangesNeedProof      = newRule("mProof", "events of ranges, which manifests do not name, have come when their source is complete (A4)")
-	joinsBehindHistory   = newRule("mJoin", "a watcher joins when history is read up to the last revision with a stamp below its coverage (A18)")
-	joinsWhenClosed      = newRule("mJoinW", "a watcher joins once W has reached what its history must have (A18)")
-	createdProvesNothing = newRule("mCreated", "Created proves nothing of a watcher of the past (A4)")
-	replaysAsk           = newRule("mReplay", "a replay ends by an event at or behind its target, or by progress asked on its own stream (A7)")
+	eventsKeepOrder        = newRule("mOrder", "the events of a stamp are delivered in operation order")
+	rangesNeedProof        = newRule("mProof", "the events of a range delete have all arrived only when their source is complete")
+	joinsBehindHistory     = newRule("mJoin", "a joining watcher reads history up to the last revision with a stamp below the log's coverage")
+	joinsWhenClosed        = newRule("mJoinW", "a joining watcher first waits until the stamps that it needs from history are closed")
+	createdProvesNothing   = newRule("mCreated", "the Created response proves nothing for a watcher of the past")
+	replaysRequestProgress = newRule("mReplay", "a replay ends with an event at or after its target, or with progress requested on its own stream")
 )
 
-// watching opens and ends watchers, for as long as there are faults.
-func (t *Task) watching() {
+// runWatchers is the task that opens and cancels watchers until the faults
+// stop.
+func (t *Task) runWatchers() {
 	w, p := t.w, t.p
 	t.wait(false, p.serves)
-	for !w.fair {
+	for !w.faultFree {
 		wt := &Watcher{keys: w.genKeys(p)}
-		if t.wait(false, func() bool { return p.closedFor(wt.keys) > 0 || w.fair }); p.closedFor(wt.keys) == 0 {
+		if t.wait(false, func() bool { return p.closedFor(wt.keys) > 0 || w.faultFree }); p.closedFor(wt.keys) == 0 {
 			return
 		}
 		wt.first = max(p.beginOf(wt.keys)+1, p.closedFor(wt.keys)+1-w.rng.Int63n(30))
@@ -45,19 +47,19 @@ func (t *Task) watching() {
 	}
 }
 
-// beginOf is where the log begins for keys.
+// beginOf returns the revision at which the log starts for the keys.
 func (p *Process) beginOf(keys Keys) (C0 int64) {
 	for _, s := range p.streams {
-		if p.w.on(s.m.id, keys) != 0 {
+		if p.w.keysOn(s.m.id, keys) != 0 {
 			C0 = max(C0, s.C0)
 		}
 	}
 	return C0
 }
 
-// genKeys are what a watcher of the process watches: one key, or all, or some.
+// genKeys picks a watcher's keys according to the process's watch style.
 func (w *World) genKeys(p *Process) (keys Keys) {
-	switch p.style {
+	switch p.watchStyle {
 	case watchesOne:
 		return keysOf(w.rng.Intn(w.keys))
 	case watchesAll:
@@ -69,35 +71,37 @@ func (w *World) genKeys(p *Process) (keys Keys) {
 	return keys
 }
 
-// join reads what a watcher wants of the past, up to where the log has its keys.
+// join catches a watcher up from history until the log covers its keys, and
+// then attaches it to the log.
 func (t *Task) join(wt *Watcher) {
 	w, p := t.w, t.p
 	for {
 		t.wait(false, func() bool { return wt.ended || p.coveredFrom(wt.keys) > 0 })
 		from := p.coveredFrom(wt.keys)
-		if w.holds(joinsWhenClosed) {
+		if w.enabled(joinsWhenClosed) {
 			t.closed(wt.keys, from-1, false)
 		}
 		if wt.ended || !t.readUpTo(wt, from) {
 			return
 		}
-		if now := p.coveredFrom(wt.keys); now == from || !w.holds(lostIsUncovered) {
+		if now := p.coveredFrom(wt.keys); now == from || !w.enabled(lostIsUncovered) {
 			break
 		}
 	}
 	wt.joined = true
-	p.pump()
+	p.dispatch()
 }
 
-// readUpTo brings a watcher what is below a stamp from the members' history.
+// readUpTo delivers a watcher's events below a stamp from the members' history.
+// It returns false if they are compacted.
 func (t *Task) readUpTo(wt *Watcher, from int64) bool {
 	w, p := t.w, t.p
 	var evs []Event
 	for _, s := range p.streams {
-		if keys := w.on(s.m.id, wt.keys); keys != 0 && wt.next < from {
+		if keys := w.keysOn(s.m.id, wt.keys); keys != 0 && wt.next < from {
 			some, ok := t.readPast(s, keys, s.lo(wt.next-1), p.historyEnd(s, from-1))
 			if !ok {
-				p.lose(wt)
+				p.cancelCompacted(wt)
 				return false
 			}
 			evs = append(evs, some...)
@@ -109,16 +113,17 @@ func (t *Task) readUpTo(wt *Watcher, from int64) bool {
 	return true
 }
 
-// historyEnd is up to which revision history has to be read.
+// historyEnd returns the last member revision that a replay up to R must read.
 func (p *Process) historyEnd(s *Stream, R int64) int {
-	if p.w.holds(joinsBehindHistory) {
+	if p.w.enabled(joinsBehindHistory) {
 		return s.hi(R)
 	}
 	n := len(s.sources)
 	return s.sources[n-1].from - 1
 }
 
-// coveredFrom is the stamp from which the log has the events of keys; 0: it has not.
+// coveredFrom returns the stamp from which the log has all events of the keys,
+// or 0 if some key is not covered.
 func (p *Process) coveredFrom(keys Keys) (from int64) {
 	for k := range keys.each {
 		if p.covered[k] == 0 {
@@ -129,21 +134,21 @@ func (p *Process) coveredFrom(keys Keys) (from int64) {
 	return from
 }
 
-// readPast reads the events of keys in the revisions (lo, hi] of a member, by a native watcher on a stream of its own. Not ok: they
-// are compacted.
+// readPast reads the events of keys in the member revisions (lo, hi], with a
+// native watcher on a separate connection. ok is false if they are compacted.
 func (t *Task) readPast(s *Stream, keys Keys, lo, hi int) (evs []Event, ok bool) {
 	w, p := t.w, t.p
 	if lo >= hi {
 		return nil, true
 	}
 	src, c := &Source{}, &Conn{m: s.m}
-	src.nat = c.watch(&Native{keys: keys, start: lo + 1, take: func(r Response) {
+	src.nat = c.watch(&Native{keys: keys, start: lo + 1, handle: func(r Response) {
 		src.dead = src.dead || r.compacted > 0
-		src.take(p, r)
+		src.handle(p, r)
 	}})
 	p.replays = append(p.replays, c)
 	for !t.wait(true, func() bool { return src.complete >= hi || src.dead }) {
-		c.asked = w.holds(replaysAsk)
+		c.asked = w.enabled(replaysRequestProgress)
 	}
 	p.replays = slices.DeleteFunc(p.replays, func(o *Conn) bool { return o == c })
 	if src.complete < hi {
@@ -159,30 +164,30 @@ func (t *Task) readPast(s *Stream, keys Keys, lo, hi int) (evs []Event, ok bool)
 	return evs, true
 }
 
-// pump gives the watchers that have joined what is closed and has come.
-func (p *Process) pump() {
+// dispatch delivers the closed and complete stamps to the attached watchers.
+func (p *Process) dispatch() {
 	for _, wt := range p.watchers {
-		for wt.joined && !wt.ended && wt.next <= p.closedFor(wt.keys) && p.hasCome(wt, wt.next) {
+		for wt.joined && !wt.ended && wt.next <= p.closedFor(wt.keys) && p.hasArrived(wt, wt.next) {
 			wt.got = append(wt.got, p.inOrder(slices.DeleteFunc(slices.Clone(p.evs[wt.next]), func(e Event) bool { return !wt.keys.has(e.key) }))...)
 			wt.next++
 		}
 	}
 }
 
-// hasCome tells whether all events of a stamp have come that a watcher wants.
-func (p *Process) hasCome(wt *Watcher, T int64) bool {
-	for _, pl := range p.places[T] {
+// hasArrived reports whether the log has all of a watcher's events of stamp T.
+func (p *Process) hasArrived(wt *Watcher, T int64) bool {
+	for _, pl := range p.locations[T] {
 		for _, t := range pl.e.touches {
-			if p.w.on(pl.s.m.id, t.among)&wt.keys == 0 {
+			if p.w.keysOn(pl.s.m.id, t.keys)&wt.keys == 0 {
 				continue
 			}
-			if p.isGone(place{pl.s, pl.rev}, T) {
+			if p.isEvicted(memberRevision{pl.s, pl.rev}, T) {
 				return false
 			}
 			if src := pl.s.sourceAt(pl.rev); src != nil && src.complete >= pl.rev {
 				continue
 			}
-			if t.named && !p.arrived[arrival{pl.s.m.id, pl.rev, t.key()}] || !t.named && p.w.holds(rangesNeedProof) {
+			if t.named && !p.arrived[arrival{pl.s.m.id, pl.rev, t.key()}] || !t.named && p.w.enabled(rangesNeedProof) {
 				return false
 			}
 		}
@@ -190,15 +195,15 @@ func (p *Process) hasCome(wt *Watcher, T int64) bool {
 	return true
 }
 
-// key is the one that a named touch has.
+// key returns the only key of a named touch.
 func (t Touch) key() int {
-	for k := range t.among.each {
+	for k := range t.keys.each {
 		return k
 	}
 	return -1
 }
 
-// sourceAt is the source that feeds a revision.
+// sourceAt returns the source that supplies a member revision, or nil.
 func (s *Stream) sourceAt(rev int) *Source {
 	for _, src := range s.sources {
 		if src.from > 0 && src.from <= rev && rev < src.until {
@@ -215,7 +220,7 @@ func (p *Process) inOrder(evs []Event) []Event {
 		switch {
 		case a.T != b.T:
 			return a.T < b.T
-		case !p.w.holds(eventsKeepOrder):
+		case !p.w.enabled(eventsKeepOrder):
 			return false
 		case a.op != b.op:
 			return a.op < b.op
@@ -225,9 +230,10 @@ func (p *Process) inOrder(evs []Event) []Event {
 	return evs
 }
 
-// watchersBehind tells whether some watcher of keys that count has not got all that is closed for them.
-func (w *World) watchersBehind(count func(keys Keys) bool) bool {
+// watchersBehind reports whether a watcher whose keys are included has not yet
+// received everything that is closed for them.
+func (w *World) watchersBehind(include func(keys Keys) bool) bool {
 	return slices.ContainsFunc(w.procs, func(p *Process) bool {
-		return p.up && slices.ContainsFunc(p.watchers, func(wt *Watcher) bool { return !wt.ended && count(wt.keys) && wt.next <= p.closedFor(wt.keys) })
+		return p.up && slices.ContainsFunc(p.watchers, func(wt *Watcher) bool { return !wt.ended && include(wt.keys) && wt.next <= p.closedFor(wt.keys) })
 	})
 }

@@ -5,70 +5,74 @@ import (
 	"math/rand"
 )
 
-// Settings are what a run is made from, besides its seed.
+// Settings and a seed determine a run.
 type Settings struct {
-	Without
-	cross   int     // percent of the writes that may go to several members
-	loss    float64 // factor on how often the coordinator is lost
-	maxLoss int     // how often it is lost at most
-	size    int     // factor on the length of a run
-	hold    int     // percent of the runs in which processes take the clock into their hands
+	RuleSet
+	cross   int     // percent of writes that may span members
+	loss    float64 // scales how often the coordinator is lost
+	maxLoss int     // limit on those losses
+	size    int     // scales the length of a run
+	hold    int     // percent of runs with a held clock
 	trace   bool    // print every step
 }
 
-// Rates are the probabilities of a run, by step or by request.
+// Rates are a run's probabilities, per step or per request.
 type Rates struct {
 	timeout, drop, grace, crash, loss, slow, breaks, compactions, outages float64
-	takes, patience, copies, sleeps, reads                                float64 // of the clock in one process's hands
-	relies                                                                float64 // see Sole
+	// These are nonzero only in runs with a held clock.
+	acquires, revokes, duplicates, pauses, reads float64
+	singleWriter                                 float64 // that a batch skips guards
 }
 
-// World is one run: members and coordinator, which are atomic stores, processes, and the messages between them. A single
-// goroutine at a time runs in it, and every choice comes from rng: a seed gives the same run each time.
+// World is one run. It has the members and the coordinator, which are atomic
+// stores, the processes, and the messages between them. Only one task runs at a
+// time and every choice comes from rng, so a seed always gives the same run.
 type World struct {
 	Settings
 	Rates
-	rng  *rand.Rand
-	step int
-	fair bool   // no more faults: everybody has to come to an end
-	viol string // the first promise that was broken
+	rng       *rand.Rand
+	step      int
+	faultFree bool   // faults have stopped
+	violation string // the first violation
 
 	coord, backup Coord
 	losses        int
-	foreign       int   // how many foreign writes are to come
-	foreigns      int   // how many there were
-	compacted     int64 // what the meta cluster is compacted at
+	foreign       int   // foreign writes still to inject
+	foreignWrites int   // foreign writes injected
+	compacted     int64 // the meta cluster's compacted revision
 	rebuilds      int
 
-	keys     int
-	clients  int // of a process, at most
-	watchful bool
-	single   bool // reads are of one key
-	members  []*Member
-	procs    []*Process
-	tasks    []*Task
-	messages []*Message
-	live     int // clients that are not done
+	keys           int
+	clients        int // limit per process
+	watchHeavy     bool
+	singleKeyReads bool
+	members        []*Member
+	procs          []*Process
+	tasks          []*Task
+	messages       []*Message
+	live           int // unfinished clients
 
-	ops      []*Op
-	answered int
-	landed   []*Op
-	watched  int // events that watchers got
-	byStamp  map[int64]*Op
+	ops       []*Op
+	responses int
+	committed []*Op
+	watched   int // events delivered to watchers
+	byStamp   map[int64]*Op
 
-	nonces, ids, hands int64         // the last ones that were given out
-	alone              map[int64]int // by transaction: until which step others leave it alone; a writer that loses its locks asks for more
+	nonces, ids, ownerTokens int64 // the last values allocated
+	// lockExpiry is, by transaction, the first step at which resolvers may
+	// abort it. A writer that has lost its locks asks for more time.
+	lockExpiry map[int64]int
 
-	taken, given, ended int // how often the clock changed hands
+	acquired, released, revoked int // changes of clock ownership
 
-	beside int // reads; see readBeside
+	fastGets int
 }
 
-// fail notes that a promise was broken. Only the first counts.
+// fail records a violation, unless the run already has one.
 func (w *World) fail(s string, a ...any) {
-	if w.viol == "" {
-		w.viol = fmt.Sprintf(s, a...)
-		w.log("VIOLATION %s", w.viol)
+	if w.violation == "" {
+		w.violation = fmt.Sprintf(s, a...)
+		w.log("VIOLATION %s", w.violation)
 	}
 }
 
@@ -78,11 +82,11 @@ func (w *World) log(s string, a ...any) {
 	}
 }
 
-// slotOf and memberOf place a key: two keys share a slot.
+// slotOf and memberOf place a key. Each slot has two keys.
 func (w *World) slotOf(key int) int   { return key / 2 }
 func (w *World) memberOf(key int) int { return (key / 2) % len(w.members) }
 
-// slotsOf are the slots of some keys, ascending.
+// slotsOf returns the slots of the keys, in ascending order.
 func (w *World) slotsOf(keys []int) (slots []int) {
 	for _, k := range keys {
 		slots = append(slots, w.slotOf(k))

@@ -2,34 +2,34 @@ package main
 
 var (
 	deletesMark    = newRule("noDelMark", "a delete sets its slot's clock")
-	comparesMark   = newRule("noCmpMark", "a compare that fails sets its slot's clock")
-	pinsBelowStamp = newRule("awPin", "a stamp is above those of the states that are pinned")
+	comparesMark   = newRule("noCmpMark", "a failed compare sets its slot's clock")
+	pinsBelowStamp = newRule("awPin", "a write's stamp is above the stamps of its pinned keys")
 )
 
-// write is a write of one member on its way.
+// write is the state of a write to a single member.
 type write struct {
 	t       *Task
 	op      *Op
 	keys    []int
 	slots   []int
 	member  int
-	st      State // what is pinned
-	own     Keys  // those of them that this process has put last
+	st      State // the state that it is evaluated on
+	own     Keys  // the keys that this process wrote last
 	fresh   bool  // read the member before the next attempt
-	rebuild bool  // pin what is known when the stamp is there
+	refresh bool  // take st from the cache again once the stamp is known
 }
 
-// writeOp lands an operation on one member.
+// writeOp commits an operation on a single member, retrying as needed.
 func (t *Task) writeOp(op *Op) {
 	ks := op.keys()
 	x := &write{t: t, op: op, keys: ks, slots: t.w.slotsOf(ks), member: t.w.memberOf(ks[0])}
 	x.fresh = t.w.coin(0.4)
-	x.rebuild = t.w.coin(0.3)
+	x.refresh = t.w.coin(0.3)
 	for !x.attempt() {
 	}
 }
 
-// attempt is one try. True: the operation was answered.
+// attempt makes one try, and reports whether the client has its response.
 func (x *write) attempt() bool {
 	t, op := x.t, x.op
 	if !x.learn() {
@@ -37,31 +37,31 @@ func (x *write) attempt() bool {
 	}
 	if !op.blind() {
 		if evs, _ := op.try(x.st, 1); len(evs) == 0 {
-			x.fresh = !t.unstamped(op)
+			x.fresh = !t.respondIfNoop(op)
 			return !x.fresh
 		}
 	}
 	out := t.submit(x.member, &Queued{op: op, slots: x.slots, build: x.guard})
-	switch out.st {
-	case refused:
-		x.fresh, x.rebuild = true, false
-		x.help()
+	switch out.status {
+	case rejected:
+		x.fresh, x.refresh = true, false
+		x.resolveBlockers()
 		return false
 	case wrongEpoch, unsent:
 		return false
-	case unknown:
-		landed := t.settle(x.member, out.T, out.epoch)
-		t.p.sure(x.slots)
-		if !landed {
+	case inDoubt:
+		committed := t.resolveInDoubt(x.member, out.T, out.epoch)
+		t.p.clearInDoubt(x.slots)
+		if !committed {
 			x.fresh = true
 			return false
 		}
 	}
-	t.answer(op, out)
+	t.respond(op, out)
 	return true
 }
 
-// learn gets the states of the member's keys.
+// learn loads the keys' states from the cache or from the member.
 func (x *write) learn() bool {
 	p, m := x.t.p, x.t.w.members[x.member]
 	if !x.fresh {
@@ -71,7 +71,7 @@ func (x *write) learn() bool {
 			return true
 		}
 	}
-	r, ok := x.t.askOf(m, "read", func() any { return memberState{m.keys, len(m.log)} })
+	r, ok := x.t.callMember(m, "read", func() any { return memberState{m.keys, len(m.log)} })
 	if ok {
 		x.st, x.own = r.(memberState).keys, 0
 		p.learnRead(x.member, x.st, r.(memberState).at)
@@ -79,31 +79,32 @@ func (x *write) learn() bool {
 	return ok
 }
 
-// memberState are a member's keys as of a revision.
+// memberState is a member's keys as of a revision.
 type memberState struct {
 	keys State
 	at   int
 }
 
-// help sees to locks that may have been in the way.
-func (x *write) help() {
+// resolveBlockers resolves locks that may have caused a rejection.
+func (x *write) resolveBlockers() {
 	switch {
 	case x.t.w.cross == 0:
 	case x.op.excl:
-		x.t.helpLocks(x.member, nil)
+		x.t.resolveBlockingLocks(x.member, nil)
 	default:
-		x.t.helpLocks(x.member, x.slots)
+		x.t.resolveBlockingLocks(x.member, x.slots)
 	}
 }
 
-// guard makes the guard for a stamp. Nil: what was read is newer than the stamp.
-func (x *write) guard(T int64, sole Sole) *Guarded {
+// guard evaluates the operation at stamp T and builds its guard. It returns nil
+// if a key that was read is newer than T.
+func (x *write) guard(T int64, sw SingleWriter) *Guarded {
 	w, op := x.t.w, x.op
 	o := &Guarded{op: op, T: T, slots: x.slots, excl: op.excl}
 	if op.excl {
 		return o
 	}
-	if x.rebuild || sole.last > 0 && w.holds(soleBuildsAnew) {
+	if x.refresh || sw.last > 0 && w.enabled(singleWriterReevaluates) {
 		if st, ok := x.t.p.states(op); ok {
 			x.st, x.own = st, x.t.p.ownOf(op)
 		} else {
@@ -120,32 +121,32 @@ func (x *write) guard(T int64, sole Sole) *Guarded {
 		}
 		for _, k := range a.keys {
 			touched[k] = true
-			if w.holds(deletesMark) {
+			if w.enabled(deletesMark) {
 				o.mark = append(o.mark, w.slotOf(k))
 			}
 		}
 	}
 	for _, c := range op.cmps {
 		touched[c.key] = true
-		if !written[c.key] && (ok || w.holds(comparesMark)) {
+		if !written[c.key] && (ok || w.enabled(comparesMark)) {
 			o.mark = append(o.mark, w.slotOf(c.key))
 		}
 	}
-	if sole.last > 0 {
+	if sw.last > 0 {
 		o.slots = nil
 	}
 	for _, k := range x.keys {
 		if !touched[k] {
 			continue
 		}
-		if x.st[k].stamp >= T && w.holds(pinsBelowStamp) {
+		if x.st[k].stamp >= T && w.enabled(pinsBelowStamp) {
 			return nil
 		}
-		if x.own.has(k) && sole.knows(w, x.st[k].nmod) {
+		if x.own.has(k) && sw.canSkipGuard(w, x.st[k].nativeMod) {
 			o.exact |= keysOf(k)
 			continue
 		}
-		if s := w.slotOf(k); sole.last > 0 && !sole.open(w, x.t.p.passes[s], T) {
+		if s := w.slotOf(k); sw.last > 0 && !sw.canSkipSlotGuard(w, x.t.p.slotChecks[s], T) {
 			o.slots = append(o.slots, s)
 		}
 		pin := x.pin(k)
@@ -156,38 +157,40 @@ func (x *write) guard(T int64, sole Sole) *Guarded {
 	return o
 }
 
-// pin counts on the state of a key: a blind put on the life of the key, others on its last change.
+// pin returns the guard of a key. A blind put needs only that the key was not
+// recreated; other operations need it to be unchanged.
 func (x *write) pin(key int) Pin {
 	switch kv := &x.st[key]; {
 	case kv.ver == 0:
 		return Pin{key, 0, true}
 	case x.op.blind():
-		return Pin{key, kv.ncreate, true}
+		return Pin{key, kv.nativeCreate, true}
 	default:
-		return Pin{key, kv.nmod, false}
+		return Pin{key, kv.nativeMod, false}
 	}
 }
 
-// answer answers an operation that landed. What it reads is read when its stamp is closed.
-func (t *Task) answer(op *Op, out Outcome) {
-	ans := out.ans
-	if out.st == unknown {
+// respond completes a committed operation. It takes the operation's reads, and
+// the result of an in-doubt write, from snapshots once the stamp is closed.
+func (t *Task) respond(op *Op, out Outcome) {
+	result := out.result
+	if out.status == inDoubt {
 		keys := op.needs()
 		t.closed(keys, out.T, false)
 		st, ok := t.snapshot(keys, out.T-1)
 		if !ok {
-			return // an error
+			return // compacted: the client gets an error
 		}
-		_, ans = op.try(st, out.T)
+		_, result = op.try(st, out.T)
 	}
 	if op.pre || op.post {
 		t.closed(op.reads, out.T, false)
 		before, ok := t.snapshot(op.reads, out.T-1)
-		behind, still := t.snapshot(op.reads, out.T)
+		after, still := t.snapshot(op.reads, out.T)
 		if !ok || !still {
-			return // an error
+			return // compacted: the client gets an error
 		}
-		ans = op.withReads(ans, &before, &behind)
+		result = op.withReads(result, &before, &after)
 	}
-	t.finish(op, out.T, ans)
+	t.complete(op, out.T, result)
 }

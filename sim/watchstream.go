@@ -2,66 +2,67 @@ package main
 
 import "slices"
 
-var revisionsAreWhole = newRule("mFragment", "an event proves what its revision has only when the last fragment of it has come (A4)")
+var fragmentsAreJoined = newRule("mFragment", "a watcher handles a revision only when its last fragment has arrived")
 
-// Conn is a gRPC stream of a process to a member, with its native watchers, as etcd serves them: what a watcher brings is in the
-// order of revisions, each whole, but one may lag behind another.
+// Conn is a gRPC watch stream from a process to a member, as etcd serves it.
+// Each watcher receives its revisions in order, but may lag behind the others.
 type Conn struct {
 	m       *Member
 	watches []*Native
-	out     []Response // on its way to the process
-	asked   bool       // progress was asked for
-	slow    int        // nothing moves before this step
+	out     []Response // sent, but not yet delivered
+	asked   bool       // a progress request is pending
+	slow    int        // the stream stalls until this step
 }
 
-// Native is a native watcher.
+// Native is a watcher on a member.
 type Native struct {
-	reserved bool // of the reserved range
-	keys     Keys // of these
-	start    int  // the revision to begin at; 0: behind the present one
+	reserved bool // it watches the reserved keys
+	keys     Keys // the user keys that it watches
+	start    int  // its first revision; 0: the next one
 
-	// The server's side.
-	registered bool
-	header     int // when it was
-	announced  bool
-	ended      bool       // by compaction
-	sent       int        // all up to it was sent
-	victim     int        // the server does nothing for it before this step
-	held       []Response // until it is announced
+	// Server state.
+	registered   bool
+	header       int // the member's revision at registration
+	announced    bool
+	ended        bool       // cancelled by compaction
+	sent         int        // all revisions up to this one were sent
+	stalledUntil int        // a step
+	held         []Response // events that wait for the Created response
 
-	// The client's.
-	known  bool    // it was created on the present stream
-	resume int     // where clientv3 goes on after the stream broke off; 0: it was not created
-	part   []Event // of a revision of which more is to come
-	take   func(Response)
+	// Client state.
+	known  bool    // Created has arrived on the present stream
+	resume int     // where clientv3 resumes after a disconnect; 0: not created
+	part   []Event // the fragments of an incomplete revision
+	handle func(Response)
 }
 
-// Response is what a server sends: the creation of a watcher, events of one revision, or progress of the whole stream.
+// Response is a watch response: a watcher's creation or cancellation, the
+// events of one revision, or a progress notification for the whole stream.
 type Response struct {
-	of        *Native // nil: progress
+	of        *Native // nil for a progress notification
 	created   bool
-	compacted int // it is ended: its next revision is below this one
-	header    int // where the member was
-	rev       int // of the events
+	compacted int // nonzero: cancelled, the member is compacted here
+	header    int // the member's revision at sending
+	rev       int // the revision of the events
 	evs       []Event
-	more      bool // of them are in the next response
+	more      bool // another fragment follows
 }
 
-// watch asks for a watcher.
+// watch adds a watcher to the stream.
 func (c *Conn) watch(n *Native) *Native {
 	c.watches = append(c.watches, n)
 	return n
 }
 
-// cancel ends a watcher. What it has sent still arrives.
+// cancel removes a watcher. Responses that were already sent still arrive.
 func (c *Conn) cancel(n *Native) {
 	c.watches = slices.DeleteFunc(c.watches, func(o *Native) bool { return o == n })
 }
 
-// serve is a step of the server.
+// serve runs one step of the server.
 func (w *World) serve(c *Conn) {
 	if c.asked && w.coin(0.3) {
-		c.answerProgress()
+		c.sendProgress()
 		return
 	}
 	if len(c.watches) == 0 {
@@ -69,7 +70,7 @@ func (w *World) serve(c *Conn) {
 	}
 	n := c.watches[w.rng.Intn(len(c.watches))]
 	switch {
-	case n.ended, !w.fair && n.victim > w.step:
+	case n.ended, !w.faultFree && n.stalledUntil > w.step:
 	case !n.registered:
 		n.registered, n.header, n.sent = true, len(c.m.log), len(c.m.log)
 		if n.start > 0 {
@@ -83,15 +84,16 @@ func (w *World) serve(c *Conn) {
 	case n.announced && n.sent+1 < c.m.compacted:
 		n.ended = true
 		c.out = append(c.out, Response{of: n, header: len(c.m.log), compacted: c.m.compacted})
-	case !w.fair && !n.reserved && w.coin(w.slow/10):
-		n.victim = w.step + w.rng.Intn(1500)
+	case !w.faultFree && !n.reserved && w.coin(w.slow/10):
+		n.stalledUntil = w.step + w.rng.Intn(1500)
 	default:
 		w.send(c, n)
 	}
 }
 
-// answerProgress says how far the member is, if every watcher has been sent all. If not, the request is lost.
-func (c *Conn) answerProgress() {
+// sendProgress reports the member's revision if every watcher is up to date.
+// Otherwise it drops the request, as etcd does.
+func (c *Conn) sendProgress() {
 	c.asked = false
 	for _, n := range c.watches {
 		if n.registered && !n.ended && n.sent != len(c.m.log) {
@@ -101,7 +103,7 @@ func (c *Conn) answerProgress() {
 	c.out = append(c.out, Response{header: len(c.m.log)})
 }
 
-// send sends the next revision that a watcher is there for.
+// send sends the next revision that has events for the watcher.
 func (w *World) send(c *Conn, n *Native) {
 	for n.sent < len(c.m.log) {
 		rv := &c.m.log[n.sent]
@@ -116,7 +118,7 @@ func (w *World) send(c *Conn, n *Native) {
 			continue
 		}
 		rs := []Response{{of: n, header: len(c.m.log), rev: n.sent, evs: evs}}
-		if len(evs) > 1 && w.coin(0.3) { // fragments
+		if len(evs) > 1 && w.coin(0.3) { // split it into two fragments
 			rs = append(rs, rs[0])
 			rs[0].evs, rs[0].more, rs[1].evs = evs[:1:1], true, evs[1:]
 		}
@@ -129,15 +131,15 @@ func (w *World) send(c *Conn, n *Native) {
 	}
 }
 
-// arrive brings the process the next response.
-func (w *World) arrive(c *Conn) {
+// deliver passes the next response to the process.
+func (w *World) deliver(c *Conn) {
 	if len(c.out) == 0 {
 		return
 	}
 	r := c.out[0]
 	c.out = c.out[1:]
 	if n := r.of; n != nil {
-		if r.more && w.holds(revisionsAreWhole) {
+		if r.more && w.enabled(fragmentsAreJoined) {
 			n.part = r.evs
 			return
 		}
@@ -157,7 +159,7 @@ func (w *World) arrive(c *Conn) {
 			c.cancel(n)
 		}
 		if !again {
-			n.take(r)
+			n.handle(r)
 		}
 		return
 	}
@@ -165,19 +167,20 @@ func (w *World) arrive(c *Conn) {
 		switch {
 		case n.known:
 			n.resume = max(n.resume, r.header+1)
-			n.take(r)
+			n.handle(r)
 		case n.resume == 0:
-			n.take(r)
+			n.handle(r)
 		}
 	}
 }
 
-// breakOff loses what is under way. clientv3 opens the watchers again, each where it was.
-func (w *World) breakOff(c *Conn) {
+// disconnect drops the responses in flight. clientv3 then reopens each watcher
+// where it left off.
+func (w *World) disconnect(c *Conn) {
 	c.out, c.asked = nil, false
 	for _, n := range c.watches {
 		if w.coin(0.3) {
-			n.victim = w.step + w.rng.Intn(800)
+			n.stalledUntil = w.step + w.rng.Intn(800)
 		}
 		n.registered, n.announced, n.ended, n.known, n.held, n.part = false, false, false, false, nil, nil
 		if n.resume > 0 {
@@ -186,7 +189,7 @@ func (w *World) breakOff(c *Conn) {
 	}
 }
 
-// idle tells whether nothing is left to be sent or to arrive.
+// idle reports whether nothing is left to send or to deliver.
 func (c *Conn) idle() bool {
 	return len(c.out) == 0 && !slices.ContainsFunc(c.watches, func(n *Native) bool {
 		return !n.announced || !n.ended && n.sent < len(c.m.log)

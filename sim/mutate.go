@@ -1,0 +1,69 @@
+package main
+
+import (
+	"fmt"
+	"runtime"
+	"slices"
+	"sync"
+)
+
+// detection is the first violation with a rule disabled, and how many seeds it
+// took. The violation is empty if none was found.
+type detection struct {
+	seeds     int64
+	violation string
+}
+
+// mutate disables a rule and runs up to n seeds, until one has a violation.
+// Processes hold the clock only if the rule is about that.
+func mutate(r *Rule, s Settings, from, n int64) detection {
+	s.hold = 0
+	if r.flag[0] == 'h' || r.flag[0] == 'b' {
+		s.hold = 100
+	}
+	s.RuleSet[r.n/64] |= 1 << (r.n % 64)
+	for seed := from; seed < from+n; seed++ {
+		if w := run(seed, s); w.violation != "" {
+			return detection{seed - from + 1, w.violation}
+		}
+	}
+	return detection{n, ""}
+}
+
+// mutateEach runs mutate for each rule and prints the results. It returns how
+// many rules had no violation.
+func mutateEach(rs []*Rule, s Settings, from, n int64) (missed int) {
+	var lock sync.Mutex
+	var group sync.WaitGroup
+	next := make(chan *Rule)
+	for range runtime.GOMAXPROCS(0) {
+		group.Go(func() {
+			for r := range next {
+				c := mutate(r, s, from, n)
+				lock.Lock()
+				if c.violation == "" {
+					missed++
+					c.violation = "NOT CAUGHT"
+				}
+				fmt.Printf("%-14s %6d  %.100s\n", r.flag, c.seeds, c.violation)
+				lock.Unlock()
+			}
+		})
+	}
+	for _, r := range rs {
+		next <- r
+	}
+	close(next)
+	group.Wait()
+	return missed
+}
+
+// allRules returns the rules in the order of their declaration.
+func allRules() []*Rule {
+	all := make([]*Rule, 0, len(rules))
+	for _, r := range rules {
+		all = append(all, r)
+	}
+	slices.SortFunc(all, func(a, b *Rule) int { return a.n - b.n })
+	return all
+}
