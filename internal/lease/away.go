@@ -25,7 +25,7 @@ func (l *Lessor) answering(ctx context.Context, needed []int, f func(ctx context
 	for retry := (backoff.Backoff{}); ; {
 		var answered atomic.Bool
 		left := make([]error, len(l.cfg.Members)) // why members were left out
-		err := l.eachMember(func(i int) (err error) {
+		err := lifetime.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
 			if slices.Contains(needed, i) {
 				err = f(ctx, i)
 			} else {

@@ -49,7 +49,7 @@ func Bring(
 		recs[l.ID] = record.LeaseRecord{Grant: newGrant(), TTL: l.TTL, Brought: true}
 	}
 	send := func(req *pb.TxnRequest) (*pb.TxnResponse, error) {
-		resp, err := persist(ctx, func(ctx context.Context) (*pb.TxnResponse, error) { return kv.Txn(ctx, req) })
+		resp, err := backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return kv.Txn(ctx, req) })
 		if err == nil && !resp.Succeeded {
 			err = errNotMine
 		}
@@ -57,18 +57,18 @@ func Bring(
 	}
 	mine, err := beginBringing(ctx, send, owns)
 	for part := range slices.Chunk(leases, restoredAtOnce) {
-		for retry := (backoff.Backoff{}); err == nil; {
-			var req *pb.TxnRequest
-			if req, err = startRests(ctx, timers, part, recs); err != nil {
-				break
-			}
-			req.Compare = mine
-			// One that has run out before it had its sentinel is started again, with those beside it.
-			if _, err = send(req); !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) || !retry.Wait(ctx) {
-				break
-			}
-			err = nil
+		if err != nil {
+			break
 		}
+		// One that has run out before it had its sentinel is started again, with those beside it.
+		err = retryExpired.Do(ctx, func(ctx context.Context) error {
+			req, err := startRests(ctx, timers, part, recs)
+			if err == nil {
+				req.Compare = mine
+				_, err = send(req)
+			}
+			return err
+		})
 	}
 	return recs, err
 }
@@ -109,7 +109,7 @@ func startRests(ctx context.Context, timers pb.LeaseClient, part []Brought, recs
 	g.SetLimit(grantsAtOnce)
 	for i, l := range part {
 		g.Go(func() error {
-			rest, err := persist(gctx, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
+			rest, err := backoff.Retry(gctx, retryTransient, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
 				return timers.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: newGrant(), TTL: max(l.Remaining, min(l.TTL, leastRest))})
 			})
 			if err == nil {

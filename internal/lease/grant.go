@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/backoff"
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/internal/wire"
 )
@@ -238,7 +239,7 @@ func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left,
 // keys lists the keys that are attached to a lease.
 func (l *Lessor) keys(ctx context.Context, id int64) ([][]byte, error) {
 	parts := make([][]Attached, len(l.cfg.Members))
-	err := l.eachMember(func(i int) (err error) {
+	err := lifetime.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
 		parts[i], _, err = l.attached(ctx, i, id, nil)
 		return err
 	})

@@ -3,7 +3,6 @@ package lease
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/singleflight"
 
 	"github.com/metaetcd/metaetcd/internal/backoff"
@@ -133,28 +131,15 @@ func (l *Lessor) Close() {
 // Book is what the process knows of the members' records.
 func (l *Lessor) Book() *Book { return l.book }
 
-// persist repeats a request until it is answered, is refused for certain, or ctx ends.
-func persist[T any](ctx context.Context, request func(ctx context.Context) (T, error)) (T, error) {
-	var last error
-	for retry := (backoff.Backoff{}); ; {
-		once, cancel := context.WithTimeout(ctx, requestTimeout)
-		resp, err := request(once)
-		cancel()
-		if err == nil || !wire.Passing(err) {
-			return resp, err
-		}
-		last = backoff.Last(ctx, last, err)
-		if !retry.Wait(ctx) {
-			return resp, fmt.Errorf("%w (last error: %w)", ctx.Err(), last)
-		}
-	}
-}
+// retryTransient repeats a request until it gets a response or a definite
+// rejection.
+var retryTransient = backoff.RetryPolicy{Retryable: wire.Passing, AttemptTimeout: requestTimeout}
 
 // coordinator sends a transaction to the coordinator.
 func (l *Lessor) coordinator(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := l.life.Within(ctx)
 	defer cancel()
-	return persist(ctx, func(ctx context.Context) (*pb.TxnResponse, error) {
+	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
 		resp, err := l.cfg.KV.Txn(ctx, req)
 		if err != nil {
 			return nil, wire.Name("", err)
@@ -167,23 +152,13 @@ func (l *Lessor) coordinator(ctx context.Context, req *pb.TxnRequest) (*pb.TxnRe
 func (l *Lessor) member(ctx context.Context, i int, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := l.life.Within(ctx)
 	defer cancel()
-	return persist(ctx, func(ctx context.Context) (*pb.TxnResponse, error) {
+	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
 		resp, err := l.cfg.Members[i].Txn(ctx, req)
 		if err != nil {
 			return nil, wire.Name(l.cfg.Members[i].Name, err)
 		}
 		return resp, nil
 	})
-}
-
-// eachMember runs f for all members at once and returns the first error when all are done: a request that is given up may
-// still arrive.
-func (l *Lessor) eachMember(f func(member int) error) error {
-	var g errgroup.Group
-	for i := range l.cfg.Members {
-		g.Go(func() error { return f(i) })
-	}
-	return g.Wait()
 }
 
 // sync learns of the coordinator's epoch after something was refused because of it.

@@ -65,7 +65,8 @@ func (l *Lessor) renewUnknown(id int64, w waiter) {
 		return
 	}
 	l.life.Spawn(func() {
-		ttl, err := l.renewInTime(l.life.Context(), id)
+		ttl, err := backoff.Retry(l.life.Context(), backoff.RetryPolicy{Retryable: wire.Passing},
+			func(ctx context.Context) (int64, error) { return l.renewByName(ctx, id) })
 		switch {
 		case err == nil:
 			if l.unrenewed.Ends() {
@@ -84,16 +85,6 @@ func (l *Lessor) renewUnknown(id int64, w waiter) {
 			w.done(ttl, err)
 		}
 	})
-}
-
-// renewInTime is renewByName, again until that succeeds or fails for certain.
-func (l *Lessor) renewInTime(ctx context.Context, id int64) (int64, error) {
-	for retry := (backoff.Backoff{}); ; {
-		ttl, err := l.renewByName(ctx, id)
-		if err == nil || !wire.Passing(err) || !retry.Wait(ctx) {
-			return ttl, err
-		}
-	}
 }
 
 func (l *Lessor) renewByName(ctx context.Context, id int64) (int64, error) {

@@ -5,6 +5,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/backoff"
 	"github.com/metaetcd/metaetcd/internal/request"
 	"github.com/metaetcd/metaetcd/internal/share"
 	"github.com/metaetcd/metaetcd/internal/wire"
@@ -58,5 +59,5 @@ func (l *Lessor) sharing(cluster string, send func(ctx context.Context, req *pb.
 func (l *Lessor) with(ctx context.Context, others *sharing, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := l.life.Within(ctx)
 	defer cancel()
-	return persist(ctx, func(ctx context.Context) (*pb.TxnResponse, error) { return others.Do(ctx, req) })
+	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return others.Do(ctx, req) })
 }

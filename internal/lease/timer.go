@@ -15,6 +15,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/backoff"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/internal/request"
 	"github.com/metaetcd/metaetcd/internal/wire"
@@ -34,7 +35,7 @@ func sentinelOf(key []byte) int64 { return int64(binary.BigEndian.Uint64(key[len
 
 // native asks the coordinator about its native leases, until it answers.
 func native[Req, Resp any](ctx context.Context, ask func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req) (*Resp, error) {
-	return persist(ctx, func(ctx context.Context) (*Resp, error) {
+	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*Resp, error) {
 		resp, err := ask(ctx, req)
 		return resp, wire.Name("", err)
 	})
@@ -218,6 +219,10 @@ const (
 	grantsAtOnce   = 32
 )
 
+// retryExpired repeats a step whose timers expired before their sentinels were
+// attached.
+var retryExpired = backoff.RetryPolicy{Retryable: func(err error) bool { return errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) || errors.Is(err, errGone) }}
+
 // Restore gives a coordinator that has lost its data the timers of all living leases again, with their full TTL; see
 // clock.Config. The timers may run already while the new clock is made: keep-alives reach them.
 func (l *Lessor) Restore(ctx context.Context, life []*pb.Compare) error {
@@ -239,10 +244,7 @@ func (l *Lessor) Restore(ctx context.Context, life []*pb.Compare) error {
 	for part := range slices.Chunk(todo, restoredAtOnce) {
 		// A timer that runs out before it has its sentinel is started again, and only those beside it are looked at again: there
 		// may be more leases than can be restored in the shortest TTL.
-		err := l.restore(ctx, life, part, living)
-		for retry := (backoff.Backoff{}); errors.Is(err, errGone) && retry.Wait(ctx); {
-			err = l.restore(ctx, life, part, living)
-		}
+		err := retryExpired.Do(ctx, func(ctx context.Context) error { return l.restore(ctx, life, part, living) })
 		if err != nil {
 			return err
 		}
@@ -281,7 +283,7 @@ func (l *Lessor) restore(ctx context.Context, life []*pb.Compare, part []grant, 
 // members have different grants of an id, none of them was acknowledged, and any will do.
 func (l *Lessor) living(ctx context.Context) (map[int64]record.LeaseRecord, error) {
 	pages := make([][]*mvccpb.KeyValue, len(l.cfg.Members))
-	err := l.eachMember(func(i int) (err error) {
+	err := lifetime.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
 		pages[i], err = l.records(ctx, i)
 		return err
 	})
