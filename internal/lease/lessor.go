@@ -72,7 +72,8 @@ type Lessor struct {
 	life *lifetime.Life // ends with Close
 
 	ofCoordinator *sharing   // transactions that may travel with others
-	ofMembers     []*sharing // and those of each member
+	ofMembers     []*sharing // and the writes to each member
+	memberReads   []*sharing // batched apart from writes: a read must show the state at its response's revision
 	everywhere    []int      // the indices of all members
 
 	dying  singleflight.Group // reaps, by grant
@@ -112,6 +113,7 @@ func New(cfg Config) *Lessor {
 	for i, m := range cfg.Members {
 		l.everywhere = append(l.everywhere, i)
 		l.ofMembers = append(l.ofMembers, l.sharing(m.Name, m.Txn))
+		l.memberReads = append(l.memberReads, l.sharing(m.Name, m.Txn))
 	}
 	return l
 }

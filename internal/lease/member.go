@@ -42,7 +42,7 @@ func (l *Lessor) Load(ctx context.Context, member int) error {
 
 // Look reads a lease's record on a member into the book.
 func (l *Lessor) Look(ctx context.Context, member int, id int64) (rec record.LeaseRecord, there bool, err error) {
-	resp, err := l.member(ctx, member, &pb.TxnRequest{Success: []*pb.RequestOp{getOp(record.LeaseKey(id), nil)}})
+	resp, err := l.with(ctx, l.memberReads[member], &pb.TxnRequest{Success: []*pb.RequestOp{getOp(record.LeaseKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
 	}
@@ -128,7 +128,7 @@ func (l *Lessor) kill(ctx context.Context, epoch, id int64, recs []*record.Lease
 		}
 		dead := *recs[i]
 		dead.Dead = true
-		resp, err := l.member(ctx, i, &pb.TxnRequest{
+		resp, err := l.with(ctx, l.ofMembers[i], &pb.TxnRequest{
 			Compare: append([]*pb.Compare{request.ValueIs(key, recs[i].Encode()), request.Absent(held, heldEnd)}, holds...),
 			Success: []*pb.RequestOp{putOp(key, dead.Encode(), 0)},
 			Failure: ifHolds(holds, getOp(key, nil)),
@@ -167,7 +167,7 @@ func (l *Lessor) bury(ctx context.Context, id int64, dead record.LeaseRecord) (b
 	key := record.LeaseKey(id)
 	entries, entriesEnd := record.AttachedRange(id)
 	err = l.answering(ctx, nil, func(ctx context.Context, i int) error {
-		resp, err := l.member(ctx, i, &pb.TxnRequest{
+		resp, err := l.with(ctx, l.ofMembers[i], &pb.TxnRequest{
 			Compare: []*pb.Compare{request.ValueIs(key, dead.Encode()), request.Absent(entries, entriesEnd)},
 			Success: []*pb.RequestOp{deleteOp(key)},
 			Failure: []*pb.RequestOp{getOp(key, nil)},
@@ -205,7 +205,7 @@ func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *record
 	key, end := record.AttachedRange(id)
 	limit := int64(entriesAtOnce)
 	for more := true; more; {
-		resp, err := l.member(ctx, member, &pb.TxnRequest{Compare: holds, Success: []*pb.RequestOp{
+		resp, err := l.with(ctx, l.memberReads[member], &pb.TxnRequest{Compare: holds, Success: []*pb.RequestOp{
 			request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true, Limit: limit}),
 		}})
 		if unfit(err) && limit > 1 {

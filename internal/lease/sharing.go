@@ -11,7 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
-// sharing lets transactions to one cluster travel together, each as a nested one: those of leases that are granted at the same time.
+// sharing lets transactions to one cluster travel together, each as a nested one: those of leases that are granted or reaped at the same time.
 // What they compare and write must be their own lease's, and doing it twice must do no harm. Where etcd refuses them together, as those
 // of grants of one id, each goes alone.
 type sharing = share.Calls[*pb.TxnRequest, *pb.TxnResponse]
