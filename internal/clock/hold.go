@@ -252,7 +252,10 @@ const (
 )
 
 // want asks for the clock, and returns when it has changed hands. If the process that holds it does not answer, its epoch is ended.
-// A look that fails ends the wait, and the next one begins anew: the holder may have met the same failure.
+//
+// Failed reads do not count against the holder, which may meet the same
+// failure. If they keep failing for as long as the holder has to respond, want
+// returns the error, and the next call waits from the start.
 func (c *Clock) want(ctx context.Context, in *epochState) error {
 	found, err := foundIn(c.insist(ctx, &pb.TxnRequest{
 		Compare: in.same, Success: []*pb.RequestOp{put(keyWanted, []byte(in.hand.Nonce)), readRecords}, Failure: []*pb.RequestOp{readRecords},
@@ -260,6 +263,7 @@ func (c *Clock) want(ctx context.Context, in *epochState) error {
 	if err != nil {
 		return err
 	}
+	var failingSince time.Time // zero after a successful read
 	for left, wait := patience, lookFirst; bytes.Equal(found.handRaw, in.handRaw); wait = min(2*wait, lookMost) {
 		if left <= 0 {
 			return c.endHold(ctx, in)
@@ -268,10 +272,15 @@ func (c *Clock) want(ctx context.Context, in *epochState) error {
 		if err := lifetime.Pause(ctx, wait); err != nil {
 			return err
 		}
-		if found, err = c.readRecords(ctx); err != nil {
+		switch read, err := c.readRecords(ctx); {
+		case err == nil:
+			found, failingSince = read, time.Time{}
+			left -= min(time.Since(begin), lookCounts)
+		case failingSince.IsZero() && !permanent(err):
+			failingSince = time.Now()
+		case time.Since(failingSince) > patience || permanent(err):
 			return err
 		}
-		left -= min(time.Since(begin), lookCounts)
 	}
 	return c.follow(ctx, in, found)
 }
