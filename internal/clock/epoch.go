@@ -176,9 +176,11 @@ func (c *Clock) settle(ctx context.Context, found *records, highest int64) error
 	case in == nil || found.epoch.Epoch > in.rec.Epoch:
 		c.adopt(found)
 	case !bytes.Equal(in.handRaw, found.handRaw):
+		// Start counting first. An add that finds the clock held while this
+		// process does not count would ask for it, or wait for its release.
+		c.begin(found)
 		c.epoch.Store(found.state())
 	}
-	c.begin(found)
 	return nil
 }
 
