@@ -293,7 +293,7 @@ func (c *Clock) endHold(ctx context.Context, in *epochState) error {
 	}
 	return c.settling(ctx, in, func() error {
 		resp, err := c.insist(ctx, &pb.TxnRequest{Compare: in.same, Success: []*pb.RequestOp{
-			deleteRecords(clockPrefix, keyEnded), put(keyEnded, nil), deleteRecords(keyEnded+"\x00", clockEnd),
+			deleteRecords(clockPrefix, keyEnded), put(keyEnded, encodeClaim(in.rec.Epoch)), deleteRecords(keyEnded+"\x00", clockEnd),
 		}})
 		if err != nil {
 			return err

@@ -23,7 +23,7 @@ import (
 //     if it ever had a clock, because of steps 3 and 5.
 //  3. Every member is raised to the claim: from here on, nothing of an older epoch lands.
 //  4. Base: after that, the members' highest stamps and fences are read. Nothing above them was ever shown to anybody. What
-//     else is kept on the coordinator is restored from the members (Config.Restore).
+//     else is kept on the coordinator is restored from the members (Config.Restore), if it was lost.
 //  5. The clock is created at that base, guarded by nonce and claim.
 //
 // A process that fails a step starts over. The caller holds recovery.
@@ -50,13 +50,16 @@ func (c *Clock) rebuild(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if c.cfg.Restore != nil {
+	// After a revoked hold, a lease without a sentinel has expired or was
+	// revoked, and Restore would revive it. If the coordinator loses its data
+	// from here on, create fails on the incarnation and the rebuild restarts.
+	lost := !found.intact(claim)
+	if lost && c.cfg.Restore != nil {
 		// Where there is a clock, what is missing besides it has ended since: this process was late.
 		if err := c.cfg.Restore(ctx, []*pb.Compare{valueIs(keyIncarnation, life), absent(keyEpoch)}); err != nil {
 			return err
 		}
 	}
-	lost := !found.ended
 	rec := epochRecord{Epoch: claim, Base: base, Nonce: found.incarnation.Nonce, Cluster: c.cfg.ClusterID}
 	found, created, err := c.create(ctx, life, rec)
 	if err != nil {

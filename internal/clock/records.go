@@ -1,6 +1,7 @@
 package clock
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"math/bits"
@@ -26,7 +27,7 @@ const (
 	keyClaim       = clockPrefix + "claim"
 	keyEpoch       = clockPrefix + "epoch"
 	keyHand        = clockPrefix + "hand"
-	keyEnded       = clockPrefix + "ended"  // there is no clock because somebody has ended a hold, and not by a loss
+	keyEnded       = clockPrefix + "ended"  // the epoch whose hold was revoked, until the next clock exists
 	keyWanted      = clockPrefix + "wanted" // the nonce of a hold that somebody wants to end
 
 	digitPrefix = clockPrefix + "w_"
@@ -97,14 +98,24 @@ type records struct {
 	epochRaw       []byte
 	hand           handRecord
 	handRaw        []byte
+	handRevision   int64 // rises with every heartbeat of a holder
 	wanted         string
 	ended          bool
+	endedRaw       []byte
 	sum            int64 // of the digits
 	damaged        bool  // there is an epoch, and not all that makes a clock
 }
 
 // clock is where the clock stands, or stood when a process took it.
 func (r *records) clock() int64 { return r.epoch.Base + r.hand.Ahead + r.sum }
+
+// intact reports whether the coordinator still has all data of the epoch
+// before claim, and lacks a clock only because a hold was revoked. A wipe
+// removes the record of the revocation, and in a restored snapshot that record
+// names an older epoch. Earlier releases leave the record's value empty.
+func (r *records) intact(claim int64) bool {
+	return r.ended && (len(r.endedRaw) == 0 || bytes.Equal(r.endedRaw, encodeClaim(claim-1)))
+}
 
 // cluster is the meta cluster that the records belong to; 0: there are none.
 func (r *records) cluster() uint64 {
@@ -133,8 +144,9 @@ func parseRecords(kvs []*mvccpb.KeyValue) (*records, error) {
 			r.epochRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.epoch)
 		case keyHand:
 			r.handRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.hand)
+			r.handRevision = kv.ModRevision
 		case keyEnded:
-			r.ended = true
+			r.ended, r.endedRaw = true, kv.Value
 		case keyWanted:
 			r.wanted = string(kv.Value)
 		case keyClaim:
