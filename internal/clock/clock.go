@@ -75,7 +75,7 @@ type Config struct {
 	Restore func(ctx context.Context, life []*pb.Compare) error
 
 	// Watches is the coordinator's Watch service, by which a process that holds the clock learns that others want it. nil: this process never
-	// holds the clock.
+	// holds the clock, and does not monitor the holds of others.
 	Watches pb.WatchClient
 
 	ClusterID     uint64 // the meta cluster's id
@@ -147,6 +147,7 @@ func New(cfg Config) *Clock {
 	c.life.Spawn(func() { c.serve(c.wakeRead, c.nextRead) })
 	if cfg.Watches != nil {
 		c.life.Spawn(c.keep)
+		c.life.Spawn(c.monitor)
 	}
 	return c
 }

@@ -115,7 +115,11 @@ func (c *Clock) take() error {
 		return err
 	}
 	mine := handRecord{Nonce: c.hold.ask(rand.Text()), Ahead: in.hand.Ahead, Held: true}
-	found, err := c.changeHands(c.life.Context(), in, mine)
+	// The hold may be in effect already, and gets no heartbeats until this
+	// returns. So a late response counts as lost.
+	asking, cancel = context.WithTimeout(c.life.Context(), heartbeatInterval)
+	found, err := c.changeHands(asking, in, mine)
+	cancel()
 	ctx, cancel := c.life.Lingering(lifetime.ForEver, lastWord)
 	defer cancel()
 	shared := handRecord{Nonce: rand.Text(), Ahead: in.hand.Ahead}
@@ -160,7 +164,7 @@ const HeldMessage = "this process holds the clock"
 func (c *Clock) keepHold(taken *records) {
 	begin := time.Now()
 	c.log.Info(HeldMessage, zap.Int64("epoch", taken.epoch.Epoch))
-	why := c.watchHold(taken.hand.Nonce)
+	why := c.watchHold(taken)
 	var err error
 	if !errors.Is(why, errStartOver) { // else its epoch is over
 		err = c.giveBack(taken)
@@ -176,11 +180,13 @@ func (c *Clock) keepHold(taken *records) {
 }
 
 // watchHold returns when the clock should be given back, or is lost, and why.
-func (c *Clock) watchHold(nonce string) error {
+func (c *Clock) watchHold(taken *records) error {
+	nonce := taken.hand.Nonce
 	ctx, cancel := context.WithCancel(c.life.Context())
 	defer cancel()
 	wanted, checks := make(chan struct{}, 1), make(chan error, 1)
 	c.life.Spawn(func() { c.watchWanted(ctx, nonce, wanted) })
+	c.life.Spawn(func() { c.sendHeartbeats(ctx, taken) })
 	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	last, used, space := int64(0), time.Now(), time.Now()

@@ -64,7 +64,7 @@ func Of(req any) Phase {
 			return Flight
 		}
 	}
-	if txn.Success[0].GetRequestPut().GetIgnoreValue() {
+	if txn.Success[0].GetRequestPut().GetIgnoreValue() && len(txn.Success) > 1 { // a holder's heartbeat reads nothing
 		return Add
 	}
 	return Other

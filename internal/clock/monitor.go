@@ -1,0 +1,101 @@
+package clock
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/request"
+)
+
+// A new epoch needs every member. If a dead process's hold, or a missing clock,
+// stayed until the next write, a member could fail first and block the whole
+// meta cluster. So every process monitors the coordinator, even an idle one,
+// and the holder sends heartbeats so that monitors leave it alone.
+//
+// Heartbeats affect only when the clock is requested. Safety never depends on
+// them.
+const (
+	// heartbeatInterval is the time between two heartbeats of the holder, and
+	// between two polls of a monitor.
+	heartbeatInterval = time.Second
+	// maxIdlePolls is how many polls in a row must find the members unchanged,
+	// after heartbeats have stopped, before a monitor requests the clock.
+	maxIdlePolls = 2
+)
+
+// touchHand raises the mod revision of the ownership record. Its value, which
+// all guards compare, stays the same.
+var touchHand = request.Put(&pb.PutRequest{Key: []byte(keyHand), IgnoreValue: true})
+
+// sendHeartbeats shows monitors that this process's hold is alive, until ctx
+// ends. It ignores failures: check reports an unavailable coordinator.
+func (c *Clock) sendHeartbeats(ctx context.Context, taken *records) {
+	req := &pb.TxnRequest{Compare: taken.state().same, Success: []*pb.RequestOp{touchHand}}
+	for lifetime.Pause(ctx, heartbeatInterval) == nil {
+		sending, cancel := context.WithTimeout(ctx, heartbeatInterval)
+		_, _ = c.exchange(sending, req)
+		cancel()
+	}
+}
+
+// holderActivity is what a monitor last saw of another process's hold.
+type holderActivity struct {
+	heartbeat int64 // mod revision of the ownership record
+	highest   int64 // highest stamp or fence on the members; 0: not read yet
+	idlePolls int   // successful polls since either of them changed
+}
+
+// monitor polls the coordinator until the clock is closed.
+func (c *Clock) monitor() {
+	ctx := c.life.Context()
+	var last holderActivity
+	for lifetime.Pause(ctx, heartbeatInterval) == nil {
+		if err := c.poll(ctx, &last); err != nil {
+			c.log.Debug("could not check the clock's owner", zap.Error(err))
+		}
+	}
+}
+
+// poll follows a change of ownership, rebuilds a missing clock, and requests
+// the clock from a holder that shows no activity. A holder that is alive then
+// releases it; otherwise want revokes the hold.
+func (c *Clock) poll(ctx context.Context, last *holderActivity) error {
+	in := c.epoch.Load()
+	if in == nil || c.hold.now() != nil {
+		return nil
+	}
+	found, err := c.readRecords(ctx)
+	if err != nil {
+		return err
+	}
+	if !bytes.Equal(found.handRaw, in.handRaw) {
+		*last = holderActivity{heartbeat: found.handRevision}
+		return c.follow(ctx, in, found)
+	}
+	if !found.hand.Held || found.handRevision != last.heartbeat {
+		*last = holderActivity{heartbeat: found.handRevision}
+		return nil
+	}
+	// A holder of an earlier release sends no heartbeats, and neither does one
+	// that cannot reach the coordinator. Their writes show on the members.
+	highest, err := c.base(ctx, in.rec.Epoch)
+	switch {
+	case errors.Is(err, errStartOver):
+		return c.verify(ctx, in)
+	case err != nil:
+		return err
+	case highest != last.highest:
+		last.highest, last.idlePolls = highest, 0
+		return nil
+	}
+	if last.idlePolls++; last.idlePolls < maxIdlePolls {
+		return nil
+	}
+	return c.want(ctx, in)
+}
