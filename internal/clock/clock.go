@@ -27,6 +27,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/pkg/v3/notify"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/status"
 
@@ -104,6 +105,7 @@ type Clock struct {
 	life *lifetime.Life // ends with Close
 
 	epoch    atomic.Pointer[epochState] // nil before Open
+	changed  *notify.Notifier           // of the epoch
 	recovery chan struct{}              // holds a token while somebody settles the epoch
 
 	hold     hold
@@ -118,11 +120,10 @@ type Clock struct {
 	mu        sync.Mutex
 	adds      []*batch // wait for an add, oldest first
 	reads     []*batch // wait for a read, oldest first
-	changed   chan struct{}
-	lastErr   error // of the coordinator; nil once it answers
-	memberErr error // of a member that callers had to wait for; nil once they are answered
-	looking   bool  // whether it answers again
-	compacted int64 // coordinator revision of the last compaction, or of the first answer
+	lastErr   error    // of the coordinator; nil once it answers
+	memberErr error    // of a member that callers had to wait for; nil once they are answered
+	looking   bool     // whether it answers again
+	compacted int64    // coordinator revision of the last compaction, or of the first answer
 }
 
 // New returns a clock that must be opened before use and closed after it.
@@ -141,7 +142,7 @@ func New(cfg Config) *Clock {
 		recovery: make(chan struct{}, 1),
 		wakeAdd:  make(chan struct{}, 1), wakeRead: make(chan struct{}, 1),
 		wakeKeeper: make(chan struct{}, 1),
-		changed:    make(chan struct{}),
+		changed:    notify.NewNotifier(),
 	}
 	c.life.Spawn(func() { c.serve(c.wakeAdd, c.nextAdd) })
 	c.life.Spawn(func() { c.serve(c.wakeRead, c.nextRead) })

@@ -8,7 +8,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
 	"github.com/metaetcd/metaetcd/internal/request"
 )
 
@@ -43,16 +42,12 @@ func (c *Clock) Present() (epoch int64, holds []*pb.Compare) {
 }
 
 // EpochChanged returns a channel that is closed when the epoch changes next.
-func (c *Clock) EpochChanged() <-chan struct{} {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.changed
-}
+func (c *Clock) EpochChanged() <-chan struct{} { return c.changed.Receive() }
 
 // Open makes first contact: it refuses a coordinator that is not this meta cluster's alone, moves to its epoch, and
 // creates the clock if there is none. All members must answer. It retries until ctx ends.
 func (c *Clock) Open(ctx context.Context) error {
-	return c.persist(ctx, func(ctx context.Context) error {
+	return c.whileOpen(ctx, func(ctx context.Context) error {
 		if _, err := Inspect(ctx, c.cfg.Coordinator, c.cfg.ClusterID); err != nil {
 			return err
 		}
@@ -72,27 +67,22 @@ func (c *Clock) Sync(ctx context.Context) (epoch int64, err error) {
 	if _, epoch, err = c.Read(ctx); err != nil || epoch != in.rec.Epoch {
 		return epoch, err
 	}
-	err = c.persist(ctx, func(ctx context.Context) error { return c.verify(ctx, in) })
+	err = c.whileOpen(ctx, func(ctx context.Context) error { return c.verify(ctx, in) })
 	return c.Epoch(), err
 }
 
-// persist repeats an attempt until it succeeds, its error is permanent, or ctx or the clock ends.
-func (c *Clock) persist(ctx context.Context, attempt func(context.Context) error) error {
+// whileOpen retries an attempt like retryTransient, and returns ErrClosed if the
+// clock is closed first.
+func (c *Clock) whileOpen(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := c.life.Within(ctx)
 	defer cancel()
-	var last error
-	for retry := (backoff.Backoff{}); ; {
-		err := attempt(ctx)
-		if err == nil || permanent(err) {
-			return err
-		}
-		last = backoff.Last(ctx, last, err)
-		if !retry.Wait(ctx) {
-			if c.life.Over() {
-				return ErrClosed
-			}
-			return fmt.Errorf("metaetcd: opening the clock: %w (last error: %w)", ctx.Err(), last)
-		}
+	switch err := retryTransient.Do(ctx, attempt); {
+	case err == nil || permanent(err):
+		return err
+	case c.life.Over():
+		return ErrClosed
+	default:
+		return fmt.Errorf("metaetcd: opening the clock: %w", err)
 	}
 }
 
@@ -202,10 +192,7 @@ func deleteRecords(from, to string) *pb.RequestOp {
 func (c *Clock) adopt(found *records) {
 	c.epoch.Store(found.state())
 	c.hold.end(found.epoch.Epoch)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	close(c.changed)
-	c.changed = make(chan struct{})
+	c.changed.Notify()
 }
 
 func (r *records) state() *epochState {

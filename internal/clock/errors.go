@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/metaetcd/metaetcd/internal/backoff"
 	"github.com/metaetcd/metaetcd/internal/record"
 )
 
@@ -39,6 +40,9 @@ func (e *ForeignCoordinatorError) Error() string {
 	}
 	return fmt.Sprintf("metaetcd: the coordinator serves another meta cluster: %x", e.Cluster)
 }
+
+// retryTransient retries every error that is not permanent.
+var retryTransient = backoff.RetryPolicy{Retryable: func(err error) bool { return !permanent(err) }}
 
 // permanent says whether an error will not go away by trying again.
 func permanent(err error) bool {

@@ -171,10 +171,7 @@ func (c *Clock) Ask(ctx context.Context) error {
 	}
 	ctx, cancel := c.life.Within(ctx)
 	defer cancel()
-	return again(ctx, func() error {
-		_, err := c.look(ctx, false)
-		return err
-	})
+	return c.awaitCoordinator(ctx, false)
 }
 
 // begin begins a hold that this process has asked for, where the coordinator's records name it.

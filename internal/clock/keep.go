@@ -287,7 +287,7 @@ func wants(events []*mvccpb.Event, nonce string) bool {
 func (c *Clock) giveBack(taken *records) error {
 	ctx, cancel := c.life.Lingering(lifetime.ForEver, lastWord)
 	defer cancel()
-	if err := again(ctx, func() error { _, err := c.look(ctx, true); return err }); err != nil {
+	if err := c.awaitCoordinator(ctx, true); err != nil {
 		return err
 	}
 	counted, stopped := c.hold.stop()
@@ -295,7 +295,7 @@ func (c *Clock) giveBack(taken *records) error {
 		return nil // its epoch is over
 	}
 	next := handRecord{Nonce: rand.Text(), Ahead: taken.hand.Ahead + counted}
-	return again(ctx, func() error { // an answer that was lost is no harm: nobody else replaces the record but by an end of the epoch
+	return retryTransient.Do(ctx, func(ctx context.Context) error { // an answer that was lost is no harm: nobody else replaces the record but by an end of the epoch
 		in := c.epoch.Load() // before: an answer that comes late says nothing of a later epoch
 		found, err := c.changeHands(ctx, taken.state(), next)
 		if err != nil {
@@ -303,13 +303,4 @@ func (c *Clock) giveBack(taken *records) error {
 		}
 		return c.follow(ctx, in, found)
 	})
-}
-
-// again repeats an attempt until it succeeds, its error is permanent, or ctx ends.
-func again(ctx context.Context, attempt func() error) error {
-	for retry := (backoff.Backoff{}); ; {
-		if err := attempt(); err == nil || permanent(err) || !retry.Wait(ctx) {
-			return err
-		}
-	}
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/internal/request"
 	"github.com/metaetcd/metaetcd/internal/wire"
@@ -24,16 +24,10 @@ type fence struct {
 func (c *Clock) eachMember(ctx context.Context, f func(ctx context.Context, i int, m Member) error) error {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	g, ctx := errgroup.WithContext(ctx)
-	for i, m := range c.cfg.Members {
-		g.Go(func() error {
-			if err := f(ctx, i, m); err != nil {
-				return wire.Name(m.Name, err)
-			}
-			return nil
-		})
-	}
-	return g.Wait()
+	return lifetime.FanOut(ctx, len(c.cfg.Members), func(ctx context.Context, i int) error {
+		m := c.cfg.Members[i]
+		return wire.Name(m.Name, f(ctx, i, m))
+	})
 }
 
 // highestEpoch returns the highest epoch that a member has been raised to.

@@ -225,6 +225,14 @@ func (c *Clock) look(ctx context.Context, counts bool) (*records, error) {
 	return found, err
 }
 
+// awaitCoordinator repeats look until it succeeds, fails permanently or ctx ends.
+func (c *Clock) awaitCoordinator(ctx context.Context, counts bool) error {
+	return retryTransient.Do(ctx, func(ctx context.Context) error {
+		_, err := c.look(ctx, counts)
+		return err
+	})
+}
+
 // lookAgain finds out when a coordinator answers again that did not, where nobody needs it meanwhile.
 func (c *Clock) lookAgain() {
 	c.mu.Lock()
@@ -243,7 +251,7 @@ func (c *Clock) keepLooking() {
 		return
 	}
 	c.looking = c.life.Spawn(func() {
-		_ = again(c.life.Context(), func() error { _, err := c.look(c.life.Context(), true); return err })
+		_ = c.awaitCoordinator(c.life.Context(), true)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.looking = false
