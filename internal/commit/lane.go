@@ -45,30 +45,26 @@ type lane struct {
 	stamped     []*Op   // in stamp order
 	parked      []*Op   // what they lack takes long to read; see lookup
 	surrendered []Stamp // surrendered stamps to carry
-	busyKeys    map[keyHash]struct{}
-	busySlots   map[int]struct{}
-	// slotClocks are the highest stamps that operations of this process set the slots' clocks to, or wanted to.
-	slotClocks map[int]Stamp
-	flights    int // in the air, or being built
-	laden      int // those that carry more than marks of surrendered stamps
-	inAir      []*flight
-	alone      bool // an exclusive operation is stamped or in flight
-	stalled    int  // flights that are overdue or whose outcome is unknown
-	careful    rest // flights whose operations land one by one
-	taking     bool // stampLoop takes stamps
-	unseen     bool // sendLoop has not looked at what was stamped last
-	awaits     bool // see awaitsLocked
-	left       *time.Timer
-	linger     linger
-	crowd      int // operations that were on the lane when the last flight landed
-	solitude   solitude
+	order       order
+	flights     int  // in the air, or being built
+	laden       int  // those that carry more than marks of surrendered stamps
+	alone       bool // an exclusive operation is stamped or in flight
+	stalled     int  // flights that are overdue or whose outcome is unknown
+	careful     rest // flights whose operations land one by one
+	taking      bool // stampLoop takes stamps
+	unseen      bool // sendLoop has not looked at what was stamped last
+	awaits      bool // see awaitsLocked
+	left        *time.Timer
+	linger      linger
+	crowd       int // operations that were on the lane when the last flight landed
+	solitude    solitude
 }
 
 func newLane(p *Pipeline, index int, m Member) *lane {
 	l := &lane{
 		p: p, index: index, member: m, stamping: true, nextPrune: pruneAt,
 		wakeStamp: make(chan struct{}, 1), wakeSend: make(chan struct{}, 1),
-		busyKeys: map[keyHash]struct{}{}, busySlots: map[int]struct{}{}, slotClocks: map[int]Stamp{},
+		order:   newOrder(),
 		careful: newRest(carefulRest, carefulRestMost), solitude: newSolitude(soleAfter, soleRest),
 	}
 	l.left = time.AfterFunc(leftMost, func() { lifetime.Wake(l.wakeSend) })

@@ -26,7 +26,7 @@ func (l *lane) claim(op *Op) bool {
 		return false
 	}
 	l.flights, l.laden = l.flights+1, l.laden+1
-	l.holdKeys(op)
+	l.order.holdKeys(op)
 	l.p.wg.Add(1)
 	return true
 }
@@ -72,7 +72,7 @@ func (l *lane) depart(op *Op, first, epoch int64) *flight {
 	op.stamp, op.epoch = first, epoch
 	l.mu.Lock()
 	if l.closed || l.stalled > 0 {
-		l.freeKeys(op)
+		l.order.freeKeys(op)
 		l.leaveLocked()
 		given := l.requeueLocked([]*Op{op})
 		l.mu.Unlock()
@@ -99,7 +99,7 @@ func (l *lane) disclaim(op *Op, err error) {
 		err = l.p.ended()
 	}
 	l.mu.Lock()
-	l.freeKeys(op)
+	l.order.freeKeys(op)
 	l.leaveLocked()
 	l.mu.Unlock()
 	op.finish(Result{Err: err})

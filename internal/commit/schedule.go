@@ -28,8 +28,7 @@ type flight struct {
 	late        *time.Timer   // see watch
 	lateHandled chan struct{} // closed when the lane knows
 
-	stalled bool             // guarded by the lane's lock
-	below   map[int]struct{} // see needsLocked; guarded like stalled
+	stalled bool // guarded by the lane's lock
 }
 
 // built is an operation with its part of a flight's request.
@@ -104,7 +103,6 @@ func (l *lane) launch(f *flight) bool {
 		l.laden--
 	}
 	f.departed = time.Now()
-	l.inAir = append(l.inAir, f)
 	l.p.flying.Add(1)
 	return true
 }
@@ -141,11 +139,11 @@ func (l *lane) pick() (*flight, []*Op) {
 	var waiting map[keyHash]struct{} // keys of operations that stay: later operations on these keys stay as well
 	rest := l.stamped[:0]
 	for _, op := range l.stamped {
-		if len(picked) < room && (size == 0 || size+op.Size <= l.p.cfg.MaxBytes) && (f.epoch == 0 || f.epoch == op.epoch) && (op.ready() || op.ctx.Err() != nil) && l.free(op, waiting) {
+		if len(picked) < room && (size == 0 || size+op.Size <= l.p.cfg.MaxBytes) && (f.epoch == 0 || f.epoch == op.epoch) && (op.ready() || op.ctx.Err() != nil) && l.order.keysFree(op, waiting) {
 			f.epoch = op.epoch
 			size += op.Size
 			picked = append(picked, op)
-			l.holdKeys(op)
+			l.order.holdKeys(op)
 			continue
 		}
 		if size > 0 && size+op.Size > l.p.cfg.MaxBytes {
@@ -226,19 +224,6 @@ func (l *lane) maxOps() int {
 	return min(max((l.p.cfg.MaxTxnOps-10)/each, 1), maxBatch)
 }
 
-// free reports whether no flight and no operation that waits holds a key of an operation.
-func (l *lane) free(op *Op, waiting map[keyHash]struct{}) bool {
-	for _, k := range op.hashes {
-		if _, busy := l.busyKeys[k]; busy {
-			return false
-		}
-		if _, busy := waiting[k]; busy {
-			return false
-		}
-	}
-	return true
-}
-
 // together reports whether the operations of the next flight land all or none.
 func (l *lane) together() bool {
 	l.mu.Lock()
@@ -258,64 +243,18 @@ func (l *lane) landedTogether(landed bool) {
 	}
 }
 
-// passed reports whether another operation of this process has set a slot clock that an operation of the flight needs below its stamp. What
-// has landed of an older epoch is below all stamps of a new one; what has not may be above.
-func (l *lane) passed(f *flight, g *translate.Guarded) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.ContainsFunc(g.Below, func(s int) bool {
-		at := l.slotClocks[s]
-		return at.Epoch == f.epoch && at.Rev >= g.Stamp
-	})
+// overtaken is order.overtaken for an operation of the flight.
+func (f *flight) overtaken(g *translate.Guarded) bool {
+	f.l.mu.Lock()
+	defer f.l.mu.Unlock()
+	return f.l.order.overtaken(f.epoch, g)
 }
 
-// reserveSlots reserves the slot clocks that an operation sets. False: the operation must wait, because another operation in flight
-// sets one of them, or because one in another flight needs such a clock below its own stamp, and either flight may arrive first.
-func (l *lane) reserveSlots(f *flight, g *translate.Guarded) bool {
-	if len(g.Slots) == 0 {
-		return true
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, s := range g.Slots {
-		if _, busy := l.busySlots[s]; busy || l.neededLocked(f, s) {
-			return false
-		}
-	}
-	for _, s := range g.Slots {
-		l.busySlots[s] = struct{}{}
-		if at := l.slotClocks[s]; at.Epoch != f.epoch || at.Rev < g.Stamp {
-			l.slotClocks[s] = Stamp{g.Stamp, f.epoch}
-		}
-	}
-	return true
-}
-
-// neededLocked reports whether an operation of another flight than f needs a slot clock to stay as it is.
-func (l *lane) neededLocked(f *flight, slot int) bool {
-	for _, other := range l.inAir {
-		if other == f {
-			continue
-		}
-		if other.needsLocked(slot) {
-			return true
-		}
-	}
-	return false
-}
-
-// needsLocked reports whether an operation of the flight, which is in the air, needs a slot clock below its stamp.
-func (f *flight) needsLocked(slot int) bool {
-	if f.below == nil {
-		f.below = make(map[int]struct{}, len(f.ops))
-		for _, o := range f.ops {
-			for _, s := range o.guarded.Below {
-				f.below[s] = struct{}{}
-			}
-		}
-	}
-	_, needed := f.below[slot]
-	return needed
+// reserveSlots is order.reserveSlots for an operation of the flight.
+func (f *flight) reserveSlots(g *translate.Guarded) bool {
+	f.l.mu.Lock()
+	defer f.l.mu.Unlock()
+	return f.l.order.reserveSlots(f, g)
 }
 
 // putBack puts operations that found no place in a flight back at the head of the stamped ones. If the lane has stalled or closed
@@ -324,7 +263,7 @@ func (l *lane) putBack(ops []*Op) {
 	var given []Stamp
 	l.mu.Lock()
 	for _, op := range ops {
-		l.freeKeys(op)
+		l.order.freeKeys(op)
 	}
 	if l.closed || l.stalled > 0 {
 		given = l.requeueLocked(ops)
@@ -335,32 +274,13 @@ func (l *lane) putBack(ops []*Op) {
 	l.p.surrender(l.index+1, given...)
 }
 
-// freeLocked frees the keys and slot clocks that an operation in a flight holds.
-func (l *lane) freeLocked(o built) {
-	l.freeKeys(o.Op)
-	for _, s := range o.guarded.Slots {
-		delete(l.busySlots, s)
-	}
-}
-
-func (l *lane) holdKeys(op *Op) {
-	for _, k := range op.hashes {
-		l.busyKeys[k] = struct{}{}
-	}
-}
-
-func (l *lane) freeKeys(op *Op) {
-	for _, k := range op.hashes {
-		delete(l.busyKeys, k)
-	}
-}
-
 // build makes the parts of the request for the picked operations. Operations that cannot travel go back or end. waits reports that some
 // went back until another flight has landed.
 func (f *flight) build(picked []*Op) (waits bool) {
 	l, limit := f.l, f.l.p.cfg.MaxTxnOps
 	f.ops = make([]built, 0, len(picked))
-	costliest := 0
+	costliest, shared := 0, 0 // shared counts the batch's translate.SharedClocks
+	setters := map[int]int{}  // by slot, the operations that set its clock
 	var back []*Op
 	wanted := map[int]struct{}{} // slot clocks that the operations in back set: what needs one of these must not overtake them
 	for i, op := range picked {
@@ -381,14 +301,22 @@ func (f *flight) build(picked []*Op) (waits bool) {
 			f.drop(op, err)
 			continue
 		}
-		c := max(costliest, g.Cost())
-		switch n := len(f.ops); {
+		c, shares := max(costliest, g.Cost()), 0
+		for _, s := range g.Slots {
+			if setters[s] == 1 {
+				shares++
+			}
+		}
+		switch {
 		case !translate.Fits(1, g.Cost(), limit):
 			f.drop(op, rpctypes.ErrGRPCTooManyOps)
-		case l.passed(f, g):
+		case f.overtaken(g):
 			f.drop(op, translate.ErrStale)
-		case translate.Fits(n+1, c, limit) && disjoint(wanted, g.Below) && l.reserveSlots(f, g):
-			costliest = c
+		case translate.Fits(len(f.ops)+1+shared+shares, c, limit) && disjoint(wanted, g.Below) && f.reserveSlots(g):
+			costliest, shared = c, shared+shares
+			for _, s := range g.Slots {
+				setters[s]++
+			}
 			f.ops = append(f.ops, built{op, g})
 		default:
 			back = append(back, op)
@@ -430,7 +358,7 @@ func (f *flight) drop(op *Op, err error) {
 	l := f.l
 	var given []Stamp
 	l.mu.Lock()
-	l.freeKeys(op)
+	l.order.freeKeys(op)
 	if errors.Is(err, translate.ErrStale) {
 		given = l.requeueLocked([]*Op{op})
 	} else {

@@ -98,32 +98,6 @@ func TestOneKeyLandsInTheOrderOfStamps(t *testing.T) {
 	})
 }
 
-// Operations that set the same slot clock cannot travel together; each gets its turn, with the stamp that it has.
-func TestSlotClocksAreSharedInTurn(t *testing.T) {
-	bubble(t, 1, func(t *testing.T, c *cluster) {
-		p := c.start(nil)
-		shared, keys := "shared", c.keysOn(0, 10)
-		release := c.members[0].hang()
-		head := p.later(ctx, put(keys[9], ""))
-		var all []*pending
-		for _, key := range keys[:9] {
-			member, op := c.op(beside(shared, put(key, "")))
-			op.Keys = [][]byte{[]byte(key)} // so that only the slot clock is shared
-			all = append(all, p.doLater(ctx, member, op))
-		}
-		release()
-		head.landed(c)
-		for _, x := range all {
-			x.landed(c)
-		}
-		require.Zero(t, p.refused)
-		require.Len(t, c.clock.taken, 10)
-		require.Equal(t, slices.Repeat([]int{1}, 10), p.batches, "none was sent that etcd refuses")
-		p.stop()
-		c.settled(p)
-	})
-}
-
 func TestErrorsOfBuild(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)

@@ -94,7 +94,7 @@ func (f *flight) land() {
 		l.linger.landed(f)
 		l.crowd = len(f.ops) + len(l.stamped) + len(l.queue)
 	}
-	l.inAir = slices.DeleteFunc(l.inAir, func(x *flight) bool { return x == f })
+	l.order.freeSlots(f)
 	if f.alone != nil {
 		l.alone = false
 	}
@@ -141,7 +141,7 @@ func (f *flight) ask(ctx context.Context, ops []built) reply {
 	}
 	b.Sole, b.Asks = f.looks.sole, f.looks.asks
 	req := b.Request()
-	p.cfg.Doubts.Track(f.l.index, f.epoch, sentOf(ops)...)
+	p.cfg.Doubts.Track(f.l.index, f.epoch, sentOf(&b)...)
 	if h := p.cfg.OnBatch; h != nil {
 		h(f.l.index, len(ops))
 	}
@@ -271,7 +271,7 @@ func (f *flight) takeBack() {
 	l.mu.Lock()
 	for _, part := range slices.Backward(f.parts) {
 		for _, o := range part {
-			l.freeLocked(o)
+			l.order.freeKeys(o.Op)
 			ops, numbers = append(ops, o.Op), append(numbers, o.stamp)
 		}
 	}
@@ -371,11 +371,11 @@ func (f *flight) sync() {
 	}
 }
 
-// sentOf are the operations as Doubts know them.
-func sentOf(ops []built) []mergedlog.Sent {
-	out := make([]mergedlog.Sent, len(ops))
-	for i, o := range ops {
-		out[i] = mergedlog.Sent{Stamp: o.stamp, Txn: o.guarded.Txn}
+// sentOf returns the batch's operations as Doubts track them.
+func sentOf(b *translate.Batch) []mergedlog.Sent {
+	out, shared := make([]mergedlog.Sent, len(b.Ops)), b.SharedClocks()
+	for i, op := range b.Ops {
+		out[i] = mergedlog.Sent{Stamp: op.Stamp, Txn: op.Txn, SharesClock: !b.Together && shared.UsedBy(op)}
 	}
 	return out
 }

@@ -121,7 +121,7 @@ func (f *flight) deliver(ops []built, result func(i int) Result) {
 	l.p.release(f.stamps(stamps...)...)
 	l.mu.Lock()
 	for _, o := range ops {
-		l.freeLocked(o)
+		l.order.freeKeys(o.Op)
 	}
 	l.mu.Unlock()
 	for i, o := range ops {

@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/request"
 )
 
-// Batch is one member transaction of a process (group commit): operations on disjoint keys and disjoint Slots, and stamps
+// Batch is one member transaction of a process (group commit): operations on disjoint keys, and stamps
 // given up. The epoch, the fence and the lock are compared once for all: below the lowest stamp, because
 // a fence among the stamps of a batch is rare and a refused stamp costs only another one.
 //
@@ -62,21 +62,23 @@ const (
 
 // Fits reports whether a batch of n operations, the costliest of them of the given cost, stays within a member's
 // max-txn-ops: etcd takes the longest list of every level off the budget of the levels below.
+// Each of the batch's SharedClocks counts as an operation.
 func Fits(n, costliest, maxTxnOps int) bool {
 	return max(n+frame+asks, memberGuards+soleGuards)+max(costliest, raiseCost) <= maxTxnOps
 }
 
 // CanTogether reports whether the operations may land together within a member's max-txn-ops.
 func (b *Batch) CanTogether(maxTxnOps int) bool {
-	compares, effects := b.size()
+	compares, effects := b.size(b.SharedClocks())
 	return max(compares+memberGuards+soleGuards, effects+frame+asks)+raiseCost <= maxTxnOps
 }
 
 // size counts the compares and the effects of all operations.
-func (b *Batch) size() (compares, effects int) {
+func (b *Batch) size(shared SharedClocks) (compares, effects int) {
+	effects = len(shared)
 	for _, op := range b.Ops {
 		compares += len(op.Txn.Compare)
-		effects += len(op.Txn.Success)
+		effects += len(shared.effects(op))
 	}
 	return compares, effects
 }
@@ -101,14 +103,16 @@ func (b *Batch) Request() *pb.TxnRequest {
 		req.Failure = whyNot()
 	}
 	entries := make([]manifest.Entry, 0, len(b.Ops)+len(b.Surrender))
+	shared := b.SharedClocks()
 	if b.Together {
-		entries = b.together(req, entries)
+		entries = b.together(req, entries, shared)
 	} else {
-		req.Success = make([]*pb.RequestOp, 0, len(b.Ops)+asks+frame)
+		req.Success = make([]*pb.RequestOp, 0, len(b.Ops)+len(shared)+asks+frame)
 		for _, op := range b.Ops {
-			req.Success = append(req.Success, request.Txn(op.nested()))
+			req.Success = append(req.Success, request.Txn(op.nested(shared)))
 		}
 	}
+	req.Success = shared.appendRaises(req.Success)
 	entries = append(entries, manifest.Of(manifest.Surrendered, b.Surrender...)...)
 	if b.Asks {
 		req.Success = append(req.Success, whoseLast())
@@ -118,13 +122,13 @@ func (b *Batch) Request() *pb.TxnRequest {
 }
 
 // together puts all guards and all effects on the outer level.
-func (b *Batch) together(req *pb.TxnRequest, entries []manifest.Entry) []manifest.Entry {
-	compares, effects := b.size()
+func (b *Batch) together(req *pb.TxnRequest, entries []manifest.Entry, shared SharedClocks) []manifest.Entry {
+	compares, effects := b.size(shared)
 	req.Compare = slices.Grow(req.Compare, compares)
 	req.Success = make([]*pb.RequestOp, 0, effects+asks+frame)
 	for _, op := range b.Ops {
 		req.Compare = append(req.Compare, op.Txn.Compare...)
-		req.Success = append(req.Success, op.Txn.Success...)
+		req.Success = append(req.Success, shared.effects(op)...)
 		entries = append(entries, op.landed())
 	}
 	return entries
@@ -293,8 +297,9 @@ func (b *Batch) DecodeMark(outs []Outcome, maxTxnOps int, resp *pb.TxnResponse) 
 
 func (b *Batch) decodeTogether(resp *pb.TxnResponse, outs []Outcome) ([]Outcome, error) {
 	rest, room := resp.Responses, make([]Result, len(resp.Responses))
+	shared := b.SharedClocks()
 	for i, op := range b.Ops {
-		n := len(op.Txn.Success)
+		n := len(shared.effects(op))
 		if len(rest) < n {
 			return nil, errShape
 		}

@@ -28,19 +28,13 @@ func (w *world) batch() {
 		by = &w.one
 	}
 	sole := by.relies(w.t)
-	keys, clocks := map[string]bool{}, map[int]bool{}
+	keys := map[string]bool{}
 	for range rapid.IntRange(0, 6).Draw(w.t, "operations") {
 		p, ok := w.passenger(keys, len(ops), by, sole)
-		if !ok || by.passed(p.guarded) || slices.ContainsFunc(p.guarded.Slots, func(s int) bool { return clocks[s] }) {
+		if !ok || by.passed(p.guarded) {
 			continue
 		}
-		for _, s := range p.guarded.Slots {
-			clocks[s] = true
-		}
-		ops = append(ops, p)
-	}
-	if by != nil {
-		for _, p := range ops {
+		if ops = append(ops, p); by != nil {
 			by.sets(p.guarded)
 		}
 	}
@@ -138,7 +132,7 @@ func (w *world) send(epoch int64, ops []passenger, surrender []int64, by *proces
 			}
 		}
 	}
-	w.slotClocksAre(ops, outs, clocks)
+	w.slotClocksAre(ops, outs, !marks, clocks)
 	if len(clocks) > 0 {
 		w.slotRev = before + 1
 	}
@@ -208,13 +202,23 @@ func (w *world) slotsBelow(keys map[string]bool, stamp int64) bool {
 }
 
 // slotClocksAre checks that exactly the slots of keys that are protected without a header of their own were set.
-func (w *world) slotClocksAre(ops []passenger, outs []translate.Outcome, got map[int]int64) {
-	want := map[int]int64{}
+// A batch that was applied raises a shared clock whatever became of its operations.
+func (w *world) slotClocksAre(ops []passenger, outs []translate.Outcome, applied bool, got map[int]int64) {
+	want, setters := map[int]int64{}, map[int][]int64{}
 	for i, p := range ops {
 		for key, headed := range p.touched() {
-			if outs[i].Landed && !headed {
-				want[w.ring.Slot([]byte(key))] = p.stamp()
+			s := w.ring.Slot([]byte(key))
+			if headed || slices.Contains(setters[s], p.stamp()) {
+				continue
 			}
+			if setters[s] = append(setters[s], p.stamp()); outs[i].Landed {
+				want[s] = p.stamp()
+			}
+		}
+	}
+	for s, stamps := range setters {
+		if high := slices.Max(stamps); applied && len(stamps) > 1 && w.slotClocks[s] < high {
+			want[s] = high
 		}
 	}
 	require.Equal(w.t, want, got, "slot clocks")

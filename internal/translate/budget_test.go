@@ -3,7 +3,6 @@ package translate_test
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -63,21 +62,14 @@ func wide(t *rapid.T, r *ring.Ring, index int) *translate.Guarded {
 
 // What fits is taken by etcd; and little is left unused.
 func TestBatchesFitTheBudget(t *testing.T) {
-	r, err := ring.New([]string{"m"}, 4096, ring.Policy{})
+	r, err := ring.New([]string{"m"}, 256, ring.Policy{}) // few enough that operations share clocks
 	require.NoError(t, err)
 	const slack = 3
 	rapid.Check(t, func(t *rapid.T) {
 		b := &translate.Batch{Epoch: 1}
 		costliest := 0
-		clocks := map[int]bool{}
 		for i := range rapid.IntRange(0, 8).Draw(t, "operations") {
 			g := wide(t, r, i)
-			if slices.ContainsFunc(g.Slots, func(s int) bool { return clocks[s] }) {
-				continue
-			}
-			for _, s := range g.Slots {
-				clocks[s] = true
-			}
 			b.Ops = append(b.Ops, g)
 			costliest = max(costliest, g.Cost())
 		}
@@ -88,7 +80,7 @@ func TestBatchesFitTheBudget(t *testing.T) {
 			return
 		}
 		need := budget(t, b.Request())
-		fits := lowest(func(ops int) bool { return translate.Fits(len(b.Ops), costliest, ops) })
+		fits := lowest(func(ops int) bool { return translate.Fits(len(b.Ops)+len(b.SharedClocks()), costliest, ops) })
 		require.GreaterOrEqual(t, fits, need)
 		require.LessOrEqual(t, fits, need+slack)
 

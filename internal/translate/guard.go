@@ -34,7 +34,7 @@ type Guarded struct {
 	Txn     *pb.TxnRequest // the guards and the effects; see nested
 	spare   []*pb.Compare  // those of the guards that only Sole.Canary has kept
 	Names   []manifest.Name
-	Slots   []int    // slots whose clocks it sets; of all operations of a member transaction they are disjoint
+	Slots   []int    // slots whose clocks it sets; see SharedClocks
 	Below   []int    // slots whose clocks must be below the stamp; Slots are among them
 	checked []int    // those of Below that need a guard
 	keys    [][]byte // pinned keys, in the order of the refusal's reads
@@ -158,10 +158,10 @@ func (g *Guarded) guardSlots(sole *Sole, be []byte) {
 
 // nested is the operation as a transaction of its own, with a manifest of its own in each branch: refused, it tells the pinned keys'
 // states.
-func (g *Guarded) nested() *pb.TxnRequest {
+func (g *Guarded) nested(shared SharedClocks) *pb.TxnRequest {
 	t := &pb.TxnRequest{
 		Compare: g.Txn.Compare,
-		Success: append(slices.Clip(g.Txn.Success), noteNested(g.index, g.landed())),
+		Success: append(shared.effects(g), noteNested(g.index, g.landed())),
 		Failure: make([]*pb.RequestOp, 0, 1+len(g.keys)),
 	}
 	t.Failure = append(t.Failure, noteNested(g.index, g.refused(manifest.Pinned)))
