@@ -17,6 +17,7 @@
 //   - what was evaluated is what was pinned: within an attempt a key's state is asked for once.
 //   - what was read for an attempt serves it to its end, unless the cache has newer states that will do.
 //   - every attempt in vain brings the transaction nearer to locks, but for one that only shared a flight with what was refused.
+//     The first few that only a slot's clock rejected do not count either.
 //   - a key of unknown state is taken for absent, and the pins refuse where it is not; so knowing wrongly costs an attempt, no more.
 //   - nothing is attached to a lease that is not known to live on the key's member, and the guards compare its record.
 //   - what the outcome tells of a key's native state is learnt before any other operation on the key is built.

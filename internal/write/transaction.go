@@ -33,8 +33,9 @@ type transaction struct {
 
 	novel bool // its key is unknown, and is taken for new
 
-	losses  int          // attempts that met other writers, locks or fences
-	refused commit.Stamp // of the last attempt that its guard has refused on the member; zero: there was none, or it was used
+	losses    int          // attempts that met other writers, locks or fences
+	overtakes int          // attempts that were overtaken, and are not counted as losses
+	refused   commit.Stamp // of the last attempt that its guard has refused on the member; zero: there was none, or it was used
 }
 
 type builtKey struct {
@@ -66,11 +67,15 @@ func (t *transaction) attempt(ctx context.Context, answer answerFunc) (resp *pb.
 	case err != nil:
 		return nil, false, err
 	case !r.Outcome.Landed:
-		if !r.Outcome.Together { // that is another operation's
+		switch {
+		case r.Outcome.Together: // another operation's guard may have failed
+		case t.overtakes < maxOvertakes && t.overtaken(r):
+			t.overtakes++
+		case r.Outcome.Fenced:
 			t.losses++
-			if !r.Outcome.Fenced {
-				t.writer.rivals.lost(slots, time.Since(began))
-			}
+		default:
+			t.losses++
+			t.writer.rivals.lost(slots, time.Since(began))
 		}
 		if !r.Settled && !r.Outcome.Fenced { // by its guard, which a member looks at in the stamp's epoch only
 			t.refused = commit.Stamp{Rev: r.Stamp, Epoch: r.Epoch}
@@ -83,6 +88,22 @@ func (t *transaction) attempt(ctx context.Context, answer answerFunc) (resp *pb.
 	}
 	resp, err = answer(r)
 	return resp, true, err
+}
+
+// maxOvertakes is how often an overtaken transaction retries at once. After
+// that it counts losses, so that a process whose requests always arrive later
+// than those of others ends up taking locks, and does not starve.
+const maxOvertakes = 8
+
+// overtaken reports whether an attempt was rejected although its keys had not
+// changed. Usually another process took a later stamp, arrived first, and set
+// the slot's clock for a different key. A new stamp is all that is needed then.
+// Backing off would not help, and a lock would reject every other write in the
+// slot, whose writers would then take locks as well.
+func (t *transaction) overtaken(r commit.Result) bool {
+	later := func(s translate.State) bool { return s.KV.GetModRevision() >= r.Stamp }
+	o := r.Outcome
+	return !t.plan.Exclusive() && len(o.States) > 0 && !t.differs(o) && !slices.ContainsFunc(o.States, later)
 }
 
 // contended are the slots where others may be in the transaction's way.
