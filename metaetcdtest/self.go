@@ -35,6 +35,7 @@ func serve(args []string) error {
 	cfg := embed.NewConfig()
 	fs := flag.NewFlagSet("etcd", flag.ContinueOnError)
 	cfg.AddFlags(fs)
+	fs.StringVar(&cfg.ClusterState, "initial-cluster-state", cfg.ClusterState, "new or existing") // AddFlags leaves it out
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
