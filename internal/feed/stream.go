@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/pkg/v3/notify"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -45,14 +46,16 @@ type stream struct {
 
 	mu      sync.Mutex
 	scope   *scope.Scope
-	wire    *wire.Stream  // nil: there is none at present
-	remind  *time.Timer   // asks for progress again, while something waits for it; nil: it need not
-	changed chan struct{} // closed when more may be covered; nil: nobody waits
-	refused error         // why the server refused a watcher on this stream; nil: it did not
-	renewed time.Time     // when a stream was last given up for that
+	wire    *wire.Stream     // nil: there is none at present
+	remind  *time.Timer      // asks for progress again, while something waits for it; nil: it need not
+	changed *notify.Notifier // fires when more may be covered
+	refused error            // why the server refused a watcher on this stream; nil: it did not
+	renewed time.Time        // when a stream was last given up for that
 }
 
-func newStream(f *Feed, m *member.Member) *stream { return &stream{f: f, m: m, scope: scope.New()} }
+func newStream(f *Feed, m *member.Member) *stream {
+	return &stream{f: f, m: m, scope: scope.New(), changed: notify.NewNotifier()}
+}
 
 // run keeps the stream until the feed ends. One that breaks off is opened again.
 func (s *stream) run() {
@@ -117,7 +120,7 @@ func (s *stream) ended() {
 		s.remind.Stop()
 		s.remind = nil
 	}
-	s.wake()
+	s.changed.Notify()
 }
 
 // take has the scope make revisions of what has come.
@@ -147,7 +150,7 @@ func (s *stream) take(a wire.Answer) (revs []mergedlog.MemberRevision, err error
 		s.renewed, err = time.Now(), s.refused // a stream keeps the token that it was opened with, and that may have run out
 	}
 	s.obey(s.scope.Orders())
-	s.wake()
+	s.changed.Notify()
 	return revs, err
 }
 
@@ -190,14 +193,6 @@ func (s *stream) reminded() {
 	s.obey(o)
 }
 
-// wake lets those look who wait for their keys to be covered.
-func (s *stream) wake() {
-	if s.changed != nil {
-		close(s.changed)
-		s.changed = nil
-	}
-}
-
 func (s *stream) want(keys keyrange.Range) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -217,10 +212,7 @@ func (s *stream) covered(ctx context.Context, keys keyrange.Range) (above int64,
 	for {
 		s.mu.Lock()
 		rev, ok := s.scope.Covered(keys)
-		if s.changed == nil {
-			s.changed = make(chan struct{})
-		}
-		gone, changed := s.wire == nil, s.changed
+		gone, changed := s.wire == nil, s.changed.Receive()
 		s.mu.Unlock()
 		switch {
 		case ok:

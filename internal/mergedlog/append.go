@@ -189,7 +189,7 @@ func (l *Log) advanceAllLocked() {
 	l.window.seen.drop(w)
 	l.evictLocked(forgotten)
 	l.waiters.wake(w)
-	broadcast(&l.advanced)
+	l.advanced.Notify()
 }
 
 func (l *Log) failLocked(err error) {
@@ -203,7 +203,7 @@ func (l *Log) failLocked(err error) {
 		m.waiters.wake(forever)
 		m.closing.waiters.wake(forever)
 	}
-	l.releasedLocked()
-	broadcast(&l.advanced)
-	broadcast(&l.moved)
+	l.unlocked.Notify()
+	l.advanced.Notify()
+	l.moved.Notify()
 }

@@ -90,7 +90,7 @@ func (l *Log) closeMembersLocked() {
 		}
 	}
 	if moved {
-		broadcast(&l.moved)
+		l.moved.Notify()
 	}
 }
 
@@ -149,7 +149,7 @@ func (l *Log) slotOf(key, end []byte) int {
 }
 
 // Moved is Advanced, and its channel is also closed when more is closed on some member alone.
-func (l *Log) Moved() <-chan struct{} { return l.next(&l.moved) }
+func (l *Log) Moved() <-chan struct{} { return l.next(l.moved) }
 
 // ClosedFor returns up to where a range of keys is closed which lies on some members: nothing at or below it can land there any more. It is at
 // least W, and above it where another member holds up W.

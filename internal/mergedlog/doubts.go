@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/pkg/v3/notify"
 
 	"github.com/metaetcd/metaetcd/internal/manifest"
 )
@@ -58,7 +59,7 @@ type observed struct {
 	now     MemberState // where its stream stands
 	from    int64       // everything in (from, now.Rev] was shown by it
 	sent    map[doubt]*question
-	changed chan struct{} // closed when any of that changes; nil: nobody waits
+	changed *notify.Notifier // fires when any of that changes
 }
 
 // doubt names a stamp that was sent to a member. Its number alone would not do: after the loss of the
@@ -79,7 +80,7 @@ type question struct {
 func NewDoubts(members int, slotOf func(key []byte) int) *Doubts {
 	d := &Doubts{slotOf: slotOf, members: make([]*observed, members)}
 	for i := range d.members {
-		d.members[i] = &observed{sent: map[doubt]*question{}}
+		d.members[i] = &observed{sent: map[doubt]*question{}, changed: notify.NewNotifier()}
 	}
 	return d
 }
@@ -163,10 +164,7 @@ func (d *Doubts) look(o *observed, of doubt, rev int64) (Outcome, <-chan struct{
 	case o.covers(q) && o.now.Rev >= rev:
 		return Outcome{}, nil, nil
 	}
-	if o.changed == nil {
-		o.changed = make(chan struct{})
-	}
-	return Outcome{}, o.changed, nil
+	return Outcome{}, o.changed.Receive(), nil
 }
 
 // covers reports whether everything since before the stamp was sent has been looked at, up to where the stream stands.
@@ -175,12 +173,7 @@ func (o *observed) covers(q *question) bool { return !q.lost && q.after >= o.fro
 // dead says that a stamp that has left no mark so far will never do.
 func (o *observed) dead(of doubt) bool { return o.now.Epoch > of.epoch || o.now.Fence >= of.stamp }
 
-func (o *observed) wake() {
-	if o.changed != nil {
-		close(o.changed)
-		o.changed = nil
-	}
-}
+func (o *observed) wake() { o.changed.Notify() }
 
 // open begins with a new log, whose stream shows what comes after s, and returns what the log is to name itself.
 func (d *Doubts) open(member int, s MemberState) (log int) {

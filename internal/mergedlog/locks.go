@@ -65,14 +65,7 @@ func (l *Log) noteLocksLocked(m *member, changes []Lock) {
 		l.occupied.Add(int64(len(m.locks) - now - n + passing))
 	}
 	if released {
-		l.releasedLocked()
-	}
-}
-
-func (l *Log) releasedLocked() {
-	if l.unlocked != nil {
-		close(l.unlocked)
-		l.unlocked = nil
+		l.unlocked.Notify()
 	}
 }
 
@@ -143,8 +136,5 @@ func (l *Log) unlockedUnless(enough func() bool) (<-chan struct{}, error) {
 	if l.err != nil {
 		return nil, l.err
 	}
-	if l.unlocked == nil {
-		l.unlocked = make(chan struct{})
-	}
-	return l.unlocked, nil
+	return l.unlocked.Receive(), nil
 }

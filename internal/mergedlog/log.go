@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/pkg/v3/notify"
 
 	"github.com/metaetcd/metaetcd/internal/keyrange"
 	"github.com/metaetcd/metaetcd/internal/manifest"
@@ -143,11 +144,11 @@ type Log struct {
 	partials partials
 	memory   memory // released events
 	waiters  waiters
-	shown    waiters       // for highest
-	advanced chan struct{} // nil: nobody asked since the last advance
-	moved    chan struct{} // the same, for what is closed on single members
-	unlocked chan struct{} // closed when a lock is released; nil: nobody asked since
-	err      error         // terminal
+	shown    waiters          // for highest
+	advanced *notify.Notifier // fires when W moves
+	moved    *notify.Notifier // fires when more is closed on a single member
+	unlocked *notify.Notifier // fires when a lock is released
+	err      error            // terminal
 }
 
 // member is what the log knows about one member. The fields behind append are guarded by the log's mu.
@@ -192,7 +193,7 @@ func newLog(cfg Config, bound int) *Log {
 	for i := len(cfg.Numbers); i < cfg.Members; i++ {
 		cfg.Numbers = append(cfg.Numbers, i+1)
 	}
-	l := &Log{cfg: cfg}
+	l := &Log{cfg: cfg, advanced: notify.NewNotifier(), moved: notify.NewNotifier(), unlocked: notify.NewNotifier()}
 	l.memory.max, l.memory.most = cfg.MaxBytes, mostTimes*cfg.MaxBytes
 	for i := range cfg.Members {
 		l.members = append(l.members, &member{

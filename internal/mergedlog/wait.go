@@ -4,6 +4,8 @@ import (
 	"container/heap"
 	"context"
 	"math"
+
+	"go.etcd.io/etcd/pkg/v3/notify"
 )
 
 // forever is above every revision.
@@ -114,25 +116,14 @@ var closedChan = func() chan struct{} {
 
 // Advanced returns a channel that is closed when W moves next, or the log fails. To miss nothing, get the channel
 // before reading W.
-func (l *Log) Advanced() <-chan struct{} { return l.next(&l.advanced) }
+func (l *Log) Advanced() <-chan struct{} { return l.next(l.advanced) }
 
 // next returns the channel of a broadcast.
-func (l *Log) next(c *chan struct{}) <-chan struct{} {
+func (l *Log) next(n *notify.Notifier) <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.err != nil {
 		return closedChan
 	}
-	if *c == nil {
-		*c = make(chan struct{})
-	}
-	return *c
-}
-
-// broadcast wakes all who wait for a channel of next. mu is held.
-func broadcast(c *chan struct{}) {
-	if *c != nil {
-		close(*c)
-		*c = nil
-	}
+	return n.Receive()
 }
