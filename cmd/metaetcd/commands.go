@@ -10,6 +10,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/upgrade"
 )
 
 // commands are all commands, each a package of its own below internal/.
@@ -22,5 +23,6 @@ func commands() []*cobra.Command {
 		importer.Command(),
 		snapshot.Command(),
 		check.Command(),
+		upgrade.Command(),
 	}
 }

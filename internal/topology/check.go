@@ -61,7 +61,11 @@ func (o *opening) checkFormats(v *view) error {
 	for i, m := range v.members {
 		switch {
 		case m.topo != nil && !record.KnowsFormat(m.topo.Format):
-			return o.mismatch(ErrFormat, i, fmt.Sprintf("%d or %d", record.TopologyFormat, record.TopologyFormatNamed), strconv.Itoa(m.topo.Format))
+			got := strconv.Itoa(m.topo.Format)
+			if m.topo.Format < record.TopologyFormat {
+				got += ": stop all processes and run `metaetcd upgrade`"
+			}
+			return o.mismatch(ErrFormat, i, fmt.Sprintf("%d or %d", record.TopologyFormat, record.TopologyFormatNamed), got)
 		case m.topo != nil:
 			o.want.Format = m.topo.Format
 		case m.filling != nil:

@@ -197,7 +197,7 @@ func TestErrors(t *testing.T) {
 				topo := string(s.etcds["a"].Get(record.KeyTopology))
 				put(s.t, s.etcds["a"], record.KeyTopology, []byte(strings.Replace(topo, `"format":2`, `"format":1`, 1)))
 			},
-			kind: topology.ErrFormat, member: "a", text: []string{"another version of metaetcd", "want 2 or 3", "got 1"},
+			kind: topology.ErrFormat, member: "a", text: []string{"another version of metaetcd", "want 2 or 3", "got 1", "metaetcd upgrade"},
 		},
 		"the format of a newer version": {
 			created: true,

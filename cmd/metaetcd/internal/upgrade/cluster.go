@@ -1,0 +1,92 @@
+package upgrade
+
+import (
+	"bytes"
+	"context"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/backoff"
+	"github.com/metaetcd/metaetcd/internal/keyrange"
+	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/wire"
+)
+
+// scanPage is how many records one request of a scan reads.
+const scanPage = 1000
+
+// retryTransient repeats requests across leader elections and reconnects. Every
+// request of an upgrade is safe to repeat.
+var retryTransient = backoff.RetryPolicy{Retryable: wire.Passing}
+
+// cluster is one etcd cluster, which must respond to each request in time.
+type cluster struct {
+	kv      pb.KVClient
+	timeout time.Duration
+}
+
+func (c cluster) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return c.kv.Txn(ctx, req) })
+}
+
+func (c cluster) read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+	resp, err := c.txn(ctx, request.Only(request.Range(req)))
+	if err != nil {
+		return nil, err
+	}
+	return resp.Responses[0].GetResponseRange(), nil
+}
+
+// get returns the values of keys, nil for an absent one, and the revision at
+// which it read them all.
+func (c cluster) get(ctx context.Context, keys ...string) (values [][]byte, rev int64, err error) {
+	req := &pb.TxnRequest{}
+	for _, key := range keys {
+		req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: []byte(key)}))
+	}
+	resp, err := c.txn(ctx, req)
+	if err != nil {
+		return nil, 0, err
+	}
+	values = make([][]byte, len(keys))
+	for i, r := range resp.Responses {
+		for _, kv := range r.GetResponseRange().Kvs {
+			values[i] = kv.Value
+		}
+	}
+	return values, resp.Header.Revision, nil
+}
+
+// scan calls f for each key with a prefix.
+func (c cluster) scan(ctx context.Context, prefix string, f func(key, value []byte) error) error {
+	for from := []byte(prefix); ; {
+		page, err := c.read(ctx, &pb.RangeRequest{Key: from, RangeEnd: prefixEnd(prefix), Limit: scanPage})
+		if err != nil {
+			return err
+		}
+		for _, kv := range page.Kvs {
+			if err := f(kv.Key, kv.Value); err != nil {
+				return err
+			}
+		}
+		if !page.More {
+			return nil
+		}
+		from = append(bytes.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
+	}
+}
+
+func prefixEnd(prefix string) []byte { return keyrange.PrefixEnd([]byte(prefix)) }
+
+func put(key, value []byte) *pb.RequestOp {
+	return request.Put(&pb.PutRequest{Key: key, Value: value})
+}
+
+func deleteKey(key []byte) *pb.RequestOp { return request.Delete(&pb.DeleteRangeRequest{Key: key}) }
+
+func deletePrefix(prefix string) *pb.RequestOp {
+	return request.Delete(&pb.DeleteRangeRequest{Key: []byte(prefix), RangeEnd: prefixEnd(prefix)})
+}

@@ -1,0 +1,92 @@
+package upgrade
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/internal/record"
+)
+
+// Command returns `metaetcd upgrade`.
+func Command() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "upgrade",
+		Short: "Convert a meta cluster of format 1 to the current format, in place",
+		Long: `Convert a meta cluster of format 1 to format 2, in place. No key moves to another member.
+
+The upgrade keeps keys, revisions, versions, leases, decided transactions and
+the history since the last compaction. It cannot be undone.
+
+Stop all processes that use the meta cluster and back up the members first. The
+upgrade copies the history to the spool file before it changes any key. If it
+is interrupted, run it again with the same --spool: that file may hold the only
+copy of some keys until the upgrade ends and removes it.
+
+A meta cluster that already has a current format is left unchanged.`,
+		Example: `  metaetcd upgrade --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379`,
+		Args:    cobra.NoArgs,
+	}
+	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
+	path := cmd.Flags().String("spool", "metaetcd-upgrade.spool", "`file` on a durable disk that holds the history during the upgrade")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		return run(cmd.Context(), flags, output, *path, cmd.OutOrStdout(), cmd.ErrOrStderr())
+	}
+	return cmd
+}
+
+// result is what the command prints.
+type result struct {
+	Format   int  `json:"format"`
+	Upgraded bool `json:"upgraded"`
+}
+
+func run(ctx context.Context, flags *connect.Flags, output *cli.Output, path string, out, side io.Writer) (err error) {
+	if path == "" {
+		return cli.Usagef("--spool must name a file")
+	}
+	clusters, err := flags.Dial(ctx, zap.NewNop())
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, clusters.Close()) }()
+	u, err := inspect(ctx, clusters)
+	if err != nil {
+		return err
+	}
+	res, text := result{Format: u.topology.Format}, "already current: nothing was changed"
+	if u.count(current) == len(u.members) {
+		removeLeftover(path, u.topology.ClusterID)
+	} else {
+		if err := u.run(ctx, path, side); err != nil {
+			return err
+		}
+		if err := openOnce(ctx, clusters, u.topology); err != nil {
+			return fmt.Errorf("the upgrade is complete, but opening the meta cluster failed: %w", err)
+		}
+		res.Upgraded, text = true, "upgraded"
+	}
+	return output.Print(out, res, cli.Table{
+		Header: []string{"FORMAT", "RESULT"},
+		Rows:   [][]string{{fmt.Sprintf("format %d", res.Format), text}},
+	})
+}
+
+// openOnce opens the upgraded meta cluster as any process would, which creates
+// its clock and restores the timers of its leases.
+func openOnce(ctx context.Context, clusters *connect.Clusters, t record.TopologyRecord) error {
+	c, err := clusters.Open(ctx, func(cfg *metaetcd.Config) {
+		cfg.Sharding = metaetcd.Sharding{Segments: t.Segments, Separator: t.Separator, Slots: t.Slots}
+	})
+	if err != nil {
+		return err
+	}
+	return c.Close()
+}
