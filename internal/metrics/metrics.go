@@ -80,6 +80,7 @@ func New(reg prometheus.Registerer, state prometheus.Collector) (*Set, error) {
 		m.requests, m.memberReqs, m.stamps, m.ops, m.refusals, m.Fences, m.rebuilds, m.holds, m.Crossings, m.Canary,
 		// Released names stay registered, so that existing queries keep working.
 		counter("occupations_total", "Deprecated: always 0."), counter("unlocked_transactions_total", "Deprecated: always 0."),
+		counter("fenced_reads_total", "Deprecated: always 0."),
 		m.LockWaits, m.RollForwards, m.Aborts, m.Reaps, m.ReapedKeys, state,
 	}
 	if reg == nil {

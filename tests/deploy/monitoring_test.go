@@ -73,7 +73,9 @@ func exported(t *testing.T) (all series, ours []string) {
 	families, err := reg.Gather()
 	require.NoError(t, err)
 	for _, f := range families {
-		ours = append(ours, f.GetName())
+		if !strings.HasPrefix(f.GetHelp(), "Deprecated:") { // the dashboard and the manual may omit these
+			ours = append(ours, f.GetName())
+		}
 		all.add(f)
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+cluster.Members[0].Endpoints()[0]+"/metrics", nil)
