@@ -29,6 +29,10 @@ endif
 		$(patsubst %,./%/...,$(filter-out tests/robustness sim,$(MODULES)))
 	go test -count=1 -p $(P) -timeout $(TIMEOUT) ./sim/...
 
+.PHONY: test-releases
+test-releases: ## API, flags, metrics and data of the released commits against today's code (needs the git history)
+	CI=1 go test -count=1 -timeout $(TIMEOUT) ./tests/releases
+
 .PHONY: canary
 canary: ## eight suites on real servers with Config.Canary in every process, and how often the clock was held in each suite
 	@METAETCDTEST_CANARY=1 go test -v -count=1 -p $(P) -timeout $(TIMEOUT) $(CANARY) \

@@ -1,0 +1,66 @@
+package releases_test
+
+import (
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/tests/internal/release"
+)
+
+// TestCommand compares today's command with that of the first release that has
+// one.
+func TestCommand(t *testing.T) {
+	skipIfShort(t)
+	today, released := buildCommand(t), release.Export(t, release.Second).Command(t)
+	t.Run("Flags", func(t *testing.T) {
+		want := commandLines(t, released)
+		require.Subset(t, want, []string{"snapshot save --coordinator", "check -w"}, "the help was not parsed")
+		requireAll(t, want, commandLines(t, today))
+	})
+	t.Run("Metrics", func(t *testing.T) {
+		want := newSite(t, 0).servedMetrics(released)
+		require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
+		// This one has a sample only if a write happened to be retried.
+		want = slices.DeleteFunc(want, func(line string) bool { return strings.Contains(line, " metaetcd_conflicts_total ") })
+		requireAll(t, want, newSite(t, 0).servedMetrics(today))
+	})
+}
+
+func requireAll(t *testing.T, released, today []string) {
+	for _, item := range released {
+		assert.True(t, slices.Contains(today, item), "%q was released and is gone", item)
+	}
+}
+
+var (
+	subcommandsPattern = regexp.MustCompile(`(?s)Available Commands:\n(.*?)\n\n`)
+	flagPattern        = regexp.MustCompile(`(?m)^  (?:(-\w),|   ) (--[\w-]+)`)
+)
+
+// commandLines lists every subcommand below path, and each with each of its
+// flags, as the binary's help shows them.
+func commandLines(t *testing.T, binary string, path ...string) (lines []string) {
+	help := succeeds(t, exec.CommandContext(t.Context(), binary, slices.Concat(path, []string{"--help"})...))
+	name := strings.Join(path, " ")
+	lines = append(lines, name)
+	_, flags, _ := strings.Cut(help, "\nFlags:\n")
+	for _, match := range flagPattern.FindAllStringSubmatch(flags, -1) {
+		for _, flag := range match[1:] {
+			if flag != "" {
+				lines = append(lines, name+" "+flag)
+			}
+		}
+	}
+	if match := subcommandsPattern.FindStringSubmatch(help); match != nil {
+		for line := range strings.Lines(match[1]) {
+			lines = append(lines, commandLines(t, binary, slices.Concat(path, strings.Fields(line)[:1])...)...)
+		}
+	}
+	return lines
+}

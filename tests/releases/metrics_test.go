@@ -1,0 +1,81 @@
+package releases_test
+
+import (
+	"bufio"
+	"encoding/json"
+	"net/http"
+	"regexp"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+var descriptionPattern = regexp.MustCompile(`fqName: "(\w+)".*variableLabels: (\{.*\})\}`)
+
+// nameAndLabels reduces the description of a collector to what queries rely on.
+func nameAndLabels(t *testing.T, description string) string {
+	match := descriptionPattern.FindStringSubmatch(description)
+	require.NotNil(t, match, description)
+	return match[1] + match[2]
+}
+
+// Descriptions cover the metrics that have no sample yet, too.
+func (b binaries) testLibraryMetrics(t *testing.T) {
+	s, registry := newSite(t, 0), prometheus.NewRegistry()
+	cfg := s.Config()
+	cfg.Metrics = registry
+	c, err := metaetcd.New(s.ctx, cfg)
+	require.NoError(t, err)
+	defer c.Close()
+	descriptions := make(chan *prometheus.Desc)
+	go func() {
+		registry.Describe(descriptions)
+		close(descriptions)
+	}()
+	today := map[string]bool{}
+	for d := range descriptions {
+		today[nameAndLabels(t, d.String())] = true
+	}
+
+	for commit, binary := range b.proxies {
+		released := newSite(t, 0).startProxy(binary).metrics
+		require.NotEmpty(t, released)
+		for _, d := range released {
+			assert.True(t, today[nameAndLabels(t, d)], "%s has the metric %s", commit, nameAndLabels(t, d))
+		}
+	}
+}
+
+// servedMetrics returns the "# TYPE" lines of `metaetcd serve` after a write.
+// Those of the Go runtime are left out: they change with the toolchain.
+func (s *site) servedMetrics(binary string) (types []string) {
+	t, cmd := s.t, s.command(binary, "serve", "--listen-client-urls=http://127.0.0.1:0")
+	stderr, err := cmd.StderrPipe()
+	require.NoError(t, err)
+	defer start(t, cmd)()
+	var line struct{ URLs []string }
+	for log := json.NewDecoder(stderr); len(line.URLs) == 0; {
+		require.NoError(t, log.Decode(&line))
+	}
+	_, err = dial(t, line.URLs[0]).Put(s.ctx, "key", "value")
+	require.NoError(t, err)
+
+	req, err := http.NewRequestWithContext(s.ctx, http.MethodGet, line.URLs[0]+"/metrics", nil)
+	require.NoError(t, err)
+	resp, err := http.DefaultClient.Do(req)
+	require.NoError(t, err)
+	defer resp.Body.Close()
+	own := regexp.MustCompile(`^# TYPE (metaetcd|etcd|grpc)_`)
+	lines := bufio.NewScanner(resp.Body)
+	for lines.Scan() {
+		if own.Match(lines.Bytes()) {
+			types = append(types, lines.Text())
+		}
+	}
+	require.NoError(t, lines.Err())
+	return types
+}
