@@ -106,6 +106,8 @@ type found struct {
 type evidence struct {
 	epoch, fence int64 // of the fence record
 	clock        int64
+	clockEpoch   int64
+	clockIsExact bool // a manifest names a stamp that is not a part, so the clock has not gone back
 	marks        map[int64]found
 	slotClocks   map[int64]int64  // by stamp, the member revision that set a slot clock to it
 	stamps       map[string]int64 // of keys that are there: the stamp in the header, or of the slot's clock; math.MaxInt64: locked
@@ -137,11 +139,12 @@ func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 			e.epoch, e.fence, _ = record.ParsePair(kv.Value)
 		case record.Clock:
 			clock, _ := record.ParseClock(kv.Value)
-			e.clock = clock.Highest
+			e.clock, e.clockEpoch = clock.Highest, clock.Epoch
 		case record.Manifest, record.Nested:
 			entries, _ := manifest.Decode(kv.Value)
 			for i := range entries {
 				e.mark(mark{entries[i].Stamp, entries[i].Kind}, kv.ModRevision)
+				e.clockIsExact = e.clockIsExact || kind == record.Manifest && entries[i].Kind != manifest.Parted
 			}
 		}
 	}
@@ -169,8 +172,10 @@ func (e *evidence) mark(mk mark, rev int64) {
 // judge takes what a member's keys were at member revision rev as the last word on what was before.
 func (q *question) judge(of doubt, rev int64, e evidence) {
 	mk, marked := e.markOf(q, of.stamp)
+	// Release 087d858 may have lowered the clock with a part in a later epoch.
+	notArrived := e.clock < of.stamp && (e.clockEpoch <= of.epoch || e.clockIsExact)
 	switch {
-	case q.after == rev, e.clock < of.stamp, e.epoch <= of.epoch && !marked && q.leftNothing(of.stamp, e):
+	case q.after == rev, notArrived, e.epoch <= of.epoch && !marked && q.leftNothing(of.stamp, e):
 		q.after = rev
 		if e.epoch > of.epoch {
 			q.Outcome = Outcome{Kind: Dead, Rev: rev}

@@ -37,6 +37,8 @@ func TestForgotten(t *testing.T) {
 	note := func(stamp int64, kind manifest.Kind) *mvccpb.KeyValue {
 		return kv(record.NestedKey(1), manifest.Encode(manifest.Of(kind, stamp)...))
 	}
+	laterClock := kv([]byte(record.KeyClock), record.ClockRecord{Epoch: epoch + 1, Highest: stamp - 1}.Value())
+	laterWrite := kv([]byte(record.KeyManifest), manifest.Encode(manifest.Of(manifest.Landed, stamp-1)...))
 	id := record.NewTxnID()
 	landed, dead := Outcome{Landed, manifest.Landed, 7}, Outcome{Kind: Dead, Rev: 30}
 	for name, c := range map[string]struct {
@@ -62,6 +64,8 @@ func TestForgotten(t *testing.T) {
 		"a manifest says more than the key":  {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), user(stamp), note(stamp, manifest.Exclusive)}, Outcome{Landed, manifest.Exclusive, 7}},
 		"it is decided":                      {puts(record.TxnKey(id)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), kv(record.TxnKey(id), record.Decision{Stamp: stamp}.Value())}, landed},
 		"a new epoch may have used it again": {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch+1, 5), clock(9), user(stamp)}, Outcome{}},
+		"a new epoch has written below it":   {nil, []*mvccpb.KeyValue{fence(epoch+1, 5), laterClock, laterWrite}, Outcome{Kind: Dead, Rev: 20}},
+		"the clock may have gone back":       {nil, []*mvccpb.KeyValue{fence(epoch+1, 5), laterClock}, Outcome{}},
 		"a new epoch, which it has not seen": {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch+1, 5), clock(stamp - 1)}, Outcome{Kind: Dead, Rev: 20}},
 	} {
 		t.Run(name, func(t *testing.T) {
