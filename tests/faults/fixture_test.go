@@ -23,6 +23,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/ring"
 	"github.com/metaetcd/metaetcd/internal/topology"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -65,7 +66,7 @@ type process struct {
 func newBench(t *testing.T, n int, opts ...metaetcdtest.Option) *bench {
 	t.Helper()
 	opts = append(opts, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding))
-	b := &bench{t: t, cluster: metaetcdtest.New(t, members, opts...), groups: make([][]string, members), steps: make(chan struct{}, 64)}
+	b := &bench{t: t, cluster: clockaudit.Follow(t, metaetcdtest.New(t, members, opts...)), groups: make([][]string, members), steps: make(chan struct{}, 64)}
 	first := b.open()
 	b.findGroups(first.meta)
 	b.run = workload.Start(t, first.meta)

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -20,7 +21,7 @@ const hungFor = 9 * time.Second
 
 // TestCoordinatorServerHangs: to its clients, one of the coordinator's three servers hangs, each in turn; the leader, too.
 func TestCoordinatorServerHangs(t *testing.T) {
-	c := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithCoordinatorServers(3))
+	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithCoordinatorServers(3)))
 	cli := c.Client(t)
 	for i := range 3 {
 		c.Coordinator.CutServer(i)
@@ -41,7 +42,7 @@ func TestCoordinatorServerHangs(t *testing.T) {
 // TestMemberServerHangs: to its clients, one of a member's three servers hangs, each in turn. Reads are answered by the others, also
 // where the stream came from that one.
 func TestMemberServerHangs(t *testing.T) {
-	c := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithServers(3))
+	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithServers(3)))
 	cli := c.Client(t)
 	for i := range 3 {
 		_, err := cli.Put(t.Context(), "k", "v")

@@ -18,6 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -29,7 +30,7 @@ type leaseBench struct {
 
 func newLeaseBench(t *testing.T) *leaseBench {
 	t.Helper()
-	return &leaseBench{t, metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding))}
+	return &leaseBench{t, clockaudit.Follow(t, metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding)))}
 }
 
 func (b *leaseBench) open() (*metaetcd.Client, *wire) {

@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -136,7 +137,7 @@ const stallBound = 4 * time.Second
 // they would with an etcd, and none fails.
 func TestAServerFails(t *testing.T) {
 	opts := []metaetcdtest.Option{metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3)}
-	c := metaetcdtest.New(t, 1, append(opts, metaetcdtest.WithCoordinatorServers(3))...)
+	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, append(opts, metaetcdtest.WithCoordinatorServers(3))...))
 	plain := metaetcdtest.Plain(t, opts...)
 	ours, theirs := stalling(t, c.Client(t), workload.Patience), stalling(t, plain.Client(t), 5*time.Second)
 	lasts := 6 * time.Second

@@ -11,6 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/manifest"
 	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
@@ -32,7 +33,7 @@ func TestPutThatFollowsADeleteOutlivesCompaction(t *testing.T) {
 		for _, members := range []int{1, 2} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				cluster := metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync())
+				cluster := clockaudit.Follow(t, metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync()))
 				cli := cluster.Client(t)
 				const k, other = "k", "a"
 				put := func(key string) int64 {
@@ -65,7 +66,7 @@ func TestPutThatFollowsADeleteOutlivesCompaction(t *testing.T) {
 
 // TestAMemberIsNotCompactedWhereItWouldLoseAKey: it may hold a revision that deletes and puts a key, though none are written any more.
 func TestAMemberIsNotCompactedWhereItWouldLoseAKey(t *testing.T) {
-	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
+	cluster := clockaudit.Follow(t, metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync()))
 	cli := cluster.Client(t)
 	var keys [2]string // on each member
 	for i := byte('a'); keys[0] == "" || keys[1] == ""; i++ {

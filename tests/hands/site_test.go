@@ -19,6 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/fakemeta"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -63,12 +64,12 @@ func everywhere(t *testing.T, name string, scenario func(w *world)) {
 
 func embedded(t *testing.T, scenario func(w *world)) {
 	var next etcdfake.Interceptor // of the process that is being opened
-	c := metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 1, Slots: slots}),
+	c := clockaudit.Follow(t, metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 1, Slots: slots}),
 		metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 			if next != nil {
 				cfg.DialOptions = append(cfg.DialOptions, through(next))
 			}
-		}))
+		})))
 	s := site{coordinator: c.Coordinator}
 	for _, m := range c.Members {
 		s.members = append(s.members, m)
