@@ -1,6 +1,7 @@
 package crosstxn
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -24,7 +25,7 @@ const sweepEvery = 100 * time.Millisecond
 const mostUndecided = 1024
 
 // decisionCleaner removes decisions whose parts have all been taken, and notes that transactions of this process were given up. They are of no
-// use and do no harm: those that are left when a process dies, the next one that opens removes. Safe for concurrent use.
+// use and do no harm: for those that a dead process leaves, see resolver.sweepDecisions. Safe for concurrent use.
 type decisionCleaner struct {
 	runner    *Runner
 	undecided *lru.Cache[record.TxnID, int] // the primaries of transactions that others may still give up; see unlocked
@@ -95,6 +96,50 @@ func (s *decisionCleaner) clean(primary int) {
 			}
 		}
 	}
+}
+
+// orphanAfter is how long a writer has to remove its own finished decisions.
+const orphanAfter = 5 * time.Second
+
+// sweepDecisions removes the finished decisions of dead writers, until ctx
+// ends. No lock points to those, so it reads the members: after the streams
+// have shown locks, and again until no decision is left.
+func (rs *resolver) sweepDecisions(ctx context.Context) {
+	for {
+		select {
+		case <-rs.sweep:
+		case <-ctx.Done():
+			return
+		}
+		closed := rs.view.Closed()
+		if lifetime.Pause(ctx, orphanAfter) != nil {
+			return
+		}
+		for _, m := range rs.runner.cfg.Members {
+			if !rs.runner.cleaner.addClosed(ctx, m, closed) {
+				lifetime.Wake(rs.sweep)
+			}
+		}
+	}
+}
+
+// addClosed queues the decisions on m at or below the closed revision: all
+// their parts are applied. It reports whether m has no other decisions.
+func (s *decisionCleaner) addClosed(ctx context.Context, m *member.Member, closed int64) bool {
+	ctx, cancel := context.WithTimeout(ctx, s.runner.cfg.Timeout)
+	defer cancel()
+	decisions, err := m.ReadDecided(ctx)
+	complete := err == nil
+	for id, d := range decisions {
+		switch {
+		case d.GivenUp: // it must stay while its writer could still decide
+		case slices.ContainsFunc(d.All(id), func(t record.Decided) bool { return t.Stamp > closed }):
+			complete = false
+		default:
+			s.add(m.Index, id)
+		}
+	}
+	return complete
 }
 
 func removeDecisions(ids []record.TxnID) *pb.TxnRequest {

@@ -26,6 +26,8 @@ type lockView interface {
 	Locks() []mergedlog.Lock
 	// Partial is the lowest stamp of a transaction of which some parts were seen, but not all, and the number of the member that decided it; 0: none.
 	Partial() (stamp int64, primary int)
+	// Closed is the closed revision.
+	Closed() int64
 	// WaitReached waits until the member's stream has come as far as its revision rev.
 	WaitReached(ctx context.Context, member int, rev int64) error
 }
@@ -40,6 +42,7 @@ type resolver struct {
 	grace  func() time.Duration               // how long a slow writer may take at present
 	spawn  func(fn func(ctx context.Context)) // runs fn beside the caller, with a context that ends with the feed
 	woken  chan struct{}
+	sweep  chan struct{} // wakes sweepDecisions
 
 	outage backoff.Outages[record.TxnID]
 
@@ -61,7 +64,7 @@ func (r *Runner) NewResolver(f *feed.Feed) feed.Resolver {
 
 func newResolver(r *Runner, view lockView, grace func() time.Duration, spawn func(fn func(ctx context.Context))) *resolver {
 	return &resolver{
-		runner: r, view: view, grace: grace, spawn: spawn, woken: make(chan struct{}, 1),
+		runner: r, view: view, grace: grace, spawn: spawn, woken: make(chan struct{}, 1), sweep: make(chan struct{}, 1),
 		busy: map[record.TxnID]struct{}{}, due: map[record.TxnID]time.Time{},
 	}
 }
@@ -70,11 +73,13 @@ func newResolver(r *Runner, view lockView, grace func() time.Duration, spawn fun
 func (rs *resolver) Kick() {
 	if rs.view.Locked()+rs.view.Occupied() > 0 {
 		lifetime.Wake(rs.woken)
+		lifetime.Wake(rs.sweep)
 	}
 }
 
 // Run looks at the locks, from a Kick on until there are none, and finishes what is due. It returns when ctx ends.
 func (rs *resolver) Run(ctx context.Context) {
+	rs.spawn(rs.sweepDecisions)
 	for {
 		select {
 		case <-rs.woken:
