@@ -24,11 +24,12 @@ import (
 // commit.ErrUnknown if it cannot be found out whether the transaction happened. When ctx ends, the transaction goes on behind the
 // caller's back, but not further than it must: it may still happen if it was about to be decided.
 func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
-	simple := plan.Simple() && translate.NewCrowd(r.cfg.Ring, r.cfg.MaxTxnOps).Fits(plan)
+	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps)}
+	simple := plan.Simple() && r.newCrowd(batch.large).Fits(plan)
 	x := r.newCrossing(plan, simple)
 	if simple && r.there(plan.Members) {
 		var a answer
-		if a, x.left = r.ferryOver(plan.Members).board(ctx, plan); x.left == nil {
+		if a, x.left = r.ferryOver(batch).board(ctx, plan); x.left == nil {
 			return a.resp, a.err
 		}
 	}
@@ -249,7 +250,7 @@ func (x *crossing) begin(f *feed.Feed) {
 		x.shares[i].Apart = x.runner.apart.Load()
 	}
 	// What is in others' way takes locks.
-	x.shares[0].Pinned = x.simple && !x.met && len(x.shares) > 1 && x.shares[0].Pinnable()
+	x.shares[0].Pinned = x.simple && !x.met && reserved == 0 && len(x.shares) > 1 && x.shares[0].Pinnable()
 	x.runner.open.Store(x.holder.ID, struct{}{})
 }
 

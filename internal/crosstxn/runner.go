@@ -27,7 +27,7 @@ type Runner struct {
 	cfg     Config
 	crew    *lifetime.Crew // runs transactions beside their callers
 	latches *latch.Set
-	ferries sync.Map // *ferry by the members that it takes transactions over; see ferryOver
+	ferries sync.Map // *ferry by batchKey
 	cleaner *decisionCleaner
 	apart   atomic.Bool // answers to locks did not fit into messages: what is read under them is asked for by itself
 	open    sync.Map    // record.TxnID of the transactions that this process is at work on

@@ -3,12 +3,13 @@ package crosstxn
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/backoff"
 	"github.com/metaetcd/metaetcd/internal/commit"
+	"github.com/metaetcd/metaetcd/internal/feed"
 	"github.com/metaetcd/metaetcd/internal/translate"
 )
 
@@ -20,20 +21,26 @@ const (
 	waitMost = 20 * time.Millisecond
 	// latchMost bounds how long those that cross together wait for latches.
 	latchMost = 50 * time.Millisecond
-	// restAfter is how many transactions do not wait after some that crossed together were in somebody's way.
-	restAfter = 64
+	// batchCooldown is how many transactions skip batching after a batch failed.
+	batchCooldown = 64
 )
 
 // ferry takes simple transactions over the same members across together, those that arrive while others are on their way: one request locks what all
 // of them need of a member, and one decides them. Those over other members have one of their own: they must not wait for a member that they do not
 // need. Each has its own revision, and its own answer. What keeps one of them from being decided at once concerns the
 // others as well; so each goes on by itself then. Safe for concurrent use.
+//
+// Large transactions have a batcher of their own. They nearly always share a
+// slot with each other, and their batches lock whole members, so one that ran
+// alone would gain nothing. They therefore run one batch at a time, and a batch
+// waits for latches and locks instead of breaking up.
 type ferry struct {
-	r *Runner
+	r        *Runner
+	large    bool
+	cooldown *backoff.Cooldown
 
 	mu      sync.Mutex
 	away    int // crossings on their way
-	rest    int // transactions to come that do not wait
 	waiting []*passenger
 	late    *time.Timer // not nil while somebody waits
 }
@@ -51,10 +58,27 @@ type passenger struct {
 // passMost is how many that may be: then it goes by itself.
 const passMost = 4
 
-// ferryOver returns the one for transactions over some members.
-func (r *Runner) ferryOver(members []int) *ferry {
-	f, _ := r.ferries.LoadOrStore(fmt.Sprint(members), &ferry{r: r})
+// batchKey says which transactions may share a batch.
+type batchKey struct {
+	members string // their indexes, printed
+	large   bool   // see translate.Plan.Large
+}
+
+// ferryOver returns the batcher for a key.
+func (r *Runner) ferryOver(key batchKey) *ferry {
+	f, ok := r.ferries.Load(key)
+	if !ok {
+		f, _ = r.ferries.LoadOrStore(key, &ferry{r: r, large: key.large, cooldown: backoff.NewCooldown(batchCooldown, batchCooldown)})
+	}
 	return f.(*ferry)
+}
+
+// newCrowd returns an empty batch of small or of large transactions.
+func (r *Runner) newCrowd(large bool) *translate.Crowd {
+	if large {
+		return translate.NewLargeCrowd(r.cfg.Ring, r.cfg.MaxTxnOps)
+	}
+	return translate.NewCrowd(r.cfg.Ring, r.cfg.MaxTxnOps)
 }
 
 // busy reports whether somebody is at the passenger's keys: who crosses with it would have to wait, too.
@@ -68,8 +92,7 @@ func (f *ferry) board(ctx context.Context, plan *translate.Plan) (a answer, left
 	p := &passenger{ctx: ctx, plan: plan, answered: make(chan answer, 1), alone: make(chan func(), 1)}
 	f.mu.Lock()
 	switch {
-	case f.rest > 0:
-		f.rest--
+	case f.cooldown.Skip():
 		f.mu.Unlock()
 		return a, func() {}
 	case f.away == 0 && len(f.waiting) == 0:
@@ -78,10 +101,10 @@ func (f *ferry) board(ctx context.Context, plan *translate.Plan) (a answer, left
 		return a, sync.OnceFunc(f.back)
 	}
 	f.waiting = append(f.waiting, p)
-	if f.late == nil {
+	if f.late == nil && !f.large {
 		f.late = time.AfterFunc(waitMost, f.depart)
 	}
-	enough := f.away < underWay && len(f.waiting) >= worthItsWhile
+	enough := !f.large && f.away < underWay && len(f.waiting) >= worthItsWhile
 	f.mu.Unlock()
 	if enough {
 		f.depart() //nolint:contextcheck // those who cross have contexts of their own
@@ -115,7 +138,7 @@ func (f *ferry) back() {
 
 // depart sends those on their way who wait, as many as can cross together.
 func (f *ferry) depart() {
-	crowd := translate.NewCrowd(f.r.cfg.Ring, f.r.cfg.MaxTxnOps)
+	crowd := f.r.newCrowd(f.large)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var off []*passenger
@@ -123,7 +146,7 @@ func (f *ferry) depart() {
 		switch {
 		case p.ctx.Err() != nil:
 			return true
-		case p.busy(f.r):
+		case !f.large && p.busy(f.r):
 			if p.passed++; p.passed < passMost && f.away > 0 {
 				return false
 			}
@@ -139,7 +162,7 @@ func (f *ferry) depart() {
 		f.late.Stop()
 		f.late = nil
 	}
-	if len(f.waiting) > 0 {
+	if len(f.waiting) > 0 && !f.large {
 		f.late = time.AfterFunc(waitMost, f.depart)
 	}
 	if len(off) == 0 {
@@ -161,12 +184,10 @@ func (f *ferry) cross(crowd *translate.Crowd, ps []*passenger, left func()) {
 	for _, p := range ps {
 		x.callers.Add(p.ctx)
 	}
-	rest, err := x.together(f.r.cfg.Life.Context(), ps)
+	rest, err := x.together(f.r.cfg.Life.Context(), ps, f.large)
 	unknown := errors.Is(err, commit.ErrUnknown)
 	if err != nil && !unknown {
-		f.mu.Lock()
-		f.rest = restAfter
-		f.mu.Unlock()
+		f.cooldown.Fail()
 	}
 	for _, p := range rest {
 		if unknown && p.run != nil { // it may have happened
@@ -179,28 +200,27 @@ func (f *ferry) cross(crowd *translate.Crowd, ps []*passenger, left func()) {
 
 // together locks what the passengers need, and decides at once those that write. It returns the others; all of them with the error that kept it
 // from deciding.
-func (x *crossing) together(ctx context.Context, ps []*passenger) (rest []*passenger, err error) {
-	f, err := x.runner.cfg.Feeds.Wait(ctx)
-	if err != nil {
-		return ps, err
+func (x *crossing) together(ctx context.Context, ps []*passenger, large bool) (rest []*passenger, err error) {
+	latchWait := latchMost
+	if large {
+		latchWait = feed.MaxPatience
 	}
-	soon, cancel := context.WithTimeout(ctx, latchMost)
+	soon, cancel := context.WithTimeout(ctx, latchWait)
 	x.held, err = x.runner.latches.Acquire(soon, x.claims)
 	cancel()
 	if err != nil {
 		return ps, err
 	}
 	defer x.unlatch()
-	x.begin(f)
+	if err := x.lockBatch(ctx, large); err != nil {
+		return ps, err
+	}
 	decided := false
 	defer func() { //nolint:contextcheck // locks are given back whatever ends the attempt
 		if !decided {
 			x.abandon()
 		}
 	}()
-	if err := x.lockShares(ctx, f); err != nil {
-		return ps, err
-	}
 	locked := x.plan.NewCross(x.runner.cfg.Ring, x.shares, x.locked)
 	var writers []*passenger
 	var runs []*translate.Run
@@ -232,6 +252,29 @@ func (x *crossing) together(ctx context.Context, ps []*passenger) (rest []*passe
 		}
 	}
 	return rest, nil
+}
+
+// lockBatch locks the batch's shares. If another transaction holds one of them,
+// it fails, or with wait it waits and tries again. On error it holds no locks.
+func (x *crossing) lockBatch(ctx context.Context, wait bool) error {
+	lock := x.lockShares
+	if wait {
+		lock = x.lock
+	}
+	for {
+		f, err := x.runner.cfg.Feeds.Wait(ctx)
+		if err != nil {
+			return err
+		}
+		x.begin(f)
+		if err = lock(ctx, f); err == nil {
+			return nil
+		}
+		x.abandon() //nolint:contextcheck // locks are given back whatever ends the attempt
+		if !wait || !errors.Is(err, errAgain) || errors.Is(err, errAway) {
+			return err
+		}
+	}
 }
 
 // there reports whether no member was found to be away.

@@ -53,7 +53,7 @@ func (w *world) crossAll(p *process, n int) map[int64]bool {
 	require.Empty(w.t, w.locks())
 	require.Empty(w.t, w.decisions())
 	require.Zero(w.t, w.stamps.count("taken"))
-	f := p.ferryOver([]int{0, 1})
+	f := p.ferryOver(batchKey{members: "[0 1]"})
 	require.Zero(w.t, f.away)
 	require.Empty(w.t, f.waiting)
 	return revs
@@ -101,8 +101,8 @@ func TestCallersThatGoTakeNoTurn(t *testing.T) {
 	})
 }
 
-// One that is too large to travel with others crosses by itself, whoever else is on the way.
-func TestALargeOneCrossesByItself(t *testing.T) {
+// Large transactions on the same keys run one by one, beside small ones.
+func TestLargeTransactionsBesideSmallOnes(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		w.setFault(slow)
 		p := w.start()

@@ -15,15 +15,15 @@ func (p *Plan) Simple() bool {
 }
 
 // Crowd collects simple plans that can be decided together: no two have a key in common, and what they take of a member can be locked key by
-// key, in one request.
+// key, in one request. For large plans, see NewLargeCrowd.
 type Crowd struct {
 	Plans []*Plan
 
-	ring    *ring.Ring
-	slots   int // of a member, at most
-	bytes   int // left
-	keys    map[string]struct{}
-	members map[int]int // how many keys are on each
+	ring      *ring.Ring
+	perMember int // keys, at most
+	bytes     int // left
+	keys      map[string]struct{}
+	members   map[int]int // how many keys are on each
 }
 
 // crowdBytes bounds a crowd's values: what others apply travels twice, beside the decision and by itself.
@@ -31,7 +31,29 @@ const crowdBytes = 256 << 10
 
 // NewCrowd returns an empty one.
 func NewCrowd(r *ring.Ring, maxTxnOps int) *Crowd {
-	return &Crowd{ring: r, slots: Width(maxTxnOps) - shareGuards, bytes: crowdBytes}
+	return &Crowd{ring: r, perMember: Width(maxTxnOps) - shareGuards, bytes: crowdBytes}
+}
+
+// Large reports whether the plan needs more than half of the slots that one
+// request can lock on some member. Two such plans rarely fit into a NewCrowd.
+func (p *Plan) Large(r *ring.Ring, maxTxnOps int) bool {
+	half := (Width(maxTxnOps) - shareGuards) / 2
+	if len(p.Keys) <= half {
+		return false
+	}
+	on := map[int]int{}
+	return slices.ContainsFunc(p.Keys, func(k []byte) bool {
+		m := r.MemberOf(k)
+		on[m]++
+		return on[m] > half
+	})
+}
+
+// NewLargeCrowd returns an empty crowd for large plans. It takes as many keys
+// as one request can write, so its shares may lock whole members.
+func NewLargeCrowd(r *ring.Ring, maxTxnOps int) *Crowd {
+	const records = 5 // that a part writes: lock, fence, manifest, clock, decision
+	return &Crowd{ring: r, perMember: Room(maxTxnOps) - records, bytes: crowdBytes}
 }
 
 // Fits reports whether Add would take a plan.
@@ -40,7 +62,7 @@ func (c *Crowd) Fits(p *Plan) bool {
 	for _, k := range p.Keys {
 		m := c.ring.MemberOf(k)
 		on[m]++
-		if _, taken := c.keys[string(k)]; taken || c.members[m]+on[m] > c.slots {
+		if _, taken := c.keys[string(k)]; taken || c.members[m]+on[m] > c.perMember {
 			return false
 		}
 	}

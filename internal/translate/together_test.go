@@ -21,7 +21,10 @@ func TestTogetherIsOneEtcd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8, "b", "e")
 		for range rapid.IntRange(1, 6).Draw(t, "decisions") {
-			crowd := translate.NewCrowd(w.ring, w.ops)
+			crowd, whole := translate.NewCrowd(w.ring, w.ops), w.flag("whole members")
+			if whole {
+				crowd = translate.NewLargeCrowd(w.ring, w.ops)
+			}
 			for range rapid.IntRange(1, 6).Draw(t, "transactions") {
 				if req := w.draw(); req != nil {
 					if p := translate.NewPlan(req, w.ring); p.Simple() {
@@ -30,7 +33,7 @@ func TestTogetherIsOneEtcd(t *testing.T) {
 				}
 			}
 			if len(crowd.Plans) > 0 {
-				w.runTogether(crowd)
+				w.runTogether(crowd, whole)
 				w.check()
 			}
 		}
@@ -38,14 +41,17 @@ func TestTogetherIsOneEtcd(t *testing.T) {
 }
 
 // beginTogether locks what a crowd takes, or pins the primary.
-func (w *crossWorld) beginTogether(crowd *translate.Crowd) *crossed {
+func (w *crossWorld) beginTogether(crowd *translate.Crowd, whole bool) *crossed {
 	x := &crossed{w: w, plan: crowd.Plan()}
 	x.shares = x.plan.Shares(w.ring, w.ops)
-	x.shares[0].Pinned = w.flag("pinned")
+	x.shares[0].Pinned = !whole && w.flag("pinned")
 	x.holder = record.Holder{ID: record.NewTxnID(), Primary: w.ring.Number(x.shares[0].Member)}
 	for i := range x.shares {
 		s := &x.shares[i]
-		require.False(w.t, s.Whole)
+		require.True(w.t, whole || !s.Whole)
+		if whole && w.flag("whole") {
+			s.Whole, s.Slots = true, nil
+		}
 		if !s.Pinned {
 			x.locked = append(x.locked, x.lock(s))
 			continue
@@ -59,8 +65,8 @@ func (w *crossWorld) beginTogether(crowd *translate.Crowd) *crossed {
 	return x
 }
 
-func (w *crossWorld) runTogether(crowd *translate.Crowd) {
-	x := w.beginTogether(crowd)
+func (w *crossWorld) runTogether(crowd *translate.Crowd, whole bool) {
+	x := w.beginTogether(crowd, whole)
 	cross := x.plan.NewCross(w.ring, x.shares, x.locked)
 	var plans []*translate.Plan
 	var runs []*translate.Run
