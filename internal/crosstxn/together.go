@@ -21,8 +21,10 @@ const (
 	waitMost = 20 * time.Millisecond
 	// latchMost bounds how long those that cross together wait for latches.
 	latchMost = 50 * time.Millisecond
-	// batchCooldown is how many transactions skip batching after a batch failed.
-	batchCooldown = 64
+	// After a batch has failed, between minCooldown and maxCooldown
+	// transactions skip batching. A single conflict is chance and must cost
+	// little; repeated ones mean hot keys.
+	minCooldown, maxCooldown = 1, 64
 )
 
 // ferry takes simple transactions over the same members across together, those that arrive while others are on their way: one request locks what all
@@ -68,7 +70,7 @@ type batchKey struct {
 func (r *Runner) ferryOver(key batchKey) *ferry {
 	f, ok := r.ferries.Load(key)
 	if !ok {
-		f, _ = r.ferries.LoadOrStore(key, &ferry{r: r, large: key.large, cooldown: backoff.NewCooldown(batchCooldown, batchCooldown)})
+		f, _ = r.ferries.LoadOrStore(key, &ferry{r: r, large: key.large, cooldown: backoff.NewCooldown(minCooldown, maxCooldown)})
 	}
 	return f.(*ferry)
 }
@@ -186,7 +188,9 @@ func (f *ferry) cross(crowd *translate.Crowd, ps []*passenger, left func()) {
 	}
 	rest, err := x.together(f.r.cfg.Life.Context(), ps, f.large)
 	unknown := errors.Is(err, commit.ErrUnknown)
-	if err != nil && !unknown {
+	if err == nil {
+		f.cooldown.Succeed()
+	} else if !unknown {
 		f.cooldown.Fail()
 	}
 	for _, p := range rest {
