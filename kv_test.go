@@ -6,16 +6,16 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
+	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/etcdfake"
 )
 
-// newOnFakes opens a client on a fake coordinator and one fake member. All
-// requests to either pass via, which may be nil.
-func newOnFakes(t *testing.T, via etcdfake.Interceptor) *Client {
+// newOnFakes opens a client on a fake coordinator and one fake member.
+func newOnFakes(t *testing.T, opts ...grpc.DialOption) *Client {
 	t.Helper()
 	dial := func(id uint64) *clientv3.Client {
-		cli, stop, err := etcdfake.New(id).Dial(via)
+		cli, stop, err := etcdfake.New(id).Dial(nil, opts...)
 		require.NoError(t, err)
 		t.Cleanup(stop)
 		return cli
@@ -27,7 +27,7 @@ func newOnFakes(t *testing.T, via etcdfake.Interceptor) *Client {
 }
 
 func TestKVFieldCanBePassedOnAndWrapped(t *testing.T) {
-	c := newOnFakes(t, nil)
+	c := newOnFakes(t)
 	plain := c.KV
 	c.KV = namespace.NewKV(plain, "app/")
 	_, err := c.Put(t.Context(), "key", "value")

@@ -23,14 +23,19 @@ func (e *Engine) Health(ctx context.Context) error {
 	if _, err := e.Feeds.Wait(ctx); err != nil {
 		return err
 	}
+	within, cancel := e.Life.Within(ctx)
+	defer cancel()
 	errs := make([]error, len(e.Members)+1)
 	var wg sync.WaitGroup
 	for i, m := range e.Members {
-		wg.Go(func() { errs[i] = e.memberHealth(ctx, m) })
+		wg.Go(func() { errs[i] = e.memberHealth(within, m) })
 	}
-	errs[len(e.Members)] = e.coordinatorHealth(ctx)
+	errs[len(e.Members)] = e.coordinatorHealth(within)
 	wg.Wait()
-	return e.Over(ctx, errors.Join(errs...))
+	if e.Life.Over() {
+		return e.Life.Cause()
+	}
+	return errors.Join(errs...)
 }
 
 func (e *Engine) coordinatorHealth(ctx context.Context) error {
@@ -66,14 +71,17 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 // alarms returns the alarms of a cluster as errors. They are not seen where its user may not ask for them.
 func alarms(ctx context.Context, member string, cli *clientv3.Client) error {
 	st, err := wire.Status(cli)(ctx)
+	reported := st.GetErrors()
+	switch status.Code(err) {
+	case codes.PermissionDenied:
+		reported, err = wire.ListAlarms(ctx, cli)
+	case codes.Unauthenticated, codes.Unimplemented:
+		return nil
+	}
 	if err != nil {
-		switch status.Code(err) {
-		case codes.PermissionDenied, codes.Unauthenticated, codes.Unimplemented:
-			return nil
-		}
 		return wire.Name(member, err)
 	}
-	text, errs := strings.Join(st.Errors, "\n"), []error(nil)
+	text, errs := strings.Join(reported, "\n"), []error(nil)
 	for alarm, err := range map[pb.AlarmType]error{pb.AlarmType_NOSPACE: rpctypes.ErrGRPCNoSpace, pb.AlarmType_CORRUPT: rpctypes.ErrGRPCCorrupt} {
 		if strings.Contains(text, alarm.String()) {
 			errs = append(errs, &wire.Error{Member: member, Err: err})

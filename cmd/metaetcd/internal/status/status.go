@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -14,13 +15,12 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
 // Status is the answer of the command.
@@ -53,6 +53,10 @@ type Server struct {
 	Slots    int      `json:"slots"`            // of its member
 	Behind   int64    `json:"behind"`           // of its member: revisions since its last write
 	Errors   []string `json:"errors,omitempty"` // alarms, or why it does not answer
+
+	// Restricted is set if only root may ask this server for its version, its
+	// leader and its sizes. Those fields are empty then.
+	Restricted bool `json:"restricted,omitempty"`
 }
 
 // Command returns the command.
@@ -61,7 +65,8 @@ func Command() *cobra.Command {
 		Use:   "status",
 		Short: "How a meta cluster and all of its servers are",
 		Long: `Show the meta cluster as a new process finds it, and every server by itself: whether it answers, version, leader, size of its
-database, slots of its member, alarms.
+database, slots of its member, alarms. Some versions of etcd show version,
+leader and sizes only to the role root; other users see ? in their place.
 
 The exit code is 1 if a server does not answer, has an alarm, or the meta cluster cannot be opened.`,
 		Args: cobra.NoArgs,
@@ -97,7 +102,8 @@ func (s *Status) look(ctx context.Context, clusters *connect.Clusters) error {
 		one := Server{Cluster: server.Name(), Endpoint: server.Endpoint, Up: server.Err == nil}
 		if one.Up {
 			answers = answers || server.Member == ""
-			one.Version, one.Leader, one.Errors = server.Status.Version, server.Status.Leader == server.Status.Header.MemberId, server.Status.Errors
+			one.Version, one.Errors, one.Restricted = server.Status.Version, server.Status.Errors, server.Restricted
+			one.Leader = !server.Restricted && server.Status.Leader == server.Status.Header.MemberId
 			one.DBSize, one.InUse = server.Status.DbSize, server.Status.DbSizeInUse
 		} else {
 			one.Errors = []string{server.Err.Error()}
@@ -123,7 +129,7 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters) error {
 	if err != nil {
 		return err
 	}
-	found, err := clock.Inspect(ctx, pb.NewKVClient(clusters.Coordinator.ActiveConnection()), 0)
+	found, err := clock.Inspect(ctx, wire.KV(clusters.Coordinator), 0)
 	if err != nil {
 		return err
 	}
@@ -188,11 +194,14 @@ func (s *Status) tables() []cli.Table {
 		if !server.Up {
 			state = "down"
 		}
-		servers.Rows = append(servers.Rows, []string{
-			server.Cluster, server.Endpoint, state, server.Version, strconv.FormatBool(server.Leader),
-			humanize.Bytes(uint64(server.DBSize)), humanize.Bytes(uint64(server.InUse)), fmt.Sprint(server.Slots), fmt.Sprint(server.Behind),
-			strings.Join(server.Errors, "; "),
-		})
+		reported := []string{server.Version, strconv.FormatBool(server.Leader), humanize.Bytes(uint64(server.DBSize)), humanize.Bytes(uint64(server.InUse))}
+		if server.Restricted {
+			reported = slices.Repeat([]string{"?"}, len(reported))
+		}
+		servers.Rows = append(servers.Rows, slices.Concat(
+			[]string{server.Cluster, server.Endpoint, state}, reported,
+			[]string{fmt.Sprint(server.Slots), fmt.Sprint(server.Behind), strings.Join(server.Errors, "; ")},
+		))
 	}
 	return append(all, servers)
 }

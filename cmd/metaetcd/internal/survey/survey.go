@@ -3,11 +3,14 @@ package survey
 
 import (
 	"context"
+	"errors"
 	"sync"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
 // Cluster is one etcd cluster of a meta cluster: a member, or the coordinator.
@@ -47,6 +50,10 @@ type Server struct {
 	Endpoint string
 	Status   *clientv3.StatusResponse // nil: Err says why there is none
 	Err      error
+
+	// Restricted is set if the server responded, but permits Status only to
+	// root. Status then has nothing but the cluster's alarms, in Errors.
+	Restricted bool
 }
 
 // Servers asks all servers that the clients know by their endpoints, at once. The answers come in the order of clusters and endpoints.
@@ -60,8 +67,20 @@ func Servers(ctx context.Context, clusters []Cluster) []Server {
 	var wg sync.WaitGroup
 	for i := range all {
 		s := &all[i]
-		wg.Go(func() { s.Status, s.Err = s.Client.Status(ctx, s.Endpoint) })
+		wg.Go(func() { s.ask(ctx) })
 	}
 	wg.Wait()
 	return all
+}
+
+func (s *Server) ask(ctx context.Context) {
+	s.Status, s.Err = s.Client.Status(ctx, s.Endpoint)
+	if !errors.Is(s.Err, rpctypes.ErrPermissionDenied) {
+		return
+	}
+	alarms, err := wire.ListAlarms(ctx, s.Client)
+	if err != nil { // the server is up, but its cluster may have no leader
+		alarms = []string{"listing alarms: " + rpctypes.Error(err).Error()}
+	}
+	s.Status, s.Err, s.Restricted = &clientv3.StatusResponse{Errors: alarms}, nil, true
 }

@@ -1,0 +1,38 @@
+package engine
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd/internal/etcdfake"
+)
+
+// Some versions of etcd permit Status only to root, and a few the list of alarms
+// as well. Neither makes a cluster unhealthy.
+func TestAlarmsWithoutPermissionForStatus(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var raised []*pb.AlarmMember
+		var denied error
+		cli, stop, err := etcdfake.New(1).Dial(nil, grpc.WithChainUnaryInterceptor(
+			func(_ context.Context, _ string, _, reply any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
+				if resp, ok := reply.(*pb.AlarmResponse); ok {
+					resp.Alarms = raised
+					return denied
+				}
+				return rpctypes.ErrGRPCPermissionDenied
+			}))
+		require.NoError(t, err)
+		defer stop()
+		require.NoError(t, alarms(t.Context(), "ash", cli))
+		raised = []*pb.AlarmMember{{MemberID: 1, Alarm: pb.AlarmType_NOSPACE}}
+		require.ErrorIs(t, alarms(t.Context(), "ash", cli), rpctypes.ErrNoSpace)
+		denied = rpctypes.ErrGRPCPermissionDenied
+		require.NoError(t, alarms(t.Context(), "ash", cli))
+	})
+}
