@@ -220,7 +220,13 @@ type maintenanceServer struct {
 
 func (m *maintenanceServer) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
 	version, _ := m.s.version.Load().(string)
-	return &pb.StatusResponse{Header: (&watchServer{s: m.s}).header(), Version: version}, nil
+	m.s.mu.Lock()
+	defer m.s.mu.Unlock()
+	resp := &pb.StatusResponse{Header: m.s.header(), Version: version}
+	if m.s.full {
+		resp.Errors = []string{(&pb.AlarmMember{Alarm: pb.AlarmType_NOSPACE}).String()}
+	}
+	return resp, nil
 }
 
 // leaseServer is the Lease service of leases that do not run out.

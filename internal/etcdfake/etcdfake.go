@@ -33,6 +33,7 @@ type Server struct {
 
 	mu        sync.Mutex
 	down      bool
+	full      bool
 	rev       int64
 	compacted int64
 	keys      []string // sorted
@@ -128,6 +129,20 @@ func (s *Server) SetDown(down bool) {
 	s.past.tell()
 }
 
+// SetFull raises or disarms the NOSPACE alarm. A full server rejects every
+// request that contains a put, even on a branch that is not taken.
+func (s *Server) SetFull(full bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.full = full
+}
+
+func containsPut(t *pb.TxnRequest) bool {
+	return slices.ContainsFunc(slices.Concat(t.GetSuccess(), t.GetFailure()), func(op *pb.RequestOp) bool {
+		return op.GetRequestPut() != nil || containsPut(op.GetRequestTxn())
+	})
+}
+
 // Revision is the number of writes since the server was empty, plus one.
 func (s *Server) Revision() int64 {
 	s.mu.Lock()
@@ -172,6 +187,9 @@ func (s *Server) handle(req proto.Message) (proto.Message, error) {
 	t, ok := req.(*pb.TxnRequest)
 	if !ok {
 		t = &pb.TxnRequest{Success: []*pb.RequestOp{single(req)}}
+	}
+	if s.full && containsPut(t) {
+		return nil, rpctypes.ErrGRPCNoSpace
 	}
 	resp, err := s.txn(t)
 	if err != nil || ok {

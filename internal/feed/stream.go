@@ -265,13 +265,13 @@ func (f *Feed) refreshCache(evs []mergedlog.Event) {
 	}
 }
 
-// onRecord follows the records of leases, and the compacted revision, which lives on the member that the topology names.
+// onRecord follows the records of leases, and the compacted revision, which is the highest that any member has recorded.
 func (f *Feed) onRecord(member int, rev int64, kv *mvccpb.KeyValue) {
 	kind := record.KindOf(kv.Key)
 	if kind == record.Lease {
 		f.cfg.Leases.Book().Follow(member, rev, kv)
 	}
-	if member != f.cfg.CompactedOn.Index || kind != record.Compacted {
+	if kind != record.Compacted {
 		return
 	}
 	if rev, err := record.ParseNumber(kv.Value); err == nil {

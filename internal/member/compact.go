@@ -20,7 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
-// RaiseCompacted raises the record of the meta cluster's compacted revision, which the first member by name has; etcd's ErrCompacted if it
+// RaiseCompacted raises the record of the meta cluster's compacted revision, on this member; etcd's ErrCompacted if it
 // is there already. It waits for a member that does not answer, until ctx ends. When it has to ask more than once, a record that is
 // exactly there may have been raised by a request whose answer was lost: it counts as raised.
 func (m *Member) RaiseCompacted(ctx context.Context, rev int64) error {
@@ -51,6 +51,38 @@ func (m *Member) RaiseCompacted(ctx context.Context, rev int64) error {
 		}
 	}
 	return fmt.Errorf("metaetcd: member %s has lost its record of the compacted revision", m.Name)
+}
+
+// Full reports whether the member rejects puts because of an alarm or its
+// quota. It writes nothing and needs no permission beyond that for the keys.
+func (m *Member) Full(ctx context.Context) bool {
+	key := []byte(record.KeyFence)
+	_, err := m.Txn(ctx, &pb.TxnRequest{
+		Compare: []*pb.Compare{request.Absent(key, nil), request.ValueIs(key, nil)}, // never both
+		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: record.Pair(0, 0)})},
+	})
+	return wire.Full(err)
+}
+
+// LastRevisionUpTo returns the last member revision, at most newest, by which
+// no stamp above the given one had been committed. It bisects the history of
+// the clock record, so the stamp need not be closed. If that revision is
+// compacted already, the result is some compacted revision.
+func (m *Member) LastRevisionUpTo(ctx context.Context, stamp, newest int64) (int64, error) {
+	past, from, to := m.Past(), int64(0), newest
+	for from < to {
+		mid := to - (to-from)/2
+		clock, err := past.Clock(ctx, mid)
+		switch {
+		case errors.As(err, new(*history.MemberCompactedError)), err == nil && clock.Highest <= stamp:
+			from = mid
+		case err != nil:
+			return 0, wire.Name(m.Name, err)
+		default:
+			to = mid - 1
+		}
+	}
+	return from, nil
 }
 
 // Compact drops the member's history up to its revision rev, or up to the last one below that does no harm; physical: it returns when the

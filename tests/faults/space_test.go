@@ -1,7 +1,9 @@
 package faults
 
 import (
+	"errors"
 	"fmt"
+	"math"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,6 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -89,10 +92,11 @@ func TestNoSpaceForADecidedPart(t *testing.T) {
 	}
 }
 
-// TestOutOfSpace: what an etcd without space lets through, and how a member without space comes back. It takes deletes, alone and in
-// transactions of nothing else. A meta cluster's have puts beside them, which say when they happened, so it fails them.
+// TestOutOfSpace follows etcd's runbook on a member that has reached its quota,
+// with no restart and no larger quota. etcd accepts plain deletes while it is
+// full, but a meta cluster's deletes put a manifest and need space.
 func TestOutOfSpace(t *testing.T) {
-	const small, large = 16 << 20, 128 << 20
+	const small = 16 << 20
 	var quota atomic.Int64
 	quota.Store(small)
 	b := newBench(t, 1, metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
@@ -100,59 +104,67 @@ func TestOutOfSpace(t *testing.T) {
 			cfg.QuotaBackendBytes = quota.Load()
 		}
 	}))
-	c, cli := b.cluster, b.processes[0].meta
-	member, group := c.Members[0].DirectClient(t), b.groups[0][0]
+	running, member, group := b.processes[0].meta, b.cluster.Members[0].DirectClient(t), b.groups[0][0]
 	key := func(i int) string { return fmt.Sprint(group, "k", i) }
 	value := strings.Repeat("v", 256<<10)
-	var err error
-	n := 0
-	for ; err == nil; n++ {
-		_, err = cli.Put(patient(t), key(n), value)
+	fill := func(keys int) (last int64) {
+		for i := 0; ; i++ {
+			resp, err := running.Put(patient(t), key(i%keys), value)
+			if err != nil {
+				require.ErrorIs(t, err, rpctypes.ErrNoSpace)
+				require.Greater(t, i, 8, "there was space")
+				return last
+			}
+			last = resp.Header.Revision
+		}
 	}
-	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
-	first, err := cli.Get(patient(t), key(0))
-	require.NoError(t, err)
-
-	// Etcd alone. Nothing of this changes anything.
-	absent := clientv3.OpDelete("\x00absent")
-	_, err = member.Do(patient(t), absent)
-	require.NoError(t, err, "a delete")
-	_, err = member.Txn(patient(t)).Then(absent, clientv3.OpDelete("\x00absent, too")).Commit()
-	require.NoError(t, err, "deletes alone")
-	_, err = member.Txn(patient(t)).If(clientv3.Compare(clientv3.Version("\x00absent"), "=", 0)).Then(absent).Else(clientv3.OpPut("\x00absent", "")).Commit()
-	require.ErrorIs(t, err, rpctypes.ErrNoSpace, "a put on a branch that is not taken")
-	_, err = cli.Delete(patient(t), key(0))
-	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
-	_, err = cli.Compact(patient(t), first.Header.Revision)
-	require.ErrorIs(t, err, rpctypes.ErrNoSpace, "its record is on the first member")
-
-	// The way back: with more space, delete, compact, defragment; then with as much as before.
-	size := func() string {
-		st, err := member.Status(patient(t), member.Endpoints()[0])
+	runbook := func(cli *metaetcd.Client, rev int64) {
+		_, err := cli.Compact(patient(t), rev, clientv3.WithCompactPhysical())
 		require.NoError(t, err)
-		return fmt.Sprintf("%d bytes, %d in use", st.DbSize, st.DbSizeInUse)
+		_, err = member.Defragment(patient(t), member.Endpoints()[0])
+		require.NoError(t, err)
+		_, err = member.AlarmDisarm(patient(t), &clientv3.AlarmMember{})
+		require.NoError(t, err)
 	}
-	t.Logf("out of space after %d keys: %s", n, size())
-	restart := func(bytes int64) {
-		c.Members[0].Stop()
+
+	// History fills the member, and a process that starts now compacts it.
+	last := fill(4)
+	require.ErrorIs(t, running.Health(patient(t)), rpctypes.ErrNoSpace)
+	_, err := member.Delete(patient(t), "\x00absent")
+	require.NoError(t, err)
+	_, err = running.Delete(patient(t), key(0))
+	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
+	starting := b.cluster.Client(t)
+	runbook(starting, last)
+	for _, cli := range []*metaetcd.Client{running, starting} {
+		resp, err := cli.Get(patient(t), group, clientv3.WithPrefix(), clientv3.WithRev(last), clientv3.WithKeysOnly())
+		require.NoError(t, err)
+		require.Len(t, resp.Kvs, 4)
+		require.Eventually(t, func() bool {
+			_, err := cli.Get(patient(t), key(0), clientv3.WithRev(last-1))
+			return errors.Is(err, rpctypes.ErrCompacted)
+		}, workload.Patience, pace)
+		require.NoError(t, cli.Health(patient(t)))
+	}
+
+	fill(4) // the member takes writes again
+
+	// Live keys fill the member. Deleting them takes a larger quota.
+	resize := func(bytes int64) {
+		b.cluster.Members[0].Stop()
 		quota.Store(bytes)
-		c.Members[0].Start()
+		b.cluster.Members[0].Start()
 		_, err := member.AlarmDisarm(patient(t), &clientv3.AlarmMember{})
 		require.NoError(t, err)
 	}
-	restart(large)
-	_, err = cli.Delete(patient(t), group, clientv3.WithPrefix())
+	resize(2 * small)
+	fill(math.MaxInt)
+	resize(8 * small)
+	_, err = running.Delete(patient(t), group, clientv3.WithPrefix())
 	require.NoError(t, err)
-	last, err := cli.Put(patient(t), key(0), value)
+	next, err := running.Put(patient(t), key(0), "v")
 	require.NoError(t, err)
-	_, err = cli.Compact(patient(t), last.Header.Revision, clientv3.WithCompactPhysical())
-	require.NoError(t, err)
-	_, err = member.Defragment(patient(t), member.Endpoints()[0])
-	require.NoError(t, err)
-	t.Logf("with more space, the keys deleted, compacted and defragmented: %s", size())
-	restart(small)
-	for i := range n / 4 {
-		_, err = cli.Put(patient(t), key(i), value)
-		require.NoError(t, err)
-	}
+	runbook(running, next.Header.Revision)
+	resize(small)
+	fill(4)
 }

@@ -1,0 +1,133 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/feed"
+	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/member"
+	"github.com/metaetcd/metaetcd/internal/wire"
+)
+
+// This file lets Compact work while clusters are out of space. A full etcd
+// accepts compactions but no puts, so it takes neither the fence that closes a
+// revision nor the record of the compacted revision.
+
+// spaceCheckInterval is how often a compaction checks whether a member is full,
+// or has space again.
+const spaceCheckInterval = 500 * time.Millisecond
+
+var errMemberFull = errors.New("metaetcd: a full member holds up the closed revision")
+
+// presentUnlessFull is Reader.RevisionFor, but fails with errMemberFull if it
+// has to wait while a member is full.
+func (e *Engine) presentUnlessFull(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var checks sync.WaitGroup
+	for _, m := range e.Members {
+		checks.Go(func() {
+			for lifetime.Pause(ctx, spaceCheckInterval) == nil {
+				if m.Full(ctx) {
+					cancel(errMemberFull)
+				}
+			}
+		})
+	}
+	present, err := e.Reads.RevisionFor(ctx, f, rev)
+	cancel(nil)
+	checks.Wait()
+	if err != nil && errors.Is(context.Cause(ctx), errMemberFull) {
+		return 0, errMemberFull
+	}
+	return present, err
+}
+
+// planFromMembers plans a compaction at a revision that is not closed. A write
+// with a lower stamp that commits later gets a higher member revision than the
+// plan has, so it is not lost.
+//
+// The plan stops at the highest revision that a member has recorded. Revisions
+// above it are empty, and a rebuilt clock may allocate them again.
+func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, err error) {
+	var highest int64
+	c.memberRevs = make([]int64, len(e.Members))
+	for i, m := range e.Members {
+		r, err := member.Persist(ctx, m.ReadRecords)
+		if err != nil {
+			return c, err
+		}
+		highest, c.memberRevs[i] = max(highest, r.Clock, r.Fence), r.Rev
+		e.Feeds.Compacted.Raise(r.Compacted)
+	}
+	if rev > max(highest, e.Feeds.Known()) {
+		now, _, err := e.Clock.Read(ctx)
+		if err != nil {
+			return c, err
+		}
+		if rev > now {
+			return c, rpctypes.ErrGRPCFutureRev
+		}
+	}
+	c.rev = min(rev, highest)
+	return c, lifetime.FanOut(ctx, len(e.Members), func(ctx context.Context, i int) (err error) {
+		c.memberRevs[i], err = e.Members[i].LastRevisionUpTo(ctx, c.rev-1, c.memberRevs[i])
+		return err
+	})
+}
+
+// recordCompactedElsewhere records the compacted revision while the member that
+// keeps it is full: on the first other member that has space, because processes
+// follow the highest record of all members. If all are full, other processes
+// learn of the compaction only when a member rejects their reads.
+//
+// Either way the keeper's record is raised in the background once it has space.
+func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error {
+	keeper := e.compactedOn()
+	for _, m := range e.Members {
+		if m == keeper || !m.Watched() {
+			continue
+		}
+		err := m.RaiseCompacted(ctx, rev)
+		if err == nil {
+			break
+		}
+		if !wire.Full(err) {
+			return err
+		}
+	}
+	e.Life.Spawn(func() { //nolint:contextcheck // it outlives the request
+		ctx := e.Life.Context()
+		for lifetime.Pause(ctx, spaceCheckInterval) == nil && e.Feeds.Compacted.Load() <= rev {
+			if !wire.Full(keeper.RaiseCompacted(ctx, rev)) {
+				return
+			}
+		}
+	})
+	return nil
+}
+
+// compactFullCoordinator drops the coordinator's whole history if it reports
+// NOSPACE. The clock compacts it only as it advances, which it cannot do then.
+// A coordinator that is unavailable does not fail the compaction.
+func (e *Engine) compactFullCoordinator(ctx context.Context, physical bool) error {
+	asking, cancel := context.WithTimeout(ctx, e.timeout)
+	defer cancel()
+	if !errors.Is(alarms(asking, "", e.cfg.Coordinator), rpctypes.ErrGRPCNoSpace) {
+		return nil
+	}
+	kv := wire.KV(e.cfg.Coordinator)
+	now, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
+	if err == nil {
+		_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: now.Header.Revision, Physical: physical})
+	}
+	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		return nil
+	}
+	return wire.Name("", err)
+}
