@@ -21,8 +21,8 @@ type Member struct {
 	states          *points // as present, for writes: they may hold locks, and do not queue behind users' gets
 	glances         *glances
 
-	away     atomic.Bool // see NoteAway
-	stream   *presence
+	availability *availability
+
 	newest   lifetime.Watermark // the highest member revision that it has shown
 	streamed lifetime.Watermark // see NoteStreamed
 	wentBack atomic.Bool        // see WentBack
@@ -60,7 +60,7 @@ type Config struct {
 
 // New returns a member to which nothing has been sent yet. It starts nothing.
 func New(cfg Config) *Member {
-	m := &Member{Config: cfg, stream: newPresence(cfg.Name, cfg.AwayTimeout)}
+	m := &Member{Config: cfg, availability: newAvailability()}
 	m.points, m.present, m.states, m.glances = m.newPoints(), m.newPresent(), m.newPresent(), m.newGlances()
 	return m
 }

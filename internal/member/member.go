@@ -117,58 +117,22 @@ func (m *Member) TellsProgress(ctx context.Context) bool {
 	return err == nil && wire.TellsProgress(version)
 }
 
-// NoteAway notes that the member did not answer a transaction across members: the next ones await it before they lock anything.
-func (m *Member) NoteAway() { m.away.Store(true) }
-
-// Away reports whether NoteAway was the last that was heard of it.
-func (m *Member) Away() bool { return m.away.Load() }
-
-// AwaitBack waits until the member answers if it was away, and returns at once if not. It asks again and again, and gives each request
-// the timeout. It fails only with the context's error.
-func (m *Member) AwaitBack(ctx context.Context, timeout time.Duration) error {
-	for retry := (backoff.Backoff{}); m.away.Load(); {
-		if !retry.Wait(ctx) {
-			return ctx.Err()
-		}
-		asking, cancel := context.WithTimeout(ctx, timeout)
-		_, err := m.Revision(asking)
-		cancel()
-		if err == nil {
-			m.away.Store(false)
-		}
-	}
-	return nil
-}
-
-// AwayRetry is how long a read of a member that is away rests before it asks again.
+// AwayRetry is how long a read of a member that is away rests at most before it asks again.
 const AwayRetry = 50 * time.Millisecond
 
 // WhenBack repeats a read while its member does not answer: it is down, has no leader or cannot be reached, and clientv3 gave
 // up asking; or it was waited for in vain to be asked at all. Reads wait for it as long as their caller does, as writes do, and until
 // the process ends. Other errors are the read's.
 func WhenBack[T any](ctx context.Context, life *lifetime.Life, read func() (T, error)) (T, error) {
-	for {
-		resp, err := read()
+	policy := backoff.RetryPolicy{MaxDelay: AwayRetry, Retryable: func(err error) bool {
 		code := status.Code(err)
-		away := code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(err, context.DeadlineExceeded)
-		if !away || life.Over() || lifetime.Pause(ctx, AwayRetry) != nil {
-			return resp, err
-		}
-	}
+		return !life.Over() && (code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(err, context.DeadlineExceeded))
+	}}
+	return backoff.Retry(ctx, policy, func(context.Context) (T, error) { return read() })
 }
 
 // Persist repeats a request that does no harm when it is repeated, until it is answered, refused, or ctx ends: members whose
-// leader changes, or that are down, are waited for. Where ctx ends it, the error is the last one that the member gave.
+// leader changes, or that are down, are waited for. Where ctx ends it, the error wraps the last one that the member gave.
 func Persist[T any](ctx context.Context, request func(ctx context.Context) (T, error)) (T, error) {
-	var last error
-	for retry := (backoff.Backoff{}); ; {
-		v, err := request(ctx)
-		if err == nil || !wire.Passing(err) {
-			return v, err
-		}
-		last = backoff.Last(ctx, last, err)
-		if !retry.Wait(ctx) {
-			return v, last
-		}
-	}
+	return backoff.Retry(ctx, backoff.RetryPolicy{Retryable: wire.Passing}, request)
 }

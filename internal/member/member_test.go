@@ -212,7 +212,8 @@ func TestPersistTellsWhatTheMemberSaid(t *testing.T) {
 			<-ctx.Done()
 			return 0, status.FromContextError(ctx.Err()).Err()
 		})
-		require.Equal(t, errDown, err)
+		require.ErrorIs(t, err, errDown)
+		require.Equal(t, codes.Unavailable, status.Code(err))
 	})
 }
 
@@ -233,7 +234,7 @@ func TestWhenBack(t *testing.T) {
 		v, err := WhenBack(t.Context(), life, down(3, errDown))
 		require.NoError(t, err)
 		require.Equal(t, 3, v)
-		require.Equal(t, 2*AwayRetry, time.Since(begin))
+		require.LessOrEqual(t, time.Since(begin), 2*AwayRetry)
 
 		_, err = WhenBack(t.Context(), life, down(3, context.DeadlineExceeded))
 		require.NoError(t, err, "a read that had its own end, in a queue")
@@ -245,13 +246,14 @@ func TestWhenBack(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*AwayRetry/2)
 		defer cancel()
 		_, err = WhenBack(ctx, life, down(1000, errDown))
-		require.Equal(t, errDown, err)
-		require.Equal(t, 3, calls)
+		require.ErrorIs(t, err, errDown)
+		require.Error(t, ctx.Err())
 
+		begin = time.Now()
 		time.AfterFunc(5*AwayRetry/2, func() { life.End(lifetime.ErrClosed) })
 		_, err = WhenBack(t.Context(), life, down(1000, errDown))
 		require.Equal(t, errDown, err)
-		require.Equal(t, 4, calls)
+		require.InDelta(t, 3*AwayRetry, time.Since(begin), float64(AwayRetry/2))
 	})
 }
 
@@ -301,6 +303,21 @@ func TestOutagesOfTheStreamAreToldOnce(t *testing.T) {
 	require.False(t, m.NoteUnwatched())
 	require.True(t, m.NoteWatched())
 	require.False(t, m.NoteWatched())
+}
+
+// A member whose stream is down is away for transactions, too. One that missed a
+// single response still has its stream.
+func TestOneHealthState(t *testing.T) {
+	m := open(t, etcdfake.New(1).Client(nil))
+	m.NoteAway()
+	require.False(t, m.NoteWatched())
+	require.True(t, m.Away() && m.Watched())
+	require.True(t, m.NoteUnwatched())
+	m.NoteAway()
+	require.NoError(t, m.AwaitBack(t.Context(), time.Minute), "it responds")
+	require.True(t, m.Away() && !m.Watched(), "only its stream ends the outage")
+	require.True(t, m.NoteWatched())
+	require.True(t, !m.Away() && m.Watched())
 }
 
 func TestNotReached(t *testing.T) {

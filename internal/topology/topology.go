@@ -86,27 +86,22 @@ func Open(ctx context.Context, coordinator pb.KVClient, members []Member, spec S
 	return o.info(), nil
 }
 
+// errChanged repeats an attempt that another process has overtaken.
+var errChanged = errors.New("another process is changing the topology")
+
 // persist repeats an attempt until it is done, its error is a verdict, or ctx ends.
 func persist(ctx context.Context, attempt func(context.Context) (again bool, err error)) error {
-	var last error
-	for retry := (backoff.Backoff{}); ; {
+	err := backoff.RetryPolicy{Retryable: transient}.Do(ctx, func(ctx context.Context) error {
 		again, err := attempt(ctx)
-		switch {
-		case err == nil && !again:
-			return nil
-		case err != nil && !transient(err):
-			return err
+		if again && err == nil {
+			return errChanged
 		}
-		if err != nil {
-			last = backoff.Last(ctx, last, err)
-		}
-		if !retry.Wait(ctx) {
-			if last == nil {
-				return fmt.Errorf("metaetcd: creating the topology: %w", ctx.Err())
-			}
-			return fmt.Errorf("metaetcd: opening the topology: %w (last error: %w)", ctx.Err(), last)
-		}
+		return err
+	})
+	if err != nil && transient(err) {
+		return fmt.Errorf("metaetcd: opening the topology: %w", err)
 	}
+	return err
 }
 
 // opening is one call of Open.
