@@ -97,6 +97,10 @@ var groups = []group{
 	{tests: []test{{"put of new keys, 128 writers", by(128, putNew), ofRate}}},
 	{tests: []test{{"create, 128 writers", by(128, create), ofRate}}},
 	{tests: []test{{"update, 128 writers", by(128, update), ofRate}}},
+	{tests: []test{
+		{"get and update, 16 writers", by(16, getAndUpdate), ofRate},
+		{"get and update, 64 writers", by(64, getAndUpdate), ofRate},
+	}},
 	{load: loadKeys, tests: []test{
 		{"txn of 2 keys, 1 writer", by(1, putPairs(keyCount)), ofRate},
 		{"txn of 2 keys, 16 writers", by(16, putPairs(keyCount)), ofRate},
@@ -129,6 +133,8 @@ var groups = []group{
 	{processes: 4, load: loadKeys, tests: []test{
 		{"puts of 4 processes, 128 writers", by(128, put), ofRate},
 	}},
+	{processes: 4, tests: []test{{"puts of 3 processes watching 60 prefixes", putWatched(eachResource()...), ofRate}}},
+	{processes: 4, tests: []test{{"puts of 3 processes watching 1 prefix", putWatched(resourcesPrefix), ofRate}}},
 	{processes: 3, sharding: metaetcd.Sharding{Segments: 3}, tests: []test{
 		{"create, delete in one slot, 3 processes", by(96, createAndDelete), ofRate},
 	}},
