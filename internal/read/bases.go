@@ -25,7 +25,6 @@ type bases struct {
 	f       *feed.Feed
 	members []int
 	at      int64
-	proof   *proof
 	fresh   bool // they are of the present: the cache may learn them
 
 	shown    snapshot.Level // what the bases are read with
@@ -35,7 +34,7 @@ type bases struct {
 }
 
 func (r *Reader) newBases(f *feed.Feed, members []int, when moment, shown, answered snapshot.Level) *bases {
-	return &bases{reader: r, f: f, members: members, at: when.at, proof: when.proof, fresh: when.at >= f.Log.Closed(), shown: shown, answered: answered}
+	return &bases{reader: r, f: f, members: members, at: when.at, fresh: when.at >= f.Log.Closed(), shown: shown, answered: answered}
 }
 
 // locate finds where the snapshot is on each member.
@@ -118,10 +117,7 @@ func (b *bases) readBase(ctx context.Context, native *pb.RangeRequest, i int) (*
 	if len(native.RangeEnd) == 0 {
 		read = m.ReadPoint
 	}
-	resp, err := b.proof.read(ctx, m, native), error(nil)
-	if resp == nil {
-		resp, err = member.WhenBack(ctx, b.reader.cfg.Life, func() (*pb.RangeResponse, error) { return read(ctx, native) })
-	}
+	resp, err := member.WhenBack(ctx, b.reader.cfg.Life, func() (*pb.RangeResponse, error) { return read(ctx, native) })
 	if err != nil {
 		return nil, err
 	}

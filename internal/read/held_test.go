@@ -15,7 +15,9 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/read"
+	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/internal/request"
 	"github.com/metaetcd/metaetcd/internal/statecache"
 )
@@ -34,7 +36,8 @@ func (w *world) hold() {
 	require.Fail(w.t, "the process does not take the clock")
 }
 
-// TestReadsWhileTheClockIsHeld: nobody asks the coordinator. One of the requests that bring what is read proves that the clock is still held.
+// TestReadsWhileTheClockIsHeld: no read asks the coordinator. A get proves with
+// its only request that the clock is still held; a list sends one more.
 func TestReadsWhileTheClockIsHeld(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.put(w.Key(1, 0), "other")
@@ -57,7 +60,7 @@ func TestReadsWhileTheClockIsHeld(t *testing.T) {
 			req   *pb.RangeRequest
 			reads int32
 			want  []string
-		}{{get(w.Key(0, 0)), 1, []string{"held"}}, {everything(), 2, []string{"held", "other"}}, {page, 2, []string{"held", "other"}}} {
+		}{{get(w.Key(0, 0)), 1, []string{"held"}}, {everything(), 3, []string{"held", "other"}}, {page, 3, []string{"held", "other"}}} {
 			reads.Store(0)
 			proofs.Store(0)
 			require.ElementsMatch(t, tt.want, (<-w.ask(tt.req)).values(t))
@@ -117,8 +120,10 @@ func TestAListAfterALostHoldIsNotOfItsCount(t *testing.T) {
 				w.Coordinator.Wipe()
 				resp, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(w.Key(1, 0), "newer")}})
 				require.NoError(t, err)
-				w.Cluster.Clock.Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-					time.Sleep(slow)
+				w.Cluster.Clock.Set(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					if err := lifetime.Pause(ctx, slow); err != nil { // a hedged request may outlive the test
+						return nil, err
+					}
 					return do()
 				})
 				began := time.Now()
@@ -134,35 +139,31 @@ func TestAListAfterALostHoldIsNotOfItsCount(t *testing.T) {
 	}
 }
 
-// TestAListWhoseProofIsLateIsReadOnce: not again for what was written meanwhile. The next list does not rely on the stream.
+// A list is not read again because of a write that arrives while the held clock
+// is being proved.
 func TestAListWhoseProofIsLateIsReadOnce(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
 		var lists, proofs atomic.Int32
-		for i, g := range w.Gates {
+		for _, g := range w.Gates {
 			g.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-				r, ok := req.(*pb.RangeRequest)
-				if !ok || string(r.Key) != "k" {
-					return do()
-				}
-				lists.Add(1)
-				if !r.Serializable && proofs.Add(1) == 1 {
-					m := w.Cluster.Members[i]
-					m.ShowUntil(m.Revision())
-					w.put(w.Key(i, 1), "later") // its answer does not wait for the stream
-					time.AfterFunc(30*time.Millisecond, func() { m.ShowUntil(0) })
+				switch r, ok := req.(*pb.RangeRequest); {
+				case ok && string(r.Key) == "k":
+					lists.Add(1)
+				case ok && string(r.Key) == record.KeyFence && proofs.Add(1) == 1:
+					time.Sleep(30 * time.Millisecond)
+					w.put(w.Key(0, 0), "later")
 				}
 				return do()
 			})
 		}
 		require.Equal(t, []string{"held"}, (<-w.ask(everything())).values(t))
 		require.EqualValues(t, 2, lists.Load())
-		require.Len(t, (<-w.ask(everything())).values(t), 2)
 		require.EqualValues(t, 1, proofs.Load())
 	})
 }
 
-// TestAListThatTakesLong: what was to prove it goes on.
+// A slow list is neither cancelled nor repeated.
 func TestAListThatTakesLong(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
@@ -185,21 +186,20 @@ func TestAListThatTakesLong(t *testing.T) {
 	})
 }
 
-// TestAListOfAMemberWithoutALeader: it has its part of the list, but proves nothing. The other one does, and for a while nobody asks this one for a proof.
+// A member without a leader can return its part of a list but cannot prove the
+// held clock. Another member proves it, and later lists ask that member first.
 func TestAListOfAMemberWithoutALeader(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
 		var asked atomic.Int32
-		for _, g := range w.Gates {
-			g.Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-				if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable && string(r.Key) == "k" {
-					asked.Add(1)
-					<-ctx.Done()
-					return nil, ctx.Err()
-				}
-				return do()
-			})
-		}
+		w.Gates[0].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable {
+				asked.Add(1)
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return do()
+		})
 		for range 3 {
 			require.Equal(t, []string{"held"}, (<-w.ask(everything())).values(t))
 		}

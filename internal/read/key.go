@@ -3,6 +3,7 @@ package read
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -25,9 +26,6 @@ func (r *Reader) readPresent(ctx context.Context, f *feed.Feed, req *pb.RangeReq
 	ns := r.needsOf(keyrange.Of(req.Key, req.RangeEnd))
 	if resp, err := r.readHeld(ctx, f, ns, req); resp != nil || err != nil {
 		return resp, err
-	}
-	if p := r.proofOf(f, req); p != nil && len(ns) > 0 {
-		return r.readProving(ctx, f, ns, req, p)
 	}
 	early, resp := ns.closed(f), (*pb.RangeResponse)(nil)
 	guessed := early >= r.cfg.Feeds.Told() && r.enough(req, early)
@@ -71,26 +69,6 @@ func (r *Reader) enough(req *pb.RangeRequest, closed int64) bool {
 	return r.last(closed)
 }
 
-// readProving serves a list at what this process, which holds the clock, has counted up to: the list proves that this covers all that was acknowledged.
-func (r *Reader) readProving(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, p *proof) (*pb.RangeResponse, error) {
-	at, err := r.reach(ctx, f, ns, p.count.Now, p.count.Epoch)
-	if err != nil {
-		return nil, err
-	}
-	resp, err := r.rangeAt(ctx, f, req, moment{at: at, proof: p})
-	if err != nil {
-		return nil, err
-	}
-	target, epoch, err := p.Wait(ctx)
-	switch {
-	case err != nil:
-		return nil, err
-	case target > at: // the hold was over
-		return r.readFrom(ctx, f, ns, req, target, epoch)
-	}
-	return r.headed(resp, at), nil
-}
-
 // readHeld serves a linearizable read of one key by one request, where this process holds the clock: everything
 // that was acknowledged has a stamp that it has counted, unless somebody has ended its hold. The answer proves that nobody has. Neither answer nor error: the usual way will do.
 func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest) (*pb.RangeResponse, error) {
@@ -122,6 +100,21 @@ func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns needs, req *pb.R
 	}
 	r.cfg.Feeds.Tell(at)
 	return r.headed(resp, at), nil
+}
+
+// streamLag limits how long a get waits for the stream that proves the held
+// clock. After that the get reads the clock instead.
+const streamLag = 20 * time.Millisecond
+
+// streamReaches reports whether a member's stream reaches one of the member's
+// revisions within streamLag.
+func (r *Reader) streamReaches(ctx context.Context, f *feed.Feed, member int, rev int64) bool {
+	if f.Log.Position(member).Rev >= rev { // else it needs no timer
+		return true
+	}
+	waiting, cancel := context.WithTimeout(ctx, streamLag)
+	defer cancel()
+	return f.Log.WaitReached(waiting, member, rev) == nil
 }
 
 // last reports whether this process holds the clock, and has counted no further.

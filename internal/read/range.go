@@ -17,9 +17,8 @@ import (
 
 // moment is what a range is read at.
 type moment struct {
-	at    int64              // a revision which is closed, or settled on the members that hold the range
-	own   []*mergedlog.Event // on top of it: what a transaction at the next revision wrote before this read
-	proof *proof             // nil: the range need not prove anything
+	at  int64              // a revision which is closed, or settled on the members that hold the range
+	own []*mergedlog.Event // on top of it: what a transaction at the next revision wrote before this read
 }
 
 // rangeAt reads the snapshot at a moment. The request's own revision is ignored; the response has no header.

@@ -35,7 +35,6 @@ type Config struct {
 type Reader struct {
 	cfg       Config
 	guesses   guesses // of single keys that are read at the closed revision
-	proofs    guesses // of lists that prove a hold
 	sizes     sizes
 	bookmarks bookmarks
 }

@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/feed"
 	"github.com/metaetcd/metaetcd/internal/keyrange"
 	"github.com/metaetcd/metaetcd/internal/lifetime"
@@ -67,7 +68,7 @@ func (r *Reader) linearize(ctx context.Context, f *feed.Feed, ns needs) (int64, 
 }
 
 // cover is linearize, for everything that was acknowledged before a reading of the clock was started.
-func (r *Reader) cover(ctx context.Context, f *feed.Feed, ns needs, reading reading) (int64, error) {
+func (r *Reader) cover(ctx context.Context, f *feed.Feed, ns needs, reading clock.Reading) (int64, error) {
 	target, epoch, err := reading.Wait(ctx)
 	if err != nil {
 		return 0, err
@@ -116,8 +117,7 @@ func (r *Reader) readRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRe
 		if err := r.checkRevision(ctx, f, ns, req.Revision); err != nil {
 			return moment{}, nil, Asked(err, true)
 		}
-		header, proof := r.revisionBeside(ctx, f, ns, req)
-		return moment{at: req.Revision, proof: proof}, header, nil
+		return moment{at: req.Revision}, r.revisionBeside(ctx, f, ns, req), nil
 	}
 	w, err := r.linearize(ctx, f, ns)
 	if err != nil {
@@ -134,16 +134,16 @@ func (r *Reader) readRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRe
 }
 
 // revisionBeside reads the clock while a range is read at a closed revision: only the header depends on the answer, and whether
-// somebody has compacted that revision by now. If there is a proof, the range has to be given it.
-func (r *Reader) revisionBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest) (headerRevision, *proof) {
-	reading, proof := r.startReading(ctx, f, req)
+// somebody has compacted that revision by now.
+func (r *Reader) revisionBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest) headerRevision {
+	reading := r.cfg.Clock.StartRead(ctx)
 	return func(ctx context.Context) (int64, error) {
 		w, err := r.cover(ctx, f, ns, reading)
 		if err != nil {
 			return 0, err
 		}
 		return w, Asked(r.checkRevision(ctx, f, ns, req.Revision), true)
-	}, proof
+	}
 }
 
 // checkRevision accepts a revision that can be read: not compacted, not in the future. It returns when it is closed for what is needed.

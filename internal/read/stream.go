@@ -81,7 +81,7 @@ func (s *stream) pin(ctx context.Context, f *feed.Feed) (err error) {
 	}
 	ns := s.reader.needsOf(keyrange.Of(s.req.Key, s.req.RangeEnd))
 	if s.req.Revision > 0 {
-		s.header, s.proof = s.reader.revisionBeside(ctx, f, ns, s.req)
+		s.header = s.reader.revisionBeside(ctx, f, ns, s.req)
 	}
 	return ns.wait(ctx, f, s.at, s.reader.cfg.Clock.Epoch())
 }
