@@ -433,6 +433,7 @@ linters:
             - pkg: github.com/metaetcd/metaetcd
               desc: imports go one way, see internal/arch
           allow:
+            - github.com/metaetcd/metaetcd/internal/backoff$
             - github.com/metaetcd/metaetcd/internal/clock$
             - github.com/metaetcd/metaetcd/internal/commit$
             - github.com/metaetcd/metaetcd/internal/feed$

@@ -65,7 +65,7 @@ var rooms = []room{
 		"clock", "fencer", "history", "keyrange", "lease", "lifetime", "member", "mergedlog", "record", "request", "ring", "scope", "statecache", "watchhub", "wire",
 	}},
 	{name: "read", imports: []string{
-		"clock", "commit", "feed", "keyrange", "lease", "lifetime", "member", "mergedlog", "record", "request", "ring", "snapshot", "statecache", "translate", "validate", "wire",
+		"backoff", "clock", "commit", "feed", "keyrange", "lease", "lifetime", "member", "mergedlog", "record", "request", "ring", "snapshot", "statecache", "translate", "validate", "wire",
 	}},
 	{name: "crosstxn", imports: []string{
 		"backoff", "commit", "feed", "latch", "lifetime", "manifest", "member", "mergedlog", "record", "request", "ring", "statecache", "tracing", "translate", "wire",

@@ -2,7 +2,6 @@ package read
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -20,29 +19,54 @@ func (r *Reader) headed(resp *pb.RangeResponse, rev int64) *pb.RangeResponse {
 	return resp
 }
 
-// readPresent serves a linearizable read at no particular revision. It reads at the revision that is closed already while the clock is asked, if
-// it expects that to be enough: everything that was acknowledged before the call is at or below what the clock says.
-func (r *Reader) readPresent(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+// speculationCooldown is how many gets do not speculate after a speculative
+// read turned out to be stale.
+const speculationCooldown = 32
+
+// readPresent serves a linearizable read of the current revision. It is the
+// only place that chooses the route. A fast route returns (nil, nil) if it
+// cannot prove its result; the read then takes the general route, which reads
+// the clock and waits for that revision to close.
+func (r *Reader) readPresent(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
 	ns := r.needsOf(keyrange.Of(req.Key, req.RangeEnd))
-	if resp, err := r.readHeld(ctx, f, ns, req); resp != nil || err != nil {
+	count, held := r.cfg.Clock.Counted()
+	closed := ns.closed(f)
+	singleKey := len(req.RangeEnd) == 0
+	plainGet := singleKey && len(ns) == 1 && !req.KeysOnly && !req.CountOnly
+	idle := held && closed >= count.Now // every allocated stamp is closed
+	switch {
+	case plainGet && idle:
+		resp, err = r.readHeld(ctx, f, ns, req, count.Epoch, closed)
+	case plainGet && held:
+		resp, err = r.readBeside(ctx, f, ns, req, count, closed)
+	case idle, singleKey && closed >= r.cfg.Feeds.Told() && !r.speculation.Skip():
+		return r.readSpeculatively(ctx, f, ns, req, closed)
+	}
+	if resp != nil || err != nil {
 		return resp, err
 	}
-	early, resp := ns.closed(f), (*pb.RangeResponse)(nil)
-	guessed := early >= r.cfg.Feeds.Told() && r.enough(req, early)
-	reading := r.cfg.Clock.StartRead(ctx)
-	if guessed {
-		resp, _ = r.rangeAt(ctx, f, req, moment{at: early})
-	}
-	target, epoch, err := reading.Wait(ctx)
+	target, epoch, err := r.cfg.Clock.Read(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if guessed {
-		r.guesses.was(target <= early)
-	}
-	if resp != nil && target <= early {
-		r.cfg.Feeds.Tell(early)
-		return r.headed(resp, early), nil
+	return r.readFrom(ctx, f, ns, req, target, epoch)
+}
+
+// readSpeculatively reads at a closed revision while the clock is being read.
+// If the clock turns out to be higher, the result may miss an acknowledged
+// write, so it reads again at the clock's revision.
+func (r *Reader) readSpeculatively(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, closed int64) (*pb.RangeResponse, error) {
+	reading := r.cfg.Clock.StartRead(ctx)
+	resp, _ := r.rangeAt(ctx, f, req, moment{at: closed}) // readFrom reports an error that persists
+	target, epoch, err := reading.Wait(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case target > closed:
+		r.speculation.Fail()
+	case resp != nil:
+		r.cfg.Feeds.Tell(closed)
+		return r.headed(resp, closed), nil
 	}
 	return r.readFrom(ctx, f, ns, req, target, epoch)
 }
@@ -60,26 +84,9 @@ func (r *Reader) readFrom(ctx context.Context, f *feed.Feed, ns needs, req *pb.R
 	return r.headed(resp, at), nil
 }
 
-// enough reports whether a read at a closed revision is worth its requests before the clock has answered. For a key, it mostly is; a list is read early only
-// where this process holds the clock, and has not counted further.
-func (r *Reader) enough(req *pb.RangeRequest, closed int64) bool {
-	if len(req.RangeEnd) == 0 {
-		return r.guesses.worthIt()
-	}
-	return r.last(closed)
-}
-
 // readHeld serves a linearizable read of one key by one request, where this process holds the clock: everything
 // that was acknowledged has a stamp that it has counted, unless somebody has ended its hold. The answer proves that nobody has. Neither answer nor error: the usual way will do.
-func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest) (*pb.RangeResponse, error) {
-	n, held := r.cfg.Clock.Counted()
-	if !held || len(req.RangeEnd) > 0 || len(ns) != 1 || req.KeysOnly || req.CountOnly {
-		return nil, nil
-	}
-	at := ns.closed(f)
-	if at < n.Now {
-		return r.readBeside(ctx, f, ns, req, n, at)
-	}
+func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, epoch, at int64) (*pb.RangeResponse, error) {
 	m := r.cfg.Members[ns[0].members[0]]
 	found, err := m.ReadPresent(ctx, &pb.RangeRequest{Key: req.Key})
 	if err != nil {
@@ -95,7 +102,7 @@ func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns needs, req *pb.R
 			return nil, err
 		}
 	}
-	if f.Log.Epoch() != n.Epoch {
+	if f.Log.Epoch() != epoch {
 		return nil, nil
 	}
 	r.cfg.Feeds.Tell(at)
@@ -135,18 +142,4 @@ func asOf(req *pb.RangeRequest, found *pb.RangeResponse, rev int64) *pb.RangeRes
 		return nil
 	}
 	return resp
-}
-
-// guesses decides whether reads are worth a request that may be for nothing. The zero value is ready to use.
-type guesses struct{ rest atomic.Int32 }
-
-// guessRest is how many reads do not guess after a guess was wrong.
-const guessRest = 32
-
-func (g *guesses) worthIt() bool { return g.rest.Load() <= 0 || g.rest.Add(-1) < 0 }
-
-func (g *guesses) was(right bool) {
-	if !right {
-		g.rest.Store(guessRest)
-	}
 }

@@ -5,6 +5,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/backoff"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/commit"
 	"github.com/metaetcd/metaetcd/internal/feed"
@@ -33,14 +34,16 @@ type Config struct {
 
 // Reader serves the reads of one process from snapshots. Safe for concurrent use.
 type Reader struct {
-	cfg       Config
-	guesses   guesses // of single keys that are read at the closed revision
-	sizes     sizes
-	bookmarks bookmarks
+	cfg         Config
+	speculation *backoff.Cooldown // see readSpeculatively
+	sizes       sizes
+	bookmarks   bookmarks
 }
 
 // New returns a reader. It starts nothing.
-func New(cfg Config) *Reader { return &Reader{cfg: cfg, sizes: newSizes()} }
+func New(cfg Config) *Reader {
+	return &Reader{cfg: cfg, speculation: backoff.NewCooldown(speculationCooldown, speculationCooldown), sizes: newSizes()}
+}
 
 // Range serves a validated range request.
 func (r *Reader) Range(ctx context.Context, req *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
