@@ -22,7 +22,7 @@ func invoke[S, Req, Resp any](ctx context.Context, life *Life, name string, s S,
 		return nil, errClosing
 	}
 	call := &call{method: name}
-	during, stop := life.during(call.serverContext(ctx)) // outermost, for lifetime.Await
+	during, stop := life.during(call.serverContext(ctx))
 	defer stop()
 	out, err := method(s, during, in)
 	call.answer(opts)

@@ -69,6 +69,22 @@ func (l *Life) Within(ctx context.Context) (context.Context, context.CancelFunc)
 	return Join(ctx, l.ctx)
 }
 
+// Join returns a child of ctx that also ends when other ends, with the cause of
+// other. If other has already ended, so has the child. The caller must call the
+// returned function to release the child.
+func Join(ctx, other context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	end := func() { cancel(context.Cause(other)) }
+	stop := context.AfterFunc(other, end)
+	if other.Err() != nil { // AfterFunc calls end asynchronously
+		end()
+	}
+	return ctx, func() {
+		stop()
+		end()
+	}
+}
+
 // Until is ctx, but ends with any of others, too. What it returns with it frees it, and must be called with the error of what ran in it: where
 // one of the others has ended that, it returns why.
 func Until(ctx context.Context, others ...context.Context) (_ context.Context, done func(err error) error) {
@@ -114,6 +130,16 @@ func Pause(ctx context.Context, d time.Duration) error {
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
+	}
+}
+
+// Await waits until done is closed. If ctx ends first, it returns ctx.Err().
+func Await(ctx context.Context, done <-chan struct{}) error {
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 }
 

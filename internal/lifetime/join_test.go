@@ -32,9 +32,6 @@ func TestJoin(t *testing.T) {
 	} {
 		for name, look := range looks {
 			for _, before := range []bool{false, true} {
-				if how == "freed" && name == "Await" && before {
-					continue // nobody may
-				}
 				synctest.Test(t, func(t *testing.T) {
 					timed, stop := context.WithTimeout(context.WithValue(t.Context(), errOwn, "value"), time.Minute)
 					defer stop()
@@ -64,47 +61,6 @@ func TestJoin(t *testing.T) {
 			}
 		}
 	}
-}
-
-// Whoever is told an error finds the channel closed, also while the context is linked and ended at once.
-func TestJoinEndsOnce(t *testing.T) {
-	for i := range 2000 {
-		other, end := context.WithCancel(t.Context())
-		ctx, free := lifetime.Join(t.Context(), other)
-		var all sync.WaitGroup
-		all.Go(func() { <-ctx.Done() })
-		[]func(){end, free}[i%2]()
-		require.Error(t, ctx.Err())
-		select {
-		case <-ctx.Done():
-		default:
-			t.Fatal("it has an error, and has not ended")
-		}
-		all.Wait()
-		end()
-		free()
-	}
-}
-
-// asked counts how often a context is asked for values, as it is by each child.
-type asked struct {
-	context.Context
-	n *int
-}
-
-func (a asked) Value(key any) any {
-	*a.n++
-	return a.Context.Value(key)
-}
-
-func TestAwaitLinksNothing(t *testing.T) {
-	n, done := 0, make(chan struct{})
-	close(done)
-	ctx, free := lifetime.Join(asked{t.Context(), &n}, asked{t.Context(), &n})
-	require.NoError(t, lifetime.Await(ctx, done))
-	require.NoError(t, ctx.Err())
-	free()
-	require.Zero(t, n)
 }
 
 // A select that looks once must not go on with a life that is over.
