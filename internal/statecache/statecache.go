@@ -9,7 +9,11 @@
 // States that are Own are used without a pin where nobody else writes. So whatever the stream tells of a later change has to end that.
 package statecache
 
-import "hash/maphash"
+import (
+	"sync"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+)
 
 // State is what was known of a key at one revision of its member.
 type State struct {
@@ -38,25 +42,23 @@ func (s *State) update(to State) {
 	*s = to
 }
 
-// Cache is a bounded map from user keys to their States. It is set-associative: of the keys that hash to one shard, it forgets the least recently
-// used. Its methods may be used concurrently, keep no reference to the key, and allocate only to insert.
+// Cache is a bounded map from user keys to their States that evicts the least
+// recently used key. It is safe for concurrent use, and its methods keep no
+// reference to the key.
 type Cache struct {
-	seed   maphash.Seed
-	shards []shard
+	mu     sync.Mutex
+	states *simplelru.LRU[string, *State] // updated in place, which does not count as a use
 }
 
-// mostEntries bounds a cache: each takes five bytes before it is used.
+// mostEntries bounds a cache.
 const mostEntries = 1 << 24
+
+func capacity(maxEntries int) int { return min(max(maxEntries, 1), mostEntries) }
 
 // New returns a cache of at most maxEntries keys; at least one is kept.
 func New(maxEntries int) *Cache {
-	maxEntries = min(max(maxEntries, 1), mostEntries)
-	n := (maxEntries-1)/ways + 1
-	c := &Cache{seed: maphash.MakeSeed(), shards: make([]shard, n)}
-	for i := range c.shards {
-		c.shards[i].size = (maxEntries + i) / n
-	}
-	return c
+	states, _ := simplelru.NewLRU[string, *State](capacity(maxEntries), nil) // fails only for a size below 1
+	return &Cache{states: states}
 }
 
 // Get returns what is known of a key and counts as a use of it. One that was overwritten is not known.
@@ -67,10 +69,9 @@ func (c *Cache) Get(key []byte) (State, bool) {
 
 // GetOverwritten is Get for those who can do with what is left of a key that was overwritten.
 func (c *Cache) GetOverwritten(key []byte) (State, bool) {
-	s, tag := c.lock(key)
-	defer s.mu.Unlock()
-	if known, i := s.find(tag, key); known != nil {
-		s.use(i)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if known, ok := c.states.Get(string(key)); ok {
 		return *known, true
 	}
 	return State{}, false
@@ -84,9 +85,9 @@ func (c *Cache) Peek(key []byte) (State, bool) {
 
 // PeekOverwritten is GetOverwritten, but no use of the key.
 func (c *Cache) PeekOverwritten(key []byte) (State, bool) {
-	s, tag := c.lock(key)
-	defer s.mu.Unlock()
-	if known, _ := s.find(tag, key); known != nil {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if known, ok := c.states.Peek(string(key)); ok {
 		return *known, true
 	}
 	return State{}, false
@@ -101,56 +102,56 @@ func (c *Cache) Has(key []byte) bool {
 // Learn inserts or replaces what is known of a key, unless something newer is known. It is no use of a key that was known: who learns
 // of one has mostly just got it.
 func (c *Cache) Learn(key []byte, state State) {
-	s, tag := c.lock(key)
-	defer s.mu.Unlock()
-	s.learn(tag, key, state)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.learnLocked(key, state)
 }
 
 // LearnOwn is Learn for a put of this process. It counts as Own unless the stream has gone past it: what that has told of a key which was not cached is
 // forgotten, and may have been a later change. streamed returns the last revision of the key's member of which the stream has begun to tell.
 func (c *Cache) LearnOwn(key []byte, state State, streamed func() int64) {
-	s, tag := c.lock(key)
-	defer s.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	state.Own = streamed() <= state.NativeMod
-	s.learn(tag, key, state)
+	c.learnLocked(key, state)
 }
 
 // Refresh replaces what is known of a key if the key is cached, unless something newer is known. It is no use of
 // the key.
 func (c *Cache) Refresh(key []byte, state State) {
-	s, tag := c.lock(key)
-	defer s.mu.Unlock()
-	if known, _ := s.find(tag, key); known != nil {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if known, ok := c.states.Peek(string(key)); ok {
 		known.update(state)
 	}
 }
 
 // Forget drops what is known of a key as of before a revision of its member.
 func (c *Cache) Forget(key []byte, rev int64) {
-	s, tag := c.lock(key)
-	defer s.mu.Unlock()
-	if known, i := s.find(tag, key); known != nil && known.NativeMod < rev {
-		s.remove(i)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if known, ok := c.states.Peek(string(key)); ok && known.NativeMod < rev {
+		c.states.Remove(string(key))
 	}
 }
 
 // Overwrite takes in that somebody has put a key. If it was there, what creates it stays known; otherwise the key is forgotten.
 func (c *Cache) Overwrite(key []byte, stamp, rev int64) {
-	s, tag := c.lock(key)
-	defer s.mu.Unlock()
-	switch known, i := s.find(tag, key); {
-	case known == nil || known.NativeMod >= rev:
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch known, ok := c.states.Peek(string(key)); {
+	case !ok || known.NativeMod >= rev:
 	case known.NativeCreate == 0:
-		s.remove(i)
+		c.states.Remove(string(key))
 	default:
 		known.Overwritten, known.Own, known.Stamp, known.NativeMod = true, false, stamp, rev
 	}
 }
 
-// lock locks the shard of a key.
-func (c *Cache) lock(key []byte) (s *shard, tag uint16) {
-	hash := maphash.Bytes(c.seed, key)
-	s = &c.shards[(hash>>16)%uint64(len(c.shards))]
-	s.mu.Lock()
-	return s, uint16(hash)
+func (c *Cache) learnLocked(key []byte, state State) {
+	if known, ok := c.states.Peek(string(key)); ok {
+		known.update(state)
+		return
+	}
+	c.states.Add(string(key), new(state))
 }

@@ -1,7 +1,6 @@
 package statecache
 
 import (
-	"bytes"
 	"fmt"
 	"math"
 	"slices"
@@ -11,6 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
+
+type entry struct {
+	key   string
+	state State
+}
 
 // naive is a cache as a list, the least recently used key first.
 type naive struct {
@@ -114,15 +118,10 @@ func TestModel(t *testing.T) {
 }
 
 // entries counts what is cached.
-func (c *Cache) entries() (n int) {
-	for i := range c.shards {
-		n += c.shards[i].used
-	}
-	return n
-}
+func (c *Cache) entries() int { return c.states.Len() }
 
 func TestSize(t *testing.T) {
-	for _, size := range []int{-1, 0, 1, ways - 1, ways, ways + 1, 1025, 1 << 16} {
+	for _, size := range []int{-1, 0, 1, 2, 1025, 1 << 16} {
 		c := New(size)
 		for i := range 4*size + 200 {
 			c.Learn(fmt.Appendf(nil, "key-%d", i), State{NativeMod: int64(i + 1)})
@@ -134,7 +133,7 @@ func TestSize(t *testing.T) {
 	}
 }
 
-func TestThereIsALargest(t *testing.T) { require.Len(t, New(math.MaxInt).shards, mostEntries/ways) }
+func TestThereIsALargest(t *testing.T) { require.Equal(t, mostEntries, capacity(math.MaxInt)) }
 
 func TestColdKeysDoNotComeBack(t *testing.T) {
 	c := New(2)
@@ -147,34 +146,6 @@ func TestColdKeysDoNotComeBack(t *testing.T) {
 	require.False(t, ok, "a refresh is no use")
 	_, ok = c.Get([]byte("x"))
 	require.False(t, ok, "a refresh does not insert")
-}
-
-func TestEqualHashes(t *testing.T) {
-	s := &New(8).shards[0]
-	a, b := []byte("a"), []byte("b")
-	s.learn(7, a, State{NativeMod: 9})
-	got, _ := s.find(7, b)
-	require.Nil(t, got)
-	s.learn(7, b, State{NativeMod: 3})
-	got, _ = s.find(7, a)
-	require.Equal(t, &State{NativeMod: 9}, got)
-	got, _ = s.find(7, b)
-	require.Equal(t, &State{NativeMod: 3}, got)
-}
-
-func TestLookupsDoNotAllocate(t *testing.T) {
-	c := New(1000)
-	known, unknown := bytes.Repeat([]byte("k"), 200), bytes.Repeat([]byte("u"), 200)
-	c.Learn(known, State{NativeMod: 1})
-	mod := int64(1)
-	require.Zero(t, testing.AllocsPerRun(100, func() {
-		mod++
-		c.Get(known)
-		c.Get(unknown)
-		c.Refresh(known, State{NativeMod: mod})
-		c.Refresh(unknown, State{NativeMod: mod})
-		c.Learn(known, State{NativeMod: mod})
-	}))
 }
 
 // TestConcurrentUseNeverGoesBack lets writers race with old and new knowledge of the same keys.
