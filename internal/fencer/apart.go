@@ -51,7 +51,7 @@ func (f *Fencer) closeApart(ctx context.Context, now time.Time) (again time.Dura
 // raiseApart raises the fence of one member, after a wait in which another process may do it.
 func (f *Fencer) raiseApart(ctx context.Context, i int, g gap) {
 	f.apart.busy[i] = true
-	wait, within := f.vote.wait(), f.within()
+	wait, within := f.jitter.wait(), f.within()
 	f.apart.running.Go(func() {
 		defer func() { f.apart.done <- i }()
 		if !pause(ctx, wait) || f.cfg.Log.MissingOn(i) > g.due {

@@ -34,7 +34,7 @@ func TestMembersThatAreWellGoOn(t *testing.T) {
 			w.mu.Unlock()
 			w.land(0, 5)
 			for _, p := range w.processes {
-				require.Less(t, p.untilClosedOn(t, 0, 5)+p.untilClosedOn(t, 2, 5), MinGrace+mostSpread)
+				require.Less(t, p.untilClosedOn(t, 0, 5)+p.untilClosedOn(t, 2, 5), MinGrace+maxJitter)
 				require.Zero(t, p.Closed())
 			}
 			time.Sleep(time.Second)
@@ -69,8 +69,8 @@ func TestMembersThatAreAwayAreFoundWithinTheGrace(t *testing.T) {
 		w := newWorld(t, 2, 1)
 		p := w.processes[0]
 		synctest.Wait()
-		p.f.grace.doubled = MaxGrace
-		p.f.grace.publish()
+		p.f.grace.set(MaxGrace)
+		p.f.grace.quietSince = time.Now()
 		w.members[1].away = true
 		p.f.Await(1, 1)
 		time.Sleep(answerWithin + answerWithinMost)

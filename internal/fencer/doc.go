@@ -4,8 +4,8 @@
 // that comes too early refuses a write that was merely slow, and each is a raft proposal on every member. Hence:
 //
 //   - What is fenced has been known for longer than the grace, which follows what landings take at present (see grace).
-//   - Of all processes that see the gap, hopefully one raises: each waits for a random time, spread over as many
-//     as there seem to be (see election). A fence that another process has raised counts.
+//   - Of all processes that see the gap, hopefully one raises: each waits for a random time, which grows while
+//     others are first (see jitter). A fence that another process has raised counts.
 //   - It looks before it raises: it reads the fences, linearizably, and waits until the streams have come as far as the
 //     members were then. A gap that is gone by that time was only this process's own delay.
 //   - It raises where a caller in this process waits for the gap, or a watcher for an event above it. For what nobody here waits

@@ -94,7 +94,7 @@ type Fencer struct {
 
 	suspected bool // that a member is away
 	apart     apart
-	vote      *election
+	jitter    jitter
 }
 
 // reading is a reading of the clock in an epoch. In another epoch it means nothing: a clock that was rebuilt may stand
@@ -109,8 +109,8 @@ type sighting struct {
 
 // New returns a fencer that does nothing before Run.
 func New(cfg Config) *Fencer {
-	f := &Fencer{cfg: cfg, woken: make(chan struct{}, 1), vote: newElection(), apart: newApart(len(cfg.Members))}
-	f.grace.start(time.Now())
+	f := &Fencer{cfg: cfg, woken: make(chan struct{}, 1), jitter: jitter{limit: minJitter}, apart: newApart(len(cfg.Members))}
+	f.grace.set(MinGrace)
 	return f
 }
 
@@ -244,7 +244,7 @@ func (f *Fencer) noteLanded(now time.Time, missing int64) {
 	if f.cfg.Log.FencedUpTo() < f.missing && !f.Stuck() {
 		for _, s := range f.known {
 			if s.rev >= f.missing {
-				f.grace.landed(now, now.Sub(s.t))
+				f.grace.landed(s.t, now)
 				break
 			}
 		}
@@ -263,7 +263,7 @@ func (f *Fencer) due(now time.Time, missing int64, awaited, blocked bool) (overd
 	if !awaited && !blocked {
 		return overdue, 0
 	}
-	late := f.Grace() - min(f.Grace()/2, f.vote.took)
+	late := f.Grace() - min(f.Grace()/2, f.jitter.roundTrip)
 	if wait := f.overdueIn(now, missing, late); wait > 0 {
 		return overdue, wait
 	}

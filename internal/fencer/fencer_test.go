@@ -3,7 +3,6 @@ package fencer
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -59,7 +58,7 @@ func newWorld(t *testing.T, members, processes int) *world {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
-	for i := range processes {
+	for range processes {
 		p := &process{w: w, lag: time.Millisecond, pos: make([]int, members), fences: make([]int64, members), seen: map[int64]bool{}, wanted: true}
 		p.reaching = sync.NewCond(&w.mu)
 		cfg := Config{
@@ -81,8 +80,6 @@ func newWorld(t *testing.T, members, processes int) *world {
 			})
 		}
 		p.f = New(cfg)
-		r := rand.New(rand.NewPCG(1, uint64(i)))
-		p.f.vote.rand = r.Float64
 		w.processes = append(w.processes, p)
 		wg.Go(func() { p.f.Run(ctx) })
 	}
@@ -267,7 +264,7 @@ func TestADeadStampIsFencedOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, 1)
 		w.land(1, 2)
-		require.Less(t, w.untilClosed(t, 2), MinGrace+5*leastSpread)
+		require.Less(t, w.untilClosed(t, 2), MinGrace+5*minJitter)
 		require.Equal(t, 3, w.raises)
 	})
 }
@@ -299,9 +296,9 @@ func TestOfManyProcessesFewRaise(t *testing.T) {
 			t.Logf("%d processes: %.1f raises, %.1f looks a gap, %v", n, float64(w.raises)/gaps, float64(w.looks)/gaps, all/gaps)
 			require.LessOrEqual(t, w.raises, 2*3*gaps, "of %d processes", n)
 			require.LessOrEqual(t, w.looks, 4*3*gaps, "of %d processes", n)
-			require.Less(t, all/gaps, MinGrace+mostSpread)
+			require.Less(t, all/gaps, MinGrace+maxJitter)
 			if n == 1 {
-				require.Less(t, all/gaps, MinGrace+5*leastSpread)
+				require.Less(t, all/gaps, MinGrace+5*minJitter)
 			}
 		})
 	}
@@ -325,7 +322,7 @@ func TestTheGraceGrowsBeforeAFenceKills(t *testing.T) {
 		}
 		require.Zero(t, w.raises)
 		require.Greater(t, w.processes[0].f.Grace(), longest)
-		time.Sleep(10 * forget)
+		time.Sleep(10 * quiet)
 		w.processes[0].f.Kick()
 		synctest.Wait()
 		require.Equal(t, MinGrace, w.processes[0].f.Grace(), "quiet times")
@@ -413,28 +410,40 @@ func TestWhatNobodyWantsIsFencedLate(t *testing.T) {
 		w.land(0, 2)
 		took := w.untilClosed(t, 2)
 		require.Greater(t, took, patience)
-		require.Less(t, took, patience+MinGrace+unwanted+5*leastSpread)
+		require.Less(t, took, patience+MinGrace+unwanted+5*minJitter)
 	})
 }
 
-// The time that a process waits is within what it spreads them over, and later the more rivals it has.
-func TestElection(t *testing.T) {
-	e := newElection()
-	lone, _ := e.spread()
-	require.Equal(t, leastSpread, lone)
-	for range 500 {
-		e.over(false)
+func TestJitterDoublesWhileOtherProcessesAreFirst(t *testing.T) {
+	j := jitter{limit: minJitter}
+	requireWaits := func(limit time.Duration) {
+		t.Helper()
+		for range 100 {
+			wait := j.wait()
+			require.GreaterOrEqual(t, wait, limit/2)
+			require.Less(t, wait, limit)
+		}
 	}
-	require.EqualValues(t, mostRivals, e.rivals())
-	for _, u := range []float64{0, 0.001, 0.5, 0.999} {
-		e.rand = func() float64 { return u }
-		over, _ := e.spread()
-		require.LessOrEqual(t, e.wait(), over)
+	for _, factor := range []time.Duration{2, 4, 8, 8} {
+		j.gapFenced(false)
+		requireWaits(factor * minJitter)
 	}
-	over, _ := e.spread()
-	e.rand = func() float64 { return 0.5 }
-	require.Greater(t, e.wait(), over*3/4, "most of them are late")
-	e.requested(time.Hour)
-	over, _ = e.spread()
-	require.Equal(t, mostSpread, over)
+	j.requested(time.Hour)
+	for range 10 {
+		j.gapFenced(false)
+	}
+	requireWaits(maxJitter)
+	j.gapFenced(true)
+	requireWaits(minJitter)
+}
+
+// One stall delays many writes at once. It must not raise the grace to its limit.
+func TestOneStallDoublesTheGraceOnce(t *testing.T) {
+	var g grace
+	g.set(MinGrace)
+	start := time.Now()
+	for range 10 {
+		g.landed(start, start.Add(time.Second))
+	}
+	require.Equal(t, 2*MinGrace, g.present())
 }

@@ -40,13 +40,13 @@ var (
 func (f *Fencer) resolve(ctx context.Context, g gap, notBefore time.Time) {
 	done := make(chan outcome, 1)
 	f.busy = done
-	wait, within := f.vote.wait(), f.within()
+	wait, within := f.jitter.wait(), f.within()
 	go func() { done <- f.attempt(ctx, g, notBefore, wait, within) }()
 }
 
 // within is how long a member may take to answer.
 func (f *Fencer) within() time.Duration {
-	return min(max(answerWithin, 4*f.vote.took, 2*f.Grace()), answerWithinMost)
+	return min(max(answerWithin, 4*f.jitter.roundTrip, 2*f.Grace()), answerWithinMost)
 }
 
 // finding is what a probe has found.
@@ -71,7 +71,7 @@ func (f *Fencer) probe(ctx context.Context, now time.Time) time.Duration {
 	}
 	done := make(chan finding, 1)
 	f.probed = done
-	epoch, within, closed := f.epoch, min(max(answerWithin, 4*f.vote.took), answerWithinMost), f.cfg.Log.Closed()
+	epoch, within, closed := f.epoch, min(max(answerWithin, 4*f.jitter.roundTrip), answerWithinMost), f.cfg.Log.Closed()
 	if f.suspected {
 		within = min(2*within, answerWithinMost)
 	}
@@ -108,7 +108,7 @@ func (f *Fencer) probe(ctx context.Context, now time.Time) time.Duration {
 // patience.
 func (f *Fencer) found(p finding) {
 	if p.took > 0 {
-		f.vote.requested(p.took)
+		f.jitter.requested(p.took)
 	}
 	if p.held || p.away && (p.sure || f.suspected) {
 		f.setStuck(true)
@@ -126,10 +126,10 @@ func (f *Fencer) resolved(now time.Time, o outcome) {
 		f.rested = now.Add(rest)
 	}
 	if o.contested {
-		f.vote.over(o.won)
+		f.jitter.gapFenced(o.won)
 	}
 	if o.took > 0 {
-		f.vote.requested(o.took)
+		f.jitter.requested(o.took)
 	}
 	if o.away {
 		f.setStuck(true)
