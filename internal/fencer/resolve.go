@@ -4,9 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 )
 
 // gap is what a fence is to close: everything in an epoch from a missing stamp up to one that is overdue as well.
@@ -182,16 +183,7 @@ func (f *Fencer) attempt(ctx context.Context, g gap, notBefore time.Time, wait, 
 }
 
 // pause waits. False: ctx ended first.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
+func pause(ctx context.Context, d time.Duration) bool { return lifetime.Pause(ctx, d) == nil }
 
 // over reports whether a gap is closed, and notes whether a fence did that.
 func (f *Fencer) over(g gap, o *outcome) bool {
@@ -210,39 +202,34 @@ func (f *Fencer) each(
 ) ([]Fence, error) {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	var failed error
-	fences := make([]Fence, len(f.cfg.Members))
-	for i := range f.cfg.Members {
-		if !chosen(i) {
-			continue
+	fences, errs := make([]Fence, len(f.cfg.Members)), make([]error, len(f.cfg.Members))
+	_ = lifetime.FanOutAll(len(fences), func(i int) error { // all errors count, not only the first
+		if chosen(i) {
+			fences[i], errs[i] = f.askMember(ctx, g.epoch, i, ask)
 		}
-		wg.Go(func() {
-			before := f.cfg.Members[i].Position()
-			fence, err := ask(ctx, i)
-			switch {
-			case err != nil:
-				if f.cfg.OnError != nil {
-					f.cfg.OnError(i, err)
-				}
-				if err = errNoAnswer; f.cfg.Members[i].Position() == before {
-					err = errAway
-				}
-			case fence.Epoch != g.epoch:
-				f.cfg.Sync(ctx)
-				err = errEpoch
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			fences[i] = fence
-			if failed == nil || errors.Is(err, errAway) {
-				failed = err
-			}
-		})
+		return nil
+	})
+	return fences, errors.Join(errs...)
+}
+
+// askMember sends one request to a member and classifies its failure.
+func (f *Fencer) askMember(ctx context.Context, epoch int64, i int, ask func(ctx context.Context, i int) (Fence, error)) (Fence, error) {
+	before := f.cfg.Members[i].Position()
+	fence, err := ask(ctx, i)
+	switch {
+	case err != nil:
+		if f.cfg.OnError != nil {
+			f.cfg.OnError(i, err)
+		}
+		if f.cfg.Members[i].Position() == before {
+			return fence, errAway
+		}
+		return fence, errNoAnswer
+	case fence.Epoch != epoch:
+		f.cfg.Sync(ctx)
+		return fence, errEpoch
 	}
-	wg.Wait()
-	return fences, failed
+	return fence, nil
 }
 
 // reached waits until the members' streams show what the members were asked for. They may take longer than the members

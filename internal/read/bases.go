@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/feed"
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/internal/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/record"
@@ -55,7 +56,7 @@ func (b *bases) read(ctx context.Context, native *pb.RangeRequest, own []*merged
 			parts[i].Tail = snapshot.Overlay(parts[i].Tail, own, b.members[i], native.Key, native.RangeEnd)
 		}
 	}
-	err := atOnce(ctx, len(parts), func(ctx context.Context, i int) error { return b.readPart(ctx, native, i, &parts[i]) })
+	err := lifetime.FanOut(ctx, len(parts), func(ctx context.Context, i int) error { return b.readPart(ctx, native, i, &parts[i]) })
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +64,7 @@ func (b *bases) read(ctx context.Context, native *pb.RangeRequest, own []*merged
 	if err != nil {
 		return nil, err
 	}
-	err = atOnce(ctx, len(rest), func(ctx context.Context, i int) error {
+	err = lifetime.FanOut(ctx, len(rest), func(ctx context.Context, i int) error {
 		if rest[i] == nil {
 			return nil
 		}
@@ -77,7 +78,7 @@ func (b *bases) read(ctx context.Context, native *pb.RangeRequest, own []*merged
 		return nil, err
 	}
 	if b.shown == snapshot.Heads {
-		err := atOnce(ctx, len(parts), func(ctx context.Context, i int) error {
+		err := lifetime.FanOut(ctx, len(parts), func(ctx context.Context, i int) error {
 			return b.completeOf(ctx, i, parts[i].Kvs, snapshot.Heads, true)
 		})
 		if err != nil {
@@ -143,7 +144,7 @@ func (b *bases) complete(ctx context.Context, kvs []*mvccpb.KeyValue, together b
 			}
 			parts[i] = append(parts[i], kv)
 		}
-		err := atOnce(ctx, len(parts), func(ctx context.Context, i int) error {
+		err := lifetime.FanOut(ctx, len(parts), func(ctx context.Context, i int) error {
 			slices.SortFunc(parts[i], func(x, y *mvccpb.KeyValue) int { return bytes.Compare(x.Key, y.Key) })
 			return b.completeOf(ctx, i, parts[i], b.answered, together)
 		})

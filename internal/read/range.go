@@ -6,7 +6,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/feed"
 	"github.com/metaetcd/metaetcd/internal/member"
@@ -84,18 +83,6 @@ func (r *Reader) behind(ctx context.Context, f *feed.Feed, members []int, at int
 		}
 	}
 	return true, nil
-}
-
-// atOnce does f for 0 to n-1 concurrently; the first error ends it.
-func atOnce(ctx context.Context, n int, f func(ctx context.Context, i int) error) error {
-	if n == 1 {
-		return f(ctx, 0)
-	}
-	g, gctx := errgroup.WithContext(ctx)
-	for i := range n {
-		g.Go(func() error { return f(gctx, i) })
-	}
-	return g.Wait()
 }
 
 func rangeCopy(req *pb.RangeRequest, key, end []byte) *pb.RangeRequest {

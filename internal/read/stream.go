@@ -13,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/feed"
 	"github.com/metaetcd/metaetcd/internal/keyrange"
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/validate"
@@ -206,7 +207,7 @@ func take(ctx context.Context, p *snapshot.Pieces, b *bases, n int64) ([]*mvccpb
 	for {
 		reqs := p.Plan(n)
 		resps := make([]*pb.RangeResponse, len(reqs))
-		err := atOnce(ctx, len(reqs), func(ctx context.Context, i int) (err error) {
+		err := lifetime.FanOut(ctx, len(reqs), func(ctx context.Context, i int) (err error) {
 			if reqs[i] != nil {
 				resps[i], err = b.readBase(ctx, reqs[i], i)
 			}
