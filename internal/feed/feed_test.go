@@ -14,7 +14,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/internal/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/statecache"
 )
@@ -148,7 +147,6 @@ func unreadDelete(rev int64, key string) mergedlog.Event {
 // make it forget, and it takes nothing that is older or that it does not know.
 func TestRefreshCache(t *testing.T) {
 	f := still(t)
-	f.cfg.Members = []*member.Member{{}}
 	cache := f.cfg.Cache
 	for _, key := range []string{"put", "deleted", "again", "newer", "unread", "removed", "ranged"} {
 		cache.Learn([]byte(key), statecache.State{NativeMod: 4, NativeCreate: 4, Stamp: 40})

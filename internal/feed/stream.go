@@ -245,7 +245,6 @@ func logError(err error) error {
 func (f *Feed) refreshCache(evs []mergedlog.Event) {
 	for i := range evs {
 		e := &evs[i]
-		f.cfg.Members[e.Member].NoteStreamed(e.MemberRev)
 		if e.Unread != nil {
 			switch { // of ranges, and of keys that are cut, it is found when they are used
 			case !e.Unread.Keys().Single():

@@ -24,7 +24,6 @@ type Member struct {
 	availability *availability
 
 	newest   lifetime.Watermark // the highest member revision that it has shown
-	streamed lifetime.Watermark // see NoteStreamed
 	wentBack atomic.Bool        // see WentBack
 
 	mu   sync.Mutex

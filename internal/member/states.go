@@ -100,9 +100,6 @@ func Cached(s translate.State, rev int64) statecache.State {
 	}
 }
 
-// NoteStreamed is called before the state cache is told of the events of a member revision.
-func (m *Member) NoteStreamed(rev int64) { m.streamed.Raise(rev) }
-
 // Landing is a write of this process that has landed.
 type Landing struct {
 	Stamp, Rev int64 // Rev is the member's
@@ -111,14 +108,13 @@ type Landing struct {
 
 // Teach tells the state cache what a step has made of its key, which is one of the member's; see translate.Step.Changes.
 func (m *Member) Teach(c *statecache.Cache, s translate.Step, before translate.State, at Landing) {
-	switch {
-	case s.Put == nil:
+	if s.Put == nil {
 		c.Learn(s.Delete.Key, statecache.State{NativeMod: at.Rev})
-	case at.Answered:
-		c.LearnOwn(s.Put.Key, afterPut(before, s.Put, at.Stamp, at.Rev), m.streamed.Load)
-	default:
-		c.Learn(s.Put.Key, afterPut(before, s.Put, at.Stamp, at.Rev))
+		return
 	}
+	state := afterPut(before, s.Put, at.Stamp, at.Rev)
+	state.Own = at.Answered
+	c.Learn(s.Put.Key, state)
 }
 
 // afterPut is what the state cache keeps of a key that was put over a state: at a stamp, and a revision of the member.
