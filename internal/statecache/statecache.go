@@ -107,15 +107,6 @@ func (c *Cache) Learn(key []byte, state State) {
 	c.learnLocked(key, state)
 }
 
-// LearnOwn is Learn for a put of this process. It counts as Own unless the stream has gone past it: what that has told of a key which was not cached is
-// forgotten, and may have been a later change. streamed returns the last revision of the key's member of which the stream has begun to tell.
-func (c *Cache) LearnOwn(key []byte, state State, streamed func() int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	state.Own = streamed() <= state.NativeMod
-	c.learnLocked(key, state)
-}
-
 // Refresh replaces what is known of a key if the key is cached, unless something newer is known. It is no use of
 // the key.
 func (c *Cache) Refresh(key []byte, state State) {
