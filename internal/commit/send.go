@@ -123,8 +123,8 @@ type reply struct {
 	refused   *translate.Batch // as a whole: its stamps are to be marked; nil: it was not
 	err       error
 
-	standing translate.Standing // of the member, behind it
-	before   int64              // see solitude.landed
+	rev    int64 // the member revision in which it committed
+	before int64 // see solitude.landed
 }
 
 // ask sends operations and the surrendered stamps that are not sent yet in one member transaction. When ctx ends, the outcome is open.
@@ -145,33 +145,18 @@ func (f *flight) ask(ctx context.Context, ops []built) reply {
 	if h := p.cfg.OnBatch; h != nil {
 		h(f.l.index, len(ops))
 	}
-	resp, err := f.send(callers(ops).In(ctx), &b, req)
+	resp, err := f.txn(callers(ops).In(ctx), req)
 	r := reply{ops: ops, surrender: surrender, together: b.Together, err: err}
 	if err == nil {
 		var marks bool
 		if r.outs, marks, r.err = b.Decode(resp); marks {
 			r.refused = &b
 		} else if r.err == nil {
-			r.standing, r.before = b.Standing(resp), b.Before(resp)
+			r.rev, r.before = resp.Header.GetRevision(), b.Before(resp)
 			f.l.passes.Note(&b, r.outs)
 		}
 	}
 	return r
-}
-
-// send sends a batch's request, and finds out why if it is refused.
-func (f *flight) send(ctx context.Context, b *translate.Batch, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	resp, err := f.txn(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	if read := b.WhyNot(resp); read != nil {
-		ctx, cancel := context.WithTimeout(ctx, stallAfter)
-		defer cancel()
-		why, _ := f.txn(ctx, read) // the refusal is certain without it
-		resp.Responses = why.GetResponses()
-	}
-	return resp, nil
 }
 
 // conclude delivers the outcomes. If the member refused a part because of one operation, its halves become parts of the flight.
@@ -222,10 +207,9 @@ func (f *flight) notice(r reply) {
 	case r.err != nil:
 		s.forget()
 	case r.refused == nil:
-		s.landed(f.looks, r.standing.Rev, r.before, l.flights == 1)
-		s.standing = r.standing
+		s.landed(f.looks, r.rev, r.before, l.flights == 1)
 		if f.looks.sole != nil {
-			f.looks.sole.Last = r.standing.Rev // for the next part
+			f.looks.sole.Last = r.rev // for the next part
 		}
 	case len(r.outs) > 0 && r.outs[0].Together, len(r.outs) == 0 && f.looks.sole != nil:
 		s.disturbed()

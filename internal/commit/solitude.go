@@ -18,13 +18,12 @@ const (
 // member's manifest last. If that was always another landing of the lane, nobody else has written since. Once that was so for some time, a flight that is alone
 // in the air drops the guards of what it knows, and demands that it goes on.
 type solitude struct {
-	sole     translate.Sole     // Last 0: it is not known
-	standing translate.Standing // behind the landing that was answered last
-	ahead    []step             // landings behind one whose answer has not come yet
-	high     int64              // the highest revision that the lane itself is known to have put
-	alone    int                // landings in a row that found nobody else
-	after    int                // soleAfter, but in tests
-	rest     rest               // flights that do not care
+	sole  translate.Sole // Last 0: it is not known
+	ahead []step         // landings behind one whose answer has not come yet
+	high  int64          // the highest revision that the lane itself is known to have put
+	alone int            // landings in a row that found nobody else
+	after int            // soleAfter, but in tests
+	rest  rest           // flights that do not care
 }
 
 // step is a landing at a revision of the member, and the one that had put the manifest before.
@@ -55,7 +54,6 @@ func (s *solitude) fly(alone bool) looks {
 		return looks{}
 	case alone && s.relies():
 		known := s.sole
-		known.Standing = s.standing
 		return looks{sole: &known}
 	}
 	return looks{asks: true}

@@ -97,11 +97,12 @@ func (b *Batch) bounds() (low, high int64) {
 
 // Request builds the member transaction. Its manifests name every stamp, and `clock` is raised to the highest of them.
 func (b *Batch) Request() *pb.TxnRequest {
-	low, _ := b.bounds()
-	req := &pb.TxnRequest{Compare: b.Sole.guard(b.guardMember(low))}
-	if !b.lean() { // see WhyNot
-		req.Failure = whyNot()
+	low, high := b.bounds()
+	guards := inEpoch(b.Epoch) // no fence and no lock are in the way of stamps that change nothing
+	if len(b.Ops) > 0 {
+		guards = guardMember(b.Epoch, low)
 	}
+	req := &pb.TxnRequest{Compare: b.Sole.guard(guards), Failure: whyNot()}
 	entries := make([]manifest.Entry, 0, len(b.Ops)+len(b.Surrender))
 	shared := b.SharedClocks()
 	if b.Together {
@@ -117,7 +118,7 @@ func (b *Batch) Request() *pb.TxnRequest {
 	if b.Asks {
 		req.Success = append(req.Success, whoseLast())
 	}
-	req.Success = append(req.Success, Note(entries...), b.raiseClock())
+	req.Success = append(req.Success, Note(entries...), raiseClock(b.Epoch, high, b.Closed))
 	return req
 }
 
@@ -177,7 +178,7 @@ func (e *WrongEpochError) Error() string { return fmt.Sprintf("member is in epoc
 
 var errShape = errors.New("metaetcd: a member's answer does not have the shape of its request")
 
-// Decode reads the member's answer to Request, behind WhyNot: the outcome of every operation, or *WrongEpochError. It rewrites the
+// Decode reads the member's answer to Request: the outcome of every operation, or *WrongEpochError. It rewrites the
 // pairs in resp into the user's view. If marks is true, nothing of the batch was left on the member, and Mark is to be sent.
 func (b *Batch) Decode(resp *pb.TxnResponse) (outs []Outcome, marks bool, err error) {
 	rev := resp.Header.GetRevision()
@@ -217,9 +218,6 @@ func (b *Batch) Decode(resp *pb.TxnResponse) (outs []Outcome, marks bool, err er
 // refusedBy reports whether it was the fence or the lock that refused the whole batch; otherwise it was some guard. It fails with
 // *WrongEpochError.
 func (b *Batch) refusedBy(resp *pb.TxnResponse) (fenced bool, err error) {
-	if b.lean() && len(resp.Responses) == 0 { // see WhyNot
-		return true, nil
-	}
 	l := &Locked{}
 	fence, err := l.decodeRefusal(b.Epoch, resp)
 	if err != nil {
@@ -241,9 +239,10 @@ func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
 		entries = append(entries, op.refused(kind))
 	}
 	entries = append(entries, manifest.Of(manifest.Surrendered, b.Surrender...)...)
+	_, high := b.bounds()
 	req := &pb.TxnRequest{
 		Compare: inEpoch(b.Epoch),
-		Success: []*pb.RequestOp{Note(entries...), raiseClockTo(b.clock())},
+		Success: []*pb.RequestOp{Note(entries...), raiseClock(b.Epoch, high, b.Closed)},
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(record.KeyFence)})},
 	}
 	if kind == manifest.Pinned {

@@ -93,11 +93,8 @@ func (w *world) send(epoch int64, ops []passenger, surrender []int64, by *proces
 	}
 	b.Together = len(ops) > 0 && b.CanTogether(128) && rapid.Bool().Draw(w.t, "together")
 	resp := w.member.send(b.Request())
-	if read := b.WhyNot(resp); read != nil {
-		resp.Responses = w.member.send(read).Responses
-	}
 	if by != nil {
-		if by.landed(&b, resp, w.rarely("late")); sole != nil {
+		if by.landed(&b, resp); sole != nil {
 			sole.Last = by.sole.Last
 		}
 	}

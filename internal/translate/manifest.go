@@ -21,10 +21,7 @@ func noteNested(i int, e manifest.Entry) *pb.RequestOp {
 
 // raiseClock raises the member's `clock` to a stamp. closed is a revision that the sender knows to be closed.
 func raiseClock(epoch, stamp, closed int64) *pb.RequestOp {
-	return raiseClockTo(record.ClockRecord{Epoch: epoch, Highest: stamp, Closed: closed}.Value())
-}
-
-func raiseClockTo(v []byte) *pb.RequestOp {
+	v := record.ClockRecord{Epoch: epoch, Highest: stamp, Closed: closed}.Value()
 	return request.Txn(&pb.TxnRequest{
 		Compare: []*pb.Compare{request.ValueBelow([]byte(record.KeyClock), v)},
 		Success: []*pb.RequestOp{putClock(v)},

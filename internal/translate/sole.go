@@ -14,8 +14,6 @@ import (
 type Sole struct {
 	Since int64 // the member's revisions that put the manifest are the process's from here on
 	Last  int64 // the last of them
-	// Standing counts if it is that behind Last.
-	Standing Standing
 	// Passes tells which slots need no guard; nil: only those of keys that are known.
 	Passes *Passes
 	// Canary keeps the guards that could be left out. None of them may ever refuse while nobody else writes.

@@ -13,11 +13,10 @@ import (
 
 // process is one of the writers: it knows its own changes as soon as it has made them, and may know that it is the only one that writes.
 type process struct {
-	sole     translate.Sole // Last 0: it does not know
-	standing translate.Standing
-	known    map[string]change
-	passes   translate.Passes
-	slots    [slots]int64 // the highest stamps that it has set slot clocks to, or wanted to
+	sole   translate.Sole // Last 0: it does not know
+	known  map[string]change
+	passes translate.Passes
+	slots  [slots]int64 // the highest stamps that it has set slot clocks to, or wanted to
 }
 
 // passed says that the process itself has set a slot clock that an operation needs below its stamp. Its lanes keep such a one back.
@@ -64,7 +63,7 @@ func (p *process) relies(t *rapid.T) *translate.Sole {
 		return nil
 	}
 	sole := p.sole
-	sole.Passes, sole.Standing = &p.passes, p.standing
+	sole.Passes = &p.passes
 	return &sole
 }
 
@@ -73,8 +72,8 @@ func (w *world) alone(s *translate.Sole) bool {
 	return s == nil || w.get(record.KeyManifest, "").Kvs[0].ModRevision == s.Last
 }
 
-// landed takes in the answer to a batch of the process. late: that of an earlier one comes behind it, and has the last word on the standing.
-func (p *process) landed(b *translate.Batch, resp *pb.TxnResponse, late bool) {
+// landed takes in the answer to a batch of the process.
+func (p *process) landed(b *translate.Batch, resp *pb.TxnResponse) {
 	switch rev := resp.Header.Revision; {
 	case !resp.Succeeded:
 		p.sole = translate.Sole{}
@@ -84,9 +83,6 @@ func (p *process) landed(b *translate.Batch, resp *pb.TxnResponse, late bool) {
 		p.sole = translate.Sole{Since: rev, Last: rev}
 	default:
 		p.sole = translate.Sole{}
-	}
-	if resp.Succeeded && !late {
-		p.standing = b.Standing(resp)
 	}
 }
 

@@ -18,18 +18,14 @@ type lane struct {
 func (l *lane) surrender(stamp int64) error {
 	b := &translate.Batch{Epoch: 1, Closed: known, Surrender: []int64{stamp}, Sole: l.sole}
 	resp := l.send(b.Request())
-	if read := b.WhyNot(resp); read != nil {
-		resp.Responses = l.send(read).Responses
-	}
 	if resp.Succeeded {
-		l.sole = &translate.Sole{Last: resp.Header.Revision, Standing: b.Standing(resp)}
+		l.sole = &translate.Sole{Last: resp.Header.Revision}
 	}
 	_, _, err := b.Decode(resp)
 	return err
 }
 
-// A landing that did not raise the clock has not shown that it stands at its stamp.
-func TestALeanBatchDoesNotLowerTheClock(t *testing.T) {
+func TestSingleWriterBatchDoesNotLowerTheClock(t *testing.T) {
 	l := &lane{member: newMember(t)}
 	for _, stamp := range []int64{30, 10, 20} {
 		require.NoError(t, l.surrender(stamp))
@@ -40,7 +36,7 @@ func TestALeanBatchDoesNotLowerTheClock(t *testing.T) {
 }
 
 // Epochs are raised without a manifest, so it has to see that by itself, also where it changes no key.
-func TestALeanBatchIsRefusedInALaterEpoch(t *testing.T) {
+func TestSingleWriterBatchIsRejectedInALaterEpoch(t *testing.T) {
 	l := &lane{member: newMember(t)}
 	require.NoError(t, l.surrender(10))
 	rev := l.put(record.KeyFence, record.Pair(2, 0))
