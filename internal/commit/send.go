@@ -309,7 +309,7 @@ func (f *flight) waited() context.Context {
 func (f *flight) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	for {
 		sent, cancel := context.WithTimeout(ctx, f.l.p.cfg.Timeout)
-		resp, err := f.l.member.Txn(untold{sent}, req) //nolint:contextcheck // it ends with sent
+		resp, err := f.l.member.Txn(sent, req)
 		cancel()
 		if err == nil || rpctypes.ErrorDesc(err) != rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests) {
 			return resp, err
@@ -322,13 +322,6 @@ func (f *flight) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, 
 		}
 	}
 }
-
-// untold is a context whose deadline the server is not told: it learns of the end when the request is cancelled. The header, and the server's timer,
-// would cost a lone put 1 %.
-type untold struct{ context.Context }
-
-// Deadline implements context.Context.
-func (untold) Deadline() (deadline time.Time, ok bool) { return deadline, false }
 
 // Definite reports whether an error of a request says that the server refused it: nothing of it landed. ResourceExhausted by
 // a full disk does not say so, see wire.Full.

@@ -51,26 +51,22 @@ func TestALaneThatIsAloneIsRefused(t *testing.T) {
 	}
 }
 
-// A member is not told a flight's deadline, but there is one.
-func TestAFlightHasADeadlineThatIsNotTold(t *testing.T) {
+func TestBatchTimesOut(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		key := c.keysOn(0, 1)[0]
 		p := alone(c, key, func(cfg *commit.Config) { cfg.Timeout = 3 * time.Second })
 		var first sync.Once
-		var told bool
 		var took time.Duration
 		c.members[0].setFault(func(sent context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			resp, err := do()
 			first.Do(func() {
 				begin := time.Now()
-				_, told = sent.Deadline()
 				<-sent.Done()
 				resp, err, took = nil, sent.Err(), time.Since(begin)
 			})
 			return resp, err
 		})
 		p.putSome(key, 1)
-		require.False(t, told)
 		require.Equal(t, 3*time.Second, took)
 	})
 }
