@@ -5,8 +5,7 @@
 //
 //	queue     it waits for a stamp: everything that waits shares one add on the clock
 //	stamped   it holds a stamp and waits for room in a flight
-//	flight    its batch is one member transaction on the way; one flight per lane, and a second one on disjoint keys and slot clocks when it is full;
-//	          a caller that is alone flies in its own goroutine
+//	flight    its batch is one member transaction on the way; one flight per lane, and a second one on disjoint keys and slot clocks when it is full
 //	landed    or refused, or settled on the member's log when the member's answer was lost
 //
 // While a flight is out, nothing gets a stamp unless a whole batch waits: what comes until the landing travels together. A whole batch

@@ -56,7 +56,6 @@ type lane struct {
 	awaits      bool // see awaitsLocked
 	left        *time.Timer
 	linger      linger
-	crowd       int // operations that were on the lane when the last flight landed
 	solitude    solitude
 }
 
@@ -93,12 +92,6 @@ func (l *lane) enqueue(op *Op) error {
 func (l *lane) wake() {
 	lifetime.Wake(l.wakeStamp)
 	lifetime.Wake(l.wakeSend)
-}
-
-// idleLocked reports whether the loops have nothing to do until something comes, which wakes them. What is being built counts among the flights:
-// it may come back, and wait for this landing.
-func (l *lane) idleLocked() bool {
-	return !l.closed && l.flights+len(l.queue)+len(l.stamped)+len(l.surrendered) == 0
 }
 
 // pruneLocked ends the operations in the queue whose callers have gone: they need no stamp.

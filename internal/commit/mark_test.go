@@ -148,7 +148,7 @@ func TestNothingIsMarkedInAnotherEpoch(t *testing.T) {
 	})
 }
 
-// A caller that flies by itself does not wait for the mark when its context has ended.
+// A caller does not wait for the mark when its context has ended.
 func TestTheMarkDoesNotHoldUpItsCaller(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, m := c.start(nil), c.members[0]

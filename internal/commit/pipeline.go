@@ -157,7 +157,7 @@ func (p *Pipeline) stopped() bool {
 }
 
 // Do lands op on a member: it returns when the operation landed, was refused or failed, or when ctx ends. In the last
-// case the error is ctx's, and an operation that was already in flight may still land. op's functions may run on the caller's goroutine.
+// case the error is ctx's, and an operation that was already in flight may still land.
 func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 	op.ctx, op.done = ctx, make(chan struct{})
 	if len(op.Missing) > 0 {
@@ -169,9 +169,7 @@ func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 	}
 	p.traffic.add(op, 1)
 	l := p.lanes[member]
-	if l.claim(op) {
-		l.flyLone(op) //nolint:contextcheck // what is left of the flight outlives its caller
-	} else if err := l.enqueue(op); err != nil {
+	if err := l.enqueue(op); err != nil {
 		op.finish(Result{Err: err})
 	}
 	if lifetime.Await(ctx, op.done) == nil {

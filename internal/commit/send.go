@@ -55,7 +55,7 @@ func (f *flight) sendParts() {
 	for n := len(f.parts); n > 0; n = len(f.parts) {
 		ops := f.parts[n-1]
 		f.parts = f.parts[:n-1]
-		f.conclude(f.ask(f.l.p.ctx, ops))
+		f.conclude(f.ask(ops))
 	}
 }
 
@@ -92,7 +92,6 @@ func (f *flight) land() {
 	if !f.light {
 		l.laden--
 		l.linger.landed(f)
-		l.crowd = len(f.ops) + len(l.stamped) + len(l.queue)
 	}
 	l.order.freeSlots(f)
 	if f.alone != nil {
@@ -103,15 +102,12 @@ func (f *flight) land() {
 		l.stalled--
 		recovered = l.stalled == 0
 	}
-	idle := l.idleLocked()
 	l.mu.Unlock()
 	l.p.grounded()
 	if recovered {
 		l.p.surrender(l.index, l.p.found()...)
 	}
-	if !idle { // a lone caller would pay for waking two goroutines and a thread
-		l.wake()
-	}
+	l.wake()
 }
 
 // reply is what came of a part of a flight that was sent.
@@ -127,8 +123,8 @@ type reply struct {
 	before int64 // see solitude.landed
 }
 
-// ask sends operations and the surrendered stamps that are not sent yet in one member transaction. When ctx ends, the outcome is open.
-func (f *flight) ask(ctx context.Context, ops []built) reply {
+// ask sends operations and the surrendered stamps that are not sent yet in one member transaction.
+func (f *flight) ask(ops []built) reply {
 	p, surrender := f.l.p, f.surrender
 	f.surrender = nil
 	b := translate.Batch{Epoch: f.epoch, Closed: p.cfg.Closed(), Surrender: surrender, Ops: make([]*translate.Guarded, len(ops))}
@@ -145,7 +141,7 @@ func (f *flight) ask(ctx context.Context, ops []built) reply {
 	if h := p.cfg.OnBatch; h != nil {
 		h(f.l.index, len(ops))
 	}
-	resp, err := f.txn(callers(ops).In(ctx), req)
+	resp, err := f.txn(callers(ops).In(p.ctx), req)
 	r := reply{ops: ops, surrender: surrender, together: b.Together, err: err}
 	if err == nil {
 		var marks bool
@@ -315,10 +311,7 @@ func (f *flight) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, 
 			return resp, err
 		}
 		if lifetime.Pause(ctx, 10*time.Millisecond) != nil {
-			if err := f.l.p.ctx.Err(); err != nil {
-				return nil, err
-			}
-			return nil, err // nothing of it was applied, and its caller has gone
+			return nil, ctx.Err()
 		}
 	}
 }

@@ -117,3 +117,21 @@ func TestOnlyTheGuiltyFail(t *testing.T) {
 		c.settled(p)
 	})
 }
+
+// What a caller's context carries is for its own servers.
+func TestCallersContextValuesDoNotReachTheMember(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		type name struct{}
+		var seen []any
+		c.members[0].setFault(func(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+			seen = append(seen, ctx.Value(name{}))
+			return do()
+		})
+		_, err := p.try(context.WithValue(ctx, name{}, "value"), put("a", ""))
+		require.NoError(t, err)
+		require.Equal(t, []any{nil}, seen)
+		p.stop()
+		c.settled(p)
+	})
+}
