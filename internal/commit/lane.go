@@ -51,10 +51,7 @@ type lane struct {
 	alone       bool // an exclusive operation is stamped or in flight
 	stalled     int  // flights that are overdue or whose outcome is unknown
 	careful     rest // flights whose operations land one by one
-	taking      bool // stampLoop takes stamps
 	unseen      bool // sendLoop has not looked at what was stamped last
-	awaits      bool // see awaitsLocked
-	left        *time.Timer
 	linger      linger
 	solitude    solitude
 }
@@ -66,9 +63,7 @@ func newLane(p *Pipeline, index int, m Member) *lane {
 		order:   newOrder(),
 		careful: newRest(carefulRest, carefulRestMost), solitude: newSolitude(soleAfter, soleRest),
 	}
-	l.left = time.AfterFunc(leftMost, func() { lifetime.Wake(l.wakeSend) })
 	l.linger.timer = time.AfterFunc(lingerMost, l.wake)
-	l.left.Stop()
 	l.linger.timer.Stop()
 	return l
 }

@@ -117,7 +117,6 @@ func (l *lane) leaveLocked() {
 func (l *lane) pick() (*flight, []*Op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	fresh := l.unseen
 	if l.unseen {
 		l.unseen = false
 		lifetime.Wake(l.wakeStamp) // it waits while something is about to leave
@@ -128,9 +127,6 @@ func (l *lane) pick() (*flight, []*Op) {
 	}
 	if l.laden > 0 && load < l.maxOps() || l.flights > 0 && load == 0 {
 		return nil, nil // they are better off in the next flight: every member transaction has a cost of its own
-	}
-	if !fresh && l.awaitsLocked() {
-		return nil, nil
 	}
 	f := &flight{l: l}
 	var size int // bytes
@@ -166,24 +162,9 @@ func (l *lane) pick() (*flight, []*Op) {
 	if len(picked)+len(f.surrender) == 0 {
 		return nil, nil
 	}
-	l.flights, l.laden, l.awaits = l.flights+1, l.laden+1, false
+	l.flights, l.laden = l.flights+1, l.laden+1
 	l.lookLocked(f)
 	return f, picked
-}
-
-// leftMost is how long that waits which a flight has left behind. The clock may not answer.
-const leftMost = 10 * time.Millisecond
-
-// awaitsLocked reports whether what a flight has left behind should wait, once, for the operations that are about to get their stamps: surrendered stamps, and
-// operations whose keys were on their way. It would have a flight for itself, and they the next one.
-func (l *lane) awaitsLocked() bool {
-	some := l.taking || len(l.queue) > 0 && !l.queue[0].exclusive() // which flies alone
-	l.awaits = !l.awaits && l.laden == 0 && !l.alone && some && len(l.stamped) < l.maxOps()/2
-	if l.awaits {
-		lifetime.Wake(l.wakeStamp)
-		l.left.Reset(leftMost)
-	}
-	return l.awaits
 }
 
 // waitsLocked reports whether the next flight has to wait for the landing of another one, to be alone in the air.

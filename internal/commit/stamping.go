@@ -43,7 +43,6 @@ func (l *lane) stamp(ops []*Op, first, epoch int64) {
 	}
 	var given []Stamp
 	l.mu.Lock()
-	l.taking = false
 	if l.closed || l.stalled > 0 {
 		given = l.requeueLocked(ops)
 	} else {
@@ -96,9 +95,6 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 		}
 	}
 	l.queue = slices.Delete(l.queue, 0, seen)
-	if l.taking = len(ops) > 0; !l.taking && seen > 0 {
-		lifetime.Wake(l.wakeSend) // it may have waited for them; see awaitsLocked
-	}
 	return ops, false
 }
 
@@ -108,9 +104,7 @@ func (l *lane) fail(ops []*Op, err error) {
 		err = l.p.ended()
 	}
 	l.mu.Lock()
-	l.taking = false
 	l.alone = l.alone && !ops[0].exclusive()
 	l.mu.Unlock()
 	finish(ops, err)
-	lifetime.Wake(l.wakeSend) // as above
 }
