@@ -4,21 +4,14 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/translate"
 )
 
 const (
-	maxFlights = 2
 	// maxSurrender bounds the surrendered stamps of a flight: one record of four kilobytes.
 	maxSurrender = 512
-	// carefulRest is how many flights land their operations one by one at least after a guard refused a whole flight; carefulRestMost is how many at most.
-	carefulRest     = 8
-	carefulRestMost = 64
-	// maxBatch bounds a flight whatever the member allows. Its stamps come from one add.
-	maxBatch = 1024
 	// pruneAt is the queue length from which enqueue looks for operations whose callers have gone.
 	pruneAt = 1024
 )
@@ -34,37 +27,36 @@ type lane struct {
 
 	wakeStamp, wakeSend chan struct{}
 	passes              translate.Passes
-	short               atomic.Bool // see expectsLocked
+	lingering           atomic.Bool // see lingerLocked
 
-	mu          sync.Mutex
-	closed      bool    // no more operations, no more stamps
-	stamping    bool    // stampLoop runs
-	done        bool    // sendLoop has ended: nothing is carried any more
+	mu       sync.Mutex
+	closed   bool // no more operations, no more stamps
+	stamping bool // stampLoop runs
+	done     bool // sendLoop has ended: nothing is carried any more
+
 	queue       []*Op   // no stamp yet
 	nextPrune   int     // the queue length at which enqueue prunes next
 	stamped     []*Op   // in stamp order
 	parked      []*Op   // what they lack takes long to read; see lookup
 	surrendered []Stamp // surrendered stamps to carry
-	order       order
-	flights     int  // in the air, or being built
-	laden       int  // those that carry more than marks of surrendered stamps
-	alone       bool // an exclusive operation is stamped or in flight
-	stalled     int  // flights that are overdue or whose outcome is unknown
-	careful     rest // flights whose operations land one by one
-	unseen      bool // sendLoop has not looked at what was stamped last
-	linger      linger
-	solitude    solitude
+
+	flights int  // in the air, or being built
+	laden   int  // those that carry more than marks of surrendered stamps
+	stalled int  // flights that are overdue or whose outcome is unknown
+	alone   bool // an exclusive operation is stamped or in flight
+
+	order    order    // keeps conflicting writes in stamp order
+	solitude solitude // decides which guards a batch may omit
+	policy   policy   // affects performance only
 }
 
 func newLane(p *Pipeline, index int, m Member) *lane {
 	l := &lane{
 		p: p, index: index, member: m, stamping: true, nextPrune: pruneAt,
 		wakeStamp: make(chan struct{}, 1), wakeSend: make(chan struct{}, 1),
-		order:   newOrder(),
-		careful: newRest(carefulRest, carefulRestMost), solitude: newSolitude(soleAfter, soleRest),
+		order: newOrder(), solitude: newSolitude(soleAfter, soleRest),
 	}
-	l.linger.timer = time.AfterFunc(lingerMost, l.wake)
-	l.linger.timer.Stop()
+	l.policy = newPolicy(func() { lifetime.Wake(l.wakeStamp) })
 	return l
 }
 

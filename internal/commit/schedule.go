@@ -97,7 +97,7 @@ func (l *lane) launch(f *flight) bool {
 	f.light = len(f.ops) == 0 && f.exclusive == nil
 	switch {
 	case f.light && len(f.surrender) == 0:
-		l.leaveLocked()
+		l.flights, l.laden = l.flights-1, l.laden-1
 		return false
 	case f.light:
 		l.laden--
@@ -107,26 +107,17 @@ func (l *lane) launch(f *flight) bool {
 	return true
 }
 
-// leaveLocked gives up the place of a flight that carries nothing.
-func (l *lane) leaveLocked() {
-	l.flights, l.laden = l.flights-1, l.laden-1
-}
-
 // pick takes the operations of the next flight off the stamped ones, in the order of their stamps: those that are ready and whose keys
 // no other flight holds. It also picks operations whose callers have gone, which build ends.
 func (l *lane) pick() (*flight, []*Op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.unseen {
-		l.unseen = false
+	if l.policy.unseen {
+		l.policy.unseen = false
 		lifetime.Wake(l.wakeStamp) // it waits while something is about to leave
 	}
-	load := len(l.stamped)
-	if l.flights >= maxFlights || l.waitsLocked() || l.stalled > 0 || load+len(l.surrendered) == 0 {
+	if l.stalled > 0 || len(l.stamped)+len(l.surrendered) == 0 || l.delayBatchLocked() {
 		return nil, nil
-	}
-	if l.laden > 0 && load < l.maxOps() || l.flights > 0 && load == 0 {
-		return nil, nil // they are better off in the next flight: every member transaction has a cost of its own
 	}
 	f := &flight{l: l}
 	var size int // bytes
@@ -167,12 +158,9 @@ func (l *lane) pick() (*flight, []*Op) {
 	return f, picked
 }
 
-// waitsLocked reports whether the next flight has to wait for the landing of another one, to be alone in the air.
-func (l *lane) waitsLocked() bool { return l.laden > 0 && l.careful.over() && l.solitude.wants() }
-
 // lookLocked says whether a flight is to look for others that write.
 func (l *lane) lookLocked(f *flight) {
-	if f.looks = l.solitude.fly(l.flights == 1 && l.careful.over()); f.looks.sole != nil {
+	if f.looks = l.solitude.fly(l.flights == 1 && !l.policy.independent.Active()); f.looks.sole != nil {
 		f.looks.sole.Passes, f.looks.sole.Canary = &l.passes, l.p.cfg.Canary != nil
 	}
 }
@@ -193,35 +181,6 @@ func (l *lane) takeSurrendered(epoch int64, n int) []int64 {
 	}
 	l.surrendered = rest
 	return out
-}
-
-// maxOps bounds the operations of a flight: that many fit into max-txn-ops with two guards each, or without where nobody else
-// writes.
-func (l *lane) maxOps() int {
-	each := 2
-	if l.solitude.relies() && l.careful.over() && l.p.cfg.Canary == nil && l.flights == l.laden { // one that is not alone in the air keeps its guards
-		each = 1
-	}
-	return min(max((l.p.cfg.MaxTxnOps-10)/each, 1), maxBatch)
-}
-
-// together reports whether the operations of the next flight land all or none.
-func (l *lane) together() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return !l.careful.pass()
-}
-
-// landedTogether notes whether the operations of a flight have landed together. Where a guard has refused a whole flight, other processes write to the same
-// slots, and the operations of the next ones land one by one.
-func (l *lane) landedTogether(landed bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if landed {
-		l.careful.worked()
-	} else {
-		l.careful.failed()
-	}
 }
 
 // overtaken is order.overtaken for an operation of the flight.

@@ -91,7 +91,7 @@ func (f *flight) land() {
 	l.flights--
 	if !f.light {
 		l.laden--
-		l.linger.landed(f)
+		l.policy.batchDone(len(f.ops), time.Since(f.departed))
 	}
 	l.order.freeSlots(f)
 	if f.alone != nil {
@@ -103,7 +103,7 @@ func (f *flight) land() {
 		recovered = l.stalled == 0
 	}
 	l.mu.Unlock()
-	l.p.grounded()
+	l.p.flightDone()
 	if recovered {
 		l.p.surrender(l.index, l.p.found()...)
 	}
@@ -131,7 +131,7 @@ func (f *flight) ask(ops []built) reply {
 	for i, o := range ops {
 		b.Ops[i] = o.guarded
 	}
-	b.Together = f.l.together() && b.CanTogether(p.cfg.MaxTxnOps)
+	b.Together = !f.l.policy.independent.Skip() && b.CanTogether(p.cfg.MaxTxnOps)
 	if len(ops) == 0 && f.looks.sole != nil {
 		f.looks.sole, f.looks.asks = nil, true // it need not be refused
 	}
@@ -163,7 +163,7 @@ func (f *flight) conclude(r reply) {
 	switch {
 	case err == nil:
 		if r.together && len(r.outs) > 0 && f.looks.sole == nil && !r.outs[0].Fenced {
-			f.l.landedTogether(r.outs[0].Landed)
+			f.l.policy.allOrNoneDone(r.outs[0].Landed)
 		}
 		f.blame(r)
 		if r.refused != nil && len(ops)+len(surrender) > 0 {

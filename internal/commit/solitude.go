@@ -3,6 +3,7 @@ package commit
 import (
 	"slices"
 
+	"github.com/metaetcd/metaetcd/internal/backoff"
 	"github.com/metaetcd/metaetcd/internal/translate"
 )
 
@@ -18,12 +19,12 @@ const (
 // member's manifest last. If that was always another landing of the lane, nobody else has written since. Once that was so for some time, a flight that is alone
 // in the air drops the guards of what it knows, and demands that it goes on.
 type solitude struct {
-	sole  translate.Sole // Last 0: it is not known
-	ahead []step         // landings behind one whose answer has not come yet
-	high  int64          // the highest revision that the lane itself is known to have put
-	alone int            // landings in a row that found nobody else
-	after int            // soleAfter, but in tests
-	rest  rest           // flights that do not care
+	sole  translate.Sole    // Last 0: it is not known
+	ahead []step            // landings behind one whose answer has not come yet
+	high  int64             // the highest revision that the lane itself is known to have put
+	alone int               // landings in a row that found nobody else
+	after int               // soleAfter, but in tests
+	rest  *backoff.Cooldown // flights that do not care
 }
 
 // step is a landing at a revision of the member, and the one that had put the manifest before.
@@ -36,13 +37,13 @@ type looks struct {
 }
 
 func newSolitude(after, least int) solitude {
-	s := solitude{after: after, rest: newRest(least, soleRestMost)}
-	s.rest.left = least
+	s := solitude{after: after, rest: backoff.NewCooldown(least, soleRestMost)}
+	s.rest.Suspend()
 	return s
 }
 
 // wants reports whether the next flight should be alone in the air.
-func (s *solitude) wants() bool { return s.rest.over() }
+func (s *solitude) wants() bool { return !s.rest.Active() }
 
 // relies reports whether the next flight that is alone drops guards.
 func (s *solitude) relies() bool { return s.alone >= s.after }
@@ -50,7 +51,7 @@ func (s *solitude) relies() bool { return s.alone >= s.after }
 // fly says what the next flight does.
 func (s *solitude) fly(alone bool) looks {
 	switch {
-	case s.rest.pass():
+	case s.rest.Skip():
 		return looks{}
 	case alone && s.relies():
 		known := s.sole
@@ -64,7 +65,7 @@ func (s *solitude) fly(alone bool) looks {
 func (s *solitude) landed(f looks, rev, before int64, last bool) {
 	if f.sole != nil {
 		before = f.sole.Last
-		s.rest.worked()
+		s.rest.Succeed()
 	}
 	behind := rev < s.high
 	s.put(rev)
@@ -101,13 +102,13 @@ func (s *solitude) follow() {
 // disturbed notes that somebody else writes.
 func (s *solitude) disturbed() {
 	s.forget()
-	s.rest.failed()
+	s.rest.Fail()
 }
 
 // heavy notes that there are more bytes than a flight takes: two in the air, with all their guards, are faster then.
 func (s *solitude) heavy() {
 	s.forget()
-	s.rest.left = max(s.rest.left, s.rest.least)
+	s.rest.Suspend()
 }
 
 // forget makes it begin anew: it is not known what has happened.

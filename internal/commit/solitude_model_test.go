@@ -72,7 +72,7 @@ func TestSolitude(t *testing.T) {
 					return
 				}
 				f.answered = true
-				rest := s.rest.left
+				rest := s.rest.Remaining()
 				switch {
 				case faults && rapid.IntRange(0, 9).Draw(t, "lost") == 0:
 					s.forget()
@@ -80,7 +80,7 @@ func TestSolitude(t *testing.T) {
 					s.disturbed()
 				default:
 					s.landed(f.looks, f.rev, f.before, len(air) == 1)
-					require.False(t, !others && !faults && s.rest.left > rest, "disturbed by nobody")
+					require.False(t, !others && !faults && s.rest.Remaining() > rest, "disturbed by nobody")
 				}
 			},
 			"land": func(t *rapid.T) {

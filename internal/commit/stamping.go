@@ -47,7 +47,7 @@ func (l *lane) stamp(ops []*Op, first, epoch int64) {
 		given = l.requeueLocked(ops)
 	} else {
 		l.stamped = append(l.stamped, ops...)
-		l.unseen = true
+		l.policy.unseen = true
 	}
 	l.mu.Unlock()
 	l.p.surrender(l.index, given...)
@@ -55,8 +55,7 @@ func (l *lane) stamp(ops []*Op, first, epoch int64) {
 }
 
 // wanting takes the operations that get the next stamps off the queue: as many as make a batch of what is stamped, or one exclusive
-// operation, when no other operation of this lane has a stamp. While something is on its way it takes none unless there is a whole
-// batch: what comes until the landing travels together, and a stamp that waits holds up every reader of the meta cluster.
+// operation, when no other operation of this lane has a stamp.
 func (l *lane) wanting() (ops []*Op, closed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -64,13 +63,7 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 		l.stamping = false
 		return nil, true
 	}
-	if l.stalled > 0 || l.alone || len(l.queue) == 0 {
-		return nil, false
-	}
-	if len(l.queue)+len(l.stamped) < l.maxOps() && (l.laden > 0 || l.unseen) {
-		return nil, false
-	}
-	if l.expectsLocked() && l.lingersLocked() {
+	if l.stalled > 0 || l.alone || len(l.queue) == 0 || l.delayStampsLocked() {
 		return nil, false
 	}
 	room, seen := l.maxOps()-len(l.stamped), 0
