@@ -1,39 +1,34 @@
 package write
 
-import "sync"
+import "github.com/metaetcd/metaetcd/internal/backoff"
 
-const (
-	// noveltyLeast is after how many keys in a row that turned out to be new the next unknown ones are taken for new; after each mistake,
-	// twice as many, up to noveltyMost.
-	noveltyLeast = 64
-	noveltyMost  = 4096
-)
+// minNewKeys and maxNewKeys bound how many unknown keys must turn out to be new
+// before the next ones are assumed to be absent.
+const minNewKeys, maxNewKeys = 64, 4096
 
-// novelty tells whether keys that this process does not know are new, mostly. Then a put without conditions is spared a read of its key: it
-// demands that the key is absent. A mistake costs a refused flight, so there must be few.
-type novelty struct {
-	mu     sync.Mutex
-	inARow int // unknown keys that turned out to be new
-	enough int
+// novelty predicts whether a key that this process has not cached is absent. An
+// unconditional put then skips reading the key, and its guard requires that the
+// key is absent. A wrong guess costs a rejected batch. Without the guess, puts
+// of new keys are a third slower (make bench, "put of new keys").
+type novelty struct{ cooldown *backoff.Cooldown }
+
+func newNovelty() novelty {
+	n := novelty{backoff.NewCooldown(minNewKeys, maxNewKeys)}
+	n.cooldown.Fail()
+	return n
 }
 
-// expected reports whether an unknown key is to be taken for new.
-func (n *novelty) expected() bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.inARow >= max(n.enough, noveltyLeast)
-}
+// expected reports whether an unknown key should be assumed absent.
+func (n novelty) expected() bool { return !n.cooldown.Active() }
 
-// found takes in whether a key that was not known is new.
-func (n *novelty) found(isNew bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if isNew {
-		n.inARow++
-		return
+// found records whether an unknown key was absent.
+func (n novelty) found(absent bool) {
+	switch {
+	case absent:
+		n.cooldown.Skip()
+	case n.expected():
+		n.cooldown.Fail()
+	default:
+		n.cooldown.Suspend()
 	}
-	if n.inARow >= max(n.enough, noveltyLeast) {
-		n.enough = min(2*max(n.enough, noveltyLeast), noveltyMost)
-	}
-	n.inARow = 0
 }

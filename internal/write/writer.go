@@ -48,7 +48,9 @@ type Writer struct {
 }
 
 // New returns a writer. It starts nothing.
-func New(cfg Config) *Writer { return &Writer{cfg: cfg, rivals: rivals{slots: map[int]int{}}} }
+func New(cfg Config) *Writer {
+	return &Writer{cfg: cfg, rivals: rivals{slots: map[int]int{}}, novelty: newNovelty()}
+}
 
 // maxLosses is how often a transaction of one member may meet others before it takes locks.
 const maxLosses = 3
