@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
 const (
@@ -26,7 +27,9 @@ var errBehind = errors.New("the source has compacted revisions that were not cop
 func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 	defer cancel()
-	watch := j.watch(ctx, at)
+	watcher := wire.Watcher(j.source)
+	defer func() { _ = watcher.Close() }()
+	watch := watchSince(ctx, watcher, at)
 	look := time.NewTicker(lookEvery)
 	defer look.Stop()
 	var seen int64
@@ -60,16 +63,16 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 			if at >= now && time.Since(since) >= atRest {
 				return at, nil
 			}
-			if err := j.source.RequestProgress(ctx); err != nil {
+			if err := watcher.RequestProgress(ctx); err != nil {
 				return at, fmt.Errorf("asking the source's watch for its progress: %w", err)
 			}
 		}
 	}
 }
 
-// watch shows what has changed at the source since a revision.
-func (j *job) watch(ctx context.Context, since int64) clientv3.WatchChan {
-	return j.source.Watch(ctx, record.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1), clientv3.WithPrevKV(), clientv3.WithProgressNotify())
+// watchSince shows what has changed at the source since a revision.
+func watchSince(ctx context.Context, source clientv3.Watcher, since int64) clientv3.WatchChan {
+	return source.Watch(ctx, record.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1), clientv3.WithPrevKV(), clientv3.WithProgressNotify())
 }
 
 // take applies a response and those that wait behind it, and returns the revision up to which the members have everything.

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
 // cutAt is the source's revision that was cut over at, of a meta cluster that begins at a revision.
@@ -38,7 +40,9 @@ func (j *job) missed(ctx context.Context, since int64) (string, error) {
 	}
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 	defer cancel()
-	watch, ended := j.watch(ctx, since), map[int64]bool{}
+	watcher := wire.Watcher(j.source)
+	defer func() { _ = watcher.Close() }()
+	watch, ended := watchSince(ctx, watcher, since), map[int64]bool{}
 	look := time.NewTicker(lookEvery)
 	defer look.Stop()
 	for since < now {
@@ -62,7 +66,7 @@ func (j *job) missed(ctx context.Context, since int64) (string, error) {
 				since = max(since, resp.Header.Revision)
 			}
 		case <-look.C:
-			if err := j.source.RequestProgress(ctx); err != nil {
+			if err := watcher.RequestProgress(ctx); err != nil {
 				return "", fmt.Errorf("asking the source's watch for its progress: %w", err)
 			}
 		}

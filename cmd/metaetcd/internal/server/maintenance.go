@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/api/v3/version"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -108,7 +109,12 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	for _, c := range s.clusters {
 		for _, endpoint := range c.Client.Endpoints() {
 			begin := time.Now()
-			if _, err := c.Client.Defragment(ctx, endpoint); err != nil {
+			_, err := c.Client.Defragment(ctx, endpoint)
+			if errors.Is(rpctypes.Error(err), rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner)) {
+				s.logger.Warn("etcd does not defragment a learner", zap.Stringer("cluster", c), zap.String("endpoint", endpoint))
+				continue
+			}
+			if err != nil {
 				return nil, named(c, err)
 			}
 			s.logger.Info("defragmented", zap.Stringer("cluster", c), zap.String("endpoint", endpoint), zap.Duration("took", time.Since(begin)))
