@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/manifest"
 	"github.com/metaetcd/metaetcd/internal/record"
@@ -140,7 +141,7 @@ func (x *Cross) Decide(runs []*Run, h record.Holder, first, epoch, closed int64)
 		if cost(req) > parts[i].share.maxOps {
 			return nil, rpctypes.ErrGRPCTooManyOps
 		}
-		txn, err := request.MarshalTxn(req)
+		txn, err := proto.Marshal(req)
 		if err != nil {
 			return nil, err
 		}

@@ -33,9 +33,9 @@ type kv struct {
 	servers       *Servers   // nil: transactions that write are waited for
 }
 
-// callOptions lift the client's bounds of messages, and have these decoded by the codec.
+// callOptions lift the client's bounds of messages.
 func callOptions() []grpc.CallOption {
-	return []grpc.CallOption{grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32), grpc.ForceCodecV2(newCodec())}
+	return []grpc.CallOption{grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32)}
 }
 
 func (k *kv) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {

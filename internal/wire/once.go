@@ -23,7 +23,7 @@ import (
 func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grpc.CallOption) (T, error)) (T, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	g := &gate{codec: newCodec(), cancel: cancel}
+	g := &gate{cancel: cancel}
 	// Without a buffer, gRPC itself sends nothing again once it has handed the request to a connection.
 	resp, err := call(ctx, grpc.ForceCodecV2(g), grpc.Header(&g.header), grpc.OnFinish(g.finished), grpc.MaxRetryRPCBufferSize(0))
 	if err != nil {
@@ -37,7 +37,6 @@ var errRepeated = errors.New("metaetcd: the request was sent already")
 
 // gate is the codec of one call. Requests are encoded once per attempt, at the last moment before they are sent.
 type gate struct {
-	codec
 	cancel context.CancelFunc // ends the attempts that would come
 
 	mu    sync.Mutex
@@ -50,20 +49,24 @@ type gate struct {
 }
 
 // Marshal implements encoding.CodecV2.
-func (g *gate) Marshal(v any) (mem.BufferSlice, error) {
+func (g *gate) Marshal(v any) (_ mem.BufferSlice, err error) {
 	g.mu.Lock()
-	sent := g.sent
-	g.sent = true
-	g.mu.Unlock()
-	if sent {
+	defer g.mu.Unlock()
+	if g.sent {
 		return nil, errRepeated
 	}
-	b, err := g.codec.Marshal(v)
-	g.mu.Lock()
-	g.attempt.request, _ = v.(proto.Message)
-	g.mu.Unlock()
-	return b, err
+	g.sent = true
+	g.attempt.request, err = proto.Marshal(v.(proto.Message))
+	return mem.BufferSlice{mem.SliceBuffer(g.attempt.request)}, err
 }
+
+// Unmarshal implements encoding.CodecV2.
+func (*gate) Unmarshal(data mem.BufferSlice, v any) error {
+	return proto.Unmarshal(data.Materialize(), v.(proto.Message))
+}
+
+// Name is empty, so that the content type stays what it is by default.
+func (*gate) Name() string { return "" }
 
 // finished learns how an attempt ended, before whoever made it does.
 func (g *gate) finished(err error) {

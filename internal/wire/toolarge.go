@@ -9,7 +9,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 )
 
 // httpTooLarge is how gRPC quotes the status with which an HTTP proxy rejects a
@@ -18,8 +17,8 @@ const httpTooLarge = "413 (Request Entity Too Large)"
 
 // attempt is a write that was handed to gRPC.
 type attempt struct {
-	request   proto.Message
-	responded bool // the server began to send a response
+	request   []byte // encoded, before compression
+	responded bool   // the server began to send a response
 }
 
 var numbers = regexp.MustCompile(`\d+`)
@@ -42,12 +41,11 @@ func (a attempt) rejected(err error) bool {
 	if len(found) > 1 {
 		size, _ = strconv.Atoi(found[len(found)-2])
 	}
-	raw, _ := proto.Marshal(a.request)
-	if size == limit+1 && len(raw) > limit { // decompression stops at the limit, so the size is unknown
+	if size == limit+1 && len(a.request) > limit { // decompression stops at the limit, so the size is unknown
 		return true
 	}
 	// Any other size is that of a response, which a proxy could not pass on.
-	return size == len(raw) || size == gzipSize(raw)
+	return size == len(a.request) || size == gzipSize(a.request)
 }
 
 // gzipSize returns the size of a message after gRPC's gzip, the only compressor
