@@ -40,6 +40,10 @@ import (
 type Member struct {
 	Name string
 	KV   pb.KVClient
+
+	// Highest returns the highest stamp that had arrived by a member revision,
+	// also if release 087d858 has lowered the record `clock`. It may be nil.
+	Highest func(ctx context.Context, rev int64) (int64, error)
 }
 
 // Hooks are called as things happen, from the clock's own goroutines: they must be fast and must not call the clock.

@@ -149,6 +149,9 @@ func (c *Clock) base(ctx context.Context, epoch int64) (int64, error) {
 			return errMissing
 		}
 		clock, err := record.ParseClock(kvs[0].Value)
+		if err == nil && m.Highest != nil {
+			clock.Highest, err = m.Highest(ctx, resp.Header.GetRevision())
+		}
 		shown[i] = max(now.f, clock.Highest)
 		return err
 	})

@@ -52,7 +52,7 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 		Restore: func(ctx context.Context, life []*pb.Compare) error { return e.Leases.Restore(ctx, life) },
 	}
 	for _, m := range e.Members {
-		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV})
+		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV, Highest: m.HighestStamp})
 	}
 	cfg.Hooks = e.Metrics.ClockHooks()
 	return cfg

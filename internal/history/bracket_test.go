@@ -50,7 +50,7 @@ func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
 			m.clocks, m.manifests = 0, 0
 			require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: r, member: 1}))
 			require.LessOrEqual(t, m.clocks, most, "at %d", r)
-			require.LessOrEqual(t, m.manifests, 1, "at %d", r)
+			require.LessOrEqual(t, m.manifests, 1+min(most, 1), "the tail, and once the revision behind the base, at %d", r)
 			require.Zero(t, m.watches, "at %d", r)
 		}
 	}
@@ -105,7 +105,7 @@ func TestTheEndOfATailIsRemembered(t *testing.T) {
 	require.Greater(t, first.manifests, 50)
 	require.LessOrEqual(t, second.manifests, 1)
 	first, second = read(manifestBound)
-	require.Zero(t, first.manifests, "a watch is cheaper")
+	require.Equal(t, 1, first.manifests, "only the revision behind the base: a watch is cheaper")
 	require.Equal(t, 1, first.watches)
 	require.Zero(t, second.watches)
 }

@@ -36,4 +36,7 @@
 // Compacting at R compacts each member at its lo(R-1), so that everything with stamps >= R remains, with previous
 // values. A member that is compacted at revision C lost nothing of what comes after R exactly if its clock at C is
 // at or below R; then C is as good a base as lo(R). If it is not, compaction has overtaken the reader.
+//
+// Release 087d858 may have left the record `clock` too low or too high for some
+// revisions. legacy.go corrects both from the manifests.
 package history

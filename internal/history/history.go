@@ -14,13 +14,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/watchhub"
 )
 
-// Config says whose history it is. All fields but MembersOf are required.
+// Config says whose history it is. All fields but MembersOf and ReadCompacted are required.
 type Config struct {
 	Log       *mergedlog.Log              // asked for nothing before its Start
 	Members   []Member                    // by index
 	SlotOf    func(key []byte) int        // slot of a user key
 	Compacted func() int64                // the compacted revision as far as this process knows; 0: none
 	MembersOf func(key, end []byte) []int // members that may hold keys of a range. Default: all
+
+	// ReadCompacted reads the compacted revision linearizably. Without it, a
+	// member that is compacted where `clock` is too high counts as overtaken.
+	ReadCompacted func(ctx context.Context) (int64, error)
 }
 
 const (
@@ -61,7 +65,7 @@ func newHistory(cfg Config, pageBytes int64, indexBound int) *History {
 	h := &History{cfg: cfg, log: cfg.Log, pageBytes: pageBytes, indexBound: indexBound, manifestBound: manifestBound}
 	all := make([]int, len(cfg.Members))
 	for i, m := range cfg.Members {
-		h.pasts = append(h.pasts, &past{Member: m, h: h, id: i, turn: make(chan struct{}, 1)})
+		h.pasts = append(h.pasts, &past{Member: correct(m), h: h, id: i, turn: make(chan struct{}, 1)})
 		all[i] = i
 	}
 	if cfg.MembersOf == nil {

@@ -18,6 +18,8 @@ type KeyState struct {
 	Clock  int64
 	Locked bool // the slot is, or the whole member, by a transaction
 
+	ClockEpoch int64 // the epoch in the record `clock`
+
 	// Occupied: a process has locked the member for all its transactions. Each of their parts raises the clock of a slot where it deletes a key, but a
 	// fence does not stop it.
 	Occupied bool
@@ -155,14 +157,8 @@ func (s *search) steps(ctx context.Context) (int64, bool, error) {
 			return 0, false, nil
 		}
 		// The member is compacted at to, which is as good if nothing above r has come to it by then.
-		clock, err := s.Clock(ctx, s.to)
-		if isCompacted(err) {
-			return 0, false, nil
-		}
-		if err == nil && clock.Highest > s.r {
-			err = s.h.overtaken(s.r)
-		}
-		return s.to, true, err
+		ok, err := s.rebase(ctx, s.to, s.r)
+		return s.to, ok, err
 	}
 	if s.to-s.from > maxSteps {
 		return 0, false, nil

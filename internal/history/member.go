@@ -180,7 +180,7 @@ func (c *client) State(ctx context.Context, rev int64, key []byte, slot int) (s 
 		if err != nil {
 			return s, err
 		}
-		s.Clock = clock.Highest
+		s.Clock, s.ClockEpoch = clock.Highest, clock.Epoch
 	}
 	for _, kv := range found[4] {
 		h, whole, err := record.ParseHolder(kv.Value)

@@ -240,13 +240,13 @@ func (p *past) find(ctx context.Context, later *index, r int64) (lo, clock int64
 		lo, err = p.compactedAbove(ctx, lo, r)
 		at.Highest = r // at most
 	}
-	return lo, at.Highest, err
+	return lo, min(at.Highest, r), err // the record may be too high
 }
 
 // bisect returns the last revision in [from, to] at which no stamp above r had come; from, if there is none. If that is compacted, it
 // returns what compactedAbove does.
 func (p *past) bisect(ctx context.Context, from, to, r int64) (int64, error) {
-	gone := false
+	gone, last := false, to
 	from, to = p.samples.lo(from, to, r)
 	for from < to {
 		mid := to - (to-from)/2
@@ -262,10 +262,18 @@ func (p *past) bisect(ctx context.Context, from, to, r int64) (int64, error) {
 			to = mid - 1
 		}
 	}
-	if gone {
-		return p.compactedAbove(ctx, from, r)
+	for {
+		if gone {
+			var err error
+			if from, err = p.compactedAbove(ctx, from, r); err != nil {
+				return 0, err
+			}
+		}
+		lo, err := p.skipUnnamed(ctx, from, last, r)
+		if gone = isCompacted(err); !gone {
+			return lo, err
+		}
 	}
-	return from, nil
 }
 
 // compactedAbove returns where a member is compacted, which is above rev: it is as good as lo(r) if no stamp above r had come by then. That may be
@@ -295,10 +303,16 @@ func (p *past) rebase(ctx context.Context, rev, r int64) (ok bool, err error) {
 		return false, nil
 	case err != nil:
 		return false, err
-	case clock.Highest > r:
-		return false, p.h.overtaken(r)
+	case clock.Highest <= r:
+		return true, nil
 	}
-	return true, nil
+	switch ok, err = p.raisedEarly(ctx, rev, clock.Highest, r); {
+	case isCompacted(err):
+		return false, nil
+	case err == nil && !ok:
+		err = p.h.overtaken(r)
+	}
+	return ok, err
 }
 
 // firstClock is where the clock of a new cluster stands; no stamp is at or below it. So what came before a member was

@@ -20,6 +20,7 @@ type samples struct {
 type sample struct {
 	rev   int64
 	clock record.ClockRecord
+	named int64 // a stamp that the revision's manifests name; 0: not known
 }
 
 func (s *samples) add(rev int64, clock record.ClockRecord) {
@@ -30,7 +31,7 @@ func (s *samples) add(rev int64, clock record.ClockRecord) {
 		s.all[i].clock.Closed = max(s.all[i].clock.Closed, clock.Closed)
 		return
 	}
-	s.all = slices.Insert(s.all, i, sample{rev, clock})
+	s.all = slices.Insert(s.all, i, sample{rev: rev, clock: clock})
 	if len(s.all) > maxSamples {
 		n := 0
 		for i := 0; i < len(s.all); i += 2 {
@@ -39,6 +40,23 @@ func (s *samples) add(rev int64, clock record.ClockRecord) {
 		}
 		s.all = s.all[:n]
 	}
+}
+
+// noteNamed remembers that a revision names a stamp, if it has a sample.
+func (s *samples) noteNamed(rev, stamp int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i, there := s.at(rev); there {
+		s.all[i].named = max(s.all[i].named, stamp)
+	}
+}
+
+// namesAbove reports whether a revision is known to name a stamp above r.
+func (s *samples) namesAbove(rev, r int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i, there := s.at(rev)
+	return there && s.all[i].named > r
 }
 
 // at returns the place of the first sample at or after a revision, and whether it is at that revision.
