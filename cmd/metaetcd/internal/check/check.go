@@ -52,6 +52,7 @@ type Config struct {
 
 	Timeout  time.Duration // that a cluster may take for each answer
 	Patience time.Duration // between the two looks at what comes and goes
+	History  int64         // how many of each member's latest revisions are audited; 0: none
 	Read     func(keys int)
 }
 
@@ -98,10 +99,14 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	r.Findings = c.lasting(seen)
 	passing := c.passing(seen)
 	pages := make([]pages, len(c.members))
+	audits := make([][]Finding, len(c.members))
 	g, gctx := errgroup.WithContext(ctx)
 	for i, m := range c.members {
 		g.Go(func() (err error) {
-			pages[i], err = m.readKeys(gctx, c.Read)
+			rev := seen.members[i].rev
+			if audits[i], err = m.auditClock(gctx, max(1, rev-c.History+1), rev); err == nil {
+				pages[i], err = m.readKeys(gctx, c.Read)
+			}
 			return wire.Name(m.name, err)
 		})
 	}
@@ -110,7 +115,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	}
 	for i := range pages {
 		r.Keys += pages[i].keys
-		r.Findings = append(r.Findings, pages[i].findings()...)
+		r.Findings = slices.Concat(r.Findings, audits[i], pages[i].findings())
 	}
 	if len(passing) > 0 {
 		if err := lifetime.Pause(ctx, c.Patience); err != nil {
@@ -167,7 +172,7 @@ func (c *checker) look(ctx context.Context) (*sight, error) {
 	g, gctx := errgroup.WithContext(ctx)
 	for i, m := range c.members {
 		g.Go(func() (err error) {
-			s.members[i], err = m.readRecords(gctx)
+			s.members[i], err = m.readRecords(gctx, c.Timeout)
 			return wire.Name(m.name, err)
 		})
 	}

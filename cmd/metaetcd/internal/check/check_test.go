@@ -2,6 +2,7 @@ package check_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/goleak"
 	"golang.org/x/sync/errgroup"
@@ -225,7 +227,7 @@ func TestInUse(t *testing.T) {
 	target := cluster.Config()
 	topology, err := target.Members[0].Client.Get(t.Context(), record.KeyTopology)
 	require.NoError(t, err)
-	cfg := check.Config{Coordinator: target.Coordinator, Members: target.Members, Timeout: time.Minute, Patience: 3 * time.Second}
+	cfg := check.Config{Coordinator: target.Coordinator, Members: target.Members, Timeout: time.Minute, Patience: 3 * time.Second, History: 1000}
 	cfg.Topology, err = record.ParseTopology(topology.Kvs[0].Value)
 	require.NoError(t, err)
 	for range 2 {
@@ -250,6 +252,12 @@ func leaseForAMoment(ctx context.Context, cli *metaetcd.Client, writer int) erro
 	if _, err = cli.Txn(ctx).Then(ops...).Commit(); err != nil {
 		return err
 	}
-	_, err = cli.Revoke(ctx, l.ID)
+	resp, err := cli.Revoke(ctx, l.ID)
+	if err != nil || writer > 0 {
+		return err
+	}
+	if _, err = cli.Compact(ctx, resp.Header.Revision); errors.Is(err, rpctypes.ErrCompacted) {
+		return nil
+	}
 	return err
 }

@@ -20,21 +20,26 @@ func Command() *cobra.Command {
 		Use:   "check",
 		Short: "Read everything, prove the records, and say what is wrong and what to do",
 		Long: `Read every key and every record of all clusters, and prove that they fit together: values, slots, owners, leases, locks and decisions.
+In each member's recent history, verify that its clock record equals the highest revision that has arrived there.
 
 Nothing is written, and the meta cluster may be in use. The exit code is 1 if something is wrong.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
 	patience := cmd.Flags().Duration("patience", 5*time.Second, "how long locks and leases that end may stay as they are before they count as left behind")
+	history := cmd.Flags().Int64("history", 10000, "how many of each member's latest revisions are checked, unless they are compacted")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return run(cmd.Context(), flags, output, *patience, cmd.OutOrStdout(), cmd.ErrOrStderr())
+		return run(cmd.Context(), flags, output, *patience, *history, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
 
-func run(ctx context.Context, flags *connect.Flags, output *cli.Output, patience time.Duration, out, side io.Writer) (err error) {
+func run(ctx context.Context, flags *connect.Flags, output *cli.Output, patience time.Duration, history int64, out, side io.Writer) (err error) {
 	if patience <= 0 {
 		return cli.Usagef("--patience must be more than 0")
+	}
+	if history < 0 {
+		return cli.Usagef("--history must not be negative")
 	}
 	clusters, err := flags.Dial(ctx, zap.NewNop())
 	if err != nil {
@@ -47,7 +52,7 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, patience
 	}
 	progress := cli.NewProgress(side, "keys read", 0)
 	report, err := Run(ctx, Config{
-		Coordinator: clusters.Coordinator, Members: clusters.Members, Topology: topology, Timeout: clusters.Timeout(), Patience: patience,
+		Coordinator: clusters.Coordinator, Members: clusters.Members, Topology: topology, Timeout: clusters.Timeout(), Patience: patience, History: history,
 		Read: func(keys int) { progress.Add(int64(keys)) },
 	})
 	progress.Done()

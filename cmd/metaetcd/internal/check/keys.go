@@ -122,7 +122,7 @@ func (m *member) keys(ctx context.Context, p *pages, kvs []*mvccpb.KeyValue, clo
 			continue
 		case m.ring.MemberOf(kv.Key) != m.index:
 			p.stray.add("%q", kv.Key)
-		case h.Stamp > clock.Highest:
+		case h.Stamp > max(clock.Highest, m.floor):
 			p.high.add("%q", kv.Key)
 		}
 		if h.Lease != 0 {

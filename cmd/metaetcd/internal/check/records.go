@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -24,6 +25,7 @@ type member struct {
 	index int
 	kv    pb.KVClient
 	ring  *ring.Ring
+	floor int64 // a stamp that is known to have arrived
 }
 
 // records are a member's reserved records at one of its revisions, but for the entries of leases.
@@ -31,6 +33,8 @@ type records struct {
 	topology     *record.TopologyRecord
 	epoch, fence int64
 	clock        record.ClockRecord
+	rev          int64                     // of the member
+	highest      int64                     // the highest stamp that has arrived; above clock only where that went back
 	slots        map[int]int64             // the clock of each slot; that of a locked one is infinite
 	locks        map[string]int            // how many slots a transaction has locked; the whole member counts as one
 	occupied     []string                  // the process that occupies the member, if one does
@@ -43,7 +47,7 @@ type records struct {
 }
 
 // readRecords reads all records that are few.
-func (m *member) readRecords(ctx context.Context) (*records, error) {
+func (m *member) readRecords(ctx context.Context, timeout time.Duration) (*records, error) {
 	entries, behind := record.AllAttachedRange()
 	resp, err := m.kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
 		request.Range(&pb.RangeRequest{Key: []byte{record.Reserved}, RangeEnd: entries}),
@@ -69,7 +73,10 @@ func (m *member) readRecords(ctx context.Context) (*records, error) {
 		}
 	}
 	slices.Sort(r.missing)
-	return r, nil
+	r.rev = resp.Header.Revision
+	m.floor, err = m.readHighest(ctx, r.rev, timeout)
+	r.highest = max(r.clock.Highest, m.floor)
+	return r, err
 }
 
 // take notes one record. It fails if the record cannot be read.
@@ -160,9 +167,9 @@ func (c *checker) lasting(s *sight) (found []Finding) {
 		if wrong := c.undecidable(r); len(wrong) > 0 {
 			add(restore, "%s", several("has decisions that its members cannot carry out, of the transactions", wrong))
 		}
-		found = append(found, c.slots(i, r)...)
-		if s.foreign == nil && s.clock.Epoch > 0 && !s.clock.Held && r.epoch == s.clock.Epoch && r.clock.Highest > s.clock.Now {
-			add("wipe the coordinator: any process makes its clock anew", "has seen revision %d, and the coordinator's clock stands at %d", r.clock.Highest, s.clock.Now)
+		found = slices.Concat(found, c.slots(i, r), r.lowClock(c.members[i].name))
+		if s.foreign == nil && s.clock.Epoch > 0 && !s.clock.Held && r.epoch == s.clock.Epoch && r.highest > s.clock.Now {
+			add("wipe the coordinator: any process makes its clock anew", "has seen revision %d, and the coordinator's clock stands at %d", r.highest, s.clock.Now)
 		}
 	}
 	return append(found, c.ofCoordinator(s)...)
@@ -175,7 +182,7 @@ func (c *checker) undecidable(r *records) (ids []string) {
 		unknown := func(p record.DecidedPart) bool {
 			return !slices.ContainsFunc(c.Topology.Members, func(m record.TopologyMember) bool { return m.Number == p.Member })
 		}
-		if d.Stamp > r.clock.Highest || slices.ContainsFunc(d.Parts, unknown) {
+		if d.Stamp > r.highest || slices.ContainsFunc(d.Parts, unknown) {
 			ids = append(ids, id)
 		}
 	}
@@ -193,7 +200,7 @@ func (c *checker) slots(i int, r *records) (found []Finding) {
 		switch {
 		case !there:
 			none = append(none, fmt.Sprint(slot))
-		case at > r.clock.Highest && at != math.MaxInt64:
+		case at > r.highest && at != math.MaxInt64:
 			high = append(high, fmt.Sprint(slot))
 		}
 	}

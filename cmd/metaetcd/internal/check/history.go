@@ -1,0 +1,120 @@
+package check
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/history"
+	"github.com/metaetcd/metaetcd/internal/manifest"
+	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/request"
+)
+
+// legacyClock is the advice for a record `clock` that disagrees with the
+// manifests.
+const legacyClock = "release 087d858 causes this and may then list, watch or compact wrongly; this release reads the member correctly. " +
+	"Replace all processes of that release, and restart clients that cache what they watched. " +
+	"To clear the finding, write a key on this member, then compact at a later revision. " +
+	"If that release never ran here, another client has written to the member"
+
+// revisionsAtOnce is how many member revisions one request reads, with two
+// operations each.
+const revisionsAtOnce = lookupsAtOnce / 2
+
+// readHighest returns the highest stamp that had arrived by a member revision,
+// also where the record `clock` has gone back. It returns 0 if the member was
+// compacted meanwhile or a record is malformed, which other checks report.
+func (m *member) readHighest(ctx context.Context, rev int64, timeout time.Duration) (int64, error) {
+	// The history retries without end, and needs a few dozen requests.
+	ctx, cancel := context.WithTimeout(ctx, 4*timeout)
+	defer cancel()
+	highest, err := history.Highest(ctx, history.Of(m.kv, nil, nil), rev)
+	if errors.As(err, new(*history.MemberCompactedError)) || errors.Is(err, record.ErrMalformed) {
+		return 0, nil
+	}
+	return highest, err
+}
+
+// auditClock runs manifest.ClockAudit on the member revisions in [from, to] that
+// are not compacted, and returns the first fault of each kind. It reads them
+// one by one, because a watch from the past blocks the member's writers.
+func (m *member) auditClock(ctx context.Context, from, to int64) ([]Finding, error) {
+	var audit manifest.ClockAudit
+	var found []Finding
+	unseen := []error{manifest.ErrClockWentBack, manifest.ErrClockBehind, manifest.ErrClockUnnamed}
+	for begun := false; from <= to; {
+		revisions, err := m.readRevisions(ctx, from, min(from+revisionsAtOnce-1, to), !begun)
+		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			audit, begun = manifest.ClockAudit{}, false
+			from, err = m.firstReadable(ctx, from, to)
+		}
+		if err != nil {
+			return nil, err
+		}
+		for _, puts := range revisions {
+			fault := audit.Next(from, puts)
+			if i := slices.IndexFunc(unseen, func(kind error) bool { return errors.Is(fault, kind) }); i >= 0 {
+				found, unseen = append(found, Finding{m.name, fault.Error(), legacyClock}), slices.Delete(unseen, i, i+1)
+			}
+			from, begun = from+1, true
+		}
+	}
+	return found, nil
+}
+
+// readRevisions returns the manifests and the record `clock` that each revision
+// in [from, to] has put. With begin, the first has the record in any case.
+func (m *member) readRevisions(ctx context.Context, from, to int64, begin bool) ([][]*mvccpb.KeyValue, error) {
+	key, end := record.ManifestRange()
+	req := &pb.TxnRequest{}
+	for rev := from; rev <= to; rev++ {
+		clock := &pb.RangeRequest{Key: []byte(record.KeyClock), Revision: rev, MinModRevision: rev}
+		if begin && rev == from {
+			clock.MinModRevision = 0
+		}
+		req.Success = append(req.Success, request.Range(clock), request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, Revision: rev, MinModRevision: rev}))
+	}
+	resp, err := m.kv.Txn(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	var revisions [][]*mvccpb.KeyValue
+	for pair := range slices.Chunk(resp.Responses, 2) {
+		revisions = append(revisions, slices.Concat(pair[0].GetResponseRange().GetKvs(), pair[1].GetResponseRange().GetKvs()))
+	}
+	return revisions, nil
+}
+
+// firstReadable returns the first revision in (compacted, to] that is not
+// compacted, or to+1 if there is none.
+func (m *member) firstReadable(ctx context.Context, compacted, to int64) (int64, error) {
+	readable := to + 1
+	for compacted+1 < readable {
+		mid := compacted + (readable-compacted)/2
+		switch _, err := m.kv.Range(ctx, &pb.RangeRequest{Key: []byte(record.KeyClock), Revision: mid, CountOnly: true}); {
+		case err == nil:
+			readable = mid
+		case errors.Is(err, rpctypes.ErrGRPCCompacted):
+			compacted = mid
+		default:
+			return 0, err
+		}
+	}
+	return readable, nil
+}
+
+// lowClock reports a record `clock` that is too low at present. The revision
+// that lowered it may be older than those which the audit reads.
+func (r *records) lowClock(member string) []Finding {
+	if r.highest <= r.clock.Highest {
+		return nil
+	}
+	return []Finding{{member, fmt.Sprintf("its record `clock` stands at %d, below revision %d that it has seen", r.clock.Highest, r.highest), legacyClock}}
+}
