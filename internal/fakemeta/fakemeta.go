@@ -6,6 +6,7 @@ package fakemeta
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"testing"
@@ -32,6 +33,7 @@ type Cluster struct {
 	Clock       *Gate              // of the requests to the coordinator
 	Gates       []*Gate            // of the requests to the members
 	cfg         engine.Config
+	faults      clockFaults
 
 	Slots int // may be set before the first process is opened
 
@@ -49,9 +51,11 @@ func New(t testing.TB, members int) *Cluster {
 		Timeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute, Logger: zap.NewNop(),
 		LeaseEnds: func() clientv3.Watcher { return silent{} },
 	}
+	t.Cleanup(func() { require.NoError(t, errors.Join(c.TakeClockFaults()...)) })
 	for i := range members {
 		m, g := etcdfake.New(uint64(i+1)), &Gate{}
 		m.SetVersion("3.7.0")
+		c.faults.follow(Name(i), m)
 		c.Members, c.Gates = append(c.Members, m), append(c.Gates, g)
 		c.cfg.Members = append(c.cfg.Members, engine.Member{Name: Name(i), Client: c.dial(m, g)})
 	}
