@@ -363,6 +363,7 @@ linters:
           allow:
             - github.com/metaetcd/metaetcd/internal/backoff$
             - github.com/metaetcd/metaetcd/internal/keyrange$
+            - github.com/metaetcd/metaetcd/internal/manifest$
             - github.com/metaetcd/metaetcd/internal/mergedlog$
             - github.com/metaetcd/metaetcd/internal/record$
             - github.com/metaetcd/metaetcd/internal/request$
@@ -533,6 +534,7 @@ linters:
           allow:
             - github.com/metaetcd/metaetcd/internal/engine$
             - github.com/metaetcd/metaetcd/internal/etcdfake$
+            - github.com/metaetcd/metaetcd/internal/manifest$
             - github.com/metaetcd/metaetcd/internal/metrics$
             - github.com/metaetcd/metaetcd/internal/ring$
         # rooms: end

@@ -54,7 +54,7 @@ var rooms = []room{
 	{name: "topology", imports: []string{"backoff", "clock", "record", "request", "ring", "wire"}},
 	{name: "lease", imports: []string{"backoff", "clock", "lifetime", "record", "request", "share", "tracing", "translate", "wire"}},
 	{name: "commit", imports: []string{"lifetime", "manifest", "mergedlog", "tracing", "translate", "wire"}},
-	{name: "history", imports: []string{"backoff", "keyrange", "mergedlog", "record", "request", "watchhub", "wire"}},
+	{name: "history", imports: []string{"backoff", "keyrange", "manifest", "mergedlog", "record", "request", "watchhub", "wire"}},
 	{name: "metrics", imports: []string{
 		"clock",
 	}},
@@ -76,7 +76,7 @@ var rooms = []room{
 	{name: "engine", imports: []string{
 		"bridge", "clock", "commit", "crosstxn", "feed", "lease", "lifetime", "member", "mergedlog", "metrics", "read", "ring", "statecache", "topology", "tracing", "validate", "wire", "write",
 	}},
-	{name: "fakemeta", imports: []string{"engine", "etcdfake", "metrics", "ring"}}, // for tests
+	{name: "fakemeta", imports: []string{"engine", "etcdfake", "manifest", "metrics", "ring"}}, // for tests
 	{name: "", imports: []string{
 		"bridge", "clock", "commit", "engine", "lifetime", "member", "metrics", "ring", "topology", "tracing", "validate", "wire",
 	}},
