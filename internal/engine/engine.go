@@ -75,7 +75,7 @@ func (e *Engine) leaseConfig() lease.Config {
 		},
 	}
 	if cfg.Watch == nil {
-		cfg.Watch = func() clientv3.Watcher { return clientv3.NewWatcher(cli) }
+		cfg.Watch = func() clientv3.Watcher { return wire.Watcher(cli) }
 	}
 	for _, m := range e.Members {
 		cfg.Members = append(cfg.Members, lease.Member{Name: m.Name, Txn: m.Txn, There: m.There})
