@@ -346,6 +346,7 @@ linters:
             - pkg: github.com/metaetcd/metaetcd
               desc: imports go one way, see internal/arch
           allow:
+            - github.com/metaetcd/metaetcd/internal/backoff$
             - github.com/metaetcd/metaetcd/internal/lifetime$
             - github.com/metaetcd/metaetcd/internal/manifest$
             - github.com/metaetcd/metaetcd/internal/mergedlog$
@@ -484,6 +485,7 @@ linters:
             - pkg: github.com/metaetcd/metaetcd
               desc: imports go one way, see internal/arch
           allow:
+            - github.com/metaetcd/metaetcd/internal/backoff$
             - github.com/metaetcd/metaetcd/internal/commit$
             - github.com/metaetcd/metaetcd/internal/crosstxn$
             - github.com/metaetcd/metaetcd/internal/feed$

@@ -53,7 +53,7 @@ var rooms = []room{
 	{name: "clock", imports: []string{"backoff", "hedge", "lifetime", "record", "request", "tracing", "wire"}},
 	{name: "topology", imports: []string{"backoff", "clock", "record", "request", "ring", "wire"}},
 	{name: "lease", imports: []string{"backoff", "clock", "lifetime", "record", "request", "share", "tracing", "translate", "wire"}},
-	{name: "commit", imports: []string{"lifetime", "manifest", "mergedlog", "tracing", "translate", "wire"}},
+	{name: "commit", imports: []string{"backoff", "lifetime", "manifest", "mergedlog", "tracing", "translate", "wire"}},
 	{name: "history", imports: []string{"backoff", "keyrange", "manifest", "mergedlog", "record", "request", "watchhub", "wire"}},
 	{name: "metrics", imports: []string{
 		"clock",
@@ -71,7 +71,7 @@ var rooms = []room{
 		"backoff", "commit", "feed", "latch", "lifetime", "manifest", "member", "mergedlog", "record", "request", "ring", "statecache", "tracing", "translate", "wire",
 	}},
 	{name: "write", imports: []string{
-		"commit", "crosstxn", "feed", "lease", "lifetime", "member", "read", "record", "request", "ring", "statecache", "translate",
+		"backoff", "commit", "crosstxn", "feed", "lease", "lifetime", "member", "read", "record", "request", "ring", "statecache", "translate",
 	}},
 	{name: "engine", imports: []string{
 		"bridge", "clock", "commit", "crosstxn", "feed", "lease", "lifetime", "member", "mergedlog", "metrics", "read", "ring", "statecache", "topology", "tracing", "validate", "wire", "write",
