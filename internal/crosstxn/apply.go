@@ -122,34 +122,32 @@ func (r *Runner) insist(ctx context.Context, at int, req *pb.TxnRequest, tried .
 // member at now: no more of that can be decided. The streams may have begun behind some of the parts, so that they would wait for
 // these for ever. It returns when the streams have passed all of them, or with the error of a member, ctx or the log.
 func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) error {
-	g, gctx := errgroup.WithContext(ctx)
-	for _, m := range r.cfg.Members {
-		g.Go(func() error {
-			decided, err := member.Persist(gctx, m.ReadDecided)
-			for id, d := range decided {
-				switch {
-				case err != nil:
-				case d.GivenUp && d.Epoch < r.cfg.Clock.Epoch(): // its writer cannot decide it any more
-					_, err = r.insist(gctx, m.Index, removeDecisions([]record.TxnID{id}))
-				case !d.GivenUp && slices.ContainsFunc(d.All(id), func(t record.Decided) bool { return t.Stamp <= now }):
-					err = r.rollForward(gctx, m.Index, id, d)
-				}
+	err := r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
+		decided, err := member.Persist(ctx, m.ReadDecided)
+		for id, d := range decided {
+			switch {
+			case err != nil:
+			case d.GivenUp && d.Epoch < r.cfg.Clock.Epoch(): // its writer cannot decide it any more
+				_, err = r.insist(ctx, m.Index, removeDecisions([]record.TxnID{id}))
+			case !d.GivenUp && slices.ContainsFunc(d.All(id), func(t record.Decided) bool { return t.Stamp <= now }):
+				err = r.rollForward(ctx, m.Index, id, d)
 			}
-			return err
-		})
-	}
-	if err := g.Wait(); err != nil {
+		}
+		return err
+	})
+	if err != nil {
 		return err
 	}
-	g, gctx = errgroup.WithContext(ctx)
-	for _, m := range r.cfg.Members {
-		g.Go(func() error {
-			rev, err := member.Persist(gctx, m.Revision)
-			if err != nil {
-				return wire.Name(m.Name, err)
-			}
-			return m.NotReached(rev, f.Log.WaitReached(gctx, m.Index, rev))
-		})
-	}
-	return g.Wait()
+	return r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
+		rev, err := member.Persist(ctx, m.Revision)
+		if err != nil {
+			return wire.Name(m.Name, err)
+		}
+		return m.NotReached(rev, f.Log.WaitReached(ctx, m.Index, rev))
+	})
+}
+
+// eachMember is lifetime.FanOut over all members.
+func (r *Runner) eachMember(ctx context.Context, f func(ctx context.Context, m *member.Member) error) error {
+	return lifetime.FanOut(ctx, len(r.cfg.Members), func(ctx context.Context, i int) error { return f(ctx, r.cfg.Members[i]) })
 }

@@ -19,7 +19,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/feed"
 	"github.com/metaetcd/metaetcd/internal/member"
@@ -72,21 +71,14 @@ func (rs *resolver) endOccupation(ctx context.Context, h record.Holder) error {
 			return err
 		}
 	}
-	each := func(f func(ctx context.Context, m *member.Member) error) error {
-		g, ctx := errgroup.WithContext(ctx)
-		for _, m := range r.cfg.Members {
-			g.Go(func() error { return f(ctx, m) })
-		}
-		return g.Wait()
-	}
-	err := each(func(ctx context.Context, m *member.Member) error {
+	err := r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
 		return r.finishDecisions(ctx, m, func(record.Decided) bool { return true })
 	})
 	if err != nil {
 		return err
 	}
 	r.cfg.OnAbort()
-	return each(func(ctx context.Context, m *member.Member) error { return swapLock(ctx, m, closed, nil) })
+	return r.eachMember(ctx, func(ctx context.Context, m *member.Member) error { return swapLock(ctx, m, closed, nil) })
 }
 
 // finishDecisions applies and removes each decision record on m that holds a

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/commit"
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/internal/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/record"
@@ -40,15 +41,11 @@ func (rs *resolver) resolve(ctx context.Context, h record.Holder) error {
 		r.cfg.OnRollForward()
 		return r.rollForward(ctx, at, id, *d)
 	}
-	var g errgroup.Group // one that is away ends no others
-	for _, m := range r.cfg.Members {
-		g.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout) // then all are looked at again: a lock may have come late
-			defer cancel()
-			return rs.giveUpOn(ctx, m, h)
-		})
-	}
-	return g.Wait()
+	return lifetime.FanOutAll(len(r.cfg.Members), func(i int) error { // an unavailable member must not cancel the others
+		ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout) // then all are looked at again: a lock may have come late
+		defer cancel()
+		return rs.giveUpOn(ctx, r.cfg.Members[i], h)
+	})
 }
 
 // stillHeld reports whether a transaction has locks where members are now, which the streams may not have shown yet. The first member that shows
