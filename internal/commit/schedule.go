@@ -1,7 +1,6 @@
 package commit
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"time"
@@ -40,12 +39,6 @@ type built struct {
 // sendLoop schedules flights and sends them, until the lane is closed and empty.
 func (l *lane) sendLoop() {
 	defer l.p.wg.Done()
-	sending, over := context.WithCancel(context.Background()) // not the pipeline's: what was scheduled has to fly
-	defer over()
-	pilots := lifetime.NewCrew(sending, func(fn func()) bool {
-		l.p.wg.Go(fn)
-		return true
-	})
 	for {
 		f := l.schedule()
 		if f == nil {
@@ -59,7 +52,7 @@ func (l *lane) sendLoop() {
 				return
 			}
 		}
-		pilots.Go(f.fly)
+		l.p.wg.Go(f.fly)
 		lifetime.Wake(l.wakeStamp)
 	}
 }

@@ -40,7 +40,7 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 func (r *Runner) cross(ctx context.Context, x *crossing) (*pb.TxnResponse, error) {
 	x.callers.Add(ctx)
 	answered := make(chan answer, 1)
-	if !r.crew.Go(func() {
+	if !r.cfg.Life.Spawn(func() {
 		resp, err := x.run(ctx)
 		answered <- answer{resp, err}
 	}) {

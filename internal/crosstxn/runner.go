@@ -25,7 +25,6 @@ import (
 // Runner runs the transactions across members of one process, and finishes those of others. Safe for concurrent use.
 type Runner struct {
 	cfg     Config
-	crew    *lifetime.Crew // runs transactions beside their callers
 	latches *latch.Set
 	ferries sync.Map // *ferry by batchKey
 	cleaner *decisionCleaner
@@ -84,7 +83,7 @@ type Reads interface {
 
 // New makes a Runner. It starts nothing by itself.
 func New(cfg Config) *Runner {
-	r := &Runner{cfg: cfg, crew: cfg.Life.Crew(), latches: latch.New(len(cfg.Members))}
+	r := &Runner{cfg: cfg, latches: latch.New(len(cfg.Members))}
 	r.cleaner = newDecisionCleaner(r)
 	return r
 }

@@ -34,8 +34,7 @@ type Config[Q, A any] struct {
 // Every call is answered, by the request that it waited for or by the end of the life; what waits is sent in the order of the calls;
 // at most Lone requests are out. One call that fails fails no other.
 type Calls[Q, A any] struct {
-	cfg  Config[Q, A]
-	crew *lifetime.Crew
+	cfg Config[Q, A]
 
 	mu       sync.Mutex
 	room     int           // calls of the next request; see Config.Size
@@ -68,7 +67,7 @@ type call[Q, A any] struct {
 
 // New returns calls of which none is under way.
 func New[Q, A any](cfg Config[Q, A]) *Calls[Q, A] {
-	return &Calls[Q, A]{cfg: cfg, crew: cfg.Life.Crew(), room: cfg.Most, most: cfg.Lone}
+	return &Calls[Q, A]{cfg: cfg, room: cfg.Most, most: cfg.Lone}
 }
 
 // Do makes a call. When ctx ends first, what was sent may still be done; what waits is not sent any more.
@@ -156,7 +155,7 @@ func (c *Calls[Q, A]) goOn() {
 	batch := append([]*call[Q, A](nil), c.queue[:n]...)
 	c.queue = slices.Delete(c.queue, 0, n) // which keeps nothing of them: answers may be large
 	c.mu.Unlock()
-	if !c.crew.Go(func() {
+	if !c.cfg.Life.Spawn(func() {
 		defer c.next(era)
 		c.send(batch)
 	}) {
