@@ -16,6 +16,11 @@ const (
 )
 
 // weights compare what the stream brings with what it would bring otherwise.
+//
+// A fixed rule cannot tell whether one watched prefix holds nearly all writes.
+// If it does, one watcher of everything halves the responses per revision,
+// which is worth about a tenth of the throughput in the row "puts of 3
+// processes watching 1 prefix" of tests/bench.
 type weights struct {
 	broad   bool // everything is cheaper
 	skipped int
