@@ -21,7 +21,9 @@ const (
 	reapsAtOnce = 32
 	// reapAfter is how long a process waits at least, and at most twice as long, before it reaps a lease whose sentinel has
 	// gone: the one that revoked it, or whoever is first, then has marked it.
-	reapAfter = 20 * time.Millisecond
+	// Marking takes three round trips. If it takes longer than this under load,
+	// all processes reap the same lease and their deletes conflict.
+	reapAfter = 100 * time.Millisecond
 	// standBack is how long a process leaves a lease alone that another one is reaping.
 	standBack = time.Second
 	// lookAgain is how often all records are held against the sentinels, for what nobody has noticed.
