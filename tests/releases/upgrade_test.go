@@ -148,35 +148,50 @@ func (b binaries) testUpgradeBesideRunningProcess(t *testing.T) {
 	require.NoError(t, err)
 	w.model.compacted = w.model.revision()
 
-	freezing, proceed := make(chan struct{}), make(chan struct{})
-	hold := sync.OnceFunc(func() {
-		close(freezing)
+	// The first put of the topology freezes a member. The first put of nothing
+	// but the progress record follows when the spool is sealed.
+	reached, proceed := make(chan struct{}), make(chan struct{})
+	hold := func() {
 		select {
-		case <-proceed:
+		case reached <- struct{}{}:
+			select {
+			case <-proceed:
+			case <-s.ctx.Done():
+			}
 		case <-s.ctx.Done():
 		}
-	})
+	}
+	holds := map[string]func(){"\x00topology": sync.OnceFunc(hold), "\x00upgrade": sync.OnceFunc(hold)}
 	s.setInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-		if txn, ok := req.(*pb.TxnRequest); ok && isWrite(txn) && string(txn.Success[0].GetRequestPut().GetKey()) == "\x00topology" {
-			hold()
+		if txn, ok := req.(*pb.TxnRequest); ok && isWrite(txn) {
+			if hold := holds[string(txn.Success[0].GetRequestPut().GetKey())]; hold != nil {
+				hold()
+			}
 		}
 		return handler(ctx, req)
 	})
-	cmd = s.command(b.today, "upgrade", "--spool", spool)
+	cmd = s.command(b.today, "upgrade", "--spool", spool, "--dial-timeout=1m")
 	cmd.Stderr = &out
 	require.NoError(t, cmd.Start())
 	go func() { ended <- cmd.Wait() }()
-	select {
-	case <-freezing:
-	case err := <-ended:
-		t.Fatalf("the upgrade ended early: %v\n%s", err, &out)
+	whileHeld := func(f func()) {
+		select {
+		case <-reached:
+		case err := <-ended:
+			t.Fatalf("the upgrade ended early: %v\n%s", err, &out)
+		}
+		f()
+		select {
+		case proceed <- struct{}{}:
+		case <-s.ctx.Done():
+		}
 	}
-	w.round("just before the freeze")
-	close(proceed)
+	whileHeld(func() { w.round("just before the freeze") })
+	whileHeld(func() {
+		_, err := w.process.Put(s.ctx, hotKey, "too late for the spool")
+		require.ErrorContains(t, err, "client stopped")
+	})
 	require.NoError(t, <-ended, "%s", &out)
-
-	_, err = w.process.Put(s.ctx, hotKey, "too late")
-	require.ErrorContains(t, err, "client stopped")
 	s.verifyAndContinue(b, w.model)
 }
 

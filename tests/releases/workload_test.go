@@ -133,10 +133,11 @@ func (w *writer) round(value string) {
 	w.do(clientv3.OpPut(hotKey, value))
 }
 
-// The values of the transactions that crash interrupts.
+// The values of the transactions that crash interrupts. Neither is a suffix of
+// the other.
 const (
-	decided   = "decided transaction"
-	undecided = "undecided transaction"
+	decided   = "transaction with a decision"
+	undecided = "transaction without one"
 )
 
 // crash kills the process while a transaction across members is decided and has
