@@ -1,7 +1,6 @@
 package feed
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -157,9 +156,7 @@ func (f *Feed) followMember(ctx context.Context, m *member.Member) error {
 	if err != nil {
 		return err
 	}
-	if m == f.cfg.CompactedOn {
-		f.cfg.Feeds.Compacted.Raise(r.Compacted)
-	}
+	f.cfg.Feeds.Compacted.Raise(r.Compacted)
 	if err := f.cfg.Leases.Load(ctx, m.Index); err != nil {
 		return err
 	}
@@ -217,16 +214,14 @@ func (f *Feed) startWithout(ctx context.Context, opened <-chan opening, missing 
 	return nil
 }
 
-// beginThere begins with the members that are followed, and returns those that have no space for that. One must have.
+// beginThere begins with the members that are followed, and returns those that have no space for that.
 func (f *Feed) beginThere(ctx context.Context) (full []*member.Member, err error) {
 	errs := make([]error, len(f.cfg.Members))
 	g, gctx := errgroup.WithContext(ctx)
-	there := 0
 	for i, m := range f.cfg.Members {
 		if !f.there[i].Load() {
 			continue
 		}
-		there++
 		g.Go(func() error {
 			if errs[i] = f.begin(gctx, m); wire.Full(errs[i]) {
 				return nil
@@ -241,9 +236,6 @@ func (f *Feed) beginThere(ctx context.Context) (full []*member.Member, err error
 		if errs[i] != nil {
 			full = append(full, m)
 		}
-	}
-	if len(full) == there {
-		return nil, cmp.Or(errs...)
 	}
 	return full, nil
 }
