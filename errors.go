@@ -10,6 +10,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/commit"
+	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/internal/topology"
 	"github.com/metaetcd/metaetcd/internal/validate"
@@ -34,6 +35,14 @@ var ErrUnknownOutcome error = commit.ErrUnknown
 //
 // Returned by the methods of KV.
 var ErrReservedKey error = validate.ErrReservedKey
+
+// ErrOutdatedServer warns that an etcd server is older than 3.5.22, 3.6.2 or
+// 3.7.0, whichever is of its line. The client works with it, but such servers
+// have bugs that can lose watch events. The error names cluster and endpoint.
+//
+// Returned by Health, and only if nothing else is amiss: a health check that
+// should pass with outdated servers can ignore an error that matches it.
+var ErrOutdatedServer error = engine.ErrOutdatedServer
 
 // TopologyError refuses a configuration that is invalid, or that does not fit what the meta cluster was created with. Nothing was
 // written, unless another process was creating a meta cluster from the same etcds at the same time.

@@ -227,6 +227,7 @@ func (c *Client) Register(s grpc.ServiceRegistrar) {
 //   - a member has lost its data, or has gone back to older ones, since New was called. That stays so until the client is closed.
 //   - a member holds a key that somebody else wrote: a [*ForeignKeyError]. Each call looks at 1,000 keys of each member, and the next
 //     one goes on behind them.
+//   - if nothing else is amiss, a server runs an outdated etcd: the warning [ErrOutdatedServer].
 //
 // It is meant to be called every few seconds at most.
 func (c *Client) Health(ctx context.Context) error { return public(c.engine.Health(ctx)) }

@@ -60,8 +60,7 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 
 func (e *Engine) leaseConfig() lease.Config {
 	cli := e.cfg.Coordinator
-	servers := wire.NewServers(e.Life, cli)
-	e.servers = append(e.servers, servers)
+	servers := e.servers[coordinatorName]
 	cfg := lease.Config{
 		Clock: e.Clock, KV: e.Tracer.KV(servers.KV(), tracing.Coordinator), Lease: e.Tracer.Lease(servers.Lease(), tracing.Coordinator),
 		Watch: e.cfg.LeaseEnds,

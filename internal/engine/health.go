@@ -1,9 +1,12 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 
@@ -18,7 +21,7 @@ import (
 )
 
 // Health asks the coordinator for the clock and every member for its records, and all for alarms and the members for foreign keys. It
-// returns everything that is amiss, joined; each error names its cluster.
+// returns everything that is amiss, joined; each error names its cluster. If nothing else is amiss, it warns of outdated servers.
 func (e *Engine) Health(ctx context.Context) error {
 	if _, err := e.Feeds.Wait(ctx); err != nil {
 		return err
@@ -30,12 +33,20 @@ func (e *Engine) Health(ctx context.Context) error {
 	for i, m := range e.Members {
 		wg.Go(func() { errs[i] = e.memberHealth(within, m) })
 	}
+	for _, servers := range e.servers {
+		wg.Go(func() { _, _ = servers.Version(within) }) // the other checks report an outage
+	}
 	errs[len(e.Members)] = e.coordinatorHealth(within)
 	wg.Wait()
 	if e.Life.Over() {
 		return e.Life.Cause()
 	}
-	return errors.Join(errs...)
+	var warnings []error
+	for _, name := range slices.Sorted(maps.Keys(e.servers)) {
+		outdated, _ := e.outdatedServers(name)
+		warnings = append(warnings, outdated...)
+	}
+	return cmp.Or(errors.Join(errs...), errors.Join(warnings...))
 }
 
 func (e *Engine) coordinatorHealth(ctx context.Context) error {

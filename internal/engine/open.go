@@ -40,7 +40,7 @@ type Engine struct {
 	unchecked map[int]chan struct{} // by member that was missing; closed when it has been checked
 	ring      *ring.Ring
 	clients   map[string]*clientv3.Client // by the member's name
-	servers   []*wire.Servers             // of the members, and of the coordinator for the leases: adds on the clock are sent again instead
+	servers   map[string]*wire.Servers    // by the member's name, and under coordinatorName
 	doubts    *mergedlog.Doubts
 	commit    *commit.Pipeline
 	cache     *statecache.Cache
@@ -61,8 +61,12 @@ type Engine struct {
 	timeout   time.Duration
 	logger    *zap.Logger
 
-	closing sync.Once
+	closing        sync.Once
+	outdatedLogged sync.Map // of outdatedServer
 }
+
+// coordinatorName stands for the coordinator where clusters go by member names.
+const coordinatorName = ""
 
 // Config is the configuration of a process, checked, with its defaults filled in. The clients are borrowed.
 type Config struct {
@@ -113,8 +117,9 @@ func Open(ctx context.Context, cfg Config) (_ *Engine, err error) {
 	if err := e.openTopology(ctx); err != nil {
 		return nil, err
 	}
-	e.wire()         //nolint:contextcheck // what is wired is the process's
-	e.checkMissing() //nolint:contextcheck // it goes on when the process is open
+	e.wire()          //nolint:contextcheck // what is wired is the process's
+	e.checkVersions() //nolint:contextcheck // it goes on when the process is open
+	e.checkMissing()  //nolint:contextcheck // it goes on when the process is open
 	ctx, done := lifetime.Until(ctx, e.Life.Context())
 	defer func() { err = done(err) }()
 	if err := e.Clock.Open(ctx); err != nil {
@@ -136,7 +141,8 @@ func (e *Engine) wire() {
 		ClusterID: e.id.ClusterID, MemberID: rand.Uint64() | 1, Epoch: func() int64 { return e.Clock.Epoch() },
 	})
 	e.cache = statecache.New(e.cfg.CacheEntries)
-	e.Clock = clock.New(e.clockConfig(e.Tracer.KV(wire.KV(e.cfg.Coordinator), tracing.Coordinator)))
+	// An add that is late is sent again, so the clock needs no writes that are given up.
+	e.Clock = clock.New(e.clockConfig(e.Tracer.KV(e.servers[coordinatorName].PlainKV(), tracing.Coordinator)))
 	e.Leases = lease.New(e.leaseConfig())
 	e.commit = commit.New(e.commitConfig())
 	// Nobody waits for outcomes for ever when the process is over.
@@ -193,18 +199,20 @@ func (e *Engine) Over(ctx context.Context, err error) error {
 func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
 	var ms []topology.Member
 	for _, m := range e.cfg.Members {
-		ms = append(ms, topology.Member{Name: m.Name, KV: wire.KV(m.Client), Version: wire.Version(m.Client)})
+		ms = append(ms, topology.Member{Name: m.Name, KV: e.servers[m.Name].PlainKV(), Version: e.servers[m.Name].Version})
 	}
-	return topology.Open(ctx, wire.KV(e.cfg.Coordinator), ms, topology.Spec{
-		Slots: e.cfg.Slots, Policy: e.cfg.Policy, MaxTxnOps: e.maxTxnOps, CoordinatorVersion: wire.Version(e.cfg.Coordinator), Without: true,
+	coordinator := e.servers[coordinatorName]
+	return topology.Open(ctx, coordinator.PlainKV(), ms, topology.Spec{
+		Slots: e.cfg.Slots, Policy: e.cfg.Policy, MaxTxnOps: e.maxTxnOps, CoordinatorVersion: coordinator.Version, Without: true,
 	})
 }
 
 func (e *Engine) openTopology(ctx context.Context) error {
-	e.clients = map[string]*clientv3.Client{}
+	e.clients, e.servers = map[string]*clientv3.Client{}, map[string]*wire.Servers{}
 	for _, m := range e.cfg.Members {
-		e.clients[m.Name] = m.Client
+		e.clients[m.Name], e.servers[m.Name] = m.Client, wire.NewServers(e.Life, m.Client)
 	}
+	e.servers[coordinatorName] = wire.NewServers(e.Life, e.cfg.Coordinator)
 	var err error
 	if e.id, err = e.topology(ctx); err != nil {
 		return err
@@ -219,8 +227,7 @@ func (e *Engine) openTopology(ctx context.Context) error {
 	}
 	e.doubts = mergedlog.NewDoubts(len(e.ring.Names()), e.ring.Slot)
 	for i, name := range e.ring.Names() {
-		servers := wire.NewServers(e.Life, e.clients[name])
-		e.servers = append(e.servers, servers)
+		servers := e.servers[name]
 		e.Members = append(e.Members, member.New(member.Config{
 			Index: i, Name: name, KV: e.onceChecked(i, e.Tracer.KV(servers.KV(), name)), Watches: servers.Watches, Version: servers.Version, Life: e.Life, Timeout: e.timeout, AwayTimeout: e.cfg.AwayTimeout, MaxTxnOps: e.maxTxnOps, Logger: e.logger,
 			Stopped: e.stopped, Reached: e.doubts.Reached, Seen: e.Metrics.MemberRequest,

@@ -19,10 +19,10 @@ import (
 // KV is the KV service of the cluster that cli is connected to: requests and errors as they are on the wire. Reads are
 // retried as clientv3 does, and one that is late is sent again, beside itself, if the cluster has several servers: clientv3 picks another
 // one. What does not fit into one answer is read in pieces. Transactions that write are sent once. Batches are bounded by the server's limit, not by the client's default of 2 MiB.
-func KV(cli *clientv3.Client) pb.KVClient { return newKV(cli) }
+func KV(cli *clientv3.Client) pb.KVClient { return newKV(cli, &knownVersions{}, Version(cli)) }
 
-func newKV(cli *clientv3.Client) *kv {
-	return &kv{KVClient: clientv3.RetryKVClient(cli), cli: cli, opts: slices.Clip(append(callOptions(), awake(cli)))}
+func newKV(cli *clientv3.Client, known *knownVersions, ask func(context.Context) (string, error)) *kv {
+	return &kv{KVClient: oldServerGuard{clientv3.RetryKVClient(cli), known, ask}, cli: cli, opts: slices.Clip(append(callOptions(), awake(cli)))}
 }
 
 type kv struct {

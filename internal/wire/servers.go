@@ -49,6 +49,8 @@ type Servers struct {
 	kv   *kv
 	pace hedge.Pace // of what writes
 
+	versions knownVersions
+
 	given atomic.Int32 // writes given up in a row: where that was wrong, it takes longer
 
 	mu      sync.Mutex
@@ -61,7 +63,8 @@ type Servers struct {
 
 // NewServers returns the servers of the cluster that cli is connected to. What it starts ends with life; Close frees it.
 func NewServers(life *lifetime.Life, cli *clientv3.Client) *Servers {
-	s := &Servers{cli: cli, life: life, kv: newKV(cli), watches: map[chan<- struct{}]struct{}{}}
+	s := &Servers{cli: cli, life: life, watches: map[chan<- struct{}]struct{}{}}
+	s.kv = newKV(cli, &s.versions, s.Version)
 	s.kv.servers = s
 	return s
 }
@@ -79,6 +82,9 @@ func (s *Servers) Close() {
 // KV is KV, but a transaction that writes fails with Unavailable when its server hangs. It may have been carried out, and it still
 // may be.
 func (s *Servers) KV() pb.KVClient { return s.kv }
+
+// PlainKV is the function KV, with the server versions that s knows.
+func (s *Servers) PlainKV() pb.KVClient { return newKV(s.cli, &s.versions, s.Version) }
 
 func (s *Servers) several() bool { return len(s.cli.Endpoints()) > 1 }
 

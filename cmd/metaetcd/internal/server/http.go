@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"net/http"
@@ -132,7 +133,9 @@ func (h *clusterHealth) check(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), surveyTimeout) // others get the answer, too
 	defer cancel()
-	h.last = h.meta.Health(ctx)
+	if h.last = h.meta.Health(ctx); errors.Is(h.last, metaetcd.ErrOutdatedServer) {
+		h.last = nil // a warning, which the log has: the server still works
+	}
 	h.at = time.Now()
 	return h.last
 }

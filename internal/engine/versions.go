@@ -1,0 +1,64 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/wire"
+)
+
+// ErrOutdatedServer is Health's warning about a server that is older than
+// wire.LeastVersions.
+var ErrOutdatedServer = errors.New("etcd is older than " + wire.LeastVersions + " and may lose watch events")
+
+// versionCheckInterval is how often a cluster is asked again while one of its
+// servers has not reported its version.
+const versionCheckInterval = time.Second
+
+// outdatedServer identifies one warning, so that it is logged once.
+type outdatedServer struct{ member, endpoint, version string }
+
+// checkVersions logs the outdated servers of all clusters. It keeps asking
+// those that have not responded yet: they must be known soon after they start,
+// because some versions crash on what newer ones accept.
+func (e *Engine) checkVersions() {
+	for name, servers := range e.servers {
+		if _, complete := e.outdatedServers(name); complete {
+			continue
+		}
+		e.Life.Spawn(func() {
+			ctx := e.Life.Context()
+			for complete := false; !complete && lifetime.Pause(ctx, versionCheckInterval) == nil; {
+				asking, cancel := context.WithTimeout(ctx, e.timeout)
+				_, _ = servers.Version(asking) // an outage is reported elsewhere
+				cancel()
+				_, complete = e.outdatedServers(name)
+			}
+		})
+	}
+}
+
+// outdatedServers returns a warning for each outdated server of a cluster, and
+// logs the new ones. complete is true if every server has reported its version.
+func (e *Engine) outdatedServers(member string) (warnings []error, complete bool) {
+	versions, complete := e.servers[member].Versions()
+	for _, endpoint := range slices.Sorted(maps.Keys(versions)) {
+		version := versions[endpoint]
+		if !wire.Outdated(version) {
+			continue
+		}
+		err := wire.Name(member, fmt.Errorf("%s runs %s: %w", endpoint, version, ErrOutdatedServer))
+		warnings = append(warnings, err)
+		if _, logged := e.outdatedLogged.LoadOrStore(outdatedServer{member, endpoint, version}, true); !logged {
+			e.logger.Warn("an etcd server is outdated; upgrade it", zap.Error(err))
+		}
+	}
+	return warnings, complete
+}

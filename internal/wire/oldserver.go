@@ -1,0 +1,62 @@
+package wire
+
+import (
+	"context"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+)
+
+// panicsOnCancel reports whether a server of this version can crash when a
+// read-only transaction is canceled, times out or loses its connection. etcd
+// fixed one such panic in 3.5.5 and a second one in 3.5.7. Servers that hide
+// their version are not affected: Status needed no permission back then.
+func panicsOnCancel(version string) bool { return olderThan(version, 3, 5, 7) }
+
+// oldServerGuard sends no read-only transaction to a cluster in which a server
+// might panic on it. It adds a delete that matches no key. etcd then applies
+// the transaction through raft, where the caller cannot cancel it. That costs a
+// proposal for each read, and uses no revision.
+type oldServerGuard struct {
+	pb.KVClient
+	known *knownVersions
+	ask   func(context.Context) (string, error) // used until a version is known
+}
+
+// neverWritten is a reserved key that no record has.
+const neverWritten = "\x00\x00"
+
+// Txn implements pb.KVClient.
+func (g oldServerGuard) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+	if writes(in) {
+		return g.KVClient.Txn(ctx, in, opts...)
+	}
+	version := g.known.least.Load()
+	if version == nil {
+		least, err := g.ask(ctx)
+		if err == nil {
+			g.known.least.CompareAndSwap(nil, &least)
+			version = &least
+		} else if ctx.Err() != nil {
+			return nil, err
+		}
+	}
+	if version != nil && !panicsOnCancel(*version) {
+		return g.KVClient.Txn(ctx, in, opts...)
+	}
+	// The shorter branch gets the delete, so that --max-txn-ops is not exceeded.
+	proposal := &pb.TxnRequest{Compare: in.Compare, Success: in.Success, Failure: in.Failure}
+	branch := &proposal.Failure
+	if len(in.Success) < len(in.Failure) {
+		branch = &proposal.Success
+	}
+	*branch = append(slices.Clip(*branch), &pb.RequestOp{
+		Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte(neverWritten)}},
+	})
+	resp, err := g.KVClient.Txn(ctx, proposal, opts...)
+	if err == nil && resp.Succeeded == (branch == &proposal.Success) {
+		resp.Responses = resp.Responses[:len(*branch)-1]
+	}
+	return resp, err
+}
