@@ -72,9 +72,9 @@ func (m *Member) LastRevisionUpTo(ctx context.Context, stamp, newest int64) (int
 	past, from, to := m.Past(), int64(0), newest
 	for from < to {
 		mid := to - (to-from)/2
-		clock, err := past.Clock(ctx, mid)
+		highest, err := history.Highest(ctx, past, mid)
 		switch {
-		case errors.As(err, new(*history.MemberCompactedError)), err == nil && clock.Highest <= stamp:
+		case errors.As(err, new(*history.MemberCompactedError)), err == nil && highest <= stamp:
 			from = mid
 		case err != nil:
 			return 0, wire.Name(m.Name, err)
