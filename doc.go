@@ -64,7 +64,7 @@
 // [Client.Install]. Take a real client for that, with endpoints, rather than one of clientv3.NewCtxClient: some of this code
 // asks the client's endpoints which features they have. Other languages are served by a gRPC server with [Client.Register].
 //
-// What a Client does is seen through Logger, Metrics and Tracing of its [Config]; docs/operations.md says what to watch.
+// What a Client does is seen through Logger, Metrics and Tracing of its [Config]; docs/operations/monitor.md says what to watch.
 //
 // # Errors
 //
@@ -86,7 +86,7 @@
 //
 //  1. Give every etcd cluster an initial cluster token of its own. Clusters are told apart by the id that etcd makes of it.
 //  2. Keep the members for metaetcd alone. A write that anybody else makes on a member stops every client, because nobody
-//     could say what its revision is. etcd's auth can keep others out; docs/operations.md shows how.
+//     could say what its revision is. etcd's auth can keep others out; docs/operations/secure.md shows how.
 //  3. Give the borrowed clients DialKeepAliveTime and DialKeepAliveTimeout, so that a cluster which is cut off in silence is
 //     noticed. TLS and credentials are theirs as well.
 //  4. Give requests a deadline. What needs a cluster that does not answer waits until its context ends, or the Client is closed.

@@ -1,9 +1,11 @@
 #!/bin/sh
-# Makes the certificates of a meta cluster below a folder: certificates.sh [FOLDER [NAME…]]
+# Creates the certificates of a meta cluster: certificates.sh [FOLDER [NAME…]]
 #
-# FOLDER is pki by default, and the NAMEs are those of the etcd clusters: coordinator, ash, birch and cedar. There are two authorities. One is for the
-# etcd clusters: nobody but metaetcd gets a certificate that they let in. The other one is for metaetcd and its users. What exists is kept, so that
-# another name can be added later. Keep the folder authorities offline.
+# FOLDER defaults to pki. The NAMEs are those of the etcd clusters, by default
+# coordinator, ash, birch and cedar. One CA signs for the etcd clusters, whose
+# only client is metaetcd. A second signs for metaetcd's server and its users.
+# Existing files are kept, so you can add a name later. Keep FOLDER/authorities
+# offline.
 set -eu
 umask 077
 folder=${1:-pki}
@@ -33,6 +35,6 @@ authority users
 for name; do
 	certificate "$name" clusters "$name" serverAuth
 done
-certificate metaetcd/clusters clusters metaetcd clientAuth # what metaetcd shows to the etcd clusters
-certificate metaetcd/users users metaetcd serverAuth       # what it shows to its users
-certificate user users user clientAuth                     # what a user shows to it
+certificate metaetcd/clusters clusters metaetcd clientAuth # metaetcd as a client of etcd
+certificate metaetcd/users users metaetcd serverAuth       # metaetcd as a server
+certificate user users user clientAuth                     # a client of metaetcd

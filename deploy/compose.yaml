@@ -4,8 +4,9 @@
 #   docker compose up --detach
 #   etcdctl --endpoints https://localhost:2379 --cacert pki/user/ca.crt --cert pki/user/tls.crt --key pki/user/tls.key put /greeting hello
 #
-# Nobody but metaetcd gets into the etcd clusters: they have a network of their own, and demand certificates that nobody else has. metaetcd lets in who has a
-# certificate of its users.
+# Only metaetcd can reach the etcd clusters: they are on an internal network and
+# require its client certificate. metaetcd accepts clients whose certificate is
+# signed by the users' CA.
 name: metaetcd
 
 x-etcd: &etcd
@@ -19,7 +20,7 @@ x-environment: &environment
   ETCD_DATA_DIR: /data
   ETCD_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
   ETCD_LISTEN_METRICS_URLS: http://0.0.0.0:2381
-  ETCD_LISTEN_PEER_URLS: http://127.0.0.1:2380 # each cluster is a single server: nobody needs this port
+  ETCD_LISTEN_PEER_URLS: http://127.0.0.1:2380 # unused: each cluster is a single server
   ETCD_INITIAL_ADVERTISE_PEER_URLS: http://127.0.0.1:2380
   ETCD_CLIENT_CERT_AUTH: "true"
   ETCD_TRUSTED_CA_FILE: /pki/ca.crt
@@ -69,7 +70,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: https://cedar:2379
     volumes: ["cedar:/data", "./pki/cedar:/pki:ro"]
 
-  metaetcd: # it holds no state: there may be any number of them
+  metaetcd: # stateless, so you can run several
     build:
       context: ..
       dockerfile_inline: |

@@ -1,6 +1,7 @@
-# Alerts on meta clusters. Those of the group metaetcd need the metrics of the processes that use the library, `metaetcd serve` included; those of
-# the group metaetcd-servers need the metrics of the etcd servers, members and coordinator. Give each meta cluster a scrape job of its own for
-# either kind: the rules compare the processes of one job.
+# Alerts for meta clusters. The group metaetcd needs the metrics of the
+# processes, including `metaetcd serve`. The group metaetcd-servers needs those
+# of the etcd servers. Give each meta cluster its own scrape job of each kind,
+# because the rules compare the processes of one job.
 groups:
   - name: metaetcd
     rules:
@@ -11,30 +12,33 @@ groups:
         annotations:
           summary: The metaetcd client of {{ $labels.instance }} has stopped
           description: >-
-            Every request of this process fails. Its log says why, at "client stops". If a member holds a foreign write, stop all processes, delete the
-            key and start them again; otherwise find out what changed a member or the coordinator, and restart the process.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#after-a-foreign-write
+            Every request of this process fails; its log has the cause. If a member has a foreign
+            write, stop all processes, delete the key and start them again. Otherwise find out what
+            changed a member or the coordinator, and restart the process.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#remove-a-foreign-write
       - alert: MetaetcdCanaryRefused
         expr: metaetcd_canary_refusals_total > 0
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} was wrong about a key that only it writes"
+          summary: "The canary rejected a write of {{ $labels.instance }}"
           description: >-
-            Its guards have kept that from doing harm; a process without Config.Canary has none there. Its log names the key. Unless somebody writes to the
-            member directly, this is a bug: set Config.Canary in all processes, and report it.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#log-messages
+            A key differed from what its single writer expected; the log names it. The canary's
+            guards prevented harm, but processes without Config.Canary lack them. Unless another
+            client wrote to the member, this is a bug: set Config.Canary in all processes, and
+            report it.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#logs
       - alert: MetaetcdMemberAway
         expr: max by (job, member) (metaetcd_member_up) == 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: Member {{ $labels.member }} of {{ $labels.job }} is away
+          summary: Member {{ $labels.member }} of {{ $labels.job }} is unavailable
           description: >-
-            No process can follow the member. Its keys are neither read nor written, and lists and watches over all members wait. Bring it back: look whether
-            its servers run and have a leader. Nothing else needs to be done.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#failures
+            No process can reach the member. Requests for its keys wait, as do lists and watches
+            that span it. Check that its servers run and have a leader.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
       - alert: MetaetcdMemberUnreachable
         expr: metaetcd_member_up == 0 and on (job, member) max by (job, member) (metaetcd_member_up) == 1
         for: 1m
@@ -43,71 +47,76 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach member {{ $labels.member }}"
           description: >-
-            Other processes can. Look at the network between the two, and at the certificates and the password of this process.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#failures
+            Other processes can. Check the network between the two, and the certificates and
+            password of this process.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
       - alert: MetaetcdCoordinatorAway
         expr: min by (job) (metaetcd_coordinator_up) == 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: The coordinator of {{ $labels.job }} does not answer
+          summary: The coordinator of {{ $labels.job }} is unavailable
           description: >-
-            Nothing is written, and linearizable reads wait. Bring the coordinator back, or start it empty with the same token and peer URLs. Never
-            restore it from a snapshot.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#failures
+            Writes and linearizable reads wait, except in a process that holds the clock. Bring the
+            coordinator back, or start it empty with the same token and peer URLs. Never restore it
+            from a snapshot.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#coordinator
       - alert: MetaetcdClockRebuilt
         expr: increase(metaetcd_clock_rebuilds_total[15m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: The coordinator of {{ $labels.job }} had lost its data
+          summary: The coordinator of {{ $labels.job }} lost its data
           description: >-
-            {{ $labels.instance }} has created the clock anew, and nothing is lost. If nobody restarted the coordinator on purpose, find out why it came back
-            empty, or went back to older data.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#failures
+            {{ $labels.instance }} rebuilt the clock, and no write was lost. Unless the restart was
+            planned, find out why the coordinator came back empty or with older data.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#coordinator
       - alert: MetaetcdRevisionStuck
         expr: metaetcd_highest_stamp - metaetcd_closed_revision > 0 and changes(metaetcd_closed_revision[3m]) == 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: The closed revision of {{ $labels.instance }} stands still at {{ printf "%.0f" $value }} below the highest stamp
+          summary: The closed revision of {{ $labels.instance }} is stuck {{ printf "%.0f" $value }} below the highest stamp
           description: >-
-            Watches, lists over all members and most transactions wait. A member is away, is out of space, or refuses a part of a transaction that others have
-            taken. The other alerts and the log say which; bring it back or make room.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#failures
+            Watches, lists over all members and most transactions wait. A member is unavailable, is
+            out of space, or rejects its part of a decided transaction. The other alerts and the log
+            say which.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
       - alert: MetaetcdMemberRefuses
         expr: sum by (job, member) (rate(metaetcd_member_requests_total{code="ResourceExhausted"}[5m])) > 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: Member {{ $labels.member }} of {{ $labels.job }} has no room for requests
+          summary: Member {{ $labels.member }} of {{ $labels.job }} rejects requests for space or size
           description: >-
-            Mostly the member is out of space (NOSPACE): raise its quota first, disarm the alarm, then compact and defragment. If there is no such alarm, its
+            If the member has a NOSPACE alarm, compact, defragment and disarm. Otherwise its
             --max-request-bytes is smaller than what users write.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#failures
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/full-database.md
       - alert: MetaetcdWritesFenced
         expr: sum by (job, member) (rate(metaetcd_conflicts_total{reason="fenced"}[5m])) > 1
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: Writes to member {{ $labels.member }} of {{ $labels.job }} are fenced off before they land
+          summary: Writes to member {{ $labels.member }} of {{ $labels.job }} are fenced before they commit
           description: >-
-            They are repeated, which costs time. The member is slower than others wait for it: look at its disk and its network.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#metrics
+            They are retried, which adds latency. The member is slower than the grace period: check
+            its disk and network.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#metrics
       - alert: MetaetcdGraceLong
         expr: metaetcd_grace_seconds > 0.5
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} waits {{ humanizeDuration $value }} for a write that is missing"
+          summary: "{{ $labels.instance }} waits {{ humanizeDuration $value }} for a missing stamp"
           description: >-
-            A process that dies delays all readers by as much. Members are slow, or this process is short of processor time.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#metrics
+            A process that dies delays all readers by this long. Members are slow, or this process
+            is short of CPU.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#metrics
       - alert: MetaetcdWritersDie
         expr: sum by (job) (rate(metaetcd_roll_forwards_total[15m]) + rate(metaetcd_lock_aborts_total[15m])) > 0.1
         for: 15m
@@ -116,8 +125,9 @@ groups:
         annotations:
           summary: Processes of {{ $labels.job }} leave transactions unfinished
           description: >-
-            Others finish them or give them up, and whoever needs the same keys waits. Look for processes that restart again and again, or that are too slow.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#metrics
+            Other processes finish or abort them, while requests for the same keys wait. Look for
+            processes that restart repeatedly or stall.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#processes
       - alert: MetaetcdRequestsFail
         expr: >-
           sum by (job) (rate(metaetcd_request_duration_seconds_count{code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|Unknown|DataLoss"}[5m]))
@@ -128,8 +138,9 @@ groups:
         annotations:
           summary: "{{ humanizePercentage $value }} of the requests of {{ $labels.job }} fail"
           description: >-
-            For a reason that is not their own. metaetcd_member_requests_total shows which member refuses or does not answer.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#failures
+            The callers are not at fault. metaetcd_member_requests_total shows which member rejects
+            requests or does not respond.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
       - alert: MetaetcdRequestsSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, method, le)
@@ -138,11 +149,12 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: One of a hundred {{ $labels.method }} requests of {{ $labels.job }} takes {{ humanizeDuration $value }} or longer
+          summary: The 99th percentile of {{ $labels.method }} requests of {{ $labels.job }} is {{ humanizeDuration $value }}
           description: >-
-            A linearizable read waits for the slowest write in flight, and every write for the coordinator. Look at the disks of the members and at the network to
-            the coordinator; a trace shows where a request has waited.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#tracing
+            Linearizable reads wait for the slowest write in flight, and writes wait for the
+            coordinator. Check the members' disks and the network to the coordinator. A trace shows
+            where a request waited.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#traces
       - alert: MetaetcdWatchersLag
         expr: metaetcd_lagging_watchers > 0
         for: 10m
@@ -151,9 +163,10 @@ groups:
         annotations:
           summary: "{{ $value }} watchers of {{ $labels.instance }} do not catch up"
           description: >-
-            They read the past from the members. Their consumers are too slow, or what is written is more than the process can pass on; a larger Config.LogBytes keeps
-            more of it in memory.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#metrics
+            They are reading history from the members. Their consumers are too slow, or writes
+            arrive faster than the process can deliver them. A larger Config.LogBytes keeps more
+            events in memory.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#metrics
 
   - name: metaetcd-servers
     rules:
@@ -165,9 +178,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ humanizePercentage $value }} of its space"
           description: >-
-            On a member: see that somebody compacts the meta cluster, defragment the servers one by one, or raise --quota-backend-bytes. On the coordinator: the
-            processes may not compact it, because their etcd user lacks the role root.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#compaction
+            On a member: check that a process compacts the meta cluster, defragment the servers one
+            by one, or raise --quota-backend-bytes. On the coordinator: check that the etcd user of
+            the processes has the role root, which compaction needs.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/compact.md
       - alert: MetaetcdServerWithoutLeader
         expr: etcd_server_has_leader == 0
         for: 1m
@@ -176,8 +190,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no leader"
           description: >-
-            If most servers of its cluster say so, the cluster is away. Bring back its other servers, or the network between them.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#failures
+            If most servers of its cluster report this, the cluster is unavailable. Restore its
+            other servers, or the network between them.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
       - alert: MetaetcdServerDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
@@ -186,5 +201,6 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} takes {{ humanizeDuration $value }} for a write
           description: >-
-            Every write to this member waits for it, and so does every linearizable read. Give the member a faster disk, or one of its own.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations.md#sizing
+            Every write to this member waits for the disk, and so do linearizable reads. Give the
+            member a faster or dedicated disk.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/configure.md#sizing

@@ -200,7 +200,7 @@ func TestAuth(t *testing.T) {
 	require.Equal(t, rpctypes.ErrPermissionDenied, err)
 }
 
-// protect turns on etcd's users: root, one for metaetcd as docs/operations.md has it, and one who may do nothing.
+// protect turns on etcd's users: root, one for metaetcd as docs/operations/secure.md has it, and one who may do nothing.
 func protect(t *testing.T, etcd *clientv3.Client) {
 	t.Helper()
 	ctx := within(t, patience)

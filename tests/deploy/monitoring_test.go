@@ -30,7 +30,7 @@ import (
 const (
 	alerts     = "../../deploy/prometheus/alerts.yaml"
 	dashboard  = "../../deploy/grafana/metaetcd.json"
-	operations = "../../docs/operations.md"
+	operations = "../../docs/operations"
 )
 
 // series are the labels of all time series, by their names.
@@ -150,13 +150,12 @@ func (s series) check(t *testing.T, where, expr string) {
 
 func TestMonitoring(t *testing.T) {
 	all, ours := exported(t)
-	docs, err := os.ReadFile(operations)
+	docs, err := os.ReadFile(filepath.Join(operations, "monitor.md"))
 	require.NoError(t, err)
 
 	t.Run("Alerts", func(t *testing.T) {
 		groups, errs := rulefmt.ParseFile(alerts, false, model.LegacyValidation)
 		require.Empty(t, errs)
-		anchors := anchorsOf(string(docs))
 		for _, group := range groups.Groups {
 			for _, rule := range group.Rules {
 				all.check(t, rule.Alert, rule.Expr)
@@ -164,8 +163,14 @@ func TestMonitoring(t *testing.T) {
 				for _, text := range []string{"summary", "description"} {
 					require.NotEmpty(t, rule.Annotations[text], rule.Alert)
 				}
-				_, anchor, ok := strings.Cut(rule.Annotations["runbook_url"], "/docs/operations.md#")
-				require.True(t, ok && slices.Contains(anchors, anchor), "%s: docs/operations.md has no #%s", rule.Alert, anchor)
+				_, link, ok := strings.Cut(rule.Annotations["runbook_url"], "/docs/operations/")
+				require.True(t, ok, "%s: the runbook is not in docs/operations", rule.Alert)
+				page, anchor, _ := strings.Cut(link, "#")
+				runbook, err := os.ReadFile(filepath.Join(operations, page))
+				require.NoError(t, err, rule.Alert)
+				if anchor != "" {
+					require.Contains(t, anchorsOf(string(runbook)), anchor, "%s: no such heading in %s", rule.Alert, page)
+				}
 			}
 		}
 	})
@@ -205,7 +210,7 @@ func TestMonitoring(t *testing.T) {
 
 	t.Run("Docs", func(t *testing.T) {
 		for _, name := range ours {
-			require.Contains(t, string(docs), "`"+name, "%s does not tell of it", filepath.Base(operations))
+			require.Contains(t, string(docs), "`"+name, "docs/operations/monitor.md does not list it")
 		}
 	})
 }

@@ -95,7 +95,7 @@ func (s *Side) dial(ctx context.Context, t Target, endpoint string) (*clientv3.C
 	return cli, err
 }
 
-// window is what docs/operations.md recommends.
+// window is what docs/operations/configure.md recommends.
 const window = 16 << 20
 
 // ClientConfig is that of all clients, of plain etcds too: a window of a fixed size, and the defaults for the rest.
