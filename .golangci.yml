@@ -315,6 +315,7 @@ linters:
           allow:
             - github.com/metaetcd/metaetcd/internal/backoff$
             - github.com/metaetcd/metaetcd/internal/clock$
+            - github.com/metaetcd/metaetcd/internal/lifetime$
             - github.com/metaetcd/metaetcd/internal/record$
             - github.com/metaetcd/metaetcd/internal/request$
             - github.com/metaetcd/metaetcd/internal/ring$

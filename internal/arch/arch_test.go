@@ -51,7 +51,7 @@ var rooms = []room{
 	{name: "scope", imports: []string{"keyrange", "manifest", "mergedlog", "record"}, pure: true},
 	{name: "watchhub", imports: []string{"backoff", "keyrange", "lifetime", "mergedlog"}},
 	{name: "clock", imports: []string{"backoff", "hedge", "lifetime", "record", "request", "tracing", "wire"}},
-	{name: "topology", imports: []string{"backoff", "clock", "record", "request", "ring", "wire"}},
+	{name: "topology", imports: []string{"backoff", "clock", "lifetime", "record", "request", "ring", "wire"}},
 	{name: "lease", imports: []string{"backoff", "clock", "lifetime", "record", "request", "share", "tracing", "translate", "wire"}},
 	{name: "commit", imports: []string{"backoff", "lifetime", "manifest", "mergedlog", "tracing", "translate", "wire"}},
 	{name: "history", imports: []string{"backoff", "keyrange", "manifest", "mergedlog", "record", "request", "watchhub", "wire"}},

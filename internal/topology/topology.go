@@ -25,11 +25,11 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/backoff"
+	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/record"
 	"github.com/metaetcd/metaetcd/internal/ring"
 	"github.com/metaetcd/metaetcd/internal/wire"
@@ -182,21 +182,17 @@ const strayKeys = 1000
 
 // lookForStrays refuses members that somebody else has written to, as far as their first keys show it.
 func (o *opening) lookForStrays(ctx context.Context, v *view) error {
-	g, ctx := errgroup.WithContext(ctx)
-	for i, m := range v.members {
-		if m.topo == nil {
-			continue
+	return lifetime.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error {
+		if v.members[i].topo == nil {
+			return nil
 		}
-		g.Go(func() error {
-			owned := func(key []byte) bool { return o.ring.MemberOf(key) == i }
-			stray, _, err := Stray(ctx, o.members[i].KV, owned, []byte(record.FirstUserKey), strayKeys)
-			if stray != nil {
-				return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q: delete it there, and let nobody but metaetcd write to a member", stray))
-			}
-			return wire.Name(o.names[i], err)
-		})
-	}
-	return g.Wait()
+		owned := func(key []byte) bool { return o.ring.MemberOf(key) == i }
+		stray, _, err := Stray(ctx, o.members[i].KV, owned, []byte(record.FirstUserKey), strayKeys)
+		if stray != nil {
+			return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q: delete it there, and let nobody but metaetcd write to a member", stray))
+		}
+		return wire.Name(o.names[i], err)
+	})
 }
 
 // PolicyOf returns the policy that a meta cluster places its keys by.
