@@ -7,6 +7,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/pkg/v3/notify"
 
 	"github.com/metaetcd/metaetcd/internal/lifetime"
 	"github.com/metaetcd/metaetcd/internal/member"
@@ -30,9 +31,9 @@ type Current struct {
 	log atomic.Pointer[mergedlog.Log] // of the newest feed, also while it is being opened
 
 	mu    sync.Mutex
-	feed  *Feed         // nil while a new one is being opened
-	grace time.Duration // of the feed before
-	ready chan struct{} // closed when feed is set
+	feed  *Feed            // nil while a new one is being opened
+	grace time.Duration    // of the feed before
+	ready *notify.Notifier // notified whenever a feed is set
 }
 
 // Identity is what the headers of one client's answers have in common.
@@ -44,7 +45,7 @@ type Identity struct {
 
 // NewCurrent returns what has no feed yet: Wait waits until Set. l is the process's life.
 func NewCurrent(l *lifetime.Life, id Identity) *Current {
-	return &Current{life: l, id: id, ready: make(chan struct{})}
+	return &Current{life: l, id: id, ready: notify.NewNotifier()}
 }
 
 // Set makes f the feed that serves; nil: none does, and nobody waits for the last one any more. Between two feeds it is called with nil.
@@ -54,12 +55,10 @@ func (c *Current) Set(f *Feed) {
 	switch {
 	case f != nil:
 		c.feed = f
-		close(c.ready)
+		c.ready.Notify()
 	case c.feed != nil:
 		c.grace = c.feed.Grace()
-		close(c.feed.replaced)
 		c.feed = nil
-		c.ready = make(chan struct{})
 	}
 }
 
@@ -81,17 +80,13 @@ func (c *Current) Now() *Feed {
 // with why the process is over.
 func (c *Current) Wait(ctx context.Context) (*Feed, error) {
 	for {
-		c.mu.Lock()
-		f, ready := c.feed, c.ready
-		c.mu.Unlock()
+		ready := c.ready.Receive() // before reading the feed, so that no Set is missed
+		f := c.Now()
 		if c.life.Over() {
 			return nil, c.life.Cause()
 		}
-		if f != nil {
-			if !f.Over() {
-				return f, nil
-			}
-			ready = f.replaced
+		if f != nil && !f.Over() {
+			return f, nil
 		}
 		select {
 		case <-ready:

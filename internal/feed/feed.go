@@ -42,7 +42,6 @@ type Feed struct {
 	life *lifetime.Life // ends with the feed's cause
 	once sync.Once      // of end
 
-	replaced chan struct{} // closed when the feed has ended, and does not serve any more
 }
 
 // end stops the feed with the error that its readers get.

@@ -25,7 +25,7 @@ func still(t *testing.T) *Feed {
 	return &Feed{
 		cfg:  &Config{Life: lifetime.New(t.Context()), Logger: zap.NewNop(), Cache: statecache.New(100)},
 		Log:  mergedlog.New(mergedlog.Config{Members: 1}),
-		life: lifetime.New(context.Background()), replaced: make(chan struct{}),
+		life: lifetime.New(context.Background()),
 	}
 }
 

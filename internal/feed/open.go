@@ -23,7 +23,7 @@ import (
 // ends. Whatever it started is gone on error; an error that is ErrFatal must end the process, and after mergedlog.ErrOverrun another
 // attempt may work.
 func Open(ctx context.Context, cfg *Config) (*Feed, error) {
-	f := &Feed{cfg: cfg, life: lifetime.New(context.Background()), replaced: make(chan struct{}), there: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // it lives as long as the feed, not as the call
+	f := &Feed{cfg: cfg, life: lifetime.New(context.Background()), there: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // it lives as long as the feed, not as the call
 	numbers := make([]int, len(cfg.Members))
 	for i := range numbers {
 		numbers[i] = cfg.Ring.Number(i)
