@@ -4,31 +4,32 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"runtime"
 	"slices"
 	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/tests/internal/chart"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-const (
-	valueSize = 256
-	keyCount  = 20_000
-)
-
 // run is one measurement.
 type run struct {
-	members int // 0: a plain etcd
-	result  *load.Result
+	members int              // 0: a plain etcd
+	elapsed time.Duration    // the measured time
+	total   report           // sums over the processes, and the worst latencies
+	cpu     float64          // busy processors, on average
 	written map[string]int64 // bytes, by etcd
 }
+
+func (r *run) rate() float64 { return float64(r.total.Updates) / r.elapsed.Seconds() }
 
 // run measures a plain etcd, if members is 0, or a meta cluster.
 func (o *options) run(ctx context.Context, t *throttle, members int) (_ *run, err error) {
@@ -38,31 +39,59 @@ func (o *options) run(ctx context.Context, t *throttle, members int) (_ *run, er
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, t.lift(), cluster.Stop()) }()
-	side, err := cluster.Open(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, side.Close()) }()
 
-	if _, err := load.Run(ctx, o.writers, o.warmup, put(side)); err != nil {
+	r := &run{members: members, elapsed: o.duration}
+	from := time.Now().Add(o.warmup)
+	reports := make([]report, o.processes)
+	g, ctx := errgroup.WithContext(ctx)
+	for i := range reports {
+		g.Go(func() error {
+			a := assignment{Target: cluster.Target, Process: i, Writers: o.writers, From: from, Duration: o.duration}
+			child, err := rig.Spawn(roleWriter, a)
+			if err != nil {
+				return err
+			}
+			return errors.Join(json.Unmarshal([]byte(child.Answer), &reports[i]), child.Stop())
+		})
+	}
+	g.Go(func() error { return r.observe(ctx, t, from) })
+	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	before, err := t.written()
+	for _, p := range reports {
+		r.total.Updates += p.Updates
+		r.total.Events += p.Events
+		r.total.P50, r.total.P99 = max(r.total.P50, p.P50), max(r.total.P99, p.P99)
+	}
+	if r.total.Updates == 0 {
+		return nil, fmt.Errorf("%s: no update ended in time", r.name())
+	}
+	return r, nil
+}
+
+// observe records the use of disks and processors during the measured time.
+func (r *run) observe(ctx context.Context, t *throttle, from time.Time) error {
+	writtenAt := func(at time.Time) (map[string]int64, error) {
+		select {
+		case <-time.After(time.Until(at)):
+			return t.written()
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	before, err := writtenAt(from)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	result, err := load.Run(ctx, o.writers, o.duration, put(side))
-	if err != nil {
-		return nil, err
+	cpu := load.StartCPU()
+	if r.written, err = writtenAt(from.Add(r.elapsed)); err != nil {
+		return err
 	}
-	after, err := t.written()
-	if err != nil {
-		return nil, err
+	r.cpu = cpu.Busy()
+	for name := range r.written {
+		r.written[name] -= before[name]
 	}
-	for name := range after {
-		after[name] -= before[name]
-	}
-	return &run{members: members, result: result, written: after}, nil
+	return nil
 }
 
 func (o *options) start(members int) (*rig.Cluster, error) {
@@ -72,22 +101,12 @@ func (o *options) start(members int) (*rig.Cluster, error) {
 	return o.layout.Meta(members)
 }
 
-// put writes any of keyCount keys.
-func put(s *rig.Side) load.Op {
-	value := make([]byte, valueSize)
-	for i := range value {
-		value[i] = byte(rand.UintN(256))
-	}
-	return func(ctx context.Context, _ int) error {
-		_, err := s.Put(ctx, fmt.Sprintf("/bench/keys/%06d", rand.IntN(keyCount)), string(value))
-		return err
-	}
-}
-
 func (o *options) title(t *throttle) {
-	fmt.Printf("%d processors; each etcd a process whose writes to device %s are limited to %s; %d writers, %d-byte values, %s each\n\n",
-		runtime.NumCPU(), t.device, o.limits, o.writers, valueSize, o.duration)
-	fmt.Printf("%-12s %10s %9s %9s %5s  %15s  %s\n", "", "puts per s", "p50", "p99", "cpu", "bytes per put", "written per s, by etcd")
+	fmt.Printf("%d processors; each etcd is a process whose writes to device %s are limited to %s\n", runtime.NumCPU(), t.device, o.limits)
+	fmt.Printf("%d processes, each with a watch of all keys and %d writers that compare-and-swap %d-byte values for %s\n\n",
+		o.processes, o.writers, valueSize, o.duration)
+	fmt.Printf("%-12s %13s %9s %9s %5s  %17s  %16s  %s\n",
+		"", "updates per s", "p50", "p99", "cpu", "events per update", "bytes per update", "written per s, by etcd")
 }
 
 func (l limits) String() string {
@@ -119,11 +138,12 @@ func (r *run) print() {
 	var each []string
 	for _, name := range slices.Sorted(maps.Keys(r.written)) {
 		total += r.written[name]
-		each = append(each, mega(int64(float64(r.written[name])/r.result.Elapsed.Seconds())))
+		each = append(each, mega(int64(float64(r.written[name])/r.elapsed.Seconds())))
 	}
-	fmt.Printf("%-12s %10.0f %9s %9s %5.1f  %15.0f  %s\n", r.name(), r.result.Rate(),
-		r.result.Latency.Quantile(0.5).Round(time.Millisecond), r.result.Latency.Quantile(0.99).Round(time.Millisecond),
-		r.result.CPU, float64(total)/float64(r.result.Ops), strings.Join(each, " "))
+	updates := float64(r.total.Updates)
+	fmt.Printf("%-12s %13.0f %9s %9s %5.1f  %17.2f  %16.0f  %s\n", r.name(), r.rate(),
+		r.total.P50.Round(time.Millisecond), r.total.P99.Round(time.Millisecond),
+		r.cpu, float64(r.total.Events)/updates, float64(total)/updates, strings.Join(each, " "))
 }
 
 func mega(bytes int64) string { return fmt.Sprintf("%.2f MB", float64(bytes)/1e6) }
@@ -133,7 +153,7 @@ func plainRate(runs []*run) (rate float64) {
 	var plains int
 	for _, r := range runs {
 		if r.members == 0 {
-			rate += r.result.Rate()
+			rate += r.rate()
 			plains++
 		}
 	}
@@ -142,12 +162,12 @@ func plainRate(runs []*run) (rate float64) {
 
 // drawRuns draws throughput over members, each with a disk.
 func drawRuns(runs []*run, file string) error {
-	c := &chart.Chart{Title: "Puts per second, each etcd with a disk that is throttled alike", X: "members", Y: "puts per second"}
+	c := &chart.Chart{Title: "Updates per second when disks are the limit", X: "members", Y: "updates per second"}
 	plain := plainRate(runs)
 	for _, r := range runs {
 		if n := float64(r.members); n > 0 {
 			c.Add("N × one plain etcd", n, n*plain)
-			c.Add("meta cluster of N members", n, r.result.Rate())
+			c.Add("meta cluster of N members", n, r.rate())
 		}
 	}
 	return c.Save(file)
@@ -161,15 +181,10 @@ func printRatios(runs []*run) {
 		if r.members == 0 {
 			continue
 		}
-		times := r.result.Rate() / plain
-		share := times / float64(r.members)
-		verdict := "reached"
-		if share < aim {
-			verdict = "missed"
-		}
-		fmt.Printf("%-12s %.2f times plain: %.2f × N, aim ≥ %.1f × N %s\n", r.name(), times, share, aim, verdict)
+		times := r.rate() / plain
+		fmt.Printf("%-12s %.2f times one etcd: %.2f × N\n", r.name(), times, times/float64(r.members))
 	}
-	if limit := float64(runtime.NumCPU()) * 0.9; slices.ContainsFunc(runs, func(r *run) bool { return r.result.CPU > limit }) {
+	if limit := float64(runtime.NumCPU()) * 0.9; slices.ContainsFunc(runs, func(r *run) bool { return r.cpu > limit }) {
 		fmt.Println("\nProcessors, not disks, were the limit where cpu is close to their number: throttle the disks more.")
 	}
 }
