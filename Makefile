@@ -36,7 +36,7 @@ test-releases: ## API, flags, metrics and data of the released commits against t
 .PHONY: canary
 canary: ## eight suites on real servers with Config.Canary in every process, and how often the clock was held in each suite
 	@METAETCDTEST_CANARY=1 go test -v -count=1 -p $(P) -timeout $(TIMEOUT) $(CANARY) \
-		$(addprefix ./tests/,faults client conformance hands integration linearizability recipes kubernetes) 2>&1 | awk ' \
+		$(addprefix ./tests/,faults client conformance ownership integration linearizability recipes kubernetes) 2>&1 | awk ' \
 		/holds of the clock: / { n += $$NF; all += $$NF } /Error Trace:/ { more = 8 } more-- > 0 || /--- FAIL|^panic|canary: / { print } /^FAIL/ { failed = 1 } \
 		/^(ok|FAIL)[ \t]/ { print $$0 "\t" n + 0 " holds"; n = 0 } END { exit failed || !all }'
 

@@ -9,12 +9,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/commit"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/validate"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
 // ErrClosed ends requests that wait when the client is closed, and refuses later ones. A write that gets it was not in flight, or
@@ -34,7 +34,7 @@ var ErrUnknownOutcome error = commit.ErrUnknown
 // ErrReservedKey refuses keys that begin with byte 0: these names are metaetcd's own. Ranges may include them, and never show them.
 //
 // Returned by the methods of KV.
-var ErrReservedKey error = validate.ErrReservedKey
+var ErrReservedKey error = translate.ErrReservedKey
 
 // ErrOutdatedServer warns that an etcd server is older than 3.5.22, 3.6.2 or
 // 3.7.0, whichever is of its line. The client works with it, but such servers

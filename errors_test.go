@@ -13,17 +13,17 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // An unknown outcome is told as such, also when it is unknown because the client was closed: ErrClosed would deny it.
 func TestUnknownOutcomeStaysUnknown(t *testing.T) {
-	e := &engine.Engine{Life: lifetime.New(t.Context())}
-	e.Life.End(lifetime.ErrClosed)
+	e := &engine.Engine{Life: syncutil.NewStopper(t.Context())}
+	e.Life.Stop(syncutil.ErrClosed)
 	for _, cause := range []error{context.Canceled, status.Error(codes.Unavailable, "gone"), errors.New("anything"), ErrClosed} {
 		err := grpcError(e.Over(t.Context(), fmt.Errorf("%w: %w", ErrUnknownOutcome, cause)))
 		require.ErrorIs(t, err, ErrUnknownOutcome)

@@ -7,7 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/validate"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
 // Put puts a value at a key, and returns when it has landed on the key's member. The response's revision is the key's ModRevision.
@@ -72,7 +72,7 @@ type kvServer struct {
 func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "Range")
 	defer func() { request.End(err) }()
-	if err := validate.Range(r); err != nil {
+	if err := translate.ValidateRange(r); err != nil {
 		return nil, err
 	}
 	within, done := s.e.Awaiting(ctx, r.Key, r.RangeEnd)
@@ -84,7 +84,7 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.Rang
 func (s *kvServer) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) (err error) {
 	ctx, request := s.e.Begin(out.Context(), "RangeStream")
 	defer func() { request.End(err) }()
-	if err := validate.RangeStream(r); err != nil {
+	if err := translate.ValidateRangeStream(r); err != nil {
 		return err
 	}
 	within, done := s.e.Awaiting(ctx, r.Key, r.RangeEnd)
@@ -97,7 +97,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) 
 func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (_ *pb.PutResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "Put")
 	defer func() { request.End(err) }()
-	if err := validate.Put(r); err != nil {
+	if err := translate.ValidatePut(r); err != nil {
 		return nil, err
 	}
 	resp, err := s.e.Writes.Put(ctx, r)
@@ -107,7 +107,7 @@ func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (_ *pb.PutResponse
 func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_ *pb.DeleteRangeResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "DeleteRange")
 	defer func() { request.End(err) }()
-	if err := validate.DeleteRange(r); err != nil {
+	if err := translate.ValidateDeleteRange(r); err != nil {
 		return nil, err
 	}
 	resp, err := s.e.Writes.Do(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}}})
@@ -122,7 +122,7 @@ func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_
 func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (_ *pb.TxnResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "Txn")
 	defer func() { request.End(err) }()
-	if err := validate.Txn(r, validate.MaxTxnOps); err != nil {
+	if err := translate.ValidateTxn(r, translate.MaxTxnOps); err != nil {
 		return nil, err
 	}
 	resp, err := s.e.Writes.Do(ctx, r)

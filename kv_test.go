@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/etcd/client/v3/namespace"
 	"google.golang.org/grpc"
 
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // newOnFakes opens a client on a fake coordinator and one fake member.

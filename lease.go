@@ -12,7 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // firstKeepAlive is how long the first keep-alive of a lease may take. clientv3 makes its default of it, 5 seconds.
@@ -214,7 +214,7 @@ func (o *outbox) add(a *asked, resp *pb.LeaseKeepAliveResponse, err error) (agai
 	if o.asked[resp.ID] != a {
 		return false
 	}
-	defer lifetime.Wake(o.woken)
+	defer syncutil.Wake(o.woken)
 	if err == nil {
 		o.answers = append(o.answers, slices.Repeat([]*pb.LeaseKeepAliveResponse{resp}, a.now)...)
 	} else {
@@ -230,7 +230,7 @@ func (o *outbox) last() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.closed = true
-	lifetime.Wake(o.woken)
+	syncutil.Wake(o.woken)
 }
 
 // send sends answers as they come, until the last one has gone or the stream ends. Its error is that of a lease that could not be renewed, or the

@@ -15,10 +15,9 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/metrics"
-	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/tracing"
-	"github.com/metaetcd/metaetcd/internal/validate"
 )
 
 // Config says which clusters a Client works on, and how. Coordinator and Members are required; everything else has a default.
@@ -74,10 +73,10 @@ type Config struct {
 }
 
 // engine is the configuration as the engine takes it.
-func (cfg *Config) engine(counters *metrics.Set) engine.Config {
+func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 	e := engine.Config{
 		Coordinator: cfg.Coordinator,
-		Slots:       cfg.Sharding.Slots, Policy: ring.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
+		Slots:       cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
 		MaxTxnOps: cfg.MemberTxnOps, Timeout: cfg.MemberTimeout, AwayTimeout: cfg.AwayTimeout, CacheEntries: cfg.CacheEntries, LogBytes: cfg.LogBytes,
 		ProgressInterval: cfg.ProgressInterval, Canary: cfg.Canary, Logger: cfg.Logger, Metrics: counters, Tracer: tracing.New(cfg.Tracing),
 	}
@@ -108,7 +107,7 @@ func (cfg *Config) withDefaults() error {
 		return invalid("Config.MemberTxnOps is %d, and the least is %d", ops, leastTxnOps)
 	}
 	return errors.Join(
-		orDefault("MemberTxnOps", &cfg.MemberTxnOps, validate.MaxTxnOps),
+		orDefault("MemberTxnOps", &cfg.MemberTxnOps, translate.MaxTxnOps),
 		orDefault("MemberTimeout", &cfg.MemberTimeout, 2*time.Second),
 		orDefault("AwayTimeout", &cfg.AwayTimeout, 0),
 		orDefault("CacheEntries", &cfg.CacheEntries, 1<<16),
@@ -170,7 +169,7 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 		return nil, err
 	}
 	state := newStateCollector()
-	counters, err := metrics.New(cfg.Metrics, state)
+	counters, err := engine.NewMetrics(cfg.Metrics, state)
 	if err != nil {
 		return nil, err
 	}

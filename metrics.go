@@ -6,7 +6,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/metrics"
 )
 
 // stateCollector reads, at each scrape, what the client's parts know anyway.
@@ -18,7 +17,7 @@ type stateCollector struct {
 
 func newStateCollector() *stateCollector {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
-		return prometheus.NewDesc(prometheus.BuildFQName(metrics.Namespace, "", name), help, labels, nil)
+		return prometheus.NewDesc(prometheus.BuildFQName(engine.MetricsNamespace, "", name), help, labels, nil)
 	}
 	return &stateCollector{
 		up:            desc("up", "1 while the client works, 0 when it has stopped because of an error."),
@@ -61,7 +60,7 @@ func (s *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	yes := func(d *prometheus.Desc, is bool, labels ...string) {
 		gauge(d, map[bool]float64{true: 1}[is], labels...)
 	}
-	over := e.Life.Over()
+	over := e.Life.Stopped()
 	yes(s.up, !over)
 	if over {
 		return // it follows nothing any more: the rest would stay as it was

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
 // TestAStoppedClientSaysOnlyThat: what it knew last would pass for the present, and hide from alerts that a member is away.

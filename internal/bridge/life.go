@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // errClosing is what calls get whose life has ended: what gRPC answers on a connection that was closed.
@@ -87,7 +87,7 @@ func (l *Life) during(ctx context.Context) (context.Context, context.CancelFunc)
 	if l == nil {
 		return ctx, func() {}
 	}
-	return lifetime.Join(ctx, l.over)
+	return syncutil.Join(ctx, l.over)
 }
 
 // toStatus is toStatus for the error of a call: where the life has ended it, that is what the caller is told.

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/hedge"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
 // errDamaged says that the epoch record is there and digits are not.
@@ -84,7 +84,7 @@ func (a answer) back(k int64) bool { return a.clock-k < a.highest }
 // for long. Whoever waits takes the answer that comes first. All attempts are sent after those who wait had come, so any will do.
 // The stamps of the others are given up when they turn up, and are gaps otherwise. (For reads, see internal/wire.)
 func (c *Clock) ask(ctx context.Context, in *epochState, k int64) (answer, error) {
-	req := hedge.Request[answer]{
+	req := wire.HedgedRequest[answer]{
 		Pace: &c.pace, Strays: &c.strays, Passing: func(err error) bool { return !permanent(err) && !errors.Is(err, errDamaged) }, Go: func(f func()) { c.life.Spawn(f) },
 		Send: func(ctx context.Context) (answer, error) {
 			highest := c.cfg.Highest() // before the add is sent: others take and land higher stamps while it is under way

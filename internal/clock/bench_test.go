@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // BenchmarkTake measures the sharing, on a coordinator in memory with a network of half a millisecond around it.

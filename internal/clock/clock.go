@@ -31,9 +31,8 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/hedge"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Member is a cluster whose records tell where a lost clock has to go on.
@@ -106,7 +105,7 @@ type Clock struct {
 	cfg Config
 	log *zap.Logger
 
-	life *lifetime.Life // ends with Close
+	life *syncutil.Stopper // ends with Close
 
 	epoch    atomic.Pointer[epochState] // nil before Open
 	changed  *notify.Notifier           // of the epoch
@@ -118,8 +117,8 @@ type Clock struct {
 
 	wakeAdd, wakeRead, wakeKeeper chan struct{}
 
-	pace   hedge.Pace   // of adds
-	strays hedge.Strays // adds that nobody waits for any more
+	pace   wire.HedgeTimer    // of adds
+	strays wire.LateResponses // adds that nobody waits for any more
 
 	mu        sync.Mutex
 	adds      []*batch // wait for an add, oldest first
@@ -142,7 +141,7 @@ func New(cfg Config) *Clock {
 		cfg.Highest = func() int64 { return 0 }
 	}
 	c := &Clock{
-		cfg: cfg, log: cfg.Logger, life: lifetime.New(context.Background()),
+		cfg: cfg, log: cfg.Logger, life: syncutil.NewStopper(context.Background()),
 		recovery: make(chan struct{}, 1),
 		wakeAdd:  make(chan struct{}, 1), wakeRead: make(chan struct{}, 1),
 		wakeKeeper: make(chan struct{}, 1),
@@ -159,7 +158,7 @@ func New(cfg Config) *Clock {
 
 // Close ends all waiting calls with ErrClosed and returns when the clock's goroutines have ended. It is idempotent.
 func (c *Clock) Close() {
-	c.life.End(ErrClosed)
+	c.life.Stop(ErrClosed)
 	c.life.Wait()
 }
 
@@ -178,7 +177,7 @@ func (c *Clock) Take(ctx context.Context, k int64) (first, epoch int64, err erro
 		return last - k + 1, epoch, nil
 	}
 	b, offset := c.join(ctx, &c.adds, k)
-	lifetime.Wake(c.wakeAdd)
+	syncutil.Wake(c.wakeAdd)
 	if err := c.await(ctx, b, span{offset, k}); err != nil {
 		return 0, 0, err
 	}
@@ -200,7 +199,7 @@ type Reading struct {
 // StartRead begins a Read, for a caller that has something else to do meanwhile. It goes on when ctx ends.
 func (c *Clock) StartRead(ctx context.Context) Reading {
 	b, _ := c.join(ctx, &c.reads, 0)
-	lifetime.Wake(c.wakeRead)
+	syncutil.Wake(c.wakeRead)
 	return Reading{c, b}
 }
 
@@ -245,7 +244,7 @@ func (c *Clock) insist(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse
 	if c.cfg.Alone {
 		return c.exchange(ctx, req)
 	}
-	resp, err := hedge.Request[*pb.TxnResponse]{
+	resp, err := wire.HedgedRequest[*pb.TxnResponse]{
 		Pace: &c.pace, Passing: func(err error) bool { return !permanent(err) },
 		Send: func(ctx context.Context) (*pb.TxnResponse, error) { return c.exchange(ctx, req) },
 	}.Do(ctx)

@@ -8,7 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 )
 
 // epochState is an epoch that this process works in, and in whose hands the clock is, as far as it knows. Immutable.
@@ -74,12 +74,12 @@ func (c *Clock) Sync(ctx context.Context) (epoch int64, err error) {
 // whileOpen retries an attempt like retryTransient, and returns ErrClosed if the
 // clock is closed first.
 func (c *Clock) whileOpen(ctx context.Context, attempt func(context.Context) error) error {
-	ctx, cancel := c.life.Within(ctx)
+	ctx, cancel := c.life.WithContext(ctx)
 	defer cancel()
 	switch err := retryTransient.Do(ctx, attempt); {
 	case err == nil || permanent(err):
 		return err
-	case c.life.Over():
+	case c.life.Stopped():
 		return ErrClosed
 	default:
 		return fmt.Errorf("metaetcd: opening the clock: %w", err)

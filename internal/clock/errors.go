@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // ErrClosed ends whatever waits for a clock that was closed.
@@ -42,11 +42,11 @@ func (e *ForeignCoordinatorError) Error() string {
 }
 
 // retryTransient retries every error that is not permanent.
-var retryTransient = backoff.RetryPolicy{Retryable: func(err error) bool { return !permanent(err) }}
+var retryTransient = syncutil.RetryPolicy{Retryable: func(err error) bool { return !permanent(err) }}
 
 // permanent says whether an error will not go away by trying again.
 func permanent(err error) bool {
 	_, wrong := errors.AsType[*WrongCoordinatorError](err)
 	_, foreign := errors.AsType[*ForeignCoordinatorError](err)
-	return wrong || foreign || errors.Is(err, record.ErrMalformed) || errors.Is(err, errNotOpen)
+	return wrong || foreign || errors.Is(err, format.ErrMalformed) || errors.Is(err, errNotOpen)
 }

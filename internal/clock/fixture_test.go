@@ -12,8 +12,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -35,7 +35,7 @@ func newWorld(t testing.TB, members int) *world {
 	for i := range members {
 		m := etcdfake.New(uint64(i + 1))
 		kv := m.Client(nil)
-		for key, value := range map[string][]byte{record.KeyFence: record.Pair(0, 0), record.KeyClock: record.ClockRecord{Highest: 1}.Value()} {
+		for key, value := range map[string][]byte{format.KeyFence: format.Pair(0, 0), format.KeyClock: format.ClockRecord{Highest: 1}.Value()} {
 			_, err := kv.Put(context.Background(), &pb.PutRequest{Key: []byte(key), Value: value})
 			require.NoError(t, err)
 		}
@@ -83,21 +83,21 @@ func (w *world) land(member int, epoch, stamp int64) bool {
 
 func land(t testing.TB, kv pb.KVClient, epoch, stamp int64) bool {
 	for {
-		resp, err := kv.Txn(context.Background(), &pb.TxnRequest{Success: []*pb.RequestOp{get(record.KeyFence), get(record.KeyClock)}})
+		resp, err := kv.Txn(context.Background(), &pb.TxnRequest{Success: []*pb.RequestOp{get(format.KeyFence), get(format.KeyClock)}})
 		require.NoError(t, err)
 		fence := resp.Responses[0].GetResponseRange().Kvs[0].Value
 		highest := resp.Responses[1].GetResponseRange().Kvs[0].Value
-		e, f, err := record.ParsePair(fence)
+		e, f, err := format.ParsePair(fence)
 		require.NoError(t, err)
-		clock, err := record.ParseClock(highest)
+		clock, err := format.ParseClock(highest)
 		require.NoError(t, err)
 		if e != epoch || f >= stamp {
 			return false
 		}
 		put, err := kv.Txn(context.Background(), &pb.TxnRequest{
-			Compare: []*pb.Compare{is(record.KeyFence, fence), is(record.KeyClock, highest)},
+			Compare: []*pb.Compare{is(format.KeyFence, fence), is(format.KeyClock, highest)},
 			Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{
-				Key: []byte(record.KeyClock), Value: record.ClockRecord{Epoch: epoch, Highest: max(clock.Highest, stamp)}.Value(),
+				Key: []byte(format.KeyClock), Value: format.ClockRecord{Epoch: epoch, Highest: max(clock.Highest, stamp)}.Value(),
 			}}}},
 		})
 		require.NoError(t, err)

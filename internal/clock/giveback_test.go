@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // whileSpace is an etcd that refuses, once it is full, what etcd refuses then: transactions with a put on any branch.

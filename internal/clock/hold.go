@@ -10,8 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // hold is the clock in this process's hands. A hold begins once, when the coordinator's record was seen to name it, and who has stopped
@@ -169,7 +169,7 @@ func (c *Clock) Ask(ctx context.Context) error {
 		_, _, err := c.Read(ctx)
 		return err
 	}
-	ctx, cancel := c.life.Within(ctx)
+	ctx, cancel := c.life.WithContext(ctx)
 	defer cancel()
 	return c.awaitCoordinator(ctx, false)
 }
@@ -182,7 +182,7 @@ func (c *Clock) begin(found *records) {
 	if c.cfg.Hooks.Held != nil {
 		c.cfg.Hooks.Held(true)
 	}
-	lifetime.Wake(c.wakeKeeper)
+	syncutil.Wake(c.wakeKeeper)
 }
 
 // proveAfter is how long a member may take to prove a hold before another one is asked.
@@ -266,7 +266,7 @@ func (c *Clock) want(ctx context.Context, in *epochState) error {
 			return c.endHold(ctx, in)
 		}
 		begin := time.Now()
-		if err := lifetime.Pause(ctx, wait); err != nil {
+		if err := syncutil.Pause(ctx, wait); err != nil {
 			return err
 		}
 		switch read, err := c.readRecords(ctx); {

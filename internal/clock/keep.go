@@ -11,9 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -57,7 +56,7 @@ func (s *solitude) added(clock, k int64, wake chan<- struct{}) {
 	run.clock, run.n = clock, run.n+1
 	if run.n >= addsFirst && time.Since(run.since) >= max(s.rest, restFirst) {
 		s.begin()
-		lifetime.Wake(wake)
+		syncutil.Wake(wake)
 	}
 }
 
@@ -120,10 +119,10 @@ func (c *Clock) take() error {
 	asking, cancel = context.WithTimeout(c.life.Context(), heartbeatInterval)
 	found, err := c.changeHands(asking, in, mine)
 	cancel()
-	ctx, cancel := c.life.Lingering(lifetime.ForEver, lastWord)
+	ctx, cancel := c.life.Lingering(syncutil.Forever, lastWord)
 	defer cancel()
 	shared := handRecord{Nonce: rand.Text(), Ahead: in.hand.Ahead}
-	for retry := (backoff.Backoff{}); wire.Passing(err) && retry.Wait(ctx); {
+	for retry := (syncutil.Backoff{}); wire.Passing(err) && retry.Wait(ctx); {
 		// It may have taken effect, or may yet, and nobody would give the clock back. Another change of hands shows the one, and prevents the other.
 		found, err = c.changeHands(ctx, in, shared)
 	}
@@ -223,7 +222,7 @@ func (c *Clock) watchHold(taken *records) error {
 
 // watchWanted tells when somebody wants a hold to end. It follows the record as long as ctx lasts.
 func (c *Clock) watchWanted(ctx context.Context, nonce string, wanted chan<- struct{}) {
-	for retry := (backoff.Backoff{}); ctx.Err() == nil; retry.Wait(ctx) {
+	for retry := (syncutil.Backoff{}); ctx.Err() == nil; retry.Wait(ctx) {
 		err := wire.Follow(ctx, c.cfg.Watches, func(s *wire.Stream) {
 			s.Open(&pb.WatchCreateRequest{Key: []byte(keyWanted)})
 		}, func(a wire.Answer) error {
@@ -241,7 +240,7 @@ func (c *Clock) watchWanted(ctx context.Context, nonce string, wanted chan<- str
 			return nil
 		})
 		if errors.Is(err, errWanted) {
-			lifetime.Wake(wanted)
+			syncutil.Wake(wanted)
 			return
 		}
 	}
@@ -285,7 +284,7 @@ func wants(events []*mvccpb.Event, nonce string) bool {
 // giveBack makes the clock a shared one again, which goes on behind the last stamp that was counted. Before that, the coordinator must answer
 // and have space to count: until then this process goes on, as nobody else could.
 func (c *Clock) giveBack(taken *records) error {
-	ctx, cancel := c.life.Lingering(lifetime.ForEver, lastWord)
+	ctx, cancel := c.life.Lingering(syncutil.Forever, lastWord)
 	defer cancel()
 	if err := c.awaitCoordinator(ctx, true); err != nil {
 		return err

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // hanging loses some requests and some answers in silence: whoever waits for them waits until its own end.

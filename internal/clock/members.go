@@ -8,10 +8,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // fence is a member's fence record.
@@ -24,7 +24,7 @@ type fence struct {
 func (c *Clock) eachMember(ctx context.Context, f func(ctx context.Context, i int, m Member) error) error {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	return lifetime.FanOut(ctx, len(c.cfg.Members), func(ctx context.Context, i int) error {
+	return syncutil.FanOut(ctx, len(c.cfg.Members), func(ctx context.Context, i int) error {
 		m := c.cfg.Members[i]
 		return wire.Name(m.Name, f(ctx, i, m))
 	})
@@ -88,7 +88,7 @@ func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 // raisable makes sure that every member answers and has space for another epoch.
 func (c *Clock) raisable(ctx context.Context) error {
 	return c.eachMember(ctx, func(ctx context.Context, _ int, m Member) error {
-		_, err := m.KV.Txn(ctx, roomFor(record.KeyFence, readFenceOp))
+		_, err := m.KV.Txn(ctx, roomFor(format.KeyFence, readFenceOp))
 		return err
 	})
 }
@@ -148,7 +148,7 @@ func (c *Clock) base(ctx context.Context, epoch int64) (int64, error) {
 		if len(kvs) == 0 {
 			return errMissing
 		}
-		clock, err := record.ParseClock(kvs[0].Value)
+		clock, err := format.ParseClock(kvs[0].Value)
 		if err == nil && m.Highest != nil {
 			clock.Highest, err = m.Highest(ctx, resp.Header.GetRevision())
 		}
@@ -159,12 +159,12 @@ func (c *Clock) base(ctx context.Context, epoch int64) (int64, error) {
 }
 
 var (
-	readFenceOp = request.Range(&pb.RangeRequest{Key: []byte(record.KeyFence)})
-	readClockOp = request.Range(&pb.RangeRequest{Key: []byte(record.KeyClock)})
+	readFenceOp = request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})
+	readClockOp = request.Range(&pb.RangeRequest{Key: []byte(format.KeyClock)})
 )
 
 func readFence(ctx context.Context, m Member) (fence, error) {
-	resp, err := m.KV.Range(ctx, &pb.RangeRequest{Key: []byte(record.KeyFence)})
+	resp, err := m.KV.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyFence)})
 	if err != nil {
 		return fence{}, err
 	}
@@ -173,10 +173,10 @@ func readFence(ctx context.Context, m Member) (fence, error) {
 
 // swapFence replaces the fence if it still is `from`. It returns the fence as it is after that.
 func swapFence(ctx context.Context, m Member, from, to fence) (fence, error) {
-	to.raw = record.Pair(to.epoch, to.f)
+	to.raw = format.Pair(to.epoch, to.f)
 	resp, err := m.KV.Txn(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{valueIs(record.KeyFence, from.raw)},
-		Success: []*pb.RequestOp{put(record.KeyFence, to.raw)},
+		Compare: []*pb.Compare{valueIs(format.KeyFence, from.raw)},
+		Success: []*pb.RequestOp{put(format.KeyFence, to.raw)},
 		Failure: []*pb.RequestOp{readFenceOp},
 	})
 	switch {
@@ -188,14 +188,14 @@ func swapFence(ctx context.Context, m Member, from, to fence) (fence, error) {
 	return parseFence(resp.Responses[0].GetResponseRange())
 }
 
-var errMissing = fmt.Errorf("%w: a record of the member is missing", record.ErrMalformed)
+var errMissing = fmt.Errorf("%w: a record of the member is missing", format.ErrMalformed)
 
 func parseFence(resp *pb.RangeResponse) (now fence, err error) {
 	if len(resp.Kvs) == 0 {
 		return now, errMissing
 	}
 	now.raw = resp.Kvs[0].Value
-	now.epoch, now.f, err = record.ParsePair(now.raw)
+	now.epoch, now.f, err = format.ParsePair(now.raw)
 	return now, err
 }
 

@@ -9,8 +9,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // A new epoch needs every member. If a dead process's hold, or a missing clock,
@@ -37,7 +37,7 @@ var touchHand = request.Put(&pb.PutRequest{Key: []byte(keyHand), IgnoreValue: tr
 // ends. It ignores failures: check reports an unavailable coordinator.
 func (c *Clock) sendHeartbeats(ctx context.Context, taken *records) {
 	req := &pb.TxnRequest{Compare: taken.state().same, Success: []*pb.RequestOp{touchHand}}
-	for lifetime.Pause(ctx, heartbeatInterval) == nil {
+	for syncutil.Pause(ctx, heartbeatInterval) == nil {
 		sending, cancel := context.WithTimeout(ctx, heartbeatInterval)
 		_, _ = c.exchange(sending, req)
 		cancel()
@@ -55,7 +55,7 @@ type holderActivity struct {
 func (c *Clock) monitor() {
 	ctx := c.life.Context()
 	var last holderActivity
-	for lifetime.Pause(ctx, heartbeatInterval) == nil {
+	for syncutil.Pause(ctx, heartbeatInterval) == nil {
 		if err := c.poll(ctx, &last); err != nil {
 			c.log.Debug("could not check the clock's owner", zap.Error(err))
 		}

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // The coordinator is wiped again and again while several processes take stamps and land them.
@@ -151,7 +151,7 @@ func (h *hold) intercept(_ context.Context, req proto.Message, do func() (proto.
 
 func readsFence(req proto.Message) bool {
 	r, ok := req.(*pb.RangeRequest)
-	return ok && string(r.Key) == record.KeyFence
+	return ok && string(r.Key) == format.KeyFence
 }
 
 func readsClock(req proto.Message) bool {
@@ -160,7 +160,7 @@ func readsClock(req proto.Message) bool {
 		return false
 	}
 	for _, op := range r.Success {
-		if string(op.GetRequestRange().GetKey()) == record.KeyClock {
+		if string(op.GetRequestRange().GetKey()) == format.KeyClock {
 			return true
 		}
 	}
@@ -174,7 +174,7 @@ func TestAnEpochIsNeverClaimedTwice(t *testing.T) {
 	slow, fast := w.open(h.intercept), w.open(nil)
 	defer h.release()
 	require.Eventually(t, func() bool { // the first clock's own raise behind its creation reads fences as well
-		_, f, err := record.ParsePair(w.members[0].Get(record.KeyFence))
+		_, f, err := format.ParsePair(w.members[0].Get(format.KeyFence))
 		return err == nil && f == 1
 	}, time.Minute, time.Millisecond)
 	w.coordinator.Wipe()
@@ -217,7 +217,7 @@ func TestEpochsOnlyGrow(t *testing.T) {
 	}
 	h.release()
 	require.EqualValues(t, 3, <-got)
-	epoch, _, err := record.ParsePair(w.members[0].Get(record.KeyFence))
+	epoch, _, err := format.ParsePair(w.members[0].Get(format.KeyFence))
 	require.NoError(t, err)
 	require.EqualValues(t, 3, epoch)
 }
@@ -255,7 +255,7 @@ func TestNothingLandsBehindTheBase(t *testing.T) {
 func TestTheBaseIsAboveEveryFence(t *testing.T) {
 	w := newWorld(t, 2)
 	c := w.open(nil)
-	_, err := w.members[1].Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(record.KeyFence), Value: record.Pair(1, 500)})
+	_, err := w.members[1].Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(format.KeyFence), Value: format.Pair(1, 500)})
 	require.NoError(t, err)
 	w.coordinator.Wipe()
 	first, epoch, err := c.Take(within(t), 1)
@@ -263,7 +263,7 @@ func TestTheBaseIsAboveEveryFence(t *testing.T) {
 	require.EqualValues(t, 501, first)
 	require.EqualValues(t, 2, epoch)
 	require.Eventually(t, func() bool {
-		return string(w.members[0].Get(record.KeyFence)) == string(record.Pair(2, 500))
+		return string(w.members[0].Get(format.KeyFence)) == string(format.Pair(2, 500))
 	}, time.Minute, time.Millisecond, "the members' fences are not raised to the base")
 }
 

@@ -10,8 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Everything that metaetcd keeps on the coordinator has a name in [Prefix, prefixEnd). The clock's own records are
@@ -156,7 +156,7 @@ func parseRecords(kvs []*mvccpb.KeyValue) (*records, error) {
 			spelt = append(spelt, kv)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%w: coordinator's %q: %w", record.ErrMalformed, kv.Key, err)
+			return nil, fmt.Errorf("%w: coordinator's %q: %w", format.ErrMalformed, kv.Key, err)
 		}
 	}
 	sum, ok := sumDigits(spelt)

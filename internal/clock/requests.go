@@ -3,7 +3,7 @@ package clock
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 )
 
 func put(key string, value []byte) *pb.RequestOp {

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // A coordinator that was restored from a snapshot is not supported, but must not be believed either.
@@ -136,9 +136,9 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 	cfg.Restore = func(ctx context.Context, life []*pb.Compare) error {
 		restores++
 		for i := range w.members {
-			resp, err := w.members[i].Client(nil).Range(ctx, &pb.RangeRequest{Key: []byte(record.KeyFence)})
+			resp, err := w.members[i].Client(nil).Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyFence)})
 			require.NoError(t, err)
-			epoch, _, err := record.ParsePair(resp.Kvs[0].Value)
+			epoch, _, err := format.ParsePair(resp.Kvs[0].Value)
 			require.NoError(t, err)
 			require.NotZero(t, epoch)
 		}

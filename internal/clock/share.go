@@ -9,9 +9,9 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/tracing"
-	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
 // batch is a number of calls that share one transaction. It may be joined while it stands in a queue of the clock,
@@ -128,7 +128,7 @@ func (c *Clock) putBack(bs []*batch) {
 
 // serve answers the batches that next returns, one transaction after the other, until the clock is closed.
 func (c *Clock) serve(wake <-chan struct{}, next func() []*batch) {
-	var retry backoff.Backoff
+	var retry syncutil.Backoff
 	for {
 		select {
 		case <-c.life.Context().Done():
@@ -184,7 +184,7 @@ func (c *Clock) failed(err error) {
 	first := *last == nil
 	*last = err
 	c.mu.Unlock()
-	if first && !c.life.Over() {
+	if first && !c.life.Stopped() {
 		c.log.Warn("the clock does not answer; trying again", zap.Error(err))
 	}
 }

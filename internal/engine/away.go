@@ -3,7 +3,7 @@ package engine
 import (
 	"context"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Patient reports whether members that are away are waited for endlessly.
@@ -24,5 +24,5 @@ func (e *Engine) AwaitingOn(ctx context.Context, members []int) (_ context.Conte
 	for _, i := range members {
 		lives = append(lives, e.Members[i].Awaited())
 	}
-	return lifetime.Until(ctx, lives...)
+	return syncutil.Until(ctx, lives...)
 }

@@ -7,25 +7,25 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // fail ends the process: the state of the meta cluster contradicts the protocol, and serving on could do harm. The lanes and the lessor
 // would not notice by themselves; everything else waits with the life. What is left is for Close.
 func (e *Engine) fail(err error) {
 	e.logger.Error("client stops", zap.Error(err))
-	e.Life.End(fmt.Errorf("metaetcd: client stopped: %w", err))
+	e.Life.Stop(fmt.Errorf("metaetcd: client stopped: %w", err))
 	e.commit.Stop(wire.Final{Err: e.Life.Cause(), Code: codes.FailedPrecondition})
 	e.Leases.Shut()
 }
 
 // stopped returns why nothing may be sent to members any more: the process has failed. One that is closed finishes what it began.
 func (e *Engine) stopped() error {
-	if !e.Life.Over() {
+	if !e.Life.Stopped() {
 		return nil
 	}
-	if err := e.Life.Cause(); !errors.Is(err, lifetime.ErrClosed) {
+	if err := e.Life.Cause(); !errors.Is(err, syncutil.ErrClosed) {
 		return wire.Final{Err: err, Code: codes.FailedPrecondition}
 	}
 	return nil
@@ -48,7 +48,7 @@ func (e *Engine) stopped() error {
 func (e *Engine) Close() { e.closing.Do(e.shutDown) }
 
 func (e *Engine) shutDown() {
-	e.Life.End(lifetime.ErrClosed)
+	e.Life.Stop(syncutil.ErrClosed)
 	if e.commit != nil {
 		e.commit.Shut() // who settles an outcome needs the rest of it, and waits in the life
 	}

@@ -10,21 +10,20 @@ import (
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/commit"
-	"github.com/metaetcd/metaetcd/internal/feed"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/lease"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/metrics"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // halfOpen is an engine as it is before there is anything but its life.
 func halfOpen(t *testing.T, reg prometheus.Registerer) *Engine {
-	set, err := metrics.New(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
+	set, err := NewMetrics(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
 	require.NoError(t, err)
-	return &Engine{Life: lifetime.New(context.Background()), Metrics: set, logger: zap.NewNop()}
+	return &Engine{Life: syncutil.NewStopper(context.Background()), Metrics: set, logger: zap.NewNop()}
 }
 
 // silentClock is a clock whose coordinator does not answer.
@@ -83,7 +82,7 @@ func TestAClosedProcessMayStillSend(t *testing.T) {
 	_, err := e.commit.Do(t.Context(), 0, &commit.Op{})
 	require.ErrorIs(t, err, commit.ErrClosed)
 	_, err = e.Feeds.Wait(t.Context())
-	require.ErrorIs(t, err, lifetime.ErrClosed)
+	require.ErrorIs(t, err, syncutil.ErrClosed)
 }
 
 // The lanes are shut before what runs in the life is waited for, or it would wait for them for ever.

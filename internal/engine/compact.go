@@ -7,11 +7,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/feed"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/internal/read"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/kv/read"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Compact drops the history below a revision: the record first, by compare-and-swap, so that every process refuses what is about
@@ -20,7 +20,7 @@ import (
 func (e *Engine) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.ResponseHeader, error) {
 	h := e.Feeds.KnownHeader()
 	// Nothing below does harm when it is done twice: members whose leader changes, or that are down, are waited for.
-	ctx, cancel := e.Life.Within(ctx)
+	ctx, cancel := e.Life.WithContext(ctx)
 	defer cancel()
 	err := e.Reads.Serve(ctx, func(f *feed.Feed) error {
 		present, err := e.presentUnlessFull(ctx, f, r.Revision)
@@ -82,7 +82,7 @@ func (e *Engine) compact(ctx context.Context, f *feed.Feed, c compaction, physic
 	e.Feeds.Compacted.Raise(c.rev)
 	f.Forget()
 	// One that fails does not end the others: this revision cannot be compacted again.
-	return lifetime.FanOutAll(len(e.Members)+1, func(i int) error {
+	return syncutil.FanOutAll(len(e.Members)+1, func(i int) error {
 		if i == len(e.Members) {
 			return e.compactFullCoordinator(ctx, physical)
 		}

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -11,14 +12,13 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/commit"
-	"github.com/metaetcd/metaetcd/internal/feed"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/lease"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/tracing"
-	"github.com/metaetcd/metaetcd/internal/validate"
-	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
 func (e *Engine) commitConfig() commit.Config {
@@ -66,7 +66,7 @@ func (e *Engine) leaseConfig() lease.Config {
 		Watch: e.cfg.LeaseEnds,
 		Delete: func(ctx context.Context, keys []lease.Attached) (int64, error) {
 			return e.Writes.DeleteAttached(ctx, keys)
-		}, MaxTxnOps: min(validate.MaxTxnOps, e.maxTxnOps), Logger: e.logger,
+		}, MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps), Logger: e.logger,
 		OnReaped: e.Metrics.Reaps.Inc,
 		Known: func(kv *mvccpb.KeyValue) (rev, lease int64, ok bool) {
 			ok = e.Reads.KnownHead(kv)
@@ -130,10 +130,10 @@ func (e *Engine) reopen() (*feed.Feed, error) {
 		if first {
 			e.logger.Warn("could not reopen the merged log; trying again", zap.Error(err))
 		}
-		if overrun := errors.Is(err, mergedlog.ErrOverrun); overrun && !e.Life.Over() {
+		if overrun := errors.Is(err, mergedlog.ErrOverrun); overrun && !e.Life.Stopped() {
 			continue
 		}
-		if err := lifetime.Pause(e.Life.Context(), reopenAfter); err != nil {
+		if err := syncutil.Pause(e.Life.Context(), reopenAfter); err != nil {
 			return nil, err
 		}
 	}

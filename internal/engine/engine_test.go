@@ -13,12 +13,12 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/fakemeta"
-	"github.com/metaetcd/metaetcd/internal/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/topology"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
 func put(t *testing.T, e *engine.Engine, key string) int64 {
@@ -48,7 +48,7 @@ func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 		m.SetDown(true)
 		synctest.Wait()
 		m.SetDown(false)
-		fence := &pb.PutRequest{Key: []byte(record.KeyFence), Value: m.Get(record.KeyFence)}
+		fence := &pb.PutRequest{Key: []byte(format.KeyFence), Value: m.Get(format.KeyFence)}
 		for range 3 {
 			_, err := m.Client(nil).Put(t.Context(), fence)
 			require.NoError(t, err)
@@ -66,7 +66,7 @@ func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 		require.NotSame(t, before, after)
 		require.NoError(t, after.Err())
 		require.Greater(t, put(t, e, key), rev)
-		require.False(t, e.Life.Over())
+		require.False(t, e.Life.Stopped())
 	})
 }
 

@@ -9,27 +9,27 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/fakemeta"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
 // A key that is named like a prefix lies with what is below it, but in a meta cluster of the older format, where it stays for ever.
 func TestKeysLieWhereTheFormatSays(t *testing.T) {
-	for _, format := range []int{2, 3} {
+	for _, version := range []int{2, 3} {
 		synctest.Test(t, func(t *testing.T) {
 			c := fakemeta.New(t, 3)
 			c.Open().Close()
 			names := make([]string, len(c.Members))
 			for i, m := range c.Members {
-				topo, err := record.ParseTopology(m.Get(record.KeyTopology))
+				topo, err := format.ParseTopology(m.Get(format.KeyTopology))
 				require.NoError(t, err)
 				require.Equal(t, 3, topo.Format)
-				topo.Format, names[i] = format, topo.Member
-				_, err = m.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(record.KeyTopology), Value: topo.Encode()})
+				topo.Format, names[i] = version, topo.Member
+				_, err = m.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(format.KeyTopology), Value: topo.Encode()})
 				require.NoError(t, err)
 			}
-			r, err := ring.New(names, 8*len(names), ring.Policy{Segments: 1, NameApart: format == 2})
+			r, err := keyspace.NewRing(names, 8*len(names), keyspace.Policy{Segments: 1, NameApart: version == 2})
 			require.NoError(t, err)
 			writer := c.Open()
 			for i := range 20 {

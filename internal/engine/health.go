@@ -16,8 +16,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
 // Health asks the coordinator for the clock and every member for its records, and all for alarms and the members for foreign keys. It
@@ -26,7 +26,7 @@ func (e *Engine) Health(ctx context.Context) error {
 	if _, err := e.Feeds.Wait(ctx); err != nil {
 		return err
 	}
-	within, cancel := e.Life.Within(ctx)
+	within, cancel := e.Life.WithContext(ctx)
 	defer cancel()
 	errs := make([]error, len(e.Members)+1)
 	var wg sync.WaitGroup
@@ -38,7 +38,7 @@ func (e *Engine) Health(ctx context.Context) error {
 	}
 	errs[len(e.Members)] = e.coordinatorHealth(within)
 	wg.Wait()
-	if e.Life.Over() {
+	if e.Life.Stopped() {
 		return e.Life.Cause()
 	}
 	var warnings []error

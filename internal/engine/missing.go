@@ -11,10 +11,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // checked holds back what is sent to a member that has not been checked: its client may lead elsewhere.
@@ -105,6 +105,6 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		case err != nil:
 			e.logger.Warn("could not check a member that was missing; trying again", zap.String("member", name), zap.Error(err))
 		}
-		_ = lifetime.Pause(ctx, checkAgain)
+		_ = syncutil.Pause(ctx, checkAgain)
 	}
 }

@@ -9,10 +9,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/feed"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // This file lets Compact work while clusters are out of space. A full etcd
@@ -32,7 +32,7 @@ func (e *Engine) presentUnlessFull(ctx context.Context, f *feed.Feed, rev int64)
 	var checks sync.WaitGroup
 	for _, m := range e.Members {
 		checks.Go(func() {
-			for lifetime.Pause(ctx, spaceCheckInterval) == nil {
+			for syncutil.Pause(ctx, spaceCheckInterval) == nil {
 				if m.Full(ctx) {
 					cancel(errMemberFull)
 				}
@@ -75,7 +75,7 @@ func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, 
 		}
 	}
 	c.rev = min(rev, highest)
-	return c, lifetime.FanOut(ctx, len(e.Members), func(ctx context.Context, i int) (err error) {
+	return c, syncutil.FanOut(ctx, len(e.Members), func(ctx context.Context, i int) (err error) {
 		c.memberRevs[i], err = e.Members[i].LastRevisionUpTo(ctx, c.rev-1, c.memberRevs[i])
 		return err
 	})
@@ -103,7 +103,7 @@ func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error 
 	}
 	e.Life.Spawn(func() { //nolint:contextcheck // it outlives the request
 		ctx := e.Life.Context()
-		for lifetime.Pause(ctx, spaceCheckInterval) == nil && e.Feeds.Compacted.Load() <= rev {
+		for syncutil.Pause(ctx, spaceCheckInterval) == nil && e.Feeds.Compacted.Load() <= rev {
 			if !wire.Full(keeper.RaiseCompacted(ctx, rev)) {
 				return
 			}

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
-	"github.com/metaetcd/metaetcd/internal/fakemeta"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
 // spaceTest is a cluster of three members, each with one key that was
@@ -135,7 +135,7 @@ func testCompactWhileFull(s *spaceTest, full []int, starting bool) {
 		c.SetFull(false)
 	}
 	time.Sleep(10 * time.Second)
-	require.Equal(t, record.Number(s.last), s.Members[0].Get(record.KeyCompacted), "older releases read only this record")
+	require.Equal(t, format.Number(s.last), s.Members[0].Get(format.KeyCompacted), "older releases read only this record")
 	for _, p := range []*engine.Engine{e, s.writer, s.other, late, s.Open()} {
 		s.requireCompactedAt(p, s.last, want...)
 		rev, err := s.put(p, 0, "again")
@@ -172,7 +172,7 @@ func TestCompactPastAnUnfinishedTransaction(t *testing.T) {
 		s.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			resp, err := do()
 			for _, key := range s.Members[0].Keys() {
-				if etcdfake.Writes(req) && record.KindOf([]byte(key)) == record.Txn {
+				if etcdfake.Writes(req) && format.KindOf([]byte(key)) == format.KindTxn {
 					s.Members[1].SetFull(true)
 				}
 			}

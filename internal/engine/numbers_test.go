@@ -10,9 +10,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/metaetcd/metaetcd/internal/fakemeta"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
 // renumbered is a cluster whose members have other numbers than places, and whose second member keeps the compacted revision.
@@ -20,13 +20,13 @@ func renumbered(t *testing.T) *fakemeta.Cluster {
 	c := fakemeta.New(t, 3)
 	c.Open().Close()
 	for _, m := range c.Members {
-		topo, err := record.ParseTopology(m.Get(record.KeyTopology))
+		topo, err := format.ParseTopology(m.Get(format.KeyTopology))
 		require.NoError(t, err)
 		for i, number := range []int{9, 5, 2} {
 			topo.Members[i].Number = number
 		}
 		topo.Compacted = 5
-		_, err = m.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(record.KeyTopology), Value: topo.Encode()})
+		_, err = m.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(format.KeyTopology), Value: topo.Encode()})
 		require.NoError(t, err)
 	}
 	return c
@@ -48,7 +48,7 @@ func TestMembersGoByTheirNumbers(t *testing.T) {
 				mu.Lock()
 				defer mu.Unlock()
 				for _, ev := range evs {
-					if h, held, _ := record.ParseHolder(ev.Kv.Value); held && record.KindOf(ev.Kv.Key) == record.Slot {
+					if h, held, _ := format.ParseHolder(ev.Kv.Value); held && format.KindOf(ev.Kv.Key) == format.KindSlot {
 						holders[h.Primary] = true
 					}
 				}
@@ -84,7 +84,7 @@ func TestCompactedIsKeptWhereTheTopologySays(t *testing.T) {
 		_, err := a.Compact(t.Context(), &pb.CompactionRequest{Revision: 4})
 		require.NoError(t, err)
 		for i, want := range []int64{0, 4, 0} {
-			require.Equal(t, record.Number(want), c.Members[i].Get(record.KeyCompacted))
+			require.Equal(t, format.Number(want), c.Members[i].Get(format.KeyCompacted))
 		}
 		time.Sleep(time.Second)
 		require.Equal(t, int64(4), b.Feeds.Compacted.Load(), "followed")

@@ -15,21 +15,19 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/commit"
-	"github.com/metaetcd/metaetcd/internal/crosstxn"
-	"github.com/metaetcd/metaetcd/internal/feed"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/crosstxn"
+	"github.com/metaetcd/metaetcd/internal/kv/read"
+	"github.com/metaetcd/metaetcd/internal/kv/write"
 	"github.com/metaetcd/metaetcd/internal/lease"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/internal/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/metrics"
-	"github.com/metaetcd/metaetcd/internal/read"
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/statecache"
-	"github.com/metaetcd/metaetcd/internal/topology"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/tracing"
-	"github.com/metaetcd/metaetcd/internal/wire"
-	"github.com/metaetcd/metaetcd/internal/write"
 )
 
 // Engine is one process of a meta cluster: the rooms below it, wired, opened and closed. It is safe for concurrent use. What its fields
@@ -38,18 +36,18 @@ type Engine struct {
 	cfg       Config
 	id        topology.Info
 	unchecked map[int]chan struct{} // by member that was missing; closed when it has been checked
-	ring      *ring.Ring
+	ring      *keyspace.Ring
 	clients   map[string]*clientv3.Client // by the member's name
 	servers   map[string]*wire.Servers    // by the member's name, and under coordinatorName
 	doubts    *mergedlog.Doubts
 	commit    *commit.Pipeline
-	cache     *statecache.Cache
+	cache     *member.StateCache
 	cross     *crosstxn.Runner
 	feedCfg   feed.Config
 
-	Life    *lifetime.Life   // of the process
-	Members []*member.Member // in the order of their names
-	Metrics *metrics.Set
+	Life    *syncutil.Stopper // of the process
+	Members []*member.Member  // in the order of their names
+	Metrics *Metrics
 	Tracer  *tracing.Tracer // nil: none
 	Clock   *clock.Clock
 	Leases  *lease.Lessor
@@ -73,7 +71,7 @@ type Config struct {
 	Coordinator *clientv3.Client
 	Members     []Member
 	Slots       int // of the whole meta cluster
-	Policy      ring.Policy
+	Policy      keyspace.Policy
 
 	MaxTxnOps        int           // the members' --max-txn-ops
 	Timeout          time.Duration // of one request to a member
@@ -83,7 +81,7 @@ type Config struct {
 	ProgressInterval time.Duration // between the progress notifications of a watch
 	Canary           bool          // see Engine.canary
 	Logger           *zap.Logger
-	Metrics          *metrics.Set // registered; the engine unregisters it when it ends, also when it cannot be opened
+	Metrics          *Metrics // registered; the engine unregisters it when it ends, also when it cannot be opened
 	Tracer           *tracing.Tracer
 
 	// LeaseEnds opens the watcher of the coordinator's sentinels; see lease.Config.Watch. nil: clientv3's, of the coordinator's client.
@@ -106,7 +104,7 @@ type Member struct {
 //  5. the reaping of leases, which reads and writes as users do, and the watch over the feed.
 func Open(ctx context.Context, cfg Config) (_ *Engine, err error) {
 	e := &Engine{
-		unchecked: map[int]chan struct{}{}, cfg: cfg, Life: lifetime.New(context.Background()), Metrics: cfg.Metrics, Tracer: cfg.Tracer, //nolint:contextcheck // the process outlives the call
+		unchecked: map[int]chan struct{}{}, cfg: cfg, Life: syncutil.NewStopper(context.Background()), Metrics: cfg.Metrics, Tracer: cfg.Tracer, //nolint:contextcheck // the process outlives the call
 		maxTxnOps: cfg.MaxTxnOps, timeout: cfg.Timeout, logger: cfg.Logger,
 	}
 	defer func() {
@@ -120,7 +118,7 @@ func Open(ctx context.Context, cfg Config) (_ *Engine, err error) {
 	e.wire()          //nolint:contextcheck // what is wired is the process's
 	e.checkVersions() //nolint:contextcheck // it goes on when the process is open
 	e.checkMissing()  //nolint:contextcheck // it goes on when the process is open
-	ctx, done := lifetime.Until(ctx, e.Life.Context())
+	ctx, done := syncutil.Until(ctx, e.Life.Context())
 	defer func() { err = done(err) }()
 	if err := e.Clock.Open(ctx); err != nil {
 		return nil, err
@@ -140,7 +138,7 @@ func (e *Engine) wire() {
 	e.Feeds = feed.NewCurrent(e.Life, feed.Identity{
 		ClusterID: e.id.ClusterID, MemberID: rand.Uint64() | 1, Epoch: func() int64 { return e.Clock.Epoch() },
 	})
-	e.cache = statecache.New(e.cfg.CacheEntries)
+	e.cache = member.NewStateCache(e.cfg.CacheEntries)
 	// An add that is late is sent again, so the clock needs no writes that are given up.
 	e.Clock = clock.New(e.clockConfig(e.Tracer.KV(e.servers[coordinatorName].PlainKV(), tracing.Coordinator)))
 	e.Leases = lease.New(e.leaseConfig())
@@ -182,7 +180,7 @@ func (e *Engine) Watch(stream pb.Watch_WatchServer) error {
 
 // Over returns the error that ended a request, or why the process is over if that is what ended it.
 func (e *Engine) Over(ctx context.Context, err error) error {
-	if err == nil || ctx.Err() != nil || !e.Life.Over() || errors.Is(err, commit.ErrUnknown) {
+	if err == nil || ctx.Err() != nil || !e.Life.Stopped() || errors.Is(err, commit.ErrUnknown) {
 		return err
 	}
 	switch status.Code(err) {
@@ -217,7 +215,7 @@ func (e *Engine) openTopology(ctx context.Context) error {
 	if e.id, err = e.topology(ctx); err != nil {
 		return err
 	}
-	if e.ring, err = ring.New(e.id.Names, e.id.Slots, e.id.Policy); err != nil {
+	if e.ring, err = keyspace.NewRing(e.id.Names, e.id.Slots, e.id.Policy); err != nil {
 		return err
 	}
 	e.ring = e.ring.Numbered(e.id.Numbers)

@@ -10,8 +10,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // ErrOutdatedServer is Health's warning about a server that is older than
@@ -35,7 +35,7 @@ func (e *Engine) checkVersions() {
 		}
 		e.Life.Spawn(func() {
 			ctx := e.Life.Context()
-			for complete := false; !complete && lifetime.Pause(ctx, versionCheckInterval) == nil; {
+			for complete := false; !complete && syncutil.Pause(ctx, versionCheckInterval) == nil; {
 				asking, cancel := context.WithTimeout(ctx, e.timeout)
 				_, _ = servers.Version(asking) // an outage is reported elsewhere
 				cancel()

@@ -7,9 +7,8 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // full is the refusal of a member that has no space. What it has to do with a lease waits until there is some, as if it were away: wire.ErrAway.
@@ -22,10 +21,10 @@ func (f full) Unwrap() error { return f.error }
 // answering runs f for all members at once and returns when all are done. Those that are away, or full, it does not wait for, unless they are
 // needed: wire.ErrAway. It waits until at least one has answered, and fails if those that do are full.
 func (l *Lessor) answering(ctx context.Context, needed []int, f func(ctx context.Context, member int) error) error {
-	for retry := (backoff.Backoff{}); ; {
+	for retry := (syncutil.Backoff{}); ; {
 		var answered atomic.Bool
 		left := make([]error, len(l.cfg.Members)) // why members were left out
-		err := lifetime.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
+		err := syncutil.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
 			if slices.Contains(needed, i) {
 				err = f(ctx, i)
 			} else {
@@ -58,7 +57,7 @@ func (l *Lessor) answering(ctx context.Context, needed []int, f func(ctx context
 
 // allThere waits until no member is away. False: ctx has ended.
 func (l *Lessor) allThere(ctx context.Context) bool {
-	for retry := (backoff.Backoff{}); slices.ContainsFunc(l.cfg.Members, Member.away); {
+	for retry := (syncutil.Backoff{}); slices.ContainsFunc(l.cfg.Members, Member.away); {
 		if !retry.Wait(ctx) {
 			return false
 		}
@@ -76,6 +75,6 @@ func (l *Lessor) whileThere(ctx context.Context, members []int, f func(ctx conte
 			there = append(there, m.There())
 		}
 	}
-	ctx, done := lifetime.Until(ctx, there...)
+	ctx, done := syncutil.Until(ctx, there...)
 	return done(f(ctx))
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // remote is a member that can be away: nothing reaches it then.
@@ -96,7 +96,7 @@ func TestGrantWhileAMemberIsAway(t *testing.T) {
 		require.EqualValues(t, 60, ttl)
 		require.Equal(t, time.Second, time.Since(begun))
 		require.Equal(t, 2, w.records(id))
-		require.Nil(t, w.members[2].Get(string(record.LeaseKey(id))))
+		require.Nil(t, w.members[2].Get(string(format.LeaseKey(id))))
 
 		members[2].heal()
 		living, err := l.living(t.Context())
@@ -136,7 +136,7 @@ func TestGrantBehindOneOnAMemberThatIsAway(t *testing.T) {
 		away(1)
 		_, _, err = l.Grant(t.Context(), 7, 3600)
 		require.NoError(t, err)
-		require.Equal(t, w.members[0].Get(string(record.LeaseKey(7))), w.members[1].Get(string(record.LeaseKey(7))))
+		require.Equal(t, w.members[0].Get(string(format.LeaseKey(7))), w.members[1].Get(string(format.LeaseKey(7))))
 	})
 }
 

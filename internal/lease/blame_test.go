@@ -8,14 +8,14 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // TestLastErrorIsNotTheContexts: what the end of the caller's context cut off says nothing of whom it asked.
 func TestLastErrorIsNotTheContexts(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	asked := 0
-	_, err := backoff.Retry(ctx, retryTransient, func(ctx context.Context) (int, error) {
+	_, err := syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (int, error) {
 		if asked++; asked == 1 {
 			return 0, status.Error(codes.Unavailable, "connection refused")
 		}

@@ -7,8 +7,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Book is what this process knows of the members' lease records. The members' streams keep it up to date; it may be
@@ -29,7 +29,7 @@ type page struct {
 }
 
 type entry struct {
-	rec record.LeaseRecord
+	rec format.LeaseRecord
 	rev int64 // member revision at which it was so
 }
 
@@ -46,11 +46,11 @@ func NewBook(members int) *Book {
 func (b *Book) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
 	p := page{rev: rev, entries: make(map[int64]entry, len(kvs))}
 	for _, kv := range kvs {
-		rec, err := record.ParseLease(kv.Value)
+		rec, err := format.ParseLease(kv.Value)
 		if err != nil {
 			return err
 		}
-		p.entries[record.LeaseOf(kv.Key)] = entry{rec, rev}
+		p.entries[format.LeaseOf(kv.Key)] = entry{rec, rev}
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -60,7 +60,7 @@ func (b *Book) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
 
 // Follow takes a change of a record from the member's stream; one that was deleted has no value.
 func (b *Book) Follow(member int, rev int64, kv *mvccpb.KeyValue) {
-	rec, err := record.ParseLease(kv.Value)
+	rec, err := format.ParseLease(kv.Value)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	p := &b.pages[member]
@@ -68,10 +68,10 @@ func (b *Book) Follow(member int, rev int64, kv *mvccpb.KeyValue) {
 		return
 	}
 	p.rev = rev
-	id := record.LeaseOf(kv.Key)
+	id := format.LeaseOf(kv.Key)
 	if err == nil && !rec.Dead && p.entries[id].rec != rec {
 		b.appeared[grant{id, rec.Grant}] = struct{}{}
-		lifetime.Wake(b.news)
+		syncutil.Wake(b.news)
 	}
 	b.setLocked(p, id, rev, rec, err == nil)
 }
@@ -86,7 +86,7 @@ func (b *Book) takeAppeared() []grant {
 }
 
 // Learn takes what a linearizable read, or a write, at a member revision told of a record.
-func (b *Book) Learn(member int, rev, id int64, rec record.LeaseRecord, present bool) {
+func (b *Book) Learn(member int, rev, id int64, rec format.LeaseRecord, present bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if p := &b.pages[member]; rev >= p.rev {
@@ -94,7 +94,7 @@ func (b *Book) Learn(member int, rev, id int64, rec record.LeaseRecord, present 
 	}
 }
 
-func (b *Book) setLocked(p *page, id, rev int64, rec record.LeaseRecord, present bool) {
+func (b *Book) setLocked(p *page, id, rev int64, rec format.LeaseRecord, present bool) {
 	if p.entries[id].rev > rev {
 		return
 	}
@@ -106,7 +106,7 @@ func (b *Book) setLocked(p *page, id, rev int64, rec record.LeaseRecord, present
 }
 
 // Get returns a member's record of a lease.
-func (b *Book) Get(member int, id int64) (record.LeaseRecord, bool) {
+func (b *Book) Get(member int, id int64) (format.LeaseRecord, bool) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	e, ok := b.pages[member].entries[id]
@@ -114,7 +114,7 @@ func (b *Book) Get(member int, id int64) (record.LeaseRecord, bool) {
 }
 
 // Living returns the record of a lease if some member has a living one.
-func (b *Book) Living(id int64) (record.LeaseRecord, bool) {
+func (b *Book) Living(id int64) (format.LeaseRecord, bool) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	for i := range b.pages {
@@ -122,7 +122,7 @@ func (b *Book) Living(id int64) (record.LeaseRecord, bool) {
 			return e.rec, true
 		}
 	}
-	return record.LeaseRecord{}, false
+	return format.LeaseRecord{}, false
 }
 
 // mayHave returns the members that have a record of a lease, as far as is known here, or of which nothing is known yet.

@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/goleak"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -15,12 +15,12 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // TestBookNeverGoesBack: reads and the stream tell of the same records, in any order.
 func TestBookNeverGoesBack(t *testing.T) {
 	b := NewBook(2)
-	one, two := record.LeaseRecord{Grant: 1}, record.LeaseRecord{Grant: 2}
-	kv := func(r record.LeaseRecord) *mvccpb.KeyValue {
-		return &mvccpb.KeyValue{Key: record.LeaseKey(7), Value: r.Encode()}
+	one, two := format.LeaseRecord{Grant: 1}, format.LeaseRecord{Grant: 2}
+	kv := func(r format.LeaseRecord) *mvccpb.KeyValue {
+		return &mvccpb.KeyValue{Key: format.LeaseKey(7), Value: r.Encode()}
 	}
-	gone := &mvccpb.KeyValue{Key: record.LeaseKey(7)}
-	is := func(want *record.LeaseRecord) {
+	gone := &mvccpb.KeyValue{Key: format.LeaseKey(7)}
+	is := func(want *format.LeaseRecord) {
 		t.Helper()
 		got, ok := b.Get(1, 7)
 		require.Equal(t, want != nil, ok)
@@ -44,7 +44,7 @@ func TestBookNeverGoesBack(t *testing.T) {
 	is(nil)
 	b.Learn(1, 20, 7, two, true)
 	is(nil)
-	dead := record.LeaseRecord{Grant: 3, Dead: true}
+	dead := format.LeaseRecord{Grant: 3, Dead: true}
 	b.Learn(1, 30, 7, dead, true)
 	is(&dead)
 	_, living := b.Living(7)
@@ -56,14 +56,14 @@ func TestBookNeverGoesBack(t *testing.T) {
 	require.NoError(t, b.Load(1, 40, nil))
 	is(nil)
 	require.True(t, b.Empty())
-	require.ErrorIs(t, b.Load(1, 50, []*mvccpb.KeyValue{gone}), record.ErrMalformed)
+	require.ErrorIs(t, b.Load(1, 50, []*mvccpb.KeyValue{gone}), format.ErrMalformed)
 }
 
 // TestBookTakesAllRecordsOfARevision: leases that were granted at once have their records in one revision of a member.
 func TestBookTakesAllRecordsOfARevision(t *testing.T) {
 	b := NewBook(1)
 	for id := int64(7); id <= 8; id++ {
-		b.Follow(0, 5, &mvccpb.KeyValue{Key: record.LeaseKey(id), Value: own(id, 60).Encode()})
+		b.Follow(0, 5, &mvccpb.KeyValue{Key: format.LeaseKey(id), Value: own(id, 60).Encode()})
 	}
 	b.Learn(0, 5, 9, own(9, 60), true)
 	require.ElementsMatch(t, []grant{{7, 7}, {8, 8}, {9, 9}}, b.all())

@@ -10,11 +10,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Brought is a lease that another etcd has granted, as it was there. Times are in seconds.
@@ -43,13 +43,13 @@ var errNotMine = errors.New("a meta cluster uses it, or another import has taken
 // lease has its whole TTL again, as any other.
 func Bring(
 	ctx context.Context, kv pb.KVClient, timers pb.LeaseClient, owns func(context.Context) error, leases []Brought,
-) (map[int64]record.LeaseRecord, error) {
-	recs := make(map[int64]record.LeaseRecord, len(leases))
+) (map[int64]format.LeaseRecord, error) {
+	recs := make(map[int64]format.LeaseRecord, len(leases))
 	for _, l := range leases {
-		recs[l.ID] = record.LeaseRecord{Grant: newGrant(), TTL: l.TTL, Brought: true}
+		recs[l.ID] = format.LeaseRecord{Grant: newGrant(), TTL: l.TTL, Brought: true}
 	}
 	send := func(req *pb.TxnRequest) (*pb.TxnResponse, error) {
-		resp, err := backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return kv.Txn(ctx, req) })
+		resp, err := syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return kv.Txn(ctx, req) })
 		if err == nil && !resp.Succeeded {
 			err = errNotMine
 		}
@@ -103,13 +103,13 @@ func beginBringing(
 }
 
 // startRests starts timers for what is left of some leases, and returns what puts the sentinels onto them.
-func startRests(ctx context.Context, timers pb.LeaseClient, part []Brought, recs map[int64]record.LeaseRecord) (*pb.TxnRequest, error) {
+func startRests(ctx context.Context, timers pb.LeaseClient, part []Brought, recs map[int64]format.LeaseRecord) (*pb.TxnRequest, error) {
 	req := &pb.TxnRequest{Success: make([]*pb.RequestOp, len(part))}
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(grantsAtOnce)
 	for i, l := range part {
 		g.Go(func() error {
-			rest, err := backoff.Retry(gctx, retryTransient, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
+			rest, err := syncutil.Retry(gctx, retryTransient, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
 				return timers.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: newGrant(), TTL: max(l.Remaining, min(l.TTL, leastRest))})
 			})
 			if err == nil {
@@ -123,7 +123,7 @@ func startRests(ctx context.Context, timers pb.LeaseClient, part []Brought, recs
 
 // own moves the sentinel of a lease that was brought onto the lease's own timer, so that renewing or stopping that one counts. errGone: the grant has
 // no sentinel any more.
-func (l *Lessor) own(ctx context.Context, id int64, rec record.LeaseRecord) error {
+func (l *Lessor) own(ctx context.Context, id int64, rec format.LeaseRecord) error {
 	if !l.hasRest(rec) {
 		return nil
 	}
@@ -149,7 +149,7 @@ func (l *Lessor) own(ctx context.Context, id int64, rec record.LeaseRecord) erro
 }
 
 // hasRest reports whether the sentinel of a lease may hang on another timer than its own.
-func (l *Lessor) hasRest(rec record.LeaseRecord) bool {
+func (l *Lessor) hasRest(rec format.LeaseRecord) bool {
 	if !rec.Brought {
 		return false
 	}
@@ -158,7 +158,7 @@ func (l *Lessor) hasRest(rec record.LeaseRecord) bool {
 }
 
 // counting reads the timer that a lease ends with. A TTL of -1: there is none.
-func (l *Lessor) counting(ctx context.Context, id int64, rec record.LeaseRecord) (*pb.LeaseTimeToLiveResponse, error) {
+func (l *Lessor) counting(ctx context.Context, id int64, rec format.LeaseRecord) (*pb.LeaseTimeToLiveResponse, error) {
 	if !l.hasRest(rec) {
 		return l.timer(ctx, rec.Grant)
 	}

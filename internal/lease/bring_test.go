@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // renewed are timers that can be renewed as well.
@@ -49,7 +49,7 @@ func brought(t *testing.T, n int64) (*world, *Lessor) {
 	require.EqualValues(t, n, w.sentinels())
 	for id, rec := range recs {
 		for _, m := range w.members {
-			put(t, m, string(record.LeaseKey(id)), string(rec.Encode()))
+			put(t, m, string(format.LeaseKey(id)), string(rec.Encode()))
 		}
 	}
 	put(t, w.coordinator, epochKey, fmt.Sprint(epoch))
@@ -136,7 +136,7 @@ func TestASupersededImportBringsNoLeases(t *testing.T) {
 			for after := range 4 { // so many of its transactions
 				w := newWorld(t, 1)
 				w.endClock()
-				var want map[int64]record.LeaseRecord
+				var want map[int64]format.LeaseRecord
 				taken := false
 				takeOver := func() {
 					var err error

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // Entries are read and dropped by requests that keep within max-txn-ops, and whatever that is, by some.
@@ -25,16 +25,16 @@ func TestEntriesFitTheBudget(t *testing.T) {
 			requireFollowed(t, req.Success)
 			return kv.Txn(ctx, req)
 		}}}})
-		dead := record.LeaseRecord{Grant: 1, Dead: true}
+		dead := format.LeaseRecord{Grant: 1, Dead: true}
 		put := func(key, value []byte) {
 			_, err := kv.Put(t.Context(), &pb.PutRequest{Key: key, Value: value})
 			require.NoError(t, err)
 		}
-		put(record.LeaseKey(id), dead.Encode())
+		put(format.LeaseKey(id), dead.Encode())
 		var entries []Entry
 		for i := range byte(200) {
 			entries = append(entries, Entry{Lease: id, Key: []byte{'k', i}})
-			put(record.AttachedKey(id, entries[i].Key), nil)
+			put(format.AttachedKey(id, entries[i].Key), nil)
 		}
 		keys, stale, err := l.attached(t.Context(), 0, id, &dead)
 		require.NoError(t, err)
@@ -67,10 +67,10 @@ func TestSmallMessages(t *testing.T) {
 	require.NoError(t, err)
 	for i := range 20 {
 		key := fmt.Sprintf("%0999d", i)
-		put(t, w.members[0], key, string(record.Header{Stamp: 10, Create: 10, Lease: 7}.Value(make([]byte, 2000))))
-		put(t, w.members[0], string(record.AttachedKey(7, []byte(key))), "")
+		put(t, w.members[0], key, string(format.Header{Stamp: 10, Create: 10, Lease: 7}.Value(make([]byte, 2000))))
+		put(t, w.members[0], string(format.AttachedKey(7, []byte(key))), "")
 	}
 	_, err = l.Revoke(t.Context(), 7)
 	require.NoError(t, err)
-	require.Equal(t, []string{record.KeyFence}, w.members[0].Keys())
+	require.Equal(t, []string{format.KeyFence}, w.members[0].Keys())
 }

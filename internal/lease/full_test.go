@@ -12,7 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // filled has the last member refuse what needs space, as long as that is so.
@@ -55,7 +55,7 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 				if marked {
 					rec, _ := l.Book().Get(2, 7)
 					rec.Dead = true
-					put(t, w.members[2], string(record.LeaseKey(7)), string(rec.Encode()))
+					put(t, w.members[2], string(format.LeaseKey(7)), string(rec.Encode()))
 				}
 				full.Store(true)
 				id, _, err := l.Grant(t.Context(), 0, 60)

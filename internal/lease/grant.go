@@ -11,10 +11,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // maxTTL is etcd's limit of a TTL, in seconds.
@@ -27,7 +26,7 @@ func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error)
 	if ttl > maxTTL {
 		return 0, 0, rpctypes.ErrGRPCLeaseTTLTooLarge
 	}
-	ctx, cancel := l.life.Within(ctx)
+	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
 	for {
 		granted, needed := id, l.book.mayHave(id)
@@ -82,11 +81,11 @@ func (l *Lessor) restart(ctx context.Context, g int64) error {
 // process may do it, and again. Members that are away and not needed are left out: one record is enough for a rebuild of the coordinator, and any
 // process enters the others that it needs. errExists: the lease has another grant; errGone: this one has ended, and may have left records.
 func (l *Lessor) establish(
-	ctx context.Context, id int64, rec record.LeaseRecord,
-	begin func(ctx context.Context, holds []*pb.Compare, id int64, rec record.LeaseRecord) error, needed []int,
+	ctx context.Context, id int64, rec format.LeaseRecord,
+	begin func(ctx context.Context, holds []*pb.Compare, id int64, rec format.LeaseRecord) error, needed []int,
 ) error {
 	for {
-		var old *record.LeaseRecord
+		var old *format.LeaseRecord
 		err := l.inEpoch(ctx, func(epoch int64, holds []*pb.Compare) error {
 			err := begin(ctx, holds, id, rec)
 			if err != nil {
@@ -111,7 +110,7 @@ func (l *Lessor) establish(
 // Dead returns those of some leases that do not exist. They are at their end for everybody: none of their keys is left. The
 // others have a record on the members that are named.
 func (l *Lessor) Dead(ctx context.Context, ids []int64, members []int) ([]int64, error) {
-	ctx, cancel := l.life.Within(ctx)
+	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
 	var dead []int64
 	for _, id := range ids {
@@ -156,7 +155,7 @@ func (l *Lessor) clear(ctx context.Context, id int64) error {
 }
 
 // present returns the grant of a lease that lives, as far as is known here.
-func (l *Lessor) present(ctx context.Context, id int64) (record.LeaseRecord, bool, error) {
+func (l *Lessor) present(ctx context.Context, id int64) (format.LeaseRecord, bool, error) {
 	if rec, ok := l.book.Living(id); ok {
 		return rec, true, nil
 	}
@@ -166,7 +165,7 @@ func (l *Lessor) present(ctx context.Context, id int64) (record.LeaseRecord, boo
 // Revoke ends a lease and returns when its keys are deleted, with the revision of that, or 0 if this process deleted none.
 // rpctypes.ErrGRPCLeaseNotFound: there is no such lease.
 func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
-	ctx, cancel := l.life.Within(ctx)
+	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
 	// Not as the book has it: that may be behind, and a timer that is gone when its revocation is repeated must have run before.
 	rec, lives, err := l.sentinel(ctx, id)
@@ -209,10 +208,10 @@ func (l *Lessor) end(ctx context.Context, g grant) (int64, error) {
 // TimeToLive returns what is left of a lease, in seconds, its TTL, and its keys, sorted, if they are wanted. -1: there is none, and then
 // none of its keys is left.
 func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left, ttl int64, keys [][]byte, err error) {
-	ctx, cancel := l.life.Within(ctx)
+	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
 	rec, lives, err := l.present(ctx, id)
-	for retry := (backoff.Backoff{}); err == nil && lives; {
+	for retry := (syncutil.Backoff{}); err == nil && lives; {
 		resp, err := l.counting(ctx, id, rec)
 		if err != nil {
 			return 0, 0, nil, err
@@ -239,7 +238,7 @@ func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left,
 // keys lists the keys that are attached to a lease.
 func (l *Lessor) keys(ctx context.Context, id int64) ([][]byte, error) {
 	parts := make([][]Attached, len(l.cfg.Members))
-	err := lifetime.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
+	err := syncutil.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
 		parts[i], _, err = l.attached(ctx, i, id, nil)
 		return err
 	})
@@ -253,7 +252,7 @@ func (l *Lessor) keys(ctx context.Context, id int64) ([][]byte, error) {
 
 // Leases lists the leases that live, those first that end first.
 func (l *Lessor) Leases(ctx context.Context) ([]int64, error) {
-	ctx, cancel := l.life.Within(ctx)
+	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
 	grants, err := l.sentinels(ctx, allSentinels())
 	if err != nil {

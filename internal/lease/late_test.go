@@ -9,8 +9,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // hold holds back the first request that puts the record of a lease until release is closed.
@@ -20,7 +20,7 @@ func newHold() *hold { return &hold{make(chan struct{}), make(chan struct{})} }
 
 func (h *hold) intercept(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 	txn, ok := req.(*pb.TxnRequest)
-	if ok && len(txn.Success) == 1 && record.KindOf(txn.Success[0].GetRequestPut().GetKey()) == record.Lease {
+	if ok && len(txn.Success) == 1 && format.KindOf(txn.Success[0].GetRequestPut().GetKey()) == format.KindLease {
 		select {
 		case <-h.reached:
 		default:
@@ -100,8 +100,8 @@ func TestLateRecordIsNoticed(t *testing.T) {
 		w.follow(l)
 		_, _, err = w.open(nil).Grant(t.Context(), 8, 60)
 		require.NoError(t, err)
-		put(t, w.members[1], string(record.LeaseKey(7)), string(own(1000, 60).Encode()))
-		_ = lifetime.Pause(t.Context(), lookSoon+4*reapAfter)
+		put(t, w.members[1], string(format.LeaseKey(7)), string(own(1000, 60).Encode()))
+		_ = syncutil.Pause(t.Context(), lookSoon+4*reapAfter)
 		require.Equal(t, 2, w.records(id))
 		require.Equal(t, 2, w.records(8))
 		require.Zero(t, w.records(7))

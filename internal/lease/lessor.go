@@ -13,10 +13,9 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/singleflight"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Clock is the epoch of the coordinator; see internal/clock.
@@ -69,7 +68,7 @@ type Lessor struct {
 	book  *Book
 	renew *renewer
 
-	life *lifetime.Life // ends with Close
+	life *syncutil.Stopper // ends with Close
 
 	ofCoordinator *sharing   // transactions that may travel with others
 	ofMembers     []*sharing // and the writes to each member
@@ -79,7 +78,7 @@ type Lessor struct {
 	dying  singleflight.Group // reaps, by grant
 	places chan struct{}      // of reaps in the background
 
-	unwatched, unreaped, unrenewed backoff.Outage
+	unwatched, unreaped, unrenewed syncutil.Outage
 
 	owned sync.Map // grants that were brought and whose sentinel hangs on their own timer, as this process has seen to; see own
 
@@ -107,7 +106,7 @@ func New(cfg Config) *Lessor {
 		cfg: cfg, book: NewBook(len(cfg.Members)), places: make(chan struct{}, reapsAtOnce),
 		scheduled: map[grant]struct{}{}, unknown: map[int64][]waiter{},
 	}
-	l.life = lifetime.New(context.Background())
+	l.life = syncutil.NewStopper(context.Background())
 	l.renew = newRenewer(l.life, cfg)
 	l.ofCoordinator = l.sharing("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) { return cfg.KV.Txn(ctx, req) })
 	for i, m := range cfg.Members {
@@ -122,7 +121,7 @@ func New(cfg Config) *Lessor {
 func (l *Lessor) Run() { l.life.Spawn(l.reapers) }
 
 // Shut ends the lessor, without waiting: what waits for it gets context.Canceled. It is idempotent.
-func (l *Lessor) Shut() { l.life.End(context.Canceled) }
+func (l *Lessor) Shut() { l.life.Stop(context.Canceled) }
 
 // Close is Shut, and returns when nothing of the lessor is left.
 func (l *Lessor) Close() {
@@ -135,13 +134,13 @@ func (l *Lessor) Book() *Book { return l.book }
 
 // retryTransient repeats a request until it gets a response or a definite
 // rejection.
-var retryTransient = backoff.RetryPolicy{Retryable: wire.Passing, AttemptTimeout: requestTimeout}
+var retryTransient = syncutil.RetryPolicy{Retryable: wire.Passing, AttemptTimeout: requestTimeout}
 
 // coordinator sends a transaction to the coordinator.
 func (l *Lessor) coordinator(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	ctx, cancel := l.life.Within(ctx)
+	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
-	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
+	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
 		resp, err := l.cfg.KV.Txn(ctx, req)
 		if err != nil {
 			return nil, wire.Name("", err)
@@ -152,9 +151,9 @@ func (l *Lessor) coordinator(ctx context.Context, req *pb.TxnRequest) (*pb.TxnRe
 
 // member sends a transaction to a member.
 func (l *Lessor) member(ctx context.Context, i int, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	ctx, cancel := l.life.Within(ctx)
+	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
-	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
+	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
 		resp, err := l.cfg.Members[i].Txn(ctx, req)
 		if err != nil {
 			return nil, wire.Name(l.cfg.Members[i].Name, err)
@@ -173,4 +172,4 @@ func (l *Lessor) sync(ctx context.Context) error {
 func newGrant() int64 { return 1 + rand.Int64N(1<<62) }
 
 // own is the record of a grant, as living members have it.
-func own(g, ttl int64) record.LeaseRecord { return record.LeaseRecord{Grant: g, TTL: ttl} }
+func own(g, ttl int64) format.LeaseRecord { return format.LeaseRecord{Grant: g, TTL: ttl} }

@@ -13,15 +13,15 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/translate"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
 // records reads all lease records of a member.
 func (l *Lessor) records(ctx context.Context, member int) ([]*mvccpb.KeyValue, error) {
-	key, end := record.LeaseRange()
+	key, end := format.LeaseRange()
 	resp, err := l.member(ctx, member, &pb.TxnRequest{Success: []*pb.RequestOp{getOp(key, end)}})
 	if err != nil {
 		return nil, err
@@ -32,7 +32,7 @@ func (l *Lessor) records(ctx context.Context, member int) ([]*mvccpb.KeyValue, e
 // Load fills the book with all records of a member, at a revision at or after that of any earlier read. The changes that
 // follow are for its stream to tell.
 func (l *Lessor) Load(ctx context.Context, member int) error {
-	key, end := record.LeaseRange()
+	key, end := format.LeaseRange()
 	resp, err := l.member(ctx, member, &pb.TxnRequest{Success: []*pb.RequestOp{getOp(key, end)}})
 	if err != nil {
 		return err
@@ -41,17 +41,17 @@ func (l *Lessor) Load(ctx context.Context, member int) error {
 }
 
 // Look reads a lease's record on a member into the book.
-func (l *Lessor) Look(ctx context.Context, member int, id int64) (rec record.LeaseRecord, there bool, err error) {
-	resp, err := l.with(ctx, l.memberReads[member], &pb.TxnRequest{Success: []*pb.RequestOp{getOp(record.LeaseKey(id), nil)}})
+func (l *Lessor) Look(ctx context.Context, member int, id int64) (rec format.LeaseRecord, there bool, err error) {
+	resp, err := l.with(ctx, l.memberReads[member], &pb.TxnRequest{Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
 	}
 	return l.learn(member, resp.Header.Revision, id, resp.Responses[0].GetResponseRange())
 }
 
-func (l *Lessor) learn(member int, rev, id int64, r *pb.RangeResponse) (rec record.LeaseRecord, there bool, err error) {
+func (l *Lessor) learn(member int, rev, id int64, r *pb.RangeResponse) (rec format.LeaseRecord, there bool, err error) {
 	if there = len(r.GetKvs()) == 1; there {
-		if rec, err = record.ParseLease(r.Kvs[0].Value); err != nil {
+		if rec, err = format.ParseLease(r.Kvs[0].Value); err != nil {
 			return rec, false, err
 		}
 	}
@@ -61,8 +61,8 @@ func (l *Lessor) learn(member int, rev, id int64, r *pb.RangeResponse) (rec reco
 
 // look reads a lease's records on all members, those of one grant (0: of any). The others are nil, and those of members that are away and not
 // needed: wire.ErrAway.
-func (l *Lessor) look(ctx context.Context, id, g int64, needed []int) ([]*record.LeaseRecord, error) {
-	recs := make([]*record.LeaseRecord, len(l.cfg.Members))
+func (l *Lessor) look(ctx context.Context, id, g int64, needed []int) ([]*format.LeaseRecord, error) {
+	recs := make([]*format.LeaseRecord, len(l.cfg.Members))
 	err := l.answering(ctx, needed, func(ctx context.Context, i int) error {
 		rec, there, err := l.Look(ctx, i, id)
 		if there && (g == 0 || rec.Grant == g) {
@@ -76,9 +76,9 @@ func (l *Lessor) look(ctx context.Context, id, g int64, needed []int) ([]*record
 // enter puts the record of a grant on all members that work in epoch (otherwise errEpoch) and have none of the lease. It
 // returns the record of an older grant if one is in the way. errGone: the grant is dead on some member. Members that are away and not needed
 // are left out.
-func (l *Lessor) enter(ctx context.Context, epoch, id int64, rec record.LeaseRecord, needed []int) (old *record.LeaseRecord, err error) {
+func (l *Lessor) enter(ctx context.Context, epoch, id int64, rec format.LeaseRecord, needed []int) (old *format.LeaseRecord, err error) {
 	var mu sync.Mutex
-	key, holds := record.LeaseKey(id), epochIs(epoch)
+	key, holds := format.LeaseKey(id), epochIs(epoch)
 	req := &pb.TxnRequest{
 		Compare: append([]*pb.Compare{request.Absent(key, nil)}, holds...),
 		Success: []*pb.RequestOp{putOp(key, rec.Encode(), 0)},
@@ -119,9 +119,9 @@ func (l *Lessor) enter(ctx context.Context, epoch, id int64, rec record.LeaseRec
 // kill marks the records of a grant dead, on members that work in epoch (otherwise errEpoch), once no transaction holds the
 // lease there (otherwise errHeld). Members without a record of the grant are left alone, and so are those without space: it removes their records
 // from recs.
-func (l *Lessor) kill(ctx context.Context, epoch, id int64, recs []*record.LeaseRecord) error {
-	key, holds := record.LeaseKey(id), epochIs(epoch)
-	held, heldEnd := record.HeldRange(id)
+func (l *Lessor) kill(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) error {
+	key, holds := format.LeaseKey(id), epochIs(epoch)
+	held, heldEnd := format.HeldRange(id)
 	return l.answering(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil || recs[i].Dead {
 			return nil
@@ -162,10 +162,10 @@ func (l *Lessor) kill(ctx context.Context, epoch, id int64, recs []*record.Lease
 
 // bury removes a dead record from its members, where no entry of the lease is left, and reports whether it has removed any. errMoved:
 // there is an entry.
-func (l *Lessor) bury(ctx context.Context, id int64, dead record.LeaseRecord) (buried bool, err error) {
+func (l *Lessor) bury(ctx context.Context, id int64, dead format.LeaseRecord) (buried bool, err error) {
 	var removed atomic.Bool
-	key := record.LeaseKey(id)
-	entries, entriesEnd := record.AttachedRange(id)
+	key := format.LeaseKey(id)
+	entries, entriesEnd := format.AttachedRange(id)
 	err = l.answering(ctx, nil, func(ctx context.Context, i int) error {
 		resp, err := l.with(ctx, l.ofMembers[i], &pb.TxnRequest{
 			Compare: []*pb.Compare{request.ValueIs(key, dead.Encode()), request.Absent(entries, entriesEnd)},
@@ -177,7 +177,7 @@ func (l *Lessor) bury(ctx context.Context, id int64, dead record.LeaseRecord) (b
 		}
 		if resp.Succeeded {
 			removed.Store(true)
-			l.book.Learn(i, resp.Header.Revision, id, record.LeaseRecord{}, false)
+			l.book.Learn(i, resp.Header.Revision, id, format.LeaseRecord{}, false)
 			return nil
 		}
 		found, there, err := l.learn(i, resp.Header.Revision, id, resp.Responses[0].GetResponseRange())
@@ -197,12 +197,12 @@ func unfit(err error) bool { return status.Code(err) == codes.ResourceExhausted 
 
 // attached reads a member's entries of a lease, and of their keys which are attached and which have gone. All requests compare
 // the record, if one is given: errMoved says that it is another one. The member must have been seen with it.
-func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *record.LeaseRecord) (keys []Attached, stale [][]byte, err error) {
+func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format.LeaseRecord) (keys []Attached, stale [][]byte, err error) {
 	var holds []*pb.Compare
 	if rec != nil {
-		holds = []*pb.Compare{request.ValueIs(record.LeaseKey(id), rec.Encode())}
+		holds = []*pb.Compare{request.ValueIs(format.LeaseKey(id), rec.Encode())}
 	}
-	key, end := record.AttachedRange(id)
+	key, end := format.AttachedRange(id)
 	limit := int64(entriesAtOnce)
 	for more := true; more; {
 		resp, err := l.with(ctx, l.memberReads[member], &pb.TxnRequest{Compare: holds, Success: []*pb.RequestOp{
@@ -272,7 +272,7 @@ func (l *Lessor) states(
 		if err != nil {
 			return nil, nil, err
 		}
-		put(e.Key, record.AttachedTo(e.Key), s.KV.GetModRevision(), s.KV.GetLease())
+		put(e.Key, format.AttachedTo(e.Key), s.KV.GetModRevision(), s.KV.GetLease())
 	}
 	return keys, stale, nil
 }
@@ -281,7 +281,7 @@ func (l *Lessor) states(
 func (l *Lessor) keysOf(ctx context.Context, member int, holds []*pb.Compare, entries []*mvccpb.KeyValue, keysOnly bool) ([]*pb.RangeResponse, error) {
 	req := &pb.TxnRequest{Compare: holds}
 	for _, e := range entries {
-		req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: record.AttachedTo(e.Key), KeysOnly: keysOnly}))
+		req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: format.AttachedTo(e.Key), KeysOnly: keysOnly}))
 	}
 	resp, err := l.member(ctx, member, req)
 	if half := len(entries) / 2; unfit(err) && half > 0 {
@@ -306,10 +306,10 @@ func (l *Lessor) keysOf(ctx context.Context, member int, holds []*pb.Compare, en
 }
 
 // drop deletes entries of a dead lease whose keys are not attached.
-func (l *Lessor) drop(ctx context.Context, member int, id int64, dead record.LeaseRecord, entries [][]byte) error {
+func (l *Lessor) drop(ctx context.Context, member int, id int64, dead format.LeaseRecord, entries [][]byte) error {
 	for part := range slices.Chunk(entries, l.cfg.MaxTxnOps-1) {
 		req := &pb.TxnRequest{
-			Compare: []*pb.Compare{request.ValueIs(record.LeaseKey(id), dead.Encode())}, Success: []*pb.RequestOp{translate.Note()},
+			Compare: []*pb.Compare{request.ValueIs(format.LeaseKey(id), dead.Encode())}, Success: []*pb.RequestOp{translate.Note()},
 		}
 		for _, e := range part {
 			req.Success = append(req.Success, deleteOp(e))
@@ -336,7 +336,7 @@ func (l *Lessor) Drop(ctx context.Context, member int, entries []Entry) error {
 	for part := range slices.Chunk(entries, max(l.cfg.MaxTxnOps/2-1, 1)) {
 		req := &pb.TxnRequest{Success: []*pb.RequestOp{translate.Note()}}
 		for _, e := range part {
-			req.Success = append(req.Success, ifHolds([]*pb.Compare{request.Absent(e.Key, nil)}, deleteOp(record.AttachedKey(e.Lease, e.Key)))...)
+			req.Success = append(req.Success, ifHolds([]*pb.Compare{request.Absent(e.Key, nil)}, deleteOp(format.AttachedKey(e.Lease, e.Key)))...)
 		}
 		if _, err := l.member(ctx, member, req); err != nil {
 			return err

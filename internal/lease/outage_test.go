@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // refusing is a coordinator that opens no streams while it is down.
@@ -192,7 +192,7 @@ func TestKeepAliveOfALeaseThatCannotBeReaped(t *testing.T) {
 				return 0, err
 			}
 		})
-		put(t, w.members[0], string(record.LeaseKey(7)), string(own(1000, 60).Encode()))
+		put(t, w.members[0], string(format.LeaseKey(7)), string(own(1000, 60).Encode()))
 		w.attach(0, "k", 7)
 		for _, want := range []error{rpctypes.ErrGRPCNoSpace, nil} {
 			told := make(chan error, 1)

@@ -10,10 +10,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/tracing"
-	"github.com/metaetcd/metaetcd/internal/wire"
 )
 
 // reaped is what a process did of a reap.
@@ -24,7 +24,7 @@ type reaped struct {
 
 // reapWhole is reap, and waits for members that are away and for transactions that hold the lease. A member without space it does not wait for.
 func (l *Lessor) reapWhole(ctx context.Context, g grant) (all reaped, err error) {
-	for retry := (backoff.Backoff{}); ; {
+	for retry := (syncutil.Backoff{}); ; {
 		r, err := l.reap(ctx, g)
 		all.rev, all.buried = max(all.rev, r.rev), all.buried || r.buried
 		if refused, ok := errors.AsType[full](err); ok {
@@ -62,7 +62,7 @@ func (l *Lessor) reap(ctx context.Context, g grant) (reaped, error) {
 }
 
 func (l *Lessor) reapAlone(ctx context.Context, g grant) (all reaped, err error) {
-	for retry := (backoff.Backoff{}); ; {
+	for retry := (syncutil.Backoff{}); ; {
 		r, err := l.reapOnce(ctx, g)
 		all.rev, all.buried = max(all.rev, r.rev), all.buried || r.buried
 		switch {
@@ -97,11 +97,11 @@ func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reaped, err error) {
 	if err = but(err); err != nil {
 		return r, err
 	}
-	known := slices.DeleteFunc(slices.Clone(recs), func(r *record.LeaseRecord) bool { return r == nil })
+	known := slices.DeleteFunc(slices.Clone(recs), func(r *format.LeaseRecord) bool { return r == nil })
 	if len(known) == 0 {
 		return r, away
 	}
-	if !slices.ContainsFunc(known, func(r *record.LeaseRecord) bool { return r.Dead }) {
+	if !slices.ContainsFunc(known, func(r *format.LeaseRecord) bool { return r.Dead }) {
 		if err := l.hasDied(ctx, holds, g); err != nil {
 			return r, err
 		}
@@ -130,7 +130,7 @@ func (l *Lessor) hasDied(ctx context.Context, holds []*pb.Compare, g grant) erro
 
 // empty deletes the keys that are attached to a lease that is dead on all members that have a record of it. It returns the last
 // revision of that, or 0.
-func (l *Lessor) empty(ctx context.Context, id int64, recs []*record.LeaseRecord, dead record.LeaseRecord) (int64, error) {
+func (l *Lessor) empty(ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord) (int64, error) {
 	parts := make([][]Attached, len(recs))
 	away := l.answering(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // TestReapWaitsForKeysThatMove: while others write the keys of a lease, so that none can be deleted, it is not tried all the time.
@@ -95,7 +95,7 @@ func TestHeldLeasesKeepNoOthers(t *testing.T) {
 			require.NoError(t, err)
 			rec, _ := l.Book().Living(id)
 			if id <= reapsAtOnce {
-				put(t, w.members[0], string(record.HeldKey(id, []byte("some transaction"))), "")
+				put(t, w.members[0], string(format.HeldKey(id, []byte("some transaction"))), "")
 			} else {
 				time.Sleep(2 * lookAgain)
 			}

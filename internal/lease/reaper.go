@@ -11,9 +11,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -36,12 +35,12 @@ const (
 
 // reapers watches the sentinels, and reaps leases whose sentinel has gone.
 func (l *Lessor) reapers() {
-	for !l.life.Over() {
-		if err := l.watchSentinels(l.life.Context()); err != nil && !l.life.Over() {
+	for !l.life.Stopped() {
+		if err := l.watchSentinels(l.life.Context()); err != nil && !l.life.Stopped() {
 			if l.unwatched.Begins() {
 				l.cfg.Logger.Warn("the coordinator's leases cannot be watched; trying again", zap.Error(err))
 			}
-			_ = lifetime.Pause(l.life.Context(), reapRetry)
+			_ = syncutil.Pause(l.life.Context(), reapRetry)
 		}
 	}
 }
@@ -156,8 +155,8 @@ func (l *Lessor) schedule(g grant) {
 
 // see waits until a grant is gone, or turns out to live. It reaps it, after others had their chance: the mark is the election.
 func (l *Lessor) see(g grant) {
-	stoodBack, held := false, backoff.Backoff{}
-	for wait := reapAfter + rand.N(reapAfter); lifetime.Pause(l.life.Context(), wait) == nil; {
+	stoodBack, held := false, syncutil.Backoff{}
+	for wait := reapAfter + rand.N(reapAfter); syncutil.Pause(l.life.Context(), wait) == nil; {
 		present, dead := l.book.state(g)
 		if !present {
 			return
@@ -183,7 +182,7 @@ func (l *Lessor) see(g grant) {
 			stoodBack, wait = true, 0
 			continue
 		}
-		if !l.life.Over() && l.unreaped.Begins() {
+		if !l.life.Stopped() && l.unreaped.Begins() {
 			l.cfg.Logger.Warn("a lease could not be reaped and is tried again", zap.Int64("lease", g.id), zap.Error(err))
 		}
 		if wait = reapRetry + rand.N(reapRetry); errors.Is(err, wire.ErrAway) {

@@ -16,9 +16,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Renew gives a lease its full TTL again, in seconds, and tells done: 0 if there is none, and then none of its keys is left. What does not pass by
@@ -65,14 +64,14 @@ func (l *Lessor) renewUnknown(id int64, w waiter) {
 		return
 	}
 	l.life.Spawn(func() {
-		ttl, err := backoff.Retry(l.life.Context(), backoff.RetryPolicy{Retryable: wire.Passing},
+		ttl, err := syncutil.Retry(l.life.Context(), syncutil.RetryPolicy{Retryable: wire.Passing},
 			func(ctx context.Context) (int64, error) { return l.renewByName(ctx, id) })
 		switch {
 		case err == nil:
 			if l.unrenewed.Ends() {
 				l.cfg.Logger.Info("leases are renewed again")
 			}
-		case l.life.Over():
+		case l.life.Stopped():
 			return
 		case l.unrenewed.Begins():
 			l.cfg.Logger.Warn("a lease could not be renewed", zap.Int64("lease", id), zap.Error(err))
@@ -114,11 +113,11 @@ func (l *Lessor) renewByName(ctx context.Context, id int64) (int64, error) {
 // however long the coordinator is silent, and however often its clients ask, each timer is renewed once when it is back.
 type renewer struct {
 	lease pb.LeaseClient
-	life  *lifetime.Life
+	life  *syncutil.Stopper
 	log   *zap.Logger
 	woken chan struct{}
 
-	outage backoff.Outage // of the shared stream
+	outage syncutil.Outage // of the shared stream
 
 	mu      sync.Mutex
 	running bool
@@ -143,7 +142,7 @@ const (
 	aloneAtOnce = 1024
 )
 
-func newRenewer(life *lifetime.Life, cfg Config) *renewer {
+func newRenewer(life *syncutil.Stopper, cfg Config) *renewer {
 	return &renewer{
 		lease: cfg.Lease, life: life, log: cfg.Logger, woken: make(chan struct{}, 1),
 		waiting: map[int64]*renewal{}, out: map[int64]struct{}{}, runs: map[int64]time.Time{},
@@ -164,7 +163,7 @@ func (rn *renewer) add(ctx context.Context, g int64, done func(ttl int64, err er
 		rn.waiting[g] = r
 		if _, out := rn.out[g]; !out {
 			rn.queue = append(rn.queue, r)
-			lifetime.Wake(rn.woken)
+			syncutil.Wake(rn.woken)
 		}
 	}
 	r.who = join(r.who, waiter{ctx, done})
@@ -175,7 +174,7 @@ func (rn *renewer) answeredLocked(g int64) {
 	delete(rn.out, g)
 	if r := rn.waiting[g]; r != nil {
 		rn.queue = append(rn.queue, r)
-		lifetime.Wake(rn.woken)
+		syncutil.Wake(rn.woken)
 	}
 }
 
@@ -228,11 +227,11 @@ func (rn *renewer) forget() {
 
 // run serves the queue until the renewer's context ends.
 func (rn *renewer) run() {
-	var retry backoff.Backoff
+	var retry syncutil.Backoff
 	refusals := 0 // in a row: a stream whose token has run out is refused once
-	for !rn.life.Over() {
+	for !rn.life.Stopped() {
 		answered, err := rn.serve()
-		if rn.life.Over() {
+		if rn.life.Stopped() {
 			return
 		}
 		if answered {
@@ -378,7 +377,7 @@ func refused(err error) bool {
 
 // renewAlone renews a timer on a stream of its own, until it is answered or refused, or the renewer's context ends.
 func (rn *renewer) renewAlone(r *renewal) {
-	for retry := (backoff.Backoff{}); ; {
+	for retry := (syncutil.Backoff{}); ; {
 		rn.mu.Lock()
 		rn.joinLocked(r)
 		rn.mu.Unlock()
@@ -390,7 +389,7 @@ func (rn *renewer) renewAlone(r *renewal) {
 			rn.startedLocked(r.grant, at, ttl)
 			rn.answeredLocked(r.grant)
 			rn.mu.Unlock()
-			lifetime.Wake(rn.woken) // another one may have waited for the place
+			syncutil.Wake(rn.woken) // another one may have waited for the place
 			for _, w := range r.who {
 				w.done(ttl, wire.Name("", err))
 			}

@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // coordinator answers keep-alives on streams that can break.
@@ -116,13 +116,13 @@ func (s *stream) CloseSend() error { return nil }
 // openRenewer opens one that knows of some timers that they run.
 func openRenewer(t *testing.T, running ...int64) (*renewer, *coordinator) {
 	c := &coordinator{blocked: map[int64]bool{}}
-	life := lifetime.New(context.Background())
+	life := syncutil.NewStopper(context.Background())
 	rn := newRenewer(life, Config{Lease: c, Logger: zap.NewNop()})
 	for _, g := range running {
 		rn.started(g, time.Now(), 3600)
 	}
 	t.Cleanup(func() {
-		life.End(nil)
+		life.Stop(nil)
 		life.Wait()
 	})
 	return rn, c

@@ -3,14 +3,14 @@ package lease
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // epochIs holds while a member works in epoch.
 func epochIs(epoch int64) []*pb.Compare {
-	fence := []byte(record.KeyFence)
-	return []*pb.Compare{request.ValueAbove(fence, record.Number(epoch)), request.ValueBelow(fence, record.Number(epoch+1))}
+	fence := []byte(format.KeyFence)
+	return []*pb.Compare{request.ValueAbove(fence, format.Number(epoch)), request.ValueBelow(fence, format.Number(epoch+1))}
 }
 
 func getOp(key, end []byte) *pb.RequestOp {

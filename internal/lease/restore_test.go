@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // TestRestoreOutlivesTimers: there are more leases than timers can be started in the shortest TTL. Every timer runs out when so many
@@ -18,7 +18,7 @@ func TestRestoreOutlivesTimers(t *testing.T) {
 	w := newWorld(t, 2)
 	for id := range int64(leases) {
 		for _, m := range w.members {
-			put(t, m, string(record.LeaseKey(id)), string(own(1000+id, 60).Encode()))
+			put(t, m, string(format.LeaseKey(id)), string(own(1000+id, 60).Encode()))
 		}
 	}
 	var started atomic.Int64
@@ -41,7 +41,7 @@ func TestRestoreOutlivesTimers(t *testing.T) {
 func TestRestoreStartsTimersAgain(t *testing.T) {
 	w := newWorld(t, 2)
 	for id := range int64(3) {
-		put(t, w.members[id%2], string(record.LeaseKey(id)), string(own(1000+id, 60).Encode()))
+		put(t, w.members[id%2], string(format.LeaseKey(id)), string(own(1000+id, 60).Encode()))
 	}
 	var ended atomic.Int64
 	w.timers.granted = func(g int64) {
@@ -56,7 +56,7 @@ func TestRestoreStartsTimersAgain(t *testing.T) {
 // TestRestoreIsGuarded: nothing is posted where life does not hold.
 func TestRestoreIsGuarded(t *testing.T) {
 	w := newWorld(t, 1)
-	put(t, w.members[0], string(record.LeaseKey(7)), string(own(1000, 60).Encode()))
+	put(t, w.members[0], string(format.LeaseKey(7)), string(own(1000, 60).Encode()))
 	require.ErrorIs(t, w.open(nil).Restore(t.Context(), []*pb.Compare{request.Absent([]byte(epochKey), nil)}), errEpoch)
 	require.Zero(t, w.sentinels())
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Concurrent revocations share their requests to the members, and remove
@@ -50,9 +50,9 @@ func TestRevocationsShareRequests(t *testing.T) {
 		require.Less(t, requests.Load(), int64(3*leases))
 		require.Equal(t, 1, l.Book().Count())
 		for i, m := range w.members {
-			want := []string{record.KeyFence, string(record.LeaseKey(kept))}
+			want := []string{format.KeyFence, string(format.LeaseKey(kept))}
 			if i == kept%members {
-				want = append(want, "key1000", string(record.AttachedKey(kept, []byte("key1000"))))
+				want = append(want, "key1000", string(format.AttachedKey(kept, []byte("key1000"))))
 			}
 			require.ElementsMatch(t, want, m.Keys())
 		}

@@ -5,16 +5,15 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/share"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // sharing lets transactions to one cluster travel together, each as a nested one: those of leases that are granted or reaped at the same time.
 // What they compare and write must be their own lease's, and doing it twice must do no harm. Where etcd refuses them together, as those
 // of grants of one id, each goes alone.
-type sharing = share.Calls[*pb.TxnRequest, *pb.TxnResponse]
+type sharing = syncutil.Batcher[*pb.TxnRequest, *pb.TxnResponse]
 
 const (
 	// loneTxns is how many requests may be out to one cluster: one that a server leaves hanging does not hold up all others.
@@ -33,7 +32,7 @@ func (l *Lessor) sharing(cluster string, send func(ctx context.Context, req *pb.
 		}
 		return resp, nil
 	}
-	return share.New(share.Config[*pb.TxnRequest, *pb.TxnResponse]{
+	return syncutil.NewBatcher(syncutil.BatcherConfig[*pb.TxnRequest, *pb.TxnResponse]{
 		Life: l.life, Timeout: requestTimeout, Lone: loneTxns, Most: max(min(sharedTxns, l.cfg.MaxTxnOps-nesting), 1),
 		Alone: alone,
 		Together: func(ctx context.Context, reqs []*pb.TxnRequest) ([]*pb.TxnResponse, error) {
@@ -57,7 +56,7 @@ func (l *Lessor) sharing(cluster string, send func(ctx context.Context, req *pb.
 
 // with sends a transaction together with others.
 func (l *Lessor) with(ctx context.Context, others *sharing, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	ctx, cancel := l.life.Within(ctx)
+	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
-	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return others.Do(ctx, req) })
+	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return others.Do(ctx, req) })
 }

@@ -13,12 +13,11 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Sentinels have names in [sentinelPrefix, sentinelEnd) on the coordinator, and the values of living records.
@@ -35,7 +34,7 @@ func sentinelOf(key []byte) int64 { return int64(binary.BigEndian.Uint64(key[len
 
 // native asks the coordinator about its native leases, until it answers.
 func native[Req, Resp any](ctx context.Context, ask func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req) (*Resp, error) {
-	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*Resp, error) {
+	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*Resp, error) {
 		resp, err := ask(ctx, req)
 		return resp, wire.Name("", err)
 	})
@@ -78,7 +77,7 @@ func (l *Lessor) stopTimer(ctx context.Context, g int64) (stopped bool, err erro
 
 // post puts the sentinel of a grant whose timer runs, unless it is there. errExists: the lease has one of another grant; errEpoch:
 // the compares do not hold; errGone: the timer has run out.
-func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec record.LeaseRecord) error {
+func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec format.LeaseRecord) error {
 	key := sentinelKey(id)
 	resp, err := l.with(ctx, l.ofCoordinator, &pb.TxnRequest{
 		Compare: append([]*pb.Compare{request.Absent(key, nil)}, holds...),
@@ -100,7 +99,7 @@ func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec re
 	case err != nil:
 		return err
 	case !there:
-		return fmt.Errorf("%w: sentinel of lease %x", record.ErrMalformed, id)
+		return fmt.Errorf("%w: sentinel of lease %x", format.ErrMalformed, id)
 	case found.Grant != rec.Grant:
 		return errExists
 	}
@@ -109,7 +108,7 @@ func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec re
 
 // confirm demands the sentinel of a grant. errExists: the lease has one of another grant; errEpoch: the compares do not hold; errGone:
 // it has none.
-func (l *Lessor) confirm(ctx context.Context, holds []*pb.Compare, id int64, rec record.LeaseRecord) error {
+func (l *Lessor) confirm(ctx context.Context, holds []*pb.Compare, id int64, rec format.LeaseRecord) error {
 	found, there, err := l.sentinelIn(ctx, holds, id)
 	switch {
 	case err != nil:
@@ -123,7 +122,7 @@ func (l *Lessor) confirm(ctx context.Context, holds []*pb.Compare, id int64, rec
 }
 
 // sentinelIn reads a lease's sentinel in the epoch in which the compares hold, otherwise errEpoch.
-func (l *Lessor) sentinelIn(ctx context.Context, holds []*pb.Compare, id int64) (rec record.LeaseRecord, there bool, err error) {
+func (l *Lessor) sentinelIn(ctx context.Context, holds []*pb.Compare, id int64) (rec format.LeaseRecord, there bool, err error) {
 	resp, err := l.with(ctx, l.ofCoordinator, &pb.TxnRequest{Compare: holds, Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
@@ -134,16 +133,16 @@ func (l *Lessor) sentinelIn(ctx context.Context, holds []*pb.Compare, id int64) 
 	return sentinelFrom(resp.Responses[0].GetResponseRange())
 }
 
-func sentinelFrom(r *pb.RangeResponse) (rec record.LeaseRecord, there bool, err error) {
+func sentinelFrom(r *pb.RangeResponse) (rec format.LeaseRecord, there bool, err error) {
 	if len(r.GetKvs()) == 0 {
 		return rec, false, nil
 	}
-	rec, err = record.ParseLease(r.Kvs[0].Value)
+	rec, err = format.ParseLease(r.Kvs[0].Value)
 	return rec, err == nil, err
 }
 
 // sentinel reads a lease's sentinel. It is what says whether the lease lives.
-func (l *Lessor) sentinel(ctx context.Context, id int64) (rec record.LeaseRecord, there bool, err error) {
+func (l *Lessor) sentinel(ctx context.Context, id int64) (rec format.LeaseRecord, there bool, err error) {
 	err = l.inEpoch(ctx, func(_ int64, holds []*pb.Compare) error {
 		rec, there, err = l.sentinelIn(ctx, holds, id)
 		return err
@@ -152,14 +151,14 @@ func (l *Lessor) sentinel(ctx context.Context, id int64) (rec record.LeaseRecord
 }
 
 // Sentinels reads the sentinels of all leases that live, by lease, from a coordinator that somebody looks at from outside.
-func Sentinels(ctx context.Context, coordinator pb.KVClient) (map[int64]record.LeaseRecord, error) {
+func Sentinels(ctx context.Context, coordinator pb.KVClient) (map[int64]format.LeaseRecord, error) {
 	resp, err := coordinator.Range(ctx, &pb.RangeRequest{Key: []byte(sentinelPrefix), RangeEnd: []byte(sentinelEnd)})
 	if err != nil {
 		return nil, wire.Name("", err)
 	}
-	all := make(map[int64]record.LeaseRecord, len(resp.Kvs))
+	all := make(map[int64]format.LeaseRecord, len(resp.Kvs))
 	for _, kv := range resp.Kvs {
-		if all[sentinelOf(kv.Key)], err = record.ParseLease(kv.Value); err != nil {
+		if all[sentinelOf(kv.Key)], err = format.ParseLease(kv.Value); err != nil {
 			return nil, err
 		}
 	}
@@ -190,7 +189,7 @@ func (l *Lessor) sentinelsWhere(ctx context.Context, holds []*pb.Compare, reads 
 	grants := map[int64]int64{}
 	for _, r := range resp.Responses {
 		for _, kv := range r.GetResponseRange().GetKvs() {
-			rec, err := record.ParseLease(kv.Value)
+			rec, err := format.ParseLease(kv.Value)
 			if err != nil {
 				return nil, err
 			}
@@ -221,7 +220,7 @@ const (
 
 // retryExpired repeats a step whose timers expired before their sentinels were
 // attached.
-var retryExpired = backoff.RetryPolicy{Retryable: func(err error) bool { return errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) || errors.Is(err, errGone) }}
+var retryExpired = syncutil.RetryPolicy{Retryable: func(err error) bool { return errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) || errors.Is(err, errGone) }}
 
 // Restore gives a coordinator that has lost its data the timers of all living leases again, with their full TTL; see
 // clock.Config. The timers may run already while the new clock is made: keep-alives reach them.
@@ -254,7 +253,7 @@ func (l *Lessor) Restore(ctx context.Context, life []*pb.Compare) error {
 
 // restore starts the timers of some grants, as far as they do not run, and posts their sentinels. errGone: one has run out
 // meanwhile; errEpoch: life does not hold.
-func (l *Lessor) restore(ctx context.Context, life []*pb.Compare, part []grant, recs map[int64]record.LeaseRecord) error {
+func (l *Lessor) restore(ctx context.Context, life []*pb.Compare, part []grant, recs map[int64]format.LeaseRecord) error {
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(grantsAtOnce)
 	req := &pb.TxnRequest{Compare: life}
@@ -281,19 +280,19 @@ func (l *Lessor) restore(ctx context.Context, life []*pb.Compare, part []grant, 
 
 // living reads all records of all members, and returns those of the leases that live: no member has marked them dead. Where
 // members have different grants of an id, none of them was acknowledged, and any will do.
-func (l *Lessor) living(ctx context.Context) (map[int64]record.LeaseRecord, error) {
+func (l *Lessor) living(ctx context.Context) (map[int64]format.LeaseRecord, error) {
 	pages := make([][]*mvccpb.KeyValue, len(l.cfg.Members))
-	err := lifetime.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
+	err := syncutil.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
 		pages[i], err = l.records(ctx, i)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	living, dead := map[int64]record.LeaseRecord{}, map[int64]bool{}
+	living, dead := map[int64]format.LeaseRecord{}, map[int64]bool{}
 	for _, kvs := range pages {
 		for _, kv := range kvs {
-			rec, err := record.ParseLease(kv.Value)
+			rec, err := format.ParseLease(kv.Value)
 			if err != nil {
 				return nil, err
 			}
@@ -301,8 +300,8 @@ func (l *Lessor) living(ctx context.Context) (map[int64]record.LeaseRecord, erro
 				dead[rec.Grant] = true
 				continue
 			}
-			if _, ok := living[record.LeaseOf(kv.Key)]; !ok {
-				living[record.LeaseOf(kv.Key)] = rec
+			if _, ok := living[format.LeaseOf(kv.Key)]; !ok {
+				living[format.LeaseOf(kv.Key)] = rec
 			}
 		}
 	}

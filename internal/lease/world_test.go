@@ -16,9 +16,9 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 const (
@@ -40,7 +40,7 @@ func newWorld(t *testing.T, members int) *world {
 	put(t, w.coordinator, epochKey, "5")
 	for i := range members {
 		w.members = append(w.members, etcdfake.New(uint64(i+1)))
-		put(t, w.members[i], record.KeyFence, string(record.Pair(epoch, 0)))
+		put(t, w.members[i], format.KeyFence, string(format.Pair(epoch, 0)))
 	}
 	return w
 }
@@ -81,7 +81,7 @@ func (w *world) follow(l *Lessor) {
 	for i, m := range w.members {
 		m.Watch(func(rev int64, evs []*mvccpb.Event) {
 			for _, ev := range evs {
-				if record.KindOf(ev.Kv.Key) == record.Lease {
+				if format.KindOf(ev.Kv.Key) == format.KindLease {
 					l.Book().Follow(i, rev, ev.Kv)
 				}
 			}
@@ -94,7 +94,7 @@ func (w *world) follow(l *Lessor) {
 func requireFollowed(t *testing.T, ops []*pb.RequestOp) {
 	t.Helper()
 	followed := func(op *pb.RequestOp) bool {
-		return record.Followed(op.GetRequestPut().GetKey()) || record.Followed(op.GetRequestDeleteRange().GetKey())
+		return format.Followed(op.GetRequestPut().GetKey()) || format.Followed(op.GetRequestDeleteRange().GetKey())
 	}
 	if slices.ContainsFunc(ops, followed) {
 		return
@@ -119,19 +119,19 @@ func (w *world) EpochChanged() <-chan struct{} { return nil }
 
 // attach puts a key, attached to a lease, on a member.
 func (w *world) attach(member int, key string, lease int64) {
-	put(w.t, w.members[member], key, string(record.Header{Stamp: 10, Create: 10, Lease: lease}.Value(nil)))
-	put(w.t, w.members[member], string(record.AttachedKey(lease, []byte(key))), "")
+	put(w.t, w.members[member], key, string(format.Header{Stamp: 10, Create: 10, Lease: lease}.Value(nil)))
+	put(w.t, w.members[member], string(format.AttachedKey(lease, []byte(key))), "")
 }
 
 // remove deletes keys and the entries that name them.
 func (w *world) remove(keys []Attached) error {
 	for _, m := range w.members {
 		for _, k := range keys {
-			h, _, err := record.ParseHeader(m.Get(string(k.Key)))
+			h, _, err := format.ParseHeader(m.Get(string(k.Key)))
 			if err != nil {
 				continue // on another member
 			}
-			for _, name := range [][]byte{k.Key, record.AttachedKey(h.Lease, k.Key)} {
+			for _, name := range [][]byte{k.Key, format.AttachedKey(h.Lease, k.Key)} {
 				if _, err := m.Client(nil).DeleteRange(w.t.Context(), &pb.DeleteRangeRequest{Key: name}); err != nil {
 					return err
 				}
@@ -144,7 +144,7 @@ func (w *world) remove(keys []Attached) error {
 // records counts the records of a lease on the members.
 func (w *world) records(id int64) (n int) {
 	for _, m := range w.members {
-		if m.Get(string(record.LeaseKey(id))) != nil {
+		if m.Get(string(format.LeaseKey(id))) != nil {
 			n++
 		}
 	}

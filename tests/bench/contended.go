@@ -8,8 +8,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -49,7 +49,7 @@ func incrementOnce(ctx context.Context, s *rig.Side, k string) (bool, error) {
 
 // onOneMember names n keys that lie on the first member.
 func onOneMember(members []string, n int) ([]string, error) {
-	r, err := ring.New(members, topology.DefaultSlots, ring.Policy{Separator: '/'})
+	r, err := keyspace.NewRing(members, topology.DefaultSlots, keyspace.Policy{Separator: '/'})
 	if err != nil {
 		return nil, err
 	}

@@ -8,8 +8,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -19,12 +19,12 @@ const hotKeys = 10
 
 // A pair of keys lives on two members of a meta cluster, if it has as many; a plain etcd is given the same pairs.
 type pairer struct {
-	ring   *ring.Ring
+	ring   *keyspace.Ring
 	spread bool
 }
 
 func newPairer(members []string) (*pairer, error) {
-	r, err := ring.New(members, topology.DefaultSlots, ring.Policy{Separator: '/'})
+	r, err := keyspace.NewRing(members, topology.DefaultSlots, keyspace.Policy{Separator: '/'})
 	return &pairer{ring: r, spread: len(members) > 1}, err
 }
 

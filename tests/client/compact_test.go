@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -67,7 +67,7 @@ func TestCompactOutlivesLeaderChanges(t *testing.T) {
 
 func raisesCompacted(req any) bool {
 	txn, ok := req.(*pb.TxnRequest)
-	return ok && len(txn.Compare) == 1 && bytes.Equal(txn.Compare[0].Key, []byte(record.KeyCompacted))
+	return ok && len(txn.Compare) == 1 && bytes.Equal(txn.Compare[0].Key, []byte(format.KeyCompacted))
 }
 
 func compacts(req any) bool {

@@ -14,7 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -55,22 +55,22 @@ func within(t *testing.T, d time.Duration) context.Context {
 // keyOn returns a key with the prefix that lives on the given member of the cluster.
 func keyOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, prefix string) string {
 	t.Helper()
-	return nameOn(t, cluster, member, ring.Policy{}, prefix, "")
+	return nameOn(t, cluster, member, keyspace.Policy{}, prefix, "")
 }
 
 // groupOn returns a first segment, with its separator, that lives on the given member of a cluster which shards by it.
 func groupOn(t *testing.T, cluster *metaetcdtest.Cluster, member int) string {
 	t.Helper()
-	return nameOn(t, cluster, member, ring.Policy{Segments: 1}, "g", "/")
+	return nameOn(t, cluster, member, keyspace.Policy{Segments: 1}, "g", "/")
 }
 
-func nameOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, policy ring.Policy, prefix, suffix string) string {
+func nameOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, policy keyspace.Policy, prefix, suffix string) string {
 	t.Helper()
 	var names []string
 	for _, m := range cluster.Members {
 		names = append(names, m.Name())
 	}
-	r, err := ring.New(names, slots, policy)
+	r, err := keyspace.NewRing(names, slots, policy)
 	require.NoError(t, err)
 	for i := 0; ; i++ {
 		key := fmt.Sprintf("%s%04d%s", prefix, i, suffix)

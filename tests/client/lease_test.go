@@ -14,8 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -222,8 +221,8 @@ func TestHeldLease(t *testing.T) {
 	id := grant(t, cli, 60)
 	putLeased(t, cli, "k", id)
 	direct := cluster.Members[1].DirectClient(t)
-	held := string(record.HeldKey(int64(id), []byte("some transaction")))
-	note := clientv3.OpPut(record.KeyManifest, string(manifest.Encode()))
+	held := string(format.HeldKey(int64(id), []byte("some transaction")))
+	note := clientv3.OpPut(format.KeyManifest, string(format.EncodeManifest()))
 	_, err := direct.Txn(within(t, patience)).Then(clientv3.OpPut(held, ""), note).Commit()
 	require.NoError(t, err)
 	done := make(chan error, 1)
@@ -247,8 +246,8 @@ func TestLeftoverRecords(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
-	for i, rec := range []record.LeaseRecord{{Grant: 11, TTL: 60}, {Grant: 12, TTL: 60, Dead: true}} {
-		_, err := cluster.Members[i].DirectClient(t).Put(within(t, patience), string(record.LeaseKey(int64(7+i))), string(rec.Encode()))
+	for i, rec := range []format.LeaseRecord{{Grant: 11, TTL: 60}, {Grant: 12, TTL: 60, Dead: true}} {
+		_, err := cluster.Members[i].DirectClient(t).Put(within(t, patience), string(format.LeaseKey(int64(7+i))), string(rec.Encode()))
 		require.NoError(t, err)
 	}
 	_, err := cli.Put(within(t, patience), "k", "v", clientv3.WithLease(8))
@@ -256,9 +255,9 @@ func TestLeftoverRecords(t *testing.T) {
 	srv := leaseService(t, cli)
 	_, err = srv.LeaseGrant(within(t, patience), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err, "what is left of an old lease is not in the way of a new one")
-	require.Equal(t, []string{string(record.LeaseKey(7)), string(record.LeaseKey(7))}, records(t, cluster, leaseRecords))
+	require.Equal(t, []string{string(format.LeaseKey(7)), string(format.LeaseKey(7))}, records(t, cluster, leaseRecords))
 
-	_, err = cluster.Members[1].DirectClient(t).Put(within(t, patience), string(record.LeaseKey(9)), string(record.LeaseRecord{Grant: 13, TTL: 60}.Encode()))
+	_, err = cluster.Members[1].DirectClient(t).Put(within(t, patience), string(format.LeaseKey(9)), string(format.LeaseRecord{Grant: 13, TTL: 60}.Encode()))
 	require.NoError(t, err)
 	cluster.Client(t) // a process that starts looks for them
 	require.Eventually(t, func() bool { return len(records(t, cluster, leaseRecords)) == 2 }, patience, tick)
@@ -268,11 +267,11 @@ func TestLeftoverRecords(t *testing.T) {
 func killOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, id clientv3.LeaseID) {
 	t.Helper()
 	cli := cluster.Members[member].DirectClient(t)
-	key := string(record.LeaseKey(int64(id)))
+	key := string(format.LeaseKey(int64(id)))
 	resp, err := cli.Get(within(t, patience), key)
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 1)
-	rec, err := record.ParseLease(resp.Kvs[0].Value)
+	rec, err := format.ParseLease(resp.Kvs[0].Value)
 	require.NoError(t, err)
 	rec.Dead = true
 	_, err = cli.Put(within(t, patience), key, string(rec.Encode()))

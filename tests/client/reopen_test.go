@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -207,13 +207,13 @@ func after(ctx context.Context, gate <-chan struct{}, send func() error) error {
 
 // opens reports whether a transaction reads where a log begins.
 func opens(req *pb.TxnRequest) bool {
-	return len(req.Success) > 3 && string(req.Success[3].GetRequestRange().GetKey()) == record.KeyLock
+	return len(req.Success) > 3 && string(req.Success[3].GetRequestRange().GetKey()) == format.KeyLock
 }
 
 // lands reports whether a transaction writes a user's key.
 func lands(req *pb.TxnRequest) bool {
 	for _, op := range req.Success {
-		if put := op.GetRequestPut(); put != nil && record.KindOf(put.Key) == record.User {
+		if put := op.GetRequestPut(); put != nil && format.KindOf(put.Key) == format.KindUser {
 			return true
 		}
 		if nested := op.GetRequestTxn(); nested != nil && lands(nested) {

@@ -12,7 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // TestRequestsWaitForTheNextLog: between the moment at which compaction overtakes a log and that at which another one serves, nobody
@@ -52,7 +52,7 @@ func TestRequestsWaitForTheNextLog(t *testing.T) {
 	end := make(chan struct{})
 	var once sync.Once
 	member.on(func(ctx context.Context, req *pb.TxnRequest, send func() error) error {
-		if len(req.Success) == 3 && string(req.Success[2].GetRequestRange().GetKey()) == record.KeyCompacted {
+		if len(req.Success) == 3 && string(req.Success[2].GetRequestRange().GetKey()) == format.KeyCompacted {
 			once.Do(func() { close(ending) })
 			return after(ctx, end, send)
 		}
@@ -159,7 +159,7 @@ func TestNewBesideCompaction(t *testing.T) {
 	resume := p.stopWatches()
 	var once sync.Once
 	p.on(func(_ context.Context, req *pb.TxnRequest, send func() error) error {
-		if len(req.Success) == 1 && string(req.Success[0].GetRequestPut().GetKey()) == record.KeyFence {
+		if len(req.Success) == 1 && string(req.Success[0].GetRequestPut().GetKey()) == format.KeyFence {
 			once.Do(func() {
 				var rev int64
 				for range 5 {

@@ -11,7 +11,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -30,7 +30,7 @@ func TestRangeDeleteWhileAMemberIsAway(t *testing.T) {
 	healthy, lost := b.groups[0][0]+"k0", b.cluster.Members[members-1]
 	locked := make(chan struct{})
 	var locks atomic.Int32
-	changes := b.cluster.Members[0].DirectClient(t).Watch(t.Context(), record.KeyLock)
+	changes := b.cluster.Members[0].DirectClient(t).Watch(t.Context(), format.KeyLock)
 	go func() {
 		for resp := range changes {
 			for _, ev := range resp.Events {

@@ -7,7 +7,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
@@ -55,7 +55,7 @@ type doom struct {
 
 	mu    sync.Mutex
 	steps []step
-	fates map[record.TxnID]*fate
+	fates map[format.TxnID]*fate
 	stuck int
 	want  int
 	first chan struct{} // closed when one is stuck
@@ -64,7 +64,7 @@ type doom struct {
 }
 
 func newDoom(locked int, steps ...step) *doom {
-	d := &doom{locked: locked, steps: steps, want: len(steps), fates: map[record.TxnID]*fate{}, first: make(chan struct{}), all: make(chan struct{}), most: make(chan struct{})}
+	d := &doom{locked: locked, steps: steps, want: len(steps), fates: map[format.TxnID]*fate{}, first: make(chan struct{}), all: make(chan struct{}), most: make(chan struct{})}
 	if d.want == 1 {
 		close(d.most)
 	}
@@ -171,7 +171,7 @@ func (d *doom) stickLocked(f *fate) {
 }
 
 // fateLocked returns the fate of a transaction, which a new one is given; nil: none.
-func (d *doom) fateLocked(id record.TxnID, req *pb.TxnRequest, p phase.Phase) *fate {
+func (d *doom) fateLocked(id format.TxnID, req *pb.TxnRequest, p phase.Phase) *fate {
 	f := d.fates[id]
 	if keys := userKeys(req); f == nil && p == phase.Lock && len(d.steps) > 0 && len(keys) == 1 { // several transfers cross together otherwise
 		f = &fate{step: d.steps[0], passed: map[moment]int{}, key: keys[0]}
@@ -181,7 +181,7 @@ func (d *doom) fateLocked(id record.TxnID, req *pb.TxnRequest, p phase.Phase) *f
 }
 
 // returnLocked gives a step to another transaction, if one has given back its locks before it came to it.
-func (d *doom) returnLocked(ids ...record.TxnID) {
+func (d *doom) returnLocked(ids ...format.TxnID) {
 	for _, id := range ids {
 		if f := d.fates[id]; f != nil && !f.stuck {
 			delete(d.fates, id)
@@ -204,15 +204,15 @@ func (d *doom) died() []fate {
 }
 
 // idsOf finds the transactions that a request is about.
-func idsOf(txn *pb.TxnRequest) []record.TxnID {
-	var ids []record.TxnID
-	add := func(id record.TxnID, ok bool) {
+func idsOf(txn *pb.TxnRequest) []format.TxnID {
+	var ids []format.TxnID
+	add := func(id format.TxnID, ok bool) {
 		if ok && !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}
 	holder := func(value []byte) {
-		h, held, err := record.ParseHolder(value)
+		h, held, err := format.ParseHolder(value)
 		add(h.ID, held && err == nil)
 	}
 	for _, c := range txn.Compare {
@@ -223,8 +223,8 @@ func idsOf(txn *pb.TxnRequest) []record.TxnID {
 	for _, op := range phase.Operations(txn.Success) {
 		holder(op.GetRequestPut().GetValue())
 		for _, key := range [][]byte{op.GetRequestPut().GetKey(), op.GetRequestDeleteRange().GetKey()} {
-			if record.KindOf(key) == record.Txn {
-				id, err := record.TxnOf(key)
+			if format.KindOf(key) == format.KindTxn {
+				id, err := format.TxnOf(key)
 				add(id, err == nil)
 			}
 		}
@@ -235,7 +235,7 @@ func idsOf(txn *pb.TxnRequest) []record.TxnID {
 // userKeys are the users' keys that a request reads.
 func userKeys(txn *pb.TxnRequest) (keys []string) {
 	for _, op := range phase.Operations(txn.Success) {
-		if key := op.GetRequestRange().GetKey(); len(key) > 0 && record.KindOf(key) == record.User {
+		if key := op.GetRequestRange().GetKey(); len(key) > 0 && format.KindOf(key) == format.KindUser {
 			keys = append(keys, string(key))
 		}
 	}

@@ -19,9 +19,9 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/topology"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -161,13 +161,13 @@ func (p *process) metric(name string) float64 {
 }
 
 // ring is where the cluster's keys are.
-func (b *bench) ring() *ring.Ring {
+func (b *bench) ring() *keyspace.Ring {
 	b.t.Helper()
 	var names []string
 	for _, m := range b.cluster.Members {
 		names = append(names, m.Name())
 	}
-	r, err := ring.New(names, topology.DefaultSlots, ring.Policy{Segments: sharding.Segments, Separator: '/'})
+	r, err := keyspace.NewRing(names, topology.DefaultSlots, keyspace.Policy{Segments: sharding.Segments, Separator: '/'})
 	require.NoError(b.t, err)
 	return r
 }

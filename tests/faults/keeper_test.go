@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
@@ -13,12 +13,12 @@ import (
 // member it is on.
 func TestAbortsAreCounted(t *testing.T) {
 	b := newBench(t, 3)
-	slot := string(record.SlotKey(b.ring().Slot([]byte(b.groups[1][0]))))
+	slot := string(format.SlotKey(b.ring().Slot([]byte(b.groups[1][0]))))
 	for want, lock := range []struct {
 		member int
 		key    string
-	}{{0, record.KeyLock}, {1, slot}, {1, record.KeyLock}, {0, record.KeyLock}} {
-		b.lockUp(lock.member, lock.key, record.Holder{ID: record.NewTxnID(), Primary: 1})
+	}{{0, format.KeyLock}, {1, slot}, {1, format.KeyLock}, {0, format.KeyLock}} {
+		b.lockUp(lock.member, lock.key, format.Holder{ID: format.NewTxnID(), Primary: 1})
 		cli := b.cluster.Members[lock.member].DirectClient(t)
 		taken := func() bool {
 			resp, err := cli.Get(t.Context(), lock.key)

@@ -13,7 +13,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -65,10 +65,10 @@ func (b *bench) watchLocks() *witness {
 	for _, m := range w.members {
 		cli := m.DirectClient(b.t)
 		w.direct = append(w.direct, cli)
-		now, err := cli.Get(ctx, record.KeyLock)
+		now, err := cli.Get(ctx, format.KeyLock)
 		require.NoError(b.t, err)
-		_, end := record.SlotRange()
-		changes := cli.Watch(ctx, record.KeyLock, clientv3.WithRange(string(end)), clientv3.WithRev(now.Header.Revision+1))
+		_, end := format.SlotRange()
+		changes := cli.Watch(ctx, format.KeyLock, clientv3.WithRange(string(end)), clientv3.WithRev(now.Header.Revision+1))
 		wg.Go(func() { w.follow(m.Name(), changes) })
 	}
 	processes := slices.Clone(b.processes)
@@ -95,7 +95,7 @@ func (w *witness) follow(member string, changes clientv3.WatchChan) {
 		now := time.Now()
 		w.mu.Lock()
 		for _, ev := range resp.Events {
-			if k := record.KindOf(ev.Kv.Key); k == record.Lock || k == record.Slot {
+			if k := format.KindOf(ev.Kv.Key); k == format.KindLock || k == format.KindSlot {
 				w.change(fmt.Sprintf("%s %q", member, ev.Kv.Key), string(ev.Kv.Value), now)
 			}
 		}
@@ -144,7 +144,7 @@ func (w *witness) age(h hold) time.Duration {
 
 // patience is how long others let a lock alone.
 func (w *witness) patience(h hold) time.Duration {
-	holder, held, err := record.ParseHolder([]byte(h.by))
+	holder, held, err := format.ParseHolder([]byte(h.by))
 	require.NoError(w.t, err)
 	require.True(w.t, held)
 	return max(holder.Patience, w.grace) + jitter
@@ -154,9 +154,9 @@ func (w *witness) patience(h hold) time.Duration {
 // after another process has come, no decision.
 func (w *witness) requireReleased() {
 	w.t.Helper()
-	require.Eventually(w.t, func() bool { return w.nothingLeft(record.Lock) }, workload.Patience, pace, "locks are left")
+	require.Eventually(w.t, func() bool { return w.nothingLeft(format.KindLock) }, workload.Patience, pace, "locks are left")
 	w.bench.open()
-	require.Eventually(w.t, func() bool { return w.nothingLeft(record.Txn) }, workload.Patience, pace, "decisions are left")
+	require.Eventually(w.t, func() bool { return w.nothingLeft(format.KindTxn) }, workload.Patience, pace, "decisions are left")
 	w.stop()
 	machine := w.machine()
 	var ages []time.Duration
@@ -186,7 +186,7 @@ func slowest(machine [][]workload.Span, in workload.Span) time.Duration {
 }
 
 // nothingLeft reads the members' records themselves: locks, or decisions.
-func (w *witness) nothingLeft(kind record.Kind) bool {
+func (w *witness) nothingLeft(kind format.KeyKind) bool {
 	w.mu.Lock()
 	watched := len(w.held)
 	w.mu.Unlock()
@@ -195,18 +195,18 @@ func (w *witness) nothingLeft(kind record.Kind) bool {
 
 // isDecision tells decisions from notes that there will be none, which stay until the next epoch.
 func isDecision(kv *mvccpb.KeyValue) bool {
-	if record.KindOf(kv.Key) != record.Txn {
+	if format.KindOf(kv.Key) != format.KindTxn {
 		return false
 	}
-	d, err := record.ParseDecision(kv.Value)
+	d, err := format.ParseDecision(kv.Value)
 	return err != nil || !d.GivenUp
 }
 
-func (w *witness) has(member *clientv3.Client, kind record.Kind) bool {
-	slots, slotsEnd := record.SlotRange()
-	txns, txnsEnd := record.TxnRange()
+func (w *witness) has(member *clientv3.Client, kind format.KeyKind) bool {
+	slots, slotsEnd := format.SlotRange()
+	txns, txnsEnd := format.TxnRange()
 	resp, err := member.Txn(w.t.Context()).Then(
-		clientv3.OpGet(record.KeyLock),
+		clientv3.OpGet(format.KeyLock),
 		clientv3.OpGet(string(slots), clientv3.WithRange(string(slotsEnd))),
 		clientv3.OpGet(string(txns), clientv3.WithRange(string(txnsEnd))),
 	).Commit()
@@ -215,7 +215,7 @@ func (w *witness) has(member *clientv3.Client, kind record.Kind) bool {
 	}
 	for _, r := range resp.Responses {
 		for _, kv := range r.GetResponseRange().Kvs {
-			if phase.IsLocked(kv.Value) || kind == record.Txn && isDecision(kv) {
+			if phase.IsLocked(kv.Value) || kind == format.KindTxn && isDecision(kv) {
 				return true
 			}
 		}

@@ -8,8 +8,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
@@ -87,16 +86,16 @@ func TestAMemberIsNotCompactedWhereItWouldLoseAKey(t *testing.T) {
 
 	// As it was written once: nobody is there who sees it now.
 	direct, stamp := cluster.Members[0].DirectClient(t), last.Header.Revision
-	fence, err := direct.Get(patient(t), record.KeyFence)
+	fence, err := direct.Get(patient(t), format.KeyFence)
 	require.NoError(t, err)
-	epoch, _, err := record.ParsePair(fence.Kvs[0].Value)
+	epoch, _, err := format.ParsePair(fence.Kvs[0].Value)
 	require.NoError(t, err)
 	forged, err := direct.Txn(patient(t)).Then(
 		clientv3.OpDelete(keys[0], clientv3.WithFromKey()),
-		clientv3.OpPut(keys[0], string(record.Header{Stamp: stamp, Create: stamp}.Value([]byte("v1")))),
-		clientv3.OpPut(record.KeyFence, string(record.Pair(epoch, stamp))),
-		clientv3.OpPut(record.KeyManifest, string(manifest.Encode(manifest.Entry{Stamp: stamp, Kind: manifest.Exclusive, Names: []manifest.Name{
-			{Touch: manifest.Deleted, Key: []byte(keys[0]), End: []byte{0}}, {Touch: manifest.Put, Key: []byte(keys[0])},
+		clientv3.OpPut(keys[0], string(format.Header{Stamp: stamp, Create: stamp}.Value([]byte("v1")))),
+		clientv3.OpPut(format.KeyFence, string(format.Pair(epoch, stamp))),
+		clientv3.OpPut(format.KeyManifest, string(format.EncodeManifest(format.Mark{Stamp: stamp, Kind: format.MarkExclusive, Names: []format.Name{
+			{Touch: format.TouchDelete, Key: []byte(keys[0]), End: []byte{0}}, {Touch: format.TouchPut, Key: []byte(keys[0])},
 		}}))),
 	).Commit()
 	require.NoError(t, err)

@@ -10,12 +10,12 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
 // lockUp writes a record of a member as a transaction does that locks it, and returns what gives the lock back.
-func (b *bench) lockUp(member int, key string, h record.Holder) (free func()) {
+func (b *bench) lockUp(member int, key string, h format.Holder) (free func()) {
 	b.t.Helper()
 	cli := b.cluster.Members[member].DirectClient(b.t)
 	resp, err := cli.Put(b.t.Context(), key, string(h.Value()), clientv3.WithPrevKV())
@@ -31,15 +31,15 @@ func TestPutMeetsLocksAgainAndAgain(t *testing.T) {
 	b := newBench(t, 1)
 	p := b.processes[0]
 	cli := b.cluster.Members[0].DirectClient(t)
-	h := record.Holder{ID: record.NewTxnID(), Primary: 1, Patience: time.Minute}
+	h := format.Holder{ID: format.NewTxnID(), Primary: 1, Patience: time.Minute}
 	var met atomic.Int32
 	around := func(p phase.Phase) func() {
 		if p != phase.Flight {
 			return func() {}
 		}
 		met.Add(1)
-		_, _ = cli.Put(t.Context(), record.KeyLock, string(h.Value()))
-		return func() { _, _ = cli.Put(t.Context(), record.KeyLock, "") }
+		_, _ = cli.Put(t.Context(), format.KeyLock, string(h.Value()))
+		return func() { _, _ = cli.Put(t.Context(), format.KeyLock, "") }
 	}
 	p.wire.around.Store(&around)
 	_, err := p.meta.Put(patient(t), b.groups[0][0]+"k0", "v")
@@ -53,9 +53,9 @@ func TestRangeDeleteMeetsLocksAgainAndAgain(t *testing.T) {
 	p := b.processes[0]
 	_, err := p.meta.Put(patient(t), b.groups[0][0]+"k0", "v")
 	require.NoError(t, err)
-	claimed := b.cluster.Members[0].DirectClient(t).Watch(t.Context(), record.KeyLock)
-	h := record.Holder{ID: record.NewTxnID(), Primary: 1, Patience: time.Minute}
-	free := b.lockUp(0, string(record.SlotKey(b.ring().Slot([]byte(b.groups[0][1])))), h)
+	claimed := b.cluster.Members[0].DirectClient(t).Watch(t.Context(), format.KeyLock)
+	h := format.Holder{ID: format.NewTxnID(), Primary: 1, Patience: time.Minute}
+	free := b.lockUp(0, string(format.SlotKey(b.ring().Slot([]byte(b.groups[0][1])))), h)
 	last, err := p.meta.Put(patient(t), b.groups[0][0]+"k1", "v")
 	require.NoError(t, err)
 	_, err = p.meta.Get(patient(t), b.groups[0][0], clientv3.WithPrefix())

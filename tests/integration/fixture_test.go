@@ -11,8 +11,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -34,7 +34,7 @@ type bench struct {
 	t        *testing.T
 	cluster  *metaetcdtest.Cluster
 	sharding metaetcd.Sharding
-	ring     *ring.Ring
+	ring     *keyspace.Ring
 	run      *workload.Run
 
 	processes []*workload.Client
@@ -57,13 +57,13 @@ func newBench(t *testing.T, sharding metaetcd.Sharding) *bench {
 	return b
 }
 
-func (b *bench) newRing() *ring.Ring {
+func (b *bench) newRing() *keyspace.Ring {
 	b.t.Helper()
 	var names []string
 	for _, m := range b.cluster.Members {
 		names = append(names, m.Name())
 	}
-	r, err := ring.New(names, b.sharding.Slots, ring.Policy{Segments: b.sharding.Segments, Separator: '/'})
+	r, err := keyspace.NewRing(names, b.sharding.Slots, keyspace.Policy{Segments: b.sharding.Segments, Separator: '/'})
 	require.NoError(b.t, err)
 	return r
 }
@@ -160,10 +160,10 @@ func (b *bench) lateOn(member *clientv3.Client) int {
 			if ev.Kv.ModRevision >= last {
 				return late
 			}
-			if ev.Kv.Key[0] == record.Reserved || ev.Type != clientv3.EventTypePut {
+			if ev.Kv.Key[0] == format.Reserved || ev.Type != clientv3.EventTypePut {
 				continue
 			}
-			h, _, err := record.ParseHeader(ev.Kv.Value)
+			h, _, err := format.ParseHeader(ev.Kv.Value)
 			require.NoError(b.t, err)
 			if h.Stamp < highest {
 				late++

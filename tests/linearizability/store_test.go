@@ -17,7 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -263,7 +263,7 @@ func storeNames(t *testing.T, cluster *metaetcdtest.Cluster) []string {
 	for _, m := range cluster.Members {
 		members = append(members, m.Name())
 	}
-	r, err := ring.New(members, bySegment.Slots, ring.Policy{Segments: bySegment.Segments, Separator: '/'})
+	r, err := keyspace.NewRing(members, bySegment.Slots, keyspace.Policy{Segments: bySegment.Segments, Separator: '/'})
 	require.NoError(t, err)
 	var names []string
 	taken := map[int]bool{}

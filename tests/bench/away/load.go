@@ -10,8 +10,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -65,7 +65,7 @@ type counts struct {
 // newLoad prepares a load on the groups of the first members, beside some on the others.
 func newLoad(ctx context.Context, side *rig.Side, stay, members int) (*generator, error) {
 	g := &generator{side: side}
-	r, err := ring.New(rig.MemberNames(members), topology.DefaultSlots, ring.Policy{Segments: 1})
+	r, err := keyspace.NewRing(rig.MemberNames(members), topology.DefaultSlots, keyspace.Policy{Segments: 1})
 	if err != nil {
 		return nil, err
 	}

@@ -10,8 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -56,7 +55,7 @@ type follower struct {
 func (f *follower) lastManifest(ctx context.Context) int64 {
 	ctx, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()
-	resp, err := f.cli.Get(ctx, record.KeyManifest, clientv3.WithSerializable())
+	resp, err := f.cli.Get(ctx, format.KeyManifest, clientv3.WithSerializable())
 	if err != nil || len(resp.Kvs) == 0 {
 		return 0
 	}
@@ -64,9 +63,9 @@ func (f *follower) lastManifest(ctx context.Context) int64 {
 }
 
 func (f *follower) run(ctx context.Context) {
-	var audit manifest.ClockAudit
+	var audit format.ClockAudit
 	watch := func(from int64) clientv3.WatchChan {
-		return f.cli.Watch(ctx, string([]byte{record.Reserved}), clientv3.WithRange(record.FirstUserKey), clientv3.WithRev(from))
+		return f.cli.Watch(ctx, string([]byte{format.Reserved}), clientv3.WithRange(format.FirstUserKey), clientv3.WithRev(from))
 	}
 	responses, seen := watch(1), int64(0)
 	for target := int64(-1); target < 0 || seen < target; {
@@ -75,7 +74,7 @@ func (f *follower) run(ctx context.Context) {
 		case resp, open := <-responses:
 			switch {
 			case resp.CompactRevision > 0:
-				audit, seen = manifest.ClockAudit{}, resp.CompactRevision
+				audit, seen = format.ClockAudit{}, resp.CompactRevision
 				responses = watch(seen + 1)
 			case !open || resp.Err() != nil:
 				f.t.Errorf("member %s: the audit ended at revision %d: %v", f.name, seen, resp.Err())

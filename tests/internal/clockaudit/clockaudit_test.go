@@ -6,8 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -27,10 +26,10 @@ func TestAFaultInTheLastRevisionFailsTheTest(t *testing.T) {
 		c := Follow(recorder{t, &errors}, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()))
 		put, err := c.Client(t).Put(t.Context(), "k", "v")
 		require.NoError(t, err)
-		unraised := manifest.Encode(manifest.Of(manifest.Surrendered, put.Header.Revision+1)...)
-		_, err = c.Members[0].Client(t).Put(t.Context(), record.KeyManifest, string(unraised))
+		unraised := format.EncodeManifest(format.MarksOf(format.MarkAbandoned, put.Header.Revision+1)...)
+		_, err = c.Members[0].Client(t).Put(t.Context(), format.KeyManifest, string(unraised))
 		require.NoError(t, err)
 	})
 	require.Len(t, errors, 1)
-	require.Contains(t, errors[0], manifest.ErrClockBehind.Error())
+	require.Contains(t, errors[0], format.ErrClockBehind.Error())
 }

@@ -6,8 +6,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Phase is what a request to a cluster is for.
@@ -35,7 +34,7 @@ const (
 func (p Phase) Is(req any) bool {
 	if p == Get {
 		txn, _ := req.(*pb.TxnRequest)
-		users := func(r *pb.RangeRequest) bool { return r != nil && record.KindOf(r.Key) == record.User }
+		users := func(r *pb.RangeRequest) bool { return r != nil && format.KindOf(r.Key) == format.KindUser }
 		r, _ := req.(*pb.RangeRequest)
 		return users(r) || len(txn.GetCompare()) == 0 && slices.ContainsFunc(txn.GetSuccess(), func(op *pb.RequestOp) bool { return users(op.GetRequestRange()) })
 	}
@@ -60,7 +59,7 @@ func Of(req any) Phase {
 		}
 	}
 	for _, op := range txn.Success {
-		if op.GetRequestTxn() != nil || string(op.GetRequestPut().GetKey()) == record.KeyClock {
+		if op.GetRequestTxn() != nil || string(op.GetRequestPut().GetKey()) == format.KeyClock {
 			return Flight
 		}
 	}
@@ -75,17 +74,17 @@ func ofTxn(txn *pb.TxnRequest) Phase {
 	decided, locks, parted, tidied, givenUp := false, false, false, false, false
 	for _, op := range Operations(txn.Success) {
 		put, del := op.GetRequestPut(), op.GetRequestDeleteRange()
-		switch record.KindOf(put.GetKey()) {
-		case record.Txn:
-			d, err := record.ParseDecision(put.GetValue())
+		switch format.KindOf(put.GetKey()) {
+		case format.KindTxn:
+			d, err := format.ParseDecision(put.GetValue())
 			decided, givenUp = err == nil && !d.GivenUp, d.GivenUp
-		case record.Lock, record.Slot:
+		case format.KindLock, format.KindSlot:
 			locks = locks || IsLocked(put.GetValue())
-		case record.Manifest:
-			entries, err := manifest.Decode(put.GetValue())
-			parted = parted || err == nil && len(entries) > 0 && entries[0].Kind == manifest.Parted
+		case format.KindManifest:
+			entries, err := format.DecodeManifest(put.GetValue())
+			parted = parted || err == nil && len(entries) > 0 && entries[0].Kind == format.MarkPart
 		}
-		tidied = tidied || record.KindOf(del.GetKey()) == record.Txn
+		tidied = tidied || format.KindOf(del.GetKey()) == format.KindTxn
 	}
 	held := slices.ContainsFunc(txn.Compare, IsHeld)
 	switch {
@@ -120,6 +119,6 @@ func Operations(ops []*pb.RequestOp) []*pb.RequestOp {
 
 // IsLocked reports whether the record of a slot or of a member's lock says that a transaction holds it, and not a process for all its transactions.
 func IsLocked(value []byte) bool {
-	h, held, err := record.ParseHolder(value)
+	h, held, err := format.ParseHolder(value)
 	return err == nil && held && !h.Occupies()
 }

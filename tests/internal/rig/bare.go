@@ -11,11 +11,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/validate"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // bare shards and batches as the library does, and does nothing else: no clock, no guards, no manifests, no streams, no atomicity across
@@ -23,8 +23,8 @@ import (
 type bare struct {
 	pb.KVClient // nil: benchmarks use nothing else
 
-	life          *lifetime.Life
-	ring          *ring.Ring
+	life          *syncutil.Stopper
+	ring          *keyspace.Ring
 	reads, writes []chan *bareCall // by member
 }
 
@@ -40,16 +40,16 @@ var errBare = errors.New("-bare can get, put and swap one key, and put several: 
 
 // openBare opens the members without the library.
 func (s *Side) openBare(ctx context.Context, t Target) (err error) {
-	b := &bare{life: lifetime.New(context.WithoutCancel(ctx))}
+	b := &bare{life: syncutil.NewStopper(context.WithoutCancel(ctx))}
 	s.close = append(s.close, func() error {
-		b.life.End(nil)
+		b.life.Stop(nil)
 		b.life.Wait()
 		return nil
 	})
-	if b.ring, err = ring.New(MemberNames(len(t.Members)), topology.DefaultSlots, ring.Policy{Separator: '/'}); err != nil {
+	if b.ring, err = keyspace.NewRing(MemberNames(len(t.Members)), topology.DefaultSlots, keyspace.Policy{Separator: '/'}); err != nil {
 		return err
 	}
-	most := cmp.Or(int(t.MaxTxnOps), validate.MaxTxnOps)
+	most := cmp.Or(int(t.MaxTxnOps), translate.MaxTxnOps)
 	for _, m := range t.Members {
 		cli, err := s.dial(ctx, t, m.Endpoint)
 		if err != nil {

@@ -20,12 +20,12 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/lease"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Finding is something that is wrong.
@@ -48,7 +48,7 @@ type Report struct {
 type Config struct {
 	Coordinator *clientv3.Client
 	Members     []metaetcd.Member
-	Topology    record.TopologyRecord // as some member has it
+	Topology    format.TopologyRecord // as some member has it
 
 	Timeout  time.Duration // that a cluster may take for each answer
 	Patience time.Duration // between the two looks at what comes and goes
@@ -80,7 +80,7 @@ func (p prompt) Txn(ctx context.Context, req *pb.TxnRequest, opts ...grpc.CallOp
 type checker struct {
 	Config
 	coordinator pb.KVClient
-	ring        *ring.Ring
+	ring        *keyspace.Ring
 	members     []*member
 }
 
@@ -118,7 +118,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		r.Findings = slices.Concat(r.Findings, audits[i], pages[i].findings())
 	}
 	if len(passing) > 0 {
-		if err := lifetime.Pause(ctx, c.Patience); err != nil {
+		if err := syncutil.Pause(ctx, c.Patience); err != nil {
 			return nil, err
 		}
 		if seen, err = c.look(ctx); err != nil {
@@ -146,7 +146,7 @@ func (c *checker) match() (missing []Finding) {
 	if len(missing) > 0 {
 		return missing
 	}
-	r, err := ring.New(names, c.Topology.Slots, topology.PolicyOf(c.Topology))
+	r, err := keyspace.NewRing(names, c.Topology.Slots, topology.PolicyOf(c.Topology))
 	if err != nil {
 		return []Finding{{c.Topology.Member, "its record `topology` cannot be: " + err.Error(), "restore the member"}}
 	}
@@ -162,7 +162,7 @@ func (c *checker) match() (missing []Finding) {
 type sight struct {
 	clock     clock.Inspection
 	foreign   error // the coordinator is not this meta cluster's
-	sentinels map[int64]record.LeaseRecord
+	sentinels map[int64]format.LeaseRecord
 	members   []*records
 }
 

@@ -18,8 +18,8 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/check"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -32,7 +32,7 @@ type world struct {
 	t       *testing.T
 	cfg     check.Config
 	members []*clientv3.Client
-	ring    *ring.Ring
+	ring    *keyspace.Ring
 	lease   int64
 }
 
@@ -61,9 +61,9 @@ func newWorld(t *testing.T) *world {
 	for _, m := range target.Members {
 		w.members, names = append(w.members, m.Client), append(names, m.Name)
 	}
-	w.ring, err = ring.New(names, slots, ring.Policy{})
+	w.ring, err = keyspace.NewRing(names, slots, keyspace.Policy{})
 	require.NoError(t, err)
-	w.cfg.Topology, err = record.ParseTopology(w.get(w.members[0], record.KeyTopology))
+	w.cfg.Topology, err = format.ParseTopology(w.get(w.members[0], format.KeyTopology))
 	require.NoError(t, err)
 	return w
 }
@@ -113,16 +113,16 @@ func TestEachDamageIsFound(t *testing.T) {
 	w := newWorld(t)
 	require.Empty(t, w.check())
 	m, coordinator := w.members[1], w.cfg.Coordinator
-	mine, other := string(record.SlotKey(w.ring.SlotsOf(1)[0])), string(record.SlotKey(w.ring.SlotsOf(0)[0]))
+	mine, other := string(format.SlotKey(w.ring.SlotsOf(1)[0])), string(format.SlotKey(w.ring.SlotsOf(0)[0]))
 	leased := ""
 	for i := 1; leased == ""; i += 2 {
 		if key := fmt.Sprintf("/k/%d", i); i != 7 && w.ring.MemberOf([]byte(key)) == 1 {
 			leased = key
 		}
 	}
-	holder := record.Holder{ID: record.NewTxnID(), Primary: 1}
-	leaseKey, foreignLease := string(record.LeaseKey(w.lease)), w.lease+1
-	stored := func(h record.Header) []byte { return h.Value([]byte("v")) }
+	holder := format.Holder{ID: format.NewTxnID(), Primary: 1}
+	leaseKey, foreignLease := string(format.LeaseKey(w.lease)), w.lease+1
+	stored := func(h format.Header) []byte { return h.Value([]byte("v")) }
 	topology := w.cfg.Topology
 	topology.Member, topology.ClusterID = "member-1", 77
 	for _, c := range []struct {
@@ -132,28 +132,28 @@ func TestEachDamageIsFound(t *testing.T) {
 		value []byte // nil: deleted
 		want  string
 	}{
-		{"no fence", m, record.KeyFence, nil, `member-1 has no record "\x00fence"`},
+		{"no fence", m, format.KeyFence, nil, `member-1 has no record "\x00fence"`},
 		{"no slot", m, mine, nil, "member-1 has no clock for the slots"},
-		{"a broken record", m, record.KeyCompacted, []byte("x"), "member-1 has records that cannot be read"},
-		{"a broken manifest", m, record.KeyManifest, []byte("\xff\xff\xff"), "member-1 has records that cannot be read"},
-		{"a high slot", m, mine, record.Number(1 << 40), "member-1 has clocks above every revision"},
-		{"another's slot", m, other, record.Number(1), "member-1 has clocks of other members' slots"},
+		{"a broken record", m, format.KeyCompacted, []byte("x"), "member-1 has records that cannot be read"},
+		{"a broken manifest", m, format.KeyManifest, []byte("\xff\xff\xff"), "member-1 has records that cannot be read"},
+		{"a high slot", m, mine, format.Number(1 << 40), "member-1 has clocks above every revision"},
+		{"another's slot", m, other, format.Number(1), "member-1 has clocks of other members' slots"},
 		{"an unknown record", m, "\x00mine", []byte("v"), "member-1 has reserved keys that metaetcd does not write"},
-		{"another topology", m, record.KeyTopology, topology.Encode(), "member-1 its record `topology` differs"},
+		{"another topology", m, format.KeyTopology, topology.Encode(), "member-1 its record `topology` differs"},
 		{"a bare key", m, w.on(1, true), []byte("bare"), "member-1 has keys that metaetcd did not write"},
-		{"a stray key", m, w.on(1, false), stored(record.Header{Stamp: 5, Create: 5}), "member-1 has keys that belong on other members"},
-		{"a key from the future", m, w.on(1, true), stored(record.Header{Stamp: 1 << 40, Create: 5}), "member-1 has keys above every revision"},
-		{"no entry", m, string(record.AttachedKey(w.lease, []byte(leased))), nil, "member-1 has keys that do not go with their leases"},
-		{"an entry of no lease", m, string(record.AttachedKey(foreignLease, []byte("/x"))), []byte{}, "member-1 has entries of leases that it does not know"},
-		{"a lock", m, record.KeyLock, holder.Value(), "member-1 is locked by transaction"},
+		{"a stray key", m, w.on(1, false), stored(format.Header{Stamp: 5, Create: 5}), "member-1 has keys that belong on other members"},
+		{"a key from the future", m, w.on(1, true), stored(format.Header{Stamp: 1 << 40, Create: 5}), "member-1 has keys above every revision"},
+		{"no entry", m, string(format.AttachedKey(w.lease, []byte(leased))), nil, "member-1 has keys that do not go with their leases"},
+		{"an entry of no lease", m, string(format.AttachedKey(foreignLease, []byte("/x"))), []byte{}, "member-1 has entries of leases that it does not know"},
+		{"a lock", m, format.KeyLock, holder.Value(), "member-1 is locked by transaction"},
 		{"a locked slot", m, mine, holder.Value(), "member-1 is locked by transaction"},
-		{"a decision", m, string(record.TxnKey(holder.ID)), record.Decision{Stamp: 9, Parts: []record.DecidedPart{{Member: 44}}}.Value(), "member-1 has decisions that its members cannot carry out"},
-		{"a held lease", m, string(record.HeldKey(w.lease, holder.ID[:])), []byte{}, "member-1 has leases that are held"},
-		{"a lease that has ended", m, string(record.LeaseKey(foreignLease)), record.LeaseRecord{Grant: 3, TTL: 9}.Encode(), "member-1 has records of leases that have ended"},
-		{"another grant", m, leaseKey, record.LeaseRecord{Grant: 3, TTL: 1000}.Encode(), "member-1 has the record of another grant"},
+		{"a decision", m, string(format.TxnKey(holder.ID)), format.Decision{Stamp: 9, Parts: []format.DecidedPart{{Member: 44}}}.Value(), "member-1 has decisions that its members cannot carry out"},
+		{"a held lease", m, string(format.HeldKey(w.lease, holder.ID[:])), []byte{}, "member-1 has leases that are held"},
+		{"a lease that has ended", m, string(format.LeaseKey(foreignLease)), format.LeaseRecord{Grant: 3, TTL: 9}.Encode(), "member-1 has records of leases that have ended"},
+		{"another grant", m, leaseKey, format.LeaseRecord{Grant: 3, TTL: 1000}.Encode(), "member-1 has the record of another grant"},
 		{"a key on the coordinator", coordinator, "app", []byte("v"), "coordinator metaetcd: the coordinator"},
-		{"a member ahead", m, record.KeyFence, record.Pair(9, 0), "coordinator is in epoch 1, and member member-1 in 9"},
-		{"a clock behind", m, record.KeyClock, record.ClockRecord{Epoch: 1, Highest: 1 << 30}.Value(), "member-1 has seen revision"},
+		{"a member ahead", m, format.KeyFence, format.Pair(9, 0), "coordinator is in epoch 1, and member member-1 in 9"},
+		{"a clock behind", m, format.KeyClock, format.ClockRecord{Epoch: 1, Highest: 1 << 30}.Value(), "member-1 has seen revision"},
 		{"no clock", coordinator, "\x00metaetcd/clock/w_03", nil, "coordinator has no clock"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -173,11 +173,11 @@ func TestEachDamageIsFound(t *testing.T) {
 // What is left behind is found among what comes and goes between the two looks.
 func TestWhatStaysIsFoundAmongWhatPasses(t *testing.T) {
 	w := newWorld(t)
-	m, id := w.members[1], record.NewTxnID()
+	m, id := w.members[1], format.NewTxnID()
 	ended := func(lease int64) {
-		w.set(m, string(record.LeaseKey(lease)), record.LeaseRecord{Grant: 3, TTL: 9}.Encode())
+		w.set(m, string(format.LeaseKey(lease)), format.LeaseRecord{Grant: 3, TTL: 9}.Encode())
 	}
-	held := func(lease int64) { w.set(m, string(record.HeldKey(lease, id[:])), []byte{}) }
+	held := func(lease int64) { w.set(m, string(format.HeldKey(lease, id[:])), []byte{}) }
 	ended(0xa)
 	held(0xb)
 	between := sync.OnceFunc(func() {
@@ -194,7 +194,7 @@ func TestWhatStaysIsFoundAmongWhatPasses(t *testing.T) {
 // What other damages bring with them, and what the caller gives wrongly.
 func TestMoreDamages(t *testing.T) {
 	w := newWorld(t)
-	w.set(w.members[1], string(record.LeaseKey(w.lease)), nil)
+	w.set(w.members[1], string(format.LeaseKey(w.lease)), nil)
 	found := strings.Join(w.check(), "\n")
 	for _, want := range []string{"member-1 has keys of leases that it does not know", " more", "member-1 has entries of leases that it does not know", "member-1 has no record of leases that live"} {
 		require.Contains(t, found, want)
@@ -225,10 +225,10 @@ func TestInUse(t *testing.T) {
 		})
 	}
 	target := cluster.Config()
-	topology, err := target.Members[0].Client.Get(t.Context(), record.KeyTopology)
+	topology, err := target.Members[0].Client.Get(t.Context(), format.KeyTopology)
 	require.NoError(t, err)
 	cfg := check.Config{Coordinator: target.Coordinator, Members: target.Members, Timeout: time.Minute, Patience: 3 * time.Second, History: 1000}
-	cfg.Topology, err = record.ParseTopology(topology.Kvs[0].Value)
+	cfg.Topology, err = format.ParseTopology(topology.Kvs[0].Value)
 	require.NoError(t, err)
 	for range 2 {
 		report, err := check.Run(t.Context(), cfg)

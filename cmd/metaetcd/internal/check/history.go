@@ -11,10 +11,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/history"
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/history"
 )
 
 // legacyClock is the advice for a record `clock` that disagrees with the
@@ -36,7 +35,7 @@ func (m *member) readHighest(ctx context.Context, rev int64, timeout time.Durati
 	ctx, cancel := context.WithTimeout(ctx, 4*timeout)
 	defer cancel()
 	highest, err := history.Highest(ctx, history.Of(m.kv, nil, nil), rev)
-	if errors.As(err, new(*history.MemberCompactedError)) || errors.Is(err, record.ErrMalformed) {
+	if errors.As(err, new(*history.MemberCompactedError)) || errors.Is(err, format.ErrMalformed) {
 		return 0, nil
 	}
 	return highest, err
@@ -46,13 +45,13 @@ func (m *member) readHighest(ctx context.Context, rev int64, timeout time.Durati
 // are not compacted, and returns the first fault of each kind. It reads them
 // one by one, because a watch from the past blocks the member's writers.
 func (m *member) auditClock(ctx context.Context, from, to int64) ([]Finding, error) {
-	var audit manifest.ClockAudit
+	var audit format.ClockAudit
 	var found []Finding
-	unseen := []error{manifest.ErrClockWentBack, manifest.ErrClockBehind, manifest.ErrClockUnnamed}
+	unseen := []error{format.ErrClockWentBack, format.ErrClockBehind, format.ErrClockUnnamed}
 	for begun := false; from <= to; {
 		revisions, err := m.readRevisions(ctx, from, min(from+revisionsAtOnce-1, to), !begun)
 		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			audit, begun = manifest.ClockAudit{}, false
+			audit, begun = format.ClockAudit{}, false
 			from, err = m.firstReadable(ctx, from, to)
 		}
 		if err != nil {
@@ -72,10 +71,10 @@ func (m *member) auditClock(ctx context.Context, from, to int64) ([]Finding, err
 // readRevisions returns the manifests and the record `clock` that each revision
 // in [from, to] has put. With begin, the first has the record in any case.
 func (m *member) readRevisions(ctx context.Context, from, to int64, begin bool) ([][]*mvccpb.KeyValue, error) {
-	key, end := record.ManifestRange()
+	key, end := format.ManifestRange()
 	req := &pb.TxnRequest{}
 	for rev := from; rev <= to; rev++ {
-		clock := &pb.RangeRequest{Key: []byte(record.KeyClock), Revision: rev, MinModRevision: rev}
+		clock := &pb.RangeRequest{Key: []byte(format.KeyClock), Revision: rev, MinModRevision: rev}
 		if begin && rev == from {
 			clock.MinModRevision = 0
 		}
@@ -98,7 +97,7 @@ func (m *member) firstReadable(ctx context.Context, compacted, to int64) (int64,
 	readable := to + 1
 	for compacted+1 < readable {
 		mid := compacted + (readable-compacted)/2
-		switch _, err := m.kv.Range(ctx, &pb.RangeRequest{Key: []byte(record.KeyClock), Revision: mid, CountOnly: true}); {
+		switch _, err := m.kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyClock), Revision: mid, CountOnly: true}); {
 		case err == nil:
 			readable = mid
 		case errors.Is(err, rpctypes.ErrGRPCCompacted):

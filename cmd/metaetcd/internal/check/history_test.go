@@ -8,8 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Each damage of the record `clock` is found, and the advice clears the finding.
@@ -34,35 +33,35 @@ func TestADamagedClockRecordIsFound(t *testing.T) {
 		require.NoError(t, err)
 	}
 	// commit names a stamp, and puts the record if it has an epoch.
-	commit := func(e manifest.Entry, clock record.ClockRecord) {
-		ops := []clientv3.Op{clientv3.OpPut(record.KeyManifest, string(manifest.Encode(e)))}
+	commit := func(e format.Mark, clock format.ClockRecord) {
+		ops := []clientv3.Op{clientv3.OpPut(format.KeyManifest, string(format.EncodeManifest(e)))}
 		if clock.Epoch > 0 {
-			ops = append(ops, clientv3.OpPut(record.KeyClock, string(clock.Value())))
+			ops = append(ops, clientv3.OpPut(format.KeyClock, string(clock.Value())))
 		}
 		_, err := m.Txn(t.Context()).Then(ops...).Commit()
 		require.NoError(t, err)
 	}
 	// prepare leaves the member's record one below the cluster's revision.
-	prepare := func() record.ClockRecord {
+	prepare := func() format.ClockRecord {
 		followAdvice()
 		require.Empty(t, w.check(), "a compacted cluster is correct")
-		clock, err := record.ParseClock(w.get(m, record.KeyClock))
+		clock, err := format.ParseClock(w.get(m, format.KeyClock))
 		require.NoError(t, err)
 		return clock
 	}
 	require.Empty(t, w.check())
 
 	clock := prepare()
-	commit(manifest.Entry{Stamp: clock.Highest, Kind: manifest.Pinned}, record.ClockRecord{Epoch: clock.Epoch, Highest: clock.Highest + 1})
+	commit(format.Mark{Stamp: clock.Highest, Kind: format.MarkPinned}, format.ClockRecord{Epoch: clock.Epoch, Highest: clock.Highest + 1})
 	found := w.check()
 	require.Len(t, found, 1)
-	require.Contains(t, found[0], "member-1 "+manifest.ErrClockUnnamed.Error())
+	require.Contains(t, found[0], "member-1 "+format.ErrClockUnnamed.Error())
 
 	clock = prepare()
-	commit(manifest.Entry{Stamp: clock.Highest + 1, Kind: manifest.Surrendered}, record.ClockRecord{})
+	commit(format.Mark{Stamp: clock.Highest + 1, Kind: format.MarkAbandoned}, format.ClockRecord{})
 	found = w.check()
 	require.Len(t, found, 1)
-	require.Contains(t, found[0], "member-1 "+manifest.ErrClockBehind.Error())
+	require.Contains(t, found[0], "member-1 "+format.ErrClockBehind.Error())
 
 	clock = prepare()
 	_, err := w.cfg.Coordinator.Delete(t.Context(), "\x00", clientv3.WithFromKey())
@@ -70,14 +69,14 @@ func TestADamagedClockRecordIsFound(t *testing.T) {
 	cli, err := metaetcd.New(t.Context(), metaetcd.Config{Coordinator: w.cfg.Coordinator, Members: w.cfg.Members, Sharding: metaetcd.Sharding{Slots: slots}})
 	require.NoError(t, err)
 	require.NoError(t, cli.Close())
-	epoch, _, err := record.ParsePair(w.get(m, record.KeyFence))
+	epoch, _, err := format.ParsePair(w.get(m, format.KeyFence))
 	require.NoError(t, err)
 	require.Greater(t, epoch, clock.Epoch)
-	part := manifest.Part{Index: 1, Shares: []manifest.Share{{Member: w.ring.Number(0), Parts: 1}, {Member: w.ring.Number(1), Parts: 1}}}
-	commit(manifest.Entry{Stamp: 5, Kind: manifest.Parted, Part: part}, record.ClockRecord{Epoch: epoch, Highest: 5})
+	part := format.Part{Index: 1, Shares: []format.PartCount{{Member: w.ring.Number(0), Parts: 1}, {Member: w.ring.Number(1), Parts: 1}}}
+	commit(format.Mark{Stamp: 5, Kind: format.MarkPart, Part: part}, format.ClockRecord{Epoch: epoch, Highest: 5})
 	found = w.check()
 	require.Len(t, found, 2, "keys and slots above the record are not reported as lost data")
-	require.Contains(t, strings.Join(found, "\n"), "member-1 "+manifest.ErrClockWentBack.Error())
+	require.Contains(t, strings.Join(found, "\n"), "member-1 "+format.ErrClockWentBack.Error())
 	w.cfg.History = 0
 	found = w.check()
 	require.Len(t, found, 1)

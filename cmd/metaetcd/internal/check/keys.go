@@ -11,8 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // pages is what a member's keys, page by page, have shown.
@@ -56,8 +56,8 @@ const (
 // readKeys looks at all keys of users, and then at all entries of leases.
 func (m *member) readKeys(ctx context.Context, read func(int)) (pages, error) {
 	p := pages{name: m.name}
-	from, end := []byte(record.FirstUserKey), []byte{0}
-	err := m.eachPage(ctx, from, end, false, func(kvs []*mvccpb.KeyValue, clock record.ClockRecord, rev int64) error {
+	from, end := []byte(format.FirstUserKey), []byte{0}
+	err := m.eachPage(ctx, from, end, false, func(kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
 		p.keys += int64(len(kvs))
 		if read != nil {
 			read(len(kvs))
@@ -67,14 +67,14 @@ func (m *member) readKeys(ctx context.Context, read func(int)) (pages, error) {
 	if err != nil {
 		return p, err
 	}
-	from, end = record.AllAttachedRange()
+	from, end = format.AllAttachedRange()
 	var last int64
-	return p, m.eachPage(ctx, from, end, true, func(kvs []*mvccpb.KeyValue, _ record.ClockRecord, rev int64) error {
+	return p, m.eachPage(ctx, from, end, true, func(kvs []*mvccpb.KeyValue, _ format.ClockRecord, rev int64) error {
 		var ids []int64
 		var records [][]byte
 		for _, kv := range kvs { // they come by lease
-			if id := record.LeaseOf(kv.Key); id != last {
-				last, ids, records = id, append(ids, id), append(records, record.LeaseKey(id))
+			if id := format.LeaseOf(kv.Key); id != last {
+				last, ids, records = id, append(ids, id), append(records, format.LeaseKey(id))
 			}
 		}
 		return m.absent(ctx, records, rev, func(i int) { p.dangling.add("%x", ids[i]) })
@@ -83,19 +83,19 @@ func (m *member) readKeys(ctx context.Context, read func(int)) (pages, error) {
 
 // eachPage reads a range page by page, each with the member's clock at the same revision.
 func (m *member) eachPage(
-	ctx context.Context, from, end []byte, keysOnly bool, f func(kvs []*mvccpb.KeyValue, clock record.ClockRecord, rev int64) error,
+	ctx context.Context, from, end []byte, keysOnly bool, f func(kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error,
 ) error {
 	for {
 		resp, err := m.kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
 			request.Range(&pb.RangeRequest{Key: from, RangeEnd: end, Limit: keysAtOnce, KeysOnly: keysOnly}),
-			request.Range(&pb.RangeRequest{Key: []byte(record.KeyClock)}),
+			request.Range(&pb.RangeRequest{Key: []byte(format.KeyClock)}),
 		}})
 		if err != nil {
 			return err
 		}
-		page, clock := resp.Responses[0].GetResponseRange(), record.ClockRecord{}
+		page, clock := resp.Responses[0].GetResponseRange(), format.ClockRecord{}
 		for _, kv := range resp.Responses[1].GetResponseRange().Kvs {
-			clock, _ = record.ParseClock(kv.Value) // one that cannot be read is found elsewhere
+			clock, _ = format.ParseClock(kv.Value) // one that cannot be read is found elsewhere
 		}
 		if len(page.Kvs) == 0 {
 			return nil
@@ -112,10 +112,10 @@ func (m *member) eachPage(
 }
 
 // keys checks a page of users' keys. Those with a lease must have their entry and the lease's record at the same revision.
-func (m *member) keys(ctx context.Context, p *pages, kvs []*mvccpb.KeyValue, clock record.ClockRecord, rev int64) error {
+func (m *member) keys(ctx context.Context, p *pages, kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
 	var leased, entries, records [][]byte
 	for _, kv := range kvs {
-		h, _, err := record.ParseHeader(kv.Value)
+		h, _, err := format.ParseHeader(kv.Value)
 		switch {
 		case err != nil:
 			p.bare.add("%q", kv.Key)
@@ -127,7 +127,7 @@ func (m *member) keys(ctx context.Context, p *pages, kvs []*mvccpb.KeyValue, clo
 		}
 		if h.Lease != 0 {
 			leased = append(leased, kv.Key)
-			entries, records = append(entries, record.AttachedKey(h.Lease, kv.Key)), append(records, record.LeaseKey(h.Lease))
+			entries, records = append(entries, format.AttachedKey(h.Lease, kv.Key)), append(records, format.LeaseKey(h.Lease))
 		}
 	}
 	if err := m.absent(ctx, entries, rev, func(i int) { p.entries.add("%q", leased[i]) }); err != nil {

@@ -13,10 +13,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // member is a member to be read.
@@ -24,23 +23,23 @@ type member struct {
 	name  string
 	index int
 	kv    pb.KVClient
-	ring  *ring.Ring
+	ring  *keyspace.Ring
 	floor int64 // a stamp that is known to have arrived
 }
 
 // records are a member's reserved records at one of its revisions, but for the entries of leases.
 type records struct {
-	topology     *record.TopologyRecord
+	topology     *format.TopologyRecord
 	epoch, fence int64
-	clock        record.ClockRecord
+	clock        format.ClockRecord
 	rev          int64                     // of the member
 	highest      int64                     // the highest stamp that has arrived; above clock only where that went back
 	slots        map[int]int64             // the clock of each slot; that of a locked one is infinite
 	locks        map[string]int            // how many slots a transaction has locked; the whole member counts as one
 	occupied     []string                  // the process that occupies the member, if one does
-	decisions    map[string]record.Decided // by transaction
+	decisions    map[string]format.Decided // by transaction
 	held         []string                  // leases, by transactions
-	leases       map[int64]record.LeaseRecord
+	leases       map[int64]format.LeaseRecord
 	broken       []string // names of records that nobody can read
 	unknown      []string
 	missing      []string
@@ -48,25 +47,25 @@ type records struct {
 
 // readRecords reads all records that are few.
 func (m *member) readRecords(ctx context.Context, timeout time.Duration) (*records, error) {
-	entries, behind := record.AllAttachedRange()
+	entries, behind := format.AllAttachedRange()
 	resp, err := m.kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
-		request.Range(&pb.RangeRequest{Key: []byte{record.Reserved}, RangeEnd: entries}),
-		request.Range(&pb.RangeRequest{Key: behind, RangeEnd: []byte(record.FirstUserKey)}),
+		request.Range(&pb.RangeRequest{Key: []byte{format.Reserved}, RangeEnd: entries}),
+		request.Range(&pb.RangeRequest{Key: behind, RangeEnd: []byte(format.FirstUserKey)}),
 	}})
 	if err != nil {
 		return nil, err
 	}
-	r := &records{slots: map[int]int64{}, locks: map[string]int{}, decisions: map[string]record.Decided{}, leases: map[int64]record.LeaseRecord{}}
-	seen := map[record.Kind]bool{}
+	r := &records{slots: map[int]int64{}, locks: map[string]int{}, decisions: map[string]format.Decided{}, leases: map[int64]format.LeaseRecord{}}
+	seen := map[format.KeyKind]bool{}
 	for _, kv := range slices.Concat(resp.Responses[0].GetResponseRange().Kvs, resp.Responses[1].GetResponseRange().Kvs) {
-		kind := record.KindOf(kv.Key)
+		kind := format.KindOf(kv.Key)
 		seen[kind] = true
 		if err := r.take(kind, kv); err != nil {
 			r.broken = append(r.broken, fmt.Sprintf("%q", kv.Key))
 		}
 	}
-	for kind, name := range map[record.Kind]string{
-		record.Topology: record.KeyTopology, record.Fence: record.KeyFence, record.Lock: record.KeyLock, record.Clock: record.KeyClock, record.Compacted: record.KeyCompacted,
+	for kind, name := range map[format.KeyKind]string{
+		format.KindTopology: format.KeyTopology, format.KindFence: format.KeyFence, format.KindLock: format.KeyLock, format.KindClock: format.KeyClock, format.KindCompacted: format.KeyCompacted,
 	} {
 		if !seen[kind] {
 			r.missing = append(r.missing, fmt.Sprintf("%q", name))
@@ -80,54 +79,54 @@ func (m *member) readRecords(ctx context.Context, timeout time.Duration) (*recor
 }
 
 // take notes one record. It fails if the record cannot be read.
-func (r *records) take(kind record.Kind, kv *mvccpb.KeyValue) (err error) {
+func (r *records) take(kind format.KeyKind, kv *mvccpb.KeyValue) (err error) {
 	switch kind {
-	case record.Topology:
-		t, err := record.ParseTopology(kv.Value)
+	case format.KindTopology:
+		t, err := format.ParseTopology(kv.Value)
 		r.topology = &t
 		return err
-	case record.Fence:
-		r.epoch, r.fence, err = record.ParsePair(kv.Value)
-	case record.Clock:
-		r.clock, err = record.ParseClock(kv.Value)
-	case record.Compacted:
-		_, err = record.ParseNumber(kv.Value)
-	case record.Lock:
+	case format.KindFence:
+		r.epoch, r.fence, err = format.ParsePair(kv.Value)
+	case format.KindClock:
+		r.clock, err = format.ParseClock(kv.Value)
+	case format.KindCompacted:
+		_, err = format.ParseNumber(kv.Value)
+	case format.KindLock:
 		return r.lock(kv.Value)
-	case record.Slot:
-		if r.slots[record.SlotOf(kv.Key)], err = record.ParseNumber(kv.Value); err == nil {
+	case format.KindSlot:
+		if r.slots[format.SlotOf(kv.Key)], err = format.ParseNumber(kv.Value); err == nil {
 			err = r.lock(kv.Value)
 		}
-	case record.Manifest, record.Nested:
+	case format.KindManifest, format.KindNested:
 		if len(kv.Value) > 0 {
-			_, err = manifest.Decode(kv.Value)
+			_, err = format.DecodeManifest(kv.Value)
 		}
-	case record.Lease:
-		r.leases[record.LeaseOf(kv.Key)], err = record.ParseLease(kv.Value)
-	case record.Held:
-		r.held = append(r.held, fmt.Sprintf("%x of transaction %x", record.LeaseOf(kv.Key), record.HeldBy(kv.Key)))
-	case record.Txn:
-		id, err := record.TxnOf(kv.Key)
+	case format.KindLease:
+		r.leases[format.LeaseOf(kv.Key)], err = format.ParseLease(kv.Value)
+	case format.KindHeld:
+		r.held = append(r.held, fmt.Sprintf("%x of transaction %x", format.LeaseOf(kv.Key), format.HeldBy(kv.Key)))
+	case format.KindTxn:
+		id, err := format.TxnOf(kv.Key)
 		if err != nil {
 			return err
 		}
-		d, err := record.ParseDecision(kv.Value)
+		d, err := format.ParseDecision(kv.Value)
 		if err != nil || d.GivenUp {
 			return err
 		}
 		for _, t := range d.All(id) {
 			r.decisions[fmt.Sprintf("%x", t.ID)] = t
 		}
-	case record.Import:
-		_, err = record.ParseImport(kv.Value)
-	case record.Unknown:
+	case format.KindImport:
+		_, err = format.ParseImport(kv.Value)
+	case format.KindUnknown:
 		r.unknown = append(r.unknown, fmt.Sprintf("%q", kv.Key))
 	}
 	return err
 }
 
 func (r *records) lock(value []byte) error {
-	h, held, err := record.ParseHolder(value)
+	h, held, err := format.ParseHolder(value)
 	switch {
 	case held && h.Occupies():
 		r.occupied = append(r.occupied, fmt.Sprintf("%x", h.ID))
@@ -179,8 +178,8 @@ func (c *checker) lasting(s *sight) (found []Finding) {
 // carried out may stay until the next process opens: it says nothing new.
 func (c *checker) undecidable(r *records) (ids []string) {
 	for id, d := range r.decisions {
-		unknown := func(p record.DecidedPart) bool {
-			return !slices.ContainsFunc(c.Topology.Members, func(m record.TopologyMember) bool { return m.Number == p.Member })
+		unknown := func(p format.DecidedPart) bool {
+			return !slices.ContainsFunc(c.Topology.Members, func(m format.TopologyMember) bool { return m.Number == p.Member })
 		}
 		if d.Stamp > r.highest || slices.ContainsFunc(d.Parts, unknown) {
 			ids = append(ids, id)

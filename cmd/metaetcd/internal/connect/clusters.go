@@ -17,7 +17,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Clusters are open clients of all etcd clusters of a meta cluster, with nothing on top of them.
@@ -116,7 +116,7 @@ func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool,
 	switch {
 	case errors.Is(err, ErrNoMetaCluster):
 		fresh = true
-	case errors.Is(err, record.ErrTopologyFormat) || errors.Is(err, record.ErrMalformed): // New says what is wrong with it
+	case errors.Is(err, format.ErrTopologyFormat) || errors.Is(err, format.ErrMalformed): // New says what is wrong with it
 	case err != nil:
 		return cfg, false, err
 	}

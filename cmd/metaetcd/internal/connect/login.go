@@ -9,7 +9,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
 // login lets a client with a password be opened while its cluster is away: clientv3 logs in at once, and fails where nobody answers. Told that

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Source names an etcd that is no part of a meta cluster, or the file of a snapshot.
@@ -66,7 +66,7 @@ func (s *Source) Dial(ctx context.Context, timeout time.Duration, lg *zap.Logger
 	}
 	once, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	resp, err := client.Get(once, record.FirstUserKey, clientv3.WithKeysOnly())
+	resp, err := client.Get(once, format.FirstUserKey, clientv3.WithKeysOnly())
 	if err != nil {
 		if errors.Is(err, context.DeadlineExceeded) {
 			err = fmt.Errorf("no answer from %s within %s", strings.Join(s.cluster.Endpoints, ", "), timeout)

@@ -8,20 +8,20 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // Topology is what the members have recorded about the meta cluster, from whichever member tells it first; they are waited for until the timeout.
 // It is ErrNoMetaCluster when all of them have answered and none has a record.
-func (c *Clusters) Topology(ctx context.Context) (record.TopologyRecord, error) {
+func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	type answer struct {
-		topology record.TopologyRecord
+		topology format.TopologyRecord
 		err      error
 	}
 	answers := make(chan answer, len(c.Members))
@@ -35,7 +35,7 @@ func (c *Clusters) Topology(ctx context.Context) (record.TopologyRecord, error) 
 	none := ErrNoMetaCluster
 	for range c.Members {
 		a := <-answers
-		if a.err == nil || errors.Is(a.err, record.ErrTopologyFormat) { // the others have the same format
+		if a.err == nil || errors.Is(a.err, format.ErrTopologyFormat) { // the others have the same format
 			return a.topology, a.err
 		}
 		// What a member has answered tells more than that another one does not.
@@ -43,36 +43,36 @@ func (c *Clusters) Topology(ctx context.Context) (record.TopologyRecord, error) 
 			none = a.err
 		}
 	}
-	return record.TopologyRecord{}, none
+	return format.TopologyRecord{}, none
 }
 
-func topologyOf(ctx context.Context, m metaetcd.Member) (record.TopologyRecord, error) {
+func topologyOf(ctx context.Context, m metaetcd.Member) (format.TopologyRecord, error) {
 	kv := wire.KV(m.Client) // which connects again soon
 	resp, err := member.Persist(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
-		return kv.Range(ctx, &pb.RangeRequest{Key: []byte(record.KeyTopology)})
+		return kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
 	})
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return record.TopologyRecord{}, fmt.Errorf("member %s does not answer: %w (last error: %w)", m.Name, ctx.Err(), err)
+		return format.TopologyRecord{}, fmt.Errorf("member %s does not answer: %w (last error: %w)", m.Name, ctx.Err(), err)
 	case err != nil:
-		return record.TopologyRecord{}, wire.Name(m.Name, err)
+		return format.TopologyRecord{}, wire.Name(m.Name, err)
 	case len(resp.Kvs) == 0:
-		return record.TopologyRecord{}, ErrNoMetaCluster
+		return format.TopologyRecord{}, ErrNoMetaCluster
 	}
-	topology, err := record.ParseTopology(resp.Kvs[0].Value)
+	topology, err := format.ParseTopology(resp.Kvs[0].Value)
 	if err != nil {
-		return record.TopologyRecord{}, fmt.Errorf("member %s: %w", m.Name, err)
+		return format.TopologyRecord{}, fmt.Errorf("member %s: %w", m.Name, err)
 	}
 	return topology, nil
 }
 
 // Slots is the number of slots that each member has.
-func Slots(t record.TopologyRecord) (map[string]int, error) {
+func Slots(t format.TopologyRecord) (map[string]int, error) {
 	names := make([]string, len(t.Members))
 	for i, m := range t.Members {
 		names[i] = m.Name
 	}
-	places, err := ring.New(names, t.Slots, topology.PolicyOf(t))
+	places, err := keyspace.NewRing(names, t.Slots, topology.PolicyOf(t))
 	if err != nil {
 		return nil, err
 	}

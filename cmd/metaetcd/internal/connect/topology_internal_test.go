@@ -11,8 +11,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // Members that refuse connections are waited for, however soon their client gives up: a server that starts before them must not fail.
@@ -27,12 +27,12 @@ func TestTopologyWaitsForMembers(t *testing.T) {
 	require.ErrorContains(t, err, "connection refused", "the cause")
 
 	newer := etcdfake.New(1)
-	_, err = newer.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(record.KeyTopology), Value: []byte(`{"format":99}`)})
+	_, err = newer.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(format.KeyTopology), Value: []byte(`{"format":99}`)})
 	require.NoError(t, err)
 	known, stop, err := newer.Dial(nil)
 	require.NoError(t, err)
 	defer stop()
 	c.Members, c.timeout = append(c.Members, metaetcd.Member{Name: "birch", Client: known}), time.Minute
 	_, err = c.Topology(t.Context())
-	require.ErrorIs(t, err, record.ErrTopologyFormat, "one that answers is enough to say so")
+	require.ErrorIs(t, err, format.ErrTopologyFormat, "one that answers is enough to say so")
 }

@@ -9,8 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 const (
@@ -72,7 +72,7 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 
 // watchSince shows what has changed at the source since a revision.
 func watchSince(ctx context.Context, source clientv3.Watcher, since int64) clientv3.WatchChan {
-	return source.Watch(ctx, record.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1), clientv3.WithPrevKV(), clientv3.WithProgressNotify())
+	return source.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1), clientv3.WithPrevKV(), clientv3.WithProgressNotify())
 }
 
 // take applies a response and those that wait behind it, and returns the revision up to which the members have everything.
@@ -136,7 +136,7 @@ func collect(todo map[string]change, e *clientv3.Event) {
 
 // revisionOf returns the present revision of an etcd.
 func revisionOf(ctx context.Context, cli *clientv3.Client) (int64, error) {
-	resp, err := cli.Get(ctx, record.FirstUserKey, clientv3.WithKeysOnly())
+	resp, err := cli.Get(ctx, format.FirstUserKey, clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, fmt.Errorf("reading the source's revision: %w", err)
 	}

@@ -17,10 +17,10 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // Config says what is imported, and to where.
@@ -104,7 +104,7 @@ func (j *job) survey(ctx context.Context) (revision int64, err error) {
 }
 
 func (j *job) refuseReserved(ctx context.Context) error {
-	reserved, err := j.source.Get(ctx, "\x00", clientv3.WithRange(record.FirstUserKey), clientv3.WithLimit(1), clientv3.WithKeysOnly())
+	reserved, err := j.source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithLimit(1), clientv3.WithKeysOnly())
 	if err != nil {
 		return fmt.Errorf("the source does not answer: %w", err)
 	}
@@ -123,7 +123,7 @@ func (j *job) claim(ctx context.Context) (err error) {
 	}
 	cfg := j.Target
 	spec := topology.Spec{
-		Slots: cfg.Sharding.Slots, Policy: ring.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
+		Slots: cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
 		MaxTxnOps: cfg.MemberTxnOps, CoordinatorVersion: wire.Version(cfg.Coordinator),
 	}
 	clients := map[string]*clientv3.Client{}
@@ -195,7 +195,7 @@ func (j *job) bring(ctx context.Context, revision int64) (int64, error) {
 
 // copy makes the members as the source was at a revision.
 func (j *job) copy(ctx context.Context, revision int64) error {
-	count, err := j.source.Get(ctx, record.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly(), clientv3.WithRev(revision))
+	count, err := j.source.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly(), clientv3.WithRev(revision))
 	if err != nil {
 		return fmt.Errorf("reading the source at revision %d: %w", revision, err)
 	}

@@ -12,10 +12,10 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/etcdfake"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // Connections break, and what was sent is sent again. When the first requests arrive after all, they change nothing.
@@ -44,7 +44,7 @@ func TestRequestsThatArriveLate(t *testing.T) {
 		require.Equal(t, keys, etcd.Keys())
 		require.Equal(t, value, etcd.Get("k"))
 	}
-	from, end := record.LeaseRange()
+	from, end := format.LeaseRange()
 	for rev := int64(2); rev < 20; rev++ {
 		now := &mvccpb.KeyValue{Key: []byte("k"), CreateRevision: rev, ModRevision: rev, Version: 1}
 		if rev%4 == 3 {
@@ -53,7 +53,7 @@ func TestRequestsThatArriveLate(t *testing.T) {
 		require.NoError(t, to.write(t.Context(), 0, []change{{key: []byte("k"), now: now, there: rev > 2}}, false))
 		unchanged()
 		require.NoError(t, to.repeat(t.Context(), 0, []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: from, RangeEnd: end})}))
-		require.NoError(t, to.repeat(t.Context(), 0, []*pb.RequestOp{request.Put(&pb.PutRequest{Key: record.LeaseKey(rev)})}))
+		require.NoError(t, to.repeat(t.Context(), 0, []*pb.RequestOp{request.Put(&pb.PutRequest{Key: format.LeaseKey(rev)})}))
 		unchanged()
 	}
 	require.Greater(t, len(late), 10)

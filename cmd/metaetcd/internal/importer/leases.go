@@ -10,12 +10,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/backoff"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/lease"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // bringLeases starts what is left of the source's leases, and gives all members their records.
@@ -36,12 +36,12 @@ func (j *job) bringLeases(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	from, end := record.LeaseRange()
+	from, end := format.LeaseRange()
 	batches := [][]*pb.RequestOp{{request.Delete(&pb.DeleteRangeRequest{Key: from, RangeEnd: end})}} // of an earlier run
 	for some := range slices.Chunk(leases, batchOps) {
 		var puts []*pb.RequestOp
 		for _, l := range some {
-			puts = append(puts, request.Put(&pb.PutRequest{Key: record.LeaseKey(l.ID), Value: recs[l.ID].Encode()}))
+			puts = append(puts, request.Put(&pb.PutRequest{Key: format.LeaseKey(l.ID), Value: recs[l.ID].Encode()}))
 		}
 		batches = append(batches, puts)
 	}
@@ -58,13 +58,13 @@ func (j *job) bringLeases(ctx context.Context) (int, error) {
 // owns fails when another run has taken over the members: it takes every one of them.
 func (j *job) owns(ctx context.Context) error {
 	return j.target.repeat(ctx, 0, []*pb.RequestOp{
-		request.Range(&pb.RangeRequest{Key: []byte(record.KeyImport)}), // without a read, etcd would answer from an old state
+		request.Range(&pb.RangeRequest{Key: []byte(format.KeyImport)}), // without a read, etcd would answer from an old state
 	})
 }
 
 // repeat makes a transaction that may be made several times, until the member has answered.
 func (t *target) repeat(ctx context.Context, member int, ops []*pb.RequestOp) error {
-	for retry := (backoff.Backoff{}); ; {
+	for retry := (syncutil.Backoff{}); ; {
 		err := t.send(ctx, member, ops)
 		switch {
 		case err == nil, errors.Is(err, topology.ErrTakenOver):

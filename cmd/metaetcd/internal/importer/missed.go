@@ -8,7 +8,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
 // cutAt is the source's revision that was cut over at, of a meta cluster that begins at a revision.

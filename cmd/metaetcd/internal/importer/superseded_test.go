@@ -8,9 +8,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/lease"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/wire"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -29,7 +29,7 @@ func TestSupersededImport(t *testing.T) {
 	go func() { ended <- importer.Run(t.Context(), forgotten) }()
 	out.wait(t, "press Enter", ended)
 	require.NoError(t, importer.Run(t.Context(), cfg))
-	sentinels := func() map[int64]record.LeaseRecord {
+	sentinels := func() map[int64]format.LeaseRecord {
 		all, err := lease.Sentinels(t.Context(), wire.KV(cfg.Target.Coordinator))
 		require.NoError(t, err)
 		return all

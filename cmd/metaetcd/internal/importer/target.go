@@ -14,11 +14,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // target is members that are being filled. Every key that is put there is new to its member, so that the member counts one version of it.
@@ -120,7 +120,7 @@ func (t *target) send(ctx context.Context, member int, ops []*pb.RequestOp, cond
 		}
 		t.renewed[member] = resp.Header.Revision
 	}
-	guard := append(t.filling.Guard(), request.ModIs([]byte(record.KeyImport), t.renewed[member]))
+	guard := append(t.filling.Guard(), request.ModIs([]byte(format.KeyImport), t.renewed[member]))
 	resp, err := t.members[member].Txn(ctx, &pb.TxnRequest{Compare: append(guard, conditions...), Success: ops})
 	if err == nil && !resp.Succeeded {
 		err = errRefused
@@ -134,7 +134,7 @@ func (t *target) send(ctx context.Context, member int, ops []*pb.RequestOp, cond
 // write makes the changes of one batch, until the member has said that they are made. With again, some may have been made.
 func (t *target) write(ctx context.Context, member int, changes []change, again bool) error {
 	var last error
-	for retry := (backoff.Backoff{}); ; again = true {
+	for retry := (syncutil.Backoff{}); ; again = true {
 		err := t.try(ctx, member, changes, again)
 		tooMuch := errors.Is(err, rpctypes.ErrGRPCTooManyOps) || errors.Is(err, rpctypes.ErrGRPCRequestTooLarge)
 		switch name := t.filling.Names[member]; {
@@ -151,7 +151,7 @@ func (t *target) write(ctx context.Context, member int, changes []change, again 
 		case !errors.Is(err, errRefused) && !wire.Passing(err):
 			return fmt.Errorf("member %s: %w", name, err)
 		}
-		if last = backoff.Last(ctx, last, err); !retry.Wait(ctx) {
+		if last = syncutil.LastError(ctx, last, err); !retry.Wait(ctx) {
 			return fmt.Errorf("member %s: %w (last error: %w)", t.filling.Names[member], ctx.Err(), last)
 		}
 	}
@@ -165,17 +165,17 @@ func (t *target) try(ctx context.Context, member int, changes []change, again bo
 		if again || c.there {
 			remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: c.key}))
 			if c.lease != 0 {
-				remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: record.AttachedKey(c.lease, c.key)}))
+				remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: format.AttachedKey(c.lease, c.key)}))
 			}
 		}
 		if c.now == nil {
 			continue
 		}
-		h := record.Header{Stamp: c.now.ModRevision, Create: c.now.CreateRevision, VersionBase: c.now.Version - 1, Lease: c.now.Lease}
+		h := format.Header{Stamp: c.now.ModRevision, Create: c.now.CreateRevision, VersionBase: c.now.Version - 1, Lease: c.now.Lease}
 		absent = append(absent, request.Absent(c.key, nil))
 		puts = append(puts, request.Put(&pb.PutRequest{Key: c.key, Value: h.Value(c.now.Value)}))
 		if c.now.Lease != 0 {
-			puts = append(puts, request.Put(&pb.PutRequest{Key: record.AttachedKey(c.now.Lease, c.key)}))
+			puts = append(puts, request.Put(&pb.PutRequest{Key: format.AttachedKey(c.now.Lease, c.key)}))
 		}
 	}
 	if len(remove) > 0 {
@@ -194,7 +194,7 @@ func (t *target) pairs(ctx context.Context, member int) iter.Seq2[*mvccpb.KeyVal
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		for kv, err := range snapshot.Pairs(ctx, t.clients[member], 0) {
 			if err == nil {
-				err = record.ToUser(kv)
+				err = format.ToUser(kv)
 			}
 			if err != nil {
 				err = fmt.Errorf("member %s: %w", t.filling.Names[member], err)
@@ -223,7 +223,7 @@ func (t *target) all(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
 func (t *target) attached(ctx context.Context) (map[int64]bool, error) {
 	ids := map[int64]bool{}
 	for i, cli := range t.clients {
-		from, end := record.AllAttachedRange()
+		from, end := format.AllAttachedRange()
 		for more := true; more; {
 			const page = 10_000
 			resp, err := cli.Get(ctx, string(from), clientv3.WithRange(string(end)), clientv3.WithKeysOnly(), clientv3.WithLimit(page))
@@ -231,7 +231,7 @@ func (t *target) attached(ctx context.Context) (map[int64]bool, error) {
 				return nil, fmt.Errorf("member %s: %w", t.filling.Names[i], err)
 			}
 			for _, kv := range resp.Kvs {
-				ids[record.LeaseOf(kv.Key)] = true
+				ids[format.LeaseOf(kv.Key)] = true
 				from = append(bytes.Clone(kv.Key), 0)
 			}
 			more = resp.More

@@ -19,7 +19,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Command returns `metaetcd snapshot`.
@@ -60,7 +60,7 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	from := prompt{meta, 2 * flags.Timeout()} // before that, meta names a member that is away
-	count, err := from.Get(ctx, record.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly())
+	count, err := from.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly())
 	if err != nil {
 		return err
 	}

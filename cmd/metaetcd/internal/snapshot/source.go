@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Getter reads keys: a *metaetcd.Client, or a *clientv3.Client of a plain etcd.
@@ -34,7 +34,7 @@ const (
 // Pairs lists all keys that users may have, at a revision (0: the present one of each page), in their order.
 func Pairs(ctx context.Context, from Getter, revision int64) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		key, limit := record.FirstUserKey, int64(firstPage)
+		key, limit := format.FirstUserKey, int64(firstPage)
 		for {
 			resp, err := from.Get(ctx, key, clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(limit))
 			if err != nil {
@@ -66,7 +66,7 @@ func readingError(revision int64, err error) error {
 
 // present returns the present revision.
 func present(ctx context.Context, from Getter) (int64, error) {
-	resp, err := from.Get(ctx, record.FirstUserKey, clientv3.WithKeysOnly())
+	resp, err := from.Get(ctx, format.FirstUserKey, clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, fmt.Errorf("reading the present revision: %w", err)
 	}

@@ -7,10 +7,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/backoff"
-	"github.com/metaetcd/metaetcd/internal/keyrange"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // scanPage is how many records one request of a scan reads.
@@ -18,7 +18,7 @@ const scanPage = 1000
 
 // retryTransient repeats requests across leader elections and reconnects. Every
 // request of an upgrade is safe to repeat.
-var retryTransient = backoff.RetryPolicy{Retryable: wire.Passing}
+var retryTransient = syncutil.RetryPolicy{Retryable: wire.Passing}
 
 // cluster is one etcd cluster, which must respond to each request in time.
 type cluster struct {
@@ -29,7 +29,7 @@ type cluster struct {
 func (c cluster) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	return backoff.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return c.kv.Txn(ctx, req) })
+	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return c.kv.Txn(ctx, req) })
 }
 
 func (c cluster) read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
@@ -79,7 +79,7 @@ func (c cluster) scan(ctx context.Context, prefix string, f func(key, value []by
 	}
 }
 
-func prefixEnd(prefix string) []byte { return keyrange.PrefixEnd([]byte(prefix)) }
+func prefixEnd(prefix string) []byte { return keyspace.PrefixEnd([]byte(prefix)) }
 
 func put(key, value []byte) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: key, Value: value})

@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Command returns `metaetcd upgrade`.
@@ -81,7 +81,7 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, path str
 
 // openOnce opens the upgraded meta cluster as any process would, which creates
 // its clock and restores the timers of its leases.
-func openOnce(ctx context.Context, clusters *connect.Clusters, t record.TopologyRecord) error {
+func openOnce(ctx context.Context, clusters *connect.Clusters, t format.TopologyRecord) error {
 	c, err := clusters.Open(ctx, func(cfg *metaetcd.Config) {
 		cfg.Sharding = metaetcd.Sharding{Segments: t.Segments, Separator: t.Separator, Slots: t.Slots}
 	})

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/record"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 const oldFormat = 1
@@ -54,7 +54,7 @@ type oldTopology struct {
 
 func parseOldTopology(b []byte) (t oldTopology, err error) {
 	if err := json.Unmarshal(b, &t); err != nil {
-		return t, fmt.Errorf("%w: topology: %w", record.ErrMalformed, err)
+		return t, fmt.Errorf("%w: topology: %w", format.ErrMalformed, err)
 	}
 	return t, nil
 }
@@ -63,13 +63,13 @@ func (t oldTopology) encode() ([]byte, error) { return json.Marshal(t) }
 
 // upgraded returns the record of format 2, which places keys as format 1 does.
 // The first member by name keeps the compacted revision.
-func (t oldTopology) upgraded() record.TopologyRecord {
-	r := record.TopologyRecord{
-		Format: record.TopologyFormat, ClusterID: t.ClusterID, Member: t.Member, Compacted: 1,
+func (t oldTopology) upgraded() format.TopologyRecord {
+	r := format.TopologyRecord{
+		Format: format.TopologyFormat, ClusterID: t.ClusterID, Member: t.Member, Compacted: 1,
 		Slots: t.Slots, Segments: t.Segments, Separator: t.Separator, CoordinatorID: t.CoordinatorID,
 	}
 	for i, name := range slices.Sorted(slices.Values(t.Members)) {
-		r.Members = append(r.Members, record.TopologyMember{Number: i + 1, Name: name})
+		r.Members = append(r.Members, format.TopologyMember{Number: i + 1, Name: name})
 	}
 	return r
 }
@@ -78,7 +78,7 @@ func (t oldTopology) upgraded() record.TopologyRecord {
 // encodes a decision the same way, with numbers in place of indices. Index 0,
 // which it reserves, cannot occur: that member would be the primary.
 func parseOldDecision(b []byte, members int) (map[int]*pb.TxnRequest, error) {
-	d, err := record.ParseDecision(b)
+	d, err := format.ParseDecision(b)
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +86,7 @@ func parseOldDecision(b []byte, members int) (map[int]*pb.TxnRequest, error) {
 	for _, p := range d.Parts {
 		parts[p.Member] = &pb.TxnRequest{}
 		if p.Member >= members || proto.Unmarshal(p.Txn, parts[p.Member]) != nil {
-			return nil, fmt.Errorf("%w: the decision of revision %d", record.ErrMalformed, d.Stamp)
+			return nil, fmt.Errorf("%w: the decision of revision %d", format.ErrMalformed, d.Stamp)
 		}
 	}
 	return parts, nil
@@ -108,16 +108,16 @@ func parseOldRevision(events []*mvccpb.Event) (r oldRevision, user []*mvccpb.Eve
 	var part []byte
 	for _, ev := range events {
 		key, value := ev.Kv.Key, ev.Kv.Value
-		switch kind := record.KindOf(key); {
-		case kind == record.User:
+		switch kind := format.KindOf(key); {
+		case kind == format.KindUser:
 			user = append(user, ev)
 		case len(value) < 8:
-		case kind == record.Slot:
-			if stamp, _ := record.ParseNumber(value); stamp < math.MaxInt64 { // else it is a lock
-				r.slots[record.SlotOf(key)] = stamp
+		case kind == format.KindSlot:
+			if stamp, _ := format.ParseNumber(value); stamp < math.MaxInt64 { // else it is a lock
+				r.slots[format.SlotOf(key)] = stamp
 			}
 		case strings.HasPrefix(string(key), oldMarkPrefix) && len(value) > 8 && (value[8] == markExclusive || value[8] == markPart):
-			r.exclusive, _ = record.ParseNumber(value)
+			r.exclusive, _ = format.ParseNumber(value)
 			if value[8] == markPart {
 				part = value[9:]
 			}
@@ -135,7 +135,7 @@ func parseOldRevision(events []*mvccpb.Event) (r oldRevision, user []*mvccpb.Eve
 
 // parseOrders returns the operation of each of a part's events.
 func parseOrders(b []byte, events int) (orders []int, err error) {
-	malformed := fmt.Errorf("%w: the mark of a transaction does not match its %d events", record.ErrMalformed, events)
+	malformed := fmt.Errorf("%w: the mark of a transaction does not match its %d events", format.ErrMalformed, events)
 	var numbers []int
 	for len(b) > 0 {
 		n, width := binary.Uvarint(b)

@@ -10,10 +10,10 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/topology"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // inspect reads where each member stands and checks that the clusters are
@@ -47,7 +47,7 @@ func inspect(ctx context.Context, clusters *connect.Clusters) (*upgrade, error) 
 	if err := checkSharding(given.Sharding, u.topology); err != nil {
 		return nil, err
 	}
-	if u.ring, err = ring.New(names, u.topology.Slots, topology.PolicyOf(u.topology)); err != nil {
+	if u.ring, err = keyspace.NewRing(names, u.topology.Slots, topology.PolicyOf(u.topology)); err != nil {
 		return nil, err
 	}
 	return u, u.checkCoordinator(ctx)
@@ -55,13 +55,13 @@ func inspect(ctx context.Context, clusters *connect.Clusters) (*upgrade, error) 
 
 // inspect reads the member's topology and progress records.
 func (m *member) inspect(ctx context.Context) error {
-	values, rev, err := m.get(ctx, record.KeyTopology, keyProgress)
+	values, rev, err := m.get(ctx, format.KeyTopology, keyProgress)
 	if err != nil || values[0] == nil {
 		return err
 	}
 	m.rev, m.rawTopology = rev, values[0]
-	m.topology, err = record.ParseTopology(m.rawTopology)
-	if !errors.Is(err, record.ErrTopologyFormat) || m.topology.Format != oldFormat {
+	m.topology, err = format.ParseTopology(m.rawTopology)
+	if !errors.Is(err, format.ErrTopologyFormat) || m.topology.Format != oldFormat {
 		m.phase = current
 		return err
 	}
@@ -100,7 +100,7 @@ func (u *upgrade) checkMember(m *member, names []string) error {
 
 // checkSharding rejects flags that ask for another sharding than the recorded
 // one: an upgrade moves no key.
-func checkSharding(given metaetcd.Sharding, t record.TopologyRecord) error {
+func checkSharding(given metaetcd.Sharding, t format.TopologyRecord) error {
 	if given.Slots != 0 && given.Slots != t.Slots ||
 		given.Segments != 0 && given.Segments != t.Segments ||
 		given.Separator != 0 && t.Segments > 0 && given.Separator != t.Separator {

@@ -11,8 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // phase says how far a member is upgraded.
@@ -47,7 +47,7 @@ func (p progress) encode() []byte { return fmt.Appendf(nil, "%s %d", p.spool, p.
 
 func parseProgress(b []byte) (p progress, err error) {
 	if _, err := fmt.Sscanf(string(b), "%s %d", &p.spool, &p.step); err != nil {
-		return p, fmt.Errorf("%w: progress of the upgrade: %w", record.ErrMalformed, err)
+		return p, fmt.Errorf("%w: progress of the upgrade: %w", format.ErrMalformed, err)
 	}
 	return p, nil
 }
@@ -61,7 +61,7 @@ type member struct {
 
 	phase       phase
 	rev         int64                 // member revision at which it was inspected
-	topology    record.TopologyRecord // as it is after the upgrade
+	topology    format.TopologyRecord // as it is after the upgrade
 	rawTopology []byte                // as it was inspected
 	progress    progress
 }
@@ -83,7 +83,7 @@ func (m *member) freeze(ctx context.Context, spool string) error {
 		return err
 	}
 	for {
-		values, _, err := m.get(ctx, record.KeyTopology, record.KeyFence, keyProgress)
+		values, _, err := m.get(ctx, format.KeyTopology, format.KeyFence, keyProgress)
 		switch {
 		case err != nil:
 			return err
@@ -93,17 +93,17 @@ func (m *member) freeze(ctx context.Context, spool string) error {
 		case !bytes.Equal(values[0], m.rawTopology):
 			return errTakenOver
 		}
-		if _, _, err := record.ParsePair(values[1]); err != nil {
+		if _, _, err := format.ParsePair(values[1]); err != nil {
 			return fmt.Errorf("fence: %w", err)
 		}
 		_, err = m.txn(ctx, &pb.TxnRequest{
 			Compare: []*pb.Compare{
-				request.ValueIs([]byte(record.KeyTopology), m.rawTopology),
-				request.ValueIs([]byte(record.KeyFence), values[1]),
+				request.ValueIs([]byte(format.KeyTopology), m.rawTopology),
+				request.ValueIs([]byte(format.KeyFence), values[1]),
 			},
 			Success: []*pb.RequestOp{
-				put([]byte(record.KeyTopology), marked),
-				put([]byte(record.KeyFence), slices.Concat([]byte(frozenFence), values[1])),
+				put([]byte(format.KeyTopology), marked),
+				put([]byte(format.KeyFence), slices.Concat([]byte(frozenFence), values[1])),
 				put([]byte(keyProgress), start.encode()),
 			},
 		})
@@ -166,8 +166,8 @@ func (m *member) compact(ctx context.Context) error {
 }
 
 // publish replaces the topology record and removes the progress record.
-func (m *member) publish(ctx context.Context, t record.TopologyRecord) error {
-	key := []byte(record.KeyTopology)
+func (m *member) publish(ctx context.Context, t format.TopologyRecord) error {
+	key := []byte(format.KeyTopology)
 	resp, err := m.txn(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{request.ValueIs([]byte(keyProgress), m.progress.encode())},
 		Success: []*pb.RequestOp{put(key, t.Encode()), deleteKey([]byte(keyProgress))},

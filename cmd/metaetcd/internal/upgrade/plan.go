@@ -8,9 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/manifest"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 const (
@@ -66,7 +65,7 @@ func keyOf(op *pb.RequestOp) string {
 type part struct {
 	batch
 	member int
-	names  []manifest.Name
+	names  []format.Name
 }
 
 // planner packs the writes of one member into steps. It keeps the first error
@@ -79,8 +78,8 @@ type planner struct {
 	err   error
 
 	pending batch
-	entries []manifest.Entry // of the pending writes
-	closed  int64            // the member has no further write at or below it
+	entries []format.Mark // of the pending writes
+	closed  int64         // the member has no further write at or below it
 }
 
 // plan writes the steps of all members into the spool.
@@ -89,7 +88,7 @@ type planner struct {
 // and compacted there. Its later events follow in stamp order, in a new epoch.
 // Each revision raises the fence to its highest stamp. Readers of history rely
 // on the fence or a slot's clock to bound a delete, so the slots can stay at 0.
-func plan(ctx context.Context, s *spool, places *ring.Ring, sources []source) error {
+func plan(ctx context.Context, s *spool, places *keyspace.Ring, sources []source) error {
 	compacted := sources[0].compacted
 	epoch, highest, base := int64(0), int64(0), max(compacted-1, 1)
 	for _, src := range sources {
@@ -105,7 +104,7 @@ func plan(ctx context.Context, s *spool, places *ring.Ring, sources []source) er
 		planners[i].rewind(src, places.SlotsOf(i))
 	}
 	if compacted != sources[0].compacted {
-		planners[0].write(put([]byte(record.KeyCompacted), record.Number(compacted)))
+		planners[0].write(put([]byte(format.KeyCompacted), format.Number(compacted)))
 	}
 	err := s.eachStamp(ctx, 0, base, func(events []event) error {
 		for _, e := range events {
@@ -138,22 +137,22 @@ func plan(ctx context.Context, s *spool, places *ring.Ring, sources []source) er
 // planStamp plans the events of one stamp, which are sorted by member. If they
 // need several revisions, they become the parts of one transaction, which
 // readers join in the order of its operations.
-func planStamp(planners []*planner, places *ring.Ring, events []event) error {
+func planStamp(planners []*planner, places *keyspace.Ring, events []event) error {
 	stamp, parts := events[0].stamp, split(events)
 	if len(parts) > math.MaxUint16 {
 		return fmt.Errorf("revision %d changes too many keys (%d): compact the members beyond it", stamp, len(events))
 	}
-	var shares []manifest.Share
+	var shares []format.PartCount
 	for i, p := range parts {
 		if i == 0 || parts[i-1].member != p.member {
-			shares = append(shares, manifest.Share{Member: places.Number(p.member)})
+			shares = append(shares, format.PartCount{Member: places.Number(p.member)})
 		}
 		shares[len(shares)-1].Parts++
 	}
 	for i, p := range parts {
-		entry := manifest.Entry{Stamp: stamp, Kind: manifest.Landed, Names: manifest.Fit(p.names, places.Slot)}
+		entry := format.Mark{Stamp: stamp, Kind: format.MarkCommitted, Names: format.FitNames(p.names, places.Slot)}
 		if len(parts) > 1 {
-			entry.Kind, entry.Part = manifest.Parted, manifest.Part{Index: i, Shares: shares}
+			entry.Kind, entry.Part = format.MarkPart, format.Part{Index: i, Shares: shares}
 		}
 		last := i == len(parts)-1 || parts[i+1].member != p.member
 		planners[p.member].replay(entry, p.ops, last)
@@ -170,9 +169,9 @@ func split(events []event) (parts []*part) {
 			p = &part{member: e.member}
 			parts = append(parts, p)
 		}
-		name := manifest.Name{Touch: manifest.Put, Op: e.order, Key: e.key}
+		name := format.Name{Touch: format.TouchPut, Op: e.order, Key: e.key}
 		if e.deletes() {
-			name.Touch = manifest.Deleted
+			name.Touch = format.TouchDelete
 		}
 		p.add(op)
 		p.names = append(p.names, name)
@@ -185,10 +184,10 @@ func split(events []event) (parts []*part) {
 func (p *planner) rewind(src source, slots []int) {
 	p.emit(step{compact: true, ops: []*pb.RequestOp{
 		deletePrefix(oldMarkPrefix), deletePrefix(oldTxnPrefix), deletePrefix(oldHeldPrefix), deletePrefix(oldAttachedPrefix),
-		deleteKey([]byte(oldKeyClock)), put([]byte(record.KeyLock), nil),
+		deleteKey([]byte(oldKeyClock)), put([]byte(format.KeyLock), nil),
 	}})
 	for _, slot := range slots {
-		p.write(put(record.SlotKey(slot), record.Number(0)))
+		p.write(put(format.SlotKey(slot), format.Number(0)))
 	}
 	for _, entry := range src.attached {
 		p.write(put(entry, nil))
@@ -200,9 +199,9 @@ func (p *planner) rewind(src source, slots []int) {
 
 // endBase gives the rewound member its clock and drops everything before.
 func (p *planner) endBase(base int64) {
-	var entries []manifest.Entry
+	var entries []format.Mark
 	if base > 1 { // a new member's clock stands at 1 without a manifest
-		entries = manifest.Of(manifest.Surrendered, base)
+		entries = format.MarksOf(format.MarkAbandoned, base)
 	}
 	p.flush()
 	p.closed = base
@@ -219,7 +218,7 @@ func (p *planner) write(op *pb.RequestOp) {
 }
 
 // replay plans one part of a stamp; last says that the member has no other.
-func (p *planner) replay(entry manifest.Entry, ops []*pb.RequestOp, last bool) {
+func (p *planner) replay(entry format.Mark, ops []*pb.RequestOp, last bool) {
 	if !p.pending.fits(ops...) {
 		p.flush()
 	}
@@ -234,7 +233,7 @@ func (p *planner) replay(entry manifest.Entry, ops []*pb.RequestOp, last bool) {
 func (p *planner) flush() {
 	ops := p.pending.ops
 	if len(p.entries) > 0 {
-		ops = append(ops, p.records(manifest.Highest(p.entries), p.entries)...)
+		ops = append(ops, p.records(format.HighestStamp(p.entries), p.entries)...)
 	}
 	if len(ops) > 0 {
 		p.emit(step{ops: ops})
@@ -243,17 +242,17 @@ func (p *planner) flush() {
 }
 
 // records are the reserved records of a revision with the given highest stamp.
-func (p *planner) records(highest int64, entries []manifest.Entry) []*pb.RequestOp {
-	clock := record.ClockRecord{Epoch: p.epoch, Highest: highest, Closed: p.closed}
+func (p *planner) records(highest int64, entries []format.Mark) []*pb.RequestOp {
+	clock := format.ClockRecord{Epoch: p.epoch, Highest: highest, Closed: p.closed}
 	return []*pb.RequestOp{
-		put([]byte(record.KeyManifest), manifest.Encode(entries...)),
-		put([]byte(record.KeyClock), clock.Value()),
+		put([]byte(format.KeyManifest), format.EncodeManifest(entries...)),
+		put([]byte(format.KeyClock), clock.Value()),
 		p.fence(highest),
 	}
 }
 
 func (p *planner) fence(stamp int64) *pb.RequestOp {
-	return put([]byte(record.KeyFence), record.Pair(p.epoch, stamp))
+	return put([]byte(format.KeyFence), format.Pair(p.epoch, stamp))
 }
 
 func (p *planner) emit(s step) {

@@ -14,10 +14,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/history"
-	"github.com/metaetcd/metaetcd/internal/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/ring"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
 // source is what planning needs to know of a frozen member, besides its events.
@@ -42,7 +42,7 @@ type keyState struct {
 // older than the history, it first copies the put that the history builds on.
 type reader struct {
 	*member
-	ring     *ring.Ring
+	ring     *keyspace.Ring
 	out      *spoolWriter
 	progress *cli.Progress
 
@@ -52,7 +52,7 @@ type reader struct {
 }
 
 // newReader finds the oldest revision that the member has, by bisection.
-func newReader(ctx context.Context, m *member, places *ring.Ring, s *spool, progress *cli.Progress) (*reader, error) {
+func newReader(ctx context.Context, m *member, places *keyspace.Ring, s *spool, progress *cli.Progress) (*reader, error) {
 	r := &reader{member: m, ring: places, out: s.writer(), progress: progress, keys: map[string]keyState{}, pos: m.rev}
 	for from := int64(1); ; {
 		mid := from + (r.pos-from)/2
@@ -67,7 +67,7 @@ func newReader(ctx context.Context, m *member, places *ring.Ring, s *spool, prog
 		case len(found.Kvs) == 0: // the member was created later
 			return r, nil
 		default:
-			_, r.source.floor, err = record.ParsePair(found.Kvs[0].Value)
+			_, r.source.floor, err = format.ParsePair(found.Kvs[0].Value)
 			return r, err
 		}
 	}
@@ -96,7 +96,7 @@ func (r *reader) copyRevision(events []*mvccpb.Event) error {
 	}
 	for i, ev := range user {
 		err := r.copyEvent(ev, cmp.Or(old.exclusive, old.slots[r.ring.Slot(ev.Kv.Key)]), old.orders[i])
-		if errors.Is(err, record.ErrMalformed) {
+		if errors.Is(err, format.ErrMalformed) {
 			return fmt.Errorf("metaetcd did not write the key %q (%w): delete it on the member if it is still there, "+
 				"then drop this history with `etcdctl compact` on the member", ev.Kv.Key, err)
 		}
@@ -127,7 +127,7 @@ func (r *reader) copyEvent(ev *mvccpb.Event, deleteStamp int64, order int) error
 }
 
 func (r *reader) copyPut(kv *mvccpb.KeyValue, order int) error {
-	h, value, err := record.ParseHeader(kv.Value)
+	h, value, err := format.ParseHeader(kv.Value)
 	if err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func (r *reader) copyPut(kv *mvccpb.KeyValue, order int) error {
 // final state only if the stamps of each key ascend.
 func (r *reader) add(e event, lostVersions int64) error {
 	if last := r.keys[string(e.key)].stamp; e.stamp == 0 || e.stamp < last {
-		return fmt.Errorf("%w: a change with revision %d follows revision %d", record.ErrMalformed, e.stamp, last)
+		return fmt.Errorf("%w: a change with revision %d follows revision %d", format.ErrMalformed, e.stamp, last)
 	}
 	r.keys[string(e.key)] = keyState{e.stamp, lostVersions}
 	r.source.highest = max(r.source.highest, e.stamp)
@@ -150,23 +150,23 @@ func (r *reader) add(e event, lostVersions int64) error {
 
 // finish copies the rest of a frozen member's history and reads its records.
 func (r *reader) finish(ctx context.Context) (source, error) {
-	values, rev, err := r.get(ctx, record.KeyFence, oldKeyClock, record.KeyCompacted)
+	values, rev, err := r.get(ctx, format.KeyFence, oldKeyClock, format.KeyCompacted)
 	if err != nil {
 		return source{}, err
 	}
 	if err := r.readTo(ctx, rev); err != nil {
 		return source{}, err
 	}
-	epoch, fence, errFence := record.ParsePair(bytes.TrimPrefix(values[0], []byte(frozenFence)))
-	_, clock, errClock := record.ParsePair(values[1])
-	compacted, errCompacted := record.ParseNumber(values[2])
+	epoch, fence, errFence := format.ParsePair(bytes.TrimPrefix(values[0], []byte(frozenFence)))
+	_, clock, errClock := format.ParsePair(values[1])
+	compacted, errCompacted := format.ParseNumber(values[2])
 	if err := errors.Join(errFence, errClock, errCompacted); err != nil {
 		return source{}, err
 	}
 	s := r.source
 	s.epoch, s.highest, s.compacted = epoch, max(s.highest, fence, clock), compacted
 	s.changed = slices.Sorted(maps.Keys(r.keys))
-	newPrefix, _ := record.AllAttachedRange()
+	newPrefix, _ := format.AllAttachedRange()
 	err = r.scan(ctx, oldAttachedPrefix, func(key, _ []byte) error {
 		s.attached = append(s.attached, slices.Concat(newPrefix, key[len(oldAttachedPrefix):]))
 		return nil

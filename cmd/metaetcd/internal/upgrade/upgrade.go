@@ -30,11 +30,11 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/lifetime"
-	"github.com/metaetcd/metaetcd/internal/record"
-	"github.com/metaetcd/metaetcd/internal/request"
-	"github.com/metaetcd/metaetcd/internal/ring"
-	"github.com/metaetcd/metaetcd/internal/wire"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // quietPeriod is how long the members must see no write before they are frozen.
@@ -44,8 +44,8 @@ const quietPeriod = time.Second
 type upgrade struct {
 	coordinator cluster
 	members     []*member             // in the order of their names
-	topology    record.TopologyRecord // as it is after the upgrade
-	ring        *ring.Ring
+	topology    format.TopologyRecord // as it is after the upgrade
+	ring        *keyspace.Ring
 }
 
 // count returns how many members are in a phase.
@@ -60,7 +60,7 @@ func (u *upgrade) count(p phase) (n int) {
 
 // each calls f for all members concurrently. Its error names the member.
 func (u *upgrade) each(ctx context.Context, f func(context.Context, *member) error) error {
-	return lifetime.FanOut(ctx, len(u.members), func(ctx context.Context, i int) error {
+	return syncutil.FanOut(ctx, len(u.members), func(ctx context.Context, i int) error {
 		return wire.Name(u.members[i].name, f(ctx, u.members[i]))
 	})
 }
@@ -158,11 +158,11 @@ func (u *upgrade) prepare(ctx context.Context, s *spool, side io.Writer) error {
 // requireQuiet fails if a member was written to since it was inspected. It does
 // not notice an idle process; freezing stops that one.
 func (u *upgrade) requireQuiet(ctx context.Context) error {
-	if err := lifetime.Pause(ctx, quietPeriod); err != nil {
+	if err := syncutil.Pause(ctx, quietPeriod); err != nil {
 		return err
 	}
 	return u.each(ctx, func(ctx context.Context, m *member) error {
-		_, rev, err := m.get(ctx, record.KeyFence)
+		_, rev, err := m.get(ctx, format.KeyFence)
 		if err == nil && rev != m.rev {
 			err = errors.New("a process is still writing: stop all processes that use the meta cluster")
 		}

@@ -1,0 +1,147 @@
+package topology_test
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+)
+
+func (w *world) fill(ctx context.Context, via etcdfake.Interceptor, source string) (*topology.Filling, error) {
+	return topology.Fill(ctx, w.coordinator.Client(nil), w.members(via, w.names()...), topology.Spec{Slots: 60}, source)
+}
+
+// bring writes a key of another etcd to its member, as an importer does.
+func bring(t *testing.T, w *world, f *topology.Filling, key string, stamp int64) (landed bool) {
+	resp, err := w.etcds[f.Names[f.Ring.MemberOf([]byte(key))]].Client(nil).Txn(t.Context(), &pb.TxnRequest{
+		Compare: f.Guard(),
+		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(key), Value: format.Header{Stamp: stamp, Create: stamp}.Value(nil)})},
+	})
+	require.NoError(t, err)
+	return resp.Succeeded
+}
+
+// revision reads the clock of an open meta cluster.
+func (w *world) revision(t *testing.T, info topology.Info, ms []topology.Member) int64 {
+	cfg := clock.Config{Coordinator: w.coordinator.Client(nil), ClusterID: info.ClusterID, CoordinatorID: info.CoordinatorID}
+	for _, m := range ms {
+		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV})
+	}
+	c := clock.New(cfg)
+	defer c.Close()
+	require.NoError(t, c.Open(t.Context()))
+	now, _, err := c.Read(t.Context())
+	require.NoError(t, err)
+	return now
+}
+
+func TestAFilledMetaClusterBeginsAtItsRevision(t *testing.T) {
+	w := newWorld("a", "b", "c")
+	f, err := w.fill(t.Context(), nil, "old")
+	require.NoError(t, err)
+	require.False(t, f.Begun)
+	require.True(t, bring(t, w, f, "k", 70))
+
+	_, err = w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 60})
+	require.ErrorIs(t, err, topology.ErrNotEmpty)
+	require.ErrorContains(t, err, "an import from old that has not come to its end")
+
+	require.NoError(t, f.Complete(t.Context(), 71))
+	info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 60})
+	require.NoError(t, err)
+	require.Equal(t, f.Info, info)
+	for _, name := range w.names() {
+		require.Equal(t, format.Number(71), w.etcds[name].Get(format.KeyCompacted))
+	}
+	require.EqualValues(t, 71, w.revision(t, info, w.members(nil, "a", "b", "c")))
+	require.False(t, bring(t, w, f, "k", 70), "an importer writes to a meta cluster")
+	require.ErrorIs(t, f.Complete(t.Context(), 80), topology.ErrTakenOver, "it begins elsewhere")
+
+	done, err := w.fill(t.Context(), nil, "old")
+	require.NoError(t, err)
+	require.True(t, done.Done)
+}
+
+// One who fills stops wherever it is, and the next goes on.
+func TestInterruptedFillingsComplete(t *testing.T) {
+	for left := 0; ; left++ {
+		w := newWorld("a", "b", "c")
+		ctx, cancel := context.WithCancel(t.Context())
+		requests := left
+		via := func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if !etcdfake.Writes(req) {
+				return do()
+			}
+			if requests--; requests < 0 {
+				cancel()
+				return nil, context.Canceled
+			}
+			return do()
+		}
+		f, err := w.fill(ctx, via, "old")
+		if err == nil {
+			err = f.Complete(ctx, 71)
+		}
+		cancel()
+		if err == nil {
+			require.Greater(t, left, 6)
+			return
+		}
+		before := f
+		requests = 1 << 30 // the one before was only slow
+		f, err = w.fill(t.Context(), nil, "old")
+		require.NoError(t, err, "after %d writes", left)
+		require.False(t, f.Done)
+		require.Equal(t, left > 0, f.Begun)
+		if before != nil && f.Sealed == 0 {
+			require.ErrorIs(t, before.Complete(t.Context(), 80), topology.ErrTakenOver)
+		}
+		if f.Sealed != 0 {
+			require.EqualValues(t, 71, f.Sealed)
+			require.False(t, before != nil && bring(t, w, before, "k", 7), "a key is changed after the end")
+		}
+		require.NoError(t, f.Complete(t.Context(), 71))
+		info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 60})
+		require.NoError(t, err)
+		require.EqualValues(t, 71, w.revision(t, info, w.members(nil, "a", "b", "c")))
+	}
+}
+
+func TestFillRefusesWhatIsNotNew(t *testing.T) {
+	for name, c := range map[string]struct {
+		before func(w *world)
+		says   string
+	}{
+		"a key": {func(w *world) { put(t, w.etcds["b"], "k", nil) }, `member b: holds data that is not metaetcd's: got the key "k"`},
+		"a meta cluster": {func(w *world) {
+			_, err := w.open(t.Context(), w.members(nil, "a", "b"), topology.Spec{Slots: 60})
+			require.NoError(t, err)
+		}, "a member of a meta cluster"},
+		"another source": {func(w *world) {
+			_, err := w.fill(t.Context(), nil, "another")
+			require.NoError(t, err)
+		}, "an import from another: go on with that"},
+		"another sharding": {func(w *world) {
+			_, err := topology.Fill(t.Context(), w.coordinator.Client(nil), w.members(nil, "a", "b"), topology.Spec{Slots: 7}, "old")
+			require.NoError(t, err)
+		}, "an import that began with the members [a b], 7 slots"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld("a", "b")
+			c.before(w)
+			before := w.revisions()
+			_, err := w.fill(t.Context(), nil, "old")
+			require.ErrorIs(t, err, topology.ErrNotEmpty)
+			require.ErrorContains(t, err, c.says)
+			require.Equal(t, before, w.revisions(), "something was written")
+		})
+	}
+}

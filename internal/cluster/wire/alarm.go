@@ -1,0 +1,40 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Full reports whether a cluster has refused a request because it takes no writes at present: it is out of space, or it found that its
+// servers have different data (the alarms NOSPACE and CORRUPT). It answers reads. It may have applied the request all the same: the first one over the quota is
+// applied, and then refused. A proxy or an interceptor may have changed the error's code.
+func Full(err error) bool {
+	return slices.ContainsFunc([]error{rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCCorrupt}, func(alarm error) bool {
+		return errors.Is(err, alarm) || err != nil && rpctypes.ErrorDesc(err) == rpctypes.ErrorDesc(alarm)
+	})
+}
+
+// ListAlarms returns a cluster's alarms, in the form that Status has them among
+// its errors. It is for users that may not call Status, which some versions of
+// etcd permit only to root. The list is empty if they may not ask for it either.
+func ListAlarms(ctx context.Context, cli *clientv3.Client) ([]string, error) {
+	maintenance := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection())
+	resp, err := read(ctx, cli, &HedgeTimer{}, &pb.AlarmRequest{Action: pb.AlarmRequest_GET}, func(ctx context.Context, in *pb.AlarmRequest) (*pb.AlarmResponse, error) {
+		return maintenance.Alarm(ctx, in, awake(cli))
+	})
+	if code := status.Code(err); code == codes.PermissionDenied || code == codes.Unimplemented {
+		return nil, nil
+	}
+	var alarms []string
+	for _, a := range resp.GetAlarms() {
+		alarms = append(alarms, a.String())
+	}
+	return alarms, err
+}

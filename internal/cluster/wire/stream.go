@@ -1,0 +1,212 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// Answer is what a watcher of a stream brings; or, of none of them, that the stream has come as far as Rev.
+type Answer struct {
+	Watcher   int64 // clientv3.InvalidWatchID: none
+	Created   bool
+	Rev       int64           // where the cluster stood
+	Events    []*mvccpb.Event // in order, whole revisions
+	Canceled  bool            // it brings nothing more
+	Compacted int64           // why it was canceled: the history before is gone; 0: for another Reason
+	Reason    string
+}
+
+// Stream is one call of the Watch service. Watchers come and go on it. Its methods return at once, and may be called concurrently.
+type Stream struct {
+	fragments bool // its watchers ask for fragments
+
+	mu    sync.Mutex
+	queue []*pb.WatchRequest
+	woken chan struct{}
+}
+
+// Open asks for a watcher. Whoever opens several names each, by an id above 0 that was never used on the stream.
+func (s *Stream) Open(w *pb.WatchCreateRequest) {
+	w.Fragment = s.fragments
+	s.ask(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: w}})
+}
+
+// Close ends a watcher. What it has brought until then may still arrive.
+func (s *Stream) Close(watcher int64) {
+	s.ask(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: watcher}}})
+}
+
+// AskProgress asks how far the stream has come. There may be no answer, while some watcher is behind.
+func (s *Stream) AskProgress() { s.ask(progressRequest) }
+
+var progressRequest = &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
+
+func (s *Stream) ask(r *pb.WatchRequest) {
+	s.mu.Lock()
+	s.queue = append(s.queue, r)
+	s.mu.Unlock()
+	syncutil.Wake(s.woken)
+}
+
+func (s *Stream) take() []*pb.WatchRequest {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	rs := s.queue
+	s.queue = nil
+	return rs
+}
+
+// maxWholeResponse is the size of the largest watch response that a stream
+// receives in one message. Etcd's time to cut a response into fragments is
+// quadratic in the events of a fragment: tens of seconds for each fragment of
+// small events. So streams use fragments only to bound their memory.
+const maxWholeResponse = 128 << 20
+
+var (
+	// errNeedFragments ends a stream whose next response does not fit into one
+	// message.
+	errNeedFragments = errors.New("metaetcd: a watch response needs fragments")
+	// errCaughtUp ends a stream that does not need fragments any more.
+	errCaughtUp = errors.New("metaetcd: a watch has caught up")
+)
+
+// Follow receives a watch stream until it fails. It calls fn with each response
+// in order, and receives the next one only after fn returns. It detects a hung
+// server within a few seconds.
+//
+// Follow replaces the stream, without failing, in three cases:
+//
+//   - A response exceeds maxWholeResponse or the client's own limit. The next
+//     stream asks for fragments.
+//   - That stream has caught up. The next one asks for whole responses again.
+//   - The server does not serve streams, like a learner. The next stream goes to
+//     the next server.
+//
+// It calls begin for each stream. begin must open the watchers after the last
+// revision that fn has consumed.
+func Follow(ctx context.Context, c pb.WatchClient, begin func(s *Stream), fn func(a Answer) error) error {
+	for fragments := false; ; fragments = !fragments {
+		_, err := onAnyServer(func() (struct{}, error) { return struct{}{}, followOne(ctx, c, fragments, begin, fn) })
+		if !errors.Is(err, errNeedFragments) && !errors.Is(err, errCaughtUp) {
+			return err
+		}
+	}
+}
+
+// followOne is Follow for a single stream.
+func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func(s *Stream), fn func(a Answer) error) error {
+	ctx, cancel := context.WithCancelCause(clientv3.WithRequireLeader(ctx))
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	defer cancel(nil)
+	opts := callOptions()
+	if !fragments {
+		opts = append(opts, grpc.MaxCallRecvMsgSize(maxWholeResponse))
+	}
+	server, _ := c.(*watches)
+	var probe serverProbe
+	if server != nil {
+		c, probe = server.connect()
+	}
+	stream, err := c.Watch(ctx, opts...)
+	if err != nil {
+		return err
+	}
+	s := &Stream{fragments: fragments, woken: make(chan struct{}, 1)}
+	begin(s)
+	suspected, leave := server.follow()
+	defer leave()
+	silent := newWatchdog(probe, server.patience(maxBusy))
+	asking.Go(func() { s.send(ctx, stream, suspected, silent) })
+	asking.Go(func() {
+		if silent.expires(ctx) {
+			cancel(errSilent)
+		}
+	})
+	wait := server.patience(opening)
+	parts := map[int64][]*mvccpb.Event{} // of responses whose last revision may go on in the next fragment
+	gotFragment := false
+	for {
+		silent.start(wait)
+		resp, err := stream.Recv()
+		silent.stop(resp.GetHeader())
+		switch {
+		case err != nil && errors.Is(context.Cause(ctx), errSilent):
+			server.heard(false) //nolint:contextcheck // the search is everybody's
+			return errSilent
+		case unfit(err) && !fragments:
+			return errNeedFragments
+		case err != nil:
+			return err
+		}
+		wait = server.patience(silence)
+		a := Answer{
+			Watcher: resp.WatchId, Created: resp.Created, Rev: resp.Header.GetRevision(),
+			Canceled: resp.Canceled || resp.CompactRevision != 0, Compacted: resp.CompactRevision, Reason: resp.CancelReason,
+		}
+		if part, ok := parts[a.Watcher]; ok {
+			a.Events = part
+			delete(parts, a.Watcher)
+		}
+		a.Events = append(a.Events, resp.Events...)
+		if resp.Fragment {
+			gotFragment = true
+			a.Events, parts[a.Watcher] = cut(a.Events)
+		}
+		// Events alone do not reset the timeouts: the response that a server was
+		// too slow to send may come after them again on the next stream.
+		caughtUp := a.Watcher == clientv3.InvalidWatchID && !a.Created
+		err = fn(a)
+		if caughtUp || err != nil {
+			server.heard(true) //nolint:contextcheck // it does not search then
+		}
+		switch {
+		case err != nil:
+			return err
+		case caughtUp && gotFragment:
+			return errCaughtUp
+		}
+	}
+}
+
+// cut splits off the events of the last revision, which may not be all.
+func cut(evs []*mvccpb.Event) (whole, part []*mvccpb.Event) {
+	n := len(evs)
+	for n > 0 && evs[n-1].Kv.ModRevision == evs[len(evs)-1].Kv.ModRevision {
+		n--
+	}
+	return evs[:n:n], append([]*mvccpb.Event(nil), evs[n:]...)
+}
+
+// send sends what is asked for, and makes a server that lives send something now and then, until ctx ends. One that is suspected to hang is
+// given less time for it.
+func (s *Stream) send(ctx context.Context, stream pb.Watch_WatchClient, suspected <-chan struct{}, silent *watchdog) {
+	tick := time.NewTicker(askEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-s.woken:
+		case <-tick.C:
+			s.AskProgress()
+		case <-suspected:
+			silent.suspect()
+			s.AskProgress()
+		case <-ctx.Done():
+			return
+		}
+		for _, r := range s.take() {
+			if stream.Send(r) != nil {
+				return // Recv says why
+			}
+		}
+	}
+}

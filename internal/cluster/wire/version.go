@@ -1,0 +1,184 @@
+package wire
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Status returns a function that asks a server of the cluster that cli is connected to for its status, and another one when that is
+// late.
+func Status(cli *clientv3.Client) func(context.Context) (*pb.StatusResponse, error) {
+	maintenance, wake, pace := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection()), awake(cli), &HedgeTimer{}
+	return func(ctx context.Context) (*pb.StatusResponse, error) {
+		return read(ctx, cli, pace, &pb.StatusRequest{}, func(ctx context.Context, in *pb.StatusRequest) (*pb.StatusResponse, error) {
+			return maintenance.Status(ctx, in, wake)
+		})
+	}
+}
+
+// Version is Servers.Version for a caller that has no Servers.
+func Version(cli *clientv3.Client) func(context.Context) (string, error) {
+	return func(ctx context.Context) (string, error) {
+		s := &Servers{cli: cli}
+		defer s.Close()
+		return s.Version(ctx)
+	}
+}
+
+func versionIn(resp *pb.StatusResponse, err error) (string, error) {
+	switch status.Code(err) {
+	case codes.Unimplemented, codes.PermissionDenied:
+		return "", nil
+	}
+	return resp.GetVersion(), err
+}
+
+// Version asks every server for its version, and returns the least capable one
+// that any of them has reported: a request may go to any server. The version is
+// empty for a server that may not be asked. Once one server has responded,
+// Version waits only briefly for the others.
+func (s *Servers) Version(ctx context.Context) (string, error) {
+	if s.cli.ActiveConnection() == nil {
+		return "", nil
+	}
+	reported, err := s.askVersions(ctx)
+	if len(reported) == 0 {
+		return "", err
+	}
+	endpoints := s.cli.Endpoints()
+	s.versions.mu.Lock()
+	defer s.versions.mu.Unlock()
+	for endpoint, version := range s.versions.byEndpoint {
+		if _, ok := reported[endpoint]; !ok && slices.Contains(endpoints, endpoint) {
+			reported[endpoint] = version
+		}
+	}
+	least := slices.MinFunc(slices.Collect(maps.Values(reported)), compareCapability)
+	s.versions.byEndpoint = reported
+	s.versions.least.Store(&least)
+	return least, nil
+}
+
+// Versions returns the version that each endpoint last reported to Version, and
+// whether all endpoints have reported one. It sends nothing.
+func (s *Servers) Versions() (byEndpoint map[string]string, complete bool) {
+	endpoints := s.cli.Endpoints()
+	s.versions.mu.Lock()
+	defer s.versions.mu.Unlock()
+	return maps.Clone(s.versions.byEndpoint), !slices.ContainsFunc(endpoints, func(endpoint string) bool {
+		_, ok := s.versions.byEndpoint[endpoint]
+		return !ok
+	})
+}
+
+// askVersions returns the versions of the servers that respond, by endpoint,
+// and the error of one that has failed.
+func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, err error) {
+	if endpoints := s.cli.Endpoints(); len(endpoints) < 2 {
+		version, err := versionIn(Status(s.cli)(ctx))
+		if err != nil {
+			return nil, err
+		}
+		return map[string]string{strings.Join(endpoints, ""): version}, nil
+	}
+	type response struct {
+		endpoint, version string
+		err               error
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	defer cancel()
+	s.dial()
+	s.mu.Lock()
+	conns, asked := maps.Clone(s.conns), time.Now()
+	s.mu.Unlock()
+	maps.DeleteFunc(conns, func(endpoint string, _ *grpc.ClientConn) bool { return !slices.Contains(s.cli.Endpoints(), endpoint) })
+	responses := make(chan response, len(conns))
+	for endpoint, c := range conns {
+		asking.Go(func() {
+			version, err := versionIn(pb.NewMaintenanceClient(c).Status(ctx, &pb.StatusRequest{}))
+			responses <- response{endpoint, version, err}
+		})
+	}
+	reported, err = map[string]string{}, status.Error(codes.Unavailable, "no server could be dialed")
+	var late <-chan time.Time
+	for range conns {
+		select {
+		case r := <-responses:
+			if r.err != nil {
+				err = r.err
+				continue
+			}
+			if reported[r.endpoint] = r.version; late == nil {
+				late = time.After(max(suspectAfter, suspectTimes*time.Since(asked)))
+			}
+		case <-late:
+			return reported, err
+		}
+	}
+	return reported, err
+}
+
+// knownVersions is what the servers of one cluster have reported.
+type knownVersions struct {
+	mu         sync.Mutex
+	byEndpoint map[string]string
+	least      atomic.Pointer[string] // nil until a server has reported
+}
+
+// compareCapability orders outdated versions first, oldest first, then those
+// that are unknown, then all others.
+func compareCapability(a, b string) int {
+	rank := func(version string) int {
+		switch {
+		case Outdated(version):
+			return 0
+		case !TellsProgress(version):
+			return 1
+		}
+		return 2
+	}
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), slices.Compare(parseVersion(a), parseVersion(b)))
+}
+
+// parseVersion returns major, minor and patch, or nil for anything else.
+func parseVersion(version string) []int {
+	v := make([]int, 3)
+	if _, err := fmt.Sscanf(version, "%d.%d.%d", &v[0], &v[1], &v[2]); err != nil {
+		return nil
+	}
+	return v
+}
+
+// olderThan reports whether a version is known and below the given one.
+func olderThan(version string, least ...int) bool {
+	v := parseVersion(version)
+	return v != nil && slices.Compare(v, least) < 0
+}
+
+// LeastVersions names the oldest supported release of each line of etcd.
+const LeastVersions = "3.5.22, 3.6.2 or 3.7.0"
+
+// Outdated reports whether a version is known and older than LeastVersions.
+// Such servers can lose watch events, or send progress ahead of events.
+func Outdated(version string) bool {
+	return olderThan(version, 3, 5, 22) || !olderThan(version, 3, 6, 0) && olderThan(version, 3, 6, 2)
+}
+
+// TellsProgress reports whether servers of a version answer requests for progress only when all watchers of the stream have been sent
+// everything. Before 3.5.22 and 3.6.2 the answer could come ahead of events.
+func TellsProgress(version string) bool { return parseVersion(version) != nil && !Outdated(version) }

@@ -1,0 +1,145 @@
+package wire
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// serverProbe reports whether the server with an ID responds to a read within
+// the timeout. If not, it returns when the timeout has passed or ctx has ended.
+type serverProbe func(ctx context.Context, server uint64, timeout time.Duration) bool
+
+// watchdog tells a hung server from a busy one. Etcd sends nothing on a watch
+// stream, not even progress, while it prepares a large response, and a new
+// stream would only make it start that work again. So the watchdog probes the
+// stream's server when half of the timeout has passed, and starts the timeout
+// again if the server responds. It is safe for concurrent use.
+type watchdog struct {
+	probe   serverProbe   // nil: the server cannot be probed
+	maxBusy time.Duration // limits the silence, even if the server responds
+
+	mu        sync.Mutex
+	timer     *time.Timer
+	timeout   time.Duration // 0 while the stream is not waiting for a response
+	since     time.Time     // when the wait began
+	waits     uint64        // counts starts and stops
+	suspected bool          // suspectSilence replaces timeout for the next probe
+	header    *pb.ResponseHeader
+}
+
+func newWatchdog(probe serverProbe, maxBusy time.Duration) *watchdog {
+	d := &watchdog{probe: probe, maxBusy: maxBusy, timer: time.NewTimer(maxBusy)}
+	d.timer.Stop()
+	return d
+}
+
+// start is called before the stream waits for a response.
+func (d *watchdog) start(timeout time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.timeout, d.since, d.suspected = timeout, time.Now(), false
+	d.waits++
+	d.timer.Reset(timeout / 2)
+}
+
+// stop is called after the wait, with the header that identifies the server.
+func (d *watchdog) stop(header *pb.ResponseHeader) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.timeout, d.header = 0, header
+	d.waits++
+	d.timer.Stop()
+}
+
+// suspect shortens the current wait, because a server of the cluster hangs.
+func (d *watchdog) suspect() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.timeout > 0 {
+		d.suspected = true
+		d.timer.Reset(suspectSilence / 2)
+	}
+}
+
+// expires blocks until a wait times out (true) or ctx ends (false).
+func (d *watchdog) expires(ctx context.Context) bool {
+	for {
+		select {
+		case <-d.timer.C:
+		case <-ctx.Done():
+			return false
+		}
+		d.mu.Lock()
+		wait, timeout, header := d.waits, d.timeout, d.header
+		if d.suspected {
+			timeout, d.suspected = min(timeout, suspectSilence), false
+		}
+		d.mu.Unlock()
+		if timeout == 0 {
+			continue
+		}
+		alive := false
+		if d.probe != nil && header != nil {
+			alive = d.probe(ctx, header.MemberId, timeout/2)
+		} else {
+			_ = syncutil.Pause(ctx, timeout/2)
+		}
+		if d.timedOut(wait, alive) {
+			return ctx.Err() == nil
+		}
+	}
+}
+
+// timedOut applies the result of a probe that began during the given wait.
+func (d *watchdog) timedOut(wait uint64, alive bool) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.waits != wait { // a response has arrived meanwhile
+		return false
+	}
+	d.timer.Reset(d.timeout / 2)
+	return !alive || time.Since(d.since) >= d.maxBusy
+}
+
+// probeRounds is how many rounds of reads a probe spreads over its timeout.
+const probeRounds = 8
+
+// responds implements serverProbe. The client picks the server of each read, so
+// it sends rounds of reads until the right server has responded to one.
+func responds(ctx context.Context, kv pb.KVClient, servers int, server uint64, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var reads sync.WaitGroup
+	var responded atomic.Bool
+	for ; ctx.Err() == nil; _ = syncutil.Pause(ctx, timeout/probeRounds) {
+		for range servers {
+			reads.Go(func() {
+				if resp, err := kv.Range(ctx, presence()); err == nil && resp.Header.GetMemberId() == server {
+					responded.Store(true)
+					cancel()
+				}
+			})
+		}
+	}
+	reads.Wait()
+	return responded.Load()
+}
+
+// allRespond reports whether two quick reads for each endpoint of cli all
+// succeed, which makes it unlikely that one of its servers hangs.
+func allRespond(ctx context.Context, cli *clientv3.Client) bool {
+	ctx, cancel := context.WithTimeout(ctx, suspectAfter)
+	defer cancel()
+	kv := pb.NewKVClient(cli.ActiveConnection())
+	return syncutil.FanOut(ctx, 2*len(cli.Endpoints()), func(ctx context.Context, _ int) error {
+		_, err := kv.Range(ctx, presence())
+		return err
+	}) == nil
+}

@@ -1,0 +1,120 @@
+package keyspace
+
+import (
+	"bytes"
+	"slices"
+	"sort"
+)
+
+// Set is a set of keys: ranges that neither overlap nor touch, in ascending order. The zero Set has none. It does not change, and may be
+// used concurrently.
+type Set struct{ spans []span }
+
+// span is [from, to); to nil: there is no end.
+type span struct{ from, to []byte }
+
+// SetOf is the set of all keys in some of the ranges.
+func SetOf(ranges ...Range) Set {
+	spans := make([]span, 0, len(ranges))
+	for _, r := range ranges {
+		if !r.Empty() {
+			spans = append(spans, r.span())
+		}
+	}
+	slices.SortFunc(spans, func(a, b span) int { return bytes.Compare(a.from, b.from) })
+	n := 0
+	for _, s := range spans {
+		if n == 0 || spans[n-1].endsBefore(s.from) {
+			spans[n] = s
+			n++
+			continue
+		}
+		if last := &spans[n-1]; last.to != nil && (s.to == nil || bytes.Compare(s.to, last.to) > 0) {
+			last.to = s.to
+		}
+	}
+	return Set{slices.Clip(spans[:n])}
+}
+
+// span is the range, which is not empty, in the form of a set's.
+func (r Range) span() span {
+	switch {
+	case r.Single():
+		return span{r.Key, append(bytes.Clone(r.Key), 0)}
+	case r.Unbounded():
+		return span{r.Key, nil}
+	}
+	return span{r.Key, r.End}
+}
+
+// endsBefore reports whether there are keys between the span and the next one, which begins at from.
+func (s span) endsBefore(from []byte) bool { return s.to != nil && bytes.Compare(s.to, from) < 0 }
+
+func (s span) asRange() Range {
+	switch {
+	case s.to == nil:
+		return From(s.from)
+	case len(s.to) == len(s.from)+1 && s.to[len(s.from)] == 0 && bytes.HasPrefix(s.to, s.from):
+		return Range{Key: s.from}
+	}
+	return Range{s.from, s.to}
+}
+
+// Empty reports whether the set has no keys.
+func (s Set) Empty() bool { return len(s.spans) == 0 }
+
+// Ranges returns the set's ranges. Those of one key are single.
+func (s Set) Ranges() []Range {
+	out := make([]Range, len(s.spans))
+	for i, sp := range s.spans {
+		out[i] = sp.asRange()
+	}
+	return out
+}
+
+// Contains reports whether a key is in the set.
+func (s Set) Contains(key []byte) bool {
+	i := s.behind(key)
+	return i > 0 && !s.spans[i-1].passed(key)
+}
+
+// behind is the first span that begins above a key.
+func (s Set) behind(key []byte) int {
+	return sort.Search(len(s.spans), func(i int) bool { return bytes.Compare(s.spans[i].from, key) > 0 })
+}
+
+// passed reports whether a key lies at or above the span's end.
+func (s span) passed(key []byte) bool { return s.to != nil && bytes.Compare(key, s.to) >= 0 }
+
+// Overlaps reports whether a key of the range is in the set.
+func (s Set) Overlaps(r Range) bool {
+	if r.Single() || r.Empty() {
+		return r.Single() && s.Contains(r.Key)
+	}
+	i := s.behind(r.Key)
+	return i > 0 && !s.spans[i-1].passed(r.Key) || i < len(s.spans) && r.Contains(s.spans[i].from)
+}
+
+// Outside returns what of a range is not in the set, in ascending order.
+func (s Set) Outside(r Range) (out []Range) {
+	if r.Empty() {
+		return nil
+	}
+	rest := r.span()
+	for _, sp := range s.spans[max(s.behind(rest.from)-1, 0):] {
+		if sp.passed(rest.from) {
+			continue
+		}
+		if rest.passed(sp.from) {
+			break
+		}
+		if bytes.Compare(rest.from, sp.from) < 0 {
+			out = append(out, span{rest.from, sp.from}.asRange())
+		}
+		if sp.to == nil || rest.to != nil && bytes.Compare(sp.to, rest.to) >= 0 {
+			return out
+		}
+		rest.from = sp.to
+	}
+	return append(out, rest.asRange())
+}

@@ -1,0 +1,72 @@
+package commit_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+)
+
+// alone starts a process whose next flight is a single-writer batch.
+func alone(c *cluster, key string, configure ...func(*commit.Config)) *process {
+	p := c.start(nil, configure...)
+	p.Trust(1, 0)
+	p.putSome(key, 4)
+	return p
+}
+
+// Locks, fences and epochs reject a single-writer batch like any other.
+func TestALaneThatIsAloneIsRefused(t *testing.T) {
+	holder := format.Holder{ID: format.NewTxnID(), Primary: 1}
+	whole := func(c *cluster) *translate.Share {
+		return &translate.NewPlan(remove("a", "z"), c.ring).Shares(c.ring, 128)[0]
+	}
+	for name, upset := range map[string]func(c *cluster) *pb.TxnRequest{
+		"lock":  func(c *cluster) *pb.TxnRequest { return whole(c).Lock(1, holder) },
+		"claim": func(c *cluster) *pb.TxnRequest { return whole(c).Claim(1, holder) },
+		"fence": func(c *cluster) *pb.TxnRequest { return put(format.KeyFence, string(format.Pair(1, c.clock.next+1))) },
+		"epoch": func(*cluster) *pb.TxnRequest { return put(format.KeyFence, string(format.Pair(2, 1))) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, 1, func(t *testing.T, c *cluster) {
+				key := c.keysOn(0, 1)[0]
+				p := alone(c, key)
+				resp, err := c.members[0].txn(ctx, nil, upset(c))
+				require.NoError(t, err)
+				require.True(t, resp.Succeeded)
+				r, err := p.try(ctx, put(key, "late"))
+				require.NoError(t, err)
+				require.False(t, r.Outcome.Landed)
+				require.True(t, r.Outcome.Fenced)
+				require.False(t, r.Settled)
+			})
+		})
+	}
+}
+
+func TestBatchTimesOut(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		key := c.keysOn(0, 1)[0]
+		p := alone(c, key, func(cfg *commit.Config) { cfg.Timeout = 3 * time.Second })
+		var first sync.Once
+		var took time.Duration
+		c.members[0].setFault(func(sent context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+			resp, err := do()
+			first.Do(func() {
+				begin := time.Now()
+				<-sent.Done()
+				resp, err, took = nil, sent.Err(), time.Since(begin)
+			})
+			return resp, err
+		})
+		p.putSome(key, 1)
+		require.Equal(t, 3*time.Second, took)
+	})
+}

@@ -1,0 +1,242 @@
+package commit_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+)
+
+// relies reports whether a request demands that nobody else writes.
+func relies(req *pb.TxnRequest) bool {
+	return slices.ContainsFunc(req.Compare, func(c *pb.Compare) bool { return string(c.Key) == format.KeyManifest })
+}
+
+// relying notes for each request that writes a key whether it relies on nobody else.
+func (m *member) relying() (relied *[]bool) {
+	relied = &[]bool{}
+	m.setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+		if len(written(req)) > 0 {
+			*relied = append(*relied, relies(req))
+		}
+		time.Sleep(time.Millisecond)
+		return do()
+	})
+	return relied
+}
+
+// putSome puts a key n times, one after the other.
+func (p *process) putSome(key string, n int) {
+	p.c.t.Helper()
+	for i := range n {
+		_, err := p.write(ctx, put(key, fmt.Sprint(i)))
+		require.NoError(p.c.t, err)
+		synctest.Wait() // the answer comes before the lane is free
+	}
+}
+
+// Who finds nobody else drops its guards, until somebody else writes; then it writes as before, and looks less often.
+func TestALaneThatIsAlone(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p, other := c.start(nil), c.start(nil)
+		p.Trust(2, 3)
+		relied := c.members[0].relying()
+		keys := c.keysOn(0, 2)
+		p.putSome(keys[0], 8)
+		// Three that do not care, one that begins to, two that find nobody, and the others rely on it.
+		require.Equal(t, []bool{false, false, false, false, false, false, true, true}, *relied)
+		require.Zero(t, p.refused)
+
+		_, err := other.write(ctx, put(keys[0], "theirs"))
+		require.NoError(t, err)
+		*relied = nil
+		r, err := p.try(ctx, put(keys[0], "mine"))
+		require.NoError(t, err)
+		require.False(t, r.Outcome.Landed)
+		require.True(t, r.Outcome.Together)
+		p.putSome(keys[0], 7)
+		require.Equal(t, []bool{true, false, false, false, false, false, false, true}, *relied)
+		require.Equal(t, 1, p.refused)
+
+		_, err = other.write(ctx, put(keys[1], "theirs"))
+		require.NoError(t, err)
+		p.putSome(keys[0], 1)
+		require.Equal(t, 2, p.refused, "whatever they write")
+		p.stop()
+		other.stop()
+		c.settled(p, other)
+	})
+}
+
+// What somebody else has put between two landings of a lane that is about to rely on itself is not gone over.
+func TestALaneThatWasNotAlone(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p, other := c.start(nil), c.start(nil)
+		p.Trust(3, 0)
+		keys := c.keysOn(0, 2)
+		p.putSome(keys[0], 3)
+		_, err := other.write(ctx, put(keys[0], "theirs"))
+		require.NoError(t, err)
+		relied := c.members[0].relying()
+		p.putSome(keys[1], 6)
+		require.Contains(t, *relied, true)
+		r, err := p.try(ctx, put(keys[0], "mine"))
+		require.NoError(t, err)
+		require.False(t, r.Outcome.Landed, "it was built on what was there before")
+		synctest.Wait()
+		p.stop()
+		other.stop()
+		c.settled(p, other)
+	})
+}
+
+// The guard of a slot is left out once it has held, until somebody else has written. A canary keeps it.
+func TestSlotsWithoutGuards(t *testing.T) {
+	for _, canary := range []bool{false, true} {
+		bubble(t, 1, func(t *testing.T, c *cluster) {
+			other := c.start(nil)
+			p := c.start(nil, func(cfg *commit.Config) {
+				if cfg.Canary = nil; canary {
+					cfg.Canary = func(_ int, key []byte) { t.Errorf("the canary has found %q", key) }
+				}
+			})
+			p.Trust(1, 0)
+			keys := c.keysOn(0, 2)
+			slot := c.ring.Slot([]byte(keys[0]))
+			var last *pb.TxnRequest
+			c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+				last = req
+				return do()
+			})
+			n := 0
+			guarded := func() bool { // is the put of a new key in the slot
+				for n++; c.ring.Slot(fmt.Append(nil, n)) != slot; {
+					n++
+				}
+				p.putSome(fmt.Sprint(n), 1)
+				require.True(t, relies(last))
+				return slices.ContainsFunc(last.Compare, func(c *pb.Compare) bool { return bytes.Equal(c.Key, format.SlotKey(slot)) })
+			}
+			for range 2 {
+				p.putSome(keys[1], 20)
+				require.True(t, guarded())
+				require.Equal(t, canary, guarded())
+				other.putSome(keys[0], 1)
+			}
+			p.stop()
+			other.stop()
+			c.settled(p, other)
+		})
+	}
+}
+
+// An operation lands that has one compare too many to land as its flight is planned.
+func TestALaneThatIsAloneTakesLargeOperations(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 10 })
+		p.Trust(1, 1)
+		relied := c.members[0].relying()
+		keys := c.keysOn(0, 4)
+		p.putSome(keys[0], 5)
+		large := put(keys[0], "")
+		for _, key := range keys[1:] {
+			large = beside(key, large)
+		}
+		*relied = nil
+		a, b := p.later(ctx, large), p.later(ctx, put(keys[1], ""))
+		a.landed(c)
+		b.landed(c)
+		require.Equal(t, []bool{true, true}, *relied)
+		require.Zero(t, p.refused)
+		p.stop()
+		c.settled(p)
+	})
+}
+
+// What the lane itself flies beside a flight is not taken for somebody else's.
+func TestALaneThatIsAloneMarksStamps(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		keys := c.keysOn(0, 2)
+		p.putSome(keys[0], 1)
+		p.Trust(1, 0)
+		c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+			resp, err := do()
+			if len(written(req)) == 0 {
+				time.Sleep(time.Millisecond) // so that the answer comes after that of the flight beside it
+			}
+			return resp, err
+		})
+		_, op := c.op(put(keys[0], ""))
+		op.Build = func(int64, int, *translate.Sole) (*translate.Guarded, error) { return nil, errNothing }
+		_, err := p.Do(ctx, 0, op)
+		require.ErrorIs(t, err, errNothing)
+		synctest.Wait()
+		p.putSome(keys[1], 1)
+		time.Sleep(2 * time.Millisecond)
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
+		relied := c.members[0].relying()
+		p.putSome(keys[1], 4)
+		require.Equal(t, []bool{false, true, true, true}, *relied)
+		p.stop()
+		c.settled(p)
+	})
+}
+
+// Who is alone is not much slower for it, whatever its transactions are, where nothing but the time of a flight counts: one is in the air and
+// not two, and takes twice as many.
+func TestALaneThatIsAloneIsNotSlow(t *testing.T) {
+	const callers = 150
+	for _, x := range []struct{ puts, size int }{{1, 1}, {20, 1}, {1, 20 << 10}} {
+		t.Run(fmt.Sprint(x), func(t *testing.T) {
+			landed := map[bool]int{}
+			for _, alone := range []bool{false, true} {
+				bubble(t, 1, func(t *testing.T, c *cluster) {
+					c.members[0].setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+						time.Sleep(2 * time.Millisecond)
+						return do()
+					})
+					p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 128 })
+					if !alone {
+						p.Trust(1, 1<<30)
+					}
+					keys, began := c.keysOn(0, callers*x.puts), time.Now()
+					var all sync.WaitGroup
+					var mu sync.Mutex
+					for i := range callers {
+						all.Go(func() {
+							for time.Since(began) < 100*time.Millisecond {
+								req := &pb.TxnRequest{}
+								for _, key := range keys[i*x.puts : (i+1)*x.puts] {
+									req.Success = append(req.Success, put(key, string(make([]byte, x.size))).Success...)
+								}
+								_, err := p.write(ctx, req)
+								mu.Lock()
+								landed[alone]++
+								mu.Unlock()
+								if err != nil {
+									t.Error(err)
+									return
+								}
+							}
+						})
+					}
+					all.Wait()
+					p.stop()
+				})
+			}
+			require.Greater(t, landed[true], landed[false]/2)
+		})
+	}
+}

@@ -1,0 +1,196 @@
+package commit_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// loose takes a stamp and sends it to member 0 as the clock of a slot, without a lane.
+func (p *process) loose(req func(stamp int64) *pb.TxnRequest) (commit.Stamp, error) {
+	taken, err := p.Take(ctx, 1)
+	require.NoError(p.c.t, err)
+	s := taken[0]
+	require.True(p.c.t, p.Holds(s.Rev))
+	p.log.Track(0, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: req(s.Rev)})
+	_, err = p.c.members[0].txn(ctx, p, req(s.Rev))
+	return s, err
+}
+
+func setClock(stamp int64) *pb.TxnRequest {
+	return records(stamp, format.MarkCommitted, &pb.PutRequest{Key: format.SlotKey(3), Value: format.Number(stamp)})
+}
+
+func refuse(stamp int64) *pb.TxnRequest {
+	return records(stamp, format.MarkPinned)
+}
+
+func records(stamp int64, kind format.MarkKind, puts ...*pb.PutRequest) *pb.TxnRequest {
+	req := &pb.TxnRequest{Success: []*pb.RequestOp{translate.Note(format.MarksOf(kind, stamp)...)}}
+	for _, put := range puts {
+		req.Success = append(req.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
+	}
+	return req
+}
+
+func TestLooseStampsAreHeld(t *testing.T) {
+	bubble(t, 2, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		landed, err := p.loose(setClock)
+		require.NoError(t, err)
+		given, err := p.Take(ctx, 1)
+		require.NoError(t, err)
+		require.Equal(t, []commit.Stamp{{Rev: 2, Epoch: 1}, {Rev: 3, Epoch: 1}}, append([]commit.Stamp{landed}, given...))
+		require.True(t, p.Holds(2))
+		require.True(t, p.Holds(3))
+		p.Landed(landed)
+		require.False(t, p.Holds(2))
+		require.True(t, p.Holds(3))
+		p.Surrender(given...)
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3), "some lane marks it")
+		require.False(t, p.Holds(3))
+		p.log.Untrack(0, 1, 2)
+		p.stop()
+		c.settled(p)
+	})
+}
+
+func TestTakeFailsWithItsContext(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		open := c.clock.shut()
+		short, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err := p.Take(short, 1)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		open()
+		p.stop()
+		c.settled(p)
+	})
+}
+
+// A member that takes nothing any more cannot mark anything either.
+func TestSurrenderedStampsDoNotSpin(t *testing.T) {
+	for _, cause := range []error{rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCPermissionDenied, errFault} {
+		bubble(t, 2, func(t *testing.T, c *cluster) {
+			p := c.start(nil)
+			for _, m := range c.members {
+				m.setFault(func(context.Context, *pb.TxnRequest, func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+					time.Sleep(time.Millisecond)
+					return nil, cause
+				})
+			}
+			member, op := c.op(put("b", ""))
+			op.Build = func(int64, int, *translate.Sole) (*translate.Guarded, error) { return nil, errNothing }
+			_, err := p.Do(ctx, member, op)
+			require.ErrorIs(t, err, errNothing)
+			time.Sleep(10 * time.Second)
+			leaving, leave := context.WithTimeout(ctx, 5*time.Second)
+			defer leave()
+			for _, req := range []*pb.TxnRequest{put("a", ""), remove("a", "b")} {
+				_, err := p.try(leaving, req)
+				require.Error(t, err)
+			}
+			time.Sleep(time.Minute)
+			require.Less(t, c.requests(), 5000)
+			for _, m := range c.members {
+				m.setFault(nil)
+			}
+			time.Sleep(time.Second)
+			c.settled(p)
+		})
+	}
+}
+
+// Stamps of an older epoch are dead. A mark of theirs could be mistaken for a new stamp.
+func TestNewEpoch(t *testing.T) {
+	bubble(t, 2, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		keys := c.keysOn(0, 4)
+		release := c.members[0].hang()
+		out, waits := p.later(ctx, put(keys[0], "")), p.later(ctx, put(keys[1], ""))
+		exclusive := p.later(ctx, remove("a", "z"))
+		c.rebuild()
+		release()
+		<-out.done
+		require.NoError(t, out.err)
+		require.False(t, out.Outcome.Landed)
+		require.True(t, out.Outcome.Fenced)
+		require.Equal(t, int64(1), out.Epoch)
+		require.Positive(t, c.clock.syncs)
+		r := waits.landed(c)
+		require.Equal(t, int64(2), r.Epoch)
+		exclusive.landed(c)
+		p.stop()
+		for _, m := range c.members {
+			for _, l := range m.marks {
+				require.Equal(t, int64(2), l.epoch)
+				require.True(t, c.clock.taken[taken{2, l.stamp}], "stamp %d is of the old epoch", l.stamp)
+			}
+		}
+		c.settled(p)
+	})
+}
+
+// A number that did not land is handed out again in the new epoch: the old one's end does not touch it.
+func TestNumbersComeAgain(t *testing.T) {
+	bubble(t, 2, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		releaseOld, releaseNew := c.members[0].hang(), c.members[1].hang()
+		old := p.later(ctx, put(c.keysOn(0, 1)[0], ""))
+		c.rebuild()
+		again := p.later(ctx, put(c.keysOn(1, 1)[0], ""))
+		releaseOld()
+		<-old.done
+		require.False(t, old.Outcome.Landed)
+		require.True(t, p.Holds(old.Stamp))
+		releaseNew()
+		require.Equal(t, old.Stamp, again.landed(c).Stamp)
+		require.False(t, p.Holds(old.Stamp))
+		p.stop()
+		c.settled(p)
+	})
+}
+
+// A slot clock that was to be set in an older epoch, and was not, is in nobody's way.
+func TestSlotClocksOfAnOlderEpoch(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		keys := c.keysOn(0, 2)
+		c.clock.next = 100
+		release := c.members[0].hang()
+		old := p.later(ctx, beside("key", put(keys[0], "")))
+		c.rebuild()
+		release()
+		<-old.done
+		require.False(t, old.Outcome.Landed)
+		require.Equal(t, int64(2), p.later(ctx, beside("key", put(keys[1], ""))).landed(c).Stamp)
+		p.stop()
+		c.settled(p)
+	})
+}
+
+// rebuild makes a new epoch, as after the loss of the coordinator.
+func (c *cluster) rebuild() {
+	c.clock.mu.Lock()
+	defer c.clock.mu.Unlock()
+	base := int64(0)
+	for _, m := range c.members {
+		_, f := m.fence()
+		m.put(format.KeyFence, format.Pair(c.clock.epoch+1, f))
+		clock, err := format.ParseClock(m.server.Get(format.KeyClock))
+		require.NoError(c.t, err)
+		base = max(base, f, clock.Highest)
+	}
+	c.clock.epoch++
+	c.clock.next = base + 1 // numbers that did not land are handed out again
+}

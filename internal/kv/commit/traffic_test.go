@@ -1,0 +1,76 @@
+package commit_test
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+)
+
+// TestQuiet: a key is quiet unless something is on its way that may change it.
+func TestQuiet(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		keys, unknown := c.keysOn(0, 3), int64(0)
+		quiet := func(want ...bool) {
+			t.Helper()
+			synctest.Wait()
+			for i, k := range keys {
+				unsure, got := p.Quiet([]byte(k))
+				require.Equal(t, want[i], got, k)
+				require.Equal(t, unknown, unsure)
+			}
+		}
+		quiet(true, true, true)
+
+		release := c.members[0].hang()
+		op := p.later(ctx, put(keys[1], ""))
+		quiet(true, false, true)
+		release()
+		op.landed(c)
+		quiet(true, true, true)
+
+		release = c.members[0].hang()
+		op = p.later(ctx, remove("a", "z"))
+		quiet(false, false, false)
+		release()
+		op.landed(c)
+		quiet(true, true, true)
+
+		for _, end := range []func(...commit.Stamp){p.Landed, p.Surrender} {
+			stamps, err := p.Take(ctx, 2)
+			require.NoError(t, err)
+			quiet(false, false, false)
+			end(stamps...)
+			quiet(true, true, true)
+		}
+
+		c.members[0].setFault(loseRequest)
+		lost, err := p.loose(setClock)
+		require.Error(t, err)
+		p.log.Untrack(0, lost.Epoch, lost.Rev)
+		_, err = p.Settle(0, lost, err)
+		require.ErrorIs(t, err, commit.ErrUnknown)
+		p.Landed(lost)
+		unknown = lost.Rev
+		quiet(true, true, true)
+		c.members[0].setFault(nil)
+		p.stop()
+	})
+}
+
+// A stamp that may have parts counts before its outcome is known.
+func TestCrossed(t *testing.T) {
+	bubble(t, 1, func(t *testing.T, c *cluster) {
+		p, key := c.start(nil), c.keysOn(0, 1)[0]
+		p.later(ctx, put(key, "")).landed(c)
+		require.Zero(t, p.Crossed())
+
+		stamps, err := p.Take(ctx, 2)
+		require.NoError(t, err)
+		require.Equal(t, stamps[1].Rev, p.Crossed())
+		p.Surrender(stamps...)
+	})
+}

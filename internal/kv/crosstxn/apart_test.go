@@ -1,0 +1,104 @@
+package crosstxn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+)
+
+// The answer to a lock brings what the transaction is evaluated on. Where it does not fit into a message, the locks are taken all the
+// same: the next attempts read by themselves, under their locks.
+func TestStatesThatDoNotFitAreReadApart(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		for _, s := range w.servers {
+			s.KeepHistory()
+		}
+		p := w.start()
+		large := strings.Repeat("v", 1<<10)
+		_, err := p.Run(t.Context(), w.plan(large))
+		require.NoError(t, err)
+		lost := 0
+		w.setFault(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			resp, err := do()
+			if err == nil && proto.Size(resp) >= len(large) {
+				lost++
+				p.resolver.Kick() // as its stream does
+				return nil, wire.Unfit(errors.New("too large"))
+			}
+			return resp, err
+		})
+		p.resolve()
+		for _, plan := range []*translate.Plan{
+			w.plan("small"), w.plan(large), w.plan("again"), // slots
+			translate.NewPlan(&pb.TxnRequest{
+				Compare: []*pb.Compare{func() *pb.Compare {
+					c := request.ValueAbove([]byte("k"), []byte("a"))
+					c.RangeEnd = []byte("l")
+					return c
+				}()},
+				Success: w.puts("small"),
+			}, w.ring), // members
+		} {
+			resp, err := p.Run(t.Context(), plan)
+			require.NoError(t, err)
+			require.True(t, resp.Succeeded)
+			synctest.Wait()
+		}
+		require.Equal(t, []string{"small", "small"}, []string{w.value(0), w.value(1)})
+		require.Equal(t, 1, lost, "once")
+		require.Empty(t, w.locks())
+	})
+}
+
+// Who reads for longer than others let its locks alone goes on where it was, instead of reading it all again, for ever.
+func TestLargeStatesAreReadInTheEnd(t *testing.T) {
+	const each, perSecond = 1 << 20, 2 << 20
+	within(t, func(t *testing.T, w *world) {
+		for _, s := range w.servers {
+			s.KeepHistory()
+		}
+		p, other := w.start(), w.start()
+		req := &pb.TxnRequest{Success: w.puts("done")}
+		for i := range 16 {
+			key := fmt.Appendf(nil, "large-%d", i)
+			put := &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: make([]byte, each)})}}
+			_, err := p.Run(t.Context(), translate.NewPlan(put, w.ring))
+			require.NoError(t, err)
+			req.Compare = append(req.Compare, request.ValueBelow(key, []byte{1}))
+		}
+		other.resolve()
+		p.apart.Store(true)
+		var read atomic.Int64
+		w.setRead(func(_, size int) {
+			read.Add(int64(size))
+			time.Sleep(time.Duration(size) * time.Second / perSecond)
+			other.resolver.Kick()
+		})
+		resp, err := p.Run(t.Context(), translate.NewPlan(req, w.ring))
+		require.NoError(t, err)
+		require.True(t, resp.Succeeded)
+		require.Equal(t, "done", w.value(0))
+		require.NotZero(t, other.aborted.Load(), "it has not taken long enough")
+		require.Less(t, read.Load(), int64(17*each), "nothing was read twice")
+	})
+}
+
+func (w *world) puts(value string) (ops []*pb.RequestOp) {
+	for i := range w.servers {
+		ops = append(ops, request.Put(&pb.PutRequest{Key: w.keyOn(i), Value: []byte(value)}))
+	}
+	return ops
+}

@@ -1,0 +1,49 @@
+package crosstxn_test
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+)
+
+// TestCanary: a process that writes alone is wrong about a key, which was put without a trace in any manifest. The canary counts that, and the write
+// is made on what is there. It does not count what another process has done.
+func TestCanary(t *testing.T) {
+	for name, tt := range map[string]struct {
+		canary, byProcess bool
+		found             float64
+	}{
+		"a put":                       {canary: true, found: 1},
+		"a put after another process": {canary: true, byProcess: true},
+		"a put without a canary":      {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := fakemeta.New(t, 2)
+				c.Canary = tt.canary
+				w, other := fakemeta.World{Cluster: c, Engine: c.Open()}, c.Open()
+				m, key := c.Members[1], c.Key(1, 0)
+				for range 100 {
+					putAll(t, w.Engine, "before", key)
+				}
+				synctest.Wait()
+				m.ShowUntil(m.Revision()) // or the stream would tell
+				if tt.byProcess {
+					putAll(t, other, "other", key)
+				} else {
+					_, err := m.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: m.Get(key)})
+					require.NoError(t, err)
+				}
+				putAll(t, w.Engine, "after", key)
+				synctest.Wait()
+				require.Contains(t, string(m.Get(key)), "after")
+				require.InDelta(t, tt.found, testutil.ToFloat64(w.Metrics.Canary), 0)
+			})
+		})
+	}
+}

@@ -1,0 +1,124 @@
+package crosstxn
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// decide lands the primary's part, with the decision that makes the others sure. Each run has a stamp of its own.
+func (x *crossing) decide(locked *translate.Cross, runs ...*translate.Run) (*translate.Decided, error) {
+	for {
+		stamps, err := x.runner.cfg.Commit.Take(x.callers.In(x.runner.cfg.Life.Context()), len(runs))
+		if err != nil {
+			return nil, err
+		}
+		if stamps[0].Epoch != x.epoch { // whoever has given the transaction up says so in its own epoch alone
+			x.runner.cfg.Commit.Surrender(stamps...)
+			return nil, errAgain
+		}
+		d, err := locked.Decide(runs, x.holder, stamps[0].Rev, stamps[0].Epoch, x.runner.cfg.Feeds.Closed())
+		if err != nil {
+			x.runner.cfg.Commit.Surrender(stamps...)
+			return nil, err
+		}
+		err = x.send(d, stamps)
+		switch {
+		case err == nil:
+			return d, nil
+		case errors.Is(err, translate.ErrStale):
+		case errors.As(err, new(*translate.WrongEpochError)):
+			if _, err := x.runner.cfg.Clock.Sync(x.runner.cfg.Life.Context()); err != nil {
+				return nil, err
+			}
+		case errors.Is(err, translate.ErrLost):
+			x.lost()
+			x.runner.cleaner.add(x.primary(), x.holder.ID) // the note that it was given up is of no use any more
+			return nil, errAgain
+		default:
+			return nil, err
+		}
+	}
+}
+
+// send sends the decision, and finds out what became of it. All its stamps land or none does, so that the lowest tells.
+func (x *crossing) send(d *translate.Decided, stamps []commit.Stamp) error {
+	primary, s := x.primary(), stamps[0]
+	x.runner.cfg.Doubts.Track(primary, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: d.Txn})
+	defer x.runner.cfg.Doubts.Untrack(primary, s.Epoch, s.Rev)
+	ctx, cancel := x.runner.cfg.Life.Lingering(x.runner.cfg.Timeout, member.Linger)
+	resp, err := x.runner.cfg.Members[primary].Send(x.callers.In(ctx), d.Txn)
+	cancel()
+	if err == nil {
+		x.runner.cfg.Commit.Landed(stamps...)
+		return d.Decode(resp)
+	}
+	if !commit.Definite(err) {
+		x.runner.cfg.Members[primary].NoteAway() // the next ones look first
+	}
+	out, err := x.runner.cfg.Commit.Settle(primary, s, err)
+	switch {
+	case errors.Is(err, commit.ErrUnknown):
+		x.runner.cfg.Commit.Landed(stamps...)
+		x.locked = nil // nobody knows whether it is decided: the resolvers find out
+		return err
+	case err != nil:
+		x.runner.cfg.Commit.Surrender(stamps...)
+		return err
+	}
+	x.runner.cfg.Commit.Landed(s)
+	if out.Kind == mergedlog.Landed {
+		x.runner.cfg.Commit.Landed(stamps[1:]...)
+		return nil
+	}
+	x.runner.cfg.Commit.Surrender(stamps[1:]...) // the fence that has closed the lowest may be below them
+	if out.Kind == mergedlog.Dead || out.Reason == format.MarkFenced {
+		return translate.ErrStale
+	}
+	return translate.ErrLost
+}
+
+// finish has the other parts applied while the writer is answered already.
+func (x *crossing) finish(d *translate.Decided) {
+	for range d.Results {
+		x.runner.cfg.OnDecided()
+	}
+	holder, held := x.holder, x.held
+	x.held = nil
+	over := func(member int) {
+		held.ReleaseClaim(slices.IndexFunc(x.claims, func(c syncutil.LatchClaim) bool { return c.Member == member }))
+	}
+	if !slices.ContainsFunc(d.Parts, func(p format.DecidedPart) bool { return p.Member == holder.Primary }) {
+		over(x.primary()) // its part has landed
+	}
+	apply := func() {
+		if len(d.Parts) > 0 && x.runner.applyAll(x.callers.In(x.runner.cfg.Life.Context()), format.Decided{ID: holder.ID, Stamp: d.Stamp, Parts: d.Parts}, over) == nil {
+			x.runner.cleaner.add(x.primary(), holder.ID)
+		}
+		held.Release()
+		x.runner.open.Delete(holder.ID)
+	}
+	if len(d.Parts) == 0 || !x.runner.cfg.Life.Spawn(apply) {
+		apply()
+	}
+}
+
+// answer answers a transaction that was decided at a stamp.
+func (r *Runner) answer(ctx context.Context, plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) (*pb.TxnResponse, error) {
+	if run.Reads || run.TellsPrevious() {
+		var err error
+		if results, err = r.cfg.Reads.Replay(ctx, run, stamp); err != nil {
+			return nil, err
+		}
+	}
+	return r.cfg.Reads.Landed(plan, run, stamp, results), nil
+}

@@ -1,0 +1,109 @@
+package crosstxn_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+)
+
+func put(key, value string) *pb.RequestOp {
+	return request.Put(&pb.PutRequest{Key: []byte(key), Value: []byte(value)})
+}
+
+// putAll puts a value at some keys in one transaction.
+func putAll(t *testing.T, e *engine.Engine, value string, keys ...string) {
+	t.Helper()
+	req := &pb.TxnRequest{}
+	for _, k := range keys {
+		req.Success = append(req.Success, put(k, value))
+	}
+	_, err := e.Writes.Do(t.Context(), req)
+	require.NoError(t, err)
+}
+
+// begin runs a transaction beside the test.
+func begin(t *testing.T, e *engine.Engine, txn *pb.TxnRequest) <-chan error {
+	done := make(chan error, 1)
+	go func() {
+		_, err := e.Writes.Do(t.Context(), txn)
+		done <- err
+	}()
+	return done
+}
+
+// writable makes sure that keys can be written soon.
+func writable(t *testing.T, e *engine.Engine, keys ...string) {
+	t.Helper()
+	for _, key := range keys {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		_, err := e.Writes.Do(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{put(key, "other")}})
+		cancel()
+		require.NoError(t, err, "nobody needs the member that is away")
+	}
+}
+
+// A transaction may name a revision that is not closed as long as some other member is away: it waits for that without locks.
+func TestReadsOfAMemberThatIsAwayHoldNoLocks(t *testing.T) {
+	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
+		a, b, c := w.Key(0, 0), w.Key(1, 0), w.Key(2, 0)
+		writable(t, w.Engine, c) // now it is known, and the next write takes a stamp before the member is asked
+		thaw := w.Gates[2].Freeze(nil)
+		defer thaw()
+		unsettled := begin(t, w.Engine, &pb.TxnRequest{Success: []*pb.RequestOp{put(c, "unsettled")}})
+		synctest.Wait()
+		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{put(a, "recent")}})
+		require.NoError(t, err)
+
+		waits := begin(t, w.Engine, &pb.TxnRequest{Success: []*pb.RequestOp{
+			put(a, "late"), put(b, "late"), request.Range(&pb.RangeRequest{Key: []byte(c), Revision: resp.Header.Revision}),
+		}})
+		time.Sleep(time.Second)
+		writable(t, w.Engine, a, b)
+		require.Empty(t, waits)
+		thaw()
+		require.NoError(t, <-unsettled)
+		require.NoError(t, <-waits)
+		require.Contains(t, string(w.Cluster.Members[0].Get(a)), "late")
+	})
+}
+
+// A member may go away between the answer to a lock and what is read under it.
+func TestAMemberThatGoesAwayUnderLocksFreesTheOthers(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		a, b := w.Key(0, 0), w.Key(1, 0)
+		writable(t, w.Engine, a, b)
+		stranger := w.Open() // it does not know the versions of what it has not written
+		gone := make(chan func(), 1)
+		w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			resp, err := do()
+			if etcdfake.Writes(req) {
+				gone <- w.Gates[1].Freeze(nil)
+			}
+			return resp, err
+		})
+		waits := begin(t, stranger, &pb.TxnRequest{
+			Compare: []*pb.Compare{{
+				Key: []byte("k"), RangeEnd: []byte("l"), Target: pb.Compare_VERSION, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_Version{},
+			}},
+			Success: []*pb.RequestOp{put(a, "late")},
+		})
+		thaw := <-gone
+		defer thaw()
+		time.Sleep(time.Second)
+		writable(t, stranger, a)
+		require.Empty(t, waits)
+		thaw()
+		require.NoError(t, <-waits)
+		require.Contains(t, string(w.Cluster.Members[0].Get(a)), "late")
+	})
+}

@@ -1,0 +1,217 @@
+package crosstxn
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// resolve finishes the transaction of a writer that has gone, if it is decided, and gives it up otherwise: a note on the primary keeps it from being
+// decided, and then its locks are taken.
+func (rs *resolver) resolve(ctx context.Context, h format.Holder) error {
+	r := rs.runner
+	if h.Occupies() {
+		return rs.endOccupation(ctx, h)
+	}
+	at, err := r.cfg.Ring.Member(h.Primary)
+	if err != nil {
+		return fmt.Errorf("metaetcd: a lock names its primary: %w", err)
+	}
+	if held, err := rs.stillHeld(ctx, h); err != nil || !held {
+		return err
+	}
+	id, d, err := r.giveUp(ctx, r.cfg.Members[at], h.ID)
+	if err != nil {
+		return err
+	}
+	if d != nil {
+		r.cfg.OnRollForward()
+		return r.rollForward(ctx, at, id, *d)
+	}
+	return syncutil.FanOutAll(len(r.cfg.Members), func(i int) error { // an unavailable member must not cancel the others
+		ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout) // then all are looked at again: a lock may have come late
+		defer cancel()
+		return rs.giveUpOn(ctx, r.cfg.Members[i], h)
+	})
+}
+
+// stillHeld reports whether a transaction has locks where members are now, which the streams may not have shown yet. The first member that shows
+// some is enough: another one may hang. It fails only if none of the members that have shown some answers.
+func (rs *resolver) stillHeld(ctx context.Context, h format.Holder) (held bool, err error) {
+	ctx, found := context.WithTimeout(ctx, rs.runner.cfg.Timeout)
+	defer found()
+	var mu sync.Mutex
+	answered := false
+	var g errgroup.Group
+	for _, m := range rs.runner.cfg.Members {
+		if rs.heldOn(m, h).free() {
+			continue
+		}
+		g.Go(func() error {
+			if err := rs.catchUp(ctx, m); err != nil {
+				return err
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			answered = true
+			if !rs.heldOn(m, h).free() {
+				held = true
+				found()
+			}
+			return nil
+		})
+	}
+	if err = g.Wait(); answered {
+		err = nil
+	}
+	return held, err
+}
+
+// catchUp waits until a member's stream has come as far as the member is now.
+func (rs *resolver) catchUp(ctx context.Context, m *member.Member) error {
+	rev, err := m.Revision(ctx)
+	if err != nil {
+		return err
+	}
+	return rs.view.WaitReached(ctx, m.Index, rev)
+}
+
+// giveUp makes sure that a transaction never will be decided, or returns the decision, and in whose record it is.
+func (r *Runner) giveUp(ctx context.Context, primary *member.Member, id format.TxnID) (format.TxnID, *format.Decision, error) {
+	for {
+		resp, err := primary.Txn(ctx, translate.GiveUp(id, r.cfg.Clock.Epoch()))
+		if err != nil {
+			return id, nil, err
+		}
+		d, err := translate.DecodeGiveUp(resp)
+		switch {
+		case err == nil && d == nil:
+			return findSharedDecision(ctx, primary, id)
+		case !errors.As(err, new(*translate.WrongEpochError)):
+			return id, d, err
+		}
+		if _, err := r.cfg.Clock.Sync(ctx); err != nil {
+			return id, nil, err
+		}
+	}
+}
+
+// giveUpOn takes the locks of a transaction that cannot be decided any more, as far as the member's stream shows them: what it
+// has not shown yet is seen later.
+func (rs *resolver) giveUpOn(ctx context.Context, m *member.Member, h format.Holder) error {
+	for taken := false; !taken && !rs.heldOn(m, h).free(); {
+		st, err := rs.readHeld(ctx, m, h)
+		if err != nil || st.free() {
+			return err
+		}
+		if taken, err = rs.runner.takeLocks(ctx, m, h, st); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeLocks takes locks from an undecided transaction, and reports whether it has taken all. If not, the caller looks again.
+func (r *Runner) takeLocks(ctx context.Context, m *member.Member, h format.Holder, st heldState) (bool, error) {
+	taken, err := r.tryTakeLocks(ctx, m, h, st)
+	if taken {
+		r.cfg.OnAbort()
+	}
+	return taken, err
+}
+
+// tryTakeLocks is takeLocks, uncounted. Slots get a stamp that is younger than whatever landed on them.
+func (r *Runner) tryTakeLocks(ctx context.Context, m *member.Member, h format.Holder, st heldState) (bool, error) {
+	if st.whole {
+		resp, err := m.Txn(ctx, translate.Hold{Holder: h, Whole: true, Leases: st.leases}.Abort(st.epoch, 0, 0, r.cfg.MaxTxnOps))
+		return err == nil && resp.Succeeded, err
+	}
+	slots := st.slots[:min(len(st.slots), translate.Width(r.cfg.MaxTxnOps)-1)]
+	taken, err := r.cfg.Commit.Take(ctx, 1)
+	if err != nil {
+		return false, err
+	}
+	s := taken[0]
+	resp, err := m.Txn(ctx, translate.Hold{Holder: h, Slots: slots, Leases: st.leases}.Abort(s.Epoch, s.Rev, r.cfg.Feeds.Closed(), r.cfg.MaxTxnOps))
+	switch {
+	case err == nil && resp.Succeeded:
+		r.cfg.Commit.Landed(s)
+		return len(slots) == len(st.slots), nil
+	case err == nil: // somebody else was first, or the epoch has changed
+		r.cfg.Commit.Surrender(s)
+		_, err = r.cfg.Clock.Sync(ctx)
+		return false, err
+	}
+	// Refused for certain, or it leaves no mark if it does not land: the gap is others' to close.
+	if commit.Definite(err) {
+		r.cfg.Commit.Surrender(s)
+	} else {
+		r.cfg.Commit.Landed(s)
+	}
+	return false, err
+}
+
+// heldState is what a transaction has on a member.
+type heldState struct {
+	epoch  int64
+	whole  bool
+	slots  []int
+	leases []int64
+}
+
+func (s heldState) free() bool { return !s.whole && len(s.slots) == 0 }
+
+// readHeld finds out what a transaction has on the member: the locks from the member's stream, once that has come as far as
+// the member is now, and the rest from the member itself.
+func (rs *resolver) readHeld(ctx context.Context, m *member.Member, h format.Holder) (st heldState, err error) {
+	if err := rs.catchUp(ctx, m); err != nil {
+		return st, err
+	}
+	st = rs.heldOn(m, h)
+	leases, leasesEnd := format.AllHeldRange()
+	resp, err := m.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
+		request.Range(&pb.RangeRequest{Key: leases, RangeEnd: leasesEnd}),
+		request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}),
+	}})
+	if err != nil {
+		return st, err
+	}
+	for _, kv := range resp.Responses[0].GetResponseRange().GetKvs() {
+		if bytes.Equal(format.HeldBy(kv.Key), h.ID[:]) {
+			st.leases = append(st.leases, format.LeaseOf(kv.Key))
+		}
+	}
+	for _, kv := range resp.Responses[1].GetResponseRange().GetKvs() {
+		if st.epoch, _, err = format.ParsePair(kv.Value); err != nil {
+			return st, err
+		}
+	}
+	return st, nil
+}
+
+// heldOn returns the locks of a transaction on the member, as the member's stream shows them.
+func (rs *resolver) heldOn(m *member.Member, h format.Holder) (st heldState) {
+	for _, l := range rs.view.Locks() {
+		switch {
+		case l.Member != m.Index || l.ID != h.ID:
+		case l.Slot == mergedlog.Whole:
+			st.whole = true
+		default:
+			st.slots = append(st.slots, l.Slot)
+		}
+	}
+	return st
+}

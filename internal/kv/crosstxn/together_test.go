@@ -1,0 +1,170 @@
+package crosstxn
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+)
+
+// pair puts a value at two keys, each on another member, which no other pair has.
+func (w *world) pair(n int, value string) (plan *translate.Plan, keys [2]string) {
+	req := &pb.TxnRequest{}
+	for m := range keys {
+		for i := 0; ; i++ {
+			if keys[m] = fmt.Sprintf("pair%d/%d", n, i); w.ring.MemberOf([]byte(keys[m])) == m {
+				break
+			}
+		}
+		req.Success = append(req.Success, request.Put(&pb.PutRequest{Key: []byte(keys[m]), Value: []byte(value)}))
+	}
+	return translate.NewPlan(req, w.ring), keys
+}
+
+func (w *world) slotOf(key string) int { return w.ring.Slot([]byte(key)) }
+
+// crossAll runs a transaction for each of n pairs at once, and returns their revisions.
+func (w *world) crossAll(p *process, n int) map[int64]bool {
+	landed := make(chan int64, n)
+	for i := range n {
+		plan, _ := w.pair(i, "v")
+		go func() { landed <- p.revision(plan) }()
+	}
+	revs := map[int64]bool{}
+	for range n {
+		revs[<-landed] = true
+	}
+	time.Sleep(enough)
+	synctest.Wait()
+	require.Empty(w.t, w.locks())
+	require.Empty(w.t, w.decisions())
+	require.Zero(w.t, w.stamps.count("taken"))
+	f := p.ferryOver(batchKey{members: "[0 1]"})
+	require.Zero(w.t, f.away)
+	require.Empty(w.t, f.waiting)
+	return revs
+}
+
+func slow(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+	time.Sleep(time.Millisecond)
+	return do()
+}
+
+// Transactions that arrive while others are on their way cross together: they share their requests, and each has a revision of its own.
+func TestManyCrossTogether(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		w.setFault(slow)
+		p := w.start()
+		const n = 16
+		require.Len(t, w.crossAll(p, n), n)
+		require.EqualValues(t, n, p.decided.Load())
+		decided := 0
+		for _, wr := range w.tried() {
+			if decides(wr.req) {
+				decided++
+			}
+		}
+		require.Less(t, decided, n-2, "most share")
+	})
+}
+
+// Callers that go away take nobody's turn.
+func TestCallersThatGoTakeNoTurn(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		w.setFault(slow)
+		p := w.start()
+		for range 20 {
+			var g sync.WaitGroup
+			for i := range 16 {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rand.N(6000))*time.Microsecond)
+				defer cancel()
+				plan, _ := w.pair(100+i, "v")
+				g.Go(func() { _, _ = p.Run(ctx, plan) })
+			}
+			g.Wait()
+		}
+		require.Len(t, w.crossAll(p, 16), 16)
+	})
+}
+
+// Large transactions on the same keys run one by one, beside small ones.
+func TestLargeTransactionsBesideSmallOnes(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		w.setFault(slow)
+		p := w.start()
+		large := &pb.TxnRequest{}
+		for i := range 120 {
+			large.Success = append(large.Success, request.Put(&pb.PutRequest{Key: fmt.Appendf(nil, "large%d", i)}))
+		}
+		var g sync.WaitGroup
+		for range 4 {
+			g.Go(func() {
+				p.revision(translate.NewPlan(large, w.ring))
+			})
+		}
+		require.Len(t, w.crossAll(p, 16), 16)
+		g.Wait()
+	})
+}
+
+// Where some of them meet a lock, each goes on by itself: the others need not wait for it.
+func TestWhoMeetsALockHoldsUpNoOthers(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		w.setFault(slow)
+		plan, theirs := w.pair(3, "theirs")
+		other := w.start().locked(plan, 0, 1)
+		free := 0
+		for i := range 16 {
+			if _, keys := w.pair(i, ""); w.slotOf(keys[0]) != w.slotOf(theirs[0]) && w.slotOf(keys[1]) != w.slotOf(theirs[1]) {
+				free++
+			}
+		}
+		p := w.start()
+		revs := make(chan map[int64]bool)
+		p.life.Spawn(func() { revs <- w.crossAll(p, 16) })
+		time.Sleep(60 * time.Millisecond)
+		require.Positive(t, free)
+		require.GreaterOrEqual(t, int(p.decided.Load()), free/2) // some wait behind those who wait
+		other.abandon()
+		require.Len(t, <-revs, 16)
+	})
+}
+
+// Over a network that loses requests, each takes effect once.
+func TestCrossingTogetherOverABadNetwork(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		w.setFault(etcdfake.Faults{MaxDelay: 20 * time.Millisecond, LoseRequest: 0.05}.Interceptor())
+		w.stamps.settle = func(commit.Stamp) (mergedlog.Outcome, error) { return mergedlog.Outcome{Kind: mergedlog.Dead}, nil }
+		p := w.start()
+		p.resolve()
+		p.life.Spawn(func() {
+			for syncutil.Pause(p.life.Context(), lockTick) == nil {
+				p.resolver.Kick() // as its streams do
+			}
+		})
+		const n = 40
+		require.Len(t, w.crossAll(p, n), n)
+		for i := range n {
+			_, keys := w.pair(i, "")
+			for m, s := range w.servers {
+				resp, err := s.Client(nil).Range(t.Context(), &pb.RangeRequest{Key: []byte(keys[m])})
+				require.NoError(t, err)
+				require.EqualValues(t, 1, resp.Kvs[0].Version)
+			}
+		}
+	})
+}

@@ -1,0 +1,291 @@
+package read_test
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+)
+
+// TestAReplayKeepsTheOrderOfATransaction: each of its reads finds the writes in front of it, and none behind.
+func TestAReplayKeepsTheOrderOfATransaction(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		a, b := w.Key(0, 0)+"a", w.Key(0, 0)+"b"
+		w.put(a, "1")
+		w.put(b, "1")
+		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
+			request.Range(get(a)),
+			request.Put(&pb.PutRequest{Key: []byte(a), Value: []byte("2"), PrevKv: true}),
+			request.Range(everything()),
+			request.Delete(&pb.DeleteRangeRequest{Key: []byte(b), PrevKv: true}),
+			request.Range(everything()),
+		}})
+		require.NoError(t, err)
+		texts := func(i int) []string { return answer{RangeResponse: resp.Responses[i].GetResponseRange()}.values(t) }
+		require.Equal(t, []string{"1"}, texts(0))
+		require.Equal(t, "1", string(resp.Responses[1].GetResponsePut().PrevKv.Value))
+		require.Equal(t, []string{"2", "1"}, texts(2))
+		require.Equal(t, "1", string(resp.Responses[3].GetResponseDeleteRange().PrevKvs[0].Value))
+		require.Equal(t, []string{"2"}, texts(4))
+		require.Equal(t, resp.Header.Revision, resp.Responses[4].GetResponseRange().Kvs[0].ModRevision)
+	})
+}
+
+// TestALostAnswerIsReplayed: a write whose answer was lost is found on the log, and what it would have answered is read.
+func TestALostAnswerIsReplayed(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key := w.Key(0, 0)
+		w.put(key, "1")
+		lost := false
+		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			resp, err := do()
+			if etcdfake.Writes(req) && !lost {
+				lost = true
+				return nil, etcdfake.ErrLost
+			}
+			return resp, err
+		})
+		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
+			request.Put(&pb.PutRequest{Key: []byte(key), Value: []byte("2"), PrevKv: true}),
+		}})
+		require.NoError(t, err)
+		require.True(t, lost)
+		require.Equal(t, "1", string(resp.Responses[0].GetResponsePut().PrevKv.Value))
+		got := <-w.ask(get(key))
+		require.Equal(t, []string{"2"}, got.values(t))
+		require.EqualValues(t, 2, got.Kvs[0].Version, "it was written once")
+		require.Equal(t, resp.Header.Revision, got.Kvs[0].ModRevision)
+	})
+}
+
+// TestACompactionBetweenTheReadsOfATransaction: what it compares is read by several requests, and a compaction between them is none of its business.
+func TestACompactionBetweenTheReadsOfATransaction(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key, m := w.Key(0, 0), w.Cluster.Members[0]
+		other := world{fakemeta.World{Cluster: w.Cluster, Engine: w.Open()}, t}
+		other.put(key+"a", "v") // so that this process does not know its header
+		compacted := false
+		w.Gates[0].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == key+"a" && r.Revision > 0 && !compacted {
+				compacted = true
+				w.compact(0)
+				require.Greater(t, m.Compacted(), r.Revision)
+			}
+			return do()
+		})
+		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{
+			Compare: []*pb.Compare{request.ModBelow([]byte(key), keyspace.PrefixEnd([]byte(key)), math.MaxInt64)},
+			Success: []*pb.RequestOp{putOp(key, "v")},
+		})
+		require.NoError(t, err)
+		require.True(t, resp.Succeeded)
+		require.True(t, compacted)
+	})
+}
+
+// TestWhatLiesBetweenComparedRangesIsNotRead: the ranges of a transaction across members may lie far apart, and it holds locks while it reads them.
+func TestWhatLiesBetweenComparedRangesIsNotRead(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		first, between, last := w.Key(0, 0)+"a", w.Key(0, 0)+"b", w.Key(0, 0)+"c"
+		other := world{fakemeta.World{Cluster: w.Cluster, Engine: w.Open()}, t}
+		for _, key := range []string{first, between, last} {
+			other.put(key, "v") // so that this process does not know their headers
+		}
+		req := &pb.TxnRequest{Success: []*pb.RequestOp{putOp(w.Key(1, 0), "v")}}
+		for _, key := range []string{first, last} {
+			req.Compare = append(req.Compare, request.ModBelow([]byte(key), keyspace.PrefixEnd([]byte(key)), math.MaxInt64))
+		}
+		var read atomic.Bool
+		w.Gates[0].Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			resp, err := do()
+			if err == nil && strings.Contains(prototext.Format(resp), between) {
+				read.Store(true)
+			}
+			return resp, err
+		})
+		resp, err := w.Writes.Do(t.Context(), req)
+		require.NoError(t, err)
+		require.True(t, resp.Succeeded)
+		require.False(t, read.Load())
+	})
+}
+
+// TestAComparedRangeIsReadAtOnce: a transaction across members that compares one range does not read its keys one by one under its locks.
+func TestAComparedRangeIsReadAtOnce(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		prefix := w.Key(0, 0)
+		var puts []*pb.RequestOp
+		for i := range 100 {
+			puts = append(puts, putOp(fmt.Sprintf("%s%02d", prefix, i), "v"))
+		}
+		_, err := w.Open().Writes.Do(t.Context(), &pb.TxnRequest{Success: puts}) // so that this process does not know their headers
+		require.NoError(t, err)
+		reads := 0
+		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			reads += strings.Count(prototext.Format(req), "serializable:")
+			return do()
+		})
+		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{
+			Compare: []*pb.Compare{request.ModBelow([]byte(prefix), keyspace.PrefixEnd([]byte(prefix)), math.MaxInt64)},
+			Success: []*pb.RequestOp{putOp(w.Key(1, 0), "v")},
+		})
+		require.NoError(t, err)
+		require.True(t, resp.Succeeded)
+		require.Equal(t, 1, reads)
+	})
+}
+
+// TestTheReadsOfATransactionDoNotQueue: many keys are often read by one transaction, which is one round trip of etcd's.
+func TestTheReadsOfATransactionDoNotQueue(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		const keys, trip = 60, 100 * time.Millisecond
+		var gets, puts []*pb.RequestOp
+		for i := range keys {
+			key := fmt.Sprintf("%s%02d", w.Key(0, 0), i)
+			gets, puts = append(gets, request.Range(get(key))), append(puts, putOp(key, key))
+		}
+		_, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: puts})
+		require.NoError(t, err)
+		w.Gates[0].Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			time.Sleep(trip)
+			return do()
+		})
+		for _, more := range [][]*pb.RequestOp{nil, puts} {
+			began := time.Now()
+			resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: slices.Concat(gets, more)})
+			require.NoError(t, err)
+			for i := range gets {
+				kv := resp.Responses[i].GetResponseRange().Kvs[0]
+				require.Equal(t, puts[i].GetRequestPut().Value, kv.Value)
+				require.EqualValues(t, 1, kv.Version, "it is read before it is put")
+			}
+			require.Less(t, time.Since(began), keys/3*trip, "%d writes", len(more))
+		}
+	})
+}
+
+// TestStreamsGrow: a stream begins with a small chunk, grows, and is one snapshot in the order of keys.
+func TestStreamsGrow(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		var want []string
+		for member := range w.Cluster.Members {
+			var ops []*pb.RequestOp
+			for i := range 100 {
+				key := fmt.Sprintf("%s%03d", w.Key(member, 0), i)
+				want = append(want, key)
+				ops = append(ops, putOp(key, "v"))
+			}
+			_, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: ops})
+			require.NoError(t, err)
+		}
+		slices.Sort(want)
+		var keys []string
+		var sizes []int
+		var last *pb.RangeResponse
+		err := w.Reads.Stream(t.Context(), everything(), func(r *pb.RangeResponse) error {
+			require.Nil(t, last.GetHeader(), "only the last chunk has a header")
+			for _, kv := range r.Kvs {
+				keys = append(keys, string(kv.Key))
+			}
+			sizes, last = append(sizes, len(r.Kvs)), r
+			if len(sizes) == 1 {
+				w.put(want[150], "later")
+			}
+			return nil
+		})
+		require.NoError(t, err)
+		require.Equal(t, want, keys)
+		require.Equal(t, []int{10, 160, 30}, sizes)
+		require.EqualValues(t, 200, last.Count)
+		require.False(t, last.More)
+
+		err = w.Reads.Stream(t.Context(), everything(), func(r *pb.RangeResponse) error {
+			require.Len(t, r.Kvs, 200, "by now it is known how large they are")
+			return nil
+		})
+		require.NoError(t, err)
+	})
+}
+
+// TestAStreamLosesNothingWithItsFeed: the last chunk waits for its header when compaction overtakes the feed. It is sent by the next one.
+func TestAStreamLosesNothingWithItsFeed(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key := w.Key(0, 0)
+		req := everything()
+		req.Revision = w.put(key, "v")
+		before := w.Feeds.Now()
+		thaw := w.Gates[1].Freeze(etcdfake.Writes)
+		put := w.begin(w.Key(1, 0), "stamped")
+		var got []string
+		done := make(chan error, 1)
+		go func() {
+			done <- w.Reads.Stream(t.Context(), req, func(r *pb.RangeResponse) error {
+				for _, kv := range r.Kvs {
+					got = append(got, string(kv.Key))
+				}
+				return nil
+			})
+		}()
+		synctest.Wait()
+		require.Empty(t, done, "it waits for what is stamped")
+
+		w.overtake(0)
+		<-before.Done()
+		thaw()
+		put()
+		require.NoError(t, <-done)
+		require.Equal(t, []string{key}, got)
+	})
+}
+
+// TestAStreamWaitsForItsRevision: it has begun when compaction overtakes its feed, and the next one opens without a member, where nothing is closed.
+func TestAStreamWaitsForItsRevision(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		var want, got []string
+		for member := range w.Cluster.Members {
+			for i := range 2 * 10 {
+				want = append(want, fmt.Sprintf("%s%02d", w.Key(member, 0), i))
+				w.put(want[len(want)-1], "v")
+			}
+		}
+		slices.Sort(want)
+		begun, done := make(chan func()), make(chan error, 1)
+		go func() {
+			done <- w.Reads.Stream(t.Context(), everything(), func(r *pb.RangeResponse) error {
+				if len(got) == 0 {
+					thaw := w.Gates[1].Freeze(nil)
+					w.overtake(0)
+					begun <- thaw
+				}
+				for _, kv := range r.Kvs {
+					got = append(got, string(kv.Key))
+				}
+				return nil
+			})
+		}()
+		before, thaw := w.Feeds.Now(), <-begun
+		<-before.Done()
+		_, err := w.Feeds.Wait(t.Context())
+		require.NoError(t, err)
+		synctest.Wait()
+		require.Empty(t, done, "it waits for the member")
+		thaw()
+		require.NoError(t, <-done)
+		require.Equal(t, want, got)
+	})
+}

@@ -1,0 +1,296 @@
+package read_test
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+)
+
+// writes picks requests that put a value; glances those that read a key beside what is under way.
+func writes(value string) func(proto.Message) bool {
+	return func(req proto.Message) bool {
+		return strings.Contains(req.(interface{ String() string }).String(), value)
+	}
+}
+
+func glances(key string) func(proto.Message) bool {
+	return func(req proto.Message) bool {
+		txn, ok := req.(*pb.TxnRequest)
+		if !ok || len(txn.Success) < 3 || string(txn.Success[0].GetRequestRange().GetKey()) != format.KeyFence {
+			return false
+		}
+		return string(txn.Success[2].GetRequestRange().GetKey()) == key
+	}
+}
+
+// once calls before and behind around the first request that choose picks.
+func once(choose func(proto.Message) bool, before, behind func()) func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
+	met := false
+	return func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		if met || !choose(req) {
+			return do()
+		}
+		met = true
+		before()
+		defer behind()
+		return do()
+	}
+}
+
+func nothing() {}
+
+// TestReadsBesideWrites: a get does not wait for writes of other keys; and it waits for those of its own.
+func TestReadsBesideWrites(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		w.hold()
+		thaw := w.Gates[0].Freeze(writes("slow"))
+		slow := w.begin(w.Key(0, 1), "slow")
+		rev := w.put(w.Key(1, 0), "fast")
+		for key, want := range map[string]string{w.Key(0, 0): "held", w.Key(1, 0): "fast"} {
+			got := <-w.ask(get(key))
+			require.Equal(t, []string{want}, got.values(t))
+			require.Equal(t, rev, got.Header.Revision)
+		}
+		own := w.ask(get(w.Key(0, 1)))
+		require.Empty(t, own)
+		thaw()
+		slow()
+		require.Equal(t, []string{"slow"}, (<-own).values(t))
+	})
+}
+
+// TestReadsBesideWritesSpareTheSlot of a key that is known to be there. One that is not there needs it, and does not wait either.
+func TestReadsBesideWritesSpareTheSlot(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		w.hold()
+		thaw := w.Gates[0].Freeze(writes("slow"))
+		slow := w.begin(w.Key(0, 1), "slow")
+		w.put(w.Key(1, 0), "there")
+		for key, want := range map[string]format.KeyKind{w.Key(1, 0): format.KindUser, w.Key(1, 1): format.KindSlot} {
+			var last []byte
+			w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				if glances(key)(req) {
+					reads := req.(*pb.TxnRequest).Success
+					last = reads[len(reads)-1].GetRequestRange().Key
+				}
+				return do()
+			})
+			asked := w.ask(get(key))
+			require.Len(t, asked, 1)
+			require.Equal(t, want == format.KindUser, len((<-asked).values(t)) == 1)
+			require.NotNil(t, last)
+			require.Equal(t, want, format.KindOf(last))
+		}
+		thaw()
+		slow()
+	})
+}
+
+// TestReadsBesideWritesAnswerWhatHasLanded: nobody is told a revision that others could be given after a crash. The hold is proved once, however long that takes.
+func TestReadsBesideWritesAnswerWhatHasLanded(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		w.hold()
+		var proofs atomic.Int32
+		proof := func(req proto.Message) {
+			if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == format.KeyFence {
+				proofs.Add(1)
+			}
+		}
+		thaw := w.Gates[0].Freeze(func(req proto.Message) bool {
+			proof(req)
+			return writes("slow")(req)
+		})
+		w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			proof(req)
+			return do()
+		})
+		slow := w.begin(w.Key(0, 1), "slow")
+		asked := w.ask(get(w.Key(1, 0)))
+		time.Sleep(140 * time.Millisecond) // it has stopped waiting for what is shown
+		require.Empty(t, asked)
+		require.Zero(t, proofs.Load())
+		thaw()
+		require.Equal(t, slow(), (<-asked).Header.Revision)
+	})
+}
+
+// TestReadsBesideWritesKnowOthers: what others have sent before this process had the clock may still land.
+func TestReadsBesideWritesKnowOthers(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key, gate := w.Key(1, 0), &fakemeta.Gate{}
+		other := w.OpenApart(gate)
+		thaw := gate.Freeze(writes("others"))
+		landed := make(chan error, 1)
+		go func() {
+			_, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(key, "others")}})
+			landed <- err
+		}()
+		synctest.Wait()
+		raise := w.Gates[1].Freeze(func(req proto.Message) bool { // which would refuse it
+			txn, ok := req.(*pb.TxnRequest)
+			put := txn.GetSuccess()
+			return ok && len(put) == 1 && string(put[0].GetRequestPut().GetKey()) == format.KeyFence && len(put[0].GetRequestPut().Value) == len(format.Pair(1, 1))
+		})
+		w.hold()
+		asked := w.ask(get(key))
+		require.Empty(t, asked)
+		thaw()
+		raise()
+		require.NoError(t, <-landed)
+		require.Equal(t, []string{"others"}, (<-asked).values(t))
+	})
+}
+
+// TestReadsBesideWritesSeeTransactions: what is decided on another member has happened, though its part here has not landed; so has what is about to be
+// decided here.
+func TestReadsBesideWritesSeeTransactions(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		w.hold()
+		first, second := w.Key(0, 1), w.Key(1, 1)
+		w.put(second, "known") // of such keys, the slot is not always read
+		txn := func(value string) <-chan int64 {
+			done := make(chan int64, 1)
+			go func() {
+				resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(first, value), putOp(second, value)}})
+				require.NoError(t, err)
+				done <- resp.Header.Revision
+			}()
+			return done
+		}
+		for member, key := range []string{first, second} {
+			w.hold()
+			value := "of " + key
+			thaw := w.Gates[member].Freeze(writes(value))
+			done := txn(value)
+			time.Sleep(time.Millisecond)
+			w.put(w.Key(1-member, 2), "later") // so that the transaction's stamp is not the last
+			asked := w.ask(get(key))
+			require.Empty(t, asked)
+			thaw()
+			require.GreaterOrEqual(t, (<-asked).Header.Revision, <-done)
+			require.Equal(t, []string{value}, (<-w.ask(get(key))).values(t))
+		}
+	})
+}
+
+// TestReadsBesideWritesSeeRanges: so has what is decided for a range.
+func TestReadsBesideWritesSeeRanges(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key := w.Key(1, 0)
+		w.put(key, "there")
+		w.hold()
+		thaw := w.Gates[1].Freeze(func(req proto.Message) bool {
+			txn, ok := req.(*pb.TxnRequest)
+			return ok && slices.ContainsFunc(txn.Success, func(op *pb.RequestOp) bool { return op.GetRequestDeleteRange() != nil })
+		})
+		all := everything()
+		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: all.Key, RangeEnd: all.RangeEnd})}})
+		require.NoError(t, err)
+		asked := w.ask(get(key))
+		require.Empty(t, asked)
+		thaw()
+		got := <-asked
+		require.Empty(t, got.values(t))
+		require.GreaterOrEqual(t, got.Header.Revision, resp.Header.Revision)
+	})
+}
+
+// TestReadsBesideWritesAreOfOneMoment: what has come after the revision of the answer is not in it.
+func TestReadsBesideWritesAreOfOneMoment(t *testing.T) {
+	key := func(w *world) string { return w.Key(1, 0) }
+	for name, tt := range map[string]struct {
+		write func(key string) *pb.RequestOp
+		want  []string
+	}{
+		"put":    {func(key string) *pb.RequestOp { return putOp(key, "newer") }, []string{"newer"}},
+		"delete": {func(key string) *pb.RequestOp { return request.Delete(&pb.DeleteRangeRequest{Key: []byte(key)}) }, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(t *testing.T, w *world) {
+				w.hold()
+				w.put(key(w), "there")
+				thaw := w.Gates[0].Freeze(writes("slow"))
+				slow := w.begin(w.Key(0, 1), "slow")
+				w.put(w.Key(1, 1), "shown")
+				written := int64(0)
+				w.Gates[1].Set(once(glances(key(w)), func() {
+					resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{tt.write(key(w))}})
+					require.NoError(t, err)
+					written = resp.Header.Revision
+				}, nothing))
+				asked := w.ask(get(key(w)))
+				require.NotZero(t, written)
+				require.Empty(t, asked)
+				thaw()
+				slow()
+				got := <-asked
+				require.Equal(t, tt.want, got.values(t))
+				require.GreaterOrEqual(t, got.Header.Revision, written)
+			})
+		})
+	}
+}
+
+// TestReadsBesideWritesEndWithTheHold: another process ends the hold while the member is read, and gives out the same numbers again.
+func TestReadsBesideWritesEndWithTheHold(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key, other := w.Key(1, 0), w.Open()
+		w.put(key, "older")
+		w.hold()
+		thaw := w.Gates[0].Freeze(writes("slow"))
+		slow := w.begin(w.Key(0, 1), "slow")
+		newer := int64(0)
+		w.Gates[1].Set(once(glances(key), nothing, func() { newer = w.endHold(other, key) }))
+		got := <-w.ask(get(key))
+		require.NotZero(t, newer)
+		if got.Header.Revision >= newer {
+			require.Equal(t, []string{"newer"}, got.values(t))
+		}
+		thaw()
+		slow()
+	})
+}
+
+// TestReadsBesideWritesKnowThatTheHoldHasEnded: nor is a read behind what was acknowledged before it, though no stream has told of that.
+func TestReadsBesideWritesKnowThatTheHoldHasEnded(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		other := w.Open()
+		w.hold()
+		thaw := w.Gates[0].Freeze(writes("slow"))
+		slow := w.begin(w.Key(0, 1), "slow")
+		w.put(w.Key(1, 1), "shown")
+		for _, m := range w.Cluster.Members {
+			m.ShowUntil(m.Revision())
+		}
+		newer := w.endHold(other, w.Key(1, 2))
+		asked := w.ask(get(w.Key(1, 0)))
+		for _, m := range w.Cluster.Members {
+			m.ShowUntil(0)
+		}
+		require.GreaterOrEqual(t, (<-asked).Header.Revision, newer)
+		thaw()
+		slow()
+	})
+}
+
+// endHold has another process end this one's hold, and write to a key.
+func (w *world) endHold(other *engine.Engine, key string) (rev int64) {
+	w.t.Helper()
+	w.Coordinator.Wipe()
+	resp, err := other.Writes.Do(w.t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(key, "newer")}})
+	require.NoError(w.t, err)
+	return resp.Header.Revision
+}

@@ -1,0 +1,123 @@
+package read_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+)
+
+const listed, pageSize = 800, 100
+
+func listedKey(i int) string { return fmt.Sprintf("k%04d", i) }
+
+// fill puts the keys, and returns the request of the first page.
+func (w *world) fill() *pb.RangeRequest {
+	req := everything()
+	for from := 0; from < listed; from += pageSize {
+		txn := &pb.TxnRequest{}
+		for i := range pageSize {
+			txn.Success = append(txn.Success, putOp(listedKey(from+i), "v"))
+		}
+		resp, err := w.Writes.Do(w.t.Context(), txn)
+		require.NoError(w.t, err)
+		req.Revision, req.Limit = resp.Header.Revision, pageSize
+	}
+	return req
+}
+
+// page streams a range, and makes the request that of the next page.
+func (w *world) page(req *pb.RangeRequest) (*pb.RangeResponse, error) {
+	all := &pb.RangeResponse{}
+	err := w.Reads.Stream(w.t.Context(), req, func(r *pb.RangeResponse) error {
+		proto.Merge(all, r)
+		for _, kv := range r.Kvs {
+			clear(kv.Key) // they are the receiver's
+		}
+		return nil
+	})
+	if n := len(all.Kvs); n > 0 {
+		req.Key = fmt.Appendf(nil, "%s\x00", all.Kvs[n-1].Key)
+	}
+	return all, err
+}
+
+// TestPagesReadEachKeyOnce: as long as they follow each other soon.
+func TestPagesReadEachKeyOnce(t *testing.T) {
+	for _, pause := range []time.Duration{time.Second, time.Minute} {
+		run(t, func(t *testing.T, w *world) {
+			req := w.fill()
+			var read, requests atomic.Int64
+			for _, g := range w.Gates {
+				g.Set(func(_ context.Context, asked proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					resp, err := do()
+					if r, ok := asked.(*pb.RangeRequest); ok && err == nil && string(r.RangeEnd) == "l" {
+						requests.Add(1)
+						read.Add(int64(len(resp.(*pb.RangeResponse).Kvs)))
+					}
+					return resp, err
+				})
+			}
+			for range listed / pageSize {
+				_, err := w.page(req)
+				require.NoError(t, err)
+				time.Sleep(pause)
+			}
+			if pause == time.Minute {
+				require.Greater(t, read.Load(), int64(listed), "nothing is kept for so long")
+				return
+			}
+			require.EqualValues(t, listed, read.Load())
+			require.Less(t, requests.Load(), int64(len(w.Gates)*listed/pageSize), "not every page asks every member")
+		})
+	}
+}
+
+// TestAPageIsWhatRangeAnswers: whatever has changed since the page before, in the keyspace or in the request.
+func TestAPageIsWhatRangeAnswers(t *testing.T) {
+	for name, change := range map[string]func(req *pb.RangeRequest, now int64){
+		"nothing":  func(*pb.RangeRequest, int64) {},
+		"revision": func(req *pb.RangeRequest, now int64) { req.Revision = now },
+		"values":   func(req *pb.RangeRequest, _ int64) { req.KeysOnly = !req.KeysOnly },
+		"end":      func(req *pb.RangeRequest, _ int64) { req.RangeEnd = []byte(listedKey(listed / 2)) },
+		"limit":    func(req *pb.RangeRequest, _ int64) { req.Limit += 77 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(t *testing.T, w *world) {
+				for req, more := w.fill(), true; more; {
+					want, err := w.Reads.Range(t.Context(), proto.CloneOf(req))
+					require.NoError(t, err)
+					got, err := w.page(req)
+					require.NoError(t, err)
+					require.True(t, proto.Equal(want, got), "%v\nis not\n%v", got, want)
+					_, err = w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: []byte(listedKey(listed - 1))})}})
+					require.NoError(t, err)
+					more = got.More
+					change(req, w.put(string(req.Key), "new"))
+				}
+			})
+		})
+	}
+}
+
+func TestAPageThatWasReadAheadIsCompactedAllTheSame(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		req := w.fill()
+		for range 2 {
+			_, err := w.page(req)
+			require.NoError(t, err)
+		}
+		_, err := w.Open().Compact(t.Context(), &pb.CompactionRequest{Revision: w.put("later", "v")})
+		require.NoError(t, err)
+		_, err = w.page(req)
+		require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)
+	})
+}

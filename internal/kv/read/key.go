@@ -1,0 +1,144 @@
+package read
+
+import (
+	"context"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+)
+
+// headed gives an answer its header.
+func (r *Reader) headed(resp *pb.RangeResponse, rev int64) *pb.RangeResponse {
+	resp.Header = r.cfg.Feeds.Header()
+	resp.Header.Revision = rev
+	return resp
+}
+
+// speculationCooldown is how many gets do not speculate after a speculative
+// read turned out to be stale.
+const speculationCooldown = 32
+
+// readPresent serves a linearizable read of the current revision. It is the
+// only place that chooses the route. A fast route returns (nil, nil) if it
+// cannot prove its result; the read then takes the general route, which reads
+// the clock and waits for that revision to close.
+func (r *Reader) readPresent(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
+	ns := r.needsOf(keyspace.RangeOf(req.Key, req.RangeEnd))
+	count, held := r.cfg.Clock.Counted()
+	closed := ns.closed(f)
+	singleKey := len(req.RangeEnd) == 0
+	plainGet := singleKey && len(ns) == 1 && !req.KeysOnly && !req.CountOnly
+	idle := held && closed >= count.Now // every allocated stamp is closed
+	switch {
+	case plainGet && idle:
+		resp, err = r.readHeld(ctx, f, ns, req, count.Epoch, closed)
+	case plainGet && held:
+		resp, err = r.readBeside(ctx, f, ns, req, count, closed)
+	case idle, singleKey && closed >= r.cfg.Feeds.Told() && !r.speculation.Skip():
+		return r.readSpeculatively(ctx, f, ns, req, closed)
+	}
+	if resp != nil || err != nil {
+		return resp, err
+	}
+	target, epoch, err := r.cfg.Clock.Read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return r.readFrom(ctx, f, ns, req, target, epoch)
+}
+
+// readSpeculatively reads at a closed revision while the clock is being read.
+// If the clock turns out to be higher, the result may miss an acknowledged
+// write, so it reads again at the clock's revision.
+func (r *Reader) readSpeculatively(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, closed int64) (*pb.RangeResponse, error) {
+	reading := r.cfg.Clock.StartRead(ctx)
+	resp, _ := r.rangeAt(ctx, f, req, moment{at: closed}) // readFrom reports an error that persists
+	target, epoch, err := reading.Wait(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case target > closed:
+		r.speculation.Fail()
+	case resp != nil:
+		r.cfg.Feeds.Tell(closed)
+		return r.headed(resp, closed), nil
+	}
+	return r.readFrom(ctx, f, ns, req, target, epoch)
+}
+
+// readFrom serves a read when a reading of the clock in epoch is closed for it.
+func (r *Reader) readFrom(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, target, epoch int64) (*pb.RangeResponse, error) {
+	at, err := r.reach(ctx, f, ns, target, epoch)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := r.rangeAt(ctx, f, req, moment{at: at})
+	if err != nil {
+		return nil, err
+	}
+	return r.headed(resp, at), nil
+}
+
+// readHeld serves a linearizable read of one key by one request, where this process holds the clock: everything
+// that was acknowledged has a stamp that it has counted, unless somebody has ended its hold. The answer proves that nobody has. Neither answer nor error: the usual way will do.
+func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, epoch, at int64) (*pb.RangeResponse, error) {
+	m := r.cfg.Members[ns[0].members[0]]
+	found, err := m.ReadPresent(ctx, &pb.RangeRequest{Key: req.Key})
+	if err != nil {
+		return nil, nil //nolint:nilerr // the usual way waits for the member
+	}
+	// It tells where the member was after the call began, and up to there the member's stream has shown no later epoch.
+	if !r.streamReaches(ctx, f, m.Index, found.Header.GetRevision()) {
+		return nil, nil
+	}
+	resp := asOf(req, found, at)
+	if resp == nil || len(found.Kvs) == 0 && !r.last(at) { // it may have been put, or deleted, later
+		if resp, err = r.rangeAt(ctx, f, req, moment{at: at}); err != nil {
+			return nil, err
+		}
+	}
+	if f.Log.Epoch() != epoch {
+		return nil, nil
+	}
+	r.cfg.Feeds.Tell(at)
+	return r.headed(resp, at), nil
+}
+
+// streamLag limits how long a get waits for the stream that proves the held
+// clock. After that the get reads the clock instead.
+const streamLag = 20 * time.Millisecond
+
+// streamReaches reports whether a member's stream reaches one of the member's
+// revisions within streamLag.
+func (r *Reader) streamReaches(ctx context.Context, f *feed.Feed, member int, rev int64) bool {
+	if f.Log.Position(member).Rev >= rev { // else it needs no timer
+		return true
+	}
+	waiting, cancel := context.WithTimeout(ctx, streamLag)
+	defer cancel()
+	return f.Log.WaitReached(waiting, member, rev) == nil
+}
+
+// last reports whether this process holds the clock, and has counted no further.
+func (r *Reader) last(rev int64) bool {
+	n, held := r.cfg.Clock.Counted()
+	return held && n.Now <= rev
+}
+
+// asOf answers a read of one key at a revision with what its member held later. nil: the key was put in between.
+func asOf(req *pb.RangeRequest, found *pb.RangeResponse, rev int64) *pb.RangeResponse {
+	for _, kv := range found.Kvs {
+		if format.ToUser(kv) != nil || kv.ModRevision > rev {
+			return nil
+		}
+	}
+	resp, err := selectPairs(req, []snapshotPart{{Kvs: found.Kvs, Count: found.Count}})
+	if err != nil {
+		return nil
+	}
+	return resp
+}

@@ -1,0 +1,194 @@
+package read
+
+import (
+	"context"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// Landed acknowledges a transaction that landed at stamp.
+func (r *Reader) Landed(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse {
+	resp := plan.Answer(run, stamp, true, results)
+	resp.Header = r.cfg.Feeds.TellHeader(stamp)
+	return resp
+}
+
+// Replay computes what the steps of a transaction that landed answered: each on the snapshot before it with its own earlier
+// writes on top. Errors of these reads are not the transaction's: they become commit.ErrUnknown.
+func (r *Reader) Replay(ctx context.Context, run *translate.Run, stamp int64) ([]translate.Result, error) {
+	for {
+		f, err := r.cfg.Feeds.Wait(ctx)
+		if err != nil {
+			return nil, err
+		}
+		out, err := r.replayOn(ctx, f, run, stamp)
+		switch {
+		case err == nil:
+			return out, nil
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case r.cfg.Life.Stopped():
+			return nil, r.cfg.Life.Cause()
+		case f.Over(): // compaction has overtaken the log: there will be another one
+			continue
+		}
+		return nil, fmt.Errorf("%w: it took effect at revision %d, but what it answers could not be read: %s", commit.ErrUnknown, stamp, err.Error())
+	}
+}
+
+func (r *Reader) replayOn(ctx context.Context, f *feed.Feed, run *translate.Run, stamp int64) ([]translate.Result, error) {
+	if err := r.needsOfRun(run).wait(ctx, f, stamp, r.cfg.Clock.Epoch()); err != nil {
+		return nil, err
+	}
+	rp := &replay{reader: r, f: f, stamp: stamp, byKey: map[string][]*mergedlog.Event{}}
+	if err := rp.readBefore(ctx, run.Steps); err != nil {
+		return nil, err
+	}
+	out := make([]translate.Result, len(run.Steps))
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(readsAtOnce)
+	for i, s := range run.Steps {
+		if s.Range != nil {
+			own := rp.ownIn(s.Range) // what comes later is behind it
+			g.Go(func() (err error) {
+				out[i].Range, err = rp.read(gctx, s.Range, own)
+				return err
+			})
+			continue
+		}
+		var err error
+		if out[i], err = rp.write(gctx, s); err != nil {
+			g.Go(func() error { return err })
+			break
+		}
+	}
+	return out, g.Wait()
+}
+
+// replay answers the steps of a transaction that landed at stamp. Its writes are gone through in order, and its reads get those before them.
+type replay struct {
+	reader *Reader
+	f      *feed.Feed
+	stamp  int64
+	before map[string][]*mvccpb.KeyValue // by key that a step writes: what there was before the transaction
+	own    []*mergedlog.Event
+	byKey  map[string][]*mergedlog.Event // the same: most steps read one key
+}
+
+// readBefore reads all keys at once that steps write, but for those in ranges.
+func (p *replay) readBefore(ctx context.Context, steps []translate.Step) error {
+	found := make([][]*mvccpb.KeyValue, len(steps))
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(readsAtOnce)
+	for i, s := range steps {
+		if key := writtenKey(s); key != nil {
+			g.Go(func() error {
+				resp, err := p.reader.rangeAt(gctx, p.f, &pb.RangeRequest{Key: key}, moment{at: p.stamp - 1})
+				found[i] = resp.GetKvs()
+				return err
+			})
+		}
+	}
+	err := g.Wait()
+	p.before = make(map[string][]*mvccpb.KeyValue, len(steps))
+	for i, s := range steps {
+		if key := writtenKey(s); key != nil {
+			p.before[string(key)] = found[i]
+		}
+	}
+	return err
+}
+
+// writtenKey is the key that a step writes; nil: it reads, or deletes a range.
+func writtenKey(s translate.Step) []byte {
+	switch {
+	case s.Put != nil:
+		return s.Put.Key
+	case s.Delete != nil && len(s.Delete.RangeEnd) == 0:
+		return s.Delete.Key
+	}
+	return nil
+}
+
+// read answers a read that finds some writes of the transaction.
+func (p *replay) read(ctx context.Context, req *pb.RangeRequest, own []*mergedlog.Event) (*pb.RangeResponse, error) {
+	if req.Revision > 0 { // others were checked before it landed: they are the present
+		return p.reader.rangeAt(ctx, p.f, req, moment{at: req.Revision})
+	}
+	return p.reader.rangeAt(ctx, p.f, req, moment{at: p.stamp - 1, own: own})
+}
+
+// ownIn are the transaction's own writes that may lie in a range.
+func (p *replay) ownIn(req *pb.RangeRequest) []*mergedlog.Event {
+	if len(req.RangeEnd) == 0 {
+		return p.byKey[string(req.Key)]
+	}
+	return p.own
+}
+
+// found is what a step finds of what it writes.
+func (p *replay) found(ctx context.Context, req *pb.RangeRequest, needs detail) ([]*mvccpb.KeyValue, error) {
+	own := p.ownIn(req)
+	if len(req.RangeEnd) == 0 && len(own) == 0 {
+		return p.before[string(req.Key)], nil
+	}
+	resp, err := p.reader.pairsAt(ctx, p.f, req, moment{at: p.stamp - 1, own: own}, needs, needs)
+	return resp.GetKvs(), err
+}
+
+func (p *replay) write(ctx context.Context, s translate.Step) (translate.Result, error) {
+	if s.Put != nil {
+		prev, err := p.found(ctx, &pb.RangeRequest{Key: s.Put.Key}, detailValues)
+		if err != nil {
+			return translate.Result{}, err
+		}
+		p.put(s.Put, prev)
+		return translate.Result{Prev: prev}, nil
+	}
+	needs := detailKeys
+	if s.Delete.PrevKv {
+		needs = detailValues
+	}
+	prev, err := p.found(ctx, &pb.RangeRequest{Key: s.Delete.Key, RangeEnd: s.Delete.RangeEnd}, needs)
+	if err != nil {
+		return translate.Result{}, err
+	}
+	for _, kv := range prev {
+		p.note(mvccpb.Event_DELETE, &mvccpb.KeyValue{Key: kv.Key, ModRevision: p.stamp}, kv)
+	}
+	res := translate.Result{Deleted: int64(len(prev))}
+	if s.Delete.PrevKv {
+		res.Prev = prev
+	}
+	return res, nil
+}
+
+func (p *replay) put(put *pb.PutRequest, prev []*mvccpb.KeyValue) {
+	kv := &mvccpb.KeyValue{Key: put.Key, Value: put.Value, ModRevision: p.stamp, CreateRevision: p.stamp, Version: 1, Lease: put.Lease}
+	var old *mvccpb.KeyValue
+	if len(prev) > 0 {
+		old = prev[0]
+		kv.CreateRevision, kv.Version = old.CreateRevision, old.Version+1
+		if put.IgnoreValue {
+			kv.Value = old.Value
+		}
+		if put.IgnoreLease {
+			kv.Lease = old.Lease
+		}
+	}
+	p.note(mvccpb.Event_PUT, kv, old)
+}
+
+func (p *replay) note(t mvccpb.Event_EventType, kv, prev *mvccpb.KeyValue) {
+	ev := &mergedlog.Event{Rev: p.stamp, Type: t, Kv: kv, PrevKv: prev, Member: p.reader.cfg.Ring.MemberOf(kv.Key)}
+	p.own = append(p.own, ev)
+	p.byKey[string(kv.Key)] = append(p.byKey[string(kv.Key)], ev)
+}

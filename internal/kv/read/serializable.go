@@ -1,0 +1,45 @@
+package read
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+)
+
+// serializableRevision finds the revision that a serializable range request is served at: it covers what was told, and the
+// coordinator is not asked.
+func (r *Reader) serializableRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (at int64, header headerRevision, err error) {
+	ns := r.needsOf(keyspace.RangeOf(req.Key, req.RangeEnd))
+	if req.Revision <= 0 {
+		at, err = r.serialize(ctx, f, ns)
+		return at, constant(at), err
+	}
+	known := r.cfg.Feeds.Known()
+	if req.Revision > known {
+		if err := r.checkRevision(ctx, f, ns, req.Revision); err != nil {
+			return 0, nil, Asked(err, true)
+		}
+		known = r.cfg.Feeds.Known()
+	}
+	if req.Revision < r.cfg.Feeds.Compacted.Load() {
+		return 0, nil, Asked(rpctypes.ErrGRPCCompacted, true)
+	}
+	return req.Revision, constant(known), ns.wait(ctx, f, req.Revision, r.cfg.Clock.Epoch())
+}
+
+func constant(rev int64) headerRevision {
+	return func(context.Context) (int64, error) { return rev, nil }
+}
+
+// serialize returns a revision that covers what was told before the call, and is closed for what is needed.
+func (r *Reader) serialize(ctx context.Context, f *feed.Feed, ns needs) (int64, error) {
+	at := r.cfg.Feeds.Known()
+	if err := ns.wait(ctx, f, at, r.cfg.Clock.Epoch()); err != nil {
+		return 0, err
+	}
+	return max(at, f.Log.Closed()), nil
+}

@@ -1,0 +1,396 @@
+package translate
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// Batch is one member transaction of a process (group commit): operations on disjoint keys, and stamps
+// given up. The epoch, the fence and the lock are compared once for all: below the lowest stamp, because
+// a fence among the stamps of a batch is rare and a refused stamp costs only another one.
+//
+// Operations land each by itself, as nested transactions, or Together: all if all their guards hold, else none. Together
+// takes a fraction of the bytes and of the work on both sides, and is right as long as refusals are rare: a
+// refusal then does not say whose guard it was.
+//
+// A batch that is refused as a whole leaves nothing on the member. Its stamps are marked by a request of their own, Mark, which
+// is sent only when the refusal has been answered.
+type Batch struct {
+	Epoch     int64
+	Closed    int64 // a revision that the sender knows to be closed
+	Ops       []*Guarded
+	Surrender []int64
+	Together  bool  // see CanTogether
+	Sole      *Sole // that the operations were guarded with; nil: somebody else may write
+	Asks      bool  // see Before
+}
+
+// Cost is what an operation takes of a member's max-txn-ops as a nested transaction.
+func (g *Guarded) Cost() int {
+	return max(len(g.Txn.Compare), len(g.Txn.Success)+1, 1+len(g.keys))
+}
+
+func cost(t *pb.TxnRequest) int {
+	n, inner := max(len(t.Compare), len(t.Success), len(t.Failure)), 0
+	for _, ops := range [][]*pb.RequestOp{t.Success, t.Failure} {
+		for _, op := range ops {
+			if x := op.GetRequestTxn(); x != nil {
+				inner = max(inner, cost(x))
+			}
+		}
+	}
+	return n + inner
+}
+
+const (
+	// frame is what a batch has behind its operations: a manifest and the clock.
+	frame = 2
+	// raiseCost is what raising the clock takes as a nested transaction.
+	raiseCost = 1
+	// soleGuards and asks are what Batch.Sole and Batch.Asks take.
+	soleGuards, asks = 1, 1
+)
+
+// Fits reports whether a batch of n operations, the costliest of them of the given cost, stays within a member's
+// max-txn-ops: etcd takes the longest list of every level off the budget of the levels below.
+// Each of the batch's SharedClocks counts as an operation.
+func Fits(n, costliest, maxTxnOps int) bool {
+	return max(n+frame+asks, memberGuards+soleGuards)+max(costliest, raiseCost) <= maxTxnOps
+}
+
+// CanTogether reports whether the operations may land together within a member's max-txn-ops.
+func (b *Batch) CanTogether(maxTxnOps int) bool {
+	compares, effects := b.size(b.SharedClocks())
+	return max(compares+memberGuards+soleGuards, effects+frame+asks)+raiseCost <= maxTxnOps
+}
+
+// size counts the compares and the effects of all operations.
+func (b *Batch) size(shared SharedClocks) (compares, effects int) {
+	effects = len(shared)
+	for _, op := range b.Ops {
+		compares += len(op.Txn.Compare)
+		effects += len(shared.effects(op))
+	}
+	return compares, effects
+}
+
+// bounds are the lowest stamp of the operations, and the highest of all.
+func (b *Batch) bounds() (low, high int64) {
+	low = math.MaxInt64
+	for _, op := range b.Ops {
+		low, high = min(low, op.Stamp), max(high, op.Stamp)
+	}
+	for _, s := range b.Surrender {
+		high = max(high, s)
+	}
+	return low, high
+}
+
+// Request builds the member transaction. Its manifests name every stamp, and `clock` is raised to the highest of them.
+func (b *Batch) Request() *pb.TxnRequest {
+	low, high := b.bounds()
+	guards := inEpoch(b.Epoch) // no fence and no lock are in the way of stamps that change nothing
+	if len(b.Ops) > 0 {
+		guards = guardMember(b.Epoch, low)
+	}
+	req := &pb.TxnRequest{Compare: b.Sole.guard(guards), Failure: whyNot()}
+	entries := make([]format.Mark, 0, len(b.Ops)+len(b.Surrender))
+	shared := b.SharedClocks()
+	if b.Together {
+		entries = b.together(req, entries, shared)
+	} else {
+		req.Success = make([]*pb.RequestOp, 0, len(b.Ops)+len(shared)+asks+frame)
+		for _, op := range b.Ops {
+			req.Success = append(req.Success, request.Txn(op.nested(shared)))
+		}
+	}
+	req.Success = shared.appendRaises(req.Success)
+	entries = append(entries, format.MarksOf(format.MarkAbandoned, b.Surrender...)...)
+	if b.Asks {
+		req.Success = append(req.Success, whoseLast())
+	}
+	req.Success = append(req.Success, Note(entries...), raiseClock(b.Epoch, high, b.Closed))
+	return req
+}
+
+// together puts all guards and all effects on the outer level.
+func (b *Batch) together(req *pb.TxnRequest, entries []format.Mark, shared SharedClocks) []format.Mark {
+	compares, effects := b.size(shared)
+	req.Compare = slices.Grow(req.Compare, compares)
+	req.Success = make([]*pb.RequestOp, 0, effects+asks+frame)
+	for _, op := range b.Ops {
+		req.Compare = append(req.Compare, op.Txn.Compare...)
+		req.Success = append(req.Success, shared.effects(op)...)
+		entries = append(entries, op.landed())
+	}
+	return entries
+}
+
+// guardMember holds while the member works in epoch, its fence is below low and it is not locked.
+func guardMember(epoch, low int64) []*pb.Compare {
+	return []*pb.Compare{
+		request.ValueAbove([]byte(format.KeyFence), format.Number(epoch)),
+		request.ValueBelow([]byte(format.KeyFence), format.Pair(epoch, low)),
+		request.ValueIs([]byte(format.KeyLock), nil),
+	}
+}
+
+// ifEpoch runs ops unless the member works in another epoch: then nothing may be left there, and the answer says which.
+func ifEpoch(epoch int64, ops []*pb.RequestOp) *pb.RequestOp {
+	return request.Txn(&pb.TxnRequest{
+		Compare: inEpoch(epoch),
+		Success: ops,
+		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})},
+	})
+}
+
+// Outcome is what became of one operation.
+type Outcome struct {
+	Landed    bool
+	MemberRev int64    // of the member transaction
+	Results   []Result // landed: of the effects, in order
+	Fenced    bool     // refused by the fence or the lock
+	Together  bool     // refused with the whole batch, by some operation's guard; otherwise by a guard of its own
+	Keys      [][]byte // refused by a guard: the keys it pinned, if they were read
+	States    []State  // and their present states
+}
+
+// Result is what one step of a run answered, in the user's view.
+type Result struct {
+	Prev    []*mvccpb.KeyValue // what a put replaced or a delete removed, where it was asked for
+	Deleted int64
+	Range   *pb.RangeResponse
+}
+
+// WrongEpochError says that a member works in another epoch: nothing landed, and nothing was left there.
+type WrongEpochError struct{ Epoch int64 }
+
+func (e *WrongEpochError) Error() string { return fmt.Sprintf("member is in epoch %d", e.Epoch) }
+
+var errShape = errors.New("metaetcd: a member's answer does not have the shape of its request")
+
+// Decode reads the member's answer to Request: the outcome of every operation, or *WrongEpochError. It rewrites the
+// pairs in resp into the user's view. If marks is true, nothing of the batch was left on the member, and Mark is to be sent.
+func (b *Batch) Decode(resp *pb.TxnResponse) (outs []Outcome, marks bool, err error) {
+	rev := resp.Header.GetRevision()
+	outs = make([]Outcome, len(b.Ops))
+	if !resp.Succeeded {
+		fenced, err := b.refusedBy(resp)
+		if err != nil {
+			return nil, false, err
+		}
+		for i := range outs {
+			outs[i] = Outcome{MemberRev: rev, Fenced: fenced, Together: !fenced}
+		}
+		return outs, true, nil
+	}
+	if b.Together {
+		outs, err = b.decodeTogether(resp, outs)
+		return outs, false, err
+	}
+	if len(resp.Responses) < len(b.Ops) {
+		return nil, false, errShape
+	}
+	for i, op := range b.Ops {
+		t := resp.Responses[i].GetResponseTxn()
+		if t == nil {
+			return nil, false, errShape
+		}
+		out, err := op.decode(t)
+		if err != nil {
+			return nil, false, err
+		}
+		out.MemberRev = rev
+		outs[i] = out
+	}
+	return outs, false, nil
+}
+
+// refusedBy reports whether it was the fence or the lock that refused the whole batch; otherwise it was some guard. It fails with
+// *WrongEpochError.
+func (b *Batch) refusedBy(resp *pb.TxnResponse) (fenced bool, err error) {
+	l := &Locked{}
+	fence, err := l.decodeRefusal(b.Epoch, resp)
+	if err != nil {
+		return false, err
+	}
+	low, _ := b.bounds()
+	return len(b.Ops) > 0 && (fence >= low || l.Held), nil
+}
+
+// Mark builds the request that marks the stamps of a batch that was refused as a whole, as Decode has it in outs. If it was some
+// operation's guard, it reads the states of the keys that the operations pin, as far as they keep within a member's max-txn-ops.
+func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
+	kind := format.MarkFenced
+	if len(outs) > 0 && outs[0].Together {
+		kind = format.MarkPinned
+	}
+	entries := make([]format.Mark, 0, len(b.Ops)+len(b.Surrender))
+	for _, op := range b.Ops {
+		entries = append(entries, op.refused(kind))
+	}
+	entries = append(entries, format.MarksOf(format.MarkAbandoned, b.Surrender...)...)
+	_, high := b.bounds()
+	req := &pb.TxnRequest{
+		Compare: inEpoch(b.Epoch),
+		Success: []*pb.RequestOp{Note(entries...), raiseClock(b.Epoch, high, b.Closed)},
+		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})},
+	}
+	if kind == format.MarkPinned {
+		for _, op := range b.marked(maxTxnOps) {
+			for _, k := range op.keys {
+				req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: k}))
+			}
+		}
+	}
+	return req
+}
+
+// marked are the first operations, those whose keys Mark has room for.
+func (b *Batch) marked(maxTxnOps int) []*Guarded {
+	n := frame + raiseCost
+	for i, op := range b.Ops {
+		if n += len(op.keys); n > maxTxnOps {
+			return b.Ops[:i]
+		}
+	}
+	return b.Ops
+}
+
+// DecodeMark reads the member's answer to Mark, and adds the states to outs. It fails with *WrongEpochError: nothing was left there,
+// and the stamps are dead.
+func (b *Batch) DecodeMark(outs []Outcome, maxTxnOps int, resp *pb.TxnResponse) error {
+	if !resp.Succeeded {
+		return parseWrongEpoch(resp.Responses)
+	}
+	rest := resp.Responses[min(frame, len(resp.Responses)):]
+	if len(rest) == 0 {
+		return nil
+	}
+	for i, op := range b.marked(maxTxnOps) {
+		n := len(op.keys)
+		if len(rest) < n {
+			return errShape
+		}
+		states := make([]State, n)
+		for j := range states {
+			var err error
+			if states[j], err = StateOf(rest[j].GetResponseRange()); err != nil {
+				return err
+			}
+		}
+		outs[i].Keys, outs[i].States, outs[i].MemberRev = op.keys, states, resp.Header.GetRevision()
+		rest = rest[n:]
+	}
+	return nil
+}
+
+func (b *Batch) decodeTogether(resp *pb.TxnResponse, outs []Outcome) ([]Outcome, error) {
+	rest, room := resp.Responses, make([]Result, len(resp.Responses))
+	shared := b.SharedClocks()
+	for i, op := range b.Ops {
+		n := len(shared.effects(op))
+		if len(rest) < n {
+			return nil, errShape
+		}
+		rs, err := results(rest[:n], room[:op.write:op.write])
+		if err != nil {
+			return nil, err
+		}
+		outs[i] = Outcome{Landed: true, MemberRev: resp.Header.GetRevision(), Results: rs}
+		rest, room = rest[n:], room[n:]
+	}
+	return outs, nil
+}
+
+// wrongEpoch reads the answer of ifEpoch, the only operation of a refused member transaction.
+func wrongEpoch(resp *pb.TxnResponse) error {
+	if len(resp.Responses) != 1 || resp.Responses[0].GetResponseTxn() == nil {
+		return errShape
+	}
+	t := resp.Responses[0].GetResponseTxn()
+	if t.Succeeded {
+		return nil
+	}
+	return parseWrongEpoch(t.Responses)
+}
+
+// parseWrongEpoch makes an error of the fence that a request read because the epoch was another.
+func parseWrongEpoch(rs []*pb.ResponseOp) error {
+	if len(rs) != 1 || len(rs[0].GetResponseRange().GetKvs()) != 1 {
+		return errShape
+	}
+	epoch, _, err := format.ParsePair(rs[0].GetResponseRange().Kvs[0].Value)
+	if err != nil {
+		return err
+	}
+	return &WrongEpochError{Epoch: epoch}
+}
+
+func (g *Guarded) decode(t *pb.TxnResponse) (Outcome, error) {
+	if t.Succeeded {
+		rs, err := results(t.Responses, make([]Result, g.write))
+		return Outcome{Landed: true, Results: rs}, err
+	}
+	if len(t.Responses) != 1+len(g.keys) {
+		return Outcome{}, errShape
+	}
+	out := Outcome{Keys: g.keys, States: make([]State, len(g.keys))}
+	for i := range g.keys {
+		s, err := StateOf(t.Responses[i+1].GetResponseRange())
+		if err != nil {
+			return Outcome{}, err
+		}
+		out.States[i] = s
+	}
+	return out, nil
+}
+
+// StateOf reads a key's state from the native answer to a range over just that key.
+func StateOf(r *pb.RangeResponse) (State, error) {
+	if r == nil {
+		return State{}, errShape
+	}
+	if len(r.Kvs) == 0 {
+		return State{}, nil
+	}
+	kv := r.Kvs[0]
+	s := State{KV: kv, NativeMod: kv.ModRevision, NativeCreate: kv.CreateRevision, HasValue: true}
+	native := kv.Version
+	err := format.ToUser(kv)
+	s.VersionBase = kv.Version - native
+	return s, err
+}
+
+// results fills out with what the first answers say.
+func results(rs []*pb.ResponseOp, out []Result) ([]Result, error) {
+	if len(rs) < len(out) {
+		return nil, errShape
+	}
+	for i := range out {
+		switch r := rs[i].Response.(type) {
+		case *pb.ResponseOp_ResponsePut:
+			if kv := r.ResponsePut.PrevKv; kv != nil {
+				out[i].Prev = []*mvccpb.KeyValue{kv}
+			}
+		case *pb.ResponseOp_ResponseDeleteRange:
+			out[i].Deleted, out[i].Prev = r.ResponseDeleteRange.Deleted, r.ResponseDeleteRange.PrevKvs
+		default:
+			return nil, errShape
+		}
+		for _, kv := range out[i].Prev {
+			if err := format.ToUser(kv); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return out, nil
+}

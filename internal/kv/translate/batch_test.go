@@ -1,0 +1,225 @@
+package translate_test
+
+import (
+	"slices"
+
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+)
+
+// passenger is one operation of a batch.
+type passenger struct {
+	guarded *translate.Guarded
+	attempt *attempt
+}
+
+// batch sends a few operations at once, or, as after an error that is one operation's own, in two parts.
+func (w *world) batch() {
+	epoch := w.epoch
+	if w.rarely("other epoch") {
+		epoch += rapid.SampledFrom([]int64{-1, 1}).Draw(w.t, "epoch")
+	}
+	var ops []passenger
+	var by *process
+	if rapid.Bool().Draw(w.t, "own") {
+		by = &w.one
+	}
+	sole := by.relies(w.t)
+	keys := map[string]bool{}
+	for range rapid.IntRange(0, 6).Draw(w.t, "operations") {
+		p, ok := w.passenger(keys, len(ops), by, sole)
+		if !ok || by.passed(p.guarded) {
+			continue
+		}
+		if ops = append(ops, p); by != nil {
+			by.sets(p.guarded)
+		}
+	}
+	var surrender []int64
+	for range rapid.IntRange(0, 2).Draw(w.t, "surrendered") {
+		surrender = append(surrender, w.stamp())
+	}
+	if len(ops) > 1 && w.rarely("split") {
+		w.send(epoch, ops[:len(ops)/2], surrender, by, sole)
+		ops, surrender = ops[len(ops)/2:], nil
+	}
+	if len(ops)+len(surrender) > 0 {
+		w.send(epoch, ops, surrender, by, sole)
+	}
+}
+
+// passenger draws an operation on keys of its own.
+func (w *world) passenger(keys map[string]bool, index int, by *process, sole *translate.Sole) (passenger, bool) {
+	a := w.attempt(false, by)
+	if a == nil || slices.ContainsFunc(a.plan.Keys, func(k []byte) bool { return keys[string(k)] }) {
+		return passenger{}, false
+	}
+	for _, k := range a.plan.Keys {
+		keys[string(k)] = true
+	}
+	stamp := w.stamp()
+	a.run.Sole = sole
+	g, err := a.plan.Guard(a.run, a.view.state, stamp, index, w.ring.Slot)
+	switch {
+	case a.mixed():
+		require.ErrorIs(w.t, err, translate.ErrRounds)
+		return passenger{}, false
+	case a.stale(stamp):
+		require.ErrorIs(w.t, err, translate.ErrStale)
+		return passenger{}, false
+	}
+	require.NoError(w.t, err)
+	return passenger{guarded: g, attempt: a}, true
+}
+
+// send sends one batch and checks everything that it did.
+func (w *world) send(epoch int64, ops []passenger, surrender []int64, by *process, sole *translate.Sole) {
+	before := w.get("\x00", "").Header.Revision
+	b := translate.Batch{Epoch: epoch, Closed: known, Surrender: surrender, Asks: by != nil && sole == nil}
+	if len(ops) > 0 {
+		b.Sole = sole
+	}
+	alone := w.alone(b.Sole)
+	low, high := int64(locked), int64(0)
+	for _, p := range ops {
+		b.Ops = append(b.Ops, p.guarded)
+		low, high = min(low, p.stamp()), max(high, p.stamp())
+	}
+	for _, s := range surrender {
+		high = max(high, s)
+	}
+	b.Together = len(ops) > 0 && b.CanTogether(128) && rapid.Bool().Draw(w.t, "together")
+	resp := w.member.send(b.Request())
+	if by != nil {
+		if by.landed(&b, resp); sole != nil {
+			sole.Last = by.sole.Last
+		}
+	}
+	outs, marks, err := b.Decode(resp)
+	if epoch != w.epoch {
+		got, ok := wrongEpoch(err)
+		require.True(w.t, ok)
+		require.Equal(w.t, w.epoch, got)
+		require.Equal(w.t, before, resp.Header.Revision, "something was written")
+		return
+	}
+	require.NoError(w.t, err)
+	fenced := len(ops) > 0 && (w.fence >= low || w.lock != 0)
+	if marks {
+		require.Equal(w.t, before, resp.Header.Revision, "what is refused as a whole leaves nothing")
+		w.mark(&b, outs)
+	} else if by != nil {
+		by.passes.Note(&b, outs)
+	}
+	require.Equal(w.t, before+1, w.get("\x00", "").Header.Revision)
+	entries, clocks := w.marks(before + 1)
+	require.Len(w.t, entries, len(ops)+len(surrender))
+	for _, s := range surrender {
+		require.Equal(w.t, format.Mark{Stamp: s, Kind: format.MarkAbandoned}, entries[s])
+	}
+	w.clock = max(w.clock, high)
+	w.outcomes(ops, outs, entries, b.Together || !alone, alone, fenced)
+	if by != nil {
+		for i, p := range ops {
+			if outs[i].Landed {
+				w.learn(by, p.attempt, outs[i].MemberRev)
+			}
+		}
+	}
+	w.slotClocksAre(ops, outs, !marks, clocks)
+	if len(clocks) > 0 {
+		w.slotRev = before + 1
+	}
+}
+
+// mark marks what was refused as a whole; in another epoch, it leaves nothing.
+func (w *world) mark(b *translate.Batch, outs []translate.Outcome) {
+	before := w.get("\x00", "").Header.Revision
+	late := *b
+	late.Epoch--
+	got, ok := wrongEpoch(late.DecodeMark(outs, 128, w.member.send(late.Mark(outs, 128))))
+	require.True(w.t, ok)
+	require.Equal(w.t, w.epoch, got)
+	require.Equal(w.t, before, w.get("\x00", "").Header.Revision, "something was written")
+	require.NoError(w.t, b.DecodeMark(outs, 128, w.member.send(b.Mark(outs, 128))))
+}
+
+// outcomes checks what became of each operation. All guards are evaluated on the state before the batch.
+func (w *world) outcomes(ops []passenger, outs []translate.Outcome, entries map[int64]format.Mark, together, alone, fenced bool) {
+	require.Len(w.t, outs, len(ops))
+	lands := make([]bool, len(ops))
+	for i, p := range ops {
+		lands[i] = alone && w.guardsHold(p)
+	}
+	all := !slices.Contains(lands, false)
+	rev := w.get("\x00", "").Header.Revision
+	for i, p := range ops {
+		out, e, refusal := outs[i], entries[p.stamp()], format.MarkPinned
+		if fenced {
+			refusal = format.MarkFenced
+		}
+		require.Equal(w.t, !fenced && lands[i] && (all || !together), out.Landed, "stamp %d: %v", p.stamp(), p.guarded.Txn)
+		if !fenced {
+			require.Equal(w.t, rev, out.MemberRev)
+		}
+		require.Equal(w.t, fenced, out.Fenced)
+		require.Equal(w.t, together && !all && !fenced, out.Together)
+		if out.Landed {
+			require.Equal(w.t, format.Mark{Stamp: p.stamp(), Kind: format.MarkCommitted, Names: p.guarded.Names}, e)
+			require.Len(w.t, e.Names, len(p.touched()))
+			for _, n := range e.Names {
+				require.Contains(w.t, p.touched(), string(n.Key))
+			}
+			w.land(p.attempt, p.stamp(), out)
+			continue
+		}
+		require.Equal(w.t, format.Mark{Stamp: p.stamp(), Kind: refusal}, e)
+		if fenced {
+			require.Empty(w.t, out.Keys)
+		} else {
+			w.refused(p.attempt, out)
+		}
+	}
+}
+
+func (w *world) guardsHold(p passenger) bool {
+	return w.slotsBelow(p.touched(), p.stamp()) && w.pinned(p.attempt, p.stamp())
+}
+
+func (w *world) slotsBelow(keys map[string]bool, stamp int64) bool {
+	for key := range keys {
+		if w.slotClocks[w.ring.Slot([]byte(key))] >= stamp {
+			return false
+		}
+	}
+	return true
+}
+
+// slotClocksAre checks that exactly the slots of keys that are protected without a header of their own were set.
+// A batch that was applied raises a shared clock whatever became of its operations.
+func (w *world) slotClocksAre(ops []passenger, outs []translate.Outcome, applied bool, got map[int]int64) {
+	want, setters := map[int]int64{}, map[int][]int64{}
+	for i, p := range ops {
+		for key, headed := range p.touched() {
+			s := w.ring.Slot([]byte(key))
+			if headed || slices.Contains(setters[s], p.stamp()) {
+				continue
+			}
+			if setters[s] = append(setters[s], p.stamp()); outs[i].Landed {
+				want[s] = p.stamp()
+			}
+		}
+	}
+	for s, stamps := range setters {
+		if high := slices.Max(stamps); applied && len(stamps) > 1 && w.slotClocks[s] < high {
+			want[s] = high
+		}
+	}
+	require.Equal(w.t, want, got, "slot clocks")
+	for s, stamp := range want {
+		w.slotClocks[s] = stamp
+	}
+}

@@ -1,0 +1,47 @@
+package translate_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+)
+
+// lane gives up stamps, each in a batch that follows the last landing.
+type lane struct {
+	*member
+	sole *translate.Sole
+}
+
+func (l *lane) surrender(stamp int64) error {
+	b := &translate.Batch{Epoch: 1, Closed: known, Surrender: []int64{stamp}, Sole: l.sole}
+	resp := l.send(b.Request())
+	if resp.Succeeded {
+		l.sole = &translate.Sole{Last: resp.Header.Revision}
+	}
+	_, _, err := b.Decode(resp)
+	return err
+}
+
+func TestSingleWriterBatchDoesNotLowerTheClock(t *testing.T) {
+	l := &lane{member: newMember(t)}
+	for _, stamp := range []int64{30, 10, 20} {
+		require.NoError(t, l.surrender(stamp))
+		require.EqualValues(t, 30, l.clock())
+	}
+	require.NoError(t, l.surrender(40))
+	require.EqualValues(t, 40, l.clock())
+}
+
+// Epochs are raised without a manifest, so it has to see that by itself, also where it changes no key.
+func TestSingleWriterBatchIsRejectedInALaterEpoch(t *testing.T) {
+	l := &lane{member: newMember(t)}
+	require.NoError(t, l.surrender(10))
+	rev := l.put(format.KeyFence, format.Pair(2, 0))
+	epoch, wrong := wrongEpoch(l.surrender(11))
+	require.True(t, wrong)
+	require.EqualValues(t, 2, epoch)
+	require.Equal(t, rev, l.get(format.KeyClock, "").Header.Revision)
+}

@@ -1,0 +1,385 @@
+package translate
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+)
+
+// Cross is a transaction whose shares are all locked: nothing that it was evaluated on can change. It is a View.
+type Cross struct {
+	plan   *Plan
+	ring   *keyspace.Ring
+	shares []Share
+	locked []*Locked
+
+	ranges  map[string][]*mvccpb.KeyValue // compared, by Range.String
+	deleted []map[string]int              // by share: the places of its deleted ranges, by Range.String
+}
+
+// NewCross puts together what was read under the locks of the plan's shares.
+func (p *Plan) NewCross(r *keyspace.Ring, shares []Share, locked []*Locked) *Cross {
+	x := &Cross{plan: p, ring: r, shares: shares, locked: locked}
+	if !p.Exclusive() {
+		return x
+	}
+	x.ranges, x.deleted = map[string][]*mvccpb.KeyValue{}, make([]map[string]int, len(shares))
+	for i, s := range shares {
+		seen := make(map[string]bool, len(s.Compared)) // a range may be compared several times
+		for j, c := range s.Compared {
+			if name := c.String(); !seen[name] {
+				seen[name] = true
+				x.ranges[name] = append(x.ranges[name], locked[i].ranges[j]...)
+			}
+		}
+		x.deleted[i] = make(map[string]int, len(s.Deleted))
+		for j, d := range s.Deleted {
+			x.deleted[i][d.String()] = j
+		}
+	}
+	return x
+}
+
+// Get implements View.
+func (x *Cross) Get(key []byte) *mvccpb.KeyValue { return x.State(key).KV }
+
+// State is the state of one of the plan's keys.
+func (x *Cross) State(key []byte) State {
+	for i := range x.shares {
+		if j, found := slices.BinarySearchFunc(x.shares[i].Keys, key, bytes.Compare); found {
+			return x.locked[i].states[j]
+		}
+	}
+	return State{}
+}
+
+// Range implements View.
+func (x *Cross) Range(r Range) []*mvccpb.KeyValue { return x.ranges[r.String()] }
+
+// Run evaluates the transaction, and reports whether it changes anything.
+func (x *Cross) Run() (run *Run, writes bool, err error) {
+	if run, err = x.plan.Evaluate(x); err != nil {
+		return run, false, err
+	}
+	empty := map[string]bool{}
+	for _, r := range x.plan.Deleted {
+		empty[r.String()] = true
+	}
+	for i, s := range x.shares {
+		for j, r := range s.Deleted {
+			if x.locked[i].deleted[j].GetCount() > 0 {
+				empty[r.String()] = false
+			}
+		}
+	}
+	return run, run.WritesBeside(empty, x), nil
+}
+
+// Unheld returns the leases that keys keep and that the shares do not hold: what they are was not known before.
+func (x *Cross) Unheld(run *Run) []int64 {
+	held := make(map[int64]bool, len(x.shares[0].Leases))
+	for _, id := range x.shares[0].Leases {
+		held[id] = true
+	}
+	return slices.DeleteFunc(slices.Clone(run.Kept), func(id int64) bool { return held[id] })
+}
+
+// Attaches returns etcd's error if the run attaches a key to a lease that has gone, or a key keeps one.
+func (x *Cross) Attaches(run *Run) error {
+	for _, s := range run.Steps {
+		if s.Put == nil {
+			continue
+		}
+		lease := s.Put.Lease
+		if s.Put.IgnoreLease {
+			lease = x.Get(s.Put.Key).GetLease()
+		}
+		if i := x.shareOf(s.Put.Key); lease != 0 && !x.locked[i].living[lease] {
+			return rpctypes.ErrGRPCLeaseNotFound
+		}
+	}
+	return nil
+}
+
+// shareOf returns the index of a key's share.
+func (x *Cross) shareOf(key []byte) int {
+	m := x.ring.MemberOf(key)
+	return slices.IndexFunc(x.shares, func(s Share) bool { return s.Member == m })
+}
+
+// Decided is what lands when runs are decided, the first at Stamp and each of the others one above the last: Txn on the primary, and with it,
+// by the decision in it, each of Parts on its member; those of one member in their order.
+type Decided struct {
+	Stamp   int64
+	Txn     *pb.TxnRequest
+	Parts   []format.DecidedPart
+	Results [][]Result // of each run's writes; what they replaced or removed is not in them
+}
+
+// Decide builds what lands when runs are decided from the stamp first on. Where there are several, they have no key in common. closed is a revision
+// that the sender knows to be closed. It fails with etcd's ErrTooManyOps if some part does not keep within max-txn-ops: its member would refuse
+// it, and must not once it is decided.
+func (x *Cross) Decide(runs []*Run, h format.Holder, first, epoch, closed int64) (*Decided, error) {
+	parts, results := x.parts(runs, first)
+	at := landing{first: first, last: first + int64(len(runs)) - 1, epoch: epoch, closed: closed, slotOf: x.ring.Slot}
+	for i := range parts {
+		at.add(x.ring.Number(parts[i].share.Member))
+	}
+	d := &Decided{Stamp: first, Results: results}
+	for i := 1; i < len(parts); i++ {
+		req := parts[i].apply(h, at, i)
+		if cost(req) > parts[i].share.maxOps {
+			return nil, rpctypes.ErrGRPCTooManyOps
+		}
+		txn, err := proto.Marshal(req)
+		if err != nil {
+			return nil, err
+		}
+		d.Parts = append(d.Parts, format.DecidedPart{Member: x.ring.Number(parts[i].share.Member), Txn: txn})
+	}
+	d.Txn = parts[0].decide(h, at, x.locked[0], d.Parts)
+	if cost(d.Txn) > parts[0].share.maxOps {
+		return nil, rpctypes.ErrGRPCTooManyOps
+	}
+	return d, nil
+}
+
+// work is what a transaction does on one member, in one part or, if it puts and deletes a key, in several, one after the other.
+type work struct {
+	share   *Share
+	rounds  rounds
+	parts   []part
+	entries []*pb.RequestOp // of leases
+}
+
+// part is what a transaction does in one revision of a member. The last of the member gives up the locks.
+type part struct {
+	share *Share
+	round int
+	last  bool
+	ops   []*pb.RequestOp
+	names [][]format.Name // of the operations, in order, by run
+}
+
+// landing is what all parts of a transaction have in common, or of several.
+type landing struct {
+	first, last   int64 // stamps, of the runs
+	epoch, closed int64
+	shares        []format.PartCount
+	slotOf        func(key []byte) int
+}
+
+func (l *landing) stamps() (all []int64) {
+	for s := l.first; s <= l.last; s++ {
+		all = append(all, s)
+	}
+	return all
+}
+
+// add takes in the next part, which a member of that number takes.
+func (l *landing) add(member int) {
+	if n := len(l.shares); n > 0 && l.shares[n-1].Member == member {
+		l.shares[n-1].Parts++
+		return
+	}
+	l.shares = append(l.shares, format.PartCount{Member: member, Parts: 1})
+}
+
+// place is an operation's: the run, and the step of that.
+type place struct{ run, step int }
+
+// add puts an operation into one of the member's parts. The events that it makes go by its name.
+func (w *work) add(round int, at place, n format.Name, op *pb.RequestOp) {
+	for len(w.parts) <= round {
+		w.parts = append(w.parts, part{share: w.share, round: len(w.parts)})
+	}
+	p := &w.parts[round]
+	p.ops = append(p.ops, op)
+	n.Op = at.step
+	for len(p.names) <= at.run {
+		p.names = append(p.names, nil)
+	}
+	p.names[at.run] = append(p.names[at.run], n)
+}
+
+// remove is add for a delete.
+func (w *work) remove(x Range, at place, events int) {
+	if events > 0 {
+		w.add(w.rounds.remove(x), at, rangeName(format.TouchDelete, x), request.Delete(&pb.DeleteRangeRequest{Key: x.Key, RangeEnd: x.End}))
+	}
+}
+
+// finished returns the parts of all members, in the order in which each member has to take its own.
+func finished(works []work) []part {
+	parts := make([]part, 0, len(works))
+	for _, w := range works {
+		if len(w.parts) == 0 {
+			w.parts = []part{{share: w.share}}
+		}
+		last := &w.parts[len(w.parts)-1]
+		last.last, last.ops = true, append(last.ops, w.entries...)
+		parts = append(parts, w.parts...)
+	}
+	return parts
+}
+
+// parts gives every operation of the runs to its members, and counts the events that it makes there: all keys are locked,
+// so that what there is of them is known.
+func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
+	works := make([]work, len(x.shares))
+	one := !slices.ContainsFunc(runs, (*Run).Rounds)
+	for i := range x.shares {
+		works[i].share, works[i].rounds.one = &x.shares[i], one
+	}
+	var there *presence // nil: nothing is deleted
+	if slices.ContainsFunc(runs, (*Run).hasDelete) {
+		there = x.presence()
+	}
+	results := make([][]Result, len(runs))
+	for i, run := range runs {
+		results[i] = x.spread(works, there, i, run, first+int64(i))
+	}
+	return finished(works), results
+}
+
+// spread is parts for one of the runs.
+func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp int64) []Result {
+	of := func(key []byte) *work { return &works[x.shareOf(key)] }
+	results := make([]Result, len(run.Steps))
+	for i, s := range run.Steps {
+		at := place{index, i}
+		switch {
+		case s.Put != nil:
+			state := x.State(s.Put.Key)
+			if there != nil && !there.set(s.Put.Key, true) {
+				state = State{} // deleted before, or never there: the put creates it
+			}
+			put := storedPut(s.Put, state, stamp)
+			put.PrevKv = false
+			w := of(s.Put.Key)
+			w.add(w.rounds.put(s.Put.Key), at, format.Name{Touch: format.TouchPut, Key: s.Put.Key}, request.Put(put))
+		case s.Delete == nil:
+		case len(s.Delete.RangeEnd) == 0:
+			if there.set(s.Delete.Key, false) {
+				of(s.Delete.Key).remove(Range{Key: s.Delete.Key}, at, 1)
+				results[i].Deleted = 1
+			}
+		default:
+			r, empty := userRange(s.Delete)
+			name := r.String()
+			for j := range x.deleted {
+				deleted, concerned := x.deleted[j][name]
+				if empty || !concerned {
+					continue
+				}
+				n := there.remove(j, deleted)
+				works[j].remove(r, at, n)
+				results[i].Deleted += int64(n)
+			}
+		}
+	}
+	x.attach(works, run)
+	return results
+}
+
+// attach gives the members what keeps the leases' entries in step with a run.
+func (x *Cross) attach(works []work, run *Run) {
+	all := run.touched(make([]touch, 4))
+	if !run.leased(all, x.State) {
+		return
+	}
+	rounds := run.Rounds()
+	state := func(key []byte) State {
+		s := x.State(key)
+		if rounds { // the key may be absent between two parts, and its entry be dropped then: it is put again
+			s.NativeMod = 0
+		}
+		return s
+	}
+	touched := make([][]touch, len(works))
+	for _, t := range all {
+		i := x.shareOf(t.key)
+		touched[i] = append(touched[i], t)
+	}
+	for i := range works {
+		works[i].entries = run.attach(works[i].entries, touched[i], state)
+	}
+}
+
+// frame is what a part leaves behind its operations: the manifest that says which part it is, and the clock. The last part of a
+// member gives up the locks, so that nothing below the stamp lands on what they held; the others leave them to the next.
+func (p *part) frame(h format.Holder, at landing, index int) []*pb.RequestOp {
+	var ops []*pb.RequestOp
+	if p.last {
+		ops = p.share.release(h, at.last, at.epoch)
+	} else {
+		ops = p.share.lockFor(h.At(p.round + 1))
+	}
+	entries := format.MarksOf(format.MarkPart, at.stamps()...)
+	for i := range entries {
+		entries[i].Part = format.Part{Index: index, Shares: at.shares}
+		if i < len(p.names) {
+			entries[i].Names = format.FitNames(p.names[i], at.slotOf)
+		}
+	}
+	return append(ops, Note(entries...), raiseClock(at.epoch, at.last, at.closed))
+}
+
+// apply is guarded by the locks alone: once the transaction is decided, the part belongs here whatever the epoch or the
+// fence, and when it is here, the locks are not, or not for it.
+func (p *part) apply(h format.Holder, at landing, index int) *pb.TxnRequest {
+	ops := append(p.ops, p.frame(h, at, index)...)
+	return &pb.TxnRequest{Compare: p.share.held(h.At(p.round)), Success: grouped(ops, p.share.maxOps)}
+}
+
+// decide is the first part with the decision, which makes the others sure. Nobody has given the transaction up then.
+func (p *part) decide(h format.Holder, at landing, l *Locked, others []format.DecidedPart) *pb.TxnRequest {
+	fence, key := []byte(format.KeyFence), format.TxnKey(h.ID)
+	below := request.ValueBelow(fence, format.Pair(at.epoch, at.first))
+	held := p.share.held(h)
+	if p.share.Pinned {
+		held = p.share.pins(l, at.first)
+	}
+	cs := append([]*pb.Compare{request.ValueAbove(fence, format.Number(at.epoch)), below, request.CreateIs(key, 0)}, held...)
+	ops := append(p.ops, p.frame(h, at, 0)...)
+	if len(others) > 0 {
+		d := format.Decision{Stamp: at.first, Parts: others}
+		ops = append(ops, request.Put(&pb.PutRequest{Key: key, Value: d.Value()}))
+	}
+	lost, fenced := format.MarksOf(format.MarkPinned, at.stamps()...), format.MarksOf(format.MarkFenced, at.stamps()...)
+	return &pb.TxnRequest{
+		Compare: cs, Success: grouped(ops, p.share.maxOps),
+		Failure: []*pb.RequestOp{ifEpoch(at.epoch, []*pb.RequestOp{
+			request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{below}, Success: []*pb.RequestOp{Note(lost...)}, Failure: []*pb.RequestOp{Note(fenced...)}}),
+			raiseClock(at.epoch, at.last, at.closed),
+		})},
+	}
+}
+
+// ErrLost says that somebody took the locks of a transaction: it was given up as its writer's that had gone. Or the primary was not locked,
+// and its keys have changed.
+var ErrLost = errors.New("locks were lost")
+
+// Decode reads the primary's answer to Txn. It fails with ErrStale if a fence was in the way of the stamp, and another one
+// may be tried; with ErrLost, and with *WrongEpochError.
+func (d *Decided) Decode(resp *pb.TxnResponse) error {
+	if resp.Succeeded {
+		return nil
+	}
+	if err := wrongEpoch(resp); err != nil {
+		return err
+	}
+	if rs := resp.Responses[0].GetResponseTxn().GetResponses(); len(rs) > 0 && !rs[0].GetResponseTxn().GetSucceeded() {
+		return ErrStale
+	}
+	return ErrLost
+}

@@ -1,0 +1,80 @@
+package translate
+
+import (
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// Note is what a member transaction says of itself: a manifest. Without entries it says no more than that the revision is
+// metaetcd's, for transactions that write nothing else that everybody follows.
+func Note(entries ...format.Mark) *pb.RequestOp {
+	return request.Put(&pb.PutRequest{Key: []byte(format.KeyManifest), Value: format.EncodeManifest(entries...)})
+}
+
+// noteNested is Note of the i-th operation of a member transaction that is decided inside of it.
+func noteNested(i int, e format.Mark) *pb.RequestOp {
+	return request.Put(&pb.PutRequest{Key: format.NestedKey(i), Value: format.EncodeManifest(e)})
+}
+
+// raiseClock raises the member's `clock` to a stamp. closed is a revision that the sender knows to be closed.
+func raiseClock(epoch, stamp, closed int64) *pb.RequestOp {
+	v := format.ClockRecord{Epoch: epoch, Highest: stamp, Closed: closed}.Value()
+	return request.Txn(&pb.TxnRequest{
+		Compare: []*pb.Compare{request.ValueBelow([]byte(format.KeyClock), v)},
+		Success: []*pb.RequestOp{putClock(v)},
+	})
+}
+
+func putClock(v []byte) *pb.RequestOp {
+	return request.Put(&pb.PutRequest{Key: []byte(format.KeyClock), Value: v})
+}
+
+// names are what touched keys are called in a manifest.
+func names(touched []touch, slotOf func(key []byte) int) []format.Name {
+	ns := make([]format.Name, len(touched))
+	for i, t := range touched {
+		ns[i] = format.Name{Touch: t.touch(), Key: t.key}
+	}
+	return format.FitNames(ns, slotOf)
+}
+
+func (t touch) touch() format.Touch {
+	switch {
+	case t.put:
+		return format.TouchPut
+	case t.deleted:
+		return format.TouchDelete
+	}
+	return format.TouchCompare
+}
+
+// names are what the run touches, in the order of its steps, also ranges.
+func (r *Run) names(compared []Range, slotOf func(key []byte) int) []format.Name {
+	ns := make([]format.Name, 0, len(r.Steps)+len(r.Compared)+len(compared))
+	for _, s := range r.Steps {
+		switch {
+		case s.Put != nil:
+			ns = append(ns, format.Name{Touch: format.TouchPut, Key: s.Put.Key})
+		case s.Delete == nil:
+		case len(s.Delete.RangeEnd) == 0:
+			ns = append(ns, format.Name{Touch: format.TouchDelete, Key: s.Delete.Key})
+		default:
+			if x, empty := userRange(s.Delete); !empty {
+				ns = append(ns, rangeName(format.TouchDelete, x))
+			}
+		}
+	}
+	for _, k := range r.Compared {
+		ns = append(ns, format.Name{Touch: format.TouchCompare, Key: k})
+	}
+	for _, x := range compared {
+		ns = append(ns, rangeName(format.TouchCompare, x))
+	}
+	return format.FitNames(ns, slotOf)
+}
+
+func rangeName(t format.Touch, x Range) format.Name {
+	return format.Name{Touch: t, Key: x.Key, End: x.End}
+}

@@ -1,0 +1,162 @@
+package translate_test
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"pgregory.net/rapid"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+)
+
+// Transactions that are decided together give the state, the answers and the events of one plain etcd that takes them one after the other. Their
+// primary may be locked, or not.
+func TestTogetherIsOneEtcd(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		w := newCrossWorld(t, 8, "b", "e")
+		for range rapid.IntRange(1, 6).Draw(t, "decisions") {
+			crowd, whole := translate.NewCrowd(w.ring, w.ops), w.flag("whole members")
+			if whole {
+				crowd = translate.NewLargeCrowd(w.ring, w.ops)
+			}
+			for range rapid.IntRange(1, 6).Draw(t, "transactions") {
+				if req := w.draw(); req != nil {
+					if p := translate.NewPlan(req, w.ring); p.Simple() {
+						crowd.Add(p)
+					}
+				}
+			}
+			if len(crowd.Plans) > 0 {
+				w.runTogether(crowd, whole)
+				w.check()
+			}
+		}
+	})
+}
+
+// beginTogether locks what a crowd takes, or pins the primary.
+func (w *crossWorld) beginTogether(crowd *translate.Crowd, whole bool) *crossed {
+	x := &crossed{w: w, plan: crowd.Plan()}
+	x.shares = x.plan.Shares(w.ring, w.ops)
+	x.shares[0].Pinned = !whole && w.flag("pinned")
+	x.holder = format.Holder{ID: format.NewTxnID(), Primary: w.ring.Number(x.shares[0].Member)}
+	for i := range x.shares {
+		s := &x.shares[i]
+		require.True(w.t, whole || !s.Whole)
+		if whole && w.flag("whole") {
+			s.Whole, s.Slots = true, nil
+		}
+		if !s.Pinned {
+			x.locked = append(x.locked, x.lock(s))
+			continue
+		}
+		var states []translate.State
+		for _, k := range s.Keys {
+			states = append(states, w.members[s.Member].state(string(k)))
+		}
+		x.locked = append(x.locked, s.Pin(states))
+	}
+	return x
+}
+
+func (w *crossWorld) runTogether(crowd *translate.Crowd, whole bool) {
+	x := w.beginTogether(crowd, whole)
+	cross := x.plan.NewCross(w.ring, x.shares, x.locked)
+	var plans []*translate.Plan
+	var runs []*translate.Run
+	for _, p := range crowd.Plans {
+		run, err := p.Evaluate(cross)
+		require.NoError(w.t, err, "nothing about a simple one can fail")
+		require.False(w.t, run.Rounds())
+		if run.Writes(cross) {
+			plans, runs = append(plans, p), append(runs, run)
+		}
+	}
+	defer w.closeGaps()
+	if len(runs) == 0 {
+		x.giveBack()
+		return
+	}
+	if x.shares[0].Pinned && w.rarely("changed") {
+		x.change(cross, runs)
+	}
+	first := w.stamp()
+	d, err := cross.Decide(runs, x.holder, first, w.epoch, known)
+	require.NoError(w.t, err)
+	require.NoError(w.t, d.Decode(w.send(x.shares[0].Member, d.Txn)))
+	w.deliver()
+	for _, p := range d.Parts {
+		require.Less(w.t, w.log.Closed(), first, "a part is missing")
+		for range 2 {
+			w.send(w.at(p), decidedTxn(w.t, p))
+		}
+		w.deliver()
+	}
+	for i, p := range plans {
+		want := w.plainRun(p.Req)
+		stamp := first + int64(i)
+		require.Equal(w.t, stamp, w.plain.Revision())
+		w.compareAnswers(&crossed{w: w, plan: p}, runs[i], &translate.Decided{Stamp: stamp, Results: d.Results[i : i+1]}, want)
+		evs, _, err := w.log.Since(stamp, 1)
+		require.NoError(w.t, err)
+		require.Equal(w.t, plainEvents(w.events), logEvents(evs), "%v", p.Req)
+	}
+	require.Equal(w.t, w.plain.Revision(), w.log.Closed())
+}
+
+// change lets somebody touch a slot of the primary, which is not locked: nothing can be decided then.
+func (x *crossed) change(cross *translate.Cross, runs []*translate.Run) {
+	w, s := x.w, x.shares[0]
+	m, slot := w.members[s.Member], string(format.SlotKey(s.Slots[0]))
+	clock := slices.Clone(m.get(slot, "").Kvs[0].Value)
+	m.put(slot, format.Number(math.MaxInt64-1))
+	d, err := cross.Decide(runs[:1], x.holder, w.skip(), w.epoch, known)
+	require.NoError(w.t, err)
+	require.ErrorIs(w.t, d.Decode(w.send(s.Member, d.Txn)), translate.ErrLost)
+	m.put(slot, clock)
+}
+
+// giveBack unlocks what is locked.
+func (x *crossed) giveBack() {
+	for i := range x.shares {
+		if s := &x.shares[i]; !s.Pinned {
+			require.True(x.w.t, x.w.send(s.Member, s.Unlock(x.holder, x.locked[i])).Succeeded)
+		}
+	}
+}
+
+// What has a key in common with others, or is too much for a member or a request, stays behind.
+func TestCrowdHasRoom(t *testing.T) {
+	r, err := keyspace.NewRing([]string{"a", "b"}, 64, keyspace.Policy{})
+	require.NoError(t, err)
+	plan := func(keys ...string) *translate.Plan {
+		var puts []*pb.RequestOp
+		for _, k := range keys {
+			puts = append(puts, putOp(k, 0))
+		}
+		return translate.NewPlan(&pb.TxnRequest{Success: puts}, r)
+	}
+	c := translate.NewCrowd(r, 128)
+	require.True(t, c.Add(plan("k1", "k2")))
+	require.False(t, c.Add(plan("k2", "k3")))
+	require.True(t, c.Add(plan("k3")))
+	var many []string
+	for i := range 100 {
+		many = append(many, fmt.Sprint("many", i))
+	}
+	require.False(t, c.Add(plan(many...)))
+	large := plan("large")
+	large.Req.Success[0].GetRequestPut().Value = make([]byte, 300<<10)
+	require.False(t, c.Add(large))
+	require.True(t, c.Add(plan("k4")))
+	require.Len(t, c.Plans, 3)
+	for _, s := range c.Plan().Shares(r, 128) {
+		require.False(t, s.Whole)
+	}
+}

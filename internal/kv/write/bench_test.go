@@ -1,0 +1,35 @@
+package write_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+)
+
+// BenchmarkPut is what a put costs with etcds in memory. Their work is in it, so that a profile says more than the time.
+func BenchmarkPut(b *testing.B) {
+	const keys = 20_000
+	c := fakemeta.New(b, 3)
+	c.CacheEntries = 2 * keys
+	w, value := c.Open().Writes, make([]byte, 256)
+	put := func(i int) error {
+		key := fmt.Appendf(nil, "key/%08d", i)
+		_, err := w.Do(b.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: value})}})
+		return err
+	}
+	b.ReportAllocs()
+	b.SetParallelism(128)
+	b.RunParallel(func(pb *testing.PB) {
+		for pb.Next() {
+			if err := put(rand.IntN(keys)); err != nil {
+				b.Error(err)
+				return
+			}
+		}
+	})
+}

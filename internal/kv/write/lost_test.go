@@ -1,0 +1,84 @@
+package write_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+)
+
+// TestALostAnswerIsNotReadForAPut: a put that tells nothing of what was there succeeds when its answer is lost, though that has been compacted.
+func TestALostAnswerIsNotReadForAPut(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key := w.Key(0, 0)
+		w.do(w.Engine, put(key, "first", 0))
+		other := w.Open()
+		var lost atomic.Bool
+		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if !mentions(req, "mine") || lost.Swap(true) {
+				return do()
+			}
+			if _, err := do(); err != nil {
+				return nil, err
+			}
+			w.do(other, put(key, "theirs", 0))
+			_, err := other.Compact(context.Background(), &pb.CompactionRequest{Revision: w.do(other, put(key, "theirs", 0))})
+			require.NoError(t, err)
+			return nil, etcdfake.ErrLost
+		})
+		rev := w.do(w.Engine, put(key, "mine", 0))
+		require.True(t, lost.Load())
+		require.Less(t, rev, w.get(key).ModRevision)
+	})
+}
+
+// TestAProcessThatEndsSettlesWhatWasLost: a write whose request was lost when its process is closed is known not to have landed.
+func TestAProcessThatEndsSettlesWhatWasLost(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key := w.Key(0, 0)
+		w.do(w.Engine, put(key, "first", 0))
+		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if !mentions(req, "mine") {
+				return do()
+			}
+			go w.Close()
+			<-w.Life.Context().Done()
+			return nil, etcdfake.ErrLost
+		})
+		_, err := w.Writes.Do(t.Context(), put(key, "mine", 0))
+		require.ErrorIs(t, err, syncutil.ErrClosed)
+		require.NotErrorIs(t, err, commit.ErrUnknown)
+	})
+}
+
+// TestPut: its answer is the same whether the member's arrives or not.
+func TestPut(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		for _, prev := range []bool{false, true} {
+			run(t, func(t *testing.T, w *world) {
+				key := w.Key(0, 0)
+				w.do(w.Engine, put(key, "before", 0))
+				var met atomic.Bool
+				w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					resp, err := do()
+					if lost && etcdfake.Writes(req) && !met.Swap(true) {
+						return nil, etcdfake.ErrLost
+					}
+					return resp, err
+				})
+				resp, err := w.Writes.Put(t.Context(), &pb.PutRequest{Key: []byte(key), PrevKv: prev})
+				require.NoError(t, err)
+				require.Equal(t, resp.Header.Revision, w.Feeds.Told())
+				require.Equal(t, resp.Header.Revision, w.get(key).ModRevision)
+				require.Equal(t, prev, string(resp.PrevKv.GetValue()) == "before")
+			})
+		}
+	}
+}

@@ -1,0 +1,34 @@
+package write
+
+import "github.com/metaetcd/metaetcd/internal/syncutil"
+
+// minNewKeys and maxNewKeys bound how many unknown keys must turn out to be new
+// before the next ones are assumed to be absent.
+const minNewKeys, maxNewKeys = 64, 4096
+
+// novelty predicts whether a key that this process has not cached is absent. An
+// unconditional put then skips reading the key, and its guard requires that the
+// key is absent. A wrong guess costs a rejected batch. Without the guess, puts
+// of new keys are a third slower (make bench, "put of new keys").
+type novelty struct{ cooldown *syncutil.Cooldown }
+
+func newNovelty() novelty {
+	n := novelty{syncutil.NewCooldown(minNewKeys, maxNewKeys)}
+	n.cooldown.Fail()
+	return n
+}
+
+// expected reports whether an unknown key should be assumed absent.
+func (n novelty) expected() bool { return !n.cooldown.Active() }
+
+// found records whether an unknown key was absent.
+func (n novelty) found(absent bool) {
+	switch {
+	case absent:
+		n.cooldown.Skip()
+	case n.expected():
+		n.cooldown.Fail()
+	default:
+		n.cooldown.Suspend()
+	}
+}

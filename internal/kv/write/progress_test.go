@@ -1,0 +1,119 @@
+package write_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+)
+
+// soon runs a transaction on the first member that may read a key there so many times at most. Until it takes locks, before and after run around
+// each of these reads.
+func (w *world) soon(most int32, key string, r *pb.TxnRequest, before, after func()) (*pb.TxnResponse, error) {
+	w.t.Helper()
+	ctx, cancel := context.WithCancel(w.t.Context())
+	defer cancel()
+	reads, locked := atomic.Int32{}, atomic.Bool{}
+	w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		if locks(req) {
+			locked.Store(true)
+		}
+		if etcdfake.Writes(req) || !mentions(req, key) || locked.Load() {
+			return do()
+		}
+		if reads.Add(1) > most {
+			cancel()
+			return do()
+		}
+		before()
+		defer after()
+		return do()
+	})
+	defer w.Gates[0].Set(nil)
+	resp, err := w.Writes.Do(ctx, r)
+	require.LessOrEqual(w.t, reads.Load(), most, "it reads again and again")
+	return resp, err
+}
+
+func nothing() {}
+
+// TestPutsDoNotStarveWhoNeedsTheValue: this process puts the key between each reading of its value and what is built on it.
+func TestPutsDoNotStarveWhoNeedsTheValue(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key := w.Key(0, 0)
+		keep := &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(key), IgnoreValue: true})}}
+		_, err := w.soon(2, key, keep, nothing, nothing)
+		require.ErrorIs(t, err, rpctypes.ErrGRPCKeyNotFound)
+		ifValue := put(key, "mine", 0)
+		ifValue.Compare = []*pb.Compare{{Key: []byte(key), Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: []byte("v")}}}
+		ifVersion := put(key, "mine", 0)
+		ifVersion.Compare = []*pb.Compare{{Key: []byte(key), Target: pb.Compare_VERSION, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_Version{Version: 1}}}
+		for name, r := range map[string]*pb.TxnRequest{"the value is kept": keep, "the value is compared": ifValue, "the version is compared": ifVersion} {
+			w.do(w.Engine, put(key, "v", 0))
+			last := w.do(w.Engine, put(key, "v", 0))
+			resp, err := w.soon(1, key, r, nothing, func() { last = w.do(w.Engine, put(key, "v", 0)) })
+			require.NoError(t, err, name)
+			require.True(t, resp.Succeeded, name)
+			require.Greater(t, resp.Header.Revision, last, name)
+			require.Equal(t, resp.Header.Revision, w.get(key).ModRevision, name)
+		}
+	})
+}
+
+// TestAReadOfARevisionNeedsItsMemberAlone: it lands while another member is away.
+func TestAReadOfARevisionNeedsItsMemberAlone(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key := w.Key(0, 0)
+		thaw := w.Gates[1].Freeze(nil)
+		defer thaw()
+		go func() { _, _ = w.Writes.Do(t.Context(), put(w.Key(1, 0), "held", 0)) }()
+		synctest.Wait()
+		rev := w.do(w.Engine, put(key, "before", 0))
+		require.Equal(t, rev, w.get(key).ModRevision)
+		r := put(key, "after", 0)
+		r.Success = append(r.Success, request.Range(&pb.RangeRequest{Key: []byte(key), Revision: rev}))
+		resp, err := w.soon(2, key, r, nothing, nothing) // both for the answer
+		require.NoError(t, err)
+		require.Less(t, w.Feeds.Closed(), rev, "the other member holds up the closed revision")
+		require.Equal(t, "before", string(resp.Responses[1].GetResponseRange().Kvs[0].Value))
+	})
+}
+
+// TestASmallCacheIsEnough: what was read for a transaction serves it, though there is no room to remember it.
+func TestASmallCacheIsEnough(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := fakemeta.New(t, 2)
+		c.CacheEntries = 1
+		w := &world{fakemeta.World{Cluster: c, Engine: c.Open()}, t}
+		a, b := w.Key(0, 0)+"a", w.Key(0, 0)+"b"
+		swap := put(b, "v", 0)
+		for _, key := range []string{a, w.Key(0, 0) + "c"} {
+			swap.Compare = append(swap.Compare, request.ModIs([]byte(key), w.do(w.Engine, put(key, "v", 0))))
+		}
+		w.Engine = c.Open() // it knows none of them
+		resp, err := w.soon(1, a, swap, nothing, nothing)
+		require.NoError(t, err)
+		require.True(t, resp.Succeeded)
+	})
+}
+
+// TestLookingInVainLeadsToLocks: whenever a transaction looks at its key, the key is away for a moment.
+func TestLookingInVainLeadsToLocks(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key := w.Key(0, 0)
+		w.do(w.Engine, put(key, "v", 0))
+		keep := &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(key), IgnoreValue: true})}}
+		resp, err := w.soon(20, key, keep, func() { w.do(w.Engine, remove(key, "")) }, func() { w.do(w.Engine, put(key, "v", 0)) })
+		require.NoError(t, err)
+		require.Equal(t, resp.Header.Revision, w.get(key).ModRevision)
+	})
+}

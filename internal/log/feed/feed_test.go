@@ -1,0 +1,178 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.uber.org/goleak"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// still returns a feed without streams, of a process that lives as long as the test.
+func still(t *testing.T) *Feed {
+	return &Feed{
+		cfg:  &Config{Life: syncutil.NewStopper(t.Context()), Logger: zap.NewNop(), Cache: member.NewStateCache(100)},
+		Log:  mergedlog.New(mergedlog.Config{Members: 1}),
+		life: syncutil.NewStopper(context.Background()),
+	}
+}
+
+// Requests wait while there is no feed, or while the one that there is has ended, for the next.
+func TestWaitForAFeed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := NewCurrent(syncutil.NewStopper(t.Context()), Identity{})
+		got := make(chan *Feed, 1)
+		wait := func() {
+			f, err := c.Wait(t.Context())
+			require.NoError(t, err)
+			got <- f
+		}
+		first, second := still(t), still(t)
+		require.Nil(t, c.Now())
+		go wait()
+		synctest.Wait()
+		require.Empty(t, got)
+		c.Set(first)
+		require.Same(t, first, <-got)
+		require.Same(t, first, c.Now())
+
+		first.end(errLog)
+		go wait()
+		synctest.Wait()
+		require.Empty(t, got, "it has ended")
+		c.Set(nil)
+		require.Nil(t, c.Now())
+		synctest.Wait()
+		require.Empty(t, got)
+		c.Set(second)
+		require.Same(t, second, <-got)
+		second.Close()
+	})
+}
+
+// Who waits leaves with its context, or with the process, whose cause it gets.
+func TestWaitEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		life := syncutil.NewStopper(t.Context())
+		c := NewCurrent(life, Identity{})
+		ctx, leave := context.WithCancel(t.Context())
+		errs := make(chan error)
+		wait := func(ctx context.Context) { _, err := c.Wait(ctx); errs <- err }
+		go wait(ctx)
+		synctest.Wait()
+		leave()
+		require.ErrorIs(t, <-errs, context.Canceled)
+		why := errors.New("over")
+		go wait(t.Context())
+		synctest.Wait()
+		life.Stop(why)
+		require.Equal(t, why, <-errs)
+		c.Set(still(t))
+		_, err := c.Wait(t.Context())
+		require.Equal(t, why, err)
+	})
+}
+
+// A feed ends once, with the first cause, after its log has failed; then nothing of it runs, and nothing more begins.
+func TestEnd(t *testing.T) {
+	f, why := still(t), fmt.Errorf("%w: %w", errLog, mergedlog.ErrOverrun)
+	ran := make(chan error, 1)
+	f.Go(func(ctx context.Context) { <-ctx.Done(); ran <- f.Log.Err() })
+	require.NoError(t, f.Err())
+	require.False(t, f.Over())
+	require.False(t, f.Overtook(why))
+	require.Equal(t, why, f.OrEnd(why))
+	f.end(why)
+	f.Close()
+	require.Equal(t, why, <-ran)
+	<-f.Done()
+	require.Equal(t, why, f.Err())
+	require.True(t, f.Over())
+	require.True(t, f.Overtook(fmt.Errorf("a read: %w", why)))
+	require.False(t, f.Overtook(context.Canceled))
+	require.NoError(t, f.OrEnd(nil))
+	require.Equal(t, why, f.OrEnd(context.Canceled))
+	f.Go(func(context.Context) { t.Error("it has ended") })
+	f.Close()
+}
+
+// Errors of the log that contradict the protocol end the process; a feed that was overtaken is opened again.
+func TestErrorsOfTheLog(t *testing.T) {
+	for err, fatal := range map[error]bool{
+		mergedlog.ErrForeignWrite: true, mergedlog.ErrClockBroken: true, mergedlog.ErrOutOfOrder: true, mergedlog.ErrOverrun: false,
+	} {
+		got := logError(fmt.Errorf("more: %w", err))
+		require.ErrorIs(t, got, err)
+		require.ErrorIs(t, got, errLog)
+		require.Equal(t, fatal, errors.Is(got, ErrFatal), err)
+	}
+}
+
+// event is a change of a key as a log has it. A version of 0 is a delete's.
+func event(rev int64, key string, stamp, version, lease int64) mergedlog.Event {
+	e := mergedlog.Event{Rev: stamp, MemberRev: rev, Kv: &mvccpb.KeyValue{Key: []byte(key), ModRevision: stamp}}
+	if version == 0 {
+		e.Type = mvccpb.DELETE
+		return e
+	}
+	e.NativeCreate, e.VersionBase, e.Kv.CreateRevision, e.Kv.Version, e.Kv.Lease = rev, version-1, stamp, version, lease
+	return e
+}
+
+func unread(rev int64, key, end string) mergedlog.Event {
+	e := event(rev, key, 10*rev, 1, 0)
+	e.Unread = &format.Name{Touch: format.TouchPut, Key: []byte(key), End: []byte(end)}
+	return e
+}
+
+func unreadDelete(rev int64, key string) mergedlog.Event {
+	e := event(rev, key, 10*rev, 0, 0)
+	e.Unread = &format.Name{Touch: format.TouchDelete, Key: []byte(key)}
+	return e
+}
+
+// The cache learns what a revision leaves of the keys that it knows. Of those that an unread put went over it keeps what still holds, unread deletes
+// make it forget, and it takes nothing that is older or that it does not know.
+func TestRefreshCache(t *testing.T) {
+	f := still(t)
+	cache := f.cfg.Cache
+	for _, key := range []string{"put", "deleted", "again", "newer", "unread", "removed", "ranged"} {
+		cache.Learn([]byte(key), member.KeyState{NativeMod: 4, NativeCreate: 4, Stamp: 40})
+	}
+	cache.Learn([]byte("newer"), member.KeyState{NativeMod: 9, NativeCreate: 4, Stamp: 90})
+	f.refreshCache([]mergedlog.Event{
+		event(5, "put", 50, 3, 6), event(6, "deleted", 60, 0, 0), event(7, "again", 70, 0, 0), event(7, "again", 71, 1, 0),
+		event(7, "newer", 72, 1, 0), event(8, "unknown", 80, 1, 0), unread(8, "unread", ""), unread(8, "newer", ""), unread(8, "r", "s"), unreadDelete(8, "removed"),
+	})
+	for key, want := range map[string]member.KeyState{
+		"put":     {NativeMod: 5, NativeCreate: 5, Stamp: 50, Create: 50, Version: 3, VersionBase: 2, Lease: 6},
+		"deleted": {NativeMod: 6},
+		"again":   {NativeMod: 7, NativeCreate: 7, Stamp: 71, Create: 71, Version: 1},
+		"newer":   {NativeMod: 9, NativeCreate: 4, Stamp: 90},
+		"ranged":  {NativeMod: 4, NativeCreate: 4, Stamp: 40},
+	} {
+		got, known := cache.Get([]byte(key))
+		require.True(t, known, key)
+		require.Equal(t, want, got, key)
+	}
+	require.False(t, cache.Has([]byte("unknown")))
+	require.False(t, cache.Has([]byte("unread")))
+	got, known := cache.GetOverwritten([]byte("unread"))
+	require.True(t, known)
+	require.Equal(t, member.KeyState{NativeMod: 8, NativeCreate: 4, Stamp: 80, Overwritten: true}, got)
+	require.False(t, cache.Has([]byte("removed")))
+	_, known = cache.GetOverwritten([]byte("removed"))
+	require.False(t, known, "a delete leaves nothing")
+}

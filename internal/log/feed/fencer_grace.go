@@ -1,0 +1,63 @@
+package feed
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// MinGrace is how long a missing stamp may take, in quiet times, before it is fenced off. Usual landings take less.
+	MinGrace = 20 * time.Millisecond
+	// maxGrace bounds the grace.
+	maxGrace = 2 * time.Second
+	// quiet is how long the grace must have been ample before it is halved.
+	quiet = time.Second
+)
+
+// grace is how long a stamp may be missing before it is fenced off. It doubles
+// when a write used most of it or was rejected by a fence, and halves after each
+// quiet period. Only present may be called outside the fencer's goroutine.
+type grace struct {
+	published atomic.Int64
+
+	doubledAt  time.Time
+	quietSince time.Time
+	killed     uint64 // stamps that fences had rejected at the last call of adapt
+}
+
+func (g *grace) present() time.Duration { return time.Duration(g.published.Load()) }
+
+func (g *grace) set(d time.Duration) { g.published.Store(int64(min(max(d, MinGrace), maxGrace))) }
+
+// double doubles the grace because of a write that was pending from the given
+// time until now. Writes that were pending together count once.
+func (g *grace) double(since, now time.Time) {
+	if !since.Before(g.doubledAt) {
+		g.set(2 * g.present())
+		g.doubledAt = now
+	}
+	g.quietSince = now
+}
+
+// landed records that a stamp which was missing since the given time committed.
+func (g *grace) landed(since, now time.Time) {
+	switch took := now.Sub(since); {
+	case took > g.present()*2/3:
+		g.double(since, now)
+	case took > g.present()/3: // half the grace would not be ample
+		g.quietSince = now
+	}
+}
+
+// adapt takes the number of stamps that the fences of all processes have
+// rejected so far.
+func (g *grace) adapt(now time.Time, killed uint64) {
+	if killed != g.killed {
+		g.killed = killed
+		g.double(now.Add(-g.present()), now)
+	}
+	for g.present() > MinGrace && now.Sub(g.quietSince) >= quiet {
+		g.set(g.present() / 2)
+		g.quietSince = g.quietSince.Add(quiet)
+	}
+}

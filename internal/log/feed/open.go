@@ -1,0 +1,349 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/watch"
+)
+
+// Open starts the streams and closes everything up to the clock's present revision. It repeats what members do not answer until ctx
+// ends. Whatever it started is gone on error; an error that is ErrFatal must end the process, and after mergedlog.ErrOverrun another
+// attempt may work.
+func Open(ctx context.Context, cfg *Config) (*Feed, error) {
+	f := &Feed{cfg: cfg, life: syncutil.NewStopper(context.Background()), there: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // it lives as long as the feed, not as the call
+	numbers := make([]int, len(cfg.Members))
+	for i := range numbers {
+		numbers[i] = cfg.Ring.Number(i)
+	}
+	f.Log = mergedlog.New(mergedlog.Config{
+		Members: len(cfg.Members), Numbers: numbers, SlotOf: cfg.Ring.Slot, OneSlot: cfg.Ring.OneSlot,
+		MaxBytes: cfg.LogBytes, Doubts: cfg.Doubts, OnRecord: f.onRecord, OnEvents: f.refreshCache,
+	})
+	cfg.Feeds.follow(f.Log)
+	f.Fencer = newFeedFencer(f)
+	f.locks = cfg.Resolver(f)
+	f.history = history.New(f.historyConfig())
+	for _, m := range cfg.Members {
+		f.streams = append(f.streams, newStream(f, m))
+	}
+	if err := f.start(ctx); err != nil {
+		f.Close()
+		if end := f.Err(); errors.Is(end, errLog) { // why it had to end by itself
+			err = end
+		}
+		return nil, err
+	}
+	f.hub = watch.New(source{f}, watch.Options{ProgressInterval: cfg.ProgressInterval, Logger: cfg.Logger})
+	for _, run := range []func(context.Context){f.Fencer.Run, f.locks.Run} {
+		f.Go(run) //nolint:contextcheck // it lives as long as the feed, not as the call
+	}
+	f.locks.Kick()
+	return f, nil
+}
+
+func (f *Feed) historyConfig() history.Config {
+	cfg := history.Config{Log: f.Log, SlotOf: f.cfg.Ring.Slot, Compacted: f.cfg.Feeds.Compacted.Load, MembersOf: f.cfg.Ring.MembersOf}
+	cfg.ReadCompacted = func(ctx context.Context) (int64, error) {
+		r, err := member.Persist(ctx, f.cfg.CompactedOn.ReadRecords)
+		return r.Compacted, err
+	}
+	for _, m := range f.cfg.Members {
+		cfg.Members = append(cfg.Members, m.Past())
+	}
+	return cfg
+}
+
+// opening is how the opening of a member has ended.
+type opening struct {
+	m   *member.Member
+	err error
+}
+
+// awayAfter is how long an opening waits for members that do not answer when others have.
+const awayAfter = 2 * time.Second
+
+// start opens the members' streams, and starts the log where the clock stands then; see the package's invariants. Where some members do not
+// answer, or have no space for a fence, it begins with the others, and the rest follows when they do.
+func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck // what it opens lives as long as the feed, not as the call
+	opened := make(chan opening, len(f.cfg.Members))
+	openCtx, giveUp := context.WithCancel(f.life.Context())
+	defer func() {
+		if err != nil {
+			giveUp()
+		}
+	}()
+	for _, m := range f.cfg.Members {
+		f.life.Spawn(func() { opened <- opening{m, f.openMember(openCtx, m)} })
+	}
+	for missing := len(f.cfg.Members); missing > 0; missing-- {
+		var late <-chan time.Time
+		switch {
+		case missing == len(f.cfg.Members):
+		case missing == f.knownAway():
+			late = time.After(0)
+		default:
+			late = time.After(awayAfter)
+		}
+		select {
+		case o := <-opened:
+			if o.err != nil {
+				return o.err
+			}
+		case <-late:
+			return f.startWithout(ctx, opened, missing)
+		case <-ctx.Done():
+			giveUp()
+			for ; missing > 0; missing-- {
+				if o := <-opened; o.err != nil { // it names the member
+					return o.err
+				}
+			}
+			return ctx.Err()
+		}
+	}
+	if err = f.startAll(ctx); wire.Full(err) {
+		return f.startWithout(ctx, opened, 0)
+	}
+	return err
+}
+
+// knownAway counts the members that were found to be away before.
+func (f *Feed) knownAway() (n int) {
+	for _, m := range f.cfg.Members {
+		if !f.there[m.Index].Load() && !m.Watched() {
+			n++
+		}
+	}
+	return n
+}
+
+// openMember reads a member's records and follows it from there. After an error it may be called again.
+func (f *Feed) openMember(ctx context.Context, m *member.Member) error {
+	if f.Log.Position(m.Index).Rev == 0 { // not followed yet
+		if err := f.followMember(ctx, m); err != nil {
+			return err
+		}
+	}
+	if err := f.recall(ctx, m); err != nil {
+		return err
+	}
+	f.there[m.Index].Store(true)
+	return nil
+}
+
+func (f *Feed) followMember(ctx context.Context, m *member.Member) error {
+	r, err := member.Persist(ctx, func(ctx context.Context) (member.Records, error) {
+		asked := time.Now()
+		r, err := m.ReadOpening(ctx)
+		if err == nil {
+			f.request.Raise(int64(time.Since(asked)))
+		}
+		return r, err
+	})
+	if err != nil {
+		return err
+	}
+	f.cfg.Feeds.Compacted.Raise(r.Compacted)
+	if err := f.cfg.Leases.Load(ctx, m.Index); err != nil {
+		return err
+	}
+	f.Log.Open(m.Index, r.MemberState, r.Held...)
+	f.life.Spawn(f.streams[m.Index].run)
+	return nil
+}
+
+// startAll starts the log, when all members are followed.
+func (f *Feed) startAll(ctx context.Context) error {
+	for {
+		if done, err := f.closeUpToClock(ctx); err != nil || done {
+			return err
+		}
+	}
+}
+
+// startWithout begins with the members that are followed, and sees to those that are missing and tell opened, and to those without space.
+func (f *Feed) startWithout(ctx context.Context, opened <-chan opening, missing int) error {
+	full, err := f.beginThere(ctx)
+	if err != nil {
+		return err
+	}
+	for _, m := range f.cfg.Members {
+		if !f.there[m.Index].Load() && m.NoteUnwatched() {
+			f.cfg.Logger.Warn("a member does not answer; what needs only the others is served", zap.String("member", m.Name))
+		}
+	}
+	f.Go(func(ctx context.Context) { //nolint:contextcheck // it lives as long as the feed, not as the call
+		late, lateCtx := errgroup.WithContext(ctx)
+		for range missing { // each by itself: one may refuse for long what another does not
+			late.Go(func() error {
+				select {
+				case o := <-opened:
+					return f.takeIn(lateCtx, o)
+				case <-lateCtx.Done():
+					return lateCtx.Err()
+				}
+			})
+		}
+		for _, m := range full {
+			late.Go(func() error { return f.takeIn(lateCtx, opening{m: m}) })
+		}
+		err := late.Wait()
+		if err == nil {
+			err = f.insist(ctx, f.startAll)
+		}
+		switch {
+		case err == nil:
+			f.cfg.Logger.Info("all members are there")
+		case ctx.Err() == nil:
+			f.end(logError(err))
+		}
+	})
+	return nil
+}
+
+// beginThere begins with the members that are followed, and returns those that have no space for that.
+func (f *Feed) beginThere(ctx context.Context) (full []*member.Member, err error) {
+	errs := make([]error, len(f.cfg.Members))
+	g, gctx := errgroup.WithContext(ctx)
+	for i, m := range f.cfg.Members {
+		if !f.there[i].Load() {
+			continue
+		}
+		g.Go(func() error {
+			if errs[i] = f.begin(gctx, m); wire.Full(errs[i]) {
+				return nil
+			}
+			return errs[i]
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	for i, m := range f.cfg.Members {
+		if errs[i] != nil {
+			full = append(full, m)
+		}
+	}
+	return full, nil
+}
+
+// takeIn begins with a member that was away and has answered. What it refuses is asked for until it does not.
+func (f *Feed) takeIn(ctx context.Context, o opening) error {
+	if o.err != nil {
+		if err := f.insist(ctx, func(ctx context.Context) error { return f.openMember(ctx, o.m) }); err != nil {
+			return err
+		}
+	}
+	return f.insist(ctx, func(ctx context.Context) error { return f.begin(ctx, o.m) })
+}
+
+// insist repeats a step of an opening while others are served, as the engine repeats whole openings: only what is fatal, or has ended the feed,
+// ends it.
+func (f *Feed) insist(ctx context.Context, step func(ctx context.Context) error) error {
+	for warned := false; ; warned = true {
+		err := step(ctx)
+		if err == nil || f.Over() || errors.Is(logError(err), ErrFatal) {
+			return err
+		}
+		if !warned {
+			f.cfg.Logger.Warn("could not take in a member; trying again", zap.Error(err))
+		}
+		if err := syncutil.Pause(ctx, streamRetry); err != nil {
+			return err
+		}
+	}
+}
+
+// begin begins with a member that is followed: what had landed there, and what clients may know of, is closed for it. The clock is read
+// when its stream runs: one that is opened later may begin behind stamps above the reading.
+func (f *Feed) begin(ctx context.Context, m *member.Member) error {
+	for {
+		now, epoch, err := f.cfg.Clock.Read(ctx)
+		if err != nil {
+			return err
+		}
+		if err := syncutil.Pause(ctx, f.patience()); err != nil {
+			return err
+		}
+		ok, err := f.raiseOn(ctx, []*member.Member{m}, epoch, now)
+		if err != nil {
+			return err
+		}
+		if ok {
+			f.cfg.Feeds.Tell(now) // not before: a clock that was lost meanwhile may go on below it
+			return f.Log.Begin(m.Index, now)
+		}
+	}
+}
+
+// patience is how long writers in flight have until they are fenced off: the grace that the last feed came to, and where requests are
+// slow, more than they take. A landing takes about as long as a linearizable read, and what the disks do.
+func (f *Feed) patience() time.Duration {
+	return min(max(MinGrace, f.cfg.Feeds.lastGrace(), requestsOfAGrace*time.Duration(f.request.Load())), maxGrace)
+}
+
+const requestsOfAGrace = 3
+
+// closeUpToClock reads the clock, gives the writers in flight one grace, and fences every member below it. It reports
+// false when the epoch changed meanwhile.
+func (f *Feed) closeUpToClock(ctx context.Context) (bool, error) {
+	now, epoch, err := f.cfg.Clock.Read(ctx)
+	if err != nil {
+		return false, err
+	}
+	if err := syncutil.Pause(ctx, f.patience()); err != nil {
+		return false, err
+	}
+	if ok, err := f.raiseOn(ctx, f.cfg.Members, epoch, now); err != nil || !ok {
+		return false, err
+	}
+	if err := f.cfg.Settle(ctx, f, now); err != nil {
+		return false, err
+	}
+	return true, f.Log.Start(now)
+}
+
+// raiseOn fences members at a reading of the clock, and waits until their streams show it. It reports false, and learns of the epoch, when one
+// is in another.
+func (f *Feed) raiseOn(ctx context.Context, members []*member.Member, epoch, now int64) (bool, error) {
+	ok := true
+	var mu sync.Mutex
+	g, gctx := errgroup.WithContext(ctx)
+	for _, m := range members {
+		g.Go(func() error {
+			r, err := member.Persist(gctx, func(ctx context.Context) (member.Raised, error) {
+				ctx, cancel := context.WithTimeout(ctx, f.cfg.Timeout) // the server that was asked may hang
+				defer cancel()
+				return m.Raise(ctx, epoch, now)
+			})
+			if err != nil {
+				return wire.Name(m.Name, err)
+			}
+			f.Log.FenceHolds(m.Index, r.Epoch, r.Fence, r.Rev)
+			mu.Lock()
+			ok = ok && r.Epoch == epoch
+			mu.Unlock()
+			return m.NotReached(r.Rev, f.Log.WaitReached(gctx, m.Index, r.Rev))
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return false, err
+	}
+	if !ok {
+		_, err := f.cfg.Clock.Sync(ctx)
+		return false, err
+	}
+	return true, nil
+}

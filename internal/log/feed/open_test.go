@@ -1,0 +1,287 @@
+package feed
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// Each member's records come before its stream, and all streams before the fences and what was decided.
+func TestOrderOfOpening(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		stamp := w.write(0, "k")
+		f := w.open()
+		require.GreaterOrEqual(t, f.Log.Closed(), stamp, "what was acknowledged before is covered")
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		at := func(step string) int {
+			i := slices.Index(w.steps, step)
+			require.GreaterOrEqual(t, i, 0, "%s in %v", step, w.steps)
+			return i
+		}
+		for _, m := range []string{"a", "b"} {
+			require.Less(t, at("records "+m), at("leases "+m))
+			require.Less(t, at("leases "+m), at("stream "+m))
+			for _, o := range []string{"a", "b"} {
+				require.Less(t, at("stream "+m), at("fence "+o))
+			}
+			require.Less(t, at("fence "+m), at("settle"))
+		}
+	})
+}
+
+// Where requests are slow, so are landings: a writer in flight is granted more than the least grace. It would be killed otherwise, or, as
+// here where nothing guards it, land behind the fence.
+func TestAnOpeningGrantsAGrace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.slow = 300 * time.Millisecond
+		stamp, land := w.take(0, "k")
+		w.onStep = func(what string) {
+			if what == "leases b" { // the last request before the clock is read
+				time.AfterFunc(3*w.slow, land)
+			}
+		}
+		f := w.open()
+		require.GreaterOrEqual(t, f.Log.Closed(), stamp)
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		require.NoError(t, f.Err())
+	})
+}
+
+// A stream that breaks off goes on behind what the log has.
+func TestStreamsAreReopened(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		f := w.open()
+		w.write(1, "k")
+		synctest.Wait()
+		seen := f.Log.Position(1).Rev
+		require.Equal(t, w.members[1].Revision(), seen)
+		w.streams[1].breakOff(0)
+		synctest.Wait()
+		stamp := w.write(1, "l")
+		time.Sleep(2 * streamRetry)
+		synctest.Wait()
+		asked := w.streams[1].asked
+		require.Equal(t, seen+1, asked[len(asked)-1])
+		require.Equal(t, w.members[1].Revision(), f.Log.Position(1).Rev)
+		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
+		require.NoError(t, f.Err())
+	})
+}
+
+// Compaction that overtakes a stream ends the feed: what it has missed is lost. The next one opens behind it, and what was told stays.
+func TestCompactionEndsTheFeed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		f := w.open()
+		stamp := w.write(0, "k")
+		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
+		w.streams[0].breakOff(w.members[0].Revision() + 2)
+		synctest.Wait()
+		w.write(0, "missed")
+		<-f.Done()
+		require.ErrorIs(t, f.Err(), mergedlog.ErrOverrun)
+		require.NotErrorIs(t, f.Err(), ErrFatal)
+		f.Close()
+		w.streams[0].breakOff(0)
+		known := w.cfg.Feeds.Known()
+		next := w.open()
+		require.GreaterOrEqual(t, w.cfg.Feeds.Known(), known)
+		require.GreaterOrEqual(t, next.Log.Closed(), stamp)
+		require.NoError(t, next.Err())
+	})
+}
+
+// Close waits for all that the feed runs, though members do not answer.
+func TestCloseLeavesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		f := w.open()
+		w.members[0].SetDown(true)
+		over := false
+		f.Go(func(ctx context.Context) {
+			<-ctx.Done()
+			time.Sleep(time.Second)
+			over = true
+		})
+		f.Close()
+		require.True(t, over)
+		require.Equal(t, syncutil.ErrClosed, f.Err())
+		require.Equal(t, syncutil.ErrClosed, f.Log.Err())
+	})
+}
+
+// An opening that is given up leaves nothing either.
+func TestAnOpeningIsGivenUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.members[0].SetDown(true)
+		w.members[1].SetDown(true)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		f, err := Open(ctx, w.cfg)
+		require.Nil(t, f)
+		require.ErrorContains(t, err, "member ")
+	})
+}
+
+// An opening begins with the members that answer. What was told covers what was acknowledged before, and the others follow when they are back.
+func TestAnOpeningWithoutAMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		key := w.keyOn(0)
+		stamp := w.write(0, key)
+		w.members[1].SetDown(true)
+		f := w.open()
+		require.Zero(t, f.Log.Closed())
+		require.GreaterOrEqual(t, w.cfg.Feeds.Known(), stamp)
+		require.GreaterOrEqual(t, f.Log.ClosedFor([]int{0}, []byte(key), nil), stamp)
+		watch := watchOn(t, f, key)
+		later := w.write(0, key)
+		require.NoError(t, f.Log.WaitClosedFor(t.Context(), []int{0}, []byte(key), nil, later))
+		requireTold(t, watch, later)
+
+		w.members[1].SetDown(false)
+		require.NoError(t, f.Log.WaitClosed(t.Context(), later))
+		require.NoError(t, f.Err())
+	})
+}
+
+// What passes by itself does not end a feed that a member comes late to: an election while its past is looked through, an answer that was lost.
+func TestALateMemberMeetsErrors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.open().Close()
+		key := w.keyOn(1)
+		stamp, epoch, err := w.cfg.Clock.Take(t.Context(), 1)
+		require.NoError(t, err)
+		ops := landing(key, epoch, stamp)
+		w.cfg.Doubts.Track(1, epoch, mergedlog.Sent{Stamp: stamp, Txn: &pb.TxnRequest{Success: ops}})
+		defer w.cfg.Doubts.Untrack(1, epoch, stamp)
+		w.txn(1, ops...)
+		w.members[1].SetDown(true)
+		f := w.open()
+
+		lost := status.Error(codes.Unknown, "the request was sent, and its answer was lost")
+		w.mu.Lock()
+		w.streams[1].noLeader = true
+		w.fails = map[string]error{"past b": rpctypes.ErrGRPCNoLeader, "fence b": lost, "settle": lost}
+		w.mu.Unlock()
+		w.members[1].SetDown(false)
+		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
+		require.NoError(t, f.Err())
+		require.False(t, w.streams[1].noLeader)
+		require.Empty(t, w.fails)
+	})
+}
+
+// A member that was away and refuses everything when it is back is one that is away still: it ends nothing, and holds up no other one.
+func TestALateMemberRefuses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "c")
+		key := w.keyOn(2)
+		stamp := w.write(2, key)
+		w.members[1].SetDown(true)
+		w.members[2].SetDown(true)
+		f := w.open()
+		w.deny("b")
+		w.members[1].SetDown(false)
+		time.Sleep(time.Second)
+		w.members[2].SetDown(false)
+		require.NoError(t, f.Log.WaitClosedFor(t.Context(), []int{2}, []byte(key), nil, stamp))
+		require.Zero(t, f.Log.Closed())
+		w.deny("")
+		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
+		require.NoError(t, f.Err())
+	})
+}
+
+// A watch gets the events of its member while another is away that a write is on its way to.
+func TestAWatchWhileAMemberIsAway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		f := w.open()
+		key := w.keyOn(0)
+		watch := watchOn(t, f, key)
+		w.take(1, w.keyOn(1))
+		w.members[1].SetDown(true)
+		requireTold(t, watch, w.write(0, key))
+		w.members[1].SetDown(false)
+		requireTold(t, watch, w.write(0, key))
+	})
+}
+
+// keyOn returns a key that belongs on a member.
+func (w *world) keyOn(member int) string {
+	key := "k"
+	for w.cfg.Ring.MemberOf([]byte(key)) != member {
+		key += "k"
+	}
+	return key
+}
+
+func watchOn(t *testing.T, f *Feed, key string) pb.Watch_WatchClient {
+	t.Helper()
+	watch, err := bridge.WatchClient(f.hub).Watch(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}}))
+	created, err := watch.Recv()
+	require.NoError(t, err)
+	require.True(t, created.Created)
+	return watch
+}
+
+func requireTold(t *testing.T, watch pb.Watch_WatchClient, rev int64) {
+	t.Helper()
+	resp, err := watch.Recv()
+	require.NoError(t, err)
+	require.Len(t, resp.Events, 1)
+	require.Equal(t, rev, resp.Events[0].Kv.ModRevision)
+}
+
+// A member without space takes no fence. So an opening begins with the others, as if it were away, and they go on without it.
+func TestAnOpeningWithAFullMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		key := w.keyOn(0)
+		stamp := w.write(0, key)
+		var full atomic.Bool
+		w.onStep = func(what string) {
+			if full.Load() && what == "fence b" {
+				w.mu.Lock()
+				defer w.mu.Unlock()
+				w.fails = map[string]error{what: rpctypes.ErrGRPCNoSpace}
+			}
+		}
+		full.Store(true)
+		f := w.open()
+		require.NoError(t, f.Log.WaitClosedFor(t.Context(), []int{0}, []byte(key), nil, stamp))
+		_, _ = w.take(0, key) // it never lands
+		stamp = w.write(0, key)
+		f.Fencer.Await(w.cfg.Clock.Epoch(), stamp)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.NoError(t, f.Log.WaitClosedFor(ctx, []int{0}, []byte(key), nil, stamp))
+		require.Zero(t, f.Log.Closed())
+		full.Store(false)
+		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
+		require.NoError(t, f.Err())
+	})
+}

@@ -1,0 +1,387 @@
+package feed
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"pgregory.net/rapid"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// server is a member with the watchers of one stream, as etcd serves them: each in the order of revisions, one behind another; progress
+// only when none is behind, and none begins in the future, and perhaps before a watcher is announced. That it is may overtake what was sent before.
+type server struct {
+	t       *rapid.T
+	revs    [][]*mvccpb.Event // revision i+1 at i
+	keys    map[string]bool
+	stamp   int64
+	watches []*native
+	asked   bool
+	out     []response
+}
+
+type native struct {
+	watchOrder
+	announced bool
+	born      int64 // the server's revision then
+	sent      int64
+}
+
+type response struct {
+	watcher  int64 // 0: progress
+	created  bool
+	rev      int64
+	events   []*mvccpb.Event
+	compacts bool
+}
+
+func (s *server) draw(n int) int { return rapid.IntRange(0, n-1).Draw(s.t, "n") }
+
+func (s *server) rev() int64 { return int64(len(s.revs)) }
+
+const letters = "abcdefgh"
+
+func (s *server) key() string { return letters[s.draw(len(letters)):][:1] }
+
+// write commits a revision of a few operations.
+func (s *server) write() {
+	rev := s.rev() + 1
+	var evs []*mvccpb.Event
+	var entries []format.Mark
+	touched := map[string]bool{}
+	for range s.draw(4) {
+		s.stamp++
+		n := format.Name{Touch: format.TouchPut, Key: []byte(s.key())}
+		switch s.draw(6) {
+		case 0:
+			n.Touch = format.TouchDelete
+		case 1:
+			n.Touch, n.End = format.TouchDelete, []byte{n.Key[0] + byte(1+s.draw(3))}
+		case 2:
+			n.Touch = format.TouchCompare
+		}
+		if slices.ContainsFunc([]byte(letters), func(c byte) bool { k := []byte{c}; return n.Names(k) && touched[string(k)] }) {
+			continue
+		}
+		entries = append(entries, format.Mark{Stamp: s.stamp, Kind: format.MarkCommitted, Names: []format.Name{n}})
+		for _, c := range letters {
+			k := string(c)
+			if !n.Writes() || !n.Names([]byte(k)) {
+				continue
+			}
+			touched[k] = true
+			ev := &mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte(k), ModRevision: rev}}
+			if n.Touch == format.TouchDelete {
+				if !s.keys[k] {
+					continue
+				}
+				ev.Type = mvccpb.Event_DELETE
+			}
+			s.keys[k] = ev.Type == mvccpb.Event_PUT
+			evs = append(evs, ev)
+		}
+	}
+	evs = append(evs, &mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte(format.KeyManifest), Value: format.EncodeManifest(entries...), ModRevision: rev}})
+	s.revs = append(s.revs, evs)
+}
+
+// obey does what the scope orders.
+func (s *server) obey(o watchOrders) {
+	for _, w := range o.Open {
+		n := &native{watchOrder: w, born: s.rev(), sent: w.From - 1}
+		if w.From == 0 {
+			n.sent = s.rev()
+		}
+		s.watches = append(s.watches, n)
+	}
+	for _, id := range o.Close {
+		s.watches = slices.DeleteFunc(s.watches, func(n *native) bool { return n.ID == id })
+	}
+	s.asked = s.asked || o.Ask
+}
+
+// serve sends something, if there is anything to send.
+func (s *server) serve() {
+	s.asked = s.asked || s.draw(10) == 0 // the stream looks whether the server lives
+	if s.asked && s.draw(3) == 0 {
+		s.asked = false
+		if !slices.ContainsFunc(s.watches, func(n *native) bool { return n.sent < s.rev() || n.From > s.rev() }) {
+			s.out = append(s.out, response{rev: s.rev()})
+		}
+		return
+	}
+	if len(s.watches) == 0 {
+		return
+	}
+	n := s.watches[s.draw(len(s.watches))]
+	if !n.announced {
+		s.announce(n)
+		return
+	}
+	s.send(n)
+}
+
+func (s *server) announce(n *native) {
+	n.announced = true
+	at := len(s.out)
+	for at > 0 && !s.out[at-1].created && !s.out[at-1].compacts && s.draw(2) == 0 {
+		at--
+	}
+	s.out = slices.Insert(s.out, at, response{watcher: n.ID, created: true, rev: n.born})
+}
+
+func (s *server) send(n *native) {
+	for n.sent < s.rev() {
+		n.sent++
+		if evs := chosen(s.revs[n.sent-1], n.Keys.Contains); len(evs) > 0 {
+			s.out = append(s.out, response{watcher: n.ID, rev: s.rev(), events: evs})
+			return
+		}
+	}
+}
+
+func chosen(evs []*mvccpb.Event, in func([]byte) bool) (out []*mvccpb.Event) {
+	for _, ev := range evs {
+		if in(ev.Kv.Key) {
+			out = append(out, ev)
+		}
+	}
+	return out
+}
+
+// scopeProcess is a scope with what is to be true of it.
+type scopeProcess struct {
+	*server
+	scope   *streamScope
+	out     int64
+	wants   []keyspace.Range
+	covered map[string]keyspace.Range
+}
+
+func (p *scopeProcess) begin() {
+	p.watches, p.server.out, p.asked = nil, nil, false
+	p.obey(p.scope.Begin(p.out, true))
+}
+
+// arrive brings the scope the next response.
+func (p *scopeProcess) arrive() {
+	if len(p.server.out) == 0 {
+		return
+	}
+	r := p.server.out[0]
+	p.server.out = p.server.out[1:]
+	var revs []mergedlog.MemberRevision
+	var err error
+	switch {
+	case r.watcher == 0:
+		if slices.ContainsFunc(p.watches, func(n *native) bool { return n.From > 0 && r.rev <= n.born }) ||
+			slices.ContainsFunc(p.server.out, func(r response) bool { return r.compacts }) {
+			p.covered = map[string]keyspace.Range{} // it may be older than the watcher
+		}
+		revs, err = p.scope.Progress(r.rev)
+	case r.compacts:
+		p.covered = map[string]keyspace.Range{}
+		revs, err = p.scope.Lost(r.watcher)
+	case r.created:
+		revs = p.scope.Created(r.watcher, r.rev)
+	default:
+		revs, err = p.scope.Events(r.watcher, r.events)
+	}
+	if errors.Is(err, errWatcherLost) || errors.Is(err, errRevisionSkipped) { // progress from before the leading watcher was there looks like a skip
+		p.begin()
+		return
+	}
+	require.NoError(p.t, err)
+	p.take(revs)
+	p.obey(p.scope.Orders())
+	for _, keys := range p.wants {
+		if rev, ok := p.scope.Covered(keys); ok && rev <= p.out {
+			p.covered[keys.String()] = keys
+		}
+	}
+}
+
+// take looks at what is handed out.
+func (p *scopeProcess) take(revs []mergedlog.MemberRevision) {
+	for _, r := range revs {
+		p.out++
+		require.Equal(p.t, p.out, r.Rev, "revisions come in order, without a gap")
+		want := chosen(p.revs[r.Rev-1], func(key []byte) bool { return !r.Scoped || format.Followed(key) || r.Whole.Contains(key) })
+		require.ElementsMatch(p.t, namesOf(want), namesOf(r.Events), "revision %d, whole %v", r.Rev, r.Whole.Ranges())
+		for _, keys := range p.covered {
+			require.True(p.t, !r.Scoped || len(r.Whole.Outside(keys.Above([]byte{1}))) == 0, "revision %d lacks %v, which was covered", r.Rev, keys)
+		}
+	}
+}
+
+func namesOf(evs []*mvccpb.Event) (out []string) {
+	for _, ev := range evs {
+		if s := fmt.Sprintf("%v %q", ev.Type, ev.Kv.Key); !slices.Contains(out, s) { // two watchers may bring one
+			out = append(out, s)
+		}
+	}
+	return out
+}
+
+// interest changes what somebody watches.
+func (p *scopeProcess) interest() {
+	if n := len(p.wants); n > 0 && p.draw(2) == 0 {
+		keys := p.wants[p.draw(n)]
+		p.wants = slices.DeleteFunc(p.wants, func(r keyspace.Range) bool { return r.String() == keys.String() })
+		delete(p.covered, keys.String())
+		p.scope.Leave(keys)
+	} else {
+		keys := keyspace.RangeOf([]byte(p.key()), nil)
+		switch p.draw(8) {
+		case 0:
+			keys = keyspace.From([]byte{0})
+		case 1, 2, 3:
+			keys.End = []byte{keys.Key[0] + byte(1+p.draw(4))}
+		}
+		if slices.ContainsFunc(p.wants, func(r keyspace.Range) bool { return r.String() == keys.String() }) {
+			return
+		}
+		p.wants = append(p.wants, keys)
+		p.scope.Want(keys)
+	}
+	p.obey(p.scope.Orders())
+}
+
+// TestModel has watchers that lag, break off and are compacted, under interests that come and go.
+func TestModel(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		p := &scopeProcess{server: &server{t: t, keys: map[string]bool{}}, scope: newScope(), covered: map[string]keyspace.Range{}}
+		for range p.draw(5) {
+			p.write()
+		}
+		p.out = p.rev()
+		p.begin()
+		for range rapid.SampledFrom([]int{20, 100, 400}).Draw(t, "steps") {
+			switch x := p.draw(40); {
+			case x < 8:
+				p.write()
+			case x < 22:
+				p.serve()
+			case x < 35:
+				p.arrive()
+			case x < 38:
+				p.interest()
+			case x < 39:
+				p.begin() // the stream has broken off: what is covered stays so
+			default:
+				if n := len(p.watches); n > 1 { // compaction ends a range's watcher
+					if w := p.watches[1+p.draw(n-1)]; w.announced {
+						p.server.out = append(p.server.out, response{watcher: w.ID, compacts: true})
+						p.watches = slices.DeleteFunc(p.watches, func(o *native) bool { return o == w })
+					}
+				}
+			}
+		}
+		p.quiesce()
+	})
+}
+
+// quiesce lets everything arrive: nothing is left to wait for.
+func (p *scopeProcess) quiesce() {
+	for range 20 {
+		for _, n := range p.watches {
+			if !n.announced {
+				p.announce(n)
+			}
+			for n.sent < p.rev() {
+				p.send(n)
+			}
+		}
+		require.False(p.t, slices.ContainsFunc(p.watches, func(n *native) bool { return n.From > p.rev() }), "an idle server tells that it lives")
+		p.server.out = append(p.server.out, response{rev: p.rev()})
+		for len(p.server.out) > 0 {
+			p.arrive()
+		}
+	}
+	require.Equal(p.t, p.rev(), p.out, "everything is handed out")
+	require.False(p.t, p.scope.Orders().Waits)
+	for _, keys := range p.wants {
+		_, ok := p.scope.Covered(keys)
+		require.True(p.t, ok, "%v is covered in the end", keys)
+	}
+	if len(p.wants) == 0 {
+		require.Len(p.t, p.watches, 1)
+		require.False(p.t, p.watches[0].PrevKV, "who watches nothing follows the records")
+	}
+}
+
+// Where progress means nothing, everything is followed, whatever is watched.
+func TestUnreliableProgress(t *testing.T) {
+	s := newScope()
+	for _, want := range []bool{false, true} {
+		open := s.Begin(7, !want).Open
+		require.Len(t, open, 1)
+		require.Equal(t, want, open[0].PrevKV)
+	}
+	s.Want(keyspace.Range{Key: []byte("k")})
+	require.Empty(t, s.Orders().Open)
+	_, covered := s.Covered(keyspace.Range{Key: []byte("k")})
+	require.True(t, covered)
+}
+
+// Nobody writes, and a new range is covered without progress.
+func TestRangesOfAQuietMemberAreCovered(t *testing.T) {
+	s, keys := newScope(), keyspace.Range{Key: []byte("k")}
+	s.Begin(7, true)
+	s.Want(keys)
+	open := s.Orders().Open
+	require.Len(t, open, 1)
+	_, covered := s.Covered(keys)
+	require.False(t, covered)
+	s.Created(open[0].ID, 7)
+	rev, covered := s.Covered(keys)
+	require.True(t, covered)
+	require.EqualValues(t, 7, rev)
+}
+
+// What one more range costs does not grow with how many there are: thousands may be watched one by one.
+func TestManyInterests(t *testing.T) {
+	s, n := newScope(), 0
+	s.Begin(1, true)
+	want := func() {
+		n++
+		s.Want(keyspace.RangeOf(fmt.Append(nil, n), nil))
+		s.Orders()
+	}
+	for range 1100 {
+		want()
+	}
+	require.Less(t, testing.AllocsPerRun(100, want), 50.0)
+}
+
+// A stream goes on behind where the last one was, and the server says how far it is before it has the watchers that go on there. That it has
+// them overtakes what it said. A delete that they are still to bring is not taken for one that found nothing.
+func TestProgressFromBeforeAWatcher(t *testing.T) {
+	s, key := newScope(), []byte("k")
+	s.Want(keyspace.Range{Key: key})
+	for _, w := range s.Begin(7, true).Open {
+		s.Created(w.ID, 8)
+	}
+	open := s.Orders().Open
+	require.Len(t, open, 2)
+	for _, w := range open {
+		require.EqualValues(t, 8, w.From)
+		s.Created(w.ID, 8)
+	}
+	revs, err := s.Progress(8)
+	require.NoError(t, err)
+	require.Empty(t, revs)
+	names := format.Mark{Stamp: 1, Kind: format.MarkCommitted, Names: []format.Name{{Touch: format.TouchDelete, Key: key}}}
+	revs, err = s.Events(open[0].ID, []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: []byte(format.KeyManifest), Value: format.EncodeManifest(names), ModRevision: 8}}})
+	require.NoError(t, err)
+	for _, r := range revs {
+		require.False(t, r.Whole.Contains(key))
+	}
+}

@@ -1,0 +1,278 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/pkg/v3/notify"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+const (
+	// streamRetry is how long a stream that broke off rests.
+	streamRetry = 100 * time.Millisecond
+	// renewAfter is how long a stream lives at least that follows one whose server refused a watcher: it may refuse it for good.
+	renewAfter = 10 * time.Second
+)
+
+var (
+	// errLog marks errors that end the feed.
+	errLog = errors.New("the merged log cannot go on")
+	// ErrFatal marks those of them that end the process.
+	ErrFatal = fmt.Errorf("%w: the members contradict the protocol", errLog)
+)
+
+// stream feeds the log with what a process follows of one member. Its scope says what that is.
+type stream struct {
+	f *Feed
+	m *member.Member
+
+	mu      sync.Mutex
+	scope   *streamScope
+	wire    *wire.Stream     // nil: there is none at present
+	remind  *time.Timer      // asks for progress again, while something waits for it; nil: it need not
+	changed *notify.Notifier // fires when more may be covered
+	refused error            // why the server refused a watcher on this stream; nil: it did not
+	renewed time.Time        // when a stream was last given up for that
+}
+
+func newStream(f *Feed, m *member.Member) *stream {
+	return &stream{f: f, m: m, scope: newScope(), changed: notify.NewNotifier()}
+}
+
+// run keeps the stream until the feed ends. One that breaks off is opened again.
+func (s *stream) run() {
+	f, m := s.f, s.m
+	ctx, watches := f.life.Context(), m.Watches()
+	for ctx.Err() == nil {
+		err := s.follow(ctx, watches)
+		if errors.Is(err, errLog) {
+			if errors.Is(err, mergedlog.ErrOverrun) {
+				f.learnCompacted()
+			}
+			f.end(fmt.Errorf("member %s: %w", m.Name, err))
+			return
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		if errors.Is(err, errRevisionSkipped) {
+			continue // the next one shows what it was
+		}
+		if m.NoteUnwatched() {
+			f.cfg.Logger.Warn("a member's stream broke off; trying again", zap.String("member", m.Name), zap.Error(err))
+		}
+		_ = syncutil.Pause(ctx, streamRetry)
+	}
+}
+
+// follow appends a member's events until the stream breaks off, or the log cannot go on (errLog).
+func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
+	defer s.ended()
+	reliable := s.m.TellsProgress(ctx)
+	return wire.Follow(ctx, watches, func(w *wire.Stream) { s.begin(w, reliable) }, func(a wire.Answer) error {
+		revs, err := s.take(a)
+		if err == nil && s.m.NoteWatched() {
+			s.f.cfg.Logger.Info("a member's stream is there again", zap.String("member", s.m.Name))
+		}
+		if err != nil || len(revs) == 0 {
+			return err
+		}
+		s.m.NoteShown(revs[len(revs)-1].Rev)
+		if err := s.f.Log.Append(s.m.Index, revs); err != nil {
+			return logError(err)
+		}
+		s.f.Fencer.Kick()
+		s.f.locks.Kick()
+		return nil
+	})
+}
+
+func (s *stream) begin(w *wire.Stream, reliable bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.wire, s.refused = w, nil
+	s.obey(s.scope.Begin(s.f.Log.Position(s.m.Index).Rev, reliable))
+}
+
+func (s *stream) ended() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refused = nil
+	if s.wire = nil; s.remind != nil {
+		s.remind.Stop()
+		s.remind = nil
+	}
+	s.changed.Notify()
+}
+
+// take has the scope make revisions of what has come.
+func (s *stream) take(a wire.Answer) (revs []mergedlog.MemberRevision, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case a.Canceled && a.Watcher == clientv3.InvalidWatchID:
+		s.refused = status.Error(codes.FailedPrecondition, a.Reason)
+		revs, err = s.scope.Refused()
+	case a.Canceled:
+		revs, err = s.scope.Lost(a.Watcher)
+	case a.Created:
+		revs = s.scope.Created(a.Watcher, a.Rev)
+	case a.Watcher == clientv3.InvalidWatchID:
+		revs, err = s.scope.Progress(a.Rev)
+	case len(a.Events) > 0:
+		revs, err = s.scope.Events(a.Watcher, a.Events)
+	}
+	if errors.Is(err, errWatcherLost) {
+		err = status.Error(codes.FailedPrecondition, a.Reason)
+		if a.Compacted != 0 {
+			err = fmt.Errorf("%w: %w", errLog, mergedlog.ErrOverrun)
+		}
+	}
+	if s.refused != nil && err == nil && time.Since(s.renewed) >= renewAfter {
+		s.renewed, err = time.Now(), s.refused // a stream keeps the token that it was opened with, and that may have run out
+	}
+	s.obey(s.scope.Orders())
+	s.changed.Notify()
+	return revs, err
+}
+
+const (
+	// askAgain is how long progress is waited for before it is asked for again. A server does not answer while some watcher is behind.
+	askAgain = 20 * time.Millisecond
+	// askRefused is askAgain where the server has refused a watcher: that one waits as long as the stream lives.
+	askRefused = 500 * time.Millisecond
+)
+
+// obey does what the scope orders.
+func (s *stream) obey(o watchOrders) {
+	if s.wire == nil {
+		return
+	}
+	for _, w := range o.Open {
+		s.wire.Open(&pb.WatchCreateRequest{WatchId: w.ID, Key: w.Keys.Key, RangeEnd: w.Keys.End, StartRevision: w.From, PrevKv: w.PrevKV})
+	}
+	for _, id := range o.Close {
+		s.wire.Close(id)
+	}
+	if o.Ask {
+		s.wire.AskProgress()
+	}
+	if o.Waits && s.remind == nil {
+		again := askAgain
+		if s.refused != nil {
+			again = askRefused
+		}
+		s.remind = time.AfterFunc(again, s.reminded)
+	}
+}
+
+func (s *stream) reminded() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.remind = nil
+	o := s.scope.Orders()
+	o.Ask = o.Ask || o.Waits
+	s.obey(o)
+}
+
+func (s *stream) want(keys keyspace.Range) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.scope.Want(keys)
+	s.obey(s.scope.Orders())
+}
+
+func (s *stream) leave(keys keyspace.Range) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.scope.Leave(keys)
+}
+
+// covered waits until everything that is written to keys, which somebody wants, is in the log, above a revision that it returns. It gives up when
+// the member is not followed at present, or ctx ends.
+func (s *stream) covered(ctx context.Context, keys keyspace.Range) (above int64, ok bool) {
+	for {
+		s.mu.Lock()
+		rev, ok := s.scope.Covered(keys)
+		gone, changed := s.wire == nil, s.changed.Receive()
+		s.mu.Unlock()
+		switch {
+		case ok:
+			if s.f.Log.WaitReached(ctx, s.m.Index, rev) != nil {
+				return 0, false
+			}
+			return s.f.Log.HighestAt(s.m.Index, rev), true // only now does the log know
+		case gone:
+			return 0, false
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return 0, false
+		}
+	}
+}
+
+// logError is the error of a feed whose log failed with err.
+func logError(err error) error {
+	for _, fatal := range []error{mergedlog.ErrForeignWrite, mergedlog.ErrClockBroken, mergedlog.ErrOutOfOrder} {
+		if errors.Is(err, fatal) {
+			return fmt.Errorf("%w: %w", ErrFatal, err)
+		}
+	}
+	return fmt.Errorf("%w: %w", errLog, err)
+}
+
+// refreshCache keeps what this process knows of keys up to date with other processes' writes.
+func (f *Feed) refreshCache(evs []mergedlog.Event) {
+	for i := range evs {
+		e := &evs[i]
+		if e.Unread != nil {
+			switch { // of ranges, and of keys that are cut, it is found when they are used
+			case !e.Unread.Keys().Single():
+			case e.Type == mvccpb.Event_PUT:
+				f.cfg.Cache.Overwrite(e.Kv.Key, e.Rev, e.MemberRev)
+			default:
+				f.cfg.Cache.Forget(e.Kv.Key, e.MemberRev)
+			}
+			continue
+		}
+		st := member.KeyState{NativeMod: e.MemberRev}
+		if e.Type == mvccpb.Event_PUT {
+			st.NativeCreate, st.Stamp, st.Create, st.Version, st.Lease = e.NativeCreate, e.Rev, e.Kv.CreateRevision, e.Kv.Version, e.Kv.Lease
+			st.VersionBase = e.VersionBase
+		}
+		f.cfg.Cache.Refresh(e.Kv.Key, st)
+	}
+}
+
+// onRecord follows the records of leases, and the compacted revision, which is the highest that any member has recorded.
+func (f *Feed) onRecord(member int, rev int64, kv *mvccpb.KeyValue) {
+	kind := format.KindOf(kv.Key)
+	if kind == format.KindLease {
+		f.cfg.Leases.Book().Follow(member, rev, kv)
+	}
+	if kind != format.KindCompacted {
+		return
+	}
+	if rev, err := format.ParseNumber(kv.Value); err == nil {
+		f.cfg.Feeds.Compacted.Raise(rev)
+		f.Forget()
+	}
+}

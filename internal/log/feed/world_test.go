@@ -1,0 +1,285 @@
+package feed
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/lease"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+)
+
+// world is a meta cluster of two members or more, for a bubble of synctest.
+type world struct {
+	t       *testing.T
+	members []*etcdfake.Server
+	streams []*streams
+	cfg     *Config
+
+	slow   time.Duration     // what the opening's reads of members take
+	onStep func(what string) // may be nil
+
+	mu     sync.Mutex
+	steps  []string         // what the opening asked for
+	fails  map[string]error // what steps end with, once
+	denies string           // the member that refuses everything
+}
+
+func newWorld(t *testing.T, more ...string) *world {
+	w := &world{t: t}
+	life := syncutil.NewStopper(t.Context())
+	r, err := keyspace.NewRing(append([]string{"a", "b"}, more...), 16, keyspace.Policy{})
+	require.NoError(t, err)
+	w.cfg = &Config{
+		Life: life, Ring: r, Cache: member.NewStateCache(100), Doubts: mergedlog.NewDoubts(len(r.Names()), r.Slot),
+		MaxTxnOps: 128, Timeout: time.Second, Logger: zap.NewNop(),
+		Holds: func(int64) bool { return false }, OnFence: func() {},
+		Settle:   func(context.Context, *Feed, int64) error { return w.step("settle") },
+		Resolver: func(*Feed) Resolver { return idle{} },
+	}
+	w.cfg.Feeds = NewCurrent(life, Identity{Epoch: func() int64 { return w.cfg.Clock.Epoch() }})
+	clocks := clock.Config{Coordinator: etcdfake.New(100).Client(nil), ClusterID: 7, CoordinatorID: 100, Highest: w.cfg.Feeds.Highest}
+	leases := lease.Config{MaxTxnOps: 128, Logger: zap.NewNop(), Watch: func() clientv3.Watcher { return nil }}
+	for i, name := range r.Names() {
+		s := etcdfake.New(uint64(i + 1))
+		st := &streams{member: s.WatchServer(), broken: make(chan struct{}), opened: func() { _ = w.step("stream " + name) }}
+		w.members, w.streams = append(w.members, s), append(w.streams, st)
+		for key, value := range map[string][]byte{
+			format.KeyFence: format.Pair(0, 0), format.KeyClock: format.ClockRecord{Highest: 1}.Value(), format.KeyCompacted: format.Number(0), format.KeyLock: {},
+		} {
+			w.txn(i, request.Put(&pb.PutRequest{Key: []byte(key), Value: value}))
+		}
+		m := member.New(member.Config{
+			Index: i, Name: name, KV: s.Client(w.note(name)), Watches: func() pb.WatchClient { return bridge.WatchClient(st) },
+			Life: life, Timeout: time.Second, MaxTxnOps: 128, Logger: zap.NewNop(),
+			Stopped: func() error { return nil }, Reached: w.cfg.Doubts.Reached, Seen: func(int, string, error) {},
+		})
+		w.cfg.Members = append(w.cfg.Members, m)
+		clocks.Members = append(clocks.Members, clock.Member{Name: name, KV: s.Client(nil)})
+		leases.Members = append(leases.Members, lease.Member{Name: name, Txn: m.Txn})
+	}
+	w.cfg.CompactedOn = w.cfg.Members[0]
+	w.cfg.Clock = clock.New(clocks)
+	t.Cleanup(w.cfg.Clock.Close)
+	require.NoError(t, w.cfg.Clock.Open(t.Context()))
+	leases.Clock = w.cfg.Clock
+	w.cfg.Leases = lease.New(leases)
+	t.Cleanup(w.cfg.Leases.Close)
+	return w
+}
+
+// open opens a feed that ends with the test.
+func (w *world) open() *Feed {
+	f, err := Open(w.t.Context(), w.cfg)
+	require.NoError(w.t, err)
+	w.t.Cleanup(f.Close)
+	return f
+}
+
+func (w *world) step(what string) error {
+	if w.onStep != nil {
+		w.onStep(what)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.steps = append(w.steps, what)
+	err := w.fails[what]
+	delete(w.fails, what)
+	return err
+}
+
+func (w *world) denied() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.denies
+}
+
+func (w *world) deny(member string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.denies = member
+}
+
+// note notes what a member is asked for.
+func (w *world) note(name string) etcdfake.Interceptor {
+	return func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		if w.denied() == name {
+			return nil, rpctypes.ErrGRPCPermissionDenied
+		}
+		if t, ok := req.(*pb.TxnRequest); ok {
+			key := t.Success[0].GetRequestRange().GetKey()
+			leases, _ := format.LeaseRange()
+			marks, _ := format.NestedRange()
+			switch {
+			case bytes.Equal(key, marks):
+				if err := w.step("past " + name); err != nil {
+					return nil, err
+				}
+			case t.Success[0].GetRequestPut() != nil:
+				if err := w.step("fence " + name); err != nil {
+					return nil, err
+				}
+			case string(key) == format.KeyFence:
+				_ = w.step("records " + name)
+				time.Sleep(w.slow)
+			case bytes.Equal(key, leases):
+				_ = w.step("leases " + name)
+				time.Sleep(w.slow)
+			}
+		}
+		return do()
+	}
+}
+
+func (w *world) txn(member int, ops ...*pb.RequestOp) {
+	_, err := w.members[member].Client(nil).Txn(w.t.Context(), &pb.TxnRequest{Success: ops})
+	require.NoError(w.t, err)
+}
+
+// write lands a new key with a new stamp on a member, and returns the stamp.
+func (w *world) write(member int, key string) int64 {
+	stamp, land := w.take(member, key)
+	land()
+	return stamp
+}
+
+// take is write in two steps: it takes the stamp, and land lands the key.
+func (w *world) take(member int, key string) (stamp int64, land func()) {
+	stamp, epoch, err := w.cfg.Clock.Take(w.t.Context(), 1)
+	require.NoError(w.t, err)
+	return stamp, func() { w.txn(member, landing(key, epoch, stamp)...) }
+}
+
+// landing is how a new key lands.
+func landing(key string, epoch, stamp int64) []*pb.RequestOp {
+	h := format.Header{Stamp: stamp, Create: stamp}
+	e := format.Mark{Stamp: stamp, Kind: format.MarkCommitted, Names: []format.Name{{Touch: format.TouchPut, Key: []byte(key)}}}
+	clock := format.ClockRecord{Epoch: epoch, Highest: stamp}
+	return []*pb.RequestOp{
+		request.Put(&pb.PutRequest{Key: []byte(key), Value: h.Value([]byte("v"))}),
+		request.Put(&pb.PutRequest{Key: []byte(format.KeyClock), Value: clock.Value()}),
+		request.Put(&pb.PutRequest{Key: []byte(format.KeyManifest), Value: format.EncodeManifest(e)}),
+	}
+}
+
+// idle is a Resolver for feeds without locks.
+type idle struct{}
+
+func (idle) Run(ctx context.Context) { <-ctx.Done() }
+func (idle) Kick()                   {}
+
+// streams is the Watch service of a member, which can break off.
+type streams struct {
+	pb.UnimplementedWatchServer
+	member pb.WatchServer
+	opened func()
+
+	mu        sync.Mutex
+	broken    chan struct{} // closed to break off the streams that there are
+	compacted int64
+	noLeader  bool    // the next watch of the history ends with it
+	asked     []int64 // start revisions of all watchers
+	denied    string  // the key that nobody may watch
+	progress  int     // how often it was asked for
+}
+
+// breakOff breaks off all streams; those that are opened again find the history compacted at a revision (0: not).
+func (s *streams) breakOff(compacted int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.compacted = compacted
+	close(s.broken)
+	s.broken = make(chan struct{})
+}
+
+func (s *streams) Watch(stream pb.Watch_WatchServer) error {
+	s.mu.Lock()
+	broken := s.broken
+	s.mu.Unlock()
+	ctx, cancel := context.WithCancelCause(stream.Context())
+	defer cancel(nil)
+	go func() {
+		select {
+		case <-broken:
+			cancel(status.Error(codes.Unavailable, "broken"))
+		case <-ctx.Done():
+		}
+	}()
+	return s.member.Watch(&watched{Watch_WatchServer: stream, s: s, ctx: ctx})
+}
+
+// watched is a stream as the member sees it.
+type watched struct {
+	pb.Watch_WatchServer
+	s    *streams
+	ctx  context.Context
+	seen bool
+
+	denied []int64 // the watchers of what is denied
+}
+
+func (w *watched) Context() context.Context { return w.ctx }
+
+func (w *watched) Send(r *pb.WatchResponse) error {
+	w.s.mu.Lock()
+	denied := slices.Contains(w.denied, r.WatchId)
+	w.s.mu.Unlock()
+	if denied && !r.Created {
+		return nil
+	}
+	if denied {
+		r = &pb.WatchResponse{Header: r.Header, WatchId: clientv3.InvalidWatchID, Created: true, Canceled: true, CancelReason: "denied"}
+	}
+	return w.Watch_WatchServer.Send(r)
+}
+
+func (w *watched) Recv() (*pb.WatchRequest, error) {
+	r, err := w.Watch_WatchServer.Recv()
+	if r.GetProgressRequest() != nil {
+		w.s.mu.Lock()
+		w.s.progress++
+		w.s.mu.Unlock()
+	}
+	if create := r.GetCreateRequest(); create != nil {
+		w.s.mu.Lock()
+		if string(create.Key) == w.s.denied {
+			w.denied = append(w.denied, create.WatchId)
+		}
+		compacted := w.s.compacted
+		w.s.asked = append(w.s.asked, create.StartRevision)
+		ends := w.s.noLeader && create.WatchId == 0 // a feed names its watchers
+		w.s.noLeader = w.s.noLeader && !ends
+		w.s.mu.Unlock()
+		if ends {
+			return nil, rpctypes.ErrGRPCNoLeader
+		}
+		if !w.seen {
+			w.s.opened()
+		}
+		w.seen = true
+		if create.StartRevision > 0 && create.StartRevision < compacted {
+			_ = w.Send(&pb.WatchResponse{Header: &pb.ResponseHeader{}, WatchId: create.WatchId, Canceled: true, CompactRevision: compacted})
+		}
+	}
+	return r, err
+}

@@ -1,0 +1,183 @@
+package history
+
+import (
+	"context"
+	"math/bits"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"pgregory.net/rapid"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// counted counts what a member is asked for.
+type counted struct {
+	*member
+	clocks, manifests, watches int
+}
+
+func (c *counted) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
+	c.watches++
+	return c.member.Watch(ctx, from, prevKV, fn)
+}
+
+func (c *counted) Clock(ctx context.Context, rev int64) (format.ClockRecord, error) {
+	c.clocks++
+	return c.member.Clock(ctx, rev)
+}
+
+func (c *counted) Manifests(ctx context.Context, from, to int64) ([]mergedlog.MemberRevision, error) {
+	c.manifests++
+	return c.member.Manifests(ctx, from, to)
+}
+
+// A snapshot of the distant past takes a few records and the manifests of its tail, however much has landed since; and never a watch, for which a
+// member reads all that while nobody can write to it.
+func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
+	p := directed(t, 1, puts(2000), puts(50))
+	m := &counted{member: p.members[0]}
+	cfg := Config{Log: p.log, Members: []Member{m}, SlotOf: testSlot, Compacted: p.Compacted}
+	p.h = New(cfg)
+	probes := 2 * bits.Len(uint(m.rev()))
+	began := p.log.Began(0)
+	_, err := p.log.Snapshot(began+21, []int{0}, []byte{0}, []byte{0})
+	require.ErrorIs(t, err, mergedlog.ErrEvicted)
+	for _, r := range []int64{1000, 1001, 2, 3999, began + 20, began + 21} {
+		for _, most := range []int{probes, 0} { // then it is known: the next page of a list
+			m.clocks, m.manifests = 0, 0
+			require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: r, member: 1}))
+			require.LessOrEqual(t, m.clocks, most, "at %d", r)
+			require.LessOrEqual(t, m.manifests, 1+min(most, 1), "the tail, and once the revision behind the base, at %d", r)
+			require.Zero(t, m.watches, "at %d", r)
+		}
+	}
+	p.compact(compaction{rev: 1002, silent: true})
+	_, err = p.h.Snapshot(t.Context(), 999, []int{0}, []byte{0}, []byte{0})
+	require.Equal(t, rpctypes.ErrGRPCCompacted, err, "what is known does not outlive it")
+	require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 1002, member: 1}))
+	_, err = New(cfg).Snapshot(t.Context(), 999, []int{0}, []byte{0}, []byte{0})
+	require.Equal(t, rpctypes.ErrGRPCCompacted, err)
+	require.Zero(t, m.watches, "what is overtaken is found without one")
+}
+
+// TestARangeDeleteInATailNeedsNoWatch: what it has deleted is read from the revision before it.
+func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
+	p := directed(t, 1, func(w *world) {
+		for i, change := range []func(c *change){
+			func(c *change) { c.put(keyName(0, 0), 2); c.put(keyName(0, 1), 2) },
+			func(c *change) { c.put(keyName(0, 2), 4); w.flying = []int64{3} },
+			func(c *change) { c.delRange(0, 1, 3); w.flying = nil },
+		} {
+			w.clock = int64(i + 2)
+			c := w.members[0].begin()
+			change(c)
+			c.commit()
+		}
+	}, puts(5))
+	m := &counted{member: p.members[0]}
+	p.h.pasts[0].Member = m
+	require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 3, member: 1}))
+	require.Positive(t, m.manifests)
+	require.Zero(t, m.watches)
+}
+
+// TestTheEndOfATailIsRemembered: while a member is away, nobody knows of anything that it is closed. So the end of a tail is looked for in all that
+// came since, but once.
+func TestTheEndOfATailIsRemembered(t *testing.T) {
+	read := func(bound int64) (first, second *counted) {
+		p := directed(t, 1, func(w *world) {
+			w.flying = []int64{1}
+			puts(500)(w)
+			w.flying = nil
+		}, puts(5))
+		p.h.manifestBound = bound
+		for _, m := range []**counted{&first, &second} {
+			*m = &counted{member: p.members[0]}
+			p.h.pasts[0].Member = *m
+			require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 101, member: 1}))
+		}
+		return first, second
+	}
+	first, second := read(none)
+	require.Greater(t, first.manifests, 50)
+	require.LessOrEqual(t, second.manifests, 1)
+	first, second = read(manifestBound)
+	require.Equal(t, 1, first.manifests, "only the revision behind the base: a watch is cheaper")
+	require.Equal(t, 1, first.watches)
+	require.Zero(t, second.watches)
+}
+
+// TestLockedKeysMayHaveMoreToCome: where a tail ends for some keys says nothing of those that a transaction across members holds.
+func TestLockedKeysMayHaveMoreToCome(t *testing.T) {
+	p := directed(t, 2, func(*world) {}, puts(5))
+	m, ctx := p.members[0], t.Context()
+	commit := func(c *change) {
+		c.commit()
+		require.NoError(t, p.log.Append(0, []mergedlog.MemberRevision{m.deliverable(c.rev, true)}))
+	}
+	locked, free := keyName(0, 0), keyName(0, 2)
+	part := p.clock + 1
+	p.flying, p.clock = []int64{part}, part+2
+
+	c := m.begin()
+	c.hold(testSlot([]byte(locked)), format.Holder{ID: format.NewTxnID(), Primary: 2})
+	commit(c)
+	c = m.begin()
+	c.put(free, part+2)
+	commit(c)
+	c = m.begin()
+	c.raise(part + 2)
+	commit(c)
+	q := query{kind: askSnapshot, key: []byte(free), end: []byte(free + "\x00"), from: part + 1, member: 1}
+	require.NoError(t, p.ask(ctx, q))
+
+	c = m.begin()
+	c.put(locked, part)
+	c.slot(testSlot([]byte(locked)), part)
+	commit(c)
+	q.key, q.end = []byte{0}, []byte{0}
+	require.NoError(t, p.ask(ctx, q))
+}
+
+// Samples narrow a bisection, and hide nothing from it.
+func TestSamples(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		n := int64(rapid.IntRange(1, 30).Draw(t, "revisions"))
+		truth := make([]format.ClockRecord, n+1)
+		for rev := int64(1); rev <= n; rev++ {
+			truth[rev].Highest = truth[rev-1].Highest + rapid.Int64Range(0, 2).Draw(t, "grown")
+			truth[rev].Closed = rapid.Int64Range(0, truth[rev].Highest).Draw(t, "closed")
+		}
+		var s samples
+		for _, rev := range rapid.SliceOf(rapid.Int64Range(1, n)).Draw(t, "known") {
+			s.add(rev, truth[rev])
+		}
+		from := rapid.Int64Range(1, n).Draw(t, "from")
+		to := rapid.Int64Range(from, n).Draw(t, "to")
+		r := rapid.Int64Range(truth[from].Highest, truth[n].Highest+1).Draw(t, "r")
+
+		lo := from
+		for lo < to && truth[lo+1].Highest <= r {
+			lo++
+		}
+		a, b := s.lo(from, to, r)
+		require.True(t, from <= a && a <= lo && lo <= b && b <= to, "lo %d in [%d, %d]", lo, a, b)
+
+		a, b = s.closes(from, to, r)
+		require.True(t, from <= a && a <= b && b <= to)
+		require.True(t, b == to || truth[b].Closed >= r)
+	})
+}
+
+func TestSamplesAreBounded(t *testing.T) {
+	var s samples
+	for rev := range int64(3 * maxSamples) {
+		s.add(rev, format.ClockRecord{Highest: rev})
+	}
+	require.LessOrEqual(t, len(s.all), maxSamples)
+	from, to := s.lo(0, 3*maxSamples, maxSamples)
+	require.True(t, from <= maxSamples && maxSamples <= to && to-from < 16, "[%d, %d]", from, to)
+}

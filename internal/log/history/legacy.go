@@ -1,0 +1,263 @@
+package history
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// The record `clock` equals the highest stamp that manifests have named, and
+// bisection relies on that. Release 087d858 can break the rule in two ways, both
+// with a part of a transaction that it sends without locks. This file makes the
+// readers right on a member with such a history.
+//
+// Too low: the part is the first stamp to arrive in a new epoch, although it
+// was allocated in an older one. Records compare by epoch first, so the part
+// replaces a higher stamp, and other late parts no longer raise the record.
+// That lasts until a stamp of the new epoch arrives. See corrected.
+//
+// Too high: the part's batch is rejected, and raises the record to the part's
+// stamp without naming it. That lasts until the part or a higher stamp arrives.
+// See past.skipUnnamed and past.raisedEarly.
+
+// legacyBound is how many member revisions are searched for the end of either
+// state. Only late parts and revisions without a stamp prolong the first, and
+// the second ends with the next higher stamp.
+const legacyBound = 1024
+
+// Highest returns the highest stamp that had arrived at a member by one of its
+// revisions. Unlike the record `clock`, it is right where that went back.
+func Highest(ctx context.Context, m Member, rev int64) (int64, error) {
+	clock, err := correct(m).Clock(ctx, rev)
+	return clock.Highest, err
+}
+
+// corrected is a Member whose record `clock` is never too low. It reads the
+// manifests at the start of each epoch that it meets, once.
+type corrected struct {
+	Member
+
+	mu     sync.Mutex
+	starts map[int64]epochStart // by epoch
+}
+
+func correct(m Member) *corrected { return &corrected{Member: m, starts: map[int64]epochStart{}} }
+
+// epochStart describes the first revisions at which `clock` has some epoch.
+type epochStart struct {
+	first, next int64   // the revisions in [first, next) were read
+	ended       bool    // the record is right from next on
+	before      int64   // the highest stamp before first; 0 if it does not matter
+	parts       []named // the late parts, by revision
+}
+
+// named is the highest stamp that the manifests of a revision name.
+type named struct{ rev, stamp int64 }
+
+// Clock implements Member.
+func (c *corrected) Clock(ctx context.Context, rev int64) (format.ClockRecord, error) {
+	clock, err := c.Member.Clock(ctx, rev)
+	if err != nil {
+		return clock, err
+	}
+	floor, err := c.floor(ctx, clock.Epoch, rev)
+	clock.Highest = max(clock.Highest, floor)
+	return clock, err
+}
+
+// State implements Member.
+func (c *corrected) State(ctx context.Context, rev int64, key []byte, slot int) (KeyState, error) {
+	s, err := c.Member.State(ctx, rev, key, slot)
+	if err != nil {
+		return s, err
+	}
+	floor, err := c.floor(ctx, s.ClockEpoch, rev)
+	s.Clock = max(s.Clock, floor)
+	return s, err
+}
+
+// floor returns the highest stamp of older epochs that the record, which has
+// the given epoch at rev, may fail to cover there.
+func (c *corrected) floor(ctx context.Context, epoch, rev int64) (int64, error) {
+	if epoch <= 1 { // no stamp is older than the first epoch
+		return 0, nil
+	}
+	c.mu.Lock()
+	s, known := c.starts[epoch]
+	c.mu.Unlock()
+	for !known || !s.ended && s.next <= rev {
+		var err error
+		if known {
+			err = c.readOn(ctx, &s, rev)
+		} else {
+			s, err = c.findStart(ctx, epoch, rev)
+		}
+		// If compaction overtakes the scan, it starts again from what is left.
+		if known = err == nil; !known && !isCompacted(err) {
+			return 0, err
+		}
+		if !known {
+			if _, err := c.Member.Clock(ctx, rev); err != nil {
+				return 0, err
+			}
+		}
+	}
+	c.mu.Lock()
+	c.starts[epoch] = s
+	c.mu.Unlock()
+	floor := s.before
+	for _, part := range s.parts {
+		if part.rev <= rev {
+			floor = max(floor, part.stamp)
+		}
+	}
+	return floor, nil
+}
+
+// findStart bisects for the first readable revision at which the record has
+// the epoch that it has at rev.
+func (c *corrected) findStart(ctx context.Context, epoch, rev int64) (epochStart, error) {
+	s := epochStart{first: rev}
+	for older := int64(1); older+1 < s.first; {
+		mid := older + (s.first-older)/2
+		clock, err := c.Member.Clock(ctx, mid)
+		switch {
+		case err != nil && !isCompacted(err):
+			return s, err
+		case err == nil && clock.Epoch >= epoch:
+			s.first = mid
+		default:
+			older = mid
+		}
+	}
+	s.next = s.first
+	if err := c.readOn(ctx, &s, s.first); err != nil || s.ended {
+		return s, err
+	}
+	clock, err := c.Clock(ctx, s.first-1)
+	if isCompacted(err) {
+		return s, nil
+	}
+	s.before = clock.Highest
+	return s, err
+}
+
+// readOn reads the next manifests of an epoch's start, up to rev at most.
+func (c *corrected) readOn(ctx context.Context, s *epochStart, rev int64) error {
+	to := min(s.next+manifestsAtOnce-1, rev)
+	revs, err := c.Manifests(ctx, s.next, to)
+	if err != nil {
+		return err
+	}
+	s.next, s.ended = to+1, to-s.first >= legacyBound
+	s.parts = slices.Clip(s.parts) // concurrent callers share the array
+	for _, r := range revs {
+		entries, err := entriesOf(r)
+		if err != nil {
+			return err
+		}
+		for i := range entries {
+			// A member accepts anything but a secondary part only with a stamp
+			// of its present epoch, which is above all older ones.
+			if e := &entries[i]; e.Kind != format.MarkPart || e.Part.Index == 0 {
+				s.ended = true
+				return nil
+			}
+		}
+		s.parts = append(s.parts, named{r.Rev, highestOf(entries)})
+	}
+	return nil
+}
+
+// skipUnnamed returns the last revision in [from, to] before a manifest names a
+// stamp above r, given that none has by from. That is from itself unless the
+// record is too high behind it. A process that has followed the manifests
+// compacts at the later revision, so every reader must arrive there too.
+func (p *past) skipUnnamed(ctx context.Context, from, to, r int64) (int64, error) {
+	if from >= to || p.samples.namesAbove(from+1, r) {
+		return from, nil
+	}
+	to = min(to, from+legacyBound)
+	rev, stamp, err := p.firstNaming(ctx, from+1, to, func(e *format.Mark) bool { return e.Stamp > r })
+	switch {
+	case err != nil:
+		return 0, err
+	case rev == 0:
+		return to, nil
+	}
+	p.samples.noteNamed(rev, stamp)
+	return rev - 1, nil
+}
+
+// raisedEarly reports whether the record at rev, where the member is compacted,
+// is above r only because it is too high. The manifests before rev are gone, so
+// it takes two other facts: the stamp in the record belongs to a part that
+// arrived after rev, and the user has compacted nothing above r.
+func (p *past) raisedEarly(ctx context.Context, rev, stamp, r int64) (bool, error) {
+	if p.h.cfg.ReadCompacted == nil || r < p.h.cfg.Compacted()-1 {
+		return false, nil
+	}
+	_, to, err := p.live(max(stamp, p.h.log.Began(p.id)))
+	if err != nil { // the stamp is not closed yet
+		_, to, err = p.live(p.h.log.MissingOn(p.id) - 1)
+	}
+	if err == nil {
+		to, err = p.closes(ctx, rev, min(to, rev+legacyBound), stamp)
+	}
+	if err != nil {
+		return false, err
+	}
+	arrived, _, err := p.firstNaming(ctx, rev+1, to, func(e *format.Mark) bool {
+		return e.Stamp == stamp && e.Kind == format.MarkPart && e.Part.Of() == len(e.Part.Shares)
+	})
+	if err != nil || arrived == 0 {
+		return false, err
+	}
+	compacted, err := p.h.cfg.ReadCompacted(ctx)
+	return err == nil && r >= compacted-1, err
+}
+
+// firstNaming returns the first revision in [from, to] whose manifests have a
+// matching entry, and the entry's stamp. It returns 0 if there is none.
+func (p *past) firstNaming(ctx context.Context, from, to int64, match func(*format.Mark) bool) (rev, stamp int64, err error) {
+	for n := int64(1); from <= to; from, n = from+n, manifestsAtOnce {
+		revs, err := p.Manifests(ctx, from, min(from+n-1, to))
+		if err != nil {
+			return 0, 0, err
+		}
+		for _, r := range revs {
+			entries, err := entriesOf(r)
+			if err != nil {
+				return 0, 0, err
+			}
+			for i := range entries {
+				if match(&entries[i]) {
+					return r.Rev, entries[i].Stamp, nil
+				}
+			}
+		}
+	}
+	return 0, 0, nil
+}
+
+// entriesOf decodes a revision that Member.Manifests has returned.
+func entriesOf(r mergedlog.MemberRevision) (all []format.Mark, err error) {
+	for _, ev := range r.Events {
+		entries, err := format.DecodeManifest(ev.Kv.Value)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, entries...)
+	}
+	return all, nil
+}
+
+func highestOf(entries []format.Mark) (stamp int64) {
+	for i := range entries {
+		stamp = max(stamp, entries[i].Stamp)
+	}
+	return stamp
+}

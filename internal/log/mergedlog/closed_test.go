@@ -1,0 +1,76 @@
+package mergedlog
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// TestClosedFor: a member is closed by marks and by its own fence, whatever the others do; and keys that are locked by a transaction of
+// another primary stand.
+func TestClosedFor(t *testing.T) {
+	ctx, cancel := bounded()
+	defer cancel()
+	l := testLog(t, 2)
+	everything := func() ([]byte, []byte) { return []byte{0}, []byte{0} }
+	closed := func(member int) int64 {
+		key, end := everything()
+		return l.ClosedFor([]int{member}, key, end)
+	}
+	await := func(member int, r int64) <-chan error {
+		done := make(chan error, 1)
+		key, end := everything()
+		go func() { done <- l.WaitClosedFor(ctx, []int{member}, key, end, r) }()
+		return done
+	}
+	require.NoError(t, <-await(0, 5), "it is closed")
+	early, other := await(0, 7), await(1, 8)
+	require.NoError(t, l.Append(0, at(11, fenceRec(1, 7))))
+	require.NoError(t, <-early)
+	require.EqualValues(t, 5, l.Closed())
+	require.EqualValues(t, 7, closed(0))
+	require.EqualValues(t, 5, closed(1))
+	require.EqualValues(t, 5, l.ClosedFor([]int{0, 1}, []byte{0}, []byte{0}))
+	for r, want := range map[int64]error{8: ErrNotClosed, 7: nil, 4: ErrEvicted} {
+		_, err := l.Snapshot(r, []int{0}, []byte{0}, []byte{0})
+		require.ErrorIs(t, err, want, "%d", r)
+	}
+	_, err := l.Snapshot(7, []int{0, 1}, []byte{0}, []byte{0})
+	require.ErrorIs(t, err, ErrNotClosed)
+
+	// Marks that another member shows close, too.
+	require.NoError(t, l.Append(1, at(11, markRec(0, 8, format.MarkCommitted))))
+	require.EqualValues(t, 8, closed(0))
+	require.EqualValues(t, 5, closed(1))
+
+	// The transaction that holds the lock may have a stamp above 8; that of a later lock has one above 10.
+	holder := func(n byte, primary int) []byte { return format.Holder{ID: format.TxnID{n}, Primary: primary}.Value() }
+	require.NoError(t, l.Append(0, at(12, rec(format.SlotKey(0), holder(1, 2)), rec(format.SlotKey(1), holder(2, 1)))))
+	require.NoError(t, l.Append(0, at(13, fenceRec(1, 10))))
+	require.EqualValues(t, 8, closed(0))
+	locked := await(0, 10)
+	require.NoError(t, l.Append(0, at(14, slotRec(9), rec(format.SlotKey(2), holder(3, 2)))))
+	require.NoError(t, <-locked)
+	require.EqualValues(t, 10, closed(0))
+
+	// Who locks the whole member beside a locked slot takes nothing back of the others.
+	require.NoError(t, l.Append(1, at(12, markRec(0, 11, format.MarkCommitted))))
+	require.EqualValues(t, 11, l.ClosedFor([]int{0}, []byte("k"), nil))
+	require.NoError(t, l.Append(0, at(15, rec([]byte(format.KeyLock), holder(4, 2)))))
+	require.EqualValues(t, 11, l.ClosedFor([]int{0}, []byte("k"), nil))
+	require.NoError(t, l.Append(0, at(16, rec([]byte(format.KeyLock), nil))))
+
+	require.NoError(t, l.Append(1, at(13, fenceRec(1, 8))))
+	require.NoError(t, <-other)
+	gone, leave := context.WithCancel(ctx)
+	leave()
+	require.ErrorIs(t, l.WaitClosedFor(gone, []int{0}, []byte{0}, []byte{0}, 11), context.Canceled)
+	last := await(0, 11)
+	end := errors.New("over")
+	l.Fail(end)
+	require.ErrorIs(t, <-last, end)
+}

@@ -1,0 +1,66 @@
+package mergedlog
+
+import (
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// worldMark is what a manifest is to say of a stamp.
+type worldMark struct {
+	stamp int64
+	kind  format.MarkKind
+	names []format.Name
+}
+
+// worldPart is a part of a transaction across members.
+type worldPart struct {
+	stamp int64
+	format.Part
+	op  int            // under way
+	ops map[string]int // of the keys that were touched
+}
+
+// mark notes what the manifest is to say of a stamp.
+func (t *worldTxn) mark(stamp int64, kind format.MarkKind) *worldMark {
+	t.clock = max(t.clock, stamp)
+	for i := range t.rev.marks {
+		if m := &t.rev.marks[i]; m.stamp == stamp {
+			m.kind = max(m.kind, kind)
+			return m
+		}
+	}
+	t.rev.marks = append(t.rev.marks, worldMark{stamp: stamp, kind: kind})
+	return &t.rev.marks[len(t.rev.marks)-1]
+}
+
+// name notes what a stamp that landed touches.
+func (t *worldTxn) name(stamp int64, n format.Name) {
+	if t.parted != nil {
+		n.Op = t.parted.op
+		t.parted.ops[string(n.Key)] = n.Op
+	}
+	m := t.mark(stamp, format.MarkCommitted)
+	m.names = append(m.names, n)
+}
+
+// note writes the manifests: one of everything, or one of each operation, as they are if it is decided inside of the request.
+func (t *worldTxn) note(w *world) {
+	if len(t.rev.events) == 0 && len(t.rev.marks) == 0 {
+		return
+	}
+	var outer []format.Mark
+	nested := t.parted == nil && w.draw(3) == 0
+	for i, m := range t.rev.marks {
+		e := format.Mark{Stamp: m.stamp, Kind: m.kind, Names: m.names}
+		if t.parted != nil {
+			e.Part = t.parted.Part
+		}
+		if nested && m.kind != format.MarkExclusive {
+			t.record(format.NestedKey(i), format.EncodeManifest(e))
+		} else {
+			outer = append(outer, e)
+		}
+	}
+	if len(t.rev.marks) > 0 || w.draw(2) == 0 {
+		t.record([]byte(format.KeyManifest), format.EncodeManifest(outer...))
+	}
+}

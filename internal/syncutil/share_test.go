@@ -1,0 +1,267 @@
+package syncutil
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+var errBad = errors.New("bad")
+
+// server doubles numbers when it is told to, but for those that are bad.
+type server struct {
+	calls  *Batcher[int, int]
+	life   *Stopper
+	answer chan struct{}
+	asked  [][]int
+}
+
+func serve(t *testing.T, test func(t *testing.T, s *server)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &server{life: NewStopper(context.Background()), answer: make(chan struct{})}
+		s.calls = NewBatcher(BatcherConfig[int, int]{
+			Life: s.life, Timeout: time.Second, Lone: 1, Most: 3,
+			Alone: func(ctx context.Context, q int) (int, error) {
+				as, err := s.ask(ctx, []int{q})
+				return as[0], err
+			},
+			Together: s.ask,
+		})
+		test(t, s)
+		s.life.Stop(ErrClosed)
+		s.life.Wait()
+		s.calls.mu.Lock()
+		defer s.calls.mu.Unlock()
+		require.Zero(t, s.calls.out)
+		require.Empty(t, s.calls.queue)
+	})
+}
+
+func (s *server) ask(ctx context.Context, qs []int) ([]int, error) {
+	s.asked = append(s.asked, qs)
+	as := make([]int, len(qs))
+	select {
+	case <-s.answer:
+	case <-ctx.Done():
+		return as, ctx.Err()
+	}
+	for i, q := range qs {
+		if as[i] = 2 * q; q < 0 {
+			return as, errBad
+		}
+	}
+	return as, nil
+}
+
+type result struct {
+	a   int
+	err error
+}
+
+func (s *server) call(ctx context.Context, q int) <-chan result {
+	r := make(chan result, 1)
+	go func() {
+		a, err := s.calls.Do(ctx, q)
+		r <- result{a, err}
+	}()
+	synctest.Wait()
+	return r
+}
+
+func (s *server) let(n int) {
+	for range n {
+		s.answer <- struct{}{}
+		synctest.Wait()
+	}
+}
+
+// What comes while a request is out shares the next ones, in order, and each call gets its own answer.
+func TestCallsShareRequests(t *testing.T) {
+	serve(t, func(t *testing.T, s *server) {
+		var all []<-chan result
+		for q := range 6 {
+			all = append(all, s.call(t.Context(), q))
+		}
+		s.let(3)
+		for q, r := range all {
+			require.Equal(t, result{a: 2 * q}, <-r)
+		}
+		require.Equal(t, [][]int{{0}, {1, 2, 3}, {4, 5}}, s.asked)
+		r := s.call(t.Context(), 7)
+		s.let(1)
+		require.Equal(t, result{a: 14}, <-r)
+		require.Equal(t, []int{7}, s.asked[3])
+	})
+}
+
+// Calls that were answered are not kept by the queue that they have waited in.
+func TestTheQueueKeepsNothing(t *testing.T) {
+	serve(t, func(t *testing.T, s *server) {
+		for q := range 8 {
+			s.call(t.Context(), q)
+		}
+		s.let(4)
+		for _, c := range s.calls.queue[:cap(s.calls.queue)] {
+			require.Nil(t, c)
+		}
+	})
+}
+
+func TestOneThatFailsFailsNoOther(t *testing.T) {
+	serve(t, func(t *testing.T, s *server) {
+		first, good, bad := s.call(t.Context(), 1), s.call(t.Context(), 2), s.call(t.Context(), -3)
+		s.let(4)
+		require.Equal(t, result{a: 2}, <-first)
+		require.Equal(t, result{a: 4}, <-good)
+		require.ErrorIs(t, (<-bad).err, errBad)
+		require.Equal(t, [][]int{{1}, {2, -3}, {2}, {-3}}, s.asked)
+	})
+}
+
+// Who leaves is not asked for, unless the request is out already.
+func TestCallersMayLeave(t *testing.T) {
+	serve(t, func(t *testing.T, s *server) {
+		ctx, leave := context.WithCancel(t.Context())
+		first, left, stays := s.call(t.Context(), 1), s.call(ctx, 2), s.call(t.Context(), 3)
+		leave()
+		require.ErrorIs(t, (<-left).err, context.Canceled)
+		s.let(1)
+		require.Equal(t, result{a: 2}, <-first)
+		ctx, leave = context.WithCancel(t.Context())
+		left, another := s.call(ctx, 4), s.call(t.Context(), 5)
+		s.let(1)
+		require.Equal(t, result{a: 6}, <-stays)
+		leave()
+		require.ErrorIs(t, (<-left).err, context.Canceled)
+		s.let(1)
+		require.Equal(t, result{a: 10}, <-another)
+		require.Equal(t, [][]int{{1}, {3}, {4, 5}}, s.asked)
+	})
+}
+
+func TestTheEndAnswersAll(t *testing.T) {
+	serve(t, func(t *testing.T, s *server) {
+		first, waits := s.call(t.Context(), 1), s.call(t.Context(), 2)
+		s.life.Stop(ErrClosed)
+		s.let(1)
+		require.Equal(t, result{a: 2}, <-first)
+		require.ErrorIs(t, (<-waits).err, ErrClosed)
+	})
+}
+
+// A shared request that hangs does not hold up the calls behind it for ever.
+func TestASharedRequestIsBounded(t *testing.T) {
+	serve(t, func(t *testing.T, s *server) {
+		first, a, b := s.call(t.Context(), 1), s.call(t.Context(), 2), s.call(t.Context(), 3)
+		s.let(1)
+		<-first
+		require.ErrorIs(t, (<-a).err, context.DeadlineExceeded)
+		require.ErrorIs(t, (<-b).err, context.DeadlineExceeded)
+	})
+}
+
+// Where many wait, one request is out at a time. If that hangs, the others go on beside it.
+func TestManyWaitForOneRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		life := NewStopper(context.Background())
+		free := map[int]chan struct{}{0: make(chan struct{}), 1: make(chan struct{})}
+		var asked, answered atomic.Int32
+		together := func(ctx context.Context, qs []int) ([]int, error) {
+			asked.Add(1)
+			if wait := free[qs[0]]; wait != nil {
+				<-wait
+			}
+			time.Sleep(time.Millisecond)
+			return qs, ctx.Err()
+		}
+		c := NewBatcher(BatcherConfig[int, int]{
+			Life: life, Timeout: time.Second, Lone: 2, Most: 64, Together: together,
+			Alone: func(ctx context.Context, q int) (int, error) {
+				_, err := together(ctx, []int{q})
+				return q, err
+			},
+		})
+		call := func(qs ...int) {
+			for _, q := range qs {
+				go func() {
+					_, err := c.Do(t.Context(), q)
+					require.NoError(t, err)
+					answered.Add(1)
+				}()
+				synctest.Wait()
+			}
+		}
+		call(0, 1, 2, 3, 4, 5)
+		close(free[1])
+		time.Sleep(lateAfter / 2)
+		require.EqualValues(t, 2, asked.Load())
+		require.EqualValues(t, 1, answered.Load())
+		time.Sleep(lateAfter)
+		require.EqualValues(t, 3, asked.Load())
+		require.EqualValues(t, 5, answered.Load())
+		for i := range 10 {
+			call(10*i+10, 10*i+11, 10*i+12, 10*i+13)
+			time.Sleep(3 * time.Millisecond)
+			require.EqualValues(t, 5+4*(i+1), answered.Load(), "as soon as without the one that hangs")
+		}
+		close(free[0])
+		time.Sleep(time.Second)
+		require.EqualValues(t, 46, answered.Load())
+		require.Zero(t, c.hang)
+		require.Zero(t, c.out)
+		life.Stop(ErrClosed)
+		life.Wait()
+	})
+}
+
+// Where calls come in bursts, the first does not go ahead of the others. One that nobody follows is made by its caller.
+func TestBurstsShareOneRequest(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that who yields lets all others run
+	synctest.Test(t, func(t *testing.T) {
+		const bursts, each = 100, 8
+		life := NewStopper(context.Background())
+		defer life.Wait()
+		defer life.Stop(ErrClosed)
+		var requests atomic.Int32
+		var direct atomic.Bool
+		ask := func(ctx context.Context, qs []int) ([]int, error) {
+			requests.Add(1)
+			direct.Store(ctx == t.Context())
+			time.Sleep(time.Millisecond)
+			return qs, ctx.Err()
+		}
+		calls := NewBatcher(BatcherConfig[int, int]{Life: life, Timeout: time.Second, Lone: 2, Most: each, Together: ask, Alone: func(ctx context.Context, q int) (int, error) {
+			_, err := ask(ctx, nil)
+			return q, err
+		}})
+		come := func(bursts, n int) {
+			for range bursts {
+				var all sync.WaitGroup
+				for q := range n {
+					all.Go(func() {
+						a, err := calls.Do(t.Context(), q)
+						assert.Equal(t, result{a: q}, result{a, err})
+					})
+				}
+				all.Wait()
+				synctest.Wait()
+			}
+		}
+		come(bursts, each)
+		require.Less(t, requests.Load(), int32(bursts*3/2))
+		began := time.Now()
+		come(bursts, 2*each)
+		require.Less(t, time.Since(began), bursts*3/2*time.Millisecond, "what does not fit goes beside it")
+		come(1, 1)
+		require.True(t, direct.Load())
+		require.Zero(t, calls.out)
+	})
+}

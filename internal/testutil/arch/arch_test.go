@@ -1,0 +1,126 @@
+package arch_test
+
+import (
+	"encoding/json"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+const (
+	module = "github.com/metaetcd/metaetcd"
+	top    = "../../.." // the repository's root directory
+)
+
+// layer is a package and the packages of this module that it may import.
+type layer struct {
+	name    string // below internal/; empty for the root package
+	imports string // separated by spaces, in addition to foundation
+	pure    bool   // it must not depend on etcd's client
+}
+
+// foundation lists the packages that any package further down the table may
+// import without naming them.
+var foundation = []string{"tracing", "syncutil", "keyspace", "format", "cluster/request"}
+
+// layers is the import table. A package imports only those listed before it.
+var layers = []layer{
+	{name: "tracing", pure: true},
+	{name: "syncutil", pure: true},
+	{name: "keyspace", pure: true},
+	{name: "format", pure: true},
+	{name: "cluster/request", pure: true},
+
+	{name: "kv/translate", pure: true},
+	{name: "log/mergedlog", pure: true},
+	{name: "bridge"},
+	{name: "cluster/wire"},
+
+	{name: "clock", imports: "cluster/wire"},
+	{name: "watch", imports: "log/mergedlog"},
+	{name: "cluster/topology", imports: "clock cluster/wire"},
+	{name: "lease", imports: "clock cluster/wire kv/translate"},
+	{name: "kv/commit", imports: "cluster/wire kv/translate log/mergedlog"},
+	{name: "log/history", imports: "cluster/wire log/mergedlog watch"},
+
+	{name: "cluster/member", imports: "cluster/topology cluster/wire kv/translate log/history log/mergedlog"},
+	{name: "log/feed", imports: "clock cluster/member cluster/wire lease log/history log/mergedlog watch"},
+	{name: "kv/read", imports: "clock cluster/member cluster/wire kv/commit kv/translate lease log/feed log/mergedlog"},
+	{name: "kv/crosstxn", imports: "cluster/member cluster/wire kv/commit kv/translate log/feed log/mergedlog"},
+	{name: "kv/write", imports: "cluster/member kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
+	{name: "engine", imports: "bridge clock cluster/member cluster/topology cluster/wire " +
+		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/mergedlog"},
+	{name: "", imports: "bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/translate"},
+
+	{name: "testutil/arch"},
+	{name: "testutil/etcdfake", imports: "kv/translate"},
+	{name: "testutil/fakemeta", imports: "engine testutil/etcdfake"},
+}
+
+func (l layer) path() string {
+	if l.name == "" {
+		return module
+	}
+	return path.Join(module, "internal", l.name)
+}
+
+func TestImportsFollowTheTable(t *testing.T) {
+	packages := listPackages(t)
+	var below []string
+	for _, l := range layers {
+		p, ok := packages[l.path()]
+		require.True(t, ok, "no package %s: remove it from the table", l.path())
+		delete(packages, l.path())
+
+		var named []string
+		for _, imported := range p.Imports {
+			if name, ok := strings.CutPrefix(imported, module+"/internal/"); ok {
+				require.Contains(t, below, name, "%s imports a package that the table lists after it", l.path())
+				if !slices.Contains(foundation, name) {
+					named = append(named, name)
+				}
+			}
+		}
+		require.ElementsMatch(t, strings.Fields(l.imports), named, "imports of %s", l.path())
+		if l.pure {
+			require.NotContains(t, p.Deps, "go.etcd.io/etcd/client/v3", "%s must not depend on etcd's client", l.path())
+		}
+		for _, dep := range p.Deps {
+			heavy := strings.HasPrefix(dep, "go.etcd.io/etcd/server/") || strings.HasPrefix(dep, "k8s.io/")
+			require.False(t, heavy, "%s depends on %s", l.path(), dep)
+		}
+		below = append(below, l.name)
+	}
+	require.Empty(t, packages, "packages that are missing from the table")
+}
+
+type goPackage struct {
+	ImportPath    string
+	Imports, Deps []string
+}
+
+// listPackages returns the module's packages by import path, without tests.
+func listPackages(t *testing.T) map[string]goPackage {
+	cmd := exec.Command("go", "list", "-json=ImportPath,Imports,Deps", module+"/...")
+	cmd.Dir, cmd.Stderr = top, os.Stderr
+	cmd.Env = append(os.Environ(), "GOWORK=off")
+	out, err := cmd.Output()
+	require.NoError(t, err)
+	all := map[string]goPackage{}
+	for dec := json.NewDecoder(strings.NewReader(string(out))); ; {
+		var p goPackage
+		err := dec.Decode(&p)
+		if errors.Is(err, io.EOF) {
+			return all
+		}
+		require.NoError(t, err)
+		all[p.ImportPath] = p
+	}
+}

@@ -1,0 +1,496 @@
+package watch
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"sort"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.uber.org/goleak"
+
+	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// patience bounds waits that must succeed.
+const patience = time.Minute
+
+// fakeSource is a log in memory that can evict, compact, hold back and fail.
+type fakeSource struct {
+	mu        sync.Mutex
+	state     map[string]*mvccpb.KeyValue
+	events    []*mergedlog.Event // all there ever were
+	highest   int64
+	closed    int64
+	compacted int64
+	told      int64
+	shown     syncutil.Watermark // what Tell was called with: each response does, and must not wait for who commits
+	awaited   int64
+	passed    int64
+	needed    int64
+	keeps     bool  // what is above the floor stays
+	floor     int64 // Since fails below it
+	held      bool  // commits do not advance the closed revision
+	silent    bool  // advancing tells nobody
+	advanced  chan struct{}
+	done      chan struct{}
+	err       error
+	replay    func(from int64) error // asked before every stamp of a replay
+	replays   int
+	noKeys    bool                           // history is not read for single keys
+	hides     func(ev *mergedlog.Event) bool // an event is unread in the log; nil: none is
+	follows   map[string]int                 // who watches which keys
+	covered   int64                          // above this everything is there
+	sinces    int
+	ahead     map[int]int64 // up to where members are closed while another is away; nil: none is
+	hole      int64         // SinceOn fails below it
+	rest      chan struct{} // the dispatcher waits for it with what it has read; nil: it does not
+}
+
+func newSource() *fakeSource {
+	return &fakeSource{
+		state: map[string]*mvccpb.KeyValue{}, highest: 1, closed: 1,
+		advanced: make(chan struct{}), done: make(chan struct{}),
+	}
+}
+
+type op struct {
+	key, value string
+	del        bool
+}
+
+func put(key, value string) op { return op{key: key, value: value} }
+func del(key string) op        { return op{key: key, del: true} }
+
+// commit writes the operations at one new revision.
+func (f *fakeSource) commit(ops ...op) int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.highest++
+	for _, o := range ops {
+		prev := f.state[o.key]
+		ev := &mergedlog.Event{Rev: f.highest, PrevKv: prev}
+		if o.del {
+			if prev == nil {
+				continue
+			}
+			ev.Type = mvccpb.Event_DELETE
+			ev.Kv = &mvccpb.KeyValue{Key: []byte(o.key), ModRevision: f.highest}
+			delete(f.state, o.key)
+		} else {
+			ev.Kv = &mvccpb.KeyValue{Key: []byte(o.key), Value: []byte(o.value), CreateRevision: f.highest, ModRevision: f.highest, Version: 1}
+			if prev != nil {
+				ev.Kv.CreateRevision, ev.Kv.Version = prev.CreateRevision, prev.Version+1
+			}
+			f.state[o.key] = ev.Kv
+		}
+		f.events = append(f.events, ev)
+	}
+	if !f.held {
+		f.advanceLocked()
+	}
+	return f.highest
+}
+
+func (f *fakeSource) advanceLocked() {
+	f.closed = f.highest
+	if !f.silent {
+		close(f.advanced)
+		f.advanced = make(chan struct{})
+	}
+}
+
+func (f *fakeSource) set(change func(*fakeSource)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	change(f)
+}
+
+// closeAt closes what is held up to a revision.
+func (f *fakeSource) closeAt(rev int64) {
+	f.set(func(f *fakeSource) {
+		f.closed = rev
+		close(f.advanced)
+		f.advanced = make(chan struct{})
+	})
+}
+
+// release closes everything that was held back.
+func (f *fakeSource) release() {
+	f.set(func(f *fakeSource) { f.held, f.silent, f.ahead = false, false, nil; f.advanceLocked() })
+}
+
+func (f *fakeSource) fail(err error) {
+	f.set(func(f *fakeSource) { f.err = err; close(f.done) })
+}
+
+func (f *fakeSource) count(of func(*fakeSource) int) int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return of(f)
+}
+
+func (f *fakeSource) Closed() int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.closed
+}
+
+func (f *fakeSource) Told() int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return max(f.told, f.shown.Load(), f.closed, f.compacted)
+}
+
+func (f *fakeSource) Tell(rev int64) { f.shown.Raise(rev) }
+
+func (f *fakeSource) Passed(rev int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.passed = rev
+}
+
+func (f *fakeSource) Floor() int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.floor
+}
+
+func (f *fakeSource) ReplayTo() int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.keeps {
+		return min(f.floor-1, f.closed)
+	}
+	return f.closed
+}
+
+func (f *fakeSource) Needs(rev int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.needed = max(f.needed, rev)
+}
+
+func (f *fakeSource) Await(rev int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.awaited = max(f.awaited, rev)
+}
+
+func (f *fakeSource) Compacted() int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.compacted
+}
+
+func (f *fakeSource) Advanced() <-chan struct{} {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.advanced
+}
+
+func (f *fakeSource) Moved() <-chan struct{} { return f.Advanced() }
+
+// MembersOf: keys up to "b…" are on one member, the others on another. A range from "a" to "b" is on the first.
+func (f *fakeSource) MembersOf(keys keyspace.Range) []int {
+	first := func(key []byte) bool { return bytes.Compare(key, []byte("c")) < 0 }
+	switch {
+	case !first(keys.Key):
+		return []int{1}
+	case keys.Single() || !keys.Unbounded() && bytes.Compare(keys.End, []byte("c")) <= 0:
+		return []int{0}
+	}
+	return nil
+}
+
+func (f *fakeSource) Stuck() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.ahead != nil
+}
+
+func (f *fakeSource) closedOnLocked(members []int) int64 {
+	if len(members) == 1 {
+		return max(f.closed, f.ahead[members[0]])
+	}
+	return f.closed
+}
+
+func (f *fakeSource) ClosedOn(members []int) int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.closedOnLocked(members)
+}
+
+// goOn closes everything for a member, while another is away.
+func (f *fakeSource) goOn(member int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.ahead == nil {
+		f.ahead = map[int]int64{}
+	}
+	f.ahead[member] = f.highest
+	close(f.advanced)
+	f.advanced = make(chan struct{})
+}
+
+func (f *fakeSource) Header() *pb.ResponseHeader {
+	return &pb.ResponseHeader{ClusterId: 11, MemberId: 12, RaftTerm: 13}
+}
+
+func (f *fakeSource) Done() <-chan struct{} { return f.done }
+
+func (f *fakeSource) Err() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.err
+}
+
+func (f *fakeSource) rangeLocked(from, to int64) []*mergedlog.Event {
+	at := func(rev int64) int {
+		return sort.Search(len(f.events), func(i int) bool { return f.events[i].Rev >= rev })
+	}
+	return f.events[at(from):at(max(from, to+1))]
+}
+
+func (f *fakeSource) Since(from int64, maxEvents int) ([]*mergedlog.Event, int64, error) {
+	evs, next, err := f.since(from, maxEvents)
+	f.mu.Lock()
+	rest := f.rest
+	f.mu.Unlock()
+	if rest != nil && maxEvents == dispatchEvents {
+		<-rest
+	}
+	return evs, next, err
+}
+
+func (f *fakeSource) since(from int64, maxEvents int) ([]*mergedlog.Event, int64, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.sinces++
+	switch {
+	case f.err != nil:
+		return nil, from, f.err
+	case from > f.closed:
+		return nil, from, nil
+	case from < f.floor:
+		return nil, from, mergedlog.ErrEvicted
+	}
+	evs := f.rangeLocked(from, f.closed)
+	next := f.closed + 1
+	for n := maxEvents; n < len(evs); n++ {
+		if evs[n].Rev != evs[n-1].Rev {
+			next, evs = evs[n].Rev, evs[:n]
+			break
+		}
+	}
+	evs = append([]*mergedlog.Event(nil), evs...)
+	for i, ev := range evs {
+		if f.hides != nil && f.hides(ev) {
+			evs[i] = unreadOf(ev)
+		}
+	}
+	return evs, next, nil
+}
+
+// unreadOf is what a log has of an event that it has not read.
+func unreadOf(ev *mergedlog.Event) *mergedlog.Event {
+	n := &format.Name{Touch: format.TouchPut, Key: ev.Kv.Key}
+	if ev.Type == mvccpb.Event_DELETE {
+		n.Touch = format.TouchDelete
+	}
+	return &mergedlog.Event{Rev: ev.Rev, Type: ev.Type, Kv: &mvccpb.KeyValue{Key: n.Key, ModRevision: ev.Rev}, Unread: n}
+}
+
+func (f *fakeSource) Follow(keys keyspace.Range) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.follows == nil {
+		f.follows = map[string]int{}
+	}
+	f.follows[keys.String()]++
+}
+
+func (f *fakeSource) Leave(keys keyspace.Range) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.follows[keys.String()]--; f.follows[keys.String()] == 0 {
+		delete(f.follows, keys.String())
+	}
+}
+
+func (f *fakeSource) Covered(context.Context, keyspace.Range) int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.covered
+}
+
+func (f *fakeSource) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) error {
+	f.set(func(f *fakeSource) { f.replays++ })
+	return f.replayOf(ctx, keys, from, to, fn)
+}
+
+func (f *fakeSource) replayOf(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) error {
+	for from <= to {
+		f.mu.Lock()
+		hook, compacted := f.replay, f.compacted
+		var evs []*mergedlog.Event
+		next := to + 1
+		for _, ev := range f.rangeLocked(from, to) {
+			if len(evs) > 0 && ev.Rev != evs[0].Rev {
+				next = ev.Rev
+				break
+			}
+			if keys.Contains(ev.Kv.Key) {
+				evs = append(evs, ev)
+			}
+		}
+		f.mu.Unlock()
+		if from < compacted {
+			return &CompactedError{Rev: compacted}
+		}
+		if hook != nil {
+			if err := hook(from); err != nil {
+				return err
+			}
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := fn(evs); err != nil {
+			return err
+		}
+		from = next
+	}
+	return nil
+}
+
+func (f *fakeSource) ReplayKey(ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error) (bool, error) {
+	f.mu.Lock()
+	refuse := f.noKeys
+	f.mu.Unlock()
+	if refuse {
+		return false, nil
+	}
+	f.set(func(f *fakeSource) { f.replays++ })
+	return true, f.replayOf(ctx, keyspace.SetOf(keyspace.RangeOf(key, nil)), from, to, fn)
+}
+
+// fixture is a hub over a fake source.
+type fixture struct {
+	t   testing.TB
+	src *fakeSource
+	hub *Hub
+}
+
+func setup(t testing.TB, opts Options) *fixture {
+	src := newSource()
+	hub := New(src, opts)
+	t.Cleanup(hub.Close)
+	return &fixture{t, src, hub}
+}
+
+// client is one watch stream.
+type client struct {
+	t      testing.TB
+	cs     pb.Watch_WatchClient
+	cancel context.CancelFunc
+}
+
+func (f *fixture) open() *client { return f.openFor(patience) }
+
+func (f *fixture) openFor(d time.Duration) *client {
+	ctx, cancel := context.WithTimeout(f.t.Context(), d)
+	f.t.Cleanup(cancel)
+	cs, err := bridge.WatchClient(f.hub).Watch(ctx)
+	require.NoError(f.t, err)
+	return &client{f.t, cs, cancel}
+}
+
+func createReq(r *pb.WatchCreateRequest) *pb.WatchRequest {
+	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}
+}
+
+func cancelReq(id int64) *pb.WatchRequest {
+	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}}
+}
+
+func progressReq() *pb.WatchRequest {
+	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
+}
+
+func (c *client) send(r *pb.WatchRequest) { require.NoError(c.t, c.cs.Send(r)) }
+
+func (c *client) recv() *pb.WatchResponse {
+	r, err := c.cs.Recv()
+	require.NoError(c.t, err)
+	return r
+}
+
+// watch creates a watcher and returns its Created.
+func (c *client) watch(r *pb.WatchCreateRequest) *pb.WatchResponse {
+	c.send(createReq(r))
+	resp := c.recv()
+	require.True(c.t, resp.Created)
+	return resp
+}
+
+// events receives until n events have come, and returns them in etcdctl's manner.
+func (c *client) events(n int) []string {
+	var got []string
+	for len(got) < n {
+		r := c.recv()
+		require.NotEmpty(c.t, r.Events, "%v", r)
+		require.GreaterOrEqual(c.t, r.Header.Revision, r.Events[len(r.Events)-1].Kv.ModRevision)
+		got = append(got, show(r)...)
+	}
+	require.Len(c.t, got, n)
+	return got
+}
+
+// progress asks for progress and returns the answer, which must come next.
+func (c *client) progress() int64 {
+	c.send(progressReq())
+	return c.progressAnswer()
+}
+
+func (c *client) progressAnswer() int64 {
+	r := c.recv()
+	require.True(c.t, isProgress(r) && r.WatchId == -1, "%v", r)
+	return r.Header.Revision
+}
+
+func isProgress(r *pb.WatchResponse) bool {
+	return len(r.Events) == 0 && !r.Created && !r.Canceled && r.CompactRevision == 0
+}
+
+func show(r *pb.WatchResponse) (s []string) {
+	for _, ev := range r.Events {
+		text := ev.Type.String() + " " + string(ev.Kv.Key)
+		if ev.Type == mvccpb.Event_PUT {
+			text += "=" + string(ev.Kv.Value)
+		}
+		if ev.PrevKv != nil {
+			text += " was " + string(ev.PrevKv.Value)
+		}
+		s = append(s, text)
+	}
+	return s
+}
+
+var errBoom = errors.New("boom")
+
+func eventually(t testing.TB, cond func() bool, msg string) {
+	require.Eventually(t, cond, patience, time.Millisecond, msg)
+}

@@ -1,0 +1,189 @@
+package ownership
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
+)
+
+// TestOccupierOfRelease runs today's processes beside one of 087d858 that
+// occupies the members, and after it has died.
+func TestOccupierOfRelease(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compiles a release")
+	}
+	binary := release.Export(t, release.Second).Program(t, "testdata/occupier")
+	run := func(name string, test func(c *mixedCluster)) {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(newMixedCluster(t, binary))
+		})
+	}
+
+	run("living", func(c *mixedCluster) {
+		cli := c.Client(c.t)
+		kill := c.startOccupier("living")
+		for i := range 20 {
+			c.readBoth(cli)
+			if i >= 10 {
+				_, err := cli.Txn(c.ctx).Then(clientv3.OpPut(c.keys[0], "today"), clientv3.OpPut(c.keys[1], "today")).Commit()
+				require.NoError(c.t, err)
+			}
+		}
+		c.await("the occupier writes again", func() bool { return string(c.readBoth(cli).Value) != "today" })
+		kill()
+	})
+	for _, mode := range []string{"decided", "in-doubt"} {
+		run(mode+", then a process starts", func(c *mixedCluster) {
+			c.crashOccupier(mode)
+			require.Contains(c.t, c.leftovers(0), "decision")
+			cli := c.Client(c.t)
+			require.Equal(c.t, "unfinished", string(c.readBoth(cli).Value))
+			c.requireClearedAndUsable(cli)
+		})
+	}
+	run("decided, beside an idle process", func(c *mixedCluster) {
+		cli := c.Client(c.t)
+		c.crashOccupier("decided")
+		c.requireClearedAndUsable(cli)
+	})
+}
+
+// mixedCluster is a meta cluster that processes of two releases use.
+type mixedCluster struct {
+	*metaetcdtest.Cluster
+	t      *testing.T
+	ctx    context.Context
+	binary string
+	keys   [2]string          // on the first and the last member
+	raw    []*clientv3.Client // by member
+}
+
+func newMixedCluster(t *testing.T, binary string) *mixedCluster {
+	c := &mixedCluster{t: t, binary: binary}
+	c.Cluster = metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync())
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	t.Cleanup(cancel)
+	c.ctx = ctx
+	var names []string
+	for _, m := range c.Members {
+		names, c.raw = append(names, m.Name()), append(c.raw, m.Client(t))
+	}
+	const defaultSlots = 4096
+	r, err := keyspace.NewRing(names, defaultSlots, keyspace.Policy{})
+	require.NoError(t, err)
+	for i, m := range []int{0, members - 1} {
+		for n := 0; c.keys[i] == "" || r.MemberOf([]byte(c.keys[i])) != m; n++ {
+			c.keys[i] = fmt.Sprint("key", n)
+		}
+	}
+	return c
+}
+
+// startOccupier returns when the occupier has reached the state of its mode.
+// kill fails the test if the occupier has exited by itself.
+func (c *mixedCluster) startOccupier(mode string) (kill func()) {
+	args := []string{mode, c.keys[0], c.keys[1]}
+	for _, n := range c.Nodes() {
+		args = append(args, n.Endpoint())
+	}
+	cmd := exec.CommandContext(c.ctx, c.binary, args...)
+	cmd.Stderr = os.Stderr
+	_, err := cmd.StdinPipe() // closes if the test process dies
+	require.NoError(c.t, err)
+	stdout, err := cmd.StdoutPipe()
+	require.NoError(c.t, err)
+	require.NoError(c.t, cmd.Start())
+	stop := func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	}
+	c.t.Cleanup(stop)
+	_, err = bufio.NewReader(stdout).ReadString('\n')
+	require.NoError(c.t, err, "the occupier did not become ready")
+	return func() {
+		stop()
+		require.False(c.t, cmd.ProcessState.Exited(), "the occupier has failed")
+	}
+}
+
+// crashOccupier leaves a decided transaction whose second part is missing.
+func (c *mixedCluster) crashOccupier(mode string) {
+	kill := c.startOccupier(mode)
+	if mode == "in-doubt" {
+		c.await("the occupier trades the member's lock for a slot lock", func() bool { return c.leftovers(members-1) == "slot " })
+	}
+	kill()
+}
+
+// leftovers names the kinds of locks and decisions on a member.
+func (c *mixedCluster) leftovers(member int) string {
+	resp, err := c.raw[member].Get(c.ctx, string([]byte{format.Reserved}), clientv3.WithPrefix())
+	require.NoError(c.t, err)
+	var found strings.Builder
+	for _, kv := range resp.Kvs {
+		_, held, _ := format.ParseHolder(kv.Value)
+		switch kind := format.KindOf(kv.Key); {
+		case kind == format.KindLock && held:
+			found.WriteString("member ")
+		case kind == format.KindSlot && held:
+			found.WriteString("slot ")
+		case kind == format.KindTxn:
+			d, err := format.ParseDecision(kv.Value)
+			require.NoError(c.t, err)
+			if !d.GivenUp {
+				found.WriteString("decision ")
+			}
+		}
+	}
+	return found.String()
+}
+
+// readBoth checks that every transaction has changed both keys or neither, and
+// returns the first key.
+func (c *mixedCluster) readBoth(cli *metaetcd.Client) *mvccpb.KeyValue {
+	resp, err := cli.Txn(c.ctx).Then(clientv3.OpGet(c.keys[0]), clientv3.OpGet(c.keys[1])).Commit()
+	require.NoError(c.t, err)
+	first, second := resp.Responses[0].GetResponseRange().Kvs[0], resp.Responses[1].GetResponseRange().Kvs[0]
+	require.Equal(c.t, first.Value, second.Value)
+	require.Equal(c.t, first.ModRevision, second.ModRevision)
+	require.Equal(c.t, first.Version, second.Version)
+	return first
+}
+
+// requireClearedAndUsable waits, without using cli, until the members are
+// clear. The first member then stops, and the last one must stay usable.
+func (c *mixedCluster) requireClearedAndUsable(cli *metaetcd.Client) {
+	for m := range members {
+		c.await("the leftovers are cleared", func() bool { return c.leftovers(m) == "" })
+	}
+	require.Equal(c.t, "unfinished", string(c.readBoth(cli).Value))
+	c.Members[0].Stop()
+	_, err := cli.Put(c.ctx, c.keys[1], "later")
+	require.NoError(c.t, err)
+	resp, err := c.Client(c.t).Get(c.ctx, c.keys[1])
+	require.NoError(c.t, err)
+	require.Equal(c.t, "later", string(resp.Kvs[0].Value))
+}
+
+func (c *mixedCluster) await(what string, so func() bool) {
+	c.t.Helper()
+	for ; !so(); time.Sleep(pace) {
+		require.NoError(c.t, c.ctx.Err(), what)
+	}
+}

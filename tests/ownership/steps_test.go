@@ -1,0 +1,176 @@
+package ownership
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/metaetcd/metaetcd/tests/internal/phase"
+	"github.com/metaetcd/metaetcd/tests/internal/workload"
+)
+
+// TestTheHolderFailsAtEveryStep: a holder is killed, or stands still and goes on, with something in hand,
+// while another process wants to write.
+func TestTheHolderFailsAtEveryStep(t *testing.T) {
+	for name, is := range map[string]func(req any) bool{
+		"locking": phase.Lock.Is, "a read": phase.Get.Is, "a write": phase.Flight.Is,
+		"a decision": phase.Decide.Is, "a part": phase.Part.Is, "tidying": phase.Tidy.Is,
+	} {
+		around(name, is, func(name string, s step) {
+			for _, still := range some(0, 100*time.Millisecond, time.Second, 10*time.Second) {
+				fate := fmt.Sprint("frozen for ", still)
+				if still == 0 {
+					fate = "killed"
+				}
+				everywhere(t, name+"/"+fate, func(w *world) { w.failAt(s, still) })
+			}
+		})
+	}
+}
+
+// some are all cases in a long run, and one of them otherwise.
+func some[T any](cases ...T) []T {
+	if long() {
+		return cases
+	}
+	return []T{cases[rand.N(len(cases))]}
+}
+
+// failAt has a holder stand still at a step; 0: for ever.
+func (w *world) failAt(s step, still time.Duration) {
+	holder, other := w.open(), w.open()
+	w.write(holder)
+	w.await("the clock is taken", holder.holds)
+	w.await("the step comes", holder.freezeAt(s))
+	w.write(other)
+	if still == 0 {
+		w.kill(holder)
+	}
+	time.Sleep(still)
+	if still >= time.Second {
+		w.serves(other)
+		holder.Count(w.load.Groups[0], 1, pace) // it is asked before it wakes
+		holder.Work(workload.Load{Lists: true, Pace: pace})
+		time.Sleep(pace)
+	}
+	w.goOn()
+}
+
+// goOn thaws everybody, and waits until all are served.
+func (w *world) goOn() {
+	for _, p := range w.living {
+		p.thaw()
+	}
+	for _, p := range w.living {
+		w.serves(p)
+	}
+}
+
+// A moment leads up to a step in the life of a hold, and returns the process that is frozen there.
+type moment func(w *world, holder, other *process, s step) *process
+
+func taking(w *world, holder, _ *process, s step) *process {
+	there := holder.freezeAt(s)
+	w.write(holder)
+	w.await("the step comes", there)
+	return holder
+}
+
+func holding(w *world, holder, _ *process, s step) *process {
+	w.write(holder)
+	w.await("the clock is taken", holder.holds)
+	w.await("the step comes", holder.freezeAt(s))
+	return holder
+}
+
+func wanting(w *world, holder, other *process, s step) *process {
+	w.take(holder)
+	w.write(holder)
+	return taking(w, other, nil, s)
+}
+
+func givingBack(w *world, holder, other *process, s step) *process {
+	w.write(holder)
+	w.await("the clock is taken", holder.holds)
+	there := holder.freezeAt(s)
+	w.write(other)
+	w.await("the step comes", there)
+	return holder
+}
+
+func ending(w *world, holder, other *process, s step) *process {
+	holding(w, holder, nil, step{phase.Decide.Is, true})
+	return taking(w, other, nil, s)
+}
+
+// outage is how long a server is away: long enough for everybody to notice.
+const outage = 2 * time.Second
+
+// A trouble begins while a process is frozen at a step, lets it go on, and ends.
+type trouble struct {
+	name   string
+	strike func(w *world, holder, other, frozen *process)
+}
+
+var troubles = []trouble{
+	{"the coordinator restarts", func(w *world, _, _, frozen *process) {
+		away(w.coordinator, frozen.thaw, func() {})
+	}},
+	{"the coordinator is wiped", func(w *world, _, _, frozen *process) {
+		away(w.coordinator, frozen.thaw, w.coordinator.Wipe)
+	}},
+	{"a member is away", func(w *world, _, _, frozen *process) {
+		away(w.members[rand.N(members)], frozen.thaw, func() {})
+	}},
+	{"a member is away and the holder is killed at once", func(w *world, holder, _, frozen *process) {
+		away(w.members[rand.N(members)], func() { w.kill(holder); frozen.thaw() }, func() {})
+	}},
+	{"a member is away and the holder is killed later", func(w *world, holder, other, frozen *process) {
+		m := rand.N(members)
+		away(w.members[m], frozen.thaw, func() {
+			awake := holder.frozen.Load() == nil
+			w.await("the clock is given back", func() bool { return !awake || !holder.holds() })
+			if w.kill(holder); awake && w.endings() == 0 { // a new epoch would take every member
+				w.serves(other, m)
+			}
+		})
+	}},
+}
+
+// away stops a server for an outage, at whose beginning and end something happens.
+func away(n node, first, last func()) {
+	n.Stop()
+	defer n.Start()
+	first()
+	time.Sleep(outage)
+	last()
+}
+
+// TestServersFailAtEveryStep: while the clock is taken, held, wanted, given back and ended.
+func TestServersFailAtEveryStep(t *testing.T) {
+	for name, tt := range map[string]struct {
+		moment moment
+		is     func(req any) bool
+	}{
+		"taking":      {taking, puts("/hand", `"held":true`)},
+		"a decision":  {holding, phase.Decide.Is},
+		"a part":      {holding, phase.Part.Is},
+		"wanting":     {wanting, puts("/wanted", "")},
+		"giving back": {givingBack, puts("/hand", `"held":false`)},
+		"ending":      {ending, puts("/ended", "")},
+		"claiming":    {ending, puts("/claim", "")},
+		"a new clock": {ending, puts("/epoch", "")},
+	} {
+		around(name, tt.is, func(name string, s step) {
+			for _, trouble := range some(troubles...) {
+				everywhere(t, name+"/"+trouble.name, func(w *world) {
+					holder, other := w.open(), w.open()
+					trouble.strike(w, holder, other, tt.moment(w, holder, other, s))
+					w.serves(other)
+					w.goOn()
+				})
+			}
+		})
+	}
+}

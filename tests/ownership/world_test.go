@@ -1,0 +1,186 @@
+package ownership
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/anishathalye/porcupine"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/tests/internal/workload"
+)
+
+// pace is the mean rest of each of a process's five writers.
+const pace = 30 * time.Millisecond
+
+// world is a meta cluster, processes on it, and the record of all that they are told.
+type world struct {
+	site
+	t       *testing.T
+	run     *workload.Run
+	load    workload.Load
+	spare   []string // by member: a key in a slot that the load leaves alone
+	living  []*process
+	opened  int
+	closing sync.WaitGroup
+	history *workload.History // nil: not finished
+}
+
+// play runs a scenario, and checks all that happened. Beside the scenario's processes there is one that only reads and watches.
+func play(t *testing.T, s site, scenario func(w *world)) {
+	w := &world{site: s, t: t, load: workload.Load{Pace: pace, Tellers: 2, Pairs: map[string][2]string{}}}
+	defer func() {
+		for len(w.living) > 0 {
+			w.remove(w.living[0])
+		}
+		w.closing.Wait()
+	}()
+	var accounts []string
+	groups := w.groups()
+	for m, g := range groups {
+		w.load.Groups, w.spare, accounts = append(w.load.Groups, g[0]), append(w.spare, g[1]+"spare"), append(accounts, g[2]+"a", g[2]+"b")
+		w.load.Pairs[g[0]] = [2]string{g[0] + "left", groups[(m+1)%members][0] + "right"}
+	}
+	witness := w.open()
+	var err error
+	w.load.Bank, err = witness.OpenBank(t.Context(), accounts, 1000)
+	require.NoError(t, err)
+	witness.Work(workload.Load{Lists: true, Pace: 2 * pace})
+	scenario(w)
+	w.finish()
+}
+
+// groups returns a prefix for each slot, by member.
+func (w *world) groups() (groups [members][]string) {
+	var names []string
+	for _, m := range w.members {
+		names = append(names, m.Name())
+	}
+	r, err := keyspace.NewRing(names, slots, keyspace.Policy{Segments: 1, Separator: '/'})
+	require.NoError(w.t, err)
+	for i, used := 0, map[int]bool{}; len(used) < slots; i++ {
+		group := fmt.Sprintf("g%d/", i)
+		if slot, m := r.Slot([]byte(group)), r.MemberOf([]byte(group)); !used[slot] {
+			used[slot], groups[m] = true, append(groups[m], group)
+		}
+	}
+	return groups
+}
+
+// open starts a process that watches everything.
+func (w *world) open() *process {
+	p := &process{metrics: prometheus.NewRegistry(), pause: func() {}}
+	var s workload.Store
+	s, p.end = w.site.open(p.intercept, p.metrics)
+	if w.run == nil {
+		w.run = workload.Start(w.t, s)
+	}
+	p.Client = w.run.Join(fmt.Sprint("p", w.opened), s)
+	w.living, w.opened = append(w.living, p), w.opened+1
+	return p
+}
+
+// write has a process put, delete, get, count and move money, until its pause.
+func (w *world) write(p *process) { p.pause = p.Burst(w.load) }
+
+// kill ends a process with all that it has in hand.
+func (w *world) kill(p *process) {
+	p.dead.Store(true)
+	w.remove(p)
+}
+
+// remove closes a process.
+func (w *world) remove(p *process) {
+	if n := p.count("canary_refusals"); n > 0 {
+		w.t.Errorf("%s was wrong about %d keys", p.Name, n)
+	}
+	w.living = slices.DeleteFunc(w.living, func(x *process) bool { return x == p })
+	p.trap.Store(nil)
+	p.thaw()
+	p.Lose()
+	w.closing.Go(p.end)
+}
+
+func (w *world) await(what string, so func() bool) {
+	w.t.Helper()
+	for begin := time.Now(); !so(); time.Sleep(pace) {
+		require.Less(w.t, time.Since(begin), workload.Patience, what)
+	}
+}
+
+// serves returns when a process has written and read on every member, but for those named.
+func (w *world) serves(p *process, but ...int) {
+	w.t.Helper()
+	for m, key := range w.spare {
+		if slices.Contains(but, m) {
+			continue
+		}
+		_, err := p.Put(w.t.Context(), key)
+		require.NoError(w.t, err, "%s puts on member %d", p.Name, m)
+		_, err = p.Get(w.t.Context(), key)
+		require.NoError(w.t, err, "%s gets from member %d", p.Name, m)
+	}
+}
+
+// finish ends the load and checks everything, once.
+func (w *world) finish() *workload.History {
+	if w.history == nil {
+		h := w.run.Finish()
+		h.Check(w.t)
+		w.load.Bank.Check(w.t, h)
+		for key, ops := range accessesOf(h) {
+			require.Equal(w.t, porcupine.Ok, porcupine.CheckOperationsTimeout(register, ops, workload.Patience), "key %s", key)
+		}
+		w.history = h
+	}
+	return w.history
+}
+
+// register is the model of one key, which knows nothing of revisions. A write has its value as the input, a read as the output.
+var register = porcupine.Model{
+	Init: func() any { return "" },
+	Step: func(state, written, read any) (bool, any) {
+		if written != nil {
+			return true, written
+		}
+		return read == state, state
+	},
+}
+
+// accessesOf are the writes and linearizable gets of each key.
+func accessesOf(h *workload.History) map[string][]porcupine.Operation {
+	start, ops, shown := h.Writes[0].Begin, map[string][]porcupine.Operation{}, map[string]bool{}
+	during := func(s workload.Span) porcupine.Operation {
+		return porcupine.Operation{Call: int64(s.Begin.Sub(start)), Return: int64(s.End.Sub(start))}
+	}
+	for _, ev := range h.Events() {
+		shown[string(ev.Kv.Value)] = true
+	}
+	for _, w := range h.Writes {
+		op := during(w.Span)
+		if w.Rev == 0 {
+			op.Return = math.MaxInt64
+		}
+		for _, e := range w.Effects {
+			if op.Input = e.Value; w.Rev > 0 || shown[e.Value] { // those that never happened would only make the search long
+				ops[e.Key] = append(ops[e.Key], op)
+			}
+		}
+	}
+	for _, r := range h.Reads {
+		if r.Present && r.RangeEnd == "" {
+			op := during(r.Span)
+			if op.Output = ""; len(r.KVs) > 0 {
+				op.Output = string(r.KVs[0].Value)
+			}
+			ops[r.Key] = append(ops[r.Key], op)
+		}
+	}
+	return ops
+}
