@@ -14,30 +14,33 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Config is what the feeds of a process work with, one after the other. All of it outlives them.
+// Config holds the dependencies that a process's feeds share. They outlive
+// every feed.
 type Config struct {
 	Life        *syncutil.Stopper // of the process
 	Feeds       *Current
-	Members     []*member.Member // in the order of names
-	CompactedOn *member.Member   // the member whose record `compacted` counts
+	Members     []*member.Member // sorted by name
+	CompactedOn *member.Member   // has the authoritative `compacted` record
 	Ring        *keyspace.Ring
-	Clock       *clock.Clock // open
+	Clock       *clock.Clock // must be open
 	Leases      *lease.Lessor
 	Cache       *member.StateCache
 	Doubts      *mergedlog.Doubts
 
 	MaxTxnOps        int           // the members' --max-txn-ops
-	Timeout          time.Duration // of a raise during the opening, which is then repeated
+	Timeout          time.Duration // for each attempt to raise a fence in Open
 	LogBytes         int64         // see mergedlog.Config.MaxBytes
-	ProgressInterval time.Duration // see watchhub.Options
+	ProgressInterval time.Duration // see watch.Options
 	Logger           *zap.Logger
 
-	// Holds reports whether this process itself holds a stamp: it is about to land, or to be given up.
+	// Holds reports whether this process holds a stamp, which it will soon
+	// commit or abandon.
 	Holds func(stamp int64) bool
-	// OnFence is told of each fence that was raised for a missing stamp.
+	// OnFence is called for each fence raised for a gap.
 	OnFence func()
-	// Settle finishes what transactions across members have decided up to now, before the log is started there.
+	// FinishDecided applies the cross-member transactions decided up to now,
+	// before the log starts at that revision.
 	Settle func(ctx context.Context, f *Feed, now int64) error
-	// Resolver makes the resolver of a feed.
+	// Resolver creates a feed's resolver.
 	Resolver func(f *Feed) Resolver
 }

@@ -14,41 +14,45 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Current is the feed that serves at present, for those that outlive feeds, and what the process has said of revisions. Between
-// two feeds there is none, and requests wait. Safe for concurrent use.
+// Current holds the feed in use, and the revisions that the process has
+// returned to callers. Between two feeds, requests wait. It is safe for
+// concurrent use.
 //
-// A client must never be told less than it was told before. Most of what it is told is closed, and W never goes back. But a write is
-// acknowledged before it is closed, and W has no value while the log is being reopened. So the highest revision that was told is
-// kept, for the process as a whole: it cannot know which of its callers talk to each other.
+// A caller must never receive a lower revision than before. W alone does not
+// ensure that: a write is acknowledged before its revision closes, and there is
+// no W while the log reopens. So Current keeps the highest returned revision.
+// It keeps one for the whole process, because it cannot know which callers talk
+// to each other.
 type Current struct {
 	life *syncutil.Stopper
 	id   Identity
 
-	Compacted    syncutil.Watermark // the meta cluster's compacted revision, as far as it is known here
-	told         syncutil.Watermark // see Tell
-	closedBefore syncutil.Watermark // the closed revision of earlier feeds
+	Compacted    syncutil.Watermark // highest known compacted revision
+	told         syncutil.Watermark // see RecordReturned
+	closedBefore syncutil.Watermark // closed revision of earlier feeds
 
-	log atomic.Pointer[mergedlog.Log] // of the newest feed, also while it is being opened
+	log atomic.Pointer[mergedlog.Log] // log is the newest feed's log, even while that feed is opening.
 
 	mu    sync.Mutex
-	feed  *Feed            // nil while a new one is being opened
-	grace time.Duration    // of the feed before
+	feed  *Feed            // nil while a new feed is opening
+	grace time.Duration    // grace period of the previous feed
 	ready *notify.Notifier // notified whenever a feed is set
 }
 
-// Identity is what the headers of one client's answers have in common.
+// Identity holds the fields that all response headers of one client share.
 type Identity struct {
 	ClusterID uint64
-	MemberID  uint64       // unlike any other client's
-	Epoch     func() int64 // the clock's, as raft term
+	MemberID  uint64       // unique to the client
+	Epoch     func() int64 // the clock's epoch, reported as the raft term
 }
 
-// NewCurrent returns what has no feed yet: Wait waits until Set. l is the process's life.
+// NewCurrent returns a Current without a feed, so Wait blocks until Set. l is
+// the process's stopper.
 func NewCurrent(l *syncutil.Stopper, id Identity) *Current {
 	return &Current{life: l, id: id, ready: notify.NewNotifier()}
 }
 
-// Set makes f the feed that serves; nil: none does, and nobody waits for the last one any more. Between two feeds it is called with nil.
+// Set makes f the feed in use. Call it with nil between two feeds.
 func (c *Current) Set(f *Feed) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -62,25 +66,26 @@ func (c *Current) Set(f *Feed) {
 	}
 }
 
-// lastGrace is the grace that the feed before had come to; 0: there was none.
+// lastGrace returns the previous feed's final grace period, or 0.
 func (c *Current) lastGrace() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.grace
 }
 
-// Now returns the feed, nil while there is none.
+// Now returns the feed in use, or nil.
 func (c *Current) Now() *Feed {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.feed
 }
 
-// Wait returns the feed to serve a request from; it waits while a new one is being opened. It fails with the context's error, or
-// with why the process is over.
+// Wait returns the feed in use, waiting if a new one is opening. It fails with
+// the context's error, or with the cause if the process stops.
 func (c *Current) Wait(ctx context.Context) (*Feed, error) {
 	for {
-		ready := c.ready.Receive() // before reading the feed, so that no Set is missed
+		// Get the channel before reading the feed, so that no Set is missed.
+		ready := c.ready.Receive()
 		f := c.Now()
 		if c.life.Stopped() {
 			return nil, c.life.Cause()
@@ -97,32 +102,36 @@ func (c *Current) Wait(ctx context.Context) (*Feed, error) {
 	}
 }
 
-// follow makes log the newest feed's.
+// follow switches to the log of a new feed.
 func (c *Current) follow(log *mergedlog.Log) {
 	c.closedBefore.Raise(c.Closed())
 	c.log.Store(log)
 }
 
-// Tell notes that a client is about to learn of a revision that may not be closed.
+// RecordReturned raises the highest revision returned to any caller. Call it
+// before responding with a revision that may not be closed, because later reads
+// must cover it.
 func (c *Current) Tell(rev int64) { c.told.Raise(rev) }
 
-// Told is the highest revision that Tell was called with.
+// Returned returns the highest revision passed to RecordReturned.
 func (c *Current) Told() int64 { return c.told.Load() }
 
-// Known is the highest revision that this process's clients may have learned of: what they are told later covers it. It may not be
-// closed; but then it will be, because it was handed out.
+// Known returns the highest revision that this process's callers may have seen.
+// Later responses must cover it. It may not be closed yet, but it was allocated
+// and so will close.
 func (c *Current) Known() int64 { return max(c.Closed(), c.told.Load(), c.Compacted.Load()) }
 
-// Closed is the highest revision that was closed in this process, by this log or an earlier one.
+// Closed returns the highest revision that any log of this process has closed.
 func (c *Current) Closed() int64 {
 	var now int64
 	if log := c.log.Load(); log != nil {
 		now = log.Closed()
 	}
-	return max(now, c.closedBefore.Load()) // in this order: the log may have been replaced meanwhile
+	// Load closedBefore last, because the log may just have been replaced.
+	return max(now, c.closedBefore.Load())
 }
 
-// Highest is the highest stamp that any member has shown to this process.
+// Highest returns the highest stamp that the newest log has seen.
 func (c *Current) Highest() int64 {
 	if log := c.log.Load(); log != nil {
 		return log.Highest()
@@ -130,19 +139,19 @@ func (c *Current) Highest() int64 {
 	return 0
 }
 
-// FenceHolds tells the newest log, if there is one, the answer of a raise on a member.
+// FenceHolds passes the response to a fence raise to the newest log, if any.
 func (c *Current) FenceHolds(member int, r member.Raised) {
 	if log := c.log.Load(); log != nil {
 		log.FenceHolds(member, r.Epoch, r.Fence, r.Rev)
 	}
 }
 
-// Header is a new header with the part that does not depend on the request.
+// Header returns a new response header without a revision.
 func (c *Current) Header() *pb.ResponseHeader {
 	return &pb.ResponseHeader{ClusterId: c.id.ClusterID, MemberId: c.id.MemberID, RaftTerm: uint64(c.id.Epoch())}
 }
 
-// TellHeader is Tell, and the header that tells the revision.
+// HeaderAt records rev as returned and returns a header with that revision.
 func (c *Current) TellHeader(rev int64) *pb.ResponseHeader {
 	c.Tell(rev)
 	h := c.Header()
@@ -150,7 +159,7 @@ func (c *Current) TellHeader(rev int64) *pb.ResponseHeader {
 	return h
 }
 
-// KnownHeader is a header that covers what this process's clients know.
+// KnownHeader returns a header with the revision Known.
 func (c *Current) KnownHeader() *pb.ResponseHeader {
 	h := c.Header()
 	h.Revision = c.Known()

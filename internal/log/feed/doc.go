@@ -1,17 +1,27 @@
-// Package feed keeps one process's view of the whole: the streams of all members fill a merged log, gaps in it are fenced off, and
-// watchers, reads and those who wait are served from it. A Feed is one unbroken run of that; Current is the feed that serves now, and
-// what outlives feeds.
+// Package feed connects a process to the members' streams. The streams fill a
+// merged log, a fencer closes the gaps in it, and reads and watches are served
+// from it. A [Feed] is one unbroken run of all streams. [Current] holds the
+// feed in use and the state that outlives feeds.
 //
-// Its invariants:
+// open.go opens a feed, stream.go runs one member's stream, the scope files
+// choose the watchers on that stream, and the fencer files close gaps.
 //
-//   - A feed misses nothing: each member's stream delivers every revision after the one at which its records were read, in order. A
-//     stream that breaks off goes on behind what the log has. Where compaction is faster the feed ends, with mergedlog.ErrOverrun:
-//     there is no feed with a hole.
-//   - A member is opened in this order: records, leases, log, stream, and what was committed before it while nobody looked. Only when
-//     all streams run is the clock read, every member fenced at its reading, and the log started there; so the first closed revision
-//     covers everything that was acknowledged before Open began.
-//   - A feed ends once, with a cause. Its log has failed with the cause, or with one that the cause wraps, before anybody is told.
-//   - When Close returns, no goroutine of the feed is left. Its log can still be read.
-//   - What clients were told never goes back: Current.Known does not decrease, between feeds neither, and Current.Closed neither.
-//   - The state cache is refreshed before the log shows an event. A key that the cache does not know stays unknown.
+// # Invariants
+//
+//   - A feed misses nothing. Each stream delivers, in order, every revision
+//     after the one at which the member's records were read. A broken stream
+//     resumes at the log's position. If that is compacted, the feed ends with
+//     mergedlog.ErrOverrun.
+//   - A member is opened in this order: records, leases, log, stream, and then
+//     the revisions that in-doubt writes have missed. Once all streams run, the
+//     feed reads the clock, fences every member at that reading and starts the
+//     log there. So the first closed revision covers every write that was
+//     acknowledged before Open began.
+//   - A feed ends once, with a cause. Before anything observes the end, the log
+//     has failed with that cause or an error that it wraps.
+//   - When Close returns, the feed's goroutines have exited. Its log remains
+//     readable.
+//   - Current.Known and Current.Closed never decrease, even between feeds.
+//   - The state cache is refreshed before an event is visible in the log. The
+//     refresh adds no keys to the cache.
 package feed

@@ -18,32 +18,33 @@ import (
 	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
-// Feed is one unbroken run of the members' streams: the merged log they fill, and the watchers on it. When compaction
-// overtakes a stream, events are lost to this process: the feed ends, its watchers are cancelled with ErrCompacted, and
-// the engine opens a new one. It is safe for concurrent use.
+// Feed is one unbroken run of the members' streams, with the merged log that
+// they fill and the watchers on it. If compaction overtakes a stream, the
+// process has lost events, so the feed ends and the engine opens a new one. A
+// Feed is safe for concurrent use.
 type Feed struct {
-	// Log and Fencer are the feed's for good: they are set before anybody gets it.
+	// Log and Fencer are set by Open and never change.
 	Log    *mergedlog.Log
 	Fencer *gapFencer
 
 	cfg     *Config
-	hub     *watch.Hub // nil until the log has started
+	hub     *watch.Hub // nil until Open succeeds
 	locks   Resolver
 	history *history.History
 	streams []*stream // by member
 
-	passed    syncutil.Watermark // up to here the hub needs nothing of the log for the watchers who keep up
-	forgotten syncutil.Watermark // up to here the log has dropped what is compacted
+	passed    syncutil.Watermark // synced watchers need no events up to here
+	forgotten syncutil.Watermark // the log has dropped compacted events up to here
 
-	request syncutil.Watermark // the slowest request of the opening, in nanoseconds
-	there   []atomic.Bool      // members that are followed
+	request syncutil.Watermark // slowest request in Open, in nanoseconds
+	there   []atomic.Bool      // by member, whether its stream is open
 
-	life *syncutil.Stopper // ends with the feed's cause
-	once sync.Once         // of end
+	life *syncutil.Stopper // stops with the feed's cause
+	once sync.Once         // guards end
 
 }
 
-// end stops the feed with the error that its readers get.
+// end stops the feed. Its readers get err.
 func (f *Feed) end(err error) {
 	f.once.Do(func() {
 		f.Log.Fail(err)
@@ -54,8 +55,9 @@ func (f *Feed) end(err error) {
 	})
 }
 
-// Close ends the feed, with lifetime.ErrClosed if it has not ended before, and returns when none of its goroutines is left. It is
-// idempotent. It must not be called by what Go runs.
+// Close ends the feed with syncutil.ErrClosed, unless it has already ended, and
+// waits for its goroutines. It is idempotent. A function started by Go must not
+// call it.
 func (f *Feed) Close() {
 	f.end(syncutil.ErrClosed)
 	if f.hub != nil {
@@ -64,23 +66,26 @@ func (f *Feed) Close() {
 	f.life.Wait()
 }
 
-// Done is closed when the feed has ended.
+// Done returns a channel that is closed when the feed ends.
 func (f *Feed) Done() <-chan struct{} { return f.life.Context().Done() }
 
-// Err is why the feed has ended; nil while it goes on. An error that is ErrFatal must end the process; after mergedlog.ErrOverrun a new
-// feed can be opened.
+// Err returns why the feed ended, or nil. After ErrFatal the process must stop.
+// After mergedlog.ErrOverrun a new feed can be opened.
 func (f *Feed) Err() error { return f.life.Cause() }
 
-// Over reports whether the feed has ended, or is about to: its log shows nothing new.
+// Ended reports whether the feed has ended or is ending. Its log then receives
+// no more events.
 func (f *Feed) Over() bool { return f.Log.Err() != nil }
 
-// Overtook reports whether err says that the feed is over. There will be another one, or the process is over as well.
+// IsEndError reports whether err is caused by the end of the feed. A new feed
+// follows unless the process stops.
 func (f *Feed) Overtook(err error) bool {
 	end := f.Log.Err()
 	return end != nil && errors.Is(err, end)
 }
 
-// OrEnd returns an error that a read met, or the feed's end if the read may have failed because of it.
+// OrEnd returns the feed's error if a read failed with err and the feed has
+// ended, because that may be the cause. Otherwise it returns err.
 func (f *Feed) OrEnd(err error) error {
 	if end := f.Log.Err(); err != nil && end != nil {
 		return end
@@ -88,7 +93,8 @@ func (f *Feed) OrEnd(err error) error {
 	return err
 }
 
-// Go runs fn as a part of the feed, with a context that ends with it: closing the feed waits for fn. A feed that has ended runs nothing.
+// Go runs fn in a goroutine whose context ends with the feed. Close waits for
+// it. Go does nothing if the feed has ended.
 func (f *Feed) Go(fn func(ctx context.Context)) {
 	f.life.Spawn(func() { fn(f.life.Context()) })
 }
@@ -96,17 +102,21 @@ func (f *Feed) Go(fn func(ctx context.Context)) {
 // Watch serves a stream of the Watch service until the stream or the feed ends.
 func (f *Feed) Watch(stream pb.Watch_WatchServer) error { return f.hub.Watch(stream) }
 
-// Watchers returns how many watchers there are, how many of them lag behind the log, and how many events were sent to them.
+// Watchers returns the number of watchers, of watchers that lag behind the log,
+// and of events sent.
 func (f *Feed) Watchers() (all, lagging int, events uint64) { return f.hub.Stats() }
 
-// Snapshot finds where a snapshot at r, which is closed for the range, is on each member: in memory, or in the members' histories. The indices
-// of members are in ascending order, and so is what it returns.
+// Snapshot returns each member's base and tail at revision r, from memory or
+// from the members' histories. r must be closed for the range. members must be
+// ascending, and the result has the same order.
 func (f *Feed) Snapshot(ctx context.Context, r int64, members []int, key, end []byte) ([]mergedlog.MemberSnapshot, error) {
 	snaps, err := f.Log.Snapshot(r, members, key, end)
 	switch {
 	case err != nil && !errors.Is(err, mergedlog.ErrEvicted):
 		return nil, err
-	case err == nil && !slices.ContainsFunc(snaps, mergedlog.MemberSnapshot.Unread): // nearly always; Within takes a lock that all reads share
+	case err == nil && !slices.ContainsFunc(snaps, mergedlog.MemberSnapshot.Unread):
+		// This common case avoids WithContext, which takes a lock that all
+		// reads share.
 		return snaps, nil
 	}
 	ctx, cancel := f.cfg.Life.WithContext(ctx)
@@ -127,10 +137,10 @@ func (f *Feed) Events(ctx context.Context, rev int64) ([]*mergedlog.Event, error
 	return f.history.Fill(ctx, evs, everything)
 }
 
-// everything is all keys.
+// everything is the set of all keys.
 var everything = keyspace.SetOf(keyspace.From([]byte{0}))
 
-// Lo is the last revision of a member before any stamp above r.
+// Lo returns a member's last revision before any stamp above r.
 func (f *Feed) Lo(ctx context.Context, member int, r int64) (int64, error) {
 	if r >= 0 {
 		if lo, _, ok := f.Log.Lo(member, r); ok {
@@ -142,7 +152,8 @@ func (f *Feed) Lo(ctx context.Context, member int, r int64) (int64, error) {
 	return f.history.Lo(ctx, member, r)
 }
 
-// Forget drops what is compacted from the log, but nothing that the watchers who keep up are still to see.
+// Forget drops compacted events from the log, except those that synced watchers
+// still need.
 func (f *Feed) Forget() {
 	r := min(f.cfg.Feeds.Compacted.Load(), f.passed.Load()+1)
 	if r > f.forgotten.Load() {
@@ -151,15 +162,16 @@ func (f *Feed) Forget() {
 	}
 }
 
-// Grace is how long a missing stamp, or what else a slow writer is at, may take at present.
+// Grace returns the current grace period for slow writers.
 func (f *Feed) Grace() time.Duration {
-	if f.Fencer == nil { // it has nothing but a log
+	if f.Fencer == nil { // The feed has only a log.
 		return MinGrace
 	}
 	return f.Fencer.Grace()
 }
 
-// learnCompacted makes sure that the watchers that compaction ends can be told of its revision.
+// learnCompacted reads the compacted revision, so that it can be reported to
+// the watchers that compaction cancels.
 func (f *Feed) learnCompacted() {
 	ctx, cancel := context.WithTimeout(f.life.Context(), time.Second)
 	defer cancel()

@@ -11,108 +11,127 @@ import (
 )
 
 const (
-	// patience is how much longer than the grace a gap is left to others that nobody in this process waits for.
+	// unwantedDelay is added to the grace period for a gap that nothing in this
+	// process waits for, so that another process can close it.
 	patience = time.Second
-	// probeAfter is how long somebody waits before it is looked whether a member is away.
+	// probeAfter is how long W may block a caller before the fencer probes for
+	// an unavailable member.
 	probeAfter = 50 * time.Millisecond
-	// answerWithin is how long a member may take at least before it counts as away, and answerWithinMost, where requests and
-	// landings are slow, at most.
+	// minMemberTimeout and maxMemberTimeout bound the time after which a silent
+	// member counts as unavailable. It grows when requests and commits are
+	// slow.
 	answerWithin     = 250 * time.Millisecond
 	answerWithinMost = time.Second
 )
 
-// fencerLog is what a fencer asks of the merged log.
+// fencerLog is the part of mergedlog.Log that the fencer uses.
 type fencerLog interface {
-	// Gap says what the closed revision waits for; 0: no stamp that a fence could end. See mergedlog.Log.
 	Gap() (missing, known int64, blocked bool)
-	// Closed is the closed revision.
 	Closed() int64
-	// MissingOn is the lowest stamp that is not closed on one member, whatever the others do.
 	MissingOn(member int) int64
-	// FencedUpTo is the fence that counts on every member.
 	FencedUpTo() int64
-	// FencedMarks counts the stamps that fences have killed.
 	FencedMarks() uint64
 }
 
-// fencerMember is a member as a fencer sees it. The functions may be called concurrently.
+// fencerMember is the fencer's access to one member. Its functions may be
+// called concurrently.
 type fencerMember struct {
-	// Look reads the member's fence, linearizably.
+	// Read reads the member's fence linearizably.
 	Look func(ctx context.Context) (member.Fence, error)
-	// Raise raises it to rev in an epoch, unless it is higher. In another epoch it does nothing. It answers with the
-	// fence as it is then; the log has been told.
+	// Raise raises the fence to rev, unless it is higher or in another epoch.
+	// It reports the resulting fence to the log and returns it.
 	Raise func(ctx context.Context, epoch, rev int64) (member.Fence, error)
-	// WaitReached waits until the member's stream has come to a member revision; Position is where it stands.
+	// WaitReached waits until the member's stream reaches a member revision.
+	// Position returns the stream's current one.
 	WaitReached func(ctx context.Context, rev int64) error
 	Position    func() int64
 }
 
-// fencerConfig says whose gaps are closed. All functions are fast, but for Sync and the members'.
+// fencerConfig configures a gapFencer. Only Sync and the members' functions may
+// block.
 type fencerConfig struct {
 	Log     fencerLog
 	Members []fencerMember
-	// Epoch is the clock's epoch. Sync learns of a new one.
+	// Epoch returns the clock's epoch, and Sync refreshes it.
 	Epoch func() int64
 	Sync  func(ctx context.Context)
-	// Holds reports whether this process itself holds a stamp: it is about to land, or to be given up.
+	// Holds reports whether this process holds a stamp, which it will soon
+	// commit or abandon.
 	Holds func(stamp int64) bool
-	// Wanted reports whether somebody in this process waits for what is above the closed revision.
+	// Wanted reports whether a caller or watcher in this process waits for
+	// something above W.
 	Wanted func() bool
-	// OnRaise is told of each fence that was raised, OnStuck that the closed revision was found stuck, OnError of each member
-	// that did not answer. All may be nil.
+	// OnRaise is called for each raised fence, OnStuck when W becomes stuck,
+	// and OnError for each failed request. All may be nil.
 	OnRaise func()
 	OnStuck func()
 	OnError func(member int, err error)
 }
 
-// gapFencer closes gaps. Its methods are safe for concurrent use; Run is called once.
+// gapFencer closes gaps by raising the fence on every member. The fence is
+// ordered in each member's log, so a missing write either appears before it or
+// never commits. A fence is therefore always safe. But an early one rejects a
+// write that was only slow, and each costs a raft proposal on every member. So
+// the fencer follows these rules:
+//
+//   - It fences only stamps that it has known of for a grace period, which
+//     adapts to commit latency (see grace).
+//   - It first waits for a random time, so that usually only one process raises
+//     the fence (see jitter).
+//   - It reads the fences linearizably and lets the streams catch up before
+//     raising. A gap that disappears by then was only this process's own lag.
+//   - If no caller or watcher in this process waits for the gap, it gives other
+//     processes more time, and then raises only to bound memory.
+//
+// Its methods are safe for concurrent use. Run is called once.
 type gapFencer struct {
 	cfg   fencerConfig
 	woken chan struct{}
 	grace grace
 
 	mu      sync.Mutex
-	awaited reading // highest reading of the clock that somebody waits for
+	awaited reading // highest clock reading that a caller waits for
 	stuck   bool
 
-	// Of the Run goroutine.
-	epoch   int64 // of known
+	// Only the Run goroutine uses the remaining fields.
+	epoch   int64 // epoch of known
 	known   []sighting
-	missing int64        // at the last look; 0: it was no gap, or held up by parts
-	closed  int64        // the closed revision then
-	since   time.Time    // when it was first seen held up there
-	awaits  bool         // somebody waits for a reading of the clock above it
-	blocked bool         // and for an event, perhaps
-	busy    chan outcome // of an attempt under way; nil: none
-	rested  time.Time    // no attempt before
-	probed  chan finding // of a probe under way; nil: none
+	missing int64        // gap at the last check; 0 if none, or if parts block W
+	closed  int64        // W at the last check
+	since   time.Time    // when W was first seen blocked there
+	awaits  bool         // a caller waits for a clock reading above W
+	blocked bool         // an event or a caller waits in the log
+	busy    chan outcome // result of the running attempt, or nil
+	rested  time.Time    // no attempt starts before this time
+	probed  chan finding // result of the running probe, or nil
 
-	suspected bool // that a member is away
+	suspected bool // the last probe found a member unavailable
 	apart     apart
 	jitter    jitter
 }
 
-// reading is a reading of the clock in an epoch. In another epoch it means nothing: a clock that was rebuilt may stand
-// below it, and a fence raised to it would close revisions that are still to come.
+// reading is a clock reading. It is valid only in its epoch: a rebuilt clock
+// may be lower, and a fence at the old reading would close revisions that are
+// not allocated yet.
 type reading struct{ epoch, rev int64 }
 
-// sighting says that at time t, stamps up to rev had been handed out.
+// sighting records that the stamps up to rev were allocated by time t.
 type sighting struct {
 	t   time.Time
 	rev int64
 }
 
-// newFencer returns a fencer that does nothing before Run.
+// newFencer returns a fencer that is idle until Run.
 func newFencer(cfg fencerConfig) *gapFencer {
 	f := &gapFencer{cfg: cfg, woken: make(chan struct{}, 1), jitter: jitter{limit: minJitter}, apart: newApart(len(cfg.Members))}
 	f.grace.set(MinGrace)
 	return f
 }
 
-// Kick makes the fencer look. It is cheap.
+// Kick makes the fencer check for gaps. It never blocks.
 func (f *gapFencer) Kick() { syncutil.Wake(f.woken) }
 
-// Await says that somebody waits for rev, a reading of the clock in an epoch.
+// Await records that a caller waits for rev, a clock reading in epoch.
 func (f *gapFencer) Await(epoch, rev int64) {
 	f.mu.Lock()
 	if epoch > f.awaited.epoch || epoch == f.awaited.epoch && rev > f.awaited.rev {
@@ -122,7 +141,8 @@ func (f *gapFencer) Await(epoch, rev int64) {
 	f.Kick()
 }
 
-// awaitedIn is the highest reading of the epoch's clock that somebody waits for, 0 if there is none.
+// awaitedIn returns the highest clock reading in epoch that a caller waits for,
+// or 0.
 func (f *gapFencer) awaitedIn(epoch int64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -132,10 +152,10 @@ func (f *gapFencer) awaitedIn(epoch int64) int64 {
 	return f.awaited.rev
 }
 
-// Grace is how long a missing stamp may take before it is fenced off.
+// Grace returns how long a stamp may be missing before it is fenced off.
 func (f *gapFencer) Grace() time.Duration { return f.grace.present() }
 
-// Run closes gaps until ctx ends.
+// Run closes gaps until ctx is done.
 func (f *gapFencer) Run(ctx context.Context) {
 	again := time.NewTimer(patience)
 	again.Stop()
@@ -171,9 +191,10 @@ func (f *gapFencer) Run(ctx context.Context) {
 	}
 }
 
-// look notes what is known, adapts the grace, and has a gap closed that is overdue. It returns when it is to be called again even
-// if nothing happens; 0: it need not. With many processes there is always some gap somewhere, so that none is looked at for
-// nothing.
+// check records the allocated stamps, adapts the grace period, and starts an
+// attempt on an overdue gap. It returns the delay until the next check, or 0 if
+// only an event calls for one. With many processes there is always some gap, so
+// it avoids needless checks.
 func (f *gapFencer) look(ctx context.Context, now time.Time) time.Duration {
 	f.grace.adapt(now, f.cfg.Log.FencedMarks())
 	if epoch := f.cfg.Epoch(); epoch != f.epoch {
@@ -191,14 +212,14 @@ func (f *gapFencer) look(ctx context.Context, now time.Time) time.Duration {
 	f.noteMoved(now)
 	f.noteKnown(now, known)
 	f.awaits, f.blocked = awaited > f.closed, blocked
-	if missing == 0 { // the Resolver's
+	if missing == 0 { // this case is for the Resolver
 		return 0
 	}
 	f.missing = missing
 	switch {
 	case f.busy != nil:
-		return 0 // it ends
-	case f.cfg.Holds(missing): // it is about to land, or to be given up
+		return 0 // Run checks again when the attempt ends
+	case f.cfg.Holds(missing): // This process will soon commit or abandon the stamp.
 		return 0
 	case now.Before(f.rested):
 		return f.rested.Sub(now)
@@ -210,7 +231,8 @@ func (f *gapFencer) look(ctx context.Context, now time.Time) time.Duration {
 	return wait
 }
 
-// noteKnown notes that stamps up to known were handed out. What is old enough for everything need not be told apart.
+// noteKnown records that the stamps up to known were allocated. It merges
+// sightings that are older than every timeout.
 func (f *gapFencer) noteKnown(now time.Time, known int64) {
 	old := 0
 	for old+1 < len(f.known) && now.Sub(f.known[old+1].t) > maxGrace+patience {
@@ -222,7 +244,7 @@ func (f *gapFencer) noteKnown(now time.Time, known int64) {
 	}
 }
 
-// noteMoved forgets that the closed revision was stuck, once it has moved.
+// noteMoved clears the stuck state once W has moved.
 func (f *gapFencer) noteMoved(now time.Time) {
 	if closed := f.cfg.Log.Closed(); closed != f.closed || f.since.IsZero() {
 		f.closed, f.since = closed, now
@@ -230,8 +252,8 @@ func (f *gapFencer) noteMoved(now time.Time) {
 	}
 }
 
-// noteLanded tells the grace how long a stamp was missing that is not missing any more, unless a fence may have ended that, or it
-// was an outage that did.
+// noteCommitted reports to the grace period how long the previous gap lasted,
+// unless a fence may have closed it or an outage prolonged it.
 func (f *gapFencer) noteLanded(now time.Time, missing int64) {
 	if f.missing == 0 || missing == f.missing {
 		return
@@ -252,8 +274,9 @@ func (f *gapFencer) noteLanded(now time.Time, missing int64) {
 	f.known = append(f.known[:0], f.known[n:]...)
 }
 
-// due returns the highest stamp that will have been known for longer than the grace when an attempt has looked; none if the missing
-// one will not, or if nobody waits. Then it may be so after a time.
+// due returns the latest sighting that will be older than the grace period once
+// an attempt has read the fences. It returns none if the missing stamp is newer
+// than that or nothing waits for it. wait, if not 0, is when to check again.
 func (f *gapFencer) due(now time.Time, missing int64, awaited, blocked bool) (overdue sighting, wait time.Duration) {
 	if !awaited && !blocked {
 		return overdue, 0
@@ -277,10 +300,11 @@ func (f *gapFencer) due(now time.Time, missing int64, awaited, blocked bool) (ov
 	return overdue, 0
 }
 
-// unwanted is how soon it is looked again whether somebody waits for a gap.
+// recheckInterval is how often the fencer checks whether a gap has become
+// wanted.
 const unwanted = 50 * time.Millisecond
 
-// overdueIn returns how long it takes until the missing stamp has been known for a time.
+// overdueIn returns the time until the missing stamp has been known for late.
 func (f *gapFencer) overdueIn(now time.Time, missing int64, late time.Duration) time.Duration {
 	for _, s := range f.known {
 		if s.rev >= missing {
@@ -290,10 +314,11 @@ func (f *gapFencer) overdueIn(now time.Time, missing int64, late time.Duration) 
 	return late
 }
 
-// wanted reports whether somebody in this process waits for what is above the closed revision.
+// wanted reports whether a caller or watcher in this process waits for
+// something above W.
 func (f *gapFencer) wanted() bool { return f.awaits || f.blocked && f.cfg.Wanted() }
 
-// setStuck says whether the closed revision is stuck.
+// setStuck records whether W is stuck.
 func (f *gapFencer) setStuck(stuck bool) {
 	f.mu.Lock()
 	found := stuck && !f.stuck
@@ -304,7 +329,8 @@ func (f *gapFencer) setStuck(stuck bool) {
 	}
 }
 
-// Stuck reports whether the closed revision is held up by a member that is away, or has no space for what it takes. It is cheap.
+// Stuck reports whether W is blocked by a member that is unavailable or out of
+// space.
 func (f *gapFencer) Stuck() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

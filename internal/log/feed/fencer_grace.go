@@ -6,17 +6,18 @@ import (
 )
 
 const (
-	// MinGrace is how long a missing stamp may take, in quiet times, before it is fenced off. Usual landings take less.
+	// MinGrace is the grace period in quiet times. Most commits take less.
 	MinGrace = 20 * time.Millisecond
-	// maxGrace bounds the grace.
+	// maxGrace limits the grace period.
 	maxGrace = 2 * time.Second
-	// quiet is how long the grace must have been ample before it is halved.
+	// quietPeriod is how long the grace period must have been ample before it
+	// is halved.
 	quiet = time.Second
 )
 
 // grace is how long a stamp may be missing before it is fenced off. It doubles
-// when a write used most of it or was rejected by a fence, and halves after each
-// quiet period. Only present may be called outside the fencer's goroutine.
+// when a write used most of it or was rejected by a fence, and halves after
+// each quiet period. Only current may be called outside the fencer's goroutine.
 type grace struct {
 	published atomic.Int64
 
@@ -29,8 +30,8 @@ func (g *grace) present() time.Duration { return time.Duration(g.published.Load(
 
 func (g *grace) set(d time.Duration) { g.published.Store(int64(min(max(d, MinGrace), maxGrace))) }
 
-// double doubles the grace because of a write that was pending from the given
-// time until now. Writes that were pending together count once.
+// double doubles the grace period because of a write that was pending from
+// since until now. Writes that were pending together count once.
 func (g *grace) double(since, now time.Time) {
 	if !since.Before(g.doubledAt) {
 		g.set(2 * g.present())
@@ -39,12 +40,13 @@ func (g *grace) double(since, now time.Time) {
 	g.quietSince = now
 }
 
-// landed records that a stamp which was missing since the given time committed.
+// committed records the commit of a stamp that was missing since the given
+// time.
 func (g *grace) landed(since, now time.Time) {
 	switch took := now.Sub(since); {
 	case took > g.present()*2/3:
 		g.double(since, now)
-	case took > g.present()/3: // half the grace would not be ample
+	case took > g.present()/3: // Half the grace period would not be ample.
 		g.quietSince = now
 	}
 }

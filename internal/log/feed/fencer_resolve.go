@@ -11,56 +11,61 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// gap is what a fence is to close: everything in an epoch from a missing stamp up to one that is overdue as well.
+// gap is the stamps that a fence should close in an epoch, from the lowest
+// missing one to the highest overdue one.
 type gap struct{ epoch, missing, due int64 }
 
-// outcome is what became of an attempt to close a gap.
+// outcome is the result of an attempt to close a gap.
 type outcome struct {
-	contested bool // a fence has closed it, or will
-	won       bool // this process raised it
-	failed    bool // a member does not answer, or its stream does not deliver
-	away      bool // and that not because this process is slow
+	contested bool // a fence has closed the gap, or will
+	won       bool // this process raised that fence
+	failed    bool // a member or its stream did not respond
+	away      bool // the failure is not due to this process being slow
 	took      time.Duration
 }
 
-// streamsWithin is how long streams may take to show what the members have answered.
+// streamTimeout limits how long the streams may take to reach the revisions in
+// the members' responses.
 const streamsWithin = 2 * time.Second
 
-// rest is how long a failed attempt is left alone.
+// attemptCooldown is the pause after a failed attempt.
 const rest = 50 * time.Millisecond
 
 var (
-	// errNoAnswer says that there was no answer.
-	errNoAnswer = errors.New("a member does not answer")
-	// errAway says that besides the member's stream stood still.
-	errAway = fmt.Errorf("%w: it is away", errNoAnswer)
-	// errEpoch says that a member works in another epoch.
+	// errNoResponse reports that a request to a member failed.
+	errNoAnswer = errors.New("a member does not respond")
+	// errUnavailable reports that the member's stream made no progress either.
+	errAway = fmt.Errorf("%w: it is unavailable", errNoAnswer)
+	// errEpoch reports that a member is in another epoch.
 	errEpoch = errors.New("a member is in another epoch")
 )
 
-// resolve closes a gap beside the fencer's goroutine, but not before a time.
+// resolve starts an attempt on g in a new goroutine. It raises no fence before
+// notBefore.
 func (f *gapFencer) resolve(ctx context.Context, g gap, notBefore time.Time) {
 	done := make(chan outcome, 1)
 	f.busy = done
-	wait, within := f.jitter.wait(), f.within()
-	go func() { done <- f.attempt(ctx, g, notBefore, wait, within) }()
+	wait, timeout := f.jitter.wait(), f.within()
+	go func() { done <- f.attempt(ctx, g, notBefore, wait, timeout) }()
 }
 
-// within is how long a member may take to answer.
+// memberTimeout returns how long a member may take to respond.
 func (f *gapFencer) within() time.Duration {
 	return min(max(answerWithin, 4*f.jitter.roundTrip, 2*f.Grace()), answerWithinMost)
 }
 
-// finding is what a probe has found.
+// probeResult is the result of a probe.
 type finding struct {
-	away bool // a member does not answer, and its stream stands still
-	sure bool // and others answer in half the time: that is not this process, or the machine
-	held bool // all are there, but what holds up the closed revision is nothing that a fence ends
+	away bool // a member did not respond and its stream is stalled
+	sure bool // others responded in half the time, so this process is not just slow
+	held bool // all members responded, but no fence can unblock W
 	took time.Duration
 }
 
-// probe looks whether a member is away, when somebody has waited for a while: it may be long until a gap is overdue, or it may be none that a
-// fence is for. It returns when it is to be called again; 0: it need not.
+// probe checks for an unavailable member once a caller has waited for
+// probeAfter. An attempt could find that out too late, because the gap may not
+// be overdue for a long time, or may not be one that a fence closes. probe
+// returns the delay until the next call, or 0 if none is needed.
 func (f *gapFencer) probe(ctx context.Context, now time.Time) time.Duration {
 	if !f.awaits && !f.blocked || f.probed != nil || f.Stuck() {
 		return 0
@@ -73,18 +78,18 @@ func (f *gapFencer) probe(ctx context.Context, now time.Time) time.Duration {
 	}
 	done := make(chan finding, 1)
 	f.probed = done
-	epoch, within, closed := f.epoch, min(max(answerWithin, 4*f.jitter.roundTrip), answerWithinMost), f.cfg.Log.Closed()
+	epoch, timeout, closed := f.epoch, min(max(answerWithin, 4*f.jitter.roundTrip), answerWithinMost), f.cfg.Log.Closed()
 	if f.suspected {
-		within = min(2*within, answerWithinMost)
+		timeout = min(2*timeout, answerWithinMost)
 	}
 	go func() {
 		again := time.NewTimer(answerWithin)
 		defer again.Stop()
 		begun := time.Now()
-		var answers atomic.Int64 // that came in half the time
-		_, err := f.each(ctx, gap{epoch: epoch}, within, all, func(ctx context.Context, i int) (member.Fence, error) {
+		var answers atomic.Int64 // responses within half the timeout
+		_, err := f.each(ctx, gap{epoch: epoch}, timeout, all, func(ctx context.Context, i int) (member.Fence, error) {
 			fence, err := f.lookAt(ctx, i)
-			if err == nil && time.Since(begun) < within/2 {
+			if err == nil && time.Since(begun) < timeout/2 {
 				answers.Add(1)
 			}
 			return fence, err
@@ -106,8 +111,9 @@ func (f *gapFencer) probe(ctx context.Context, now time.Time) time.Duration {
 	return 0
 }
 
-// found learns from a probe. What may be due to this process being slow has to be found twice, and with more
-// patience.
+// noteProbe applies a probe's result. A failure that could be due to this
+// process being slow counts only if a second probe, with a longer timeout,
+// confirms it.
 func (f *gapFencer) found(p finding) {
 	if p.took > 0 {
 		f.jitter.requested(p.took)
@@ -124,7 +130,7 @@ func (f *gapFencer) lookAt(ctx context.Context, i int) (member.Fence, error) {
 	return f.cfg.Members[i].Look(ctx)
 }
 
-// resolved learns from an attempt.
+// noteAttempt applies an attempt's outcome.
 func (f *gapFencer) resolved(now time.Time, o outcome) {
 	if o.failed {
 		f.rested = now.Add(rest)
@@ -140,9 +146,10 @@ func (f *gapFencer) resolved(now time.Time, o outcome) {
 	}
 }
 
-// attempt closes a gap, not before a time, and after a wait in which another process may have done it. Members may take so long
-// to answer.
-func (f *gapFencer) attempt(ctx context.Context, g gap, notBefore time.Time, wait, within time.Duration) (o outcome) {
+// attempt closes g. It first sleeps for wait, so that another process can do
+// so, and raises no fence before notBefore. timeout applies to each round of
+// requests.
+func (f *gapFencer) attempt(ctx context.Context, g gap, notBefore time.Time, wait, timeout time.Duration) (o outcome) {
 	if !pause(ctx, wait) {
 		return o
 	}
@@ -150,16 +157,17 @@ func (f *gapFencer) attempt(ctx context.Context, g gap, notBefore time.Time, wai
 		return o
 	}
 	begun := time.Now()
-	fences, err := f.each(ctx, g, within, all, f.lookAt)
+	fences, err := f.each(ctx, g, timeout, all, f.lookAt)
 	took := time.Since(begun)
 	if err != nil {
 		if o.failed, o.away = true, errors.Is(err, errAway); !o.away {
-			o.took = took // at least
+			o.took = took // a lower bound
 		}
 		return o
 	}
 	o.took = took
-	// What had landed when the fences were read, the streams show now.
+	// Let the streams deliver everything that had committed when the fences
+	// were read.
 	if !f.reached(ctx, fences) {
 		o.failed, o.away = true, true
 		return o
@@ -169,7 +177,7 @@ func (f *gapFencer) attempt(ctx context.Context, g gap, notBefore time.Time, wai
 	}
 	lower := func(i int) bool { return fences[i].Fence < g.due }
 	var won atomic.Bool
-	raised, err := f.each(ctx, g, within, lower, func(ctx context.Context, i int) (member.Fence, error) {
+	raised, err := f.each(ctx, g, timeout, lower, func(ctx context.Context, i int) (member.Fence, error) {
 		r, err := f.cfg.Members[i].Raise(ctx, g.epoch, g.due)
 		if err == nil && r.Raised {
 			won.Store(true)
@@ -185,10 +193,11 @@ func (f *gapFencer) attempt(ctx context.Context, g gap, notBefore time.Time, wai
 	return o
 }
 
-// pause waits. False: ctx ended first.
+// pause sleeps for d. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool { return syncutil.Pause(ctx, d) == nil }
 
-// over reports whether a gap is closed, and notes whether a fence did that.
+// gapClosed reports whether g is closed, and records in o whether a fence
+// closed it.
 func (f *gapFencer) over(g gap, o *outcome) bool {
 	missing, _, _ := f.cfg.Log.Gap()
 	if missing == g.missing && f.cfg.Epoch() == g.epoch {
@@ -198,12 +207,14 @@ func (f *gapFencer) over(g gap, o *outcome) bool {
 	return true
 }
 
-// each asks the chosen members at once. It fails if one does not answer within a time, or works in another epoch than the gap's.
-// With errAway one is away; otherwise, it may be all but away, or this process slow.
+// each calls ask for the chosen members concurrently. It fails if a member does
+// not respond in time or is not in g's epoch. errUnavailable means that a
+// member is unavailable, while errNoResponse may also mean that this process is
+// slow.
 func (f *gapFencer) each(
-	ctx context.Context, g gap, within time.Duration, chosen func(i int) bool, ask func(ctx context.Context, i int) (member.Fence, error),
+	ctx context.Context, g gap, timeout time.Duration, chosen func(i int) bool, ask func(ctx context.Context, i int) (member.Fence, error),
 ) ([]member.Fence, error) {
-	ctx, cancel := context.WithTimeout(ctx, within)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	fences, errs := make([]member.Fence, len(f.cfg.Members)), make([]error, len(f.cfg.Members))
 	_ = syncutil.FanOutAll(len(fences), func(i int) error { // all errors count, not only the first
@@ -235,8 +246,9 @@ func (f *gapFencer) askMember(ctx context.Context, epoch int64, i int, ask func(
 	return fence, nil
 }
 
-// reached waits until the members' streams show what the members were asked for. They may take longer than the members
-// themselves: this process may be slow.
+// reached waits until the streams reach the revisions at which the fences were
+// read. It allows more time than for requests, because this process may be
+// slow.
 func (f *gapFencer) reached(ctx context.Context, fences []member.Fence) bool {
 	ctx, cancel := context.WithTimeout(ctx, streamsWithin)
 	defer cancel()

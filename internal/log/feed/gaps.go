@@ -8,10 +8,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 )
 
-// manyWaiting is how many events above the closed revision are too many to look at: somebody will want one of them.
+// manyWaiting is the number of events above W at which the fencer stops
+// checking them and assumes that a watcher wants one.
 const manyWaiting = 1024
 
-// newFeedFencer has the stamps resolved that are missing while somebody in this process waits for them.
+// newFeedFencer returns the fencer for f's log.
 func newFeedFencer(f *Feed) *gapFencer {
 	cfg := fencerConfig{
 		Log: f.Log, Epoch: f.cfg.Clock.Epoch, Holds: func(stamp int64) bool { return f.cfg.Holds(stamp) },
@@ -22,7 +23,7 @@ func newFeedFencer(f *Feed) *gapFencer {
 		},
 		OnRaise: f.cfg.OnFence, OnStuck: func() { f.hub.Look() },
 		OnError: func(i int, err error) {
-			f.cfg.Logger.Debug("a member's fence could not be looked at, or raised", zap.String("member", f.cfg.Members[i].Name), zap.Error(err))
+			f.cfg.Logger.Debug("failed to read or raise a member's fence", zap.String("member", f.cfg.Members[i].Name), zap.Error(err))
 		},
 	}
 	for _, m := range f.cfg.Members {
@@ -38,7 +39,8 @@ func newFeedFencer(f *Feed) *gapFencer {
 	return newFencer(cfg)
 }
 
-// RaiseFence raises a member's fence to rev in an epoch, and tells the log what it is then.
+// RaiseFence raises a member's fence to rev in an epoch, and reports the
+// resulting fence to the log.
 func (f *Feed) RaiseFence(ctx context.Context, m *member.Member, epoch, rev int64) (member.Fence, error) {
 	r, err := m.Raise(ctx, epoch, rev)
 	if err == nil && r.Epoch == epoch {

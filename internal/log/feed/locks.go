@@ -7,24 +7,31 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Resolver finishes transactions whose locks a feed shows, when their writers have gone. It belongs to that feed.
+// Resolver finishes the transactions whose writers died while holding locks.
+// Each feed has its own.
 type Resolver interface {
-	// Run works until ctx ends, with the feed. It is called once.
+	// Run runs until ctx is done, which happens when the feed ends. It is
+	// called once.
 	Run(ctx context.Context)
-	// Kick makes it look at the locks. It is cheap, never waits, and may be called before Run.
+	// Kick makes the resolver check the locks. It never blocks and may be
+	// called before Run.
 	Kick()
 }
 
 const (
-	// MinPatience is how long others let a transaction's locks alone at first. Usual transactions hold them for less.
+	// MinLockTTL is how long other processes initially leave a transaction's
+	// locks alone. Most transactions finish sooner.
 	MinPatience = 100 * time.Millisecond
-	// MaxPatience bounds what a transaction asks for after its locks were taken from it.
+	// MaxLockTTL limits the TTL that a transaction requests after losing its
+	// locks.
 	MaxPatience = 2 * time.Second
 )
 
-// AwaitUnlocked waits while transactions across members hold what an operation of one member needs, the keys' slots or the
-// whole member: its stamp would be refused. It waits for MaxPatience at most, for a whole member MinPatience, and reports false for
-// what is not free then, or when ctx ends: that is for the operation to find out. It fails as Wait does.
+// AwaitUnlocked waits while cross-member transactions lock the keys' slots,
+// because the member would reject a write to them. If whole is set, it waits
+// for all locks on the member. It waits at most MaxLockTTL, or MinLockTTL if
+// whole is set. It returns false on a timeout or if ctx is done, and leaves it
+// to the write to fail. Its errors are those of Wait.
 func (c *Current) AwaitUnlocked(ctx context.Context, ring *keyspace.Ring, member int, whole bool, keys ...[]byte) (free bool, err error) {
 	f, err := c.Wait(ctx)
 	if err != nil || f.Log.Locked() == 0 {

@@ -18,11 +18,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
-// Open starts the streams and closes everything up to the clock's present revision. It repeats what members do not answer until ctx
-// ends. Whatever it started is gone on error; an error that is ErrFatal must end the process, and after mergedlog.ErrOverrun another
-// attempt may work.
+// Open starts the streams and closes every stamp up to the clock's current
+// revision. It retries requests that get no response until ctx is done. On
+// error it stops everything that it started. After ErrFatal the process must
+// stop; after mergedlog.ErrOverrun another attempt may succeed.
 func Open(ctx context.Context, cfg *Config) (*Feed, error) {
-	f := &Feed{cfg: cfg, life: syncutil.NewStopper(context.Background()), there: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // it lives as long as the feed, not as the call
+	f := &Feed{cfg: cfg, life: syncutil.NewStopper(context.Background()), there: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // bound to the feed, not to the call
 	numbers := make([]int, len(cfg.Members))
 	for i := range numbers {
 		numbers[i] = cfg.Ring.Number(i)
@@ -40,14 +41,14 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	}
 	if err := f.start(ctx); err != nil {
 		f.Close()
-		if end := f.Err(); errors.Is(end, errLog) { // why it had to end by itself
+		if end := f.Err(); errors.Is(end, errLog) { // The feed had already ended on its own.
 			err = end
 		}
 		return nil, err
 	}
 	f.hub = watch.New(source{f}, watch.Options{ProgressInterval: cfg.ProgressInterval, Logger: cfg.Logger})
 	for _, run := range []func(context.Context){f.Fencer.Run, f.locks.Run} {
-		f.Go(run) //nolint:contextcheck // it lives as long as the feed, not as the call
+		f.Go(run) //nolint:contextcheck // bound to the feed, not to the call
 	}
 	f.locks.Kick()
 	return f, nil
@@ -65,18 +66,20 @@ func (f *Feed) historyConfig() history.Config {
 	return cfg
 }
 
-// opening is how the opening of a member has ended.
+// openResult is the result of opening one member.
 type opening struct {
 	m   *member.Member
 	err error
 }
 
-// awayAfter is how long an opening waits for members that do not answer when others have.
+// unavailableAfter is how long Open waits for the remaining members after one
+// has responded.
 const awayAfter = 2 * time.Second
 
-// start opens the members' streams, and starts the log where the clock stands then; see the package's invariants. Where some members do not
-// answer, or have no space for a fence, it begins with the others, and the rest follows when they do.
-func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck // what it opens lives as long as the feed, not as the call
+// start opens the members' streams and starts the log at the clock's revision,
+// as the package comment describes. If some members are unavailable or have no
+// space for a fence, it begins with the others, and the rest join later.
+func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck // the streams are bound to the feed, not to the call
 	opened := make(chan opening, len(f.cfg.Members))
 	openCtx, giveUp := context.WithCancel(f.life.Context())
 	defer func() {
@@ -106,7 +109,7 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 		case <-ctx.Done():
 			giveUp()
 			for ; missing > 0; missing-- {
-				if o := <-opened; o.err != nil { // it names the member
+				if o := <-opened; o.err != nil { // This error names the member.
 					return o.err
 				}
 			}
@@ -119,7 +122,8 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 	return err
 }
 
-// knownAway counts the members that were found to be away before.
+// knownUnavailable counts the unopened members that were already known to be
+// unavailable.
 func (f *Feed) knownAway() (n int) {
 	for _, m := range f.cfg.Members {
 		if !f.there[m.Index].Load() && !m.Watched() {
@@ -129,9 +133,10 @@ func (f *Feed) knownAway() (n int) {
 	return n
 }
 
-// openMember reads a member's records and follows it from there. After an error it may be called again.
+// openMember reads a member's records and starts its stream there. It may be
+// called again after an error.
 func (f *Feed) openMember(ctx context.Context, m *member.Member) error {
-	if f.Log.Position(m.Index).Rev == 0 { // not followed yet
+	if f.Log.Position(m.Index).Rev == 0 { // the stream has not started
 		if err := f.followMember(ctx, m); err != nil {
 			return err
 		}
@@ -164,7 +169,7 @@ func (f *Feed) followMember(ctx context.Context, m *member.Member) error {
 	return nil
 }
 
-// startAll starts the log, when all members are followed.
+// startAll starts the log. All members must be open.
 func (f *Feed) startAll(ctx context.Context) error {
 	for {
 		if done, err := f.closeUpToClock(ctx); err != nil || done {
@@ -173,7 +178,8 @@ func (f *Feed) startAll(ctx context.Context) error {
 	}
 }
 
-// startWithout begins with the members that are followed, and sees to those that are missing and tell opened, and to those without space.
+// startDegraded begins with the open members. In the background it adds the
+// missing members, which report on opened, and those that are out of space.
 func (f *Feed) startWithout(ctx context.Context, opened <-chan opening, missing int) error {
 	full, err := f.beginThere(ctx)
 	if err != nil {
@@ -181,12 +187,12 @@ func (f *Feed) startWithout(ctx context.Context, opened <-chan opening, missing 
 	}
 	for _, m := range f.cfg.Members {
 		if !f.there[m.Index].Load() && m.NoteUnwatched() {
-			f.cfg.Logger.Warn("a member does not answer; what needs only the others is served", zap.String("member", m.Name))
+			f.cfg.Logger.Warn("a member is unavailable; serving requests that need only the others", zap.String("member", m.Name))
 		}
 	}
-	f.Go(func(ctx context.Context) { //nolint:contextcheck // it lives as long as the feed, not as the call
+	f.Go(func(ctx context.Context) { //nolint:contextcheck // bound to the feed, not to the call
 		late, lateCtx := errgroup.WithContext(ctx)
-		for range missing { // each by itself: one may refuse for long what another does not
+		for range missing { // Add each member separately, because one may keep failing.
 			late.Go(func() error {
 				select {
 				case o := <-opened:
@@ -205,7 +211,7 @@ func (f *Feed) startWithout(ctx context.Context, opened <-chan opening, missing 
 		}
 		switch {
 		case err == nil:
-			f.cfg.Logger.Info("all members are there")
+			f.cfg.Logger.Info("all members are available")
 		case ctx.Err() == nil:
 			f.end(logError(err))
 		}
@@ -213,7 +219,8 @@ func (f *Feed) startWithout(ctx context.Context, opened <-chan opening, missing 
 	return nil
 }
 
-// beginThere begins with the members that are followed, and returns those that have no space for that.
+// beginAvailable calls begin for the open members, and returns those that are
+// out of space.
 func (f *Feed) beginThere(ctx context.Context) (full []*member.Member, err error) {
 	errs := make([]error, len(f.cfg.Members))
 	g, gctx := errgroup.WithContext(ctx)
@@ -239,7 +246,8 @@ func (f *Feed) beginThere(ctx context.Context) (full []*member.Member, err error
 	return full, nil
 }
 
-// takeIn begins with a member that was away and has answered. What it refuses is asked for until it does not.
+// addLateMember begins a member that was unavailable or out of space, retrying
+// until it succeeds.
 func (f *Feed) takeIn(ctx context.Context, o opening) error {
 	if o.err != nil {
 		if err := f.insist(ctx, func(ctx context.Context) error { return f.openMember(ctx, o.m) }); err != nil {
@@ -249,8 +257,8 @@ func (f *Feed) takeIn(ctx context.Context, o opening) error {
 	return f.insist(ctx, func(ctx context.Context) error { return f.begin(ctx, o.m) })
 }
 
-// insist repeats a step of an opening while others are served, as the engine repeats whole openings: only what is fatal, or has ended the feed,
-// ends it.
+// retryStep retries a step of opening a member while the others are served. It
+// gives up only on a fatal error or when the feed ends.
 func (f *Feed) insist(ctx context.Context, step func(ctx context.Context) error) error {
 	for warned := false; ; warned = true {
 		err := step(ctx)
@@ -258,7 +266,7 @@ func (f *Feed) insist(ctx context.Context, step func(ctx context.Context) error)
 			return err
 		}
 		if !warned {
-			f.cfg.Logger.Warn("could not take in a member; trying again", zap.Error(err))
+			f.cfg.Logger.Warn("failed to open a member; retrying", zap.Error(err))
 		}
 		if err := syncutil.Pause(ctx, streamRetry); err != nil {
 			return err
@@ -266,8 +274,10 @@ func (f *Feed) insist(ctx context.Context, step func(ctx context.Context) error)
 	}
 }
 
-// begin begins with a member that is followed: what had landed there, and what clients may know of, is closed for it. The clock is read
-// when its stream runs: one that is opened later may begin behind stamps above the reading.
+// begin closes, for one open member, everything that has committed there or
+// that callers may have seen. It must read the clock after the stream has
+// started, because a stream opened later could begin after stamps above the
+// reading.
 func (f *Feed) begin(ctx context.Context, m *member.Member) error {
 	for {
 		now, epoch, err := f.cfg.Clock.Read(ctx)
@@ -282,22 +292,27 @@ func (f *Feed) begin(ctx context.Context, m *member.Member) error {
 			return err
 		}
 		if ok {
-			f.cfg.Feeds.Tell(now) // not before: a clock that was lost meanwhile may go on below it
+			// Record it only now: if the clock was lost in the meantime, it may
+			// resume below now.
+			f.cfg.Feeds.Tell(now)
 			return f.Log.Begin(m.Index, now)
 		}
 	}
 }
 
-// patience is how long writers in flight have until they are fenced off: the grace that the last feed came to, and where requests are
-// slow, more than they take. A landing takes about as long as a linearizable read, and what the disks do.
+// initialGrace returns how long writes in flight get before Open fences them
+// off. It is the previous feed's grace period, or several request latencies if
+// that is more. A commit takes about as long as a linearizable read plus a disk
+// write.
 func (f *Feed) patience() time.Duration {
 	return min(max(MinGrace, f.cfg.Feeds.lastGrace(), requestsOfAGrace*time.Duration(f.request.Load())), maxGrace)
 }
 
 const requestsOfAGrace = 3
 
-// closeUpToClock reads the clock, gives the writers in flight one grace, and fences every member below it. It reports
-// false when the epoch changed meanwhile.
+// closeUpToClock reads the clock, gives writes in flight a grace period, fences
+// every member at the reading and starts the log there. It returns false if the
+// epoch changed in the meantime.
 func (f *Feed) closeUpToClock(ctx context.Context) (bool, error) {
 	now, epoch, err := f.cfg.Clock.Read(ctx)
 	if err != nil {
@@ -315,8 +330,9 @@ func (f *Feed) closeUpToClock(ctx context.Context) (bool, error) {
 	return true, f.Log.Start(now)
 }
 
-// raiseOn fences members at a reading of the clock, and waits until their streams show it. It reports false, and learns of the epoch, when one
-// is in another.
+// raiseOn fences members at a clock reading and waits until their streams
+// deliver the fences. If a member is in another epoch, it syncs the clock and
+// returns false.
 func (f *Feed) raiseOn(ctx context.Context, members []*member.Member, epoch, now int64) (bool, error) {
 	ok := true
 	var mu sync.Mutex
@@ -324,7 +340,7 @@ func (f *Feed) raiseOn(ctx context.Context, members []*member.Member, epoch, now
 	for _, m := range members {
 		g.Go(func() error {
 			r, err := member.Persist(gctx, func(ctx context.Context) (member.Raised, error) {
-				ctx, cancel := context.WithTimeout(ctx, f.cfg.Timeout) // the server that was asked may hang
+				ctx, cancel := context.WithTimeout(ctx, f.cfg.Timeout) // the server may hang
 				defer cancel()
 				return m.Raise(ctx, epoch, now)
 			})

@@ -12,81 +12,113 @@ import (
 )
 
 var (
-	// errRevisionSkipped says that the stream has skipped a revision. Begin again: everything is followed then.
+	// errRevisionSkipped reports that the stream skipped a revision. The caller
+	// must begin a new stream, which then watches everything.
 	errRevisionSkipped = errors.New("metaetcd: a member's stream has skipped a revision")
-	// errWatcherLost says that the leading watcher has ended: what follows is not to be had any more.
+	// errWatcherLost reports that the leading watcher has ended, so the stream
+	// cannot continue.
 	errWatcherLost = errors.New("metaetcd: a member's stream has lost its leading watcher")
 )
 
-// watchOrder is a watcher to be opened on the stream.
+// watchSpec describes a watcher to open on the stream.
 type watchOrder struct {
 	ID     int64
 	Keys   keyspace.Range
 	PrevKV bool
-	From   int64 // member revision; 0: what comes after it was created
+	From   int64 // member revision; 0 means from now
 }
 
-// watchOrders say what is to be done on the stream.
+// streamActions lists what the caller must do on the stream.
 type watchOrders struct {
 	Open  []watchOrder
 	Close []int64
-	Ask   bool // for progress
-	Waits bool // something waits for what is to come: ask for progress in a moment, if it still does
+	Ask   bool // request progress now
+	Waits bool // request progress shortly, if Waits is still set then
 }
 
-// streamScope is what a process follows of one member. It is not for concurrent use.
+// streamScope decides what a process watches on one member, and assembles
+// revisions from the stream's responses. It does no I/O: the caller passes in
+// responses and performs the returned actions. It is not safe for concurrent
+// use.
+//
+// A process needs the watched records of every member revision, which are
+// small. It needs values only for the ranges that its clients watch. So a
+// stream has a leading watcher, which delivers every revision, either the
+// watched records or everything. Unless it delivers everything, each watched
+// range has its own watcher. A revision is released once all writes that its
+// manifests name in those ranges have arrived. The other writes become unread
+// events.
+//
+// Invariants:
+//
+//   - Revisions are released in order, once each and without gaps, because
+//     every revision has a watched record. A skipped revision is a foreign
+//     write (errRevisionSkipped). The next stream then watches everything, so
+//     that the log can report it.
+//   - A released revision has all events for mergedlog.MemberRevision.Covered.
+//     A range watcher that is lost, late or compacted only makes events unread.
+//   - Once Covered reports a range, all later revisions of the stream cover it
+//     until Leave. So do the revisions that the next stream catches up on,
+//     unless their events may be incomplete.
+//   - The leading watcher is replaced only when its successor has caught up and
+//     all ranges are covered.
+//   - A revision waits for a range only if that range's watcher is known to be
+//     synced.
 type streamScope struct {
 	interests interests
 	weights   weights
 
 	begun      bool
-	unreliable bool  // what the server says of progress
-	suspects   bool  // a revision was skipped: everything is to be followed
-	start      int64 // where the stream began
-	last       int64 // the leading watcher has brought everything up to it
-	out        int64 // and it was handed out up to here
-	quiet      int64 // the last revision when progress was above it; 0: it was not
+	unreliable bool  // the server may report progress too early
+	suspects   bool  // a revision was skipped, so watch everything
+	start      int64 // revision after which the stream began
+	last       int64 // last revision from the leading watcher
+	out        int64 // last revision released
+	quiet      int64 // value of last when progress was ahead of it, or 0
 
-	ids     int64
-	answer  int64 // the last watcher that the server has created or refused: it does so in their order
+	ids int64
+	// lastAcked is the last watcher that the server created or rejected. The
+	// server responds in order.
+	answer  int64
 	byID    map[int64]*scopeWatcher
 	leading *scopeWatcher
-	next    *scopeWatcher // takes its place when it has come as far; nil: nobody does
-	since   int64         // the last revision that the one before it has brought
-	ranged  bool          // ranges have watchers
-	settled bool          // all of them keep up
+	next    *scopeWatcher // replaces leading once it has caught up; may be nil
+	since   int64         // last revision from the previous leading watcher
+	ranged  bool          // the ranges have their own watchers
+	settled bool          // all range watchers are synced
 	queue   []revision
-	brought map[int64][]*mvccpb.Event // what the watchers of ranges have brought of revisions behind out
-	names   names                     // of the first in the queue
+	brought map[int64][]*mvccpb.Event // range events of unreleased revisions
+	names   names                     // of the first queued revision
 	whole   whole
 	orders  watchOrders
 }
 
-// scopeWatcher is a watcher of the stream.
+// scopeWatcher is one watcher on the stream.
 type scopeWatcher struct {
 	watchOrder
 	everything bool
-	resumes    bool // it is to bring everything that comes behind the start
+	resumes    bool // must deliver everything after the stream's start
 	created    bool
-	since      int64 // it brings what comes behind this revision
-	born       int64 // of one that begins in the past: where the member was when it was created
-	complete   int64 // it has brought all that it is to bring up to this revision
-	from       int64 // of a range: it keeps up, and has what comes from here on; 0: that is not known
+	since      int64 // delivers the revisions after this one
+	born       int64 // member revision at creation, if it starts in the past
+	complete   int64 // has delivered everything up to this revision
+	from       int64 // a range watcher is synced from here on; 0 if unknown
 	ahead      []revision
 }
 
-// revision is a revision as the leading watcher has brought it.
+// revision is a member revision as the leading watcher delivered it.
 type revision struct {
 	rev    int64
 	events []*mvccpb.Event
-	all    bool // everything is in it
+	all    bool // it has the events of all keys
 }
 
-// newScope returns a scope without interests.
+// newScope returns a scope with no watched ranges.
 func newScope() *streamScope { return &streamScope{interests: newInterests()} }
 
-// Begin says that a new stream is there, behind everything that was handed out up to rev. Whatever the last one had not handed out comes again.
-// Where the server's progress cannot be relied on, everything is followed.
+// Begin starts a new stream after rev, the last released revision. Revisions
+// that the previous stream had not released arrive again. If the server's
+// progress notifications are not reliable, the stream watches everything.
 func (s *streamScope) Begin(rev int64, reliable bool) watchOrders {
 	s.unreliable = !reliable
 	s.begun, s.start, s.last, s.out, s.since, s.quiet = true, rev, rev, rev, rev, 0
@@ -106,7 +138,8 @@ func (s *streamScope) Begin(rev int64, reliable bool) watchOrders {
 	return s.Orders()
 }
 
-// openLeading opens a watcher of every revision: of everything in it, or of what is followed.
+// openLeading opens a leading watcher, for everything or for the watched
+// records.
 func (s *streamScope) openLeading(everything bool) *scopeWatcher {
 	if !everything {
 		return s.open(format.FollowedRange(), false)
@@ -137,7 +170,7 @@ func (s *streamScope) close(w *scopeWatcher) {
 	}
 }
 
-// Orders returns what is to be done on the stream since it was asked last.
+// Actions returns the actions that have accumulated since the last call.
 func (s *streamScope) Orders() watchOrders {
 	o := s.orders
 	if s.orders = (watchOrders{}); !s.begun {
@@ -148,7 +181,7 @@ func (s *streamScope) Orders() watchOrders {
 	return o
 }
 
-// Created says that a watcher is there, and where the member was then.
+// Created handles the creation of a watcher at member revision rev.
 func (s *streamScope) Created(id, rev int64) []mergedlog.MemberRevision {
 	s.answer = id
 	w := s.byID[id]
@@ -162,18 +195,19 @@ func (s *streamScope) Created(id, rev int64) []mergedlog.MemberRevision {
 	w.created = true
 	w.since, w.complete = rev, max(w.complete, rev)
 	if s.last > s.start || rev > s.last {
-		s.orders.Ask = true // whether it keeps up
+		s.orders.Ask = true // find out whether it is synced
 		return nil
 	}
-	if w != s.next { // there is nothing that it could be behind with
+	if w != s.next { // Nothing has been written that it could lag behind.
 		s.keepsUp(w)
 	}
 	s.relieve()
 	return s.release()
 }
 
-// Refused says that the server has refused to create a watcher. It does not say which. Nothing waits for what a range's would have brought, and
-// the next stream asks for it again.
+// Rejected handles the server's rejection of a watcher. The response has no ID,
+// so it applies to the oldest unacknowledged watcher. Revisions do not wait for
+// a rejected range, and the next stream requests it again.
 func (s *streamScope) Refused() ([]mergedlog.MemberRevision, error) {
 	s.answer++
 	w := s.byID[s.answer]
@@ -193,8 +227,10 @@ func (s *streamScope) Refused() ([]mergedlog.MemberRevision, error) {
 	return s.release(), nil
 }
 
-// resume takes a watcher that is to go on behind the start. It brings what is new, and if that is not all, it is opened again from there. A watcher that began in
-// the future would keep the server from telling progress.
+// resume handles the creation of a watcher that must continue after the
+// stream's start. Such a watcher first opens at the current revision, and is
+// reopened from the start if it missed anything. Opening it at a future
+// revision would stop the server from reporting progress.
 func (s *streamScope) resume(w *scopeWatcher, rev int64) {
 	if w.created = w.From > 0 || rev <= s.start; !w.created {
 		s.close(w)
@@ -204,7 +240,8 @@ func (s *streamScope) resume(w *scopeWatcher, rev int64) {
 	}
 }
 
-// Events takes what a watcher has brought, whole revisions, and returns what can be handed out.
+// Events handles whole revisions from one watcher, and returns the revisions
+// that can be released.
 func (s *streamScope) Events(id int64, evs []*mvccpb.Event) ([]mergedlog.MemberRevision, error) {
 	w := s.byID[id]
 	for w != nil && len(evs) > 0 {
@@ -237,7 +274,7 @@ func (s *streamScope) take(w *scopeWatcher, r revision) error {
 	return nil
 }
 
-// lead takes the next revision.
+// lead queues the leading watcher's next revision.
 func (s *streamScope) lead(r revision) error {
 	switch {
 	case r.rev <= s.last:
@@ -251,7 +288,7 @@ func (s *streamScope) lead(r revision) error {
 	return nil
 }
 
-// keepsUp notes that the watcher of a range brings what is new.
+// markSynced records that a range watcher is delivering current events.
 func (s *streamScope) keepsUp(w *scopeWatcher) {
 	if w.from == 0 {
 		w.from = max(s.last, w.complete) + 1
@@ -259,14 +296,17 @@ func (s *streamScope) keepsUp(w *scopeWatcher) {
 	}
 }
 
-// Progress says that all watchers which were created have brought everything up to a revision. A server may say it too early: then ranges are
-// waited for in vain, or not at all, and no harm is done.
+// Progress handles a notification that all created watchers have delivered
+// everything up to rev. A premature notification is harmless: it only changes
+// which ranges a revision waits for.
 func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 	for _, w := range s.byID {
 		if !w.created {
 			continue
 		}
-		if w.complete < rev && rev <= w.born { // it may have been said before the watcher was there, and has still to bring what is before it
+		if w.complete < rev && rev <= w.born {
+			// The notification may predate the watcher, which then still has
+			// earlier events to deliver.
 			w.from = rev + 1
 			s.whole.forget()
 		}
@@ -276,7 +316,7 @@ func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 	}
 	if rev > s.last && s.leading.created && !s.leading.everything {
 		if s.quiet == s.last && s.last > 0 {
-			s.suspects = true // the last revisions have no record that is followed
+			s.suspects = true // the latest revisions have no watched record
 			return nil, errRevisionSkipped
 		}
 		s.quiet = s.last
@@ -286,7 +326,7 @@ func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 	return s.release(), nil
 }
 
-// Lost says that the server has ended a watcher.
+// Lost handles the server's cancellation of a watcher.
 func (s *streamScope) Lost(id int64) ([]mergedlog.MemberRevision, error) {
 	w := s.byID[id]
 	if w == nil {
@@ -311,7 +351,7 @@ func (s *streamScope) Lost(id int64) ([]mergedlog.MemberRevision, error) {
 	return s.release(), nil
 }
 
-// relieve makes the next leading watcher the leading one, if it has come as far.
+// promoteNext makes next the leading watcher if it has caught up.
 func (s *streamScope) relieve() {
 	w := s.next
 	if w == nil || !w.created || s.last < w.since || w.complete < s.last || !w.everything && !s.allKeepUp(s.last+1) {
@@ -328,7 +368,8 @@ func (s *streamScope) relieve() {
 	w.ahead = nil
 }
 
-// allKeepUp reports whether all ranges that have watchers, or are to have them, are covered from a revision on.
+// allSynced reports whether every range that needs its own watcher is covered
+// from rev on.
 func (s *streamScope) allKeepUp(rev int64) bool {
 	if s.target().everything {
 		return true
@@ -341,7 +382,7 @@ func (s *streamScope) allKeepUp(rev int64) bool {
 	return true
 }
 
-// release hands out the revisions that wait for nothing.
+// release returns the queued revisions that are complete.
 func (s *streamScope) release() (out []mergedlog.MemberRevision) {
 	n := 0
 	for ; n < len(s.queue) && (s.queue[n].all || !s.waits(&s.queue[n])); n++ {
@@ -370,7 +411,7 @@ func (s *streamScope) release() (out []mergedlog.MemberRevision) {
 	return out
 }
 
-// waits reports whether something is still to come of a revision that the leading watcher has brought in part.
+// waits reports whether a range watcher still has to deliver events of r.
 func (s *streamScope) waits(r *revision) bool {
 	if len(s.interests.list) == 0 {
 		return false
@@ -380,7 +421,8 @@ func (s *streamScope) waits(r *revision) bool {
 			continue
 		}
 		if s.names.asked != r.rev && !s.names.puts {
-			// Of a range, and of a delete, which may have found nothing, only progress shows that all has come.
+			// A range or a delete may match no keys, so only a progress
+			// notification shows that all events have arrived.
 			s.names.asked, s.orders.Ask = r.rev, true
 		}
 		return true
@@ -397,13 +439,13 @@ func contains(evs []*mvccpb.Event, key []byte) bool {
 	return false
 }
 
-// names are what the manifests of one revision say was written.
+// names caches the keys that one revision's manifests name as written.
 type names struct {
 	rev     int64
 	decoder format.ManifestDecoder
 	keys    []keyspace.Range
-	puts    bool  // nothing but single keys was written, and none was deleted
-	asked   int64 // the last revision that progress was asked for at once
+	puts    bool  // all writes are puts of single keys
+	asked   int64 // last revision that triggered a progress request
 }
 
 func (n *names) of(r *revision) []keyspace.Range {
@@ -414,7 +456,7 @@ func (n *names) of(r *revision) []keyspace.Range {
 	n.decoder.Reset()
 	for _, ev := range r.events {
 		if kind := format.KindOf(ev.Kv.Key); kind == format.KindManifest || kind == format.KindNested {
-			_ = n.decoder.Decode(ev.Kv.Value) // the log says what is wrong with it
+			_ = n.decoder.Decode(ev.Kv.Value) // the log reports any error
 		}
 	}
 	for i := range n.decoder.Entries {

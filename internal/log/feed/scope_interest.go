@@ -7,27 +7,29 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// mostWatches is how many ranges are followed one by one at most.
+// maxRangeWatchers is the number of ranges above which the stream watches
+// everything.
 const mostWatches = 1024
 
-// interests are the ranges that somebody watches.
+// interests holds the ranges that this process's clients watch.
 type interests struct {
 	list    []*interest
-	byName  map[string]*interest // by their ranges
-	ranged  []*interest          // those of more than one key
-	keys    keyspace.Set         // of all; see overlap
-	changed bool                 // since keys was made
+	byName  map[string]*interest // by Range.String
+	ranged  []*interest          // those with more than one key
+	keys    keyspace.Set         // union of all ranges; see overlap
+	changed bool                 // keys is stale
 }
 
 type interest struct {
 	keys  keyspace.Range
-	users int           // 0: it is given up with the next progress
-	watch *scopeWatcher // nil: the leading watcher brings everything
+	users int           // at 0, the next progress notification removes it
+	watch *scopeWatcher // nil if the leading watcher delivers everything
 }
 
 func newInterests() interests { return interests{byName: map[string]*interest{}} }
 
-// overlap reports whether somebody watches a key that is in a range. The set of all is made when it is needed: interests may come by the thousands.
+// overlap reports whether keys overlaps a watched range. It rebuilds the union
+// lazily, because ranges can be added by the thousand.
 func (is *interests) overlap(keys keyspace.Range) bool {
 	if is.changed {
 		ranges := make([]keyspace.Range, len(is.list))
@@ -39,7 +41,8 @@ func (is *interests) overlap(keys keyspace.Range) bool {
 	return is.keys.Overlaps(keys)
 }
 
-// await reports whether the watcher of a range is to bring what was written at a revision in keys, and has not come so far.
+// await reports whether a synced watcher that overlaps keys has yet to reach
+// rev.
 func (is *interests) await(keys keyspace.Range, rev int64) bool {
 	if keys.Single() {
 		if i := is.byName[keys.String()]; i != nil && i.awaits(rev) {
@@ -60,10 +63,10 @@ func (i *interest) awaits(rev int64) bool {
 	return w != nil && w.from > 0 && w.from <= rev && w.complete < rev
 }
 
-// firstUserKey is the lowest one.
+// firstUserKey is the lowest user key.
 var firstUserKey = []byte{1}
 
-// Want says that somebody watches a range of keys, once more.
+// Want adds a reference to a watched range.
 func (s *streamScope) Want(keys keyspace.Range) {
 	if keys = keys.Above(firstUserKey); keys.Empty() {
 		return
@@ -86,14 +89,16 @@ func (s *streamScope) Want(keys keyspace.Range) {
 	}
 }
 
-// Leave takes back a Want. The range stays covered for a moment: it may be wanted again.
+// Leave undoes a Want. The range stays covered briefly, in case it is wanted
+// again.
 func (s *streamScope) Leave(keys keyspace.Range) {
 	if i := s.interests.byName[keys.Above(firstUserKey).String()]; i != nil {
 		i.users--
 	}
 }
 
-// Covered reports whether all that is written in a range of keys that somebody wants is there, from the revision behind rev on.
+// Covered reports whether the stream delivers all events of a wanted range, and
+// after which member revision.
 func (s *streamScope) Covered(keys keyspace.Range) (rev int64, ok bool) {
 	if keys = keys.Above(firstUserKey); keys.Empty() {
 		return 0, true
@@ -107,7 +112,8 @@ func (s *streamScope) Covered(keys keyspace.Range) (rev int64, ok bool) {
 	return 0, false
 }
 
-// target is the leading watcher, or that which takes its place.
+// target returns the next leading watcher if there is one, or else the current
+// one.
 func (s *streamScope) target() *scopeWatcher {
 	if s.next != nil {
 		return s.next
@@ -115,7 +121,7 @@ func (s *streamScope) target() *scopeWatcher {
 	return s.leading
 }
 
-// follow opens the watchers of ranges that lack them.
+// follow opens the missing range watchers.
 func (s *streamScope) follow() {
 	if s.target().everything {
 		return
@@ -128,7 +134,8 @@ func (s *streamScope) follow() {
 	}
 }
 
-// reconsider changes what leads, if that is better now.
+// reconsider starts replacing the leading watcher if the other mode is now
+// better.
 func (s *streamScope) reconsider() {
 	if all := s.prefersAll(); s.next == nil && all != s.leading.everything {
 		s.next = s.openLeading(all)
@@ -136,7 +143,7 @@ func (s *streamScope) reconsider() {
 	}
 }
 
-// tidy gives up the ranges that nobody watches any more.
+// dropUnused removes the ranges that have no references.
 func (s *streamScope) tidy() {
 	n := len(s.interests.list)
 	s.interests.list = slices.DeleteFunc(s.interests.list, func(i *interest) bool {
@@ -155,7 +162,8 @@ func (s *streamScope) tidy() {
 	s.reconsider()
 }
 
-// closeRanges ends the watchers of ranges, where the leading one brings everything.
+// closeRanges closes the range watchers once the leading watcher delivers
+// everything.
 func (s *streamScope) closeRanges() {
 	for _, i := range s.interests.list {
 		s.close(i.watch)
@@ -165,16 +173,16 @@ func (s *streamScope) closeRanges() {
 	s.whole.forget()
 }
 
-// whole is the keys that the ranges' watchers cover.
+// coverage caches the keys that the range watchers cover.
 type whole struct {
 	known bool
 	keys  keyspace.Set
-	from  int64 // all of them, from this revision on
+	from  int64 // first revision at which all of them are covered
 }
 
 func (w *whole) forget() { w.known = false }
 
-// wholeAt returns the keys of which a revision that was brought in part has everything.
+// coverageAt returns the keys for which a scoped revision has all events.
 func (s *streamScope) wholeAt(rev int64) keyspace.Set {
 	if w := &s.whole; !w.known {
 		*w = whole{known: true, keys: s.coveredAt(math.MaxInt64)}

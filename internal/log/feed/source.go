@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
-// source is a feed as its watchers see it: a watchhub.Source.
+// source adapts a Feed to watch.Source.
 type source struct{ f *Feed }
 
 func (s source) Closed() int64 { return s.f.Log.Closed() }
@@ -26,10 +26,11 @@ func (s source) MembersOf(keys keyspace.Range) []int {
 	return nil
 }
 
-// Stuck is also true while nothing is closed yet: the feed was opened without a member.
+// Stuck also returns true while there is no W, because the feed was opened in
+// degraded mode.
 func (s source) Stuck() bool { return s.Closed() == 0 || s.f.Fencer.Stuck() }
 
-// anyKey is the range that all of a member's keys are in.
+// anyKey, as both key and end, is the range of all keys.
 var anyKey = []byte{0}
 
 func (s source) ClosedOn(members []int) int64 { return s.f.Log.ClosedFor(members, anyKey, anyKey) }
@@ -56,7 +57,8 @@ func (s source) Leave(keys keyspace.Range) {
 	}
 }
 
-// coverWithin is how long a watch from now waits for its keys to be covered at most. A member may be away.
+// coverTimeout limits how long a watch from the current revision waits for its
+// keys to be covered, because a member may be unavailable.
 const coverWithin = time.Second
 
 func (s source) Covered(ctx context.Context, keys keyspace.Range) (above int64) {
@@ -74,13 +76,15 @@ func (s source) Covered(ctx context.Context, keys keyspace.Range) (above int64) 
 }
 
 const (
-	// replayPiece is how many events of the log are looked at, at once, for somebody who needs them read.
+	// replayBatch is the number of log events that Replay handles at a time.
 	replayPiece = 512
-	// manyUnread is how many of them are read one by one. Where there are more, the members' histories have them faster.
+	// maxUnread limits the unread events of a batch that are read one by one.
+	// Above it, replaying the members' histories is faster.
 	manyUnread = 128
 )
 
-// Replay takes from the log what it has, and reads the rest.
+// Replay serves events from the log where it can, and reads the rest from the
+// members.
 func (s source) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error) error {
 	ctx, cancel := s.f.cfg.Life.WithContext(ctx)
 	defer cancel()
@@ -112,7 +116,7 @@ func (s source) Replay(ctx context.Context, keys keyspace.Set, from, to int64, f
 }
 
 func (s source) ReplayKey(ctx context.Context, key []byte, from, to int64, fn func(evs []*mergedlog.Event) error) (bool, error) {
-	if from >= s.f.Log.Floor() { // it was not read, but it is known what there is
+	if from >= s.f.Log.Floor() { // The log knows the events, though they may be unread.
 		return true, s.Replay(ctx, keyspace.SetOf(keyspace.Range{Key: key}), from, to, fn)
 	}
 	ctx, cancel := s.f.cfg.Life.WithContext(ctx)
@@ -141,7 +145,8 @@ func (s source) ReplayTo() int64 { return s.f.Log.ReplayTo() }
 
 func (s source) Needs(rev int64) { s.f.Log.Needs(rev) }
 
-// Err says why the feed ended. Where compaction overtook it, that is for its watchers what it is in etcd.
+// Err returns why the feed ended. It reports an overrun as a compaction, as
+// etcd would.
 func (s source) Err() error {
 	if !s.f.Over() {
 		return nil

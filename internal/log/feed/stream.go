@@ -24,38 +24,40 @@ import (
 )
 
 const (
-	// streamRetry is how long a stream that broke off rests.
+	// streamRetry is the pause before a broken stream is reopened.
 	streamRetry = 100 * time.Millisecond
-	// renewAfter is how long a stream lives at least that follows one whose server refused a watcher: it may refuse it for good.
+	// renewAfter is the minimum time between reopenings for a rejected watcher,
+	// because the rejection may be permanent.
 	renewAfter = 10 * time.Second
 )
 
 var (
 	// errLog marks errors that end the feed.
-	errLog = errors.New("the merged log cannot go on")
-	// ErrFatal marks those of them that end the process.
+	errLog = errors.New("the merged log cannot continue")
+	// ErrFatal marks errors that end the feed and must stop the process.
 	ErrFatal = fmt.Errorf("%w: the members contradict the protocol", errLog)
 )
 
-// stream feeds the log with what a process follows of one member. Its scope says what that is.
+// stream appends one member's revisions to the log. Its scope decides which
+// watchers it opens.
 type stream struct {
 	f *Feed
 	m *member.Member
 
 	mu      sync.Mutex
 	scope   *streamScope
-	wire    *wire.Stream     // nil: there is none at present
-	remind  *time.Timer      // asks for progress again, while something waits for it; nil: it need not
-	changed *notify.Notifier // fires when more may be covered
-	refused error            // why the server refused a watcher on this stream; nil: it did not
-	renewed time.Time        // when a stream was last given up for that
+	wire    *wire.Stream     // nil while disconnected
+	remind  *time.Timer      // repeats the progress request; nil if not needed
+	changed *notify.Notifier // fires when coverage may have changed
+	refused error            // why the server rejected a watcher on this stream, or nil
+	renewed time.Time        // when a rejection last caused a reopening
 }
 
 func newStream(f *Feed, m *member.Member) *stream {
 	return &stream{f: f, m: m, scope: newScope(), changed: notify.NewNotifier()}
 }
 
-// run keeps the stream until the feed ends. One that breaks off is opened again.
+// run keeps the stream open until the feed ends, reopening it when it breaks.
 func (s *stream) run() {
 	f, m := s.f, s.m
 	ctx, watches := f.life.Context(), m.Watches()
@@ -72,23 +74,24 @@ func (s *stream) run() {
 			return
 		}
 		if errors.Is(err, errRevisionSkipped) {
-			continue // the next one shows what it was
+			continue // the next stream delivers the skipped revision
 		}
 		if m.NoteUnwatched() {
-			f.cfg.Logger.Warn("a member's stream broke off; trying again", zap.String("member", m.Name), zap.Error(err))
+			f.cfg.Logger.Warn("a member's stream broke; retrying", zap.String("member", m.Name), zap.Error(err))
 		}
 		_ = syncutil.Pause(ctx, streamRetry)
 	}
 }
 
-// follow appends a member's events until the stream breaks off, or the log cannot go on (errLog).
+// follow appends the member's events until the stream breaks or the log fails
+// (errLog).
 func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
 	defer s.ended()
 	reliable := s.m.TellsProgress(ctx)
 	return wire.Follow(ctx, watches, func(w *wire.Stream) { s.begin(w, reliable) }, func(a wire.Answer) error {
 		revs, err := s.take(a)
 		if err == nil && s.m.NoteWatched() {
-			s.f.cfg.Logger.Info("a member's stream is there again", zap.String("member", s.m.Name))
+			s.f.cfg.Logger.Info("a member's stream has recovered", zap.String("member", s.m.Name))
 		}
 		if err != nil || len(revs) == 0 {
 			return err
@@ -121,7 +124,8 @@ func (s *stream) ended() {
 	s.changed.Notify()
 }
 
-// take has the scope make revisions of what has come.
+// handle passes a response to the scope and returns the revisions that it
+// releases.
 func (s *stream) take(a wire.Answer) (revs []mergedlog.MemberRevision, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -145,7 +149,9 @@ func (s *stream) take(a wire.Answer) (revs []mergedlog.MemberRevision, err error
 		}
 	}
 	if s.refused != nil && err == nil && time.Since(s.renewed) >= renewAfter {
-		s.renewed, err = time.Now(), s.refused // a stream keeps the token that it was opened with, and that may have run out
+		// A stream keeps the auth token that it was opened with, which may have
+		// expired.
+		s.renewed, err = time.Now(), s.refused
 	}
 	s.obey(s.scope.Orders())
 	s.changed.Notify()
@@ -153,13 +159,16 @@ func (s *stream) take(a wire.Answer) (revs []mergedlog.MemberRevision, err error
 }
 
 const (
-	// askAgain is how long progress is waited for before it is asked for again. A server does not answer while some watcher is behind.
+	// progressRetry is the interval between progress requests. A server ignores
+	// them while any watcher is unsynced.
 	askAgain = 20 * time.Millisecond
-	// askRefused is askAgain where the server has refused a watcher: that one waits as long as the stream lives.
+	// rejectedProgressRetry replaces progressRetry after the server has
+	// rejected a watcher, because that watcher waits for as long as the stream
+	// lasts.
 	askRefused = 500 * time.Millisecond
 )
 
-// obey does what the scope orders.
+// perform carries out the scope's actions.
 func (s *stream) obey(o watchOrders) {
 	if s.wire == nil {
 		return
@@ -204,8 +213,9 @@ func (s *stream) leave(keys keyspace.Range) {
 	s.scope.Leave(keys)
 }
 
-// covered waits until everything that is written to keys, which somebody wants, is in the log, above a revision that it returns. It gives up when
-// the member is not followed at present, or ctx ends.
+// covered waits until the stream covers a wanted range. It returns a revision
+// above which the log has the values of all writes to it. ok is false if the
+// stream is disconnected or ctx is done.
 func (s *stream) covered(ctx context.Context, keys keyspace.Range) (above int64, ok bool) {
 	for {
 		s.mu.Lock()
@@ -217,7 +227,7 @@ func (s *stream) covered(ctx context.Context, keys keyspace.Range) (above int64,
 			if s.f.Log.WaitReached(ctx, s.m.Index, rev) != nil {
 				return 0, false
 			}
-			return s.f.Log.HighestAt(s.m.Index, rev), true // only now does the log know
+			return s.f.Log.HighestAt(s.m.Index, rev), true // valid only once the log has reached rev
 		case gone:
 			return 0, false
 		}
@@ -229,7 +239,7 @@ func (s *stream) covered(ctx context.Context, keys keyspace.Range) (above int64,
 	}
 }
 
-// logError is the error of a feed whose log failed with err.
+// logError wraps an error of the log as an error of the feed.
 func logError(err error) error {
 	for _, fatal := range []error{mergedlog.ErrForeignWrite, mergedlog.ErrClockBroken, mergedlog.ErrOutOfOrder} {
 		if errors.Is(err, fatal) {
@@ -239,12 +249,12 @@ func logError(err error) error {
 	return fmt.Errorf("%w: %w", errLog, err)
 }
 
-// refreshCache keeps what this process knows of keys up to date with other processes' writes.
+// refreshCache updates the state cache with other processes' writes.
 func (f *Feed) refreshCache(evs []mergedlog.Event) {
 	for i := range evs {
 		e := &evs[i]
 		if e.Unread != nil {
-			switch { // of ranges, and of keys that are cut, it is found when they are used
+			switch { // Stale entries under a range or a truncated key are detected when they are used.
 			case !e.Unread.Keys().Single():
 			case e.Type == mvccpb.Event_PUT:
 				f.cfg.Cache.Overwrite(e.Kv.Key, e.Rev, e.MemberRev)
@@ -262,7 +272,8 @@ func (f *Feed) refreshCache(evs []mergedlog.Event) {
 	}
 }
 
-// onRecord follows the records of leases, and the compacted revision, which is the highest that any member has recorded.
+// onRecord tracks lease records and the compacted revision, which is the
+// highest that any member has recorded.
 func (f *Feed) onRecord(member int, rev int64, kv *mvccpb.KeyValue) {
 	kind := format.KindOf(kv.Key)
 	if kind == format.KindLease {

@@ -1,42 +1,47 @@
-// Package history reads what is older than the merged log: revisions that have left its memory, or that are older
-// than the process. The members still have it all, back to the last compaction, and deliver it once more to a
-// watch from a past revision.
+// Package history reads revisions that are older than the merged log, because
+// they were evicted or precede the process. The members keep them back to the
+// last compaction.
 //
 // # Order
 //
-// A member's history is in the order of landings, not of stamps. What a reader at revision R has to know of a
-// member is
+// A member's history is in commit order, not in stamp order. A reader at
+// revision R needs two member revisions:
 //
-//	lo(R)  the last revision before any stamp > R: with what comes later, nothing at or below R is read in vain
-//	hi(R)  the last revision that may hold an event with a stamp <= R: behind it, R is complete
+//	lo(R)  the last revision before any stamp > R
+//	hi(R)  the last revision that may hold an event with a stamp <= R
 //
-// The state at R is that at lo(R), overlaid by the events of (lo(R), hi(R)] with stamps <= R ([History.Snapshot]). These are found by the
-// manifests of the revisions, which are read one by one: a watch from there would make an etcd read all that has happened since, and let nobody
-// write meanwhile.
-// The events from stamp F on begin behind lo(F-1), and those of one stamp S are complete, and can be shown, once
-// every member was read up to hi(S) ([History.Replay]).
+// The state at R is the state at lo(R) plus the events in (lo(R), hi(R)] with
+// stamps <= R ([History.Snapshot]). A snapshot finds these events by reading
+// each revision's manifests, because a watch would make etcd read everything
+// since then and block writes meanwhile. The events from stamp F on begin after
+// lo(F-1). Those of stamp S are complete once every member has been read up to
+// hi(S) ([History.Replay]).
 //
-// From the log's start on, its own index knows both. What is at or below the start has landed for good, because the
-// log's start is fenced: hi(start) bounds it on every member. For that past,
+// From the log's start on, the log's index has both bounds. The start is
+// fenced, so hi(start) bounds all earlier stamps on every member. For those:
 //
-//   - lo(R) is found by bisection: the record `clock` is the running maximum of stamps, and can be read at any
-//     revision that is not compacted;
-//   - hi(R) is found by the same record: it holds what its writer knew to be closed, so that nothing at or below R lands behind a
-//     revision at which that is R or more. While some member was away that lags; a later revision than hi(R) is as right.
-//     A snapshot does with that.
-//   - a replay, which asks for hi of every stamp that it shows, has the stamps of all events from lo(F-1) on. They are read
-//     once, without previous values, and condensed into an index that all callers share. It reaches back as far as somebody has
-//     asked for, no further: a watch from the distant past is a burden for an etcd, which reads all there is from that
-//     revision on, again and again.
+//   - lo(R) is found by bisection. The `clock` record is the running maximum of
+//     stamps, and can be read at any revision that is not compacted.
+//   - hi(R) is found from the same record, which also holds the closed revision
+//     that its writer knew. No stamp <= R commits after a revision at which
+//     that is at least R. It lags while a member is unavailable, but an
+//     overestimate of hi(R) is still correct and suffices for a snapshot.
+//   - A replay needs hi for every stamp, so it reads the stamps of all events
+//     from lo(F-1) on. They are read once, without previous values, into an
+//     index that all callers share. The index reaches back only as far as
+//     requested, because a watch from the distant past is expensive for etcd.
 //
-// Single keys need neither: see [History.Snapshot] and [History.ReplayKey], which read points.
+// A single key needs neither bound: [History.Snapshot] and [History.ReplayKey]
+// use point reads for it.
 //
 // # Compaction
 //
-// Compacting at R compacts each member at its lo(R-1), so that everything with stamps >= R remains, with previous
-// values. A member that is compacted at revision C lost nothing of what comes after R exactly if its clock at C is
-// at or below R; then C is as good a base as lo(R). If it is not, compaction has overtaken the reader.
+// Compacting at R compacts each member at its lo(R-1), so that all events with
+// stamps >= R remain, with their previous values. A member compacted at
+// revision C still has everything after R exactly if its clock at C is at most
+// R. C can then replace lo(R) as the base. Otherwise compaction has overtaken
+// the reader.
 //
-// Release 087d858 may have left the record `clock` too low or too high for some
+// Release 087d858 may have left the `clock` record too low or too high at some
 // revisions. legacy.go corrects both from the manifests.
 package history

@@ -14,11 +14,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// fillsAtOnce is how many events of one call are read at the same time.
+// maxConcurrentFills limits the concurrent reads of one call of Fill.
 const fillsAtOnce = 64
 
-// Fill returns those of a log's events that are of some keys, each with what it holds: what the log has not read is read from the
-// members. Those of one stamp stay together, in their order, and the others as well. It fails as Replay does; what it was given does not change.
+// Fill returns the events in evs that belong to keys, reading the contents of
+// unread events from the members. It keeps the stamps in order and does not
+// modify evs. It fails as Replay does.
 func (h *History) Fill(ctx context.Context, evs []*mergedlog.Event, keys keyspace.Set) ([]*mergedlog.Event, error) {
 	var groups []*group
 	for _, e := range evs {
@@ -45,17 +46,20 @@ func (h *History) Fill(ctx context.Context, evs []*mergedlog.Event, keys keyspac
 	return out, nil
 }
 
-// Complete makes the tails of a log's snapshots whole. They are of a range. It fails as Snapshot does.
+// Complete fills the unread events in the tails of a log's snapshots of a
+// range. It fails as Snapshot does.
 func (h *History) Complete(ctx context.Context, snaps []mergedlog.MemberSnapshot, keys keyspace.Range) error {
 	for i := range snaps {
 		s := &snaps[i]
-		if keys.Single() { // what is left of a name that was cut may be the beginning of many keys
+		if keys.Single() { // A truncated name can be the prefix of many keys.
 			s.Tail = slices.DeleteFunc(s.Tail, func(e *mergedlog.Event) bool { return e.Unread != nil && !e.Unread.Names(keys.Key) })
 		}
 		if !s.Unread() {
 			continue
 		}
-		if keys.Single() { // its last change is not above the snapshot's revision, so the key is as it was then
+		if keys.Single() {
+			// The key's last change is within the snapshot, so the key can be
+			// read at that change's member revision.
 			s.Lo, s.Tail = s.Tail[len(s.Tail)-1].MemberRev, nil
 			continue
 		}
@@ -68,10 +72,11 @@ func (h *History) Complete(ctx context.Context, snaps []mergedlog.MemberSnapshot
 	return nil
 }
 
-// group is the events of one stamp in one revision of a member.
+// group holds the events of one stamp in one member revision.
 type group struct{ events []*mergedlog.Event }
 
-// addTo adds an event to the group of its stamp and revision, among the last ones, or to a new one.
+// addTo adds e to the group of its stamp and member revision, creating the
+// group if needed.
 func addTo(groups []*group, e *mergedlog.Event) []*group {
 	for i := len(groups) - 1; i >= 0 && groups[i].events[0].Rev == e.Rev; i-- {
 		if first := groups[i].events[0]; first.Member == e.Member && first.MemberRev == e.MemberRev {
@@ -82,8 +87,8 @@ func addTo(groups []*group, e *mergedlog.Event) []*group {
 	return append(groups, &group{events: []*mergedlog.Event{e}})
 }
 
-// fill reads what the group lacks: single keys one by one, and the revision as a whole where a range was written, or a key whose name is
-// not known.
+// fill reads the group's unread events. It reads single keys one by one, and
+// the whole revision if an event has a range or a truncated key.
 func (gr *group) fill(ctx context.Context, p *past, keys keyspace.Set, g *errgroup.Group) {
 	for _, e := range gr.events {
 		if e.Unread != nil && !e.Unread.Keys().Single() {
@@ -99,7 +104,8 @@ func (gr *group) fill(ctx context.Context, p *past, keys keyspace.Set, g *errgro
 		if e.Unread == nil {
 			continue
 		}
-		if gr.events[i] = nil; seen[string(e.Kv.Key)] { // two operations have named it, and the first has written it
+		if gr.events[i] = nil; seen[string(e.Kv.Key)] {
+			// Two operations name the key, and the first one changed it.
 			continue
 		}
 		seen[string(e.Kv.Key)] = true
@@ -110,7 +116,8 @@ func (gr *group) fill(ctx context.Context, p *past, keys keyspace.Set, g *errgro
 	}
 }
 
-// event reads what an unread event of a single key holds. nil: it has changed nothing.
+// event reads the contents of an unread event of a single key. It returns nil
+// if the operation changed nothing.
 func (p *past) event(ctx context.Context, e *mergedlog.Event) (*mergedlog.Event, error) {
 	full := *e
 	full.Unread = nil
@@ -143,7 +150,8 @@ func (p *past) event(ctx context.Context, e *mergedlog.Event) (*mergedlog.Event,
 	return &full, err
 }
 
-// revision reads the events of a stamp and of some keys in a revision, of which the log has these.
+// revision reads the events for keys that share the stamp and member revision
+// of the given events.
 func (p *past) revision(ctx context.Context, of []*mergedlog.Event, keys keyspace.Set) (out []*mergedlog.Event, err error) {
 	r, err := p.written(ctx, of)
 	if err != nil {
@@ -163,8 +171,10 @@ func (p *past) revision(ctx context.Context, of []*mergedlog.Event, keys keyspac
 	return out, p.lacking(of[0], err)
 }
 
-// written returns the revision of some events, with what it has written of what they name at least. The keys of a name that was cut may be one
-// of very many: only then it takes a watch, for which the member reads all that has happened since.
+// written returns the member revision of the given events, with at least the
+// changes that they name. It uses a watch only for a truncated name, which can
+// match very many keys, because a watch makes the member read everything since
+// then.
 func (p *past) written(ctx context.Context, of []*mergedlog.Event) (r mergedlog.MemberRevision, err error) {
 	rev := of[0].MemberRev
 	var named []keyspace.Range
@@ -197,7 +207,8 @@ func (p *past) written(ctx context.Context, of []*mergedlog.Event) (r mergedlog.
 	return r, nil
 }
 
-// changes returns what a revision has changed, in no order.
+// changes returns the events that turn before into after, in no particular
+// order.
 func changes(rev int64, before, after []*mvccpb.KeyValue) (evs []*mvccpb.Event) {
 	gone := map[string]*mvccpb.KeyValue{}
 	for _, kv := range before {
@@ -215,7 +226,8 @@ func changes(rev int64, before, after []*mvccpb.KeyValue) (evs []*mvccpb.Event) 
 	return evs
 }
 
-// lacking makes of compaction that the reader of an event is overtaken.
+// readError converts a compaction error from reading e into the error of an
+// overtaken reader.
 func (p *past) lacking(e *mergedlog.Event, err error) error {
 	if isCompacted(err) || errors.Is(err, mergedlog.ErrOverrun) {
 		return p.h.overtaken(e.Rev - 1)

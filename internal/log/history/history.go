@@ -14,28 +14,34 @@ import (
 	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
-// Config says whose history it is. All fields but MembersOf and ReadCompacted are required.
+// Config configures a History. All fields but MembersOf and ReadCompacted are
+// required.
 type Config struct {
-	Log       *mergedlog.Log              // asked for nothing before its Start
-	Members   []Member                    // by index
-	SlotOf    func(key []byte) int        // slot of a user key
-	Compacted func() int64                // the compacted revision as far as this process knows; 0: none
-	MembersOf func(key, end []byte) []int // members that may hold keys of a range. Default: all
+	Log       *mergedlog.Log       // not used before it has started
+	Members   []Member             // by index
+	SlotOf    func(key []byte) int // slot of a user key
+	Compacted func() int64         // highest known compacted revision, or 0
+	// MembersOf returns the members that may hold keys of a range. The default
+	// is all members.
+	MembersOf func(key, end []byte) []int
 
 	// ReadCompacted reads the compacted revision linearizably. Without it, a
-	// member that is compacted where `clock` is too high counts as overtaken.
+	// reader counts as overtaken if a member is compacted at a revision where
+	// `clock` is too high.
 	ReadCompacted func(ctx context.Context) (int64, error)
 }
 
 const (
-	pageBytes  = 8 << 20  // what a replay keeps of one member before it shows some of it
-	indexBound = 64 << 10 // entries of a member's index, each 32 bytes
-	// manifestBound is up to how many revisions a tail is looked for by their manifests. There are more around a long outage of a member.
+	pageBytes  = 8 << 20  // bytes that a replay buffers per member
+	indexBound = 64 << 10 // index entries per member, 32 bytes each
+	// manifestBound is the longest tail, in member revisions, that is read
+	// through manifests instead of a watch. Longer tails occur around a long
+	// outage of a member.
 	manifestBound = 1024
 )
 
-// History reads the members' pasts. All methods may be used concurrently. They wait for members that do not answer,
-// until their context ends.
+// History reads the members' histories. It is safe for concurrent use. Its
+// methods wait for unavailable members until their context is done.
 type History struct {
 	cfg        Config
 	log        live
@@ -46,7 +52,7 @@ type History struct {
 	manifestBound int64
 }
 
-// live is what a history asks of its log.
+// liveLog is the part of mergedlog.Log that a History uses.
 type live interface {
 	Began(member int) int64
 	MissingOn(member int) int64
@@ -55,10 +61,10 @@ type live interface {
 	WaitClosedFor(ctx context.Context, members []int, key, end []byte, rev int64) error
 }
 
-// anyKey is key and end of the range that all of a member's keys are in.
+// anyKey, as both key and end, is the range of all keys.
 var anyKey = []byte{0}
 
-// New returns the history behind a log. It reads nothing before it is asked.
+// New returns the history that precedes cfg.Log. It reads only on demand.
 func New(cfg Config) *History { return newHistory(cfg, pageBytes, indexBound) }
 
 func newHistory(cfg Config, pageBytes int64, indexBound int) *History {
@@ -74,15 +80,16 @@ func newHistory(cfg Config, pageBytes int64, indexBound int) *History {
 	return h
 }
 
-// Lo returns the last revision of a member before any stamp above r. It fails with etcd's ErrCompacted if
-// that is compacted, and with mergedlog.ErrNotClosed.
+// Lo returns a member's last revision before any stamp above r. It fails with
+// etcd's ErrCompacted or with mergedlog.ErrNotClosed.
 func (h *History) Lo(ctx context.Context, member int, r int64) (int64, error) {
 	lo, err := h.pasts[member].lo(ctx, r)
 	return lo, status(err)
 }
 
-// Snapshot returns base and tail at a revision r for each of the members, which is closed for the range, as the log's own Snapshot does. It
-// fails with etcd's ErrCompacted if r is compacted.
+// Snapshot returns each member's base and tail at revision r, like
+// mergedlog.Log.Snapshot. r must be closed for the range. It fails with etcd's
+// ErrCompacted if r is compacted.
 func (h *History) Snapshot(ctx context.Context, r int64, members []int, key, end []byte) ([]mergedlog.MemberSnapshot, error) {
 	snaps := make([]mergedlog.MemberSnapshot, len(members))
 	g, ctx := errgroup.WithContext(ctx)
@@ -104,7 +111,8 @@ func (p *past) snapshot(ctx context.Context, r int64, key, end []byte) (mergedlo
 			return mergedlog.MemberSnapshot{Lo: rev}, err
 		}
 	}
-	// Where the tail ends can be remembered unless there is more to come, on keys that are locked.
+	// The end of the tail can be cached unless parts may still be applied to
+	// locked keys.
 	settled := p.h.log.ClosedFor([]int{p.id}, anyKey, anyKey) >= r
 	lo, hi, err := p.bracket(ctx, r)
 	if err != nil {
@@ -118,7 +126,7 @@ func (p *past) snapshot(ctx context.Context, r int64, key, end []byte) (mergedlo
 	if err == nil && settled && last < hi {
 		err = p.ends(ctx, last, r)
 	}
-	if isCompacted(err) { // above lo(r)
+	if isCompacted(err) { // compacted above lo(r)
 		err = p.h.overtaken(r)
 	}
 	if err != nil {
@@ -129,7 +137,7 @@ func (p *past) snapshot(ctx context.Context, r int64, key, end []byte) (mergedlo
 	return snaps[0], err
 }
 
-// watched is tail by a watch, for when there is much to look through.
+// watchTail is like tail but uses a watch, which is faster for many revisions.
 func (p *past) watched(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (snap mergedlog.MemberSnapshot, last int64, err error) {
 	t := newReader(p, lo, hi, keyspace.SetOf(keys))
 	t.to, t.last = r, lo
@@ -149,8 +157,10 @@ func (p *past) watched(ctx context.Context, lo, hi, r int64, keys keyspace.Range
 	return mergedlog.MemberSnapshot{Lo: lo, Tail: t.events}, t.last, nil
 }
 
-// tail returns the events of a range in (lo, hi] with stamps <= r, unread, and the last revision that has a stamp <= r; lo, if none has. It reads
-// only manifests. A watch would make the member read all that has happened since, while nobody can write.
+// tail returns, as unread events, the events of a range in (lo, hi] with stamps
+// <= r. It also returns the last revision with a stamp <= r, or lo. It reads
+// only manifests, because a watch would make the member read everything since
+// then and block writes meanwhile.
 func (p *past) tail(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (snap mergedlog.MemberSnapshot, last int64, err error) {
 	snap.Lo, last = lo, lo
 	for from := lo + 1; from <= hi; from += manifestsAtOnce {
@@ -177,8 +187,8 @@ func (p *past) tail(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (
 	return snap, last, nil
 }
 
-// check refuses a revision that cannot be read. The one before the compacted revision can: a watch may begin behind
-// it.
+// check returns an error if r cannot be read. The revision just below the
+// compacted one is readable, because a watch may start after it.
 func (p *past) check(r int64) error {
 	switch {
 	case !p.h.closed(r, p.id):
@@ -189,18 +199,19 @@ func (p *past) check(r int64) error {
 	return nil
 }
 
-// closed reports whether a revision is closed on members, whatever the others do.
+// closed reports whether r is closed on the given members.
 func (h *History) closed(r int64, members ...int) bool {
 	return !slices.ContainsFunc(members, func(m int) bool { return h.log.MissingOn(m) <= r })
 }
 
-// overtaken is the error of a reader of what comes after stamp r, when some of it is gone: the user compacted at r+2
-// at least, whether this process has learned of it or not.
+// overtaken returns the error for a reader that needs events after stamp r that
+// are compacted. The user must have compacted at r+2 or later, even if this
+// process has not learned of it yet.
 func (h *History) overtaken(r int64) error {
 	return &watch.CompactedError{Rev: max(h.cfg.Compacted(), r+2)}
 }
 
-// status makes an error what etcd has for it.
+// toEtcdError converts a compaction error to etcd's.
 func status(err error) error {
 	if errors.As(err, new(*watch.CompactedError)) {
 		return rpctypes.ErrGRPCCompacted

@@ -10,22 +10,23 @@ import (
 // none is above every stamp.
 const none = math.MaxInt64
 
-// index knows the stamps of a member's revisions in (after, upTo]. Its entries cover them without a gap. It is
-// immutable once it is built.
+// index summarizes the stamps in a member's revisions (after, upTo]. Its
+// entries cover that interval without gaps. It is immutable once built.
 type index struct {
 	after, upTo int64
-	base        int64 // highest stamp at or before after
+	base        int64 // highest stamp up to revision after
 	entries     []entry
 }
 
-// entry covers the revisions from its predecessor's to up to its own. With one stamp that grew, it begins where
-// that was; entries that were merged to save memory have several. highest ascends strictly from the first entry
-// above base on, lowest ascends.
+// entry covers the revisions after the previous entry's to, up to its own. It
+// begins at a revision that raised the highest stamp, and contains several of
+// those only if it was merged. lowest ascends between entries, and highest
+// ascends strictly from the first entry above base.
 type entry struct {
 	to      int64
-	grown   int64 // the last revision that raised the highest stamp
-	highest int64 // stamp up to here, with all that comes before
-	lowest  int64 // stamp of an event in here, and, once the index is sealed, later
+	grown   int64 // last revision that raised the highest stamp
+	highest int64 // highest stamp in this and all earlier entries
+	lowest  int64 // lowest event stamp in this entry and, once sealed, all later ones
 }
 
 // add appends a revision.
@@ -47,7 +48,7 @@ func (x *index) add(rev, highest int64, evs []mergedlog.Event) {
 	last.lowest = min(last.lowest, lowest)
 }
 
-// thin halves the number of entries. Answers become coarser, not wrong.
+// thin halves the number of entries. The bounds become wider but stay correct.
 func (x *index) thin() {
 	n := 0
 	for i := 0; i < len(x.entries); i += 2 {
@@ -62,7 +63,7 @@ func (x *index) thin() {
 	x.entries = x.entries[:n]
 }
 
-// seal ends the building of x, which covers what comes right before later.
+// seal finishes x and appends later, which must begin where x ends.
 func (x *index) seal(later *index) {
 	lowest := int64(none)
 	if len(later.entries) > 0 {
@@ -76,7 +77,8 @@ func (x *index) seal(later *index) {
 	x.upTo = later.upTo
 }
 
-// lo bounds lo(r), for r >= base: it is in [from, to]. grew is false if no stamp is above r.
+// lo returns an interval [from, to] that contains lo(r), for r >= base. grew is
+// false if no stamp is above r.
 func (x *index) lo(r int64) (from, to int64, grew bool) {
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].highest > r })
 	if i == len(x.entries) {

@@ -10,46 +10,55 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// KeyState is what a member says of a key at one of its member revisions.
+// KeyState is the state of a key and its guards at one member revision.
 type KeyState struct {
-	Kv     *mvccpb.KeyValue // as it is stored; nil: there is none
-	Slot   int64            // the clock of its slot
+	Kv     *mvccpb.KeyValue // as stored; nil if the key does not exist
+	Slot   int64            // slot clock
 	Fence  int64
 	Clock  int64
-	Locked bool // the slot is, or the whole member, by a transaction
+	Locked bool // a transaction has locked the slot or the member
 
-	ClockEpoch int64 // the epoch in the record `clock`
+	ClockEpoch int64 // epoch of the `clock` record
 
-	// Occupied: a process has locked the member for all its transactions. Each of their parts raises the clock of a slot where it deletes a key, but a
-	// fence does not stop it.
+	// Occupied means that a process of an older release has locked the member
+	// for all its transactions. Their parts raise the slot clock when they
+	// delete a key, but fences do not stop them.
 	Occupied bool
 
-	// Changed is the last revision that has changed the slot's clock, the fence, or the lock of the member; 0: none. If the key was ever
-	// deleted, then not behind it.
+	// Changed is the last revision that changed the slot clock, the fence or
+	// the member's lock, or 0. No delete of the key is later than that.
 	Changed int64
 }
 
 const (
-	// fewChanges is how many changes of a key are passed one by one before the search is by bisection.
+	// fewChanges is how many changes of a key the search steps over before it
+	// bisects.
 	fewChanges = 2
-	// maxSteps bounds how many revisions are looked at one by one.
+	// maxSteps limits the revisions that the search reads one by one.
 	maxSteps = 64
 )
 
-// atKey returns a member revision at which a key is as it is at the closed revision r: everything at or below r, and nothing above it, has
-// landed on the key. It is at or above lo(r), so that no compaction takes it before r. false: it cannot be told like this.
+// atKey returns a member revision at which key has its state at the closed
+// revision r: all its writes at or below r have committed, and none above r.
+// The result is at least lo(r), so it is not compacted before r is. ok is false
+// if this method cannot find one.
 //
-// Up to lo(r), which is as far as the member's clock is at or below r, nothing above r has landed at all. Behind it, what is there at a
-// member revision says what has landed on the key, because on one key stamps land in ascending order:
+// Up to lo(r), the member's clock is at most r and nothing above r has
+// committed. After lo(r), the state at a member revision shows what has
+// committed on the key, because its stamps commit in ascending order:
 //
-//   - a value with a stamp above r: nothing at or below r lands any more. One at or below r: nothing above r has landed.
-//   - no value, and neither the slot's clock nor the fence is above r: nothing above r has landed, or its delete would have raised one of
-//     them. One of them is above r: nothing at or below r lands any more.
+//   - If the value's stamp is above r, nothing at or below r can still commit.
+//     Otherwise nothing above r has committed.
+//   - If there is no value and both the slot clock and the fence are at most r,
+//     nothing above r has committed, because a delete would have raised one of
+//     them. If either is above r, nothing at or below r can still commit.
 //
-// The latter holds only where the slot and the member are free. A transaction that has locked them may have deleted the key in one of its
-// parts, with a stamp that only the last one leaves in the clock; and may have taken a stamp before the fence was raised, which does not
-// stop it. It has taken it after it had the locks: so one that comes later has a later stamp. Where a process occupies the member, only the fence says
-// nothing.
+// The second rule requires that the slot and the member are unlocked. A
+// transaction that holds the lock may have deleted the key in one part, while
+// only its last part sets the slot clock. It may also have a stamp below the
+// fence, which does not stop it. A transaction that locks later has a later
+// stamp, because it allocates the stamp after locking. On an occupied member
+// the slot clock still counts, but the fence does not.
 func (p *past) atKey(ctx context.Context, r int64, key []byte) (rev int64, ok bool, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
@@ -67,7 +76,8 @@ func (p *past) atKey(ctx context.Context, r int64, key []byte) (rev int64, ok bo
 	return s.run(ctx)
 }
 
-// search looks for a member revision: at from, nothing above r has landed on the key; behind to, nothing at or below r will.
+// search finds the member revision for atKey. At from, nothing above r has
+// committed on the key. After to, nothing at or below r commits.
 type search struct {
 	*past
 	r    int64
@@ -75,11 +85,11 @@ type search struct {
 	slot int
 
 	from, to int64
-	gone     bool // from is compacted, and nobody knows what was there
+	gone     bool // from is compacted, so its state is unknown
 }
 
 func (s *search) run(ctx context.Context) (int64, bool, error) {
-	// Most keys have not changed since, or once: this is enough then.
+	// Most keys have changed at most once since r, and this loop finds them.
 	for i, to := 0, int64(0); i < fewChanges && s.from < s.to && s.to != to; i++ {
 		to = s.to
 		if done, _, err := s.probe(ctx, to); err != nil || done {
@@ -99,7 +109,7 @@ func (s *search) run(ctx context.Context) (int64, bool, error) {
 	return s.steps(ctx)
 }
 
-// around probes a revision, or one near it where that says nothing.
+// around probes mid, and then nearby revisions until one is conclusive.
 func (s *search) around(ctx context.Context, mid int64) (done, known bool, err error) {
 	if done, known, err = s.probe(ctx, mid); known || err != nil {
 		return done, known, err
@@ -117,8 +127,9 @@ func (s *search) around(ctx context.Context, mid int64) (done, known bool, err e
 	return false, false, nil
 }
 
-// probe looks at a revision and moves from or to. known is false if it says nothing new. done: it is the one that is looked for, and from is
-// there.
+// probe reads the state at rev and narrows [from, to]. known is false if the
+// state is inconclusive. done means that rev is the result, and from is set to
+// it.
 func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err error) {
 	state, err := s.State(ctx, rev, s.key, s.slot)
 	if isCompacted(err) {
@@ -140,7 +151,7 @@ func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err er
 	}
 	closed := !state.Locked && (state.Slot > s.r || state.Fence > s.r && !state.Occupied)
 	switch {
-	case state.Clock <= s.r || state.Kv != nil || !state.Locked && max(state.Slot, state.Fence) <= s.r: // nothing above r has landed
+	case state.Clock <= s.r || state.Kv != nil || !state.Locked && max(state.Slot, state.Fence) <= s.r: // Nothing above r has committed.
 		s.from, s.gone = rev, false
 		return rev == s.to || closed && state.Clock > s.r, true, nil
 	case closed && rev < s.to:
@@ -150,13 +161,15 @@ func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err er
 	return false, false, nil
 }
 
-// steps looks at what is left, from the end: the key is as it is at r behind its last change at or below r, and before the next one.
+// steps scans the remaining revisions backward. The key has its state at r from
+// its last change at or below r until its next change.
 func (s *search) steps(ctx context.Context) (int64, bool, error) {
 	if s.gone {
 		if s.to-s.from != 1 {
 			return 0, false, nil
 		}
-		// The member is compacted at to, which is as good if nothing above r has come to it by then.
+		// The member is compacted at to, which works as a base if no stamp
+		// above r had arrived by then.
 		ok, err := s.rebase(ctx, s.to, s.r)
 		return s.to, ok, err
 	}
@@ -180,20 +193,22 @@ func (s *search) steps(ctx context.Context) (int64, bool, error) {
 	return last, true, nil
 }
 
-// changeAt returns what a member revision shows of the change of a key, with its stamp; 0: there was none.
-func (p *past) changeAt(ctx context.Context, rev int64, key []byte) (shown mergedlog.MemberRevision, stamp int64, err error) {
-	if shown, err = p.Change(ctx, rev, key); err != nil {
-		return shown, 0, err
+// changeAt returns a key's change in one member revision and its stamp. The
+// stamp is 0 if the key did not change.
+func (p *past) changeAt(ctx context.Context, rev int64, key []byte) (changed mergedlog.MemberRevision, stamp int64, err error) {
+	if changed, err = p.Change(ctx, rev, key); err != nil {
+		return changed, 0, err
 	}
 	parsed := mergedlog.MemberRevision{Rev: rev}
-	for _, ev := range shown.Events {
-		parsed.Events = append(parsed.Events, &mvccpb.Event{Type: ev.Type, Kv: copyOf(ev.Kv)}) // the parser changes them
+	for _, ev := range changed.Events {
+		// copied because the parser modifies it
+		parsed.Events = append(parsed.Events, &mvccpb.Event{Type: ev.Type, Kv: copyOf(ev.Kv)})
 	}
 	evs, _, err := mergedlog.NewKeyParser(p.id).Parse(&parsed)
 	if err != nil || len(evs) == 0 {
-		return shown, 0, err
+		return changed, 0, err
 	}
-	return shown, evs[0].Rev, nil
+	return changed, evs[0].Rev, nil
 }
 
 func (p *past) foreign(kv *mvccpb.KeyValue, err error) error {

@@ -9,10 +9,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// The record `clock` equals the highest stamp that manifests have named, and
-// bisection relies on that. Release 087d858 can break the rule in two ways, both
-// with a part of a transaction that it sends without locks. This file makes the
-// readers right on a member with such a history.
+// The `clock` record equals the highest stamp that manifests have named, and
+// bisection relies on that. Release 087d858 can break the rule in two ways,
+// both with a part of a transaction that it sends without locks. This file
+// keeps reads correct on a member with such a history.
 //
 // Too low: the part is the first stamp to arrive in a new epoch, although it
 // was allocated in an older one. Records compare by epoch first, so the part
@@ -21,22 +21,22 @@ import (
 //
 // Too high: the part's batch is rejected, and raises the record to the part's
 // stamp without naming it. That lasts until the part or a higher stamp arrives.
-// See past.skipUnnamed and past.raisedEarly.
+// See memberHistory.skipUnnamed and memberHistory.raisedEarly.
 
 // legacyBound is how many member revisions are searched for the end of either
 // state. Only late parts and revisions without a stamp prolong the first, and
 // the second ends with the next higher stamp.
 const legacyBound = 1024
 
-// Highest returns the highest stamp that had arrived at a member by one of its
-// revisions. Unlike the record `clock`, it is right where that went back.
+// Highest returns the highest stamp that had arrived at a member by member
+// revision rev. It is correct even if the `clock` record went back.
 func Highest(ctx context.Context, m Member, rev int64) (int64, error) {
 	clock, err := correct(m).Clock(ctx, rev)
 	return clock.Highest, err
 }
 
-// corrected is a Member whose record `clock` is never too low. It reads the
-// manifests at the start of each epoch that it meets, once.
+// corrected is a Member whose `clock` record is never too low. It reads the
+// manifests at the start of each epoch once, on demand.
 type corrected struct {
 	Member
 
@@ -49,7 +49,7 @@ func correct(m Member) *corrected { return &corrected{Member: m, starts: map[int
 // epochStart describes the first revisions at which `clock` has some epoch.
 type epochStart struct {
 	first, next int64   // the revisions in [first, next) were read
-	ended       bool    // the record is right from next on
+	ended       bool    // the record is correct from next on
 	before      int64   // the highest stamp before first; 0 if it does not matter
 	parts       []named // the late parts, by revision
 }
@@ -95,7 +95,8 @@ func (c *corrected) floor(ctx context.Context, epoch, rev int64) (int64, error) 
 		} else {
 			s, err = c.findStart(ctx, epoch, rev)
 		}
-		// If compaction overtakes the scan, it starts again from what is left.
+		// If compaction overtakes the scan, restart it on the remaining
+		// revisions.
 		if known = err == nil; !known && !isCompacted(err) {
 			return 0, err
 		}
@@ -145,7 +146,7 @@ func (c *corrected) findStart(ctx context.Context, epoch, rev int64) (epochStart
 	return s, err
 }
 
-// readOn reads the next manifests of an epoch's start, up to rev at most.
+// readMore reads the next manifests of an epoch's start, up to rev at most.
 func (c *corrected) readOn(ctx context.Context, s *epochStart, rev int64) error {
 	to := min(s.next+manifestsAtOnce-1, rev)
 	revs, err := c.Manifests(ctx, s.next, to)
@@ -160,8 +161,8 @@ func (c *corrected) readOn(ctx context.Context, s *epochStart, rev int64) error 
 			return err
 		}
 		for i := range entries {
-			// A member accepts anything but a secondary part only with a stamp
-			// of its present epoch, which is above all older ones.
+			// Except for secondary parts, a member accepts only stamps of its
+			// current epoch, which are above all older ones.
 			if e := &entries[i]; e.Kind != format.MarkPart || e.Part.Index == 0 {
 				s.ended = true
 				return nil
@@ -173,9 +174,9 @@ func (c *corrected) readOn(ctx context.Context, s *epochStart, rev int64) error 
 }
 
 // skipUnnamed returns the last revision in [from, to] before a manifest names a
-// stamp above r, given that none has by from. That is from itself unless the
-// record is too high behind it. A process that has followed the manifests
-// compacts at the later revision, so every reader must arrive there too.
+// stamp above r, given that none has by from. The result is from unless the
+// record is too high after it. A process that has followed the manifests
+// compacts at the later revision, so every reader must compute the same one.
 func (p *past) skipUnnamed(ctx context.Context, from, to, r int64) (int64, error) {
 	if from >= to || p.samples.namesAbove(from+1, r) {
 		return from, nil

@@ -18,33 +18,41 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Member is the past of one member. It is safe for concurrent use.
+// Member reads the history of one member. All revisions are member revisions.
+// It is safe for concurrent use.
 type Member interface {
-	// Watch calls fn with every revision of the whole keyspace from the member revision from on, in order and each
-	// whole, until fn wants no more or fails; fn owns what it gets. Without prevKV previous values are left out. It
-	// fails with a *MemberCompactedError if the member is compacted above from, and with the context's error and fn's.
+	// Watch calls fn with each complete revision of the whole keyspace, in
+	// order and starting at from, until fn returns false or an error. fn owns
+	// its argument. Events have previous values only if prevKV is set. Watch
+	// fails with a *MemberCompactedError if from is compacted, or with the
+	// error of ctx or fn.
 	Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (more bool, err error)) error
-	// Clock returns the record `clock` as of a member revision: the highest stamp that had come to the member by
-	// then, and a revision at or below which nothing came later; zero before it was initialised. It fails with a
-	// *MemberCompactedError, without a revision, if the member is compacted above rev.
+	// Clock returns the `clock` record at rev: the highest stamp that had
+	// arrived, and a closed revision. The record is zero before the member was
+	// initialized. If rev is compacted, Clock fails with a
+	// *MemberCompactedError without a revision.
 	Clock(ctx context.Context, rev int64) (format.ClockRecord, error)
-	// Point returns a key as it is stored as of a member revision; nil: there is none. It fails like Clock.
+	// Point returns a key as stored at rev, or nil. It fails like Clock.
 	Point(ctx context.Context, rev int64, key []byte) (*mvccpb.KeyValue, error)
-	// Range returns the pairs of a range as they are stored as of a member revision. It fails like Clock.
+	// Range returns the keys of a range as stored at rev. It fails like Clock.
 	Range(ctx context.Context, rev int64, keys keyspace.Range) ([]*mvccpb.KeyValue, error)
-	// State returns a key, which is in a slot, as of a member revision. It fails like Clock.
+	// State returns the state at rev of a key in the given slot. It fails like
+	// Clock.
 	State(ctx context.Context, rev int64, key []byte, slot int) (KeyState, error)
-	// Manifests returns the manifests of the member revisions in [from, to], which are at most manifestsAtOnce, each that has any. It fails
-	// like Clock.
+	// Manifests returns the manifests of each revision in [from, to] that has
+	// any. The interval may span at most manifestBatch revisions. It fails like
+	// Clock.
 	Manifests(ctx context.Context, from, to int64) ([]mergedlog.MemberRevision, error)
-	// Change returns what a member revision has of a key: its change, if there was one, without the previous value, and the manifests,
-	// which tell its stamp. It fails like Clock where the revision before it is compacted.
+	// Change returns a key's change at rev, if any, without the previous value
+	// and with the manifests that give its stamp. It fails like Clock if rev-1
+	// is compacted.
 	Change(ctx context.Context, rev int64, key []byte) (mergedlog.MemberRevision, error)
 }
 
-// MemberCompactedError says that member revisions below Rev are gone.
+// MemberCompactedError reports that the member revisions below Rev are
+// compacted.
 type MemberCompactedError struct {
-	Rev int64 // 0: not known
+	Rev int64 // 0 if unknown
 }
 
 func (e *MemberCompactedError) Error() string {
@@ -54,25 +62,27 @@ func (e *MemberCompactedError) Error() string {
 	return fmt.Sprintf("metaetcd: member is compacted at its revision %d", e.Rev)
 }
 
-// client is a Member that asks an etcd.
+// client implements Member on an etcd cluster.
 type client struct {
 	kv    pb.KVClient
 	watch pb.WatchClient
 	point func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error)
 }
 
-// Of returns the past of the member whose services these are. point reads single keys: many are read at once.
+// NewMember returns a Member that uses the given services. It reads single keys
+// through point, which should expect many concurrent calls.
 func Of(kv pb.KVClient, watch pb.WatchClient, point func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error)) Member {
 	return &client{kv, watch, point}
 }
 
-// errDone ends a watch that fn wants no more of.
+// errDone ends a watch when fn stops it.
 var errDone = errors.New("the reader is done")
 
-// Watch leaves nothing behind on return. A watch that breaks off goes on where it was.
+// Watch implements Member. It resumes a broken stream, and closes the stream
+// before it returns.
 func (c *client) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
 	for retry := (syncutil.Backoff{}); ; {
-		var why error // of fn
+		var why error // fn's error
 		err := wire.Watch(ctx, c.watch, from, prevKV, func(evs []*mvccpb.Event) error {
 			retry.Reset()
 			if len(evs) == 0 {
@@ -193,7 +203,8 @@ func (c *client) State(ctx context.Context, rev int64, key []byte, slot int) (s 
 	return s, nil
 }
 
-// manifestsAtOnce is how many revisions' manifests one request asks for: members take at least 20 operations.
+// manifestBatch is the number of revisions whose manifests one request reads.
+// Members must allow at least 20 operations per transaction.
 const manifestsAtOnce = 16
 
 // Manifests implements Member.
@@ -211,7 +222,7 @@ func (c *client) Manifests(ctx context.Context, from, to int64) (revs []mergedlo
 	return revs, err
 }
 
-// manifestsOf asks for the manifests of a single revision: those that are older are not its own.
+// manifestsOf returns a request for the manifests written at rev.
 func manifestsOf(rev int64) *pb.RangeRequest {
 	key, end := format.ManifestRange()
 	return &pb.RangeRequest{Key: key, RangeEnd: end, Revision: rev, MinModRevision: rev}
@@ -247,8 +258,9 @@ func (c *client) Change(ctx context.Context, rev int64, key []byte) (mergedlog.M
 	return r, nil
 }
 
-// read reads ranges at member revisions. What a server says of a revision that it has is right, whether it lags or not; one that does not
-// have it yet is asked linearizably.
+// read reads ranges at past member revisions. It reads serializably, because
+// even a lagging server is correct about the revisions that it has. If the
+// server lacks the revision, it retries linearizably.
 func (c *client) read(ctx context.Context, ranges ...*pb.RangeRequest) ([][]*mvccpb.KeyValue, error) {
 	serializable := true
 	for retry := (syncutil.Backoff{}); ; {

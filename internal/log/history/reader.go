@@ -10,24 +10,24 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// reader reads the events of one member with stamps in [from, to], of some keys. It has what there is of them
-// up to the member revision pos, and has to go to target.
+// reader reads one member's events for some keys, with stamps in [from, to]. It
+// has read up to member revision pos and must reach target.
 type reader struct {
 	*past
 	parser      *mergedlog.Parser
 	keys        keyspace.Set
 	from, to    int64
 	pos, target int64
-	last        int64              // the last revision that has a stamp <= to
-	events      []*mergedlog.Event // in the member's order, unless somebody has sorted them
+	last        int64              // last revision with a stamp <= to
+	events      []*mergedlog.Event // in the member's order until page sorts them
 }
 
 func newReader(p *past, pos, target int64, keys keyspace.Set) *reader {
 	return &reader{past: p, parser: mergedlog.NewParser(p.id), keys: keys, pos: pos, target: target}
 }
 
-// read goes on for about so many bytes of events, or to the target. Nothing is lost if it fails: it can be called
-// again. A *MemberCompactedError is for rebase.
+// read reads about the given number of bytes of events, or up to the target. It
+// can be called again after an error. Pass a *MemberCompactedError to rebase.
 func (t *reader) read(ctx context.Context, bytes int64) error {
 	return t.Watch(ctx, t.pos+1, true, func(r mergedlog.MemberRevision) (bool, error) {
 		rev := r.Rev
@@ -58,8 +58,9 @@ func (t *reader) read(ctx context.Context, bytes int64) error {
 	})
 }
 
-// rebase takes the error of a read. If compaction took only stamps <= r, it moves pos there; if it is in doubt, it
-// reports false, and the reader has to try again.
+// rebase handles an error from read. If compaction removed only stamps <= r, it
+// moves pos to the compacted revision. It returns false without an error if the
+// member was compacted again, and the caller must retry.
 func (t *reader) rebase(ctx context.Context, err error, r int64) (bool, error) {
 	var c *MemberCompactedError
 	if !errors.As(err, &c) {
@@ -72,7 +73,7 @@ func (t *reader) rebase(ctx context.Context, err error, r int64) (bool, error) {
 	return ok, err
 }
 
-// page reads the next events, and sorts all that there are by stamp.
+// page reads the next events and sorts all buffered events by stamp.
 func (t *reader) page(ctx context.Context) error {
 	for goal := t.pos + 1; t.pos < goal; {
 		err := t.read(ctx, t.h.pageBytes)
@@ -87,7 +88,8 @@ func (t *reader) page(ctx context.Context) error {
 	return nil
 }
 
-// pass removes the events of the stamp that all before it have gone, and appends them to evs.
+// take moves the events of stamp, which must be the lowest buffered one, to
+// evs.
 func (t *reader) pass(stamp int64, evs []*mergedlog.Event) []*mergedlog.Event {
 	t.from = stamp + 1
 	n := 0

@@ -11,10 +11,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// Replay calls fn with the events of some keys, with stamps in [from, to], in order, all
-// of a stamp in one call. fn may keep the events but not the slice, and may take its time. Replay fails with fn's
-// error; with mergedlog.ErrNotClosed if to is not closed; and with a *watchhub.CompactedError if compaction has
-// overtaken it, possibly after some calls of fn, which were right.
+// Replay calls fn once for each stamp in [from, to] that has events for keys,
+// in order. fn may block, and may keep the events but not the slice. Replay
+// fails with fn's error, with mergedlog.ErrNotClosed if to is not closed, or
+// with a *watch.CompactedError if compaction overtakes it. Events delivered
+// before an error are valid.
 func (h *History) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error) error {
 	from = max(from, 1)
 	switch {
@@ -55,7 +56,7 @@ func (h *History) membersOf(keys keyspace.Set) (ids []int) {
 	return slices.Compact(ids)
 }
 
-// merge joins what the members concerned have of one replay.
+// merge holds the readers of one replay, one per member.
 type merge []*reader
 
 // merge prepares a reader for every member that may hold some of the keys.
@@ -75,7 +76,8 @@ func (h *History) merge(ctx context.Context, keys keyspace.Set, from, to int64) 
 	})
 }
 
-// next returns the lowest stamp that is left, when all its events are there; math.MaxInt64 if none is.
+// next reads until the lowest remaining stamp is complete, and returns it. It
+// returns math.MaxInt64 at the end.
 func (m merge) next(ctx context.Context) (int64, error) {
 	for {
 		stamp := m.lowest()
@@ -102,7 +104,7 @@ func (m merge) next(ctx context.Context) (int64, error) {
 	}
 }
 
-// lowest returns the lowest stamp that was read and is left, complete or not.
+// lowest returns the lowest buffered stamp, which may be incomplete.
 func (m merge) lowest() int64 {
 	stamp := int64(math.MaxInt64)
 	for _, t := range m {
@@ -113,7 +115,7 @@ func (m merge) lowest() int64 {
 	return stamp
 }
 
-// each runs do for all readers at once.
+// each runs do for all readers concurrently.
 func (m merge) each(ctx context.Context, do func(ctx context.Context, t *reader) error) error {
 	if len(m) == 1 {
 		return do(ctx, m[0])

@@ -12,14 +12,16 @@ import (
 )
 
 const (
-	// maxKeySteps bounds the reads of one key, one after the other: history is read faster than a key with more changes.
+	// maxKeySteps limits the sequential reads for one key. For a key with more
+	// changes, Replay is faster.
 	maxKeySteps = 512
-	// keyBytes bounds what is kept of one key.
+	// maxKeyBytes limits the buffered events of one key.
 	keyBytes = 1 << 20
 )
 
-// ReplayKey is Replay for one key, by point reads: it asks for nothing but the key's own changes, the latest first. false: there are too
-// many, or compaction has come in between, and fn was not called: Replay may be tried.
+// ReplayKey is like Replay for one key, but uses point reads of only that key's
+// changes, latest first. It returns false without calling fn if there are too
+// many changes or compaction interferes. The caller can then try Replay.
 func (h *History) ReplayKey(ctx context.Context, key []byte, from, to int64, fn func(evs []*mergedlog.Event) error) (ok bool, err error) {
 	from = max(from, 1)
 	switch {
@@ -52,21 +54,23 @@ func (h *History) ReplayKey(ctx context.Context, key []byte, from, to int64, fn 
 	return true, nil
 }
 
-// walk goes through the changes of a key with stamps in [from, to], from the last one back. On one key, stamps ascend: the first that is
-// below from is the end.
+// walk visits a key's changes with stamps in [from, to], latest first. Stamps
+// ascend on one key, so it ends at the first stamp below from.
 //
-// A put is found by the pair that it has left, and leads to what was before it. Where there is no pair, there may have been a delete. It has
-// changed the clock of the slot, the fence, or the lock of the member, in its own revision: so the last revision that has changed one of
-// these is the last that may have deleted the key.
+// An existing value identifies its put, and the walk continues just before it.
+// A missing value may have been deleted. A delete changes the slot clock, the
+// fence or the member's lock in the same revision, so the last change of those
+// is the latest possible delete.
 type walk struct {
 	*past
 	key      []byte
 	slot     int
 	from, to int64
 
-	rev    int64                     // everything behind it was seen
-	last   int64                     // stamp of the change that comes right behind rev; 0: none does
-	open   *mergedlog.MemberRevision // that change, if it is wanted, but for its previous value
+	rev  int64 // all later revisions have been visited
+	last int64 // stamp of the change right after rev, or 0
+	// open is that change if it is wanted. It still lacks its previous value.
+	open   *mergedlog.MemberRevision
 	events []*mergedlog.Event
 	bytes  int64
 }
@@ -82,7 +86,9 @@ func (w *walk) run(ctx context.Context) (ok bool, err error) {
 		done, err := w.step(ctx)
 		switch {
 		case isCompacted(err) && w.last >= w.from:
-			return false, w.h.overtaken(w.from - 1) // the change that is compacted behind is one of those that were asked for
+			// One of the requested changes has lost its previous value to
+			// compaction.
+			return false, w.h.overtaken(w.from - 1)
 		case isCompacted(err):
 			return false, nil
 		case err != nil:
@@ -97,7 +103,7 @@ func (w *walk) run(ctx context.Context) (ok bool, err error) {
 	return false, nil
 }
 
-// step looks at the key at rev, and goes back by one change.
+// step reads the key at rev and moves back by one change.
 func (w *walk) step(ctx context.Context) (done bool, err error) {
 	kv, err := w.Point(ctx, w.rev, w.key)
 	if err != nil {
@@ -121,7 +127,7 @@ func (w *walk) step(ctx context.Context) (done bool, err error) {
 	return w.last < w.from, err
 }
 
-// deleted looks for what has deleted a key that is not there at rev.
+// deleted searches for the delete of a key that is missing at rev.
 func (w *walk) deleted(ctx context.Context) (done bool, err error) {
 	s, err := w.State(ctx, w.rev, w.key, w.slot)
 	if err != nil {
@@ -131,26 +137,26 @@ func (w *walk) deleted(ctx context.Context) (done bool, err error) {
 		return true, nil
 	}
 	w.last = 0
-	shown, stamp, err := w.changeAt(ctx, s.Changed, w.key)
+	changed, stamp, err := w.changeAt(ctx, s.Changed, w.key)
 	if err != nil {
 		return false, err
 	}
 	if stamp > 0 {
-		w.note(stamp, shown)
+		w.note(stamp, changed)
 	}
 	w.rev = s.Changed - 1
 	return stamp > 0 && stamp < w.from, nil
 }
 
-// note takes a change.
-func (w *walk) note(stamp int64, shown mergedlog.MemberRevision) {
+// note records a change, and leaves it open if it is wanted.
+func (w *walk) note(stamp int64, changed mergedlog.MemberRevision) {
 	w.last = stamp
 	if w.from <= stamp && stamp <= w.to {
-		w.open = &shown
+		w.open = &changed
 	}
 }
 
-// close completes the change that is open by what was there before it.
+// close completes the open change with its previous value.
 func (w *walk) close(prev *mvccpb.KeyValue) error {
 	if w.open == nil {
 		return nil
@@ -172,7 +178,7 @@ func (w *walk) close(prev *mvccpb.KeyValue) error {
 	return nil
 }
 
-// copyOf is a pair of its own, for a parser to change; it shares the bytes.
+// copyOf returns a shallow copy of kv that a parser may modify.
 func copyOf(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
 		Key: kv.Key, Value: kv.Value, CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version, Lease: kv.Lease,

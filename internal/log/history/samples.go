@@ -8,19 +8,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// maxSamples bounds what is remembered of a member's record `clock`, each in 40 bytes.
+// maxSamples limits the cached samples per member.
 const maxSamples = 4096
 
-// samples are what the record `clock` was at some member revisions: bisections begin between them. Safe for concurrent use.
+// samples caches the `clock` record at some member revisions, to narrow later
+// bisections. It is safe for concurrent use.
 type samples struct {
 	mu  sync.Mutex
-	all []sample // ascending
+	all []sample // sorted by revision
 }
 
 type sample struct {
 	rev   int64
 	clock format.ClockRecord
-	named int64 // a stamp that the revision's manifests name; 0: not known
+	named int64 // a stamp that the revision's manifests name; 0 if unknown
 }
 
 func (s *samples) add(rev int64, clock format.ClockRecord) {
@@ -42,7 +43,8 @@ func (s *samples) add(rev int64, clock format.ClockRecord) {
 	}
 }
 
-// noteNamed remembers that a revision names a stamp, if it has a sample.
+// noteNamed records that a revision names a stamp, if the revision has a
+// sample.
 func (s *samples) noteNamed(rev, stamp int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,12 +61,14 @@ func (s *samples) namesAbove(rev, r int64) bool {
 	return there && s.all[i].named > r
 }
 
-// at returns the place of the first sample at or after a revision, and whether it is at that revision.
+// at returns the index of the first sample at or after rev, and whether it is
+// at rev.
 func (s *samples) at(rev int64) (int, bool) {
 	return slices.BinarySearchFunc(s.all, rev, func(s sample, rev int64) int { return cmp.Compare(s.rev, rev) })
 }
 
-// lo narrows where in [from, to] the last revision is at which no stamp above r had come.
+// lo narrows [from, to] in the search for the last revision before any stamp
+// above r.
 func (s *samples) lo(from, to, r int64) (int64, int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -83,7 +87,8 @@ func (s *samples) lo(from, to, r int64) (int64, int64) {
 	return from, to
 }
 
-// closes narrows where in [from, to] to look for a revision behind which nothing at or below r landed; to is one.
+// hi narrows [from, to] in the search for a revision after which no stamp <= r
+// committed. to must be such a revision.
 func (s *samples) closes(from, to, r int64) (int64, int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -6,8 +6,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Append takes what the member's stream delivered next. It owns the revisions from then on and rewrites their
-// user events into the user's view. An error is final: the log has failed with it.
+// Append adds the next revisions of a member's stream. It takes ownership of
+// revs and converts their user events in place. Any error fails the log.
 func (l *Log) Append(member int, revs []MemberRevision) error {
 	m := l.members[member]
 	m.append.Lock()
@@ -34,7 +34,7 @@ func (l *Log) Append(member int, revs []MemberRevision) error {
 	return nil
 }
 
-// integrateLocked takes the member revision that m's parser holds.
+// integrateLocked applies the member revision that m's parser holds.
 func (l *Log) integrateLocked(m *member) error {
 	p := &m.parser
 	if p.rev <= m.Rev {
@@ -49,7 +49,8 @@ func (l *Log) integrateLocked(m *member) error {
 		m.index.add(p.rev, p.highest, m.closing.all)
 	}
 	l.noteLocksLocked(m, p.locks)
-	// The marks come first: they belong to the epoch that the revision found.
+	// Marks come before the fence, because they belong to the epoch in which
+	// the revision began.
 	if err := l.noteMarksLocked(m); err != nil {
 		return err
 	}
@@ -69,7 +70,8 @@ func (l *Log) integrateLocked(m *member) error {
 	return nil
 }
 
-// noteMarksLocked takes the marks of the parsed revision, each with the events of its stamp.
+// noteMarksLocked records the marks of the parsed revision, each with its
+// events.
 func (l *Log) noteMarksLocked(m *member) error {
 	p := &m.parser
 	l.cfg.Doubts.marked(m.id, m.log, p.rev, p.marks)
@@ -86,20 +88,20 @@ func (l *Log) noteMarksLocked(m *member) error {
 		}
 		if w := l.closed.Load(); l.started && mk.stamp <= w {
 			if n > 0 {
-				return fmt.Errorf("%w: stamp %d of key %q landed at revision %d, closed up to %d",
+				return fmt.Errorf("%w: stamp %d of key %q committed at revision %d, closed up to %d",
 					ErrClockBroken, mk.stamp, own[0].Kv.Key, p.rev, w)
 			}
-			continue // a late refusal
+			continue // a late rejection
 		}
 		if n > 0 && mk.stamp <= m.closing.all {
-			return fmt.Errorf("%w: stamp %d of key %q landed at revision %d, the member was closed up to %d",
+			return fmt.Errorf("%w: stamp %d of key %q committed at revision %d, the member was closed up to %d",
 				ErrClockBroken, mk.stamp, own[0].Kv.Key, p.rev, m.closing.all)
 		}
 		m.tail.add(own)
 		if mk.kind == format.MarkPart {
 			own = l.partials.add(mk.stamp, *p.parts[mk.stamp], own)
 			if own == nil {
-				continue // not whole yet
+				continue // parts are still missing
 			}
 		}
 		l.window.push(mk.stamp, own)
@@ -115,7 +117,7 @@ func (l *Log) noteClockLocked(m *member, stamp int64) {
 	}
 }
 
-// noteFenceLocked moves the member's fence and epoch, which never go back.
+// noteFenceLocked advances the member's fence and epoch.
 func (l *Log) noteFenceLocked(m *member, epoch, fence int64) {
 	m.Epoch, m.Fence = epoch, fence
 	if epoch > l.epoch.Load() {
@@ -127,24 +129,27 @@ func (l *Log) noteFenceLocked(m *member, epoch, fence int64) {
 	}
 }
 
-// noteReachedLocked does what waited for the stream's position: raises count, waiters go on.
+// noteReachedLocked applies the raises and wakes the waiters that the stream
+// has reached.
 func (l *Log) noteReachedLocked(m *member) {
-	rest := m.raises[:0]
+	remaining := m.raises[:0]
 	for _, r := range m.raises {
 		switch {
 		case r.rev > m.Rev:
-			rest = append(rest, r)
+			remaining = append(remaining, r)
 		case r.epoch == m.Epoch && r.fence > m.Fence:
 			l.noteFenceLocked(m, m.Epoch, r.fence)
 		}
 	}
-	m.raises = rest
+	m.raises = remaining
 	l.cfg.Doubts.stands(m.id, m.log, m.MemberState)
 	m.waiters.wake(m.Rev)
 }
 
-// advanceLocked moves W as far as marks and fences close stamps, and releases the events on the way. The cost is
-// that of the known stamps passed, however far a fence jumps. No fence closes a transaction that is known to have parts.
+// advanceLocked advances W and the members' closed revisions as far as marks
+// and fences allow, and releases events. Its cost depends on the marks passed,
+// not on how far a fence jumps. A fence never closes a transaction with missing
+// parts.
 func (l *Log) advanceLocked() {
 	if l.err != nil {
 		return
@@ -155,7 +160,7 @@ func (l *Log) advanceLocked() {
 	l.closeMembersLocked()
 }
 
-// advanceAllLocked is advanceLocked for W.
+// advanceAllLocked advances W.
 func (l *Log) advanceAllLocked() {
 	was := l.closed.Load()
 	if l.window.bytes > l.memory.max/manyShare {

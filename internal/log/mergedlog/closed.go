@@ -7,49 +7,59 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// closing is up to where one member is closed, whatever the others do: no stamp at or below it is still to land there.
+// closing tracks the closed revision of one member: no stamp at or below it can
+// still commit there, regardless of other members.
 //
-// A mark closes a stamp wherever it was seen; where the stamp has parts, those of this member have to be seen. What has left no mark is closed
-// by this member's own fence. No fence stops a part, but the keys of a part are locked since before its stamp was taken. So a fence is right for
-// all keys but those that a transaction has locked which may be decided on another member. These stand, as long as the lock is there,
-// at a limit that is below the transaction's stamp: at what this member had seen when the lock came.
+// A mark on any member closes a stamp, but a stamp with parts needs all parts
+// on this member. A stamp without a mark is closed by this member's fence.
+// Fences do not stop parts, but a part's keys are locked before its stamp is
+// allocated. So the fence holds for all keys except those locked by a
+// transaction that another member may decide. While the lock lasts, those keys
+// stay at a limit below the transaction's stamp: the highest stamp that this
+// member had seen when the lock arrived.
 type closing struct {
-	began   int64 // what is at or below it has landed, but for parts; 0: not begun
-	free    int64 // for keys that are not locked; at least W, never decreases
-	all     int64 // for all keys; the same
+	// began is the revision passed to Begin or Start, or 0 before that.
+	// Everything at or below it has committed, except for parts.
+	began   int64
+	free    int64 // for unlocked keys; at least W, never decreases
+	all     int64 // for all keys; at least W, never decreases
 	limits  map[int]limit
-	waiters waiters // for free
+	waiters waiters // waiting for free
 }
 
-// limit is where the keys of a locked slot, or of the whole member, stand.
+// limit caps the closed revision of a locked slot or member.
 type limit struct {
 	holder format.TxnID
 	at     int64
 }
 
-// noteLimitLocked takes a lock that changed hands.
+// noteLimitLocked updates the limits for a lock that was acquired or released.
 func (l *Log) noteLimitLocked(m *member, c Lock) {
 	s, own := &m.closing, c.Primary == l.cfg.Numbers[m.id]
 	switch {
-	case !c.Held || own && c.Round == 0: // it is decided here, and no fence lets that pass
+	case !c.Held || own && c.Round == 0:
+		// Either the lock is released, or this member decides the transaction,
+		// and its fence guards the decision.
 		delete(s.limits, c.Slot)
-	case own && m.parser.part != nil: // it was, and other parts are to follow
+	case own && m.parser.part != nil: // The transaction was just decided here, and more parts follow.
 		s.limits[c.Slot] = limit{c.ID, m.parser.part.Stamp - 1}
 	case s.limits[c.Slot].holder != c.ID:
 		at := max(m.Fence, m.Clock, l.closed.Load(), s.of(c.Slot))
 		switch {
-		case s.began == 0: // it may be older than all that was seen
+		case s.began == 0: // The lock may be older than everything seen.
 			at = 0
-		case m.locks.occupied(): // so may a transaction that was decided in the occupation
+		case m.locks.occupied(): // A transaction decided under the occupation may also be older.
 			at = max(s.limits[Whole].at, l.closed.Load())
 		}
 		s.limits[c.Slot] = limit{c.ID, at}
 	}
 }
 
-// Begin says that one member is known from c on, though others may not be: every stamp <= c that lands there at all was appended or lies before
-// the stream's beginning, but for parts, whose keys are locked. Its fence was seen at c or above (else ErrNotFenced), and it had no stamp
-// above c when its stream began (else ErrClockBroken). Start begins with those that have not begun.
+// Begin starts tracking one member's closed revision at c, before the whole log
+// can start. The caller guarantees that every stamp <= c that ever commits
+// there has been appended or precedes the stream, except for parts, whose keys
+// are locked. Begin returns the same errors as Start, and Start begins all
+// remaining members.
 func (l *Log) Begin(member int, c int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -68,7 +78,7 @@ func (l *Log) Begin(member int, c int64) error {
 	return nil
 }
 
-// closeMembersLocked moves on what is closed on each member.
+// closeMembersLocked advances the closed revision of each member.
 func (l *Log) closeMembersLocked() {
 	moved := false
 	for _, m := range l.members {
@@ -80,7 +90,8 @@ func (l *Log) closeMembersLocked() {
 			s.free, moved = free, true
 			s.waiters.wake(free)
 		}
-		// A part up to where it has begun lies before the stream, or its keys are locked.
+		// A part at or below began either precedes the stream or has its keys
+		// locked.
 		all := min(s.free, l.partials.lowestOn(l.cfg.Numbers[m.id], s.began)-1)
 		for _, lim := range s.limits {
 			all = min(all, lim.at)
@@ -94,7 +105,8 @@ func (l *Log) closeMembersLocked() {
 	}
 }
 
-// freeLocked finds out up to where a member is closed for keys that are not locked. The cost is that of the runs of stamps passed.
+// freeLocked computes a member's closed revision for unlocked keys. Its cost is
+// linear in the runs of stamps passed.
 func (l *Log) freeLocked(m *member) int64 {
 	w := max(m.closing.free, l.closed.Load(), m.Fence)
 	for {
@@ -108,17 +120,19 @@ func (l *Log) freeLocked(m *member) int64 {
 	}
 }
 
-// MissingOn returns the lowest stamp that is not closed on a member, but for keys that are locked.
+// MissingOn returns the lowest stamp that is not closed for a member's unlocked
+// keys.
 func (l *Log) MissingOn(member int) int64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.members[member].closing.free + 1
 }
 
-// anySlot is a range of keys that do not share a slot.
+// anySlot stands for a range whose keys do not share a slot.
 const anySlot = Whole
 
-// closedOnLocked is up to where a member is closed for the keys of a slot, or for all of its keys.
+// closedOnLocked returns a member's closed revision for one slot, or for all
+// keys if slot is anySlot.
 func (l *Log) closedOnLocked(m *member, slot int) int64 {
 	if slot == anySlot {
 		return max(m.closing.all, l.closed.Load())
@@ -126,7 +140,8 @@ func (l *Log) closedOnLocked(m *member, slot int) int64 {
 	return max(m.closing.of(slot), l.closed.Load())
 }
 
-// of is up to where the keys of a slot are closed; of Whole: those of slots that are not locked.
+// of returns the closed revision of a slot. For WholeMember, it returns that of
+// the unlocked slots.
 func (s *closing) of(slot int) int64 {
 	if len(s.limits) == 0 {
 		return s.all
@@ -140,7 +155,7 @@ func (s *closing) of(slot int) int64 {
 	return max(r, s.all)
 }
 
-// slotOf is the slot that all keys of a range are in, or anySlot.
+// slotOf returns the slot that all keys of a range share, or anySlot.
 func (l *Log) slotOf(key, end []byte) int {
 	if slot, shared := l.cfg.OneSlot(key, end); shared {
 		return slot
@@ -148,11 +163,12 @@ func (l *Log) slotOf(key, end []byte) int {
 	return anySlot
 }
 
-// Moved is Advanced, and its channel is also closed when more is closed on some member alone.
+// Moved is like Advanced, but also fires when the closed revision of a single
+// member moves.
 func (l *Log) Moved() <-chan struct{} { return l.next(l.moved) }
 
-// ClosedFor returns up to where a range of keys is closed which lies on some members: nothing at or below it can land there any more. It is at
-// least W, and above it where another member holds up W.
+// ClosedFor returns the closed revision of a key range on the given members. It
+// is at least W, and can be higher if another member blocks W.
 func (l *Log) ClosedFor(members []int, key, end []byte) int64 {
 	slot := l.slotOf(key, end)
 	l.mu.RLock()
@@ -171,7 +187,8 @@ func (l *Log) closedForLocked(members []int, slot int) int64 {
 	return r
 }
 
-// WaitClosedFor waits until ClosedFor is at or above rev. It fails with the context's error or the log's.
+// WaitClosedFor waits until ClosedFor reaches rev, ctx is done or the log
+// fails.
 func (l *Log) WaitClosedFor(ctx context.Context, members []int, key, end []byte, rev int64) error {
 	if l.closed.Load() >= rev {
 		return nil
@@ -189,7 +206,7 @@ func (l *Log) WaitClosedFor(ctx context.Context, members []int, key, end []byte,
 	return nil
 }
 
-// waitLimit waits while locks hold up a slot of a member below a revision.
+// waitLimit waits while locks keep a slot's closed revision below rev.
 func (l *Log) waitLimit(ctx context.Context, m *member, slot int, rev int64) error {
 	for {
 		advanced := l.Advanced()

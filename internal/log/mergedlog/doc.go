@@ -1,51 +1,63 @@
-// Package mergedlog merges the histories of all members into one log in stamp order and knows how far that log
-// is complete: the closed revision, W. It is pure: it is fed with what the members' streams deliver, and has no
-// network, no goroutine and no clock of its own.
+// Package mergedlog merges the events of all members into one log in stamp
+// order, and computes the closed revision, W, up to which that log is complete.
+// It is a pure data structure: the caller appends what the members' streams
+// deliver, and the package has no network access, goroutines or timers.
 //
-// # Why the order has to be made
+// # Ordering
 //
-// A writer takes its stamp before its write lands, so stamps land out of order, on several members, and those of
-// a crashed writer never land:
+// A writer allocates its stamp before its write commits. Stamps therefore
+// commit out of order, and those of a crashed writer never commit:
 //
 //	member a, revision 70: stamps 12, 15
 //	member b, revision 31: stamp 14
 //	member a, revision 71: stamp 13
-//	stamp 16: its writer is gone
+//	stamp 16: its writer has crashed
 //
-// Whoever showed 12, 15 and called that revision 15 would have lost 13 and 14. So nothing is shown before it is
-// closed.
+// A reader that received 12 and 15 as revision 15 would miss 13 and 14. So the
+// log releases an event only once every stamp up to its own is closed.
 //
-// # What closes a stamp
+// # Closing stamps
 //
-//   - Its mark. The manifests of a member revision name every stamp that arrived with it and what became of each, and what
-//     they touched: that is which stamp an event has. A mark on any member closes the stamp, because a stamp is sent to one
-//     member only, and marked elsewhere only when it is certain that it changed nothing there and never will.
-//   - Fences. A member with fence F lets no stamp <= F land any more. A fence that was seen in the stream of
-//     every member closes everything up to it: what had landed before came earlier in the same streams.
+// A stamp is closed in one of two ways:
 //
-// W is the largest revision with every stamp up to it closed. It never moves back, and an event that shows up at
-// or below it proves that the clock or a guard is broken: the log stops with [ErrClockBroken]. No timeout is
-// involved; [Log.Gap] tells the caller which stamp holds W up, and raising the fences is the caller's way to
-// settle it.
+//   - By its mark. The manifests of a member revision list each stamp that
+//     arrived, its outcome, and the keys that it touched. A mark on any member
+//     closes the stamp, because a stamp is sent to one member only, and is
+//     marked elsewhere only if it can never commit there.
+//   - By fences. A member with fence F rejects every stamp <= F. Once the
+//     stream of every member has delivered such a fence, all stamps up to F are
+//     closed, because those that committed came earlier in the same streams.
 //
-// A range of keys needs only its own members. So the log also knows up to where each of them is closed, whatever the others do:
-// [Log.ClosedFor].
+// W is the highest revision up to which every stamp is closed. It never
+// decreases. An event at or below W proves that the clock or a guard is broken,
+// and the log fails with [ErrClockBroken]. The log has no timeouts: [Log.Gap]
+// reports the stamp that blocks W, and the caller closes it by raising the
+// fences.
 //
-// Events leave the log in stamp order, up to W, all events of one stamp together ([Log.Since]).
+// A key range depends only on the members that hold it, so the log also keeps a
+// closed revision for each member ([Log.ClosedFor]).
+//
+// [Log.Since] returns events in stamp order up to W, with all events of a stamp
+// together.
 //
 // # Base and tail
 //
-// A member can be read at its own revisions only, and none of them may be the state at R: in the picture above,
-// member a has stamp 15 at revision 70 already, but 13 only at 71. The state at R = 13 is that at lo = 69, the
-// last revision before any stamp above R (the base), overlaid by the events that came later with stamps up to R
-// (the tail): 12 from revision 70, 13 from 71. Writes to one key land in stamp order, so the overlay in the
-// member's order is right. [Log.Snapshot] gives lo and tail while the events are in memory; [Log.Lo] bounds the
-// member revisions between which a tail can lie, from a compact index that reaches back further.
+// A member can be read only at its own revisions, and possibly none of them
+// equals the state at revision R. In the example, member a has stamp 15 at
+// revision 70, but stamp 13 only at 71. Its state at R = 13 is the base, its
+// state at lo = 69, the last revision before any stamp above R, plus the tail,
+// the later events with stamps up to R: 12 and 13. Writes to one key commit in
+// stamp order, so the tail can be applied in the member's order. [Log.Snapshot]
+// returns lo and the tail while the events are in memory. [Log.Lo] bounds the
+// member revisions that can hold the tail, using a compact index that reaches
+// further back.
 //
-// # Rules of the streams
+// # Requirements on streams
 //
-// The stream of a member delivers every revision after the one given to [Log.Open], in order. Of users' keys it may bring only
-// those of some ranges, with previous values ([MemberRevision.Whole]); the log knows the others by name. Fences count from the moment the stream reaches the revision at which
-// they hold, never from the moment somebody was told about them: the writes that a fence let pass come before it
-// in that stream and nowhere else.
+// A member's stream must deliver, in order, every revision after the one passed
+// to [Log.Open]. It may limit user events, with their previous values, to some
+// ranges ([MemberRevision.Covered]). The log then knows the other writes only
+// from the manifests. A fence counts once the stream reaches the revision at
+// which it holds, not when a response reports it, because writes that committed
+// before the fence may still be on their way in the stream.
 package mergedlog

@@ -5,18 +5,20 @@ import (
 	"sort"
 )
 
-// index remembers, for one member, at which of its revisions the highest stamp grew: enough to find the base of
-// any snapshot since the stream began. Beyond bound entries the older half loses every second one, which makes
-// the answers for old revisions coarser, never wrong.
+// index records the revisions at which a member's highest stamp grew. That is
+// enough to find the base of any snapshot since the stream began. When it
+// reaches bound entries, the older half is thinned, which makes the bounds for
+// old revisions wider but never wrong.
 type index struct {
 	bound   int
 	base    int64 // highest stamp before the first entry
 	entries []indexEntry
 }
 
-// indexEntry says that the highest stamp grew to highest at member revision rev, and that W was closed when rev
-// arrived. All three ascend from entry to entry, the first two strictly. An entry that stands for its thinned
-// out successors has their highest stamp with its own rev and W.
+// indexEntry records that the highest stamp grew to highest at member revision
+// rev, and the member's closed revision when rev arrived. All three fields
+// ascend between entries, the first two strictly. A merged entry has the
+// highest stamp of the later entry, and the other fields of the earlier one.
 type indexEntry struct{ rev, highest, closed int64 }
 
 func (x *index) add(rev, highest, closed int64) {
@@ -26,8 +28,10 @@ func (x *index) add(rev, highest, closed int64) {
 	x.entries = append(x.entries, indexEntry{rev, highest, closed})
 }
 
-// thin merges the older half of the entries pairwise. The earlier revision stays, because a base may be too old,
-// but not too new; so does the earlier W, because a tail may be searched for too far, but not too short.
+// thin merges the older half of the entries in pairs. It keeps the earlier
+// revision, because a base may be too old but not too new. It keeps the earlier
+// closed revision, because the search for a tail may go too far but must not
+// stop short.
 func (x *index) thin() {
 	half := len(x.entries) / 4 * 2
 	for i := 0; i < half; i += 2 {
@@ -36,8 +40,9 @@ func (x *index) thin() {
 	x.entries = slices.Delete(x.entries, half/2, half)
 }
 
-// bounds returns lo, a member revision before any stamp above r, and hi, the last that may hold a stamp <= r,
-// given that the stream stands at position. ok is false if r lies before the index.
+// bounds returns lo, a member revision before any stamp above r, and hi, the
+// last that may hold a stamp <= r, for a stream at position. ok is false if r
+// precedes the index.
 func (x *index) bounds(r, position int64) (lo, hi int64, ok bool) {
 	if r < x.base {
 		return 0, 0, false
@@ -52,7 +57,7 @@ func (x *index) bounds(r, position int64) (lo, hi int64, ok bool) {
 	return lo, max(lo, hi), true
 }
 
-// highestAt returns a stamp that nothing up to a member revision is above.
+// highestAt returns an upper bound for the stamps up to member revision rev.
 func (x *index) highestAt(rev int64) int64 {
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].rev > rev })
 	if i == 0 {
@@ -61,7 +66,7 @@ func (x *index) highestAt(rev int64) int64 {
 	return x.entries[i-1].highest
 }
 
-// forget drops what no revision from r on needs.
+// forget drops the entries that only revisions below r need.
 func (x *index) forget(r int64) {
 	n := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].highest > r })
 	if n > 0 {

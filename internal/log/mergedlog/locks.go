@@ -7,18 +7,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Whole is the slot of a lock on a whole member.
+// WholeMember is the Slot of a lock on an entire member.
 const Whole = -1
 
-// Lock says that a transaction across members holds a slot, or a whole member; or that nobody does any more.
+// Lock reports that a cross-member transaction holds a slot or a whole member,
+// or that the lock was released.
 type Lock struct {
 	Member int
-	Slot   int // or Whole
+	Slot   int // or WholeMember
 	Held   bool
 	format.Holder
 }
 
-// locks are a member's locks by slot, as its stream shows them.
+// locks holds a member's locks by slot, as of its stream's position.
 type locks map[int]format.Holder
 
 func (ls locks) whole() bool {
@@ -26,14 +27,15 @@ func (ls locks) whole() bool {
 	return held
 }
 
-// occupied reports whether a process has locked the member for all its transactions. That ends when somebody wants the clock, and not by
-// itself: so it is not waited for as other locks are.
+// occupied reports whether a process of an older release has locked the member
+// for all its transactions. Such a lock lasts until another process requests
+// the clock, so callers must not wait for it as they do for other locks.
 func (ls locks) occupied() bool {
 	h, held := ls[Whole]
 	return held && h.Occupies()
 }
 
-// passing is how many locks there are of single transactions.
+// txnCount returns the number of locks held by single transactions.
 func (ls locks) passing() int {
 	if ls.occupied() {
 		return len(ls) - 1
@@ -41,7 +43,7 @@ func (ls locks) passing() int {
 	return len(ls)
 }
 
-// hold reports whether a transaction has locked one of the slots, or the member.
+// hold reports whether a transaction has locked the member or one of the slots.
 func (ls locks) hold(slots []int) bool {
 	return ls.whole() && !ls.occupied() || slices.ContainsFunc(slots, func(s int) bool {
 		_, held := ls[s]
@@ -69,13 +71,15 @@ func (l *Log) noteLocksLocked(m *member, changes []Lock) {
 	}
 }
 
-// Locked returns how many locks of transactions the streams show. It is cheap.
+// Locked returns the number of transaction locks on all members. It does not
+// block.
 func (l *Log) Locked() int { return int(l.locked.Load()) }
 
-// Occupied returns how many members some process occupies, as the streams show it. It is cheap.
+// Occupied returns the number of members that a process of an older release has
+// locked for all its transactions. It does not block.
 func (l *Log) Occupied() int { return int(l.occupied.Load()) }
 
-// Locks returns the locks that the streams show.
+// Locks returns the current locks on all members.
 func (l *Log) Locks() []Lock {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -88,23 +92,26 @@ func (l *Log) Locks() []Lock {
 	return out
 }
 
-// WaitUnlocked waits until the member's stream has reached the member's revision rev, and shows that no transaction has locked one of the slots, or
-// the member. It fails with the context's error or the log's.
+// WaitUnlocked waits until the member's stream has reached member revision rev
+// and no transaction holds the member or any of the slots. It fails if ctx is
+// done or the log fails.
 func (l *Log) WaitUnlocked(ctx context.Context, member int, rev int64, slots ...int) error {
 	return l.waitWhile(ctx, member, rev, func(ls locks) bool { return ls.hold(slots) })
 }
 
-// WaitAllUnlocked is WaitUnlocked for all slots of the member.
+// WaitAllUnlocked is like WaitUnlocked for all slots of the member.
 func (l *Log) WaitAllUnlocked(ctx context.Context, member int, rev int64) error {
 	return l.waitWhile(ctx, member, rev, func(ls locks) bool { return ls.passing() > 0 })
 }
 
-// WaitLeft waits until the member's stream has reached the member's revision rev, and no process occupies the member. It fails as WaitUnlocked does.
+// WaitUnoccupied is like WaitUnlocked, but waits until no process occupies the
+// member (see Occupied).
 func (l *Log) WaitLeft(ctx context.Context, member int, rev int64) error {
 	return l.waitWhile(ctx, member, rev, locks.occupied)
 }
 
-// WaitSlotsUnlocked is WaitUnlocked for all slots of a member that the caller itself has locked.
+// WaitSlotsUnlocked is like WaitAllUnlocked, but ignores the lock on the whole
+// member, which the caller holds.
 func (l *Log) WaitSlotsUnlocked(ctx context.Context, member int, rev int64) error {
 	return l.waitWhile(ctx, member, rev, func(ls locks) bool { return len(ls) > 1 || len(ls) == 1 && !ls.whole() })
 }
@@ -126,7 +133,9 @@ func (l *Log) waitWhile(ctx context.Context, member int, rev int64, held func(ls
 	}
 }
 
-// unlockedUnless returns what is closed when a lock is released; nil: enough, which is called with mu held, says that none needs to be.
+// unlockedUnless returns a channel that is closed when a lock is released. It
+// returns nil if the log has failed or if enough, which runs with mu held,
+// returns true.
 func (l *Log) unlockedUnless(enough func() bool) (<-chan struct{}, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -14,71 +14,82 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Errors of Append, final for the log: the client has to stop (the first three) or to begin with a new log.
+// Errors of Append. Each fails the log. After ErrOverrun the client can open a
+// new log; after the others it must stop.
 var (
-	// ErrForeignWrite reports a change of a member that metaetcd did not write.
+	// ErrForeignWrite reports a change on a member that metaetcd did not write.
 	ErrForeignWrite = errors.New("metaetcd: a member holds a write that is not metaetcd's")
-	// ErrClockBroken reports a write below what was closed, or a fence or clock that went back.
+	// ErrClockBroken reports a write at or below a closed revision, or a fence
+	// or clock that went back.
 	ErrClockBroken = errors.New("metaetcd: the clock is broken")
 	// ErrOutOfOrder reports a stream that repeated or split a member revision.
 	ErrOutOfOrder = errors.New("metaetcd: a member's stream is out of order")
-	// ErrOverrun reports that a member was compacted above what its stream had delivered.
+	// ErrOverrun reports that a member was compacted past the position of its
+	// stream.
 	ErrOverrun = errors.New("metaetcd: compaction overtook a member's stream")
 )
 
-// Errors of the log's readers.
+// Errors returned to readers of the log.
 var (
-	// ErrEvicted reports that the log does not reach back to a revision; the members' histories may.
+	// ErrEvicted reports that a revision is no longer in memory. The members'
+	// histories may still have it.
 	ErrEvicted = errors.New("metaetcd: revision is older than the log in memory")
-	// ErrNotClosed reports a revision above the closed one.
+	// ErrNotClosed reports a revision above the closed revision.
 	ErrNotClosed = errors.New("metaetcd: revision is not closed yet")
-	// ErrNotFenced reports a Start above a member's fence.
+	// ErrNotFenced reports a call of Start or Begin above a member's fence.
 	ErrNotFenced = errors.New("metaetcd: a member is not fenced at the starting revision")
-	// ErrUntracked reports a question for the outcome of a stamp that is not tracked.
+	// ErrUntracked reports a request for the outcome of an untracked stamp.
 	ErrUntracked = errors.New("metaetcd: stamp is not tracked")
-	// ErrForgotten reports that what became of a stamp was compacted before this process could look.
+	// ErrForgotten reports that compaction removed the outcome of a write
+	// before this process could read it.
 	ErrForgotten = errors.New("metaetcd: the member was compacted before its log showed what became of a write")
 )
 
-// MemberRevision is everything that a member committed at one of its revisions, in order: native events with
-// native previous values. Without events it says that the stream has reached Rev.
+// MemberRevision holds the events that a member committed at one of its
+// revisions, in order and as etcd delivers them. If it has no events, it only
+// reports that the stream has reached Rev.
 type MemberRevision struct {
 	Rev    int64
 	Events []*mvccpb.Event
 
-	// Scoped says that of users' keys there are only those in Whole, behind the records and in any order. The log knows the others by what the
-	// manifests say.
+	// Scoped means that Events has user events only for the keys in Covered.
+	// They follow the records, in any order. The log learns of the other writes
+	// from the manifests.
 	Scoped bool
 	Whole  keyspace.Set
 }
 
-// MemberState is where a member's stream stands and what the member's records said there.
+// MemberState is the position of a member's stream and the member's records at
+// that position.
 type MemberState struct {
 	Rev   int64 // member revision
-	Epoch int64 // of the member's fence record
+	Epoch int64 // epoch of the fence record
 	Fence int64
-	Clock int64 // the highest stamp that reached the member
+	Clock int64 // highest stamp that reached the member
 }
 
-// Event is one change of one user key in the user's view. It is immutable. Keeping an Event keeps all those of its
-// member revision in memory; whoever keeps one for long keeps Kv instead.
+// Event is one change of a user key, as users see it. It is immutable. An Event
+// keeps all events of its member revision in memory, so callers should retain
+// Kv instead for long-term use.
 type Event struct {
 	Rev          int64 // stamp
 	Type         mvccpb.Event_EventType
-	Kv           *mvccpb.KeyValue // of a delete only Key and ModRevision are set, as in etcd
-	PrevKv       *mvccpb.KeyValue // of the revision before; nil if there was none, or a put created the key
+	Kv           *mvccpb.KeyValue // Kv has only Key and ModRevision for a delete, as in etcd.
+	PrevKv       *mvccpb.KeyValue // PrevKv is nil if the key did not exist before.
 	Member       int
-	MemberRev    int64 // member revision of the landing
-	NativeCreate int64 // native CreateRevision of a put
-	VersionBase  int64 // of a put: what its Version is above the native one
-	Order        int   // place of the event's operation, in a transaction of several parts
+	MemberRev    int64 // member revision of the commit
+	NativeCreate int64 // the member's CreateRevision, for a put
+	VersionBase  int64 // Version minus the member's, for a put
+	Order        int   // operation index in a multi-part transaction
 
-	// Unread is not nil where this is all that is known of the event: its operation has written what is named, if there was
-	// anything to write. Kv has the name's key and the stamp, and there is no PrevKv. What it holds is on the member, at MemberRev.
+	// Unread is set if the log knows the event only from a manifest: the
+	// operation wrote the named keys, or found nothing to change. Kv then has
+	// only the key and the stamp, and PrevKv is nil. The contents can be read
+	// from the member at MemberRev.
 	Unread *format.Name
 }
 
-// Keys is the range of the keys that the event may be one of.
+// Keys returns the range of keys that the event may have changed.
 func (e *Event) Keys() keyspace.Range {
 	if e.Unread != nil {
 		return e.Unread.Keys()
@@ -86,44 +97,53 @@ func (e *Event) Keys() keyspace.Range {
 	return keyspace.Range{Key: e.Kv.Key}
 }
 
-// Config says what a log needs to know about its cluster.
+// Config configures a Log.
 type Config struct {
-	Members int                  // number of members; they are named by their index
-	SlotOf  func(key []byte) int // slot of a user key
+	Members int                  // Members is the number of members. The log identifies them by index.
+	SlotOf  func(key []byte) int // SlotOf returns the slot of a user key.
 
-	// OneSlot returns the slot that all keys of a range share, in etcd's convention. Default: that of a single key.
+	// OneSlot returns the slot that all keys of an etcd range share, if any. By
+	// default, only a single key has one.
 	OneSlot func(key, end []byte) (slot int, shared bool)
-	// Numbers are the members' numbers, by which locks and parts name them. Default: 1 and up.
+	// Numbers are the member numbers that locks and parts refer to. They
+	// default to 1, 2 and so on.
 	Numbers []int
 
-	// MaxBytes bounds the memory of released events, counted by keys, values and a constant. What waits above W may take twice as much
-	// again; beyond that the events of the lowest stamps are let go, as if they were evicted. What has waited, and watchers are about to
-	// be given, stays in memory while all together is not more than three times MaxBytes: see Log.Needs. Default: 64 MiB.
+	// MaxBytes limits the memory of released events. Events waiting above W may
+	// use twice as much in addition; beyond that, those with the lowest stamps
+	// are evicted. A released backlog that watchers still need stays in memory
+	// while the total is at most three times MaxBytes (see Log.Needs). The
+	// default is 64 MiB.
 	MaxBytes int64
 
-	// OnEvents is told the events of each member revision before any of them is visible, as OnRecord is told the records. They are the
-	// log's. Optional.
+	// OnEvents, if set, receives the events of each member revision before any
+	// of them is visible. It must not modify them.
 	OnEvents func(evs []Event)
 
-	// Doubts are told what the streams show. Logs that follow one another share them. Default: the log's own.
+	// InDoubt receives the marks and fences that the streams deliver.
+	// Successive logs share it. By default the log creates its own.
 	Doubts *Doubts
 
-	// OnRecord is told the puts of the record `compacted`, and the puts and deletes of the records of leases, in the order of
-	// each member's stream, and before anything of that member revision, or of a later one of the member, is visible. A
-	// record that was deleted has no value. It is called by Append without locks: it may use the log, except for Append and
-	// Open of the same member. Optional.
+	// OnRecord, if set, receives puts of the `compacted` record, and puts and
+	// deletes of lease records, in the order of each member's stream. A deleted
+	// record has no value. Append calls it before that member revision is
+	// visible, and without holding the log's lock, so it may call any method
+	// but Append and Open of the same member.
 	OnRecord func(member int, rev int64, kv *mvccpb.KeyValue)
 }
 
 const (
 	defaultMaxBytes = 64 << 20
-	indexBound      = 256 << 10 // entries per member: five minutes of 800 batches per second
+	// indexBound limits the index entries per member. It covers five minutes at
+	// 800 batches per second.
+	indexBound = 256 << 10
 )
 
 // Log is the merged log of one process.
 //
-// All methods may be used concurrently; the appends of one member have to come in order, and so from one
-// goroutine. W, Highest and Epoch never decrease. Events at or below W are complete: no later Append adds one.
+// It is safe for concurrent use, but each member's revisions must be appended
+// in order. W, Highest and Epoch never decrease, and Append never adds an event
+// at or below W.
 type Log struct {
 	cfg Config
 
@@ -131,44 +151,48 @@ type Log struct {
 	highest atomic.Int64
 	epoch   atomic.Int64
 	fenced  atomic.Uint64
-	locked  atomic.Int64 // locks of transactions, on all members
+	locked  atomic.Int64 // transaction locks on all members
 
-	occupied atomic.Int64 // members that a process has locked for all its transactions
+	occupied atomic.Int64 // see locks.occupied
 
 	mu       sync.RWMutex
 	members  []*member
 	started  bool
-	start    int64  // what Start was given
-	minFence int64  // lowest fence seen over all members
+	start    int64  // argument of Start
+	minFence int64  // lowest fence of all members
 	window   window // stamps above W
 	partials partials
 	memory   memory // released events
 	waiters  waiters
-	shown    waiters          // for highest
+	shown    waiters
 	advanced *notify.Notifier // fires when W moves
-	moved    *notify.Notifier // fires when more is closed on a single member
+	moved    *notify.Notifier // fires when a member's closed revision moves
 	unlocked *notify.Notifier // fires when a lock is released
-	err      error            // terminal
+	err      error            // terminal error
 }
 
-// member is what the log knows about one member. The fields behind append are guarded by the log's mu.
+// member is the log's state for one member. Log.mu guards the fields from
+// MemberState on.
 type member struct {
 	id     int
-	append sync.Mutex // serializes Append; before mu
+	append sync.Mutex // serializes Append; locked before Log.mu
 	parser parser
 
 	MemberState
-	log     int   // of Doubts.open
-	ordered int64 // highest fence that a transaction set at its own stamp, for its order
+	log int // result of InDoubtWrites.open
+	// ordered is the highest fence that a transaction set at its own stamp to
+	// order itself.
+	ordered int64
 	locks   locks
-	raises  []raise // answers of raises that the stream has not reached yet
+	raises  []raise // raises that the stream has not reached yet
 	index   index
 	tail    tail
-	waiters waiters // for the stream's position
+	waiters waiters // waiting for the stream's position
 	closing closing
 }
 
-// raise is the answer of a fence raise: F >= fence held at member revision rev, in that epoch.
+// raise is the response to a fence raise: at member revision rev, the member's
+// fence was at least fence, in that epoch.
 type raise struct{ epoch, fence, rev int64 }
 
 // New returns an empty log. Nothing is closed before Start.
@@ -206,8 +230,9 @@ func newLog(cfg Config, bound int) *Log {
 	return l
 }
 
-// Open says that the member's stream delivers everything after s.Rev, what the member's records are at s.Rev, and what is
-// locked there. It comes once, before any Append of the member.
+// Open records that the member's stream delivers everything after s.Rev, along
+// with the member's records and locks at s.Rev. Call it once per member, before
+// Append.
 func (l *Log) Open(member int, s MemberState, held ...Lock) {
 	m := l.members[member]
 	m.append.Lock()
@@ -215,7 +240,8 @@ func (l *Log) Open(member int, s MemberState, held ...Lock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	m.Rev = s.Rev
-	l.noteFenceLocked(m, s.Epoch, s.Fence) // before the clock: a stamp is never seen without its epoch
+	// The fence comes first, so that no stamp is visible before its epoch.
+	l.noteFenceLocked(m, s.Epoch, s.Fence)
 	l.noteClockLocked(m, s.Clock)
 	m.index.base = s.Clock
 	l.noteLocksLocked(m, held)
@@ -223,10 +249,11 @@ func (l *Log) Open(member int, s MemberState, held ...Lock) {
 	l.noteReachedLocked(m)
 }
 
-// Start makes c the closed revision. The caller has shown that every stamp <= c that lands at all was appended or
-// lies before the streams' beginnings: every member's fence was seen at c or above (else ErrNotFenced), and no
-// member had a stamp above c when its stream began (else ErrClockBroken). Events with stamps <= c are not
-// released; they are in the tails of snapshots.
+// Start sets the closed revision to c. The caller guarantees that every stamp
+// <= c that ever commits has been appended or precedes the streams. Start
+// returns ErrNotFenced if a member's fence is below c, and ErrClockBroken if a
+// member had a stamp above c when its stream began. Events with stamps <= c are
+// never released, but appear in the tails of snapshots.
 func (l *Log) Start(c int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -245,23 +272,24 @@ func (l *Log) Start(c int64) error {
 	}
 	l.started, l.start = true, c
 	l.window.drop(c)
-	l.partials.drop(c) // all their parts have landed, some before the streams began
+	l.partials.drop(c) // All their parts are applied, some before the streams began.
 	l.memory.floor = c + 1
 	for _, m := range l.members {
 		for slot, lim := range m.closing.limits {
-			m.closing.limits[slot] = limit{lim.holder, max(lim.at, c)} // all that was decided up to c has landed
+			// Everything decided up to c is applied.
+			m.closing.limits[slot] = limit{lim.holder, max(lim.at, c)}
 		}
 		if m.closing.began == 0 {
 			m.closing.began = c
 		}
 	}
-	l.advanceLocked() // to c at least: the fences close it
+	l.advanceLocked() // the fences take W to at least c
 	return nil
 }
 
-// FenceHolds says that a raise was answered: at member revision rev of the member, in that epoch, the fence was at
-// or above fence. It counts once the member's stream has reached rev, and not at all if the stream is in another
-// epoch then.
+// FenceHolds records the response to a raise: at member revision rev, the
+// member's fence was at least fence, in that epoch. The fence counts once the
+// stream reaches rev, and is ignored if the stream is then in another epoch.
 func (l *Log) FenceHolds(member int, epoch, fence, rev int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -271,37 +299,43 @@ func (l *Log) FenceHolds(member int, epoch, fence, rev int64) {
 	l.advanceLocked()
 }
 
-// Closed returns W; 0 before Start.
+// Closed returns W, or 0 before Start.
 func (l *Log) Closed() int64 { return l.closed.Load() }
 
-// Highest returns the highest stamp that any stream has shown.
+// Highest returns the highest stamp that any stream has delivered.
 func (l *Log) Highest() int64 { return l.highest.Load() }
 
-// Epoch returns the highest epoch that any stream has shown.
+// Epoch returns the highest epoch that any stream has delivered.
 func (l *Log) Epoch() int64 { return l.epoch.Load() }
 
-// FencedMarks counts the stamps, in all streams, that a fence refused which was raised because stamps were missing. Those that
-// a locked member refused, or the fence that a transaction leaves at its own stamp, are not among them: they were not too slow.
+// FencedMarks returns how many stamps were rejected by fences raised for gaps.
+// It omits stamps rejected by a locked member or by a transaction's own fence,
+// because those writes were not too slow.
 func (l *Log) FencedMarks() uint64 { return l.fenced.Load() }
 
-// Position returns where the member's stream stands: the fence as it counts, the clock as the highest stamp seen.
+// Position returns the position of the member's stream, with the fence that
+// counts and the highest stamp seen there.
 func (l *Log) Position(member int) MemberState {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.members[member].MemberState
 }
 
-// HighestAt returns a stamp that nothing is above which the member's stream had shown at one of its revisions.
+// HighestAt returns an upper bound for the stamps that the member's stream had
+// delivered by member revision rev.
 func (l *Log) HighestAt(member int, rev int64) int64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.members[member].index.highestAt(rev)
 }
 
-// Gap says what W waits for: the mark of missing, which is W+1. It is really missing only if it was handed out, for
-// instance because it is at or below known, the highest stamp seen. Blocked means that an event, or a caller of
-// WaitClosed, waits above W. Before Start nothing is missing (0). A stamp of which some part was seen, but not all, is
-// not missing: no fence closes it, its transaction has to be finished (see Locks).
+// Gap returns the stamp that W waits for, W+1, and the highest stamp seen. That
+// stamp is a gap only if it was allocated, for example if it is at or below
+// known. blocked reports whether an event or a caller of WaitClosed waits above
+// W.
+//
+// missing is 0 before Start, and if only some parts of W+1 were seen. No fence
+// closes such a stamp; its transaction must be finished (see Locks).
 func (l *Log) Gap() (missing, known int64, blocked bool) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -314,30 +348,30 @@ func (l *Log) Gap() (missing, known int64, blocked bool) {
 	return w + 1, known, blocked
 }
 
-// Stats is what a log holds.
+// Stats describes the contents of a log.
 type Stats struct {
-	Released int   // events at or below W in memory
-	Bytes    int64 // their size
-	Pending  int   // events above W; of those that were let go, stamps
-	Waiting  int64 // the size of those that were not
+	Released int   // events in memory at or below W
+	Bytes    int64 // size of the released events
+	Pending  int   // events above W; an evicted stamp counts as one
+	Waiting  int64 // size of the events in memory above W
 }
 
-// Stats returns what the log holds at present.
+// Stats returns the log's current statistics.
 func (l *Log) Stats() Stats {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return Stats{Released: l.memory.events.len(), Bytes: l.memory.bytes, Pending: l.window.waits(), Waiting: l.window.bytes}
 }
 
-// Fail ends the log: every waiter and every later Append gets err. The first error stays; released events can
-// still be read.
+// Fail ends the log: all waiters and later appends get err. Only the first
+// error is kept. Released events remain readable.
 func (l *Log) Fail(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.failLocked(err)
 }
 
-// Err returns the terminal error, nil while the log lives.
+// Err returns the error that ended the log, or nil.
 func (l *Log) Err() error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

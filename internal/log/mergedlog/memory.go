@@ -6,29 +6,33 @@ import (
 	"sync/atomic"
 )
 
-// perEvent is what an event takes in memory beside the bytes of its keys and values.
+// perEvent is an event's memory overhead beyond its keys and values.
 const perEvent = 320
 
-// memory holds the released events, in stamp order, as far back as max allows.
+// memory holds the most recent released events, in stamp order, up to max
+// bytes.
 //
-// What has waited above W for long is released at once, and may be much more than max. Watchers are about to be given it: so it stays until
-// they have taken it, but never longer than everything in memory, what waits again included, is at or below most.
+// A backlog that has waited above W is released at once and can be much larger
+// than max. It is retained until the watchers have received it, as long as all
+// events, including those now above W, fit into hardMax.
 type memory struct {
 	max, most int64
 	bytes     int64
 	events    queue[*Event]
 	floor     int64 // every released event with a stamp >= floor is here
 
-	waited int64        // up to here, events have waited above W with many others
-	needed atomic.Int64 // nobody who is attached needs an event below; 0: nobody is
-	over   atomic.Bool  // bytes is above max: something is held
+	waited int64        // stamps up to here were part of a backlog
+	needed atomic.Int64 // lowest stamp that a watcher needs; 0 if none
+	over   atomic.Bool  // whether bytes exceeds max
 }
 
 const (
-	// mostTimes is how often Config.MaxBytes goes into the memory of all events: once for those that are kept at any time, the rest for
-	// what waits above W, or was released at once and is about to be given to watchers.
+	// hardLimitFactor times Config.MaxBytes limits the memory of all events.
+	// One share is for recent released events. The rest is for events above W
+	// and for a released backlog.
 	mostTimes = 3
-	// manyShare is the share of Config.MaxBytes above which what waits is more than the usual coming and going.
+	// backlogDivisor sets the fraction of Config.MaxBytes above which the
+	// waiting events count as a backlog.
 	manyShare = 8
 )
 
@@ -54,8 +58,9 @@ func (m *memory) release(evs []Event) {
 	m.bytes += sizeOf(evs)
 }
 
-// evict drops the oldest stamps, each with all its events, until the rest fits, beside so many bytes that wait above W. It says whether
-// it did anything.
+// evict drops the oldest stamps, each with all its events, until the rest fits.
+// waiting is the size of the events above W. It reports whether it dropped
+// anything.
 func (m *memory) evict(waiting int64) bool {
 	was := m.floor
 	for m.bytes > m.max {
@@ -69,14 +74,16 @@ func (m *memory) evict(waiting int64) bool {
 	return m.floor != was
 }
 
-// held reports whether the events of a stamp have waited for long, and are still to be given to somebody.
+// held reports whether a stamp was part of a backlog and a watcher still needs
+// it.
 func (m *memory) held(stamp int64) bool {
 	needed := m.needed.Load()
 	return needed > 0 && needed <= stamp && stamp <= m.waited
 }
 
-// Needs says that nobody who follows the log needs anything below rev any more. Nothing is kept for anybody before it was called, and
-// it is only ever raised. It is cheap while nothing is held.
+// Needs records that no reader of the log needs events below rev. The value
+// only increases, and the log retains no backlog before the first call. Needs
+// takes no lock unless a backlog is retained.
 func (l *Log) Needs(rev int64) {
 	needed := &l.memory.needed
 	for {
@@ -95,8 +102,9 @@ func (l *Log) Needs(rev int64) {
 	}
 }
 
-// ReplayTo returns up to where history is to be read for somebody who needs what is below Floor, and whose needs Needs has heard of: what
-// comes after it is here, and stays until he has got it, within the bounds; or it is all that is closed.
+// ReplayTo returns how far a reader below Floor, whose position was passed to
+// Needs, should replay history. If the log retains the events from Floor on for
+// that reader, it returns Floor-1. Otherwise it returns W.
 func (l *Log) ReplayTo() int64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -106,7 +114,8 @@ func (l *Log) ReplayTo() int64 {
 	return l.closed.Load()
 }
 
-// evictLocked evicts what need not stay. Events may be forgotten already that the tails still have.
+// evictLocked evicts released events and trims the tails. forgotten means that
+// the caller has already dropped events that the tails still hold.
 func (l *Log) evictLocked(forgotten bool) {
 	if l.memory.evict(l.window.bytes) || forgotten {
 		l.trimTailsLocked()
@@ -121,9 +130,11 @@ func (m *memory) forget(r int64) {
 	m.floor = max(m.floor, r)
 }
 
-// Since returns released events with stamps >= from, in stamp order, all events of a stamp together, and where to
-// go on: W+1 when there are no more. It returns at most maxEvents (0: any number), but never less than one
-// stamp. Below Floor it fails with ErrEvicted; at the end of a failed log with the log's error.
+// Since returns released events with stamps >= from, in stamp order, and the
+// revision to continue from, which is W+1 at the end. It returns at most
+// maxEvents (0 means no limit), but always whole stamps and at least one. It
+// fails with ErrEvicted below Floor, and with the log's error at the end of a
+// failed log.
 func (l *Log) Since(from int64, maxEvents int) (evs []*Event, next int64, err error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -149,14 +160,15 @@ func (l *Log) Since(from int64, maxEvents int) (evs []*Event, next int64, err er
 	return slices.Clone(all[:n]), all[n-1].Rev + 1, nil
 }
 
-// Floor returns the revision from which on every released event is in memory; above W if there is none.
+// Floor returns the revision from which all released events are in memory. It
+// can be above W.
 func (l *Log) Floor() int64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.memory.floor
 }
 
-// queue is a first-in, first-out sequence that can be searched.
+// queue is a FIFO queue whose elements can be searched as a slice.
 type queue[T any] struct {
 	buf  []T
 	head int

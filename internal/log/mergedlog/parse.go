@@ -10,43 +10,50 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// mark is what became of one stamp in a member revision.
+// mark is the outcome of one stamp in a member revision.
 type mark struct {
 	stamp int64
 	kind  format.MarkKind
 }
 
-// parser turns one native member revision at a time into marks and events. Everything but the events is
-// overwritten by the next parse.
+// parser converts one member revision at a time into marks and events. The next
+// parse overwrites everything but the events.
 type parser struct {
 	member   int
 	onRecord func(member int, rev int64, kv *mvccpb.KeyValue)
 	bare     bool // previous values may be missing
-	some     bool // and so may events, and the manifests of puts
+	some     bool // events and the manifests of puts may be missing
 
 	rev      int64
 	empty    bool
-	manifest format.ManifestDecoder // of all manifests of the revision
-	highest  int64                  // stamp
+	manifest format.ManifestDecoder // all manifests of the revision
+	highest  int64                  // highest stamp
 	marks    []mark                 // ascending, each stamp once
-	evs      []Event                // ascending stamps, each of which is in marks; in the member's order within a stamp
+	// evs is sorted by stamp, then in the member's order. Each stamp is in
+	// marks.
+	evs []Event
 
 	fenced       bool // the revision set the fence record
 	epoch, fence int64
 
-	locks     []Lock                 // locks that changed hands
-	followed  bool                   // some record of the revision is one that everybody follows
-	exclusive int64                  // stamp of a transaction that may have set the fence for its order; 0: there is none
-	part      *format.Mark           // the first part of a transaction across members; nil: there is none
-	parts     map[int64]*format.Part // of all such transactions, by stamp
-	created   map[string]struct{}    // keys that evs[:indexed] created, once a delete has asked
-	indexed   int                    // events that created knows of
-	looked    int                    // names looked at for events, and events for deletes: linear in both, says the test
-	room      []unreadKey            // for unread events
-	lent      bool                   // unread events have keys of the manifest
+	locks    []Lock // locks acquired or released
+	followed bool   // the revision has a watched record
+	// exclusive is the stamp of a transaction that may have set the fence to
+	// order itself, or 0.
+	exclusive int64
+	part      *format.Mark           // first part of a cross-member transaction, or nil
+	parts     map[int64]*format.Part // all such parts, by stamp
+	created   map[string]struct{}    // keys that evs[:indexed] created; built lazily
+	indexed   int
+	// steps counts the names and events visited. A test checks that it is
+	// linear.
+	looked int
+	room   []unreadKey // preallocated for unread events
+	lent   bool        // unread events refer to the manifest's memory
 }
 
-// parse reads one revision. Manifests come first: they name what the events belong to.
+// parse parses one revision. It reads the manifests first, because they assign
+// the events to stamps.
 func (p *parser) parse(r *MemberRevision) error {
 	if p.lent {
 		p.manifest.Leave()
@@ -70,7 +77,7 @@ func (p *parser) parse(r *MemberRevision) error {
 		}
 	}
 	if !p.followed && !p.empty && !p.some {
-		return p.foreign(r.Events[0], fmt.Errorf("%w: nothing in the revision is a record that metaetcd always writes", format.ErrMalformed))
+		return p.foreign(r.Events[0], fmt.Errorf("%w: the revision has none of the records that metaetcd always writes", format.ErrMalformed))
 	}
 	if err := p.readManifests(); err != nil {
 		return err
@@ -111,7 +118,7 @@ func (p *parser) parseRecord(kind format.KeyKind, ev *mvccpb.Event) (err error) 
 	return err
 }
 
-// parseLock notes who holds a slot, or the whole member, from this revision on.
+// parseLock records the holder of a slot or member as of this revision.
 func (p *parser) parseLock(slot int, ev *mvccpb.Event) error {
 	h, held, err := format.ParseHolder(ev.Kv.Value)
 	if err == nil {
@@ -120,7 +127,7 @@ func (p *parser) parseLock(slot int, ev *mvccpb.Event) error {
 	return err
 }
 
-// readManifests takes the stamps off the manifests.
+// readManifests collects the marks and parts from the manifests.
 func (p *parser) readManifests() error {
 	entries, alone := p.manifest.Entries, false
 	for i := range entries {
@@ -141,12 +148,13 @@ func (p *parser) readManifests() error {
 		}
 	}
 	if alone && len(entries) != 1 {
-		return fmt.Errorf("%w: revision %d has %d stamps beside %d, which is to be alone", ErrForeignWrite, p.rev, len(entries)-1, p.exclusive)
+		return fmt.Errorf("%w: revision %d has %d stamps besides the exclusive stamp %d", ErrForeignWrite, p.rev, len(entries)-1, p.exclusive)
 	}
 	return nil
 }
 
-// parseEvents makes events of the changes of users' keys. They come in the order of the names, but for names that changed nothing.
+// parseEvents converts the user events. They are in the order of the manifests'
+// names, except that a name that changed nothing has no event.
 func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 	if users > 0 {
 		p.evs = make([]Event, 0, users)
@@ -158,10 +166,10 @@ func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 		}
 		stamp, order := int64(0), 0
 		switch e, n := at.find(p, ev); {
-		case n == nil && p.some && ev.Type == mvccpb.Event_PUT: // its header tells its stamp
+		case n == nil && p.some && ev.Type == mvccpb.Event_PUT: // The header has the stamp.
 		case n == nil:
 			return p.foreign(ev, fmt.Errorf("%w: no manifest names it, or not in this order", format.ErrMalformed))
-		case p.some: // the order of a key's events is that of their revisions
+		case p.some: // A key's events are ordered by member revision alone.
 			stamp = e.Stamp
 		default:
 			stamp, order = e.Stamp, n.Op
@@ -176,16 +184,19 @@ func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 	return nil
 }
 
-// cursor goes through the names of a revision's entries.
+// cursor iterates over the names in a revision's marks.
 type cursor struct {
 	entries []format.Mark
 	entry   int
 	name    int
-	put     bool         // the name under the cursor has had its event
-	missing *format.Name // of a put without an event: some etcds lose it where they are compacted
+	put     bool // the current name has had its event
+	// missing is a put without an event. Some etcd versions drop the event at
+	// the compacted revision.
+	missing *format.Name
 }
 
-// find returns the name of an event, which is not before that of the last one, and its entry. nil: there is none.
+// find advances to the name that matches ev, and returns its mark and the name.
+// It returns nil if no remaining name matches.
 func (c *cursor) find(p *parser, ev *mvccpb.Event) (*format.Mark, *format.Name) {
 	for ; c.entry < len(c.entries); c.next() {
 		e := &c.entries[c.entry]
@@ -206,7 +217,7 @@ func (c *cursor) find(p *parser, ev *mvccpb.Event) (*format.Mark, *format.Name) 
 	return nil, nil
 }
 
-// rest goes through the names that are left.
+// finish visits the remaining names.
 func (c *cursor) rest() {
 	for c.entry < len(c.entries) {
 		c.next()
@@ -223,7 +234,8 @@ func (c *cursor) next() {
 	c.put = false
 }
 
-// parseEvent turns the change of a user key into an event of a stamp, rewriting it in place; 0: that in the header of a put.
+// parseEvent converts a user event in place and adds it under stamp. If stamp
+// is 0, it uses the stamp in the put's header.
 func (p *parser) parseEvent(ev *mvccpb.Event, stamp int64, order int) error {
 	e := Event{Rev: stamp, Type: ev.Type, Kv: ev.Kv, PrevKv: ev.PrevKv, Member: p.member, MemberRev: p.rev, Order: order}
 	if ev.Type == mvccpb.Event_DELETE {
@@ -263,9 +275,9 @@ func (p *parser) parseEvent(ev *mvccpb.Event, stamp int64, order int) error {
 	return nil
 }
 
-// createdHere reports whether an earlier event of the member revision created the key, so that there was nothing before it. No
-// revision is written any more that puts and deletes a key. One may delete any number of keys, so that each of them must not cost a
-// look at all the others.
+// createdHere reports whether an earlier event of the same member revision
+// created the key. Only older releases wrote such revisions. It keeps a map
+// because a revision can delete any number of keys.
 func (p *parser) createdHere(key []byte) bool {
 	for ; p.indexed < len(p.evs); p.indexed++ {
 		p.looked++
@@ -280,7 +292,7 @@ func (p *parser) createdHere(key []byte) bool {
 	return ok
 }
 
-// sort brings marks and events into the order of stamps.
+// sort sorts marks and events by stamp.
 func (p *parser) sort() {
 	slices.SortFunc(p.marks, func(a, b mark) int { return cmp.Or(cmp.Compare(a.stamp, b.stamp), cmp.Compare(a.kind, b.kind)) })
 	p.marks = slices.CompactFunc(p.marks, func(a, b mark) bool { return a.stamp == b.stamp })

@@ -11,21 +11,25 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// partials are the transactions of several parts of which some were seen, but not all.
+// partials holds the transactions of which the log has seen some parts, but not
+// all.
 type partials struct {
 	byStamp map[int64]*partial
-	order   stampHeap // those in byStamp, and some that were; the first is
+	// order holds the stamps in byStamp and some removed ones. Its first stamp
+	// is always in byStamp.
+	order stampHeap
 }
 
 type partial struct {
 	of      []format.PartCount
-	seen    []bool // by index
+	seen    []bool // by part index
 	missing int
 	evs     []Event
 }
 
-// add takes a part's events. It returns nil until all parts were seen, and then the events of all of them in the order of
-// the transaction's operations; empty, but not nil, if there are none.
+// add records a part's events. It returns nil while parts are missing. After
+// the last part it returns a non-nil slice with the events of all parts, in
+// operation order.
 func (ps *partials) add(stamp int64, part format.Part, evs []Event) []Event {
 	p := ps.byStamp[stamp]
 	if p == nil {
@@ -51,21 +55,23 @@ func (ps *partials) add(stamp int64, part format.Part, evs []Event) []Event {
 	return p.evs
 }
 
-// byOrder compares events of one stamp that were read from several members: as etcd has them, in the order of the
-// operations, and those of a range delete by key.
+// byOrder orders the events of one stamp as etcd would: by operation, and by
+// key within a range delete.
 func byOrder(a, b *Event) int {
 	return cmp.Or(cmp.Compare(a.Order, b.Order), bytes.Compare(a.Kv.Key, b.Kv.Key))
 }
 
-// JoinParts makes of the events of one stamp, read from several members or several revisions of one, those that a log releases.
-// It changes them.
+// JoinParts converts the events of one stamp, read from several members or
+// member revisions, into those that a Log would release. It modifies evs and
+// the events.
 func JoinParts(evs []*Event) {
 	slices.SortStableFunc(evs, byOrder)
 	fromBefore(len(evs), func(i int) *Event { return evs[i] })
 }
 
-// EachStamp calls f with the events of each stamp, in order, joined where they come from several members or revisions. evs is the caller's
-// own, and so are the events that a log did not have. It stops with f's error.
+// EachStamp calls f with the events of each stamp in order, joining those from
+// several members or member revisions. It may replace elements of evs, but does
+// not modify the events. It stops at f's first error.
 func EachStamp(evs []*Event, f func(evs []*Event) error) error {
 	for len(evs) > 0 {
 		n, several := 1, false
@@ -75,7 +81,7 @@ func EachStamp(evs []*Event, f func(evs []*Event) error) error {
 		}
 		stamp := evs[:n:n]
 		if several {
-			for i, e := range stamp { // the log's do not change
+			for i, e := range stamp { // Copy the events, because the log's are immutable.
 				own := *e
 				stamp[i] = &own
 			}
@@ -89,8 +95,10 @@ func EachStamp(evs []*Event, f func(evs []*Event) error) error {
 	return nil
 }
 
-// fromBefore gives deletes of keys that the same transaction has put or deleted before the pair from before the transaction as
-// the previous one, as etcd does. On the member, which takes such a transaction in several revisions, it is the one that was put.
+// fixPrevKVs handles a delete of a key that the same transaction wrote earlier.
+// etcd reports the value from before the transaction as the previous one. A
+// member that applied the transaction in several revisions reports the
+// intermediate value instead.
 func fromBefore(n int, at func(i int) *Event) {
 	revs, several := map[int]int64{}, false
 	for i := 0; i < n && !several; i++ {
@@ -102,7 +110,7 @@ func fromBefore(n int, at func(i int) *Event) {
 		return
 	}
 	before := make(map[string]*Event, n)
-	unread := false // some keys of a range were written before
+	unread := false // an earlier unread event covers a range
 	for i := range n {
 		e := at(i)
 		if e.Unread != nil && !e.Unread.Keys().Single() {
@@ -114,7 +122,7 @@ func fromBefore(n int, at func(i int) *Event) {
 		case !again:
 			before[string(e.Kv.Key)] = e
 		case e.Type != mvccpb.Event_DELETE || e.Unread != nil:
-		case unread || first.Unread != nil: // who reads it finds out
+		case unread || first.Unread != nil: // The reader must fetch the previous value.
 			e.Unread = &format.Name{Touch: format.TouchDelete, Op: e.Order, Key: e.Kv.Key}
 			e.PrevKv = nil
 		default:
@@ -123,10 +131,11 @@ func fromBefore(n int, at func(i int) *Event) {
 	}
 }
 
-// lowestOn returns the lowest stamp above a given one of which parts of a member are missing, by its number; forever if there is none.
+// lowestOn returns the lowest stamp > above with a missing part on the member
+// of that number, or forever.
 func (ps *partials) lowestOn(member int, above int64) int64 {
 	lowest := int64(forever)
-	for _, stamp := range ps.order { // low ones come early, so that few are looked up
+	for _, stamp := range ps.order { // Low stamps come early in the heap, so few are looked up.
 		if stamp > above && stamp < lowest && ps.byStamp[stamp] != nil && !ps.seenOn(stamp, member) {
 			lowest = stamp
 		}
@@ -134,7 +143,8 @@ func (ps *partials) lowestOn(member int, above int64) int64 {
 	return lowest
 }
 
-// seenOn reports whether parts of a stamp were seen, but not all, and whether all those of a member were, by its number.
+// seenOn reports whether a stamp is incomplete but has no missing part on the
+// member of that number.
 func (ps *partials) seenOn(stamp int64, member int) bool {
 	p := ps.byStamp[stamp]
 	if p == nil {
@@ -160,7 +170,7 @@ func (ps *partials) remove(stamp int64) {
 	}
 }
 
-// lowest returns the lowest stamp of which parts are missing; forever if there is none.
+// lowest returns the lowest stamp with missing parts, or forever.
 func (ps *partials) lowest() int64 {
 	if len(ps.order) == 0 {
 		return forever
@@ -168,8 +178,8 @@ func (ps *partials) lowest() int64 {
 	return ps.order[0]
 }
 
-// Partial returns the lowest stamp of a transaction of which some parts were seen, but not all, and the number of the member that its decision is
-// on; 0: there is none.
+// Partial returns the lowest stamp with missing parts and the number of its
+// primary, or zeros if there is none.
 func (l *Log) Partial() (stamp int64, primary int) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -179,17 +189,16 @@ func (l *Log) Partial() (stamp int64, primary int) {
 	return stamp, l.partials.byStamp[stamp].of[0].Member
 }
 
-// drop forgets the stamps up to c.
+// drop removes the stamps up to c.
 func (ps *partials) drop(c int64) {
 	for stamp := ps.lowest(); stamp <= c; stamp = ps.lowest() {
 		ps.remove(stamp)
 	}
 }
 
-// stampHeap is a heap of stamps, lowest first.
+// stampHeap is a min-heap of stamps.
 type stampHeap []int64
 
-// Len, Less, Swap, Push and Pop implement heap.Interface.
 func (h stampHeap) Len() int           { return len(h) }
 func (h stampHeap) Less(i, j int) bool { return h[i] < h[j] }
 func (h stampHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }

@@ -10,10 +10,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// parseScoped makes the events of a revision that shows users' keys in part: in the order of the names, those that are shown, and unread ones
-// for what is not.
-func (p *parser) parseScoped(evs []*mvccpb.Event, users int, whole keyspace.Set) error {
-	shown := shownOf(evs, users)
+// parseScoped builds the events of a scoped revision, in manifest order. Writes
+// for which the stream delivered no event become unread events.
+func (p *parser) parseScoped(evs []*mvccpb.Event, users int, covered keyspace.Set) error {
+	events := shownOf(evs, users)
 	for i := range p.manifest.Entries {
 		e := &p.manifest.Entries[i]
 		for j := range e.Names {
@@ -22,16 +22,16 @@ func (p *parser) parseScoped(evs []*mvccpb.Event, users int, whole keyspace.Set)
 				continue
 			}
 			first := len(p.evs)
-			if err := p.parseShown(e, n, shown); err != nil {
+			if err := p.parseShown(e, n, events); err != nil {
 				return err
 			}
-			p.parseUnshown(e.Stamp, n, shown, whole)
-			if len(n.End) > 0 { // those of one operation are in the order of their keys
+			p.parseUnshown(e.Stamp, n, events, covered)
+			if len(n.End) > 0 { // The events of one operation are sorted by key.
 				slices.SortFunc(p.evs[first:], func(a, b Event) int { return slices.Compare(a.Kv.Key, b.Kv.Key) })
 			}
 		}
 	}
-	for _, s := range shown {
+	for _, s := range events {
 		if !s.named {
 			return p.foreign(s.ev, fmt.Errorf("%w: no manifest names it", format.ErrMalformed))
 		}
@@ -39,13 +39,14 @@ func (p *parser) parseScoped(evs []*mvccpb.Event, users int, whole keyspace.Set)
 	return nil
 }
 
-// shown is an event that a revision shows.
+// delivered is a user event that the stream delivered.
 type shown struct {
 	ev    *mvccpb.Event
-	named bool // some manifest names it
+	named bool // whether a manifest names it
 }
 
-// shownOf returns the events of users' keys, by key. Several watchers may have brought one.
+// deliveredOf returns the user events sorted by key. It removes duplicates,
+// which overlapping watchers produce.
 func shownOf(evs []*mvccpb.Event, users int) []shown {
 	if users == 0 {
 		return nil
@@ -60,13 +61,13 @@ func shownOf(evs []*mvccpb.Event, users int) []shown {
 	return slices.CompactFunc(out, func(a, b shown) bool { return slices.Equal(a.ev.Kv.Key, b.ev.Kv.Key) })
 }
 
-// from returns the events from a key on.
+// from returns the events with keys >= key.
 func from(all []shown, key []byte) []shown {
 	i, _ := slices.BinarySearchFunc(all, key, func(s shown, key []byte) int { return slices.Compare(s.ev.Kv.Key, key) })
 	return all[i:]
 }
 
-// parseShown makes the events that are shown of what an operation has written.
+// parseDelivered builds the delivered events of one operation.
 func (p *parser) parseShown(e *format.Mark, n *format.Name, all []shown) error {
 	keys := n.Keys()
 	some := from(all, keys.Key)
@@ -86,10 +87,11 @@ func (p *parser) parseShown(e *format.Mark, n *format.Name, all []shown) error {
 	return nil
 }
 
-// parseUnshown makes unread events of what an operation may have written without an event that is shown.
-func (p *parser) parseUnshown(stamp int64, n *format.Name, all []shown, whole keyspace.Set) {
+// parseUndelivered builds unread events for the keys that an operation may have
+// written and for which no event was delivered.
+func (p *parser) parseUnshown(stamp int64, n *format.Name, all []shown, covered keyspace.Set) {
 	if keys := n.Keys(); !keys.Single() && !n.Cut {
-		for _, rest := range whole.Outside(keys) {
+		for _, rest := range covered.Outside(keys) {
 			p.unread(stamp, &format.Name{Touch: n.Touch, Op: n.Op, Key: rest.Key, End: rest.End})
 		}
 		return
@@ -102,19 +104,19 @@ func (p *parser) parseUnshown(stamp int64, n *format.Name, all []shown, whole ke
 			break
 		}
 	}
-	if !n.Cut && whole.Contains(n.Key) && n.Touch == format.TouchDelete {
+	if !n.Cut && covered.Contains(n.Key) && n.Touch == format.TouchDelete {
 		return // there was nothing to delete
 	}
 	p.unread(stamp, n)
 }
 
-// unreadKey is what an unread event points to.
+// unreadKey is the storage for an unread event's Kv and Unread.
 type unreadKey struct {
 	kv   mvccpb.KeyValue
 	name format.Name
 }
 
-// unread adds an event that is known by its name, whose keys are the event's from now on.
+// unread adds an unread event, which takes ownership of the name's keys.
 func (p *parser) unread(stamp int64, n *format.Name) {
 	if len(p.room) == 0 {
 		names := 0

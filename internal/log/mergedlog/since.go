@@ -6,8 +6,9 @@ import (
 	"sort"
 )
 
-// SinceFor is Since for a range of keys that lies on some members, beyond W: it returns what these members have with stamps >= from, up to where
-// the range is closed, and where to go on. from has to be above W.
+// SinceFor is like Since for a key range on some members, above W. It returns
+// those members' events from stamp from up to the range's closed revision, and
+// the revision to continue from. from must be above W.
 func (l *Log) SinceFor(members []int, key, end []byte, from int64, maxEvents int) (evs []*Event, next int64, err error) {
 	slot := l.slotOf(key, end)
 	l.mu.RLock()
@@ -16,7 +17,7 @@ func (l *Log) SinceFor(members []int, key, end []byte, from int64, maxEvents int
 	if from > to {
 		return nil, from, l.err
 	}
-	upTo := to // all that can be among maxEvents
+	upTo := to // bounds the stamps of the first maxEvents events
 	for _, id := range members {
 		m := l.members[id]
 		lo, _, ok := m.index.bounds(from-1, m.Rev)
@@ -48,8 +49,8 @@ func (l *Log) SinceFor(members []int, key, end []byte, from int64, maxEvents int
 	return evs, next, EachStamp(evs, func([]*Event) error { return nil })
 }
 
-// enough returns a stamp, to at most, up to which there are more than n events behind the member revision lo with stamps from from on; to if there
-// are not so many.
+// enough returns a stamp s <= to such that more than n events after member
+// revision lo have stamps in [from, s]. It returns to if there are fewer.
 func (t *tail) enough(lo, from, to int64, n int) int64 {
 	highest := from
 	for _, e := range t.behind(lo) {
@@ -76,13 +77,14 @@ func (t *tail) stamped(lo, hi, from, to int64) (evs []*Event) {
 	return evs
 }
 
-// behind returns the events behind a member revision.
+// after returns the events after member revision lo.
 func (t *tail) behind(lo int64) []tailEvent {
 	all := t.events.all()
 	return all[sort.Search(len(all), func(i int) bool { return all[i].rev > lo }):]
 }
 
-// lacksFrom reports whether an event may be missing that is behind lo with a stamp in [from, to].
+// lacksFrom reports whether an event after lo with a stamp in [from, to] may
+// have been evicted.
 func (t *tail) lacksFrom(lo, from, to int64) bool {
 	return lo < t.gone || t.hole.to > lo && t.hole.lowest <= to && t.hole.highest >= from
 }

@@ -7,17 +7,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// tail holds the events of one member in the member's order, for the tails of snapshots: those that memory holds,
-// those above W, and a few between.
+// tail holds one member's events in the member's order, for the tails of
+// snapshots. It has the released events in memory, the events above W, and a
+// few evicted ones between them.
 type tail struct {
 	events queue[tailEvent]
-	gone   int64 // highest member revision with an event that was dropped; 0: none
+	gone   int64 // highest member revision of a dropped event, or 0
 	hole   hole
 }
 
-// hole is where events above W were let go, from the middle of a tail: those at or below W stay in front of it.
+// hole bounds the events above W that were evicted from the middle of a tail.
+// Events at or below W remain before it.
 type hole struct {
-	from, to        int64 // member revisions; 0: there is none
+	from, to        int64 // member revisions; 0 if there is no hole
 	lowest, highest int64 // stamps
 }
 
@@ -32,17 +34,17 @@ func (t *tail) add(evs []Event) {
 	}
 }
 
-// trim drops events from the front as long as old says so.
+// trim drops events from the front while old returns true.
 func (t *tail) trim(old func(tailEvent) bool) {
 	for t.events.len() > 0 && old(t.events.all()[0]) {
 		t.gone = max(t.gone, t.events.pop().rev)
 	}
 	if t.hole.to > 0 && (t.events.len() == 0 || t.events.all()[0].rev >= t.hole.from) {
-		t.gone, t.hole = max(t.gone, t.hole.to), hole{} // it is at the front
+		t.gone, t.hole = max(t.gone, t.hole.to), hole{} // the hole has reached the front
 	}
 }
 
-// letGo drops the events of stamps wherever they are.
+// evict drops the events of the given stamps from anywhere in the tail.
 func (t *tail) letGo(stamps runs) {
 	all := t.events.all()
 	kept := all[:0]
@@ -62,7 +64,8 @@ func (t *tail) letGo(stamps runs) {
 	t.events.buf = t.events.buf[:t.events.head+len(kept)]
 }
 
-// lacks reports whether an event may be missing that is in (lo, hi] with a stamp <= r.
+// lacks reports whether an event in (lo, hi] with a stamp <= r may have been
+// evicted.
 func (t *tail) lacks(lo, hi, r int64) bool {
 	if lo >= hi {
 		return false
@@ -81,21 +84,23 @@ func (t *tail) between(lo, hi, r int64, keys keyspace.Range) (evs []*Event) {
 	return evs
 }
 
-// MemberSnapshot is one member's part of a snapshot at some revision R: the member's state at its own revision Lo,
-// overlaid by Tail.
+// MemberSnapshot is one member's share of a snapshot at revision R: its state
+// at member revision Lo, with Tail applied.
 type MemberSnapshot struct {
-	Lo   int64
-	Tail []*Event // stamps <= R, after Lo; by member revision, then by stamp
+	Lo int64
+	// Tail holds the events after Lo with stamps <= R, sorted by member
+	// revision and then by stamp.
+	Tail []*Event
 }
 
-// Unread reports whether an event of the tail is unread.
+// Unread reports whether the tail has an unread event.
 func (s MemberSnapshot) Unread() bool {
 	return slices.ContainsFunc(s.Tail, func(e *Event) bool { return e.Unread != nil })
 }
 
-// Snapshot returns base and tail at revision r for each of the members, in their order, the tails restricted to a
-// range of keys in etcd's convention. r has to be closed for the range (else ErrNotClosed; see ClosedFor) and within what the log
-// remembers (else ErrEvicted).
+// Snapshot returns the base and tail at revision r for each of the members,
+// with the tails limited to an etcd key range. It fails with ErrNotClosed if r
+// is above ClosedFor, and with ErrEvicted if r is no longer in memory.
 func (l *Log) Snapshot(r int64, members []int, key, end []byte) ([]MemberSnapshot, error) {
 	slot := l.slotOf(key, end)
 	l.mu.RLock()
@@ -115,9 +120,10 @@ func (l *Log) Snapshot(r int64, members []int, key, end []byte) ([]MemberSnapsho
 	return snaps, nil
 }
 
-// Lo bounds the events that make the member's state at revision r out of its state at lo: they have stamps <= r
-// and member revisions in (lo, hi]. It needs no events in memory. ok is false if r is not closed on the member (see MissingOn), below Start, or
-// so far below a compaction that it was forgotten.
+// Lo returns the member's base lo for revision r, and hi such that the tail
+// lies in member revisions (lo, hi]. It needs no events in memory. ok is false
+// if r is not closed on the member (see MissingOn), precedes the log's start,
+// or was dropped after a compaction.
 func (l *Log) Lo(member int, r int64) (lo, hi int64, ok bool) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -131,8 +137,8 @@ func (l *Log) boundsLocked(m *member, r int64) (lo, hi int64, ok bool) {
 	return m.index.bounds(r, m.Rev)
 }
 
-// SetCompacted says that the user compacted at r: the log forgets what only revisions below r-1 need. r-1 itself
-// is kept, because a watch may begin at r.
+// SetCompacted drops what only revisions below r-1 need, after the user has
+// compacted at r. It keeps r-1 because a watch may start at r.
 func (l *Log) SetCompacted(r int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -148,8 +154,8 @@ func (l *Log) SetCompacted(r int64) {
 	}
 }
 
-// trimTailsLocked drops from the tails what memory has evicted. An event that waits behind a younger stamp of its
-// member stays until that one goes.
+// trimTailsLocked drops evicted events from the tails. An event that follows a
+// higher stamp of its member stays until that stamp is evicted too.
 func (l *Log) trimTailsLocked() {
 	for _, m := range l.members {
 		m.tail.trim(func(e tailEvent) bool { return e.stamp < l.memory.floor })

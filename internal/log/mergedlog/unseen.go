@@ -9,16 +9,18 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Unseen is a piece of a member's past that no log has shown, and that may hold marks of stamps in doubt: what it committed at
-// its revisions in (After, UpTo].
+// Unseen describes member revisions (After, UpTo] that no log has received and
+// that may hold the marks of in-doubt writes.
 type Unseen struct {
 	After, UpTo int64
-	// Keys are those by which a stamp in doubt can be recognised at any revision; see At.
+	// Keys are the keys whose values give evidence of those writes. See
+	// ObserveState.
 	Keys [][]byte
 }
 
-// Unseen returns what is to be shown next of a member's past, by At for After itself and then by Show, revision by revision.
-// False: nothing is missing any more.
+// Unseen returns the member revisions that the caller must supply next: After
+// to ObserveState, and then each later one to ObserveRevision. ok is false if
+// nothing is missing.
 func (d *Doubts) Unseen(member int) (u Unseen, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -45,15 +47,19 @@ func (d *Doubts) Unseen(member int) (u Unseen, ok bool) {
 
 func (o *observed) missing(q *question) bool { return q.Kind == 0 && !q.lost && !o.covers(q) }
 
-// MarkRecords are what At needs besides the keys of Unseen: single keys, and a range of manifests.
+// MarkRecords returns the single keys and the range of manifests that
+// ObserveState needs in addition to Unseen.Keys.
 func MarkRecords() (keys [][]byte, from, end []byte) {
 	from, end = format.NestedRange()
 	return [][]byte{[]byte(format.KeyFence), []byte(format.KeyClock), []byte(format.KeyManifest)}, from, end
 }
 
-// At tells what the keys of Unseen, and MarkRecords, were at a revision of the member: Unseen.After, or a later one if
-// the member is compacted there. Of what has gone they still tell a lot: a stamp above the member's clock had not come; values
-// and slot clocks of a put show its stamp, or one above it, from its landing on. What they leave open is forgotten for good.
+// ObserveState takes the values of Unseen.Keys and MarkRecords at member
+// revision rev, which is Unseen.After or, if that is compacted, a later one.
+// These values resolve most writes even after compaction: a stamp above the
+// member's clock has not arrived, and a committed put leaves its stamp or a
+// higher one in its value and slot clock. Writes that they leave undecided fail
+// with ErrForgotten.
 func (d *Doubts) At(member int, rev int64, kvs []*mvccpb.KeyValue) {
 	e := evidenceOf(kvs)
 	e.slotOf = d.slotOf
@@ -72,8 +78,8 @@ func (d *Doubts) At(member int, rev int64, kvs []*mvccpb.KeyValue) {
 	o.wake()
 }
 
-// Show tells what the member committed at the revision that follows what was told last, and reports whether something is missing
-// still.
+// ObserveRevision takes the next member revision and reports whether more are
+// needed.
 func (d *Doubts) Show(member int, r MemberRevision) (more bool) {
 	kvs := make([]*mvccpb.KeyValue, 0, len(r.Events))
 	for _, ev := range r.Events {
@@ -95,29 +101,36 @@ func (d *Doubts) Show(member int, r MemberRevision) (more bool) {
 	return more
 }
 
-// found is a mark, and the member revision that it was found to be of: that of the landing, or a later one that gave a lock back.
+// foundMark is a mark and the member revision at which it was found: that of
+// the commit, or a later one that released a lock.
 type found struct {
 	mark
 	rev int64
 }
 
-// evidence is what a member's keys say of stamps: at one revision, or as one changed them.
+// evidence is what a member's keys reveal about stamps. It describes either the
+// state at a revision or that revision's changes.
 type evidence struct {
-	epoch, fence int64 // of the fence record
+	epoch, fence int64 // from the fence record
 	clock        int64
 	clockEpoch   int64
-	clockIsExact bool // a manifest names a stamp that is not a part, so the clock has not gone back
+	// clockIsExact means that a manifest names a stamp that is not a part, so
+	// the clock has not gone back.
+	clockIsExact bool
 	marks        map[int64]found
-	slotClocks   map[int64]int64  // by stamp, the member revision that set a slot clock to it
-	stamps       map[string]int64 // of keys that are there: the stamp in the header, or of the slot's clock; math.MaxInt64: locked
-	slotOf       func(key []byte) int
+	// slotClocks maps a stamp to the member revision that set a slot clock to
+	// it.
+	slotClocks map[int64]int64
+	stamps     map[string]int64 // stamps maps each existing user key or slot clock to its stamp.
+	slotOf     func(key []byte) int
 }
 
 func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 	e := evidence{marks: map[int64]found{}, slotClocks: map[int64]int64{}, stamps: map[string]int64{}}
 	for _, kv := range kvs {
 		kind := format.KindOf(kv.Key)
-		// What cannot be read says nothing. A log that meets it ends.
+		// Malformed values are ignored here. They fail the log that receives
+		// them.
 		switch kind {
 		case format.KindUser:
 			if h, _, err := format.ParseHeader(kv.Value); err == nil {
@@ -150,8 +163,9 @@ func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 	return e
 }
 
-// markOf returns what the evidence says of an in-doubt write. A slot clock at
-// the write's stamp proves a commit, unless its batch shared that clock.
+// markOf returns the mark that the evidence gives an in-doubt write. A slot
+// clock at the write's stamp proves a commit, unless its batch shared that
+// clock.
 func (e *evidence) markOf(q *question, stamp int64) (found, bool) {
 	if mk, ok := e.marks[stamp]; ok || q.sharesClock {
 		return mk, ok
@@ -160,7 +174,8 @@ func (e *evidence) markOf(q *question, stamp int64) (found, bool) {
 	return found{mark{stamp, format.MarkCommitted}, rev}, ok
 }
 
-// mark notes a mark. A manifest says more than an effect.
+// mark records a mark. A manifest's kind takes precedence over one inferred
+// from a value.
 func (e *evidence) mark(mk mark, rev int64) {
 	if old, ok := e.marks[mk.stamp]; ok {
 		mk.kind, rev = max(mk.kind, old.kind), min(rev, old.rev)
@@ -168,7 +183,8 @@ func (e *evidence) mark(mk mark, rev int64) {
 	e.marks[mk.stamp] = found{mk, rev}
 }
 
-// judge takes what a member's keys were at member revision rev as the last word on what was before.
+// applyState draws all possible conclusions about earlier revisions from the
+// member's state at rev.
 func (q *question) judge(of doubt, rev int64, e evidence) {
 	mk, marked := e.markOf(q, of.stamp)
 	// Release 087d858 may have lowered the clock with a part in a later epoch.
@@ -179,18 +195,18 @@ func (q *question) judge(of doubt, rev int64, e evidence) {
 		if e.epoch > of.epoch {
 			q.Outcome = Outcome{Kind: Dead, Rev: rev}
 		}
-	case e.epoch <= of.epoch && marked: // an earlier epoch has never shown the number
+	case e.epoch <= of.epoch && marked: // No earlier epoch can have committed the same stamp.
 		q.settle(mk.mark, mk.rev)
 	default:
 		q.lost = true
 	}
 }
 
-// show takes the member revision rev, the next one.
+// applyRevision applies the changes of the next member revision, rev.
 func (q *question) show(of doubt, rev int64, e evidence) {
 	fresh := rev > q.after
 	q.after = max(q.after, rev)
-	// Its marks belong to the epoch that it found.
+	// Marks belong to the epoch in which the revision began.
 	if mk, ok := e.markOf(q, of.stamp); ok && fresh {
 		q.settle(mk.mark, rev)
 	} else if e.epoch > of.epoch {
@@ -198,22 +214,24 @@ func (q *question) show(of doubt, rev int64, e evidence) {
 	}
 }
 
-// leftNothing reports whether something that the stamp would have put shows that it has not been put: on a key, and on a slot's
-// clock, stamps ascend, and who deletes a key raises its slot's clock or the fence.
+// leftNothing reports whether a key that the write would have put proves that
+// it did not commit. Stamps ascend on each key and slot clock, and a delete
+// raises the key's slot clock or the fence.
 func (q *question) leftNothing(stamp int64, e evidence) (proven bool) {
 	eachPut(q.txn, func(key []byte) {
-		at, there := e.stamps[string(key)]
-		if !there && format.KindOf(key) == format.KindUser && e.fence < stamp {
-			at, there = e.stamps[string(format.SlotKey(e.slotOf(key)))]
+		at, exists := e.stamps[string(key)]
+		if !exists && format.KindOf(key) == format.KindUser && e.fence < stamp {
+			at, exists = e.stamps[string(format.SlotKey(e.slotOf(key)))]
 		}
-		if there && at < stamp {
+		if exists && at < stamp {
 			proven = true
 		}
 	})
 	return proven
 }
 
-// eachPut calls f with the keys that a request, or one nested in it, puts if its compares succeed, and that show its stamp.
+// eachPut calls f with each stamped key that txn, or a transaction nested in
+// it, puts on success.
 func eachPut(txn *pb.TxnRequest, f func(key []byte)) {
 	for _, op := range txn.GetSuccess() {
 		if nested := op.GetRequestTxn(); nested != nil {

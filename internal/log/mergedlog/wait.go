@@ -11,14 +11,15 @@ import (
 // forever is above every revision.
 const forever = math.MaxInt64
 
-// waiter waits for a revision. done is closed when the revision is reached, or the log has failed.
+// waiter waits for a revision. done is closed when the revision is reached or
+// the log fails.
 type waiter struct {
 	rev  int64
-	at   int // index in the heap; -1: not there any more
+	at   int // index in the heap; -1 once removed
 	done chan struct{}
 }
 
-// waiters is a heap of waiters, lowest revision first.
+// waiters is a min-heap of waiters by revision.
 type waiters []*waiter
 
 func (w waiters) Len() int           { return len(w) }
@@ -28,7 +29,7 @@ func (w waiters) Swap(i, j int) {
 	w[i].at, w[j].at = i, j
 }
 
-// Push and Pop implement heap.Interface.
+// Push implements heap.Interface.
 func (w *waiters) Push(x any) {
 	x.(*waiter).at = len(*w)
 	*w = append(*w, x.(*waiter))
@@ -50,7 +51,7 @@ func (w *waiters) wake(rev int64) {
 	}
 }
 
-// WaitClosed waits until W >= rev. It fails with the context's error or the log's.
+// WaitClosed waits until W >= rev, ctx is done or the log fails.
 func (l *Log) WaitClosed(ctx context.Context, rev int64) error {
 	if l.closed.Load() >= rev {
 		return nil
@@ -58,7 +59,7 @@ func (l *Log) WaitClosed(ctx context.Context, rev int64) error {
 	return l.wait(ctx, &l.waiters, rev, l.closed.Load)
 }
 
-// WaitShown waits until some stream has shown a stamp at or above rev. It fails with the context's error or the log's.
+// WaitHighest waits until Highest reaches rev, ctx is done or the log fails.
 func (l *Log) WaitShown(ctx context.Context, rev int64) error {
 	if l.highest.Load() >= rev {
 		return nil
@@ -66,14 +67,15 @@ func (l *Log) WaitShown(ctx context.Context, rev int64) error {
 	return l.wait(ctx, &l.shown, rev, l.highest.Load)
 }
 
-// WaitReached waits until the member's stream has delivered everything up to the member revision rev. It fails
-// with the context's error or the log's.
+// WaitReached waits until the member's stream has reached member revision rev,
+// ctx is done or the log fails.
 func (l *Log) WaitReached(ctx context.Context, member int, rev int64) error {
 	m := l.members[member]
 	return l.wait(ctx, &m.waiters, rev, func() int64 { return m.Rev })
 }
 
-// wait waits in the queue until present, which is called with mu held, returns at least rev.
+// wait blocks in queue until current, which runs with mu held, returns at least
+// rev.
 func (l *Log) wait(ctx context.Context, queue *waiters, rev int64, present func() int64) error {
 	l.mu.Lock()
 	if present() >= rev {
@@ -114,11 +116,11 @@ var closedChan = func() chan struct{} {
 	return c
 }()
 
-// Advanced returns a channel that is closed when W moves next, or the log fails. To miss nothing, get the channel
-// before reading W.
+// Advanced returns a channel that is closed when W next moves or the log fails.
+// Get the channel before reading W, so that no change is missed.
 func (l *Log) Advanced() <-chan struct{} { return l.next(l.advanced) }
 
-// next returns the channel of a broadcast.
+// next returns n's channel, or a closed channel if the log has failed.
 func (l *Log) next(n *notify.Notifier) <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,15 +1,17 @@
 package mergedlog
 
-// FencedUpTo returns the fence that counts on every member: stamps up to it have landed, or never will.
+// FencedUpTo returns the lowest fence of all members. Stamps up to it have
+// committed or never will.
 func (l *Log) FencedUpTo() int64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.minFence
 }
 
-// Waiting says who waits for what is above W: callers of WaitClosed, or events whose keys are not known any more; and other events,
-// of which it returns at most so many.
-func (l *Log) Waiting(most int) (callers bool, evs []*Event) {
+// Waiting returns up to maxEvents of the events above W. callers reports
+// whether a caller waits for a revision to close, or whether evicted events,
+// whose keys are unknown, wait above W.
+func (l *Log) Waiting(maxEvents int) (callers bool, evs []*Event) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	callers = len(l.waiters) > 0 || len(l.window.gone) > 0
@@ -18,7 +20,7 @@ func (l *Log) Waiting(most int) (callers bool, evs []*Event) {
 	}
 	for _, p := range l.window.heap {
 		for i := range p.evs {
-			if len(evs) == most {
+			if len(evs) == maxEvents {
 				return callers, evs
 			}
 			evs = append(evs, &p.evs[i])

@@ -1,19 +1,20 @@
 package mergedlog
 
-// pending is a stamp above W that was marked, with what it changed. A stamp may be pending more than once.
+// pending is a marked stamp above W, with its events. The same stamp can be
+// pending more than once.
 type pending struct {
 	stamp int64
 	evs   []Event
 }
 
-// window holds the marked stamps above W as a heap, lowest first. Stamps arrive nearly in order, so a push
-// seldom has to move anything.
+// window holds the marked stamps above W in a min-heap. Stamps arrive nearly in
+// order, so a push rarely moves anything.
 type window struct {
 	heap   []pending
-	events int   // in all pending stamps
+	events int   // number of events in heap
 	bytes  int64 // their size
-	gone   runs  // stamps whose events were let go; above W, like those in the heap
-	seen   runs  // all of them
+	gone   runs  // stamps above W whose events were evicted
+	seen   runs  // all marked stamps above W
 }
 
 func (w *window) push(stamp int64, evs []Event) {
@@ -33,7 +34,7 @@ func (w *window) push(stamp int64, evs []Event) {
 	w.bytes += sizeOf(evs)
 }
 
-// lowest returns the lowest stamp whose events are here; forever if there is none.
+// lowest returns the lowest stamp in the heap, or forever.
 func (w *window) lowest() int64 {
 	if len(w.heap) == 0 {
 		return forever
@@ -41,7 +42,7 @@ func (w *window) lowest() int64 {
 	return w.heap[0].stamp
 }
 
-// waits is how many events wait; of those that were let go, how many stamps.
+// count returns the number of waiting events. An evicted stamp counts as one.
 func (w *window) waits() int { return w.events + w.gone.stamps() }
 
 // pop removes the lowest stamp and returns its events.
@@ -71,7 +72,7 @@ func (w *window) pop() []Event {
 	return evs
 }
 
-// drop forgets the stamps up to c.
+// drop removes the stamps up to c.
 func (w *window) drop(c int64) {
 	for w.lowest() <= c {
 		w.pop()

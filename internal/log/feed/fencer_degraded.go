@@ -8,10 +8,12 @@ import (
 	"time"
 )
 
-// apart closes the gaps of single members while the closed revision is stuck: whoever needs only members that are well goes on then.
+// degradedState is the fencer's state in degraded mode. While W is stuck, the
+// fencer closes gaps member by member, so that requests to healthy members
+// proceed.
 type apart struct {
-	busy    []bool   // a fence is being raised; by member
-	done    chan int // members that are not busy any more
+	busy    []bool   // by member, whether a raise is running
+	done    chan int // members whose raise has finished
 	running sync.WaitGroup
 }
 
@@ -19,8 +21,10 @@ func newApart(members int) apart {
 	return apart{busy: make([]bool, members), done: make(chan int, members)}
 }
 
-// closeApart raises the fences of members that lack a stamp which is overdue, each by itself. A stamp that this process holds is no reason to
-// wait: it is on its way to a member that is away. It returns when it is to be called again; 0: it need not.
+// closeDegraded raises the fence of each member that lacks an overdue stamp. It
+// does not wait for stamps that this process holds, because they are bound for
+// an unavailable member. It returns the delay until the next call, or 0 if none
+// is needed.
 func (f *gapFencer) closeApart(ctx context.Context, now time.Time) (again time.Duration) {
 	if !f.Stuck() || len(f.known) == 0 {
 		return 0
@@ -49,17 +53,18 @@ func (f *gapFencer) closeApart(ctx context.Context, now time.Time) (again time.D
 	return again
 }
 
-// raiseApart raises the fence of one member, after a wait in which another process may do it.
+// raiseDegraded raises one member's fence, after a delay in which another
+// process may do so.
 func (f *gapFencer) raiseApart(ctx context.Context, i int, g gap) {
 	f.apart.busy[i] = true
-	wait, within := f.jitter.wait(), f.within()
+	wait, timeout := f.jitter.wait(), f.within()
 	f.apart.running.Go(func() {
 		defer func() { f.apart.done <- i }()
 		if !pause(ctx, wait) || f.cfg.Log.MissingOn(i) > g.due {
 			return
 		}
 		one := func(m int) bool { return m == i }
-		fences, err := f.each(ctx, g, within, one, func(ctx context.Context, i int) (member.Fence, error) {
+		fences, err := f.each(ctx, g, timeout, one, func(ctx context.Context, i int) (member.Fence, error) {
 			r, err := f.cfg.Members[i].Raise(ctx, g.epoch, g.due)
 			if err == nil && r.Raised && f.cfg.OnRaise != nil {
 				f.cfg.OnRaise()
@@ -67,17 +72,19 @@ func (f *gapFencer) raiseApart(ctx context.Context, i int, g gap) {
 			return r, err
 		})
 		switch {
-		case errors.Is(err, errAway): // or it has no space, and refuses at once
+		case errors.Is(err, errAway): // The member may also be out of space and fail at once.
 			pause(ctx, answerWithin)
 		case err != nil:
 			pause(ctx, rest)
-		case !f.reached(ctx, fences) || f.cfg.Log.MissingOn(i) <= g.due: // its stream stands still, or it has not begun: another raise would not help
+		case !f.reached(ctx, fences) || f.cfg.Log.MissingOn(i) <= g.due:
+			// The stream is stalled or the member has not begun, so another
+			// raise would not help.
 			pause(ctx, answerWithin)
 		}
 	})
 }
 
-// soonest returns the shortest of some times, where 0 is none.
+// soonest returns the shortest nonzero duration, or 0.
 func soonest(times ...time.Duration) (least time.Duration) {
 	for _, t := range times {
 		if t > 0 && (least == 0 || t < least) {

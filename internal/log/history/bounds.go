@@ -9,7 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// past is what was learned of one member's past.
+// memberHistory finds revisions in one member's history and caches what it
+// learns.
 type past struct {
 	Member
 	h  *History
@@ -17,11 +18,12 @@ type past struct {
 
 	samples samples
 	index   atomic.Pointer[index]
-	turn    chan struct{} // full while somebody extends the index
+	turn    chan struct{} // held while a caller extends the index
 }
 
-// bracket returns lo(r), and hi(r) or a later revision. It reads no stamps: what neither the log nor the index knows exactly is found by
-// bisection over the record `clock`.
+// bracket returns lo(r), and hi(r) or a later revision. It does not extend the
+// index. It bisects over the `clock` record for bounds that neither the log nor
+// the index has exactly.
 func (p *past) bracket(ctx context.Context, r int64) (lo, hi int64, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
@@ -46,7 +48,8 @@ func (p *past) bracket(ctx context.Context, r int64) (lo, hi int64, err error) {
 	return lo, hi, err
 }
 
-// ends remembers that nothing at or below r landed behind a revision, though no writer knew it there.
+// recordHi records that no stamp <= r committed after rev, although the `clock`
+// record there does not show it.
 func (p *past) ends(ctx context.Context, rev, r int64) error {
 	clock, err := p.Clock(ctx, rev)
 	if err == nil {
@@ -56,8 +59,9 @@ func (p *past) ends(ctx context.Context, rev, r int64) error {
 	return err
 }
 
-// closes returns a revision in [from, to] behind which nothing at or below r landed, given that this holds for to. It need not be the
-// first: the closed revisions that writers know do not ascend with those of the member.
+// findHi returns a revision in [from, to] after which no stamp <= r committed,
+// given that to is one. The result need not be the first, because the closed
+// revisions that writers record do not always ascend.
 func (p *past) closes(ctx context.Context, from, to, r int64) (int64, error) {
 	from, to = p.samples.closes(from, to, r)
 	for from < to {
@@ -75,7 +79,7 @@ func (p *past) closes(ctx context.Context, from, to, r int64) (int64, error) {
 	return to, nil
 }
 
-// clockAt is Clock, and remembers the answer.
+// clockAt calls Clock and caches the result.
 func (p *past) clockAt(ctx context.Context, rev int64) (format.ClockRecord, error) {
 	clock, err := p.Clock(ctx, rev)
 	if err == nil {
@@ -84,7 +88,8 @@ func (p *past) clockAt(ctx context.Context, rev int64) (format.ClockRecord, erro
 	return clock, err
 }
 
-// bounds is bracket, with hi(r) as the index knows it, which it makes cover r: for those who read many revisions.
+// bounds is like bracket, but extends the index to cover r and takes hi(r) from
+// it. It suits callers that read many revisions.
 func (p *past) bounds(ctx context.Context, r int64) (lo, hi int64, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
@@ -122,7 +127,8 @@ func (p *past) lo(ctx context.Context, r int64) (lo int64, err error) {
 	return lo, err
 }
 
-// hi returns hi(r) or a later revision, for any r not below one that bounds was asked for.
+// hi returns hi(r) or a later revision. bounds must have been called with r or
+// a lower revision.
 func (p *past) hi(r int64) (int64, error) {
 	if r < p.h.log.Began(p.id) {
 		return p.index.Load().hi(r), nil
@@ -131,7 +137,8 @@ func (p *past) hi(r int64) (int64, error) {
 	return hi, err
 }
 
-// live returns the bounds that the log knows, for r from its start on.
+// logBounds returns the bounds from the log's index, for r at or above the
+// log's start.
 func (p *past) live(r int64) (lo, hi int64, err error) {
 	lo, hi, ok := p.h.log.Lo(p.id, r)
 	if !ok {
@@ -140,19 +147,19 @@ func (p *past) live(r int64) (lo, hi int64, err error) {
 	return lo, hi, nil
 }
 
-// loOf returns lo(r) by an index that covers r.
+// loOf returns lo(r) from an index that covers r.
 func (p *past) loOf(ctx context.Context, x *index, r int64) (int64, error) {
 	from, to, grew := x.lo(r)
 	if grew {
 		return p.bisect(ctx, from, to, r)
 	}
-	// What came after the index is above the log's start.
+	// All stamps after the index are above the log's start.
 	lo, _, err := p.live(p.h.log.Began(p.id))
 	return max(lo, x.upTo), err
 }
 
-// known returns the index, or an empty one that covers nothing and begins where no stamp can follow that is below
-// the log's start.
+// currentIndex returns the index. If there is none yet, it returns an empty one
+// at hi of the log's start.
 func (p *past) known(r int64) (*index, error) {
 	if x := p.index.Load(); x != nil {
 		return x, nil
@@ -164,8 +171,8 @@ func (p *past) known(r int64) (*index, error) {
 	return &index{after: hi, upTo: hi, base: none}, nil
 }
 
-// cover returns an index that covers r, for r below the log's start. One caller extends it at a time, the others
-// wait for it.
+// cover returns an index that covers r, for r below the log's start. One caller
+// extends it at a time while the others wait.
 func (p *past) cover(ctx context.Context, r int64) (*index, error) {
 	for {
 		if x := p.index.Load(); x != nil && x.base <= r {
@@ -184,8 +191,9 @@ func (p *past) cover(ctx context.Context, r int64) (*index, error) {
 	}
 }
 
-// extend makes the index cover r. It fails with a *MemberCompactedError if the member was compacted meanwhile. It waits for what a transaction
-// may still have to land, below the log's start, on keys that it has locked: the index would never have it.
+// extend makes the index cover r. It fails with a *MemberCompactedError if the
+// member is compacted meanwhile. It first waits for outstanding parts below the
+// log's start, which the index would otherwise never include.
 func (p *past) extend(ctx context.Context, r int64) error {
 	if err := p.h.log.WaitClosedFor(ctx, []int{p.id}, anyKey, anyKey, p.h.log.Began(p.id)); err != nil {
 		return err
@@ -210,7 +218,7 @@ func (p *past) extend(ctx context.Context, r int64) error {
 	return nil
 }
 
-// readStamps fills x.
+// readStamps builds x's entries from the member's history.
 func (p *past) readStamps(ctx context.Context, x *index) error {
 	if x.after >= x.upTo {
 		return nil
@@ -230,7 +238,8 @@ func (p *past) readStamps(ctx context.Context, x *index) error {
 	})
 }
 
-// find returns lo(r) and the clock there, for an r below what the index later covers.
+// find returns lo(r) and the clock at that revision, for r below the index
+// later.
 func (p *past) find(ctx context.Context, later *index, r int64) (lo, clock int64, err error) {
 	if lo, err = p.bisect(ctx, 1, later.after, r); err != nil {
 		return 0, 0, err
@@ -238,13 +247,14 @@ func (p *past) find(ctx context.Context, later *index, r int64) (lo, clock int64
 	at, err := p.clockAt(ctx, lo)
 	if isCompacted(err) {
 		lo, err = p.compactedAbove(ctx, lo, r)
-		at.Highest = r // at most
+		at.Highest = r // an upper bound
 	}
 	return lo, min(at.Highest, r), err // the record may be too high
 }
 
-// bisect returns the last revision in [from, to] at which no stamp above r had come; from, if there is none. If that is compacted, it
-// returns what compactedAbove does.
+// bisect returns the last revision in [from, to] by which no stamp above r had
+// arrived, or from if there is none. If that revision is compacted, it returns
+// the result of compactedAbove.
 func (p *past) bisect(ctx context.Context, from, to, r int64) (int64, error) {
 	gone, last := false, to
 	from, to = p.samples.lo(from, to, r)
@@ -276,9 +286,11 @@ func (p *past) bisect(ctx context.Context, from, to, r int64) (int64, error) {
 	}
 }
 
-// compactedAbove returns where a member is compacted, which is above rev: it is as good as lo(r) if no stamp above r had come by then. That may be
-// further than the member's stream has come, where nothing but revisions without a stamp lies between. A watch says where, but of what is not
-// compacted it would read everything: so it is opened only for what is.
+// compactedAbove returns the member's compacted revision, which is above rev.
+// That can replace lo(r) if no stamp above r had arrived by then. It may be
+// ahead of the member's stream if only revisions without stamps lie between. A
+// watch reports the compacted revision, but would read the whole history if it
+// succeeded, so one is opened only at a revision known to be compacted.
 func (p *past) compactedAbove(ctx context.Context, rev, r int64) (int64, error) {
 	for at := rev + 1; ; {
 		if ok, err := p.rebase(ctx, at, r); ok || err != nil {
@@ -293,9 +305,10 @@ func (p *past) compactedAbove(ctx context.Context, rev, r int64) (int64, error) 
 	}
 }
 
-// rebase says whether a reader of what comes after stamp r can go on at the member revision rev, where the member
-// turned out to be compacted: it can if everything before is at or below r, else it is overtaken. ok is false if
-// the member was compacted again.
+// rebase reports whether a reader of the events after stamp r can continue at
+// rev, the member's compacted revision. It can if all stamps up to rev are at
+// most r. Otherwise rebase fails, because the reader is overtaken. It returns
+// false without an error if the member was compacted again.
 func (p *past) rebase(ctx context.Context, rev, r int64) (ok bool, err error) {
 	clock, err := p.Clock(ctx, rev)
 	switch {
@@ -315,8 +328,8 @@ func (p *past) rebase(ctx context.Context, rev, r int64) (ok bool, err error) {
 	return ok, err
 }
 
-// firstClock is where the clock of a new cluster stands; no stamp is at or below it. So what came before a member was
-// initialised is before every lo.
+// firstClock is the clock of a new cluster. All stamps are above it, so the
+// revisions before a member's initialization precede every lo.
 const firstClock = 1
 
 func isCompacted(err error) bool { return errors.As(err, new(*MemberCompactedError)) }

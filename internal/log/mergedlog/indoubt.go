@@ -11,72 +11,80 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// OutcomeKind says what became of a stamp that was sent.
+// OutcomeKind classifies the outcome of a write that was sent.
 type OutcomeKind uint8
 
 // The kinds of outcomes.
 const (
-	Landed  OutcomeKind = iota + 1 // its write took effect, once
-	Refused                        // it reached the member and changed nothing
-	Dead                           // it took no effect, and never will
+	Landed  OutcomeKind = iota + 1 // took effect exactly once
+	Refused                        // reached the member and changed nothing
+	Dead                           // took no effect and never will
 )
 
-// Outcome is what became of a stamp that was sent.
+// Outcome is the outcome of a write that was sent.
 type Outcome struct {
 	Kind   OutcomeKind
-	Reason format.MarkKind // what the mark says; 0 for the dead
-	Rev    int64           // member revision of the mark; of the dead, where the stream stood
+	Reason format.MarkKind // kind of the mark; 0 if Dead
+	Rev    int64           // member revision of the mark; if Dead, the stream's position
 }
 
-// Sent is a stamp with the request that carries it to its member, or the stamp's part of it.
+// Sent describes a write that is about to be sent to a member.
 type Sent struct {
 	Stamp int64
-	Txn   *pb.TxnRequest // may be nil: then less can be told where the member is compacted
+	// Txn is the request, or the write's share of it. It may be nil, which
+	// leaves less evidence if the member is compacted.
+	Txn *pb.TxnRequest
 
 	// SharesClock means that the batch may set a slot clock to Stamp even if
 	// this write is rejected, so such a clock does not prove that it committed.
 	SharesClock bool
 }
 
-// Doubts are the stamps that a process has sent, and does not know the outcomes of. The logs that they share tell them what the
-// members' streams show. All methods may be used concurrently.
+// InDoubtWrites tracks the writes that a process has sent and whose outcomes it
+// does not know yet. The logs that share it report what their streams deliver.
+// It is safe for concurrent use.
 //
-// That a stamp is dead follows from silence: no mark, and a fence. So the silence has to be unbroken since before the stamp was
-// sent. A log that begins later, because compaction overtook the one before it, has not heard it all: what the member
-// committed in between is Unseen, and until At and Show have told it, such a stamp is neither dead nor not there.
+// A write is dead if a fence arrives without its mark. That conclusion requires
+// having seen every member revision since before the write was sent. A log
+// opened after compaction overtook its predecessor has missed some (see
+// Unseen). Such a write stays in doubt until ObserveState and ObserveRevision
+// have supplied them.
 type Doubts struct {
 	slotOf  func(key []byte) int
 	members []*observed
 
-	mu sync.Mutex // guards what is below the members' known
+	mu sync.Mutex // guards the members' fields, except known
 }
 
-// observed is what the process has seen of one member.
+// memberView is what the process has seen of one member.
 type observed struct {
-	known atomic.Int64 // member revision that the member has reached: what is sent from now on lands above it
+	// known is a revision that the member has reached. Any write sent from now
+	// on commits above it.
+	known atomic.Int64
 
-	log     int         // which log is the newest: what earlier ones say has no meaning any more
-	now     MemberState // where its stream stands
-	from    int64       // everything in (from, now.Rev] was shown by it
+	log     int         // generation of the newest log; older logs are ignored
+	now     MemberState // position of that log's stream
+	from    int64       // that stream has delivered (from, now.Rev]
 	sent    map[doubt]*question
-	changed *notify.Notifier // fires when any of that changes
+	changed *notify.Notifier // fires when any field changes
 }
 
-// doubt names a stamp that was sent to a member. Its number alone would not do: after the loss of the
-// coordinator, a number that never landed is handed out again.
+// writeID identifies a write. The stamp alone is not enough: after the
+// coordinator loses its data, a stamp that never committed can be allocated
+// again.
 type doubt struct{ epoch, stamp int64 }
 
-// question is a doubt and what is known of it.
+// inDoubtWrite is the state of one tracked write.
 type question struct {
-	Outcome // Kind 0: no mark was seen
+	Outcome // Kind is 0 while the outcome is unknown
 	txn     *pb.TxnRequest
-	after   int64 // if it has landed, unnoticed, then above this member revision
-	lost    bool  // what lies above it is gone
+	after   int64 // an unnoticed commit must be above this member revision
+	lost    bool  // compaction has removed the evidence
 
 	sharesClock bool // see Sent
 }
 
-// NewDoubts returns an empty set of doubts, for a cluster as Config has it.
+// NewInDoubtWrites returns an empty set. Its arguments are as in Config.
 func NewDoubts(members int, slotOf func(key []byte) int) *Doubts {
 	d := &Doubts{slotOf: slotOf, members: make([]*observed, members)}
 	for i := range d.members {
@@ -85,7 +93,7 @@ func NewDoubts(members int, slotOf func(key []byte) int) *Doubts {
 	return d
 }
 
-// Reached says that the member has come to a member revision, as one of its answers shows.
+// Reached records that a response has shown the member at revision rev.
 func (d *Doubts) Reached(member int, rev int64) {
 	known := &d.members[member].known
 	for {
@@ -96,7 +104,7 @@ func (d *Doubts) Reached(member int, rev int64) {
 	}
 }
 
-// Track makes the process remember what becomes of stamps. It comes before they are sent to the member.
+// Track starts tracking writes. Call it before sending them to the member.
 func (d *Doubts) Track(member int, epoch int64, sent ...Sent) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -109,7 +117,7 @@ func (d *Doubts) Track(member int, epoch int64, sent ...Sent) {
 	}
 }
 
-// Untrack forgets stamps.
+// Untrack stops tracking writes.
 func (d *Doubts) Untrack(member int, epoch int64, stamps ...int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -120,15 +128,16 @@ func (d *Doubts) Untrack(member int, epoch int64, stamps ...int64) {
 	o.wake()
 }
 
-// Outcome waits until it is certain what became of a tracked stamp: its mark shows up on the member, in its epoch; or a fence at
-// or above it or a newer epoch does, without the mark before it, and it is dead. It fails with the context's error, with
-// ErrUntracked, and with ErrForgotten.
+// Outcome waits until the outcome of a tracked write is certain. Either its
+// mark appears on the member in its epoch, or a newer epoch or a fence at or
+// above its stamp appears first, and the write is dead. Outcome fails with the
+// context's error, ErrUntracked or ErrForgotten.
 func (d *Doubts) Outcome(ctx context.Context, member int, epoch, stamp int64) (Outcome, error) {
 	return d.wait(ctx, member, doubt{epoch, stamp}, forever)
 }
 
-// Seen is Outcome, but it waits no longer than until everything up to the member's revision rev was looked at. Kind 0 says
-// that nothing has come of the stamp by then.
+// Seen is like Outcome, but also returns once everything up to member revision
+// rev has been checked. Kind is 0 if the write has no outcome by then.
 func (d *Doubts) Seen(ctx context.Context, member int, epoch, stamp, rev int64) (Outcome, error) {
 	return d.wait(ctx, member, doubt{epoch, stamp}, rev)
 }
@@ -147,7 +156,8 @@ func (d *Doubts) wait(ctx context.Context, member int, of doubt, rev int64) (Out
 	}
 }
 
-// look returns what is certain, or what to wait for.
+// check returns the result if it is certain, and otherwise a channel to wait
+// on.
 func (d *Doubts) look(o *observed, of doubt, rev int64) (Outcome, <-chan struct{}, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -167,15 +177,17 @@ func (d *Doubts) look(o *observed, of doubt, rev int64) (Outcome, <-chan struct{
 	return Outcome{}, o.changed.Receive(), nil
 }
 
-// covers reports whether everything since before the stamp was sent has been looked at, up to where the stream stands.
+// covers reports whether every revision from before the write was sent up to
+// the stream's position has been checked.
 func (o *observed) covers(q *question) bool { return !q.lost && q.after >= o.from }
 
-// dead says that a stamp that has left no mark so far will never do.
+// dead reports whether a write that has no mark so far can never commit.
 func (o *observed) dead(of doubt) bool { return o.now.Epoch > of.epoch || o.now.Fence >= of.stamp }
 
 func (o *observed) wake() { o.changed.Notify() }
 
-// open begins with a new log, whose stream shows what comes after s, and returns what the log is to name itself.
+// open registers a new log whose stream starts after s, and returns the log's
+// generation.
 func (d *Doubts) open(member int, s MemberState) (log int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -195,7 +207,7 @@ func (d *Doubts) open(member int, s MemberState) (log int) {
 	return o.log
 }
 
-// stands moves a member's stream on.
+// advance records the new position of a member's stream.
 func (d *Doubts) stands(member, log int, s MemberState) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -208,7 +220,8 @@ func (d *Doubts) stands(member, log int, s MemberState) {
 	o.wake()
 }
 
-// marked takes the marks of the stream's next revision. They belong to the epoch that it found.
+// recordMarks records the marks of the stream's next revision. They belong to
+// the epoch in which that revision began.
 func (d *Doubts) marked(member, log int, rev int64, marks []mark) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -223,7 +236,7 @@ func (d *Doubts) marked(member, log int, rev int64, marks []mark) {
 	}
 }
 
-// settle takes a mark at member revision rev as the outcome of its stamp.
+// resolve sets the outcome from a mark at member revision rev.
 func (q *question) settle(mk mark, rev int64) {
 	q.Outcome = Outcome{Kind: Refused, Reason: mk.kind, Rev: rev}
 	if mk.kind.Committed() {

@@ -5,13 +5,12 @@ import (
 	"slices"
 )
 
-// run is stamps above W that were seen, every one in [from, to].
+// run is the consecutive stamps in [from, to].
 type run struct{ from, to int64 }
 
-// runs are runs in ascending order, none of which touches another.
+// runs is a set of stamps, stored as ascending runs that are not adjacent.
 type runs []run
 
-// add adds a stamp.
 func (rs *runs) add(stamp int64) {
 	all := *rs
 	i, found := slices.BinarySearchFunc(all, stamp, func(r run, stamp int64) int {
@@ -27,7 +26,8 @@ func (rs *runs) add(stamp int64) {
 		*rs = slices.Insert(all, i, run{stamp, stamp})
 		return
 	}
-	// It is the first that touches the stamp; the next one may, too.
+	// This is the first run that touches the stamp. The next one may touch it
+	// too.
 	r := &all[i]
 	r.from, r.to = min(r.from, stamp), max(r.to, stamp)
 	if i+1 < len(all) && all[i+1].from <= r.to+1 {
@@ -36,13 +36,13 @@ func (rs *runs) add(stamp int64) {
 	}
 }
 
-// has reports whether a stamp was let go.
+// has reports whether the set contains stamp.
 func (rs runs) has(stamp int64) bool {
 	i, found := slices.BinarySearchFunc(rs, stamp, func(r run, stamp int64) int { return cmp.Compare(r.from, stamp) })
 	return found || i > 0 && rs[i-1].to >= stamp
 }
 
-// endOf returns the end of the run that has a stamp; 0: none has.
+// endOf returns the end of the run that contains stamp, or 0.
 func (rs runs) endOf(stamp int64) int64 {
 	i, _ := slices.BinarySearchFunc(rs, stamp, func(r run, stamp int64) int { return cmp.Compare(r.to, stamp) })
 	if i == len(rs) || rs[i].from > stamp {
@@ -51,7 +51,7 @@ func (rs runs) endOf(stamp int64) int64 {
 	return rs[i].to
 }
 
-// drop forgets the stamps up to c.
+// drop removes the stamps up to c.
 func (rs *runs) drop(c int64) {
 	for rs.lowest() <= c {
 		if r := &(*rs)[0]; r.to > c {
@@ -62,7 +62,7 @@ func (rs *runs) drop(c int64) {
 	}
 }
 
-// lowest returns the lowest stamp; forever if there is none.
+// lowest returns the lowest stamp, or forever if the set is empty.
 func (rs runs) lowest() int64 {
 	if len(rs) == 0 {
 		return forever
@@ -70,7 +70,7 @@ func (rs runs) lowest() int64 {
 	return rs[0].from
 }
 
-// stamps is how many there are.
+// stamps returns the size of the set.
 func (rs runs) stamps() (n int) {
 	for _, r := range rs {
 		n += int(r.to - r.from + 1)
@@ -78,15 +78,17 @@ func (rs runs) stamps() (n int) {
 	return n
 }
 
-// letGoShare is the share of the bound that is let go at once: it takes a look at all that waits.
+// evictDivisor makes each eviction free an extra fraction of the limit, because
+// an eviction scans all waiting events.
 const letGoShare = 8
 
-// letGo lets the events of the lowest stamps go when those that wait take more than most bytes. It says whether it did.
-func (w *window) letGo(most int64) bool {
-	if w.bytes <= most {
+// evict drops the events of the lowest stamps if the window exceeds maxBytes,
+// and reports whether it did.
+func (w *window) letGo(maxBytes int64) bool {
+	if w.bytes <= maxBytes {
 		return false
 	}
-	for w.bytes > most-most/letGoShare {
+	for w.bytes > maxBytes-maxBytes/letGoShare {
 		stamp := w.heap[0].stamp
 		w.pop()
 		w.gone.add(stamp)
@@ -94,8 +96,9 @@ func (w *window) letGo(most int64) bool {
 	return true
 }
 
-// boundLocked keeps what waits above W, and what is held for watchers beside it, within their bounds. Of the events that are let go, the
-// stamps stay, and so does the index: W moves on as if nothing had happened, and members are read where they were.
+// boundLocked enforces the memory limits for events above W and for events
+// retained for watchers. The stamps and index entries of evicted events are
+// kept, so W advances as usual and snapshots keep their bases.
 func (l *Log) boundLocked() {
 	if l.memory.bytes > l.memory.max {
 		l.evictLocked(false)

@@ -17,9 +17,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// recall tells the doubts what a member committed while no stream was there to show it: between the end of the last feed, or
-// later answers of the member, and the beginning of this one. Without it, silence would say nothing of requests that
-// were under way then.
+// recoverUnseen reads what a member committed before this feed's stream began
+// and that no earlier stream delivered. Without those revisions, a missing mark
+// would prove nothing about writes that were in flight at the time.
 func (f *Feed) recall(ctx context.Context, m *member.Member) error {
 	past, doubts := m.Past(), f.cfg.Doubts
 	for {
@@ -32,9 +32,9 @@ func (f *Feed) recall(ctx context.Context, m *member.Member) error {
 			err = past.Watch(ctx, u.After+1, false, func(r mergedlog.MemberRevision) (bool, error) {
 				return doubts.Show(m.Index, r), nil
 			})
-		} else if errors.Is(err, rpctypes.ErrGRPCCompacted) { // the watch knows up to where
+		} else if errors.Is(err, rpctypes.ErrGRPCCompacted) { // A watch reports the compacted revision.
 			err = past.Watch(ctx, u.After, false, func(mergedlog.MemberRevision) (bool, error) { return false, nil })
-			if err == nil { // a server that lags
+			if err == nil { // a lagging server
 				err = syncutil.Pause(ctx, streamRetry)
 			}
 		}
@@ -42,14 +42,14 @@ func (f *Feed) recall(ctx context.Context, m *member.Member) error {
 			err = f.tell(ctx, m, u, gone.Rev)
 		}
 		if err != nil && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			return fmt.Errorf("metaetcd: member %s: looking for writes under way: %w", m.Name, err)
+			return fmt.Errorf("metaetcd: member %s: resolving in-doubt writes: %w", m.Name, err)
 		}
 	}
 }
 
-// tell tells the doubts what the member held at one of its revisions.
+// observeState reports the member's state at rev to the in-doubt writes.
 func (f *Feed) tell(ctx context.Context, m *member.Member, u mergedlog.Unseen, rev int64) error {
-	rev = max(rev, 1) // 0 would be the present
+	rev = max(rev, 1) // 0 would read the current revision
 	keys, marks, marksEnd := mergedlog.MarkRecords()
 	asks := []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: marks, RangeEnd: marksEnd, Revision: rev})}
 	for _, key := range slices.Concat(keys, u.Keys) {

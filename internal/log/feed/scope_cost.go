@@ -7,27 +7,29 @@ import (
 )
 
 const (
-	// window is how many written keys are looked at between two decisions.
+	// costWindow is the number of written keys between two decisions.
 	window = 512
-	// sampled is the share of revisions that are looked at where everything is followed: 1 of so many.
+	// sampleEvery is the sampling interval, in revisions, while the stream
+	// watches everything.
 	sampled = 16
-	// message is what a response costs, in events.
+	// responseCost is the cost of one watch response, in events.
 	message = 2
 )
 
-// weights compare what the stream brings with what it would bring otherwise.
+// weights compares the cost of watching ranges with that of watching
+// everything.
 //
 // A fixed rule cannot tell whether one watched prefix holds nearly all writes.
 // If it does, one watcher of everything halves the responses per revision,
 // which is worth about a tenth of the throughput in the row "puts of 3
 // processes watching 1 prefix" of tests/bench.
 type weights struct {
-	broad   bool // everything is cheaper
+	broad   bool // watching everything is cheaper
 	skipped int
 
-	written  int // keys
-	wanted   int // of them: in ranges that somebody watches
-	messages int // that the ranges' watchers bring, or would bring, for them
+	written  int // keys written
+	wanted   int // keys written in watched ranges
+	messages int // responses that range watchers need for those keys
 }
 
 func (s *streamScope) prefersAll() bool {
@@ -42,7 +44,8 @@ func (s *streamScope) prefersAll() bool {
 	return false
 }
 
-// weigh looks at a revision. Every now and then it decides what is cheaper.
+// weigh accounts for a revision, and picks the cheaper mode after each
+// costWindow.
 func (s *streamScope) weigh(r *revision) {
 	w := &s.weights
 	if len(s.interests.list) == 0 {
@@ -78,7 +81,7 @@ func (s *streamScope) weigh(r *revision) {
 	s.reconsider()
 }
 
-// rangesOf counts the ranges that somebody watches and some of the keys are in.
+// rangesOf counts the watched ranges that overlap the written keys.
 func (s *streamScope) rangesOf(written []keyspace.Range) (n int) {
 	for _, i := range s.interests.ranged {
 		if slices.ContainsFunc(written, i.keys.Overlaps) {
