@@ -12,16 +12,17 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// openTimeout bounds metaetcd.New in Client: creation is some hundred requests, one after the other, and other tests may keep the
-// machine busy.
+// openTimeout limits metaetcd.New in Client. Creation takes a few hundred
+// sequential requests, and other tests may keep the machine busy.
 const openTimeout = 3 * time.Minute
 
-// Cluster is the etcd clusters of one meta cluster. It keeps nothing of the meta cluster itself: that is created by the first
-// metaetcd.New on its Config. Its methods may be called from the test's own goroutine, as those of testing.TB that fail a test.
+// Cluster holds the etcd clusters of one meta cluster. The first metaetcd.New
+// with its Config creates the meta cluster itself. Call its methods from the
+// test's goroutine, because they can fail the test.
 type Cluster struct {
-	// Coordinator is named coordinator.
+	// Coordinator is named "coordinator".
 	Coordinator *Node
-	// Members are named member-0, member-1, … They do not change.
+	// Members are named "member-0", "member-1" and so on. They do not change.
 	Members []*Node
 
 	t      testing.TB
@@ -29,13 +30,14 @@ type Cluster struct {
 	census census
 }
 
-// New starts a coordinator and the given number of members, at least one, and waits until they serve, for a minute at most.
-// Everything is stopped and removed when the test ends. The coordinator's data is kept in memory (/dev/shm) where the system has it,
-// the members' in t.TempDir.
+// New starts a coordinator and the given number of members, at least one, and
+// waits up to a minute for them to be ready. They are stopped and removed when
+// the test ends. The coordinator keeps its data in /dev/shm if that exists, and
+// the members in t.TempDir.
 func New(t testing.TB, members int, opts ...Option) *Cluster {
 	t.Helper()
 	if members < 1 {
-		t.Fatalf("metaetcdtest: a meta cluster of %d members", members)
+		t.Fatalf("metaetcdtest: need at least one member, got %d", members)
 	}
 	o := newOptions(append([]Option{binariesFromEnv}, opts...))
 	c := &Cluster{t: t, opts: o, Coordinator: newNode(t, "coordinator", o.coordinators, memoryDir(t), true, o)}
@@ -49,8 +51,9 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 	return c
 }
 
-// Plain starts one ordinary etcd, without a meta cluster: what tests and benchmarks compare with. It is stopped and removed when the test
-// ends. Options that are about meta clusters do nothing here, and neither does the environment variable of [WithEtcdBinaries].
+// Plain starts an ordinary etcd for tests and benchmarks to compare against. It
+// is stopped and removed when the test ends. Plain ignores options for meta
+// clusters, and the environment variable described at [WithEtcdBinaries].
 func Plain(t testing.TB, opts ...Option) *Node {
 	t.Helper()
 	o := newOptions(opts)
@@ -60,23 +63,26 @@ func Plain(t testing.TB, opts ...Option) *Node {
 	return n
 }
 
-// Nodes returns the coordinator and then the members, in a slice of the caller's.
+// Nodes returns a new slice with the coordinator and then the members.
 func (c *Cluster) Nodes() []*Node {
 	return append([]*Node{c.Coordinator}, c.Members...)
 }
 
-// Config returns the configuration of the meta cluster with etcd clients of its own, closed when the test ends. Each
-// metaetcd.New on a Config of its own is what another process would be.
+// Config returns a configuration of the meta cluster with new etcd clients,
+// which are closed when the test ends. A client opened with its own Config
+// behaves like a separate process.
 //
-// Every second one has [metaetcd.Config.Canary] set, and all have where the environment variable METAETCDTEST_CANARY is not empty. What a
-// canary finds fails the test, unless the Logger was replaced.
+// Every second Config sets [metaetcd.Config.Canary]; all do if the environment
+// variable METAETCDTEST_CANARY is not empty. A canary failure fails the test,
+// unless the caller has replaced the Logger.
 func (c *Cluster) Config() metaetcd.Config {
 	c.t.Helper()
 	return c.config(c.t, (*Node).Client)
 }
 
-// DirectConfig is like Config, with clients that go around the proxies: of the faults of a Node only Stop and StopServer touch them. It is
-// meant for benchmarks, and for a witness that looks on while others suffer.
+// DirectConfig is like Config, but its clients bypass the proxies, so only Stop
+// and StopServer affect them. Use it for benchmarks, or for an observer that
+// injected faults should not reach.
 func (c *Cluster) DirectConfig() metaetcd.Config {
 	c.t.Helper()
 	return c.config(c.t, (*Node).DirectClient)
@@ -96,8 +102,10 @@ func (c *Cluster) config(t testing.TB, client func(*Node, testing.TB) *clientv3.
 	return cfg
 }
 
-// Client opens the meta cluster as a new process would, with etcd clients of its own, and closes it when the test t, which may be a subtest,
-// ends. It may be closed earlier. Opening it fails the test after three minutes.
+// Client opens the meta cluster as a new process would, with its own etcd
+// clients. It fails the test if that takes more than three minutes. The client
+// is closed when t, which may be a subtest, ends; the caller may close it
+// earlier.
 func (c *Cluster) Client(t testing.TB) *metaetcd.Client {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), openTimeout)

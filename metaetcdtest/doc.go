@@ -1,5 +1,7 @@
-// Package metaetcdtest runs a whole meta cluster inside a test: a coordinator and any number of members, all of them real
-// etcd servers embedded in the test's process, on loopback ports of their own, gone when the test ends. What fails fails the test.
+// Package metaetcdtest runs a meta cluster inside a test. The coordinator and
+// the members are real etcd servers, embedded in the test's process and
+// listening on loopback ports. They are removed when the test ends. Any error
+// fails the test.
 //
 //	func TestController(t *testing.T) {
 //		cluster := metaetcdtest.New(t, 3)
@@ -9,17 +11,19 @@
 //		…
 //	}
 //
-// Failures are part of the package: every server is reached through a TCP proxy that can delay what passes, cut it off or
-// reset it, and every server can be stopped, started again and, while it is stopped, have its data removed.
+// The package also injects faults. Clients reach each server through a TCP
+// proxy that can delay, block or reset traffic. A server can be stopped, wiped
+// and restarted.
 //
-//	cluster.Members[0].Delay(5 * time.Millisecond) // a far member
-//	cluster.Members[1].Cut()                       // unreachable, in silence
-//	cluster.Coordinator.Stop()                     // the clock is lost …
+//	cluster.Members[0].Delay(5 * time.Millisecond) // a distant member
+//	cluster.Members[1].Cut()                       // a silent partition
+//	cluster.Coordinator.Stop()                     // lose the clock
 //	cluster.Coordinator.Wipe()
-//	cluster.Coordinator.Start()                    // … and comes back empty
+//	cluster.Coordinator.Start()                    // restart it empty
 //
-// A server that is started again keeps its addresses and, wiped or not, its etcd cluster id.
+// A restarted server keeps its addresses and its etcd cluster ID, even if it
+// was wiped.
 //
-// Servers of other versions of etcd run as processes: see [WithEtcdBinaries]. Servers that are processes can be killed and frozen, too:
-// see [WithProcesses].
+// To run other versions of etcd, see [WithEtcdBinaries]. To kill or freeze
+// servers, see [WithProcesses].
 package metaetcdtest

@@ -7,11 +7,11 @@ import (
 // instance is a running etcd server.
 type instance interface {
 	addrs() (client, peer string)
-	ready() <-chan struct{} // closed when it serves
-	ended() <-chan error    // tells why it ended by itself
+	ready() <-chan struct{} // closed when it is ready
+	ended() <-chan error    // receives the cause of an unexpected exit
 	leads() bool
-	stop() // waits until it has ended
-	halt() // is stop without handing over the leadership, which takes seconds if nobody is there to take it
+	stop() // waits for it to exit
+	halt() // like stop, but skips leadership transfer, which takes seconds without peers
 }
 
 // embedded is a server in this process.

@@ -19,16 +19,16 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// A test of one's own: the code under test gets a client.
+// A typical test passes a client to the code under test.
 func ExampleNew() {
-	t := newExample() // in a test of yours: its *testing.T
+	t := newExample() // in a real test, use its *testing.T
 	defer t.end()
 
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli := cluster.Client(t)
 
 	watch := cli.Watch(ctx, "/jobs/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-	<-watch // it has begun
+	<-watch // wait until it is created
 	_, err := cli.Put(ctx, "/jobs/1", "queued")
 	t.check(err)
 	for _, ev := range (<-watch).Events {
@@ -37,7 +37,7 @@ func ExampleNew() {
 	// Output: PUT /jobs/1
 }
 
-// An ordinary etcd, to compare with.
+// Plain starts an ordinary etcd for comparison.
 func ExamplePlain() {
 	t := newExample()
 	defer t.end()
@@ -108,11 +108,12 @@ func ExampleWithClientConfig() {
 	// Output: true
 }
 
-// The coordinator runs one version of etcd, and the members in turn this one and others.
+// Each node runs the next binary in the list, so a meta cluster can mix etcd
+// versions.
 func ExampleWithEtcdBinaries() {
 	t := newExample()
 	defer t.end()
-	etcd, err := os.Executable() // this test is one, see ServeProcess; otherwise "/opt/etcd-v3.6.4/etcd" and the like
+	etcd, err := os.Executable() // see ServeProcess; normally a path like "/opt/etcd-v3.6.4/etcd"
 	t.check(err)
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithEtcdBinaries(etcd, etcd))
 	_, err = cluster.Client(t).Put(ctx, "/k", "v")
@@ -120,7 +121,8 @@ func ExampleWithEtcdBinaries() {
 	// Output: <nil>
 }
 
-// Servers that are processes of their own can be killed, and frozen. TestMain calls ServeProcess first.
+// Servers in separate processes can be killed and frozen. TestMain must call
+// ServeProcess first.
 func ExampleWithProcesses() {
 	t := newExample()
 	defer t.end()
@@ -130,7 +132,8 @@ func ExampleWithProcesses() {
 	// Output: <nil>
 }
 
-// In TestMain: the test's binary is started again for each server, and does not come back from here then.
+// Call ServeProcess in TestMain. The test binary is started again for each
+// server, and then does not return from the call.
 func ExampleServeProcess() {
 	metaetcdtest.ServeProcess()
 	fmt.Println("the tests run")
@@ -158,7 +161,7 @@ func ExampleCluster_Nodes() {
 	// member-1
 }
 
-// What a program would make of its flags.
+// Config returns a configuration that the test can adjust.
 func ExampleCluster_Config() {
 	t := newExample()
 	defer t.end()
@@ -172,7 +175,7 @@ func ExampleCluster_Config() {
 	// Output: <nil>
 }
 
-// Faults do not touch who goes around the proxies.
+// Faults do not affect clients that bypass the proxies.
 func ExampleCluster_DirectConfig() {
 	t := newExample()
 	defer t.end()
@@ -187,7 +190,7 @@ func ExampleCluster_DirectConfig() {
 	// Output: <nil>
 }
 
-// Every Client is a process of its own.
+// Each Client behaves like a separate process.
 func ExampleCluster_Client() {
 	t := newExample()
 	defer t.end()
@@ -209,7 +212,7 @@ func ExampleNode_Name() {
 	// Output: coordinator member-0
 }
 
-// A program that is tested as a process gets the addresses as flags.
+// Pass the addresses as flags to a program that is tested as a process.
 func ExampleNode_Endpoint() {
 	t := newExample()
 	defer t.end()
@@ -233,7 +236,7 @@ func ExampleNode_Endpoints() {
 	// Output: <nil>
 }
 
-// What a meta cluster keeps on a member can be looked at.
+// A test can inspect what the meta cluster stores on a member.
 func ExampleNode_Client() {
 	t := newExample()
 	defer t.end()
@@ -257,7 +260,7 @@ func ExampleNode_DirectClient() {
 	// Output: <nil>
 }
 
-// A server that is started again has its data and its address.
+// A restarted server keeps its data and its address.
 func ExampleNode_Start() {
 	t := newExample()
 	defer t.end()
@@ -311,7 +314,7 @@ func ExampleNode_StartServer() {
 	// Output: <nil>
 }
 
-// What was acknowledged outlives a crash.
+// Acknowledged writes survive a crash.
 func ExampleNode_KillServer() {
 	t := newExample()
 	defer t.end()
@@ -327,7 +330,7 @@ func ExampleNode_KillServer() {
 	// Output: v
 }
 
-// A server that hangs, to its clients and to its peers: the other two go on without it.
+// While one server is frozen, the other two continue.
 func ExampleNode_FreezeServer() {
 	t := newExample()
 	defer t.end()
@@ -336,7 +339,7 @@ func ExampleNode_FreezeServer() {
 	cli, err := clientv3.New(clientv3.Config{Endpoints: n.Endpoints()[1:]})
 	t.check(err)
 	defer cli.Close()
-	_, err = cli.Get(ctx, "/k") // waits for another leader, if it was the one
+	_, err = cli.Get(ctx, "/k") // waits for an election if the leader is frozen
 	fmt.Println(err)
 	// Output: <nil>
 }
@@ -353,7 +356,7 @@ func ExampleNode_ThawServer() {
 	// Output: <nil>
 }
 
-// What happens to the code under test when the clock of the meta cluster is lost with all its data?
+// Test how code behaves when the coordinator loses all its data.
 func ExampleNode_Wipe() {
 	t := newExample()
 	defer t.end()
@@ -379,7 +382,7 @@ func ExampleNode_Leader() {
 	// Output: 0
 }
 
-// A node that is far away.
+// Delay simulates a distant node.
 func ExampleNode_Delay() {
 	t := newExample()
 	defer t.end()
@@ -406,7 +409,7 @@ func ExampleNode_Cut() {
 	// Output: true
 }
 
-// What hung while the node was cut off goes on.
+// Requests that hung while the node was cut off complete.
 func ExampleNode_Heal() {
 	t := newExample()
 	defer t.end()

@@ -48,7 +48,7 @@ func (e *example) check(err error) {
 	}
 }
 
-// end does what is done at the end of a test.
+// end runs the cleanups, as the end of a test does.
 func (e *example) end() {
 	for _, f := range slices.Backward(e.cleanups) {
 		f()

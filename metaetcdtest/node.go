@@ -17,11 +17,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Node is one etcd cluster: a member, the coordinator, or a plain etcd. Most often it has a single server.
+// Node is one etcd cluster: a member, the coordinator, or a plain etcd. It
+// usually has a single server. Servers are numbered from 0, in the order of
+// Endpoints.
 //
-// Methods may be called from any goroutine, but those that fail the test (Start, StartServer, Wipe and the clients) only from the test's
-// own, as testing demands. A fault that is begun while a server is stopped shows when it is started again. Servers are numbered from 0,
-// in the order of Endpoints.
+// Methods that can fail the test (Start, StartServer, Wipe and those that
+// return clients) must be called from the test's goroutine. The others may be
+// called from any goroutine. A fault injected into a stopped server takes
+// effect when it restarts.
 type Node struct {
 	t       testing.TB
 	name    string
@@ -46,7 +49,8 @@ func newNode(t testing.TB, name string, servers int, dir string, noFsync bool, o
 	return n
 }
 
-// memoryDir is a directory that needs no disk, where the system has one.
+// memoryDir returns a temporary directory, in memory if the system supports
+// that.
 func memoryDir(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "metaetcdtest-")
@@ -57,13 +61,16 @@ func memoryDir(t testing.TB) string {
 	return dir
 }
 
-// Name is the node's name in the meta cluster's configuration; plain for an etcd of [Plain].
+// Name returns the node's name in the meta cluster's configuration, or "plain"
+// for a node from [Plain].
 func (n *Node) Name() string { return n.name }
 
-// Endpoint is the address of the node's first server, host:port, through its proxy. It never changes.
+// Endpoint returns the proxy address of the node's first server as host:port.
+// It never changes.
 func (n *Node) Endpoint() string { return n.servers[0].client.Addr() }
 
-// Endpoints are the addresses of all servers, host:port, through their proxies. They never change.
+// Endpoints returns the proxy addresses of all servers as host:port. They never
+// change.
 func (n *Node) Endpoints() []string {
 	var eps []string
 	for _, s := range n.servers {
@@ -72,13 +79,14 @@ func (n *Node) Endpoints() []string {
 	return eps
 }
 
-// Client returns a new etcd client of this node alone, closed when t ends.
+// Client returns a new etcd client for this node, which is closed when t ends.
 func (n *Node) Client(t testing.TB) *clientv3.Client {
 	t.Helper()
 	return n.dial(t)
 }
 
-// DirectClient is like Client, but goes around the proxies: of the node's faults only Stop and StopServer touch it.
+// DirectClient is like Client, but bypasses the proxies, so only Stop and
+// StopServer affect it.
 func (n *Node) DirectClient(t testing.TB) *clientv3.Client {
 	t.Helper()
 	byAddr := map[string]*tracker{}
@@ -115,7 +123,8 @@ func (n *Node) dial(t testing.TB, opts ...grpc.DialOption) *clientv3.Client {
 	return cli
 }
 
-// Start starts the servers that are stopped, with the data that is there, and waits until they serve, for a minute at most.
+// Start starts the stopped servers with their existing data, and waits up to a
+// minute for them to be ready.
 func (n *Node) Start() {
 	n.t.Helper()
 	if err := n.start(); err != nil {
@@ -123,7 +132,8 @@ func (n *Node) Start() {
 	}
 }
 
-// StartServer starts one server of a node that has several, and waits until it serves, which takes a majority.
+// StartServer starts server i and waits until it is ready, which requires a
+// quorum.
 func (n *Node) StartServer(i int) {
 	n.t.Helper()
 	if err := n.startServers(n.servers[i : i+1]); err != nil {
@@ -155,8 +165,9 @@ func (n *Node) startServers(servers []*server) error {
 	return errors.Join(errs...)
 }
 
-// Stop stops all servers in order, and waits until they have ended. Connections are reset, and new ones refused until Start. A node that is
-// stopped already stays so.
+// Stop shuts down all servers and waits for them to exit. It resets
+// connections, and refuses new ones until Start. Stopping a stopped node does
+// nothing.
 func (n *Node) Stop() {
 	how := instance.stop
 	if len(n.servers) > 1 {
@@ -169,19 +180,20 @@ func (n *Node) Stop() {
 	wg.Wait()
 }
 
-// StopServer is Stop for one server of a node that has several.
+// StopServer is like Stop for server i only.
 func (n *Node) StopServer(i int) { n.servers[i].stop() }
 
-// KillServer kills one server, as a crash does: it has no time to hand over what it does. It must be a process of its own, see
-// WithProcesses and WithEtcdBinaries; so must those of FreezeServer and ThawServer.
+// KillServer crashes server i, without a graceful shutdown. Like FreezeServer
+// and ThawServer, it requires [WithProcesses] or [WithEtcdBinaries].
 func (n *Node) KillServer(i int) {
 	n.t.Helper()
 	n.processOf(i)
 	n.servers[i].end(func(e instance) { e.(*process).kill() })
 }
 
-// FreezeServer makes one server hang, to its clients and to its peers: its connections stay open, and it does nothing, until
-// ThawServer. Leader waits for it.
+// FreezeServer suspends server i until ThawServer. Its connections stay open,
+// but it responds to neither clients nor peers. Leader blocks on a frozen
+// server.
 func (n *Node) FreezeServer(i int) {
 	n.t.Helper()
 	if err := freeze(n.processOf(i).cmd.Process); err != nil {
@@ -201,13 +213,14 @@ func (n *Node) processOf(i int) *process {
 	n.t.Helper()
 	p := n.servers[i].process()
 	if p == nil {
-		n.t.Fatalf("metaetcdtest: %s is stopped, or no process of its own", n.servers[i].name)
+		n.t.Fatalf("metaetcdtest: %s is stopped, or is not a separate process", n.servers[i].name)
 	}
 	return p
 }
 
-// Wipe removes the data of all servers, which must be stopped: otherwise the test fails. The next Start makes an empty etcd cluster with
-// the old cluster id.
+// Wipe removes the data of all servers. It fails the test unless they are
+// stopped. The next Start creates an empty etcd cluster with the old cluster
+// ID.
 func (n *Node) Wipe() {
 	n.t.Helper()
 	for _, s := range n.servers {
@@ -217,7 +230,8 @@ func (n *Node) Wipe() {
 	}
 }
 
-// Leader returns the number of the server that leads the node at present; -1: none does, or it is stopped.
+// Leader returns the index of the node's current leader, or -1 if no running
+// server is the leader.
 func (n *Node) Leader() int {
 	for i, s := range n.servers {
 		etcd := s.running()
@@ -228,44 +242,46 @@ func (n *Node) Leader() int {
 	return -1
 }
 
-// Delay makes every packet between clients and the node take d longer, in both directions: a round trip takes 2d longer. A second
-// Delay replaces the first; zero ends it.
+// Delay delays traffic between clients and the node by d in each direction, so
+// a round trip takes 2d longer. It replaces any earlier delay, and 0 removes
+// it.
 func (n *Node) Delay(d time.Duration) {
 	for _, s := range n.servers {
 		s.client.SetDelay(d)
 	}
 }
 
-// Cut separates the node from its clients in silence, like a pulled cable: connections stay open and hang, and so do new
-// ones.
+// Cut silently partitions the node from its clients, like a pulled cable.
+// Existing and new connections hang.
 func (n *Node) Cut() {
 	for _, s := range n.servers {
 		s.client.Cut()
 	}
 }
 
-// CutServer is Cut for one server of a node that has several: to its clients it hangs, while its peers go on with it.
+// CutServer is like Cut for server i only. Its peers can still reach it.
 func (n *Node) CutServer(i int) { n.servers[i].client.Cut() }
 
 // HealServer ends CutServer.
 func (n *Node) HealServer(i int) { n.servers[i].client.Heal() }
 
-// Refuse separates the node from its clients openly, like a killed process: connections are reset, answers under way are
-// lost, and new connections are refused.
+// Refuse disconnects the node from its clients, like a killed process.
+// Connections are reset, responses in flight are lost, and new connections are
+// refused.
 func (n *Node) Refuse() {
 	for _, s := range n.servers {
 		s.client.Refuse()
 	}
 }
 
-// Heal ends Cut and Refuse. What a Cut held back arrives now.
+// Heal ends Cut and Refuse, and delivers the data that Cut held back.
 func (n *Node) Heal() {
 	for _, s := range n.servers {
 		s.client.Heal()
 	}
 }
 
-// close stops the node for good.
+// close stops the node and releases its addresses.
 func (n *Node) close() {
 	n.Stop()
 	for _, s := range n.servers {

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// hung is how long a request must have waited for the node to count as cut off.
+	// hung is how long a request must block for the node to count as cut off.
 	hung = 300 * time.Millisecond
-	// patience bounds waits that must succeed. Only a failure takes that long.
+	// waitTimeout limits waits that must succeed.
 	patience = time.Minute
 )
 
@@ -57,7 +57,7 @@ func TestRestartKeepsDataAndIdentity(t *testing.T) {
 	endpoint := n.Endpoint()
 
 	n.Stop()
-	require.Error(t, put(t.Context(), cli, hung), "a stopped node answered")
+	require.Error(t, put(t.Context(), cli, hung), "a stopped node responded")
 	n.Start()
 
 	resp, err := cli.Get(t.Context(), "k")
@@ -159,7 +159,8 @@ func TestRefuseResetsAndHealAccepts(t *testing.T) {
 	require.NoError(t, err)
 
 	n.Refuse()
-	// On the sockets themselves: gRPC may go on redialing for as long as the request's context lets it.
+	// Check the sockets directly, because gRPC may redial until the request's
+	// context ends.
 	require.ErrorIs(t, drain(open), syscall.ECONNRESET)
 	late, err := net.Dial("tcp", addr)
 	if err == nil {

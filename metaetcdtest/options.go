@@ -24,7 +24,7 @@ type options struct {
 	clients      []func(*clientv3.Config)
 	logger       *zap.Logger
 	binaries     []string
-	nodes        int // those that have got their binary
+	nodes        int // number of nodes that have been assigned a binary
 }
 
 func newOptions(opts []Option) *options {
@@ -35,12 +35,14 @@ func newOptions(opts []Option) *options {
 	return o
 }
 
-// WithSharding sets the sharding of the meta cluster. The default is metaetcd's: each key by itself.
+// WithSharding sets the sharding of the meta cluster. By default, the whole key
+// determines its member.
 func WithSharding(s metaetcd.Sharding) Option {
 	return func(o *options) { o.sharding = s }
 }
 
-// WithServers makes every member, and the etcd of [Plain], a cluster of n servers. The default is 1.
+// WithServers makes every member, and the etcd of [Plain], a cluster of n
+// servers. The default is 1.
 func WithServers(n int) Option {
 	return func(o *options) { o.servers = max(n, 1) }
 }
@@ -50,37 +52,46 @@ func WithCoordinatorServers(n int) Option {
 	return func(o *options) { o.coordinators = max(n, 1) }
 }
 
-// WithUnsafeNoFsync lets the members acknowledge writes that are not on disk yet: faster, and safe where only processes and
-// not machines die, as in most tests. The coordinator never waits for its disk.
+// WithUnsafeNoFsync lets the members acknowledge writes before they reach the
+// disk. That is faster, and safe as long as only processes crash and not the
+// machine. The coordinator never syncs.
 func WithUnsafeNoFsync() Option {
 	return func(o *options) { o.noFsync = true }
 }
 
-// WithEtcdConfig changes the configuration of every etcd server just before it is started, the coordinator's included, each time and
-// concurrently. Addresses, names and directories are the package's own and must stay as they are.
+// WithEtcdConfig adjusts the configuration of every etcd server, including the
+// coordinator's, before each start. Calls to adjust may be concurrent. It must
+// not change addresses, names or directories.
 func WithEtcdConfig(adjust func(*embed.Config)) Option {
 	return func(o *options) { o.adjust = append(o.adjust, adjust) }
 }
 
-// WithClientConfig changes the configuration of every etcd client of a node just before it is opened. By default such a client
-// reconnects within half a second: tests restart servers far more often than the world does. Without these DialOptions it
-// does as clients do by default.
+// WithClientConfig adjusts the configuration of every etcd client before it is
+// opened. The default DialOptions make a client reconnect within half a second,
+// because tests restart servers often. Clear them to get clientv3's usual
+// backoff.
 func WithClientConfig(adjust func(*clientv3.Config)) Option {
 	return func(o *options) { o.clients = append(o.clients, adjust) }
 }
 
-// WithEtcdBinaries makes every server a process of its own: those of the coordinator run the first binary, those of the first
-// member the next, and so on in turn, so that a meta cluster may have etcd clusters of several versions. By default servers run in
-// the test's process, unless the environment variable METAETCDTEST_ETCD lists binaries for [New], as PATH lists folders.
+// WithEtcdBinaries runs every server as a separate process. The coordinator
+// runs the first binary, the first member the next, and so on round-robin, so a
+// meta cluster can mix etcd versions. By default, servers run in the test's
+// process, unless the environment variable METAETCDTEST_ETCD lists binaries for
+// [New], separated as in PATH.
 //
-// Of what [WithEtcdConfig] changes, such servers get ticks, elections, the quota, limits of requests, the snapshot count, automatic
-// compaction and, from etcd 3.7 on, distributed tracing. A file that is replaced while a node is stopped is what Start runs.
+// These servers honor only some settings of [WithEtcdConfig]: heartbeat and
+// election timing, the quota, request limits, the snapshot count, automatic
+// compaction and, from etcd 3.7 on, distributed tracing. If a binary is
+// replaced while its node is stopped, Start runs the new one.
 func WithEtcdBinaries(paths ...string) Option {
 	return func(o *options) { o.binaries = paths }
 }
 
-// WithProcesses makes every server a process of its own, so that it can be killed and frozen: the test's own binary, started again,
-// whose TestMain begins with ServeProcess. What WithEtcdBinaries says of configurations goes for them, too.
+// WithProcesses runs every server as a separate process, so that it can be
+// killed and frozen. The process is the test binary itself, whose TestMain must
+// call [ServeProcess] first. The limits on configuration described at
+// [WithEtcdBinaries] apply.
 func WithProcesses() Option {
 	return func(o *options) {
 		self, err := os.Executable()
@@ -91,10 +102,10 @@ func WithProcesses() Option {
 	}
 }
 
-// binariesFromEnv is the default of New.
+// binariesFromEnv sets the default binaries for New.
 func binariesFromEnv(o *options) { o.binaries = filepath.SplitList(os.Getenv("METAETCDTEST_ETCD")) }
 
-// nextBinary is the binary of the next node, empty for embedded servers.
+// nextBinary returns the binary for the next node, or "" for embedded servers.
 func (o *options) nextBinary() string {
 	if len(o.binaries) == 0 {
 		return ""
@@ -103,8 +114,8 @@ func (o *options) nextBinary() string {
 	return o.binaries[(o.nodes-1)%len(o.binaries)]
 }
 
-// WithLogger makes the etcd servers that run in the test's process, the etcd clients and the meta clients log to lg. By default they are
-// silent.
+// WithLogger makes the embedded etcd servers, the etcd clients and the metaetcd
+// clients log to lg. By default they are silent.
 func WithLogger(lg *zap.Logger) Option {
 	return func(o *options) { o.logger = lg }
 }

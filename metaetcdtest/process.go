@@ -23,21 +23,22 @@ import (
 )
 
 const (
-	// stopTimeout is what a server has for ending in order. What it has acknowledged outlives a kill as well.
+	// stopTimeout is how long a server may take to shut down before it is
+	// killed. Acknowledged writes survive the kill.
 	stopTimeout = 10 * time.Second
-	// pollInterval is how often a server that starts is asked whether it serves.
+	// pollInterval is how often a starting server is checked for readiness.
 	pollInterval = 50 * time.Millisecond
 )
 
-// process is a server that runs as a process of its own, of any version. It takes from its configuration what every version has
-// a flag for.
+// process is an etcd server of any version in a separate process. It uses only
+// the settings that every version has a flag for.
 type process struct {
 	cmd          *exec.Cmd
 	client, peer string
 	serves       chan struct{}
-	failed       chan error    // holds the error until somebody asks
+	failed       chan error    // buffers the exit error
 	gone         chan struct{} // closed when the process has ended
-	asked        chan struct{} // closed when nobody waits any more for it to serve
+	asked        chan struct{} // closed to stop waitReady
 	cli          *clientv3.Client
 }
 
@@ -87,13 +88,14 @@ func (t *tail) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Ports of servers are below those that the system gives to whoever asks for any.
+// Servers use ports below the ephemeral range.
 const (
 	firstPort = 10_000
 	lastPort  = 32_767
 )
 
-// freeAddr is an address that nobody listens on, and that nobody is likely to take before the server does.
+// freeAddr returns an unused address that is unlikely to be taken before the
+// server binds it.
 func freeAddr() (string, error) {
 	var last error
 	for range 100 {
@@ -148,8 +150,9 @@ func join(urls []url.URL) string {
 	return strings.Join(list, ",")
 }
 
-// waitReady asks until the server answers a linearizable read, or that it would answer to a user: then it has a leader, and has
-// applied what its log holds.
+// waitReady polls until the server serves a linearizable read, or rejects it
+// for lack of credentials. The server then has a leader and has applied its
+// log.
 func (p *process) waitReady() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -199,13 +202,13 @@ func (p *process) stop() {
 
 func (p *process) halt() { p.kill() }
 
-// kill ends the process as a crash does.
+// kill crashes the process.
 func (p *process) kill() {
 	_ = p.cmd.Process.Kill()
 	p.await()
 }
 
-// await returns when the process has ended, and frees what belongs to it.
+// await waits for the process to exit and releases its resources.
 func (p *process) await() {
 	close(p.asked)
 	<-p.gone

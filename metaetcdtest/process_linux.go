@@ -2,7 +2,7 @@ package metaetcdtest
 
 import "syscall"
 
-// endWithParent lets no server outlive a test that is killed.
+// endWithParent keeps a server from outliving a test that is killed.
 func endWithParent() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }

@@ -4,5 +4,5 @@ package metaetcdtest
 
 import "syscall"
 
-// endWithParent knows no way here.
+// endWithParent does nothing on this platform.
 func endWithParent() *syscall.SysProcAttr { return nil }

@@ -14,11 +14,12 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 )
 
-// serveEnv tells a test's binary that it is a server of WithProcesses.
+// serveEnv marks a test binary that WithProcesses started as a server.
 const serveEnv = "METAETCDTEST_SERVE"
 
-// ServeProcess makes the process a server if WithProcesses has started it as one, and does not return then. A package whose tests
-// use WithProcesses calls it first of all, in TestMain.
+// ServeProcess runs an etcd server and never returns if [WithProcesses] started
+// this process. Otherwise it does nothing. Tests that use WithProcesses must
+// call it first in TestMain.
 func ServeProcess() {
 	if os.Getenv(serveEnv) == "" {
 		return
@@ -30,7 +31,8 @@ func ServeProcess() {
 	os.Exit(0)
 }
 
-// serve runs an etcd with flags of etcd's own command, until it ends or is asked to.
+// serve runs an etcd with etcd's command-line flags, until it fails or receives
+// SIGTERM.
 func serve(args []string) error {
 	cfg := embed.NewConfig()
 	fs := flag.NewFlagSet("etcd", flag.ContinueOnError)

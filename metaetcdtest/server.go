@@ -19,24 +19,28 @@ import (
 )
 
 const (
-	// startTimeout bounds the wait for a server to serve, elections included.
+	// startTimeout limits the wait for a server to be ready, including
+	// elections.
 	startTimeout = 60 * time.Second
-	// quotaBytes keeps a runaway test from filling the disk or, for the coordinator, the memory.
+	// quotaBytes keeps a runaway test from filling the disk or, for the
+	// coordinator, the memory.
 	quotaBytes = 2 << 30
-	// bcryptCost is the least that etcd takes: with its default, a login takes seconds under the race detector.
+	// bcryptCost is the lowest cost that etcd accepts. With the default, a
+	// login takes seconds under the race detector.
 	bcryptCost = 4
 )
 
-// server is one etcd server. It listens on other ports each time it is started; its two proxies, for clients and for peers,
-// are its addresses to everybody else, so that they survive restarts and nobody can take them in between.
+// server is one etcd server. It listens on new ports at each start. Clients and
+// peers use its two proxies instead, whose addresses stay bound across
+// restarts.
 type server struct {
 	name   string
 	dir    string
-	binary string // empty: embedded
+	binary string // empty if embedded
 	joins  bool   // it was added to a running cluster
 	client *tcpproxy.Proxy
 	peer   *tcpproxy.Proxy
-	direct *tracker // the connections that go around the client proxy
+	direct *tracker // connections that bypass the client proxy
 
 	mu   sync.Mutex
 	etcd instance // nil while stopped
@@ -56,7 +60,7 @@ func newServer(name, dir string) (*server, error) {
 	return s, nil
 }
 
-// config is the server's part of an etcd cluster of the given servers.
+// config returns the configuration of s within a cluster of the given servers.
 func (s *server) config(cluster []*server, noFsync bool, lg *zap.Logger) *embed.Config {
 	cfg := embed.NewConfig()
 	cfg.Name = s.name
@@ -76,7 +80,7 @@ func (s *server) config(cluster []*server, noFsync bool, lg *zap.Logger) *embed.
 	if s.joins {
 		cfg.ClusterState = embed.ClusterStateFlagExisting
 	}
-	if len(cluster) == 1 { // nobody else can be the leader, so it need not wait for a second to become it
+	if len(cluster) == 1 { // a single server need not wait a second to elect itself
 		cfg.TickMs, cfg.ElectionMs = 20, 100
 	}
 	cfg.EnableGRPCGateway = false
@@ -87,7 +91,8 @@ func (s *server) config(cluster []*server, noFsync bool, lg *zap.Logger) *embed.
 	return cfg
 }
 
-// start launches the server, in this process or, with a binary, as one of its own; ready waits until it serves.
+// start launches the server, embedded or, given a binary, as a separate
+// process. Call ready to wait for it.
 func (s *server) start(cfg *embed.Config, binary string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -131,7 +136,7 @@ func (s *server) running() instance {
 	return s.etcd
 }
 
-// stop resets all connections first: etcd would wait for watches that never end.
+// stop resets all connections first, because etcd would wait for open watches.
 func (s *server) stop() { s.end(instance.stop) }
 
 func (s *server) end(how func(instance)) {
@@ -147,7 +152,7 @@ func (s *server) end(how func(instance)) {
 	s.etcd = nil
 }
 
-// process is the server's process; nil: it is stopped, or has none of its own.
+// process returns the server's process, or nil if it is stopped or embedded.
 func (s *server) process() *process {
 	p, _ := s.running().(*process)
 	return p
@@ -169,7 +174,8 @@ func (s *server) close() {
 	_ = s.peer.Close()
 }
 
-// tracker dials the server itself, wherever it listens at the moment, and remembers the connections.
+// tracker dials the server's current address directly, and tracks the
+// connections.
 type tracker struct {
 	target func() string
 
@@ -177,7 +183,7 @@ type tracker struct {
 	open map[net.Conn]struct{}
 }
 
-// dial ignores the address it is given: that is the proxy's.
+// dial ignores its address argument, which is the proxy's.
 func (t *tracker) dial(ctx context.Context, _ string) (net.Conn, error) {
 	target := t.target()
 	if target == "" {

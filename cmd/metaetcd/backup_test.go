@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// A snapshot of a meta cluster is a meta cluster again, with other members; and so is one of a plain etcd.
+// A snapshot of a meta cluster can be imported into different members.
 func TestBackupAndWayIn(t *testing.T) {
 	first := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	cli := first.Client(t)
@@ -30,7 +30,7 @@ func TestBackupAndWayIn(t *testing.T) {
 	require.Contains(t, said, "30 keys at revision 101")
 	left, err := os.ReadDir(filepath.Dir(file))
 	require.NoError(t, err)
-	require.Len(t, left, 1, "what was needed meanwhile is still there")
+	require.Len(t, left, 1, "temporary files remain")
 
 	var status struct{ Revision, TotalKey int }
 	require.NoError(t, json.Unmarshal([]byte(succeed(t, "snapshot", "status", file, "-w", "json")), &status))
@@ -39,9 +39,9 @@ func TestBackupAndWayIn(t *testing.T) {
 
 	second := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	args := append(flagsOf(second), "import", "--from", file)
-	require.Contains(t, succeed(t, append(args, "--dry-run")...), "is going to be filled")
-	require.Contains(t, succeed(t, append(args, "--bump-revision=1000")...), "the meta cluster stands at revision 1102")
-	require.Contains(t, succeed(t, args...), "complete already")
+	require.Contains(t, succeed(t, append(args, "--dry-run")...), "will be filled")
+	require.Contains(t, succeed(t, append(args, "--bump-revision=1000")...), "the meta cluster is at revision 1102")
+	require.Contains(t, succeed(t, args...), "already complete")
 	restored := second.Client(t)
 	require.Equal(t, want, list(t, restored))
 	put, err := restored.Put(t.Context(), "/jobs/1", "")
@@ -65,7 +65,7 @@ func list(t *testing.T, cli *metaetcd.Client) (all []string) {
 	return all
 }
 
-// What cannot be imported or saved is refused with one line, and exit code 1 or 2.
+// An invalid import or save fails with one line of output and exit code 1 or 2.
 func TestWrongBackups(t *testing.T) {
 	dir := t.TempDir()
 	garbage := filepath.Join(dir, "garbage")
@@ -76,7 +76,7 @@ func TestWrongBackups(t *testing.T) {
 		code int
 		says string
 	}{
-		{[]string{"snapshot", "status", garbage}, 1, "is not a whole snapshot"},
+		{[]string{"snapshot", "status", garbage}, 1, "is not a complete snapshot"},
 		{[]string{"snapshot", "status", filepath.Join(dir, "none")}, 1, "no such file"},
 		{[]string{"snapshot", "status"}, 2, "accepts 1 arg"},
 		{append(nowhere, "snapshot", "save", filepath.Join(dir, "none", "file")), 1, "no such file or directory"},
@@ -85,7 +85,7 @@ func TestWrongBackups(t *testing.T) {
 		{append(nowhere, "import", "--from", "http://127.0.0.1"), 2, "has no port"},
 		{append(nowhere, "import", "--from", garbage, "--bump-revision=-1"), 2, "--bump-revision must be between"},
 		{append(nowhere, "import", "--from", garbage, "--from-user", "a:b"), 2, "is a file"},
-		{append(nowhere, "import", "--from", "http://127.0.0.1:1"), 1, "does not answer"},
+		{append(nowhere, "import", "--from", "http://127.0.0.1:1"), 1, "does not respond"},
 	} {
 		t.Run(c.says, func(t *testing.T) {
 			o := call(t, c.args...)

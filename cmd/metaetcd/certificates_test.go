@@ -17,10 +17,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// certificates are files of an authority, and of a certificate of it that does for servers on loopback and for clients.
+// certificates names the files of a CA, and of a certificate that it signed for
+// loopback servers and clients.
 type certificates struct{ ca, cert, key string }
 
-// makeCertificates writes new ones, in the place of what is there.
+// makeCertificates writes new certificates to dir, replacing any old ones.
 func makeCertificates(t *testing.T, dir string) certificates {
 	t.Helper()
 	c := certificates{filepath.Join(dir, "ca.pem"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")}
@@ -44,7 +45,8 @@ func serial(t *testing.T) *big.Int {
 	return n
 }
 
-// writeCertificate signs a certificate with the key of its parent (nil: its own) and returns its key.
+// writeCertificate signs a certificate with signer, or self-signs it if signer
+// is nil, and returns its key.
 func writeCertificate(t *testing.T, certFile, keyFile string, template, parent *x509.Certificate, signer *ecdsa.PrivateKey) *ecdsa.PrivateKey {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

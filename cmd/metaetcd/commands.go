@@ -13,7 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/upgrade"
 )
 
-// commands are all commands, each a package of its own below internal/.
+// commands returns the subcommands. Each has its own package under internal/.
 func commands() []*cobra.Command {
 	return []*cobra.Command{
 		dev.Command(),

@@ -29,7 +29,7 @@ import (
 
 const deployment = "../../deploy"
 
-// service is one of compose.yaml, as far as it is of interest here.
+// service is the relevant part of a service in compose.yaml.
 type service struct {
 	Command     []string
 	Environment map[string]string
@@ -44,7 +44,7 @@ func services(t *testing.T) map[string]service {
 	return file.Services
 }
 
-// etcdConfig is what an etcd makes of its environment.
+// etcdConfig returns the configuration that etcd derives from an environment.
 func etcdConfig(t *testing.T, environment map[string]string) *embed.Config {
 	t.Helper()
 	cfg, fs := embed.NewConfig(), flag.NewFlagSet("etcd", flag.ContinueOnError)
@@ -62,7 +62,8 @@ func etcdConfig(t *testing.T, environment map[string]string) *embed.Config {
 	return cfg
 }
 
-// TestUnits: systemd can read the units, metaetcd has the flags that these give it, and etcds get the same as from compose.yaml.
+// The systemd units parse, pass only flags that metaetcd has, and configure the
+// etcds as compose.yaml does.
 func TestUnits(t *testing.T) {
 	of := services(t)
 	for name, cluster := range map[string]string{"metaetcd-coordinator": "coordinator", "metaetcd-member@": "ash", "metaetcd": "metaetcd"} {
@@ -98,8 +99,9 @@ func TestUnits(t *testing.T) {
 	}
 }
 
-// TestDeployment starts what compose.yaml says, in this process, and then another metaetcd with the file that is there for systemd. metaetcd serves
-// whoever has a certificate of its users, and the etcd clusters serve metaetcd alone.
+// TestDeployment starts the services of compose.yaml in this process, and a
+// second metaetcd with the configuration file for systemd. metaetcd must accept
+// only user certificates, and the etcd clusters only metaetcd's.
 func TestDeployment(t *testing.T) {
 	if _, err := exec.LookPath("openssl"); err != nil {
 		t.Log("without openssl there are no certificates, and nothing can be started")
@@ -200,7 +202,8 @@ func startEtcd(t *testing.T, cfg *embed.Config) *embed.Etcd {
 	return etcd
 }
 
-// freeAddr is an address that nobody listens on. Its port is none of those that the system gives to whoever asks for any, so nobody takes it meanwhile.
+// freeAddr returns an unused address. Its port is below the ephemeral range, so
+// the system does not assign it meanwhile.
 func freeAddr(t *testing.T) string {
 	t.Helper()
 	for {

@@ -11,7 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestDev keeps its data in a directory, which is its own.
+// `metaetcd dev` keeps its data in a directory that it locks.
 func TestDev(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
@@ -28,7 +28,7 @@ func TestDev(t *testing.T) {
 
 	o = call(t, dev()...)
 	require.Equal(t, 1, o.code)
-	require.Contains(t, o.stderr, "holds a meta cluster with another number of members")
+	require.Contains(t, o.stderr, "holds a meta cluster with a different number of members")
 
 	second := startServing(t, dev("--members=2")...)
 	got, err := dial(t, second.url).Get(t.Context(), "/kept")

@@ -17,7 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestEtcdctl runs what a stock etcdctl can do against a meta cluster.
+// TestEtcdctl runs the commands of a stock etcdctl against a meta cluster.
 func TestEtcdctl(t *testing.T) {
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
@@ -30,7 +30,7 @@ func TestEtcdctl(t *testing.T) {
 	t.Run("maintenance", func(t *testing.T) { maintenance(t, ctl, server.url) })
 	t.Run("make-mirror", func(t *testing.T) { mirror(t, ctl, server.url) })
 	web(t, server.url)
-	t.Run("what a meta cluster has not", func(t *testing.T) { refused(t, ctl) })
+	t.Run("unsupported commands", func(t *testing.T) { refused(t, ctl) })
 	if os.Getenv("METAETCD_LONG") != "" {
 		t.Run("checks", func(t *testing.T) { checks(t, ctl) })
 	}
@@ -152,7 +152,8 @@ func mirror(t *testing.T, ctl etcdctl, url string) {
 	arrives("/copy/2", "two")
 }
 
-// checks takes more than a minute. Whether the machine is fast enough is not the question.
+// checks runs `etcdctl check`, which takes more than a minute. It ignores
+// whether the machine is fast enough.
 func checks(t *testing.T, ctl etcdctl) {
 	ctl.t = t
 	for _, c := range []struct{ check, want string }{{"perf", `Throughput (is|too low)`}, {"datascale", `Approximate system memory used`}} {
@@ -166,7 +167,7 @@ func refused(t *testing.T, ctl etcdctl) {
 	ctl.t = t
 	for args, want := range map[string]string{
 		"move-leader 1":                               "a meta cluster has no leader",
-		"downgrade validate 3.6":                      "a meta cluster has no version to lower",
+		"downgrade validate 3.6":                      "a meta cluster cannot be downgraded as a whole",
 		"member add x --peer-urls=http://127.0.0.1:1": "its members are fixed",
 		"auth enable":                                 "a meta cluster has no users",
 	} {

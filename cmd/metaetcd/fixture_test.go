@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// binaries is where tests put what they build.
+// binaries is the directory for binaries that tests build.
 var binaries string
 
 func TestMain(m *testing.M) {
@@ -37,7 +37,7 @@ func flagsOf(c *metaetcdtest.Cluster) []string {
 
 func urls(n *metaetcdtest.Node) string { return "http://" + strings.Join(n.Endpoints(), ",http://") }
 
-// outcome is what a command line came to.
+// outcome is the result of running a command line.
 type outcome struct {
 	code           int
 	stdout, stderr string
@@ -50,7 +50,7 @@ func call(t *testing.T, args ...string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
-// succeed returns what a command line printed that must do its work.
+// succeed runs a command line that must succeed, and returns its output.
 func succeed(t *testing.T, args ...string) string {
 	t.Helper()
 	o := call(t, args...)

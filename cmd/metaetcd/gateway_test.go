@@ -15,7 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// post sends JSON to the gateway and returns the answer, of a stream the first message.
+// post sends JSON to the gateway and returns the response, or the first message
+// of a stream.
 func post(ctx context.Context, t *testing.T, url, body string) (status int, answer map[string]any) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(body))
@@ -39,7 +40,7 @@ func get(t *testing.T, url string) (status int, body string) {
 
 func encoded(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 
-// web is what a server shows to those who speak HTTP.
+// web tests a server's HTTP endpoints.
 func web(t *testing.T, url string) {
 	t.Run("gateway", func(t *testing.T) {
 		key, value := encoded("/json"), encoded("yes")

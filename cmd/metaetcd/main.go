@@ -1,10 +1,10 @@
-// Command metaetcd is the meta cluster for everybody who is not a Go program: it serves etcd's API for one, and looks after it.
+// Command metaetcd serves etcd's API for a meta cluster, and administers it.
 //
-//	metaetcd dev                       # a whole meta cluster on this machine, at http://127.0.0.1:2379
+//	metaetcd dev    # a local meta cluster at http://127.0.0.1:2379
 //	metaetcd serve --coordinator … --member ash=… --member birch=…
 //	metaetcd help
 //
-// It exits with 1 when it failed, and with 2 when it was called wrongly.
+// The exit code is 1 after a failure, and 2 after a usage error.
 package main
 
 import (
@@ -33,7 +33,7 @@ func main() {
 // run executes a command line and returns the exit code.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	running := false
-	root := newRoot(func() { running = true }) //nolint:contextcheck // cobra hands it to the commands
+	root := newRoot(func() { running = true }) //nolint:contextcheck // cobra passes it to the commands
 	root.SetArgs(args)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
@@ -48,13 +48,15 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return 1
 }
 
-// oneLine is an error as it is printed. The library's own begin with its name, and joined ones have several lines.
+// oneLine formats err for printing. It joins the lines and removes the
+// library's prefix.
 func oneLine(err error) string {
 	text := strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; ")
 	return strings.ReplaceAll(text, "metaetcd: ", "")
 }
 
-// newRoot makes the command with all others below it. called is told when the command line is right and a command begins.
+// newRoot returns the root command. It invokes called once the command line is
+// parsed and a subcommand is about to run.
 func newRoot(called func()) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "metaetcd",
@@ -62,7 +64,7 @@ func newRoot(called func()) *cobra.Command {
 		Long: `metaetcd makes several etcd clusters behave as one etcd: one coordinator, and any number of members.
 
 Every flag can be given as an environment variable too: --listen-client-urls is METAETCD_LISTEN_CLIENT_URLS.
-The command line comes before the environment, and the environment before the file of --config.`,
+Flags override the environment, which overrides the --config file.`,
 		Version:       server.Version(),
 		SilenceUsage:  true,
 		SilenceErrors: true,

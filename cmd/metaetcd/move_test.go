@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// A meta cluster that is served moves to others, with more members, while it is written to.
+// A served meta cluster migrates to one with more members while it is written
+// to.
 func TestMoveToMoreMembers(t *testing.T) {
 	first, second := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()), metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli := first.Client(t)

@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestLimits overloads a server: its member does not answer, and requests pile up.
+// TestLimits overloads a server by cutting off its member, so that requests
+// pile up.
 func TestLimits(t *testing.T) {
 	t.Parallel()
 	const most = 4
@@ -49,10 +50,10 @@ func TestLimits(t *testing.T) {
 		_, err := cli.Put(ctx, "/refused", "")
 		return err == rpctypes.ErrTooManyRequests //nolint:errorlint // as users compare it
 	}, patience, 10*time.Millisecond)
-	status, err := cli.Status(t.Context(), server.url) // it still says how it is
+	status, err := cli.Status(t.Context(), server.url) // Status still works
 	require.NoError(t, err)
 	require.Contains(t, strings.Join(status.Errors, ""), "member member-0")
-	code, body := get(t, server.url+"/readyz") // and another one would do no better
+	code, body := get(t, server.url+"/readyz") // another server would do no better
 	require.Equal(t, 200, code, body)
 	code, body = get(t, server.url+"/health")
 	require.Equal(t, 503, code)
@@ -86,7 +87,7 @@ func TestWaiting(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestForeignWrite ends a server: it cannot go on, and says so to whoever starts it anew.
+// A foreign write on a member makes the server exit with an error.
 func TestForeignWrite(t *testing.T) {
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
@@ -97,6 +98,6 @@ func TestForeignWrite(t *testing.T) {
 	case <-server.ended:
 		require.Equal(t, 1, server.stop())
 	case <-time.After(patience):
-		require.Fail(t, "it goes on")
+		require.Fail(t, "the server is still running")
 	}
 }

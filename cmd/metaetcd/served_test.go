@@ -16,23 +16,24 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// patience is for what must happen, on a slow machine too.
+// waitTimeout limits waits that must succeed, even on a slow machine.
 const patience = 2 * time.Minute
 
 // served is a `metaetcd serve` or `metaetcd dev` that runs in this process.
 type served struct {
 	url   string
-	ended chan struct{} // closed when it has ended, by itself or by stop
-	stop  func() int    // as a signal does; returns the exit code
+	ended chan struct{} // closed when it exits
+	stop  func() int    // acts like a signal; returns the exit code
 }
 
-// startServing runs a command line that serves on a free port, and waits until it does. It is stopped when the test ends.
+// startServing runs a command line that serves on a free port, and waits until
+// it does. It is stopped when the test ends.
 func startServing(t *testing.T, args ...string) *served {
 	t.Helper()
 	return startLogging(t, func(string) {}, args...)
 }
 
-// startLogging is startServing that tells of every message in the log.
+// startLogging is like startServing, and calls logged with each log message.
 func startLogging(t *testing.T, logged func(string), args ...string) *served {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -112,7 +113,7 @@ func (e etcdctl) command(ctx context.Context, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, e.path, append(e.flags, args...)...)
 }
 
-// try returns what etcdctl printed, and how it ended.
+// try runs etcdctl and returns its output and error.
 func (e etcdctl) try(stdin string, args ...string) (stdout string, err error) {
 	cmd := e.command(e.t.Context(), args...)
 	var out, errs bytes.Buffer
@@ -123,7 +124,7 @@ func (e etcdctl) try(stdin string, args ...string) (stdout string, err error) {
 	return out.String(), nil
 }
 
-// run fails the test if etcdctl does.
+// run is like try, but fails the test if etcdctl fails.
 func (e etcdctl) run(args ...string) string {
 	e.t.Helper()
 	out, err := e.try("", args...)
@@ -131,7 +132,8 @@ func (e etcdctl) run(args ...string) string {
 	return out
 }
 
-// stream starts an etcdctl that does not end by itself. Its lines come from next; stop ends it.
+// stream starts a long-running etcdctl. next returns its next line, and stop
+// ends it.
 func (e etcdctl) stream(args ...string) (next func() string, stop func()) {
 	e.t.Helper()
 	ctx, cancel := context.WithCancel(e.t.Context())
@@ -164,7 +166,7 @@ func (e etcdctl) stream(args ...string) (next func() string, stop func()) {
 			require.True(e.t, ok, "etcdctl %s has ended", strings.Join(args, " "))
 			return line
 		case <-time.After(patience):
-			require.Fail(e.t, "nothing comes", "etcdctl %s", strings.Join(args, " "))
+			require.Fail(e.t, "no output", "etcdctl %s", strings.Join(args, " "))
 			return ""
 		}
 	}, stop

@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestGracefulStop stops one of two servers: a request that it has begun gets its answer, and a watch goes on at the other one.
+// When one of two servers stops, its request in flight completes and its watch
+// resumes on the other.
 func TestGracefulStop(t *testing.T) {
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
@@ -32,7 +33,7 @@ func TestGracefulStop(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { _ = both.Close() }()
 	begun := dial(t, leaves.url)
-	watches := []clientv3.WatchChan{ // one of them is at each server
+	watches := []clientv3.WatchChan{ // one on each server
 		both.Watch(clientv3.WithRequireLeader(t.Context()), "/watched", clientv3.WithCreatedNotify()),
 		both.Watch(t.Context(), "/watched", clientv3.WithCreatedNotify()),
 	}
@@ -63,13 +64,13 @@ func TestGracefulStop(t *testing.T) {
 	}
 }
 
-// A server that is told to stop while it waits for its clusters has not failed.
+// Stopping a server that is still waiting for its clusters is not a failure.
 func TestStopWhileWaiting(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	args := []string{"serve", "--listen-client-urls=http://127.0.0.1:0", "--coordinator=http://127.0.0.1:1", "--member=ash=http://127.0.0.1:1", "--dial-timeout=100ms"}
 	var said bytes.Buffer
-	require.Zero(t, run(ctx, args, io.Discard, writerFunc(func(p []byte) (int, error) { // it says that it waits
+	require.Zero(t, run(ctx, args, io.Discard, writerFunc(func(p []byte) (int, error) { // it logs that it is waiting
 		cancel()
 		return said.Write(p)
 	})), &said)

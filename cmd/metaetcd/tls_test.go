@@ -20,7 +20,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestMutualTLS has certificates on both sides: clients show them to the server, and the server to the clusters.
+// TestMutualTLS uses client certificates both from clients to the server and
+// from the server to the clusters.
 func TestMutualTLS(t *testing.T) {
 	t.Parallel()
 	inner, dir := makeCertificates(t, t.TempDir()), t.TempDir()
@@ -64,7 +65,8 @@ func TestMutualTLS(t *testing.T) {
 	t.Run("renewed certificates", func(t *testing.T) {
 		next, stop := ctl.stream("watch", "/renewed", "--rev", revisionOf(t, ctl.run("put", "/renewed", "no", "-w", "json")))
 		defer stop()
-		for _, want := range []string{"PUT", "/renewed", "no"} { // its connection is there, and stays
+		for _, want := range []string{"PUT", "/renewed", "no"} {
+			// its connection is established, and survives
 			require.Equal(t, want, next())
 		}
 		old, err := tls.LoadX509KeyPair(outer.cert, outer.key)
@@ -83,7 +85,8 @@ func TestMutualTLS(t *testing.T) {
 	})
 }
 
-// TestRenewedAuthority: the clusters' servers get certificates of another authority, and a process that runs takes it from the same file.
+// A running process picks up a new CA from the same file when the clusters
+// change their certificates.
 func TestRenewedAuthority(t *testing.T) {
 	dir := t.TempDir()
 	files := makeCertificates(t, dir)

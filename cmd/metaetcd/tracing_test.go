@@ -18,7 +18,7 @@ import (
 type spans struct {
 	collector.UnimplementedTraceServiceServer
 	mu    sync.Mutex
-	names map[string]map[string]bool // of the spans of each trace
+	names map[string]map[string]bool // span names by trace
 }
 
 func (s *spans) Export(_ context.Context, r *collector.ExportTraceServiceRequest) (*collector.ExportTraceServiceResponse, error) {
@@ -38,7 +38,7 @@ func (s *spans) Export(_ context.Context, r *collector.ExportTraceServiceRequest
 	return &collector.ExportTraceServiceResponse{}, nil
 }
 
-// together says whether one trace has all these spans.
+// inOneTrace reports whether one trace has all these spans.
 func (s *spans) together(names ...string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -74,7 +74,7 @@ func TestTracing(t *testing.T) {
 	}, flagsOf(cluster)...)...)
 	_, err = dial(t, server.url).Put(t.Context(), "/traced", "")
 	require.NoError(t, err)
-	require.Zero(t, server.stop()) // sends what it has
+	require.Zero(t, server.stop()) // flushes the spans
 	require.Eventually(t, func() bool {
 		return got.together("etcdserverpb.KV/Put", "Put", "Txn member-0", "etcdserverpb.KV/Txn")
 	}, patience, 10*time.Millisecond, "%v", got.names)

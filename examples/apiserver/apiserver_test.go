@@ -31,29 +31,29 @@ import (
 )
 
 const (
-	objects    = 2000
-	writers    = 8
-	namespaces = 4
-	pageSize   = 300
-	patience   = 5 * time.Minute
-	pause      = 50 * time.Millisecond
+	objects     = 2000
+	writers     = 8
+	namespaces  = 4
+	pageSize    = 300
+	waitTimeout = 5 * time.Minute
+	pause       = 50 * time.Millisecond
 )
 
 var widgets = schema.GroupVersionResource{Group: "example.metaetcd.dev", Version: "v1", Resource: "widgets"}
 
-// TestServer: what clients see of an API server, on a plain etcd and on a meta cluster, and on what serves at METAETCD_ENDPOINTS, if that is
-// set.
+// TestServer runs the same client scenario on a plain etcd, on a meta cluster
+// and, if METAETCD_ENDPOINTS is set, on those endpoints.
 func TestServer(t *testing.T) {
-	worlds := map[string]func(t *testing.T) world{"plain": plainWorld, "meta": metaWorld}
+	fixtures := map[string]func(t *testing.T) fixture{"plain": plainFixture, "meta": metaFixture}
 	if endpoints := os.Getenv("METAETCD_ENDPOINTS"); endpoints != "" {
-		worlds["served"] = func(*testing.T) world { return endpointsWorld(strings.Split(endpoints, ",")) }
+		fixtures["served"] = func(*testing.T) fixture { return endpointsFixture(strings.Split(endpoints, ",")) }
 	}
-	for name, start := range worlds {
+	for name, start := range fixtures {
 		t.Run(name, func(t *testing.T) { testServer(t, start(t)) })
 	}
 }
 
-func testServer(t *testing.T, w world) {
+func testServer(t *testing.T, w fixture) {
 	s := startServer(t, w)
 	define(t, s.config)
 	cli, err := dynamic.NewForConfig(s.config)
@@ -83,7 +83,7 @@ func testServer(t *testing.T, w world) {
 	}
 	select {
 	case <-half:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatalf("only %d objects were created", created.Load())
 	}
 	s.restart()
@@ -92,19 +92,20 @@ func testServer(t *testing.T, w world) {
 	t.Log("list in pages")
 	all := listAll(t, cli)
 	require.Len(t, all, objects)
-	require.Eventually(t, func() bool { return maps.Equal(all, seen()) }, patience, pause, "the watch saw what the list shows")
+	require.Eventually(t, func() bool { return maps.Equal(all, seen()) }, waitTimeout, pause, "the watch saw what the list shows")
 
 	updateConflicts(t, s.config)
 	deleteCollection(t, cli, seen)
 
-	t.Log("the server tells of itself")
+	t.Log("health and metrics")
 	require.NoError(t, s.get("/readyz"))
 	w.check(t, s)
 }
 
-// create creates an object for sure: while the server restarts it tries again, and then its first attempt may have succeeded.
+// create creates an object, retrying while the server restarts. A retry may
+// find that an earlier attempt succeeded.
 func create(ctx context.Context, cli dynamic.Interface, obj *unstructured.Unstructured) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for retried := false; ; retried = true {
 		_, err := cli.Resource(widgets).Namespace(obj.GetNamespace()).Create(ctx, obj, metav1.CreateOptions{})
@@ -167,7 +168,7 @@ func define(t *testing.T, config *rest.Config) {
 			}
 		}
 		return false
-	}, patience, pause)
+	}, waitTimeout, pause)
 	groups, err := disco.ServerGroups()
 	require.NoError(t, err)
 	var names []string
@@ -177,16 +178,17 @@ func define(t *testing.T, config *rest.Config) {
 	require.Contains(t, names, apiextensionsv1.GroupName, "kubectl finds its way")
 }
 
-// awaitWidgets waits until a server that has begun serves the definition that is there: that is a little after it is ready.
+// awaitWidgets waits until a new server serves the existing definition, which
+// happens shortly after it is ready.
 func awaitWidgets(t *testing.T, cli dynamic.Interface) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		_, err := cli.Resource(widgets).List(t.Context(), metav1.ListOptions{})
 		return err == nil
-	}, patience, pause)
+	}, waitTimeout, pause)
 }
 
-// watchWidgets keeps an informer, which is a list and a watch, and returns what it knows: resource versions by name.
+// watchWidgets starts an informer. seen returns its resource versions by name.
 func watchWidgets(t *testing.T, cli dynamic.Interface) (seen func() map[string]string) {
 	t.Helper()
 	factory := dynamicinformer.NewDynamicSharedInformerFactory(cli, 0)
@@ -197,7 +199,7 @@ func watchWidgets(t *testing.T, cli dynamic.Interface) (seen func() map[string]s
 		close(stop)
 		factory.Shutdown()
 	})
-	require.Eventually(t, informer.HasSynced, patience, pause)
+	require.Eventually(t, informer.HasSynced, waitTimeout, pause)
 	return func() map[string]string {
 		known := map[string]string{}
 		for _, obj := range informer.GetStore().List() {
@@ -211,7 +213,8 @@ func add(known map[string]string, u *unstructured.Unstructured) {
 	known[u.GetNamespace()+"/"+u.GetName()] = u.GetResourceVersion()
 }
 
-// listAll lists widgets page by page: all pages are of one resource version, and no object comes twice.
+// listAll lists widgets in pages. It checks that all pages have the same
+// resource version and that no object appears twice.
 func listAll(t *testing.T, cli dynamic.Interface) map[string]string {
 	t.Helper()
 	all, pages, version := map[string]string{}, 0, ""
@@ -236,7 +239,8 @@ func listAll(t *testing.T, cli dynamic.Interface) map[string]string {
 	}
 }
 
-// updateConflicts: of two updates of one state, one fails; and many clients that try again count without losing any.
+// updateConflicts checks that one of two conflicting updates fails, and that
+// retrying clients lose no increment.
 func updateConflicts(t *testing.T, config *rest.Config) {
 	t.Log("update conflicts")
 	const each = 15
@@ -318,24 +322,24 @@ func deleteCollection(t *testing.T, cli dynamic.Interface, seen func() map[strin
 	for name, version := range after {
 		require.Equal(t, before[name], version)
 	}
-	require.Eventually(t, func() bool { return maps.Equal(after, seen()) }, patience, pause)
+	require.Eventually(t, func() bool { return maps.Equal(after, seen()) }, waitTimeout, pause)
 }
 
 // runningServer is a running server that can be restarted at its address.
 type runningServer struct {
 	t       *testing.T
-	world   world
+	fixture fixture
 	creds   *credentials
 	address string
 	config  *rest.Config
 	stop    func()
 }
 
-func startServer(t *testing.T, w world) *runningServer {
+func startServer(t *testing.T, w fixture) *runningServer {
 	t.Helper()
 	creds, err := newCredentials()
 	require.NoError(t, err)
-	s := &runningServer{t: t, world: w, creds: creds, address: "127.0.0.1:0"}
+	s := &runningServer{t: t, fixture: w, creds: creds, address: "127.0.0.1:0"}
 	s.start()
 	s.config = creds.client(s.address)
 	s.config.QPS = -1 // no limit
@@ -346,7 +350,7 @@ func startServer(t *testing.T, w world) *runningServer {
 func (s *runningServer) start() {
 	s.t.Helper()
 	cfg := serverConfig{creds: s.creds}
-	dial, health, closeStore := s.world.open(s.t)
+	dial, health, closeStore := s.fixture.open(s.t)
 	var err error
 	cfg.health = health
 	cfg.backend, err = storage.New(dial, compaction)
@@ -371,7 +375,7 @@ func (s *runningServer) start() {
 		}
 	})
 	client := s.creds.client(s.address)
-	require.Eventually(s.t, func() bool { return get(client, "/readyz") == nil }, patience, pause, "not ready")
+	require.Eventually(s.t, func() bool { return get(client, "/readyz") == nil }, waitTimeout, pause, "not ready")
 }
 
 func (s *runningServer) restart() {
@@ -387,13 +391,13 @@ func get(config *rest.Config, path string) error {
 	return err
 }
 
-// read gets a path that is no resource.
+// read gets a non-resource path.
 func read(config *rest.Config, path string) ([]byte, error) {
 	disco, err := discovery.NewDiscoveryClientForConfig(config)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	return disco.RESTClient().Get().AbsPath(path).DoRaw(ctx)
 }

@@ -11,7 +11,8 @@ import (
 	certutil "k8s.io/client-go/util/cert"
 )
 
-// credentials are made up for one run and live in memory and in the kubeconfig that is handed out.
+// credentials are generated for one run, and exist only in memory and in the
+// kubeconfig.
 type credentials struct {
 	serving dynamiccertificates.CertKeyContentProvider
 	ca      []byte
@@ -30,7 +31,7 @@ func newCredentials() (*credentials, error) {
 	return &credentials{serving: serving, ca: cert, token: rand.Text()}, nil
 }
 
-// client is the configuration of a client of the server at an address.
+// client returns a client configuration for the server at address.
 func (c *credentials) client(address string) *rest.Config {
 	return &rest.Config{
 		Host:            "https://" + address,

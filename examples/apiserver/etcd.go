@@ -16,14 +16,16 @@ import (
 // startTimeout is how long an embedded etcd may take to be ready.
 const startTimeout = 30 * time.Second
 
-// embedded is a meta cluster's servers in this process, on loopback and without TLS: for trying things out.
+// embedded runs a meta cluster's etcds in this process, on loopback and without
+// TLS, for experiments.
 type embedded struct {
 	etcds []*embed.Etcd
-	dir   string // removed at the end; empty if the data is to stay
+	dir   string // removed by stop; empty if the data is kept
 }
 
-// startEmbedded starts a coordinator and members below dir, or, if that is empty, in temporary directories. A member's data
-// stays what it is for as long as the directory has its name.
+// startEmbedded starts a coordinator and members under dir, or under a
+// temporary directory if dir is empty. Each member finds its data again by its
+// name.
 func startEmbedded(dir string, members int) (_ *embedded, _ etcdFlags, err error) {
 	e := &embedded{}
 	defer func() {

@@ -15,12 +15,12 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// etcdFlags say where a meta cluster's etcds are.
+// etcdFlags holds the addresses of a meta cluster's etcds.
 type etcdFlags struct {
 	coordinator []string
 	members     []namedEndpoints
 	segments    int               // see metaetcd.Sharding
-	tls         transport.TLSInfo // one for all of them
+	tls         transport.TLSInfo // shared by all clusters
 }
 
 type namedEndpoints struct {
@@ -41,8 +41,8 @@ func (f *etcdFlags) register(fs *flag.FlagSet) {
 		f.members = append(f.members, namedEndpoints{name, strings.Split(endpoints, ",")})
 		return nil
 	})
-	fs.IntVar(&f.segments, "segments", segments, "how many segments of a key decide which member it lives on, as the meta cluster was created")
-	fs.StringVar(&f.tls.TrustedCAFile, "cacert", "", "`file` with the authority of the etcds' certificates")
+	fs.IntVar(&f.segments, "segments", segments, "number of key segments that determine its member; must match the meta cluster")
+	fs.StringVar(&f.tls.TrustedCAFile, "cacert", "", "`file` with the CA certificates to verify the etcds")
 	fs.StringVar(&f.tls.CertFile, "cert", "", "`file` with the client certificate for the etcds")
 	fs.StringVar(&f.tls.KeyFile, "key", "", "`file` with its key")
 }
@@ -63,7 +63,7 @@ func (f *etcdFlags) secure() bool {
 	return f.tls.TrustedCAFile != "" || f.tls.CertFile != "" || f.tls.KeyFile != ""
 }
 
-// clientConfig is that of a client of one of the etcds.
+// clientConfig returns the client configuration for one of the etcds.
 func (f *etcdFlags) clientConfig(endpoints []string) (clientv3.Config, error) {
 	cfg := clientv3.Config{
 		Endpoints:            endpoints,
@@ -82,7 +82,8 @@ func (f *etcdFlags) clientConfig(endpoints []string) (clientv3.Config, error) {
 	return cfg, nil
 }
 
-// dial makes the clients that a meta cluster borrows. Whatever the error, those that are returned are to be closed.
+// dial creates the clients that a meta cluster borrows. The caller must close
+// the returned clients, even after an error.
 func (f *etcdFlags) dial() (config metaetcd.Config, clients []*clientv3.Client, err error) {
 	dial := func(endpoints []string) (*clientv3.Client, error) {
 		cfg, err := f.clientConfig(endpoints)

@@ -1,11 +1,13 @@
-// Command apiserver is a Kubernetes API server on a meta cluster, without a fork: the server of
-// k8s.io/apiextensions-apiserver, for custom resources, whose storage package storage replaces.
+// Command apiserver runs a Kubernetes API server on a meta cluster, without
+// forking Kubernetes. It is the custom resource server from
+// k8s.io/apiextensions-apiserver, with its storage replaced by package storage.
 //
 //	cd examples/apiserver
 //	go run .
 //	kubectl --kubeconfig "${TMPDIR:-/tmp}/metaetcd.kubeconfig" get crds
 //
-// By default it brings a coordinator and three members of its own. On a meta cluster that is there, with the -segments that it was created with:
+// By default it embeds a coordinator and three members. To use an existing meta
+// cluster, name its clusters and pass the -segments that it was created with:
 //
 //	go run . -coordinator 127.0.0.1:2379 -member ash=127.0.0.1:3379 -member birch=127.0.0.1:4379
 package main
@@ -87,7 +89,8 @@ func run(ctx context.Context, args []string) (err error) {
 	return serveMeta(ctx, etcds, serverConfig{listener: listener, creds: creds, encryption: *encryption})
 }
 
-// loopback listens, but not where others could reach a server that hands out its credentials in a file.
+// loopback listens on address, which must be a loopback address because the
+// server writes its credentials to a file.
 func loopback(ctx context.Context, address string) (net.Listener, error) {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -107,7 +110,7 @@ func serveMeta(ctx context.Context, etcds etcdFlags, cfg serverConfig) (err erro
 	if err != nil {
 		return err
 	}
-	config.Metrics = legacyregistry.Registerer() // what the server shows at /metrics
+	config.Metrics = legacyregistry.Registerer() // served at /metrics
 	meta, err := metaetcd.New(ctx, config)
 	if err != nil {
 		return err
@@ -126,6 +129,6 @@ func serveMeta(ctx context.Context, etcds etcdFlags, cfg serverConfig) (err erro
 	if err != nil {
 		return err
 	}
-	storage.Sizes(clients...) // after the server, which sets its own
+	storage.Sizes(clients...) // after newServer, which installs its own monitors
 	return server.PrepareRun().RunWithContext(ctx)
 }

@@ -18,12 +18,12 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// asProgram makes the test binary the program.
+// asProgram is the environment variable that makes the test binary run main.
 const asProgram = "METAETCD_APISERVER"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(asProgram) != "" {
-		go func() { // it also ends with its parent
+		go func() { // exit with the parent
 			_, _ = io.Copy(io.Discard, os.Stdin)
 			os.Exit(1)
 		}()
@@ -40,7 +40,7 @@ type program struct {
 	stderr strings.Builder
 }
 
-// launch starts the program with a directory for what is temporary.
+// launch starts the program with TMPDIR set to temporary.
 func launch(t *testing.T, temporary string, args ...string) *program {
 	t.Helper()
 	p := &program{Cmd: exec.Command(os.Args[0], args...)}
@@ -59,21 +59,22 @@ func launch(t *testing.T, temporary string, args ...string) *program {
 	return p
 }
 
-// serves waits until the program says where it serves and that it is ready, and returns what the file with its credentials says.
+// serves waits until the program prints its address and is ready, and returns
+// the configuration from its kubeconfig.
 func (p *program) serves(t *testing.T, kubeconfig string) *rest.Config {
 	t.Helper()
-	require.True(t, p.lines.Scan(), "it says nothing")
+	require.True(t, p.lines.Scan(), "no output")
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	require.NoError(t, err)
 	require.Equal(t, fmt.Sprintf("serving at %s; kubectl --kubeconfig %s get crds", config.Host, kubeconfig), p.lines.Text())
 	info, err := os.Stat(kubeconfig)
 	require.NoError(t, err)
 	require.Zero(t, info.Mode().Perm()&0o077, "others can read the credentials")
-	require.Eventually(t, func() bool { return get(config, "/readyz") == nil }, patience, pause, "not ready")
+	require.Eventually(t, func() bool { return get(config, "/readyz") == nil }, waitTimeout, pause, "not ready")
 	return config
 }
 
-// stops interrupts the program, which ends in peace.
+// stops interrupts the program and checks that it exits cleanly.
 func (p *program) stops(t *testing.T) {
 	t.Helper()
 	require.NoError(t, p.Process.Signal(os.Interrupt))
@@ -82,12 +83,13 @@ func (p *program) stops(t *testing.T) {
 	select {
 	case err := <-done:
 		require.NoError(t, err, p.stderr.String())
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		require.FailNow(t, "it does not end")
 	}
 }
 
-// TestProgram is "go run .", and kubectl with the file that it names.
+// TestProgram runs the program as "go run ." does, and uses the kubeconfig that
+// it prints.
 func TestProgram(t *testing.T) {
 	temporary := t.TempDir()
 	p := launch(t, temporary, "-listen", "127.0.0.1:0", "-members", "2")
@@ -108,7 +110,7 @@ func TestProgram(t *testing.T) {
 	require.Len(t, left, 1, "the file with the credentials, and nothing else, stays")
 }
 
-// TestProgramKeepsItsData: what is in -data-dir is there again, for new credentials in the file of -kubeconfig.
+// Data in -data-dir survives a restart, and -kubeconfig gets new credentials.
 func TestProgramKeepsItsData(t *testing.T) {
 	data, kubeconfig := t.TempDir(), filepath.Join(t.TempDir(), "own.kubeconfig")
 	args := []string{"-listen", "127.0.0.1:0", "-data-dir", data, "-kubeconfig", kubeconfig}
@@ -132,7 +134,7 @@ func TestProgramKeepsItsData(t *testing.T) {
 	}
 }
 
-func TestProgramRefuses(t *testing.T) {
+func TestProgramRejectsBadFlags(t *testing.T) {
 	for name, tt := range map[string]struct {
 		args []string
 		want string

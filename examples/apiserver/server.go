@@ -29,26 +29,29 @@ import (
 
 const (
 	etcdPrefix = "/registry/apiextensions.kubernetes.io"
-	// segments are those of a key that name its resource: the prefix, the group and the resource. Sharding by them keeps each resource on one
-	// member: where its changes cannot be watched, it cannot be written either, as with one etcd.
+	// segments is the number of key segments that name a resource: the prefix,
+	// the group and the resource. Sharding by them keeps each resource on one
+	// member. As with a single etcd, a resource that cannot be watched then
+	// cannot be written either.
 	segments = 5
-	// healthTimeout bounds the question whether the store answers.
+	// healthTimeout limits the health check of the store.
 	healthTimeout = 2 * time.Second
-	// watchGrace is how long a server that stops takes to end its watches. Without it they hold it up for a minute.
+	// watchGrace is how long a stopping server takes to end its watches.
+	// Without it, they delay the shutdown by a minute.
 	watchGrace = time.Second
 )
 
-// serverConfig is what an API server is made of.
+// serverConfig configures an API server.
 type serverConfig struct {
 	backend    *storage.Backend
 	health     func(context.Context) error
 	listener   net.Listener // on a loopback address; the server closes it
 	creds      *credentials
-	encryption string // file with the configuration of encryption at rest; may be empty
+	encryption string // optional configuration file for encryption at rest
 }
 
-// newServer builds the API server for custom resource definitions and what they define. Its storage is the backend's; the rest
-// is what any server of k8s.io/apiserver has.
+// newServer builds an API server for custom resources and their definitions.
+// Only the storage differs from a standard k8s.io/apiserver server.
 func newServer(cfg serverConfig) (*genericapiserver.GenericAPIServer, error) {
 	generic := genericapiserver.NewRecommendedConfig(apiextensions.Codecs)
 	run := genericoptions.NewServerRunOptions()
@@ -76,7 +79,7 @@ func newServer(cfg serverConfig) (*genericapiserver.GenericAPIServer, error) {
 	completed := (&apiextensions.Config{
 		GenericConfig: generic,
 		ExtraConfig: apiextensions.ExtraConfig{
-			CRDRESTOptionsGetter: cfg.backend.RESTOptions(custom), // of what the definitions define
+			CRDRESTOptionsGetter: cfg.backend.RESTOptions(custom), // for custom resources
 			ServiceResolver:      webhook.NewDefaultServiceResolver(),
 			AuthResolverWrapper:  webhook.NewDefaultAuthenticationInfoResolverWrapper(nil, nil, generic.LoopbackClientConfig, nooptrace.NewTracerProvider()),
 		},
@@ -89,11 +92,12 @@ func newServer(cfg serverConfig) (*genericapiserver.GenericAPIServer, error) {
 	return server.GenericAPIServer, nil
 }
 
-// serve sets how the server is reached, and by whom: TLS on loopback, and whoever has the token may do everything.
+// serve configures TLS on loopback, and grants full access to the bearer of the
+// token.
 func serve(cfg serverConfig, config *genericapiserver.Config) error {
 	addr, ok := cfg.listener.Addr().(*net.TCPAddr)
 	if !ok {
-		return errors.New("the listener is not TCP's")
+		return errors.New("not a TCP listener")
 	}
 	secure := genericoptions.NewSecureServingOptions().WithLoopback()
 	secure.Listener, secure.BindAddress, secure.BindPort = cfg.listener, addr.IP, addr.Port
@@ -107,7 +111,7 @@ func serve(cfg serverConfig, config *genericapiserver.Config) error {
 	return nil
 }
 
-// store sets where the server keeps its objects.
+// store configures the server's storage.
 func store(cfg serverConfig, config *genericapiserver.Config) (*genericoptions.EtcdOptions, error) {
 	codec := apiextensions.Codecs.LegacyCodec(apiextensionsv1.SchemeGroupVersion)
 	etcd := genericoptions.NewEtcdOptions(storagebackend.NewDefaultConfig(etcdPrefix, codec))
@@ -117,8 +121,9 @@ func store(cfg serverConfig, config *genericapiserver.Config) (*genericoptions.E
 		return nil, err
 	}
 	config.RESTOptionsGetter = cfg.backend.RESTOptions(config.RESTOptionsGetter)
-	// Not AddHealthChecks: a server that fails at livez is killed, and that brings no cluster back. What is in healthz alone gets into the livez of a
-	// server that delegates to this one.
+	// Avoid AddHealthChecks. A server that fails livez is killed, which does
+	// not recover a cluster. Even a check that is only in healthz ends up in
+	// the livez of a server that delegates to this one.
 	config.AddReadyzChecks(healthz.NamedGroupedCheck("metaetcd", "etcd-readiness", func(r *http.Request) error {
 		ctx, cancel := context.WithTimeout(r.Context(), healthTimeout)
 		defer cancel()

@@ -12,14 +12,15 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestAnotherServerTakesOver: a second API server begins while the first one's process holds the clock, and goes on alone. Every request succeeds at once.
+// A second API server starts while the first one holds the clock, and then
+// continues alone. Every request succeeds on the first attempt.
 func TestAnotherServerTakesOver(t *testing.T) {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	created := 0
 	before := (*runningServer)(nil)
 	for range 2 {
 		metrics := prometheus.NewRegistry()
-		s := startServer(t, world{open: openMeta(cluster, metrics)})
+		s := startServer(t, fixture{open: openMeta(cluster, metrics)})
 		if before == nil {
 			define(t, s.config)
 		}
@@ -32,11 +33,11 @@ func TestAnotherServerTakesOver(t *testing.T) {
 			require.NoError(t, err)
 			created++
 		}
-		write() // the one before is there, too
+		write() // the previous server is still running
 		if before != nil {
 			before.stop()
 		}
-		for deadline := time.Now().Add(patience); !holdsClock(metrics); {
+		for deadline := time.Now().Add(waitTimeout); !holdsClock(metrics); {
 			require.True(t, time.Now().Before(deadline), "its process does not take the clock")
 			write()
 		}
@@ -45,7 +46,7 @@ func TestAnotherServerTakesOver(t *testing.T) {
 	}
 }
 
-// holdsClock reports whether a process counts revisions by itself: nobody else writes.
+// holdsClock reports whether a process holds the clock.
 func holdsClock(metrics *prometheus.Registry) bool {
 	families, _ := metrics.Gather()
 	for _, f := range families {

@@ -11,17 +11,19 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// tlsFiles are PEM files. Without any, a connection is in the clear, or trusts the system's authorities if its endpoints
-// begin with https.
+// tlsFiles names PEM files. If none is set, https endpoints use the system's
+// CAs and other endpoints use plain text.
 type tlsFiles struct{ cacert, cert, key string }
 
-// connection is how to reach one etcd cluster.
+// connection says how to reach one etcd cluster.
 type connection struct {
 	endpoints []string
 	tls       tlsFiles
 }
 
-// parseConnection reads "endpoint[,endpoint…][;cacert=file][;cert=file][;key=file]". Files that are not named are the defaults.
+// parseConnection parses
+// "endpoint[,endpoint…][;cacert=file][;cert=file][;key=file]". Omitted files
+// come from defaults.
 func parseConnection(s string, defaults tlsFiles) (connection, error) {
 	endpoints, files, _ := strings.Cut(s, ";")
 	if endpoints == "" {
@@ -47,7 +49,7 @@ func parseConnection(s string, defaults tlsFiles) (connection, error) {
 	return c, nil
 }
 
-// dial returns a client that connects when it is used.
+// dial returns a client that connects on first use.
 func (c connection) dial() (*clientv3.Client, error) {
 	cfg := clientv3.Config{Endpoints: c.endpoints, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second}
 	if c.secure() {

@@ -16,11 +16,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// What the controller looks after, below its prefix:
+// The keys under the controller's prefix:
 //
-//	spec/<app>          how many instances are wanted: a number, written by users
-//	instance/<app>/<i>  the instances 0 … n-1, created and deleted by the controller
-//	status/<app>        "<spec's revision> <instances>", written by the controller when they agree
+//	spec/<app>          the desired number of instances, written by users
+//	instance/<app>/<i>  instances 0 to n-1, managed by the controller
+//	status/<app>        "<spec's revision> <instances>", written once they match
 const (
 	specs     = "spec/"
 	instances = "instance/"
@@ -32,20 +32,22 @@ const (
 	retryDelay   = 500 * time.Millisecond
 )
 
-// Controller makes instances match specs. It keeps a copy of all keys below its prefix, brings the copy up to date by a list
-// and a watch from there, and changes a key only if it is as the copy says (compare-and-swap on ModRevision). So any number of
-// controllers may run at once, and one that is behind does no harm.
+// Controller makes instances match specs. It caches all keys under its prefix
+// with a list and a watch, and changes a key only if it still matches the cache
+// (compare-and-swap on ModRevision). Any number of controllers may therefore
+// run at once, and a stale one does no harm.
 //
-// It knows nothing but clientv3's interfaces: a plain etcd and a meta cluster are the same to it.
+// It uses only clientv3's interfaces, so it works on a plain etcd and on a meta
+// cluster alike.
 type Controller struct {
 	kv      clientv3.KV
 	watcher clientv3.Watcher
 	prefix  string
 	log     *zap.Logger
 
-	known map[string]*mvccpb.KeyValue // the copy, by key without prefix
-	dirty map[string]struct{}         // apps to look at
-	next  int64                       // the copy has everything below this revision; 0: there is no copy
+	known map[string]*mvccpb.KeyValue // the cache, by key without prefix
+	dirty map[string]struct{}         // apps to reconcile
+	next  int64                       // next revision to watch; 0 if there is no cache
 }
 
 // NewController returns a controller of the keys below prefix.
@@ -53,7 +55,8 @@ func NewController(kv clientv3.KV, watcher clientv3.Watcher, prefix string, log 
 	return &Controller{kv: kv, watcher: watcher, prefix: prefix, log: log}
 }
 
-// Run works until ctx ends, and returns its error. Whatever else goes wrong is logged and tried again.
+// Run runs until ctx ends, and returns ctx's error. It logs other errors and
+// retries.
 func (c *Controller) Run(ctx context.Context) error {
 	for {
 		err := c.follow(ctx)
@@ -65,7 +68,7 @@ func (c *Controller) Run(ctx context.Context) error {
 			c.next = 0
 			continue
 		}
-		c.log.Warn("trying again", zap.Error(err))
+		c.log.Warn("retrying", zap.Error(err))
 		select {
 		case <-ctx.Done():
 		case <-time.After(retryDelay):
@@ -73,8 +76,9 @@ func (c *Controller) Run(ctx context.Context) error {
 	}
 }
 
-// follow lists if there is no copy, then watches from where the copy ends, and reconciles after each step. It always returns
-// an error. The copy stays: the next call resumes the watch.
+// follow lists if there is no cache, then watches, and reconciles after each
+// step. It always returns an error. It keeps the cache, so the next call
+// resumes the watch.
 func (c *Controller) follow(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 	defer cancel()
@@ -104,7 +108,7 @@ func (c *Controller) follow(ctx context.Context) error {
 	}
 }
 
-// list replaces the copy by the state at one revision.
+// list replaces the cache with the state at one revision.
 func (c *Controller) list(ctx context.Context) error {
 	resp, err := c.kv.Get(ctx, c.prefix, clientv3.WithPrefix())
 	if err != nil {
@@ -119,7 +123,8 @@ func (c *Controller) list(ctx context.Context) error {
 	return nil
 }
 
-// apply brings one event into the copy, which may already be newer by the controller's own writes.
+// apply updates the cache from an event, unless the controller's own write is
+// newer.
 func (c *Controller) apply(ev *clientv3.Event) {
 	key := strings.TrimPrefix(string(ev.Kv.Key), c.prefix)
 	if have := c.known[key]; have != nil && have.ModRevision >= ev.Kv.ModRevision {
@@ -144,7 +149,7 @@ func (c *Controller) set(key string, kv *mvccpb.KeyValue) {
 	c.dirty[app] = struct{}{}
 }
 
-// reconcileDirty looks at every app that changed.
+// reconcileDirty reconciles every app that changed.
 func (c *Controller) reconcileDirty(ctx context.Context) error {
 	for app := range c.dirty {
 		if err := c.reconcile(ctx, app); err != nil {
@@ -155,12 +160,13 @@ func (c *Controller) reconcileDirty(ctx context.Context) error {
 	return nil
 }
 
-// reconcile creates missing instances, deletes those that are too many, and reports when nothing is left to do. Where a swap
-// fails somebody else was faster, and the watch will say so: the app is looked at again then.
+// reconcile creates missing instances, deletes surplus ones, and writes the
+// status when they match. A swap fails if another writer was faster. The watch
+// then delivers that write, which marks the app dirty again.
 func (c *Controller) reconcile(ctx context.Context, app string) error {
 	want, specRev, err := c.wanted(app)
 	if err != nil {
-		c.log.Warn("a spec is not understood", zap.String("app", app), zap.Error(err))
+		c.log.Warn("invalid spec", zap.String("app", app), zap.Error(err))
 		return nil
 	}
 	have := c.instancesOf(app)
@@ -191,7 +197,8 @@ func (c *Controller) reconcile(ctx context.Context, app string) error {
 	return c.report(ctx, app, want, specRev)
 }
 
-// report writes the app's status, unless it says so already. Without a spec there is none.
+// report updates the app's status if it has changed, or deletes it if there is
+// no spec.
 func (c *Controller) report(ctx context.Context, app string, count int, specRev int64) error {
 	key := statuses + app
 	status := fmt.Sprintf("%d %d", specRev, count)
@@ -207,7 +214,8 @@ func (c *Controller) report(ctx context.Context, app string, count int, specRev 
 	return err
 }
 
-// wanted is the number of instances an app should have, and the revision of the spec that says so; zeros without one.
+// wanted returns an app's desired number of instances and the revision of its
+// spec, or zeros if it has no spec.
 func (c *Controller) wanted(app string) (count int, rev int64, err error) {
 	spec := c.known[specs+app]
 	if spec == nil {
@@ -230,9 +238,9 @@ func (c *Controller) instancesOf(app string) map[string]bool {
 	return of
 }
 
-// swap changes a key if it is as the copy says, and reports whether it was.
+// swap changes a key if it still matches the cache, and reports whether it did.
 func (c *Controller) swap(ctx context.Context, key string, op func(key string) clientv3.Op) (bool, error) {
-	var rev int64 // 0 compares equal to a key that is not there
+	var rev int64 // 0 matches an absent key
 	if have := c.known[key]; have != nil {
 		rev = have.ModRevision
 	}
@@ -241,7 +249,8 @@ func (c *Controller) swap(ctx context.Context, key string, op func(key string) c
 	if err != nil || !resp.Succeeded {
 		return false, err
 	}
-	// The copy must have the new revision now: the app may be looked at again before the watch brings the event.
+	// Update the cache now, because the app may be reconciled again before the
+	// watch delivers the event.
 	if o := op(name); o.IsPut() {
 		c.known[key] = &mvccpb.KeyValue{Key: []byte(name), Value: o.ValueBytes(), ModRevision: resp.Header.Revision}
 	} else {

@@ -20,7 +20,7 @@ const (
 	settled = 2 * time.Minute
 )
 
-// store is a plain etcd or a meta cluster: every test runs on both.
+// store is a plain etcd or a meta cluster. Every test runs on both.
 type store interface {
 	clientv3.KV
 	clientv3.Watcher
@@ -55,7 +55,8 @@ func want(t *testing.T, s store, app, count string) int64 {
 	return resp.Header.Revision
 }
 
-// instancesBecome waits until the app has exactly these instances, and a status that says so.
+// instancesBecome waits until the app has exactly these instances and a
+// matching status.
 func instancesBecome(t *testing.T, s store, app string, names ...string) {
 	t.Helper()
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
@@ -81,7 +82,7 @@ func newController(s store) *Controller { return NewController(s, s, prefix, zap
 
 func TestInstancesFollowTheSpec(t *testing.T) {
 	onBoth(t, func(t *testing.T, s store) {
-		want(t, s, "web", "3") // there before the controller
+		want(t, s, "web", "3") // before the controller starts
 		start(t, newController(s))
 		instancesBecome(t, s, "web", "0", "1", "2")
 
@@ -90,7 +91,7 @@ func TestInstancesFollowTheSpec(t *testing.T) {
 		instancesBecome(t, s, "web", "0")
 		instancesBecome(t, s, "db", "0", "1")
 
-		_, err := s.Delete(t.Context(), prefix+instances+"db/0") // somebody meddles
+		_, err := s.Delete(t.Context(), prefix+instances+"db/0") // another writer interferes
 		require.NoError(t, err)
 		instancesBecome(t, s, "db", "0", "1")
 

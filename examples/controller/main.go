@@ -1,16 +1,18 @@
-// Command controller is a small but real controller on a meta cluster: users write how many instances of an app they want, and
-// it creates and deletes them.
+// Command controller is a small but complete controller on a meta cluster.
+// Users write how many instances of an app they want, and it creates and
+// deletes them.
 //
 //	controller --coordinator 127.0.0.1:2379 --member ash=10.0.0.1:2379 --member birch=10.0.0.2:2379,10.0.0.3:2379
 //
-// With TLS, the same files for all connections, or others for some:
+// The TLS files apply to all connections, unless a connection names its own:
 //
 //	controller --cacert ca.pem --cert me.pem --key me-key.pem \
 //	    --coordinator https://clock:2379 \
 //	    --member ash=https://ash:2379 \
 //	    --member "birch=https://birch:2379;cacert=birch-ca.pem;cert=birch.pem;key=birch-key.pem"
 //
-// Without --member the coordinator's endpoints are used as a plain etcd: the controller does not see the difference.
+// Without --member, the same controller uses the coordinator's endpoints as a
+// plain etcd.
 package main
 
 import (
@@ -43,7 +45,7 @@ func main() {
 	}
 }
 
-// options are the command line's.
+// options holds the parsed command line.
 type options struct {
 	prefix      string
 	coordinator connection
@@ -56,14 +58,14 @@ func parse(args []string) (*options, error) {
 	var members []string
 	o := &options{members: map[string]connection{}}
 	fs := flag.NewFlagSet("controller", flag.ContinueOnError)
-	fs.StringVar(&o.prefix, "prefix", "/controller/", "prefix of the keys that are looked after")
+	fs.StringVar(&o.prefix, "prefix", "/controller/", "prefix of the keys to manage")
 	fs.StringVar(&coordinator, "coordinator", "", "endpoints of the coordinator: endpoint[,endpoint…][;cacert=file][;cert=file][;key=file]")
-	fs.Func("member", "name=endpoints of a member, as with --coordinator; give it once for each", func(s string) error {
+	fs.Func("member", "name=endpoints of a member, as with --coordinator; repeat for each member", func(s string) error {
 		members = append(members, s)
 		return nil
 	})
-	fs.StringVar(&files.cacert, "cacert", "", "certificates of the authorities that servers are verified with")
-	fs.StringVar(&files.cert, "cert", "", "certificate to identify with")
+	fs.StringVar(&files.cacert, "cacert", "", "CA certificates to verify the servers")
+	fs.StringVar(&files.cert, "cert", "", "client certificate")
 	fs.StringVar(&files.key, "key", "", "key of the certificate")
 	err := fs.Parse(args)
 	if err != nil {
@@ -72,14 +74,15 @@ func parse(args []string) (*options, error) {
 	if fs.NArg() > 0 {
 		return nil, fmt.Errorf("unknown argument %q", fs.Arg(0))
 	}
-	// Members are parsed last: the default files may come after them.
+	// Parse connections last, because the default files may follow them on the
+	// command line.
 	if o.coordinator, err = parseConnection(coordinator, files); err != nil {
 		return nil, fmt.Errorf("--coordinator: %w", err)
 	}
 	for _, m := range members {
 		name, rest, _ := strings.Cut(m, "=")
 		if _, twice := o.members[name]; twice {
-			return nil, fmt.Errorf("--member: %q is there twice", name)
+			return nil, fmt.Errorf("--member: duplicate name %q", name)
 		}
 		if o.members[name], err = parseConnection(rest, files); err != nil {
 			return nil, fmt.Errorf("--member %s: %w", m, err)

@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// process is one of those that use a meta cluster.
+// process is a client of the meta cluster and its metrics.
 type process struct {
 	*metaetcd.Client
 	metrics *prometheus.Registry
@@ -30,7 +30,7 @@ func open(t *testing.T, cluster *metaetcdtest.Cluster) *process {
 	return &process{c, metrics}
 }
 
-// holdsClock reports whether the process counts revisions by itself: nobody else writes.
+// holdsClock reports whether the process holds the clock.
 func (p *process) holdsClock() bool {
 	families, _ := p.metrics.Gather()
 	for _, f := range families {
@@ -41,8 +41,8 @@ func (p *process) holdsClock() bool {
 	return false
 }
 
-// TestAnotherProcessTakesOver: a second process with a controller begins while the first one holds the clock, and goes on alone. No controller
-// meets an error.
+// A second process starts a controller while the first one holds the clock, and
+// then continues alone. No controller sees an error.
 func TestAnotherProcessTakesOver(t *testing.T) {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	core, warnings := observer.New(zap.WarnLevel)
@@ -51,7 +51,7 @@ func TestAnotherProcessTakesOver(t *testing.T) {
 	for range 3 {
 		p := open(t, cluster)
 		stop := start(t, NewController(p, p, prefix, log))
-		want(t, p, "web", "3") // the one before is there, too
+		want(t, p, "web", "3") // the previous process is still running
 		instancesBecome(t, p, "web", "0", "1", "2")
 		retire()
 		for i, deadline := 0, time.Now().Add(settled); !p.holdsClock(); i++ {

@@ -1,5 +1,6 @@
-// Command election lets several processes choose one of them as their leader, on a meta cluster, with the recipe of etcd's own
-// client. Start it twice, kill the one that leads, and the other takes over when the lease of the dead one has ended:
+// Command election elects a leader among several processes on a meta cluster,
+// using etcd's concurrency package. Start it twice and kill the leader. The
+// other process takes over when the leader's lease expires.
 //
 //	election --name one --coordinator 127.0.0.1:2379 --member ash=127.0.0.1:12379 --member birch=127.0.0.1:22379
 //	election --name two …
@@ -36,7 +37,7 @@ func main() {
 	}
 }
 
-// options are the command line's.
+// options holds the parsed command line.
 type options struct {
 	name        string
 	ttl         int
@@ -47,10 +48,10 @@ type options struct {
 func parse(args []string) (*options, error) {
 	o := &options{members: map[string]string{}}
 	fs := flag.NewFlagSet("election", flag.ContinueOnError)
-	fs.StringVar(&o.name, "name", "", "what this process calls itself")
-	fs.IntVar(&o.ttl, "ttl", 5, "seconds without a sign of life after which a leader counts as dead")
+	fs.StringVar(&o.name, "name", "", "name of this process")
+	fs.IntVar(&o.ttl, "ttl", 5, "TTL of the leader's lease, in seconds")
 	fs.StringVar(&o.coordinator, "coordinator", "", "endpoint of the coordinator")
-	fs.Func("member", "name=endpoint of a member; give it once for each", func(s string) error {
+	fs.Func("member", "name=endpoint of a member; repeat for each member", func(s string) error {
 		name, endpoint, ok := strings.Cut(s, "=")
 		if !ok {
 			return errors.New("want name=endpoint")
@@ -84,14 +85,15 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 	}
 }
 
-// lead campaigns, and returns when it has led and its session has ended, or with ctx.
+// lead campaigns and then leads, until its session or ctx ends.
 func lead(ctx context.Context, cli *clientv3.Client, o *options, out io.Writer) error {
 	s, err := concurrency.NewSession(cli, concurrency.WithTTL(o.ttl), concurrency.WithContext(ctx))
 	if err != nil {
 		return err
 	}
 	defer func() {
-		// So that the others need not wait for the lease to end. ctx may be over.
+		// Revoke the lease even if ctx has ended, so that the others need not
+		// wait for it to expire.
 		s.Orphan()
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Duration(o.ttl)*time.Second)
 		defer cancel()
@@ -100,7 +102,7 @@ func lead(ctx context.Context, cli *clientv3.Client, o *options, out io.Writer) 
 	e := concurrency.NewElection(s, "/election")
 	fmt.Fprintln(out, o.name, "campaigns")
 	if err := e.Campaign(s.Ctx(), o.name); err != nil { //nolint:contextcheck // it ends with ctx and with the session
-		return errors.Join(ctx.Err(), ignore(err, context.Canceled)) // without ctx's end, it was the session's
+		return errors.Join(ctx.Err(), ignore(err, context.Canceled)) // nil if only the session ended
 	}
 	fmt.Fprintln(out, o.name, "leads")
 	<-s.Done()
@@ -115,7 +117,8 @@ func ignore(err, what error) error {
 	return err
 }
 
-// open opens the meta cluster and installs it in an ordinary client, which the recipes of etcd want.
+// open opens the meta cluster and installs it in a *clientv3.Client, which the
+// concurrency package requires.
 func (o *options) open(ctx context.Context) (_ *clientv3.Client, closeAll func() error, err error) {
 	var closers []func() error
 	closeAll = func() error {
@@ -155,7 +158,7 @@ func (o *options) open(ctx context.Context) (_ *clientv3.Client, closeAll func()
 		return nil, nil, err
 	}
 	closers = append(closers, meta.Close)
-	cli, err := dial(o.coordinator) // any server will do: it is asked for nothing
+	cli, err := dial(o.coordinator) // any endpoint works, as it gets no requests
 	if err != nil {
 		return nil, nil, err
 	}

@@ -13,12 +13,12 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// asProgram makes the test binary the program.
+// asProgram is the environment variable that makes the test binary run main.
 const asProgram = "METAETCD_ELECTION"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(asProgram) != "" {
-		go func() { // it also ends with its parent
+		go func() { // exit with the parent
 			_, _ = io.Copy(io.Discard, os.Stdin)
 			os.Exit(1)
 		}()
@@ -65,18 +65,18 @@ func launch(t *testing.T, cluster *metaetcdtest.Cluster, name string) *process {
 	return p
 }
 
-// says waits for the next line.
+// expectLine waits for the next line and compares it.
 func (p *process) says(t *testing.T, line string) {
 	t.Helper()
 	select {
 	case got := <-p.lines:
 		require.Equal(t, line, got)
 	case <-time.After(patience):
-		require.FailNow(t, "it says nothing", "want %q", line)
+		require.FailNow(t, "no output", "want %q", line)
 	}
 }
 
-// TestLeaderKilled: the leader is killed, and the other process takes over.
+// When the leader is killed, the other process takes over.
 func TestLeaderKilled(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	one := launch(t, cluster, "one")
@@ -87,7 +87,7 @@ func TestLeaderKilled(t *testing.T) {
 	require.NoError(t, one.Process.Kill())
 	two.says(t, "two leads")
 
-	// One that ends in peace leaves at once.
+	// A leader that shuts down cleanly resigns at once.
 	three := launch(t, cluster, "three")
 	three.says(t, "three campaigns")
 	require.NoError(t, two.Process.Signal(os.Interrupt))

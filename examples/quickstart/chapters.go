@@ -14,7 +14,7 @@ import (
 
 var fruit = []string{"cherry", "apple", "grape", "banana", "fig", "elder", "date", "kiwi", "lemon", "mango", "olive", "papaya"}
 
-// spread writes from both clients and asks the members themselves what they hold.
+// spread writes from both clients and shows which keys each member holds.
 func (t *tour) spread(ctx context.Context) error {
 	var line []string
 	for i, name := range fruit {
@@ -37,7 +37,7 @@ func (t *tour) spread(ctx context.Context) error {
 	return nil
 }
 
-// keys are the last segments of what was read.
+// keys returns the last segment of each key in resp.
 func keys(resp *clientv3.GetResponse) string {
 	var names []string
 	for _, kv := range resp.Kvs {
@@ -56,7 +56,7 @@ func (t *tour) list(ctx context.Context) error {
 	return nil
 }
 
-// race lets eight workers of both clients increment one counter.
+// race has eight workers on both clients increment one counter.
 func (t *tour) race(ctx context.Context) error {
 	const workers, increments, counter = 8, 20, "/counter"
 	if _, err := t.alice.Put(ctx, counter, "0"); err != nil {
@@ -85,11 +85,11 @@ func (t *tour) race(ctx context.Context) error {
 		return err
 	}
 	t.say("%d workers increment one counter %d times each, %d attempts lose a race and are repeated:", workers, increments, lost.Load())
-	t.say("the counter stands at %s, and its version is %d.", resp.Kvs[0].Value, resp.Kvs[0].Version)
+	t.say("the counter is at %s, and its version is %d.", resp.Kvs[0].Value, resp.Kvs[0].Version)
 	return expect(string(resp.Kvs[0].Value) == strconv.Itoa(workers*increments), "increments were lost")
 }
 
-// increment retries until the counter did not change between reading and writing it.
+// increment retries a compare-and-swap until it succeeds.
 func increment(ctx context.Context, user *client, counter string) (retries int64, err error) {
 	for ; ; retries++ {
 		now, err := user.Get(ctx, counter)
@@ -110,9 +110,9 @@ func increment(ctx context.Context, user *client, counter string) (retries int64
 	}
 }
 
-// watch starts at the next revision while both clients write.
+// watch watches from the next revision while both clients write.
 func (t *tour) watch(ctx context.Context) error {
-	const orders = 12 // of each
+	const orders = 12 // per client
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	now, err := t.bob.Revision(ctx)
@@ -156,7 +156,8 @@ func (t *tour) watch(ctx context.Context) error {
 	return nil
 }
 
-// history reads the fruit as they were when half of them were there.
+// history lists the fruit at the revision at which half of them had been
+// written.
 func (t *tour) history(ctx context.Context) error {
 	half := "/fruit/" + fruit[len(fruit)/2-1]
 	at, err := t.alice.Get(ctx, half)

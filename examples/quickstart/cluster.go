@@ -11,7 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// cluster is the servers of the tour, and a plain etcd to compare with.
+// cluster holds the meta cluster's servers, and a plain etcd for comparison.
 type cluster struct {
 	coordinator *server
 	members     []*server
@@ -44,7 +44,8 @@ func startCluster() (_ *cluster, err error) {
 
 const sharedMemory = "/dev/shm"
 
-// memoryDir is for the coordinator, which keeps nothing that could not be rebuilt.
+// memoryDir returns a directory in memory, if there is one. That is safe for
+// the coordinator, whose data can be rebuilt.
 func memoryDir() string {
 	if info, err := os.Stat(sharedMemory); err == nil && info.IsDir() {
 		return sharedMemory
@@ -62,7 +63,7 @@ func (c *cluster) servers() []*server {
 
 func (c *cluster) remove() error { return each(c.servers(), (*server).remove) }
 
-// each does f to all servers at once.
+// each calls f for all servers concurrently.
 func each(servers []*server, f func(*server) error) error {
 	errs := make([]error, len(servers))
 	var wg sync.WaitGroup
@@ -73,14 +74,14 @@ func each(servers []*server, f func(*server) error) error {
 	return errors.Join(errs...)
 }
 
-// client is one user of the meta cluster, as separate from others as another process would be.
+// client is a user of the meta cluster, as independent as a separate process.
 type client struct {
 	*metaetcd.Client
 	name     string
 	borrowed []*clientv3.Client
 }
 
-// open is all that it takes to use a meta cluster.
+// open shows all the code needed to open a meta cluster.
 func (c *cluster) open(ctx context.Context, name string) (_ *client, err error) {
 	user := &client{name: name}
 	defer func() {
@@ -111,7 +112,8 @@ func (u *client) dial(ctx context.Context, s *server) (*clientv3.Client, error) 
 	return cli, err
 }
 
-// Close closes the meta cluster's client and then the etcd clients that it borrowed. It may be called again.
+// Close closes the meta cluster's client and then the etcd clients that it
+// borrowed. It is idempotent.
 func (u *client) Close() error {
 	var errs []error
 	if u.Client != nil {

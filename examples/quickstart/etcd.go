@@ -17,11 +17,12 @@ import (
 // startTimeout is how long an etcd may take to be ready.
 const startTimeout = time.Minute
 
-// dirPrefix begins the names of the servers' directories.
+// dirPrefix is the prefix of the servers' directory names.
 const dirPrefix = "metaetcd-quickstart-"
 
-// server is a single-node etcd inside this process. Started again it has its old address and, even without its data, its old
-// etcd cluster id, which is derived from what is configured here.
+// server is an embedded single-node etcd. After a restart it keeps its address
+// and, even without its data, its cluster ID, which etcd derives from the
+// configuration.
 type server struct {
 	name string
 	dir  string
@@ -35,7 +36,7 @@ func newServer(name, parent string) (*server, error) {
 	return &server{name: name, dir: dir, addr: url.URL{Scheme: "http", Host: "127.0.0.1:0"}}, err
 }
 
-// start returns when the server is ready.
+// start starts the server and waits until it is ready.
 func (s *server) start() error {
 	peer := url.URL{Scheme: "http", Host: "127.0.0.1:0"} // never dialled
 	cfg := embed.NewConfig()
@@ -45,7 +46,7 @@ func (s *server) start() error {
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = []url.URL{peer}, []url.URL{peer}
 	cfg.InitialCluster = s.name + "=" + peer.String()
 	cfg.InitialClusterToken = s.name
-	cfg.EnableGRPCGateway = false // with it, etcd waits for clients when it is to stop
+	cfg.EnableGRPCGateway = false // the gateway makes etcd wait for clients on shutdown
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 	etcd, err := embed.StartEtcd(cfg)
 	if err != nil {
@@ -73,7 +74,7 @@ func (s *server) stop() {
 // wipe removes the data of a stopped server.
 func (s *server) wipe() error { return os.RemoveAll(filepath.Join(s.dir, "data")) }
 
-// remove stops the server for good.
+// remove stops the server and deletes its directory.
 func (s *server) remove() error {
 	s.stop()
 	return os.RemoveAll(s.dir)

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// ledger remembers the revisions that writers got.
+// ledger records the revisions returned to writers.
 type ledger struct {
 	mu        sync.Mutex
 	revisions []int64
@@ -34,7 +34,7 @@ func (l *ledger) count() int {
 	return len(l.revisions)
 }
 
-// write puts until stop is closed. Its revisions must ascend.
+// write puts until stop is closed, and checks that its revisions increase.
 func (l *ledger) write(ctx context.Context, user *client, stop <-chan struct{}) error {
 	for last := int64(0); ; {
 		select {
@@ -88,9 +88,9 @@ func (t *tour) disaster(ctx context.Context) error {
 	}
 	slices.Sort(l.revisions)
 	unique := len(slices.Compact(slices.Clone(l.revisions))) == len(l.revisions)
-	t.say("All %d writes succeeded; the longest took %s. No revision was given twice, and none went back.",
+	t.say("All %d writes succeeded; the longest took %s. No revision was assigned twice, and none went back.",
 		len(l.revisions), l.longest.Round(time.Millisecond))
-	return expect(unique, "a revision was given twice")
+	return expect(unique, "a revision was assigned twice")
 }
 
 // await polls until ok or ctx ends.
@@ -107,7 +107,8 @@ func await(ctx context.Context, ok func() bool) error {
 	return nil
 }
 
-// throughput lets the meta cluster and the plain etcd take turns, with a single client each.
+// throughput measures the meta cluster and the plain etcd in turn, with one
+// client each.
 func (t *tour) throughput(ctx context.Context) (err error) {
 	if err := t.bob.Close(); err != nil {
 		return err
@@ -128,7 +129,7 @@ func (t *tour) throughput(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		if i > 0 { // the first warms up
+		if i > 0 { // the first round is a warm-up
 			plainRate += p / rounds
 			metaRate += m / rounds
 		}
@@ -139,7 +140,7 @@ func (t *tour) throughput(ctx context.Context) (err error) {
 	return nil
 }
 
-// puts is the rate at which 128 writers overwrite a thousand keys.
+// puts measures the rate at which 128 writers overwrite a thousand keys.
 func puts(ctx context.Context, kv clientv3.KV, d time.Duration) (perSecond float64, err error) {
 	const writers, keys, size = 128, 1000, 256
 	value := strings.Repeat("v", size)

@@ -1,5 +1,6 @@
-// Command quickstart is a tour of metaetcd in ten seconds. It starts a coordinator and three members, each an etcd of its own,
-// opens two clients, and prints what they see.
+// Command quickstart is a ten-second tour of metaetcd. It starts a coordinator
+// and three members as separate etcds, opens two clients, and prints what they
+// see.
 //
 //	make demo
 package main
@@ -24,18 +25,18 @@ func main() {
 	}
 }
 
-// timeLimit is for a tour that hangs.
+// timeLimit aborts a tour that hangs.
 const timeLimit = 5 * time.Minute
 
-// tour is what the chapters share.
+// tour holds the state that the chapters share.
 type tour struct {
 	out        io.Writer
-	slice      time.Duration // how long the clusters that are compared load the machine in turn
+	slice      time.Duration // duration of each throughput measurement
 	cluster    *cluster
 	alice, bob *client
 }
 
-// run gives the tour, and leaves nothing behind.
+// run runs the tour and cleans up after it.
 func run(ctx context.Context, out io.Writer, slice time.Duration) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeLimit)
 	defer cancel()
@@ -54,7 +55,7 @@ func run(ctx context.Context, out io.Writer, slice time.Duration) (err error) {
 	}
 	defer func() { err = errors.Join(err, t.bob.Close()) }()
 	t.say("A coordinator, and the members ash, birch and cedar: four separate etcd clusters. Alice and Bob each opened")
-	t.say("a client of the meta cluster that they make, %s after the start.", since(begin))
+	t.say("a client of the resulting meta cluster, %s after the start.", since(begin))
 
 	for i, chapter := range []struct {
 		title string
@@ -63,7 +64,7 @@ func run(ctx context.Context, out io.Writer, slice time.Duration) (err error) {
 		{"Writes spread over the members, and there is one revision", t.spread},
 		{"A list is sorted, and complete at its revision", t.list},
 		{"Compare-and-swap: a race without a loser", t.race},
-		{"A watch sees everybody's writes, in order", t.watch},
+		{"A watch sees all clients' writes, in order", t.watch},
 		{"The past stays readable", t.history},
 		{"The coordinator loses everything, and nothing is lost", t.disaster},
 		{"128 writers, against one plain etcd on this machine", t.throughput},
@@ -73,7 +74,7 @@ func run(ctx context.Context, out io.Writer, slice time.Duration) (err error) {
 			return fmt.Errorf("chapter %d: %w", i+1, err)
 		}
 	}
-	fmt.Fprintf(out, "\nThat was %s. The code is in examples/quickstart; docs/architecture tells how it works.\n", since(begin))
+	fmt.Fprintf(out, "\nThat was %s. The code is in examples/quickstart; docs/architecture explains how it works.\n", since(begin))
 	return nil
 }
 

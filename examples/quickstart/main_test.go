@@ -20,7 +20,7 @@ const (
 	slice    = 50 * time.Millisecond
 )
 
-// requireNothingLeft fails the test if, when it ends, a directory or a goroutine of a tour is left.
+// requireNothingLeft fails the test if a tour leaks a directory or a goroutine.
 func requireNothingLeft(t *testing.T) {
 	t.Helper()
 	temporary := t.TempDir()
@@ -35,7 +35,7 @@ func requireNothingLeft(t *testing.T) {
 		left, err := os.ReadDir(temporary)
 		require.NoError(t, err)
 		require.Empty(t, left)
-		require.Eventually(t, func() bool { // somebody else may be on a tour
+		require.Eventually(t, func() bool { // another process may be running a tour
 			return !slices.ContainsFunc(inMemory(), func(dir string) bool { return !slices.Contains(before, dir) })
 		}, patience, 10*time.Millisecond, "left in %s", sharedMemory)
 		goleak.VerifyNone(t)
@@ -69,18 +69,18 @@ func TestTour(t *testing.T) {
 	require.ElementsMatch(t, fruit, held, "each key lies on one member")
 
 	require.Contains(t, story, "The first five of 12 at revision 13: apple banana cherry date elder\n")
-	require.Contains(t, story, "the counter stands at 160, and its version is 161.")
+	require.Contains(t, story, "the counter is at 160, and its version is 161.")
 	order := find(`Bob's watch: ([AB]+), revisions \d+ to \d+, ascending`)[0][1]
 	require.Equal(t, []int{12, 12}, []int{strings.Count(order, "A"), strings.Count(order, "B")})
 	require.Regexp(t, `Revision 7: +apple banana cherry elder fig grape\n`, story)
 	require.Regexp(t, `Revision \d+: apple banana cherry date fig grape kiwi lemon mango olive papaya \(`, story)
 	find(`After \d+ writes the coordinator is stopped and its data removed`)
-	find(`All \d+ writes succeeded; .* No revision was given twice, and none went back`)
+	find(`All \d+ writes succeeded; .* No revision was assigned twice, and none went back`)
 	find(`plain etcd +[1-9]\d* puts`)
 	find(`meta cluster +[1-9]\d*, \d+\.\d+ times plain's`)
 }
 
-// TestTourThatIsBrokenOff: it ends with its context, wherever that is.
+// A tour ends and cleans up when its context is canceled.
 func TestTourThatIsBrokenOff(t *testing.T) {
 	requireNothingLeft(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -88,7 +88,7 @@ func TestTourThatIsBrokenOff(t *testing.T) {
 	require.ErrorIs(t, run(ctx, &trigger{words: "3. ", pull: cancel}, slice), context.Canceled)
 }
 
-// trigger is pulled when some words are written.
+// trigger calls pull when words are written.
 type trigger struct {
 	words string
 	pull  func()

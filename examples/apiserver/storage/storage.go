@@ -1,5 +1,6 @@
-// Package storage puts a meta cluster under an API server that is built from k8s.io/apiserver, without a fork of it: it
-// wraps the server's RESTOptionsGetters, which say for each resource how its storage is made.
+// Package storage backs an unmodified k8s.io/apiserver server with a meta
+// cluster. It wraps the server's RESTOptionsGetters, which determine how each
+// resource's storage is created.
 //
 //	backend, err := storage.New(storage.Meta(meta, clientv3.Config{Endpoints: endpoints, TLS: tls}), 5*time.Minute)
 //	defer backend.Close()
@@ -35,8 +36,10 @@ import (
 // Dial returns a new client of the store, which the caller closes.
 type Dial func() (*kubernetes.Client, error)
 
-// Meta dials clients whose KV, Watcher and Lease are the meta cluster's. The configuration is that of a real etcd, any member
-// of it: its endpoints are what an apiserver asks for etcd's version before it trusts its watch cache with consistent reads.
+// Meta returns a Dial whose clients use the meta cluster's KV, Watcher and
+// Lease. real must point to a real etcd, such as any member. The API server
+// asks its endpoints for etcd's version before it serves consistent reads from
+// the watch cache.
 func Meta(meta *metaetcd.Client, real clientv3.Config) Dial {
 	return func() (*kubernetes.Client, error) {
 		cli, err := kubernetes.New(real)
@@ -47,18 +50,20 @@ func Meta(meta *metaetcd.Client, real clientv3.Config) Dial {
 	}
 }
 
-// Backend makes the storage of an API server's resources. It is safe for concurrent use.
+// Backend creates the storage for an API server's resources. It is safe for
+// concurrent use.
 type Backend struct {
 	dial      Dial
-	client    *kubernetes.Client // the compactor's
+	client    *kubernetes.Client // used by the compactor
 	compactor interface {
 		etcd3.Compactor
 		Stop()
 	}
 }
 
-// New returns a backend that compacts at the given interval, as kube-apiserver does for its etcd every five minutes. Several
-// processes may: they agree on whose turn it is. 0 means never.
+// New returns a backend that compacts at the given interval, or never if it
+// is 0. kube-apiserver uses five minutes. Several processes may compact,
+// because they coordinate their turns.
 func New(dial Dial, compaction time.Duration) (*Backend, error) {
 	cli, err := dial()
 	if err != nil {
@@ -67,14 +72,16 @@ func New(dial Dial, compaction time.Duration) (*Backend, error) {
 	return &Backend{dial: dial, client: cli, compactor: etcd3.NewCompactor(cli.Client, compaction, clock.RealClock{}, nil)}, nil
 }
 
-// Close stops compaction. Close it after the server: each resource's storage ends with the server.
+// Close stops compaction. Call it after the server has stopped, which closes
+// each resource's storage.
 func (b *Backend) Close() error {
 	b.compactor.Stop()
 	return b.client.Close()
 }
 
-// RESTOptions returns a getter whose resources are stored here; everything else is as the given getter says, encryption at
-// rest included. All resources have a watch cache.
+// RESTOptions returns a getter that stores resources in this backend, each with
+// a watch cache. All other options, including encryption at rest, come from
+// next.
 func (b *Backend) RESTOptions(next generic.RESTOptionsGetter) generic.RESTOptionsGetter {
 	return restOptions{next, b}
 }
@@ -90,7 +97,8 @@ func (r restOptions) GetRESTOptions(resource schema.GroupResource, example runti
 	return opts, err
 }
 
-// cached is a generic.StorageDecorator: a watch cache over the store, as StorageWithCacher makes it over etcd.
+// cached is a generic.StorageDecorator. Like StorageWithCacher, it puts a watch
+// cache in front of the store.
 func (b *Backend) cached(
 	config *storagebackend.ConfigForResource,
 	resourcePrefix string,
@@ -131,7 +139,7 @@ func (b *Backend) cached(
 	}), nil
 }
 
-// raw is the store itself, as the factory of k8s.io/apiserver makes it.
+// raw creates the uncached store, as the factory of k8s.io/apiserver does.
 func (b *Backend) raw(config *storagebackend.ConfigForResource, newFunc, newListFunc func() runtime.Object, resourcePrefix string) (storage.Interface, factory.DestroyFunc, error) {
 	cli, err := b.dial()
 	if err != nil {
@@ -164,7 +172,8 @@ func (b *Backend) raw(config *storagebackend.ConfigForResource, newFunc, newList
 	return store, destroy, nil
 }
 
-// Sizes makes the server report the size of each given etcd's database, as apiserver_storage_size_bytes.
+// Sizes makes the server report the size of each given etcd's database, as
+// apiserver_storage_size_bytes.
 func Sizes(clients ...*clientv3.Client) {
 	var monitors []metrics.Monitor
 	for _, cli := range clients {

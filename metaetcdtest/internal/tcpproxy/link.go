@@ -8,9 +8,10 @@ import (
 )
 
 const (
-	// readSize bounds one packet, in bytes.
+	// readSize is the maximum size of a packet in bytes.
 	readSize = 32 << 10
-	// queued bounds the packets that a delayed or cut direction holds before the sender feels back-pressure.
+	// queued is the number of packets that each direction buffers before it
+	// applies backpressure.
 	queued = 4096
 )
 
@@ -24,7 +25,7 @@ type link struct {
 	cancel context.CancelFunc
 }
 
-// packet is what one read returned, and when.
+// packet is the data of one read and its arrival time.
 type packet struct {
 	data []byte
 	at   time.Time
@@ -55,7 +56,7 @@ func (l *link) run() {
 	}
 }
 
-// dial reaches the target, once bytes may pass at all.
+// dial connects to the target once the proxy is not cut.
 func (l *link) dial() (*net.TCPConn, error) {
 	if !l.pass() {
 		return nil, l.ctx.Err()
@@ -68,7 +69,7 @@ func (l *link) dial() (*net.TCPConn, error) {
 	return conn.(*net.TCPConn), nil
 }
 
-// read queues what arrives until the end of the stream or the link.
+// read queues incoming data until the stream or the link ends.
 func (l *link) read(from *net.TCPConn, packets chan<- packet) {
 	defer close(packets)
 	buf := make([]byte, readSize)
@@ -87,7 +88,8 @@ func (l *link) read(from *net.TCPConn, packets chan<- packet) {
 	}
 }
 
-// write delivers packets in order, each when its delay is over and bytes may pass, and then the end of the stream.
+// write delivers packets in order, each after its delay and while the proxy is
+// not cut. It then closes the stream.
 func (l *link) write(to *net.TCPConn, packets <-chan packet) {
 	for p := range packets {
 		if !l.wait(p.at) || !l.pass() {
@@ -103,7 +105,8 @@ func (l *link) write(to *net.TCPConn, packets <-chan packet) {
 	}
 }
 
-// wait returns once a packet that arrived at the given time has been delayed for long enough; false: the link has ended.
+// wait sleeps until the delay has passed for a packet that arrived at the given
+// time. It returns false if the link has ended.
 func (l *link) wait(at time.Time) bool {
 	left := time.Until(at.Add(time.Duration(l.proxy.delay.Load())))
 	if left <= 0 {
@@ -119,7 +122,7 @@ func (l *link) wait(at time.Time) bool {
 	}
 }
 
-// pass returns once bytes may pass; false: the link has ended.
+// pass blocks while the proxy is cut. It returns false if the link has ended.
 func (l *link) pass() bool {
 	select {
 	case <-l.proxy.gate():

@@ -1,5 +1,5 @@
-// Package tcpproxy forwards TCP connections to one target and misbehaves on demand: it delays what passes, swallows it, or
-// resets every connection.
+// Package tcpproxy forwards TCP connections to one target and injects faults on
+// demand. It can delay traffic, hold it back, or reset connections.
 package tcpproxy
 
 import (
@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Proxy listens on a loopback port of its own, from Listen to Close, and forwards every connection to the target of the
-// moment. Its address never changes, so that what it points to may come and go.
+// Proxy listens on a loopback port and forwards each connection to its current
+// target. Its own address never changes, so the target can restart elsewhere.
 //
 // All methods are safe for concurrent use.
 type Proxy struct {
@@ -21,13 +21,14 @@ type Proxy struct {
 	wg sync.WaitGroup // the acceptor and every connection
 
 	mu      sync.Mutex
-	target  string // empty: nothing to forward to, connections are refused
+	target  string // if empty, connections are refused
 	refuse  bool
-	flowing chan struct{} // closed while bytes may pass
+	flowing chan struct{} // closed unless the proxy is cut
 	links   map[*link]struct{}
 }
 
-// Listen returns a proxy on a free loopback port. Until SetTarget is called it refuses all connections.
+// Listen returns a proxy on a free loopback port. Until SetTarget is called it
+// refuses all connections.
 func Listen() (*Proxy, error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -39,18 +40,18 @@ func Listen() (*Proxy, error) {
 	return p, nil
 }
 
-// Addr is the proxy's own address, host:port.
+// Addr returns the proxy's address as host:port.
 func (p *Proxy) Addr() string { return p.ln.Addr().String() }
 
-// Target is the address that new connections are forwarded to; empty when there is none.
+// Target returns the address that new connections are forwarded to, or "".
 func (p *Proxy) Target() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.target
 }
 
-// SetTarget names the address that connections are forwarded to from now on and resets the present ones. With an empty
-// address new connections are reset as well.
+// SetTarget sets the address to forward to, and resets existing connections. If
+// addr is empty, new connections are reset too.
 func (p *Proxy) SetTarget(addr string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -58,10 +59,11 @@ func (p *Proxy) SetTarget(addr string) {
 	p.resetLocked()
 }
 
-// SetDelay makes everything that arrives from now on, in either direction, wait for d before it is passed on.
+// SetDelay delays all further traffic by d in each direction.
 func (p *Proxy) SetDelay(d time.Duration) { p.delay.Store(int64(d)) }
 
-// Cut lets nothing pass any more, in silence: connections stay open, new ones are accepted and hang.
+// Cut silently holds back all traffic. Connections stay open, and new ones are
+// accepted and hang.
 func (p *Proxy) Cut() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -71,7 +73,8 @@ func (p *Proxy) Cut() {
 	}
 }
 
-// Refuse resets every connection, with what was under way in it, and every new one until Heal.
+// Refuse resets all connections and drops their data in flight. It resets new
+// connections until Heal.
 func (p *Proxy) Refuse() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -79,7 +82,7 @@ func (p *Proxy) Refuse() {
 	p.resetLocked()
 }
 
-// Heal ends Cut and Refuse. What a Cut held back is delivered now.
+// Heal ends Cut and Refuse, and delivers the data that Cut held back.
 func (p *Proxy) Heal() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -89,7 +92,8 @@ func (p *Proxy) Heal() {
 	}
 }
 
-// Close resets every connection, stops listening and waits for all goroutines of the proxy.
+// Close resets every connection, stops listening and waits for all goroutines
+// of the proxy.
 func (p *Proxy) Close() error {
 	err := p.ln.Close()
 	p.mu.Lock()
@@ -115,7 +119,7 @@ func (p *Proxy) resetLocked() {
 	}
 }
 
-// gate is closed as soon as bytes may pass.
+// gate returns a channel that is closed once the proxy is not cut.
 func (p *Proxy) gate() <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -143,7 +147,7 @@ func (p *Proxy) accept() {
 	}
 }
 
-// admit registers a new connection; nil means that it is to be refused.
+// admit registers a new connection, or returns nil if it must be refused.
 func (p *Proxy) admit(client *net.TCPConn) *link {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -156,7 +160,7 @@ func (p *Proxy) admit(client *net.TCPConn) *link {
 	return l
 }
 
-// reset closes a connection the hard way: the peer sees a reset instead of an end of file.
+// reset closes c so that the peer sees a reset instead of EOF.
 func reset(c *net.TCPConn) {
 	_ = c.SetLinger(0)
 	_ = c.Close()

@@ -18,10 +18,10 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// quiet is how long nothing may arrive while the proxy is cut.
+// quiet is how long a test checks that nothing passes a cut proxy.
 const quiet = 100 * time.Millisecond
 
-// patience bounds waits that must succeed. Only a failure takes that long.
+// waitTimeout limits waits that must succeed.
 const patience = time.Minute
 
 // echo starts a server that sends everything back, and a proxy to it.
@@ -61,7 +61,7 @@ func dial(t *testing.T, p *tcpproxy.Proxy) *net.TCPConn {
 	return conn.(*net.TCPConn)
 }
 
-// requireRefused checks that a new connection is reset, however far it got.
+// requireRefused checks that a new connection is refused or reset.
 func requireRefused(t *testing.T, p *tcpproxy.Proxy) {
 	t.Helper()
 	conn, err := net.Dial("tcp", p.Addr())
@@ -108,7 +108,7 @@ func TestDelayIsAddedOncePerDirection(t *testing.T) {
 	p.SetDelay(delay)
 	require.GreaterOrEqual(t, roundTrip(t, conn), 2*delay)
 
-	// Packets on the way together are delayed together, not one after the other.
+	// Packets in flight are delayed concurrently, not one after the other.
 	start := time.Now()
 	const packets = 20
 	for range packets {

@@ -1,9 +1,11 @@
-// Package check proves what a meta cluster has recorded: it reads everything on all clusters, and says what is wrong and what to do. It writes
-// nothing, and the meta cluster may be in use.
+// Package check verifies the data of a meta cluster. It reads all clusters and
+// reports each problem with a remedy. It writes nothing, and the meta cluster
+// may be in use.
 //
-// Every page of keys is read at one revision of its member, together with what it is checked against, so that what is found there is so. What
-// comes and goes while processes work (locks, decisions, records of leases that begin or end) is looked at twice: only what has stayed as it
-// was is left behind.
+// Each page of keys is read at the same member revision as the records it is
+// checked against, so concurrent writes cause no false findings. Transient
+// state (locks, decisions, leases being granted or revoked) is read twice, and
+// is reported only if it has not changed.
 package check
 
 import (
@@ -28,7 +30,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Finding is something that is wrong.
+// Finding describes a problem and its remedy.
 type Finding struct {
 	Cluster string `json:"cluster"` // the member's name, or "coordinator"
 	What    string `json:"what"`
@@ -37,26 +39,26 @@ type Finding struct {
 
 const coordinator = "coordinator"
 
-// Report is what a check has come to.
+// Report is the result of a check.
 type Report struct {
 	Keys     int64     `json:"keys"`
 	Leases   int       `json:"leases"`
 	Findings []Finding `json:"findings"`
 }
 
-// Config says what is checked.
+// Config configures a check.
 type Config struct {
 	Coordinator *clientv3.Client
 	Members     []metaetcd.Member
-	Topology    format.TopologyRecord // as some member has it
+	Topology    format.TopologyRecord // as recorded on any member
 
-	Timeout  time.Duration // that a cluster may take for each answer
-	Patience time.Duration // between the two looks at what comes and goes
-	History  int64         // how many of each member's latest revisions are audited; 0: none
+	Timeout  time.Duration // for each request
+	Patience time.Duration // between the two reads of transient state
+	History  int64         // number of recent revisions to audit on each member
 	Read     func(keys int)
 }
 
-// prompt is a cluster that has to answer each request in time, and may take as long as it likes for all.
+// timeoutKV applies a timeout to each request.
 type prompt struct {
 	pb.KVClient
 	within time.Duration
@@ -76,7 +78,7 @@ func (p prompt) Txn(ctx context.Context, req *pb.TxnRequest, opts ...grpc.CallOp
 	return p.KVClient.Txn(ctx, req, opts...)
 }
 
-// checker is one check.
+// checker holds the state of one check.
 type checker struct {
 	Config
 	coordinator pb.KVClient
@@ -84,7 +86,8 @@ type checker struct {
 	members     []*member
 }
 
-// Run checks everything. An error says that it could not be read.
+// Run checks the meta cluster. It returns an error only if it cannot read the
+// data.
 func Run(ctx context.Context, cfg Config) (*Report, error) {
 	c := &checker{Config: cfg, coordinator: prompt{wire.KV(cfg.Coordinator), cfg.Timeout}}
 	if missing := c.match(); len(missing) > 0 {
@@ -129,18 +132,18 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	return r, nil
 }
 
-// match pairs the caller's members with those that are recorded.
+// match pairs the configured members with the recorded ones.
 func (c *checker) match() (missing []Finding) {
 	var names []string
 	for _, m := range c.Topology.Members {
 		names = append(names, m.Name)
 		if !slices.ContainsFunc(c.Members, func(given metaetcd.Member) bool { return given.Name == m.Name }) {
-			missing = append(missing, Finding{m.Name, "is recorded as a member and was not given", "name it with --member, or in the file"})
+			missing = append(missing, Finding{m.Name, "is a member but is not configured", "name it with --member, or in the file"})
 		}
 	}
 	for _, m := range c.Members {
 		if !slices.Contains(names, m.Name) {
-			missing = append(missing, Finding{m.Name, "is no member of the meta cluster", "its members are " + strings.Join(names, ", ")})
+			missing = append(missing, Finding{m.Name, "is not a member of the meta cluster", "its members are " + strings.Join(names, ", ")})
 		}
 	}
 	if len(missing) > 0 {
@@ -148,7 +151,7 @@ func (c *checker) match() (missing []Finding) {
 	}
 	r, err := keyspace.NewRing(names, c.Topology.Slots, topology.PolicyOf(c.Topology))
 	if err != nil {
-		return []Finding{{c.Topology.Member, "its record `topology` cannot be: " + err.Error(), "restore the member"}}
+		return []Finding{{c.Topology.Member, "its `topology` record is invalid: " + err.Error(), "restore the member"}}
 	}
 	c.ring = r
 	for i, name := range r.Names() {
@@ -158,15 +161,16 @@ func (c *checker) match() (missing []Finding) {
 	return nil
 }
 
-// sight is what all records said at about one time.
+// view holds the records of all clusters, read at about the same time.
 type sight struct {
 	clock     clock.Inspection
-	foreign   error // the coordinator is not this meta cluster's
+	foreign   error // set if the coordinator is not this meta cluster's
 	sentinels map[int64]format.LeaseRecord
 	members   []*records
 }
 
-// look reads the members before the coordinator: so its clock covers every stamp that they show.
+// readView reads the members before the coordinator, so that the clock covers
+// every stamp seen on them.
 func (c *checker) look(ctx context.Context) (*sight, error) {
 	s := &sight{members: make([]*records, len(c.members))}
 	g, gctx := errgroup.WithContext(ctx)
@@ -191,7 +195,7 @@ func (c *checker) look(ctx context.Context) (*sight, error) {
 	return s, err
 }
 
-// several says how many there are of something, with the first few.
+// summarize lists the first few items after what, and counts the rest.
 func several(what string, all []string) string {
 	const most = 3
 	if len(all) <= most {

@@ -27,7 +27,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const slots = 40
 
-// world is a meta cluster that nobody uses.
+// fixture is an idle meta cluster with some data.
 type world struct {
 	t       *testing.T
 	cfg     check.Config
@@ -45,7 +45,7 @@ func newWorld(t *testing.T) *world {
 	require.NoError(t, err)
 	g, ctx := errgroup.WithContext(t.Context())
 	g.SetLimit(100)
-	for i := range 1600 { // more than a page on each
+	for i := range 1600 { // more than a page on each member
 		g.Go(func() error {
 			_, err := cli.Put(ctx, fmt.Sprintf("/k/%d", i), "v", clientv3.WithLease(lease.ID*clientv3.LeaseID(i%2)))
 			return err
@@ -74,10 +74,10 @@ func (w *world) get(cli *clientv3.Client, key string) []byte {
 	if len(resp.Kvs) == 0 {
 		return nil
 	}
-	return append([]byte{}, resp.Kvs[0].Value...) // an empty one is there
+	return append([]byte{}, resp.Kvs[0].Value...) // non-nil even if empty
 }
 
-// set writes to a cluster as nobody should, or deletes (nil).
+// set writes a key directly to a cluster, or deletes it if value is nil.
 func (w *world) set(cli *clientv3.Client, key string, value []byte) {
 	var err error
 	if value == nil {
@@ -99,7 +99,8 @@ func (w *world) check() []string {
 	return all
 }
 
-// on returns a key that belongs on a member, or on another one.
+// on returns a key that belongs on member if owned is set, and on another
+// member otherwise.
 func (w *world) on(member int, its bool) string {
 	for i := 0; ; i++ {
 		if key := fmt.Sprintf("/new/%d", i); (w.ring.MemberOf([]byte(key)) == member) == its {
@@ -108,7 +109,8 @@ func (w *world) on(member int, its bool) string {
 	}
 }
 
-// Each damage is found, and nothing else; and when it is undone, nothing is left.
+// Each kind of corruption causes exactly one finding, which disappears when it
+// is undone.
 func TestEachDamageIsFound(t *testing.T) {
 	w := newWorld(t)
 	require.Empty(t, w.check())
@@ -129,7 +131,7 @@ func TestEachDamageIsFound(t *testing.T) {
 		name  string
 		on    *clientv3.Client
 		key   string
-		value []byte // nil: deleted
+		value []byte // nil deletes the key
 		want  string
 	}{
 		{"no fence", m, format.KeyFence, nil, `member-1 has no record "\x00fence"`},
@@ -139,15 +141,15 @@ func TestEachDamageIsFound(t *testing.T) {
 		{"a high slot", m, mine, format.Number(1 << 40), "member-1 has clocks above every revision"},
 		{"another's slot", m, other, format.Number(1), "member-1 has clocks of other members' slots"},
 		{"an unknown record", m, "\x00mine", []byte("v"), "member-1 has reserved keys that metaetcd does not write"},
-		{"another topology", m, format.KeyTopology, topology.Encode(), "member-1 its record `topology` differs"},
+		{"another topology", m, format.KeyTopology, topology.Encode(), "member-1 its `topology` record differs"},
 		{"a bare key", m, w.on(1, true), []byte("bare"), "member-1 has keys that metaetcd did not write"},
 		{"a stray key", m, w.on(1, false), stored(format.Header{Stamp: 5, Create: 5}), "member-1 has keys that belong on other members"},
 		{"a key from the future", m, w.on(1, true), stored(format.Header{Stamp: 1 << 40, Create: 5}), "member-1 has keys above every revision"},
-		{"no entry", m, string(format.AttachedKey(w.lease, []byte(leased))), nil, "member-1 has keys that do not go with their leases"},
-		{"an entry of no lease", m, string(format.AttachedKey(foreignLease, []byte("/x"))), []byte{}, "member-1 has entries of leases that it does not know"},
+		{"no entry", m, string(format.AttachedKey(w.lease, []byte(leased))), nil, "member-1 has leased keys without an attachment entry"},
+		{"an entry of no lease", m, string(format.AttachedKey(foreignLease, []byte("/x"))), []byte{}, "member-1 has attachment entries of unknown leases"},
 		{"a lock", m, format.KeyLock, holder.Value(), "member-1 is locked by transaction"},
 		{"a locked slot", m, mine, holder.Value(), "member-1 is locked by transaction"},
-		{"a decision", m, string(format.TxnKey(holder.ID)), format.Decision{Stamp: 9, Parts: []format.DecidedPart{{Member: 44}}}.Value(), "member-1 has decisions that its members cannot carry out"},
+		{"a decision", m, string(format.TxnKey(holder.ID)), format.Decision{Stamp: 9, Parts: []format.DecidedPart{{Member: 44}}}.Value(), "member-1 has decisions that cannot be applied"},
 		{"a held lease", m, string(format.HeldKey(w.lease, holder.ID[:])), []byte{}, "member-1 has leases that are held"},
 		{"a lease that has ended", m, string(format.LeaseKey(foreignLease)), format.LeaseRecord{Grant: 3, TTL: 9}.Encode(), "member-1 has records of leases that have ended"},
 		{"another grant", m, leaseKey, format.LeaseRecord{Grant: 3, TTL: 1000}.Encode(), "member-1 has the record of another grant"},
@@ -162,7 +164,7 @@ func TestEachDamageIsFound(t *testing.T) {
 			found := w.check()
 			require.Len(t, found, 1)
 			require.Contains(t, found[0], c.want)
-			if c.key != "\x00metaetcd/clock/w_03" { // its version cannot be brought back
+			if c.key != "\x00metaetcd/clock/w_03" { // its version cannot be restored
 				w.set(c.on, c.key, before)
 				require.Empty(t, w.check())
 			}
@@ -170,7 +172,8 @@ func TestEachDamageIsFound(t *testing.T) {
 	}
 }
 
-// What is left behind is found among what comes and goes between the two looks.
+// Leftover state is found even if other transient state appears between the two
+// reads.
 func TestWhatStaysIsFoundAmongWhatPasses(t *testing.T) {
 	w := newWorld(t)
 	m, id := w.members[1], format.NewTxnID()
@@ -186,29 +189,30 @@ func TestWhatStaysIsFoundAmongWhatPasses(t *testing.T) {
 	})
 	w.cfg.Read = func(int) { between() }
 	require.Equal(t, []string{
-		fmt.Sprintf("member-1 has leases that are held by transactions which nobody finishes: b of transaction %x", id),
-		"member-1 has records of leases that have ended, and maybe their keys: a",
+		fmt.Sprintf("member-1 has leases that are held by stalled transactions: b of transaction %x", id),
+		"member-1 has records of leases that have ended, and possibly their keys: a",
 	}, w.check())
 }
 
-// What other damages bring with them, and what the caller gives wrongly.
+// A missing lease record causes several findings, and a wrong configuration is
+// reported.
 func TestMoreDamages(t *testing.T) {
 	w := newWorld(t)
 	w.set(w.members[1], string(format.LeaseKey(w.lease)), nil)
 	found := strings.Join(w.check(), "\n")
-	for _, want := range []string{"member-1 has keys of leases that it does not know", " more", "member-1 has entries of leases that it does not know", "member-1 has no record of leases that live"} {
+	for _, want := range []string{"member-1 has keys attached to unknown leases", " more", "member-1 has attachment entries of unknown leases", "member-1 has no record of live leases"} {
 		require.Contains(t, found, want)
 	}
 	all := w.cfg.Members
 	w.cfg.Members = all[:2]
-	require.Equal(t, []string{"member-2 is recorded as a member and was not given"}, w.check())
+	require.Equal(t, []string{"member-2 is a member but is not configured"}, w.check())
 	w.cfg.Members = append(slices.Clone(all), metaetcd.Member{Name: "x", Client: all[0].Client})
-	require.Equal(t, []string{"x is no member of the meta cluster"}, w.check())
+	require.Equal(t, []string{"x is not a member of the meta cluster"}, w.check())
 	w.cfg.Members, w.cfg.Coordinator = all, metaetcdtest.Plain(t).Client(t)
 	require.Contains(t, strings.Join(w.check(), "\n"), "coordinator is the etcd cluster")
 }
 
-// Processes at work leave nothing that counts as left behind.
+// Concurrent activity causes no findings.
 func TestInUse(t *testing.T) {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli := cluster.Client(t)
@@ -239,7 +243,8 @@ func TestInUse(t *testing.T) {
 	require.NoError(t, g.Wait())
 }
 
-// leaseForAMoment puts keys on several members, and has their lease delete them.
+// leaseForAMoment puts leased keys on several members, and then revokes the
+// lease.
 func leaseForAMoment(ctx context.Context, cli *metaetcd.Client, writer int) error {
 	l, err := cli.Grant(ctx, 60)
 	if err != nil {

@@ -18,16 +18,16 @@ import (
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check",
-		Short: "Read everything, prove the records, and say what is wrong and what to do",
-		Long: `Read every key and every record of all clusters, and prove that they fit together: values, slots, owners, leases, locks and decisions.
+		Short: "Verify all data, and report problems with their remedies",
+		Long: `Read every key and every record of all clusters, and verify that they are consistent: values, slots, owners, leases, locks and decisions.
 In each member's recent history, verify that its clock record equals the highest revision that has arrived there.
 
 Nothing is written, and the meta cluster may be in use. The exit code is 1 if something is wrong.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
-	patience := cmd.Flags().Duration("patience", 5*time.Second, "how long locks and leases that end may stay as they are before they count as left behind")
-	history := cmd.Flags().Int64("history", 10000, "how many of each member's latest revisions are checked, unless they are compacted")
+	patience := cmd.Flags().Duration("patience", 5*time.Second, "how long a lock or an ending lease may stay unchanged before it is reported")
+	history := cmd.Flags().Int64("history", 10000, "number of recent uncompacted revisions to check on each member")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return run(cmd.Context(), flags, output, *patience, *history, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}

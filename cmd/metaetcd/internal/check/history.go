@@ -23,15 +23,15 @@ const legacyClock = "release 087d858 causes this and may then list, watch or com
 	"To clear the finding, write a key on this member, then compact at a later revision. " +
 	"If that release never ran here, another client has written to the member"
 
-// revisionsAtOnce is how many member revisions one request reads, with two
-// operations each.
+// revisionsPerTxn is the number of member revisions that one request reads.
+// Each takes two operations.
 const revisionsAtOnce = lookupsAtOnce / 2
 
-// readHighest returns the highest stamp that had arrived by a member revision,
-// also where the record `clock` has gone back. It returns 0 if the member was
+// readHighest returns the highest stamp that had reached the member by rev,
+// even if the `clock` record has gone back. It returns 0 if the member was
 // compacted meanwhile or a record is malformed, which other checks report.
 func (m *member) readHighest(ctx context.Context, rev int64, timeout time.Duration) (int64, error) {
-	// The history retries without end, and needs a few dozen requests.
+	// history.Highest retries forever, and needs a few dozen requests.
 	ctx, cancel := context.WithTimeout(ctx, 4*timeout)
 	defer cancel()
 	highest, err := history.Highest(ctx, history.Of(m.kv, nil, nil), rev)
@@ -41,9 +41,9 @@ func (m *member) readHighest(ctx context.Context, rev int64, timeout time.Durati
 	return highest, err
 }
 
-// auditClock runs manifest.ClockAudit on the member revisions in [from, to] that
-// are not compacted, and returns the first fault of each kind. It reads them
-// one by one, because a watch from the past blocks the member's writers.
+// auditClock runs format.ClockAudit on the uncompacted member revisions in
+// [from, to], and returns the first fault of each kind. It reads them one by
+// one, because a watch from the past blocks the member's writers.
 func (m *member) auditClock(ctx context.Context, from, to int64) ([]Finding, error) {
 	var audit format.ClockAudit
 	var found []Finding
@@ -68,8 +68,9 @@ func (m *member) auditClock(ctx context.Context, from, to int64) ([]Finding, err
 	return found, nil
 }
 
-// readRevisions returns the manifests and the record `clock` that each revision
-// in [from, to] has put. With begin, the first has the record in any case.
+// readRevisions returns the manifests and the `clock` record that each revision
+// in [from, to] wrote. If begin is set, the first revision includes the `clock`
+// record even if it did not write it.
 func (m *member) readRevisions(ctx context.Context, from, to int64, begin bool) ([][]*mvccpb.KeyValue, error) {
 	key, end := format.ManifestRange()
 	req := &pb.TxnRequest{}
@@ -109,11 +110,11 @@ func (m *member) firstReadable(ctx context.Context, compacted, to int64) (int64,
 	return readable, nil
 }
 
-// lowClock reports a record `clock` that is too low at present. The revision
-// that lowered it may be older than those which the audit reads.
+// lowClock reports a `clock` record that is currently too low. The revision
+// that lowered it may be older than those that the audit reads.
 func (r *records) lowClock(member string) []Finding {
 	if r.highest <= r.clock.Highest {
 		return nil
 	}
-	return []Finding{{member, fmt.Sprintf("its record `clock` stands at %d, below revision %d that it has seen", r.clock.Highest, r.highest), legacyClock}}
+	return []Finding{{member, fmt.Sprintf("its `clock` record is at %d, below revision %d that it has seen", r.clock.Highest, r.highest), legacyClock}}
 }

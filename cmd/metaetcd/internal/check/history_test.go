@@ -11,12 +11,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Each damage of the record `clock` is found, and the advice clears the finding.
+// Each corruption of the `clock` record is found, and following the advice
+// clears the finding.
 func TestADamagedClockRecordIsFound(t *testing.T) {
 	w := newWorld(t)
 	w.cfg.History = 1000
 	m := w.members[1]
-	// followAdvice writes a key on the member and compacts behind that write.
+	// followAdvice writes a key on the member and compacts after that write.
 	followAdvice := func() {
 		cli, err := metaetcd.New(t.Context(), metaetcd.Config{
 			Coordinator: w.cfg.Coordinator, Members: w.cfg.Members, Sharding: metaetcd.Sharding{Slots: slots},
@@ -32,7 +33,8 @@ func TestADamagedClockRecordIsFound(t *testing.T) {
 		_, err = cli.Compact(t.Context(), rev)
 		require.NoError(t, err)
 	}
-	// commit names a stamp, and puts the record if it has an epoch.
+	// commit writes a manifest with one mark, and the clock record if it has an
+	// epoch.
 	commit := func(e format.Mark, clock format.ClockRecord) {
 		ops := []clientv3.Op{clientv3.OpPut(format.KeyManifest, string(format.EncodeManifest(e)))}
 		if clock.Epoch > 0 {
@@ -80,7 +82,7 @@ func TestADamagedClockRecordIsFound(t *testing.T) {
 	w.cfg.History = 0
 	found = w.check()
 	require.Len(t, found, 1)
-	require.Contains(t, found[0], "member-1 its record `clock` stands at 5")
+	require.Contains(t, found[0], "member-1 its `clock` record is at 5")
 
 	w.cfg.History = 1000
 	prepare()

@@ -15,20 +15,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// pages is what a member's keys, page by page, have shown.
+// keyScan is the result of scanning a member's keys.
 type pages struct {
 	name string
 	keys int64
 
 	bare     listed // keys whose values have no header
-	stray    listed // keys of other members
-	high     listed // keys above every revision that the member has seen
-	entries  listed // keys that are attached to a lease and have no entry there
-	orphaned listed // keys that are attached to a lease which the member has no record of
-	dangling listed // entries of leases that the member has no record of
+	stray    listed // keys that belong on other members
+	high     listed // keys above the member's highest stamp
+	entries  listed // leased keys without an attachment entry
+	orphaned listed // keys whose lease has no record
+	dangling listed // attachment entries whose lease has no record
 }
 
-// listed is some of the names of what was found, and how many there are.
+// sample counts items and keeps the names of the first few.
 type listed struct {
 	names []string
 	n     int
@@ -53,7 +53,7 @@ const (
 	lookupsAtOnce = 100 // etcd's default for --max-txn-ops is 128
 )
 
-// readKeys looks at all keys of users, and then at all entries of leases.
+// readKeys checks all user keys, and then all lease attachment entries.
 func (m *member) readKeys(ctx context.Context, read func(int)) (pages, error) {
 	p := pages{name: m.name}
 	from, end := []byte(format.FirstUserKey), []byte{0}
@@ -72,7 +72,7 @@ func (m *member) readKeys(ctx context.Context, read func(int)) (pages, error) {
 	return p, m.eachPage(ctx, from, end, true, func(kvs []*mvccpb.KeyValue, _ format.ClockRecord, rev int64) error {
 		var ids []int64
 		var records [][]byte
-		for _, kv := range kvs { // they come by lease
+		for _, kv := range kvs { // sorted by lease
 			if id := format.LeaseOf(kv.Key); id != last {
 				last, ids, records = id, append(ids, id), append(records, format.LeaseKey(id))
 			}
@@ -81,7 +81,8 @@ func (m *member) readKeys(ctx context.Context, read func(int)) (pages, error) {
 	})
 }
 
-// eachPage reads a range page by page, each with the member's clock at the same revision.
+// eachPage calls f with each page of a range and the member's clock at the same
+// revision.
 func (m *member) eachPage(
 	ctx context.Context, from, end []byte, keysOnly bool, f func(kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error,
 ) error {
@@ -95,14 +96,14 @@ func (m *member) eachPage(
 		}
 		page, clock := resp.Responses[0].GetResponseRange(), format.ClockRecord{}
 		for _, kv := range resp.Responses[1].GetResponseRange().Kvs {
-			clock, _ = format.ParseClock(kv.Value) // one that cannot be read is found elsewhere
+			clock, _ = format.ParseClock(kv.Value) // readRecords reports a malformed clock
 		}
 		if len(page.Kvs) == 0 {
 			return nil
 		}
 		err = f(page.Kvs, clock, resp.Header.Revision)
 		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			continue // somebody has compacted meanwhile: once more, at a later revision
+			continue // compacted meanwhile; retry at a later revision
 		}
 		if err != nil || !page.More {
 			return err
@@ -111,7 +112,8 @@ func (m *member) eachPage(
 	}
 }
 
-// keys checks a page of users' keys. Those with a lease must have their entry and the lease's record at the same revision.
+// keys checks a page of user keys. A leased key must have its attachment entry
+// and the lease record at the same revision.
 func (m *member) keys(ctx context.Context, p *pages, kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
 	var leased, entries, records [][]byte
 	for _, kv := range kvs {
@@ -136,7 +138,7 @@ func (m *member) keys(ctx context.Context, p *pages, kvs []*mvccpb.KeyValue, clo
 	return m.absent(ctx, records, rev, func(i int) { p.orphaned.add("%q", leased[i]) })
 }
 
-// absent calls f for each of the keys that the member did not have at a revision.
+// absent calls f for each key that the member did not have at rev.
 func (m *member) absent(ctx context.Context, keys [][]byte, rev int64, f func(i int)) error {
 	at := 0
 	for some := range slices.Chunk(keys, lookupsAtOnce) {
@@ -166,9 +168,9 @@ func (p *pages) findings() (found []Finding) {
 		{&p.bare, "has keys that metaetcd did not write:", foreign},
 		{&p.stray, "has keys that belong on other members:", foreign},
 		{&p.high, "has keys above every revision that it has seen:", restore},
-		{&p.entries, "has keys that do not go with their leases, for want of an entry:", "put or delete them"},
-		{&p.orphaned, "has keys of leases that it does not know:", "put them with a lease that lives or without one, or delete them"},
-		{&p.dangling, "has entries of leases that it does not know:", "grant these leases with their ids and revoke them: that removes the entries"},
+		{&p.entries, "has leased keys without an attachment entry:", "put or delete them"},
+		{&p.orphaned, "has keys attached to unknown leases:", "put them with a live lease or without one, or delete them"},
+		{&p.dangling, "has attachment entries of unknown leases:", "grant leases with these IDs and revoke them to remove the entries"},
 	} {
 		if x.all.n > 0 {
 			found = append(found, Finding{p.name, x.what + x.all.String(), x.todo})

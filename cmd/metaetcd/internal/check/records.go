@@ -18,34 +18,37 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// member is a member to be read.
+// member reads one member.
 type member struct {
 	name  string
 	index int
 	kv    pb.KVClient
 	ring  *keyspace.Ring
-	floor int64 // a stamp that is known to have arrived
+	floor int64 // a stamp known to have reached the member
 }
 
-// records are a member's reserved records at one of its revisions, but for the entries of leases.
+// records holds a member's reserved records at one revision, except the lease
+// attachment entries.
 type records struct {
 	topology     *format.TopologyRecord
 	epoch, fence int64
 	clock        format.ClockRecord
-	rev          int64                     // of the member
-	highest      int64                     // the highest stamp that has arrived; above clock only where that went back
-	slots        map[int]int64             // the clock of each slot; that of a locked one is infinite
-	locks        map[string]int            // how many slots a transaction has locked; the whole member counts as one
-	occupied     []string                  // the process that occupies the member, if one does
-	decisions    map[string]format.Decided // by transaction
-	held         []string                  // leases, by transactions
-	leases       map[int64]format.LeaseRecord
-	broken       []string // names of records that nobody can read
-	unknown      []string
-	missing      []string
+	rev          int64         // member revision
+	highest      int64         // highest stamp seen; above clock only if that went back
+	slots        map[int]int64 // slot clocks; MaxInt64 if locked
+	// slots locked by each transaction; the member lock counts as one
+	locks     map[string]int
+	occupied  []string                  // the process that occupies the member, if any
+	decisions map[string]format.Decided // by transaction
+	held      []string                  // leases held by transactions
+	leases    map[int64]format.LeaseRecord
+	broken    []string // keys of malformed records
+	unknown   []string
+	missing   []string
 }
 
-// readRecords reads all records that are few.
+// readRecords reads the reserved records, except the attachment entries, which
+// can be numerous.
 func (m *member) readRecords(ctx context.Context, timeout time.Duration) (*records, error) {
 	entries, behind := format.AllAttachedRange()
 	resp, err := m.kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
@@ -78,7 +81,7 @@ func (m *member) readRecords(ctx context.Context, timeout time.Duration) (*recor
 	return r, err
 }
 
-// take notes one record. It fails if the record cannot be read.
+// add parses and stores one record. It fails if the record is malformed.
 func (r *records) take(kind format.KeyKind, kv *mvccpb.KeyValue) (err error) {
 	switch kind {
 	case format.KindTopology:
@@ -138,10 +141,10 @@ func (r *records) lock(value []byte) error {
 
 const (
 	restore = "stop all processes and restore the member, or import a snapshot into new clusters"
-	foreign = "delete it there, and let nobody but metaetcd write to a member"
+	foreign = "delete it there, and allow only metaetcd to write to a member"
 )
 
-// lasting are findings that no work of a process explains.
+// permanent returns the findings that work in progress cannot explain.
 func (c *checker) lasting(s *sight) (found []Finding) {
 	for i, r := range s.members {
 		add := func(todo, format string, args ...any) {
@@ -160,22 +163,23 @@ func (c *checker) lasting(s *sight) (found []Finding) {
 			want := c.Topology
 			want.Member = c.members[i].name
 			if !bytes.Equal(t.Encode(), want.Encode()) {
-				add("check that the client leads to the right cluster; else restore the member", "its record `topology` differs from that of member %s", c.Topology.Member)
+				add("check that the endpoints point to the right cluster; otherwise restore the member", "its `topology` record differs from that of member %s", c.Topology.Member)
 			}
 		}
 		if wrong := c.undecidable(r); len(wrong) > 0 {
-			add(restore, "%s", several("has decisions that its members cannot carry out, of the transactions", wrong))
+			add(restore, "%s", several("has decisions that cannot be applied, for the transactions", wrong))
 		}
 		found = slices.Concat(found, c.slots(i, r), r.lowClock(c.members[i].name))
 		if s.foreign == nil && s.clock.Epoch > 0 && !s.clock.Held && r.epoch == s.clock.Epoch && r.highest > s.clock.Now {
-			add("wipe the coordinator: any process makes its clock anew", "has seen revision %d, and the coordinator's clock stands at %d", r.highest, s.clock.Now)
+			add("wipe the coordinator; any process then rebuilds the clock", "has seen revision %d, and the coordinator's clock is at %d", r.highest, s.clock.Now)
 		}
 	}
 	return append(found, c.ofCoordinator(s)...)
 }
 
-// undecidable returns the transactions whose decisions are for members that there are not, or above what the primary has seen. One that was
-// carried out may stay until the next process opens: it says nothing new.
+// undecidable returns the transactions whose decisions name an unknown member,
+// or have a stamp above the primary's highest. A decision that was already
+// applied is harmless, and may remain until the next process starts.
 func (c *checker) undecidable(r *records) (ids []string) {
 	for id, d := range r.decisions {
 		unknown := func(p format.DecidedPart) bool {
@@ -189,7 +193,8 @@ func (c *checker) undecidable(r *records) (ids []string) {
 	return ids
 }
 
-// slots demands exactly the clocks of the slots that are the member's, none above what the member has seen.
+// slots checks that the member has a slot clock for exactly its own slots, and
+// that none is above its highest stamp.
 func (c *checker) slots(i int, r *records) (found []Finding) {
 	var none, high, others []string
 	mine := map[int]bool{}
@@ -214,7 +219,7 @@ func (c *checker) slots(i int, r *records) (found []Finding) {
 		found = append(found, Finding{name, several("has no clock for the slots", none) + ": their keys cannot be written", restore})
 	}
 	if len(high) > 0 {
-		found = append(found, Finding{name, several("has clocks above every revision that it has seen, of the slots", high), restore})
+		found = append(found, Finding{name, several("has clocks above every revision that it has seen, for the slots", high), restore})
 	}
 	if len(others) > 0 {
 		found = append(found, Finding{name, several("has clocks of other members' slots:", others), foreign})
@@ -223,14 +228,14 @@ func (c *checker) slots(i int, r *records) (found []Finding) {
 }
 
 func (c *checker) ofCoordinator(s *sight) []Finding {
-	const wipe = "wipe it: any process makes its clock anew"
+	const wipe = "wipe it; any process then rebuilds the clock"
 	switch {
 	case s.foreign != nil:
-		return []Finding{{coordinator, s.foreign.Error(), "name the right one, or delete there what is not metaetcd's"}}
+		return []Finding{{coordinator, s.foreign.Error(), "configure the right coordinator, or delete the keys that are not metaetcd's"}}
 	case s.clock.EtcdID != c.Topology.CoordinatorID:
 		return []Finding{{
 			coordinator, fmt.Sprintf("is the etcd cluster %x, and the recorded one is %x", s.clock.EtcdID, c.Topology.CoordinatorID),
-			"start it with the --initial-cluster-token and the peer URLs that it had",
+			"start it with the --initial-cluster-token and the peer URLs that it had before",
 		}}
 	}
 	for i, r := range s.members {

@@ -8,13 +8,13 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Log says what commands that run for long write to standard error.
+// Log holds the logging flags of long-running commands.
 type Log struct {
 	level  zapcore.Level
 	format string
 }
 
-// AddLogFlags adds --log-level and --log-format, as etcd has them.
+// AddLogFlags adds etcd's --log-level and --log-format.
 func AddLogFlags(fs *pflag.FlagSet, level zapcore.Level, format string) *Log {
 	l := &Log{level: level}
 	fs.Var((*logLevel)(&l.level), "log-level", "debug, info, warn or error")

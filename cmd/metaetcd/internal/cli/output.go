@@ -11,25 +11,27 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Output prints answers in the form that -w asks for.
+// Output prints results in the format selected by -w.
 type Output struct{ form string }
 
 var forms = []string{"simple", "table", "json"}
 
-// AddOutputFlag adds -w, --write-out, as etcdctl has it.
+// AddOutputFlag adds etcdctl's -w, --write-out.
 func AddOutputFlag(fs *pflag.FlagSet) *Output {
 	o := &Output{form: forms[0]}
-	fs.VarP((*form)(&o.form), "write-out", "w", "form of the output: "+strings.Join(forms, ", "))
+	fs.VarP((*form)(&o.form), "write-out", "w", "output format: "+strings.Join(forms, ", "))
 	return o
 }
 
-// Table is an answer as people read it.
+// Table is the human-readable form of a result.
 type Table struct {
 	Header []string
 	Rows   [][]string
 }
 
-// Print writes answer as JSON, in one line, or its tables: with headers, or one row to a line with commas between the columns.
+// Print writes result as one line of JSON, or writes the tables. The table
+// format has headers and aligned columns; the simple format has comma-separated
+// rows.
 func (o *Output) Print(w io.Writer, answer any, tables ...Table) error {
 	if o.form == "json" {
 		return json.NewEncoder(w).Encode(answer)

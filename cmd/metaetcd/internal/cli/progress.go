@@ -11,20 +11,22 @@ import (
 	"github.com/mattn/go-isatty"
 )
 
-// Progress tells how far long work is: by a bar on a terminal, by a line now and then elsewhere. It is safe for concurrent use.
+// Progress reports the progress of a long operation, as a bar on a terminal and
+// as periodic lines elsewhere. It is safe for concurrent use.
 type Progress struct {
 	out   io.Writer
 	what  string
 	total int64
 	n     atomic.Int64
-	bar   *pb.ProgressBar // nil: lines
+	bar   *pb.ProgressBar // nil if out is not a terminal
 	quit  chan struct{}
 	ended chan struct{}
 }
 
 const lineEvery = 10 * time.Second
 
-// NewProgress begins to tell; Done ends it. what names the units, of which there are total, or an unknown number (0).
+// NewProgress starts reporting until Done is called. what names the units, and
+// total is their number, or 0 if unknown.
 func NewProgress(out io.Writer, what string, total int64) *Progress {
 	p := &Progress{out: out, what: what, total: total, quit: make(chan struct{}), ended: make(chan struct{})}
 	if f, ok := out.(*os.File); ok && isatty.IsTerminal(f.Fd()) {
@@ -36,7 +38,7 @@ func NewProgress(out io.Writer, what string, total int64) *Progress {
 	return p
 }
 
-// Add notes that n more units are done.
+// Add records that n more units are done.
 func (p *Progress) Add(n int64) {
 	p.n.Add(n)
 	if p.bar != nil {
@@ -44,7 +46,7 @@ func (p *Progress) Add(n int64) {
 	}
 }
 
-// Done tells the end.
+// Done prints the final count and stops reporting.
 func (p *Progress) Done() {
 	if p.bar != nil {
 		p.bar.Finish()

@@ -1,4 +1,5 @@
-// Package cli is what the commands share towards the terminal: errors of the command line, and the form of what is printed.
+// Package cli provides what the commands share: usage errors, logging flags,
+// output formats and progress reports.
 package cli
 
 import (
@@ -6,16 +7,17 @@ import (
 	"fmt"
 )
 
-// usageError says that the command was called wrongly.
+// usageError reports an invalid command line.
 type usageError struct{ error }
 
-// Unwrap returns what is wrong.
+// Unwrap returns the underlying error.
 func (e usageError) Unwrap() error { return e.error }
 
-// Usagef makes an error of the caller's: the exit code is 2. It says what is wrong, and what to do.
+// Usagef returns a usage error, which makes the command exit with code 2. The
+// message should say what is wrong and how to fix it.
 func Usagef(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
 
-// IsUsage tells errors of Usagef.
+// IsUsage reports whether err came from Usagef.
 func IsUsage(err error) bool {
 	_, ok := errors.AsType[usageError](err)
 	return ok

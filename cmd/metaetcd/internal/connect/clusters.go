@@ -20,10 +20,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Clusters are open clients of all etcd clusters of a meta cluster, with nothing on top of them.
+// Clusters holds a plain etcd client for each cluster of a meta cluster.
 type Clusters struct {
 	Coordinator *clientv3.Client
-	Members     []metaetcd.Member // in the order of their names
+	Members     []metaetcd.Member // sorted by name
 
 	spec    *spec
 	timeout time.Duration
@@ -31,7 +31,8 @@ type Clusters struct {
 	options []grpc.DialOption
 }
 
-// Dial opens an etcd client of each cluster. It fails when the flags are wrong, or the password is, and needs none of the clusters.
+// Dial creates an etcd client for each cluster. It fails if the flags or the
+// password are wrong, but not if a cluster is unavailable.
 func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (_ *Clusters, err error) {
 	s, err := f.spec()
 	if err != nil {
@@ -61,7 +62,8 @@ func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (_ *Clusters, err erro
 	return c, nil
 }
 
-// window is as large as gRPC would let it grow. One of a fixed size spares it the pings by which it measures the line.
+// window is the largest flow control window that gRPC would grow to. A fixed
+// size avoids the pings that gRPC sends to estimate bandwidth.
 const window = 16 << 20
 
 func (c *Clusters) dial(ctx context.Context, to *Cluster) (*clientv3.Client, error) {
@@ -74,26 +76,29 @@ func (c *Clusters) dial(ctx context.Context, to *Cluster) (*clientv3.Client, err
 		Backoff: backoff.DefaultConfig, MinConnectTimeout: 5 * time.Second,
 	}), grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window), grpc.WithChainUnaryInterceptor(first.unary)}, c.options...)
 	plain := func(endpoint string) bool { return strings.HasPrefix(endpoint, "http://") }
-	if to.CACert != "" && !slices.ContainsFunc(to.Endpoints, plain) { // the option holds for all endpoints
+	if to.CACert != "" && !slices.ContainsFunc(to.Endpoints, plain) {
+		// the option applies to all endpoints
 		options = append(options, grpc.WithTransportCredentials(newRenewed(tls, to.CACert)))
 	}
 	user, password, _ := strings.Cut(to.User, ":")
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints: to.Endpoints, TLS: tls, Username: user, Password: password, DialTimeout: c.timeout,
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
-		MaxCallSendMsgSize: math.MaxInt32, // the servers judge
+		MaxCallSendMsgSize: math.MaxInt32, // the servers enforce their own limits
 		DialOptions:        options,
-		Logger:             c.logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), // every attempt that fails is a warning
-		Context:            context.WithoutCancel(ctx),                                            // it is closed after what uses it
+		// clientv3 warns of every failed attempt
+		Logger: c.logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)),
+		// the client must outlive its users
+		Context: context.WithoutCancel(ctx),
 	})
 	first.opened.Store(true)
 	return cli, err
 }
 
-// Timeout is how long the caller lets clusters take to answer.
+// Timeout returns the value of --dial-timeout.
 func (c *Clusters) Timeout() time.Duration { return c.timeout }
 
-// Close closes the clients. What was opened over them is closed before.
+// Close closes the clients. Close any metaetcd.Client that uses them first.
 func (c *Clusters) Close() error {
 	var errs []error
 	for _, m := range c.Members {
@@ -105,18 +110,19 @@ func (c *Clusters) Close() error {
 	return errors.Join(errs...)
 }
 
-// ErrNoMetaCluster says that the clusters are no meta cluster yet.
+// ErrNoMetaCluster means that no meta cluster has been created on the members.
 var ErrNoMetaCluster = errors.New("there is no meta cluster on these members yet; `metaetcd serve` creates one")
 
-// Config is what metaetcd.New takes. A sharding that the caller has not given is that which the members have recorded. fresh tells that they
-// have recorded nothing, so that New would create the meta cluster.
+// Config returns the configuration for metaetcd.New. Sharding options that the
+// user omitted come from the recorded topology. fresh reports that there is
+// none, so New would create the meta cluster.
 func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool, err error) {
 	cfg = metaetcd.Config{Coordinator: c.Coordinator, Members: c.Members, Logger: c.logger}
 	recorded, err := c.Topology(ctx)
 	switch {
 	case errors.Is(err, ErrNoMetaCluster):
 		fresh = true
-	case errors.Is(err, format.ErrTopologyFormat) || errors.Is(err, format.ErrMalformed): // New says what is wrong with it
+	case errors.Is(err, format.ErrTopologyFormat) || errors.Is(err, format.ErrMalformed): // New reports the details
 	case err != nil:
 		return cfg, false, err
 	}
@@ -133,27 +139,29 @@ func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool,
 	return cfg, fresh, nil
 }
 
-// Meta is an open meta cluster with the clients below it.
+// Meta is an open meta cluster and its etcd clients.
 type Meta struct {
 	*metaetcd.Client
 	*Clusters
 }
 
-// Open opens a meta cluster that exists, and creates none. Reads fail when they have waited for a member for as long as Timeout says.
+// Open opens an existing meta cluster. A read fails once it has waited Timeout
+// for an unavailable member.
 func (f *Flags) Open(ctx context.Context, lg *zap.Logger) (*Meta, error) {
 	return f.open(ctx, lg, false, func(cfg *metaetcd.Config) { cfg.AwayTimeout = f.timeout })
 }
 
-// OpenOrCreate opens a meta cluster, or creates it when its clusters are empty. adjust sets what the flags do not say. While the clusters do not
-// answer in time it tries again, each time with twice as much of it, up to a minute, or what the caller gives: opening may take
-// long without being in vain.
+// OpenOrCreate opens a meta cluster, or creates it if the clusters are empty.
+// adjust sets the options that have no flag. After a timeout it retries with
+// twice the timeout, because opening can be slow and still succeed. The timeout
+// grows to a minute, or stays at --dial-timeout if that is longer.
 func (f *Flags) OpenOrCreate(ctx context.Context, lg *zap.Logger, adjust func(*metaetcd.Config)) (*Meta, error) {
 	for ; ; f.timeout = max(f.timeout, min(2*f.timeout, time.Minute)) {
 		meta, err := f.open(ctx, lg, true, adjust)
 		if err == nil || ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
 			return meta, err
 		}
-		lg.Warn("the meta cluster cannot be opened yet; trying again", zap.Error(err))
+		lg.Warn("the meta cluster cannot be opened yet; retrying", zap.Error(err))
 	}
 }
 
@@ -169,7 +177,8 @@ func (f *Flags) open(ctx context.Context, lg *zap.Logger, create bool, adjust fu
 	return &Meta{cli, c}, nil
 }
 
-// Open opens a meta cluster that exists over the clients. adjust sets what the flags do not say; nil: nothing.
+// Open opens an existing meta cluster with these clients. adjust, if not nil,
+// sets the options that have no flag.
 func (c *Clusters) Open(ctx context.Context, adjust func(*metaetcd.Config)) (*metaetcd.Client, error) {
 	return c.open(ctx, false, adjust)
 }
@@ -190,10 +199,11 @@ func (c *Clusters) open(ctx context.Context, create bool, adjust func(*metaetcd.
 	return metaetcd.New(ctx, cfg)
 }
 
-// Close closes everything, in the right order.
+// Close closes the meta cluster, and then the etcd clients.
 func (m *Meta) Close() error { return errors.Join(m.Client.Close(), m.Clusters.Close()) }
 
-// Endpoints are those that the caller has given for a member; nil: it is not among the caller's.
+// Endpoints returns the configured endpoints of a member, or nil if the member
+// is not configured.
 func (c *Clusters) Endpoints(member string) []string {
 	for _, m := range c.Members {
 		if m.Name == member {

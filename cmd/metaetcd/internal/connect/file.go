@@ -13,9 +13,10 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
-// File is what --config names. Command line and environment come before it.
+// File is the file named by --config. Flags and environment variables override
+// it.
 type File struct {
-	Credentials `yaml:",inline"` // of all clusters that have none of their own
+	Credentials `yaml:",inline"` // defaults for all clusters
 	Coordinator Cluster          `yaml:"coordinator"`
 	Members     []Member         `yaml:"members"`
 
@@ -23,11 +24,11 @@ type File struct {
 	Separator string `yaml:"separator"`
 	Slots     int    `yaml:"slots"`
 
-	// Serve has flags of `metaetcd serve`, by their names.
+	// Serve holds flags of `metaetcd serve`, by name.
 	Serve yaml.Node `yaml:"serve"`
 }
 
-// Credentials are what a client shows to a cluster, and verifies it with.
+// Credentials authenticate a client and a cluster to each other.
 type Credentials struct {
 	CACert string `yaml:"cacert"`
 	Cert   string `yaml:"cert"`
@@ -35,10 +36,10 @@ type Credentials struct {
 	User   string `yaml:"user"` // NAME:PASSWORD
 }
 
-// Cluster is an etcd cluster as a client sees it.
+// Cluster says how to connect to an etcd cluster.
 type Cluster struct {
 	Endpoints   []string         `yaml:"endpoints"`
-	Credentials `yaml:",inline"` // before those of all
+	Credentials `yaml:",inline"` // override the defaults
 }
 
 // Member is a member's name and cluster.
@@ -47,7 +48,7 @@ type Member struct {
 	Cluster `yaml:",inline"`
 }
 
-// readFile reads a file in which every field must be known.
+// readFile parses a configuration file and rejects unknown fields.
 func readFile(name string) (*File, error) {
 	var f File
 	text, err := os.ReadFile(name)
@@ -56,13 +57,13 @@ func readFile(name string) (*File, error) {
 	}
 	dec := yaml.NewDecoder(bytes.NewReader(text))
 	dec.KnownFields(true)
-	if err := dec.Decode(&f); err != nil && !errors.Is(err, io.EOF) { // an empty one says nothing
+	if err := dec.Decode(&f); err != nil && !errors.Is(err, io.EOF) { // an empty file is valid
 		return nil, cli.Usagef("--config %s: %w", name, plain(err))
 	}
 	return &f, nil
 }
 
-// plain is an error of the yaml package without the names of Go's types.
+// simplifyYAMLError removes Go type names from an error of the yaml package.
 func plain(err error) error {
 	wrong, ok := errors.AsType[*yaml.TypeError](err)
 	if !ok {

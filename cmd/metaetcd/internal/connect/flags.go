@@ -1,5 +1,6 @@
-// Package connect turns what the caller says about a meta cluster (flags, environment, a file) into open clients. Nothing is contacted
-// before all of it was checked.
+// Package connect creates clients from flags, environment variables and a
+// configuration file. It validates the configuration before it contacts any
+// cluster.
 package connect
 
 import (
@@ -15,7 +16,7 @@ import (
 
 // Flags name the clusters of a meta cluster and how to reach them.
 type Flags struct {
-	// DialOptions are those of all clients, besides what the flags say.
+	// DialOptions are additional options for all clients.
 	DialOptions []grpc.DialOption
 
 	fs *pflag.FlagSet
@@ -30,24 +31,25 @@ type Flags struct {
 	timeout     time.Duration
 }
 
-// AddFlags adds --coordinator, --member and what belongs to them.
+// AddFlags adds --coordinator, --member and the related flags.
 func AddFlags(fs *pflag.FlagSet) *Flags {
 	f := &Flags{fs: fs}
-	fs.StringSliceVar(&f.coordinator, "coordinator", nil, "`URLs` of the coordinator, with commas between them")
-	fs.Var(&f.members, "member", "`NAME=URL[,URL…]` of a member; once for each of them")
-	fs.StringVar(&f.tls.CACert, "cacert", "", "`file` with the certificates that the clusters' servers are verified with (default: the system's)")
-	fs.StringVar(&f.tls.Cert, "cert", "", "`file` with the certificate to show to the clusters")
+	fs.StringSliceVar(&f.coordinator, "coordinator", nil, "`URLs` of the coordinator, comma-separated")
+	fs.Var(&f.members, "member", "`NAME=URL[,URL…]` of a member; repeat for each member")
+	fs.StringVar(&f.tls.CACert, "cacert", "", "`file` with the CA certificates to verify the clusters (default: the system's)")
+	fs.StringVar(&f.tls.Cert, "cert", "", "`file` with the client certificate for the clusters")
 	fs.StringVar(&f.tls.Key, "key", "", "`file` with the key of --cert")
-	fs.StringVar(&f.tls.User, "user", "", "`NAME:PASSWORD` to log in to the clusters; better in the environment or the file")
-	fs.IntVar(&f.segments, "segments", 0, "the key's first path segments decide on its member; 0: the whole key does (default: as recorded)")
+	fs.StringVar(&f.tls.User, "user", "", "`NAME:PASSWORD` for the clusters; prefer the environment or the configuration file")
+	fs.IntVar(&f.segments, "segments", 0, "number of leading path segments that determine a key's member; 0 means the whole key (default: as recorded)")
 	fs.StringVar(&f.separator, "separator", "", "`character` that ends a path segment (default: as recorded, or /)")
-	fs.IntVar(&f.slots, "slots", 0, "number of units that keys are placed by (default: as recorded, or 4096)")
-	fs.StringVar(&f.file, "config", "", "YAML `file` that says all this, and more")
-	fs.DurationVar(&f.timeout, "dial-timeout", 10*time.Second, "how long the clusters may take to answer at the beginning; for check and snapshot save, each time")
+	fs.IntVar(&f.slots, "slots", 0, "number of hash slots (default: as recorded, or 4096)")
+	fs.StringVar(&f.file, "config", "", "YAML configuration `file`")
+	fs.DurationVar(&f.timeout, "dial-timeout", 10*time.Second, "timeout for the clusters at startup, and for each request of check and snapshot save")
 	return f
 }
 
-// ServeSection sets flags that are neither on the command line nor in the environment from the section serve of the file.
+// ServeSection applies the serve section of the file to the flags that neither
+// the command line nor the environment has set.
 func (f *Flags) ServeSection() error {
 	if f.file == "" {
 		return nil
@@ -72,7 +74,7 @@ func (f *Flags) ServeSection() error {
 	return nil
 }
 
-// text is a value as the command line has it.
+// flagValue formats a YAML value as a command-line argument.
 func text(value *yaml.Node) string {
 	if value.Kind != yaml.SequenceNode {
 		return value.Value

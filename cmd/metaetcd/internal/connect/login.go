@@ -12,11 +12,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// login lets a client with a password be opened while its cluster is away: clientv3 logs in at once, and fails where nobody answers. Told that
-// nobody has to, it logs in as soon as a server demands it.
+// login lets a client with a password be created while its cluster is
+// unavailable. clientv3 authenticates at once and fails if there is no
+// response. login then reports that authentication is disabled, so clientv3
+// authenticates later, when a server requires it.
 type login struct{ opened atomic.Bool }
 
-// loginWithin bounds the first attempt.
+// loginTimeout limits the first attempt.
 const loginWithin = 3 * time.Second
 
 func (l *login) unary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption) error {

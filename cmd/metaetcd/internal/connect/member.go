@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// memberList is the value of --member. The environment has all members in one variable, with spaces between them.
+// memberList is the value of --member. The environment variable lists all
+// members, separated by spaces.
 type memberList []Member
 
 func (l *memberList) Type() string { return "member" }

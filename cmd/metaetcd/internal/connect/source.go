@@ -15,21 +15,21 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Source names an etcd that is no part of a meta cluster, or the file of a snapshot.
+// Source names the plain etcd or the snapshot file to import.
 type Source struct{ cluster Cluster }
 
-// AddSourceFlags adds --from and what belongs to it.
+// AddSourceFlags adds --from and the related flags.
 func AddSourceFlags(fs *pflag.FlagSet) *Source {
 	s := &Source{}
-	fs.StringSliceVar(&s.cluster.Endpoints, "from", nil, "`URLs` of the etcd to import, with commas between them, or the file of a snapshot")
-	fs.StringVar(&s.cluster.CACert, "from-cacert", "", "`file` with the certificates that its servers are verified with (default: the system's)")
-	fs.StringVar(&s.cluster.Cert, "from-cert", "", "`file` with the certificate to show to it")
+	fs.StringSliceVar(&s.cluster.Endpoints, "from", nil, "`URLs` of the etcd to import, comma-separated, or the path of a snapshot")
+	fs.StringVar(&s.cluster.CACert, "from-cacert", "", "`file` with the CA certificates to verify the source (default: the system's)")
+	fs.StringVar(&s.cluster.Cert, "from-cert", "", "`file` with the client certificate for the source")
 	fs.StringVar(&s.cluster.Key, "from-key", "", "`file` with the key of --from-cert")
-	fs.StringVar(&s.cluster.User, "from-user", "", "`NAME:PASSWORD` to log in to it; better in the environment")
+	fs.StringVar(&s.cluster.User, "from-user", "", "`NAME:PASSWORD` for the source; prefer the environment")
 	return s
 }
 
-// File is the snapshot that is named; empty: it is an etcd.
+// File returns the path of the snapshot, or "" if the source is an etcd.
 func (s *Source) File() string {
 	if from := s.cluster.Endpoints; len(from) == 1 && !strings.Contains(from[0], "://") {
 		return from[0]
@@ -37,7 +37,7 @@ func (s *Source) File() string {
 	return ""
 }
 
-// Check refuses flags that cannot be right.
+// Check validates the flags.
 func (s *Source) Check() error {
 	if len(s.cluster.Endpoints) == 0 {
 		return cli.Usagef("nothing to import: name an etcd or a snapshot with --from")
@@ -53,12 +53,13 @@ func (s *Source) Check() error {
 		return cli.Usagef("--from: %w", err)
 	}
 	if s.cluster.files() && !secure {
-		return cli.Usagef("--from: there are certificates, and no URL begins with https://")
+		return cli.Usagef("--from: certificates are set, but no URL begins with https://")
 	}
 	return nil
 }
 
-// Dial opens a client of the etcd, which has to answer within the timeout. id names the etcd.
+// Dial connects to the etcd, which must respond within timeout. id identifies
+// its cluster.
 func (s *Source) Dial(ctx context.Context, timeout time.Duration, lg *zap.Logger) (client *clientv3.Client, id string, err error) {
 	client, err = (&Clusters{timeout: timeout, logger: lg}).dial(ctx, &s.cluster)
 	if err != nil {
@@ -69,12 +70,12 @@ func (s *Source) Dial(ctx context.Context, timeout time.Duration, lg *zap.Logger
 	resp, err := client.Get(once, format.FirstUserKey, clientv3.WithKeysOnly())
 	if err != nil {
 		if errors.Is(err, context.DeadlineExceeded) {
-			err = fmt.Errorf("no answer from %s within %s", strings.Join(s.cluster.Endpoints, ", "), timeout)
+			err = fmt.Errorf("no response from %s within %s", strings.Join(s.cluster.Endpoints, ", "), timeout)
 		}
 		return nil, "", errors.Join(fmt.Errorf("--from: %w", err), client.Close())
 	}
 	return client, fmt.Sprintf("etcd cluster %x", resp.Header.ClusterId), nil
 }
 
-// Timeout is how long clusters may take to answer at the beginning.
+// Timeout returns the value of --dial-timeout.
 func (f *Flags) Timeout() time.Duration { return f.timeout }

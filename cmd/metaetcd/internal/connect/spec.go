@@ -12,17 +12,17 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
-// spec is what flags, environment and file say together.
+// spec is the merged configuration from flags, environment and file.
 type spec struct {
 	coordinator Cluster
 	members     []Member
 
-	segments  *int // nil: as recorded
+	segments  *int // nil means as recorded
 	separator string
 	slots     int
 }
 
-// spec merges the file below the flags, and refuses what cannot be.
+// spec overrides the file with the flags and validates the result.
 func (f *Flags) spec() (*spec, error) {
 	file := &File{}
 	if f.file != "" {
@@ -53,10 +53,10 @@ func (f *Flags) spec() (*spec, error) {
 
 func (s *spec) check(all Credentials) error {
 	if len(s.coordinator.Endpoints) == 0 {
-		return cli.Usagef("no coordinator: name one with --coordinator URL, or a file that does with --config")
+		return cli.Usagef("no coordinator: name one with --coordinator URL, or use --config")
 	}
 	if len(s.members) == 0 {
-		return cli.Usagef("no members: name each with --member NAME=URL, or a file that does with --config")
+		return cli.Usagef("no members: name each with --member NAME=URL, or use --config")
 	}
 	if len(s.separator) > 1 {
 		return cli.Usagef("the separator %q is not a single byte", s.separator)
@@ -81,17 +81,18 @@ func (s *spec) check(all Credentials) error {
 			return cli.Usagef("%s: %w", who, err)
 		}
 		if own && !secure {
-			return cli.Usagef("%s: it has certificates, and none of its URLs begins with https://", who)
+			return cli.Usagef("%s: certificates are set, but none of its URLs begins with https://", who)
 		}
 		encrypted = encrypted || secure
 	}
 	if all.files() && !encrypted {
-		return cli.Usagef("--cacert, --cert and --key need URLs that begin with https://, and there are none")
+		return cli.Usagef("--cacert, --cert and --key need URLs that begin with https://")
 	}
 	return nil
 }
 
-// or fills in what c does not say. Certificate and key belong together.
+// or fills the empty fields of c from defaults. It treats the certificate and
+// its key as a pair.
 func (c Credentials) or(others Credentials) Credentials {
 	if c.CACert == "" {
 		c.CACert = others.CACert
@@ -107,7 +108,7 @@ func (c Credentials) or(others Credentials) Credentials {
 
 func (c Credentials) files() bool { return c.CACert != "" || c.Cert != "" || c.Key != "" }
 
-// check says whether connections to the cluster are encrypted.
+// check validates c and reports whether any endpoint uses TLS.
 func (c *Cluster) check() (secure bool, err error) {
 	if len(c.Endpoints) == 0 {
 		return false, fmt.Errorf("it has no endpoints")
@@ -115,8 +116,9 @@ func (c *Cluster) check() (secure bool, err error) {
 	for _, endpoint := range c.Endpoints {
 		u, err := url.Parse(endpoint)
 		switch {
-		case strings.Contains(endpoint, "@") && !strings.HasPrefix(endpoint, "unix"): // it may have a password, which must not get into logs
-			return false, fmt.Errorf("a URL has a user in it: give NAME:PASSWORD with --user, in the environment or in the file")
+		case strings.Contains(endpoint, "@") && !strings.HasPrefix(endpoint, "unix"):
+			// do not log the URL, which may contain a password
+			return false, fmt.Errorf("a URL contains credentials: give NAME:PASSWORD with --user, in the environment or in the file")
 		case err != nil || u.Host == "" && u.Path == "":
 			return false, fmt.Errorf("%q is not a URL like http://10.0.0.1:2379", endpoint)
 		case u.Scheme == "unix" || u.Scheme == "unixs":
@@ -133,13 +135,14 @@ func (c *Cluster) check() (secure bool, err error) {
 		return false, fmt.Errorf("the user is not given as NAME:PASSWORD")
 	}
 	if (c.Cert == "") != (c.Key == "") {
-		return false, fmt.Errorf("a certificate and its key belong together: give --cert and --key")
+		return false, fmt.Errorf("a certificate requires its key: give --cert and --key")
 	}
 	return secure, nil
 }
 
-// tlsConfig reads the certificates; those to show are read again for each connection, and those to verify with by renewed. It is nil where the
-// defaults do.
+// tlsConfig loads the certificates, or returns nil if none are configured. The
+// client certificate is reread for each connection; reloadingTLS does the same
+// for the CA certificates.
 func (c *Cluster) tlsConfig() (*tls.Config, error) {
 	if !c.files() {
 		return nil, nil

@@ -15,8 +15,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Topology is what the members have recorded about the meta cluster, from whichever member tells it first; they are waited for until the timeout.
-// It is ErrNoMetaCluster when all of them have answered and none has a record.
+// Topology returns the topology record from the first member that responds with
+// one within the timeout. It returns ErrNoMetaCluster if all members respond
+// and none has a record.
 func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -35,10 +36,11 @@ func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) 
 	none := ErrNoMetaCluster
 	for range c.Members {
 		a := <-answers
-		if a.err == nil || errors.Is(a.err, format.ErrTopologyFormat) { // the others have the same format
+		if a.err == nil || errors.Is(a.err, format.ErrTopologyFormat) {
+			// all members have the same format
 			return a.topology, a.err
 		}
-		// What a member has answered tells more than that another one does not.
+		// An error that a member returned is more informative than a timeout.
 		if !errors.Is(a.err, ErrNoMetaCluster) && (errors.Is(none, ErrNoMetaCluster) || errors.Is(none, context.DeadlineExceeded)) {
 			none = a.err
 		}
@@ -47,13 +49,13 @@ func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) 
 }
 
 func topologyOf(ctx context.Context, m metaetcd.Member) (format.TopologyRecord, error) {
-	kv := wire.KV(m.Client) // which connects again soon
+	kv := wire.KV(m.Client) // reconnects quickly
 	resp, err := member.Persist(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
 		return kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
 	})
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return format.TopologyRecord{}, fmt.Errorf("member %s does not answer: %w (last error: %w)", m.Name, ctx.Err(), err)
+		return format.TopologyRecord{}, fmt.Errorf("member %s does not respond: %w (last error: %w)", m.Name, ctx.Err(), err)
 	case err != nil:
 		return format.TopologyRecord{}, wire.Name(m.Name, err)
 	case len(resp.Kvs) == 0:
@@ -66,7 +68,7 @@ func topologyOf(ctx context.Context, m metaetcd.Member) (format.TopologyRecord, 
 	return topology, nil
 }
 
-// Slots is the number of slots that each member has.
+// Slots returns the number of slots of each member.
 func Slots(t format.TopologyRecord) (map[string]int, error) {
 	names := make([]string, len(t.Members))
 	for i, m := range t.Members {

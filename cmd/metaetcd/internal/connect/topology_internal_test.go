@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// Members that refuse connections are waited for, however soon their client gives up: a server that starts before them must not fail.
+// Topology waits for members that refuse connections, however soon their client
+// gives up, so that a server can start before its members.
 func TestTopologyWaitsForMembers(t *testing.T) {
 	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{"http://127.0.0.1:1"}, MaxUnaryRetries: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
@@ -23,7 +24,7 @@ func TestTopologyWaitsForMembers(t *testing.T) {
 	c := &Clusters{Members: []metaetcd.Member{{Name: "ash", Client: cli}}, timeout: 500 * time.Millisecond}
 	_, err = c.Topology(t.Context())
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.ErrorContains(t, err, "member ash does not answer")
+	require.ErrorContains(t, err, "member ash does not respond")
 	require.ErrorContains(t, err, "connection refused", "the cause")
 
 	newer := etcdfake.New(1)
@@ -34,5 +35,5 @@ func TestTopologyWaitsForMembers(t *testing.T) {
 	defer stop()
 	c.Members, c.timeout = append(c.Members, metaetcd.Member{Name: "birch", Client: known}), time.Minute
 	_, err = c.Topology(t.Context())
-	require.ErrorIs(t, err, format.ErrTopologyFormat, "one that answers is enough to say so")
+	require.ErrorIs(t, err, format.ErrTopologyFormat, "one responding member is enough")
 }

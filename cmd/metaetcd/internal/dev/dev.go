@@ -1,4 +1,5 @@
-// Package dev is `metaetcd dev`: a whole meta cluster in one process.
+// Package dev implements `metaetcd dev`, which runs a whole meta cluster in one
+// process.
 package dev
 
 import (
@@ -30,21 +31,21 @@ type command struct {
 	log     *cli.Log
 }
 
-// Command returns the command.
+// Command returns `metaetcd dev`.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "dev",
-		Short: "A whole meta cluster in one process, to try it and to develop against it",
-		Long: `Start a coordinator and members, each an etcd of its own inside this process, and serve etcd's API for the meta cluster of them.
+		Short: "Run a whole meta cluster in one process, for development",
+		Long: `Start a coordinator and members, each an embedded etcd, and serve etcd's API for the meta cluster.
 
-It is for laptops and tests: all of it ends with the process.`,
+This is for development and tests. All clusters stop with the process.`,
 		Example: `  metaetcd dev
   etcdctl put /greeting hello`,
 		Args: cobra.NoArgs,
 	}
 	c := &command{}
 	cmd.Flags().IntVar(&c.members, "members", 3, "number of members")
-	cmd.Flags().StringVar(&c.dir, "data-dir", "", "`directory` for the data, to go on with it the next time (default: a temporary one)")
+	cmd.Flags().StringVar(&c.dir, "data-dir", "", "`directory` to keep the data in between runs (default: a temporary one)")
 	c.server, c.log = server.AddFlags(cmd.Flags()), cli.AddLogFlags(cmd.Flags(), zap.WarnLevel, "console")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.run(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
@@ -54,7 +55,7 @@ It is for laptops and tests: all of it ends with the process.`,
 
 func (c *command) run(ctx context.Context, stdout, stderr io.Writer) (err error) {
 	if c.members < 1 {
-		return cli.Usagef("--members is %d, and a meta cluster has at least one", c.members)
+		return cli.Usagef("--members is %d, but a meta cluster needs at least one", c.members)
 	}
 	lg, err := c.log.Logger(stderr)
 	if err != nil {
@@ -86,7 +87,7 @@ func (c *command) run(ctx context.Context, stdout, stderr io.Writer) (err error)
 		return c.explained(err)
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
-	fmt.Fprintf(stdout, "A meta cluster of %d members is served at %s. Try\n\n  etcdctl put /greeting hello\n  etcdctl get --prefix /\n\nCtrl-C ends it.\n",
+	fmt.Fprintf(stdout, "A meta cluster of %d members is served at %s. Try\n\n  etcdctl put /greeting hello\n  etcdctl get --prefix /\n\nPress Ctrl-C to stop.\n",
 		c.members, strings.Join(ports.URLs(), ", "))
 	served = true
 	return serve.Serve(ctx, c.server, ports, server.Config{
@@ -94,7 +95,8 @@ func (c *command) run(ctx context.Context, stdout, stderr io.Writer) (err error)
 	})
 }
 
-// directory is where the data goes. It is this process's alone until it is released, and removed then if it is temporary.
+// directory returns the data directory, for this process's exclusive use until
+// release is called. release removes a temporary directory.
 func (c *command) directory() (dir string, release func() error, err error) {
 	if c.dir == "" {
 		dir, err := os.MkdirTemp("", "metaetcd-dev-")
@@ -113,15 +115,16 @@ func (c *command) directory() (dir string, release func() error, err error) {
 	return c.dir, lock.Close, nil
 }
 
-// explained says what to do when the directory holds another number of members.
+// explain adds advice to err if the directory holds a different number of
+// members.
 func (c *command) explained(err error) error {
 	if errors.Is(err, metaetcd.ErrMissingMember) || errors.Is(err, metaetcd.ErrUnknownMember) {
-		return fmt.Errorf("%s holds a meta cluster with another number of members: give that number with --members, or another --data-dir (%w)", c.dir, err)
+		return fmt.Errorf("%s holds a meta cluster with a different number of members: give that number with --members, or another --data-dir (%w)", c.dir, err)
 	}
 	return err
 }
 
-// etcds are the clusters of the meta cluster, with clients.
+// etcds holds the embedded clusters and their clients.
 type etcds struct {
 	coordinator *clientv3.Client
 	members     []metaetcd.Member

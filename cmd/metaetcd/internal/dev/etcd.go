@@ -12,24 +12,25 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 )
 
-// etcd is an etcd of one server in this process, and a client of it.
+// etcd is an embedded single-node etcd and its client.
 type etcd struct {
 	server *embed.Etcd
 	client *clientv3.Client
 }
 
-// startEtcd returns when the server serves.
+// startEtcd starts a server and waits until it is ready.
 func startEtcd(ctx context.Context, name, dir string, temporary bool, lg *zap.Logger) (_ *etcd, err error) {
-	loopback := url.URL{Scheme: "http", Host: "127.0.0.1:0"} // any free port, also for the peers that it does not have
+	loopback := url.URL{Scheme: "http", Host: "127.0.0.1:0"} // any free port, for clients and peers
 	cfg := embed.NewConfig()
 	cfg.Name, cfg.Dir = name, dir
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = []url.URL{loopback}, []url.URL{loopback}
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = []url.URL{loopback}, []url.URL{loopback}
 	cfg.InitialCluster = name + "=" + loopback.String()
-	cfg.InitialClusterToken = name // each cluster needs an id of its own
+	cfg.InitialClusterToken = name // gives each cluster its own ID
 	cfg.UnsafeNoFsync = temporary
 	cfg.EnableGRPCGateway = false
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(lg.Named(name).WithOptions(zap.IncreaseLevel(zap.DPanicLevel))) // it reports its own end as errors
+	// etcd logs errors during a normal shutdown
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(lg.Named(name).WithOptions(zap.IncreaseLevel(zap.DPanicLevel)))
 	e := &etcd{}
 	defer func() {
 		if err != nil {
@@ -44,7 +45,7 @@ func startEtcd(ctx context.Context, name, dir string, temporary bool, lg *zap.Lo
 	case err := <-e.server.Err():
 		return nil, err
 	case <-ctx.Done():
-		e.server.Server.Stop() // Close waits for one that never was ready
+		e.server.Server.Stop() // otherwise Close waits for the server to be ready
 		return nil, errors.New("stopped while it was starting")
 	}
 	e.client, err = clientv3.New(clientv3.Config{

@@ -27,7 +27,7 @@ type command struct {
 	tempDir  string
 }
 
-// maxBump leaves room for more revisions than anybody writes.
+// maxBump leaves enough revisions for any realistic workload.
 const maxBump = 1 << 60
 
 // Command returns `metaetcd import`.
@@ -35,24 +35,24 @@ func Command() *cobra.Command {
 	c := &command{}
 	cmd := &cobra.Command{
 		Use:   "import",
-		Short: "Make an etcd, or a snapshot of one, a new meta cluster",
-		Long: `Copy an etcd, or a snapshot of one, into a coordinator and members that are empty, and make them a meta cluster.
+		Short: "Import an etcd or a snapshot into a new meta cluster",
+		Long: `Copy an etcd, or a snapshot of one, into an empty coordinator and empty members, and make them a meta cluster.
 
-Every key keeps its revisions, its version and its lease, and the meta cluster goes on behind the source's revision. Older revisions are compacted
-there. Users and roles are not copied. An import that was interrupted goes on when it is called again.
+Every key keeps its revisions, its version and its lease, and the meta cluster continues after the source's revision. Older revisions are compacted
+there. Users and roles are not copied. To resume an interrupted import, run it again.
 
-With --follow the source may be written to until you cut over, by Enter or SIGUSR1. Then stop its writers: when it has been at rest for a second,
-the meta cluster is opened. Nobody may compact the source beyond what was copied meanwhile. If an import that was interrupted later finds that the
-source was written to after you had cut over, it says so and fails; without --follow, it leaves that out.`,
+With --follow, the source may take writes until you cut over with Enter or SIGUSR1. Then stop its writers. Once it has been idle for a second,
+the meta cluster is opened. Until then, do not compact the source past what has been copied. If a resumed import finds that the
+source was written to after the cutover, it fails; run it without --follow to ignore those writes.`,
 		Example: `  metaetcd import --from http://old:2379 --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379
   metaetcd import --from backup.db --config cluster.yaml`,
 		Args: cobra.NoArgs,
 	}
 	c.clusters, c.from = connect.AddFlags(cmd.Flags()), connect.AddSourceFlags(cmd.Flags())
-	cmd.Flags().BoolVar(&c.follow, "follow", false, "copy what is written meanwhile as well, until you cut over")
-	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "only look and say what would be done")
-	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0, "how many revisions to leave out, so that none goes back for clients of what the snapshot was taken of")
-	cmd.Flags().StringVar(&c.tempDir, "temp-dir", "", "`directory` for what does not fit into memory, as large as the source (default: the system's)")
+	cmd.Flags().BoolVar(&c.follow, "follow", false, "keep copying new writes until you cut over")
+	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "report what would be done, without writing")
+	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0, "number of revisions to skip, so that clients of the snapshot's source never see revisions go back")
+	cmd.Flags().StringVar(&c.tempDir, "temp-dir", "", "`directory` for temporary files, which are as large as the source (default: the system's)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.run(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
 	}
@@ -62,7 +62,7 @@ source was written to after you had cut over, it says so and fails; without --fo
 func (c *command) run(ctx context.Context, in io.Reader, out io.Writer) error {
 	err := c.bring(ctx, in, out)
 	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
-		return errors.New("interrupted: call it again with the same flags, and it goes on")
+		return errors.New("interrupted: run it again with the same flags to resume")
 	}
 	return err
 }
@@ -72,7 +72,7 @@ func (c *command) bring(ctx context.Context, in io.Reader, out io.Writer) (err e
 		return err
 	}
 	if c.follow && c.from.File() != "" {
-		return cli.Usagef("--follow needs an etcd: nobody writes to %s", c.from.File())
+		return cli.Usagef("--follow needs an etcd, but %s is a file", c.from.File())
 	}
 	if c.bump < 0 || c.bump > maxBump {
 		return cli.Usagef("--bump-revision must be between 0 and %d", int64(maxBump))
@@ -102,7 +102,7 @@ func (c *command) bring(ctx context.Context, in io.Reader, out io.Writer) (err e
 		return err
 	}
 	defer func() { err = errors.Join(err, cfg.Source.Close()) }()
-	if c.bump != 0 { // whoever goes on has to know at which revision the source was cut over
+	if c.bump != 0 { // a resumed import derives the cutover revision from the bump
 		cfg.Name += fmt.Sprintf(" with --bump-revision=%d", c.bump)
 	}
 	if c.follow && !c.dryRun {
@@ -113,7 +113,8 @@ func (c *command) bring(ctx context.Context, in io.Reader, out io.Writer) (err e
 	return Run(ctx, cfg)
 }
 
-// cutOver returns a channel that is closed by a line from in, or by a signal.
+// cutOver returns a channel that is closed when in yields a line or the cutover
+// signal arrives.
 func cutOver(in io.Reader) (cut <-chan struct{}, stop func()) {
 	told, signals, quit := make(chan struct{}), make(chan os.Signal, 1), make(chan struct{})
 	tell := sync.OnceFunc(func() { close(told) })
@@ -125,7 +126,7 @@ func cutOver(in io.Reader) (cut <-chan struct{}, stop func()) {
 		case <-quit:
 		}
 	}()
-	go func() { // ends with the process: nothing interrupts a read from a terminal
+	go func() { // may run until exit, as a terminal read cannot be interrupted
 		if _, err := bufio.NewReader(in).ReadString('\n'); err == nil {
 			tell()
 		}

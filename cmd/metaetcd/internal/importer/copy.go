@@ -11,8 +11,9 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
-// differences lists what has to change on the members so that they are as the source at a revision. What is there already is not written again:
-// an import that was interrupted goes on where it was.
+// differences yields the changes that make the members match the source at
+// revision. It skips keys that already match, so an interrupted import resumes
+// where it stopped.
 func (j *job) differences(ctx context.Context, revision int64) iter.Seq2[change, error] {
 	return func(yield func(change, error) bool) {
 		theirs := make([]*cursor, len(j.target.members))
@@ -24,7 +25,8 @@ func (j *job) differences(ctx context.Context, revision int64) iter.Seq2[change,
 				theirs[i] = c
 			}
 		}
-		// surplus removes what a member has below a key (nil: all the rest), and the source does not.
+		// surplus deletes a member's keys that the source lacks, up to the key
+		// below, or to the end if below is nil.
 		surplus := func(c *cursor, below []byte) bool {
 			for ; c.err == nil && c.kv != nil && (below == nil || bytes.Compare(c.kv.Key, below) < 0); c.next() {
 				if !yield(change{key: c.kv.Key, there: true, lease: c.kv.Lease}, nil) {
@@ -63,7 +65,7 @@ func (j *job) differences(ctx context.Context, revision int64) iter.Seq2[change,
 	}
 }
 
-// cursor stands at a pair of a list; nil: behind its end.
+// cursor iterates over key-value pairs. kv is nil at the end.
 type cursor struct {
 	kv   *mvccpb.KeyValue
 	err  error

@@ -14,16 +14,17 @@ import (
 )
 
 const (
-	lookEvery    = 100 * time.Millisecond // at the source's revision, when it is to be left
-	atRest       = time.Second            // without a new revision: nobody writes to the source any more
+	lookEvery    = 100 * time.Millisecond // for the source's revision during cutover
+	atRest       = time.Second            // without a write, after which the source counts as idle
 	eventsAtOnce = 10_000
 )
 
-// errBehind says that the source has compacted what was to be followed.
+// errBehind means that the source compacted revisions before the importer saw
+// them.
 var errBehind = errors.New("the source has compacted revisions that were not copied yet")
 
-// follow keeps the members as the source is, from a revision on, until the caller cuts over and the source has come to rest. It returns the
-// revision at which it did.
+// follow applies the source's changes after revision at to the members, until
+// the user cuts over and the source is idle. It returns the last revision.
 func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 	defer cancel()
@@ -48,7 +49,7 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 			at = max(at, reached)
 		case <-cut:
 			cut = nil
-			j.say("cutting over: the source must not be written to any more; waiting until it is at rest")
+			j.say("cutting over: stop writing to the source; waiting until it is idle")
 		case <-look.C:
 			if cut != nil {
 				continue
@@ -70,12 +71,13 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 	}
 }
 
-// watchSince shows what has changed at the source since a revision.
+// watchSince watches all of the source's changes after since.
 func watchSince(ctx context.Context, source clientv3.Watcher, since int64) clientv3.WatchChan {
 	return source.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1), clientv3.WithPrevKV(), clientv3.WithProgressNotify())
 }
 
-// take applies a response and those that wait behind it, and returns the revision up to which the members have everything.
+// applyResponses applies resp and any responses queued behind it. It returns
+// the revision up to which the members are complete.
 func (j *job) take(ctx context.Context, resp clientv3.WatchResponse, watch clientv3.WatchChan) (reached int64, err error) {
 	todo := map[string]change{}
 	for {
@@ -111,7 +113,7 @@ func (j *job) take(ctx context.Context, resp clientv3.WatchResponse, watch clien
 	return reached, j.target.apply(ctx, changes)
 }
 
-// failure is the error that a watch has ended with, if it has.
+// watchError returns the error that ended a watch, if any.
 func failure(resp clientv3.WatchResponse) error {
 	switch err := resp.Err(); {
 	case errors.Is(err, rpctypes.ErrCompacted):
@@ -122,7 +124,8 @@ func failure(resp clientv3.WatchResponse) error {
 	return nil
 }
 
-// collect notes what an event makes of its key, in place of what earlier ones made of it.
+// collect records the change that e makes to its key, replacing any earlier
+// one.
 func collect(todo map[string]change, e *clientv3.Event) {
 	c, again := todo[string(e.Kv.Key)]
 	if !again {
@@ -134,7 +137,7 @@ func collect(todo map[string]change, e *clientv3.Event) {
 	todo[string(e.Kv.Key)] = c
 }
 
-// revisionOf returns the present revision of an etcd.
+// revisionOf returns the current revision of an etcd.
 func revisionOf(ctx context.Context, cli *clientv3.Client) (int64, error) {
 	resp, err := cli.Get(ctx, format.FirstUserKey, clientv3.WithKeysOnly())
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// said is what an importer has said so far.
+// output collects what an importer prints.
 type said struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -42,7 +42,8 @@ func (s *said) String() string {
 	return s.text.String()
 }
 
-// wait returns when the importer has said something, or has ended.
+// wait waits until the output contains what. It fails the test if the importer
+// ends first.
 func (s *said) wait(t *testing.T, what string, ended <-chan error) {
 	t.Helper()
 	for !strings.Contains(s.String(), what) {
@@ -57,7 +58,8 @@ func (s *said) wait(t *testing.T, what string, ended <-chan error) {
 	}
 }
 
-// fillSource writes n keys, some of them several times, some with leases, and deletes some.
+// fillSource writes n keys, some of them several times, some with leases, and
+// deletes some.
 func fillSource(t *testing.T, cli *clientv3.Client, n int) {
 	ctx := t.Context()
 	var leases []clientv3.LeaseID
@@ -116,7 +118,7 @@ func churn(ctx context.Context, cli *clientv3.Client, n int) error {
 	return nil
 }
 
-// The source is written to all the time, until the caller cuts over.
+// The source is written to continuously until the cutover.
 func TestFollow(t *testing.T) {
 	n := 3_000
 	if os.Getenv("METAETCD_LONG") != "" {
@@ -138,16 +140,17 @@ func TestFollow(t *testing.T) {
 	copied := time.Since(began)
 	before, err := source.Get(t.Context(), "/")
 	require.NoError(t, err)
-	for moved := before; moved.Header.Revision < before.Header.Revision+500; { // so much is followed at least
+	for moved := before; moved.Header.Revision < before.Header.Revision+500; {
+		// follow at least this many revisions
 		moved, err = source.Get(t.Context(), "/")
 		require.NoError(t, err)
 	}
 	close(cut)
-	out.wait(t, "until it is at rest", ended)
+	out.wait(t, "until it is idle", ended)
 	stop()
 	require.NoError(t, <-writer)
 	cutting := time.Now()
-	out.wait(t, "clients can go over", ended)
+	out.wait(t, "clients can switch", ended)
 	down := time.Since(cutting)
 	require.NoError(t, <-ended, "%s", out)
 	t.Logf("%d keys copied and verified in %v, %v without writes\n%s", n, copied, down, out)

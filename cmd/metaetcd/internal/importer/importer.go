@@ -1,8 +1,11 @@
-// Package importer makes an empty meta cluster what an etcd is: every key keeps its revisions, its version and its lease, and the clock goes on
-// above the source's revision.
+// Package importer copies an etcd into a new meta cluster. Every key keeps its
+// revisions, version and lease, and the clock continues above the source's
+// revision.
 //
-// The members are filled while they are no meta cluster yet (internal/topology.Filling), so that the importer is the only one who writes there.
-// Whatever interrupts it, the next call with the same source compares what is there with the source, and goes on.
+// The importer fills the members before they become a meta cluster (see
+// topology.Filling), so it is their only writer. After an interruption, the
+// next run with the same source compares the members with the source and
+// resumes.
 package importer
 
 import (
@@ -23,27 +26,29 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Config says what is imported, and to where.
+// Config configures an import.
 type Config struct {
 	Source *clientv3.Client
-	Name   string          // of the source: an import goes on only with the same
-	Target metaetcd.Config // of the meta cluster that comes to be
+	Name   string          // identifies the source; must match to resume
+	Target metaetcd.Config // the meta cluster to create
 
-	// CutOver makes the importer follow the source until it is readable. nil: what the source has at one revision is copied.
+	// CutOver, if not nil, makes the importer follow the source until the
+	// channel is readable. Otherwise the importer copies a single revision.
 	CutOver <-chan struct{}
 
-	// Bump is how many revisions are left out behind the source's: clients that know later ones than a backup has never see them go back. An
-	// import that follows has to go on with the same.
+	// Bump is the number of revisions to skip after the source's, so that
+	// clients that have seen later revisions than a backup never see them go
+	// back. An import that follows must resume with the same value.
 	Bump int64
 
 	DryRun  bool
-	Out     io.Writer // is told what happens
-	TempDir string    // for what does not fit into memory; empty: the system's
+	Out     io.Writer // receives progress messages
+	TempDir string    // for temporary files; empty means the system default
 
-	Timeout time.Duration // that the target's clusters may take to answer at the beginning; 0: none
+	Timeout time.Duration // for the first responses of the target's clusters; 0 means none
 }
 
-// job is one import.
+// job holds the state of one import.
 type job struct {
 	Config
 	source   *clientv3.Client
@@ -54,7 +59,8 @@ type job struct {
 
 func (j *job) say(format string, args ...any) { fmt.Fprintf(j.Out, format+"\n", args...) }
 
-// Run imports. When it returns without an error, there is a meta cluster that stands at the revision behind the source's, with the same keys.
+// Run imports the source. On success, the meta cluster has the same keys, and
+// its revision is the source's plus 1 plus Bump.
 func Run(ctx context.Context, cfg Config) error {
 	j := &job{Config: cfg, source: cfg.Source}
 	revision, err := j.survey(ctx)
@@ -71,7 +77,7 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 	}
 	if j.filling.Done {
-		j.say("the import from %s is complete already", cfg.Name)
+		j.say("the import from %s is already complete", cfg.Name)
 		return nil
 	}
 	if begin == 0 {
@@ -86,11 +92,11 @@ func Run(ctx context.Context, cfg Config) error {
 	return j.open(ctx, begin)
 }
 
-// survey says what there is at the source, and refuses what a meta cluster cannot have.
+// survey prints the size of the source and rejects reserved keys.
 func (j *job) survey(ctx context.Context) (revision int64, err error) {
 	count, err := j.source.Get(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	if err != nil {
-		return 0, fmt.Errorf("the source does not answer: %w", err)
+		return 0, fmt.Errorf("the source does not respond: %w", err)
 	}
 	if err := j.refuseReserved(ctx); err != nil {
 		return 0, err
@@ -106,7 +112,7 @@ func (j *job) survey(ctx context.Context) (revision int64, err error) {
 func (j *job) refuseReserved(ctx context.Context) error {
 	reserved, err := j.source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithLimit(1), clientv3.WithKeysOnly())
 	if err != nil {
-		return fmt.Errorf("the source does not answer: %w", err)
+		return fmt.Errorf("the source does not respond: %w", err)
 	}
 	if len(reserved.Kvs) > 0 {
 		return fmt.Errorf("the source has the key %q: keys that begin with byte 0 are reserved in a meta cluster; delete it there", reserved.Kvs[0].Key)
@@ -114,7 +120,8 @@ func (j *job) refuseReserved(ctx context.Context) error {
 	return nil
 }
 
-// claim makes the members this import's, or only looks whether they can be.
+// claim reserves the members for this import. In a dry run, it only checks that
+// it could.
 func (j *job) claim(ctx context.Context) (err error) {
 	if j.Timeout > 0 {
 		var cancel context.CancelFunc
@@ -144,18 +151,19 @@ func (j *job) claim(ctx context.Context) (err error) {
 		j.target.clients = append(j.target.clients, clients[name])
 		j.target.members = append(j.target.members, wire.KV(clients[name]))
 	}
-	how := "is going to be filled"
+	how := "will be filled"
 	switch {
 	case j.filling.Done:
 		how = "is complete"
 	case j.filling.Begun:
-		how = "has begun to be filled, which goes on"
+		how = "is partly filled; resuming"
 	}
 	j.say("target: the meta cluster of %v %s", j.filling.Names, how)
 	return nil
 }
 
-// bring makes the members as the source is, and returns the revision at which they are.
+// sync copies the source to the members, and returns the revision that they
+// match.
 func (j *job) bring(ctx context.Context, revision int64) (int64, error) {
 	for {
 		if err := j.copy(ctx, revision); err != nil {
@@ -188,12 +196,12 @@ func (j *job) bring(ctx context.Context, revision int64) (int64, error) {
 	}
 	n, err := j.bringLeases(ctx)
 	if err == nil && n > 0 {
-		j.say("%d leases brought", n)
+		j.say("%d leases imported", n)
 	}
 	return revision, err
 }
 
-// copy makes the members as the source was at a revision.
+// copy makes the members match the source at revision.
 func (j *job) copy(ctx context.Context, revision int64) error {
 	count, err := j.source.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly(), clientv3.WithRev(revision))
 	if err != nil {
@@ -206,7 +214,7 @@ func (j *job) copy(ctx context.Context, revision int64) error {
 	return err
 }
 
-// compare demands that both sides have the same hash.
+// compare checks that the source and the members have the same hash.
 func (j *job) compare(ctx context.Context, revision int64) error {
 	want, err := snapshot.Hash(ctx, j.source, revision, j.TempDir)
 	if err != nil {
@@ -221,24 +229,26 @@ func (j *job) compare(ctx context.Context, revision int64) error {
 
 func (j *job) same(want, got uint32, revision int64) error {
 	if want != got {
-		return fmt.Errorf("the members have the hash %08x, and the source %08x at revision %d: call the import again, which compares every key", got, want, revision)
+		return fmt.Errorf("the members have the hash %08x, and the source %08x at revision %d: run the import again to compare every key", got, want, revision)
 	}
 	j.say("verified: both sides have the hash %08x at revision %d", want, revision)
 	return nil
 }
 
-// open begins the meta cluster's first epoch. What was followed is compared now, when clients can use it already.
+// open starts the meta cluster's first epoch. It verifies followed changes only
+// afterwards, so that clients need not wait for that.
 func (j *job) open(ctx context.Context, begin int64) (err error) {
 	client, err := metaetcd.New(ctx, j.Target)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, client.Close()) }()
-	if err := j.nothingMissed(ctx, begin); err != nil { // it may have taken long: Complete waits for clusters that are away
+	if err := j.nothingMissed(ctx, begin); err != nil {
+		// Complete may have waited long for an unavailable cluster
 		return err
 	}
-	j.say("the meta cluster stands at revision %d: clients can go over to it", begin)
-	if j.CutOver == nil { // nothing has changed since it was compared
+	j.say("the meta cluster is at revision %d: clients can switch to it", begin)
+	if j.CutOver == nil { // nothing has changed since compare
 		return nil
 	}
 	revision := j.cutAt(begin)

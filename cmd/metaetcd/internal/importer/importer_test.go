@@ -32,7 +32,7 @@ func text(kv *mvccpb.KeyValue) string {
 	return fmt.Sprintf("%q create %d mod %d version %d lease %x", kv.Value, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease)
 }
 
-// An etcd with a history becomes a meta cluster in which everything goes on as it would have in the etcd.
+// After an import, the meta cluster behaves as the source etcd would have.
 func TestImport(t *testing.T) {
 	ctx := t.Context()
 	source := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)
@@ -94,8 +94,9 @@ func TestImport(t *testing.T) {
 	require.Empty(t, got.Kvs)
 }
 
-// goesOn makes the same changes on both sides, and demands that a watch from the first revision, in a process that comes later too, shows them alike.
-// first is one more than the source's revision before.
+// requireSameBehavior makes the same changes on both sides. A watch from first,
+// the source's last revision plus one, must show the same events, even in a
+// process that starts later.
 func goesOn(t *testing.T, cli *metaetcd.Client, source *clientv3.Client, first int64, later func(testing.TB) *metaetcd.Client) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -128,7 +129,7 @@ func goesOn(t *testing.T, cli *metaetcd.Client, source *clientv3.Client, first i
 	other := later(t)
 	require.Equal(t, want, events(other, first))
 
-	// The state of the first revision is there as well, as a list and key by key.
+	// The first revision is readable too, as a list and key by key.
 	was := pairs(t, source, first-1)
 	require.Equal(t, was, pairs(t, other, first))
 	for _, key := range []string{"/often/3", "/often/4", "/often/5", "/often/6"} {

@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// An import stops after some requests, sent or answered, again and again, while the source changes. Each call goes on, until there is a meta cluster.
+// An import is interrupted after more and more requests while the source
+// changes. Each run resumes until the meta cluster exists.
 func TestInterruptedImport(t *testing.T) {
 	source := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	fillSource(t, source, 1_000)
@@ -48,10 +49,10 @@ func TestInterruptedImport(t *testing.T) {
 		require.ErrorIs(t, err, context.Canceled, "%s", out)
 		interrupted++
 		if !strings.Contains(out.String(), "target: ") {
-			continue // it had not begun to write everywhere
+			continue // it had not claimed all members yet
 		}
 		cli, err := metaetcd.New(t.Context(), target)
-		if err == nil { // it was interrupted after the end
+		if err == nil { // it was interrupted after completion
 			require.NoError(t, cli.Close())
 			continue
 		}

@@ -18,7 +18,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// Connections break, and what was sent is sent again. When the first requests arrive after all, they change nothing.
+// Requests are retried after connections break. The original requests change
+// nothing if they arrive later.
 func TestRequestsThatArriveLate(t *testing.T) {
 	etcd := etcdfake.New(2)
 	members := []topology.Member{{Name: "ash", KV: etcd.Client(nil)}}
@@ -28,7 +29,7 @@ func TestRequestsThatArriveLate(t *testing.T) {
 	sent := 0
 	to := &target{filling: filling, renewed: make([]int64, 1), members: []pb.KVClient{
 		etcd.Client(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			if sent++; sent%4 != 0 { // an attempt takes up to three
+			if sent++; sent%4 != 0 { // an attempt takes up to three requests
 				return do()
 			}
 			late = append(late, do)

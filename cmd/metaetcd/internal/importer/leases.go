@@ -18,7 +18,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// bringLeases starts what is left of the source's leases, and gives all members their records.
+// importLeases starts the source's leases with their remaining TTLs, and writes
+// their records to all members.
 func (j *job) bringLeases(ctx context.Context) (int, error) {
 	attached, err := j.target.attached(ctx)
 	if err != nil {
@@ -37,7 +38,7 @@ func (j *job) bringLeases(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	from, end := format.LeaseRange()
-	batches := [][]*pb.RequestOp{{request.Delete(&pb.DeleteRangeRequest{Key: from, RangeEnd: end})}} // of an earlier run
+	batches := [][]*pb.RequestOp{{request.Delete(&pb.DeleteRangeRequest{Key: from, RangeEnd: end})}} // left by an earlier run
 	for some := range slices.Chunk(leases, batchOps) {
 		var puts []*pb.RequestOp
 		for _, l := range some {
@@ -55,14 +56,16 @@ func (j *job) bringLeases(ctx context.Context) (int, error) {
 	return len(leases), nil
 }
 
-// owns fails when another run has taken over the members: it takes every one of them.
+// owns fails if another run has taken over. Checking one member is enough,
+// because a run claims all of them.
 func (j *job) owns(ctx context.Context) error {
 	return j.target.repeat(ctx, 0, []*pb.RequestOp{
-		request.Range(&pb.RangeRequest{Key: []byte(format.KeyImport)}), // without a read, etcd would answer from an old state
+		// without a read, etcd could compare against stale state
+		request.Range(&pb.RangeRequest{Key: []byte(format.KeyImport)}),
 	})
 }
 
-// repeat makes a transaction that may be made several times, until the member has answered.
+// repeat retries an idempotent transaction until the member responds.
 func (t *target) repeat(ctx context.Context, member int, ops []*pb.RequestOp) error {
 	for retry := (syncutil.Backoff{}); ; {
 		err := t.send(ctx, member, ops)

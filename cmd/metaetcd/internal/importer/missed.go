@@ -11,11 +11,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// cutAt is the source's revision that was cut over at, of a meta cluster that begins at a revision.
+// cutAt returns the source's revision at cutover, given the meta cluster's
+// first revision.
 func (j *job) cutAt(begin int64) int64 { return begin - 1 - j.Bump }
 
-// nothingMissed fails if the source was written to after it was cut over: the meta cluster lacks that. Without CutOver, what is written later is
-// left out.
+// checkNothingMissed fails if the source was written to after cutover, because
+// the meta cluster lacks those writes. Without CutOver, later writes are
+// ignored.
 func (j *job) nothingMissed(ctx context.Context, begin int64) error {
 	if j.CutOver == nil {
 		return nil
@@ -23,16 +25,17 @@ func (j *job) nothingMissed(ctx context.Context, begin int64) error {
 	cut := j.cutAt(begin)
 	missed, err := j.missed(ctx, cut)
 	if errors.Is(err, errBehind) {
-		missed, err = "what it was is compacted", nil
+		missed, err = "the changes have been compacted", nil
 	}
 	if err != nil || missed == "" {
 		return err
 	}
-	return fmt.Errorf("the source has changed since it was cut over at revision %d, and the meta cluster lacks that: %s. "+
-		"If no client has gone over yet, wipe the members and the coordinator, and import again. To leave out what came later, call it without --follow", cut, missed)
+	return fmt.Errorf("the source has changed since it was cut over at revision %d, and the meta cluster lacks the change: %s. "+
+		"If no client has switched yet, wipe the members and the coordinator, and import again. To ignore the later writes, run it without --follow", cut, missed)
 }
 
-// missed tells of the first write at the source after a revision; empty: there was none.
+// missed describes the source's first write after since, or returns "" if there
+// is none.
 func (j *job) missed(ctx context.Context, since int64) (string, error) {
 	now, err := revisionOf(ctx, j.source)
 	if err != nil {
@@ -74,8 +77,9 @@ func (j *job) missed(ctx context.Context, since int64) (string, error) {
 	return "", nil
 }
 
-// wentWithLease reports whether an event is no write, but the end of a lease: the meta cluster has that lease as well, and it ends there by itself.
-// ended remembers leases.
+// deletedByLease reports whether e is a deletion caused by the end of a lease.
+// That is not a missed write, because the lease also expires in the meta
+// cluster. ended caches the result by lease.
 func (j *job) wentWithLease(ctx context.Context, e *clientv3.Event, ended map[int64]bool) (bool, error) {
 	id := e.PrevKv.GetLease()
 	if e.Type != clientv3.EventTypeDelete || id == 0 {

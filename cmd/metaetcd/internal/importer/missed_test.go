@@ -17,7 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// sealing returns new clusters, and calls f when the first of them is about to become a member, after the cut-over.
+// sealing returns new clusters, and calls f after the cutover, just before the
+// first of them becomes a member.
 func sealing(t *testing.T, f func()) metaetcd.Config {
 	once := sync.OnceFunc(f)
 	return metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
@@ -31,7 +32,8 @@ func sealing(t *testing.T, f func()) metaetcd.Config {
 	})).Config()
 }
 
-// An import is interrupted after the cut-over, and writers go back to the source: whoever goes on with it is told what is missing.
+// An import is interrupted after the cutover, and writers return to the source.
+// The resumed import reports the missing write.
 func TestWritesAfterAnInterruptedCutOver(t *testing.T) {
 	source := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	lease, err := source.Grant(t.Context(), 600)
@@ -47,14 +49,14 @@ func TestWritesAfterAnInterruptedCutOver(t *testing.T) {
 	follow := importer.Config{Source: source, Name: "an etcd", Target: sealing(t, stop), CutOver: cut, Bump: 10, Out: io.Discard}
 	require.ErrorIs(t, importer.Run(interrupted, follow), context.Canceled)
 
-	_, err = source.Revoke(t.Context(), lease.ID) // which the meta cluster has as well
+	_, err = source.Revoke(t.Context(), lease.ID) // not a missed write, as the lease was imported
 	require.NoError(t, err)
 	_, err = source.Put(t.Context(), "/late", "")
 	require.NoError(t, err)
-	const missing = `was cut over at revision 3, and the meta cluster lacks that: PUT of the key "/late" at revision 5`
+	const missing = `was cut over at revision 3, and the meta cluster lacks the change: PUT of the key "/late" at revision 5`
 	require.ErrorContains(t, importer.Run(t.Context(), follow), missing)
 	_, err = metaetcd.New(t.Context(), follow.Target)
-	require.ErrorIs(t, err, metaetcd.ErrNotEmpty, "clients could go over")
+	require.ErrorIs(t, err, metaetcd.ErrNotEmpty, "clients could switch")
 
 	leaveOut := follow
 	leaveOut.CutOver = nil
@@ -62,10 +64,11 @@ func TestWritesAfterAnInterruptedCutOver(t *testing.T) {
 	require.ErrorContains(t, importer.Run(t.Context(), follow), missing, "when it is complete")
 	_, err = source.Compact(t.Context(), 5)
 	require.NoError(t, err)
-	require.ErrorContains(t, importer.Run(t.Context(), follow), "what it was is compacted")
+	require.ErrorContains(t, importer.Run(t.Context(), follow), "the changes have been compacted")
 }
 
-// The same while an import waits for a cluster that is away.
+// A write is also reported if it happens while the import waits for an
+// unavailable cluster.
 func TestWritesDuringTheCutOver(t *testing.T) {
 	source := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	target := sealing(t, func() {
@@ -75,5 +78,5 @@ func TestWritesDuringTheCutOver(t *testing.T) {
 	cut := make(chan struct{})
 	close(cut)
 	err := importer.Run(t.Context(), importer.Config{Source: source, Name: "an etcd", Target: target, CutOver: cut, Out: io.Discard})
-	require.ErrorContains(t, err, `lacks that: PUT of the key "/late"`)
+	require.ErrorContains(t, err, `lacks the change: PUT of the key "/late"`)
 }

@@ -4,5 +4,5 @@ package importer
 
 import "os"
 
-// notify does nothing: there is no such signal.
+// notify does nothing, because this platform has no SIGUSR1.
 func notify(chan<- os.Signal) {}

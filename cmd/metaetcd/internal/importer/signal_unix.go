@@ -8,5 +8,5 @@ import (
 	"syscall"
 )
 
-// notify has the signal to cut over sent to c.
+// notify relays the cutover signal to c.
 func notify(c chan<- os.Signal) { signal.Notify(c, syscall.SIGUSR1) }

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Enter and the signal cut over; that there is nobody to press Enter does not.
+// Enter and the signal trigger the cutover, but EOF on standard input does not.
 func TestCutOver(t *testing.T) {
 	cut, stop := cutOver(strings.NewReader("\n"))
 	<-cut
@@ -21,7 +21,7 @@ func TestCutOver(t *testing.T) {
 	defer stop()
 	select {
 	case <-cut:
-		t.Fatal("it cuts over without being told")
+		t.Fatal("cut over without a trigger")
 	default:
 	}
 	require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGUSR1))

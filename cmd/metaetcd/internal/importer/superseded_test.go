@@ -14,7 +14,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// Somebody presses Enter where an import was forgotten that another has brought to its end: the meta cluster keeps its leases.
+// Cutting over a forgotten import, after another one has completed, leaves the
+// meta cluster's leases intact.
 func TestSupersededImport(t *testing.T) {
 	source := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	granted, err := source.Grant(t.Context(), 600)

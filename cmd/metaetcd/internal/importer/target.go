@@ -21,20 +21,23 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// target is members that are being filled. Every key that is put there is new to its member, so that the member counts one version of it.
+// target writes to the members being filled. It puts a key only where the key
+// is absent, so the member's own version of each key is 1.
 type target struct {
 	filling *topology.Filling
-	clients []*clientv3.Client // in the order of the members' names
+	clients []*clientv3.Client // sorted by member name
 	members []pb.KVClient
-	renewed []int64 // by member: when its record `import` was put, which all writes compare; 0: it has to be put again first
+	// mod revision of each member's `import` record, which guards all writes; 0
+	// means that it must be put again first
+	renewed []int64
 }
 
-// change is what has to become of a key.
+// change is a pending put or delete of a key.
 type change struct {
 	key   []byte
-	now   *mvccpb.KeyValue // as the source has it; nil: deleted
-	there bool             // the member may have it
-	lease int64            // that the member knows it to be attached to
+	now   *mvccpb.KeyValue // the source's pair, or nil to delete
+	there bool             // the member may have the key
+	lease int64            // the key's current lease on the member
 }
 
 const (
@@ -42,7 +45,7 @@ const (
 	batchBytes = 1 << 20
 )
 
-// cost is what a change takes of a batch.
+// cost returns the space that c takes in a batch.
 func (c *change) cost() (ops, bytes int) {
 	ops, bytes = 1, 3*len(c.key)+len(c.now.GetValue())
 	if c.lease != 0 || c.now.GetLease() != 0 {
@@ -51,13 +54,14 @@ func (c *change) cost() (ops, bytes int) {
 	return ops, bytes
 }
 
-// batch is changes of one member that travel together, of different keys.
+// batch holds changes to distinct keys of one member that are sent together.
 type batch struct {
 	changes    []change
 	ops, bytes int
 }
 
-// apply makes changes, each on its member, in their order there. No key may come twice within some thousand changes.
+// apply sends each change to its member, in order. A key must not occur twice
+// within a few thousand changes.
 func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) error {
 	g, gctx := errgroup.WithContext(ctx)
 	lanes, pending := make([]chan batch, len(t.members)), make([]batch, len(t.members))
@@ -104,11 +108,13 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 	return failed
 }
 
-// errRefused says that a key was there that should not be, or that the record `import` was put since.
+// errRejected means that a key exists unexpectedly, or that the `import` record
+// was put again.
 var errRefused = errors.New("an earlier request has arrived late")
 
-// send makes a transaction on a member if the conditions hold. After one that failed, the record `import` is put again before the next: what was
-// sent earlier compares its old revision, and is refused however late it arrives.
+// send runs a transaction on a member if the conditions hold. After a failure,
+// the next call first puts the `import` record again. Earlier requests compare
+// its old revision, so the member rejects them however late they arrive.
 func (t *target) send(ctx context.Context, member int, ops []*pb.RequestOp, conditions ...*pb.Compare) error {
 	if t.renewed[member] == 0 {
 		resp, err := t.members[member].Txn(ctx, t.filling.Renew())
@@ -131,7 +137,8 @@ func (t *target) send(ctx context.Context, member int, ops []*pb.RequestOp, cond
 	return err
 }
 
-// write makes the changes of one batch, until the member has said that they are made. With again, some may have been made.
+// write retries a batch until the member acknowledges it. again means that some
+// of the changes may already be applied.
 func (t *target) write(ctx context.Context, member int, changes []change, again bool) error {
 	var last error
 	for retry := (syncutil.Backoff{}); ; again = true {
@@ -147,7 +154,7 @@ func (t *target) write(ctx context.Context, member int, changes []change, again 
 			}
 			return t.write(ctx, member, changes[half:], true)
 		case errors.Is(err, rpctypes.ErrGRPCRequestTooLarge):
-			return fmt.Errorf("member %s takes no value of %d bytes, as the key %q has: start it with a larger --max-request-bytes", name, len(changes[0].now.GetValue()), changes[0].key)
+			return fmt.Errorf("member %s rejects the %d-byte value of the key %q: start it with a larger --max-request-bytes", name, len(changes[0].now.GetValue()), changes[0].key)
 		case !errors.Is(err, errRefused) && !wire.Passing(err):
 			return fmt.Errorf("member %s: %w", name, err)
 		}
@@ -157,7 +164,8 @@ func (t *target) write(ctx context.Context, member int, changes []change, again 
 	}
 }
 
-// try removes what may be there of the keys, and puts what has to be there. A key that is put is absent before, so nothing is put twice.
+// try deletes the keys that may exist, and then puts the new values. Each put
+// requires its key to be absent, so none applies twice.
 func (t *target) try(ctx context.Context, member int, changes []change, again bool) error {
 	var remove, puts []*pb.RequestOp
 	var absent []*pb.Compare
@@ -189,7 +197,7 @@ func (t *target) try(ctx context.Context, member int, changes []change, again bo
 	return nil
 }
 
-// pairs lists what a member has, as users see it.
+// pairs yields a member's key-value pairs as users see them.
 func (t *target) pairs(ctx context.Context, member int) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		for kv, err := range snapshot.Pairs(ctx, t.clients[member], 0) {
@@ -206,7 +214,7 @@ func (t *target) pairs(ctx context.Context, member int) iter.Seq2[*mvccpb.KeyVal
 	}
 }
 
-// all lists what all members have, one after the other.
+// all yields the pairs of each member in turn.
 func (t *target) all(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		for i := range t.members {

@@ -1,4 +1,4 @@
-// Package member is `metaetcd member`: the members of a meta cluster.
+// Package member implements `metaetcd member`.
 package member
 
 import (
@@ -14,9 +14,9 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 )
 
-// Command returns the command with all that is below it.
+// Command returns `metaetcd member` and its subcommands.
 func Command() *cobra.Command {
-	cmd := &cobra.Command{Use: "member", Short: "The members of a meta cluster"}
+	cmd := &cobra.Command{Use: "member", Short: "Inspect the members of a meta cluster"}
 	cmd.AddCommand(listCommand())
 	return cmd
 }
@@ -25,9 +25,9 @@ func listCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List the members: number, name, slots, endpoints",
-		Long: `List the members as they are recorded, with the endpoints that they are reached by here.
+		Long: `List the recorded members with their configured endpoints.
 
-One member that answers is enough.`,
+Only one member needs to be available.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
@@ -37,7 +37,7 @@ One member that answers is enough.`,
 	return cmd
 }
 
-// Member is a line of the list.
+// Member is a row of `metaetcd member list`.
 type Member struct {
 	Number    int      `json:"number"`
 	Name      string   `json:"name"`

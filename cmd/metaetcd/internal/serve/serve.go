@@ -1,4 +1,5 @@
-// Package serve is `metaetcd serve`: etcd's API for a meta cluster.
+// Package serve implements `metaetcd serve`, which serves etcd's API for a meta
+// cluster.
 package serve
 
 import (
@@ -29,15 +30,15 @@ type command struct {
 	tracing  *server.Tracing
 }
 
-// Command returns the command.
+// Command returns `metaetcd serve`.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "serve",
 		Short: "Serve etcd's API for a meta cluster",
 		Long: `Serve etcd's whole API for a meta cluster: gRPC, JSON, /metrics, /health, /readyz and /version, on the same port.
 
-The meta cluster is created when its clusters are empty. While the coordinator is away at the beginning, it is waited for;
-members are only until the meta cluster is created. A server holds no state: any number of them may serve a meta cluster, and be stopped at any time.`,
+The meta cluster is created if its clusters are empty. At startup, the server waits for the coordinator. It waits for all
+members only to create the meta cluster. Servers are stateless: you can run any number of them, and stop them at any time.`,
 		Example: `  metaetcd serve --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379`,
 		Args:    cobra.NoArgs,
 	}
@@ -61,7 +62,7 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	if spans != nil {
 		c.clusters.DialOptions = append(c.clusters.DialOptions, server.TracedClient(spans))
 		defer shutDown(ctx, spans)
-		otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { lg.Warn("spans are lost", zap.Error(err)) }))
+		otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { lg.Warn("failed to export spans", zap.Error(err)) }))
 	}
 	ports, err := c.server.Listen()
 	if err != nil {
@@ -75,7 +76,7 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 		}
 	})
 	if err != nil {
-		if ctx.Err() != nil { // it was told to stop while it waited for a cluster, which is no failure
+		if ctx.Err() != nil { // a stop signal while waiting for a cluster is not a failure
 			err = nil
 		}
 		return errors.Join(err, ports.Close())
@@ -86,24 +87,26 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	})
 }
 
-// shutDown sends the last spans, if there is somebody who takes them.
+// shutDown flushes the remaining spans if the collector is reachable.
 func shutDown(ctx context.Context, spans *sdktrace.TracerProvider) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
 	_ = spans.Shutdown(ctx)
 }
 
-// Registry has the metrics of a process.
+// Registry returns a registry with the Go and process collectors.
 func Registry() *prometheus.Registry {
 	r := prometheus.NewRegistry()
 	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return r
 }
 
-// patience is how long requests that are being served may take when the server is to stop.
+// shutdownTimeout limits how long a stopping server waits for requests in
+// flight.
 const patience = 10 * time.Second
 
-// Serve serves until ctx ends, which is no error, or until it cannot go on.
+// Serve serves until the server fails, or until ctx ends, in which case it
+// returns nil.
 func Serve(ctx context.Context, o *server.Options, ports *server.Ports, cfg server.Config) error {
 	s, err := o.New(ctx, ports, cfg)
 	if err != nil {
@@ -120,6 +123,6 @@ func Serve(ctx context.Context, o *server.Options, ports *server.Ports, cfg serv
 		cfg.Logger.Info("stopping")
 		return nil
 	case err := <-s.Failed():
-		return fmt.Errorf("the server cannot go on: %w", err)
+		return fmt.Errorf("the server failed: %w", err)
 	}
 }

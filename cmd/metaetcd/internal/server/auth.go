@@ -10,10 +10,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// authServer is etcd's Auth service with authentication disabled, as in an etcd without users. Clients that have a password find out so that
-// they need none.
+// authServer implements etcd's Auth service with authentication disabled.
+// Clients that have a password learn from it that they need none.
 type authServer struct {
-	pb.UnimplementedAuthServer // what it says of each method is true: there are no users
+	pb.UnimplementedAuthServer // there are no users to manage
 	headers                    *headers
 }
 
@@ -30,5 +30,5 @@ func (s *authServer) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*
 // AuthEnable implements pb.AuthServer.
 func (*authServer) AuthEnable(context.Context, *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
 	return nil, status.Error(codes.Unimplemented,
-		"metaetcd: a meta cluster has no users: let `metaetcd serve` demand client certificates, with --client-cert-auth")
+		"metaetcd: a meta cluster has no users: require client certificates with --client-cert-auth")
 }

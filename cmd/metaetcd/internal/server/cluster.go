@@ -9,8 +9,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// clusterServer is etcd's Cluster service. Its only member is the server itself, with the URLs that it advertises: those of other servers of
-// the meta cluster, too, if the operator says so.
+// clusterServer implements etcd's Cluster service. It lists this server as the
+// only member, with its advertised URLs. The operator may include the URLs of
+// other servers of the meta cluster.
 type clusterServer struct {
 	pb.UnsafeClusterServer
 	headers *headers

@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// probe asks the client of the meta cluster itself, and no cluster: it creates a watcher, and returns the header that this has.
+// probe checks the metaetcd.Client without contacting any cluster. It creates a
+// watcher and returns the header of its first response.
 func probe(ctx context.Context, meta *metaetcd.Client) (*pb.ResponseHeader, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -26,21 +27,24 @@ func probe(ctx context.Context, meta *metaetcd.Client) (*pb.ResponseHeader, erro
 	case created:
 		return nil, resp.Err()
 	case ctx.Err() != nil:
-		return nil, fmt.Errorf("metaetcd: no member's changes can be followed at the moment: %w", ctx.Err())
+		return nil, fmt.Errorf("metaetcd: no member can be watched at the moment: %w", ctx.Err())
 	default:
 		return nil, errOver
 	}
 }
 
-var errOver = status.Error(codes.FailedPrecondition, "metaetcd: the client of the meta cluster is over")
+var errOver = status.Error(codes.FailedPrecondition, "metaetcd: the client of the meta cluster has shut down")
 
-// headers makes headers for answers that the library does not give. They are as the library's.
+// headers supplies headers like the library's for the responses that the server
+// builds itself.
 type headers struct {
 	meta *metaetcd.Client
 	last atomic.Pointer[pb.ResponseHeader]
 }
 
-// newHeaders asks for leases, which takes the coordinator alone: members may be away. The first watcher of a new meta cluster takes a second.
+// newHeaders takes the first header from Leases, which needs only the
+// coordinator and so works while members are unavailable. A probe would take a
+// second on a new meta cluster.
 func newHeaders(ctx context.Context, meta *metaetcd.Client) (*headers, error) {
 	resp, err := meta.Leases(ctx)
 	if err != nil {
@@ -51,10 +55,11 @@ func newHeaders(ctx context.Context, meta *metaetcd.Client) (*headers, error) {
 	return h, nil
 }
 
-// headerTimeout is for a client that has no log of the members' changes, because it is being opened anew.
+// headerTimeout limits the wait for a client that has no merged log because it
+// is reopening.
 const headerTimeout = time.Second
 
-// now is a header of the present, or, while there is none, the last one.
+// now returns a current header, or the last one if none is available.
 func (h *headers) now(ctx context.Context) *pb.ResponseHeader {
 	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
 	defer cancel()

@@ -28,7 +28,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// gateway translates JSON over HTTP, as etcd does, for the gRPC server that conn leads to.
+// gateway returns etcd's JSON gateway for the gRPC server behind conn.
 func gateway(ctx context.Context, conn *grpc.ClientConn) (http.Handler, error) {
 	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, &runtime.HTTPBodyMarshaler{Marshaler: &runtime.JSONPb{
 		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
@@ -49,11 +49,12 @@ func gateway(ctx context.Context, conn *grpc.ClientConn) (http.Handler, error) {
 	return wsproxy.WebsocketProxy(mux, wsproxy.WithRequestMutator(post), wsproxy.WithMaxRespBodyBufferSize(math.MaxInt32)), nil
 }
 
-// pages are what a server shows over HTTP besides the gateway.
+// httpHandlers returns the HTTP endpoints other than the gateway.
 func pages(meta *metaetcd.Client, metrics prometheus.Gatherer, pprof bool) *http.ServeMux {
 	mux := http.NewServeMux()
 	all := &clusterHealth{meta: meta}
-	alive := func(ctx context.Context) error { // another server would not do better where a cluster is away
+	alive := func(ctx context.Context) error {
+		// ignores unavailable clusters, which affect all servers alike
 		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 		defer cancel()
 		_, err := probe(ctx, meta)
@@ -107,7 +108,7 @@ func serveVersion(w http.ResponseWriter, _ *http.Request) {
 	}{version.Versions{Server: version.Version, Cluster: minor, Storage: minor}, Version()})
 }
 
-// Version is that of the command.
+// Version returns the version of this binary.
 func Version() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok || info.Main.Version == "" {
@@ -116,7 +117,7 @@ func Version() string {
 	return info.Main.Version
 }
 
-// clusterHealth asks all clusters, and not more often than every second, however many ask here.
+// clusterHealth checks all clusters, and caches the result for a second.
 type clusterHealth struct {
 	meta *metaetcd.Client
 
@@ -131,10 +132,10 @@ func (h *clusterHealth) check(ctx context.Context) error {
 	if time.Since(h.at) < time.Second {
 		return h.last
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), surveyTimeout) // others get the answer, too
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), surveyTimeout) // other callers share the result
 	defer cancel()
 	if h.last = h.meta.Health(ctx); errors.Is(h.last, metaetcd.ErrOutdatedServer) {
-		h.last = nil // a warning, which the log has: the server still works
+		h.last = nil // only a warning, which is logged
 	}
 	h.at = time.Now()
 	return h.last

@@ -11,12 +11,13 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// limits refuse what is too much, with etcd's errors. They hold for requests of KV and Lease: an overloaded server still says how it is, and
-// those who wait for a lock cost nothing.
+// limits rejects oversized and excess requests with etcd's errors. It covers
+// only the KV and Lease services, so an overloaded server still reports its
+// status, and calls that wait for a lock do not count.
 type limits struct {
 	bytes    int
 	requests int64
-	now      atomic.Int64 // requests that are being served
+	now      atomic.Int64
 }
 
 func (l *limits) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {

@@ -19,22 +19,24 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
-// maintenanceServer is etcd's Maintenance service. It speaks for all clusters at once.
+// maintenanceServer implements etcd's Maintenance service over all clusters.
 type maintenanceServer struct {
 	pb.UnsafeMaintenanceServer
 	meta     *metaetcd.Client
-	own      *clientv3.Client // meta with etcd's own errors
+	own      *clientv3.Client // meta, but returning etcd's errors
 	clusters []survey.Cluster
 	headers  *headers
 	logger   *zap.Logger
 
-	defragmenting chan struct{} // holds a token while somebody does: one server at a time
+	defragmenting chan struct{} // semaphore that allows one Defragment at a time
 }
 
-// surveyTimeout is how long a server may take to say how it is, so that a cluster which is away does not hold up the answer about the others.
+// surveyTimeout limits each status request, so that an unavailable cluster does
+// not block the report on the others.
 const surveyTimeout = 3 * time.Second
 
-// Status implements pb.MaintenanceServer. Sizes are sums over the members. What is amiss on a cluster is among the errors, with its name.
+// Status implements pb.MaintenanceServer. Sizes are summed over the members.
+// Errors lists the problems of each cluster, prefixed with its name.
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	asking, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
@@ -70,7 +72,8 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	return resp, nil
 }
 
-// Alarm implements pb.MaintenanceServer. Alarms are those of all clusters, with the ids of the servers that have them.
+// Alarm implements pb.MaintenanceServer. It covers the alarms of all clusters,
+// which carry the IDs of the etcd servers that raised them.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	resp := &pb.AlarmResponse{}
 	if r.Action == pb.AlarmRequest_ACTIVATE {
@@ -98,7 +101,8 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	return resp, nil
 }
 
-// Defragment implements pb.MaintenanceServer. It defragments all servers of all clusters, one after the other.
+// Defragment implements pb.MaintenanceServer. It defragments all servers of all
+// clusters, one at a time.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	select {
 	case s.defragmenting <- struct{}{}:
@@ -125,22 +129,22 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 
 // MoveLeader implements pb.MaintenanceServer.
 func (*maintenanceServer) MoveLeader(context.Context, *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "metaetcd: a meta cluster has no leader; move that of a member on the member's own endpoints")
+	return nil, status.Error(codes.Unimplemented, "metaetcd: a meta cluster has no leader; move a member's leader on that member's own endpoints")
 }
 
 // Downgrade implements pb.MaintenanceServer.
 func (*maintenanceServer) Downgrade(context.Context, *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "metaetcd: a meta cluster has no version to lower; downgrade each member on its own endpoints")
+	return nil, status.Error(codes.Unimplemented, "metaetcd: a meta cluster cannot be downgraded as a whole; downgrade each member on its own endpoints")
 }
 
-// named is an error of one cluster with its name.
+// clusterError prefixes err with the cluster's name and keeps its gRPC code.
 func named(c survey.Cluster, err error) error {
 	code := status.Code(err)
 	type coded interface{ Code() codes.Code }
 	if e, ok := errors.AsType[interface {
 		error
 		coded
-	}](err); ok { // clientv3 makes etcd's errors of what has their text
+	}](err); ok { // clientv3 converts known messages to rpctypes.EtcdError
 		code = e.Code()
 	}
 	return status.Errorf(code, "metaetcd: %s: %v", c, err)

@@ -20,7 +20,8 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
-// Options are what the caller says about the server. Names and defaults are those of etcd, where it has them.
+// Options holds the server's flags. Names and defaults follow etcd where it has
+// the same flag.
 type Options struct {
 	name      string
 	listen    []string
@@ -41,41 +42,42 @@ func AddFlags(fs *pflag.FlagSet) *Options {
 	o := &Options{}
 	host, _ := os.Hostname()
 	fs.StringVar(&o.name, "name", host, "name of this server in the list of members")
-	fs.StringSliceVar(&o.listen, "listen-client-urls", []string{"http://127.0.0.1:2379"}, "`URLs` to listen on for clients, with commas between them")
+	fs.StringSliceVar(&o.listen, "listen-client-urls", []string{"http://127.0.0.1:2379"}, "`URLs` to listen on for clients, comma-separated")
 	fs.StringSliceVar(&o.advertise, "advertise-client-urls", nil,
-		"`URLs` that clients are told of: this server's, and those of others of the same meta cluster (default: those to listen on)")
-	fs.StringVar(&o.tls.CertFile, "cert-file", "", "`file` with the server's certificate, for https://; it is read again when it changes")
+		"`URLs` to advertise to clients, which may include other servers of the meta cluster (default: the listen URLs)")
+	fs.StringVar(&o.tls.CertFile, "cert-file", "", "`file` with the server's certificate, for https://; reloaded when it changes")
 	fs.StringVar(&o.tls.KeyFile, "key-file", "", "`file` with the key of --cert-file")
-	fs.BoolVar(&o.tls.ClientCertAuth, "client-cert-auth", false, "demand certificates of clients, verified with --trusted-ca-file")
-	fs.StringVar(&o.tls.TrustedCAFile, "trusted-ca-file", "", "`file` with the certificates that those of clients are verified with; demands them")
+	fs.BoolVar(&o.tls.ClientCertAuth, "client-cert-auth", false, "require client certificates, verified with --trusted-ca-file")
+	fs.StringVar(&o.tls.TrustedCAFile, "trusted-ca-file", "", "`file` with the CA certificates to verify clients; implies --client-cert-auth")
 	fs.IntVar(&o.maxRequestBytes, "max-request-bytes", 1.5*1024*1024, "largest request of a client in `bytes`; the members have limits of their own")
 	fs.Uint32Var(&o.maxStreams, "max-concurrent-streams", math.MaxUint32, "`number` of requests that one connection may have open; others wait in the client")
-	fs.IntVar(&o.maxRequests, "max-concurrent-requests", 5000, "`number` of requests that are served at once; others are refused with \"too many requests\"")
-	fs.DurationVar(&o.pingMinTime, "grpc-keepalive-min-time", 5*time.Second, "least interval between a client's pings; one that pings more often is cut off")
-	fs.DurationVar(&o.pingInterval, "grpc-keepalive-interval", 2*time.Hour, "interval of the server's pings on a silent connection; 0: none")
-	fs.DurationVar(&o.pingTimeout, "grpc-keepalive-timeout", 20*time.Second, "how long the answer to a ping may take before the connection is closed")
+	fs.IntVar(&o.maxRequests, "max-concurrent-requests", 5000, "`number` of requests to serve at once; others are rejected with \"too many requests\"")
+	fs.DurationVar(&o.pingMinTime, "grpc-keepalive-min-time", 5*time.Second, "minimum interval between a client's pings; faster clients are disconnected")
+	fs.DurationVar(&o.pingInterval, "grpc-keepalive-interval", 2*time.Hour, "interval of the server's pings on an idle connection; 0 disables them")
+	fs.DurationVar(&o.pingTimeout, "grpc-keepalive-timeout", 20*time.Second, "how long to wait for a ping response before closing the connection")
 	fs.BoolVar(&o.pprof, "enable-pprof", false, "serve profiles at /debug/pprof/")
 	return o
 }
 
-// check refuses what cannot be, before anything is done.
+// check validates the flags.
 func (o *Options) check() error {
 	if (o.tls.CertFile == "") != (o.tls.KeyFile == "") {
-		return cli.Usagef("a certificate and its key belong together: give --cert-file and --key-file")
+		return cli.Usagef("a certificate requires its key: give --cert-file and --key-file")
 	}
 	if o.tls.ClientCertAuth && o.tls.TrustedCAFile == "" {
-		return cli.Usagef("--client-cert-auth needs --trusted-ca-file, to verify the certificates with")
+		return cli.Usagef("--client-cert-auth needs --trusted-ca-file to verify the certificates")
 	}
 	if o.maxRequestBytes < 1 || o.maxRequests < 1 || o.maxStreams < 1 {
 		return cli.Usagef("--max-request-bytes, --max-concurrent-streams and --max-concurrent-requests must be more than 0")
 	}
 	if o.maxRequestBytes > math.MaxInt32-overhead {
-		return cli.Usagef("--max-request-bytes is %d, and gRPC takes messages of %d at most", o.maxRequestBytes, math.MaxInt32-overhead)
+		return cli.Usagef("--max-request-bytes is %d, but gRPC allows at most %d", o.maxRequestBytes, math.MaxInt32-overhead)
 	}
 	return nil
 }
 
-// overhead is how much larger than its limit a request may be so that it is refused with a message of etcd's, and not with the connection's.
+// overhead is how far gRPC's message limit exceeds --max-request-bytes, so that
+// a slightly oversized request gets etcd's error instead of gRPC's.
 const overhead = 512 * 1024
 
 func (o *Options) grpc() []grpc.ServerOption {
@@ -90,13 +92,14 @@ func (o *Options) grpc() []grpc.ServerOption {
 	return opts
 }
 
-// Ports are bound, and not served yet.
+// Ports holds listeners that are bound but not yet served.
 type Ports struct {
 	ports []port
-	urls  []string // to tell clients of
+	urls  []string // advertised to clients
 }
 
-// Listen checks everything and binds the ports: what is wrong with them shows before a meta cluster is touched.
+// Listen validates the flags and binds the ports. Call it before opening the
+// meta cluster, so that a mistake has no side effects.
 func (o *Options) Listen() (_ *Ports, err error) {
 	if err := o.check(); err != nil {
 		return nil, err
@@ -131,7 +134,7 @@ func (o *Options) Listen() (_ *Ports, err error) {
 		return nil, cli.Usagef("--listen-client-urls is empty")
 	}
 	if o.tls.CertFile+o.tls.TrustedCAFile != "" && !encrypted {
-		return nil, cli.Usagef("there are certificates, and none of --listen-client-urls begins with https://")
+		return nil, cli.Usagef("certificates are set, but none of --listen-client-urls begins with https://")
 	}
 	if len(o.advertise) > 0 {
 		p.urls = o.advertise
@@ -152,7 +155,8 @@ func listenURL(text string) (*url.URL, error) {
 	return u, nil
 }
 
-// reachable is an address that others can connect to: the host's name where the server listens on all of its addresses.
+// reachable returns an address that clients can connect to. It substitutes the
+// host name for a wildcard address.
 func reachable(a *net.TCPAddr) string {
 	if host, err := os.Hostname(); err == nil && a.IP.IsUnspecified() {
 		return net.JoinHostPort(host, fmt.Sprint(a.Port))
@@ -160,7 +164,7 @@ func reachable(a *net.TCPAddr) string {
 	return a.String()
 }
 
-// tlsConfig reads the certificates, and again for every connection.
+// tlsConfig loads the certificates, and reloads them for every connection.
 func (o *Options) tlsConfig() (*tls.Config, error) {
 	if o.tls.CertFile == "" {
 		return nil, cli.Usagef("https:// needs a certificate: give --cert-file and --key-file")
@@ -175,16 +179,17 @@ func (o *Options) tlsConfig() (*tls.Config, error) {
 			return nil, err
 		}
 		cfg.NextProtos = offer(hello)
-		cfg.SessionTicketsDisabled = true // a client whose certificate was withdrawn must not come back without it
+		// a client that is no longer trusted must not resume a session
+		cfg.SessionTicketsDisabled = true
 		return cfg, nil
 	}
 	return first, nil
 }
 
-// URLs are those that clients are told of.
+// URLs returns the advertised URLs.
 func (p *Ports) URLs() []string { return p.urls }
 
-// Close releases the ports, if no server has.
+// Close releases ports that no server has taken over.
 func (p *Ports) Close() error {
 	var errs []error
 	for _, one := range p.ports {

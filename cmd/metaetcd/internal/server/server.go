@@ -1,5 +1,6 @@
-// Package server serves etcd's API for a meta cluster: the services that metaetcd.Client registers, and around them those that clients and
-// operators of an etcd expect. It holds no state: any number of servers may serve a meta cluster.
+// Package server serves etcd's API for a meta cluster: the services that
+// metaetcd.Client registers, and the others that etcd's clients and operators
+// expect. It is stateless, so any number of servers may serve one meta cluster.
 package server
 
 import (
@@ -35,28 +36,28 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
-// Config is what a server serves.
+// Config holds the dependencies of a Server.
 type Config struct {
 	Meta     *metaetcd.Client
-	Clusters []survey.Cluster     // below Meta
+	Clusters []survey.Cluster     // the clusters that Meta uses
 	Metrics  *prometheus.Registry // for /metrics; the server adds its own
 	Logger   *zap.Logger
-	Tracing  *sdktrace.TracerProvider // nil: no spans
+	Tracing  *sdktrace.TracerProvider // nil disables tracing
 }
 
-// Server serves on the ports that it was given. It is stopped with Stop, once.
+// Server serves gRPC and HTTP. Call Stop exactly once.
 type Server struct {
-	end     context.CancelFunc // ends what does not end by itself
+	end     context.CancelFunc // ends long-running calls
 	health  *health.Server
 	grpc    *grpc.Server
 	http    *http.Server
-	own     *clientv3.Client // the meta cluster, for the services of locks and elections
-	conn    *grpc.ClientConn // of the gateway, to this server
+	own     *clientv3.Client // the meta cluster, for the lock and election services
+	conn    *grpc.ClientConn // from the gateway to this server
 	serving sync.WaitGroup
 	failed  chan error
 }
 
-// New begins to serve, and takes over the ports, also when it fails.
+// New starts a server. It takes ownership of the ports, even if it fails.
 func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server, err error) {
 	s := &Server{
 		health: health.NewServer(),
@@ -103,8 +104,9 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 
 const lookInterval = 2 * time.Second
 
-// lookAfter returns when the client of the meta cluster is over, which ends by itself when it finds something that must not be, like a write of
-// somebody else on a member. Only a new one can go on.
+// monitor returns an error once the metaetcd.Client has shut down. The client
+// does so when it detects a violated invariant, such as a foreign write on a
+// member, and only a new client can continue.
 func lookAfter(ctx context.Context, meta *metaetcd.Client) error {
 	tick := time.NewTicker(lookInterval)
 	defer tick.Stop()
@@ -132,7 +134,8 @@ func (s *Server) register(cfg Config, headers *headers, name string, urls []stri
 	grpc_health_v1.RegisterHealthServer(s.grpc, s.health)
 }
 
-// openGateway makes the HTTP side, whose requests for the API come back over a connection in memory.
+// openGateway creates the HTTP server, which forwards API requests to the gRPC
+// server over an in-memory connection.
 func (s *Server) openGateway(ctx context.Context, o *Options, cfg Config, inside *bufconn.Listener) (err error) {
 	s.conn, err = grpc.NewClient("passthrough:///gateway", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return inside.DialContext(ctx) }),
@@ -145,7 +148,7 @@ func (s *Server) openGateway(ctx context.Context, o *Options, cfg Config, inside
 		return errors.Join(err, s.conn.Close())
 	}
 	mux := pages(cfg.Meta, cfg.Metrics, o.pprof)
-	mux.Handle("/v3/", http.MaxBytesHandler(api, 2*int64(o.maxRequestBytes)+overhead)) // base64 and JSON take more
+	mux.Handle("/v3/", http.MaxBytesHandler(api, 2*int64(o.maxRequestBytes)+overhead)) // allows for base64 and JSON
 	s.http = &http.Server{Handler: mux, ReadHeaderTimeout: time.Minute, ErrorLog: zap.NewStdLog(cfg.Logger.Named("http").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))}
 	return nil
 }
@@ -161,13 +164,15 @@ func (s *Server) serve(f func() error) {
 	})
 }
 
-// Failed tells of a port that can be served no more.
+// Failed receives an error if a listener fails or the metaetcd.Client shuts
+// down.
 func (s *Server) Failed() <-chan error { return s.failed }
 
-// Stop lets requests end that are being served, until ctx ends. Watches and others that do not end by themselves are ended: clients go on with
-// them elsewhere. When it returns nothing of the server is left.
+// Stop waits for requests in flight until ctx ends. It ends watches and other
+// long-running calls at once, and their clients resume on another server. When
+// it returns, all of the server's resources are released.
 func (s *Server) Stop(ctx context.Context) {
-	s.health.Shutdown() // whoever looks at it goes elsewhere
+	s.health.Shutdown() // sends health-checking clients elsewhere
 	s.end()
 	graceful := make(chan struct{})
 	go func() {

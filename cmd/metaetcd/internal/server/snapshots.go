@@ -11,8 +11,9 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
-// HashKV implements pb.MaintenanceServer. The hash is that of the merged state, as an etcd has it that was compacted at the revision: it is the same
-// on all servers, and on an etcd that was restored from a snapshot of it.
+// HashKV implements pb.MaintenanceServer. It hashes the merged state as an etcd
+// compacted at that revision would. The hash is the same on all servers, and on
+// an etcd restored from a snapshot of the revision.
 func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
 	revision := r.Revision
 	if revision == 0 {
@@ -28,7 +29,8 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	return &pb.HashKVResponse{Header: s.headers.now(ctx), Hash: hash, HashRevision: revision, CompactRevision: revision}, nil
 }
 
-// Hash implements pb.MaintenanceServer. In etcd it covers what a server keeps beside the keys; here there is nothing else.
+// Hash implements pb.MaintenanceServer. In etcd it also covers data other than
+// keys; here it equals HashKV.
 func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {
 	resp, err := s.HashKV(ctx, &pb.HashKVRequest{})
 	if err != nil {
@@ -37,7 +39,8 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 	return &pb.HashResponse{Header: resp.Header, Hash: resp.Hash}, nil
 }
 
-// Snapshot implements pb.MaintenanceServer. It is the whole meta cluster at one revision, as a snapshot of one etcd.
+// Snapshot implements pb.MaintenanceServer. It streams the whole meta cluster
+// at one revision, as the snapshot of a single etcd.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, out grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
 	snap, err := snapshot.Take(out.Context(), s.own, "")
 	if err != nil {
@@ -48,7 +51,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, out grpc.ServerStrea
 	return err
 }
 
-// blobs sends what is written, in messages as etcd's are.
+// blobWriter sends a snapshot in messages of the same size as etcd's.
 type blobs struct {
 	out       grpc.ServerStreamingServer[pb.SnapshotResponse]
 	remaining uint64
@@ -59,7 +62,7 @@ const blobBytes = 32 << 10
 // Write implements io.Writer.
 func (b *blobs) Write(p []byte) (int, error) {
 	for sent := 0; sent < len(p); {
-		// Send keeps what it is given, and the writer writes over it.
+		// Send retains the slice, and the caller reuses p.
 		blob := append([]byte(nil), p[sent:min(sent+blobBytes, len(p))]...)
 		sent += len(blob)
 		b.remaining -= uint64(len(blob))

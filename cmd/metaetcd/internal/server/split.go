@@ -12,13 +12,13 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// port is a listener that says how its connections are encrypted.
+// port is a listener that attaches its TLS configuration to each connection.
 type port struct {
 	net.Listener
-	tls *tls.Config // nil: they are not
+	tls *tls.Config // nil for plain text
 }
 
-// Accept implements net.Listener. splitter looks for what it returns.
+// Accept implements net.Listener. splitter recognizes the type that it returns.
 func (p port) Accept() (net.Conn, error) {
 	conn, err := p.Listener.Accept()
 	if err != nil {
@@ -32,8 +32,9 @@ type incoming struct {
 	tls *tls.Config
 }
 
-// splitter lets gRPC and HTTP share a port. It is gRPC's side of the handshake: connections that speak HTTP/1 go to the listener of an
-// http.Server. Clients of HTTPS that offer both versions get the first, because HTTP/2 is gRPC's here.
+// splitter lets gRPC and HTTP share a port. It runs as gRPC's handshake and
+// passes HTTP/1 connections to the listener of an http.Server. HTTPS clients
+// that offer both versions get HTTP/1, because HTTP/2 is reserved for gRPC.
 type splitter struct{ http *handover }
 
 type authInfo struct{ credentials.CommonAuthInfo }
@@ -41,7 +42,8 @@ type authInfo struct{ credentials.CommonAuthInfo }
 // AuthType implements credentials.AuthInfo.
 func (authInfo) AuthType() string { return "tls" }
 
-// ServerHandshake implements credentials.TransportCredentials. gRPC has given the connection a deadline.
+// ServerHandshake implements credentials.TransportCredentials. gRPC has already
+// set a deadline on the connection.
 func (s splitter) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	auth := authInfo{credentials.CommonAuthInfo{SecurityLevel: credentials.NoSecurity}}
 	conn, protocol := raw, ""
@@ -88,7 +90,7 @@ const (
 	http2 = "h2"
 )
 
-// offer is the protocol that a client of TLS gets.
+// offer selects the ALPN protocol for a client.
 func offer(hello *tls.ClientHelloInfo) []string {
 	if slices.Contains(hello.SupportedProtos, http1) {
 		return []string{http1}
@@ -96,10 +98,11 @@ func offer(hello *tls.ClientHelloInfo) []string {
 	return []string{http2}
 }
 
-// preface begins every connection of HTTP/2, and no request of HTTP/1.
+// preface starts every HTTP/2 connection and no HTTP/1 request.
 var preface = []byte("PRI * HTTP/2.0")
 
-// sniff tells the protocol by the first bytes, and returns a connection that has them still.
+// sniff detects the protocol from the first bytes, and returns a connection
+// that replays them.
 func sniff(conn net.Conn) (net.Conn, string, error) {
 	read := make([]byte, 0, len(preface))
 	for len(read) < len(preface) {
@@ -115,7 +118,7 @@ func sniff(conn net.Conn) (net.Conn, string, error) {
 	return &unread{conn, read}, http2, nil
 }
 
-// unread is a connection of which some bytes were read before.
+// replayConn returns bytes that were already read before it reads from Conn.
 type unread struct {
 	net.Conn
 	first []byte
@@ -130,7 +133,7 @@ func (u *unread) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// handover is a listener whose connections somebody else has accepted.
+// handover is a listener for connections that another listener accepted.
 type handover struct {
 	conns  chan net.Conn
 	closed chan struct{}

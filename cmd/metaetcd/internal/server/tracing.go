@@ -19,7 +19,7 @@ import (
 // perMillion is the unit of --distributed-tracing-sampling-rate.
 const perMillion = 1_000_000
 
-// Tracing says where spans go.
+// Tracing holds the tracing flags.
 type Tracing struct {
 	enabled bool
 	address string
@@ -27,23 +27,24 @@ type Tracing struct {
 	rate    int
 }
 
-// AddTracingFlags adds the flags that etcd has for tracing.
+// AddTracingFlags adds etcd's tracing flags.
 func AddTracingFlags(fs *pflag.FlagSet) *Tracing {
 	t := &Tracing{}
 	fs.BoolVar(&t.enabled, "enable-distributed-tracing", false, "send OpenTelemetry spans of requests to a collector")
-	fs.StringVar(&t.address, "distributed-tracing-address", "localhost:4317", "`host:port` of the collector, which takes OTLP over gRPC without TLS")
+	fs.StringVar(&t.address, "distributed-tracing-address", "localhost:4317", "`host:port` of the collector, which must accept OTLP over gRPC without TLS")
 	fs.StringVar(&t.service, "distributed-tracing-service-name", "metaetcd", "name of the service in the spans")
-	fs.IntVar(&t.rate, "distributed-tracing-sampling-rate", 0, "traces per million to begin here; those that callers have begun are always gone on with")
+	fs.IntVar(&t.rate, "distributed-tracing-sampling-rate", 0, "traces to sample per million; traces sampled by callers are always continued")
 	return t
 }
 
-// Provider makes the provider of the spans, which is to be shut down; nil: there are to be none.
+// Provider returns a tracer provider that the caller must shut down, or nil if
+// tracing is disabled.
 func (t *Tracing) Provider(ctx context.Context) (*sdktrace.TracerProvider, error) {
 	if !t.enabled {
 		return nil, nil
 	}
 	if t.rate < 0 || t.rate > perMillion {
-		return nil, cli.Usagef("--distributed-tracing-sampling-rate is %d, and goes from 0 to %d", t.rate, perMillion)
+		return nil, cli.Usagef("--distributed-tracing-sampling-rate is %d, but must be between 0 and %d", t.rate, perMillion)
 	}
 	exporter, err := otlptracegrpc.New(ctx, otlptracegrpc.WithInsecure(), otlptracegrpc.WithEndpoint(t.address))
 	if err != nil {
@@ -57,7 +58,7 @@ func (t *Tracing) Provider(ctx context.Context) (*sdktrace.TracerProvider, error
 		sdktrace.WithSampler(sdktrace.ParentBased(sdktrace.TraceIDRatioBased(float64(t.rate)/perMillion)))), nil
 }
 
-// traced are options of otelgrpc that let traces pass.
+// traceOptions returns the otelgrpc options that propagate traces.
 func traced(p *sdktrace.TracerProvider) []otelgrpc.Option {
 	return []otelgrpc.Option{
 		otelgrpc.WithTracerProvider(p),
@@ -65,7 +66,7 @@ func traced(p *sdktrace.TracerProvider) []otelgrpc.Option {
 	}
 }
 
-// TracedClient makes the clients of the clusters pass traces on.
+// TracedClient returns a dial option that propagates traces to the clusters.
 func TracedClient(p *sdktrace.TracerProvider) grpc.DialOption {
 	return grpc.WithStatsHandler(otelgrpc.NewClientHandler(traced(p)...))
 }

@@ -32,11 +32,11 @@ func Command() *cobra.Command {
 func saveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "save FILE",
-		Short: "Write everything at the present revision into a file",
-		Long: `Write everything at the present revision into a file, while writing goes on.
+		Short: "Save all data at the current revision to a file",
+		Long: `Save all data at the current revision to a file, without blocking writes.
 
-The file is a snapshot as etcd takes them: "etcdutl snapshot restore" makes a plain etcd of it, and "metaetcd import --from FILE" a meta cluster.
-Beside it, up to twice its size is needed meanwhile. Nobody may compact beyond the revision until it is done.`,
+The file is an etcd snapshot: "etcdutl snapshot restore" turns it into a plain etcd, and "metaetcd import --from FILE" into a meta cluster.
+Temporary files in the same directory take up to twice its size. Do not compact past the revision until the command finishes.`,
 		Example: "  metaetcd snapshot save backup.db --config cluster.yaml",
 		Args:    cobra.ExactArgs(1),
 	}
@@ -59,7 +59,8 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 		return err
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
-	from := prompt{meta, 2 * flags.Timeout()} // before that, meta names a member that is away
+	// longer, so that meta can first name an unavailable member
+	from := prompt{meta, 2 * flags.Timeout()}
 	count, err := from.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly())
 	if err != nil {
 		return err
@@ -78,7 +79,7 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 	return nil
 }
 
-// prompt is a source that has to answer each request in time, and may take as long as it likes for all.
+// timeoutSource applies a timeout to each request.
 type prompt struct {
 	Source
 	within time.Duration
@@ -105,7 +106,7 @@ func (p prompt) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...cli
 	return p.Source.TimeToLive(ctx, id, opts...)
 }
 
-// counted tells how many keys were read.
+// countingSource reports the number of keys read.
 type counted struct {
 	Source
 	progress *cli.Progress
@@ -120,7 +121,8 @@ func (c counted) Get(ctx context.Context, key string, opts ...clientv3.OpOption)
 	return resp, err
 }
 
-// saveAs writes a file that is there whole or not at all, also when others write it at the same time.
+// saveAs writes the snapshot to path atomically, even if another process saves
+// to the same path.
 func (s *Snapshot) saveAs(path string) error {
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.part")
 	if err != nil {
@@ -139,7 +141,7 @@ func (s *Snapshot) saveAs(path string) error {
 func statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status FILE",
-		Short: "Verify a snapshot, and tell its hash, revision, keys and size as etcdutl does",
+		Short: "Verify a snapshot, and print its hash, revision, keys and size as etcdutl does",
 		Args:  cobra.ExactArgs(1),
 	}
 	output := cli.AddOutputFlag(cmd.Flags())

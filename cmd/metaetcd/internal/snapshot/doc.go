@@ -1,16 +1,18 @@
-// Package snapshot makes one file of a whole meta cluster at one revision, while writing goes on, in the format of etcd's own snapshots:
-// `etcdutl snapshot restore` makes a plain etcd of it, and `metaetcd import` a meta cluster.
+// Package snapshot writes a meta cluster at one revision to a file in etcd's
+// snapshot format, without blocking writes. `etcdutl snapshot restore` turns
+// the file into a plain etcd, and `metaetcd import` into a meta cluster.
 //
-//	snap, err := snapshot.Take(ctx, client, dir) // reads everything; the file is complete then
+//	snap, err := snapshot.Take(ctx, client, dir) // reads everything
 //	defer snap.Close()
-//	snap.Revision, snap.Size()
-//	_, err = snap.WriteTo(w)                     // the database, and its SHA-256 behind it
+//	_, err = snap.WriteTo(w) // the database, then its SHA-256
 //
 //	hash, err := snapshot.Hash(ctx, client, revision, dir)
 //
-// Hash is what Maintenance.HashKV answers on a plain etcd that was compacted at that revision; one that was restored from a
-// snapshot of the revision is.
+// Hash returns the same value as Maintenance.HashKV on a plain etcd that was
+// compacted at that revision, such as one restored from its snapshot.
 //
-// What is read is listed page by page, and sorted by revision on disk: the memory that is used does not grow with the store. dir is where the
-// files for that go; empty: the system's directory for temporary files. They take about twice the size of the store.
+// Keys are read in pages and sorted by revision on disk, so memory use does not
+// grow with the store. The temporary files take about twice the size of the
+// store. They go in dir, or in the system's temporary directory if dir is
+// empty.
 package snapshot

@@ -10,18 +10,19 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Lease is a lease that keys may be attached to.
+// Lease describes a lease of the source.
 type Lease struct {
 	ID        int64
 	TTL       int64 // as granted, in seconds
 	Remaining int64 // in seconds, at least 1
 }
 
-// leasesAtOnce bounds the leases that are asked for at the same time.
+// maxLeaseRequests limits concurrent TimeToLive requests.
 const leasesAtOnce = 32
 
-// Leases returns the leases that live, in the order of their ids, and beside them all in attached, which keys were attached to when they were
-// read: one that has ended since then has a second left, so that whoever takes over its keys sees their end.
+// Leases returns the live leases and those in attached, sorted by ID. attached
+// holds the leases of the keys that were read. If one has ended since, it gets
+// one more second, so that its keys also expire in the copy.
 func Leases(ctx context.Context, from Source, attached map[int64]bool) ([]Lease, error) {
 	resp, err := from.Leases(ctx)
 	if err != nil {

@@ -18,17 +18,18 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Restored is an etcd in this process that was made of a snapshot. Nobody else reaches it.
+// Restored is an embedded etcd restored from a snapshot. It listens on no port.
 type Restored struct {
 	*clientv3.Client
-	Sum string // names the snapshot: the beginning of its checksum
+	Sum string // prefix of the snapshot's checksum
 
 	etcd *embed.Etcd
 	dir  string
 	path string // of the snapshot
 }
 
-// Restore makes an etcd of a snapshot, below dir (empty: the system's directory for temporary files). It takes the space of the snapshot.
+// Restore starts an etcd from a snapshot. Its data takes as much space as the
+// snapshot, under dir or, if dir is empty, the system's temporary directory.
 func Restore(ctx context.Context, path, dir string) (_ *Restored, err error) {
 	sum, err := verify(path)
 	if err != nil {
@@ -53,16 +54,16 @@ func Restore(ctx context.Context, path, dir string) (_ *Restored, err error) {
 		return nil, fmt.Errorf("restoring %s: %w", path, err)
 	}
 	cfg.ListenClientUrls, cfg.ListenPeerUrls = nil, nil
-	cfg.QuotaBackendBytes = -1 // it takes what there is
+	cfg.QuotaBackendBytes = -1 // no quota
 	cfg.UnsafeNoFsync = true
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 	if r.etcd, err = embed.StartEtcd(cfg); err != nil {
-		return nil, fmt.Errorf("starting an etcd of %s: %w", path, err)
+		return nil, fmt.Errorf("starting an etcd from %s: %w", path, err)
 	}
 	select {
 	case <-r.etcd.Server.ReadyNotify():
 	case err := <-r.etcd.Err():
-		return nil, fmt.Errorf("starting an etcd of %s: %w", path, err)
+		return nil, fmt.Errorf("starting an etcd from %s: %w", path, err)
 	case <-ctx.Done():
 		r.etcd.Server.Stop()
 		return nil, ctx.Err()
@@ -71,7 +72,7 @@ func Restore(ctx context.Context, path, dir string) (_ *Restored, err error) {
 	return r, nil
 }
 
-// Close ends the etcd and removes its data.
+// Close stops the etcd and removes its data.
 func (r *Restored) Close() error {
 	if r.Client != nil {
 		_ = r.Client.Close()
@@ -82,7 +83,8 @@ func (r *Restored) Close() error {
 	return os.RemoveAll(r.dir)
 }
 
-// HoldLeases makes the client tell of the snapshot's leases as if none ran out: each has its whole TTL, however long the reading takes.
+// HoldLeases makes the client report each of the snapshot's leases with its
+// full TTL, however long reading takes.
 func (r *Restored) HoldLeases() error {
 	db, err := bolt.Open(r.path, 0o400, &bolt.Options{ReadOnly: true})
 	if err != nil {
@@ -105,7 +107,7 @@ func (r *Restored) HoldLeases() error {
 	})
 }
 
-// heldLeases are leases that do not run out.
+// heldLeases reports leases that never expire.
 type heldLeases struct {
 	clientv3.Lease
 	ttls map[clientv3.LeaseID]int64

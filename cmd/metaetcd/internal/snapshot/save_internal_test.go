@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Two backups to one file, as when one takes longer than until the next: the file is one of them.
+// If two backups to the same file overlap, the file holds exactly one of them.
 func TestSavedAtTheSameTime(t *testing.T) {
 	const size = 16 << 20
 	path := filepath.Join(t.TempDir(), "backup.db")

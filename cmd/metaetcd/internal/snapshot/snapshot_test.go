@@ -20,7 +20,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// What etcd makes of a snapshot is what the meta cluster had at that revision: every key with its revisions, version and lease.
+// An etcd restored from a snapshot has every key of that revision, with its
+// revisions, version and lease.
 func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 	cli := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	ctx := t.Context()
@@ -45,7 +46,7 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 		_, err := cli.Txn(ctx).Then(clientv3.OpPut(fmt.Sprintf("/a/%d", i%7), fmt.Sprint(i)), clientv3.OpPut(fmt.Sprintf("/a/more/%d", i), "")).Commit()
 		require.NoError(t, err)
 	}
-	_, err = cli.Delete(ctx, "/b/1", clientv3.WithPrefix()) // nothing is left at the last revision
+	_, err = cli.Delete(ctx, "/b/1", clientv3.WithPrefix()) // no key has the last revision
 	require.NoError(t, err)
 
 	stop := write(t, cli)
@@ -53,7 +54,7 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 	snap, err := snapshot.Take(ctx, expiring{cli}, t.TempDir())
 	require.NoError(t, err)
 	took := time.Since(began)
-	t.Logf("%d keys in %v, beside %.0f writes per second", snap.Keys, took, float64(stop())/took.Seconds())
+	t.Logf("%d keys in %v, with %.0f concurrent writes per second", snap.Keys, took, float64(stop())/took.Seconds())
 	file := save(t, snap)
 	require.NoError(t, snap.Close())
 
@@ -83,7 +84,7 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 	require.Equal(t, hash.Hash, ours)
 }
 
-// An import may take longer than a lease lives: it has its whole TTL nevertheless.
+// A lease keeps its full TTL even if the import takes longer than that.
 func TestLeasesOfASnapshotDoNotRunOut(t *testing.T) {
 	cli := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	lease, err := cli.Grant(t.Context(), 1000)
@@ -95,7 +96,7 @@ func TestLeasesOfASnapshotDoNotRunOut(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, plain.Close()) }()
 	require.NoError(t, plain.HoldLeases())
-	_, err = plain.Revoke(t.Context(), lease.ID) // as when it runs out
+	_, err = plain.Revoke(t.Context(), lease.ID) // as if it had expired
 	require.NoError(t, err)
 	left, err := snapshot.Leases(t.Context(), plain, nil)
 	require.NoError(t, err)
@@ -113,7 +114,7 @@ func (e expiring) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...c
 	return resp, err
 }
 
-// text is what users see of keys.
+// text formats the user-visible fields of kvs.
 func text(kvs []*mvccpb.KeyValue) (all []string) {
 	for _, kv := range kvs {
 		all = append(all, fmt.Sprintf("%s=%q create %d mod %d version %d lease %x", kv.Key, kv.Value, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease))
@@ -121,7 +122,7 @@ func text(kvs []*mvccpb.KeyValue) (all []string) {
 	return all
 }
 
-// write puts keys until it is stopped, which tells how many.
+// write puts keys until stop is called, which returns their number.
 func write(t *testing.T, cli *metaetcd.Client) (stop func() int64) {
 	var g errgroup.Group
 	var n atomic.Int64

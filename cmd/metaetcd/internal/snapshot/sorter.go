@@ -11,7 +11,8 @@ import (
 	"slices"
 )
 
-// sorter sorts more records than fit into memory: what is too much goes to files, as sorted runs, which are merged in the end.
+// sorter is an external merge sort. It spills sorted runs to files when it
+// exceeds its budget, and merges them at the end.
 type sorter struct {
 	dir    string
 	budget int // bytes of records in memory
@@ -21,13 +22,13 @@ type sorter struct {
 	runs []*os.File
 }
 
-// rec is a record: what it is sorted by, and what belongs to it.
+// rec is a record, sorted by key.
 type rec struct{ key, value []byte }
 
-// sorterBudget is what a sorter holds in memory.
+// sorterBudget is the number of bytes that a sorter keeps in memory.
 const sorterBudget = 32 << 20
 
-// add keeps a reference to both.
+// add adds a record. It retains key and value.
 func (s *sorter) add(key, value []byte) error {
 	const overhead = 48
 	s.recs = append(s.recs, rec{key, value})
@@ -41,7 +42,8 @@ func (s *sorter) sort() {
 	slices.SortFunc(s.recs, func(a, b rec) int { return bytes.Compare(a.key, b.key) })
 }
 
-// spill writes what is in memory to a file, which has no name any more where the system allows that.
+// spill writes the records in memory to a file, which it unlinks at once if the
+// system allows that.
 func (s *sorter) spill() error {
 	s.sort()
 	f, err := os.CreateTemp(s.dir, "metaetcd-sort-*")
@@ -66,7 +68,7 @@ func (s *sorter) spill() error {
 	return w.Flush()
 }
 
-// each calls f with all records in their order. It is called once, and ends the sorter's use but for close.
+// each calls f with every record in order. Only close may be called afterwards.
 func (s *sorter) each(f func(key, value []byte) error) error {
 	s.sort()
 	all := runs{{memory: s.recs}}
@@ -110,14 +112,14 @@ func (s *sorter) close() {
 	}
 }
 
-// run is a sorted run, in memory or in a file, at one of its records.
+// run is a cursor over a sorted run in memory or in a file.
 type run struct {
 	rec
 	memory []rec
-	file   *bufio.Reader // nil: memory
+	file   *bufio.Reader // nil if the run is in memory
 }
 
-// next goes to the next record. False: there is none.
+// next advances to the next record and reports whether there is one.
 func (r *run) next() (bool, error) {
 	if r.file == nil {
 		if len(r.memory) == 0 {
@@ -140,7 +142,7 @@ func (r *run) next() (bool, error) {
 	return err == nil, err
 }
 
-// runs is a heap: the run with the lowest record comes first.
+// runs is a min-heap ordered by each run's current record.
 type runs []*run
 
 func (h runs) Len() int           { return len(h) }

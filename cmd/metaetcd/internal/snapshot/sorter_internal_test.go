@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Whatever part of the records fits into memory, they come sorted, all of them, and leave no file.
+// With any memory budget, all records come out sorted and no file remains.
 func TestSorter(t *testing.T) {
 	dir := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {

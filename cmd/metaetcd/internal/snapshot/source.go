@@ -13,12 +13,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Getter reads keys: a *metaetcd.Client, or a *clientv3.Client of a plain etcd.
+// Getter reads keys. *metaetcd.Client and *clientv3.Client implement it.
 type Getter interface {
 	Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error)
 }
 
-// Source is what a snapshot is taken of. *metaetcd.Client and *clientv3.Client are sources.
+// Source reads keys and leases. *metaetcd.Client and *clientv3.Client implement
+// it.
 type Source interface {
 	Getter
 	Leases(ctx context.Context) (*clientv3.LeaseLeasesResponse, error)
@@ -26,12 +27,13 @@ type Source interface {
 }
 
 const (
-	firstPage = 16      // keys; more when it is known how large they are
+	firstPage = 16      // keys; grows once their size is known
 	maxPage   = 5_000   // keys
-	pageBytes = 4 << 20 // about
+	pageBytes = 4 << 20 // approximate
 )
 
-// Pairs lists all keys that users may have, at a revision (0: the present one of each page), in their order.
+// Pairs yields all user keys at revision, in key order. If revision is 0, each
+// page is read at the current revision.
 func Pairs(ctx context.Context, from Getter, revision int64) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		key, limit := format.FirstUserKey, int64(firstPage)
@@ -59,16 +61,15 @@ func Pairs(ctx context.Context, from Getter, revision int64) iter.Seq2[*mvccpb.K
 
 func readingError(revision int64, err error) error {
 	if errors.Is(err, rpctypes.ErrCompacted) {
-		return fmt.Errorf("revision %d was compacted while it was read: try again, and let nobody compact meanwhile", revision)
+		return fmt.Errorf("revision %d was compacted while it was read: try again, and do not compact meanwhile", revision)
 	}
 	return fmt.Errorf("reading the keys at revision %d: %w", revision, err)
 }
 
-// present returns the present revision.
 func present(ctx context.Context, from Getter) (int64, error) {
 	resp, err := from.Get(ctx, format.FirstUserKey, clientv3.WithKeysOnly())
 	if err != nil {
-		return 0, fmt.Errorf("reading the present revision: %w", err)
+		return 0, fmt.Errorf("reading the current revision: %w", err)
 	}
 	return resp.Header.Revision, nil
 }

@@ -12,8 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// ordered calls f with all pairs as etcd's bucket of keys has them: in the order of their revisions, each as it is stored. Those of one revision,
-// whose order only their own etcd knows, come in the order of their names.
+// ordered calls f with each pair as etcd's key bucket stores it, in revision
+// order. Pairs of the same revision are sorted by key, because only the
+// original etcd knows their order.
 func ordered(pairs iter.Seq2[*mvccpb.KeyValue, error], dir string, budget int, f func(revision, pair []byte) error) error {
 	s := sorter{dir: dir, budget: budget}
 	defer s.close()
@@ -40,13 +41,13 @@ func ordered(pairs iter.Seq2[*mvccpb.KeyValue, error], dir string, budget int, f
 	})
 }
 
-// Hash returns the hash of what is there at a revision: that which etcd's HashKV has when it was compacted at the revision. dir is for
-// temporary files.
+// Hash returns the hash of the state at revision, as HashKV computes it on an
+// etcd compacted at that revision. dir is for temporary files.
 func Hash(ctx context.Context, from Getter, revision int64, dir string) (uint32, error) {
 	return HashPairs(Pairs(ctx, from, revision), dir)
 }
 
-// HashPairs is Hash of pairs, which may come in any order.
+// HashPairs is like Hash, but takes the pairs, in any order.
 func HashPairs(pairs iter.Seq2[*mvccpb.KeyValue, error], dir string) (uint32, error) {
 	h := crc32.New(crc32.MakeTable(crc32.Castagnoli))
 	h.Write(schema.Key.Name())

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Snapshot is a meta cluster at one revision, as a file that nobody else sees.
+// Snapshot is a meta cluster at one revision, in a private temporary file.
 type Snapshot struct {
 	Revision int64
 	Keys     int64
@@ -26,8 +26,9 @@ type Snapshot struct {
 	size int64
 }
 
-// Take reads everything at the present revision. Others may write meanwhile, but not compact beyond it. dir is for temporary files: that of the
-// snapshot, which Close removes, among them.
+// Take reads everything at the current revision. Clients may write meanwhile,
+// but must not compact past that revision. dir is for temporary files,
+// including the snapshot itself, which Close removes.
 func Take(ctx context.Context, from Source, dir string) (_ *Snapshot, err error) {
 	s := &Snapshot{}
 	if s.Revision, err = present(ctx, from); err != nil {
@@ -55,10 +56,10 @@ func Take(ctx context.Context, from Source, dir string) (_ *Snapshot, err error)
 	return s, nil
 }
 
-// Size is the number of bytes that WriteTo writes.
+// Size returns the number of bytes that WriteTo writes.
 func (s *Snapshot) Size() int64 { return s.size + sha256.Size }
 
-// WriteTo writes the snapshot as etcd does: the database, and its SHA-256 behind it.
+// WriteTo writes the snapshot as etcd does: the database, then its SHA-256.
 func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	sum := sha256.New()
 	n, err := io.Copy(io.MultiWriter(w, sum), io.NewSectionReader(s.file, 0, s.size))
@@ -72,13 +73,13 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 // Close removes the snapshot.
 func (s *Snapshot) Close() error {
 	err := s.file.Close()
-	_ = os.Remove(s.file.Name()) // where the system kept the name as long as the file was open
+	_ = os.Remove(s.file.Name()) // for systems that cannot unlink an open file
 	return err
 }
 
 // fill writes the database.
 func (s *Snapshot) fill(ctx context.Context, from Source, path, dir string) error {
-	// Nobody reads the file before it is complete, and nobody keeps it if it is not.
+	// No sync is needed, because an incomplete file is never read or kept.
 	db, err := bolt.Open(path, 0o600, &bolt.Options{NoSync: true, NoGrowSync: true, NoFreelistSync: true, FreelistType: bolt.FreelistMapType})
 	if err != nil {
 		return err
@@ -129,7 +130,7 @@ func (s *Snapshot) fill(ctx context.Context, from Source, path, dir string) erro
 	return db.Close()
 }
 
-// writer fills a database with what is sorted already, in transactions that fit into memory.
+// writer fills a database with sorted data, in transactions that fit in memory.
 type writer struct {
 	db      *bolt.DB
 	tx      *bolt.Tx
@@ -163,7 +164,7 @@ func (w *writer) put(bucket, key, value []byte) error {
 	}
 	w.pending += len(key) + len(value)
 	b := w.tx.Bucket(bucket)
-	b.FillPercent = 0.9 // everything comes in order
+	b.FillPercent = 0.9 // keys arrive in order
 	return b.Put(key, value)
 }
 
@@ -172,8 +173,9 @@ func (w *writer) pair(revision, pair []byte) error {
 	return w.put(schema.Key.Name(), revision, pair)
 }
 
-// revision makes the database one of an etcd that stands at a revision, and was compacted there. An etcd's own has a pair or a delete at its
-// revision, which is how etcdutl tells it; here may be neither, and then a delete of no key stands for it.
+// revision makes the database look like that of an etcd at rev, compacted at
+// rev. etcdutl derives the revision from the last put or delete. If no pair has
+// that revision, a tombstone for a nonexistent key stands in.
 func (w *writer) revision(rev int64) error {
 	at := mvcc.RevToBytes(mvcc.Revision{Main: rev}, mvcc.NewRevBytes())
 	if w.last == nil || mvcc.BytesToRev(w.last).Main < rev {
@@ -189,8 +191,9 @@ func (w *writer) revision(rev int64) error {
 	return w.put(schema.Meta.Name(), schema.FinishedCompactKeyName, at)
 }
 
-// lease has its whole TTL again in an etcd that is made of the snapshot, as in one of etcd's own. With a RemainingTTL, renewals would give it no more
-// than that for good, unless the etcd runs with LeaseCheckpoint.
+// lease writes a lease that restarts with its full TTL after a restore, as with
+// etcd's own snapshots. Setting RemainingTTL would cap all later renewals at
+// that value, unless the etcd runs with LeaseCheckpoint.
 func (w *writer) lease(l Lease) error {
 	value, err := proto.Marshal(&leasepb.Lease{ID: l.ID, TTL: l.TTL})
 	if err != nil {

@@ -11,16 +11,17 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/schema"
 )
 
-// sector is what the size of a database is a multiple of; so a file tells whether it has a checksum.
+// sector divides the size of every database, so the size of a file shows
+// whether it ends with a checksum.
 const sector = 512
 
-// Verify refuses a file that is not a whole snapshot, of etcd or of metaetcd.
+// Verify checks that path is a complete snapshot, taken by etcd or metaetcd.
 func Verify(path string) error {
 	_, err := verify(path)
 	return err
 }
 
-// verify returns the file's checksum.
+// verify is like Verify, and also returns the checksum.
 func verify(path string) (sha []byte, err error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -36,7 +37,7 @@ func verify(path string) (sha []byte, err error) {
 	}
 	size := info.Size() - sha256.Size
 	if size <= 0 || size%sector != 0 {
-		return nil, fmt.Errorf("%s is not a whole snapshot: it has no checksum at its end; take one with `snapshot save`, of etcdctl or metaetcd", path)
+		return nil, fmt.Errorf("%s is not a complete snapshot: it has no checksum at its end; take one with `etcdctl snapshot save` or `metaetcd snapshot save`", path)
 	}
 	sum, want := sha256.New(), make([]byte, sha256.Size)
 	if _, err := io.Copy(sum, io.NewSectionReader(f, 0, size)); err != nil {
@@ -46,7 +47,7 @@ func verify(path string) (sha []byte, err error) {
 		return nil, err
 	}
 	if !bytes.Equal(sum.Sum(nil), want) {
-		return nil, fmt.Errorf("%s is damaged: its checksum is another one; take another copy of it, or another snapshot", path)
+		return nil, fmt.Errorf("%s is damaged: checksum mismatch; copy it again, or take a new snapshot", path)
 	}
 	return want, verifyDatabase(path)
 }

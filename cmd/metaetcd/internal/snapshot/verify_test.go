@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
-// Files that are no whole snapshot are refused with one line that says what is wrong with them.
+// Verify rejects an invalid snapshot with one line that says what is wrong.
 func TestVerify(t *testing.T) {
 	summed := func(b []byte) []byte {
 		sum := sha256.Sum256(b)

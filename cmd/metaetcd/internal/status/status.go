@@ -1,4 +1,5 @@
-// Package status is `metaetcd status`: how a meta cluster and each of its servers are.
+// Package status implements `metaetcd status`, which reports on a meta cluster
+// and each of its etcd servers.
 package status
 
 import (
@@ -23,19 +24,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// Status is the answer of the command.
+// Status is the command's output.
 type Status struct {
-	Meta    *Meta    `json:"meta,omitempty"` // nil: it cannot be opened
+	Meta    *Meta    `json:"meta,omitempty"` // nil if it cannot be opened
 	Servers []Server `json:"servers"`
 }
 
-// Meta is the meta cluster as a new process finds it.
+// Meta describes the meta cluster as a new process sees it.
 type Meta struct {
 	ID       string `json:"id"`
-	Revision int64  `json:"revision"` // the closed one: everything up to it is known
-	Behind   int64  `json:"behind"`   // revisions above it that members have shown, while something is waited for
-	Epoch    int64  `json:"epoch"`    // of the clock: how often the coordinator was lost, and 1
-	Clock    string `json:"clock"`    // held, while a process counts revisions in its memory, or shared
+	Revision int64  `json:"revision"` // the closed revision
+	Behind   int64  `json:"behind"`   // highest stamp seen, minus Revision
+	Epoch    int64  `json:"epoch"`    // 1 plus the number of clock rebuilds
+	Clock    string `json:"clock"`    // "held" or "shared"
 	Leases   int64  `json:"leases"`
 	Segments int    `json:"segments"`
 	Slots    int    `json:"slots"`
@@ -51,24 +52,24 @@ type Server struct {
 	DBSize   int64    `json:"db_size"`
 	InUse    int64    `json:"db_size_in_use"`
 	Slots    int      `json:"slots"`            // of its member
-	Behind   int64    `json:"behind"`           // of its member: revisions since its last write
-	Errors   []string `json:"errors,omitempty"` // alarms, or why it does not answer
+	Behind   int64    `json:"behind"`           // revisions since its member's last write
+	Errors   []string `json:"errors,omitempty"` // alarms, or why it does not respond
 
 	// Restricted is set if only root may ask this server for its version, its
 	// leader and its sizes. Those fields are empty then.
 	Restricted bool `json:"restricted,omitempty"`
 }
 
-// Command returns the command.
+// Command returns `metaetcd status`.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "How a meta cluster and all of its servers are",
-		Long: `Show the meta cluster as a new process finds it, and every server by itself: whether it answers, version, leader, size of its
+		Short: "Show the status of a meta cluster and its servers",
+		Long: `Show the meta cluster as a new process sees it, and each server: whether it responds, version, leader, size of its
 database, slots of its member, alarms. Some versions of etcd show version,
 leader and sizes only to the role root; other users see ? in their place.
 
-The exit code is 1 if a server does not answer, has an alarm, or the meta cluster cannot be opened.`,
+The exit code is 1 if a server does not respond or has an alarm, or if the meta cluster cannot be opened.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
@@ -92,12 +93,12 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w io.Wr
 	return amiss
 }
 
-// look fills in what can be found out, and returns what is amiss.
+// collect fills in as much of s as it can, and returns the problems it finds.
 func (s *Status) look(ctx context.Context, clusters *connect.Clusters) error {
 	asking, cancel := context.WithTimeout(ctx, clusters.Timeout())
 	defer cancel()
 	var amiss []error
-	answers := false // the coordinator does
+	answers := false
 	for _, server := range survey.Servers(asking, survey.Clusters(clusters.Coordinator, clusters.Members)) {
 		one := Server{Cluster: server.Name(), Endpoint: server.Endpoint, Up: server.Err == nil}
 		if one.Up {
@@ -113,13 +114,13 @@ func (s *Status) look(ctx context.Context, clusters *connect.Clusters) error {
 		}
 		s.Servers = append(s.Servers, one)
 	}
-	if !answers { // the meta cluster cannot be opened without, but without members
+	if !answers { // opening needs the coordinator, but not every member
 		return errors.Join(amiss...)
 	}
 	return errors.Join(append(amiss, s.open(ctx, clusters))...)
 }
 
-// open looks at the meta cluster as a process of it.
+// open opens the meta cluster and fills in s.Meta.
 func (s *Status) open(ctx context.Context, clusters *connect.Clusters) error {
 	topology, err := clusters.Topology(ctx)
 	if err != nil {
@@ -159,7 +160,8 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters) error {
 	return nil
 }
 
-// gather reads the gauges of a client by their names, followed by the member's where they have one.
+// gather returns a client's gauges, keyed by metric name followed by any label
+// values.
 func gather(registry *prometheus.Registry) (map[string]int64, error) {
 	families, err := registry.Gather()
 	if err != nil {

@@ -1,4 +1,5 @@
-// Package survey asks the etcd servers of a meta cluster how they are, each by itself: what clients of a whole cluster do not tell.
+// Package survey queries the status of each etcd server of a meta cluster
+// individually, which a load-balancing client would hide.
 package survey
 
 import (
@@ -15,11 +16,11 @@ import (
 
 // Cluster is one etcd cluster of a meta cluster: a member, or the coordinator.
 type Cluster struct {
-	Member string // its name; empty: the coordinator
+	Member string // empty for the coordinator
 	Client *clientv3.Client
 }
 
-// Name is the member's name, or coordinator.
+// Name returns the member's name, or "coordinator".
 func (c Cluster) Name() string {
 	if c.Member == "" {
 		return "coordinator"
@@ -27,7 +28,7 @@ func (c Cluster) Name() string {
 	return c.Member
 }
 
-// String is what messages call the cluster.
+// String names the cluster in messages.
 func (c Cluster) String() string {
 	if c.Member == "" {
 		return "coordinator"
@@ -35,7 +36,7 @@ func (c Cluster) String() string {
 	return "member " + c.Member
 }
 
-// Clusters are all clusters of a meta cluster, the coordinator first.
+// Clusters returns all clusters of a meta cluster, the coordinator first.
 func Clusters(coordinator *clientv3.Client, members []metaetcd.Member) []Cluster {
 	all := []Cluster{{Client: coordinator}}
 	for _, m := range members {
@@ -44,11 +45,11 @@ func Clusters(coordinator *clientv3.Client, members []metaetcd.Member) []Cluster
 	return all
 }
 
-// Server is what one server has answered.
+// Server is the response of one server.
 type Server struct {
 	Cluster
 	Endpoint string
-	Status   *clientv3.StatusResponse // nil: Err says why there is none
+	Status   *clientv3.StatusResponse // nil if Err is set
 	Err      error
 
 	// Restricted is set if the server responded, but permits Status only to
@@ -56,7 +57,8 @@ type Server struct {
 	Restricted bool
 }
 
-// Servers asks all servers that the clients know by their endpoints, at once. The answers come in the order of clusters and endpoints.
+// Servers queries all configured endpoints concurrently. The results are in the
+// order of the clusters and their endpoints.
 func Servers(ctx context.Context, clusters []Cluster) []Server {
 	var all []Server
 	for _, c := range clusters {

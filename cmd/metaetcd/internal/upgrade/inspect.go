@@ -16,8 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// inspect reads where each member stands and checks that the clusters are
-// exactly one meta cluster. It writes nothing.
+// inspect reads each member's phase and checks that the clusters form exactly
+// one meta cluster. It writes nothing.
 func inspect(ctx context.Context, clusters *connect.Clusters) (*upgrade, error) {
 	u := &upgrade{coordinator: cluster{wire.KV(clusters.Coordinator), clusters.Timeout()}}
 	var names []string
@@ -98,8 +98,8 @@ func (u *upgrade) checkMember(m *member, names []string) error {
 	return nil
 }
 
-// checkSharding rejects flags that ask for another sharding than the recorded
-// one: an upgrade moves no key.
+// checkSharding rejects flags that differ from the recorded sharding, because
+// an upgrade moves no keys.
 func checkSharding(given metaetcd.Sharding, t format.TopologyRecord) error {
 	if given.Slots != 0 && given.Slots != t.Slots ||
 		given.Segments != 0 && given.Segments != t.Segments ||

@@ -26,7 +26,7 @@ type step struct {
 	ops     []*pb.RequestOp
 }
 
-// batch is writes that fit into one member revision.
+// batch holds writes that fit in one member revision.
 type batch struct {
 	ops   []*pb.RequestOp
 	keys  map[string]bool
@@ -61,7 +61,7 @@ func keyOf(op *pb.RequestOp) string {
 	return string(op.GetRequestDeleteRange().GetKey())
 }
 
-// part is the writes of one stamp that go into one member revision.
+// part holds the writes of one stamp that go into one member revision.
 type part struct {
 	batch
 	member int
@@ -200,7 +200,7 @@ func (p *planner) rewind(src source, slots []int) {
 // endBase gives the rewound member its clock and drops everything before.
 func (p *planner) endBase(base int64) {
 	var entries []format.Mark
-	if base > 1 { // a new member's clock stands at 1 without a manifest
+	if base > 1 { // a new member's clock is at 1 without a manifest
 		entries = format.MarksOf(format.MarkAbandoned, base)
 	}
 	p.flush()

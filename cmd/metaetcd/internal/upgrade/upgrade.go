@@ -43,7 +43,7 @@ const quietPeriod = time.Second
 // upgrade is one run of the command.
 type upgrade struct {
 	coordinator cluster
-	members     []*member             // in the order of their names
+	members     []*member             // sorted by name
 	topology    format.TopologyRecord // as it is after the upgrade
 	ring        *keyspace.Ring
 }
@@ -65,8 +65,8 @@ func (u *upgrade) each(ctx context.Context, f func(context.Context, *member) err
 	})
 }
 
-// inOrder is each for one member after the other. Of two competing upgrades,
-// only the one that wins the first member reaches the others.
+// inOrder is like each, but sequential. Of two competing upgrades, only the one
+// that wins the first member reaches the others.
 func (u *upgrade) inOrder(f func(*member) error) error {
 	for _, m := range u.members {
 		if err := f(m); err != nil {

@@ -6,15 +6,17 @@ import (
 	"slices"
 )
 
-// passing is a finding about several things that come and go while processes work: it counts for those that are there again later.
+// transient is a list of items that are normal while processes work. An item is
+// a problem only if a later read still finds it.
 type passing struct {
 	cluster, what string
 	all           []string // sorted
 }
 
-const anyProcess = "a running process ends this: start one, as `metaetcd serve` is; if one runs, look into its log"
+const anyProcess = "start a process such as `metaetcd serve` to clean this up; if one is running, check its log"
 
-// stayed returns what of earlier findings is among later ones: each thing by itself, so that others which come and go do not hide it.
+// persisting reports the items of earlier that are also in later. It compares
+// items individually, so that unrelated activity cannot hide one.
 func stayed(earlier, later []passing) (found []Finding) {
 	for _, p := range earlier {
 		at := slices.IndexFunc(later, func(l passing) bool { return l.cluster == p.cluster && l.what == p.what })
@@ -32,7 +34,8 @@ func stayed(earlier, later []passing) (found []Finding) {
 	return found
 }
 
-// passing returns what comes and goes while processes work, and stays when nobody does what is left to do.
+// transient returns the work in progress that s shows. It persists if no
+// process finishes it.
 func (c *checker) passing(s *sight) (found []passing) {
 	add := func(cluster, what string, all ...string) {
 		if len(all) > 0 {
@@ -42,14 +45,14 @@ func (c *checker) passing(s *sight) (found []passing) {
 	}
 	for i, r := range s.members {
 		name := c.members[i].name
-		add(name, "is locked by transactions which nobody finishes:", slices.Collect(maps.Keys(r.locks))...)
-		add(name, "has leases that are held by transactions which nobody finishes:", r.held...)
+		add(name, "is locked by transactions that are stalled:", slices.Collect(maps.Keys(r.locks))...)
+		add(name, "has leases that are held by stalled transactions:", r.held...)
 	}
 	if s.foreign != nil {
 		return found
 	}
 	for i, r := range s.members {
-		if !s.clock.Held { // else that process may be at work
+		if !s.clock.Held { // otherwise the holder may still be working
 			add(c.members[i].name, "is occupied by processes that do not hold the clock:", r.occupied...)
 		}
 	}
@@ -57,7 +60,8 @@ func (c *checker) passing(s *sight) (found []passing) {
 		add(coordinator, "has no", "clock")
 		return found
 	}
-	// A lease that lives has a record on each member and a sentinel, and all of the same grant.
+	// A live lease has a sentinel and a record on each member, all from the
+	// same grant.
 	for i, r := range s.members {
 		var none, other, ended []string
 		for id, rec := range s.sentinels {
@@ -74,9 +78,9 @@ func (c *checker) passing(s *sight) (found []passing) {
 			}
 		}
 		name := c.members[i].name
-		add(name, "has no record of leases that live:", none...)
+		add(name, "has no record of live leases:", none...)
 		add(name, "has the record of another grant of the leases", other...)
-		add(name, "has records of leases that have ended, and maybe their keys:", ended...)
+		add(name, "has records of leases that have ended, and possibly their keys:", ended...)
 	}
 	return found
 }

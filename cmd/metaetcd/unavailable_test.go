@@ -10,7 +10,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// Commands that need all clusters do not wait for ever for one that is away.
+// Commands that need all clusters time out if one is unavailable.
 func TestClustersThatAreAway(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	cluster.Client(t)
@@ -29,7 +29,8 @@ func TestClustersThatAreAway(t *testing.T) {
 	fails("coordinator")
 }
 
-// A server starts while a member is away, and other commands tell of the rest. A password changes nothing of that.
+// A server starts while a member is unavailable, and other commands report on
+// the remaining ones, even with a password.
 func TestMemberIsAwayAtTheStart(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	for _, n := range cluster.Nodes() {
@@ -45,16 +46,16 @@ func TestMemberIsAwayAtTheStart(t *testing.T) {
 	serve := append([]string{"serve", "--listen-client-urls=http://127.0.0.1:0"}, args...)
 	startServing(t, serve...).stop()
 
-	cluster.Members[1].Stop() // which has the first key, too
+	cluster.Members[1].Stop() // it also holds the first key
 	succeed(t, append([]string{"member", "list"}, args...)...)
 	o := call(t, append([]string{"status"}, args...)...)
 	require.Equal(t, 1, o.code)
 	require.Regexp(t, `^[0-9a-f]+, \d+, \d+, 1, .*\n`, o.stdout, "the meta cluster can be opened")
 	require.Regexp(t, `(?m)^member-0, [^,]+, up`, o.stdout)
 	require.Regexp(t, `(?m)^member-1, [^,]+, down`, o.stdout)
-	server := startServing(t, append(serve, "--dial-timeout=1s")...) // which is less than it takes
+	server := startServing(t, append(serve, "--dial-timeout=1s")...) // shorter than opening takes
 	cluster.Members[1].Start()
 	cli := dial(t, server.url)
-	_, err := cli.Get(t.Context(), "/", clientv3.WithPrefix()) // of all members
+	_, err := cli.Get(t.Context(), "/", clientv3.WithPrefix()) // reads all members
 	require.NoError(t, err)
 }

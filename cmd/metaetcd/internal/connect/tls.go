@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// renewed is TLS that reads the certificates which servers are verified with again for each connection.
+// reloadingTLS rereads the CA certificates for each connection.
 type renewed struct {
 	credentials.TransportCredentials
 	config *tls.Config

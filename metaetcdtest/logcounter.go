@@ -13,15 +13,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
-// census counts what the processes of a Cluster log of writing alone. Safe for concurrent use.
+// logCounter counts the clock holds and canary failures that a Cluster's
+// processes log. It is safe for concurrent use.
 type census struct{ processes, holds, refusals atomic.Int64 }
 
-// canary reports whether the next process is one. The others run as they do by default, so that both ways are tested.
+// canary reports whether the next process should enable the canary. The others
+// keep the default, so that both modes are tested.
 func (c *census) canary() bool {
 	return c.processes.Add(1)%2 == 0 || os.Getenv("METAETCDTEST_CANARY") != ""
 }
 
-// logger is lg, and counts.
+// logger returns lg with a hook that counts the messages.
 func (c *census) logger(lg *zap.Logger) *zap.Logger {
 	nowhere := zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), zapcore.AddSync(io.Discard), zap.InfoLevel)
 	counting := zapcore.RegisterHooks(nowhere, func(e zapcore.Entry) error {

@@ -15,23 +15,25 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestHealth: while a cluster is away, whichever it is, a server is not ready, but alive: one that is started instead could do no more.
+// While any cluster is unavailable, a server is not ready. It stays live,
+// because a replacement could do no better.
 func TestHealth(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
-	s := startServer(t, world{open: openMeta(cluster, prometheus.NewRegistry())})
+	s := startServer(t, fixture{open: openMeta(cluster, prometheus.NewRegistry())})
 	for _, node := range cluster.Nodes() {
 		node.Refuse()
 		require.ErrorContains(t, s.get("/readyz"), "readyz check failed", node.Name())
 		require.NoError(t, s.get("/livez"), node.Name())
 		node.Heal()
-		require.Eventually(t, func() bool { return s.get("/readyz") == nil }, patience, pause, node.Name())
+		require.Eventually(t, func() bool { return s.get("/readyz") == nil }, waitTimeout, pause, node.Name())
 	}
 }
 
-// TestResourceOnOneMember: with the program's sharding, a resource is written, watched and listed as ever while a member that it does not lie on is away.
+// With the program's sharding, a resource can be written, watched and listed
+// while a member that does not hold it is unavailable.
 func TestResourceOnOneMember(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: segments}))
-	s := startServer(t, world{open: openMeta(cluster, prometheus.NewRegistry())})
+	s := startServer(t, fixture{open: openMeta(cluster, prometheus.NewRegistry())})
 	define(t, s.config)
 	cli, err := dynamic.NewForConfig(s.config)
 	require.NoError(t, err)
@@ -45,7 +47,7 @@ func TestResourceOnOneMember(t *testing.T) {
 			m.Refuse()
 		}
 	}
-	require.Error(t, s.get("/readyz"), "no member is away")
+	require.Error(t, s.get("/readyz"), "all members are still available")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	const several = 20
@@ -54,7 +56,7 @@ func TestResourceOnOneMember(t *testing.T) {
 		_, err := cli.Resource(widgets).Namespace(w.GetNamespace()).Create(ctx, w, metav1.CreateOptions{})
 		require.NoError(t, err)
 	}
-	require.Eventually(t, func() bool { return len(seen()) == several }, patience, pause)
+	require.Eventually(t, func() bool { return len(seen()) == several }, waitTimeout, pause)
 	all, err := cli.Resource(widgets).List(ctx, metav1.ListOptions{})
 	require.NoError(t, err)
 	require.Len(t, all.Items, several)

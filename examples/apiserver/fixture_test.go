@@ -15,22 +15,23 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// world is what a server stores its objects in.
-type world struct {
-	// open opens it as a new process would.
+// fixture is the store behind a server.
+type fixture struct {
+	// open opens the store as a new process would.
 	open func(t *testing.T) (dial storage.Dial, health func(context.Context) error, closeStore func() error)
-	// check looks at the server from outside.
+	// check makes store-specific assertions about the server.
 	check func(t *testing.T, s *runningServer)
 }
 
-func plainWorld(t *testing.T) world {
-	return endpointsWorld(metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Endpoints())
+func plainFixture(t *testing.T) fixture {
+	return endpointsFixture(metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Endpoints())
 }
 
-// endpointsWorld is what serves etcd's API there: an etcd, or a meta cluster behind `metaetcd serve`.
-func endpointsWorld(endpoints []string) world {
+// endpointsFixture uses the etcd API at endpoints: an etcd, or `metaetcd
+// serve`.
+func endpointsFixture(endpoints []string) fixture {
 	cfg := clientv3.Config{Endpoints: endpoints}
-	return world{
+	return fixture{
 		open: func(t *testing.T) (storage.Dial, func(context.Context) error, func() error) {
 			probe, err := clientv3.New(cfg)
 			require.NoError(t, err)
@@ -45,9 +46,9 @@ func endpointsWorld(endpoints []string) world {
 	}
 }
 
-func metaWorld(t *testing.T) world {
+func metaFixture(t *testing.T) fixture {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
-	return world{
+	return fixture{
 		open: openMeta(cluster, legacyregistry.Registerer()),
 		check: func(t *testing.T, s *runningServer) {
 			var members []*clientv3.Client
@@ -63,14 +64,15 @@ func metaWorld(t *testing.T) world {
 			}
 			require.NoError(t, s.get("/readyz/metaetcd"))
 			cluster.Members[2].Refuse()
-			require.Error(t, s.get("/readyz/metaetcd"), "a member is away")
+			require.Error(t, s.get("/readyz/metaetcd"), "a member is unavailable")
 			cluster.Members[2].Heal()
-			require.Eventually(t, func() bool { return s.get("/readyz/metaetcd") == nil }, patience, pause)
+			require.Eventually(t, func() bool { return s.get("/readyz/metaetcd") == nil }, waitTimeout, pause)
 		},
 	}
 }
 
-// openMeta opens a meta cluster as a process that shows its metrics there.
+// openMeta returns a function that opens the meta cluster and registers its
+// metrics.
 func openMeta(cluster *metaetcdtest.Cluster, metrics prometheus.Registerer) func(t *testing.T) (storage.Dial, func(context.Context) error, func() error) {
 	real := clientv3.Config{Endpoints: cluster.Members[0].Endpoints()}
 	return func(t *testing.T) (storage.Dial, func(context.Context) error, func() error) {

@@ -9,12 +9,13 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// endings end what does not end by itself when the server is to stop, with an error that makes clients go on elsewhere.
+// drainer ends long-running calls when the server stops, with an error that
+// makes clients retry on another server.
 type endings struct {
-	ctx context.Context // ends with the server
+	ctx context.Context // canceled when the server stops
 }
 
-// endless are methods that wait for others, or until their callers have enough.
+// longRunning lists the methods that can block indefinitely.
 var endless = map[string]bool{
 	"/etcdserverpb.Watch/Watch":          true,
 	"/etcdserverpb.Lease/LeaseKeepAlive": true,
@@ -24,7 +25,7 @@ var endless = map[string]bool{
 	"/grpc.health.v1.Health/Watch":       true,
 }
 
-// within makes a context that ends with the server, too.
+// within derives a context that also ends when the server stops.
 func (e endings) within(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(e.ctx, cancel)
@@ -67,7 +68,8 @@ type endingStream struct {
 
 func (s endingStream) Context() context.Context { return s.ctx }
 
-// RecvMsg returns when the context ends, too; gRPC's own would wait for the handler to return.
+// RecvMsg also returns when the context ends. gRPC's RecvMsg would block until
+// the handler returns.
 func (s endingStream) RecvMsg(m any) error {
 	received := make(chan error, 1)
 	go func() { received <- s.ServerStream.RecvMsg(m) }()

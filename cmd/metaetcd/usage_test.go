@@ -11,7 +11,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestCalledWrongly: one line that says what is wrong, exit code 2. Nothing listens at the addresses, so nothing was contacted either.
+// A usage error prints one line and exits with code 2. Nothing listens on the
+// addresses, which shows that no cluster is contacted.
 func TestCalledWrongly(t *testing.T) {
 	const clock, ash = "--coordinator=http://127.0.0.1:1", "--member=ash=http://127.0.0.1:2"
 	dir := t.TempDir()
@@ -22,7 +23,7 @@ func TestCalledWrongly(t *testing.T) {
 	}
 	for _, c := range []struct {
 		args string
-		want string // in the line
+		want string // substring of the line
 	}{
 		{"frobnicate", `unknown command "frobnicate"`},
 		{"member list extra", `unknown command "extra"`},
@@ -37,7 +38,7 @@ func TestCalledWrongly(t *testing.T) {
 		{"member list --coordinator=http://127.0.0.1:1/v3 " + ash, "coordinator: "},
 		{"member list " + clock + " " + ash + " -w xml", "want one of simple, table, json"},
 		{"member list " + clock + " " + ash + " --user root", "NAME:PASSWORD"},
-		{"member list " + clock + " --member=ash=http://root:secret%@127.0.0.1:2", "member ash: a URL has a user in it"},
+		{"member list " + clock + " --member=ash=http://root:secret%@127.0.0.1:2", "member ash: a URL contains credentials"},
 		{"member list " + clock + " " + ash + " --separator ab", `the separator "ab" is not a single byte`},
 		{"member list " + clock + " " + ash + " --dial-timeout 0s", "--dial-timeout must be more than 0"},
 		{"member list " + clock + " " + ash + " --cacert " + file("ca.pem", ""), "need URLs that begin with https://"},
@@ -60,7 +61,7 @@ func TestCalledWrongly(t *testing.T) {
 		{"serve --listen-client-urls=http://127.0.0.1:0", "no coordinator"},
 		{"serve --config " + file("serve.yaml", "serve:\n  name: proxy\n  listen: here\n"), "line 3: `metaetcd serve` has no flag --listen"},
 		{"serve --config " + file("value.yaml", "serve:\n  max-request-bytes: much\n"), "line 2: "},
-		{"dev --members=0", "a meta cluster has at least one"},
+		{"dev --members=0", "a meta cluster needs at least one"},
 	} {
 		t.Run(c.args, func(t *testing.T) {
 			o := call(t, strings.Fields(c.args)...)
@@ -84,19 +85,20 @@ func TestMembers(t *testing.T) {
 	cluster.Client(t)
 	out := succeed(t, list...)
 	require.Regexp(t, `^1, member-0, \d+, http://127.0.0.1:\d+\n2, member-1, \d+, http://127.0.0.1:\d+\n$`, out)
-	cluster.Members[0].Stop() // one is enough
+	cluster.Members[0].Stop() // one member is enough
 	require.Equal(t, out, succeed(t, list...))
 	require.Contains(t, succeed(t, append(list, "-w", "table")...), "NUMBER  NAME ")
 	require.Contains(t, succeed(t, append(list, "-w", "json")...), `[{"number":1,"name":"member-0","slots":`)
 
-	// The same by file and environment.
+	// The file and the environment give the same result.
 	t.Setenv("METAETCD_MEMBER", strings.ReplaceAll(strings.Join(flagsOf(cluster)[1:], " "), "--member=", ""))
 	config := filepath.Join(t.TempDir(), "metaetcd.yaml")
 	require.NoError(t, os.WriteFile(config, []byte("coordinator:\n  endpoints: ["+urls(cluster.Coordinator)+"]\n"), 0o600))
 	require.Equal(t, out, succeed(t, "member", "list", "--config", config))
 }
 
-// TestWrongTopology: a server refuses clusters that are no meta cluster together, and writes nothing.
+// A server rejects clusters that do not form a meta cluster, and writes
+// nothing.
 func TestWrongTopology(t *testing.T) {
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
