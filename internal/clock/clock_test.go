@@ -20,7 +20,7 @@ import (
 )
 
 func TestANewClockStandsAtOne(t *testing.T) {
-	c := newWorld(t, 3).open(nil)
+	c := newClockHarness(t, 3).open(nil)
 	now, epoch, err := c.Read(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 1, now)
@@ -34,7 +34,7 @@ func TestANewClockStandsAtOne(t *testing.T) {
 }
 
 func TestTakeAddsAnyNumber(t *testing.T) {
-	c := newWorld(t, 1).open(nil)
+	c := newClockHarness(t, 1).open(nil)
 	next := int64(2)
 	for _, k := range []int64{1, 2, 3, 4, 7, 8, 100, 1000, 2048, clock.MaxTake, 1, clock.MaxTake} {
 		first, _, err := c.Take(t.Context(), k)
@@ -51,7 +51,7 @@ func TestTakeAddsAnyNumber(t *testing.T) {
 // Stamps are dense and unique over goroutines and processes, and calls that follow each other see each other.
 func TestStampsAreDenseUniqueAndInRealTimeOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, ctx := newWorld(t, 2), within(t)
+		w, ctx := newClockHarness(t, 2), within(t)
 		slow := etcdfake.Faults{MaxDelay: 3 * time.Millisecond}.Interceptor()
 		var ended lastStamp
 		cfg := w.config(slow)
@@ -109,7 +109,7 @@ func (l *lastStamp) raise(n int64) {
 // What waits together is answered by few transactions.
 func TestCallersShareTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1)
+		w := newClockHarness(t, 1)
 		var mu sync.Mutex
 		sent := map[bool]int{}
 		c := w.open(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -136,7 +136,7 @@ func TestCallersShareTransactions(t *testing.T) {
 
 func TestLostRequestsAndRepliesOnlyLeaveGaps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		bad := etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.1, LoseReply: 0.2}.Interceptor()
 		clocks := []*clock.Clock{w.open(bad), w.open(bad)}
 		all := newIssued()
@@ -160,7 +160,7 @@ func TestLostRequestsAndRepliesOnlyLeaveGaps(t *testing.T) {
 
 func TestCallersWaitWhileTheCoordinatorIsDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1)
+		w := newClockHarness(t, 1)
 		core, logged := observer.New(zap.InfoLevel)
 		cfg := w.config(nil)
 		cfg.Logger = zap.New(core)
@@ -191,7 +191,7 @@ func TestCallersWaitWhileTheCoordinatorIsDown(t *testing.T) {
 }
 
 func TestCloseEndsAllWaiting(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	c := w.open(nil)
 	w.coordinator.SetDown(true)
 	var wg sync.WaitGroup
@@ -211,7 +211,7 @@ func TestCloseEndsAllWaiting(t *testing.T) {
 
 func TestOpenRetriesUntilItsContextEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		w.members[1].SetDown(true)
 		c := clock.New(w.config(nil))
 		defer c.Close()
@@ -234,7 +234,7 @@ func TestOpenRetriesUntilItsContextEnds(t *testing.T) {
 }
 
 func TestOwnCompaction(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	cfg := w.config(nil)
 	cfg.CompactEvery = 20
 	c := w.openConfig(cfg)
@@ -252,7 +252,7 @@ func TestOwnCompaction(t *testing.T) {
 }
 
 func TestHooks(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	var added, epochs []int64
 	reads := 0
 	cfg := w.config(nil)
@@ -274,9 +274,8 @@ func TestHooks(t *testing.T) {
 
 func TestForeignCoordinatorsAreRefused(t *testing.T) {
 	for _, key := range []string{"\x00", "\x00clock", "\x00metaetcd", "\x00metaetcd0", "\x00topology", "a", "\xff"} {
-		w := newWorld(t, 1)
-		_, err := w.coordinator.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(key)})
-		require.NoError(t, err)
+		w := newClockHarness(t, 1)
+		etcdfake.Seed(t, w.coordinator, key, nil)
 		before := w.coordinator.Revision()
 		c := clock.New(w.config(nil))
 		defer c.Close()
@@ -288,7 +287,7 @@ func TestForeignCoordinatorsAreRefused(t *testing.T) {
 }
 
 func TestTheCoordinatorOfAnotherMetaClusterIsRefused(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	w.open(nil)
 	cfg := w.config(nil)
 	cfg.ClusterID = 0xbad
@@ -302,7 +301,7 @@ func TestTheCoordinatorOfAnotherMetaClusterIsRefused(t *testing.T) {
 }
 
 func TestAWrongCoordinatorIsNotALostOne(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	wrong := etcdfake.New(0xbad)
 	cfg := w.config(nil)
 	right := cfg.Coordinator

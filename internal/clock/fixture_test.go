@@ -12,8 +12,10 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -23,22 +25,18 @@ const (
 	coordinatorID = 0xc0
 )
 
-// world is a coordinator and initialised members.
-type world struct {
+// clockHarness is a coordinator and initialised members.
+type clockHarness struct {
 	t           testing.TB
 	coordinator *etcdfake.Server
 	members     []*etcdfake.Server
 }
 
-func newWorld(t testing.TB, members int) *world {
-	w := &world{t: t, coordinator: etcdfake.New(coordinatorID)}
+func newClockHarness(t testing.TB, members int) *clockHarness {
+	w := &clockHarness{t: t, coordinator: etcdfake.New(coordinatorID)}
 	for i := range members {
 		m := etcdfake.New(uint64(i + 1))
-		kv := m.Client(nil)
-		for key, value := range map[string][]byte{format.KeyFence: format.Pair(0, 0), format.KeyClock: format.ClockRecord{Highest: 1}.Value()} {
-			_, err := kv.Put(context.Background(), &pb.PutRequest{Key: []byte(key), Value: value})
-			require.NoError(t, err)
-		}
+		etcdfake.SeedMember(t, m, 0, 0, 1)
 		w.members = append(w.members, m)
 	}
 	return w
@@ -46,7 +44,7 @@ func newWorld(t testing.TB, members int) *world {
 
 // config returns the configuration of one process. Its requests go through via, which may be nil. No add is sent again because this
 // machine is slow.
-func (w *world) config(via etcdfake.Interceptor) clock.Config {
+func (w *clockHarness) config(via etcdfake.Interceptor) clock.Config {
 	cfg := clock.Config{
 		Coordinator: w.coordinator.Client(via), ClusterID: clusterID, CoordinatorID: coordinatorID, Alone: true,
 	}
@@ -57,11 +55,11 @@ func (w *world) config(via etcdfake.Interceptor) clock.Config {
 }
 
 // open starts a process. It is closed with the test.
-func (w *world) open(via etcdfake.Interceptor) *clock.Clock {
+func (w *clockHarness) open(via etcdfake.Interceptor) *clock.Clock {
 	return w.openConfig(w.config(via))
 }
 
-func (w *world) openConfig(cfg clock.Config) *clock.Clock {
+func (w *clockHarness) openConfig(cfg clock.Config) *clock.Clock {
 	c := clock.New(cfg)
 	w.t.Cleanup(c.Close)
 	require.NoError(w.t, c.Open(within(w.t)))
@@ -77,13 +75,13 @@ func within(t testing.TB) context.Context {
 
 // land does what a write does on a member: guarded by epoch and fence, it raises the clock record. It reports whether
 // the stamp landed.
-func (w *world) land(member int, epoch, stamp int64) bool {
+func (w *clockHarness) land(member int, epoch, stamp int64) bool {
 	return land(w.t, w.members[member].Client(nil), epoch, stamp)
 }
 
 func land(t testing.TB, kv pb.KVClient, epoch, stamp int64) bool {
 	for {
-		resp, err := kv.Txn(context.Background(), &pb.TxnRequest{Success: []*pb.RequestOp{get(format.KeyFence), get(format.KeyClock)}})
+		resp, err := kv.Txn(context.Background(), kvtest.Txn(kvtest.Get(format.KeyFence, ""), kvtest.Get(format.KeyClock, "")))
 		require.NoError(t, err)
 		fence := resp.Responses[0].GetResponseRange().Kvs[0].Value
 		highest := resp.Responses[1].GetResponseRange().Kvs[0].Value
@@ -95,7 +93,7 @@ func land(t testing.TB, kv pb.KVClient, epoch, stamp int64) bool {
 			return false
 		}
 		put, err := kv.Txn(context.Background(), &pb.TxnRequest{
-			Compare: []*pb.Compare{is(format.KeyFence, fence), is(format.KeyClock, highest)},
+			Compare: []*pb.Compare{request.ValueIs([]byte(format.KeyFence), fence), request.ValueIs([]byte(format.KeyClock), highest)},
 			Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{
 				Key: []byte(format.KeyClock), Value: format.ClockRecord{Epoch: epoch, Highest: max(clock.Highest, stamp)}.Value(),
 			}}}},
@@ -104,17 +102,6 @@ func land(t testing.TB, kv pb.KVClient, epoch, stamp int64) bool {
 		if put.Succeeded {
 			return true
 		}
-	}
-}
-
-func get(key string) *pb.RequestOp {
-	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte(key)}}}
-}
-
-func is(key string, value []byte) *pb.Compare {
-	return &pb.Compare{
-		Key: []byte(key), Target: pb.Compare_VALUE, Result: pb.Compare_EQUAL,
-		TargetUnion: &pb.Compare_Value{Value: value},
 	}
 }
 

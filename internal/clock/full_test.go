@@ -16,7 +16,7 @@ import (
 )
 
 // fullMember has a member of a process's configuration refuse what needs space while it is full. The others are faster.
-func (w *world) fullMember(cfg clock.Config, full *atomic.Bool) clock.Config {
+func (w *clockHarness) fullMember(cfg clock.Config, full *atomic.Bool) clock.Config {
 	space := whileSpace(full)
 	cfg.Members[1].KV = w.members[1].Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		time.Sleep(time.Millisecond)
@@ -28,7 +28,7 @@ func (w *world) fullMember(cfg clock.Config, full *atomic.Bool) clock.Config {
 // Nobody could end the hold of a process that dies while a member has no space for the next epoch. So it is given back before, and nobody takes it.
 func TestTheClockIsGivenBackWhereAMemberIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a holds
 		var full, cut atomic.Bool
 		cfg := w.fullMember(w.holder(nil, &a), &full)
@@ -52,7 +52,7 @@ func TestTheClockIsGivenBackWhereAMemberIsFull(t *testing.T) {
 // not end the outage.
 func TestAHoldLastsWhileAMemberIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a holds
 		var full, cut atomic.Bool
 		cfg := w.holder(nil, &a)

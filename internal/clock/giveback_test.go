@@ -38,7 +38,7 @@ func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
 	for name, askedFirst := range map[string]bool{"it is not used": false, "another process has asked for it": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, 2)
+				w := newClockHarness(t, 2)
 				var a holds
 				var full, lastOne atomic.Bool // there is space for one request that asks for the clock
 				lastOne.Store(askedFirst)
@@ -87,7 +87,7 @@ func wantsClock(req proto.Message) bool {
 func TestASilentCoordinatorEndsNoHold(t *testing.T) {
 	for fails, outage := range map[bool]time.Duration{false: time.Second, true: 450 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, 2)
+			w := newClockHarness(t, 2)
 			var a holds
 			var asked atomic.Pointer[time.Time]
 			silent := func(d time.Duration) pb.KVClient {
@@ -120,7 +120,7 @@ func TestASilentCoordinatorEndsNoHold(t *testing.T) {
 // The coordinator goes away for good just when the clock is asked for. The caller is told why, and nobody asks on after it has left.
 func TestTheCoordinatorFailsWhileTheClockIsWanted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a holds
 		var cut, down atomic.Bool
 		var requests atomic.Int64
@@ -152,7 +152,7 @@ func TestTheCoordinatorFailsWhileTheClockIsWanted(t *testing.T) {
 // An answer to the giving back that comes when the coordinator has lost its data, and has a new clock, says nothing of that.
 func TestTheClockIsGivenBackInAnEpochThatIsOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a holds
 		core, logged := observer.New(zap.ErrorLevel)
 		answer := newHold(func(req proto.Message) bool { return changesHands(req, `"held":false`) })
@@ -179,7 +179,7 @@ func TestTheClockIsGivenBackInAnEpochThatIsOver(t *testing.T) {
 // Members that are slow to prove a hold may do so when its epoch is over, and the process holds the clock of the next one.
 func TestALateProofIsNotOfTheNextHold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 8)
+		w := newClockHarness(t, 8)
 		var a holds
 		var proofs atomic.Int64
 		c := w.openConfig(w.holder(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {

@@ -23,7 +23,7 @@ import (
 )
 
 // holder returns the configuration of a process that may hold the clock. It tells held what it does.
-func (w *world) holder(via etcdfake.Interceptor, held *holds) clock.Config {
+func (w *clockHarness) holder(via etcdfake.Interceptor, held *holds) clock.Config {
 	cfg := w.config(via)
 	cfg.Watches = w.watches(w.coordinator)
 	cfg.Hooks.Held = func(now bool) {
@@ -37,7 +37,7 @@ func (w *world) holder(via etcdfake.Interceptor, held *holds) clock.Config {
 	return cfg
 }
 
-func (w *world) watches(s *etcdfake.Server) pb.WatchClient {
+func (w *clockHarness) watches(s *etcdfake.Server) pb.WatchClient {
 	cli, stop, err := s.Dial(nil)
 	require.NoError(w.t, err)
 	w.t.Cleanup(stop)
@@ -70,7 +70,7 @@ func takeUntil(t *testing.T, c *clock.Clock, so func() bool) (last int64) {
 
 func TestALoneProcessHoldsTheClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a, b holds
 		one, two := w.openConfig(w.holder(nil, &a)), w.openConfig(w.holder(nil, &b))
 		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
@@ -104,7 +104,7 @@ func TestALoneProcessHoldsTheClock(t *testing.T) {
 
 func TestWhoHasNothingToWriteGivesTheClockBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var h holds
 		c := w.openConfig(w.holder(nil, &h))
 		last := takeUntil(t, c, func() bool { return h.taken.Load() == 1 })
@@ -120,7 +120,7 @@ func TestWhoHasNothingToWriteGivesTheClockBack(t *testing.T) {
 
 func TestTheClockIsGivenBackWhereAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var h holds
 		c, other := w.openConfig(w.holder(nil, &h)), w.open(nil)
 		takeUntil(t, c, func() bool { return h.taken.Load() == 1 })
@@ -135,7 +135,7 @@ func TestTheClockIsGivenBackWhereAMemberIsAway(t *testing.T) {
 
 func TestCloseGivesTheClockBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var h holds
 		c, other := w.openConfig(w.holder(nil, &h)), w.open(nil)
 		last := takeUntil(t, c, func() bool { return h.taken.Load() == 1 })
@@ -151,7 +151,7 @@ func TestCloseGivesTheClockBack(t *testing.T) {
 // of the present.
 func TestAHoldThatCannotBeAskedForIsEnded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a, b holds
 		cfg, cut := w.holder(nil, &a), new(atomic.Bool)
 		cfg.Watches = w.watches(etcdfake.New(1)) // it does not hear of it
@@ -185,7 +185,7 @@ func TestAHoldThatCannotBeAskedForIsEnded(t *testing.T) {
 // Who gives the clock back gives out nothing more, however long the answer takes.
 func TestWhoGivesTheClockBackHasStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a holds
 		answer := newHold(func(req proto.Message) bool { return changesHands(req, `"held":false`) })
 		cfg := w.holder(nil, &a)
@@ -218,7 +218,7 @@ func TestATakingWhoseAnswerIsLost(t *testing.T) {
 	for _, answer := range []error{etcdfake.ErrLost, rpctypes.ErrGRPCNoSpace} {
 		for _, end := range []func(c *clock.Clock){(*clock.Clock).Close, func(*clock.Clock) { time.Sleep(time.Minute) }} {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, 2)
+				w := newClockHarness(t, 2)
 				var a, b holds
 				var taken atomic.Bool
 				cfg := w.holder(nil, &a)
@@ -247,7 +247,7 @@ func TestATakingWhoseAnswerIsLost(t *testing.T) {
 func TestATakingThatIsRefused(t *testing.T) {
 	for _, first := range []error{rpctypes.ErrGRPCNoSpace, etcdfake.ErrLost} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, 2)
+			w := newClockHarness(t, 2)
 			var asked atomic.Int64
 			cfg := w.holder(nil, new(holds))
 			cfg.Coordinator = w.coordinator.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -275,7 +275,7 @@ func TestATakingThatIsRefused(t *testing.T) {
 // The holder also learns that the clock is wanted where its watch is silent.
 func TestADeafHolderGivesTheClockBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a holds
 		cfg := w.holder(nil, &a)
 		cfg.Watches = w.watches(etcdfake.New(1))
@@ -292,7 +292,7 @@ func TestADeafHolderGivesTheClockBack(t *testing.T) {
 func TestAnyMemberProvesAHold(t *testing.T) {
 	for away := range 2 {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, 2)
+			w := newClockHarness(t, 2)
 			var a holds
 			c := w.openConfig(w.holder(nil, &a))
 			last := takeUntil(t, c, func() bool { return a.taken.Load() == 1 })
@@ -308,7 +308,7 @@ func TestAnyMemberProvesAHold(t *testing.T) {
 // Members and memory answer in the coordinator's place while the clock is held. That does not hide that the coordinator is away.
 func TestACoordinatorThatIsAwayShowsWhileTheClockIsHeld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a, b holds
 		core, logged := observer.New(zap.InfoLevel)
 		cfg := w.holder(nil, &a)
@@ -351,7 +351,7 @@ func TestACoordinatorThatIsAwayShowsWhileTheClockIsHeld(t *testing.T) {
 // Members answer those who read while another process holds the clock, also beside somebody who writes and has to wait for the coordinator.
 func TestReadsDoNotWaitForTheClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a holds
 		var hangs atomic.Bool
 		cfg := w.config(etcdfake.Faults{MaxDelay: 10 * time.Millisecond}.Interceptor())
@@ -395,7 +395,7 @@ func TestTheClockChangesHands(t *testing.T) {
 }
 
 func changeHands(t *testing.T, sum *holds) {
-	w := newWorld(t, 1+rand.IntN(4))
+	w := newClockHarness(t, 1+rand.IntN(4))
 	net := etcdfake.Faults{
 		MaxDelay:    time.Duration(1+rand.IntN(20)) * time.Millisecond,
 		LoseRequest: 0.1 * rand.Float64() * rand.Float64(), LoseReply: 0.1 * rand.Float64() * rand.Float64(),
@@ -450,7 +450,7 @@ func changeHands(t *testing.T, sum *holds) {
 }
 
 // burst takes stamps and lands them, one after the other, and reads the clock now and then.
-func (h *history) burst(t *testing.T, w *world, c *clock.Clock) {
+func (h *history) burst(t *testing.T, w *clockHarness, c *clock.Clock) {
 	for range 100 {
 		before := h.highest()
 		if rand.IntN(4) == 0 {

@@ -40,7 +40,7 @@ func (h hanging) intercept(ctx context.Context, _ proto.Message, do func() (prot
 // A coordinator of which some servers hang costs callers a moment, not the time that a request may take.
 func TestLateAddsAreSentBeside(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, ctx := newWorld(t, 1), within(t)
+		w, ctx := newClockHarness(t, 1), within(t)
 		var ended lastStamp
 		all := newIssued()
 		cfg := w.config(nil)
@@ -72,7 +72,7 @@ func TestLateAddsAreSentBeside(t *testing.T) {
 // Where one of the coordinator's servers hangs, the clock changes hands all the same.
 func TestAServerHangsWhileTheClockChangesHands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a holds
 		var hangs atomic.Bool
 		var sent atomic.Int64

@@ -15,7 +15,7 @@ import (
 // left is not sent.
 func TestCallersThatLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1)
+		w := newClockHarness(t, 1)
 		gates, adds := make(chan chan struct{}, 10), 0
 		unused, taken := newIssued(), newIssued()
 		cfg := w.config(nil)

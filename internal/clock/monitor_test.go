@@ -21,10 +21,10 @@ const cleanupTime = 6 * time.Second
 // Idle processes clear what would need every member, so that a member can fail
 // afterwards without blocking the clock.
 func TestIdleProcessesRepairTheClock(t *testing.T) {
-	for name, damage := range map[string]func(t *testing.T, w *world){
-		"the holder died":           func(t *testing.T, w *world) { w.leaveDeadHolder(t) },
-		"the coordinator was wiped": func(_ *testing.T, w *world) { w.coordinator.Wipe() },
-		"a process died while revoking a hold": func(t *testing.T, w *world) {
+	for name, damage := range map[string]func(t *testing.T, w *clockHarness){
+		"the holder died":           func(t *testing.T, w *clockHarness) { w.leaveDeadHolder(t) },
+		"the coordinator was wiped": func(_ *testing.T, w *clockHarness) { w.coordinator.Wipe() },
+		"a process died while revoking a hold": func(t *testing.T, w *clockHarness) {
 			w.leaveDeadHolder(t)
 			var dead atomic.Bool
 			c := w.open(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -41,7 +41,7 @@ func TestIdleProcessesRepairTheClock(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, 2)
+				w := newClockHarness(t, 2)
 				var h holds
 				idle := []*clock.Clock{w.openConfig(w.holder(nil, &h)), w.openConfig(w.holder(nil, &h))}
 				damage(t, w)
@@ -78,7 +78,7 @@ func TestMonitorsLeaveALiveHolderAlone(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, 2)
+				w := newClockHarness(t, 2)
 				var a, b holds
 				holder, reader := w.openConfig(w.holder(tt.via, &a)), w.openConfig(w.holder(nil, &b))
 				takeUntil(t, holder, func() bool { return a.taken.Load() == 1 })
@@ -104,7 +104,7 @@ func TestMonitorsLeaveALiveHolderAlone(t *testing.T) {
 // An outage of the coordinator does not count as silence of the holder.
 func TestCoordinatorOutageDoesNotDisturbTheHolder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var a holds
 		holder := w.openConfig(w.holder(nil, &a))
 		w.openConfig(w.holder(nil, new(holds)))

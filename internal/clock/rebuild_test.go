@@ -29,7 +29,7 @@ func TestWipesUnderLoad(t *testing.T) {
 }
 
 func wipesUnderLoad(t *testing.T) {
-	w := newWorld(t, 1+rand.IntN(4))
+	w := newClockHarness(t, 1+rand.IntN(4))
 	net := etcdfake.Faults{
 		MaxDelay:    time.Duration(1+rand.IntN(20)) * time.Millisecond,
 		LoseRequest: 0.1 * rand.Float64(), LoseReply: 0.1 * rand.Float64(),
@@ -76,7 +76,7 @@ func (h *history) highest() int64 {
 }
 
 // write takes stamps and lands them a little later; where it may not, it syncs.
-func (h *history) write(t *testing.T, w *world, c *clock.Clock) {
+func (h *history) write(t *testing.T, w *clockHarness, c *clock.Clock) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
 	for range 40 {
@@ -169,7 +169,7 @@ func readsClock(req proto.Message) bool {
 
 // A process that read the members' epochs before the coordinator was lost again must not claim what was claimed since.
 func TestAnEpochIsNeverClaimedTwice(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	h := newHold(readsFence)
 	slow, fast := w.open(h.intercept), w.open(nil)
 	defer h.release()
@@ -197,7 +197,7 @@ func TestAnEpochIsNeverClaimedTwice(t *testing.T) {
 
 // A process whose claim belongs to a life of the coordinator that is over must not lower the members' epochs.
 func TestEpochsOnlyGrow(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	h := newHold(claims)
 	slow, fast := w.open(h.intercept), w.open(nil)
 	defer h.release()
@@ -229,7 +229,7 @@ func claims(req proto.Message) bool {
 
 // What lands while a clock is being rebuilt is either dead or below the new clock.
 func TestNothingLandsBehindTheBase(t *testing.T) {
-	w := newWorld(t, 2)
+	w := newClockHarness(t, 2)
 	h := newHold(readsClock)
 	c := w.open(h.intercept)
 	defer h.release()
@@ -253,10 +253,9 @@ func TestNothingLandsBehindTheBase(t *testing.T) {
 
 // A fence that was raised was shown to somebody, like a stamp that landed.
 func TestTheBaseIsAboveEveryFence(t *testing.T) {
-	w := newWorld(t, 2)
+	w := newClockHarness(t, 2)
 	c := w.open(nil)
-	_, err := w.members[1].Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(format.KeyFence), Value: format.Pair(1, 500)})
-	require.NoError(t, err)
+	etcdfake.Seed(t, w.members[1], format.KeyFence, format.Pair(1, 500))
 	w.coordinator.Wipe()
 	first, epoch, err := c.Take(within(t), 1)
 	require.NoError(t, err)
@@ -268,7 +267,7 @@ func TestTheBaseIsAboveEveryFence(t *testing.T) {
 }
 
 func TestAddsCompareTheEpoch(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	a, b := w.open(nil), w.open(nil)
 	changed := b.EpochChanged()
 	w.coordinator.Wipe()
@@ -288,7 +287,7 @@ func TestAddsCompareTheEpoch(t *testing.T) {
 }
 
 func TestSyncRebuildsOrFollows(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	a, b := w.open(nil), w.open(nil)
 	epoch, err := a.Sync(within(t))
 	require.NoError(t, err)
@@ -303,7 +302,7 @@ func TestSyncRebuildsOrFollows(t *testing.T) {
 
 func TestRebuildingWaitsForAllMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 3)
+		w := newClockHarness(t, 3)
 		c := w.open(nil)
 		w.members[2].SetDown(true)
 		w.coordinator.Wipe()
@@ -323,7 +322,7 @@ func TestRebuildingWaitsForAllMembers(t *testing.T) {
 func TestRebuildsThatWereInterruptedComplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for writes := range int64(10) {
-			w := newWorld(t, 2)
+			w := newClockHarness(t, 2)
 			var sent atomic.Int64
 			dying := clock.New(w.config(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				if etcdfake.Writes(req) && sent.Add(1) > writes {

@@ -16,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // A coordinator that was restored from a snapshot is not supported, but must not be believed either.
@@ -28,7 +29,7 @@ func TestARestoredClockIsThrownAway(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, 1)
+			w := newClockHarness(t, 1)
 			var highest atomic.Int64
 			core, logged := observer.New(zap.ErrorLevel)
 			cfg := w.config(nil)
@@ -51,7 +52,7 @@ func TestARestoredClockIsThrownAway(t *testing.T) {
 }
 
 func TestARestoredEpochIsThrownAway(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	idle := w.open(nil)
 	c := w.open(nil)
 	saved := w.coordinator.Save()
@@ -83,7 +84,7 @@ func TestARestoredEpochIsThrownAway(t *testing.T) {
 
 // A snapshot from the middle of a rebuild holds a claim that is out of date.
 func TestARestoredClaimIsThrownAway(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	var before []etcdfake.Snapshot // of the coordinator, before each write anywhere
 	w.open(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if etcdfake.Writes(req) {
@@ -107,7 +108,7 @@ func TestARestoredClaimIsThrownAway(t *testing.T) {
 }
 
 func TestADamagedClockIsThrownAway(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newClockHarness(t, 1)
 	c := w.open(nil)
 	take := func(ctx context.Context) (int64, int64, error) { return c.Take(ctx, 1) }
 	want := int64(2)
@@ -127,7 +128,7 @@ func TestADamagedClockIsThrownAway(t *testing.T) {
 // TestRestoreComesBeforeTheClock: what else is kept on the coordinator is restored when the members have left the old epoch, and
 // before anybody can find the new one; and only on the life of the coordinator that it was meant for.
 func TestRestoreComesBeforeTheClock(t *testing.T) {
-	w := newWorld(t, 2)
+	w := newClockHarness(t, 2)
 	coordinator := w.coordinator.Client(nil)
 	key := clock.Prefix + "restored"
 	restores := 0
@@ -152,7 +153,7 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 			wipe = false
 			w.coordinator.Wipe()
 		}
-		put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key)}}}
+		put := kvtest.Put(key, "")
 		txn, err := coordinator.Txn(ctx, &pb.TxnRequest{Compare: life, Success: []*pb.RequestOp{put}})
 		require.NoError(t, err)
 		if !txn.Succeeded {
@@ -185,7 +186,7 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 // TestALateRestoreChangesNothing: of two processes that rebuild at once, the slower one does not restore what may have ended since the
 // other one created the clock.
 func TestALateRestoreChangesNothing(t *testing.T) {
-	w := newWorld(t, 2)
+	w := newClockHarness(t, 2)
 	coordinator := w.coordinator.Client(nil)
 	key := clock.Prefix + "restored"
 	late, begun, goOn := errors.New("too late"), make(chan struct{}), make(chan struct{})
@@ -193,7 +194,7 @@ func TestALateRestoreChangesNothing(t *testing.T) {
 	cfg.Restore = func(ctx context.Context, life []*pb.Compare) error {
 		close(begun) // once: there is a clock afterwards
 		<-goOn
-		put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key)}}}
+		put := kvtest.Put(key, "")
 		txn, err := coordinator.Txn(ctx, &pb.TxnRequest{Compare: life, Success: []*pb.RequestOp{put}})
 		if err == nil && !txn.Succeeded {
 			err = late

@@ -16,11 +16,12 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // leaveDeadHolder has a new process acquire the clock and then lose all its
 // connections for good.
-func (w *world) leaveDeadHolder(t *testing.T) {
+func (w *clockHarness) leaveDeadHolder(t *testing.T) {
 	var h holds
 	var dead atomic.Bool
 	c := w.openConfig(w.holder(unless(&dead), &h))
@@ -43,11 +44,11 @@ const restoredKey = clock.Prefix + "restored"
 
 // restoring returns a configuration whose Restore puts restoredKey, guarded as
 // the lessor guards its sentinels, and counts its calls.
-func (w *world) restoring(via etcdfake.Interceptor, calls *atomic.Int64) clock.Config {
+func (w *clockHarness) restoring(via etcdfake.Interceptor, calls *atomic.Int64) clock.Config {
 	cfg := w.config(via)
 	cfg.Restore = func(ctx context.Context, life []*pb.Compare) error {
 		calls.Add(1)
-		put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(restoredKey)}}}
+		put := kvtest.Put(restoredKey, "")
 		resp, err := cfg.Coordinator.Txn(ctx, &pb.TxnRequest{Compare: life, Success: []*pb.RequestOp{put}})
 		if err == nil && !resp.Succeeded {
 			err = etcdfake.ErrLost
@@ -61,7 +62,7 @@ func (w *world) restoring(via etcdfake.Interceptor, calls *atomic.Int64) clock.C
 // rebuild and however often they must start again.
 func TestRevokingAHoldRestoresNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		w.leaveDeadHolder(t)
 		var restores atomic.Int64
 		var clocks []*clock.Clock
@@ -88,7 +89,7 @@ func TestDataLossDuringARevocationIsRestored(t *testing.T) {
 		for _, after := range []bool{false, true} {
 			t.Run(fmt.Sprint(step, "/after=", after), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w := newWorld(t, 2)
+					w := newClockHarness(t, 2)
 					w.leaveDeadHolder(t)
 					var wiped atomic.Bool
 					c := w.openConfig(w.restoring(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -115,7 +116,7 @@ func TestDataLossDuringARevocationIsRestored(t *testing.T) {
 // when it is restored later.
 func TestSnapshotOfARevocationIsRestored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		w.leaveDeadHolder(t)
 		var saved etcdfake.Snapshot
 		c := w.openConfig(w.restoring(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -140,7 +141,7 @@ func TestSnapshotOfARevocationIsRestored(t *testing.T) {
 // Earlier releases record a revocation without its epoch.
 func TestRevocationByAnEarlierReleaseRestoresNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		w.open(nil)
 		var restores atomic.Int64
 		c, kv := w.openConfig(w.restoring(nil, &restores)), w.coordinator.Client(nil)
@@ -159,7 +160,7 @@ func TestRevocationByAnEarlierReleaseRestoresNothing(t *testing.T) {
 // process's hold only by the time that those requests take.
 func TestSporadicFailuresDoNotRestartTheWaitForAHolder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		w.leaveDeadHolder(t)
 		var requests atomic.Int64
 		cfg := w.config(nil)
@@ -182,7 +183,7 @@ func TestSporadicFailuresDoNotRestartTheWaitForAHolder(t *testing.T) {
 // would wait for the whole hold. So counting must start first.
 func TestCountingStartsBeforeTheHoldIsPublished(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var c *clock.Clock
 		var counting, publishedFirst atomic.Bool
 		cfg := w.holder(nil, new(holds))

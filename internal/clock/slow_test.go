@@ -18,7 +18,7 @@ import (
 // The holder looks at the coordinator often, and has little time for each look. One that is slow is not away, until it answers nothing at all.
 func TestASlowCoordinatorIsNotAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var held holds
 		var delay atomic.Int64
 		core, logged := observer.New(zap.WarnLevel)
@@ -58,7 +58,7 @@ func TestASlowCoordinatorIsNotAway(t *testing.T) {
 // nobody writes any more. A member that is away, without which there is no new clock, is not the coordinator.
 func TestWhetherTheCoordinatorAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var full atomic.Bool
 		core, logged := observer.New(zap.InfoLevel)
 		cfg := w.config(nil)
@@ -103,7 +103,7 @@ func TestWhetherTheCoordinatorAnswers(t *testing.T) {
 // that holds the clock does nothing but write.
 func TestARefusalPasses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newClockHarness(t, 2)
 		var held holds
 		var denied atomic.Bool
 		cfg := w.holder(nil, &held)

@@ -20,7 +20,7 @@ func killAsHolder(t *testing.T, c *fakemeta.Cluster) {
 	gate := &fakemeta.Gate{}
 	e := c.OpenApart(gate)
 	for held := false; !held; held, _ = e.Clock.Held() {
-		put(t, e, c.Key(0, 0))
+		fakemeta.Put(t, e, c.Key(0, 0), "v")
 		time.Sleep(5 * time.Millisecond)
 	}
 	gate.Freeze(nil)
@@ -43,7 +43,7 @@ func TestExpiredLeasesStayExpiredWhenAHoldIsRevoked(t *testing.T) {
 		require.True(t, c.Coordinator.End(sentinels[expired].Grant))
 		c.Coordinator.Grant(sentinels[expired].Grant) // the fake's Lease service still lists the timer
 
-		put(t, survivor, c.Key(0, 0))
+		fakemeta.Put(t, survivor, c.Key(0, 0), "v")
 		require.EqualValues(t, 2, survivor.Clock.Epoch())
 		ids, err := survivor.Leases.Leases(t.Context())
 		require.NoError(t, err)
@@ -59,7 +59,7 @@ func TestMemberFailsAfterTheHolderDied(t *testing.T) {
 		reader, key := c.Open(), c.Key(0, 0)
 		killAsHolder(t, c)
 		for range 6 {
-			require.Len(t, get(t, reader, key).Kvs, 1)
+			require.Len(t, fakemeta.Get(t, reader, key).Kvs, 1)
 			time.Sleep(time.Second)
 		}
 		c.Members[1].SetDown(true)

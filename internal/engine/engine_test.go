@@ -13,34 +13,20 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
-
-func put(t *testing.T, e *engine.Engine, key string) int64 {
-	t.Helper()
-	resp, err := e.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(key), Value: []byte("v")})}})
-	require.NoError(t, err)
-	return resp.Header.Revision
-}
-
-func get(t *testing.T, e *engine.Engine, key string) *pb.RangeResponse {
-	t.Helper()
-	resp, err := e.Reads.Range(t.Context(), &pb.RangeRequest{Key: []byte(key)})
-	require.NoError(t, err)
-	return resp
-}
 
 // A feed that compaction has overtaken is replaced: who comes meanwhile waits, and is told no less than before.
 func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		c, e := w.Cluster, w.Engine
 		key := c.Key(0, 0)
-		rev, before := put(t, e, key), e.Feeds.Now()
+		rev, before := fakemeta.Put(t, e, key, "v"), e.Feeds.Now()
 		require.NotNil(t, before)
 
 		// The stream breaks off, and the member is compacted before it is opened again.
@@ -58,14 +44,14 @@ func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 
 		<-before.Done()
 		require.ErrorIs(t, before.Err(), mergedlog.ErrOverrun)
-		got := get(t, e, key)
+		got := fakemeta.Get(t, e, key)
 		require.Len(t, got.Kvs, 1)
 		require.Equal(t, rev, got.Kvs[0].ModRevision)
 		require.GreaterOrEqual(t, got.Header.Revision, rev)
 		after := e.Feeds.Now()
 		require.NotSame(t, before, after)
 		require.NoError(t, after.Err())
-		require.Greater(t, put(t, e, key), rev)
+		require.Greater(t, fakemeta.Put(t, e, key, "v"), rev)
 		require.False(t, e.Life.Stopped())
 	})
 }
@@ -75,15 +61,14 @@ func TestAForeignWriteEndsTheProcess(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		c, e := w.Cluster, w.Engine
 		key := c.Key(0, 0)
-		put(t, e, key)
-		_, err := c.Members[0].Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte("stray"), Value: []byte("x")})
-		require.NoError(t, err)
+		fakemeta.Put(t, e, key, "v")
+		etcdfake.Seed(t, c.Members[0], "stray", []byte("x"))
 		<-e.Life.Context().Done()
 		require.ErrorIs(t, e.Life.Cause(), mergedlog.ErrForeignWrite)
 		synctest.Wait()
 
 		sent := m0Revision(c)
-		_, err = e.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(key)})}})
+		_, err := e.Writes.Do(t.Context(), kvtest.PutTxn(key, ""))
 		require.ErrorIs(t, err, mergedlog.ErrForeignWrite)
 		_, err = e.Reads.Range(t.Context(), &pb.RangeRequest{Key: []byte(key)})
 		require.ErrorIs(t, err, mergedlog.ErrForeignWrite)
@@ -176,7 +161,7 @@ func TestMembersAreCompactedWhateverOneSays(t *testing.T) {
 		})
 		thaw := w.Gates[1].Freeze(compacts)
 		time.AfterFunc(time.Second, thaw)
-		rev := put(t, w.Engine, w.Key(1, 0))
+		rev := fakemeta.Put(t, w.Engine, w.Key(1, 0), "v")
 		_, err := w.Compact(t.Context(), &pb.CompactionRequest{Revision: rev})
 		require.ErrorContains(t, err, "refused")
 		require.Positive(t, w.Cluster.Members[1].Compacted())

@@ -11,7 +11,9 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // A key that is named like a prefix lies with what is below it, but in a meta cluster of the older format, where it stays for ever.
@@ -26,15 +28,14 @@ func TestKeysLieWhereTheFormatSays(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, 3, topo.Format)
 				topo.Format, names[i] = version, topo.Member
-				_, err = m.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(format.KeyTopology), Value: topo.Encode()})
-				require.NoError(t, err)
+				etcdfake.Seed(t, m, format.KeyTopology, topo.Encode())
 			}
 			r, err := keyspace.NewRing(names, 8*len(names), keyspace.Policy{Segments: 1, NameApart: version == 2})
 			require.NoError(t, err)
 			writer := c.Open()
 			for i := range 20 {
 				key := fmt.Sprintf("k%d", i)
-				_, err := writer.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOf(key, "v")}})
+				_, err := writer.Writes.Do(t.Context(), kvtest.PutTxn(key, "v"))
 				require.NoError(t, err)
 				require.NotNil(t, c.Members[r.MemberOf([]byte(key))].Get(key))
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // spaceTest is a cluster of three members, each with one key that was
@@ -178,7 +179,7 @@ func TestCompactPastAnUnfinishedTransaction(t *testing.T) {
 			}
 			return resp, err
 		})
-		_, err := s.writer.Writes.Do(s.ctx, &pb.TxnRequest{Success: []*pb.RequestOp{putOf(s.Key(0, 0), "txn"), putOf(s.Key(1, 0), "txn")}})
+		_, err := s.writer.Writes.Do(s.ctx, kvtest.Txn(kvtest.Put(s.Key(0, 0), "txn"), kvtest.Put(s.Key(1, 0), "txn")))
 		require.NoError(t, err)
 		s.Gates[0].Set(nil)
 		last, err := s.put(s.writer, 2, "later")

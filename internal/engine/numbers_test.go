@@ -10,9 +10,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // renumbered is a cluster whose members have other numbers than places, and whose second member keeps the compacted revision.
@@ -26,14 +27,9 @@ func renumbered(t *testing.T) *fakemeta.Cluster {
 			topo.Members[i].Number = number
 		}
 		topo.Compacted = 5
-		_, err = m.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(format.KeyTopology), Value: topo.Encode()})
-		require.NoError(t, err)
+		etcdfake.Seed(t, m, format.KeyTopology, topo.Encode())
 	}
 	return c
-}
-
-func putOf(key, value string) *pb.RequestOp {
-	return request.Put(&pb.PutRequest{Key: []byte(key), Value: []byte(value)})
 }
 
 // Members go by their numbers in locks, and parts find them by these.
@@ -54,7 +50,7 @@ func TestMembersGoByTheirNumbers(t *testing.T) {
 				}
 			})
 		}
-		req := &pb.TxnRequest{Success: []*pb.RequestOp{putOf(c.Key(1, 0), "x"), putOf(c.Key(2, 0), "x")}}
+		req := kvtest.Txn(kvtest.Put(c.Key(1, 0), "x"), kvtest.Put(c.Key(2, 0), "x"))
 		_, err := a.Writes.Do(t.Context(), req)
 		require.NoError(t, err)
 		mu.Lock()
@@ -78,7 +74,7 @@ func TestCompactedIsKeptWhereTheTopologySays(t *testing.T) {
 		c := renumbered(t)
 		a, b := c.Open(), c.Open()
 		for range 5 {
-			_, err := a.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOf(c.Key(0, 0), "v")}})
+			_, err := a.Writes.Do(t.Context(), kvtest.PutTxn(c.Key(0, 0), "v"))
 			require.NoError(t, err)
 		}
 		_, err := a.Compact(t.Context(), &pb.CompactionRequest{Revision: 4})

@@ -85,7 +85,7 @@ func outages(members int) (all []*remote, adjust func(*Config)) {
 // before, the lease lives on.
 func TestGrantWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 3)
+		w := newLeaseHarness(t, 3)
 		members, adjust := outages(3)
 		l := w.open(nil, adjust)
 		members[2].silence()
@@ -112,7 +112,7 @@ func TestGrantWhileAMemberIsAway(t *testing.T) {
 // TestGrantBehindOneOnAMemberThatIsAway: what an earlier grant of the id has left there does not pass for the later one's.
 func TestGrantBehindOneOnAMemberThatIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newLeaseHarness(t, 2)
 		members, adjust := outages(2)
 		l := w.open(nil, adjust)
 		for i := range w.members {
@@ -143,7 +143,7 @@ func TestGrantBehindOneOnAMemberThatIsAway(t *testing.T) {
 // TestGrantThatRunsOutWhileAMemberIsAway: the next attempt does not wait for what the member may have of the last.
 func TestGrantThatRunsOutWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newLeaseHarness(t, 2)
 		members, adjust := outages(2)
 		l := w.open(nil, adjust)
 		members[1].silence()
@@ -161,7 +161,7 @@ func TestGrantThatRunsOutWhileAMemberIsAway(t *testing.T) {
 // TestGrantWhileNobodyAnswers: nobody would know of the lease without the coordinator.
 func TestGrantWhileNobodyAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newLeaseHarness(t, 2)
 		members, adjust := outages(2)
 		l := w.open(nil, adjust)
 		for _, m := range members {
@@ -182,7 +182,7 @@ func TestGrantWhileNobodyAnswers(t *testing.T) {
 // follows. Whoever is told that the lease has ended is told so when nothing is left of it.
 func TestReapWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newLeaseHarness(t, 2)
 		members, adjust := outages(2)
 		l := w.open(nil, adjust)
 		l.Run()
@@ -214,7 +214,7 @@ func TestReapWhileAMemberIsAway(t *testing.T) {
 // TestRevokeWhileAMemberIsAway: its error is that of the caller's context.
 func TestRevokeWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newLeaseHarness(t, 2)
 		members, adjust := outages(2)
 		l := w.open(nil, adjust)
 		_, _, err := l.Grant(t.Context(), 7, 60)

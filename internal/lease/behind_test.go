@@ -37,7 +37,7 @@ func (l *troubled) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest, op
 
 // TestLeasesOfAServerThatLags: a lease that was granted is listed, whatever server lists the timers.
 func TestLeasesOfAServerThatLags(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newLeaseHarness(t, 1)
 	_, _, err := w.open(nil).Grant(t.Context(), 7, 60)
 	require.NoError(t, err)
 	ids, err := w.open(nil, func(cfg *Config) { cfg.Lease = &troubled{timers: w.timers} }).Leases(t.Context())
@@ -48,7 +48,7 @@ func TestLeasesOfAServerThatLags(t *testing.T) {
 // TestRevokeBehindALaterGrant: a process that has not seen that a lease was revoked and granted again revokes the later one.
 func TestRevokeBehindALaterGrant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1)
+		w := newLeaseHarness(t, 1)
 		behind, other := w.open(nil, func(cfg *Config) { cfg.Lease = &troubled{timers: w.timers} }), w.open(nil)
 		_, _, err := other.Grant(t.Context(), 7, 60)
 		require.NoError(t, err)
@@ -66,7 +66,7 @@ func TestRevokeBehindALaterGrant(t *testing.T) {
 
 // TestErrorsOfTimers: they name the coordinator.
 func TestErrorsOfTimers(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newLeaseHarness(t, 1)
 	_, _, err := w.open(nil, func(cfg *Config) { cfg.Lease = &troubled{timers: w.timers} }).Grant(t.Context(), 7, 60)
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 	require.ErrorAs(t, err, new(*wire.Error))

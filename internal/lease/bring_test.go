@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // renewed are timers that can be renewed as well.
@@ -29,30 +30,30 @@ func (r renewed) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (p
 func owns(context.Context) error { return nil }
 
 // endClock makes the coordinator one that has never had a clock.
-func (w *world) endClock() {
+func (w *leaseHarness) endClock() {
 	_, err := w.coordinator.Client(nil).DeleteRange(w.t.Context(), &pb.DeleteRangeRequest{Key: []byte(epochKey)})
 	require.NoError(w.t, err)
 }
 
 // brought makes a world in which the leases 1, 2, … were brought, with 600 seconds, of which 5 are left, and so 30 here.
-func brought(t *testing.T, n int64) (*world, *Lessor) {
-	w := newWorld(t, 2)
+func brought(t *testing.T, n int64) (*leaseHarness, *Lessor) {
+	w := newLeaseHarness(t, 2)
 	var leases []Brought
 	for id := int64(1); id <= n; id++ {
 		leases = append(leases, Brought{ID: id, TTL: 600, Remaining: 5})
 	}
 	w.endClock()
-	put(t, w.coordinator, string(sentinelKey(99)), "of an earlier run")
+	etcdfake.Seed(t, w.coordinator, sentinelKey(99), []byte("of an earlier run"))
 	recs, err := Bring(t.Context(), w.coordinator.Client(nil), w.timers, owns, leases)
 	require.NoError(t, err)
 	require.Len(t, recs, int(n))
 	require.EqualValues(t, n, w.sentinels())
 	for id, rec := range recs {
 		for _, m := range w.members {
-			put(t, m, string(format.LeaseKey(id)), string(rec.Encode()))
+			etcdfake.Seed(t, m, format.LeaseKey(id), rec.Encode())
 		}
 	}
-	put(t, w.coordinator, epochKey, fmt.Sprint(epoch))
+	etcdfake.Seed(t, w.coordinator, epochKey, []byte(fmt.Sprint(epoch)))
 	l := w.open(nil, func(cfg *Config) {
 		cfg.Lease = renewed{w.timers, &coordinator{answers: true}}
 	})
@@ -64,7 +65,7 @@ func brought(t *testing.T, n int64) (*world, *Lessor) {
 }
 
 // endRests lets all timers run out that were started for what was left.
-func (w *world) endRests() {
+func (w *leaseHarness) endRests() {
 	w.timers.mu.Lock()
 	var rests []int64
 	for id, ttl := range w.timers.ttl {
@@ -134,7 +135,7 @@ func TestASupersededImportBringsNoLeases(t *testing.T) {
 	for name, clocked := range map[string]bool{"before there is a clock": false, "in a living meta cluster": true} {
 		t.Run(name, func(t *testing.T) {
 			for after := range 4 { // so many of its transactions
-				w := newWorld(t, 1)
+				w := newLeaseHarness(t, 1)
 				w.endClock()
 				var want map[int64]format.LeaseRecord
 				taken := false
@@ -143,7 +144,7 @@ func TestASupersededImportBringsNoLeases(t *testing.T) {
 					want, err = Bring(t.Context(), w.coordinator.Client(nil), w.timers, owns, other)
 					require.NoError(t, err)
 					if taken = true; clocked {
-						put(t, w.coordinator, epochKey, fmt.Sprint(epoch))
+						etcdfake.Seed(t, w.coordinator, epochKey, []byte(fmt.Sprint(epoch)))
 					}
 				}
 				left := after

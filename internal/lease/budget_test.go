@@ -52,7 +52,7 @@ func TestEntriesFitTheBudget(t *testing.T) {
 // TestSmallMessages: a lease ends whatever its keys hold, and however long their names are, also where a client takes little in one message.
 func TestSmallMessages(t *testing.T) {
 	const most = 4 << 10
-	w := newWorld(t, 1)
+	w := newLeaseHarness(t, 1)
 	l := w.open(nil, func(cfg *Config) {
 		txn := cfg.Members[0].Txn
 		cfg.Members[0].Txn = func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
@@ -67,8 +67,8 @@ func TestSmallMessages(t *testing.T) {
 	require.NoError(t, err)
 	for i := range 20 {
 		key := fmt.Sprintf("%0999d", i)
-		put(t, w.members[0], key, string(format.Header{Stamp: 10, Create: 10, Lease: 7}.Value(make([]byte, 2000))))
-		put(t, w.members[0], string(format.AttachedKey(7, []byte(key))), "")
+		etcdfake.Seed(t, w.members[0], key, format.Header{Stamp: 10, Create: 10, Lease: 7}.Value(make([]byte, 2000)))
+		etcdfake.Seed(t, w.members[0], format.AttachedKey(7, []byte(key)), nil)
 	}
 	_, err = l.Revoke(t.Context(), 7)
 	require.NoError(t, err)

@@ -13,10 +13,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // filled has the last member refuse what needs space, as long as that is so.
-func (w *world) filled(full *atomic.Bool) func(*Config) {
+func (w *leaseHarness) filled(full *atomic.Bool) func(*Config) {
 	last := len(w.members) - 1
 	return func(cfg *Config) {
 		txn, remove := cfg.Members[last].Txn, cfg.Delete
@@ -42,7 +43,7 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 	for name, marked := range map[string]bool{"before it ends": false, "when it is marked": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, 3)
+				w := newLeaseHarness(t, 3)
 				var full atomic.Bool
 				l := w.open(nil, w.filled(&full))
 				w.follow(l)
@@ -55,7 +56,7 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 				if marked {
 					rec, _ := l.Book().Get(2, 7)
 					rec.Dead = true
-					put(t, w.members[2], string(format.LeaseKey(7)), string(rec.Encode()))
+					etcdfake.Seed(t, w.members[2], format.LeaseKey(7), rec.Encode())
 				}
 				full.Store(true)
 				id, _, err := l.Grant(t.Context(), 0, 60)
@@ -80,7 +81,7 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 // TestGrantWhereNobodyHasSpace fails, as with one etcd.
 func TestGrantWhereNobodyHasSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1)
+		w := newLeaseHarness(t, 1)
 		var full atomic.Bool
 		full.Store(true)
 		_, _, err := w.open(nil, w.filled(&full)).Grant(t.Context(), 0, 60)

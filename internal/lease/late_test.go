@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // hold holds back the first request that puts the record of a lease until release is closed.
@@ -48,7 +49,7 @@ func TestRecordsThatComeLate(t *testing.T) {
 		}, int64(7)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, 1)
+			w := newLeaseHarness(t, 1)
 			h := newHold()
 			slow, other := w.open(h.intercept), w.open(nil)
 			if tc.granted {
@@ -77,7 +78,7 @@ func TestRecordsThatComeLate(t *testing.T) {
 }
 
 // confirmAll demands the sentinel of every record.
-func (l *Lessor) confirmAll(w *world) error {
+func (l *Lessor) confirmAll(w *leaseHarness) error {
 	living, err := l.living(w.t.Context())
 	_, holds := w.Present()
 	for id, rec := range living {
@@ -92,7 +93,7 @@ func (l *Lessor) confirmAll(w *world) error {
 // compared.
 func TestLateRecordIsNoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newLeaseHarness(t, 2)
 		l := w.open(nil)
 		l.Run()
 		id, _, err := l.Grant(t.Context(), 0, 60)
@@ -100,7 +101,7 @@ func TestLateRecordIsNoticed(t *testing.T) {
 		w.follow(l)
 		_, _, err = w.open(nil).Grant(t.Context(), 8, 60)
 		require.NoError(t, err)
-		put(t, w.members[1], string(format.LeaseKey(7)), string(own(1000, 60).Encode()))
+		etcdfake.Seed(t, w.members[1], format.LeaseKey(7), own(1000, 60).Encode())
 		_ = syncutil.Pause(t.Context(), lookSoon+4*reapAfter)
 		require.Equal(t, 2, w.records(id))
 		require.Equal(t, 2, w.records(8))

@@ -21,6 +21,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // refusing is a coordinator that opens no streams while it is down.
@@ -75,7 +76,7 @@ func TestOutageIsLoggedOnce(t *testing.T) {
 func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zapcore.InfoLevel)
-		w := newWorld(t, 1)
+		w := newLeaseHarness(t, 1)
 		var refused atomic.Bool
 		l := w.open(nil, func(cfg *Config) {
 			cfg.Logger = zap.New(core)
@@ -141,7 +142,7 @@ func TestKeepAlivesThatAreRefused(t *testing.T) {
 	for name, opens := range map[string]bool{"when the stream is opened": false, "behind that": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w, c := newWorld(t, 1), &coordinator{answers: true}
+				w, c := newLeaseHarness(t, 1), &coordinator{answers: true}
 				f := &forbidding{renewed: renewed{w.timers, c}, opens: opens}
 				l := w.open(nil, func(cfg *Config) { cfg.Lease = f })
 				for id := range int64(3) {
@@ -180,7 +181,7 @@ func TestKeepAlivesThatAreRefused(t *testing.T) {
 // TestKeepAliveOfALeaseThatCannotBeReaped: who asks for one that has ended waits for what passes by itself, and is told of the rest.
 func TestKeepAliveOfALeaseThatCannotBeReaped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1)
+		w := newLeaseHarness(t, 1)
 		fails := []error{rpctypes.ErrGRPCNoLeader, rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCTimeout}
 		l := w.open(nil, func(cfg *Config) {
 			cfg.Delete = func(_ context.Context, keys []Attached) (int64, error) {
@@ -192,7 +193,7 @@ func TestKeepAliveOfALeaseThatCannotBeReaped(t *testing.T) {
 				return 0, err
 			}
 		})
-		put(t, w.members[0], string(format.LeaseKey(7)), string(own(1000, 60).Encode()))
+		etcdfake.Seed(t, w.members[0], format.LeaseKey(7), own(1000, 60).Encode())
 		w.attach(0, "k", 7)
 		for _, want := range []error{rpctypes.ErrGRPCNoSpace, nil} {
 			told := make(chan error, 1)
@@ -210,7 +211,7 @@ func TestKeepAliveOfALeaseThatCannotBeReaped(t *testing.T) {
 // TestAbandonedKeepAlives: clients that ask again and again, and leave, while the coordinator is silent are forgotten.
 func TestAbandonedKeepAlives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, c := newWorld(t, 1), &coordinator{}
+		w, c := newLeaseHarness(t, 1), &coordinator{}
 		var down atomic.Bool
 		l := w.open(nil, func(cfg *Config) {
 			cfg.Lease = renewed{w.timers, c}

@@ -9,12 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // TestReapWaitsForKeysThatMove: while others write the keys of a lease, so that none can be deleted, it is not tried all the time.
 func TestReapWaitsForKeysThatMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newLeaseHarness(t, 2)
 		tries, begun := 0, time.Now()
 		l := w.open(nil, func(cfg *Config) {
 			cfg.Delete = func(_ context.Context, keys []Attached) (int64, error) {
@@ -39,7 +40,7 @@ func TestReapWaitsForKeysThatMove(t *testing.T) {
 // run out, it is not asked all the time.
 func TestTimeToLiveOfALeaseThatHasEnded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newLeaseHarness(t, 2)
 		l := w.open(nil)
 		_, _, err := l.Grant(t.Context(), 7, 60)
 		require.NoError(t, err)
@@ -67,7 +68,7 @@ func TestTimeToLiveOfALeaseThatHasEnded(t *testing.T) {
 
 // TestReapsAreCounted: a lease that has ended is counted by who removed what was left of it, and by nobody else.
 func TestReapsAreCounted(t *testing.T) {
-	w := newWorld(t, 2)
+	w := newLeaseHarness(t, 2)
 	counts := [2]int{}
 	var ls [2]*Lessor
 	for i := range ls {
@@ -87,7 +88,7 @@ func TestReapsAreCounted(t *testing.T) {
 // TestHeldLeasesKeepNoOthers: leases that transactions hold, which nobody can settle while a member is away, do not keep others from being reaped.
 func TestHeldLeasesKeepNoOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1)
+		w := newLeaseHarness(t, 1)
 		l := w.open(nil)
 		l.Run()
 		for id := int64(1); id <= reapsAtOnce+1; id++ {
@@ -95,7 +96,7 @@ func TestHeldLeasesKeepNoOthers(t *testing.T) {
 			require.NoError(t, err)
 			rec, _ := l.Book().Living(id)
 			if id <= reapsAtOnce {
-				put(t, w.members[0], string(format.HeldKey(id, []byte("some transaction"))), "")
+				etcdfake.Seed(t, w.members[0], format.HeldKey(id, []byte("some transaction")), nil)
 			} else {
 				time.Sleep(2 * lookAgain)
 			}

@@ -9,16 +9,17 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // TestRestoreOutlivesTimers: there are more leases than timers can be started in the shortest TTL. Every timer runs out when so many
 // others have been started since; all sentinels are posted nevertheless.
 func TestRestoreOutlivesTimers(t *testing.T) {
 	const leases, lifetime = 10 * restoredAtOnce, 2 * restoredAtOnce
-	w := newWorld(t, 2)
+	w := newLeaseHarness(t, 2)
 	for id := range int64(leases) {
 		for _, m := range w.members {
-			put(t, m, string(format.LeaseKey(id)), string(own(1000+id, 60).Encode()))
+			etcdfake.Seed(t, m, format.LeaseKey(id), own(1000+id, 60).Encode())
 		}
 	}
 	var started atomic.Int64
@@ -39,9 +40,9 @@ func TestRestoreOutlivesTimers(t *testing.T) {
 
 // TestRestoreStartsTimersAgain: a timer that has run out before its sentinel was posted does not make the rest fail.
 func TestRestoreStartsTimersAgain(t *testing.T) {
-	w := newWorld(t, 2)
+	w := newLeaseHarness(t, 2)
 	for id := range int64(3) {
-		put(t, w.members[id%2], string(format.LeaseKey(id)), string(own(1000+id, 60).Encode()))
+		etcdfake.Seed(t, w.members[id%2], format.LeaseKey(id), own(1000+id, 60).Encode())
 	}
 	var ended atomic.Int64
 	w.timers.granted = func(g int64) {
@@ -55,8 +56,8 @@ func TestRestoreStartsTimersAgain(t *testing.T) {
 
 // TestRestoreIsGuarded: nothing is posted where life does not hold.
 func TestRestoreIsGuarded(t *testing.T) {
-	w := newWorld(t, 1)
-	put(t, w.members[0], string(format.LeaseKey(7)), string(own(1000, 60).Encode()))
+	w := newLeaseHarness(t, 1)
+	etcdfake.Seed(t, w.members[0], format.LeaseKey(7), own(1000, 60).Encode())
 	require.ErrorIs(t, w.open(nil).Restore(t.Context(), []*pb.Compare{request.Absent([]byte(epochKey), nil)}), errEpoch)
 	require.Zero(t, w.sentinels())
 }

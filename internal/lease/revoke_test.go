@@ -20,7 +20,7 @@ import (
 func TestRevocationsShareRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const leases, members, kept = 100, 3, 1000
-		w := newWorld(t, members)
+		w := newLeaseHarness(t, members)
 		var requests atomic.Int64
 		l := w.open(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			requests.Add(1)

@@ -18,7 +18,7 @@ import (
 // Leases that are granted at the same time share requests, and each has what it would have alone; of those that want one id, one gets it.
 func TestGrantsShareRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 3)
+		w := newLeaseHarness(t, 3)
 		var mu sync.Mutex
 		txns := 0
 		via := func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -69,7 +69,7 @@ func TestGrantsShareRequests(t *testing.T) {
 func TestLeasesGrantedAtOnceAreReaped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const leases = 50
-		w := newWorld(t, 2)
+		w := newLeaseHarness(t, 2)
 		other := w.open(nil)
 		w.follow(other)
 		other.Run()

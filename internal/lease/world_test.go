@@ -8,7 +8,6 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -26,33 +25,27 @@ const (
 	epochKey = "\x00metaetcd/clock/epoch"
 )
 
-// world is a coordinator, which works in epoch, and members.
-type world struct {
+// leaseHarness is a coordinator, which works in epoch, and members.
+type leaseHarness struct {
 	t           *testing.T
 	coordinator *etcdfake.Server
 	timers      *timers
 	members     []*etcdfake.Server
 }
 
-func newWorld(t *testing.T, members int) *world {
-	w := &world{t: t, coordinator: etcdfake.New(100)}
+func newLeaseHarness(t *testing.T, members int) *leaseHarness {
+	w := &leaseHarness{t: t, coordinator: etcdfake.New(100)}
 	w.timers = &timers{server: w.coordinator, ttl: map[int64]int64{}}
-	put(t, w.coordinator, epochKey, "5")
+	etcdfake.Seed(t, w.coordinator, epochKey, []byte("5"))
 	for i := range members {
 		w.members = append(w.members, etcdfake.New(uint64(i+1)))
-		put(t, w.members[i], format.KeyFence, string(format.Pair(epoch, 0)))
+		etcdfake.Seed(t, w.members[i], format.KeyFence, format.Pair(epoch, 0))
 	}
 	return w
 }
 
-func put(t *testing.T, s *etcdfake.Server, key, value string) {
-	t.Helper()
-	_, err := s.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: []byte(value)})
-	require.NoError(t, err)
-}
-
 // open starts a process; its requests to the members go through via, which may be nil.
-func (w *world) open(via etcdfake.Interceptor, adjust ...func(*Config)) *Lessor {
+func (w *leaseHarness) open(via etcdfake.Interceptor, adjust ...func(*Config)) *Lessor {
 	cfg := Config{
 		Clock: w, KV: w.coordinator.Client(nil), Lease: w.timers, MaxTxnOps: 128, Logger: zap.NewNop(),
 		Delete: func(_ context.Context, keys []Attached) (int64, error) {
@@ -77,7 +70,7 @@ func (w *world) open(via etcdfake.Interceptor, adjust ...func(*Config)) *Lessor 
 }
 
 // follow shows a process what happens to the members' records from now on, as their streams do.
-func (w *world) follow(l *Lessor) {
+func (w *leaseHarness) follow(l *Lessor) {
 	for i, m := range w.members {
 		m.Watch(func(rev int64, evs []*mvccpb.Event) {
 			for _, ev := range evs {
@@ -109,22 +102,22 @@ func requireFollowed(t *testing.T, ops []*pb.RequestOp) {
 }
 
 // Present, Sync and EpochChanged make the world a Clock.
-func (w *world) Present() (int64, []*pb.Compare) {
+func (w *leaseHarness) Present() (int64, []*pb.Compare) {
 	return epoch, []*pb.Compare{request.ValueIs([]byte(epochKey), []byte("5"))}
 }
 
-func (w *world) Sync(ctx context.Context) (int64, error) { return epoch, ctx.Err() }
+func (w *leaseHarness) Sync(ctx context.Context) (int64, error) { return epoch, ctx.Err() }
 
-func (w *world) EpochChanged() <-chan struct{} { return nil }
+func (w *leaseHarness) EpochChanged() <-chan struct{} { return nil }
 
 // attach puts a key, attached to a lease, on a member.
-func (w *world) attach(member int, key string, lease int64) {
-	put(w.t, w.members[member], key, string(format.Header{Stamp: 10, Create: 10, Lease: lease}.Value(nil)))
-	put(w.t, w.members[member], string(format.AttachedKey(lease, []byte(key))), "")
+func (w *leaseHarness) attach(member int, key string, lease int64) {
+	etcdfake.Seed(w.t, w.members[member], key, format.Header{Stamp: 10, Create: 10, Lease: lease}.Value(nil))
+	etcdfake.Seed(w.t, w.members[member], format.AttachedKey(lease, []byte(key)), nil)
 }
 
 // remove deletes keys and the entries that name them.
-func (w *world) remove(keys []Attached) error {
+func (w *leaseHarness) remove(keys []Attached) error {
 	for _, m := range w.members {
 		for _, k := range keys {
 			h, _, err := format.ParseHeader(m.Get(string(k.Key)))
@@ -142,7 +135,7 @@ func (w *world) remove(keys []Attached) error {
 }
 
 // records counts the records of a lease on the members.
-func (w *world) records(id int64) (n int) {
+func (w *leaseHarness) records(id int64) (n int) {
 	for _, m := range w.members {
 		if m.Get(string(format.LeaseKey(id))) != nil {
 			n++
@@ -152,7 +145,7 @@ func (w *world) records(id int64) (n int) {
 }
 
 // sentinels counts them.
-func (w *world) sentinels() (n int) {
+func (w *leaseHarness) sentinels() (n int) {
 	for _, k := range w.coordinator.Keys() {
 		if strings.HasPrefix(k, sentinelPrefix) {
 			n++

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"context"
 	"fmt"
 	"runtime"
 	"slices"
@@ -15,7 +14,9 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 )
 
 const (
@@ -28,6 +29,8 @@ const (
 	// tick is how often something is looked at that nothing announces.
 	tick = 5 * time.Millisecond
 )
+
+var within, put = clienttest.Within, clienttest.Put
 
 func newCluster(t *testing.T, members int, opts ...metaetcdtest.Option) *metaetcdtest.Cluster {
 	t.Helper()
@@ -44,14 +47,6 @@ func open(t *testing.T, cfg metaetcd.Config) *metaetcd.Client {
 	return cli
 }
 
-// within is a context of the test that ends after d.
-func within(t *testing.T, d time.Duration) context.Context {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), d)
-	t.Cleanup(cancel)
-	return ctx
-}
-
 // keyOn returns a key with the prefix that lives on the given member of the cluster.
 func keyOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, prefix string) string {
 	t.Helper()
@@ -66,26 +61,9 @@ func groupOn(t *testing.T, cluster *metaetcdtest.Cluster, member int) string {
 
 func nameOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, policy keyspace.Policy, prefix, suffix string) string {
 	t.Helper()
-	var names []string
-	for _, m := range cluster.Members {
-		names = append(names, m.Name())
-	}
-	r, err := keyspace.NewRing(names, slots, policy)
-	require.NoError(t, err)
-	for i := 0; ; i++ {
-		key := fmt.Sprintf("%s%04d%s", prefix, i, suffix)
-		if r.Names()[r.MemberOf([]byte(key))] == names[member] {
-			return key
-		}
-	}
-}
-
-// put writes a key and returns the revision.
-func put(t *testing.T, kv clientv3.KV, key, value string) int64 {
-	t.Helper()
-	resp, err := kv.Put(within(t, patience), key, value)
-	require.NoError(t, err)
-	return resp.Header.Revision
+	r := clienttest.Ring(t, cluster.Members, slots, policy)
+	index := slices.Index(r.Names(), cluster.Members[member].Name())
+	return kvtest.KeyOn(r, index, strings.ReplaceAll(prefix, "%", "%%")+"%04d"+suffix)
 }
 
 // list returns what a range of everything shows, as key=value.

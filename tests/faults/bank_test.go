@@ -13,6 +13,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -117,15 +118,9 @@ func (b *bench) transfersBeside(trouble func(i int)) {
 func (b *bench) openBank() *workload.Bank {
 	b.t.Helper()
 	r := b.ring()
-	byMember, slots := make([][]string, members), map[int]bool{}
-	for i, missing := 0, members*perMember; missing > 0; i++ {
-		account := []byte(fmt.Sprintf("account%d/balance", i))
-		m, slot := r.MemberOf(account), r.Slot(account)
-		if len(byMember[m]) == perMember || slots[slot] {
-			continue
-		}
-		byMember[m], slots[slot] = append(byMember[m], string(account)), true
-		missing--
+	byMember := make([][]string, members)
+	for m := range byMember {
+		byMember[m] = kvtest.KeysOn(r, m, perMember, "account%d/balance")
 	}
 	var accounts []string // the i-th of each member are neighbours
 	for i := range perMember {

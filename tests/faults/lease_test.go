@@ -18,6 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -43,24 +44,13 @@ func (b *leaseBench) open() (*metaetcd.Client, *wire) {
 	return cli, w
 }
 
-func (b *leaseBench) ctx() context.Context {
-	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Patience)
-	b.t.Cleanup(cancel)
-	return ctx
-}
+func (b *leaseBench) ctx() context.Context { return clienttest.Within(b.t, workload.Patience) }
 
 func (b *leaseBench) grant(l clientv3.Lease, ttl int64) clientv3.LeaseID {
 	b.t.Helper()
 	resp, err := l.Grant(b.ctx(), ttl)
 	require.NoError(b.t, err)
 	return resp.ID
-}
-
-func (b *leaseBench) put(kv clientv3.KV, key, value string, opts ...clientv3.OpOption) int64 {
-	b.t.Helper()
-	resp, err := kv.Put(b.ctx(), key, value, opts...)
-	require.NoError(b.t, err)
-	return resp.Header.Revision
 }
 
 // expect waits until exactly these keys are left with a prefix.
@@ -171,12 +161,12 @@ func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bo
 	gone := "gone" + strings.ReplaceAll(prefix, "/", "-")
 	var first int64
 	for i := range 8 { // first segments differ, so they lie on both members
-		first = max(first, b.put(reaper, fmt.Sprintf("%s%d/", gone, i), "", clientv3.WithLease(id)))
+		first = max(first, clienttest.Put(b.t, reaper, fmt.Sprintf("%s%d/", gone, i), "", clientv3.WithLease(id)))
 	}
 	for _, name := range []string{"attached", "detached", "later", "rewritten"} {
-		b.put(reaper, prefix+name, "", clientv3.WithLease(id))
+		clienttest.Put(b.t, reaper, prefix+name, "", clientv3.WithLease(id))
 	}
-	b.put(reaper, prefix+"detached", "")
+	clienttest.Put(b.t, reaper, prefix+"detached", "")
 	died, done := make(chan struct{}), make(chan error, 1)
 	w.onDeath = func() { close(died) }
 	w.countdown.Store(int32(step))
@@ -187,8 +177,8 @@ func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bo
 		done <- err
 	}()
 	if witness != nil {
-		b.put(witness, prefix+"rewritten", "")
-		b.put(witness, prefix+"attached", "", clientv3.WithLease(other))
+		clienttest.Put(b.t, witness, prefix+"rewritten", "")
+		clienttest.Put(b.t, witness, prefix+"attached", "", clientv3.WithLease(other))
 	}
 	select {
 	case <-died:
@@ -204,8 +194,8 @@ func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bo
 	if witness == nil {
 		witness, _ = b.open()
 		defer func() { require.NoError(b.t, witness.Close()) }()
-		b.put(witness, prefix+"rewritten", "")
-		b.put(witness, prefix+"attached", "", clientv3.WithLease(other))
+		clienttest.Put(b.t, witness, prefix+"rewritten", "")
+		clienttest.Put(b.t, witness, prefix+"attached", "", clientv3.WithLease(other))
 	}
 	left, err := witness.TimeToLive(b.ctx(), id)
 	require.NoError(b.t, err)
@@ -213,7 +203,7 @@ func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bo
 		_, err = witness.Revoke(b.ctx(), id)
 		require.NoError(b.t, err)
 	}
-	b.put(witness, prefix+"later", "")
+	clienttest.Put(b.t, witness, prefix+"later", "")
 	b.expect(witness, prefix, prefix+"attached", prefix+"detached", prefix+"later", prefix+"rewritten")
 	b.expect(witness, gone)
 	b.requireDeletes(witness, first+1, int64(id), 8)
@@ -243,18 +233,18 @@ func (b *leaseBench) slowReaper(witness *metaetcd.Client, step int) {
 	prefix := fmt.Sprintf("%d.%x/", step, id)
 	names := []string{prefix + "again", prefix + "attached", prefix + "rewritten"}
 	for _, k := range names {
-		b.put(reaper, k, "", clientv3.WithLease(id))
+		clienttest.Put(b.t, reaper, k, "", clientv3.WithLease(id))
 	}
 	paused := make(chan struct{})
 	w.pause = func() {
 		defer close(paused)
-		b.put(witness, prefix+"rewritten", "")
-		b.put(witness, prefix+"attached", "", clientv3.WithLease(other))
+		clienttest.Put(b.t, witness, prefix+"rewritten", "")
+		clienttest.Put(b.t, witness, prefix+"attached", "", clientv3.WithLease(other))
 		if _, err := witness.Revoke(b.ctx(), id); err != nil {
 			require.ErrorContains(b.t, err, "lease not found")
 		}
 		b.regrant(witness, id)
-		b.put(witness, prefix+"again", "new", clientv3.WithLease(id))
+		clienttest.Put(b.t, witness, prefix+"again", "new", clientv3.WithLease(id))
 	}
 	w.countdown.Store(int32(step))
 	// It is the new grant that a slow revocation may end, if it had not found the old one yet.
@@ -335,8 +325,8 @@ func TestExpiryWithoutProcesses(t *testing.T) {
 	short, lasting := b.grant(cli, 5), b.grant(cli, 3600)
 	var rev int64
 	for i := range 8 {
-		rev = b.put(cli, fmt.Sprintf("gone%d/", i), "", clientv3.WithLease(short))
-		b.put(cli, fmt.Sprintf("kept%d/", i), "", clientv3.WithLease(lasting))
+		rev = clienttest.Put(b.t, cli, fmt.Sprintf("gone%d/", i), "", clientv3.WithLease(short))
+		clienttest.Put(b.t, cli, fmt.Sprintf("kept%d/", i), "", clientv3.WithLease(lasting))
 	}
 	w.dead.Store(true)
 	require.NoError(t, cli.Close())
@@ -377,12 +367,12 @@ func TestCoordinatorLostWithLeases(t *testing.T) {
 	kept := b.grant(a, int64(ttlOfKept/time.Second))
 	alive, err := c.KeepAlive(t.Context(), kept)
 	require.NoError(t, err)
-	b.put(a, "kept", "", clientv3.WithLease(kept))
+	clienttest.Put(b.t, a, "kept", "", clientv3.WithLease(kept))
 	for i := range 6 {
 		granted := time.Now()
 		id := b.grant(a, int64(ttl/time.Second))
 		d := dying{fmt.Sprintf("dying%d/", i), granted}
-		b.put(c, d.key, "", clientv3.WithLease(id))
+		clienttest.Put(b.t, c, d.key, "", clientv3.WithLease(id))
 		all = append(all, d)
 		time.Sleep(rand.N(300 * time.Millisecond))
 	}

@@ -85,17 +85,19 @@ func (b *bench) join(cli *metaetcd.Client) {
 }
 
 // groups are as many groups as there are keys like them on every member.
-func (b *bench) groups() []string {
-	var groups []string
+func (b *bench) groups() []string { return b.keysOnEach(groupsPerMember, "g%d/") }
+
+// keysOnEach returns n keys of every member, in the order of their numbers.
+func (b *bench) keysOnEach(n int, pattern string) (keys []string) {
 	found := make([]int, members)
-	for i := 0; len(groups) < members*groupsPerMember; i++ {
-		group := fmt.Sprintf("g%d/", i)
-		if m := b.ring.MemberOf([]byte(group)); found[m] < groupsPerMember {
+	for i := 0; len(keys) < members*n; i++ {
+		key := fmt.Sprintf(pattern, i)
+		if m := b.ring.MemberOf([]byte(key)); found[m] < n {
 			found[m]++
-			groups = append(groups, group)
+			keys = append(keys, key)
 		}
 	}
-	return groups
+	return keys
 }
 
 // load lets the processes work for a while, and until the run has come to so many revisions: a slow machine takes longer.
@@ -121,18 +123,7 @@ func (b *bench) pairs(groups []string) map[string][2]string {
 }
 
 // accounts are n keys on every member.
-func (b *bench) accounts(n int) []string {
-	var accounts []string
-	found := make([]int, members)
-	for i := 0; len(accounts) < members*n; i++ {
-		account := fmt.Sprintf("account%d/balance", i)
-		if m := b.ring.MemberOf([]byte(account)); found[m] < n {
-			found[m]++
-			accounts = append(accounts, account)
-		}
-	}
-	return accounts
-}
+func (b *bench) accounts(n int) []string { return b.keysOnEach(n, "account%d/balance") }
 
 // late counts the writes that landed on their member after one with a higher stamp: what makes a snapshot more than one of
 // the member's own revisions.

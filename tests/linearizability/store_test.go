@@ -19,6 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -259,12 +260,7 @@ func testify(history []porcupine.Operation, events []*clientv3.Event, names []st
 // storeNames are the names of the keys. Every group is on another member.
 func storeNames(t *testing.T, cluster *metaetcdtest.Cluster) []string {
 	t.Helper()
-	var members []string
-	for _, m := range cluster.Members {
-		members = append(members, m.Name())
-	}
-	r, err := keyspace.NewRing(members, bySegment.Slots, keyspace.Policy{Segments: bySegment.Segments, Separator: '/'})
-	require.NoError(t, err)
+	r := clienttest.Ring(t, cluster.Members, bySegment.Slots, keyspace.Policy{Segments: bySegment.Segments, Separator: '/'})
 	var names []string
 	taken := map[int]bool{}
 	for i := 0; len(names) < keys; i++ {

@@ -3,7 +3,6 @@ package ownership
 import (
 	"bufio"
 	"context"
-	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
@@ -88,9 +88,7 @@ func newMixedCluster(t *testing.T, binary string) *mixedCluster {
 	r, err := keyspace.NewRing(names, defaultSlots, keyspace.Policy{})
 	require.NoError(t, err)
 	for i, m := range []int{0, members - 1} {
-		for n := 0; c.keys[i] == "" || r.MemberOf([]byte(c.keys[i])) != m; n++ {
-			c.keys[i] = fmt.Sprint("key", n)
-		}
+		c.keys[i] = kvtest.KeyOn(r, m, "key%d")
 	}
 	return c
 }

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -58,17 +60,9 @@ func play(t *testing.T, s site, scenario func(w *world)) {
 
 // groups returns a prefix for each slot, by member.
 func (w *world) groups() (groups [members][]string) {
-	var names []string
-	for _, m := range w.members {
-		names = append(names, m.Name())
-	}
-	r, err := keyspace.NewRing(names, slots, keyspace.Policy{Segments: 1, Separator: '/'})
-	require.NoError(w.t, err)
-	for i, used := 0, map[int]bool{}; len(used) < slots; i++ {
-		group := fmt.Sprintf("g%d/", i)
-		if slot, m := r.Slot([]byte(group)), r.MemberOf([]byte(group)); !used[slot] {
-			used[slot], groups[m] = true, append(groups[m], group)
-		}
+	r := clienttest.Ring(w.t, w.members, slots, keyspace.Policy{Segments: 1, Separator: '/'})
+	for m := range groups {
+		groups[m] = kvtest.KeysOn(r, m, len(r.SlotsOf(m)), "g%d/")
 	}
 	return groups
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
@@ -70,12 +71,7 @@ func startOn(t *testing.T, cluster *metaetcdtest.Cluster, n int) []*process {
 	return ps
 }
 
-func ctx(t *testing.T) context.Context {
-	t.Helper()
-	c, cancel := context.WithTimeout(t.Context(), patience)
-	t.Cleanup(cancel)
-	return c
-}
+func ctx(t *testing.T) context.Context { return clienttest.Within(t, patience) }
 
 // session opens a session that is left to run out when the test ends.
 func session(t *testing.T, p *process) *concurrency.Session {

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // slow is a server that answers when it is told to: a request takes a token of answer. A read's value is its key.
@@ -278,7 +279,7 @@ func TestReadKeys(t *testing.T) {
 			return server.Txn(ctx, req)
 		},
 	})
-	put(t, s, "k", header(7).Value([]byte("v")))
+	etcdfake.Seed(t, s, "k", header(7).Value([]byte("v")))
 	for _, linearizable := range []bool{false, true} {
 		for _, keys := range [][]string{{"k"}, {"absent"}, {"absent", "k"}} {
 			var ks [][]byte
@@ -310,7 +311,7 @@ func TestStatesOfManyKeys(t *testing.T) {
 		var keys [][]byte
 		for i := range n {
 			key := fmt.Sprint("k", i)
-			put(t, s, key, header(int64(100+i)).Value(nil))
+			etcdfake.Seed(t, s, key, header(int64(100+i)).Value(nil))
 			keys = append(keys, []byte(key))
 		}
 		rd, err := m.ReadKeys(t.Context(), keys, true)

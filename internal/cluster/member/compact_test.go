@@ -56,8 +56,8 @@ func TestCompact(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := created(t)
 		s.KeepHistory()
-		put(t, s, "a", header(20).Value(nil))
-		put(t, s, "b", header(21).Value(nil))
+		etcdfake.Seed(t, s, "a", header(20).Value(nil))
+		etcdfake.Seed(t, s, "b", header(21).Value(nil))
 		down := 3
 		m := open(t, s.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if _, ok := req.(*pb.CompactionRequest); ok && down > 0 {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // TestGlancesFitTheMember: those that share a request stay within the member's limit, whatever that is.
@@ -21,7 +22,7 @@ func TestGlancesFitTheMember(t *testing.T) {
 	for _, most := range []int{20, 21, 64, 128} {
 		synctest.Test(t, func(t *testing.T) {
 			s, requests := created(t), atomic.Int32{}
-			put(t, s, string(format.SlotKey(1)), format.Number(1<<40))
+			etcdfake.Seed(t, s, format.SlotKey(1), format.Number(1<<40))
 			m := open(t, s.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				requests.Add(1)
 				require.LessOrEqual(t, len(req.(*pb.TxnRequest).Success), most)
@@ -31,7 +32,7 @@ func TestGlancesFitTheMember(t *testing.T) {
 			var all errgroup.Group
 			for i := range 100 {
 				key := fmt.Sprint(i)
-				put(t, s, key, []byte(key))
+				etcdfake.Seed(t, s, key, []byte(key))
 				all.Go(func() error {
 					g, err := m.Glance(t.Context(), []byte(key), []int{0, 1, NoSlot}[i%3])
 					if err == nil {

@@ -15,14 +15,14 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-var write = &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte("k")})}}
+var write = kvtest.PutTxn("k", "")
 
 // What was stopped sends nothing, and says why.
 func TestAStoppedProcessSendsNothing(t *testing.T) {
@@ -80,7 +80,7 @@ func TestRequestsAreSeen(t *testing.T) {
 	_, err := m.Txn(t.Context(), write)
 	require.NoError(t, err)
 	require.Equal(t, s.Revision(), reached)
-	put(t, s, "l", nil)
+	etcdfake.Seed(t, s, "l", nil)
 	_, err = m.Revision(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, s.Revision(), reached)
@@ -272,7 +272,7 @@ func TestOldDataAreNoticedOnce(t *testing.T) {
 		require.NoError(t, err)
 	}
 	lost := func() int { return logs.FilterLevelExact(zap.ErrorLevel).Len() }
-	put(t, s, "k", nil)
+	etcdfake.Seed(t, s, "k", nil)
 	ask()
 	require.False(t, m.WentBack())
 	s.Restore(before)
@@ -283,7 +283,7 @@ func TestOldDataAreNoticedOnce(t *testing.T) {
 	ask()
 	require.True(t, m.WentBack())
 	require.Equal(t, 1, lost())
-	put(t, s, "k", nil)
+	etcdfake.Seed(t, s, "k", nil)
 	ask()
 	require.True(t, m.WentBack(), "its revision has caught up")
 	require.Equal(t, 1, lost())

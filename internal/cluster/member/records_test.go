@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // A fence goes up in its epoch, and in no other way.
@@ -59,10 +60,10 @@ func TestALostFenceIsAnError(t *testing.T) {
 func TestRecords(t *testing.T) {
 	s := created(t)
 	m := open(t, s.Client(nil), func(c *Config) { c.Index = 2 })
-	put(t, s, format.KeyCompacted, format.Number(5))
+	etcdfake.Seed(t, s, format.KeyCompacted, format.Number(5))
 	h := format.Holder{ID: format.NewTxnID()}
-	put(t, s, string(format.SlotKey(7)), h.Value())
-	put(t, s, string(format.SlotKey(8)), format.Number(4))
+	etcdfake.Seed(t, s, format.SlotKey(7), h.Value())
+	etcdfake.Seed(t, s, format.SlotKey(8), format.Number(4))
 	want := Records{MemberState: mergedlog.MemberState{Rev: s.Revision(), Epoch: 3, Fence: 10, Clock: 12}, Compacted: 5}
 	got, err := m.ReadRecords(t.Context())
 	require.NoError(t, err)
@@ -74,7 +75,7 @@ func TestRecords(t *testing.T) {
 	require.Equal(t, [2]any{2, 7}, [2]any{got.Held[0].Member, got.Held[0].Slot})
 	require.Equal(t, h.ID, got.Held[0].ID)
 
-	put(t, s, format.KeyLock, h.Value())
+	etcdfake.Seed(t, s, format.KeyLock, h.Value())
 	got, err = m.ReadOpening(t.Context())
 	require.NoError(t, err)
 	require.Len(t, got.Held, 2)
@@ -88,7 +89,7 @@ func TestDecisions(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, got)
 	id, d := format.NewTxnID(), format.Decision{Stamp: 20}
-	put(t, s, string(format.TxnKey(id)), d.Value())
+	etcdfake.Seed(t, s, format.TxnKey(id), d.Value())
 	got, err = m.ReadDecided(t.Context())
 	require.NoError(t, err)
 	require.Contains(t, got, id)
@@ -197,11 +198,11 @@ func TestForeignKeys(t *testing.T) {
 	m := open(t, s.Client(nil))
 	all := func([]byte) bool { return true }
 	for _, k := range []string{"a", "b", "c"} {
-		put(t, s, k, header(7).Value(nil))
+		etcdfake.Seed(t, s, k, header(7).Value(nil))
 	}
 	require.NoError(t, m.LookForStrays(t.Context(), all, 2))
 	require.NoError(t, m.LookForStrays(t.Context(), all, 2))
-	put(t, s, "b", []byte("foreign"))
+	etcdfake.Seed(t, s, "b", []byte("foreign"))
 	var foreign *ForeignKeyError
 	err := m.UsersView([]*mvccpb.KeyValue{{Key: []byte("a"), Value: header(7).Value([]byte("v"))}, {Key: []byte("b"), Value: []byte("foreign")}})
 	require.ErrorAs(t, err, &foreign)
@@ -209,7 +210,7 @@ func TestForeignKeys(t *testing.T) {
 	err = m.LookForStrays(t.Context(), all, 1)
 	require.ErrorAs(t, err, &foreign)
 	require.Equal(t, "b", string(foreign.Key))
-	put(t, s, "b", header(8).Value(nil))
+	etcdfake.Seed(t, s, "b", header(8).Value(nil))
 	require.NoError(t, m.LookForStrays(t.Context(), all, 1))
 	err = m.LookForStrays(t.Context(), func(key []byte) bool { return string(key) != "c" }, 9)
 	require.ErrorAs(t, err, &foreign)

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
@@ -38,18 +37,8 @@ func open(t *testing.T, kv pb.KVClient, adjust ...func(*Config)) *Member {
 // created is a server with the records of a member in epoch 3: fence 10, clock 12, nothing compacted.
 func created(t *testing.T) *etcdfake.Server {
 	s := etcdfake.New(1)
-	for key, value := range map[string][]byte{
-		format.KeyFence: format.Pair(3, 10), format.KeyClock: format.ClockRecord{Epoch: 3, Highest: 12}.Value(), format.KeyCompacted: format.Number(0), format.KeyLock: {},
-	} {
-		put(t, s, key, value)
-	}
+	etcdfake.SeedMember(t, s, 3, 10, 12)
 	return s
-}
-
-func put(t *testing.T, s *etcdfake.Server, key string, value []byte) {
-	t.Helper()
-	_, err := s.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: value})
-	require.NoError(t, err)
 }
 
 // observed returns a logger and what is logged to it.

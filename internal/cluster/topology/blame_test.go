@@ -18,7 +18,7 @@ import (
 
 // TestTheRightClusterIsBlamed: a member does not answer, and the end of the caller's context cuts off a request to the coordinator.
 func TestTheRightClusterIsBlamed(t *testing.T) {
-	w := newWorld("a", "b")
+	w := newEtcdSet("a", "b")
 	ctx, cancel := context.WithCancel(t.Context())
 	var looks atomic.Int64
 	coordinator := w.coordinator.Client(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -44,7 +44,7 @@ func TestTheRightClusterIsBlamed(t *testing.T) {
 
 // TestStray finds what somebody else wrote, wherever it lies, and goes round.
 func TestStray(t *testing.T) {
-	w := newWorld("a")
+	w := newEtcdSet("a")
 	kv := w.etcds["a"].Client(nil)
 	write := func(key string, value []byte) {
 		t.Helper()

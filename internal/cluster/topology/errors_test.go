@@ -19,14 +19,14 @@ import (
 // writes nothing.
 func TestErrors(t *testing.T) {
 	type setup struct {
-		*world
+		*etcdSet
 		t    *testing.T
 		ms   []topology.Member // as configured: a, b, c
 		spec topology.Spec
 		info topology.Info // of the meta cluster
 	}
-	other := func(s *setup) *world { // another meta cluster with the same coordinator cluster id
-		w := newWorld("a", "b", "c", "x")
+	other := func(s *setup) *etcdSet { // another meta cluster with the same coordinator cluster id
+		w := newEtcdSet("a", "b", "c", "x")
 		_, err := w.open(s.t.Context(), w.members(nil, "a", "b", "c"), s.spec)
 		require.NoError(s.t, err)
 		return w
@@ -59,24 +59,24 @@ func TestErrors(t *testing.T) {
 			kind:  topology.ErrSameCluster, member: "c", text: []string{"as the coordinator", "c0"},
 		},
 		"a new member that is in use": {
-			spoil: func(s *setup) { put(s.t, s.etcds["b"], "theirs", nil) },
+			spoil: func(s *setup) { etcdfake.Seed(s.t, s.etcds["b"], "theirs", nil) },
 			kind:  topology.ErrNotEmpty, member: "b", text: []string{`"theirs"`},
 		},
 		"a new member with unknown reserved keys": {
-			spoil: func(s *setup) { put(s.t, s.etcds["b"], "\x00", nil) },
+			spoil: func(s *setup) { etcdfake.Seed(s.t, s.etcds["b"], "\x00", nil) },
 			kind:  topology.ErrNotEmpty, member: "b", text: []string{`"\x00"`},
 		},
 		"a new member with records that creation does not leave": {
-			spoil: func(s *setup) { put(s.t, s.etcds["b"], format.KeyFence, format.Pair(3, 7)) },
+			spoil: func(s *setup) { etcdfake.Seed(s.t, s.etcds["b"], format.KeyFence, format.Pair(3, 7)) },
 			kind:  topology.ErrNotEmpty, member: "b", text: []string{`"\x00fence"`},
 		},
 		"a new coordinator that is in use": {
-			spoil: func(s *setup) { put(s.t, s.coordinator, "theirs", nil) },
+			spoil: func(s *setup) { etcdfake.Seed(s.t, s.coordinator, "theirs", nil) },
 			kind:  topology.ErrNotEmpty, text: []string{"the coordinator", `"theirs"`},
 		},
 		"a coordinator that is in use": {
 			created: true,
-			spoil:   func(s *setup) { put(s.t, s.coordinator, "\xff", nil) },
+			spoil:   func(s *setup) { etcdfake.Seed(s.t, s.coordinator, "\xff", nil) },
 			kind:    topology.ErrNotEmpty, text: []string{"the coordinator", `"\xff"`},
 		},
 		"new members with the coordinator of others": {
@@ -128,7 +128,7 @@ func TestErrors(t *testing.T) {
 		"a member of others too many": {
 			created: true,
 			spoil: func(s *setup) {
-				w := newWorld("x")
+				w := newEtcdSet("x")
 				_, err := w.open(s.t.Context(), w.members(nil, "x"), s.spec)
 				require.NoError(s.t, err)
 				s.ms = append(s.ms, w.members(nil, "x")...)
@@ -162,7 +162,7 @@ func TestErrors(t *testing.T) {
 		},
 		"a member replaced by one in use": {
 			created: true,
-			spoil:   func(s *setup) { s.etcds["b"].Wipe(); put(s.t, s.etcds["b"], "theirs", nil) },
+			spoil:   func(s *setup) { s.etcds["b"].Wipe(); etcdfake.Seed(s.t, s.etcds["b"], "theirs", nil) },
 			kind:    topology.ErrNotEmpty, member: "b",
 		},
 		"other slots": {
@@ -179,7 +179,7 @@ func TestErrors(t *testing.T) {
 			created: true,
 			spoil: func(s *setup) {
 				topo := string(s.etcds["b"].Get(format.KeyTopology))
-				put(s.t, s.etcds["b"], format.KeyTopology, []byte(strings.Replace(topo, `"number":3`, `"number":4`, 1)))
+				etcdfake.Seed(s.t, s.etcds["b"], format.KeyTopology, []byte(strings.Replace(topo, `"number":3`, `"number":4`, 1)))
 			},
 			kind: topology.ErrNumbers, member: "b", text: []string{"want [{1 a} {2 b} {3 c}]", "got [{1 a} {2 b} {4 c}]"},
 		},
@@ -187,7 +187,7 @@ func TestErrors(t *testing.T) {
 			created: true,
 			spoil: func(s *setup) {
 				topo := string(s.etcds["c"].Get(format.KeyTopology))
-				put(s.t, s.etcds["c"], format.KeyTopology, []byte(strings.Replace(topo, `"compacted":1`, `"compacted":2`, 1)))
+				etcdfake.Seed(s.t, s.etcds["c"], format.KeyTopology, []byte(strings.Replace(topo, `"compacted":1`, `"compacted":2`, 1)))
 			},
 			kind: topology.ErrNumbers, member: "c", text: []string{"compacted revision on 1", "compacted revision on 2"},
 		},
@@ -195,7 +195,7 @@ func TestErrors(t *testing.T) {
 			created: true,
 			spoil: func(s *setup) {
 				topo := string(s.etcds["a"].Get(format.KeyTopology))
-				put(s.t, s.etcds["a"], format.KeyTopology, []byte(strings.Replace(topo, `"format":2`, `"format":1`, 1)))
+				etcdfake.Seed(s.t, s.etcds["a"], format.KeyTopology, []byte(strings.Replace(topo, `"format":2`, `"format":1`, 1)))
 			},
 			kind: topology.ErrFormat, member: "a", text: []string{"another version of metaetcd", "want 2 or 3", "got 1", "metaetcd upgrade"},
 		},
@@ -211,7 +211,7 @@ func TestErrors(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &setup{world: newWorld("a", "b", "c"), t: t, spec: topology.Spec{Slots: 300}}
+			s := &setup{etcdSet: newEtcdSet("a", "b", "c"), t: t, spec: topology.Spec{Slots: 300}}
 			s.ms = s.members(nil, "a", "b", "c")
 			if tc.created {
 				info, err := s.open(t.Context(), s.ms, s.spec)
@@ -236,8 +236,8 @@ func TestErrors(t *testing.T) {
 }
 
 func TestAMalformedTopologyIsRefused(t *testing.T) {
-	w := newWorld("a", "b")
-	put(t, w.etcds["b"], format.KeyTopology, []byte("theirs"))
+	w := newEtcdSet("a", "b")
+	etcdfake.Seed(t, w.etcds["b"], format.KeyTopology, []byte("theirs"))
 	_, err := w.open(t.Context(), w.members(nil, "a", "b"), topology.Spec{})
 	require.ErrorIs(t, err, format.ErrMalformed)
 	require.ErrorContains(t, err, "member b: ")
@@ -245,7 +245,7 @@ func TestAMalformedTopologyIsRefused(t *testing.T) {
 }
 
 func TestAMemberIsNoCoordinator(t *testing.T) {
-	w := newWorld("a", "b")
+	w := newEtcdSet("a", "b")
 	_, err := w.open(t.Context(), w.members(nil, "a"), topology.Spec{Slots: 10})
 	require.NoError(t, err)
 	w.coordinator = w.etcds["a"]
@@ -261,7 +261,7 @@ func version(v string) topology.Version {
 // TestVersions: what is new enough, or does not tell, is taken; who cannot be asked yet is asked again.
 func TestVersions(t *testing.T) {
 	for _, v := range []string{"3.5.0", "3.5.35", "3.6.0-rc.1", "3.10.1", "4.0.0", "", "unknown"} {
-		w := newWorld("a")
+		w := newEtcdSet("a")
 		ms, asked := w.members(nil, "a"), 0
 		ms[0].Version = func(context.Context) (string, error) {
 			if asked++; asked == 1 {

@@ -9,28 +9,28 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-func (w *world) fill(ctx context.Context, via etcdfake.Interceptor, source string) (*topology.Filling, error) {
+func (w *etcdSet) fill(ctx context.Context, via etcdfake.Interceptor, source string) (*topology.Filling, error) {
 	return topology.Fill(ctx, w.coordinator.Client(nil), w.members(via, w.names()...), topology.Spec{Slots: 60}, source)
 }
 
 // bring writes a key of another etcd to its member, as an importer does.
-func bring(t *testing.T, w *world, f *topology.Filling, key string, stamp int64) (landed bool) {
+func bring(t *testing.T, w *etcdSet, f *topology.Filling, key string, stamp int64) (landed bool) {
 	resp, err := w.etcds[f.Names[f.Ring.MemberOf([]byte(key))]].Client(nil).Txn(t.Context(), &pb.TxnRequest{
 		Compare: f.Guard(),
-		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(key), Value: format.Header{Stamp: stamp, Create: stamp}.Value(nil)})},
+		Success: []*pb.RequestOp{kvtest.Put(key, format.Header{Stamp: stamp, Create: stamp}.Value(nil))},
 	})
 	require.NoError(t, err)
 	return resp.Succeeded
 }
 
 // revision reads the clock of an open meta cluster.
-func (w *world) revision(t *testing.T, info topology.Info, ms []topology.Member) int64 {
+func (w *etcdSet) revision(t *testing.T, info topology.Info, ms []topology.Member) int64 {
 	cfg := clock.Config{Coordinator: w.coordinator.Client(nil), ClusterID: info.ClusterID, CoordinatorID: info.CoordinatorID}
 	for _, m := range ms {
 		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV})
@@ -44,7 +44,7 @@ func (w *world) revision(t *testing.T, info topology.Info, ms []topology.Member)
 }
 
 func TestAFilledMetaClusterBeginsAtItsRevision(t *testing.T) {
-	w := newWorld("a", "b", "c")
+	w := newEtcdSet("a", "b", "c")
 	f, err := w.fill(t.Context(), nil, "old")
 	require.NoError(t, err)
 	require.False(t, f.Begun)
@@ -73,7 +73,7 @@ func TestAFilledMetaClusterBeginsAtItsRevision(t *testing.T) {
 // One who fills stops wherever it is, and the next goes on.
 func TestInterruptedFillingsComplete(t *testing.T) {
 	for left := 0; ; left++ {
-		w := newWorld("a", "b", "c")
+		w := newEtcdSet("a", "b", "c")
 		ctx, cancel := context.WithCancel(t.Context())
 		requests := left
 		via := func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -117,25 +117,25 @@ func TestInterruptedFillingsComplete(t *testing.T) {
 
 func TestFillRefusesWhatIsNotNew(t *testing.T) {
 	for name, c := range map[string]struct {
-		before func(w *world)
+		before func(w *etcdSet)
 		says   string
 	}{
-		"a key": {func(w *world) { put(t, w.etcds["b"], "k", nil) }, `member b: holds data that is not metaetcd's: got the key "k"`},
-		"a meta cluster": {func(w *world) {
+		"a key": {func(w *etcdSet) { etcdfake.Seed(t, w.etcds["b"], "k", nil) }, `member b: holds data that is not metaetcd's: got the key "k"`},
+		"a meta cluster": {func(w *etcdSet) {
 			_, err := w.open(t.Context(), w.members(nil, "a", "b"), topology.Spec{Slots: 60})
 			require.NoError(t, err)
 		}, "a member of a meta cluster"},
-		"another source": {func(w *world) {
+		"another source": {func(w *etcdSet) {
 			_, err := w.fill(t.Context(), nil, "another")
 			require.NoError(t, err)
 		}, "an import from another: go on with that"},
-		"another sharding": {func(w *world) {
+		"another sharding": {func(w *etcdSet) {
 			_, err := topology.Fill(t.Context(), w.coordinator.Client(nil), w.members(nil, "a", "b"), topology.Spec{Slots: 7}, "old")
 			require.NoError(t, err)
 		}, "an import that began with the members [a b], 7 slots"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld("a", "b")
+			w := newEtcdSet("a", "b")
 			c.before(w)
 			before := w.revisions()
 			_, err := w.fill(t.Context(), nil, "old")

@@ -26,9 +26,9 @@ import (
 var formatField = regexp.MustCompile(`"format":\d+`)
 
 // setFormat makes a record of members one of another version. Nothing else differs as long as there are no keys.
-func (w *world) setFormat(t *testing.T, key string, version int, members ...string) {
+func (w *etcdSet) setFormat(t *testing.T, key string, version int, members ...string) {
 	for _, name := range members {
-		put(t, w.etcds[name], key, formatField.ReplaceAll(w.etcds[name].Get(key), fmt.Appendf(nil, `"format":%d`, version)))
+		etcdfake.Seed(t, w.etcds[name], key, formatField.ReplaceAll(w.etcds[name].Get(key), fmt.Appendf(nil, `"format":%d`, version)))
 	}
 }
 
@@ -49,7 +49,7 @@ func moved(t *testing.T, info topology.Info) (key, apart, named string) {
 func TestTheFormatIsKept(t *testing.T) {
 	for _, version := range []int{2, 3} {
 		synctest.Test(t, func(t *testing.T) {
-			w, spec := newWorld("a", "b", "c"), topology.Spec{Slots: 60, Policy: keyspace.Policy{Segments: 1}}
+			w, spec := newEtcdSet("a", "b", "c"), topology.Spec{Slots: 60, Policy: keyspace.Policy{Segments: 1}}
 			ms := w.members(nil, "a", "b", "c")
 			open := func() (topology.Info, error) {
 				info, err := w.open(t.Context(), ms, spec)
@@ -80,7 +80,7 @@ func TestTheFormatIsKept(t *testing.T) {
 				home, stray = stray, home
 			}
 			value := format.Header{Stamp: 5, Create: 5}.Value(nil)
-			put(t, w.etcds[home], key, value)
+			etcdfake.Seed(t, w.etcds[home], key, value)
 			w.startClock(t, info, ms)
 			_, err = open()
 			require.NoError(t, err)
@@ -95,7 +95,7 @@ func TestTheFormatIsKept(t *testing.T) {
 			require.Equal(t, []int{0}, info.Missing)
 			w.etcds["a"].SetDown(false)
 
-			put(t, w.etcds[stray], key, value)
+			etcdfake.Seed(t, w.etcds[stray], key, value)
 			_, err = open()
 			require.ErrorIs(t, err, topology.ErrNotEmpty)
 		})
@@ -105,7 +105,7 @@ func TestTheFormatIsKept(t *testing.T) {
 // An import goes on in the format that it has begun with: some of its keys are there.
 func TestAnImportKeepsItsFormat(t *testing.T) {
 	for _, version := range []int{2, 3} {
-		w, spec := newWorld("a", "b", "c"), topology.Spec{Slots: 60, Policy: keyspace.Policy{Segments: 1}}
+		w, spec := newEtcdSet("a", "b", "c"), topology.Spec{Slots: 60, Policy: keyspace.Policy{Segments: 1}}
 		ms := w.members(nil, "a", "b", "c")
 		_, err := topology.Fill(t.Context(), w.coordinator.Client(nil), ms, spec, "old")
 		require.NoError(t, err)
@@ -131,7 +131,7 @@ func TestCreatorsOfTwoVersionsAgree(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		delays := rapid.SliceOfN(rapid.IntRange(0, 50), 16, 64).Draw(rt, "delays")
 		synctest.Test(t, func(t *testing.T) {
-			w, spec := newWorld("a", "b", "c"), topology.Spec{Slots: 60, Policy: keyspace.Policy{Segments: 1}}
+			w, spec := newEtcdSet("a", "b", "c"), topology.Spec{Slots: 60, Policy: keyspace.Policy{Segments: 1}}
 			var turn atomic.Int64
 			late := func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				time.Sleep(time.Duration(delays[int(turn.Add(1))%len(delays)]) * time.Millisecond)

@@ -28,14 +28,14 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const coordinatorID = 0xc0
 
-// world is a coordinator and the etcds named a, b, c, …
-type world struct {
+// etcdSet is a coordinator and the etcds named a, b, c, …
+type etcdSet struct {
 	coordinator *etcdfake.Server
 	etcds       map[string]*etcdfake.Server
 }
 
-func newWorld(names ...string) *world {
-	w := &world{coordinator: etcdfake.New(coordinatorID), etcds: map[string]*etcdfake.Server{}}
+func newEtcdSet(names ...string) *etcdSet {
+	w := &etcdSet{coordinator: etcdfake.New(coordinatorID), etcds: map[string]*etcdfake.Server{}}
 	for _, name := range names {
 		w.etcds[name] = etcdfake.New(uint64(name[0]))
 	}
@@ -43,7 +43,7 @@ func newWorld(names ...string) *world {
 }
 
 // members configures the etcds under their own names, in the given order.
-func (w *world) members(via etcdfake.Interceptor, names ...string) []topology.Member {
+func (w *etcdSet) members(via etcdfake.Interceptor, names ...string) []topology.Member {
 	var ms []topology.Member
 	for _, name := range names {
 		ms = append(ms, topology.Member{Name: name, KV: w.etcds[name].Client(via)})
@@ -51,12 +51,12 @@ func (w *world) members(via etcdfake.Interceptor, names ...string) []topology.Me
 	return ms
 }
 
-func (w *world) open(ctx context.Context, ms []topology.Member, spec topology.Spec) (topology.Info, error) {
+func (w *etcdSet) open(ctx context.Context, ms []topology.Member, spec topology.Spec) (topology.Info, error) {
 	return topology.Open(ctx, w.coordinator.Client(nil), ms, spec)
 }
 
 // startClock does what follows the creation of a topology.
-func (w *world) startClock(t testing.TB, info topology.Info, ms []topology.Member) {
+func (w *etcdSet) startClock(t testing.TB, info topology.Info, ms []topology.Member) {
 	cfg := clock.Config{Coordinator: w.coordinator.Client(nil), ClusterID: info.ClusterID, CoordinatorID: info.CoordinatorID}
 	for _, m := range ms {
 		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV})
@@ -67,7 +67,7 @@ func (w *world) startClock(t testing.TB, info topology.Info, ms []topology.Membe
 }
 
 // revisions tells writes: no etcd writes without moving its revision.
-func (w *world) revisions() []int64 {
+func (w *etcdSet) revisions() []int64 {
 	revs := []int64{w.coordinator.Revision()}
 	for _, name := range w.names() {
 		revs = append(revs, w.etcds[name].Revision())
@@ -75,7 +75,7 @@ func (w *world) revisions() []int64 {
 	return revs
 }
 
-func (w *world) names() (names []string) {
+func (w *etcdSet) names() (names []string) {
 	for name := range w.etcds {
 		names = append(names, name)
 	}
@@ -92,7 +92,7 @@ func numbered(names []string) (ms []format.TopologyMember) {
 }
 
 // checkRecords demands that all members have all records.
-func (w *world) checkRecords(t require.TestingT, info topology.Info) {
+func (w *etcdSet) checkRecords(t require.TestingT, info topology.Info) {
 	r, err := keyspace.NewRing(info.Names, info.Slots, info.Policy)
 	require.NoError(t, err)
 	for i, name := range info.Names {
@@ -121,7 +121,7 @@ func TestCreateThenOpen(t *testing.T) {
 	for _, spec := range []topology.Spec{
 		{}, {Slots: 1}, {Slots: 300}, {Slots: 300, Policy: keyspace.Policy{Segments: 2}}, {Policy: keyspace.Policy{Segments: 1, Separator: '.'}},
 	} {
-		w := newWorld("a", "b", "c")
+		w := newEtcdSet("a", "b", "c")
 		created, err := w.open(t.Context(), w.members(nil, "c", "a", "b"), spec)
 		require.NoError(t, err)
 		require.True(t, created.Fresh)
@@ -149,7 +149,7 @@ func TestCreateThenOpen(t *testing.T) {
 // Members that take few operations in a transaction are created by more of them.
 func TestCreationFitsTheBudget(t *testing.T) {
 	const ops = 20
-	w := newWorld("a", "b")
+	w := newEtcdSet("a", "b")
 	via := func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if txn, ok := req.(*pb.TxnRequest); ok {
 			if err := translate.ValidateTxn(txn, ops); err != nil {
@@ -165,7 +165,7 @@ func TestCreationFitsTheBudget(t *testing.T) {
 
 // Numbers are what was recorded, and so is the member that keeps the compacted revision, whatever the order of names.
 func TestNumbersAreThoseOfTheRecords(t *testing.T) {
-	w := newWorld("a", "b", "c")
+	w := newEtcdSet("a", "b", "c")
 	info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 64})
 	require.NoError(t, err)
 	require.Equal(t, []int{1, 2, 3}, info.Numbers)
@@ -175,7 +175,7 @@ func TestNumbersAreThoseOfTheRecords(t *testing.T) {
 		require.NoError(t, err)
 		topo.Members = []format.TopologyMember{{Number: 2, Name: "c"}, {Number: 9, Name: "a"}, {Number: 5, Name: "b"}}
 		topo.Compacted = 5
-		put(t, e, format.KeyTopology, topo.Encode())
+		etcdfake.Seed(t, e, format.KeyTopology, topo.Encode())
 	}
 	info, err = w.open(t.Context(), w.members(nil, "c", "a", "b"), topology.Spec{Slots: 64})
 	require.NoError(t, err)
@@ -185,7 +185,7 @@ func TestNumbersAreThoseOfTheRecords(t *testing.T) {
 }
 
 func TestDefaultSlots(t *testing.T) {
-	w := newWorld("a")
+	w := newEtcdSet("a")
 	info, err := w.open(t.Context(), w.members(nil, "a"), topology.Spec{})
 	require.NoError(t, err)
 	require.Equal(t, 4096, info.Slots)
@@ -197,7 +197,7 @@ func TestDefaultSlots(t *testing.T) {
 func TestInterruptedCreationsComplete(t *testing.T) {
 	for _, lost := range []bool{true, false} {
 		for n := 0; ; n++ {
-			w := newWorld("a", "b", "c")
+			w := newEtcdSet("a", "b", "c")
 			ctx, crash := context.WithCancel(t.Context())
 			var writes int
 			via := func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -230,7 +230,7 @@ func TestInterruptedCreationsComplete(t *testing.T) {
 
 func TestLostRequestsAndRepliesAreRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld("a", "b")
+		w := newEtcdSet("a", "b")
 		bad := etcdfake.Faults{MaxDelay: time.Millisecond, LoseRequest: 0.2, LoseReply: 0.2}.Interceptor()
 		spec := topology.Spec{Slots: 300}
 		info, err := topology.Open(t.Context(), w.coordinator.Client(bad), w.members(bad, "a", "b"), spec)
@@ -246,7 +246,7 @@ func TestCreatorsAtOnceAgree(t *testing.T) {
 		creators := rapid.IntRange(2, 4).Draw(rt, "creators")
 		delays := rapid.SliceOfN(rapid.IntRange(0, 50), 16, 64).Draw(rt, "delays")
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld("a", "b", "c")
+			w := newEtcdSet("a", "b", "c")
 			var turn int
 			token := make(chan struct{}, 1)
 			via := func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -288,7 +288,7 @@ func TestCreatorsAtOnceAgree(t *testing.T) {
 // A process sees b before, and a after another process has created the meta cluster and begun to use it. That looks as
 // if b had lost its data.
 func TestACreationSeenHalfIsNoLoss(t *testing.T) {
-	w := newWorld("a", "b")
+	w := newEtcdSet("a", "b")
 	seen := make(chan struct{}, 2) // answers of b
 	b := w.members(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		resp, err := do()
@@ -320,7 +320,7 @@ func TestACreationSeenHalfIsNoLoss(t *testing.T) {
 
 func TestUnreachableMembersAreWaitedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld("a", "b")
+		w := newEtcdSet("a", "b")
 		w.etcds["b"].SetDown(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -340,7 +340,7 @@ func TestUnreachableMembersAreWaitedFor(t *testing.T) {
 // While one member refuses connections, those that answer later than others are not missing.
 func TestSlowMembersAreNotMissing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld("a", "b", "c")
+		w := newEtcdSet("a", "b", "c")
 		info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 60})
 		require.NoError(t, err)
 		w.startClock(t, info, w.members(nil, "a", "b", "c"))
@@ -356,16 +356,11 @@ func TestSlowMembersAreNotMissing(t *testing.T) {
 }
 
 func TestRefusedRequestsAreNotRepeated(t *testing.T) {
-	w := newWorld("a")
+	w := newEtcdSet("a")
 	denied := status.Error(codes.PermissionDenied, "etcdserver: permission denied")
 	ms := w.members(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
 		return nil, denied
 	}, "a")
 	_, err := w.open(t.Context(), ms, topology.Spec{})
 	require.ErrorIs(t, err, denied)
-}
-
-func put(t *testing.T, e *etcdfake.Server, key string, value []byte) {
-	_, err := e.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: value})
-	require.NoError(t, err)
 }

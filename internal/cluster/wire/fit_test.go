@@ -27,8 +27,7 @@ func TestAnswersThatDoNotFitComeInPieces(t *testing.T) {
 	s.KeepHistory()
 	const value = 1 << 10
 	for i := range 20 {
-		_, err := s.Client(nil).Put(t.Context(), &pb.PutRequest{Key: fmt.Appendf(nil, "k%02d", i), Value: bytes.Repeat([]byte{byte(i)}, value)})
-		require.NoError(t, err)
+		etcdfake.Seed(t, s, fmt.Appendf(nil, "k%02d", i), bytes.Repeat([]byte{byte(i)}, value))
 	}
 	small, whole := wire.KV(dialTo(t, s, 4*value)), wire.KV(dialTo(t, s, 1<<20))
 	list := func(adjust func(*pb.RangeRequest)) *pb.RangeRequest {

@@ -15,13 +15,14 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 func (s *server) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return &pb.RangeResponse{Count: 1}, s.answer(ctx, s.reads.Add(1))
 }
 
-var readTxn = &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("k")}}}}}
+var readTxn = kvtest.Txn(kvtest.Get("k", ""))
 
 // One of two servers hangs. Whoever reads is answered by the other, long before the request's own end.
 func TestReadsAskAnotherServer(t *testing.T) {

@@ -48,8 +48,7 @@ func dialSlowEvents(t *testing.T, delay time.Duration, via etcdfake.Interceptor)
 	}))
 	require.NoError(t, err)
 	t.Cleanup(stop)
-	_, err = s.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte("k")})
-	require.NoError(t, err)
+	etcdfake.Seed(t, s, "k", nil)
 	return watchesOf(t, cli)
 }
 
@@ -183,8 +182,7 @@ func TestKeysThatDoNotFitComeInPages(t *testing.T) {
 	s := etcdfake.New(1)
 	s.KeepHistory()
 	put := func(key string) {
-		_, err := s.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: []byte("v")})
-		require.NoError(t, err)
+		etcdfake.Seed(t, s, key, []byte("v"))
 	}
 	for i := range 200 {
 		put(fmt.Sprintf("k%03d", i))

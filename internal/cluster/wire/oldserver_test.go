@@ -37,8 +37,7 @@ func TestOldServersGetNoReadOnlyTxn(t *testing.T) {
 	for version, wantReadOnly := range map[string]int{"3.5.0": 0, "3.5.6": 0, "3.5.7": len(txns), "": len(txns)} {
 		s := etcdfake.New(1)
 		s.SetVersion(version)
-		_, err := s.Client(nil).Put(t.Context(), &pb.PutRequest{Key: key})
-		require.NoError(t, err)
+		etcdfake.Seed(t, s, key, nil)
 		var readOnly atomic.Int32
 		cli, stop, err := s.Dial(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if !etcdfake.Writes(req) {

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -107,7 +108,7 @@ func (s *server) dial(t *testing.T, cfg clientv3.Config, opts ...grpc.DialOption
 	return cli
 }
 
-var put = &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("k")}}}}}
+var put = kvtest.PutTxn("k", "")
 
 func always(err error) func(context.Context, int32) error {
 	return func(context.Context, int32) error { return err }

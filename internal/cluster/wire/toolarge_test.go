@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // echo returns the value of a put twice, so its response exceeds its request.
@@ -28,10 +28,6 @@ func (echo) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	value := r.Success[0].GetRequestPut().Value
 	put := &pb.PutResponse{PrevKv: &mvccpb.KeyValue{Key: value, Value: value}}
 	return &pb.TxnResponse{Responses: []*pb.ResponseOp{{Response: &pb.ResponseOp_ResponsePut{ResponsePut: put}}}}, nil
-}
-
-func putOf(value []byte) *pb.TxnRequest {
-	return request.Only(request.Put(&pb.PutRequest{Key: []byte("k"), Value: value}))
 }
 
 // Each of gRPC's four size limits, with and without compression: a write counts
@@ -63,7 +59,7 @@ func TestSizeLimitsWithCompression(t *testing.T) {
 			for _, compressor := range []string{"identity", gzip.Name} {
 				for _, value := range [][]byte{zeros, random} {
 					_, err := wire.Once(t.Context(), func(ctx context.Context, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-						return kv.Txn(ctx, putOf(value), append(opts, c.client, grpc.UseCompressor(compressor))...)
+						return kv.Txn(ctx, kvtest.PutTxn("k", value), append(opts, c.client, grpc.UseCompressor(compressor))...)
 					})
 					require.Equal(t, c.rejected, status.Code(err) == codes.ResourceExhausted, "%s: %v", compressor, err)
 					require.Equal(t, !c.rejected, wire.IsUnfit(err), "%s: %v", compressor, err)
@@ -85,7 +81,7 @@ func TestSizeErrorsOfOtherServers(t *testing.T) {
 	} {
 		s := startServer(t)
 		s.answer = always(status.Error(codes.ResourceExhausted, message))
-		_, err := wire.KV(s.dial(t, clientv3.Config{})).Txn(t.Context(), putOf(make([]byte, 1000)))
+		_, err := wire.KV(s.dial(t, clientv3.Config{})).Txn(t.Context(), kvtest.PutTxn("k", make([]byte, 1000)))
 		require.Equal(t, want, status.Code(err), "%v", err)
 	}
 }

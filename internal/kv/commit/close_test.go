@@ -9,6 +9,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 func TestClose(t *testing.T) {
@@ -16,9 +17,9 @@ func TestClose(t *testing.T) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 6)
 		release := c.members[0].hang()
-		first, second := p.later(ctx, put(keys[0], "")), p.later(ctx, put(keys[1], ""))
-		stamped, queued := p.later(ctx, put(keys[2], "")), p.later(ctx, put(keys[3], ""))
-		unready := p.unknown(ctx, put(keys[4], ""))
+		first, second := p.later(ctx, kvtest.PutTxn(keys[0], "")), p.later(ctx, kvtest.PutTxn(keys[1], ""))
+		stamped, queued := p.later(ctx, kvtest.PutTxn(keys[2], "")), p.later(ctx, kvtest.PutTxn(keys[3], ""))
+		unready := p.unknown(ctx, kvtest.PutTxn(keys[4], ""))
 		closed := make(chan struct{})
 		go func() {
 			p.Close()
@@ -37,7 +38,7 @@ func TestClose(t *testing.T) {
 		<-closed
 		c.settled(p)
 		require.Len(t, c.clock.taken, 3)
-		_, err := p.try(ctx, put(keys[5], ""))
+		_, err := p.try(ctx, kvtest.PutTxn(keys[5], ""))
 		require.ErrorIs(t, err, commit.ErrClosed)
 		p.Close()
 	})
@@ -49,9 +50,9 @@ func TestCloseWhileStampsAreTaken(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		open := c.clock.shut()
-		taking, queued := p.later(ctx, put(c.keysOn(0, 2)[0], "")), p.later(ctx, put(c.keysOn(0, 2)[1], ""))
+		taking, queued := p.later(ctx, kvtest.PutTxn(c.keysOn(0, 2)[0], "")), p.later(ctx, kvtest.PutTxn(c.keysOn(0, 2)[1], ""))
 		exclusive := func() *pending {
-			_, op := c.op(remove("a", "z"))
+			_, op := c.op(kvtest.DeleteTxn("a", "z"))
 			return p.doLater(ctx, 1, op)
 		}()
 		closed := make(chan struct{})
@@ -80,8 +81,8 @@ func TestCloseWhileALaneBuilds(t *testing.T) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 2)
 		release := c.members[0].hang()
-		out := p.later(ctx, beside("key", put(keys[0], "")))
-		member, op := c.op(beside("key", put(keys[1], "")))
+		out := p.later(ctx, beside("key", kvtest.PutTxn(keys[0], "")))
+		member, op := c.op(beside("key", kvtest.PutTxn(keys[1], "")))
 		op.Keys = [][]byte{[]byte(keys[1])} // it must wait for the slot clock of "key"
 		build := op.Build
 		op.Build = func(stamp int64, mark int, sole *translate.Sole) (*translate.Guarded, error) {
@@ -103,9 +104,9 @@ func TestCloseWithoutAnAnswer(t *testing.T) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 3)
 		defer c.members[0].hang()()
-		out := p.later(ctx, put(keys[0], ""))
+		out := p.later(ctx, kvtest.PutTxn(keys[0], ""))
 		defer c.members[0].blind()()
-		slow := p.unknown(ctx, put(keys[2], ""))
+		slow := p.unknown(ctx, kvtest.PutTxn(keys[2], ""))
 		began := time.Now()
 		time.Sleep(1100 * time.Millisecond) // it is parked
 		p.Close()
@@ -125,7 +126,7 @@ func TestLogEnds(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		c.members[0].setFault(loseRequest)
-		out := p.later(ctx, put("a", ""))
+		out := p.later(ctx, kvtest.PutTxn("a", ""))
 		p.log.Fail(errors.New("gone"))
 		time.Sleep(time.Minute)
 		require.False(t, out.over())
@@ -143,10 +144,10 @@ func TestStop(t *testing.T) {
 		keys := c.keysOn(0, 5)
 		open := c.members[0].hang()
 		defer c.members[0].blind()()
-		flying := []*pending{p.later(ctx, put(keys[0], ""))}
+		flying := []*pending{p.later(ctx, kvtest.PutTxn(keys[0], ""))}
 		time.Sleep(50 * time.Millisecond) // so that the lane stalls before the slow one is parked, and nobody flies in its place
-		slow := p.unknown(ctx, put(keys[3], ""))
-		queued := []*pending{p.later(ctx, put(keys[1], "")), p.later(ctx, put(keys[2], ""))}
+		slow := p.unknown(ctx, kvtest.PutTxn(keys[3], ""))
+		queued := []*pending{p.later(ctx, kvtest.PutTxn(keys[1], "")), p.later(ctx, kvtest.PutTxn(keys[2], ""))}
 		given, err := p.Take(ctx, 1)
 		require.NoError(t, err)
 		time.Sleep(1100 * time.Millisecond) // one is parked, and the lane has stalled
@@ -156,7 +157,7 @@ func TestStop(t *testing.T) {
 			require.True(t, op.over())
 			require.ErrorIs(t, op.err, reason)
 		}
-		_, err = p.try(ctx, put(keys[4], ""))
+		_, err = p.try(ctx, kvtest.PutTxn(keys[4], ""))
 		require.ErrorIs(t, err, reason)
 		require.False(t, flying[0].over())
 		open()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // oneByOne lets one operation make a flight: a whole batch, for which stamps are taken ahead.
@@ -22,8 +23,8 @@ func TestStalledLaneHoldsNoStamps(t *testing.T) {
 		p := c.start(nil, oneByOne)
 		keys, other := c.keysOn(0, 4), c.keysOn(1, 1)[0]
 		release := c.members[0].hang()
-		first, second := p.later(ctx, put(keys[0], "")), p.later(ctx, put(keys[1], ""))
-		waits := p.later(ctx, put(keys[2], ""))
+		first, second := p.later(ctx, kvtest.PutTxn(keys[0], "")), p.later(ctx, kvtest.PutTxn(keys[1], ""))
+		waits := p.later(ctx, kvtest.PutTxn(keys[2], ""))
 		require.Equal(t, int64(5), c.clock.next)
 		require.False(t, p.Stalled(0))
 		time.Sleep(1100 * time.Millisecond)
@@ -34,10 +35,10 @@ func TestStalledLaneHoldsNoStamps(t *testing.T) {
 		require.False(t, p.Holds(4))
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(4))
 		require.Equal(t, int64(1), int64(len(c.marksOf(1, 4))))
-		late := p.later(ctx, put(keys[3], ""))
+		late := p.later(ctx, kvtest.PutTxn(keys[3], ""))
 		time.Sleep(3 * time.Second)
 		require.Equal(t, int64(5), c.clock.next, "no stamps for a stalled lane")
-		require.Equal(t, int64(5), p.later(ctx, put(other, "")).landed(c).Stamp)
+		require.Equal(t, int64(5), p.later(ctx, kvtest.PutTxn(other, "")).landed(c).Stamp)
 		release()
 		require.Equal(t, []int64{2, 3}, sorted(first.landed(c).Stamp, second.landed(c).Stamp))
 		require.Equal(t, []int64{6, 7}, sorted(waits.landed(c).Stamp, late.landed(c).Stamp))
@@ -61,11 +62,11 @@ func TestAllLanesStall(t *testing.T) {
 					release = append(release, m.hang())
 				}
 				keys := c.keysOn(i, 3)
-				all = append(all, p.later(ctx, put(keys[0], "")), p.later(ctx, put(keys[1], "")))
+				all = append(all, p.later(ctx, kvtest.PutTxn(keys[0], "")), p.later(ctx, kvtest.PutTxn(keys[1], "")))
 			}
 			time.Sleep(time.Second / 2)
 			for i := range c.members {
-				all = append(all, p.later(ctx, put(c.keysOn(i, 3)[2], "")))
+				all = append(all, p.later(ctx, kvtest.PutTxn(c.keysOn(i, 3)[2], "")))
 			}
 			time.Sleep(10 * time.Second)
 			require.True(t, p.Stalled(0))
@@ -91,11 +92,11 @@ func TestCallersThatLeave(t *testing.T) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 5)
 		release := c.members[0].hang()
-		head := p.later(ctx, put(keys[0], "head"))
+		head := p.later(ctx, kvtest.PutTxn(keys[0], "head"))
 		leaving, leave := context.WithCancel(ctx)
-		flying := p.later(leaving, put(keys[1], "flies"))
-		stamped := p.later(leaving, put(keys[2], "never"))
-		queued := p.later(leaving, put(keys[3], "never"))
+		flying := p.later(leaving, kvtest.PutTxn(keys[1], "flies"))
+		stamped := p.later(leaving, kvtest.PutTxn(keys[2], "never"))
+		queued := p.later(leaving, kvtest.PutTxn(keys[3], "never"))
 		require.Equal(t, 1, p.Queued(0))
 		leave()
 		for _, x := range []*pending{flying, stamped, queued} {
@@ -104,7 +105,7 @@ func TestCallersThatLeave(t *testing.T) {
 		}
 		release()
 		head.landed(c)
-		last := p.later(ctx, put(keys[4], "last")).landed(c)
+		last := p.later(ctx, kvtest.PutTxn(keys[4], "last")).landed(c)
 		require.Equal(t, []string{"flies", "head", "last"}, values(c.members[0].puts))
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(4))
 		require.Equal(t, int64(5), last.Stamp, "what waited without a caller took no stamp")
@@ -119,11 +120,11 @@ func TestCallersThatLeaveTheClock(t *testing.T) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 4)
 		release := c.members[0].hang()
-		head := p.later(ctx, put(keys[0], "head"))
+		head := p.later(ctx, kvtest.PutTxn(keys[0], "head"))
 		open := c.clock.shut()
 		leaving, leave := context.WithCancel(ctx)
-		taking := p.later(leaving, put(keys[1], "never"))
-		queued := p.later(leaving, put(keys[2], "never"))
+		taking := p.later(leaving, kvtest.PutTxn(keys[1], "never"))
+		queued := p.later(leaving, kvtest.PutTxn(keys[2], "never"))
 		require.Equal(t, 1, p.Queued(0))
 		leave()
 		for _, x := range []*pending{taking, queued} {
@@ -133,7 +134,7 @@ func TestCallersThatLeaveTheClock(t *testing.T) {
 		open()
 		release()
 		head.landed(c)
-		last := p.later(ctx, put(keys[3], "last")).landed(c)
+		last := p.later(ctx, kvtest.PutTxn(keys[3], "last")).landed(c)
 		require.Equal(t, []string{"head", "last"}, values(c.members[0].puts))
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
 		require.Equal(t, int64(4), last.Stamp)
@@ -147,11 +148,11 @@ func TestCallersThatLeaveAQueue(t *testing.T) {
 		p := c.start(nil)
 		c.members[0].setFault(loseRequest)
 		leaving, leave := context.WithCancel(ctx)
-		head := p.later(leaving, put("head", ""))
+		head := p.later(leaving, kvtest.PutTxn("head", ""))
 		time.Sleep(time.Second)
 		require.True(t, p.Stalled(0))
 		for i := range 10_000 {
-			member, op := c.op(put(fmt.Sprint(i), ""))
+			member, op := c.op(kvtest.PutTxn(fmt.Sprint(i), ""))
 			go func() { _, _ = p.Do(leaving, member, op) }()
 			if i%1000 == 999 {
 				synctest.Wait()
@@ -164,7 +165,7 @@ func TestCallersThatLeaveAQueue(t *testing.T) {
 		require.Less(t, p.Queued(0), 3000)
 		c.members[0].setFault(nil)
 		<-head.done
-		_, err := p.write(ctx, put("last", ""))
+		_, err := p.write(ctx, kvtest.PutTxn("last", ""))
 		require.NoError(t, err)
 		require.Less(t, len(c.clock.taken), 10, "who has gone needs no stamp")
 		p.stop()

@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // takes makes the member's requests take time.
@@ -42,7 +44,7 @@ func TestOperationsLinger(t *testing.T) {
 				c.members[1].takes(func() time.Duration { return tt.other })
 				send := func(keys []string) (last *pending) {
 					for _, key := range keys {
-						last = p.later(ctx, put(key, ""))
+						last = p.later(ctx, kvtest.PutTxn(key, ""))
 					}
 					return last
 				}
@@ -87,7 +89,7 @@ func TestLingeringSavesRequests(t *testing.T) {
 		for w := range writers {
 			all.Go(func() {
 				for range each {
-					_, err := p.write(ctx, put(keys[rand.IntN(members)][w], ""))
+					_, err := p.write(ctx, kvtest.PutTxn(keys[rand.IntN(members)][w], ""))
 					assert.NoError(t, err)
 				}
 				waited.Add(int64(time.Since(began)))

@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // What cannot be built for long gives up its stamp meanwhile: it would hold up every reader.
@@ -21,8 +22,8 @@ func TestSlowReadsHoldNoStamps(t *testing.T) {
 		keys := c.keysOn(0, 4)
 		see := c.members[0].blind()
 		leaving, leave := context.WithCancel(ctx)
-		stays, leaves := p.unknown(ctx, put(keys[0], keys[0])), p.unknown(leaving, put(keys[1], keys[1]))
-		quick := p.later(ctx, put(keys[2], "quick"))
+		stays, leaves := p.unknown(ctx, kvtest.PutTxn(keys[0], keys[0])), p.unknown(leaving, kvtest.PutTxn(keys[1], keys[1]))
+		quick := p.later(ctx, kvtest.PutTxn(keys[2], "quick"))
 		require.True(t, quick.over())
 		require.True(t, p.Holds(2))
 		require.Empty(t, c.fates(2))
@@ -30,7 +31,7 @@ func TestSlowReadsHoldNoStamps(t *testing.T) {
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(2))
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
 		require.False(t, p.Holds(2))
-		again := p.later(ctx, put(keys[0], "before"))
+		again := p.later(ctx, kvtest.PutTxn(keys[0], "before"))
 		require.True(t, again.over(), "nor does it hold its key")
 		leave()
 		require.True(t, leaves.over())
@@ -42,7 +43,7 @@ func TestSlowReadsHoldNoStamps(t *testing.T) {
 		// One whose caller leaves before that is not waited for either.
 		see = c.members[0].blind()
 		leaving, leave = context.WithCancel(ctx)
-		gone := p.unknown(leaving, put(keys[3], ""))
+		gone := p.unknown(leaving, kvtest.PutTxn(keys[3], ""))
 		held := c.clock.next - 1
 		require.True(t, p.Holds(held))
 		leave()
@@ -69,10 +70,10 @@ func TestABatchIsLookedUpAtOnce(t *testing.T) {
 			}
 		})
 		release := c.members[0].hang()
-		head := p.later(ctx, put("head", ""))
+		head := p.later(ctx, kvtest.PutTxn("head", ""))
 		var all []*pending
 		for i := range 58 { // less than a batch
-			req := put(string(rune('A'+i)), "")
+			req := kvtest.PutTxn(string(rune('A'+i)), "")
 			for j := range 1 + i%4 {
 				req = beside(string(rune('A'+i))+string(rune('0'+j)), req)
 			}
@@ -96,9 +97,9 @@ func TestABatchIsLookedUpAtOnce(t *testing.T) {
 
 		asked, all = nil, nil
 		release = c.members[0].hang()
-		head = p.later(ctx, put("head", ""))
+		head = p.later(ctx, kvtest.PutTxn("head", ""))
 		for i := range 58 {
-			req := put(string(rune('A'+i)), "")
+			req := kvtest.PutTxn(string(rune('A'+i)), "")
 			for j := range 4 {
 				req = beside(string(rune('A'+i))+string(rune('0'+j)), req)
 			}
@@ -121,7 +122,7 @@ func TestALookupFails(t *testing.T) {
 		p := c.start(nil)
 		c.members[0].setLooks(loseReply)
 		known := false
-		member, op := c.lacks(put("a", ""))
+		member, op := c.lacks(kvtest.PutTxn("a", ""))
 		op.Know = func(int64, []translate.State) { known = true }
 		r, err := p.Do(ctx, member, op)
 		require.NoError(t, err)

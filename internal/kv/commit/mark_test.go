@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // overtake lets the first request come to the member behind somebody's change, and the second one take its own way.
@@ -44,11 +45,11 @@ func TestRefusedFlightsAreMarked(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, 1, func(t *testing.T, c *cluster) {
 				p, m := c.start(nil), c.members[0]
-				_, err := p.write(ctx, put("a", "old"))
+				_, err := p.write(ctx, kvtest.PutTxn("a", "old"))
 				require.NoError(t, err)
 				before := c.requests()
 				m.overtake(func() { tt.change(m) }, nil) // the requests that follow
-				r, err := p.try(ctx, put("a", "new"))
+				r, err := p.try(ctx, kvtest.PutTxn("a", "new"))
 				require.NoError(t, err)
 				require.False(t, r.Outcome.Landed)
 				require.Equal(t, []format.MarkKind{tt.want}, c.fates(r.Stamp))
@@ -73,7 +74,7 @@ func TestAMarkThatIsLostGoesElsewhere(t *testing.T) {
 				p, m := c.start(nil), c.members[0]
 				key := c.keysOn(0, 1)[0]
 				m.overtake(m.passSlot(key), second)
-				r, err := p.try(ctx, put(key, "v"))
+				r, err := p.try(ctx, kvtest.PutTxn(key, "v"))
 				require.NoError(t, err)
 				require.False(t, r.Outcome.Landed)
 				require.Contains(t, c.fates(r.Stamp), format.MarkAbandoned)
@@ -95,7 +96,7 @@ func TestALostRefusalIsNotMarked(t *testing.T) {
 			require.NoError(t, err)
 			return nil, errFault
 		}))
-		r, err := p.try(ctx, put(key, "v"))
+		r, err := p.try(ctx, kvtest.PutTxn(key, "v"))
 		require.NoError(t, err)
 		require.True(t, r.Settled)
 		require.False(t, r.Outcome.Landed)
@@ -115,7 +116,7 @@ func TestAStampIsHeldUntilItIsMarked(t *testing.T) {
 			<-release
 			return do()
 		})
-		x := p.later(ctx, put("a", "v"))
+		x := p.later(ctx, kvtest.PutTxn("a", "v"))
 		require.False(t, x.over())
 		require.True(t, p.Holds(2))
 		closed := make(chan struct{})
@@ -139,7 +140,7 @@ func TestNothingIsMarkedInAnotherEpoch(t *testing.T) {
 			c.rebuild()
 			return do()
 		})
-		r, err := p.try(ctx, put("a", "v"))
+		r, err := p.try(ctx, kvtest.PutTxn("a", "v"))
 		require.NoError(t, err)
 		require.False(t, r.Outcome.Landed)
 		require.Empty(t, c.marksOf(1, r.Stamp))
@@ -157,7 +158,7 @@ func TestTheMarkDoesNotHoldUpItsCaller(t *testing.T) {
 			return do()
 		})
 		cctx, cancel := context.WithCancel(ctx)
-		x := p.later(cctx, put("a", "v"))
+		x := p.later(cctx, kvtest.PutTxn("a", "v"))
 		require.False(t, x.over())
 		cancel()
 		require.True(t, x.over())

@@ -3,7 +3,6 @@ package commit_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"testing/synctest"
 
@@ -14,27 +13,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 var ctx = context.Background()
-
-func put(key, value string) *pb.TxnRequest {
-	p := &pb.PutRequest{Key: []byte(key), Value: []byte(value)}
-	return &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: p}}}}
-}
-
-// leased is a put that the server refuses unless it has the lease: an error of one operation that is definite, and does not say
-// whose it is.
-func leased(key, value string, lease int64) *pb.TxnRequest {
-	req := put(key, value)
-	req.Success[0].GetRequestPut().Lease = lease
-	return req
-}
-
-func remove(key, end string) *pb.TxnRequest {
-	d := &pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end)}
-	return &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: d}}}}
-}
 
 // beside adds a compare of another key, which always holds.
 func beside(key string, req *pb.TxnRequest) *pb.TxnRequest {
@@ -187,16 +169,7 @@ func (x *pending) landed(c *cluster) commit.Result {
 
 // keysOn returns n keys on a member, each in a slot of its own.
 func (c *cluster) keysOn(member, n int) []string {
-	var keys []string
-	slots := map[int]bool{}
-	for i := 0; len(keys) < n; i++ {
-		key := fmt.Sprintf("key-%d", i)
-		if s := c.ring.Slot([]byte(key)); c.ring.MemberOf([]byte(key)) == member && (!slots[s] || n > numSlots/4) {
-			slots[s] = true
-			keys = append(keys, key)
-		}
-	}
-	return keys
+	return kvtest.KeysOn(c.ring, member, n, "key-%d")
 }
 
 // fates are what manifests say of a stamp in the first epoch.

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // Beside a flight that only marks stamps, a lane that relies on nobody else keeps its guards; so it takes no more operations than fit with them.
@@ -33,14 +34,14 @@ func TestFlightsBesideMarksStayTogether(t *testing.T) {
 			require.LessOrEqual(t, nested, 1, "which raises the clock")
 			return do()
 		})
-		_, op := c.op(put(keys[0], ""))
+		_, op := c.op(kvtest.PutTxn(keys[0], ""))
 		op.Build = func(int64, int, *translate.Sole) (*translate.Guarded, error) { return nil, errNothing }
 		_, err := p.Do(ctx, 0, op)
 		require.ErrorIs(t, err, errNothing)
 		synctest.Wait()
 		var puts []*pending
 		for _, k := range keys {
-			puts = append(puts, p.later(ctx, put(k, "")))
+			puts = append(puts, p.later(ctx, kvtest.PutTxn(k, "")))
 		}
 		for _, x := range puts {
 			x.landed(c)

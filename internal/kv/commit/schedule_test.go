@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // What was about to fly when the lane stalled keeps no stamp either.
@@ -26,8 +27,8 @@ func TestLaneStallsWhileItBuilds(t *testing.T) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 11 }) // one operation in a flight
 		keys := c.keysOn(0, 2)
 		release := c.members[0].hang()
-		out := p.later(ctx, beside("key", put(keys[0], "")))
-		member, op := c.op(beside("key", put(keys[1], "")))
+		out := p.later(ctx, beside("key", kvtest.PutTxn(keys[0], "")))
+		member, op := c.op(beside("key", kvtest.PutTxn(keys[1], "")))
 		op.Keys = [][]byte{[]byte(keys[1])} // it must wait for the slot clock of "key"
 		build := op.Build
 		op.Build = func(stamp int64, mark int, sole *translate.Sole) (*translate.Guarded, error) {
@@ -60,7 +61,7 @@ func TestTwoFlightsAtMost(t *testing.T) {
 		for w := range 200 {
 			wg.Go(func() {
 				for i := range 5 {
-					req := put(fmt.Sprintf("key-%d", (7*w+i)%90), "")
+					req := kvtest.PutTxn(fmt.Sprintf("key-%d", (7*w+i)%90), "")
 					if i == 3 {
 						req = beside(fmt.Sprintf("key-%d", w%20), req)
 					}
@@ -84,7 +85,7 @@ func TestOneKeyLandsInTheOrderOfStamps(t *testing.T) {
 		key := c.keysOn(0, 1)[0]
 		var all []*pending
 		for range 40 {
-			all = append(all, p.later(ctx, put(key, "")))
+			all = append(all, p.later(ctx, kvtest.PutTxn(key, "")))
 		}
 		for _, x := range all {
 			x.landed(c)
@@ -103,7 +104,7 @@ func TestErrorsOfBuild(t *testing.T) {
 		p := c.start(nil)
 		var stamps []int64
 		build := func(err error) *commit.Op {
-			_, op := c.op(put("a", ""))
+			_, op := c.op(kvtest.PutTxn("a", ""))
 			real := op.Build
 			op.Build = func(stamp int64, mark int, sole *translate.Sole) (*translate.Guarded, error) {
 				stamps = append(stamps, stamp)
@@ -126,7 +127,7 @@ func TestErrorsOfBuild(t *testing.T) {
 		require.ErrorIs(t, err, errNothing)
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(stamps[0]))
 
-		big := put("a", "")
+		big := kvtest.PutTxn("a", "")
 		for i := range 125 {
 			big = beside(fmt.Sprint(i), big)
 		}
@@ -144,18 +145,18 @@ func TestKeysAreGivenInTurn(t *testing.T) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 2)
 		release := c.members[0].hang()
-		flying := p.later(ctx, put(keys[0], "first"))
+		flying := p.later(ctx, kvtest.PutTxn(keys[0], "first"))
 		leaving, leave := context.WithCancel(ctx)
-		gone := p.later(leaving, put(keys[0], "never"))
-		second := put(keys[0], "second")
-		second.Success = append(second.Success, put(keys[1], "second").Success...)
+		gone := p.later(leaving, kvtest.PutTxn(keys[0], "never"))
+		second := kvtest.PutTxn(keys[0], "second")
+		second.Success = append(second.Success, kvtest.PutTxn(keys[1], "second").Success...)
 		both := p.later(ctx, second)
-		last := p.later(ctx, put(keys[1], "last"))
+		last := p.later(ctx, kvtest.PutTxn(keys[1], "last"))
 		leave()
 		require.True(t, gone.over())
 		var others []*pending
 		for i := range 100 { // a full second flight must not pass them
-			others = append(others, p.later(ctx, put(fmt.Sprint(i), "")))
+			others = append(others, p.later(ctx, kvtest.PutTxn(fmt.Sprint(i), "")))
 		}
 		require.Equal(t, 2, c.members[0].mostInAir)
 		require.False(t, last.over())
@@ -191,16 +192,16 @@ func TestSlotClocksAreGivenInTurn(t *testing.T) {
 		for _, key := range keys[1:] {
 			wg.Go(func() {
 				for busy.Err() == nil {
-					_, err := p.write(ctx, put(key, ""))
+					_, err := p.write(ctx, kvtest.PutTxn(key, ""))
 					require.NoError(t, err)
 				}
 			})
 		}
-		_, err := p.write(ctx, put(keys[0], ""))
+		_, err := p.write(ctx, kvtest.PutTxn(keys[0], ""))
 		require.NoError(t, err)
 		for range 20 {
 			began := time.Now()
-			_, err := p.write(ctx, beside(keys[0], put("key-1", "")))
+			_, err := p.write(ctx, beside(keys[0], kvtest.PutTxn("key-1", "")))
 			require.NoError(t, err)
 			require.Less(t, time.Since(began), 200*time.Millisecond)
 		}
@@ -219,9 +220,9 @@ func TestExclusiveTravelsAlone(t *testing.T) {
 		release := c.members[0].hang()
 		var all []*pending
 		for i, key := range keys {
-			all = append(all, p.later(ctx, put(key, "")))
+			all = append(all, p.later(ctx, kvtest.PutTxn(key, "")))
 			if i == 3 {
-				all = append(all, p.later(ctx, remove("a", "z")), p.later(ctx, remove("a", "z")))
+				all = append(all, p.later(ctx, kvtest.DeleteTxn("a", "z")), p.later(ctx, kvtest.DeleteTxn("a", "z")))
 			}
 		}
 		release()
@@ -250,7 +251,7 @@ func TestExclusiveThatNeverFlies(t *testing.T) {
 		leaving, leave := context.WithCancel(ctx)
 		var wg sync.WaitGroup
 		for i := range 3000 {
-			_, op := c.op(remove("a", "z"))
+			_, op := c.op(kvtest.DeleteTxn("a", "z"))
 			op.Exclude = func(int64, int64) (*translate.Exclusive, error) { return nil, errNothing }
 			wg.Go(func() {
 				caller := ctx
@@ -263,7 +264,7 @@ func TestExclusiveThatNeverFlies(t *testing.T) {
 		}
 		synctest.Wait()
 		leave()
-		last := p.later(ctx, put("a", ""))
+		last := p.later(ctx, kvtest.PutTxn("a", ""))
 		open()
 		last.landed(c)
 		wg.Wait()
@@ -278,7 +279,7 @@ func TestSmallBudgets(t *testing.T) {
 			p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = ops })
 			var all []*pending
 			for i := range 200 {
-				all = append(all, p.later(ctx, put(fmt.Sprint(i), "")))
+				all = append(all, p.later(ctx, kvtest.PutTxn(fmt.Sprint(i), "")))
 			}
 			for _, x := range all {
 				x.landed(c)
@@ -302,7 +303,7 @@ func TestALandingWakesWhatIsBeingBuilt(t *testing.T) {
 			}
 		}
 		release := c.members[0].hang()
-		head := p.later(ctx, remove(keys[0], ""))
+		head := p.later(ctx, kvtest.DeleteTxn(keys[0], ""))
 		land := sync.OnceFunc(func() {
 			release()
 			<-head.done
@@ -310,7 +311,7 @@ func TestALandingWakesWhatIsBeingBuilt(t *testing.T) {
 		})
 		var batch []*pending
 		for _, key := range keys[1:] {
-			m, op := c.op(remove(key, ""))
+			m, op := c.op(kvtest.DeleteTxn(key, ""))
 			build := op.Build
 			op.Build = func(stamp int64, index int, sole *translate.Sole) (*translate.Guarded, error) {
 				if index == len(keys)-2 {

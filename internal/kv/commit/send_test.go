@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 func TestBusyServersAreAskedAgain(t *testing.T) {
@@ -22,7 +23,7 @@ func TestBusyServersAreAskedAgain(t *testing.T) {
 			}
 			return do()
 		})
-		r, err := p.try(ctx, put("a", ""))
+		r, err := p.try(ctx, kvtest.PutTxn("a", ""))
 		require.NoError(t, err)
 		require.Equal(t, int64(2), r.Stamp)
 	})
@@ -34,12 +35,12 @@ func TestPartsOfARefusedFlightGoBack(t *testing.T) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 9)
 		release := c.members[0].hang()
-		head := p.later(ctx, put(keys[8], ""))
+		head := p.later(ctx, kvtest.PutTxn(keys[8], ""))
 		var all []*pending
 		for i, key := range keys[:8] {
-			req := put(key, "")
+			req := kvtest.PutTxn(key, "")
 			if i == 7 {
-				req = leased(key, "", 99)
+				req = kvtest.LeasedPutTxn(key, "", 99)
 			}
 			all = append(all, p.later(ctx, req))
 		}
@@ -84,16 +85,16 @@ func TestOnlyTheGuiltyFail(t *testing.T) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 60)
 		release := c.members[0].hang()
-		head := p.later(ctx, put(keys[59], ""))
-		given, err := p.try(ctx, leased(c.keysOn(1, 1)[0], "", 99))
+		head := p.later(ctx, kvtest.PutTxn(keys[59], ""))
+		given, err := p.try(ctx, kvtest.LeasedPutTxn(c.keysOn(1, 1)[0], "", 99))
 		require.ErrorIs(t, err, rpctypes.ErrGRPCLeaseNotFound)
 		var good []*pending
 		var bad []*pending
 		for i, key := range keys[:59] /* a whole batch */ {
 			if i == 3 || i == 17 {
-				bad = append(bad, p.later(ctx, leased(key, "", 99)))
+				bad = append(bad, p.later(ctx, kvtest.LeasedPutTxn(key, "", 99)))
 			} else {
-				good = append(good, p.later(ctx, put(key, "")))
+				good = append(good, p.later(ctx, kvtest.PutTxn(key, "")))
 			}
 		}
 		release()
@@ -128,7 +129,7 @@ func TestCallersContextValuesDoNotReachTheMember(t *testing.T) {
 			seen = append(seen, ctx.Value(name{}))
 			return do()
 		})
-		_, err := p.try(context.WithValue(ctx, name{}, "value"), put("a", ""))
+		_, err := p.try(context.WithValue(ctx, name{}, "value"), kvtest.PutTxn("a", ""))
 		require.NoError(t, err)
 		require.Equal(t, []any{nil}, seen)
 		p.stop()

@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // What became of a loose stamp is read off the member's log, or it never lands.
@@ -105,7 +106,7 @@ func TestSettleGivesUp(t *testing.T) {
 func TestLostReplyIsSettled(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(func() time.Duration { return 5 * time.Millisecond })
-		for i, req := range []*pb.TxnRequest{put("a", "v"), remove("a", ""), put("b", ""), remove("b", "z")} {
+		for i, req := range []*pb.TxnRequest{kvtest.PutTxn("a", "v"), kvtest.DeleteTxn("a", ""), kvtest.PutTxn("b", ""), kvtest.DeleteTxn("b", "z")} {
 			c.members[0].setFault(once(loseReply))
 			r, err := p.try(ctx, req)
 			require.NoError(t, err)
@@ -127,11 +128,11 @@ func TestLostRefusalSaysWhose(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, q := c.start(nil), c.start(nil)
 		c.members[0].setFault(once(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
-			_, err := q.write(ctx, put("a", "theirs"))
+			_, err := q.write(ctx, kvtest.PutTxn("a", "theirs"))
 			require.NoError(t, err)
 			return loseReply(ctx, nil, do)
 		}))
-		r, err := p.try(ctx, put("a", "mine"))
+		r, err := p.try(ctx, kvtest.PutTxn("a", "mine"))
 		require.NoError(t, err)
 		require.True(t, r.Settled)
 		require.False(t, r.Outcome.Landed)
@@ -145,7 +146,7 @@ func TestLostRefusalSaysWhose(t *testing.T) {
 func TestLostRequestIsDead(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		for _, req := range []*pb.TxnRequest{put("a", "v"), remove("a", "z")} {
+		for _, req := range []*pb.TxnRequest{kvtest.PutTxn("a", "v"), kvtest.DeleteTxn("a", "z")} {
 			c.members[0].setFault(once(loseRequest))
 			r, err := p.try(ctx, req)
 			require.NoError(t, err)
@@ -171,7 +172,7 @@ func TestLateRequestIsRefused(t *testing.T) {
 			time.AfterFunc(10*time.Second, func() { _, _ = do() })
 			return nil, errFault
 		}))
-		r, err := p.write(ctx, put("a", "v"))
+		r, err := p.write(ctx, kvtest.PutTxn("a", "v"))
 		require.NoError(t, err)
 		require.Equal(t, int64(3), r.Stamp)
 		time.Sleep(time.Minute)
@@ -191,7 +192,7 @@ func TestOutOfSpaceMayHaveLanded(t *testing.T) {
 			require.NoError(t, err)
 			return nil, rpctypes.ErrGRPCNoSpace
 		})
-		r, err := p.try(ctx, put("a", ""))
+		r, err := p.try(ctx, kvtest.PutTxn("a", ""))
 		require.NoError(t, err)
 		require.True(t, r.Outcome.Landed)
 		require.True(t, r.Settled)
@@ -210,7 +211,7 @@ func TestOutOfSpaceAndNoLog(t *testing.T) {
 		c.members[0].setFault(once(func(context.Context, *pb.TxnRequest, func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			return nil, rpctypes.ErrGRPCNoSpace
 		}))
-		_, err := p.try(ctx, put("a", ""))
+		_, err := p.try(ctx, kvtest.PutTxn("a", ""))
 		require.ErrorIs(t, err, commit.ErrUnknown)
 		require.ErrorIs(t, err, mergedlog.ErrForgotten)
 		require.False(t, p.Holds(2))

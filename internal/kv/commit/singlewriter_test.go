@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // alone starts a process whose next flight is a single-writer batch.
@@ -26,13 +27,15 @@ func alone(c *cluster, key string, configure ...func(*commit.Config)) *process {
 func TestALaneThatIsAloneIsRefused(t *testing.T) {
 	holder := format.Holder{ID: format.NewTxnID(), Primary: 1}
 	whole := func(c *cluster) *translate.Share {
-		return &translate.NewPlan(remove("a", "z"), c.ring).Shares(c.ring, 128)[0]
+		return &translate.NewPlan(kvtest.DeleteTxn("a", "z"), c.ring).Shares(c.ring, 128)[0]
 	}
 	for name, upset := range map[string]func(c *cluster) *pb.TxnRequest{
 		"lock":  func(c *cluster) *pb.TxnRequest { return whole(c).Lock(1, holder) },
 		"claim": func(c *cluster) *pb.TxnRequest { return whole(c).Claim(1, holder) },
-		"fence": func(c *cluster) *pb.TxnRequest { return put(format.KeyFence, string(format.Pair(1, c.clock.next+1))) },
-		"epoch": func(*cluster) *pb.TxnRequest { return put(format.KeyFence, string(format.Pair(2, 1))) },
+		"fence": func(c *cluster) *pb.TxnRequest {
+			return kvtest.PutTxn(format.KeyFence, string(format.Pair(1, c.clock.next+1)))
+		},
+		"epoch": func(*cluster) *pb.TxnRequest { return kvtest.PutTxn(format.KeyFence, string(format.Pair(2, 1))) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, 1, func(t *testing.T, c *cluster) {
@@ -41,7 +44,7 @@ func TestALaneThatIsAloneIsRefused(t *testing.T) {
 				resp, err := c.members[0].txn(ctx, nil, upset(c))
 				require.NoError(t, err)
 				require.True(t, resp.Succeeded)
-				r, err := p.try(ctx, put(key, "late"))
+				r, err := p.try(ctx, kvtest.PutTxn(key, "late"))
 				require.NoError(t, err)
 				require.False(t, r.Outcome.Landed)
 				require.True(t, r.Outcome.Fenced)

@@ -11,6 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // keysInSlot returns n keys of one slot.
@@ -27,7 +28,7 @@ func (c *cluster) keysInSlot(slot, n int) (keys []string) {
 // results once they have committed.
 func (p *process) queueUp(reqs []*pb.TxnRequest) (results []commit.Result) {
 	release := p.c.members[0].hang()
-	head := p.later(ctx, put("head", ""))
+	head := p.later(ctx, kvtest.PutTxn("head", ""))
 	var all []*pending
 	for _, req := range reqs {
 		all = append(all, p.later(ctx, req))
@@ -46,7 +47,7 @@ func TestDeletesInOneSlotShareABatch(t *testing.T) {
 		var deletes []*pb.TxnRequest
 		for _, key := range c.keysInSlot(0, 9) {
 			p.putSome(key, 1)
-			deletes = append(deletes, remove(key, ""))
+			deletes = append(deletes, kvtest.DeleteTxn(key, ""))
 		}
 		results := p.queueUp(deletes)
 		first, last := results[0], results[len(results)-1]
@@ -79,7 +80,7 @@ func TestIndependentOperationsShareSlotClocks(t *testing.T) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps, doubts.Doubts, cfg.Doubts = maxTxnOps, cfg.Doubts, doubts })
 		var reqs []*pb.TxnRequest
 		for i := range 2 * pairs {
-			req := put(c.keysInSlot(numSlots-1, 2*pairs)[i], "")
+			req := kvtest.PutTxn(c.keysInSlot(numSlots-1, 2*pairs)[i], "")
 			for j := range width {
 				req = beside(c.keysInSlot(i/2*width+j, 2)[i%2], req)
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // relies reports whether a request demands that nobody else writes.
@@ -40,7 +41,7 @@ func (m *member) relying() (relied *[]bool) {
 func (p *process) putSome(key string, n int) {
 	p.c.t.Helper()
 	for i := range n {
-		_, err := p.write(ctx, put(key, fmt.Sprint(i)))
+		_, err := p.write(ctx, kvtest.PutTxn(key, fmt.Sprint(i)))
 		require.NoError(p.c.t, err)
 		synctest.Wait() // the answer comes before the lane is free
 	}
@@ -58,10 +59,10 @@ func TestALaneThatIsAlone(t *testing.T) {
 		require.Equal(t, []bool{false, false, false, false, false, false, true, true}, *relied)
 		require.Zero(t, p.refused)
 
-		_, err := other.write(ctx, put(keys[0], "theirs"))
+		_, err := other.write(ctx, kvtest.PutTxn(keys[0], "theirs"))
 		require.NoError(t, err)
 		*relied = nil
-		r, err := p.try(ctx, put(keys[0], "mine"))
+		r, err := p.try(ctx, kvtest.PutTxn(keys[0], "mine"))
 		require.NoError(t, err)
 		require.False(t, r.Outcome.Landed)
 		require.True(t, r.Outcome.Together)
@@ -69,7 +70,7 @@ func TestALaneThatIsAlone(t *testing.T) {
 		require.Equal(t, []bool{true, false, false, false, false, false, false, true}, *relied)
 		require.Equal(t, 1, p.refused)
 
-		_, err = other.write(ctx, put(keys[1], "theirs"))
+		_, err = other.write(ctx, kvtest.PutTxn(keys[1], "theirs"))
 		require.NoError(t, err)
 		p.putSome(keys[0], 1)
 		require.Equal(t, 2, p.refused, "whatever they write")
@@ -86,12 +87,12 @@ func TestALaneThatWasNotAlone(t *testing.T) {
 		p.Trust(3, 0)
 		keys := c.keysOn(0, 2)
 		p.putSome(keys[0], 3)
-		_, err := other.write(ctx, put(keys[0], "theirs"))
+		_, err := other.write(ctx, kvtest.PutTxn(keys[0], "theirs"))
 		require.NoError(t, err)
 		relied := c.members[0].relying()
 		p.putSome(keys[1], 6)
 		require.Contains(t, *relied, true)
-		r, err := p.try(ctx, put(keys[0], "mine"))
+		r, err := p.try(ctx, kvtest.PutTxn(keys[0], "mine"))
 		require.NoError(t, err)
 		require.False(t, r.Outcome.Landed, "it was built on what was there before")
 		synctest.Wait()
@@ -149,12 +150,12 @@ func TestALaneThatIsAloneTakesLargeOperations(t *testing.T) {
 		relied := c.members[0].relying()
 		keys := c.keysOn(0, 4)
 		p.putSome(keys[0], 5)
-		large := put(keys[0], "")
+		large := kvtest.PutTxn(keys[0], "")
 		for _, key := range keys[1:] {
 			large = beside(key, large)
 		}
 		*relied = nil
-		a, b := p.later(ctx, large), p.later(ctx, put(keys[1], ""))
+		a, b := p.later(ctx, large), p.later(ctx, kvtest.PutTxn(keys[1], ""))
 		a.landed(c)
 		b.landed(c)
 		require.Equal(t, []bool{true, true}, *relied)
@@ -178,7 +179,7 @@ func TestALaneThatIsAloneMarksStamps(t *testing.T) {
 			}
 			return resp, err
 		})
-		_, op := c.op(put(keys[0], ""))
+		_, op := c.op(kvtest.PutTxn(keys[0], ""))
 		op.Build = func(int64, int, *translate.Sole) (*translate.Guarded, error) { return nil, errNothing }
 		_, err := p.Do(ctx, 0, op)
 		require.ErrorIs(t, err, errNothing)
@@ -219,7 +220,7 @@ func TestALaneThatIsAloneIsNotSlow(t *testing.T) {
 							for time.Since(began) < 100*time.Millisecond {
 								req := &pb.TxnRequest{}
 								for _, key := range keys[i*x.puts : (i+1)*x.puts] {
-									req.Success = append(req.Success, put(key, string(make([]byte, x.size))).Success...)
+									req.Success = append(req.Success, kvtest.PutTxn(key, string(make([]byte, x.size))).Success...)
 								}
 								_, err := p.write(ctx, req)
 								mu.Lock()

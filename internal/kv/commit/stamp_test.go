@@ -9,10 +9,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // loose takes a stamp and sends it to member 0 as the clock of a slot, without a lane.
@@ -35,9 +37,9 @@ func refuse(stamp int64) *pb.TxnRequest {
 }
 
 func records(stamp int64, kind format.MarkKind, puts ...*pb.PutRequest) *pb.TxnRequest {
-	req := &pb.TxnRequest{Success: []*pb.RequestOp{translate.Note(format.MarksOf(kind, stamp)...)}}
+	req := kvtest.Txn(translate.Note(format.MarksOf(kind, stamp)...))
 	for _, put := range puts {
-		req.Success = append(req.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
+		req.Success = append(req.Success, request.Put(put))
 	}
 	return req
 }
@@ -89,14 +91,14 @@ func TestSurrenderedStampsDoNotSpin(t *testing.T) {
 					return nil, cause
 				})
 			}
-			member, op := c.op(put("b", ""))
+			member, op := c.op(kvtest.PutTxn("b", ""))
 			op.Build = func(int64, int, *translate.Sole) (*translate.Guarded, error) { return nil, errNothing }
 			_, err := p.Do(ctx, member, op)
 			require.ErrorIs(t, err, errNothing)
 			time.Sleep(10 * time.Second)
 			leaving, leave := context.WithTimeout(ctx, 5*time.Second)
 			defer leave()
-			for _, req := range []*pb.TxnRequest{put("a", ""), remove("a", "b")} {
+			for _, req := range []*pb.TxnRequest{kvtest.PutTxn("a", ""), kvtest.DeleteTxn("a", "b")} {
 				_, err := p.try(leaving, req)
 				require.Error(t, err)
 			}
@@ -117,8 +119,8 @@ func TestNewEpoch(t *testing.T) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 4)
 		release := c.members[0].hang()
-		out, waits := p.later(ctx, put(keys[0], "")), p.later(ctx, put(keys[1], ""))
-		exclusive := p.later(ctx, remove("a", "z"))
+		out, waits := p.later(ctx, kvtest.PutTxn(keys[0], "")), p.later(ctx, kvtest.PutTxn(keys[1], ""))
+		exclusive := p.later(ctx, kvtest.DeleteTxn("a", "z"))
 		c.rebuild()
 		release()
 		<-out.done
@@ -146,9 +148,9 @@ func TestNumbersComeAgain(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		releaseOld, releaseNew := c.members[0].hang(), c.members[1].hang()
-		old := p.later(ctx, put(c.keysOn(0, 1)[0], ""))
+		old := p.later(ctx, kvtest.PutTxn(c.keysOn(0, 1)[0], ""))
 		c.rebuild()
-		again := p.later(ctx, put(c.keysOn(1, 1)[0], ""))
+		again := p.later(ctx, kvtest.PutTxn(c.keysOn(1, 1)[0], ""))
 		releaseOld()
 		<-old.done
 		require.False(t, old.Outcome.Landed)
@@ -168,12 +170,12 @@ func TestSlotClocksOfAnOlderEpoch(t *testing.T) {
 		keys := c.keysOn(0, 2)
 		c.clock.next = 100
 		release := c.members[0].hang()
-		old := p.later(ctx, beside("key", put(keys[0], "")))
+		old := p.later(ctx, beside("key", kvtest.PutTxn(keys[0], "")))
 		c.rebuild()
 		release()
 		<-old.done
 		require.False(t, old.Outcome.Landed)
-		require.Equal(t, int64(2), p.later(ctx, beside("key", put(keys[1], ""))).landed(c).Stamp)
+		require.Equal(t, int64(2), p.later(ctx, beside("key", kvtest.PutTxn(keys[1], ""))).landed(c).Stamp)
 		p.stop()
 		c.settled(p)
 	})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // Stamps that were asked for before the lane stalled are given up when they come.
@@ -24,9 +25,9 @@ func TestLaneStallsWhileItTakes(t *testing.T) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 3)
 		release := c.members[0].hang()
-		out := p.later(ctx, put(keys[0], ""))
+		out := p.later(ctx, kvtest.PutTxn(keys[0], ""))
 		open := c.clock.shut()
-		waits := p.later(ctx, put(keys[1], ""))
+		waits := p.later(ctx, kvtest.PutTxn(keys[1], ""))
 		time.Sleep(1100 * time.Millisecond)
 		open()
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
@@ -44,8 +45,8 @@ func TestStampsAreTakenAfterArrival(t *testing.T) {
 		p := c.start(nil)
 		open := c.clock.shut()
 		keys := c.keysOn(0, 3)
-		first := p.later(ctx, put(keys[0], ""))
-		second, third := p.later(ctx, put(keys[1], "")), p.later(ctx, put(keys[2], ""))
+		first := p.later(ctx, kvtest.PutTxn(keys[0], ""))
+		second, third := p.later(ctx, kvtest.PutTxn(keys[1], "")), p.later(ctx, kvtest.PutTxn(keys[2], ""))
 		open()
 		require.Equal(t, int64(2), first.landed(c).Stamp)
 		require.Equal(t, []int64{3, 4}, sorted(second.landed(c).Stamp, third.landed(c).Stamp))
@@ -62,9 +63,9 @@ func TestNoStampsAhead(t *testing.T) {
 		const batch = 128/2 - 5
 		keys := c.keysOn(0, 200)
 		release := c.members[0].hang()
-		all := []*pending{p.later(ctx, put(keys[0], ""))}
+		all := []*pending{p.later(ctx, kvtest.PutTxn(keys[0], ""))}
 		for i := range batch - 1 {
-			all = append(all, p.later(ctx, put(keys[1+i], "")))
+			all = append(all, p.later(ctx, kvtest.PutTxn(keys[1+i], "")))
 		}
 		require.Equal(t, []int64{1}, c.clock.takes)
 		release()
@@ -77,7 +78,7 @@ func TestNoStampsAhead(t *testing.T) {
 		release = c.members[0].hang()
 		p.batches, c.clock.takes, all = nil, nil, nil
 		for i := range 3*batch + 1 {
-			all = append(all, p.later(ctx, put(keys[i], "")))
+			all = append(all, p.later(ctx, kvtest.PutTxn(keys[i], "")))
 		}
 		require.Equal(t, []int64{1, batch, batch}, c.clock.takes, "a second batch flies, a third is ready")
 		require.Equal(t, []int{1, batch}, p.batches)
@@ -107,7 +108,7 @@ func TestFlightsAreFull(t *testing.T) {
 		for range writers {
 			wg.Go(func() {
 				for range each {
-					_, err := p.write(ctx, put(fmt.Sprint("key-", rand.IntN(1000)), ""))
+					_, err := p.write(ctx, kvtest.PutTxn(fmt.Sprint("key-", rand.IntN(1000)), ""))
 					require.NoError(t, err)
 				}
 			})
@@ -128,7 +129,7 @@ func TestMarksTravelBeside(t *testing.T) {
 		release := c.members[0].hang()
 		p.Surrender(given...)
 		synctest.Wait()
-		a, b := p.unknown(ctx, put("a", "")), p.later(ctx, put("b", ""))
+		a, b := p.unknown(ctx, kvtest.PutTxn("a", "")), p.later(ctx, kvtest.PutTxn("b", ""))
 		require.Equal(t, 2, c.members[0].mostInAir)
 		require.Equal(t, []int{0, 1}, p.batches)
 		release()
@@ -148,12 +149,12 @@ func TestClockFails(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		broken := &failing{clock: c.clock, err: rpctypes.ErrGRPCNoLeader}
 		p := c.start(nil, func(cfg *commit.Config) { cfg.Clock = broken })
-		_, err := p.try(ctx, put("a", ""))
+		_, err := p.try(ctx, kvtest.PutTxn("a", ""))
 		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
-		_, err = p.try(ctx, remove("a", "b"))
+		_, err = p.try(ctx, kvtest.DeleteTxn("a", "b"))
 		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
 		broken.err = nil
-		_, err = p.try(ctx, put("a", ""))
+		_, err = p.try(ctx, kvtest.PutTxn("a", ""))
 		require.NoError(t, err)
 		p.stop()
 		c.settled(p)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // storm is a run of several processes whose callers write the same keys while everything goes wrong.
@@ -194,16 +195,16 @@ func (s *storm) call(p *process, name string) {
 func (s *storm) one(ctx context.Context, p *process, value string) {
 	key := fmt.Sprintf("key-%d", rand.IntN(12))
 	w := write{value: value, key: key}
-	req := put(key, value)
+	req := kvtest.PutTxn(key, value)
 	switch rand.IntN(12) {
 	case 0:
-		req, w.value = remove(key, ""), ""
+		req, w.value = kvtest.DeleteTxn(key, ""), ""
 	case 1:
-		req, w.value = remove(key, key+"\x00\x00"), ""
+		req, w.value = kvtest.DeleteTxn(key, key+"\x00\x00"), ""
 	case 2:
-		req = leased(key, value, 7)
+		req = kvtest.LeasedPutTxn(key, value, 7)
 	case 3:
-		req = leased(key, value, 99)
+		req = kvtest.LeasedPutTxn(key, value, 99)
 	case 4, 5:
 		if other := fmt.Sprintf("key-%d", rand.IntN(12)); s.ring.MemberOf([]byte(other)) == s.ring.MemberOf([]byte(key)) {
 			req = beside(other, req)

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // TestQuiet: a key is quiet unless something is on its way that may change it.
@@ -26,14 +27,14 @@ func TestQuiet(t *testing.T) {
 		quiet(true, true, true)
 
 		release := c.members[0].hang()
-		op := p.later(ctx, put(keys[1], ""))
+		op := p.later(ctx, kvtest.PutTxn(keys[1], ""))
 		quiet(true, false, true)
 		release()
 		op.landed(c)
 		quiet(true, true, true)
 
 		release = c.members[0].hang()
-		op = p.later(ctx, remove("a", "z"))
+		op = p.later(ctx, kvtest.DeleteTxn("a", "z"))
 		quiet(false, false, false)
 		release()
 		op.landed(c)
@@ -65,7 +66,7 @@ func TestQuiet(t *testing.T) {
 func TestCrossed(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, key := c.start(nil), c.keysOn(0, 1)[0]
-		p.later(ctx, put(key, "")).landed(c)
+		p.later(ctx, kvtest.PutTxn(key, "")).landed(c)
 		require.Zero(t, p.Crossed())
 
 		stamps, err := p.Take(ctx, 2)

@@ -17,12 +17,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // The answer to a lock brings what the transaction is evaluated on. Where it does not fit into a message, the locks are taken all the
 // same: the next attempts read by themselves, under their locks.
 func TestStatesThatDoNotFitAreReadApart(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		for _, s := range w.servers {
 			s.KeepHistory()
 		}
@@ -66,7 +67,7 @@ func TestStatesThatDoNotFitAreReadApart(t *testing.T) {
 // Who reads for longer than others let its locks alone goes on where it was, instead of reading it all again, for ever.
 func TestLargeStatesAreReadInTheEnd(t *testing.T) {
 	const each, perSecond = 1 << 20, 2 << 20
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		for _, s := range w.servers {
 			s.KeepHistory()
 		}
@@ -74,7 +75,7 @@ func TestLargeStatesAreReadInTheEnd(t *testing.T) {
 		req := &pb.TxnRequest{Success: w.puts("done")}
 		for i := range 16 {
 			key := fmt.Appendf(nil, "large-%d", i)
-			put := &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: make([]byte, each)})}}
+			put := kvtest.PutTxn(key, make([]byte, each))
 			_, err := p.Run(t.Context(), translate.NewPlan(put, w.ring))
 			require.NoError(t, err)
 			req.Compare = append(req.Compare, request.ValueBelow(key, []byte{1}))
@@ -96,9 +97,9 @@ func TestLargeStatesAreReadInTheEnd(t *testing.T) {
 	})
 }
 
-func (w *world) puts(value string) (ops []*pb.RequestOp) {
+func (w *txnHarness) puts(value string) (ops []*pb.RequestOp) {
 	for i := range w.servers {
-		ops = append(ops, request.Put(&pb.PutRequest{Key: w.keyOn(i), Value: []byte(value)}))
+		ops = append(ops, kvtest.Put(w.keyOn(i), value))
 	}
 	return ops
 }

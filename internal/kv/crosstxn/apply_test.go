@@ -19,12 +19,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // decision is a request that leaves a decision, which says nothing.
 func decision(id format.TxnID) *pb.TxnRequest {
 	put := &pb.PutRequest{Key: format.TxnKey(id), Value: format.Number(1)}
-	return &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(put), translate.Note()}}
+	return kvtest.Txn(request.Put(put), translate.Note())
 }
 
 // part is one that leaves a name behind, on a member by its index.
@@ -39,7 +40,7 @@ func nameOf(req *pb.TxnRequest) byte {
 }
 
 func TestPartsAreAppliedInTheirOrderUntilTheyAreTaken(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		w.setFault(etcdfake.Faults{MaxDelay: 100 * time.Millisecond, LoseRequest: 0.4, LoseReply: 0.4}.Interceptor())
 		over := map[int]bool{}
@@ -63,7 +64,7 @@ func TestPartsAreAppliedInTheirOrderUntilTheyAreTaken(t *testing.T) {
 
 // Who waits for latches of a member that takes its parts is not held up by one that does not.
 func TestEachMemberIsToldToBeOverByItself(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		w.servers[1].SetDown(true)
 		var told []int
@@ -90,7 +91,7 @@ func TestEachMemberIsToldToBeOverByItself(t *testing.T) {
 
 func TestDecisionsAreRemovedManyAtATimeAfterTheirRest(t *testing.T) {
 	const each = 100
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		for n := range each {
 			for i := range w.servers {
@@ -124,7 +125,7 @@ func TestDecisionsAreRemovedManyAtATimeAfterTheirRest(t *testing.T) {
 
 // What is added while a sweep is under way is not forgotten.
 func TestTheNextSweepTakesWhatCameDuringTheLast(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		add := func(n byte) {
 			_, err := w.servers[0].Client(nil).Txn(t.Context(), decision(format.TxnID{n}))
@@ -145,7 +146,7 @@ func TestTheNextSweepTakesWhatCameDuringTheLast(t *testing.T) {
 
 // A primary that is out of space is asked by one request at a time, ever more rarely.
 func TestAFullPrimaryIsLeftAlone(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		w.setFault(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
 			return nil, rpctypes.ErrGRPCNoSpace
@@ -160,7 +161,7 @@ func TestAFullPrimaryIsLeftAlone(t *testing.T) {
 
 // A process that is closed does not wait for the rest, and asks once.
 func TestTheCleanerEndsWithTheProcess(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		p.cleaner.add(0, format.TxnID{1})
 		w.servers[0].SetDown(true)
@@ -174,7 +175,7 @@ func TestTheCleanerEndsWithTheProcess(t *testing.T) {
 }
 
 func TestLocksAreGivenBackAsTheyWereFound(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		resp, err := w.start().Run(t.Context(), w.plan("old")) // slots have clocks
 		require.NoError(t, err)
 		synctest.Wait()
@@ -206,7 +207,7 @@ func TestLocksAreGivenBackAsTheyWereFound(t *testing.T) {
 
 // What cannot be given back is left to the resolvers, and nobody waits for it.
 func TestGivingBackDoesNotInsist(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		x := p.locked(w.plan("never"), 0, 1)
 		w.servers[1].SetDown(true)
@@ -225,7 +226,7 @@ func TestGivingBackDoesNotInsist(t *testing.T) {
 
 // Writers of the same keys, in two processes, one of which dies: the others finish, one after the other.
 func TestRun(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("dead"), 0, 1)
 		processes := []*process{w.start(), w.start()}
 		var g sync.WaitGroup

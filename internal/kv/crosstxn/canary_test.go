@@ -6,8 +6,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
@@ -36,8 +36,7 @@ func TestCanary(t *testing.T) {
 				if tt.byProcess {
 					putAll(t, other, "other", key)
 				} else {
-					_, err := m.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: m.Get(key)})
-					require.NoError(t, err)
+					etcdfake.Seed(t, m, key, m.Get(key))
 				}
 				putAll(t, w.Engine, "after", key)
 				synctest.Wait()

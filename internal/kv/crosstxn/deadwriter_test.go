@@ -16,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // A writer dies after each request of a transaction in turn. An idle process
@@ -33,7 +34,7 @@ func TestADeadWritersLeftoversAreClearedWithoutDemand(t *testing.T) {
 						gate := &fakemeta.Gate{}
 						writer := w.OpenApart(gate)
 						gate.Set(dieAfter(sent))
-						req := &pb.TxnRequest{Success: []*pb.RequestOp{put(w.Key(0, 0), "last"), put(w.Key(1, 0), "last")}}
+						req := kvtest.Txn(kvtest.Put(w.Key(0, 0), "last"), kvtest.Put(w.Key(1, 0), "last"))
 						if tt.whole {
 							req.Success = append(req.Success, request.Delete(&pb.DeleteRangeRequest{Key: []byte("x"), RangeEnd: []byte("z")}))
 						}

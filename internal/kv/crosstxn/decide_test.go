@@ -53,7 +53,7 @@ func TestADecisionWhoseAnswerIsLostIsSettled(t *testing.T) {
 		"nobody knows":               {true, mergedlog.Outcome{}, commit.ErrUnknown, commit.ErrUnknown, map[string]int{"landed": 1}, 1, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			within(t, func(t *testing.T, w *world) {
+			within(t, func(t *testing.T, w *txnHarness) {
 				lost := atomic.Int64{}
 				w.stamps.settle = func(st commit.Stamp) (mergedlog.Outcome, error) {
 					require.Equal(t, lost.Load(), st.Rev)
@@ -106,7 +106,7 @@ func TestADecisionWhoseAnswerIsLostIsSettled(t *testing.T) {
 
 // A stream that lags shows no lock that is there: it is taken when the stream shows it.
 func TestLocksThatAreShownLaterAreTakenLater(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		thaw := w.hold(0)
 		writer := w.start().locked(w.plan("never"), 0, 1)
 		p := w.start()

@@ -16,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // Large transactions of two processes share their requests even though the
@@ -42,7 +43,7 @@ func TestLargeTransactionsAreBatched(t *testing.T) {
 				for round := range rounds {
 					req, value := &pb.TxnRequest{}, fmt.Sprint(writer, "-", round)
 					for i := range keys {
-						req.Success = append(req.Success, put(fmt.Sprint(prefixes[i%2], value, "-", i), value))
+						req.Success = append(req.Success, kvtest.Put(fmt.Sprint(prefixes[i%2], value, "-", i), value))
 					}
 					resp, err := processes[writer%2].Writes.Do(t.Context(), req)
 					if assert.NoError(t, err) {

@@ -12,38 +12,31 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // occupier sends the requests of a process of 087d858 that occupies two
 // members. It has two transactions, with the stamps 2 and 3, that one request
 // decides. Each puts one key on each member.
 type occupier struct {
-	w      *world
+	w      *txnHarness
 	holder format.Holder
 	ids    [2]format.TxnID
 	keys   [2][2][]byte // by transaction and member
 }
 
-func putOp(key, value []byte) *pb.RequestOp {
-	return request.Put(&pb.PutRequest{Key: key, Value: value})
-}
-
-func (w *world) occupy() *occupier {
+func (w *txnHarness) occupy() *occupier {
 	o := &occupier{w: w, holder: format.Holder{ID: format.NewTxnID()}, ids: [2]format.TxnID{format.NewTxnID(), format.NewTxnID()}}
 	for m := range w.servers {
 		o.keys[0][m], o.keys[1][m] = w.keyOn(m), w.keyInOtherSlot(m)
-		o.send(m, request.Only(putOp([]byte(format.KeyLock), o.holder.Value())))
+		o.send(m, request.Only(kvtest.Put(format.KeyLock, o.holder.Value())))
 	}
 	return o
 }
 
 // keyInOtherSlot finds a key of a member outside the slot of keyOn.
-func (w *world) keyInOtherSlot(member int) []byte {
-	for b := byte('a'); ; b++ {
-		if key := []byte{b}; w.ring.MemberOf(key) == member && w.ring.Slot(key) != w.ring.Slot(w.keyOn(member)) {
-			return key
-		}
-	}
+func (w *txnHarness) keyInOtherSlot(member int) []byte {
+	return []byte(kvtest.KeysOn(w.ring, member, 2, "k%d")[1])
 }
 
 func (o *occupier) send(member int, req *pb.TxnRequest) bool {
@@ -55,7 +48,7 @@ func (o *occupier) send(member int, req *pb.TxnRequest) bool {
 // write returns the put of transaction n on a member, and its manifest entry.
 func (o *occupier) write(n, member int) (*pb.RequestOp, format.Mark) {
 	stamp, key := int64(2+n), o.keys[n][member]
-	return putOp(key, format.Header{Stamp: stamp, Create: stamp}.Value([]byte("decided"))), format.Mark{
+	return kvtest.Put(key, format.Header{Stamp: stamp, Create: stamp}.Value([]byte("decided"))), format.Mark{
 		Stamp: stamp, Kind: format.MarkPart, Names: []format.Name{{Touch: format.TouchPut, Key: key}},
 		Part: format.Part{Index: member, Shares: []format.PartCount{{Member: numbers[0], Parts: 1}, {Member: numbers[1], Parts: 1}}},
 	}
@@ -65,7 +58,7 @@ func (o *occupier) slot(n int) []byte { return format.SlotKey(o.w.ring.Slot(o.ke
 
 func raiseClockOp(stamp int64) *pb.RequestOp {
 	key, v := []byte(format.KeyClock), format.ClockRecord{Epoch: 1, Highest: stamp}.Value()
-	return request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{request.ValueBelow(key, v)}, Success: []*pb.RequestOp{putOp(key, v)}})
+	return request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{request.ValueBelow(key, v)}, Success: []*pb.RequestOp{kvtest.Put(key, v)}})
 }
 
 // decide reports whether the primary accepted the decision.
@@ -78,7 +71,7 @@ func (o *occupier) decide() bool {
 		op, entry := o.write(n, 1)
 		part, err := proto.Marshal(&pb.TxnRequest{
 			Compare: []*pb.Compare{request.ValueBelow(o.slot(n), format.Number(stamp))},
-			Success: []*pb.RequestOp{op, putOp(o.slot(n), format.Number(stamp)), translate.Note(entry), raiseClockOp(stamp)},
+			Success: []*pb.RequestOp{op, kvtest.Put(o.slot(n), format.Number(stamp)), translate.Note(entry), raiseClockOp(stamp)},
 			Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: o.slot(n)})},
 		})
 		require.NoError(o.w.t, err)
@@ -87,7 +80,7 @@ func (o *occupier) decide() bool {
 		req.Compare, req.Success, entries = append(req.Compare, request.CreateIs(format.TxnKey(id), 0)), append(req.Success, op), append(entries, entry)
 	}
 	d := format.Decision{Stamp: all[0].Stamp, Parts: all[0].Parts, With: all[1:]}
-	req.Success = append(req.Success, putOp(format.TxnKey(o.ids[0]), d.Value()), translate.Note(entries...), raiseClockOp(3))
+	req.Success = append(req.Success, kvtest.Put(format.TxnKey(o.ids[0]), d.Value()), translate.Note(entries...), raiseClockOp(3))
 	return o.send(0, req)
 }
 
@@ -107,7 +100,7 @@ func (o *occupier) requireApplied() {
 // The resolver closes the primary last, applies the decided parts, and only
 // then unlocks the members.
 func TestEndingAnOccupationAppliesItsDecisions(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p, o := w.start(), w.occupy()
 		require.True(t, o.decide())
 		w.setFault(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -125,10 +118,10 @@ func TestEndingAnOccupationAppliesItsDecisions(t *testing.T) {
 
 // A resolver may die between closing an occupation and unlocking the members.
 func TestAClosedOccupationIsEnded(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p, o := w.start(), w.occupy()
 		require.True(t, o.decide())
-		o.send(1, request.Only(putOp([]byte(format.KeyLock), o.holder.At(1).Value())))
+		o.send(1, request.Only(kvtest.Put(format.KeyLock, o.holder.At(1).Value())))
 		require.NoError(t, p.resolver.endOccupation(t.Context(), o.holder.At(1)))
 		o.requireApplied()
 		require.Empty(t, w.locks())
@@ -143,7 +136,7 @@ func (clockElsewhere) Elsewhere(context.Context) (bool, error) { return true, ni
 // While the occupier holds the clock, the resolver applies overdue parts but
 // leaves the members locked.
 func TestALivingOccupierKeepsItsMembers(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p, o := w.start(), w.occupy()
 		p.cfg.Clock = clockElsewhere{1}
 		require.True(t, o.decide())
@@ -164,10 +157,10 @@ func TestInDoubtTransactionOfAnOccupier(t *testing.T) {
 		"decided before": {before: true}, "decided meanwhile": {during: true}, "decided too late": {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			within(t, func(t *testing.T, w *world) {
+			within(t, func(t *testing.T, w *txnHarness) {
 				p, o := w.start(), w.occupy()
 				inDoubt := format.Holder{ID: o.ids[1], Primary: numbers[0]}
-				o.send(1, &pb.TxnRequest{Success: []*pb.RequestOp{putOp(o.slot(1), inDoubt.Value()), putOp([]byte(format.KeyLock), nil), translate.Note()}})
+				o.send(1, kvtest.Txn(kvtest.Put(o.slot(1), inDoubt.Value()), kvtest.Put(format.KeyLock, ""), translate.Note()))
 				if tt.before {
 					require.True(t, o.decide())
 				}

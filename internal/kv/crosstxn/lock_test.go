@@ -14,10 +14,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // removal deletes a range that has keys of both members: it needs them as a whole.
-func (w *world) removal() *translate.Plan {
+func (w *txnHarness) removal() *translate.Plan {
 	return translate.NewPlan(&pb.TxnRequest{Success: []*pb.RequestOp{
 		request.Delete(&pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}),
 	}}, w.ring)
@@ -35,7 +37,7 @@ func (p *process) begin(plan *translate.Plan) (x *crossing, ended <-chan error) 
 
 // Who needs a whole member of which slots are locked reserves it, so that nobody locks more of them, and goes on when they are free.
 func TestAMemberIsReserved(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		_, err := w.start().Run(t.Context(), w.plan("old"))
 		require.NoError(t, err)
 		synctest.Wait()
@@ -68,7 +70,7 @@ func TestAMemberIsReserved(t *testing.T) {
 
 // Who needs a whole member that somebody else has reserves it next: it does not wait for a moment in which no slot is locked either.
 func TestAMemberIsReservedInTurn(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		_, err := w.start().Run(t.Context(), w.plan("old"))
 		require.NoError(t, err)
 		synctest.Wait()
@@ -92,17 +94,14 @@ func TestAMemberIsReservedInTurn(t *testing.T) {
 
 // Who gives a member back because a slot of it has stayed locked waits for that slot alone: others are locked all the time.
 func TestAMemberIsReservedAgain(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		stays := w.start().locked(w.planOver("stays", 0), 0)
 		p := w.start()
 		_, ended := p.begin(w.removal())
 		time.Sleep(reserveForMost)
 		require.EqualValues(t, 1, p.waits.Load())
-		key := []byte("x")
-		for w.ring.MemberOf(key) != 0 || w.ring.Slot(key) == w.ring.Slot(w.keyOn(0)) {
-			key = append(key, 'x')
-		}
-		later := w.start().locked(translate.NewPlan(&pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key})}}, w.ring), 0)
+		key := kvtest.KeysOn(w.ring, 0, 2, "k%d")[1]
+		later := w.start().locked(translate.NewPlan(kvtest.PutTxn(key, ""), w.ring), 0)
 		stays.abandon()
 		synctest.Wait()
 		require.Len(t, ended, 1, "it waits for the other slot")
@@ -113,7 +112,7 @@ func TestAMemberIsReservedAgain(t *testing.T) {
 
 // A caller that leaves while the primary is read says nothing of the primary: others would wait for it, as for one that is away.
 func TestACallerThatLeavesIsNoOutage(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		x := p.newCrossing(w.plan("never"), true)
 		x.begin(w.feed)
@@ -130,7 +129,7 @@ func TestTransactionsThatMeetDoNotRepeatInStep(t *testing.T) {
 	for name, first := range map[string]int{"over the same members": 0, "with primaries of their own": 1} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, "a", "b", "c", "d")
+				w := newTxnHarness(t, "a", "b", "c", "d")
 				w.setFault(slow)
 				p, q := w.start(), w.start()
 				p.far, q.far = map[int]time.Duration{2: 10 * time.Millisecond}, map[int]time.Duration{3: 10 * time.Millisecond}
@@ -153,7 +152,7 @@ func TestTransactionsThatMeetDoNotRepeatInStep(t *testing.T) {
 
 // A member that was reserved is read only under the reservation: who has lost it starts over, and asks for more patience.
 func TestAReservationThatWasTakenIsLost(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		other := w.start().locked(w.plan("other"), 1)
 		x, ended := w.start().begin(w.removal())
 		require.Empty(t, ended)
@@ -167,7 +166,7 @@ func TestAReservationThatWasTakenIsLost(t *testing.T) {
 
 // The log may end while a transaction waits under its reservation: there will be another one.
 func TestAReservationOutlivesTheLog(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("other"), 1)
 		_, ended := w.start().begin(w.removal())
 		require.Empty(t, ended)
@@ -179,7 +178,7 @@ func TestAReservationOutlivesTheLog(t *testing.T) {
 const lease = 7
 
 // leased puts a value at one key of each member, under a lease; or keeps the keys' lease.
-func (w *world) leased(value string, keep bool) *translate.Plan {
+func (w *txnHarness) leased(value string, keep bool) *translate.Plan {
 	req := &pb.TxnRequest{}
 	for i := range w.servers {
 		put := &pb.PutRequest{Key: w.keyOn(i), Value: []byte(value), IgnoreLease: keep}
@@ -192,15 +191,14 @@ func (w *world) leased(value string, keep bool) *translate.Plan {
 }
 
 // grant makes the members' records of the lease.
-func (w *world) grant(rec format.LeaseRecord) {
+func (w *txnHarness) grant(rec format.LeaseRecord) {
 	for _, s := range w.servers {
-		_, err := s.Client(nil).Put(w.t.Context(), &pb.PutRequest{Key: format.LeaseKey(lease), Value: rec.Encode()})
-		require.NoError(w.t, err)
+		etcdfake.Seed(w.t, s, format.LeaseKey(lease), rec.Encode())
 	}
 }
 
 // holders is how many transactions hold the lease, by member.
-func (w *world) holders() (n []int) {
+func (w *txnHarness) holders() (n []int) {
 	key, end := format.HeldRange(lease)
 	for _, s := range w.servers {
 		resp, err := s.Client(nil).Range(w.t.Context(), &pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true})
@@ -211,7 +209,7 @@ func (w *world) holders() (n []int) {
 }
 
 // leaseOf is the lease of the key of plan on a member.
-func (w *world) leaseOf(member int) int64 {
+func (w *txnHarness) leaseOf(member int) int64 {
 	h, _, err := format.ParseHeader(w.servers[member].Get(string(w.keyOn(member))))
 	require.NoError(w.t, err)
 	return h.Lease
@@ -219,7 +217,7 @@ func (w *world) leaseOf(member int) int64 {
 
 // A transaction holds its leases with its locks: they are let go with the parts, when it gives up, and when somebody else gives it up.
 func TestLeasesAreHeldWithTheLocks(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60})
 		p := w.start()
 		x := p.locked(w.leased("never", false), 0, 1)
@@ -248,7 +246,7 @@ func TestLeasesAreHeldWithTheLocks(t *testing.T) {
 
 // Which leases keys keep is known only under the locks: the next attempt holds these as well.
 func TestKeptLeasesAreHeldInTheNextAttempt(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60})
 		p := w.start()
 		_, err := p.Run(t.Context(), w.leased("old", false))
@@ -294,7 +292,7 @@ func lockedBy(req *pb.TxnRequest) (locks, holds bool) {
 
 // Nothing is attached to a lease that has ended: the transaction gives everything back before it finds out what becomes of it.
 func TestALeaseThatHasEndedTakesNoKeys(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60, Dead: true})
 		w.unstamped = rpctypes.ErrGRPCLeaseNotFound
 		_, err := w.start().Run(t.Context(), w.leased("never", false))

@@ -14,21 +14,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
-
-func put(key, value string) *pb.RequestOp {
-	return request.Put(&pb.PutRequest{Key: []byte(key), Value: []byte(value)})
-}
 
 // putAll puts a value at some keys in one transaction.
 func putAll(t *testing.T, e *engine.Engine, value string, keys ...string) {
 	t.Helper()
 	req := &pb.TxnRequest{}
 	for _, k := range keys {
-		req.Success = append(req.Success, put(k, value))
+		req.Success = append(req.Success, kvtest.Put(k, value))
 	}
-	_, err := e.Writes.Do(t.Context(), req)
-	require.NoError(t, err)
+	fakemeta.Do(t, e, req)
 }
 
 // begin runs a transaction beside the test.
@@ -46,7 +42,7 @@ func writable(t *testing.T, e *engine.Engine, keys ...string) {
 	t.Helper()
 	for _, key := range keys {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		_, err := e.Writes.Do(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{put(key, "other")}})
+		_, err := e.Writes.Do(ctx, kvtest.PutTxn(key, "other"))
 		cancel()
 		require.NoError(t, err, "nobody needs the member that is away")
 	}
@@ -59,13 +55,13 @@ func TestReadsOfAMemberThatIsAwayHoldNoLocks(t *testing.T) {
 		writable(t, w.Engine, c) // now it is known, and the next write takes a stamp before the member is asked
 		thaw := w.Gates[2].Freeze(nil)
 		defer thaw()
-		unsettled := begin(t, w.Engine, &pb.TxnRequest{Success: []*pb.RequestOp{put(c, "unsettled")}})
+		unsettled := begin(t, w.Engine, kvtest.PutTxn(c, "unsettled"))
 		synctest.Wait()
-		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{put(a, "recent")}})
+		resp, err := w.Writes.Do(t.Context(), kvtest.PutTxn(a, "recent"))
 		require.NoError(t, err)
 
 		waits := begin(t, w.Engine, &pb.TxnRequest{Success: []*pb.RequestOp{
-			put(a, "late"), put(b, "late"), request.Range(&pb.RangeRequest{Key: []byte(c), Revision: resp.Header.Revision}),
+			kvtest.Put(a, "late"), kvtest.Put(b, "late"), request.Range(&pb.RangeRequest{Key: []byte(c), Revision: resp.Header.Revision}),
 		}})
 		time.Sleep(time.Second)
 		writable(t, w.Engine, a, b)
@@ -95,7 +91,7 @@ func TestAMemberThatGoesAwayUnderLocksFreesTheOthers(t *testing.T) {
 			Compare: []*pb.Compare{{
 				Key: []byte("k"), RangeEnd: []byte("l"), Target: pb.Compare_VERSION, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_Version{},
 			}},
-			Success: []*pb.RequestOp{put(a, "late")},
+			Success: []*pb.RequestOp{kvtest.Put(a, "late")},
 		})
 		thaw := <-gone
 		defer thaw()

@@ -24,7 +24,7 @@ import (
 const enough = 5 * time.Second
 
 func TestADecisionIsRolledForward(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		_, err := w.start().locked(w.plan("new"), 0, 1).decideNow(t)
 		require.NoError(t, err)
 		require.Equal(t, []string{"new", ""}, []string{w.value(0), w.value(1)}, "the primary's part lands with the decision")
@@ -44,7 +44,7 @@ func TestADecisionIsRolledForward(t *testing.T) {
 }
 
 func TestTransactionsAreGivenUpBeforeTheirLocksAreTaken(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		writer := w.start().locked(w.plan("never"), 0, 1)
 		w.forget()
 		p := w.start()
@@ -72,7 +72,7 @@ func TestTransactionsAreGivenUpBeforeTheirLocksAreTaken(t *testing.T) {
 // A member that hangs, with locks of a writer that has gone, does not keep those on others from being taken, nor those that come late.
 func TestAMemberThatHangsKeepsOnlyItsOwnLocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a", "b", "c")
+		w := newTxnHarness(t, "a", "b", "c")
 		dead := w.start().locked(w.plan("dead"), 0, 1)
 		p := w.start()
 		p.cfg.Members[1].KV = w.servers[1].Client(func(ctx context.Context, _ proto.Message, _ func() (proto.Message, error)) (proto.Message, error) {
@@ -90,7 +90,7 @@ func TestAMemberThatHangsKeepsOnlyItsOwnLocks(t *testing.T) {
 
 // A writer that pins the primary leaves no locks there.
 func TestWithoutLocksOnThePrimaryTheOthersAreTaken(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("never"), 1)
 		w.forget()
 		p := w.start()
@@ -106,7 +106,7 @@ func TestWithoutLocksOnThePrimaryTheOthersAreTaken(t *testing.T) {
 
 // The writer may be alive, and decide between the look for a decision and the taking of its locks.
 func TestADecisionThatComesBetweenIsFound(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		writer := w.start().locked(w.plan("new"), 0, 1)
 		p := w.start()
 		var once sync.Once
@@ -129,7 +129,7 @@ func TestADecisionThatComesBetweenIsFound(t *testing.T) {
 }
 
 func TestOwnTransactionsAreLeftAlone(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		x := p.locked(w.plan("slow"), 0, 1)
 		p.resolve()
@@ -147,7 +147,7 @@ func TestOwnTransactionsAreLeftAlone(t *testing.T) {
 
 // A member that is away is told of once, however often it is asked, and however many writers it concerns.
 func TestAnOutageOfTheResolverIsLoggedOnce(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("never"), 0, 1)
 		w.forget()
 		core, logs := observer.New(zap.InfoLevel)
@@ -167,7 +167,7 @@ func TestAnOutageOfTheResolverIsLoggedOnce(t *testing.T) {
 
 // While a primary is away, the other members are asked less and less often whether its transaction still has locks there.
 func TestResolversRestWhileAPrimaryIsAway(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("never"), 0, 1)
 		w.servers[0].SetDown(true)
 		var asked atomic.Int64
@@ -189,7 +189,7 @@ func TestResolversWaitForPatienceAndGrace(t *testing.T) {
 		"grace":    {patience: feed.MinPatience, grace: 3 * time.Second, want: 3 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			within(t, func(t *testing.T, w *world) {
+			within(t, func(t *testing.T, w *txnHarness) {
 				x := w.start().newCrossing(w.plan("never"), false)
 				x.patience = tc.patience
 				x.begin(w.feed)
@@ -212,7 +212,7 @@ func TestResolversWaitForPatienceAndGrace(t *testing.T) {
 func TestSeveralResolversEndItOnce(t *testing.T) {
 	for name, decided := range map[string]bool{"undecided": false, "decided": true} {
 		t.Run(name, func(t *testing.T) {
-			within(t, func(t *testing.T, w *world) {
+			within(t, func(t *testing.T, w *txnHarness) {
 				writer := w.start().locked(w.plan("new"), 0, 1)
 				if decided {
 					_, err := writer.decideNow(t)
@@ -243,7 +243,7 @@ func TestSeveralResolversEndItOnce(t *testing.T) {
 }
 
 func TestFinishDecided(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		d, err := w.start().locked(w.plan("new"), 0, 1).decideNow(t)
 		require.NoError(t, err)
 		p := w.start()
@@ -259,14 +259,14 @@ func TestFinishDecided(t *testing.T) {
 
 // Locks of a transaction whose primary is not there are nobody's fault that could be mended here.
 func TestALockThatNamesNoMemberIsRefused(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		err := w.start().resolver.resolve(t.Context(), format.Holder{Primary: 1})
 		require.ErrorContains(t, err, "no member has the number 1, the members have [7 3]")
 	})
 }
 
 // notes are how many transactions are noted to be given up.
-func (w *world) notes() (n int) {
+func (w *txnHarness) notes() (n int) {
 	for _, s := range w.servers {
 		for _, k := range s.Keys() {
 			if format.KindOf([]byte(k)) == format.KindTxn {
@@ -280,20 +280,20 @@ func (w *world) notes() (n int) {
 // What others note of a transaction that they give up is removed by its writer, if that lives and has not sent a decision.
 func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
 	for name, tt := range map[string]struct {
-		give  func(w *world, x *crossing, others func())
+		give  func(w *txnHarness, x *crossing, others func())
 		notes int
 	}{
-		"its locks were taken": {give: func(_ *world, x *crossing, others func()) {
+		"its locks were taken": {give: func(_ *txnHarness, x *crossing, others func()) {
 			others()
 			x.abandon()
 		}},
-		"it could not give them back": {give: func(w *world, x *crossing, others func()) {
+		"it could not give them back": {give: func(w *txnHarness, x *crossing, others func()) {
 			w.servers[1].SetDown(true)
 			x.abandon()
 			w.servers[1].SetDown(false)
 			others()
 		}},
-		"the answer to a lock was lost": {give: func(w *world, x *crossing, others func()) {
+		"the answer to a lock was lost": {give: func(w *txnHarness, x *crossing, others func()) {
 			x.giveBack()
 			w.setFault(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				_, _ = do()
@@ -304,7 +304,7 @@ func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
 			x.abandon()
 			others()
 		}},
-		"a decision may be under way": {notes: 1, give: func(w *world, x *crossing, others func()) {
+		"a decision may be under way": {notes: 1, give: func(w *txnHarness, x *crossing, others func()) {
 			w.setFault(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
 				return nil, etcdfake.ErrLost
 			})
@@ -316,7 +316,7 @@ func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			within(t, func(t *testing.T, w *world) {
+			within(t, func(t *testing.T, w *txnHarness) {
 				p := w.start(enough) // others are first
 				x := p.locked(w.plan("never"), 0, 1)
 				p.resolve()
@@ -335,7 +335,7 @@ func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
 
 // Notes that transactions were given up hold for the epoch of their locks: no decision is made in a later one, and there they can go.
 func TestADecisionIsOfTheEpochOfItsLocks(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		writer := w.start().locked(w.plan("never"), 0, 1)
 		p := w.start()
 		require.NoError(t, p.resolver.resolve(t.Context(), writer.holder))
@@ -351,8 +351,7 @@ func TestADecisionIsOfTheEpochOfItsLocks(t *testing.T) {
 		slow := w.start().locked(w.plan("never"), 0, 1)
 		w.forget()
 		for _, s := range w.servers {
-			_, err := s.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(format.KeyFence), Value: format.Pair(2, 1)})
-			require.NoError(t, err)
+			etcdfake.Seed(t, s, format.KeyFence, format.Pair(2, 1))
 		}
 		w.stamps.late, p.cfg.Clock = 1, inEpoch(2)
 		_, err := slow.decideNow(t)

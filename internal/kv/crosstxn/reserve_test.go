@@ -12,19 +12,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // A transaction that needs a whole member takes it from everybody else while it waits for slots that others have locked. These may
 // wait for a member that is away: so it gives the member back, again and again, and most of the time others can write there.
 func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		stuck := w.start().locked(w.plan("stuck"), 0, 1)
 		p := w.start()
 		answered := make(chan error, 1)
 		p.life.Spawn(func() {
 			_, err := p.Run(t.Context(), translate.NewPlan(&pb.TxnRequest{Success: []*pb.RequestOp{
 				request.Delete(&pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}),
-				request.Put(&pb.PutRequest{Key: []byte("z"), Value: []byte("written")}),
+				kvtest.Put("z", "written"),
 			}}, w.ring))
 			answered <- err
 		})
@@ -52,7 +53,7 @@ func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
 
 // Others let a member alone for as long as it is reserved: or who needs all of it would wait for ever where transactions take long.
 func TestAReservationLastsForItsTime(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		slow := w.start().newCrossing(w.plan("slow"), false)
 		slow.patience = feed.MaxPatience
 		slow.begin(w.feed)
@@ -70,7 +71,7 @@ func TestAReservationLastsForItsTime(t *testing.T) {
 }
 
 // reserved reports whether some member is locked as a whole.
-func (w *world) reserved() bool {
+func (w *txnHarness) reserved() bool {
 	for _, l := range w.feed.Log.Locks() {
 		if l.Slot == mergedlog.Whole {
 			return true

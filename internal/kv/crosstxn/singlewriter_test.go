@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // writeAlone writes to two members until the process is their single writer
@@ -30,7 +31,7 @@ func writeAlone(t *testing.T, w fakemeta.World) {
 func swaps(t *testing.T, w fakemeta.World, key string, rev int64) bool {
 	t.Helper()
 	resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{
-		Compare: []*pb.Compare{request.ModIs([]byte(key), rev)}, Success: []*pb.RequestOp{put(key, "swapped")},
+		Compare: []*pb.Compare{request.ModIs([]byte(key), rev)}, Success: []*pb.RequestOp{kvtest.Put(key, "swapped")},
 	})
 	require.NoError(t, err)
 	return resp.Succeeded
@@ -72,7 +73,7 @@ func TestAnEmptyRangeDoesNotDeleteItsFirstKey(t *testing.T) {
 		writeAlone(t, w)
 		key := w.Key(1, 1)
 		nothing := request.Delete(&pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(key)})
-		_, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{put(key, ""), nothing, put(w.Key(0, 1), "")}})
+		_, err := w.Writes.Do(t.Context(), kvtest.Txn(kvtest.Put(key, ""), nothing, kvtest.Put(w.Key(0, 1), "")))
 		require.NoError(t, err)
 		require.False(t, swaps(t, w, key, 0))
 	})

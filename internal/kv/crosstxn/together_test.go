@@ -13,32 +13,28 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // pair puts a value at two keys, each on another member, which no other pair has.
-func (w *world) pair(n int, value string) (plan *translate.Plan, keys [2]string) {
+func (w *txnHarness) pair(n int, value string) (plan *translate.Plan, keys [2]string) {
 	req := &pb.TxnRequest{}
 	for m := range keys {
-		for i := 0; ; i++ {
-			if keys[m] = fmt.Sprintf("pair%d/%d", n, i); w.ring.MemberOf([]byte(keys[m])) == m {
-				break
-			}
-		}
-		req.Success = append(req.Success, request.Put(&pb.PutRequest{Key: []byte(keys[m]), Value: []byte(value)}))
+		keys[m] = kvtest.KeyOn(w.ring, m, fmt.Sprintf("pair%d/%%d", n))
+		req.Success = append(req.Success, kvtest.Put(keys[m], value))
 	}
 	return translate.NewPlan(req, w.ring), keys
 }
 
-func (w *world) slotOf(key string) int { return w.ring.Slot([]byte(key)) }
+func (w *txnHarness) slotOf(key string) int { return w.ring.Slot([]byte(key)) }
 
 // crossAll runs a transaction for each of n pairs at once, and returns their revisions.
-func (w *world) crossAll(p *process, n int) map[int64]bool {
+func (w *txnHarness) crossAll(p *process, n int) map[int64]bool {
 	landed := make(chan int64, n)
 	for i := range n {
 		plan, _ := w.pair(i, "v")
@@ -66,7 +62,7 @@ func slow(_ context.Context, _ proto.Message, do func() (proto.Message, error)) 
 
 // Transactions that arrive while others are on their way cross together: they share their requests, and each has a revision of its own.
 func TestManyCrossTogether(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
 		p := w.start()
 		const n = 16
@@ -84,7 +80,7 @@ func TestManyCrossTogether(t *testing.T) {
 
 // Callers that go away take nobody's turn.
 func TestCallersThatGoTakeNoTurn(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
 		p := w.start()
 		for range 20 {
@@ -103,12 +99,12 @@ func TestCallersThatGoTakeNoTurn(t *testing.T) {
 
 // Large transactions on the same keys run one by one, beside small ones.
 func TestLargeTransactionsBesideSmallOnes(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
 		p := w.start()
 		large := &pb.TxnRequest{}
 		for i := range 120 {
-			large.Success = append(large.Success, request.Put(&pb.PutRequest{Key: fmt.Appendf(nil, "large%d", i)}))
+			large.Success = append(large.Success, kvtest.Put(fmt.Appendf(nil, "large%d", i), ""))
 		}
 		var g sync.WaitGroup
 		for range 4 {
@@ -123,7 +119,7 @@ func TestLargeTransactionsBesideSmallOnes(t *testing.T) {
 
 // Where some of them meet a lock, each goes on by itself: the others need not wait for it.
 func TestWhoMeetsALockHoldsUpNoOthers(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
 		plan, theirs := w.pair(3, "theirs")
 		other := w.start().locked(plan, 0, 1)
@@ -146,7 +142,7 @@ func TestWhoMeetsALockHoldsUpNoOthers(t *testing.T) {
 
 // Over a network that loses requests, each takes effect once.
 func TestCrossingTogetherOverABadNetwork(t *testing.T) {
-	within(t, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(etcdfake.Faults{MaxDelay: 20 * time.Millisecond, LoseRequest: 0.05}.Interceptor())
 		w.stamps.settle = func(commit.Stamp) (mergedlog.Outcome, error) { return mergedlog.Outcome{Kind: mergedlog.Dead}, nil }
 		p := w.start()

@@ -21,6 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // bank has accounts on all members, between which processes transfer money.
@@ -94,11 +95,11 @@ func (b *bank) transfer(ctx context.Context, e *engine.Engine, rng *rand.Rand) e
 		req.Compare = append(req.Compare, request.ModIs([]byte(a), mod))
 	}
 	if left := balance(b.t, all[from]) - 1; left > 0 || rng.Intn(2) == 0 {
-		req.Success = append(req.Success, put(from, strconv.Itoa(left)))
+		req.Success = append(req.Success, kvtest.Put(from, strconv.Itoa(left)))
 	} else {
 		req.Success = append(req.Success, request.Delete(&pb.DeleteRangeRequest{Key: []byte(from)}))
 	}
-	req.Success = append(req.Success, put(to, strconv.Itoa(balance(b.t, all[to])+1)))
+	req.Success = append(req.Success, kvtest.Put(to, strconv.Itoa(balance(b.t, all[to])+1)))
 	resp, err := e.Writes.Do(ctx, req)
 	if err != nil || !resp.Succeeded {
 		return err
@@ -210,7 +211,7 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 	_, err := b.audit(last, first)
 	require.NoError(t, err)
 	for _, a := range b.accounts {
-		_, err := first.Writes.Do(last, &pb.TxnRequest{Success: []*pb.RequestOp{put(a, "0")}})
+		_, err := first.Writes.Do(last, kvtest.PutTxn(a, "0"))
 		require.NoError(t, err, "nobody holds it any more")
 	}
 	return crossed, aborted

@@ -17,7 +17,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
@@ -26,6 +25,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -35,8 +35,8 @@ const slots = 16
 // numbers are the members', unlike their places.
 var numbers = []int{7, 3, 9, 4}
 
-// world is members in memory, two if the test does not ask for more, whose streams fill a merged log at once. Its tests run in bubbles of synctest.
-type world struct {
+// txnHarness is members in memory, two if the test does not ask for more, whose streams fill a merged log at once. Its tests run in bubbles of synctest.
+type txnHarness struct {
 	t       *testing.T
 	ring    *keyspace.Ring
 	servers []*etcdfake.Server
@@ -65,7 +65,7 @@ type write struct {
 // process is one process of the meta cluster.
 type process struct {
 	*Runner
-	w        *world
+	w        *txnHarness
 	life     *syncutil.Stopper
 	resolver *resolver
 	far      map[int]time.Duration // how long requests are on their way to members
@@ -74,29 +74,23 @@ type process struct {
 }
 
 // within runs a test in a bubble.
-func within(t *testing.T, test func(t *testing.T, w *world)) {
-	synctest.Test(t, func(t *testing.T) { test(t, newWorld(t, "a", "b")) })
+func within(t *testing.T, test func(t *testing.T, w *txnHarness)) {
+	synctest.Test(t, func(t *testing.T) { test(t, newTxnHarness(t, "a", "b")) })
 }
 
-func newWorld(t *testing.T, members ...string) *world {
+func newTxnHarness(t *testing.T, members ...string) *txnHarness {
 	r, err := keyspace.NewRing(members, slots, keyspace.Policy{})
 	require.NoError(t, err)
 	r = r.Numbered(numbers[:len(members)])
-	w := &world{t: t, ring: r, stamps: &stamps{next: 2, out: map[int64]string{}}}
+	w := &txnHarness{t: t, ring: r, stamps: &stamps{next: 2, out: map[int64]string{}}}
 	w.held, w.shown = make([]bool, len(members)), make([][]mergedlog.MemberRevision, len(members))
 	log := mergedlog.New(mergedlog.Config{Members: len(members), Numbers: numbers[:len(members)], SlotOf: r.Slot})
 	w.feed = &feed.Feed{Log: log}
 	for i := range members {
 		s := etcdfake.New(uint64(i) + 1)
-		records := map[string][]byte{
-			format.KeyFence: format.Pair(1, 1), format.KeyClock: format.ClockRecord{Epoch: 1, Highest: 1}.Value(), format.KeyLock: nil, format.KeyCompacted: format.Number(0),
-		}
+		etcdfake.SeedMember(t, s, 1, 1, 1)
 		for n := range slots {
-			records[string(format.SlotKey(n))] = format.Number(0)
-		}
-		for key, value := range records {
-			_, err := s.Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: value})
-			require.NoError(t, err)
+			etcdfake.Seed(t, s, format.SlotKey(n), format.Number(0))
 		}
 		log.Open(i, mergedlog.MemberState{Rev: s.Revision(), Epoch: 1, Fence: 1, Clock: 1})
 		s.Watch(func(rev int64, events []*mvccpb.Event) {
@@ -109,7 +103,7 @@ func newWorld(t *testing.T, members ...string) *world {
 }
 
 // show makes a member's stream show revisions, unless it is held.
-func (w *world) show(member int, revs ...mergedlog.MemberRevision) {
+func (w *txnHarness) show(member int, revs ...mergedlog.MemberRevision) {
 	w.streams.Lock()
 	defer w.streams.Unlock()
 	w.shown[member] = append(w.shown[member], revs...)
@@ -122,7 +116,7 @@ func (w *world) show(member int, revs ...mergedlog.MemberRevision) {
 }
 
 // hold makes a member's stream lag behind the member, until the function that it returns is called.
-func (w *world) hold(member int) (thaw func()) {
+func (w *txnHarness) hold(member int) (thaw func()) {
 	set := func(held bool) {
 		w.streams.Lock()
 		defer w.streams.Unlock()
@@ -136,7 +130,7 @@ func (w *world) hold(member int) (thaw func()) {
 }
 
 // start starts a process. It ends with the test.
-func (w *world) start(grace ...time.Duration) *process {
+func (w *txnHarness) start(grace ...time.Duration) *process {
 	p := &process{w: w, life: syncutil.NewStopper(context.Background())}
 	cfg := Config{
 		Life: p.life, Feeds: feed.NewCurrent(p.life, feed.Identity{}), Reads: noReads{w}, Ring: w.ring, Clock: inEpoch(1), Commit: w.stamps,
@@ -179,7 +173,7 @@ func (p *process) resolve() {
 	p.resolver.Kick()
 }
 
-func (w *world) via(ctx context.Context, i int, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+func (w *txnHarness) via(ctx context.Context, i int, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 	txn, ok := req.(*pb.TxnRequest)
 	if !ok || !etcdfake.Writes(req) {
 		resp, err := do()
@@ -201,42 +195,36 @@ func (w *world) via(ctx context.Context, i int, req proto.Message, do func() (pr
 	return fault(ctx, req, do)
 }
 
-func (w *world) setFault(f etcdfake.Interceptor) {
+func (w *txnHarness) setFault(f etcdfake.Interceptor) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.fault = f
 }
 
-func (w *world) setRead(read func(member, size int)) {
+func (w *txnHarness) setRead(read func(member, size int)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.read = read
 }
 
 // forget drops the writes so far.
-func (w *world) forget() {
+func (w *txnHarness) forget() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.writes = nil
 }
 
-func (w *world) tried() []write {
+func (w *txnHarness) tried() []write {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return append([]write(nil), w.writes...)
 }
 
 // keyOn finds a key of a member.
-func (w *world) keyOn(member int) []byte {
-	for i := 0; ; i++ {
-		if key := fmt.Appendf(nil, "k%d", i); w.ring.MemberOf(key) == member {
-			return key
-		}
-	}
-}
+func (w *txnHarness) keyOn(member int) []byte { return []byte(kvtest.KeyOn(w.ring, member, "k%d")) }
 
 // plan puts a value at one key of each member.
-func (w *world) plan(value string) *translate.Plan {
+func (w *txnHarness) plan(value string) *translate.Plan {
 	all := make([]int, len(w.servers))
 	for i := range all {
 		all[i] = i
@@ -245,16 +233,16 @@ func (w *world) plan(value string) *translate.Plan {
 }
 
 // planOver is plan for some members.
-func (w *world) planOver(value string, members ...int) *translate.Plan {
+func (w *txnHarness) planOver(value string, members ...int) *translate.Plan {
 	req := &pb.TxnRequest{}
 	for _, i := range members {
-		req.Success = append(req.Success, request.Put(&pb.PutRequest{Key: w.keyOn(i), Value: []byte(value)}))
+		req.Success = append(req.Success, kvtest.Put(w.keyOn(i), value))
 	}
 	return translate.NewPlan(req, w.ring)
 }
 
 // value is what users see at the key of plan on a member; "": nothing.
-func (w *world) value(member int) string {
+func (w *txnHarness) value(member int) string {
 	stored := w.servers[member].Get(string(w.keyOn(member)))
 	if stored == nil {
 		return ""
@@ -265,7 +253,7 @@ func (w *world) value(member int) string {
 }
 
 // decisions are the keys of the decisions on all members, but for notes that there will be none.
-func (w *world) decisions() (keys []string) {
+func (w *txnHarness) decisions() (keys []string) {
 	for _, s := range w.servers {
 		for _, k := range s.Keys() {
 			if format.KindOf([]byte(k)) != format.KindTxn {
@@ -282,7 +270,7 @@ func (w *world) decisions() (keys []string) {
 }
 
 // locks are the members that somebody has locks on, as they are.
-func (w *world) locks() (members []int) {
+func (w *txnHarness) locks() (members []int) {
 	for _, l := range w.feed.Log.Locks() {
 		members = append(members, l.Member)
 	}
@@ -380,7 +368,7 @@ func (e inEpoch) Sync(context.Context) (int64, error)     { return int64(e), nil
 func (e inEpoch) Elsewhere(context.Context) (bool, error) { return false, nil }
 
 // noReads is for transactions that need nothing but what is under their locks.
-type noReads struct{ w *world }
+type noReads struct{ w *txnHarness }
 
 func (noReads) ShowHeads(context.Context, *member.Member, []*mvccpb.KeyValue, int64, bool) error {
 	return nil

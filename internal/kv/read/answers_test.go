@@ -20,14 +20,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // TestAReplayKeepsTheOrderOfATransaction: each of its reads finds the writes in front of it, and none behind.
 func TestAReplayKeepsTheOrderOfATransaction(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		a, b := w.Key(0, 0)+"a", w.Key(0, 0)+"b"
-		w.put(a, "1")
-		w.put(b, "1")
+		w.Put(a, "1")
+		w.Put(b, "1")
 		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
 			request.Range(get(a)),
 			request.Put(&pb.PutRequest{Key: []byte(a), Value: []byte("2"), PrevKv: true}),
@@ -50,7 +51,7 @@ func TestAReplayKeepsTheOrderOfATransaction(t *testing.T) {
 func TestALostAnswerIsReplayed(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.put(key, "1")
+		w.Put(key, "1")
 		lost := false
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			resp, err := do()
@@ -78,7 +79,7 @@ func TestACompactionBetweenTheReadsOfATransaction(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, m := w.Key(0, 0), w.Cluster.Members[0]
 		other := world{fakemeta.World{Cluster: w.Cluster, Engine: w.Open()}, t}
-		other.put(key+"a", "v") // so that this process does not know its header
+		other.Put(key+"a", "v") // so that this process does not know its header
 		compacted := false
 		w.Gates[0].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == key+"a" && r.Revision > 0 && !compacted {
@@ -90,7 +91,7 @@ func TestACompactionBetweenTheReadsOfATransaction(t *testing.T) {
 		})
 		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{
 			Compare: []*pb.Compare{request.ModBelow([]byte(key), keyspace.PrefixEnd([]byte(key)), math.MaxInt64)},
-			Success: []*pb.RequestOp{putOp(key, "v")},
+			Success: []*pb.RequestOp{kvtest.Put(key, "v")},
 		})
 		require.NoError(t, err)
 		require.True(t, resp.Succeeded)
@@ -104,9 +105,9 @@ func TestWhatLiesBetweenComparedRangesIsNotRead(t *testing.T) {
 		first, between, last := w.Key(0, 0)+"a", w.Key(0, 0)+"b", w.Key(0, 0)+"c"
 		other := world{fakemeta.World{Cluster: w.Cluster, Engine: w.Open()}, t}
 		for _, key := range []string{first, between, last} {
-			other.put(key, "v") // so that this process does not know their headers
+			other.Put(key, "v") // so that this process does not know their headers
 		}
-		req := &pb.TxnRequest{Success: []*pb.RequestOp{putOp(w.Key(1, 0), "v")}}
+		req := kvtest.PutTxn(w.Key(1, 0), "v")
 		for _, key := range []string{first, last} {
 			req.Compare = append(req.Compare, request.ModBelow([]byte(key), keyspace.PrefixEnd([]byte(key)), math.MaxInt64))
 		}
@@ -131,7 +132,7 @@ func TestAComparedRangeIsReadAtOnce(t *testing.T) {
 		prefix := w.Key(0, 0)
 		var puts []*pb.RequestOp
 		for i := range 100 {
-			puts = append(puts, putOp(fmt.Sprintf("%s%02d", prefix, i), "v"))
+			puts = append(puts, kvtest.Put(fmt.Sprintf("%s%02d", prefix, i), "v"))
 		}
 		_, err := w.Open().Writes.Do(t.Context(), &pb.TxnRequest{Success: puts}) // so that this process does not know their headers
 		require.NoError(t, err)
@@ -142,7 +143,7 @@ func TestAComparedRangeIsReadAtOnce(t *testing.T) {
 		})
 		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{
 			Compare: []*pb.Compare{request.ModBelow([]byte(prefix), keyspace.PrefixEnd([]byte(prefix)), math.MaxInt64)},
-			Success: []*pb.RequestOp{putOp(w.Key(1, 0), "v")},
+			Success: []*pb.RequestOp{kvtest.Put(w.Key(1, 0), "v")},
 		})
 		require.NoError(t, err)
 		require.True(t, resp.Succeeded)
@@ -157,7 +158,7 @@ func TestTheReadsOfATransactionDoNotQueue(t *testing.T) {
 		var gets, puts []*pb.RequestOp
 		for i := range keys {
 			key := fmt.Sprintf("%s%02d", w.Key(0, 0), i)
-			gets, puts = append(gets, request.Range(get(key))), append(puts, putOp(key, key))
+			gets, puts = append(gets, request.Range(get(key))), append(puts, kvtest.Put(key, key))
 		}
 		_, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: puts})
 		require.NoError(t, err)
@@ -188,7 +189,7 @@ func TestStreamsGrow(t *testing.T) {
 			for i := range 100 {
 				key := fmt.Sprintf("%s%03d", w.Key(member, 0), i)
 				want = append(want, key)
-				ops = append(ops, putOp(key, "v"))
+				ops = append(ops, kvtest.Put(key, "v"))
 			}
 			_, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: ops})
 			require.NoError(t, err)
@@ -204,7 +205,7 @@ func TestStreamsGrow(t *testing.T) {
 			}
 			sizes, last = append(sizes, len(r.Kvs)), r
 			if len(sizes) == 1 {
-				w.put(want[150], "later")
+				w.Put(want[150], "later")
 			}
 			return nil
 		})
@@ -227,7 +228,7 @@ func TestAStreamLosesNothingWithItsFeed(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		req := everything()
-		req.Revision = w.put(key, "v")
+		req.Revision = w.Put(key, "v")
 		before := w.Feeds.Now()
 		thaw := w.Gates[1].Freeze(etcdfake.Writes)
 		put := w.begin(w.Key(1, 0), "stamped")
@@ -260,7 +261,7 @@ func TestAStreamWaitsForItsRevision(t *testing.T) {
 		for member := range w.Cluster.Members {
 			for i := range 2 * 10 {
 				want = append(want, fmt.Sprintf("%s%02d", w.Key(member, 0), i))
-				w.put(want[len(want)-1], "v")
+				w.Put(want[len(want)-1], "v")
 			}
 		}
 		slices.Sort(want)

@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // writes picks requests that put a value; glances those that read a key beside what is under way.
@@ -58,7 +59,7 @@ func TestReadsBesideWrites(t *testing.T) {
 		w.hold()
 		thaw := w.Gates[0].Freeze(writes("slow"))
 		slow := w.begin(w.Key(0, 1), "slow")
-		rev := w.put(w.Key(1, 0), "fast")
+		rev := w.Put(w.Key(1, 0), "fast")
 		for key, want := range map[string]string{w.Key(0, 0): "held", w.Key(1, 0): "fast"} {
 			got := <-w.ask(get(key))
 			require.Equal(t, []string{want}, got.values(t))
@@ -78,7 +79,7 @@ func TestReadsBesideWritesSpareTheSlot(t *testing.T) {
 		w.hold()
 		thaw := w.Gates[0].Freeze(writes("slow"))
 		slow := w.begin(w.Key(0, 1), "slow")
-		w.put(w.Key(1, 0), "there")
+		w.Put(w.Key(1, 0), "there")
 		for key, want := range map[string]format.KeyKind{w.Key(1, 0): format.KindUser, w.Key(1, 1): format.KindSlot} {
 			var last []byte
 			w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -135,7 +136,7 @@ func TestReadsBesideWritesKnowOthers(t *testing.T) {
 		thaw := gate.Freeze(writes("others"))
 		landed := make(chan error, 1)
 		go func() {
-			_, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(key, "others")}})
+			_, err := other.Writes.Do(t.Context(), kvtest.PutTxn(key, "others"))
 			landed <- err
 		}()
 		synctest.Wait()
@@ -160,11 +161,11 @@ func TestReadsBesideWritesSeeTransactions(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
 		first, second := w.Key(0, 1), w.Key(1, 1)
-		w.put(second, "known") // of such keys, the slot is not always read
+		w.Put(second, "known") // of such keys, the slot is not always read
 		txn := func(value string) <-chan int64 {
 			done := make(chan int64, 1)
 			go func() {
-				resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(first, value), putOp(second, value)}})
+				resp, err := w.Writes.Do(t.Context(), kvtest.Txn(kvtest.Put(first, value), kvtest.Put(second, value)))
 				require.NoError(t, err)
 				done <- resp.Header.Revision
 			}()
@@ -176,7 +177,7 @@ func TestReadsBesideWritesSeeTransactions(t *testing.T) {
 			thaw := w.Gates[member].Freeze(writes(value))
 			done := txn(value)
 			time.Sleep(time.Millisecond)
-			w.put(w.Key(1-member, 2), "later") // so that the transaction's stamp is not the last
+			w.Put(w.Key(1-member, 2), "later") // so that the transaction's stamp is not the last
 			asked := w.ask(get(key))
 			require.Empty(t, asked)
 			thaw()
@@ -190,14 +191,14 @@ func TestReadsBesideWritesSeeTransactions(t *testing.T) {
 func TestReadsBesideWritesSeeRanges(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(1, 0)
-		w.put(key, "there")
+		w.Put(key, "there")
 		w.hold()
 		thaw := w.Gates[1].Freeze(func(req proto.Message) bool {
 			txn, ok := req.(*pb.TxnRequest)
 			return ok && slices.ContainsFunc(txn.Success, func(op *pb.RequestOp) bool { return op.GetRequestDeleteRange() != nil })
 		})
 		all := everything()
-		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: all.Key, RangeEnd: all.RangeEnd})}})
+		resp, err := w.Writes.Do(t.Context(), kvtest.Txn(request.Delete(&pb.DeleteRangeRequest{Key: all.Key, RangeEnd: all.RangeEnd})))
 		require.NoError(t, err)
 		asked := w.ask(get(key))
 		require.Empty(t, asked)
@@ -215,19 +216,19 @@ func TestReadsBesideWritesAreOfOneMoment(t *testing.T) {
 		write func(key string) *pb.RequestOp
 		want  []string
 	}{
-		"put":    {func(key string) *pb.RequestOp { return putOp(key, "newer") }, []string{"newer"}},
+		"put":    {func(key string) *pb.RequestOp { return kvtest.Put(key, "newer") }, []string{"newer"}},
 		"delete": {func(key string) *pb.RequestOp { return request.Delete(&pb.DeleteRangeRequest{Key: []byte(key)}) }, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(t *testing.T, w *world) {
 				w.hold()
-				w.put(key(w), "there")
+				w.Put(key(w), "there")
 				thaw := w.Gates[0].Freeze(writes("slow"))
 				slow := w.begin(w.Key(0, 1), "slow")
-				w.put(w.Key(1, 1), "shown")
+				w.Put(w.Key(1, 1), "shown")
 				written := int64(0)
 				w.Gates[1].Set(once(glances(key(w)), func() {
-					resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{tt.write(key(w))}})
+					resp, err := w.Writes.Do(t.Context(), kvtest.Txn(tt.write(key(w))))
 					require.NoError(t, err)
 					written = resp.Header.Revision
 				}, nothing))
@@ -248,7 +249,7 @@ func TestReadsBesideWritesAreOfOneMoment(t *testing.T) {
 func TestReadsBesideWritesEndWithTheHold(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, other := w.Key(1, 0), w.Open()
-		w.put(key, "older")
+		w.Put(key, "older")
 		w.hold()
 		thaw := w.Gates[0].Freeze(writes("slow"))
 		slow := w.begin(w.Key(0, 1), "slow")
@@ -271,7 +272,7 @@ func TestReadsBesideWritesKnowThatTheHoldHasEnded(t *testing.T) {
 		w.hold()
 		thaw := w.Gates[0].Freeze(writes("slow"))
 		slow := w.begin(w.Key(0, 1), "slow")
-		w.put(w.Key(1, 1), "shown")
+		w.Put(w.Key(1, 1), "shown")
 		for _, m := range w.Cluster.Members {
 			m.ShowUntil(m.Revision())
 		}
@@ -290,7 +291,7 @@ func TestReadsBesideWritesKnowThatTheHoldHasEnded(t *testing.T) {
 func (w *world) endHold(other *engine.Engine, key string) (rev int64) {
 	w.t.Helper()
 	w.Coordinator.Wipe()
-	resp, err := other.Writes.Do(w.t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(key, "newer")}})
+	resp, err := other.Writes.Do(w.t.Context(), kvtest.PutTxn(key, "newer"))
 	require.NoError(w.t, err)
 	return resp.Header.Revision
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 const listed, pageSize = 800, 100
@@ -25,7 +26,7 @@ func (w *world) fill() *pb.RangeRequest {
 	for from := 0; from < listed; from += pageSize {
 		txn := &pb.TxnRequest{}
 		for i := range pageSize {
-			txn.Success = append(txn.Success, putOp(listedKey(from+i), "v"))
+			txn.Success = append(txn.Success, kvtest.Put(listedKey(from+i), "v"))
 		}
 		resp, err := w.Writes.Do(w.t.Context(), txn)
 		require.NoError(w.t, err)
@@ -98,10 +99,10 @@ func TestAPageIsWhatRangeAnswers(t *testing.T) {
 					got, err := w.page(req)
 					require.NoError(t, err)
 					require.True(t, proto.Equal(want, got), "%v\nis not\n%v", got, want)
-					_, err = w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: []byte(listedKey(listed - 1))})}})
+					_, err = w.Writes.Do(t.Context(), kvtest.Txn(request.Delete(&pb.DeleteRangeRequest{Key: []byte(listedKey(listed - 1))})))
 					require.NoError(t, err)
 					more = got.More
-					change(req, w.put(string(req.Key), "new"))
+					change(req, w.Put(string(req.Key), "new"))
 				}
 			})
 		})
@@ -115,7 +116,7 @@ func TestAPageThatWasReadAheadIsCompactedAllTheSame(t *testing.T) {
 			_, err := w.page(req)
 			require.NoError(t, err)
 		}
-		_, err := w.Open().Compact(t.Context(), &pb.CompactionRequest{Revision: w.put("later", "v")})
+		_, err := w.Open().Compact(t.Context(), &pb.CompactionRequest{Revision: w.Put("later", "v")})
 		require.NoError(t, err)
 		_, err = w.page(req)
 		require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)

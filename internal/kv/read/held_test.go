@@ -20,13 +20,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // hold makes the process take the clock, as the only one that takes stamps.
 func (w *world) hold() {
 	w.t.Helper()
 	for range 1000 {
-		w.put(w.Key(0, 0), "held")
+		w.Put(w.Key(0, 0), "held")
 		if _, held := w.Engine.Clock.Counted(); held {
 			synctest.Wait() // for what was put last to come through the stream
 			return
@@ -40,7 +41,7 @@ func (w *world) hold() {
 // its only request that the clock is still held; a list sends one more.
 func TestReadsWhileTheClockIsHeld(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.put(w.Key(1, 0), "other")
+		w.Put(w.Key(1, 0), "other")
 		w.hold()
 		var reads, proofs atomic.Int32
 		count := func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -54,7 +55,7 @@ func TestReadsWhileTheClockIsHeld(t *testing.T) {
 			g.Set(count)
 		}
 		page := everything()
-		page.Revision = w.put(w.Key(0, 0), "held")
+		page.Revision = w.Put(w.Key(0, 0), "held")
 		synctest.Wait()
 		for _, tt := range []struct {
 			req   *pb.RangeRequest
@@ -81,16 +82,16 @@ func TestAListOfOneWhoHasLostTheClock(t *testing.T) {
 }
 
 func listOfOneWhoHasLostTheClock(t *testing.T, w *world, lag time.Duration) {
-	w.put(w.Key(1, 0), "other")
+	w.Put(w.Key(1, 0), "other")
 	w.hold()
 	page := everything()
-	page.Revision = w.put(w.Key(0, 0), "held")
+	page.Revision = w.Put(w.Key(0, 0), "held")
 	other := w.Open()
 	for _, m := range w.Cluster.Members {
 		m.ShowUntil(m.Revision())
 	}
 	w.Coordinator.Wipe()
-	resp, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(w.Key(1, 0), "newer")}})
+	resp, err := other.Writes.Do(t.Context(), kvtest.PutTxn(w.Key(1, 0), "newer"))
 	require.NoError(t, err)
 	_, held := w.Engine.Clock.Counted()
 	require.True(t, held, "it knows already")
@@ -118,7 +119,7 @@ func TestAListAfterALostHoldIsNotOfItsCount(t *testing.T) {
 				require.NoError(t, err)
 				other := w.Open()
 				w.Coordinator.Wipe()
-				resp, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(w.Key(1, 0), "newer")}})
+				resp, err := other.Writes.Do(t.Context(), kvtest.PutTxn(w.Key(1, 0), "newer"))
 				require.NoError(t, err)
 				w.Cluster.Clock.Set(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 					if err := syncutil.Pause(ctx, slow); err != nil { // a hedged request may outlive the test
@@ -131,7 +132,7 @@ func TestAListAfterALostHoldIsNotOfItsCount(t *testing.T) {
 				require.Less(t, time.Since(began), 5*time.Second)
 				require.ElementsMatch(t, []string{"held", "newer"}, got.values(t))
 				require.Equal(t, resp.Header.Revision, got.Header.Revision)
-				resp, err = other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(w.Key(1, 0), "next")}})
+				resp, err = other.Writes.Do(t.Context(), kvtest.PutTxn(w.Key(1, 0), "next"))
 				require.NoError(t, err)
 				require.Equal(t, got.Header.Revision+1, resp.Header.Revision)
 			})
@@ -152,7 +153,7 @@ func TestAListWhoseProofIsLateIsReadOnce(t *testing.T) {
 					lists.Add(1)
 				case ok && string(r.Key) == format.KeyFence && proofs.Add(1) == 1:
 					time.Sleep(30 * time.Millisecond)
-					w.put(w.Key(0, 0), "later")
+					w.Put(w.Key(0, 0), "later")
 				}
 				return do()
 			})
@@ -217,12 +218,12 @@ func TestWhatChangesWhileAKeyIsReadIsNotOfBefore(t *testing.T) {
 			return ok && string(r.Key) == key
 		}
 		for _, change := range []*pb.RequestOp{
-			putOp(key, "later"),
+			kvtest.Put(key, "later"),
 			{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte(key)}}},
 		} {
 			var rev int64
 			w.Gates[0].Set(once(reads, func() {
-				resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{change}})
+				resp, err := w.Writes.Do(t.Context(), kvtest.Txn(change))
 				require.NoError(t, err)
 				rev = resp.Header.Revision
 			}, nothing))
@@ -247,7 +248,7 @@ func TestAGetThatMeetsAWriteAsksOnceMore(t *testing.T) {
 		var asked atomic.Int32
 		w.Gates[0].Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if asked.Add(1) == 1 {
-				w.put(w.Key(1, 0), "meanwhile")
+				w.Put(w.Key(1, 0), "meanwhile")
 			}
 			return do()
 		})
@@ -263,7 +264,7 @@ func TestARefusalThatNoMemberAnsweredProvesNothing(t *testing.T) {
 		w.hold()
 		key, other, met := w.Key(0, 0), w.Open(), false
 		write := func(value string) int64 {
-			resp, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(key, value)}})
+			resp, err := other.Writes.Do(t.Context(), kvtest.PutTxn(key, value))
 			require.NoError(t, err)
 			return resp.Header.Revision
 		}
@@ -282,7 +283,7 @@ func TestARefusalThatNoMemberAnsweredProvesNothing(t *testing.T) {
 		})
 		swap := &pb.TxnRequest{
 			Compare: []*pb.Compare{request.ValueIs([]byte(key), []byte("held"))},
-			Success: []*pb.RequestOp{putOp(key, "mine")},
+			Success: []*pb.RequestOp{kvtest.Put(key, "mine")},
 			Failure: []*pb.RequestOp{request.Range(get(key))},
 		}
 		done := make(chan string, 1)

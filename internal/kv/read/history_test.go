@@ -19,7 +19,7 @@ func TestWhatTheLogDoesNotHaveIsReadFromTheMembers(t *testing.T) {
 		var want [][]string // by revision
 		for i := range 30 {
 			key, value := w.Key(i%2, i%3), fmt.Sprint(i)
-			revs = append(revs, w.put(key, value))
+			revs = append(revs, w.Put(key, value))
 			now[key] = value
 			var values []string
 			for _, v := range now {

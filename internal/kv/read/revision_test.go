@@ -19,13 +19,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/read"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // TestALinearizableReadWaitsForTheClosedRevision: what was stamped before it may have been acknowledged, so it waits until nothing
 // below the clock's reading can land any more.
 func TestALinearizableReadWaitsForTheClosedRevision(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.put(w.Key(0, 0), "old")
+		w.Put(w.Key(0, 0), "old")
 		thaw := w.Gates[1].Freeze(etcdfake.Writes)
 		put := w.begin(w.Key(1, 0), "new")
 		done := w.ask(everything())
@@ -42,7 +43,7 @@ func TestASerializableReadCoversWhatWasTold(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		thaw := w.Gates[1].Freeze(nil)
 		put := w.begin(w.Key(1, 0), "held")
-		told := w.put(w.Key(0, 0), "told")
+		told := w.Put(w.Key(0, 0), "told")
 		require.Less(t, w.Feeds.Closed(), told, "the other member holds up the closed revision")
 		clock := w.Cluster.Clock.Freeze(nil)
 		r := get(w.Key(0, 0))
@@ -60,7 +61,7 @@ func TestASerializableReadCoversWhatWasTold(t *testing.T) {
 func TestAReadAtARevision(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		first, second := w.put(key, "1"), w.put(key, "2")
+		first, second := w.Put(key, "1"), w.Put(key, "2")
 		at := func(rev int64, serializable bool) answer {
 			r := get(key)
 			r.Revision, r.Serializable = rev, serializable
@@ -111,12 +112,12 @@ func TestBeingBehindWaitsForNoOtherMember(t *testing.T) {
 		key := w.Key(0, 0)
 		thaw := w.Gates[1].Freeze(nil)
 		put := w.begin(w.Key(1, 0), "held")
-		w.put(key, "old")
+		w.Put(key, "old")
 		overtaken, rev := false, int64(0)
 		w.Gates[0].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == key && !overtaken {
 				overtaken = true
-				rev = w.put(key, "new")
+				rev = w.Put(key, "new")
 				require.NoError(t, w.Engine.Members[0].RaiseCompacted(ctx, rev))
 				return nil, rpctypes.ErrGRPCCompacted
 			}
@@ -138,7 +139,7 @@ func TestBeingBehindWaitsForNoOtherMember(t *testing.T) {
 func TestBeingBehindWhileTheRecordIsAway(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(1, 0)
-		w.put(key, "v")
+		w.Put(key, "v")
 		defer w.Gates[0].Freeze(nil)()
 		w.Cluster.Members[0].SetDown(true)
 		var overtaken atomic.Bool
@@ -160,9 +161,9 @@ func TestBeingBehindWhileTheRecordIsAway(t *testing.T) {
 // TestBeingBehindWaitsForItsMembers: one member has refused a list as compacted, and another one that it needs is away.
 func TestBeingBehindWaitsForItsMembers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.put(w.Key(0, 0), "v")
-		rev := w.put(w.Key(1, 0), "v")
-		w.put(w.Key(1, 0), "later")
+		w.Put(w.Key(0, 0), "v")
+		rev := w.Put(w.Key(1, 0), "v")
+		w.Put(w.Key(1, 0), "later")
 		var overtaken, away atomic.Bool
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if r, ok := req.(*pb.RangeRequest); ok && len(r.RangeEnd) > 0 && !overtaken.Swap(true) {
@@ -191,7 +192,7 @@ func TestBeingBehindWaitsForItsMembers(t *testing.T) {
 // a stamp is what makes the read linearizable.
 func TestAMemberThatIsAwayDoesNotStopReadsOfOthers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.put(w.Key(0, 0), "v")
+		w.Put(w.Key(0, 0), "v")
 		thaw := w.Gates[1].Freeze(nil)
 		put := w.begin(w.Key(1, 0), "held")
 		clock := w.Cluster.Clock.Freeze(nil)
@@ -214,7 +215,7 @@ func TestAMemberThatIsAwayDoesNotStopReadsOfOthers(t *testing.T) {
 func TestAReadingOfAClockThatWasRebuilt(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.put(key, "v")
+		w.Put(key, "v")
 		_, old, err := w.Engine.Clock.Take(t.Context(), 1000) // by somebody who dies
 		require.NoError(t, err)
 		for _, g := range w.Gates { // nobody can close what it has taken
@@ -257,10 +258,10 @@ func raises(req proto.Message, epoch int64) bool {
 func TestASerializableReadAtARevisionIsNotTakenBack(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, other := w.Key(0, 0), w.Open()
-		w.put(key, "old")
+		w.Put(key, "old")
 		thaw := w.Gates[1].Freeze(nil)
 		put := w.begin(w.Key(1, 0), "held")
-		resp, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(key, "new")}})
+		resp, err := other.Writes.Do(t.Context(), kvtest.PutTxn(key, "new"))
 		require.NoError(t, err)
 		rev := resp.Header.Revision
 		_, err = other.Reads.Range(t.Context(), get(key)) // which closes it on the key's member, for everybody

@@ -16,7 +16,7 @@ import (
 func TestSpeculationPausesAfterAStaleRead(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.put(key, "value")
+		w.Put(key, "value")
 		var reads atomic.Int32
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == key {

@@ -8,8 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/goleak"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
@@ -25,26 +25,15 @@ func run(t *testing.T, test func(t *testing.T, w *world)) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) { test(t, &world{w, t}) })
 }
 
-func putOp(key, value string) *pb.RequestOp {
-	return request.Put(&pb.PutRequest{Key: []byte(key), Value: []byte(value)})
-}
-
 func get(key string) *pb.RangeRequest { return &pb.RangeRequest{Key: []byte(key)} }
 
 // everything is what can only be read from all members.
 func everything() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")} }
 
-func (w *world) put(key, value string) int64 {
-	w.t.Helper()
-	resp, err := w.Writes.Do(w.t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{putOp(key, value)}})
-	require.NoError(w.t, err)
-	return resp.Header.Revision
-}
-
 // begin begins a put that the key's member holds.
 func (w *world) begin(key, value string) (rev func() int64) {
 	done := make(chan int64, 1)
-	go func() { done <- w.put(key, value) }()
+	go func() { done <- w.Put(key, value) }()
 	synctest.Wait()
 	require.Empty(w.t, done, "the member does not hold the put")
 	return func() int64 { return <-done }
@@ -54,8 +43,7 @@ func (w *world) begin(key, value string) (rev func() int64) {
 func (w *world) compact(member int) {
 	m := w.Cluster.Members[member]
 	for range 3 {
-		_, err := m.Client(nil).Put(w.t.Context(), &pb.PutRequest{Key: []byte(format.KeyFence), Value: m.Get(format.KeyFence)})
-		require.NoError(w.t, err)
+		etcdfake.Seed(w.t, m, format.KeyFence, m.Get(format.KeyFence))
 	}
 	_, err := m.Client(nil).Compact(w.t.Context(), &pb.CompactionRequest{Revision: m.Revision()})
 	require.NoError(w.t, err)

@@ -17,7 +17,7 @@ type passenger struct {
 }
 
 // batch sends a few operations at once, or, as after an error that is one operation's own, in two parts.
-func (w *world) batch() {
+func (w *writeModel) batch() {
 	epoch := w.epoch
 	if w.rarely("other epoch") {
 		epoch += rapid.SampledFrom([]int64{-1, 1}).Draw(w.t, "epoch")
@@ -52,7 +52,7 @@ func (w *world) batch() {
 }
 
 // passenger draws an operation on keys of its own.
-func (w *world) passenger(keys map[string]bool, index int, by *process, sole *translate.Sole) (passenger, bool) {
+func (w *writeModel) passenger(keys map[string]bool, index int, by *process, sole *translate.Sole) (passenger, bool) {
 	a := w.attempt(false, by)
 	if a == nil || slices.ContainsFunc(a.plan.Keys, func(k []byte) bool { return keys[string(k)] }) {
 		return passenger{}, false
@@ -76,7 +76,7 @@ func (w *world) passenger(keys map[string]bool, index int, by *process, sole *tr
 }
 
 // send sends one batch and checks everything that it did.
-func (w *world) send(epoch int64, ops []passenger, surrender []int64, by *process, sole *translate.Sole) {
+func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *process, sole *translate.Sole) {
 	before := w.get("\x00", "").Header.Revision
 	b := translate.Batch{Epoch: epoch, Closed: known, Surrender: surrender, Asks: by != nil && sole == nil}
 	if len(ops) > 0 {
@@ -136,7 +136,7 @@ func (w *world) send(epoch int64, ops []passenger, surrender []int64, by *proces
 }
 
 // mark marks what was refused as a whole; in another epoch, it leaves nothing.
-func (w *world) mark(b *translate.Batch, outs []translate.Outcome) {
+func (w *writeModel) mark(b *translate.Batch, outs []translate.Outcome) {
 	before := w.get("\x00", "").Header.Revision
 	late := *b
 	late.Epoch--
@@ -148,7 +148,7 @@ func (w *world) mark(b *translate.Batch, outs []translate.Outcome) {
 }
 
 // outcomes checks what became of each operation. All guards are evaluated on the state before the batch.
-func (w *world) outcomes(ops []passenger, outs []translate.Outcome, entries map[int64]format.Mark, together, alone, fenced bool) {
+func (w *writeModel) outcomes(ops []passenger, outs []translate.Outcome, entries map[int64]format.Mark, together, alone, fenced bool) {
 	require.Len(w.t, outs, len(ops))
 	lands := make([]bool, len(ops))
 	for i, p := range ops {
@@ -185,11 +185,11 @@ func (w *world) outcomes(ops []passenger, outs []translate.Outcome, entries map[
 	}
 }
 
-func (w *world) guardsHold(p passenger) bool {
+func (w *writeModel) guardsHold(p passenger) bool {
 	return w.slotsBelow(p.touched(), p.stamp()) && w.pinned(p.attempt, p.stamp())
 }
 
-func (w *world) slotsBelow(keys map[string]bool, stamp int64) bool {
+func (w *writeModel) slotsBelow(keys map[string]bool, stamp int64) bool {
 	for key := range keys {
 		if w.slotClocks[w.ring.Slot([]byte(key))] >= stamp {
 			return false
@@ -200,7 +200,7 @@ func (w *world) slotsBelow(keys map[string]bool, stamp int64) bool {
 
 // slotClocksAre checks that exactly the slots of keys that are protected without a header of their own were set.
 // A batch that was applied raises a shared clock whatever became of its operations.
-func (w *world) slotClocksAre(ops []passenger, outs []translate.Outcome, applied bool, got map[int]int64) {
+func (w *writeModel) slotClocksAre(ops []passenger, outs []translate.Outcome, applied bool, got map[int]int64) {
 	want, setters := map[int]int64{}, map[int][]int64{}
 	for i, p := range ops {
 		for key, headed := range p.touched() {

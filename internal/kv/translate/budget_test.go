@@ -9,8 +9,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"pgregory.net/rapid"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // budget is the lowest max-txn-ops with which etcd takes a request. It must take it with some.
@@ -46,9 +48,9 @@ func wide(t *rapid.T, r *keyspace.Ring, index int) *translate.Guarded {
 		case 1:
 			req.Success = append(req.Success, remove(key(i), "").Success...)
 		case 2:
-			req.Success = append(req.Success, nested(put(key(i), "")))
+			req.Success = append(req.Success, request.Txn(kvtest.PutTxn(key(i), "")))
 		default:
-			req.Success = append(req.Success, put(key(i), "").Success...)
+			req.Success = append(req.Success, kvtest.PutTxn(key(i), "").Success...)
 		}
 	}
 	plan, v := translate.NewPlan(req, r), &view{}

@@ -14,11 +14,13 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // Lock, Decide and Apply on several members give the state, the answers and the events of one plain etcd.
@@ -63,7 +65,7 @@ func (g txns) sweep() *pb.TxnRequest {
 		req.Success = append(req.Success, g.remove())
 	}
 	if g.flag("again") {
-		req.Success = append(req.Success, req.Success[0], nested(&pb.TxnRequest{Success: slices.Clone(req.Success)}))
+		req.Success = append(req.Success, req.Success[0], request.Txn(&pb.TxnRequest{Success: slices.Clone(req.Success)}))
 	}
 	return req
 }
@@ -198,9 +200,9 @@ func TestCrossFitsTheBudget(t *testing.T) {
 			case 1:
 				req.Success = append(req.Success, remove(key, "").Success...)
 			case 2:
-				req.Success = append(req.Success, nested(put(key, "")), nested(remove(key, "")))
+				req.Success = append(req.Success, request.Txn(kvtest.PutTxn(key, "")), request.Txn(remove(key, "")))
 			default:
-				req.Success = append(req.Success, put(key, "v").Success...)
+				req.Success = append(req.Success, kvtest.PutTxn(key, "v").Success...)
 			}
 			if leased {
 				for _, op := range req.Success {
@@ -274,7 +276,7 @@ func TestPartsThatDoNotFitAreNotDecided(t *testing.T) {
 }
 
 func putOp(key string, lease int64) *pb.RequestOp {
-	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key), Lease: lease}}}
+	return request.Put(&pb.PutRequest{Key: []byte(key), Lease: lease})
 }
 
 // A lock of a slot is taken only where the member works in the epoch, nobody holds the member, and no slot is held.
@@ -282,7 +284,7 @@ func TestLockIsGuarded(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8)
 		w.ops = 128
-		x := &crossed{w: w, plan: translate.NewPlan(both(put("a", "v"), put("b", "v")), w.ring)}
+		x := &crossed{w: w, plan: translate.NewPlan(both(kvtest.PutTxn("a", "v"), kvtest.PutTxn("b", "v")), w.ring)}
 		if w.flag("whole") {
 			x.plan = translate.NewPlan(remove("a", "z"), w.ring)
 		}
@@ -305,7 +307,7 @@ func TestExclusiveSeesALatePart(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8)
 		all := remove("a", "z")
-		landed := w.begin(both(put("a", "v"), put("b", "v"))) // keys of some members
+		landed := w.begin(both(kvtest.PutTxn("a", "v"), kvtest.PutTxn("b", "v"))) // keys of some members
 		cross := landed.plan.NewCross(w.ring, landed.shares, landed.locked)
 		run, _, err := cross.Run()
 		require.NoError(t, err)
@@ -323,7 +325,7 @@ func TestExclusiveSeesALatePart(t *testing.T) {
 			require.True(t, w.send(w.at(p), decidedTxn(t, p)).Succeeded)
 
 			compare := &pb.TxnRequest{Compare: []*pb.Compare{{Key: []byte("a"), RangeEnd: []byte("z"), Target: pb.Compare_VERSION, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_Version{}}}}
-			compare.Success, compare.Failure = put("a", "there").Success, put("a", "not there").Success
+			compare.Success, compare.Failure = kvtest.PutTxn("a", "there").Success, kvtest.PutTxn("a", "not there").Success
 			plan := translate.NewPlan(compare, w.ring)
 			run, err := plan.Evaluate(view)
 			require.NoError(t, err)

@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // crossWorld is members whose streams fill a merged log, and one plain etcd that is to look the same from outside: stamps
@@ -50,7 +51,7 @@ func newCrossWorld(t *rapid.T, slots int, brought ...string) *crossWorld {
 	w.plain.Grant(append(manyLeases(), leases[2:]...)...)
 	for i, key := range brought {
 		for range i + 2 {
-			w.plainRun(put(key, "v"))
+			w.plainRun(kvtest.PutTxn(key, "v"))
 		}
 	}
 	began := w.plain.Revision()
@@ -113,7 +114,7 @@ func (w *crossWorld) stamp() int64 { return w.plain.Revision() + 1 }
 // skip gives the next revision of the plain etcd to nothing that users see.
 func (w *crossWorld) skip() (stamp int64) {
 	stamp = w.stamp()
-	w.plainRun(both(put("x", ""), remove("x", "")))
+	w.plainRun(both(kvtest.PutTxn("x", ""), remove("x", "")))
 	return stamp
 }
 
@@ -256,7 +257,7 @@ func (x *crossed) lock(s *translate.Share) *translate.Locked {
 func (m *member) dropStale() {
 	for _, kv := range m.get("\x00", format.FirstUserKey).Kvs {
 		if format.KindOf(kv.Key) == format.KindAttached && m.state(string(format.AttachedTo(kv.Key))).KV == nil {
-			m.send(&pb.TxnRequest{Success: []*pb.RequestOp{translate.Note(), request.Delete(&pb.DeleteRangeRequest{Key: kv.Key})}})
+			m.send(kvtest.Txn(translate.Note(), request.Delete(&pb.DeleteRangeRequest{Key: kv.Key})))
 		}
 	}
 }
@@ -328,11 +329,11 @@ func (x *crossed) abort() {
 // giveUp makes sure that the transaction never will be decided. After a decision it is too late for that.
 func (x *crossed) giveUp() {
 	w, primary, key := x.w, x.shares[0].Member, format.TxnKey(x.holder.ID)
-	w.send(primary, &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: format.Decision{Stamp: 9}.Value()}), translate.Note()}})
+	w.send(primary, kvtest.Txn(kvtest.Put(key, format.Decision{Stamp: 9}.Value()), translate.Note()))
 	d, err := translate.DecodeGiveUp(w.send(primary, translate.GiveUp(x.holder.ID, w.epoch)))
 	require.NoError(w.t, err)
 	require.EqualValues(w.t, 9, d.Stamp)
-	w.send(primary, &pb.TxnRequest{Success: []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: key}), translate.Note()}})
+	w.send(primary, kvtest.Txn(request.Delete(&pb.DeleteRangeRequest{Key: key}), translate.Note()))
 	_, err = translate.DecodeGiveUp(w.send(primary, translate.GiveUp(x.holder.ID, w.epoch+1)))
 	require.ErrorAs(w.t, err, new(*translate.WrongEpochError))
 	for range 2 {

@@ -10,10 +10,11 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // exclusive sends a transaction with range compares or range deletes.
-func (w *world) exclusive() {
+func (w *writeModel) exclusive() {
 	a := w.attempt(true, nil)
 	if a == nil {
 		return
@@ -69,7 +70,7 @@ func (w *world) exclusive() {
 }
 
 // rangesPinned says that nothing was put into the compared ranges, and that nothing can have been deleted there.
-func (w *world) rangesPinned(a *attempt) bool {
+func (w *writeModel) rangesPinned(a *attempt) bool {
 	if len(a.plan.Compared) == 0 {
 		return true
 	}
@@ -84,7 +85,7 @@ func (w *world) rangesPinned(a *attempt) bool {
 }
 
 // settleRanges is the part of land that only range compares and range deletes have.
-func (w *world) settleRanges(a *attempt, stamp int64) {
+func (w *writeModel) settleRanges(a *attempt, stamp int64) {
 	touched := a.touched()
 	for _, key := range alphabet {
 		_, single := touched[key]
@@ -98,7 +99,7 @@ func (w *world) settleRanges(a *attempt, stamp int64) {
 
 // compared compares all keys below "c" with a revision above all others, and puts "d".
 func compared() *pb.TxnRequest {
-	req := put("d", "")
+	req := kvtest.PutTxn("d", "")
 	req.Compare = []*pb.Compare{{
 		Key: []byte("a"), RangeEnd: []byte("c"), Target: pb.Compare_MOD, Result: pb.Compare_LESS,
 		TargetUnion: &pb.Compare_ModRevision{ModRevision: 1000},
@@ -127,19 +128,19 @@ func TestComparedRangesArePinned(t *testing.T) {
 		lands  bool
 	}{
 		"nothing":                  {func(*member) {}, true},
-		"a put beside it":          {func(m *member) { m.land(put("e", ""), m.look(), 20) }, true},
-		"a put of a key in it":     {func(m *member) { m.land(put("a", "new"), m.look(), 20) }, false},
-		"a put of a new key in it": {func(m *member) { m.land(put("b", ""), m.look(), 20) }, false},
+		"a put beside it":          {func(m *member) { m.land(kvtest.PutTxn("e", ""), m.look(), 20) }, true},
+		"a put of a key in it":     {func(m *member) { m.land(kvtest.PutTxn("a", "new"), m.look(), 20) }, false},
+		"a put of a new key in it": {func(m *member) { m.land(kvtest.PutTxn("b", ""), m.look(), 20) }, false},
 		"a delete":                 {func(m *member) { m.land(remove("a", ""), m.look(), 20) }, false},
 		"an exclusive delete":      {func(m *member) { m.exclude(remove("a", "b"), m.look(), 20) }, false},
 		"a fence above":            {func(m *member) { m.put(format.KeyFence, format.Pair(1, 30)) }, false},
-		"a landing above":          {func(m *member) { m.land(put("e", ""), m.look(), 40) }, false},
+		"a landing above":          {func(m *member) { m.land(kvtest.PutTxn("e", ""), m.look(), 40) }, false},
 		"a locked slot": {func(m *member) {
 			m.put(string(format.SlotKey(0)), infinity)
 		}, false},
 	} {
 		m := newMember(t)
-		require.True(t, m.land(put("a", "old"), m.look(), 10).Landed)
+		require.True(t, m.land(kvtest.PutTxn("a", "old"), m.look(), 10).Landed)
 		v := m.look()
 		tt.change(m)
 		require.Equal(t, tt.lands, m.exclude(compared(), v, 30).Landed, name)
@@ -150,13 +151,13 @@ func TestComparedRangesArePinned(t *testing.T) {
 func TestDeletedRangesAreNotPinned(t *testing.T) {
 	m := newMember(t)
 	v := m.look()
-	require.True(t, m.land(put("a", ""), v, 10).Landed)
-	require.True(t, m.land(put("b", ""), v, 11).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 10).Landed)
+	require.True(t, m.land(kvtest.PutTxn("b", ""), v, 11).Landed)
 	require.True(t, m.land(remove("b", ""), m.look(), 12).Landed)
 	out := m.exclude(remove("a", "c"), v, 20)
 	require.True(t, out.Landed)
 	require.Equal(t, int64(1), out.Results[0].Deleted)
-	require.False(t, m.land(put("c", ""), v, 15).Landed, "its fence lets nothing below land any more")
+	require.False(t, m.land(kvtest.PutTxn("c", ""), v, 15).Landed, "its fence lets nothing below land any more")
 	m.put(string(format.SlotKey(0)), infinity)
 	require.False(t, m.exclude(remove("a", "c"), v, 30).Landed)
 }

@@ -4,7 +4,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"pgregory.net/rapid"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // alphabet has the lowest key that a user may have, and more keys than there are slots.
@@ -24,9 +26,9 @@ func (g txns) draw() *pb.TxnRequest {
 	var req *pb.TxnRequest
 	switch rapid.IntRange(0, 9).Draw(g.t, "shape") {
 	case 0:
-		req = &pb.TxnRequest{Success: []*pb.RequestOp{g.put()}}
+		req = kvtest.Txn(g.put())
 	case 1, 2:
-		req = put(string(g.key()), "blind")
+		req = kvtest.PutTxn(string(g.key()), "blind")
 	case 3:
 		req = g.undo()
 	default:
@@ -66,13 +68,9 @@ func (g txns) op(depth int) *pb.RequestOp {
 		if g.flag("range") {
 			r.RangeEnd = []byte{0}
 		}
-		return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
+		return request.Range(r)
 	}
-	return nested(g.txn(depth + 1))
-}
-
-func nested(req *pb.TxnRequest) *pb.RequestOp {
-	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: req}}
+	return request.Txn(g.txn(depth + 1))
 }
 
 func (g txns) put() *pb.RequestOp {
@@ -83,7 +81,7 @@ func (g txns) put() *pb.RequestOp {
 	if p.IgnoreLease = rapid.IntRange(0, 3).Draw(g.t, "keep lease") == 0; !p.IgnoreLease {
 		p.Lease = rapid.SampledFrom(leases).Draw(g.t, "lease")
 	}
-	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: p}}
+	return request.Put(p)
 }
 
 func (g txns) remove() *pb.RequestOp {
@@ -99,16 +97,16 @@ func (g txns) remove() *pb.RequestOp {
 			d.Key = []byte{0}
 		}
 	}
-	return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: d}}
+	return request.Delete(d)
 }
 
 // undo puts keys in one nested transaction and deletes some in a later one, which etcd overlooks.
 func (g txns) undo() *pb.TxnRequest {
-	put, del := &pb.TxnRequest{Success: []*pb.RequestOp{g.put()}}, &pb.TxnRequest{Success: []*pb.RequestOp{g.remove()}}
+	put, del := kvtest.Txn(g.put()), kvtest.Txn(g.remove())
 	if g.flag("same key") {
 		del.Success[0].GetRequestDeleteRange().Key = put.Success[0].GetRequestPut().Key
 	}
-	req := &pb.TxnRequest{Success: []*pb.RequestOp{nested(put), nested(del)}}
+	req := kvtest.Txn(request.Txn(put), request.Txn(del))
 	if g.flag("from a key on") && g.ranged { // which etcd takes for an empty interval
 		d := g.remove()
 		d.GetRequestDeleteRange().RangeEnd = []byte{0}

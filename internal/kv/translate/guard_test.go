@@ -8,14 +8,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
-
-func put(key, value string) *pb.TxnRequest {
-	p := &pb.PutRequest{Key: []byte(key), Value: []byte(value)}
-	return &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: p}}}}
-}
 
 func remove(key, end string) *pb.TxnRequest {
 	d := &pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end), PrevKv: true}
@@ -24,7 +21,7 @@ func remove(key, end string) *pb.TxnRequest {
 
 // both runs two transactions after each other in one.
 func both(a, b *pb.TxnRequest) *pb.TxnRequest {
-	return &pb.TxnRequest{Success: []*pb.RequestOp{nested(a), nested(b)}}
+	return kvtest.Txn(request.Txn(a), request.Txn(b))
 }
 
 // absent compares a key with absence.
@@ -55,25 +52,25 @@ func (m *member) sendOne(g *translate.Guarded) translate.Outcome {
 
 func TestBlindPutsGoOverOlderPutsOnly(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(put("a", "1"), m.look(), 10).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", "1"), m.look(), 10).Landed)
 	v := m.look().over([]byte("a"))
-	require.True(t, m.land(put("a", "2"), m.look(), 30).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", "2"), m.look(), 30).Landed)
 
-	out := m.land(put("a", "3"), v, 20)
+	out := m.land(kvtest.PutTxn("a", "3"), v, 20)
 	require.False(t, out.Landed, "a put above the stamp had landed")
 	require.Equal(t, int64(30), out.States[0].KV.ModRevision)
-	require.True(t, m.land(put("a", "4"), v, 40).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", "4"), v, 40).Landed)
 
 	require.True(t, m.land(remove("a", ""), m.look(), 50).Landed)
-	require.True(t, m.land(put("a", "5"), m.look(), 60).Landed)
-	require.False(t, m.land(put("a", "6"), v, 70).Landed, "the key is another one than the header would say")
+	require.True(t, m.land(kvtest.PutTxn("a", "5"), m.look(), 60).Landed)
+	require.False(t, m.land(kvtest.PutTxn("a", "6"), v, 70).Landed, "the key is another one than the header would say")
 	require.Equal(t, int64(60), m.users()["a"].CreateRevision)
 }
 
 // That the guard of a slot has held says nothing for lower stamps.
 func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(put("a", "theirs"), m.look(), 10).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", "theirs"), m.look(), 10).Landed)
 	require.True(t, m.land(remove("a", ""), m.look(), 30).Landed)
 	neighbour := "b"
 	for m.ring.Slot([]byte(neighbour)) != m.ring.Slot([]byte("a")) {
@@ -82,7 +79,7 @@ func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
 	rev := m.look().rev
 	sole := &translate.Sole{Since: rev, Last: rev, Passes: &translate.Passes{}}
 	create := func(key string, stamp int64) (landed bool, guards int) {
-		plan, v := translate.NewPlan(put(key, "mine"), m.ring), m.look()
+		plan, v := translate.NewPlan(kvtest.PutTxn(key, "mine"), m.ring), m.look()
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)
 		run.Sole = sole
@@ -105,7 +102,7 @@ func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
 // Which landings spare a create at stamp 50 the guard of its slot. A canary keeps the guard, and suspects it in just these cases.
 func TestPasses(t *testing.T) {
 	m := newMember(t)
-	plan, v := translate.NewPlan(put("a", ""), m.ring), m.look()
+	plan, v := translate.NewPlan(kvtest.PutTxn("a", ""), m.ring), m.look()
 	create := func(stamp int64, sole *translate.Sole) *translate.Guarded {
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)
@@ -141,15 +138,15 @@ func TestPasses(t *testing.T) {
 func TestComparedKeysAreProtected(t *testing.T) {
 	m := newMember(t)
 	v := m.look()
-	require.True(t, m.land(absent("a", put("b", "")), v, 20).Landed)
-	require.False(t, m.land(put("a", ""), v, 10).Landed, "a was seen absent at 20")
-	require.True(t, m.land(put("a", ""), v, 30).Landed)
+	require.True(t, m.land(absent("a", kvtest.PutTxn("b", "")), v, 20).Landed)
+	require.False(t, m.land(kvtest.PutTxn("a", ""), v, 10).Landed, "a was seen absent at 20")
+	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 30).Landed)
 }
 
 // The lane keeps the operations of a process out of each other's way by these.
 func TestSlotsOfAnOperation(t *testing.T) {
 	m := newMember(t)
-	req := absent("a", put("b", ""))
+	req := absent("a", kvtest.PutTxn("b", ""))
 	req.Success = append(req.Success, remove("c", "").Success...)
 	plan, v := translate.NewPlan(req, m.ring), m.look()
 	run, err := v.evaluate(plan)
@@ -166,10 +163,10 @@ func TestSlotsOfAnOperation(t *testing.T) {
 func TestDeletedKeysAreProtected(t *testing.T) {
 	m := newMember(t)
 	v := m.look()
-	require.True(t, m.land(put("a", ""), v, 10).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 10).Landed)
 	require.True(t, m.land(remove("a", ""), m.look(), 30).Landed)
-	require.False(t, m.land(put("a", ""), v, 20).Landed)
-	require.True(t, m.land(put("a", ""), v, 40).Landed)
+	require.False(t, m.land(kvtest.PutTxn("a", ""), v, 20).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 40).Landed)
 }
 
 // A range delete may name what is not the user's.
@@ -177,7 +174,7 @@ func TestReservedNamesAreNotDeleted(t *testing.T) {
 	m := newMember(t)
 	for i, end := range []string{"\x01", "\x00", "b"} {
 		stamp := int64(10 * (i + 1))
-		req := both(remove("\x00", end), put("f", ""))
+		req := both(remove("\x00", end), kvtest.PutTxn("f", ""))
 		if end == "\x00" { // a key is not put and deleted in one revision
 			req = remove("\x00", end)
 		}
@@ -211,10 +208,10 @@ func marksOf(m *member) (n int) {
 // What etcd's servers panic at must not reach a member.
 func TestKeepingTheValueOfADeletedKey(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(put("b", "v"), m.look(), 10).Landed)
+	require.True(t, m.land(kvtest.PutTxn("b", "v"), m.look(), 10).Landed)
 	for _, keep := range []*pb.PutRequest{{Key: []byte("b"), IgnoreValue: true}, {Key: []byte("b"), IgnoreLease: true}} {
 		req := remove("a", "\x00")
-		req.Success = append(req.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: keep}})
+		req.Success = append(req.Success, request.Put(keep))
 		_, err := translate.NewPlan(req, m.ring).Evaluate(m.look())
 		require.Equal(t, rpctypes.ErrGRPCKeyNotFound, err)
 	}

@@ -8,11 +8,12 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // leased puts "a" with a lease.
 func leased(lease int64) *pb.TxnRequest {
-	req := put("a", "")
+	req := kvtest.PutTxn("a", "")
 	req.Success[0].GetRequestPut().Lease = lease
 	return req
 }
@@ -32,7 +33,7 @@ func TestNothingIsAttachedToALeaseThatChanged(t *testing.T) {
 			change(m, string(format.LeaseKey(7)))
 			require.False(t, m.land(leased(7), v, 10).Landed)
 			require.True(t, m.land(leased(8), v, 20).Landed)
-			require.True(t, m.land(put("a", ""), m.look(), 30).Landed)
+			require.True(t, m.land(kvtest.PutTxn("a", ""), m.look(), 30).Landed)
 			require.Empty(t, m.attached(7))
 		})
 	}
@@ -42,7 +43,7 @@ func TestNothingIsAttachedToALeaseThatChanged(t *testing.T) {
 func TestALeaseThatIsKeptIsPinned(t *testing.T) {
 	m := newMember(t)
 	require.True(t, m.land(leased(7), m.look(), 10).Landed)
-	keep := put("a", "kept")
+	keep := kvtest.PutTxn("a", "kept")
 	keep.Success[0].GetRequestPut().IgnoreLease = true
 	require.True(t, m.land(keep, m.look(), 20).Landed)
 	v := m.look()
@@ -53,7 +54,7 @@ func TestALeaseThatIsKeptIsPinned(t *testing.T) {
 // TestEntries: a lease's entries follow its keys, each written once.
 func TestEntries(t *testing.T) {
 	m := newMember(t)
-	keep := put("a", "kept")
+	keep := kvtest.PutTxn("a", "kept")
 	keep.Success[0].GetRequestPut().IgnoreLease = true
 	stamp := int64(10)
 	step := func(req *pb.TxnRequest, seven, eight []string) int64 {
@@ -72,7 +73,7 @@ func TestEntries(t *testing.T) {
 	step(keep, a, none)
 	require.Equal(t, rev, m.get(string(format.AttachedKey(7, []byte("a"))), "").Kvs[0].ModRevision, "the entry was written again")
 	step(leased(8), none, a)
-	step(put("a", ""), none, none)
+	step(kvtest.PutTxn("a", ""), none, none)
 	step(leased(8), none, a)
 	step(remove("a", ""), none, none)
 }

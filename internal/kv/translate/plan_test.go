@@ -6,20 +6,19 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 func TestPlan(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"m", "n"}, 4096, keyspace.Policy{})
 	require.NoError(t, err)
-	keys := map[int]string{} // one of each member
-	for k := byte('a'); len(keys) < 2; k++ {
-		keys[r.MemberOf([]byte{k})] = string(k)
-	}
-	inner := absent(keys[0], put(keys[1], "value"))
+	keys := []string{kvtest.KeyOn(r, 0, "k%d"), kvtest.KeyOn(r, 1, "k%d")} // one of each member
+	inner := absent(keys[0], kvtest.PutTxn(keys[1], "value"))
 	outer := remove(keys[1], "")
-	outer.Failure = []*pb.RequestOp{nested(inner), {Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("read")}}}}
+	outer.Failure = []*pb.RequestOp{request.Txn(inner), {Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("read")}}}}
 
 	p := translate.NewPlan(outer, r)
 	require.ElementsMatch(t, []string{keys[0], keys[1]}, strings(p.Keys), "of all branches, each once, without what is only read")
@@ -45,22 +44,22 @@ func TestPlan(t *testing.T) {
 func TestPlanBlind(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"m"}, 1, keyspace.Policy{})
 	require.NoError(t, err)
-	keepValue, keepLease := put("a", ""), put("a", "")
+	keepValue, keepLease := kvtest.PutTxn("a", ""), kvtest.PutTxn("a", "")
 	keepValue.Success[0].GetRequestPut().IgnoreValue = true
 	keepLease.Success[0].GetRequestPut().IgnoreLease = true
-	two := put("a", "")
-	two.Success = append(two.Success, put("b", "").Success...)
+	two := kvtest.PutTxn("a", "")
+	two.Success = append(two.Success, kvtest.PutTxn("b", "").Success...)
 	for name, tt := range map[string]struct {
 		req  *pb.TxnRequest
 		want bool
 	}{
-		"put":        {put("a", ""), true},
+		"put":        {kvtest.PutTxn("a", ""), true},
 		"delete":     {remove("a", ""), false},
-		"compared":   {absent("b", put("a", "")), false},
+		"compared":   {absent("b", kvtest.PutTxn("a", "")), false},
 		"two puts":   {two, false},
 		"keep value": {keepValue, false},
 		"keep lease": {keepLease, false},
-		"nested":     {both(put("a", ""), put("b", "")), false},
+		"nested":     {both(kvtest.PutTxn("a", ""), kvtest.PutTxn("b", "")), false},
 	} {
 		require.Equal(t, tt.want, translate.NewPlan(tt.req, r).Blind(), name)
 	}
@@ -72,15 +71,15 @@ func TestPlanNeedsValues(t *testing.T) {
 	require.NoError(t, err)
 	compared := func(target pb.Compare_CompareTarget, c *pb.Compare) *pb.TxnRequest {
 		c.Key, c.Target = []byte("a"), target
-		return &pb.TxnRequest{Success: []*pb.RequestOp{nested(&pb.TxnRequest{Compare: []*pb.Compare{c}})}}
+		return kvtest.Txn(request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{c}}))
 	}
-	keepValue := put("a", "")
+	keepValue := kvtest.PutTxn("a", "")
 	keepValue.Success[0].GetRequestPut().IgnoreValue = true
 	for name, tt := range map[string]struct {
 		req  *pb.TxnRequest
 		want bool
 	}{
-		"put":          {put("a", "v"), false},
+		"put":          {kvtest.PutTxn("a", "v"), false},
 		"keep value":   {keepValue, true},
 		"value":        {compared(pb.Compare_VALUE, &pb.Compare{TargetUnion: &pb.Compare_Value{}}), true},
 		"mod":          {compared(pb.Compare_MOD, &pb.Compare{TargetUnion: &pb.Compare_ModRevision{ModRevision: 3}}), false},
@@ -98,40 +97,40 @@ func TestPlanAlwaysWrites(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"m"}, 1, keyspace.Policy{})
 	require.NoError(t, err)
 	with := func(change func(req *pb.TxnRequest)) *pb.TxnRequest {
-		req := absent("a", put("a", ""))
+		req := absent("a", kvtest.PutTxn("a", ""))
 		change(req)
 		return req
 	}
 	keep := func(change func(p *pb.PutRequest)) *pb.TxnRequest {
-		req := put("a", "")
+		req := kvtest.PutTxn("a", "")
 		change(req.Success[0].GetRequestPut())
 		return req
 	}
 	read := func(rev int64) *pb.TxnRequest {
-		req := put("a", "")
-		req.Success = append(req.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("b"), Revision: rev}}})
+		req := kvtest.PutTxn("a", "")
+		req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: []byte("b"), Revision: rev}))
 		return req
 	}
-	behind := put("a", "")
+	behind := kvtest.PutTxn("a", "")
 	behind.Success = append(behind.Success, remove("b", "").Success...)
 	for name, tt := range map[string]struct {
 		req  *pb.TxnRequest
 		want bool
 	}{
-		"put":               {put("a", ""), true},
-		"two puts":          {both(put("a", ""), put("b", "")), true},
+		"put":               {kvtest.PutTxn("a", ""), true},
+		"two puts":          {both(kvtest.PutTxn("a", ""), kvtest.PutTxn("b", "")), true},
 		"put and delete":    {behind, true},
 		"put and read":      {read(0), true},
-		"on both branches":  {with(func(req *pb.TxnRequest) { req.Failure = put("b", "").Success }), true},
+		"on both branches":  {with(func(req *pb.TxnRequest) { req.Failure = kvtest.PutTxn("b", "").Success }), true},
 		"on one branch":     {with(func(req *pb.TxnRequest) {}), false},
 		"on the other":      {with(func(req *pb.TxnRequest) { req.Success, req.Failure = nil, req.Success }), false},
-		"nested on one":     {&pb.TxnRequest{Success: []*pb.RequestOp{nested(absent("a", put("a", "")))}}, false},
+		"nested on one":     {kvtest.Txn(request.Txn(absent("a", kvtest.PutTxn("a", "")))), false},
 		"delete":            {remove("a", ""), false},
 		"keeps a value":     {keep(func(p *pb.PutRequest) { p.IgnoreValue = true }), false},
 		"keeps a lease":     {keep(func(p *pb.PutRequest) { p.IgnoreLease = true }), false},
 		"reads a revision":  {read(7), false},
-		"puts and deletes":  {both(put("a", ""), remove("a", "")), false},
-		"in another branch": {with(func(req *pb.TxnRequest) { req.Failure = both(put("b", ""), remove("a", "")).Success }), false},
+		"puts and deletes":  {both(kvtest.PutTxn("a", ""), remove("a", "")), false},
+		"in another branch": {with(func(req *pb.TxnRequest) { req.Failure = both(kvtest.PutTxn("b", ""), remove("a", "")).Success }), false},
 	} {
 		require.Equal(t, tt.want, translate.NewPlan(tt.req, r).AlwaysWrites(), name)
 	}
@@ -141,22 +140,22 @@ func TestPlanSerializable(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"m"}, 1, keyspace.Policy{})
 	require.NoError(t, err)
 	read := func(serializable bool) *pb.RequestOp {
-		return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("a"), Serializable: serializable}}}
+		return request.Range(&pb.RangeRequest{Key: []byte("a"), Serializable: serializable})
 	}
 	all := &pb.TxnRequest{Success: []*pb.RequestOp{read(true)}, Failure: []*pb.RequestOp{read(true)}}
 	one := &pb.TxnRequest{Success: []*pb.RequestOp{read(true)}, Failure: []*pb.RequestOp{read(false)}}
-	inner := &pb.TxnRequest{Success: []*pb.RequestOp{nested(all)}}
+	inner := kvtest.Txn(request.Txn(all))
 	require.True(t, translate.NewPlan(all, r).Serializable())
 	require.False(t, translate.NewPlan(one, r).Serializable())
 	require.False(t, translate.NewPlan(inner, r).Serializable())
-	require.False(t, translate.NewPlan(put("a", ""), r).Serializable())
+	require.False(t, translate.NewPlan(kvtest.PutTxn("a", ""), r).Serializable())
 }
 
 // A member that answers with another shape is not believed.
 func TestDecodeRefusesOtherShapes(t *testing.T) {
 	m := newMember(t)
 	v := m.look()
-	plan := translate.NewPlan(absent("b", put("a", "")), m.ring)
+	plan := translate.NewPlan(absent("b", kvtest.PutTxn("a", "")), m.ring)
 	run, err := plan.Evaluate(v)
 	require.NoError(t, err)
 	g, err := plan.Guard(run, v.state, 10, 0, m.ring.Slot)

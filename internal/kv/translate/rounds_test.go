@@ -6,7 +6,9 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // What puts and deletes a key in one transaction, in whatever shape etcd lets pass, is not sent as one revision of a member.
@@ -18,8 +20,8 @@ func TestPutAndDeleteOfAKeyTakeRounds(t *testing.T) {
 		}
 		return req
 	}
-	from, k := remove("a", "\x00"), put("k", "")
-	other := &pb.TxnRequest{Success: put("k", "").Success, Failure: remove("k", "").Success}
+	from, k := remove("a", "\x00"), kvtest.PutTxn("k", "")
+	other := &pb.TxnRequest{Success: kvtest.PutTxn("k", "").Success, Failure: remove("k", "").Success}
 	other.Compare = absent("k", k).Compare
 	for name, x := range map[string]struct {
 		req    *pb.TxnRequest
@@ -29,10 +31,10 @@ func TestPutAndDeleteOfAKeyTakeRounds(t *testing.T) {
 		"put, delete from a key on":     {in(k, from), true},
 		"delete, put, delete":           {in(from, k, from), true},
 		"delete everything, put":        {in(remove("\x00", "\x00"), k), true},
-		"put here, delete there":        {in(k, &pb.TxnRequest{Success: []*pb.RequestOp{nested(from)}}), true},
+		"put here, delete there":        {in(k, kvtest.Txn(request.Txn(from))), true},
 		"one nested behind the other":   {both(k, remove("k", "")), true},
 		"a range nested behind":         {both(k, remove("j", "l")), true},
-		"deep":                          {both(both(put("z", ""), k), both(remove("b", ""), remove("k", ""))), true},
+		"deep":                          {both(both(kvtest.PutTxn("z", ""), k), both(remove("b", ""), remove("k", ""))), true},
 		"another key":                   {both(k, remove("b", "")), false},
 		"a range without it":            {both(k, remove("l", "z")), false},
 		"from a key on behind it":       {in(remove("l", "\x00"), k), false},
@@ -41,7 +43,7 @@ func TestPutAndDeleteOfAKeyTakeRounds(t *testing.T) {
 		"reserved names":                {in(k, remove("\x00", "\x01")), false},
 	} {
 		m := newMember(t)
-		require.True(t, m.land(put("z", ""), m.look(), 10).Landed)
+		require.True(t, m.land(kvtest.PutTxn("z", ""), m.look(), 10).Landed)
 		plan, v := translate.NewPlan(x.req, m.ring), m.look()
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // The rules of SharedClocks, on a batch that deletes three keys of one slot at
@@ -34,7 +35,7 @@ func TestDeletesShareSlotClock(t *testing.T) {
 			var keys []string
 			for i := 0; len(keys) < 3; i++ {
 				if key := fmt.Sprint("key-", i); m.ring.Slot([]byte(key)) == 0 {
-					require.True(t, m.land(put(key, ""), &view{}, int64(10+len(keys))).Landed)
+					require.True(t, m.land(kvtest.PutTxn(key, ""), &view{}, int64(10+len(keys))).Landed)
 					keys = append(keys, key)
 				}
 			}
@@ -50,7 +51,7 @@ func TestDeletesShareSlotClock(t *testing.T) {
 				b.Ops = append(b.Ops, g)
 			}
 			if tt.changed {
-				require.True(t, m.land(put(keys[1], "changed"), v, 15).Landed)
+				require.True(t, m.land(kvtest.PutTxn(keys[1], "changed"), v, 15).Landed)
 			}
 			m.put(slotKey, tt.before)
 

@@ -68,7 +68,7 @@ func (p *process) relies(t *rapid.T) *translate.Sole {
 }
 
 // alone says that nobody but the process has written since its last landing.
-func (w *world) alone(s *translate.Sole) bool {
+func (w *writeModel) alone(s *translate.Sole) bool {
 	return s == nil || w.get(format.KeyManifest, "").Kvs[0].ModRevision == s.Last
 }
 
@@ -87,7 +87,7 @@ func (p *process) landed(b *translate.Batch, resp *pb.TxnResponse) {
 }
 
 // learn notes what the process knows of the keys of an operation that has landed.
-func (w *world) learn(p *process, a *attempt, rev int64) {
+func (w *writeModel) learn(p *process, a *attempt, rev int64) {
 	for key, put := range a.touched() {
 		s := w.state(key)
 		if s.NativeMod == rev || s.KV == nil {

@@ -4,39 +4,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // What tests build transactions from.
 
-func put(key string) *pb.RequestOp {
-	return putOp(&pb.PutRequest{Key: []byte(key)})
-}
+// Short names keep the tables readable.
+var del, get, nested, then = kvtest.Delete, kvtest.Get, request.Txn, kvtest.Txn
 
-func putOp(r *pb.PutRequest) *pb.RequestOp {
-	return request.Put(r)
-}
-
-func del(key, end string) *pb.RequestOp {
-	return delOp(&pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end)})
-}
-
-func delOp(r *pb.DeleteRangeRequest) *pb.RequestOp {
-	return request.Delete(r)
-}
-
-func get(key, end string) *pb.RequestOp {
-	return getOp(&pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(end)})
-}
-
-func getOp(r *pb.RangeRequest) *pb.RequestOp {
-	return request.Range(r)
-}
-
-func nested(r *pb.TxnRequest) *pb.RequestOp {
-	return request.Txn(r)
-}
-
-func then(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: ops} }
+func put(key string) *pb.RequestOp { return kvtest.Put(key, "") }
 
 func otherwise(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Failure: ops} }
 

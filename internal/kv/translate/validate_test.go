@@ -7,6 +7,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 )
 
 var key = []byte("k")
@@ -97,7 +99,7 @@ func TestPut(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			require.Equal(t, tt.want, ValidatePut(tt.r))
-			require.Equal(t, tt.want, ValidateTxn(then(putOp(tt.r)), 1), "in a transaction")
+			require.Equal(t, tt.want, ValidateTxn(then(request.Put(tt.r)), 1), "in a transaction")
 		})
 	}
 }
@@ -118,13 +120,13 @@ func TestDeleteRange(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			require.Equal(t, tt.want, ValidateDeleteRange(tt.r))
-			require.Equal(t, tt.want, ValidateTxn(then(delOp(tt.r)), 1), "in a transaction")
+			require.Equal(t, tt.want, ValidateTxn(then(request.Delete(tt.r)), 1), "in a transaction")
 		})
 	}
 }
 
 func TestTxn(t *testing.T) {
-	bad := getOp(&pb.RangeRequest{Key: key, SortOrder: 3})
+	bad := request.Range(&pb.RangeRequest{Key: key, SortOrder: 3})
 	for _, tt := range []struct {
 		name   string
 		r      *pb.TxnRequest
@@ -158,7 +160,7 @@ func TestTxn(t *testing.T) {
 		{"nil operation", otherwise(nil), 1, rpctypes.ErrGRPCKeyNotFound},
 		{"bad range", then(bad), 1, rpctypes.ErrGRPCInvalidSortOption},
 		{"bad range in a nested failure", then(nested(otherwise(bad))), 2, rpctypes.ErrGRPCInvalidSortOption},
-		{"streams' limits do not hold here", then(getOp(&pb.RangeRequest{Key: key, MinModRevision: 1})), 1, nil},
+		{"streams' limits do not hold here", then(request.Range(&pb.RangeRequest{Key: key, MinModRevision: 1})), 1, nil},
 
 		{"count before compares", when(compare("", ""), compare("", "")), 1, rpctypes.ErrGRPCTooManyOps},
 		{"compares before operations", &pb.TxnRequest{Compare: when(compare("", "")).Compare, Success: ops(bad)}, 1, rpctypes.ErrGRPCEmptyKey},

@@ -14,8 +14,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// world is one member, several writers whose knowledge is more or less outdated, and the truth.
-type world struct {
+// writeModel is one member, several writers whose knowledge is more or less outdated, and the truth.
+type writeModel struct {
 	*member
 	t *rapid.T
 
@@ -47,8 +47,8 @@ var brought = []*mvccpb.KeyValue{
 	{Key: []byte("e"), Value: []byte("w"), CreateRevision: 2, ModRevision: 4, Version: 3},
 }
 
-func newWorld(t *rapid.T) *world {
-	w := &world{
+func newWriteModel(t *rapid.T) *writeModel {
+	w := &writeModel{
 		t: t, truth: etcd{}, epoch: 1, native: map[string]history{}, used: map[int64]bool{}, settled: map[string]int64{}, base: 9, highest: 9,
 	}
 	w.one.known = map[string]change{}
@@ -72,33 +72,33 @@ func TestTransactionsLandAsOnOneEtcd(t *testing.T) {
 
 func testTransactions(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(t)
+		w := newWriteModel(t)
 		t.Repeat(map[string]func(*rapid.T){
 			"":          func(*rapid.T) { w.check() },
-			"look":      w.do((*world).look),
-			"batch 1":   w.do((*world).batch),
-			"batch 2":   w.do((*world).batch),
-			"batch 3":   w.do((*world).batch),
-			"exclusive": w.do((*world).exclusive),
-			"raise":     w.do((*world).raise),
-			"lock":      w.do((*world).toggleLock),
-			"lock slot": w.do((*world).toggleSlot),
-			"rebuild":   w.do((*world).rebuild),
-			"regrant":   w.do((*world).regrant),
+			"look":      w.do((*writeModel).look),
+			"batch 1":   w.do((*writeModel).batch),
+			"batch 2":   w.do((*writeModel).batch),
+			"batch 3":   w.do((*writeModel).batch),
+			"exclusive": w.do((*writeModel).exclusive),
+			"raise":     w.do((*writeModel).raise),
+			"lock":      w.do((*writeModel).toggleLock),
+			"lock slot": w.do((*writeModel).toggleSlot),
+			"rebuild":   w.do((*writeModel).rebuild),
+			"regrant":   w.do((*writeModel).regrant),
 		})
 	})
 }
 
-func (w *world) do(action func(*world)) func(*rapid.T) {
+func (w *writeModel) do(action func(*writeModel)) func(*rapid.T) {
 	return func(t *rapid.T) {
 		w.t = t
 		action(w)
 	}
 }
 
-func (w *world) rarely(what string) bool { return rapid.IntRange(0, 9).Draw(w.t, what) == 0 }
+func (w *writeModel) rarely(what string) bool { return rapid.IntRange(0, 9).Draw(w.t, what) == 0 }
 
-func (w *world) look() {
+func (w *writeModel) look() {
 	w.views = append(w.views, w.member.look())
 	if len(w.views) > 3 {
 		w.views = w.views[1:]
@@ -106,7 +106,7 @@ func (w *world) look() {
 }
 
 // stamp returns an unused stamp, not far from the others.
-func (w *world) stamp() int64 {
+func (w *writeModel) stamp() int64 {
 	s := max(w.highest+rapid.Int64Range(-6, 3).Draw(w.t, "stamp"), w.base+1)
 	for w.used[s] {
 		s++
@@ -116,14 +116,14 @@ func (w *world) stamp() int64 {
 	return s
 }
 
-func (w *world) raise() {
+func (w *writeModel) raise() {
 	if f := w.highest + rapid.Int64Range(-4, 1).Draw(w.t, "fence"); f > w.fence {
 		w.fence = f
 		w.fenceRev = w.put(format.KeyFence, format.Pair(w.epoch, f))
 	}
 }
 
-func (w *world) toggleLock() {
+func (w *writeModel) toggleLock() {
 	if w.lock == 0 && !w.rarely("lock") {
 		return
 	}
@@ -131,7 +131,7 @@ func (w *world) toggleLock() {
 	w.lockRev = w.put(format.KeyLock, map[int64][]byte{1: infinity}[w.lock])
 }
 
-func (w *world) toggleSlot() {
+func (w *writeModel) toggleSlot() {
 	s := rapid.IntRange(0, slots-1).Draw(w.t, "slot")
 	if w.slotClocks[s] == locked {
 		w.slotClocks[s] = w.highest
@@ -143,7 +143,7 @@ func (w *world) toggleSlot() {
 	}
 }
 
-func (w *world) rebuild() {
+func (w *writeModel) rebuild() {
 	if w.rarely("rebuild") {
 		w.epoch, w.base = w.epoch+1, max(w.clock, w.fence)
 		w.fenceRev = w.put(format.KeyFence, format.Pair(w.epoch, w.fence))
@@ -151,7 +151,7 @@ func (w *world) rebuild() {
 }
 
 // regrant gives a lease another record, as its death or another grant of the id does.
-func (w *world) regrant() {
+func (w *writeModel) regrant() {
 	if w.rarely("regrant") {
 		id := rapid.SampledFrom(leases[2:]).Draw(w.t, "lease")
 		w.put(string(format.LeaseKey(id)), format.LeaseRecord{Grant: w.stamp(), Dead: rapid.Bool().Draw(w.t, "dead")}.Encode())
@@ -159,7 +159,7 @@ func (w *world) regrant() {
 }
 
 // check compares the member with the truth.
-func (w *world) check() {
+func (w *writeModel) check() {
 	got := w.users()
 	require.Len(w.t, got, len(w.truth))
 	for key, kv := range w.truth {
@@ -176,7 +176,7 @@ type attempt struct {
 }
 
 // attempt draws a transaction and evaluates it on what its writer knows, which is p or anybody. Nil: it would not write.
-func (w *world) attempt(ranged bool, p *process) *attempt {
+func (w *writeModel) attempt(ranged bool, p *process) *attempt {
 	req := txns{w.t, w.truth, ranged}.draw()
 	if req == nil {
 		return nil
@@ -251,7 +251,7 @@ func (a *attempt) stale(stamp int64) bool {
 }
 
 // pinned says that what the writer relied on is still so.
-func (w *world) pinned(a *attempt, stamp int64) bool {
+func (w *writeModel) pinned(a *attempt, stamp int64) bool {
 	for _, id := range a.run.Leases() {
 		if string(a.view.leases[id]) != string(w.records()[id]) {
 			return false
@@ -276,7 +276,7 @@ func (w *world) pinned(a *attempt, stamp int64) bool {
 }
 
 // land applies a transaction to the truth and checks what the member answered.
-func (w *world) land(a *attempt, stamp int64, out translate.Outcome) {
+func (w *writeModel) land(a *attempt, stamp int64, out translate.Outcome) {
 	for key := range a.touched() {
 		require.Greater(w.t, stamp, w.settled[key], "%q was written, deleted, compared or read above the stamp", key)
 		w.settled[key] = stamp
@@ -310,7 +310,7 @@ func (w *world) land(a *attempt, stamp int64, out translate.Outcome) {
 }
 
 // refused checks that a refusal brings the present states of what was pinned.
-func (w *world) refused(a *attempt, out translate.Outcome) {
+func (w *writeModel) refused(a *attempt, out translate.Outcome) {
 	require.Empty(w.t, out.Results)
 	require.Len(w.t, out.States, len(out.Keys))
 	require.ElementsMatch(w.t, slices.Collect(mapKeys(a.touched())), strings(out.Keys))

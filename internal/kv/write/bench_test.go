@@ -5,10 +5,8 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // BenchmarkPut is what a put costs with etcds in memory. Their work is in it, so that a profile says more than the time.
@@ -19,7 +17,7 @@ func BenchmarkPut(b *testing.B) {
 	w, value := c.Open().Writes, make([]byte, 256)
 	put := func(i int) error {
 		key := fmt.Appendf(nil, "key/%08d", i)
-		_, err := w.Do(b.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: value})}})
+		_, err := w.Do(b.Context(), kvtest.PutTxn(key, value))
 		return err
 	}
 	b.ReportAllocs()

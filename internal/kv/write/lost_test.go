@@ -12,13 +12,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // TestALostAnswerIsNotReadForAPut: a put that tells nothing of what was there succeeds when its answer is lost, though that has been compacted.
 func TestALostAnswerIsNotReadForAPut(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.do(w.Engine, put(key, "first", 0))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
 		other := w.Open()
 		var lost atomic.Bool
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -28,12 +30,12 @@ func TestALostAnswerIsNotReadForAPut(t *testing.T) {
 			if _, err := do(); err != nil {
 				return nil, err
 			}
-			w.do(other, put(key, "theirs", 0))
-			_, err := other.Compact(context.Background(), &pb.CompactionRequest{Revision: w.do(other, put(key, "theirs", 0))})
+			fakemeta.Do(t, other, kvtest.PutTxn(key, "theirs"))
+			_, err := other.Compact(context.Background(), &pb.CompactionRequest{Revision: fakemeta.Do(t, other, kvtest.PutTxn(key, "theirs"))})
 			require.NoError(t, err)
 			return nil, etcdfake.ErrLost
 		})
-		rev := w.do(w.Engine, put(key, "mine", 0))
+		rev := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "mine"))
 		require.True(t, lost.Load())
 		require.Less(t, rev, w.get(key).ModRevision)
 	})
@@ -43,7 +45,7 @@ func TestALostAnswerIsNotReadForAPut(t *testing.T) {
 func TestAProcessThatEndsSettlesWhatWasLost(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.do(w.Engine, put(key, "first", 0))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if !mentions(req, "mine") {
 				return do()
@@ -52,7 +54,7 @@ func TestAProcessThatEndsSettlesWhatWasLost(t *testing.T) {
 			<-w.Life.Context().Done()
 			return nil, etcdfake.ErrLost
 		})
-		_, err := w.Writes.Do(t.Context(), put(key, "mine", 0))
+		_, err := w.Writes.Do(t.Context(), kvtest.PutTxn(key, "mine"))
 		require.ErrorIs(t, err, syncutil.ErrClosed)
 		require.NotErrorIs(t, err, commit.ErrUnknown)
 	})
@@ -64,7 +66,7 @@ func TestPut(t *testing.T) {
 		for _, prev := range []bool{false, true} {
 			run(t, func(t *testing.T, w *world) {
 				key := w.Key(0, 0)
-				w.do(w.Engine, put(key, "before", 0))
+				fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "before"))
 				var met atomic.Bool
 				w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 					resp, err := do()

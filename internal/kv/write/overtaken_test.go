@@ -9,6 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // overtake runs a transaction while another process deletes a different key
@@ -17,8 +19,8 @@ import (
 func (w *world) overtake(times int) (locked bool, waited time.Duration) {
 	const roundTrip = time.Millisecond
 	other, key, neighbour := w.Open(), w.Key(0, 0)+"mine", w.Key(0, 0)+"theirs"
-	w.do(w.Engine, put(key, "first", 0))
-	w.do(other, put(neighbour, "", 0))
+	fakemeta.Do(w.t, w.Engine, kvtest.PutTxn(key, "first"))
+	fakemeta.Do(w.t, other, kvtest.PutTxn(neighbour, ""))
 	var rejected time.Time
 	w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if locks(req) {
@@ -29,14 +31,14 @@ func (w *world) overtake(times int) (locked bool, waited time.Duration) {
 			}
 			defer func() { rejected = time.Now() }()
 			time.Sleep(roundTrip)
-			w.do(other, put(neighbour, "", 0))
-			w.do(other, remove(neighbour, ""))
+			fakemeta.Do(w.t, other, kvtest.PutTxn(neighbour, ""))
+			fakemeta.Do(w.t, other, kvtest.DeleteTxn(neighbour, ""))
 		}
 		return do()
 	})
-	txn := put(key, "second", 0)
-	txn.Success = append(txn.Success, put(key+"2", "", 0).Success...)
-	rev := w.do(w.Engine, txn)
+	txn := kvtest.PutTxn(key, "second")
+	txn.Success = append(txn.Success, kvtest.PutTxn(key+"2", "").Success...)
+	rev := fakemeta.Do(w.t, w.Engine, txn)
 	require.Equal(w.t, rev, w.get(key).ModRevision)
 	return locked, waited
 }

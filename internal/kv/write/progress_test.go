@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // soon runs a transaction on the first member that may read a key there so many times at most. Until it takes locks, before and after run around
@@ -50,17 +51,17 @@ func nothing() {}
 func TestPutsDoNotStarveWhoNeedsTheValue(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		keep := &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(key), IgnoreValue: true})}}
+		keep := kvtest.Txn(request.Put(&pb.PutRequest{Key: []byte(key), IgnoreValue: true}))
 		_, err := w.soon(2, key, keep, nothing, nothing)
 		require.ErrorIs(t, err, rpctypes.ErrGRPCKeyNotFound)
-		ifValue := put(key, "mine", 0)
+		ifValue := kvtest.PutTxn(key, "mine")
 		ifValue.Compare = []*pb.Compare{{Key: []byte(key), Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: []byte("v")}}}
-		ifVersion := put(key, "mine", 0)
+		ifVersion := kvtest.PutTxn(key, "mine")
 		ifVersion.Compare = []*pb.Compare{{Key: []byte(key), Target: pb.Compare_VERSION, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_Version{Version: 1}}}
 		for name, r := range map[string]*pb.TxnRequest{"the value is kept": keep, "the value is compared": ifValue, "the version is compared": ifVersion} {
-			w.do(w.Engine, put(key, "v", 0))
-			last := w.do(w.Engine, put(key, "v", 0))
-			resp, err := w.soon(1, key, r, nothing, func() { last = w.do(w.Engine, put(key, "v", 0)) })
+			fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
+			last := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
+			resp, err := w.soon(1, key, r, nothing, func() { last = fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v")) })
 			require.NoError(t, err, name)
 			require.True(t, resp.Succeeded, name)
 			require.Greater(t, resp.Header.Revision, last, name)
@@ -75,11 +76,11 @@ func TestAReadOfARevisionNeedsItsMemberAlone(t *testing.T) {
 		key := w.Key(0, 0)
 		thaw := w.Gates[1].Freeze(nil)
 		defer thaw()
-		go func() { _, _ = w.Writes.Do(t.Context(), put(w.Key(1, 0), "held", 0)) }()
+		go func() { _, _ = w.Writes.Do(t.Context(), kvtest.PutTxn(w.Key(1, 0), "held")) }()
 		synctest.Wait()
-		rev := w.do(w.Engine, put(key, "before", 0))
+		rev := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "before"))
 		require.Equal(t, rev, w.get(key).ModRevision)
-		r := put(key, "after", 0)
+		r := kvtest.PutTxn(key, "after")
 		r.Success = append(r.Success, request.Range(&pb.RangeRequest{Key: []byte(key), Revision: rev}))
 		resp, err := w.soon(2, key, r, nothing, nothing) // both for the answer
 		require.NoError(t, err)
@@ -95,9 +96,9 @@ func TestASmallCacheIsEnough(t *testing.T) {
 		c.CacheEntries = 1
 		w := &world{fakemeta.World{Cluster: c, Engine: c.Open()}, t}
 		a, b := w.Key(0, 0)+"a", w.Key(0, 0)+"b"
-		swap := put(b, "v", 0)
+		swap := kvtest.PutTxn(b, "v")
 		for _, key := range []string{a, w.Key(0, 0) + "c"} {
-			swap.Compare = append(swap.Compare, request.ModIs([]byte(key), w.do(w.Engine, put(key, "v", 0))))
+			swap.Compare = append(swap.Compare, request.ModIs([]byte(key), fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))))
 		}
 		w.Engine = c.Open() // it knows none of them
 		resp, err := w.soon(1, a, swap, nothing, nothing)
@@ -110,9 +111,9 @@ func TestASmallCacheIsEnough(t *testing.T) {
 func TestLookingInVainLeadsToLocks(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.do(w.Engine, put(key, "v", 0))
-		keep := &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(key), IgnoreValue: true})}}
-		resp, err := w.soon(20, key, keep, func() { w.do(w.Engine, remove(key, "")) }, func() { w.do(w.Engine, put(key, "v", 0)) })
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
+		keep := kvtest.Txn(request.Put(&pb.PutRequest{Key: []byte(key), IgnoreValue: true}))
+		resp, err := w.soon(20, key, keep, func() { fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, "")) }, func() { fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v")) })
 		require.NoError(t, err)
 		require.Equal(t, resp.Header.Revision, w.get(key).ModRevision)
 	})

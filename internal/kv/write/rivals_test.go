@@ -15,6 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // TestWhoHasLostLooksAgain: ten processes that swap one key, again and again, send hardly more than what lands. Without a wait, all of
@@ -41,7 +42,7 @@ func TestWhoHasLostLooksAgain(t *testing.T) {
 				for landed := 0; landed < each; {
 					resp, err := e.Reads.Range(t.Context(), &pb.RangeRequest{Key: key})
 					require.NoError(t, err)
-					swap := put(string(key), "v", 0)
+					swap := kvtest.PutTxn(string(key), "v")
 					swap.Compare = []*pb.Compare{request.Absent(key, nil)}
 					if len(resp.Kvs) > 0 {
 						swap.Compare[0] = request.ModIs(key, resp.Kvs[0].ModRevision)

@@ -23,6 +23,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -37,26 +38,9 @@ func run(t *testing.T, test func(t *testing.T, w *world)) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) { test(t, &world{w, t}) })
 }
 
-func put(key, value string, lease int64) *pb.TxnRequest {
-	return &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(key), Value: []byte(value), Lease: lease})}}
-}
-
-func remove(key, end string) *pb.TxnRequest {
-	return &pb.TxnRequest{Success: []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end)})}}
-}
-
-// do runs a transaction, and returns its revision.
-func (w *world) do(e *engine.Engine, r *pb.TxnRequest) int64 {
-	w.t.Helper()
-	resp, err := e.Writes.Do(w.t.Context(), r)
-	require.NoError(w.t, err)
-	return resp.Header.Revision
-}
-
 func (w *world) get(key string) *mvccpb.KeyValue {
 	w.t.Helper()
-	resp, err := w.Reads.Range(w.t.Context(), &pb.RangeRequest{Key: []byte(key)})
-	require.NoError(w.t, err)
+	resp := fakemeta.Get(w.t, w.Engine, key)
 	if len(resp.Kvs) == 0 {
 		return nil
 	}
@@ -78,19 +62,19 @@ func (w *world) stamps(fn func()) int64 {
 func TestWhatChangesNothingTakesNoStamp(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		rev := w.do(w.Engine, put(key, "v", 0))
-		failing := put(key, "x", 0)
+		rev := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
+		failing := kvtest.PutTxn(key, "x")
 		failing.Compare = []*pb.Compare{request.Absent([]byte(key), nil)}
 		for name, r := range map[string]*pb.TxnRequest{
-			"a delete of nothing":         remove(w.Key(0, 1), ""),
-			"a range delete of nothing":   remove(w.Key(0, 1), w.Key(0, 1)+"\xff"),
+			"a delete of nothing":         kvtest.DeleteTxn(w.Key(0, 1), ""),
+			"a range delete of nothing":   kvtest.DeleteTxn(w.Key(0, 1), w.Key(0, 1)+"\xff"),
 			"a compare that fails":        failing,
 			"nothing at all":              {},
-			"a delete of nothing, beside": {Success: []*pb.RequestOp{remove(w.Key(0, 1), "").Success[0], remove(w.Key(1, 1), "").Success[0]}},
+			"a delete of nothing, beside": {Success: []*pb.RequestOp{kvtest.DeleteTxn(w.Key(0, 1), "").Success[0], kvtest.DeleteTxn(w.Key(1, 1), "").Success[0]}},
 		} {
-			require.Zero(t, w.stamps(func() { require.Equal(t, rev, w.do(w.Engine, r), name) }), name)
+			require.Zero(t, w.stamps(func() { require.Equal(t, rev, fakemeta.Do(t, w.Engine, r), name) }), name)
 		}
-		require.EqualValues(t, 1, w.stamps(func() { require.Equal(t, rev+1, w.do(w.Engine, remove(key, ""))) }))
+		require.EqualValues(t, 1, w.stamps(func() { require.Equal(t, rev+1, fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, ""))) }))
 	})
 }
 
@@ -109,7 +93,7 @@ func TestABlindPutReadsWhatItDoesNotKnow(t *testing.T) {
 			return do()
 		})
 		for i := range int32(3) {
-			w.do(w.Engine, put(key, "v", 0))
+			fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
 			require.EqualValues(t, 1, reads.Load())
 			require.Equal(t, i+1, writes.Load(), "no pin was refused")
 		}
@@ -126,17 +110,17 @@ func TestABlindPutGoesOverOthersPuts(t *testing.T) {
 			_, err := e.Reads.Range(t.Context(), &pb.RangeRequest{Key: []byte(w.Key(0, 1))})
 			require.NoError(t, err)
 		}
-		created := w.do(me, put(key, "v", 0))
-		w.do(other, put(key, "o", 0))
+		created := fakemeta.Do(t, me, kvtest.PutTxn(key, "v"))
+		fakemeta.Do(t, other, kvtest.PutTxn(key, "o"))
 		see(me) // by now, what the other one has put is known to be there
 		var last int64
-		require.Equal(t, 1, w.requests(key, func() { last = w.do(me, put(key, "w", 0)) }))
+		require.Equal(t, 1, w.requests(key, func() { last = fakemeta.Do(t, me, kvtest.PutTxn(key, "w")) }))
 		require.Equal(t, &mvccpb.KeyValue{Key: []byte(key), Value: []byte("w"), CreateRevision: created, ModRevision: last, Version: 3}, w.get(key))
 
-		w.do(other, remove(key, ""))
-		again := w.do(other, put(key, "o", 0))
+		fakemeta.Do(t, other, kvtest.DeleteTxn(key, ""))
+		again := fakemeta.Do(t, other, kvtest.PutTxn(key, "o"))
 		see(me)
-		w.do(me, put(key, "x", 0))
+		fakemeta.Do(t, me, kvtest.PutTxn(key, "x"))
 		require.Equal(t, again, w.get(key).CreateRevision, "it is another key now")
 	})
 }
@@ -145,13 +129,13 @@ func TestABlindPutGoesOverOthersPuts(t *testing.T) {
 func TestNewKeysAreNotRead(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		old := w.Key(0, 0)
-		created := w.do(w.Engine, put(old, "v", 0))
+		created := fakemeta.Do(t, w.Engine, kvtest.PutTxn(old, "v"))
 		me := w.Open()
 		next := 0
 		putNew := func() int {
 			next++
 			key := fmt.Sprintf("%snew-%d", w.Key(0, 1), next)
-			return w.requests(key, func() { w.do(me, put(key, "v", 0)) })
+			return w.requests(key, func() { fakemeta.Do(t, me, kvtest.PutTxn(key, "v")) })
 		}
 		learn := func(n int) {
 			for range n {
@@ -160,7 +144,7 @@ func TestNewKeysAreNotRead(t *testing.T) {
 			require.Equal(t, 1, putNew())
 		}
 		learn(64)
-		w.do(me, put(old, "w", 0))
+		fakemeta.Do(t, me, kvtest.PutTxn(old, "w"))
 		got := w.get(old)
 		require.Equal(t, created, got.CreateRevision)
 		require.EqualValues(t, 2, got.Version)
@@ -211,7 +195,7 @@ func (w *world) meet(other *engine.Engine, key string, times int) (locked *atomi
 			locked.Store(true)
 		} else if times > 0 && !locked.Load() && mentions(req, "mine") {
 			times--
-			if _, err := other.Writes.Do(context.Background(), put(key, "theirs", 0)); err != nil {
+			if _, err := other.Writes.Do(context.Background(), kvtest.PutTxn(key, "theirs")); err != nil {
 				return nil, err
 			}
 		}
@@ -224,9 +208,9 @@ func (w *world) meet(other *engine.Engine, key string, times int) (locked *atomi
 func TestARefusedPinLearns(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.do(w.Engine, put(key, "first", 0))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
 		locked := w.meet(w.Open(), key, 1)
-		rev := w.do(w.Engine, put(key, "mine", 0))
+		rev := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "mine"))
 		kv := w.get(key)
 		require.Equal(t, "mine", string(kv.Value))
 		require.EqualValues(t, 3, kv.Version)
@@ -239,9 +223,9 @@ func TestARefusedPinLearns(t *testing.T) {
 func TestLossesLeadToLocks(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.do(w.Engine, put(key, "first", 0))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
 		locked := w.meet(w.Open(), key, 100)
-		w.do(w.Engine, put(key, "mine", 0))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "mine"))
 		kv := w.get(key)
 		require.Equal(t, "mine", string(kv.Value))
 		require.Less(t, kv.Version, int64(10), "it does not try for long")
@@ -254,13 +238,13 @@ func TestLeasesThatDoNotLive(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		refused := func() {
-			_, err := w.Writes.Do(t.Context(), put(key, "v", 7))
+			_, err := w.Writes.Do(t.Context(), kvtest.LeasedPutTxn(key, "v", 7))
 			require.ErrorIs(t, err, rpctypes.ErrGRPCLeaseNotFound)
 		}
 		require.Zero(t, w.stamps(refused))
 		_, _, err := w.Leases.Grant(t.Context(), 7, 100)
 		require.NoError(t, err)
-		w.do(w.Engine, put(key, "v", 7))
+		fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(key, "v", 7))
 		require.EqualValues(t, 7, w.get(key).Lease)
 		_, err = w.Leases.Revoke(t.Context(), 7)
 		require.NoError(t, err)
@@ -279,10 +263,10 @@ func TestDeleteAttachedInChunks(t *testing.T) {
 		var keys []lease.Attached
 		for i := range 100 {
 			key := fmt.Sprintf("%s%03d", w.Key(0, 0), i)
-			keys = append(keys, lease.Attached{Key: []byte(key), Rev: w.do(w.Engine, put(key, "v", 0))})
+			keys = append(keys, lease.Attached{Key: []byte(key), Rev: fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))})
 		}
 		kept := string(keys[50].Key)
-		before := w.do(w.Engine, put(kept, "again", 0))
+		before := fakemeta.Do(t, w.Engine, kvtest.PutTxn(kept, "again"))
 		last, err := w.Writes.DeleteAttached(t.Context(), keys)
 		require.NoError(t, err)
 		counts := map[int64]bool{} // of what was left
@@ -305,14 +289,14 @@ func TestDeleteAttachedInChunks(t *testing.T) {
 func TestARefusedSwapIsAnsweredByItsStamp(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		rev := w.do(w.Engine, put(key, "first", 0))
+		rev := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
 		other := w.Open()
 		var reads atomic.Int32
 		met, theirs := false, int64(0)
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if !met && mentions(req, "mine") {
 				met = true
-				theirs = w.do(other, put(key, "theirs", 0))
+				theirs = fakemeta.Do(t, other, kvtest.PutTxn(key, "theirs"))
 				w.Cluster.Clock.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 					if !etcdfake.Writes(req) {
 						reads.Add(1)
@@ -322,7 +306,7 @@ func TestARefusedSwapIsAnsweredByItsStamp(t *testing.T) {
 			}
 			return do()
 		})
-		swap := put(key, "mine", 0)
+		swap := kvtest.PutTxn(key, "mine")
 		swap.Compare = []*pb.Compare{request.ModIs([]byte(key), rev)}
 		swap.Failure = []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(key)})}
 		resp, err := w.Writes.Do(t.Context(), swap)
@@ -342,8 +326,8 @@ func TestARefusedSwapIsAnsweredByItsStamp(t *testing.T) {
 func TestValuesAreReadTogether(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		a, b := w.Key(0, 0), w.Key(0, 1)
-		w.do(w.Engine, put(a, "a", 0))
-		w.do(w.Engine, put(b, "b", 0))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(a, "a"))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(b, "b"))
 		other := w.Open()
 		var met atomic.Int32
 		var guessed, inside atomic.Bool
@@ -351,7 +335,7 @@ func TestValuesAreReadTogether(t *testing.T) {
 			theirs := func() {
 				inside.Store(true)
 				defer inside.Store(false)
-				w.do(other, put(a, "theirs", 0))
+				fakemeta.Do(t, other, kvtest.PutTxn(a, "theirs"))
 			}
 			switch {
 			case inside.Load():
@@ -369,9 +353,9 @@ func TestValuesAreReadTogether(t *testing.T) {
 			}
 			return do()
 		})
-		swap := put(a, "mine", 0)
+		swap := kvtest.PutTxn(a, "mine")
 		swap.Compare = []*pb.Compare{request.ValueIs([]byte(b), []byte("b"))}
-		swap.Failure = put(b, "guessed", 0).Success
+		swap.Failure = kvtest.PutTxn(b, "guessed").Success
 		resp, err := w.Writes.Do(t.Context(), swap)
 		require.NoError(t, err)
 		require.True(t, resp.Succeeded)
@@ -385,16 +369,16 @@ func TestValuesAreReadTogether(t *testing.T) {
 func TestNobodyWaitsLongForEntries(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.do(w.Engine, put(key, "v", 0))
-		w.do(w.Engine, put(w.Key(1, 0), "v", 0))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(w.Key(1, 0), "v"))
 		_, _, err := w.Leases.Grant(t.Context(), 7, 100)
 		require.NoError(t, err)
 		defer w.Gates[1].Freeze(nil)()
 		away, leave := context.WithCancel(t.Context())
 		defer leave()
-		go func() { _, _ = w.Writes.Do(away, put(w.Key(1, 0), "v", 0)) }()
+		go func() { _, _ = w.Writes.Do(away, kvtest.PutTxn(w.Key(1, 0), "v")) }()
 		synctest.Wait() // its stamp is on its way to a member that is away
-		w.do(w.Engine, remove(key, key+"\xff"))
+		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, key+"\xff"))
 		synctest.Wait()
 		stacks := make([]byte, 4<<20)
 		require.Contains(t, string(stacks[:runtime.Stack(stacks, true)]), "DropEntriesBehind")
@@ -407,9 +391,9 @@ func TestNobodyWaitsLongForEntries(t *testing.T) {
 func TestRangeDeletesReadNothingBack(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		w.do(w.Engine, put(key, "v", 0))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
 		require.Equal(t, 2, w.requests(key, func() {
-			w.do(w.Engine, remove(key, key+"\xff"))
+			fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, key+"\xff"))
 			synctest.Wait()
 		}), "whether there is anything, and the delete")
 	})
@@ -420,14 +404,14 @@ func TestPutsAreKnownBeforeTheStreamShowsThem(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, m := w.Key(0, 0), w.Cluster.Members[0]
 		for range 100 { // until one guard does for all
-			w.do(w.Engine, put(w.Key(0, 1), "", 0))
+			fakemeta.Do(t, w.Engine, kvtest.PutTxn(w.Key(0, 1), ""))
 		}
 		m.ShowUntil(m.Revision())
-		swap := put(key, "wrong", 0)
-		swap.Compare = []*pb.Compare{request.ModIs([]byte(key), w.do(w.Engine, put(key, "first", 0)))}
-		swap.Failure = put(key, "right", 0).Success
-		w.do(w.Engine, put(key, "second", 0))
-		w.do(w.Engine, swap)
+		swap := kvtest.PutTxn(key, "wrong")
+		swap.Compare = []*pb.Compare{request.ModIs([]byte(key), fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first")))}
+		swap.Failure = kvtest.PutTxn(key, "right").Success
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "second"))
+		fakemeta.Do(t, w.Engine, swap)
 		m.ShowUntil(0)
 		require.Equal(t, "right", string(w.get(key).Value))
 	})

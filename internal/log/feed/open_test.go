@@ -17,12 +17,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // Each member's records come before its stream, and all streams before the fences and what was decided.
 func TestOrderOfOpening(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		stamp := w.write(0, "k")
 		f := w.open()
 		require.GreaterOrEqual(t, f.Log.Closed(), stamp, "what was acknowledged before is covered")
@@ -48,7 +49,7 @@ func TestOrderOfOpening(t *testing.T) {
 // here where nothing guards it, land behind the fence.
 func TestAnOpeningGrantsAGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		w.slow = 300 * time.Millisecond
 		stamp, land := w.take(0, "k")
 		w.onStep = func(what string) {
@@ -67,7 +68,7 @@ func TestAnOpeningGrantsAGrace(t *testing.T) {
 // A stream that breaks off goes on behind what the log has.
 func TestStreamsAreReopened(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		f := w.open()
 		w.write(1, "k")
 		synctest.Wait()
@@ -89,7 +90,7 @@ func TestStreamsAreReopened(t *testing.T) {
 // Compaction that overtakes a stream ends the feed: what it has missed is lost. The next one opens behind it, and what was told stays.
 func TestCompactionEndsTheFeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		f := w.open()
 		stamp := w.write(0, "k")
 		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
@@ -112,7 +113,7 @@ func TestCompactionEndsTheFeed(t *testing.T) {
 // Close waits for all that the feed runs, though members do not answer.
 func TestCloseLeavesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		f := w.open()
 		w.members[0].SetDown(true)
 		over := false
@@ -131,7 +132,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 // An opening that is given up leaves nothing either.
 func TestAnOpeningIsGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		w.members[0].SetDown(true)
 		w.members[1].SetDown(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -145,7 +146,7 @@ func TestAnOpeningIsGivenUp(t *testing.T) {
 // An opening begins with the members that answer. What was told covers what was acknowledged before, and the others follow when they are back.
 func TestAnOpeningWithoutAMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		key := w.keyOn(0)
 		stamp := w.write(0, key)
 		w.members[1].SetDown(true)
@@ -167,7 +168,7 @@ func TestAnOpeningWithoutAMember(t *testing.T) {
 // What passes by itself does not end a feed that a member comes late to: an election while its past is looked through, an answer that was lost.
 func TestALateMemberMeetsErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		w.open().Close()
 		key := w.keyOn(1)
 		stamp, epoch, err := w.cfg.Clock.Take(t.Context(), 1)
@@ -195,7 +196,7 @@ func TestALateMemberMeetsErrors(t *testing.T) {
 // A member that was away and refuses everything when it is back is one that is away still: it ends nothing, and holds up no other one.
 func TestALateMemberRefuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "c")
+		w := newFeedHarness(t, "c")
 		key := w.keyOn(2)
 		stamp := w.write(2, key)
 		w.members[1].SetDown(true)
@@ -216,7 +217,7 @@ func TestALateMemberRefuses(t *testing.T) {
 // A watch gets the events of its member while another is away that a write is on its way to.
 func TestAWatchWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		f := w.open()
 		key := w.keyOn(0)
 		watch := watchOn(t, f, key)
@@ -229,13 +230,7 @@ func TestAWatchWhileAMemberIsAway(t *testing.T) {
 }
 
 // keyOn returns a key that belongs on a member.
-func (w *world) keyOn(member int) string {
-	key := "k"
-	for w.cfg.Ring.MemberOf([]byte(key)) != member {
-		key += "k"
-	}
-	return key
-}
+func (w *feedHarness) keyOn(member int) string { return kvtest.KeyOn(w.cfg.Ring, member, "k%d") }
 
 func watchOn(t *testing.T, f *Feed, key string) pb.Watch_WatchClient {
 	t.Helper()
@@ -259,7 +254,7 @@ func requireTold(t *testing.T, watch pb.Watch_WatchClient, rev int64) {
 // A member without space takes no fence. So an opening begins with the others, as if it were away, and they go on without it.
 func TestAnOpeningWithAFullMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		key := w.keyOn(0)
 		stamp := w.write(0, key)
 		var full atomic.Bool

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // What became of a write that was under way while no feed looked is found in the member's past; where that is compacted, in what is left
@@ -34,7 +34,7 @@ func TestRecall(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t)
+				w := newFeedHarness(t)
 				s := w.members[0]
 				s.KeepHistory()
 				f := w.open()
@@ -52,7 +52,7 @@ func TestRecall(t *testing.T) {
 					w.write(0, key)
 				}
 				if tt.compact {
-					w.txn(0, request.Put(&pb.PutRequest{Key: []byte(format.KeyLock)})) // what says nothing of stamps
+					w.txn(0, kvtest.Put(format.KeyLock, "")) // what says nothing of stamps
 					_, err := s.Client(nil).Compact(t.Context(), &pb.CompactionRequest{Revision: s.Revision()})
 					require.NoError(t, err)
 					w.streams[0].breakOff(s.Revision())

@@ -12,11 +12,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // A write that is not of metaetcd shows no record that is followed. It is found by the revision that the stream skips, or, where it is the last
@@ -25,12 +25,12 @@ func TestForeignWritesAreFoundByWhatIsSkipped(t *testing.T) {
 	for name, more := range map[string]bool{"last": false, "skipped": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t)
+				w := newFeedHarness(t)
 				f := w.open()
 				w.write(0, "k")
 				synctest.Wait()
 				require.NoError(t, f.Err())
-				w.txn(0, request.Put(&pb.PutRequest{Key: []byte("stray"), Value: []byte("x")}))
+				w.txn(0, kvtest.Put("stray", "x"))
 				if more {
 					w.write(0, "l")
 				}
@@ -73,7 +73,7 @@ func unreadOf(t *testing.T, f *Feed) (keys []string) {
 // Only what somebody watches is in the log with its values. What is not is read for those who watch it from the past, and for those who list it.
 func TestWhatIsWatchedIsRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		f := w.open()
 		put := func(key string) int64 { return w.write(w.cfg.Ring.MemberOf([]byte(key)), key) }
 		first := put("a")
@@ -110,7 +110,7 @@ func TestWhatIsWatchedIsRead(t *testing.T) {
 // A list that reads what the log has not read does not outlive the process.
 func TestAListEndsWithTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		f := w.open()
 		first, land := w.take(0, "a")
 		second := w.write(0, "b")
@@ -135,7 +135,7 @@ func TestAListEndsWithTheProcess(t *testing.T) {
 // What the log has whole costs a read nothing beside the log's own work.
 func TestASnapshotInMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		f, members, key := w.open(), []int{0}, []byte("a")
 		rev := w.write(0, "a")
 		require.NoError(t, f.Log.WaitClosed(t.Context(), rev))
@@ -147,7 +147,7 @@ func TestASnapshotInMemory(t *testing.T) {
 // A watch from now waits for its keys to be followed, but for no member that is away.
 func TestCoveredGivesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		f := w.open()
 		s, keys, others := source{f}, keyspace.From([]byte("k")), keyspace.From([]byte("l"))
 		s.Follow(keys)
@@ -166,7 +166,7 @@ func TestCoveredGivesUp(t *testing.T) {
 // A stream whose token has run out is refused new ranges. The next one has a new token; where permission is denied, that does not help.
 func TestARefusedRangeRenewsTheStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		s := w.open().streams[0]
 		refused := wire.Answer{Watcher: clientv3.InvalidWatchID, Created: true, Canceled: true, Reason: "etcdserver: invalid auth token"}
 		_, err := s.take(refused)
@@ -183,7 +183,7 @@ func TestARefusedRangeRenewsTheStream(t *testing.T) {
 // A range that is denied for good is not asked for all the time, and nothing waits for it.
 func TestADeniedRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newFeedHarness(t)
 		st, key := w.streams[0], w.keyOn(0)
 		st.denied = key
 		f := w.open()

@@ -20,17 +20,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// world is a meta cluster of two members or more, for a bubble of synctest.
-type world struct {
+// feedHarness is a meta cluster of two members or more, for a bubble of synctest.
+type feedHarness struct {
 	t       *testing.T
 	members []*etcdfake.Server
 	streams []*streams
@@ -45,8 +45,8 @@ type world struct {
 	denies string           // the member that refuses everything
 }
 
-func newWorld(t *testing.T, more ...string) *world {
-	w := &world{t: t}
+func newFeedHarness(t *testing.T, more ...string) *feedHarness {
+	w := &feedHarness{t: t}
 	life := syncutil.NewStopper(t.Context())
 	r, err := keyspace.NewRing(append([]string{"a", "b"}, more...), 16, keyspace.Policy{})
 	require.NoError(t, err)
@@ -64,11 +64,7 @@ func newWorld(t *testing.T, more ...string) *world {
 		s := etcdfake.New(uint64(i + 1))
 		st := &streams{member: s.WatchServer(), broken: make(chan struct{}), opened: func() { _ = w.step("stream " + name) }}
 		w.members, w.streams = append(w.members, s), append(w.streams, st)
-		for key, value := range map[string][]byte{
-			format.KeyFence: format.Pair(0, 0), format.KeyClock: format.ClockRecord{Highest: 1}.Value(), format.KeyCompacted: format.Number(0), format.KeyLock: {},
-		} {
-			w.txn(i, request.Put(&pb.PutRequest{Key: []byte(key), Value: value}))
-		}
+		etcdfake.SeedMember(t, s, 0, 0, 1)
 		m := member.New(member.Config{
 			Index: i, Name: name, KV: s.Client(w.note(name)), Watches: func() pb.WatchClient { return bridge.WatchClient(st) },
 			Life: life, Timeout: time.Second, MaxTxnOps: 128, Logger: zap.NewNop(),
@@ -89,14 +85,14 @@ func newWorld(t *testing.T, more ...string) *world {
 }
 
 // open opens a feed that ends with the test.
-func (w *world) open() *Feed {
+func (w *feedHarness) open() *Feed {
 	f, err := Open(w.t.Context(), w.cfg)
 	require.NoError(w.t, err)
 	w.t.Cleanup(f.Close)
 	return f
 }
 
-func (w *world) step(what string) error {
+func (w *feedHarness) step(what string) error {
 	if w.onStep != nil {
 		w.onStep(what)
 	}
@@ -108,20 +104,20 @@ func (w *world) step(what string) error {
 	return err
 }
 
-func (w *world) denied() string {
+func (w *feedHarness) denied() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.denies
 }
 
-func (w *world) deny(member string) {
+func (w *feedHarness) deny(member string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.denies = member
 }
 
 // note notes what a member is asked for.
-func (w *world) note(name string) etcdfake.Interceptor {
+func (w *feedHarness) note(name string) etcdfake.Interceptor {
 	return func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if w.denied() == name {
 			return nil, rpctypes.ErrGRPCPermissionDenied
@@ -151,20 +147,20 @@ func (w *world) note(name string) etcdfake.Interceptor {
 	}
 }
 
-func (w *world) txn(member int, ops ...*pb.RequestOp) {
+func (w *feedHarness) txn(member int, ops ...*pb.RequestOp) {
 	_, err := w.members[member].Client(nil).Txn(w.t.Context(), &pb.TxnRequest{Success: ops})
 	require.NoError(w.t, err)
 }
 
 // write lands a new key with a new stamp on a member, and returns the stamp.
-func (w *world) write(member int, key string) int64 {
+func (w *feedHarness) write(member int, key string) int64 {
 	stamp, land := w.take(member, key)
 	land()
 	return stamp
 }
 
 // take is write in two steps: it takes the stamp, and land lands the key.
-func (w *world) take(member int, key string) (stamp int64, land func()) {
+func (w *feedHarness) take(member int, key string) (stamp int64, land func()) {
 	stamp, epoch, err := w.cfg.Clock.Take(w.t.Context(), 1)
 	require.NoError(w.t, err)
 	return stamp, func() { w.txn(member, landing(key, epoch, stamp)...) }
@@ -176,9 +172,9 @@ func landing(key string, epoch, stamp int64) []*pb.RequestOp {
 	e := format.Mark{Stamp: stamp, Kind: format.MarkCommitted, Names: []format.Name{{Touch: format.TouchPut, Key: []byte(key)}}}
 	clock := format.ClockRecord{Epoch: epoch, Highest: stamp}
 	return []*pb.RequestOp{
-		request.Put(&pb.PutRequest{Key: []byte(key), Value: h.Value([]byte("v"))}),
-		request.Put(&pb.PutRequest{Key: []byte(format.KeyClock), Value: clock.Value()}),
-		request.Put(&pb.PutRequest{Key: []byte(format.KeyManifest), Value: format.EncodeManifest(e)}),
+		kvtest.Put(key, h.Value([]byte("v"))),
+		kvtest.Put(format.KeyClock, clock.Value()),
+		kvtest.Put(format.KeyManifest, format.EncodeManifest(e)),
 	}
 }
 

@@ -65,7 +65,7 @@ func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
 
 // TestARangeDeleteInATailNeedsNoWatch: what it has deleted is read from the revision before it.
 func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
-	p := directed(t, 1, func(w *world) {
+	p := directed(t, 1, func(w *historyModel) {
 		for i, change := range []func(c *change){
 			func(c *change) { c.put(keyName(0, 0), 2); c.put(keyName(0, 1), 2) },
 			func(c *change) { c.put(keyName(0, 2), 4); w.flying = []int64{3} },
@@ -88,7 +88,7 @@ func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
 // came since, but once.
 func TestTheEndOfATailIsRemembered(t *testing.T) {
 	read := func(bound int64) (first, second *counted) {
-		p := directed(t, 1, func(w *world) {
+		p := directed(t, 1, func(w *historyModel) {
 			w.flying = []int64{1}
 			puts(500)(w)
 			w.flying = nil
@@ -112,7 +112,7 @@ func TestTheEndOfATailIsRemembered(t *testing.T) {
 
 // TestLockedKeysMayHaveMoreToCome: where a tail ends for some keys says nothing of those that a transaction across members holds.
 func TestLockedKeysMayHaveMoreToCome(t *testing.T) {
-	p := directed(t, 2, func(*world) {}, puts(5))
+	p := directed(t, 2, func(*historyModel) {}, puts(5))
 	m, ctx := p.members[0], t.Context()
 	commit := func(c *change) {
 		c.commit()

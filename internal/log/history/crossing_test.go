@@ -14,7 +14,7 @@ import (
 // cross begins a transaction across members: it locks a slot of each, or a whole member, unless something is locked already. Its operations
 // go to the members in turn; then comes a range delete, of which each of them has some. Some members have a second part, which deletes what
 // the first has put, and puts what it has deleted.
-func (w *world) cross() {
+func (w *historyModel) cross() {
 	x, parts := &crossing{w: w}, 0
 	for _, m := range w.members {
 		s := &share{m: m, slot: w.draw(keysPerMember / 2), whole: w.draw(4) == 0, again: w.draw(3) == 0}
@@ -45,7 +45,7 @@ func (w *world) cross() {
 
 // crossing is a transaction across members on its way.
 type crossing struct {
-	w      *world
+	w      *historyModel
 	holder format.Holder
 	shares []*share // that have parts to come
 	stamp  int64    // 0: it is not decided
@@ -86,7 +86,7 @@ func (s *share) lock() int {
 }
 
 // proceed takes some transaction a step further: it is decided, given up, or one of its parts lands.
-func (w *world) proceed() {
+func (w *historyModel) proceed() {
 	if len(w.crosses) == 0 {
 		return
 	}
@@ -111,7 +111,7 @@ func (x *crossing) decide() {
 }
 
 // finish lands what is decided, so that a log can begin.
-func (w *world) finish() {
+func (w *historyModel) finish() {
 	for _, x := range slices.Clone(w.crosses) {
 		for x.stamp > 0 && len(x.shares) > 0 {
 			x.land(x.shares[0])

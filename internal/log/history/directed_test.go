@@ -17,9 +17,9 @@ import (
 )
 
 // directed returns a process with no history but what the caller makes; the log starts after the past.
-func directed(t *testing.T, members int, past, present func(w *world)) *process {
-	p := &process{world: newWorld(nil, members), full: true}
-	past(p.world)
+func directed(t *testing.T, members int, past, present func(w *historyModel)) *process {
+	p := &process{historyModel: newHistoryModel(nil, members), full: true}
+	past(p.historyModel)
 	p.log = mergedlog.New(mergedlog.Config{Members: members, SlotOf: testSlot, MaxBytes: 1})
 	start, at := p.clock, make([]int64, members)
 	deliver := func() {
@@ -38,7 +38,7 @@ func directed(t *testing.T, members int, past, present func(w *world)) *process 
 	}
 	deliver()
 	require.NoError(t, p.log.Start(start))
-	present(p.world)
+	present(p.historyModel)
 	for _, m := range p.members {
 		m.raise(p.clock)
 	}
@@ -50,8 +50,8 @@ func directed(t *testing.T, members int, past, present func(w *world)) *process 
 
 // puts lands n pairs of stamps on two keys of the last member, each in the wrong order, and after each a stamp that
 // changes nothing on the others, and revisions without a stamp.
-func puts(n int) func(w *world) {
-	return func(w *world) {
+func puts(n int) func(w *historyModel) {
+	return func(w *historyModel) {
 		last := len(w.members) - 1
 		for range n {
 			for i, stamp := range []int64{w.clock + 2, w.clock + 1} {
@@ -77,7 +77,7 @@ func puts(n int) func(w *world) {
 var everything = keyspace.SetOf(keyspace.From([]byte{0}))
 
 func TestReplayOutlivesCompaction(t *testing.T) {
-	p := directed(t, 2, func(w *world) {
+	p := directed(t, 2, func(w *historyModel) {
 		w.clock++
 		c := w.members[0].begin()
 		c.put(keyName(0, 0), w.clock)
@@ -121,7 +121,7 @@ func TestCompactedByRecord(t *testing.T) {
 
 // TestQuietMember: the base of a member without news moves on with the member, as its compaction does.
 func TestQuietMember(t *testing.T) {
-	p := directed(t, 1, func(w *world) { puts(3)(w); w.clock += 10 }, func(*world) {})
+	p := directed(t, 1, func(w *historyModel) { puts(3)(w); w.clock += 10 }, func(*historyModel) {})
 	ctx, m := context.Background(), p.members[0]
 	q := query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: p.log.Began(0) - 2, member: 1}
 	require.NoError(t, p.ask(ctx, q))
@@ -134,7 +134,7 @@ func TestQuietMember(t *testing.T) {
 
 // TestCompactedAheadOfTheStream: another process may have compacted a quiet member further than this one's stream has come. Nothing is lost.
 func TestCompactedAheadOfTheStream(t *testing.T) {
-	p := directed(t, 1, func(w *world) { puts(3)(w); w.clock += 10 }, func(*world) {})
+	p := directed(t, 1, func(w *historyModel) { puts(3)(w); w.clock += 10 }, func(*historyModel) {})
 	began := p.log.Began(0)
 	p.members[0].raise(p.clock + 5)
 	p.compact(compaction{rev: began - 2, silent: true})
@@ -258,7 +258,7 @@ func (a *asked) Watch(ctx context.Context, from int64, prevKV bool, fn func(r me
 func TestOneKeyIsFoundByPointReads(t *testing.T) {
 	const revisions = 5000
 	hot, cold := keyName(0, 0), keyName(0, 2)
-	p := directed(t, 1, func(w *world) {
+	p := directed(t, 1, func(w *historyModel) {
 		for i := range revisions {
 			w.clock++
 			c := w.members[0].begin()
@@ -273,7 +273,7 @@ func TestOneKeyIsFoundByPointReads(t *testing.T) {
 			}
 			c.commit()
 		}
-	}, func(*world) {})
+	}, func(*historyModel) {})
 	for _, key := range []string{hot, cold, keyName(0, 3)} {
 		for r := int64(2); r < revisions; r += 97 {
 			a := &asked{member: p.members[0]}
@@ -294,7 +294,7 @@ func TestLocksHideAKey(t *testing.T) {
 			key := keyName(0, 0)
 			slot := testSlot([]byte(key))
 			var before, deleted, after int64
-			p := directed(t, 1, func(w *world) {
+			p := directed(t, 1, func(w *historyModel) {
 				m := w.members[0]
 				write := func(of int, n int) {
 					for range n {
@@ -331,7 +331,7 @@ func TestLocksHideAKey(t *testing.T) {
 				w.flying = nil
 				c.commit()
 				write(2, held)
-			}, func(*world) {})
+			}, func(*historyModel) {})
 			for _, r := range []int64{before, before + 1, deleted - 1, deleted, deleted + 1, after, after + 1} {
 				require.NoError(t, p.askSnapshot(context.Background(), query{from: r, key: []byte(key)}), "at %d", r)
 			}

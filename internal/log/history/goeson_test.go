@@ -18,7 +18,7 @@ import (
 // another member is away.
 func TestTheIndexWaitsForLockedKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &process{world: newWorld(nil, 2)}
+		p := &process{historyModel: newHistoryModel(nil, 2)}
 		p.log = mergedlog.New(mergedlog.Config{Members: 2, SlotOf: testSlot})
 		m, key, slot := p.members[0], keyName(0, 0), testSlot([]byte(keyName(0, 0)))
 		p.log.Open(0, m.state())
@@ -62,7 +62,7 @@ func TestTheIndexWaitsForLockedKeys(t *testing.T) {
 // TestModelThatGoesOn asks while members go on, and from before the last of them is there: what was learned for one answer is right for the next.
 func TestModelThatGoesOn(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p := &process{world: newWorld(t, rapid.IntRange(1, 3).Draw(t, "members"))}
+		p := &process{historyModel: newHistoryModel(t, rapid.IntRange(1, 3).Draw(t, "members"))}
 		steps := func(most int) {
 			for range p.draw(most + 1) {
 				p.step()

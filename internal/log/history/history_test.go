@@ -25,7 +25,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // process is what is under test in a world.
 type process struct {
-	*world
+	*historyModel
 	log  *mergedlog.Log
 	h    *History
 	full bool // its log has seen everything
@@ -33,7 +33,7 @@ type process struct {
 
 // newProcess makes a world that has some past, a log that was started in it, and some more history.
 func newProcess(t *rapid.T, full bool) *process {
-	p := &process{world: newWorld(t, rapid.IntRange(1, 3).Draw(t, "members")), full: full}
+	p := &process{historyModel: newHistoryModel(t, rapid.IntRange(1, 3).Draw(t, "members")), full: full}
 	steps := func(label string, max int) {
 		for range rapid.IntRange(0, max).Draw(t, label) {
 			p.step()

@@ -13,6 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // legacy writes member revisions as release 087d858 does, while no process
@@ -46,10 +47,6 @@ func newLegacy(t *testing.T) *legacy {
 	return l
 }
 
-func store(key string, value []byte) *pb.RequestOp {
-	return request.Put(&pb.PutRequest{Key: []byte(key), Value: value})
-}
-
 func (l *legacy) send(member int, ops ...*pb.RequestOp) int64 {
 	resp, err := l.Members[member].Client(nil).Txn(l.t.Context(), &pb.TxnRequest{Success: ops})
 	require.NoError(l.t, err)
@@ -61,9 +58,9 @@ func (l *legacy) commit(member int, epoch, clock int64, e format.Mark, ops ...*p
 	value := format.ClockRecord{Epoch: epoch, Highest: clock}.Value()
 	raise := request.Txn(&pb.TxnRequest{
 		Compare: []*pb.Compare{request.ValueBelow([]byte(format.KeyClock), value)},
-		Success: []*pb.RequestOp{store(format.KeyClock, value)},
+		Success: []*pb.RequestOp{kvtest.Put(format.KeyClock, value)},
 	})
-	l.named[member][l.send(member, append(ops, store(format.KeyManifest, format.EncodeManifest(e)), raise)...)] = e.Stamp
+	l.named[member][l.send(member, append(ops, kvtest.Put(format.KeyManifest, format.EncodeManifest(e)), raise)...)] = e.Stamp
 	l.highest = max(l.highest, e.Stamp)
 }
 
@@ -74,7 +71,7 @@ func (l *legacy) putAs(member, n int, epoch int64, e format.Mark) {
 		l.created[key] = e.Stamp
 	}
 	e.Names = []format.Name{{Touch: format.TouchPut, Op: e.Part.Index, Key: []byte(key)}}
-	l.commit(member, epoch, e.Stamp, e, store(key, format.Header{Stamp: e.Stamp, Create: l.created[key]}.Value([]byte("v"))))
+	l.commit(member, epoch, e.Stamp, e, kvtest.Put(key, format.Header{Stamp: e.Stamp, Create: l.created[key]}.Value([]byte("v"))))
 	l.changes = append(l.changes, change{stamp: e.Stamp, key: key})
 }
 
@@ -92,7 +89,7 @@ func (l *legacy) remove(member, n int, stamp int64) {
 	key := l.Key(member, n)
 	e := format.Mark{Stamp: stamp, Kind: format.MarkCommitted, Names: []format.Name{{Touch: format.TouchDelete, Key: []byte(key)}}}
 	l.commit(member, l.epoch, stamp, e,
-		request.Delete(&pb.DeleteRangeRequest{Key: []byte(key)}), store(string(format.SlotKey(l.ring.Slot([]byte(key)))), format.Number(stamp)))
+		request.Delete(&pb.DeleteRangeRequest{Key: []byte(key)}), kvtest.Put(format.SlotKey(l.ring.Slot([]byte(key))), format.Number(stamp)))
 	delete(l.created, key)
 	l.changes = append(l.changes, change{stamp: stamp, key: key, deleted: true})
 }
@@ -100,7 +97,7 @@ func (l *legacy) remove(member, n int, stamp int64) {
 // idle adds revisions without a stamp, so that a bisection probes among them.
 func (l *legacy) idle(member, revisions int) {
 	for range revisions {
-		l.send(member, store(format.KeyManifest, format.EncodeManifest()))
+		l.send(member, kvtest.Put(format.KeyManifest, format.EncodeManifest()))
 	}
 }
 
@@ -110,7 +107,7 @@ func (l *legacy) nextEpoch() {
 	for i, m := range l.Members {
 		_, fence, err := format.ParsePair(m.Get(format.KeyFence))
 		require.NoError(l.t, err)
-		l.send(i, store(format.KeyFence, format.Pair(l.epoch, fence)))
+		l.send(i, kvtest.Put(format.KeyFence, format.Pair(l.epoch, fence)))
 	}
 }
 

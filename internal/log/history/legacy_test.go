@@ -16,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // damages are the histories that release 087d858 can leave on member 1. Each
@@ -88,7 +89,7 @@ func TestARebuiltClockStartsAboveEveryStampOfADamagedMember(t *testing.T) {
 				e := l.Open()
 				l.verify(e, 2)
 				key := l.Key(1, 5)
-				resp, err := e.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{store(key, nil)}})
+				resp, err := e.Writes.Do(t.Context(), kvtest.PutTxn(key, ""))
 				require.NoError(t, err)
 				require.Equal(t, l.highest+1, resp.Header.Revision)
 				l.highest++
@@ -106,7 +107,7 @@ func TestADamagedMemberReadsRightAroundCompaction(t *testing.T) {
 			require.NoError(l.t, err)
 		},
 		"by a process that followed the manifests": func(l *legacy, rev int64) {
-			l.send(0, store(format.KeyCompacted, format.Number(rev)))
+			l.send(0, kvtest.Put(format.KeyCompacted, format.Number(rev)))
 			l.compactMembers(rev)
 		},
 	}
@@ -141,7 +142,7 @@ func TestAClockThatIsTooHighDoesNotHideACompaction(t *testing.T) {
 		e := l.Open()
 		synctest.Wait()
 		l.Members[0].ShowUntil(l.Members[0].Revision()) // the process does not learn of the compaction
-		l.send(0, store(format.KeyCompacted, format.Number(13)))
+		l.send(0, kvtest.Put(format.KeyCompacted, format.Number(13)))
 		l.compactMembers(13)
 		_, err := e.Reads.Range(t.Context(), &pb.RangeRequest{Key: []byte(l.Key(1, 1)), Revision: 10})
 		require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)

@@ -12,10 +12,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // server answers every watch with the same responses, and has been compacted, or not.
@@ -174,7 +174,7 @@ func TestManifests(t *testing.T) {
 	for _, keys := range [][]string{{format.KeyManifest, "a"}, {format.KeyFence}, {string(format.NestedKey(2)), format.KeyManifest}, {format.KeyManifest}} {
 		txn := &pb.TxnRequest{}
 		for _, key := range keys {
-			txn.Success = append(txn.Success, request.Put(&pb.PutRequest{Key: []byte(key)}))
+			txn.Success = append(txn.Success, kvtest.Put(key, ""))
 		}
 		_, err := kv.Txn(ctx, txn)
 		require.NoError(t, err)

@@ -19,9 +19,9 @@ import (
 
 const keysPerMember = 4 // two keys to a slot
 
-// world is a cluster that obeys the protocol, in one epoch: members with native histories and a clock. Its methods
+// historyModel is a cluster that obeys the protocol, in one epoch: members with native histories and a clock. Its methods
 // without a lock are for the one goroutine that makes it. Without a t nothing is random.
-type world struct {
+type historyModel struct {
 	t       *rapid.T
 	members []*member
 	clock   int64
@@ -64,7 +64,7 @@ func byStamp(a, b landing) int {
 }
 
 type member struct {
-	w         *world
+	w         *historyModel
 	id        int
 	origin    int64
 	fence     int64
@@ -89,8 +89,8 @@ type shown struct {
 	keys    map[string]*mvccpb.KeyValue
 }
 
-func newWorld(t *rapid.T, members int) *world {
-	w := &world{t: t, clock: 1}
+func newHistoryModel(t *rapid.T, members int) *historyModel {
+	w := &historyModel{t: t, clock: 1}
 	for i := range members {
 		m := &member{
 			w: w, id: i, slots: map[int]int64{}, locked: map[int]*crossing{}, keys: map[string]*mvccpb.KeyValue{},
@@ -128,7 +128,7 @@ func (m *member) state() mergedlog.MemberState {
 	return mergedlog.MemberState{Rev: m.rev(), Fence: m.fence, Clock: m.clocks[m.rev()].Highest}
 }
 
-func (w *world) draw(n int) int { return rapid.IntRange(0, n-1).Draw(w.t, "n") }
+func (w *historyModel) draw(n int) int { return rapid.IntRange(0, n-1).Draw(w.t, "n") }
 
 func testSlot(key []byte) int {
 	var i, member int
@@ -141,7 +141,7 @@ func testSlot(key []byte) int {
 func keyName(member, i int) string { return fmt.Sprintf("k%d/%d", i, member) }
 
 // step does one random thing.
-func (w *world) step() {
+func (w *historyModel) step() {
 	m := w.members[w.draw(len(w.members))]
 	switch x := w.draw(24); {
 	case x < 7:
@@ -181,7 +181,7 @@ func (w *world) step() {
 }
 
 // pick takes a stamp out of flight, the older ones more often.
-func (w *world) pick() (int64, bool) {
+func (w *historyModel) pick() (int64, bool) {
 	if len(w.flying) == 0 {
 		return 0, false
 	}
@@ -250,7 +250,7 @@ func (c *change) name(stamp int64, touch format.Touch, key string) {
 }
 
 // knownClosed is a revision that some writer knows to be closed: nothing at or below it is still to land.
-func (w *world) knownClosed() int64 {
+func (w *historyModel) knownClosed() int64 {
 	closed := w.clock
 	for _, stamp := range w.flying {
 		closed = min(closed, stamp-1)
@@ -446,7 +446,7 @@ func (m *member) serve() int64 {
 	return m.compacted
 }
 
-func (w *world) compact(c compaction) {
+func (w *historyModel) compact(c compaction) {
 	if c.rev <= w.compacted {
 		return
 	}
@@ -471,7 +471,7 @@ func (m *member) lo(r int64) int64 {
 	return lo
 }
 
-func (w *world) Compacted() int64 {
+func (w *historyModel) Compacted() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.known

@@ -35,7 +35,7 @@ type worldShare struct {
 func (s *worldShare) landed() bool { return s.at == s.rounds }
 
 // cross goes one step ahead with some transaction across members.
-func (w *world) cross() {
+func (w *logModel) cross() {
 	if len(w.crossings) == 0 || w.draw(4) == 0 {
 		w.lock()
 		return
@@ -60,7 +60,7 @@ func (w *world) cross() {
 }
 
 // lock begins a transaction on what is free.
-func (w *world) lock() {
+func (w *logModel) lock() {
 	x := &crossing{holder: format.Holder{ID: format.NewTxnID()}}
 	for _, m := range w.members {
 		s := &worldShare{m: m, whole: w.draw(3) == 0, rounds: 1 + w.draw(4)/2, put: map[string]bool{}}
@@ -95,7 +95,7 @@ func (w *world) lock() {
 	}
 }
 
-func (w *world) slotAt(m *worldMember, i int) int { return worldSlot([]byte(w.key(m.id, i))) }
+func (w *logModel) slotAt(m *worldMember, i int) int { return worldSlot([]byte(w.key(m.id, i))) }
 
 func (m *worldMember) slotLocked() bool {
 	for _, clock := range m.slots {
@@ -107,7 +107,7 @@ func (m *worldMember) slotLocked() bool {
 }
 
 // unlock gives back what was found, as the writer does.
-func (w *world) unlock(s *worldShare) {
+func (w *logModel) unlock(s *worldShare) {
 	t := s.m.begin()
 	if s.whole {
 		t.lockMember(nil)
@@ -121,7 +121,7 @@ func (w *world) unlock(s *worldShare) {
 }
 
 // abort takes slots from a transaction whose writer has gone, at a new stamp.
-func (w *world) abort(s *worldShare) {
+func (w *logModel) abort(s *worldShare) {
 	if w.claimed >= 0 {
 		w.unlock(s)
 		return
@@ -138,7 +138,7 @@ func (w *world) abort(s *worldShare) {
 }
 
 // decide takes a stamp and lands the primary's part, unless the coordinator is away.
-func (w *world) decide(x *crossing) {
+func (w *logModel) decide(x *crossing) {
 	if w.claimed >= 0 {
 		return
 	}
@@ -160,7 +160,7 @@ func (w *world) decide(x *crossing) {
 }
 
 // landPart lands the next part of a share, whatever the epoch and the fence are. The last one gives up the locks.
-func (w *world) landPart(x *crossing, s *worldShare) {
+func (w *logModel) landPart(x *crossing, s *worldShare) {
 	if s.landed() {
 		return
 	}
@@ -187,7 +187,7 @@ func (w *world) landPart(x *crossing, s *worldShare) {
 }
 
 // passLocks gives up the locks, or leaves them to the next part.
-func (w *world) passLocks(x *crossing, s *worldShare, t *worldTxn) {
+func (w *logModel) passLocks(x *crossing, s *worldShare, t *worldTxn) {
 	next := x.holder.At(s.at)
 	switch {
 	case !s.whole:
@@ -213,7 +213,7 @@ func (w *world) passLocks(x *crossing, s *worldShare, t *worldTxn) {
 
 // partOps writes on the keys of some slots. An operation belongs to one part, or is a range delete that the last parts of all
 // members have. A key is put once at most, and never put and deleted by one part.
-func (w *world) partOps(x *crossing, s *worldShare, t *worldTxn, firsts []int) {
+func (w *logModel) partOps(x *crossing, s *worldShare, t *worldTxn, firsts []int) {
 	all := 1000 // the last operation of every transaction: it deletes what is left to delete
 	for _, i := range firsts {
 		a, b := w.key(t.m.id, i), w.key(t.m.id, i+1)
@@ -241,7 +241,7 @@ func (w *world) partOps(x *crossing, s *worldShare, t *worldTxn, firsts []int) {
 }
 
 // partPut puts a key, or deletes it if the transaction has put it.
-func (w *world) partPut(x *crossing, s *worldShare, t *worldTxn, key string) {
+func (w *logModel) partPut(x *crossing, s *worldShare, t *worldTxn, key string) {
 	w.partOp(x, t, func() {
 		if s.put[key] {
 			t.del(key, x.stamp)
@@ -252,7 +252,7 @@ func (w *world) partPut(x *crossing, s *worldShare, t *worldTxn, key string) {
 	})
 }
 
-func (w *world) partOp(x *crossing, t *worldTxn, do func()) {
+func (w *logModel) partOp(x *crossing, t *worldTxn, do func()) {
 	x.ops += 1 + w.draw(3) // others' operations are in between
 	t.parted.op = x.ops
 	do()
@@ -287,7 +287,7 @@ func (t *worldTxn) orders() {
 }
 
 // finishDecided lands what is missing of the transactions that were decided up to c, as a starting process does.
-func (w *world) finishDecided(c int64) {
+func (w *logModel) finishDecided(c int64) {
 	for _, x := range slices.Clone(w.crossings) {
 		if x.stamp > 0 && x.stamp <= c {
 			for _, s := range x.shares {
@@ -357,7 +357,7 @@ func cloneLocks(m *worldMember) map[int]format.Holder {
 }
 
 // shuffle puts records in front of users' keys, or leaves them behind. The events of keys stay in the order of the operations.
-func (t *worldTxn) shuffle(w *world) {
+func (t *worldTxn) shuffle(w *logModel) {
 	if w.draw(2) > 0 {
 		return
 	}

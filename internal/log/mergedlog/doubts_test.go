@@ -18,7 +18,7 @@ import (
 // sender is a process that sends stamps and settles them, while compaction overtakes its log again and again.
 type sender struct {
 	t      *rapid.T
-	w      *world
+	w      *logModel
 	doubts *Doubts
 	log    *Log
 	open   []bool
@@ -38,7 +38,7 @@ type sentStamp struct {
 func newSender(t *rapid.T) *sender {
 	n := rapid.IntRange(1, 3).Draw(t, "members")
 	s := &sender{
-		t: t, w: newWorld(t, n), doubts: NewDoubts(n, worldSlot),
+		t: t, w: newLogModel(t, n), doubts: NewDoubts(n, worldSlot),
 		compacted: make([]int64, n), everGone: make([]bool, n),
 	}
 	s.w.onSend = func(member int, f flight, txn *pb.TxnRequest) {

@@ -15,7 +15,7 @@ import (
 // model is the naive counterpart of a log: it looks at everything from the beginning, every time.
 type model struct {
 	t      *rapid.T
-	w      *world
+	w      *logModel
 	log    *Log
 	tight  bool // the log may have evicted
 	scoped bool // it is shown users' keys in part
@@ -41,7 +41,7 @@ func newModel(t *rapid.T) *model {
 	maxBytes := rapid.SampledFrom([]int64{0, 3 * perEvent, 12 * perEvent}).Draw(t, "bytes")
 	n := rapid.IntRange(1, 4).Draw(t, "members")
 	m := &model{
-		t: t, w: newWorld(t, n), tight: maxBytes > 0, scoped: rapid.Bool().Draw(t, "scoped"), seen: map[int64]bool{}, parts: map[int64][]bool{},
+		t: t, w: newLogModel(t, n), tight: maxBytes > 0, scoped: rapid.Bool().Draw(t, "scoped"), seen: map[int64]bool{}, parts: map[int64][]bool{},
 		log: newLog(Config{Members: n, SlotOf: worldSlot, MaxBytes: maxBytes}, bound),
 		at:  make([]MemberState, n), opened: make([]int64, n),
 	}

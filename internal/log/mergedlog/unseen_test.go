@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // TestForgotten: what a compacted member still tells of a stamp that was sent before.
@@ -18,7 +19,7 @@ func TestForgotten(t *testing.T) {
 	puts := func(keys ...[]byte) *pb.TxnRequest {
 		txn := &pb.TxnRequest{}
 		for _, k := range keys {
-			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: k}}})
+			txn.Success = append(txn.Success, kvtest.Put(k, ""))
 		}
 		return txn
 	}

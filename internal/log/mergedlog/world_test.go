@@ -10,13 +10,15 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 const keysPerMember = 4 // two keys to a slot
 
-// world is a cluster that obeys the protocol: members with native histories, and a clock.
-type world struct {
+// logModel is a cluster that obeys the protocol: members with native histories, and a clock.
+type logModel struct {
 	t         *rapid.T
 	members   []*worldMember
 	epoch     int64
@@ -50,11 +52,11 @@ type worldMember struct {
 	history []worldRev                    // revision i+1 at i
 	states  []map[string]*mvccpb.KeyValue // native, revision i at i
 
-	underway []request // sent to the member, and not there yet
+	underway []pendingRequest // sent to the member, and not there yet
 }
 
-// request is a flight with what it will do, if nothing is in its way: on keys i and i+1, which share a slot.
-type request struct {
+// pendingRequest is a flight with what it will do, if nothing is in its way: on keys i and i+1, which share a slot.
+type pendingRequest struct {
 	flight
 	i, kind int
 }
@@ -69,8 +71,8 @@ type worldRev struct {
 	part   *worldPart
 }
 
-func newWorld(t *rapid.T, members int) *world {
-	w := &world{t: t, epoch: 1, clock: 1, claimed: -1}
+func newLogModel(t *rapid.T, members int) *logModel {
+	w := &logModel{t: t, epoch: 1, clock: 1, claimed: -1}
 	for i := range members {
 		w.members = append(w.members, &worldMember{
 			id: i, state: MemberState{Epoch: 1}, slots: map[int]int64{},
@@ -80,9 +82,9 @@ func newWorld(t *rapid.T, members int) *world {
 	return w
 }
 
-func (w *world) draw(n int) int { return rapid.IntRange(0, n-1).Draw(w.t, "n") }
+func (w *logModel) draw(n int) int { return rapid.IntRange(0, n-1).Draw(w.t, "n") }
 
-func (w *world) key(member, i int) string { return fmt.Sprintf("k%d/%d", i, member) }
+func (w *logModel) key(member, i int) string { return fmt.Sprintf("k%d/%d", i, member) }
 
 func worldSlot(key []byte) int {
 	var i, member int
@@ -93,7 +95,7 @@ func worldSlot(key []byte) int {
 }
 
 // step does one random thing.
-func (w *world) step() {
+func (w *logModel) step() {
 	m := w.members[w.draw(len(w.members))]
 	switch x := w.draw(28); {
 	case x < 6:
@@ -119,7 +121,7 @@ func (w *world) step() {
 	}
 }
 
-func (w *world) take(n int) {
+func (w *logModel) take(n int) {
 	if w.claimed >= 0 {
 		return
 	}
@@ -130,7 +132,7 @@ func (w *world) take(n int) {
 }
 
 // pick takes a stamp out of flight, the older ones more often.
-func (w *world) pick() flight {
+func (w *logModel) pick() flight {
 	i := min(w.draw(len(w.flying)), w.draw(len(w.flying)))
 	f := w.flying[i]
 	w.flying = slices.Delete(w.flying, i, i+1)
@@ -138,7 +140,7 @@ func (w *world) pick() flight {
 }
 
 // rebuild goes one step ahead in replacing a lost coordinator.
-func (w *world) rebuild() {
+func (w *logModel) rebuild() {
 	if w.claimed < 0 {
 		if w.draw(3) > 0 {
 			return
@@ -167,7 +169,7 @@ type raiseReply struct {
 }
 
 // raise lifts the member's fence; ok is false in another epoch.
-func (w *world) raise(m *worldMember, epoch, fence int64) (r raiseReply, ok bool) {
+func (w *logModel) raise(m *worldMember, epoch, fence int64) (r raiseReply, ok bool) {
 	if m.state.Epoch != epoch {
 		return r, false
 	}
@@ -179,7 +181,7 @@ func (w *world) raise(m *worldMember, epoch, fence int64) (r raiseReply, ok bool
 	return raiseReply{m.id, epoch, fence, m.state.Rev}, true
 }
 
-func (w *world) surrender(m *worldMember) {
+func (w *logModel) surrender(m *worldMember) {
 	if len(w.flying) == 0 {
 		return
 	}
@@ -191,7 +193,7 @@ func (w *world) surrender(m *worldMember) {
 }
 
 // refuse lets a batch be refused as a whole: one manifest marks all its stamps.
-func (w *world) refuse(m *worldMember) {
+func (w *logModel) refuse(m *worldMember) {
 	var stamps []int64
 	for len(stamps) < 3 && len(w.flying) > 0 {
 		f := w.pick()
@@ -213,7 +215,7 @@ func (w *world) refuse(m *worldMember) {
 }
 
 // batch lands some stamps on the member, one operation each, on disjoint slots.
-func (w *world) batch(m *worldMember) {
+func (w *logModel) batch(m *worldMember) {
 	if w.draw(6) == 0 {
 		w.refuse(m)
 		return
@@ -236,11 +238,11 @@ func (w *world) batch(m *worldMember) {
 }
 
 // send sends a request to the member, that takes its time.
-func (w *world) send(m *worldMember) {
+func (w *logModel) send(m *worldMember) {
 	if len(w.flying) == 0 {
 		return
 	}
-	r := request{w.pick(), 2 * w.draw(2), w.draw(kinds)}
+	r := pendingRequest{w.pick(), 2 * w.draw(2), w.draw(kinds)}
 	if w.onSend != nil {
 		w.onSend(m.id, r.flight, w.wouldPut(m, r))
 	}
@@ -248,7 +250,7 @@ func (w *world) send(m *worldMember) {
 }
 
 // arrive lets a request come to the member, or get lost.
-func (w *world) arrive(m *worldMember) {
+func (w *logModel) arrive(m *worldMember) {
 	if len(m.underway) == 0 {
 		return
 	}
@@ -264,15 +266,15 @@ func (w *world) arrive(m *worldMember) {
 }
 
 // wouldPut is what an operation puts if it lands.
-func (w *world) wouldPut(m *worldMember, r request) *pb.TxnRequest {
+func (w *logModel) wouldPut(m *worldMember, r pendingRequest) *pb.TxnRequest {
 	a, b := []byte(w.key(m.id, r.i)), []byte(w.key(m.id, r.i+1))
 	slot := format.SlotKey(worldSlot(a))
 	keys := [kinds][][]byte{{a}, {a}, {a}, {a, b}, {slot}, {a, slot}, {}}[r.kind]
 	txn := &pb.TxnRequest{}
 	for i, key := range keys {
-		op := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key}}}
+		op := kvtest.Put(key, "")
 		if i > 0 { // however deep
-			op = &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Success: []*pb.RequestOp{op}}}}
+			op = request.Txn(kvtest.Txn(op))
 		}
 		txn.Success = append(txn.Success, op)
 	}
@@ -283,7 +285,7 @@ func (w *world) wouldPut(m *worldMember, r request) *pb.TxnRequest {
 const kinds = 7
 
 // operation lands one operation on the keys i and i+1, which share a slot.
-func (w *world) operation(t *worldTxn, stamp int64, i, kind int) {
+func (w *logModel) operation(t *worldTxn, stamp int64, i, kind int) {
 	m := t.m
 	a, b := w.key(m.id, i), w.key(m.id, i+1)
 	slot := worldSlot([]byte(a))
@@ -315,7 +317,7 @@ func (w *world) operation(t *worldTxn, stamp int64, i, kind int) {
 }
 
 // exclusive lands a transaction that has the member for itself.
-func (w *world) exclusive(m *worldMember) {
+func (w *logModel) exclusive(m *worldMember) {
 	if len(w.flying) == 0 {
 		return
 	}
@@ -390,7 +392,7 @@ func (t *worldTxn) slot(slot int, stamp int64) {
 	t.record(format.SlotKey(slot), format.Number(stamp))
 }
 
-func (t *worldTxn) put(w *world, key string, stamp int64) {
+func (t *worldTxn) put(w *logModel, key string, stamp int64) {
 	rev := t.m.state.Rev + 1
 	h := format.Header{Stamp: stamp, Create: stamp, VersionBase: int64(w.draw(2)) * 3, Lease: int64(w.draw(2)) * 77}
 	kv := &mvccpb.KeyValue{Key: []byte(key), CreateRevision: rev, ModRevision: rev, Version: 1}
@@ -411,7 +413,7 @@ func (t *worldTxn) del(key string, stamp int64) {
 }
 
 // delRange deletes, by one operation, the keys that the revision does not touch otherwise.
-func (t *worldTxn) delRange(w *world, stamp int64) {
+func (t *worldTxn) delRange(w *logModel, stamp int64) {
 	t.name(stamp, format.Name{Touch: format.TouchDelete, Key: []byte("k"), End: []byte("l")})
 	for i := range keysPerMember {
 		if key := w.key(t.m.id, i); !t.touched(key) {
@@ -434,7 +436,7 @@ func (t *worldTxn) remove(key string, stamp int64) {
 }
 
 // commit makes the revision the member's next one.
-func (t *worldTxn) commit(w *world) {
+func (t *worldTxn) commit(w *logModel) {
 	m := t.m
 	t.note(w)
 	if len(t.rev.events) == 0 {

@@ -43,7 +43,7 @@ func (t *worldTxn) name(stamp int64, n format.Name) {
 }
 
 // note writes the manifests: one of everything, or one of each operation, as they are if it is decided inside of the request.
-func (t *worldTxn) note(w *world) {
+func (t *worldTxn) note(w *logModel) {
 	if len(t.rev.events) == 0 && len(t.rev.marks) == 0 {
 		return
 	}

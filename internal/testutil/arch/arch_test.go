@@ -60,8 +60,9 @@ var layers = []layer{
 	{name: "", imports: "bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/translate"},
 
 	{name: "testutil/arch"},
-	{name: "testutil/etcdfake", imports: "kv/translate"},
-	{name: "testutil/fakemeta", imports: "engine testutil/etcdfake"},
+	{name: "testutil/kvtest", pure: true},
+	{name: "testutil/etcdfake", imports: "kv/translate testutil/kvtest"},
+	{name: "testutil/fakemeta", imports: "engine testutil/etcdfake testutil/kvtest"},
 }
 
 func (l layer) path() string {

@@ -1,7 +1,4 @@
-// Package arch has no code, but tests of the module as a whole. Imports between its packages go one way: the table in the test says which
-// package may import which; .golangci.yml has the same for the linter, and is written from the table:
-//
-//	go test ./internal/arch -update
-//
-// Every entry point that users have has an example that runs, and no link in a document is dead.
+// Package arch contains only tests of the repository's structure. They check
+// that imports follow the table in arch_test.go, that every public entry point
+// has a runnable example, and that no document has a broken relative link.
 package arch

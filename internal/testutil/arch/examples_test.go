@@ -13,8 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Every function and method that users call has an example that runs, which is one with an output; and so has every error, as a type
-// instead of its methods.
+// Every exported function and method needs an example with an output comment,
+// so that go test runs it. An error type needs one example for the type instead
+// of one per method.
 func TestEveryEntryPointHasAnExample(t *testing.T) {
 	for _, dir := range []string{top, top + "/metaetcdtest"} {
 		var library, tests []*ast.File
@@ -42,7 +43,8 @@ func TestEveryEntryPointHasAnExample(t *testing.T) {
 	}
 }
 
-// entryPoints are the exported functions and methods of a package, and its errors, as the names of examples have them.
+// entryPoints returns a package's exported functions, methods and error types,
+// named as in example functions.
 func entryPoints(files []*ast.File) (entries []string) {
 	methods := map[string][]string{} // by exported type
 	for _, file := range files {

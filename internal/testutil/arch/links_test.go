@@ -14,10 +14,11 @@ import (
 var (
 	link    = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
-	dropped = regexp.MustCompile(`[^\p{L}\p{N}_ -]`) // from a heading, where it becomes an anchor
+	dropped = regexp.MustCompile(`[^\p{L}\p{N}_ -]`) // characters that a heading's anchor omits
 )
 
-// What the documents of the repository link to in it is there, headings included.
+// Every relative link in a Markdown file must point to an existing file and, if
+// it has an anchor, to an existing heading.
 func TestNoLinkIsDead(t *testing.T) {
 	require.NoError(t, filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(path) != ".md" {
@@ -44,7 +45,7 @@ func TestNoLinkIsDead(t *testing.T) {
 	}))
 }
 
-// anchors are those of a document's headings.
+// anchors returns the anchors of a document's headings.
 func anchors(t *testing.T, path string) (all []string) {
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)

@@ -13,8 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Interceptor stands between a client and the server. It may delay or drop the request, which do carries out, and
-// replace the answer. It runs in the caller's goroutine.
+// Interceptor runs between a client and the server, in the caller's goroutine.
+// Calling do executes the request. An Interceptor may delay or drop the request
+// and replace the response.
 type Interceptor func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error)
 
 // Client returns a client of the server. The interceptor may be nil.
@@ -42,7 +43,7 @@ func (c *client) call(ctx context.Context, req proto.Message) (proto.Message, er
 	return resp, err
 }
 
-// answer gives a response its type back; the zero response goes with an error.
+// typedResponse casts resp to T. It returns the zero T if err is not nil.
 func answer[T proto.Message](resp proto.Message, err error) (t T, _ error) {
 	if err != nil {
 		return t, err
@@ -74,17 +75,18 @@ func (c *client) RangeStream(context.Context, *pb.RangeRequest, ...grpc.CallOpti
 	return nil, status.Error(codes.Unimplemented, "etcdfake: no RangeStream")
 }
 
-// ErrLost is what a client sees of a lost request or reply: the outcome is unknown.
+// ErrLost is the error for a lost request or response. The client cannot know
+// whether the request was applied.
 var ErrLost = status.Error(codes.Unavailable, "etcdfake: connection lost")
 
-// Faults describes a bad network.
+// Faults describes an unreliable network.
 type Faults struct {
-	MaxDelay    time.Duration // of the request, and again of the reply
+	MaxDelay    time.Duration // applies to the request and again to the response
 	LoseRequest float64       // probability
 	LoseReply   float64       // probability
 }
 
-// Interceptor returns an interceptor that behaves so.
+// Interceptor returns an interceptor that injects the faults at random.
 func (f Faults) Interceptor() Interceptor {
 	return func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if err := f.delay(ctx); err != nil {
@@ -118,7 +120,8 @@ func (f Faults) delay(ctx context.Context) error {
 	}
 }
 
-// Writes says whether a request can write: transactions that only read cannot.
+// Writes reports whether req may write. Ranges, compactions and read-only
+// transactions do not.
 func Writes(req proto.Message) bool {
 	switch r := req.(type) {
 	case *pb.RangeRequest, *pb.CompactionRequest:

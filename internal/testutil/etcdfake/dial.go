@@ -19,9 +19,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Dial returns a real client of the server, connected through memory by gRPC, and what closes both ends. It has the KV, Watch and
-// Lease services; leases do not run out. Everything runs in the caller's synctest bubble, if there is one. The server keeps its
-// history from now on. The interceptor stands in front of the KV service, on the server's side, and may be nil.
+// Dial returns a real client, connected to the server by gRPC over an in-memory
+// pipe, and a function that closes both ends. It serves KV, Watch, Lease and
+// Maintenance.Status. Leases never expire. Everything runs in the caller's
+// synctest bubble, if there is one.
+//
+// Dial turns on KeepHistory. If via is not nil, it intercepts KV requests on
+// the server's side.
 func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Client, func(), error) {
 	s.KeepHistory()
 	pipe := bufconn.Listen(1 << 20)
@@ -54,11 +58,11 @@ func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Clien
 	}, nil
 }
 
-// dialing has one connection made at a time. A new pipe has timers that fire at once, and where two goroutines of a synctest bubble do that at the same
-// time, the race detector may crash: https://go.dev/issue/78156.
+// dialMu serializes dialing. A new pipe has timers that fire immediately, and
+// the race detector may crash if two goroutines of a synctest bubble create
+// such timers concurrently: https://go.dev/issue/78156.
 var dialing sync.Mutex
 
-// kvServer is the KV service.
 type kvServer struct {
 	pb.UnimplementedKVServer
 	kv client
@@ -84,30 +88,31 @@ func (k *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 	return k.kv.Compact(ctx, r)
 }
 
-// WatchServer returns the server's Watch service. The server keeps its history from now on.
+// WatchServer returns the server's Watch service and turns on KeepHistory.
 func (s *Server) WatchServer() pb.WatchServer {
 	s.KeepHistory()
 	return &watchServer{s: s}
 }
 
-// watchServer is the Watch service. It knows ranges, previous pairs and the filters, and sends each revision in a response. Watchers of a
-// stream are never behind each other for long, and progress is told when none is.
+// watchServer implements the Watch service. It supports ranges, PrevKv and
+// filters, and sends one response per revision. It responds to a progress
+// request only if every watcher of the stream has caught up.
 type watchServer struct {
 	pb.UnimplementedWatchServer
 	s *Server
 }
 
-// watching is one watcher of a stream.
+// watcher is one watch on a stream.
 type watching struct {
 	*pb.WatchCreateRequest
-	next int64 // revision
+	next int64 // next revision to send
 }
 
 func (w *watchServer) Watch(stream pb.Watch_WatchServer) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	asked := make(chan *pb.WatchRequest)
-	go func() { // it ends with the stream
+	go func() { // exits when the stream ends
 		for {
 			r, err := stream.Recv()
 			if errors.Is(err, io.EOF) {
@@ -153,7 +158,7 @@ func (w *watchServer) Watch(stream pb.Watch_WatchServer) error {
 			case *pb.WatchRequest_ProgressRequest:
 				resp = &pb.WatchResponse{Header: w.header(), WatchId: clientv3.InvalidWatchID}
 				if slices.ContainsFunc(watches, func(o *watching) bool { return o.next <= resp.Header.Revision }) {
-					continue // as in etcd: they are behind
+					continue // etcd also ignores the request while a watcher lags
 				}
 			}
 			if err := stream.Send(resp); err != nil {
@@ -169,7 +174,8 @@ func (w *watchServer) header() *pb.ResponseHeader {
 	return w.s.header()
 }
 
-// bring sends a watcher what there is. Its next revision is 0 when it has ended.
+// catchUp sends o the events that it has not received. If they are compacted,
+// it cancels the watch and sets o.next to 0.
 func (w *watchServer) bring(stream pb.Watch_WatchServer, o *watching) error {
 	found, err := w.s.since(o.next)
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
@@ -193,7 +199,7 @@ func (w *watchServer) bring(stream pb.Watch_WatchServer, o *watching) error {
 	return nil
 }
 
-// chosen are the events that a watch is for.
+// filterEvents returns the events that match r's range and filters.
 func chosen(r *pb.WatchCreateRequest, events []*mvccpb.Event) (out []*mvccpb.Event) {
 	in := keyspace.RangeOf(r.Key, r.RangeEnd)
 	for _, ev := range events {
@@ -212,7 +218,7 @@ func chosen(r *pb.WatchCreateRequest, events []*mvccpb.Event) (out []*mvccpb.Eve
 	return out
 }
 
-// maintenanceServer tells the server's version, if it was given one.
+// maintenanceServer reports the server's version and its NOSPACE alarm.
 type maintenanceServer struct {
 	pb.UnimplementedMaintenanceServer
 	s *Server
@@ -229,11 +235,11 @@ func (m *maintenanceServer) Status(context.Context, *pb.StatusRequest) (*pb.Stat
 	return resp, nil
 }
 
-// leaseServer is the Lease service of leases that do not run out.
+// leaseServer implements the Lease service. Its leases never expire.
 type leaseServer struct {
 	pb.UnimplementedLeaseServer
 	s   *Server
-	ttl sync.Map // by id
+	ttl sync.Map // by lease ID
 }
 
 func (l *leaseServer) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
@@ -269,7 +275,8 @@ func (l *leaseServer) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRe
 	return &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: ttl.(int64), GrantedTTL: ttl.(int64)}, nil
 }
 
-// LeaseKeepAlive answers renewals in their order; one of a lease that does not exist with a TTL of 0.
+// LeaseKeepAlive responds to renewals in order. An unknown lease gets a TTL of
+// 0.
 func (l *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	for {
 		r, err := stream.Recv()

@@ -1,6 +1,7 @@
-// Package etcdfake is an etcd in memory, for tests: the KV service over the present revision, with etcd's own rules
-// for transactions, versions and revisions, and with faults. Of leases it knows only which exist. It keeps a history, which can be
-// read and watched, where KeepHistory or Dial have asked for one.
+// Package etcdfake is an in-memory etcd for tests. It implements the KV service
+// with etcd's rules for transactions, versions and revisions, and can inject
+// faults. It tracks which leases exist but never expires them. Past revisions
+// can be read and watched only after KeepHistory or Dial.
 package etcdfake
 
 import (
@@ -20,7 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Etcd's defaults.
+// etcd's default limits.
 const (
 	maxTxnOps       = 128
 	maxRequestBytes = 1.5 * 1024 * 1024
@@ -40,36 +41,37 @@ type Server struct {
 	kvs       map[string]*mvccpb.KeyValue
 	leases    map[int64]bool
 	watchers  []func(rev int64, events []*mvccpb.Event)
-	past      *past // nil: none is kept
+	past      *past // nil until KeepHistory
 }
 
-// Snapshot is what a Server holds at one moment.
+// Snapshot is a Server's data at one revision.
 type Snapshot struct {
 	rev  int64
 	keys []string
 	kvs  map[string]*mvccpb.KeyValue
 }
 
-// New returns an empty etcd whose responses carry this cluster id.
+// New returns an empty etcd whose responses carry clusterID.
 func New(clusterID uint64) *Server {
 	s := &Server{id: clusterID}
 	s.Wipe()
 	return s
 }
 
-// Wipe loses all data. The cluster id stays, as it does when etcd starts again with the same flags.
+// Wipe deletes all data. The cluster ID stays, as it does when etcd restarts
+// with the same flags on an empty data directory.
 func (s *Server) Wipe() {
 	s.Restore(Snapshot{rev: 1})
 }
 
-// Save returns what the server holds.
+// Save returns a snapshot of the server's data.
 func (s *Server) Save() Snapshot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return Snapshot{rev: s.rev, keys: slices.Clone(s.keys), kvs: maps.Clone(s.kvs)}
 }
 
-// Restore goes back to a snapshot.
+// Restore replaces the server's data with a snapshot and discards its history.
 func (s *Server) Restore(from Snapshot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -82,10 +84,10 @@ func (s *Server) Restore(from Snapshot) {
 	}
 }
 
-// SetVersion makes the server tell a version; it tells none otherwise.
+// SetVersion sets the version that Status reports. The default is empty.
 func (s *Server) SetVersion(version string) { s.version.Store(version) }
 
-// Grant makes leases that keys can be put with, until End.
+// Grant creates leases, which exist until Expire is called.
 func (s *Server) Grant(ids ...int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -97,7 +99,8 @@ func (s *Server) Grant(ids ...int64) {
 	}
 }
 
-// End ends a lease, as when it has run out or is revoked: its keys go, all at one revision. False: there is none.
+// Expire removes a lease and deletes its keys in one revision, as expiry or
+// revocation does in etcd. It reports whether the lease existed.
 func (s *Server) End(id int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -113,15 +116,16 @@ func (s *Server) End(id int64) bool {
 	return there
 }
 
-// Watch calls seen with the events of every revision from now on, like a watch of all keys with their previous pairs. The
-// server waits for it: seen must not send requests.
+// Watch calls seen with the events of every later revision, like a watch on all
+// keys with PrevKv. seen runs under the server's lock, so it must not send
+// requests.
 func (s *Server) Watch(seen func(rev int64, events []*mvccpb.Event)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.watchers = append(s.watchers, seen)
 }
 
-// SetDown makes every request fail as unavailable, or no longer.
+// SetDown sets whether every request fails with codes.Unavailable.
 func (s *Server) SetDown(down bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -143,14 +147,14 @@ func containsPut(t *pb.TxnRequest) bool {
 	})
 }
 
-// Revision is the number of writes since the server was empty, plus one.
+// Revision returns the current revision. An empty server is at 1.
 func (s *Server) Revision() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.rev
 }
 
-// Compacted is the revision of the last compaction; 0: none.
+// Compacted returns the revision of the last compaction, or 0.
 func (s *Server) Compacted() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -171,7 +175,7 @@ func (s *Server) Keys() []string {
 	return slices.Clone(s.keys)
 }
 
-// handle answers one request.
+// handle executes one request.
 func (s *Server) handle(req proto.Message) (proto.Message, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -198,7 +202,8 @@ func (s *Server) handle(req proto.Message) (proto.Message, error) {
 	return unpack(resp), nil
 }
 
-// single makes a plain request an operation of a transaction: etcd treats them alike.
+// asOp wraps a plain request as a transaction operation, which etcd executes
+// the same way.
 func single(req proto.Message) *pb.RequestOp {
 	switch req := req.(type) {
 	case *pb.RangeRequest:
@@ -241,7 +246,8 @@ func (s *Server) compact(req *pb.CompactionRequest) (proto.Message, error) {
 	return &pb.CompactionResponse{Header: s.header()}, nil
 }
 
-// span returns the keys of an etcd range: no end is a single key, end {0} is everything from key on.
+// span returns the keys in an etcd range. An empty end selects key alone, and
+// the end {0} selects every key from key on.
 func (s *Server) span(key, end []byte) []string { return spanOf(s.keys, key, end) }
 
 func spanOf(keys []string, key, end []byte) []string {

@@ -11,26 +11,11 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
-
-func put(key, value string) *pb.RequestOp {
-	return request.Put(&pb.PutRequest{Key: []byte(key), Value: []byte(value)})
-}
 
 func touch(key string) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: []byte(key), IgnoreValue: true})
-}
-
-func get(end string) *pb.RequestOp {
-	return request.Range(&pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte(end)})
-}
-
-func del(key, end string) *pb.RequestOp {
-	return request.Delete(&pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end)})
-}
-
-func nested(t *pb.TxnRequest) *pb.RequestOp {
-	return request.Txn(t)
 }
 
 func version(key string, n int64) *pb.Compare {
@@ -42,14 +27,14 @@ func version(key string, n int64) *pb.Compare {
 func TestATransactionIsOneRevision(t *testing.T) {
 	s := etcdfake.New(7)
 	kv := s.Client(nil)
-	resp, err := kv.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{put("a", "1"), put("b", "2"), get("\x00")}})
+	resp, err := kv.Txn(t.Context(), kvtest.Txn(kvtest.Put("a", "1"), kvtest.Put("b", "2"), kvtest.Get("a", "\x00")))
 	require.NoError(t, err)
 	require.EqualValues(t, 7, resp.Header.ClusterId)
 	require.EqualValues(t, 2, resp.Header.Revision)
 	for _, kv := range resp.Responses[2].GetResponseRange().Kvs {
 		require.EqualValues(t, [3]int64{2, 2, 1}, [3]int64{kv.CreateRevision, kv.ModRevision, kv.Version})
 	}
-	resp, err = kv.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{touch("a"), del("b", ""), get("c")}})
+	resp, err = kv.Txn(t.Context(), kvtest.Txn(touch("a"), kvtest.Delete("b", ""), kvtest.Get("a", "c")))
 	require.NoError(t, err)
 	require.EqualValues(t, 3, resp.Header.Revision)
 	left := resp.Responses[2].GetResponseRange().Kvs
@@ -57,23 +42,23 @@ func TestATransactionIsOneRevision(t *testing.T) {
 	require.Equal(t, "1", string(left[0].Value))
 	require.EqualValues(t, [3]int64{2, 3, 2}, [3]int64{left[0].CreateRevision, left[0].ModRevision, left[0].Version})
 
-	resp, err = kv.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{get(""), del("x", "")}})
+	resp, err = kv.Txn(t.Context(), kvtest.Txn(kvtest.Get("a", ""), kvtest.Delete("x", "")))
 	require.NoError(t, err)
-	require.EqualValues(t, 3, resp.Header.Revision, "what changes nothing has no revision")
+	require.EqualValues(t, 3, resp.Header.Revision, "a transaction that changes nothing creates no revision")
 	_, err = kv.Put(t.Context(), &pb.PutRequest{Key: []byte("b")})
 	require.NoError(t, err)
 	got, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("b")})
 	require.NoError(t, err)
-	require.EqualValues(t, 1, got.Kvs[0].Version, "a key that was deleted begins anew")
+	require.EqualValues(t, 1, got.Kvs[0].Version, "a recreated key restarts at version 1")
 }
 
-// Nested compares see the state before the transaction, not the writes in front of them.
+// Nested compares see the state before the transaction, not its earlier writes.
 func TestNestedComparesAreEvaluatedFirst(t *testing.T) {
 	s := etcdfake.New(7)
 	resp, err := s.Client(nil).Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
-		put("a", "1"),
-		nested(&pb.TxnRequest{Compare: []*pb.Compare{version("a", 0)}, Success: []*pb.RequestOp{put("b", "2")}}),
-		nested(&pb.TxnRequest{Compare: []*pb.Compare{version("a", 1)}, Success: []*pb.RequestOp{put("c", "3")}}),
+		kvtest.Put("a", "1"),
+		request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{version("a", 0)}, Success: []*pb.RequestOp{kvtest.Put("b", "2")}}),
+		request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{version("a", 1)}, Success: []*pb.RequestOp{kvtest.Put("c", "3")}}),
 	}})
 	require.NoError(t, err)
 	require.Equal(t, []string{"a", "b"}, s.Keys())
@@ -95,22 +80,22 @@ func TestValueComparesOfAbsentKeysFail(t *testing.T) {
 func TestMalformedRequestsAreRefused(t *testing.T) {
 	many := make([]*pb.RequestOp, 129)
 	for i := range many {
-		many[i] = get("")
+		many[i] = kvtest.Get("a", "")
 	}
-	branches := nested(&pb.TxnRequest{Success: []*pb.RequestOp{put("a", "1")}, Failure: []*pb.RequestOp{put("a", "2")}})
+	branches := request.Txn(&pb.TxnRequest{Success: []*pb.RequestOp{kvtest.Put("a", "1")}, Failure: []*pb.RequestOp{kvtest.Put("a", "2")}})
 	for name, tc := range map[string]struct {
 		ops  []*pb.RequestOp
 		want error
 	}{
-		"too many":             {many, rpctypes.ErrGRPCTooManyOps},
-		"too many below":       {append([]*pb.RequestOp{nested(&pb.TxnRequest{Success: many[:64]})}, many[:64]...), rpctypes.ErrGRPCTooManyOps},
-		"empty key":            {[]*pb.RequestOp{put("", "")}, rpctypes.ErrGRPCEmptyKey},
-		"twice":                {[]*pb.RequestOp{put("a", ""), put("a", "")}, rpctypes.ErrGRPCDuplicateKey},
-		"twice below":          {[]*pb.RequestOp{branches, branches}, rpctypes.ErrGRPCDuplicateKey},
-		"on both branches":     {[]*pb.RequestOp{branches}, nil},
-		"put and delete":       {[]*pb.RequestOp{put("b", ""), del("a", "c")}, rpctypes.ErrGRPCDuplicateKey},
-		"put beside a delete":  {[]*pb.RequestOp{put("c", ""), del("a", "c")}, nil},
-		"touching what is not": {[]*pb.RequestOp{touch("z")}, rpctypes.ErrGRPCKeyNotFound},
+		"too many":                     {many, rpctypes.ErrGRPCTooManyOps},
+		"too many when nested":         {append([]*pb.RequestOp{request.Txn(&pb.TxnRequest{Success: many[:64]})}, many[:64]...), rpctypes.ErrGRPCTooManyOps},
+		"empty key":                    {[]*pb.RequestOp{kvtest.Put("", "")}, rpctypes.ErrGRPCEmptyKey},
+		"twice":                        {[]*pb.RequestOp{kvtest.Put("a", ""), kvtest.Put("a", "")}, rpctypes.ErrGRPCDuplicateKey},
+		"twice when nested":            {[]*pb.RequestOp{branches, branches}, rpctypes.ErrGRPCDuplicateKey},
+		"on both branches":             {[]*pb.RequestOp{branches}, nil},
+		"put and delete":               {[]*pb.RequestOp{kvtest.Put("b", ""), kvtest.Delete("a", "c")}, rpctypes.ErrGRPCDuplicateKey},
+		"put outside a deleted range":  {[]*pb.RequestOp{kvtest.Put("c", ""), kvtest.Delete("a", "c")}, nil},
+		"IgnoreValue on a missing key": {[]*pb.RequestOp{touch("z")}, rpctypes.ErrGRPCKeyNotFound},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := etcdfake.New(7).Client(nil).Txn(t.Context(), &pb.TxnRequest{Success: tc.ops})
@@ -135,9 +120,9 @@ func TestInterceptorsSeeRequests(t *testing.T) {
 		writes = append(writes, etcdfake.Writes(req))
 		return do()
 	})
-	_, err := kv.Txn(t.Context(), &pb.TxnRequest{Failure: []*pb.RequestOp{nested(&pb.TxnRequest{Success: []*pb.RequestOp{put("a", "")}})}})
+	_, err := kv.Txn(t.Context(), &pb.TxnRequest{Failure: []*pb.RequestOp{request.Txn(kvtest.PutTxn("a", ""))}})
 	require.NoError(t, err)
-	_, err = kv.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{get("")}})
+	_, err = kv.Txn(t.Context(), kvtest.Txn(kvtest.Get("a", "")))
 	require.NoError(t, err)
 	_, err = kv.Compact(t.Context(), &pb.CompactionRequest{Revision: 1})
 	require.NoError(t, err)

@@ -10,15 +10,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// past is the history of a server: all of its revisions since it is kept. Its server's mutex guards it; a nil past keeps nothing.
+// history holds every revision since KeepHistory. Server.mu guards it. A nil
+// history records nothing.
 type past struct {
-	first int64 // the revision at which it began
+	first int64 // revision of revs[0]
 	revs  []revision
-	more  chan struct{} // closed, and replaced, when there is something new for those who watch
-	shown int64         // those who watch see nothing above it; 0: they see all
+	more  chan struct{} // closed and replaced to wake the watchers
+	shown int64         // highest revision visible to watchers; 0 means no limit
 }
 
-// revision is a revision: what it changed and what it left.
+// revision holds the events of one revision and the data after it.
 type revision struct {
 	events []*mvccpb.Event
 	left   Snapshot
@@ -30,7 +31,8 @@ func newPast(s *Server) *past {
 	return p
 }
 
-// KeepHistory makes the server keep its revisions, whole: from now on they can be read, and watched by clients of Dial.
+// KeepHistory makes the server keep a full copy of every revision from now on.
+// Clients can then read those revisions, and watch them through Dial.
 func (s *Server) KeepHistory() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -39,7 +41,7 @@ func (s *Server) KeepHistory() {
 	}
 }
 
-// add keeps the server's present revision.
+// add records the server's current revision.
 func (p *past) add(s *Server, events []*mvccpb.Event) {
 	if p == nil {
 		return
@@ -48,7 +50,7 @@ func (p *past) add(s *Server, events []*mvccpb.Event) {
 	p.tell()
 }
 
-// tell makes those who watch look again.
+// notify wakes the watchers.
 func (p *past) tell() {
 	if p != nil {
 		close(p.more)
@@ -56,7 +58,8 @@ func (p *past) tell() {
 	}
 }
 
-// checkRevision accepts a revision that can be read; 0 is the present.
+// checkRevision returns an error if rev cannot be read. 0 means the current
+// revision.
 func (s *Server) checkRevision(rev int64) error {
 	switch {
 	case rev <= 0:
@@ -71,7 +74,7 @@ func (s *Server) checkRevision(rev int64) error {
 	return nil
 }
 
-// at is what there was at a revision that checkRevision accepts.
+// at returns the data at rev, which must have passed checkRevision.
 func (s *Server) at(rev int64) ([]string, map[string]*mvccpb.KeyValue) {
 	if rev <= 0 {
 		return s.keys, s.kvs
@@ -80,14 +83,14 @@ func (s *Server) at(rev int64) ([]string, map[string]*mvccpb.KeyValue) {
 	return then.keys, then.kvs
 }
 
-// more returns a channel that is closed when there may be something new for those who watch.
+// changed returns a channel that is closed when watchers may have new events.
 func (s *Server) more() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.past.more
 }
 
-// since is what a watch from a revision on finds.
+// since returns the revisions that a watch starting at from can see.
 func (s *Server) since(from int64) (found []revision, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,7 +109,7 @@ func (s *Server) since(from int64) (found []revision, err error) {
 	return s.past.revs[min(from-s.past.first, to):to], nil
 }
 
-// ShowUntil holds back what lies above a revision from all who watch; 0 shows them everything again.
+// ShowUntil hides revisions above rev from watch streams. 0 removes the limit.
 func (s *Server) ShowUntil(rev int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,15 +13,18 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// branch says which way a transaction goes; the nested ones follow in order.
+// branch records whether a transaction's compares succeeded, and the same for
+// the nested transactions on the branch taken, in order.
 type branch struct {
 	ok     bool
 	nested []*branch
 }
 
-// txn checks, decides on the state before it, and then executes in order: all its writes share one revision.
+// txn validates req, evaluates all compares against the state before it, and
+// then executes its operations in order. All its writes share one revision.
 func (s *Server) txn(req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	// The reserved names, which only metaetcd itself refuses, are checked last.
+	// etcd accepts the keys that metaetcd reserves. ValidateTxn checks them
+	// last, so ignoring that error hides no other.
 	if err := translate.ValidateTxn(req, maxTxnOps); err != nil && !errors.Is(err, translate.ErrReservedKey) {
 		return nil, err
 	}
@@ -56,7 +59,8 @@ func (s *Server) decide(req *pb.TxnRequest) *branch {
 	return b
 }
 
-// checkOps refuses what cannot be executed. What is missing only on a branch that does not run is no error.
+// checkOps rejects operations that name a missing revision, key or lease. It
+// checks only the branches that will run.
 func (s *Server) checkOps(req *pb.TxnRequest, way *branch) error {
 	nested := way.nested
 	for _, op := range taken(req, way.ok) {
@@ -116,16 +120,17 @@ func holds(c *pb.Compare, kv *mvccpb.KeyValue) bool {
 	return d == 0
 }
 
-// execution carries out one transaction.
+// execution is the state of one running transaction.
 type execution struct {
 	*Server
-	rev    int64 // of its writes
+	rev    int64 // revision of its writes
 	wrote  bool
 	events []*mvccpb.Event
-	before map[string]*mvccpb.KeyValue // of the keys in events
+	before map[string]*mvccpb.KeyValue // pre-transaction state of the keys in events
 }
 
-// commit makes the writes a revision, and tells the watchers.
+// commit creates a revision if the transaction wrote, and notifies the
+// watchers.
 func (x *execution) commit() {
 	if !x.wrote {
 		return
@@ -137,7 +142,8 @@ func (x *execution) commit() {
 	}
 }
 
-// note makes an event of a write. As in etcd, its PrevKv is the pair before the transaction, and a creation has none.
+// addEvent records the event for a write. As in etcd, PrevKv is the state
+// before the transaction, and a creation has none.
 func (x *execution) note(kind mvccpb.Event_EventType, kv, prev *mvccpb.KeyValue) {
 	if len(x.watchers) == 0 && x.past == nil {
 		return
@@ -177,7 +183,8 @@ func (x *execution) run(req *pb.TxnRequest, way *branch) *pb.TxnResponse {
 	return resp
 }
 
-// opHeader is the header of an operation: as in etcd, it shows the transaction's revision from its first change on.
+// opHeader returns an operation's header. As in etcd, it carries the new
+// revision once the transaction has written.
 func (x *execution) opHeader() *pb.ResponseHeader {
 	if x.wrote {
 		return &pb.ResponseHeader{Revision: x.rev}
@@ -185,7 +192,8 @@ func (x *execution) opHeader() *pb.ResponseHeader {
 	return &pb.ResponseHeader{Revision: x.rev - 1}
 }
 
-// read answers in key order: sorting and revision filters, but for the lowest ModRevision, are not the fake's business.
+// read returns keys in key order. It ignores sort options and every revision
+// filter except MinModRevision.
 func (x *execution) read(req *pb.RangeRequest) *pb.RangeResponse {
 	all, kvs := x.at(req.Revision)
 	keys := spanOf(all, req.Key, req.RangeEnd)
@@ -209,7 +217,7 @@ func (x *execution) read(req *pb.RangeRequest) *pb.RangeResponse {
 	return resp
 }
 
-// view copies a pair for a response. Stored pairs, and their bytes, never change.
+// cloneKV copies kv for a response, so that callers cannot modify stored data.
 func view(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
 		Key: bytes.Clone(kv.Key), Value: bytes.Clone(kv.Value), Version: kv.Version, Lease: kv.Lease,
@@ -230,7 +238,7 @@ func (x *execution) put(req *pb.PutRequest) *pb.PutResponse {
 		x.keys = slices.Insert(x.keys, i, key)
 	}
 	if req.IgnoreValue {
-		kv.Value = prev.Value // etcd panics as well when the transaction itself has deleted the key
+		kv.Value = prev.Value // like etcd, panics if this transaction deleted the key
 	}
 	if req.IgnoreLease {
 		kv.Lease = prev.Lease

@@ -10,7 +10,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// clockFaults collects the member revisions that fail manifest.ClockAudit.
+// clockFaults collects the member revisions that fail format.ClockAudit.
 type clockFaults struct {
 	mu   sync.Mutex
 	errs []error
@@ -33,8 +33,8 @@ func (f *clockFaults) follow(name string, member *etcdfake.Server) {
 	})
 }
 
-// TakeClockFaults returns and forgets the member revisions that have broken the
-// invariant of the record `clock`. A fault that is not taken fails the test.
+// TakeClockFaults returns and clears the violations of the `clock` record's
+// invariant. Any violation left when the test ends fails it.
 func (c *Cluster) TakeClockFaults() []error {
 	c.faults.mu.Lock()
 	defer c.faults.mu.Unlock()

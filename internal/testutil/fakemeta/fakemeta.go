@@ -1,7 +1,10 @@
-// Package fakemeta is a meta cluster of etcds in memory, for the tests of the rooms that need a whole process: a coordinator and
-// members from internal/etcdfake, and engines on them. In a synctest bubble everything takes the bubble's time, which costs none.
+// Package fakemeta runs a meta cluster in memory, for tests that need a whole
+// process. The coordinator and members are etcdfake servers, and the processes
+// are real engines. In a synctest bubble, all of them use the bubble's fake
+// time.
 //
-// Requests to a member pass its Gate, where a test can hold them, lose them or look at them.
+// KV requests to each etcd pass through a Gate, where a test can block, drop or
+// inspect them.
 package fakemeta
 
 import (
@@ -15,6 +18,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
@@ -22,27 +26,29 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// Cluster is a coordinator and members. It ends with the test.
+// Cluster is a coordinator and its members. It stops when the test ends.
 type Cluster struct {
 	t           testing.TB
 	Coordinator *etcdfake.Server
-	Members     []*etcdfake.Server // in the order of their names
-	Clock       *Gate              // of the requests to the coordinator
-	Gates       []*Gate            // of the requests to the members
+	Members     []*etcdfake.Server // sorted by name
+	Clock       *Gate              // for requests to the coordinator
+	Gates       []*Gate            // for requests to each member
 	cfg         engine.Config
 	faults      clockFaults
 
-	Slots int // may be set before the first process is opened
+	Slots int // set it before opening the first process
 
-	// Of the processes that are opened next.
-	MaxTxnOps    int // the members' limit of operations
-	CacheEntries int // how many keys' states they remember
+	// These settings apply to processes opened later.
+	MaxTxnOps    int // the members' limit on operations per transaction
+	CacheEntries int // capacity of the state cache
 	Canary       bool
 }
 
-// New makes a cluster. The member of a key is told by its first segment, so that a test finds keys of one member easily: see Key.
+// New returns a cluster that places each key by its first segment, so keys with
+// a prefix from Key share a member.
 func New(t testing.TB, members int) *Cluster {
 	c := &Cluster{t: t, Coordinator: etcdfake.New(100), Clock: &Gate{}, Slots: 8 * members, MaxTxnOps: 128, CacheEntries: 1024}
 	c.cfg = engine.Config{
@@ -61,7 +67,7 @@ func New(t testing.TB, members int) *Cluster {
 	return c
 }
 
-// Name is that of a member.
+// Name returns the name of member i.
 func Name(i int) string { return fmt.Sprintf("m%d", i) }
 
 func (c *Cluster) dial(s *etcdfake.Server, g *Gate) *clientv3.Client {
@@ -71,7 +77,8 @@ func (c *Cluster) dial(s *etcdfake.Server, g *Gate) *clientv3.Client {
 	return cli
 }
 
-// silent is a watcher to whom nothing is shown: those of clientv3 cannot live in a synctest bubble. No lease ends by itself.
+// silentWatcher never delivers an event, so the process sees no lease expire.
+// It replaces clientv3's watcher, which cannot run in a synctest bubble.
 type silent struct{ clientv3.Watcher }
 
 func (silent) Watch(context.Context, string, ...clientv3.OpOption) clientv3.WatchChan {
@@ -80,7 +87,7 @@ func (silent) Watch(context.Context, string, ...clientv3.OpOption) clientv3.Watc
 
 func (silent) Close() error { return nil }
 
-// Open starts a process. It is closed with the test.
+// Open starts a process, which is closed when the test ends.
 func (c *Cluster) Open() *engine.Engine {
 	c.t.Helper()
 	e, err := c.Try(context.Background(), nil)
@@ -88,13 +95,15 @@ func (c *Cluster) Open() *engine.Engine {
 	return e
 }
 
-// OpenApart starts a process with clients of its own. All that it sends passes the gate.
+// OpenWithGate starts a process with its own clients. Its KV requests pass
+// through g instead of the cluster's gates.
 func (c *Cluster) OpenApart(g *Gate) *engine.Engine {
 	c.t.Helper()
 	return c.OpenCounted(g, nil)
 }
 
-// OpenCounted is OpenApart for a process whose metrics are registered with reg.
+// OpenWithMetrics is like OpenWithGate, and registers the process's metrics
+// with reg.
 func (c *Cluster) OpenCounted(g *Gate, reg prometheus.Registerer) *engine.Engine {
 	c.t.Helper()
 	shared := c.cfg
@@ -109,7 +118,8 @@ func (c *Cluster) OpenCounted(g *Gate, reg prometheus.Registerer) *engine.Engine
 	return e
 }
 
-// Try is Open where that may fail, or should end with ctx. The process's metrics are registered with reg; nil: nowhere.
+// TryOpen is like Open, but takes a context and returns the error. It registers
+// the process's metrics with reg, unless reg is nil.
 func (c *Cluster) Try(ctx context.Context, reg prometheus.Registerer) (*engine.Engine, error) {
 	c.t.Helper()
 	cfg := c.cfg
@@ -124,13 +134,13 @@ func (c *Cluster) Try(ctx context.Context, reg prometheus.Registerer) (*engine.E
 	return e, err
 }
 
-// World is a cluster, and a process on it.
+// World is a cluster with one process.
 type World struct {
 	*Cluster
 	*engine.Engine
 }
 
-// Run runs a test in a synctest bubble, on members and a process of their own.
+// Run runs test in a synctest bubble, with a new cluster and process.
 func Run(t *testing.T, members int, test func(t *testing.T, w World)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -139,7 +149,8 @@ func Run(t *testing.T, members int, test func(t *testing.T, w World)) {
 	})
 }
 
-// Key is a key of a member. Keys of one member and different numbers lie in different slots, as far as it has slots.
+// Key returns the nth key of a member. Different n give keys in different slots
+// until every slot of the member is used.
 func (c *Cluster) Key(member, n int) string {
 	names := make([]string, len(c.Members))
 	for i := range names {
@@ -147,35 +158,53 @@ func (c *Cluster) Key(member, n int) string {
 	}
 	r, err := keyspace.NewRing(names, c.Slots, c.cfg.Policy)
 	require.NoError(c.t, err)
-	seen := map[int]bool{}
-	for i := 0; ; i++ {
-		key := fmt.Sprintf("k%d/", i)
-		slot := r.Slot([]byte(key))
-		if r.MemberOf([]byte(key)) != member || seen[slot] && len(seen) < len(r.SlotsOf(member)) {
-			continue
-		}
-		seen[slot] = true
-		if n == 0 {
-			return key
-		}
-		n--
-	}
+	return kvtest.KeysOn(r, member, n+1, "k%d/")[n]
 }
 
-// Gate is what the requests to one etcd pass, all of its KV service's. The zero Gate is open. Safe for concurrent use.
+// Do runs req on e and returns the revision. An error fails the test.
+func Do(t testing.TB, e *engine.Engine, req *pb.TxnRequest) int64 {
+	t.Helper()
+	resp, err := e.Writes.Do(t.Context(), req)
+	require.NoError(t, err)
+	return resp.Header.Revision
+}
+
+// Put writes a key through e and returns the revision.
+func Put(t testing.TB, e *engine.Engine, key, value string) int64 {
+	t.Helper()
+	return Do(t, e, kvtest.PutTxn(key, value))
+}
+
+// Get reads a key through e. An error fails the test.
+func Get(t testing.TB, e *engine.Engine, key string) *pb.RangeResponse {
+	t.Helper()
+	resp, err := e.Reads.Range(t.Context(), &pb.RangeRequest{Key: []byte(key)})
+	require.NoError(t, err)
+	return resp
+}
+
+// Put writes a key through w's process and returns the revision.
+func (w World) Put(key, value string) int64 {
+	w.t.Helper()
+	return Put(w.t, w.Engine, key, value)
+}
+
+// Gate intercepts KV requests. The zero Gate lets every request through. It is
+// safe for concurrent use.
 type Gate struct {
 	mu  sync.Mutex
 	via etcdfake.Interceptor
 }
 
-// Set makes requests pass an interceptor from now on; nil opens the gate.
+// Set routes later requests through via. If via is nil, they pass unchanged.
 func (g *Gate) Set(via etcdfake.Interceptor) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.via = via
 }
 
-// Freeze holds the requests that choose picks, nil all, until the function that it returns is called, or their callers have gone.
+// Freeze blocks the requests that choose selects, or all if choose is nil,
+// until thaw is called or their context ends.
 func (g *Gate) Freeze(choose func(proto.Message) bool) (thaw func()) {
 	done := make(chan struct{})
 	g.Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {

@@ -13,20 +13,20 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// world makes histories: it is an etcd that writes down what it does.
-type world struct {
+// historyBuilder makes histories: it is an etcd that writes down what it does.
+type historyBuilder struct {
 	h      *History
 	events []*clientv3.Event
 	now    map[string]*mvccpb.KeyValue
 }
 
-// newWorld begins at revision 1 with nothing.
-func newWorld() *world {
-	return &world{h: &History{Base: 1, Last: 1}, now: map[string]*mvccpb.KeyValue{}}
+// newHistoryBuilder begins at revision 1 with nothing.
+func newHistoryBuilder() *historyBuilder {
+	return &historyBuilder{h: &History{Base: 1, Last: 1}, now: map[string]*mvccpb.KeyValue{}}
 }
 
 // write makes a write of the effects, which is acknowledged.
-func (w *world) write(effects ...Effect) *Write {
+func (w *historyBuilder) write(effects ...Effect) *Write {
 	w.h.Last++
 	for _, e := range effects {
 		prev := w.now[e.Key]
@@ -47,7 +47,7 @@ func (w *world) write(effects ...Effect) *Write {
 }
 
 // list reads everything.
-func (w *world) list() *Read {
+func (w *historyBuilder) list() *Read {
 	r := &Read{Client: "a", Key: "\x00", RangeEnd: "\x00", Rev: w.h.Last, Counted: true, Count: int64(len(w.now))}
 	for _, kv := range w.now {
 		r.KVs = append(r.KVs, kv)
@@ -58,7 +58,7 @@ func (w *world) list() *Read {
 }
 
 // watch adds a stream that was told all that it should be, a response for each revision.
-func (w *world) watch(s Stream) *Stream {
+func (w *historyBuilder) watch(s Stream) *Stream {
 	for _, m := range byRevision(w.events) {
 		var events []*clientv3.Event
 		for _, ev := range m.events {
@@ -86,7 +86,7 @@ type scene struct {
 }
 
 func newScene() *scene {
-	w := newWorld()
+	w := newHistoryBuilder()
 	s := &scene{h: w.h}
 	s.put = w.write(put("g/k0", "v2"))
 	s.both = w.write(put("g/left", "v3l"), put("g/right", "v3r"))
@@ -246,7 +246,7 @@ func TestEveryPromiseCanBreak(t *testing.T) {
 func TestTotals(t *testing.T) {
 	bank := &Bank{Accounts: []string{"a/x", "b/x", "c/x"}, opened: 3, total: 30}
 	newHistory := func() (h *History, early, late *Read, whole *Stream) {
-		w := newWorld()
+		w := newHistoryBuilder()
 		w.write(put("other/x", "7 v2"))
 		w.write(put("a/x", "10 v3"), put("b/x", "10 v3"), put("c/x", "10 v3"))
 		early = w.list()
