@@ -7,22 +7,23 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Header is what stands in front of a user's value on a member. It carries what etcd's own metadata cannot
-// say, because member revisions are the member's and not the meta cluster's.
+// Header precedes a user's value on a member. It holds the metadata that the
+// member's own cannot express, because member revisions differ from the user's.
 type Header struct {
 	Stamp       int64 // the user's ModRevision
 	Create      int64 // the user's CreateRevision; Create <= Stamp
-	VersionBase int64 // what is added to the native version: 0 for a key that was created here, more for one that was brought here
-	Lease       int64 // the user's lease; 0: none
+	VersionBase int64 // added to the member's version; 0 unless imported
+	Lease       int64 // the user's lease, or 0
 }
 
-// TooHigh is above every stamp: a value that begins with text is not taken for one with a header.
+// StampLimit is above every stamp. It keeps a value that begins with text from
+// being mistaken for one with a header.
 const TooHigh = 1 << 61
 
-// MaxHeaderSize bounds the bytes that a header takes.
+// MaxHeaderSize is the maximum size of an encoded header.
 const MaxHeaderSize = 8 + 3*binary.MaxVarintLen64
 
-// Append encodes h behind dst.
+// Append appends the encoding of h to dst.
 func (h Header) Append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, uint64(h.Stamp))
 	dst = binary.AppendUvarint(dst, uint64(h.Stamp-h.Create))
@@ -60,8 +61,9 @@ func ParseHeader(stored []byte) (h Header, user []byte, err error) {
 	return h, rest, nil
 }
 
-// ToUser rewrites a native key-value pair in place into the user's view: stamps as revisions, the value without
-// its header. The value keeps aliasing the native bytes.
+// ToUser converts a member's pair to the user's view in place: stamps become
+// revisions, and the header is removed. The value still aliases the stored
+// bytes.
 func ToUser(kv *mvccpb.KeyValue) error {
 	h, user, err := ParseHeader(kv.Value)
 	if err != nil {

@@ -5,21 +5,26 @@ import (
 	"fmt"
 )
 
-// KeyImport is the record of an import, before and after it: see ImportRecord.
+// KeyImport is the key of the ImportRecord, which remains after the import.
 const KeyImport = "\x00import"
 
-// ImportRecord says that the keys of a member were brought from another etcd. It is there before them. As long as there is no topology
-// record beside it, nobody but the importer writes to the member. It is JSON, for operators to read.
+// ImportRecord records that a member's keys were imported from another etcd. It
+// is written before the keys. Until the member has a topology record, only the
+// importer writes to it. The record is JSON so that operators can read it.
 type ImportRecord struct {
-	Source   string         `json:"source"`             // what the keys come from
-	Revision int64          `json:"revision,omitempty"` // at which the meta cluster begins; 0: not all keys are there yet
-	Run      string         `json:"run"`                // of the importer that may write: a later one takes over
-	Topology TopologyRecord `json:"topology"`           // of the meta cluster that comes to be, without the member's name
+	Source string `json:"source"` // where the keys come from
+	// Revision is the first revision of the meta cluster, or 0 while keys are
+	// still being copied.
+	Revision int64 `json:"revision,omitempty"`
+	// Run identifies the importer that may write. A later run takes over.
+	Run string `json:"run"`
+	// Topology is that of the new meta cluster, without the member's name.
+	Topology TopologyRecord `json:"topology"`
 }
 
 // Encode encodes r. Equal records have equal bytes.
 func (r ImportRecord) Encode() []byte {
-	b, _ := json.Marshal(r) // strings and integers can always be encoded
+	b, _ := json.Marshal(r) // strings and integers always encode
 	return b
 }
 

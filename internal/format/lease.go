@@ -14,14 +14,18 @@ const (
 	heldPrefix     = Unfollowed + "held/"
 )
 
-// LeaseRecord is what every member knows of a lease. A put that attaches a key compares it byte by byte, so nothing is
-// attached to a lease that is dead, gone, or another grant of the same id.
+// LeaseRecord is a lease's record on a member. A put that attaches a key
+// compares the record byte for byte, so it cannot attach to a lease that is
+// dead, deleted, or a different grant of the same ID.
 type LeaseRecord struct {
-	Grant int64 // this grant of the id and no other; also the native id of its timer on the coordinator
+	// Grant distinguishes grants of the same ID. It is also the ID of the etcd
+	// lease that acts as the timer on the coordinator.
+	Grant int64
 	TTL   int64 // in seconds, as granted
-	Dead  bool  // nothing can be attached any more, and what is attached is about to be deleted
+	Dead  bool  // no more keys can be attached; existing ones are being deleted
 
-	// Brought says that another etcd has granted it: at first it may end before its own timer does.
+	// Imported is set if another etcd granted the lease. At first, such a lease
+	// may expire before its timer does.
 	Brought bool
 }
 
@@ -56,47 +60,49 @@ func ParseLease(b []byte) (LeaseRecord, error) {
 	}, nil
 }
 
-// LeaseKey names the record of a lease.
+// LeaseKey returns the key of a lease's record.
 func LeaseKey(id int64) []byte { return ofLease(leasePrefix, id) }
 
-// LeaseOf returns the lease of a key of kind Lease, Attached or Held.
+// LeaseOf returns the lease of a key of KindLease, KindAttached or KindHeld.
 func LeaseOf(key []byte) int64 {
 	_, rest, _ := bytes.Cut(key, []byte{'/'})
 	return int64(binary.BigEndian.Uint64(rest))
 }
 
-// LeaseRange is the range that holds the records of all leases.
+// LeaseRange returns the range of all lease records.
 func LeaseRange() (key, end []byte) { return prefixRange([]byte(leasePrefix)) }
 
-// AttachedKey names the entry that says: key is attached to the lease. It is written and deleted in the same member
-// transaction as the key, but for range deletes, which leave it behind: whether the key is attached is for its header to
-// say, and only which keys to look at for the entries.
+// AttachedKey returns the key of the entry that lists key under a lease. The
+// entry is written and deleted in the same member transaction as the key,
+// except that range deletes leave it behind. Entries therefore only list
+// candidates, and the key's header decides whether it is attached.
 func AttachedKey(id int64, key []byte) []byte { return append(ofLease(attachedPrefix, id), key...) }
 
-// AttachedTo returns the user's key that an entry is of.
+// AttachedTo returns the user key that an entry refers to.
 func AttachedTo(entry []byte) []byte { return entry[len(attachedPrefix)+8:] }
 
-// AttachedRange is the range that holds the entries of a lease.
+// AttachedRange returns the range of a lease's entries.
 func AttachedRange(id int64) (key, end []byte) {
 	return prefixRange(ofLease(attachedPrefix, id))
 }
 
-// AllAttachedRange is the range that holds the entries of all leases.
+// AllAttachedRange returns the range of the entries of all leases.
 func AllAttachedRange() (key, end []byte) { return prefixRange([]byte(attachedPrefix)) }
 
-// HeldKey names the record by which a transaction that has been prepared, and may still be decided, holds a lease that it
-// is going to attach keys to: the lease does not die before the record is gone.
+// HeldKey returns the key of a lease hold. A prepared transaction that may
+// still be decided holds each lease to which it will attach keys. The lease
+// cannot die until the hold is deleted.
 func HeldKey(id int64, txn []byte) []byte { return append(ofLease(heldPrefix, id), txn...) }
 
-// HeldRange is the range that holds everything that holds a lease.
+// HeldRange returns the range of the holds on a lease.
 func HeldRange(id int64) (key, end []byte) {
 	return prefixRange(ofLease(heldPrefix, id))
 }
 
-// AllHeldRange is the range that holds everything that holds any lease.
+// AllHeldRange returns the range of the holds on all leases.
 func AllHeldRange() (key, end []byte) { return prefixRange([]byte(heldPrefix)) }
 
-// HeldBy returns the transaction that a key of kind Held is of.
+// HeldBy returns the transaction ID in a key of KindHeld.
 func HeldBy(key []byte) []byte { return key[len(heldPrefix)+8:] }
 
 func ofLease(prefix string, id int64) []byte {

@@ -1,13 +1,3 @@
-// Package manifest knows what a member transaction says about itself: for every stamp that arrives with it, what became of
-// it and what it touched. Whoever follows a member's manifests knows all stamps that came there, without the keys. It is pure.
-//
-// Invariants:
-//
-//   - Every member transaction that brings stamps puts one manifest under the same name, and one more for each operation whose outcome
-//     is decided inside of it: what arrives with a member revision is the set of manifests in that revision.
-//   - A stamp is in one manifest of a revision, once.
-//   - Names stand in the order of the operations: that is the order of the revision's events.
-//   - Equal entries have equal bytes.
 package format
 
 import (
@@ -19,25 +9,30 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// MarkKind says what became of a stamp that arrived at a member.
+// MarkKind is the outcome of a stamp that reached a member.
 type MarkKind byte
 
-// The kinds. What has one of the first group took effect, if only by finding nothing to change.
+// The kinds of marks. Those up to MarkTaken took effect, even if they changed
+// nothing.
 const (
 	MarkCommitted MarkKind = iota + 1
-	MarkExclusive          // landed: a transaction for the whole member, alone in its revision
-	MarkPart               // landed: a part of a transaction across members
-	MarkTaken              // landed: the clock of slots that were taken from a transaction whose writer had gone
+	MarkExclusive          // committed as an exclusive transaction
+	MarkPart               // applied as a part of a cross-member transaction
+	MarkTaken              // became the clock of an aborted transaction's slots
 
-	MarkFenced    // refused: the fence was at or above the stamp, or the member was locked
-	MarkPinned    // refused: a slot clock or a key was at or above the stamp, or a pinned state had changed
-	MarkAbandoned // never sent, or refused by the server
+	// MarkFenced means that the fence was at or above the stamp, or that the
+	// member was locked.
+	MarkFenced
+	// MarkPinned means that a slot clock or a key was at or above the stamp, or
+	// that a pinned key had changed.
+	MarkPinned
+	MarkAbandoned // never sent, or rejected outright by the server
 )
 
 // Committed reports whether the stamp took effect.
 func (k MarkKind) Committed() bool { return k >= MarkCommitted && k <= MarkTaken }
 
-// String names the kind as logs do.
+// String returns the kind's name for logs.
 func (k MarkKind) String() string {
 	if int(k) < len(kindNames) {
 		return kindNames[k]
@@ -47,27 +42,27 @@ func (k MarkKind) String() string {
 
 var kindNames = [...]string{"unknown", "landed", "exclusive", "parted", "taken", "fenced", "pin", "surrendered"}
 
-// Mark is what a manifest says of one stamp.
+// Mark is a manifest's entry for one stamp.
 type Mark struct {
 	Stamp int64
 	Kind  MarkKind
-	Part  Part   // if Parted
-	Names []Name // what it touched; nothing, if it was refused
+	Part  Part   // set if Kind is MarkPart
+	Names []Name // what it touched; empty if it was rejected
 }
 
-// Part says which part of a transaction across members this is.
+// Part identifies one part of a cross-member transaction.
 type Part struct {
 	Index  int
-	Shares []PartCount // of all parts, in their order
+	Shares []PartCount // covers all parts, in order
 }
 
-// PartCount is how many parts in a row a member takes.
+// PartCount is the number of consecutive parts that go to one member.
 type PartCount struct {
-	Member int // its number
+	Member int // member number
 	Parts  int
 }
 
-// Of is how many parts there are.
+// Total returns the number of parts in the transaction.
 func (p Part) Of() (n int) {
 	for _, s := range p.Shares {
 		n += s.Parts
@@ -78,37 +73,39 @@ func (p Part) Of() (n int) {
 // Touch is what an operation does to a key, or to the keys of a range.
 type Touch byte
 
-// The touches.
+// The kinds of touches.
 const (
 	TouchPut Touch = iota + 1
 	TouchDelete
-	TouchCompare // and not written
-	TouchRead    // at the stamp, and nothing else
+	TouchCompare // compared but not written
+	TouchRead    // only read, at the stamp
 )
 
-// Name names what one operation touched: a key, or, with an End, a range in etcd's convention. Keys that are longer than MaxName are
-// cut: what is left of such a key, and its hash, tell it from all others.
+// Name identifies what one operation touched: a key or, if End is set, a range
+// in etcd's convention. A key longer than MaxName is cut, and is then
+// identified by its prefix and its hash.
 type Name struct {
 	Touch Touch
-	Op    int // of a part: the operation's place in its transaction
+	Op    int // in a part, the operation's index in its transaction
 	Key   []byte
 	End   []byte
 
-	Cut  bool   // Key is the beginning of a longer key
-	Slot int    // of a key that is cut
-	Hash uint64 // of a key that is cut: of the whole of it
+	Cut  bool   // Key is a prefix of the real key
+	Slot int    // if Cut, the slot of the whole key
+	Hash uint64 // if Cut, the hash of the whole key
 }
 
 const (
-	// MaxName is the length from which on keys are cut.
+	// MaxName is the length above which keys are cut.
 	MaxName = 256
-	// cutTo is what is left of them.
+	// cutPrefixLength is how many bytes of a cut key are kept.
 	cutTo = 32
-	// least is from which length on it saves bytes to cut a key.
+	// minCutLength is the length above which cutting a key saves bytes.
 	least = 12
 )
 
-// Shorten cuts a key that is longer than most, a length of MaxName or less. Ranges stay whole: their bounds decide what they hold.
+// Shorten cuts a key that is longer than limit, which must not exceed MaxName.
+// It never cuts a range, because that would change which keys it holds.
 func (n Name) Shorten(most int, slotOf func(key []byte) int) Name {
 	if len(n.End) > 0 || len(n.Key) <= max(most, least) {
 		return n
@@ -117,7 +114,7 @@ func (n Name) Shorten(most int, slotOf func(key []byte) int) Name {
 	return n
 }
 
-// Names reports whether the name is that of a key, or of a range that holds it.
+// Matches reports whether n names key, or a range that contains it.
 func (n *Name) Names(key []byte) bool {
 	switch {
 	case n.Cut:
@@ -128,7 +125,7 @@ func (n *Name) Names(key []byte) bool {
 	return bytes.Equal(n.Key, key)
 }
 
-// Keys is the range of all keys that the name may be one of.
+// Keys returns a range that contains every key that n may match.
 func (n *Name) Keys() keyspace.Range {
 	if n.Cut {
 		return keyspace.Prefix(n.Key)
@@ -139,7 +136,7 @@ func (n *Name) Keys() keyspace.Range {
 // Writes reports whether the operation writes what it names.
 func (n *Name) Writes() bool { return n.Touch == TouchPut || n.Touch == TouchDelete }
 
-// HighestStamp returns the highest stamp of entries; 0: there are none.
+// HighestStamp returns the highest stamp of entries, or 0 if there are none.
 func HighestStamp(entries []Mark) (stamp int64) {
 	for i := range entries {
 		stamp = max(stamp, entries[i].Stamp)
@@ -147,7 +144,7 @@ func HighestStamp(entries []Mark) (stamp int64) {
 	return stamp
 }
 
-// MarksOf makes entries of one kind, without names.
+// MarksOf returns a mark of the given kind, without names, for each stamp.
 func MarksOf(kind MarkKind, stamps ...int64) []Mark {
 	entries := make([]Mark, len(stamps))
 	for i, s := range stamps {
@@ -156,11 +153,12 @@ func MarksOf(kind MarkKind, stamps ...int64) []Mark {
 	return entries
 }
 
-// totalNames is what the names of one transaction may take before they are cut as far as can be: a request must not become too large
-// for them.
+// maxTotalNameBytes is the total key length above which a transaction's names
+// are cut as far as possible, so that they do not make the request too large.
 const totalNames = 64 << 10
 
-// FitNames shortens the names of one transaction, in place, so that they take little beside the transaction itself.
+// FitNames shortens the names of one transaction in place, so that they add
+// little to its size.
 func FitNames(names []Name, slotOf func(key []byte) int) []Name {
 	total, longest := 0, 0
 	for i := range names {

@@ -6,32 +6,37 @@ import (
 	"math"
 )
 
-// ManifestVersion is the first byte of a manifest: that of its encoding.
+// ManifestVersion is the version of the encoding and the first byte of every
+// manifest.
 const ManifestVersion = 1
 
-// An entry begins with a byte: the kind, and, if there is one name and the entry is no part, its touch above that. Then come
+// A mark begins with a byte that holds its kind. If the mark is not a part and
+// names exactly one uncut key, the name is inline: the upper bits of that byte
+// hold its touch. The byte is followed by:
 //
-//	the stamp, as the difference to that of the entry before
-//	of a part: how many members take any; each one's number, and how many it takes; the index
-//	unless there is one name: how many names there are
-//	the names
+//   - the stamp, as a delta from the previous mark's;
+//   - for a part, the number of members, each member's number and part count,
+//     and the part's index;
+//   - unless the name is inline, the number of names;
+//   - the names.
 //
-// and of each name
+// Each name consists of:
 //
-//	its touch, with the flags below, unless it stands in the entry's first byte
-//	of a part: its operation, as the difference to that of the name before
-//	how many bytes it has in common with the key before, how many follow, and these
-//	of a range, the same for its end
-//	of a key that is cut, its slot and its hash
+//   - unless it is inline, its touch and the flags below;
+//   - for a part, the operation's index, as a delta from the previous name's;
+//   - the length of the prefix shared with the previous key, the length of the
+//     suffix, and the suffix;
+//   - for a range, the same for its end;
+//   - for a cut key, its slot and its hash.
 //
-// Numbers are varints, but for the hash.
+// All numbers except the hash are varints.
 const (
-	touchShift = 4 // above the kind
+	touchShift = 4 // the kind takes the lower bits
 	ranged     = 1 << 3
 	cut        = 1 << 4
 )
 
-// maxParts bounds the parts of a transaction: most have one on a member.
+// maxParts limits the parts of a transaction. Most have one per member.
 const maxParts = 1 << 16
 
 // EncodeManifest encodes entries.
@@ -109,7 +114,7 @@ func (e *encoder) name(n *Name, part bool, op *int) {
 
 func (e *encoder) number(n int) { e.b = binary.AppendUvarint(e.b, uint64(n)) }
 
-// text encodes a key by what it has in common with the one before.
+// text encodes a key, prefix-compressed against the previous one.
 func (e *encoder) text(key []byte) {
 	n := 0
 	for n < len(key) && n < len(e.key) && key[n] == e.key[n] {
@@ -121,31 +126,34 @@ func (e *encoder) text(key []byte) {
 	e.key = key
 }
 
-// ManifestDecoder decodes the manifests of one member revision. What it returns is good until its next Reset.
+// ManifestDecoder decodes the manifests of one member revision. Its results are
+// valid until the next Reset.
 type ManifestDecoder struct {
-	Entries []Mark // of all manifests since Reset, in their order
+	Entries []Mark // the marks decoded since Reset, in order
 
 	names  []Name
 	shares []PartCount
 	text   []byte
 }
 
-// Reset makes the decoder forget what it has decoded.
+// Reset discards the decoded marks and reuses their memory.
 func (d *ManifestDecoder) Reset() {
 	d.Entries, d.names, d.shares, d.text = d.Entries[:0], d.names[:0], d.shares[:0], d.text[:0]
 }
 
-// Leave is Reset where somebody keeps the keys that were decoded: the next ones get memory of their own, about as much.
+// Detach is like Reset, but the decoded keys stay valid. It allocates a new
+// buffer of the same size for later keys.
 func (d *ManifestDecoder) Leave() {
 	clear(d.names)
 	d.text = make([]byte, 0, len(d.text))
 	d.Reset()
 }
 
-// Decode decodes one manifest behind those before. It fails with record.ErrMalformed.
+// Decode appends the marks of one manifest to Entries. It can fail with
+// ErrMalformed.
 func (d *ManifestDecoder) Decode(b []byte) error {
 	if len(b) == 0 || b[0] != ManifestVersion {
-		return fmt.Errorf("%w: manifest of %d bytes of another version", ErrMalformed, len(b))
+		return fmt.Errorf("%w: manifest of %d bytes has an unknown version", ErrMalformed, len(b))
 	}
 	r := reader{b: b[1:], d: d}
 	for len(r.b) > 0 && !r.bad {
@@ -155,7 +163,7 @@ func (d *ManifestDecoder) Decode(b []byte) error {
 		}
 	}
 	if r.bad {
-		return fmt.Errorf("%w: manifest of %d bytes, wrong %d before its end", ErrMalformed, len(b), len(r.b))
+		return fmt.Errorf("%w: manifest of %d bytes is invalid %d bytes before its end", ErrMalformed, len(b), len(r.b))
 	}
 	return nil
 }
@@ -209,7 +217,7 @@ func (r *reader) entry() (x Mark) {
 		}
 		if last == 1 && x.Kind != MarkPart && !r.bad {
 			if only := &r.d.names[start]; len(only.End) == 0 && !only.Cut {
-				r.fail() // it would stand in the first byte
+				r.fail() // such a name must be inline
 			}
 		}
 	}
@@ -274,7 +282,7 @@ func (r *reader) byte() (b byte) {
 	return b
 }
 
-// number reads a number up to most.
+// number reads a number that must not exceed limit.
 func (r *reader) number(most int) int {
 	n, w := binary.Uvarint(r.b)
 	if w <= 0 || n > uint64(most) || w > 1 && r.b[w-1] == 0 {
@@ -285,7 +293,7 @@ func (r *reader) number(most int) int {
 	return int(n)
 }
 
-// text reads a key. Its bytes are the decoder's.
+// text reads a key into memory that the decoder owns.
 func (r *reader) text() []byte {
 	n := r.number(len(r.key))
 	more := r.number(len(r.b))

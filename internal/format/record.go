@@ -1,13 +1,3 @@
-// Package record is the only place that knows the bytes that metaetcd keeps on a member: the header in
-// front of every user value, and the reserved records, whose names begin with byte 0x00.
-//
-// Invariants:
-//
-//   - Numbers are big-endian and of fixed width, so that etcd's own Value compare orders them.
-//   - A stored user value is always longer than 8 bytes and starts with its stamp, so `Value > be(X)` means
-//     "stamp >= X" and `Value < be(X)` means "stamp < X".
-//   - Names that everybody follows sort in front of Unfollowed, and every member transaction of metaetcd puts or deletes one of
-//     these: a member revision without any is somebody else's.
 package format
 
 import (
@@ -19,19 +9,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Reserved is the first byte of every name that metaetcd keeps for itself.
+// Reserved is the first byte of every key that metaetcd reserves for itself.
 const Reserved = 0x00
 
-// FirstUserKey is the lowest name that a user key may have.
+// FirstUserKey is the lowest possible user key.
 const FirstUserKey = "\x01"
 
-// Names of the reserved records that exist once on a member.
+// Keys of the reserved records.
 const (
 	KeyTopology  = "\x00topology"
 	KeyFence     = "\x00fence"
 	KeyLock      = "\x00lock"
 	KeyCompacted = "\x00compacted"
-	KeyManifest  = "\x00manifest" // of what is certain when a member transaction runs; see internal/manifest
+	KeyManifest  = "\x00manifest" // marks known before the transaction runs
 
 	KeyClock = Unfollowed + "clock"
 
@@ -43,19 +33,21 @@ const (
 	txnEnd       = Unfollowed + "txn0"
 )
 
-// Unfollowed is where the names of those records begin that only some need: they hold other members' values, or are many.
+// Unfollowed is the prefix of the records that not every process watches,
+// because they are numerous or hold other members' values.
 const Unfollowed = "\x00~"
 
-// Followed reports whether a key is a reserved name that everybody follows.
+// Followed reports whether key is a reserved record that every process watches.
 func Followed(key []byte) bool { return len(key) > 0 && key[0] == Reserved && string(key) < Unfollowed }
 
-// FollowedRange is the range of those names.
+// FollowedRange returns the range of the records that every process watches.
 func FollowedRange() keyspace.Range { return keyspace.RangeOf([]byte{Reserved}, []byte(Unfollowed)) }
 
-// KeyKind says what a key on a member is.
+// KeyKind classifies the keys on a member.
 type KeyKind uint8
 
-// The kinds of keys on a member. Unknown is a reserved name that this version does not write.
+// The kinds of keys. KindUnknown is a reserved key that this version does not
+// write.
 const (
 	KindUser KeyKind = iota
 	KindTopology
@@ -110,26 +102,28 @@ func KindOf(key []byte) KeyKind {
 	return KindUnknown
 }
 
-// SlotKey names the clock of a slot; slot is in [0, 65536).
+// SlotKey returns the key of a slot's clock. slot must be in [0, 65536).
 func SlotKey(slot int) []byte {
 	return binary.BigEndian.AppendUint16([]byte(slotPrefix), uint16(slot))
 }
 
-// SlotOf returns the slot of a key of kind Slot.
+// SlotOf returns the slot of a key of KindSlot.
 func SlotOf(key []byte) int {
 	return int(binary.BigEndian.Uint16(key[len(slotPrefix):]))
 }
 
-// SlotRange is the range that holds the clocks of all slots.
+// SlotRange returns the range of all slot clocks.
 func SlotRange() (key, end []byte) { return []byte(slotPrefix), []byte(slotEnd) }
 
-// NestedRange is the range that holds the manifests of operations that are decided inside of a member transaction.
+// NestedRange returns the range of the manifests that the operations of nested
+// batches write.
 func NestedRange() (key, end []byte) { return []byte(nestedPrefix), []byte(nestedEnd) }
 
-// ManifestRange is the range that holds all manifests of a member.
+// ManifestRange returns the range of all manifests of a member.
 func ManifestRange() (key, end []byte) { return []byte(nestedPrefix), []byte(KeyManifest + "\x00") }
 
-// NestedKey names the manifest of the i-th such operation of a member transaction; i is in [0, 65536).
+// NestedKey returns the key of the manifest of the i-th operation of a nested
+// batch. i must be in [0, 65536).
 func NestedKey(i int) []byte {
 	return binary.BigEndian.AppendUint16([]byte(nestedPrefix), uint16(i))
 }
@@ -137,10 +131,12 @@ func NestedKey(i int) []byte {
 // ErrMalformed reports bytes that metaetcd did not write.
 var ErrMalformed = errors.New("metaetcd: malformed record")
 
-// Number encodes a stamp, a revision or a slot clock: 8 bytes, ordered as the numbers are.
+// Number encodes a stamp, a revision or a slot clock as 8 bytes that sort in
+// numeric order.
 func Number(n int64) []byte { return binary.BigEndian.AppendUint64(make([]byte, 0, 8), uint64(n)) }
 
-// ParseNumber decodes Number. Bytes behind the number, as in a locked slot's clock, are ignored.
+// ParseNumber decodes Number. It ignores trailing bytes, which a locked slot's
+// clock has.
 func ParseNumber(b []byte) (int64, error) {
 	if len(b) < 8 {
 		return 0, fmt.Errorf("%w: number of %d bytes", ErrMalformed, len(b))
@@ -152,10 +148,12 @@ func ParseNumber(b []byte) (int64, error) {
 	return int64(n), nil
 }
 
-// Infinity begins the clock of a locked slot. It is above every stamp, and ParseNumber reads it as math.MaxInt64.
+// Infinity returns the prefix of a locked slot's clock. It sorts above every
+// stamp, and ParseNumber reads it as math.MaxInt64.
 func Infinity() []byte { return binary.BigEndian.AppendUint64(make([]byte, 0, 8), math.MaxUint64) }
 
-// Pair encodes epoch and number, as `fence` holds them, and `clock` in front: 16 bytes, ordered by epoch, then number.
+// Pair encodes an epoch and a number as 16 bytes that sort by epoch, then by
+// number. It is the value of the fence and the prefix of the clock record.
 func Pair(epoch, n int64) []byte {
 	b := make([]byte, 0, 16)
 	b = binary.BigEndian.AppendUint64(b, uint64(epoch))
@@ -174,11 +172,13 @@ func ParsePair(b []byte) (epoch, n int64, err error) {
 	return epoch, n, nil
 }
 
-// ClockRecord is a member's record `clock`.
+// ClockRecord is a member's clock record.
 type ClockRecord struct {
 	Epoch   int64
-	Highest int64 // the highest stamp that has arrived
-	Closed  int64 // nothing at or below it lands in a later member revision; some process knew that when it sent Highest
+	Highest int64 // the highest stamp that has reached the member
+	// Closed is a revision that the sender of Highest knew to be closed. No
+	// stamp at or below it commits in a later member revision.
+	Closed int64
 }
 
 // Value encodes the record: 24 bytes, ordered by epoch, then by the highest stamp.

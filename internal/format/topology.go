@@ -7,15 +7,18 @@ import (
 	"fmt"
 )
 
-// The formats of everything that is kept on members: the header and all reserved records. A meta cluster keeps the one that it was created with.
-// They differ in nothing but where the keys live that are named like a prefix which decides: see ring.Policy. Versions that know only the first
-// must not open a meta cluster of the second.
+// The versions of the storage format, which covers the header and all reserved
+// records. A meta cluster keeps the format with which it was created. The two
+// differ only in where they place a key that equals a sharding prefix without
+// its last separator (see keyspace.Policy). A release that knows only the first
+// must not open a meta cluster that uses the second.
 const (
-	TopologyFormat      = 2 // such keys live apart from what is below the prefix
-	TopologyFormatNamed = 3 // they live with it
+	TopologyFormat      = 2 // such a key is placed independently
+	TopologyFormatNamed = 3 // it is placed with the keys below the prefix
 )
 
-// FormatFor returns the format of a new meta cluster. Where whole keys decide there is no difference, and older versions can open it.
+// FormatFor returns the format for a new meta cluster. With whole-key sharding
+// the formats are equivalent, so it picks the one that older releases can open.
 func FormatFor(segments int) int {
 	if segments > 0 {
 		return TopologyFormatNamed
@@ -26,31 +29,36 @@ func FormatFor(segments int) int {
 // KnowsFormat reports whether this version can read a format.
 func KnowsFormat(format int) bool { return format == TopologyFormat || format == TopologyFormatNamed }
 
-// ErrTopologyFormat reports a member that another version of metaetcd has initialised.
+// ErrTopologyFormat reports a member that another version of metaetcd has
+// initialized.
 var ErrTopologyFormat = errors.New("metaetcd: unknown topology format")
 
-// TopologyRecord is what a member knows about the meta cluster that it belongs to. It is JSON, for operators to read.
-// The ids are strings there, because many readers of JSON keep no more than 53 bits of a number.
+// TopologyRecord describes the meta cluster to which a member belongs. It is
+// JSON so that operators can read it. IDs are encoded as strings, because many
+// JSON parsers keep only 53 bits of a number.
 type TopologyRecord struct {
-	Format        int              `json:"format"`                // see FormatFor
-	ClusterID     uint64           `json:"cluster_id,string"`     // the meta cluster's own
-	Member        string           `json:"member"`                // the name of the member that holds the record
-	Members       []TopologyMember `json:"members"`               // all members
-	Compacted     int              `json:"compacted"`             // the number of the member whose record `compacted` counts
-	Slots         int              `json:"slots"`                 // the number of slots
-	Segments      int              `json:"segments"`              // the sharding policy; 0: by the whole key
-	Separator     byte             `json:"separator"`             // what ends a segment
-	CoordinatorID uint64           `json:"coordinator_id,string"` // the cluster id of the coordinator's etcd
+	Format    int              `json:"format"`            // see FormatFor
+	ClusterID uint64           `json:"cluster_id,string"` // ID of the meta cluster
+	Member    string           `json:"member"`            // name of this member
+	Members   []TopologyMember `json:"members"`           // all members
+	// number of the member that keeps the compacted record
+	Compacted int `json:"compacted"`
+	Slots     int `json:"slots"` // the number of slots
+	// the sharding policy; 0 hashes the whole key
+	Segments      int    `json:"segments"`
+	Separator     byte   `json:"separator"`             // the byte that ends a segment
+	CoordinatorID uint64 `json:"coordinator_id,string"` // cluster ID of the coordinator
 }
 
-// TopologyMember is a member's number and name. Whatever is stored names members by their numbers, which are never given
-// again: places in the order of names would change when a member comes or goes.
+// TopologyMember is a member's number and name. Stored data refers to members
+// by number, and numbers are never reused. An index into the sorted names would
+// change when a member is added or removed.
 type TopologyMember struct {
 	Number int    `json:"number"` // 1 to MaxMembers
 	Name   string `json:"name"`
 }
 
-// MaxMembers bounds the numbers of members.
+// MaxMembers is the highest member number.
 const MaxMembers = 1<<16 - 1
 
 // Encode encodes t. Equal records have equal bytes. Names must be valid UTF-8.
@@ -59,8 +67,9 @@ func (t TopologyRecord) Encode() []byte {
 	return b
 }
 
-// ParseTopology decodes Encode. It fails with ErrTopologyFormat, and then returns nothing but the Format, if another
-// version wrote the record, and with ErrMalformed if none did.
+// ParseTopology decodes Encode. If another version wrote the record, it returns
+// ErrTopologyFormat and a record with only Format set. If metaetcd did not
+// write it, it returns ErrMalformed.
 func ParseTopology(b []byte) (TopologyRecord, error) {
 	var probe struct {
 		Format int `json:"format"`
@@ -89,12 +98,13 @@ func ParseTopology(b []byte) (TopologyRecord, error) {
 	return t, nil
 }
 
-// checkNumbers refuses members whose numbers do not tell them apart, and a member for `compacted` that is none of them.
+// checkNumbers rejects invalid or duplicate member numbers, and a Compacted
+// that is not the number of a member.
 func (t TopologyRecord) checkNumbers() error {
 	seen := map[int]bool{}
 	for _, m := range t.Members {
 		if m.Number < 1 || m.Number > MaxMembers || seen[m.Number] {
-			return fmt.Errorf("%w: topology with the member %q of number %d", ErrMalformed, m.Name, m.Number)
+			return fmt.Errorf("%w: topology member %q has invalid or duplicate number %d", ErrMalformed, m.Name, m.Number)
 		}
 		seen[m.Number] = true
 	}

@@ -9,22 +9,22 @@ import (
 	"time"
 )
 
-// TxnID names a transaction across members; no two have the same.
+// TxnID uniquely identifies a cross-member transaction.
 type TxnID [16]byte
 
-// NewTxnID returns a new random name.
+// NewTxnID returns a new random ID.
 func NewTxnID() (id TxnID) {
 	_, _ = rand.Read(id[:]) // never fails
 	return id
 }
 
-// TxnKey names the decision of a transaction, on its primary.
+// TxnKey returns the key of a transaction's decision on its primary.
 func TxnKey(id TxnID) []byte { return append([]byte(txnPrefix), id[:]...) }
 
-// TxnRange is the range that holds all decisions of a member.
+// TxnRange returns the range of all decisions on a member.
 func TxnRange() (key, end []byte) { return []byte(txnPrefix), []byte(txnEnd) }
 
-// TxnOf returns the transaction whose decision a key of kind Txn names.
+// TxnOf returns the transaction ID in a key of KindTxn.
 func TxnOf(key []byte) (id TxnID, err error) {
 	if len(key) != len(txnPrefix)+len(id) {
 		return id, fmt.Errorf("%w: decision %q", ErrMalformed, key)
@@ -33,24 +33,27 @@ func TxnOf(key []byte) (id TxnID, err error) {
 	return id, nil
 }
 
-// Holder is the transaction that has locked a slot, in the place of the slot's clock, or a whole member, in the record
-// `lock`. As a slot clock it is infinite, so that the guard of every other write on the slot fails by itself.
-//
-// A process that occupies the members locks them as a whole for all its transactions to come. Its lock has no primary.
+// Holder identifies the transaction that holds a lock. A slot's lock replaces
+// the slot's clock, and a member's lock is stored at KeyLock. Read as a slot
+// clock, a lock is infinite, so the slot guard of every other write fails.
 type Holder struct {
-	ID       TxnID
-	Primary  int           // number of the member that the decision is on; 0: the member is occupied
-	Patience time.Duration // how long its writer should be let alone at least; in milliseconds, up to a minute
-	Round    int           // how many of its parts have landed on the member
+	ID      TxnID
+	Primary int // number of the member that keeps the decision; see Occupies
+	// TTL is the minimum time that other processes wait before they abort the
+	// transaction. It is stored in milliseconds, up to about a minute.
+	Patience time.Duration
+	Round    int // number of its parts already applied on the member
 }
 
-// holderSize is that of a holder in round 0; a later round comes behind.
+// holderSize is the encoded size of a holder in round 0. Later rounds append
+// two bytes.
 const holderSize = 8 + len(TxnID{}) + 2 + 2
 
-// Occupies reports whether the lock is that of a process, for all its transactions, and not one transaction's.
+// Occupies reports whether the lock has no primary. Such a lock belongs to a
+// process rather than to one transaction.
 func (h Holder) Occupies() bool { return h.Primary == 0 }
 
-// At returns the holder when so many parts have landed on the member.
+// At returns the holder after round parts have been applied on the member.
 func (h Holder) At(round int) Holder {
 	h.Round = round
 	return h
@@ -68,7 +71,8 @@ func (h Holder) Value() []byte {
 	return b
 }
 
-// ParseHolder decodes a slot's clock or the record `lock`; held is false if nobody has locked it.
+// ParseHolder decodes a slot's clock or the member's lock record. held is false
+// if it is not locked.
 func ParseHolder(b []byte) (h Holder, held bool, err error) {
 	if len(b) < 8 || binary.BigEndian.Uint64(b) != math.MaxUint64 {
 		return Holder{}, false, nil
@@ -80,7 +84,7 @@ func ParseHolder(b []byte) (h Holder, held bool, err error) {
 	b = b[8+len(h.ID):]
 	if rest := b[4:]; len(rest) > 0 {
 		if h.Round = int(binary.BigEndian.Uint16(rest)); h.Round == 0 {
-			return Holder{}, false, fmt.Errorf("%w: lock that tells its first round", ErrMalformed)
+			return Holder{}, false, fmt.Errorf("%w: lock with an explicit round 0", ErrMalformed)
 		}
 	}
 	h.Primary = int(binary.BigEndian.Uint16(b))
@@ -88,34 +92,38 @@ func ParseHolder(b []byte) (h Holder, held bool, err error) {
 	return h, true, nil
 }
 
-// Decision is what makes a transaction across members sure to happen: it lands on the primary, with the primary's own
-// first part, and holds those that members still have to take; each member takes its own in this order.
+// Decision is the commit record of a cross-member transaction. It is written on
+// the primary together with the primary's first part, and holds the remaining
+// parts. Each member applies its own parts in this order.
 //
-// In its place may be the note that somebody has given the transaction up: then it never will be decided.
+// If Aborted is set, it is an abort record instead, and the transaction can
+// never be decided.
 type Decision struct {
 	Stamp int64
 	Parts []DecidedPart
-	With  []Decided // by the same request: they have no records of their own
+	With  []Decided // decided by the same request, without records of their own
 
 	GivenUp bool
-	Epoch   int64 // given up: what decides the transaction is of this epoch or an older one
+	Epoch   int64 // if Aborted, the latest epoch in which a decision may be sent
 }
 
-// Decided is a transaction that a record decides.
+// Decided is one transaction that a Decision commits.
 type Decided struct {
 	ID    TxnID
 	Stamp int64
 	Parts []DecidedPart
 }
 
-// All are the transactions that the decision in the record of id is about.
+// All returns every transaction that d commits. id is the ID in the record's
+// key.
 func (d Decision) All(id TxnID) []Decided {
 	return append([]Decided{{id, d.Stamp, d.Parts}}, d.With...)
 }
 
-// DecidedPart is a part as it is to be sent: an etcdserverpb.TxnRequest that takes effect once, however often it is sent.
+// DecidedPart is a part that is ready to send: an encoded
+// etcdserverpb.TxnRequest that takes effect once, however often it is sent.
 type DecidedPart struct {
-	Member int // its number
+	Member int // member number
 	Txn    []byte
 }
 
@@ -133,7 +141,7 @@ func (d Decision) Value() []byte {
 	}
 	b := appendDecided(make([]byte, 0, n), d.Stamp, d.Parts)
 	for _, t := range d.With {
-		b = append(append(b, 0), t.ID[:]...) // 0 is no member's number
+		b = append(append(b, 0), t.ID[:]...) // 0 is not a valid member number
 		b = appendDecided(b, t.Stamp, t.Parts)
 	}
 	return b
@@ -175,7 +183,7 @@ func ParseDecision(b []byte) (d Decision, err error) {
 
 var errCut = fmt.Errorf("%w: decision is cut short", ErrMalformed)
 
-// parseDecided reads a transaction, and what announces another one.
+// parseDecided reads one transaction, and the separator before the next.
 func parseDecided(b *bytes.Buffer) (stamp int64, parts []DecidedPart, err error) {
 	if stamp, err = ParseNumber(b.Next(8)); err != nil {
 		return 0, nil, err

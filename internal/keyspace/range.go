@@ -1,12 +1,3 @@
-// Package keyrange has etcd's rule for ranges of keys, once. It is pure.
-//
-// A range is a key and an end, as in etcd's requests:
-//
-//	end empty   the single key
-//	end {0}     everything from the key on
-//	else        [key, end), which is empty where end is not above key
-//
-// Keys are compared byte by byte. Nothing here changes its arguments; results may share their memory.
 package keyspace
 
 import (
@@ -14,23 +5,30 @@ import (
 	"strconv"
 )
 
-// Range is a range of keys. The zero Range is the single key "".
+// Range is a range of keys in the convention of etcd's requests:
+//
+//   - If End is empty, it is the single key Key.
+//   - If End is {0}, it is every key from Key on.
+//   - Otherwise it is [Key, End), which is empty unless End is above Key.
+//
+// Keys are compared bytewise. The zero Range is the single key "".
 type Range struct{ Key, End []byte }
 
-// noEnd is the end of a range that has none.
+// noEnd is the End of an unbounded range.
 var noEnd = []byte{0}
 
-// RangeOf is the range of a request's key and end.
+// RangeOf returns the range for a request's key and end.
 func RangeOf(key, end []byte) Range { return Range{key, end} }
 
-// From is the range of everything from a key on.
+// From returns the range of all keys at or above key.
 func From(key []byte) Range { return Range{key, noEnd} }
 
-// Prefix is the range of all keys that begin with a prefix. The empty prefix is everything.
+// Prefix returns the range of all keys that begin with prefix. The empty prefix
+// matches every key.
 func Prefix(prefix []byte) Range { return Range{prefix, PrefixEnd(prefix)} }
 
-// PrefixEnd is the end of the range of all keys that begin with a prefix: the lowest key above all of them, or {0}, no end, if
-// there is none. The result is fresh memory.
+// PrefixEnd returns the lowest key above all keys that begin with prefix, or
+// {0} if there is none. The result is newly allocated.
 func PrefixEnd(prefix []byte) []byte {
 	for i := len(prefix) - 1; i >= 0; i-- {
 		if prefix[i] < 0xff {
@@ -42,10 +40,11 @@ func PrefixEnd(prefix []byte) []byte {
 	return bytes.Clone(noEnd)
 }
 
-// Single reports whether the range is one key, by its form. [k, k+"\x00") holds one key, too, and is not single.
+// Single reports whether the range has the single-key form. [k, k+"\x00") also
+// holds one key, but is not Single.
 func (r Range) Single() bool { return len(r.End) == 0 }
 
-// Unbounded reports whether the range is everything from its key on.
+// Unbounded reports whether the range has no upper bound.
 func (r Range) Unbounded() bool { return len(r.End) == 1 && r.End[0] == 0 }
 
 // Empty reports whether no key can be in the range.
@@ -61,10 +60,10 @@ func (r Range) Contains(key []byte) bool {
 	return bytes.Compare(key, r.Key) >= 0 && (r.Unbounded() || bytes.Compare(key, r.End) < 0)
 }
 
-// nothing is a range without keys.
+// emptyRange contains no key.
 var nothing = Range{[]byte{1}, []byte{1}}
 
-// Above is the part of the range at or above a key. It is Empty if there is none.
+// Above returns the part of the range at or above key, which may be Empty.
 func (r Range) Above(key []byte) Range {
 	switch {
 	case bytes.Compare(r.Key, key) >= 0:
@@ -83,7 +82,7 @@ func (r Range) Overlaps(o Range) bool {
 	return r.Contains(o.Key) || o.Contains(r.Key)
 }
 
-// String names the range, uniquely.
+// String returns a string that identifies the range uniquely.
 func (r Range) String() string {
 	return strconv.Quote(string(r.Key)) + "-" + strconv.Quote(string(r.End))
 }

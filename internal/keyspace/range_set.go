@@ -6,14 +6,14 @@ import (
 	"sort"
 )
 
-// Set is a set of keys: ranges that neither overlap nor touch, in ascending order. The zero Set has none. It does not change, and may be
-// used concurrently.
+// Set is a set of keys, stored as ascending ranges that neither overlap nor
+// touch. The zero Set is empty. A Set is immutable and safe for concurrent use.
 type Set struct{ spans []span }
 
-// span is [from, to); to nil: there is no end.
+// span is [from, to). A nil to means that it is unbounded.
 type span struct{ from, to []byte }
 
-// SetOf is the set of all keys in some of the ranges.
+// SetOf returns the union of the ranges.
 func SetOf(ranges ...Range) Set {
 	spans := make([]span, 0, len(ranges))
 	for _, r := range ranges {
@@ -36,7 +36,7 @@ func SetOf(ranges ...Range) Set {
 	return Set{slices.Clip(spans[:n])}
 }
 
-// span is the range, which is not empty, in the form of a set's.
+// span converts a non-empty range to a span.
 func (r Range) span() span {
 	switch {
 	case r.Single():
@@ -47,7 +47,8 @@ func (r Range) span() span {
 	return span{r.Key, r.End}
 }
 
-// endsBefore reports whether there are keys between the span and the next one, which begins at from.
+// endsBefore reports whether there is a gap between s and a span that begins at
+// from.
 func (s span) endsBefore(from []byte) bool { return s.to != nil && bytes.Compare(s.to, from) < 0 }
 
 func (s span) asRange() Range {
@@ -63,7 +64,7 @@ func (s span) asRange() Range {
 // Empty reports whether the set has no keys.
 func (s Set) Empty() bool { return len(s.spans) == 0 }
 
-// Ranges returns the set's ranges. Those of one key are single.
+// Ranges returns the set's ranges. A range of one key has the single-key form.
 func (s Set) Ranges() []Range {
 	out := make([]Range, len(s.spans))
 	for i, sp := range s.spans {
@@ -78,12 +79,12 @@ func (s Set) Contains(key []byte) bool {
 	return i > 0 && !s.spans[i-1].passed(key)
 }
 
-// behind is the first span that begins above a key.
+// firstAfter returns the index of the first span that begins above key.
 func (s Set) behind(key []byte) int {
 	return sort.Search(len(s.spans), func(i int) bool { return bytes.Compare(s.spans[i].from, key) > 0 })
 }
 
-// passed reports whether a key lies at or above the span's end.
+// endsAtOrBefore reports whether key is at or above the span's end.
 func (s span) passed(key []byte) bool { return s.to != nil && bytes.Compare(key, s.to) >= 0 }
 
 // Overlaps reports whether a key of the range is in the set.
@@ -95,7 +96,7 @@ func (s Set) Overlaps(r Range) bool {
 	return i > 0 && !s.spans[i-1].passed(r.Key) || i < len(s.spans) && r.Contains(s.spans[i].from)
 }
 
-// Outside returns what of a range is not in the set, in ascending order.
+// Outside returns the parts of r that are not in the set, in ascending order.
 func (s Set) Outside(r Range) (out []Range) {
 	if r.Empty() {
 		return nil

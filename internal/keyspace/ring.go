@@ -1,11 +1,3 @@
-// Package ring says where a key lives: keys hash to slots, slots go to members.
-//
-// Invariants:
-//
-//   - Placement depends on nothing but the set of member names, the number of slots and the policy, so that all
-//     processes agree on it without asking each other.
-//   - It is a wire format: a change of a hash or of what goes into it loses every stored key.
-//   - When a member joins, slots move to it and nowhere else; when one leaves, only its own slots move.
 package keyspace
 
 import (
@@ -18,23 +10,27 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// MaxSlots bounds the number of slots: a slot's name on a member has two bytes for it.
+// MaxSlots is the maximum number of slots. A slot's key on a member has two
+// bytes for its number.
 const MaxSlots = 1 << 16
 
-// Ring maps keys to slots and slots to members. Members are indices into Names; in what is stored they go by their numbers.
-// A Ring is immutable and may be shared by goroutines; the slices that its methods return are the caller's.
+// Ring maps keys to slots and slots to members. Its methods identify a member
+// by its index in Names, whereas stored data uses the member's number. A Ring
+// is immutable and safe for concurrent use. The caller owns the slices that its
+// methods return.
 type Ring struct {
 	names   []string // sorted
-	numbers []int    // of the members, in the order of names
+	numbers []int    // member numbers, parallel to names
 	policy  Policy   // canonical
 	owner   []int    // slot -> member
 	holders []int    // the members that own a slot, ascending
 }
 
-// NewRing places slots on the members of these names, which may come in any order. Names must be unique and non-empty;
-// they must be valid UTF-8, because topology records are JSON. Each of them should own a slot, so slots ought to
-// exceed the number of names by far. The members' numbers are 1 and up, in the order of names, as in a new meta cluster: see
-// Numbered.
+// NewRing assigns slots to the named members. The names may be in any order.
+// They must be unique, non-empty and valid UTF-8, because topology records are
+// JSON. slots should far exceed the number of members, so that every member
+// owns some. Members are numbered from 1 in name order, as in a new meta
+// cluster; see Numbered.
 func NewRing(names []string, slots int, p Policy) (*Ring, error) {
 	if err := checkNames(names); err != nil {
 		return nil, err
@@ -81,8 +77,8 @@ func checkNames(names []string) error {
 	return nil
 }
 
-// heaviest is rendezvous hashing: every pair of slot and name has a weight, and the heaviest name owns the slot.
-// Equal weights go to the lower name.
+// heaviest returns the owner of a slot by rendezvous hashing: each pair of slot
+// and name has a weight, and the heaviest name wins. Ties go to the lower name.
 func heaviest(slot int, names []string) int {
 	var best int
 	var most uint64
@@ -98,14 +94,16 @@ func weight(slot int, name string) uint64 {
 	return xxhash.Sum64(append(binary.BigEndian.AppendUint32(nil, uint32(slot)), name...))
 }
 
-// Numbered returns the ring with other numbers for its members, in the order of names.
+// Numbered returns a copy of the ring with the given member numbers, in name
+// order.
 func (r *Ring) Numbered(numbers []int) *Ring {
 	x := *r
 	x.numbers = slices.Clone(numbers)
 	return &x
 }
 
-// WithPolicy returns the ring with another policy. Members own the same slots there.
+// WithPolicy returns a copy of the ring with another policy. Members keep their
+// slots.
 func (r *Ring) WithPolicy(p Policy) *Ring {
 	x := *r
 	x.policy = p.canonical()
@@ -124,7 +122,8 @@ func (r *Ring) Numbers(members ...int) []int {
 	return out
 }
 
-// Member returns the member of a number; an error if no member has it.
+// Member returns the index of the member with the given number, or an error if
+// there is none.
 func (r *Ring) Member(number int) (int, error) {
 	if i := slices.Index(r.numbers, number); i >= 0 {
 		return i, nil
@@ -135,7 +134,8 @@ func (r *Ring) Member(number int) (int, error) {
 // Names returns the members' names, sorted.
 func (r *Ring) Names() []string { return slices.Clone(r.names) }
 
-// Policy returns the policy in its canonical form: policies that mean the same are equal there.
+// Policy returns the policy in canonical form, in which equivalent policies are
+// equal.
 func (r *Ring) Policy() Policy { return r.policy }
 
 // Slots returns the number of slots.
@@ -145,7 +145,7 @@ func (r *Ring) Slots() int { return len(r.owner) }
 func (r *Ring) Slot(key []byte) int {
 	n, shared := r.policy.route(key)
 	if !shared && r.policy.named(key) {
-		var d xxhash.Digest // key is the caller's: nothing can be appended
+		var d xxhash.Digest // avoids appending to the caller's key
 		d.Reset()
 		_, _ = d.Write(key)
 		_, _ = d.Write([]byte{r.policy.Separator})

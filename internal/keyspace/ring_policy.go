@@ -2,23 +2,28 @@ package keyspace
 
 import "bytes"
 
-// DefaultSeparator ends a segment of a key where a Policy names no other byte.
+// DefaultSeparator ends a segment of a key unless the Policy names another
+// byte.
 const DefaultSeparator = '/'
 
-// Policy says which part of a key decides where the key lives. The zero Policy takes the whole key.
+// Policy selects the part of a key that determines its placement. The zero
+// Policy uses the whole key.
 //
-// With Segments n > 0 it is everything up to and including the n-th Separator, so that the keys below such a prefix
-// share a member. So does the key that is named like such a prefix, without its last Separator: whoever lists what is below may read it, too.
-// Any other key with fewer separators counts as a whole.
+// If Segments is n > 0, it uses the prefix up to and including the n-th
+// Separator, so all keys below that prefix share a member. The prefix key,
+// which is the prefix without its last Separator, goes to the same member,
+// because a client that lists the prefix may read it too. Any other key with
+// fewer separators is hashed whole.
 type Policy struct {
 	Segments  int
-	Separator byte // 0: DefaultSeparator
+	Separator byte // 0 means DefaultSeparator
 
-	// NameApart makes the key that is named like a prefix count as a whole as well. So it is in meta clusters of topology format 2.
+	// SeparatePrefixKey hashes the prefix key whole as well, as topology format
+	// 2 requires.
 	NameApart bool
 }
 
-// canonical fills in the default and drops what has no effect.
+// canonical fills in the default and clears fields that have no effect.
 func (p Policy) canonical() Policy {
 	switch {
 	case p.Segments == 0:
@@ -29,13 +34,16 @@ func (p Policy) canonical() Policy {
 	return p
 }
 
-// named reports whether key is the name of a prefix that decides.
+// isPrefixKey reports whether key is a prefix key that is placed with the keys
+// below it.
 func (p Policy) named(key []byte) bool {
 	return p.Segments > 0 && !p.NameApart && bytes.Count(key, []byte{p.Separator}) == p.Segments-1
 }
 
-// route returns the length of the part of key that decides. With shared, every key that begins with that part goes
-// the same way; otherwise only key itself is known to, and if it is named, the Separator decides with it.
+// route returns the length of the part of key that determines its slot. If
+// shared is true, every key that begins with that part has the same slot.
+// Otherwise the result applies only to key itself, and the caller must append
+// the Separator if it is a prefix key.
 func (p Policy) route(key []byte) (n int, shared bool) {
 	if p.Segments == 0 {
 		return len(key), false

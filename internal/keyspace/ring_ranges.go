@@ -5,9 +5,11 @@ import (
 	"slices"
 )
 
-// MembersOf returns the members that may hold keys of a range of etcd's, ascending, and none if no key can be in it.
+// MembersOf returns the members that may hold keys of an etcd range, in
+// ascending order. It returns nil for an empty range.
 //
-// The answer is exact: each of these members owns a slot of some key in the range, present or not.
+// The result is exact: each member owns the slot of some possible key in the
+// range.
 func (r *Ring) MembersOf(key, end []byte) []int {
 	whole := RangeOf(key, end)
 	if whole.Single() {
@@ -17,17 +19,18 @@ func (r *Ring) MembersOf(key, end []byte) []int {
 		return nil
 	}
 	var members []int
-	// What is behind a prefix may be another one where the separator is 0xff.
+	// If the separator is 0xff, the end of a prefix may begin another prefix.
 	for n, shared := r.policy.route(key); shared; n, shared = r.policy.route(key) {
 		members = insert(members, r.MemberOf(key))
 		behind := Prefix(key[:n]).End
-		if !whole.Contains(behind) { // nor does it if there is nothing behind: {0} is below such a key
+		if !whole.Contains(behind) { // also if the prefix has no end, as {0} is below key
 			return members
 		}
 		key = behind
 	}
-	// Here key stands for itself: it has too few separators to share a part with its successors, and so have
-	// the keys that append zeros to it. Where all of those are in the range, every slot is.
+	// Now key has too few separators to share a prefix with its successors, and
+	// so do the keys formed by appending zeros to it. If the range contains all
+	// of those, it covers every slot.
 	if whole.Unbounded() || !isZeros(key, end) {
 		return slices.Clone(r.holders)
 	}
@@ -37,7 +40,8 @@ func (r *Ring) MembersOf(key, end []byte) []int {
 	return members
 }
 
-// OneSlot returns the slot that the keys of a range of etcd's share, if it is certain that they do.
+// OneSlot returns the slot of an etcd range if all its keys are certain to
+// share one.
 func (r *Ring) OneSlot(key, end []byte) (slot int, shared bool) {
 	whole := RangeOf(key, end)
 	if whole.Single() {
@@ -49,7 +53,8 @@ func (r *Ring) OneSlot(key, end []byte) (slot int, shared bool) {
 	return 0, false
 }
 
-// isZeros reports whether end is key followed by zero bytes: only then does [key, end) hold finitely many keys.
+// isZeros reports whether end is key followed by zero bytes. Only then does
+// [key, end) hold finitely many keys.
 func isZeros(key, end []byte) bool {
 	return bytes.HasPrefix(end, key) && len(bytes.TrimLeft(end[len(key):], "\x00")) == 0
 }

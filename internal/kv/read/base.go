@@ -17,17 +17,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// bases reads what members hold of a snapshot at a closed revision, without the values where the request can do without. Not safe for
-// concurrent use.
+// baseReader reads the members' bases of a snapshot at a closed revision. It
+// omits values where the request allows. It is not safe for concurrent use.
 type bases struct {
 	reader  *Reader
 	f       *feed.Feed
 	members []int
 	at      int64
-	fresh   bool // they are of the present: the cache may learn them
+	fresh   bool // the snapshot is current, so it may fill the cache
 
-	shown    detail // what the bases are read with
-	answered detail // what the pairs of the answer get
+	shown    detail // the detail with which the bases are read
+	answered detail // the detail that the returned pairs need
 
 	snaps []mergedlog.MemberSnapshot // by member
 }
@@ -36,13 +36,14 @@ func (r *Reader) newBases(f *feed.Feed, members []int, when moment, shown, answe
 	return &bases{reader: r, f: f, members: members, at: when.at, fresh: when.at >= f.Log.Closed(), shown: shown, answered: answered}
 }
 
-// locate finds where the snapshot is on each member.
+// locate finds each member's base revision and tail.
 func (b *bases) locate(ctx context.Context, key, end []byte) (err error) {
 	b.snaps, err = b.f.Snapshot(ctx, b.at, b.members, key, end)
 	return err
 }
 
-// read answers a range request.
+// read serves a range request, with the events in own applied on top of the
+// snapshot.
 func (b *bases) read(ctx context.Context, native *pb.RangeRequest, own []*mergedlog.Event) (*pb.RangeResponse, error) {
 	if err := b.locate(ctx, native.Key, native.RangeEnd); err != nil {
 		return nil, err
@@ -85,16 +86,17 @@ func (b *bases) read(ctx context.Context, native *pb.RangeRequest, own []*merged
 	}
 	resp, err := selectPairs(native, parts)
 	if err == nil {
-		// What is chosen by keys alone lies together; so, mostly, does what is most of the range.
+		// Pairs selected by key alone are contiguous. Pairs that make up at
+		// least half of the range are nearly so.
 		err = b.complete(ctx, resp.Kvs, b.shown == detailKeys || int64(2*len(resp.Kvs)) >= resp.Count)
 	}
 	return resp, err
 }
 
-// readPart reads the base of a part that has its tail.
+// readPart reads the base of a part whose Tail is already set.
 func (b *bases) readPart(ctx context.Context, req *pb.RangeRequest, i int, part *snapshotPart) error {
 	if len(req.RangeEnd) == 0 && len(part.Tail) > 0 {
-		// The tail says it all of a single key.
+		// For a single key, the tail alone decides the result.
 		if part.Tail[0].PrevKv != nil {
 			part.Count = 1
 		}
@@ -108,7 +110,8 @@ func (b *bases) readPart(ctx context.Context, req *pb.RangeRequest, i int, part 
 	return nil
 }
 
-// readBase asks a member. Pairs with values are shown as their users know them, others are unread.
+// readBase sends a request to the i-th member. It converts pairs with values to
+// the user's view, and marks the others as unread.
 func (b *bases) readBase(ctx context.Context, native *pb.RangeRequest, i int) (*pb.RangeResponse, error) {
 	m := b.reader.cfg.Members[b.members[i]]
 	native.Revision, native.KeysOnly = b.snaps[i].Lo, b.shown < detailValues && !native.CountOnly
@@ -130,15 +133,16 @@ func (b *bases) readBase(ctx context.Context, native *pb.RangeRequest, i int) (*
 	return resp, nil
 }
 
-// complete gives the pairs of an answer what they lack. together: they are all or most of what lies between the first and
-// the last of them.
+// complete fetches the headers or values that the selected pairs lack.
+// contiguous means that the pairs are all or most of the keys between the first
+// and the last.
 func (b *bases) complete(ctx context.Context, kvs []*mvccpb.KeyValue, together bool) error {
 	if b.answered > b.shown {
 		parts := make([][]*mvccpb.KeyValue, len(b.members))
 		for _, kv := range kvs {
 			i := slices.Index(b.members, b.reader.cfg.Ring.MemberOf(kv.Key))
 			if i < 0 {
-				return fmt.Errorf("%w: key %q is not where it belongs", errOverlap, kv.Key)
+				return fmt.Errorf("%w: key %q is on the wrong member", errOverlap, kv.Key)
 			}
 			parts[i] = append(parts[i], kv)
 		}
@@ -154,7 +158,7 @@ func (b *bases) complete(ctx context.Context, kvs []*mvccpb.KeyValue, together b
 	return nil
 }
 
-// dropMarks ends that pairs are unread.
+// clearUnread removes the unread marker from the pairs.
 func dropMarks(kvs []*mvccpb.KeyValue) {
 	for _, kv := range kvs {
 		if unreadPairs(kv) {
@@ -165,13 +169,15 @@ func dropMarks(kvs []*mvccpb.KeyValue) {
 
 const (
 	headsAtOnce    = 256 // keys in one request that completes pairs
-	headRequests   = 3   // such requests to one member at once
-	cacheShareLent = 2   // a list brings at most this part of the cache's capacity into it
+	headRequests   = 3   // concurrent requests of that kind
+	cacheShareLent = 2   // a list may fill at most 1/n of the cache
 )
 
-// completeOf brings the unread pairs of one member, which are in the order of their keys, to a level. What the header says of a pair is
-// known if the cache has it at the revision that the member shows: a revision of a member never changes. All others are read, with their
-// values: neighbours as ranges, if they lie together.
+// completeMember raises one member's unread pairs, which are in key order, to
+// the given level of detail. A header comes from the cache if the cached entry
+// has the same member revision, since a member revision never changes. All
+// other pairs are read with their values. If contiguous is set, adjacent pairs
+// are read as ranges.
 func (b *bases) completeOf(ctx context.Context, i int, kvs []*mvccpb.KeyValue, level detail, together bool) error {
 	var runs [][]*mvccpb.KeyValue
 	missing := 0
@@ -204,7 +210,9 @@ func (b *bases) completeOf(ctx context.Context, i int, kvs []*mvccpb.KeyValue, l
 	return g.Wait()
 }
 
-// KnownHead fills in what the header of a pair says, if the cache has it. The pair has its member revisions, and the member's version.
+// FillHeaderFromCache converts a pair's revisions, version and lease to the
+// user's view if the cache has its header, and reports whether it did. kv must
+// hold the member's own revisions and version.
 func (r *Reader) KnownHead(kv *mvccpb.KeyValue) bool {
 	s, ok := r.cfg.Cache.Get(kv.Key)
 	if !ok || s.NativeMod != kv.ModRevision || s.NativeCreate != kv.CreateRevision {
@@ -214,7 +222,7 @@ func (r *Reader) KnownHead(kv *mvccpb.KeyValue) bool {
 	return true
 }
 
-// readPairs reads runs of pairs at the revision that their member has shown them at.
+// readPairs fetches runs of pairs at the member's base revision.
 func (b *bases) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyValue, level detail, learn bool) error {
 	m := b.reader.cfg.Members[b.members[i]]
 	reqs := make([]*pb.RangeRequest, len(runs))
@@ -234,7 +242,8 @@ func (b *bases) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyValue,
 			for len(found) > 0 && bytes.Compare(found[0].Key, kv.Key) < 0 {
 				found = found[1:] // replaced or removed by the tail
 			}
-			if len(found) == 0 || !bytes.Equal(found[0].Key, kv.Key) { // another member has shown it
+			if len(found) == 0 || !bytes.Equal(found[0].Key, kv.Key) {
+				// the key came from another member
 				return fmt.Errorf("%w: member %s does not have key %q", errOverlap, m.Name, kv.Key)
 			}
 			if b.fill(kv, found[0], level, learn) != nil {
@@ -245,7 +254,7 @@ func (b *bases) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyValue,
 	return nil
 }
 
-// fill completes a pair from what its member stores.
+// fill completes kv from the pair that its member stores.
 func (b *bases) fill(kv, stored *mvccpb.KeyValue, level detail, learn bool) error {
 	h, value, err := format.ParseHeader(stored.Value)
 	if err != nil {

@@ -10,22 +10,24 @@ import (
 )
 
 const (
-	// maxBookmarks bounds the lists that are remembered between two pages. Each keeps about two chunks.
+	// maxBookmarks limits the number of paginated lists that are remembered.
+	// Each retains about two chunks.
 	maxBookmarks = 8
-	// bookmarkTTL is how long the next page is waited for.
+	// bookmarkTTL is how long a bookmark waits for the next page request.
 	bookmarkTTL = 5 * time.Second
 )
 
-// page names what is left of a list behind a page. What is there at a closed revision never changes, so it is the same for whoever asks.
+// page identifies the remainder of a list after a page. A closed revision never
+// changes, so any caller can continue the list.
 type page struct {
 	f        *feed.Feed
 	at       int64
 	key, end string
-	members  int // how many it lies on: what is left may lie on fewer than the list did
+	members  int // the remainder may span fewer members than the list
 	shown    detail
 }
 
-// bookmark is where a list stands, with what its members have shown beyond that.
+// bookmark holds a list's position and the keys that were read beyond it.
 type bookmark struct {
 	next   page
 	pieces *pager
@@ -33,14 +35,17 @@ type bookmark struct {
 	expiry *time.Timer
 }
 
-// bookmarks let a page go on where the one before has ended. Without one, it reads again what that one had read too much, and has every member
-// count the rest of the range. The zero value has none. Safe for concurrent use.
+// bookmarks let a page continue where the previous one ended. Without a
+// bookmark, a page rereads the keys that were read ahead, and every member
+// counts the rest of the range again. The zero value is empty. It is safe for
+// concurrent use.
 type bookmarks struct {
 	mu  sync.Mutex
-	all []bookmark // the oldest first
+	all []bookmark // oldest first
 }
 
-// leave keeps a bookmark for a while, if need be in the place of the oldest: that list has most likely been given up.
+// save keeps b for bookmarkTTL. If necessary it evicts the oldest bookmark,
+// whose list was most likely abandoned.
 func (bs *bookmarks) leave(b bookmark) {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
@@ -52,7 +57,7 @@ func (bs *bookmarks) leave(b bookmark) {
 	bs.all = append(bs.all, b)
 }
 
-// take removes a bookmark, which is the caller's from then on.
+// take removes the bookmark for p and passes its ownership to the caller.
 func (bs *bookmarks) take(p page) (_ bookmark, found bool) {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()

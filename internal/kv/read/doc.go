@@ -1,22 +1,37 @@
-// Package read serves reads: ranges, streams, transactions that do not write, and the answers of those that did.
+// Package read serves ranges, range streams and read-only transactions, and
+// computes the responses of transactions that wrote.
 //
-// A read is of one snapshot of all members, at a revision. Its parts come from the members' own revisions, which the merged log, or
-// the members' histories, find for it, and from the events that the log has above them. Which revision a read gets:
+// Every read sees one snapshot of its members at one revision. For each member,
+// the snapshot is a base, read at a member revision, and a tail of later events
+// (snapshot.go). The merged log or the member's history locates both. The
+// revision depends on the kind of read (key.go, revision.go):
 //
-//	linearizable   a closed one that covers a reading of the clock, which was begun after the read
-//	serializable   the highest that this process has told anybody; no coordinator is asked, and no member but the range's
-//	at a revision  that one: compacted ones and those of the future are the request's errors
+//   - A linearizable read uses a closed revision that covers a reading of the
+//     clock started after the call.
+//   - A serializable read covers the highest revision that this process has
+//     returned. It does not contact the coordinator.
+//   - A read at a given revision uses that revision, and fails if it is
+//     compacted or in the future.
 //
-// What is read waits for its own members and for no others.
+// A read waits only for the members that can hold its keys. See
+// docs/architecture/reads.md.
 //
 // Invariants:
 //
-//   - a revision is read only when it is closed for the range: nothing can land there any more at or below it.
-//   - an answer covers what any process acknowledged before a linearizable read, and what this one told before a serializable one.
-//   - one answer is of one revision, however many members, chunks, tries and logs it takes.
-//   - a compaction that the request did not name is no error: this process was behind, catches up and reads again. One that it named
-//     is, and is marked so (AskedError).
-//   - a reading of the clock is waited for only as long as that clock is there: one that was rebuilt may never come to it.
-//   - a guess, a read at the closed revision while the clock is asked, is answered only if the clock says that it covers.
-//   - what a transaction answers is replayed on the snapshot below its stamp, with its own earlier writes on top, in their order.
+//   - A revision is read only once it is closed for the range, so nothing can
+//     still commit there at or below it.
+//   - A linearizable read covers every write that any process acknowledged
+//     before it. A serializable read covers every revision that this process
+//     returned before it.
+//   - A response reflects one revision, however many members, chunks, attempts
+//     and logs it takes.
+//   - Compaction is an error only if the request named the revision
+//     (RequestedRevisionError). Otherwise this process is behind, so it catches
+//     up and reads again.
+//   - A read stops waiting for a clock value when the epoch changes, because a
+//     rebuilt clock may never reach that value.
+//   - A speculative read is returned only if the clock confirms that its
+//     revision is current.
+//   - A transaction's response is computed on the snapshot below its stamp,
+//     with its own earlier writes applied in order.
 package read

@@ -11,7 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// headed gives an answer its header.
+// withHeader sets the header of resp, with revision rev.
 func (r *Reader) headed(resp *pb.RangeResponse, rev int64) *pb.RangeResponse {
 	resp.Header = r.cfg.Feeds.Header()
 	resp.Header.Revision = rev
@@ -22,7 +22,7 @@ func (r *Reader) headed(resp *pb.RangeResponse, rev int64) *pb.RangeResponse {
 // read turned out to be stale.
 const speculationCooldown = 32
 
-// readPresent serves a linearizable read of the current revision. It is the
+// readCurrent serves a linearizable read of the current revision. It is the
 // only place that chooses the route. A fast route returns (nil, nil) if it
 // cannot prove its result; the read then takes the general route, which reads
 // the clock and waits for that revision to close.
@@ -56,7 +56,7 @@ func (r *Reader) readPresent(ctx context.Context, f *feed.Feed, req *pb.RangeReq
 // write, so it reads again at the clock's revision.
 func (r *Reader) readSpeculatively(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, closed int64) (*pb.RangeResponse, error) {
 	reading := r.cfg.Clock.StartRead(ctx)
-	resp, _ := r.rangeAt(ctx, f, req, moment{at: closed}) // readFrom reports an error that persists
+	resp, _ := r.rangeAt(ctx, f, req, moment{at: closed}) // readWhenClosed reports a persistent error
 	target, epoch, err := reading.Wait(ctx)
 	switch {
 	case err != nil:
@@ -70,7 +70,8 @@ func (r *Reader) readSpeculatively(ctx context.Context, f *feed.Feed, ns needs, 
 	return r.readFrom(ctx, f, ns, req, target, epoch)
 }
 
-// readFrom serves a read when a reading of the clock in epoch is closed for it.
+// readWhenClosed waits until target, a reading of the clock in epoch, is closed
+// for ns, and then serves the read.
 func (r *Reader) readFrom(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, target, epoch int64) (*pb.RangeResponse, error) {
 	at, err := r.reach(ctx, f, ns, target, epoch)
 	if err != nil {
@@ -83,20 +84,24 @@ func (r *Reader) readFrom(ctx context.Context, f *feed.Feed, ns needs, req *pb.R
 	return r.headed(resp, at), nil
 }
 
-// readHeld serves a linearizable read of one key by one request, where this process holds the clock: everything
-// that was acknowledged has a stamp that it has counted, unless somebody has ended its hold. The answer proves that nobody has. Neither answer nor error: the usual way will do.
+// readHeld serves a linearizable get with one request while this process holds
+// the clock. Unless the hold was revoked, this process allocated the stamp of
+// every acknowledged write, and the member's response and stream prove that it
+// was not revoked. readHeld returns (nil, nil) if the proof fails, and the
+// caller then takes the general route.
 func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, epoch, at int64) (*pb.RangeResponse, error) {
 	m := r.cfg.Members[ns[0].members[0]]
 	found, err := m.ReadPresent(ctx, &pb.RangeRequest{Key: req.Key})
 	if err != nil {
-		return nil, nil //nolint:nilerr // the usual way waits for the member
+		return nil, nil //nolint:nilerr // the general route waits for the member
 	}
-	// It tells where the member was after the call began, and up to there the member's stream has shown no later epoch.
+	// The response gives a member revision from after the call began. The proof
+	// requires the stream to reach it without showing a later epoch.
 	if !r.streamReaches(ctx, f, m.Index, found.Header.GetRevision()) {
 		return nil, nil
 	}
 	resp := asOf(req, found, at)
-	if resp == nil || len(found.Kvs) == 0 && !r.last(at) { // it may have been put, or deleted, later
+	if resp == nil || len(found.Kvs) == 0 && !r.last(at) { // it may have changed after at
 		if resp, err = r.rangeAt(ctx, f, req, moment{at: at}); err != nil {
 			return nil, err
 		}
@@ -115,7 +120,7 @@ const streamLag = 20 * time.Millisecond
 // streamReaches reports whether a member's stream reaches one of the member's
 // revisions within streamLag.
 func (r *Reader) streamReaches(ctx context.Context, f *feed.Feed, member int, rev int64) bool {
-	if f.Log.Position(member).Rev >= rev { // else it needs no timer
+	if f.Log.Position(member).Rev >= rev { // avoid the timer if possible
 		return true
 	}
 	waiting, cancel := context.WithTimeout(ctx, streamLag)
@@ -123,13 +128,15 @@ func (r *Reader) streamReaches(ctx context.Context, f *feed.Feed, member int, re
 	return f.Log.WaitReached(waiting, member, rev) == nil
 }
 
-// last reports whether this process holds the clock, and has counted no further.
+// isLastStamp reports whether this process holds the clock and has allocated no
+// stamp above rev.
 func (r *Reader) last(rev int64) bool {
 	n, held := r.cfg.Clock.Counted()
 	return held && n.Now <= rev
 }
 
-// asOf answers a read of one key at a revision with what its member held later. nil: the key was put in between.
+// asOf builds the response to a get at rev from a later read of the member. It
+// returns nil if the key was put after rev.
 func asOf(req *pb.RangeRequest, found *pb.RangeResponse, rev int64) *pb.RangeResponse {
 	for _, kv := range found.Kvs {
 		if format.ToUser(kv) != nil || kv.ModRevision > rev {

@@ -13,13 +13,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// moment is what a range is read at.
+// readPoint is the state at which a range is read.
 type moment struct {
-	at  int64              // a revision which is closed, or settled on the members that hold the range
-	own []*mergedlog.Event // on top of it: what a transaction at the next revision wrote before this read
+	at  int64              // a revision that is closed for the range
+	own []*mergedlog.Event // earlier writes of the transaction at revision at+1
 }
 
-// rangeAt reads the snapshot at a moment. The request's own revision is ignored; the response has no header.
+// rangeAt reads the snapshot at a readPoint. It ignores the request's own
+// revision, and the response has no header.
 func (r *Reader) rangeAt(ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when moment) (*pb.RangeResponse, error) {
 	shown, answered := details(req)
 	resp, err := r.pairsAt(ctx, f, req, when, shown, answered)
@@ -29,7 +30,8 @@ func (r *Reader) rangeAt(ctx context.Context, f *feed.Feed, req *pb.RangeRequest
 	return resp, err
 }
 
-// pairsAt is rangeAt for a caller that says what it needs: pairs have at least what answered says, and none of KeysOnly is done.
+// pairsAt is rangeAt with explicit levels of detail. The pairs have at least
+// resultDetail, and KeysOnly is not applied.
 func (r *Reader) pairsAt(
 	ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when moment, shown, answered detail,
 ) (*pb.RangeResponse, error) {
@@ -41,7 +43,7 @@ func (r *Reader) pairsAt(
 		return selectPairs(req, nil)
 	}
 	if len(end) == 0 && !req.CountOnly && (answered == detailValues || !r.cfg.Cache.Has(key)) {
-		shown, answered = detailValues, detailValues // to ask twice would cost more than the value
+		shown, answered = detailValues, detailValues // cheaper than a second request
 	}
 	native := rangeCopy(req, key, end)
 	b := r.newBases(f, r.cfg.Ring.MembersOf(key, end), when, shown, answered)
@@ -54,12 +56,17 @@ func (r *Reader) pairsAt(
 	}
 }
 
-// behindTries bounds the attempts of a read that compactions by other processes overtake.
+// maxCompactedAttempts limits the attempts of a read that keeps losing to
+// compactions by other processes.
 const behindTries = 3
 
-// behind reports whether a read at a revision is to be tried again: a member refused it as compacted, but the meta cluster still allows it. Revisions
-// of the member that hold no stamp, like those that change leases and fences, say nothing of it: another process may have compacted
-// up to one of them that this one had not seen. Then it has by the time this returns. Otherwise the error is the read's, or why that could not be found out.
+// retryAfterCompaction reports whether to retry a read that failed with err. It
+// does so if a member returned ErrCompacted although the meta cluster has not
+// compacted the revision. This happens when another process compacts up to a
+// member revision that carries no stamp, such as a lease or fence update,
+// before this process has seen it. The function waits for the log to catch up
+// before it returns true. Otherwise it returns err, or the error that prevented
+// the check.
 func (r *Reader) behind(ctx context.Context, f *feed.Feed, members []int, at int64, try int, err error) (again bool, _ error) {
 	if !errors.Is(err, rpctypes.ErrGRPCCompacted) || try == behindTries {
 		return false, err

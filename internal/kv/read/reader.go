@@ -14,23 +14,24 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Config is what reads are served from. It does not change.
+// Config holds the dependencies of a Reader. It must not change.
 type Config struct {
 	Life        *syncutil.Stopper
 	Feeds       *feed.Current
 	Members     []*member.Member
-	CompactedOn *member.Member // the member whose record `compacted` counts
+	CompactedOn *member.Member // the member that keeps the compacted record
 	Ring        *keyspace.Ring
 	Clock       *clock.Clock
 	Commit      *commit.Pipeline
 	Leases      *lease.Lessor
 	Cache       *member.StateCache
 
-	CacheEntries int // of the cache
+	CacheEntries int // capacity of Cache
 	MaxTxnOps    int // the members' --max-txn-ops
 }
 
-// Reader serves the reads of one process from snapshots. Safe for concurrent use.
+// Reader serves the reads of one process from snapshots. It is safe for
+// concurrent use.
 type Reader struct {
 	cfg         Config
 	speculation *syncutil.Cooldown // see readSpeculatively
@@ -38,7 +39,7 @@ type Reader struct {
 	bookmarks   bookmarks
 }
 
-// New returns a reader. It starts nothing.
+// New returns a Reader. It starts no goroutines.
 func New(cfg Config) *Reader {
 	return &Reader{cfg: cfg, speculation: syncutil.NewCooldown(speculationCooldown, speculationCooldown), sizes: newSizes()}
 }
@@ -52,8 +53,8 @@ func (r *Reader) Range(ctx context.Context, req *pb.RangeRequest) (resp *pb.Rang
 	return resp, err
 }
 
-// Stream sends what a validated range request asks for in chunks, all of one revision. The last one carries the header, More and
-// Count.
+// Stream sends the result of a validated range request in chunks, all at one
+// revision. The last chunk carries the header, More and Count.
 func (r *Reader) Stream(ctx context.Context, req *pb.RangeRequest, send func(*pb.RangeResponse) error) error {
 	st := &stream{reader: r, req: req, send: send}
 	return r.Serve(ctx, func(f *feed.Feed) error {
@@ -61,12 +62,13 @@ func (r *Reader) Stream(ctx context.Context, req *pb.RangeRequest, send func(*pb
 			return err
 		}
 		err := st.run(ctx, f)
-		// What was sent cannot be taken back: a stream that has begun ends with its revision.
+		// Once a chunk is sent, the stream cannot move to a newer revision.
 		return Asked(err, req.Revision > 0 || st.sent > 0)
 	})
 }
 
-// Revision returns a revision that covers everything acknowledged before the call, by any process.
+// Revision returns a revision that covers everything acknowledged before the
+// call, by any process.
 func (r *Reader) Revision(ctx context.Context) (rev int64, err error) {
 	err = r.Serve(ctx, func(f *feed.Feed) error {
 		rev, err = r.linearize(ctx, f, r.everything())
@@ -95,13 +97,16 @@ func (r *Reader) read(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (
 	return r.headed(resp, rev), nil
 }
 
-// AskedError marks an error about a revision that the request named: it is the request's own, not a sign that this process is behind.
+// RequestedRevisionError wraps an error about a revision that the request
+// named. Such an error goes to the caller, because it does not mean that this
+// process is behind.
 type AskedError struct{ error }
 
 // Unwrap returns etcd's error.
 func (e AskedError) Unwrap() error { return e.error }
 
-// Asked marks an error of a read if the request named the revision. nil stays nil.
+// WrapIfRequested wraps a non-nil err in RequestedRevisionError if named is
+// true.
 func Asked(err error, named bool) error {
 	if err == nil || !named {
 		return err

@@ -14,15 +14,18 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// Landed acknowledges a transaction that landed at stamp.
+// RespondCommitted builds the response of a transaction that committed at
+// stamp, and records stamp as returned.
 func (r *Reader) Landed(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse {
 	resp := plan.Answer(run, stamp, true, results)
 	resp.Header = r.cfg.Feeds.TellHeader(stamp)
 	return resp
 }
 
-// Replay computes what the steps of a transaction that landed answered: each on the snapshot before it with its own earlier
-// writes on top. Errors of these reads are not the transaction's: they become commit.ErrUnknown.
+// Replay computes the results of the steps of a committed transaction. Each
+// step sees the snapshot before the transaction and the transaction's earlier
+// writes. A failed read does not mean that the transaction failed, so Replay
+// reports it as commit.ErrUnknown.
 func (r *Reader) Replay(ctx context.Context, run *translate.Run, stamp int64) ([]translate.Result, error) {
 	for {
 		f, err := r.cfg.Feeds.Wait(ctx)
@@ -37,10 +40,10 @@ func (r *Reader) Replay(ctx context.Context, run *translate.Run, stamp int64) ([
 			return nil, ctx.Err()
 		case r.cfg.Life.Stopped():
 			return nil, r.cfg.Life.Cause()
-		case f.Over(): // compaction has overtaken the log: there will be another one
+		case f.Over(): // compaction overtook the log; wait for the next feed
 			continue
 		}
-		return nil, fmt.Errorf("%w: it took effect at revision %d, but what it answers could not be read: %s", commit.ErrUnknown, stamp, err.Error())
+		return nil, fmt.Errorf("%w: it took effect at revision %d, but its response could not be read: %s", commit.ErrUnknown, stamp, err.Error())
 	}
 }
 
@@ -57,7 +60,7 @@ func (r *Reader) replayOn(ctx context.Context, f *feed.Feed, run *translate.Run,
 	g.SetLimit(readsAtOnce)
 	for i, s := range run.Steps {
 		if s.Range != nil {
-			own := rp.ownIn(s.Range) // what comes later is behind it
+			own := rp.ownIn(s.Range) // later writes are appended beyond this slice
 			g.Go(func() (err error) {
 				out[i].Range, err = rp.read(gctx, s.Range, own)
 				return err
@@ -73,17 +76,19 @@ func (r *Reader) replayOn(ctx context.Context, f *feed.Feed, run *translate.Run,
 	return out, g.Wait()
 }
 
-// replay answers the steps of a transaction that landed at stamp. Its writes are gone through in order, and its reads get those before them.
+// replay computes the results of a transaction that committed at stamp. It
+// applies the writes in order, and each read sees the writes before it.
 type replay struct {
 	reader *Reader
 	f      *feed.Feed
 	stamp  int64
-	before map[string][]*mvccpb.KeyValue // by key that a step writes: what there was before the transaction
+	before map[string][]*mvccpb.KeyValue // previous state of each written key
 	own    []*mergedlog.Event
-	byKey  map[string][]*mergedlog.Event // the same: most steps read one key
+	byKey  map[string][]*mergedlog.Event // own, by key; most steps read one key
 }
 
-// readBefore reads all keys at once that steps write, but for those in ranges.
+// readBefore concurrently reads the previous state of every single key that the
+// steps write.
 func (p *replay) readBefore(ctx context.Context, steps []translate.Step) error {
 	found := make([][]*mvccpb.KeyValue, len(steps))
 	g, gctx := errgroup.WithContext(ctx)
@@ -107,7 +112,8 @@ func (p *replay) readBefore(ctx context.Context, steps []translate.Step) error {
 	return err
 }
 
-// writtenKey is the key that a step writes; nil: it reads, or deletes a range.
+// writtenKey returns the key that a step writes, or nil if the step is a read
+// or a range delete.
 func writtenKey(s translate.Step) []byte {
 	switch {
 	case s.Put != nil:
@@ -118,15 +124,16 @@ func writtenKey(s translate.Step) []byte {
 	return nil
 }
 
-// read answers a read that finds some writes of the transaction.
+// read serves one of the transaction's reads. own holds the writes that precede
+// it.
 func (p *replay) read(ctx context.Context, req *pb.RangeRequest, own []*mergedlog.Event) (*pb.RangeResponse, error) {
-	if req.Revision > 0 { // others were checked before it landed: they are the present
+	if req.Revision > 0 { // other values were validated and mean the current revision
 		return p.reader.rangeAt(ctx, p.f, req, moment{at: req.Revision})
 	}
 	return p.reader.rangeAt(ctx, p.f, req, moment{at: p.stamp - 1, own: own})
 }
 
-// ownIn are the transaction's own writes that may lie in a range.
+// ownIn returns the transaction's writes so far that may be in the range.
 func (p *replay) ownIn(req *pb.RangeRequest) []*mergedlog.Event {
 	if len(req.RangeEnd) == 0 {
 		return p.byKey[string(req.Key)]
@@ -134,7 +141,7 @@ func (p *replay) ownIn(req *pb.RangeRequest) []*mergedlog.Event {
 	return p.own
 }
 
-// found is what a step finds of what it writes.
+// prevPairs returns the pairs that a write step replaces or deletes.
 func (p *replay) found(ctx context.Context, req *pb.RangeRequest, needs detail) ([]*mvccpb.KeyValue, error) {
 	own := p.ownIn(req)
 	if len(req.RangeEnd) == 0 && len(own) == 0 {

@@ -16,14 +16,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// lookAgain is how soon a read that waits for a revision makes sure that the clock it came from is still there, and lookAgainMost
-// how rarely: where landings are slow, many readers wait, and each time asks the coordinator.
+// A read that waits for a revision checks periodically that the clock was not
+// rebuilt. The interval backs off, because each check asks the coordinator and
+// many readers wait when commits are slow.
 const (
 	lookAgain     = 100 * time.Millisecond
 	lookAgainMost = time.Second
 )
 
-// Serve runs read at a present revision, again when compaction by another process overtook it: this process was behind.
+// Serve calls read with the current feed. It retries if a compaction by another
+// process overtook the read or the feed.
 func (r *Reader) Serve(ctx context.Context, read func(f *feed.Feed) error) error {
 	for {
 		f, err := r.cfg.Feeds.Wait(ctx)
@@ -47,8 +49,10 @@ func (r *Reader) Serve(ctx context.Context, read func(f *feed.Feed) error) error
 	}
 }
 
-// catchUp learns of a compaction by another process. What is read next is at or above its revision, and waits until that is closed for the range.
-// The member that has the record is not waited for while it is away: what is read may lie on others.
+// catchUp fetches the compacted revision after a compaction by another process.
+// The next read then uses at least that revision, and waits until it is closed
+// for the range. catchUp does not wait for the member that keeps the record
+// while it is unavailable, because the read may need only other members.
 func (r *Reader) catchUp(ctx context.Context) error {
 	asking, done := syncutil.Until(ctx, r.cfg.CompactedOn.There())
 	rec, err := r.cfg.CompactedOn.ReadRecords(asking)
@@ -61,13 +65,14 @@ func (r *Reader) catchUp(ctx context.Context) error {
 	return err
 }
 
-// linearize waits until everything that was acknowledged before the call is closed for what is needed, and returns a revision that covers it
-// and is closed there.
+// linearize returns a revision that covers every write acknowledged before the
+// call, once it is closed for ns.
 func (r *Reader) linearize(ctx context.Context, f *feed.Feed, ns needs) (int64, error) {
 	return r.cover(ctx, f, ns, r.cfg.Clock.StartRead(ctx))
 }
 
-// cover is linearize, for everything that was acknowledged before a reading of the clock was started.
+// linearizeFrom is like linearize, but covers the writes acknowledged before
+// reading was started.
 func (r *Reader) cover(ctx context.Context, f *feed.Feed, ns needs, reading clock.Reading) (int64, error) {
 	target, epoch, err := reading.Wait(ctx)
 	if err != nil {
@@ -76,23 +81,26 @@ func (r *Reader) cover(ctx context.Context, f *feed.Feed, ns needs, reading cloc
 	return r.reach(ctx, f, ns, target, epoch)
 }
 
-// reach waits until a reading of the clock in epoch is closed for what is needed.
+// waitClosed waits until target, a reading of the clock in epoch, is closed for
+// ns. It returns the revision to read at, and records it as returned.
 func (r *Reader) reach(ctx context.Context, f *feed.Feed, ns needs, target, epoch int64) (int64, error) {
 	for wait := lookAgain; ; wait = min(2*wait, lookAgainMost) {
 		waiting, cancel := context.WithTimeout(ctx, wait)
 		err := r.await(waiting, f, ns, target, epoch)
 		cancel()
 		if err == nil {
-			at := max(ns.closed(f), target) // what needs nothing is closed anywhere
+			at := max(ns.closed(f), target) // an empty read set is closed at any revision
 			r.cfg.Feeds.Tell(at)
 			return at, nil
 		}
 		if !unfinished(ctx, err) {
 			return 0, err
 		}
-		// A clock that was rebuilt may never reach a reading of its predecessor.
+		// A rebuilt clock may never reach a value from the previous epoch.
 		within := lookAgain
-		if r.cfg.Clock.Epoch() != epoch { // it takes another reading, mostly, however slow the coordinator is
+		if r.cfg.Clock.Epoch() != epoch {
+			// A new reading is probably required, so allow for a slow
+			// coordinator.
 			within = wait
 		}
 		again, cancel := context.WithTimeout(ctx, within)
@@ -103,10 +111,12 @@ func (r *Reader) reach(ctx context.Context, f *feed.Feed, ns needs, target, epoc
 	}
 }
 
-// headerRevision is the revision that an answer's header carries. It may still be found out while the answer is read.
+// headerRevision returns the revision for a response's header. The revision may
+// be determined concurrently with the read.
 type headerRevision func(ctx context.Context) (int64, error)
 
-// readRevision finds what a range request is served at, and the revision that its header carries.
+// readRevision chooses the revision at which to serve a range request, and the
+// revision for its header.
 func (r *Reader) readRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (when moment, header headerRevision, err error) {
 	if req.Serializable {
 		at, header, err := r.serializableRevision(ctx, f, req)
@@ -133,8 +143,9 @@ func (r *Reader) readRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRe
 	return moment{at: at}, constant(max(w, at)), nil
 }
 
-// revisionBeside reads the clock while a range is read at a closed revision: only the header depends on the answer, and whether
-// somebody has compacted that revision by now.
+// startHeaderRevision reads the clock concurrently with a read at a closed
+// revision. The reading only determines the header, and whether the revision
+// has been compacted meanwhile.
 func (r *Reader) revisionBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest) headerRevision {
 	reading := r.cfg.Clock.StartRead(ctx)
 	return func(ctx context.Context) (int64, error) {
@@ -146,13 +157,14 @@ func (r *Reader) revisionBeside(ctx context.Context, f *feed.Feed, ns needs, req
 	}
 }
 
-// checkRevision accepts a revision that can be read: not compacted, not in the future. It returns when it is closed for what is needed.
+// checkRevision fails if rev is compacted or in the future. Otherwise it
+// returns once rev is closed for ns.
 func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, ns needs, rev int64) error {
 	if rev < 0 || rev < r.cfg.Feeds.Compacted.Load() {
 		return rpctypes.ErrGRPCCompacted
 	}
 	if rev <= ns.closed(f) {
-		r.cfg.Feeds.Tell(rev) // it may be closed for the range alone
+		r.cfg.Feeds.Tell(rev) // rev may be closed for this range only
 		return nil
 	}
 	w, err := r.linearize(ctx, f, ns)
@@ -162,11 +174,14 @@ func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, ns needs, rev 
 	return err
 }
 
-// compactAfter is how long a compaction waits for the closed revision if it need not.
+// compactWait limits how long Compact waits for the current revision to close
+// when its own revision is already closed.
 const compactAfter = 250 * time.Millisecond
 
-// RevisionFor returns a closed revision that is present when Compact(rev) is called. One that is known to be there already may be
-// compacted while the closed revision is held up: a member may just need the space.
+// RevisionFor returns the current closed revision for a call of Compact(rev).
+// If rev is already closed, it waits at most compactWait and then returns the
+// closed revision as it is. That revision may be stuck because a member needs
+// the space that the compaction would free.
 func (r *Reader) RevisionFor(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
 	if rev > f.Log.Closed() {
 		return r.linearize(ctx, f, r.everything())
@@ -180,12 +195,14 @@ func (r *Reader) RevisionFor(ctx context.Context, f *feed.Feed, rev int64) (int6
 	return at, err
 }
 
-// headerWithin is how long an answer waits for its header at most.
+// headerTimeout limits how long a response waits for its header.
 const headerWithin = time.Second
 
-// StartHeader begins to find a header that covers everything acknowledged before the call, by any process. The caller does something meanwhile that is not
-// to fail for its header: where that cannot be had within a second, as while the clock is in the hands of a process that has died, and a member
-// is away as well, it covers what this process's clients were told.
+// StartHeader starts to determine a header that covers every write acknowledged
+// before the call, by any process. The caller does its work meanwhile and then
+// calls header, which never fails. After headerTimeout it falls back to a
+// header that covers the revisions this process has returned. That happens, for
+// example, when the clock's holder has died and a member is unavailable too.
 func (r *Reader) StartHeader(ctx context.Context) (header func(ctx context.Context) *pb.ResponseHeader) {
 	reading := r.cfg.Clock.StartRead(ctx)
 	return func(ctx context.Context) *pb.ResponseHeader {
@@ -203,7 +220,8 @@ func (r *Reader) StartHeader(ctx context.Context) (header func(ctx context.Conte
 	}
 }
 
-// Settle waits until everything acknowledged before the call is closed, on all members.
+// WaitAllClosed waits until every write acknowledged before the call is closed
+// on all members.
 func (r *Reader) Settle(ctx context.Context) error {
 	return r.Serve(ctx, func(f *feed.Feed) error {
 		_, err := r.linearize(ctx, f, r.everything())

@@ -10,8 +10,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// serializableRevision finds the revision that a serializable range request is served at: it covers what was told, and the
-// coordinator is not asked.
+// serializableRevision chooses the revision for a serializable range request.
+// It covers every revision that this process has returned. The coordinator is
+// asked only if the request names a higher one.
 func (r *Reader) serializableRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (at int64, header headerRevision, err error) {
 	ns := r.needsOf(keyspace.RangeOf(req.Key, req.RangeEnd))
 	if req.Revision <= 0 {
@@ -35,7 +36,8 @@ func constant(rev int64) headerRevision {
 	return func(context.Context) (int64, error) { return rev, nil }
 }
 
-// serialize returns a revision that covers what was told before the call, and is closed for what is needed.
+// serialize returns a revision that covers every revision returned before the
+// call and is closed for ns.
 func (r *Reader) serialize(ctx context.Context, f *feed.Feed, ns needs) (int64, error) {
 	at := r.cfg.Feeds.Known()
 	if err := ns.wait(ctx, f, at, r.cfg.Clock.Epoch()); err != nil {

@@ -1,35 +1,3 @@
-// Package snapshot answers a range request at a revision R of the meta cluster from what its members hold.
-//
-// The order on a member is not stamp order, so no member revision shows exactly the stamps up to
-// R. The snapshot of a member is a base and a tail: the base is read at lo, the last member revision
-// before any stamp above R; the tail are the events that the member committed after lo with a stamp of at most
-// R, in member order. Laid over the base (a put sets, a delete removes) the tail gives the member's keys at R:
-// the stamps of one key grow in member order, so the tail holds the whole history of a key between lo and R,
-// and every key without an event in the tail is at R what it was at lo. Because no event of the key between lo
-// and the tail's first one is missing, that event's PrevKv says whether the base has the key.
-//
-// Members hold disjoint sets of keys. The merged keyspace is the union of their keys, and a range request on it
-// is answered as etcd 3.7.3's executeRange answers it on one store.
-//
-// # Limits
-//
-// A limited request reads limited bases. Let w = limit+1 be the number of keys that decide the answer (the last
-// one decides More), and let the tail of a member remove d keys of its base. Asked for w+d keys, a member has shown enough:
-//
-// Merge then lists, of each member, C: the returned base keys that the tail does not remove, and every key that
-// the tail leaves behind, also behind the point where the base was cut. C is part of S, the member's keys at R.
-// What S has beyond C are base keys behind the cut. If there are any, the base returned w+d keys, of which the
-// tail removed at most d: C has at least w keys in front of the cut. So at least w keys of C precede every key of
-// S that C misses, hence w keys of the union of all Cs precede it, and it is not among the first w keys of the
-// merged range. The first w keys of the union of all Cs are the first w keys of the union of all S.
-//
-// But of n members that the keys are spread over evenly, each holds about w/n of the first w. So Plan asks for a share
-// of w, with room for chance, and Rest for what that has hidden. Let L be the last base key of a member whose base was
-// cut, and k the number of keys of the union of all Cs up to L. With k >= w the argument above holds for this member.
-// Else Rest asks it for the w-k+d base keys behind L. At least w-k of them remain, so w keys of the union are again in
-// front of what is still hidden. More keys of other members only make k larger.
-//
-// The package is pure: it knows no client, no clock and no goroutine.
 package read
 
 import (
@@ -44,17 +12,55 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// snapshotPart is one member's share of a snapshot.
+// A member does not commit in stamp order, so no member revision may hold
+// exactly the stamps up to a revision R. A member's snapshot at R therefore has
+// a base and a tail. The base is read at lo, the last member revision before
+// any stamp above R. The tail is the events after lo with stamps up to R, in
+// member order.
+//
+// Applying the tail to the base gives the member's keys at R. The stamps of one
+// key commit in order, so the tail holds each key's whole history between lo
+// and R, and a key without an event is unchanged since lo. For the same reason,
+// the PrevKv of a key's first event shows whether the base has the key.
+//
+// Members hold disjoint sets of keys. A range request is served on their union,
+// as executeRange in etcd 3.7.3 serves it on one store.
+//
+// A request with a limit reads limited bases. Let w = limit+1 be the number of
+// keys that decide the response (the last one decides More), and let a member's
+// tail remove d keys from its base. It is enough to read w+d keys from that
+// member:
+//
+// Let S be the member's keys at R. Let C be the returned base keys that the
+// tail does not remove, plus every key that the tail leaves in place, even
+// beyond the point where the base was cut. C is a subset of S and lacks only
+// base keys beyond the cut. If there are any, the base returned w+d keys, so C
+// has at least w keys before the cut. A key that C lacks is thus preceded by w
+// keys and cannot be among the first w of the merged range. So the union of all
+// C and the union of all S have the same first w keys.
+//
+// If keys are spread evenly over n members, each holds only about w/n of the
+// first w. planMembers therefore asks for that many plus a margin, and
+// restOfRange fetches what this may have missed. Let L be the last base key of
+// a member whose base was cut, and k the number of keys up to L in the union of
+// all C. If k >= w, the argument above holds for this member. Otherwise
+// restOfRange asks it for the w-k+d base keys after L. At least w-k of them
+// survive the tail, so w keys again precede every unread key. Further keys from
+// other members only increase k.
+
+// snapshotPart is one member's base and tail.
 type snapshotPart struct {
-	Kvs   []*mvccpb.KeyValue // the base: what the member answered to Plan's request, in key order and in the user's view
-	Count int64              // the base's number of keys in the range, as the member answered it
-	More  bool               // the base was cut: so the member answered
-	Tail  []*mergedlog.Event // member order, only keys of the range; never changed
+	Kvs   []*mvccpb.KeyValue // the base, in key order and in the user's view
+	Count int64              // the member's count of keys in the range
+	More  bool               // the member cut the base at the limit
+	Tail  []*mergedlog.Event // events in the range, in member order; read-only
 }
 
-// planMembers returns the native request for the base of one of the given number of members. The range is taken as it is; the
-// caller clips it to user keys and sets Revision and Serializable, and KeysOnly where Levels allows it. Sorting and filters stay
-// behind, because to the member they mean member revisions and stored values.
+// planMembers returns the request for the base of one member, given the number
+// of members. The caller clips the range to user keys, and sets Revision,
+// Serializable and, where details allows it, KeysOnly. Sorting and filters are
+// left out, because the member would apply them to member revisions and stored
+// values.
 func planMembers(req *pb.RangeRequest, tail []*mergedlog.Event, members int) *pb.RangeRequest {
 	native := &pb.RangeRequest{Key: req.Key, RangeEnd: req.RangeEnd, CountOnly: req.CountOnly}
 	if w := window(req); w > 0 && !req.CountOnly {
@@ -63,8 +69,10 @@ func planMembers(req *pb.RangeRequest, tail []*mergedlog.Event, members int) *pb
 	return native
 }
 
-// share is how many of the first w keys one of several members is asked for at first: its mean, and two deviations and a few more. A member
-// that holds more of them than that, by chance in one of fifty cases or because the sharding keeps neighbours together, is asked twice.
+// initialLimit returns how many of the first w keys to request from each
+// member: the mean, plus two standard deviations, plus a few. A member that
+// holds more is asked a second time. That happens by chance about once in fifty
+// reads, or when the sharding policy keeps adjacent keys together.
 func share(w int64, members int) int64 {
 	const few = 2
 	if members < 2 {
@@ -74,11 +82,12 @@ func share(w int64, members int) int64 {
 	return min(w, mean+2*int64(math.Sqrt(float64(mean)))+few)
 }
 
-// restOfRange returns native requests for the base keys that are still to be read before Merge, in the order of the parts, nil
-// for those that need none; or nil if none does. What comes back is appended to the part's Kvs; its Count is none of the
-// whole range. After that nothing is missing.
+// restOfRange returns, for each part, the request for the base keys that must
+// still be read before merging, or nil if there are none. The result is nil if
+// no part needs any. The caller appends the returned pairs to the part's Kvs
+// and ignores their Count, after which nothing is missing.
 //
-// The error is errOverlap, or nil.
+// The only possible error is errOverlap.
 func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest, error) {
 	w := window(req)
 	if w == 0 || req.CountOnly || len(parts) < 2 || !slices.ContainsFunc(parts, func(p snapshotPart) bool { return p.More }) {
@@ -109,14 +118,16 @@ func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest
 	return rest, nil
 }
 
-// mergeParts answers req from the parts of all members concerned, after Rest: Kvs, More and Count as etcd would fill them on the
-// merged keyspace. The header is the caller's. Pairs that etcd leaves in any order, because what they are sorted
-// by is equal, come in key order.
+// mergeParts serves req from the parts of all its members, after restOfRange.
+// It fills in Kvs, More and Count as etcd would on the merged keyspace, but not
+// the header. Pairs with equal sort values, whose order etcd leaves open, come
+// in key order.
 //
-// Merge takes over the base: the answer may use the slices and pairs of Kvs, reordered and, for KeysOnly,
-// stripped of their values. Pairs that come from a tail are copies that share the bytes of key and value.
+// mergeParts takes ownership of the bases. It may reorder their slices and, for
+// KeysOnly, strip their values. Pairs from a tail are copies that share the
+// bytes of key and value.
 //
-// The error is errOverlap, or nil.
+// The only possible error is errOverlap.
 func mergeParts(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse, error) {
 	resp, err := selectPairs(req, parts)
 	if err == nil && req.KeysOnly {
@@ -125,8 +136,9 @@ func mergeParts(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse, 
 	return resp, err
 }
 
-// selectPairs is Merge of parts whose bases show no more than Levels demands. The pairs are as the parts have them, those that are
-// Unread included, also for KeysOnly.
+// selectPairs is like mergeParts, but the bases need only the level that
+// details requires. It returns the pairs unchanged, including unread ones, and
+// does not apply KeysOnly.
 func selectPairs(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse, error) {
 	if req.CountOnly {
 		return &pb.RangeResponse{Count: count(parts)}, nil
@@ -149,13 +161,15 @@ func selectPairs(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse,
 	return resp, nil
 }
 
-// overlayTail is how a transaction that writes reads its own earlier writes. It returns tail, a member's tail at the
-// revision before the transaction's, followed by those of writes that this member owns and that are in the etcd
-// range of key and end; the result takes the tail's place in Plan and in Part. The writes are events in the user's
-// view, in the order of the operations; PrevKv of a write is nil if and only if the key did not exist before it.
-// The tail's array is never written to.
+// overlayTail lets a transaction read its own earlier writes. tail is a
+// member's tail at the revision before the transaction. The result replaces it,
+// and adds the writes that belong to that member and to the etcd range of key
+// and end. The writes are events in the user's view, in operation order, whose
+// PrevKv is nil if and only if the key did not exist. The array behind tail is
+// not modified.
 //
-// As in etcd, only operations that name no revision see the transaction's own writes.
+// As in etcd, only reads that name no revision see the transaction's own
+// writes.
 func overlayTail(tail, writes []*mergedlog.Event, member int, key, end []byte) []*mergedlog.Event {
 	tail = slices.Clip(tail)
 	for _, w := range writes {
@@ -166,10 +180,13 @@ func overlayTail(tail, writes []*mergedlog.Event, member int, key, end []byte) [
 	return tail
 }
 
-// window is how many of the first keys of the merged range decide the answer: one more than the limit. 0 means
-// all of them, because later keys may be sorted to the front, earlier ones filtered out, or there is no limit.
+// window returns how many leading keys of the merged range decide the response:
+// one more than the limit. It returns 0 if all keys are needed, because there
+// is no limit, a sort may move later keys to the front, or a filter may drop
+// earlier ones.
 //
-// Without a sort order etcd cuts by key before it sorts by the target, so such a request has a window too.
+// Without a sort order, etcd applies the limit in key order before it sorts by
+// the target, so such a request has a window too.
 func window(req *pb.RangeRequest) int64 {
 	cutByKey := req.SortOrder == pb.RangeRequest_NONE ||
 		req.SortOrder == pb.RangeRequest_ASCEND && req.SortTarget == pb.RangeRequest_KEY
@@ -179,7 +196,7 @@ func window(req *pb.RangeRequest) int64 {
 	return saturatingAdd(req.Limit, 1)
 }
 
-// saturatingAdd adds numbers that are not negative.
+// saturatingAdd adds two non-negative numbers, capped at math.MaxInt64.
 func saturatingAdd(a, b int64) int64 {
 	if a > math.MaxInt64-b {
 		return math.MaxInt64

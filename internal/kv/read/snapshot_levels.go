@@ -5,26 +5,31 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// detail is how much of its pairs a request needs. The user's revisions are in the header of the stored value, so a member that is
-// asked for keys alone does not tell them.
+// detail says how much of each pair a request needs. The user's revisions are
+// in the header of the stored value, so a keys-only read of a member does not
+// return them.
 type detail int
 
-// The levels, each with what the ones before it have.
+// Each level includes the previous ones.
 const (
-	detailKeys    detail = iota // the keys
-	detailHeaders               // what the headers say: revisions, version and lease
-	detailValues                // the values
+	detailKeys    detail = iota // keys
+	detailHeaders               // revisions, version and lease
+	detailValues                // values
 )
 
-// details returns what Select must be shown of the pairs of the bases, and what the pairs of the answer to req must have. Where the
-// first is less than the second, the bases are read without values, and what Select has left is completed: so a request
-// that sorts or filters many pairs to show a few moves the values of those few.
+// details returns the detail that selectPairs needs in the bases, and the
+// detail that the response to req needs. If the first is lower, the bases are
+// read without values and only the selected pairs are completed. A request that
+// sorts or filters many pairs to return a few then transfers only those few
+// values.
 func details(req *pb.RangeRequest) (shown, answered detail) {
 	switch all := req.Limit <= 0 && !filtered(req); {
 	case req.CountOnly:
 		return detailKeys, detailKeys
 	case req.SortTarget == pb.RangeRequest_VALUE, !req.KeysOnly && (all || window(req) > 0):
-		return detailValues, detailValues // it is sorted by them, or shows about as many pairs as it reads
+		// The request sorts by value, or returns about as many pairs as it
+		// reads.
+		return detailValues, detailValues
 	}
 	if req.SortTarget != pb.RangeRequest_KEY || filtered(req) {
 		shown = detailHeaders
@@ -35,14 +40,14 @@ func details(req *pb.RangeRequest) (shown, answered detail) {
 	return shown, detailValues
 }
 
-// unread is recognised by its address.
+// unread is a marker value, recognized by its address.
 var unread = make([]byte, 0, 1)
 
-// setUnread marks a pair of a base whose value was not read, so that it can be told from one whose value is empty, and from
-// one that comes from a tail.
+// setUnread marks a base pair whose value was not read, to distinguish it from
+// a pair with an empty value and from a pair from a tail.
 func setUnread(kv *mvccpb.KeyValue) { kv.Value = unread }
 
-// unreadPairs reports whether a pair's value was not read.
+// isUnread reports whether setUnread has marked the pair.
 func unreadPairs(kv *mvccpb.KeyValue) bool {
 	return len(kv.Value) == 0 && cap(kv.Value) == 1 && &kv.Value[:1][0] == &unread[:1][0]
 }

@@ -9,12 +9,12 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// errOverlap reports that two members hold the same key, or that a base is not in key order: somebody else than
-// metaetcd wrote to a member.
+// errOverlap reports that two members hold the same key, or that a base is not
+// in key order. It means that something other than metaetcd wrote to a member.
 var errOverlap = errors.New("metaetcd: members' keys overlap")
 
-// collect returns the first window keys of all parts (0: all keys), in key order, and the number of keys in the
-// whole range.
+// collect returns the first window keys of all parts in key order, or all keys
+// if window is 0. It also returns the number of keys in the whole range.
 func collect(parts []snapshotPart, window int64) ([]*mvccpb.KeyValue, int64, error) {
 	if len(parts) == 1 && len(parts[0].Tail) == 0 {
 		return head(parts[0].Kvs, window, 0), parts[0].Count, nil
@@ -38,7 +38,7 @@ func collect(parts []snapshotPart, window int64) ([]*mvccpb.KeyValue, int64, err
 	return kvs, total, err
 }
 
-// head cuts kvs to the keys that complete a list of n keys to the window.
+// head truncates kvs so that a list of n keys plus kvs does not exceed window.
 func head(kvs []*mvccpb.KeyValue, window int64, n int) []*mvccpb.KeyValue {
 	if room := window - int64(n); window > 0 && int64(len(kvs)) > room {
 		return kvs[:room]
@@ -48,14 +48,15 @@ func head(kvs []*mvccpb.KeyValue, window int64, n int) []*mvccpb.KeyValue {
 
 // cursor walks the keys of one part in key order.
 type cursor struct {
-	kv      *mvccpb.KeyValue   // where the cursor stands
-	base    []*mvccpb.KeyValue // behind kv
-	changes []change           // behind kv
-	more    bool               // the base goes on, behind what is known of it
-	blocked bool               // next found nothing, because of that
+	kv      *mvccpb.KeyValue   // the current pair
+	base    []*mvccpb.KeyValue // after kv
+	changes []change           // after kv
+	more    bool               // the base continues beyond what was read
+	blocked bool               // next failed because more of the base must be read
 }
 
-// next moves to the next key and tells whether there is one. What is hidden of the base may come before the next change.
+// next advances to the next key and reports whether there is one. It stops
+// where the base was cut, because unread base keys may precede the next change.
 func (c *cursor) next() bool {
 	for {
 		if c.blocked = c.more && len(c.base) == 0; c.blocked || len(c.base)+len(c.changes) == 0 {
@@ -85,10 +86,11 @@ func (c *cursor) next() bool {
 
 func (c *cursor) step() { c.kv, c.base = c.base[0], c.base[1:] }
 
-// copyOf copies a pair of the log, which is shared by everybody who reads it. Nobody writes to the bytes.
+// copyOf copies a pair from the log, which all readers share. The bytes of key
+// and value stay shared and must not be modified.
 func copyOf(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
-		Key:            slices.Clip(kv.Key), // what a reader appends to it is its own
+		Key:            slices.Clip(kv.Key), // an append must not write to shared memory
 		CreateRevision: kv.CreateRevision,
 		ModRevision:    kv.ModRevision,
 		Version:        kv.Version,
@@ -100,7 +102,8 @@ func copyOf(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 // byHead is a binary heap of cursors, the one with the lowest key first.
 type byHead []*cursor
 
-// merge appends keys in order until there are window of them in dst (0: all). It consumes h.
+// merge appends keys to dst in order until it has window of them, or all keys
+// if window is 0. It consumes h.
 func (h byHead) merge(dst []*mvccpb.KeyValue, window int64) ([]*mvccpb.KeyValue, error) {
 	h.order()
 	for len(h) > 0 && (window == 0 || int64(len(dst)) < window) {
@@ -121,7 +124,7 @@ func (h byHead) merge(dst []*mvccpb.KeyValue, window int64) ([]*mvccpb.KeyValue,
 	return dst, nil
 }
 
-// order makes a heap of h.
+// order establishes the heap invariant.
 func (h byHead) order() {
 	for i := len(h)/2 - 1; i >= 0; i-- {
 		h.down(i)

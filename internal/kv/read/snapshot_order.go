@@ -9,13 +9,13 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// filtered tells whether req filters by revisions.
+// filtered reports whether req filters by revision.
 func filtered(req *pb.RangeRequest) bool {
 	return req.MinModRevision != 0 || req.MaxModRevision != 0 ||
 		req.MinCreateRevision != 0 || req.MaxCreateRevision != 0
 }
 
-// filter drops, in place, what the revision filters of req exclude.
+// filter removes, in place, the pairs that req's revision filters exclude.
 func filter(kvs []*mvccpb.KeyValue, req *pb.RangeRequest) []*mvccpb.KeyValue {
 	if !filtered(req) {
 		return kvs
@@ -26,12 +26,13 @@ func filter(kvs []*mvccpb.KeyValue, req *pb.RangeRequest) []*mvccpb.KeyValue {
 	})
 }
 
-// excluded tells whether rev is outside of [low, high]; a bound of 0 is none.
+// excluded reports whether rev is outside [low, high]. A bound of 0 is ignored.
 func excluded(rev, low, high int64) bool {
 	return low != 0 && rev < low || high != 0 && rev > high
 }
 
-// order sorts kvs, which are in key order, as req wants them. Equals stay in key order.
+// order sorts kvs, which must be in key order, as req specifies. Ties stay in
+// key order.
 func order(kvs []*mvccpb.KeyValue, req *pb.RangeRequest) {
 	descend := req.SortOrder == pb.RangeRequest_DESCEND
 	if req.SortTarget == pb.RangeRequest_KEY {
@@ -53,8 +54,8 @@ func order(kvs []*mvccpb.KeyValue, req *pb.RangeRequest) {
 	})
 }
 
-// comparator returns the ascending order by a target. A request with any other target than etcd's is refused by
-// validation.
+// comparator returns the ascending comparison for a sort target. Validation has
+// already rejected unknown targets.
 func comparator(target pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) int {
 	switch target {
 	case pb.RangeRequest_VERSION:
@@ -69,8 +70,9 @@ func comparator(target pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) i
 	return func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Key, b.Key) }
 }
 
-// stripPairs makes the pairs what etcd returns for KeysOnly. etcd 3.7 answers from its index, which does not know
-// leases, unless it needs the values to sort by them (etcd-io/etcd issue 22209).
+// stripPairs reduces the pairs to what etcd returns for KeysOnly. etcd 3.7
+// serves such reads from its index, which has no leases, unless it sorts by
+// value (etcd-io/etcd issue 22209).
 func stripPairs(kvs []*mvccpb.KeyValue, target pb.RangeRequest_SortTarget) {
 	keepLease := target == pb.RangeRequest_VALUE
 	for _, kv := range kvs {

@@ -9,9 +9,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// change is what a tail does to one key.
+// change is the net effect of a tail on one key.
 type change struct {
-	first, last *mergedlog.Event // of this key, in member order
+	first, last *mergedlog.Event // the key's first and last event, in member order
 }
 
 func (c change) key() []byte   { return c.last.Kv.Key }
@@ -27,7 +27,7 @@ func fold(tail []*mergedlog.Event) []change {
 	for i, e := range tail {
 		changes[i] = change{first: e, last: e}
 	}
-	// Stable: the events of one key stay in member order.
+	// The sort is stable, so the events of one key stay in member order.
 	slices.SortStableFunc(changes, func(a, b change) int { return bytes.Compare(a.key(), b.key()) })
 	n := 0
 	for _, c := range changes[1:] {
@@ -41,7 +41,7 @@ func fold(tail []*mergedlog.Event) []change {
 	return changes[:n+1]
 }
 
-// removed is the number of base keys that a tail removes.
+// removed returns the number of base keys that a tail removes.
 func removed(tail []*mergedlog.Event) int64 {
 	if !slices.ContainsFunc(tail, func(e *mergedlog.Event) bool { return e.Type == mvccpb.Event_DELETE }) {
 		return 0
@@ -49,7 +49,7 @@ func removed(tail []*mergedlog.Event) int64 {
 	return removals(fold(tail))
 }
 
-// removals is the number of keys that the changes remove from the base.
+// removals returns the number of base keys that the changes remove.
 func removals(changes []change) int64 {
 	var n int64
 	for _, c := range changes {
@@ -60,7 +60,7 @@ func removals(changes []change) int64 {
 	return n
 }
 
-// growth is the number of keys that the changes add to the base, less the number of those they remove.
+// growth returns the net number of keys that the changes add to the base.
 func growth(changes []change) int64 {
 	var n int64
 	for _, c := range changes {
@@ -74,7 +74,7 @@ func growth(changes []change) int64 {
 	return n
 }
 
-// count is the number of keys that the parts hold in the range.
+// count returns the number of keys that the parts hold in the range.
 func count(parts []snapshotPart) int64 {
 	var n int64
 	for i := range parts {

@@ -16,11 +16,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// ReadState reads all that an exclusive transaction is evaluated on, at one revision of its member, linearizably.
+// ReadState reads the state needed to evaluate an exclusive transaction,
+// linearizably and at one member revision.
 func (r *Reader) ReadState(ctx context.Context, m *member.Member, plan *translate.Plan) (*member.Reading, error) {
 	for {
 		rd, err := r.readState(ctx, m, plan)
-		if !errors.Is(err, rpctypes.ErrGRPCCompacted) { // else a compaction has come between its requests, and nobody has named a revision
+		if !errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			// The user named no revision, so retry after a compaction between
+			// the requests.
 			return rd, err
 		}
 	}
@@ -69,9 +72,11 @@ func (r *Reader) readState(ctx context.Context, m *member.Member, plan *translat
 	return rd, nil
 }
 
-// ShowHeads makes pairs that a member has shown without their values, at its revision rev, what the user's headers say of them.
-// It fails with etcd's ErrCompacted if the member was compacted above rev meanwhile: then they have to be read again.
-// together: they are all that lies between the first and the last of them.
+// FillHeaders converts pairs that m returned without values, at member revision
+// rev, to the user's view. It fails with etcd's ErrCompacted if m has since
+// been compacted above rev, and the caller must then read them again.
+// contiguous means that the pairs are all the keys between the first and the
+// last.
 func (r *Reader) ShowHeads(ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, together bool) error {
 	for _, kv := range kvs {
 		setUnread(kv)

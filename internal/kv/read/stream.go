@@ -19,15 +19,20 @@ import (
 )
 
 const (
-	firstChunk = 10      // keys of a stream's first chunk, as etcd's, where it is not known how large they are
-	mostFirst  = 1000    // keys of the first chunk, where it is known
-	mostGrowth = 16      // times that a chunk may have the keys of the one before
-	chunkBytes = 1 << 20 // bytes that later chunks aim at. For each, the members count all keys that are left of the range.
-	knownSizes = 1 << 10 // ranges of which the size of a pair is remembered
-	large      = 100     // keys of a chunk from which on it is: streams of less begin as etcd's do
+	firstChunk = 10   // keys in the first chunk if sizes are unknown, as in etcd
+	mostFirst  = 1000 // limit of the first chunk if sizes are known
+	mostGrowth = 16   // maximum ratio of keys in consecutive chunks
+	// chunkBytes is the target size of later chunks. Every chunk makes the
+	// members count the rest of the range.
+	chunkBytes = 1 << 20
+	knownSizes = 1 << 10 // ranges whose pair size is remembered
+	// largeChunk is the number of keys from which a chunk's pair size is
+	// remembered. Smaller streams always start as etcd's do.
+	large = 100
 )
 
-// sizes are the most bytes that a pair of a range has had, in the mean of a chunk. Ranges go by their ends: that is the same for all pages of a list.
+// sizes remembers, for each range, the largest mean pair size of any chunk. A
+// range is identified by its end, which all pages of a list share.
 type sizes struct{ *lru.Cache[rangeEnd, int] }
 
 type rangeEnd struct {
@@ -36,11 +41,11 @@ type rangeEnd struct {
 }
 
 func newSizes() sizes {
-	c, _ := lru.New[rangeEnd, int](knownSizes) // fails only without a size
+	c, _ := lru.New[rangeEnd, int](knownSizes) // fails only if the size is not positive
 	return sizes{c}
 }
 
-// first is how many keys the first chunk of a range has.
+// first returns the number of keys for the first chunk of a range.
 func (s sizes) first(r rangeEnd) int64 {
 	if size, known := s.Get(r); known {
 		return min(max(int64(chunkBytes/size), 1), mostFirst)
@@ -48,7 +53,7 @@ func (s sizes) first(r rangeEnd) int64 {
 	return firstChunk
 }
 
-// learn takes in a chunk of a range, and returns how large its pairs may be.
+// learn records a chunk of a range and returns the pair size to expect.
 func (s sizes) learn(r rangeEnd, keys, bytes int) (size int) {
 	size, _ = s.Get(r)
 	if keys > 0 {
@@ -66,14 +71,15 @@ type stream struct {
 	req    *pb.RangeRequest
 	send   func(*pb.RangeResponse) error
 
-	moment                // what is sent, at a closed revision
-	header headerRevision // of the answer
-	sent   int64          // keys
-	next   []byte         // what follows the last of them
+	moment // the closed revision being sent
+	header headerRevision
+	sent   int64  // number of keys sent
+	next   []byte // the key after the last one sent
 }
 
-// pin finds the stream's revision. It keeps the one that it has begun with when the log was restarted under it, and waits until that is closed
-// for the range again: the new log may have begun without a member.
+// pin chooses the stream's revision. If the log restarted after a chunk was
+// sent, pin keeps the revision and waits until it is closed for the range
+// again, because the new log may have started without one of the members.
 func (s *stream) pin(ctx context.Context, f *feed.Feed) (err error) {
 	if s.sent == 0 {
 		s.moment, s.header, err = s.reader.readRevision(ctx, f, s.req)
@@ -107,9 +113,11 @@ func (s *stream) run(ctx context.Context, f *feed.Feed) error {
 	}
 }
 
-// whole sends what must be read before any of it can be sent: a count, a single key, or a range that is sorted by something
-// else than its keys. etcd sorts each chunk of such a range by itself, and goes on behind the chunk's last key, whichever that
-// is, so that a range of more than one chunk comes with keys missing or doubled; here it is what Range answers.
+// sendBuffered serves requests that must be read completely before anything is
+// sent: a count, a single key, or a range that is not sorted by key. etcd sorts
+// each chunk of such a range separately and continues after the chunk's last
+// key, so it can skip or repeat keys. sendBuffered sends what Range would
+// return.
 func (s *stream) whole(ctx context.Context, f *feed.Feed) error {
 	resp, err := s.reader.rangeAt(ctx, f, s.req, s.moment)
 	if err != nil {
@@ -131,7 +139,7 @@ func (s *stream) whole(ctx context.Context, f *feed.Feed) error {
 	return s.send(resp)
 }
 
-// pieces sends a range in the order of its keys, as it is read.
+// sendIncrementally sends a range in key order while it reads it.
 func (s *stream) pieces(ctx context.Context, f *feed.Feed, end []byte, members []int) error {
 	shown, answered := details(s.req)
 	b := s.reader.newBases(f, members, s.moment, shown, answered)
@@ -145,7 +153,9 @@ func (s *stream) pieces(ctx context.Context, f *feed.Feed, end []byte, members [
 	}
 	of := rangeEnd{string(end), s.req.KeysOnly}
 	for n := s.reader.sizes.first(of); ; {
-		if s.at < s.reader.cfg.Feeds.Compacted.Load() { // the members may have it still, as a compaction leaves them a bit more
+		if s.at < s.reader.cfg.Feeds.Compacted.Load() {
+			// The members may still have the revision, because they are
+			// compacted slightly lower.
 			return rpctypes.ErrGRPCCompacted
 		}
 		kvs, err := take(ctx, p, b, min(n, limit-s.sent))
@@ -165,26 +175,28 @@ func (s *stream) pieces(ctx context.Context, f *feed.Feed, end []byte, members [
 		if s.req.KeysOnly {
 			stripPairs(kvs, s.req.SortTarget)
 		}
-		// Only now: whatever fails before is done again, by the next feed.
+		// Advance only now, so that the next feed repeats any step that failed
+		// above.
 		if s.sent = sent; len(kvs) > 0 {
 			s.next = append(bytes.Clone(kvs[len(kvs)-1].Key), 0)
 		}
 		if resp.More && sent >= large {
 			s.reader.bookmarks.leave(bookmark{next: s.rest(b, end), pieces: p, snaps: b.snaps})
 		}
-		// In this process what was sent is the receiver's.
+		// An in-process receiver owns resp after this call.
 		if err := s.send(resp); err != nil || last {
 			return err
 		}
 	}
 }
 
-// rest names what has not been sent yet.
+// nextPage identifies the part of the range that has not been sent.
 func (s *stream) rest(b *bases, end []byte) page {
 	return page{f: b.f, at: s.at, key: string(s.next), end: string(end), members: len(b.members), shown: b.shown}
 }
 
-// open locates the bases, and begins the list; or it goes on with one whose last page has ended here.
+// open resumes the list from a bookmark if there is one. Otherwise it locates
+// the bases and starts a new list.
 func (s *stream) open(ctx context.Context, b *bases, end []byte) (*pager, error) {
 	if mark, found := s.reader.bookmarks.take(s.rest(b, end)); found {
 		b.snaps = mark.snaps
@@ -198,10 +210,12 @@ func (s *stream) open(ctx context.Context, b *bases, end []byte) (*pager, error)
 	for i := range tails {
 		tails[i] = b.snaps[i].Tail
 	}
-	return newPager(bytes.Clone(s.next), bytes.Clone(end), tails), nil // it may outlive the request
+	// the pager may outlive the request
+	return newPager(bytes.Clone(s.next), bytes.Clone(end), tails), nil
 }
 
-// take reads what the next n keys need, and returns as many of them as that shows: all, or those that are left, or at least one.
+// take reads from the members and returns up to n further keys. It returns at
+// least one unless the range is exhausted.
 func take(ctx context.Context, p *pager, b *bases, n int64) ([]*mvccpb.KeyValue, error) {
 	for {
 		reqs := p.Plan(n)
@@ -232,7 +246,8 @@ func take(ctx context.Context, p *pager, b *bases, n int64) ([]*mvccpb.KeyValue,
 	}
 }
 
-// nextChunk is how many keys the chunk after one of n keys has, where pairs may have so many bytes; 0: it is not known.
+// nextChunk returns the number of keys for the chunk that follows one of n
+// keys. size is the expected pair size, or 0 if it is unknown.
 func nextChunk(n int64, size int) int64 {
 	if size == 0 {
 		return n

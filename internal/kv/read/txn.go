@@ -15,14 +15,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// ReadTxn answers a transaction that cannot write, from one snapshot of any number of members.
+// ReadTxn serves a read-only transaction from one snapshot of any number of
+// members.
 func (r *Reader) ReadTxn(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
 	resp, _, err := r.AnswerUnstamped(ctx, plan, plan.Serializable())
 	return resp, err
 }
 
-// AnswerUnstamped evaluates a transaction on a snapshot. If it writes nothing there, that is its answer, at a revision
-// at which what was read was current; otherwise writes is true.
+// EvaluateUnstamped evaluates a transaction on a snapshot. If the transaction
+// writes nothing there, it returns the response, at a revision at which the
+// state it read was current. Otherwise writes is true.
 func (r *Reader) AnswerUnstamped(ctx context.Context, plan *translate.Plan, serializable bool) (resp *pb.TxnResponse, writes bool, err error) {
 	return r.answerUnstamped(ctx, plan, func(f *feed.Feed, ns needs) (int64, error) {
 		if serializable {
@@ -32,15 +34,18 @@ func (r *Reader) AnswerUnstamped(ctx context.Context, plan *translate.Plan, seri
 	})
 }
 
-// AnswerRefused is AnswerUnstamped for a transaction whose guard a member has refused at a stamp, which was taken after the call began. It covers
-// what was acknowledged before, and the clock need not be asked again. That takes the member's answer: a process that holds the clock may go on
-// counting in an epoch that has ended.
+// EvaluateRejected is EvaluateUnstamped for a transaction that a member
+// rejected at a stamp allocated after the user's call began. That stamp covers
+// every write acknowledged before the call, so the clock need not be read
+// again. The member's response is essential, because a process that holds the
+// clock may keep allocating in an epoch that has ended.
 func (r *Reader) AnswerRefused(ctx context.Context, plan *translate.Plan, at commit.Stamp) (resp *pb.TxnResponse, writes bool, err error) {
 	return r.answerUnstamped(ctx, plan, func(f *feed.Feed, ns needs) (int64, error) {
 		if at.Epoch != r.cfg.Clock.Epoch() {
 			return r.linearize(ctx, f, ns)
 		}
-		return r.reach(ctx, f, ns, max(at.Rev, r.cfg.Feeds.Compacted.Load()), at.Epoch) // others may have compacted above it
+		// Another process may have compacted above the stamp.
+		return r.reach(ctx, f, ns, max(at.Rev, r.cfg.Feeds.Compacted.Load()), at.Epoch)
 	})
 }
 
@@ -58,7 +63,8 @@ func (r *Reader) answerUnstamped(
 			return err
 		})
 	}
-	// What writes nothing attaches nothing: mostly the leases, which all members have to do with, need not be asked for.
+	// A transaction that writes nothing attaches no key, so first try without
+	// the lease check, which can involve all members.
 	if err = answer(nil); err != nil || !writes {
 		return resp, writes, err
 	}
@@ -70,7 +76,7 @@ func (r *Reader) answerUnstamped(
 	return resp, writes, err
 }
 
-// leases are those of a transaction that were looked at.
+// leases is the result of checking a transaction's leases.
 type leases struct{ dead []int64 }
 
 func (r *Reader) answerAt(ctx context.Context, f *feed.Feed, plan *translate.Plan, at int64, leases *leases) (*pb.TxnResponse, bool, error) {
@@ -80,7 +86,7 @@ func (r *Reader) answerAt(ctx context.Context, f *feed.Feed, plan *translate.Pla
 	}
 	run, err := plan.Evaluate(view)
 	if err != nil {
-		// What comes before it in the transaction is refused first, as in etcd.
+		// As in etcd, an error in an earlier step takes precedence.
 		if earlier := r.CheckReads(ctx, f, run); earlier != nil {
 			return nil, false, earlier
 		}
@@ -108,10 +114,12 @@ func (r *Reader) answerAt(ctx context.Context, f *feed.Feed, plan *translate.Pla
 	return resp, false, nil
 }
 
-// readsAtOnce bounds the reads of one transaction that are under way. Those of single keys share requests.
+// maxConcurrentReads limits the concurrent reads of one transaction. Reads of
+// single keys share requests.
 const readsAtOnce = 16
 
-// rangesAt reads the ranges among a transaction's steps. All revisions that they name are looked at before anything is read, as in etcd.
+// rangesAt serves the reads among a transaction's steps. As in etcd, it
+// validates all their revisions before it reads anything.
 func (r *Reader) rangesAt(ctx context.Context, f *feed.Feed, steps []translate.Step, at int64) ([]translate.Result, error) {
 	revs := make([]int64, len(steps))
 	for i, s := range steps {
@@ -140,7 +148,8 @@ func (r *Reader) rangesAt(ctx context.Context, f *feed.Feed, steps []translate.S
 	return results, g.Wait()
 }
 
-// CheckReads validates the revisions that a transaction's reads name, before anything lands.
+// CheckReads validates the revisions that a transaction's reads name. Call it
+// before the transaction commits.
 func (r *Reader) CheckReads(ctx context.Context, f *feed.Feed, run *translate.Run) error {
 	for _, s := range run.Steps {
 		if s.Range != nil && r.Names(s.Range) {
@@ -153,8 +162,9 @@ func (r *Reader) CheckReads(ctx context.Context, f *feed.Feed, run *translate.Ru
 	return nil
 }
 
-// Readable reports whether the revisions that a run's reads name are known to be there. If not, CheckReads has to find out before anything
-// lands.
+// Readable reports whether all revisions that a run's reads name are known to
+// be closed and not compacted. If not, the caller must call CheckReads before
+// it commits.
 func (r *Reader) Readable(f *feed.Feed, run *translate.Run) bool {
 	return !slices.ContainsFunc(run.Steps, func(s translate.Step) bool {
 		return s.Range != nil && r.Names(s.Range) && (s.Range.Revision < r.cfg.Feeds.Compacted.Load() ||
@@ -162,18 +172,19 @@ func (r *Reader) Readable(f *feed.Feed, run *translate.Run) bool {
 	})
 }
 
-// Names reports whether a transaction's read is of a revision of its own. As in etcd, -1 is the present while nothing was ever
-// compacted; afterwards it is compacted, as lower ones always are. A read that is no part of a transaction takes every negative
-// revision for the present.
+// NamesRevision reports whether a read in a transaction asks for a specific
+// revision. As in etcd, -1 means the current revision until the first
+// compaction. After that it counts as compacted, as lower values always do.
+// Outside a transaction, every negative revision means the current one.
 func (r *Reader) Names(req *pb.RangeRequest) bool {
 	return req.Revision != 0 && (req.Revision != -1 || r.cfg.Feeds.Compacted.Load() > 0)
 }
 
-// snapView is what a plan needs of a snapshot.
+// snapView holds the parts of a snapshot that a plan needs.
 type snapView struct {
 	keys        map[string]*mvccpb.KeyValue
 	ranges      map[string][]*mvccpb.KeyValue
-	emptyRanges map[string]bool // deleted ranges that hold nothing
+	emptyRanges map[string]bool // whether each deleted range is empty
 }
 
 // Get implements translate.View.
@@ -229,7 +240,7 @@ func (r *Reader) viewAt(ctx context.Context, f *feed.Feed, plan *translate.Plan,
 	return v, nil
 }
 
-// needed is what is read of pairs that are compared.
+// compareDetail returns the detail needed to evaluate a compare.
 func needed(values bool) detail {
 	if values {
 		return detailValues
@@ -237,7 +248,7 @@ func needed(values bool) detail {
 	return detailHeaders
 }
 
-// deadLeases returns those of a plan's leases that do not exist.
+// deadLeases returns the plan's leases that do not exist.
 func (r *Reader) deadLeases(ctx context.Context, plan *translate.Plan) ([]int64, error) {
 	if len(plan.Leases) == 0 {
 		return nil, nil
@@ -245,7 +256,8 @@ func (r *Reader) deadLeases(ctx context.Context, plan *translate.Plan) ([]int64,
 	return r.cfg.Leases.Dead(ctx, plan.Leases, plan.Members)
 }
 
-// attachesTo is etcd's error of a run that attaches a key to one of the leases, which do not exist.
+// attachesTo returns etcd's error if the run attaches a key to one of the dead
+// leases.
 func attachesTo(run *translate.Run, dead []int64) error {
 	if run.AttachesTo(dead) {
 		return rpctypes.ErrGRPCLeaseNotFound
@@ -253,8 +265,9 @@ func attachesTo(run *translate.Run, dead []int64) error {
 	return nil
 }
 
-// settleKept makes sure of the leases that a run's keys keep: those that live have records on its members, and those that have ended have
-// lost their keys.
+// resolveKeptLeases resolves the leases that the run's puts keep. Afterwards,
+// live leases have records on the plan's members, and the keys of dead ones are
+// deleted.
 func (r *Reader) settleKept(ctx context.Context, plan *translate.Plan, run *translate.Run) error {
 	if len(run.Kept) == 0 {
 		return nil

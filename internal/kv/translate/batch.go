@@ -13,27 +13,31 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Batch is one member transaction of a process (group commit): operations on disjoint keys, and stamps
-// given up. The epoch, the fence and the lock are compared once for all: below the lowest stamp, because
-// a fence among the stamps of a batch is rare and a refused stamp costs only another one.
+// Batch is one member transaction that carries operations on disjoint keys and
+// abandoned stamps (group commit). The epoch, the fence and the lock are
+// compared once for the whole batch. The fence must be below the lowest stamp:
+// it rarely falls between the stamps of a batch, and a rejection only costs a
+// new stamp.
 //
-// Operations land each by itself, as nested transactions, or Together: all if all their guards hold, else none. Together
-// takes a fraction of the bytes and of the work on both sides, and is right as long as refusals are rare: a
-// refusal then does not say whose guard it was.
+// In a nested batch, each operation is a nested transaction that commits
+// independently. In a flat batch, all operations commit or none does. The flat
+// form is much cheaper for both sides, but a rejection does not show which
+// guard failed, so it suits only workloads in which rejections are rare.
 //
-// A batch that is refused as a whole leaves nothing on the member. Its stamps are marked by a request of their own, Mark, which
-// is sent only when the refusal has been answered.
+// A batch that is rejected as a whole writes nothing. The sender marks its
+// stamps with a separate request, Mark, after it has received the rejection.
 type Batch struct {
 	Epoch     int64
 	Closed    int64 // a revision that the sender knows to be closed
 	Ops       []*Guarded
 	Surrender []int64
-	Together  bool  // see CanTogether
-	Sole      *Sole // that the operations were guarded with; nil: somebody else may write
-	Asks      bool  // see Before
+	Together  bool  // see CanFlatten
+	Sole      *Sole // as used to guard Ops; nil if other processes may write
+	Asks      bool  // see PrevManifestRev
 }
 
-// Cost is what an operation takes of a member's max-txn-ops as a nested transaction.
+// Cost returns how much of a member's max-txn-ops the operation uses as a
+// nested transaction.
 func (g *Guarded) Cost() int {
 	return max(len(g.Txn.Compare), len(g.Txn.Success)+1, 1+len(g.keys))
 }
@@ -51,22 +55,25 @@ func cost(t *pb.TxnRequest) int {
 }
 
 const (
-	// frame is what a batch has behind its operations: a manifest and the clock.
+	// trailerOps counts the operations that end every batch: the manifest and
+	// the clock.
 	frame = 2
-	// raiseCost is what raising the clock takes as a nested transaction.
+	// raiseCost is the cost of the nested transaction that raises the clock.
 	raiseCost = 1
-	// soleGuards and asks are what Batch.Sole and Batch.Asks take.
+	// These are the costs of Batch.SingleWriter and Batch.ReadsManifest.
 	soleGuards, asks = 1, 1
 )
 
-// Fits reports whether a batch of n operations, the costliest of them of the given cost, stays within a member's
-// max-txn-ops: etcd takes the longest list of every level off the budget of the levels below.
-// Each of the batch's SharedClocks counts as an operation.
+// Fits reports whether a nested batch of n operations, the costliest of which
+// has the given cost, stays within a member's max-txn-ops. etcd subtracts the
+// longest list of each level from the budget of the levels below. Each of the
+// batch's SharedClocks counts as an operation.
 func Fits(n, costliest, maxTxnOps int) bool {
 	return max(n+frame+asks, memberGuards+soleGuards)+max(costliest, raiseCost) <= maxTxnOps
 }
 
-// CanTogether reports whether the operations may land together within a member's max-txn-ops.
+// CanFlatten reports whether the flat form of the batch stays within a member's
+// max-txn-ops.
 func (b *Batch) CanTogether(maxTxnOps int) bool {
 	compares, effects := b.size(b.SharedClocks())
 	return max(compares+memberGuards+soleGuards, effects+frame+asks)+raiseCost <= maxTxnOps
@@ -82,7 +89,8 @@ func (b *Batch) size(shared SharedClocks) (compares, effects int) {
 	return compares, effects
 }
 
-// bounds are the lowest stamp of the operations, and the highest of all.
+// bounds returns the lowest stamp of the operations, and the highest stamp
+// including abandoned ones.
 func (b *Batch) bounds() (low, high int64) {
 	low = math.MaxInt64
 	for _, op := range b.Ops {
@@ -94,10 +102,11 @@ func (b *Batch) bounds() (low, high int64) {
 	return low, high
 }
 
-// Request builds the member transaction. Its manifests name every stamp, and `clock` is raised to the highest of them.
+// Request builds the member transaction. Its manifests mark every stamp, and it
+// raises the clock record to the highest of them.
 func (b *Batch) Request() *pb.TxnRequest {
 	low, high := b.bounds()
-	guards := inEpoch(b.Epoch) // no fence and no lock are in the way of stamps that change nothing
+	guards := inEpoch(b.Epoch) // abandoned stamps ignore the fence and lock
 	if len(b.Ops) > 0 {
 		guards = guardMember(b.Epoch, low)
 	}
@@ -121,7 +130,7 @@ func (b *Batch) Request() *pb.TxnRequest {
 	return req
 }
 
-// together puts all guards and all effects on the outer level.
+// flatten puts all guards and effects at the top level of req.
 func (b *Batch) together(req *pb.TxnRequest, entries []format.Mark, shared SharedClocks) []format.Mark {
 	compares, effects := b.size(shared)
 	req.Compare = slices.Grow(req.Compare, compares)
@@ -134,7 +143,8 @@ func (b *Batch) together(req *pb.TxnRequest, entries []format.Mark, shared Share
 	return entries
 }
 
-// guardMember holds while the member works in epoch, its fence is below low and it is not locked.
+// guardMember returns compares that hold while the member is in epoch, has its
+// fence below low and is not locked.
 func guardMember(epoch, low int64) []*pb.Compare {
 	return []*pb.Compare{
 		request.ValueAbove([]byte(format.KeyFence), format.Number(epoch)),
@@ -143,7 +153,8 @@ func guardMember(epoch, low int64) []*pb.Compare {
 	}
 }
 
-// ifEpoch runs ops unless the member works in another epoch: then nothing may be left there, and the answer says which.
+// ifEpoch runs ops only if the member is in epoch. Otherwise it writes nothing
+// and reads the fence, which holds the member's epoch.
 func ifEpoch(epoch int64, ops []*pb.RequestOp) *pb.RequestOp {
 	return request.Txn(&pb.TxnRequest{
 		Compare: inEpoch(epoch),
@@ -152,33 +163,39 @@ func ifEpoch(epoch int64, ops []*pb.RequestOp) *pb.RequestOp {
 	})
 }
 
-// Outcome is what became of one operation.
+// Outcome is the result of sending one operation.
 type Outcome struct {
 	Landed    bool
-	MemberRev int64    // of the member transaction
-	Results   []Result // landed: of the effects, in order
-	Fenced    bool     // refused by the fence or the lock
-	Together  bool     // refused with the whole batch, by some operation's guard; otherwise by a guard of its own
-	Keys      [][]byte // refused by a guard: the keys it pinned, if they were read
-	States    []State  // and their present states
+	MemberRev int64    // revision of the member transaction
+	Results   []Result // if committed, the results of the writes, in order
+	Fenced    bool     // rejected by the fence or the lock
+	// WithBatch is set if the guard of some operation rejected the whole batch.
+	// If neither it nor Fenced is set, a rejection came from the operation's
+	// own guards.
+	Together bool
+	Keys     [][]byte // the pinned keys, if they were read after a rejection
+	States   []State  // the current states of Keys
 }
 
-// Result is what one step of a run answered, in the user's view.
+// Result is the result of one step of a run, in the user's view.
 type Result struct {
-	Prev    []*mvccpb.KeyValue // what a put replaced or a delete removed, where it was asked for
+	Prev    []*mvccpb.KeyValue // the replaced or deleted pairs, if requested
 	Deleted int64
 	Range   *pb.RangeResponse
 }
 
-// WrongEpochError says that a member works in another epoch: nothing landed, and nothing was left there.
+// WrongEpochError reports that a member is in another epoch. The request wrote
+// nothing.
 type WrongEpochError struct{ Epoch int64 }
 
 func (e *WrongEpochError) Error() string { return fmt.Sprintf("member is in epoch %d", e.Epoch) }
 
-var errShape = errors.New("metaetcd: a member's answer does not have the shape of its request")
+var errShape = errors.New("metaetcd: member response does not match the request")
 
-// Decode reads the member's answer to Request: the outcome of every operation, or *WrongEpochError. It rewrites the
-// pairs in resp into the user's view. If marks is true, nothing of the batch was left on the member, and Mark is to be sent.
+// Decode parses the response to Request and returns the outcome of every
+// operation, or a *WrongEpochError. It rewrites the pairs in resp into the
+// user's view. If marks is true, the batch wrote nothing and the caller must
+// send Mark.
 func (b *Batch) Decode(resp *pb.TxnResponse) (outs []Outcome, marks bool, err error) {
 	rev := resp.Header.GetRevision()
 	outs = make([]Outcome, len(b.Ops))
@@ -214,8 +231,8 @@ func (b *Batch) Decode(resp *pb.TxnResponse) (outs []Outcome, marks bool, err er
 	return outs, false, nil
 }
 
-// refusedBy reports whether it was the fence or the lock that refused the whole batch; otherwise it was some guard. It fails with
-// *WrongEpochError.
+// rejectedByFence reports whether the fence or the lock, rather than another
+// guard, rejected the whole batch. It can fail with *WrongEpochError.
 func (b *Batch) refusedBy(resp *pb.TxnResponse) (fenced bool, err error) {
 	l := &Locked{}
 	fence, err := l.decodeRefusal(b.Epoch, resp)
@@ -226,8 +243,10 @@ func (b *Batch) refusedBy(resp *pb.TxnResponse) (fenced bool, err error) {
 	return len(b.Ops) > 0 && (fence >= low || l.Held), nil
 }
 
-// Mark builds the request that marks the stamps of a batch that was refused as a whole, as Decode has it in outs. If it was some
-// operation's guard, it reads the states of the keys that the operations pin, as far as they keep within a member's max-txn-ops.
+// Mark builds the request that marks the stamps of a batch that was rejected as
+// a whole. outs is the result of Decode. If an operation's guard caused the
+// rejection, the request also reads as many of the pinned keys as max-txn-ops
+// allows.
 func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
 	kind := format.MarkFenced
 	if len(outs) > 0 && outs[0].Together {
@@ -254,7 +273,8 @@ func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
 	return req
 }
 
-// marked are the first operations, those whose keys Mark has room for.
+// opsToRead returns the leading operations whose keys fit into the Mark
+// request.
 func (b *Batch) marked(maxTxnOps int) []*Guarded {
 	n := frame + raiseCost
 	for i, op := range b.Ops {
@@ -265,8 +285,9 @@ func (b *Batch) marked(maxTxnOps int) []*Guarded {
 	return b.Ops
 }
 
-// DecodeMark reads the member's answer to Mark, and adds the states to outs. It fails with *WrongEpochError: nothing was left there,
-// and the stamps are dead.
+// DecodeMark parses the response to Mark and adds the keys' states to outs. If
+// it fails with *WrongEpochError, nothing was written and the stamps can never
+// commit.
 func (b *Batch) DecodeMark(outs []Outcome, maxTxnOps int, resp *pb.TxnResponse) error {
 	if !resp.Succeeded {
 		return parseWrongEpoch(resp.Responses)
@@ -311,7 +332,8 @@ func (b *Batch) decodeTogether(resp *pb.TxnResponse, outs []Outcome) ([]Outcome,
 	return outs, nil
 }
 
-// wrongEpoch reads the answer of ifEpoch, the only operation of a refused member transaction.
+// wrongEpoch parses the response to ifEpoch, which must be the only operation
+// of the failure branch.
 func wrongEpoch(resp *pb.TxnResponse) error {
 	if len(resp.Responses) != 1 || resp.Responses[0].GetResponseTxn() == nil {
 		return errShape
@@ -323,7 +345,8 @@ func wrongEpoch(resp *pb.TxnResponse) error {
 	return parseWrongEpoch(t.Responses)
 }
 
-// parseWrongEpoch makes an error of the fence that a request read because the epoch was another.
+// parseWrongEpoch builds a *WrongEpochError from the fence that a request read
+// after its epoch guard failed.
 func parseWrongEpoch(rs []*pb.ResponseOp) error {
 	if len(rs) != 1 || len(rs[0].GetResponseRange().GetKvs()) != 1 {
 		return errShape
@@ -354,7 +377,7 @@ func (g *Guarded) decode(t *pb.TxnResponse) (Outcome, error) {
 	return out, nil
 }
 
-// StateOf reads a key's state from the native answer to a range over just that key.
+// StateOf parses a key's state from the member's response to a get of that key.
 func StateOf(r *pb.RangeResponse) (State, error) {
 	if r == nil {
 		return State{}, errShape
@@ -370,7 +393,7 @@ func StateOf(r *pb.RangeResponse) (State, error) {
 	return s, err
 }
 
-// results fills out with what the first answers say.
+// results fills out from the first len(out) responses.
 func results(rs []*pb.ResponseOp, out []Result) ([]Result, error) {
 	if len(rs) < len(out) {
 		return nil, errShape

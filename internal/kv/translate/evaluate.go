@@ -12,22 +12,25 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// View is a state of the keyspace in the user's view. Answers are read-only.
+// View is a state of the keyspace as the user sees it. Callers must not modify
+// its results.
 type View interface {
-	// Get returns the key's pair, nil when absent. Without NeedValue in the plan, values may be missing.
+	// Get returns the key's pair, or nil if it is absent. The value may be
+	// missing unless the plan has NeedValue.
 	Get(key []byte) *mvccpb.KeyValue
-	// Range returns the pairs of a compared range; it is called with ranges of Plan.Compared only.
+	// Range returns the pairs in r, which is one of Plan.Compared.
 	Range(r Range) []*mvccpb.KeyValue
 }
 
-// Step is one operation that runs, in etcd's order. Exactly one field is set.
+// Step is one operation of a run. Exactly one field is set.
 type Step struct {
 	Put    *pb.PutRequest
 	Delete *pb.DeleteRangeRequest
 	Range  *pb.RangeRequest
 }
 
-// Changes returns the one key that the step puts or deletes; nil: it reads, or deletes a range.
+// WrittenKey returns the single key that the step puts or deletes, or nil if
+// the step is a read or a range delete.
 func (s Step) Changes() []byte {
 	if s.Delete != nil && len(s.Delete.RangeEnd) == 0 {
 		return s.Delete.Key
@@ -35,29 +38,34 @@ func (s Step) Changes() []byte {
 	return s.Put.GetKey()
 }
 
-// Run is a transaction evaluated on a view: the branches that run, as etcd's txn path, and their operations.
+// Run is a transaction evaluated on a view: the chosen branches (etcd's txn
+// path) and their operations, in execution order.
 type Run struct {
-	Path     []bool // of each transaction in depth-first order: its compares hold
+	Path     []bool // whether each transaction's compares hold, depth first
 	Steps    []Step
 	Compared [][]byte // single keys compared at the levels that were reached
-	Reads    bool     // a step is a Range
-	Kept     []int64  // leases that keys have in the view, and that puts keep; each once
+	Reads    bool     // some step is a Range
+	Kept     []int64  // distinct leases that puts keep with IgnoreLease
 
-	// Records are the run's leases as their records on the member have to stand for it to land.
-	// The caller sets it, for all of Leases.
+	// Records holds the value that each lease's record must have for the run to
+	// commit. The caller sets it for all of Leases.
 	Records map[int64][]byte
-	// Sole is that of the batch that the run is guarded for, nil if it has none. The caller sets it.
+	// SingleWriter is that of the batch for which the run is guarded, or nil.
+	// The caller sets it.
 	Sole *Sole
 
-	// See deletes.
-	passed  int   // steps that were looked at
-	removed cover // what these delete
+	// Incremental state of deletes.
+	passed  int   // number of steps visited
+	removed cover // keys that those steps delete
 }
 
-// Evaluate decides the branches on a view, as etcd does: all compares of all levels on the state before the transaction.
-// A put that keeps a value or lease of an absent key is rpctypes.ErrGRPCKeyNotFound. So is one whose key an earlier step
-// deletes: etcd overlooks that, and every one of its servers panics when it runs the put. With an error comes what of the
-// run was found before it.
+// Evaluate chooses the branches on a view. As in etcd, the compares of all
+// levels see the state before the transaction.
+//
+// A put that keeps the value or lease of an absent key fails with
+// rpctypes.ErrGRPCKeyNotFound. So does one whose key an earlier step deletes;
+// etcd misses that case, and all its servers panic when they apply the put. On
+// error, the returned run holds the steps found so far.
 func (p *Plan) Evaluate(v View) (*Run, error) {
 	x := &struct { // as in NewPlan
 		Run
@@ -112,7 +120,7 @@ func (r *Run) add(req *pb.TxnRequest, v View) error {
 	return nil
 }
 
-// deletes reports whether a step that was added deletes the key.
+// deletes reports whether any step added so far deletes the key.
 func (r *Run) deletes(key []byte) bool {
 	for ; r.passed < len(r.Steps); r.passed++ {
 		r.removed.meets(r.Steps[r.passed])
@@ -124,11 +132,13 @@ func (r *Run) hasDelete() bool {
 	return slices.ContainsFunc(r.Steps, func(s Step) bool { return s.Delete != nil })
 }
 
-// Writes reports whether the run would change anything in the view: it puts, or deletes a key that is there. Range deletes
-// count as changes: whether they find anything is not in the view.
+// Writes reports whether the run would change the view: it puts a key or
+// deletes an existing one. A range delete always counts, because the view does
+// not show whether the range is empty.
 func (r *Run) Writes(v View) bool { return r.WritesBeside(nil, v) }
 
-// WritesBeside is Writes with the knowledge of deleted ranges that hold nothing, by Range.String.
+// WritesGiven is like Writes, but ignores deletes of the ranges in empty, which
+// is keyed by Range.String.
 func (r *Run) WritesBeside(empty map[string]bool, v View) bool {
 	for _, s := range r.Steps {
 		switch {
@@ -148,7 +158,7 @@ func (r *Run) WritesBeside(empty map[string]bool, v View) bool {
 	return false
 }
 
-// TellsPrevious reports whether the answer holds what a put replaced or a delete removed.
+// NeedsPrevKV reports whether any put or delete requests the previous pairs.
 func (r *Run) TellsPrevious() bool {
 	return slices.ContainsFunc(r.Steps, func(s Step) bool {
 		return s.Put != nil && s.Put.PrevKv || s.Delete != nil && s.Delete.PrevKv
@@ -164,7 +174,7 @@ func holds(cs []*pb.Compare, v View) bool {
 	return true
 }
 
-// absent is what compares see of a key that is not there.
+// absent is what compares see for a key that does not exist.
 var absent = &mvccpb.KeyValue{}
 
 func compareHolds(c *pb.Compare, v View) bool {
@@ -177,7 +187,8 @@ func compareHolds(c *pb.Compare, v View) bool {
 		kvs = []*mvccpb.KeyValue{kv}
 	}
 	if len(kvs) == 0 {
-		// etcd: a value compare on what is not there never holds, every other target is 0.
+		// As in etcd, a value compare of an absent key fails, and every other
+		// target is 0.
 		return c.Target != pb.Compare_VALUE && compareKV(c, absent)
 	}
 	for _, kv := range kvs {

@@ -7,8 +7,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Exclusive is a transaction that needs the whole member at its stamp: nothing above the stamp landed
-// before it, and its fence lets nothing below the stamp land after it. It is alone in its member revision.
+// Exclusive is a transaction that needs the whole member at its stamp. It
+// commits only if no higher stamp has reached the member, and it raises the
+// fence so that no lower stamp commits after it. It is alone in its member
+// revision.
 type Exclusive struct {
 	Epoch, Stamp int64
 	Txn          *pb.TxnRequest
@@ -16,9 +18,11 @@ type Exclusive struct {
 	write        int
 }
 
-// Exclude builds the exclusive member transaction for run. ReadRev is the member revision at which the compared ranges
-// were read: the guard refuses if anything in them changed since (their keys were put, or some key of the member was deleted).
-// closed is a revision that the sender knows to be closed. ErrRounds: lock the member.
+// BuildExclusive builds the exclusive member transaction for run. readRev is
+// the member revision at which the compared ranges were read. The guards reject
+// the transaction if a key in those ranges was put since, or any key on the
+// member was deleted. closed is a revision that the sender knows to be closed.
+// After ErrRounds the caller must lock the member.
 func (p *Plan) Exclude(run *Run, state func(key []byte) State, readRev, stamp, epoch, closed int64, slotOf func([]byte) int) (*Exclusive, error) {
 	if run.Rounds() {
 		return nil, ErrRounds
@@ -32,7 +36,8 @@ func (p *Plan) Exclude(run *Run, state func(key []byte) State, readRev, stamp, e
 	unlocked.RangeEnd = slots.End
 	cs = append(cs, unlocked)
 	if len(p.Compared) > 0 {
-		// Deletes leave their trace in slot clocks, range deletes in the fence, or in the lock that they gave up.
+		// A delete updates a slot clock. A range delete updates the fence or
+		// the member's lock.
 		cs = append(cs, request.ModBelow(slots.Key, slots.End, readRev+1))
 		for _, k := range []string{format.KeyFence, format.KeyLock} {
 			cs = append(cs, request.ModBelow([]byte(k), nil, readRev+1))
@@ -62,10 +67,10 @@ func (p *Plan) Exclude(run *Run, state func(key []byte) State, readRev, stamp, e
 	return x, nil
 }
 
-// Cost is what the transaction takes of a member's max-txn-ops.
+// Cost returns how much of a member's max-txn-ops the transaction uses.
 func (x *Exclusive) Cost() int { return cost(x.Txn) }
 
-// Decode reads the member's answer: an outcome, or *WrongEpochError.
+// Decode parses the member's response. It can fail with *WrongEpochError.
 func (x *Exclusive) Decode(resp *pb.TxnResponse) (Outcome, error) {
 	out := Outcome{MemberRev: resp.Header.GetRevision()}
 	if resp.Succeeded {

@@ -13,43 +13,50 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// State is what is known of one key on its member.
+// State is the known state of one key on its member.
 type State struct {
-	KV           *mvccpb.KeyValue // user's view; nil: absent
-	NativeMod    int64            // native ModRevision of a present key; 0 lets a blind put go over other writers' puts
-	NativeCreate int64            // native CreateRevision of a present key
-	VersionBase  int64            // what a present key's version has above the native one; every put hands it on
-	HasValue     bool             // KV.Value is the value (a cached header has none)
-	Own          bool             // this process has put it and has the member's answer; the stream has shown no later change
+	KV *mvccpb.KeyValue // in the user's view; nil if the key is absent
+	// NativeMod is the member's ModRevision of an existing key. If it is 0, a
+	// blind put may commit on top of other writers' puts.
+	NativeMod    int64
+	NativeCreate int64 // the member's CreateRevision of an existing key
+	VersionBase  int64 // user's version minus the member's; puts preserve it
+	HasValue     bool  // KV.Value is set; a cached header has no value
+	// Own is set if this process put the key and received the member's
+	// response, and the stream has shown no later change.
+	Own bool
 }
 
-// ErrStale reports a state that is newer than the stamp: the stamp cannot land, another one must be taken.
+// ErrStale reports that a state is newer than the stamp. The stamp cannot
+// commit, and the caller must take a new one.
 var ErrStale = errors.New("state is newer than the stamp")
 
-// Guarded is one operation of a member transaction: what lands at Stamp if its guards hold.
+// Guarded is one operation of a batch: writes that commit at Stamp if their
+// guards hold.
 type Guarded struct {
 	Stamp   int64
 	Txn     *pb.TxnRequest // the guards and the effects; see nested
-	spare   []*pb.Compare  // those of the guards that only Sole.Canary has kept
+	spare   []*pb.Compare  // guards kept only for SingleWriter.Canary
 	Names   []format.Name
 	Slots   []int    // slots whose clocks it sets; see SharedClocks
-	Below   []int    // slots whose clocks must be below the stamp; Slots are among them
-	checked []int    // those of Below that need a guard
-	keys    [][]byte // pinned keys, in the order of the refusal's reads
-	write   int      // effects that answer the user, at the front of Success
-	index   int      // in its member transaction
+	Below   []int    // slots whose clocks must be below Stamp; includes Slots
+	checked []int    // the slots of Below that need a guard
+	keys    [][]byte // pinned keys, in the order in which a rejection reads them
+	write   int      // number of the user's writes, which come first in Success
+	index   int      // position in the batch
 }
 
-// touch is what a run does to one key.
+// touch records what a run does to one key.
 type touch struct {
 	key          []byte
 	put, deleted bool
 }
 
-// touched are the run's keys, each once; in room, if they fit.
+// touched returns each single key that the run writes or compares, once. It
+// uses buf if that is large enough.
 func (r *Run) touched(room []touch) []touch {
 	ts := slices.Grow(room[:0], len(r.Steps)+len(r.Compared))
-	var places map[string]int // nil: they are few
+	var places map[string]int // nil if there are few keys
 	if cap(ts) > few {
 		places = make(map[string]int, cap(ts))
 	}
@@ -80,14 +87,18 @@ func (r *Run) touched(room []touch) []touch {
 	return ts
 }
 
-// Guard builds the operation that applies run at stamp, beside others (Exclusive is alone). state must hold every key that
-// the run touches, as the run was evaluated on it: that is what is pinned. index is the operation's in its member
-// transaction. ErrStale: take a newer stamp. ErrRounds: lock the keys.
+// Guard builds the operation that applies run at stamp as part of a batch. For
+// every key that the run touches, state must return the state on which the run
+// was evaluated, and Guard pins it. index is the operation's position in its
+// batch.
+//
+// After ErrStale the caller must take a newer stamp. After ErrRounds it must
+// lock the keys.
 func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index int, slotOf func([]byte) int) (*Guarded, error) {
 	if run.Rounds() {
 		return nil, ErrRounds
 	}
-	x := &struct { // one allocation for all that most operations need
+	x := &struct { // one allocation covers most operations
 		Guarded
 		txn           pb.TxnRequest
 		key           [1][]byte
@@ -97,7 +108,7 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 	g.Stamp, g.Txn, g.keys, g.index = stamp, &x.txn, x.key[:0], index
 	be := format.Number(stamp)
 	touched := run.touched(make([]touch, 2))
-	if run.Sole == nil { // else there are mostly none
+	if run.Sole == nil { // a single writer usually needs no guards
 		g.Txn.Compare = make([]*pb.Compare, 0, 3*len(touched))
 	}
 	var set finder[int]
@@ -105,7 +116,7 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 	for _, t := range touched {
 		s, known := slotOf(t.key), state(t.key)
 		below.find(s)
-		if !t.put { // a key that is put has the stamp in its header
+		if !t.put { // a put leaves the stamp in the key's header
 			set.find(s)
 		}
 		g.keys = append(g.keys, t.key)
@@ -140,7 +151,8 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 	return g, nil
 }
 
-// guardSlots demands that slots are not locked, and that their clocks are below the stamp, which be encodes.
+// guardSlots adds guards that the slots are unlocked and their clocks are below
+// the stamp. be is the encoded stamp.
 func (g *Guarded) guardSlots(sole *Sole, be []byte) {
 	slots, canary := g.checked, sole != nil && sole.Canary
 	if canary {
@@ -154,8 +166,8 @@ func (g *Guarded) guardSlots(sole *Sole, be []byte) {
 	}
 }
 
-// nested is the operation as a transaction of its own, with a manifest of its own in each branch: refused, it tells the pinned keys'
-// states.
+// nested returns the operation as a nested transaction that writes its own
+// manifest in either branch. The failure branch also reads the pinned keys.
 func (g *Guarded) nested(shared SharedClocks) *pb.TxnRequest {
 	t := &pb.TxnRequest{
 		Compare: g.Txn.Compare,
@@ -169,7 +181,7 @@ func (g *Guarded) nested(shared SharedClocks) *pb.TxnRequest {
 	return t
 }
 
-// landed and refused are what a manifest says of the operation.
+// committedMark and rejectedMark return the operation's manifest entry.
 func (g *Guarded) landed() format.Mark {
 	return format.Mark{Stamp: g.Stamp, Kind: format.MarkCommitted, Names: g.Names}
 }
@@ -178,7 +190,8 @@ func (g *Guarded) refused(kind format.MarkKind) format.Mark {
 	return format.Mark{Stamp: g.Stamp, Kind: kind}
 }
 
-// pin appends what holds exactly while the key's state is the known one, and its stamp below the operation's.
+// pin appends compares that hold only while the key is in state s and its stamp
+// is below the operation's.
 func (p *Plan) pin(cs []*pb.Compare, key []byte, s State, stamp int64, be []byte) ([]*pb.Compare, error) {
 	switch {
 	case s.KV == nil:
@@ -191,7 +204,8 @@ func (p *Plan) pin(cs []*pb.Compare, key []byte, s State, stamp int64, be []byte
 	return append(cs, request.ModIs(key, s.NativeMod)), nil
 }
 
-// effects are the native operations of the run's writes, one for each, in order; there is room for more behind them.
+// effects returns one member operation for each write of the run, in order. The
+// slice has spare capacity for more operations.
 func (r *Run) effects(state func([]byte) State, stamp int64, more int) []*pb.RequestOp {
 	ops := make([]*pb.RequestOp, 0, len(r.Steps)+more)
 	for _, s := range r.Steps {
@@ -205,8 +219,9 @@ func (r *Run) effects(state func([]byte) State, stamp int64, more int) []*pb.Req
 	return ops
 }
 
-// nativeDelete is the user's delete without the reserved names in its range. One of only those stays, as an empty
-// range, so that answers stay in step.
+// memberDelete removes the reserved keys from the range of a user's delete. If
+// no keys remain, it deletes an empty range, so that responses still line up
+// with steps.
 func nativeDelete(d *pb.DeleteRangeRequest) *pb.DeleteRangeRequest {
 	if len(d.RangeEnd) == 0 {
 		return d
@@ -218,14 +233,15 @@ func nativeDelete(d *pb.DeleteRangeRequest) *pb.DeleteRangeRequest {
 	return &pb.DeleteRangeRequest{Key: r.Key, RangeEnd: r.End, PrevKv: d.PrevKv}
 }
 
-// userRange is the part of a delete's range that users' keys may be in.
+// userRange returns the part of a delete's range that can hold user keys.
 func userRange(d *pb.DeleteRangeRequest) (r Range, empty bool) {
 	r.Key, r.End, empty = ClipReserved(d.Key, d.RangeEnd)
 	return r, empty
 }
 
-// storedPut is the user's put with the header in front of the value. The lease is in the header alone: to the member the
-// key has none, so the member never deletes it by itself.
+// storedPut returns the user's put with the header in front of the value. The
+// lease is stored only in the header, so the member never expires the key
+// itself.
 func storedPut(put *pb.PutRequest, s State, stamp int64) *pb.PutRequest {
 	h := format.Header{Stamp: stamp, Create: stamp, Lease: put.Lease}
 	value := put.Value

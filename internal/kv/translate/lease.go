@@ -10,7 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Leases returns the leases that keys of the run are attached to by it, or stay attached to when it puts them, each once.
+// Leases returns the distinct leases that the run's puts attach keys to or
+// keep.
 func (r *Run) Leases() []int64 {
 	ids := slices.Clone(r.Kept)
 	for _, s := range r.Steps {
@@ -21,7 +22,8 @@ func (r *Run) Leases() []int64 {
 	return distinct(ids)
 }
 
-// AttachesTo reports whether the run attaches a key to one of the leases by its name.
+// AttachesTo reports whether a put of the run explicitly names one of the
+// leases.
 func (r *Run) AttachesTo(leases []int64) bool {
 	if len(leases) == 0 {
 		return false
@@ -33,15 +35,16 @@ func (r *Run) AttachesTo(leases []int64) bool {
 	return slices.ContainsFunc(r.Steps, func(s Step) bool { return s.Put != nil && named[s.Put.Lease] })
 }
 
-// keep notes the lease of a key that is put and keeps it.
+// keep records the lease that a put with IgnoreLease keeps.
 func (r *Run) keep(lease int64) {
 	if lease != 0 {
 		r.Kept = append(r.Kept, lease)
 	}
 }
 
-// pinLeases appends what holds while the run's leases are the known, living ones: a key that is put after its lease has died would
-// escape those who delete it.
+// pinLeases appends compares that hold while the run's leases have the known,
+// live records. A key that was put after its lease had died would escape
+// deletion.
 func (r *Run) pinLeases(cs []*pb.Compare) []*pb.Compare {
 	for _, id := range r.Leases() {
 		cs = append(cs, request.ValueIs(format.LeaseKey(id), r.Records[id]))
@@ -49,9 +52,11 @@ func (r *Run) pinLeases(cs []*pb.Compare) []*pb.Compare {
 	return cs
 }
 
-// attach appends what keeps the leases' entries in step with the keys that the run puts and deletes. The entry of a key
-// whose state is not exactly known may be there already, or stay behind with a lease that the key has left: entries
-// name the keys to look at, and whether they are attached is for their headers to say.
+// attach appends the operations that keep the lease entries in step with the
+// run's puts and deletes. If a key's state is not known exactly, its entry may
+// already exist, or a stale entry may remain under its old lease. That is
+// harmless: entries only list the keys to check, and the header decides whether
+// a key is attached.
 func (r *Run) attach(ops []*pb.RequestOp, touched []touch, state func([]byte) State) []*pb.RequestOp {
 	if !r.leased(touched, state) {
 		return ops
@@ -73,22 +78,23 @@ func (r *Run) attach(ops []*pb.RequestOp, touched []touch, state func([]byte) St
 	return ops
 }
 
-// leased reports whether any lease is concerned.
+// leased reports whether the run involves any lease.
 func (r *Run) leased(touched []touch, state func([]byte) State) bool {
 	return slices.ContainsFunc(r.Steps, func(s Step) bool { return s.Put != nil && s.Put.Lease != 0 }) ||
 		slices.ContainsFunc(touched, func(t touch) bool { return state(t.key).KV.GetLease() != 0 })
 }
 
-// leasesAfter are the leases that keys have after the run, 0 for none or for absent ones. What the run does last to a key
-// decides, so that it is gone through from its end, until every key has its answer.
+// leasesAfter returns the lease of each touched key after the run, or 0 if the
+// key has none or is absent. It walks the steps backwards, because the last
+// write to a key decides.
 func (r *Run) leasesAfter(touched []touch, state func([]byte) State) []int64 {
 	leases := make([]int64, len(touched))
-	places := make(map[string]int, len(touched)) // of the keys that are not decided
+	places := make(map[string]int, len(touched)) // indexes of the undecided keys
 	for i, t := range touched {
 		leases[i] = state(t.key).KV.GetLease()
 		places[string(t.key)] = i
 	}
-	var later cover // what is deleted behind the step
+	var later cover // keys that later steps delete
 	for _, s := range slices.Backward(r.Steps) {
 		switch {
 		case s.Delete != nil:

@@ -7,18 +7,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Note is what a member transaction says of itself: a manifest. Without entries it says no more than that the revision is
-// metaetcd's, for transactions that write nothing else that everybody follows.
+// PutManifest returns the put of a member transaction's manifest. An empty
+// manifest only shows that metaetcd wrote the revision. A transaction needs one
+// if it writes no other record that all processes watch.
 func Note(entries ...format.Mark) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: []byte(format.KeyManifest), Value: format.EncodeManifest(entries...)})
 }
 
-// noteNested is Note of the i-th operation of a member transaction that is decided inside of it.
+// putNestedManifest is PutManifest for the i-th operation of a nested batch.
 func noteNested(i int, e format.Mark) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: format.NestedKey(i), Value: format.EncodeManifest(e)})
 }
 
-// raiseClock raises the member's `clock` to a stamp. closed is a revision that the sender knows to be closed.
+// raiseClock raises the member's clock record to stamp. closed is a revision
+// that the sender knows to be closed.
 func raiseClock(epoch, stamp, closed int64) *pb.RequestOp {
 	v := format.ClockRecord{Epoch: epoch, Highest: stamp, Closed: closed}.Value()
 	return request.Txn(&pb.TxnRequest{
@@ -31,7 +33,7 @@ func putClock(v []byte) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: []byte(format.KeyClock), Value: v})
 }
 
-// names are what touched keys are called in a manifest.
+// names returns the manifest's names for the touched keys.
 func names(touched []touch, slotOf func(key []byte) int) []format.Name {
 	ns := make([]format.Name, len(touched))
 	for i, t := range touched {
@@ -50,7 +52,8 @@ func (t touch) touch() format.Touch {
 	return format.TouchCompare
 }
 
-// names are what the run touches, in the order of its steps, also ranges.
+// names returns the manifest's names for the keys and ranges that the run
+// touches: the writes in step order, then the compares.
 func (r *Run) names(compared []Range, slotOf func(key []byte) int) []format.Name {
 	ns := make([]format.Name, 0, len(r.Steps)+len(r.Compared)+len(compared))
 	for _, s := range r.Steps {

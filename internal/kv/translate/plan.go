@@ -12,28 +12,33 @@ import (
 // Range is a range of keys in etcd's convention.
 type Range = keyspace.Range
 
-// Plan is what a validated transaction may touch, whatever branches run. It is immutable.
+// Plan describes what a validated transaction may touch in any branch. It is
+// immutable.
 type Plan struct {
 	Req *pb.TxnRequest
 
-	Keys      [][]byte // every single key that is compared, put or deleted, in order, each once
-	Compared  []Range  // ranges that are compared
-	Deleted   []Range  // ranges that are deleted
-	Members   []int    // members that all of the above lie on, sorted
-	Writes    bool     // some branch has a put or a delete
-	NeedValue bool     // evaluating takes values, not only headers: a value compare, IgnoreValue; or an exact version, see blind
-	Leases    []int64  // leases that some branch attaches keys to, each once
+	Keys     [][]byte // single keys compared, put or deleted; sorted and distinct
+	Compared []Range  // ranges that are compared
+	Deleted  []Range  // ranges that are deleted
+	Members  []int    // the members of all of the above, sorted
+	Writes   bool     // some branch has a put or a delete
+	// NeedValue is set if cached headers are not enough to evaluate the
+	// transaction: it compares a value, uses IgnoreValue, or needs an exact
+	// version (see blind).
+	NeedValue bool
+	Leases    []int64 // distinct leases that any branch attaches keys to
 
-	// blind: one unconditional put. It may land on top of puts that its writer does not know of (see State.NativeMod),
-	// which leaves the writer with a lower bound of the key's version.
+	// blind is set for a single unconditional put. It may commit on top of puts
+	// that this process has not seen (see State.NativeMod), after which the
+	// process knows only a lower bound of the key's version.
 	blind bool
 
-	absent map[string]struct{} // see DemandsAbsent; nil: the compares are few
+	absent map[string]struct{} // see RequiresAbsent; nil if there are few compares
 }
 
-// NewPlan analyses a transaction that validate.Txn has accepted.
+// NewPlan analyzes a transaction that ValidateTxn has accepted.
 func NewPlan(req *pb.TxnRequest, r *keyspace.Ring) *Plan {
-	x := &struct { // one allocation for all that most transactions need
+	x := &struct { // one allocation covers most transactions
 		Plan
 		keys    [2][]byte
 		members [2]int
@@ -61,7 +66,8 @@ func isPlainPut(put *pb.PutRequest) bool {
 	return put != nil && !put.IgnoreValue && !put.IgnoreLease
 }
 
-// Exclusive reports whether the transaction needs the whole member at its stamp: it compares or deletes ranges.
+// Exclusive reports whether the transaction compares or deletes a range, and so
+// needs the whole member at its stamp.
 func (p *Plan) Exclusive() bool { return len(p.Compared) > 0 || len(p.Deleted) > 0 }
 
 // Blind reports whether the transaction is one unconditional put.
@@ -127,14 +133,14 @@ func (p *Plan) members(ms []int, r *keyspace.Ring) []int {
 	return ms
 }
 
-// AlwaysWrites reports whether the transaction puts something whatever the state is, at a revision of its own and in one round.
-// What does not may turn out to need no stamp.
+// AlwaysWrites reports whether the transaction puts a key in every state, and
+// does so in one round. Any other transaction may turn out to need no stamp.
 func (p *Plan) AlwaysWrites() bool {
 	var deletes cover
 	return alwaysPuts(p.Req) && noDoubts(p.Req, &deletes) && !putsAny(p.Req, &deletes)
 }
 
-// alwaysPuts reports whether a put is in all branches that may run.
+// alwaysPuts reports whether every branch that can run contains a put.
 func alwaysPuts(req *pb.TxnRequest) bool {
 	puts := func(op *pb.RequestOp) bool {
 		return op.GetRequestPut() != nil || op.GetRequestTxn() != nil && alwaysPuts(op.GetRequestTxn())
@@ -142,7 +148,8 @@ func alwaysPuts(req *pb.TxnRequest) bool {
 	return slices.ContainsFunc(req.Success, puts) && (len(req.Compare) == 0 || slices.ContainsFunc(req.Failure, puts))
 }
 
-// noDoubts reports whether nothing can fail that depends on the state. It collects what is deleted.
+// cannotFail reports whether no operation can fail because of the state. It
+// adds the deleted ranges to deletes.
 func noDoubts(req *pb.TxnRequest, deletes *cover) bool {
 	for _, op := range slices.Concat(req.Success, req.Failure) {
 		switch {
@@ -164,7 +171,8 @@ func putsAny(req *pb.TxnRequest, keys *cover) bool {
 	})
 }
 
-// DemandsAbsent reports whether a compare of the outer level holds only while key is absent.
+// RequiresAbsent reports whether a top-level compare holds only while key is
+// absent.
 func (p *Plan) DemandsAbsent(key []byte) bool {
 	if p.absent != nil {
 		_, demanded := p.absent[string(key)]
@@ -184,8 +192,9 @@ func demandsAbsent(c *pb.Compare) bool {
 	return false
 }
 
-// Serializable reports whether every read of the transaction is, as etcd defines it: then it may be answered from any
-// closed revision. A transaction inside it makes it linearizable.
+// Serializable reports whether every operation is a serializable read, in which
+// case any closed revision can serve the transaction. As in etcd, a nested
+// transaction makes it linearizable.
 func (p *Plan) Serializable() bool {
 	for _, ops := range [][]*pb.RequestOp{p.Req.Success, p.Req.Failure} {
 		for _, op := range ops {
@@ -197,20 +206,22 @@ func (p *Plan) Serializable() bool {
 	return true
 }
 
-// Size is about what the transaction's own bytes add to a request.
+// Size estimates how many bytes the transaction adds to a request.
 func (p *Plan) Size() int {
 	n := 0
 	for _, k := range p.Keys {
-		n += 3 * len(k) // in a put, a compare and the refusal's read
+		n += 3 * len(k) // the put, the compare and the read on rejection
 	}
 	return n + valueBytes(p.Req)
 }
 
-// long is what keys may have together before they count in a request.
+// longKeyBytes is the total key length above which keys matter for the size of
+// a request.
 const long = 64 << 10
 
-// LongKeys reports whether it may be for its keys that the transaction does not fit into a request: they stand in it twice or more.
-// Under locks they stand in each request once.
+// LongKeys reports whether the keys may make the request too large. A guarded
+// request holds each key at least twice, but a request under locks holds it
+// only once.
 func (p *Plan) LongKeys() bool {
 	n := 0
 	for _, k := range p.Keys {

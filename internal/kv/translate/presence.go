@@ -6,16 +6,17 @@ import (
 	"sort"
 )
 
-// presence follows which keys are there while a run under locks goes on: by share, those that the transaction names, and those
-// that were read of the ranges that it deletes.
+// presence tracks which keys exist while the steps of a run are applied under
+// locks. For each participant it covers the keys that the transaction names and
+// the keys that were read from its deleted ranges.
 type presence struct {
 	x     *Cross
-	known [][]keyThere // ascending
+	known [][]keyThere // by participant, in key order
 }
 
 type keyThere struct {
 	key         []byte
-	before, now bool // there; before the run only of keys that the transaction names
+	before, now bool // before is set only for keys that the transaction names
 }
 
 func (x *Cross) presence() *presence {
@@ -31,14 +32,15 @@ func (x *Cross) presence() *presence {
 				ks = append(ks, keyThere{key: kv.Key, now: true})
 			}
 		}
-		// Named keys first, of those that are there twice.
+		// The sort is stable, so of two duplicates the named key is kept.
 		slices.SortStableFunc(ks, func(a, b keyThere) int { return bytes.Compare(a.key, b.key) })
 		p.known[i] = slices.CompactFunc(ks, func(a, b keyThere) bool { return bytes.Equal(a.key, b.key) })
 	}
 	return p
 }
 
-// set notes whether a key that the transaction names is there, and reports whether it was.
+// set records whether a key that the transaction names exists, and returns the
+// previous value.
 func (p *presence) set(key []byte, there bool) (was bool) {
 	ks := p.known[p.x.shareOf(key)]
 	i, _ := slices.BinarySearchFunc(ks, key, func(k keyThere, key []byte) int { return bytes.Compare(k.key, key) })
@@ -46,9 +48,10 @@ func (p *presence) set(key []byte, there bool) (was bool) {
 	return was
 }
 
-// remove takes away what there is of a share's deleted range, and returns how many keys that were. Where the range's keys were
-// not read, it is the only one that is deleted: they are as many as were counted, but for those that the transaction has
-// touched one by one.
+// remove deletes the keys in one of a participant's deleted ranges and returns
+// their number. If the range's keys were not read, it is the transaction's only
+// deleted range. The number is then the member's count, adjusted for the keys
+// that the transaction wrote individually.
 func (p *presence) remove(share, place int) (n int) {
 	s := &p.x.shares[share]
 	if !s.named {

@@ -9,20 +9,22 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// ErrRounds reports a run that puts and deletes one key. It takes more than one revision of the key's member, under locks.
+// ErrRounds reports a run that both puts and deletes a key. Such a run needs
+// several member revisions, and therefore locks.
 var ErrRounds = errors.New("the transaction puts a key and deletes it")
 
-// rounds spreads the changes of a run over revisions of a member, so that none of them deletes and puts one key: an etcd that is
-// compacted at such a revision may lose the key, and one that is stricter than today's refuses the request. Every key is changed
-// in the order of the operations. A key is put at most once in a run.
+// rounds spreads the writes of a run over member revisions so that no revision
+// both deletes and puts a key. etcd can lose the key if it is compacted at such
+// a revision, and a stricter etcd would reject the request. The writes to each
+// key keep their order. A run puts each key at most once.
 type rounds struct {
-	one     bool               // it is known that no key is put and deleted
+	one     bool               // no key is both put and deleted
 	puts    []adt.IntervalTree // keys, by round
 	deletes []cover            // by round
-	last    int                // round of the latest delete; they ascend
+	last    int                // round of the latest delete; never decreases
 }
 
-// put returns the round of a put: the first behind the deletes of its key.
+// put returns the round for a put: the first one after all deletes of its key.
 func (r *rounds) put(key []byte) int {
 	if r.one {
 		return 0
@@ -36,8 +38,9 @@ func (r *rounds) put(key []byte) int {
 	return round
 }
 
-// remove returns the round of a delete: the first behind the puts in its range, and not before other deletes, which may have
-// the same keys.
+// remove returns the round for a delete: the first one after all puts in its
+// range. It is never before that of an earlier delete, which may cover the same
+// keys.
 func (r *rounds) remove(x Range) int {
 	ivl, empty := interval(x)
 	if empty || r.one {
@@ -59,7 +62,8 @@ func (r *rounds) grow(round int) {
 	}
 }
 
-// Rounds reports whether the run takes more than one revision of a member: it fails Guard and Exclude with ErrRounds.
+// NeedsRounds reports whether the run needs more than one member revision. If
+// so, Guard and BuildExclusive fail with ErrRounds.
 func (r *Run) Rounds() bool {
 	puts, deletes := 0, 0
 	for _, s := range r.Steps {
@@ -85,7 +89,8 @@ func (r *Run) Rounds() bool {
 	return false
 }
 
-// meets adds what a step deletes. It reports whether one puts what was added.
+// visit adds the keys that s deletes to c, and reports whether s puts a key
+// that is already in c.
 func (c *cover) meets(s Step) bool {
 	if s.Delete != nil {
 		c.add(keyspace.RangeOf(s.Delete.Key, s.Delete.RangeEnd))

@@ -6,19 +6,21 @@ import (
 	"go.etcd.io/etcd/pkg/v3/adt"
 )
 
-// A transaction may have any number of operations that its members take, so nothing here looks at every operation for each
-// of them. The usual transaction has one or two: for those, a scan is cheaper than a map or a tree.
+// A transaction can be as large as its members allow, so these helpers avoid
+// quadratic work. Most transactions have one or two operations, for which a
+// scan is cheaper than a map or a tree.
 
-// few is up to where a scan beats a map.
+// maxLinearScan is the largest size at which a scan beats a map.
 const few = 16
 
-// finder finds things by name, in any number of them.
+// orderedSet is a set that keeps its elements in insertion order.
 type finder[K comparable] struct {
 	names []K
-	index map[K]int // nil: few
+	index map[K]int // nil while the set is small
 }
 
-// find returns the place of a name, and whether it is new; then it has been added.
+// add inserts name unless it is present. It returns the element's index and
+// whether it was inserted.
 func (f *finder[K]) find(name K) (place int, added bool) {
 	if f.index == nil {
 		if i := slices.Index(f.names, name); i >= 0 {
@@ -40,7 +42,7 @@ func (f *finder[K]) find(name K) (place int, added bool) {
 	return len(f.names) - 1, true
 }
 
-// cover is the union of ranges. The zero value is empty.
+// rangeUnion is a union of key ranges. The zero value is empty.
 type cover struct {
 	keys   map[string]struct{}
 	ranges adt.IntervalTree
@@ -67,7 +69,7 @@ func (c *cover) add(r Range) {
 	}
 }
 
-// interval is a range in etcd's convention as trees take it.
+// interval converts a range in etcd's convention to an adt.Interval.
 func interval(r Range) (ivl adt.Interval, empty bool) {
 	switch {
 	case r.Single():
@@ -88,7 +90,7 @@ func (c *cover) has(key []byte) bool {
 	return c.ranges != nil && c.ranges.Intersects(adt.NewBytesAffinePoint(key))
 }
 
-// distinct sorts ids and takes out those that are there twice.
+// distinct sorts ids and removes duplicates, in place.
 func distinct(ids []int64) []int64 {
 	slices.Sort(ids)
 	return slices.Compact(ids)

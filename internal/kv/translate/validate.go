@@ -1,10 +1,3 @@
-// Package validate refuses, before anything is sent, what an etcd server would refuse before it runs a request: with
-// the same errors, found in the same order. Etcd's accidents count as behaviour (see overlap.go).
-//
-// After etcd's checks comes one rule of metaetcd's own: a request for a single key must not name a reserved key.
-// Ranges may include reserved names; Clip takes them out.
-//
-// A nil message counts as an empty one, which is what it would be on the wire.
 package translate
 
 import (
@@ -15,10 +8,12 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// MaxTxnOps is etcd's default limit of the operations in one list of a transaction, as users meet it whatever the members' is.
+// MaxTxnOps is etcd's default limit on the operations in one list of a
+// transaction. It applies to users regardless of the members' own limit.
 const MaxTxnOps = 128
 
-// What etcd answers to streams that it cannot serve in order; rpctypes has no names for these.
+// etcd returns these errors for streams that it cannot serve. rpctypes does not
+// export them.
 var (
 	errStreamOrder   = status.Error(codes.Unimplemented, "RangeStream does not support custom sort orders")
 	errStreamFilters = status.Error(codes.Unimplemented, "RangeStream does not support revision filters")
@@ -32,7 +27,7 @@ func ValidateRange(r *pb.RangeRequest) error {
 	return reserved(r.GetKey(), r.GetRangeEnd())
 }
 
-// ValidateRangeStream checks a request of KV.ValidateRangeStream.
+// ValidateRangeStream checks a request of KV.RangeStream.
 func ValidateRangeStream(r *pb.RangeRequest) error {
 	if err := checkRange(r); err != nil {
 		return err
@@ -56,7 +51,7 @@ func ValidatePut(r *pb.PutRequest) error {
 	return reserved(r.GetKey(), nil)
 }
 
-// ValidateDeleteRange checks a request of KV.ValidateDeleteRange.
+// ValidateDeleteRange checks a request of KV.DeleteRange.
 func ValidateDeleteRange(r *pb.DeleteRangeRequest) error {
 	if err := checkDelete(r); err != nil {
 		return err
@@ -64,8 +59,15 @@ func ValidateDeleteRange(r *pb.DeleteRangeRequest) error {
 	return reserved(r.GetKey(), r.GetRangeEnd())
 }
 
-// ValidateTxn checks a request of KV.Txn. Each list of a transaction may have maxOps entries; a nested transaction gets what
-// the longest list around it leaves.
+// ValidateTxn checks a request of KV.Txn. Each list may have maxOps entries. A
+// nested transaction gets maxOps minus the longest list of the enclosing one.
+//
+// Like the other Validate functions, it rejects what an etcd server would
+// reject before running the request, with the same errors in the same order,
+// and reproduces etcd's quirks (see checkOverlap). It then applies metaetcd's
+// own rule that a single key must not be reserved. Ranges may include reserved
+// keys, which ClipReserved removes. A nil message counts as an empty one, as it
+// would on the wire.
 func ValidateTxn(r *pb.TxnRequest, maxOps int) error {
 	if err := checkTxn(r, maxOps); err != nil {
 		return err
@@ -142,7 +144,8 @@ func checkOp(op *pb.RequestOp, maxOps int) error {
 	return rpctypes.ErrGRPCKeyNotFound
 }
 
-// branches returns the lists of operations of a transaction, in the order in which they are checked.
+// branches returns the lists of operations of a transaction, in the order in
+// which they are checked.
 func branches(r *pb.TxnRequest) [2][]*pb.RequestOp {
 	return [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()}
 }

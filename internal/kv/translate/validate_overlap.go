@@ -9,12 +9,15 @@ import (
 	"go.etcd.io/etcd/pkg/v3/adt"
 )
 
-// checkOverlap refuses a transaction that puts a key twice, or puts and deletes it, in one branch with all that is
-// nested there. Puts do not collide across the two branches of one nested transaction, because only one of them runs,
-// nor do its puts with its deletes. Etcd misses two more cases; they pass here too and take effect in order:
+// checkOverlap rejects a transaction that puts a key twice, or puts and deletes
+// it, within one branch and its nested transactions. The two branches of a
+// nested transaction do not conflict with each other, because only one of them
+// runs. etcd misses two cases, which are accepted here too and take effect in
+// order:
 //
-//   - a delete from a key on (end {0}), whatever is put: etcd takes it for an empty interval;
-//   - a delete in a nested transaction that stands behind the nested transaction with the put.
+//   - a delete with an open end ({0}), which etcd treats as an empty interval;
+//   - a delete in a nested transaction that follows the nested transaction with
+//     the put.
 func checkOverlap(r *pb.TxnRequest) error {
 	for _, branch := range branches(r) {
 		if plainlyApart(branch) {
@@ -27,7 +30,8 @@ func checkOverlap(r *pb.TxnRequest) error {
 	return nil
 }
 
-// plainlyApart recognises, without any allocation, the usual branches in which nothing collides: one operation, or a few puts of different keys.
+// triviallyDisjoint recognizes, without allocating, the common branches that
+// have no conflict: one operation, or a few puts of different keys.
 func plainlyApart(ops []*pb.RequestOp) bool {
 	const few = 8
 	if len(ops) == 1 {
@@ -42,7 +46,7 @@ func plainlyApart(ops []*pb.RequestOp) bool {
 	return true
 }
 
-// everything is the interval that all user keys are in.
+// allKeys is the interval that contains every key.
 var everything = adt.NewStringAffineInterval("\x00", "")
 
 // changes are the keys that a list of operations may put or delete.
@@ -51,8 +55,9 @@ type changes struct {
 	dels adt.IntervalTree
 }
 
-// overlap collects the changes of a branch. Its own deletes come first, then its nested transactions in order, then its
-// own puts; each put is compared with what was collected before it.
+// overlap collects the changes of a branch: first its deletes, then its nested
+// transactions in order, then its puts. It checks each put against the changes
+// collected before it.
 func overlap(ops []*pb.RequestOp) (changes, error) {
 	c := changes{puts: make(map[string]struct{}), dels: adt.NewIntervalTree()}
 	for _, op := range ops {
@@ -85,7 +90,8 @@ func (c *changes) del(d *pb.DeleteRangeRequest) {
 	c.dels.Insert(interval, struct{}{})
 }
 
-// put adds the put of a key; the puts in exclusive cannot run together with it.
+// put adds a put of key. exclusive holds the puts of the other branch, which
+// cannot run together with it.
 func (c *changes) put(key string, exclusive map[string]struct{}) error {
 	if _, twice := c.puts[key]; twice {
 		if _, safe := exclusive[key]; !safe {

@@ -12,11 +12,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// ErrReservedKey refuses a request for a single key whose name begins with byte 0x00. Services may return it as it
-// is: gRPC sends its status, and ClientErrorFromStatus finds it again on the other side.
+// ErrReservedKey rejects a request for a single key that begins with byte 0x00.
+// A gRPC service can return it unchanged, and ClientErrorFromStatus recovers it
+// on the client.
 var ErrReservedKey error = ClientError{codes.InvalidArgument, "metaetcd: key is reserved: names that begin with byte 0x00 are metaetcd's own"}
 
-// ClientError is a refusal that etcd does not know. Like rpctypes.EtcdError it is a comparable value with a gRPC status.
+// ClientError is a rejection that etcd does not have. Like rpctypes.EtcdError,
+// it is a comparable value with a gRPC status.
 type ClientError struct {
 	code codes.Code
 	desc string
@@ -28,11 +30,12 @@ func (e ClientError) Error() string { return e.desc }
 // Code returns the gRPC code, as rpctypes.EtcdError does.
 func (e ClientError) Code() codes.Code { return e.code }
 
-// GRPCStatus is what a gRPC server sends.
+// GRPCStatus returns the status that a gRPC server sends for the error.
 func (e ClientError) GRPCStatus() *status.Status { return status.New(e.code, e.desc) }
 
-// ClientErrorFromStatus returns ErrReservedKey for the status error that gRPC makes of it, and any other error as it is: what
-// rpctypes.Error does for etcd's errors. In process there is nothing to translate.
+// ClientErrorFromStatus converts the gRPC status error of ErrReservedKey back
+// to ErrReservedKey, as rpctypes.Error does for etcd's errors. It returns any
+// other error unchanged. In-process callers do not need it.
 func ClientErrorFromStatus(err error) error {
 	var remote interface{ GRPCStatus() *status.Status }
 	if errors.As(err, &remote) {
@@ -44,7 +47,7 @@ func ClientErrorFromStatus(err error) error {
 	return err
 }
 
-// reserved is the rule for the names of one request: only a request without an end names a key.
+// reserved returns ErrReservedKey if key and end name a single reserved key.
 func reserved(key, end []byte) error {
 	if len(end) == 0 && len(key) > 0 && key[0] == format.Reserved {
 		return ErrReservedKey
@@ -52,7 +55,7 @@ func reserved(key, end []byte) error {
 	return nil
 }
 
-// checkReserved applies the rule to a valid transaction.
+// checkReserved applies reserved to every key of a valid transaction.
 func checkReserved(r *pb.TxnRequest) error {
 	for _, c := range r.GetCompare() {
 		if err := reserved(c.Key, c.RangeEnd); err != nil {
@@ -85,9 +88,10 @@ func checkReservedOp(op *pb.RequestOp) error {
 
 var firstUserKey = []byte(format.FirstUserKey)
 
-// ClipReserved cuts a range of etcd's down to user keys; empty says that no user key can be in it, and then k and e mean
-// nothing. The convention of ranges stays: an empty end is the single key, end {0} everything from the key on. What is
-// not cut aliases the arguments.
+// ClipReserved restricts an etcd range to user keys. If empty is true, the
+// range holds no user key, and k and e are meaningless. The result follows
+// etcd's convention: an empty end means a single key, and {0} means no upper
+// bound. It may alias the arguments.
 func ClipReserved(key, end []byte) (k, e []byte, empty bool) {
 	r := keyspace.RangeOf(key, end).Above(firstUserKey)
 	return r.Key, r.End, r.Empty()

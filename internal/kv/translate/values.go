@@ -6,7 +6,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// ComparesValues reports whether some branch compares the values of a range of Compared. Otherwise what the headers say is enough.
+// ComparesValues reports whether any branch compares the values of r, which is
+// one of p.Compared. If not, the headers are enough to evaluate it.
 func (p *Plan) ComparesValues(r Range) bool { return comparesValues(p.Req, r.String()) }
 
 func comparesValues(req *pb.TxnRequest, name string) bool {

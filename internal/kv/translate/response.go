@@ -4,8 +4,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Answer builds the user's response of a run from its steps' results, in order. rev is the transaction's revision; a
-// run that changed nothing (changed false) answers with rev as the revision it was read at. The outer header is the caller's.
+// Response builds the user's response from the results of the run's steps, in
+// order. rev is the transaction's revision or, if changed is false, the
+// revision at which it read. The caller fills in the outer header.
 func (p *Plan) Answer(run *Run, rev int64, changed bool, rs []Result) *pb.TxnResponse {
 	before := rev
 	if changed {
@@ -57,7 +58,7 @@ func (a *answer) op(op *pb.RequestOp) *pb.ResponseOp {
 	case *pb.RequestOp_RequestPut:
 		r := a.next()
 		a.written = true
-		x := &struct { // one allocation for each of many
+		x := &struct { // one allocation instead of four
 			op     pb.ResponseOp
 			answer pb.ResponseOp_ResponsePut
 			put    pb.PutResponse

@@ -12,8 +12,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// needs are the ranges that an answer is read from. It waits until they are closed, and for no other member than theirs: one that is away
-// holds up what it holds itself.
+// readSet lists the ranges that a response depends on. A read waits only until
+// these are closed, so an unavailable member delays only reads of its own keys.
 type needs []need
 
 type need struct {
@@ -21,7 +21,7 @@ type need struct {
 	members []int
 }
 
-// needsOf are those of reads.
+// readSetOf returns the read set of the ranges, without reserved keys.
 func (r *Reader) needsOf(ranges ...keyspace.Range) (ns needs) {
 	for _, k := range ranges {
 		if len(k.End) > 0 {
@@ -35,7 +35,7 @@ func (r *Reader) needsOf(ranges ...keyspace.Range) (ns needs) {
 	return ns
 }
 
-// MembersOf returns the members that may hold users' keys of a range, in etcd's convention.
+// MembersOf returns the members that may hold user keys in an etcd range.
 func (r *Reader) MembersOf(key, end []byte) []int {
 	for _, n := range r.needsOf(keyspace.RangeOf(key, end)) {
 		return n.members
@@ -43,10 +43,10 @@ func (r *Reader) MembersOf(key, end []byte) []int {
 	return nil
 }
 
-// everything needs all members.
+// allKeys returns the read set of the whole keyspace.
 func (r *Reader) everything() needs { return r.needsOf(keyspace.From([]byte{0})) }
 
-// needsOfPlan are those of a transaction, whatever branch runs.
+// readSetOfPlan returns the read set of all branches of a transaction.
 func (r *Reader) needsOfPlan(plan *translate.Plan) needs {
 	var ranges []keyspace.Range
 	for _, k := range plan.Keys {
@@ -58,7 +58,7 @@ func (r *Reader) needsOfPlan(plan *translate.Plan) needs {
 	return r.needsOf(append(ranges, rangesIn(plan.Req)...)...)
 }
 
-// rangesIn are the ranges that a transaction reads, whatever branches run.
+// rangesIn returns the ranges that any branch of a transaction reads.
 func rangesIn(txn *pb.TxnRequest) (ranges []keyspace.Range) {
 	for _, op := range slices.Concat(txn.Success, txn.Failure) {
 		if read := op.GetRequestRange(); read != nil {
@@ -71,7 +71,7 @@ func rangesIn(txn *pb.TxnRequest) (ranges []keyspace.Range) {
 	return ranges
 }
 
-// needsOfRun are those of what a transaction answers that has run.
+// readSetOfRun returns the read set of the steps of a run.
 func (r *Reader) needsOfRun(run *translate.Run) needs {
 	var ranges []keyspace.Range
 	for _, s := range run.Steps {
@@ -87,7 +87,7 @@ func (r *Reader) needsOfRun(run *translate.Run) needs {
 	return r.needsOf(ranges...)
 }
 
-// closed is up to where all of it is closed.
+// closed returns the highest revision that is closed for all ranges.
 func (ns needs) closed(f *feed.Feed) int64 {
 	rev := int64(0)
 	for i, n := range ns {
@@ -98,7 +98,8 @@ func (ns needs) closed(f *feed.Feed) int64 {
 	return max(rev, f.Log.Closed())
 }
 
-// wait waits until all of it is closed at a revision that was handed out in an epoch, or before it.
+// wait blocks until rev, which was allocated in epoch or earlier, is closed for
+// all ranges.
 func (ns needs) wait(ctx context.Context, f *feed.Feed, rev, epoch int64) error {
 	if ns.closed(f) >= rev {
 		return nil
@@ -112,8 +113,10 @@ func (ns needs) wait(ctx context.Context, f *feed.Feed, rev, epoch int64) error 
 	return nil
 }
 
-// await waits until what is needed is closed at a reading of the clock in an epoch. Where nothing is, some member must have seen the revision all the
-// same before anybody is told of it: who does not hold the clock reads it off the members.
+// await waits until rev, a reading of the clock in epoch, is closed for ns. If
+// ns is empty, it still waits until one member has seen rev. Otherwise a
+// process that derives the revision from the members could later return a lower
+// one.
 func (r *Reader) await(ctx context.Context, f *feed.Feed, ns needs, rev, epoch int64) error {
 	if len(ns) > 0 || f.Log.Closed() >= rev {
 		return ns.wait(ctx, f, rev, epoch)
@@ -134,7 +137,8 @@ func (r *Reader) await(ctx context.Context, f *feed.Feed, ns needs, rev, epoch i
 	return err
 }
 
-// unfinished reports whether a wait has only run out of time.
+// timedOut reports whether err is the timeout of an inner wait while ctx is
+// still live.
 func unfinished(ctx context.Context, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded)
 }

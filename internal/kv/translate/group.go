@@ -7,35 +7,39 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Simple reports whether the transaction can be decided together with others: it takes single keys and one round, and nothing about it can fail
-// that depends on their states.
+// Simple reports whether the transaction can share a decision with others. It
+// must touch only single keys, name no lease, need one round, and have no
+// operation that can fail because of the state.
 func (p *Plan) Simple() bool {
 	var deletes cover
 	return !p.Exclusive() && len(p.Leases) == 0 && noDoubts(p.Req, &deletes) && !putsAny(p.Req, &deletes)
 }
 
-// Crowd collects simple plans that can be decided together: no two have a key in common, and what they take of a member can be locked key by
-// key, in one request. For large plans, see NewLargeCrowd.
+// PlanGroup collects simple plans that can share one decision. No two of them
+// have a key in common, and one request per member can lock all their slots.
+// For large plans, see NewLargePlanGroup.
 type Crowd struct {
 	Plans []*Plan
 
 	ring      *keyspace.Ring
-	perMember int // keys, at most
-	bytes     int // left
+	perMember int // maximum number of keys on one member
+	bytes     int // remaining byte budget
 	keys      map[string]struct{}
-	members   map[int]int // how many keys are on each
+	members   map[int]int // number of keys, by member
 }
 
-// crowdBytes bounds a crowd's values: what others apply travels twice, beside the decision and by itself.
+// maxGroupBytes limits the size of a group. The parts for other members are
+// sent twice: in the decision, and to their members.
 const crowdBytes = 256 << 10
 
-// NewCrowd returns an empty one.
+// NewPlanGroup returns an empty group.
 func NewCrowd(r *keyspace.Ring, maxTxnOps int) *Crowd {
 	return &Crowd{ring: r, perMember: Width(maxTxnOps) - shareGuards, bytes: crowdBytes}
 }
 
 // Large reports whether the plan needs more than half of the slots that one
-// request can lock on some member. Two such plans rarely fit into a NewCrowd.
+// request can lock on some member. Two such plans rarely fit into a group from
+// NewPlanGroup.
 func (p *Plan) Large(r *keyspace.Ring, maxTxnOps int) bool {
 	half := (Width(maxTxnOps) - shareGuards) / 2
 	if len(p.Keys) <= half {
@@ -49,14 +53,14 @@ func (p *Plan) Large(r *keyspace.Ring, maxTxnOps int) bool {
 	})
 }
 
-// NewLargeCrowd returns an empty crowd for large plans. It takes as many keys
-// as one request can write, so its shares may lock whole members.
+// NewLargePlanGroup returns an empty group for large plans. It accepts as many
+// keys as one request can write, so its participants may lock whole members.
 func NewLargeCrowd(r *keyspace.Ring, maxTxnOps int) *Crowd {
-	const records = 5 // that a part writes: lock, fence, manifest, clock, decision
+	const records = 5 // lock, fence, manifest, clock and decision
 	return &Crowd{ring: r, perMember: Room(maxTxnOps) - records, bytes: crowdBytes}
 }
 
-// Fits reports whether Add would take a plan.
+// Fits reports whether Add would accept p.
 func (c *Crowd) Fits(p *Plan) bool {
 	on := map[int]int{}
 	for _, k := range p.Keys {
@@ -69,7 +73,7 @@ func (c *Crowd) Fits(p *Plan) bool {
 	return p.Size() <= c.bytes
 }
 
-// Add takes a plan in. False: it does not fit.
+// Add adds p to the group. It returns false if p does not fit.
 func (c *Crowd) Add(p *Plan) bool {
 	if !c.Fits(p) {
 		return false
@@ -86,7 +90,8 @@ func (c *Crowd) Add(p *Plan) bool {
 	return true
 }
 
-// Plan is what all of them take together. It is for Shares and NewCross; each plan is evaluated by itself.
+// Plan returns the union of the plans' keys and members, for use with
+// Participants and NewCross. Each plan is still evaluated separately.
 func (c *Crowd) Plan() *Plan {
 	all := &Plan{}
 	for _, p := range c.Plans {

@@ -7,16 +7,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Hold is what a transaction has on a member, as others find it.
+// Hold describes a transaction's locks on one member, as the resolver finds
+// them.
 type Hold struct {
 	Holder format.Holder
 	Whole  bool
 	Slots  []int
-	Leases []int64 // that it keeps alive
+	Leases []int64 // leases that it keeps alive
 }
 
-// GiveUp builds the request by which anybody makes sure that a transaction never will be decided, on its primary. DecodeGiveUp returns the
-// decision if it is too late for that. The primary is in the epoch: whoever might decide the transaction is, or in an older one.
+// AbortRequest builds the request that writes a transaction's abort record on
+// its primary, so that it can never be decided. Any process may send it. If the
+// transaction is already decided, DecodeAbort returns the decision. The request
+// requires the primary to be in epoch, so any process that might still send the
+// decision is in that epoch or an older one.
 func GiveUp(id format.TxnID, epoch int64) *pb.TxnRequest {
 	key := format.TxnKey(id)
 	return &pb.TxnRequest{
@@ -26,7 +30,8 @@ func GiveUp(id format.TxnID, epoch int64) *pb.TxnRequest {
 	}
 }
 
-// DecodeGiveUp reads the answer to GiveUp. nil: the transaction is given up. It fails with *WrongEpochError.
+// DecodeAbort parses the response to AbortRequest. It returns a nil decision if
+// the transaction is aborted. It can fail with *WrongEpochError.
 func DecodeGiveUp(resp *pb.TxnResponse) (*format.Decision, error) {
 	if resp.Succeeded {
 		return nil, nil
@@ -45,8 +50,10 @@ func DecodeGiveUp(resp *pb.TxnResponse) (*format.Decision, error) {
 	return &d, nil
 }
 
-// Abort builds the request by which anybody takes it away from a transaction that was given up: slots get the stamp as
-// their clock, and leases are let go. closed is a revision that the sender knows to be closed. At most Width slots at once.
+// Release builds the request that removes the locks and lease holds of an
+// aborted transaction, and sets the slots' clocks to stamp. Any process may
+// send it. closed is a revision that the sender knows to be closed. The hold
+// must have at most MaxCompares slots.
 func (hold Hold) Abort(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnRequest {
 	cs := append(heldBy(hold.Holder, hold.Whole, hold.Slots), inEpoch(epoch)...)
 	ops := letGo(hold.Holder, hold.Leases)

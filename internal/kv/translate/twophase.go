@@ -15,18 +15,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Cross is a transaction whose shares are all locked: nothing that it was evaluated on can change. It is a View.
+// Cross is a cross-member transaction whose participants are all locked, so the
+// state on which it is evaluated cannot change. It implements View.
 type Cross struct {
 	plan   *Plan
 	ring   *keyspace.Ring
 	shares []Share
 	locked []*Locked
 
-	ranges  map[string][]*mvccpb.KeyValue // compared, by Range.String
-	deleted []map[string]int              // by share: the places of its deleted ranges, by Range.String
+	ranges  map[string][]*mvccpb.KeyValue // compared ranges, by Range.String
+	deleted []map[string]int              // by participant: Range.String to index in Deleted
 }
 
-// NewCross puts together what was read under the locks of the plan's shares.
+// NewCross combines the state that was read under the participants' locks.
 func (p *Plan) NewCross(r *keyspace.Ring, shares []Share, locked []*Locked) *Cross {
 	x := &Cross{plan: p, ring: r, shares: shares, locked: locked}
 	if !p.Exclusive() {
@@ -52,7 +53,7 @@ func (p *Plan) NewCross(r *keyspace.Ring, shares []Share, locked []*Locked) *Cro
 // Get implements View.
 func (x *Cross) Get(key []byte) *mvccpb.KeyValue { return x.State(key).KV }
 
-// State is the state of one of the plan's keys.
+// State returns the state of one of the plan's keys.
 func (x *Cross) State(key []byte) State {
 	for i := range x.shares {
 		if j, found := slices.BinarySearchFunc(x.shares[i].Keys, key, bytes.Compare); found {
@@ -84,7 +85,8 @@ func (x *Cross) Run() (run *Run, writes bool, err error) {
 	return run, run.WritesBeside(empty, x), nil
 }
 
-// Unheld returns the leases that keys keep and that the shares do not hold: what they are was not known before.
+// UnheldLeases returns the leases that the run's puts keep (IgnoreLease) but
+// the participants do not hold, because they were unknown at locking time.
 func (x *Cross) Unheld(run *Run) []int64 {
 	held := make(map[int64]bool, len(x.shares[0].Leases))
 	for _, id := range x.shares[0].Leases {
@@ -93,7 +95,8 @@ func (x *Cross) Unheld(run *Run) []int64 {
 	return slices.DeleteFunc(slices.Clone(run.Kept), func(id int64) bool { return held[id] })
 }
 
-// Attaches returns etcd's error if the run attaches a key to a lease that has gone, or a key keeps one.
+// CheckLeases returns etcd's error if the run attaches a key to a lease that no
+// longer exists, or a put keeps such a lease.
 func (x *Cross) Attaches(run *Run) error {
 	for _, s := range run.Steps {
 		if s.Put == nil {
@@ -110,24 +113,27 @@ func (x *Cross) Attaches(run *Run) error {
 	return nil
 }
 
-// shareOf returns the index of a key's share.
+// participantOf returns the index of a key's participant.
 func (x *Cross) shareOf(key []byte) int {
 	m := x.ring.MemberOf(key)
 	return slices.IndexFunc(x.shares, func(s Share) bool { return s.Member == m })
 }
 
-// Decided is what lands when runs are decided, the first at Stamp and each of the others one above the last: Txn on the primary, and with it,
-// by the decision in it, each of Parts on its member; those of one member in their order.
+// Decided holds the requests that commit runs at consecutive stamps from Stamp
+// on. Txn goes to the primary and writes the decision, which commits the
+// transaction. Each of Parts is then applied on its member, in order.
 type Decided struct {
 	Stamp   int64
 	Txn     *pb.TxnRequest
 	Parts   []format.DecidedPart
-	Results [][]Result // of each run's writes; what they replaced or removed is not in them
+	Results [][]Result // the results of each run's writes, without previous pairs
 }
 
-// Decide builds what lands when runs are decided from the stamp first on. Where there are several, they have no key in common. closed is a revision
-// that the sender knows to be closed. It fails with etcd's ErrTooManyOps if some part does not keep within max-txn-ops: its member would refuse
-// it, and must not once it is decided.
+// Decide builds the requests that commit runs at consecutive stamps from first
+// on. The runs must have no key in common. closed is a revision that the sender
+// knows to be closed. Decide fails with etcd's ErrTooManyOps if any part
+// exceeds max-txn-ops, because a member must not reject a part after the
+// decision.
 func (x *Cross) Decide(runs []*Run, h format.Holder, first, epoch, closed int64) (*Decided, error) {
 	parts, results := x.parts(runs, first)
 	at := landing{first: first, last: first + int64(len(runs)) - 1, epoch: epoch, closed: closed, slotOf: x.ring.Slot}
@@ -153,26 +159,28 @@ func (x *Cross) Decide(runs []*Run, h format.Holder, first, epoch, closed int64)
 	return d, nil
 }
 
-// work is what a transaction does on one member, in one part or, if it puts and deletes a key, in several, one after the other.
+// memberWork is what a transaction does on one member. It is one part, or
+// several consecutive parts if the transaction puts and deletes a key.
 type work struct {
 	share   *Share
 	rounds  rounds
 	parts   []part
-	entries []*pb.RequestOp // of leases
+	entries []*pb.RequestOp // updates of lease entries
 }
 
-// part is what a transaction does in one revision of a member. The last of the member gives up the locks.
+// part is what a transaction does in one member revision. A member's last part
+// releases the locks.
 type part struct {
 	share *Share
 	round int
 	last  bool
 	ops   []*pb.RequestOp
-	names [][]format.Name // of the operations, in order, by run
+	names [][]format.Name // by run, in the order of the operations
 }
 
-// landing is what all parts of a transaction have in common, or of several.
+// commitInfo holds what is common to all parts of one decision.
 type landing struct {
-	first, last   int64 // stamps, of the runs
+	first, last   int64 // the stamps of the first and last run
 	epoch, closed int64
 	shares        []format.PartCount
 	slotOf        func(key []byte) int
@@ -185,7 +193,7 @@ func (l *landing) stamps() (all []int64) {
 	return all
 }
 
-// add takes in the next part, which a member of that number takes.
+// add counts the next part, which goes to the member with that number.
 func (l *landing) add(member int) {
 	if n := len(l.shares); n > 0 && l.shares[n-1].Member == member {
 		l.shares[n-1].Parts++
@@ -194,10 +202,11 @@ func (l *landing) add(member int) {
 	l.shares = append(l.shares, format.PartCount{Member: member, Parts: 1})
 }
 
-// place is an operation's: the run, and the step of that.
+// stepRef identifies a step of one of the runs.
 type place struct{ run, step int }
 
-// add puts an operation into one of the member's parts. The events that it makes go by its name.
+// add appends an operation to the part of the given round. n is the manifest's
+// name for the events that it produces.
 func (w *work) add(round int, at place, n format.Name, op *pb.RequestOp) {
 	for len(w.parts) <= round {
 		w.parts = append(w.parts, part{share: w.share, round: len(w.parts)})
@@ -211,14 +220,15 @@ func (w *work) add(round int, at place, n format.Name, op *pb.RequestOp) {
 	p.names[at.run] = append(p.names[at.run], n)
 }
 
-// remove is add for a delete.
+// remove adds a delete, unless it would produce no events.
 func (w *work) remove(x Range, at place, events int) {
 	if events > 0 {
 		w.add(w.rounds.remove(x), at, rangeName(format.TouchDelete, x), request.Delete(&pb.DeleteRangeRequest{Key: x.Key, RangeEnd: x.End}))
 	}
 }
 
-// finished returns the parts of all members, in the order in which each member has to take its own.
+// finishParts returns the parts of all members, in the order in which each
+// member must apply its own.
 func finished(works []work) []part {
 	parts := make([]part, 0, len(works))
 	for _, w := range works {
@@ -232,15 +242,16 @@ func finished(works []work) []part {
 	return parts
 }
 
-// parts gives every operation of the runs to its members, and counts the events that it makes there: all keys are locked,
-// so that what there is of them is known.
+// parts assigns every operation of the runs to its members and counts the
+// events that it produces there. The counts are exact because all keys are
+// locked.
 func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
 	works := make([]work, len(x.shares))
 	one := !slices.ContainsFunc(runs, (*Run).Rounds)
 	for i := range x.shares {
 		works[i].share, works[i].rounds.one = &x.shares[i], one
 	}
-	var there *presence // nil: nothing is deleted
+	var there *presence // nil if nothing is deleted
 	if slices.ContainsFunc(runs, (*Run).hasDelete) {
 		there = x.presence()
 	}
@@ -251,7 +262,7 @@ func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
 	return finished(works), results
 }
 
-// spread is parts for one of the runs.
+// assign does the work of parts for one run.
 func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp int64) []Result {
 	of := func(key []byte) *work { return &works[x.shareOf(key)] }
 	results := make([]Result, len(run.Steps))
@@ -261,7 +272,7 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 		case s.Put != nil:
 			state := x.State(s.Put.Key)
 			if there != nil && !there.set(s.Put.Key, true) {
-				state = State{} // deleted before, or never there: the put creates it
+				state = State{} // the key does not exist, so the put creates it
 			}
 			put := storedPut(s.Put, state, stamp)
 			put.PrevKv = false
@@ -291,7 +302,7 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 	return results
 }
 
-// attach gives the members what keeps the leases' entries in step with a run.
+// attach adds the operations that keep the lease entries in step with a run.
 func (x *Cross) attach(works []work, run *Run) {
 	all := run.touched(make([]touch, 4))
 	if !run.leased(all, x.State) {
@@ -300,7 +311,9 @@ func (x *Cross) attach(works []work, run *Run) {
 	rounds := run.Rounds()
 	state := func(key []byte) State {
 		s := x.State(key)
-		if rounds { // the key may be absent between two parts, and its entry be dropped then: it is put again
+		if rounds {
+			// The key may be absent between two parts, and its entry may be
+			// dropped meanwhile, so put the entry again.
 			s.NativeMod = 0
 		}
 		return s
@@ -315,8 +328,10 @@ func (x *Cross) attach(works []work, run *Run) {
 	}
 }
 
-// frame is what a part leaves behind its operations: the manifest that says which part it is, and the clock. The last part of a
-// member gives up the locks, so that nothing below the stamp lands on what they held; the others leave them to the next.
+// trailer returns the operations that end a part: the update of the locks, the
+// manifest that identifies the part, and the clock. A member's last part
+// releases the locks in a way that keeps lower stamps from committing on the
+// locked keys. Earlier parts pass the locks to the next round.
 func (p *part) frame(h format.Holder, at landing, index int) []*pb.RequestOp {
 	var ops []*pb.RequestOp
 	if p.last {
@@ -334,14 +349,17 @@ func (p *part) frame(h format.Holder, at landing, index int) []*pb.RequestOp {
 	return append(ops, Note(entries...), raiseClock(at.epoch, at.last, at.closed))
 }
 
-// apply is guarded by the locks alone: once the transaction is decided, the part belongs here whatever the epoch or the
-// fence, and when it is here, the locks are not, or not for it.
+// apply builds the request for a part, guarded only by the locks. Once the
+// transaction is decided, the part must be applied whatever the epoch or the
+// fence. Applying it releases the locks or advances their round, so it takes
+// effect only once.
 func (p *part) apply(h format.Holder, at landing, index int) *pb.TxnRequest {
 	ops := append(p.ops, p.frame(h, at, index)...)
 	return &pb.TxnRequest{Compare: p.share.held(h.At(p.round)), Success: grouped(ops, p.share.maxOps)}
 }
 
-// decide is the first part with the decision, which makes the others sure. Nobody has given the transaction up then.
+// decide builds the request for the first part, which also writes the decision
+// and so commits the others. It is rejected if the transaction was aborted.
 func (p *part) decide(h format.Holder, at landing, l *Locked, others []format.DecidedPart) *pb.TxnRequest {
 	fence, key := []byte(format.KeyFence), format.TxnKey(h.ID)
 	below := request.ValueBelow(fence, format.Pair(at.epoch, at.first))
@@ -365,12 +383,13 @@ func (p *part) decide(h format.Holder, at landing, l *Locked, others []format.De
 	}
 }
 
-// ErrLost says that somebody took the locks of a transaction: it was given up as its writer's that had gone. Or the primary was not locked,
-// and its keys have changed.
+// ErrLost reports that another process presumed this one dead and aborted the
+// transaction, or that the keys of an unlocked primary have changed.
 var ErrLost = errors.New("locks were lost")
 
-// Decode reads the primary's answer to Txn. It fails with ErrStale if a fence was in the way of the stamp, and another one
-// may be tried; with ErrLost, and with *WrongEpochError.
+// Decode parses the primary's response to Txn. It returns ErrStale if the fence
+// rejected the stamp, in which case the caller may try a new one. It can also
+// fail with ErrLost or *WrongEpochError.
 func (d *Decided) Decode(resp *pb.TxnResponse) error {
 	if resp.Succeeded {
 		return nil

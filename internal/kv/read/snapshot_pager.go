@@ -10,30 +10,33 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// pager lists a range in key order, piece by piece, and reads every key once: what a member has shown beyond one piece is
-// kept for the next. Not safe for concurrent use.
+// pager lists a range in key order, chunk by chunk. It reads every key once, by
+// keeping what a member returned beyond one chunk for the next. It is not safe
+// for concurrent use.
 //
-// A member whose base was cut has shown all that it holds up to its last base key. So the list stops behind the first such
-// key until that member has been asked for more: nobody can hide a key in front of it.
+// If a member's base was cut, its keys are known only up to the last one it
+// returned. The pager stops after that key until the member has returned more,
+// so it never skips a key.
 type pager struct {
 	end     []byte
 	sources []source // by member
-	heads   byHead   // the sources that stand at a key
-	blocked int      // sources that must show more before anything else is listed
+	heads   byHead   // the sources that have a current key
+	blocked int      // number of sources to read before listing more
 	last    []byte   // the key listed last
 	total   int64
-	listed  int64 // of total
+	listed  int64 // keys listed so far, out of total
 	ahead   bool  // see Resume
 }
 
-// source is one member's share.
+// source is the pager's state for one member.
 type source struct {
 	cursor
-	next  []byte // where the base goes on
+	next  []byte // the key at which the base continues
 	asked bool
 }
 
-// newPager starts a list of the range of key and end, which is more than one key, from members with the given tails.
+// newPager starts a list of the range of key and end, which must not be a
+// single key. tails holds each member's tail.
 func newPager(key, end []byte, tails [][]*mergedlog.Event) *pager {
 	p := &pager{end: end, sources: make([]source, len(tails)), heads: make(byHead, 0, len(tails)), blocked: len(tails)}
 	for i, tail := range tails {
@@ -44,9 +47,10 @@ func newPager(key, end []byte, tails [][]*mergedlog.Event) *pager {
 	return p
 }
 
-// Plan returns the native requests to make before the next n keys are taken, in the order of the members, nil for those that
-// need none. The caller sets Revision and Serializable, and adds all answers. If Take then lists fewer than n keys, chance
-// or the sharding put more of them on one member, and it takes another Plan.
+// Plan returns the request to send to each member before taking the next n
+// keys, or nil where none is needed. The caller sets Revision and Serializable,
+// and passes every response to Add. If the keys are spread unevenly, Take may
+// return fewer than n, and the caller must call Plan again.
 func (p *pager) Plan(n int64) []*pb.RangeRequest {
 	want := share(n, len(p.sources))
 	fill := want
@@ -63,7 +67,8 @@ func (p *pager) Plan(n int64) []*pb.RangeRequest {
 	return reqs
 }
 
-// Add takes over what member i answered to a request of Plan, in the user's view.
+// Add takes ownership of member i's response to a request from Plan. The pairs
+// must be in the user's view.
 func (p *pager) Add(i int, resp *pb.RangeResponse) {
 	s := &p.sources[i]
 	if !s.asked {
@@ -86,15 +91,18 @@ func (p *pager) Add(i int, resp *pb.RangeResponse) {
 	}
 }
 
-// Total is the number of keys in the whole range, once every member has answered.
+// Total returns the number of keys in the whole range, once every member has
+// responded.
 func (p *pager) Total() int64 { return p.total }
 
-// Resume makes it the list of what has not been taken yet. Who comes back for more is likely to want all: from now on members are asked for
-// two pieces at a time, because they count the whole rest of the range for every request.
+// Resume restarts the counts for the keys that were not taken yet. A caller
+// that wants a second page probably wants them all, so the pager now requests
+// two chunks at a time. This saves work, because a member counts the whole rest
+// of the range for every request.
 func (p *pager) Resume() { p.total, p.listed, p.ahead = p.total-p.listed, 0, true }
 
-// Take lists the next keys: at most n, fewer when the members must show more first, or when these are the last ones. The error
-// is errOverlap, or nil.
+// Take returns up to n further keys. It returns fewer at the end of the range,
+// or if a member must be read first. The only possible error is errOverlap.
 func (p *pager) Take(n int64) ([]*mvccpb.KeyValue, error) {
 	var kvs []*mvccpb.KeyValue
 	for p.blocked == 0 && len(p.heads) > 0 && int64(len(kvs)) < n {
@@ -106,7 +114,7 @@ func (p *pager) Take(n int64) ([]*mvccpb.KeyValue, error) {
 		p.advance()
 	}
 	p.listed += int64(len(kvs))
-	p.last = bytes.Clone(p.last) // the pairs are the caller's
+	p.last = bytes.Clone(p.last) // the caller owns the pairs
 	return kvs, nil
 }
 

@@ -11,25 +11,27 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Share is what a transaction across members takes of one member: it locks its slots, or all of the member, if
-// ranges are concerned or more slots than one request can guard.
+// Participant is one member's side of a cross-member transaction. It locks the
+// slots of its keys. It locks the whole member instead if it involves ranges,
+// or more slots than one request can guard.
 type Share struct {
 	Member   int
 	Whole    bool
-	Slots    []int // unless Whole
+	Slots    []int // nil if Whole
 	Keys     [][]byte
 	Compared []Range
 	Deleted  []Range
-	Leases   []int64          // that some branch attaches keys to
-	Pinned   bool             // it is not locked: what lands on it demands that its keys are as they were read
-	Apart    bool             // what the transaction is evaluated on does not fit into an answer: it is read under the locks, by ReadsAt
-	named    bool             // the keys of deleted ranges have to be known, not only how many they are
-	values   func(Range) bool // a compared range is read with its values
+	Leases   []int64          // leases that any branch attaches keys to
+	Pinned   bool             // not locked; the decision pins its keys instead
+	Apart    bool             // too large for one response; read with ReadsAt after locking
+	named    bool             // read the keys of deleted ranges, not just their count
+	values   func(Range) bool // whether to read a compared range's values
 	maxOps   int
 }
 
-// Shares splits the plan by member, in the order of the members. The first share is the primary's. All requests that are
-// made for shares keep within the members' max-txn-ops as long as they have no more operations than there is Room for.
+// Participants splits the plan by member, in member order. The first
+// participant is the primary. A participant's requests stay within max-txn-ops
+// as long as they have at most Capacity operations.
 func (p *Plan) Shares(r *keyspace.Ring, maxTxnOps int) []Share {
 	shares := make([]Share, len(p.Members))
 	of := make(map[int]*Share, len(p.Members))
@@ -63,90 +65,7 @@ func (p *Plan) Shares(r *keyspace.Ring, maxTxnOps int) []Share {
 	return shares
 }
 
-// memberGuards are the compares of a request beside those of slots: epoch, fence, lock. A decision has one more: nobody has given the transaction
-// up.
-const (
-	memberGuards = 3
-	shareGuards  = memberGuards + 1
-)
-
-// Width bounds the compares of requests for shares: it leaves room for operations that are nested.
-func Width(maxTxnOps int) int { return max(maxTxnOps/3, 2) }
-
-// innermost is what an operation of a share may be by itself: a transaction with two compares.
-const innermost = 2
-
-// groupSize is how many of n operations come into one list, so that nesting them keeps within max-txn-ops. Where nothing
-// keeps, the member will say so.
-func groupSize(n, maxTxnOps int) int {
-	for levels := 1; ; levels++ {
-		size := 2
-		for power(size, levels) < n {
-			size++
-		}
-		if size == 2 || nests(size, levels, maxTxnOps) {
-			return size
-		}
-	}
-}
-
-// nests reports whether operations can be nested in lists of so many, on so many levels. Etcd takes the longest list of every
-// level from max-txn-ops: of the outer level that may be the compares, and a refusal that compares once more (see decide)
-// needs as many behind it.
-func nests(size, levels, maxTxnOps int) bool {
-	compares := Width(maxTxnOps)
-	return max(size, compares)+max(size*(levels-1)+innermost, compares) <= maxTxnOps
-}
-
-// Room is how many operations a request for a share may always have. It does not count beyond enough.
-func Room(maxTxnOps int) int {
-	const enough = 1 << 16
-	most := 0
-	for levels := 1; most < enough && nests(2, levels, maxTxnOps); levels++ {
-		size := 2
-		for nests(size+1, levels, maxTxnOps) {
-			size++
-		}
-		most = max(most, power(size, levels))
-	}
-	return most
-}
-
-func power(n, exponent int) int {
-	p := 1
-	for range exponent {
-		p *= n
-	}
-	return p
-}
-
-// grouped keeps a list of operations within max-txn-ops by nesting.
-func grouped(ops []*pb.RequestOp, maxTxnOps int) []*pb.RequestOp {
-	size := groupSize(len(ops), maxTxnOps)
-	for len(ops) > size {
-		var outer []*pb.RequestOp
-		for group := range slices.Chunk(ops, size) {
-			outer = append(outer, request.Txn(&pb.TxnRequest{Success: group}))
-		}
-		ops = outer
-	}
-	return ops
-}
-
-// ungrouped returns the responses to n operations that were grouped.
-func ungrouped(rs []*pb.ResponseOp, n, maxTxnOps int) []*pb.ResponseOp {
-	size := groupSize(n, maxTxnOps)
-	for lists := (n + size - 1) / size; lists > 1; lists = (lists + size - 1) / size {
-		var inner []*pb.ResponseOp
-		for _, r := range rs {
-			inner = append(inner, r.GetResponseTxn().GetResponses()...)
-		}
-		rs = inner
-	}
-	return rs
-}
-
-// held holds while the transaction has what it locked.
+// held returns compares that hold while h owns the participant's locks.
 func (s *Share) held(h format.Holder) []*pb.Compare { return heldBy(h, s.Whole, s.Slots) }
 
 func heldBy(h format.Holder, whole bool, slots []int) []*pb.Compare {
@@ -161,8 +80,8 @@ func heldBy(h format.Holder, whole bool, slots []int) []*pb.Compare {
 	return cs
 }
 
-// Lock builds the request that locks the share for h, if nothing of it is locked, and reads what the transaction is
-// evaluated on.
+// Lock builds the request that locks the participant for h, provided that none
+// of it is locked, and reads the state needed to evaluate the transaction.
 func (s *Share) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	cs := append(inEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil))
 	then := s.lockFor(h)
@@ -179,19 +98,21 @@ func (s *Share) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	for _, id := range s.Leases {
 		then = append(then, request.Put(&pb.PutRequest{Key: format.HeldKey(id, h.ID[:])}))
 	}
-	then = append(then, Note()) // see Sole
+	then = append(then, Note()) // see SingleWriter
 	return &pb.TxnRequest{Compare: cs, Success: grouped(then, s.maxOps), Failure: whyNot()}
 }
 
-// Pinnable reports whether the share need not be locked if it is the primary's: there is room for what a decision demands of its keys then.
+// Pinnable reports whether the participant can go without locks if it is the
+// primary. That requires the pins of its keys to fit into the decision.
 func (s *Share) Pinnable() bool {
 	return !s.Whole && !s.Apart && len(s.Leases) == 0 && len(s.Keys)+len(s.Slots)+shareGuards < 2*Width(s.maxOps)
 }
 
-// Pin takes what was read of the keys of a share that is Pinned.
+// Pin returns the Locked of a Pinned participant, given the states of its keys.
 func (s *Share) Pin(states []State) *Locked { return &Locked{states: states} }
 
-// pins hold while the share is as it was read, and nothing above the stamp has landed on its slots.
+// pins returns compares that hold while the keys are unchanged, the member is
+// unlocked and the slot clocks are below stamp.
 func (s *Share) pins(l *Locked, stamp int64) []*pb.Compare {
 	cs := []*pb.Compare{request.ValueIs([]byte(format.KeyLock), nil)}
 	for i, k := range s.Keys {
@@ -203,26 +124,27 @@ func (s *Share) pins(l *Locked, stamp int64) []*pb.Compare {
 	return cs
 }
 
-// lockFor puts the share's locks.
+// lockFor returns the puts that lock the participant for h.
 func (s *Share) lockFor(h format.Holder) []*pb.RequestOp {
 	v := h.Value()
 	if s.Whole {
 		return []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(format.KeyLock), Value: v})}
 	}
-	ops := make([]*pb.RequestOp, 0, len(s.Slots)+2) // for part.frame
+	ops := make([]*pb.RequestOp, 0, len(s.Slots)+2) // spare capacity for part.trailer
 	for _, slot := range s.Slots {
 		ops = append(ops, request.Put(&pb.PutRequest{Key: format.SlotKey(slot), Value: v}))
 	}
 	return ops
 }
 
-// release gives up the share's locks, and what the transaction holds, when it has landed.
+// release returns the operations that release the participant's locks and lease
+// holds when the transaction commits.
 func (s *Share) release(h format.Holder, stamp, epoch int64) []*pb.RequestOp {
 	ops := letGo(h, s.Leases)
 	if s.Whole {
 		fence := format.Pair(epoch, stamp)
 		ops = append(ops, freeMember(), request.Txn(&pb.TxnRequest{
-			// In a later epoch, nothing below the stamp is left that could land.
+			// In a later epoch, nothing below the stamp can commit anyway.
 			Compare: []*pb.Compare{request.ValueAbove([]byte(format.KeyFence), format.Number(epoch)), request.ValueBelow([]byte(format.KeyFence), fence)},
 			Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(format.KeyFence), Value: fence})},
 		}))
@@ -233,8 +155,10 @@ func (s *Share) release(h format.Holder, stamp, epoch int64) []*pb.RequestOp {
 	return ops
 }
 
-// Claim builds the request that locks the member for h though slots of it are locked: nobody locks more of them, and once
-// they are free, Read may follow. Otherwise who needs a whole member might wait for ever.
+// Claim builds the request that locks the member for h even though some of its
+// slots are locked. No further slots can be locked then, and Read succeeds once
+// the existing locks are released. Without it, a transaction that needs a whole
+// member could starve.
 func (s *Share) Claim(epoch int64, h format.Holder) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: append(inEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil)),
@@ -251,7 +175,8 @@ func (s *Share) claims(h format.Holder) []*pb.RequestOp {
 	return ops
 }
 
-// Read builds the request that reads a claimed share when no slot is locked any more.
+// Read builds the request that reads a claimed participant, provided that no
+// slot is still locked.
 func (s *Share) Read(epoch int64, h format.Holder) *pb.TxnRequest {
 	req := &pb.TxnRequest{Compare: append(append(inEpoch(epoch), slotsFree()), s.held(h)...), Failure: whyNot()}
 	if !s.Apart {
@@ -260,8 +185,9 @@ func (s *Share) Read(epoch int64, h format.Holder) *pb.TxnRequest {
 	return req
 }
 
-// ReadsAt are the reads of a share that is Apart, as they were when it was locked; under its locks nothing of that changes. FillReads
-// takes the answers.
+// ReadsAt returns the reads of a Chunked participant at rev, the member
+// revision at which it was locked. The locks keep that state current. Pass the
+// responses to FillReads.
 func (s *Share) ReadsAt(rev int64) []*pb.RangeRequest {
 	var reqs []*pb.RangeRequest
 	for _, op := range s.reads() {
@@ -272,7 +198,7 @@ func (s *Share) ReadsAt(rev int64) []*pb.RangeRequest {
 	return reqs
 }
 
-// FillReads completes a share that was locked by the answers to ReadsAt.
+// FillReads completes l with the responses to ReadsAt.
 func (s *Share) FillReads(l *Locked, rs []*pb.RangeResponse) error {
 	ops := make([]*pb.ResponseOp, len(rs))
 	for i, r := range rs {
@@ -284,7 +210,6 @@ func (s *Share) FillReads(l *Locked, rs []*pb.RangeResponse) error {
 	return s.fill(l, ops)
 }
 
-// read is how many reads there are.
 func (s *Share) read() int { return len(s.Keys) + len(s.Compared) + len(s.Deleted) + len(s.Leases) }
 
 func slotsFree() *pb.Compare {
@@ -294,7 +219,7 @@ func slotsFree() *pb.Compare {
 	return free
 }
 
-// reads are what the transaction is evaluated on.
+// reads returns the reads needed to evaluate the transaction.
 func (s *Share) reads() []*pb.RequestOp {
 	var ops []*pb.RequestOp
 	for _, k := range s.Keys {
@@ -312,12 +237,13 @@ func (s *Share) reads() []*pb.RequestOp {
 	return ops
 }
 
-// whyNot reads what may have refused a request beside its own guards: the fence and the member's lock.
+// readFenceAndLock reads the two records that can reject a request apart from
+// its own guards.
 func whyNot() []*pb.RequestOp {
 	return []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}), request.Range(&pb.RangeRequest{Key: []byte(format.KeyLock)})}
 }
 
-// inEpoch holds while the member works in the epoch.
+// inEpoch returns compares that hold while the member is in epoch.
 func inEpoch(epoch int64) []*pb.Compare {
 	return []*pb.Compare{
 		request.ValueAbove([]byte(format.KeyFence), format.Number(epoch)),
@@ -325,26 +251,28 @@ func inEpoch(epoch int64) []*pb.Compare {
 	}
 }
 
-// Locked is a share that was locked, and what was read under its locks; or one that was not.
+// Locked is the result of an attempt to lock a participant, including the state
+// that was read under the locks.
 type Locked struct {
 	Refused   bool
-	Holder    format.Holder // refused: who has the whole member, if anybody
-	Held      bool          // somebody has
+	Holder    format.Holder // if Rejected and Held, the owner of the member's lock
+	Held      bool          // the whole member is locked
 	MemberRev int64
 
-	clocks  [][]byte // of Slots, before
-	states  []State  // of Keys
+	clocks  [][]byte // the clocks of Slots before locking
+	states  []State  // the states of Keys
 	ranges  [][]*mvccpb.KeyValue
 	deleted []*pb.RangeResponse
 
-	// Bare are the pairs of the compared ranges that were read without values, as the member shows them at MemberRev. The caller fills
-	// in what their users know of them.
+	// KeysOnly holds the pairs of compared ranges that were read without
+	// values, as the member returned them at MemberRev. The caller converts
+	// them to the user's view.
 	Bare []*mvccpb.KeyValue
 
 	living map[int64]bool // leases that keys can be attached to
 }
 
-// DecodeLock reads the member's answer to Lock.
+// DecodeLock parses the response to Lock.
 func (s *Share) DecodeLock(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
 	puts := len(s.Slots)
 	if s.Whole {
@@ -353,7 +281,8 @@ func (s *Share) DecodeLock(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
 	return s.decode(epoch, resp, puts, len(s.Leases)+1)
 }
 
-// DecodeClaim reads the member's answer to Claim: if it is not refused, Read comes next.
+// DecodeClaim parses the response to Claim. Unless it was rejected, the caller
+// sends Read next.
 func (s *Share) DecodeClaim(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
 	if resp.Succeeded {
 		return &Locked{MemberRev: resp.Header.GetRevision()}, nil
@@ -361,13 +290,14 @@ func (s *Share) DecodeClaim(epoch int64, resp *pb.TxnResponse) (*Locked, error) 
 	return s.decode(epoch, resp, 0, 0)
 }
 
-// DecodeRead reads the member's answer to Read. Refused, it was too early, unless somebody else holds the member now.
+// DecodeRead parses the response to Read. A rejection means that a slot is
+// still locked, or that another transaction now holds the member.
 func (s *Share) DecodeRead(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
 	return s.decode(epoch, resp, 0, 0)
 }
 
-// decode reads an answer that begins with those to puts of locks, and ends with some that say nothing. It fails with
-// *WrongEpochError.
+// decode parses a response that holds the results of puts lock puts, then the
+// reads, then rest results to ignore. It can fail with *WrongEpochError.
 func (s *Share) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*Locked, error) {
 	l := &Locked{Refused: !resp.Succeeded, MemberRev: resp.Header.GetRevision(), living: map[int64]bool{}}
 	if l.Refused {
@@ -396,7 +326,7 @@ func (s *Share) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*Lock
 	return l, s.fill(l, rs[puts:])
 }
 
-// fill takes the answers to the reads.
+// fill stores the responses to the reads in l.
 func (s *Share) fill(l *Locked, rs []*pb.ResponseOp) error {
 	for range s.Keys {
 		state, err := StateOf(rs[0].GetResponseRange())
@@ -427,7 +357,8 @@ func (s *Share) fill(l *Locked, rs []*pb.ResponseOp) error {
 	return nil
 }
 
-// show takes over what was read of a compared range.
+// convertRange converts the pairs of a compared range to the user's view, or
+// adds them to KeysOnly if they have no values.
 func (l *Locked) show(kvs []*mvccpb.KeyValue, values bool) error {
 	if !values {
 		l.Bare = append(l.Bare, kvs...)
@@ -441,7 +372,8 @@ func (l *Locked) show(kvs []*mvccpb.KeyValue, values bool) error {
 	return nil
 }
 
-// decodeRefusal reads the answer of whyNot: who holds the member's lock, and the fence. It fails with *WrongEpochError.
+// decodeRejection parses the response to readFenceAndLock. It stores the lock's
+// holder in l and returns the fence. It can fail with *WrongEpochError.
 func (l *Locked) decodeRefusal(epoch int64, resp *pb.TxnResponse) (fence int64, err error) {
 	if len(resp.Responses) != 2 || len(resp.Responses[0].GetResponseRange().GetKvs()) != 1 {
 		return 0, errShape
@@ -459,8 +391,9 @@ func (l *Locked) decodeRefusal(epoch int64, resp *pb.TxnResponse) (fence int64, 
 	return fence, err
 }
 
-// Unlock builds the request that gives a share back as it was found. Only the transaction's own writer may send it, and
-// only while nothing is decided.
+// Unlock builds the request that restores the participant to its state before
+// Lock. Only the process that runs the transaction may send it, and only before
+// the decision.
 func (s *Share) Unlock(h format.Holder, l *Locked) *pb.TxnRequest {
 	ops := letGo(h, s.Leases)
 	if s.Whole {
@@ -472,7 +405,8 @@ func (s *Share) Unlock(h format.Holder, l *Locked) *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: s.held(h), Success: grouped(ops, s.maxOps)}
 }
 
-// letGo lets leases die that were held for the transaction.
+// releaseLeases returns the deletes of the transaction's lease holds, which
+// allows the leases to expire.
 func letGo(h format.Holder, leases []int64) []*pb.RequestOp {
 	var ops []*pb.RequestOp
 	for _, id := range leases {

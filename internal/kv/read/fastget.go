@@ -10,23 +10,29 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// readBeside serves a linearizable read of one key while this process, which holds the clock, has writes to other keys on their way: it does not wait
-// until all of them have landed. It answers at the last stamp that was counted when it began, because nothing can land on the key any more at or below
-// that. closed is up to where the key is closed. Neither answer nor error: the usual way will do.
+// fastGet serves a linearizable get while this process holds the clock and has
+// writes to other keys in flight. It does not wait for those writes. It reads
+// at the last stamp allocated before the call, because nothing can still commit
+// on the key at or below that stamp. closed is the key's closed revision.
+// fastGet returns (nil, nil) if it does not apply, and the caller then takes
+// the general route.
 //
 // Without this route, a get waits for every write in flight, which costs the
 // "get and update" rows of tests/bench about a sixth of their throughput.
 func (r *Reader) readBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, n clock.Count, closed int64) (*pb.RangeResponse, error) {
-	unsure, quiet := r.cfg.Commit.Quiet(req.Key) // after the clock: what comes later has a higher stamp
+	// The clock was read first, so any write queued after this check gets a
+	// higher stamp.
+	unsure, quiet := r.cfg.Commit.Quiet(req.Key)
 	if !quiet || closed < max(n.Since, unsure) {
 		return nil, nil
 	}
 	m := r.cfg.Members[r.cfg.Ring.MemberOf(req.Key)]
 	g, err := m.Glance(ctx, req.Key, r.slotToRead(req.Key, closed))
 	if err != nil || g.Epoch != n.Epoch {
-		return nil, nil //nolint:nilerr // the usual way waits for the member
+		return nil, nil //nolint:nilerr // the general route waits for the member
 	}
-	// Nobody has ended the hold. So all that was acknowledged before the call is at or below what was counted.
+	// The member is still in the same epoch, so the hold was not revoked. Every
+	// write acknowledged before the call is therefore at or below n.Now.
 	if resp := glimpse(g, req, n.Now); resp != nil && r.shown(ctx, f, n) {
 		r.cfg.Feeds.Tell(n.Now)
 		return r.headed(resp, n.Now), nil
@@ -34,8 +40,10 @@ func (r *Reader) readBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb
 	return r.readFrom(ctx, f, ns, req, n.Now, n.Epoch)
 }
 
-// slotToRead is the key's slot, unless a glance can probably do without. The slot tells of parts that are missing, and of deletes: no part is
-// missing of what is closed, and a key that is there has its own stamp.
+// slotToRead returns the key's slot, or member.NoSlot if the get probably does
+// not need it. The slot reveals unapplied parts and deletes. Closed
+// transactions have no unapplied parts, and an existing key carries its own
+// stamp.
 func (r *Reader) slotToRead(key []byte, closed int64) int {
 	if s, _ := r.cfg.Cache.PeekOverwritten(key); s.NativeCreate != 0 && closed >= r.cfg.Commit.Crossed() {
 		return member.NoSlot
@@ -43,7 +51,9 @@ func (r *Reader) slotToRead(key []byte, closed int64) int {
 	return r.cfg.Ring.Slot(key)
 }
 
-// glimpse is what a glance says of a key as of a revision. nil: it may have changed later, or a part of a transaction may be missing.
+// responseFromRead returns the key's state at rev, based on g. It returns nil
+// if the key may have changed after rev, or a part of a transaction may be
+// unapplied.
 func glimpse(g *member.Glance, req *pb.RangeRequest, rev int64) *pb.RangeResponse {
 	if g.SeenAbove(rev) || len(g.Lock) > 0 {
 		return nil
@@ -51,10 +61,12 @@ func glimpse(g *member.Glance, req *pb.RangeRequest, rev int64) *pb.RangeRespons
 	return asOf(req, g.Key, rev)
 }
 
-// shown waits until some member has shown the last stamp that was counted, or a later one, in the same epoch: if none of them landed, others would read
-// less, and the next epoch would give them out again.
+// waitStampSeen waits briefly until some member's stream shows the last
+// allocated stamp or a later one, and reports whether that happened in the same
+// epoch. If the stamp never reached a member, other processes could read a
+// lower revision, and the next epoch would allocate the stamp again.
 func (r *Reader) shown(ctx context.Context, f *feed.Feed, n clock.Count) bool {
-	if f.Log.Highest() < n.Now { // else it needs no timer
+	if f.Log.Highest() < n.Now { // avoid the timer if possible
 		waiting, cancel := context.WithTimeout(ctx, lookAgain)
 		defer cancel()
 		if f.Log.WaitShown(waiting, n.Now) != nil {
