@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// partition holds all requests and new streams of a client once it is active.
+// partition, once active, blocks all requests and new streams of a client.
 type partition struct {
 	active  atomic.Bool
 	holding chan struct{} // closed when the first request is held
@@ -49,7 +49,7 @@ func (p *partition) dialOptions() []grpc.DialOption {
 	}
 }
 
-// kvRegistrar keeps the KV service that is registered with it.
+// kvRegistrar captures the KV service that is registered with it.
 type kvRegistrar struct{ pb.KVServer }
 
 func (r *kvRegistrar) RegisterService(desc *grpc.ServiceDesc, service any) {
@@ -60,7 +60,7 @@ func (r *kvRegistrar) RegisterService(desc *grpc.ServiceDesc, service any) {
 
 func errorOf[T any](_ T, err error) error { return err }
 
-// drained waits until a channel is closed, which stands for ErrClosed.
+// drained waits until a channel is closed, and reports that as ErrClosed.
 func drained[T any](c <-chan T) error {
 	for range c { //nolint:revive // only the end matters
 	}
@@ -98,7 +98,7 @@ var waitingMethods = map[string]func(ctx context.Context, c *Client, lease clien
 		return errorOf(c.KeepAliveOnce(ctx, id))
 	},
 	"KeepAlive": func(ctx context.Context, c *Client, id clientv3.LeaseID) error {
-		responses, _ := c.KeepAlive(ctx, id) // the channel is closed after an error, too
+		responses, _ := c.KeepAlive(ctx, id) // the channel is closed after an error too
 		return drained(responses)
 	},
 	"Watch": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error { return drained(c.Watch(ctx, "k")) },
@@ -122,9 +122,9 @@ var localMethods = map[string]func(ctx context.Context, c *Client){
 	"Close":           func(_ context.Context, c *Client) { _ = c.Close() },
 }
 
-// Every exported method returns when the client is closed while its clusters
-// are cut off, and so does a later call. A new method fails the test until it
-// is in one of the two tables.
+// Closing the client during a partition makes every exported method return,
+// including calls made afterwards. A new method fails this test until it is
+// added to one of the two tables.
 func TestCloseEndsEveryMethod(t *testing.T) {
 	for method := range reflect.TypeFor[*Client]().Methods() {
 		t.Run(method.Name, func(t *testing.T) {
@@ -147,16 +147,16 @@ func TestCloseEndsEveryMethod(t *testing.T) {
 			}
 			returned := make(chan error, 1)
 			go func() { returned <- waiting(ctx, c, lease.ID) }()
-			if method.Name != "Watch" { // it may be served without a request
+			if method.Name != "Watch" { // Watch may need no request
 				select {
 				case <-p.holding:
 				case err := <-returned:
-					t.Fatalf("it did not wait for a cluster: %v", err)
+					t.Fatalf("returned without waiting for a cluster: %v", err)
 				}
 			}
 			require.NoError(t, c.Close())
 			for _, err := range []error{<-returned, waiting(ctx, c, lease.ID)} {
-				require.NoError(t, ctx.Err(), "it waited for its own deadline")
+				require.NoError(t, ctx.Err(), "the call blocked until its deadline")
 				require.True(t, errors.Is(err, ErrClosed) || errors.Is(err, ErrUnknownOutcome), "%v", err)
 			}
 		})

@@ -12,31 +12,32 @@ import (
 	"google.golang.org/grpc"
 )
 
-// A configuration that cannot be is refused at once, by an error that names the field, before anything is contacted.
+// New rejects an invalid configuration without contacting any cluster, and the
+// error names the field.
 func TestConfigIsChecked(t *testing.T) {
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"127.0.0.1:1"},
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 			t.Error("an etcd was contacted")
-			return nil, errors.New("nobody there")
+			return nil, errors.New("unexpected dial")
 		})},
 	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, cli.Close()) }()
 	for says, change := range map[string]func(*Config){
-		"Config.Coordinator is missing":                  func(cfg *Config) { cfg.Coordinator = nil },
-		"no members":                                     func(cfg *Config) { cfg.Members = nil },
-		`member "m" has no client`:                       func(cfg *Config) { cfg.Members[0].Client = nil },
-		"a member without a name":                        func(cfg *Config) { cfg.Members[0].Name = "" },
-		"-1 slots, want 1 to 65536":                      func(cfg *Config) { cfg.Sharding.Slots = -1 },
-		"sharding by -1 segments":                        func(cfg *Config) { cfg.Sharding.Segments = -1 },
-		"Config.MemberTxnOps is 19, and the least is 20": func(cfg *Config) { cfg.MemberTxnOps = 19 },
-		"Config.MemberTxnOps is 1, and the least is 20":  func(cfg *Config) { cfg.MemberTxnOps = 1 },
-		"Config.MemberTxnOps is negative: -1":            func(cfg *Config) { cfg.MemberTxnOps = -1 },
-		"Config.MemberTimeout is negative: -1s":          func(cfg *Config) { cfg.MemberTimeout = -time.Second },
-		"Config.CacheEntries is negative: -1":            func(cfg *Config) { cfg.CacheEntries = -1 },
-		"Config.LogBytes is negative: -1":                func(cfg *Config) { cfg.LogBytes = -1 },
-		"Config.ProgressInterval is negative: -1ms":      func(cfg *Config) { cfg.ProgressInterval = -time.Millisecond },
+		"Config.Coordinator is missing":                    func(cfg *Config) { cfg.Coordinator = nil },
+		"no members":                                       func(cfg *Config) { cfg.Members = nil },
+		`member "m" has no client`:                         func(cfg *Config) { cfg.Members[0].Client = nil },
+		"a member without a name":                          func(cfg *Config) { cfg.Members[0].Name = "" },
+		"-1 slots, want 1 to 65536":                        func(cfg *Config) { cfg.Sharding.Slots = -1 },
+		"sharding by -1 segments":                          func(cfg *Config) { cfg.Sharding.Segments = -1 },
+		"Config.MemberTxnOps is 19, but the minimum is 20": func(cfg *Config) { cfg.MemberTxnOps = 19 },
+		"Config.MemberTxnOps is 1, but the minimum is 20":  func(cfg *Config) { cfg.MemberTxnOps = 1 },
+		"Config.MemberTxnOps is negative: -1":              func(cfg *Config) { cfg.MemberTxnOps = -1 },
+		"Config.MemberTimeout is negative: -1s":            func(cfg *Config) { cfg.MemberTimeout = -time.Second },
+		"Config.CacheEntries is negative: -1":              func(cfg *Config) { cfg.CacheEntries = -1 },
+		"Config.LogBytes is negative: -1":                  func(cfg *Config) { cfg.LogBytes = -1 },
+		"Config.ProgressInterval is negative: -1ms":        func(cfg *Config) { cfg.ProgressInterval = -time.Millisecond },
 	} {
 		cfg := Config{Coordinator: cli, Members: []Member{{Name: "m", Client: cli}}}
 		change(&cfg)

@@ -17,41 +17,55 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// ErrClosed ends requests that wait when the client is closed, and refuses later ones. A write that gets it was not in flight, or
-// has landed and lacks only its answer.
+// ErrClosed is returned by requests that are waiting when the client is closed,
+// and by all later ones. A write that fails with it was either not in flight,
+// or has committed and lacks only its response.
 //
-// Returned by Revision, Health and the methods of KV and Lease, but for KeepAlive, whose channel is closed.
+// Revision, Health and the KV and Lease methods return it. KeepAlive closes its
+// channel instead.
 var ErrClosed error = commit.ErrClosed
 
-// ErrUnknownOutcome says that a write may have landed or not, and that this process can no longer find out: the client was
-// closed while the write was in flight, or its answer was lost and its member compacted so that no trace is left. A write
-// that is known to have landed gets it if what it was to answer, like previous values, was compacted before it was read; the
-// message says so. Over gRPC its code is Unknown.
+// ErrUnknownOutcome reports that a write may or may not have committed, and
+// that this process can no longer find out. Either the client was closed while
+// the write was in flight, or the response was lost and the member has since
+// compacted every trace of the write.
 //
-// Returned by Put, Delete, Txn and Do. Reads never get it.
+// A write that did commit also fails with it if data for its response, such as
+// previous values, was compacted before it could be read. The message then says
+// so.
+//
+// Put, Delete, Txn and Do return it; reads never do. Its gRPC code is Unknown.
 var ErrUnknownOutcome error = commit.ErrUnknown
 
-// ErrReservedKey refuses keys that begin with byte 0: these names are metaetcd's own. Ranges may include them, and never show them.
-//
-// Returned by the methods of KV.
+// ErrReservedKey is returned by the KV methods for a key that begins with
+// byte 0. Such keys are reserved for metaetcd. A range may span them, but never
+// returns them.
 var ErrReservedKey error = translate.ErrReservedKey
 
 // ErrOutdatedServer warns that an etcd server is older than 3.5.22, 3.6.2 or
-// 3.7.0, whichever is of its line. The client works with it, but such servers
-// have bugs that can lose watch events. The error names cluster and endpoint.
+// 3.7.0, depending on its release line. The client works with such servers, but
+// they have bugs that can lose watch events. The error names the cluster and
+// the endpoint.
 //
-// Returned by Health, and only if nothing else is amiss: a health check that
-// should pass with outdated servers can ignore an error that matches it.
+// Health returns it only if it finds no other problem. A health check that
+// should pass with outdated servers can therefore ignore any error that matches
+// it.
 var ErrOutdatedServer error = engine.ErrOutdatedServer
 
-// TopologyError refuses a configuration that is invalid, or that does not fit what the meta cluster was created with. Nothing was
-// written, unless another process was creating a meta cluster from the same etcds at the same time.
+// TopologyError is returned by [New] for a configuration that is invalid or
+// does not match the existing meta cluster. Nothing has been written, unless
+// another process was creating a meta cluster on the same etcd clusters at the
+// same time.
 //
-// Returned by New. errors.Is finds its Kind in it.
+// [errors.Is] matches the error against its Kind.
 type TopologyError struct {
-	Kind      error  // ErrConfig, ErrSameCluster or another of the kinds
-	Member    string // the member that it is about; empty: the coordinator, or the configuration as a whole
-	Want, Got string // what is recorded or demanded, and what was found; empty where the kind says it all
+	Kind error // Kind is ErrConfig, ErrSameCluster or another of the kinds.
+	// Member names the member concerned. It is empty for the coordinator, and
+	// for the configuration as a whole.
+	Member string
+	// Want is the recorded or required value, and Got is the value found. They
+	// are empty if Kind needs no details.
+	Want, Got string
 }
 
 func (e *TopologyError) Error() string { return (*topology.Error)(e).Error() }
@@ -59,50 +73,65 @@ func (e *TopologyError) Error() string { return (*topology.Error)(e).Error() }
 // Unwrap returns the kind.
 func (e *TopologyError) Unwrap() error { return e.Kind }
 
-// The kinds of TopologyError.
+// These errors are the kinds of [TopologyError].
 var (
-	// ErrConfig: the configuration is invalid, whatever the clusters hold. Nothing was contacted.
+	// ErrConfig means that the configuration is invalid in itself. No cluster
+	// was contacted.
 	ErrConfig error = topology.ErrConfig
-	// ErrSameCluster: two of the clients lead to one etcd cluster, or to two that were started with one token and the same
-	// peer URLs, so that they have one cluster id.
+	// ErrSameCluster means that two clients report the same etcd cluster ID.
+	// They lead to the same cluster, or to two clusters that were started with
+	// the same token and peer URLs.
 	ErrSameCluster error = topology.ErrSameCluster
-	// ErrMissingMember: a member that was recorded is not in the configuration.
+	// ErrMissingMember means that the configuration omits a recorded member.
 	ErrMissingMember error = topology.ErrMissingMember
-	// ErrUnknownMember: the configuration has a member that was not recorded.
+	// ErrUnknownMember means that the configuration has a member that is not
+	// recorded.
 	ErrUnknownMember error = topology.ErrUnknownMember
-	// ErrRenamedMember: the member was recorded under another name.
+	// ErrRenamedMember means that the member is recorded under another name.
 	ErrRenamedMember error = topology.ErrRenamedMember
-	// ErrSwappedMember: the client leads to another member.
+	// ErrSwappedMember means that the member's client leads to another member.
 	ErrSwappedMember error = topology.ErrSwappedMember
-	// ErrForeignMember: the member belongs to another meta cluster.
+	// ErrForeignMember means that the member belongs to another meta cluster.
 	ErrForeignMember error = topology.ErrForeignMember
-	// ErrLostMember: the member is empty, and the meta cluster is not new.
+	// ErrLostMember means that the member is empty although the meta cluster is
+	// not new.
 	ErrLostMember error = topology.ErrLostMember
-	// ErrNotEmpty: what is or would be a member, or the coordinator, holds data that is not metaetcd's.
+	// ErrNotEmpty means that a member or the coordinator holds data that
+	// metaetcd did not write.
 	ErrNotEmpty error = topology.ErrNotEmpty
-	// ErrSlots: Sharding.Slots is not what was recorded.
+	// ErrSlots means that Sharding.Slots differs from the recorded value.
 	ErrSlots error = topology.ErrSlots
-	// ErrSharding: Sharding.Segments or Sharding.Separator is not what was recorded.
+	// ErrSharding means that Sharding.Segments or Sharding.Separator differs
+	// from the recorded value.
 	ErrSharding error = topology.ErrPolicy
-	// ErrWrongCoordinator: the coordinator is another etcd cluster than the recorded one. See WrongCoordinatorError.
+	// ErrWrongCoordinator means that the coordinator is not the recorded etcd
+	// cluster. See [WrongCoordinatorError].
 	ErrWrongCoordinator error = topology.ErrWrongCoordinator
-	// ErrForeignCoordinator: the coordinator serves another meta cluster. See ForeignCoordinatorError.
+	// ErrForeignCoordinator means that the coordinator serves another meta
+	// cluster. See [ForeignCoordinatorError].
 	ErrForeignCoordinator error = topology.ErrForeignCoordinator
-	// ErrVersion: a server is older than etcd 3.5.
+	// ErrVersion means that a server is older than etcd 3.5.
 	ErrVersion error = topology.ErrVersion
-	// ErrMemberNumbers: the members' topology records give the members different numbers.
+	// ErrMemberNumbers means that the members' topology records disagree on how
+	// the members are numbered.
 	ErrMemberNumbers error = topology.ErrNumbers
-	// ErrTopologyFormat: the member was initialised by a version of metaetcd whose records this one cannot read. Nothing was written.
-	// Open it with that version, or create a new meta cluster on empty etcds and copy the keys.
+	// ErrTopologyFormat means that this version of metaetcd cannot read the
+	// member's records, which another version wrote. Nothing has been written.
+	// Open the meta cluster with that version, or create a new one on empty
+	// etcd clusters and copy the keys.
 	ErrTopologyFormat error = topology.ErrFormat
 )
 
-// grpcError is an error as gRPC services return it: etcd's own errors by identity, contexts' errors as status codes.
+// grpcError converts err to the form that a gRPC service returns. It unwraps
+// etcd's errors, which clients compare by identity, and turns context errors
+// into status codes.
 func grpcError(err error) error {
 	if err == nil {
 		return nil
 	}
-	if errors.Is(err, ErrUnknownOutcome) { // whatever the cause: it must not look as if nothing was written
+	if errors.Is(err, ErrUnknownOutcome) {
+		// Whatever the cause, the error must not suggest that nothing was
+		// written.
 		return finalError(public(err))
 	}
 	for _, known := range []error{rpctypes.ErrGRPCCompacted, rpctypes.ErrGRPCFutureRev} {
@@ -123,41 +152,47 @@ func grpcError(err error) error {
 	return finalError(public(err))
 }
 
-// MemberError is an error of one cluster of the meta cluster: it has no space left, does not permit a request, or does not answer.
+// MemberError reports a failure of one member or of the coordinator: the
+// cluster is out of space, denies permission or does not respond. New, Health,
+// Revision and the KV and Lease methods return it. Use [errors.As] to find it,
+// and [errors.Is] to match the rpctypes error that it wraps.
 //
-// Returned by New, Health, Revision and the methods of KV and Lease. errors.As finds it, and errors.Is finds etcd's own error in it, as
-// of package rpctypes. What is the fault of a request alone, like rpctypes.ErrRequestTooLarge, stays etcd's own error. So do all errors
-// of a client that was passed to Install, and of clients of the services that Register offers: code that was written for etcd
-// compares them with ==.
+// Errors that the request itself causes, such as rpctypes.ErrRequestTooLarge,
+// are not wrapped. Neither are errors returned through [Client.Install] or
+// [Client.Register], because code written for etcd compares them with ==.
 type MemberError struct {
-	Member string // its name; empty: the coordinator
-	Err    error  // as the cluster answered
+	Member string // the member's name, or empty for the coordinator
+	Err    error  // the error that the cluster returned
 }
 
 func (e *MemberError) Error() string { return (*wire.Error)(e).Error() }
 
-// Unwrap returns the cluster's error, and etcd's own in the form of clientv3.
+// Unwrap returns the cluster's error and, if it is one of etcd's, its clientv3
+// form.
 func (e *MemberError) Unwrap() []error { return (*wire.Error)(e).Unwrap() }
 
-// GRPCStatus is that of the cluster's error.
+// GRPCStatus returns the status of the cluster's error.
 func (e *MemberError) GRPCStatus() *status.Status { return (*wire.Error)(e).GRPCStatus() }
 
-// ForeignKeyError says that a member holds a key that metaetcd did not write. The cure is to stop all clients, to delete the key on its
-// member, and to see to it that nobody else can write there.
+// ForeignKeyError reports that a member holds a key that metaetcd did not
+// write. Health returns it, as do reads and range deletes whose range includes
+// the key.
 //
-// Returned by reads and range deletes whose range includes the key, and by Health.
+// To recover, stop all clients, delete the key directly on the member, and make
+// sure that only metaetcd can write there.
 type ForeignKeyError struct {
-	Member string // its name
+	Member string // the member's name
 	Key    []byte
 }
 
 func (e *ForeignKeyError) Error() string { return (*member.ForeignKeyError)(e).Error() }
 
-// namedError is an error of one cluster as a Client's own methods return it. clientv3 makes etcd's own error of one whose gRPC status
-// has etcd's text; so this one has another.
+// namedError is a MemberError as the methods of Client return it. Its gRPC
+// status has a different text than etcd's. Otherwise clientv3 would replace it
+// with etcd's error, and the cluster's name would be lost.
 type namedError struct {
 	*MemberError
-	ended error // of the context, if the cluster was waited for until its end
+	ended error // the context's error, if it ended the wait for the cluster
 }
 
 func (e namedError) Unwrap() error { return e.MemberError }
@@ -170,8 +205,9 @@ func (e namedError) GRPCStatus() *status.Status {
 	return status.New(status.Code(e.MemberError), e.Error())
 }
 
-// named lets an error of a service keep its cluster, if it is to. Where ctx has ended the waiting for a cluster, the error is the context's, as from
-// etcd, or is that as well.
+// nameCluster wraps a cluster's error in a namedError if nameClusters is set.
+// If ctx ended while the cluster was unavailable, it returns the context's
+// error, as etcd does, or a namedError that also matches it.
 func named(ctx context.Context, names bool, err error) error {
 	if err == nil || errors.Is(err, ErrUnknownOutcome) {
 		return err
@@ -182,7 +218,8 @@ func named(ctx context.Context, names bool, err error) error {
 	}
 	e, ok := errors.AsType[*wire.Error](err)
 	switch {
-	case ok && names && status.Code(e) != codes.InvalidArgument: // that is the request's own fault
+	case ok && names && status.Code(e) != codes.InvalidArgument:
+		// the request caused InvalidArgument, not the cluster
 		return namedError{(*MemberError)(e), ended}
 	case ended != nil:
 		return status.FromContextError(ended).Err()
@@ -190,7 +227,8 @@ func named(ctx context.Context, names bool, err error) error {
 	return err
 }
 
-// finalError is an error of the process itself, as its services return it.
+// finalError gives an error of the process itself a gRPC code that clients do
+// not retry.
 func finalError(err error) error {
 	code := codes.FailedPrecondition
 	switch {
@@ -202,7 +240,8 @@ func finalError(err error) error {
 	return wire.Final{Err: err, Code: code}
 }
 
-// public shows the errors of the rooms below as those that this package declares.
+// publicError wraps err so that errors.As finds the errors of internal packages
+// under this package's types.
 func public(err error) error {
 	if refused, ok := errors.AsType[*topology.Error](err); ok {
 		return (*TopologyError)(refused)
@@ -213,10 +252,10 @@ func public(err error) error {
 	return publicError{err}
 }
 
-// publicError is found by errors.As in the types that this package declares.
+// exportedError lets errors.As convert internal errors to this package's types.
 type publicError struct{ error }
 
-// Unwrap returns the error as the rooms below know it.
+// Unwrap returns the internal error.
 func (e publicError) Unwrap() error { return e.error }
 
 // As implements the interface that errors.As looks for.
@@ -236,7 +275,8 @@ func (e publicError) As(target any) bool {
 	return false
 }
 
-// show tells of an error of a type, if there is one in err.
+// ifAs calls as with the first error of type E in err's tree, and reports
+// whether there is one.
 func show[E error](err error, as func(E)) bool {
 	found, ok := errors.AsType[E](err)
 	if ok {

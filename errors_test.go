@@ -20,7 +20,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// An unknown outcome is told as such, also when it is unknown because the client was closed: ErrClosed would deny it.
+// ErrUnknownOutcome is preserved even if closing the client caused it.
+// ErrClosed would hide that the write may have committed.
 func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 	e := &engine.Engine{Life: syncutil.NewStopper(t.Context())}
 	e.Life.Stop(syncutil.ErrClosed)
@@ -32,7 +33,7 @@ func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 	}
 }
 
-// Every kind of TopologyError can be told from outside.
+// errors.Is distinguishes every kind of TopologyError.
 func TestKinds(t *testing.T) {
 	kinds := []error{
 		ErrConfig, ErrSameCluster, ErrMissingMember, ErrUnknownMember, ErrRenamedMember, ErrSwappedMember, ErrForeignMember,
@@ -46,7 +47,8 @@ func TestKinds(t *testing.T) {
 	}
 }
 
-// What the rooms below return is found in the types that this package declares, however it is wrapped; nothing else is.
+// errors.As finds each internal error under its public type and no other,
+// however it is wrapped.
 func TestErrorsOfTheRoomsArePublic(t *testing.T) {
 	below := []error{
 		&wire.Error{Member: "ash", Err: rpctypes.ErrGRPCNoSpace},
@@ -94,14 +96,15 @@ func TestErrorsOfTheRoomsArePublic(t *testing.T) {
 		}
 	}
 	require.NoError(t, public(nil))
-	require.ErrorIs(t, public(below[0]), rpctypes.ErrNoSpace, "etcd's own error, as clientv3 has it")
+	require.ErrorIs(t, public(below[0]), rpctypes.ErrNoSpace, "the clientv3 form of etcd's error must match")
 	require.Equal(t, codes.ResourceExhausted, status.Code(named(t.Context(), true, below[0])))
 	var own *MemberError
 	require.ErrorAs(t, named(t.Context(), true, fmt.Errorf("more: %w", below[0])), &own)
-	require.Equal(t, below[0], named(t.Context(), false, below[0]), "who is written for etcd compares it with ==")
+	require.Equal(t, below[0], named(t.Context(), false, below[0]), "code written for etcd compares errors with ==")
 }
 
-// Who has waited for a cluster until the context ended gets the context's error, as from etcd.
+// As with etcd, a caller whose context ends while it waits for a cluster gets
+// the context's error.
 func TestTheEndOfWaitingIsTheContextsError(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	away := wire.Name("ash", status.Error(codes.Unavailable, "connection refused"))
@@ -113,5 +116,5 @@ func TestTheEndOfWaitingIsTheContextsError(t *testing.T) {
 	require.Equal(t, context.Canceled, told(false, away))
 	require.ErrorIs(t, told(true, away), context.Canceled)
 	require.ErrorContains(t, told(true, away), "ash")
-	require.Equal(t, rpctypes.ErrNoSpace, told(false, wire.Name("ash", rpctypes.ErrGRPCNoSpace)), "that is an answer")
+	require.Equal(t, rpctypes.ErrNoSpace, told(false, wire.Name("ash", rpctypes.ErrGRPCNoSpace)), "a cluster's response must take precedence")
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// The kind says what is wrong, and the fields what was expected.
+// Kind says what is wrong, and the other fields give the details.
 func ExampleTopologyError() {
 	clock, ash := dial("127.0.0.1:2379"), dial("127.0.0.1:3379")
 	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: clock, Members: []metaetcd.Member{{Name: "ash", Client: ash}}})
@@ -23,7 +23,8 @@ func ExampleTopologyError() {
 	// Output: true oak ash
 }
 
-// A member that is full refuses what is written to it. The error names it, and holds etcd's own.
+// A full member rejects writes. The error names the member and wraps etcd's
+// error.
 func ExampleMemberError() {
 	ash := dial("127.0.0.1:3379")
 	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: ash}}})
@@ -40,8 +41,8 @@ func ExampleMemberError() {
 	// Output: ash true
 }
 
-// Another program has kept a counter on a member while no process of the meta cluster was there. New refuses most such members; reads find
-// what it has not noticed.
+// Another program writes directly to a member while no client is running. New
+// detects most such keys, and reads detect the rest.
 func ExampleForeignKeyError() {
 	ash := dial("127.0.0.1:3379")
 	cfg := metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: ash}}}
@@ -61,7 +62,7 @@ func ExampleForeignKeyError() {
 	// Output: delete /counter on ash
 }
 
-// The coordinator's addresses lead to another etcd cluster.
+// The coordinator's endpoints now lead to a different etcd cluster.
 func ExampleWrongCoordinatorError() {
 	clock := dial("127.0.0.1:2379")
 	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: clock, Members: []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}}})
@@ -77,7 +78,8 @@ func ExampleWrongCoordinatorError() {
 	// Output: 12345
 }
 
-// The coordinator has got the data of another one: somebody has restored a backup to the wrong machine.
+// A backup of another meta cluster's coordinator is restored on this one by
+// mistake.
 func ExampleForeignCoordinatorError() {
 	clock, another := dial("127.0.0.1:2379"), dial("127.0.0.1:5379")
 	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: clock, Members: []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}}})
@@ -94,7 +96,7 @@ func ExampleForeignCoordinatorError() {
 	// Output: true
 }
 
-// Names that begin with byte 0 are metaetcd's own.
+// Keys that begin with byte 0 are reserved.
 func Example_reservedKey() {
 	c := open()
 	defer c.Close()
@@ -103,7 +105,8 @@ func Example_reservedKey() {
 	// Output: true
 }
 
-// The client is closed while a member has a write and does not answer.
+// The client is closed while a write is in flight to a member that does not
+// respond.
 func Example_unknownOutcome() {
 	ash := dial("127.0.0.1:3379")
 	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: ash}}})

@@ -8,7 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// The revision of a put is above that of any before it, wherever the keys lie.
+// Each put gets a higher revision than all earlier ones, on any member.
 func ExampleClient_Put() {
 	c := open()
 	defer c.Close()
@@ -23,7 +23,7 @@ func ExampleClient_Put() {
 	// ordered: true
 }
 
-// A range is read over all members, as it is at one revision.
+// A range is read across all members at one revision.
 func ExampleClient_Get() {
 	c := open()
 	defer c.Close()
@@ -43,7 +43,7 @@ func ExampleClient_Get() {
 	// 2 of 3
 }
 
-// A range that is too large for one answer comes in pieces, all of one revision.
+// A large range arrives in chunks, all read at one revision.
 func ExampleClient_GetStream() {
 	c := open()
 	defer c.Close()
@@ -75,7 +75,8 @@ func ExampleClient_Delete() {
 	// Output: 2
 }
 
-// A transaction may compare and write keys wherever they lie: it takes effect as a whole, at one revision.
+// A transaction may compare and write keys on any members. It takes effect
+// atomically, at one revision.
 func ExampleClient_Txn() {
 	c := open()
 	defer c.Close()
@@ -121,7 +122,8 @@ func ExampleClient_Do() {
 	// deleted 1
 }
 
-// Some process has to compact now and then. What is older cannot be read any more, by any process.
+// Some process must compact regularly. Afterwards, no process can read older
+// revisions.
 func ExampleClient_Compact() {
 	c := open()
 	defer c.Close()

@@ -18,7 +18,7 @@ func ExampleClient_Grant() {
 	// Output: 60
 }
 
-// The keys of a lease go with it, wherever they lie.
+// Revoking a lease deletes its keys on all members.
 func ExampleClient_Revoke() {
 	c := open()
 	defer c.Close()
@@ -64,7 +64,7 @@ func ExampleClient_Leases() {
 	// Output: true
 }
 
-// A key that is there as long as this process is.
+// This key exists for as long as the process keeps its lease alive.
 func ExampleClient_KeepAlive() {
 	c := open()
 	defer c.Close()
@@ -78,7 +78,7 @@ func ExampleClient_KeepAlive() {
 	check(err)
 	fmt.Println("alive for", (<-alive).TTL, "s")
 	cancel()
-	for range alive { // read it until it is closed: with the context, or when the lease has ended
+	for range alive { // Drain the channel. It closes when the context or the lease ends.
 	}
 	// Output: alive for 60 s
 }

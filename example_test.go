@@ -16,7 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// The program of the README.
+// This is the program from the README.
 func Example() {
 	ctx := context.Background()
 	c, err := metaetcd.New(ctx, metaetcd.Config{
@@ -35,13 +35,15 @@ func Example() {
 	// Output: /greeting = hello
 }
 
-// The first New creates the meta cluster. A later one, in this process or in another, must name the same members.
+// The first New creates the meta cluster. Later calls, in any process, must
+// name the same members.
 func ExampleNew() {
 	cfg := metaetcd.Config{
 		Coordinator: dial("127.0.0.1:2379"),
 		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}, {Name: "birch", Client: dial("127.0.0.1:4379")}},
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute) // a cluster that is away is waited for until then
+	// New waits for unavailable clusters until the deadline.
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	c, err := metaetcd.New(ctx, cfg)
 	check(err)
@@ -53,7 +55,7 @@ func ExampleNew() {
 	// Output: metaetcd: member birch: the member is missing from the configuration: want [ash birch]: got [ash]
 }
 
-// What a Config leaves out has a default.
+// Only Coordinator and Members are required.
 func ExampleConfig() {
 	registry := prometheus.NewRegistry()
 	c, err := metaetcd.New(ctx, metaetcd.Config{
@@ -62,7 +64,7 @@ func ExampleConfig() {
 		Sharding:      metaetcd.Sharding{Segments: 2},
 		Logger:        zap.NewNop(),
 		Metrics:       registry,
-		MemberTimeout: 5 * time.Second, // the members are far away
+		MemberTimeout: 5 * time.Second, // for distant members
 	})
 	check(err)
 	defer c.Close()
@@ -77,13 +79,14 @@ func ExampleConfig() {
 	// Output: metaetcd_watchers 0
 }
 
-// Keys that share their first two segments lie on one member, so that lists and transactions below them need no other. The sharding
-// is recorded when the meta cluster is created.
+// Keys that share their first two segments live on one member, so lists and
+// transactions within that prefix need no other. The sharding cannot change
+// once the meta cluster is created.
 func ExampleSharding() {
 	cfg := metaetcd.Config{
 		Coordinator: dial("127.0.0.1:2379"),
 		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}, {Name: "birch", Client: dial("127.0.0.1:4379")}},
-		Sharding:    metaetcd.Sharding{Segments: 2}, // "/pods/" of "/pods/default/web"
+		Sharding:    metaetcd.Sharding{Segments: 2}, // places "/pods/default/web" by "/pods/"
 	}
 	c, err := metaetcd.New(ctx, cfg)
 	check(err)
@@ -95,11 +98,12 @@ func ExampleSharding() {
 	// Output: true
 }
 
-// Code that takes a *clientv3.Client, like etcd's own recipes, gets one whose KV, Watcher and Lease are the meta cluster's.
+// Install makes the meta cluster available to code that takes a
+// *clientv3.Client, such as etcd's concurrency package.
 func ExampleClient_Install() {
 	c := open()
 	defer c.Close()
-	cli := dial("127.0.0.1:3379") // Endpoints, Status and the rest stay this server's own
+	cli := dial("127.0.0.1:3379") // Endpoints, Status and the rest still refer to this server.
 	defer cli.Close()
 	c.Install(cli)
 
@@ -115,7 +119,7 @@ func ExampleClient_Install() {
 	// Output: holders: 1
 }
 
-// The same services on a gRPC server are a proxy: any etcd client, of any language, may talk to it.
+// Register turns a gRPC server into a proxy for etcd clients in any language.
 func ExampleClient_Register() {
 	c := open()
 	defer c.Close()
@@ -140,7 +144,7 @@ func ExampleClient_Register() {
 	// Output: the proxy
 }
 
-// Health names the clusters with something amiss. Give it a deadline.
+// Health names each cluster that has a problem. Give it a deadline.
 func ExampleClient_Health() {
 	ash := dial("127.0.0.1:3379")
 	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: ash}}})
@@ -160,7 +164,7 @@ func ExampleClient_Health() {
 	// later: ash
 }
 
-// Close the Client, and then the clients that it has borrowed.
+// Close the Client before the etcd clients that it uses.
 func ExampleClient_Close() {
 	c := open()
 	check(c.Close())
@@ -169,7 +173,8 @@ func ExampleClient_Close() {
 	// Output: true
 }
 
-// All that is read at one revision belongs together, however many calls it takes.
+// Reads at the same revision form a consistent snapshot, across any number of
+// calls.
 func ExampleClient_Revision() {
 	c := open()
 	defer c.Close()
@@ -192,7 +197,7 @@ func ExampleClient_Revision() {
 	// /right 1
 }
 
-// The closed revision follows what is written. A linearizable read waits for it.
+// A linearizable list waits until the closed revision covers earlier writes.
 func ExampleClient_ClosedRevision() {
 	c := open()
 	defer c.Close()

@@ -7,7 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// List, then watch from the next revision: nothing is lost in between, and nothing comes twice.
+// List, then watch from the next revision: no event is missed or repeated.
 func ExampleClient_Watch() {
 	c := open()
 	defer c.Close()
@@ -39,18 +39,19 @@ func ExampleClient_Watch() {
 	// DELETE /jobs/1
 }
 
-// A progress notification says that everything up to its revision was delivered.
+// A progress notification confirms that all events up to its revision have been
+// delivered.
 func ExampleClient_RequestProgress() {
 	c := open()
 	defer c.Close()
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
 	events := c.Watch(watching, "/jobs/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-	<-events // it has begun
+	<-events // the watch is established
 	put, err := c.Put(ctx, "/jobs/1", "queued")
 	check(err)
 
-	check(c.RequestProgress(watching)) // the context chooses the watches
+	check(c.RequestProgress(watching)) // the context selects the watches
 	for resp := range events {
 		for _, ev := range resp.Events {
 			fmt.Println(ev.Type, string(ev.Kv.Key))

@@ -17,12 +17,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// The examples run on etcds in memory. All that tells them from a program of yours is dial, which would call clientv3.New there, as in
-// README.md; and an etcd, which the examples that show errors need.
+// The examples run on in-memory etcd servers. In a real program, dial would
+// call clientv3.New, as in README.md. The examples of errors also use the type
+// etcd to inject faults.
 
 var ctx = context.Background()
 
-// dial makes an etcd cluster, and a client of it, as if that were the cluster at an endpoint.
+// dial starts an in-memory etcd cluster and returns a client for it. It ignores
+// the endpoint.
 func dial(_ string) *clientv3.Client {
 	e := &etcd{Server: etcdfake.New(uint64(len(etcds) + 1)), asked: make(chan struct{}, 1)}
 	cli, stop, err := e.Dial(e.pass)
@@ -31,7 +33,7 @@ func dial(_ string) *clientv3.Client {
 	return cli
 }
 
-// open creates a meta cluster of two members, and opens it.
+// open creates and opens a meta cluster with two members.
 func open() *metaetcd.Client {
 	c, err := metaetcd.New(ctx, metaetcd.Config{
 		Coordinator: dial("127.0.0.1:2379"),
@@ -47,20 +49,20 @@ func check(err error) {
 	}
 }
 
-// etcd is a cluster that may go wrong.
+// etcd is an in-memory cluster with fault injection.
 type etcd struct {
 	*etcdfake.Server
-	asked chan struct{} // has a token when a write was held
+	asked chan struct{} // signaled when a write is held
 
 	mu    sync.Mutex
-	full  bool   // there is no space for what is written
-	held  bool   // what is written has no answer
-	other uint64 // not 0: another cluster answers, of this id
+	full  bool   // writes fail with ErrNoSpace
+	held  bool   // writes get no response
+	other uint64 // if not 0, the cluster ID in responses
 }
 
 var (
-	etcds = map[*clientv3.Client]*etcd{} // by their clients
-	ends  []func()                       // of all etcds and clients
+	etcds = map[*clientv3.Client]*etcd{} // by client
+	ends  []func()                       // stop the servers and clients
 )
 
 func (e *etcd) set(change func()) {
@@ -69,7 +71,7 @@ func (e *etcd) set(change func()) {
 	change()
 }
 
-// pass is what every request to the KV service passes.
+// intercept applies the faults to each KV request.
 func (e *etcd) pass(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 	e.mu.Lock()
 	full, held, other := e.full, e.held, e.other

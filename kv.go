@@ -10,63 +10,91 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// Put puts a value at a key, and returns when it has landed on the key's member. The response's revision is the key's ModRevision.
+// Put stores a value at a key, and returns once the write has committed on the
+// key's member. The revision in the response is the key's new ModRevision.
 //
-// Options are those of [clientv3.OpPut]. Errors are etcd's, among them rpctypes.ErrEmptyKey, ErrKeyNotFound (with
-// WithIgnoreValue), ErrLeaseNotFound, ErrRequestTooLarge and ErrNoSpace of the key's member, and [ErrReservedKey]. If ctx ends
-// or the client is closed first, the value may be put all the same; [ErrUnknownOutcome] says so where it is known.
+// It accepts the options of [clientv3.OpPut]. It fails with [ErrReservedKey] or
+// with etcd's errors, including rpctypes.ErrEmptyKey, ErrKeyNotFound (with
+// WithIgnoreValue), ErrLeaseNotFound, ErrRequestTooLarge, and ErrNoSpace if the
+// key's member is full.
+//
+// If ctx ends or the client is closed before Put returns, the write may still
+// commit. See [ErrUnknownOutcome].
 func (c *Client) Put(ctx context.Context, key, val string, opts ...clientv3.OpOption) (*clientv3.PutResponse, error) {
 	return c.KV.Put(ctx, key, val, opts...)
 }
 
-// Get reads a key, or with [clientv3.WithRange], WithPrefix or WithFromKey a range of keys over all members, as they are at one
-// revision: that of the response's header, or the one of [clientv3.WithRev].
+// Get reads a key or, with [clientv3.WithRange], WithPrefix or WithFromKey, a
+// range of keys across all members. All keys are read at one revision: the one
+// in the response header, or the one given with [clientv3.WithRev].
 //
-// It is linearizable: everything that was acknowledged before the call is in the answer. With [clientv3.WithSerializable] it
-// asks no coordinator, and the answer covers what this process knows; see [Client.ClosedRevision]. Limits, sort orders and filters
-// are etcd's. Errors are etcd's, among them rpctypes.ErrCompacted and ErrFutureRev.
+// Get is linearizable: it reflects every write that was acknowledged before the
+// call. With [clientv3.WithSerializable] it skips the coordinator and reflects
+// the writes that this process knows of; see [Client.ClosedRevision].
+//
+// Limits, sorting, filters and errors are as in etcd, including
+// rpctypes.ErrCompacted and ErrFutureRev.
 func (c *Client) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	return c.KV.Get(ctx, key, opts...)
 }
 
-// GetStream is Get in pieces, all of one revision: the channel carries the keys in order, and header, More and Count
-// with the last piece. It refuses what etcd's refuses: other orders than that of keys, and filters by revision. A stream that is
-// overtaken by a compaction ends with rpctypes.ErrCompacted.
+// GetStream is like Get, but delivers the result in chunks, all read at one
+// revision. Keys arrive in order, and the last chunk carries the header, More
+// and Count.
+//
+// Like etcd, it rejects revision filters and any order other than by key. If
+// the revision is compacted during the stream, the stream ends with
+// rpctypes.ErrCompacted.
 func (c *Client) GetStream(ctx context.Context, key string, opts ...clientv3.OpOption) (clientv3.GetStreamChan, error) {
 	return c.KV.GetStream(ctx, key, opts...)
 }
 
-// Delete deletes a key, or with [clientv3.WithRange], WithPrefix or WithFromKey a range of keys over all members, at one revision.
-// What deletes nothing takes no revision. Options and errors are etcd's; see [Client.Put] for contexts that end.
+// Delete deletes a key or, with [clientv3.WithRange], WithPrefix or
+// WithFromKey, a range of keys across all members, at one revision. A delete
+// that matches no key uses no revision.
+//
+// Options and errors are as in etcd. See [Client.Put] for what happens if ctx
+// ends.
 func (c *Client) Delete(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.DeleteResponse, error) {
 	return c.KV.Delete(ctx, key, opts...)
 }
 
-// Txn begins a transaction. Its compares, reads and writes may lie on any members: it takes effect as a whole, at one revision.
-// One whose compares and writes lie on one member costs what a Put costs; one over several locks the slots of its keys, see
-// docs/architecture. At most 128 operations, as in etcd. Errors are etcd's; see [Client.Put] for contexts that end.
+// Txn begins a transaction. Its compares, reads and writes may involve any
+// members, and it takes effect atomically, at one revision. As in etcd, it may
+// have at most 128 operations.
+//
+// If all compares and writes are on one member, the transaction costs the same
+// as a Put. Otherwise it locks the slots of its keys; see
+// docs/architecture/transactions.md.
+//
+// Errors are as in etcd. See [Client.Put] for what happens if ctx ends.
 func (c *Client) Txn(ctx context.Context) clientv3.Txn { return c.KV.Txn(ctx) }
 
-// Do runs an operation: Get, Put, Delete or Txn, as the method of its name.
+// Do runs a Get, Put, Delete or Txn operation like the method of that name.
 func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, error) {
 	return c.KV.Do(ctx, op)
 }
 
-// Compact drops the history below a revision on all members: reads of older revisions, and watches from them, fail with
-// rpctypes.ErrCompacted in all processes. A revision that is compacted already is refused with ErrCompacted, one that
-// is still to come with ErrFutureRev. Nothing is compacted by itself: some process has to call Compact now and then.
+// Compact discards the history before rev on all members. Afterwards, reads and
+// watches at older revisions fail with rpctypes.ErrCompacted in every process.
+// Compact itself fails with ErrCompacted if rev is already compacted, and with
+// ErrFutureRev if rev is in the future. There is no automatic compaction, so
+// some process must call Compact regularly.
 //
-// It waits for all members; if ctx ends before they have answered, their history goes with the next compaction. With
-// [clientv3.WithCompactPhysical] it returns when the space is free.
+// Compact waits for all members. If ctx ends before a member responds, the next
+// compaction discards that member's history. With
+// [clientv3.WithCompactPhysical], Compact also waits until the space is free.
 func (c *Client) Compact(ctx context.Context, rev int64, opts ...clientv3.CompactOption) (*clientv3.CompactResponse, error) {
 	return c.KV.Compact(ctx, rev, opts...)
 }
 
-// kvServer is etcd's KV service over the meta cluster: validation, routing and answers are etcd's.
+// kvServer implements etcd's KV service on the meta cluster.
 type kvServer struct {
 	pb.UnsafeKVServer
-	e     *engine.Engine
-	names bool // errors keep the cluster that they come from, for those who are not written for etcd
+	e *engine.Engine
+	// nameClusters makes errors name the cluster that they come from. It is
+	// false for callers that expect etcd's exact errors.
+	names bool
 }
 
 func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
@@ -80,7 +108,8 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.Rang
 	return resp, s.fault(ctx, done(err))
 }
 
-// RangeStream sends a range in chunks, all of one revision. The last one carries the header, More and Count.
+// RangeStream sends a range in chunks, all read at one revision. The last chunk
+// carries the header, More and Count.
 func (s *kvServer) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) (err error) {
 	ctx, request := s.e.Begin(out.Context(), "RangeStream")
 	defer func() { request.End(err) }()
@@ -129,8 +158,7 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (_ *pb.TxnResponse
 	return resp, s.fault(ctx, err)
 }
 
-// Compact drops the history below a revision: the record first, by compare-and-swap, so that every process
-// refuses what is about to go; then each member's own history.
+// Compact implements pb.KVServer. See [engine.Engine.Compact].
 func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (_ *pb.CompactionResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "Compact")
 	defer func() { request.End(err) }()
@@ -141,7 +169,8 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (_ *pb.
 	return &pb.CompactionResponse{Header: h}, nil
 }
 
-// fault is what the service returns for an error of a request.
+// serviceError converts the error of a request to the one that the service
+// returns.
 func (s *kvServer) fault(ctx context.Context, err error) error {
 	return named(ctx, s.names, grpcError(s.e.Over(ctx, err)))
 }

@@ -15,50 +15,67 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// firstKeepAlive is how long the first keep-alive of a lease may take. clientv3 makes its default of it, 5 seconds.
+// firstKeepAliveTimeout limits the wait for the first keep-alive response of a
+// lease. clientv3 replaces this value with its default of 5 seconds.
 const firstKeepAlive = time.Second
 
-// Grant creates a lease that ends when it is not kept alive for ttl seconds; the answer has the TTL that the coordinator made of it, which is
-// longer where ttl is shorter than etcd's least. It needs the coordinator and one member. Errors are etcd's, among them
+// Grant creates a lease that expires unless it is renewed within ttl seconds.
+// The response has the granted TTL, which is longer than ttl if ttl is below
+// etcd's minimum.
+//
+// Grant needs the coordinator and one member. Errors are as in etcd, including
 // rpctypes.ErrLeaseTTLTooLarge.
 func (c *Client) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
 	return c.lessor.Grant(ctx, ttl)
 }
 
-// Revoke ends a lease, and returns when its keys are deleted, on all members. The keys go at one revision, that of the answer; a lease
-// with more than 4,096 keys, or fewer where Config.MemberTxnOps says so, ends at several, of which this is the last. It fails with
-// rpctypes.ErrLeaseNotFound if there is no such lease. It needs the coordinator and every member.
+// Revoke revokes a lease, and returns once its keys are deleted on all members.
+// The keys are deleted at one revision, which the response carries. If the
+// lease has more than 4,096 keys (fewer with a low Config.MemberTxnOps), they
+// are deleted at several revisions, and the response carries the last.
+//
+// Revoke needs the coordinator and every member. It fails with
+// rpctypes.ErrLeaseNotFound if the lease does not exist.
 func (c *Client) Revoke(ctx context.Context, id clientv3.LeaseID) (*clientv3.LeaseRevokeResponse, error) {
 	return c.lessor.Revoke(ctx, id)
 }
 
-// TimeToLive returns the seconds that a lease has left, -1 if there is no such lease, and those that it was granted. With
-// [clientv3.WithAttachedKeys] the answer has the lease's keys, of all members, sorted; that needs every member, and the rest the coordinator
-// alone.
+// TimeToLive returns the remaining and the granted TTL of a lease, in seconds.
+// The remaining TTL is -1 if the lease does not exist. This needs only the
+// coordinator.
+//
+// With [clientv3.WithAttachedKeys], the response also lists the lease's keys in
+// sorted order. That needs every member.
 func (c *Client) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
 	return c.lessor.TimeToLive(ctx, id, opts...)
 }
 
-// Leases returns all leases, those first that end first. It needs the coordinator alone.
+// Leases returns all leases, ordered by expiry. It needs only the coordinator.
 func (c *Client) Leases(ctx context.Context) (*clientv3.LeaseLeasesResponse, error) {
 	return c.lessor.Leases(ctx)
 }
 
-// KeepAlive keeps a lease alive until ctx ends or the client is closed. The channel carries the answers and has to be read; those that find it
-// full are dropped. It is closed with ctx, with the client, when the lease has ended, and when no answer has come for the TTL, or for 5 seconds
-// at first: then the lease may have ended. Keep-alives need the coordinator alone. While it does not answer, they are repeated; when it has
-// lost its data, the lease goes on with its full TTL.
+// KeepAlive renews a lease until ctx ends or the client is closed. The caller
+// must drain the channel; responses are dropped while it is full.
+//
+// The channel is closed when ctx ends, the client is closed or the lease ends.
+// It is also closed if no response arrives within the TTL, or within 5 seconds
+// for the first one. The lease may then have expired.
+//
+// Renewals need only the coordinator, and are retried while it is unavailable.
+// If the coordinator loses its data, the lease continues with its full TTL.
 func (c *Client) KeepAlive(ctx context.Context, id clientv3.LeaseID) (<-chan *clientv3.LeaseKeepAliveResponse, error) {
 	return c.lessor.KeepAlive(ctx, id)
 }
 
-// KeepAliveOnce gives a lease its full TTL once more. It fails with rpctypes.ErrLeaseNotFound if the lease has ended, and with the error of a cluster
-// that refuses what it takes. While one does not answer, it waits.
+// KeepAliveOnce renews a lease once. It fails with rpctypes.ErrLeaseNotFound if
+// the lease has ended, and with a cluster's error if that cluster rejects the
+// renewal. It waits while a cluster that it needs is unavailable.
 func (c *Client) KeepAliveOnce(ctx context.Context, id clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
 	return c.lessor.KeepAliveOnce(ctx, id)
 }
 
-// leaseServer is etcd's Lease service over the meta cluster.
+// leaseServer implements etcd's Lease service on the meta cluster.
 type leaseServer struct {
 	pb.UnsafeLeaseServer
 	e     *engine.Engine
@@ -83,7 +100,7 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 	if err != nil {
 		return nil, s.fault(ctx, err)
 	}
-	if rev == 0 { // it had no keys
+	if rev == 0 { // the lease had no keys
 		return &pb.LeaseRevokeResponse{Header: s.e.Reads.StartHeader(ctx)(ctx)}, nil
 	}
 	h := s.e.Feeds.Header()
@@ -94,7 +111,7 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (_ *pb.LeaseTimeToLiveResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "LeaseTimeToLive")
 	defer func() { request.End(err) }()
-	if r.Keys { // transactions over members are answered before all their keys are attached
+	if r.Keys { // A cross-member transaction is acknowledged before all of its keys are attached.
 		if err := s.e.Reads.Settle(ctx); err != nil {
 			return nil, s.fault(ctx, err)
 		}
@@ -120,11 +137,12 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	return resp, nil
 }
 
-// LeaseKeepAlive renews leases as their requests come, without waiting for one before the next: a lease that has ended is
-// answered when its keys are gone, which may take.
+// LeaseKeepAlive renews leases concurrently. The response for an expired lease
+// waits until its keys are deleted, which must not delay the other leases.
 func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	out := &outbox{woken: make(chan struct{}, 1), asked: map[int64]*asked{}}
-	received, sent := make(chan error, 1), make(chan error, 1) // both end with the stream, when this returns
+	// Both goroutines end with the stream, when this method returns.
+	received, sent := make(chan error, 1), make(chan error, 1)
 	go func() { received <- s.renew(stream, out) }()
 	go func() { sent <- out.send(stream) }()
 	for {
@@ -133,7 +151,7 @@ func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error
 			if err != nil {
 				return err
 			}
-			received = nil // the answers go out first
+			received = nil // send the remaining responses first
 		case err := <-sent:
 			return err
 		case <-s.e.Life.Context().Done():
@@ -142,7 +160,8 @@ func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error
 	}
 }
 
-// renew starts a renewal for every request, until there are no more.
+// renew starts renewals for the stream's requests until the client stops
+// sending.
 func (s *leaseServer) renew(stream pb.Lease_LeaseKeepAliveServer, out *outbox) error {
 	for {
 		r, err := stream.Recv()
@@ -160,9 +179,11 @@ func (s *leaseServer) renew(stream pb.Lease_LeaseKeepAliveServer, out *outbox) e
 	}
 }
 
-// renewFor renews a lease for those who have asked on a stream, and again for those who ask meanwhile.
+// renewFor renews a lease for the pending requests of a stream. It renews again
+// if more requests have arrived meanwhile.
 func (s *leaseServer) renewFor(ctx context.Context, out *outbox, id int64, a *asked) {
-	// As in etcd, the header is older than the renewal: a lease that was revoked later was not renewed later.
+	// As in etcd, the header is taken before the renewal. A successful response
+	// then never has a later revision than the lease's revocation.
 	h := s.e.Feeds.KnownHeader()
 	s.e.Leases.Renew(ctx, id, func(ttl int64, err error) {
 		if out.add(a, &pb.LeaseKeepAliveResponse{Header: h, ID: id, TTL: ttl}, s.fault(ctx, err)) {
@@ -171,25 +192,35 @@ func (s *leaseServer) renewFor(ctx context.Context, out *outbox, id int64, a *as
 	})
 }
 
-// outbox keeps answers for the one goroutine that may send them. Safe for concurrent use.
+// outbox queues keep-alive responses for the one goroutine that may send on the
+// stream. It is safe for concurrent use.
 type outbox struct {
 	woken chan struct{}
 
 	mu      sync.Mutex
 	answers []*pb.LeaseKeepAliveResponse
-	asked   map[int64]*asked // by lease, until all is answered
-	closed  bool             // no more of them
+	asked   map[int64]*asked // by lease ID
+	closed  bool             // the client sends no more requests
 	err     error
 }
 
-// asked counts the requests for a lease that have no answer yet. A client repeats them all the time while the coordinator is silent.
+// pendingRenewals counts the keep-alive requests for one lease that await a
+// response. They pile up while the coordinator is unavailable, because clients
+// keep repeating them.
 type asked struct {
-	grant     int64 // of the lease, as far as was known when they came; 0: none
-	now, next int   // those that the renewal on its way is for, and those that came later
+	grant int64 // the lease's grant as known when they arrived, or 0
+	// now counts the requests that the renewal in flight serves, and next those
+	// that arrived after it began.
+	now, next int
 }
 
-// expect notes a request for a lease, of which a grant is known, or none (0), and returns for whom a renewal has to be started. nil: the one on its way
-// is waited for. One that began when another grant was known, or none, is not: it may wait for members that are away, to say that there is no lease.
+// expect records a keep-alive request for a lease with the given grant, which
+// is 0 if none is known. It returns the requests to start a renewal for, or nil
+// if this one must wait for the renewal in flight.
+//
+// A renewal that began under a different grant is superseded instead. It may be
+// waiting for unavailable members, only to report that the lease does not
+// exist.
 func (o *outbox) expect(id, grant int64) *asked {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -205,9 +236,11 @@ func (o *outbox) expect(id, grant int64) *asked {
 	return a
 }
 
-// add takes the answer to a renewal, or the error that there is instead of one, and reports whether the next one has to be started. It drops that of a
-// renewal whose place another one has taken. An error ends the stream, as in etcd, but not before the answers that are expected beside it: one lease
-// that cannot be renewed does not keep the client from hearing of the others.
+// add records the result of a renewal, and reports whether the caller must
+// start another. It drops the result of a superseded renewal.
+//
+// As in etcd, an error ends the stream. The other pending responses are sent
+// first, so that one failing lease does not hide the renewal of the others.
 func (o *outbox) add(a *asked, resp *pb.LeaseKeepAliveResponse, err error) (again bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -233,8 +266,8 @@ func (o *outbox) last() {
 	syncutil.Wake(o.woken)
 }
 
-// send sends answers as they come, until the last one has gone or the stream ends. Its error is that of a lease that could not be renewed, or the
-// stream's.
+// send sends responses until none are left to come or the stream ends. It
+// returns the error of the stream or of a failed renewal.
 func (o *outbox) send(stream pb.Lease_LeaseKeepAliveServer) error {
 	for {
 		o.mu.Lock()

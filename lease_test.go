@@ -20,7 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
-// TestAGrantDoesNotFailForItsHeader: while nobody gets the clock, a lease can be had all the same.
+// A grant succeeds even if the clock cannot be read for its header.
 func TestAGrantDoesNotFailForItsHeader(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
 		put := &pb.PutRequest{Key: []byte(w.Key(0, 0))}
@@ -41,7 +41,8 @@ func TestAGrantDoesNotFailForItsHeader(t *testing.T) {
 	})
 }
 
-// TestGrantWaitsForNoRevision: its header does not wait for a write that is on its way to a member which is away.
+// The header of a grant does not wait for a write in flight to an unavailable
+// member.
 func TestGrantWaitsForNoRevision(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -49,7 +50,7 @@ func TestGrantWaitsForNoRevision(t *testing.T) {
 		defer w.Gates[1].Freeze(etcdfake.Writes)()
 		put := &pb.PutRequest{Key: []byte(w.Key(1, 0))}
 		go func() { _, _ = w.Writes.Do(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(put)}}) }()
-		synctest.Wait() // it has a revision, and does not land
+		synctest.Wait() // the put has a stamp but cannot commit
 		w.Cluster.Members[1].SetDown(true)
 		resp, err := (&leaseServer{e: w.Engine}).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 3600})
 		require.NoError(t, err)
@@ -57,7 +58,8 @@ func TestGrantWaitsForNoRevision(t *testing.T) {
 	})
 }
 
-// TestHeadersOfLeasesCoverWhatWasAcknowledged: also what another process wrote, and no stream has brought here.
+// Lease headers cover acknowledged writes, including those of another process
+// that this one has not seen yet.
 func TestHeadersOfLeasesCoverWhatWasAcknowledged(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		s, other := &leaseServer{e: w.Engine}, w.Open()
@@ -79,7 +81,8 @@ func TestHeadersOfLeasesCoverWhatWasAcknowledged(t *testing.T) {
 	})
 }
 
-// TestKeysOfALease: those that were attached by a transaction over members are listed, though its parts land behind its answer.
+// TimeToLive lists the keys that a cross-member transaction attached, although
+// its parts are applied after it is acknowledged.
 func TestKeysOfALease(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		s := &leaseServer{e: w.Engine}
@@ -99,7 +102,7 @@ func TestKeysOfALease(t *testing.T) {
 	})
 }
 
-// TestKeepAliveThatIsRefused: it fails with the reason, as in etcd.
+// As in etcd, a rejected keep-alive fails with the reason.
 func TestKeepAliveThatIsRefused(t *testing.T) {
 	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
 		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{e: w.Engine, names: true}), nil, time.Second)
@@ -115,8 +118,8 @@ func TestKeepAliveThatIsRefused(t *testing.T) {
 	})
 }
 
-// TestRepeatedKeepAlives: each request on a stream has an answer, of a renewal that began after it; but however many there are for a lease, one renewal
-// is waited for.
+// Each request on a stream gets a response from a renewal that began after it,
+// but a lease has only one renewal in flight.
 func TestRepeatedKeepAlives(t *testing.T) {
 	out := &outbox{woken: make(chan struct{}, 1), asked: map[int64]*asked{}}
 	a := out.expect(7, 1)
@@ -132,7 +135,9 @@ func TestRepeatedKeepAlives(t *testing.T) {
 	require.NotNil(t, out.expect(7, 1))
 }
 
-// TestKeepAliveOfALaterGrant: it does not wait for the answer that there was no such lease before, which takes every member, nor is it ended by it.
+// A keep-alive for a new grant is neither delayed nor ended by an earlier one
+// for the same ID, which waits for every member to confirm that the lease does
+// not exist.
 func TestKeepAliveOfALaterGrant(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		s := &leaseServer{e: w.Engine}

@@ -20,59 +20,98 @@ import (
 	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
-// Config says which clusters a Client works on, and how. Coordinator and Members are required; everything else has a default.
+// Config configures a [Client]. Coordinator and Members are required; all other
+// fields have defaults.
 type Config struct {
-	// Coordinator is a client of the cluster that holds the clock. The cluster is metaetcd's alone. It keeps nothing that could not be
-	// rebuilt, and may live on tmpfs. The client is borrowed: it is never closed.
+	// Coordinator is an etcd client for the cluster that allocates revisions.
+	// Only metaetcd may use that cluster. All of its data can be rebuilt, so it
+	// may run on tmpfs. metaetcd never closes the client.
 	Coordinator *clientv3.Client
-	// Members are the clusters that hold the data, all of them. Their order means nothing, their names do.
+	// Members lists all clusters that store keys. They are identified by name;
+	// their order does not matter.
 	Members []Member
-	// Sharding decides which member a key lives on. It is recorded when the meta cluster is created; later it must be the same. The
-	// default is that of Sharding's fields: each key by itself.
+	// Sharding decides which member a key lives on. It is recorded when the
+	// meta cluster is created, and must be the same from then on. By default,
+	// each key is placed by its whole name.
 	Sharding Sharding
 
-	// Logger is told of outages, once when they begin and once when they end, of holds of the clock, and of what stops the client.
-	// Values are not logged, and keys only by Canary. The default is none.
+	// Logger receives the start and end of each outage, changes in ownership of
+	// the clock, and the error that stops the client. Values are never logged,
+	// and keys only with Canary. The default is no logging.
 	Logger *zap.Logger
-	// Metrics is where the client's collectors are registered until it is closed. Their names begin with metaetcd_, so that two clients
-	// of one process need two registerers; see prometheus.WrapRegistererWith. The default is none.
+	// Metrics is where the client registers its collectors until it is closed.
+	// All clients use the same names, prefixed with metaetcd_, so two clients
+	// in one program need separate registerers; see
+	// prometheus.WrapRegistererWith. The default is no metrics.
 	Metrics prometheus.Registerer
-	// Tracing makes OpenTelemetry spans of the requests of KV and Lease, in the trace of their callers, and below them of the requests to
-	// clusters that they wait for. One of these may serve many callers: its span is a child of the first one's, and has links with those of
-	// the others. The clients in Coordinator and Members pass the trace on to the servers if they have an interceptor for that, like
-	// package otelgrpc's. Spans hold neither keys nor values. The default is none; then such interceptors see the callers' own spans.
+	// Tracing provides OpenTelemetry spans. Each KV and Lease request gets a
+	// span in its caller's trace, with child spans for the etcd requests that
+	// it waits for. An etcd request that serves several callers is a child of
+	// the first and is linked to the others. Spans contain no keys or values.
+	//
+	// The clients in Coordinator and Members propagate the trace to the servers
+	// if they have an interceptor for that, such as otelgrpc's.
+	//
+	// The default is no tracing. Such interceptors then see the callers' own
+	// spans.
 	Tracing trace.TracerProvider
 
-	// MemberTxnOps is the members' --max-txn-ops, or less. It bounds what one request to a member carries, and should be the same in all
-	// processes. With the least, 20, a transaction may take about 250 operations on one member, those on leases and locks included, and
-	// a lease with more than 85 keys ends at several revisions; with 40, a transaction may take 19,000, and a lease has 4,096 keys. A
-	// transaction that takes more is refused with rpctypes.ErrTooManyOps. The default is 128, as etcd's.
+	// MemberTxnOps limits the operations in one request to a member. It must
+	// not exceed the members' --max-txn-ops, and should be the same in all
+	// processes. The default is 128, as in etcd, and the minimum is 20.
+	//
+	// With 20, a transaction may need about 250 operations on one member,
+	// counting those on leases and locks, and a lease with more than 85 keys is
+	// revoked over several revisions. With 40, these limits are 19,000
+	// operations and 4,096 keys. A larger transaction fails with
+	// rpctypes.ErrTooManyOps.
 	MemberTxnOps int
-	// MemberTimeout is how long a member may take to answer a write before its log is asked what became of the write. No request fails
-	// because of it. The default is 2 seconds.
+	// MemberTimeout is how long the client waits for a member's response to a
+	// write before it determines the outcome from the member's log. It never
+	// causes a request to fail. The default is 2 seconds.
 	MemberTimeout time.Duration
-	// AwayTimeout is how long reads and watches wait for a member that is away. Once it has been away for so long, those that need it fail with a
-	// [*MemberError] that names it and in which errors.Is finds rpctypes.ErrNoLeader; so do later ones, at once, until it is back. Through
-	// [Client.Install] the error is ErrNoLeader itself, as from an etcd without one. Writes and transactions wait nevertheless, and so do the
-	// watches of [Client.Register]: gRPC clients could not tell why one of several has ended. The default is 0: all wait until their contexts end.
+	// AwayTimeout is how long reads and watches wait for an unavailable member.
+	// Once a member has been unavailable for that long, those that need it
+	// fail, and new ones fail at once until it recovers. The error is a
+	// [*MemberError] that wraps rpctypes.ErrNoLeader. Through [Client.Install]
+	// it is ErrNoLeader itself, as from an etcd without a leader.
+	//
+	// Writes and transactions keep waiting. So do watches served through
+	// [Client.Register], because gRPC clients could not tell why one of several
+	// watches on a stream has ended.
+	//
+	// The default is 0: requests wait until their context ends.
 	AwayTimeout time.Duration
-	// CacheEntries is the number of keys whose headers are remembered, so that writing them needs no read. The default is 65,536;
-	// more than 16,777,216 are never kept.
+	// CacheEntries is the number of keys whose metadata is cached, so that
+	// writing them needs no prior read. The default is 65,536. Larger values
+	// than 16,777,216 have no further effect.
 	CacheEntries int
-	// LogBytes is about how much memory recent events may take, in bytes. Watchers that lag and reads of the recent past are served from
-	// them; what is older is read from the members. While a member is away, what the others write waits for it, in up to twice as much
-	// memory more; what does not fit is read from the members when it is back. The default is 64 MiB.
+	// LogBytes is the approximate memory limit for recent events. They serve
+	// lagging watchers and reads at recent revisions; older data is read from
+	// the members.
+	//
+	// While a member is unavailable, the events of the other members wait in
+	// additional memory of up to twice this size. Events that do not fit are
+	// read again after the member recovers.
+	//
+	// The default is 64 MiB.
 	LogBytes int64
-	// ProgressInterval is how long a watcher with clientv3.WithProgressNotify is idle before it is told of progress. The default is 10
-	// minutes, as etcd's.
+	// ProgressInterval is how long a watch with clientv3.WithProgressNotify is
+	// idle before it gets a progress notification. The default is 10 minutes,
+	// as in etcd.
 	ProgressInterval time.Duration
-	// Canary has the members check what the process knows of its keys also while it is the only one that writes, when it would rely on its memory.
-	// Where it was wrong, the write is made again on what is there, metaetcd_canary_refusals_total counts that, and Logger gets an error with the
-	// key. That must never happen. It costs throughput, and is meant for tests and for trying a new version. The default is false.
+	// Canary makes the members verify the process's cached key state even while
+	// it is the single writer, when it would otherwise trust its cache. A
+	// mismatch should never occur. If one does, the client retries the write on
+	// the actual state, increments metaetcd_canary_refusals_total and logs an
+	// error with the key.
+	//
+	// Canary reduces throughput. It is meant for tests and for trying out a new
+	// version. The default is false.
 	Canary bool
 }
 
-// engine is the configuration as the engine takes it.
+// engine converts cfg to the engine's configuration.
 func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 	e := engine.Config{
 		Coordinator: cfg.Coordinator,
@@ -86,10 +125,12 @@ func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 	return e
 }
 
-// leastTxnOps is the least MemberTxnOps. A put by itself takes 9; see translate.Room for transactions under locks.
+// minTxnOps is the minimum of MemberTxnOps. A single put needs 9 operations,
+// and a transaction under locks needs more.
 const leastTxnOps = 20
 
-// withDefaults fills in what is not set, and refuses what cannot be. Names and Sharding are checked by topology.Open.
+// withDefaults fills in unset fields and rejects invalid ones. topology.Open
+// validates the members' names and Sharding.
 func (cfg *Config) withDefaults() error {
 	if cfg.Coordinator == nil {
 		return invalid("Config.Coordinator is missing")
@@ -104,7 +145,7 @@ func (cfg *Config) withDefaults() error {
 	}
 	cfg.Sharding = cfg.Sharding.withDefaults()
 	if ops := cfg.MemberTxnOps; 0 < ops && ops < leastTxnOps {
-		return invalid("Config.MemberTxnOps is %d, and the least is %d", ops, leastTxnOps)
+		return invalid("Config.MemberTxnOps is %d, but the minimum is %d", ops, leastTxnOps)
 	}
 	return errors.Join(
 		orDefault("MemberTxnOps", &cfg.MemberTxnOps, translate.MaxTxnOps),
@@ -116,7 +157,7 @@ func (cfg *Config) withDefaults() error {
 	)
 }
 
-// orDefault sets a field that is 0 to its default, and refuses a negative one.
+// orDefault sets a zero field to its default, and rejects a negative one.
 func orDefault[N int | int64 | time.Duration](name string, field *N, otherwise N) error {
 	switch {
 	case *field == 0:
@@ -127,24 +168,26 @@ func orDefault[N int | int64 | time.Duration](name string, field *N, otherwise N
 	return nil
 }
 
-// invalid refuses a configuration that cannot be.
+// invalid returns a TopologyError of kind ErrConfig.
 func invalid(format string, args ...any) error {
 	return &TopologyError{Kind: ErrConfig, Got: fmt.Sprintf(format, args...)}
 }
 
-// Client is one process of a meta cluster, with the KV, Watcher and Lease interfaces of clientv3. It is safe for concurrent use.
+// Client is a client of a meta cluster. It implements the KV, Watcher and Lease
+// interfaces of clientv3, and is safe for concurrent use.
 //
-// Requests wait for clusters that do not answer, until their context ends or the client is closed. Errors are etcd's own where etcd has
-// one (package rpctypes), as from any clientv3 client; the package's own are listed at the top.
+// A request that needs an unavailable cluster waits until its context ends or
+// the client is closed. Errors are those of package rpctypes, as with clientv3,
+// plus those listed in the package documentation.
 type Client struct {
-	// KV is the client's KV interface by itself, for code that takes or wraps
-	// one. Put, Get and the other KV methods of Client call it, so a wrapper
-	// that is assigned before the client is used applies to them, too.
+	// KV is the client's KV interface, for code that takes or wraps one. Put,
+	// Get and the other KV methods of Client call it, so a wrapper assigned
+	// before the client is used applies to them too.
 	clientv3.KV
 
 	engine *engine.Engine
 
-	// The services, and clientv3's types of them.
+	// The gRPC services, and the clientv3 adapters for them.
 	kvs     *kvServer
 	watches *watchServer
 	leases  *leaseServer
@@ -152,18 +195,27 @@ type Client struct {
 	lessor  clientv3.Lease
 }
 
-// New opens a meta cluster, or creates it when its clusters are empty, and returns when the client can serve. Any number of
-// processes may create the same meta cluster at once.
+// New opens a meta cluster, or creates it if its clusters are empty, and
+// returns once the client is ready. Several processes may create the same meta
+// cluster concurrently. ctx applies only to New; the client lives until
+// [Client.Close].
 //
-// It needs the coordinator, and to create a meta cluster every member: while one of them does not answer, New waits for it until ctx ends,
-// and the error then names it. A meta cluster that is there is opened without members that do not answer for some seconds: what
-// needs them waits, and the rest is served. ctx bounds the opening alone; the client lives until Close.
+// New needs the coordinator and, to create a meta cluster, every member. It
+// waits for them until ctx ends, and the error then names the unavailable
+// cluster. An existing meta cluster is opened even if some members do not
+// respond within a few seconds. Requests that need those members wait, and all
+// others are served.
 //
-// Everything is checked before anything is written. A Config that is invalid, a missing, swapped, renamed or foreign member, another
-// sharding, another coordinator or a server that is too old is a [*TopologyError], at once. When the coordinator is replaced later,
-// requests fail with a [*WrongCoordinatorError] or a [*ForeignCoordinatorError]; a member that did not answer is checked when it does, and the
-// client stops with a [*TopologyError] if it does not fit. Metrics that cannot be registered are an error, too.
-// After an error nothing of the client is left.
+// New checks everything before it writes anything. It fails at once with a
+// [*TopologyError] for an invalid Config, a missing, swapped, renamed or
+// foreign member, a different sharding or coordinator, or a server that is too
+// old. It also fails if the metrics cannot be registered. After an error there
+// is nothing to close.
+//
+// A member that was unavailable is checked as soon as it responds. If it does
+// not match, the client stops with a [*TopologyError]. If the coordinator is
+// replaced later, requests fail with a [*WrongCoordinatorError] or a
+// [*ForeignCoordinatorError].
 func New(ctx context.Context, cfg Config) (*Client, error) {
 	if err := cfg.withDefaults(); err != nil {
 		return nil, err
@@ -176,7 +228,8 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 	e, err := engine.Open(ctx, cfg.engine(counters))
 	if err != nil {
 		err = public(err)
-		if ended := ctx.Err(); ended != nil && !errors.Is(err, ended) { // a gRPC status does not unwrap to the context's error
+		if ended := ctx.Err(); ended != nil && !errors.Is(err, ended) {
+			// a gRPC status does not unwrap to the context's error
 			err = fmt.Errorf("%w (%w)", err, ended)
 		}
 		return nil, err
@@ -193,13 +246,15 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 	return cli, nil
 }
 
-// Install makes cli's KV, Watcher and Lease those of the meta cluster; its other interfaces, like Status and MemberList, stay those of the
-// server that it was made for. It is for code that takes a *clientv3.Client. Call it before cli is used: it replaces fields of cli, without
-// a lock.
+// Install replaces the KV, Watcher and Lease of cli with those of the meta
+// cluster, for code that takes a *clientv3.Client. Other methods of cli, such
+// as Status and MemberList, still go to its own endpoints. Call Install before
+// cli is used, because it sets the fields without locking.
 //
-// The interfaces end when cli is closed, with the error of a closed connection, and when c is closed. Closing cli closes neither c nor
-// other clients. Errors are etcd's own, without the names of clusters, because code that was written for etcd compares them
-// with ==.
+// The installed interfaces stop working when c is closed, or when cli is
+// closed, in which case they fail like a closed connection. Closing cli closes
+// neither c nor other clients. Errors are etcd's own and do not name a cluster,
+// because code written for etcd compares them with ==.
 func (c *Client) Install(cli *clientv3.Client) {
 	life := c.engine.LifeOf(cli)
 	cli.KV = clientv3.NewKVFromKVClient(life.KVClient(c.kvs), cli)
@@ -209,31 +264,41 @@ func (c *Client) Install(cli *clientv3.Client) {
 	cli.Lease = clientv3.NewLeaseFromLeaseClient(life.LeaseClient(c.leases), cli, firstKeepAlive)
 }
 
-// Register offers the meta cluster's KV, Watch and Lease services on a gRPC server, for clients in other processes and languages. Errors
-// are etcd's own, as with [Client.Install]. Call it before the server serves, and close c when the server has stopped.
+// Register registers the meta cluster's KV, Watch and Lease services with a
+// gRPC server, for clients in other processes and languages. Errors are etcd's
+// own, as with [Client.Install]. Call Register before the server starts, and
+// close c after it has stopped.
 func (c *Client) Register(s grpc.ServiceRegistrar) {
 	pb.RegisterKVServer(s, c.kvs)
 	pb.RegisterWatchServer(s, c.watches)
 	pb.RegisterLeaseServer(s, c.leases)
 }
 
-// Health asks all clusters how they are. It returns nil if all is well; otherwise all that is amiss, joined, each with the name of its
-// cluster:
+// Health checks all clusters and returns nil if they are healthy. Otherwise it
+// joins the problems that it found, each naming its cluster:
 //
-//   - a cluster does not answer before ctx ends: a [*MemberError]. So give ctx a deadline.
-//   - a cluster has an alarm: a *MemberError in which errors.Is finds rpctypes.ErrNoSpace or rpctypes.ErrCorrupt. Alarms are seen only
-//     where the client's user may ask for them.
-//   - a member has lost its data, or has gone back to older ones, since New was called. That stays so until the client is closed.
-//   - a member holds a key that somebody else wrote: a [*ForeignKeyError]. Each call looks at 1,000 keys of each member, and the next
-//     one goes on behind them.
-//   - if nothing else is amiss, a server runs an outdated etcd: the warning [ErrOutdatedServer].
+//   - A cluster does not respond before ctx ends: a [*MemberError]. Give ctx a
+//     deadline.
+//   - A cluster has an alarm: a [*MemberError] that wraps rpctypes.ErrNoSpace
+//     or rpctypes.ErrCorrupt. The etcd user needs permission to read alarms.
+//   - A member has lost data or has been rolled back since New. This is
+//     reported until the client is closed.
+//   - A member holds a key that metaetcd did not write: a [*ForeignKeyError].
+//     Each call checks the next 1,000 keys of each member.
+//   - A server runs an outdated etcd: [ErrOutdatedServer], reported only if
+//     there is no other problem.
 //
-// It is meant to be called every few seconds at most.
+// Call it at most every few seconds.
 func (c *Client) Health(ctx context.Context) error { return public(c.engine.Health(ctx)) }
 
-// Close ends the client: watches are cancelled, leases are not kept alive any more, and what waits gets [ErrClosed]. Writes in flight are
-// waited for, for about a second; one whose outcome is not known by then gets [ErrUnknownOutcome]. When Close returns, no goroutine of
-// the client is left, and its metrics are unregistered. Borrowed clients stay open. It may be called several times.
+// Close stops the client. It cancels watches, stops renewing leases, and fails
+// waiting requests with [ErrClosed]. It waits about a second for writes in
+// flight; those whose outcome is still unknown then fail with
+// [ErrUnknownOutcome].
+//
+// When Close returns, the client's goroutines have exited and its metrics are
+// unregistered. The etcd clients in its Config stay open. Close may be called
+// more than once.
 func (c *Client) Close() error {
 	err := errors.Join(c.watcher.Close(), c.lessor.Close())
 	c.engine.Close()

@@ -8,9 +8,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
-// stateCollector reads, at each scrape, what the client's parts know anyway.
+// stateCollector reports the engine's current state at each scrape.
 type stateCollector struct {
-	e atomic.Pointer[engine.Engine] // nil while it is being opened
+	e atomic.Pointer[engine.Engine] // nil until the engine is open
 
 	up, coordinatorUp, memberUp, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, killed, leases *prometheus.Desc
 }
@@ -20,24 +20,24 @@ func newStateCollector() *stateCollector {
 		return prometheus.NewDesc(prometheus.BuildFQName(engine.MetricsNamespace, "", name), help, labels, nil)
 	}
 	return &stateCollector{
-		up:            desc("up", "1 while the client works, 0 when it has stopped because of an error."),
-		coordinatorUp: desc("coordinator_up", "1 if the coordinator has answered this process when it was asked last, else 0."),
-		memberUp:      desc("member_up", "1 while this process follows a member, 0 while the member does not let it.", "member"),
-		closed:        desc("closed_revision", "Revision up to which this process knows everything."),
-		highest:       desc("highest_stamp", "Highest stamp that any member has shown."),
-		lag:           desc("member_behind_stamps", "How far the highest stamp of a member's stream is behind that of all.", "member"),
-		watchers:      desc("watchers", "Watchers."),
-		lagging:       desc("lagging_watchers", "Watchers that catch up."),
+		up:            desc("up", "1 while the client is running, 0 after it has stopped because of an error."),
+		coordinatorUp: desc("coordinator_up", "1 if the coordinator responded to this process's last request, otherwise 0."),
+		memberUp:      desc("member_up", "1 while this process's watch stream to the member is up, otherwise 0.", "member"),
+		closed:        desc("closed_revision", "Revision up to which this process knows the outcome of every write."),
+		highest:       desc("highest_stamp", "Highest stamp seen on any member."),
+		lag:           desc("member_behind_stamps", "Highest stamp seen on any member minus the highest seen on this member.", "member"),
+		watchers:      desc("watchers", "Number of watchers."),
+		lagging:       desc("lagging_watchers", "Number of watchers that are catching up."),
 		events:        desc("watch_events_total", "Events sent to watchers."),
-		logBytes:      desc("log_bytes", "Memory of recent events."),
-		waiting:       desc("waiting_bytes", "Memory of events above the closed revision. Beyond its bound they are let go, the lowest revisions first."),
-		pending:       desc("pending_stamps", "Stamps above the closed revision that were seen, and wait for earlier ones."),
-		grace:         desc("grace_seconds", "How long a missing stamp is waited for before it is fenced off."),
-		epoch:         desc("epoch", "Incarnation of the coordinator."),
-		held:          desc("clock_held", "1 while this process holds the clock: nobody else takes stamps, so it counts them in memory."),
-		counted:       desc("stamps_counted_total", "Stamps that this process counted in memory; the others came by adds."),
-		leases:        desc("leases", "Leases that some member has a record of."),
-		killed:        desc("fenced_marks_total", "Stamps, of any process, that were seen to be refused by a fence raised for a missing stamp."),
+		logBytes:      desc("log_bytes", "Memory used by recent events."),
+		waiting:       desc("waiting_bytes", "Memory used by events above the closed revision. At the limit, the lowest revisions are evicted first."),
+		pending:       desc("pending_stamps", "Stamps seen above the closed revision that wait for earlier ones."),
+		grace:         desc("grace_seconds", "How long this process waits for a missing stamp before it raises a fence."),
+		epoch:         desc("epoch", "Generation of the clock. It grows with each rebuild."),
+		held:          desc("clock_held", "1 while this process holds the clock and allocates stamps in memory."),
+		counted:       desc("stamps_counted_total", "Stamps that this process allocated in memory rather than on the coordinator."),
+		leases:        desc("leases", "Leases recorded on at least one member."),
+		killed:        desc("fenced_marks_total", "Stamps of any process that were rejected by a fence raised for a missing stamp."),
 	}
 }
 
@@ -63,7 +63,7 @@ func (s *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	over := e.Life.Stopped()
 	yes(s.up, !over)
 	if over {
-		return // it follows nothing any more: the rest would stay as it was
+		return // the other values would be stale
 	}
 	yes(s.coordinatorUp, e.Clock.Answers())
 	for _, m := range e.Members {

@@ -10,7 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
-// TestAStoppedClientSaysOnlyThat: what it knew last would pass for the present, and hide from alerts that a member is away.
+// A stopped client reports only metaetcd_up. Stale values would look current,
+// and hide an unavailable member from alerts.
 func TestAStoppedClientSaysOnlyThat(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		state, reg := newStateCollector(), prometheus.NewRegistry()

@@ -6,23 +6,30 @@ import (
 
 // Member is one etcd cluster that stores part of the keyspace.
 type Member struct {
-	// Name is the member's identity. It is recorded when the meta cluster is created, and checked whenever one is opened. Errors and
-	// metrics have it.
+	// Name identifies the member, also in errors and metrics. It is recorded
+	// when the meta cluster is created, and checked each time it is opened.
 	Name string
-	// Client is a client of the cluster. It is borrowed: it is never closed.
+	// Client is an etcd client for the cluster. metaetcd never closes it.
 	Client *clientv3.Client
 }
 
-// Sharding decides which member a key lives on. It is recorded when the meta cluster is created, and cannot be changed later.
+// Sharding decides which member a key lives on. It is recorded when the meta
+// cluster is created, and cannot be changed later.
 type Sharding struct {
-	// Segments makes the key's first path segments decide instead of the whole key: everything up to and including the
-	// Segments-th Separator. Keys that share them live on one member, so that ranges below them and transactions within them need no
-	// other; but the load is spread only as well as the prefixes are. The key that is named like such a prefix, without its last Separator, lives
-	// there, too, except in meta clusters that earlier versions created. The default is 0: the whole key decides.
+	// Segments, if positive, places a key by its prefix up to and including the
+	// Segments-th Separator. Keys with the same prefix live on one member, so
+	// ranges and transactions within the prefix need no other member. In
+	// return, load is spread only as evenly as the prefixes are.
+	//
+	// The key that equals the prefix without its last Separator lives on that
+	// member too, except in meta clusters created by earlier versions.
+	//
+	// The default is 0, which places each key by its whole name.
 	Segments int
 	// Separator ends a path segment. The default is '/'.
 	Separator byte
-	// Slots is the number of units that keys are placed by, at most 65,536. The default is 4096.
+	// Slots is the number of hash buckets that keys are divided into, at most
+	// 65,536. Each slot belongs to one member. The default is 4,096.
 	Slots int
 }
 

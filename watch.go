@@ -9,22 +9,32 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
-// Watch watches a key, or with [clientv3.WithRange], WithPrefix or WithFromKey a range of keys over all members. Every event comes once, in
-// the order of revisions; those of one revision come in one response, unless [clientv3.WithFragment] allows several. A watch begins at the
-// revision of [clientv3.WithRev], which may lie in the past or in the future, and otherwise now.
+// Watch watches a key or, with [clientv3.WithRange], WithPrefix or WithFromKey,
+// a range of keys across all members. It starts now, or at the past or future
+// revision given with [clientv3.WithRev]. Each event is delivered once, in
+// revision order. The events of one revision arrive in one response, unless
+// [clientv3.WithFragment] allows them to be split.
 //
-// The channel has to be read. It is closed when ctx ends or the client is closed, and when the watch is cancelled: the last
-// response's Err says why. After rpctypes.ErrCompacted, which also comes when compaction overtakes this process, list again and
-// watch from there. Options are etcd's; see [Config] for the interval of progress notifications.
+// The caller must drain the channel. It is closed when ctx ends, when the
+// client is closed, or when the watch is canceled, in which case Err of the
+// last response gives the reason. After rpctypes.ErrCompacted, which also
+// occurs if a compaction overtakes this process, list again and watch from
+// there.
+//
+// Options are as in etcd. Config.ProgressInterval sets the interval of progress
+// notifications.
 func (c *Client) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
 	return c.watcher.Watch(ctx, key, opts...)
 }
 
-// RequestProgress asks for a progress notification on the watches that were begun with this context, or with one of the same outgoing
-// metadata, as in clientv3. What comes is a response without events: everything up to the revision in its header has been delivered.
+// RequestProgress requests a progress notification for the watches that were
+// started with ctx, or with a context that has the same outgoing metadata, as
+// in clientv3. The notification is a response without events. All events up to
+// the revision in its header have been delivered.
 func (c *Client) RequestProgress(ctx context.Context) error { return c.watcher.RequestProgress(ctx) }
 
-// watchServer is etcd's Watch service: each stream is served by the feed that is there when it begins.
+// watchServer implements etcd's Watch service. Each stream is served by the
+// feed that is current when the stream starts.
 type watchServer struct {
 	pb.UnsafeWatchServer
 	e *engine.Engine

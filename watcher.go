@@ -13,19 +13,22 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
-// watcher is a clientv3.Watcher whose watches end with a member that has been away for Config.AwayTimeout. clientv3 tells why a watch has ended
-// only when its whole stream has; so those that need the same members have streams of their own.
+// watcher is a clientv3.Watcher whose watches fail once a member that they need
+// has been unavailable for Config.AwayTimeout. clientv3 reports such an error
+// only for a whole stream, so watcher keeps separate streams for each set of
+// members.
 type watcher struct {
 	e     *engine.Engine
 	names bool // see kvServer
 	dial  func(s pb.WatchServer) clientv3.Watcher
 
 	mu     sync.Mutex
-	on     map[string]clientv3.Watcher // by the members that they need
+	on     map[string]clientv3.Watcher // by set of members
 	closed bool
 }
 
-// newWatcher returns a watcher over what dial makes of a service. Where they wait endlessly one of these is enough.
+// newWatcher returns a Watcher that uses dial to connect to a Watch service.
+// Without an AwayTimeout, one such connection serves all watches.
 func newWatcher(e *engine.Engine, names bool, dial func(s pb.WatchServer) clientv3.Watcher) clientv3.Watcher {
 	if e.Patient() {
 		return dial(&watchServer{e: e})
@@ -46,7 +49,7 @@ func (w *watcher) of(members []int) clientv3.Watcher {
 	if w.on[name] == nil {
 		w.on[name] = w.dial(&awaitingServer{watchServer{e: w.e}, members, w.names})
 		if w.closed {
-			_ = w.on[name].Close() // there is nothing on it
+			_ = w.on[name].Close() // it has no watches yet
 		}
 	}
 	return w.on[name]
@@ -61,7 +64,8 @@ func (w *watcher) all() (all []clientv3.Watcher) {
 	return all
 }
 
-// RequestProgress implements clientv3.Watcher. Where members are away there is nobody to tell.
+// RequestProgress implements clientv3.Watcher. It ignores streams that have
+// failed because a member is unavailable.
 func (w *watcher) RequestProgress(ctx context.Context) error {
 	for _, o := range w.all() {
 		if err := o.RequestProgress(ctx); err != nil && !errors.Is(err, rpctypes.ErrNoLeader) {
@@ -83,7 +87,8 @@ func (w *watcher) Close() error {
 	return errors.Join(errs...)
 }
 
-// awaitingServer is the Watch service for what needs some members.
+// timeoutWatchServer is a Watch service whose streams fail once one of the
+// members has been unavailable for Config.AwayTimeout.
 type awaitingServer struct {
 	watchServer
 	members []int
@@ -96,7 +101,7 @@ func (s *awaitingServer) Watch(stream pb.Watch_WatchServer) error {
 	return named(stream.Context(), s.names, grpcError(done(s.e.Watch(within{stream, ctx}))))
 }
 
-// within is a stream with another context.
+// streamWithContext overrides the context of a stream.
 type within struct {
 	pb.Watch_WatchServer
 	ctx context.Context

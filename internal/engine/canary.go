@@ -2,11 +2,12 @@ package engine
 
 import "go.uber.org/zap"
 
-// CanaryMessage is logged for each key that the canary finds.
-const CanaryMessage = "canary: a key was not as this process knew it, though no other process had written; unless somebody writes to the member directly, " +
+// CanaryMessage is logged for each mismatch that the canary finds.
+const CanaryMessage = "canary: a key differed from its cached state although no other process had written; unless the member is written to directly, " +
 	"this is a bug: keep Config.Canary on, and report it"
 
-// canary returns whom to tell that a process which writes alone was wrong about a key; nil: nobody checks that.
+// canary returns the callback for a key whose cached state was wrong in a
+// single-writer batch. It returns nil if the canary is off.
 func (e *Engine) canary() func(member int, key []byte) {
 	if !e.cfg.Canary {
 		return nil

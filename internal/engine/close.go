@@ -11,16 +11,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// fail ends the process: the state of the meta cluster contradicts the protocol, and serving on could do harm. The lanes and the lessor
-// would not notice by themselves; everything else waits with the life. What is left is for Close.
+// fail stops the process because the meta cluster's state violates the
+// protocol, so that serving on could do harm. It stops the write queues and the
+// lessor explicitly; everything else follows the Stopper. Close must still be
+// called.
 func (e *Engine) fail(err error) {
-	e.logger.Error("client stops", zap.Error(err))
+	e.logger.Error("stopping the client", zap.Error(err))
 	e.Life.Stop(fmt.Errorf("metaetcd: client stopped: %w", err))
 	e.commit.Stop(wire.Final{Err: e.Life.Cause(), Code: codes.FailedPrecondition})
 	e.Leases.Shut()
 }
 
-// stopped returns why nothing may be sent to members any more: the process has failed. One that is closed finishes what it began.
+// failure returns the error that the process failed with, after which nothing
+// may be sent to members. It returns nil for a closed process, which finishes
+// the work that it began.
 func (e *Engine) stopped() error {
 	if !e.Life.Stopped() {
 		return nil
@@ -31,26 +35,30 @@ func (e *Engine) stopped() error {
 	return nil
 }
 
-// Close ends the process and returns when nothing of it is left. It is idempotent, and also for a process that has failed or that
-// was opened half-way. It waits no longer than a second or two for clusters that do not
-// answer. The order:
+// Close stops the process and waits until its goroutines have exited. It is
+// idempotent, and also works on an engine that has failed or is partly open. It
+// waits at most a second or two for unavailable clusters. The order is:
 //
-//  1. The life ends: what waits gets its cause, and nothing new begins.
-//  2. The lanes take no more operations, those that wait are dismissed, and their stamps are marked.
-//  3. The lessor ends. It works through the rooms above, as a user does.
-//  4. What runs in the life ends: transactions across members give their locks back or apply their parts, decisions are removed. That
-//     may take stamps, and the answers of the lanes.
-//  5. The lanes end, when what is in flight has an outcome: its member's answer, or what the feed shows of it. So the feed is there
-//     until then.
-//  6. The feed ends, and with it watchers, resolvers and streams.
-//  7. The clock ends: until here somebody might have asked for the epoch.
-//  8. The connections that were made to single servers of members are closed, and the metrics unregistered.
+//  1. The Stopper stops. Waiting requests fail with its cause, and no new work
+//     starts.
+//  2. The write queues accept no more operations. Queued ones fail, and their
+//     stamps are marked.
+//  3. The lessor stops. It uses the read and write paths like any caller.
+//  4. Background tasks finish: cross-member transactions release their locks or
+//     apply their parts, and decisions are removed. This may need stamps and
+//     the write queues.
+//  5. The write queues stop once every batch in flight has an outcome, from the
+//     member's response or from the feed.
+//  6. The feed stops, with its watchers, resolvers and streams.
+//  7. The clock stops. Until now, any step might have needed the epoch.
+//  8. Connections to individual servers are closed, and the metrics are
+//     unregistered.
 func (e *Engine) Close() { e.closing.Do(e.shutDown) }
 
 func (e *Engine) shutDown() {
 	e.Life.Stop(syncutil.ErrClosed)
 	if e.commit != nil {
-		e.commit.Shut() // who settles an outcome needs the rest of it, and waits in the life
+		e.commit.Shut() // Not Close yet: tasks that resolve in-doubt writes still need the pipeline.
 	}
 	if e.Leases != nil {
 		e.Leases.Close()

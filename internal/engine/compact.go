@@ -14,12 +14,18 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Compact drops the history below a revision: the record first, by compare-and-swap, so that every process refuses what is about
-// to go; then each member's own history. It returns when all members have answered. The header covers what was present. Its errors are
-// etcd's, ErrCompacted and ErrFutureRev, or name the member. It needs no space on any cluster.
+// Compact discards the history below a revision. It first raises the record of
+// the compacted revision by compare-and-swap, so that every process rejects
+// older reads, and then compacts each member. It works even if clusters are out
+// of space.
+//
+// Compact returns once all members have responded, with a header that covers
+// the current revision. Errors are ErrCompacted, ErrFutureRev, or name the
+// member.
 func (e *Engine) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.ResponseHeader, error) {
 	h := e.Feeds.KnownHeader()
-	// Nothing below does harm when it is done twice: members whose leader changes, or that are down, are waited for.
+	// Every step is idempotent, so it is retried while a member is down or
+	// elects a leader.
 	ctx, cancel := e.Life.WithContext(ctx)
 	defer cancel()
 	err := e.Reads.Serve(ctx, func(f *feed.Feed) error {
@@ -50,7 +56,8 @@ type compaction struct {
 	memberRevs []int64
 }
 
-// planFromLog plans a compaction at rev, given a closed, present revision.
+// planFromLog plans a compaction at rev, given the current revision, which must
+// be closed.
 func (e *Engine) planFromLog(ctx context.Context, f *feed.Feed, rev, present int64) (c compaction, err error) {
 	if rev < 1 {
 		return c, rpctypes.ErrGRPCCompacted
@@ -81,7 +88,8 @@ func (e *Engine) compact(ctx context.Context, f *feed.Feed, c compaction, physic
 	}
 	e.Feeds.Compacted.Raise(c.rev)
 	f.Forget()
-	// One that fails does not end the others: this revision cannot be compacted again.
+	// A failure on one member must not cancel the others, because this revision
+	// cannot be compacted again.
 	return syncutil.FanOutAll(len(e.Members)+1, func(i int) error {
 		if i == len(e.Members) {
 			return e.compactFullCoordinator(ctx, physical)

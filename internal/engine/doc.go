@@ -1,15 +1,24 @@
-// Package engine is one process of a meta cluster. It has no logic of transactions or reads of its own: it makes the rooms below it,
-// gives each what it needs of the others, opens and closes them in order, and decides when the process cannot go on.
+// Package engine assembles one process of a meta cluster. It creates the
+// components, connects them, opens and closes them in order, and decides when
+// the process must stop. It also implements compaction, health checks and
+// metrics.
 //
 //	write ── crosstxn ── read ── feed ── member
 //	  └──────── commit, clock, lease ───────┘
 //
+// open.go and close.go define the order of startup and shutdown, and engine.go
+// supervises the feed.
+//
 // # Invariants
 //
-//   - Open returns an engine that serves, or an error and nothing of what it had started.
-//   - There is one feed at a time. When compaction overtakes it, the next one takes its place, and requests wait for that meanwhile.
-//     Any other end of a feed ends the process: the members contradict the protocol.
-//   - A process ends once, with one cause. One that was closed finishes what it has begun. One that has failed sends the members
-//     nothing any more, and everybody who waits or comes later is told why.
-//   - Whatever waits for the end of the process waits in its life; Close returns when that is empty. See [Engine.Close] for the order.
+//   - Open returns either a working engine, or an error with nothing left
+//     running.
+//   - There is one feed at a time. If a compaction overtakes it, a new feed
+//     replaces it, and requests wait meanwhile. Any other failure of the feed
+//     means that the members violate the protocol, and stops the process.
+//   - A process stops once, with one cause. A closed process finishes the work
+//     that it began. A failed process sends nothing more to members, and
+//     returns the cause to all current and later requests.
+//   - Background tasks run under the Stopper, and [Engine.Close] waits for
+//     them.
 package engine

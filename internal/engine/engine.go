@@ -82,7 +82,7 @@ func (e *Engine) leaseConfig() lease.Config {
 	return cfg
 }
 
-// grace is how long a missing stamp is waited for at present.
+// grace returns the current grace period for missing stamps.
 func (e *Engine) grace() time.Duration {
 	if f := e.Feeds.Now(); f != nil {
 		return f.Fencer.Grace()
@@ -90,7 +90,8 @@ func (e *Engine) grace() time.Duration {
 	return feed.MinGrace
 }
 
-// supervise opens a new feed when compaction overtook the last one; any other end is fatal.
+// supervise replaces the feed when a compaction overtakes it. Any other failure
+// of the feed stops the process.
 func (e *Engine) supervise(f *feed.Feed) {
 	for {
 		select {
@@ -113,10 +114,10 @@ func (e *Engine) supervise(f *feed.Feed) {
 	}
 }
 
-// reopenAfter is how long the opening of a feed rests after it failed.
+// reopenDelay is the pause after a failed attempt to open a feed.
 const reopenAfter = time.Second
 
-// reopen opens a feed, again until it works or the process is over.
+// reopen opens a feed, retrying until it succeeds or the process stops.
 func (e *Engine) reopen() (*feed.Feed, error) {
 	for first := true; ; first = false {
 		f, err := feed.Open(e.Life.Context(), &e.feedCfg)
@@ -139,13 +140,13 @@ func (e *Engine) reopen() (*feed.Feed, error) {
 	}
 }
 
-// openFirst opens the first feed, again where compaction overtakes it.
+// openFirst opens the first feed, retrying if a compaction overtakes it.
 func (e *Engine) openFirst(ctx context.Context) (*feed.Feed, error) {
 	for {
 		f, err := feed.Open(ctx, &e.feedCfg)
 		if err == nil || !errors.Is(err, mergedlog.ErrOverrun) || ctx.Err() != nil {
 			return f, err
 		}
-		e.logger.Info("compaction overtook the opening of the merged log; it is opened again", zap.Error(err))
+		e.logger.Info("compaction overtook the merged log while it was opening; trying again", zap.Error(err))
 	}
 }

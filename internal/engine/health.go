@@ -20,8 +20,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// Health asks the coordinator for the clock and every member for its records, and all for alarms and the members for foreign keys. It
-// returns everything that is amiss, joined; each error names its cluster. If nothing else is amiss, it warns of outdated servers.
+// Health reads the clock and each member's records, and checks for alarms and
+// foreign keys. It joins the problems that it finds, each naming its cluster.
+// If there are none, it warns of outdated servers.
 func (e *Engine) Health(ctx context.Context) error {
 	if _, err := e.Feeds.Wait(ctx); err != nil {
 		return err
@@ -71,15 +72,16 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 	})
 	wg.Wait()
 	if m.WentBack() {
-		return fmt.Errorf("metaetcd: member %s has lost its data or has gone back to older ones: stop all processes, and bring back what it had", m.Name)
+		return fmt.Errorf("metaetcd: member %s has lost data or was rolled back: stop all processes and restore its data", m.Name)
 	}
-	if records != nil { // the others say no more
+	if records != nil { // the other checks would add nothing
 		return records
 	}
 	return errors.Join(alarm, stray)
 }
 
-// alarms returns the alarms of a cluster as errors. They are not seen where its user may not ask for them.
+// alarms returns a cluster's alarms as errors. It returns nil if the etcd user
+// may not read them.
 func alarms(ctx context.Context, member string, cli *clientv3.Client) error {
 	st, err := wire.Status(cli)(ctx)
 	reported := st.GetErrors()
@@ -101,5 +103,6 @@ func alarms(ctx context.Context, member string, cli *clientv3.Client) error {
 	return errors.Join(errs...)
 }
 
-// strayKeys is how many keys of a member Health looks at each time. It goes round.
+// foreignScanKeys is how many keys of each member one call of Health checks.
+// The next call continues after them.
 const strayKeys = 1000

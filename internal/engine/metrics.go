@@ -11,13 +11,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/clock"
 )
 
-// Metrics are the collectors of one process. It is safe for concurrent use, but for Unregister and for setting Names.
+// Metrics holds the Prometheus counters and histograms of one process. They
+// also work without a registry, so callers need no checks. Labels are bounded,
+// and never contain keys or other user data.
+//
+// Metrics is safe for concurrent use, except for Unregister and for setting
+// Names.
 type Metrics struct {
-	// Names are the members' names, in the order of their indexes: what MemberRequest, Batch and Refusal label their counts with. The
-	// engine sets them once, when it has read the topology. Before that, these three panic.
+	// Names holds the members' names by index, for use as labels. The engine
+	// sets it once, after reading the topology. MemberRequest, Batch and
+	// Rejection panic before that.
 	Names []string
 
-	// Counters that the rooms raise by themselves. What each counts is in its help; see New.
+	// Other packages increment these counters. See NewMetrics for their
+	// meaning.
 	Fences, Reaps, ReapedKeys                  prometheus.Counter
 	Crossings, LockWaits, RollForwards, Aborts prometheus.Counter
 	Canary                                     prometheus.Counter
@@ -25,38 +32,41 @@ type Metrics struct {
 	reg        prometheus.Registerer
 	registered []prometheus.Collector
 
-	requests   *prometheus.HistogramVec // method, code
-	successes  sync.Map                 // those of requests without an error, by method: labels take long to look up
-	memberReqs *prometheus.CounterVec   // member, method, code
-	stamps     prometheus.Histogram     // per add
+	requests *prometheus.HistogramVec // by method and code
+	// successes caches the observers for successful requests by method, because
+	// label lookups are slow.
+	successes  sync.Map
+	memberReqs *prometheus.CounterVec   // by member, method and code
+	stamps     prometheus.Histogram     // per allocation
 	ops        *prometheus.HistogramVec // per batch, by member
-	refusals   *prometheus.CounterVec   // member, reason
+	refusals   *prometheus.CounterVec   // by member and reason
 	rebuilds   prometheus.Counter
-	holds      *prometheus.CounterVec // event
+	holds      *prometheus.CounterVec // by event
 }
 
-// MetricsNamespace begins the name of every metric.
+// MetricsNamespace is the prefix of all metric names.
 const MetricsNamespace = "metaetcd"
 
-// NewMetrics makes the collectors, and registers them and state, the one of the process's gauges, with reg; nil: they are registered nowhere.
-// When one cannot be registered, none is.
+// NewMetrics creates the collectors and registers them with reg, unless it is
+// nil. It also registers state, which collects the process's gauges. If any
+// registration fails, it undoes the others.
 func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics, error) {
 	m := &Metrics{reg: reg}
 	m.requests = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Namespace: MetricsNamespace, Name: "request_duration_seconds", Help: "Requests of users, by method and gRPC code.",
+		Namespace: MetricsNamespace, Name: "request_duration_seconds", Help: "Duration of user requests, by method and gRPC code.",
 		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 16),
 	}, []string{"method", "code"})
 	m.memberReqs = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: MetricsNamespace, Name: "member_requests_total", Help: "Requests to members, by member, method and gRPC code.",
 	}, []string{"member", "method", "code"})
 	m.stamps = prometheus.NewHistogram(prometheus.HistogramOpts{
-		Namespace: MetricsNamespace, Name: "stamps_per_add", Help: "Stamps taken by one add on the clock.", Buckets: prometheus.ExponentialBuckets(1, 2, 13),
+		Namespace: MetricsNamespace, Name: "stamps_per_add", Help: "Stamps per allocation on the coordinator.", Buckets: prometheus.ExponentialBuckets(1, 2, 13),
 	})
 	m.ops = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Namespace: MetricsNamespace, Name: "operations_per_batch", Help: "Writes that travelled together, by member.", Buckets: prometheus.ExponentialBuckets(1, 2, 8),
+		Namespace: MetricsNamespace, Name: "operations_per_batch", Help: "Writes per batch, by member.", Buckets: prometheus.ExponentialBuckets(1, 2, 8),
 	}, []string{"member"})
 	m.refusals = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Namespace: MetricsNamespace, Name: "conflicts_total", Help: "Stamps of this process that were refused and taken again: by a fence, or by another writer of the same keys.",
+		Namespace: MetricsNamespace, Name: "conflicts_total", Help: "Writes of this process that were retried with a new stamp because of a fence or another writer of the same keys.",
 	}, []string{"member", "reason"})
 	counter := func(name, help string) prometheus.Counter {
 		return prometheus.NewCounter(prometheus.CounterOpts{Namespace: MetricsNamespace, Name: name, Help: help})
@@ -64,17 +74,17 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	m.Fences = counter("fences_raised_total", "Fences that this process raised to resolve missing stamps.")
 	m.rebuilds = counter("clock_rebuilds_total", "Times that this process rebuilt the clock.")
 	m.holds = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Namespace: MetricsNamespace, Name: "clock_holds_total", Help: "Holds of the clock: taken and left by this process, and ended by it where another one did not answer.",
+		Namespace: MetricsNamespace, Name: "clock_holds_total", Help: "Times that this process acquired the clock (taken), released it (left), or revoked it from an unresponsive holder (ended).",
 	}, []string{"event"})
 	for _, event := range []string{"taken", "left", "ended"} {
 		m.holds.WithLabelValues(event)
 	}
-	m.Crossings = counter("cross_member_transactions_total", "Transactions that this process decided across members, or under locks: they were too long for one request, or contended.")
-	m.Canary = counter("canary_refusals_total", "With Config.Canary: keys that were not as this process knew them, though it wrote alone. It must stay 0.")
-	m.LockWaits = counter("lock_waits_total", "Times that a transaction met the locks of another and waited.")
-	m.RollForwards = counter("roll_forwards_total", "Decided transactions whose writer had gone and that this process finished.")
-	m.Aborts = counter("lock_aborts_total", "Times that this process took a member's locks from an undecided transaction whose writer had gone.")
-	m.Reaps = counter("leases_reaped_total", "Leases that had expired or been revoked, and that this process brought to their end.")
+	m.Crossings = counter("cross_member_transactions_total", "Transactions that this process decided across members, or under locks because they were contended or too large for one request.")
+	m.Canary = counter("canary_refusals_total", "With Config.Canary: keys that differed from their cached state while this process was the single writer. It must stay 0.")
+	m.LockWaits = counter("lock_waits_total", "Times that a transaction waited for another's locks.")
+	m.RollForwards = counter("roll_forwards_total", "Decided transactions that this process finished for a writer that was gone.")
+	m.Aborts = counter("lock_aborts_total", "Times that this process removed a member's locks of an undecided transaction whose writer was gone.")
+	m.Reaps = counter("leases_reaped_total", "Expired or revoked leases that this process reaped.")
 	m.ReapedKeys = counter("lease_keys_deleted_total", "Keys that this process deleted because their lease had expired or been revoked.")
 	all := []prometheus.Collector{
 		m.requests, m.memberReqs, m.stamps, m.ops, m.refusals, m.Fences, m.rebuilds, m.holds, m.Crossings, m.Canary,
@@ -96,7 +106,8 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	return m, nil
 }
 
-// Unregister takes the collectors out of the registry again. It is idempotent.
+// Unregister unregisters all collectors, so that another client can register
+// its own. It is idempotent.
 func (m *Metrics) Unregister() {
 	for _, col := range m.registered {
 		m.reg.Unregister(col)
@@ -104,7 +115,8 @@ func (m *Metrics) Unregister() {
 	m.registered = nil
 }
 
-// Request notes a user's request, by etcd's name of the method, which began at start and ended now with err.
+// Request records a user request that began at start and has just ended with
+// err. method is etcd's name for it.
 func (m *Metrics) Request(method string, start time.Time, err error) {
 	m.durations(method, err).Observe(time.Since(start).Seconds())
 }
@@ -120,12 +132,12 @@ func (m *Metrics) durations(method string, err error) prometheus.Observer {
 	return o.(prometheus.Observer)
 }
 
-// MemberRequest notes a request to a member that ended with err.
+// MemberRequest records a request to a member that ended with err.
 func (m *Metrics) MemberRequest(member int, method string, err error) {
 	m.memberReqs.WithLabelValues(m.Names[member], method, code(err)).Inc()
 }
 
-// code is status.Code's name; that of a success takes no look at the error.
+// code returns the name of err's gRPC code, with a fast path for nil.
 func code(err error) string {
 	if err == nil {
 		return "OK"
@@ -133,13 +145,13 @@ func code(err error) string {
 	return status.Code(err).String()
 }
 
-// Batch notes that so many writes travelled to a member in one request.
+// Batch records a batch of ops writes to a member.
 func (m *Metrics) Batch(member, ops int) {
 	m.ops.WithLabelValues(m.Names[member]).Observe(float64(ops))
 }
 
-// Refusal notes that a member refused a stamp of this process, because of a fence or because of another writer, and that it is taken
-// again.
+// Rejection records that a member rejected a stamp of this process, because of
+// a fence or another writer, and that the write is retried.
 func (m *Metrics) Refusal(member int, fenced bool) {
 	reason := "pin"
 	if fenced {
@@ -148,12 +160,12 @@ func (m *Metrics) Refusal(member int, fenced bool) {
 	m.refusals.WithLabelValues(m.Names[member], reason).Inc()
 }
 
-// ClockHooks counts what the clock does.
+// ClockHooks returns hooks that record the clock's activity.
 func (m *Metrics) ClockHooks() clock.Hooks {
 	return clock.Hooks{
 		Added: func(stamps int64, _ time.Duration) { m.stamps.Observe(float64(stamps)) },
 		Rebuilt: func(epoch, _ int64) {
-			if epoch > 1 { // the first is the creation
+			if epoch > 1 { // epoch 1 is the creation
 				m.rebuilds.Inc()
 			}
 		},

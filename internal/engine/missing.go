@@ -17,7 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// checked holds back what is sent to a member that has not been checked: its client may lead elsewhere.
+// gatedKV blocks requests to a member until its identity has been checked,
+// because its client may lead to another cluster.
 type checked struct {
 	pb.KVClient
 	done <-chan struct{}
@@ -56,7 +57,8 @@ func (c checked) Compact(ctx context.Context, r *pb.CompactionRequest, opts ...g
 	return c.KVClient.Compact(ctx, r, opts...)
 }
 
-// onceChecked returns the KV service of a member that may be missing.
+// gateUntilChecked wraps kv in a gatedKV if the member was unavailable during
+// Open.
 func (e *Engine) onceChecked(member int, kv pb.KVClient) pb.KVClient {
 	if done := e.unchecked[member]; done != nil {
 		return checked{kv, done}
@@ -64,11 +66,12 @@ func (e *Engine) onceChecked(member int, kv pb.KVClient) pb.KVClient {
 	return kv
 }
 
-// checkMissing checks each member that was missing when the process was opened, as soon as it answers. One that does not fit ends the process,
-// also while it is being opened: opening it may wait for that member.
+// checkMissing checks each member that was unavailable during Open as soon as
+// it responds. A mismatch stops the process, even during Open, which may be
+// waiting for that member.
 func (e *Engine) checkMissing() {
 	for _, i := range e.id.Missing {
-		e.logger.Warn("a member does not answer; what needs it waits", zap.String("member", e.id.Names[i]))
+		e.logger.Warn("a member is unavailable; requests that need it will wait", zap.String("member", e.id.Names[i]))
 		e.Life.Spawn(func() {
 			if e.check(e.Life.Context(), i) {
 				close(e.unchecked[i])
@@ -77,10 +80,11 @@ func (e *Engine) checkMissing() {
 	}
 }
 
-// checkAgain is how long a check that could not be finished is left alone.
+// recheckDelay is the pause after a check that could not be completed.
 const checkAgain = time.Second
 
-// check checks a member once it answers, whatever the others do. It returns false when the process is over.
+// check waits until member i responds and checks it, whatever the state of the
+// other members. It returns false if the process has stopped.
 func (e *Engine) check(ctx context.Context, i int) bool {
 	name := e.id.Names[i]
 	kv := wire.KV(e.clients[name])
@@ -88,7 +92,7 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		_, err := member.Persist(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
 			ctx, cancel := context.WithTimeout(ctx, e.timeout)
 			defer cancel()
-			return kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}}) // any: it is there or not
+			return kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}}) // any key will do
 		})
 		var id topology.Info
 		if err == nil {

@@ -25,7 +25,7 @@ const spaceCheckInterval = 500 * time.Millisecond
 
 var errMemberFull = errors.New("metaetcd: a full member holds up the closed revision")
 
-// presentUnlessFull is Reader.RevisionFor, but fails with errMemberFull if it
+// currentUnlessFull is Reader.RevisionFor, but fails with errMemberFull if it
 // has to wait while a member is full.
 func (e *Engine) presentUnlessFull(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
 	ctx, cancel := context.WithCancelCause(ctx)

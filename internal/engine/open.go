@@ -30,25 +30,27 @@ import (
 	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
-// Engine is one process of a meta cluster: the rooms below it, wired, opened and closed. It is safe for concurrent use. What its fields
-// hold does not change once Open has returned.
+// Engine holds the components of one process of a meta cluster. It is safe for
+// concurrent use. Its fields do not change after Open returns.
 type Engine struct {
-	cfg       Config
-	id        topology.Info
-	unchecked map[int]chan struct{} // by member that was missing; closed when it has been checked
+	cfg Config
+	id  topology.Info
+	// unchecked has a channel for each member that was unavailable during Open.
+	// It is closed once the member has been checked.
+	unchecked map[int]chan struct{}
 	ring      *keyspace.Ring
-	clients   map[string]*clientv3.Client // by the member's name
-	servers   map[string]*wire.Servers    // by the member's name, and under coordinatorName
+	clients   map[string]*clientv3.Client // by member name
+	servers   map[string]*wire.Servers    // by member name or coordinatorName
 	doubts    *mergedlog.Doubts
 	commit    *commit.Pipeline
 	cache     *member.StateCache
 	cross     *crosstxn.Runner
 	feedCfg   feed.Config
 
-	Life    *syncutil.Stopper // of the process
-	Members []*member.Member  // in the order of their names
+	Life    *syncutil.Stopper
+	Members []*member.Member // sorted by name
 	Metrics *Metrics
-	Tracer  *tracing.Tracer // nil: none
+	Tracer  *tracing.Tracer // nil without tracing
 	Clock   *clock.Clock
 	Leases  *lease.Lessor
 	Feeds   *feed.Current
@@ -60,31 +62,36 @@ type Engine struct {
 	logger    *zap.Logger
 
 	closing        sync.Once
-	outdatedLogged sync.Map // of outdatedServer
+	outdatedLogged sync.Map // set of outdatedServer
 }
 
-// coordinatorName stands for the coordinator where clusters go by member names.
+// coordinatorName is the coordinator's key in maps by member name.
 const coordinatorName = ""
 
-// Config is the configuration of a process, checked, with its defaults filled in. The clients are borrowed.
+// Config is the validated configuration of a process, with defaults filled in.
+// The engine never closes the clients.
 type Config struct {
 	Coordinator *clientv3.Client
 	Members     []Member
-	Slots       int // of the whole meta cluster
+	Slots       int // in the whole meta cluster
 	Policy      keyspace.Policy
 
 	MaxTxnOps        int           // the members' --max-txn-ops
-	Timeout          time.Duration // of one request to a member
-	AwayTimeout      time.Duration // see Awaiting; 0: endless
-	CacheEntries     int           // keys whose state is remembered
-	LogBytes         int64         // of recent events in memory, about
-	ProgressInterval time.Duration // between the progress notifications of a watch
+	Timeout          time.Duration // for one request to a member
+	AwayTimeout      time.Duration // see WithRangeTimeout; 0 means none
+	CacheEntries     int           // size of the state cache, in keys
+	LogBytes         int64         // approximate memory for recent events
+	ProgressInterval time.Duration // between a watch's progress notifications
 	Canary           bool          // see Engine.canary
 	Logger           *zap.Logger
-	Metrics          *Metrics // registered; the engine unregisters it when it ends, also when it cannot be opened
-	Tracer           *tracing.Tracer
+	// Metrics is already registered. The engine unregisters it on Close, or if
+	// Open fails.
+	Metrics *Metrics
+	Tracer  *tracing.Tracer
 
-	// LeaseEnds opens the watcher of the coordinator's sentinels; see lease.Config.Watch. nil: clientv3's, of the coordinator's client.
+	// SentinelWatcher opens the watcher for the lease sentinels on the
+	// coordinator; see lease.Config.Watch. If it is nil, the coordinator's
+	// client is used.
 	LeaseEnds func() clientv3.Watcher
 }
 
@@ -94,14 +101,19 @@ type Member struct {
 	Client *clientv3.Client
 }
 
-// Open opens a process, and creates the meta cluster if it is new. It returns when the process can serve, or with an error, and
-// then nothing is left of what it had started. The order is that of what depends on what:
+// Open starts a process, and creates the meta cluster if it is new. It returns
+// once the process can serve. After an error, nothing is left running. Each
+// step depends on the earlier ones:
 //
-//  1. the topology, which names the members, and is checked before anything is written;
-//  2. the rooms: from here on the process may fail, because a member that was missing turns out not to fit;
-//  3. the clock, because every room works in its epoch; it may have to be rebuilt, with the leases;
-//  4. the first feed: it settles what earlier processes have left, and has closed everything up to the clock's present revision;
-//  5. the reaping of leases, which reads and writes as users do, and the watch over the feed.
+//  1. Check the topology, which names the members, before writing anything.
+//  2. Create the components. From here on, the process fails if a member that
+//     was unavailable turns out not to match.
+//  3. Open the clock, whose epoch every component needs. This may rebuild the
+//     clock and the leases.
+//  4. Open the first feed. It resolves the unfinished work of earlier
+//     processes, and closes every revision up to the clock's current one.
+//  5. Start reaping leases, which uses the read and write paths, and
+//     supervising the feed.
 func Open(ctx context.Context, cfg Config) (_ *Engine, err error) {
 	e := &Engine{
 		unchecked: map[int]chan struct{}{}, cfg: cfg, Life: syncutil.NewStopper(context.Background()), Metrics: cfg.Metrics, Tracer: cfg.Tracer, //nolint:contextcheck // the process outlives the call
@@ -115,9 +127,9 @@ func Open(ctx context.Context, cfg Config) (_ *Engine, err error) {
 	if err := e.openTopology(ctx); err != nil {
 		return nil, err
 	}
-	e.wire()          //nolint:contextcheck // what is wired is the process's
-	e.checkVersions() //nolint:contextcheck // it goes on when the process is open
-	e.checkMissing()  //nolint:contextcheck // it goes on when the process is open
+	e.wire()          //nolint:contextcheck // the components outlive the call
+	e.checkVersions() //nolint:contextcheck // it continues after Open
+	e.checkMissing()  //nolint:contextcheck // it continues after Open
 	ctx, done := syncutil.Until(ctx, e.Life.Context())
 	defer func() { err = done(err) }()
 	if err := e.Clock.Open(ctx); err != nil {
@@ -133,17 +145,19 @@ func Open(ctx context.Context, cfg Config) (_ *Engine, err error) {
 	return e, nil
 }
 
-// wire makes the rooms. They refer to later ones, but use them only when the clock is open.
+// wire creates the components. Some refer to later ones, but use them only once
+// the clock is open.
 func (e *Engine) wire() {
 	e.Feeds = feed.NewCurrent(e.Life, feed.Identity{
 		ClusterID: e.id.ClusterID, MemberID: rand.Uint64() | 1, Epoch: func() int64 { return e.Clock.Epoch() },
 	})
 	e.cache = member.NewStateCache(e.cfg.CacheEntries)
-	// An add that is late is sent again, so the clock needs no writes that are given up.
+	// The clock hedges slow allocations itself, so it does not need hung-server
+	// detection.
 	e.Clock = clock.New(e.clockConfig(e.Tracer.KV(e.servers[coordinatorName].PlainKV(), tracing.Coordinator)))
 	e.Leases = lease.New(e.leaseConfig())
 	e.commit = commit.New(e.commitConfig())
-	// Nobody waits for outcomes for ever when the process is over.
+	// Once the process has stopped, limit the wait for the outcomes of writes.
 	context.AfterFunc(e.Life.Context(), func() { time.AfterFunc(2*member.Linger, e.commit.Abandon) })
 	e.Reads = read.New(read.Config{
 		Life: e.Life, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactedOn(), Ring: e.ring, Clock: e.Clock, Commit: e.commit, Leases: e.Leases, Cache: e.cache,
@@ -168,8 +182,8 @@ func (e *Engine) wire() {
 	}
 }
 
-// Watch serves one stream of the Watch service, by the feed that is there when it begins; while there is none it waits. It returns when
-// the stream ends, or the feed does.
+// Watch serves one stream of the Watch service from the current feed, waiting
+// for one if necessary. It returns when the stream or the feed ends.
 func (e *Engine) Watch(stream pb.Watch_WatchServer) error {
 	f, err := e.Feeds.Wait(stream.Context())
 	if err != nil {
@@ -178,7 +192,8 @@ func (e *Engine) Watch(stream pb.Watch_WatchServer) error {
 	return f.Watch(stream)
 }
 
-// Over returns the error that ended a request, or why the process is over if that is what ended it.
+// RequestError returns the reason that the process stopped if that caused err,
+// and otherwise err.
 func (e *Engine) Over(ctx context.Context, err error) error {
 	if err == nil || ctx.Err() != nil || !e.Life.Stopped() || errors.Is(err, commit.ErrUnknown) {
 		return err
@@ -237,11 +252,13 @@ func (e *Engine) openTopology(ctx context.Context) error {
 	return nil
 }
 
-// compactedOn is the member whose record `compacted` counts.
+// compactionMember returns the member that keeps the authoritative record of
+// the compacted revision.
 func (e *Engine) compactedOn() *member.Member { return e.Members[e.id.Compacted] }
 
-// LifeOf is the life of a client that the meta cluster is installed in: that of its connection, or of its context if it has none. It is
-// followed as long as the process lives.
+// LifecycleOf returns the lifecycle of a client that the meta cluster is
+// installed in. It follows the client's connection until the process stops, or
+// the client's context if there is no connection.
 func (e *Engine) LifeOf(cli *clientv3.Client) *bridge.Life {
 	conn := cli.ActiveConnection()
 	if conn == nil {

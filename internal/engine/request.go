@@ -7,7 +7,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
-// Request is a user's request under way, as metrics and traces know it.
+// Request tracks a user request for metrics and tracing.
 type Request struct {
 	e      *Engine
 	method string
@@ -15,15 +15,15 @@ type Request struct {
 	span   tracing.Span
 }
 
-// Begin notes that a user's request begins, by etcd's name of its method. It is served with the context that Begin returns, and End must be
-// called.
+// Begin starts tracking a user request. method is etcd's name for it. The
+// caller must serve the request with the returned context, and then call End.
 func (e *Engine) Begin(ctx context.Context, method string) (context.Context, Request) {
 	start := time.Now()
 	ctx, span := e.Tracer.Request(ctx, method)
 	return ctx, Request{e, method, start, span}
 }
 
-// End notes that the request has ended with err.
+// End records that the request has ended with err.
 func (r Request) End(err error) {
 	r.e.Metrics.Request(r.method, r.start, err)
 	r.span.End(err)

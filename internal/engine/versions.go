@@ -15,7 +15,7 @@ import (
 )
 
 // ErrOutdatedServer is Health's warning about a server that is older than
-// wire.LeastVersions.
+// wire.MinVersions.
 var ErrOutdatedServer = errors.New("etcd is older than " + wire.LeastVersions + " and may lose watch events")
 
 // versionCheckInterval is how often a cluster is asked again while one of its

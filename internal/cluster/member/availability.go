@@ -17,11 +17,12 @@ type health int
 
 const (
 	healthy health = iota
-	// suspect: a request got no response. Transactions across members wait for
-	// a response before they lock anything, and nothing else is affected.
+	// suspect means that a request got no response. Cross-member transactions
+	// then wait for a response before they lock anything. Nothing else is
+	// affected.
 	suspect
-	// down: the member's stream broke off. In addition, callers that can do
-	// without the member stop waiting for it.
+	// down means that the member's stream has failed. In addition, callers that
+	// can do without the member stop waiting for it.
 	down
 )
 
@@ -33,7 +34,7 @@ type availability struct {
 	end     context.CancelCauseFunc
 	awaited context.Context // ends when it has been down for AwayTimeout
 	giveUp  context.CancelCauseFunc
-	timer   *time.Timer // calls giveUp
+	timer   *time.Timer // calls expire
 }
 
 func newAvailability() *availability {
@@ -68,30 +69,34 @@ func (m *Member) transition(next health, from ...health) bool {
 	return true
 }
 
-// NoteAway notes that the member did not answer a transaction across members: the next ones await it before they lock anything.
+// MarkSuspect records that the member did not respond to a cross-member
+// transaction. Later ones wait for it before they lock anything.
 func (m *Member) NoteAway() { m.transition(suspect, healthy) }
 
-// NoteUnwatched notes that the member's stream broke off, and reports whether it was there before.
+// MarkDown records that the member's stream has failed, and reports whether it
+// was up before.
 func (m *Member) NoteUnwatched() bool { return m.transition(down, healthy, suspect) }
 
-// NoteWatched notes that the member's stream is there, and reports whether it was not before.
+// MarkUp records that the member's stream is up, and reports whether it was
+// down before.
 func (m *Member) NoteWatched() bool { return m.transition(healthy, down) }
 
-// Away reports whether the member is suspect or down.
+// Unavailable reports whether the member is suspect or down.
 func (m *Member) Away() bool {
 	m.availability.mu.Lock()
 	defer m.availability.mu.Unlock()
 	return m.availability.health != healthy
 }
 
-// AwaitBack waits until the member answers if it is away, and returns at once if not. It asks again and again, and gives each request
-// the timeout. It fails only with the context's error.
+// WaitAvailable polls an unavailable member until it responds, with the given
+// timeout for each request. It returns at once if the member is healthy, and
+// fails only with ctx's error.
 func (m *Member) AwaitBack(ctx context.Context, timeout time.Duration) error {
 	if !m.Away() {
 		return nil
 	}
-	// The first request waits, too: a member may respond to reads and still fail
-	// every transaction at once, and its callers must not spin.
+	// Back off before the first request too. A member may respond to reads and
+	// still fail every transaction at once, and its callers must not spin.
 	if !new(syncutil.Backoff).Wait(ctx) {
 		return ctx.Err()
 	}
@@ -103,21 +108,23 @@ func (m *Member) AwaitBack(ctx context.Context, timeout time.Duration) error {
 	return nil
 }
 
-// There returns a context that ends when the member's stream breaks off, because the member is away, and has ended as long as there is no
-// stream. Until one was asked for, it lasts. Its cause is wire.ErrAway.
+// UpContext returns a context that ends, with the cause wire.ErrUnavailable,
+// when the member goes down. While the member is down, the context has already
+// ended. A member counts as up until its first stream fails.
 func (m *Member) There() context.Context {
 	m.availability.mu.Lock()
 	defer m.availability.mu.Unlock()
 	return m.availability.lasts
 }
 
-// Awaited returns a context that ends when the member has been away for longer than Config.AwayTimeout, and has ended until it is back. Its
-// cause names the member.
+// TimeoutContext returns a context that ends once the member has been down for
+// Config.AwayTimeout. From then until the member recovers, the context has
+// already ended. Its cause names the member.
 func (m *Member) Awaited() context.Context {
 	m.availability.mu.Lock()
 	defer m.availability.mu.Unlock()
 	return m.availability.awaited
 }
 
-// Watched reports whether the member's stream is there, or has not been asked for yet.
+// Up reports whether the member's stream is up or has not been opened yet.
 func (m *Member) Watched() bool { return m.There().Err() == nil }

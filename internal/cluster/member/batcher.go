@@ -13,19 +13,25 @@ import (
 )
 
 const (
-	// loneReads is how many reads of single keys may be out to one member as requests of their own.
+	// maxUnbatchedReads is how many single-key reads may be in flight to a
+	// member as separate requests.
 	loneReads = 2
-	// sharedReads bounds the keys that travel in one request, as the member's max-txn-ops does.
+	// maxBatchReads limits the keys in one batched read. The member's
+	// --max-txn-ops limits them too.
 	sharedReads = 64
-	// sharedBytes is what the answer to one request aims at.
+	// targetBatchBytes is the target size of the response to a batched read.
 	sharedBytes = 1 << 20
 )
 
 type points = syncutil.Batcher[*pb.RangeRequest, *pb.RangeResponse]
 
-// newPoints makes the reads of single keys. Those that share a request are a serializable transaction of ranges, each at its own revision.
-// One of them (a compaction) may fail all. Where the server lags behind one, as it does behind the latest, all are read linearizably: one by one
-// they would take as many requests in a row.
+// newPointReads returns the batcher for single-key reads. A batch is a
+// serializable transaction of ranges, each at its own revision. One range can
+// fail the whole batch, for example if it is compacted.
+//
+// If the server has not reached one of the revisions, the whole batch is
+// repeated linearizably. Repeating each read by itself would take as many
+// sequential requests.
 func (m *Member) newPoints() *points {
 	return m.sharing(m.RangeAt, func(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.RangeResponse, error) {
 		resps, err := m.pointsAt(ctx, reqs, false)
@@ -36,7 +42,7 @@ func (m *Member) newPoints() *points {
 	})
 }
 
-// newPresent makes those that tell where the member is.
+// newLinearizableReads returns a batcher for linearizable single-key reads.
 func (m *Member) newPresent() *points {
 	return m.sharing(m.RangeNow, func(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.RangeResponse, error) {
 		return m.pointsAt(ctx, reqs, true)
@@ -53,24 +59,27 @@ func (m *Member) sharing(
 	})
 }
 
-// ReadPoint is RangeAt for one key, where many are read at once: requests may share one.
+// ReadPoint is RangeAt for one key. Concurrent calls may share a request.
 func (m *Member) ReadPoint(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return m.points.Do(ctx, req)
 }
 
-// ReadPresent is ReadPoint where the member's revision in the answer's header counts as well: it is that of a moment after the call.
+// ReadLinearizable is like ReadPoint, but the response header has a revision
+// that was current on the member at some time during the call.
 func (m *Member) ReadPresent(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return m.present.Do(ctx, req)
 }
 
-// RangeNow reads a range linearizably: the revision in the answer's header is one that the member had after the call, also where an older one is read.
+// RangeLinearizable reads a range linearizably. The response header has a
+// revision that was current during the call, even if req reads an older one.
 func (m *Member) RangeNow(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	ctx, cancel := m.Life.WithContext(ctx)
 	defer cancel()
 	return m.rangeNow(ctx, req)
 }
 
-// pointsAt reads several keys by one transaction. etcd answers one of which all ranges are serializable off a server that may lag.
+// readBatch reads several keys in one transaction. If all ranges are
+// serializable, etcd may serve them from a lagging server.
 func (m *Member) pointsAt(ctx context.Context, reqs []*pb.RangeRequest, present bool) ([]*pb.RangeResponse, error) {
 	txn := &pb.TxnRequest{Success: make([]*pb.RequestOp, len(reqs))}
 	for i, r := range reqs {

@@ -19,9 +19,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// RaiseCompacted raises the record of the meta cluster's compacted revision, on this member; etcd's ErrCompacted if it
-// is there already. It waits for a member that does not answer, until ctx ends. When it has to ask more than once, a record that is
-// exactly there may have been raised by a request whose answer was lost: it counts as raised.
+// RaiseCompacted raises this member's record of the meta cluster's compacted
+// revision. It returns ErrCompacted if the record is already at or above rev.
+// It retries while the member is unavailable, until ctx ends.
+//
+// After a retry, a record equal to rev counts as success, because an attempt
+// whose response was lost may have raised it.
 func (m *Member) RaiseCompacted(ctx context.Context, rev int64) error {
 	key, want := []byte(format.KeyCompacted), format.Number(rev)
 	attempts := 0
@@ -35,7 +38,7 @@ func (m *Member) RaiseCompacted(ctx context.Context, rev int64) error {
 		return m.Txn(ctx, req)
 	}
 	resp, err := Persist(ctx, raise)
-	if status.Code(err) == codes.Unknown { // it was sent, and nobody knows what became of it
+	if status.Code(err) == codes.Unknown { // sent, but the outcome is unknown
 		resp, err = Persist(ctx, raise)
 	}
 	if err != nil || resp.Succeeded {
@@ -84,8 +87,10 @@ func (m *Member) LastRevisionUpTo(ctx context.Context, stamp, newest int64) (int
 	return from, nil
 }
 
-// Compact drops the member's history up to its revision rev, or up to the last one below that does no harm; physical: it returns when the
-// space is free. It waits for a member that does not answer, until ctx ends. That the member is further already is no error.
+// Compact compacts the member at its revision rev, or at the nearest safe one
+// below. With physical, it waits until the space is free. It retries while the
+// member is unavailable, until ctx ends. It succeeds if the member is already
+// compacted further.
 func (m *Member) Compact(ctx context.Context, rev int64, physical bool) error {
 	at, err := Persist(ctx, func(ctx context.Context) (int64, error) { return m.harmless(ctx, rev) })
 	if err == nil {
@@ -101,9 +106,11 @@ func (m *Member) Compact(ctx context.Context, rev int64, physical bool) error {
 	return wire.Name(m.Name, err)
 }
 
-// harmless returns the last member revision up to rev that the member may be compacted at; 0: none. Etcd loses a key that was deleted
-// and put in exactly the revision that it is compacted at. None is written like that any more, but a member may hold one. A revision
-// that is compacted already is harmless.
+// safeCompactRevision returns the last member revision up to rev at which
+// compacting is safe, or 0. etcd loses a key that was deleted and put again in
+// exactly the revision that it is compacted at. Current versions write no such
+// revision, but a member may still hold one. A revision that is already
+// compacted is safe.
 func (m *Member) harmless(ctx context.Context, rev int64) (int64, error) {
 	ctx, cancel := m.Life.WithContext(ctx)
 	defer cancel()
@@ -116,12 +123,13 @@ func (m *Member) harmless(ctx context.Context, rev int64) (int64, error) {
 	return rev, nil
 }
 
-// recreates reports whether the member's revision deletes a key and then puts it. Only transactions do that which have a revision
-// for themselves, and the manifest tells these.
+// recreates reports whether a member revision deletes a key and then puts it.
+// Only a transaction with a member revision to itself can do so, and the
+// manifest identifies those.
 func (m *Member) recreates(ctx context.Context, rev int64) (bool, error) {
 	resp, err := m.RangeAt(ctx, &pb.RangeRequest{Key: []byte(format.KeyManifest), Revision: rev})
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
-		return false, nil // the member is further: there is nothing to do
+		return false, nil // already compacted further
 	}
 	if err != nil || len(resp.Kvs) == 0 || resp.Kvs[0].ModRevision != rev {
 		return false, err

@@ -13,59 +13,66 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Member is one member cluster as this process talks to it. It is safe for concurrent use.
+// Member is this process's client for one member cluster. It is safe for
+// concurrent use.
 type Member struct {
 	Config
 
 	points, present *points
-	states          *points // as present, for writes: they may hold locks, and do not queue behind users' gets
-	glances         *glances
+	// states batches the linearizable reads that writes need. Writes may hold
+	// locks, so they must not queue behind users' gets.
+	states  *points
+	glances *glances
 
 	availability *availability
 
-	newest   syncutil.Watermark // the highest member revision that it has shown
-	wentBack atomic.Bool        // see WentBack
+	newest   syncutil.Watermark // the highest member revision seen
+	wentBack atomic.Bool        // see RolledBack
 
 	mu   sync.Mutex
-	from []byte // where LookForStrays goes on; nil: at the first key
+	from []byte // where ScanForeignKeys resumes; nil means the first key
 }
 
-// Config is what a member is made of. It does not change.
+// Config configures a Member. It must not change after New.
 type Config struct {
-	Index int    // its place in the order of names
+	Index int    // position among the members, sorted by name
 	Name  string // for errors
 
-	// KV is its KV service, which sends writes once; see internal/wire. Watches returns a client of its Watch service for each use:
-	// such a client learns how long the servers take to answer what it is used for.
+	// KV is the member's KV service, which sends each write once; see package
+	// wire. Watches returns a new client of its Watch service. Each use needs
+	// its own, because a client adapts its timeouts to its streams.
 	KV      pb.KVClient
 	Watches func() pb.WatchClient
 
-	// Version asks its servers for their versions, and returns that of one that is too old for TellsProgress, if there is one. nil: all are new.
+	// Version returns the least capable version among the member's servers. If
+	// it is nil, all servers count as recent.
 	Version func(ctx context.Context) (string, error)
 
-	Life      *syncutil.Stopper // of the process
-	Timeout   time.Duration     // of a request that several callers share
+	Life      *syncutil.Stopper // stops with the process
+	Timeout   time.Duration     // for a request that several callers share
 	MaxTxnOps int               // the member's --max-txn-ops
 	Logger    *zap.Logger
 
-	AwayTimeout time.Duration // see Awaited; 0: endless
+	AwayTimeout time.Duration // see TimeoutContext; 0 means none
 
-	// Stopped returns why nothing may be sent any more; nil: it may. Reached is told the member revisions that answers show, and
-	// Seen of every request. They are called concurrently, and are fast.
+	// Stopped returns an error once nothing may be sent any more. OnRevision
+	// receives the member revisions in responses, and OnRequest the result of
+	// every request. All three must be fast and safe for concurrent use.
 	Stopped func() error
 	Reached func(member int, rev int64)
 	Seen    func(member int, method string, err error)
 }
 
-// New returns a member to which nothing has been sent yet. It starts nothing.
+// New returns a Member. It sends no request and starts no goroutine.
 func New(cfg Config) *Member {
 	m := &Member{Config: cfg, availability: newAvailability()}
 	m.points, m.present, m.states, m.glances = m.newPoints(), m.newPresent(), m.newPresent(), m.newGlances()
 	return m
 }
 
-// Past returns the member's history.
+// History returns a reader for the member's history.
 func (m *Member) Past() history.Member { return history.Of(m.KV, m.Watches(), m.ReadPoint) }
 
-// Linger is how long Close waits for requests that are under way. For outcomes it waits twice as long.
+// CloseTimeout is how long a closing process waits for requests in flight. It
+// waits twice as long for the outcomes of writes.
 const Linger = 500 * time.Millisecond

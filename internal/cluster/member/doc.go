@@ -1,18 +1,26 @@
-// Package member is how a process talks to one member cluster: what is asked of it, how its answers are read, and what is remembered
-// of it between requests. A Member knows nothing of other members, of stamps that are still to be taken, or of the merged log.
+// Package member is a process's client for one member cluster. It sends
+// requests, parses the member's records, tracks its availability, and caches
+// the state of keys ([StateCache]). A Member knows nothing about other members,
+// the clock or the merged log.
 //
-// Its invariants:
+// # Invariants
 //
-//   - A write is sent once for each call ([Member.Send]). What may be repeated is repeated by the caller, who knows that it does no
-//     harm, with [Persist] or [WhenBack].
-//   - Reads are linearizable, or they name a member revision that this process has seen on the member. Then any server may answer,
-//     and one that lags is asked again linearizably. The exception is [Member.ReadKeys] when it is told so: what it returns may be
-//     outdated, and only guards may rely on it.
-//   - The revisions that linearizable answers show do not decrease. A member that answers below what it has shown has lost data, or
-//     was restored: that is logged once, and [Member.WentBack] reports it ever after.
-//   - A fence is raised in the epoch that the caller names, and never lowered ([Member.Raise]).
-//   - Once Config.Stopped gives a reason, no transaction is sent any more, and every error of a member names it.
+//   - [Member.Send] sends a write once per call. A caller that knows a request
+//     to be idempotent retries it with [RetryTransient] or [RetryRead].
+//   - A read is either linearizable, or names a member revision that this
+//     process has seen. Any server may serve the latter; if it lags, the read
+//     is repeated linearizably. The exception is a serializable
+//     [Member.ReadKeys], whose result may be stale and must be verified by
+//     guards.
+//   - The revisions in linearizable responses never decrease. If one does, the
+//     member has lost data or was restored. That is logged once, and
+//     [Member.RolledBack] reports it from then on.
+//   - [Member.Raise] raises a fence only in the caller's epoch, and never
+//     lowers it.
+//   - Once Config.Stopped returns an error, no transaction is sent.
+//   - Every error from a member names the member.
 //
-// All methods end with their caller's context. Txn, and the reads at a revision, end with the process's life, too; Send, Raise,
-// Revision, AwaitBack and LookForStrays do not.
+// All methods return when their context ends. Txn and the reads at a revision
+// also return when the process stops. Send, Raise, Revision, WaitAvailable and
+// ScanForeignKeys do not.
 package member

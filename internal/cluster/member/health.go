@@ -13,8 +13,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// LookForStrays looks for foreign keys among the next most keys, from where it has stopped the last time or where a read has met one;
-// behind the last key it begins anew. owned says which keys belong to the member. It returns a *ForeignKeyError for the first one.
+// ScanForeignKeys checks the next limit keys, and returns a *ForeignKeyError
+// for the first one that metaetcd did not write. It resumes where the last call
+// stopped or where a read found a foreign key, and wraps around after the last
+// key. owned reports whether a key belongs on this member.
 func (m *Member) LookForStrays(ctx context.Context, owned func(key []byte) bool, most int64) error {
 	m.mu.Lock()
 	from := m.from
@@ -30,7 +32,7 @@ func (m *Member) LookForStrays(ctx context.Context, owned func(key []byte) bool,
 	return wire.Name(m.Name, err)
 }
 
-// lookFrom says where LookForStrays goes on; nil: nowhere else.
+// setScanStart sets the key at which ScanForeignKeys resumes. It ignores nil.
 func (m *Member) lookFrom(key []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -39,38 +41,43 @@ func (m *Member) lookFrom(key []byte) {
 	}
 }
 
-// Foreign is the error of a read that has met a value without a header. LookForStrays will begin at its key.
+// ReportForeign returns the error for a read that found a value without a
+// header. The next ScanForeignKeys starts at its key.
 func (m *Member) Foreign(key []byte) error {
 	m.lookFrom(key)
 	return &ForeignKeyError{Member: m.Name, Key: key}
 }
 
-// serializable reports whether any server may answer a transaction, as it is.
+// serializable reports whether a lagging server may serve the transaction.
 func serializable(req *pb.TxnRequest) bool {
 	return len(req.Compare) == 0 && len(req.Success) > 0 && req.Success[0].GetRequestRange().GetSerializable()
 }
 
-// look notes a revision that the member answered at, linearizably. If it is below one that the member had shown before, its data are
-// not what they were.
+// observeRevision records the revision of a linearizable response. If it is
+// below seen, the highest revision known before the request, the member was
+// rolled back.
 func (m *Member) look(shown, rev int64) {
 	switch {
 	case rev >= shown:
 		m.newest.Raise(rev)
 	case !m.wentBack.Swap(true):
-		m.Logger.Error("a member has lost its data or has gone back to older ones; nothing works that needs it",
+		m.Logger.Error("a member has lost data or was rolled back; requests that need it cannot be served",
 			zap.String("member", m.Name), zap.Int64("revision", rev), zap.Int64("was", shown))
 	}
 }
 
-// WentBack reports whether a linearizable answer of the member was ever older than what it had shown before: it has lost data, or was
-// restored. New writes bring its revision up again, but not what is lost.
+// RolledBack reports whether a linearizable response ever had a lower revision
+// than one seen before, which means that the member lost data or was restored.
+// It stays true, because new writes raise the revision without bringing the
+// data back.
 func (m *Member) WentBack() bool { return m.wentBack.Load() }
 
-// NoteShown notes a member revision that the member's stream has shown.
+// RecordStreamRevision records a member revision seen on the member's stream.
 func (m *Member) NoteShown(rev int64) { m.newest.Raise(rev) }
 
-// NotReached is the error of who waited until the member's stream came to rev. It names the member if the wait's context has ended;
-// other errors, and nil, it returns as they are.
+// NotReached annotates the error of a wait for the member's stream to reach
+// rev. It adds the member's name to a context error, and returns any other
+// value unchanged.
 func (m *Member) NotReached(rev int64, err error) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return fmt.Errorf("metaetcd: member %s: its stream has not reached revision %d: %w", m.Name, rev, err)
@@ -78,13 +85,13 @@ func (m *Member) NotReached(rev int64, err error) error {
 	return err
 }
 
-// ForeignKeyError says that a member holds a key that metaetcd did not write. Reads whose range includes it fail, and so do range
-// deletes. The cure is to stop all clients, to delete the key on its member, and to see to it that nobody else can write there.
+// ForeignKeyError reports that a member holds a key that metaetcd did not
+// write. Reads and range deletes that include the key fail with it.
 type ForeignKeyError struct {
 	Member string
 	Key    []byte
 }
 
 func (e *ForeignKeyError) Error() string {
-	return fmt.Sprintf("metaetcd: member %s holds the key %q, which metaetcd did not write: stop all clients, delete it there, and let nobody else write to members", e.Member, e.Key)
+	return fmt.Sprintf("metaetcd: member %s holds the key %q, which metaetcd did not write: stop all clients, delete it there, and allow only metaetcd to write to members", e.Member, e.Key)
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/history"
 )
 
-// HighestStamp returns the highest stamp that had arrived at the member by one
-// of its revisions; see history.Highest. If that revision is compacted, it
-// answers for the present one, whose stamp is at least as high.
+// HighestStamp returns the highest stamp that had reached the member by its
+// revision rev; see history.Highest. If rev is compacted, it uses the current
+// revision, whose stamp is at least as high.
 func (m *Member) HighestStamp(ctx context.Context, rev int64) (int64, error) {
 	for {
 		stamp, err := history.Highest(ctx, history.Of(m.KV, nil, nil), rev)

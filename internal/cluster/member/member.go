@@ -16,15 +16,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Txn sends a transaction. It ends with the process, too; see Send for what should be finished then.
+// Txn sends a transaction, and cancels it if the process stops. Use Send for a
+// request that must finish even then.
 func (m *Member) Txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := m.Life.WithContext(ctx)
 	defer cancel()
 	return m.Send(ctx, req)
 }
 
-// Send is Txn for writes: it ends with ctx alone, because Close waits for what is under way. A transaction that writes is sent once.
-// After an error it may have been carried out nevertheless, unless the error is that of Stopped.
+// Send sends a transaction that only ctx can cancel, because Close waits for
+// writes in flight. A transaction that writes is sent once. It may have been
+// applied despite an error, unless the error comes from Config.Stopped.
 func (m *Member) Send(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if err := m.Stopped(); err != nil {
 		return nil, err
@@ -41,9 +43,10 @@ func (m *Member) Send(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse,
 	return resp, wire.Name(m.Name, err)
 }
 
-// RangeAt reads the member at a member revision that this process has seen on it, or, without one, what may be outdated. The answer
-// cannot depend on which server gives it, so it need not be linearizable, unless the server that was asked lags behind what was seen.
-// It sets req.Serializable.
+// RangeAt reads at a member revision that this process has seen. Every server
+// returns the same result for it, so the read is serializable, and is repeated
+// linearizably only if the server lags. Without a revision, the result may be
+// stale. RangeAt sets req.Serializable.
 func (m *Member) RangeAt(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	ctx, cancel := m.Life.WithContext(ctx)
 	defer cancel()
@@ -57,7 +60,7 @@ func (m *Member) RangeAt(ctx context.Context, req *pb.RangeRequest) (*pb.RangeRe
 	return resp, wire.Name(m.Name, err)
 }
 
-// RangesAt is RangeAt for several ranges, by one request: there are at most MaxTxnOps.
+// RangesAt is RangeAt for up to MaxTxnOps ranges in one request.
 func (m *Member) RangesAt(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.RangeResponse, error) {
 	if len(reqs) == 1 {
 		resp, err := m.RangeAt(ctx, reqs[0])
@@ -85,13 +88,14 @@ func (m *Member) RangesAt(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.R
 	return resps, nil
 }
 
-// Revision returns the member's present revision, linearizably. It ends with ctx alone, as Send does.
+// Revision reads the member's current revision linearizably. As with Send, only
+// ctx cancels it.
 func (m *Member) Revision(ctx context.Context) (int64, error) {
 	resp, err := m.rangeNow(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
 	return resp.GetHeader().GetRevision(), err
 }
 
-// rangeNow reads linearizably, and takes note of where the member is.
+// rangeLinearizable reads linearizably and records the member's revision.
 func (m *Member) rangeNow(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	newest := m.newest.Load()
 	req.Serializable = false
@@ -105,7 +109,8 @@ func (m *Member) rangeNow(ctx context.Context, req *pb.RangeRequest) (*pb.RangeR
 	return resp, nil
 }
 
-// TellsProgress reports whether the progress of its watches can be relied on: its servers are new enough, and say so.
+// HasReliableProgress reports whether all of the member's servers are known to
+// send correct progress notifications.
 func (m *Member) TellsProgress(ctx context.Context) bool {
 	if m.Version == nil {
 		return true
@@ -116,12 +121,13 @@ func (m *Member) TellsProgress(ctx context.Context) bool {
 	return err == nil && wire.TellsProgress(version)
 }
 
-// AwayRetry is how long a read of a member that is away rests at most before it asks again.
+// MaxReadRetryDelay is the longest pause between reads of an unavailable
+// member.
 const AwayRetry = 50 * time.Millisecond
 
-// WhenBack repeats a read while its member does not answer: it is down, has no leader or cannot be reached, and clientv3 gave
-// up asking; or it was waited for in vain to be asked at all. Reads wait for it as long as their caller does, as writes do, and until
-// the process ends. Other errors are the read's.
+// RetryRead retries a read while the member is down, has no leader or times
+// out. Like a write, the read waits until ctx ends or the process stops. Other
+// errors are returned at once.
 func WhenBack[T any](ctx context.Context, life *syncutil.Stopper, read func() (T, error)) (T, error) {
 	policy := syncutil.RetryPolicy{MaxDelay: AwayRetry, Retryable: func(err error) bool {
 		code := status.Code(err)
@@ -130,8 +136,9 @@ func WhenBack[T any](ctx context.Context, life *syncutil.Stopper, read func() (T
 	return syncutil.Retry(ctx, policy, func(context.Context) (T, error) { return read() })
 }
 
-// Persist repeats a request that does no harm when it is repeated, until it is answered, refused, or ctx ends: members whose
-// leader changes, or that are down, are waited for. Where ctx ends it, the error wraps the last one that the member gave.
+// RetryTransient retries an idempotent request after transient errors, such as
+// an outage or a leader election. If ctx ends first, the error wraps the
+// member's last one.
 func Persist[T any](ctx context.Context, request func(ctx context.Context) (T, error)) (T, error) {
 	return syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.Passing}, request)
 }

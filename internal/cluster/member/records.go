@@ -13,20 +13,24 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// Records is what a member's reserved records say at one of its revisions.
+// Records holds a member's reserved records at one member revision.
 type Records struct {
 	mergedlog.MemberState
-	Compacted int64            // the meta cluster's compacted revision; it counts on the member that the topology names
-	Held      []mergedlog.Lock // with ReadOpening
+	// Compacted is the meta cluster's compacted revision. The topology names
+	// the member whose record is authoritative.
+	Compacted int64
+	Held      []mergedlog.Lock // set only by ReadRecordsAndLocks
 }
 
-// ReadRecords reads the member's present records, linearizably. A record that is missing is an error.
+// ReadRecords reads the member's records linearizably. It fails if one is
+// missing.
 func (m *Member) ReadRecords(ctx context.Context) (Records, error) {
 	r, _, err := m.readWith(ctx)
 	return r, err
 }
 
-// ReadOpening is ReadRecords with the locks that are held at the same revision.
+// ReadRecordsAndLocks is like ReadRecords, but also returns the locks held at
+// the same revision.
 func (m *Member) ReadOpening(ctx context.Context) (Records, error) {
 	key, end := format.SlotRange()
 	r, more, err := m.readWith(ctx, request.Range(&pb.RangeRequest{Key: []byte(format.KeyLock)}), request.Range(&pb.RangeRequest{Key: key, RangeEnd: end}))
@@ -62,19 +66,23 @@ func (m *Member) readWith(ctx context.Context, more ...*pb.RequestOp) (Records, 
 	return r, resp.Responses[len(keys):], errors.Join(errs[:]...)
 }
 
-// Raised is a fence that holds on a member: in Epoch, from the member revision Rev on, at Fence or above.
+// Raised is the result of Raise: from member revision Rev on, the member's
+// fence in Epoch is at least Fence.
 type Raised struct {
 	Epoch, Fence, Rev int64
-	Now               bool // it was this request that raised it
+	Now               bool // this request raised the fence
 }
 
-// Raise makes the member refuse every stamp of the epoch at or below stamp. Where its fence is as high already, or in another epoch,
-// it does nothing and answers with what is there. It ends with ctx alone, as Send does: Close waits for outcomes, and some take a fence.
+// Raise raises the member's fence, so that it rejects every stamp of the epoch
+// at or below stamp. If the fence is already that high, or in another epoch,
+// Raise returns it unchanged. As with Send, only ctx cancels it, because Close
+// waits for outcomes that may need a fence.
 func (m *Member) Raise(ctx context.Context, epoch, stamp int64) (Raised, error) {
 	fence := []byte(format.KeyFence)
 	resp, err := m.Send(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{
-			request.ValueAbove(fence, format.Number(epoch)), // the epoch's pairs begin with it
+			// every fence of the epoch has this prefix
+			request.ValueAbove(fence, format.Number(epoch)),
 			request.ValueBelow(fence, format.Pair(epoch, stamp)),
 		},
 		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: fence, Value: format.Pair(epoch, stamp)})},
@@ -94,7 +102,8 @@ func (m *Member) Raise(ctx context.Context, epoch, stamp int64) (Raised, error) 
 	return r, err
 }
 
-// ReadDecided reads the decisions of transactions across members that are on this one, linearizably.
+// ReadDecided linearizably reads the decisions of cross-member transactions
+// that this member stores.
 func (m *Member) ReadDecided(ctx context.Context) (map[format.TxnID]format.Decision, error) {
 	key, end := format.TxnRange()
 	resp, err := m.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: key, RangeEnd: end})}})
@@ -114,7 +123,7 @@ func (m *Member) ReadDecided(ctx context.Context) (map[format.TxnID]format.Decis
 	return out, nil
 }
 
-// heldIn finds the locks among records that were read: of slots, and of the member.
+// heldLocks returns the slot locks and the member lock found in rs.
 func heldIn(member int, rs []*pb.ResponseOp) []mergedlog.Lock {
 	var out []mergedlog.Lock
 	for _, r := range rs {
@@ -133,7 +142,8 @@ func heldIn(member int, rs []*pb.ResponseOp) []mergedlog.Lock {
 	return out
 }
 
-// LookAtFence reads the member's fence, linearizably. It costs no proposal, unlike a raise that is not needed.
+// ReadFence reads the member's fence linearizably. Unlike a redundant Raise, it
+// costs no raft proposal.
 func (m *Member) LookAtFence(ctx context.Context) (Fence, error) {
 	ctx, cancel := m.Life.WithContext(ctx)
 	defer cancel()
@@ -154,8 +164,8 @@ func (m *Member) lostFence() error {
 	return fmt.Errorf("metaetcd: member %s has lost its fence", m.Name)
 }
 
-// Fence is a member's fence, in an epoch, at a member revision.
+// Fence is a member's fence and epoch at the member revision Rev.
 type Fence struct {
 	Epoch, Fence, Rev int64
-	Raised            bool // by the request that this answers
+	Raised            bool // this request raised the fence
 }

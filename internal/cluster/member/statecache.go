@@ -1,12 +1,3 @@
-// Package statecache remembers what a process last knew of the native state of keys on their members, so that a
-// write can pin the state it relies on without a read before it.
-//
-// What is cached may be out of date at any time: a write that is pinned to it is refused by the member then, and
-// reads. The cache promises that it never goes back: while a key stays cached, its knowledge never becomes
-// older. Which keys stay is decided by what the process itself uses; the stream of everybody's writes keeps
-// them fresh (Refresh, Forget) but brings in no others.
-//
-// States that are Own are used without a pin where nobody else writes. So whatever the stream tells of a later change has to end that.
 package member
 
 import (
@@ -15,25 +6,28 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 )
 
-// KeyState is what was known of a key at one revision of its member.
+// KeyState is the cached state of a key at one member revision.
 type KeyState struct {
-	// NativeMod and NativeCreate are the member's revisions of the key. NativeCreate is 0 if the key is absent;
-	// NativeMod is then the member revision of that knowledge, of a delete or of a read.
+	// NativeMod and NativeCreate are the key's member revisions. If the key is
+	// absent, NativeCreate is 0, and NativeMod is the member revision of the
+	// delete or read that showed it.
 	NativeMod, NativeCreate int64
 
-	// Stamp (ModRevision), Create, Version and Lease are the user's view of the key.
+	// Stamp (the ModRevision), Create, Version and Lease are as users see them.
 	Stamp, Create, Version, Lease int64
 
-	// VersionBase is what Version has above the member's own; see record.Header.
+	// VersionBase is Version minus the member's own version of the key; see
+	// format.Header.
 	VersionBase int64
 
 	Own bool // see translate.State
 
-	// Overwritten: others have put the key since, and did not tell all. Version and Lease are out of date.
+	// Overwritten means that another process has put the key since, and only
+	// its revisions are known. Version and Lease are stale.
 	Overwritten bool
 }
 
-// update never goes back.
+// update replaces s, unless to is older.
 func (s *KeyState) update(to KeyState) {
 	if to.NativeMod < s.NativeMod {
 		return
@@ -42,15 +36,23 @@ func (s *KeyState) update(to KeyState) {
 	*s = to
 }
 
-// StateCache is a bounded map from user keys to their States that evicts the least
-// recently used key. It is safe for concurrent use, and its methods keep no
-// reference to the key.
+// StateCache is an LRU cache of the last known state of keys, which lets a
+// write pin that state without reading it first. It is safe for concurrent use,
+// and does not retain the keys passed to it.
+//
+// An entry may be stale at any time. The member then rejects the write that
+// pins it, and the writer reads the key. While a key stays cached, its state
+// never gets older. Only this process's own requests add keys; the feed merely
+// updates them (Refresh, Forget, Overwrite).
+//
+// A single writer uses entries marked Own without a pin, so any later change
+// that the feed reports must clear that mark.
 type StateCache struct {
 	mu     sync.Mutex
 	states *simplelru.LRU[string, *KeyState] // updated in place, which does not count as a use
 }
 
-// mostEntries bounds a cache.
+// maxCacheEntries limits the size of a cache.
 const mostEntries = 1 << 24
 
 func capacity(maxEntries int) int { return min(max(maxEntries, 1), mostEntries) }
@@ -61,13 +63,15 @@ func NewStateCache(maxEntries int) *StateCache {
 	return &StateCache{states: states}
 }
 
-// Get returns what is known of a key and counts as a use of it. One that was overwritten is not known.
+// Get returns a key's state and marks it as recently used. An overwritten key
+// counts as a miss.
 func (c *StateCache) Get(key []byte) (KeyState, bool) {
 	s, ok := c.GetOverwritten(key)
 	return s, ok && !s.Overwritten
 }
 
-// GetOverwritten is Get for those who can do with what is left of a key that was overwritten.
+// GetOverwritten is like Get, but also returns the partial state of an
+// overwritten key.
 func (c *StateCache) GetOverwritten(key []byte) (KeyState, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -77,13 +81,13 @@ func (c *StateCache) GetOverwritten(key []byte) (KeyState, bool) {
 	return KeyState{}, false
 }
 
-// Peek is Get, but no use of the key.
+// Peek is like Get, but does not mark the key as used.
 func (c *StateCache) Peek(key []byte) (KeyState, bool) {
 	s, ok := c.PeekOverwritten(key)
 	return s, ok && !s.Overwritten
 }
 
-// PeekOverwritten is GetOverwritten, but no use of the key.
+// PeekOverwritten is like GetOverwritten, but does not mark the key as used.
 func (c *StateCache) PeekOverwritten(key []byte) (KeyState, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -93,22 +97,22 @@ func (c *StateCache) PeekOverwritten(key []byte) (KeyState, bool) {
 	return KeyState{}, false
 }
 
-// Has reports whether anything is known of a key. It is no use of the key.
+// Has reports whether Peek would find the key.
 func (c *StateCache) Has(key []byte) bool {
 	_, ok := c.Peek(key)
 	return ok
 }
 
-// Learn inserts or replaces what is known of a key, unless something newer is known. It is no use of a key that was known: who learns
-// of one has mostly just got it.
+// Learn stores a key's state, unless a newer one is cached. It does not mark an
+// existing key as used, because the caller has usually just called Get.
 func (c *StateCache) Learn(key []byte, state KeyState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.learnLocked(key, state)
 }
 
-// Refresh replaces what is known of a key if the key is cached, unless something newer is known. It is no use of
-// the key.
+// Refresh updates the state of a cached key, unless a newer one is cached. It
+// does not mark the key as used.
 func (c *StateCache) Refresh(key []byte, state KeyState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -117,7 +121,8 @@ func (c *StateCache) Refresh(key []byte, state KeyState) {
 	}
 }
 
-// Forget drops what is known of a key as of before a revision of its member.
+// Forget removes a key whose cached state is older than the member revision
+// rev.
 func (c *StateCache) Forget(key []byte, rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -126,7 +131,8 @@ func (c *StateCache) Forget(key []byte, rev int64) {
 	}
 }
 
-// Overwrite takes in that somebody has put a key. If it was there, what creates it stays known; otherwise the key is forgotten.
+// Overwrite records a put of which only the revisions are known. If the key
+// existed, its create revisions stay valid. Otherwise the key is removed.
 func (c *StateCache) Overwrite(key []byte, stamp, rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -11,18 +11,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// Reading is what a member said of some keys and ranges at one member revision. It is not for concurrent use.
+// Reading holds the state of some keys and ranges at one member revision. It is
+// not safe for concurrent use.
 type Reading struct {
 	Rev         int64
 	Keys        [][]byte
-	States      []translate.State             // of Keys
+	States      []translate.State             // parallel to Keys
 	Ranges      map[string][]*mvccpb.KeyValue // by translate.Range.String
-	EmptyRanges map[string]bool               // by the same; whether there is nothing in it
+	EmptyRanges map[string]bool               // whether a range is empty, by the same key
 
-	places map[string]int // of Keys, when they are many and one was asked for
+	places map[string]int // index into Keys, built lazily if there are many
 }
 
-// State returns a key's state and the member revision at which it was so. False: the key was not read.
+// State returns a key's state and the member revision of the read. It returns
+// false if the key was not read.
 func (r *Reading) State(key []byte) (translate.State, int64, bool) {
 	if len(r.Keys) > manyKeys {
 		if r.places == nil {
@@ -47,10 +49,10 @@ func (r *Reading) State(key []byte) (translate.State, int64, bool) {
 // manyKeys is the number of keys above which a map beats a scan.
 const manyKeys = 16
 
-// ReadKeys reads keys' states on their member, at one member revision. What is not linearizable may be outdated; guards notice. There
-// are at most MaxTxnOps keys.
+// ReadKeys reads the states of up to MaxTxnOps keys at one member revision.
+// Unless the read is linearizable, they may be stale, which guards detect.
 func (m *Member) ReadKeys(ctx context.Context, keys [][]byte, linearizable bool) (*Reading, error) {
-	if len(keys) == 1 { // it may share a request
+	if len(keys) == 1 { // a single read can be batched
 		read := m.ReadPoint
 		if linearizable {
 			read = m.states.Do
@@ -79,7 +81,7 @@ func (m *Member) ReadKeys(ctx context.Context, keys [][]byte, linearizable bool)
 	return rd, nil
 }
 
-// States is ReadKeys for what may be outdated.
+// States is a serializable ReadKeys. The result may be stale.
 func (m *Member) States(ctx context.Context, keys [][]byte) (rev int64, states []translate.State, err error) {
 	rd, err := m.ReadKeys(ctx, keys, false)
 	if err != nil {
@@ -88,7 +90,8 @@ func (m *Member) States(ctx context.Context, keys [][]byte) (rev int64, states [
 	return rd.Rev, rd.States, nil
 }
 
-// Cached is what the state cache keeps of a state that was so at member revision rev.
+// ToCached converts a state that was read at member revision rev to a cache
+// entry.
 func Cached(s translate.State, rev int64) KeyState {
 	if s.KV == nil {
 		return KeyState{NativeMod: rev}
@@ -99,13 +102,14 @@ func Cached(s translate.State, rev int64) KeyState {
 	}
 }
 
-// Landing is a write of this process that has landed.
+// CommittedWrite is a write of this process that has committed.
 type Landing struct {
-	Stamp, Rev int64 // Rev is the member's
-	Answered   bool  // by the member; else it was read off the log
+	Stamp, Rev int64 // Rev is the member revision
+	Answered   bool  // known from the member's response, not from the log
 }
 
-// Teach tells the state cache what a step has made of its key, which is one of the member's; see translate.Step.Changes.
+// CacheWrite updates the state cache with the effect of a committed step on its
+// key, which must belong to this member; see translate.Step.Changes.
 func (m *Member) Teach(c *StateCache, s translate.Step, before translate.State, at Landing) {
 	if s.Put == nil {
 		c.Learn(s.Delete.Key, KeyState{NativeMod: at.Rev})
@@ -116,7 +120,8 @@ func (m *Member) Teach(c *StateCache, s translate.Step, before translate.State, 
 	c.Learn(s.Put.Key, state)
 }
 
-// afterPut is what the state cache keeps of a key that was put over a state: at a stamp, and a revision of the member.
+// afterPut returns the cache entry for a key that was in the state before, and
+// was then put at the given stamp and member revision.
 func afterPut(before translate.State, put *pb.PutRequest, stamp, rev int64) KeyState {
 	s := KeyState{NativeMod: rev, NativeCreate: rev, Stamp: stamp, Create: stamp, Version: 1, Lease: put.Lease}
 	if before.KV != nil {
@@ -129,7 +134,7 @@ func afterPut(before translate.State, put *pb.PutRequest, stamp, rev int64) KeyS
 	return s
 }
 
-// Uncached is a key's state, without its value, as the state cache keeps it.
+// FromCached converts a cache entry to a key's state, without its value.
 func Uncached(key []byte, s KeyState) translate.State {
 	if s.NativeCreate == 0 {
 		return translate.State{}
@@ -143,7 +148,8 @@ func Uncached(key []byte, s KeyState) translate.State {
 	}
 }
 
-// UsersView makes stored pairs, in place, what their users know of them. It fails with a *ForeignKeyError.
+// ToUser converts stored key-value pairs in place to the form that users see.
+// It fails with a *ForeignKeyError.
 func (m *Member) UsersView(kvs []*mvccpb.KeyValue) error {
 	for _, kv := range kvs {
 		if format.ToUser(kv) != nil {

@@ -1,19 +1,19 @@
-// Package request builds etcd's protobuf messages: the operations and compares that transactions are made of. It is pure. What
-// is built shares the memory of the arguments.
+// Package request builds the operations and compares of etcd transactions. The
+// results share memory with the arguments.
 package request
 
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Range is a read as an operation.
+// Range wraps a range request in an operation.
 func Range(r *pb.RangeRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
 }
 
-// Put is a put as an operation.
+// Put wraps a put request in an operation.
 func Put(r *pb.PutRequest) *pb.RequestOp {
-	x := &struct { // one allocation for each of many
+	x := &struct { // a single allocation, on a hot path
 		op  pb.RequestOp
 		put pb.RequestOp_RequestPut
 	}{}
@@ -21,17 +21,17 @@ func Put(r *pb.PutRequest) *pb.RequestOp {
 	return &x.op
 }
 
-// Delete is a delete as an operation.
+// Delete wraps a delete request in an operation.
 func Delete(r *pb.DeleteRangeRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}
 }
 
-// Txn is a nested transaction as an operation.
+// Txn wraps a nested transaction in an operation.
 func Txn(r *pb.TxnRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: r}}
 }
 
-// Only is a transaction of one operation, without compares.
+// Only returns a transaction with one operation and no compares.
 func Only(op *pb.RequestOp) *pb.TxnRequest {
 	x := &struct { // as in Put
 		txn pb.TxnRequest
@@ -41,18 +41,19 @@ func Only(op *pb.RequestOp) *pb.TxnRequest {
 	return &x.txn
 }
 
-// Create is an operation that puts a key if it is absent.
+// Create returns an operation that puts a key if it is absent.
 func Create(r *pb.PutRequest) *pb.RequestOp {
 	return Txn(&pb.TxnRequest{Compare: []*pb.Compare{Absent(r.Key, nil)}, Success: []*pb.RequestOp{Put(r)}})
 }
 
-// ValueIs holds while a key has this value. Like all compares of values, it does not hold for an absent key.
+// ValueIs holds if the key has this value. Like every value compare, it fails
+// for an absent key.
 func ValueIs(key, value []byte) *pb.Compare { return compareValue(key, pb.Compare_EQUAL, value) }
 
-// ValueBelow holds while a key's value sorts below this one.
+// ValueBelow holds if the key's value sorts below value.
 func ValueBelow(key, value []byte) *pb.Compare { return compareValue(key, pb.Compare_LESS, value) }
 
-// ValueAbove holds while a key's value sorts above this one.
+// ValueAbove holds if the key's value sorts above value.
 func ValueAbove(key, value []byte) *pb.Compare { return compareValue(key, pb.Compare_GREATER, value) }
 
 func compareValue(key []byte, result pb.Compare_CompareResult, value []byte) *pb.Compare {
@@ -64,24 +65,25 @@ func compareValue(key []byte, result pb.Compare_CompareResult, value []byte) *pb
 	return &x.Compare
 }
 
-// Absent holds while there is no key in a range.
+// Absent holds if the range contains no key.
 func Absent(key, end []byte) *pb.Compare {
 	c := CreateIs(key, 0)
 	c.RangeEnd = end
 	return c
 }
 
-// CreateIs holds while a key has the life that began at a revision; 0: while it is absent.
+// CreateIs holds if the key was created at rev, or is absent and rev is 0.
 func CreateIs(key []byte, rev int64) *pb.Compare {
 	return &pb.Compare{
 		Key: key, Target: pb.Compare_CREATE, Result: pb.Compare_EQUAL, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: rev},
 	}
 }
 
-// ModIs holds while a key was last put at a revision; 0: while it is absent.
+// ModIs holds if the key was last put at rev, or is absent and rev is 0.
 func ModIs(key []byte, rev int64) *pb.Compare { return compareMod(key, nil, pb.Compare_EQUAL, rev) }
 
-// ModBelow holds while nothing that is in a range was put at or above a revision. Deletes leave no trace.
+// ModBelow holds if no key in the range was put at or above rev. It does not
+// detect deletes.
 func ModBelow(key, end []byte, rev int64) *pb.Compare {
 	return compareMod(key, end, pb.Compare_LESS, rev)
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// check compares what is there with the configuration. On success o.want has the coordinator's id, and the meta
-// cluster's if there is one already.
+// check compares the clusters' state with the configuration. On success, o.want
+// has the coordinator's ID and, if the meta cluster exists, its ID.
 func (o *opening) check(v *view) error {
 	o.want.CoordinatorID = v.coordinator.EtcdID
 	o.want.ClusterID = prevailingID(v)
@@ -24,7 +24,7 @@ func (o *opening) check(v *view) error {
 	return nil
 }
 
-// prevailingID is the cluster id that most members know; 0: none knows any.
+// prevailingID returns the meta cluster ID that most members record, or 0.
 func prevailingID(v *view) (id uint64) {
 	votes := make(map[uint64]int)
 	for _, m := range v.members {
@@ -40,7 +40,7 @@ func prevailingID(v *view) (id uint64) {
 	return id
 }
 
-// checkDistinct refuses an etcd cluster that is given twice.
+// checkDistinct rejects an etcd cluster that is configured twice.
 func (o *opening) checkDistinct(v *view) error {
 	known := map[uint64]string{v.coordinator.EtcdID: "the coordinator"}
 	for i, m := range v.members {
@@ -55,7 +55,8 @@ func (o *opening) checkDistinct(v *view) error {
 	return nil
 }
 
-// checkFormats takes over the format of what is there, also of an import that has begun: keys lie where it says.
+// checkFormats adopts the format of the existing records, or of an import in
+// progress, because the format determines where keys live.
 func (o *opening) checkFormats(v *view) error {
 	o.want.Format = format.FormatFor(o.want.Segments)
 	for i, m := range v.members {
@@ -76,7 +77,8 @@ func (o *opening) checkFormats(v *view) error {
 	return nil
 }
 
-// checkPlaces refuses members of other meta clusters, and clients that lead to another member than they should.
+// checkIdentities rejects members of other meta clusters, and clients that lead
+// to the wrong member.
 func (o *opening) checkPlaces(v *view) error {
 	for i, m := range v.members {
 		switch {
@@ -93,7 +95,8 @@ func (o *opening) checkPlaces(v *view) error {
 	return nil
 }
 
-// checkNames refuses a configuration with other members than the recorded ones.
+// checkNames rejects a configuration whose members differ from the recorded
+// ones.
 func (o *opening) checkNames(v *view) error {
 	for _, m := range v.members {
 		if m.topo == nil {
@@ -117,8 +120,9 @@ func (o *opening) checkNames(v *view) error {
 	return nil
 }
 
-// checkNumbers takes over the members' numbers, and the member that keeps `compacted`, which all records have to agree on. Those of a
-// new meta cluster are 1 and up, in the order of names, and the first member keeps it.
+// checkNumbers adopts the members' numbers and the choice of the member that
+// keeps the compacted revision. All records must agree on both. A new meta
+// cluster numbers its members from 1 in name order, and chooses the first.
 func (o *opening) checkNumbers(v *view) error {
 	o.want.Members, o.want.Compacted = nil, 1
 	for i, name := range o.names {
@@ -155,7 +159,8 @@ func (o *opening) checkRecords(v *view) error {
 	return nil
 }
 
-// checkCoordinator refuses a coordinator with the clock of another meta cluster, which any clock is to a new one.
+// checkCoordinator rejects a coordinator that has another meta cluster's clock.
+// For a new meta cluster, that is any clock.
 func (o *opening) checkCoordinator(v *view) error {
 	if served := v.coordinator.Cluster; served != 0 && served != o.want.ClusterID {
 		e := &Error{Kind: ErrForeignCoordinator, Want: "none", Got: hex(served)}
@@ -167,7 +172,8 @@ func (o *opening) checkCoordinator(v *view) error {
 	return nil
 }
 
-// checkEmpty refuses to create records on an etcd that is in use, or on one that had them before.
+// checkEmpty prevents creating records on an etcd that is in use, or that has
+// lost them.
 func (o *opening) checkEmpty(v *view) error {
 	begun := v.coordinator.Cluster != 0 || slices.ContainsFunc(v.members, func(m memberView) bool { return m.epoch > 0 })
 	for i, m := range v.members {
@@ -175,7 +181,7 @@ func (o *opening) checkEmpty(v *view) error {
 		case m.topo != nil, m.missing != nil:
 		case m.filling != nil && o.filling:
 		case m.filling != nil:
-			return o.mismatch(ErrNotEmpty, i, "", "an import from "+m.filling.Source+" that has not come to its end: call `metaetcd import` again, or wipe the members")
+			return o.mismatch(ErrNotEmpty, i, "", "an import from "+m.filling.Source+" that has not finished: run `metaetcd import` again, or wipe the members")
 		case m.foreign != nil:
 			return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q", m.foreign))
 		case begun:

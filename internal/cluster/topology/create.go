@@ -14,15 +14,18 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// maxChunk bounds the records that one transaction creates. Each is a nested transaction of one operation, and etcd's limit on
-// operations holds for both levels together: 128 by default, of which this leaves more than half.
+// maxChunk limits the records that one transaction creates. Each is a nested
+// transaction of one operation. etcd's limit, 128 by default, applies to both
+// levels together, and this leaves more than half of it.
 const maxChunk = 50
 
-// unclaimed holds while nobody has completed a member, and no importer fills it.
+// unclaimed holds while a member has neither a topology record nor an import in
+// progress.
 var unclaimed = []*pb.Compare{request.Absent([]byte(format.KeyTopology), nil), request.Absent([]byte(format.KeyImport), nil)}
 
-// initialValue is what creation writes into the records of a kind. The clock of a new meta cluster stands at 1, as a
-// new etcd's revision does, or where an importer has it begin: what is older is compacted then.
+// initialValue returns the value that a record of the given kind is created
+// with. The clock starts at begin: 1 as in a new etcd, or the revision that an
+// import chose, in which case older revisions count as compacted.
 func initialValue(kind format.KeyKind, begin int64) (value []byte, ok bool) {
 	switch kind {
 	case format.KindFence:
@@ -42,8 +45,8 @@ func initialValue(kind format.KeyKind, begin int64) (value []byte, ok bool) {
 	return nil, false
 }
 
-// create completes the members that have no topology record yet, in the order of names. With again, another process
-// has completed one meanwhile.
+// create initializes the members that have no topology record yet, in name
+// order. It returns again if another process has initialized one meanwhile.
 func (o *opening) create(ctx context.Context, v *view) (again bool, err error) {
 	if o.want.ClusterID == 0 {
 		o.want.ClusterID = randomID()
@@ -63,7 +66,7 @@ func (o *opening) create(ctx context.Context, v *view) (again bool, err error) {
 	return false, nil
 }
 
-// createMember writes a member's records, and the topology when all others are there.
+// createMember writes a member's records, the topology record last.
 func (o *opening) createMember(ctx context.Context, i int) (again bool, err error) {
 	keys := [][]byte{
 		[]byte(format.KeyFence), []byte(format.KeyLock), []byte(format.KeyClock), []byte(format.KeyCompacted),
@@ -86,7 +89,7 @@ func (o *opening) createMember(ctx context.Context, i int) (again bool, err erro
 	return o.createRecords(ctx, i, put([]byte(format.KeyTopology), topo.Encode()))
 }
 
-// createRecords runs operations on a member as long as the guard holds.
+// createRecords applies ops on member i. It returns again if o.guard failed.
 func (o *opening) createRecords(ctx context.Context, i int, ops ...*pb.RequestOp) (again bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
@@ -108,7 +111,7 @@ func put(key, value []byte) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: key, Value: value})
 }
 
-// randomID returns a random id that is not 0.
+// randomID returns a random nonzero ID.
 func randomID() uint64 {
 	var b [8]byte
 	for {

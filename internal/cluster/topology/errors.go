@@ -28,12 +28,13 @@ var (
 
 var errCoordinatorNotEmpty = fmt.Errorf("the coordinator %w", ErrNotEmpty)
 
-// Error says why a meta cluster cannot be opened with a configuration. Nothing was written, unless a process with
-// another configuration was creating a meta cluster from the same etcds at the same time.
+// Error reports why a meta cluster cannot be opened with a configuration.
+// Nothing has been written, unless a process with another configuration was
+// creating a meta cluster on the same etcd clusters at the same time.
 type Error struct {
-	Kind      error  // one of the errors above: errors.Is finds it
-	Member    string // the member it is about; empty: the coordinator, or the configuration as a whole
-	Want, Got string // recorded, or demanded, and found; empty where the kind says it all
+	Kind      error  // one of the errors above, for errors.Is
+	Member    string // empty for the coordinator or the whole configuration
+	Want, Got string // expected and found; empty if Kind needs no details
 }
 
 func (e *Error) Error() string {
@@ -43,7 +44,7 @@ func (e *Error) Error() string {
 		b.WriteString("member " + e.Member + ": ")
 	}
 	if errors.Is(e.Kind, ErrConfig) && e.Got != "" {
-		b.WriteString(e.Got) // what is wrong with it
+		b.WriteString(e.Got) // Got describes the problem
 		return b.String()
 	}
 	b.WriteString(e.Kind.Error())

@@ -1,19 +1,25 @@
-// Package topology creates the records that say what a meta cluster consists of, and checks them whenever it is opened.
+// Package topology creates the records that define a meta cluster, and checks
+// them each time it is opened.
 //
-// Every member records the whole topology: its own name, all names and numbers, the member that keeps `compacted`, the slots, the
-// sharding policy, the meta cluster's id and the coordinator's. Creation goes member by member, in the order of names. On each it writes the
-// other reserved records first and the topology last, all of them create-only and guarded by "no topology yet".
+// Every member records the whole topology: its own name, the names and numbers
+// of all members, the member that keeps the compacted revision, the slot count,
+// the sharding policy, and the IDs of the meta cluster and the coordinator.
+// Creation visits the members in name order. On each, it writes the other
+// reserved records and then the topology record. All writes are create-only,
+// and require that there is no topology record yet.
 //
-// Invariants:
+// # Invariants
 //
 //   - Everything is checked before anything is written.
-//   - A member with a topology record has all its records. So a creation that was interrupted, or is done by several
-//     processes at once, completes: whoever comes next does what is missing.
-//   - There is one cluster id: it comes to be with the topology record of the first member, and the other members get
-//     theirs after that.
-//   - A meta cluster keeps the format that its first record has, whichever version completes or opens it: it says where keys live.
-//   - The clock's first epoch begins after the last topology record. So a member without one, when there is a clock or
-//     another member knows an epoch, is not new: it has lost its data.
+//   - A member with a topology record has all of its records. The next process
+//     can therefore complete an interrupted or concurrent creation.
+//   - There is one meta cluster ID. The first member's topology record fixes
+//     it, and the other members get their records afterwards.
+//   - A meta cluster keeps the format of its first record, whichever version
+//     completes or opens it, because the format determines where keys live.
+//   - The clock's first epoch begins after the last topology record is written.
+//     If there is a clock, or any member has an epoch, a member without that
+//     record has therefore lost its data.
 package topology
 
 import (
@@ -34,46 +40,50 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// DefaultSlots is the number of slots of a meta cluster that asks for none.
+// DefaultSlots is the slot count if Spec sets none.
 const DefaultSlots = 4096
 
-// Spec is what a meta cluster is created with, and must be opened with ever after.
+// Spec holds the settings that a meta cluster is created with. Slots and Policy
+// must match each time it is opened.
 type Spec struct {
-	Slots  int             // 0: DefaultSlots
-	Policy keyspace.Policy // NameApart counts for nothing: the format of the records says it
+	Slots  int             // 0 means DefaultSlots
+	Policy keyspace.Policy // Only Segments and Separator count. The records' format decides the rest.
 
-	MaxTxnOps int // the members' max-txn-ops, which may change; 0: etcd's default
+	MaxTxnOps int // the members' --max-txn-ops; 0 means etcd's default
 
-	CoordinatorVersion Version // nil: any is right
+	CoordinatorVersion Version // nil skips the check
 
-	// Without lets an existing meta cluster be opened while some members do not answer, if others do: they know the topology. Those that are
-	// missing have not been checked.
+	// AllowMissing lets an existing meta cluster be opened while some members
+	// do not respond, as long as another provides the topology. The missing
+	// members are not checked.
 	Without bool
 }
 
-// Member is a member as configured.
+// Member is a configured member.
 type Member struct {
 	Name string
 	KV   pb.KVClient
 
-	Version Version // nil: any is right
+	Version Version // nil skips the check
 }
 
-// Info is what a meta cluster turned out to be.
+// Info describes an opened meta cluster.
 type Info struct {
-	ClusterID     uint64   // of the meta cluster
-	CoordinatorID uint64   // the coordinator's etcd cluster id
-	Names         []string // of the members, sorted
-	Numbers       []int    // of the members, in the order of Names
-	Compacted     int      // index of the member whose record `compacted` counts
+	ClusterID     uint64   // the meta cluster's ID
+	CoordinatorID uint64   // the coordinator's etcd cluster ID
+	Names         []string // the members' names, sorted
+	Numbers       []int    // the members' numbers, parallel to Names
+	Compacted     int      // index of the member that keeps the compacted revision
 	Slots         int
 	Policy        keyspace.Policy
 	Fresh         bool  // this call created some of the records
-	Missing       []int // indices of members that were not checked; see Spec.Without
+	Missing       []int // indexes of unchecked members; see Spec.AllowMissing
 }
 
-// Open creates the records of a new meta cluster, or checks those of an existing one. All clusters must answer: Open
-// asks them again until ctx ends. A configuration that does not fit is an *Error, at once.
+// Open creates the records of a new meta cluster, or checks those of an
+// existing one. It retries unavailable clusters until ctx ends, except as
+// Spec.AllowMissing permits. If the configuration does not match, it returns an
+// *Error at once.
 func Open(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec) (Info, error) {
 	o, err := newOpening(coordinator, members, spec)
 	if err != nil {
@@ -85,10 +95,10 @@ func Open(ctx context.Context, coordinator pb.KVClient, members []Member, spec S
 	return o.info(), nil
 }
 
-// errChanged repeats an attempt that another process has overtaken.
+// errChanged retries an attempt that another process has overtaken.
 var errChanged = errors.New("another process is changing the topology")
 
-// persist repeats an attempt until it is done, its error is a verdict, or ctx ends.
+// retry repeats an attempt until it succeeds, fails permanently, or ctx ends.
 func persist(ctx context.Context, attempt func(context.Context) (again bool, err error)) error {
 	err := syncutil.RetryPolicy{Retryable: transient}.Do(ctx, func(ctx context.Context) error {
 		again, err := attempt(ctx)
@@ -103,24 +113,26 @@ func persist(ctx context.Context, attempt func(context.Context) (again bool, err
 	return err
 }
 
-// opening is one call of Open.
+// opener holds the state of one call of Open or BeginImport.
 type opening struct {
 	coordinator pb.KVClient
-	version     Version  // of the coordinator
+	version     Version  // the coordinator's
 	members     []Member // sorted by name
 	names       []string
-	ring        *keyspace.Ring // with the policy of want, once that has a format
-	chunk       int            // records that one transaction creates
+	ring        *keyspace.Ring // uses the policy of want, once its format is known
+	chunk       int            // records created per transaction
 
-	want    format.TopologyRecord // of every member, but for its own name; the ids are found out
+	// want is the record expected on every member, except for the member's own
+	// name. The IDs come from the clusters.
+	want    format.TopologyRecord
 	fresh   bool
-	filling bool          // it is for an importer: see Fill
-	guard   []*pb.Compare // what holds as long as records may be created
-	begin   int64         // the revision that the clock begins at
-	suspect error         // what the last look had against the configuration; nil: nothing
-	without bool          // members may be missing
+	filling bool          // called by BeginImport
+	guard   []*pb.Compare // holds while records may be created
+	begin   int64         // the clock's first revision
+	suspect error         // the mismatch that the last inspection found, or nil
+	without bool          // see Spec.AllowMissing
 	begun   time.Time
-	missing []int // members
+	missing []int // member indexes
 }
 
 func newOpening(coordinator pb.KVClient, members []Member, spec Spec) (*opening, error) {
@@ -146,8 +158,8 @@ func newOpening(coordinator pb.KVClient, members []Member, spec Spec) (*opening,
 	return o, nil
 }
 
-// attempt looks at all clusters, checks what it saw, and creates what is missing. With again, another process was
-// faster, and things are different now.
+// attempt inspects and checks all clusters, and creates the missing records. It
+// returns again if another process has changed them meanwhile.
 func (o *opening) attempt(ctx context.Context) (again bool, err error) {
 	v, again, err := o.examine(ctx)
 	if again || err != nil {
@@ -159,14 +171,16 @@ func (o *opening) attempt(ctx context.Context) (again bool, err error) {
 	return o.create(ctx, v)
 }
 
-// examine looks at all clusters and checks what it saw. With again, it is to be called again.
+// examine inspects and checks all clusters. It returns again if the caller must
+// repeat it.
 func (o *opening) examine(ctx context.Context) (v *view, again bool, err error) {
 	if v, err = o.look(ctx); err != nil {
 		return nil, false, err
 	}
 	if err := o.check(v); err != nil {
-		// Members are looked at one by one, while another process may be creating them: one that looks new beside one
-		// that has begun to work may have been completed in between. A second look, after all of the first, knows.
+		// The members are not read atomically, and another process may be
+		// creating them. A member that looks empty next to one that is in use
+		// may have been completed in between. A second inspection settles that.
 		if again, o.suspect = o.suspect == nil, err; again {
 			return nil, true, nil
 		}
@@ -176,10 +190,11 @@ func (o *opening) examine(ctx context.Context) (v *view, again bool, err error) 
 	return v, false, nil
 }
 
-// strayKeys is how many keys of each member are looked at.
+// foreignScanKeys is how many keys of each member Open checks.
 const strayKeys = 1000
 
-// lookForStrays refuses members that somebody else has written to, as far as their first keys show it.
+// checkForeignKeys rejects a member that has a foreign key among its first
+// keys.
 func (o *opening) lookForStrays(ctx context.Context, v *view) error {
 	return syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error {
 		if v.members[i].topo == nil {
@@ -188,13 +203,13 @@ func (o *opening) lookForStrays(ctx context.Context, v *view) error {
 		owned := func(key []byte) bool { return o.ring.MemberOf(key) == i }
 		stray, _, err := Stray(ctx, o.members[i].KV, owned, []byte(format.FirstUserKey), strayKeys)
 		if stray != nil {
-			return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q: delete it there, and let nobody but metaetcd write to a member", stray))
+			return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q: delete it there, and allow only metaetcd to write to members", stray))
 		}
 		return wire.Name(o.names[i], err)
 	})
 }
 
-// PolicyOf returns the policy that a meta cluster places its keys by.
+// PolicyOf returns the placement policy of a meta cluster.
 func PolicyOf(t format.TopologyRecord) keyspace.Policy {
 	return keyspace.Policy{Segments: t.Segments, Separator: t.Separator, NameApart: t.Format == format.TopologyFormat}
 }
@@ -214,7 +229,7 @@ func (o *opening) info() Info {
 	return in
 }
 
-// transient says whether a request that failed may succeed when it is sent again.
+// transient reports whether a failed request may succeed on retry.
 func transient(err error) bool {
 	if _, verdict := errors.AsType[*Error](err); verdict || errors.Is(err, format.ErrMalformed) || errors.Is(err, ErrTakenOver) {
 		return false

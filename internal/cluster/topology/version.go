@@ -7,13 +7,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// Version asks one server of an etcd cluster for its version. It returns an empty one where the server does not tell.
+// Version returns the version of an etcd cluster's servers, or an empty string
+// if they do not disclose it.
 type Version func(context.Context) (string, error)
 
-// oldest is the oldest version of etcd that is supported. Older ones were never tested.
+// minVersion is the oldest supported version of etcd. Older ones were never
+// tested.
 var oldest = struct{ major, minor int }{3, 5}
 
-// requireVersion refuses an etcd cluster that is too old; member is empty for the coordinator.
+// requireVersion rejects an etcd cluster that is too old. member is empty for
+// the coordinator.
 func requireVersion(ctx context.Context, member string, version Version) error {
 	if version == nil {
 		return nil
@@ -24,7 +27,7 @@ func requireVersion(ctx context.Context, member string, version Version) error {
 	if err != nil {
 		return wire.Name(member, err)
 	}
-	// One that is not told, or not a number, is not too old.
+	// Accept a version that is undisclosed or cannot be parsed.
 	var major, minor int
 	if _, err := fmt.Sscanf(got, "%d.%d", &major, &minor); err != nil {
 		return nil

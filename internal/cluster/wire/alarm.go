@@ -12,9 +12,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Full reports whether a cluster has refused a request because it takes no writes at present: it is out of space, or it found that its
-// servers have different data (the alarms NOSPACE and CORRUPT). It answers reads. It may have applied the request all the same: the first one over the quota is
-// applied, and then refused. A proxy or an interceptor may have changed the error's code.
+// IsFull reports whether a cluster rejected a request because of a NOSPACE or
+// CORRUPT alarm. Such a cluster still serves reads. The request may have been
+// applied anyway: etcd applies the first write over the quota and then rejects
+// it. IsFull also matches by text, because a proxy or an interceptor may change
+// the code.
 func Full(err error) bool {
 	return slices.ContainsFunc([]error{rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCCorrupt}, func(alarm error) bool {
 		return errors.Is(err, alarm) || err != nil && rpctypes.ErrorDesc(err) == rpctypes.ErrorDesc(alarm)

@@ -1,6 +1,13 @@
-// Package wire is how requests reach one etcd cluster: below clientv3's own types, and through a client that somebody else has
-// configured, whose interceptors and service configuration may repeat, bound or replace what is sent.
+// Package wire sends requests to one etcd cluster. It works on etcd's protobuf
+// services, below the clientv3 API. The application configures the underlying
+// client, whose interceptors and service configuration may retry, limit or
+// replace requests.
 //
-// Invariant: a transaction that writes reaches the cluster at most once for each call. If the call fails, its error is that of the
-// attempt that may have reached it, whatever else was tried behind it.
+// The package sends writes at most once (once.go), hedges slow reads
+// (hedge.go), splits reads whose responses are too large (chunked.go), avoids
+// hung servers (servers.go), and receives watch streams (stream.go).
+//
+// Invariant: a transaction that writes reaches the cluster at most once per
+// call. If the call fails, its error is that of the attempt that may have
+// reached the cluster, not that of a later retry.
 package wire

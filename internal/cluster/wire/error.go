@@ -9,15 +9,17 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Error is an error of a request, with the cluster that it comes from. It is found by errors.As, and etcd's own errors behind it by
-// errors.Is, in the form that they have on the wire and in that of clientv3. Its gRPC status is that of the request.
+// Error is the error of a request, together with the cluster that returned it.
+// errors.Is matches the wrapped etcd error in both its gRPC and its clientv3
+// form. Its gRPC status is that of the request.
 type Error struct {
-	Member string // the member's name; empty: the coordinator
+	Member string // the member's name, or empty for the coordinator
 	Err    error  // as the request returned it
 }
 
-// Name says which cluster an error of a request to it comes from; an empty name is the coordinator's. An error that has a name keeps
-// it, and nil stays nil. What is no answer of a cluster gets the name in its text alone.
+// WithMember adds the name of a cluster to err. An empty name means the
+// coordinator. It returns nil, and errors that already have a name, unchanged.
+// An error without a gRPC status gets the name only in its text.
 func Name(member string, err error) error {
 	if err == nil || errors.As(err, new(*Error)) {
 		return err
@@ -29,10 +31,11 @@ func Name(member string, err error) error {
 	return e
 }
 
-// ErrAway says that something was not done on a member that is away.
-var ErrAway = errors.New("it is away")
+// ErrUnavailable reports that an operation was not done because a member is
+// unavailable.
+var ErrAway = errors.New("it is unavailable")
 
-// Away says so of a member.
+// Unavailable returns ErrUnavailable with the member's name.
 func Away(member string) error { return fmt.Errorf("%s: %w", from(member), ErrAway) }
 
 func from(member string) string {
@@ -50,7 +53,8 @@ func (e *Error) Error() string {
 	return text
 }
 
-// Unwrap returns the request's error, and etcd's own in the form of clientv3.
+// Unwrap returns the request's error and, if it is one of etcd's, its clientv3
+// form.
 func (e *Error) Unwrap() []error {
 	if known, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(e.Err)); ok {
 		return []error{e.Err, known}

@@ -5,7 +5,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Final is an error of the process itself, with a code that no client of a gRPC service takes for a passing fault.
+// FinalError is an error of the process itself, with a code that gRPC clients
+// do not retry.
 type Final struct {
 	Err  error
 	Code codes.Code

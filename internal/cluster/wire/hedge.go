@@ -1,5 +1,3 @@
-// Package hedge sends a request that is late once more, beside the first: another server may answer where one hangs. It is for
-// requests that do no harm when they are done twice.
 package wire
 
 import (
@@ -8,23 +6,23 @@ import (
 	"time"
 )
 
-// HedgeTimer is how long requests of a kind take at present, from which follows when one is late. The zero value is ready to use. It is
-// safe for concurrent use.
+// HedgeTimer tracks the latency of one kind of request, to decide when to
+// hedge. The zero value is ready to use. It is safe for concurrent use.
 type HedgeTimer struct {
 	mu        sync.Mutex
-	mean, dev time.Duration // smoothed, as TCP does for its retransmissions (RFC 6298)
+	mean, dev time.Duration // smoothed as in TCP's retransmission timer (RFC 6298)
 }
 
 const (
-	// soonest is the least time after which a request counts as late.
+	// minHedgeDelay is the shortest wait before hedging.
 	soonest = 50 * time.Millisecond
-	// unknown is that time before any request was answered.
+	// initialHedgeDelay applies until a latency has been observed.
 	unknown = 250 * time.Millisecond
-	// latest bounds it.
+	// maxHedgeDelay is the longest wait before the first hedge.
 	latest = 2 * time.Second
 )
 
-// Note takes the time that a request took until its answer.
+// Observe records the latency of a request.
 func (p *HedgeTimer) Note(took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -37,7 +35,7 @@ func (p *HedgeTimer) Note(took time.Duration) {
 	p.dev += (max(off, -off) - p.dev) / 4
 }
 
-// Late is the time after which a request counts as late.
+// Delay returns how long to wait for a response before hedging.
 func (p *HedgeTimer) Late() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -47,25 +45,32 @@ func (p *HedgeTimer) Late() time.Duration {
 	return min(max(2*p.mean+4*p.dev, soonest), latest)
 }
 
-// most bounds the attempts of one call that are out at once.
+// maxAttempts limits the attempts of one call that are in flight at once.
 const most = 8
 
-// HedgedRequest is a request that may be sent several times.
+// HedgedRequest is a request that is sent again while it is slow, because
+// another server may respond if one hangs. It must be safe to execute more than
+// once.
 type HedgedRequest[T any] struct {
 	Pace *HedgeTimer
 	Send func(ctx context.Context) (T, error)
-	// Passing reports whether an error may be that of one attempt alone: another attempt that is still out may have an answer.
+	// IsTransient reports whether an error may affect only one attempt, so that
+	// another in flight may still succeed.
 	Passing func(err error) bool
-	// Strays keeps the attempts that are out when another one has answered, and Stray gets what they bring. Without Strays
-	// they are cancelled.
+	// Late keeps the remaining attempts running once the call has returned, and
+	// OnLate receives their responses. If Late is nil, they are canceled.
 	Strays *LateResponses
 	Stray  func(answer T)
-	Go     func(f func()) // runs an attempt; nil: as a goroutine
+	Go     func(f func()) // runs an attempt; nil starts a goroutine
 }
 
-// Do sends the request, and sends it again beside that each time that it is late: after a time that grows by half from attempt to
-// attempt, so that a server that is slow is not sent much more. The first answer counts, and the first error that is not passing;
-// a passing one counts when nothing else is out. When ctx ends, so do all attempts.
+// Do sends the request, and adds a concurrent attempt each time the delay
+// passes. The delay grows by half with each attempt, which limits the extra
+// load on a slow server.
+//
+// Do returns the first response or the first permanent error. It returns a
+// transient error only if no other attempt is in flight. When ctx ends, all
+// attempts are canceled.
 func (r HedgedRequest[T]) Do(ctx context.Context) (T, error) {
 	c := &call[T]{HedgedRequest: r, answers: make(chan answer[T], most)}
 	defer c.leave()
@@ -78,7 +83,9 @@ func (r HedgedRequest[T]) Do(ctx context.Context) (T, error) {
 		case a := <-c.answers:
 			c.out--
 			if a.err == nil {
-				r.Pace.Note(a.took) // strays do not count: a server that answers late does not make others late
+				// Late responses do not count, so one slow server does not
+				// raise the delay.
+				r.Pace.Note(a.took)
 			}
 			if a.err == nil || !r.Passing(a.err) || c.out == 0 {
 				return a.v, a.err
@@ -103,15 +110,15 @@ type answer[T any] struct {
 	took time.Duration
 }
 
-// call is a Request under way.
+// call is a HedgedRequest in progress.
 type call[T any] struct {
 	HedgedRequest[T]
-	answers chan answer[T] // has room for all that are out
+	answers chan answer[T] // buffered for all attempts in flight
 	out     int
 	cancels []context.CancelFunc
 
 	mu   sync.Mutex
-	over bool // answers are not read any more
+	over bool // Do has returned
 }
 
 func (c *call[T]) start(ctx context.Context) {
@@ -138,7 +145,7 @@ func (c *call[T]) start(ctx context.Context) {
 	})
 }
 
-// leave makes strays of the attempts that are out, or cancels them.
+// finish hands the attempts in flight to Late, or cancels them.
 func (c *call[T]) leave() {
 	c.mu.Lock()
 	c.over = true
@@ -157,11 +164,12 @@ func (c *call[T]) leave() {
 	}
 }
 
-// LateResponses are attempts that are out although their calls have been answered. When there are too many the oldest are cancelled. The
-// zero value is ready to use; it is safe for concurrent use.
+// LateResponses holds attempts that are still in flight after their calls have
+// returned. It cancels the oldest when there are too many. The zero value is
+// ready to use. It is safe for concurrent use.
 type LateResponses struct {
 	mu      sync.Mutex
-	cancels []context.CancelFunc // also of attempts that have ended since
+	cancels []context.CancelFunc // includes attempts that have since ended
 }
 
 func (s *LateResponses) add(cancels ...context.CancelFunc) {

@@ -14,9 +14,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// KV is the KV service of the cluster that cli is connected to: requests and errors as they are on the wire. Reads are
-// retried as clientv3 does, and one that is late is sent again, beside itself, if the cluster has several servers: clientv3 picks another
-// one. What does not fit into one answer is read in pieces. Transactions that write are sent once. Batches are bounded by the server's limit, not by the client's default of 2 MiB.
+// KV returns the KV service of cli's cluster, with raw gRPC requests and
+// errors.
+//
+// Reads are retried as in clientv3, and hedged if the cluster has several
+// endpoints. A response that is too large is read in chunks. Transactions that
+// write are sent once. Only the server limits the size of a request; the
+// client's default of 2 MiB does not apply.
 func KV(cli *clientv3.Client) pb.KVClient { return newKV(cli, &knownVersions{}, Version(cli)) }
 
 func newKV(cli *clientv3.Client, known *knownVersions, ask func(context.Context) (string, error)) *kv {
@@ -27,11 +31,11 @@ type kv struct {
 	pb.KVClient
 	cli           *clientv3.Client
 	opts          []grpc.CallOption
-	points, lists HedgeTimer // of reads of single keys, and of all others
-	servers       *Servers   // nil: transactions that write are waited for
+	points, lists HedgeTimer // for single-key reads, and for all others
+	servers       *Servers   // nil disables hung-server detection for writes
 }
 
-// callOptions lift the client's bounds of messages.
+// callOptions lifts the client's message size limits.
 func callOptions() []grpc.CallOption {
 	return []grpc.CallOption{grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32)}
 }
@@ -82,13 +86,14 @@ func (k *kv) Compact(ctx context.Context, in *pb.CompactionRequest, opts ...grpc
 	return skipRejecting(k.cli, func() (*pb.CompactionResponse, error) { return k.KVClient.Compact(ctx, in, opts...) })
 }
 
-// present returns when the cluster has answered a linearizable read.
+// ping returns once the cluster has served a linearizable read.
 func (k *kv) present(ctx context.Context) error {
 	_, err := k.Range(ctx, presence())
 	return err
 }
 
-// read sends a read, and sends it again while it is late. It keeps nothing of the request.
+// read sends a read, and hedges it if cli has several endpoints. It does not
+// retain the request.
 func read[Req proto.Message, Resp any](
 	ctx context.Context, cli *clientv3.Client, pace *HedgeTimer, in Req, send func(ctx context.Context, in Req) (Resp, error),
 ) (Resp, error) {
@@ -103,7 +108,7 @@ func read[Req proto.Message, Resp any](
 		}
 		return onAnyServer(func() (Resp, error) { return send(ctx, in) })
 	}}.Do(ctx)
-	if err != nil && err == ctx.Err() { //nolint:errorlint // as gRPC has it
+	if err != nil && err == ctx.Err() { //nolint:errorlint // only the bare context error
 		err = status.FromContextError(err).Err()
 	}
 	return resp, err

@@ -8,8 +8,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// Lease is the Lease service of the cluster. Grants and revocations are sent once, and fail with Unavailable when their server hangs: they
-// may have been carried out. Another server is asked for what a lease has left when one is late.
+// Lease returns the cluster's Lease service. Grants and revocations are sent
+// once. If their server hangs, they fail with Unavailable, but may have been
+// applied. LeaseTimeToLive is hedged.
 func (s *Servers) Lease() pb.LeaseClient {
 	return &lease{LeaseClient: newLease(connOf(s.cli)), servers: s}
 }
@@ -17,7 +18,7 @@ func (s *Servers) Lease() pb.LeaseClient {
 type lease struct {
 	pb.LeaseClient
 	servers *Servers
-	pace    HedgeTimer // of LeaseTimeToLive
+	pace    HedgeTimer // for LeaseTimeToLive
 }
 
 func newLease(c grpc.ClientConnInterface) pb.LeaseClient { return pb.NewLeaseClient(c) }

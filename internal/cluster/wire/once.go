@@ -15,16 +15,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Once makes a unary call whose request leaves this process at most once, but for attempts that the server certainly refused
-// before it looked at the request. What is between may call as often as it likes: clientv3 repeats whatever ends with Canceled or
-// DeadlineExceeded, and borrowed clients bring interceptors and retry policies of their own.
+// Once makes a unary call whose request leaves this process at most once, not
+// counting attempts that the server certainly rejected unprocessed. This holds
+// however often the layers in between retry: clientv3 retries after Canceled
+// and DeadlineExceeded, and the application's client may add interceptors and
+// retry policies.
 //
-// When an attempt was sent, the error is that attempt's, never that of a later one.
+// If an attempt was sent, Once returns its error, never that of a later
+// attempt.
 func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grpc.CallOption) (T, error)) (T, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g := &gate{cancel: cancel}
-	// Without a buffer, gRPC itself sends nothing again once it has handed the request to a connection.
+	// Without a retry buffer, gRPC never resends a request that it has handed
+	// to a connection.
 	resp, err := call(ctx, grpc.ForceCodecV2(g), grpc.Header(&g.header), grpc.OnFinish(g.finished), grpc.MaxRetryRPCBufferSize(0))
 	if err != nil {
 		err = g.why(err)
@@ -32,20 +36,21 @@ func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grp
 	return resp, err
 }
 
-// errRepeated refuses to send a request again.
+// errRepeated blocks a second attempt.
 var errRepeated = errors.New("metaetcd: the request was sent already")
 
-// gate is the codec of one call. Requests are encoded once per attempt, at the last moment before they are sent.
+// onceCodec is the codec for one call. gRPC encodes the request for each
+// attempt, just before sending it, so the codec can block retries.
 type gate struct {
-	cancel context.CancelFunc // ends the attempts that would come
+	cancel context.CancelFunc // prevents further attempts
 
 	mu    sync.Mutex
-	sent  bool // a request has left, and may have been applied
-	ended bool // … and its attempt is over
+	sent  bool // a request was sent and may have been applied
+	ended bool // that attempt has ended
 	err   error
 
-	header  metadata.MD // gRPC sets it just before each call of finished
-	attempt attempt     // the one that was sent
+	header  metadata.MD // set by gRPC just before each call of finished
+	attempt attempt     // the attempt that was sent
 }
 
 // Marshal implements encoding.CodecV2.
@@ -65,10 +70,11 @@ func (*gate) Unmarshal(data mem.BufferSlice, v any) error {
 	return proto.Unmarshal(data.Materialize(), v.(proto.Message))
 }
 
-// Name is empty, so that the content type stays what it is by default.
+// Name returns an empty string, which keeps the default content type.
 func (*gate) Name() string { return "" }
 
-// finished learns how an attempt ended, before whoever made it does.
+// finished records how an attempt ended. gRPC calls it before any retry logic
+// sees the result.
 func (g *gate) finished(err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -84,7 +90,8 @@ func (g *gate) finished(err error) {
 	}
 }
 
-// why replaces the error of the call by that of the attempt that was sent, if there was one.
+// callError replaces the call's error with that of the attempt that was sent,
+// if any.
 func (g *gate) why(err error) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -98,21 +105,23 @@ func (g *gate) why(err error) error {
 	case g.err != nil:
 		return g.err
 	}
-	return status.Errorf(codes.Unknown, "the request was sent, and its answer was lost: %v", err)
+	return status.Errorf(codes.Unknown, "the request was sent, and its response was lost: %v", err)
 }
 
-const unfitText = "the request was sent, and its answer did not fit"
+const unfitText = "the request was sent, and its response was too large"
 
-// Unfit is the error of a request that was carried out, and whose answer was too large for a message, as cause says.
+// ResponseTooLarge returns the error for a request that was applied, but whose
+// response exceeded a message size limit.
 func Unfit(cause error) error { return status.Errorf(codes.Unknown, "%s: %v", unfitText, cause) }
 
-// IsUnfit reports whether an error is that of a request whose answer did not fit.
+// IsResponseTooLarge reports whether err comes from ResponseTooLarge.
 func IsUnfit(err error) bool {
 	return status.Code(err) == codes.Unknown && strings.HasPrefix(status.Convert(err).Message(), unfitText)
 }
 
-// untouched reports whether the server refused a request for a reason that is none of its own: it was not applied, and whoever
-// made the attempt may have the means to try again.
+// notApplied reports whether the server rejected a request for a reason
+// unrelated to its content, such as an expired token. The request was not
+// applied, so a retry is safe.
 func untouched(err error) bool {
 	switch rpctypes.ErrorDesc(err) {
 	case rpctypes.ErrorDesc(rpctypes.ErrGRPCInvalidAuthToken), rpctypes.ErrorDesc(rpctypes.ErrGRPCAuthOldRevision),

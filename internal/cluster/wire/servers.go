@@ -18,49 +18,59 @@ import (
 )
 
 const (
-	// suspectAfter is the least time after which a transaction that writes is suspected to be with a server that hangs, and
-	// suspectAfterMost bounds it.
+	// minSuspectDelay and maxSuspectDelay bound how long a write may take
+	// before its server is suspected to hang.
 	suspectAfter     = 300 * time.Millisecond
 	suspectAfterMost = 2 * time.Second
-	// suspectTimes is how many times as long as what counts as late that is: a write that is given up costs more than a read beside.
+	// suspectFactor is that delay as a multiple of the hedge delay. Canceling a
+	// write costs more than hedging a read.
 	suspectTimes = 3
-	// suspectRest is how long a write still has when a read that was sent behind it was answered: with a new leader, both go on at once.
+	// suspectGrace is how much longer a write may take after a later read has
+	// succeeded. After a leader election, both resume at once.
 	suspectRest = 100 * time.Millisecond
-	// goAround is how long writes go around the servers that hang, until one of them may hit such a server again.
+	// detourDuration is how long writes avoid a hung server before they may
+	// reach it again.
 	goAround = 10 * time.Second
-	// seekWithin bounds the search for a server that answers.
+	// searchTimeout limits the search for a responsive server.
 	seekWithin = 2 * time.Second
 )
 
-// errHung ends a transaction whose server does not answer it, though the cluster answers others.
+// errHung cancels a write whose server does not respond although the cluster
+// serves other requests.
 var errHung = errors.New("metaetcd: a server hangs")
 
-// Servers are the servers of one cluster, as far as it matters that one of them hangs: stopped, frozen, or without the leader that it
-// has passed a proposal to. What writes is not sent twice. But it need not be waited for until its own end: whoever sent it
-// finds out what became of it, and goes on. So a write that is late is given up where the cluster answers a read
-// meanwhile that was sent later. Then writes, and watches that are opened, go through a connection of their own to a
-// server that answers, for a while: the client of clientv3 would send every second or third of them to the server that hangs.
+// Servers detects and avoids hung servers in one cluster. A server hangs if it
+// is stopped or frozen, or has lost the leader that it forwarded a proposal to.
+//
+// A write is never sent twice, but its caller can stop waiting and determine
+// the outcome in another way. Servers therefore cancels a slow write if the
+// cluster serves a read that was sent later. For a while afterwards, writes and
+// new watches take a detour: a direct connection to a responsive server.
+// clientv3's round robin would keep sending some of them to the hung one.
 //
 // It is safe for concurrent use.
 type Servers struct {
 	cli  *clientv3.Client
 	life *syncutil.Stopper
 	kv   *kv
-	pace HedgeTimer // of what writes
+	pace HedgeTimer // latency of writes
 
 	versions knownVersions
 
-	given atomic.Int32 // writes given up in a row: where that was wrong, it takes longer
+	// hungWrites counts consecutive canceled writes. Each one lengthens the
+	// delay, in case the server was only slow.
+	given atomic.Int32
 
 	mu      sync.Mutex
-	conns   map[string]*grpc.ClientConn  // by endpoint, once they were needed
-	around  *grpc.ClientConn             // to a server that answered; nil: the client does
-	until   time.Time                    // of around
-	seeking chan struct{}                // closed when a search has ended; nil: there is none
-	watches map[chan<- struct{}]struct{} // are told when a server hangs
+	conns   map[string]*grpc.ClientConn  // by endpoint, dialed on demand
+	around  *grpc.ClientConn             // to a responsive server; nil means use cli
+	until   time.Time                    // when the detour expires
+	seeking chan struct{}                // closed when the search ends; nil without one
+	watches map[chan<- struct{}]struct{} // notified when a server hangs
 }
 
-// NewServers returns the servers of the cluster that cli is connected to. What it starts ends with life; Close frees it.
+// NewServers returns the Servers for cli's cluster. Its goroutines end with
+// stopper, and Close releases its connections.
 func NewServers(life *syncutil.Stopper, cli *clientv3.Client) *Servers {
 	s := &Servers{cli: cli, life: life, watches: map[chan<- struct{}]struct{}{}}
 	s.kv = newKV(cli, &s.versions, s.Version)
@@ -68,7 +78,8 @@ func NewServers(life *syncutil.Stopper, cli *clientv3.Client) *Servers {
 	return s
 }
 
-// Close closes the connections that it has made. Nothing may be sent any more.
+// Close closes the connections that s has dialed. Nothing may be sent
+// afterwards.
 func (s *Servers) Close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,8 +89,9 @@ func (s *Servers) Close() {
 	s.conns, s.around = nil, nil
 }
 
-// KV is KV, but a transaction that writes fails with Unavailable when its server hangs. It may have been carried out, and it still
-// may be.
+// KV is like the function KV, but a transaction that writes fails with
+// Unavailable if its server hangs. It may have been applied, or may be applied
+// later.
 func (s *Servers) KV() pb.KVClient { return s.kv }
 
 // PlainKV is the function KV, with the server versions that s knows.
@@ -87,7 +99,8 @@ func (s *Servers) PlainKV() pb.KVClient { return newKV(s.cli, &s.versions, s.Ver
 
 func (s *Servers) several() bool { return len(s.cli.Endpoints()) > 1 }
 
-// write sends what writes, through via or, while a server hangs, around it, and gives it up when its server hangs.
+// write sends a write through via, or through the detour if there is one. It
+// cancels the write if its server hangs.
 func write[C, T any](ctx context.Context, s *Servers, via C, around func(grpc.ClientConnInterface) C, send func(ctx context.Context, via C) (T, error)) (T, error) {
 	if !s.several() {
 		return send(ctx, via)
@@ -115,23 +128,25 @@ func write[C, T any](ctx context.Context, s *Servers, via C, around func(grpc.Cl
 		s.given.Store(0)
 	case hung:
 		s.given.Add(1)
-		if found := s.seek(); found != nil { //nolint:contextcheck // the search is everybody's
+		if found := s.seek(); found != nil { //nolint:contextcheck // all callers share the search
 			select {
-			case <-found: // it goes on at once then
+			case <-found: // so that the caller's next request takes the detour
 			case <-ctx.Done():
 			}
 		}
-		err = status.Error(codes.Unavailable, "the server does not answer, and others do")
+		err = status.Error(codes.Unavailable, "the server does not respond, although others do")
 	}
 	return resp, err
 }
 
-// patience is how long a transaction that writes may take before its server is suspected to hang.
+// suspectDelay returns how long a write may take before its server is suspected
+// to hang.
 func (s *Servers) patience() time.Duration {
 	return min(max(suspectTimes*s.pace.Late(), suspectAfter<<min(s.given.Load(), 4)), suspectAfterMost)
 }
 
-// detour is the connection to a server that answers while another one hangs; nil: there is none, or no need.
+// detour returns the connection that avoids a hung server, or nil if there is
+// none or it has expired.
 func (s *Servers) detour() *grpc.ClientConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,7 +156,8 @@ func (s *Servers) detour() *grpc.ClientConn {
 	return s.around
 }
 
-// follow returns where a watch is told that a server hangs, which may be its own, and what ends that.
+// subscribe returns a channel that is signaled when any server hangs, and a
+// function that ends the subscription.
 func (s *Servers) follow() (suspected <-chan struct{}, leave func()) {
 	told := make(chan struct{}, 1)
 	s.mu.Lock()
@@ -154,7 +170,9 @@ func (s *Servers) follow() (suspected <-chan struct{}, leave func()) {
 	}
 }
 
-// seek finds a server that answers, beside the caller, because one of them hangs. The channel is closed when it has; nil: it does not.
+// search notifies the watches of a hung server, and looks for a responsive one
+// in the background. It returns a channel that is closed when the search ends,
+// or nil if there is no search.
 func (s *Servers) seek() <-chan struct{} {
 	if !s.several() {
 		return nil
@@ -180,7 +198,8 @@ func (s *Servers) seek() <-chan struct{} {
 	return s.seeking
 }
 
-// first returns a connection to the server that answers first; nil: none does.
+// firstResponsive returns a connection to the first server that responds, or
+// nil.
 func (s *Servers) first(ctx context.Context) *grpc.ClientConn {
 	ctx, cancel := context.WithTimeout(ctx, seekWithin)
 	var asking sync.WaitGroup
@@ -204,10 +223,11 @@ func (s *Servers) first(ctx context.Context) *grpc.ClientConn {
 	return nil
 }
 
-// presence is a linearizable read that costs next to nothing.
+// pingRequest returns a very cheap linearizable read.
 func presence() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte{0}, CountOnly: true} }
 
-// dial returns a connection to each server. They are made as cli makes its own, and kept.
+// dial returns a connection to each server. They are dialed with cli's
+// settings, and cached.
 func (s *Servers) dial() []*grpc.ClientConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -219,7 +239,7 @@ func (s *Servers) dial() []*grpc.ClientConn {
 		if s.conns[ep] == nil {
 			c, err := s.cli.Dial(ep)
 			if err != nil {
-				continue // the others may do
+				continue // the other servers may suffice
 			}
 			s.conns[ep] = c
 		}

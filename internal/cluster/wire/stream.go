@@ -14,38 +14,43 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Answer is what a watcher of a stream brings; or, of none of them, that the stream has come as far as Rev.
+// WatchResponse is a response for one watcher of a stream. Without a watcher,
+// it reports that the stream has progressed to Rev.
 type Answer struct {
-	Watcher   int64 // clientv3.InvalidWatchID: none
+	Watcher   int64 // clientv3.InvalidWatchID if there is none
 	Created   bool
-	Rev       int64           // where the cluster stood
-	Events    []*mvccpb.Event // in order, whole revisions
-	Canceled  bool            // it brings nothing more
-	Compacted int64           // why it was canceled: the history before is gone; 0: for another Reason
+	Rev       int64           // the revision in the response header
+	Events    []*mvccpb.Event // in order, and only whole revisions
+	Canceled  bool            // the watcher gets no more responses
+	Compacted int64           // the compacted revision, if that canceled the watcher
 	Reason    string
 }
 
-// Stream is one call of the Watch service. Watchers come and go on it. Its methods return at once, and may be called concurrently.
+// Stream is one call of the Watch service, on which watchers are opened and
+// closed. Its methods do not block, and are safe for concurrent use.
 type Stream struct {
-	fragments bool // its watchers ask for fragments
+	fragments bool // its watchers request fragments
 
 	mu    sync.Mutex
 	queue []*pb.WatchRequest
 	woken chan struct{}
 }
 
-// Open asks for a watcher. Whoever opens several names each, by an id above 0 that was never used on the stream.
+// Open requests a watcher. A caller that opens several must give each a
+// positive ID that has never been used on the stream.
 func (s *Stream) Open(w *pb.WatchCreateRequest) {
 	w.Fragment = s.fragments
 	s.ask(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: w}})
 }
 
-// Close ends a watcher. What it has brought until then may still arrive.
+// Close cancels a watcher. Responses that are already in flight may still
+// arrive.
 func (s *Stream) Close(watcher int64) {
 	s.ask(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: watcher}}})
 }
 
-// AskProgress asks how far the stream has come. There may be no answer, while some watcher is behind.
+// RequestProgress requests a progress notification. The server may ignore it
+// while a watcher is behind.
 func (s *Stream) AskProgress() { s.ask(progressRequest) }
 
 var progressRequest = &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
@@ -133,7 +138,9 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 		}
 	})
 	wait := server.patience(opening)
-	parts := map[int64][]*mvccpb.Event{} // of responses whose last revision may go on in the next fragment
+	// parts holds, by watcher, the events of a revision that may continue in
+	// the next fragment.
+	parts := map[int64][]*mvccpb.Event{}
 	gotFragment := false
 	for {
 		silent.start(wait)
@@ -141,7 +148,7 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 		silent.stop(resp.GetHeader())
 		switch {
 		case err != nil && errors.Is(context.Cause(ctx), errSilent):
-			server.heard(false) //nolint:contextcheck // the search is everybody's
+			server.heard(false) //nolint:contextcheck // all callers share the search
 			return errSilent
 		case unfit(err) && !fragments:
 			return errNeedFragments
@@ -167,7 +174,7 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 		caughtUp := a.Watcher == clientv3.InvalidWatchID && !a.Created
 		err = fn(a)
 		if caughtUp || err != nil {
-			server.heard(true) //nolint:contextcheck // it does not search then
+			server.heard(true) //nolint:contextcheck // true starts no search
 		}
 		switch {
 		case err != nil:
@@ -178,7 +185,8 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 	}
 }
 
-// cut splits off the events of the last revision, which may not be all.
+// splitLastRevision splits off the events of the last revision, which may be
+// incomplete.
 func cut(evs []*mvccpb.Event) (whole, part []*mvccpb.Event) {
 	n := len(evs)
 	for n > 0 && evs[n-1].Kv.ModRevision == evs[len(evs)-1].Kv.ModRevision {
@@ -187,8 +195,9 @@ func cut(evs []*mvccpb.Event) (whole, part []*mvccpb.Event) {
 	return evs[:n:n], append([]*mvccpb.Event(nil), evs[n:]...)
 }
 
-// send sends what is asked for, and makes a server that lives send something now and then, until ctx ends. One that is suspected to hang is
-// given less time for it.
+// send sends the queued requests until ctx ends. It also requests progress
+// regularly, so that a live server is never silent for long. If a hang is
+// suspected, it shortens the watchdog's timeout.
 func (s *Stream) send(ctx context.Context, stream pb.Watch_WatchClient, suspected <-chan struct{}, silent *watchdog) {
 	tick := time.NewTicker(askEvery)
 	defer tick.Stop()
@@ -205,7 +214,7 @@ func (s *Stream) send(ctx context.Context, stream pb.Watch_WatchClient, suspecte
 		}
 		for _, r := range s.take() {
 			if stream.Send(r) != nil {
-				return // Recv says why
+				return // Recv reports the error
 			}
 		}
 	}

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Status returns a function that asks a server of the cluster that cli is connected to for its status, and another one when that is
-// late.
+// Status returns a function that reads the status of one of cli's servers, with
+// hedging.
 func Status(cli *clientv3.Client) func(context.Context) (*pb.StatusResponse, error) {
 	maintenance, wake, pace := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection()), awake(cli), &HedgeTimer{}
 	return func(ctx context.Context) (*pb.StatusResponse, error) {
@@ -133,7 +133,7 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 	return reported, err
 }
 
-// knownVersions is what the servers of one cluster have reported.
+// knownVersions holds the versions that a cluster's servers have reported.
 type knownVersions struct {
 	mu         sync.Mutex
 	byEndpoint map[string]string
@@ -170,15 +170,16 @@ func olderThan(version string, least ...int) bool {
 	return v != nil && slices.Compare(v, least) < 0
 }
 
-// LeastVersions names the oldest supported release of each line of etcd.
+// MinVersions names the oldest supported release of each etcd release line.
 const LeastVersions = "3.5.22, 3.6.2 or 3.7.0"
 
-// Outdated reports whether a version is known and older than LeastVersions.
-// Such servers can lose watch events, or send progress ahead of events.
+// Outdated reports whether a version is known and older than MinVersions. Such
+// servers can lose watch events, or send progress ahead of events.
 func Outdated(version string) bool {
 	return olderThan(version, 3, 5, 22) || !olderThan(version, 3, 6, 0) && olderThan(version, 3, 6, 2)
 }
 
-// TellsProgress reports whether servers of a version answer requests for progress only when all watchers of the stream have been sent
-// everything. Before 3.5.22 and 3.6.2 the answer could come ahead of events.
+// HasReliableProgress reports whether servers of this version respond to a
+// progress request only after sending all earlier events on the stream. Before
+// 3.5.22 and 3.6.2, the response could overtake events.
 func TellsProgress(version string) bool { return parseVersion(version) != nil && !Outdated(version) }

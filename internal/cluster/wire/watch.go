@@ -15,17 +15,18 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// CompactedError ends a watch that begins, or has fallen, behind what the cluster has kept.
+// CompactedError ends a watch whose next revision has been compacted.
 type CompactedError struct{ Rev int64 }
 
 func (e *CompactedError) Error() string {
 	return fmt.Sprintf("metaetcd: the history is compacted at revision %d", e.Rev)
 }
 
-// errSilent ends a watch whose server does not answer any more.
+// errSilent ends a watch whose server has stopped responding.
 var errSilent = errors.New("metaetcd: the server of a watch is silent")
 
-// BrokeOff reports whether a watch ended for a reason that another attempt may not meet, soon: its connection or its server.
+// IsStreamBroken reports whether a watch ended because of its connection or its
+// server, so that a prompt retry may succeed.
 func BrokeOff(err error) bool {
 	if errors.Is(err, errSilent) || errors.Is(err, io.EOF) {
 		return true
@@ -35,20 +36,25 @@ func BrokeOff(err error) bool {
 }
 
 const (
-	// askEvery is how often the server of a watch is asked for a sign of life.
+	// progressInterval is how often a stream requests progress as a sign of
+	// life.
 	askEvery = 500 * time.Millisecond
-	// silence is how long it may send nothing at all, and opening how long until its first answer. Both double with each watch of a
-	// client that ends so in a row, up to 64 times: a server may just be slow.
+	// silenceTimeout is how long a server may send nothing, and openTimeout how
+	// long its first response may take. Both double with each consecutive
+	// timeout of a client, up to 64 times their value, because the server may
+	// only be slow.
 	silence, opening = 2 * time.Second, time.Second
 	mostDoublings    = 6
 	// maxBusy limits the silence of a stream whose server responds to probes.
-	// It doubles like silence.
+	// It doubles like silenceTimeout.
 	maxBusy = time.Minute
-	// suspectSilence is how long it may send nothing when a server of its cluster was found to hang.
+	// suspectSilence replaces silenceTimeout after a server of the cluster was
+	// found to hang.
 	suspectSilence = 500 * time.Millisecond
 )
 
-// Watches is the Watch service of the cluster. It remembers whether the last watches met servers that did not answer.
+// Watches returns a client of the cluster's Watch service. The client lengthens
+// its timeouts while its streams keep timing out.
 func (s *Servers) Watches() pb.WatchClient {
 	return &watches{conn: connOf(s.cli), servers: s}
 }
@@ -56,10 +62,10 @@ func (s *Servers) Watches() pb.WatchClient {
 type watches struct {
 	conn    conn
 	servers *Servers
-	silent  atomic.Int32 // watches in a row
+	silent  atomic.Int32 // consecutive streams that timed out
 }
 
-// Watch implements pb.WatchClient. It goes around a server that hangs.
+// Watch implements pb.WatchClient. It avoids a hung server.
 func (w *watches) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.Watch_WatchClient, error) {
 	c, _ := w.connect()
 	return c.Watch(ctx, opts...)
@@ -77,7 +83,7 @@ func (w *watches) connect() (pb.WatchClient, serverProbe) {
 	}
 }
 
-// patience is how long a time is at present.
+// scaleTimeout doubles d for each consecutive stream that timed out.
 func (w *watches) patience(d time.Duration) time.Duration {
 	if w == nil {
 		return d << mostDoublings
@@ -85,7 +91,7 @@ func (w *watches) patience(d time.Duration) time.Duration {
 	return d << min(w.silent.Load(), mostDoublings)
 }
 
-// follow returns where a watch is told that a server of its cluster hangs, and what ends that.
+// subscribe is Servers.subscribe, but accepts a nil receiver.
 func (w *watches) follow() (suspected <-chan struct{}, leave func()) {
 	if w == nil {
 		return nil, func() {}
@@ -93,7 +99,8 @@ func (w *watches) follow() (suspected <-chan struct{}, leave func()) {
 	return w.servers.follow()
 }
 
-// heard notes that a server has answered, or has not.
+// recordResult records whether a stream's server responded. If it did not, it
+// starts a search for another.
 func (w *watches) heard(answered bool) {
 	switch {
 	case w == nil:
@@ -105,11 +112,13 @@ func (w *watches) heard(answered bool) {
 	}
 }
 
-// Watch watches the whole keyspace of a cluster, from a revision on, until it fails: nothing is resumed.
-// It calls fn with events in order, whole revisions at a time, and receives no more before that returns; without any when the server
-// shows that it is there. Without prevKV previous values are left out.
+// Watch watches a cluster's whole keyspace from a revision until the stream
+// fails; it does not resume. It calls fn with events in order, in whole
+// revisions, and receives no more until fn returns. It calls fn without events
+// when the server only shows that it is alive. Previous values are included
+// only with prevKV.
 //
-// [Follow] says how it handles large responses and hung servers.
+// [Follow] describes how it handles large responses and hung servers.
 func Watch(ctx context.Context, c pb.WatchClient, from int64, prevKV bool, fn func(evs []*mvccpb.Event) error) error {
 	begin := func(s *Stream) {
 		s.Open(&pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: from, PrevKv: prevKV})

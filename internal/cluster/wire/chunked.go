@@ -16,10 +16,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 )
 
-// A borrowed client may take less in one message than what is asked for: an interceptor or a service configuration bounds messages for
-// all its requests, and no option of a call lifts that. What does not fit into one answer is read in pieces, at one revision.
+// An interceptor or a service configuration may limit the message size of a
+// client, and no call option overrides that. This file reads a response that
+// exceeds the limit in chunks, all at one revision.
 
-// overtaken bounds the attempts to read what names no revision in pieces, where compactions come between these.
+// maxChunkedAttempts limits how often a chunked read without a fixed revision
+// starts over because of a compaction.
 const overtaken = 3
 
 func unlessOvertaken[T any](named bool, read func() (T, error)) (T, error) {
@@ -31,12 +33,14 @@ func unlessOvertaken[T any](named bool, read func() (T, error)) (T, error) {
 	}
 }
 
-// unfit reports whether an answer, or perhaps the request, was too large for a message.
+// messageTooLarge reports whether a response, or possibly the request, exceeded
+// a message size limit.
 func unfit(err error) bool {
 	return status.Code(err) == codes.ResourceExhausted && strings.Contains(status.Convert(err).Message(), " large")
 }
 
-// rangeInPieces is Range for an answer that does not fit: the keys that the request chooses, and then their values.
+// rangeInChunks is Range for a response that is too large. It reads the
+// matching keys first, and then their values.
 func (k *kv) rangeInPieces(ctx context.Context, in *pb.RangeRequest) (*pb.RangeResponse, error) {
 	keys := proto.CloneOf(in)
 	keys.KeysOnly = true
@@ -58,7 +62,7 @@ func (k *kv) rangeInPieces(ctx context.Context, in *pb.RangeRequest) (*pb.RangeR
 	var kvs []*mvccpb.KeyValue
 	for some := range slices.Chunk(values.Success, pieceKeys) {
 		got, err := k.Txn(ctx, &pb.TxnRequest{Success: some})
-		if errors.Is(err, rpctypes.ErrGRPCFutureRev) { // that server lags
+		if errors.Is(err, rpctypes.ErrGRPCFutureRev) { // the server lags
 			got, err = k.Txn(ctx, &pb.TxnRequest{Success: linearizable(some)})
 		}
 		if err != nil {
@@ -91,7 +95,7 @@ func (k *kv) rangeInPages(ctx context.Context, in *pb.RangeRequest) (all *pb.Ran
 		case unfit(err) && page.Limit > 1:
 			page.Limit /= 2
 			continue
-		case errors.Is(err, rpctypes.ErrGRPCFutureRev) && page.Serializable: // that server lags
+		case errors.Is(err, rpctypes.ErrGRPCFutureRev) && page.Serializable: // the server lags
 			page.Serializable = false
 			continue
 		case err != nil:
@@ -111,10 +115,11 @@ func (k *kv) rangeInPages(ctx context.Context, in *pb.RangeRequest) (all *pb.Ran
 	}
 }
 
-// pieceKeys bounds the values that are asked for at once.
+// maxChunkKeys limits the values read in one request.
 const pieceKeys = 16
 
-// txnInPieces is Txn for a transaction that reads: each half by itself, the second at the revision of the first.
+// txnInChunks is Txn for a read-only transaction whose response is too large.
+// It reads each half separately, the second at the revision of the first.
 func (k *kv) txnInPieces(ctx context.Context, in *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if len(in.Success) == 1 {
 		r, err := k.Range(ctx, in.Success[0].GetRequestRange())
@@ -149,13 +154,14 @@ func (k *kv) txnInPieces(ctx context.Context, in *pb.TxnRequest) (*pb.TxnRespons
 	return first, nil
 }
 
-// divisible reports whether a transaction is nothing but ranges, so that it can be read in pieces.
+// divisible reports whether a transaction consists only of ranges, so that it
+// can be read in chunks.
 func divisible(in *pb.TxnRequest) bool {
 	return len(in.Compare) == 0 && len(in.Success) > 0 &&
 		!slices.ContainsFunc(in.Success, func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil })
 }
 
-// linearizable are these ranges, of servers that do not lag.
+// linearizable returns linearizable copies of the ranges.
 func linearizable(ops []*pb.RequestOp) []*pb.RequestOp {
 	out := make([]*pb.RequestOp, len(ops))
 	for i, op := range ops {

@@ -12,17 +12,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Glance is what a member holds of a key at a moment after the call, and what its records say there of the key's slot.
+// Inspection is the result of a linearizable read of a key, together with the
+// member's fence and lock, and the record of the key's slot.
 type Glance struct {
-	Key   *pb.RangeResponse // as it is stored
-	Epoch int64             // of the member
-	Lock  []byte            // that of the whole member; nil: nobody has it
+	Key   *pb.RangeResponse // in stored form
+	Epoch int64             // the member's epoch
+	Lock  []byte            // the lock on the whole member; nil if it is free
 	fence int64
 	slot  []byte
 	brief bool // the slot was not read
 }
 
-// SeenAbove reports whether the member may have deleted the key at a stamp above rev, or somebody has locked its slot, if that was read.
+// SeenAbove reports whether the member may have deleted the key at a stamp
+// above rev, or the key's slot is locked. If the slot was not read, it reports
+// whether the key is absent.
 func (g *Glance) SeenAbove(rev int64) bool {
 	if g.brief {
 		return len(g.Key.GetKvs()) == 0
@@ -30,16 +33,17 @@ func (g *Glance) SeenAbove(rev int64) bool {
 	return g.fence > rev || bytes.Compare(g.slot, format.Number(rev)) > 0
 }
 
-// NoSlot makes a glance leave the slot unread.
+// NoSlot makes Inspect skip the slot's record.
 const NoSlot = -1
 
-// glanced is a key with its slot.
+// inspectRequest is a key with its slot.
 type glanced struct {
 	key  []byte
 	slot int
 }
 
-// A glance at some keys reads up to glanceEach records for each, and glanceFrame for all.
+// A batch of inspections reads inspectFixedOps records, plus up to
+// inspectOpsPerKey for each key.
 const glanceFrame, glanceEach = 2, 2
 
 type glances = syncutil.Batcher[glanced, *Glance]
@@ -59,7 +63,8 @@ func (m *Member) newGlances() *glances {
 	})
 }
 
-// Glance reads a key, linearizably. Requests may share one.
+// Inspect reads a key and its slot's record linearizably. Concurrent calls may
+// share a request.
 func (m *Member) Glance(ctx context.Context, key []byte, slot int) (*Glance, error) {
 	return m.glances.Do(ctx, glanced{key, slot})
 }

@@ -22,26 +22,32 @@ import (
 // rpcTimeout bounds one request.
 const rpcTimeout = 10 * time.Second
 
-// view is what one look at all clusters showed.
+// view is the result of inspecting all clusters once.
 type view struct {
 	coordinator clock.Inspection
-	members     []memberView // in the order of names
+	members     []memberView // sorted by name
 }
 
 type memberView struct {
-	etcdID  uint64
-	topo    *format.TopologyRecord // nil: none; of another format: the Format alone
-	epoch   int64                  // that the member was raised to
-	foreign []byte                 // without topo and filling: a key that no interrupted creation left; nil: none
-	filling *format.ImportRecord   // nil: its keys are its own
-	missing error                  // not nil: it did not answer, and nothing is known of it
+	etcdID uint64
+	// topo is nil if the member has no topology record. For an unknown format,
+	// only Format is set.
+	topo  *format.TopologyRecord
+	epoch int64 // the member's epoch
+	// foreign is a key that an interrupted creation cannot have left, or nil.
+	// It is only looked for if topo and importing are nil.
+	foreign []byte
+	filling *format.ImportRecord // nil without an import
+	missing error                // set if the member did not respond
 }
 
-// awayAfter is how long members that do not answer are waited for, where others know the topology. A connection that broke may take a few seconds.
+// memberWait is how long Open waits for unresponsive members if others have the
+// topology. Restoring a broken connection may take a few seconds.
 const awayAfter = 3 * time.Second
 
-// look reads the coordinator, then the members. The order matters: a clock that is seen was created after the last
-// topology record.
+// inspect reads the coordinator and then the members. The order matters: the
+// clock is created after the last topology record, so a view with a clock also
+// has all of those records.
 func (o *opening) look(ctx context.Context) (*view, error) {
 	v := &view{members: make([]memberView, len(o.members))}
 	err := requireVersion(ctx, "", o.version)
@@ -57,7 +63,8 @@ func (o *opening) look(ctx context.Context) (*view, error) {
 	return v, o.lookAtMembers(ctx, v)
 }
 
-// lookAtMembers completes a view. Members that do not answer are missing in it, if they may be.
+// inspectMembers adds the members to a view. Those that do not respond are
+// marked as missing, if that is allowed.
 func (o *opening) lookAtMembers(ctx context.Context, v *view) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var asked sync.WaitGroup
@@ -82,7 +89,9 @@ func (o *opening) lookAtMembers(ctx context.Context, v *view) error {
 			answers <- a
 		})
 	}
-	patience := time.NewTimer(awayAfter) // for each look: one member may have refused earlier ones, and the others answer again
+	// Each inspection gets the full wait. One member may have failed the
+	// earlier ones, and the others need time to respond again.
+	patience := time.NewTimer(awayAfter)
 	defer patience.Stop()
 	for range o.members {
 		var late <-chan time.Time
@@ -103,13 +112,14 @@ func (o *opening) lookAtMembers(ctx context.Context, v *view) error {
 	return o.settleMissing(v)
 }
 
-// known reports whether the topology can be taken from the members that have answered: the meta cluster has a clock, so that its creation is
-// complete.
+// known reports whether the members that responded determine the topology. That
+// requires a clock, which proves that creation is complete.
 func (v *view) known() bool {
 	return v.coordinator.Cluster != 0 && slices.ContainsFunc(v.members, func(m memberView) bool { return m.topo != nil })
 }
 
-// settleMissing notes which members are missing, and fails if they may not be, or not yet.
+// recordMissing records the missing members. It fails if none may be missing,
+// or if memberWait has not passed yet.
 func (o *opening) settleMissing(v *view) error {
 	o.missing = nil
 	for i, m := range v.members {
@@ -155,7 +165,7 @@ func (m *memberView) parse(topology []byte, fence *pb.RangeResponse) error {
 	topo, err := format.ParseTopology(topology)
 	m.topo = &topo
 	switch {
-	case errors.Is(err, format.ErrTopologyFormat): // nothing else can be trusted; check says so
+	case errors.Is(err, format.ErrTopologyFormat): // nothing else can be trusted; check reports it
 		return nil
 	case err != nil:
 		return err
@@ -166,8 +176,9 @@ func (m *memberView) parse(topology []byte, fence *pb.RangeResponse) error {
 	return err
 }
 
-// lookForForeignKeys looks for what would make an etcd without a topology record not ours to use: anything but records
-// as creation writes them. It returns false if there is a topology record by now.
+// findForeignKey checks an etcd without a topology record for anything other
+// than freshly created records, and sets m.foreign. It returns false if a
+// topology record has appeared meanwhile.
 func (m *memberView) lookForForeignKeys(ctx context.Context, kv pb.KVClient) (bool, error) {
 	user := []byte(format.FirstUserKey)
 	resp, err := read(ctx, kv,
@@ -191,7 +202,8 @@ func (m *memberView) lookForForeignKeys(ctx context.Context, kv pb.KVClient) (bo
 	return true, nil
 }
 
-// read reads ranges of one moment. All slot clocks of a member may be more than gRPC's default limit.
+// read reads ranges at one revision. It lifts gRPC's default size limit, which
+// a member's slot clocks may exceed.
 func read(ctx context.Context, kv pb.KVClient, ranges ...*pb.RangeRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()

@@ -6,11 +6,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Patient reports whether members that are away are waited for endlessly.
+// WaitsForever reports whether requests wait for unavailable members without a
+// timeout.
 func (e *Engine) Patient() bool { return e.cfg.AwayTimeout == 0 }
 
-// Awaiting is a request's context while it needs the members of a range: it ends when one of them has been away for AwayTimeout. What it returns
-// with it must be called with the request's error, and says so then.
+// WithRangeTimeout returns a context that ends once a member of the range has
+// been unavailable for AwayTimeout. The caller must pass the request's error to
+// done, which replaces it if that timeout ended the request.
 func (e *Engine) Awaiting(ctx context.Context, key, end []byte) (_ context.Context, done func(error) error) {
 	if e.Patient() {
 		return ctx, func(err error) error { return err }
@@ -18,7 +20,7 @@ func (e *Engine) Awaiting(ctx context.Context, key, end []byte) (_ context.Conte
 	return e.AwaitingOn(ctx, e.Reads.MembersOf(key, end))
 }
 
-// AwaitingOn is Awaiting for what needs some members.
+// WithMembersTimeout is WithRangeTimeout for a list of members.
 func (e *Engine) AwaitingOn(ctx context.Context, members []int) (_ context.Context, done func(error) error) {
 	lives := make([]context.Context, 0, len(members))
 	for _, i := range members {

@@ -11,9 +11,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Stray looks at n user keys of a member, from a key on, for one that metaetcd did not write: one that does not belong there, or whose value
-// has no header. It moves no values: stored values begin with a stamp, which the member compares. next is where to look next, the
-// first user key after the last one. A stray value that happens to begin as a stamp does is not found.
+// FindForeignKey checks n user keys of a member, starting at from, for one that
+// metaetcd did not write: it belongs on another member, or its value has no
+// header. next is where to continue, and wraps around after the last key.
+//
+// Stored values begin with a stamp, so the member can compare them without
+// sending them. A foreign value that happens to begin like a stamp is not
+// detected.
 func Stray(ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, from []byte, n int64) (stray, next []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
@@ -36,7 +40,8 @@ func Stray(ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, fro
 	return nil, next, nil
 }
 
-// bareIn finds a key without a header among neighbours, nil if there is none.
+// findHeaderless bisects consecutive keys for one whose value has no header. It
+// returns nil if there is none.
 func bareIn(ctx context.Context, kv pb.KVClient, kvs []*mvccpb.KeyValue) ([]byte, error) {
 	if len(kvs) == 0 {
 		return nil, nil

@@ -15,36 +15,45 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Filling is a new meta cluster that gets keys of another etcd, with their revisions, before it exists.
+// Import is a meta cluster under construction, which receives the keys of
+// another etcd together with their revisions.
 //
-// Each member has the record `import` first, which names the run that fills it, and its other records last, `topology` as the very last. In
-// between nobody can open or create a meta cluster there, and every write of the filler compares the record: it is the only writer. The clock
-// begins at the revision that Complete is given, above those of the keys, and what is older is compacted.
+// Each member first gets the record `import`, which names the current run. Its
+// other records come after the keys, `topology` last. In between, no process
+// can open or create a meta cluster there. Every write of the importer compares
+// the `import` record, so it is the only writer. The clock starts at the
+// revision passed to Complete, above those of all keys, and older revisions
+// count as compacted.
 type Filling struct {
 	Info
-	Ring *keyspace.Ring // by it, members are those of Info.Names
+	Ring *keyspace.Ring // indexes members as Info.Names does
 
-	// Begun says that an earlier run has left keys there.
+	// Begun is true if an earlier run has left keys on the members.
 	Begun bool
-	// Sealed is the revision that an earlier run has decided to begin at: all keys are there, and Complete is to be called with it; 0: none.
+	// Sealed is the starting revision that an earlier run chose, or 0. If it is
+	// set, all keys are imported, and Complete must be called with it.
 	Sealed int64
-	// Done says that the meta cluster is complete, by an earlier run with the same source.
+	// Done is true if an earlier run with the same source has completed the
+	// meta cluster.
 	Done bool
 
 	o   *opening
 	rec format.ImportRecord
 }
 
-// ErrTakenOver says that another run fills the members now.
+// ErrTakenOver reports that another run is now importing into the members.
 var ErrTakenOver = errors.New("metaetcd: another import has taken over the members")
 
-// Fill claims the members for one run. They must be new, or an earlier run with the same source and configuration has left them: that one cannot
-// write any more. It asks until ctx ends; a configuration or members that do not fit are an *Error, and then nothing was written.
+// BeginImport claims the members for one run. They must be empty, or left by an
+// earlier run with the same source and configuration, which then cannot write
+// any more. It retries until ctx ends. If the configuration or the members do
+// not match, it returns an *Error and writes nothing.
 func Fill(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string) (*Filling, error) {
 	return fill(ctx, coordinator, members, spec, source, (*Filling).claim)
 }
 
-// CanFill is Fill that writes nothing: what it returns only tells what Fill would find.
+// CheckImport is a dry run of BeginImport. Its result only describes what
+// BeginImport would find.
 func CanFill(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string) (*Filling, error) {
 	return fill(ctx, coordinator, members, spec, source, func(*Filling, context.Context, *view) (bool, error) { return false, nil })
 }
@@ -75,7 +84,7 @@ func fill(
 	return f, nil
 }
 
-// claim names this run on all members that are not complete.
+// claim records this run on every member that is not complete.
 func (f *Filling) claim(ctx context.Context, v *view) (again bool, err error) {
 	for i, m := range v.members {
 		if m.topo != nil {
@@ -93,7 +102,7 @@ func (f *Filling) claim(ctx context.Context, v *view) (again bool, err error) {
 	return false, nil
 }
 
-// adopt takes over what earlier runs have decided.
+// adopt takes over the decisions of earlier runs.
 func (f *Filling) adopt(v *view) error {
 	f.Begun, f.Sealed, f.Done = false, 0, true
 	for i, m := range v.members {
@@ -105,12 +114,12 @@ func (f *Filling) adopt(v *view) error {
 			continue
 		}
 		if m.filling.Source != f.rec.Source {
-			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import from %s: go on with that, or wipe the members", m.filling.Source))
+			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import from %s: resume it, or wipe the members", m.filling.Source))
 		}
 		f.Begun, f.Sealed = true, max(f.Sealed, m.filling.Revision)
 		f.o.want.ClusterID = m.filling.Topology.ClusterID
 		if got := m.filling.Topology; !slices.Equal(got.Encode(), f.o.want.Encode()) {
-			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import that began with %s; go on with that, or wipe the members", shape(got)))
+			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import that began with %s; resume it, or wipe the members", shape(got)))
 		}
 	}
 	if f.o.want.ClusterID == 0 {
@@ -120,7 +129,7 @@ func (f *Filling) adopt(v *view) error {
 	return nil
 }
 
-// shape tells topologies apart.
+// describe summarizes a topology for error messages.
 func shape(t format.TopologyRecord) string {
 	names := make([]string, len(t.Members))
 	for i, m := range t.Members {
@@ -129,20 +138,25 @@ func shape(t format.TopologyRecord) string {
 	return fmt.Sprintf("the members %s, %d slots, keys placed by %s, and the coordinator %s", list(names), t.Slots, policy(t), hex(t.CoordinatorID))
 }
 
-// Guard is what every write to a member compares: it fails when another run has taken over.
+// Guard returns the compares that every write to a member must include. They
+// fail once another run has taken over.
 func (f *Filling) Guard() []*pb.Compare {
 	return []*pb.Compare{
 		request.Absent([]byte(format.KeyTopology), nil), request.ValueIs([]byte(format.KeyImport), f.rec.Encode()),
 	}
 }
 
-// Renew puts a member's record `import` again as it is. Earlier writes that compared its revision as well are refused from then on.
+// Renew returns a transaction that rewrites a member's `import` record
+// unchanged. Earlier writes that also compare the record's revision are
+// rejected from then on.
 func (f *Filling) Renew() *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: f.Guard(), Success: []*pb.RequestOp{put([]byte(format.KeyImport), f.rec.Encode())}}
 }
 
-// Complete makes the members a meta cluster whose clock stands at the revision, which is above those of all keys. From the first write on, no
-// key can be changed any more, and another run has to complete it with the same revision. It asks until ctx ends.
+// Complete turns the members into a meta cluster whose clock starts at
+// revision, which must be above those of all keys. After its first write, no
+// key can change, and any other run must complete with the same revision. It
+// retries until ctx ends.
 func (f *Filling) Complete(ctx context.Context, revision int64) error {
 	return persist(ctx, func(ctx context.Context) (bool, error) {
 		v, err := f.o.look(ctx)
@@ -153,7 +167,7 @@ func (f *Filling) Complete(ctx context.Context, revision int64) error {
 		sealed.Revision = revision
 		for i, m := range v.members {
 			if m.topo != nil && (m.filling == nil || m.filling.Revision != revision) {
-				return false, ErrTakenOver // and completed
+				return false, ErrTakenOver // the other run has completed
 			}
 			if m.topo != nil || m.filling != nil && m.filling.Revision == revision {
 				continue

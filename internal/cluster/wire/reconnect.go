@@ -11,11 +11,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// wakeEvery is how often a connection is made to try again at most.
+// reconnectInterval is the minimum time between resets of a connection's
+// backoff.
 const wakeEvery = time.Second
 
-// awake makes cli connect again soon whenever a request fails because nothing can be reached: whoever sent it waits. By itself a
-// client rests for up to two minutes between attempts, after a long outage, though the cluster may be back.
+// reconnectOnFailure returns an option that resets cli's connection backoff
+// when a request fails with Unavailable. After a long outage, gRPC would
+// otherwise wait up to two minutes to reconnect, although the cluster may have
+// recovered and a caller is waiting.
 func awake(cli *clientv3.Client) grpc.CallOption {
 	conn := cli.ActiveConnection()
 	var last atomic.Int64
@@ -30,7 +33,7 @@ func awake(cli *clientv3.Client) grpc.CallOption {
 	})
 }
 
-// conn is a client's connection, kept awake.
+// conn is a client's connection, with reconnectOnFailure on every call.
 type conn struct {
 	grpc.ClientConnInterface
 	awake grpc.CallOption
