@@ -124,7 +124,14 @@ func serveMeta(ctx context.Context, etcds etcdFlags, cfg serverConfig) (err erro
 		return err
 	}
 	defer func() { err = errors.Join(err, cfg.backend.Close()) }()
-	cfg.health = meta.Health
+	cfg.health = func(ctx context.Context) error {
+		// An outdated etcd server deserves a warning, which the library logs,
+		// but must not take the API server out of service.
+		if err := meta.Health(ctx); !errors.Is(err, metaetcd.ErrOutdatedServer) {
+			return err
+		}
+		return nil
+	}
 	server, err := newServer(cfg)
 	if err != nil {
 		return err

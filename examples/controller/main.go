@@ -109,9 +109,9 @@ func run(ctx context.Context, args []string) (err error) {
 }
 
 // open connects to the meta cluster, or to the plain etcd if there are no members.
-func (o *options) open(ctx context.Context, log *zap.Logger) (kv clientv3.KV, w clientv3.Watcher, closeAll func() error, err error) {
+func (o *options) open(ctx context.Context, log *zap.Logger) (_ clientv3.KV, _ clientv3.Watcher, _ func() error, err error) {
 	var closers []func() error
-	closeAll = func() error {
+	closeAll := func() error {
 		var errs []error
 		for _, c := range slices.Backward(closers) {
 			errs = append(errs, c())

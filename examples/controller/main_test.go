@@ -1,9 +1,11 @@
 package main
 
 import (
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
 )
 
 func TestParse(t *testing.T) {
@@ -41,4 +43,11 @@ func TestMissingFilesAreAnError(t *testing.T) {
 	require.NoError(t, err)
 	_, err = c.dial()
 	require.Error(t, err)
+}
+
+func TestOpenReturnsTheErrorOfADial(t *testing.T) {
+	missing := tlsFiles{cacert: filepath.Join(t.TempDir(), "missing.pem")}
+	o := &options{coordinator: connection{endpoints: []string{"https://127.0.0.1:0"}, tls: missing}}
+	_, _, _, err := o.open(t.Context(), zap.NewNop())
+	require.ErrorContains(t, err, "missing.pem")
 }

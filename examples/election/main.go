@@ -119,9 +119,9 @@ func ignore(err, what error) error {
 
 // open opens the meta cluster and installs it in a *clientv3.Client, which the
 // concurrency package requires.
-func (o *options) open(ctx context.Context) (_ *clientv3.Client, closeAll func() error, err error) {
+func (o *options) open(ctx context.Context) (_ *clientv3.Client, _ func() error, err error) {
 	var closers []func() error
-	closeAll = func() error {
+	closeAll := func() error {
 		var errs []error
 		for _, c := range slices.Backward(closers) {
 			errs = append(errs, c())

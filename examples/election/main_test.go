@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -105,4 +106,11 @@ func TestParseErrors(t *testing.T) {
 		_, err := parse(args)
 		require.Error(t, err, name)
 	}
+}
+
+func TestOpenReturnsTheErrorOfNew(t *testing.T) {
+	cluster := metaetcdtest.New(t, 1)
+	withoutMembers := &options{coordinator: cluster.Config().Coordinator.Endpoints()[0]}
+	_, _, err := withoutMembers.open(t.Context())
+	require.ErrorIs(t, err, metaetcd.ErrConfig)
 }
