@@ -180,10 +180,11 @@ func (p *past) written(ctx context.Context, of []*mergedlog.Event) (r mergedlog.
 	var named []keyspace.Range
 	for _, e := range of {
 		if e.Unread != nil && e.Unread.Cut {
-			return r, p.Watch(ctx, rev, true, func(whole mergedlog.MemberRevision) (bool, error) {
+			err := p.Watch(ctx, rev, true, func(whole mergedlog.MemberRevision) (bool, error) {
 				r = whole
 				return false, nil
 			})
+			return r, err
 		}
 		named = append(named, e.Keys())
 	}
