@@ -1,22 +1,36 @@
-// Package clock takes stamps from the coordinator: a blind, dense fetch-and-add that survives the loss of all of the
-// coordinator's data.
+// Package clock allocates stamps on the coordinator. The clock is a
+// fetch-and-add counter that can be rebuilt from the members if the coordinator
+// loses all its data.
 //
-// etcd has no add, but a put raises its key's version by one. So the keys w_00 … w_11 are binary digits of weight 2^i,
-// and adding k is one transaction that puts the digits of k's set bits and reads them all: the clock is
-// base + ahead + Σ 2^i·(version(w_i) − 1), where ahead is what was counted in memory. It never conflicts, and one round trip
-// hands out any number of stamps up to [MaxTake], so all callers of a process that wait share one add.
+// etcd has no atomic add, but every put raises a key's version by one. The keys
+// w_00 to w_11 are digits with the weights 2^i. To allocate k stamps, one
+// transaction puts the digits of k's set bits and reads all of them:
+//
+//	clock = base + ahead + Σ 2^i·(version(w_i) − 1)
+//
+// Here base is where the epoch began, and ahead is the number of stamps that
+// holders have counted in memory. The transaction never conflicts and allocates
+// up to [MaxTake] stamps, so concurrent callers share one (batch.go,
+// allocate.go).
+//
+// A process that is the only one to take stamps holds the clock: it counts in
+// memory until another process requests the clock (hold.go, ownership.go). An
+// incarnation is one copy of the coordinator's data, from one wipe to the next
+// (rebuild.go).
 //
 // Invariants:
 //
-//   - Within an epoch every stamp is handed out at most once, to one caller, in dense ranges.
-//   - A caller joins only adds and reads that are sent after it arrived: what ended before a call began has a smaller
-//     stamp, or an older epoch.
-//   - Every transaction compares a record whose nonce no other life of the coordinator shares, and no other change of hands: a clock that
-//     was lost, wiped, rebuilt or taken is noticed before it is used.
-//   - The first stamp of an epoch is above every stamp that landed, and every fence that was raised, before the epoch;
-//     stamps of older epochs cannot land any more. See rebuild.
+//   - Within an epoch, each stamp goes to at most one caller, in dense ranges.
+//   - A caller joins only requests that are sent after it arrived. So a call
+//     that ended before another began has a lower stamp or an older epoch.
+//   - Every allocation and read compares a record whose nonce is unique to one
+//     incarnation and one change of ownership. So a process notices a wiped,
+//     rebuilt or held clock before it uses it.
+//   - The first stamp of an epoch is above every stamp that committed, and
+//     every fence that was raised, before that epoch. Stamps of older epochs
+//     can no longer commit.
 //
-// A process that is the only one to take stamps holds the clock: it counts in memory, until somebody else wants the clock. See hold.go.
+// See docs/architecture/clock.md and held-clock.md.
 package clock
 
 import (
@@ -35,101 +49,125 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Member is a cluster whose records tell where a lost clock has to go on.
+// Member is a member cluster, from whose records a lost clock is rebuilt.
 type Member struct {
 	Name string
 	KV   pb.KVClient
 
-	// Highest returns the highest stamp that had arrived by a member revision,
-	// also if release 087d858 has lowered the record `clock`. It may be nil.
+	// Highest returns the highest stamp that the member had received by a
+	// member revision. It is correct even if release 087d858 has lowered the
+	// member's clock record. It may be nil.
 	Highest func(ctx context.Context, rev int64) (int64, error)
 }
 
-// Hooks are called as things happen, from the clock's own goroutines: they must be fast and must not call the clock.
-// Every hook may be nil.
+// Hooks are called from the clock's own goroutines. They must be fast and must
+// not call the clock. Any hook may be nil.
 type Hooks struct {
-	Added   func(stamps int64, took time.Duration) // an add was answered
-	Read    func(took time.Duration)               // a read was answered
-	Rebuilt func(epoch, base int64)                // this process created a new clock, as there was none or it was lost
-	Held    func(held bool)                        // this process took the clock, or does not hold it any more
-	Ended   func()                                 // this process ended the hold of another one, which did not answer
+	Added func(stamps int64, took time.Duration) // an allocation succeeded
+	Read  func(took time.Duration)               // a read succeeded
+	// Rebuilt is called when this process has created a clock on a coordinator
+	// that was new or had lost its data.
+	Rebuilt func(epoch, base int64)
+	// Held is called when this process starts or stops holding the clock.
+	Held func(held bool)
+	// Revoked is called when this process has revoked the hold of an
+	// unresponsive one.
+	Ended func()
 }
 
-// Config configures a Clock. Its clients send writes once, see internal/wire; an add that was repeated would only leave a gap.
+// Config configures a Clock. Its clients do not retry writes (see package
+// wire), although a repeated allocation would only leave a gap.
 type Config struct {
 	Coordinator pb.KVClient
 	Members     []Member
 
-	// Highest returns the highest stamp seen in any member's log, or 0. It is called before every transaction; when
-	// the answer is not above it, the coordinator went backwards.
+	// Highest returns the highest stamp seen in any member's log, or 0. It is
+	// called before each allocation or read. A clock that then turns out to be
+	// below that stamp has gone backwards.
 	Highest func() int64
 
-	// Alone says that the coordinator is a single server: where an add is late, no other could answer it sooner.
+	// SingleServer disables hedging, because the coordinator has no other
+	// server that could respond sooner.
 	Alone bool
 
-	// Unused is told of stamps first, …, first+k−1 that were taken and that nobody waits for any more: it may have them marked, so that
-	// they are no gap. May be nil.
+	// Unused receives the stamps first to first+k-1 if they were allocated but
+	// no caller waits for them any more. It may abandon them so that they leave
+	// no gap. It may be nil.
 	Unused func(first, k, epoch int64)
 
-	// Restore puts on a coordinator that has lost everything what is kept there besides the clock. It is called before a
-	// new clock is created, when all members are in the new epoch: what they hold of older ones is final. What it puts must be
-	// guarded by life, which holds until somebody has created the clock or the coordinator loses its data again; otherwise it
-	// must fail. Several processes may be at it at once, and it may be called for a coordinator that has lost only a part.
-	// It is not called when only a hold was revoked. May be nil.
+	// Restore recreates the coordinator's other data after a loss. It is called
+	// before the new clock is created, when all members are in the new epoch
+	// and their data from older epochs is final.
+	//
+	// Restore must guard its writes with the given compares, and fail if they
+	// do not hold. They hold until a process creates the clock or the
+	// coordinator loses its data again. Several processes may run Restore at
+	// once, and the coordinator may have lost only part of its data. Restore is
+	// not called if only a hold was revoked. It may be nil.
 	Restore func(ctx context.Context, life []*pb.Compare) error
 
-	// Watches is the coordinator's Watch service, by which a process that holds the clock learns that others want it. nil: this process never
-	// holds the clock, and does not monitor the holds of others.
+	// Watches is the coordinator's Watch service, through which the holder
+	// learns of requests for the clock. If it is nil, this process neither
+	// holds the clock nor monitors other holders.
 	Watches pb.WatchClient
 
 	ClusterID     uint64 // the meta cluster's id
 	CoordinatorID uint64 // the coordinator's etcd cluster id
 
-	Logger *zap.Logger // nil: none
+	Logger *zap.Logger // nil disables logging
 	Hooks  Hooks
 
-	// CompactEvery is the number of coordinator revisions after which the coordinator is compacted. 0: 10,000.
+	// CompactEvery is the number of coordinator revisions between compactions
+	// of the coordinator. The default is 10,000.
 	CompactEvery int64
 }
 
 const (
 	defaultCompactEvery = 10_000
 
-	// rpcTimeout bounds one request: longer than etcd itself waits for a request to be applied.
+	// rpcTimeout limits one request. It is longer than etcd's own timeout for
+	// applying a request.
 	rpcTimeout = 10 * time.Second
 )
 
-// Clock is one process's view of the coordinator. It is safe for concurrent use. Adds go out one at a time, and so do
-// reads, beside them: what arrives meanwhile shares the next one. An add that is late is sent again beside itself.
+// Clock is one process's view of the coordinator. It is safe for concurrent
+// use.
+//
+// One allocation and one read can be in flight at a time. Callers that arrive
+// meanwhile share the next one. A late allocation is hedged.
 type Clock struct {
 	cfg Config
 	log *zap.Logger
 
-	life *syncutil.Stopper // ends with Close
+	life *syncutil.Stopper // stopped by Close
 
-	epoch    atomic.Pointer[epochState] // nil before Open
-	changed  *notify.Notifier           // of the epoch
-	recovery chan struct{}              // holds a token while somebody settles the epoch
+	epoch   atomic.Pointer[epochState] // nil before Open
+	changed *notify.Notifier           // fires when the epoch changes
+	// recovery is a semaphore that serializes changes of epoch and ownership.
+	recovery chan struct{}
 
 	hold     hold
-	prover   atomic.Uint32 // the member that proves holds
+	prover   atomic.Uint32 // selects the member that proves holds
 	solitude solitude
 
 	wakeAdd, wakeRead, wakeKeeper chan struct{}
 
-	pace   wire.HedgeTimer    // of adds
-	strays wire.LateResponses // adds that nobody waits for any more
+	pace   wire.HedgeTimer    // for allocations
+	strays wire.LateResponses // hedged allocations that lost
 
 	mu        sync.Mutex
-	adds      []*batch // wait for an add, oldest first
-	reads     []*batch // wait for a read, oldest first
-	lastErr   error    // of the coordinator; nil once it answers
-	memberErr error    // of a member that callers had to wait for; nil once they are answered
-	looking   bool     // whether it answers again
-	compacted int64    // coordinator revision of the last compaction, or of the first answer
+	adds      []*batch // waiting allocations, oldest first
+	reads     []*batch // waiting reads, oldest first
+	lastErr   error    // the coordinator's last error, until it responds
+	memberErr error    // the last member error that delayed callers
+	looking   bool     // the goroutine of startProbing is running
+	// compacted is the coordinator revision of the last compaction, or of the
+	// first response.
+	compacted int64
 }
 
-// New returns a clock that must be opened before use and closed after it.
+// New returns a clock. The caller must call Open before using it, and Close
+// afterwards.
 func New(cfg Config) *Clock {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
@@ -156,16 +194,19 @@ func New(cfg Config) *Clock {
 	return c
 }
 
-// Close ends all waiting calls with ErrClosed and returns when the clock's goroutines have ended. It is idempotent.
+// Close fails all waiting calls with ErrClosed and waits for the clock's
+// goroutines. It is idempotent.
 func (c *Clock) Close() {
 	c.life.Stop(ErrClosed)
 	c.life.Wait()
 }
 
-// Take hands out the stamps first, …, first+k−1 of an epoch, taken after the call began; k is in [1, MaxTake].
+// Take returns the stamps first to first+k-1 and their epoch. They are
+// allocated after the call began. k must be in [1, MaxTake].
 //
-// It retries until ctx ends or the coordinator turns out to be the wrong one. Stamps that were on their way to a caller
-// whose ctx ended go to Config.Unused.
+// Take retries until ctx ends or an error is permanent, such as a wrong
+// coordinator. If ctx ends while the allocation is in flight, the stamps go to
+// Config.Unused.
 func (c *Clock) Take(ctx context.Context, k int64) (first, epoch int64, err error) {
 	if k < 1 || k > MaxTake {
 		return 0, 0, fmt.Errorf("metaetcd: %d stamps at once, want 1 to %d", k, MaxTake)
@@ -184,26 +225,27 @@ func (c *Clock) Take(ctx context.Context, k int64) (first, epoch int64, err erro
 	return b.first(offset), b.epoch, nil
 }
 
-// Read returns the clock, that is the highest stamp handed out, read after the call began, and its epoch. It retries
-// as Take does.
+// Read returns the highest allocated stamp and its epoch, as read after the
+// call began. It retries like Take.
 func (c *Clock) Read(ctx context.Context) (now, epoch int64, err error) {
 	return c.StartRead(ctx).Wait(ctx)
 }
 
-// Reading is a Read under way.
+// Reading is a Read in progress.
 type Reading struct {
 	c *Clock
 	b *batch
 }
 
-// StartRead begins a Read, for a caller that has something else to do meanwhile. It goes on when ctx ends.
+// StartRead begins a Read without waiting for it. The read continues if ctx
+// ends.
 func (c *Clock) StartRead(ctx context.Context) Reading {
 	b, _ := c.join(ctx, &c.reads, 0)
 	syncutil.Wake(c.wakeRead)
 	return Reading{c, b}
 }
 
-// Wait returns what was read. It must be called at most once.
+// Wait returns the result of the read. It must be called at most once.
 func (r Reading) Wait(ctx context.Context) (now, epoch int64, err error) {
 	if err := r.c.await(ctx, r.b, span{}); err != nil {
 		return 0, 0, err
@@ -211,7 +253,7 @@ func (r Reading) Wait(ctx context.Context) (now, epoch int64, err error) {
 	return r.b.clock, r.b.epoch, nil
 }
 
-// await waits for a batch that the caller has joined for some stamps.
+// await waits for a batch in which the caller has reserved the given span.
 func (c *Clock) await(ctx context.Context, b *batch, wanted span) error {
 	select {
 	case <-b.done:
@@ -223,7 +265,8 @@ func (c *Clock) await(ctx context.Context, b *batch, wanted span) error {
 	}
 }
 
-// exchange sends one transaction to the coordinator and makes sure that it is the right one that answered.
+// exchange sends one transaction to the coordinator and checks the cluster id
+// of the response.
 func (c *Clock) exchange(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
@@ -234,12 +277,13 @@ func (c *Clock) exchange(ctx context.Context, req *pb.TxnRequest) (*pb.TxnRespon
 	if got := resp.Header.ClusterId; got != c.cfg.CoordinatorID {
 		return nil, &WrongCoordinatorError{Want: c.cfg.CoordinatorID, Got: got}
 	}
-	c.compactBehind(resp.Header.Revision) //nolint:contextcheck // it lives as long as the clock, not as the call
+	c.compactBehind(resp.Header.Revision) //nolint:contextcheck // the compaction outlives the call
 	return resp, nil
 }
 
-// insist is exchange for what does no harm when it is done twice, at any time: while it is late, it is sent again beside itself, as an add is. A
-// change of hands may be, because it compares the one before.
+// exchangeHedged is like exchange, but hedges a late request. The request must
+// be safe to apply twice, at any time. A change of ownership is, because it
+// compares the previous record.
 func (c *Clock) insist(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if c.cfg.Alone {
 		return c.exchange(ctx, req)
@@ -248,7 +292,7 @@ func (c *Clock) insist(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse
 		Pace: &c.pace, Passing: func(err error) bool { return !permanent(err) },
 		Send: func(ctx context.Context) (*pb.TxnResponse, error) { return c.exchange(ctx, req) },
 	}.Do(ctx)
-	if err != nil && err == ctx.Err() { //nolint:errorlint // it may have been carried out, as with any answer that is lost
+	if err != nil && err == ctx.Err() { //nolint:errorlint // report it as a lost response: the request may have been applied
 		err = wire.Name("", status.FromContextError(err).Err())
 	}
 	return resp, err

@@ -9,8 +9,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// compactBehind compacts the coordinator in the background when it has come CompactEvery revisions further: the
-// history of a clock is worth nothing. Every process does it; those that come late get an error, which is fine.
+// maybeCompact compacts the coordinator in the background every CompactEvery
+// revisions, since nothing needs the clock's history. Every process does so,
+// and all but the first get a harmless error.
 func (c *Clock) compactBehind(rev int64) {
 	if !c.compactionDue(rev) {
 		return
@@ -20,7 +21,7 @@ func (c *Clock) compactBehind(rev int64) {
 		defer cancel()
 		_, err := c.cfg.Coordinator.Compact(ctx, &pb.CompactionRequest{Revision: rev})
 		if err != nil && !c.life.Stopped() && !errors.Is(err, rpctypes.ErrGRPCCompacted) { // another process was faster
-			c.log.Warn("the coordinator was not compacted", zap.Int64("revision", rev), zap.Error(err))
+			c.log.Warn("failed to compact the coordinator", zap.Int64("revision", rev), zap.Error(err))
 		}
 	})
 }
@@ -29,7 +30,7 @@ func (c *Clock) compactionDue(rev int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case c.compacted == 0 || rev < c.compacted: // first contact, or a wiped coordinator
+	case c.compacted == 0 || rev < c.compacted: // first response, or a wiped coordinator
 		c.compacted = rev
 		return false
 	case rev < c.compacted+c.cfg.CompactEvery:

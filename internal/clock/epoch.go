@@ -11,18 +11,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 )
 
-// epochState is an epoch that this process works in, and in whose hands the clock is, as far as it knows. Immutable.
+// epochState is a process's view of the epoch and of the clock's ownership. It
+// is immutable.
 type epochState struct {
 	rec     epochRecord
 	raw     []byte
-	compare []*pb.Compare // the epoch goes on
+	compare []*pb.Compare // holds while the epoch lasts
 
 	hand    handRecord
 	handRaw []byte
-	same    []*pb.Compare // the clock has not changed hands
+	same    []*pb.Compare // holds until the ownership changes
 }
 
-// Epoch returns the epoch that this process works in; 0 before Open. It never decreases.
+// Epoch returns this process's current epoch, or 0 before Open. It never
+// decreases.
 func (c *Clock) Epoch() int64 {
 	if in := c.epoch.Load(); in != nil {
 		return in.rec.Epoch
@@ -30,10 +32,11 @@ func (c *Clock) Epoch() int64 {
 	return 0
 }
 
-// Present returns the epoch that this process works in, and what a transaction on the coordinator compares to take place in
-// it: it fails when the coordinator has lost its data, or is in another epoch, of which Sync then learns. The compares are
-// shared and read-only. Before Open they hold nowhere.
-func (c *Clock) Present() (epoch int64, holds []*pb.Compare) {
+// EpochGuard returns this process's current epoch, and compares that confine a
+// transaction on the coordinator to it. They fail if the coordinator has lost
+// its data or is in another epoch; the caller should then call Sync. The
+// compares are shared and must not be modified. Before Open they always fail.
+func (c *Clock) Present() (epoch int64, guard []*pb.Compare) {
 	in := c.epoch.Load()
 	if in == nil {
 		return 0, []*pb.Compare{valueIs(keyEpoch, nil)}
@@ -41,11 +44,12 @@ func (c *Clock) Present() (epoch int64, holds []*pb.Compare) {
 	return in.rec.Epoch, in.compare
 }
 
-// EpochChanged returns a channel that is closed when the epoch changes next.
+// EpochChanged returns a channel that is closed at the next change of epoch.
 func (c *Clock) EpochChanged() <-chan struct{} { return c.changed.Receive() }
 
-// Open makes first contact: it refuses a coordinator that is not this meta cluster's alone, moves to its epoch, and
-// creates the clock if there is none. All members must answer. It retries until ctx ends.
+// Open adopts the coordinator's epoch, or creates the clock if there is none,
+// which needs all members. It rejects a coordinator that holds data other than
+// this meta cluster's. It retries until ctx ends.
 func (c *Clock) Open(ctx context.Context) error {
 	return c.whileOpen(ctx, func(ctx context.Context) error {
 		if _, err := Inspect(ctx, c.cfg.Coordinator, c.cfg.ClusterID); err != nil {
@@ -55,15 +59,16 @@ func (c *Clock) Open(ctx context.Context) error {
 	})
 }
 
-// Sync is for a caller to whom a member answered with another epoch than the clock's: it moves to the coordinator's
-// epoch, rebuilds the clock if it is gone or behind its members, and returns the epoch to go on in. It retries until
-// ctx ends.
+// Sync adopts the coordinator's epoch and returns it. It rebuilds the clock if
+// the clock is missing or behind the members. Call it when a member responds
+// with an epoch other than the clock's. It retries until ctx ends.
 func (c *Clock) Sync(ctx context.Context) (epoch int64, err error) {
 	in := c.epoch.Load()
 	if in == nil {
 		return 0, errNotOpen
 	}
-	// Mostly the clock has moved on, which a read, shared by all who ask, finds out.
+	// Usually the clock has just moved to a new epoch. A read finds that out,
+	// and concurrent callers share it.
 	if _, epoch, err = c.Read(ctx); err != nil || epoch != in.rec.Epoch {
 		return epoch, err
 	}
@@ -86,10 +91,13 @@ func (c *Clock) whileOpen(ctx context.Context, attempt func(context.Context) err
 	}
 }
 
-// verify checks the epoch that a process is in (nil: none yet) against the members and the coordinator.
+// verify checks the process's epoch (nil if it has none yet) against the
+// members and then the coordinator.
 //
-// The order matters: no member is raised to an epoch before that epoch's claim is on the coordinator, in a life of it
-// that starts without an epoch record. So a record read after the members, and below them, is from an older life.
+// The order matters. A member is raised to an epoch only after that epoch is
+// claimed, in an incarnation that starts without an epoch record. So an epoch
+// record that is read after the members, and is below their epoch, belongs to
+// an older incarnation.
 func (c *Clock) verify(ctx context.Context, in *epochState) error {
 	return c.settling(ctx, in, func() error {
 		highest, err := c.seenEpoch(ctx)
@@ -104,12 +112,14 @@ func (c *Clock) verify(ctx context.Context, in *epochState) error {
 	})
 }
 
-// follow leaves an epoch that the coordinator is not in any more; found is what it held then.
+// follow replaces an outdated view of the clock with the records that were
+// found on the coordinator.
 func (c *Clock) follow(ctx context.Context, in *epochState, found *records) error {
 	return c.settling(ctx, in, func() error { return c.settle(ctx, found, 0) })
 }
 
-// discard leaves an epoch whose clock cannot be trusted, for a reason that the operator should know.
+// discard deletes a clock that cannot be trusted, logs the reason for the
+// operator, and rebuilds it.
 func (c *Clock) discard(ctx context.Context, in *epochState, reason string, fields ...zap.Field) error {
 	return c.settling(ctx, in, func() error {
 		if err := c.destroy(ctx, valueIs(keyEpoch, in.raw), reason, fields...); err != nil {
@@ -119,7 +129,8 @@ func (c *Clock) discard(ctx context.Context, in *epochState, reason string, fiel
 	})
 }
 
-// settling runs f unless somebody else has left the epoch `in` meanwhile. One f runs at a time.
+// transition runs f with c.recovery held, unless another goroutine has
+// meanwhile replaced the state that the caller saw.
 func (c *Clock) settling(ctx context.Context, in *epochState, f func() error) error {
 	select {
 	case c.recovery <- struct{}{}:
@@ -133,8 +144,11 @@ func (c *Clock) settling(ctx context.Context, in *epochState, f func() error) er
 	return f()
 }
 
-// settle moves to the epoch that the coordinator was found in, or to a new one. An epoch below one that a member has
-// seen, or not above the one that this process was in, is a restored coordinator's. The caller holds recovery.
+// reconcile adopts the epoch and ownership found on the coordinator, or
+// rebuilds the clock if it is missing, damaged or restored from a snapshot. A
+// restored clock shows an epoch below highest, the members' epoch, or a
+// different epoch record that is not above this process's. The caller must hold
+// c.recovery.
 func (c *Clock) settle(ctx context.Context, found *records, highest int64) error {
 	if err := found.check(c.cfg.ClusterID); err != nil {
 		return err
@@ -166,18 +180,21 @@ func (c *Clock) settle(ctx context.Context, found *records, highest int64) error
 	case in == nil || found.epoch.Epoch > in.rec.Epoch:
 		c.adopt(found)
 	case !bytes.Equal(in.handRaw, found.handRaw):
-		// Start counting first. An add that finds the clock held while this
-		// process does not count would ask for it, or wait for its release.
+		// Start counting first. An allocation that finds the clock held while
+		// this process does not count would request it, or wait for its
+		// release.
 		c.begin(found)
 		c.epoch.Store(found.state())
 	}
 	return nil
 }
 
-// restored ends the reason for which a clock is thrown away that its processes cannot have left behind.
+// restoredHint ends the log message about a clock in a state that no process
+// could have produced.
 const restored = "; was it restored from a snapshot? Creating a new clock"
 
-// destroy deletes a clock that cannot be trusted, unless the guard shows that somebody else has done it.
+// destroy deletes a clock that cannot be trusted, unless the guard shows that
+// another process has already done so.
 func (c *Clock) destroy(ctx context.Context, guard *pb.Compare, reason string, fields ...zap.Field) error {
 	c.log.Error(reason, fields...)
 	_, err := c.exchange(ctx, &pb.TxnRequest{Compare: []*pb.Compare{guard}, Success: []*pb.RequestOp{deleteRecords(clockPrefix, clockEnd)}})
@@ -188,7 +205,7 @@ func deleteRecords(from, to string) *pb.RequestOp {
 	return request.Delete(&pb.DeleteRangeRequest{Key: []byte(from), RangeEnd: []byte(to)})
 }
 
-// adopt moves to the epoch of a record that was found on the coordinator.
+// adopt moves to the epoch found on the coordinator.
 func (c *Clock) adopt(found *records) {
 	c.epoch.Store(found.state())
 	c.hold.end(found.epoch.Epoch)
@@ -206,12 +223,13 @@ func (c *Clock) readRecords(ctx context.Context) (*records, error) {
 	return foundIn(c.exchange(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readRecords}}))
 }
 
-// readToCount is readRecords, but fails where the coordinator could not count.
+// readRecordsIfWritable is like readRecords, but fails if the coordinator would
+// reject a write.
 func (c *Clock) readToCount(ctx context.Context) (*records, error) {
 	return foundIn(c.insist(ctx, roomFor(keyHand, readRecords)))
 }
 
-// foundIn returns the records that end an answer.
+// recordsFrom parses the records in the last response of a transaction.
 func foundIn(resp *pb.TxnResponse, err error) (*records, error) {
 	if err != nil {
 		return nil, err

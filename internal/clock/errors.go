@@ -8,17 +8,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// ErrClosed ends whatever waits for a clock that was closed.
+// ErrClosed is returned by calls that wait on a closed clock.
 var ErrClosed = errors.New("metaetcd: the clock is closed")
 
-// errNotOpen is what Take and Read answer before Open has succeeded.
+// errNotOpen is returned by Take and Read until Open has succeeded.
 var errNotOpen = errors.New("metaetcd: the clock is not open")
 
-// errStartOver ends an attempt to rebuild that another process or another loss of the coordinator overtook.
+// errStartOver aborts a step whose epoch or incarnation has been superseded, by
+// another process or by another loss of the coordinator's data.
 var errStartOver = errors.New("metaetcd: rebuilding the clock starts over")
 
-// WrongCoordinatorError says that the etcd which answers as the coordinator is another cluster than the one that was
-// recorded when the meta cluster was created. It is never taken for a coordinator that lost its data.
+// WrongCoordinatorError means that the etcd cluster at the coordinator's
+// endpoints is not the one recorded when the meta cluster was created. Such a
+// cluster is never treated as a coordinator that has lost its data.
 type WrongCoordinatorError struct {
 	Want, Got uint64 // etcd cluster ids
 }
@@ -27,11 +29,11 @@ func (e *WrongCoordinatorError) Error() string {
 	return fmt.Sprintf("metaetcd: wrong coordinator: etcd cluster id %x, recorded is %x", e.Got, e.Want)
 }
 
-// ForeignCoordinatorError says that the coordinator is used by somebody else: it holds a key that is not metaetcd's,
-// or the clock of another meta cluster.
+// ForeignCoordinatorError means that the coordinator has another user: it holds
+// a key that is not metaetcd's, or the clock of another meta cluster.
 type ForeignCoordinatorError struct {
-	Key     []byte // the first foreign key; nil: none
-	Cluster uint64 // the meta cluster that the clock belongs to; 0: unknown
+	Key     []byte // the first foreign key, or nil
+	Cluster uint64 // the meta cluster that owns the clock; 0 if unknown
 }
 
 func (e *ForeignCoordinatorError) Error() string {
@@ -44,7 +46,7 @@ func (e *ForeignCoordinatorError) Error() string {
 // retryTransient retries every error that is not permanent.
 var retryTransient = syncutil.RetryPolicy{Retryable: func(err error) bool { return !permanent(err) }}
 
-// permanent says whether an error will not go away by trying again.
+// permanent reports whether retrying cannot fix err.
 func permanent(err error) bool {
 	_, wrong := errors.AsType[*WrongCoordinatorError](err)
 	_, foreign := errors.AsType[*ForeignCoordinatorError](err)

@@ -14,22 +14,25 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// hold is the clock in this process's hands. A hold begins once, when the coordinator's record was seen to name it, and who has stopped
-// counting never goes on, whatever the record says.
+// hold is the in-memory clock of a holder. A hold starts at most once, when the
+// coordinator's record is seen to name it. Once it has stopped counting it
+// never resumes, whatever the record says.
 type hold struct {
-	mu     sync.Mutex
-	asked  string // the nonce of a hold that was asked for and has not begun
-	nonce  string // of the last one that began
-	counts bool
-	epoch  int64
-	clock  int64         // the last stamp that was given out
-	taken  *records      // as the hold began: nobody changes them but its end
-	given  chan struct{} // closed when it is over
-	total  int64         // stamps that were given out in all holds
-	uses   int64         // calls that were served in all holds
+	mu       sync.Mutex
+	asked    string // nonce of an acquisition that has not yet started a hold
+	nonce    string // nonce of the last hold that started
+	counts   bool
+	epoch    int64
+	clock    int64         // last allocated stamp
+	acquired *records      // records at the start; they stay valid until the hold ends
+	given    chan struct{} // closed when the hold ends
+	total    int64         // stamps allocated in all holds
+	uses     int64         // calls served in all holds
 }
 
-// ask names the next hold. As long as it has not begun, the name stays: whichever request takes effect, it is this hold.
+// propose returns the nonce of the next hold. It keeps returning the same one
+// until that hold starts, so that the process recognizes the hold whichever
+// attempt is applied.
 func (h *hold) ask(nonce string) string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -39,7 +42,8 @@ func (h *hold) ask(nonce string) string {
 	return h.asked
 }
 
-// begin begins the hold that was asked for, if that is the one that the coordinator's records name.
+// start starts the proposed hold if the coordinator's records name it, and
+// reports whether it did.
 func (h *hold) begin(found *records) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -47,11 +51,12 @@ func (h *hold) begin(found *records) bool {
 		return false
 	}
 	h.asked, h.nonce, h.counts, h.epoch, h.clock = "", h.asked, true, found.epoch.Epoch, found.clock()
-	h.taken, h.given = found, make(chan struct{})
+	h.acquired, h.given = found, make(chan struct{})
 	return true
 }
 
-// count gives out k stamps; clock is the last one. Not held: this process does not hold the clock.
+// count allocates k stamps and returns the last one. held is false if this
+// process does not hold the clock.
 func (h *hold) count(k int64) (clock, epoch int64, held bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -62,24 +67,27 @@ func (h *hold) count(k int64) (clock, epoch int64, held bool) {
 	return h.clock, h.epoch, true
 }
 
-// used returns how much the hold was used, and its epoch. Not held: it is over.
+// used returns the number of calls served and the hold's epoch. held is false
+// if the hold has ended.
 func (h *hold) used() (uses, epoch int64, held bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.uses, h.epoch, h.counts
 }
 
-// now returns the coordinator's records as the hold began. nil: there is none.
+// current returns the coordinator's records from the start of the current hold,
+// or nil if there is no hold.
 func (h *hold) now() *records {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.counts {
 		return nil
 	}
-	return h.taken
+	return h.acquired
 }
 
-// stop ends the counting, and returns how many stamps were given out. False: it had ended.
+// stop stops counting and returns the number of stamps that this hold
+// allocated. stopped is false if counting had already stopped.
 func (h *hold) stop() (counted int64, stopped bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -87,10 +95,11 @@ func (h *hold) stop() (counted int64, stopped bool) {
 		return 0, false
 	}
 	h.counts = false
-	return h.clock - h.taken.clock(), true
+	return h.clock - h.acquired.clock(), true
 }
 
-// end ends the hold, unless it is of a later epoch. Who waits for the clock to be given back looks again.
+// end ends the hold unless it belongs to a later epoch, and wakes the callers
+// that wait for its release.
 func (h *hold) end(epoch int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -104,7 +113,9 @@ func (h *hold) end(epoch int64) {
 	}
 }
 
-// giving returns a channel that is closed when the clock has been given back. nil: this process is not about to.
+// awaitRelease returns a channel that is closed when this process's hold with
+// the given nonce has ended. It returns nil if the hold is another process's or
+// has already ended.
 func (h *hold) giving(nonce string) <-chan struct{} {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -114,22 +125,24 @@ func (h *hold) giving(nonce string) <-chan struct{} {
 	return h.given
 }
 
-// Held reports whether this process holds the clock, and how many stamps it has counted in memory so far.
+// Held reports whether this process holds the clock, and how many stamps it has
+// counted in memory so far.
 func (c *Clock) Held() (held bool, counted int64) {
 	c.hold.mu.Lock()
 	defer c.hold.mu.Unlock()
 	return c.hold.counts, c.hold.total
 }
 
-// Count is the clock as the process that holds it knows it.
+// Count is the state of the clock as its holder knows it.
 type Count struct {
-	Now   int64 // the highest stamp that was handed out
-	Since int64 // what that was when the hold began: others have no higher one
+	Now   int64 // highest allocated stamp
+	Since int64 // value when the hold started; no other process has a higher stamp
 	Epoch int64
 }
 
-// Counted returns the clock where this process holds it: nobody else has a higher stamp, unless the epoch
-// has ended on the members. The caller has to find out about that, by what a member says after this call. See Read for all other cases.
+// Counted returns the clock if this process holds it; otherwise use Read. No
+// other process has a higher stamp unless the epoch has ended. The caller must
+// rule that out with a response that a member sends after this call.
 func (c *Clock) Counted() (n Count, held bool) {
 	h := &c.hold
 	h.mu.Lock()
@@ -138,10 +151,11 @@ func (c *Clock) Counted() (n Count, held bool) {
 		return n, false
 	}
 	h.uses++
-	return Count{Now: h.clock, Since: h.taken.clock(), Epoch: h.epoch}, true
+	return Count{Now: h.clock, Since: h.acquired.clock(), Epoch: h.epoch}, true
 }
 
-// Elsewhere reports whether another process holds the clock. Where this one does not know of that, it asks the coordinator.
+// HeldElsewhere reports whether another process holds the clock. It asks the
+// coordinator unless this process already knows of a hold.
 func (c *Clock) Elsewhere(ctx context.Context) (bool, error) {
 	for {
 		in := c.epoch.Load()
@@ -163,9 +177,10 @@ func (c *Clock) Elsewhere(ctx context.Context) (bool, error) {
 	}
 }
 
-// Ask makes sure that the coordinator answers, also where this process can do without. It retries until ctx ends.
+// Ping waits until the coordinator responds, even during a hold, when Read
+// would not contact it. It retries until ctx ends.
 func (c *Clock) Ask(ctx context.Context) error {
-	if in := c.epoch.Load(); in == nil || !in.hand.Held { // else members or memory answer
+	if in := c.epoch.Load(); in == nil || !in.hand.Held { // Read goes to the coordinator
 		_, _, err := c.Read(ctx)
 		return err
 	}
@@ -174,7 +189,8 @@ func (c *Clock) Ask(ctx context.Context) error {
 	return c.awaitCoordinator(ctx, false)
 }
 
-// begin begins a hold that this process has asked for, where the coordinator's records name it.
+// startHold starts the hold that this process has proposed, if the
+// coordinator's records name it.
 func (c *Clock) begin(found *records) {
 	if !c.hold.begin(found) {
 		return
@@ -185,11 +201,14 @@ func (c *Clock) begin(found *records) {
 	syncutil.Wake(c.wakeKeeper)
 }
 
-// proveAfter is how long a member may take to prove a hold before another one is asked.
+// proofTimeout is how long a member may take to prove a hold before the next
+// member is asked.
 const proveAfter = 250 * time.Millisecond
 
-// prove makes sure that nobody has ended the epoch in which this process holds the clock. One member that is still in it is proof: all
-// are raised before the next epoch gives a stamp. Not done, without an error: the epoch is over.
+// prove checks that the epoch in which this process holds the clock has not
+// ended. One member that is still in it is proof, because all members are
+// raised before the next epoch allocates a stamp. If prove returns neither done
+// nor an error, the epoch has ended.
 func (c *Clock) prove(ctx context.Context, in *epochState, epoch int64) (done bool, err error) {
 	first := c.prover.Load()
 	for i := range c.cfg.Members {
@@ -213,8 +232,10 @@ func (c *Clock) prove(ctx context.Context, in *epochState, epoch int64) (done bo
 	return false, err
 }
 
-// addToHeld is for a clock that is in the hands of another process, or was in those of this one. Readers need not have it back: what was
-// answered, by anybody, the members have seen.
+// allocateHeld handles a clock that another process holds, or that this one is
+// releasing. A read does not need the clock back, because the members have
+// recorded every revision that any process has returned. An allocation waits
+// for the release, or requests it.
 func (c *Clock) addToHeld(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
 	if k == 0 {
 		reading, cancel := context.WithTimeout(ctx, proveAfter)
@@ -239,20 +260,24 @@ func (c *Clock) addToHeld(ctx context.Context, in *epochState, k int64) (clock i
 }
 
 const (
-	// patience is how long a process that holds the clock may take to give it back.
+	// revokeTimeout is how long the holder has to release a requested clock
+	// before its hold is revoked.
 	patience = 500 * time.Millisecond
-	// lookFirst is how soon a process that wants the clock looks whether it has been given back, and lookMost how rarely.
+	// minPollInterval and maxPollInterval bound the backoff with which a
+	// requester polls for the release.
 	lookFirst = 500 * time.Microsecond
 	lookMost  = 20 * time.Millisecond
-	// lookCounts is how much of the patience one look uses up at most: while the coordinator is silent, the holder cannot give the clock back.
+	// maxPollCharge caps how much of revokeTimeout one poll uses up, because
+	// the holder cannot release the clock while the coordinator is silent.
 	lookCounts = patience / 4
 )
 
-// want asks for the clock, and returns when it has changed hands. If the process that holds it does not answer, its epoch is ended.
+// requestClock requests the clock and returns when its ownership has changed.
+// If the holder does not react in time, it revokes the hold.
 //
 // Failed reads do not count against the holder, which may meet the same
-// failure. If they keep failing for as long as the holder has to respond, want
-// returns the error, and the next call waits from the start.
+// failure. If they keep failing for revokeTimeout, requestClock returns the
+// error, and the next call waits from the start.
 func (c *Clock) want(ctx context.Context, in *epochState) error {
 	found, err := foundIn(c.insist(ctx, &pb.TxnRequest{
 		Compare: in.same, Success: []*pb.RequestOp{put(keyWanted, []byte(in.hand.Nonce)), readRecords}, Failure: []*pb.RequestOp{readRecords},
@@ -282,8 +307,9 @@ func (c *Clock) want(ctx context.Context, in *epochState) error {
 	return c.follow(ctx, in, found)
 }
 
-// endHold ends the epoch of a process that holds the clock and does not answer. That takes all members: as long as one is away or out of space,
-// the holder may as well come back.
+// revoke ends the epoch of an unresponsive holder. A new epoch needs every
+// member, so revoke does nothing while one is unavailable or full: the holder
+// may still recover.
 func (c *Clock) endHold(ctx context.Context, in *epochState) error {
 	if err := c.raisable(ctx); err != nil {
 		return err
@@ -296,7 +322,7 @@ func (c *Clock) endHold(ctx context.Context, in *epochState) error {
 			return err
 		}
 		if resp.Succeeded {
-			c.log.Warn("the process that holds the clock does not answer; its epoch is ended", zap.Int64("epoch", in.rec.Epoch))
+			c.log.Warn("revoked the hold of an unresponsive clock holder", zap.Int64("epoch", in.rec.Epoch))
 			if c.cfg.Hooks.Ended != nil {
 				c.cfg.Hooks.Ended()
 			}

@@ -9,17 +9,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// Inspection is what a look at a coordinator shows.
+// Inspection describes the state of a coordinator.
 type Inspection struct {
-	EtcdID  uint64 // the etcd's own cluster id
-	Cluster uint64 // the meta cluster whose clock it keeps; 0: none
-	Epoch   int64  // of the clock; 0: there is none, or it has lost a part
-	Now     int64  // where the clock stands, or stood when a process took it
-	Held    bool   // a process counts on from there
+	EtcdID  uint64 // etcd's own cluster id
+	Cluster uint64 // the meta cluster that owns the clock, or 0
+	Epoch   int64  // 0 if the clock is missing or damaged
+	Now     int64  // the clock's value; if held, its value when acquired
+	Held    bool   // a process holds the clock
 }
 
-// Inspect reads what a coordinator holds, and fails with a *ForeignCoordinatorError when that is not metaetcd's alone,
-// or is the clock of another meta cluster than the given one (0: any).
+// Inspect reads the state of a coordinator. It returns a
+// *ForeignCoordinatorError if the coordinator holds keys that are not
+// metaetcd's, or the clock of a meta cluster other than the given one. A
+// cluster of 0 accepts any.
 func Inspect(ctx context.Context, coordinator pb.KVClient, cluster uint64) (Inspection, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
@@ -46,10 +48,11 @@ func Inspect(ctx context.Context, coordinator pb.KVClient, cluster uint64) (Insp
 	return seen, err
 }
 
-// None holds on a coordinator that has no clock, and where nobody has begun to make one.
+// Absent returns a compare that holds if the coordinator has no clock and no
+// process has begun to create one.
 func None() *pb.Compare { return request.Absent([]byte(clockPrefix), []byte(clockEnd)) }
 
-// readBelow and readAbove read a key on either side of what is metaetcd's.
+// readBelow and readAbove each read one key outside metaetcd's prefix.
 var (
 	readBelow = request.Range(&pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte(Prefix), KeysOnly: true, Limit: 1})
 	readAbove = request.Range(&pb.RangeRequest{Key: []byte(prefixEnd), RangeEnd: []byte{0}, KeysOnly: true, Limit: 1})

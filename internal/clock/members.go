@@ -20,7 +20,7 @@ type fence struct {
 	raw      []byte
 }
 
-// eachMember runs f for all members at once and returns the first error.
+// eachMember runs f for all members concurrently and returns the first error.
 func (c *Clock) eachMember(ctx context.Context, f func(ctx context.Context, i int, m Member) error) error {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
@@ -41,11 +41,12 @@ func (c *Clock) highestEpoch(ctx context.Context) (int64, error) {
 	return maximum(epochs), err
 }
 
-// awayAfter is how long members that do not answer are waited for when others have.
+// stragglerTimeout is how long seenEpoch waits for the other members after the
+// first has responded.
 const awayAfter = 200 * time.Millisecond
 
-// seenEpoch returns the highest epoch that a member has been raised to, of those that answer: each of them was raised to every epoch that has
-// had a clock.
+// seenEpoch returns the highest epoch among the members that respond. One is
+// enough, because every member was raised to each epoch that has had a clock.
 func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	var asked sync.WaitGroup
@@ -85,7 +86,8 @@ func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 	return highest, nil
 }
 
-// raisable makes sure that every member answers and has space for another epoch.
+// checkWritable checks that every member responds and has space to record
+// another epoch.
 func (c *Clock) raisable(ctx context.Context) error {
 	return c.eachMember(ctx, func(ctx context.Context, _ int, m Member) error {
 		_, err := m.KV.Txn(ctx, roomFor(format.KeyFence, readFenceOp))
@@ -93,7 +95,7 @@ func (c *Clock) raisable(ctx context.Context) error {
 	})
 }
 
-// raiseEpochs raises every member to an epoch and keeps their fences.
+// raiseEpochs raises every member to an epoch, leaving its fence unchanged.
 func (c *Clock) raiseEpochs(ctx context.Context, epoch int64) error {
 	return c.raise(ctx, func(now fence) (fence, error) {
 		if now.epoch > epoch {
@@ -103,7 +105,8 @@ func (c *Clock) raiseEpochs(ctx context.Context, epoch int64) error {
 	})
 }
 
-// raiseFences raises every member's fence to at least f, as long as the member is in that epoch.
+// raiseFences raises the fence to at least f on every member that is in the
+// given epoch.
 func (c *Clock) raiseFences(ctx context.Context, epoch, f int64) error {
 	return c.raise(ctx, func(now fence) (fence, error) {
 		if now.epoch != epoch || now.f >= f {
@@ -113,7 +116,7 @@ func (c *Clock) raiseFences(ctx context.Context, epoch, f int64) error {
 	})
 }
 
-// raise replaces every member's fence by what next makes of it.
+// raise replaces every member's fence record with the result of next.
 func (c *Clock) raise(ctx context.Context, next func(fence) (fence, error)) error {
 	return c.eachMember(ctx, func(ctx context.Context, _ int, m Member) error {
 		now, err := readFence(ctx, m)
@@ -128,8 +131,9 @@ func (c *Clock) raise(ctx context.Context, next func(fence) (fence, error)) erro
 	})
 }
 
-// base returns the highest number that any member has shown to anybody, as a stamp or as a fence. All members must be
-// in the epoch: then nothing can land above it any more but what comes from that epoch's clock.
+// base returns the highest stamp or fence on any member. It returns
+// errStartOver unless all members are in the given epoch, which ensures that
+// only stamps of that epoch's clock can still commit above the result.
 func (c *Clock) base(ctx context.Context, epoch int64) (int64, error) {
 	shown := make([]int64, len(c.cfg.Members))
 	err := c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {
@@ -171,7 +175,8 @@ func readFence(ctx context.Context, m Member) (fence, error) {
 	return parseFence(resp)
 }
 
-// swapFence replaces the fence if it still is `from`. It returns the fence as it is after that.
+// swapFence replaces the fence record if it still equals from, and returns the
+// resulting record.
 func swapFence(ctx context.Context, m Member, from, to fence) (fence, error) {
 	to.raw = format.Pair(to.epoch, to.f)
 	resp, err := m.KV.Txn(ctx, &pb.TxnRequest{

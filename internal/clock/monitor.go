@@ -29,14 +29,14 @@ const (
 	maxIdlePolls = 2
 )
 
-// touchHand raises the mod revision of the ownership record. Its value, which
-// all guards compare, stays the same.
+// touchOwnership raises the mod revision of the ownership record. Its value,
+// which all guards compare, stays the same.
 var touchHand = request.Put(&pb.PutRequest{Key: []byte(keyHand), IgnoreValue: true})
 
 // sendHeartbeats shows monitors that this process's hold is alive, until ctx
 // ends. It ignores failures: check reports an unavailable coordinator.
-func (c *Clock) sendHeartbeats(ctx context.Context, taken *records) {
-	req := &pb.TxnRequest{Compare: taken.state().same, Success: []*pb.RequestOp{touchHand}}
+func (c *Clock) sendHeartbeats(ctx context.Context, acquired *records) {
+	req := &pb.TxnRequest{Compare: acquired.state().same, Success: []*pb.RequestOp{touchHand}}
 	for syncutil.Pause(ctx, heartbeatInterval) == nil {
 		sending, cancel := context.WithTimeout(ctx, heartbeatInterval)
 		_, _ = c.exchange(sending, req)
@@ -47,7 +47,7 @@ func (c *Clock) sendHeartbeats(ctx context.Context, taken *records) {
 // holderActivity is what a monitor last saw of another process's hold.
 type holderActivity struct {
 	heartbeat int64 // mod revision of the ownership record
-	highest   int64 // highest stamp or fence on the members; 0: not read yet
+	highest   int64 // highest stamp or fence on the members; 0 until read
 	idlePolls int   // successful polls since either of them changed
 }
 
@@ -64,7 +64,7 @@ func (c *Clock) monitor() {
 
 // poll follows a change of ownership, rebuilds a missing clock, and requests
 // the clock from a holder that shows no activity. A holder that is alive then
-// releases it; otherwise want revokes the hold.
+// releases it; otherwise requestClock revokes the hold.
 func (c *Clock) poll(ctx context.Context, last *holderActivity) error {
 	in := c.epoch.Load()
 	if in == nil || c.hold.now() != nil {

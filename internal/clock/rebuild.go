@@ -13,20 +13,25 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 )
 
-// rebuild creates the clock of a new epoch on a coordinator that has none, from what the members hold, or adopts the
-// one that somebody else created meanwhile. Any number of processes may do it at once, on a coordinator that is wiped
-// again and again. A new meta cluster is the same: its members are at epoch 0, and say that the clock stands at 1.
+// rebuild creates the clock of a new epoch from the members' records, or adopts
+// one that another process has created meanwhile. Any number of processes may
+// rebuild at once, and the coordinator may be wiped again at any time. A new
+// meta cluster starts the same way: its members are at epoch 0 and put the
+// clock at 1.
 //
-//  1. Incarnation: a random nonce, create-only, names this life of the coordinator's data.
-//  2. Claim: after that, the epochs of all members are read, and the next one is claimed, create-only, guarded by the
-//     nonce. So no two lives claim the same epoch: a claim that came to be before this life began shows in the members
-//     if it ever had a clock, because of steps 3 and 5.
-//  3. Every member is raised to the claim: from here on, nothing of an older epoch lands.
-//  4. Base: after that, the members' highest stamps and fences are read. Nothing above them was ever shown to anybody. What
-//     else is kept on the coordinator is restored from the members (Config.Restore), if it was lost.
-//  5. The clock is created at that base, guarded by nonce and claim.
+//  1. Name the incarnation with a random nonce, create-only.
+//  2. Read the epochs of all members and claim the next one, create-only and
+//     guarded by the nonce. No two incarnations get a clock in the same epoch:
+//     if an earlier claim led to a clock, steps 3 and 5 ensure that the members
+//     show it.
+//  3. Raise every member to the claimed epoch. From now on, no write of an
+//     older epoch commits.
+//  4. Read the members' highest stamps and fences. Their maximum is the base;
+//     no higher revision was ever returned. If the coordinator has lost its
+//     data, call Config.Restore.
+//  5. Create the clock at the base, guarded by the nonce and the claim.
 //
-// A process that fails a step starts over. The caller holds recovery.
+// A process that fails a step starts over. The caller must hold c.recovery.
 func (c *Clock) rebuild(ctx context.Context) error {
 	found, err := c.incarnate(ctx)
 	if err != nil {
@@ -55,7 +60,8 @@ func (c *Clock) rebuild(ctx context.Context) error {
 	// from here on, create fails on the incarnation and the rebuild restarts.
 	lost := !found.intact(claim)
 	if lost && c.cfg.Restore != nil {
-		// Where there is a clock, what is missing besides it has ended since: this process was late.
+		// Once a clock exists, anything else that is missing has ended since.
+		// The second compare keeps a late process from restoring it.
 		if err := c.cfg.Restore(ctx, []*pb.Compare{valueIs(keyIncarnation, life), absent(keyEpoch)}); err != nil {
 			return err
 		}
@@ -70,21 +76,24 @@ func (c *Clock) rebuild(ctx context.Context) error {
 		if lost && c.cfg.Hooks.Rebuilt != nil {
 			c.cfg.Hooks.Rebuilt(claim, base)
 		}
-		c.raiseBehind(claim, base) //nolint:contextcheck // behind its back, also when it has left
+		c.raiseBehind(claim, base) //nolint:contextcheck // it outlives the call
 	}
 	return c.settle(ctx, found, 0)
 }
 
-// incarnate gives this life of the coordinator a nonce, unless it has one, and returns what the coordinator holds.
+// nameIncarnation gives the coordinator's incarnation a nonce unless it has
+// one, and returns the coordinator's records.
 func (c *Clock) incarnate(ctx context.Context) (*records, error) {
 	mine := incarnationRecord{Nonce: rand.Text(), Cluster: c.cfg.ClusterID}
 	found, _, err := c.createOnly(ctx, keyIncarnation, nil, put(keyIncarnation, mine.encode()))
 	return found, err
 }
 
-// claim returns the epoch that was claimed in this life of the coordinator, claiming one if need be.
+// claim returns the epoch claimed in this incarnation, and claims one if there
+// is none.
 func (c *Clock) claim(ctx context.Context, life []byte) (int64, error) {
-	// Only now that the life is fixed: epochs read before it could miss a life in between, and claim its epoch again.
+	// Read the epochs only after the incarnation is named. An earlier read
+	// could miss an incarnation in between, and claim its epoch again.
 	highest, err := c.highestEpoch(ctx)
 	if err != nil {
 		return 0, err
@@ -98,7 +107,8 @@ func (c *Clock) claim(ctx context.Context, life []byte) (int64, error) {
 		return 0, errStartOver
 	}
 	if found.claim < highest {
-		// Claims grow from life to life, and no member is above the last: this life is an old one, restored.
+		// Claims grow with each incarnation, and no member is above the latest.
+		// So this is an old incarnation, restored from a snapshot.
 		err := c.destroy(ctx, valueIs(keyIncarnation, life), "the coordinator went back to an older epoch"+restored,
 			zap.Int64("epoch", found.claim), zap.Int64("at_least", highest))
 		return 0, errors.Join(errStartOver, err)
@@ -106,7 +116,8 @@ func (c *Clock) claim(ctx context.Context, life []byte) (int64, error) {
 	return found.claim, nil
 }
 
-// create creates the clock and returns the records of the one that is there now, whose ever it is.
+// create creates the clock unless another process has done so, and returns the
+// records of the clock that now exists.
 func (c *Clock) create(ctx context.Context, life []byte, rec epochRecord) (found *records, created bool, err error) {
 	ops := []*pb.RequestOp{put(keyEpoch, rec.encode()), put(keyHand, handRecord{Nonce: rand.Text()}.encode()), deleteRecords(keyEnded, keyEnded+"\x00")}
 	for _, key := range digitKeys {
@@ -120,7 +131,8 @@ func (c *Clock) create(ctx context.Context, life []byte, rec epochRecord) (found
 	return found, created, err
 }
 
-// createOnly runs ops if key is absent and guard holds. It returns the records as they are then.
+// createOnly runs ops if key is absent and guard holds. It returns the records
+// after the transaction, and whether ops ran.
 func (c *Clock) createOnly(ctx context.Context, key string, guard []*pb.Compare, ops ...*pb.RequestOp) (*records, bool, error) {
 	resp, err := c.exchange(ctx, &pb.TxnRequest{
 		Compare: append(guard, absent(key)),
@@ -137,12 +149,13 @@ func (c *Clock) createOnly(ctx context.Context, key string, guard []*pb.Compare,
 	return found, resp.Succeeded, nil
 }
 
-// raiseBehind raises every member's fence to the base of a new epoch, behind the caller's back: it closes at once the
-// stamps of older epochs that never landed, which readers would wait for. Nothing depends on it.
+// raiseFencesAsync raises every member's fence to the base of a new epoch, in
+// the background. That closes the uncommitted stamps of older epochs, for which
+// readers would otherwise wait. Safety does not depend on it.
 func (c *Clock) raiseBehind(epoch, base int64) {
 	c.life.Spawn(func() {
 		if err := c.raiseFences(c.life.Context(), epoch, base); err != nil {
-			c.log.Debug("fences were not raised to the new epoch's base", zap.Error(err))
+			c.log.Debug("failed to raise the fences to the new epoch's base", zap.Error(err))
 		}
 	})
 }

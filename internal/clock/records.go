@@ -14,8 +14,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Everything that metaetcd keeps on the coordinator has a name in [Prefix, prefixEnd). The clock's own records are
-// those in [clockPrefix, clockEnd); they come and go as one.
+// All of metaetcd's keys on the coordinator are in [Prefix, prefixEnd). The
+// clock's own records are in [clockPrefix, clockEnd) and are deleted together.
 const (
 	Prefix    = "\x00metaetcd/"
 	prefixEnd = "\x00metaetcd0"
@@ -27,20 +27,24 @@ const (
 	keyClaim       = clockPrefix + "claim"
 	keyEpoch       = clockPrefix + "epoch"
 	keyHand        = clockPrefix + "hand"
-	keyEnded       = clockPrefix + "ended"  // the epoch whose hold was revoked, until the next clock exists
-	keyWanted      = clockPrefix + "wanted" // the nonce of a hold that somebody wants to end
+	// keyRevoked names the epoch whose hold was revoked, until the next clock
+	// exists.
+	keyEnded = clockPrefix + "ended"
+	// keyWanted holds the nonce of a hold whose end a process has requested.
+	keyWanted = clockPrefix + "wanted"
 
 	digitPrefix = clockPrefix + "w_"
 	digitEnd    = clockPrefix + "w`"
 )
 
-// digits is the number of keys whose versions spell the clock.
+// digits is the number of keys whose versions make up the clock.
 const digits = 12
 
-// MaxTake is the largest number of stamps that one Take may ask for: what one transaction can add.
+// MaxTake is the most stamps that one transaction can allocate, and so the
+// limit for one Take.
 const MaxTake = 1<<digits - 1
 
-// digitKeys holds the digits' names; that of weight 2^i is at i, and they sort by i.
+// digitKeys[i] is the key of the digit with weight 2^i. The keys sort by i.
 var digitKeys = func() (keys [digits][]byte) {
 	for i := range keys {
 		keys[i] = fmt.Appendf(nil, "%s%02d", digitPrefix, i)
@@ -48,13 +52,15 @@ var digitKeys = func() (keys [digits][]byte) {
 	return keys
 }()
 
-// incarnationRecord names one life of the coordinator's data: a wiped coordinator gets another nonce.
+// incarnationRecord identifies one copy of the coordinator's data. A wiped
+// coordinator gets a new nonce.
 type incarnationRecord struct {
 	Nonce   string `json:"nonce"`
 	Cluster uint64 `json:"cluster,string"` // the meta cluster's id
 }
 
-// epochRecord says where the clock of an epoch began. It does not change while the epoch goes on.
+// epochRecord stores where an epoch's clock began. It does not change during
+// the epoch.
 type epochRecord struct {
 	Epoch   int64  `json:"epoch"`
 	Base    int64  `json:"base"`
@@ -62,12 +68,14 @@ type epochRecord struct {
 	Cluster uint64 `json:"cluster,string"`
 }
 
-// handRecord says in whose hands the clock is. While it is shared, the clock stands at the epoch's Base, plus Ahead, plus what the digits
-// say. While a process holds it, that process counts on from there in memory, and nobody adds. Every add compares the record byte by
-// byte, and each change of hands has a nonce of its own.
+// ownershipRecord says whether a process holds the clock. A shared clock's
+// value is the epoch's Base, plus Ahead, plus the digits. A holder counts on
+// from there in memory, and no process allocates on the coordinator. Every
+// allocation compares the record's bytes, and each change of ownership has a
+// new nonce.
 type handRecord struct {
 	Nonce string `json:"nonce"`
-	Ahead int64  `json:"ahead"` // stamps that were counted in memory
+	Ahead int64  `json:"ahead"` // stamps counted in memory
 	Held  bool   `json:"held"`
 }
 
@@ -77,7 +85,8 @@ func (r incarnationRecord) encode() []byte { return mustMarshal(r) }
 
 func (r epochRecord) encode() []byte { return mustMarshal(r) }
 
-// mustMarshal cannot fail: the records hold nothing but numbers and strings.
+// mustMarshal cannot fail, because the records hold only numbers, strings and
+// booleans.
 func mustMarshal(v any) []byte {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -88,7 +97,8 @@ func mustMarshal(v any) []byte {
 
 func encodeClaim(epoch int64) []byte { return strconv.AppendInt(nil, epoch, 10) }
 
-// records is what the coordinator holds of the clock. What is missing is zero.
+// records is the clock's state on the coordinator. Missing records have zero
+// values.
 type records struct {
 	incarnation    incarnationRecord
 	incarnationRaw []byte
@@ -102,11 +112,12 @@ type records struct {
 	wanted         string
 	ended          bool
 	endedRaw       []byte
-	sum            int64 // of the digits
-	damaged        bool  // there is an epoch, and not all that makes a clock
+	sum            int64 // weighted sum of the digits
+	damaged        bool  // the epoch exists, but a digit or the ownership record does not
 }
 
-// clock is where the clock stands, or stood when a process took it.
+// clock returns the clock's value. During a hold, it is the value at which the
+// clock was acquired.
 func (r *records) clock() int64 { return r.epoch.Base + r.hand.Ahead + r.sum }
 
 // intact reports whether the coordinator still has all data of the epoch
@@ -117,7 +128,8 @@ func (r *records) intact(claim int64) bool {
 	return r.ended && (len(r.endedRaw) == 0 || bytes.Equal(r.endedRaw, encodeClaim(claim-1)))
 }
 
-// cluster is the meta cluster that the records belong to; 0: there are none.
+// cluster returns the meta cluster that owns the records, or 0 if there are
+// none.
 func (r *records) cluster() uint64 {
 	if r.epochRaw != nil {
 		return r.epoch.Cluster
@@ -125,7 +137,7 @@ func (r *records) cluster() uint64 {
 	return r.incarnation.Cluster
 }
 
-// check refuses records of another meta cluster than mine.
+// check rejects records that belong to another meta cluster.
 func (r *records) check(mine uint64) error {
 	if (r.epochRaw != nil || r.incarnationRaw != nil) && r.cluster() != mine {
 		return &ForeignCoordinatorError{Cluster: r.cluster()}
@@ -164,7 +176,8 @@ func parseRecords(kvs []*mvccpb.KeyValue) (*records, error) {
 	return r, nil
 }
 
-// sumDigits returns what the digits of a clock add to its base; ok is false when some are missing.
+// sumDigits returns the weighted sum of the digits. ok is false if any is
+// missing.
 func sumDigits(kvs []*mvccpb.KeyValue) (sum int64, ok bool) {
 	if len(kvs) != digits {
 		return 0, false
@@ -183,7 +196,8 @@ func appendDigitPuts(ops []*pb.RequestOp, k int64) []*pb.RequestOp {
 	return ops
 }
 
-// digitPuts raise the digits' versions and leave their values alone. They are shared by all requests.
+// digitPuts raise the digits' versions without changing their values. All
+// requests share them.
 var digitPuts = func() (ops [digits]*pb.RequestOp) {
 	for i := range ops {
 		ops[i] = request.Put(&pb.PutRequest{Key: digitKeys[i], IgnoreValue: true})

@@ -14,16 +14,19 @@ func valueIs(key string, value []byte) *pb.Compare { return request.ValueIs([]by
 
 func absent(key string) *pb.Compare { return request.Absent([]byte(key), nil) }
 
-// roomFor is read, but fails where a record could not be put: an etcd that is out of space refuses whatever has a put, also one that never runs.
+// readIfWritable returns a transaction that only runs read, but fails if etcd
+// has no space for the record at key. A full etcd rejects any transaction that
+// contains a put, even in a branch that is not taken.
 func roomFor(key string, read *pb.RequestOp) *pb.TxnRequest {
 	return &pb.TxnRequest{
-		Compare: []*pb.Compare{absent(key), valueIs(key, nil)}, // never both
+		Compare: []*pb.Compare{absent(key), valueIs(key, nil)}, // never both true
 		Success: []*pb.RequestOp{put(key, make([]byte, 128))},  // longer than any record
 		Failure: []*pb.RequestOp{read},
 	}
 }
 
-// readDigits and readRecords end the clock's transactions. They are shared by all requests.
+// readDigits and readRecords are the last operations of the clock's
+// transactions. All requests share them.
 var (
 	readDigits = request.Range(&pb.RangeRequest{
 		Key: []byte(digitPrefix), RangeEnd: []byte(digitEnd), KeysOnly: true,

@@ -1,28 +1,42 @@
-// Package lease keeps the leases of a meta cluster. docs/architecture/leases.md has the protocol.
+// Package lease implements the leases of a meta cluster. See
+// docs/architecture/leases.md for the protocol.
 //
-// A lease is three things:
+// A lease consists of:
 //
-//	timer      a native lease on the coordinator, and attached to it the sentinel, a key that names the lease. Keep-alives go
-//	           there: no member, no stamp, no disk. The lease lives as long as its sentinel.
-//	record     `lease/<id>` on every member: which grant of the id it is, its TTL, and whether it is dead. A put that attaches
-//	           a key compares it.
-//	entries    `attached/<id>/<key>` on the key's member, for each attached key: written and deleted with the key.
+//   - A timer, which is an etcd lease on the coordinator, and the sentinel, a
+//     key attached to the timer. The lease is alive while its sentinel exists.
+//     Keep-alives go only to the timer (timer.go, renew.go).
+//   - A record on every member, which holds the grant, the TTL and whether the
+//     lease is dead. A put that attaches a key compares it (member.go,
+//     cache.go).
+//   - An entry for each attached key, on the key's member. It is written and
+//     deleted with the key.
 //
-// A member knows of no lease and so never removes a key by itself. It ends like this: the sentinel goes (expiry, or
-// revocation); every record is marked dead; the attached keys are deleted by stamped transactions; the records go.
+// A member has no etcd leases, so it never deletes a key by itself. When the
+// sentinel expires or is revoked, a process reaps the lease: it marks every
+// record dead, deletes the attached keys with stamped transactions, and removes
+// the records (reap.go, reaper.go).
 //
 // Invariants:
 //
-//   - a grant has a random name that no other has, of whatever id: nothing that comes late can hit a later grant of the id.
-//   - a record comes after its sentinel, and only in the epoch in which the sentinel was seen. So a rebuild of the coordinator,
-//     which raises the members to a new epoch before it reads the records, restores every timer that it has to.
-//   - a record is marked dead only in an epoch in which the coordinator showed no sentinel of its grant, or beside another that
-//     is dead already. No record is removed before all are dead, so one that is dead among others proves the death.
-//   - a record is removed only when no entry of its lease is left on its member; a dead one gains none.
-//   - a member that is away lacks the record of a grant, or its keys, until it is back; one record proves a grant, and one that is dead its end.
-//   - a key is deleted as one that was seen attached, at the revision it was seen at, while the record was dead.
-//   - ErrLeaseNotFound is answered only when no sentinel is there and no record lives: no key is attached afterwards.
+//   - Each grant has a random number that is unique across all lease ids, so a
+//     late request cannot affect a later grant of the same id.
+//   - A record is written after its sentinel, and only in the epoch in which
+//     the sentinel was seen. A rebuild raises the members to a new epoch before
+//     it reads the records, so it restores every timer that is needed.
+//   - A record is marked dead only in an epoch in which the grant had no
+//     sentinel, or if another of its records is already dead. No record is
+//     removed until all are dead, so one dead record proves that the lease has
+//     ended.
+//   - A record is removed only when its member has no entries of the lease. A
+//     dead record gains no entries.
+//   - An unavailable member may lack a grant's record, or keep an ended lease's
+//     keys, until it recovers. One record anywhere proves the grant.
+//   - A key is deleted only if it is unchanged since it was seen attached under
+//     a dead record.
+//   - ErrLeaseNotFound is returned only when the lease has neither a sentinel
+//     nor a live record, so no key can be attached afterwards.
 //
-// Every step can be repeated, by any process, and none needs to know who began: what a process leaves behind when it dies
-// is in the sentinels and records. What each crash leaves is listed in docs/architecture/leases.md.
+// Any process can repeat any step. The sentinels and records hold all that is
+// needed to finish the work of a process that died.
 package lease

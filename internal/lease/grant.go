@@ -16,12 +16,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// maxTTL is etcd's limit of a TTL, in seconds.
+// maxTTL is etcd's largest TTL, in seconds.
 const maxTTL = 9_000_000_000
 
-// Grant creates a lease, with a random id if id is 0, and returns it with the TTL that the coordinator made of the wanted
-// one. Errors are etcd's: ErrGRPCLeaseTTLTooLarge, ErrGRPCLeaseExist. Members that are away get the record when it is needed there, but
-// for those that may have one of an earlier grant of the id: that would pass for this one's.
+// Grant creates a lease, with a random id if id is 0. It returns the id and the
+// TTL that the coordinator chose, or etcd's ErrGRPCLeaseTTLTooLarge or
+// ErrGRPCLeaseExist.
+//
+// An unavailable member gets its record later, when it is needed. But Grant
+// waits for a member that may have a record of an earlier grant of the id,
+// which could be mistaken for this one's.
 func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error) {
 	if ttl > maxTTL {
 		return 0, 0, rpctypes.ErrGRPCLeaseTTLTooLarge
@@ -44,7 +48,9 @@ func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error)
 	}
 }
 
-// grant makes one attempt. errGone: the timer ran out before all was done, and nothing is left but on members that are away, and what tells of it.
+// grant makes one attempt to grant a lease. It returns errGone if the timer
+// expired before the grant was complete. The grant is then reaped, except for
+// records on unavailable members and the dead records that prove its end.
 func (l *Lessor) grant(ctx context.Context, id, ttl int64, needed []int) (int64, error) {
 	began, g := time.Now(), newGrant()
 	ttl, err := l.startTimer(ctx, g, ttl)
@@ -58,7 +64,7 @@ func (l *Lessor) grant(ctx context.Context, id, ttl int64, needed []int) (int64,
 	}
 	switch {
 	case errors.Is(err, errExists):
-		l.life.Spawn(func() { _, _ = l.stopTimer(l.life.Context(), g) }) //nolint:contextcheck // beside the caller; it would run out anyway
+		l.life.Spawn(func() { _, _ = l.stopTimer(l.life.Context(), g) }) //nolint:contextcheck // best effort in the background: the timer would expire anyway
 	case errors.Is(err, errGone):
 		_, err := l.reap(ctx, grant{id, g})
 		if err != nil && !errors.Is(err, errAlive) && !errors.Is(err, errHeld) && !errors.Is(err, wire.ErrAway) {
@@ -68,7 +74,7 @@ func (l *Lessor) grant(ctx context.Context, id, ttl int64, needed []int) (int64,
 	return ttl, err
 }
 
-// restart gives a timer its full TTL again, after a grant that took long.
+// restart resets a timer to its full TTL after a slow grant.
 func (l *Lessor) restart(ctx context.Context, g int64) error {
 	left, err := l.renew.once(ctx, g)
 	if err == nil && left <= 0 {
@@ -77,9 +83,14 @@ func (l *Lessor) restart(ctx context.Context, g int64) error {
 	return err
 }
 
-// establish enters the records of a grant whose timer runs, while its sentinel is there: begin, post or confirm, sees to that. Any
-// process may do it, and again. Members that are away and not needed are left out: one record is enough for a rebuild of the coordinator, and any
-// process enters the others that it needs. errExists: the lease has another grant; errGone: this one has ended, and may have left records.
+// establish writes the records of a grant whose timer is running. It first
+// calls begin, which is putSentinel or checkSentinel, to ensure that the
+// sentinel exists. Any process may call it, repeatedly.
+//
+// Unavailable members are skipped unless they are in needed: one record is
+// enough for a rebuild, and a process that needs another writes it then.
+// establish returns errExists if the lease has another grant, and errGone if
+// this grant has ended, in which case it may have left records.
 func (l *Lessor) establish(
 	ctx context.Context, id int64, rec format.LeaseRecord,
 	begin func(ctx context.Context, holds []*pb.Compare, id int64, rec format.LeaseRecord) error, needed []int,
@@ -94,21 +105,23 @@ func (l *Lessor) establish(
 			if old, err = l.enter(ctx, epoch, id, rec, needed); err != nil || old != nil {
 				return err
 			}
-			// The grant may have ended meanwhile, and the records have come when all that it had left was gone.
+			// The grant may have ended meanwhile, and these records may have
+			// arrived after it was reaped.
 			return l.confirm(ctx, holds, id, rec)
 		})
 		if err != nil || old == nil {
 			return err
 		}
-		// Its sentinel has gone, or there would be no room for this one.
+		// The older grant has ended, or this one could not have a sentinel.
 		if _, err := l.reapWhole(ctx, grant{id, old.Grant}); err != nil && !errors.Is(err, errAlive) {
 			return err
 		}
 	}
 }
 
-// Dead returns those of some leases that do not exist. They are at their end for everybody: none of their keys is left. The
-// others have a record on the members that are named.
+// Dead returns the ids of the leases that do not exist, after making sure that
+// all their keys are gone. It ensures that the other leases have a record on
+// the given members.
 func (l *Lessor) Dead(ctx context.Context, ids []int64, members []int) ([]int64, error) {
 	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
@@ -135,7 +148,7 @@ func (l *Lessor) Dead(ctx context.Context, ids []int64, members []int) ([]int64,
 	return dead, nil
 }
 
-// clear reaps what is left of a lease that had no sentinel.
+// clear reaps the remains of a lease that was seen without a sentinel.
 func (l *Lessor) clear(ctx context.Context, id int64) error {
 	recs, err := l.look(ctx, id, 0, l.everywhere)
 	if err != nil {
@@ -147,14 +160,16 @@ func (l *Lessor) clear(ctx context.Context, id int64) error {
 			continue
 		}
 		done = append(done, rec.Grant)
-		if _, err := l.reapWhole(ctx, grant{id, rec.Grant}); err != nil && !errors.Is(err, errAlive) { // alive: granted since
+		if _, err := l.reapWhole(ctx, grant{id, rec.Grant}); err != nil && !errors.Is(err, errAlive) {
+			// errAlive means that it was granted since
 			return err
 		}
 	}
 	return nil
 }
 
-// present returns the grant of a lease that lives, as far as is known here.
+// currentGrant returns the record of a live lease from the cache, or else from
+// its sentinel.
 func (l *Lessor) present(ctx context.Context, id int64) (format.LeaseRecord, bool, error) {
 	if rec, ok := l.book.Living(id); ok {
 		return rec, true, nil
@@ -162,12 +177,15 @@ func (l *Lessor) present(ctx context.Context, id int64) (format.LeaseRecord, boo
 	return l.sentinel(ctx, id)
 }
 
-// Revoke ends a lease and returns when its keys are deleted, with the revision of that, or 0 if this process deleted none.
-// rpctypes.ErrGRPCLeaseNotFound: there is no such lease.
+// Revoke ends a lease and waits until its keys are deleted. It returns the
+// revision of the last delete, or 0 if this process deleted nothing. It returns
+// rpctypes.ErrGRPCLeaseNotFound if there is no such lease.
 func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
 	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
-	// Not as the book has it: that may be behind, and a timer that is gone when its revocation is repeated must have run before.
+	// Read the sentinel, not the cache, which may be stale. stopTimer counts a
+	// timer that is missing on a retry as revoked, so the timer must have been
+	// running before.
 	rec, lives, err := l.sentinel(ctx, id)
 	for err == nil && lives {
 		var stopped bool
@@ -191,22 +209,24 @@ func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
 	return 0, err
 }
 
-// end reaps a grant whose timer was stopped.
+// finishRevoke reaps a grant whose timer was revoked.
 func (l *Lessor) end(ctx context.Context, g grant) (int64, error) {
 	for {
 		r, err := l.reapWhole(ctx, g)
 		if !errors.Is(err, errAlive) {
 			return r.rev, err
 		}
-		// That was found out before, or the coordinator has lost its data since, and the timer is there again.
+		// Either a shared reap saw the sentinel before the revocation, or a
+		// rebuild has restored the timer since.
 		if _, err := l.stopTimer(ctx, g.grant); err != nil {
 			return 0, err
 		}
 	}
 }
 
-// TimeToLive returns what is left of a lease, in seconds, its TTL, and its keys, sorted, if they are wanted. -1: there is none, and then
-// none of its keys is left.
+// TimeToLive returns a lease's remaining and granted TTL in seconds and, if
+// withKeys is set, its sorted keys. If the lease does not exist, left is -1 and
+// all its keys are gone.
 func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left, ttl int64, keys [][]byte, err error) {
 	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
@@ -225,7 +245,8 @@ func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left,
 		if rec, lives, err = l.sentinel(ctx, id); err != nil {
 			return 0, 0, nil, err
 		}
-		if lives && !retry.Wait(ctx) { // it has run out, and the coordinator has not come to it yet
+		if lives && !retry.Wait(ctx) {
+			// the timer has expired, but the coordinator has not revoked it yet
 			return 0, 0, nil, ctx.Err()
 		}
 	}
@@ -250,7 +271,7 @@ func (l *Lessor) keys(ctx context.Context, id int64) ([][]byte, error) {
 	return keys, err
 }
 
-// Leases lists the leases that live, those first that end first.
+// Leases lists the live leases in order of expiry.
 func (l *Lessor) Leases(ctx context.Context) ([]int64, error) {
 	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()
@@ -267,11 +288,12 @@ func (l *Lessor) Leases(ctx context.Context) ([]int64, error) {
 		ids[g] = id
 	}
 	var list []int64
-	for _, t := range resp.Leases { // in the order of their ends
+	for _, t := range resp.Leases { // in order of expiry
 		if id, ok := ids[t.ID]; ok {
 			list = append(list, id)
 			delete(ids, t.ID)
 		}
 	}
-	return append(list, slices.Sorted(maps.Values(ids))...), nil // the server that listed the timers may lag behind
+	// the server that listed the timers may lag
+	return append(list, slices.Sorted(maps.Values(ids))...), nil
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Clock is the epoch of the coordinator; see internal/clock.
+// Clock provides the coordinator's epoch; see package clock.
 type Clock interface {
 	Present() (epoch int64, holds []*pb.Compare)
 	Sync(ctx context.Context) (epoch int64, err error)
@@ -29,77 +29,90 @@ type Clock interface {
 type Member struct {
 	Name string
 	Txn  func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error)
-	// There returns a context that ends when the member turns out to be away. nil: it never does.
+	// UpContext returns a context that ends when the member becomes
+	// unavailable. If it is nil, the member always counts as available.
 	There func() context.Context
 }
 
-// Attached is a key that was seen attached to a lease, as it was at a revision of the meta cluster.
+// Attached is a key that was seen attached to a lease, with its mod revision at
+// that time.
 type Attached struct {
 	Key []byte
 	Rev int64
 }
 
-// Config is what a Lessor works with.
+// Config configures a Lessor.
 type Config struct {
 	Clock Clock
-	// KV, Lease and Watch are the coordinator's. They send writes once: see internal/wire.
+	// KV, Lease and Watch are clients of the coordinator. They do not retry
+	// writes; see package wire.
 	KV    pb.KVClient
 	Lease pb.LeaseClient
-	Watch func() clientv3.Watcher // opens one that the lessor closes
+	Watch func() clientv3.Watcher // opens a watcher, which the lessor closes
 
 	Members []Member
-	// Known tells what is known of a key that a member has shown at a member revision without its value: the user's revision and
-	// lease. May be nil.
+	// Known returns the revision and lease of a key that was read from a member
+	// without its value, if the process knows them for that member revision. It
+	// may be nil.
 	Known func(kv *mvccpb.KeyValue) (rev, lease int64, ok bool)
-	// Delete deletes those of the keys that are still as they were seen, by stamped transactions, and returns the last
-	// revision of these.
+	// Delete deletes the keys that are unchanged since they were seen, with
+	// stamped transactions. It returns the revision of the last one.
 	Delete func(ctx context.Context, keys []Attached) (rev int64, err error)
 
-	MaxTxnOps int // the members', at least 2
+	MaxTxnOps int // the members' limit; at least 2
 	Logger    *zap.Logger
-	OnReaped  func() // a lease that had died is gone, and this process removed records of it; may be nil
+	// OnReaped is called when an ended lease is gone and this process removed
+	// at least one of its records. It may be nil.
+	OnReaped func()
 }
 
-// Lessor is one process's part in the leases of a meta cluster. It is safe for concurrent use.
+// Lessor serves one process's lease requests and reaps ended leases. It is safe
+// for concurrent use.
 //
-// What it asks of the coordinator and the members it asks again until they answer or the caller's context ends.
+// It retries requests to the coordinator and the members until they respond or
+// the caller's context ends.
 type Lessor struct {
 	cfg   Config
 	book  *Book
 	renew *renewer
 
-	life *syncutil.Stopper // ends with Close
+	life *syncutil.Stopper // stopped by Close
 
-	ofCoordinator *sharing   // transactions that may travel with others
-	ofMembers     []*sharing // and the writes to each member
-	memberReads   []*sharing // batched apart from writes: a read must show the state at its response's revision
-	everywhere    []int      // the indices of all members
+	ofCoordinator *sharing
+	ofMembers     []*sharing // by member
+	// memberReads are batched separately from writes, because a read must show
+	// the state at its response's revision.
+	memberReads []*sharing
+	everywhere  []int // indices of all members
 
-	dying  singleflight.Group // reaps, by grant
-	places chan struct{}      // of reaps in the background
+	dying  singleflight.Group // reaps in progress, by grant
+	places chan struct{}      // semaphore for background reaps
 
 	unwatched, unreaped, unrenewed syncutil.Outage
 
-	owned sync.Map // grants that were brought and whose sentinel hangs on their own timer, as this process has seen to; see own
+	// adopted holds the imported grants whose sentinel this process has moved
+	// to their own timer; see adoptSentinel.
+	owned sync.Map
 
 	mu        sync.Mutex
 	scheduled map[grant]struct{}
-	unknown   map[int64][]waiter // for renewals of leases that have no timer, by lease
+	unknown   map[int64][]waiter // callers of renewUnknown, by lease
 }
 
-// requestTimeout bounds one request, which is then sent again.
+// requestTimeout limits one attempt of a request, which is then retried.
 const requestTimeout = 5 * time.Second
 
 var (
 	errEpoch  = errors.New("the epoch has ended")
 	errGone   = errors.New("the lease has ended")
 	errExists = errors.New("the lease exists")
-	errAlive  = errors.New("the lease lives")
+	errAlive  = errors.New("the lease is alive")
 	errHeld   = errors.New("a transaction holds the lease")
 	errMoved  = errors.New("a record has changed")
 )
 
-// New returns a lessor that knows nothing yet: its Book is to be loaded, and then Run.
+// New returns a lessor with an empty cache. Call Load for each member, and then
+// Run.
 func New(cfg Config) *Lessor {
 	cfg.MaxTxnOps = max(cfg.MaxTxnOps, 2)
 	l := &Lessor{
@@ -117,19 +130,20 @@ func New(cfg Config) *Lessor {
 	return l
 }
 
-// Run starts to reap, in the background.
+// Run starts reaping in the background.
 func (l *Lessor) Run() { l.life.Spawn(l.reapers) }
 
-// Shut ends the lessor, without waiting: what waits for it gets context.Canceled. It is idempotent.
+// Stop stops the lessor without waiting. Pending calls return context.Canceled.
+// It is idempotent.
 func (l *Lessor) Shut() { l.life.Stop(context.Canceled) }
 
-// Close is Shut, and returns when nothing of the lessor is left.
+// Close stops the lessor and waits for its goroutines.
 func (l *Lessor) Close() {
 	l.Shut()
 	l.life.Wait()
 }
 
-// Book is what the process knows of the members' records.
+// Cache returns this process's cache of the members' lease records.
 func (l *Lessor) Book() *Book { return l.book }
 
 // retryTransient repeats a request until it gets a response or a definite
@@ -162,14 +176,15 @@ func (l *Lessor) member(ctx context.Context, i int, req *pb.TxnRequest) (*pb.Txn
 	})
 }
 
-// sync learns of the coordinator's epoch after something was refused because of it.
+// sync catches up with the coordinator's epoch after an epoch guard has failed.
 func (l *Lessor) sync(ctx context.Context) error {
 	_, err := l.cfg.Clock.Sync(ctx)
 	return err
 }
 
-// newGrant names a grant. The native lease of that name would be refused if, against all odds, there were one.
+// newGrant returns a random grant number. In the unlikely event of a collision,
+// the coordinator rejects a second timer with that id.
 func newGrant() int64 { return 1 + rand.Int64N(1<<62) }
 
-// own is the record of a grant, as living members have it.
+// liveRecord returns the record of a grant that has not ended.
 func own(g, ttl int64) format.LeaseRecord { return format.LeaseRecord{Grant: g, TTL: ttl} }

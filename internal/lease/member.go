@@ -29,8 +29,8 @@ func (l *Lessor) records(ctx context.Context, member int) ([]*mvccpb.KeyValue, e
 	return resp.Responses[0].GetResponseRange().Kvs, nil
 }
 
-// Load fills the book with all records of a member, at a revision at or after that of any earlier read. The changes that
-// follow are for its stream to tell.
+// Load fills the cache with all records of a member, at a revision no older
+// than any earlier read. The member's stream supplies later changes.
 func (l *Lessor) Load(ctx context.Context, member int) error {
 	key, end := format.LeaseRange()
 	resp, err := l.member(ctx, member, &pb.TxnRequest{Success: []*pb.RequestOp{getOp(key, end)}})
@@ -40,8 +40,8 @@ func (l *Lessor) Load(ctx context.Context, member int) error {
 	return l.book.Load(member, resp.Header.Revision, resp.Responses[0].GetResponseRange().Kvs)
 }
 
-// Look reads a lease's record on a member into the book.
-func (l *Lessor) Look(ctx context.Context, member int, id int64) (rec format.LeaseRecord, there bool, err error) {
+// ReadRecord reads a lease's record from a member and updates the cache.
+func (l *Lessor) Look(ctx context.Context, member int, id int64) (rec format.LeaseRecord, exists bool, err error) {
 	resp, err := l.with(ctx, l.memberReads[member], &pb.TxnRequest{Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
@@ -49,23 +49,25 @@ func (l *Lessor) Look(ctx context.Context, member int, id int64) (rec format.Lea
 	return l.learn(member, resp.Header.Revision, id, resp.Responses[0].GetResponseRange())
 }
 
-func (l *Lessor) learn(member int, rev, id int64, r *pb.RangeResponse) (rec format.LeaseRecord, there bool, err error) {
-	if there = len(r.GetKvs()) == 1; there {
+func (l *Lessor) learn(member int, rev, id int64, r *pb.RangeResponse) (rec format.LeaseRecord, exists bool, err error) {
+	if exists = len(r.GetKvs()) == 1; exists {
 		if rec, err = format.ParseLease(r.Kvs[0].Value); err != nil {
 			return rec, false, err
 		}
 	}
-	l.book.Learn(member, rev, id, rec, there)
-	return rec, there, nil
+	l.book.Learn(member, rev, id, rec, exists)
+	return rec, exists, nil
 }
 
-// look reads a lease's records on all members, those of one grant (0: of any). The others are nil, and those of members that are away and not
-// needed: wire.ErrAway.
+// readRecords reads a lease's record from every member. An element is nil if
+// the member has no record of grant g (of any grant, if g is 0). It is also nil
+// if the member is unavailable and not in needed; the error is then
+// wire.ErrAway.
 func (l *Lessor) look(ctx context.Context, id, g int64, needed []int) ([]*format.LeaseRecord, error) {
 	recs := make([]*format.LeaseRecord, len(l.cfg.Members))
 	err := l.answering(ctx, needed, func(ctx context.Context, i int) error {
-		rec, there, err := l.Look(ctx, i, id)
-		if there && (g == 0 || rec.Grant == g) {
+		rec, exists, err := l.Look(ctx, i, id)
+		if exists && (g == 0 || rec.Grant == g) {
 			recs[i] = &rec
 		}
 		return err
@@ -73,9 +75,10 @@ func (l *Lessor) look(ctx context.Context, id, g int64, needed []int) ([]*format
 	return recs, err
 }
 
-// enter puts the record of a grant on all members that work in epoch (otherwise errEpoch) and have none of the lease. It
-// returns the record of an older grant if one is in the way. errGone: the grant is dead on some member. Members that are away and not needed
-// are left out.
+// putRecords puts a grant's record on every member that has none for the lease.
+// It skips unavailable members that are not in needed. It returns the record of
+// an older grant if one is in the way, errEpoch if a member is in another
+// epoch, and errGone if the grant is dead on some member.
 func (l *Lessor) enter(ctx context.Context, epoch, id int64, rec format.LeaseRecord, needed []int) (old *format.LeaseRecord, err error) {
 	var mu sync.Mutex
 	key, holds := format.LeaseKey(id), epochIs(epoch)
@@ -116,9 +119,10 @@ func (l *Lessor) enter(ctx context.Context, epoch, id int64, rec format.LeaseRec
 	return old, err
 }
 
-// kill marks the records of a grant dead, on members that work in epoch (otherwise errEpoch), once no transaction holds the
-// lease there (otherwise errHeld). Members without a record of the grant are left alone, and so are those without space: it removes their records
-// from recs.
+// markDead marks the records of a grant dead. It returns errEpoch if a member
+// is in another epoch, and errHeld if a transaction holds the lease there. It
+// skips members without a record, and full members, whose element of recs it
+// sets to nil.
 func (l *Lessor) kill(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) error {
 	key, holds := format.LeaseKey(id), epochIs(epoch)
 	held, heldEnd := format.HeldRange(id)
@@ -147,21 +151,22 @@ func (l *Lessor) kill(ctx context.Context, epoch, id int64, recs []*format.Lease
 		if err != nil {
 			return err
 		}
-		found, there, err := l.learn(i, resp.Header.Revision, id, t.Responses[0].GetResponseRange())
+		found, exists, err := l.learn(i, resp.Header.Revision, id, t.Responses[0].GetResponseRange())
 		switch {
 		case err != nil:
 			return err
-		case there && found == *recs[i]:
+		case exists && found == *recs[i]:
 			return errHeld
-		case there && found == dead:
+		case exists && found == dead:
 			return nil
 		}
 		return errMoved
 	})
 }
 
-// bury removes a dead record from its members, where no entry of the lease is left, and reports whether it has removed any. errMoved:
-// there is an entry.
+// removeRecords removes a dead record from every member that has no entry of
+// the lease left, and reports whether it removed any. It returns errMoved if an
+// entry remains.
 func (l *Lessor) bury(ctx context.Context, id int64, dead format.LeaseRecord) (buried bool, err error) {
 	var removed atomic.Bool
 	key := format.LeaseKey(id)
@@ -180,8 +185,8 @@ func (l *Lessor) bury(ctx context.Context, id int64, dead format.LeaseRecord) (b
 			l.book.Learn(i, resp.Header.Revision, id, format.LeaseRecord{}, false)
 			return nil
 		}
-		found, there, err := l.learn(i, resp.Header.Revision, id, resp.Responses[0].GetResponseRange())
-		if err == nil && there && found == dead {
+		found, exists, err := l.learn(i, resp.Header.Revision, id, resp.Responses[0].GetResponseRange())
+		if err == nil && exists && found == dead {
 			err = errMoved
 		}
 		return err
@@ -189,14 +194,17 @@ func (l *Lessor) bury(ctx context.Context, id int64, dead format.LeaseRecord) (b
 	return removed.Load(), err
 }
 
-// entriesAtOnce bounds the entries read by one request.
+// entryPageSize limits the entries that one request reads.
 const entriesAtOnce = 5000
 
-// unfit reports whether the answer to a read, which may be repeated in pieces, was more than a borrowed client takes in one message.
+// tooLarge reports whether a response exceeded the message limit of a client
+// that the user supplied. The read can be repeated in smaller pieces.
 func unfit(err error) bool { return status.Code(err) == codes.ResourceExhausted }
 
-// attached reads a member's entries of a lease, and of their keys which are attached and which have gone. All requests compare
-// the record, if one is given: errMoved says that it is another one. The member must have been seen with it.
+// attached reads a member's entries of a lease. It returns the keys that are
+// still attached, and the stale entries of those that are not. If rec is set,
+// the member must have been seen with that record; every request compares it,
+// and attached returns errMoved if it has changed.
 func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format.LeaseRecord) (keys []Attached, stale [][]byte, err error) {
 	var holds []*pb.Compare
 	if rec != nil {
@@ -231,8 +239,9 @@ func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format
 	return keys, stale, nil
 }
 
-// states sorts the keys of some entries into those that are attached to the lease and those that are not. It reads the values, which
-// have the leases in front of them, only of keys that are not known as they are now.
+// classify appends to keys or stale, depending on whether each entry's key is
+// still attached to the lease. The lease id is in the value's header, so
+// classify reads the values of keys that Config.Known does not know.
 func (l *Lessor) states(
 	ctx context.Context, member int, id int64, holds []*pb.Compare, entries []*mvccpb.KeyValue, keys []Attached, stale [][]byte,
 ) ([]Attached, [][]byte, error) {
@@ -277,7 +286,8 @@ func (l *Lessor) states(
 	return keys, stale, nil
 }
 
-// keysOf reads the keys that entries name, with their values or without. errMoved: the compares do not hold.
+// keysOf reads the keys that the entries name. It returns errMoved if the guard
+// fails.
 func (l *Lessor) keysOf(ctx context.Context, member int, holds []*pb.Compare, entries []*mvccpb.KeyValue, keysOnly bool) ([]*pb.RangeResponse, error) {
 	req := &pb.TxnRequest{Compare: holds}
 	for _, e := range entries {
@@ -305,7 +315,7 @@ func (l *Lessor) keysOf(ctx context.Context, member int, holds []*pb.Compare, en
 	return found, nil
 }
 
-// drop deletes entries of a dead lease whose keys are not attached.
+// drop deletes the stale entries of a dead lease.
 func (l *Lessor) drop(ctx context.Context, member int, id int64, dead format.LeaseRecord, entries [][]byte) error {
 	for part := range slices.Chunk(entries, l.cfg.MaxTxnOps-1) {
 		req := &pb.TxnRequest{
@@ -325,13 +335,14 @@ func (l *Lessor) drop(ctx context.Context, member int, id int64, dead format.Lea
 	return nil
 }
 
-// Entry says that a key was attached to a lease.
+// Entry records that a key was attached to a lease.
 type Entry struct {
 	Lease int64
 	Key   []byte
 }
 
-// Drop deletes entries of a member whose keys are absent: nobody else would, before the lease ends.
+// Drop deletes the given entries from a member if their keys are absent. They
+// would otherwise stay until the lease ends.
 func (l *Lessor) Drop(ctx context.Context, member int, entries []Entry) error {
 	for part := range slices.Chunk(entries, max(l.cfg.MaxTxnOps/2-1, 1)) {
 		req := &pb.TxnRequest{Success: []*pb.RequestOp{translate.Note()}}

@@ -16,19 +16,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
-// reaped is what a process did of a reap.
+// reapResult is this process's share of a reap.
 type reaped struct {
-	rev    int64 // of the last of its deletes, or 0
-	buried bool  // it has removed a record
+	rev    int64 // revision of its last delete, or 0
+	buried bool  // it removed a record
 }
 
-// reapWhole is reap, and waits for members that are away and for transactions that hold the lease. A member without space it does not wait for.
+// reapAndWait is like reap, but waits for unavailable members and for
+// transactions that hold the lease. It fails if a member is full.
 func (l *Lessor) reapWhole(ctx context.Context, g grant) (all reaped, err error) {
 	for retry := (syncutil.Backoff{}); ; {
 		r, err := l.reap(ctx, g)
 		all.rev, all.buried = max(all.rev, r.rev), all.buried || r.buried
-		if refused, ok := errors.AsType[full](err); ok {
-			return all, refused.error
+		if fullErr, ok := errors.AsType[full](err); ok {
+			return all, fullErr.error
 		}
 		held := errors.Is(err, errHeld)
 		if !held && !errors.Is(err, wire.ErrAway) {
@@ -40,23 +41,24 @@ func (l *Lessor) reapWhole(ctx context.Context, g grant) (all reaped, err error)
 	}
 }
 
-// reap brings a grant that has died to its end, and returns when nothing of it is left. errAlive: it has not died; errHeld: a
-// transaction holds it; wire.ErrAway: it is at its end on the members that answer and have space. Callers in this process share the work, which
-// goes on when they leave.
+// reap removes the keys and records of a grant that has ended. It returns
+// errAlive if the grant has not ended, errHeld if a transaction holds it, and
+// wire.ErrAway if it was reaped only on the members that are available and have
+// space. Concurrent callers in this process share the work.
 func (l *Lessor) reap(ctx context.Context, g grant) (reaped, error) {
 	type result struct {
 		reaped
 		err error
 	}
 	done := make(chan result, 1)
-	l.life.Spawn(func() { // it goes on when its callers have left
+	l.life.Spawn(func() { // the reap continues if its callers leave
 		r, err, _ := l.dying.Do(strconv.FormatInt(g.grant, 16), func() (any, error) { return l.reapAlone(tracing.Follow(l.life.Context(), ctx), g) })
 		done <- result{r.(reaped), err}
 	})
 	select {
 	case r := <-done:
 		return r.reaped, r.err
-	case <-ctx.Done(): // at the latest with the lessor
+	case <-ctx.Done(): // at the latest when the lessor stops
 		return reaped{}, ctx.Err()
 	}
 }
@@ -83,12 +85,13 @@ func (l *Lessor) reapAlone(ctx context.Context, g grant) (all reaped, err error)
 	}
 }
 
-// reapOnce makes one attempt. errMoved: there is more to do.
+// reapOnce makes one attempt to reap a grant. It returns errMoved if work
+// remains.
 func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reaped, err error) {
-	var away error
+	var unavailable error
 	but := func(err error) error {
 		if errors.Is(err, wire.ErrAway) {
-			away, err = err, nil
+			unavailable, err = err, nil
 		}
 		return err
 	}
@@ -99,7 +102,7 @@ func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reaped, err error) {
 	}
 	known := slices.DeleteFunc(slices.Clone(recs), func(r *format.LeaseRecord) bool { return r == nil })
 	if len(known) == 0 {
-		return r, away
+		return r, unavailable
 	}
 	if !slices.ContainsFunc(known, func(r *format.LeaseRecord) bool { return r.Dead }) {
 		if err := l.hasDied(ctx, holds, g); err != nil {
@@ -112,27 +115,28 @@ func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reaped, err error) {
 	dead := *known[0]
 	dead.Dead = true
 	r.rev, err = l.empty(ctx, g.id, recs, dead)
-	if err = but(err); err != nil || away != nil {
-		return r, errors.Join(err, away)
+	if err = but(err); err != nil || unavailable != nil {
+		return r, errors.Join(err, unavailable)
 	}
 	r.buried, err = l.bury(ctx, g.id, dead)
 	return r, err
 }
 
-// hasDied returns nil if the coordinator, in the epoch in which the compares hold, has no sentinel of the grant.
+// checkEnded returns nil if the coordinator has no sentinel of the grant,
+// errAlive if it has one, and errEpoch if the guard fails.
 func (l *Lessor) hasDied(ctx context.Context, holds []*pb.Compare, g grant) error {
-	s, there, err := l.sentinelIn(ctx, holds, g.id)
-	if err == nil && there && s.Grant == g.grant {
+	s, exists, err := l.sentinelIn(ctx, holds, g.id)
+	if err == nil && exists && s.Grant == g.grant {
 		err = errAlive
 	}
 	return err
 }
 
-// empty deletes the keys that are attached to a lease that is dead on all members that have a record of it. It returns the last
-// revision of that, or 0.
+// deleteKeys deletes the keys attached to a lease whose records in recs are all
+// marked dead. It returns the revision of the last delete, or 0.
 func (l *Lessor) empty(ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord) (int64, error) {
 	parts := make([][]Attached, len(recs))
-	away := l.answering(ctx, nil, func(ctx context.Context, i int) error {
+	unavailable := l.answering(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil {
 			return nil
 		}
@@ -144,8 +148,8 @@ func (l *Lessor) empty(ctx context.Context, id int64, recs []*format.LeaseRecord
 		return l.drop(ctx, i, id, dead, stale)
 	})
 	keys := slices.Concat(parts...)
-	if away != nil && !errors.Is(away, wire.ErrAway) || len(keys) == 0 {
-		return 0, away
+	if unavailable != nil && !errors.Is(unavailable, wire.ErrAway) || len(keys) == 0 {
+		return 0, unavailable
 	}
 	var rev int64
 	on := holders(parts)
@@ -154,19 +158,20 @@ func (l *Lessor) empty(ctx context.Context, id int64, recs []*format.LeaseRecord
 		return err
 	})
 	if len(on) == 1 || !wire.Full(err) {
-		return rev, cmp.Or(err, away)
+		return rev, cmp.Or(err, unavailable)
 	}
 	revs := make([]int64, len(parts))
-	err = l.answering(ctx, nil, func(ctx context.Context, i int) (err error) { // each by itself: one has no space
+	err = l.answering(ctx, nil, func(ctx context.Context, i int) (err error) {
+		// A member is full, so delete on each member separately.
 		if len(parts[i]) > 0 {
 			revs[i], err = l.cfg.Delete(ctx, parts[i])
 		}
 		return err
 	})
-	return max(rev, slices.Max(revs)), cmp.Or(err, away)
+	return max(rev, slices.Max(revs)), cmp.Or(err, unavailable)
 }
 
-// holders are the members that have some of the keys.
+// membersWithKeys returns the indices of the parts that are not empty.
 func holders(parts [][]Attached) (members []int) {
 	for i, keys := range parts {
 		if len(keys) > 0 {

@@ -16,37 +16,41 @@ import (
 )
 
 const (
-	// reapsAtOnce bounds the leases that a process reaps in the background at one time.
+	// maxConcurrentReaps limits a process's background reaps.
 	reapsAtOnce = 32
-	// reapAfter is how long a process waits at least, and at most twice as long, before it reaps a lease whose sentinel has
-	// gone: the one that revoked it, or whoever is first, then has marked it.
-	// Marking takes three round trips. If it takes longer than this under load,
-	// all processes reap the same lease and their deletes conflict.
+	// reapDelay is how long a process waits before it reaps a lease whose
+	// sentinel is gone; jitter adds up to as much again. By then the revoking
+	// process, or the quickest one, has marked the lease dead. Marking takes
+	// three round trips. If it takes longer than this under load, all processes
+	// reap the same lease and their deletes conflict.
 	reapAfter = 100 * time.Millisecond
-	// standBack is how long a process leaves a lease alone that another one is reaping.
+	// yieldDelay is how long a process leaves a lease to another process that
+	// is reaping it.
 	standBack = time.Second
-	// lookAgain is how often all records are held against the sentinels, for what nobody has noticed.
+	// reconcileInterval is how often all records are compared with the
+	// sentinels, to catch ended leases that the watch missed.
 	lookAgain = 10 * time.Second
-	// lookSoon is how long a living record that has just appeared goes unchecked: it may be a late one, of a grant that was reaped.
+	// newRecordDelay is how soon a new live record is compared with its
+	// sentinel. It may be a late write of a grant that was already reaped.
 	lookSoon = 200 * time.Millisecond
-	// reapRetry is how long a failed reap rests.
+	// reapRetryDelay is the pause after a failed reap or watch.
 	reapRetry = time.Second
 )
 
-// reapers watches the sentinels, and reaps leases whose sentinel has gone.
+// runReaper watches the sentinels and reaps the leases whose sentinel is gone.
 func (l *Lessor) reapers() {
 	for !l.life.Stopped() {
 		if err := l.watchSentinels(l.life.Context()); err != nil && !l.life.Stopped() {
 			if l.unwatched.Begins() {
-				l.cfg.Logger.Warn("the coordinator's leases cannot be watched; trying again", zap.Error(err))
+				l.cfg.Logger.Warn("failed to watch the coordinator's leases; retrying", zap.Error(err))
 			}
 			_ = syncutil.Pause(l.life.Context(), reapRetry)
 		}
 	}
 }
 
-// watchSentinels follows one stream of the coordinator, until it ends or the epoch does: the next life of a coordinator has
-// other revisions.
+// watchSentinels follows one watch on the coordinator until the watch or the
+// epoch ends. A new incarnation of the coordinator has different revisions.
 func (l *Lessor) watchSentinels(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -69,14 +73,14 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 				return err
 			}
 			if resp.Created {
-				again.Reset(0) // for what came before
+				again.Reset(0) // catch up on earlier deletes
 				if l.unwatched.Ends() {
 					l.cfg.Logger.Info("the coordinator's leases are watched again")
 				}
 			}
 			for _, ev := range resp.Events {
 				if rec, ok := l.book.Living(sentinelOf(ev.Kv.Key)); ok {
-					l.schedule(grant{sentinelOf(ev.Kv.Key), rec.Grant}) //nolint:contextcheck // what is scheduled is the lessor's
+					l.schedule(grant{sentinelOf(ev.Kv.Key), rec.Grant}) //nolint:contextcheck // the reap outlives the call
 				}
 			}
 		case <-again.C:
@@ -86,7 +90,7 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 			l.renew.forget()
 			again.Reset(lookAgain)
 		case <-news:
-			news = nil // until then
+			news = nil // ignore further signals until the timer fires
 			soon.Reset(lookSoon)
 		case <-soon.C:
 			news = l.book.news
@@ -101,12 +105,12 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 	}
 }
 
-// reconcile looks at all grants that have a record.
+// reconcile checks every grant that has a record.
 func (l *Lessor) reconcile(ctx context.Context) error {
 	return l.compare(ctx, l.book.all(), allSentinels())
 }
 
-// lookAt looks at some of them.
+// checkGrants checks the given grants.
 func (l *Lessor) lookAt(ctx context.Context, grants []grant) error {
 	for part := range slices.Chunk(grants, l.cfg.MaxTxnOps) {
 		var reads []*pb.RequestOp
@@ -120,8 +124,9 @@ func (l *Lessor) lookAt(ctx context.Context, grants []grant) error {
 	return nil
 }
 
-// compare schedules those of some grants that have a record and no sentinel. The sentinels are read when the records are known: they
-// come before them.
+// scheduleEnded schedules a reap for each of the grants that has no sentinel.
+// The sentinels must be read after the records were seen, because a grant
+// writes its sentinel first.
 func (l *Lessor) compare(ctx context.Context, grants []grant, reads ...*pb.RequestOp) error {
 	sentinels, err := l.sentinels(ctx, reads...)
 	if err != nil {
@@ -129,13 +134,14 @@ func (l *Lessor) compare(ctx context.Context, grants []grant, reads ...*pb.Reque
 	}
 	for _, g := range grants {
 		if sentinels[g.id] != g.grant {
-			l.schedule(g) //nolint:contextcheck // what is scheduled is the lessor's
+			l.schedule(g) //nolint:contextcheck // the reap outlives the call
 		}
 	}
 	return nil
 }
 
-// schedule makes sure that a grant that seems to have died is reaped, by this process or another.
+// schedule ensures that this process or another reaps a grant that appears to
+// have ended.
 func (l *Lessor) schedule(g grant) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -153,7 +159,9 @@ func (l *Lessor) schedule(g grant) {
 	}
 }
 
-// see waits until a grant is gone, or turns out to live. It reaps it, after others had their chance: the mark is the election.
+// ensureReaped returns when a grant is gone or turns out to be alive. It reaps
+// the grant after giving other processes a chance. A dead record acts as the
+// election: it shows that another process has begun.
 func (l *Lessor) see(g grant) {
 	stoodBack, held := false, syncutil.Backoff{}
 	for wait := reapAfter + rand.N(reapAfter); syncutil.Pause(l.life.Context(), wait) == nil; {
@@ -178,15 +186,17 @@ func (l *Lessor) see(g grant) {
 			}
 			return
 		}
-		if errors.Is(err, errHeld) && held.Wait(l.life.Context()) { // perhaps for as long as a member is away: others have its place
+		if errors.Is(err, errHeld) && held.Wait(l.life.Context()) {
+			// The hold may last as long as a member is unavailable, so wait
+			// without occupying a reap slot.
 			stoodBack, wait = true, 0
 			continue
 		}
 		if !l.life.Stopped() && l.unreaped.Begins() {
-			l.cfg.Logger.Warn("a lease could not be reaped and is tried again", zap.Int64("lease", g.id), zap.Error(err))
+			l.cfg.Logger.Warn("failed to reap a lease; retrying", zap.Int64("lease", g.id), zap.Error(err))
 		}
 		if wait = reapRetry + rand.N(reapRetry); errors.Is(err, wire.ErrAway) {
-			l.allThere(l.life.Context()) // nothing is left to be done before
+			l.allThere(l.life.Context()) // nothing more can be done until then
 		}
 	}
 }

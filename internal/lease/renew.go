@@ -20,17 +20,21 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Renew gives a lease its full TTL again, in seconds, and tells done: 0 if there is none, and then none of its keys is left. What does not pass by
-// itself is told as an error, like the refusal of a cluster; while one does not answer, the renewal goes on. Renew does not wait. done is called
-// once, from a goroutine that serves others as well, unless the lessor is closed or ctx ends before: then it may not be.
+// Renew resets a lease to its full TTL, without blocking. It calls done with
+// the TTL in seconds, or with 0 if the lease does not exist, in which case all
+// its keys are gone. It retries while a cluster does not respond, and reports
+// permanent errors such as a rejection.
+//
+// done is called once, from a goroutine that also serves other callers. It may
+// not be called if ctx ends or the lessor is closed first.
 func (l *Lessor) Renew(ctx context.Context, id int64, done func(ttl int64, err error)) {
 	w := waiter{ctx, done}
 	rec, ok := l.book.Living(id)
 	if !ok || l.hasRest(rec) {
-		l.renewUnknown(id, w) //nolint:contextcheck // others share it
+		l.renewUnknown(id, w) //nolint:contextcheck // other callers share the renewal
 		return
 	}
-	l.renew.add(ctx, rec.Grant, func(ttl int64, err error) { //nolint:contextcheck // others share it
+	l.renew.add(ctx, rec.Grant, func(ttl int64, err error) { //nolint:contextcheck // other callers share the renewal
 		if ttl > 0 || err != nil {
 			done(ttl, err)
 			return
@@ -39,13 +43,14 @@ func (l *Lessor) Renew(ctx context.Context, id int64, done func(ttl int64, err e
 	})
 }
 
-// waiter waits for a renewal until its context ends.
+// waiter is a caller that waits for a renewal until its context ends.
 type waiter struct {
 	ctx  context.Context
 	done func(ttl int64, err error)
 }
 
-// join lets more wait beside others. Those who have left are dropped when there is no room: clients ask again and again while nobody answers.
+// addWaiters appends to ws. Before it grows the slice, it drops the waiters
+// that have left, because clients keep sending keep-alives during an outage.
 func join(ws []waiter, more ...waiter) []waiter {
 	if len(ws)+len(more) > cap(ws) {
 		ws = slices.DeleteFunc(ws, func(w waiter) bool { return w.ctx.Err() != nil })
@@ -53,8 +58,9 @@ func join(ws []waiter, more ...waiter) []waiter {
 	return append(ws, more...)
 }
 
-// renewUnknown renews a lease of which this process knows no timer: the coordinator may have lost it, the book may be
-// behind, it was brought, or it has ended. All who ask meanwhile share the answer.
+// renewUnknown renews a lease whose timer this process does not know: the
+// coordinator has lost it, the cache is stale, or the lease was imported or has
+// ended. Concurrent callers share the result.
 func (l *Lessor) renewUnknown(id int64, w waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,7 +80,7 @@ func (l *Lessor) renewUnknown(id int64, w waiter) {
 		case l.life.Stopped():
 			return
 		case l.unrenewed.Begins():
-			l.cfg.Logger.Warn("a lease could not be renewed", zap.Int64("lease", id), zap.Error(err))
+			l.cfg.Logger.Warn("failed to renew a lease", zap.Int64("lease", id), zap.Error(err))
 		}
 		l.mu.Lock()
 		ws := l.unknown[id]
@@ -105,12 +111,17 @@ func (l *Lessor) renewByName(ctx context.Context, id int64) (int64, error) {
 	}
 }
 
-// renewer renews timers over one stream to the coordinator, which is opened with the first of them. Safe for concurrent use.
+// renewer renews timers over one stream to the coordinator, which it opens on
+// first use. It is safe for concurrent use.
 //
-// The coordinator answers in order, and renews a timer that has run out when it has revoked it, which takes long when thousands have run out at
-// once. So only timers that cannot have run out share the stream; any other is renewed on a stream of its own. Who comes while a
-// renewal of the same timer waits to be sent shares it; and one is sent when the last is answered, or never will be. So
-// however long the coordinator is silent, and however often its clients ask, each timer is renewed once when it is back.
+// The coordinator responds in order, and responds for an expired timer only
+// after revoking it, which is slow when thousands expire at once. So only
+// timers that cannot have expired use the shared stream. Any other gets a
+// stream of its own.
+//
+// Callers share a renewal of the same timer that has not been sent yet, and a
+// timer has at most one renewal in flight. So renewals do not pile up during an
+// outage, however long it lasts and however often clients retry.
 type renewer struct {
 	lease pb.LeaseClient
 	life  *syncutil.Stopper
@@ -121,12 +132,12 @@ type renewer struct {
 
 	mu      sync.Mutex
 	running bool
-	queue   []*renewal          // to be sent; none of a timer that is out
-	waiting map[int64]*renewal  // to be sent, in the queue or when an earlier one of the same timer is answered
-	out     map[int64]struct{}  // timers with a renewal that is to be answered
-	sent    []*renewal          // to be answered on the shared stream
-	alone   int                 // how many are renewed on streams of their own
-	runs    map[int64]time.Time // timers that run until then, at least
+	queue   []*renewal          // ready to send; excludes timers in inFlight
+	waiting map[int64]*renewal  // unsent renewals: queued, or behind one in flight
+	out     map[int64]struct{}  // timers with a renewal in flight
+	sent    []*renewal          // in flight on the shared stream, in order
+	alone   int                 // number of dedicated streams
+	runs    map[int64]time.Time // time before which each timer cannot expire
 }
 
 type renewal struct {
@@ -136,20 +147,22 @@ type renewal struct {
 }
 
 const (
-	// renewTimeout is how long the coordinator may take for an answer before the stream is taken for dead.
+	// renewTimeout is how long the coordinator may take to respond before the
+	// stream is considered dead.
 	renewTimeout = 5 * time.Second
-	// aloneAtOnce bounds the streams for single timers.
+	// maxDedicatedStreams limits the streams that serve a single timer.
 	aloneAtOnce = 1024
 )
 
-func newRenewer(life *syncutil.Stopper, cfg Config) *renewer {
+func newRenewer(stopper *syncutil.Stopper, cfg Config) *renewer {
 	return &renewer{
-		lease: cfg.Lease, life: life, log: cfg.Logger, woken: make(chan struct{}, 1),
+		lease: cfg.Lease, life: stopper, log: cfg.Logger, woken: make(chan struct{}, 1),
 		waiting: map[int64]*renewal{}, out: map[int64]struct{}{}, runs: map[int64]time.Time{},
 	}
 }
 
-// add renews a timer; done must be fast, and may not be called when ctx has ended. Its error is a refusal of the coordinator.
+// add queues a renewal of a timer. done must be fast, and may not be called if
+// ctx ends. It receives an error only if the coordinator rejects the request.
 func (rn *renewer) add(ctx context.Context, g int64, done func(ttl int64, err error)) {
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
@@ -169,7 +182,7 @@ func (rn *renewer) add(ctx context.Context, g int64, done func(ttl int64, err er
 	r.who = join(r.who, waiter{ctx, done})
 }
 
-// answeredLocked lets the next renewal of a timer be sent.
+// finishLocked ends a timer's renewal in flight and queues the next one.
 func (rn *renewer) answeredLocked(g int64) {
 	delete(rn.out, g)
 	if r := rn.waiting[g]; r != nil {
@@ -178,7 +191,8 @@ func (rn *renewer) answeredLocked(g int64) {
 	}
 }
 
-// joinLocked adds those to a renewal that is about to be sent again who wait for the next one: they came before it, too.
+// joinLocked moves the waiters of a timer's next renewal to r, which is about
+// to be resent. That is safe because they arrived before the resend.
 func (rn *renewer) joinLocked(r *renewal) {
 	if next := rn.waiting[r.grant]; next != nil {
 		r.who = join(r.who, next.who...)
@@ -186,14 +200,14 @@ func (rn *renewer) joinLocked(r *renewal) {
 	}
 }
 
-// once renews a timer and returns its TTL, 0 if there is none.
+// renewAndWait renews a timer and returns its TTL, or 0 if it does not exist.
 func (rn *renewer) once(ctx context.Context, g int64) (int64, error) {
-	type answer struct {
+	type result struct {
 		ttl int64
 		err error
 	}
-	answered := make(chan answer, 1)
-	rn.add(ctx, g, func(ttl int64, err error) { answered <- answer{ttl, err} })
+	answered := make(chan result, 1)
+	rn.add(ctx, g, func(ttl int64, err error) { answered <- result{ttl, err} })
 	select {
 	case a := <-answered:
 		return a.ttl, a.err
@@ -202,7 +216,8 @@ func (rn *renewer) once(ctx context.Context, g int64) (int64, error) {
 	}
 }
 
-// started notes that a timer was started or renewed, at the earliest at a time; with a TTL of 0 that there is none.
+// started records that a timer was started or renewed no earlier than at. A TTL
+// of 0 means that it does not exist.
 func (rn *renewer) started(g int64, at time.Time, ttl int64) {
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
@@ -214,10 +229,11 @@ func (rn *renewer) startedLocked(g int64, at time.Time, ttl int64) {
 		delete(rn.runs, g)
 		return
 	}
-	rn.runs[g] = at.Add(time.Duration(min(ttl, maxTTL)) * time.Second / 3 * 2) // the rest is for the way
+	// leave a third for network delay
+	rn.runs[g] = at.Add(time.Duration(min(ttl, maxTTL)) * time.Second / 3 * 2)
 }
 
-// forget drops what is of no use any more.
+// prune drops the entries of aliveUntil that have passed.
 func (rn *renewer) forget() {
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
@@ -228,7 +244,7 @@ func (rn *renewer) forget() {
 // run serves the queue until the renewer's context ends.
 func (rn *renewer) run() {
 	var retry syncutil.Backoff
-	refusals := 0 // in a row: a stream whose token has run out is refused once
+	refusals := 0 // consecutive; an expired token causes only one
 	for !rn.life.Stopped() {
 		answered, err := rn.serve()
 		if rn.life.Stopped() {
@@ -246,11 +262,11 @@ func (rn *renewer) run() {
 			refusals++
 		}
 		if rn.outage.Begins() {
-			rn.log.Warn("the stream of keep-alives broke off; trying again", zap.Error(err))
+			rn.log.Warn("the keep-alive stream failed; retrying", zap.Error(err))
 		}
 		rn.mu.Lock()
 		if len(rn.sent) > 0 {
-			delete(rn.runs, rn.sent[0].grant) // it may be the one that held up the others
+			delete(rn.runs, rn.sent[0].grant) // it may have blocked the others
 		}
 		for _, r := range rn.sent {
 			rn.joinLocked(r)
@@ -258,15 +274,15 @@ func (rn *renewer) run() {
 			rn.waiting[r.grant] = r
 		}
 		rn.queue, rn.sent = append(rn.sent, rn.queue...), nil
-		var told []*renewal
+		var rejected []*renewal
 		if refusals > 1 {
-			told, rn.queue = rn.queue, nil
-			for _, r := range told {
+			rejected, rn.queue = rn.queue, nil
+			for _, r := range rejected {
 				delete(rn.waiting, r.grant)
 			}
 		}
 		rn.mu.Unlock()
-		for _, r := range told {
+		for _, r := range rejected {
 			for _, w := range r.who {
 				w.done(0, wire.Name("", err))
 			}
@@ -275,7 +291,8 @@ func (rn *renewer) run() {
 	}
 }
 
-// serve sends and receives on one stream until it fails, and reports whether there was an answer at all.
+// serve sends and receives on one stream until it fails, and reports whether
+// any response arrived.
 func (rn *renewer) serve() (answered bool, err error) {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(rn.life.Context()))
 	var sender sync.WaitGroup
@@ -292,7 +309,7 @@ func (rn *renewer) serve() (answered bool, err error) {
 		for batch := rn.take(ctx, overdue); batch != nil; batch = rn.take(ctx, overdue) {
 			for _, r := range batch {
 				if stream.Send(&pb.LeaseKeepAliveRequest{ID: r.grant}) != nil {
-					return // Recv says why
+					return // Recv returns the cause
 				}
 			}
 		}
@@ -307,7 +324,7 @@ func (rn *renewer) serve() (answered bool, err error) {
 			return answered, errNotAsked(resp)
 		}
 		if answered = true; rn.outage.Ends() {
-			rn.log.Info("keep-alives are answered again")
+			rn.log.Info("the keep-alive stream has recovered")
 		}
 		for _, w := range r.who {
 			w.done(resp.TTL, nil)
@@ -316,14 +333,15 @@ func (rn *renewer) serve() (answered bool, err error) {
 }
 
 func errNotAsked(resp *pb.LeaseKeepAliveResponse) error {
-	return fmt.Errorf("metaetcd: the coordinator renewed lease %x, which was not asked for", resp.ID)
+	return fmt.Errorf("metaetcd: the coordinator renewed lease %x, which was not requested", resp.ID)
 }
 
-// take waits for renewals to send on the shared stream. Nil: ctx has ended.
+// take waits for renewals to send on the shared stream. It returns nil if ctx
+// ends.
 func (rn *renewer) take(ctx context.Context, overdue *time.Timer) []*renewal {
 	for {
 		rn.mu.Lock()
-		batch := rn.nextLocked() //nolint:contextcheck // what it starts lives as long as the renewer
+		batch := rn.nextLocked() //nolint:contextcheck // dedicated streams outlive the shared one
 		if len(batch) > 0 {
 			if len(rn.sent) == 0 {
 				overdue.Reset(renewTimeout)
@@ -342,8 +360,9 @@ func (rn *renewer) take(ctx context.Context, overdue *time.Timer) []*renewal {
 	}
 }
 
-// nextLocked empties the queue, but for renewals that have to wait for a stream of their own. It returns those for the shared
-// stream.
+// nextLocked returns the queued renewals for the shared stream and starts
+// dedicated streams for the others. Those above maxDedicatedStreams stay
+// queued.
 func (rn *renewer) nextLocked() (batch []*renewal) {
 	now, left := time.Now(), rn.queue[:0]
 	for _, r := range rn.queue {
@@ -366,7 +385,9 @@ func (rn *renewer) nextLocked() (batch []*renewal) {
 	return batch
 }
 
-// refused reports whether an error of a stream is the coordinator's last word. A server that has lost its leadership says so with the code Unknown.
+// isRejection reports whether a stream's error is a definite rejection. The
+// code Unknown is not, because a server that has lost its leadership returns
+// it.
 func refused(err error) bool {
 	switch status.Code(err) {
 	case codes.Unknown, codes.Internal:
@@ -375,7 +396,8 @@ func refused(err error) bool {
 	return !wire.Passing(err)
 }
 
-// renewAlone renews a timer on a stream of its own, until it is answered or refused, or the renewer's context ends.
+// renewDedicated renews a timer on a stream of its own. It retries until the
+// coordinator responds or rejects it, or the renewer stops.
 func (rn *renewer) renewAlone(r *renewal) {
 	for retry := (syncutil.Backoff{}); ; {
 		rn.mu.Lock()
@@ -389,13 +411,13 @@ func (rn *renewer) renewAlone(r *renewal) {
 			rn.startedLocked(r.grant, at, ttl)
 			rn.answeredLocked(r.grant)
 			rn.mu.Unlock()
-			syncutil.Wake(rn.woken) // another one may have waited for the place
+			syncutil.Wake(rn.woken) // a queued renewal may be waiting for a free stream
 			for _, w := range r.who {
 				w.done(ttl, wire.Name("", err))
 			}
 			return
 		}
-		rn.log.Debug("a keep-alive has no answer and is sent again", zap.Error(err))
+		rn.log.Debug("a keep-alive got no response; retrying", zap.Error(err))
 		if !retry.Wait(rn.life.Context()) {
 			return
 		}
@@ -409,7 +431,8 @@ func (rn *renewer) ask(g int64) (ttl int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: g}); err != nil && !errors.Is(err, io.EOF) { // EOF: Recv says why
+	if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: g}); err != nil && !errors.Is(err, io.EOF) {
+		// after EOF, Recv returns the cause
 		return 0, err
 	}
 	resp, err := stream.Recv()
@@ -422,7 +445,8 @@ func (rn *renewer) ask(g int64) (ttl int64, err error) {
 	return resp.TTL, nil
 }
 
-// answer takes the renewal that has waited longest for its answer. Nil: that is of another timer.
+// matchResponse removes and returns the oldest renewal on the shared stream. It
+// returns nil if the response is for another timer.
 func (rn *renewer) answer(resp *pb.LeaseKeepAliveResponse, overdue *time.Timer) *renewal {
 	rn.mu.Lock()
 	defer rn.mu.Unlock()

@@ -7,7 +7,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// epochIs holds while a member works in epoch.
+// epochIs returns compares that hold while a member is in the given epoch.
 func epochIs(epoch int64) []*pb.Compare {
 	fence := []byte(format.KeyFence)
 	return []*pb.Compare{request.ValueAbove(fence, format.Number(epoch)), request.ValueBelow(fence, format.Number(epoch+1))}
@@ -25,13 +25,14 @@ func deleteOp(key []byte) *pb.RequestOp {
 	return request.Delete(&pb.DeleteRangeRequest{Key: key})
 }
 
-// ifHolds runs ops, in a branch that is taken because something did not hold, if it was not these compares. The answer to it
-// has succeeded then.
+// ifHolds returns a nested transaction that runs ops if cs hold. In a failure
+// branch, it shows whether cs or another compare caused the failure.
 func ifHolds(cs []*pb.Compare, ops ...*pb.RequestOp) []*pb.RequestOp {
 	return []*pb.RequestOp{request.Txn(&pb.TxnRequest{Compare: cs, Success: ops})}
 }
 
-// otherwise reads the answer of ifHolds. errEpoch: the compares did not hold.
+// nestedResponse returns the response to ifHolds, or errEpoch if its compares
+// failed.
 func otherwise(resp *pb.TxnResponse) (*pb.TxnResponse, error) {
 	if t := resp.Responses[0].GetResponseTxn(); t.GetSucceeded() {
 		return t, nil

@@ -20,7 +20,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Sentinels have names in [sentinelPrefix, sentinelEnd) on the coordinator, and the values of living records.
+// Sentinels are the keys in [sentinelPrefix, sentinelEnd) on the coordinator. A
+// sentinel's value is the lease's live record.
 const (
 	sentinelPrefix = clock.Prefix + "lease/"
 	sentinelEnd    = clock.Prefix + "lease0"
@@ -32,7 +33,8 @@ func sentinelKey(id int64) []byte {
 
 func sentinelOf(key []byte) int64 { return int64(binary.BigEndian.Uint64(key[len(sentinelPrefix):])) }
 
-// native asks the coordinator about its native leases, until it answers.
+// callLease calls a method of the coordinator's Lease service and retries
+// transient errors.
 func native[Req, Resp any](ctx context.Context, ask func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req) (*Resp, error) {
 	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*Resp, error) {
 		resp, err := ask(ctx, req)
@@ -40,8 +42,8 @@ func native[Req, Resp any](ctx context.Context, ask func(context.Context, *Req, 
 	})
 }
 
-// startTimer grants the native lease of a grant, and returns the TTL that the coordinator made of the wanted one. A grant
-// that has its timer already keeps it.
+// startTimer grants the timer of a grant and returns the TTL that the
+// coordinator chose. An existing timer is left as it is.
 func (l *Lessor) startTimer(ctx context.Context, g, ttl int64) (int64, error) {
 	resp, err := native(ctx, l.cfg.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: g, TTL: ttl})
 	switch {
@@ -57,12 +59,12 @@ func (l *Lessor) startTimer(ctx context.Context, g, ttl int64) (int64, error) {
 	return left.GetGrantedTTL(), err
 }
 
-// timer reads the native lease of a grant. A TTL of -1: there is none.
+// timer reads the timer of a grant. The TTL is -1 if there is none.
 func (l *Lessor) timer(ctx context.Context, g int64) (*pb.LeaseTimeToLiveResponse, error) {
 	return native(ctx, l.cfg.Lease.LeaseTimeToLive, &pb.LeaseTimeToLiveRequest{ID: g})
 }
 
-// stopTimer revokes the native lease of a grant. False: there was none.
+// stopTimer revokes the timer of a grant. stopped is false if there was none.
 func (l *Lessor) stopTimer(ctx context.Context, g int64) (stopped bool, err error) {
 	asked := 0
 	_, err = native(ctx, func(ctx context.Context, r *pb.LeaseRevokeRequest, _ ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
@@ -70,13 +72,14 @@ func (l *Lessor) stopTimer(ctx context.Context, g int64) (stopped bool, err erro
 		return l.cfg.Lease.LeaseRevoke(ctx, r)
 	}, &pb.LeaseRevokeRequest{ID: g})
 	if errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
-		return asked > 1, nil // an answer was lost, and then it may have been ours
+		return asked > 1, nil // an earlier attempt with a lost response may have revoked it
 	}
 	return err == nil, err
 }
 
-// post puts the sentinel of a grant whose timer runs, unless it is there. errExists: the lease has one of another grant; errEpoch:
-// the compares do not hold; errGone: the timer has run out.
+// putSentinel creates the sentinel of a grant whose timer is running, unless it
+// exists. It returns errExists if another grant has the sentinel, errEpoch if
+// the guard fails, and errGone if the timer has expired.
 func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec format.LeaseRecord) error {
 	key := sentinelKey(id)
 	resp, err := l.with(ctx, l.ofCoordinator, &pb.TxnRequest{
@@ -94,11 +97,11 @@ func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec fo
 	if err != nil {
 		return err
 	}
-	found, there, err := sentinelFrom(t.Responses[0].GetResponseRange())
+	found, exists, err := sentinelFrom(t.Responses[0].GetResponseRange())
 	switch {
 	case err != nil:
 		return err
-	case !there:
+	case !exists:
 		return fmt.Errorf("%w: sentinel of lease %x", format.ErrMalformed, id)
 	case found.Grant != rec.Grant:
 		return errExists
@@ -106,14 +109,15 @@ func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec fo
 	return nil
 }
 
-// confirm demands the sentinel of a grant. errExists: the lease has one of another grant; errEpoch: the compares do not hold; errGone:
-// it has none.
+// checkSentinel checks that a grant has its sentinel. It returns errExists if
+// another grant has it, errEpoch if the guard fails, and errGone if there is
+// none.
 func (l *Lessor) confirm(ctx context.Context, holds []*pb.Compare, id int64, rec format.LeaseRecord) error {
-	found, there, err := l.sentinelIn(ctx, holds, id)
+	found, exists, err := l.sentinelIn(ctx, holds, id)
 	switch {
 	case err != nil:
 		return err
-	case !there:
+	case !exists:
 		return errGone
 	case found.Grant != rec.Grant:
 		return errExists
@@ -121,8 +125,8 @@ func (l *Lessor) confirm(ctx context.Context, holds []*pb.Compare, id int64, rec
 	return nil
 }
 
-// sentinelIn reads a lease's sentinel in the epoch in which the compares hold, otherwise errEpoch.
-func (l *Lessor) sentinelIn(ctx context.Context, holds []*pb.Compare, id int64) (rec format.LeaseRecord, there bool, err error) {
+// sentinelIn reads a lease's sentinel. It returns errEpoch if the guard fails.
+func (l *Lessor) sentinelIn(ctx context.Context, holds []*pb.Compare, id int64) (rec format.LeaseRecord, exists bool, err error) {
 	resp, err := l.with(ctx, l.ofCoordinator, &pb.TxnRequest{Compare: holds, Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
@@ -133,7 +137,7 @@ func (l *Lessor) sentinelIn(ctx context.Context, holds []*pb.Compare, id int64) 
 	return sentinelFrom(resp.Responses[0].GetResponseRange())
 }
 
-func sentinelFrom(r *pb.RangeResponse) (rec format.LeaseRecord, there bool, err error) {
+func sentinelFrom(r *pb.RangeResponse) (rec format.LeaseRecord, exists bool, err error) {
 	if len(r.GetKvs()) == 0 {
 		return rec, false, nil
 	}
@@ -141,16 +145,17 @@ func sentinelFrom(r *pb.RangeResponse) (rec format.LeaseRecord, there bool, err 
 	return rec, err == nil, err
 }
 
-// sentinel reads a lease's sentinel. It is what says whether the lease lives.
-func (l *Lessor) sentinel(ctx context.Context, id int64) (rec format.LeaseRecord, there bool, err error) {
+// sentinel reads a lease's sentinel, which decides whether the lease is alive.
+func (l *Lessor) sentinel(ctx context.Context, id int64) (rec format.LeaseRecord, exists bool, err error) {
 	err = l.inEpoch(ctx, func(_ int64, holds []*pb.Compare) error {
-		rec, there, err = l.sentinelIn(ctx, holds, id)
+		rec, exists, err = l.sentinelIn(ctx, holds, id)
 		return err
 	})
-	return rec, there, err
+	return rec, exists, err
 }
 
-// Sentinels reads the sentinels of all leases that live, by lease, from a coordinator that somebody looks at from outside.
+// Sentinels reads the sentinels of all live leases, by lease id. It needs no
+// Lessor, and serves to inspect a coordinator.
 func Sentinels(ctx context.Context, coordinator pb.KVClient) (map[int64]format.LeaseRecord, error) {
 	resp, err := coordinator.Range(ctx, &pb.RangeRequest{Key: []byte(sentinelPrefix), RangeEnd: []byte(sentinelEnd)})
 	if err != nil {
@@ -165,10 +170,10 @@ func Sentinels(ctx context.Context, coordinator pb.KVClient) (map[int64]format.L
 	return all, nil
 }
 
-// allSentinels reads what its name says, as an operation for sentinels.
+// allSentinels returns an operation that reads every sentinel.
 func allSentinels() *pb.RequestOp { return getOp([]byte(sentinelPrefix), []byte(sentinelEnd)) }
 
-// sentinels returns those that the operations read: the grants that live, by lease.
+// sentinels runs reads of sentinels and returns the live grants, by lease id.
 func (l *Lessor) sentinels(ctx context.Context, reads ...*pb.RequestOp) (grants map[int64]int64, err error) {
 	err = l.inEpoch(ctx, func(_ int64, holds []*pb.Compare) error {
 		grants, err = l.sentinelsWhere(ctx, holds, reads...)
@@ -177,7 +182,7 @@ func (l *Lessor) sentinels(ctx context.Context, reads ...*pb.RequestOp) (grants 
 	return grants, err
 }
 
-// sentinelsWhere is sentinels, where the compares hold; otherwise errEpoch.
+// sentinelsIn is like sentinels, but returns errEpoch if the guard fails.
 func (l *Lessor) sentinelsWhere(ctx context.Context, holds []*pb.Compare, reads ...*pb.RequestOp) (map[int64]int64, error) {
 	resp, err := l.coordinator(ctx, &pb.TxnRequest{Compare: holds, Success: reads})
 	if err != nil {
@@ -199,7 +204,8 @@ func (l *Lessor) sentinelsWhere(ctx context.Context, holds []*pb.Compare, reads 
 	return grants, nil
 }
 
-// inEpoch runs f in the present epoch, again in a later one if that turns out to have ended.
+// inEpoch runs f in the current epoch, and again in the next one whenever f
+// returns errEpoch.
 func (l *Lessor) inEpoch(ctx context.Context, f func(epoch int64, holds []*pb.Compare) error) error {
 	for {
 		err := f(l.cfg.Clock.Present())
@@ -212,7 +218,9 @@ func (l *Lessor) inEpoch(ctx context.Context, f func(epoch int64, holds []*pb.Co
 	}
 }
 
-// restoredAtOnce bounds the sentinels that Restore puts by one transaction, and grantsAtOnce the timers that it starts at once.
+// restoreBatchSize is the number of sentinels that Restore puts in one
+// transaction. maxConcurrentGrants limits the timers that it starts
+// concurrently.
 const (
 	restoredAtOnce = 50
 	grantsAtOnce   = 32
@@ -222,28 +230,31 @@ const (
 // attached.
 var retryExpired = syncutil.RetryPolicy{Retryable: func(err error) bool { return errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) || errors.Is(err, errGone) }}
 
-// Restore gives a coordinator that has lost its data the timers of all living leases again, with their full TTL; see
-// clock.Config. The timers may run already while the new clock is made: keep-alives reach them.
-func (l *Lessor) Restore(ctx context.Context, life []*pb.Compare) error {
+// Restore recreates the timers of all live leases, with their full TTL, on a
+// coordinator that has lost its data; see clock.Config. The timers start before
+// the new clock exists, which is safe because keep-alives reach them.
+func (l *Lessor) Restore(ctx context.Context, guard []*pb.Compare) error {
 	living, err := l.living(ctx)
 	if err != nil {
 		return err
 	}
-	runs, err := l.sentinelsWhere(ctx, life, allSentinels())
+	runs, err := l.sentinelsWhere(ctx, guard, allSentinels())
 	if err != nil {
 		return err
 	}
 	var todo []grant
 	for id, rec := range living {
-		// A coordinator that has lost only its clock still has the timers. But a lease that was brought may have its sentinel on another one.
+		// A coordinator that has lost only its clock still has the timers. But
+		// an imported lease's sentinel may be on a temporary timer, so its own
+		// must be started.
 		if g, ok := runs[id]; !ok || g != rec.Grant || rec.Brought {
 			todo = append(todo, grant{id, rec.Grant})
 		}
 	}
 	for part := range slices.Chunk(todo, restoredAtOnce) {
-		// A timer that runs out before it has its sentinel is started again, and only those beside it are looked at again: there
-		// may be more leases than can be restored in the shortest TTL.
-		err := retryExpired.Do(ctx, func(ctx context.Context) error { return l.restore(ctx, life, part, living) })
+		// If a timer expires before its sentinel is attached, retry only this
+		// chunk: restoring all leases may take longer than the shortest TTL.
+		err := retryExpired.Do(ctx, func(ctx context.Context) error { return l.restore(ctx, guard, part, living) })
 		if err != nil {
 			return err
 		}
@@ -251,12 +262,13 @@ func (l *Lessor) Restore(ctx context.Context, life []*pb.Compare) error {
 	return nil
 }
 
-// restore starts the timers of some grants, as far as they do not run, and posts their sentinels. errGone: one has run out
-// meanwhile; errEpoch: life does not hold.
-func (l *Lessor) restore(ctx context.Context, life []*pb.Compare, part []grant, recs map[int64]format.LeaseRecord) error {
+// restore starts the missing timers of some grants and creates their sentinels.
+// It returns errGone if a timer has expired meanwhile, and errEpoch if the
+// incarnation's guard fails.
+func (l *Lessor) restore(ctx context.Context, guard []*pb.Compare, part []grant, recs map[int64]format.LeaseRecord) error {
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(grantsAtOnce)
-	req := &pb.TxnRequest{Compare: life}
+	req := &pb.TxnRequest{Compare: guard}
 	for _, t := range part {
 		g.Go(func() error {
 			_, err := l.startTimer(gctx, t.grant, recs[t.id].TTL)
@@ -278,8 +290,9 @@ func (l *Lessor) restore(ctx context.Context, life []*pb.Compare, part []grant, 
 	return err
 }
 
-// living reads all records of all members, and returns those of the leases that live: no member has marked them dead. Where
-// members have different grants of an id, none of them was acknowledged, and any will do.
+// liveRecords reads the records of all members and returns those that no member
+// has marked dead. If members have different grants of one id, none of them was
+// acknowledged, so any will do.
 func (l *Lessor) living(ctx context.Context) (map[int64]format.LeaseRecord, error) {
 	pages := make([][]*mvccpb.KeyValue, len(l.cfg.Members))
 	err := syncutil.FanOutAll(len(l.cfg.Members), func(i int) (err error) {

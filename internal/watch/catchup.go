@@ -11,15 +11,17 @@ import (
 )
 
 const (
-	// pieceEvents is how many events are read between two looks at the queue.
+	// chunkEvents is how many events the sender reads before it checks the
+	// queue again.
 	pieceEvents = 512
-	// noLimit lets catchUp read whatever is closed.
+	// noLimit lets catchUp read up to the closed revision.
 	noLimit = math.MaxInt64 - 1
-	// none is above every revision.
+	// noRevision is above every revision.
 	none = math.MaxInt64
 )
 
-// fallBehind makes the sender itself serve a watcher that has everything below cursor.
+// fallBehind makes the sender serve a watcher that has been sent everything
+// below cursor.
 func (s *stream) fallBehind(w *watcher, cursor int64) {
 	if w.gone.Load() {
 		return
@@ -29,14 +31,16 @@ func (s *stream) fallBehind(w *watcher, cursor int64) {
 	s.lagging.add(w)
 }
 
-// caughtUp takes a watcher out of lagging; the caller takes it out of behind.
+// caughtUp removes a watcher from s.lagging. The caller removes it from
+// s.behind.
 func (s *stream) caughtUp(w *watcher) {
 	s.lagging.remove(w)
 	w.sender.behind = false
 }
 
-// setAside takes a watcher out of lagging and behind, though it remains behind. The last one takes its place: there may be
-// any number of them, and all may be set aside.
+// setAside removes a watcher from s.lagging and s.behind, although it is still
+// behind. It swaps in the last watcher to take constant time, since very many
+// may be set aside at once.
 func (s *stream) setAside(w *watcher) {
 	s.lagging.remove(w)
 	i, last := w.sender.place, len(s.behind)-1
@@ -46,9 +50,10 @@ func (s *stream) setAside(w *watcher) {
 	s.behind = s.behind[:last]
 }
 
-// catchUp reads a piece of the log, up to the revision limit, from the cursor of one of the watchers behind, for all of
-// them that it helps. The watchers take turns, so that one with a long way to go does not hold up the others. It says
-// whether anybody needed it.
+// catchUp reads one chunk of the log, up to limit, from the cursor of a watcher
+// that is behind, and delivers it to every watcher that can use it. The
+// watchers take turns, so that one far behind does not delay the others.
+// catchUp reports whether any watcher needed it.
 func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	w := s.nextBehind(limit)
 	if w == nil {
@@ -92,7 +97,8 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	return true, nil
 }
 
-// unread returns the first revision from one on of which the log has not read all that somebody here lacks; 0: it has.
+// firstUnread returns the revision of the first unread event that a watcher
+// with a cursor at or above from still needs, or 0.
 func (s *stream) unread(evs []*mergedlog.Event, from int64) int64 {
 	for _, ev := range evs {
 		if ev.Unread != nil && s.lagging.wants(ev) && slices.ContainsFunc(s.behind, func(w *watcher) bool { return w.lacks(ev, from) }) {
@@ -102,12 +108,14 @@ func (s *stream) unread(evs []*mergedlog.Event, from int64) int64 {
 	return 0
 }
 
-// lacks reports whether an event is still to be sent to a watcher that is behind, but at or above a revision.
+// lacks reports whether a watcher that is behind still needs an event and has
+// its cursor at or above from.
 func (w *watcher) lacks(ev *mergedlog.Event, from int64) bool {
 	return w.sender.cursor >= from && w.sender.cursor <= ev.Rev && w.keys().Overlaps(ev.Keys())
 }
 
-// nextBehind returns the watcher whose turn it is, of those that lack revisions up to limit.
+// nextBehind picks the next watcher, round-robin, that lacks revisions up to
+// limit.
 func (s *stream) nextBehind(limit int64) *watcher {
 	for range s.behind {
 		s.turnOf = (s.turnOf + 1) % len(s.behind)
@@ -118,14 +126,15 @@ func (s *stream) nextBehind(limit int64) *watcher {
 	return nil
 }
 
-// rejoin syncs whoever has caught up with the dispatcher.
+// rejoin syncs the watchers that have caught up with the dispatcher.
 func (s *stream) rejoin() {
 	if len(s.behind) > 0 {
 		s.behind = s.hub.join(s, s.behind)
 	}
 }
 
-// deliver sends the events in [from, next) to the watchers of an index whose cursor is in there.
+// deliver sends the events in [from, next) to the watchers of an index whose
+// cursor is in that interval, and advances their cursors.
 func (s *stream) deliver(x *index, watchers []*watcher, evs []*mergedlog.Event, from, next int64) error {
 	for _, g := range x.match(evs) {
 		evs := g.take()
@@ -146,7 +155,8 @@ func (s *stream) deliver(x *index, watchers []*watcher, evs []*mergedlog.Event, 
 	return nil
 }
 
-// report tells the hub what the watchers behind lack, so that the log keeps it for a while.
+// report passes the lowest revision that the stream's watchers need to the hub,
+// so that the log retains it.
 func (s *stream) report() {
 	lowest := int64(none)
 	for _, w := range s.behind {
@@ -171,8 +181,9 @@ func (s *stream) report() {
 	}
 }
 
-// overtaken cancels a watcher because compaction has passed it. As in etcd, its id stays taken until the client lets
-// go of it, and the header has no revision.
+// cancelCompacted cancels a watcher that compaction has overtaken. As in etcd,
+// its id stays in use until the client cancels it, and the header has no
+// revision.
 func (s *stream) overtaken(w *watcher, compacted int64) error {
 	if !w.sender.created || w.sender.dead || w.gone.Load() {
 		return nil

@@ -1,38 +1,58 @@
-// Package watchhub is etcd's Watch service over one merged log.
+// Package watch implements etcd's Watch service on top of a merged log. See
+// docs/architecture/watches.md.
 //
-// # How events travel
+// # Delivery
 //
 //	Source ── dispatcher ──┬── queue ── sender (stream 1) ── client
-//	                       ├── queue ── sender (stream 2) ── client
-//	                       └── …            ▲
-//	          Source / Replay ──────────────┘ catching up
+//	                       └── queue ── sender (stream 2) ── client
+//	                                      ▲
+//	Source (log or replay) ───────────────┘ catching up
 //
-// One dispatcher per hub reads the log forward from its position. It matches each event against an index of the synced
-// watchers, by the ranges they watch and not by watcher, and appends what a range saw to the queues of its watchers'
-// streams; queued events are shared with the log. One sender per stream turns queued events into responses: every
-// watcher gets structs of its own, because clients change keys in place, around shared bytes. Nothing polls.
+// A hub has one dispatcher, which reads the log forward from its position
+// (hub.go). It matches each event against an index of the ranges that synced
+// watchers watch (index.go), and appends the matches to their streams' queues.
+// Queued events are shared with the log. Each stream has one sender, which
+// turns them into responses (send.go). Every watcher gets its own structs
+// around the shared bytes, because clients modify events in place. Nothing
+// polls.
 //
 // A watcher is in one of three states:
 //
-//   - synced: in the hub's index. The dispatcher gives it everything above its position.
-//   - behind: in its stream's index, with a cursor. It was created at a past revision, or its stream's queue was full.
-//     The sender reads the log for it, in pieces, once the queue is drained, until it can join the synced ones again.
-//   - replaying: behind, with a cursor that has left the log's memory. A goroutine reads the members' history for it, and for all
-//     others of its stream that lack about the same; or, for all that watch the same single key, that key's history alone.
+//   - Synced: it is in the hub's index, and the dispatcher queues every event
+//     above its position for it.
+//   - Behind: it is in its stream's index and has a cursor, because it was
+//     created at a past revision or the queue was full. After draining the
+//     queue, the sender reads the log for it in chunks until it is synced again
+//     (catchup.go).
+//   - Replaying: it is behind, and the events at its cursor are not in memory.
+//     A goroutine reads the members' history for it, and for other watchers of
+//     the stream that lack about the same revisions or watch the same single
+//     key (replay.go).
 //
-// So a slow consumer costs a bounded queue and, per watcher, one cursor, and holds back nobody. The hub tells the source which revision
-// the slowest is at: what was released at once, after an outage, stays in memory until watchers have got it, within the source's bounds.
+// So a slow consumer costs one bounded queue and a cursor per watcher, and
+// delays no other. The hub reports the slowest watcher's revision to the
+// source, which keeps a burst of events in memory, within its limits, until the
+// watchers have received it.
+//
+// While a member is unavailable, watchers that do not need it advance in groups
+// (group.go).
 //
 // # Invariants
 //
-//   - Hub.position only grows, and never passes the closed revision. When it is p, everything up to p that synced
-//     watchers are to see is in their streams' queues or was sent.
-//   - A watcher joins the index, under Hub.mu, only with everything up to the position sent or queued; it leaves the
-//     index together with the note in its stream's queue that says from where it is behind. So no event is lost or doubled.
-//   - Whatever a stream sends goes through one goroutine in the order of its queue. All events of one revision are in
-//     one response, or in its fragments, which nothing interrupts.
-//   - What Source.Needs was told lies at or below everything that a watcher which was there then is still to be given from the log.
-//   - A progress notification at r is sent only when everything up to r was sent to every watcher that it speaks for,
-//     and r is not below what such a watcher was created at or has seen: clients resume above r.
-//   - The header of a response with events never promises more than that watcher has been sent.
+//   - Hub.position only grows, and never passes the closed revision. Every
+//     event up to it that a synced watcher needs is queued or sent.
+//   - A watcher joins the index, under Hub.mu, only when everything up to the
+//     position is queued or sent. When it leaves, an item in its stream's queue
+//     records the revision from which it is behind. So no event is lost or
+//     duplicated.
+//   - One goroutine sends all responses of a stream, in queue order. The events
+//     of one revision are in one response, or in consecutive fragments.
+//   - The revision passed to Source.Needs is at or below every event that the
+//     watchers existing at that time still need from the log.
+//   - A progress notification at r is sent only when every watcher that it
+//     speaks for has been sent everything up to r. Clients resume above r, so r
+//     is never below the revision at which such a watcher was created, or one
+//     that it has seen.
+//   - The header of a response with events is never above the revision up to
+//     which that watcher has been sent everything.
 package watch

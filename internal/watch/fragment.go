@@ -7,11 +7,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// eventsField is the number of WatchResponse.events.
+// eventsField is the protobuf field number of WatchResponse.events.
 const eventsField protowire.Number = 11
 
-// sendFragments sends a response in pieces whose encoded size stays below maxBytes, by etcd's rule: a response of one
-// event is never split, and all fragments but the last say so.
+// sendFragments sends a response in fragments whose encoded size is below
+// maxBytes. As in etcd, a single event is never split, and all fragments but
+// the last have Fragment set.
 func sendFragments(r *pb.WatchResponse, maxBytes int, send func(*pb.WatchResponse) error) error {
 	if len(r.Events) < 2 || proto.Size(r) < maxBytes {
 		return send(r)
@@ -25,7 +26,8 @@ func sendFragments(r *pb.WatchResponse, maxBytes int, send func(*pb.WatchRespons
 				break
 			}
 		}
-		// The receiver appends later fragments to the first, so its slice must end where its events do.
+		// Cap the slice, because the receiver appends later fragments to the
+		// first.
 		f := fragmentOf(r, r.Events[from:to:to])
 		f.Fragment = to < len(r.Events)
 		if err := send(f); err != nil {
@@ -36,7 +38,8 @@ func sendFragments(r *pb.WatchResponse, maxBytes int, send func(*pb.WatchRespons
 	return nil
 }
 
-// fragmentOf returns r with other events, as one of several. The header is shared: nobody changes it.
+// fragmentOf returns a fragment of r with the given events. It shares the
+// header, which is never modified.
 func fragmentOf(r *pb.WatchResponse, evs []*mvccpb.Event) *pb.WatchResponse {
 	return &pb.WatchResponse{Header: r.Header, WatchId: r.WatchId, Fragment: true, Events: evs}
 }

@@ -17,43 +17,46 @@ import (
 // ErrClosed ends the streams of a closed hub.
 var ErrClosed = status.Error(codes.Canceled, "metaetcd: the watch service is closed")
 
-// dispatchEvents is how many events the dispatcher takes at once: the time for which it keeps Hub.mu.
+// dispatchEvents limits the events in one step of the dispatcher, and so how
+// long it holds Hub.mu.
 const dispatchEvents = 1024
 
-// Hub serves watches. It implements pb.WatchServer and is safe for concurrent use.
+// Hub serves watches. It implements pb.WatchServer and is safe for concurrent
+// use.
 //
-// Hub.mu guards the index of synced watchers and everything that moves a watcher in or out; it is taken before
-// stream.mu. position is written under it and read anywhere.
+// Hub.mu guards the index of synced watchers and every move of a watcher into
+// or out of it. Acquire it before a stream's locks. position is written under
+// Hub.mu and may be read without it.
 type Hub struct {
 	pb.UnsafeWatchServer
 
 	src  Source
 	opts Options
 
-	position atomic.Int64 // everything up to it is queued for the synced watchers
-	parted   atomic.Bool  // there are lanes
-	made     atomic.Int64 // lanes, so far
+	position atomic.Int64 // events up to it are queued for the synced watchers
+	parted   atomic.Bool  // groups is not empty
+	made     atomic.Int64
 	events   atomic.Uint64
-	outage   syncutil.Outages[*replay] // of the reading of history
+	outage   syncutil.Outages[*replay] // failures to read history
 
 	mu       sync.Mutex
 	synced   *index
-	partable int              // of synced: those that do not need all members
-	lanes    map[string]*lane // of watchers that are further, by what members they need
+	partable int              // watchers in synced that do not need all members
+	lanes    map[string]*lane // watchers ahead of position, by groupKey
 	watchers int
-	waiting  map[*stream]int64 // streams to wake once the position reaches a revision
-	behind   map[*stream]int64 // the lowest revision that a watcher of the stream lacks, of those that read the log themselves
+	waiting  map[*stream]int64 // streams to wake when position reaches a revision
+	behind   map[*stream]int64 // lowest revision that each stream's lagging watchers need
 
 	stop    sync.Once
-	err     error         // why done is closed
-	done    chan struct{} // the hub has come to its end
-	stopped chan struct{} // the dispatcher has returned
-	woken   chan struct{} // has a token when the dispatcher is to look again, though nothing has moved
+	err     error         // why done was closed
+	done    chan struct{} // closed when the hub ends
+	stopped chan struct{} // closed when the dispatcher has returned
+	woken   chan struct{} // wakes the dispatcher although the log has not moved
 }
 
 var _ pb.WatchServer = (*Hub)(nil)
 
-// New starts a hub. It ends with the source or with Close.
+// New starts a hub. It runs until the source ends or Close is called.
 func New(src Source, opts Options) *Hub {
 	h := &Hub{
 		src:     src,
@@ -72,14 +75,16 @@ func New(src Source, opts Options) *Hub {
 	return h
 }
 
-// Close ends every stream with ErrClosed and waits for the dispatcher. A stream whose client does not read ends when
-// the client's context does. Close is idempotent.
+// Close ends every stream with ErrClosed and waits for the dispatcher. A stream
+// whose client does not read ends only with the client's context. Close is
+// idempotent.
 func (h *Hub) Close() {
-	h.end(h.terminal(ErrClosed)) // the source may have ended just before, for a reason of its own
+	h.end(h.terminal(ErrClosed)) // the source may just have ended with its own error
 	<-h.stopped
 }
 
-// Stats returns the number of watchers, how many of them are not synced, and how many events were sent so far.
+// Stats returns the number of watchers, how many of them are not synced, and
+// the number of events sent so far.
 func (h *Hub) Stats() (watchers, lagging int, events uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -90,7 +95,7 @@ func (h *Hub) Stats() (watchers, lagging int, events uint64) {
 	return h.watchers, h.watchers - synced, h.events.Load()
 }
 
-// Wants reports whether one of the events is for some watcher that has everything so far.
+// Wants reports whether a synced watcher watches any of the events.
 func (h *Hub) Wants(evs []*mergedlog.Event) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -109,7 +114,7 @@ func (h *Hub) end(err error) {
 	})
 }
 
-// header returns a response header at a revision, which is told with it.
+// header returns a response header for rev, and records rev as returned.
 func (h *Hub) header(rev int64) *pb.ResponseHeader {
 	h.src.Tell(rev)
 	hd := h.src.Header()
@@ -117,10 +122,11 @@ func (h *Hub) header(rev int64) *pb.ResponseHeader {
 	return hd
 }
 
-// Look makes the hub look at its source again: it has become stuck.
+// Wake makes the dispatcher check its source again. Call it when the source
+// becomes stuck.
 func (h *Hub) Look() { syncutil.Wake(h.woken) }
 
-// dispatch follows the source until the hub's end.
+// dispatch follows the source until the hub ends.
 func (h *Hub) dispatch() {
 	defer close(h.stopped)
 	for {
@@ -156,7 +162,7 @@ func (h *Hub) dispatch() {
 	}
 }
 
-// terminal prefers the source's own word on its end.
+// terminalError returns the source's error if it has ended, and err otherwise.
 func (h *Hub) terminal(err error) error {
 	if own := h.src.Err(); own != nil {
 		return own
@@ -164,7 +170,7 @@ func (h *Hub) terminal(err error) error {
 	return err
 }
 
-// step moves the position on and says whether there is more to do.
+// step dispatches one batch of events and reports whether more are ready.
 func (h *Hub) step() (more bool, err error) {
 	from := h.position.Load() + 1
 	if h.skip() {
@@ -188,7 +194,8 @@ func (h *Hub) step() (more bool, err error) {
 	return next <= h.src.Closed(), nil
 }
 
-// skip passes over everything that is closed if nobody would see it.
+// skip moves the position to the closed revision if there are no synced
+// watchers, and reports whether it did.
 func (h *Hub) skip() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -199,7 +206,9 @@ func (h *Hub) skip() bool {
 	return true
 }
 
-// deliverLocked queues events, after which the position will be rev, for the watchers that are to see them.
+// deliverLocked queues events for the watchers of an index. rev is the position
+// after these events. A watcher falls behind if its queue is full or it needs
+// an unread event.
 func (h *Hub) deliverLocked(synced *index, evs []*mergedlog.Event, rev int64) {
 	for _, g := range synced.match(evs) {
 		b := &batch{rev: rev, events: g.take()}
@@ -214,7 +223,8 @@ func (h *Hub) deliverLocked(synced *index, evs []*mergedlog.Event, rev int64) {
 	}
 }
 
-// overrun leaves the synced watchers to their streams, because the log's memory has overtaken the dispatcher.
+// overrun handles events that were evicted before the dispatcher read them. The
+// synced watchers that need them fall behind.
 func (h *Hub) overrun(from int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -234,7 +244,8 @@ func (h *Hub) fallBehindLocked(w *watcher, cursor int64) {
 	w.stream.enqueue(item{kind: itemBehind, w: w, rev: cursor})
 }
 
-// fellLocked notes that an item in the stream's queue, soon, will make a watcher lack what comes from a revision on.
+// trackBehindLocked records that an item is about to be queued that puts a
+// watcher behind from cursor on.
 func (h *Hub) fellLocked(s *stream, cursor int64) {
 	s.fell.items++
 	s.fell.lowest = min(s.fell.lowest, cursor)
@@ -243,8 +254,9 @@ func (h *Hub) fellLocked(s *stream, cursor int64) {
 	}
 }
 
-// noted says what the lowest revision is that a watcher of a stream lacks, once so many of the items that make watchers lack
-// something have been taken from its queue. none: nothing.
+// reportBehind records the lowest revision that a stream's watchers need, or
+// noRevision. items is the number of items counted by trackBehindLocked that
+// the sender has processed since its last report.
 func (h *Hub) noted(s *stream, lowest int64, items int) {
 	h.mu.Lock()
 	s.fell.items -= items
@@ -261,7 +273,7 @@ func (h *Hub) noted(s *stream, lowest int64, items int) {
 	h.needs()
 }
 
-// needs tells the source what it need not keep for the watchers that there are.
+// reportNeeds passes the lowest revision that any watcher needs to the source.
 func (h *Hub) needs() {
 	h.mu.Lock()
 	lowest := h.position.Load() + 1
@@ -272,7 +284,8 @@ func (h *Hub) needs() {
 	h.src.Needs(lowest)
 }
 
-// advanceLocked publishes the position. What it promises has to be queued before.
+// advanceLocked publishes a new position. The events up to it must already be
+// queued.
 func (h *Hub) advanceLocked(rev int64) {
 	if rev <= h.position.Load() {
 		return
@@ -286,7 +299,8 @@ func (h *Hub) advanceLocked(rev int64) {
 	}
 }
 
-// await rouses a stream as soon as the position has reached a revision, or the lowest of several.
+// await wakes a stream when the position reaches rev. If the stream waits for
+// several revisions, the lowest applies.
 func (h *Hub) await(s *stream, rev int64) {
 	h.src.Await(rev)
 	h.mu.Lock()
@@ -300,7 +314,8 @@ func (h *Hub) await(s *stream, rev int64) {
 	}
 }
 
-// create registers a watcher and queues its Created; not on a stream that has ended. A start of 0 means now.
+// create registers a watcher and queues its Created response. It returns false
+// if the stream has ended. A start of 0 means the current revision.
 func (h *Hub) create(w *watcher, start int64) bool {
 	keys := w.keys()
 	w.members = h.src.MembersOf(keys)
@@ -317,7 +332,8 @@ func (h *Hub) create(w *watcher, start int64) bool {
 	return false
 }
 
-// register is create for a watcher whose keys are followed, and covered above a revision; 0: perhaps not.
+// register does the work of create once the watcher's keys are followed.
+// covered is the result of Source.Covered, or 0.
 func (h *Hub) register(w *watcher, start, covered int64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -325,11 +341,11 @@ func (h *Hub) register(w *watcher, start, covered int64) bool {
 		return false
 	}
 	w.floor, w.bare = start, h.src.Compacted()
-	told := max(h.src.Told(), covered) // not below bare
+	told := max(h.src.Told(), covered) // at least w.compacted
 	created := item{kind: itemCreated, w: w, resp: &pb.WatchResponse{Header: h.header(told), WatchId: w.id, Created: true}}
 	w.registered = true
 	h.watchers++
-	if start == 0 { // everything above the header's revision follows
+	if start == 0 { // deliver everything above the header's revision
 		w.floor, start = told, told+1
 	}
 	synced := start > h.positionOf(h.lanes[w.lane]) && start >= w.bare
@@ -344,7 +360,8 @@ func (h *Hub) register(w *watcher, start, covered int64) bool {
 	return true
 }
 
-// syncLocked gives a watcher to the dispatcher. Everything below next was sent, or is not wanted; next > position.
+// syncLocked passes a watcher to the dispatcher. Every event below next that it
+// wants must have been sent, and next must be above the position.
 func (h *Hub) syncLocked(w *watcher, next int64) {
 	w.next = next
 	w.synced = true
@@ -357,7 +374,7 @@ func (h *Hub) syncLocked(w *watcher, next int64) {
 	}
 }
 
-// dropLocked takes a synced watcher back.
+// dropLocked removes a synced watcher from its index.
 func (h *Hub) dropLocked(w *watcher) {
 	h.indexOf(w.in).remove(w)
 	if w.in == nil && w.lane != "" {
@@ -366,7 +383,8 @@ func (h *Hub) dropLocked(w *watcher) {
 	w.synced, w.in = false, nil
 }
 
-// join syncs those of the watchers, which are behind, that have caught up with the dispatcher, and returns the others.
+// join syncs the watchers in behind that have caught up with the dispatcher,
+// and returns the others.
 func (h *Hub) join(s *stream, behind []*watcher) []*watcher {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -388,7 +406,7 @@ func (h *Hub) join(s *stream, behind []*watcher) []*watcher {
 	return left
 }
 
-// remove takes a watcher that was cancelled out of the hub.
+// remove unregisters a watcher that the server has canceled.
 func (h *Hub) remove(w *watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -406,7 +424,8 @@ func (h *Hub) removeLocked(w *watcher) {
 	}
 }
 
-// cancel removes a watcher at its client's wish; from now on its queued events are skipped.
+// cancel removes a watcher at its client's request. Its queued events are
+// skipped.
 func (h *Hub) cancel(w *watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -414,7 +433,7 @@ func (h *Hub) cancel(w *watcher) {
 	h.removeLocked(w)
 }
 
-// leave removes a stream with all its watchers.
+// leave removes a stream and all its watchers.
 func (h *Hub) leave(s *stream) {
 	h.mu.Lock()
 	s.ended = true

@@ -9,25 +9,27 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// fewRanges is up to where comparing with every range beats the interval tree, which allocates per look-up.
+// maxScanRanges is the number of ranges up to which a linear scan beats the
+// interval tree, which allocates on each lookup.
 const fewRanges = 16
 
-// index finds the watchers of a key. Watchers of the same range form a group, and an event is matched once per group
-// however many watchers it has. Not safe for concurrent use.
+// index finds the watchers of a key. Watchers of the same range share a bucket,
+// so an event is matched once per range however many watch it. An index is not
+// safe for concurrent use.
 type index struct {
 	points  map[string]*group
-	tree    adt.IntervalTree // of the groups in ranges
+	tree    adt.IntervalTree // of the buckets in ranges
 	ranges  []*group
-	matched []*group // by the present call of match
+	matched []*group // result of the current call of match
 	watches int
 }
 
-// group is the watchers of one range.
+// bucket holds the watchers of one range.
 type group struct {
 	key, end []byte // in etcd's convention
-	place    int    // in index.ranges; -1: a single key
+	place    int    // index in index.ranges; -1 for a single key
 	watchers []*watcher
-	events   []*mergedlog.Event // what match found for it
+	events   []*mergedlog.Event // events that match found for it
 }
 
 func newIndex() *index {
@@ -36,7 +38,7 @@ func newIndex() *index {
 
 func (x *index) len() int { return x.watches }
 
-// add puts a watcher in, which is in no index.
+// add inserts a watcher, which must not be in any index.
 func (x *index) add(w *watcher) {
 	g := x.group(w)
 	w.group, w.place = g, len(g.watchers)
@@ -44,7 +46,7 @@ func (x *index) add(w *watcher) {
 	x.watches++
 }
 
-// group finds or makes the group of w's range.
+// bucket finds or creates the bucket of w's range.
 func (x *index) group(w *watcher) *group {
 	if len(w.end) == 0 {
 		g := x.points[string(w.key)]
@@ -64,8 +66,8 @@ func (x *index) group(w *watcher) *group {
 	return g
 }
 
-// remove takes a watcher out. The last watcher of its group takes its place, so a loop over a group from the end may
-// remove what it visits.
+// remove removes a watcher. The last watcher of its bucket takes its place, so
+// a backward loop over a bucket may remove the watcher that it visits.
 func (x *index) remove(w *watcher) {
 	g := w.group
 	last := len(g.watchers) - 1
@@ -93,8 +95,9 @@ func (x *index) drop(g *group) {
 	x.ranges = x.ranges[:last]
 }
 
-// match distributes events over the groups that watch their keys and returns the groups that got any. The caller takes
-// each group's events with take, and uses the result before the next call.
+// match distributes events to the buckets that watch their keys, and returns
+// the buckets that got any. The caller must call take on each before the next
+// call of match.
 func (x *index) match(evs []*mergedlog.Event) []*group {
 	clear(x.matched)
 	x.matched = x.matched[:0]
@@ -123,7 +126,7 @@ func (x *index) match(evs []*mergedlog.Event) []*group {
 	return x.matched
 }
 
-// wants reports whether an event is for somebody.
+// wants reports whether any watcher watches an event.
 func (x *index) wants(ev *mergedlog.Event) (yes bool) {
 	keys := ev.Keys()
 	switch {
@@ -138,7 +141,9 @@ func (x *index) wants(ev *mergedlog.Event) (yes bool) {
 	return slices.ContainsFunc(x.ranges, func(g *group) bool { return g.contains(keys.Key) })
 }
 
-// eachIn calls f with the groups that watch some of the keys of a range. It looks at all of them: few events are unread, and of a range.
+// eachIn calls f for each bucket that overlaps a range. It scans all buckets,
+// which is acceptable because only some unread events cover a range, and those
+// are rare.
 func (x *index) eachIn(keys keyspace.Range, f func(g *group)) {
 	for _, g := range x.points {
 		if keys.Contains(g.key) {
@@ -159,14 +164,14 @@ func (x *index) hit(g *group, ev *mergedlog.Event) {
 	g.events = append(g.events, ev)
 }
 
-// take hands over what match found.
+// take returns and clears the events that match found.
 func (g *group) take() []*mergedlog.Event {
 	evs := g.events
 	g.events = nil
 	return evs
 }
 
-// contains says whether a key is in the group's range.
+// contains reports whether a key is in the bucket's range.
 func (g *group) contains(key []byte) bool {
 	return keyspace.RangeOf(g.key, g.end).Contains(key)
 }
@@ -178,7 +183,7 @@ func interval(key, end []byte) adt.Interval {
 	return adt.NewBytesAffineInterval(key, end)
 }
 
-// all returns the watchers.
+// all returns all watchers.
 func (x *index) all() []*watcher {
 	ws := make([]*watcher, 0, x.watches)
 	for _, g := range x.points {

@@ -17,25 +17,27 @@ const (
 	itemEvents   itemKind = iota // send events to w; afterwards it has everything up to rev
 	itemBehind                   // w is behind from rev on
 	itemCreated                  // send resp; if rev > 0, w is behind from rev on
-	itemAnswer                   // send resp, which is about no watcher
+	itemAnswer                   // send resp, which concerns no watcher
 	itemCanceled                 // send resp and forget w
-	itemProgress                 // the client asked for progress; what was told by then is rev
+	itemProgress                 // progress request; rev was the returned revision then
 )
 
 // item is one entry of a stream's queue.
 type item struct {
 	kind   itemKind
-	charge int64 // bytes counted for it
+	charge int64 // bytes charged to the queue
 	w      *watcher
 	events []*mergedlog.Event
 	resp   *pb.WatchResponse
 	rev    int64
 }
 
-// control says whether the item answers a request; there is room for a limited number of those.
+// control reports whether the item responds to a request, and so occupies one
+// of stream.responseSlots.
 func (it *item) control() bool { return it.kind >= itemCreated }
 
-// batch is what one step of the dispatcher found for one range. Its events are shared by the queues it is in.
+// batch holds the events that one step of the dispatcher matched for one range.
+// All queues that receive it share the events.
 type batch struct {
 	rev    int64
 	events []*mergedlog.Event
@@ -43,23 +45,24 @@ type batch struct {
 }
 
 const (
-	// itemOverhead is counted for an item beside its events.
+	// itemOverhead is charged for each item in addition to its events.
 	itemOverhead = 96
-	// keepItems is how long a queue may be whose memory is used again.
+	// maxReusedItems is the largest capacity of an item slice that is reused.
 	keepItems = 4096
 )
 
-// queue is what waits for a stream's sender. Safe for concurrent use by any number of producers and one consumer.
+// queue holds the items that wait for a stream's sender. It is safe for any
+// number of producers and one consumer.
 type queue struct {
 	limit int64
-	bytes atomic.Int64 // charged for events not sent yet; may pass the limit by one batch
+	bytes atomic.Int64 // charged for unsent events; may exceed limit by one batch
 	wake  chan struct{}
 
 	mu    sync.Mutex
 	items []item
-	last  *batch // queued last: its events are charged only once
+	last  *batch // last batch queued, whose events are charged only once
 
-	taken []item // the consumer's
+	taken []item // owned by the consumer
 }
 
 func newQueue(limit int) queue { return queue{limit: int64(limit), wake: make(chan struct{}, 1)} }
@@ -81,7 +84,8 @@ func (q *queue) offer(w *watcher, b *batch, own []*mergedlog.Event) bool {
 	return true
 }
 
-// enqueue queues what must not be refused. Its number is bounded by the watchers and by stream.room.
+// enqueue queues an item regardless of the limit. The number of such items is
+// bounded by the number of watchers and by stream.responseSlots.
 func (q *queue) enqueue(it item) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -95,10 +99,10 @@ func (q *queue) pushLocked(it item) {
 	}
 }
 
-// rouse makes the consumer look at its stream again.
+// wakeSender makes the consumer check its stream again.
 func (q *queue) rouse() { syncutil.Wake(q.wake) }
 
-// take returns everything that is queued; the slice is the consumer's until the next call.
+// take returns all queued items. The slice is valid until the next call.
 func (q *queue) take() []item {
 	clear(q.taken)
 	if cap(q.taken) > keepItems {
@@ -111,7 +115,7 @@ func (q *queue) take() []item {
 	return q.taken
 }
 
-// sent gives back what was charged for an item, and lets go of it.
+// sent refunds an item's charge and clears the item.
 func (q *queue) sent(it *item) {
 	q.bytes.Add(-it.charge)
 	*it = item{}

@@ -13,66 +13,77 @@ import (
 )
 
 const (
-	// maxReplays is how often history is read for one stream at once, and maxKeyReplays for how many single keys.
+	// maxReplays and maxKeyReplays limit a stream's concurrent replays of
+	// ranges and of single keys.
 	maxReplays, maxKeyReplays = 4, 64
-	// gatherReplay is how long a replay waits for others that need about the same: most come together, and each would take longer.
+	// replayDelay is how long a replay waits for more watchers that need
+	// similar history. They tend to arrive together, and separate replays would
+	// take longer.
 	gatherReplay = 10 * time.Millisecond
-	// farShare is the share of a replay that a watcher may have already for it to be one of those that it is read for: it waits as long.
+	// nearDivisor decides which watchers share a replay: those whose cursor is
+	// in its first 1/nearDivisor. They have to wait while the revisions before
+	// their cursor are read.
 	farShare = 4
-	// The pause after a failed replay doubles from the first to the second.
+	// The pause after a failed replay doubles from minReplayPause to
+	// maxReplayPause.
 	replayPause    = 50 * time.Millisecond
 	maxReplayPause = 2 * time.Second
 )
 
-// replay is one reading of history, for all watchers of a stream that lack about the same of it, or that lack one key. Everything but what
-// read uses is the sender's.
+// replay is one read of history, for the watchers of a stream that lack about
+// the same revisions or watch the same single key. The sender owns all fields
+// except those that stream.read uses.
 type replay struct {
-	keys     []keyspace.Range // that the watchers watch
-	alone    bool             // it is for one key
+	keys     []keyspace.Range // the watchers' ranges
+	alone    bool             // it uses Source.ReplayKey
 	from, to int64
 	stop     context.CancelFunc
 
 	watchers []*watcher
 	index    *index // of watchers
-	live     int    // of them: not cancelled
+	live     int    // watchers that are not canceled
 }
 
-// piece is what a replay hands to the sender: events with revisions below next, or its end.
+// chunk is what a replay passes to the sender: events with revisions below
+// next, or the end of the replay.
 type piece struct {
 	of     *replay
 	events []*mergedlog.Event
 	next   int64
 	done   bool
-	refuse bool // done: a key's history is not to be had alone
+	refuse bool // with done: the key must be replayed as a range
 	err    *CompactedError
 }
 
-// awaitReplay sets aside the watchers that the log has nothing for below its floor: history is read for them, in a moment.
+// awaitReplay sets aside the watchers below the log's floor and schedules a
+// replay for them.
 func (s *stream) awaitReplay(floor int64) {
 	s.await(func(w *watcher) bool { return w.sender.cursor < floor })
 	s.replaySoon()
 }
 
-// awaitReading sets aside the watchers that lack events which the log has not read, at the revision from.
+// replayUnread sets aside the watchers that need an unread event at revision
+// from, and schedules an immediate replay.
 func (s *stream) awaitReading(evs []*mergedlog.Event, from int64) {
 	for _, ev := range evs {
 		if ev.Rev == from && ev.Unread != nil {
 			s.await(func(w *watcher) bool { return w.lacks(ev, from) })
 		}
 	}
-	s.gathering = now // it takes a moment, and others need something else
+	s.gathering = now // the replay is short, and later watchers would need other revisions
 }
 
-// now is when nobody is waited for.
+// immediately is a timer channel that is always ready.
 var now = func() <-chan time.Time {
 	c := make(chan time.Time)
 	close(c)
 	return c
 }()
 
-// await sets aside watchers that are behind: they wait for a replay.
+// setAsideForReplay queues the matching watchers in s.behind for a replay.
 func (s *stream) await(which func(w *watcher) bool) {
-	for _, w := range slices.Backward(s.behind) { // the last one takes the place of one that goes
+	for _, w := range slices.Backward(s.behind) {
+		// backward, because setAside swaps in the last watcher
 		if !which(w) {
 			continue
 		}
@@ -85,14 +96,14 @@ func (s *stream) await(which func(w *watcher) bool) {
 	}
 }
 
-// replaySoon starts replays in a moment.
+// replaySoon schedules replays to start after replayDelay.
 func (s *stream) replaySoon() {
 	if s.gathering == nil {
 		s.gathering = time.After(gatherReplay)
 	}
 }
 
-// startKeys starts as many of the replays of single keys as are allowed.
+// startKeyReplays starts waiting single-key replays, up to maxKeyReplays.
 func (s *stream) startKeys() {
 	for len(s.keyReplays) > 0 && s.keysRead < maxKeyReplays {
 		r := s.keyReplays[0]
@@ -104,7 +115,7 @@ func (s *stream) startKeys() {
 	}
 }
 
-// startReplays starts as many of the others as are allowed.
+// startReplays starts waiting range replays, up to maxReplays.
 func (s *stream) startReplays() {
 	for len(s.replays)-s.keysRead < maxReplays {
 		r := s.nextReplay()
@@ -125,7 +136,8 @@ func (s *stream) start(r *replay) {
 	})
 }
 
-// groupKeys makes replays of the watchers of single keys that wait for one: one for each key.
+// planKeyReplays creates one replay for each key with waiting single-key
+// watchers.
 func (s *stream) groupKeys() {
 	of := map[string]*replay{}
 	for _, w := range s.keysOf {
@@ -145,8 +157,8 @@ func (s *stream) groupKeys() {
 	s.keysOf = s.keysOf[:0]
 }
 
-// replayTo returns up to where history is read for a watcher. What the log keeps for it is left to the log, unless that is what the log has not
-// read.
+// replayTo returns the revision up to which a watcher is replayed. Events in
+// memory are left to the log, unless the watcher is waiting for unread ones.
 func (s *stream) replayTo(w *watcher) int64 {
 	if to := s.hub.src.ReplayTo(); to >= w.sender.cursor {
 		return to
@@ -154,7 +166,8 @@ func (s *stream) replayTo(w *watcher) int64 {
 	return s.hub.closedFor(w)
 }
 
-// nextReplay takes the watcher with the lowest cursor of those that wait for a replay, with all others that are near. nil: nobody waits.
+// nextReplay creates a replay for the waiting watcher with the lowest cursor
+// and all others near it. It returns nil if none is waiting.
 func (s *stream) nextReplay() *replay {
 	var first *watcher
 	for _, w := range s.replayOf {
@@ -168,7 +181,7 @@ func (s *stream) nextReplay() *replay {
 	}
 	from := first.sender.cursor
 	r := &replay{from: from, to: s.replayTo(first), index: newIndex()}
-	apart := r.to > s.hub.src.Closed() // what comes then is closed only for those of its lane
+	apart := r.to > s.hub.src.Closed() // revisions above Closed are closed only for first's group
 	near := from + max((r.to-from)/farShare, pieceEvents)
 	left := s.replayOf[:0]
 	for _, w := range s.replayOf {
@@ -193,14 +206,16 @@ func (r *replay) add(w *watcher) {
 	r.live++
 }
 
-// leave takes note that a watcher was cancelled: what is read for nobody is not read.
+// leave records that a watcher was canceled, and stops the replay if it was the
+// last.
 func (r *replay) leave() {
 	if r.live--; r.live == 0 && r.stop != nil {
 		r.stop()
 	}
 }
 
-// read reads history and hands it to the sender, piece by piece as the sender has time.
+// read reads history and passes it to the sender in chunks, at the sender's
+// pace.
 func (s *stream) read(ctx context.Context, r *replay) {
 	var evs []*mergedlog.Event
 	bytes, from := 0, r.from
@@ -240,12 +255,13 @@ func (s *stream) read(ctx context.Context, r *replay) {
 			if err == nil {
 				goesOn()
 			}
-			// A replay that was stopped reports too: the sender counts them.
+			// A stopped replay also reports its end, because the sender counts
+			// running replays.
 			_ = s.hand(piece{of: r, next: r.to + 1, done: true, refuse: refused, err: compacted})
 			return
 		}
 		if outage.Begins(r) {
-			s.hub.opts.Logger.Warn("reading history for a watch failed; trying again", zap.Int64("revision", from), zap.Error(err))
+			s.hub.opts.Logger.Warn("reading history for a watch failed; retrying", zap.Int64("revision", from), zap.Error(err))
 		}
 		select {
 		case <-time.After(pause):
@@ -255,7 +271,8 @@ func (s *stream) read(ctx context.Context, r *replay) {
 	}
 }
 
-// replay asks the source. refused: for one key alone it is not to be had.
+// replay reads from the source. It sets fallback if a single key must be
+// replayed as a range.
 func (s *stream) replay(ctx context.Context, r *replay, from int64, refused *bool, fn func(evs []*mergedlog.Event) error) error {
 	if !r.alone {
 		return s.hub.src.Replay(ctx, keyspace.SetOf(r.keys...), from, r.to, fn)
@@ -265,7 +282,7 @@ func (s *stream) replay(ctx context.Context, r *replay, from int64, refused *boo
 	return err
 }
 
-// hand gives a piece to the sender, unless the stream ends first.
+// sendChunk passes a chunk to the sender, unless the stream ends first.
 func (s *stream) hand(p piece) error {
 	select {
 	case s.pieces <- p:
@@ -275,7 +292,7 @@ func (s *stream) hand(p piece) error {
 	}
 }
 
-// replayed takes a piece of a replay.
+// handleChunk processes a chunk of a replay in the sender.
 func (s *stream) replayed(p piece) error {
 	r := p.of
 	if !p.done {
@@ -291,7 +308,7 @@ func (s *stream) replayed(p piece) error {
 		switch {
 		case w.gone.Load():
 			continue
-		case p.refuse: // together with others, then
+		case p.refuse: // replay it with the ranges instead
 			s.replayOf = append(s.replayOf, w)
 			continue
 		case p.err == nil:

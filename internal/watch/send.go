@@ -14,14 +14,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// always is ready.
+// always is a channel that is always ready.
 var always = func() chan struct{} {
 	c := make(chan struct{})
 	close(c)
 	return c
 }()
 
-// send is the sender: it takes turns until the stream ends, and returns the stream's status.
+// send runs the sender until the stream ends, and returns the stream's status.
 func (s *stream) send(broken <-chan error) error {
 	ticker := time.NewTicker(s.hub.opts.progressInterval())
 	defer ticker.Stop()
@@ -59,7 +59,8 @@ func (s *stream) send(broken <-chan error) error {
 	}
 }
 
-// ending is what etcd makes of a stream whose client went away.
+// streamError returns etcd's error if the client has gone away, and err
+// otherwise.
 func (s *stream) ending(err error) error {
 	if errors.Is(s.ctx.Err(), context.Canceled) || errors.Is(err, context.Canceled) {
 		return rpctypes.ErrGRPCWatchCanceled
@@ -67,12 +68,14 @@ func (s *stream) ending(err error) error {
 	return err
 }
 
-// errOvertaken ends streams whose log compaction has overtaken. There will be another one: clients come back, each watcher where it was.
+// errOvertaken ends the streams of a log that compaction has overtaken. The log
+// is reopened, and clients reconnect and resume each watcher.
 var errOvertaken = status.Error(codes.Unavailable, "metaetcd: compaction overtook the log, which is being reopened")
 
-// finish ends the stream because the hub has ended. The error goes to the stream and not to each watcher: clientv3
-// shows it to every one of them, while it swallows the reason of a single cancellation. Compaction is the exception: those that
-// it has passed are cancelled, and the others can go on.
+// finish ends the stream because the hub has ended. It fails the stream instead
+// of canceling each watcher, because clientv3 shows a stream's error to all
+// watchers but hides the reason of a single cancellation. After a compaction,
+// it first cancels the watchers that were overtaken; the others can resume.
 func (s *stream) finish() error {
 	err := s.hub.err
 	if compacted, ok := errors.AsType[*CompactedError](err); ok {
@@ -93,10 +96,13 @@ func (s *stream) finish() error {
 	return status.Error(codes.FailedPrecondition, err.Error())
 }
 
-// turn sends what is queued and a piece for those behind, and says whether there is more of the latter.
+// turn sends the queued items and one chunk for the watchers that are behind.
+// It reports whether any are still behind.
 func (s *stream) turn() (busy bool, err error) {
 	defer s.report()
-	s.reached = s.hub.reached(s) // before take: what it promises is in the queue by now
+	// Read this before take, so that the events up to these positions are among
+	// the items.
+	s.reached = s.hub.reached(s)
 	items := s.take()
 	for i := range items {
 		if err := s.process(&items[i]); err != nil {
@@ -108,7 +114,8 @@ func (s *stream) turn() (busy bool, err error) {
 	if gathered {
 		err = s.gather(sent)
 	}
-	// Those in lanes do not wait for the others to gather: that may take as long as a member is away.
+	// Watchers in groups do not wait for the others to align, which may take as
+	// long as a member is unavailable.
 	if err == nil && (!gathered || s.asked && s.reached.each != nil) {
 		_, err = s.catchUp(noLimit)
 	}
@@ -140,7 +147,9 @@ func (s *stream) process(it *item) (err error) {
 			return err
 		}
 		s.taken++
-		if it.rev < w.bare { // also where the log has not come as far: it could join those that lack nothing
+		if it.rev < w.bare {
+			// Check this even if the log has not reached it.rev, or the watcher
+			// could become synced and never be canceled.
 			return s.overtaken(w, w.bare)
 		}
 		s.fallBehind(w, it.rev)
@@ -151,7 +160,9 @@ func (s *stream) process(it *item) (err error) {
 		}
 		return s.grpc.Send(it.resp)
 	case itemProgress:
-		if s.asked { // it does not hold up those before it: clients may ask all the time
+		if s.asked {
+			// A new request must not delay earlier ones, because clients may
+			// request progress continually.
 			s.askedNext = max(s.askedNext, it.rev)
 		} else {
 			s.asked, s.askedRev = true, it.rev
@@ -163,7 +174,7 @@ func (s *stream) process(it *item) (err error) {
 	}
 }
 
-// sendEvents sends a watcher its events, after which it has everything up to rev.
+// sendEvents sends events to a watcher, which then has everything up to rev.
 func (s *stream) sendEvents(w *watcher, evs []*mergedlog.Event, rev int64) error {
 	for len(evs) > 0 && !w.gone.Load() && !w.sender.dead {
 		n := wholeRevisions(evs, s.hub.opts.MaxRequestBytes)
@@ -190,8 +201,9 @@ func (s *stream) respond(w *watcher, r *pb.WatchResponse) error {
 	return s.grpc.Send(r)
 }
 
-// progressDue says whether only watchers behind can stand in the way of an answer to the client's progress request;
-// sent is what every synced watcher has. A request with nobody to tell is dropped, as in etcd.
+// progressDue reports whether the synced watchers, which have everything up to
+// sent, are far enough to satisfy the pending progress request. As in etcd, a
+// request on a stream without watchers is dropped.
 func (s *stream) progressDue(sent int64) bool {
 	want, live := s.askedRev, false
 	s.eachLive(func(w *watcher) {
@@ -209,9 +221,10 @@ func (s *stream) progressDue(sent int64) bool {
 	return false
 }
 
-// gather brings those behind to where the synced watchers are, sent, and answers the client's progress request there.
-// The queue waits meanwhile: if it were drained, the others would move on, and with a log that is always ahead of its
-// reader there might never be a revision at which all watchers are.
+// alignAndNotify brings the watchers that are behind up to sent, where the
+// synced ones are, and responds to the progress request at that revision. The
+// queue waits meanwhile. Draining it would advance the synced watchers, and on
+// a busy log all watchers might never be at one revision.
 func (s *stream) gather(sent int64) error {
 	for worked := true; worked; {
 		var err error
@@ -219,7 +232,7 @@ func (s *stream) gather(sent int64) error {
 			return err
 		}
 	}
-	synced := min(sent, s.lowest(s.reached)) // those that have joined are among them now
+	synced := min(sent, s.lowest(s.reached)) // includes the watchers that have just become synced
 	rev, told := synced, s.askedRev
 	s.eachLive(func(w *watcher) {
 		told = max(told, w.floor, w.sender.told)
@@ -233,15 +246,19 @@ func (s *stream) gather(sent int64) error {
 		if s.asked = s.askedRev > rev; s.asked {
 			s.hub.await(s, s.askedRev)
 		}
-		s.eachLive(func(w *watcher) { w.sender.notified(rev) }) // the next one is no lower, whoever joins
+		// the next notification is no lower, even if watchers join
+		s.eachLive(func(w *watcher) { w.sender.notified(rev) })
 		return s.grpc.Send(s.progress(clientv3.InvalidWatchID, rev))
-	case synced < told: // a watcher that has caught up is ahead of the dispatcher, or one waits for a member that is away
+	case synced < told:
+		// A watcher that has caught up is ahead of the dispatcher, or one is
+		// waiting for an unavailable member.
 		s.hub.await(s, told)
 	}
-	return nil // a replay is under way: its pieces bring the sender back
+	return nil // a replay is running, and its chunks will wake the sender
 }
 
-// eachLive calls f for the watchers that the client knows and that were not cancelled.
+// eachLive calls f for each watcher whose Created was sent and that is not
+// canceled.
 func (s *stream) eachLive(f func(w *watcher)) {
 	s.scratch = s.snapshot(s.scratch[:0])
 	for _, w := range s.scratch {
@@ -252,7 +269,8 @@ func (s *stream) eachLive(f func(w *watcher)) {
 	clear(s.scratch)
 }
 
-// ticked notifies watchers of progress once that is no less than what was told when the interval had passed.
+// handleTick sends the periodic progress notifications once the watchers have
+// reached tickRev.
 func (s *stream) ticked(sent int64) error {
 	if sent >= s.tickRev {
 		s.tick = false
@@ -265,8 +283,9 @@ func (s *stream) ticked(sent int64) error {
 	return s.notify()
 }
 
-// answerEach answers a progress request to the watchers that have come as far as it asks, each by itself, where others wait for a member that is
-// away.
+// respondEach responds to a progress request for each watcher that has reached
+// its revision, individually, while other watchers wait for an unavailable
+// member.
 func (s *stream) answerEach() (err error) {
 	s.eachLive(func(w *watcher) {
 		st := &w.sender
@@ -276,7 +295,7 @@ func (s *stream) answerEach() (err error) {
 		}
 		if at >= s.askedNext {
 			st.answered = s.asks
-		} else if at == st.announced { // it has come no further, and the last request wants more
+		} else if at == st.announced { // it has not advanced, and the latest request needs more
 			return
 		}
 		st.notified(at)
@@ -285,8 +304,9 @@ func (s *stream) answerEach() (err error) {
 	return err
 }
 
-// notify serves the watchers with progress_notify that had no event since the last tick, and have come as far as was told then. As in etcd, those
-// that are not synced are left out.
+// notify sends progress to the watchers with progress_notify that have had no
+// event since the last tick and have reached tickRev. As in etcd, it skips
+// watchers that are not synced.
 func (s *stream) notify() (err error) {
 	s.eachLive(func(w *watcher) {
 		st, sent := &w.sender, s.reached.of(w)

@@ -15,59 +15,64 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// What etcd's store answers to a creation that it refuses.
+// These are etcd's reasons for rejecting the creation of a watcher.
 const (
 	reasonEmptyRange  = "mvcc: watcher range is empty"
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 )
 
-// answersInFlight bounds the requests of a stream that wait for their answer to be sent. clientv3 sends from the
-// goroutine that takes what was received, so a small bound could make both sides wait for each other.
+// maxPendingResponses limits a stream's requests whose response has not been
+// sent. clientv3 sends and handles responses in one goroutine, so a small limit
+// could deadlock both sides.
 const answersInFlight = 1 << 14
 
-// stream is one call of Watch. Two goroutines serve it: the receiver registers and cancels watchers, and the sender,
-// which is the handler itself, sends. The dispatcher puts events into the queue.
+// stream is one call of Watch, served by two goroutines. The receiver registers
+// and cancels watchers. The sender, which is the handler itself, sends all
+// responses. The dispatcher adds events to the queue.
 type stream struct {
 	queue
 	hub  *Hub
 	grpc pb.Watch_WatchServer
 	ctx  context.Context // the handler's
-	room chan struct{}   // one entry per answer in flight
+	room chan struct{}   // semaphore for pending responses
 
 	// Guarded by Hub.mu.
-	ended bool // no watcher can be registered any more
+	ended bool // no more watchers can be registered
 	fell  fell
 
 	watchersMu sync.Mutex
-	watchers   map[int64]*watcher // by id; the receiver's, the others look
-	nextID     int64              // the receiver's
+	watchers   map[int64]*watcher // by id; only the receiver modifies it
+	nextID     int64              // owned by the receiver
 
-	// The sender's.
-	behind     []*watcher // in lagging, with their cursors
-	lagging    *index     // of behind
-	turnOf     int        // whose cursor in behind is read next
-	asked      bool       // the client waits for progress
-	askedRev   int64      // what it must reach at least
-	askedNext  int64      // and for requests that came since; 0: none did
-	asks       int        // how often it has asked
-	reached    reach      // up to where the synced watchers were when the present turn began
+	// The sender owns the remaining fields.
+	behind     []*watcher // watchers that catch up from the log
+	lagging    *index     // index of behind
+	turnOf     int        // round-robin position in behind
+	asked      bool       // a progress request is pending
+	askedRev   int64      // lowest revision that satisfies it
+	askedNext  int64      // the same for later requests; 0 if there are none
+	asks       int        // number of progress requests so far
+	reached    reach      // of the synced watchers at the start of this turn
 	tick       bool       // the progress interval has passed
 	ticks      int
-	tickRev    int64 // what was told by then
+	tickRev    int64 // the returned revision at that time
 	scratch    []*watcher
-	taken      int // items that made watchers lack something, since the last report
+	taken      int // items counted in queuedBehind and processed since the last report
 	reported   int64
-	replays    map[*replay]struct{} // under way
-	replayOf   []*watcher           // those that wait for one
-	keysOf     []*watcher           // and those of single keys
-	keyReplays []*replay            // of single keys, that wait for others to end
-	keysRead   int                  // of replays: of single keys
-	gathering  <-chan time.Time     // when to begin with them; nil: with the end of another one, or nobody waits
-	pieces     chan piece
-	reading    sync.WaitGroup
+	replays    map[*replay]struct{} // running replays
+	replayOf   []*watcher           // watchers that wait for a range replay
+	keysOf     []*watcher           // watchers that wait for a single-key replay
+	keyReplays []*replay            // single-key replays that have not started
+	keysRead   int                  // single-key replays in replays
+	// replayTimer starts the waiting replays. It is nil if none are waiting, or
+	// if they start when another one ends.
+	gathering <-chan time.Time
+	pieces    chan piece
+	reading   sync.WaitGroup
 }
 
-// fell is the items of a stream's queue, or soon in it, that make watchers lack something: how many, and the lowest revision of it.
+// behindItems summarizes the items in a stream's queue, or about to enter it,
+// that put a watcher behind: their number and their lowest revision.
 type fell struct {
 	items  int
 	lowest int64
@@ -95,7 +100,8 @@ func (h *Hub) Watch(g pb.Watch_WatchServer) error {
 
 	broken := make(chan error, 1)
 	go func() {
-		// Not waited for: Recv may return only after the handler has.
+		// The handler does not wait for this goroutine, because Recv may return
+		// only after the handler has.
 		if err := s.receive(); err != nil {
 			broken <- err
 		}
@@ -103,8 +109,8 @@ func (h *Hub) Watch(g pb.Watch_WatchServer) error {
 	return s.send(broken)
 }
 
-// receive handles the client's requests until it cannot. As in etcd, a client that will send no more may go on
-// receiving.
+// receive handles the client's requests until the stream fails or ends. As in
+// etcd, a client that has closed its sending side keeps receiving.
 func (s *stream) receive() error {
 	for {
 		req, err := s.grpc.Recv()
@@ -125,7 +131,7 @@ func (s *stream) receive() error {
 	}
 }
 
-// handle serves one request and says whether an answer is queued.
+// handle serves one request and reports whether it queued a response.
 func (s *stream) handle(req *pb.WatchRequest) bool {
 	switch u := req.GetRequestUnion().(type) {
 	case *pb.WatchRequest_CreateRequest:
@@ -160,7 +166,7 @@ func (s *stream) create(req *pb.WatchCreateRequest) bool {
 	return s.hub.create(w, req.StartRevision)
 }
 
-// refuse answers a creation that creates nothing.
+// reject responds to a create request that creates no watcher.
 func (s *stream) refuse(reason string) {
 	s.enqueue(item{kind: itemAnswer, resp: &pb.WatchResponse{
 		Header:       s.hub.header(s.hub.src.Told()),
@@ -171,7 +177,8 @@ func (s *stream) refuse(reason string) {
 	}})
 }
 
-// add gives a watcher its id; false if the one it asked for is taken.
+// add creates a watcher and assigns its id. It returns false if the requested
+// id is in use.
 func (s *stream) add(req *pb.WatchCreateRequest) (*watcher, bool) {
 	s.watchersMu.Lock()
 	defer s.watchersMu.Unlock()
@@ -190,7 +197,7 @@ func (s *stream) add(req *pb.WatchCreateRequest) (*watcher, bool) {
 	return w, true
 }
 
-// cancel ends a watcher; one that does not exist is not worth an answer.
+// cancel ends a watcher. A request for an unknown id gets no response.
 func (s *stream) cancel(id int64) bool {
 	s.watchersMu.Lock()
 	w := s.watchers[id]
@@ -215,7 +222,8 @@ func (s *stream) snapshot(ws []*watcher) []*watcher {
 	return slices.AppendSeq(ws, maps.Values(s.watchers))
 }
 
-// progressInterval returns the stream's interval, with a jitter that keeps streams apart which began together.
+// progressInterval returns a stream's interval, with jitter to spread out
+// streams that started together.
 func (o Options) progressInterval() time.Duration {
 	return o.ProgressInterval + rand.N(o.ProgressInterval/10+1)
 }

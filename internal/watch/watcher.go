@@ -12,9 +12,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// watcher is one watch of one stream. It is in the hub's index, or in its stream's, or in none.
+// watcher is one watch on a stream. It is in at most one index at a time.
 type watcher struct {
-	// What was asked for; never changed.
+	// These fields come from the request and never change.
 	stream   *stream
 	id       int64
 	key, end []byte // in etcd's convention
@@ -23,43 +23,49 @@ type watcher struct {
 	notify   bool // progress_notify
 	noPut    bool
 	noDelete bool
-	members  []int  // that may hold what it watches; nil: all
-	lane     string // names them
-	floor    int64  // where it was created: no progress is announced below; set before Created is queued
-	bare     int64  // compacted when it was created: events up to it come without previous values, as in etcd; set like floor
+	members  []int  // members that may hold its keys; nil for all
+	lane     string // identifies that set of members
+	// floor is the revision at which the watcher was created. No lower progress
+	// is announced. It is set before Created is queued.
+	floor int64
+	// compacted is the compacted revision at creation, set together with floor.
+	// As in etcd, events up to it have no previous value.
+	bare int64
 
-	gone atomic.Bool // cancelled by the client: nothing more is sent
+	gone atomic.Bool // canceled by the client; nothing more is sent
 
-	// Where it is in the index that holds it; guarded like that index.
+	// The watcher's place in its current index, guarded like that index.
 	group *group
 	place int
 
 	// Guarded by Hub.mu.
-	registered bool  // it counts
-	synced     bool  // it is in an index of the hub's
-	in         *lane // while synced: whose index that is; nil: the hub's own
+	registered bool  // counted in Hub.watchers
+	synced     bool  // in the index of the hub or of a group
+	in         *lane // while synced: its group, or nil for the hub's index
 	next       int64 // while synced: the first revision to deliver
 
 	sender senderState
 }
 
-// senderState is what only the stream's sender knows of a watcher.
+// senderState is the part of a watcher that only the stream's sender accesses.
 type senderState struct {
-	created   bool    // Created was sent
-	dead      bool    // cancelled by the server; the client may still cancel it
-	behind    bool    // not synced; everything below cursor was sent
-	cursor    int64   // while behind
-	place     int     // while behind: in stream.behind
-	told      int64   // highest revision that it was told, by the header of an event or a notification
-	resumes   int64   // above it, clientv3 resumes: the last event or notification; 0: there was none
-	announced int64   // the last notification
-	answered  int     // the last progress request that it was answered by itself
-	ticked    int     // the last interval whose progress it was told
+	created bool  // Created was sent
+	dead    bool  // canceled by the server; the client may still cancel it
+	behind  bool  // not synced; everything below cursor was sent
+	cursor  int64 // while behind
+	place   int   // while behind: its index in stream.behind
+	told    int64 // highest header revision sent with events or progress
+	// resumeAfter is the revision of the last event or progress notification,
+	// or 0. clientv3 resumes above it.
+	resumes   int64
+	announced int64   // revision of the last progress notification
+	answered  int     // last progress request that got an individual response
+	ticked    int     // last progress interval that was handled
 	notifyDue bool    // no events since the last tick
-	replay    *replay // that is under way for it
+	replay    *replay // the replay in progress, if any
 }
 
-// notified notes that the watcher is told of progress.
+// notified records a progress notification at rev.
 func (st *senderState) notified(rev int64) { st.told, st.resumes, st.announced = rev, rev, rev }
 
 func newWatcher(s *stream, id int64, req *pb.WatchCreateRequest) *watcher {
@@ -78,10 +84,11 @@ func newWatcher(s *stream, id int64, req *pb.WatchCreateRequest) *watcher {
 	return w
 }
 
-// keys is the range that the watcher watches.
+// keys returns the watched range.
 func (w *watcher) keys() keyspace.Range { return keyspace.RangeOf(w.key, w.end) }
 
-// watchKey returns the key of a request: an empty one means the smallest that there is.
+// watchKey returns the key of a request. An empty key means the smallest
+// possible one.
 func watchKey(req *pb.WatchCreateRequest) []byte {
 	if len(req.Key) == 0 {
 		return []byte{0}
@@ -89,17 +96,17 @@ func watchKey(req *pb.WatchCreateRequest) []byte {
 	return slices.Clone(req.Key)
 }
 
-// emptyRange says whether a request's range can hold no key.
+// emptyRange reports whether a request's range can hold no key.
 func emptyRange(req *pb.WatchCreateRequest) bool {
 	return keyspace.RangeOf(watchKey(req), req.RangeEnd).Empty()
 }
 
-// filtered says whether the watcher does not want an event.
+// filtered reports whether the watcher's filters exclude an event.
 func (w *watcher) filtered(ev *mergedlog.Event) bool {
 	return w.noPut && ev.Type == mvccpb.Event_PUT || w.noDelete && ev.Type == mvccpb.Event_DELETE
 }
 
-// cell and prevCell are an event of one watcher's own, in one piece of memory.
+// cell and prevCell hold a watcher's copy of an event in one allocation.
 type cell struct {
 	ev mvccpb.Event
 	kv mvccpb.KeyValue
@@ -110,7 +117,8 @@ type prevCell struct {
 	prev mvccpb.KeyValue
 }
 
-// events makes the watcher's own events: new structs around the log's bytes, without those it does not want.
+// events returns the watcher's copies of the events that pass its filters. The
+// structs are new, but share the log's keys and values.
 func (w *watcher) events(evs []*mergedlog.Event) []*mvccpb.Event {
 	n := len(evs)
 	if w.noPut || w.noDelete {
@@ -156,16 +164,18 @@ func (c *cell) fill(ev *mergedlog.Event) *mvccpb.Event {
 }
 
 func copyKV(dst, src *mvccpb.KeyValue) {
-	// Clipped, so that what a receiver appends to them is its own.
+	// Clip the slices, so that a receiver that appends cannot overwrite shared
+	// bytes.
 	dst.Key, dst.Value = slices.Clip(src.Key), slices.Clip(src.Value)
 	dst.CreateRevision, dst.ModRevision, dst.Version = src.CreateRevision, src.ModRevision, src.Version
 	dst.Lease = src.Lease
 }
 
-// eventOverhead is about what an event takes beside its bytes, in memory and, generously, on the wire.
+// eventOverhead approximates the size of an event without its key and value, in
+// memory. It overestimates the size on the wire.
 const eventOverhead = 64
 
-// size estimates an event with its previous value, in bytes.
+// size estimates the bytes of an event, including its previous value.
 func size(ev *mergedlog.Event) int {
 	n := eventOverhead + len(ev.Kv.Key) + len(ev.Kv.Value)
 	if ev.PrevKv != nil {
@@ -189,7 +199,7 @@ func since(evs []*mergedlog.Event, rev int64) []*mergedlog.Event {
 	return evs[sort.Search(len(evs), func(i int) bool { return evs[i].Rev >= rev }):]
 }
 
-// lastUnread returns the revision of the last event that is unread; 0: none is.
+// lastUnread returns the revision of the last unread event, or 0.
 func lastUnread(evs []*mergedlog.Event) int64 {
 	for _, ev := range slices.Backward(evs) {
 		if ev.Unread != nil {
@@ -199,7 +209,8 @@ func lastUnread(evs []*mergedlog.Event) int64 {
 	return 0
 }
 
-// wholeRevisions returns how many events fit into one response of maxBytes: entire revisions, at least one.
+// wholeRevisions returns how many events fit into a response of maxBytes. It
+// counts only whole revisions, and at least one.
 func wholeRevisions(evs []*mergedlog.Event, maxBytes int) int {
 	end, bytes := 0, 0
 	for i, ev := range evs {

@@ -10,17 +10,21 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// sharing lets transactions to one cluster travel together, each as a nested one: those of leases that are granted or reaped at the same time.
-// What they compare and write must be their own lease's, and doing it twice must do no harm. Where etcd refuses them together, as those
-// of grants of one id, each goes alone.
+// txnBatcher nests concurrent transactions for one cluster in a single request,
+// for leases that are granted or reaped at the same time. Each transaction must
+// be idempotent, and compare and write only its own lease's keys. If etcd
+// rejects the batch, as it does for two grants of one id, each is sent alone.
 type sharing = syncutil.Batcher[*pb.TxnRequest, *pb.TxnResponse]
 
 const (
-	// loneTxns is how many requests may be out to one cluster: one that a server leaves hanging does not hold up all others.
+	// maxTxnsInFlight is the number of concurrent requests to one cluster. It
+	// is above 1 so that a request that hangs does not block all others.
 	loneTxns = 2
-	// sharedTxns bounds the transactions in one request. A coordinator has etcd's default of max-txn-ops at least.
+	// maxBatchTxns limits the transactions in one request. The coordinator's
+	// max-txn-ops is at least etcd's default.
 	sharedTxns = 64
-	// nesting is what a transaction here takes of max-txn-ops inside another one: its compares, and those of its failure.
+	// nestedTxnOps is how much of max-txn-ops a nested transaction uses: its
+	// compares and those of its failure branch.
 	nesting = 6
 )
 
@@ -54,7 +58,8 @@ func (l *Lessor) sharing(cluster string, send func(ctx context.Context, req *pb.
 	})
 }
 
-// with sends a transaction together with others.
+// sendBatched sends a transaction through a batcher and retries transient
+// errors.
 func (l *Lessor) with(ctx context.Context, others *sharing, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := l.life.WithContext(ctx)
 	defer cancel()

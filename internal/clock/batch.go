@@ -14,28 +14,30 @@ import (
 	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
-// batch is a number of calls that share one transaction. It may be joined while it stands in a queue of the clock,
-// under the clock's lock; the fields below done are set before done is closed.
+// batch is a set of calls that share one transaction. Callers can join it,
+// under Clock.mu, while it is queued. The fields below done are set before done
+// is closed.
 type batch struct {
-	k       int64 // stamps wanted in all; 0: the calls are reads
+	k       int64 // total stamps wanted; 0 for reads
 	waiters int
-	callers tracing.Callers // all who have joined
-	left    []span          // stamps whose callers have left
-	over    bool            // answered; guarded by the clock's lock, as what is above
+	callers tracing.Callers // every caller that has joined
+	left    []span          // stamps whose callers stopped waiting
+	over    bool            // guarded by Clock.mu, like the fields above
 	done    chan struct{}
 
-	clock int64 // as the transaction left it
+	clock int64 // value after the transaction
 	epoch int64
 	err   error
 }
 
-// span is a part of a batch's stamps.
+// span is one caller's part of a batch's stamps.
 type span struct{ offset, k int64 }
 
-// first is the stamp at an offset of a batch that was answered.
+// first returns the stamp at an offset of a finished batch.
 func (b *batch) first(offset int64) int64 { return b.clock - b.k + 1 + offset }
 
-// join makes the caller part of the newest batch of a queue that has room for it.
+// join adds the caller to the newest batch of a queue, or to a new batch if
+// that one is full.
 func (c *Clock) join(ctx context.Context, queue *[]*batch, k int64) (b *batch, offset int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -56,7 +58,8 @@ func (c *Clock) join(ctx context.Context, queue *[]*batch, k int64) (b *batch, o
 	return b, offset
 }
 
-// leave ends a caller's waiting. A batch that everybody has left is not sent; of one that is, nobody uses the caller's stamps.
+// leave removes a caller that has stopped waiting. A batch without waiters is
+// not sent. If the batch is sent, the caller's stamps are reported as unused.
 func (c *Clock) leave(ctx context.Context, b *batch, unwanted span) error {
 	c.mu.Lock()
 	b.waiters--
@@ -72,7 +75,7 @@ func (c *Clock) leave(ctx context.Context, b *batch, unwanted span) error {
 	return fmt.Errorf("metaetcd: waiting for the coordinator: %w", ctx.Err())
 }
 
-// answer ends a batch.
+// finish stores a batch's result and wakes its callers.
 func (c *Clock) answer(b *batch, clock, epoch int64, err error) {
 	c.mu.Lock()
 	b.clock, b.epoch, b.err, b.over = clock, epoch, err, true
@@ -82,7 +85,7 @@ func (c *Clock) answer(b *batch, clock, epoch int64, err error) {
 	c.giveUp(b, left...)
 }
 
-// giveUp passes on stamps of a batch that nobody waits for any more.
+// reportUnused passes stamps whose callers have left to Config.Unused.
 func (c *Clock) giveUp(b *batch, unwanted ...span) {
 	for _, s := range unwanted {
 		if s.k > 0 && b.err == nil && c.cfg.Unused != nil {
@@ -91,7 +94,8 @@ func (c *Clock) giveUp(b *batch, unwanted ...span) {
 	}
 }
 
-// nextAdd takes the batch that has waited longest for an add. It takes no reads: an add may have to ask for the clock, where they need not.
+// nextAlloc dequeues the oldest allocation. It includes no reads, because an
+// allocation may have to request the clock from its holder and a read need not.
 func (c *Clock) nextAdd() []*batch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,7 +108,7 @@ func (c *Clock) nextAdd() []*batch {
 	return bs
 }
 
-// nextRead takes all reads.
+// nextRead dequeues all reads.
 func (c *Clock) nextRead() []*batch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -115,7 +119,8 @@ func (c *Clock) nextRead() []*batch {
 
 func abandoned(b *batch) bool { return b.waiters == 0 }
 
-// putBack returns batches, taken by nextAdd or nextRead, to the head of their queues.
+// putBack returns batches from nextAlloc or nextRead to the head of their
+// queue.
 func (c *Clock) putBack(bs []*batch) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -126,7 +131,8 @@ func (c *Clock) putBack(bs []*batch) {
 	*queue = slices.Insert(*queue, 0, bs...)
 }
 
-// serve answers the batches that next returns, one transaction after the other, until the clock is closed.
+// serve sends the batches that next returns, one transaction at a time, until
+// the clock is closed.
 func (c *Clock) serve(wake <-chan struct{}, next func() []*batch) {
 	var retry syncutil.Backoff
 	for {
@@ -139,7 +145,7 @@ func (c *Clock) serve(wake <-chan struct{}, next func() []*batch) {
 			clock, epoch, err := c.add(callers(bs).In(c.life.Context()), bs[0].k)
 			if err != nil && !permanent(err) {
 				c.failed(err)
-				if ofMember(err) { // the coordinator may answer again
+				if ofMember(err) { // the coordinator may have recovered
 					c.lookAgain()
 				}
 				c.putBack(bs)
@@ -160,7 +166,7 @@ func (c *Clock) serve(wake <-chan struct{}, next func() []*batch) {
 	}
 }
 
-// callers are those who wait for batches that were taken off their queues.
+// callers returns the callers of dequeued batches, for tracing.
 func callers(bs []*batch) (all tracing.Callers) {
 	for _, b := range bs {
 		all.AddAll(b.callers)
@@ -168,13 +174,15 @@ func callers(bs []*batch) (all tracing.Callers) {
 	return all
 }
 
-// ofMember reports whether an error is a member's, and not the coordinator's.
+// isMemberError reports whether err came from a member rather than the
+// coordinator.
 func ofMember(err error) bool {
 	of, ok := errors.AsType[*wire.Error](err)
 	return ok && of.Member != ""
 }
 
-// failed notes why callers have to wait, and says so once.
+// recordFailure records why callers have to wait, and logs the first failure of
+// an outage.
 func (c *Clock) failed(err error) {
 	last := &c.lastErr
 	if ofMember(err) {
@@ -185,15 +193,17 @@ func (c *Clock) failed(err error) {
 	*last = err
 	c.mu.Unlock()
 	if first && !c.life.Stopped() {
-		c.log.Warn("the clock does not answer; trying again", zap.Error(err))
+		c.log.Warn("the clock does not respond; retrying", zap.Error(err))
 	}
 }
 
-// answered notes that the coordinator itself has answered: where the clock is held, members and memory do so in its place. After it has refused
-// something, as one does that is out of space, it must show that it counts as well.
+// recordResponse records that the coordinator itself has responded; during a
+// hold, members or memory serve calls instead. writable means that the response
+// also shows that it accepts writes.
 func (c *Clock) answered(counts bool) { c.over(&c.lastErr, counts) }
 
-// over forgets the last error of the coordinator, or of members, unless that was a refusal and nothing was counted since.
+// clearError clears the last error of the coordinator or of the members. A
+// rejection, such as for lack of space, is cleared only if writable is set.
 func (c *Clock) over(last *error, counts bool) {
 	c.mu.Lock()
 	again := *last != nil && (counts || wire.Passing(*last))
@@ -202,11 +212,12 @@ func (c *Clock) over(last *error, counts bool) {
 	}
 	c.mu.Unlock()
 	if again {
-		c.log.Info("the clock answers again")
+		c.log.Info("the clock responds again")
 	}
 }
 
-// look reads the coordinator's records, and notes whether it answers, or whether it could count as well.
+// probe reads the coordinator's records and records whether it responds. If
+// writable is set, the coordinator must also accept writes.
 func (c *Clock) look(ctx context.Context, counts bool) (*records, error) {
 	read := c.readRecords
 	if counts {
@@ -216,16 +227,19 @@ func (c *Clock) look(ctx context.Context, counts bool) (*records, error) {
 	switch {
 	case err == nil:
 		c.answered(counts)
-		c.lookAgain() //nolint:contextcheck // whether it could count as well, where it must show that
-	case errors.Is(ctx.Err(), context.DeadlineExceeded): // some have little time, and the machine may be busy
-		c.keepLooking() //nolint:contextcheck // it lives as long as the clock
+		c.lookAgain() //nolint:contextcheck // after a rejection, probe for writes in the background
+	case errors.Is(ctx.Err(), context.DeadlineExceeded):
+		// Some callers have short deadlines, so this may only mean that the
+		// machine is busy.
+		c.keepLooking() //nolint:contextcheck // the probe outlives the call
 	case ctx.Err() == nil:
 		c.failed(err)
 	}
 	return found, err
 }
 
-// awaitCoordinator repeats look until it succeeds, fails permanently or ctx ends.
+// awaitCoordinator repeats probe until it succeeds, fails permanently or ctx
+// ends.
 func (c *Clock) awaitCoordinator(ctx context.Context, counts bool) error {
 	return retryTransient.Do(ctx, func(ctx context.Context) error {
 		_, err := c.look(ctx, counts)
@@ -233,7 +247,8 @@ func (c *Clock) awaitCoordinator(ctx context.Context, counts bool) error {
 	})
 }
 
-// lookAgain finds out when a coordinator answers again that did not, where nobody needs it meanwhile.
+// probeIfFailed starts probing a failed coordinator, so that its recovery is
+// noticed even if no caller needs it.
 func (c *Clock) lookAgain() {
 	c.mu.Lock()
 	failed := c.lastErr != nil
@@ -243,7 +258,8 @@ func (c *Clock) lookAgain() {
 	}
 }
 
-// keepLooking looks, beside others, until the coordinator answers.
+// startProbing probes the coordinator in the background until it responds and
+// accepts writes.
 func (c *Clock) keepLooking() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -258,7 +274,8 @@ func (c *Clock) keepLooking() {
 	})
 }
 
-// Answers reports whether the coordinator has answered the last request, and not refused to count, or has not been asked yet.
+// Available reports whether the coordinator responded to the last request and
+// is not rejecting allocations. It is true before the first request.
 func (c *Clock) Answers() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -17,30 +17,37 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Brought is a lease that another etcd has granted, as it was there. Times are in seconds.
+// Imported describes a lease of the etcd cluster being imported. Times are in
+// seconds.
 type Brought struct {
 	ID, TTL   int64
 	Remaining int64 // at least 1
 }
 
-// leastRest is what is left of a lease at least, in seconds, if its TTL is not less: one that runs out before there is a clock would have its whole
-// TTL again.
+// minRemaining is the least time, in seconds, that an imported lease has left,
+// unless its TTL is shorter. A lease that expired before the clock exists would
+// be restored with its full TTL.
 const leastRest = 30
 
-// keyBringer names the call of Bring that may write to the coordinator. It stays there.
+// keyImporter names the call of Import that may write to the coordinator. It is
+// never deleted.
 const keyBringer = clock.Prefix + "bringer"
 
 var errNotMine = errors.New("a meta cluster uses it, or another import has taken it over")
 
-// Bring starts what is left of leases on a coordinator that has no clock yet, in place of all that it had, and returns the records that every
-// member must have before there is one.
+// Import replaces all sentinels on a coordinator that has no clock yet with
+// those of the given leases. It returns the records that every member must have
+// before the clock is created.
 //
-// It writes nothing where there is a clock, nor after a later import has called it. owns fails when another import has taken over the members: each does
-// that before it calls Bring.
+// Import writes nothing once a clock exists or a later import has called it.
+// owns must fail if another import has taken over the members, which each
+// import does before it calls Import.
 //
-// A timer cannot be started half way. So the sentinel of such a lease hangs on another timer at first, which runs for the rest. Its own is started
-// with the clock (Restore); the first renewal, and a revocation, move the sentinel there. If the coordinator loses its data before, the
-// lease has its whole TTL again, as any other.
+// An etcd lease cannot start part-way through its TTL. So the sentinel is first
+// attached to a temporary timer for the remaining time. Restore starts the
+// lease's own timer when the clock is created, and the first renewal or
+// revocation moves the sentinel there. If the coordinator loses its data before
+// that, the lease gets its full TTL again, like any other.
 func Bring(
 	ctx context.Context, kv pb.KVClient, timers pb.LeaseClient, owns func(context.Context) error, leases []Brought,
 ) (map[int64]format.LeaseRecord, error) {
@@ -60,7 +67,7 @@ func Bring(
 		if err != nil {
 			break
 		}
-		// One that has run out before it had its sentinel is started again, with those beside it.
+		// If a timer expires before its sentinel is attached, retry the chunk.
 		err = retryExpired.Do(ctx, func(ctx context.Context) error {
 			req, err := startRests(ctx, timers, part, recs)
 			if err == nil {
@@ -73,10 +80,12 @@ func Bring(
 	return recs, err
 }
 
-// beginBringing removes all sentinels, and returns what holds until somebody else begins or there is a clock.
+// beginImport removes all sentinels. It returns compares that hold until
+// another import begins or a clock exists.
 //
-// The record is read before owns is asked. So if this import has lost the members, either owns says so, or the one that has them begins after the
-// record was read: then this one cannot replace its record.
+// It reads keyImporter before it calls owns. So if this import has lost the
+// members, either owns fails, or the new owner begins after that read and this
+// import cannot overwrite its record.
 func beginBringing(
 	ctx context.Context, send func(*pb.TxnRequest) (*pb.TxnResponse, error), owns func(context.Context) error,
 ) (mine []*pb.Compare, err error) {
@@ -102,7 +111,8 @@ func beginBringing(
 	}
 }
 
-// startRests starts timers for what is left of some leases, and returns what puts the sentinels onto them.
+// startTempTimers starts timers for the remaining time of some leases, and
+// returns a transaction that attaches the sentinels to them.
 func startRests(ctx context.Context, timers pb.LeaseClient, part []Brought, recs map[int64]format.LeaseRecord) (*pb.TxnRequest, error) {
 	req := &pb.TxnRequest{Success: make([]*pb.RequestOp, len(part))}
 	g, gctx := errgroup.WithContext(ctx)
@@ -121,8 +131,9 @@ func startRests(ctx context.Context, timers pb.LeaseClient, part []Brought, recs
 	return req, g.Wait()
 }
 
-// own moves the sentinel of a lease that was brought onto the lease's own timer, so that renewing or stopping that one counts. errGone: the grant has
-// no sentinel any more.
+// adoptSentinel moves an imported lease's sentinel to the lease's own timer, so
+// that renewing or revoking that timer takes effect. It returns errGone if the
+// grant no longer has a sentinel.
 func (l *Lessor) own(ctx context.Context, id int64, rec format.LeaseRecord) error {
 	if !l.hasRest(rec) {
 		return nil
@@ -148,7 +159,8 @@ func (l *Lessor) own(ctx context.Context, id int64, rec format.LeaseRecord) erro
 	}
 }
 
-// hasRest reports whether the sentinel of a lease may hang on another timer than its own.
+// mayUseTempTimer reports whether a lease's sentinel may still be attached to a
+// temporary timer.
 func (l *Lessor) hasRest(rec format.LeaseRecord) bool {
 	if !rec.Brought {
 		return false
@@ -157,7 +169,8 @@ func (l *Lessor) hasRest(rec format.LeaseRecord) bool {
 	return !owned
 }
 
-// counting reads the timer that a lease ends with. A TTL of -1: there is none.
+// activeTimer reads the timer whose expiry ends the lease. The TTL is -1 if
+// there is none.
 func (l *Lessor) counting(ctx context.Context, id int64, rec format.LeaseRecord) (*pb.LeaseTimeToLiveResponse, error) {
 	if !l.hasRest(rec) {
 		return l.timer(ctx, rec.Grant)
@@ -168,7 +181,7 @@ func (l *Lessor) counting(ctx context.Context, id int64, rec format.LeaseRecord)
 	if err != nil {
 		return nil, err
 	}
-	if !resp.Succeeded { // its own timer may run nevertheless
+	if !resp.Succeeded { // the lease has ended, even if its own timer still runs
 		return &pb.LeaseTimeToLiveResponse{TTL: -1}, nil
 	}
 	return l.timer(ctx, resp.Responses[0].GetResponseRange().Kvs[0].Lease)

@@ -11,19 +11,23 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// full is the refusal of a member that has no space. What it has to do with a lease waits until there is some, as if it were away: wire.ErrAway.
+// fullError wraps the rejection by a member that is out of space. It matches
+// wire.ErrAway, because lease work on that member is deferred as if it were
+// unavailable.
 type full struct{ error }
 
 func (full) Is(target error) bool { return target == wire.ErrAway }
 
 func (f full) Unwrap() error { return f.error }
 
-// answering runs f for all members at once and returns when all are done. Those that are away, or full, it does not wait for, unless they are
-// needed: wire.ErrAway. It waits until at least one has answered, and fails if those that do are full.
+// forAvailable runs f for all members concurrently. It skips members that are
+// unavailable or full, unless they are in needed, and then returns
+// wire.ErrAway. It retries until at least one member responds, and fails if all
+// that respond are full.
 func (l *Lessor) answering(ctx context.Context, needed []int, f func(ctx context.Context, member int) error) error {
 	for retry := (syncutil.Backoff{}); ; {
 		var answered atomic.Bool
-		left := make([]error, len(l.cfg.Members)) // why members were left out
+		left := make([]error, len(l.cfg.Members)) // why each member was skipped
 		err := syncutil.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
 			if slices.Contains(needed, i) {
 				err = f(ctx, i)
@@ -46,8 +50,8 @@ func (l *Lessor) answering(ctx context.Context, needed []int, f func(ctx context
 		if answered.Load() {
 			return err
 		}
-		if refused, ok := errors.AsType[full](errors.Join(left...)); ok {
-			return refused.error
+		if fullErr, ok := errors.AsType[full](errors.Join(left...)); ok {
+			return fullErr.error
 		}
 		if !retry.Wait(ctx) {
 			return err
@@ -55,7 +59,8 @@ func (l *Lessor) answering(ctx context.Context, needed []int, f func(ctx context
 	}
 }
 
-// allThere waits until no member is away. False: ctx has ended.
+// awaitAllAvailable waits until all members are available. It returns false if
+// ctx ends first.
 func (l *Lessor) allThere(ctx context.Context) bool {
 	for retry := (syncutil.Backoff{}); slices.ContainsFunc(l.cfg.Members, Member.away); {
 		if !retry.Wait(ctx) {
@@ -67,14 +72,15 @@ func (l *Lessor) allThere(ctx context.Context) bool {
 
 func (m Member) away() bool { return m.There != nil && m.There().Err() != nil }
 
-// whileThere runs f, which is given up when one of the members turns out to be away: wire.ErrAway.
+// whileAvailable runs f. If one of the members becomes unavailable, it cancels
+// f and returns wire.ErrAway.
 func (l *Lessor) whileThere(ctx context.Context, members []int, f func(ctx context.Context) error) error {
-	var there []context.Context
+	var available []context.Context
 	for _, i := range members {
 		if m := l.cfg.Members[i]; m.There != nil {
-			there = append(there, m.There())
+			available = append(available, m.There())
 		}
 	}
-	ctx, done := syncutil.Until(ctx, there...)
+	ctx, done := syncutil.Until(ctx, available...)
 	return done(f(ctx))
 }

@@ -11,29 +11,31 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Book is what this process knows of the members' lease records. The members' streams keep it up to date; it may be
-// behind, and what relies on it is guarded by the records themselves. Safe for concurrent use.
+// Cache holds this process's copy of the members' lease records. The members'
+// streams update it. It may be stale, so writes that rely on it compare the
+// records themselves. It is safe for concurrent use.
 type Book struct {
 	mu    sync.RWMutex
 	pages []page
 
-	appeared map[grant]struct{} // grants of which a stream has shown a living record, until takeAppeared
-	news     chan struct{}      // has a token when there are such
+	appeared map[grant]struct{} // grants with a new live record since takeAppeared
+	news     chan struct{}      // signaled when appeared grows
 }
 
-// page is a member's records. What the book was told of a revision it does not take back for an older one. One revision may change several
-// records: those of leases that were granted at once.
+// memberRecords holds one member's records. An update never replaces one from a
+// later member revision. One revision may change several records, if their
+// leases were granted in one batch.
 type page struct {
-	rev     int64 // of the last change that was followed
+	rev     int64 // of the last change from the stream
 	entries map[int64]entry
 }
 
 type entry struct {
 	rec format.LeaseRecord
-	rev int64 // member revision at which it was so
+	rev int64 // member revision at which rec was seen
 }
 
-// NewBook returns an empty book.
+// NewCache returns an empty cache.
 func NewBook(members int) *Book {
 	b := &Book{pages: make([]page, members), appeared: map[grant]struct{}{}, news: make(chan struct{}, 1)}
 	for i := range b.pages {
@@ -42,7 +44,7 @@ func NewBook(members int) *Book {
 	return b
 }
 
-// Load replaces all records of a member by those that it had at a member revision.
+// Load replaces a member's records with those that it had at a member revision.
 func (b *Book) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
 	p := page{rev: rev, entries: make(map[int64]entry, len(kvs))}
 	for _, kv := range kvs {
@@ -58,7 +60,8 @@ func (b *Book) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
 	return nil
 }
 
-// Follow takes a change of a record from the member's stream; one that was deleted has no value.
+// Follow applies a change from the member's stream. A deleted record has no
+// value.
 func (b *Book) Follow(member int, rev int64, kv *mvccpb.KeyValue) {
 	rec, err := format.ParseLease(kv.Value)
 	b.mu.Lock()
@@ -76,7 +79,8 @@ func (b *Book) Follow(member int, rev int64, kv *mvccpb.KeyValue) {
 	b.setLocked(p, id, rev, rec, err == nil)
 }
 
-// takeAppeared returns the grants of which a stream has shown a new living record since the last time.
+// takeAppeared returns the grants for which a stream has shown a new live
+// record since the last call.
 func (b *Book) takeAppeared() []grant {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -85,7 +89,8 @@ func (b *Book) takeAppeared() []grant {
 	return gs
 }
 
-// Learn takes what a linearizable read, or a write, at a member revision told of a record.
+// Learn stores the state of a record that a linearizable read or a write showed
+// at a member revision.
 func (b *Book) Learn(member int, rev, id int64, rec format.LeaseRecord, present bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -113,7 +118,7 @@ func (b *Book) Get(member int, id int64) (format.LeaseRecord, bool) {
 	return e.rec, ok
 }
 
-// Living returns the record of a lease if some member has a living one.
+// Live returns a lease's record if some member has one that is not dead.
 func (b *Book) Living(id int64) (format.LeaseRecord, bool) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
@@ -125,7 +130,8 @@ func (b *Book) Living(id int64) (format.LeaseRecord, bool) {
 	return format.LeaseRecord{}, false
 }
 
-// mayHave returns the members that have a record of a lease, as far as is known here, or of which nothing is known yet.
+// mayHave returns the members that have a cached record of a lease, or whose
+// records have not been loaded yet.
 func (b *Book) mayHave(id int64) (members []int) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
@@ -137,10 +143,10 @@ func (b *Book) mayHave(id int64) (members []int) {
 	return members
 }
 
-// grant is one grant of a lease.
+// grant identifies one grant of a lease.
 type grant struct{ id, grant int64 }
 
-// all returns every grant that some member has a record of.
+// all returns every grant that has a record on some member.
 func (b *Book) all() []grant {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
@@ -153,7 +159,8 @@ func (b *Book) all() []grant {
 	return slices.Collect(maps.Keys(all))
 }
 
-// state says whether some member has a record of a grant, and whether one of them is dead.
+// state reports whether any member has a record of a grant, and whether any
+// such record is dead.
 func (b *Book) state(g grant) (present, dead bool) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
@@ -165,14 +172,16 @@ func (b *Book) state(g grant) (present, dead bool) {
 	return present, dead
 }
 
-// Empty reports whether no member has a record of a lease, as far as is known here. It is cheap.
+// Empty reports whether the cache holds no records. It is cheap.
 func (b *Book) Empty() bool {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	return !slices.ContainsFunc(b.pages, func(p page) bool { return len(p.entries) > 0 })
 }
 
-// Count returns how many leases some member has a record of: one that was away when they were granted may have none.
+// Count returns the number of leases with a record on any member. It consults
+// all members, because one that was unavailable during a grant may lack the
+// record.
 func (b *Book) Count() (n int) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()

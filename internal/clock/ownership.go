@@ -16,33 +16,42 @@ import (
 )
 
 const (
-	// checkEvery is how often the holder makes sure that all members answer, and checkPatience how long they may take: with one of them
-	// away, nobody could end the hold of a process that dies.
+	// checkInterval is how often the holder checks that all members respond,
+	// and checkTimeout is how long they may take. If the holder died while a
+	// member was unavailable, no process could revoke its hold.
 	checkEvery    = 250 * time.Millisecond
 	checkPatience = 500 * time.Millisecond
-	// spaceEvery is how often it makes sure that they have space: without, nobody could end its hold either.
+	// spaceCheckInterval is how often the holder checks that the members have
+	// space, which a revocation also needs.
 	spaceEvery = 5 * time.Second
-	// idleAfter is how long the holder may have no use for the clock before it gives it back.
+	// idleTimeout is how long the holder keeps a clock that it does not use.
 	idleAfter = 10 * time.Second
-	// lastWord bounds the giving back by a process that ends.
+	// releaseTimeout limits how long Close tries to release the clock. If it
+	// expires, the next writer must start a new epoch.
 	lastWord = 500 * time.Millisecond
 )
 
-// solitude tells whether this process is the only one that takes stamps. It is safe for concurrent use.
+// singleWriterDetector decides when this process has been the only one to take
+// stamps for long enough to acquire the clock. It is safe for concurrent use.
 type solitude struct {
-	mu          sync.Mutex
-	adds, reads streak // they go out beside each other, and their answers come in any order
+	mu sync.Mutex
+	// Allocations and reads are tracked separately, because they run
+	// concurrently and their responses arrive in any order.
+	adds, reads streak
 	rest        time.Duration
 }
 
-// streak is a run of adds between which nobody else took stamps, or of readings between which nobody did.
+// streak is a run of allocations, or of reads, during which no other process
+// took stamps.
 type streak struct {
-	clock int64 // behind the last one
+	clock int64 // value after the last request
 	n     int
 	since time.Time
 }
 
-// added notes an add that left the clock at a number, or a reading of it (k is 0), and wakes who would take the clock when its time has come.
+// observe records that an allocation of k stamps (0 for a read) left the clock
+// at the given value. It signals wake once the streak is long enough to acquire
+// the clock.
 func (s *solitude) added(clock, k int64, wake chan<- struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,13 +69,15 @@ func (s *solitude) added(clock, k int64, wake chan<- struct{}) {
 	}
 }
 
-// begin begins both runs anew.
+// reset restarts both streaks.
 func (s *solitude) begin() {
 	s.adds.n, s.adds.since = 0, time.Now()
 	s.reads.n, s.reads.since = 0, time.Now()
 }
 
-// lost notes that the clock was asked back, after it was held for a time. Two that write take it from each other ever more rarely.
+// lost records that a hold ended after the given time. A short hold doubles the
+// cooldown, so that two writers take the clock from each other less and less
+// often.
 func (s *solitude) lost(held time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,27 +89,30 @@ func (s *solitude) lost(held time.Duration) {
 	s.begin()
 }
 
-// keep takes the clock when nobody else takes stamps, holds it as long as that is good for all, and gives it back.
+// runOwnership acquires the clock when this process is the only writer, holds
+// it and releases it, until the clock is closed.
 func (c *Clock) keep() {
 	for {
 		select {
 		case <-c.life.Context().Done():
-			if taken := c.hold.now(); taken != nil { // it began as the process ended
-				c.keepHold(taken)
+			if acquired := c.hold.now(); acquired != nil {
+				// A hold that began during shutdown must still be released.
+				c.keepHold(acquired)
 			}
 			return
 		case <-c.wakeKeeper:
 		}
-		if taken := c.hold.now(); taken != nil {
-			c.keepHold(taken)
+		if acquired := c.hold.now(); acquired != nil {
+			c.keepHold(acquired)
 		} else if err := c.take(); err != nil {
-			c.log.Debug("the clock was not taken", zap.Error(err))
+			c.log.Debug("failed to acquire the clock", zap.Error(err))
 			c.solitude.lost(0)
 		}
 	}
 }
 
-// take asks for the clock, if all members answer and have space. The hold begins when the coordinator's records say so; see begin.
+// acquire tries to acquire the clock, if all members respond and have space.
+// The hold starts only once the coordinator's records name it; see startHold.
 func (c *Clock) take() error {
 	in := c.epoch.Load()
 	if in.hand.Held {
@@ -123,11 +137,15 @@ func (c *Clock) take() error {
 	defer cancel()
 	shared := handRecord{Nonce: rand.Text(), Ahead: in.hand.Ahead}
 	for retry := (syncutil.Backoff{}); wire.Passing(err) && retry.Wait(ctx); {
-		// It may have taken effect, or may yet, and nobody would give the clock back. Another change of hands shows the one, and prevents the other.
+		// The acquisition may have been applied, or may still be, and then no
+		// process would release the clock. A second change of ownership either
+		// reveals it or prevents it.
 		found, err = c.changeHands(ctx, in, shared)
 	}
 	if err != nil && !wire.Passing(err) && !permanent(err) {
-		// It was refused, and so is what may still be on its way. But a coordinator that is out of space may have carried it out all the same.
+		// The request was rejected, and any attempt still in flight will be
+		// too. But a coordinator that is out of space may have applied it
+		// anyway.
 		refused := err
 		if found, err = c.readRecords(ctx); err == nil && found.hand.Nonce != mine.Nonce {
 			err = refused
@@ -142,33 +160,35 @@ func (c *Clock) take() error {
 	return c.follow(ctx, in, found)
 }
 
-// changeHands replaces the record that says in whose hands the clock is, if it still is the one that this process knows. It returns what the
-// coordinator holds then.
+// changeOwner replaces the ownership record if it is still the one that this
+// process knows. It returns the coordinator's records after the transaction.
 func (c *Clock) changeHands(ctx context.Context, in *epochState, to handRecord) (*records, error) {
 	return foundIn(c.insist(ctx, &pb.TxnRequest{
 		Compare: in.same, Success: []*pb.RequestOp{put(keyHand, to.encode()), readRecords}, Failure: []*pb.RequestOp{readRecords},
 	}))
 }
 
-// errWanted and errIdle are why a process gives the clock back, besides members that do not answer.
+// errRequested and errIdle are the reasons to release the clock, other than a
+// failing member.
 var (
-	errWanted = errors.New("another process wants it")
-	errIdle   = errors.New("it is not used")
+	errWanted = errors.New("another process requested the clock")
+	errIdle   = errors.New("the clock is idle")
 )
 
 // HeldMessage is logged when a hold begins.
 const HeldMessage = "this process holds the clock"
 
-// keepHold holds the clock until there is a reason to give it back, and does so.
-func (c *Clock) keepHold(taken *records) {
+// runHold holds the clock until there is a reason to release it, and then
+// releases it.
+func (c *Clock) keepHold(acquired *records) {
 	begin := time.Now()
-	c.log.Info(HeldMessage, zap.Int64("epoch", taken.epoch.Epoch))
-	why := c.watchHold(taken)
+	c.log.Info(HeldMessage, zap.Int64("epoch", acquired.epoch.Epoch))
+	why := c.watchHold(acquired)
 	var err error
-	if !errors.Is(why, errStartOver) { // else its epoch is over
-		err = c.giveBack(taken)
+	if !errors.Is(why, errStartOver) { // otherwise the epoch has ended
+		err = c.giveBack(acquired)
 	}
-	c.hold.end(taken.epoch.Epoch)
+	c.hold.end(acquired.epoch.Epoch)
 	if !errors.Is(why, errIdle) {
 		c.solitude.lost(time.Since(begin))
 	}
@@ -178,14 +198,15 @@ func (c *Clock) keepHold(taken *records) {
 	}
 }
 
-// watchHold returns when the clock should be given back, or is lost, and why.
-func (c *Clock) watchHold(taken *records) error {
-	nonce := taken.hand.Nonce
+// watchHold blocks until the clock should be released or is lost, and returns
+// the reason.
+func (c *Clock) watchHold(acquired *records) error {
+	nonce := acquired.hand.Nonce
 	ctx, cancel := context.WithCancel(c.life.Context())
 	defer cancel()
 	wanted, checks := make(chan struct{}, 1), make(chan error, 1)
 	c.life.Spawn(func() { c.watchWanted(ctx, nonce, wanted) })
-	c.life.Spawn(func() { c.sendHeartbeats(ctx, taken) })
+	c.life.Spawn(func() { c.sendHeartbeats(ctx, acquired) })
 	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	last, used, space := int64(0), time.Now(), time.Now()
@@ -220,14 +241,15 @@ func (c *Clock) watchHold(taken *records) error {
 	}
 }
 
-// watchWanted tells when somebody wants a hold to end. It follows the record as long as ctx lasts.
+// watchRequests signals wanted when another process requests the end of the
+// hold. It watches the coordinator until then, or until ctx ends.
 func (c *Clock) watchWanted(ctx context.Context, nonce string, wanted chan<- struct{}) {
 	for retry := (syncutil.Backoff{}); ctx.Err() == nil; retry.Wait(ctx) {
 		err := wire.Follow(ctx, c.cfg.Watches, func(s *wire.Stream) {
 			s.Open(&pb.WatchCreateRequest{Key: []byte(keyWanted)})
 		}, func(a wire.Answer) error {
 			switch {
-			case a.Created: // somebody may have asked before
+			case a.Created: // a request may predate the watch
 				if found, err := c.readRecords(ctx); err != nil || found.wanted != nonce {
 					return err
 				}
@@ -246,9 +268,11 @@ func (c *Clock) watchWanted(ctx context.Context, nonce string, wanted chan<- str
 	}
 }
 
-// check makes sure that all members answer, in an epoch, and that the coordinator still knows of the hold, if it answers: where it has lost
-// its data, it is time for a new clock. A watch may be late to tell that somebody wants the clock, so that is looked for, too. Now and then it also
-// looks whether the members have space.
+// check returns an error if the hold should end: a member fails or has left the
+// epoch, the coordinator has lost the hold's record, or another process has
+// requested the clock (the watch may report that late). A coordinator that does
+// not respond is no reason. If space is set, check also fails if a member is
+// full.
 func (c *Clock) check(ctx context.Context, nonce string, epoch int64, space bool) error {
 	ctx, cancel := context.WithTimeout(ctx, checkPatience)
 	defer cancel()
@@ -264,14 +288,15 @@ func (c *Clock) check(ctx context.Context, nonce string, epoch int64, space bool
 		return errWanted
 	}
 	if space {
-		if err := c.raisable(ctx); wire.Full(err) { // whether they answer is known by now
+		if err := c.raisable(ctx); wire.Full(err) { // availability was checked above
 			return err
 		}
 	}
 	return nil
 }
 
-// wants tells whether events ask for the end of a hold.
+// requestsHold reports whether one of the events requests the end of the hold
+// with the given nonce.
 func wants(events []*mvccpb.Event, nonce string) bool {
 	for _, ev := range events {
 		if string(ev.Kv.Value) == nonce {
@@ -281,9 +306,11 @@ func wants(events []*mvccpb.Event, nonce string) bool {
 	return false
 }
 
-// giveBack makes the clock a shared one again, which goes on behind the last stamp that was counted. Before that, the coordinator must answer
-// and have space to count: until then this process goes on, as nobody else could.
-func (c *Clock) giveBack(taken *records) error {
+// release makes the clock shared again, continuing after the last stamp
+// counted. It first waits until the coordinator responds and accepts writes.
+// Until then this process keeps counting, since no other process could
+// allocate.
+func (c *Clock) giveBack(acquired *records) error {
 	ctx, cancel := c.life.Lingering(syncutil.Forever, lastWord)
 	defer cancel()
 	if err := c.awaitCoordinator(ctx, true); err != nil {
@@ -291,12 +318,14 @@ func (c *Clock) giveBack(taken *records) error {
 	}
 	counted, stopped := c.hold.stop()
 	if !stopped {
-		return nil // its epoch is over
+		return nil // the epoch has ended
 	}
-	next := handRecord{Nonce: rand.Text(), Ahead: taken.hand.Ahead + counted}
-	return retryTransient.Do(ctx, func(ctx context.Context) error { // an answer that was lost is no harm: nobody else replaces the record but by an end of the epoch
-		in := c.epoch.Load() // before: an answer that comes late says nothing of a later epoch
-		found, err := c.changeHands(ctx, taken.state(), next)
+	next := handRecord{Nonce: rand.Text(), Ahead: acquired.hand.Ahead + counted}
+	return retryTransient.Do(ctx, func(ctx context.Context) error {
+		// Retrying after a lost response is safe: other processes replace the
+		// record only by ending the epoch.
+		in := c.epoch.Load() // Load this first: a late response says nothing about a later epoch.
+		found, err := c.changeHands(ctx, acquired.state(), next)
 		if err != nil {
 			return err
 		}

@@ -7,15 +7,18 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// lane is for the watchers of some members. While another member is away, the closed revision stands still, but not for
-// them: the dispatcher takes them on by what is closed on their members. When the closed revision has come as far, they are with the others again.
+// group holds the synced watchers that need the same subset of members. While
+// another member is unavailable and the closed revision stands still, the
+// dispatcher advances the group to the closed revision of its own members. The
+// group ends when the hub's position catches up with it.
 type lane struct {
 	members  []int
-	position int64 // as Hub.position; at or above that
+	position int64 // like Hub.position, and at or above it
 	synced   *index
 }
 
-// nameOf names the members that a watcher needs; empty: all of them, and it has no lane.
+// groupKeyOf returns the key for a set of members. It is empty for a watcher
+// that needs all members, which never joins a group.
 func nameOf(members []int) string {
 	name := make([]byte, 0, 2*len(members))
 	for _, m := range members {
@@ -24,7 +27,8 @@ func nameOf(members []int) string {
 	return string(name)
 }
 
-// indexOf is the index of a lane's watchers, and positionOf up to where they have everything; nil: of those that have none.
+// indexOf and positionOf return the index and position of a group, or those of
+// the hub if the group is nil.
 func (h *Hub) indexOf(l *lane) *index {
 	if l != nil {
 		return l.synced
@@ -39,7 +43,8 @@ func (h *Hub) positionOf(l *lane) int64 {
 	return h.position.Load()
 }
 
-// closedFor is up to where a watcher's members are closed, if it has a lane, and else the closed revision.
+// closedFor returns the closed revision of a watcher's members while groups
+// exist, and the overall closed revision otherwise.
 func (h *Hub) closedFor(w *watcher) int64 {
 	if w.lane == "" || !h.parted.Load() {
 		return h.src.Closed()
@@ -47,7 +52,8 @@ func (h *Hub) closedFor(w *watcher) int64 {
 	return max(h.src.Closed(), h.src.ClosedOn(w.members))
 }
 
-// part gives lanes to the synced watchers that others' members hold up.
+// formGroups moves the synced watchers that do not need all members into
+// groups, if the source is stuck.
 func (h *Hub) part() {
 	if !h.src.Stuck() {
 		return
@@ -71,7 +77,8 @@ func (h *Hub) part() {
 	}
 }
 
-// reuniteLocked ends the lanes that the others are about to pass, on their way to rev.
+// mergeGroupsLocked ends the groups that the hub reaches when it advances to
+// rev, and returns their watchers to the hub's index.
 func (h *Hub) reuniteLocked(rev int64) {
 	for name, l := range h.lanes {
 		if l.position > rev {
@@ -89,7 +96,8 @@ func (h *Hub) reuniteLocked(rev int64) {
 	h.parted.Store(len(h.lanes) > 0)
 }
 
-// stepLanes moves every lane on, and says whether there is more to do.
+// stepGroups advances every group by one step and reports whether more events
+// are ready.
 func (h *Hub) stepLanes() (more bool, err error) {
 	if !h.parted.Load() {
 		return false, nil
@@ -100,7 +108,7 @@ func (h *Hub) stepLanes() (more bool, err error) {
 		lanes = append(lanes, l)
 	}
 	h.mu.Unlock()
-	for _, l := range lanes { // only the dispatcher moves them
+	for _, l := range lanes { // only the dispatcher advances groups
 		further, err := h.stepLane(l)
 		if err != nil {
 			return false, err
@@ -131,18 +139,19 @@ func (h *Hub) stepLane(l *lane) (more bool, err error) {
 		h.deliverLocked(l.synced, evs, next-1)
 	}
 	l.position = next - 1
-	for s := range h.waiting { // they look themselves how far they are
+	for s := range h.waiting { // each stream checks its own progress
 		delete(h.waiting, s)
 		s.rouse()
 	}
 	return next <= h.src.ClosedOn(l.members), nil
 }
 
-// reach is up to where the synced watchers of a stream have everything in its queue.
+// positions records the revisions up to which events are queued for a stream's
+// synced watchers.
 type reach struct {
-	lanes    int64              // how many there had been
-	position int64              // the hub's
-	each     map[*watcher]int64 // of those that were in lanes; nil: there were none
+	lanes    int64              // Hub.groupsCreated at the time
+	position int64              // the hub's position
+	each     map[*watcher]int64 // positions of grouped watchers; nil if there were no groups
 }
 
 func (r reach) of(w *watcher) int64 {
@@ -152,16 +161,16 @@ func (r reach) of(w *watcher) int64 {
 	return r.position
 }
 
-// joined notes up to where a watcher that was behind has everything.
+// joined records the position of a watcher that has just become synced.
 func (r reach) joined(w *watcher) {
 	if r.each != nil {
 		r.each[w] = w.sender.cursor - 1
 	}
 }
 
-// reached returns up to where a stream's synced watchers are.
+// positions returns the current positions of a stream's synced watchers.
 func (h *Hub) reached(s *stream) reach {
-	lanes := h.made.Load() // first: what comes later shows
+	lanes := h.made.Load() // Load this first, so that movedLocked notices any later group.
 	if !h.parted.Load() {
 		return reach{lanes: lanes, position: h.position.Load()}
 	}
@@ -178,7 +187,7 @@ func (h *Hub) reached(s *stream) reach {
 	return r
 }
 
-// lowest is up to where all synced watchers that the client knows are.
+// lowest returns the lowest position of the stream's live, synced watchers.
 func (s *stream) lowest(r reach) int64 {
 	if len(r.each) == 0 {
 		return r.position
@@ -195,7 +204,7 @@ func (s *stream) lowest(r reach) int64 {
 	return low
 }
 
-// movedLocked reports whether a watcher has come further than a stream's sender has seen, or may have.
+// movedLocked reports whether a watcher may have advanced since r was taken.
 func (h *Hub) movedLocked(r reach) bool {
 	if h.made.Load() != r.lanes {
 		return true
@@ -208,7 +217,9 @@ func (h *Hub) movedLocked(r reach) bool {
 	return false
 }
 
-// catchUpApart is catchUp for a watcher that is behind its lane: it reads what its members have, for all who need the same.
+// catchUpGroup is like catchUp for a watcher that is behind its group. It reads
+// the events of the watcher's members, and delivers them to all lagging
+// watchers of the same members.
 func (s *stream) catchUpApart(w *watcher, limit int64) (worked bool, err error) {
 	from := w.sender.cursor
 	evs, next, err := s.hub.src.SinceOn(w.members, from, pieceEvents)

@@ -12,13 +12,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// errDamaged says that the epoch record is there and digits are not.
+// errDamaged means that the epoch record exists but some digits are missing.
 var errDamaged = errors.New("metaetcd: the coordinator has lost digits of the clock")
 
-// add adds k to the clock and returns what it stands at after that: the stamps clock−k+1, …, clock are the caller's. With k = 0 that is a
-// reading of the clock. When the epoch has ended it moves to the next one, creating it if it has to, and adds there.
+// allocate adds k to the clock and returns its new value. The caller owns the
+// stamps clock-k+1 to clock. With k = 0 it only reads the clock. If the epoch
+// has ended, allocate moves to the next one, rebuilding the clock if necessary,
+// and allocates there.
 //
-// An error says that the outcome is unknown. The stamps may be gone, which is harmless: nothing knows them.
+// After an error the outcome is unknown. Stamps may be lost, which is safe
+// because no write uses them.
 func (c *Clock) add(ctx context.Context, k int64) (clock, epoch int64, err error) {
 	for {
 		in := c.epoch.Load()
@@ -51,7 +54,9 @@ func (c *Clock) add(ctx context.Context, k int64) (clock, epoch int64, err error
 	}
 }
 
-// addToShared adds to the clock on the coordinator. Not done, without an error: this process knows better now how things are.
+// allocateShared allocates on the coordinator. If it returns neither done nor
+// an error, the process has updated its view of the clock and the caller must
+// retry.
 func (c *Clock) addToShared(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
 	a, err := c.ask(ctx, in, k)
 	switch {
@@ -70,24 +75,31 @@ func (c *Clock) addToShared(ctx context.Context, in *epochState, k int64) (clock
 	return a.clock, true, nil
 }
 
-// answer is what the coordinator says to an add.
+// allocResult is the coordinator's response to an allocation.
 type answer struct {
-	clock   int64
-	found   *records // not nil: the clock was lost or has changed hands, nothing was added, and this is what the coordinator holds
-	highest int64    // stamp that was seen before the add was sent
+	clock int64
+	// found is set to the coordinator's records if nothing was allocated
+	// because the clock was lost or has changed owner.
+	found   *records
+	highest int64 // highest stamp seen before the request was sent
 }
 
-// back reports whether a clock to which k was added stood below a stamp that had been seen before.
+// wentBack reports whether the clock, before k was added, was below a stamp
+// that had already been seen.
 func (a answer) back(k int64) bool { return a.clock-k < a.highest }
 
-// ask sends an add, and when it is late another one beside it, as a server that hangs, or has lost its leader, does not answer
-// for long. Whoever waits takes the answer that comes first. All attempts are sent after those who wait had come, so any will do.
-// The stamps of the others are given up when they turn up, and are gaps otherwise. (For reads, see internal/wire.)
+// allocateHedged sends an allocation and hedges it if it is late, because a
+// server that hangs or has lost its leader can stay silent for a long time. The
+// first response wins. Any will do, since every attempt is sent after the
+// callers arrived. The stamps of other attempts go to Config.Unused if their
+// responses arrive, and otherwise become gaps. Package wire hedges reads.
 func (c *Clock) ask(ctx context.Context, in *epochState, k int64) (answer, error) {
 	req := wire.HedgedRequest[answer]{
 		Pace: &c.pace, Strays: &c.strays, Passing: func(err error) bool { return !permanent(err) && !errors.Is(err, errDamaged) }, Go: func(f func()) { c.life.Spawn(f) },
 		Send: func(ctx context.Context) (answer, error) {
-			highest := c.cfg.Highest() // before the add is sent: others take and land higher stamps while it is under way
+			// Read this before sending: other processes commit higher stamps
+			// while the request is in flight.
+			highest := c.cfg.Highest()
 			start := time.Now()
 			clock, found, err := c.addIn(ctx, in, k)
 			if err == nil && found == nil {
@@ -107,8 +119,9 @@ func (c *Clock) ask(ctx context.Context, in *epochState, k int64) (answer, error
 	return req.Do(ctx)
 }
 
-// addIn adds k within an epoch, while the clock is shared. If it has changed hands, or is lost, nothing was added and found is what the
-// coordinator holds.
+// sendAllocation adds k to a shared clock in the given epoch. If the clock was
+// lost or has changed owner, it adds nothing and returns the coordinator's
+// records in found.
 func (c *Clock) addIn(ctx context.Context, in *epochState, k int64) (clock int64, found *records, err error) {
 	ops := appendDigitPuts(make([]*pb.RequestOp, 0, digits+1), k)
 	resp, err := c.exchange(ctx, &pb.TxnRequest{

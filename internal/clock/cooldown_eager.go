@@ -1,0 +1,14 @@
+//go:build metaetcd_eager
+
+package clock
+
+import "time"
+
+// With these values (`make held`), processes acquire the clock at every
+// opportunity, so that short tests and tests with several writers also run
+// under holds.
+const (
+	restFirst = time.Microsecond
+	restMost  = restFirst
+	addsFirst = 2
+)
