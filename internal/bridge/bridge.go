@@ -1,19 +1,25 @@
-// Package bridge calls etcd's gRPC services inside the process: it turns the servers of the generated code into
-// clients of the generated code, so that clientv3.NewKVFromKVClient, NewWatchFromWatchClient and
-// NewLeaseFromLeaseClient work on services that never see a network.
+// Package bridge calls etcd's gRPC services in process. It adapts the generated
+// server interfaces to the generated client interfaces, so that
+// clientv3.NewKVFromKVClient, NewWatchFromWatchClient and
+// NewLeaseFromLeaseClient work without a network.
 //
-// A caller cannot tell the bridge from a connection, with these exceptions:
+// The bridge behaves like a connection, with these exceptions:
 //
-//   - Messages are passed by pointer. Neither side may change a message after it was sent; a receiver owns what it
-//     got. Two receivers share no message unless the server hands out the same one twice.
-//   - The values of the caller's context (trace spans, for example) reach the server. Its metadata do not leak: what
-//     was outgoing becomes incoming, and nothing is outgoing any more.
-//   - A unary call runs on the caller's goroutine and ends when the server does; servers honour their context.
-//   - An error of the server keeps its cause: besides being the gRPC status error that a connection would carry, it
-//     unwraps to what the server returned. (Not so io.EOF and the errors of contexts: see toStatus.)
+//   - Messages are passed by pointer. The sender must not change a message
+//     after sending it, and the receiver owns it. Two receivers share a message
+//     only if the server returns the same one twice.
+//   - Values in the caller's context, such as trace spans, reach the server.
+//     Metadata does not leak: outgoing metadata becomes incoming, and the
+//     server's context has no outgoing metadata.
+//   - A unary call runs on the caller's goroutine and returns only when the
+//     server does, so servers must honor their context.
+//   - A server's error becomes the gRPC status error that a connection would
+//     deliver, but also unwraps to the original. io.EOF and context errors do
+//     not unwrap; see toStatus.
 //
-// A stream costs one goroutine, the server's handler. It ends when the handler returns, and the handler's context ends
-// with the caller's, so nothing is left behind by a handler that honours its context.
+// A stream uses one goroutine, for the server's handler, and ends when the
+// handler returns. The handler's context ends with the caller's, so a handler
+// that honors its context does not leak.
 package bridge
 
 import (

@@ -8,10 +8,12 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// toStatus makes of a server's error what a connection makes of it: a gRPC status error. What carries a status keeps
-// it; the errors of a context become Canceled and DeadlineExceeded; everything else is Unknown.
+// toStatus converts a server's error to a gRPC status error, as a connection
+// does. An error with a status keeps it, context errors become Canceled or
+// DeadlineExceeded, and all others become Unknown.
 func toStatus(err error) error {
-	// Not errors.As: the message of a wrapped status has to be the whole chain's.
+	// Do not use errors.As: a wrapped status must get the message of the whole
+	// chain.
 	if direct, ok := err.(interface{ GRPCStatus() *status.Status }); ok && direct.GRPCStatus() != nil {
 		return err
 	}
@@ -19,8 +21,8 @@ func toStatus(err error) error {
 	if !ok {
 		st = status.FromContextError(err)
 	}
-	// A cause that means something to whoever reads the stream must not shine through: io.EOF is a clean end, and a
-	// context's error is taken for the caller's own.
+	// Hide causes that the caller would misread: io.EOF as a clean end of the
+	// stream, and a context error as its own.
 	for _, plain := range []error{io.EOF, context.Canceled, context.DeadlineExceeded} {
 		if errors.Is(err, plain) {
 			return st.Err()
@@ -29,7 +31,7 @@ func toStatus(err error) error {
 	return &statusError{st: st, cause: err}
 }
 
-// statusError is a status error that remembers what it was made of.
+// statusError is a status error that unwraps to its cause.
 type statusError struct {
 	st    *status.Status
 	cause error

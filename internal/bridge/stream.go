@@ -11,17 +11,19 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// What a connection buffers between two ends, in messages. Requests are small and a client that sends them may be the
-// one that reads the answers, so there is room for many; answers may be large, and a slow reader must be felt.
+// Buffer sizes of a stream, in messages. Requests are small, and the goroutine
+// that sends them may also be the one that reads responses, so their buffer is
+// large. Responses may be large, and a slow reader must exert backpressure.
 const (
 	requestBuffer  = 128
 	responseBuffer = 8
 )
 
-// pipe is one streaming call. The client end and the server end are views of it.
+// pipe is one streaming call. clientEnd and serverEnd are views of it.
 //
-// Invariants: err is written before done is closed and never afterwards; server ends when client does or when the
-// handler has returned, so that a goroutine of the handler which outlives it gets an error from Send and Recv.
+// err is written before done is closed, and never afterwards. The server
+// context ends with the client context or when the handler returns, so a
+// goroutine that outlives the handler gets an error from Send and Recv.
 type pipe[Req, Resp any] struct {
 	call
 
@@ -33,7 +35,7 @@ type pipe[Req, Resp any] struct {
 	responses  chan *Resp
 	headerSent chan struct{}
 	done       chan struct{} // closed when the handler has returned
-	err        error         // how it ended; io.EOF for nil
+	err        error         // the handler's error, or io.EOF if it returned nil
 }
 
 // open starts the handler of a streaming call.
@@ -54,11 +56,11 @@ func open[Req, Resp any](ctx context.Context, life *Life, name string, handler f
 	}
 	p.method = name
 	p.onSend = func() { close(p.headerSent) }
-	during, leave := life.during(p.serverContext(ctx))
-	sctx, stop := context.WithCancel(during)
+	callCtx, release := life.during(p.serverContext(ctx))
+	sctx, stop := context.WithCancel(callCtx)
 	p.server = sctx
 	go func() {
-		defer leave()
+		defer release()
 		defer stop()
 		err := handler(serverEnd[Req, Resp]{p})
 		p.finish(err)
@@ -75,8 +77,8 @@ func (p *pipe[Req, Resp]) finish(err error) {
 	close(p.done)
 }
 
-// clientEnd is the caller's view. As in gRPC, one goroutine may send while another receives, and CloseSend belongs to
-// the sending one.
+// clientEnd is the caller's view. As in gRPC, one goroutine may send while
+// another receives, and only the sender may call CloseSend.
 type clientEnd[Req, Resp any] struct {
 	p          *pipe[Req, Resp]
 	sendClosed bool
@@ -85,7 +87,8 @@ type clientEnd[Req, Resp any] struct {
 // Context returns the caller's context.
 func (c *clientEnd[Req, Resp]) Context() context.Context { return c.p.client }
 
-// Send hands a request over. io.EOF: the call is over, Recv says how.
+// Send passes a request to the handler. It returns io.EOF if the call has
+// ended; Recv then returns the reason.
 func (c *clientEnd[Req, Resp]) Send(m *Req) error {
 	if c.sendClosed {
 		return status.Error(codes.Internal, "SendMsg called after CloseSend")
@@ -101,7 +104,7 @@ func (c *clientEnd[Req, Resp]) Send(m *Req) error {
 	}
 }
 
-// CloseSend tells the handler that no request follows.
+// CloseSend signals the handler that no more requests follow.
 func (c *clientEnd[Req, Resp]) CloseSend() error {
 	if !c.sendClosed {
 		c.sendClosed = true
@@ -110,8 +113,9 @@ func (c *clientEnd[Req, Resp]) CloseSend() error {
 	return nil
 }
 
-// Recv returns the next response; after the last, the handler's error, io.EOF if it had none; and the context's error
-// as a status as soon as the caller's context ends.
+// Recv returns the next response. After the last one it returns the handler's
+// error, or io.EOF if there was none. Once the caller's context ends, it
+// returns that error as a status.
 func (c *clientEnd[Req, Resp]) Recv() (*Resp, error) {
 	if err := c.p.client.Err(); err != nil {
 		return nil, toStatus(err)
@@ -138,7 +142,8 @@ func (c *clientEnd[Req, Resp]) last() (*Resp, error) {
 	}
 }
 
-// Header waits for the handler's header; it leaves with the first response at the latest.
+// Header waits for the handler's header, which is sent no later than the first
+// response.
 func (c *clientEnd[Req, Resp]) Header() (metadata.MD, error) {
 	select {
 	case <-c.p.headerSent:
@@ -174,10 +179,11 @@ func (c *clientEnd[Req, Resp]) RecvMsg(m any) error {
 // serverEnd is the handler's view. One goroutine may send while another receives.
 type serverEnd[Req, Resp any] struct{ p *pipe[Req, Resp] }
 
-// Context returns the handler's context: it ends with the caller's and when the handler returns.
+// Context returns the handler's context: it ends with the caller's and when the
+// handler returns.
 func (s serverEnd[Req, Resp]) Context() context.Context { return s.p.server }
 
-// Send hands a response over, waiting while the caller is slow.
+// Send passes a response to the caller. It blocks while the buffer is full.
 func (s serverEnd[Req, Resp]) Send(m *Resp) error {
 	if err := s.p.server.Err(); err != nil {
 		return toStatus(err)
@@ -191,7 +197,7 @@ func (s serverEnd[Req, Resp]) Send(m *Resp) error {
 	}
 }
 
-// Recv returns the next request, io.EOF after the caller's CloseSend.
+// Recv returns the next request, or io.EOF after the caller's CloseSend.
 func (s serverEnd[Req, Resp]) Recv() (*Req, error) {
 	if err := s.p.server.Err(); err != nil {
 		return nil, toStatus(err)
@@ -234,7 +240,7 @@ func (s serverEnd[Req, Resp]) RecvMsg(m any) error {
 	return fill(m, req)
 }
 
-// fill copies a message that was passed by pointer into one that the receiver brought along.
+// fill copies src into the message that the receiver provided.
 func fill(dst, src any) error {
 	to, ok := dst.(proto.Message)
 	from, ok2 := src.(proto.Message)

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// invoke runs one unary call on the caller's goroutine. The method is a method expression of the server's interface,
-// because a method value would be an allocation per call.
+// invoke runs one unary call on the caller's goroutine. method is a method
+// expression, because a method value would allocate on every call.
 func invoke[S, Req, Resp any](ctx context.Context, life *Life, name string, s S, method func(S, context.Context, *Req) (*Resp, error),
 	in *Req, opts []grpc.CallOption,
 ) (*Resp, error) {
@@ -22,9 +22,9 @@ func invoke[S, Req, Resp any](ctx context.Context, life *Life, name string, s S,
 		return nil, errClosing
 	}
 	call := &call{method: name}
-	during, stop := life.during(call.serverContext(ctx))
+	callCtx, stop := life.during(call.serverContext(ctx))
 	defer stop()
-	out, err := method(s, during, in)
+	out, err := method(s, callCtx, in)
 	call.answer(opts)
 	if err != nil {
 		return nil, life.toStatus(ctx, err)
@@ -32,11 +32,13 @@ func invoke[S, Req, Resp any](ctx context.Context, life *Life, name string, s S,
 	return out, nil
 }
 
-// errHeaderSent is what gRPC's own transport answers.
+// errHeaderSent matches the error of gRPC's own transport.
 var errHeaderSent = status.Error(codes.Internal, "transport: SendHeader called multiple times")
 
-// call holds the metadata that a server sends with its answer. It is the grpc.ServerTransportStream of the server's
-// context, so grpc.SetHeader, SendHeader, SetTrailer and Method work as over a connection. Safe for concurrent use.
+// call holds the metadata that a server sends with its response. It is the
+// grpc.ServerTransportStream of the server's context, so grpc.SetHeader,
+// SendHeader, SetTrailer and Method work as over a connection. It is safe for
+// concurrent use.
 type call struct {
 	method string
 
@@ -44,13 +46,13 @@ type call struct {
 	header  metadata.MD
 	trailer metadata.MD
 	sent    bool
-	onSend  func() // told once, under mu, when the header leaves; may be nil
+	onSend  func() // if set, called once, under mu, when the header is sent
 }
 
-// serverContext is what the server sees of the caller's context.
+// serverContext derives the server's context from the caller's.
 func (c *call) serverContext(ctx context.Context) context.Context {
 	out, sends := metadata.FromOutgoingContext(ctx)
-	_, carries := metadata.FromIncomingContext(ctx) // of a call that the caller itself serves
+	_, carries := metadata.FromIncomingContext(ctx) // The caller may itself be serving a call.
 	if sends {
 		ctx = metadata.NewOutgoingContext(ctx, nil)
 	}
@@ -60,7 +62,8 @@ func (c *call) serverContext(ctx context.Context) context.Context {
 	return grpc.NewContextWithServerTransportStream(ctx, c)
 }
 
-// answer fills the addresses of grpc.Header and grpc.Trailer.
+// fillCallOptions stores the metadata for the grpc.Header and grpc.Trailer
+// options.
 func (c *call) answer(opts []grpc.CallOption) {
 	for _, o := range opts {
 		switch o := o.(type) {
@@ -106,7 +109,7 @@ func (c *call) SetTrailer(md metadata.MD) error {
 	return nil
 }
 
-// sendHeader lets the header leave if it has not yet, and returns it.
+// sendHeader sends the header if it has not been sent, and returns it.
 func (c *call) sendHeader() metadata.MD {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,4 +1,3 @@
-// Package backoff spaces attempts that fail in a row.
 package syncutil
 
 import (
@@ -13,17 +12,18 @@ const (
 	longest  = 320 * time.Millisecond
 )
 
-// Backoff counts failures. Waits double from 5 to 320 milliseconds and are jittered by half. The zero value is ready;
-// it is not for concurrent use.
+// Backoff spaces out consecutive failed attempts. The delay doubles from 5 to
+// 320 milliseconds, less a random jitter of up to half. The zero value is ready
+// to use. It is not safe for concurrent use.
 type Backoff struct {
 	failures int
-	maxDelay time.Duration // replaces longest if it is not zero
+	maxDelay time.Duration // overrides maxBackoff if not zero
 }
 
-// Reset forgets the failures.
+// Reset returns to the shortest delay.
 func (b *Backoff) Reset() { b.failures = 0 }
 
-// Wait notes a failure and waits. It returns false when ctx ended first.
+// Wait records a failure and sleeps. It returns false if ctx ends first.
 func (b *Backoff) Wait(ctx context.Context) bool {
 	d := min(cmp.Or(b.maxDelay, longest), shortest<<min(b.failures, 10))
 	b.failures++

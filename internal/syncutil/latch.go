@@ -1,7 +1,3 @@
-// Package latch orders the transactions across members of one process, first come first served, so that they do not meet each
-// other's locks on the members: waiting here costs no request, and nobody is passed.
-//
-// Latches are taken in the order of members, and on a member in the order of slots, so that nobody waits in a circle.
 package syncutil
 
 import (
@@ -13,24 +9,30 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// LatchClaim is what somebody wants of a member: some slots, ascending; or, without slots, all of it.
+// LatchClaim names what to latch on one member: the given slots, in ascending
+// order, or the whole member if Slots is empty.
 type LatchClaim struct {
 	Member int
 	Slots  []int
 }
 
-// Latches has the latches of one process. It is safe for concurrent use.
+// Latches queues the cross-member transactions of one process, first come,
+// first served, so that they do not run into each other's locks on the members.
+// Waiting here costs no requests. Latches are acquired in member order and then
+// in slot order, which prevents deadlock. It is safe for concurrent use.
 type Latches struct {
-	members []*semaphore.Weighted // a slot's holder has 1, the holder of all has everything
+	// members has a semaphore for each member. A claim of slots takes weight 1,
+	// and a claim of the member takes wholeMember.
+	members []*semaphore.Weighted
 
 	mu    sync.Mutex
 	slots map[slot]*slotLatch
-	spare []*slotLatch // that nobody holds or waits for: at most as many as there are slots
+	spare []*slotLatch // free list; at most one per slot
 }
 
 type slot struct{ member, slot int }
 
-// slotLatch is the queue at one slot.
+// slotLatch is the latch of one slot.
 type slotLatch struct {
 	sem  *semaphore.Weighted
 	refs int // holders and waiters; guarded by mu
@@ -38,7 +40,7 @@ type slotLatch struct {
 
 const everything = math.MaxInt64
 
-// NewLatches makes the latches for so many members.
+// NewLatches returns latches for the given number of members.
 func NewLatches(members int) *Latches {
 	s := &Latches{slots: map[slot]*slotLatch{}}
 	for range members {
@@ -47,21 +49,23 @@ func NewLatches(members int) *Latches {
 	return s
 }
 
-// LatchGuard is what somebody has taken. It is released claim by claim, or all at once. Releasing what was released does nothing.
-// It is safe for concurrent use. A nil Held has nothing.
+// LatchGuard holds acquired latches. They can be released claim by claim or all
+// at once, and releasing twice has no effect. A nil LatchGuard holds nothing.
+// It is safe for concurrent use.
 type LatchGuard struct {
 	set    *Latches
 	claims []heldClaim
 }
 
-// heldClaim is a claim whose member was taken, and so many of its slots.
+// heldClaim is a claim whose member semaphore is held. taken counts the slots
+// acquired so far.
 type heldClaim struct {
 	LatchClaim
 	taken    int
 	released atomic.Bool
 }
 
-// weight is how much of its member a claim takes.
+// weight returns how much of the member's semaphore the claim takes.
 func (c LatchClaim) weight() int64 {
 	if len(c.Slots) == 0 {
 		return everything
@@ -69,7 +73,7 @@ func (c LatchClaim) weight() int64 {
 	return 1
 }
 
-// Release releases all that is left.
+// Release releases all remaining claims.
 func (h *LatchGuard) Release() {
 	if h == nil {
 		return
@@ -79,7 +83,7 @@ func (h *LatchGuard) Release() {
 	}
 }
 
-// ReleaseClaim releases one of the claims that were taken, by its index.
+// ReleaseClaim releases the claim with the given index.
 func (h *LatchGuard) ReleaseClaim(claim int) {
 	if h == nil || h.claims[claim].released.Swap(true) {
 		return
@@ -91,14 +95,16 @@ func (h *LatchGuard) ReleaseClaim(claim int) {
 	}
 }
 
-// Busy reports whether somebody has a slot, or waits for it. Those who have the whole member do not count.
+// Busy reports whether a slot's latch is held or awaited. It ignores claims of
+// the whole member.
 func (s *Latches) Busy(member, number int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.slots[slot{member, number}] != nil
 }
 
-// Acquire waits for all claims, which are in the order of members and must not change. On error nothing is taken.
+// Acquire waits for all claims, which must be in member order and must not
+// change afterwards. On error it holds nothing.
 func (s *Latches) Acquire(ctx context.Context, claims []LatchClaim) (*LatchGuard, error) {
 	h := &LatchGuard{set: s, claims: make([]heldClaim, 0, len(claims))}
 	for _, c := range claims {
@@ -110,7 +116,7 @@ func (s *Latches) Acquire(ctx context.Context, claims []LatchClaim) (*LatchGuard
 	return h, nil
 }
 
-// acquire takes one more claim, or on error a part of it.
+// acquire adds a claim to the guard. On error the guard may hold part of it.
 func (h *LatchGuard) acquire(ctx context.Context, c LatchClaim) error {
 	if err := h.set.members[c.Member].Acquire(ctx, c.weight()); err != nil {
 		return err
@@ -127,7 +133,7 @@ func (h *LatchGuard) acquire(ctx context.Context, c LatchClaim) error {
 	return nil
 }
 
-// join makes the caller a holder or waiter of a slot's latch, until it leaves.
+// join returns a slot's semaphore and holds a reference to it until leave.
 func (s *Latches) join(at slot) *semaphore.Weighted {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -2,15 +2,16 @@ package syncutil
 
 import "sync/atomic"
 
-// Outage tells the first failure in a row from the others, so that an outage is logged once and not with each attempt. The zero
-// value is ready; it is safe for concurrent use.
+// Outage detects the first of a series of failures, so that an outage is logged
+// once rather than on every attempt. The zero value is ready to use. It is safe
+// for concurrent use.
 type Outage struct{ failing atomic.Bool }
 
-// Begins notes a failure, and reports whether it is the first since all was well.
+// Begin records a failure and reports whether it starts an outage.
 func (o *Outage) Begins() bool { return !o.failing.Swap(true) }
 
-// Ends notes that all is well, and reports whether it was not before.
+// End records a success and reports whether it ends an outage.
 func (o *Outage) Ends() bool { return o.failing.Load() && o.failing.Swap(false) }
 
-// Lasts reports whether there was a failure since all was well.
+// Active reports whether an outage is in progress.
 func (o *Outage) Lasts() bool { return o.failing.Load() }

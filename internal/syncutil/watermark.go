@@ -2,7 +2,8 @@ package syncutil
 
 import "sync/atomic"
 
-// Watermark is a number that only grows, from 0. It is safe for concurrent use.
+// Watermark is a number that starts at 0 and never decreases. It is safe for
+// concurrent use.
 type Watermark struct{ n atomic.Int64 }
 
 // Load returns the number.

@@ -6,14 +6,17 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// Callers are those for whom one thing is done together. The zero value is nobody. Not safe for concurrent use.
+// Callers is the set of callers that share one request. The zero value is
+// empty. It is not safe for concurrent use.
 type Callers struct {
-	n      int          // all of them, those without a span included
-	first  trace.Span   // the first that is being recorded, or else the first; nil: none has one
-	others []trace.Span // that are being recorded
+	n int // number of callers, with or without a span
+	// first is the first recording span, or else the first span. It is nil if
+	// no caller has one.
+	first  trace.Span
+	others []trace.Span // the other recording spans
 }
 
-// Add adds whoever ctx belongs to. That may be several, of an earlier [Callers.In].
+// Add adds the caller of ctx, or all its callers if ctx came from [Callers.In].
 func (c *Callers) Add(ctx context.Context) {
 	span := trace.SpanFromContext(ctx)
 	if !span.SpanContext().IsValid() {
@@ -37,7 +40,7 @@ func (c *Callers) add(span trace.Span) {
 	}
 }
 
-// AddAll adds others.
+// AddAll adds all callers in more.
 func (c *Callers) AddAll(more Callers) {
 	c.n += more.n
 	if more.first != nil {
@@ -50,7 +53,8 @@ func (c *Callers) AddAll(more Callers) {
 
 type callersKey struct{}
 
-// In returns ctx for what is done for the callers: it carries their spans and nothing else of them.
+// In returns a child of ctx for work done on behalf of the callers. It carries
+// their spans, but nothing else from their contexts.
 func (c Callers) In(ctx context.Context) context.Context {
 	if c.first == nil {
 		return ctx
@@ -62,7 +66,8 @@ func (c Callers) In(ctx context.Context) context.Context {
 	return ctx
 }
 
-// sharedBy are the callers that ctx was made for; none if it has got another span since, or was made for one alone.
+// callersOf returns the callers that In stored in ctx. The result is empty if
+// there was only one caller, or if ctx has since been given another span.
 func sharedBy(ctx context.Context) Callers {
 	all, ok := ctx.Value(callersKey{}).(Callers)
 	if !ok || all.first.SpanContext().SpanID() != trace.SpanContextFromContext(ctx).SpanID() {
@@ -71,7 +76,8 @@ func sharedBy(ctx context.Context) Callers {
 	return all
 }
 
-// Follow returns ctx with the spans of whoever from belongs to, and nothing else of it.
+// Follow returns a child of ctx that carries the spans of from, but nothing
+// else from it.
 func Follow(ctx, from context.Context) context.Context {
 	var c Callers
 	c.Add(from)

@@ -7,10 +7,11 @@ import (
 	"google.golang.org/grpc"
 )
 
-// Coordinator is the name of the coordinator in spans; members have their own.
+// Coordinator is the coordinator's name in spans. Members use their own names.
 const Coordinator = "coordinator"
 
-// KV returns a client that makes a span of each request to a cluster which belongs to somebody. It is kv itself if there is no tracer.
+// KV wraps kv to create a span for each request that has a traced caller. If t
+// is nil, it returns kv.
 func (t *Tracer) KV(kv pb.KVClient, cluster string) pb.KVClient {
 	if t == nil {
 		return kv
@@ -36,7 +37,7 @@ func (k *tracedKV) Compact(ctx context.Context, in *pb.CompactionRequest, opts .
 	return traced(ctx, k.t, k.cluster, "Compact", k.KVClient.Compact, in, opts)
 }
 
-// Lease is KV for the Lease service. Streams of keep-alives have no span.
+// Lease is like KV for the Lease service. Keep-alive streams have no spans.
 func (t *Tracer) Lease(lease pb.LeaseClient, cluster string) pb.LeaseClient {
 	if t == nil {
 		return lease

@@ -1,11 +1,15 @@
-// Package tracing makes OpenTelemetry spans: one of each request of a user, and below it one of each request to a cluster that is made for
-// it. Spans hold names of methods and clusters, codes and errors, and never keys or values of users.
+// Package tracing creates OpenTelemetry spans: one for each user request, and a
+// child for each request to a cluster made on its behalf. Spans contain method
+// names, cluster names, codes and errors, but never user keys or values.
 //
-// A request to a cluster may serve many of users. [Callers] are these: its span is a child of the first one's that is recorded, and linked
-// with those of all others, in both directions. What nobody waits for, like fences and the renewal of leases, has no span.
+// One request to a cluster may serve many user requests, its [Callers]. Its
+// span is a child of the first caller's span that is recording, and is linked
+// in both directions with the others. Background work, such as fencing and
+// lease renewal, has no spans.
 //
-// Without a provider there are no spans, and requests to clusters belong to the callers' own spans in the same way. Where there are none of
-// these either, nothing here allocates.
+// Without a provider the package creates no spans, but still propagates the
+// callers' own spans to cluster requests in the same way. If the callers have
+// no spans either, it does not allocate.
 package tracing
 
 import (
@@ -21,13 +25,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// scope is the name under which a provider knows the library.
+// scope is the library's instrumentation scope.
 const scope = "github.com/metaetcd/metaetcd"
 
-// Tracer starts spans. A nil one starts none. It is safe for concurrent use.
+// Tracer starts spans. A nil Tracer starts none. It is safe for concurrent use.
 type Tracer struct{ tracer trace.Tracer }
 
-// New returns a tracer; nil if there is no provider.
+// New returns a Tracer, or nil if p is nil.
 func New(p trace.TracerProvider) *Tracer {
 	if p == nil {
 		return nil
@@ -35,10 +39,11 @@ func New(p trace.TracerProvider) *Tracer {
 	return &Tracer{p.Tracer(scope, trace.WithSchemaURL(semconv.SchemaURL))}
 }
 
-// Span is one that was started. The zero value is none.
+// Span is a started span. The zero value does nothing.
 type Span struct{ span trace.Span }
 
-// Request starts the span of a user's request, by etcd's name of the method. The context that it returns is the one to serve it with.
+// Request starts the span of a user request. method is etcd's name for the
+// method. Serve the request with the returned context.
 func (t *Tracer) Request(ctx context.Context, method string) (context.Context, Span) {
 	if t == nil {
 		return ctx, Span{}
@@ -47,7 +52,7 @@ func (t *Tracer) Request(ctx context.Context, method string) (context.Context, S
 	return ctx, Span{span}
 }
 
-// End ends a span, with the error of what it is about.
+// End ends the span and records err, if it is not nil.
 func (s Span) End(err error) {
 	if s.span == nil {
 		return
@@ -61,8 +66,9 @@ func (s Span) End(err error) {
 	s.span.End()
 }
 
-// textOf is what an error says, or its code where that might name a key: errors about what the members hold do, and they stop a process, which
-// then gives them as a reason.
+// textOf returns an error's message, or only its code if the message might
+// contain a key. Errors about the members' data can name keys, and a process
+// that they stop returns them to its callers.
 func textOf(err error) string {
 	switch code := status.Code(err); code {
 	case grpccodes.FailedPrecondition, grpccodes.Unknown:
@@ -73,13 +79,14 @@ func textOf(err error) string {
 	return err.Error()
 }
 
-// What users ask is a meta cluster, and what that asks are etcds.
+// Users call the meta cluster, which in turn calls etcd clusters.
 var (
 	systemMeta = semconv.DBSystemNameKey.String("metaetcd")
 	systemEtcd = semconv.DBSystemNameKey.String("etcd")
 )
 
-// ask starts the span of a request to a cluster, if it is made for somebody whose span is being recorded.
+// startClusterSpan starts the span of a request to a cluster, if the span in
+// ctx is recording.
 func (t *Tracer) ask(ctx context.Context, cluster, method string) (context.Context, Span) {
 	if !trace.SpanFromContext(ctx).IsRecording() {
 		return ctx, Span{}

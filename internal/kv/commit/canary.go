@@ -8,31 +8,34 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// blame finds out whether guards that only the canary has kept have refused operations of a reply. It comes before the flight writes anything
-// else. Where the member does not tell, nothing is reported: the guards have done their work.
-func (f *flight) blame(r reply) {
+// checkCanary checks whether a guard that was kept only for the canary rejected
+// an operation in r. It must run before the batch writes anything else. If the
+// member does not respond, it reports nothing: the guards have still protected
+// the data.
+func (b *flight) blame(r reply) {
 	var suspects []*pb.Compare
 	for i, out := range r.outs {
 		suspects = append(suspects, r.ops[i].guarded.Suspects(out)...)
 	}
 	if len(suspects) > 0 {
-		ctx, cancel := context.WithTimeout(f.waited(), stallAfter)
+		ctx, cancel := context.WithTimeout(b.waited(), stallAfter)
 		defer cancel()
-		f.probe(ctx, suspects)
+		b.probe(ctx, suspects)
 	}
 }
 
-// probe reports those of the guards that do not hold though nobody else has written. It takes one request if there is none.
-func (f *flight) probe(ctx context.Context, guards []*pb.Compare) {
-	if translate.Fits(1, len(guards), f.l.p.cfg.MaxTxnOps) || len(guards) == 1 {
-		if resp, err := f.txn(ctx, f.looks.sole.Probe(guards)); err != nil || !translate.Refuses(resp) {
+// probe reports to the canary each guard that fails although no other process
+// has written. It bisects the guards, so it needs only one request if all hold.
+func (b *flight) probe(ctx context.Context, guards []*pb.Compare) {
+	if translate.Fits(1, len(guards), b.l.p.cfg.MaxTxnOps) || len(guards) == 1 {
+		if resp, err := b.txn(ctx, b.looks.sole.Probe(guards)); err != nil || !translate.Refuses(resp) {
 			return
 		}
 	}
 	if len(guards) == 1 {
-		f.l.p.cfg.Canary(f.l.index, guards[0].Key)
+		b.l.p.cfg.Canary(b.l.index, guards[0].Key)
 		return
 	}
-	f.probe(ctx, guards[:len(guards)/2])
-	f.probe(ctx, guards[len(guards)/2:])
+	b.probe(ctx, guards[:len(guards)/2])
+	b.probe(ctx, guards[len(guards)/2:])
 }

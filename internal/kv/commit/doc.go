@@ -1,28 +1,40 @@
-// Package commit is the group commit: the writes that one process sends to one member travel
-// together, as one member transaction.
+// Package commit implements group commit: it sends the writes of one process to
+// one member in batches, each a single etcd transaction.
 //
-// Each member has a lane, and an operation moves along it in four steps:
+// Each member has a write queue (queue.go). An operation passes through four
+// states:
 //
-//	queue     it waits for a stamp: everything that waits shares one add on the clock
-//	stamped   it holds a stamp and waits for room in a flight
-//	flight    its batch is one member transaction on the way; one flight per lane, and a second one on disjoint keys and slot clocks when it is full
-//	landed    or refused, or settled on the member's log when the member's answer was lost
+//  1. Pending: it waits for a stamp. All pending operations share one
+//     allocation from the clock (stamping.go).
+//  2. Stamped: it waits for a place in a batch (schedule.go).
+//  3. In flight: its batch has been sent (send.go). A queue normally has one
+//     batch in flight. It sends a second, on disjoint keys and slot clocks, if
+//     that batch is full.
+//  4. Done: it was committed or rejected. If the response is lost, the queue
+//     resolves the outcome from the member's log (resolve.go).
 //
-// While a flight is out, nothing gets a stamp unless a whole batch waits: what comes until the landing travels together. A whole batch
-// gets its stamps at once, so that the clock's round trip hides behind the member's.
+// While a batch is in flight, new operations get no stamps until they fill
+// another batch (policy.go). A full batch gets its stamps at once, so that the
+// round trip to the clock overlaps with the one to the member. Sending each
+// write in its own transaction was measured at a sixth of the throughput.
 //
-// Invariants:
+// # Invariants
 //
-//   - a stamp is taken after the operation arrived, so an operation that begins after another was acknowledged has the larger stamp;
-//   - a stamp is sent to one member, and never again after an unknown outcome;
-//   - a stamp that will not be sent is surrendered: some lane carries a mark for it, so nobody waits for it. Close does so too;
-//   - a stamp is surrendered only when its operation cannot land with it: it was not sent, or refused for certain;
-//   - operations on one key leave a lane in the order of their stamps, one at a time, and a slot clock is not set while a
-//     lower stamp that needs it is on its way: a process never refuses itself;
-//   - stamps do not wait for what may take long, as every reader of the meta cluster would wait with them: while a flight is
-//     overdue or its outcome unknown, its lane has no other stamps, nor has an operation whose keys' state takes long to read;
-//   - an operation ends once: landed, refused, failed for certain, or, if the log or the pipeline is closed before, as ErrUnknown.
-//
-// The alternative, one member transaction per write with many in flight, was measured at a sixth of the throughput; a
-// single batch in flight leaves the member idle while the next stamps are fetched.
+//   - A stamp is allocated after its operation arrives. An operation that
+//     starts after another was acknowledged therefore has the higher stamp.
+//   - A stamp is sent to one member only, and is never resent after an unknown
+//     outcome.
+//   - A stamp that will not be sent is abandoned, also on Close: some queue
+//     writes a mark for it, so that readers do not wait for it.
+//   - A stamp is abandoned only if its operation cannot commit with it, because
+//     it was not sent or was definitely rejected.
+//   - Operations on one key leave a queue one at a time, in stamp order. A slot
+//     clock is not set while a lower stamp that depends on it is in flight. A
+//     process therefore never causes its own writes to be rejected.
+//   - Stamps are not held during long waits, which would block every reader of
+//     the meta cluster. A queue holds no other stamps while a batch is overdue
+//     or in doubt, and an operation loses its stamp if its keys are slow to
+//     read.
+//   - An operation finishes exactly once. It commits, is rejected, definitely
+//     fails, or gets ErrUnknown if the log or the pipeline closes first.
 package commit

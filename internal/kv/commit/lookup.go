@@ -7,8 +7,10 @@ import (
 	"time"
 )
 
-// lookup is one request for the states that operations lack, those of a batch mostly, beside the stamps that they wait for. One that
-// takes long parks its operations: they would hold up every reader of the meta cluster with their stamps.
+// lookup is one read of the key states that some operations are missing. It
+// runs concurrently with the allocation of their stamps. If it is slow, it
+// parks the operations, because their stamps would block every reader of the
+// meta cluster.
 type lookup struct {
 	l    *lane
 	ops  []*Op
@@ -18,7 +20,8 @@ type lookup struct {
 	over bool
 }
 
-// look reads the states that operations lack, in as few requests as their member allows.
+// startLookups starts reading the states that ops are missing, in as few
+// requests as the member allows.
 func (l *lane) look(ops []*Op) {
 	k, keys := &lookup{l: l}, 0
 	for _, op := range ops {
@@ -44,7 +47,8 @@ func (k *lookup) start() {
 	k.l.p.wg.Go(k.run)
 }
 
-// run asks, and lets the operations be built whatever the answer is: what stays unknown is refused.
+// run reads the states and makes the operations ready, even if the read fails.
+// Their guards then reject any wrong assumption.
 func (k *lookup) run() {
 	p := k.l.p
 	var keys [][]byte
@@ -71,7 +75,8 @@ func (k *lookup) run() {
 	k.l.unpark(k.ops)
 }
 
-// park parks the operations of a lookup that is late, and again later those that it cannot find now.
+// park parks the operations of a slow lookup. It rearms the timer to catch
+// those that are not in the queue right now.
 func (k *lookup) park() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -81,8 +86,8 @@ func (k *lookup) park() {
 	}
 }
 
-// park takes operations out of the queue, and out of the stamped ones, whose stamps it surrenders. Some may be in neither just now,
-// because a stamp is on its way to them.
+// park moves ops from pending and stamped to parked, and abandons their stamps.
+// It misses operations whose stamps are being allocated.
 func (l *lane) park(ops []*Op) {
 	l.mu.Lock()
 	late := func(op *Op) bool { return slices.Contains(ops, op) }
@@ -90,13 +95,13 @@ func (l *lane) park(ops []*Op) {
 	l.queue, parked = without(l.queue, late)
 	l.stamped, unstamped = without(l.stamped, late)
 	l.parked = slices.Concat(l.parked, parked, unstamped)
-	given := l.unstampLocked(unstamped)
+	abandoned := l.unstampLocked(unstamped)
 	l.mu.Unlock()
-	l.p.surrender(l.index, given...)
+	l.p.surrender(l.index, abandoned...)
 	l.wake()
 }
 
-// unpark puts those of some operations that are parked at the head of the queue.
+// unpark moves any of ops that are parked to the head of the queue.
 func (l *lane) unpark(ops []*Op) {
 	l.mu.Lock()
 	var back []*Op
@@ -106,14 +111,14 @@ func (l *lane) unpark(ops []*Op) {
 	l.wake()
 }
 
-// without splits operations into those that stay, and those that go.
-func without(ops []*Op, goes func(*Op) bool) (stay, gone []*Op) {
+// partition splits ops into those that do not match and those that do.
+func without(ops []*Op, match func(*Op) bool) (rest, matched []*Op) {
 	for _, op := range ops {
-		if goes(op) {
-			gone = append(gone, op)
+		if match(op) {
+			matched = append(matched, op)
 		} else {
-			stay = append(stay, op)
+			rest = append(rest, op)
 		}
 	}
-	return stay, gone
+	return rest, matched
 }

@@ -9,50 +9,62 @@ import (
 	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
-// Op is one operation that wants to land on a member. Its functions run on the lane's goroutines, one at a time.
+// Op is one write to a member. Its callbacks run on the write queue's
+// goroutines, one at a time.
 type Op struct {
-	Keys [][]byte // keys it touches
-	Size int      // bytes it adds to a request, about
+	Keys [][]byte // the keys that it touches
+	Size int      // approximate bytes that it adds to a request
 
-	// Missing are keys whose states must be read on the member before Build is called. Know gets them, in that order, as they were at a
-	// native revision; it is not called if they could not be read.
+	// Missing lists the keys whose states must be read from the member before
+	// Build is called. SetStates receives the states in the same order, with
+	// the member revision of the read. It is not called if the read fails.
 	Missing [][]byte
 	Know    func(rev int64, states []translate.State)
 
-	// Build makes the operation for a stamp; index is its in the batch, and sole the batch's, or nil. translate.ErrStale asks for another
-	// stamp; any other error ends the operation with it. In both cases the stamp is surrendered.
+	// Build builds the operation for a stamp. index is its position in the
+	// batch. The last argument is nil unless the batch is a single-writer
+	// batch. Returning translate.ErrStale requests a new stamp, and any other
+	// error fails the operation. In both cases the stamp is abandoned.
 	Build func(stamp int64, index int, sole *translate.Sole) (*translate.Guarded, error)
-	// Exclude is Build for an operation that needs the member for itself; exactly one of the two is set.
+	// BuildExclusive replaces Build for an exclusive transaction. Exactly one
+	// of the two must be set.
 	Exclude func(stamp, epoch int64) (*translate.Exclusive, error)
-	// Learn is told the outcome before any other operation on the same keys is built. May be nil.
+	// OnOutcome, if not nil, receives the outcome before any other operation on
+	// the same keys is built.
 	Learn func(stamp int64, o translate.Outcome)
 
 	p      *Pipeline
-	hashes []keyHash  // of Keys
-	room   [1]keyHash // backs hashes for a single key
+	hashes []keyHash  // hashes of Keys
+	room   [1]keyHash // avoids an allocation for a single key
 	ctx    context.Context
-	known  chan struct{} // closed when there is nothing to be known any more; nil: there never was
-	asked  bool          // what is missing is being read, or was
+	// statesLoaded is closed when the read of Missing has finished. It is nil
+	// if Missing is empty.
+	known  chan struct{}
+	asked  bool // the read of Missing has started
 	stamp  int64
 	epoch  int64
 	result Result
-	done   chan struct{} // closed when there is one
+	done   chan struct{} // closed when result is set
 }
 
-// Result is what became of an operation: it landed, or it was refused and may be tried again with a new stamp.
+// Result is the outcome of an operation. A rejected operation may be retried
+// with a new stamp.
 type Result struct {
 	Stamp   int64
 	Epoch   int64
 	Outcome translate.Outcome
-	// Settled: the member's answer was lost and the outcome read off its log. A settled landing carries no results.
+	// Resolved is true if the member's response was lost and the outcome was
+	// read from its log. Outcome then has no results.
 	Settled bool
-	Err     error // nothing landed, or ErrUnknown
+	Err     error // Err means that nothing was committed, unless it is ErrUnknown.
 }
 
-// ErrClosed ends what was waiting when the pipeline was closed: it did not land.
+// ErrClosed is returned for operations that were still queued when the pipeline
+// closed. They did not commit.
 var ErrClosed = syncutil.ErrClosed
 
-// ErrUnknown says that an operation may have landed or not, and that this process can no longer find out.
+// ErrUnknown means that an operation may or may not have committed, and that
+// this process can no longer find out.
 var ErrUnknown = errors.New("metaetcd: the outcome of the write is unknown")
 
 func (o *Op) exclusive() bool { return o.Exclude != nil }
@@ -71,7 +83,7 @@ func (o *Op) ready() bool {
 }
 
 func (o *Op) finish(r Result) {
-	if errors.Is(r.Err, ErrUnknown) { // before Quiet reports its keys as quiet
+	if errors.Is(r.Err, ErrUnknown) { // This must happen before Quiet reports the keys as quiet.
 		o.p.traffic.unsure.Raise(o.stamp)
 	}
 	o.p.traffic.add(o, -1)
@@ -81,7 +93,7 @@ func (o *Op) finish(r Result) {
 
 func (o *Op) caller() context.Context { return o.ctx }
 
-// callers are those who wait for operations.
+// callers collects the callers of ops for tracing.
 func callers[O interface{ caller() context.Context }](ops []O) (all tracing.Callers) {
 	for _, op := range ops {
 		all.Add(op.caller())

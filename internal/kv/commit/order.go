@@ -9,7 +9,7 @@ import (
 // order keeps the writes of one process to one member in stamp order wherever
 // they share a key or a slot clock. The member's guards would reject a write
 // that arrived out of order, but single-writer batches omit those guards and
-// rely on this state instead. The lane's lock guards it.
+// rely on this state instead. The queue's mutex guards it.
 type order struct {
 	busyKeys map[keyHash]struct{} // keys of the operations in batches
 	// slotClocks holds, for each slot, the highest stamp that an operation of
@@ -60,29 +60,29 @@ func (o *order) overtaken(epoch int64, g *translate.Guarded) bool {
 // operation sets the clock of a slot that another batch uses: either batch may
 // arrive first, so the operation must wait. Operations of the same batch share
 // the clock; see translate.SharedClocks.
-func (o *order) reserveSlots(f *flight, g *translate.Guarded) bool {
+func (o *order) reserveSlots(b *flight, g *translate.Guarded) bool {
 	if len(g.Slots) > 0 {
 		for other, slots := range o.batchSlots {
-			if other != f && !disjoint(slots, g.Slots) {
+			if other != b && !disjoint(slots, g.Slots) {
 				return false
 			}
 		}
 	}
-	slots := o.batchSlots[f]
+	slots := o.batchSlots[b]
 	if slots == nil {
-		slots = make(map[int]struct{}, cap(f.ops))
-		o.batchSlots[f] = slots
+		slots = make(map[int]struct{}, cap(b.ops))
+		o.batchSlots[b] = slots
 	}
 	for _, slot := range g.Below {
 		slots[slot] = struct{}{}
 	}
 	for _, slot := range g.Slots {
-		if at := o.slotClocks[slot]; at.Epoch != f.epoch || at.Rev < g.Stamp {
-			o.slotClocks[slot] = Stamp{g.Stamp, f.epoch}
+		if at := o.slotClocks[slot]; at.Epoch != b.epoch || at.Rev < g.Stamp {
+			o.slotClocks[slot] = Stamp{g.Stamp, b.epoch}
 		}
 	}
 	return true
 }
 
 // freeSlots forgets a batch whose outcomes are all known.
-func (o *order) freeSlots(f *flight) { delete(o.batchSlots, f) }
+func (o *order) freeSlots(b *flight) { delete(o.batchSlots, b) }

@@ -15,15 +15,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Clock hands out stamps; see internal/clock.
+// Clock allocates stamps; see internal/clock.
 type Clock interface {
-	// Take may be left by its caller: then the clock sees to it that nobody has to wait for the stamps.
+	// Take allocates k consecutive stamps. If ctx ends first, the clock ensures
+	// that readers do not wait for them.
 	Take(ctx context.Context, k int64) (first, epoch int64, err error)
 	Sync(ctx context.Context) (epoch int64, err error)
 	Epoch() int64
 }
 
-// Doubts settle unknown outcomes; see internal/mergedlog.
+// InDoubtTracker resolves in-doubt writes; see internal/log/mergedlog.
 type Doubts interface {
 	Track(member int, epoch int64, sent ...mergedlog.Sent)
 	Untrack(member int, epoch int64, stamps ...int64)
@@ -31,56 +32,62 @@ type Doubts interface {
 	Seen(ctx context.Context, member int, epoch, stamp, rev int64) (mergedlog.Outcome, error)
 }
 
-// Member is where a lane's flights go.
+// Member is the destination of a write queue's batches.
 type Member struct {
 	Name string
-	// Txn sends one member transaction.
+	// Txn sends one transaction to the member.
 	Txn func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error)
-	// States reads what the member holds of some keys, at one native revision. It may be outdated. There are at most MaxTxnOps keys.
+	// States reads the states of at most MaxTxnOps keys at one member revision.
+	// The result may be stale.
 	States func(ctx context.Context, keys [][]byte) (rev int64, states []translate.State, err error)
-	// Present is the member's present revision, linearizably.
+	// Revision reads the member's current revision linearizably.
 	Present func(ctx context.Context) (rev int64, err error)
-	// Raise raises the member's fence to stamp in epoch, so that the log can tell a dead stamp.
+	// RaiseFence raises the member's fence to stamp in epoch, so that the log
+	// shows that an uncommitted stamp can no longer commit.
 	Raise func(ctx context.Context, epoch, stamp int64) error
 }
 
-// Config is what a pipeline works with. The hooks may be nil.
+// Config configures a Pipeline. The hooks may be nil.
 type Config struct {
 	Clock     Clock
 	Doubts    Doubts
 	Members   []Member
-	MaxTxnOps int           // the members' max-txn-ops; 0: etcd's 128
-	MaxBytes  int           // bytes of a batch, about; 0: 1 MiB
-	Timeout   time.Duration // of a member transaction, after which it is settled on the log; 0: 10 s
-	Grace     func() time.Duration
-	Logger    *zap.Logger
+	MaxTxnOps int // the members' --max-txn-ops; default 128
+	MaxBytes  int // approximate size limit of a batch; default 1 MiB
+	// Timeout limits each request to a member. A write that times out is
+	// resolved from the log. The default is 10 seconds.
+	Timeout time.Duration
+	Grace   func() time.Duration
+	Logger  *zap.Logger
 
-	Closed    func() int64 // the highest revision that is known to be closed; nil: none is
+	Closed    func() int64 // returns the closed revision; may be nil
 	OnBatch   func(member, ops int)
 	OnRefusal func(member int, fenced bool)
-	// Canary makes flights keep all guards. It is told the key of each that has refused one, and that would have been left out.
+	// Canary, if set, makes single-writer batches keep all their guards. It is
+	// called with the key of each failed guard that would otherwise have been
+	// omitted.
 	Canary func(member int, key []byte)
 }
 
-// Pipeline is the group commit of one process. Safe for concurrent use.
+// Pipeline is the group commit of one process. It is safe for concurrent use.
 type Pipeline struct {
 	cfg     Config
 	traffic traffic
-	flying  atomic.Int32  // flights of all lanes that are in the air
+	flying  atomic.Int32  // batches in flight, over all queues
 	closing chan struct{} // closed by Close
 	ctx     context.Context
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
 	lanes   []*lane
 	once    sync.Once
-	reason  error // why it is closed; set before closing is closed
+	reason  error // set before closing is closed
 
 	mu   sync.Mutex
-	held map[int64]int64 // stamps taken whose fate is not known yet, and their epochs
-	lost []Stamp         // surrendered stamps that no lane could take
+	held map[int64]int64 // stamps without an outcome yet, and their epochs
+	lost []Stamp         // abandoned stamps that no queue could accept
 }
 
-// New starts the lanes.
+// New returns a Pipeline and starts a write queue for each member.
 func New(cfg Config) *Pipeline {
 	if cfg.MaxTxnOps == 0 {
 		cfg.MaxTxnOps = 128
@@ -110,11 +117,13 @@ func New(cfg Config) *Pipeline {
 	return p
 }
 
-// Shut ends the lanes, without waiting: operations that wait get ErrClosed, and their stamps are marked. It is idempotent.
+// Shutdown closes the write queues without waiting. Queued operations fail with
+// ErrClosed, and their stamps are abandoned. It is idempotent.
 func (p *Pipeline) Shut() { p.end(ErrClosed) }
 
-// Stop is Shut where nothing may be sent any more: what waits gets reason, and stamps are left for others to fence off, as after
-// a crash. What is in flight may still land, and is told so.
+// Stop is like Shutdown, but sends nothing more. Queued operations fail with
+// reason, and other processes must fence off their stamps, as after a crash.
+// Operations in flight may still commit, and then report success.
 func (p *Pipeline) Stop(reason error) { p.end(reason) }
 
 func (p *Pipeline) end(reason error) {
@@ -127,11 +136,14 @@ func (p *Pipeline) end(reason error) {
 	})
 }
 
-// Abandon ends the waiting for outcomes: those that are missing are ErrUnknown. It comes after Shut or Stop.
+// CancelWaits stops waiting for outcomes, so that operations in flight fail
+// with ErrUnknown. Call it after Shutdown or Stop.
 func (p *Pipeline) Abandon() { p.cancel() }
 
-// Close is Shut, and returns when nothing is left of the pipeline. What is in flight is awaited, but not for long: the outcomes
-// that are missing then are ErrUnknown, and what has no mark is for others to fence off, as after a crash. It is idempotent.
+// Close calls Shutdown and waits for the pipeline's goroutines. Batches in
+// flight get stallAfter to finish. After that, their operations fail with
+// ErrUnknown, and other processes must fence off unmarked stamps, as after a
+// crash. Close is idempotent.
 func (p *Pipeline) Close() {
 	p.Shut()
 	timer := time.AfterFunc(stallAfter, p.cancel)
@@ -140,7 +152,7 @@ func (p *Pipeline) Close() {
 	p.cancel()
 }
 
-// ended returns why the pipeline is closed; nil: it is not.
+// closeReason returns why the pipeline was closed, or nil if it is open.
 func (p *Pipeline) ended() error {
 	select {
 	case <-p.closing:
@@ -150,14 +162,15 @@ func (p *Pipeline) ended() error {
 	}
 }
 
-// stopped reports whether nothing may be sent any more.
+// stopped reports whether Stop has forbidden further requests.
 func (p *Pipeline) stopped() bool {
 	err := p.ended()
 	return err != nil && !errors.Is(err, ErrClosed)
 }
 
-// Do lands op on a member: it returns when the operation landed, was refused or failed, or when ctx ends. In the last
-// case the error is ctx's, and an operation that was already in flight may still land.
+// Do submits op to a member and waits until it commits, is rejected or fails.
+// If ctx ends first, Do returns ctx.Err(), and an operation that was already in
+// flight may still commit.
 func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 	op.ctx, op.done = ctx, make(chan struct{})
 	if len(op.Missing) > 0 {
@@ -175,9 +188,9 @@ func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 	if syncutil.Await(ctx, op.done) == nil {
 		return op.result, op.result.Err
 	}
-	l.wake() // it gives up the stamp
+	l.wake() // lets the queue abandon the stamp
 	select {
-	case <-op.done: // known all the same
+	case <-op.done: // the outcome arrived just in time
 		return op.result, op.result.Err
 	default:
 		return Result{}, ctx.Err()

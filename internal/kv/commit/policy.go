@@ -8,10 +8,11 @@ import (
 
 const (
 	maxFlights = 2
-	// maxBatch bounds a flight whatever the member allows. Its stamps come from one add.
+	// maxBatchOps limits a batch regardless of the member's limit. Its stamps
+	// come from one allocation.
 	maxBatch = 1024
-	// minIndependent and maxIndependent bound how many batches commit their
-	// operations independently after a guard has rejected a whole batch.
+	// minNested and maxNested bound how many nested batches follow after a
+	// guard has rejected a flat batch.
 	minIndependent, maxIndependent = 8, 64
 	// maxLinger bounds lingering, however slow the member is.
 	maxLinger = 2 * time.Millisecond
@@ -19,14 +20,15 @@ const (
 
 // policy is the state behind a write queue's batching decisions: when to take
 // stamps, when to send, how many operations, and in which form. A poor decision
-// costs time, never correctness; see order and solitude for the state that
-// correctness depends on. The lane's lock guards it, except for the cooldown.
+// costs time, never correctness; see order and singleWriterState for the state
+// that correctness depends on. The queue's mutex guards all fields but the
+// cooldown.
 type policy struct {
-	// independent is active while batches commit their operations one by one,
-	// because the member recently rejected an all-or-none batch.
+	// nested is active while the queue sends nested batches, because the member
+	// recently rejected a flat one.
 	independent *syncutil.Cooldown
-	// unseen is true from the moment operations get their stamps until sendLoop
-	// has looked at them. They count as a batch in flight meanwhile.
+	// justStamped is true from the moment operations get their stamps until
+	// sendLoop has seen them. Until then they count as a batch in flight.
 	unseen bool
 
 	meanOps     float64 // operations per batch, a moving average
@@ -48,7 +50,7 @@ func (p *policy) batchDone(ops int, roundTrip time.Duration) {
 	}
 }
 
-// allOrNoneDone records the outcome of an all-or-none batch.
+// flatBatchDone records the outcome of a flat batch.
 func (p *policy) allOrNoneDone(committed bool) {
 	if committed {
 		p.independent.Succeed()
@@ -57,11 +59,12 @@ func (p *policy) allOrNoneDone(committed bool) {
 	}
 }
 
-// maxOps bounds the operations of a flight: that many fit into max-txn-ops with two guards each, or without where nobody else
-// writes.
+// maxOps returns how many operations fit into a batch under --max-txn-ops. It
+// allows two guards for each, or one in a single-writer batch.
 func (l *lane) maxOps() int {
 	each := 2
-	if l.solitude.relies() && !l.policy.independent.Active() && l.p.cfg.Canary == nil && l.flights == l.laden { // one that is not alone in the air keeps its guards
+	if l.solitude.relies() && !l.policy.independent.Active() && l.p.cfg.Canary == nil && l.flights == l.laden {
+		// A batch keeps its guards if another one is in flight.
 		each = 1
 	}
 	return min(max((l.p.cfg.MaxTxnOps-10)/each, 1), maxBatch)
@@ -92,14 +95,16 @@ func (l *lane) delayBatchLocked() bool {
 // After a batch of several writes, a smaller than average batch waits while the
 // process has a batch in flight to any member, whose callers may write here
 // next. It waits for at most one round trip, capped at maxLinger. Without this,
-// 16 writers on three members put 12 % less (make bench, "put, 16 writers").
+// 16 writers on three members put 12% less (make bench, "put, 16 writers").
 func (l *lane) lingerLocked() bool {
 	left := time.Until(l.policy.lingerUntil)
 	small := len(l.queue) < min(int(l.policy.meanOps), l.maxOps()) && !l.queue[0].exclusive()
 	if left <= 0 || !small || len(l.stamped)+len(l.surrendered) > 0 {
 		return false
 	}
-	l.lingering.Store(true) // before reading flying, so that flightDone cannot miss it
+	// Set this before reading inFlight, so that Pipeline.batchDone cannot miss
+	// it.
+	l.lingering.Store(true)
 	if l.p.flying.Load() == 0 {
 		return false
 	}
@@ -107,8 +112,8 @@ func (l *lane) lingerLocked() bool {
 	return true
 }
 
-// flightDone counts a batch as no longer in flight. After the last one, no
-// write queue has a reason to linger.
+// batchDone counts a batch as no longer in flight. After the last one, no write
+// queue has a reason to linger.
 func (p *Pipeline) flightDone() {
 	if p.flying.Add(-1) > 0 {
 		return

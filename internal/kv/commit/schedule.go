@@ -11,7 +11,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// flight is one member transaction: a batch with surrendered stamps, or one exclusive operation.
+// batch is one transaction on a member. It holds either operations and
+// abandoned stamps, or a single exclusive operation.
 type flight struct {
 	l         *lane
 	epoch     int64
@@ -19,29 +20,31 @@ type flight struct {
 	surrender []int64
 	looks     looks
 	exclusive *translate.Exclusive
-	alone     *Op       // the exclusive operation
-	parts     [][]built // of a batch that the server refused: what is still to be sent, last first
+	alone     *Op
+	// chunks is a stack of the operations still to be sent. It has several
+	// entries after the server rejected a request and the batch was split.
+	parts [][]built
 
 	departed    time.Time
-	light       bool          // it carries only marks of surrendered stamps: nothing waits for it
-	late        *time.Timer   // see watch
-	lateHandled chan struct{} // closed when the lane knows
+	light       bool          // has only abandoned stamps; no caller waits
+	late        *time.Timer   // see startStallTimer
+	lateHandled chan struct{} // closed once stallTimer has stalled the queue
 
-	stalled bool // guarded by the lane's lock
+	stalled bool // guarded by the queue's mutex
 }
 
-// built is an operation with its part of a flight's request.
+// builtOp is an operation with its part of the batch's request.
 type built struct {
 	*Op
 	guarded *translate.Guarded
 }
 
-// sendLoop schedules flights and sends them, until the lane is closed and empty.
+// sendLoop builds and sends batches until the queue is closed and drained.
 func (l *lane) sendLoop() {
 	defer l.p.wg.Done()
 	for {
-		f := l.schedule()
-		if f == nil {
+		b := l.schedule()
+		if b == nil {
 			if l.empty() {
 				return
 			}
@@ -52,12 +55,13 @@ func (l *lane) sendLoop() {
 				return
 			}
 		}
-		l.p.wg.Go(f.fly)
+		l.p.wg.Go(b.fly)
 		syncutil.Wake(l.wakeStamp)
 	}
 }
 
-// empty reports whether a closed lane has nothing left to carry; carry accepts nothing from then on.
+// drained reports whether the queue is closed and has nothing left to send.
+// Once it returns true, addAbandoned accepts no more stamps.
 func (l *lane) empty() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -65,62 +69,67 @@ func (l *lane) empty() bool {
 	return l.done
 }
 
-// schedule picks what can travel now and builds its flight. Nil: nothing can, until the lane is woken.
+// schedule builds the next batch. It returns nil if nothing can be sent until
+// the queue is woken.
 func (l *lane) schedule() *flight {
 	for {
-		f, picked := l.pick()
-		if f == nil {
+		b, picked := l.pick()
+		if b == nil {
 			return nil
 		}
-		waits := f.build(picked)
-		if l.launch(f) {
-			return f
+		waits := b.build(picked)
+		if l.launch(b) {
+			return b
 		}
-		syncutil.Wake(l.wakeStamp) // an exclusive operation may have waited for this
+		syncutil.Wake(l.wakeStamp) // An exclusive operation may be waiting for the queue to be idle.
 		if waits {
-			return nil // for the landing of the flight that holds a slot clock it needs
+			return nil // Wait for the batch that uses the slot clock.
 		}
 	}
 }
 
-// launch puts a flight that was built into the air. False: there is nothing in it.
-func (l *lane) launch(f *flight) bool {
+// launch counts a built batch as in flight. It returns false if the batch is
+// empty.
+func (l *lane) launch(b *flight) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f.light = len(f.ops) == 0 && f.exclusive == nil
+	b.light = len(b.ops) == 0 && b.exclusive == nil
 	switch {
-	case f.light && len(f.surrender) == 0:
+	case b.light && len(b.surrender) == 0:
 		l.flights, l.laden = l.flights-1, l.laden-1
 		return false
-	case f.light:
+	case b.light:
 		l.laden--
 	}
-	f.departed = time.Now()
+	b.departed = time.Now()
 	l.p.flying.Add(1)
 	return true
 }
 
-// pick takes the operations of the next flight off the stamped ones, in the order of their stamps: those that are ready and whose keys
-// no other flight holds. It also picks operations whose callers have gone, which build ends.
+// pick selects the operations for the next batch, in stamp order. It takes
+// stamped operations that are ready and whose keys no other batch holds. It
+// also takes canceled operations, which build then fails.
 func (l *lane) pick() (*flight, []*Op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.policy.unseen {
 		l.policy.unseen = false
-		syncutil.Wake(l.wakeStamp) // it waits while something is about to leave
+		syncutil.Wake(l.wakeStamp) // stampLoop waits while justStamped is set
 	}
 	if l.stalled > 0 || len(l.stamped)+len(l.surrendered) == 0 || l.delayBatchLocked() {
 		return nil, nil
 	}
-	f := &flight{l: l}
+	b := &flight{l: l}
 	var size int // bytes
-	room := l.maxOps()
+	capacity := l.maxOps()
 	picked := make([]*Op, 0, len(l.stamped))
-	var waiting map[keyHash]struct{} // keys of operations that stay: later operations on these keys stay as well
+	// waiting holds the keys of skipped operations. Later operations on these
+	// keys must be skipped too.
+	var waiting map[keyHash]struct{}
 	rest := l.stamped[:0]
 	for _, op := range l.stamped {
-		if len(picked) < room && (size == 0 || size+op.Size <= l.p.cfg.MaxBytes) && (f.epoch == 0 || f.epoch == op.epoch) && (op.ready() || op.ctx.Err() != nil) && l.order.keysFree(op, waiting) {
-			f.epoch = op.epoch
+		if len(picked) < capacity && (size == 0 || size+op.Size <= l.p.cfg.MaxBytes) && (b.epoch == 0 || b.epoch == op.epoch) && (op.ready() || op.ctx.Err() != nil) && l.order.keysFree(op, waiting) {
+			b.epoch = op.epoch
 			size += op.Size
 			picked = append(picked, op)
 			l.order.holdKeys(op)
@@ -139,27 +148,28 @@ func (l *lane) pick() (*flight, []*Op) {
 	}
 	clear(l.stamped[len(rest):])
 	l.stamped = rest
-	if f.epoch == 0 {
-		f.epoch = l.p.cfg.Clock.Epoch()
+	if b.epoch == 0 {
+		b.epoch = l.p.cfg.Clock.Epoch()
 	}
-	f.surrender = l.takeSurrendered(f.epoch, maxSurrender)
-	if len(picked)+len(f.surrender) == 0 {
+	b.surrender = l.takeSurrendered(b.epoch, maxSurrender)
+	if len(picked)+len(b.surrender) == 0 {
 		return nil, nil
 	}
 	l.flights, l.laden = l.flights+1, l.laden+1
-	l.lookLocked(f)
-	return f, picked
+	l.lookLocked(b)
+	return b, picked
 }
 
-// lookLocked says whether a flight is to look for others that write.
-func (l *lane) lookLocked(f *flight) {
-	if f.looks = l.solitude.fly(l.flights == 1 && !l.policy.independent.Active()); f.looks.sole != nil {
-		f.looks.sole.Passes, f.looks.sole.Canary = &l.passes, l.p.cfg.Canary != nil
+// setWriterCheckLocked decides how a batch checks for other writers.
+func (l *lane) lookLocked(b *flight) {
+	if b.looks = l.solitude.fly(l.flights == 1 && !l.policy.independent.Active()); b.looks.sole != nil {
+		b.looks.sole.Passes, b.looks.sole.Canary = &l.passes, l.p.cfg.Canary != nil
 	}
 }
 
-// takeSurrendered takes up to n of the epoch's surrendered stamps. It drops those of older epochs: they are dead by definition, and
-// their marks could be mistaken for those of new stamps.
+// takeAbandoned removes and returns up to n abandoned stamps of the epoch. It
+// drops stamps of older epochs, which cannot commit and whose marks could be
+// mistaken for those of new stamps.
 func (l *lane) takeSurrendered(epoch int64, n int) []int64 {
 	var out []int64
 	rest := l.surrendered[:0]
@@ -176,62 +186,66 @@ func (l *lane) takeSurrendered(epoch int64, n int) []int64 {
 	return out
 }
 
-// overtaken is order.overtaken for an operation of the flight.
-func (f *flight) overtaken(g *translate.Guarded) bool {
-	f.l.mu.Lock()
-	defer f.l.mu.Unlock()
-	return f.l.order.overtaken(f.epoch, g)
+// overtaken calls order.overtaken under the queue's mutex.
+func (b *flight) overtaken(g *translate.Guarded) bool {
+	b.l.mu.Lock()
+	defer b.l.mu.Unlock()
+	return b.l.order.overtaken(b.epoch, g)
 }
 
-// reserveSlots is order.reserveSlots for an operation of the flight.
-func (f *flight) reserveSlots(g *translate.Guarded) bool {
-	f.l.mu.Lock()
-	defer f.l.mu.Unlock()
-	return f.l.order.reserveSlots(f, g)
+// reserveSlots calls order.reserveSlots under the queue's mutex.
+func (b *flight) reserveSlots(g *translate.Guarded) bool {
+	b.l.mu.Lock()
+	defer b.l.mu.Unlock()
+	return b.l.order.reserveSlots(b, g)
 }
 
-// putBack puts operations that found no place in a flight back at the head of the stamped ones. If the lane has stalled or closed
-// meanwhile, they lose their stamps.
+// putBack returns operations that did not fit into a batch to the head of the
+// stamped list. If the queue has stalled or closed in the meantime, their
+// stamps are abandoned.
 func (l *lane) putBack(ops []*Op) {
-	var given []Stamp
+	var abandoned []Stamp
 	l.mu.Lock()
 	for _, op := range ops {
 		l.order.freeKeys(op)
 	}
 	if l.closed || l.stalled > 0 {
-		given = l.requeueLocked(ops)
+		abandoned = l.requeueLocked(ops)
 	} else {
 		l.stamped = slices.Insert(l.stamped, 0, ops...)
 	}
 	l.mu.Unlock()
-	l.p.surrender(l.index+1, given...)
+	l.p.surrender(l.index+1, abandoned...)
 }
 
-// build makes the parts of the request for the picked operations. Operations that cannot travel go back or end. waits reports that some
-// went back until another flight has landed.
-func (f *flight) build(picked []*Op) (waits bool) {
-	l, limit := f.l, f.l.p.cfg.MaxTxnOps
-	f.ops = make([]built, 0, len(picked))
+// build builds the picked operations and adds them to the batch. Those that
+// cannot be sent are put back or failed. It reports whether any were put back
+// to wait for another batch.
+func (b *flight) build(picked []*Op) (waits bool) {
+	l, limit := b.l, b.l.p.cfg.MaxTxnOps
+	b.ops = make([]built, 0, len(picked))
 	costliest, shared := 0, 0 // shared counts the batch's translate.SharedClocks
-	setters := map[int]int{}  // by slot, the operations that set its clock
+	setters := map[int]int{}  // number of operations that set each slot's clock
 	var back []*Op
-	wanted := map[int]struct{}{} // slot clocks that the operations in back set: what needs one of these must not overtake them
+	// wanted holds the slots whose clocks the operations in back set. Later
+	// operations that depend on these clocks must not overtake them.
+	wanted := map[int]struct{}{}
 	for i, op := range picked {
 		if err := op.ctx.Err(); err != nil {
-			f.drop(op, err)
+			b.drop(op, err)
 			continue
 		}
 		if op.epoch < l.p.cfg.Clock.Epoch() {
-			f.drop(op, translate.ErrStale)
+			b.drop(op, translate.ErrStale)
 			continue
 		}
 		if op.exclusive() {
-			f.buildExclusive(op)
+			b.buildExclusive(op)
 			continue
 		}
-		g, err := op.Build(op.stamp, i, f.looks.sole)
+		g, err := op.Build(op.stamp, i, b.looks.sole)
 		if err != nil {
-			f.drop(op, err)
+			b.drop(op, err)
 			continue
 		}
 		c, shares := max(costliest, g.Cost()), 0
@@ -242,15 +256,15 @@ func (f *flight) build(picked []*Op) (waits bool) {
 		}
 		switch {
 		case !translate.Fits(1, g.Cost(), limit):
-			f.drop(op, rpctypes.ErrGRPCTooManyOps)
-		case f.overtaken(g):
-			f.drop(op, translate.ErrStale)
-		case translate.Fits(len(f.ops)+1+shared+shares, c, limit) && disjoint(wanted, g.Below) && f.reserveSlots(g):
+			b.drop(op, rpctypes.ErrGRPCTooManyOps)
+		case b.overtaken(g):
+			b.drop(op, translate.ErrStale)
+		case translate.Fits(len(b.ops)+1+shared+shares, c, limit) && disjoint(wanted, g.Below) && b.reserveSlots(g):
 			costliest, shared = c, shared+shares
 			for _, s := range g.Slots {
 				setters[s]++
 			}
-			f.ops = append(f.ops, built{op, g})
+			b.ops = append(b.ops, built{op, g})
 		default:
 			back = append(back, op)
 			for _, s := range g.Slots {
@@ -271,34 +285,35 @@ func disjoint(a map[int]struct{}, b []int) bool {
 	})
 }
 
-func (f *flight) buildExclusive(op *Op) {
+func (b *flight) buildExclusive(op *Op) {
 	x, err := op.Exclude(op.stamp, op.epoch)
-	if err == nil && x.Cost() > f.l.p.cfg.MaxTxnOps {
+	if err == nil && x.Cost() > b.l.p.cfg.MaxTxnOps {
 		err = rpctypes.ErrGRPCTooManyOps
 	}
 	if err != nil {
-		f.drop(op, err)
+		b.drop(op, err)
 		return
 	}
-	f.exclusive, f.alone = x, op
-	f.giveUp(f.l.index, f.surrender...) // it travels alone
-	f.surrender = nil
+	b.exclusive, b.alone = x, op
+	b.giveUp(b.l.index, b.surrender...) // An exclusive operation is sent alone.
+	b.surrender = nil
 }
 
-// drop takes an operation off the flight and surrenders its stamp. With translate.ErrStale the operation gets a new one; any other
-// error ends it.
-func (f *flight) drop(op *Op, err error) {
-	l := f.l
-	var given []Stamp
+// drop removes an operation from the batch and abandons its stamp. If err is
+// translate.ErrStale, the operation is queued for a new stamp. Otherwise it
+// fails with err.
+func (b *flight) drop(op *Op, err error) {
+	l := b.l
+	var abandoned []Stamp
 	l.mu.Lock()
 	l.order.freeKeys(op)
 	if errors.Is(err, translate.ErrStale) {
-		given = l.requeueLocked([]*Op{op})
+		abandoned = l.requeueLocked([]*Op{op})
 	} else {
-		given = l.unstampLocked([]*Op{op})
+		abandoned = l.unstampLocked([]*Op{op})
 		op.finish(Result{Err: err})
 	}
 	l.mu.Unlock()
-	l.p.surrender(l.index, given...)
+	l.p.surrender(l.index, abandoned...)
 	syncutil.Wake(l.wakeStamp)
 }

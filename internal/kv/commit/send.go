@@ -18,87 +18,91 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// stallAfter is how long a flight may be out before its lane counts as stalled.
+// stallAfter is how long a batch may be in flight before its queue stalls.
 const stallAfter = time.Second
 
-// resendAfter is how long a flight waits before it passes on surrendered stamps that its member did not mark.
+// resendAfter is how long a batch waits before it passes on abandoned stamps
+// that its member failed to mark.
 const resendAfter = 100 * time.Millisecond
 
-// stamps makes stamps of the flight's epoch of their numbers.
-func (f *flight) stamps(numbers ...int64) []Stamp {
+// stamps pairs each number with the batch's epoch.
+func (b *flight) stamps(numbers ...int64) []Stamp {
 	ss := make([]Stamp, len(numbers))
 	for i, n := range numbers {
-		ss[i] = Stamp{n, f.epoch}
+		ss[i] = Stamp{n, b.epoch}
 	}
 	return ss
 }
 
-// giveUp surrenders stamps of the flight to the first lane from index on that works.
-func (f *flight) giveUp(index int, numbers ...int64) {
-	f.l.p.surrender(index, f.stamps(numbers...)...)
+// abandon passes stamps of the batch to the first healthy queue, starting at
+// index.
+func (b *flight) giveUp(index int, numbers ...int64) {
+	b.l.p.surrender(index, b.stamps(numbers...)...)
 }
 
-// fly sends the flight and delivers every outcome. The flight keeps its place in the lane until all outcomes are known.
-func (f *flight) fly() {
-	f.watch()
-	if f.exclusive != nil {
-		f.sendAlone()
+// run sends the batch and delivers every outcome. The batch counts as in flight
+// until all outcomes are known.
+func (b *flight) fly() {
+	b.watch()
+	if b.exclusive != nil {
+		b.sendAlone()
 	} else {
-		f.parts = [][]built{f.ops}
-		f.sendParts()
+		b.parts = [][]built{b.ops}
+		b.sendParts()
 	}
-	f.land()
+	b.land()
 }
 
-// sendParts sends what is to be sent, the last part first.
-func (f *flight) sendParts() {
-	for n := len(f.parts); n > 0; n = len(f.parts) {
-		ops := f.parts[n-1]
-		f.parts = f.parts[:n-1]
-		f.conclude(f.ask(ops))
+// sendChunks sends the remaining chunks, from the top of the stack.
+func (b *flight) sendParts() {
+	for n := len(b.parts); n > 0; n = len(b.parts) {
+		ops := b.parts[n-1]
+		b.parts = b.parts[:n-1]
+		b.conclude(b.ask(ops))
 	}
 }
 
-// watch makes the lane stall if the flight has not landed when it is overdue.
-func (f *flight) watch() {
-	f.lateHandled = make(chan struct{})
-	f.late = time.AfterFunc(stallAfter, func() {
-		defer close(f.lateHandled)
-		f.stall()
+// startStallTimer stalls the queue if the batch has not completed within
+// stallAfter.
+func (b *flight) watch() {
+	b.lateHandled = make(chan struct{})
+	b.late = time.AfterFunc(stallAfter, func() {
+		defer close(b.lateHandled)
+		b.stall()
 	})
 }
 
-// stall tells the lane, once, that the flight is overdue.
-func (f *flight) stall() {
-	l := f.l
-	var given []Stamp
+// stall marks the batch as overdue and stalls its queue. It is idempotent.
+func (b *flight) stall() {
+	l := b.l
+	var abandoned []Stamp
 	l.mu.Lock()
-	if !f.stalled {
-		f.stalled = true
-		given = l.stallLocked()
+	if !b.stalled {
+		b.stalled = true
+		abandoned = l.stallLocked()
 	}
 	l.mu.Unlock()
-	l.p.surrender(l.index+1, given...)
+	l.p.surrender(l.index+1, abandoned...)
 }
 
-// land frees the flight's place in the lane.
-func (f *flight) land() {
-	if !f.late.Stop() {
-		<-f.lateHandled
+// complete removes the batch from its queue once all outcomes are known.
+func (b *flight) land() {
+	if !b.late.Stop() {
+		<-b.lateHandled
 	}
-	l := f.l
+	l := b.l
 	l.mu.Lock()
 	l.flights--
-	if !f.light {
+	if !b.light {
 		l.laden--
-		l.policy.batchDone(len(f.ops), time.Since(f.departed))
+		l.policy.batchDone(len(b.ops), time.Since(b.departed))
 	}
-	l.order.freeSlots(f)
-	if f.alone != nil {
+	l.order.freeSlots(b)
+	if b.alone != nil {
 		l.alone = false
 	}
 	recovered := false
-	if f.stalled {
+	if b.stalled {
 		l.stalled--
 		recovered = l.stalled == 0
 	}
@@ -110,202 +114,211 @@ func (f *flight) land() {
 	l.wake()
 }
 
-// reply is what came of a part of a flight that was sent.
+// reply is the result of sending one chunk of a batch.
 type reply struct {
 	ops       []built
 	surrender []int64
-	together  bool // all or none
+	together  bool
 	outs      []translate.Outcome
-	refused   *translate.Batch // as a whole: its stamps are to be marked; nil: it was not
-	err       error
+	// rejected is set if the member rejected the chunk as a whole. Its stamps
+	// still need marks.
+	refused *translate.Batch
+	err     error
 
-	rev    int64 // the member revision in which it committed
-	before int64 // see solitude.landed
+	rev    int64 // member revision of the commit
+	before int64 // see singleWriterState.committed
 }
 
-// ask sends operations and the surrendered stamps that are not sent yet in one member transaction.
-func (f *flight) ask(ops []built) reply {
-	p, surrender := f.l.p, f.surrender
-	f.surrender = nil
-	b := translate.Batch{Epoch: f.epoch, Closed: p.cfg.Closed(), Surrender: surrender, Ops: make([]*translate.Guarded, len(ops))}
+// send sends ops, and any abandoned stamps not yet sent, in one transaction.
+func (b *flight) ask(ops []built) reply {
+	p, abandoned := b.l.p, b.surrender
+	b.surrender = nil
+	tb := translate.Batch{Epoch: b.epoch, Closed: p.cfg.Closed(), Surrender: abandoned, Ops: make([]*translate.Guarded, len(ops))}
 	for i, o := range ops {
-		b.Ops[i] = o.guarded
+		tb.Ops[i] = o.guarded
 	}
-	b.Together = !f.l.policy.independent.Skip() && b.CanTogether(p.cfg.MaxTxnOps)
-	if len(ops) == 0 && f.looks.sole != nil {
-		f.looks.sole, f.looks.asks = nil, true // it need not be refused
+	tb.Together = !b.l.policy.independent.Skip() && tb.CanTogether(p.cfg.MaxTxnOps)
+	if len(ops) == 0 && b.looks.sole != nil {
+		// Marks alone need not be rejected because of another writer.
+		b.looks.sole, b.looks.asks = nil, true
 	}
-	b.Sole, b.Asks = f.looks.sole, f.looks.asks
-	req := b.Request()
-	p.cfg.Doubts.Track(f.l.index, f.epoch, sentOf(&b)...)
+	tb.Sole, tb.Asks = b.looks.sole, b.looks.asks
+	req := tb.Request()
+	p.cfg.Doubts.Track(b.l.index, b.epoch, sentOf(&tb)...)
 	if h := p.cfg.OnBatch; h != nil {
-		h(f.l.index, len(ops))
+		h(b.l.index, len(ops))
 	}
-	resp, err := f.txn(callers(ops).In(p.ctx), req)
-	r := reply{ops: ops, surrender: surrender, together: b.Together, err: err}
+	resp, err := b.txn(callers(ops).In(p.ctx), req)
+	r := reply{ops: ops, surrender: abandoned, together: tb.Together, err: err}
 	if err == nil {
 		var marks bool
-		if r.outs, marks, r.err = b.Decode(resp); marks {
-			r.refused = &b
+		if r.outs, marks, r.err = tb.Decode(resp); marks {
+			r.refused = &tb
 		} else if r.err == nil {
-			r.rev, r.before = resp.Header.GetRevision(), b.Before(resp)
-			f.l.passes.Note(&b, r.outs)
+			r.rev, r.before = resp.Header.GetRevision(), tb.Before(resp)
+			b.l.passes.Note(&tb, r.outs)
 		}
 	}
 	return r
 }
 
-// conclude delivers the outcomes. If the member refused a part because of one operation, its halves become parts of the flight.
-func (f *flight) conclude(r reply) {
-	ops, surrender, err := r.ops, r.surrender, r.err
-	f.notice(r)
+// handleReply delivers the outcomes. If the server rejected the request because
+// of one operation, it splits the chunk and queues both halves.
+func (b *flight) conclude(r reply) {
+	ops, abandoned, err := r.ops, r.surrender, r.err
+	b.notice(r)
 	var wrong *translate.WrongEpochError
 	switch {
 	case err == nil:
-		if r.together && len(r.outs) > 0 && f.looks.sole == nil && !r.outs[0].Fenced {
-			f.l.policy.allOrNoneDone(r.outs[0].Landed)
+		if r.together && len(r.outs) > 0 && b.looks.sole == nil && !r.outs[0].Fenced {
+			b.l.policy.allOrNoneDone(r.outs[0].Landed)
 		}
-		f.blame(r)
-		if r.refused != nil && len(ops)+len(surrender) > 0 {
-			f.mark(r.refused, r.outs)
+		b.blame(r)
+		if r.refused != nil && len(ops)+len(abandoned) > 0 {
+			b.mark(r.refused, r.outs)
 		}
-		f.deliver(ops, func(i int) Result { return Result{Outcome: r.outs[i]} })
+		b.deliver(ops, func(i int) Result { return Result{Outcome: r.outs[i]} })
 	case errors.As(err, &wrong):
-		f.sync()
-		f.deliver(ops, refused)
+		b.sync()
+		b.deliver(ops, refused)
 	case wire.Full(err):
-		f.lookBack(ops, err)
-		f.giveUp(f.l.index+1, surrender...)
+		b.lookBack(ops, err)
+		b.giveUp(b.l.index+1, abandoned...)
 	case !definite(err):
-		f.stall()
-		f.giveUp(f.l.index+1, surrender...) // they may have their mark; a second one does no harm
-		f.takeBack()
-		f.settle(ops, err)
+		b.stall()
+		// They may be marked already, but a second mark is harmless.
+		b.giveUp(b.l.index+1, abandoned...)
+		b.takeBack()
+		b.settle(ops, err)
 	case len(ops) > 1:
-		// The error is some operation's own, and does not say whose. Nothing landed, so the stamps may be sent again.
-		f.surrender = surrender
-		f.parts = append(f.parts, ops[len(ops)/2:], ops[:len(ops)/2])
+		// One operation caused the error, but the server does not say which.
+		// Nothing was committed, so the stamps can be sent again.
+		b.surrender = abandoned
+		b.parts = append(b.parts, ops[len(ops)/2:], ops[:len(ops)/2])
 	default:
-		f.deliver(ops, func(int) Result { return Result{Err: err} })
+		b.deliver(ops, func(int) Result { return Result{Err: err} })
 		if len(ops) == 0 {
-			_ = syncutil.Pause(f.l.p.ctx, resendAfter)
+			_ = syncutil.Pause(b.l.p.ctx, resendAfter)
 		}
-		f.giveUp(f.l.index+1, append(stampsOf(ops), surrender...)...)
+		b.giveUp(b.l.index+1, append(stampsOf(ops), abandoned...)...)
 	}
 }
 
-// notice tells the lane whether somebody else writes.
-func (f *flight) notice(r reply) {
-	l := f.l
+// updateSingleWriter records what a reply shows about other writers.
+func (b *flight) notice(r reply) {
+	l := b.l
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch s := &l.solitude; {
 	case r.err != nil:
 		s.forget()
 	case r.refused == nil:
-		s.landed(f.looks, r.rev, r.before, l.flights == 1)
-		if f.looks.sole != nil {
-			f.looks.sole.Last = r.rev // for the next part
+		s.landed(b.looks, r.rev, r.before, l.flights == 1)
+		if b.looks.sole != nil {
+			b.looks.sole.Last = r.rev // for the next chunk
 		}
-	case len(r.outs) > 0 && r.outs[0].Together, len(r.outs) == 0 && f.looks.sole != nil:
+	case len(r.outs) > 0 && r.outs[0].Together, len(r.outs) == 0 && b.looks.sole != nil:
 		s.disturbed()
 	default:
 		s.forget()
 	}
 }
 
-// mark marks the stamps of a batch that was refused as a whole: it has left nothing on the member. The refusal is certain, so that
-// any lane may carry what this one cannot mark.
-func (f *flight) mark(b *translate.Batch, outs []translate.Outcome) {
-	limit := f.l.p.cfg.MaxTxnOps
-	resp, err := f.txn(f.waited(), b.Mark(outs, limit))
+// markRejected marks the stamps of a batch that was rejected as a whole and so
+// left nothing on the member. The rejection is definite, so if this request
+// fails, any other queue may mark the stamps.
+func (b *flight) mark(tb *translate.Batch, outs []translate.Outcome) {
+	limit := b.l.p.cfg.MaxTxnOps
+	resp, err := b.txn(b.waited(), tb.Mark(outs, limit))
 	if err == nil {
-		f.put(resp)
-		err = b.DecodeMark(outs, limit, resp)
+		b.put(resp)
+		err = tb.DecodeMark(outs, limit, resp)
 	}
 	switch {
 	case err == nil:
 	case errors.As(err, new(*translate.WrongEpochError)):
-		f.sync() // the stamps are dead
+		b.sync() // Stamps of an old epoch need no marks.
 	default:
-		stamps := slices.Clone(b.Surrender)
-		for _, op := range b.Ops {
+		stamps := slices.Clone(tb.Surrender)
+		for _, op := range tb.Ops {
 			stamps = append(stamps, op.Stamp)
 		}
-		f.giveUp(f.l.index+1, stamps...)
+		b.giveUp(b.l.index+1, stamps...)
 	}
 }
 
-// put tells the lane that it was its own request which has put a revision.
-func (f *flight) put(resp *pb.TxnResponse) {
-	f.l.mu.Lock()
-	defer f.l.mu.Unlock()
-	f.l.solitude.put(resp.Header.GetRevision())
+// recordOwnWrite records that this queue wrote the member revision in resp.
+func (b *flight) put(resp *pb.TxnResponse) {
+	b.l.mu.Lock()
+	defer b.l.mu.Unlock()
+	b.l.solitude.put(resp.Header.GetRevision())
 }
 
-// takeBack puts the operations that were not sent yet back into the queue: their stamps would wait for the outcome of the others.
-func (f *flight) takeBack() {
-	l := f.l
+// requeueUnsent returns the unsent chunks to the queue. Otherwise their stamps
+// would be held until the in-doubt chunk is resolved.
+func (b *flight) takeBack() {
+	l := b.l
 	var ops []*Op
 	var numbers []int64
 	l.mu.Lock()
-	for _, part := range slices.Backward(f.parts) {
+	for _, part := range slices.Backward(b.parts) {
 		for _, o := range part {
 			l.order.freeKeys(o.Op)
 			ops, numbers = append(ops, o.Op), append(numbers, o.stamp)
 		}
 	}
-	f.parts = nil
-	given := l.requeueLocked(ops)
+	b.parts = nil
+	abandoned := l.requeueLocked(ops)
 	l.mu.Unlock()
-	l.p.cfg.Doubts.Untrack(l.index, f.epoch, numbers...)
-	l.p.surrender(l.index+1, given...)
+	l.p.cfg.Doubts.Untrack(l.index, b.epoch, numbers...)
+	l.p.surrender(l.index+1, abandoned...)
 }
 
-func (f *flight) sendAlone() {
-	ops := []built{{Op: f.alone, guarded: &translate.Guarded{}}}
-	f.l.p.cfg.Doubts.Track(f.l.index, f.epoch, mergedlog.Sent{Stamp: f.alone.stamp, Txn: f.exclusive.Txn})
-	resp, err := f.txn(f.waited(), f.exclusive.Txn)
-	f.l.mu.Lock()
-	f.l.solitude.forget()
-	f.l.mu.Unlock()
+func (b *flight) sendAlone() {
+	ops := []built{{Op: b.alone, guarded: &translate.Guarded{}}}
+	b.l.p.cfg.Doubts.Track(b.l.index, b.epoch, mergedlog.Sent{Stamp: b.alone.stamp, Txn: b.exclusive.Txn})
+	resp, err := b.txn(b.waited(), b.exclusive.Txn)
+	b.l.mu.Lock()
+	b.l.solitude.forget()
+	b.l.mu.Unlock()
 	var out translate.Outcome
 	if err == nil {
-		f.put(resp)
-		out, err = f.exclusive.Decode(resp)
+		b.put(resp)
+		out, err = b.exclusive.Decode(resp)
 	}
 	var wrong *translate.WrongEpochError
 	switch {
 	case err == nil:
-		f.deliver(ops, func(int) Result { return Result{Outcome: out} })
+		b.deliver(ops, func(int) Result { return Result{Outcome: out} })
 	case errors.As(err, &wrong):
-		f.sync()
-		f.deliver(ops, refused)
+		b.sync()
+		b.deliver(ops, refused)
 	case wire.Full(err):
-		f.lookBack(ops, err)
+		b.lookBack(ops, err)
 	case !definite(err):
-		f.stall()
-		f.settle(ops, err)
+		b.stall()
+		b.settle(ops, err)
 	default:
-		f.deliver(ops, func(int) Result { return Result{Err: err} })
-		f.giveUp(f.l.index+1, f.alone.stamp)
+		b.deliver(ops, func(int) Result { return Result{Err: err} })
+		b.giveUp(b.l.index+1, b.alone.stamp)
 	}
 }
 
-// waited is the context of requests that all callers of the flight wait for.
-func (f *flight) waited() context.Context {
-	all := callers(f.ops)
-	if f.alone != nil {
-		all.Add(f.alone.ctx)
+// callersContext returns the context for requests made on behalf of all the
+// batch's callers.
+func (b *flight) waited() context.Context {
+	all := callers(b.ops)
+	if b.alone != nil {
+		all.Add(b.alone.ctx)
 	}
-	return all.In(f.l.p.ctx)
+	return all.In(b.l.p.ctx)
 }
 
-// txn sends a request, again if the server was too busy to look at it.
-func (f *flight) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+// txn sends a request. It retries if the server was too busy to process it.
+func (b *flight) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	for {
-		sent, cancel := context.WithTimeout(ctx, f.l.p.cfg.Timeout)
-		resp, err := f.l.member.Txn(sent, req)
+		sent, cancel := context.WithTimeout(ctx, b.l.p.cfg.Timeout)
+		resp, err := b.l.member.Txn(sent, req)
 		cancel()
 		if err == nil || rpctypes.ErrorDesc(err) != rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests) {
 			return resp, err
@@ -316,11 +329,13 @@ func (f *flight) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, 
 	}
 }
 
-// Definite reports whether an error of a request says that the server refused it: nothing of it landed. ResourceExhausted by
-// a full disk does not say so, see wire.Full.
+// Definite reports whether err proves that the server rejected the request and
+// committed nothing. A "no space" error does not: etcd applies the request that
+// crosses its quota.
 func Definite(err error) bool { return definite(err) && !wire.Full(err) }
 
-// TooLarge reports whether an error says that a request has more bytes than the server takes.
+// TooLarge reports whether err means that the request exceeds the server's size
+// limit.
 func TooLarge(err error) bool {
 	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && !wire.Full(err)
 }
@@ -334,18 +349,19 @@ func definite(err error) bool {
 	return false
 }
 
-// sync catches up with the epoch that a member reported.
-func (f *flight) sync() {
-	if _, err := f.l.p.cfg.Clock.Sync(f.l.p.ctx); err != nil && f.l.p.ctx.Err() == nil {
-		f.l.p.cfg.Logger.Warn("could not read the clock's epoch", zap.String("member", f.l.member.Name), zap.Error(err))
+// syncEpoch refreshes the clock's epoch after a member reported a different
+// one.
+func (b *flight) sync() {
+	if _, err := b.l.p.cfg.Clock.Sync(b.l.p.ctx); err != nil && b.l.p.ctx.Err() == nil {
+		b.l.p.cfg.Logger.Warn("could not read the clock's epoch", zap.String("member", b.l.member.Name), zap.Error(err))
 	}
 }
 
-// sentOf returns the batch's operations as Doubts track them.
-func sentOf(b *translate.Batch) []mergedlog.Sent {
-	out, shared := make([]mergedlog.Sent, len(b.Ops)), b.SharedClocks()
-	for i, op := range b.Ops {
-		out[i] = mergedlog.Sent{Stamp: op.Stamp, Txn: op.Txn, SharesClock: !b.Together && shared.UsedBy(op)}
+// sentOf describes the batch's operations for the InDoubtTracker.
+func sentOf(tb *translate.Batch) []mergedlog.Sent {
+	out, shared := make([]mergedlog.Sent, len(tb.Ops)), tb.SharedClocks()
+	for i, op := range tb.Ops {
+		out[i] = mergedlog.Sent{Stamp: op.Stamp, Txn: op.Txn, SharesClock: !tb.Together && shared.UsedBy(op)}
 	}
 	return out
 }

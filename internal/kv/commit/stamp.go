@@ -5,12 +5,12 @@ import (
 	"slices"
 )
 
-// Stamp is a revision of the meta cluster that the clock handed out in an epoch. A new epoch hands out the numbers again that did not
-// land in older ones.
+// Stamp is a revision that the clock allocated, with its epoch. A new epoch may
+// reuse numbers that did not commit in older ones.
 type Stamp struct{ Rev, Epoch int64 }
 
-// Take takes n stamps in a row from the clock, for a request that does not travel in a lane. This process holds each until it is given to Landed
-// or Surrender, and one of these must be called.
+// Take allocates n consecutive stamps for a request that bypasses the write
+// queues. The caller must pass each of them to Release or Abandon.
 func (p *Pipeline) Take(ctx context.Context, n int) ([]Stamp, error) {
 	p.traffic.any.Add(int64(n))
 	first, epoch, err := p.cfg.Clock.Take(ctx, int64(n))
@@ -31,22 +31,25 @@ func inARow(first, n, epoch int64) []Stamp {
 	return stamps
 }
 
-// Landed says that stamps of Take have left their marks on a member.
+// Release releases stamps from Take that need no mark from a write queue,
+// normally because they have left their own on a member.
 func (p *Pipeline) Landed(stamps ...Stamp) {
 	p.release(stamps...)
 	p.traffic.any.Add(int64(-len(stamps)))
 }
 
-// Surrender gives up stamps of Take that have left no mark on any member and never will: some lane marks them.
+// Abandon releases stamps from Take that have left no mark on any member and
+// never will. A write queue marks them.
 func (p *Pipeline) Surrender(stamps ...Stamp) {
 	p.surrender(0, stamps...)
 	p.traffic.any.Add(int64(-len(stamps)))
 }
 
-// SurrenderAll gives up the stamps first, …, first+k−1 of an epoch, which nobody has used.
+// AbandonRange abandons the k unused stamps that start at first.
 func (p *Pipeline) SurrenderAll(first, k, epoch int64) { p.surrender(0, inARow(first, k, epoch)...) }
 
-// Holds reports whether this process holds a stamp: it was taken, and is about to land or to be surrendered.
+// Holds reports whether this process has taken a stamp and is about to commit
+// or abandon it.
 func (p *Pipeline) Holds(stamp int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -65,15 +68,15 @@ func (p *Pipeline) hold(first, epoch int64, n int) {
 func (p *Pipeline) release(stamps ...Stamp) {
 	p.mu.Lock()
 	for _, s := range stamps {
-		if p.held[s.Rev] == s.Epoch { // the number may be held in a newer epoch
+		if p.held[s.Rev] == s.Epoch { // The same number may be held in a newer epoch.
 			delete(p.held, s.Rev)
 		}
 	}
 	p.mu.Unlock()
 }
 
-// surrender gives stamps that will not be sent to the first lane from index on that works, which marks them. If no lane works, they wait
-// until one does.
+// abandon passes unsent stamps to the first healthy queue, starting at index,
+// which marks them. If no queue is healthy, the stamps wait until one recovers.
 func (p *Pipeline) surrender(index int, stamps ...Stamp) {
 	p.release(stamps...)
 	for len(stamps) > 0 && !p.stopped() {
@@ -88,11 +91,14 @@ func (p *Pipeline) surrender(index int, stamps ...Stamp) {
 		if !slices.ContainsFunc(p.lanes, (*lane).works) {
 			return
 		}
-		stamps = p.found() // a lane recovered meanwhile, and may have looked too early
+		// A queue recovered in the meantime, and may have checked unmarked too
+		// early.
+		stamps = p.found()
 	}
 }
 
-// found takes the stamps that no lane could mark. A lane that works again asks for them.
+// takeUnmarked removes and returns the abandoned stamps that no queue accepted.
+// A queue calls it when it recovers.
 func (p *Pipeline) found() []Stamp {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -6,7 +6,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// stampLoop takes stamps from the clock for the operations in the queue, until the lane is closed.
+// stampLoop allocates stamps for pending operations until the queue is closed.
 func (l *lane) stampLoop() {
 	defer l.p.wg.Done()
 	defer syncutil.Wake(l.wakeSend)
@@ -34,28 +34,30 @@ func (l *lane) stampLoop() {
 	}
 }
 
-// stamp gives operations their stamps. If the lane has stalled or closed meanwhile, they go back to the queue and the stamps are
-// surrendered.
+// assignStamps gives ops consecutive stamps. If the queue has stalled or closed
+// in the meantime, it requeues ops and abandons the stamps.
 func (l *lane) stamp(ops []*Op, first, epoch int64) {
 	l.p.hold(first, epoch, len(ops))
 	for i, op := range ops {
 		op.stamp, op.epoch = first+int64(i), epoch
 	}
-	var given []Stamp
+	var abandoned []Stamp
 	l.mu.Lock()
 	if l.closed || l.stalled > 0 {
-		given = l.requeueLocked(ops)
+		abandoned = l.requeueLocked(ops)
 	} else {
 		l.stamped = append(l.stamped, ops...)
 		l.policy.unseen = true
 	}
 	l.mu.Unlock()
-	l.p.surrender(l.index, given...)
+	l.p.surrender(l.index, abandoned...)
 	syncutil.Wake(l.wakeSend)
 }
 
-// wanting takes the operations that get the next stamps off the queue: as many as make a batch of what is stamped, or one exclusive
-// operation, when no other operation of this lane has a stamp.
+// takePending removes and returns the operations that get the next stamps:
+// enough to fill a batch together with those already stamped. An exclusive
+// operation is returned alone, and only when no other operation in the queue
+// has a stamp.
 func (l *lane) wanting() (ops []*Op, closed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -66,13 +68,13 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 	if l.stalled > 0 || l.alone || len(l.queue) == 0 || l.delayStampsLocked() {
 		return nil, false
 	}
-	room, seen := l.maxOps()-len(l.stamped), 0
-	ops = make([]*Op, 0, max(min(room, len(l.queue)), 0))
+	capacity, seen := l.maxOps()-len(l.stamped), 0
+	ops = make([]*Op, 0, max(min(capacity, len(l.queue)), 0))
 	for _, op := range l.queue {
-		if len(ops) >= room || op.exclusive() && len(ops) > 0 {
+		if len(ops) >= capacity || op.exclusive() && len(ops) > 0 {
 			break
 		}
-		if err := op.ctx.Err(); err != nil { // its caller has gone
+		if err := op.ctx.Err(); err != nil {
 			op.finish(Result{Err: err})
 			seen++
 			continue
@@ -91,7 +93,7 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 	return ops, false
 }
 
-// fail ends operations for which the clock gave no stamps.
+// fail finishes operations for which the allocation of stamps failed.
 func (l *lane) fail(ops []*Op, err error) {
 	if l.p.ctx.Err() != nil {
 		err = l.p.ended()

@@ -8,22 +8,27 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// traffic is what this process has on its way, as far as a read has to know it that goes past it; see Pipeline.Quiet.
+// traffic tracks this process's unfinished writes for the fast get; see
+// Pipeline.Quiet.
 type traffic struct {
-	keys    [1 << 14]atomic.Int32 // operations, by a hash of their keys; a read whose key shares the hash with one of them has to wait
-	any     atomic.Int64          // what may change any key: exclusive operations, and stamps that do not travel in a lane
-	crossed syncutil.Watermark    // see Crossed
-	unsure  syncutil.Watermark    // the highest stamp of which nobody will find out whether it landed
+	// keys counts operations by key hash. A collision only makes a read wait.
+	keys [1 << 14]atomic.Int32
+	// any counts writes that may change any key: exclusive operations, and
+	// stamps from Pipeline.Take.
+	any     atomic.Int64
+	crossed syncutil.Watermark // see Pipeline.MaxCrossStamp
+	unsure  syncutil.Watermark // highest stamp that ended with ErrUnknown
 }
 
-// keyHash stands for a key where it does no harm to take two for one: somebody waits without need.
+// keyHash stands in for a key where a collision only causes a needless wait.
 type keyHash uint64
 
 func hashOf(key []byte) keyHash { return keyHash(xxhash.Sum64(key)) }
 
 func (t *traffic) of(key keyHash) *atomic.Int32 { return &t.keys[key%keyHash(len(t.keys))] }
 
-// add counts an operation before it has a stamp, and with -1 when its outcome is known.
+// add counts an operation: with n = 1 before it gets a stamp, and with n = -1
+// when it finishes.
 func (t *traffic) add(op *Op, n int32) {
 	for _, k := range op.hashes {
 		t.of(k).Add(n)
@@ -33,13 +38,16 @@ func (t *traffic) add(op *Op, n int32) {
 	}
 }
 
-// Quiet reports whether nothing of this process is on its way that may change a key, but for what gets its stamp after the call. Of stamps up to unsure
-// nobody knows that but the log, when it is closed there.
-func (p *Pipeline) Quiet(key []byte) (unsure int64, quiet bool) {
+// Quiet reports whether this process has no unfinished write that may change
+// key, apart from writes that get their stamps after the call. Stamps up to
+// maxUnknown are an exception: their outcomes are known only once the log has
+// closed them.
+func (p *Pipeline) Quiet(key []byte) (maxUnknown int64, quiet bool) {
 	quiet = p.traffic.of(hashOf(key)).Load() == 0 && p.traffic.any.Load() == 0
 	return p.traffic.unsure.Load(), quiet
 }
 
-// Crossed is the highest stamp of this process that may have parts which land after its outcome is known. Asked after Quiet, it covers all that
-// Quiet has not seen on its way.
+// MaxCrossStamp returns the highest stamp of this process whose parts may be
+// applied after its outcome is known. When called after Quiet, it covers every
+// such stamp that Quiet did not count.
 func (p *Pipeline) Crossed() int64 { return p.traffic.crossed.Load() }

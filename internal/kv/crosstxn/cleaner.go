@@ -16,44 +16,52 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// sweepEvery is how long finished decisions collect, so that one request
+// cleanInterval is how long finished decisions accumulate, so that one request
 // removes many.
 const sweepEvery = 100 * time.Millisecond
 
-// mostUndecided bounds how many undecided transactions are remembered: of most of them, no lock is ever seen again.
+// maxUndecided limits how many undecided transactions are remembered. For most
+// of them, no lock is ever seen again.
 const mostUndecided = 1024
 
-// decisionCleaner removes decisions whose parts have all been taken, and notes that transactions of this process were given up. They are of no
-// use and do no harm: for those that a dead process leaves, see resolver.sweepDecisions. Safe for concurrent use.
+// decisionCleaner removes fully applied decisions, and the abort records of
+// this process's transactions. Both are useless but harmless. For those that a
+// dead process leaves, see resolver.sweepDecisions. It is safe for concurrent
+// use.
 type decisionCleaner struct {
-	runner    *Runner
-	undecided *lru.Cache[format.TxnID, int] // the primaries of transactions that others may still give up; see unlocked
+	runner *Runner
+	// undecided maps transactions that a resolver may still abort to their
+	// primaries; see unlocked.
+	undecided *lru.Cache[format.TxnID, int]
 
 	mu    sync.Mutex
 	done  map[int][]format.TxnID // by primary
-	awake map[int]bool           // clean runs for it
+	awake map[int]bool           // whether clean is running, by primary
 }
 
 func newDecisionCleaner(r *Runner) *decisionCleaner {
-	undecided, _ := lru.New[format.TxnID, int](mostUndecided) // fails only without a size
+	undecided, _ := lru.New[format.TxnID, int](mostUndecided) // fails only for a size below 1
 	return &decisionCleaner{runner: r, undecided: undecided, done: map[int][]format.TxnID{}, awake: map[int]bool{}}
 }
 
-// addUndecided takes a transaction that never will be decided: no request that could do it is under way. Others may have noted that they give it
-// up, or do so when they find locks that it has left.
+// addUndecided queues the removal of a transaction's abort record. No decision
+// for it may be in flight. A resolver may have written the record already, or
+// may write it later when it finds leftover locks.
 func (s *decisionCleaner) addUndecided(primary int, id format.TxnID) {
 	s.undecided.Add(id, primary)
 	s.add(primary, id)
 }
 
-// unlocked takes notice that a transaction has no more locks: if it is an undecided one, others have noted it.
+// unlocked is called when a transaction's last lock is gone. If the transaction
+// is undecided, a resolver has written an abort record, which can now be
+// removed.
 func (s *decisionCleaner) unlocked(id format.TxnID) {
 	if primary, ok := s.undecided.Get(id); ok {
 		s.add(primary, id)
 	}
 }
 
-// add takes a decision that is done.
+// add queues records for removal.
 func (s *decisionCleaner) add(primary int, ids ...format.TxnID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,8 +71,8 @@ func (s *decisionCleaner) add(primary int, ids ...format.TxnID) {
 	}
 }
 
-// take returns the finished decisions of a primary. If there are none, the
-// caller, clean, must return.
+// take removes and returns the queued records of a primary. If there are none,
+// clean must return.
 func (s *decisionCleaner) take(primary int) []format.TxnID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -73,8 +81,9 @@ func (s *decisionCleaner) take(primary int) []format.TxnID {
 	return ids
 }
 
-// clean removes what is done on a primary until nothing is left. One that does not take it, as it may be out of space, is asked more rarely. When the
-// process is over, every request is sent once.
+// clean removes the queued records from a primary until none is left. It backs
+// off if the member fails, for example when it is out of space. After the
+// process has stopped, it sends each request only once.
 func (s *decisionCleaner) clean(primary int) {
 	cfg := &s.runner.cfg
 	for {
@@ -83,11 +92,11 @@ func (s *decisionCleaner) clean(primary int) {
 		if len(ids) == 0 {
 			return
 		}
-		for some := range slices.Chunk(ids, translate.Width(cfg.MaxTxnOps)) {
-			req := removeDecisions(some)
+		for chunk := range slices.Chunk(ids, translate.Width(cfg.MaxTxnOps)) {
+			req := removeDecisions(chunk)
 			for retry := (syncutil.Backoff{}); ; {
-				sending, cancel := cfg.Life.Lingering(cfg.Timeout, member.Linger)
-				_, err := cfg.Members[primary].Send(sending, req)
+				sendCtx, cancel := cfg.Life.Lingering(cfg.Timeout, member.Linger)
+				_, err := cfg.Members[primary].Send(sendCtx, req)
 				cancel()
 				if err == nil || !retry.Wait(cfg.Life.Context()) {
 					break
@@ -122,8 +131,8 @@ func (rs *resolver) sweepDecisions(ctx context.Context) {
 	}
 }
 
-// addClosed queues the decisions on m at or below the closed revision: all
-// their parts are applied. It reports whether m has no other decisions.
+// addClosed queues the decisions on m at or below the closed revision, whose
+// parts are all applied. It reports whether m has no other decisions.
 func (s *decisionCleaner) addClosed(ctx context.Context, m *member.Member, closed int64) bool {
 	ctx, cancel := context.WithTimeout(ctx, s.runner.cfg.Timeout)
 	defer cancel()
@@ -131,7 +140,7 @@ func (s *decisionCleaner) addClosed(ctx context.Context, m *member.Member, close
 	complete := err == nil
 	for id, d := range decisions {
 		switch {
-		case d.GivenUp: // it must stay while its writer could still decide
+		case d.GivenUp: // An abort record must stay while its writer could still decide.
 		case slices.ContainsFunc(d.All(id), func(t format.Decided) bool { return t.Stamp > closed }):
 			complete = false
 		default:

@@ -15,14 +15,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// decide lands the primary's part, with the decision that makes the others sure. Each run has a stamp of its own.
+// decide commits the decision together with the primary's part. Each run gets
+// its own stamp.
 func (x *crossing) decide(locked *translate.Cross, runs ...*translate.Run) (*translate.Decided, error) {
 	for {
 		stamps, err := x.runner.cfg.Commit.Take(x.callers.In(x.runner.cfg.Life.Context()), len(runs))
 		if err != nil {
 			return nil, err
 		}
-		if stamps[0].Epoch != x.epoch { // whoever has given the transaction up says so in its own epoch alone
+		if stamps[0].Epoch != x.epoch {
+			// An abort record protects only against decisions of its own epoch.
 			x.runner.cfg.Commit.Surrender(stamps...)
 			return nil, errAgain
 		}
@@ -42,7 +44,7 @@ func (x *crossing) decide(locked *translate.Cross, runs ...*translate.Run) (*tra
 			}
 		case errors.Is(err, translate.ErrLost):
 			x.lost()
-			x.runner.cleaner.add(x.primary(), x.holder.ID) // the note that it was given up is of no use any more
+			x.runner.cleaner.add(x.primary(), x.holder.ID) // The abort record is no longer needed.
 			return nil, errAgain
 		default:
 			return nil, err
@@ -50,7 +52,8 @@ func (x *crossing) decide(locked *translate.Cross, runs ...*translate.Run) (*tra
 	}
 }
 
-// send sends the decision, and finds out what became of it. All its stamps land or none does, so that the lowest tells.
+// send sends the decision and determines its outcome. Its stamps commit
+// together or not at all, so tracking the lowest is enough.
 func (x *crossing) send(d *translate.Decided, stamps []commit.Stamp) error {
 	primary, s := x.primary(), stamps[0]
 	x.runner.cfg.Doubts.Track(primary, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: d.Txn})
@@ -63,13 +66,14 @@ func (x *crossing) send(d *translate.Decided, stamps []commit.Stamp) error {
 		return d.Decode(resp)
 	}
 	if !commit.Definite(err) {
-		x.runner.cfg.Members[primary].NoteAway() // the next ones look first
+		// Later transactions check the member before they lock.
+		x.runner.cfg.Members[primary].NoteAway()
 	}
 	out, err := x.runner.cfg.Commit.Settle(primary, s, err)
 	switch {
 	case errors.Is(err, commit.ErrUnknown):
 		x.runner.cfg.Commit.Landed(stamps...)
-		x.locked = nil // nobody knows whether it is decided: the resolvers find out
+		x.locked = nil // The transaction may be decided, so leave its locks to the resolvers.
 		return err
 	case err != nil:
 		x.runner.cfg.Commit.Surrender(stamps...)
@@ -80,28 +84,30 @@ func (x *crossing) send(d *translate.Decided, stamps []commit.Stamp) error {
 		x.runner.cfg.Commit.Landed(stamps[1:]...)
 		return nil
 	}
-	x.runner.cfg.Commit.Surrender(stamps[1:]...) // the fence that has closed the lowest may be below them
+	// The fence that closed the lowest stamp may be below the others.
+	x.runner.cfg.Commit.Surrender(stamps[1:]...)
 	if out.Kind == mergedlog.Dead || out.Reason == format.MarkFenced {
 		return translate.ErrStale
 	}
 	return translate.ErrLost
 }
 
-// finish has the other parts applied while the writer is answered already.
+// finish applies the remaining parts in the background, so that the caller need
+// not wait for them.
 func (x *crossing) finish(d *translate.Decided) {
 	for range d.Results {
 		x.runner.cfg.OnDecided()
 	}
 	holder, held := x.holder, x.held
 	x.held = nil
-	over := func(member int) {
+	release := func(member int) {
 		held.ReleaseClaim(slices.IndexFunc(x.claims, func(c syncutil.LatchClaim) bool { return c.Member == member }))
 	}
 	if !slices.ContainsFunc(d.Parts, func(p format.DecidedPart) bool { return p.Member == holder.Primary }) {
-		over(x.primary()) // its part has landed
+		release(x.primary()) // Its only part committed with the decision.
 	}
 	apply := func() {
-		if len(d.Parts) > 0 && x.runner.applyAll(x.callers.In(x.runner.cfg.Life.Context()), format.Decided{ID: holder.ID, Stamp: d.Stamp, Parts: d.Parts}, over) == nil {
+		if len(d.Parts) > 0 && x.runner.applyAll(x.callers.In(x.runner.cfg.Life.Context()), format.Decided{ID: holder.ID, Stamp: d.Stamp, Parts: d.Parts}, release) == nil {
 			x.runner.cleaner.add(x.primary(), holder.ID)
 		}
 		held.Release()
@@ -112,7 +118,7 @@ func (x *crossing) finish(d *translate.Decided) {
 	}
 }
 
-// answer answers a transaction that was decided at a stamp.
+// respond builds the response of a transaction that was decided at stamp.
 func (r *Runner) answer(ctx context.Context, plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) (*pb.TxnResponse, error) {
 	if run.Reads || run.TellsPrevious() {
 		var err error

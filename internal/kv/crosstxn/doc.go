@@ -1,34 +1,46 @@
-// Package crosstxn runs the transactions that one request to one member cannot carry: those whose keys lie on several members, that
-// are too long for one request, that put and delete the same key, or that have lost to other writers too often.
+// Package crosstxn runs transactions by two-phase commit. It handles those that
+// span several members, are too large for one request, put and delete the same
+// key, or have lost to other writers too often.
 //
-// # The idea
+// # Protocol
 //
-// The writer locks what the transaction touches, member by member, and reads it under the locks. It evaluates the transaction on what it
-// read, takes a stamp, and writes the decision on one member, the primary, in the same request as the primary's own part:
-// from then on the transaction has happened, with that stamp. Then every member takes its parts, and with the last of them its
-// locks go. The decision is removed when no part is left.
+// The writer locks the keys on each participant and reads them under the locks
+// (lock.go). It evaluates the transaction, takes a stamp, and writes the
+// decision to one participant, the primary, in the same request as the
+// primary's own part (decide.go). That is the commit point. The other parts are
+// then applied, and the last part on each member releases its locks (apply.go).
+// Finally the decision is removed (cleaner.go).
 //
-//	primary   read       ── decide + first part ───────────── remove the decision
-//	others    lock, read                        ── parts, in order
+//	primary   read ──────── decision + first part ──────────── remove decision
+//	others    lock, read ─────────────────────────── parts
 //
-// Mostly the primary need not be locked: the decision demands that its keys are as they were read. Where somebody else was met, or more than
-// single keys are concerned, it is locked as well, and first. Who has met somebody locks all in the order of members.
-// Simple transactions that arrive while others are on their way share all of this: see ferry.
+// The primary is normally not locked, because the decision pins its keys. It is
+// locked, and first, after a conflict or if more than single keys are involved.
+// After a conflict, the writer locks all participants in member order.
+// Concurrent simple transactions share their requests (batcher.go).
 //
-// The writer may die anywhere. Then the other processes see its locks in the members' streams, and finish what it began.
+// The writer may die at any point. Other processes then see its locks in the
+// members' streams, and finish or abort the transaction (resolver.go,
+// recovery.go).
 //
 // # Invariants
 //
-//   - A decision lands only while the primary is as it was locked or read, in the epoch of the locks, and while nobody has given the transaction up.
-//   - Nothing changes a user's key before the decision; after it, nobody gives the transaction up. Every part takes effect once, however
-//     often and by whomever it is sent, and those of one member are sent in their order.
-//   - Others take locks only after they have given the transaction up, by a note in the place of its decision: there is one or the other.
-//   - Who waits for a lock holds none, except on the way to a whole member, and those lock one member after the other, in the order of
-//     members. So nobody waits in a circle.
-//   - A decision is removed only after all parts were taken. One that is left behind does no harm: applying it again changes nothing.
-//   - Others leave a transaction alone for as long as its locks ask for (its patience), and no less than for the present grace.
-//     A writer whose locks were taken from it asks for twice as much the next time.
+//   - A decision commits only if the primary is unchanged since it was locked
+//     or read, the epoch is that of the locks, and the transaction has not been
+//     aborted.
+//   - No user key changes before the decision, and the transaction cannot be
+//     aborted after it. Each part takes effect once, however often and by
+//     whichever process it is sent. The parts of one member are sent in order.
+//   - A resolver breaks locks only after it has put an abort record in the
+//     place of the decision, so only one of the two can exist.
+//   - A transaction that waits for a lock holds none, unless it is reserving a
+//     whole member. Those transactions lock in member order, so there is no
+//     deadlock.
+//   - A decision is removed only after all its parts are applied. A leftover
+//     decision is harmless, because applying it again changes nothing.
+//   - Resolvers leave a transaction alone for its lock TTL, and at least for
+//     the grace period. A writer whose locks were broken doubles its TTL.
 //
-// [Runner.Run] is the writer's side. [Runner.NewResolver] and [Runner.FinishDecided] are that of the processes which find
-// what a writer has left.
+// [Runner.Run] is the writer's entry point. [Runner.NewResolver] and
+// [Runner.FinishDecided] recover what other writers left behind.
 package crosstxn

@@ -3,7 +3,7 @@ package crosstxn
 // A process of release 087d858 may "occupy" the members while it holds the
 // clock: it locks each member as a whole, with a holder that names no primary,
 // and then decides transactions without locking their slots. Current processes
-// never do that. This file lets them run beside such a process, and finishes
+// never do that. This file lets them coexist with such a process, and finishes
 // what it leaves when it dies:
 //
 //   - the locks on the members;
@@ -113,7 +113,7 @@ func (rs *resolver) finishPartial(now time.Time) {
 	}
 	at, err := rs.runner.cfg.Ring.Member(primary)
 	if err != nil {
-		return // the log is about to fail, or the ring is not that of the members
+		return // The log is about to fail, or the ring does not match the members.
 	}
 	rs.stuck.due = now.Add(rs.runner.cfg.Timeout)
 	rs.spawn(func(ctx context.Context) {
@@ -123,9 +123,10 @@ func (rs *resolver) finishPartial(now time.Time) {
 	})
 }
 
-// findSharedDecision looks for transaction id in the records of other
-// transactions. The caller must have given id up first, so that a decision
-// cannot appear later. It returns the record's id, and nil if there is none.
+// findSharedDecision searches the records of other transactions for transaction
+// id. The caller must have aborted id first, so that a decision cannot appear
+// later. It returns the record's ID and the decision, which is nil if there is
+// none.
 func findSharedDecision(ctx context.Context, primary *member.Member, id format.TxnID) (format.TxnID, *format.Decision, error) {
 	decided, err := primary.ReadDecided(ctx)
 	for of, d := range decided {

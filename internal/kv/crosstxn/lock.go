@@ -18,25 +18,28 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// lock locks all shares. If somebody else holds something, all is given back before it is waited for.
+// lock locks all participants. On a conflict, it releases its own locks and
+// then waits for the conflicting ones.
 func (x *crossing) lock(ctx context.Context, f *feed.Feed) error {
 	err := x.lockShares(ctx, f)
 	held, ok := errors.AsType[*heldError](err)
 	if !ok {
 		return err
 	}
-	x.met = x.met || len(x.shares) > 2 // of two, only one is locked
-	x.giveBack()                       //nolint:contextcheck // as above
+	x.met = x.met || len(x.shares) > 2 // With two participants, only one is locked.
+	x.giveBack()                       //nolint:contextcheck // locks are released even if ctx has ended
 	x.tried()
 	x.runner.cfg.OnLockWait()
 	return x.wait(ctx, f, held)
 }
 
-// lockShares locks the primary's share, and then the others: of two transactions that want the same, one gets all then. A share that is pinned is
-// read beside the others. Who has met somebody locks one share after the other, or two that meet again and again at other members than their
-// primaries might never end. It fails with a *heldError if somebody else holds something.
+// lockParticipants locks the primary and then the others concurrently, so that
+// one of two competing transactions gets all its locks. A pinned primary is
+// read concurrently with the others. After a conflict, it locks one participant
+// at a time; otherwise two transactions with different primaries could collide
+// forever. It returns a *lockConflictError if another transaction holds a lock.
 func (x *crossing) lockShares(ctx context.Context, f *feed.Feed) error {
-	inOrder := 0 // so many, before the others at once
+	inOrder := 0 // number of participants to lock sequentially
 	switch {
 	case x.met, slices.ContainsFunc(x.shares, func(s translate.Share) bool { return s.Whole }): // see reserveMember
 		inOrder = len(x.shares)
@@ -48,24 +51,28 @@ func (x *crossing) lockShares(ctx context.Context, f *feed.Feed) error {
 			return err
 		}
 	}
-	var others errgroup.Group // none is cancelled: what became of a request would be unknown
+	// Do not cancel on error: that would leave the outcome of a request
+	// unknown.
+	var others errgroup.Group
 	for i := inOrder; i < len(x.shares); i++ {
 		others.Go(func() error { return x.lockShare(ctx, f, i) })
 	}
 	return others.Wait()
 }
 
-// pin reads a share instead of locking it.
+// pin reads a participant instead of locking it.
 func (x *crossing) pin(ctx context.Context, i int) error {
 	s := &x.shares[i]
-	once, cancel := context.WithTimeout(ctx, x.runner.cfg.Timeout)
+	reqCtx, cancel := context.WithTimeout(ctx, x.runner.cfg.Timeout)
 	defer cancel()
 	m := x.runner.cfg.Members[s.Member]
-	rd, err := m.ReadKeys(once, s.Keys, true) // a server without a leader must not answer: the others' locks would wait for it
+	// Read linearizably: if a server without a leader responded, the other
+	// locks would be held while the decision waits for it.
+	rd, err := m.ReadKeys(reqCtx, s.Keys, true)
 	switch {
 	case err == nil:
 		x.locked[i] = s.Pin(rd.States)
-	case ctx.Err() != nil: // the caller has gone, which says nothing of the member
+	case ctx.Err() != nil: // The caller canceled, which says nothing about the member.
 		err = ctx.Err()
 	case !commit.Definite(err):
 		m.NoteAway()
@@ -74,17 +81,19 @@ func (x *crossing) pin(ctx context.Context, i int) error {
 	return err
 }
 
-// heldError says that somebody else holds a whole member, or slots of it that a transaction needs, at the member's revision rev.
+// lockConflictError means that, at member revision rev, another transaction
+// held the whole member or slots that this one needs.
 type heldError struct {
 	member   int
 	rev      int64
 	slots    []int
-	occupied bool // by a process, for all its transactions
+	occupied bool // see legacy_occupation.go
 }
 
-func (e *heldError) Error() string { return "somebody else holds a lock" }
+func (e *heldError) Error() string { return "another transaction holds a lock" }
 
-// wait waits until what was held is free; the transaction starts over then.
+// wait waits until the conflicting locks are released, and then returns
+// errRetry.
 func (x *crossing) wait(ctx context.Context, f *feed.Feed, held *heldError) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*feed.MaxPatience)
 	defer cancel()
@@ -96,14 +105,15 @@ func (x *crossing) wait(ctx context.Context, f *feed.Feed, held *heldError) erro
 	err := f.Log.WaitUnlocked(ctx, held.member, held.rev, held.slots...)
 	switch {
 	case ctx.Err() != nil:
-		return errAway // or the one who holds it cannot reach it
+		return errAway // The member is unavailable, at least to the lock's holder.
 	case err != nil && !f.Over():
 		return err
 	}
-	return errAgain // also when compaction has overtaken the log: there will be another one
+	return errAgain // Also retry if compaction ended the feed: a new one will replace it.
 }
 
-// lockShare locks one share. It fails with a *heldError if somebody else has some of it.
+// lockParticipant locks one participant. It returns a *lockConflictError if
+// another transaction holds any of the locks.
 func (x *crossing) lockShare(ctx context.Context, f *feed.Feed, i int) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -112,7 +122,7 @@ func (x *crossing) lockShare(ctx context.Context, f *feed.Feed, i int) error {
 	if s.Pinned {
 		return x.pin(ctx, i)
 	}
-	l, err := x.ask(s, s.Lock(x.epoch, x.holder), s.DecodeLock) //nolint:contextcheck // as above
+	l, err := x.ask(s, s.Lock(x.epoch, x.holder), s.DecodeLock) //nolint:contextcheck // the request must finish even if ctx has ended
 	if err == nil && l.Refused && s.Whole && !l.Held {
 		l, err = x.reserveMember(ctx, f, i)
 	}
@@ -120,7 +130,8 @@ func (x *crossing) lockShare(ctx context.Context, f *feed.Feed, i int) error {
 		return err
 	}
 	if l.Refused {
-		// No slots of a whole member: it can be reserved though some are locked.
+		// For a whole member, the list of slots is empty: the member can be
+		// reserved while some are locked.
 		return &heldError{s.Member, l.MemberRev, s.Slots, l.Held && l.Holder.Occupies()}
 	}
 	x.locked[i] = l
@@ -130,23 +141,27 @@ func (x *crossing) lockShare(ctx context.Context, f *feed.Feed, i int) error {
 	return nil
 }
 
-// reserveFor bounds how long a whole member is held while its slots are waited for, and reserveForMost where landings are slow: nobody
-// else writes there meanwhile, and the slots may wait for another member, which is away.
+// minReserveTime and maxReserveTime bound how long a transaction reserves a
+// whole member while it waits for slot locks there. The reservation blocks all
+// other writes, and the slots' holders may be waiting for an unavailable
+// member.
 const (
 	reserveFor     = 250 * time.Millisecond
 	reserveForMost = time.Second
 )
 
-// reserveTime is how long one whole member is held like that at present.
+// reserveTime returns the current limit for reserving one member.
 func reserveTime(f *feed.Feed) time.Duration {
 	return min(max(reserveFor, 2*f.Grace()), reserveForMost)
 }
 
-// reserveMember locks a whole member of which slots are locked, and waits for them, but not for long. Only such transactions wait while
-// they hold something, and they lock in the order of the members, so nobody waits in a circle.
+// reserveMember locks a whole member on which slots are still locked, and waits
+// briefly for their release. This is the only case in which a transaction waits
+// while it holds locks. It cannot deadlock, because such transactions lock in
+// member order.
 func (x *crossing) reserveMember(ctx context.Context, f *feed.Feed, i int) (*translate.Locked, error) {
 	s := &x.shares[i]
-	l, err := x.ask(s, s.Claim(x.epoch, x.holder), s.DecodeClaim) //nolint:contextcheck // as above
+	l, err := x.ask(s, s.Claim(x.epoch, x.holder), s.DecodeClaim) //nolint:contextcheck // the request must finish even if ctx has ended
 	waiting, cancel := context.WithTimeout(ctx, reserveTime(f))
 	defer cancel()
 	for err == nil && !l.Refused {
@@ -160,7 +175,7 @@ func (x *crossing) reserveMember(ctx context.Context, f *feed.Feed, i int) (*tra
 			}
 			return nil, err
 		}
-		read, err := x.ask(s, s.Read(x.epoch, x.holder), s.DecodeRead) //nolint:contextcheck // as above
+		read, err := x.ask(s, s.Read(x.epoch, x.holder), s.DecodeRead) //nolint:contextcheck // the request must finish even if ctx has ended
 		if err != nil || !read.Refused {
 			return read, err
 		}
@@ -173,7 +188,9 @@ func (x *crossing) reserveMember(ctx context.Context, f *feed.Feed, i int) (*tra
 	return l, err
 }
 
-// lockedSlots are the slots of a member that are locked. When a reservation has failed, these are in the way; under load, others always are locked.
+// lockedSlots returns the locked slots of a member. After a failed reservation,
+// the transaction waits only for these, because under load some slot is always
+// locked.
 func lockedSlots(f *feed.Feed, member int) (slots []int) {
 	for _, l := range f.Log.Locks() {
 		if l.Member == member && l.Slot != mergedlog.Whole {
@@ -183,7 +200,8 @@ func lockedSlots(f *feed.Feed, member int) (slots []int) {
 	return slots
 }
 
-// ask sends a request for locks. If it cannot be known what became of it, the locks are left to the resolvers.
+// sendLockRequest sends a request for locks. If its outcome is unknown, any
+// locks that it took are left to the resolvers.
 func (x *crossing) ask(s *translate.Share, req *pb.TxnRequest, decode func(epoch int64, resp *pb.TxnResponse) (*translate.Locked, error)) (*translate.Locked, error) {
 	ctx, cancel := x.runner.cfg.Life.Lingering(x.runner.cfg.Timeout, member.Linger)
 	defer cancel()
@@ -193,8 +211,8 @@ func (x *crossing) ask(s *translate.Share, req *pb.TxnRequest, decode func(epoch
 		if commit.Definite(err) {
 			return nil, err
 		}
-		x.noted.Store(true) // there may be locks that only others will find
-		if wire.Full(err) { // nothing that comes back by itself
+		x.noted.Store(true) // There may be locks that only a resolver will find.
+		if wire.Full(err) { // A full member does not recover by itself.
 			return nil, err
 		}
 		if wire.IsUnfit(err) {
@@ -214,13 +232,15 @@ func (x *crossing) ask(s *translate.Share, req *pb.TxnRequest, decode func(epoch
 	return l, err
 }
 
-// lost makes others more patient in the next attempt: they took the transaction for that of a writer that had gone.
+// locksLost doubles the lock TTL for the next attempt, because a resolver took
+// this writer for dead.
 func (x *crossing) lost() {
 	x.met = true
 	x.patience = min(2*x.patience, feed.MaxPatience)
 }
 
-// abandon ends an attempt that was not decided, and never will be; or of which nobody knows that, and then it has no locks to give back.
+// abandon ends an attempt that will never be decided. It also ends one whose
+// outcome is unknown, in which case x.locked is empty and nothing is unlocked.
 func (x *crossing) abandon() {
 	x.giveBack()
 	if x.noted.Swap(false) {
@@ -229,7 +249,8 @@ func (x *crossing) abandon() {
 	x.runner.open.Delete(x.holder.ID)
 }
 
-// giveBack unlocks what the attempt has locked. What it cannot unlock now the resolvers will find.
+// unlock releases the attempt's locks. Any that it fails to release are left to
+// the resolvers.
 func (x *crossing) giveBack() {
 	ctx, cancel := x.runner.cfg.Life.Lingering(x.runner.cfg.Timeout, member.Linger)
 	defer cancel()

@@ -12,21 +12,24 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// showHeads completes the pairs of compared ranges that were read without their values. That may take long, and others wait for the locks: it
-// fails with errAway when a member does not answer any more.
+// loadHeaders fills in the headers of keys in compared ranges that were read
+// without values. This can be slow while other writers wait for the locks, so
+// it returns errUnavailable if a member stops responding.
 func (x *crossing) showHeads(ctx context.Context) error {
 	for i, l := range x.locked {
 		if len(l.Bare) == 0 {
 			continue
 		}
 		m := x.runner.cfg.Members[x.shares[i].Member]
-		reading, stop := x.whileThere(ctx, m)
-		err := x.runner.cfg.Reads.ShowHeads(reading, m, l.Bare, l.MemberRev, len(x.shares[i].Compared) == 1)
+		readCtx, stop := x.whileThere(ctx, m)
+		err := x.runner.cfg.Reads.ShowHeads(readCtx, m, l.Bare, l.MemberRev, len(x.shares[i].Compared) == 1)
 		switch {
 		case err == nil:
-		case errors.Is(err, rpctypes.ErrGRPCCompacted): // since it was locked; nobody has named a revision
+		case errors.Is(err, rpctypes.ErrGRPCCompacted):
+			// The member was compacted after it was locked. The user asked for
+			// no revision, so retry.
 			err = errAgain
-		case ctx.Err() == nil && reading.Err() != nil:
+		case ctx.Err() == nil && readCtx.Err() != nil:
 			err = errAway
 		}
 		stop()
@@ -37,34 +40,38 @@ func (x *crossing) showHeads(ctx context.Context) error {
 	return nil
 }
 
-// whileThere returns a context that ends when the member does not answer, which is looked at until stop is called.
-func (x *crossing) whileThere(ctx context.Context, m *member.Member) (there context.Context, stop func()) {
-	there, stop = context.WithCancel(ctx)
+// whileAvailable returns a context that is canceled when the member stops
+// responding. It polls the member until stop is called.
+func (x *crossing) whileThere(ctx context.Context, m *member.Member) (availCtx context.Context, stop func()) {
+	availCtx, stop = context.WithCancel(ctx)
 	x.runner.cfg.Life.Spawn(func() {
-		for syncutil.Pause(there, feed.MinPatience) == nil {
-			asking, cancel := context.WithTimeout(there, x.runner.cfg.Timeout)
-			_, err := m.Revision(asking)
+		for syncutil.Pause(availCtx, feed.MinPatience) == nil {
+			pollCtx, cancel := context.WithTimeout(availCtx, x.runner.cfg.Timeout)
+			_, err := m.Revision(pollCtx)
 			cancel()
-			if err != nil && there.Err() == nil {
+			if err != nil && availCtx.Err() == nil {
 				m.NoteAway()
 				stop()
 			}
 		}
 	})
-	return there, stop
+	return availCtx, stop
 }
 
-// checkReads checks the revisions that reads name. Whether one is there may depend on a member that is away: what is not known soon is waited for
-// without locks and latches, and the transaction starts over.
+// checkReads checks the revisions that the transaction's reads ask for. That
+// may depend on an unavailable member. If the check is slow, it releases the
+// locks and latches, finishes waiting, and restarts the transaction.
 func (x *crossing) checkReads(ctx context.Context, f *feed.Feed, run *translate.Run) error {
-	soon, cancel := context.WithTimeout(ctx, feed.MinPatience)
+	waitCtx, cancel := context.WithTimeout(ctx, feed.MinPatience)
 	defer cancel()
-	err := x.runner.cfg.Reads.CheckReads(soon, f, run)
-	if err != nil && soon.Err() != nil && ctx.Err() == nil {
-		x.abandon() //nolint:contextcheck // locks are given back whatever ends the attempt
+	err := x.runner.cfg.Reads.CheckReads(waitCtx, f, run)
+	if err != nil && waitCtx.Err() != nil && ctx.Err() == nil {
+		x.abandon() //nolint:contextcheck // locks are released even if ctx has ended
 		x.unlatch()
 		err = x.runner.cfg.Reads.CheckReads(ctx, f, run)
-		if err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted) { // only under locks is it certain that this is what is read
+		if err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			// Without locks, the transaction might no longer perform these
+			// reads.
 			return errAgain
 		}
 	}

@@ -19,8 +19,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// resolve finishes the transaction of a writer that has gone, if it is decided, and gives it up otherwise: a note on the primary keeps it from being
-// decided, and then its locks are taken.
+// resolve finishes the transaction of a dead writer if it was decided.
+// Otherwise it aborts it: it writes an abort record on the primary, and then
+// breaks the locks.
 func (rs *resolver) resolve(ctx context.Context, h format.Holder) error {
 	r := rs.runner
 	if h.Occupies() {
@@ -41,20 +42,25 @@ func (rs *resolver) resolve(ctx context.Context, h format.Holder) error {
 		r.cfg.OnRollForward()
 		return r.rollForward(ctx, at, id, *d)
 	}
-	return syncutil.FanOutAll(len(r.cfg.Members), func(i int) error { // an unavailable member must not cancel the others
-		ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout) // then all are looked at again: a lock may have come late
+	return syncutil.FanOutAll(len(r.cfg.Members), func(i int) error {
+		// an unavailable member must not cancel the others
+		// After a timeout, the retry checks all members again and finds locks
+		// that arrived late.
+		ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
 		defer cancel()
 		return rs.giveUpOn(ctx, r.cfg.Members[i], h)
 	})
 }
 
-// stillHeld reports whether a transaction has locks where members are now, which the streams may not have shown yet. The first member that shows
-// some is enough: another one may hang. It fails only if none of the members that have shown some answers.
+// stillHeld reports whether a transaction still has locks once the streams have
+// caught up with the members. It stops at the first member that has some,
+// because another may hang. It fails only if none of the members that showed
+// locks responds.
 func (rs *resolver) stillHeld(ctx context.Context, h format.Holder) (held bool, err error) {
 	ctx, found := context.WithTimeout(ctx, rs.runner.cfg.Timeout)
 	defer found()
 	var mu sync.Mutex
-	answered := false
+	responded := false
 	var g errgroup.Group
 	for _, m := range rs.runner.cfg.Members {
 		if rs.heldOn(m, h).free() {
@@ -66,7 +72,7 @@ func (rs *resolver) stillHeld(ctx context.Context, h format.Holder) (held bool, 
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			answered = true
+			responded = true
 			if !rs.heldOn(m, h).free() {
 				held = true
 				found()
@@ -74,13 +80,13 @@ func (rs *resolver) stillHeld(ctx context.Context, h format.Holder) (held bool, 
 			return nil
 		})
 	}
-	if err = g.Wait(); answered {
+	if err = g.Wait(); responded {
 		err = nil
 	}
 	return held, err
 }
 
-// catchUp waits until a member's stream has come as far as the member is now.
+// catchUp waits until a member's stream reaches the member's current revision.
 func (rs *resolver) catchUp(ctx context.Context, m *member.Member) error {
 	rev, err := m.Revision(ctx)
 	if err != nil {
@@ -89,7 +95,8 @@ func (rs *resolver) catchUp(ctx context.Context, m *member.Member) error {
 	return rs.view.WaitReached(ctx, m.Index, rev)
 }
 
-// giveUp makes sure that a transaction never will be decided, or returns the decision, and in whose record it is.
+// abort ensures that a transaction can never be decided. If it already is,
+// abort returns the decision and the ID of the record that holds it.
 func (r *Runner) giveUp(ctx context.Context, primary *member.Member, id format.TxnID) (format.TxnID, *format.Decision, error) {
 	for {
 		resp, err := primary.Txn(ctx, translate.GiveUp(id, r.cfg.Clock.Epoch()))
@@ -109,8 +116,8 @@ func (r *Runner) giveUp(ctx context.Context, primary *member.Member, id format.T
 	}
 }
 
-// giveUpOn takes the locks of a transaction that cannot be decided any more, as far as the member's stream shows them: what it
-// has not shown yet is seen later.
+// abortOn breaks the locks of an aborted transaction on m, as far as the
+// member's stream shows them. A later poll finds any others.
 func (rs *resolver) giveUpOn(ctx context.Context, m *member.Member, h format.Holder) error {
 	for taken := false; !taken && !rs.heldOn(m, h).free(); {
 		st, err := rs.readHeld(ctx, m, h)
@@ -124,7 +131,8 @@ func (rs *resolver) giveUpOn(ctx context.Context, m *member.Member, h format.Hol
 	return nil
 }
 
-// takeLocks takes locks from an undecided transaction, and reports whether it has taken all. If not, the caller looks again.
+// breakLocks removes locks of an aborted transaction and reports whether it
+// removed all. If not, the caller must read them again.
 func (r *Runner) takeLocks(ctx context.Context, m *member.Member, h format.Holder, st heldState) (bool, error) {
 	taken, err := r.tryTakeLocks(ctx, m, h, st)
 	if taken {
@@ -133,7 +141,8 @@ func (r *Runner) takeLocks(ctx context.Context, m *member.Member, h format.Holde
 	return taken, err
 }
 
-// tryTakeLocks is takeLocks, uncounted. Slots get a stamp that is younger than whatever landed on them.
+// tryBreakLocks is breakLocks without the metric. It sets the slot clocks to a
+// fresh stamp, which is higher than any that committed in those slots.
 func (r *Runner) tryTakeLocks(ctx context.Context, m *member.Member, h format.Holder, st heldState) (bool, error) {
 	if st.whole {
 		resp, err := m.Txn(ctx, translate.Hold{Holder: h, Whole: true, Leases: st.leases}.Abort(st.epoch, 0, 0, r.cfg.MaxTxnOps))
@@ -150,12 +159,13 @@ func (r *Runner) tryTakeLocks(ctx context.Context, m *member.Member, h format.Ho
 	case err == nil && resp.Succeeded:
 		r.cfg.Commit.Landed(s)
 		return len(slots) == len(st.slots), nil
-	case err == nil: // somebody else was first, or the epoch has changed
+	case err == nil: // Another resolver was first, or the epoch has changed.
 		r.cfg.Commit.Surrender(s)
 		_, err = r.cfg.Clock.Sync(ctx)
 		return false, err
 	}
-	// Refused for certain, or it leaves no mark if it does not land: the gap is others' to close.
+	// Only a definite rejection allows abandoning the stamp. Otherwise, if the
+	// request did not commit, it leaves a gap to be fenced off.
 	if commit.Definite(err) {
 		r.cfg.Commit.Surrender(s)
 	} else {
@@ -164,7 +174,7 @@ func (r *Runner) tryTakeLocks(ctx context.Context, m *member.Member, h format.Ho
 	return false, err
 }
 
-// heldState is what a transaction has on a member.
+// heldState is what a transaction holds on one member.
 type heldState struct {
 	epoch  int64
 	whole  bool
@@ -174,8 +184,9 @@ type heldState struct {
 
 func (s heldState) free() bool { return !s.whole && len(s.slots) == 0 }
 
-// readHeld finds out what a transaction has on the member: the locks from the member's stream, once that has come as far as
-// the member is now, and the rest from the member itself.
+// readHeld returns what a transaction holds on m. The locks come from the
+// member's stream, after it has caught up. The leases and the epoch are read
+// from the member.
 func (rs *resolver) readHeld(ctx context.Context, m *member.Member, h format.Holder) (st heldState, err error) {
 	if err := rs.catchUp(ctx, m); err != nil {
 		return st, err
@@ -202,7 +213,8 @@ func (rs *resolver) readHeld(ctx context.Context, m *member.Member, h format.Hol
 	return st, nil
 }
 
-// heldOn returns the locks of a transaction on the member, as the member's stream shows them.
+// heldOn returns the locks of a transaction on the member, as the member's
+// stream shows them.
 func (rs *resolver) heldOn(m *member.Member, h format.Holder) (st heldState) {
 	for _, l := range rs.view.Locks() {
 		switch {

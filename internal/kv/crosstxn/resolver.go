@@ -14,49 +14,56 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// lockTick is how often locks are looked at while there are any.
+// lockPollInterval is how often the resolver checks the locks while there are
+// any.
 const lockTick = 20 * time.Millisecond
 
-// lockView is what the streams show of locks; a *mergedlog.Log has it.
+// lockView shows the locks seen in the members' streams. *mergedlog.Log
+// implements it.
 type lockView interface {
-	// Locked is how many locks of transactions there are, and Occupied how many members some process occupies. They are cheap.
+	// Locked returns the number of transaction locks, and Occupied the number
+	// of occupied members (see legacy_occupation.go). Both are cheap.
 	Locked() int
 	Occupied() int
 	Locks() []mergedlog.Lock
-	// Partial is the lowest stamp of a transaction of which some parts were seen, but not all, and the number of the member that decided it; 0: none.
+	// Partial returns the lowest stamp of a transaction of which only some
+	// parts were seen, and the number of its primary. The stamp is 0 if there
+	// is none.
 	Partial() (stamp int64, primary int)
-	// Closed is the closed revision.
+	// Closed returns the closed revision.
 	Closed() int64
-	// WaitReached waits until the member's stream has come as far as its revision rev.
+	// WaitReached waits until the member's stream reaches member revision rev.
 	WaitReached(ctx context.Context, member int, rev int64) error
 }
 
-// resolver finishes the transactions of writers that have gone, for one feed: locks that its streams show for longer than their
-// writer asked for, and for longer than the grace, are followed to their decision, which is applied; or there is none and never
-// will be, and the locks are taken. A transaction of this process is left alone while it is at work on it, and its time begins
-// when that is over. Each is finished by one goroutine at a time.
+// resolver recovers the transactions of dead writers, for one feed. When the
+// streams show a lock for longer than both its TTL and the grace period, the
+// resolver applies the transaction's decision, or aborts it and breaks its
+// locks. For a transaction of this process, the time starts only once it is no
+// longer active. At most one goroutine resolves each transaction.
 type resolver struct {
 	runner *Runner
 	view   lockView
-	grace  func() time.Duration               // how long a slow writer may take at present
-	spawn  func(fn func(ctx context.Context)) // runs fn beside the caller, with a context that ends with the feed
-	woken  chan struct{}
-	sweep  chan struct{} // wakes sweepDecisions
+	grace  func() time.Duration // returns the current grace period
+	// spawn runs fn on a new goroutine, with a context that ends with the feed.
+	spawn func(fn func(ctx context.Context))
+	woken chan struct{}
+	sweep chan struct{} // wakes sweepDecisions
 
 	outage syncutil.Outages[format.TxnID]
 
 	mu   sync.Mutex
-	busy map[format.TxnID]struct{} // being finished
+	busy map[format.TxnID]struct{} // transactions being resolved
 
-	// Of the goroutine of Run:
-	due   map[format.TxnID]time.Time // when those whose locks are seen may be finished
+	// Only Run's goroutine uses the fields below.
+	due   map[format.TxnID]time.Time // when each lock holder may be resolved
 	stuck struct {
 		stamp int64
 		due   time.Time
 	} // see finishPartial
 }
 
-// NewResolver makes the resolver of a feed, which runs it.
+// NewResolver returns a resolver for f. The feed runs it.
 func (r *Runner) NewResolver(f *feed.Feed) feed.Resolver {
 	return newResolver(r, f.Log, f.Fencer.Grace, f.Go)
 }
@@ -68,7 +75,7 @@ func newResolver(r *Runner, view lockView, grace func() time.Duration, spawn fun
 	}
 }
 
-// Kick makes Run look, if there are locks. It is cheap, and never waits.
+// Kick wakes Run if there are locks. It is cheap and never blocks.
 func (rs *resolver) Kick() {
 	if rs.view.Locked()+rs.view.Occupied() > 0 {
 		syncutil.Wake(rs.woken)
@@ -76,7 +83,8 @@ func (rs *resolver) Kick() {
 	}
 }
 
-// Run looks at the locks, from a Kick on until there are none, and finishes what is due. It returns when ctx ends.
+// Run polls the locks after each Kick until none is left, and resolves the
+// transactions that are overdue. It returns when ctx ends.
 func (rs *resolver) Run(ctx context.Context) {
 	rs.spawn(rs.sweepDecisions)
 	for {
@@ -85,10 +93,10 @@ func (rs *resolver) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for rs.look(time.Now()) { //nolint:contextcheck // what it cleans lives as long as the runner
+		for rs.look(time.Now()) { //nolint:contextcheck // the cleanup lives as long as the runner
 			tick := lockTick
 			if rs.view.Locked() == 0 {
-				tick = feed.MinPatience // an occupation may last
+				tick = feed.MinPatience // An occupation may last long.
 			}
 			if syncutil.Pause(ctx, tick) != nil {
 				return
@@ -97,9 +105,10 @@ func (rs *resolver) Run(ctx context.Context) {
 	}
 }
 
-// look finishes what is due. It reports whether there are locks.
+// poll starts resolving the overdue transactions. It reports whether there are
+// locks.
 func (rs *resolver) look(now time.Time) bool {
-	if rs.runner.cfg.Life.Stopped() { // its requests are not sent any more
+	if rs.runner.cfg.Life.Stopped() { // A stopped process sends no requests.
 		return false
 	}
 	if rs.view.Occupied() > 0 {
@@ -114,7 +123,7 @@ func (rs *resolver) look(now time.Time) bool {
 		held[l.ID] = true
 		due, known := rs.due[l.ID]
 		if !known || rs.runner.atWork(l.ID) {
-			// Several processes see it: one of them will be first.
+			// Add jitter, because every process sees the lock.
 			due = now.Add(max(l.Patience, rs.grace()) + rand.N(feed.MinPatience))
 			rs.due[l.ID] = due
 		}
@@ -132,14 +141,15 @@ func (rs *resolver) look(now time.Time) bool {
 	return len(locks) > 0
 }
 
-// over notes that a transaction is finished.
+// markResolved records that a transaction no longer needs recovery.
 func (rs *resolver) over(id format.TxnID) {
 	if rs.outage.Ends(id) {
-		rs.runner.cfg.Logger.Info("what writers that have gone left is finished again")
+		rs.runner.cfg.Logger.Info("resolving transactions of dead writers works again")
 	}
 }
 
-// finish finishes a transaction, beside others, unless that is under way.
+// finish resolves a transaction in the background, unless that is already in
+// progress.
 func (rs *resolver) finish(h format.Holder) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -155,7 +165,7 @@ func (rs *resolver) finish(h format.Holder) {
 				break
 			}
 			if ctx.Err() == nil && rs.outage.Begins(h.ID) {
-				rs.runner.cfg.Logger.Info("could not finish a transaction whose writer has gone; trying again", zap.Error(err))
+				rs.runner.cfg.Logger.Info("could not resolve a transaction of a dead writer; retrying", zap.Error(err))
 			}
 			if !retry.Wait(ctx) {
 				break

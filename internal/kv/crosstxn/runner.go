@@ -20,40 +20,45 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Runner runs the transactions across members of one process, and finishes those of others. Safe for concurrent use.
+// Runner runs the cross-member transactions of one process, and recovers those
+// of other processes. It is safe for concurrent use.
 type Runner struct {
 	cfg     Config
 	latches *syncutil.Latches
-	ferries sync.Map // *ferry by batchKey
+	ferries sync.Map // *txnBatcher by batchKey
 	cleaner *decisionCleaner
-	apart   atomic.Bool // answers to locks did not fit into messages: what is read under them is asked for by itself
-	open    sync.Map    // record.TxnID of the transactions that this process is at work on
+	// chunkedReads is set once a lock response has exceeded the message size
+	// limit. From then on, values are read in separate requests.
+	apart atomic.Bool
+	open  sync.Map // set of the format.TxnIDs that this process is running
 }
 
-// Config is what a Runner works with. All of it is needed.
+// Config configures a Runner. All fields are required.
 type Config struct {
-	Life    *syncutil.Stopper // of the process: nothing is started after its end
-	Feeds   *feed.Current     // shows when locks are free
-	Reads   Reads             // answers what the locks do not cover
-	Members []*member.Member  // in the order of their indexes
+	Life    *syncutil.Stopper // no work starts after it has stopped
+	Feeds   *feed.Current     // shows when locks are released
+	Reads   Reads             // serves reads that the locks do not cover
+	Members []*member.Member  // ordered by index
 	Ring    *keyspace.Ring
 	Clock   Clock
 	Commit  Stamps
-	Doubts  *mergedlog.Doubts  // are told of decisions under way, so that Commit can settle them
-	Cache   *member.StateCache // what this process knows of single keys; only for guesses
+	Doubts  *mergedlog.Doubts  // tracks decisions in flight for Commit.Resolve
+	Cache   *member.StateCache // used only for predictions
 
 	MaxTxnOps int           // the members' --max-txn-ops
-	Timeout   time.Duration // of one request to a member
+	Timeout   time.Duration // limits each request to a member
 	Logger    *zap.Logger
 
-	// OnRangeDelete is told the stamp of a decided transaction that deletes ranges.
+	// OnRangeDelete receives the stamp of each decided transaction that deletes
+	// a range.
 	OnRangeDelete func(stamp int64)
-	// The rest are counters: a transaction was decided here; it met somebody's locks; a decision of another writer is being
-	// applied; locks were taken from another writer, on one member.
+	// These hooks feed metrics. They are called, respectively, when this
+	// process decides a transaction, runs into a lock, starts to apply another
+	// writer's decision, and breaks another writer's locks on one member.
 	OnDecided, OnLockWait, OnRollForward, OnAbort func()
 }
 
-// Clock is the epoch that locks and decisions are guarded with, and who takes stamps; see internal/clock.
+// Clock provides the epoch that guards locks and decisions; see internal/clock.
 type Clock interface {
 	Epoch() int64
 	Sync(ctx context.Context) (epoch int64, err error)
@@ -61,8 +66,9 @@ type Clock interface {
 	Elsewhere(ctx context.Context) (bool, error)
 }
 
-// Stamps hands out the stamps of decisions and of locks that are taken, some in a row, and settles decisions whose answer was lost; see
-// internal/commit. Every stamp that Take returns goes to Landed or to Surrender, once.
+// Stamps allocates stamps for decisions and for breaking locks, and resolves
+// in-doubt decisions; see internal/kv/commit. Each stamp from Take must be
+// passed exactly once to Release or Abandon.
 type Stamps interface {
 	Take(ctx context.Context, n int) ([]commit.Stamp, error)
 	Landed(stamps ...commit.Stamp)
@@ -70,7 +76,8 @@ type Stamps interface {
 	Settle(member int, s commit.Stamp, err error) (mergedlog.Outcome, error)
 }
 
-// Reads are the reads that a transaction needs beside those under its locks; see internal/read.
+// Reads serves the reads that a transaction needs in addition to those under
+// its locks; see internal/kv/read.
 type Reads interface {
 	ShowHeads(ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, together bool) error
 	CheckReads(ctx context.Context, f *feed.Feed, run *translate.Run) error
@@ -79,14 +86,14 @@ type Reads interface {
 	Landed(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse
 }
 
-// New makes a Runner. It starts nothing by itself.
+// New returns a Runner. It starts no goroutines.
 func New(cfg Config) *Runner {
 	r := &Runner{cfg: cfg, latches: syncutil.NewLatches(len(cfg.Members))}
 	r.cleaner = newDecisionCleaner(r)
 	return r
 }
 
-// atWork reports whether a transaction is one that this process is at work on.
+// isActive reports whether this process is running the transaction.
 func (r *Runner) atWork(id format.TxnID) bool {
 	_, own := r.open.Load(id)
 	return own

@@ -1,25 +1,38 @@
-// Package write brings transactions to their members, and lands each of them at a stamp of its own.
+// Package write routes transactions to their members and commits each at its
+// own stamp.
 //
-// A transaction whose keys live on one member is evaluated in this process on what is known of them (the state cache, or a read),
-// and sent as guarded operations: compares that pin what it was evaluated on, and the stamp. So the member decides, and what is known
-// may be outdated:
+// The process evaluates a single-member transaction on the key states that it
+// has cached or read (states.go). It then sends the writes with guards that pin
+// those states (transaction.go). The member checks the guards, so stale states
+// are harmless:
 //
-//	lands       the pins held, so the evaluation did
-//	is refused  another writer, a lock or a fence was there first; the refusal tells the keys' states, and it is built again
-//	contends    after a few attempts in vain, or where it does not fit one request, it takes locks: internal/crosstxn
+//   - If the pins hold, the evaluation was valid and the transaction commits.
+//   - If another writer, a lock or a fence came first, the member rejects it
+//     and returns the current states. The transaction is then built again.
+//   - After a few failed attempts, or if it does not fit into one request, the
+//     transaction takes locks through package crosstxn.
 //
-// Transactions of several members go to internal/crosstxn at once, and those that cannot write to internal/read.
+// Cross-member transactions go directly to package crosstxn, and read-only
+// transactions to package read.
 //
-// Invariants:
+// # Invariants
 //
-//   - what changes nothing takes no stamp, as far as this process can know: it is answered from a snapshot that shows so. etcd's
-//     revision would not move either, and watchers would miss an event at the revision that passed.
-//   - what was evaluated is what was pinned: within an attempt a key's state is asked for once.
-//   - what was read for an attempt serves it to its end, unless the cache has newer states that will do.
-//   - every attempt in vain brings the transaction nearer to locks, but for one that only shared a flight with what was refused.
-//     The first few that only a slot's clock rejected do not count either.
-//   - a key of unknown state is taken for absent, and the pins refuse where it is not; so knowing wrongly costs an attempt, no more.
-//   - nothing is attached to a lease that is not known to live on the key's member, and the guards compare its record.
-//   - what the outcome tells of a key's native state is learnt before any other operation on the key is built.
-//   - a stamp lands at most once, whatever became of the answer: internal/commit settles it, and internal/read replays the answer.
+//   - A transaction that is known to change nothing takes no stamp, and is
+//     served from a snapshot that confirms this. etcd's revision would not move
+//     either, and watchers would see a revision without an event.
+//   - The pinned state is the evaluated state: an attempt looks up each key's
+//     state once.
+//   - States read for an attempt are used until it ends, unless the cache has
+//     newer ones that suffice.
+//   - Every failed attempt counts toward taking locks, unless it only shared a
+//     flat batch with a rejected write, or is among the first few that only a
+//     slot clock rejected.
+//   - A key of unknown state is assumed absent. If that is wrong, its pin
+//     fails, which costs one attempt.
+//   - A key is attached only to a lease that is known to be live on the key's
+//     member, and a guard compares the lease's record.
+//   - The states in an outcome reach the cache before any other operation on
+//     those keys is built.
+//   - A stamp commits at most once, even if the response is lost. Package
+//     commit resolves the outcome, and package read reconstructs the response.
 package write

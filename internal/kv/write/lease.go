@@ -15,8 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/lease"
 )
 
-// leasesOf prepares a run to be built: it names the records of its leases, as this process knows them on the run's member.
-// False: one does not live, or is unknown.
+// setLeaseRecords adds to run the records of its leases on the member, as this
+// process knows them. It returns false if a lease is dead or unknown.
 func (t *transaction) leasesOf(run *translate.Run) bool {
 	for _, id := range run.Leases() {
 		rec, ok := t.living(id)
@@ -31,13 +31,15 @@ func (t *transaction) leasesOf(run *translate.Run) bool {
 	return true
 }
 
-// living returns the record of a lease on the transaction's member, as this process knows it; false if none is known to live.
+// liveLease returns the cached record of a lease on the transaction's member.
+// It returns false if the lease is dead or unknown.
 func (t *transaction) living(id int64) (format.LeaseRecord, bool) {
 	rec, ok := t.writer.cfg.Leases.Book().Get(t.member.Index, id)
 	return rec, ok && !rec.Dead
 }
 
-// leasesLive reports whether all leases that the transaction names are known to live.
+// leasesLive reports whether all leases that the transaction names are known to
+// be live.
 func (t *transaction) leasesLive() bool {
 	for _, id := range t.plan.Leases {
 		if _, ok := t.living(id); !ok {
@@ -47,8 +49,9 @@ func (t *transaction) leasesLive() bool {
 	return true
 }
 
-// lookAtLeases reads the records of the leases that the transaction names, or its keys kept in the last attempt, and this process does
-// not know, or may know wrongly.
+// readLeases reads the lease records that are unknown or may be stale. It
+// covers the leases that the transaction names, and those that its keys kept in
+// the last attempt.
 func (t *transaction) lookAtLeases(ctx context.Context) error {
 	ids := t.plan.Leases
 	if t.run != nil {
@@ -65,18 +68,20 @@ func (t *transaction) lookAtLeases(ctx context.Context) error {
 	return nil
 }
 
-// DropEntriesBehind removes, behind the caller's back, the entries of leased keys that a range delete at stamp has removed: it
-// did not know them. Nothing depends on it; otherwise they stay until their leases end. So it does not wait for long: while a member is
-// away, every range delete would leave somebody waiting.
+// DropLeaseEntriesAsync removes, in the background, the lease entries of the
+// keys that a range delete removed at stamp. The delete could not remove them
+// because it did not know the keys. This is best effort: leftover entries go
+// when their leases end. The wait is therefore short, or every range delete
+// would leave a goroutine behind while a member is unavailable.
 func (w *Writer) DropEntriesBehind(stamp int64) {
 	if w.cfg.Leases.Book().Empty() {
-		return // to know the leases of what was deleted, it has to be read, with its values
+		return // Avoid reading the deleted values just to find their leases.
 	}
 	w.cfg.Life.Spawn(func() {
-		soon, cancel := context.WithTimeout(w.cfg.Life.Context(), w.cfg.Timeout)
+		waitCtx, cancel := context.WithTimeout(w.cfg.Life.Context(), w.cfg.Timeout)
 		defer cancel()
-		f, err := w.cfg.Feeds.Wait(soon)
-		if err != nil || f.Log.WaitClosed(soon, stamp) != nil {
+		f, err := w.cfg.Feeds.Wait(waitCtx)
+		if err != nil || f.Log.WaitClosed(waitCtx, stamp) != nil {
 			return
 		}
 		evs, err := f.Events(w.cfg.Life.Context(), stamp)
@@ -91,31 +96,32 @@ func (w *Writer) DropEntriesBehind(stamp int64) {
 		}
 		for m, entries := range stale {
 			if err := w.cfg.Leases.Drop(w.cfg.Life.Context(), m, entries); err != nil && !w.cfg.Life.Stopped() {
-				w.cfg.Logger.Debug("entries of leases stay until these end", zap.Error(err))
+				w.cfg.Logger.Debug("could not remove lease entries; they stay until their leases end", zap.Error(err))
 			}
 		}
 	})
 }
 
 const (
-	// keysAtOnce bounds the keys of a lease that are deleted at one revision, and bytesAtOnce what they take of the request
-	// that decides it. Larger leases end in several steps. Members that take few operations bound the keys further:
-	// each takes two, and all of them a few.
+	// maxReapKeys and maxReapBytes limit how many keys of a lease are deleted
+	// at one revision, and their size in the request that decides it. A larger
+	// lease is reaped in several steps. A low --max-txn-ops limits the keys
+	// further: each needs two operations, plus a few for the request.
 	keysAtOnce  = 4096
 	bytesAtOnce = 512 << 10
 )
 
-// DeleteAttached deletes the keys of a lease that are still as they were seen: attached to it. One that was put or
-// deleted since is left alone. It returns the last revision that it took.
+// DeleteAttached deletes the given keys of a lease, skipping any that was put
+// or deleted since it was seen. It returns the last revision that it used.
 func (w *Writer) DeleteAttached(ctx context.Context, keys []lease.Attached) (int64, error) {
 	var last int64
 	keys = slices.SortedFunc(slices.Values(keys), func(a, b lease.Attached) int { return bytes.Compare(a.Key, b.Key) }) // as in etcd
-	most := min(keysAtOnce, translate.Room(w.cfg.MaxTxnOps)/3)
+	maxKeys := min(keysAtOnce, translate.Room(w.cfg.MaxTxnOps)/3)
 	for len(keys) > 0 {
 		req := &pb.TxnRequest{}
-		for size := 0; len(keys) > 0 && len(req.Success) < most && size < bytesAtOnce; keys = keys[1:] {
+		for size := 0; len(keys) > 0 && len(req.Success) < maxKeys && size < bytesAtOnce; keys = keys[1:] {
 			req.Success = append(req.Success, deleteIfAt(keys[0].Key, keys[0].Rev))
-			size += 2 * len(keys[0].Key) // and its entry
+			size += 2 * len(keys[0].Key) // the key and its lease entry
 		}
 		resp, err := w.Do(ctx, req)
 		if err != nil {
@@ -127,7 +133,8 @@ func (w *Writer) DeleteAttached(ctx context.Context, keys []lease.Attached) (int
 	return last, nil
 }
 
-// deleted counts the keys that deletes under conditions have deleted.
+// countDeleted returns the number of keys that the nested transactions in resp
+// deleted.
 func deleted(resp *pb.TxnResponse) (n int64) {
 	for _, r := range resp.Responses {
 		for _, d := range r.GetResponseTxn().GetResponses() {
@@ -137,7 +144,8 @@ func deleted(resp *pb.TxnResponse) (n int64) {
 	return n
 }
 
-// deleteIfAt deletes a key if it is as it was put at rev.
+// deleteIfAt returns an operation that deletes key if it was last modified at
+// rev.
 func deleteIfAt(key []byte, rev int64) *pb.RequestOp {
 	return request.Txn(&pb.TxnRequest{
 		Compare: []*pb.Compare{request.ModIs(key, rev)},

@@ -11,8 +11,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// missing returns the keys whose state must be read first: unknown ones, unless the transaction itself demands that they
-// are absent, which then is a guess that the guards check; with NeedValue, all, because only what was read together has values.
+// missing returns the keys whose states must be read before the transaction is
+// built. These are the unknown keys, except those that the transaction itself
+// requires to be absent: the guards check that assumption. If the plan needs
+// values, it returns all keys or none, because values come only from a single
+// read.
 func (t *transaction) missing() [][]byte {
 	if t.plan.NeedValue {
 		unknown := func(k []byte) bool { return !t.knows(k) }
@@ -33,17 +36,21 @@ func (t *transaction) missing() [][]byte {
 	return out
 }
 
-// tooMany reports whether keys are more than one request can read. Under locks they are read all the same.
+// exceedsReadLimit reports whether there are more keys than one request can
+// read. The locking path has no such limit.
 func (t *transaction) tooMany(keys [][]byte) bool { return len(keys) > t.writer.cfg.MaxTxnOps }
 
-// fetch reads keys' states into the cache. A failure leaves them unknown: they count as absent, and the guards refuse.
+// fetch reads the states of keys into the cache. If the read fails, unknown
+// keys are assumed absent, and the guards check that.
 func (t *transaction) fetch(ctx context.Context, keys [][]byte, linearizable bool) {
 	if rd, err := t.readKeys(ctx, keys, linearizable); err == nil {
 		t.keep(rd)
 	}
 }
 
-// knows reports whether known would return a state. It is the one use of what is cached that an attempt makes, before the key waits in its lane.
+// hasState reports whether knownState would return a state. It is the only
+// cache access of an attempt that counts as a use, and happens before the
+// operation is queued.
 func (t *transaction) knows(key []byte) (ok bool) {
 	switch {
 	case t.read != nil || t.plan.NeedValue:
@@ -56,7 +63,8 @@ func (t *transaction) knows(key []byte) (ok bool) {
 	return ok
 }
 
-// known returns a key's state as this process knows it. False: it does not, or it knows that what it has read is outdated.
+// knownState returns a key's state as this process knows it. It returns false
+// if the state is unknown, or if the value that was read is known to be stale.
 func (t *transaction) known(key []byte) (translate.State, bool) {
 	s, ok := t.cached(key)
 	if t.read != nil {
@@ -64,56 +72,59 @@ func (t *transaction) known(key []byte) (translate.State, bool) {
 			return r, true
 		}
 	}
-	if !ok || t.plan.NeedValue { // the cache has no values
+	if !ok || t.plan.NeedValue { // The cache has no values.
 		return translate.State{}, false
 	}
 	return member.Uncached(key, s), true
 }
 
 func (t *transaction) cached(key []byte) (member.KeyState, bool) {
-	if t.plan.Blind() { // it goes over others' puts
+	if t.plan.Blind() { // An unconditional put may overwrite puts of other processes.
 		return t.writer.cfg.Cache.PeekOverwritten(key)
 	}
 	return t.writer.cfg.Cache.Peek(key)
 }
 
-// state returns a key's state as this attempt takes it. It is the same when the compares are evaluated and when their
-// keys are pinned, though the cache may learn something newer in between.
+// state returns the state of a key for this attempt. Evaluation and pinning see
+// the same state, even if the cache is updated in between.
 func (t *transaction) state(key []byte) translate.State {
 	b := t.builtOf(key)
 	if !b.known {
 		b.known = true
 		if s, ok := t.known(key); ok {
 			b.state = s
-		} else if t.read != nil { // it is outdated: the pin will be refused, and the refusal brings the value
+		} else if t.read != nil { // The state is stale. Its pin will fail, and the rejection returns the current value.
 			b.state, _, _ = t.read.State(key)
 		}
 		if t.stale && t.plan.Blind() {
-			b.state.NativeMod = 0 // others write the key: the cheaper pin was refused
+			// The cheaper pin failed because other processes write the key. Use
+			// the weaker one.
+			b.state.NativeMod = 0
 		}
 	}
 	return b.state
 }
 
-// builtOf finds one of the plan's keys: all that the transaction touches.
+// builtOf returns the entry for key, which must be in the plan.
 func (t *transaction) builtOf(key []byte) *builtKey {
 	i, _ := slices.BinarySearchFunc(t.plan.Keys, key, bytes.Compare)
 	return &t.built[i]
 }
 
-// Get and Range make the transaction the view that it is evaluated on.
+// Get implements translate.View.
 func (t *transaction) Get(key []byte) *mvccpb.KeyValue { return t.state(key).KV }
 
 // Range implements translate.View.
 func (t *transaction) Range(r translate.Range) []*mvccpb.KeyValue { return t.read.Ranges[r.String()] }
 
-// learn keeps what the outcome tells of the keys' native states, before any other operation on them is built.
+// onOutcome updates the state cache from an outcome. It runs before any other
+// operation on the same keys is built.
 func (t *transaction) learn(stamp int64, o translate.Outcome) {
 	if o.Fenced && !o.Landed {
-		return // it says nothing of these keys
+		return // The outcome says nothing about these keys.
 	}
 	if o.Together && !t.differs(o) {
-		return // it was another operation's guard
+		return // Another operation's guard failed.
 	}
 	if !o.Landed {
 		if t.novel && len(o.States) == 1 && o.States[0].KV != nil {
@@ -137,11 +148,12 @@ func (t *transaction) learn(stamp int64, o translate.Outcome) {
 	}
 }
 
-// differs reports whether an outcome shows that a key was not as the transaction was built on it.
+// differs reports whether an outcome shows a key in a different state than the
+// transaction was built on.
 func (t *transaction) differs(o translate.Outcome) bool {
 	for i, k := range o.Keys {
 		switch b := t.builtOf(k); {
-		case b.state.KV != nil && b.state.NativeMod == 0: // only what creates the key was pinned
+		case b.state.KV != nil && b.state.NativeMod == 0: // Only the key's creation was pinned.
 			if b.state.NativeCreate != o.States[i].NativeCreate {
 				return true
 			}
@@ -158,7 +170,7 @@ func (t *transaction) readKeys(ctx context.Context, keys [][]byte, linearizable 
 	return t.member.ReadKeys(ctx, keys, linearizable)
 }
 
-// keep takes what was read of keys.
+// storeStates saves the result of a read in the cache and the transaction.
 func (t *transaction) keep(rd *member.Reading) {
 	for i, k := range rd.Keys {
 		t.writer.cfg.Cache.Learn(k, member.Cached(rd.States[i], rd.Rev))
@@ -166,5 +178,5 @@ func (t *transaction) keep(rd *member.Reading) {
 			t.writer.novelty.found(rd.States[i].KV == nil)
 		}
 	}
-	t.read = rd // the cache has no values, and may forget the key before the transaction is built
+	t.read = rd // The cache has no values, and may evict a key before the transaction is built.
 }

@@ -15,36 +15,41 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// errReconsider ends an operation that turned out, once its keys' state was known, not to change anything: it needs no stamp.
+// errNoWrite fails an operation that turns out to change nothing once the
+// states of its keys are known. It needs no stamp.
 var errReconsider = errors.New("nothing to write in the known state")
 
-// transaction is one on its way to its member. Its lane builds it while the caller waits, never both at once.
+// transaction is a write to a single member. The caller's goroutine and the
+// write queue take turns using it: the queue builds it while the caller waits.
 type transaction struct {
 	writer *Writer
 	plan   *translate.Plan
 	member *member.Member
 
-	feed  *feed.Feed      // of the attempt under way
-	read  *member.Reading // what was read for this transaction; nil: the state cache must do
-	run   *translate.Run  // as built last
-	built []builtKey      // the states it was evaluated and built on, in the order of the plan's keys
-	room  [1]builtKey     // for built of most transactions
-	stale bool            // the last attempt was built on a state that no longer held
+	feed  *feed.Feed      // feed of the current attempt
+	read  *member.Reading // states that were read; if nil, the cache is used
+	run   *translate.Run  // latest evaluation
+	built []builtKey      // evaluated states, in the order of plan.Keys
+	room  [1]builtKey     // avoids an allocation for a single key
+	stale bool            // the last attempt was built on stale state
 
-	novel bool // its key is unknown, and is taken for new
+	novel bool // its key is unknown and assumed absent
 
-	losses    int          // attempts that met other writers, locks or fences
-	overtakes int          // attempts that were overtaken, and are not counted as losses
-	refused   commit.Stamp // of the last attempt that its guard has refused on the member; zero: there was none, or it was used
+	losses    int // attempts lost to other writers, locks or fences
+	overtakes int // overtaken attempts, not counted in losses
+	// rejected is the stamp of the last attempt that failed a guard. It is zero
+	// if there is none, or once respondFromSnapshot has used it.
+	refused commit.Stamp
 }
 
 type builtKey struct {
-	known bool // the state has been asked for
+	known bool // state has been looked up
 	state translate.State
 }
 
-// attempt tries to land the transaction once. done: resp is the answer.
-func (t *transaction) attempt(ctx context.Context, answer answerFunc) (resp *pb.TxnResponse, done bool, err error) {
+// attempt tries once to commit the transaction. If done is true, resp and err
+// are final.
+func (t *transaction) attempt(ctx context.Context, respond answerFunc) (resp *pb.TxnResponse, done bool, err error) {
 	if t.feed, err = t.writer.cfg.Feeds.Wait(ctx); err != nil {
 		return nil, false, err
 	}
@@ -68,7 +73,7 @@ func (t *transaction) attempt(ctx context.Context, answer answerFunc) (resp *pb.
 		return nil, false, err
 	case !r.Outcome.Landed:
 		switch {
-		case r.Outcome.Together: // another operation's guard may have failed
+		case r.Outcome.Together: // Another operation's guard may have failed.
 		case t.overtakes < maxOvertakes && t.overtaken(r):
 			t.overtakes++
 		case r.Outcome.Fenced:
@@ -77,16 +82,17 @@ func (t *transaction) attempt(ctx context.Context, answer answerFunc) (resp *pb.
 			t.losses++
 			t.writer.rivals.lost(slots, time.Since(began))
 		}
-		if !r.Settled && !r.Outcome.Fenced { // by its guard, which a member looks at in the stamp's epoch only
+		if !r.Settled && !r.Outcome.Fenced {
+			// A guard failed. A member checks guards only in the stamp's epoch.
 			t.refused = commit.Stamp{Rev: r.Stamp, Epoch: r.Epoch}
 		}
 		return nil, false, nil
 	}
 	t.writer.rivals.landed(slots, time.Since(began))
 	if len(t.plan.Deleted) > 0 {
-		t.writer.DropEntriesBehind(r.Stamp) //nolint:contextcheck // it goes on without the caller
+		t.writer.DropEntriesBehind(r.Stamp) //nolint:contextcheck // the cleanup outlives the caller
 	}
-	resp, err = answer(r)
+	resp, err = respond(r)
 	return resp, true, err
 }
 
@@ -106,7 +112,7 @@ func (t *transaction) overtaken(r commit.Result) bool {
 	return !t.plan.Exclusive() && len(o.States) > 0 && !t.differs(o) && !slices.ContainsFunc(o.States, later)
 }
 
-// contended are the slots where others may be in the transaction's way.
+// contendedSlots returns the slots that are subject to contention backoff.
 func (t *transaction) contended() []int {
 	if t.plan.Blind() {
 		return nil
@@ -118,7 +124,8 @@ func (t *transaction) contended() []int {
 	return slots
 }
 
-// prepare makes the operation for the lane. It reports false when the known state says that nothing would be written.
+// prepare returns the operation to queue. It returns false if the known states
+// show that the transaction would write nothing.
 func (t *transaction) prepare(ctx context.Context) (*commit.Op, bool, error) {
 	op := &commit.Op{Keys: t.plan.Keys, Size: t.plan.Size(), Learn: t.learn}
 	if t.plan.Exclusive() {
@@ -147,7 +154,8 @@ func (t *transaction) prepare(ctx context.Context) (*commit.Op, bool, error) {
 		}
 		return t.judged(op)
 	}
-	if t.stale || !t.plan.AlwaysWrites() || !t.leasesLive() { // it takes a stamp when it is known to need one
+	if t.stale || !t.plan.AlwaysWrites() || !t.leasesLive() {
+		// Read first, and take a stamp only if one is needed.
 		rd, err := member.WhenBack(ctx, t.writer.cfg.Life, func() (*member.Reading, error) { return t.readKeys(ctx, missing, t.stale) })
 		if err != nil {
 			return nil, false, err
@@ -155,7 +163,8 @@ func (t *transaction) prepare(ctx context.Context) (*commit.Op, bool, error) {
 		t.keep(rd)
 		return t.judged(op)
 	}
-	// The read runs beside the stamp: the lane builds the operation when both are there.
+	// Read the states while the stamp is allocated. The queue builds the
+	// operation when it has both.
 	op.Missing = missing
 	op.Know = func(rev int64, states []translate.State) {
 		t.keep(&member.Reading{Rev: rev, Keys: missing, States: states})
@@ -163,7 +172,9 @@ func (t *transaction) prepare(ctx context.Context) (*commit.Op, bool, error) {
 	return op, true, nil
 }
 
-// judged is what prepare returns once the state is known. It fails with translate.ErrRounds before a stamp is taken.
+// evaluate completes prepare once the states are known. It returns
+// translate.ErrRounds, before a stamp is taken, if the writes need several
+// requests.
 func (t *transaction) judged(op *commit.Op) (*commit.Op, bool, error) {
 	writes := t.wouldWrite()
 	if writes && t.run.Rounds() {
@@ -172,8 +183,9 @@ func (t *transaction) judged(op *commit.Op) (*commit.Op, bool, error) {
 	return op, writes, nil
 }
 
-// wouldWrite evaluates the transaction on what is known. An error of etcd's (a put that keeps the value of an absent
-// key) must be decided on a snapshot, like everything that writes nothing.
+// wouldWrite evaluates the transaction on the known states and reports whether
+// it writes. It returns false for an etcd error, such as a put that keeps the
+// value of an absent key, because errors must be confirmed on a snapshot too.
 func (t *transaction) wouldWrite() bool {
 	if t.built == nil {
 		t.built = slices.Grow(t.room[:0], len(t.plan.Keys))[:len(t.plan.Keys)]
@@ -205,13 +217,15 @@ func (t *transaction) exclude(stamp, epoch int64) (*translate.Exclusive, error) 
 	return t.plan.Exclude(t.run, t.state, t.read.Rev, stamp, epoch, t.writer.cfg.Feeds.Closed(), t.writer.cfg.Ring.Slot)
 }
 
-// unstamped answers from a snapshot if nothing is written there either. Otherwise what this process knew was outdated: the attempt is lost.
+// respondFromSnapshot evaluates the transaction on a snapshot, and responds if
+// it writes nothing there. Otherwise the known states were stale, and the
+// attempt counts as a loss.
 func (t *transaction) unstamped(ctx context.Context) (*pb.TxnResponse, bool, error) {
 	var resp *pb.TxnResponse
 	var writes bool
 	var err error
 	if at := t.refused; at != (commit.Stamp{}) {
-		t.refused = commit.Stamp{} // if that is not enough, the next time looks further
+		t.refused = commit.Stamp{} // If this snapshot is too old, the next attempt takes a newer one.
 		resp, writes, err = t.writer.cfg.Reads.AnswerRefused(ctx, t.plan, at)
 	} else {
 		resp, writes, err = t.writer.cfg.Reads.AnswerUnstamped(ctx, t.plan, false)
@@ -229,14 +243,14 @@ func (t *transaction) unstamped(ctx context.Context) (*pb.TxnResponse, bool, err
 	return nil, false, nil
 }
 
-// answer builds the response of a landed transaction.
+// respond builds the response of a committed transaction.
 func (t *transaction) answer(ctx context.Context, r commit.Result) (*pb.TxnResponse, error) {
 	results := r.Outcome.Results
-	if r.Settled { // the member's answer was lost; for puts that tell nothing of what was there, none is needed
+	if r.Settled { // The member's response was lost. Puts without PrevKv do not need it.
 		results = make([]translate.Result, len(t.run.Steps))
 	}
-	tells := func(s translate.Step) bool { return s.Put == nil || s.Put.PrevKv }
-	if t.run.Reads || r.Settled && slices.ContainsFunc(t.run.Steps, tells) {
+	needsResult := func(s translate.Step) bool { return s.Put == nil || s.Put.PrevKv }
+	if t.run.Reads || r.Settled && slices.ContainsFunc(t.run.Steps, needsResult) {
 		var err error
 		if results, err = t.writer.cfg.Reads.Replay(ctx, t.run, r.Stamp); err != nil {
 			return nil, err

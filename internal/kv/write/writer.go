@@ -21,7 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Config is what writes need. It does not change.
+// Config configures a Writer. It must not change after New.
 type Config struct {
 	Life    *syncutil.Stopper
 	Feeds   *feed.Current
@@ -33,30 +33,35 @@ type Config struct {
 	Cache   *member.StateCache
 	Leases  *lease.Lessor
 
-	MaxTxnOps    int           // the members' --max-txn-ops
-	Timeout      time.Duration // of a read of keys' states
-	Logger       *zap.Logger
-	OnReapedKeys func(n int64) // how many keys of ended leases were deleted; concurrent
+	MaxTxnOps int           // the members' --max-txn-ops
+	Timeout   time.Duration // limits each read of key states
+	Logger    *zap.Logger
+	// OnReapedKeys receives the number of deleted keys of ended leases. It may
+	// be called concurrently.
+	OnReapedKeys func(n int64)
 }
 
-// Writer brings the transactions of one process to their members. Safe for concurrent use.
+// Writer runs the write transactions of one process. It is safe for concurrent
+// use.
 type Writer struct {
 	cfg     Config
 	rivals  rivals
 	novelty novelty
 }
 
-// New returns a writer. It starts nothing.
+// New returns a Writer. It starts no goroutines.
 func New(cfg Config) *Writer {
 	return &Writer{cfg: cfg, rivals: rivals{slots: map[int]int{}}, novelty: newNovelty()}
 }
 
-// maxLosses is how often a transaction of one member may meet others before it takes locks.
+// maxLosses is how many attempts a single-member transaction may lose before it
+// takes locks.
 const maxLosses = 3
 
-// Do runs a validated transaction; a delete is one of a single operation. What changes nothing is answered
-// from a snapshot and takes no stamp, because etcd's revision would not move either. Errors are etcd's; commit.ErrUnknown says that
-// the transaction may have landed.
+// Do runs a validated transaction. A delete is a transaction of one operation.
+// A transaction that changes nothing is served from a snapshot and takes no
+// stamp, because etcd's revision would not move either. Do returns etcd's
+// errors, or commit.ErrUnknown if the transaction may have committed.
 func (w *Writer) Do(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	t := &transaction{writer: w, plan: translate.NewPlan(req, w.cfg.Ring)}
 	return t.do(ctx, func(r commit.Result) (*pb.TxnResponse, error) { return t.answer(ctx, r) })
@@ -70,7 +75,7 @@ func (w *Writer) Put(ctx context.Context, req *pb.PutRequest) (*pb.PutResponse, 
 		if req.PrevKv {
 			return t.answer(ctx, r)
 		}
-		put.Header = w.cfg.Feeds.TellHeader(r.Stamp) // there is no more to say
+		put.Header = w.cfg.Feeds.TellHeader(r.Stamp) // The header is the whole response.
 		return nil, nil
 	})
 	if err != nil {
@@ -82,11 +87,13 @@ func (w *Writer) Put(ctx context.Context, req *pb.PutRequest) (*pb.PutResponse, 
 	return put, nil
 }
 
-// answerFunc answers a transaction that has landed by its member's lane.
+// respondFunc builds the response of a transaction that committed through a
+// write queue.
 type answerFunc func(r commit.Result) (*pb.TxnResponse, error)
 
-// do takes the transaction the way that suits it.
-func (t *transaction) do(ctx context.Context, answer answerFunc) (*pb.TxnResponse, error) {
+// do runs the transaction as a read, through its member's write queue, or under
+// locks.
+func (t *transaction) do(ctx context.Context, respond answerFunc) (*pb.TxnResponse, error) {
 	w, plan := t.writer, t.plan
 	if !plan.Writes || len(plan.Members) == 0 {
 		return w.cfg.Reads.ReadTxn(ctx, plan)
@@ -101,9 +108,9 @@ func (t *transaction) do(ctx context.Context, answer answerFunc) (*pb.TxnRespons
 			return nil, err
 		}
 		if !free && plan.Exclusive() {
-			break // there may never be a moment without locks, unless it claims the member
+			break // The member may never be free of locks unless the transaction reserves it.
 		}
-		resp, done, err := t.attempt(ctx, answer)
+		resp, done, err := t.attempt(ctx, respond)
 		if errors.Is(err, rpctypes.ErrGRPCTooManyOps) || errors.Is(err, translate.ErrRounds) || commit.TooLarge(err) && plan.LongKeys() {
 			break
 		}

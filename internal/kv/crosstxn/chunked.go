@@ -14,22 +14,26 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// values are those that a transaction has read of a share, by key. Every attempt reads only what has changed since the last one: reading them all
-// may take longer than others let its locks alone, and still it comes to an end.
+// values caches, by key, the values that a transaction has read from a
+// participant. Each attempt reads only those that have changed. The transaction
+// therefore makes progress even if reading them all takes longer than the lock
+// TTL.
 type values map[string]value
 
 type value struct {
-	rev   int64 // the member's, that put it
+	rev   int64 // member revision of the put
 	bytes []byte
 }
 
 const (
-	// pieceBytes is about how much is read at once, beginning with firstPiece values.
+	// chunkBytes is the approximate size of one read. The first read asks for
+	// firstChunkLen values.
 	pieceBytes = 1 << 20
 	firstPiece = 4
 )
 
-// readApart reads what a share is evaluated on, when it is locked: the heads, and the values that are not known yet.
+// readChunked reads the keys of a locked participant in separate requests:
+// first without values, and then the values that are not cached.
 func (x *crossing) readApart(ctx context.Context, i int, l *translate.Locked) error {
 	s := &x.shares[i]
 	reads := s.ReadsAt(l.MemberRev)
@@ -57,7 +61,7 @@ func (x *crossing) readApart(ctx context.Context, i int, l *translate.Locked) er
 	return s.FillReads(l, heads)
 }
 
-// readValues makes the values of pairs known, as they are at a revision of the member.
+// readValues caches the values of kvs at member revision rev.
 func (x *crossing) readValues(ctx context.Context, i int, kvs []*mvccpb.KeyValue, rev int64) error {
 	if x.values[i] == nil {
 		x.values[i] = values{}
@@ -88,16 +92,17 @@ func (x *crossing) readValues(ctx context.Context, i int, kvs []*mvccpb.KeyValue
 	return nil
 }
 
-// readAll reads ranges of a share's member.
+// readAll performs reads on a participant, in as many requests as --max-txn-ops
+// requires.
 func (x *crossing) readAll(ctx context.Context, s *translate.Share, reads []*pb.RangeRequest) (all []*pb.RangeResponse, err error) {
 	m := x.runner.cfg.Members[s.Member]
-	for some := range slices.Chunk(reads, translate.Width(x.runner.cfg.MaxTxnOps)) {
+	for chunk := range slices.Chunk(reads, translate.Width(x.runner.cfg.MaxTxnOps)) {
 		txn := &pb.TxnRequest{}
-		for _, r := range some {
+		for _, r := range chunk {
 			txn.Success = append(txn.Success, request.Range(r))
 		}
-		once, cancel := context.WithTimeout(ctx, x.runner.cfg.Timeout)
-		resp, err := m.Txn(once, txn)
+		reqCtx, cancel := context.WithTimeout(ctx, x.runner.cfg.Timeout)
+		resp, err := m.Txn(reqCtx, txn)
 		cancel()
 		switch {
 		case errors.Is(err, rpctypes.ErrGRPCCompacted):

@@ -6,10 +6,11 @@ import "github.com/metaetcd/metaetcd/internal/syncutil"
 // before the next ones are assumed to be absent.
 const minNewKeys, maxNewKeys = 64, 4096
 
-// novelty predicts whether a key that this process has not cached is absent. An
-// unconditional put then skips reading the key, and its guard requires that the
-// key is absent. A wrong guess costs a rejected batch. Without the guess, puts
-// of new keys are a third slower (make bench, "put of new keys").
+// absencePredictor predicts whether a key that this process has not cached is
+// absent. An unconditional put then skips reading the key, and its guard
+// requires that the key is absent. A wrong guess costs a rejected batch.
+// Without the guess, puts of new keys are a third slower (make bench, "put of
+// new keys").
 type novelty struct{ cooldown *syncutil.Cooldown }
 
 func newNovelty() novelty {
@@ -18,10 +19,10 @@ func newNovelty() novelty {
 	return n
 }
 
-// expected reports whether an unknown key should be assumed absent.
+// assumeAbsent reports whether an unknown key should be assumed absent.
 func (n novelty) expected() bool { return !n.cooldown.Active() }
 
-// found records whether an unknown key was absent.
+// observe records whether an unknown key was absent.
 func (n novelty) found(absent bool) {
 	switch {
 	case absent:

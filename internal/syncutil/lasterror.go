@@ -8,8 +8,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// LastError is the error to report of attempts under ctx that failed with err, the last of them, and with earlier ones, of which last is
-// what Last returned. It is the last that was not ctx's own: an attempt that the end of ctx cut off says nothing of what it asked.
+// LastError chooses the error to report for a series of attempts under ctx. err
+// is the latest failure, and last is the previous result of LastError. It
+// returns err unless the end of ctx caused it, because such an error says
+// nothing about the server.
 func LastError(ctx context.Context, last, err error) error {
 	if last == nil || ctx.Err() == nil || !ofContext(err) {
 		return err

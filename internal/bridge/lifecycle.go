@@ -13,26 +13,30 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// errClosing is what calls get whose life has ended: what gRPC answers on a connection that was closed.
+// errClosing is the error of calls whose Lifecycle has ended. gRPC returns the
+// same error on a closed connection.
 var errClosing = status.Error(codes.Canceled, "grpc: the client connection is closing")
 
-// Life bounds calls: they fail once it has ended, and those under way are ended, as on a connection that is closed. It is that of a
-// client whose handles are bridged. A nil Life never ends. Safe for concurrent use.
+// Lifecycle ties bridged calls to the lifetime of a client. When it ends, new
+// calls fail and calls in progress are canceled, as on a closed connection. A
+// nil Lifecycle never ends. It is safe for concurrent use.
 type Life struct {
 	over context.Context
 
-	conn *grpc.ClientConn // nil: over says it all
+	conn *grpc.ClientConn // nil if only ctx ends the Lifecycle
 	end  context.CancelFunc
 }
 
-// LifeOf returns a life that ends when conn is closed. Calls under way learn of it only while Follow runs.
+// ConnLifecycle returns a Lifecycle that ends when conn is closed. Calls in
+// progress notice that only while Follow is running.
 func LifeOf(conn *grpc.ClientConn) *Life {
 	l := &Life{conn: conn}
 	l.over, l.end = context.WithCancel(context.Background())
 	return l
 }
 
-// LifeOfContext returns a life that ends with ctx; a nil one never does.
+// ContextLifecycle returns a Lifecycle that ends with ctx, or never if ctx is
+// nil.
 func LifeOfContext(ctx context.Context) *Life {
 	if ctx == nil {
 		return nil
@@ -40,7 +44,7 @@ func LifeOfContext(ctx context.Context) *Life {
 	return &Life{over: ctx}
 }
 
-// Follow returns when the life or ctx has ended.
+// Follow watches the connection until it is closed or ctx ends.
 func (l *Life) Follow(ctx context.Context) {
 	for s := l.conn.GetState(); !l.ended(); s = l.conn.GetState() {
 		if !l.conn.WaitForStateChange(ctx, s) {
@@ -71,10 +75,11 @@ func (l *Life) ended() bool {
 	return true
 }
 
-// cause is why the life has ended.
+// cause returns why the Lifecycle ended.
 func (l *Life) cause() error { return context.Cause(l.over) }
 
-// done is closed when the life has ended and somebody has noticed.
+// done returns a channel that is closed once the end of the Lifecycle has been
+// detected.
 func (l *Life) done() <-chan struct{} {
 	if l == nil {
 		return nil
@@ -82,7 +87,7 @@ func (l *Life) done() <-chan struct{} {
 	return l.over.Done()
 }
 
-// during ends a context with the life.
+// withContext returns a child of ctx that also ends with the Lifecycle.
 func (l *Life) during(ctx context.Context) (context.Context, context.CancelFunc) {
 	if l == nil {
 		return ctx, func() {}
@@ -90,11 +95,12 @@ func (l *Life) during(ctx context.Context) (context.Context, context.CancelFunc)
 	return syncutil.Join(ctx, l.over)
 }
 
-// toStatus is toStatus for the error of a call: where the life has ended it, that is what the caller is told.
+// toStatus converts the error of a call to a status error. It returns
+// errClosing if the end of the Lifecycle interrupted the call.
 func (l *Life) toStatus(ctx context.Context, err error) error {
-	told := toStatus(err)
-	if err != nil && ctx.Err() == nil && l.ended() && (status.Code(told) == codes.Canceled || errors.Is(err, l.cause())) {
+	statusErr := toStatus(err)
+	if err != nil && ctx.Err() == nil && l.ended() && (status.Code(statusErr) == codes.Canceled || errors.Is(err, l.cause())) {
 		return errClosing
 	}
-	return told
+	return statusErr
 }

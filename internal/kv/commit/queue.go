@@ -10,16 +10,20 @@ import (
 )
 
 const (
-	// maxSurrender bounds the surrendered stamps of a flight: one record of four kilobytes.
+	// maxAbandoned limits the abandoned stamps in a batch, which keeps their
+	// record at 4 KiB.
 	maxSurrender = 512
-	// pruneAt is the queue length from which enqueue looks for operations whose callers have gone.
+	// pruneAt is the queue length at which enqueue starts to remove canceled
+	// operations.
 	pruneAt = 1024
 )
 
-// lane carries the operations of this process to one member: they wait in queue, get their stamps in stamped, and leave in flights.
+// writeQueue holds this process's writes to one member.
 //
-// Every operation is in one place: in queue, in stamped, in parked, with stampLoop or sendLoop, or in a flight. The fields below mu are
-// guarded by it; stampLoop and sendLoop are one goroutine each, and are told of changes by the two wake channels.
+// Each operation is in exactly one place: pending, stamped, parked, with
+// stampLoop or sendLoop, or in a batch. stampLoop and sendLoop run on one
+// goroutine each, and are woken through wakeStamp and wakeSend. mu guards the
+// fields below it.
 type lane struct {
 	p      *Pipeline
 	index  int
@@ -30,19 +34,19 @@ type lane struct {
 	lingering           atomic.Bool // see lingerLocked
 
 	mu       sync.Mutex
-	closed   bool // no more operations, no more stamps
-	stamping bool // stampLoop runs
-	done     bool // sendLoop has ended: nothing is carried any more
+	closed   bool // accepts no operations and takes no stamps
+	stamping bool // stampLoop is running
+	done     bool // sendLoop has ended
 
-	queue       []*Op   // no stamp yet
-	nextPrune   int     // the queue length at which enqueue prunes next
+	queue       []*Op   // waiting for a stamp
+	nextPrune   int     // len(pending) at which enqueue prunes next
 	stamped     []*Op   // in stamp order
-	parked      []*Op   // what they lack takes long to read; see lookup
-	surrendered []Stamp // surrendered stamps to carry
+	parked      []*Op   // waiting for a slow lookup
+	surrendered []Stamp // stamps for the next batch to mark
 
-	flights int  // in the air, or being built
-	laden   int  // those that carry more than marks of surrendered stamps
-	stalled int  // flights that are overdue or whose outcome is unknown
+	flights int  // in flight or being built
+	laden   int  // batches that carry more than abandoned stamps
+	stalled int  // batches that are overdue or in doubt
 	alone   bool // an exclusive operation is stamped or in flight
 
 	order    order    // keeps conflicting writes in stamp order
@@ -67,7 +71,7 @@ func (l *lane) enqueue(op *Op) error {
 		return l.p.ended()
 	}
 	l.queue = append(l.queue, op)
-	if len(l.queue) >= l.nextPrune { // the member may be away for long
+	if len(l.queue) >= l.nextPrune { // The member may be unavailable for a long time.
 		l.pruneLocked()
 		l.nextPrune = max(2*len(l.queue), pruneAt)
 	}
@@ -75,13 +79,13 @@ func (l *lane) enqueue(op *Op) error {
 	return nil
 }
 
-// wake tells both loops that something has changed.
+// wake wakes stampLoop and sendLoop.
 func (l *lane) wake() {
 	syncutil.Wake(l.wakeStamp)
 	syncutil.Wake(l.wakeSend)
 }
 
-// pruneLocked ends the operations in the queue whose callers have gone: they need no stamp.
+// pruneLocked fails the pending operations whose contexts have ended.
 func (l *lane) pruneLocked() {
 	l.queue = slices.DeleteFunc(l.queue, func(op *Op) bool {
 		err := op.ctx.Err()
@@ -92,29 +96,32 @@ func (l *lane) pruneLocked() {
 	})
 }
 
-// unstampLocked takes away the stamps of operations that will not be sent with them. The caller surrenders what it returns.
+// unstampLocked takes the stamps from operations that will not be sent with
+// them. The caller must abandon the returned stamps.
 func (l *lane) unstampLocked(ops []*Op) []Stamp {
-	var given []Stamp
+	var abandoned []Stamp
 	for _, op := range ops {
-		given = append(given, Stamp{op.stamp, op.epoch})
+		abandoned = append(abandoned, Stamp{op.stamp, op.epoch})
 		l.alone = l.alone && !op.exclusive()
 	}
-	return given
+	return abandoned
 }
 
-// requeueLocked puts operations back at the head of the queue, to get new stamps, or ends them if the lane is closed. The caller
-// surrenders the old stamps, which it returns.
+// requeueLocked returns operations to the head of the queue to get new stamps,
+// or fails them if the queue is closed. It returns their old stamps, which the
+// caller must abandon.
 func (l *lane) requeueLocked(ops []*Op) []Stamp {
-	given := l.unstampLocked(ops)
+	abandoned := l.unstampLocked(ops)
 	if l.closed {
 		finish(ops, l.p.ended())
 	} else {
 		l.queue = slices.Insert(l.queue, 0, ops...)
 	}
-	return given
+	return abandoned
 }
 
-// carry accepts surrendered stamps, which a flight of the lane will mark. False: the lane does not work.
+// addAbandoned accepts abandoned stamps for a later batch to mark. It returns
+// false if the queue is not healthy.
 func (l *lane) carry(stamps []Stamp) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -126,7 +133,7 @@ func (l *lane) carry(stamps []Stamp) bool {
 	return true
 }
 
-// works reports whether the lane would carry surrendered stamps.
+// healthy reports whether the queue would accept abandoned stamps.
 func (l *lane) works() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -135,35 +142,38 @@ func (l *lane) works() bool {
 
 func (l *lane) worksLocked() bool { return l.stalled == 0 && !l.done && !l.p.stopped() }
 
-// overdue reports whether a flight is out for long or its outcome is unknown.
+// overdue reports whether a batch is overdue or in doubt.
 func (l *lane) overdue() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.stalled > 0
 }
 
-// stallLocked gives up the stamps that wait to be sent while the member does not answer: they would hold up every reader
-// of the meta cluster. Their operations stay and get new ones. The caller surrenders the stamps that it returns.
+// stallLocked records a stalled batch and returns all unsent stamps, which the
+// caller must abandon. Holding them while the member does not respond would
+// block every reader of the meta cluster. Their operations stay queued and get
+// new stamps later.
 func (l *lane) stallLocked() []Stamp {
 	l.stalled++
-	given := append(l.surrendered, l.requeueLocked(l.stamped)...)
+	abandoned := append(l.surrendered, l.requeueLocked(l.stamped)...)
 	l.stamped, l.surrendered = nil, nil
-	return given
+	return abandoned
 }
 
-// close ends the operations that wait. A last flight marks their stamps, if anything may still be sent.
+// close fails the queued operations. A final batch marks their stamps, unless
+// the pipeline was stopped.
 func (l *lane) close() {
 	l.mu.Lock()
 	stamped := l.stamped
 	ops := slices.Concat(l.queue, stamped, l.parked)
-	given := l.unstampLocked(stamped)
-	l.surrendered = append(l.surrendered, given...)
+	abandoned := l.unstampLocked(stamped)
+	l.surrendered = append(l.surrendered, abandoned...)
 	if l.p.stopped() {
 		l.surrendered = nil
 	}
 	l.queue, l.stamped, l.parked, l.closed = nil, nil, nil, true
 	l.mu.Unlock()
-	l.p.release(given...)
+	l.p.release(abandoned...)
 	finish(ops, l.p.ended())
 	syncutil.Wake(l.wakeStamp)
 	syncutil.Wake(l.wakeSend)

@@ -19,9 +19,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
-// Run runs a transaction, under locks. It returns etcd's answer or error; ctx's error when that ends first; why the process is over; or
-// commit.ErrUnknown if it cannot be found out whether the transaction happened. When ctx ends, the transaction goes on behind the
-// caller's back, but not further than it must: it may still happen if it was about to be decided.
+// Run runs a transaction under locks. It returns etcd's response or error,
+// ctx.Err(), the reason why the process stopped, or commit.ErrUnknown if the
+// outcome cannot be determined. If ctx ends, the transaction winds down in the
+// background. It may still commit if it was about to be decided.
 func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
 	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps)}
 	simple := plan.Simple() && r.newCrowd(batch.large).Fits(plan)
@@ -35,25 +36,26 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 	return r.cross(ctx, x)
 }
 
-// cross runs a transaction under locks. When ctx ends, it goes on behind the caller's back.
+// runTwoPhase runs x on its own goroutine, so that x can finish or release its
+// locks after ctx ends.
 func (r *Runner) cross(ctx context.Context, x *crossing) (*pb.TxnResponse, error) {
 	x.callers.Add(ctx)
-	answered := make(chan answer, 1)
+	result := make(chan answer, 1)
 	if !r.cfg.Life.Spawn(func() {
 		resp, err := x.run(ctx)
-		answered <- answer{resp, err}
+		result <- answer{resp, err}
 	}) {
 		return nil, r.cfg.Life.Cause()
 	}
 	select {
-	case a := <-answered:
+	case a := <-result:
 		return a.resp, a.err
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-// answer is what a caller gets.
+// txnResult is the result that a caller receives.
 type answer struct {
 	resp *pb.TxnResponse
 	err  error
@@ -68,35 +70,37 @@ func (r *Runner) newCrossing(plan *translate.Plan, simple bool) *crossing {
 	return x
 }
 
-// crossing is one transaction across members. Its methods run on one goroutine, but for the locking of its shares.
+// twoPhaseTxn is the state of one two-phase commit. Its methods run on one
+// goroutine, except that participants may be locked concurrently.
 type crossing struct {
 	runner   *Runner
 	plan     *translate.Plan
 	shares   []translate.Share
 	claims   []syncutil.LatchClaim
 	patience time.Duration
-	simple   bool // see translate.Plan.Simple; and it fits into a crowd
-	met      bool // somebody else was at what it is about
+	simple   bool // the plan is simple and fits into a batch
+	met      bool // an attempt conflicted with another writer
 	callers  tracing.Callers
-	values   []values // by share
+	values   []values // by participant
 
-	left func() // others may cross now; see ferry. nil: nobody waits for that
+	left func() // lets the next batch start; may be nil
 
-	// Of the attempt under way.
+	// State of the current attempt.
 	holder format.Holder
 	epoch  int64
 	began  time.Time
-	locked []*translate.Locked  // nil: not known to be locked
-	noted  atomic.Bool          // others may have noted that it is given up, or will
-	held   *syncutil.LatchGuard // nil: the latches have to be taken
-	rest   syncutil.Backoff     // after members were away
+	locked []*translate.Locked  // an entry is nil unless known to be locked
+	noted  atomic.Bool          // a resolver may write an abort record
+	held   *syncutil.LatchGuard // nil if the latches are not held
+	rest   syncutil.Backoff     // delays retries after errUnavailable
 }
 
 var (
-	// errAgain makes a crossing start over.
-	errAgain = errors.New("the transaction starts over")
-	// errAway makes it start over when a member that was away is back.
-	errAway = fmt.Errorf("%w: a member is away", errAgain)
+	// errRetry restarts a transaction.
+	errAgain = errors.New("the transaction must be retried")
+	// errUnavailable restarts a transaction once an unavailable member has
+	// recovered.
+	errAway = fmt.Errorf("%w: a member is unavailable", errAgain)
 )
 
 func (x *crossing) run(ctx context.Context) (*pb.TxnResponse, error) {
@@ -126,15 +130,16 @@ func (x *crossing) run(ctx context.Context) (*pb.TxnResponse, error) {
 	}
 }
 
-// tried says that nobody need wait for the transaction any more, if somebody does.
+// unblockBatcher lets the transactions queued behind this one proceed.
 func (x *crossing) tried() {
 	if x.left != nil {
 		x.left()
 	}
 }
 
-// latch waits for the transaction's latches, unless it still has them; and before that, holding nothing, for the members that
-// were away when somebody asked them last.
+// latch acquires the transaction's latches, unless it still holds them. It
+// first waits, holding nothing, for participants that were last seen
+// unavailable.
 func (x *crossing) latch(ctx context.Context) (err error) {
 	if x.held != nil {
 		return ctx.Err()
@@ -148,14 +153,14 @@ func (x *crossing) latch(ctx context.Context) (err error) {
 	return err
 }
 
-// unlatch lets the next ones have the latches.
+// unlatch releases the latches.
 func (x *crossing) unlatch() {
 	x.held.Release()
 	x.held = nil
 }
 
-// foreseen reports whether the transaction would change nothing, as far as this process knows: its compares fail. Then it
-// need not lock anything to find out.
+// predictsNoWrite reports whether the state cache shows that the transaction
+// would write nothing. A snapshot can then confirm that without locks.
 func (x *crossing) foreseen() bool {
 	if x.plan.NeedValue || x.plan.Exclusive() {
 		return false
@@ -165,10 +170,10 @@ func (x *crossing) foreseen() bool {
 	return err == nil && !run.Writes(v) && !*v.unknown
 }
 
-// cacheView is what the state cache knows of single keys.
+// cacheView is a translate.View of the state cache. It has no ranges.
 type cacheView struct {
 	runner  *Runner
-	unknown *bool // set when a key was asked for that is not in the cache
+	unknown *bool // set when Get misses the cache
 }
 
 // Get implements translate.View.
@@ -181,7 +186,8 @@ func (v cacheView) Get(key []byte) *mvccpb.KeyValue {
 // Range implements translate.View.
 func (v cacheView) Range(translate.Range) []*mvccpb.KeyValue { return nil }
 
-// attempt locks, evaluates and decides once. decided: the latches are released with the transaction's parts.
+// attempt locks, evaluates and decides once. If decided is true, the latches
+// are released as the parts are applied.
 func (x *crossing) attempt(ctx context.Context) (resp *pb.TxnResponse, decided bool, err error) {
 	f, err := x.runner.cfg.Feeds.Wait(ctx)
 	if err != nil {
@@ -189,7 +195,7 @@ func (x *crossing) attempt(ctx context.Context) (resp *pb.TxnResponse, decided b
 	}
 	x.begin(f)
 	keep := false
-	defer func() { //nolint:contextcheck // locks are given back whatever ends the attempt
+	defer func() { //nolint:contextcheck // locks are released even if ctx has ended
 		x.tried()
 		if !keep {
 			x.abandon()
@@ -213,25 +219,27 @@ func (x *crossing) attempt(ctx context.Context) (resp *pb.TxnResponse, decided b
 		x.addLeases(kept)
 		return nil, false, errAgain
 	}
-	if locked.Attaches(run) != nil { // what is left of the lease has to go first
+	if locked.Attaches(run) != nil { // The remains of an ended lease must be reaped first.
 		return x.stepAside(ctx)
 	}
-	d, err := x.decide(locked, run) //nolint:contextcheck // the outcome has to be known whoever has gone
+	d, err := x.decide(locked, run) //nolint:contextcheck // the outcome is needed even if ctx has ended
 	if err != nil {
 		return nil, false, err
 	}
 	keep = true
-	x.finish(d) //nolint:contextcheck // what is cleaned up is the process's
+	x.finish(d) //nolint:contextcheck // the cleanup outlives the caller
 	if len(x.plan.Deleted) > 0 {
 		x.runner.cfg.OnRangeDelete(d.Stamp)
 	}
-	x.tried() // the answer may have to wait
+	x.tried() // Building the response may block.
 	resp, err = x.runner.answer(ctx, x.plan, run, d.Stamp, d.Results[0])
 	return resp, true, err
 }
 
 func (x *crossing) begin(f *feed.Feed) {
-	var reserved time.Duration // how long whole members may be waited for, one after the other, and be held meanwhile
+	// reserved is the total time that reserving whole members may take. Earlier
+	// locks are held meanwhile.
+	var reserved time.Duration
 	for _, s := range x.shares {
 		if s.Whole {
 			reserved += reserveTime(f)
@@ -248,35 +256,38 @@ func (x *crossing) begin(f *feed.Feed) {
 	for i := range x.shares {
 		x.shares[i].Apart = x.runner.apart.Load()
 	}
-	// What is in others' way takes locks.
+	// After a conflict, lock the primary instead of pinning it.
 	x.shares[0].Pinned = x.simple && !x.met && reserved == 0 && len(x.shares) > 1 && x.shares[0].Pinnable()
 	x.runner.open.Store(x.holder.ID, struct{}{})
 }
 
-// primary is the member that the decision is on.
+// primary returns the member that stores the decision.
 func (x *crossing) primary() int { return x.shares[0].Member }
 
-// addLeases makes the following attempts hold these leases as well, on every share.
+// addLeases makes later attempts also hold these leases, on every participant.
 func (x *crossing) addLeases(leases []int64) {
 	for i := range x.shares {
 		x.shares[i].Leases = append(slices.Clip(x.shares[i].Leases), leases...)
 	}
 }
 
-// stepAside gives everything back, the latches included, and answers from a snapshot: that may have to wait for members that the
-// transaction does not touch, or to delete the keys of a lease that has ended.
+// releaseAndRespond releases the locks and latches, and then responds from a
+// snapshot. The snapshot may have to wait for other members, or for an ended
+// lease to be reaped.
 func (x *crossing) stepAside(ctx context.Context) (*pb.TxnResponse, bool, error) {
-	x.abandon() //nolint:contextcheck // locks are given back whatever ends the attempt
+	x.abandon() //nolint:contextcheck // locks are released even if ctx has ended
 	x.unlatch()
 	resp, err := x.runner.unstamped(ctx, x.plan)
 	return resp, false, err
 }
 
-// unstamped answers a transaction that changes nothing, from a snapshot, with etcd's error if it is one.
+// respondFromSnapshot evaluates a transaction that should write nothing on a
+// snapshot, and returns etcd's response or error. It returns errRetry if the
+// transaction does write there.
 func (r *Runner) unstamped(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
 	resp, writes, err := r.cfg.Reads.AnswerUnstamped(ctx, plan, false)
 	if err == nil && writes {
-		err = errAgain // it was a moment ago
+		err = errAgain // The state has changed since.
 	}
 	return resp, err
 }
