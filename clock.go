@@ -11,7 +11,7 @@ import (
 // Get, Revision reads the clock and waits for that revision to close.
 func (c *Client) Revision(ctx context.Context) (rev int64, err error) {
 	rev, err = c.engine.Reads.Revision(ctx)
-	return rev, public(c.engine.Over(ctx, err))
+	return rev, publicError(c.engine.RequestError(ctx, err))
 }
 
 // ClosedRevision returns the revision up to which this process knows the

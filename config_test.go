@@ -24,7 +24,7 @@ func TestConfigIsChecked(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, cli.Close()) }()
-	for says, change := range map[string]func(*Config){
+	for message, change := range map[string]func(*Config){
 		"Config.Coordinator is missing":                    func(cfg *Config) { cfg.Coordinator = nil },
 		"no members":                                       func(cfg *Config) { cfg.Members = nil },
 		`member "m" has no client`:                         func(cfg *Config) { cfg.Members[0].Client = nil },
@@ -46,7 +46,7 @@ func TestConfigIsChecked(t *testing.T) {
 		cancel()
 		require.ErrorIs(t, err, ErrConfig)
 		require.ErrorAs(t, err, new(*TopologyError))
-		require.ErrorContains(t, err, "metaetcd: "+says)
+		require.ErrorContains(t, err, "metaetcd: "+message)
 	}
 }
 

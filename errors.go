@@ -132,7 +132,7 @@ func grpcError(err error) error {
 	if errors.Is(err, ErrUnknownOutcome) {
 		// Whatever the cause, the error must not suggest that nothing was
 		// written.
-		return finalError(public(err))
+		return finalError(publicError(err))
 	}
 	for _, known := range []error{rpctypes.ErrGRPCCompacted, rpctypes.ErrGRPCFutureRev} {
 		if errors.Is(err, known) {
@@ -149,7 +149,7 @@ func grpcError(err error) error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return status.FromContextError(err).Err()
 	}
-	return finalError(public(err))
+	return finalError(publicError(err))
 }
 
 // MemberError reports a failure of one member or of the coordinator: the
@@ -208,7 +208,7 @@ func (e namedError) GRPCStatus() *status.Status {
 // nameCluster wraps a cluster's error in a namedError if nameClusters is set.
 // If ctx ended while the cluster was unavailable, it returns the context's
 // error, as etcd does, or a namedError that also matches it.
-func named(ctx context.Context, names bool, err error) error {
+func nameCluster(ctx context.Context, nameClusters bool, err error) error {
 	if err == nil || errors.Is(err, ErrUnknownOutcome) {
 		return err
 	}
@@ -218,7 +218,7 @@ func named(ctx context.Context, names bool, err error) error {
 	}
 	e, ok := errors.AsType[*wire.Error](err)
 	switch {
-	case ok && names && status.Code(e) != codes.InvalidArgument:
+	case ok && nameClusters && status.Code(e) != codes.InvalidArgument:
 		// the request caused InvalidArgument, not the cluster
 		return namedError{(*MemberError)(e), ended}
 	case ended != nil:
@@ -237,47 +237,47 @@ func finalError(err error) error {
 	case errors.Is(err, ErrClosed):
 		code = codes.Canceled
 	}
-	return wire.Final{Err: err, Code: code}
+	return wire.FinalError{Err: err, Code: code}
 }
 
-// publicError wraps err so that errors.As finds the errors of internal packages
+// exportedError wraps err so that errors.As finds the errors of internal packages
 // under this package's types.
-func public(err error) error {
-	if refused, ok := errors.AsType[*topology.Error](err); ok {
-		return (*TopologyError)(refused)
+func publicError(err error) error {
+	if topologyErr, ok := errors.AsType[*topology.Error](err); ok {
+		return (*TopologyError)(topologyErr)
 	}
 	if err == nil {
 		return nil
 	}
-	return publicError{err}
+	return exportedError{err}
 }
 
 // exportedError lets errors.As convert internal errors to this package's types.
-type publicError struct{ error }
+type exportedError struct{ error }
 
 // Unwrap returns the internal error.
-func (e publicError) Unwrap() error { return e.error }
+func (e exportedError) Unwrap() error { return e.error }
 
 // As implements the interface that errors.As looks for.
-func (e publicError) As(target any) bool {
+func (e exportedError) As(target any) bool {
 	switch t := target.(type) {
 	case **MemberError:
-		return show(e.error, func(found *wire.Error) { *t = (*MemberError)(found) })
+		return ifAs(e.error, func(found *wire.Error) { *t = (*MemberError)(found) })
 	case **ForeignKeyError:
-		return show(e.error, func(found *member.ForeignKeyError) { *t = (*ForeignKeyError)(found) })
+		return ifAs(e.error, func(found *member.ForeignKeyError) { *t = (*ForeignKeyError)(found) })
 	case **TopologyError:
-		return show(e.error, func(found *topology.Error) { *t = (*TopologyError)(found) })
+		return ifAs(e.error, func(found *topology.Error) { *t = (*TopologyError)(found) })
 	case **WrongCoordinatorError:
-		return show(e.error, func(found *clock.WrongCoordinatorError) { *t = (*WrongCoordinatorError)(found) })
+		return ifAs(e.error, func(found *clock.WrongCoordinatorError) { *t = (*WrongCoordinatorError)(found) })
 	case **ForeignCoordinatorError:
-		return show(e.error, func(found *clock.ForeignCoordinatorError) { *t = (*ForeignCoordinatorError)(found) })
+		return ifAs(e.error, func(found *clock.ForeignCoordinatorError) { *t = (*ForeignCoordinatorError)(found) })
 	}
 	return false
 }
 
 // ifAs calls as with the first error of type E in err's tree, and reports
 // whether there is one.
-func show[E error](err error, as func(E)) bool {
+func ifAs[E error](err error, as func(E)) bool {
 	found, ok := errors.AsType[E](err)
 	if ok {
 		as(found)

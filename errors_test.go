@@ -23,18 +23,18 @@ import (
 // ErrUnknownOutcome is preserved even if closing the client caused it.
 // ErrClosed would hide that the write may have committed.
 func TestUnknownOutcomeStaysUnknown(t *testing.T) {
-	e := &engine.Engine{Life: syncutil.NewStopper(t.Context())}
-	e.Life.Stop(syncutil.ErrClosed)
+	e := &engine.Engine{Stopper: syncutil.NewStopper(t.Context())}
+	e.Stopper.Stop(syncutil.ErrClosed)
 	for _, cause := range []error{context.Canceled, status.Error(codes.Unavailable, "gone"), errors.New("anything"), ErrClosed} {
-		err := grpcError(e.Over(t.Context(), fmt.Errorf("%w: %w", ErrUnknownOutcome, cause)))
+		err := grpcError(e.RequestError(t.Context(), fmt.Errorf("%w: %w", ErrUnknownOutcome, cause)))
 		require.ErrorIs(t, err, ErrUnknownOutcome)
 		require.Equal(t, codes.Unknown, status.Code(err))
-		require.ErrorIs(t, grpcError(e.Over(t.Context(), context.Canceled)), ErrClosed)
+		require.ErrorIs(t, grpcError(e.RequestError(t.Context(), context.Canceled)), ErrClosed)
 	}
 }
 
 // errors.Is distinguishes every kind of TopologyError.
-func TestKinds(t *testing.T) {
+func TestTopologyErrorKindsAreDistinct(t *testing.T) {
 	kinds := []error{
 		ErrConfig, ErrSameCluster, ErrMissingMember, ErrUnknownMember, ErrRenamedMember, ErrSwappedMember, ErrForeignMember,
 		ErrLostMember, ErrNotEmpty, ErrSlots, ErrSharding, ErrWrongCoordinator, ErrForeignCoordinator, ErrVersion, ErrMemberNumbers, ErrTopologyFormat,
@@ -49,7 +49,7 @@ func TestKinds(t *testing.T) {
 
 // errors.As finds each internal error under its public type and no other,
 // however it is wrapped.
-func TestErrorsOfTheRoomsArePublic(t *testing.T) {
+func TestInternalErrorsMatchPublicTypes(t *testing.T) {
 	below := []error{
 		&wire.Error{Member: "ash", Err: rpctypes.ErrGRPCNoSpace},
 		&member.ForeignKeyError{Member: "birch", Key: []byte("k")},
@@ -85,7 +85,7 @@ func TestErrorsOfTheRoomsArePublic(t *testing.T) {
 	}
 	for i, err := range below {
 		for _, wrapped := range []error{err, fmt.Errorf("more: %w", err), errors.Join(errors.New("another"), err)} {
-			for j, as := range found(public(wrapped)) {
+			for j, as := range found(publicError(wrapped)) {
 				if i == j {
 					require.Equal(t, want[i], as)
 					require.EqualError(t, as, err.Error())
@@ -95,26 +95,26 @@ func TestErrorsOfTheRoomsArePublic(t *testing.T) {
 			}
 		}
 	}
-	require.NoError(t, public(nil))
-	require.ErrorIs(t, public(below[0]), rpctypes.ErrNoSpace, "the clientv3 form of etcd's error must match")
-	require.Equal(t, codes.ResourceExhausted, status.Code(named(t.Context(), true, below[0])))
+	require.NoError(t, publicError(nil))
+	require.ErrorIs(t, publicError(below[0]), rpctypes.ErrNoSpace, "the clientv3 form of etcd's error must match")
+	require.Equal(t, codes.ResourceExhausted, status.Code(nameCluster(t.Context(), true, below[0])))
 	var own *MemberError
-	require.ErrorAs(t, named(t.Context(), true, fmt.Errorf("more: %w", below[0])), &own)
-	require.Equal(t, below[0], named(t.Context(), false, below[0]), "code written for etcd compares errors with ==")
+	require.ErrorAs(t, nameCluster(t.Context(), true, fmt.Errorf("more: %w", below[0])), &own)
+	require.Equal(t, below[0], nameCluster(t.Context(), false, below[0]), "code written for etcd compares errors with ==")
 }
 
 // As with etcd, a caller whose context ends while it waits for a cluster gets
 // the context's error.
-func TestTheEndOfWaitingIsTheContextsError(t *testing.T) {
+func TestCanceledWaitReturnsContextError(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	away := wire.Name("ash", status.Error(codes.Unavailable, "connection refused"))
-	told := func(names bool, err error) error {
-		return clientv3.ContextError(ctx, named(ctx, names, grpcError(err)))
+	unavailable := wire.WithMember("ash", status.Error(codes.Unavailable, "connection refused"))
+	returned := func(nameClusters bool, err error) error {
+		return clientv3.ContextError(ctx, nameCluster(ctx, nameClusters, grpcError(err)))
 	}
-	require.NotErrorIs(t, told(true, away), context.Canceled)
+	require.NotErrorIs(t, returned(true, unavailable), context.Canceled)
 	cancel()
-	require.Equal(t, context.Canceled, told(false, away))
-	require.ErrorIs(t, told(true, away), context.Canceled)
-	require.ErrorContains(t, told(true, away), "ash")
-	require.Equal(t, rpctypes.ErrNoSpace, told(false, wire.Name("ash", rpctypes.ErrGRPCNoSpace)), "a cluster's response must take precedence")
+	require.Equal(t, context.Canceled, returned(false, unavailable))
+	require.ErrorIs(t, returned(true, unavailable), context.Canceled)
+	require.ErrorContains(t, returned(true, unavailable), "ash")
+	require.Equal(t, rpctypes.ErrNoSpace, returned(false, wire.WithMember("ash", rpctypes.ErrGRPCNoSpace)), "a cluster's response must take precedence")
 }

@@ -17,8 +17,8 @@ func ExampleTopologyError() {
 	check(c.Close())
 
 	_, err = metaetcd.New(ctx, metaetcd.Config{Coordinator: clock, Members: []metaetcd.Member{{Name: "oak", Client: ash}}})
-	if refused, ok := errors.AsType[*metaetcd.TopologyError](err); ok {
-		fmt.Println(errors.Is(err, metaetcd.ErrRenamedMember), refused.Member, refused.Want)
+	if topologyErr, ok := errors.AsType[*metaetcd.TopologyError](err); ok {
+		fmt.Println(errors.Is(err, metaetcd.ErrRenamedMember), topologyErr.Member, topologyErr.Want)
 	}
 	// Output: true oak ash
 }
@@ -119,7 +119,7 @@ func Example_unknownOutcome() {
 		_, err := c.Put(ctx, "/k", "v")
 		ended <- err
 	}()
-	<-silent.asked
+	<-silent.writeHeld
 	check(c.Close())
 	fmt.Println(errors.Is(<-ended, metaetcd.ErrUnknownOutcome))
 	// Output: true

@@ -156,8 +156,8 @@ func ExampleClient_Health() {
 	defer etcds[ash].SetDown(false)
 	soon, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if amiss, ok := errors.AsType[*metaetcd.MemberError](c.Health(soon)); ok {
-		fmt.Println("later:", amiss.Member)
+	if memberErr, ok := errors.AsType[*metaetcd.MemberError](c.Health(soon)); ok {
+		fmt.Println("later:", memberErr.Member)
 	}
 	// Output:
 	// at first: <nil>

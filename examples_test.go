@@ -26,10 +26,10 @@ var ctx = context.Background()
 // dial starts an in-memory etcd cluster and returns a client for it. It ignores
 // the endpoint.
 func dial(_ string) *clientv3.Client {
-	e := &etcd{Server: etcdfake.New(uint64(len(etcds) + 1)), asked: make(chan struct{}, 1)}
-	cli, stop, err := e.Dial(e.pass)
+	e := &etcd{Server: etcdfake.New(uint64(len(etcds) + 1)), writeHeld: make(chan struct{}, 1)}
+	cli, stop, err := e.Dial(e.intercept)
 	check(err)
-	etcds[cli], ends = e, append(ends, stop)
+	etcds[cli], cleanups = e, append(cleanups, stop)
 	return cli
 }
 
@@ -52,7 +52,7 @@ func check(err error) {
 // etcd is an in-memory cluster with fault injection.
 type etcd struct {
 	*etcdfake.Server
-	asked chan struct{} // signaled when a write is held
+	writeHeld chan struct{} // signaled when a write is held
 
 	mu    sync.Mutex
 	full  bool   // writes fail with ErrNoSpace
@@ -61,8 +61,8 @@ type etcd struct {
 }
 
 var (
-	etcds = map[*clientv3.Client]*etcd{} // by client
-	ends  []func()                       // stop the servers and clients
+	etcds    = map[*clientv3.Client]*etcd{} // by client
+	cleanups []func()                       // stop the servers and clients
 )
 
 func (e *etcd) set(change func()) {
@@ -72,7 +72,7 @@ func (e *etcd) set(change func()) {
 }
 
 // intercept applies the faults to each KV request.
-func (e *etcd) pass(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+func (e *etcd) intercept(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 	e.mu.Lock()
 	full, held, other := e.full, e.held, e.other
 	e.mu.Unlock()
@@ -81,22 +81,22 @@ func (e *etcd) pass(ctx context.Context, req proto.Message, do func() (proto.Mes
 		return nil, rpctypes.ErrGRPCNoSpace
 	case held && etcdfake.Writes(req):
 		select {
-		case e.asked <- struct{}{}:
+		case e.writeHeld <- struct{}{}:
 		default:
 		}
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
 	resp, err := do()
-	if answer, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok && other != 0 {
-		answer.GetHeader().ClusterId = other
+	if withHeader, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok && other != 0 {
+		withHeader.GetHeader().ClusterId = other
 	}
 	return resp, err
 }
 
 func TestMain(m *testing.M) {
 	code := m.Run()
-	for _, end := range ends {
+	for _, end := range cleanups {
 		end()
 	}
 	if err := goleak.Find(); err != nil && code == 0 {

@@ -94,7 +94,7 @@ type kvServer struct {
 	e *engine.Engine
 	// nameClusters makes errors name the cluster that they come from. It is
 	// false for callers that expect etcd's exact errors.
-	names bool
+	nameClusters bool
 }
 
 func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
@@ -103,9 +103,9 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.Rang
 	if err := translate.ValidateRange(r); err != nil {
 		return nil, err
 	}
-	within, done := s.e.Awaiting(ctx, r.Key, r.RangeEnd)
+	within, done := s.e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
 	resp, err = s.e.Reads.Range(within, r)
-	return resp, s.fault(ctx, done(err))
+	return resp, s.serviceError(ctx, done(err))
 }
 
 // RangeStream sends a range in chunks, all read at one revision. The last chunk
@@ -116,11 +116,11 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) 
 	if err := translate.ValidateRangeStream(r); err != nil {
 		return err
 	}
-	within, done := s.e.Awaiting(ctx, r.Key, r.RangeEnd)
+	within, done := s.e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
 	err = s.e.Reads.Stream(within, r, func(resp *pb.RangeResponse) error {
 		return out.Send(&pb.RangeStreamResponse{RangeResponse: resp})
 	})
-	return s.fault(ctx, done(err))
+	return s.serviceError(ctx, done(err))
 }
 
 func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (_ *pb.PutResponse, err error) {
@@ -130,7 +130,7 @@ func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (_ *pb.PutResponse
 		return nil, err
 	}
 	resp, err := s.e.Writes.Put(ctx, r)
-	return resp, s.fault(ctx, err)
+	return resp, s.serviceError(ctx, err)
 }
 
 func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_ *pb.DeleteRangeResponse, err error) {
@@ -141,7 +141,7 @@ func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_
 	}
 	resp, err := s.e.Writes.Do(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}}})
 	if err != nil {
-		return nil, s.fault(ctx, err)
+		return nil, s.serviceError(ctx, err)
 	}
 	del := resp.Responses[0].GetResponseDeleteRange()
 	del.Header = resp.Header
@@ -155,7 +155,7 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (_ *pb.TxnResponse
 		return nil, err
 	}
 	resp, err := s.e.Writes.Do(ctx, r)
-	return resp, s.fault(ctx, err)
+	return resp, s.serviceError(ctx, err)
 }
 
 // Compact implements pb.KVServer. See [engine.Engine.Compact].
@@ -164,15 +164,15 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (_ *pb.
 	defer func() { request.End(err) }()
 	h, err := s.e.Compact(ctx, r)
 	if err != nil {
-		return nil, s.fault(ctx, err)
+		return nil, s.serviceError(ctx, err)
 	}
 	return &pb.CompactionResponse{Header: h}, nil
 }
 
 // serviceError converts the error of a request to the one that the service
 // returns.
-func (s *kvServer) fault(ctx context.Context, err error) error {
-	return named(ctx, s.names, grpcError(s.e.Over(ctx, err)))
+func (s *kvServer) serviceError(ctx context.Context, err error) error {
+	return nameCluster(ctx, s.nameClusters, grpcError(s.e.RequestError(ctx, err)))
 }
 
 var _ pb.KVServer = (*kvServer)(nil)

@@ -17,7 +17,7 @@ import (
 
 // firstKeepAliveTimeout limits the wait for the first keep-alive response of a
 // lease. clientv3 replaces this value with its default of 5 seconds.
-const firstKeepAlive = time.Second
+const firstKeepAliveTimeout = time.Second
 
 // Grant creates a lease that expires unless it is renewed within ttl seconds.
 // The response has the granted TTL, which is longer than ttl if ttl is below
@@ -78,8 +78,8 @@ func (c *Client) KeepAliveOnce(ctx context.Context, id clientv3.LeaseID) (*clien
 // leaseServer implements etcd's Lease service on the meta cluster.
 type leaseServer struct {
 	pb.UnsafeLeaseServer
-	e     *engine.Engine
-	names bool // see kvServer
+	e            *engine.Engine
+	nameClusters bool // see kvServer
 }
 
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (_ *pb.LeaseGrantResponse, err error) {
@@ -88,7 +88,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	header := s.e.Reads.StartHeader(ctx)
 	id, ttl, err := s.e.Leases.Grant(ctx, r.ID, r.TTL)
 	if err != nil {
-		return nil, s.fault(ctx, err)
+		return nil, s.serviceError(ctx, err)
 	}
 	return &pb.LeaseGrantResponse{Header: header(ctx), ID: id, TTL: ttl}, nil
 }
@@ -98,7 +98,7 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 	defer func() { request.End(err) }()
 	rev, err := s.e.Leases.Revoke(ctx, r.ID)
 	if err != nil {
-		return nil, s.fault(ctx, err)
+		return nil, s.serviceError(ctx, err)
 	}
 	if rev == 0 { // the lease had no keys
 		return &pb.LeaseRevokeResponse{Header: s.e.Reads.StartHeader(ctx)(ctx)}, nil
@@ -112,13 +112,13 @@ func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 	ctx, request := s.e.Begin(ctx, "LeaseTimeToLive")
 	defer func() { request.End(err) }()
 	if r.Keys { // A cross-member transaction is acknowledged before all of its keys are attached.
-		if err := s.e.Reads.Settle(ctx); err != nil {
-			return nil, s.fault(ctx, err)
+		if err := s.e.Reads.WaitAllClosed(ctx); err != nil {
+			return nil, s.serviceError(ctx, err)
 		}
 	}
 	left, ttl, keys, err := s.e.Leases.TimeToLive(ctx, r.ID, r.Keys)
 	if err != nil {
-		return nil, s.fault(ctx, err)
+		return nil, s.serviceError(ctx, err)
 	}
 	return &pb.LeaseTimeToLiveResponse{Header: s.e.Feeds.KnownHeader(), ID: r.ID, TTL: left, GrantedTTL: ttl, Keys: keys}, nil
 }
@@ -128,7 +128,7 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	defer func() { request.End(err) }()
 	ids, err := s.e.Leases.Leases(ctx)
 	if err != nil {
-		return nil, s.fault(ctx, err)
+		return nil, s.serviceError(ctx, err)
 	}
 	resp := &pb.LeaseLeasesResponse{Header: s.e.Feeds.KnownHeader(), Leases: make([]*pb.LeaseStatus, len(ids))}
 	for i, id := range ids {
@@ -140,7 +140,7 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 // LeaseKeepAlive renews leases concurrently. The response for an expired lease
 // waits until its keys are deleted, which must not delay the other leases.
 func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
-	out := &outbox{woken: make(chan struct{}, 1), asked: map[int64]*asked{}}
+	out := &outbox{woken: make(chan struct{}, 1), pending: map[int64]*pendingRenewals{}}
 	// Both goroutines end with the stream, when this method returns.
 	received, sent := make(chan error, 1), make(chan error, 1)
 	go func() { received <- s.renew(stream, out) }()
@@ -154,8 +154,8 @@ func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error
 			received = nil // send the remaining responses first
 		case err := <-sent:
 			return err
-		case <-s.e.Life.Context().Done():
-			return grpcError(s.e.Life.Cause())
+		case <-s.e.Stopper.Context().Done():
+			return grpcError(s.e.Stopper.Cause())
 		}
 	}
 }
@@ -166,13 +166,13 @@ func (s *leaseServer) renew(stream pb.Lease_LeaseKeepAliveServer, out *outbox) e
 	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			out.last()
+			out.closeInput()
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		known, _ := s.e.Leases.Book().Living(r.ID)
+		known, _ := s.e.Leases.Cache().Live(r.ID)
 		if a := out.expect(r.ID, known.Grant); a != nil {
 			s.renewFor(stream.Context(), out, r.ID, a)
 		}
@@ -181,12 +181,12 @@ func (s *leaseServer) renew(stream pb.Lease_LeaseKeepAliveServer, out *outbox) e
 
 // renewFor renews a lease for the pending requests of a stream. It renews again
 // if more requests have arrived meanwhile.
-func (s *leaseServer) renewFor(ctx context.Context, out *outbox, id int64, a *asked) {
+func (s *leaseServer) renewFor(ctx context.Context, out *outbox, id int64, a *pendingRenewals) {
 	// As in etcd, the header is taken before the renewal. A successful response
 	// then never has a later revision than the lease's revocation.
 	h := s.e.Feeds.KnownHeader()
 	s.e.Leases.Renew(ctx, id, func(ttl int64, err error) {
-		if out.add(a, &pb.LeaseKeepAliveResponse{Header: h, ID: id, TTL: ttl}, s.fault(ctx, err)) {
+		if out.add(a, &pb.LeaseKeepAliveResponse{Header: h, ID: id, TTL: ttl}, s.serviceError(ctx, err)) {
 			s.renewFor(ctx, out, id, a)
 		}
 	})
@@ -197,17 +197,17 @@ func (s *leaseServer) renewFor(ctx context.Context, out *outbox, id int64, a *as
 type outbox struct {
 	woken chan struct{}
 
-	mu      sync.Mutex
-	answers []*pb.LeaseKeepAliveResponse
-	asked   map[int64]*asked // by lease ID
-	closed  bool             // the client sends no more requests
-	err     error
+	mu        sync.Mutex
+	responses []*pb.LeaseKeepAliveResponse
+	pending   map[int64]*pendingRenewals // by lease ID
+	closed    bool                       // the client sends no more requests
+	err       error
 }
 
 // pendingRenewals counts the keep-alive requests for one lease that await a
 // response. They pile up while the coordinator is unavailable, because clients
 // keep repeating them.
-type asked struct {
+type pendingRenewals struct {
 	grant int64 // the lease's grant as known when they arrived, or 0
 	// now counts the requests that the renewal in flight serves, and next those
 	// that arrived after it began.
@@ -221,18 +221,18 @@ type asked struct {
 // A renewal that began under a different grant is superseded instead. It may be
 // waiting for unavailable members, only to report that the lease does not
 // exist.
-func (o *outbox) expect(id, grant int64) *asked {
+func (o *outbox) expect(id, grant int64) *pendingRenewals {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	a := &asked{grant: grant, now: 1}
-	if before := o.asked[id]; before != nil {
+	a := &pendingRenewals{grant: grant, now: 1}
+	if before := o.pending[id]; before != nil {
 		if before.grant == grant {
 			before.next++
 			return nil
 		}
 		a.now += before.now + before.next
 	}
-	o.asked[id] = a
+	o.pending[id] = a
 	return a
 }
 
@@ -241,25 +241,25 @@ func (o *outbox) expect(id, grant int64) *asked {
 //
 // As in etcd, an error ends the stream. The other pending responses are sent
 // first, so that one failing lease does not hide the renewal of the others.
-func (o *outbox) add(a *asked, resp *pb.LeaseKeepAliveResponse, err error) (again bool) {
+func (o *outbox) add(a *pendingRenewals, resp *pb.LeaseKeepAliveResponse, err error) (again bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.asked[resp.ID] != a {
+	if o.pending[resp.ID] != a {
 		return false
 	}
 	defer syncutil.Wake(o.woken)
 	if err == nil {
-		o.answers = append(o.answers, slices.Repeat([]*pb.LeaseKeepAliveResponse{resp}, a.now)...)
+		o.responses = append(o.responses, slices.Repeat([]*pb.LeaseKeepAliveResponse{resp}, a.now)...)
 	} else {
 		o.err = err
 	}
 	if a.now, a.next = a.next, 0; a.now == 0 {
-		delete(o.asked, resp.ID)
+		delete(o.pending, resp.ID)
 	}
 	return a.now > 0
 }
 
-func (o *outbox) last() {
+func (o *outbox) closeInput() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.closed = true
@@ -271,10 +271,10 @@ func (o *outbox) last() {
 func (o *outbox) send(stream pb.Lease_LeaseKeepAliveServer) error {
 	for {
 		o.mu.Lock()
-		answers, done, failed := o.answers, len(o.asked) == 0 && (o.closed || o.err != nil), o.err
-		o.answers = nil
+		responses, done, failed := o.responses, len(o.pending) == 0 && (o.closed || o.err != nil), o.err
+		o.responses = nil
 		o.mu.Unlock()
-		for _, resp := range answers {
+		for _, resp := range responses {
 			if err := stream.Send(resp); err != nil {
 				return err
 			}
@@ -290,8 +290,8 @@ func (o *outbox) send(stream pb.Lease_LeaseKeepAliveServer) error {
 	}
 }
 
-func (s *leaseServer) fault(ctx context.Context, err error) error {
-	return named(ctx, s.names, grpcError(s.e.Over(ctx, err)))
+func (s *leaseServer) serviceError(ctx context.Context, err error) error {
+	return nameCluster(ctx, s.nameClusters, grpcError(s.e.RequestError(ctx, err)))
 }
 
 var _ pb.LeaseServer = (*leaseServer)(nil)

@@ -21,11 +21,11 @@ import (
 )
 
 // A grant succeeds even if the clock cannot be read for its header.
-func TestAGrantDoesNotFailForItsHeader(t *testing.T) {
+func TestGrantSucceedsWithoutClock(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
 		put := &pb.PutRequest{Key: []byte(w.Key(0, 0))}
 		var g fakemeta.Gate
-		other := w.OpenApart(&g)
+		other := w.OpenWithGate(&g)
 		for held := false; !held; held, _ = other.Clock.Held() {
 			_, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(put)}})
 			require.NoError(t, err)
@@ -43,7 +43,7 @@ func TestAGrantDoesNotFailForItsHeader(t *testing.T) {
 
 // The header of a grant does not wait for a write in flight to an unavailable
 // member.
-func TestGrantWaitsForNoRevision(t *testing.T) {
+func TestGrantDoesNotWaitForWritesInFlight(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -60,7 +60,7 @@ func TestGrantWaitsForNoRevision(t *testing.T) {
 
 // Lease headers cover acknowledged writes, including those of another process
 // that this one has not seen yet.
-func TestHeadersOfLeasesCoverWhatWasAcknowledged(t *testing.T) {
+func TestLeaseHeadersCoverAcknowledgedWrites(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		s, other := &leaseServer{e: w.Engine}, w.Open()
 		acknowledged := func(i int) int64 {
@@ -83,7 +83,7 @@ func TestHeadersOfLeasesCoverWhatWasAcknowledged(t *testing.T) {
 
 // TimeToLive lists the keys that a cross-member transaction attached, although
 // its parts are applied after it is acknowledged.
-func TestKeysOfALease(t *testing.T) {
+func TestTimeToLiveListsKeysOfCrossMemberTxn(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		s := &leaseServer{e: w.Engine}
 		_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 3600})
@@ -103,9 +103,9 @@ func TestKeysOfALease(t *testing.T) {
 }
 
 // As in etcd, a rejected keep-alive fails with the reason.
-func TestKeepAliveThatIsRefused(t *testing.T) {
+func TestRejectedKeepAliveReturnsReason(t *testing.T) {
 	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
-		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{e: w.Engine, names: true}), nil, time.Second)
+		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{e: w.Engine, nameClusters: true}), nil, time.Second)
 		defer func() { _ = leases.Close() }()
 		w.Cluster.Clock.Set(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
 			return nil, rpctypes.ErrGRPCPermissionDenied
@@ -121,24 +121,24 @@ func TestKeepAliveThatIsRefused(t *testing.T) {
 // Each request on a stream gets a response from a renewal that began after it,
 // but a lease has only one renewal in flight.
 func TestRepeatedKeepAlives(t *testing.T) {
-	out := &outbox{woken: make(chan struct{}, 1), asked: map[int64]*asked{}}
+	out := &outbox{woken: make(chan struct{}, 1), pending: map[int64]*pendingRenewals{}}
 	a := out.expect(7, 1)
 	require.NotNil(t, a)
 	require.Nil(t, out.expect(7, 1))
 	require.Nil(t, out.expect(7, 1))
 	require.NotNil(t, out.expect(8, 2))
 	require.True(t, out.add(a, &pb.LeaseKeepAliveResponse{ID: 7, TTL: 1}, nil))
-	require.Len(t, out.answers, 1)
+	require.Len(t, out.responses, 1)
 	require.False(t, out.add(a, &pb.LeaseKeepAliveResponse{ID: 7, TTL: 2}, nil))
-	require.Len(t, out.answers, 3)
-	require.Len(t, out.asked, 1)
+	require.Len(t, out.responses, 3)
+	require.Len(t, out.pending, 1)
 	require.NotNil(t, out.expect(7, 1))
 }
 
 // A keep-alive for a new grant is neither delayed nor ended by an earlier one
 // for the same ID, which waits for every member to confirm that the lease does
 // not exist.
-func TestKeepAliveOfALaterGrant(t *testing.T) {
+func TestKeepAliveForNewGrantSupersedesEarlierOne(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		s := &leaseServer{e: w.Engine}
 		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(s), nil, time.Second)
@@ -151,14 +151,14 @@ func TestKeepAliveOfALaterGrant(t *testing.T) {
 		require.Nil(t, <-early)
 		_, err = s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 30})
 		require.NoError(t, err)
-		answers, err := leases.KeepAlive(t.Context(), 7)
+		responses, err := leases.KeepAlive(t.Context(), 7)
 		require.NoError(t, err)
 		for range 3 {
-			require.NotNil(t, <-answers)
+			require.NotNil(t, <-responses)
 		}
 		w.Cluster.Members[1].SetDown(false)
 		for range 3 {
-			require.NotNil(t, <-answers)
+			require.NotNil(t, <-responses)
 		}
 	})
 }

@@ -127,7 +127,7 @@ func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 
 // minTxnOps is the minimum of MemberTxnOps. A single put needs 9 operations,
 // and a transaction under locks needs more.
-const leastTxnOps = 20
+const minTxnOps = 20
 
 // withDefaults fills in unset fields and rejects invalid ones. topology.Open
 // validates the members' names and Sharding.
@@ -144,8 +144,8 @@ func (cfg *Config) withDefaults() error {
 		cfg.Logger = zap.NewNop()
 	}
 	cfg.Sharding = cfg.Sharding.withDefaults()
-	if ops := cfg.MemberTxnOps; 0 < ops && ops < leastTxnOps {
-		return invalid("Config.MemberTxnOps is %d, but the minimum is %d", ops, leastTxnOps)
+	if ops := cfg.MemberTxnOps; 0 < ops && ops < minTxnOps {
+		return invalid("Config.MemberTxnOps is %d, but the minimum is %d", ops, minTxnOps)
 	}
 	return errors.Join(
 		orDefault("MemberTxnOps", &cfg.MemberTxnOps, translate.MaxTxnOps),
@@ -227,7 +227,7 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 	}
 	e, err := engine.Open(ctx, cfg.engine(counters))
 	if err != nil {
-		err = public(err)
+		err = publicError(err)
 		if ended := ctx.Err(); ended != nil && !errors.Is(err, ended) {
 			// a gRPC status does not unwrap to the context's error
 			err = fmt.Errorf("%w (%w)", err, ended)
@@ -238,11 +238,11 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 	cli := &Client{engine: e, kvs: &kvServer{e: e}, watches: &watchServer{e: e}, leases: &leaseServer{e: e}}
 	// clientv3's watcher and lessor log through their client.
 	carrier := clientv3.NewCtxClient(context.Background(), clientv3.WithZapLogger(cfg.Logger)) //nolint:contextcheck // it outlives the call
-	cli.KV = clientv3.NewKVFromKVClient(bridge.KVClient(&kvServer{e: e, names: true}), carrier)
+	cli.KV = clientv3.NewKVFromKVClient(bridge.KVClient(&kvServer{e: e, nameClusters: true}), carrier)
 	cli.watcher = newWatcher(e, true, func(s pb.WatchServer) clientv3.Watcher {
 		return clientv3.NewWatchFromWatchClient(bridge.WatchClient(s), carrier)
 	})
-	cli.lessor = clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{e: e, names: true}), carrier, firstKeepAlive)
+	cli.lessor = clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{e: e, nameClusters: true}), carrier, firstKeepAliveTimeout)
 	return cli, nil
 }
 
@@ -256,12 +256,12 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 // neither c nor other clients. Errors are etcd's own and do not name a cluster,
 // because code written for etcd compares them with ==.
 func (c *Client) Install(cli *clientv3.Client) {
-	life := c.engine.LifeOf(cli)
-	cli.KV = clientv3.NewKVFromKVClient(life.KVClient(c.kvs), cli)
+	lifecycle := c.engine.LifecycleOf(cli)
+	cli.KV = clientv3.NewKVFromKVClient(lifecycle.KVClient(c.kvs), cli)
 	cli.Watcher = newWatcher(c.engine, false, func(s pb.WatchServer) clientv3.Watcher {
-		return clientv3.NewWatchFromWatchClient(life.WatchClient(s), cli)
+		return clientv3.NewWatchFromWatchClient(lifecycle.WatchClient(s), cli)
 	})
-	cli.Lease = clientv3.NewLeaseFromLeaseClient(life.LeaseClient(c.leases), cli, firstKeepAlive)
+	cli.Lease = clientv3.NewLeaseFromLeaseClient(lifecycle.LeaseClient(c.leases), cli, firstKeepAliveTimeout)
 }
 
 // Register registers the meta cluster's KV, Watch and Lease services with a
@@ -289,7 +289,7 @@ func (c *Client) Register(s grpc.ServiceRegistrar) {
 //     there is no other problem.
 //
 // Call it at most every few seconds.
-func (c *Client) Health(ctx context.Context) error { return public(c.engine.Health(ctx)) }
+func (c *Client) Health(ctx context.Context) error { return publicError(c.engine.Health(ctx)) }
 
 // Close stops the client. It cancels watches, stops renewing leases, and fails
 // waiting requests with [ErrClosed]. It waits about a second for writes in

@@ -12,7 +12,7 @@ import (
 type stateCollector struct {
 	e atomic.Pointer[engine.Engine] // nil until the engine is open
 
-	up, coordinatorUp, memberUp, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, killed, leases *prometheus.Desc
+	up, coordinatorUp, memberUp, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases *prometheus.Desc
 }
 
 func newStateCollector() *stateCollector {
@@ -37,13 +37,13 @@ func newStateCollector() *stateCollector {
 		held:          desc("clock_held", "1 while this process holds the clock and allocates stamps in memory."),
 		counted:       desc("stamps_counted_total", "Stamps that this process allocated in memory rather than on the coordinator."),
 		leases:        desc("leases", "Leases recorded on at least one member."),
-		killed:        desc("fenced_marks_total", "Stamps of any process that were rejected by a fence raised for a missing stamp."),
+		fencedMarks:   desc("fenced_marks_total", "Stamps of any process that were rejected by a fence raised for a missing stamp."),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (s *stateCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{s.up, s.coordinatorUp, s.memberUp, s.closed, s.highest, s.lag, s.watchers, s.lagging, s.events, s.logBytes, s.waiting, s.pending, s.grace, s.epoch, s.held, s.counted, s.killed, s.leases} {
+	for _, d := range []*prometheus.Desc{s.up, s.coordinatorUp, s.memberUp, s.closed, s.highest, s.lag, s.watchers, s.lagging, s.events, s.logBytes, s.waiting, s.pending, s.grace, s.epoch, s.held, s.counted, s.fencedMarks, s.leases} {
 		ch <- d
 	}
 }
@@ -57,17 +57,17 @@ func (s *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
-	yes := func(d *prometheus.Desc, is bool, labels ...string) {
+	boolGauge := func(d *prometheus.Desc, is bool, labels ...string) {
 		gauge(d, map[bool]float64{true: 1}[is], labels...)
 	}
-	over := e.Life.Stopped()
-	yes(s.up, !over)
-	if over {
+	stopped := e.Stopper.Stopped()
+	boolGauge(s.up, !stopped)
+	if stopped {
 		return // the other values would be stale
 	}
-	yes(s.coordinatorUp, e.Clock.Answers())
+	boolGauge(s.coordinatorUp, e.Clock.Available())
 	for _, m := range e.Members {
-		yes(s.memberUp, m.Watched(), m.Name)
+		boolGauge(s.memberUp, m.Up(), m.Name)
 	}
 	f := e.Feeds.Now()
 	if f == nil {
@@ -92,6 +92,6 @@ func (s *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	held, counted := e.Clock.Held()
 	gauge(s.held, map[bool]float64{true: 1}[held])
 	ch <- prometheus.MustNewConstMetric(s.counted, prometheus.CounterValue, float64(counted))
-	gauge(s.leases, float64(e.Leases.Book().Count()))
-	ch <- prometheus.MustNewConstMetric(s.killed, prometheus.CounterValue, float64(f.Log.FencedMarks()))
+	gauge(s.leases, float64(e.Leases.Cache().Count()))
+	ch <- prometheus.MustNewConstMetric(s.fencedMarks, prometheus.CounterValue, float64(f.Log.FencedMarks()))
 }

@@ -12,7 +12,7 @@ import (
 
 // A stopped client reports only metaetcd_up. Stale values would look current,
 // and hide an unavailable member from alerts.
-func TestAStoppedClientSaysOnlyThat(t *testing.T) {
+func TestStoppedClientReportsOnlyUp(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		state, reg := newStateCollector(), prometheus.NewRegistry()
 		state.e.Store(w.Engine)
@@ -29,7 +29,7 @@ func TestAStoppedClientSaysOnlyThat(t *testing.T) {
 		require.Subset(t, shown(), map[string]float64{"metaetcd_up": 1, "metaetcd_member_up": 1})
 		_, err := w.Cluster.Members[0].Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte("stray")})
 		require.NoError(t, err)
-		<-w.Life.Context().Done()
+		<-w.Stopper.Context().Done()
 		require.Equal(t, map[string]float64{"metaetcd_up": 0}, shown())
 	})
 }

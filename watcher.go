@@ -18,47 +18,47 @@ import (
 // only for a whole stream, so watcher keeps separate streams for each set of
 // members.
 type watcher struct {
-	e     *engine.Engine
-	names bool // see kvServer
-	dial  func(s pb.WatchServer) clientv3.Watcher
+	e            *engine.Engine
+	nameClusters bool // see kvServer
+	dial         func(s pb.WatchServer) clientv3.Watcher
 
-	mu     sync.Mutex
-	on     map[string]clientv3.Watcher // by set of members
-	closed bool
+	mu        sync.Mutex
+	byMembers map[string]clientv3.Watcher // by set of members
+	closed    bool
 }
 
 // newWatcher returns a Watcher that uses dial to connect to a Watch service.
 // Without an AwayTimeout, one such connection serves all watches.
-func newWatcher(e *engine.Engine, names bool, dial func(s pb.WatchServer) clientv3.Watcher) clientv3.Watcher {
-	if e.Patient() {
+func newWatcher(e *engine.Engine, nameClusters bool, dial func(s pb.WatchServer) clientv3.Watcher) clientv3.Watcher {
+	if e.WaitsForever() {
 		return dial(&watchServer{e: e})
 	}
-	return &watcher{e: e, names: names, dial: dial, on: map[string]clientv3.Watcher{}}
+	return &watcher{e: e, nameClusters: nameClusters, dial: dial, byMembers: map[string]clientv3.Watcher{}}
 }
 
 // Watch implements clientv3.Watcher.
 func (w *watcher) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
 	op := clientv3.OpGet(key, opts...)
-	return w.of(w.e.Reads.MembersOf(op.KeyBytes(), op.RangeBytes())).Watch(ctx, key, opts...)
+	return w.forMembers(w.e.Reads.MembersOf(op.KeyBytes(), op.RangeBytes())).Watch(ctx, key, opts...)
 }
 
-func (w *watcher) of(members []int) clientv3.Watcher {
+func (w *watcher) forMembers(members []int) clientv3.Watcher {
 	name := fmt.Sprint(members)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.on[name] == nil {
-		w.on[name] = w.dial(&awaitingServer{watchServer{e: w.e}, members, w.names})
+	if w.byMembers[name] == nil {
+		w.byMembers[name] = w.dial(&timeoutWatchServer{watchServer{e: w.e}, members, w.nameClusters})
 		if w.closed {
-			_ = w.on[name].Close() // it has no watches yet
+			_ = w.byMembers[name].Close() // it has no watches yet
 		}
 	}
-	return w.on[name]
+	return w.byMembers[name]
 }
 
 func (w *watcher) all() (all []clientv3.Watcher) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, o := range w.on {
+	for _, o := range w.byMembers {
 		all = append(all, o)
 	}
 	return all
@@ -89,23 +89,23 @@ func (w *watcher) Close() error {
 
 // timeoutWatchServer is a Watch service whose streams fail once one of the
 // members has been unavailable for Config.AwayTimeout.
-type awaitingServer struct {
+type timeoutWatchServer struct {
 	watchServer
-	members []int
-	names   bool
+	members      []int
+	nameClusters bool
 }
 
 // Watch implements pb.WatchServer.
-func (s *awaitingServer) Watch(stream pb.Watch_WatchServer) error {
-	ctx, done := s.e.AwaitingOn(stream.Context(), s.members)
-	return named(stream.Context(), s.names, grpcError(done(s.e.Watch(within{stream, ctx}))))
+func (s *timeoutWatchServer) Watch(stream pb.Watch_WatchServer) error {
+	ctx, done := s.e.WithMembersTimeout(stream.Context(), s.members)
+	return nameCluster(stream.Context(), s.nameClusters, grpcError(done(s.e.Watch(streamWithContext{stream, ctx}))))
 }
 
 // streamWithContext overrides the context of a stream.
-type within struct {
+type streamWithContext struct {
 	pb.Watch_WatchServer
 	ctx context.Context
 }
 
 // Context implements grpc.ServerStream.
-func (s within) Context() context.Context { return s.ctx }
+func (s streamWithContext) Context() context.Context { return s.ctx }

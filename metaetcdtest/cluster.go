@@ -25,9 +25,9 @@ type Cluster struct {
 	// Members are named "member-0", "member-1" and so on. They do not change.
 	Members []*Node
 
-	t      testing.TB
-	opts   *options
-	census census
+	t    testing.TB
+	opts *options
+	logs logCounter
 }
 
 // New starts a coordinator and the given number of members, at least one, and
@@ -45,7 +45,7 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 		c.Members = append(c.Members, newNode(t, fmt.Sprintf("member-%d", i), o.servers, t.TempDir(), o.noFsync, o))
 	}
 	nodes := c.Nodes()
-	t.Cleanup(func() { c.census.report(t) })
+	t.Cleanup(func() { c.logs.report(t) })
 	t.Cleanup(func() { closeNodes(nodes) })
 	startNodes(t, nodes)
 	return c
@@ -93,8 +93,8 @@ func (c *Cluster) config(t testing.TB, client func(*Node, testing.TB) *clientv3.
 	cfg := metaetcd.Config{
 		Coordinator: client(c.Coordinator, t),
 		Sharding:    c.opts.sharding,
-		Logger:      c.census.logger(c.opts.logger),
-		Canary:      c.census.canary(),
+		Logger:      c.logs.logger(c.opts.logger),
+		Canary:      c.logs.canary(),
 	}
 	for _, m := range c.Members {
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name(), Client: client(m, t)})

@@ -15,34 +15,34 @@ import (
 
 // logCounter counts the clock holds and canary failures that a Cluster's
 // processes log. It is safe for concurrent use.
-type census struct{ processes, holds, refusals atomic.Int64 }
+type logCounter struct{ processes, holds, canaryFailures atomic.Int64 }
 
 // canary reports whether the next process should enable the canary. The others
 // keep the default, so that both modes are tested.
-func (c *census) canary() bool {
+func (c *logCounter) canary() bool {
 	return c.processes.Add(1)%2 == 0 || os.Getenv("METAETCDTEST_CANARY") != ""
 }
 
 // logger returns lg with a hook that counts the messages.
-func (c *census) logger(lg *zap.Logger) *zap.Logger {
+func (c *logCounter) logger(lg *zap.Logger) *zap.Logger {
 	nowhere := zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), zapcore.AddSync(io.Discard), zap.InfoLevel)
 	counting := zapcore.RegisterHooks(nowhere, func(e zapcore.Entry) error {
 		switch e.Message {
 		case clock.HeldMessage:
 			c.holds.Add(1)
 		case engine.CanaryMessage:
-			c.refusals.Add(1)
+			c.canaryFailures.Add(1)
 		}
 		return nil
 	})
 	return lg.WithOptions(zap.WrapCore(func(core zapcore.Core) zapcore.Core { return zapcore.NewTee(core, counting) }))
 }
 
-func (c *census) report(t testing.TB) {
+func (c *logCounter) report(t testing.TB) {
 	if n := c.holds.Load(); n > 0 {
 		t.Logf("metaetcdtest: holds of the clock: %d", n)
 	}
-	if n := c.refusals.Load(); n > 0 {
+	if n := c.canaryFailures.Load(); n > 0 {
 		t.Errorf("metaetcdtest: %d times (WithLogger shows the keys): %s", n, engine.CanaryMessage)
 	}
 }

@@ -20,7 +20,7 @@ const (
 	// hung is how long a request must block for the node to count as cut off.
 	hung = 300 * time.Millisecond
 	// waitTimeout limits waits that must succeed.
-	patience = time.Minute
+	waitTimeout = time.Minute
 )
 
 func newNode(t *testing.T) *metaetcdtest.Node {
@@ -37,7 +37,7 @@ func put(ctx context.Context, cli *clientv3.Client, timeout time.Duration) error
 
 // drain reads a connection to its end and returns why it ended.
 func drain(conn net.Conn) error {
-	_ = conn.SetReadDeadline(time.Now().Add(patience))
+	_ = conn.SetReadDeadline(time.Now().Add(waitTimeout))
 	_, err := io.Copy(io.Discard, conn)
 	return errors.Join(err, conn.Close())
 }
@@ -52,7 +52,7 @@ func identity(t *testing.T, cli *clientv3.Client) (clusterID, memberID uint64) {
 func TestRestartKeepsDataAndIdentity(t *testing.T) {
 	n := newNode(t)
 	cli := n.Client(t)
-	require.NoError(t, put(t.Context(), cli, patience))
+	require.NoError(t, put(t.Context(), cli, waitTimeout))
 	cluster, member := identity(t, cli)
 	endpoint := n.Endpoint()
 
@@ -72,7 +72,7 @@ func TestRestartKeepsDataAndIdentity(t *testing.T) {
 func TestWipeKeepsOnlyIdentity(t *testing.T) {
 	n := newNode(t)
 	cli := n.Client(t)
-	require.NoError(t, put(t.Context(), cli, patience))
+	require.NoError(t, put(t.Context(), cli, waitTimeout))
 	cluster, _ := identity(t, cli)
 
 	n.Stop()
@@ -106,39 +106,39 @@ func TestStopEndsWatchesAtOnce(t *testing.T) {
 func TestDelay(t *testing.T) {
 	n := newNode(t)
 	cli, direct := n.Client(t), n.DirectClient(t)
-	require.NoError(t, put(t.Context(), cli, patience))
-	require.NoError(t, put(t.Context(), direct, patience))
+	require.NoError(t, put(t.Context(), cli, waitTimeout))
+	require.NoError(t, put(t.Context(), direct, waitTimeout))
 
 	const delay = time.Second
 	n.Delay(delay)
 	start := time.Now()
-	require.NoError(t, put(t.Context(), cli, patience))
+	require.NoError(t, put(t.Context(), cli, waitTimeout))
 	require.GreaterOrEqual(t, time.Since(start), 2*delay)
 
 	start = time.Now()
-	require.NoError(t, put(t.Context(), direct, patience))
+	require.NoError(t, put(t.Context(), direct, waitTimeout))
 	require.Less(t, time.Since(start), 2*delay, "the direct client went through the proxy")
 
 	n.Delay(0)
 	start = time.Now()
-	require.NoError(t, put(t.Context(), cli, patience))
+	require.NoError(t, put(t.Context(), cli, waitTimeout))
 	require.Less(t, time.Since(start), 2*delay)
 }
 
 func TestCutHangsAndHealDelivers(t *testing.T) {
 	n := newNode(t)
 	cli, direct := n.Client(t), n.DirectClient(t)
-	require.NoError(t, put(t.Context(), cli, patience))
+	require.NoError(t, put(t.Context(), cli, waitTimeout))
 	watch := cli.Watch(t.Context(), "k")
-	require.NoError(t, put(t.Context(), cli, patience))
+	require.NoError(t, put(t.Context(), cli, waitTimeout))
 	<-watch
 
 	n.Cut()
 	require.ErrorIs(t, put(t.Context(), cli, hung), context.DeadlineExceeded)
 	require.ErrorIs(t, put(t.Context(), n.Client(t), hung), context.DeadlineExceeded, "a new connection got through")
-	require.NoError(t, put(t.Context(), direct, patience))
-	answer := make(chan error, 1)
-	go func() { answer <- put(context.Background(), cli, patience) }()
+	require.NoError(t, put(t.Context(), direct, waitTimeout))
+	result := make(chan error, 1)
+	go func() { result <- put(context.Background(), cli, waitTimeout) }()
 	select {
 	case resp := <-watch:
 		t.Fatalf("a watch response passed the cut: %v", resp)
@@ -146,14 +146,14 @@ func TestCutHangsAndHealDelivers(t *testing.T) {
 	}
 
 	n.Heal()
-	require.NoError(t, <-answer)
+	require.NoError(t, <-result)
 	require.NotEmpty(t, (<-watch).Events)
 }
 
 func TestRefuseResetsAndHealAccepts(t *testing.T) {
 	n := newNode(t)
 	cli := n.Client(t)
-	require.NoError(t, put(t.Context(), cli, patience))
+	require.NoError(t, put(t.Context(), cli, waitTimeout))
 	addr := n.Endpoint()
 	open, err := net.Dial("tcp", addr)
 	require.NoError(t, err)
@@ -170,20 +170,20 @@ func TestRefuseResetsAndHealAccepts(t *testing.T) {
 	require.Error(t, put(t.Context(), cli, hung))
 
 	n.Heal()
-	require.Eventually(t, func() bool { return put(t.Context(), cli, 5*time.Second) == nil }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return put(t.Context(), cli, 5*time.Second) == nil }, waitTimeout, 10*time.Millisecond)
 }
 
 func TestLeaderMoves(t *testing.T) {
 	n := metaetcdtest.Plain(t, metaetcdtest.WithServers(3), metaetcdtest.WithUnsafeNoFsync())
 	require.Len(t, n.Endpoints(), 3)
 	cli := n.Client(t)
-	require.NoError(t, put(t.Context(), cli, patience))
+	require.NoError(t, put(t.Context(), cli, waitTimeout))
 
 	var old int
-	require.Eventually(t, func() bool { old = n.Leader(); return old >= 0 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { old = n.Leader(); return old >= 0 }, waitTimeout, 10*time.Millisecond)
 	n.StopServer(old)
 	require.Eventually(t, func() bool {
 		return n.Leader() != old && put(t.Context(), cli, 5*time.Second) == nil
-	}, patience, 50*time.Millisecond)
+	}, waitTimeout, 50*time.Millisecond)
 	n.StartServer(old)
 }

@@ -38,7 +38,7 @@ type process struct {
 	serves       chan struct{}
 	failed       chan error    // buffers the exit error
 	gone         chan struct{} // closed when the process has ended
-	asked        chan struct{} // closed to stop waitReady
+	stopping     chan struct{} // closed to stop waitReady
 	cli          *clientv3.Client
 }
 
@@ -60,7 +60,7 @@ func startProcess(binary string, cfg *embed.Config) (instance, error) {
 	}
 	p := &process{
 		cmd: exec.Command(binary, flags(cfg, client, peer)...), client: client, peer: peer, cli: cli,
-		serves: make(chan struct{}), failed: make(chan error, 1), gone: make(chan struct{}), asked: make(chan struct{}),
+		serves: make(chan struct{}), failed: make(chan error, 1), gone: make(chan struct{}), stopping: make(chan struct{}),
 	}
 	p.cmd.SysProcAttr = endWithParent()
 	p.cmd.Env = append(p.cmd.Environ(), serveEnv+"=1")
@@ -160,7 +160,7 @@ func (p *process) waitReady() {
 		defer cancel()
 		select {
 		case <-p.gone:
-		case <-p.asked:
+		case <-p.stopping:
 		case <-ctx.Done():
 		}
 	}()
@@ -210,7 +210,7 @@ func (p *process) kill() {
 
 // await waits for the process to exit and releases its resources.
 func (p *process) await() {
-	close(p.asked)
+	close(p.stopping)
 	<-p.gone
 	_ = p.cli.Close()
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // A snapshot of a meta cluster can be imported into different members.
-func TestBackupAndWayIn(t *testing.T) {
+func TestBackupAndImport(t *testing.T) {
 	first := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	cli := first.Client(t)
 	lease, err := cli.Grant(t.Context(), 900)
@@ -26,8 +26,8 @@ func TestBackupAndWayIn(t *testing.T) {
 	}
 	want := list(t, cli)
 	file := filepath.Join(t.TempDir(), "backup.db")
-	said := succeed(t, append(flagsOf(first), "snapshot", "save", file)...)
-	require.Contains(t, said, "30 keys at revision 101")
+	output := succeed(t, append(flagsOf(first), "snapshot", "save", file)...)
+	require.Contains(t, output, "30 keys at revision 101")
 	left, err := os.ReadDir(filepath.Dir(file))
 	require.NoError(t, err)
 	require.Len(t, left, 1, "temporary files remain")
@@ -66,7 +66,7 @@ func list(t *testing.T, cli *metaetcd.Client) (all []string) {
 }
 
 // An invalid import or save fails with one line of output and exit code 1 or 2.
-func TestWrongBackups(t *testing.T) {
+func TestBackupErrors(t *testing.T) {
 	dir := t.TempDir()
 	garbage := filepath.Join(dir, "garbage")
 	require.NoError(t, os.WriteFile(garbage, []byte("no snapshot"), 0o600))
@@ -74,7 +74,7 @@ func TestWrongBackups(t *testing.T) {
 	for _, c := range []struct {
 		args []string
 		code int
-		says string
+		want string
 	}{
 		{[]string{"snapshot", "status", garbage}, 1, "is not a complete snapshot"},
 		{[]string{"snapshot", "status", filepath.Join(dir, "none")}, 1, "no such file"},
@@ -87,10 +87,10 @@ func TestWrongBackups(t *testing.T) {
 		{append(nowhere, "import", "--from", garbage, "--from-user", "a:b"), 2, "is a file"},
 		{append(nowhere, "import", "--from", "http://127.0.0.1:1"), 1, "does not respond"},
 	} {
-		t.Run(c.says, func(t *testing.T) {
+		t.Run(c.want, func(t *testing.T) {
 			o := call(t, c.args...)
 			require.Equal(t, c.code, o.code, o.stderr)
-			require.Contains(t, o.stderr, c.says)
+			require.Contains(t, o.stderr, c.want)
 			require.Regexp(t, `^metaetcd: [^\n]+\n$`, o.stderr)
 		})
 	}

@@ -135,7 +135,7 @@ func TestDeployment(t *testing.T) {
 	for _, etcd := range etcds {
 		select {
 		case <-etcd.Server.ReadyNotify():
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			require.FailNow(t, "an etcd does not start")
 		}
 	}
@@ -157,7 +157,7 @@ func TestDeployment(t *testing.T) {
 	}
 	tls, err := secrets("user", "user").ClientConfig()
 	require.NoError(t, err)
-	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{composed.url}, TLS: tls, Logger: zap.NewNop(), DialTimeout: patience})
+	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{composed.url}, TLS: tls, Logger: zap.NewNop(), DialTimeout: waitTimeout})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, cli.Close()) }()
 	_, err = cli.Put(t.Context(), "/greeting", "hello")
@@ -169,7 +169,7 @@ func TestDeployment(t *testing.T) {
 
 	for _, c := range []struct {
 		url, of, as string
-		welcome     bool
+		accepted    bool
 	}{
 		{composed.url, "user", "user", true},
 		{installed.url, "user", "user", true},
@@ -180,9 +180,9 @@ func TestDeployment(t *testing.T) {
 	} {
 		tls, err := secrets(c.of, c.as).ClientConfig()
 		require.NoError(t, err)
-		client := http.Client{Transport: &http.Transport{TLSClientConfig: tls, DisableKeepAlives: true}, Timeout: patience}
+		client := http.Client{Transport: &http.Transport{TLSClientConfig: tls, DisableKeepAlives: true}, Timeout: waitTimeout}
 		resp, err := client.Get(c.url + "/health")
-		if !c.welcome {
+		if !c.accepted {
 			require.ErrorContains(t, err, "tls", "%s as %s", c.url, c.as)
 			continue
 		}

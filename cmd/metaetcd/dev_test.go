@@ -47,7 +47,7 @@ func TestStatus(t *testing.T) {
 
 	put, err := cluster.Client(t).Put(t.Context(), "/a", "b")
 	require.NoError(t, err)
-	args[1] = "--dial-timeout=" + patience.String()
+	args[1] = "--dial-timeout=" + waitTimeout.String()
 	var s status.Status
 	require.NoError(t, json.Unmarshal([]byte(succeed(t, append(args, "-w=json")...)), &s))
 	require.Equal(t, put.Header.Revision, s.Meta.Revision)

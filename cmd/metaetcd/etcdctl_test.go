@@ -30,7 +30,7 @@ func TestEtcdctl(t *testing.T) {
 	t.Run("maintenance", func(t *testing.T) { maintenance(t, ctl, server.url) })
 	t.Run("make-mirror", func(t *testing.T) { mirror(t, ctl, server.url) })
 	web(t, server.url)
-	t.Run("unsupported commands", func(t *testing.T) { refused(t, ctl) })
+	t.Run("unsupported commands", func(t *testing.T) { unsupported(t, ctl) })
 	if os.Getenv("METAETCD_LONG") != "" {
 		t.Run("checks", func(t *testing.T) { checks(t, ctl) })
 	}
@@ -145,7 +145,7 @@ func mirror(t *testing.T, ctl etcdctl, url string) {
 	defer stop()
 	arrives := func(key, value string) {
 		t.Helper()
-		require.Eventually(t, func() bool { return ctl.run("get", "--print-value-only", key) == value+"\n" }, patience, 50*time.Millisecond)
+		require.Eventually(t, func() bool { return ctl.run("get", "--print-value-only", key) == value+"\n" }, waitTimeout, 50*time.Millisecond)
 	}
 	arrives("/copy/1", "one")
 	ctl.run("put", "/m/2", "two")
@@ -163,7 +163,7 @@ func checks(t *testing.T, ctl etcdctl) {
 	}
 }
 
-func refused(t *testing.T, ctl etcdctl) {
+func unsupported(t *testing.T, ctl etcdctl) {
 	ctl.t = t
 	for args, want := range map[string]string{
 		"move-leader 1":                               "a meta cluster has no leader",

@@ -17,15 +17,15 @@ import (
 
 // post sends JSON to the gateway and returns the response, or the first message
 // of a stream.
-func post(ctx context.Context, t *testing.T, url, body string) (status int, answer map[string]any) {
+func post(ctx context.Context, t *testing.T, url, body string) (status int, result map[string]any) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(body))
 	require.NoError(t, err)
 	resp, err := http.DefaultClient.Do(req)
 	require.NoError(t, err)
 	defer func() { _ = resp.Body.Close() }()
-	require.NoError(t, json.NewDecoder(resp.Body).Decode(&answer))
-	return resp.StatusCode, answer
+	require.NoError(t, json.NewDecoder(resp.Body).Decode(&result))
+	return resp.StatusCode, result
 }
 
 func get(t *testing.T, url string) (status int, body string) {

@@ -35,15 +35,15 @@ func TestMoveToMoreMembers(t *testing.T) {
 		code <- run(t.Context(), append(flagsOf(second), "import", "--follow", "--from", s.url), w, w)
 		_ = w.Close()
 	}()
-	var said []string
+	var output []string
 	for lines := bufio.NewScanner(out); lines.Scan(); {
-		if said = append(said, lines.Text()); strings.Contains(lines.Text(), "following the source") {
+		if output = append(output, lines.Text()); strings.Contains(lines.Text(), "following the source") {
 			for i := range 50 {
 				put(i)
 			}
 			require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGUSR1))
 		}
 	}
-	require.Zero(t, <-code, strings.Join(said, "\n"))
+	require.Zero(t, <-code, strings.Join(output, "\n"))
 	require.Equal(t, list(t, cli), list(t, second.Client(t)))
 }

@@ -20,7 +20,7 @@ import (
 // pile up.
 func TestLimits(t *testing.T) {
 	t.Parallel()
-	const most = 4
+	const maxRequests = 4
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
 	server := startServing(t, append([]string{
 		"serve", "--listen-client-urls=http://127.0.0.1:0", "--max-request-bytes=4096", "--max-concurrent-requests=4", "--max-concurrent-streams=6",
@@ -33,7 +33,7 @@ func TestLimits(t *testing.T) {
 
 	cluster.Members[0].Cut()
 	var waiting sync.WaitGroup
-	for range most {
+	for range maxRequests {
 		waiting.Go(func() {
 			_, err := cli.Put(t.Context(), "/waits", "")
 			for err == rpctypes.ErrTooManyRequests { //nolint:errorlint // as users compare it
@@ -49,7 +49,7 @@ func TestLimits(t *testing.T) {
 		defer cancel()
 		_, err := cli.Put(ctx, "/refused", "")
 		return err == rpctypes.ErrTooManyRequests //nolint:errorlint // as users compare it
-	}, patience, 10*time.Millisecond)
+	}, waitTimeout, 10*time.Millisecond)
 	status, err := cli.Status(t.Context(), server.url) // Status still works
 	require.NoError(t, err)
 	require.Contains(t, strings.Join(status.Errors, ""), "member member-0")
@@ -73,8 +73,8 @@ func dial(t *testing.T, url string) *clientv3.Client {
 	return cli
 }
 
-// TestWaiting starts a server before one of its clusters.
-func TestWaiting(t *testing.T) {
+// TestServeWaitsForClusters starts a server before one of its clusters.
+func TestServeWaitsForClusters(t *testing.T) {
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	cluster.Members[1].Refuse()
@@ -97,7 +97,7 @@ func TestForeignWrite(t *testing.T) {
 	select {
 	case <-server.ended:
 		require.Equal(t, 1, server.stop())
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		require.Fail(t, "the server is still running")
 	}
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // waitTimeout limits waits that must succeed, even on a slow machine.
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
 // served is a `metaetcd serve` or `metaetcd dev` that runs in this process.
 type served struct {
@@ -76,7 +76,7 @@ func startLogging(t *testing.T, logged func(string), args ...string) *served {
 	})
 	select {
 	case s.url = <-urls:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 	}
 	if s.url == "" {
 		s.stop()
@@ -106,7 +106,7 @@ func newEtcdctl(t *testing.T, url string, flags ...string) etcdctl {
 	t.Helper()
 	path, err := buildEtcdctl()
 	require.NoError(t, err, path)
-	return etcdctl{t, path, append([]string{"--endpoints=" + url, "--command-timeout=" + patience.String(), "--dial-timeout=" + patience.String()}, flags...)}
+	return etcdctl{t, path, append([]string{"--endpoints=" + url, "--command-timeout=" + waitTimeout.String(), "--dial-timeout=" + waitTimeout.String()}, flags...)}
 }
 
 func (e etcdctl) command(ctx context.Context, args ...string) *exec.Cmd {
@@ -165,7 +165,7 @@ func (e etcdctl) stream(args ...string) (next func() string, stop func()) {
 		case line, ok := <-lines:
 			require.True(e.t, ok, "etcdctl %s has ended", strings.Join(args, " "))
 			return line
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			require.Fail(e.t, "no output", "etcdctl %s", strings.Join(args, " "))
 			return ""
 		}

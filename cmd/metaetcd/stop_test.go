@@ -42,20 +42,20 @@ func TestGracefulStop(t *testing.T) {
 	}
 
 	cluster.Members[0].Cut()
-	answer := make(chan error, 1)
+	result := make(chan error, 1)
 	go func() {
 		_, err := begun.Put(t.Context(), "/watched", "yes")
-		answer <- err
+		result <- err
 	}()
 	require.Eventually(t, func() bool {
 		_, metrics := get(t, leaves.url+"/metrics")
 		return strings.Contains(metrics, `grpc_server_started_total{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1`)
-	}, patience, 10*time.Millisecond)
+	}, waitTimeout, 10*time.Millisecond)
 	stopped := make(chan int, 1)
 	go func() { stopped <- leaves.stop() }()
 	<-stopping
 	cluster.Members[0].Heal()
-	require.NoError(t, <-answer)
+	require.NoError(t, <-result)
 	require.Zero(t, <-stopped)
 	for _, w := range watches {
 		resp := <-w
@@ -69,11 +69,11 @@ func TestStopWhileWaiting(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	args := []string{"serve", "--listen-client-urls=http://127.0.0.1:0", "--coordinator=http://127.0.0.1:1", "--member=ash=http://127.0.0.1:1", "--dial-timeout=100ms"}
-	var said bytes.Buffer
+	var output bytes.Buffer
 	require.Zero(t, run(ctx, args, io.Discard, writerFunc(func(p []byte) (int, error) { // it logs that it is waiting
 		cancel()
-		return said.Write(p)
-	})), &said)
+		return output.Write(p)
+	})), &output)
 }
 
 type writerFunc func(p []byte) (int, error)

@@ -87,7 +87,7 @@ func TestMutualTLS(t *testing.T) {
 
 // A running process picks up a new CA from the same file when the clusters
 // change their certificates.
-func TestRenewedAuthority(t *testing.T) {
+func TestCARotation(t *testing.T) {
 	dir := t.TempDir()
 	files := makeCertificates(t, dir)
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
@@ -100,22 +100,22 @@ func TestRenewedAuthority(t *testing.T) {
 	clusters, err := flags.Dial(t.Context(), zap.NewNop())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, clusters.Close()) }()
-	answers := func(within time.Duration) error {
+	ping := func(within time.Duration) error {
 		ctx, cancel := context.WithTimeout(t.Context(), within)
 		defer cancel()
 		_, err := clusters.Coordinator.Get(ctx, "k")
 		return err
 	}
-	require.NoError(t, answers(30*time.Second))
+	require.NoError(t, ping(30*time.Second))
 	cluster.Coordinator.Stop()
 	makeCertificates(t, dir)
 	cluster.Coordinator.Start()
-	require.NoError(t, answers(30*time.Second))
+	require.NoError(t, ping(30*time.Second))
 
 	other, err := os.ReadFile(makeCertificates(t, t.TempDir()).ca)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(files.ca, other, 0o600))
 	cluster.Coordinator.Stop()
 	cluster.Coordinator.Start()
-	require.Error(t, answers(3*time.Second), "servers are not verified")
+	require.Error(t, ping(3*time.Second), "servers are not verified")
 }

@@ -39,7 +39,7 @@ func (s *spans) Export(_ context.Context, r *collector.ExportTraceServiceRequest
 }
 
 // inOneTrace reports whether one trace has all these spans.
-func (s *spans) together(names ...string) bool {
+func (s *spans) inOneTrace(names ...string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, trace := range s.names {
@@ -76,6 +76,6 @@ func TestTracing(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, server.stop()) // flushes the spans
 	require.Eventually(t, func() bool {
-		return got.together("etcdserverpb.KV/Put", "Put", "Txn member-0", "etcdserverpb.KV/Txn")
-	}, patience, 10*time.Millisecond, "%v", got.names)
+		return got.inOneTrace("etcdserverpb.KV/Put", "Put", "Txn member-0", "etcdserverpb.KV/Txn")
+	}, waitTimeout, 10*time.Millisecond, "%v", got.names)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // Commands that need all clusters time out if one is unavailable.
-func TestClustersThatAreAway(t *testing.T) {
+func TestUnavailableClusterTimesOut(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	cluster.Client(t)
 	fails := func(name string) {
@@ -31,7 +31,7 @@ func TestClustersThatAreAway(t *testing.T) {
 
 // A server starts while a member is unavailable, and other commands report on
 // the remaining ones, even with a password.
-func TestMemberIsAwayAtTheStart(t *testing.T) {
+func TestStartWithUnavailableMember(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	for _, n := range cluster.Nodes() {
 		etcd := n.Client(t)

@@ -13,7 +13,7 @@ import (
 
 // A usage error prints one line and exits with code 2. Nothing listens on the
 // addresses, which shows that no cluster is contacted.
-func TestCalledWrongly(t *testing.T) {
+func TestUsageErrors(t *testing.T) {
 	const clock, ash = "--coordinator=http://127.0.0.1:1", "--member=ash=http://127.0.0.1:2"
 	dir := t.TempDir()
 	file := func(name, text string) string {
@@ -103,7 +103,7 @@ func TestWrongTopology(t *testing.T) {
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	clock, one, other := flagsOf(cluster)[0], urls(cluster.Members[0]), urls(cluster.Members[1])
-	refuses := func(want string, args ...string) {
+	rejects := func(want string, args ...string) {
 		t.Helper()
 		o := call(t, append([]string{"serve", "--listen-client-urls=http://127.0.0.1:0", "--log-level=error", clock}, args...)...)
 		require.Equal(t, 1, o.code, o.stderr)
@@ -115,15 +115,15 @@ func TestWrongTopology(t *testing.T) {
 		require.NoError(t, err)
 		return resp.Header.Revision
 	}
-	refuses("ash", "--member=ash="+one, "--member=birch="+one)
+	rejects("ash", "--member=ash="+one, "--member=birch="+one)
 	require.EqualValues(t, 1, revision())
 
 	cluster.Client(t)
 	before := revision()
-	refuses("member-1", "--member=member-0="+one)
-	refuses("member-0", "--member=ash="+one, "--member=member-1="+other)
-	refuses("member-0", "--member=member-1="+one, "--member=member-0="+other)
-	refuses("segment", "--member=member-0="+one, "--member=member-1="+other, "--segments=2")
+	rejects("member-1", "--member=member-0="+one)
+	rejects("member-0", "--member=ash="+one, "--member=member-1="+other)
+	rejects("member-0", "--member=member-1="+one, "--member=member-0="+other)
+	rejects("segment", "--member=member-0="+one, "--member=member-1="+other, "--segments=2")
 	require.Equal(t, before, revision())
 
 	taken := strings.TrimPrefix(one, "http://")

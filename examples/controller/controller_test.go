@@ -101,7 +101,7 @@ func TestInstancesFollowTheSpec(t *testing.T) {
 	})
 }
 
-func TestControllersInEachOthersWay(t *testing.T) {
+func TestCompetingControllers(t *testing.T) {
 	onBoth(t, func(t *testing.T, s store) {
 		for range 3 {
 			start(t, newController(s))
@@ -151,7 +151,7 @@ func TestInterruptedWatchIsResumed(t *testing.T) {
 	})
 }
 
-func TestSpecsThatAreNotUnderstoodAreLeftAlone(t *testing.T) {
+func TestInvalidSpecsAreIgnored(t *testing.T) {
 	onBoth(t, func(t *testing.T, s store) {
 		want(t, s, "web", "2")
 		start(t, newController(s))

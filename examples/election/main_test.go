@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
 // process is a running program, and the lines that it prints.
 type process struct {
@@ -67,12 +67,12 @@ func launch(t *testing.T, cluster *metaetcdtest.Cluster, name string) *process {
 }
 
 // expectLine waits for the next line and compares it.
-func (p *process) says(t *testing.T, line string) {
+func (p *process) expectLine(t *testing.T, line string) {
 	t.Helper()
 	select {
 	case got := <-p.lines:
 		require.Equal(t, line, got)
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		require.FailNow(t, "no output", "want %q", line)
 	}
 }
@@ -81,19 +81,19 @@ func (p *process) says(t *testing.T, line string) {
 func TestLeaderKilled(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	one := launch(t, cluster, "one")
-	one.says(t, "one campaigns")
-	one.says(t, "one leads")
+	one.expectLine(t, "one campaigns")
+	one.expectLine(t, "one leads")
 	two := launch(t, cluster, "two")
-	two.says(t, "two campaigns")
+	two.expectLine(t, "two campaigns")
 	require.NoError(t, one.Process.Kill())
-	two.says(t, "two leads")
+	two.expectLine(t, "two leads")
 
 	// A leader that shuts down cleanly resigns at once.
 	three := launch(t, cluster, "three")
-	three.says(t, "three campaigns")
+	three.expectLine(t, "three campaigns")
 	require.NoError(t, two.Process.Signal(os.Interrupt))
-	two.says(t, "two does not lead any more")
-	three.says(t, "three leads")
+	two.expectLine(t, "two does not lead any more")
+	three.expectLine(t, "three leads")
 }
 
 func TestParseErrors(t *testing.T) {

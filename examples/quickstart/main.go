@@ -59,7 +59,7 @@ func run(ctx context.Context, out io.Writer, slice time.Duration) (err error) {
 
 	for i, chapter := range []struct {
 		title string
-		tell  func(context.Context) error
+		run   func(context.Context) error
 	}{
 		{"Writes spread over the members, and there is one revision", t.spread},
 		{"A list is sorted, and complete at its revision", t.list},
@@ -70,7 +70,7 @@ func run(ctx context.Context, out io.Writer, slice time.Duration) (err error) {
 		{"128 writers, against one plain etcd on this machine", t.throughput},
 	} {
 		fmt.Fprintf(out, "\n%d. %s\n", i+1, chapter.title)
-		if err := chapter.tell(ctx); err != nil {
+		if err := chapter.run(ctx); err != nil {
 			return fmt.Errorf("chapter %d: %w", i+1, err)
 		}
 	}

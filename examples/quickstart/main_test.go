@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	patience = 2 * time.Minute
-	slice    = 50 * time.Millisecond
+	waitTimeout = 2 * time.Minute
+	slice       = 50 * time.Millisecond
 )
 
 // requireNothingLeft fails the test if a tour leaks a directory or a goroutine.
@@ -37,7 +37,7 @@ func requireNothingLeft(t *testing.T) {
 		require.Empty(t, left)
 		require.Eventually(t, func() bool { // another process may be running a tour
 			return !slices.ContainsFunc(inMemory(), func(dir string) bool { return !slices.Contains(before, dir) })
-		}, patience, 10*time.Millisecond, "left in %s", sharedMemory)
+		}, waitTimeout, 10*time.Millisecond, "left in %s", sharedMemory)
 		goleak.VerifyNone(t)
 	})
 }
@@ -81,7 +81,7 @@ func TestTour(t *testing.T) {
 }
 
 // A tour ends and cleans up when its context is canceled.
-func TestTourThatIsBrokenOff(t *testing.T) {
+func TestCanceledTour(t *testing.T) {
 	requireNothingLeft(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -39,32 +39,32 @@ func WatchClient(s pb.WatchServer) pb.WatchClient { return watchClient{s, nil} }
 func LeaseClient(s pb.LeaseServer) pb.LeaseClient { return leaseClient{s, nil} }
 
 type kvClient struct {
-	s    pb.KVServer
-	life *Life
+	s         pb.KVServer
+	lifecycle *Lifecycle
 }
 
 func (c kvClient) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
-	return invoke(ctx, c.life, pb.KV_Range_FullMethodName, c.s, pb.KVServer.Range, in, opts)
+	return invoke(ctx, c.lifecycle, pb.KV_Range_FullMethodName, c.s, pb.KVServer.Range, in, opts)
 }
 
 func (c kvClient) Put(ctx context.Context, in *pb.PutRequest, opts ...grpc.CallOption) (*pb.PutResponse, error) {
-	return invoke(ctx, c.life, pb.KV_Put_FullMethodName, c.s, pb.KVServer.Put, in, opts)
+	return invoke(ctx, c.lifecycle, pb.KV_Put_FullMethodName, c.s, pb.KVServer.Put, in, opts)
 }
 
 func (c kvClient) DeleteRange(ctx context.Context, in *pb.DeleteRangeRequest, opts ...grpc.CallOption) (*pb.DeleteRangeResponse, error) {
-	return invoke(ctx, c.life, pb.KV_DeleteRange_FullMethodName, c.s, pb.KVServer.DeleteRange, in, opts)
+	return invoke(ctx, c.lifecycle, pb.KV_DeleteRange_FullMethodName, c.s, pb.KVServer.DeleteRange, in, opts)
 }
 
 func (c kvClient) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	return invoke(ctx, c.life, pb.KV_Txn_FullMethodName, c.s, pb.KVServer.Txn, in, opts)
+	return invoke(ctx, c.lifecycle, pb.KV_Txn_FullMethodName, c.s, pb.KVServer.Txn, in, opts)
 }
 
 func (c kvClient) Compact(ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption) (*pb.CompactionResponse, error) {
-	return invoke(ctx, c.life, pb.KV_Compact_FullMethodName, c.s, pb.KVServer.Compact, in, opts)
+	return invoke(ctx, c.lifecycle, pb.KV_Compact_FullMethodName, c.s, pb.KVServer.Compact, in, opts)
 }
 
 func (c kvClient) RangeStream(ctx context.Context, in *pb.RangeRequest, _ ...grpc.CallOption) (pb.KV_RangeStreamClient, error) {
-	cs, err := open(ctx, c.life, pb.KV_RangeStream_FullMethodName,
+	cs, err := open(ctx, c.lifecycle, pb.KV_RangeStream_FullMethodName,
 		func(ss serverEnd[pb.RangeRequest, pb.RangeStreamResponse]) error { return c.s.RangeStream(in, ss) })
 	if err != nil {
 		return nil, err
@@ -73,12 +73,12 @@ func (c kvClient) RangeStream(ctx context.Context, in *pb.RangeRequest, _ ...grp
 }
 
 type watchClient struct {
-	s    pb.WatchServer
-	life *Life
+	s         pb.WatchServer
+	lifecycle *Lifecycle
 }
 
 func (c watchClient) Watch(ctx context.Context, _ ...grpc.CallOption) (pb.Watch_WatchClient, error) {
-	cs, err := open(ctx, c.life, pb.Watch_Watch_FullMethodName,
+	cs, err := open(ctx, c.lifecycle, pb.Watch_Watch_FullMethodName,
 		func(ss serverEnd[pb.WatchRequest, pb.WatchResponse]) error { return c.s.Watch(ss) })
 	if err != nil {
 		return nil, err
@@ -87,28 +87,28 @@ func (c watchClient) Watch(ctx context.Context, _ ...grpc.CallOption) (pb.Watch_
 }
 
 type leaseClient struct {
-	s    pb.LeaseServer
-	life *Life
+	s         pb.LeaseServer
+	lifecycle *Lifecycle
 }
 
 func (c leaseClient) LeaseGrant(ctx context.Context, in *pb.LeaseGrantRequest, opts ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
-	return invoke(ctx, c.life, pb.Lease_LeaseGrant_FullMethodName, c.s, pb.LeaseServer.LeaseGrant, in, opts)
+	return invoke(ctx, c.lifecycle, pb.Lease_LeaseGrant_FullMethodName, c.s, pb.LeaseServer.LeaseGrant, in, opts)
 }
 
 func (c leaseClient) LeaseRevoke(ctx context.Context, in *pb.LeaseRevokeRequest, opts ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
-	return invoke(ctx, c.life, pb.Lease_LeaseRevoke_FullMethodName, c.s, pb.LeaseServer.LeaseRevoke, in, opts)
+	return invoke(ctx, c.lifecycle, pb.Lease_LeaseRevoke_FullMethodName, c.s, pb.LeaseServer.LeaseRevoke, in, opts)
 }
 
 func (c leaseClient) LeaseTimeToLive(ctx context.Context, in *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption) (*pb.LeaseTimeToLiveResponse, error) {
-	return invoke(ctx, c.life, pb.Lease_LeaseTimeToLive_FullMethodName, c.s, pb.LeaseServer.LeaseTimeToLive, in, opts)
+	return invoke(ctx, c.lifecycle, pb.Lease_LeaseTimeToLive_FullMethodName, c.s, pb.LeaseServer.LeaseTimeToLive, in, opts)
 }
 
 func (c leaseClient) LeaseLeases(ctx context.Context, in *pb.LeaseLeasesRequest, opts ...grpc.CallOption) (*pb.LeaseLeasesResponse, error) {
-	return invoke(ctx, c.life, pb.Lease_LeaseLeases_FullMethodName, c.s, pb.LeaseServer.LeaseLeases, in, opts)
+	return invoke(ctx, c.lifecycle, pb.Lease_LeaseLeases_FullMethodName, c.s, pb.LeaseServer.LeaseLeases, in, opts)
 }
 
 func (c leaseClient) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
-	cs, err := open(ctx, c.life, pb.Lease_LeaseKeepAlive_FullMethodName,
+	cs, err := open(ctx, c.lifecycle, pb.Lease_LeaseKeepAlive_FullMethodName,
 		func(ss serverEnd[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
 			return c.s.LeaseKeepAlive(ss)
 		})

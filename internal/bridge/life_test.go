@@ -17,16 +17,16 @@ import (
 func bounded(t *testing.T, s pb.KVServer, ofConn bool) (kv pb.KVClient, end func()) {
 	if !ofConn {
 		ctx, cancel := context.WithCancel(t.Context())
-		return LifeOfContext(ctx).KVClient(s), cancel
+		return ContextLifecycle(ctx).KVClient(s), cancel
 	}
 	conn, err := grpc.NewClient("127.0.0.1:1", grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
-	life, followed := LifeOf(conn), make(chan struct{})
+	lifecycle, followed := ConnLifecycle(conn), make(chan struct{})
 	go func() {
 		defer close(followed)
-		life.Follow(t.Context())
+		lifecycle.Follow(t.Context())
 	}()
-	return life.KVClient(s), func() {
+	return lifecycle.KVClient(s), func() {
 		_ = conn.Close()
 		<-followed
 	}
@@ -86,7 +86,7 @@ func TestLife(t *testing.T) {
 func TestWhyALifeEndsIsNotTold(t *testing.T) {
 	for _, cause := range []error{context.DeadlineExceeded, errors.New("shut down")} {
 		over, end := context.WithCancelCause(t.Context())
-		kv := LifeOfContext(over).KVClient(&fakeKV{rng: func(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
+		kv := ContextLifecycle(over).KVClient(&fakeKV{rng: func(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
 			end(cause)
 			<-ctx.Done()
 			return nil, context.Cause(ctx)
@@ -100,16 +100,16 @@ func TestWhyALifeEndsIsNotTold(t *testing.T) {
 func TestLifeIsNoticed(t *testing.T) {
 	conn, err := grpc.NewClient("127.0.0.1:1", grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
-	life := LifeOf(conn)
+	lifecycle := ConnLifecycle(conn)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	life.Follow(ctx)
-	_, err = life.KVClient(&fakeKV{}).Put(t.Context(), &pb.PutRequest{})
+	lifecycle.Follow(ctx)
+	_, err = lifecycle.KVClient(&fakeKV{}).Put(t.Context(), &pb.PutRequest{})
 	require.NoError(t, err)
 	require.NoError(t, conn.Close())
-	_, err = life.KVClient(&fakeKV{}).Put(t.Context(), &pb.PutRequest{})
+	_, err = lifecycle.KVClient(&fakeKV{}).Put(t.Context(), &pb.PutRequest{})
 	require.Equal(t, errClosing, err)
-	life.Follow(t.Context())
-	_, err = LifeOfContext(nil).KVClient(&fakeKV{}).Put(t.Context(), &pb.PutRequest{}) //nolint:staticcheck // a client that was not made by New
+	lifecycle.Follow(t.Context())
+	_, err = ContextLifecycle(nil).KVClient(&fakeKV{}).Put(t.Context(), &pb.PutRequest{}) //nolint:staticcheck // a client that was not made by New
 	require.NoError(t, err)
 }

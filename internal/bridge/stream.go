@@ -27,9 +27,9 @@ const (
 type pipe[Req, Resp any] struct {
 	call
 
-	life   *Life
-	client context.Context // the caller's
-	server context.Context // the handler's
+	lifecycle *Lifecycle
+	client    context.Context // the caller's
+	server    context.Context // the handler's
 
 	requests   chan *Req // closed by CloseSend
 	responses  chan *Resp
@@ -39,15 +39,15 @@ type pipe[Req, Resp any] struct {
 }
 
 // open starts the handler of a streaming call.
-func open[Req, Resp any](ctx context.Context, life *Life, name string, handler func(serverEnd[Req, Resp]) error) (*clientEnd[Req, Resp], error) {
+func open[Req, Resp any](ctx context.Context, lifecycle *Lifecycle, name string, handler func(serverEnd[Req, Resp]) error) (*clientEnd[Req, Resp], error) {
 	if err := ctx.Err(); err != nil {
 		return nil, toStatus(err)
 	}
-	if life.ended() {
+	if lifecycle.ended() {
 		return nil, errClosing
 	}
 	p := &pipe[Req, Resp]{
-		life:       life,
+		lifecycle:  lifecycle,
 		client:     ctx,
 		requests:   make(chan *Req, requestBuffer),
 		responses:  make(chan *Resp, responseBuffer),
@@ -56,7 +56,7 @@ func open[Req, Resp any](ctx context.Context, life *Life, name string, handler f
 	}
 	p.method = name
 	p.onSend = func() { close(p.headerSent) }
-	callCtx, release := life.during(p.serverContext(ctx))
+	callCtx, release := lifecycle.withContext(p.serverContext(ctx))
 	sctx, stop := context.WithCancel(callCtx)
 	p.server = sctx
 	go func() {
@@ -71,7 +71,7 @@ func open[Req, Resp any](ctx context.Context, life *Life, name string, handler f
 func (p *pipe[Req, Resp]) finish(err error) {
 	p.err = io.EOF
 	if err != nil {
-		p.err = p.life.toStatus(p.client, err)
+		p.err = p.lifecycle.toStatus(p.client, err)
 	}
 	p.sendHeader()
 	close(p.done)
@@ -121,7 +121,7 @@ func (c *clientEnd[Req, Resp]) Recv() (*Resp, error) {
 		return nil, toStatus(err)
 	}
 	select {
-	case <-c.p.life.done():
+	case <-c.p.lifecycle.done():
 		return nil, errClosing
 	case m := <-c.p.responses:
 		return m, nil
@@ -148,7 +148,7 @@ func (c *clientEnd[Req, Resp]) Header() (metadata.MD, error) {
 	select {
 	case <-c.p.headerSent:
 		return c.p.sendHeader(), nil
-	case <-c.p.life.done():
+	case <-c.p.lifecycle.done():
 		return nil, errClosing
 	case <-c.p.client.Done():
 		return nil, toStatus(c.p.client.Err())

@@ -12,22 +12,22 @@ import (
 
 // invoke runs one unary call on the caller's goroutine. method is a method
 // expression, because a method value would allocate on every call.
-func invoke[S, Req, Resp any](ctx context.Context, life *Life, name string, s S, method func(S, context.Context, *Req) (*Resp, error),
+func invoke[S, Req, Resp any](ctx context.Context, lifecycle *Lifecycle, name string, s S, method func(S, context.Context, *Req) (*Resp, error),
 	in *Req, opts []grpc.CallOption,
 ) (*Resp, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, toStatus(err)
 	}
-	if life.ended() {
+	if lifecycle.ended() {
 		return nil, errClosing
 	}
 	call := &call{method: name}
-	callCtx, stop := life.during(call.serverContext(ctx))
+	callCtx, stop := lifecycle.withContext(call.serverContext(ctx))
 	defer stop()
 	out, err := method(s, callCtx, in)
-	call.answer(opts)
+	call.fillCallOptions(opts)
 	if err != nil {
-		return nil, life.toStatus(ctx, err)
+		return nil, lifecycle.toStatus(ctx, err)
 	}
 	return out, nil
 }
@@ -64,7 +64,7 @@ func (c *call) serverContext(ctx context.Context) context.Context {
 
 // fillCallOptions stores the metadata for the grpc.Header and grpc.Trailer
 // options.
-func (c *call) answer(opts []grpc.CallOption) {
+func (c *call) fillCallOptions(opts []grpc.CallOption) {
 	for _, o := range opts {
 		switch o := o.(type) {
 		case grpc.HeaderCallOption:

@@ -22,7 +22,7 @@ var errDamaged = errors.New("metaetcd: the coordinator has lost digits of the cl
 //
 // After an error the outcome is unknown. Stamps may be lost, which is safe
 // because no write uses them.
-func (c *Clock) add(ctx context.Context, k int64) (clock, epoch int64, err error) {
+func (c *Clock) allocate(ctx context.Context, k int64) (clock, epoch int64, err error) {
 	for {
 		in := c.epoch.Load()
 		if in == nil {
@@ -37,13 +37,13 @@ func (c *Clock) add(ctx context.Context, k int64) (clock, epoch int64, err error
 			if done {
 				return clock, epoch, nil
 			}
-		case in.hand.Held:
-			clock, done, err = c.addToHeld(ctx, in, k)
+		case in.ownership.Held:
+			clock, done, err = c.allocateHeld(ctx, in, k)
 			if done {
 				return clock, in.rec.Epoch, nil
 			}
 		default:
-			clock, done, err = c.addToShared(ctx, in, k)
+			clock, done, err = c.allocateShared(ctx, in, k)
 			if done {
 				return clock, in.rec.Epoch, nil
 			}
@@ -57,26 +57,26 @@ func (c *Clock) add(ctx context.Context, k int64) (clock, epoch int64, err error
 // allocateShared allocates on the coordinator. If it returns neither done nor
 // an error, the process has updated its view of the clock and the caller must
 // retry.
-func (c *Clock) addToShared(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
-	a, err := c.ask(ctx, in, k)
+func (c *Clock) allocateShared(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
+	a, err := c.allocateHedged(ctx, in, k)
 	switch {
 	case errors.Is(err, errDamaged):
-		return 0, false, c.discard(ctx, in, "the coordinator has lost a part of the clock"+restored)
+		return 0, false, c.discard(ctx, in, "the coordinator has lost a part of the clock"+restoredHint)
 	case err != nil:
 		return 0, false, err
 	case a.found != nil:
 		return 0, false, c.follow(ctx, in, a.found)
-	case a.back(k):
-		return 0, false, c.discard(ctx, in, "the coordinator's clock went backwards"+restored,
+	case a.wentBack(k):
+		return 0, false, c.discard(ctx, in, "the coordinator's clock went backwards"+restoredHint,
 			zap.Int64("clock", a.clock-k), zap.Int64("highest_stamp_seen", a.highest))
 	}
-	c.answered(k > 0)
-	c.solitude.added(a.clock, k, c.wakeKeeper)
+	c.recordResponse(k > 0)
+	c.singleWriter.observe(a.clock, k, c.wakeOwnership)
 	return a.clock, true, nil
 }
 
 // allocResult is the coordinator's response to an allocation.
-type answer struct {
+type allocResult struct {
 	clock int64
 	// found is set to the coordinator's records if nothing was allocated
 	// because the clock was lost or has changed owner.
@@ -86,33 +86,33 @@ type answer struct {
 
 // wentBack reports whether the clock, before k was added, was below a stamp
 // that had already been seen.
-func (a answer) back(k int64) bool { return a.clock-k < a.highest }
+func (a allocResult) wentBack(k int64) bool { return a.clock-k < a.highest }
 
 // allocateHedged sends an allocation and hedges it if it is late, because a
 // server that hangs or has lost its leader can stay silent for a long time. The
 // first response wins. Any will do, since every attempt is sent after the
 // callers arrived. The stamps of other attempts go to Config.Unused if their
 // responses arrive, and otherwise become gaps. Package wire hedges reads.
-func (c *Clock) ask(ctx context.Context, in *epochState, k int64) (answer, error) {
-	req := wire.HedgedRequest[answer]{
-		Pace: &c.pace, Strays: &c.strays, Passing: func(err error) bool { return !permanent(err) && !errors.Is(err, errDamaged) }, Go: func(f func()) { c.life.Spawn(f) },
-		Send: func(ctx context.Context) (answer, error) {
+func (c *Clock) allocateHedged(ctx context.Context, in *epochState, k int64) (allocResult, error) {
+	req := wire.HedgedRequest[allocResult]{
+		Timer: &c.hedgeTimer, Late: &c.lateAllocs, IsTransient: func(err error) bool { return !permanent(err) && !errors.Is(err, errDamaged) }, Go: func(f func()) { c.stopper.Spawn(f) },
+		Send: func(ctx context.Context) (allocResult, error) {
 			// Read this before sending: other processes commit higher stamps
 			// while the request is in flight.
 			highest := c.cfg.Highest()
 			start := time.Now()
-			clock, found, err := c.addIn(ctx, in, k)
+			clock, found, err := c.sendAllocation(ctx, in, k)
 			if err == nil && found == nil {
 				c.observe(k, time.Since(start))
 			}
-			return answer{clock, found, highest}, err
+			return allocResult{clock, found, highest}, err
 		},
 	}
-	if k == 0 || c.cfg.Alone {
+	if k == 0 || c.cfg.SingleServer {
 		return req.Send(ctx)
 	}
-	req.Stray = func(a answer) {
-		if a.found == nil && !a.back(k) && c.cfg.Unused != nil {
+	req.OnLate = func(a allocResult) {
+		if a.found == nil && !a.wentBack(k) && c.cfg.Unused != nil {
 			c.cfg.Unused(a.clock-k+1, k, in.rec.Epoch)
 		}
 	}
@@ -122,10 +122,10 @@ func (c *Clock) ask(ctx context.Context, in *epochState, k int64) (answer, error
 // sendAllocation adds k to a shared clock in the given epoch. If the clock was
 // lost or has changed owner, it adds nothing and returns the coordinator's
 // records in found.
-func (c *Clock) addIn(ctx context.Context, in *epochState, k int64) (clock int64, found *records, err error) {
+func (c *Clock) sendAllocation(ctx context.Context, in *epochState, k int64) (clock int64, found *records, err error) {
 	ops := appendDigitPuts(make([]*pb.RequestOp, 0, digits+1), k)
 	resp, err := c.exchange(ctx, &pb.TxnRequest{
-		Compare: in.same,
+		Compare: in.sameOwner,
 		Success: append(ops, readDigits),
 		Failure: []*pb.RequestOp{readRecords},
 	})
@@ -144,13 +144,13 @@ func (c *Clock) addIn(ctx context.Context, in *epochState, k int64) (clock int64
 	if !ok {
 		return 0, nil, errDamaged
 	}
-	return in.rec.Base + in.hand.Ahead + sum, nil, nil
+	return in.rec.Base + in.ownership.Ahead + sum, nil, nil
 }
 
 func (c *Clock) observe(k int64, took time.Duration) {
 	switch h := c.cfg.Hooks; {
-	case k > 0 && h.Added != nil:
-		h.Added(k, took)
+	case k > 0 && h.Allocated != nil:
+		h.Allocated(k, took)
 	case k == 0 && h.Read != nil:
 		h.Read(took)
 	}

@@ -18,12 +18,12 @@ import (
 // under Clock.mu, while it is queued. The fields below done are set before done
 // is closed.
 type batch struct {
-	k       int64 // total stamps wanted; 0 for reads
-	waiters int
-	callers tracing.Callers // every caller that has joined
-	left    []span          // stamps whose callers stopped waiting
-	over    bool            // guarded by Clock.mu, like the fields above
-	done    chan struct{}
+	k        int64 // total stamps wanted; 0 for reads
+	waiters  int
+	callers  tracing.Callers // every caller that has joined
+	left     []span          // stamps whose callers stopped waiting
+	finished bool            // guarded by Clock.mu, like the fields above
+	done     chan struct{}
 
 	clock int64 // value after the transaction
 	epoch int64
@@ -64,10 +64,10 @@ func (c *Clock) leave(ctx context.Context, b *batch, unwanted span) error {
 	c.mu.Lock()
 	b.waiters--
 	b.left = append(b.left, unwanted)
-	over, last := b.over, cmp.Or(c.lastErr, c.memberErr)
+	over, last := b.finished, cmp.Or(c.lastErr, c.memberErr)
 	c.mu.Unlock()
 	if over {
-		c.giveUp(b, unwanted)
+		c.reportUnused(b, unwanted)
 	}
 	if last != nil {
 		return fmt.Errorf("metaetcd: waiting for the coordinator: %w (last error: %w)", ctx.Err(), last)
@@ -76,17 +76,17 @@ func (c *Clock) leave(ctx context.Context, b *batch, unwanted span) error {
 }
 
 // finish stores a batch's result and wakes its callers.
-func (c *Clock) answer(b *batch, clock, epoch int64, err error) {
+func (c *Clock) finish(b *batch, clock, epoch int64, err error) {
 	c.mu.Lock()
-	b.clock, b.epoch, b.err, b.over = clock, epoch, err, true
+	b.clock, b.epoch, b.err, b.finished = clock, epoch, err, true
 	left := b.left
 	c.mu.Unlock()
 	close(b.done)
-	c.giveUp(b, left...)
+	c.reportUnused(b, left...)
 }
 
 // reportUnused passes stamps whose callers have left to Config.Unused.
-func (c *Clock) giveUp(b *batch, unwanted ...span) {
+func (c *Clock) reportUnused(b *batch, unwanted ...span) {
 	for _, s := range unwanted {
 		if s.k > 0 && b.err == nil && c.cfg.Unused != nil {
 			c.cfg.Unused(b.first(s.offset), s.k, b.epoch)
@@ -96,15 +96,15 @@ func (c *Clock) giveUp(b *batch, unwanted ...span) {
 
 // nextAlloc dequeues the oldest allocation. It includes no reads, because an
 // allocation may have to request the clock from its holder and a read need not.
-func (c *Clock) nextAdd() []*batch {
+func (c *Clock) nextAlloc() []*batch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.adds = slices.DeleteFunc(c.adds, abandoned)
-	if len(c.adds) == 0 {
+	c.allocs = slices.DeleteFunc(c.allocs, abandoned)
+	if len(c.allocs) == 0 {
 		return nil
 	}
-	bs := c.adds[:1:1]
-	c.adds = c.adds[1:]
+	bs := c.allocs[:1:1]
+	c.allocs = c.allocs[1:]
 	return bs
 }
 
@@ -126,7 +126,7 @@ func (c *Clock) putBack(bs []*batch) {
 	defer c.mu.Unlock()
 	queue := &c.reads
 	if bs[0].k > 0 {
-		queue = &c.adds
+		queue = &c.allocs
 	}
 	*queue = slices.Insert(*queue, 0, bs...)
 }
@@ -137,30 +137,30 @@ func (c *Clock) serve(wake <-chan struct{}, next func() []*batch) {
 	var retry syncutil.Backoff
 	for {
 		select {
-		case <-c.life.Context().Done():
+		case <-c.stopper.Context().Done():
 			return
 		case <-wake:
 		}
 		for bs := next(); len(bs) > 0; bs = next() {
-			clock, epoch, err := c.add(callers(bs).In(c.life.Context()), bs[0].k)
+			clock, epoch, err := c.allocate(callers(bs).In(c.stopper.Context()), bs[0].k)
 			if err != nil && !permanent(err) {
-				c.failed(err)
-				if ofMember(err) { // the coordinator may have recovered
-					c.lookAgain()
+				c.recordFailure(err)
+				if isMemberError(err) { // the coordinator may have recovered
+					c.probeIfFailed()
 				}
 				c.putBack(bs)
-				if !retry.Wait(c.life.Context()) {
+				if !retry.Wait(c.stopper.Context()) {
 					return
 				}
 				continue
 			}
 			retry.Reset()
 			if err == nil {
-				c.over(&c.memberErr, bs[0].k > 0)
-				c.lookAgain()
+				c.clearError(&c.memberErr, bs[0].k > 0)
+				c.probeIfFailed()
 			}
 			for _, b := range bs {
-				c.answer(b, clock, epoch, err)
+				c.finish(b, clock, epoch, err)
 			}
 		}
 	}
@@ -176,23 +176,23 @@ func callers(bs []*batch) (all tracing.Callers) {
 
 // isMemberError reports whether err came from a member rather than the
 // coordinator.
-func ofMember(err error) bool {
+func isMemberError(err error) bool {
 	of, ok := errors.AsType[*wire.Error](err)
 	return ok && of.Member != ""
 }
 
 // recordFailure records why callers have to wait, and logs the first failure of
 // an outage.
-func (c *Clock) failed(err error) {
+func (c *Clock) recordFailure(err error) {
 	last := &c.lastErr
-	if ofMember(err) {
+	if isMemberError(err) {
 		last = &c.memberErr
 	}
 	c.mu.Lock()
 	first := *last == nil
 	*last = err
 	c.mu.Unlock()
-	if first && !c.life.Stopped() {
+	if first && !c.stopper.Stopped() {
 		c.log.Warn("the clock does not respond; retrying", zap.Error(err))
 	}
 }
@@ -200,13 +200,13 @@ func (c *Clock) failed(err error) {
 // recordResponse records that the coordinator itself has responded; during a
 // hold, members or memory serve calls instead. writable means that the response
 // also shows that it accepts writes.
-func (c *Clock) answered(counts bool) { c.over(&c.lastErr, counts) }
+func (c *Clock) recordResponse(writable bool) { c.clearError(&c.lastErr, writable) }
 
 // clearError clears the last error of the coordinator or of the members. A
 // rejection, such as for lack of space, is cleared only if writable is set.
-func (c *Clock) over(last *error, counts bool) {
+func (c *Clock) clearError(last *error, writable bool) {
 	c.mu.Lock()
-	again := *last != nil && (counts || wire.Passing(*last))
+	again := *last != nil && (writable || wire.IsTransient(*last))
 	if again {
 		*last = nil
 	}
@@ -218,65 +218,65 @@ func (c *Clock) over(last *error, counts bool) {
 
 // probe reads the coordinator's records and records whether it responds. If
 // writable is set, the coordinator must also accept writes.
-func (c *Clock) look(ctx context.Context, counts bool) (*records, error) {
+func (c *Clock) probe(ctx context.Context, writable bool) (*records, error) {
 	read := c.readRecords
-	if counts {
-		read = c.readToCount
+	if writable {
+		read = c.readRecordsIfWritable
 	}
 	found, err := read(ctx)
 	switch {
 	case err == nil:
-		c.answered(counts)
-		c.lookAgain() //nolint:contextcheck // after a rejection, probe for writes in the background
+		c.recordResponse(writable)
+		c.probeIfFailed() //nolint:contextcheck // after a rejection, probe for writes in the background
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		// Some callers have short deadlines, so this may only mean that the
 		// machine is busy.
-		c.keepLooking() //nolint:contextcheck // the probe outlives the call
+		c.startProbing() //nolint:contextcheck // the probe outlives the call
 	case ctx.Err() == nil:
-		c.failed(err)
+		c.recordFailure(err)
 	}
 	return found, err
 }
 
 // awaitCoordinator repeats probe until it succeeds, fails permanently or ctx
 // ends.
-func (c *Clock) awaitCoordinator(ctx context.Context, counts bool) error {
+func (c *Clock) awaitCoordinator(ctx context.Context, writable bool) error {
 	return retryTransient.Do(ctx, func(ctx context.Context) error {
-		_, err := c.look(ctx, counts)
+		_, err := c.probe(ctx, writable)
 		return err
 	})
 }
 
 // probeIfFailed starts probing a failed coordinator, so that its recovery is
 // noticed even if no caller needs it.
-func (c *Clock) lookAgain() {
+func (c *Clock) probeIfFailed() {
 	c.mu.Lock()
 	failed := c.lastErr != nil
 	c.mu.Unlock()
 	if failed {
-		c.keepLooking()
+		c.startProbing()
 	}
 }
 
 // startProbing probes the coordinator in the background until it responds and
 // accepts writes.
-func (c *Clock) keepLooking() {
+func (c *Clock) startProbing() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.looking {
+	if c.probing {
 		return
 	}
-	c.looking = c.life.Spawn(func() {
-		_ = c.awaitCoordinator(c.life.Context(), true)
+	c.probing = c.stopper.Spawn(func() {
+		_ = c.awaitCoordinator(c.stopper.Context(), true)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.looking = false
+		c.probing = false
 	})
 }
 
 // Available reports whether the coordinator responded to the last request and
 // is not rejecting allocations. It is true before the first request.
-func (c *Clock) Answers() bool {
+func (c *Clock) Available() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.lastErr == nil

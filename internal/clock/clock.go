@@ -63,8 +63,8 @@ type Member struct {
 // Hooks are called from the clock's own goroutines. They must be fast and must
 // not call the clock. Any hook may be nil.
 type Hooks struct {
-	Added func(stamps int64, took time.Duration) // an allocation succeeded
-	Read  func(took time.Duration)               // a read succeeded
+	Allocated func(stamps int64, took time.Duration) // an allocation succeeded
+	Read      func(took time.Duration)               // a read succeeded
 	// Rebuilt is called when this process has created a clock on a coordinator
 	// that was new or had lost its data.
 	Rebuilt func(epoch, base int64)
@@ -72,7 +72,7 @@ type Hooks struct {
 	Held func(held bool)
 	// Revoked is called when this process has revoked the hold of an
 	// unresponsive one.
-	Ended func()
+	Revoked func()
 }
 
 // Config configures a Clock. Its clients do not retry writes (see package
@@ -88,7 +88,7 @@ type Config struct {
 
 	// SingleServer disables hedging, because the coordinator has no other
 	// server that could respond sooner.
-	Alone bool
+	SingleServer bool
 
 	// Unused receives the stamps first to first+k-1 if they were allocated but
 	// no caller waits for them any more. It may abandon them so that they leave
@@ -104,7 +104,7 @@ type Config struct {
 	// coordinator loses its data again. Several processes may run Restore at
 	// once, and the coordinator may have lost only part of its data. Restore is
 	// not called if only a hold was revoked. It may be nil.
-	Restore func(ctx context.Context, life []*pb.Compare) error
+	Restore func(ctx context.Context, incarnation []*pb.Compare) error
 
 	// Watches is the coordinator's Watch service, through which the holder
 	// learns of requests for the clock. If it is nil, this process neither
@@ -139,28 +139,28 @@ type Clock struct {
 	cfg Config
 	log *zap.Logger
 
-	life *syncutil.Stopper // stopped by Close
+	stopper *syncutil.Stopper // stopped by Close
 
 	epoch   atomic.Pointer[epochState] // nil before Open
 	changed *notify.Notifier           // fires when the epoch changes
 	// recovery is a semaphore that serializes changes of epoch and ownership.
 	recovery chan struct{}
 
-	hold     hold
-	prover   atomic.Uint32 // selects the member that proves holds
-	solitude solitude
+	hold         hold
+	prover       atomic.Uint32 // selects the member that proves holds
+	singleWriter singleWriterDetector
 
-	wakeAdd, wakeRead, wakeKeeper chan struct{}
+	wakeAlloc, wakeRead, wakeOwnership chan struct{}
 
-	pace   wire.HedgeTimer    // for allocations
-	strays wire.LateResponses // hedged allocations that lost
+	hedgeTimer wire.HedgeTimer    // for allocations
+	lateAllocs wire.LateResponses // hedged allocations that lost
 
 	mu        sync.Mutex
-	adds      []*batch // waiting allocations, oldest first
+	allocs    []*batch // waiting allocations, oldest first
 	reads     []*batch // waiting reads, oldest first
 	lastErr   error    // the coordinator's last error, until it responds
 	memberErr error    // the last member error that delayed callers
-	looking   bool     // the goroutine of startProbing is running
+	probing   bool     // the goroutine of startProbing is running
 	// compacted is the coordinator revision of the last compaction, or of the
 	// first response.
 	compacted int64
@@ -179,17 +179,17 @@ func New(cfg Config) *Clock {
 		cfg.Highest = func() int64 { return 0 }
 	}
 	c := &Clock{
-		cfg: cfg, log: cfg.Logger, life: syncutil.NewStopper(context.Background()),
-		recovery: make(chan struct{}, 1),
-		wakeAdd:  make(chan struct{}, 1), wakeRead: make(chan struct{}, 1),
-		wakeKeeper: make(chan struct{}, 1),
-		changed:    notify.NewNotifier(),
+		cfg: cfg, log: cfg.Logger, stopper: syncutil.NewStopper(context.Background()),
+		recovery:  make(chan struct{}, 1),
+		wakeAlloc: make(chan struct{}, 1), wakeRead: make(chan struct{}, 1),
+		wakeOwnership: make(chan struct{}, 1),
+		changed:       notify.NewNotifier(),
 	}
-	c.life.Spawn(func() { c.serve(c.wakeAdd, c.nextAdd) })
-	c.life.Spawn(func() { c.serve(c.wakeRead, c.nextRead) })
+	c.stopper.Spawn(func() { c.serve(c.wakeAlloc, c.nextAlloc) })
+	c.stopper.Spawn(func() { c.serve(c.wakeRead, c.nextRead) })
 	if cfg.Watches != nil {
-		c.life.Spawn(c.keep)
-		c.life.Spawn(c.monitor)
+		c.stopper.Spawn(c.runOwnership)
+		c.stopper.Spawn(c.monitor)
 	}
 	return c
 }
@@ -197,8 +197,8 @@ func New(cfg Config) *Clock {
 // Close fails all waiting calls with ErrClosed and waits for the clock's
 // goroutines. It is idempotent.
 func (c *Clock) Close() {
-	c.life.Stop(ErrClosed)
-	c.life.Wait()
+	c.stopper.Stop(ErrClosed)
+	c.stopper.Wait()
 }
 
 // Take returns the stamps first to first+k-1 and their epoch. They are
@@ -217,8 +217,8 @@ func (c *Clock) Take(ctx context.Context, k int64) (first, epoch int64, err erro
 	if last, epoch, held := c.hold.count(k); held {
 		return last - k + 1, epoch, nil
 	}
-	b, offset := c.join(ctx, &c.adds, k)
-	syncutil.Wake(c.wakeAdd)
+	b, offset := c.join(ctx, &c.allocs, k)
+	syncutil.Wake(c.wakeAlloc)
 	if err := c.await(ctx, b, span{offset, k}); err != nil {
 		return 0, 0, err
 	}
@@ -260,7 +260,7 @@ func (c *Clock) await(ctx context.Context, b *batch, wanted span) error {
 		return b.err
 	case <-ctx.Done():
 		return c.leave(ctx, b, wanted)
-	case <-c.life.Context().Done():
+	case <-c.stopper.Context().Done():
 		return ErrClosed
 	}
 }
@@ -272,28 +272,28 @@ func (c *Clock) exchange(ctx context.Context, req *pb.TxnRequest) (*pb.TxnRespon
 	defer cancel()
 	resp, err := c.cfg.Coordinator.Txn(ctx, req)
 	if err != nil {
-		return nil, wire.Name("", err)
+		return nil, wire.WithMember("", err)
 	}
 	if got := resp.Header.ClusterId; got != c.cfg.CoordinatorID {
 		return nil, &WrongCoordinatorError{Want: c.cfg.CoordinatorID, Got: got}
 	}
-	c.compactBehind(resp.Header.Revision) //nolint:contextcheck // the compaction outlives the call
+	c.maybeCompact(resp.Header.Revision) //nolint:contextcheck // the compaction outlives the call
 	return resp, nil
 }
 
 // exchangeHedged is like exchange, but hedges a late request. The request must
 // be safe to apply twice, at any time. A change of ownership is, because it
 // compares the previous record.
-func (c *Clock) insist(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	if c.cfg.Alone {
+func (c *Clock) exchangeHedged(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+	if c.cfg.SingleServer {
 		return c.exchange(ctx, req)
 	}
 	resp, err := wire.HedgedRequest[*pb.TxnResponse]{
-		Pace: &c.pace, Passing: func(err error) bool { return !permanent(err) },
+		Timer: &c.hedgeTimer, IsTransient: func(err error) bool { return !permanent(err) },
 		Send: func(ctx context.Context) (*pb.TxnResponse, error) { return c.exchange(ctx, req) },
 	}.Do(ctx)
 	if err != nil && err == ctx.Err() { //nolint:errorlint // report it as a lost response: the request may have been applied
-		err = wire.Name("", status.FromContextError(err).Err())
+		err = wire.WithMember("", status.FromContextError(err).Err())
 	}
 	return resp, err
 }

@@ -257,9 +257,9 @@ func TestHooks(t *testing.T) {
 	reads := 0
 	cfg := w.config(nil)
 	cfg.Hooks = clock.Hooks{
-		Added:   func(k int64, _ time.Duration) { added = append(added, k) },
-		Read:    func(time.Duration) { reads++ },
-		Rebuilt: func(epoch, base int64) { epochs = append(epochs, epoch, base) },
+		Allocated: func(k int64, _ time.Duration) { added = append(added, k) },
+		Read:      func(time.Duration) { reads++ },
+		Rebuilt:   func(epoch, base int64) { epochs = append(epochs, epoch, base) },
 	}
 	c := w.openConfig(cfg)
 	_, _, err := c.Take(t.Context(), 7)

@@ -12,15 +12,15 @@ import (
 // maybeCompact compacts the coordinator in the background every CompactEvery
 // revisions, since nothing needs the clock's history. Every process does so,
 // and all but the first get a harmless error.
-func (c *Clock) compactBehind(rev int64) {
+func (c *Clock) maybeCompact(rev int64) {
 	if !c.compactionDue(rev) {
 		return
 	}
-	c.life.Spawn(func() {
-		ctx, cancel := context.WithTimeout(c.life.Context(), rpcTimeout)
+	c.stopper.Spawn(func() {
+		ctx, cancel := context.WithTimeout(c.stopper.Context(), rpcTimeout)
 		defer cancel()
 		_, err := c.cfg.Coordinator.Compact(ctx, &pb.CompactionRequest{Revision: rev})
-		if err != nil && !c.life.Stopped() && !errors.Is(err, rpctypes.ErrGRPCCompacted) { // another process was faster
+		if err != nil && !c.stopper.Stopped() && !errors.Is(err, rpctypes.ErrGRPCCompacted) { // another process was faster
 			c.log.Warn("failed to compact the coordinator", zap.Int64("revision", rev), zap.Error(err))
 		}
 	})

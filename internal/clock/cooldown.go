@@ -8,9 +8,9 @@ const (
 	// minCooldown is how long a process must be the only one to take stamps
 	// before it acquires the clock. The wait doubles, up to maxCooldown, after
 	// each short hold.
-	restFirst = 250 * time.Millisecond
-	restMost  = time.Minute
+	minCooldown = 250 * time.Millisecond
+	maxCooldown = time.Minute
 	// minStreak is how many allocations or reads it must have made in that
 	// time. A process that rarely uses the clock gains nothing by holding it.
-	addsFirst = 16
+	minStreak = 16
 )

@@ -14,13 +14,13 @@ import (
 // epochState is a process's view of the epoch and of the clock's ownership. It
 // is immutable.
 type epochState struct {
-	rec     epochRecord
-	raw     []byte
-	compare []*pb.Compare // holds while the epoch lasts
+	rec       epochRecord
+	raw       []byte
+	sameEpoch []*pb.Compare // holds while the epoch lasts
 
-	hand    handRecord
-	handRaw []byte
-	same    []*pb.Compare // holds until the ownership changes
+	ownership    ownershipRecord
+	ownershipRaw []byte
+	sameOwner    []*pb.Compare // holds until the ownership changes
 }
 
 // Epoch returns this process's current epoch, or 0 before Open. It never
@@ -36,12 +36,12 @@ func (c *Clock) Epoch() int64 {
 // transaction on the coordinator to it. They fail if the coordinator has lost
 // its data or is in another epoch; the caller should then call Sync. The
 // compares are shared and must not be modified. Before Open they always fail.
-func (c *Clock) Present() (epoch int64, guard []*pb.Compare) {
+func (c *Clock) EpochGuard() (epoch int64, guard []*pb.Compare) {
 	in := c.epoch.Load()
 	if in == nil {
 		return 0, []*pb.Compare{valueIs(keyEpoch, nil)}
 	}
-	return in.rec.Epoch, in.compare
+	return in.rec.Epoch, in.sameEpoch
 }
 
 // EpochChanged returns a channel that is closed at the next change of epoch.
@@ -79,12 +79,12 @@ func (c *Clock) Sync(ctx context.Context) (epoch int64, err error) {
 // whileOpen retries an attempt like retryTransient, and returns ErrClosed if the
 // clock is closed first.
 func (c *Clock) whileOpen(ctx context.Context, attempt func(context.Context) error) error {
-	ctx, cancel := c.life.WithContext(ctx)
+	ctx, cancel := c.stopper.WithContext(ctx)
 	defer cancel()
 	switch err := retryTransient.Do(ctx, attempt); {
 	case err == nil || permanent(err):
 		return err
-	case c.life.Stopped():
+	case c.stopper.Stopped():
 		return ErrClosed
 	default:
 		return fmt.Errorf("metaetcd: opening the clock: %w", err)
@@ -99,7 +99,7 @@ func (c *Clock) whileOpen(ctx context.Context, attempt func(context.Context) err
 // record that is read after the members, and is below their epoch, belongs to
 // an older incarnation.
 func (c *Clock) verify(ctx context.Context, in *epochState) error {
-	return c.settling(ctx, in, func() error {
+	return c.transition(ctx, in, func() error {
 		highest, err := c.seenEpoch(ctx)
 		if err != nil {
 			return err
@@ -108,20 +108,20 @@ func (c *Clock) verify(ctx context.Context, in *epochState) error {
 		if err != nil {
 			return err
 		}
-		return c.settle(ctx, found, highest)
+		return c.reconcile(ctx, found, highest)
 	})
 }
 
 // follow replaces an outdated view of the clock with the records that were
 // found on the coordinator.
 func (c *Clock) follow(ctx context.Context, in *epochState, found *records) error {
-	return c.settling(ctx, in, func() error { return c.settle(ctx, found, 0) })
+	return c.transition(ctx, in, func() error { return c.reconcile(ctx, found, 0) })
 }
 
 // discard deletes a clock that cannot be trusted, logs the reason for the
 // operator, and rebuilds it.
 func (c *Clock) discard(ctx context.Context, in *epochState, reason string, fields ...zap.Field) error {
-	return c.settling(ctx, in, func() error {
+	return c.transition(ctx, in, func() error {
 		if err := c.destroy(ctx, valueIs(keyEpoch, in.raw), reason, fields...); err != nil {
 			return err
 		}
@@ -131,7 +131,7 @@ func (c *Clock) discard(ctx context.Context, in *epochState, reason string, fiel
 
 // transition runs f with c.recovery held, unless another goroutine has
 // meanwhile replaced the state that the caller saw.
-func (c *Clock) settling(ctx context.Context, in *epochState, f func() error) error {
+func (c *Clock) transition(ctx context.Context, in *epochState, f func() error) error {
 	select {
 	case c.recovery <- struct{}{}:
 	case <-ctx.Done():
@@ -149,7 +149,7 @@ func (c *Clock) settling(ctx context.Context, in *epochState, f func() error) er
 // restored clock shows an epoch below highest, the members' epoch, or a
 // different epoch record that is not above this process's. The caller must hold
 // c.recovery.
-func (c *Clock) settle(ctx context.Context, found *records, highest int64) error {
+func (c *Clock) reconcile(ctx context.Context, found *records, highest int64) error {
 	if err := found.check(c.cfg.ClusterID); err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ func (c *Clock) settle(ctx context.Context, found *records, highest int64) error
 	case found.epochRaw == nil:
 		return c.rebuild(ctx)
 	case found.damaged:
-		if err := c.destroy(ctx, valueIs(keyEpoch, found.epochRaw), "the coordinator has lost a part of the clock"+restored); err != nil {
+		if err := c.destroy(ctx, valueIs(keyEpoch, found.epochRaw), "the coordinator has lost a part of the clock"+restoredHint); err != nil {
 			return err
 		}
 		return c.rebuild(ctx)
@@ -169,7 +169,7 @@ func (c *Clock) settle(ctx context.Context, found *records, highest int64) error
 		highest = max(highest, c.Epoch()+1)
 	}
 	if found.epoch.Epoch < highest {
-		err := c.destroy(ctx, valueIs(keyEpoch, found.epochRaw), "the coordinator went back to an older epoch"+restored,
+		err := c.destroy(ctx, valueIs(keyEpoch, found.epochRaw), "the coordinator went back to an older epoch"+restoredHint,
 			zap.Int64("epoch", found.epoch.Epoch), zap.Int64("at_least", highest))
 		if err != nil {
 			return err
@@ -179,11 +179,11 @@ func (c *Clock) settle(ctx context.Context, found *records, highest int64) error
 	switch {
 	case in == nil || found.epoch.Epoch > in.rec.Epoch:
 		c.adopt(found)
-	case !bytes.Equal(in.handRaw, found.handRaw):
+	case !bytes.Equal(in.ownershipRaw, found.ownershipRaw):
 		// Start counting first. An allocation that finds the clock held while
 		// this process does not count would request it, or wait for its
 		// release.
-		c.begin(found)
+		c.startHold(found)
 		c.epoch.Store(found.state())
 	}
 	return nil
@@ -191,7 +191,7 @@ func (c *Clock) settle(ctx context.Context, found *records, highest int64) error
 
 // restoredHint ends the log message about a clock in a state that no process
 // could have produced.
-const restored = "; was it restored from a snapshot? Creating a new clock"
+const restoredHint = "; was it restored from a snapshot? Creating a new clock"
 
 // destroy deletes a clock that cannot be trusted, unless the guard shows that
 // another process has already done so.
@@ -214,23 +214,23 @@ func (c *Clock) adopt(found *records) {
 
 func (r *records) state() *epochState {
 	return &epochState{
-		rec: r.epoch, raw: r.epochRaw, compare: []*pb.Compare{valueIs(keyEpoch, r.epochRaw)},
-		hand: r.hand, handRaw: r.handRaw, same: []*pb.Compare{valueIs(keyHand, r.handRaw)},
+		rec: r.epoch, raw: r.epochRaw, sameEpoch: []*pb.Compare{valueIs(keyEpoch, r.epochRaw)},
+		ownership: r.ownership, ownershipRaw: r.ownershipRaw, sameOwner: []*pb.Compare{valueIs(keyOwnership, r.ownershipRaw)},
 	}
 }
 
 func (c *Clock) readRecords(ctx context.Context) (*records, error) {
-	return foundIn(c.exchange(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readRecords}}))
+	return recordsFrom(c.exchange(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readRecords}}))
 }
 
 // readRecordsIfWritable is like readRecords, but fails if the coordinator would
 // reject a write.
-func (c *Clock) readToCount(ctx context.Context) (*records, error) {
-	return foundIn(c.insist(ctx, roomFor(keyHand, readRecords)))
+func (c *Clock) readRecordsIfWritable(ctx context.Context) (*records, error) {
+	return recordsFrom(c.exchangeHedged(ctx, readIfWritable(keyOwnership, readRecords)))
 }
 
 // recordsFrom parses the records in the last response of a transaction.
-func foundIn(resp *pb.TxnResponse, err error) (*records, error) {
+func recordsFrom(resp *pb.TxnResponse, err error) (*records, error) {
 	if err != nil {
 		return nil, err
 	}

@@ -1,4 +1,4 @@
 package clock
 
 // SeenAsHeld reports whether adds and reads currently find the clock held.
-func (c *Clock) SeenAsHeld() bool { return c.epoch.Load().hand.Held }
+func (c *Clock) SeenAsHeld() bool { return c.epoch.Load().ownership.Held }

@@ -46,7 +46,7 @@ func newClockHarness(t testing.TB, members int) *clockHarness {
 // machine is slow.
 func (w *clockHarness) config(via etcdfake.Interceptor) clock.Config {
 	cfg := clock.Config{
-		Coordinator: w.coordinator.Client(via), ClusterID: clusterID, CoordinatorID: coordinatorID, Alone: true,
+		Coordinator: w.coordinator.Client(via), ClusterID: clusterID, CoordinatorID: coordinatorID, SingleServer: true,
 	}
 	for i, m := range w.members {
 		cfg.Members = append(cfg.Members, clock.Member{Name: fmt.Sprint("m", i), KV: m.Client(via)})

@@ -141,7 +141,7 @@ func TestTheCoordinatorFailsWhileTheClockIsWanted(t *testing.T) {
 		defer cancel()
 		_, _, err := two.Take(short, 1)
 		require.ErrorContains(t, err, "no leader")
-		require.False(t, two.Answers())
+		require.False(t, two.Available())
 		time.Sleep(time.Minute)
 		before := requests.Load()
 		time.Sleep(time.Minute)

@@ -19,13 +19,13 @@ import (
 // never resumes, whatever the record says.
 type hold struct {
 	mu       sync.Mutex
-	asked    string // nonce of an acquisition that has not yet started a hold
+	proposed string // nonce of an acquisition that has not yet started a hold
 	nonce    string // nonce of the last hold that started
-	counts   bool
+	counting bool
 	epoch    int64
 	clock    int64         // last allocated stamp
 	acquired *records      // records at the start; they stay valid until the hold ends
-	given    chan struct{} // closed when the hold ends
+	released chan struct{} // closed when the hold ends
 	total    int64         // stamps allocated in all holds
 	uses     int64         // calls served in all holds
 }
@@ -33,25 +33,25 @@ type hold struct {
 // propose returns the nonce of the next hold. It keeps returning the same one
 // until that hold starts, so that the process recognizes the hold whichever
 // attempt is applied.
-func (h *hold) ask(nonce string) string {
+func (h *hold) propose(nonce string) string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.asked == "" {
-		h.asked = nonce
+	if h.proposed == "" {
+		h.proposed = nonce
 	}
-	return h.asked
+	return h.proposed
 }
 
 // start starts the proposed hold if the coordinator's records name it, and
 // reports whether it did.
-func (h *hold) begin(found *records) bool {
+func (h *hold) start(found *records) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !found.hand.Held || found.hand.Nonce != h.asked {
+	if !found.ownership.Held || found.ownership.Nonce != h.proposed {
 		return false
 	}
-	h.asked, h.nonce, h.counts, h.epoch, h.clock = "", h.asked, true, found.epoch.Epoch, found.clock()
-	h.acquired, h.given = found, make(chan struct{})
+	h.proposed, h.nonce, h.counting, h.epoch, h.clock = "", h.proposed, true, found.epoch.Epoch, found.clock()
+	h.acquired, h.released = found, make(chan struct{})
 	return true
 }
 
@@ -60,7 +60,7 @@ func (h *hold) begin(found *records) bool {
 func (h *hold) count(k int64) (clock, epoch int64, held bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.counts {
+	if !h.counting {
 		return 0, 0, false
 	}
 	h.clock, h.total, h.uses = h.clock+k, h.total+k, h.uses+1
@@ -72,15 +72,15 @@ func (h *hold) count(k int64) (clock, epoch int64, held bool) {
 func (h *hold) used() (uses, epoch int64, held bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.uses, h.epoch, h.counts
+	return h.uses, h.epoch, h.counting
 }
 
 // current returns the coordinator's records from the start of the current hold,
 // or nil if there is no hold.
-func (h *hold) now() *records {
+func (h *hold) current() *records {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.counts {
+	if !h.counting {
 		return nil
 	}
 	return h.acquired
@@ -91,10 +91,10 @@ func (h *hold) now() *records {
 func (h *hold) stop() (counted int64, stopped bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.counts {
+	if !h.counting {
 		return 0, false
 	}
-	h.counts = false
+	h.counting = false
 	return h.clock - h.acquired.clock(), true
 }
 
@@ -106,23 +106,23 @@ func (h *hold) end(epoch int64) {
 	if h.epoch > epoch {
 		return
 	}
-	h.counts = false
-	if h.given != nil {
-		close(h.given)
-		h.given = nil
+	h.counting = false
+	if h.released != nil {
+		close(h.released)
+		h.released = nil
 	}
 }
 
 // awaitRelease returns a channel that is closed when this process's hold with
 // the given nonce has ended. It returns nil if the hold is another process's or
 // has already ended.
-func (h *hold) giving(nonce string) <-chan struct{} {
+func (h *hold) awaitRelease(nonce string) <-chan struct{} {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if nonce != h.nonce {
 		return nil
 	}
-	return h.given
+	return h.released
 }
 
 // Held reports whether this process holds the clock, and how many stamps it has
@@ -130,7 +130,7 @@ func (h *hold) giving(nonce string) <-chan struct{} {
 func (c *Clock) Held() (held bool, counted int64) {
 	c.hold.mu.Lock()
 	defer c.hold.mu.Unlock()
-	return c.hold.counts, c.hold.total
+	return c.hold.counting, c.hold.total
 }
 
 // Count is the state of the clock as its holder knows it.
@@ -147,7 +147,7 @@ func (c *Clock) Counted() (n Count, held bool) {
 	h := &c.hold
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.counts {
+	if !h.counting {
 		return n, false
 	}
 	h.uses++
@@ -156,7 +156,7 @@ func (c *Clock) Counted() (n Count, held bool) {
 
 // HeldElsewhere reports whether another process holds the clock. It asks the
 // coordinator unless this process already knows of a hold.
-func (c *Clock) Elsewhere(ctx context.Context) (bool, error) {
+func (c *Clock) HeldElsewhere(ctx context.Context) (bool, error) {
 	for {
 		in := c.epoch.Load()
 		switch held, _ := c.Held(); {
@@ -164,11 +164,11 @@ func (c *Clock) Elsewhere(ctx context.Context) (bool, error) {
 			return false, errNotOpen
 		case held:
 			return false, nil
-		case in.hand.Held:
-			return c.hold.giving(in.hand.Nonce) == nil, nil
+		case in.ownership.Held:
+			return c.hold.awaitRelease(in.ownership.Nonce) == nil, nil
 		}
-		found, err := c.look(ctx, false)
-		if err != nil || bytes.Equal(found.handRaw, in.handRaw) {
+		found, err := c.probe(ctx, false)
+		if err != nil || bytes.Equal(found.ownershipRaw, in.ownershipRaw) {
 			return false, err
 		}
 		if err := c.follow(ctx, in, found); err != nil {
@@ -179,31 +179,31 @@ func (c *Clock) Elsewhere(ctx context.Context) (bool, error) {
 
 // Ping waits until the coordinator responds, even during a hold, when Read
 // would not contact it. It retries until ctx ends.
-func (c *Clock) Ask(ctx context.Context) error {
-	if in := c.epoch.Load(); in == nil || !in.hand.Held { // Read goes to the coordinator
+func (c *Clock) Ping(ctx context.Context) error {
+	if in := c.epoch.Load(); in == nil || !in.ownership.Held { // Read goes to the coordinator
 		_, _, err := c.Read(ctx)
 		return err
 	}
-	ctx, cancel := c.life.WithContext(ctx)
+	ctx, cancel := c.stopper.WithContext(ctx)
 	defer cancel()
 	return c.awaitCoordinator(ctx, false)
 }
 
 // startHold starts the hold that this process has proposed, if the
 // coordinator's records name it.
-func (c *Clock) begin(found *records) {
-	if !c.hold.begin(found) {
+func (c *Clock) startHold(found *records) {
+	if !c.hold.start(found) {
 		return
 	}
 	if c.cfg.Hooks.Held != nil {
 		c.cfg.Hooks.Held(true)
 	}
-	syncutil.Wake(c.wakeKeeper)
+	syncutil.Wake(c.wakeOwnership)
 }
 
 // proofTimeout is how long a member may take to prove a hold before the next
 // member is asked.
-const proveAfter = 250 * time.Millisecond
+const proofTimeout = 250 * time.Millisecond
 
 // prove checks that the epoch in which this process holds the clock has not
 // ended. One member that is still in it is proof, because all members are
@@ -215,12 +215,12 @@ func (c *Clock) prove(ctx context.Context, in *epochState, epoch int64) (done bo
 		asked := first + uint32(i)
 		m := c.cfg.Members[int(asked)%len(c.cfg.Members)]
 		var now fence
-		asking, cancel := context.WithTimeout(ctx, proveAfter)
-		now, err = readFence(asking, m)
+		reqCtx, cancel := context.WithTimeout(ctx, proofTimeout)
+		now, err = readFence(reqCtx, m)
 		cancel()
 		switch {
 		case err != nil:
-			err = wire.Name(m.Name, err)
+			err = wire.WithMember(m.Name, err)
 			c.prover.Store(asked + 1)
 			continue
 		case now.epoch == epoch:
@@ -236,9 +236,9 @@ func (c *Clock) prove(ctx context.Context, in *epochState, epoch int64) (done bo
 // releasing. A read does not need the clock back, because the members have
 // recorded every revision that any process has returned. An allocation waits
 // for the release, or requests it.
-func (c *Clock) addToHeld(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
+func (c *Clock) allocateHeld(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
 	if k == 0 {
-		reading, cancel := context.WithTimeout(ctx, proveAfter)
+		reading, cancel := context.WithTimeout(ctx, proofTimeout)
 		clock, err := c.base(reading, in.rec.Epoch)
 		cancel()
 		switch {
@@ -248,28 +248,28 @@ func (c *Clock) addToHeld(ctx context.Context, in *epochState, k int64) (clock i
 			return 0, false, c.verify(ctx, in)
 		}
 	}
-	if given := c.hold.giving(in.hand.Nonce); given != nil {
+	if released := c.hold.awaitRelease(in.ownership.Nonce); released != nil {
 		select {
-		case <-given:
+		case <-released:
 			return 0, false, nil
 		case <-ctx.Done():
 			return 0, false, ctx.Err()
 		}
 	}
-	return 0, false, c.want(ctx, in)
+	return 0, false, c.requestClock(ctx, in)
 }
 
 const (
 	// revokeTimeout is how long the holder has to release a requested clock
 	// before its hold is revoked.
-	patience = 500 * time.Millisecond
+	revokeTimeout = 500 * time.Millisecond
 	// minPollInterval and maxPollInterval bound the backoff with which a
 	// requester polls for the release.
-	lookFirst = 500 * time.Microsecond
-	lookMost  = 20 * time.Millisecond
+	minPollInterval = 500 * time.Microsecond
+	maxPollInterval = 20 * time.Millisecond
 	// maxPollCharge caps how much of revokeTimeout one poll uses up, because
 	// the holder cannot release the clock while the coordinator is silent.
-	lookCounts = patience / 4
+	maxPollCharge = revokeTimeout / 4
 )
 
 // requestClock requests the clock and returns when its ownership has changed.
@@ -278,17 +278,17 @@ const (
 // Failed reads do not count against the holder, which may meet the same
 // failure. If they keep failing for revokeTimeout, requestClock returns the
 // error, and the next call waits from the start.
-func (c *Clock) want(ctx context.Context, in *epochState) error {
-	found, err := foundIn(c.insist(ctx, &pb.TxnRequest{
-		Compare: in.same, Success: []*pb.RequestOp{put(keyWanted, []byte(in.hand.Nonce)), readRecords}, Failure: []*pb.RequestOp{readRecords},
+func (c *Clock) requestClock(ctx context.Context, in *epochState) error {
+	found, err := recordsFrom(c.exchangeHedged(ctx, &pb.TxnRequest{
+		Compare: in.sameOwner, Success: []*pb.RequestOp{put(keyWanted, []byte(in.ownership.Nonce)), readRecords}, Failure: []*pb.RequestOp{readRecords},
 	}))
 	if err != nil {
 		return err
 	}
 	var failingSince time.Time // zero after a successful read
-	for left, wait := patience, lookFirst; bytes.Equal(found.handRaw, in.handRaw); wait = min(2*wait, lookMost) {
+	for left, wait := revokeTimeout, minPollInterval; bytes.Equal(found.ownershipRaw, in.ownershipRaw); wait = min(2*wait, maxPollInterval) {
 		if left <= 0 {
-			return c.endHold(ctx, in)
+			return c.revoke(ctx, in)
 		}
 		begin := time.Now()
 		if err := syncutil.Pause(ctx, wait); err != nil {
@@ -297,10 +297,10 @@ func (c *Clock) want(ctx context.Context, in *epochState) error {
 		switch read, err := c.readRecords(ctx); {
 		case err == nil:
 			found, failingSince = read, time.Time{}
-			left -= min(time.Since(begin), lookCounts)
+			left -= min(time.Since(begin), maxPollCharge)
 		case failingSince.IsZero() && !permanent(err):
 			failingSince = time.Now()
-		case time.Since(failingSince) > patience || permanent(err):
+		case time.Since(failingSince) > revokeTimeout || permanent(err):
 			return err
 		}
 	}
@@ -310,21 +310,21 @@ func (c *Clock) want(ctx context.Context, in *epochState) error {
 // revoke ends the epoch of an unresponsive holder. A new epoch needs every
 // member, so revoke does nothing while one is unavailable or full: the holder
 // may still recover.
-func (c *Clock) endHold(ctx context.Context, in *epochState) error {
-	if err := c.raisable(ctx); err != nil {
+func (c *Clock) revoke(ctx context.Context, in *epochState) error {
+	if err := c.checkWritable(ctx); err != nil {
 		return err
 	}
-	return c.settling(ctx, in, func() error {
-		resp, err := c.insist(ctx, &pb.TxnRequest{Compare: in.same, Success: []*pb.RequestOp{
-			deleteRecords(clockPrefix, keyEnded), put(keyEnded, encodeClaim(in.rec.Epoch)), deleteRecords(keyEnded+"\x00", clockEnd),
+	return c.transition(ctx, in, func() error {
+		resp, err := c.exchangeHedged(ctx, &pb.TxnRequest{Compare: in.sameOwner, Success: []*pb.RequestOp{
+			deleteRecords(clockPrefix, keyRevoked), put(keyRevoked, encodeClaim(in.rec.Epoch)), deleteRecords(keyRevoked+"\x00", clockEnd),
 		}})
 		if err != nil {
 			return err
 		}
 		if resp.Succeeded {
 			c.log.Warn("revoked the hold of an unresponsive clock holder", zap.Int64("epoch", in.rec.Epoch))
-			if c.cfg.Hooks.Ended != nil {
-				c.cfg.Hooks.Ended()
+			if c.cfg.Hooks.Revoked != nil {
+				c.cfg.Hooks.Revoked()
 			}
 		}
 		return c.rebuild(ctx)

@@ -33,7 +33,7 @@ func (w *clockHarness) holder(via etcdfake.Interceptor, held *holds) clock.Confi
 			held.left.Add(1)
 		}
 	}
-	cfg.Hooks.Ended = func() { held.ended.Add(1) }
+	cfg.Hooks.Revoked = func() { held.ended.Add(1) }
 	return cfg
 }
 
@@ -331,18 +331,18 @@ func TestACoordinatorThatIsAwayShowsWhileTheClockIsHeld(t *testing.T) {
 		w.coordinator.SetDown(true)
 		for _, c := range clocks {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			require.Error(t, c.Ask(ctx))
+			require.Error(t, c.Ping(ctx))
 			cancel()
 		}
 		read()
 		for _, c := range clocks {
-			require.False(t, c.Answers())
+			require.False(t, c.Available())
 		}
 		require.Zero(t, logged.FilterMessageSnippet("answers again").Len())
 		w.coordinator.SetDown(false)
 		read()
 		for _, c := range clocks {
-			require.True(t, c.Answers())
+			require.True(t, c.Available())
 		}
 		require.Equal(t, 2, logged.FilterMessageSnippet("does not answer").Len())
 	})

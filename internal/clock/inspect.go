@@ -27,7 +27,7 @@ func Inspect(ctx context.Context, coordinator pb.KVClient, cluster uint64) (Insp
 	defer cancel()
 	resp, err := coordinator.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readBelow, readAbove, readRecords}})
 	if err != nil {
-		return Inspection{}, wire.Name("", err)
+		return Inspection{}, wire.WithMember("", err)
 	}
 	for _, r := range resp.Responses[:2] {
 		if kvs := r.GetResponseRange().Kvs; len(kvs) > 0 {
@@ -43,14 +43,14 @@ func Inspect(ctx context.Context, coordinator pb.KVClient, cluster uint64) (Insp
 	}
 	seen := Inspection{EtcdID: resp.Header.ClusterId, Cluster: found.cluster()}
 	if found.epochRaw != nil && !found.damaged {
-		seen.Epoch, seen.Now, seen.Held = found.epoch.Epoch, found.clock(), found.hand.Held
+		seen.Epoch, seen.Now, seen.Held = found.epoch.Epoch, found.clock(), found.ownership.Held
 	}
 	return seen, err
 }
 
 // Absent returns a compare that holds if the coordinator has no clock and no
 // process has begun to create one.
-func None() *pb.Compare { return request.Absent([]byte(clockPrefix), []byte(clockEnd)) }
+func Absent() *pb.Compare { return request.Absent([]byte(clockPrefix), []byte(clockEnd)) }
 
 // readBelow and readAbove each read one key outside metaetcd's prefix.
 var (

@@ -45,7 +45,7 @@ func TestLateAddsAreSentBeside(t *testing.T) {
 		all := newIssued()
 		cfg := w.config(nil)
 		cfg.Coordinator = w.coordinator.Client(hanging{0.1, 0.1}.intercept)
-		cfg.Alone = false
+		cfg.SingleServer = false
 		cfg.Highest = ended.get
 		cfg.Unused = func(first, k, epoch int64) { all.add(first, k, epoch) }
 		c := w.openConfig(cfg)
@@ -77,7 +77,7 @@ func TestAServerHangsWhileTheClockChangesHands(t *testing.T) {
 		var hangs atomic.Bool
 		var sent atomic.Int64
 		cfg := w.holder(nil, &a)
-		cfg.Alone = false
+		cfg.SingleServer = false
 		cfg.Coordinator = w.coordinator.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if hangs.Load() && etcdfake.Writes(req) && sent.Add(1)%2 == 1 { // it has every other turn
 				<-ctx.Done()

@@ -26,7 +26,7 @@ func (c *Clock) eachMember(ctx context.Context, f func(ctx context.Context, i in
 	defer cancel()
 	return syncutil.FanOut(ctx, len(c.cfg.Members), func(ctx context.Context, i int) error {
 		m := c.cfg.Members[i]
-		return wire.Name(m.Name, f(ctx, i, m))
+		return wire.WithMember(m.Name, f(ctx, i, m))
 	})
 }
 
@@ -43,7 +43,7 @@ func (c *Clock) highestEpoch(ctx context.Context) (int64, error) {
 
 // stragglerTimeout is how long seenEpoch waits for the other members after the
 // first has responded.
-const awayAfter = 200 * time.Millisecond
+const stragglerTimeout = 200 * time.Millisecond
 
 // seenEpoch returns the highest epoch among the members that respond. One is
 // enough, because every member was raised to each epoch that has had a clock.
@@ -60,7 +60,7 @@ func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 	for _, m := range c.cfg.Members {
 		asked.Go(func() {
 			now, err := readFence(ctx, m)
-			answers <- answer{now.epoch, wire.Name(m.Name, err)}
+			answers <- answer{now.epoch, wire.WithMember(m.Name, err)}
 		})
 	}
 	highest, some, failed := int64(0), false, error(nil)
@@ -73,7 +73,7 @@ func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 				continue
 			}
 			if !some {
-				late = time.After(awayAfter)
+				late = time.After(stragglerTimeout)
 			}
 			highest, some = max(highest, a.epoch), true
 		case <-late:
@@ -88,9 +88,9 @@ func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 
 // checkWritable checks that every member responds and has space to record
 // another epoch.
-func (c *Clock) raisable(ctx context.Context) error {
+func (c *Clock) checkWritable(ctx context.Context) error {
 	return c.eachMember(ctx, func(ctx context.Context, _ int, m Member) error {
-		_, err := m.KV.Txn(ctx, roomFor(format.KeyFence, readFenceOp))
+		_, err := m.KV.Txn(ctx, readIfWritable(format.KeyFence, readFenceOp))
 		return err
 	})
 }
@@ -135,7 +135,7 @@ func (c *Clock) raise(ctx context.Context, next func(fence) (fence, error)) erro
 // errStartOver unless all members are in the given epoch, which ensures that
 // only stamps of that epoch's clock can still commit above the result.
 func (c *Clock) base(ctx context.Context, epoch int64) (int64, error) {
-	shown := make([]int64, len(c.cfg.Members))
+	highest := make([]int64, len(c.cfg.Members))
 	err := c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {
 		resp, err := m.KV.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readFenceOp, readClockOp}})
 		if err != nil {
@@ -156,10 +156,10 @@ func (c *Clock) base(ctx context.Context, epoch int64) (int64, error) {
 		if err == nil && m.Highest != nil {
 			clock.Highest, err = m.Highest(ctx, resp.Header.GetRevision())
 		}
-		shown[i] = max(now.f, clock.Highest)
+		highest[i] = max(now.f, clock.Highest)
 		return err
 	})
-	return maximum(shown), err
+	return maximum(highest), err
 }
 
 var (

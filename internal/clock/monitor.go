@@ -31,12 +31,12 @@ const (
 
 // touchOwnership raises the mod revision of the ownership record. Its value,
 // which all guards compare, stays the same.
-var touchHand = request.Put(&pb.PutRequest{Key: []byte(keyHand), IgnoreValue: true})
+var touchOwnership = request.Put(&pb.PutRequest{Key: []byte(keyOwnership), IgnoreValue: true})
 
 // sendHeartbeats shows monitors that this process's hold is alive, until ctx
 // ends. It ignores failures: check reports an unavailable coordinator.
 func (c *Clock) sendHeartbeats(ctx context.Context, acquired *records) {
-	req := &pb.TxnRequest{Compare: acquired.state().same, Success: []*pb.RequestOp{touchHand}}
+	req := &pb.TxnRequest{Compare: acquired.state().sameOwner, Success: []*pb.RequestOp{touchOwnership}}
 	for syncutil.Pause(ctx, heartbeatInterval) == nil {
 		sending, cancel := context.WithTimeout(ctx, heartbeatInterval)
 		_, _ = c.exchange(sending, req)
@@ -53,7 +53,7 @@ type holderActivity struct {
 
 // monitor polls the coordinator until the clock is closed.
 func (c *Clock) monitor() {
-	ctx := c.life.Context()
+	ctx := c.stopper.Context()
 	var last holderActivity
 	for syncutil.Pause(ctx, heartbeatInterval) == nil {
 		if err := c.poll(ctx, &last); err != nil {
@@ -67,19 +67,19 @@ func (c *Clock) monitor() {
 // releases it; otherwise requestClock revokes the hold.
 func (c *Clock) poll(ctx context.Context, last *holderActivity) error {
 	in := c.epoch.Load()
-	if in == nil || c.hold.now() != nil {
+	if in == nil || c.hold.current() != nil {
 		return nil
 	}
 	found, err := c.readRecords(ctx)
 	if err != nil {
 		return err
 	}
-	if !bytes.Equal(found.handRaw, in.handRaw) {
-		*last = holderActivity{heartbeat: found.handRevision}
+	if !bytes.Equal(found.ownershipRaw, in.ownershipRaw) {
+		*last = holderActivity{heartbeat: found.ownershipRevision}
 		return c.follow(ctx, in, found)
 	}
-	if !found.hand.Held || found.handRevision != last.heartbeat {
-		*last = holderActivity{heartbeat: found.handRevision}
+	if !found.ownership.Held || found.ownershipRevision != last.heartbeat {
+		*last = holderActivity{heartbeat: found.ownershipRevision}
 		return nil
 	}
 	// A holder of an earlier release sends no heartbeats, and neither does one
@@ -97,5 +97,5 @@ func (c *Clock) poll(ctx context.Context, last *holderActivity) error {
 	if last.idlePolls++; last.idlePolls < maxIdlePolls {
 		return nil
 	}
-	return c.want(ctx, in)
+	return c.requestClock(ctx, in)
 }

@@ -33,18 +33,18 @@ import (
 //
 // A process that fails a step starts over. The caller must hold c.recovery.
 func (c *Clock) rebuild(ctx context.Context) error {
-	found, err := c.incarnate(ctx)
+	found, err := c.nameIncarnation(ctx)
 	if err != nil {
 		return err
 	}
 	if found.epochRaw != nil {
-		return c.settle(ctx, found, 0)
+		return c.reconcile(ctx, found, 0)
 	}
 	if err := found.check(c.cfg.ClusterID); err != nil {
 		return err
 	}
-	life := found.incarnationRaw
-	claim, err := c.claim(ctx, life)
+	incarnation := found.incarnationRaw
+	claim, err := c.claim(ctx, incarnation)
 	if err != nil {
 		return err
 	}
@@ -62,12 +62,12 @@ func (c *Clock) rebuild(ctx context.Context) error {
 	if lost && c.cfg.Restore != nil {
 		// Once a clock exists, anything else that is missing has ended since.
 		// The second compare keeps a late process from restoring it.
-		if err := c.cfg.Restore(ctx, []*pb.Compare{valueIs(keyIncarnation, life), absent(keyEpoch)}); err != nil {
+		if err := c.cfg.Restore(ctx, []*pb.Compare{valueIs(keyIncarnation, incarnation), absent(keyEpoch)}); err != nil {
 			return err
 		}
 	}
 	rec := epochRecord{Epoch: claim, Base: base, Nonce: found.incarnation.Nonce, Cluster: c.cfg.ClusterID}
-	found, created, err := c.create(ctx, life, rec)
+	found, created, err := c.create(ctx, incarnation, rec)
 	if err != nil {
 		return err
 	}
@@ -76,14 +76,14 @@ func (c *Clock) rebuild(ctx context.Context) error {
 		if lost && c.cfg.Hooks.Rebuilt != nil {
 			c.cfg.Hooks.Rebuilt(claim, base)
 		}
-		c.raiseBehind(claim, base) //nolint:contextcheck // it outlives the call
+		c.raiseFencesAsync(claim, base) //nolint:contextcheck // it outlives the call
 	}
-	return c.settle(ctx, found, 0)
+	return c.reconcile(ctx, found, 0)
 }
 
 // nameIncarnation gives the coordinator's incarnation a nonce unless it has
 // one, and returns the coordinator's records.
-func (c *Clock) incarnate(ctx context.Context) (*records, error) {
+func (c *Clock) nameIncarnation(ctx context.Context) (*records, error) {
 	mine := incarnationRecord{Nonce: rand.Text(), Cluster: c.cfg.ClusterID}
 	found, _, err := c.createOnly(ctx, keyIncarnation, nil, put(keyIncarnation, mine.encode()))
 	return found, err
@@ -91,25 +91,25 @@ func (c *Clock) incarnate(ctx context.Context) (*records, error) {
 
 // claim returns the epoch claimed in this incarnation, and claims one if there
 // is none.
-func (c *Clock) claim(ctx context.Context, life []byte) (int64, error) {
+func (c *Clock) claim(ctx context.Context, incarnation []byte) (int64, error) {
 	// Read the epochs only after the incarnation is named. An earlier read
 	// could miss an incarnation in between, and claim its epoch again.
 	highest, err := c.highestEpoch(ctx)
 	if err != nil {
 		return 0, err
 	}
-	found, _, err := c.createOnly(ctx, keyClaim, []*pb.Compare{valueIs(keyIncarnation, life)},
+	found, _, err := c.createOnly(ctx, keyClaim, []*pb.Compare{valueIs(keyIncarnation, incarnation)},
 		put(keyClaim, encodeClaim(highest+1)))
 	if err != nil {
 		return 0, err
 	}
-	if !bytes.Equal(found.incarnationRaw, life) || found.claimRaw == nil {
+	if !bytes.Equal(found.incarnationRaw, incarnation) || found.claimRaw == nil {
 		return 0, errStartOver
 	}
 	if found.claim < highest {
 		// Claims grow with each incarnation, and no member is above the latest.
 		// So this is an old incarnation, restored from a snapshot.
-		err := c.destroy(ctx, valueIs(keyIncarnation, life), "the coordinator went back to an older epoch"+restored,
+		err := c.destroy(ctx, valueIs(keyIncarnation, incarnation), "the coordinator went back to an older epoch"+restoredHint,
 			zap.Int64("epoch", found.claim), zap.Int64("at_least", highest))
 		return 0, errors.Join(errStartOver, err)
 	}
@@ -118,12 +118,12 @@ func (c *Clock) claim(ctx context.Context, life []byte) (int64, error) {
 
 // create creates the clock unless another process has done so, and returns the
 // records of the clock that now exists.
-func (c *Clock) create(ctx context.Context, life []byte, rec epochRecord) (found *records, created bool, err error) {
-	ops := []*pb.RequestOp{put(keyEpoch, rec.encode()), put(keyHand, handRecord{Nonce: rand.Text()}.encode()), deleteRecords(keyEnded, keyEnded+"\x00")}
+func (c *Clock) create(ctx context.Context, incarnation []byte, rec epochRecord) (found *records, created bool, err error) {
+	ops := []*pb.RequestOp{put(keyEpoch, rec.encode()), put(keyOwnership, ownershipRecord{Nonce: rand.Text()}.encode()), deleteRecords(keyRevoked, keyRevoked+"\x00")}
 	for _, key := range digitKeys {
 		ops = append(ops, request.Put(&pb.PutRequest{Key: key}))
 	}
-	guard := []*pb.Compare{valueIs(keyIncarnation, life), valueIs(keyClaim, encodeClaim(rec.Epoch))}
+	guard := []*pb.Compare{valueIs(keyIncarnation, incarnation), valueIs(keyClaim, encodeClaim(rec.Epoch))}
 	found, created, err = c.createOnly(ctx, keyEpoch, guard, ops...)
 	if err == nil && found.epochRaw == nil {
 		err = errStartOver
@@ -152,9 +152,9 @@ func (c *Clock) createOnly(ctx context.Context, key string, guard []*pb.Compare,
 // raiseFencesAsync raises every member's fence to the base of a new epoch, in
 // the background. That closes the uncommitted stamps of older epochs, for which
 // readers would otherwise wait. Safety does not depend on it.
-func (c *Clock) raiseBehind(epoch, base int64) {
-	c.life.Spawn(func() {
-		if err := c.raiseFences(c.life.Context(), epoch, base); err != nil {
+func (c *Clock) raiseFencesAsync(epoch, base int64) {
+	c.stopper.Spawn(func() {
+		if err := c.raiseFences(c.stopper.Context(), epoch, base); err != nil {
 			c.log.Debug("failed to raise the fences to the new epoch's base", zap.Error(err))
 		}
 	})

@@ -26,10 +26,10 @@ const (
 	keyIncarnation = clockPrefix + "incarnation"
 	keyClaim       = clockPrefix + "claim"
 	keyEpoch       = clockPrefix + "epoch"
-	keyHand        = clockPrefix + "hand"
+	keyOwnership   = clockPrefix + "hand"
 	// keyRevoked names the epoch whose hold was revoked, until the next clock
 	// exists.
-	keyEnded = clockPrefix + "ended"
+	keyRevoked = clockPrefix + "ended"
 	// keyWanted holds the nonce of a hold whose end a process has requested.
 	keyWanted = clockPrefix + "wanted"
 
@@ -73,13 +73,13 @@ type epochRecord struct {
 // from there in memory, and no process allocates on the coordinator. Every
 // allocation compares the record's bytes, and each change of ownership has a
 // new nonce.
-type handRecord struct {
+type ownershipRecord struct {
 	Nonce string `json:"nonce"`
 	Ahead int64  `json:"ahead"` // stamps counted in memory
 	Held  bool   `json:"held"`
 }
 
-func (r handRecord) encode() []byte { return mustMarshal(r) }
+func (r ownershipRecord) encode() []byte { return mustMarshal(r) }
 
 func (r incarnationRecord) encode() []byte { return mustMarshal(r) }
 
@@ -100,32 +100,32 @@ func encodeClaim(epoch int64) []byte { return strconv.AppendInt(nil, epoch, 10) 
 // records is the clock's state on the coordinator. Missing records have zero
 // values.
 type records struct {
-	incarnation    incarnationRecord
-	incarnationRaw []byte
-	claim          int64
-	claimRaw       []byte
-	epoch          epochRecord
-	epochRaw       []byte
-	hand           handRecord
-	handRaw        []byte
-	handRevision   int64 // rises with every heartbeat of a holder
-	wanted         string
-	ended          bool
-	endedRaw       []byte
-	sum            int64 // weighted sum of the digits
-	damaged        bool  // the epoch exists, but a digit or the ownership record does not
+	incarnation       incarnationRecord
+	incarnationRaw    []byte
+	claim             int64
+	claimRaw          []byte
+	epoch             epochRecord
+	epochRaw          []byte
+	ownership         ownershipRecord
+	ownershipRaw      []byte
+	ownershipRevision int64 // rises with every heartbeat of a holder
+	wanted            string
+	revoked           bool
+	revokedRaw        []byte
+	sum               int64 // weighted sum of the digits
+	damaged           bool  // the epoch exists, but a digit or the ownership record does not
 }
 
 // clock returns the clock's value. During a hold, it is the value at which the
 // clock was acquired.
-func (r *records) clock() int64 { return r.epoch.Base + r.hand.Ahead + r.sum }
+func (r *records) clock() int64 { return r.epoch.Base + r.ownership.Ahead + r.sum }
 
 // intact reports whether the coordinator still has all data of the epoch
 // before claim, and lacks a clock only because a hold was revoked. A wipe
 // removes the record of the revocation, and in a restored snapshot that record
 // names an older epoch. Earlier releases leave the record's value empty.
 func (r *records) intact(claim int64) bool {
-	return r.ended && (len(r.endedRaw) == 0 || bytes.Equal(r.endedRaw, encodeClaim(claim-1)))
+	return r.revoked && (len(r.revokedRaw) == 0 || bytes.Equal(r.revokedRaw, encodeClaim(claim-1)))
 }
 
 // cluster returns the meta cluster that owns the records, or 0 if there are
@@ -146,7 +146,7 @@ func (r *records) check(mine uint64) error {
 }
 
 func parseRecords(kvs []*mvccpb.KeyValue) (*records, error) {
-	r, spelt := &records{}, []*mvccpb.KeyValue(nil)
+	r, digitKVs := &records{}, []*mvccpb.KeyValue(nil)
 	for _, kv := range kvs {
 		var err error
 		switch string(kv.Key) {
@@ -154,25 +154,25 @@ func parseRecords(kvs []*mvccpb.KeyValue) (*records, error) {
 			r.incarnationRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.incarnation)
 		case keyEpoch:
 			r.epochRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.epoch)
-		case keyHand:
-			r.handRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.hand)
-			r.handRevision = kv.ModRevision
-		case keyEnded:
-			r.ended, r.endedRaw = true, kv.Value
+		case keyOwnership:
+			r.ownershipRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.ownership)
+			r.ownershipRevision = kv.ModRevision
+		case keyRevoked:
+			r.revoked, r.revokedRaw = true, kv.Value
 		case keyWanted:
 			r.wanted = string(kv.Value)
 		case keyClaim:
 			r.claimRaw = kv.Value
 			r.claim, err = strconv.ParseInt(string(kv.Value), 10, 64)
 		default:
-			spelt = append(spelt, kv)
+			digitKVs = append(digitKVs, kv)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%w: coordinator's %q: %w", format.ErrMalformed, kv.Key, err)
 		}
 	}
-	sum, ok := sumDigits(spelt)
-	r.sum, r.damaged = sum, r.epochRaw != nil && (!ok || r.handRaw == nil)
+	sum, ok := sumDigits(digitKVs)
+	r.sum, r.damaged = sum, r.epochRaw != nil && (!ok || r.ownershipRaw == nil)
 	return r, nil
 }
 

@@ -17,7 +17,7 @@ func absent(key string) *pb.Compare { return request.Absent([]byte(key), nil) }
 // readIfWritable returns a transaction that only runs read, but fails if etcd
 // has no space for the record at key. A full etcd rejects any transaction that
 // contains a put, even in a branch that is not taken.
-func roomFor(key string, read *pb.RequestOp) *pb.TxnRequest {
+func readIfWritable(key string, read *pb.RequestOp) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{absent(key), valueIs(key, nil)}, // never both true
 		Success: []*pb.RequestOp{put(key, make([]byte, 128))},  // longer than any record

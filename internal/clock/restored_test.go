@@ -134,7 +134,7 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 	restores := 0
 	wipe := false
 	cfg := w.config(nil)
-	cfg.Restore = func(ctx context.Context, life []*pb.Compare) error {
+	cfg.Restore = func(ctx context.Context, incarnation []*pb.Compare) error {
 		restores++
 		for i := range w.members {
 			resp, err := w.members[i].Client(nil).Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyFence)})
@@ -154,7 +154,7 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 			w.coordinator.Wipe()
 		}
 		put := kvtest.Put(key, "")
-		txn, err := coordinator.Txn(ctx, &pb.TxnRequest{Compare: life, Success: []*pb.RequestOp{put}})
+		txn, err := coordinator.Txn(ctx, &pb.TxnRequest{Compare: incarnation, Success: []*pb.RequestOp{put}})
 		require.NoError(t, err)
 		if !txn.Succeeded {
 			return fmt.Errorf("another life")
@@ -163,7 +163,7 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 	}
 	c := w.openConfig(cfg)
 	require.Equal(t, 1, restores)
-	epoch, holds := c.Present()
+	epoch, holds := c.EpochGuard()
 	require.EqualValues(t, 1, epoch)
 	wipe = true
 	w.coordinator.Wipe()
@@ -177,7 +177,7 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 	txn, err := coordinator.Txn(t.Context(), &pb.TxnRequest{Compare: holds})
 	require.NoError(t, err)
 	require.False(t, txn.Succeeded, "the epoch has ended")
-	_, holds = c.Present()
+	_, holds = c.EpochGuard()
 	txn, err = coordinator.Txn(t.Context(), &pb.TxnRequest{Compare: holds})
 	require.NoError(t, err)
 	require.True(t, txn.Succeeded)
@@ -191,11 +191,11 @@ func TestALateRestoreChangesNothing(t *testing.T) {
 	key := clock.Prefix + "restored"
 	late, begun, goOn := errors.New("too late"), make(chan struct{}), make(chan struct{})
 	cfg := w.config(nil)
-	cfg.Restore = func(ctx context.Context, life []*pb.Compare) error {
+	cfg.Restore = func(ctx context.Context, incarnation []*pb.Compare) error {
 		close(begun) // once: there is a clock afterwards
 		<-goOn
 		put := kvtest.Put(key, "")
-		txn, err := coordinator.Txn(ctx, &pb.TxnRequest{Compare: life, Success: []*pb.RequestOp{put}})
+		txn, err := coordinator.Txn(ctx, &pb.TxnRequest{Compare: incarnation, Success: []*pb.RequestOp{put}})
 		if err == nil && !txn.Succeeded {
 			err = late
 		}

@@ -46,10 +46,10 @@ const restoredKey = clock.Prefix + "restored"
 // the lessor guards its sentinels, and counts its calls.
 func (w *clockHarness) restoring(via etcdfake.Interceptor, calls *atomic.Int64) clock.Config {
 	cfg := w.config(via)
-	cfg.Restore = func(ctx context.Context, life []*pb.Compare) error {
+	cfg.Restore = func(ctx context.Context, incarnation []*pb.Compare) error {
 		calls.Add(1)
 		put := kvtest.Put(restoredKey, "")
-		resp, err := cfg.Coordinator.Txn(ctx, &pb.TxnRequest{Compare: life, Success: []*pb.RequestOp{put}})
+		resp, err := cfg.Coordinator.Txn(ctx, &pb.TxnRequest{Compare: incarnation, Success: []*pb.RequestOp{put}})
 		if err == nil && !resp.Succeeded {
 			err = etcdfake.ErrLost
 		}

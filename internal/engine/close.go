@@ -17,20 +17,20 @@ import (
 // called.
 func (e *Engine) fail(err error) {
 	e.logger.Error("stopping the client", zap.Error(err))
-	e.Life.Stop(fmt.Errorf("metaetcd: client stopped: %w", err))
-	e.commit.Stop(wire.Final{Err: e.Life.Cause(), Code: codes.FailedPrecondition})
-	e.Leases.Shut()
+	e.Stopper.Stop(fmt.Errorf("metaetcd: client stopped: %w", err))
+	e.commit.Stop(wire.FinalError{Err: e.Stopper.Cause(), Code: codes.FailedPrecondition})
+	e.Leases.Stop()
 }
 
 // failure returns the error that the process failed with, after which nothing
 // may be sent to members. It returns nil for a closed process, which finishes
 // the work that it began.
-func (e *Engine) stopped() error {
-	if !e.Life.Stopped() {
+func (e *Engine) failure() error {
+	if !e.Stopper.Stopped() {
 		return nil
 	}
-	if err := e.Life.Cause(); !errors.Is(err, syncutil.ErrClosed) {
-		return wire.Final{Err: err, Code: codes.FailedPrecondition}
+	if err := e.Stopper.Cause(); !errors.Is(err, syncutil.ErrClosed) {
+		return wire.FinalError{Err: err, Code: codes.FailedPrecondition}
 	}
 	return nil
 }
@@ -56,14 +56,14 @@ func (e *Engine) stopped() error {
 func (e *Engine) Close() { e.closing.Do(e.shutDown) }
 
 func (e *Engine) shutDown() {
-	e.Life.Stop(syncutil.ErrClosed)
+	e.Stopper.Stop(syncutil.ErrClosed)
 	if e.commit != nil {
-		e.commit.Shut() // Not Close yet: tasks that resolve in-doubt writes still need the pipeline.
+		e.commit.Shutdown() // Not Close yet: tasks that resolve in-doubt writes still need the pipeline.
 	}
 	if e.Leases != nil {
 		e.Leases.Close()
 	}
-	e.Life.Wait()
+	e.Stopper.Wait()
 	if e.commit != nil {
 		e.commit.Close()
 	}

@@ -23,7 +23,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func halfOpen(t *testing.T, reg prometheus.Registerer) *Engine {
 	set, err := NewMetrics(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
 	require.NoError(t, err)
-	return &Engine{Life: syncutil.NewStopper(context.Background()), Metrics: set, logger: zap.NewNop()}
+	return &Engine{Stopper: syncutil.NewStopper(context.Background()), Metrics: set, logger: zap.NewNop()}
 }
 
 // silentClock is a clock whose coordinator does not answer.
@@ -44,7 +44,7 @@ func (silentClock) Epoch() int64 { return 0 }
 // running has the lanes and the lessor, too, and waits for a feed. It has no member that could be asked.
 func running(t *testing.T) *Engine {
 	e := halfOpen(t, nil)
-	e.Feeds = feed.NewCurrent(e.Life, feed.Identity{})
+	e.Feeds = feed.NewCurrent(e.Stopper, feed.Identity{})
 	e.commit = commit.New(commit.Config{Members: []commit.Member{{Name: "a"}}, Clock: silentClock{}})
 	e.Leases = lease.New(lease.Config{Logger: zap.NewNop()})
 	t.Cleanup(e.Close)
@@ -62,23 +62,23 @@ func TestAFailureTellsEverybodyWhy(t *testing.T) {
 	e.fail(mergedlog.ErrForeignWrite)
 
 	require.ErrorIs(t, <-waited, mergedlog.ErrForeignWrite)
-	require.ErrorIs(t, e.Life.Cause(), mergedlog.ErrForeignWrite)
-	require.ErrorIs(t, e.stopped(), mergedlog.ErrForeignWrite, "nothing is sent any more")
+	require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrForeignWrite)
+	require.ErrorIs(t, e.failure(), mergedlog.ErrForeignWrite, "nothing is sent any more")
 	_, err := e.commit.Do(t.Context(), 0, &commit.Op{})
 	require.ErrorIs(t, err, mergedlog.ErrForeignWrite)
-	require.ErrorIs(t, e.Over(t.Context(), context.Canceled), mergedlog.ErrForeignWrite)
+	require.ErrorIs(t, e.RequestError(t.Context(), context.Canceled), mergedlog.ErrForeignWrite)
 
 	e.Close()
 	e.Close()
-	require.ErrorIs(t, e.Life.Cause(), mergedlog.ErrForeignWrite, "the first cause counts")
+	require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrForeignWrite, "the first cause counts")
 }
 
 // A process that is closed finishes what it has begun, but takes nothing new.
 func TestAClosedProcessMayStillSend(t *testing.T) {
 	e := running(t)
-	require.NoError(t, e.stopped())
+	require.NoError(t, e.failure())
 	e.Close()
-	require.NoError(t, e.stopped())
+	require.NoError(t, e.failure())
 	_, err := e.commit.Do(t.Context(), 0, &commit.Op{})
 	require.ErrorIs(t, err, commit.ErrClosed)
 	_, err = e.Feeds.Wait(t.Context())
@@ -89,8 +89,8 @@ func TestAClosedProcessMayStillSend(t *testing.T) {
 func TestTheLanesAreShutBeforeTheLifeIsAwaited(t *testing.T) {
 	e := running(t)
 	var err error
-	require.True(t, e.Life.Spawn(func() {
-		<-e.Life.Context().Done()
+	require.True(t, e.Stopper.Spawn(func() {
+		<-e.Stopper.Context().Done()
 		for err == nil || !errors.Is(err, commit.ErrClosed) {
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()

@@ -26,24 +26,24 @@ func (e *Engine) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Resp
 	h := e.Feeds.KnownHeader()
 	// Every step is idempotent, so it is retried while a member is down or
 	// elects a leader.
-	ctx, cancel := e.Life.WithContext(ctx)
+	ctx, cancel := e.Stopper.WithContext(ctx)
 	defer cancel()
 	err := e.Reads.Serve(ctx, func(f *feed.Feed) error {
-		present, err := e.presentUnlessFull(ctx, f, r.Revision)
+		current, err := e.currentUnlessFull(ctx, f, r.Revision)
 		var c compaction
 		switch {
 		case errors.Is(err, errMemberFull):
 			c, err = e.planFromMembers(ctx, r.Revision)
 		case err == nil:
-			c, err = e.planFromLog(ctx, f, r.Revision, present)
+			c, err = e.planFromLog(ctx, f, r.Revision, current)
 		default:
 			return err
 		}
 		if err == nil {
-			h.Revision = max(h.Revision, present, c.rev)
+			h.Revision = max(h.Revision, current, c.rev)
 			err = e.compact(ctx, f, c, r.Physical)
 		}
-		return read.Asked(err, true)
+		return read.WrapIfRequested(err, true)
 	})
 	return h, err
 }
@@ -58,16 +58,16 @@ type compaction struct {
 
 // planFromLog plans a compaction at rev, given the current revision, which must
 // be closed.
-func (e *Engine) planFromLog(ctx context.Context, f *feed.Feed, rev, present int64) (c compaction, err error) {
+func (e *Engine) planFromLog(ctx context.Context, f *feed.Feed, rev, current int64) (c compaction, err error) {
 	if rev < 1 {
 		return c, rpctypes.ErrGRPCCompacted
 	}
-	if rev > present {
+	if rev > current {
 		return c, rpctypes.ErrGRPCFutureRev
 	}
 	c = compaction{rev, make([]int64, len(e.Members))}
 	for i := range e.Members {
-		c.memberRevs[i], err = member.Persist(ctx, func(ctx context.Context) (int64, error) { return f.Lo(ctx, i, rev-1) })
+		c.memberRevs[i], err = member.RetryTransient(ctx, func(ctx context.Context) (int64, error) { return f.Lo(ctx, i, rev-1) })
 		if err != nil {
 			return c, err
 		}
@@ -79,8 +79,8 @@ func (e *Engine) compact(ctx context.Context, f *feed.Feed, c compaction, physic
 	if c.rev <= e.Feeds.Compacted.Load() { // the record may lag if its member was full
 		return rpctypes.ErrGRPCCompacted
 	}
-	err := e.compactedOn().RaiseCompacted(ctx, c.rev)
-	if wire.Full(err) {
+	err := e.compactionMember().RaiseCompacted(ctx, c.rev)
+	if wire.IsFull(err) {
 		err = e.recordCompactedElsewhere(ctx, c.rev)
 	}
 	if err != nil {

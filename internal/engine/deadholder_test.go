@@ -18,7 +18,7 @@ import (
 // blocks all its requests for good.
 func killAsHolder(t *testing.T, c *fakemeta.Cluster) {
 	gate := &fakemeta.Gate{}
-	e := c.OpenApart(gate)
+	e := c.OpenWithGate(gate)
 	for held := false; !held; held, _ = e.Clock.Held() {
 		fakemeta.Put(t, e, c.Key(0, 0), "v")
 		time.Sleep(5 * time.Millisecond)
@@ -40,7 +40,7 @@ func TestExpiredLeasesStayExpiredWhenAHoldIsRevoked(t *testing.T) {
 		killAsHolder(t, c)
 		sentinels, err := lease.Sentinels(t.Context(), c.Coordinator.Client(nil))
 		require.NoError(t, err)
-		require.True(t, c.Coordinator.End(sentinels[expired].Grant))
+		require.True(t, c.Coordinator.Expire(sentinels[expired].Grant))
 		c.Coordinator.Grant(sentinels[expired].Grant) // the fake's Lease service still lists the timer
 
 		fakemeta.Put(t, survivor, c.Key(0, 0), "v")
@@ -66,7 +66,7 @@ func TestMemberFailsAfterTheHolderDied(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		started, err := c.Try(ctx, nil)
+		started, err := c.TryOpen(ctx, nil)
 		require.NoError(t, err)
 		for _, e := range []*engine.Engine{reader, started} {
 			written, err := e.Writes.Put(ctx, &pb.PutRequest{Key: []byte(key)})

@@ -23,15 +23,15 @@ import (
 
 func (e *Engine) commitConfig() commit.Config {
 	cfg := commit.Config{
-		Clock: e.Clock, Doubts: e.doubts, MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, Logger: e.logger,
-		Grace:     e.grace,
-		Closed:    e.Feeds.Closed,
-		OnBatch:   e.Metrics.Batch,
-		OnRefusal: e.Metrics.Refusal,
-		Canary:    e.canary(),
+		Clock: e.Clock, InDoubt: e.inDoubt, MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, Logger: e.logger,
+		Grace:       e.grace,
+		Closed:      e.Feeds.Closed,
+		OnBatch:     e.Metrics.Batch,
+		OnRejection: e.Metrics.Rejection,
+		Canary:      e.canary(),
 	}
 	for _, m := range e.Members {
-		cfg.Members = append(cfg.Members, commit.Member{Name: m.Name, Txn: m.Send, States: m.States, Present: m.Revision, Raise: func(ctx context.Context, epoch, stamp int64) error {
+		cfg.Members = append(cfg.Members, commit.Member{Name: m.Name, Txn: m.Send, States: m.States, Revision: m.Revision, RaiseFence: func(ctx context.Context, epoch, stamp int64) error {
 			r, err := m.Raise(ctx, epoch, stamp)
 			if err == nil {
 				e.Feeds.FenceHolds(m.Index, r)
@@ -46,10 +46,10 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 	cfg := clock.Config{
 		Coordinator: coordinator, ClusterID: e.id.ClusterID, CoordinatorID: e.id.CoordinatorID,
 		Highest: e.Feeds.Highest, Logger: e.logger,
-		Alone:   len(e.cfg.Coordinator.Endpoints()) < 2,
-		Watches: pb.NewWatchClient(e.cfg.Coordinator.ActiveConnection()),
-		Unused:  func(first, k, epoch int64) { e.commit.SurrenderAll(first, k, epoch) },
-		Restore: func(ctx context.Context, life []*pb.Compare) error { return e.Leases.Restore(ctx, life) },
+		SingleServer: len(e.cfg.Coordinator.Endpoints()) < 2,
+		Watches:      pb.NewWatchClient(e.cfg.Coordinator.ActiveConnection()),
+		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
+		Restore:      func(ctx context.Context, lifecycle []*pb.Compare) error { return e.Leases.Restore(ctx, lifecycle) },
 	}
 	for _, m := range e.Members {
 		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV, Highest: m.HighestStamp})
@@ -63,13 +63,13 @@ func (e *Engine) leaseConfig() lease.Config {
 	servers := e.servers[coordinatorName]
 	cfg := lease.Config{
 		Clock: e.Clock, KV: e.Tracer.KV(servers.KV(), tracing.Coordinator), Lease: e.Tracer.Lease(servers.Lease(), tracing.Coordinator),
-		Watch: e.cfg.LeaseEnds,
+		Watch: e.cfg.SentinelWatcher,
 		Delete: func(ctx context.Context, keys []lease.Attached) (int64, error) {
 			return e.Writes.DeleteAttached(ctx, keys)
 		}, MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps), Logger: e.logger,
 		OnReaped: e.Metrics.Reaps.Inc,
 		Known: func(kv *mvccpb.KeyValue) (rev, lease int64, ok bool) {
-			ok = e.Reads.KnownHead(kv)
+			ok = e.Reads.FillHeaderFromCache(kv)
 			return kv.ModRevision, kv.Lease, ok
 		},
 	}
@@ -77,7 +77,7 @@ func (e *Engine) leaseConfig() lease.Config {
 		cfg.Watch = func() clientv3.Watcher { return wire.Watcher(cli) }
 	}
 	for _, m := range e.Members {
-		cfg.Members = append(cfg.Members, lease.Member{Name: m.Name, Txn: m.Txn, There: m.There})
+		cfg.Members = append(cfg.Members, lease.Member{Name: m.Name, Txn: m.Txn, UpContext: m.UpContext})
 	}
 	return cfg
 }
@@ -96,7 +96,7 @@ func (e *Engine) supervise(f *feed.Feed) {
 	for {
 		select {
 		case <-f.Done():
-		case <-e.Life.Context().Done():
+		case <-e.Stopper.Context().Done():
 			return
 		}
 		if err := f.Err(); !errors.Is(err, mergedlog.ErrOverrun) {
@@ -115,12 +115,12 @@ func (e *Engine) supervise(f *feed.Feed) {
 }
 
 // reopenDelay is the pause after a failed attempt to open a feed.
-const reopenAfter = time.Second
+const reopenDelay = time.Second
 
 // reopen opens a feed, retrying until it succeeds or the process stops.
 func (e *Engine) reopen() (*feed.Feed, error) {
 	for first := true; ; first = false {
-		f, err := feed.Open(e.Life.Context(), &e.feedCfg)
+		f, err := feed.Open(e.Stopper.Context(), &e.feedCfg)
 		switch {
 		case err == nil:
 			return f, nil
@@ -131,10 +131,10 @@ func (e *Engine) reopen() (*feed.Feed, error) {
 		if first {
 			e.logger.Warn("could not reopen the merged log; trying again", zap.Error(err))
 		}
-		if overrun := errors.Is(err, mergedlog.ErrOverrun); overrun && !e.Life.Stopped() {
+		if overrun := errors.Is(err, mergedlog.ErrOverrun); overrun && !e.Stopper.Stopped() {
 			continue
 		}
-		if err := syncutil.Pause(e.Life.Context(), reopenAfter); err != nil {
+		if err := syncutil.Pause(e.Stopper.Context(), reopenDelay); err != nil {
 			return nil, err
 		}
 	}

@@ -52,7 +52,7 @@ func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 		require.NotSame(t, before, after)
 		require.NoError(t, after.Err())
 		require.Greater(t, fakemeta.Put(t, e, key, "v"), rev)
-		require.False(t, e.Life.Stopped())
+		require.False(t, e.Stopper.Stopped())
 	})
 }
 
@@ -63,8 +63,8 @@ func TestAForeignWriteEndsTheProcess(t *testing.T) {
 		key := c.Key(0, 0)
 		fakemeta.Put(t, e, key, "v")
 		etcdfake.Seed(t, c.Members[0], "stray", []byte("x"))
-		<-e.Life.Context().Done()
-		require.ErrorIs(t, e.Life.Cause(), mergedlog.ErrForeignWrite)
+		<-e.Stopper.Context().Done()
+		require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrForeignWrite)
 		synctest.Wait()
 
 		sent := m0Revision(c)
@@ -75,7 +75,7 @@ func TestAForeignWriteEndsTheProcess(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Equal(t, sent, m0Revision(c), "nothing is sent any more")
 		e.Close()
-		require.ErrorIs(t, e.Life.Cause(), mergedlog.ErrForeignWrite)
+		require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrForeignWrite)
 	})
 }
 
@@ -108,7 +108,7 @@ func TestWhereverOpeningFailsNothingIsLeft(t *testing.T) {
 				reg := prometheus.NewRegistry()
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				e, err := c.Try(ctx, reg)
+				e, err := c.TryOpen(ctx, reg)
 				if err == nil {
 					opened = true
 					e.Close()
@@ -140,7 +140,7 @@ func TestAMissingMemberThatDoesNotFitEndsOpen(t *testing.T) {
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		_, err := c.Try(ctx, nil)
+		_, err := c.TryOpen(ctx, nil)
 		require.ErrorIs(t, err, topology.ErrLostMember)
 		require.ErrorContains(t, err, "m1")
 	})

@@ -30,7 +30,7 @@ func TestKeysLieWhereTheFormatSays(t *testing.T) {
 				topo.Format, names[i] = version, topo.Member
 				etcdfake.Seed(t, m, format.KeyTopology, topo.Encode())
 			}
-			r, err := keyspace.NewRing(names, 8*len(names), keyspace.Policy{Segments: 1, NameApart: version == 2})
+			r, err := keyspace.NewRing(names, 8*len(names), keyspace.Policy{Segments: 1, SeparatePrefixKey: version == 2})
 			require.NoError(t, err)
 			writer := c.Open()
 			for i := range 20 {

@@ -27,7 +27,7 @@ func (e *Engine) Health(ctx context.Context) error {
 	if _, err := e.Feeds.Wait(ctx); err != nil {
 		return err
 	}
-	within, cancel := e.Life.WithContext(ctx)
+	within, cancel := e.Stopper.WithContext(ctx)
 	defer cancel()
 	errs := make([]error, len(e.Members)+1)
 	var wg sync.WaitGroup
@@ -39,8 +39,8 @@ func (e *Engine) Health(ctx context.Context) error {
 	}
 	errs[len(e.Members)] = e.coordinatorHealth(within)
 	wg.Wait()
-	if e.Life.Stopped() {
-		return e.Life.Cause()
+	if e.Stopper.Stopped() {
+		return e.Stopper.Cause()
 	}
 	var warnings []error
 	for _, name := range slices.Sorted(maps.Keys(e.servers)) {
@@ -54,30 +54,30 @@ func (e *Engine) coordinatorHealth(ctx context.Context) error {
 	var alarm error
 	var wg sync.WaitGroup
 	wg.Go(func() { alarm = alarms(ctx, "", e.cfg.Coordinator) })
-	err := e.Clock.Ask(ctx)
+	err := e.Clock.Ping(ctx)
 	wg.Wait()
 	if err != nil {
-		return wire.Name("", err)
+		return wire.WithMember("", err)
 	}
 	return alarm
 }
 
 func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
-	var records, alarm, stray error
+	var records, alarm, foreign error
 	var wg sync.WaitGroup
 	wg.Go(func() { _, records = m.ReadRecords(ctx) })
 	wg.Go(func() { alarm = alarms(ctx, m.Name, e.clients[m.Name]) })
 	wg.Go(func() {
-		stray = m.LookForStrays(ctx, func(key []byte) bool { return e.ring.MemberOf(key) == m.Index }, strayKeys)
+		foreign = m.ScanForeignKeys(ctx, func(key []byte) bool { return e.ring.MemberOf(key) == m.Index }, foreignScanKeys)
 	})
 	wg.Wait()
-	if m.WentBack() {
+	if m.RolledBack() {
 		return fmt.Errorf("metaetcd: member %s has lost data or was rolled back: stop all processes and restore its data", m.Name)
 	}
 	if records != nil { // the other checks would add nothing
 		return records
 	}
-	return errors.Join(alarm, stray)
+	return errors.Join(alarm, foreign)
 }
 
 // alarms returns a cluster's alarms as errors. It returns nil if the etcd user
@@ -92,7 +92,7 @@ func alarms(ctx context.Context, member string, cli *clientv3.Client) error {
 		return nil
 	}
 	if err != nil {
-		return wire.Name(member, err)
+		return wire.WithMember(member, err)
 	}
 	text, errs := strings.Join(reported, "\n"), []error(nil)
 	for alarm, err := range map[pb.AlarmType]error{pb.AlarmType_NOSPACE: rpctypes.ErrGRPCNoSpace, pb.AlarmType_CORRUPT: rpctypes.ErrGRPCCorrupt} {
@@ -105,4 +105,4 @@ func alarms(ctx context.Context, member string, cli *clientv3.Client) error {
 
 // foreignScanKeys is how many keys of each member one call of Health checks.
 // The next call continues after them.
-const strayKeys = 1000
+const foreignScanKeys = 1000

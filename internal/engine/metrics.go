@@ -25,9 +25,9 @@ type Metrics struct {
 
 	// Other packages increment these counters. See NewMetrics for their
 	// meaning.
-	Fences, Reaps, ReapedKeys                  prometheus.Counter
-	Crossings, LockWaits, RollForwards, Aborts prometheus.Counter
-	Canary                                     prometheus.Counter
+	Fences, Reaps, ReapedKeys                        prometheus.Counter
+	CrossMemberTxns, LockWaits, RollForwards, Aborts prometheus.Counter
+	Canary                                           prometheus.Counter
 
 	reg        prometheus.Registerer
 	registered []prometheus.Collector
@@ -39,7 +39,7 @@ type Metrics struct {
 	memberReqs *prometheus.CounterVec   // by member, method and code
 	stamps     prometheus.Histogram     // per allocation
 	ops        *prometheus.HistogramVec // per batch, by member
-	refusals   *prometheus.CounterVec   // by member and reason
+	rejections *prometheus.CounterVec   // by member and reason
 	rebuilds   prometheus.Counter
 	holds      *prometheus.CounterVec // by event
 }
@@ -65,7 +65,7 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	m.ops = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Namespace: MetricsNamespace, Name: "operations_per_batch", Help: "Writes per batch, by member.", Buckets: prometheus.ExponentialBuckets(1, 2, 8),
 	}, []string{"member"})
-	m.refusals = prometheus.NewCounterVec(prometheus.CounterOpts{
+	m.rejections = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: MetricsNamespace, Name: "conflicts_total", Help: "Writes of this process that were retried with a new stamp because of a fence or another writer of the same keys.",
 	}, []string{"member", "reason"})
 	counter := func(name, help string) prometheus.Counter {
@@ -79,7 +79,7 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	for _, event := range []string{"taken", "left", "ended"} {
 		m.holds.WithLabelValues(event)
 	}
-	m.Crossings = counter("cross_member_transactions_total", "Transactions that this process decided across members, or under locks because they were contended or too large for one request.")
+	m.CrossMemberTxns = counter("cross_member_transactions_total", "Transactions that this process decided across members, or under locks because they were contended or too large for one request.")
 	m.Canary = counter("canary_refusals_total", "With Config.Canary: keys that differed from their cached state while this process was the single writer. It must stay 0.")
 	m.LockWaits = counter("lock_waits_total", "Times that a transaction waited for another's locks.")
 	m.RollForwards = counter("roll_forwards_total", "Decided transactions that this process finished for a writer that was gone.")
@@ -87,7 +87,7 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	m.Reaps = counter("leases_reaped_total", "Expired or revoked leases that this process reaped.")
 	m.ReapedKeys = counter("lease_keys_deleted_total", "Keys that this process deleted because their lease had expired or been revoked.")
 	all := []prometheus.Collector{
-		m.requests, m.memberReqs, m.stamps, m.ops, m.refusals, m.Fences, m.rebuilds, m.holds, m.Crossings, m.Canary,
+		m.requests, m.memberReqs, m.stamps, m.ops, m.rejections, m.Fences, m.rebuilds, m.holds, m.CrossMemberTxns, m.Canary,
 		// Released names stay registered, so that existing queries keep working.
 		counter("occupations_total", "Deprecated: always 0."), counter("unlocked_transactions_total", "Deprecated: always 0."),
 		counter("fenced_reads_total", "Deprecated: always 0."),
@@ -152,18 +152,18 @@ func (m *Metrics) Batch(member, ops int) {
 
 // Rejection records that a member rejected a stamp of this process, because of
 // a fence or another writer, and that the write is retried.
-func (m *Metrics) Refusal(member int, fenced bool) {
+func (m *Metrics) Rejection(member int, fenced bool) {
 	reason := "pin"
 	if fenced {
 		reason = "fenced"
 	}
-	m.refusals.WithLabelValues(m.Names[member], reason).Inc()
+	m.rejections.WithLabelValues(m.Names[member], reason).Inc()
 }
 
 // ClockHooks returns hooks that record the clock's activity.
 func (m *Metrics) ClockHooks() clock.Hooks {
 	return clock.Hooks{
-		Added: func(stamps int64, _ time.Duration) { m.stamps.Observe(float64(stamps)) },
+		Allocated: func(stamps int64, _ time.Duration) { m.stamps.Observe(float64(stamps)) },
 		Rebuilt: func(epoch, _ int64) {
 			if epoch > 1 { // epoch 1 is the creation
 				m.rebuilds.Inc()
@@ -176,6 +176,6 @@ func (m *Metrics) ClockHooks() clock.Hooks {
 			}
 			m.holds.WithLabelValues(event).Inc()
 		},
-		Ended: m.holds.WithLabelValues("ended").Inc,
+		Revoked: m.holds.WithLabelValues("ended").Inc,
 	}
 }

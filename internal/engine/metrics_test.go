@@ -51,10 +51,10 @@ func TestWhatIsCounted(t *testing.T) {
 	m.MemberRequest(1, "txn", nil)
 	m.MemberRequest(0, "range", rpctypes.ErrGRPCCompacted)
 	m.Batch(0, 3)
-	m.Refusal(0, true)
-	m.Refusal(1, false)
+	m.Rejection(0, true)
+	m.Rejection(1, false)
 	hooks := m.ClockHooks()
-	hooks.Added(5, time.Second)
+	hooks.Allocated(5, time.Second)
 	hooks.Rebuilt(1, 0)
 	hooks.Rebuilt(2, 0)
 	m.Fences.Inc()
@@ -107,6 +107,6 @@ func TestWithoutARegistry(t *testing.T) {
 	m.Names = []string{"ash"}
 	m.Request("Put", time.Now(), context.Canceled)
 	m.MemberRequest(0, "txn", nil)
-	m.Crossings.Inc()
+	m.CrossMemberTxns.Inc()
 	m.Unregister()
 }

@@ -19,12 +19,12 @@ import (
 
 // gatedKV blocks requests to a member until its identity has been checked,
 // because its client may lead to another cluster.
-type checked struct {
+type gatedKV struct {
 	pb.KVClient
 	done <-chan struct{}
 }
 
-func (c checked) await(ctx context.Context) error {
+func (c gatedKV) await(ctx context.Context) error {
 	select {
 	case <-c.done:
 		return nil
@@ -34,7 +34,7 @@ func (c checked) await(ctx context.Context) error {
 }
 
 // Range implements pb.KVClient.
-func (c checked) Range(ctx context.Context, r *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
+func (c gatedKV) Range(ctx context.Context, r *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
 	if err := c.await(ctx); err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func (c checked) Range(ctx context.Context, r *pb.RangeRequest, opts ...grpc.Cal
 }
 
 // Txn implements pb.KVClient.
-func (c checked) Txn(ctx context.Context, r *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+func (c gatedKV) Txn(ctx context.Context, r *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
 	if err := c.await(ctx); err != nil {
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func (c checked) Txn(ctx context.Context, r *pb.TxnRequest, opts ...grpc.CallOpt
 }
 
 // Compact implements pb.KVClient.
-func (c checked) Compact(ctx context.Context, r *pb.CompactionRequest, opts ...grpc.CallOption) (*pb.CompactionResponse, error) {
+func (c gatedKV) Compact(ctx context.Context, r *pb.CompactionRequest, opts ...grpc.CallOption) (*pb.CompactionResponse, error) {
 	if err := c.await(ctx); err != nil {
 		return nil, err
 	}
@@ -59,9 +59,9 @@ func (c checked) Compact(ctx context.Context, r *pb.CompactionRequest, opts ...g
 
 // gateUntilChecked wraps kv in a gatedKV if the member was unavailable during
 // Open.
-func (e *Engine) onceChecked(member int, kv pb.KVClient) pb.KVClient {
+func (e *Engine) gateUntilChecked(member int, kv pb.KVClient) pb.KVClient {
 	if done := e.unchecked[member]; done != nil {
-		return checked{kv, done}
+		return gatedKV{kv, done}
 	}
 	return kv
 }
@@ -72,8 +72,8 @@ func (e *Engine) onceChecked(member int, kv pb.KVClient) pb.KVClient {
 func (e *Engine) checkMissing() {
 	for _, i := range e.id.Missing {
 		e.logger.Warn("a member is unavailable; requests that need it will wait", zap.String("member", e.id.Names[i]))
-		e.Life.Spawn(func() {
-			if e.check(e.Life.Context(), i) {
+		e.Stopper.Spawn(func() {
+			if e.check(e.Stopper.Context(), i) {
 				close(e.unchecked[i])
 			}
 		})
@@ -81,7 +81,7 @@ func (e *Engine) checkMissing() {
 }
 
 // recheckDelay is the pause after a check that could not be completed.
-const checkAgain = time.Second
+const recheckDelay = time.Second
 
 // check waits until member i responds and checks it, whatever the state of the
 // other members. It returns false if the process has stopped.
@@ -89,7 +89,7 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 	name := e.id.Names[i]
 	kv := wire.KV(e.clients[name])
 	for {
-		_, err := member.Persist(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
+		_, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
 			ctx, cancel := context.WithTimeout(ctx, e.timeout)
 			defer cancel()
 			return kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}}) // any key will do
@@ -109,6 +109,6 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		case err != nil:
 			e.logger.Warn("could not check a member that was missing; trying again", zap.String("member", name), zap.Error(err))
 		}
-		_ = syncutil.Pause(ctx, checkAgain)
+		_ = syncutil.Pause(ctx, recheckDelay)
 	}
 }

@@ -27,7 +27,7 @@ var errMemberFull = errors.New("metaetcd: a full member holds up the closed revi
 
 // currentUnlessFull is Reader.RevisionFor, but fails with errMemberFull if it
 // has to wait while a member is full.
-func (e *Engine) presentUnlessFull(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
+func (e *Engine) currentUnlessFull(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var checks sync.WaitGroup
 	for _, m := range e.Members {
@@ -39,13 +39,13 @@ func (e *Engine) presentUnlessFull(ctx context.Context, f *feed.Feed, rev int64)
 			}
 		})
 	}
-	present, err := e.Reads.RevisionFor(ctx, f, rev)
+	current, err := e.Reads.RevisionFor(ctx, f, rev)
 	cancel(nil)
 	checks.Wait()
 	if err != nil && errors.Is(context.Cause(ctx), errMemberFull) {
 		return 0, errMemberFull
 	}
-	return present, err
+	return current, err
 }
 
 // planFromMembers plans a compaction at a revision that is not closed. A write
@@ -58,7 +58,7 @@ func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, 
 	var highest int64
 	c.memberRevs = make([]int64, len(e.Members))
 	for i, m := range e.Members {
-		r, err := member.Persist(ctx, m.ReadRecords)
+		r, err := member.RetryTransient(ctx, m.ReadRecords)
 		if err != nil {
 			return c, err
 		}
@@ -88,23 +88,23 @@ func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, 
 //
 // Either way the keeper's record is raised in the background once it has space.
 func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error {
-	keeper := e.compactedOn()
+	keeper := e.compactionMember()
 	for _, m := range e.Members {
-		if m == keeper || !m.Watched() {
+		if m == keeper || !m.Up() {
 			continue
 		}
 		err := m.RaiseCompacted(ctx, rev)
 		if err == nil {
 			break
 		}
-		if !wire.Full(err) {
+		if !wire.IsFull(err) {
 			return err
 		}
 	}
-	e.Life.Spawn(func() { //nolint:contextcheck // it outlives the request
-		ctx := e.Life.Context()
+	e.Stopper.Spawn(func() { //nolint:contextcheck // it outlives the request
+		ctx := e.Stopper.Context()
 		for syncutil.Pause(ctx, spaceCheckInterval) == nil && e.Feeds.Compacted.Load() <= rev {
-			if !wire.Full(keeper.RaiseCompacted(ctx, rev)) {
+			if !wire.IsFull(keeper.RaiseCompacted(ctx, rev)) {
 				return
 			}
 		}
@@ -116,9 +116,9 @@ func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error 
 // NOSPACE. The clock compacts it only as it advances, which it cannot do then.
 // A coordinator that is unavailable does not fail the compaction.
 func (e *Engine) compactFullCoordinator(ctx context.Context, physical bool) error {
-	asking, cancel := context.WithTimeout(ctx, e.timeout)
+	reqCtx, cancel := context.WithTimeout(ctx, e.timeout)
 	defer cancel()
-	if !errors.Is(alarms(asking, "", e.cfg.Coordinator), rpctypes.ErrGRPCNoSpace) {
+	if !errors.Is(alarms(reqCtx, "", e.cfg.Coordinator), rpctypes.ErrGRPCNoSpace) {
 		return nil
 	}
 	kv := wire.KV(e.cfg.Coordinator)
@@ -129,5 +129,5 @@ func (e *Engine) compactFullCoordinator(ctx context.Context, physical bool) erro
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		return nil
 	}
-	return wire.Name("", err)
+	return wire.WithMember("", err)
 }

@@ -41,13 +41,13 @@ type Engine struct {
 	ring      *keyspace.Ring
 	clients   map[string]*clientv3.Client // by member name
 	servers   map[string]*wire.Servers    // by member name or coordinatorName
-	doubts    *mergedlog.Doubts
+	inDoubt   *mergedlog.InDoubtWrites
 	commit    *commit.Pipeline
 	cache     *member.StateCache
 	cross     *crosstxn.Runner
 	feedCfg   feed.Config
 
-	Life    *syncutil.Stopper
+	Stopper *syncutil.Stopper
 	Members []*member.Member // sorted by name
 	Metrics *Metrics
 	Tracer  *tracing.Tracer // nil without tracing
@@ -92,7 +92,7 @@ type Config struct {
 	// SentinelWatcher opens the watcher for the lease sentinels on the
 	// coordinator; see lease.Config.Watch. If it is nil, the coordinator's
 	// client is used.
-	LeaseEnds func() clientv3.Watcher
+	SentinelWatcher func() clientv3.Watcher
 }
 
 // Member is a member's name and client.
@@ -116,7 +116,7 @@ type Member struct {
 //     supervising the feed.
 func Open(ctx context.Context, cfg Config) (_ *Engine, err error) {
 	e := &Engine{
-		unchecked: map[int]chan struct{}{}, cfg: cfg, Life: syncutil.NewStopper(context.Background()), Metrics: cfg.Metrics, Tracer: cfg.Tracer, //nolint:contextcheck // the process outlives the call
+		unchecked: map[int]chan struct{}{}, cfg: cfg, Stopper: syncutil.NewStopper(context.Background()), Metrics: cfg.Metrics, Tracer: cfg.Tracer, //nolint:contextcheck // the process outlives the call
 		maxTxnOps: cfg.MaxTxnOps, timeout: cfg.Timeout, logger: cfg.Logger,
 	}
 	defer func() {
@@ -130,7 +130,7 @@ func Open(ctx context.Context, cfg Config) (_ *Engine, err error) {
 	e.wire()          //nolint:contextcheck // the components outlive the call
 	e.checkVersions() //nolint:contextcheck // it continues after Open
 	e.checkMissing()  //nolint:contextcheck // it continues after Open
-	ctx, done := syncutil.Until(ctx, e.Life.Context())
+	ctx, done := syncutil.Until(ctx, e.Stopper.Context())
 	defer func() { err = done(err) }()
 	if err := e.Clock.Open(ctx); err != nil {
 		return nil, err
@@ -141,14 +141,14 @@ func Open(ctx context.Context, cfg Config) (_ *Engine, err error) {
 	}
 	e.Feeds.Set(f)
 	e.Leases.Run()
-	e.Life.Spawn(func() { e.supervise(f) }) //nolint:contextcheck // the process outlives the call
+	e.Stopper.Spawn(func() { e.supervise(f) }) //nolint:contextcheck // the process outlives the call
 	return e, nil
 }
 
 // wire creates the components. Some refer to later ones, but use them only once
 // the clock is open.
 func (e *Engine) wire() {
-	e.Feeds = feed.NewCurrent(e.Life, feed.Identity{
+	e.Feeds = feed.NewCurrent(e.Stopper, feed.Identity{
 		ClusterID: e.id.ClusterID, MemberID: rand.Uint64() | 1, Epoch: func() int64 { return e.Clock.Epoch() },
 	})
 	e.cache = member.NewStateCache(e.cfg.CacheEntries)
@@ -158,27 +158,27 @@ func (e *Engine) wire() {
 	e.Leases = lease.New(e.leaseConfig())
 	e.commit = commit.New(e.commitConfig())
 	// Once the process has stopped, limit the wait for the outcomes of writes.
-	context.AfterFunc(e.Life.Context(), func() { time.AfterFunc(2*member.Linger, e.commit.Abandon) })
+	context.AfterFunc(e.Stopper.Context(), func() { time.AfterFunc(2*member.CloseTimeout, e.commit.CancelWaits) })
 	e.Reads = read.New(read.Config{
-		Life: e.Life, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactedOn(), Ring: e.ring, Clock: e.Clock, Commit: e.commit, Leases: e.Leases, Cache: e.cache,
+		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactionMember(), Ring: e.ring, Clock: e.Clock, Commit: e.commit, Leases: e.Leases, Cache: e.cache,
 		CacheEntries: e.cfg.CacheEntries, MaxTxnOps: e.maxTxnOps,
 	})
 	e.cross = crosstxn.New(crosstxn.Config{
-		Life: e.Life, Feeds: e.Feeds, Reads: e.Reads, Members: e.Members, Ring: e.ring, Clock: e.Clock, Commit: e.commit, Doubts: e.doubts, Cache: e.cache,
+		Stopper: e.Stopper, Feeds: e.Feeds, Reads: e.Reads, Members: e.Members, Ring: e.ring, Clock: e.Clock, Commit: e.commit, InDoubt: e.inDoubt, Cache: e.cache,
 		MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, Logger: e.logger,
-		OnRangeDelete: func(stamp int64) { e.Writes.DropEntriesBehind(stamp) },
-		OnDecided:     e.Metrics.Crossings.Inc, OnLockWait: e.Metrics.LockWaits.Inc,
+		OnRangeDelete: func(stamp int64) { e.Writes.DropLeaseEntriesAsync(stamp) },
+		OnDecided:     e.Metrics.CrossMemberTxns.Inc, OnLockWait: e.Metrics.LockWaits.Inc,
 		OnRollForward: e.Metrics.RollForwards.Inc, OnAbort: e.Metrics.Aborts.Inc,
 	})
 	e.Writes = write.New(write.Config{
-		Life: e.Life, Feeds: e.Feeds, Reads: e.Reads, Cross: e.cross, Members: e.Members, Ring: e.ring, Commit: e.commit, Cache: e.cache, Leases: e.Leases,
+		Stopper: e.Stopper, Feeds: e.Feeds, Reads: e.Reads, Cross: e.cross, Members: e.Members, Ring: e.ring, Commit: e.commit, Cache: e.cache, Leases: e.Leases,
 		MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, Logger: e.logger,
 		OnReapedKeys: func(n int64) { e.Metrics.ReapedKeys.Add(float64(n)) },
 	})
 	e.feedCfg = feed.Config{
-		Life: e.Life, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactedOn(), Ring: e.ring, Clock: e.Clock, Leases: e.Leases, Cache: e.cache, Doubts: e.doubts,
+		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactionMember(), Ring: e.ring, Clock: e.Clock, Leases: e.Leases, Cache: e.cache, InDoubt: e.inDoubt,
 		MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, LogBytes: e.cfg.LogBytes, ProgressInterval: e.cfg.ProgressInterval, Logger: e.logger,
-		Holds: e.commit.Holds, OnFence: e.Metrics.Fences.Inc, Settle: e.cross.FinishDecided, Resolver: e.cross.NewResolver,
+		Holds: e.commit.Holds, OnFence: e.Metrics.Fences.Inc, FinishDecided: e.cross.FinishDecided, Resolver: e.cross.NewResolver,
 	}
 }
 
@@ -194,16 +194,16 @@ func (e *Engine) Watch(stream pb.Watch_WatchServer) error {
 
 // RequestError returns the reason that the process stopped if that caused err,
 // and otherwise err.
-func (e *Engine) Over(ctx context.Context, err error) error {
-	if err == nil || ctx.Err() != nil || !e.Life.Stopped() || errors.Is(err, commit.ErrUnknown) {
+func (e *Engine) RequestError(ctx context.Context, err error) error {
+	if err == nil || ctx.Err() != nil || !e.Stopper.Stopped() || errors.Is(err, commit.ErrUnknown) {
 		return err
 	}
 	switch status.Code(err) {
 	case codes.Canceled, codes.Unavailable, codes.Unknown, codes.DeadlineExceeded:
-		return e.Life.Cause()
+		return e.Stopper.Cause()
 	}
 	if errors.Is(err, context.Canceled) {
-		return e.Life.Cause()
+		return e.Stopper.Cause()
 	}
 	return err
 }
@@ -216,16 +216,16 @@ func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
 	}
 	coordinator := e.servers[coordinatorName]
 	return topology.Open(ctx, coordinator.PlainKV(), ms, topology.Spec{
-		Slots: e.cfg.Slots, Policy: e.cfg.Policy, MaxTxnOps: e.maxTxnOps, CoordinatorVersion: coordinator.Version, Without: true,
+		Slots: e.cfg.Slots, Policy: e.cfg.Policy, MaxTxnOps: e.maxTxnOps, CoordinatorVersion: coordinator.Version, AllowMissing: true,
 	})
 }
 
 func (e *Engine) openTopology(ctx context.Context) error {
 	e.clients, e.servers = map[string]*clientv3.Client{}, map[string]*wire.Servers{}
 	for _, m := range e.cfg.Members {
-		e.clients[m.Name], e.servers[m.Name] = m.Client, wire.NewServers(e.Life, m.Client)
+		e.clients[m.Name], e.servers[m.Name] = m.Client, wire.NewServers(e.Stopper, m.Client)
 	}
-	e.servers[coordinatorName] = wire.NewServers(e.Life, e.cfg.Coordinator)
+	e.servers[coordinatorName] = wire.NewServers(e.Stopper, e.cfg.Coordinator)
 	var err error
 	if e.id, err = e.topology(ctx); err != nil {
 		return err
@@ -238,33 +238,33 @@ func (e *Engine) openTopology(ctx context.Context) error {
 	for _, i := range e.id.Missing {
 		e.unchecked[i] = make(chan struct{})
 	}
-	e.doubts = mergedlog.NewDoubts(len(e.ring.Names()), e.ring.Slot)
+	e.inDoubt = mergedlog.NewInDoubtWrites(len(e.ring.Names()), e.ring.Slot)
 	for i, name := range e.ring.Names() {
 		servers := e.servers[name]
 		e.Members = append(e.Members, member.New(member.Config{
-			Index: i, Name: name, KV: e.onceChecked(i, e.Tracer.KV(servers.KV(), name)), Watches: servers.Watches, Version: servers.Version, Life: e.Life, Timeout: e.timeout, AwayTimeout: e.cfg.AwayTimeout, MaxTxnOps: e.maxTxnOps, Logger: e.logger,
-			Stopped: e.stopped, Reached: e.doubts.Reached, Seen: e.Metrics.MemberRequest,
+			Index: i, Name: name, KV: e.gateUntilChecked(i, e.Tracer.KV(servers.KV(), name)), Watches: servers.Watches, Version: servers.Version, Stopper: e.Stopper, Timeout: e.timeout, AwayTimeout: e.cfg.AwayTimeout, MaxTxnOps: e.maxTxnOps, Logger: e.logger,
+			Stopped: e.failure, OnRevision: e.inDoubt.Reached, OnRequest: e.Metrics.MemberRequest,
 		}))
 	}
 	for _, i := range e.id.Missing {
-		e.Members[i].NoteUnwatched()
+		e.Members[i].MarkDown()
 	}
 	return nil
 }
 
 // compactionMember returns the member that keeps the authoritative record of
 // the compacted revision.
-func (e *Engine) compactedOn() *member.Member { return e.Members[e.id.Compacted] }
+func (e *Engine) compactionMember() *member.Member { return e.Members[e.id.Compacted] }
 
 // LifecycleOf returns the lifecycle of a client that the meta cluster is
 // installed in. It follows the client's connection until the process stops, or
 // the client's context if there is no connection.
-func (e *Engine) LifeOf(cli *clientv3.Client) *bridge.Life {
+func (e *Engine) LifecycleOf(cli *clientv3.Client) *bridge.Lifecycle {
 	conn := cli.ActiveConnection()
 	if conn == nil {
-		return bridge.LifeOfContext(cli.Ctx())
+		return bridge.ContextLifecycle(cli.Ctx())
 	}
-	life := bridge.LifeOf(conn)
-	e.Life.Spawn(func() { life.Follow(e.Life.Context()) })
-	return life
+	lifecycle := bridge.ConnLifecycle(conn)
+	e.Stopper.Spawn(func() { lifecycle.Follow(e.Stopper.Context()) })
+	return lifecycle
 }

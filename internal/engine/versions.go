@@ -16,7 +16,7 @@ import (
 
 // ErrOutdatedServer is Health's warning about a server that is older than
 // wire.MinVersions.
-var ErrOutdatedServer = errors.New("etcd is older than " + wire.LeastVersions + " and may lose watch events")
+var ErrOutdatedServer = errors.New("etcd is older than " + wire.MinVersions + " and may lose watch events")
 
 // versionCheckInterval is how often a cluster is asked again while one of its
 // servers has not reported its version.
@@ -33,11 +33,11 @@ func (e *Engine) checkVersions() {
 		if _, complete := e.outdatedServers(name); complete {
 			continue
 		}
-		e.Life.Spawn(func() {
-			ctx := e.Life.Context()
+		e.Stopper.Spawn(func() {
+			ctx := e.Stopper.Context()
 			for complete := false; !complete && syncutil.Pause(ctx, versionCheckInterval) == nil; {
-				asking, cancel := context.WithTimeout(ctx, e.timeout)
-				_, _ = servers.Version(asking) // an outage is reported elsewhere
+				reqCtx, cancel := context.WithTimeout(ctx, e.timeout)
+				_, _ = servers.Version(reqCtx) // an outage is reported elsewhere
 				cancel()
 				_, complete = e.outdatedServers(name)
 			}
@@ -54,7 +54,7 @@ func (e *Engine) outdatedServers(member string) (warnings []error, complete bool
 		if !wire.Outdated(version) {
 			continue
 		}
-		err := wire.Name(member, fmt.Errorf("%s runs %s: %w", endpoint, version, ErrOutdatedServer))
+		err := wire.WithMember(member, fmt.Errorf("%s runs %s: %w", endpoint, version, ErrOutdatedServer))
 		warnings = append(warnings, err)
 		if _, logged := e.outdatedLogged.LoadOrStore(outdatedServer{member, endpoint, version}, true); !logged {
 			e.logger.Warn("an etcd server is outdated; upgrade it", zap.Error(err))

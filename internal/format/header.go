@@ -18,7 +18,7 @@ type Header struct {
 
 // StampLimit is above every stamp. It keeps a value that begins with text from
 // being mistaken for one with a header.
-const TooHigh = 1 << 61
+const StampLimit = 1 << 61
 
 // MaxHeaderSize is the maximum size of an encoded header.
 const MaxHeaderSize = 8 + 3*binary.MaxVarintLen64
@@ -55,7 +55,7 @@ func ParseHeader(stored []byte) (h Header, user []byte, err error) {
 		f[i], rest = n, rest[w:]
 	}
 	h.Create, h.VersionBase, h.Lease = h.Stamp-int64(f[0]), int64(f[1]), int64(f[2])
-	if h.Stamp <= 0 || h.Stamp >= TooHigh || f[0] >= uint64(h.Stamp) || h.VersionBase < 0 {
+	if h.Stamp <= 0 || h.Stamp >= StampLimit || f[0] >= uint64(h.Stamp) || h.VersionBase < 0 {
 		return Header{}, nil, fmt.Errorf("%w: value header with stamp %d, create stamp %d", ErrMalformed, h.Stamp, h.Create)
 	}
 	return h, rest, nil

@@ -17,8 +17,8 @@ import (
 func drawStamp() *rapid.Generator[int64] {
 	return rapid.OneOf(
 		rapid.Int64Range(1, 300),
-		rapid.Int64Range(1, TooHigh-1),
-		rapid.SampledFrom([]int64{1, 127, 128, 255, 256, 1<<14 - 1, 1 << 14, 1<<32 - 1, 1 << 32, TooHigh - 2, TooHigh - 1}),
+		rapid.Int64Range(1, StampLimit-1),
+		rapid.SampledFrom([]int64{1, 127, 128, 255, 256, 1<<14 - 1, 1 << 14, 1<<32 - 1, 1 << 32, StampLimit - 2, StampLimit - 1}),
 	)
 }
 

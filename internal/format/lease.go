@@ -26,7 +26,7 @@ type LeaseRecord struct {
 
 	// Imported is set if another etcd granted the lease. At first, such a lease
 	// may expire before its timer does.
-	Brought bool
+	Imported bool
 }
 
 // Encode encodes r. Equal records have equal bytes.
@@ -38,30 +38,30 @@ func (r LeaseRecord) Encode() []byte {
 	if r.Dead {
 		flags |= flagDead
 	}
-	if r.Brought {
-		flags |= flagBrought
+	if r.Imported {
+		flags |= flagImported
 	}
 	return append(b, flags)
 }
 
 const (
 	flagDead byte = 1 << iota
-	flagBrought
+	flagImported
 )
 
 // ParseLease decodes Encode.
 func ParseLease(b []byte) (LeaseRecord, error) {
-	if len(b) != 17 || b[16] > flagDead|flagBrought {
+	if len(b) != 17 || b[16] > flagDead|flagImported {
 		return LeaseRecord{}, fmt.Errorf("%w: lease record of %#x", ErrMalformed, b)
 	}
 	return LeaseRecord{
 		Grant: int64(binary.BigEndian.Uint64(b)), TTL: int64(binary.BigEndian.Uint64(b[8:])),
-		Dead: b[16]&flagDead != 0, Brought: b[16]&flagBrought != 0,
+		Dead: b[16]&flagDead != 0, Imported: b[16]&flagImported != 0,
 	}, nil
 }
 
 // LeaseKey returns the key of a lease's record.
-func LeaseKey(id int64) []byte { return ofLease(leasePrefix, id) }
+func LeaseKey(id int64) []byte { return leaseScopedKey(leasePrefix, id) }
 
 // LeaseOf returns the lease of a key of KindLease, KindAttached or KindHeld.
 func LeaseOf(key []byte) int64 {
@@ -76,14 +76,16 @@ func LeaseRange() (key, end []byte) { return prefixRange([]byte(leasePrefix)) }
 // entry is written and deleted in the same member transaction as the key,
 // except that range deletes leave it behind. Entries therefore only list
 // candidates, and the key's header decides whether it is attached.
-func AttachedKey(id int64, key []byte) []byte { return append(ofLease(attachedPrefix, id), key...) }
+func AttachedKey(id int64, key []byte) []byte {
+	return append(leaseScopedKey(attachedPrefix, id), key...)
+}
 
 // AttachedTo returns the user key that an entry refers to.
 func AttachedTo(entry []byte) []byte { return entry[len(attachedPrefix)+8:] }
 
 // AttachedRange returns the range of a lease's entries.
 func AttachedRange(id int64) (key, end []byte) {
-	return prefixRange(ofLease(attachedPrefix, id))
+	return prefixRange(leaseScopedKey(attachedPrefix, id))
 }
 
 // AllAttachedRange returns the range of the entries of all leases.
@@ -92,11 +94,11 @@ func AllAttachedRange() (key, end []byte) { return prefixRange([]byte(attachedPr
 // HeldKey returns the key of a lease hold. A prepared transaction that may
 // still be decided holds each lease to which it will attach keys. The lease
 // cannot die until the hold is deleted.
-func HeldKey(id int64, txn []byte) []byte { return append(ofLease(heldPrefix, id), txn...) }
+func HeldKey(id int64, txn []byte) []byte { return append(leaseScopedKey(heldPrefix, id), txn...) }
 
 // HeldRange returns the range of the holds on a lease.
 func HeldRange(id int64) (key, end []byte) {
-	return prefixRange(ofLease(heldPrefix, id))
+	return prefixRange(leaseScopedKey(heldPrefix, id))
 }
 
 // AllHeldRange returns the range of the holds on all leases.
@@ -105,7 +107,7 @@ func AllHeldRange() (key, end []byte) { return prefixRange([]byte(heldPrefix)) }
 // HeldBy returns the transaction ID in a key of KindHeld.
 func HeldBy(key []byte) []byte { return key[len(heldPrefix)+8:] }
 
-func ofLease(prefix string, id int64) []byte {
+func leaseScopedKey(prefix string, id int64) []byte {
 	return binary.BigEndian.AppendUint64([]byte(prefix), uint64(id))
 }
 

@@ -19,7 +19,7 @@ func TestLeaseGolden(t *testing.T) {
 
 func TestLeaseRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		want := LeaseRecord{Grant: rapid.Int64().Draw(t, "grant"), TTL: rapid.Int64().Draw(t, "ttl"), Dead: rapid.Bool().Draw(t, "dead"), Brought: rapid.Bool().Draw(t, "brought")}
+		want := LeaseRecord{Grant: rapid.Int64().Draw(t, "grant"), TTL: rapid.Int64().Draw(t, "ttl"), Dead: rapid.Bool().Draw(t, "dead"), Imported: rapid.Bool().Draw(t, "brought")}
 		got, err := ParseLease(want.Encode())
 		require.NoError(t, err)
 		require.Equal(t, want, got)

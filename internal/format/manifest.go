@@ -53,7 +53,7 @@ type Mark struct {
 // Part identifies one part of a cross-member transaction.
 type Part struct {
 	Index  int
-	Shares []PartCount // covers all parts, in order
+	Counts []PartCount // covers all parts, in order
 }
 
 // PartCount is the number of consecutive parts that go to one member.
@@ -63,8 +63,8 @@ type PartCount struct {
 }
 
 // Total returns the number of parts in the transaction.
-func (p Part) Of() (n int) {
-	for _, s := range p.Shares {
+func (p Part) Total() (n int) {
+	for _, s := range p.Counts {
 		n += s.Parts
 	}
 	return n
@@ -99,23 +99,23 @@ const (
 	// MaxName is the length above which keys are cut.
 	MaxName = 256
 	// cutPrefixLength is how many bytes of a cut key are kept.
-	cutTo = 32
+	cutPrefixLength = 32
 	// minCutLength is the length above which cutting a key saves bytes.
-	least = 12
+	minCutLength = 12
 )
 
 // Shorten cuts a key that is longer than limit, which must not exceed MaxName.
 // It never cuts a range, because that would change which keys it holds.
-func (n Name) Shorten(most int, slotOf func(key []byte) int) Name {
-	if len(n.End) > 0 || len(n.Key) <= max(most, least) {
+func (n Name) Shorten(limit int, slotOf func(key []byte) int) Name {
+	if len(n.End) > 0 || len(n.Key) <= max(limit, minCutLength) {
 		return n
 	}
-	n.Cut, n.Slot, n.Hash, n.Key = true, slotOf(n.Key), xxhash.Sum64(n.Key), n.Key[:min(most, cutTo)]
+	n.Cut, n.Slot, n.Hash, n.Key = true, slotOf(n.Key), xxhash.Sum64(n.Key), n.Key[:min(limit, cutPrefixLength)]
 	return n
 }
 
 // Matches reports whether n names key, or a range that contains it.
-func (n *Name) Names(key []byte) bool {
+func (n *Name) Matches(key []byte) bool {
 	switch {
 	case n.Cut:
 		return len(key) > len(n.Key) && bytes.HasPrefix(key, n.Key) && xxhash.Sum64(key) == n.Hash
@@ -155,7 +155,7 @@ func MarksOf(kind MarkKind, stamps ...int64) []Mark {
 
 // maxTotalNameBytes is the total key length above which a transaction's names
 // are cut as far as possible, so that they do not make the request too large.
-const totalNames = 64 << 10
+const maxTotalNameBytes = 64 << 10
 
 // FitNames shortens the names of one transaction in place, so that they add
 // little to its size.
@@ -165,15 +165,15 @@ func FitNames(names []Name, slotOf func(key []byte) int) []Name {
 		total += len(names[i].Key)
 		longest = max(longest, len(names[i].Key))
 	}
-	most := MaxName
-	if total > totalNames {
-		most = 0
+	limit := MaxName
+	if total > maxTotalNameBytes {
+		limit = 0
 	}
-	if longest <= max(most, least) {
+	if longest <= max(limit, minCutLength) {
 		return names
 	}
 	for i := range names {
-		names[i] = names[i].Shorten(most, slotOf)
+		names[i] = names[i].Shorten(limit, slotOf)
 	}
 	return slices.Clip(names)
 }

@@ -71,8 +71,8 @@ func (e *encoder) entry(x *Mark) {
 	e.b = binary.AppendVarint(e.b, x.Stamp-e.stamp)
 	e.stamp = x.Stamp
 	if x.Kind == MarkPart {
-		e.number(len(x.Part.Shares))
-		for _, s := range x.Part.Shares {
+		e.number(len(x.Part.Counts))
+		for _, s := range x.Part.Counts {
 			e.number(s.Member)
 			e.number(s.Parts)
 		}
@@ -132,18 +132,18 @@ type ManifestDecoder struct {
 	Entries []Mark // the marks decoded since Reset, in order
 
 	names  []Name
-	shares []PartCount
+	counts []PartCount
 	text   []byte
 }
 
 // Reset discards the decoded marks and reuses their memory.
 func (d *ManifestDecoder) Reset() {
-	d.Entries, d.names, d.shares, d.text = d.Entries[:0], d.names[:0], d.shares[:0], d.text[:0]
+	d.Entries, d.names, d.counts, d.text = d.Entries[:0], d.names[:0], d.counts[:0], d.text[:0]
 }
 
 // Detach is like Reset, but the decoded keys stay valid. It allocates a new
 // buffer of the same size for later keys.
-func (d *ManifestDecoder) Leave() {
+func (d *ManifestDecoder) Detach() {
 	clear(d.names)
 	d.text = make([]byte, 0, len(d.text))
 	d.Reset()
@@ -197,7 +197,7 @@ func (r *reader) entry() (x Mark) {
 	}
 	r.b = r.b[n:]
 	x.Stamp = r.stamp + diff
-	if r.stamp = x.Stamp; x.Stamp <= 0 || x.Stamp >= TooHigh {
+	if r.stamp = x.Stamp; x.Stamp <= 0 || x.Stamp >= StampLimit {
 		r.fail()
 		return x
 	}
@@ -228,15 +228,15 @@ func (r *reader) entry() (x Mark) {
 }
 
 func (r *reader) part() (p Part) {
-	start, of := len(r.d.shares), 0
+	start, of := len(r.d.counts), 0
 	for n := r.number(len(r.b)); n > 0 && !r.bad; n-- {
 		s := PartCount{r.number(MaxMembers), r.number(maxParts)}
 		if of += s.Parts; s.Member == 0 || s.Parts == 0 || of > maxParts {
 			r.fail()
 		}
-		r.d.shares = append(r.d.shares, s)
+		r.d.counts = append(r.d.counts, s)
 	}
-	p.Shares = r.d.shares[start:len(r.d.shares):len(r.d.shares)]
+	p.Counts = r.d.counts[start:len(r.d.counts):len(r.d.counts)]
 	if p.Index = r.number(maxParts); p.Index >= of {
 		r.fail()
 	}
@@ -283,9 +283,9 @@ func (r *reader) byte() (b byte) {
 }
 
 // number reads a number that must not exceed limit.
-func (r *reader) number(most int) int {
+func (r *reader) number(limit int) int {
 	n, w := binary.Uvarint(r.b)
-	if w <= 0 || n > uint64(most) || w > 1 && r.b[w-1] == 0 {
+	if w <= 0 || n > uint64(limit) || w > 1 && r.b[w-1] == 0 {
 		r.fail()
 		return 0
 	}

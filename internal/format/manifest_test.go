@@ -33,13 +33,13 @@ func drawName(t *rapid.T, op int) Name {
 }
 
 func drawEntry(t *rapid.T) Mark {
-	e := Mark{Stamp: rapid.Int64Range(1, TooHigh-1).Draw(t, "stamp"), Kind: MarkKind(rapid.IntRange(int(MarkCommitted), int(MarkAbandoned)).Draw(t, "kind"))}
+	e := Mark{Stamp: rapid.Int64Range(1, StampLimit-1).Draw(t, "stamp"), Kind: MarkKind(rapid.IntRange(int(MarkCommitted), int(MarkAbandoned)).Draw(t, "kind"))}
 	op := 0
 	if e.Kind == MarkPart {
 		for range rapid.IntRange(1, 4).Draw(t, "members") {
-			e.Part.Shares = append(e.Part.Shares, PartCount{rapid.IntRange(1, MaxMembers).Draw(t, "member"), rapid.IntRange(1, 5).Draw(t, "parts")})
+			e.Part.Counts = append(e.Part.Counts, PartCount{rapid.IntRange(1, MaxMembers).Draw(t, "member"), rapid.IntRange(1, 5).Draw(t, "parts")})
 		}
-		e.Part.Index = rapid.IntRange(0, e.Part.Of()-1).Draw(t, "index")
+		e.Part.Index = rapid.IntRange(0, e.Part.Total()-1).Draw(t, "index")
 	}
 	if e.Kind.Committed() {
 		for range rapid.IntRange(0, 4).Draw(t, "names") {
@@ -100,8 +100,8 @@ func TestNames(t *testing.T) {
 		if rapid.Bool().Draw(t, "range") {
 			whole.End = drawKey(t)
 		}
-		most := rapid.IntRange(0, MaxName).Draw(t, "most")
-		n := whole.Shorten(most, slotOf)
+		limit := rapid.IntRange(0, MaxName).Draw(t, "most")
+		n := whole.Shorten(limit, slotOf)
 		require.LessOrEqual(t, len(n.Key)*min(len(n.End), 1), len(whole.Key))
 		key := drawKey(t)
 		if rapid.Bool().Draw(t, "the same") {
@@ -112,11 +112,11 @@ func TestNames(t *testing.T) {
 			want = keyspace.RangeOf(whole.Key, whole.End).Contains(key)
 			require.Equal(t, whole, n, "ranges stay whole")
 		}
-		require.Equal(t, want, n.Names(key))
+		require.Equal(t, want, n.Matches(key))
 		if n.Cut {
 			require.Equal(t, slotOf(whole.Key), n.Slot)
-			require.Greater(t, len(whole.Key), most)
-			require.Equal(t, whole.Key[:min(most, cutTo)], n.Key)
+			require.Greater(t, len(whole.Key), limit)
+			require.Equal(t, whole.Key[:min(limit, cutPrefixLength)], n.Key)
 		}
 	})
 }
@@ -132,7 +132,7 @@ func TestFit(t *testing.T) {
 	many := FitNames(slices.Clone(names), slotOf)
 	for i := range many {
 		require.True(t, many[i].Cut)
-		require.True(t, many[i].Names(names[i].Key))
+		require.True(t, many[i].Matches(names[i].Key))
 	}
 	require.Less(t, len(EncodeManifest(Mark{Stamp: 1, Kind: MarkCommitted, Names: many})), 3000*15)
 	long := FitNames([]Name{{Touch: TouchPut, Key: bytes.Repeat([]byte("k"), 1<<20)}, {Touch: TouchDelete, Key: []byte("a")}}, slotOf)
@@ -158,13 +158,13 @@ func TestGolden(t *testing.T) {
 		},
 		{
 			[]Mark{{
-				Stamp: 9, Kind: MarkPart, Part: Part{Index: 2, Shares: []PartCount{{3, 1}, {7, 2}}},
+				Stamp: 9, Kind: MarkPart, Part: Part{Index: 2, Counts: []PartCount{{3, 1}, {7, 2}}},
 				Names: []Name{{Touch: TouchDelete, Op: 4, Key: []byte("a"), End: []byte("b")}, {Touch: TouchPut, Op: 6, Key: []byte("a")}},
 			}}, "\x01\x03\x12\x02\x03\x01\x07\x02\x02\x02\x0a\x04\x00\x01a\x00\x01b\x01\x02\x00\x01a",
 		},
 		{
-			[]Mark{{Stamp: 1, Kind: MarkCommitted, Names: []Name{{Touch: TouchPut, Key: bytes.Repeat([]byte("k"), cutTo), Cut: true, Slot: 300, Hash: 0x0102030405060708}}}},
-			"\x01\x01\x02\x01\x11\x00\x20" + strings.Repeat("k", cutTo) + "\xac\x02\x01\x02\x03\x04\x05\x06\x07\x08",
+			[]Mark{{Stamp: 1, Kind: MarkCommitted, Names: []Name{{Touch: TouchPut, Key: bytes.Repeat([]byte("k"), cutPrefixLength), Cut: true, Slot: 300, Hash: 0x0102030405060708}}}},
+			"\x01\x01\x02\x01\x11\x00\x20" + strings.Repeat("k", cutPrefixLength) + "\xac\x02\x01\x02\x03\x04\x05\x06\x07\x08",
 		},
 	} {
 		require.Equal(t, tt.want, string(EncodeManifest(tt.entries...)))
@@ -213,7 +213,7 @@ func TestKinds(t *testing.T) {
 func FuzzDecode(f *testing.F) {
 	f.Add(EncodeManifest(MarksOf(MarkAbandoned, 300, 301, 299)...))
 	f.Add(EncodeManifest(Mark{Stamp: 5, Kind: MarkCommitted, Names: []Name{{Touch: TouchPut, Key: []byte("/a/x1")}, {Touch: TouchDelete, Key: []byte("/a"), End: []byte("/b")}}}))
-	f.Add(EncodeManifest(Mark{Stamp: 9, Kind: MarkPart, Part: Part{Index: 1, Shares: []PartCount{{3, 2}}}, Names: []Name{{Touch: TouchPut, Op: 4, Key: []byte("a")}}}))
+	f.Add(EncodeManifest(Mark{Stamp: 9, Kind: MarkPart, Part: Part{Index: 1, Counts: []PartCount{{3, 2}}}, Names: []Name{{Touch: TouchPut, Op: 4, Key: []byte("a")}}}))
 	f.Add(EncodeManifest(Mark{Stamp: 9, Kind: MarkCommitted, Names: []Name{Name{Touch: TouchPut, Key: bytes.Repeat([]byte("k"), 300)}.Shorten(0, slotOf)}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := DecodeManifest(b)
@@ -223,7 +223,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		for i := range got {
 			require.Positive(t, got[i].Stamp)
-			require.Less(t, got[i].Part.Index, max(got[i].Part.Of(), 1))
+			require.Less(t, got[i].Part.Index, max(got[i].Part.Total(), 1))
 		}
 		require.Equal(t, b, EncodeManifest(got...), "one encoding")
 	})

@@ -41,8 +41,8 @@ type Holder struct {
 	Primary int // number of the member that keeps the decision; see Occupies
 	// TTL is the minimum time that other processes wait before they abort the
 	// transaction. It is stored in milliseconds, up to about a minute.
-	Patience time.Duration
-	Round    int // number of its parts already applied on the member
+	TTL   time.Duration
+	Round int // number of its parts already applied on the member
 }
 
 // holderSize is the encoded size of a holder in round 0. Later rounds append
@@ -64,7 +64,7 @@ func (h Holder) Value() []byte {
 	b := append(make([]byte, 0, holderSize+2), Infinity()...)
 	b = append(b, h.ID[:]...)
 	b = binary.BigEndian.AppendUint16(b, uint16(h.Primary))
-	b = binary.BigEndian.AppendUint16(b, uint16(min(h.Patience.Milliseconds(), math.MaxUint16)))
+	b = binary.BigEndian.AppendUint16(b, uint16(min(h.TTL.Milliseconds(), math.MaxUint16)))
 	if h.Round > 0 {
 		b = binary.BigEndian.AppendUint16(b, uint16(h.Round))
 	}
@@ -88,7 +88,7 @@ func ParseHolder(b []byte) (h Holder, held bool, err error) {
 		}
 	}
 	h.Primary = int(binary.BigEndian.Uint16(b))
-	h.Patience = time.Duration(binary.BigEndian.Uint16(b[2:])) * time.Millisecond
+	h.TTL = time.Duration(binary.BigEndian.Uint16(b[2:])) * time.Millisecond
 	return h, true, nil
 }
 
@@ -103,7 +103,7 @@ type Decision struct {
 	Parts []DecidedPart
 	With  []Decided // decided by the same request, without records of their own
 
-	GivenUp bool
+	Aborted bool
 	Epoch   int64 // if Aborted, the latest epoch in which a decision may be sent
 }
 
@@ -129,7 +129,7 @@ type DecidedPart struct {
 
 // Value encodes the decision.
 func (d Decision) Value() []byte {
-	if d.GivenUp {
+	if d.Aborted {
 		return append(Number(0), Number(d.Epoch)...)
 	}
 	n := 0
@@ -160,7 +160,7 @@ func appendDecided(b []byte, stamp int64, parts []DecidedPart) []byte {
 // ParseDecision decodes a decision. The parts alias b.
 func ParseDecision(b []byte) (d Decision, err error) {
 	if len(b) == 16 && binary.BigEndian.Uint64(b) == 0 {
-		d.GivenUp = true
+		d.Aborted = true
 		d.Epoch, err = ParseNumber(b[8:])
 		return d, err
 	}
@@ -171,7 +171,7 @@ func ParseDecision(b []byte) (d Decision, err error) {
 	for rest.Len() > 0 {
 		var t Decided
 		if copy(t.ID[:], rest.Next(len(t.ID))) < len(t.ID) {
-			return d, errCut
+			return d, errTruncatedDecision
 		}
 		if t.Stamp, t.Parts, err = parseDecided(rest); err != nil {
 			return d, err
@@ -181,7 +181,7 @@ func ParseDecision(b []byte) (d Decision, err error) {
 	return d, nil
 }
 
-var errCut = fmt.Errorf("%w: decision is cut short", ErrMalformed)
+var errTruncatedDecision = fmt.Errorf("%w: decision is cut short", ErrMalformed)
 
 // parseDecided reads one transaction, and the separator before the next.
 func parseDecided(b *bytes.Buffer) (stamp int64, parts []DecidedPart, err error) {
@@ -195,13 +195,13 @@ func parseDecided(b *bytes.Buffer) (stamp int64, parts []DecidedPart, err error)
 		member, err := binary.ReadUvarint(b)
 		switch {
 		case err != nil || member > MaxMembers || member == 0 && b.Len() == 0:
-			return 0, nil, errCut
+			return 0, nil, errTruncatedDecision
 		case member == 0:
 			return stamp, parts, nil
 		}
 		size, err := binary.ReadUvarint(b)
 		if err != nil || size > uint64(b.Len()) {
-			return 0, nil, errCut
+			return 0, nil, errTruncatedDecision
 		}
 		parts = append(parts, DecidedPart{Member: int(member), Txn: b.Next(int(size))})
 	}

@@ -47,7 +47,7 @@ func TestTxnKeys(t *testing.T) {
 func TestHolderRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := Holder{ID: drawTxnID(t), Primary: rapid.IntRange(1, MaxMembers).Draw(t, "primary")}
-		h.Patience = time.Duration(rapid.IntRange(0, math.MaxUint16).Draw(t, "patience")) * time.Millisecond
+		h.TTL = time.Duration(rapid.IntRange(0, math.MaxUint16).Draw(t, "patience")) * time.Millisecond
 		h = h.At(rapid.IntRange(0, math.MaxUint16).Draw(t, "round"))
 		v := h.Value()
 		got, held, err := ParseHolder(v)
@@ -72,9 +72,9 @@ func TestHolderRoundTrip(t *testing.T) {
 }
 
 func TestHolderBoundsPatience(t *testing.T) {
-	h, _, err := ParseHolder(Holder{Primary: 1, Patience: time.Hour}.Value())
+	h, _, err := ParseHolder(Holder{Primary: 1, TTL: time.Hour}.Value())
 	require.NoError(t, err)
-	require.Equal(t, math.MaxUint16*time.Millisecond, h.Patience)
+	require.Equal(t, math.MaxUint16*time.Millisecond, h.TTL)
 }
 
 func TestFreeIsNotHeld(t *testing.T) {
@@ -157,7 +157,7 @@ func TestMalformedDecisions(t *testing.T) {
 func TestTxnGolden(t *testing.T) {
 	id := TxnID([]byte("0123456789abcdef"))
 	require.Equal(t, "\x00~txn/0123456789abcdef", string(TxnKey(id)))
-	h := Holder{ID: id, Primary: 0x102, Patience: 0x304 * time.Millisecond}
+	h := Holder{ID: id, Primary: 0x102, TTL: 0x304 * time.Millisecond}
 	require.Equal(t, "\xff\xff\xff\xff\xff\xff\xff\xff0123456789abcdef\x01\x02\x03\x04", string(h.Value()))
 	require.Equal(t, "\xff\xff\xff\xff\xff\xff\xff\xff0123456789abcdef\x01\x02\x03\x04\x05\x06", string(h.At(0x506).Value()))
 	d := Decision{Stamp: 0x102, Parts: []DecidedPart{{Member: 1, Txn: []byte("xyz")}, {Member: 2}}}
@@ -167,7 +167,7 @@ func TestTxnGolden(t *testing.T) {
 }
 
 func FuzzParseHolder(f *testing.F) {
-	f.Add(Holder{ID: NewTxnID(), Primary: 2, Patience: time.Second}.Value())
+	f.Add(Holder{ID: NewTxnID(), Primary: 2, TTL: time.Second}.Value())
 	f.Add(Holder{ID: NewTxnID(), Primary: 1, Round: 7}.Value())
 	f.Add(Number(9))
 	f.Add(Infinity())

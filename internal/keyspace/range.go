@@ -61,7 +61,7 @@ func (r Range) Contains(key []byte) bool {
 }
 
 // emptyRange contains no key.
-var nothing = Range{[]byte{1}, []byte{1}}
+var emptyRange = Range{[]byte{1}, []byte{1}}
 
 // Above returns the part of the range at or above key, which may be Empty.
 func (r Range) Above(key []byte) Range {
@@ -69,7 +69,7 @@ func (r Range) Above(key []byte) Range {
 	case bytes.Compare(r.Key, key) >= 0:
 		return r
 	case r.Single():
-		return nothing
+		return emptyRange
 	}
 	return Range{key, r.End}
 }

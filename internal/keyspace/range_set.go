@@ -75,25 +75,25 @@ func (s Set) Ranges() []Range {
 
 // Contains reports whether a key is in the set.
 func (s Set) Contains(key []byte) bool {
-	i := s.behind(key)
-	return i > 0 && !s.spans[i-1].passed(key)
+	i := s.firstAfter(key)
+	return i > 0 && !s.spans[i-1].endsAtOrBefore(key)
 }
 
 // firstAfter returns the index of the first span that begins above key.
-func (s Set) behind(key []byte) int {
+func (s Set) firstAfter(key []byte) int {
 	return sort.Search(len(s.spans), func(i int) bool { return bytes.Compare(s.spans[i].from, key) > 0 })
 }
 
 // endsAtOrBefore reports whether key is at or above the span's end.
-func (s span) passed(key []byte) bool { return s.to != nil && bytes.Compare(key, s.to) >= 0 }
+func (s span) endsAtOrBefore(key []byte) bool { return s.to != nil && bytes.Compare(key, s.to) >= 0 }
 
 // Overlaps reports whether a key of the range is in the set.
 func (s Set) Overlaps(r Range) bool {
 	if r.Single() || r.Empty() {
 		return r.Single() && s.Contains(r.Key)
 	}
-	i := s.behind(r.Key)
-	return i > 0 && !s.spans[i-1].passed(r.Key) || i < len(s.spans) && r.Contains(s.spans[i].from)
+	i := s.firstAfter(r.Key)
+	return i > 0 && !s.spans[i-1].endsAtOrBefore(r.Key) || i < len(s.spans) && r.Contains(s.spans[i].from)
 }
 
 // Outside returns the parts of r that are not in the set, in ascending order.
@@ -102,11 +102,11 @@ func (s Set) Outside(r Range) (out []Range) {
 		return nil
 	}
 	rest := r.span()
-	for _, sp := range s.spans[max(s.behind(rest.from)-1, 0):] {
-		if sp.passed(rest.from) {
+	for _, sp := range s.spans[max(s.firstAfter(rest.from)-1, 0):] {
+		if sp.endsAtOrBefore(rest.from) {
 			continue
 		}
-		if rest.passed(sp.from) {
+		if rest.endsAtOrBefore(sp.from) {
 			break
 		}
 		if bytes.Compare(rest.from, sp.from) < 0 {

@@ -81,10 +81,10 @@ func checkNames(names []string) error {
 // and name has a weight, and the heaviest name wins. Ties go to the lower name.
 func heaviest(slot int, names []string) int {
 	var best int
-	var most uint64
+	var maxWeight uint64
 	for i, name := range names {
-		if w := weight(slot, name); i == 0 || w > most {
-			best, most = i, w
+		if w := weight(slot, name); i == 0 || w > maxWeight {
+			best, maxWeight = i, w
 		}
 	}
 	return best
@@ -144,7 +144,7 @@ func (r *Ring) Slots() int { return len(r.owner) }
 // Slot returns the slot of a key.
 func (r *Ring) Slot(key []byte) int {
 	n, shared := r.policy.route(key)
-	if !shared && r.policy.named(key) {
+	if !shared && r.policy.isPrefixKey(key) {
 		var d xxhash.Digest // avoids appending to the caller's key
 		d.Reset()
 		_, _ = d.Write(key)

@@ -20,7 +20,7 @@ type Policy struct {
 
 	// SeparatePrefixKey hashes the prefix key whole as well, as topology format
 	// 2 requires.
-	NameApart bool
+	SeparatePrefixKey bool
 }
 
 // canonical fills in the default and clears fields that have no effect.
@@ -36,8 +36,8 @@ func (p Policy) canonical() Policy {
 
 // isPrefixKey reports whether key is a prefix key that is placed with the keys
 // below it.
-func (p Policy) named(key []byte) bool {
-	return p.Segments > 0 && !p.NameApart && bytes.Count(key, []byte{p.Separator}) == p.Segments-1
+func (p Policy) isPrefixKey(key []byte) bool {
+	return p.Segments > 0 && !p.SeparatePrefixKey && bytes.Count(key, []byte{p.Separator}) == p.Segments-1
 }
 
 // route returns the length of the part of key that determines its slot. If

@@ -39,7 +39,7 @@ func TestCanonicalPolicy(t *testing.T) {
 	for given, want := range map[Policy]Policy{
 		{}:                            {},
 		{Separator: ':'}:              {},
-		{NameApart: true}:             {},
+		{SeparatePrefixKey: true}:     {},
 		{Segments: 2}:                 {Segments: 2, Separator: '/'},
 		{Segments: 2, Separator: '/'}: {Segments: 2, Separator: '/'},
 		{Segments: 2, Separator: ':'}: {Segments: 2, Separator: ':'},
@@ -50,7 +50,7 @@ func TestCanonicalPolicy(t *testing.T) {
 
 func TestPrefixSharesASlot(t *testing.T) {
 	r := mustNew(t, memberNames(3), slots, Policy{Segments: 2})
-	apart, whole := r.WithPolicy(Policy{Segments: 2, NameApart: true}), r.WithPolicy(Policy{})
+	apart, whole := r.WithPolicy(Policy{Segments: 2, SeparatePrefixKey: true}), r.WithPolicy(Policy{})
 	rapid.Check(t, func(t *rapid.T) {
 		segment := rapid.StringMatching(`[a-z]{0,4}`)
 		prefix := segment.Draw(t, "first") + "/" + segment.Draw(t, "second") + "/"

@@ -89,7 +89,7 @@ func FuzzMembersOf(f *testing.F) {
 	f.Add([]byte("\x01"), []byte("\x00"), []byte("\xff"), 2)
 	rings := make([]*Ring, 8)
 	for i := range rings {
-		rings[i] = mustNew(f, memberNames(5), slots, Policy{Segments: i % 4, NameApart: i >= 4})
+		rings[i] = mustNew(f, memberNames(5), slots, Policy{Segments: i % 4, SeparatePrefixKey: i >= 4})
 	}
 	f.Fuzz(func(t *testing.T, key, end, probe []byte, segments int) {
 		r := rings[uint(segments)%uint(len(rings))]
@@ -105,7 +105,7 @@ func TestMembersOfIsExact(t *testing.T) {
 	var rings []*Ring
 	for segments := range 4 {
 		for _, apart := range []bool{false, true} {
-			rings = append(rings, mustNew(t, memberNames(3), 8, Policy{Segments: segments, NameApart: apart}))
+			rings = append(rings, mustNew(t, memberNames(3), 8, Policy{Segments: segments, SeparatePrefixKey: apart}))
 		}
 	}
 	name := rapid.SliceOfN(rapid.SampledFrom([]byte{0, '/', '0', 'a'}), 0, 5)

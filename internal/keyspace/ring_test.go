@@ -88,7 +88,7 @@ func TestGolden(t *testing.T) {
 	require.Equal(t, 2319, byPrefix.Slot([]byte("/registry/pods")))
 	require.Equal(t, 3399, byPrefix.Slot([]byte("/registry")))
 
-	apart := byPrefix.WithPolicy(Policy{Segments: 3, NameApart: true}) // topology format 2
+	apart := byPrefix.WithPolicy(Policy{Segments: 3, SeparatePrefixKey: true}) // topology format 2
 	require.Equal(t, 2319, apart.Slot([]byte("/registry/pods/default/nginx")))
 	require.Equal(t, 3882, apart.Slot([]byte("/registry/pods")))
 	require.Equal(t, 3399, apart.Slot([]byte("/registry")))

@@ -32,7 +32,7 @@ func (o *remote) silence() {
 func (o *remote) found() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.leave(wire.ErrAway)
+	o.leave(wire.ErrUnavailable)
 }
 
 func (o *remote) heal() {
@@ -70,7 +70,7 @@ func outages(members int) (all []*remote, adjust func(*Config)) {
 	return all, func(cfg *Config) {
 		for i := range cfg.Members {
 			m, txn := &cfg.Members[i], cfg.Members[i].Txn
-			m.There = all[i].There
+			m.UpContext = all[i].There
 			m.Txn = func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 				if err := all[i].await(ctx); err != nil {
 					return nil, err
@@ -99,9 +99,9 @@ func TestGrantWhileAMemberIsAway(t *testing.T) {
 		require.Nil(t, w.members[2].Get(string(format.LeaseKey(id))))
 
 		members[2].heal()
-		living, err := l.living(t.Context())
+		live, err := l.liveRecords(t.Context())
 		require.NoError(t, err)
-		require.Contains(t, living, id, "what a rebuild of the coordinator finds")
+		require.Contains(t, live, id, "what a rebuild of the coordinator finds")
 		dead, err := l.Dead(t.Context(), []int64{id}, []int{2})
 		require.NoError(t, err)
 		require.Empty(t, dead)
@@ -128,7 +128,7 @@ func TestGrantBehindOneOnAMemberThatIsAway(t *testing.T) {
 		_, _, err := l.Grant(t.Context(), 7, 3600)
 		require.NoError(t, err)
 		require.Zero(t, time.Since(begun))
-		require.Equal(t, 1, l.Book().Count())
+		require.Equal(t, 1, l.Cache().Count())
 		time.Sleep(time.Hour)
 		for g := range w.timers.ttl {
 			w.timers.end(g)
@@ -225,6 +225,6 @@ func TestRevokeWhileAMemberIsAway(t *testing.T) {
 		defer cancel()
 		_, err = l.Revoke(ctx, 7)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.NotErrorIs(t, err, wire.ErrAway)
+		require.NotErrorIs(t, err, wire.ErrUnavailable)
 	})
 }

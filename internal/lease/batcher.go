@@ -14,32 +14,32 @@ import (
 // for leases that are granted or reaped at the same time. Each transaction must
 // be idempotent, and compare and write only its own lease's keys. If etcd
 // rejects the batch, as it does for two grants of one id, each is sent alone.
-type sharing = syncutil.Batcher[*pb.TxnRequest, *pb.TxnResponse]
+type txnBatcher = syncutil.Batcher[*pb.TxnRequest, *pb.TxnResponse]
 
 const (
 	// maxTxnsInFlight is the number of concurrent requests to one cluster. It
 	// is above 1 so that a request that hangs does not block all others.
-	loneTxns = 2
+	maxTxnsInFlight = 2
 	// maxBatchTxns limits the transactions in one request. The coordinator's
 	// max-txn-ops is at least etcd's default.
-	sharedTxns = 64
+	maxBatchTxns = 64
 	// nestedTxnOps is how much of max-txn-ops a nested transaction uses: its
 	// compares and those of its failure branch.
-	nesting = 6
+	nestedTxnOps = 6
 )
 
-func (l *Lessor) sharing(cluster string, send func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error)) *sharing {
+func (l *Lessor) newTxnBatcher(cluster string, send func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error)) *txnBatcher {
 	alone := func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 		resp, err := send(ctx, req)
 		if err != nil {
-			return nil, wire.Name(cluster, err)
+			return nil, wire.WithMember(cluster, err)
 		}
 		return resp, nil
 	}
 	return syncutil.NewBatcher(syncutil.BatcherConfig[*pb.TxnRequest, *pb.TxnResponse]{
-		Life: l.life, Timeout: requestTimeout, Lone: loneTxns, Most: max(min(sharedTxns, l.cfg.MaxTxnOps-nesting), 1),
-		Alone: alone,
-		Together: func(ctx context.Context, reqs []*pb.TxnRequest) ([]*pb.TxnResponse, error) {
+		Stopper: l.stopper, Timeout: requestTimeout, MaxInFlight: maxTxnsInFlight, MaxCalls: max(min(maxBatchTxns, l.cfg.MaxTxnOps-nestedTxnOps), 1),
+		SendOne: alone,
+		SendBatch: func(ctx context.Context, reqs []*pb.TxnRequest) ([]*pb.TxnResponse, error) {
 			all := &pb.TxnRequest{}
 			for _, r := range reqs {
 				all.Success = append(all.Success, request.Txn(r))
@@ -60,8 +60,8 @@ func (l *Lessor) sharing(cluster string, send func(ctx context.Context, req *pb.
 
 // sendBatched sends a transaction through a batcher and retries transient
 // errors.
-func (l *Lessor) with(ctx context.Context, others *sharing, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	ctx, cancel := l.life.WithContext(ctx)
+func (l *Lessor) sendBatched(ctx context.Context, others *txnBatcher, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
 	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return others.Do(ctx, req) })
 }

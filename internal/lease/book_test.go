@@ -14,7 +14,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // TestBookNeverGoesBack: reads and the stream tell of the same records, in any order.
 func TestBookNeverGoesBack(t *testing.T) {
-	b := NewBook(2)
+	b := NewCache(2)
 	one, two := format.LeaseRecord{Grant: 1}, format.LeaseRecord{Grant: 2}
 	kv := func(r format.LeaseRecord) *mvccpb.KeyValue {
 		return &mvccpb.KeyValue{Key: format.LeaseKey(7), Value: r.Encode()}
@@ -47,8 +47,8 @@ func TestBookNeverGoesBack(t *testing.T) {
 	dead := format.LeaseRecord{Grant: 3, Dead: true}
 	b.Learn(1, 30, 7, dead, true)
 	is(&dead)
-	_, living := b.Living(7)
-	require.False(t, living)
+	_, live := b.Live(7)
+	require.False(t, live)
 	present, isDead := b.state(grant{7, 3})
 	require.True(t, present && isDead)
 	require.Equal(t, []grant{{7, 3}}, b.all())
@@ -61,11 +61,11 @@ func TestBookNeverGoesBack(t *testing.T) {
 
 // TestBookTakesAllRecordsOfARevision: leases that were granted at once have their records in one revision of a member.
 func TestBookTakesAllRecordsOfARevision(t *testing.T) {
-	b := NewBook(1)
+	b := NewCache(1)
 	for id := int64(7); id <= 8; id++ {
-		b.Follow(0, 5, &mvccpb.KeyValue{Key: format.LeaseKey(id), Value: own(id, 60).Encode()})
+		b.Follow(0, 5, &mvccpb.KeyValue{Key: format.LeaseKey(id), Value: liveRecord(id, 60).Encode()})
 	}
-	b.Learn(0, 5, 9, own(9, 60), true)
+	b.Learn(0, 5, 9, liveRecord(9, 60), true)
 	require.ElementsMatch(t, []grant{{7, 7}, {8, 8}, {9, 9}}, b.all())
 	require.Len(t, b.takeAppeared(), 2)
 }

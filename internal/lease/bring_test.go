@@ -38,13 +38,13 @@ func (w *leaseHarness) endClock() {
 // brought makes a world in which the leases 1, 2, … were brought, with 600 seconds, of which 5 are left, and so 30 here.
 func brought(t *testing.T, n int64) (*leaseHarness, *Lessor) {
 	w := newLeaseHarness(t, 2)
-	var leases []Brought
+	var leases []Imported
 	for id := int64(1); id <= n; id++ {
-		leases = append(leases, Brought{ID: id, TTL: 600, Remaining: 5})
+		leases = append(leases, Imported{ID: id, TTL: 600, Remaining: 5})
 	}
 	w.endClock()
 	etcdfake.Seed(t, w.coordinator, sentinelKey(99), []byte("of an earlier run"))
-	recs, err := Bring(t.Context(), w.coordinator.Client(nil), w.timers, owns, leases)
+	recs, err := Import(t.Context(), w.coordinator.Client(nil), w.timers, owns, leases)
 	require.NoError(t, err)
 	require.Len(t, recs, int(n))
 	require.EqualValues(t, n, w.sentinels())
@@ -130,7 +130,7 @@ func TestBroughtLeasesThatHaveEnded(t *testing.T) {
 
 // An import that was forgotten goes on when another has taken over the members: it leaves the coordinator alone, however late it notices.
 func TestASupersededImportBringsNoLeases(t *testing.T) {
-	one, other := []Brought{{ID: 1, TTL: 600, Remaining: 600}}, []Brought{{ID: 1, TTL: 600, Remaining: 500}, {ID: 2, TTL: 600, Remaining: 600}}
+	one, other := []Imported{{ID: 1, TTL: 600, Remaining: 600}}, []Imported{{ID: 1, TTL: 600, Remaining: 500}, {ID: 2, TTL: 600, Remaining: 600}}
 	superseded := errors.New("superseded")
 	for name, clocked := range map[string]bool{"before there is a clock": false, "in a living meta cluster": true} {
 		t.Run(name, func(t *testing.T) {
@@ -141,7 +141,7 @@ func TestASupersededImportBringsNoLeases(t *testing.T) {
 				taken := false
 				takeOver := func() {
 					var err error
-					want, err = Bring(t.Context(), w.coordinator.Client(nil), w.timers, owns, other)
+					want, err = Import(t.Context(), w.coordinator.Client(nil), w.timers, owns, other)
 					require.NoError(t, err)
 					if taken = true; clocked {
 						etcdfake.Seed(t, w.coordinator, epochKey, []byte(fmt.Sprint(epoch)))
@@ -154,7 +154,7 @@ func TestASupersededImportBringsNoLeases(t *testing.T) {
 					}
 					return do()
 				}
-				_, err := Bring(t.Context(), w.coordinator.Client(via), w.timers, func(context.Context) error {
+				_, err := Import(t.Context(), w.coordinator.Client(via), w.timers, func(context.Context) error {
 					if taken {
 						return superseded
 					}

@@ -14,18 +14,18 @@ import (
 // Cache holds this process's copy of the members' lease records. The members'
 // streams update it. It may be stale, so writes that rely on it compare the
 // records themselves. It is safe for concurrent use.
-type Book struct {
-	mu    sync.RWMutex
-	pages []page
+type Cache struct {
+	mu      sync.RWMutex
+	members []memberRecords
 
-	appeared map[grant]struct{} // grants with a new live record since takeAppeared
-	news     chan struct{}      // signaled when appeared grows
+	appeared       map[grant]struct{} // grants with a new live record since takeAppeared
+	appearedSignal chan struct{}      // signaled when appeared grows
 }
 
 // memberRecords holds one member's records. An update never replaces one from a
 // later member revision. One revision may change several records, if their
 // leases were granted in one batch.
-type page struct {
+type memberRecords struct {
 	rev     int64 // of the last change from the stream
 	entries map[int64]entry
 }
@@ -36,17 +36,17 @@ type entry struct {
 }
 
 // NewCache returns an empty cache.
-func NewBook(members int) *Book {
-	b := &Book{pages: make([]page, members), appeared: map[grant]struct{}{}, news: make(chan struct{}, 1)}
-	for i := range b.pages {
-		b.pages[i].entries = map[int64]entry{}
+func NewCache(members int) *Cache {
+	b := &Cache{members: make([]memberRecords, members), appeared: map[grant]struct{}{}, appearedSignal: make(chan struct{}, 1)}
+	for i := range b.members {
+		b.members[i].entries = map[int64]entry{}
 	}
 	return b
 }
 
 // Load replaces a member's records with those that it had at a member revision.
-func (b *Book) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
-	p := page{rev: rev, entries: make(map[int64]entry, len(kvs))}
+func (b *Cache) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
+	p := memberRecords{rev: rev, entries: make(map[int64]entry, len(kvs))}
 	for _, kv := range kvs {
 		rec, err := format.ParseLease(kv.Value)
 		if err != nil {
@@ -56,17 +56,17 @@ func (b *Book) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.pages[member] = p
+	b.members[member] = p
 	return nil
 }
 
 // Follow applies a change from the member's stream. A deleted record has no
 // value.
-func (b *Book) Follow(member int, rev int64, kv *mvccpb.KeyValue) {
+func (b *Cache) Follow(member int, rev int64, kv *mvccpb.KeyValue) {
 	rec, err := format.ParseLease(kv.Value)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	p := &b.pages[member]
+	p := &b.members[member]
 	if rev < p.rev {
 		return
 	}
@@ -74,14 +74,14 @@ func (b *Book) Follow(member int, rev int64, kv *mvccpb.KeyValue) {
 	id := format.LeaseOf(kv.Key)
 	if err == nil && !rec.Dead && p.entries[id].rec != rec {
 		b.appeared[grant{id, rec.Grant}] = struct{}{}
-		syncutil.Wake(b.news)
+		syncutil.Wake(b.appearedSignal)
 	}
 	b.setLocked(p, id, rev, rec, err == nil)
 }
 
 // takeAppeared returns the grants for which a stream has shown a new live
 // record since the last call.
-func (b *Book) takeAppeared() []grant {
+func (b *Cache) takeAppeared() []grant {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	gs := slices.Collect(maps.Keys(b.appeared))
@@ -91,15 +91,15 @@ func (b *Book) takeAppeared() []grant {
 
 // Learn stores the state of a record that a linearizable read or a write showed
 // at a member revision.
-func (b *Book) Learn(member int, rev, id int64, rec format.LeaseRecord, present bool) {
+func (b *Cache) Learn(member int, rev, id int64, rec format.LeaseRecord, present bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if p := &b.pages[member]; rev >= p.rev {
+	if p := &b.members[member]; rev >= p.rev {
 		b.setLocked(p, id, rev, rec, present)
 	}
 }
 
-func (b *Book) setLocked(p *page, id, rev int64, rec format.LeaseRecord, present bool) {
+func (b *Cache) setLocked(p *memberRecords, id, rev int64, rec format.LeaseRecord, present bool) {
 	if p.entries[id].rev > rev {
 		return
 	}
@@ -111,19 +111,19 @@ func (b *Book) setLocked(p *page, id, rev int64, rec format.LeaseRecord, present
 }
 
 // Get returns a member's record of a lease.
-func (b *Book) Get(member int, id int64) (format.LeaseRecord, bool) {
+func (b *Cache) Get(member int, id int64) (format.LeaseRecord, bool) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	e, ok := b.pages[member].entries[id]
+	e, ok := b.members[member].entries[id]
 	return e.rec, ok
 }
 
 // Live returns a lease's record if some member has one that is not dead.
-func (b *Book) Living(id int64) (format.LeaseRecord, bool) {
+func (b *Cache) Live(id int64) (format.LeaseRecord, bool) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	for i := range b.pages {
-		if e, ok := b.pages[i].entries[id]; ok && !e.rec.Dead {
+	for i := range b.members {
+		if e, ok := b.members[i].entries[id]; ok && !e.rec.Dead {
 			return e.rec, true
 		}
 	}
@@ -132,10 +132,10 @@ func (b *Book) Living(id int64) (format.LeaseRecord, bool) {
 
 // mayHave returns the members that have a cached record of a lease, or whose
 // records have not been loaded yet.
-func (b *Book) mayHave(id int64) (members []int) {
+func (b *Cache) mayHave(id int64) (members []int) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	for i, p := range b.pages {
+	for i, p := range b.members {
 		if _, ok := p.entries[id]; ok || p.rev == 0 {
 			members = append(members, i)
 		}
@@ -147,12 +147,12 @@ func (b *Book) mayHave(id int64) (members []int) {
 type grant struct{ id, grant int64 }
 
 // all returns every grant that has a record on some member.
-func (b *Book) all() []grant {
+func (b *Cache) all() []grant {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	all := map[grant]struct{}{}
-	for i := range b.pages {
-		for id, e := range b.pages[i].entries {
+	for i := range b.members {
+		for id, e := range b.members[i].entries {
 			all[grant{id, e.rec.Grant}] = struct{}{}
 		}
 	}
@@ -161,11 +161,11 @@ func (b *Book) all() []grant {
 
 // state reports whether any member has a record of a grant, and whether any
 // such record is dead.
-func (b *Book) state(g grant) (present, dead bool) {
+func (b *Cache) state(g grant) (present, dead bool) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	for i := range b.pages {
-		if e, ok := b.pages[i].entries[g.id]; ok && e.rec.Grant == g.grant {
+	for i := range b.members {
+		if e, ok := b.members[i].entries[g.id]; ok && e.rec.Grant == g.grant {
 			present, dead = true, dead || e.rec.Dead
 		}
 	}
@@ -173,21 +173,21 @@ func (b *Book) state(g grant) (present, dead bool) {
 }
 
 // Empty reports whether the cache holds no records. It is cheap.
-func (b *Book) Empty() bool {
+func (b *Cache) Empty() bool {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	return !slices.ContainsFunc(b.pages, func(p page) bool { return len(p.entries) > 0 })
+	return !slices.ContainsFunc(b.members, func(p memberRecords) bool { return len(p.entries) > 0 })
 }
 
 // Count returns the number of leases with a record on any member. It consults
 // all members, because one that was unavailable during a grant may lack the
 // record.
-func (b *Book) Count() (n int) {
+func (b *Cache) Count() (n int) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	for i, p := range b.pages {
+	for i, p := range b.members {
 		for id := range p.entries {
-			if !slices.ContainsFunc(b.pages[:i], func(before page) bool { _, counted := before.entries[id]; return counted }) {
+			if !slices.ContainsFunc(b.members[:i], func(before memberRecords) bool { _, counted := before.entries[id]; return counted }) {
 				n++
 			}
 		}

@@ -54,7 +54,7 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 					w.attach(i, key, 7)
 				}
 				if marked {
-					rec, _ := l.Book().Get(2, 7)
+					rec, _ := l.Cache().Get(2, 7)
 					rec.Dead = true
 					etcdfake.Seed(t, w.members[2], format.LeaseKey(7), rec.Encode())
 				}

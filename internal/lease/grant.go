@@ -30,10 +30,10 @@ func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error)
 	if ttl > maxTTL {
 		return 0, 0, rpctypes.ErrGRPCLeaseTTLTooLarge
 	}
-	ctx, cancel := l.life.WithContext(ctx)
+	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
 	for {
-		granted, needed := id, l.book.mayHave(id)
+		granted, needed := id, l.cache.mayHave(id)
 		if id == 0 {
 			granted, needed = 1+rand.Int64N(1<<62), nil
 		}
@@ -58,16 +58,16 @@ func (l *Lessor) grant(ctx context.Context, id, ttl int64, needed []int) (int64,
 		return 0, err
 	}
 	l.renew.started(g, began, ttl)
-	err = l.establish(ctx, id, own(g, ttl), l.post, needed)
+	err = l.establish(ctx, id, liveRecord(g, ttl), l.putSentinel, needed)
 	if err == nil && time.Since(began) > time.Duration(ttl)*time.Second/2 {
 		err = l.restart(ctx, g)
 	}
 	switch {
 	case errors.Is(err, errExists):
-		l.life.Spawn(func() { _, _ = l.stopTimer(l.life.Context(), g) }) //nolint:contextcheck // best effort in the background: the timer would expire anyway
+		l.stopper.Spawn(func() { _, _ = l.stopTimer(l.stopper.Context(), g) }) //nolint:contextcheck // best effort in the background: the timer would expire anyway
 	case errors.Is(err, errGone):
 		_, err := l.reap(ctx, grant{id, g})
-		if err != nil && !errors.Is(err, errAlive) && !errors.Is(err, errHeld) && !errors.Is(err, wire.ErrAway) {
+		if err != nil && !errors.Is(err, errAlive) && !errors.Is(err, errHeld) && !errors.Is(err, wire.ErrUnavailable) {
 			return 0, err
 		}
 	}
@@ -76,7 +76,7 @@ func (l *Lessor) grant(ctx context.Context, id, ttl int64, needed []int) (int64,
 
 // restart resets a timer to its full TTL after a slow grant.
 func (l *Lessor) restart(ctx context.Context, g int64) error {
-	left, err := l.renew.once(ctx, g)
+	left, err := l.renew.renewAndWait(ctx, g)
 	if err == nil && left <= 0 {
 		err = errGone
 	}
@@ -93,27 +93,27 @@ func (l *Lessor) restart(ctx context.Context, g int64) error {
 // this grant has ended, in which case it may have left records.
 func (l *Lessor) establish(
 	ctx context.Context, id int64, rec format.LeaseRecord,
-	begin func(ctx context.Context, holds []*pb.Compare, id int64, rec format.LeaseRecord) error, needed []int,
+	begin func(ctx context.Context, guard []*pb.Compare, id int64, rec format.LeaseRecord) error, needed []int,
 ) error {
 	for {
 		var old *format.LeaseRecord
-		err := l.inEpoch(ctx, func(epoch int64, holds []*pb.Compare) error {
-			err := begin(ctx, holds, id, rec)
+		err := l.inEpoch(ctx, func(epoch int64, guard []*pb.Compare) error {
+			err := begin(ctx, guard, id, rec)
 			if err != nil {
 				return err
 			}
-			if old, err = l.enter(ctx, epoch, id, rec, needed); err != nil || old != nil {
+			if old, err = l.putRecords(ctx, epoch, id, rec, needed); err != nil || old != nil {
 				return err
 			}
 			// The grant may have ended meanwhile, and these records may have
 			// arrived after it was reaped.
-			return l.confirm(ctx, holds, id, rec)
+			return l.checkSentinel(ctx, guard, id, rec)
 		})
 		if err != nil || old == nil {
 			return err
 		}
 		// The older grant has ended, or this one could not have a sentinel.
-		if _, err := l.reapWhole(ctx, grant{id, old.Grant}); err != nil && !errors.Is(err, errAlive) {
+		if _, err := l.reapAndWait(ctx, grant{id, old.Grant}); err != nil && !errors.Is(err, errAlive) {
 			return err
 		}
 	}
@@ -123,17 +123,17 @@ func (l *Lessor) establish(
 // all their keys are gone. It ensures that the other leases have a record on
 // the given members.
 func (l *Lessor) Dead(ctx context.Context, ids []int64, members []int) ([]int64, error) {
-	ctx, cancel := l.life.WithContext(ctx)
+	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
 	var dead []int64
 	for _, id := range ids {
-		rec, lives, err := l.sentinel(ctx, id)
+		rec, alive, err := l.sentinel(ctx, id)
 		if err != nil {
 			return nil, err
 		}
-		if lives {
-			err = l.establish(ctx, id, rec, l.confirm, members)
-			if lives = err == nil || errors.Is(err, errExists); lives {
+		if alive {
+			err = l.establish(ctx, id, rec, l.checkSentinel, members)
+			if alive = err == nil || errors.Is(err, errExists); alive {
 				continue
 			}
 			if !errors.Is(err, errGone) {
@@ -150,7 +150,7 @@ func (l *Lessor) Dead(ctx context.Context, ids []int64, members []int) ([]int64,
 
 // clear reaps the remains of a lease that was seen without a sentinel.
 func (l *Lessor) clear(ctx context.Context, id int64) error {
-	recs, err := l.look(ctx, id, 0, l.everywhere)
+	recs, err := l.readRecords(ctx, id, 0, l.allMembers)
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (l *Lessor) clear(ctx context.Context, id int64) error {
 			continue
 		}
 		done = append(done, rec.Grant)
-		if _, err := l.reapWhole(ctx, grant{id, rec.Grant}); err != nil && !errors.Is(err, errAlive) {
+		if _, err := l.reapAndWait(ctx, grant{id, rec.Grant}); err != nil && !errors.Is(err, errAlive) {
 			// errAlive means that it was granted since
 			return err
 		}
@@ -170,8 +170,8 @@ func (l *Lessor) clear(ctx context.Context, id int64) error {
 
 // currentGrant returns the record of a live lease from the cache, or else from
 // its sentinel.
-func (l *Lessor) present(ctx context.Context, id int64) (format.LeaseRecord, bool, error) {
-	if rec, ok := l.book.Living(id); ok {
+func (l *Lessor) currentGrant(ctx context.Context, id int64) (format.LeaseRecord, bool, error) {
+	if rec, ok := l.cache.Live(id); ok {
 		return rec, true, nil
 	}
 	return l.sentinel(ctx, id)
@@ -181,24 +181,24 @@ func (l *Lessor) present(ctx context.Context, id int64) (format.LeaseRecord, boo
 // revision of the last delete, or 0 if this process deleted nothing. It returns
 // rpctypes.ErrGRPCLeaseNotFound if there is no such lease.
 func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
-	ctx, cancel := l.life.WithContext(ctx)
+	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
 	// Read the sentinel, not the cache, which may be stale. stopTimer counts a
 	// timer that is missing on a retry as revoked, so the timer must have been
 	// running before.
-	rec, lives, err := l.sentinel(ctx, id)
-	for err == nil && lives {
+	rec, alive, err := l.sentinel(ctx, id)
+	for err == nil && alive {
 		var stopped bool
-		if err = l.own(ctx, id, rec); err == nil {
+		if err = l.adoptSentinel(ctx, id, rec); err == nil {
 			stopped, err = l.stopTimer(ctx, rec.Grant)
 		}
 		if err != nil && !errors.Is(err, errGone) {
 			return 0, err
 		}
 		if stopped {
-			return l.end(ctx, grant{id, rec.Grant})
+			return l.finishRevoke(ctx, grant{id, rec.Grant})
 		}
-		rec, lives, err = l.sentinel(ctx, id)
+		rec, alive, err = l.sentinel(ctx, id)
 	}
 	if err == nil {
 		err = l.clear(ctx, id)
@@ -210,9 +210,9 @@ func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
 }
 
 // finishRevoke reaps a grant whose timer was revoked.
-func (l *Lessor) end(ctx context.Context, g grant) (int64, error) {
+func (l *Lessor) finishRevoke(ctx context.Context, g grant) (int64, error) {
 	for {
-		r, err := l.reapWhole(ctx, g)
+		r, err := l.reapAndWait(ctx, g)
 		if !errors.Is(err, errAlive) {
 			return r.rev, err
 		}
@@ -228,11 +228,11 @@ func (l *Lessor) end(ctx context.Context, g grant) (int64, error) {
 // withKeys is set, its sorted keys. If the lease does not exist, left is -1 and
 // all its keys are gone.
 func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left, ttl int64, keys [][]byte, err error) {
-	ctx, cancel := l.life.WithContext(ctx)
+	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
-	rec, lives, err := l.present(ctx, id)
-	for retry := (syncutil.Backoff{}); err == nil && lives; {
-		resp, err := l.counting(ctx, id, rec)
+	rec, alive, err := l.currentGrant(ctx, id)
+	for retry := (syncutil.Backoff{}); err == nil && alive; {
+		resp, err := l.activeTimer(ctx, id, rec)
 		if err != nil {
 			return 0, 0, nil, err
 		}
@@ -242,10 +242,10 @@ func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left,
 			}
 			return resp.TTL, rec.TTL, keys, err
 		}
-		if rec, lives, err = l.sentinel(ctx, id); err != nil {
+		if rec, alive, err = l.sentinel(ctx, id); err != nil {
 			return 0, 0, nil, err
 		}
-		if lives && !retry.Wait(ctx) {
+		if alive && !retry.Wait(ctx) {
 			// the timer has expired, but the coordinator has not revoked it yet
 			return 0, 0, nil, ctx.Err()
 		}
@@ -273,13 +273,13 @@ func (l *Lessor) keys(ctx context.Context, id int64) ([][]byte, error) {
 
 // Leases lists the live leases in order of expiry.
 func (l *Lessor) Leases(ctx context.Context) ([]int64, error) {
-	ctx, cancel := l.life.WithContext(ctx)
+	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
 	grants, err := l.sentinels(ctx, allSentinels())
 	if err != nil {
 		return nil, err
 	}
-	resp, err := native(ctx, l.cfg.Lease.LeaseLeases, &pb.LeaseLeasesRequest{})
+	resp, err := callLease(ctx, l.cfg.Lease.LeaseLeases, &pb.LeaseLeasesRequest{})
 	if err != nil {
 		return nil, err
 	}

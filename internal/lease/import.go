@@ -19,7 +19,7 @@ import (
 
 // Imported describes a lease of the etcd cluster being imported. Times are in
 // seconds.
-type Brought struct {
+type Imported struct {
 	ID, TTL   int64
 	Remaining int64 // at least 1
 }
@@ -27,13 +27,13 @@ type Brought struct {
 // minRemaining is the least time, in seconds, that an imported lease has left,
 // unless its TTL is shorter. A lease that expired before the clock exists would
 // be restored with its full TTL.
-const leastRest = 30
+const minRemaining = 30
 
 // keyImporter names the call of Import that may write to the coordinator. It is
 // never deleted.
-const keyBringer = clock.Prefix + "bringer"
+const keyImporter = clock.Prefix + "bringer"
 
-var errNotMine = errors.New("a meta cluster uses it, or another import has taken it over")
+var errCoordinatorTaken = errors.New("a meta cluster uses it, or another import has taken it over")
 
 // Import replaces all sentinels on a coordinator that has no clock yet with
 // those of the given leases. It returns the records that every member must have
@@ -48,28 +48,28 @@ var errNotMine = errors.New("a meta cluster uses it, or another import has taken
 // lease's own timer when the clock is created, and the first renewal or
 // revocation moves the sentinel there. If the coordinator loses its data before
 // that, the lease gets its full TTL again, like any other.
-func Bring(
-	ctx context.Context, kv pb.KVClient, timers pb.LeaseClient, owns func(context.Context) error, leases []Brought,
+func Import(
+	ctx context.Context, kv pb.KVClient, timers pb.LeaseClient, owns func(context.Context) error, leases []Imported,
 ) (map[int64]format.LeaseRecord, error) {
 	recs := make(map[int64]format.LeaseRecord, len(leases))
 	for _, l := range leases {
-		recs[l.ID] = format.LeaseRecord{Grant: newGrant(), TTL: l.TTL, Brought: true}
+		recs[l.ID] = format.LeaseRecord{Grant: newGrant(), TTL: l.TTL, Imported: true}
 	}
 	send := func(req *pb.TxnRequest) (*pb.TxnResponse, error) {
 		resp, err := syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return kv.Txn(ctx, req) })
 		if err == nil && !resp.Succeeded {
-			err = errNotMine
+			err = errCoordinatorTaken
 		}
-		return resp, wire.Name("", err)
+		return resp, wire.WithMember("", err)
 	}
-	mine, err := beginBringing(ctx, send, owns)
-	for part := range slices.Chunk(leases, restoredAtOnce) {
+	mine, err := beginImport(ctx, send, owns)
+	for part := range slices.Chunk(leases, restoreBatchSize) {
 		if err != nil {
 			break
 		}
 		// If a timer expires before its sentinel is attached, retry the chunk.
 		err = retryExpired.Do(ctx, func(ctx context.Context) error {
-			req, err := startRests(ctx, timers, part, recs)
+			req, err := startTempTimers(ctx, timers, part, recs)
 			if err == nil {
 				req.Compare = mine
 				_, err = send(req)
@@ -86,12 +86,12 @@ func Bring(
 // It reads keyImporter before it calls owns. So if this import has lost the
 // members, either owns fails, or the new owner begins after that read and this
 // import cannot overwrite its record.
-func beginBringing(
+func beginImport(
 	ctx context.Context, send func(*pb.TxnRequest) (*pb.TxnResponse, error), owns func(context.Context) error,
 ) (mine []*pb.Compare, err error) {
-	key, name := []byte(keyBringer), []byte(rand.Text())
+	key, name := []byte(keyImporter), []byte(rand.Text())
 	for {
-		resp, err := send(&pb.TxnRequest{Compare: []*pb.Compare{clock.None()}, Success: []*pb.RequestOp{getOp(key, nil)}})
+		resp, err := send(&pb.TxnRequest{Compare: []*pb.Compare{clock.Absent()}, Success: []*pb.RequestOp{getOp(key, nil)}})
 		if err != nil {
 			return nil, err
 		}
@@ -102,30 +102,30 @@ func beginBringing(
 		if err := owns(ctx); err != nil {
 			return nil, err
 		}
-		_, err = send(&pb.TxnRequest{Compare: []*pb.Compare{clock.None(), request.ModIs(key, before)}, Success: []*pb.RequestOp{
+		_, err = send(&pb.TxnRequest{Compare: []*pb.Compare{clock.Absent(), request.ModIs(key, before)}, Success: []*pb.RequestOp{
 			putOp(key, name, 0), request.Delete(&pb.DeleteRangeRequest{Key: []byte(sentinelPrefix), RangeEnd: []byte(sentinelEnd)}),
 		}})
-		if !errors.Is(err, errNotMine) {
-			return []*pb.Compare{clock.None(), request.ValueIs(key, name)}, err
+		if !errors.Is(err, errCoordinatorTaken) {
+			return []*pb.Compare{clock.Absent(), request.ValueIs(key, name)}, err
 		}
 	}
 }
 
 // startTempTimers starts timers for the remaining time of some leases, and
 // returns a transaction that attaches the sentinels to them.
-func startRests(ctx context.Context, timers pb.LeaseClient, part []Brought, recs map[int64]format.LeaseRecord) (*pb.TxnRequest, error) {
+func startTempTimers(ctx context.Context, timers pb.LeaseClient, part []Imported, recs map[int64]format.LeaseRecord) (*pb.TxnRequest, error) {
 	req := &pb.TxnRequest{Success: make([]*pb.RequestOp, len(part))}
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(grantsAtOnce)
+	g.SetLimit(maxConcurrentGrants)
 	for i, l := range part {
 		g.Go(func() error {
 			rest, err := syncutil.Retry(gctx, retryTransient, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
-				return timers.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: newGrant(), TTL: max(l.Remaining, min(l.TTL, leastRest))})
+				return timers.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: newGrant(), TTL: max(l.Remaining, min(l.TTL, minRemaining))})
 			})
 			if err == nil {
 				req.Success[i] = putOp(sentinelKey(l.ID), recs[l.ID].Encode(), rest.ID)
 			}
-			return wire.Name("", err)
+			return wire.WithMember("", err)
 		})
 	}
 	return req, g.Wait()
@@ -134,13 +134,13 @@ func startRests(ctx context.Context, timers pb.LeaseClient, part []Brought, recs
 // adoptSentinel moves an imported lease's sentinel to the lease's own timer, so
 // that renewing or revoking that timer takes effect. It returns errGone if the
 // grant no longer has a sentinel.
-func (l *Lessor) own(ctx context.Context, id int64, rec format.LeaseRecord) error {
-	if !l.hasRest(rec) {
+func (l *Lessor) adoptSentinel(ctx context.Context, id int64, rec format.LeaseRecord) error {
+	if !l.mayUseTempTimer(rec) {
 		return nil
 	}
 	key := sentinelKey(id)
 	for {
-		resp, err := l.with(ctx, l.ofCoordinator, &pb.TxnRequest{
+		resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
 			Compare: []*pb.Compare{request.ValueIs(key, rec.Encode())},
 			Success: []*pb.RequestOp{putOp(key, rec.Encode(), rec.Grant)},
 		})
@@ -148,7 +148,7 @@ func (l *Lessor) own(ctx context.Context, id int64, rec format.LeaseRecord) erro
 		case err == nil && !resp.Succeeded:
 			return errGone
 		case err == nil:
-			l.owned.Store(rec.Grant, struct{}{})
+			l.adopted.Store(rec.Grant, struct{}{})
 			return nil
 		case !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound):
 			return err
@@ -161,18 +161,18 @@ func (l *Lessor) own(ctx context.Context, id int64, rec format.LeaseRecord) erro
 
 // mayUseTempTimer reports whether a lease's sentinel may still be attached to a
 // temporary timer.
-func (l *Lessor) hasRest(rec format.LeaseRecord) bool {
-	if !rec.Brought {
+func (l *Lessor) mayUseTempTimer(rec format.LeaseRecord) bool {
+	if !rec.Imported {
 		return false
 	}
-	_, owned := l.owned.Load(rec.Grant)
+	_, owned := l.adopted.Load(rec.Grant)
 	return !owned
 }
 
 // activeTimer reads the timer whose expiry ends the lease. The TTL is -1 if
 // there is none.
-func (l *Lessor) counting(ctx context.Context, id int64, rec format.LeaseRecord) (*pb.LeaseTimeToLiveResponse, error) {
-	if !l.hasRest(rec) {
+func (l *Lessor) activeTimer(ctx context.Context, id int64, rec format.LeaseRecord) (*pb.LeaseTimeToLiveResponse, error) {
+	if !l.mayUseTempTimer(rec) {
 		return l.timer(ctx, rec.Grant)
 	}
 	resp, err := l.coordinator(ctx, &pb.TxnRequest{

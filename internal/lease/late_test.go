@@ -41,7 +41,7 @@ func TestRecordsThatComeLate(t *testing.T) {
 		want    any
 	}{
 		"completed": {true, func(ctx context.Context, slow *Lessor) (any, error) {
-			return slow.Dead(ctx, []int64{7}, slow.everywhere)
+			return slow.Dead(ctx, []int64{7}, slow.allMembers)
 		}, []int64{7}},
 		"granted": {false, func(ctx context.Context, slow *Lessor) (any, error) {
 			id, _, err := slow.Grant(ctx, 7, 60)
@@ -79,11 +79,11 @@ func TestRecordsThatComeLate(t *testing.T) {
 
 // confirmAll demands the sentinel of every record.
 func (l *Lessor) confirmAll(w *leaseHarness) error {
-	living, err := l.living(w.t.Context())
-	_, holds := w.Present()
-	for id, rec := range living {
+	live, err := l.liveRecords(w.t.Context())
+	_, guard := w.EpochGuard()
+	for id, rec := range live {
 		if err == nil {
-			err = l.confirm(w.t.Context(), holds, id, rec)
+			err = l.checkSentinel(w.t.Context(), guard, id, rec)
 		}
 	}
 	return err
@@ -101,8 +101,8 @@ func TestLateRecordIsNoticed(t *testing.T) {
 		w.follow(l)
 		_, _, err = w.open(nil).Grant(t.Context(), 8, 60)
 		require.NoError(t, err)
-		etcdfake.Seed(t, w.members[1], format.LeaseKey(7), own(1000, 60).Encode())
-		_ = syncutil.Pause(t.Context(), lookSoon+4*reapAfter)
+		etcdfake.Seed(t, w.members[1], format.LeaseKey(7), liveRecord(1000, 60).Encode())
+		_ = syncutil.Pause(t.Context(), newRecordDelay+4*reapDelay)
 		require.Equal(t, 2, w.records(id))
 		require.Equal(t, 2, w.records(8))
 		require.Zero(t, w.records(7))

@@ -20,7 +20,7 @@ import (
 
 // Clock provides the coordinator's epoch; see package clock.
 type Clock interface {
-	Present() (epoch int64, holds []*pb.Compare)
+	EpochGuard() (epoch int64, guard []*pb.Compare)
 	Sync(ctx context.Context) (epoch int64, err error)
 	EpochChanged() <-chan struct{}
 }
@@ -31,7 +31,7 @@ type Member struct {
 	Txn  func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error)
 	// UpContext returns a context that ends when the member becomes
 	// unavailable. If it is nil, the member always counts as available.
-	There func() context.Context
+	UpContext func() context.Context
 }
 
 // Attached is a key that was seen attached to a lease, with its mod revision at
@@ -73,26 +73,26 @@ type Config struct {
 // the caller's context ends.
 type Lessor struct {
 	cfg   Config
-	book  *Book
+	cache *Cache
 	renew *renewer
 
-	life *syncutil.Stopper // stopped by Close
+	stopper *syncutil.Stopper // stopped by Close
 
-	ofCoordinator *sharing
-	ofMembers     []*sharing // by member
+	coordinatorTxns *txnBatcher
+	memberWrites    []*txnBatcher // by member
 	// memberReads are batched separately from writes, because a read must show
 	// the state at its response's revision.
-	memberReads []*sharing
-	everywhere  []int // indices of all members
+	memberReads []*txnBatcher
+	allMembers  []int // indices of all members
 
-	dying  singleflight.Group // reaps in progress, by grant
-	places chan struct{}      // semaphore for background reaps
+	reaps     singleflight.Group // reaps in progress, by grant
+	reapSlots chan struct{}      // semaphore for background reaps
 
-	unwatched, unreaped, unrenewed syncutil.Outage
+	watchOutage, reapOutage, renewOutage syncutil.Outage
 
 	// adopted holds the imported grants whose sentinel this process has moved
 	// to their own timer; see adoptSentinel.
-	owned sync.Map
+	adopted sync.Map
 
 	mu        sync.Mutex
 	scheduled map[grant]struct{}
@@ -116,48 +116,48 @@ var (
 func New(cfg Config) *Lessor {
 	cfg.MaxTxnOps = max(cfg.MaxTxnOps, 2)
 	l := &Lessor{
-		cfg: cfg, book: NewBook(len(cfg.Members)), places: make(chan struct{}, reapsAtOnce),
+		cfg: cfg, cache: NewCache(len(cfg.Members)), reapSlots: make(chan struct{}, maxConcurrentReaps),
 		scheduled: map[grant]struct{}{}, unknown: map[int64][]waiter{},
 	}
-	l.life = syncutil.NewStopper(context.Background())
-	l.renew = newRenewer(l.life, cfg)
-	l.ofCoordinator = l.sharing("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) { return cfg.KV.Txn(ctx, req) })
+	l.stopper = syncutil.NewStopper(context.Background())
+	l.renew = newRenewer(l.stopper, cfg)
+	l.coordinatorTxns = l.newTxnBatcher("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) { return cfg.KV.Txn(ctx, req) })
 	for i, m := range cfg.Members {
-		l.everywhere = append(l.everywhere, i)
-		l.ofMembers = append(l.ofMembers, l.sharing(m.Name, m.Txn))
-		l.memberReads = append(l.memberReads, l.sharing(m.Name, m.Txn))
+		l.allMembers = append(l.allMembers, i)
+		l.memberWrites = append(l.memberWrites, l.newTxnBatcher(m.Name, m.Txn))
+		l.memberReads = append(l.memberReads, l.newTxnBatcher(m.Name, m.Txn))
 	}
 	return l
 }
 
 // Run starts reaping in the background.
-func (l *Lessor) Run() { l.life.Spawn(l.reapers) }
+func (l *Lessor) Run() { l.stopper.Spawn(l.runReaper) }
 
 // Stop stops the lessor without waiting. Pending calls return context.Canceled.
 // It is idempotent.
-func (l *Lessor) Shut() { l.life.Stop(context.Canceled) }
+func (l *Lessor) Stop() { l.stopper.Stop(context.Canceled) }
 
 // Close stops the lessor and waits for its goroutines.
 func (l *Lessor) Close() {
-	l.Shut()
-	l.life.Wait()
+	l.Stop()
+	l.stopper.Wait()
 }
 
 // Cache returns this process's cache of the members' lease records.
-func (l *Lessor) Book() *Book { return l.book }
+func (l *Lessor) Cache() *Cache { return l.cache }
 
 // retryTransient repeats a request until it gets a response or a definite
 // rejection.
-var retryTransient = syncutil.RetryPolicy{Retryable: wire.Passing, AttemptTimeout: requestTimeout}
+var retryTransient = syncutil.RetryPolicy{Retryable: wire.IsTransient, AttemptTimeout: requestTimeout}
 
 // coordinator sends a transaction to the coordinator.
 func (l *Lessor) coordinator(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	ctx, cancel := l.life.WithContext(ctx)
+	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
 	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
 		resp, err := l.cfg.KV.Txn(ctx, req)
 		if err != nil {
-			return nil, wire.Name("", err)
+			return nil, wire.WithMember("", err)
 		}
 		return resp, nil
 	})
@@ -165,12 +165,12 @@ func (l *Lessor) coordinator(ctx context.Context, req *pb.TxnRequest) (*pb.TxnRe
 
 // member sends a transaction to a member.
 func (l *Lessor) member(ctx context.Context, i int, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	ctx, cancel := l.life.WithContext(ctx)
+	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
 	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
 		resp, err := l.cfg.Members[i].Txn(ctx, req)
 		if err != nil {
-			return nil, wire.Name(l.cfg.Members[i].Name, err)
+			return nil, wire.WithMember(l.cfg.Members[i].Name, err)
 		}
 		return resp, nil
 	})
@@ -187,4 +187,4 @@ func (l *Lessor) sync(ctx context.Context) error {
 func newGrant() int64 { return 1 + rand.Int64N(1<<62) }
 
 // liveRecord returns the record of a grant that has not ended.
-func own(g, ttl int64) format.LeaseRecord { return format.LeaseRecord{Grant: g, TTL: ttl} }
+func liveRecord(g, ttl int64) format.LeaseRecord { return format.LeaseRecord{Grant: g, TTL: ttl} }

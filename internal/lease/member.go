@@ -37,12 +37,12 @@ func (l *Lessor) Load(ctx context.Context, member int) error {
 	if err != nil {
 		return err
 	}
-	return l.book.Load(member, resp.Header.Revision, resp.Responses[0].GetResponseRange().Kvs)
+	return l.cache.Load(member, resp.Header.Revision, resp.Responses[0].GetResponseRange().Kvs)
 }
 
 // ReadRecord reads a lease's record from a member and updates the cache.
-func (l *Lessor) Look(ctx context.Context, member int, id int64) (rec format.LeaseRecord, exists bool, err error) {
-	resp, err := l.with(ctx, l.memberReads[member], &pb.TxnRequest{Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
+func (l *Lessor) ReadRecord(ctx context.Context, member int, id int64) (rec format.LeaseRecord, exists bool, err error) {
+	resp, err := l.sendBatched(ctx, l.memberReads[member], &pb.TxnRequest{Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
 	}
@@ -55,18 +55,18 @@ func (l *Lessor) learn(member int, rev, id int64, r *pb.RangeResponse) (rec form
 			return rec, false, err
 		}
 	}
-	l.book.Learn(member, rev, id, rec, exists)
+	l.cache.Learn(member, rev, id, rec, exists)
 	return rec, exists, nil
 }
 
 // readRecords reads a lease's record from every member. An element is nil if
 // the member has no record of grant g (of any grant, if g is 0). It is also nil
 // if the member is unavailable and not in needed; the error is then
-// wire.ErrAway.
-func (l *Lessor) look(ctx context.Context, id, g int64, needed []int) ([]*format.LeaseRecord, error) {
+// wire.ErrUnavailable.
+func (l *Lessor) readRecords(ctx context.Context, id, g int64, needed []int) ([]*format.LeaseRecord, error) {
 	recs := make([]*format.LeaseRecord, len(l.cfg.Members))
-	err := l.answering(ctx, needed, func(ctx context.Context, i int) error {
-		rec, exists, err := l.Look(ctx, i, id)
+	err := l.forAvailable(ctx, needed, func(ctx context.Context, i int) error {
+		rec, exists, err := l.ReadRecord(ctx, i, id)
 		if exists && (g == 0 || rec.Grant == g) {
 			recs[i] = &rec
 		}
@@ -79,24 +79,24 @@ func (l *Lessor) look(ctx context.Context, id, g int64, needed []int) ([]*format
 // It skips unavailable members that are not in needed. It returns the record of
 // an older grant if one is in the way, errEpoch if a member is in another
 // epoch, and errGone if the grant is dead on some member.
-func (l *Lessor) enter(ctx context.Context, epoch, id int64, rec format.LeaseRecord, needed []int) (old *format.LeaseRecord, err error) {
+func (l *Lessor) putRecords(ctx context.Context, epoch, id int64, rec format.LeaseRecord, needed []int) (old *format.LeaseRecord, err error) {
 	var mu sync.Mutex
-	key, holds := format.LeaseKey(id), epochIs(epoch)
+	key, guard := format.LeaseKey(id), epochIs(epoch)
 	req := &pb.TxnRequest{
-		Compare: append([]*pb.Compare{request.Absent(key, nil)}, holds...),
+		Compare: append([]*pb.Compare{request.Absent(key, nil)}, guard...),
 		Success: []*pb.RequestOp{putOp(key, rec.Encode(), 0)},
-		Failure: ifHolds(holds, getOp(key, nil)),
+		Failure: ifHolds(guard, getOp(key, nil)),
 	}
-	err = l.answering(ctx, needed, func(ctx context.Context, i int) error {
-		resp, err := l.with(ctx, l.ofMembers[i], req)
+	err = l.forAvailable(ctx, needed, func(ctx context.Context, i int) error {
+		resp, err := l.sendBatched(ctx, l.memberWrites[i], req)
 		if err != nil {
 			return err
 		}
 		if resp.Succeeded {
-			l.book.Learn(i, resp.Header.Revision, id, rec, true)
+			l.cache.Learn(i, resp.Header.Revision, id, rec, true)
 			return nil
 		}
-		t, err := otherwise(resp)
+		t, err := nestedResponse(resp)
 		if err != nil {
 			return err
 		}
@@ -113,7 +113,7 @@ func (l *Lessor) enter(ctx context.Context, epoch, id int64, rec format.LeaseRec
 		}
 		return nil
 	})
-	if errors.Is(err, wire.ErrAway) {
+	if errors.Is(err, wire.ErrUnavailable) {
 		err = nil
 	}
 	return old, err
@@ -123,31 +123,31 @@ func (l *Lessor) enter(ctx context.Context, epoch, id int64, rec format.LeaseRec
 // is in another epoch, and errHeld if a transaction holds the lease there. It
 // skips members without a record, and full members, whose element of recs it
 // sets to nil.
-func (l *Lessor) kill(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) error {
-	key, holds := format.LeaseKey(id), epochIs(epoch)
+func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) error {
+	key, guard := format.LeaseKey(id), epochIs(epoch)
 	held, heldEnd := format.HeldRange(id)
-	return l.answering(ctx, nil, func(ctx context.Context, i int) error {
+	return l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil || recs[i].Dead {
 			return nil
 		}
 		dead := *recs[i]
 		dead.Dead = true
-		resp, err := l.with(ctx, l.ofMembers[i], &pb.TxnRequest{
-			Compare: append([]*pb.Compare{request.ValueIs(key, recs[i].Encode()), request.Absent(held, heldEnd)}, holds...),
+		resp, err := l.sendBatched(ctx, l.memberWrites[i], &pb.TxnRequest{
+			Compare: append([]*pb.Compare{request.ValueIs(key, recs[i].Encode()), request.Absent(held, heldEnd)}, guard...),
 			Success: []*pb.RequestOp{putOp(key, dead.Encode(), 0)},
-			Failure: ifHolds(holds, getOp(key, nil)),
+			Failure: ifHolds(guard, getOp(key, nil)),
 		})
-		if wire.Full(err) {
+		if wire.IsFull(err) {
 			recs[i] = nil
 		}
 		if err != nil {
 			return err
 		}
 		if resp.Succeeded {
-			l.book.Learn(i, resp.Header.Revision, id, dead, true)
+			l.cache.Learn(i, resp.Header.Revision, id, dead, true)
 			return nil
 		}
-		t, err := otherwise(resp)
+		t, err := nestedResponse(resp)
 		if err != nil {
 			return err
 		}
@@ -167,12 +167,12 @@ func (l *Lessor) kill(ctx context.Context, epoch, id int64, recs []*format.Lease
 // removeRecords removes a dead record from every member that has no entry of
 // the lease left, and reports whether it removed any. It returns errMoved if an
 // entry remains.
-func (l *Lessor) bury(ctx context.Context, id int64, dead format.LeaseRecord) (buried bool, err error) {
+func (l *Lessor) removeRecords(ctx context.Context, id int64, dead format.LeaseRecord) (removedAny bool, err error) {
 	var removed atomic.Bool
 	key := format.LeaseKey(id)
 	entries, entriesEnd := format.AttachedRange(id)
-	err = l.answering(ctx, nil, func(ctx context.Context, i int) error {
-		resp, err := l.with(ctx, l.ofMembers[i], &pb.TxnRequest{
+	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
+		resp, err := l.sendBatched(ctx, l.memberWrites[i], &pb.TxnRequest{
 			Compare: []*pb.Compare{request.ValueIs(key, dead.Encode()), request.Absent(entries, entriesEnd)},
 			Success: []*pb.RequestOp{deleteOp(key)},
 			Failure: []*pb.RequestOp{getOp(key, nil)},
@@ -182,7 +182,7 @@ func (l *Lessor) bury(ctx context.Context, id int64, dead format.LeaseRecord) (b
 		}
 		if resp.Succeeded {
 			removed.Store(true)
-			l.book.Learn(i, resp.Header.Revision, id, format.LeaseRecord{}, false)
+			l.cache.Learn(i, resp.Header.Revision, id, format.LeaseRecord{}, false)
 			return nil
 		}
 		found, exists, err := l.learn(i, resp.Header.Revision, id, resp.Responses[0].GetResponseRange())
@@ -195,28 +195,28 @@ func (l *Lessor) bury(ctx context.Context, id int64, dead format.LeaseRecord) (b
 }
 
 // entryPageSize limits the entries that one request reads.
-const entriesAtOnce = 5000
+const entryPageSize = 5000
 
 // tooLarge reports whether a response exceeded the message limit of a client
 // that the user supplied. The read can be repeated in smaller pieces.
-func unfit(err error) bool { return status.Code(err) == codes.ResourceExhausted }
+func tooLarge(err error) bool { return status.Code(err) == codes.ResourceExhausted }
 
 // attached reads a member's entries of a lease. It returns the keys that are
 // still attached, and the stale entries of those that are not. If rec is set,
 // the member must have been seen with that record; every request compares it,
 // and attached returns errMoved if it has changed.
 func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format.LeaseRecord) (keys []Attached, stale [][]byte, err error) {
-	var holds []*pb.Compare
+	var guard []*pb.Compare
 	if rec != nil {
-		holds = []*pb.Compare{request.ValueIs(format.LeaseKey(id), rec.Encode())}
+		guard = []*pb.Compare{request.ValueIs(format.LeaseKey(id), rec.Encode())}
 	}
 	key, end := format.AttachedRange(id)
-	limit := int64(entriesAtOnce)
+	limit := int64(entryPageSize)
 	for more := true; more; {
-		resp, err := l.with(ctx, l.memberReads[member], &pb.TxnRequest{Compare: holds, Success: []*pb.RequestOp{
+		resp, err := l.sendBatched(ctx, l.memberReads[member], &pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{
 			request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true, Limit: limit}),
 		}})
-		if unfit(err) && limit > 1 {
+		if tooLarge(err) && limit > 1 {
 			limit /= 2
 			continue
 		}
@@ -228,7 +228,7 @@ func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format
 		}
 		page := resp.Responses[0].GetResponseRange()
 		for kvs := range slices.Chunk(page.Kvs, l.cfg.MaxTxnOps-1) {
-			if keys, stale, err = l.states(ctx, member, id, holds, kvs, keys, stale); err != nil {
+			if keys, stale, err = l.classify(ctx, member, id, guard, kvs, keys, stale); err != nil {
 				return nil, nil, err
 			}
 		}
@@ -242,8 +242,8 @@ func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format
 // classify appends to keys or stale, depending on whether each entry's key is
 // still attached to the lease. The lease id is in the value's header, so
 // classify reads the values of keys that Config.Known does not know.
-func (l *Lessor) states(
-	ctx context.Context, member int, id int64, holds []*pb.Compare, entries []*mvccpb.KeyValue, keys []Attached, stale [][]byte,
+func (l *Lessor) classify(
+	ctx context.Context, member int, id int64, guard []*pb.Compare, entries []*mvccpb.KeyValue, keys []Attached, stale [][]byte,
 ) ([]Attached, [][]byte, error) {
 	put := func(entry, key []byte, rev, lease int64) {
 		if lease == id {
@@ -253,7 +253,7 @@ func (l *Lessor) states(
 		}
 	}
 	if l.cfg.Known != nil {
-		heads, err := l.keysOf(ctx, member, holds, entries, true)
+		heads, err := l.keysOf(ctx, member, guard, entries, true)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -272,7 +272,7 @@ func (l *Lessor) states(
 	if len(entries) == 0 {
 		return keys, stale, nil
 	}
-	found, err := l.keysOf(ctx, member, holds, entries, false)
+	found, err := l.keysOf(ctx, member, guard, entries, false)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -288,18 +288,18 @@ func (l *Lessor) states(
 
 // keysOf reads the keys that the entries name. It returns errMoved if the guard
 // fails.
-func (l *Lessor) keysOf(ctx context.Context, member int, holds []*pb.Compare, entries []*mvccpb.KeyValue, keysOnly bool) ([]*pb.RangeResponse, error) {
-	req := &pb.TxnRequest{Compare: holds}
+func (l *Lessor) keysOf(ctx context.Context, member int, guard []*pb.Compare, entries []*mvccpb.KeyValue, keysOnly bool) ([]*pb.RangeResponse, error) {
+	req := &pb.TxnRequest{Compare: guard}
 	for _, e := range entries {
 		req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: format.AttachedTo(e.Key), KeysOnly: keysOnly}))
 	}
 	resp, err := l.member(ctx, member, req)
-	if half := len(entries) / 2; unfit(err) && half > 0 {
-		found, err := l.keysOf(ctx, member, holds, entries[:half], keysOnly)
+	if half := len(entries) / 2; tooLarge(err) && half > 0 {
+		found, err := l.keysOf(ctx, member, guard, entries[:half], keysOnly)
 		if err != nil {
 			return nil, err
 		}
-		rest, err := l.keysOf(ctx, member, holds, entries[half:], keysOnly)
+		rest, err := l.keysOf(ctx, member, guard, entries[half:], keysOnly)
 		return append(found, rest...), err
 	}
 	if err != nil {
@@ -319,7 +319,7 @@ func (l *Lessor) keysOf(ctx context.Context, member int, holds []*pb.Compare, en
 func (l *Lessor) drop(ctx context.Context, member int, id int64, dead format.LeaseRecord, entries [][]byte) error {
 	for part := range slices.Chunk(entries, l.cfg.MaxTxnOps-1) {
 		req := &pb.TxnRequest{
-			Compare: []*pb.Compare{request.ValueIs(format.LeaseKey(id), dead.Encode())}, Success: []*pb.RequestOp{translate.Note()},
+			Compare: []*pb.Compare{request.ValueIs(format.LeaseKey(id), dead.Encode())}, Success: []*pb.RequestOp{translate.PutManifest()},
 		}
 		for _, e := range part {
 			req.Success = append(req.Success, deleteOp(e))
@@ -345,7 +345,7 @@ type Entry struct {
 // would otherwise stay until the lease ends.
 func (l *Lessor) Drop(ctx context.Context, member int, entries []Entry) error {
 	for part := range slices.Chunk(entries, max(l.cfg.MaxTxnOps/2-1, 1)) {
-		req := &pb.TxnRequest{Success: []*pb.RequestOp{translate.Note()}}
+		req := &pb.TxnRequest{Success: []*pb.RequestOp{translate.PutManifest()}}
 		for _, e := range part {
 			req.Success = append(req.Success, ifHolds([]*pb.Compare{request.Absent(e.Key, nil)}, deleteOp(format.AttachedKey(e.Lease, e.Key)))...)
 		}

@@ -47,11 +47,11 @@ func TestOutageIsLoggedOnce(t *testing.T) {
 		r := &refusing{coordinator: c}
 		rn.lease, rn.log = r, zap.New(core)
 		c.answer(true)
-		renew := func() (answered bool) {
+		renew := func() (responded bool) {
 			rn.started(7, time.Now(), 3600)
-			rn.add(t.Context(), 7, func(int64, error) { answered = true })
+			rn.add(t.Context(), 7, func(int64, error) { responded = true })
 			synctest.Wait()
-			return answered
+			return responded
 		}
 		require.True(t, renew())
 		for outage := range 2 {
@@ -102,10 +102,10 @@ func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 			require.EqualValues(t, 50, told.Load())
 			require.Equal(t, outage+1, logs.FilterMessageSnippet("could not be renewed").Len())
 			refused.Store(false)
-			answered := int64(-1)
-			l.Renew(t.Context(), 7, func(ttl int64, _ error) { answered = ttl })
+			responded := int64(-1)
+			l.Renew(t.Context(), 7, func(ttl int64, _ error) { responded = ttl })
 			synctest.Wait()
-			require.Zero(t, answered)
+			require.Zero(t, responded)
 			require.Equal(t, outage+1, logs.FilterMessageSnippet("renewed again").Len())
 		}
 	})
@@ -193,7 +193,7 @@ func TestKeepAliveOfALeaseThatCannotBeReaped(t *testing.T) {
 				return 0, err
 			}
 		})
-		etcdfake.Seed(t, w.members[0], format.LeaseKey(7), own(1000, 60).Encode())
+		etcdfake.Seed(t, w.members[0], format.LeaseKey(7), liveRecord(1000, 60).Encode())
 		w.attach(0, "k", 7)
 		for _, want := range []error{rpctypes.ErrGRPCNoSpace, nil} {
 			told := make(chan error, 1)

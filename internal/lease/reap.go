@@ -17,25 +17,25 @@ import (
 )
 
 // reapResult is this process's share of a reap.
-type reaped struct {
-	rev    int64 // revision of its last delete, or 0
-	buried bool  // it removed a record
+type reapResult struct {
+	rev        int64 // revision of its last delete, or 0
+	removedAny bool  // it removed a record
 }
 
 // reapAndWait is like reap, but waits for unavailable members and for
 // transactions that hold the lease. It fails if a member is full.
-func (l *Lessor) reapWhole(ctx context.Context, g grant) (all reaped, err error) {
+func (l *Lessor) reapAndWait(ctx context.Context, g grant) (all reapResult, err error) {
 	for retry := (syncutil.Backoff{}); ; {
 		r, err := l.reap(ctx, g)
-		all.rev, all.buried = max(all.rev, r.rev), all.buried || r.buried
-		if fullErr, ok := errors.AsType[full](err); ok {
+		all.rev, all.removedAny = max(all.rev, r.rev), all.removedAny || r.removedAny
+		if fullErr, ok := errors.AsType[fullError](err); ok {
 			return all, fullErr.error
 		}
 		held := errors.Is(err, errHeld)
-		if !held && !errors.Is(err, wire.ErrAway) {
+		if !held && !errors.Is(err, wire.ErrUnavailable) {
 			return all, err
 		}
-		if !retry.Wait(ctx) || !held && !l.allThere(ctx) {
+		if !retry.Wait(ctx) || !held && !l.awaitAllAvailable(ctx) {
 			return all, fmt.Errorf("%w (last error: %s)", ctx.Err(), err.Error())
 		}
 	}
@@ -43,30 +43,30 @@ func (l *Lessor) reapWhole(ctx context.Context, g grant) (all reaped, err error)
 
 // reap removes the keys and records of a grant that has ended. It returns
 // errAlive if the grant has not ended, errHeld if a transaction holds it, and
-// wire.ErrAway if it was reaped only on the members that are available and have
+// wire.ErrUnavailable if it was reaped only on the members that are available and have
 // space. Concurrent callers in this process share the work.
-func (l *Lessor) reap(ctx context.Context, g grant) (reaped, error) {
+func (l *Lessor) reap(ctx context.Context, g grant) (reapResult, error) {
 	type result struct {
-		reaped
+		reapResult
 		err error
 	}
 	done := make(chan result, 1)
-	l.life.Spawn(func() { // the reap continues if its callers leave
-		r, err, _ := l.dying.Do(strconv.FormatInt(g.grant, 16), func() (any, error) { return l.reapAlone(tracing.Follow(l.life.Context(), ctx), g) })
-		done <- result{r.(reaped), err}
+	l.stopper.Spawn(func() { // the reap continues if its callers leave
+		r, err, _ := l.reaps.Do(strconv.FormatInt(g.grant, 16), func() (any, error) { return l.reapWithRetry(tracing.Follow(l.stopper.Context(), ctx), g) })
+		done <- result{r.(reapResult), err}
 	})
 	select {
 	case r := <-done:
-		return r.reaped, r.err
+		return r.reapResult, r.err
 	case <-ctx.Done(): // at the latest when the lessor stops
-		return reaped{}, ctx.Err()
+		return reapResult{}, ctx.Err()
 	}
 }
 
-func (l *Lessor) reapAlone(ctx context.Context, g grant) (all reaped, err error) {
+func (l *Lessor) reapWithRetry(ctx context.Context, g grant) (all reapResult, err error) {
 	for retry := (syncutil.Backoff{}); ; {
 		r, err := l.reapOnce(ctx, g)
-		all.rev, all.buried = max(all.rev, r.rev), all.buried || r.buried
+		all.rev, all.removedAny = max(all.rev, r.rev), all.removedAny || r.removedAny
 		switch {
 		case errors.Is(err, errEpoch):
 			if err := l.sync(ctx); err != nil {
@@ -77,7 +77,7 @@ func (l *Lessor) reapAlone(ctx context.Context, g grant) (all reaped, err error)
 				return all, ctx.Err()
 			}
 		default:
-			if err == nil && all.buried && l.cfg.OnReaped != nil {
+			if err == nil && all.removedAny && l.cfg.OnReaped != nil {
 				l.cfg.OnReaped()
 			}
 			return all, err
@@ -87,17 +87,17 @@ func (l *Lessor) reapAlone(ctx context.Context, g grant) (all reaped, err error)
 
 // reapOnce makes one attempt to reap a grant. It returns errMoved if work
 // remains.
-func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reaped, err error) {
+func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reapResult, err error) {
 	var unavailable error
-	but := func(err error) error {
-		if errors.Is(err, wire.ErrAway) {
+	deferUnavailable := func(err error) error {
+		if errors.Is(err, wire.ErrUnavailable) {
 			unavailable, err = err, nil
 		}
 		return err
 	}
-	epoch, holds := l.cfg.Clock.Present()
-	recs, err := l.look(ctx, g.id, g.grant, nil)
-	if err = but(err); err != nil {
+	epoch, guard := l.cfg.Clock.EpochGuard()
+	recs, err := l.readRecords(ctx, g.id, g.grant, nil)
+	if err = deferUnavailable(err); err != nil {
 		return r, err
 	}
 	known := slices.DeleteFunc(slices.Clone(recs), func(r *format.LeaseRecord) bool { return r == nil })
@@ -105,27 +105,27 @@ func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reaped, err error) {
 		return r, unavailable
 	}
 	if !slices.ContainsFunc(known, func(r *format.LeaseRecord) bool { return r.Dead }) {
-		if err := l.hasDied(ctx, holds, g); err != nil {
+		if err := l.checkEnded(ctx, guard, g); err != nil {
 			return r, err
 		}
 	}
-	if err := but(l.kill(ctx, epoch, g.id, recs)); err != nil {
+	if err := deferUnavailable(l.markDead(ctx, epoch, g.id, recs)); err != nil {
 		return r, err
 	}
 	dead := *known[0]
 	dead.Dead = true
-	r.rev, err = l.empty(ctx, g.id, recs, dead)
-	if err = but(err); err != nil || unavailable != nil {
+	r.rev, err = l.deleteKeys(ctx, g.id, recs, dead)
+	if err = deferUnavailable(err); err != nil || unavailable != nil {
 		return r, errors.Join(err, unavailable)
 	}
-	r.buried, err = l.bury(ctx, g.id, dead)
+	r.removedAny, err = l.removeRecords(ctx, g.id, dead)
 	return r, err
 }
 
 // checkEnded returns nil if the coordinator has no sentinel of the grant,
 // errAlive if it has one, and errEpoch if the guard fails.
-func (l *Lessor) hasDied(ctx context.Context, holds []*pb.Compare, g grant) error {
-	s, exists, err := l.sentinelIn(ctx, holds, g.id)
+func (l *Lessor) checkEnded(ctx context.Context, guard []*pb.Compare, g grant) error {
+	s, exists, err := l.sentinelIn(ctx, guard, g.id)
 	if err == nil && exists && s.Grant == g.grant {
 		err = errAlive
 	}
@@ -134,9 +134,9 @@ func (l *Lessor) hasDied(ctx context.Context, holds []*pb.Compare, g grant) erro
 
 // deleteKeys deletes the keys attached to a lease whose records in recs are all
 // marked dead. It returns the revision of the last delete, or 0.
-func (l *Lessor) empty(ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord) (int64, error) {
+func (l *Lessor) deleteKeys(ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord) (int64, error) {
 	parts := make([][]Attached, len(recs))
-	unavailable := l.answering(ctx, nil, func(ctx context.Context, i int) error {
+	unavailable := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil {
 			return nil
 		}
@@ -148,20 +148,20 @@ func (l *Lessor) empty(ctx context.Context, id int64, recs []*format.LeaseRecord
 		return l.drop(ctx, i, id, dead, stale)
 	})
 	keys := slices.Concat(parts...)
-	if unavailable != nil && !errors.Is(unavailable, wire.ErrAway) || len(keys) == 0 {
+	if unavailable != nil && !errors.Is(unavailable, wire.ErrUnavailable) || len(keys) == 0 {
 		return 0, unavailable
 	}
 	var rev int64
-	on := holders(parts)
-	err := l.whileThere(ctx, on, func(ctx context.Context) (err error) {
+	on := membersWithKeys(parts)
+	err := l.whileAvailable(ctx, on, func(ctx context.Context) (err error) {
 		rev, err = l.cfg.Delete(ctx, keys)
 		return err
 	})
-	if len(on) == 1 || !wire.Full(err) {
+	if len(on) == 1 || !wire.IsFull(err) {
 		return rev, cmp.Or(err, unavailable)
 	}
 	revs := make([]int64, len(parts))
-	err = l.answering(ctx, nil, func(ctx context.Context, i int) (err error) {
+	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) (err error) {
 		// A member is full, so delete on each member separately.
 		if len(parts[i]) > 0 {
 			revs[i], err = l.cfg.Delete(ctx, parts[i])
@@ -172,7 +172,7 @@ func (l *Lessor) empty(ctx context.Context, id int64, recs []*format.LeaseRecord
 }
 
 // membersWithKeys returns the indices of the parts that are not empty.
-func holders(parts [][]Attached) (members []int) {
+func membersWithKeys(parts [][]Attached) (members []int) {
 	for i, keys := range parts {
 		if len(keys) > 0 {
 			members = append(members, i)

@@ -76,7 +76,7 @@ func TestReapsAreCounted(t *testing.T) {
 	}
 	_, _, err := ls[0].Grant(t.Context(), 7, 60)
 	require.NoError(t, err)
-	rec, ok := ls[0].Book().Living(7)
+	rec, ok := ls[0].Cache().Live(7)
 	require.True(t, ok)
 	_, err = ls[1].Revoke(t.Context(), 7)
 	require.NoError(t, err)
@@ -91,19 +91,19 @@ func TestHeldLeasesKeepNoOthers(t *testing.T) {
 		w := newLeaseHarness(t, 1)
 		l := w.open(nil)
 		l.Run()
-		for id := int64(1); id <= reapsAtOnce+1; id++ {
+		for id := int64(1); id <= maxConcurrentReaps+1; id++ {
 			_, _, err := l.Grant(t.Context(), id, 3600)
 			require.NoError(t, err)
-			rec, _ := l.Book().Living(id)
-			if id <= reapsAtOnce {
+			rec, _ := l.Cache().Live(id)
+			if id <= maxConcurrentReaps {
 				etcdfake.Seed(t, w.members[0], format.HeldKey(id, []byte("some transaction")), nil)
 			} else {
-				time.Sleep(2 * lookAgain)
+				time.Sleep(2 * reconcileInterval)
 			}
 			w.timers.end(rec.Grant)
 		}
-		time.Sleep(2 * lookAgain)
-		require.Zero(t, w.records(reapsAtOnce+1))
+		time.Sleep(2 * reconcileInterval)
+		require.Zero(t, w.records(maxConcurrentReaps+1))
 		require.Equal(t, 1, w.records(1))
 	})
 }

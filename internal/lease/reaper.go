@@ -17,34 +17,34 @@ import (
 
 const (
 	// maxConcurrentReaps limits a process's background reaps.
-	reapsAtOnce = 32
+	maxConcurrentReaps = 32
 	// reapDelay is how long a process waits before it reaps a lease whose
 	// sentinel is gone; jitter adds up to as much again. By then the revoking
 	// process, or the quickest one, has marked the lease dead. Marking takes
 	// three round trips. If it takes longer than this under load, all processes
 	// reap the same lease and their deletes conflict.
-	reapAfter = 100 * time.Millisecond
+	reapDelay = 100 * time.Millisecond
 	// yieldDelay is how long a process leaves a lease to another process that
 	// is reaping it.
-	standBack = time.Second
+	yieldDelay = time.Second
 	// reconcileInterval is how often all records are compared with the
 	// sentinels, to catch ended leases that the watch missed.
-	lookAgain = 10 * time.Second
+	reconcileInterval = 10 * time.Second
 	// newRecordDelay is how soon a new live record is compared with its
 	// sentinel. It may be a late write of a grant that was already reaped.
-	lookSoon = 200 * time.Millisecond
+	newRecordDelay = 200 * time.Millisecond
 	// reapRetryDelay is the pause after a failed reap or watch.
-	reapRetry = time.Second
+	reapRetryDelay = time.Second
 )
 
 // runReaper watches the sentinels and reaps the leases whose sentinel is gone.
-func (l *Lessor) reapers() {
-	for !l.life.Stopped() {
-		if err := l.watchSentinels(l.life.Context()); err != nil && !l.life.Stopped() {
-			if l.unwatched.Begins() {
+func (l *Lessor) runReaper() {
+	for !l.stopper.Stopped() {
+		if err := l.watchSentinels(l.stopper.Context()); err != nil && !l.stopper.Stopped() {
+			if l.watchOutage.Begin() {
 				l.cfg.Logger.Warn("failed to watch the coordinator's leases; retrying", zap.Error(err))
 			}
-			_ = syncutil.Pause(l.life.Context(), reapRetry)
+			_ = syncutil.Pause(l.stopper.Context(), reapRetryDelay)
 		}
 	}
 }
@@ -58,9 +58,9 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 	w := l.cfg.Watch()
 	defer func() { _ = w.Close() }()
 	events := w.Watch(clientv3.WithRequireLeader(ctx), sentinelPrefix, clientv3.WithRange(sentinelEnd), clientv3.WithFilterPut(), clientv3.WithCreatedNotify())
-	again := time.NewTimer(lookAgain)
+	again := time.NewTimer(reconcileInterval)
 	defer again.Stop()
-	soon, news := time.NewTimer(lookSoon), l.book.news
+	soon, news := time.NewTimer(newRecordDelay), l.cache.appearedSignal
 	soon.Stop()
 	defer soon.Stop()
 	for {
@@ -74,12 +74,12 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 			}
 			if resp.Created {
 				again.Reset(0) // catch up on earlier deletes
-				if l.unwatched.Ends() {
+				if l.watchOutage.End() {
 					l.cfg.Logger.Info("the coordinator's leases are watched again")
 				}
 			}
 			for _, ev := range resp.Events {
-				if rec, ok := l.book.Living(sentinelOf(ev.Kv.Key)); ok {
+				if rec, ok := l.cache.Live(sentinelOf(ev.Kv.Key)); ok {
 					l.schedule(grant{sentinelOf(ev.Kv.Key), rec.Grant}) //nolint:contextcheck // the reap outlives the call
 				}
 			}
@@ -87,14 +87,14 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 			if err := l.reconcile(ctx); err != nil {
 				return err
 			}
-			l.renew.forget()
-			again.Reset(lookAgain)
+			l.renew.prune()
+			again.Reset(reconcileInterval)
 		case <-news:
 			news = nil // ignore further signals until the timer fires
-			soon.Reset(lookSoon)
+			soon.Reset(newRecordDelay)
 		case <-soon.C:
-			news = l.book.news
-			if err := l.lookAt(ctx, l.book.takeAppeared()); err != nil {
+			news = l.cache.appearedSignal
+			if err := l.checkGrants(ctx, l.cache.takeAppeared()); err != nil {
 				return err
 			}
 		case <-changed:
@@ -107,17 +107,17 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 
 // reconcile checks every grant that has a record.
 func (l *Lessor) reconcile(ctx context.Context) error {
-	return l.compare(ctx, l.book.all(), allSentinels())
+	return l.scheduleEnded(ctx, l.cache.all(), allSentinels())
 }
 
 // checkGrants checks the given grants.
-func (l *Lessor) lookAt(ctx context.Context, grants []grant) error {
+func (l *Lessor) checkGrants(ctx context.Context, grants []grant) error {
 	for part := range slices.Chunk(grants, l.cfg.MaxTxnOps) {
 		var reads []*pb.RequestOp
 		for _, g := range part {
 			reads = append(reads, getOp(sentinelKey(g.id), nil))
 		}
-		if err := l.compare(ctx, part, reads...); err != nil {
+		if err := l.scheduleEnded(ctx, part, reads...); err != nil {
 			return err
 		}
 	}
@@ -127,7 +127,7 @@ func (l *Lessor) lookAt(ctx context.Context, grants []grant) error {
 // scheduleEnded schedules a reap for each of the grants that has no sentinel.
 // The sentinels must be read after the records were seen, because a grant
 // writes its sentinel first.
-func (l *Lessor) compare(ctx context.Context, grants []grant, reads ...*pb.RequestOp) error {
+func (l *Lessor) scheduleEnded(ctx context.Context, grants []grant, reads ...*pb.RequestOp) error {
 	sentinels, err := l.sentinels(ctx, reads...)
 	if err != nil {
 		return err
@@ -148,8 +148,8 @@ func (l *Lessor) schedule(g grant) {
 	if _, ok := l.scheduled[g]; ok {
 		return
 	}
-	spawned := l.life.Spawn(func() {
-		l.see(g)
+	spawned := l.stopper.Spawn(func() {
+		l.ensureReaped(g)
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		delete(l.scheduled, g)
@@ -162,41 +162,41 @@ func (l *Lessor) schedule(g grant) {
 // ensureReaped returns when a grant is gone or turns out to be alive. It reaps
 // the grant after giving other processes a chance. A dead record acts as the
 // election: it shows that another process has begun.
-func (l *Lessor) see(g grant) {
-	stoodBack, held := false, syncutil.Backoff{}
-	for wait := reapAfter + rand.N(reapAfter); syncutil.Pause(l.life.Context(), wait) == nil; {
-		present, dead := l.book.state(g)
+func (l *Lessor) ensureReaped(g grant) {
+	yielded, held := false, syncutil.Backoff{}
+	for wait := reapDelay + rand.N(reapDelay); syncutil.Pause(l.stopper.Context(), wait) == nil; {
+		present, dead := l.cache.state(g)
 		if !present {
 			return
 		}
-		if dead && !stoodBack {
-			stoodBack, wait = true, standBack+rand.N(standBack)
+		if dead && !yielded {
+			yielded, wait = true, yieldDelay+rand.N(yieldDelay)
 			continue
 		}
 		select {
-		case l.places <- struct{}{}:
-		case <-l.life.Context().Done():
+		case l.reapSlots <- struct{}{}:
+		case <-l.stopper.Context().Done():
 			return
 		}
-		_, err := l.reap(l.life.Context(), g)
-		<-l.places
+		_, err := l.reap(l.stopper.Context(), g)
+		<-l.reapSlots
 		if err == nil || errors.Is(err, errAlive) {
-			if l.unreaped.Ends() {
+			if l.reapOutage.End() {
 				l.cfg.Logger.Info("leases are reaped again")
 			}
 			return
 		}
-		if errors.Is(err, errHeld) && held.Wait(l.life.Context()) {
+		if errors.Is(err, errHeld) && held.Wait(l.stopper.Context()) {
 			// The hold may last as long as a member is unavailable, so wait
 			// without occupying a reap slot.
-			stoodBack, wait = true, 0
+			yielded, wait = true, 0
 			continue
 		}
-		if !l.life.Stopped() && l.unreaped.Begins() {
+		if !l.stopper.Stopped() && l.reapOutage.Begin() {
 			l.cfg.Logger.Warn("failed to reap a lease; retrying", zap.Int64("lease", g.id), zap.Error(err))
 		}
-		if wait = reapRetry + rand.N(reapRetry); errors.Is(err, wire.ErrAway) {
-			l.allThere(l.life.Context()) // nothing more can be done until then
+		if wait = reapRetryDelay + rand.N(reapRetryDelay); errors.Is(err, wire.ErrUnavailable) {
+			l.awaitAllAvailable(l.stopper.Context()) // nothing more can be done until then
 		}
 	}
 }

@@ -29,8 +29,8 @@ import (
 // not be called if ctx ends or the lessor is closed first.
 func (l *Lessor) Renew(ctx context.Context, id int64, done func(ttl int64, err error)) {
 	w := waiter{ctx, done}
-	rec, ok := l.book.Living(id)
-	if !ok || l.hasRest(rec) {
+	rec, ok := l.cache.Live(id)
+	if !ok || l.mayUseTempTimer(rec) {
 		l.renewUnknown(id, w) //nolint:contextcheck // other callers share the renewal
 		return
 	}
@@ -51,7 +51,7 @@ type waiter struct {
 
 // addWaiters appends to ws. Before it grows the slice, it drops the waiters
 // that have left, because clients keep sending keep-alives during an outage.
-func join(ws []waiter, more ...waiter) []waiter {
+func addWaiters(ws []waiter, more ...waiter) []waiter {
 	if len(ws)+len(more) > cap(ws) {
 		ws = slices.DeleteFunc(ws, func(w waiter) bool { return w.ctx.Err() != nil })
 	}
@@ -65,21 +65,21 @@ func (l *Lessor) renewUnknown(id int64, w waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	ws, asked := l.unknown[id]
-	l.unknown[id] = join(ws, w)
+	l.unknown[id] = addWaiters(ws, w)
 	if asked {
 		return
 	}
-	l.life.Spawn(func() {
-		ttl, err := syncutil.Retry(l.life.Context(), syncutil.RetryPolicy{Retryable: wire.Passing},
-			func(ctx context.Context) (int64, error) { return l.renewByName(ctx, id) })
+	l.stopper.Spawn(func() {
+		ttl, err := syncutil.Retry(l.stopper.Context(), syncutil.RetryPolicy{Retryable: wire.IsTransient},
+			func(ctx context.Context) (int64, error) { return l.renewByID(ctx, id) })
 		switch {
 		case err == nil:
-			if l.unrenewed.Ends() {
+			if l.renewOutage.End() {
 				l.cfg.Logger.Info("leases are renewed again")
 			}
-		case l.life.Stopped():
+		case l.stopper.Stopped():
 			return
-		case l.unrenewed.Begins():
+		case l.renewOutage.Begin():
 			l.cfg.Logger.Warn("failed to renew a lease", zap.Int64("lease", id), zap.Error(err))
 		}
 		l.mu.Lock()
@@ -92,18 +92,18 @@ func (l *Lessor) renewUnknown(id int64, w waiter) {
 	})
 }
 
-func (l *Lessor) renewByName(ctx context.Context, id int64) (int64, error) {
+func (l *Lessor) renewByID(ctx context.Context, id int64) (int64, error) {
 	for {
-		rec, lives, err := l.sentinel(ctx, id)
+		rec, alive, err := l.sentinel(ctx, id)
 		if err != nil {
 			return 0, err
 		}
-		if !lives {
+		if !alive {
 			return 0, l.clear(ctx, id)
 		}
 		var ttl int64
-		if err = l.own(ctx, id, rec); err == nil {
-			ttl, err = l.renew.once(ctx, rec.Grant)
+		if err = l.adoptSentinel(ctx, id, rec); err == nil {
+			ttl, err = l.renew.renewAndWait(ctx, rec.Grant)
 		}
 		if ttl > 0 || err != nil && !errors.Is(err, errGone) {
 			return ttl, err
@@ -123,27 +123,27 @@ func (l *Lessor) renewByName(ctx context.Context, id int64) (int64, error) {
 // timer has at most one renewal in flight. So renewals do not pile up during an
 // outage, however long it lasts and however often clients retry.
 type renewer struct {
-	lease pb.LeaseClient
-	life  *syncutil.Stopper
-	log   *zap.Logger
-	woken chan struct{}
+	lease   pb.LeaseClient
+	stopper *syncutil.Stopper
+	log     *zap.Logger
+	wake    chan struct{}
 
 	outage syncutil.Outage // of the shared stream
 
-	mu      sync.Mutex
-	running bool
-	queue   []*renewal          // ready to send; excludes timers in inFlight
-	waiting map[int64]*renewal  // unsent renewals: queued, or behind one in flight
-	out     map[int64]struct{}  // timers with a renewal in flight
-	sent    []*renewal          // in flight on the shared stream, in order
-	alone   int                 // number of dedicated streams
-	runs    map[int64]time.Time // time before which each timer cannot expire
+	mu         sync.Mutex
+	running    bool
+	queue      []*renewal          // ready to send; excludes timers in inFlight
+	waiting    map[int64]*renewal  // unsent renewals: queued, or behind one in flight
+	inFlight   map[int64]struct{}  // timers with a renewal in flight
+	sent       []*renewal          // in flight on the shared stream, in order
+	dedicated  int                 // number of dedicated streams
+	aliveUntil map[int64]time.Time // time before which each timer cannot expire
 }
 
 type renewal struct {
-	grant int64
-	at    time.Time // when it was sent on the shared stream
-	who   []waiter
+	grant   int64
+	at      time.Time // when it was sent on the shared stream
+	waiters []waiter
 }
 
 const (
@@ -151,13 +151,13 @@ const (
 	// stream is considered dead.
 	renewTimeout = 5 * time.Second
 	// maxDedicatedStreams limits the streams that serve a single timer.
-	aloneAtOnce = 1024
+	maxDedicatedStreams = 1024
 )
 
 func newRenewer(stopper *syncutil.Stopper, cfg Config) *renewer {
 	return &renewer{
-		lease: cfg.Lease, life: stopper, log: cfg.Logger, woken: make(chan struct{}, 1),
-		waiting: map[int64]*renewal{}, out: map[int64]struct{}{}, runs: map[int64]time.Time{},
+		lease: cfg.Lease, stopper: stopper, log: cfg.Logger, wake: make(chan struct{}, 1),
+		waiting: map[int64]*renewal{}, inFlight: map[int64]struct{}{}, aliveUntil: map[int64]time.Time{},
 	}
 }
 
@@ -168,26 +168,26 @@ func (rn *renewer) add(ctx context.Context, g int64, done func(ttl int64, err er
 	defer rn.mu.Unlock()
 	if !rn.running {
 		rn.running = true
-		rn.life.Spawn(rn.run)
+		rn.stopper.Spawn(rn.run)
 	}
 	r := rn.waiting[g]
 	if r == nil {
 		r = &renewal{grant: g}
 		rn.waiting[g] = r
-		if _, out := rn.out[g]; !out {
+		if _, out := rn.inFlight[g]; !out {
 			rn.queue = append(rn.queue, r)
-			syncutil.Wake(rn.woken)
+			syncutil.Wake(rn.wake)
 		}
 	}
-	r.who = join(r.who, waiter{ctx, done})
+	r.waiters = addWaiters(r.waiters, waiter{ctx, done})
 }
 
 // finishLocked ends a timer's renewal in flight and queues the next one.
-func (rn *renewer) answeredLocked(g int64) {
-	delete(rn.out, g)
+func (rn *renewer) finishLocked(g int64) {
+	delete(rn.inFlight, g)
 	if r := rn.waiting[g]; r != nil {
 		rn.queue = append(rn.queue, r)
-		syncutil.Wake(rn.woken)
+		syncutil.Wake(rn.wake)
 	}
 }
 
@@ -195,21 +195,21 @@ func (rn *renewer) answeredLocked(g int64) {
 // to be resent. That is safe because they arrived before the resend.
 func (rn *renewer) joinLocked(r *renewal) {
 	if next := rn.waiting[r.grant]; next != nil {
-		r.who = join(r.who, next.who...)
+		r.waiters = addWaiters(r.waiters, next.waiters...)
 		delete(rn.waiting, r.grant)
 	}
 }
 
 // renewAndWait renews a timer and returns its TTL, or 0 if it does not exist.
-func (rn *renewer) once(ctx context.Context, g int64) (int64, error) {
+func (rn *renewer) renewAndWait(ctx context.Context, g int64) (int64, error) {
 	type result struct {
 		ttl int64
 		err error
 	}
-	answered := make(chan result, 1)
-	rn.add(ctx, g, func(ttl int64, err error) { answered <- result{ttl, err} })
+	responded := make(chan result, 1)
+	rn.add(ctx, g, func(ttl int64, err error) { responded <- result{ttl, err} })
 	select {
-	case a := <-answered:
+	case a := <-responded:
 		return a.ttl, a.err
 	case <-ctx.Done():
 		return 0, ctx.Err()
@@ -226,56 +226,56 @@ func (rn *renewer) started(g int64, at time.Time, ttl int64) {
 
 func (rn *renewer) startedLocked(g int64, at time.Time, ttl int64) {
 	if ttl <= 0 {
-		delete(rn.runs, g)
+		delete(rn.aliveUntil, g)
 		return
 	}
 	// leave a third for network delay
-	rn.runs[g] = at.Add(time.Duration(min(ttl, maxTTL)) * time.Second / 3 * 2)
+	rn.aliveUntil[g] = at.Add(time.Duration(min(ttl, maxTTL)) * time.Second / 3 * 2)
 }
 
 // prune drops the entries of aliveUntil that have passed.
-func (rn *renewer) forget() {
+func (rn *renewer) prune() {
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
 	now := time.Now()
-	maps.DeleteFunc(rn.runs, func(_ int64, until time.Time) bool { return until.Before(now) })
+	maps.DeleteFunc(rn.aliveUntil, func(_ int64, until time.Time) bool { return until.Before(now) })
 }
 
 // run serves the queue until the renewer's context ends.
 func (rn *renewer) run() {
 	var retry syncutil.Backoff
-	refusals := 0 // consecutive; an expired token causes only one
-	for !rn.life.Stopped() {
-		answered, err := rn.serve()
-		if rn.life.Stopped() {
+	rejections := 0 // consecutive; an expired token causes only one
+	for !rn.stopper.Stopped() {
+		responded, err := rn.serve()
+		if rn.stopper.Stopped() {
 			return
 		}
-		if answered {
+		if responded {
 			retry.Reset()
 		}
 		switch {
-		case !refused(err):
-			refusals = 0
-		case answered:
-			refusals = 1
+		case !isRejection(err):
+			rejections = 0
+		case responded:
+			rejections = 1
 		default:
-			refusals++
+			rejections++
 		}
-		if rn.outage.Begins() {
+		if rn.outage.Begin() {
 			rn.log.Warn("the keep-alive stream failed; retrying", zap.Error(err))
 		}
 		rn.mu.Lock()
 		if len(rn.sent) > 0 {
-			delete(rn.runs, rn.sent[0].grant) // it may have blocked the others
+			delete(rn.aliveUntil, rn.sent[0].grant) // it may have blocked the others
 		}
 		for _, r := range rn.sent {
 			rn.joinLocked(r)
-			delete(rn.out, r.grant)
+			delete(rn.inFlight, r.grant)
 			rn.waiting[r.grant] = r
 		}
 		rn.queue, rn.sent = append(rn.sent, rn.queue...), nil
 		var rejected []*renewal
-		if refusals > 1 {
+		if rejections > 1 {
 			rejected, rn.queue = rn.queue, nil
 			for _, r := range rejected {
 				delete(rn.waiting, r.grant)
@@ -283,18 +283,18 @@ func (rn *renewer) run() {
 		}
 		rn.mu.Unlock()
 		for _, r := range rejected {
-			for _, w := range r.who {
-				w.done(0, wire.Name("", err))
+			for _, w := range r.waiters {
+				w.done(0, wire.WithMember("", err))
 			}
 		}
-		retry.Wait(rn.life.Context())
+		retry.Wait(rn.stopper.Context())
 	}
 }
 
 // serve sends and receives on one stream until it fails, and reports whether
 // any response arrived.
-func (rn *renewer) serve() (answered bool, err error) {
-	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(rn.life.Context()))
+func (rn *renewer) serve() (responded bool, err error) {
+	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(rn.stopper.Context()))
 	var sender sync.WaitGroup
 	defer sender.Wait()
 	defer cancel()
@@ -317,22 +317,22 @@ func (rn *renewer) serve() (answered bool, err error) {
 	for {
 		resp, err := stream.Recv()
 		if err != nil {
-			return answered, err
+			return responded, err
 		}
-		r := rn.answer(resp, overdue)
+		r := rn.matchResponse(resp, overdue)
 		if r == nil {
-			return answered, errNotAsked(resp)
+			return responded, errUnexpectedResponse(resp)
 		}
-		if answered = true; rn.outage.Ends() {
+		if responded = true; rn.outage.End() {
 			rn.log.Info("the keep-alive stream has recovered")
 		}
-		for _, w := range r.who {
+		for _, w := range r.waiters {
 			w.done(resp.TTL, nil)
 		}
 	}
 }
 
-func errNotAsked(resp *pb.LeaseKeepAliveResponse) error {
+func errUnexpectedResponse(resp *pb.LeaseKeepAliveResponse) error {
 	return fmt.Errorf("metaetcd: the coordinator renewed lease %x, which was not requested", resp.ID)
 }
 
@@ -353,7 +353,7 @@ func (rn *renewer) take(ctx context.Context, overdue *time.Timer) []*renewal {
 			return batch
 		}
 		select {
-		case <-rn.woken:
+		case <-rn.wake:
 		case <-ctx.Done():
 			return nil
 		}
@@ -367,18 +367,18 @@ func (rn *renewer) nextLocked() (batch []*renewal) {
 	now, left := time.Now(), rn.queue[:0]
 	for _, r := range rn.queue {
 		switch {
-		case now.Before(rn.runs[r.grant]):
+		case now.Before(rn.aliveUntil[r.grant]):
 			r.at = now
 			batch = append(batch, r)
-		case rn.alone == aloneAtOnce:
+		case rn.dedicated == maxDedicatedStreams:
 			left = append(left, r)
 			continue
 		default:
-			rn.alone++
-			rn.life.Spawn(func() { rn.renewAlone(r) })
+			rn.dedicated++
+			rn.stopper.Spawn(func() { rn.renewDedicated(r) })
 		}
 		delete(rn.waiting, r.grant)
-		rn.out[r.grant] = struct{}{}
+		rn.inFlight[r.grant] = struct{}{}
 	}
 	clear(rn.queue[len(left):])
 	rn.queue = left
@@ -388,44 +388,44 @@ func (rn *renewer) nextLocked() (batch []*renewal) {
 // isRejection reports whether a stream's error is a definite rejection. The
 // code Unknown is not, because a server that has lost its leadership returns
 // it.
-func refused(err error) bool {
+func isRejection(err error) bool {
 	switch status.Code(err) {
 	case codes.Unknown, codes.Internal:
 		return false
 	}
-	return !wire.Passing(err)
+	return !wire.IsTransient(err)
 }
 
 // renewDedicated renews a timer on a stream of its own. It retries until the
 // coordinator responds or rejects it, or the renewer stops.
-func (rn *renewer) renewAlone(r *renewal) {
+func (rn *renewer) renewDedicated(r *renewal) {
 	for retry := (syncutil.Backoff{}); ; {
 		rn.mu.Lock()
 		rn.joinLocked(r)
 		rn.mu.Unlock()
 		at := time.Now()
-		ttl, err := rn.ask(r.grant)
-		if err == nil || refused(err) {
+		ttl, err := rn.keepAliveOnce(r.grant)
+		if err == nil || isRejection(err) {
 			rn.mu.Lock()
-			rn.alone--
+			rn.dedicated--
 			rn.startedLocked(r.grant, at, ttl)
-			rn.answeredLocked(r.grant)
+			rn.finishLocked(r.grant)
 			rn.mu.Unlock()
-			syncutil.Wake(rn.woken) // a queued renewal may be waiting for a free stream
-			for _, w := range r.who {
-				w.done(ttl, wire.Name("", err))
+			syncutil.Wake(rn.wake) // a queued renewal may be waiting for a free stream
+			for _, w := range r.waiters {
+				w.done(ttl, wire.WithMember("", err))
 			}
 			return
 		}
 		rn.log.Debug("a keep-alive got no response; retrying", zap.Error(err))
-		if !retry.Wait(rn.life.Context()) {
+		if !retry.Wait(rn.stopper.Context()) {
 			return
 		}
 	}
 }
 
-func (rn *renewer) ask(g int64) (ttl int64, err error) {
-	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(rn.life.Context()), renewTimeout)
+func (rn *renewer) keepAliveOnce(g int64) (ttl int64, err error) {
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(rn.stopper.Context()), renewTimeout)
 	defer cancel()
 	stream, err := rn.lease.LeaseKeepAlive(ctx)
 	if err != nil {
@@ -440,14 +440,14 @@ func (rn *renewer) ask(g int64) (ttl int64, err error) {
 	case err != nil:
 		return 0, err
 	case resp.ID != g:
-		return 0, errNotAsked(resp)
+		return 0, errUnexpectedResponse(resp)
 	}
 	return resp.TTL, nil
 }
 
 // matchResponse removes and returns the oldest renewal on the shared stream. It
 // returns nil if the response is for another timer.
-func (rn *renewer) answer(resp *pb.LeaseKeepAliveResponse, overdue *time.Timer) *renewal {
+func (rn *renewer) matchResponse(resp *pb.LeaseKeepAliveResponse, overdue *time.Timer) *renewal {
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
 	if len(rn.sent) == 0 || rn.sent[0].grant != resp.ID {
@@ -456,7 +456,7 @@ func (rn *renewer) answer(resp *pb.LeaseKeepAliveResponse, overdue *time.Timer) 
 	r := rn.sent[0]
 	rn.sent = rn.sent[1:]
 	rn.startedLocked(r.grant, r.at, resp.TTL)
-	rn.answeredLocked(r.grant)
+	rn.finishLocked(r.grant)
 	overdue.Stop()
 	if len(rn.sent) > 0 {
 		overdue.Reset(renewTimeout)

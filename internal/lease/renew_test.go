@@ -262,7 +262,7 @@ func TestSilentStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t, 5, 6)
 		c.answer(true)
-		ttl, err := rn.once(t.Context(), 5)
+		ttl, err := rn.renewAndWait(t.Context(), 5)
 		require.NoError(t, err)
 		require.EqualValues(t, 5, ttl)
 		time.Sleep(10 * renewTimeout)
@@ -288,7 +288,7 @@ func TestTimersThatHaveRunOutHoldUpNobody(t *testing.T) {
 		c.answer(true)
 		want := map[int64]int{1: 1, 2: 1, 3: 1}
 		var out []int64
-		for g := int64(100); g < 100+2*aloneAtOnce; g++ {
+		for g := int64(100); g < 100+2*maxDedicatedStreams; g++ {
 			out = append(out, g)
 			want[g] = 1
 		}
@@ -303,7 +303,7 @@ func TestTimersThatHaveRunOutHoldUpNobody(t *testing.T) {
 		y.ask(rn, 1, 2, 3)
 		synctest.Wait()
 		require.Equal(t, map[int64]int{1: 1, 2: 1, 3: 1}, y.all())
-		require.Equal(t, 1+aloneAtOnce, c.count())
+		require.Equal(t, 1+maxDedicatedStreams, c.count())
 		time.Sleep(2 * renewTimeout)
 		c.block(false, out...)
 		time.Sleep(2 * renewTimeout)
@@ -326,21 +326,21 @@ func TestRunningTimersAreKnown(t *testing.T) {
 		rn, c := openRenewer(t)
 		c.answer(true)
 		for range 3 { // the TTL is 60, and the first renewal goes alone
-			_, err := rn.once(t.Context(), 60)
+			_, err := rn.renewAndWait(t.Context(), 60)
 			require.NoError(t, err)
 			time.Sleep(30 * time.Second)
 		}
 		require.Equal(t, 2, c.count())
 		time.Sleep(15 * time.Second)
-		_, err := rn.once(t.Context(), 60)
+		_, err := rn.renewAndWait(t.Context(), 60)
 		require.NoError(t, err)
 		require.Equal(t, 3, c.count(), "it might have run out")
-		rn.forget()
-		require.Len(t, rn.runs, 1)
+		rn.prune()
+		require.Len(t, rn.aliveUntil, 1)
 		time.Sleep(time.Minute)
-		rn.forget()
-		require.Empty(t, rn.runs)
+		rn.prune()
+		require.Empty(t, rn.aliveUntil)
 		rn.started(7, time.Now(), math.MaxInt64)
-		require.True(t, time.Now().Before(rn.runs[7]))
+		require.True(t, time.Now().Before(rn.aliveUntil[7]))
 	})
 }

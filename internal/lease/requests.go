@@ -33,7 +33,7 @@ func ifHolds(cs []*pb.Compare, ops ...*pb.RequestOp) []*pb.RequestOp {
 
 // nestedResponse returns the response to ifHolds, or errEpoch if its compares
 // failed.
-func otherwise(resp *pb.TxnResponse) (*pb.TxnResponse, error) {
+func nestedResponse(resp *pb.TxnResponse) (*pb.TxnResponse, error) {
 	if t := resp.Responses[0].GetResponseTxn(); t.GetSucceeded() {
 		return t, nil
 	}

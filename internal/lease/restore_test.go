@@ -15,11 +15,11 @@ import (
 // TestRestoreOutlivesTimers: there are more leases than timers can be started in the shortest TTL. Every timer runs out when so many
 // others have been started since; all sentinels are posted nevertheless.
 func TestRestoreOutlivesTimers(t *testing.T) {
-	const leases, lifetime = 10 * restoredAtOnce, 2 * restoredAtOnce
+	const leases, lifetime = 10 * restoreBatchSize, 2 * restoreBatchSize
 	w := newLeaseHarness(t, 2)
 	for id := range int64(leases) {
 		for _, m := range w.members {
-			etcdfake.Seed(t, m, format.LeaseKey(id), own(1000+id, 60).Encode())
+			etcdfake.Seed(t, m, format.LeaseKey(id), liveRecord(1000+id, 60).Encode())
 		}
 	}
 	var started atomic.Int64
@@ -42,7 +42,7 @@ func TestRestoreOutlivesTimers(t *testing.T) {
 func TestRestoreStartsTimersAgain(t *testing.T) {
 	w := newLeaseHarness(t, 2)
 	for id := range int64(3) {
-		etcdfake.Seed(t, w.members[id%2], format.LeaseKey(id), own(1000+id, 60).Encode())
+		etcdfake.Seed(t, w.members[id%2], format.LeaseKey(id), liveRecord(1000+id, 60).Encode())
 	}
 	var ended atomic.Int64
 	w.timers.granted = func(g int64) {
@@ -57,7 +57,7 @@ func TestRestoreStartsTimersAgain(t *testing.T) {
 // TestRestoreIsGuarded: nothing is posted where life does not hold.
 func TestRestoreIsGuarded(t *testing.T) {
 	w := newLeaseHarness(t, 1)
-	etcdfake.Seed(t, w.members[0], format.LeaseKey(7), own(1000, 60).Encode())
+	etcdfake.Seed(t, w.members[0], format.LeaseKey(7), liveRecord(1000, 60).Encode())
 	require.ErrorIs(t, w.open(nil).Restore(t.Context(), []*pb.Compare{request.Absent([]byte(epochKey), nil)}), errEpoch)
 	require.Zero(t, w.sentinels())
 }

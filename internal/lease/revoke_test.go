@@ -48,7 +48,7 @@ func TestRevocationsShareRequests(t *testing.T) {
 		revocations.Wait()
 		// Alone, a revocation sends four requests to each member and reads its key.
 		require.Less(t, requests.Load(), int64(3*leases))
-		require.Equal(t, 1, l.Book().Count())
+		require.Equal(t, 1, l.Cache().Count())
 		for i, m := range w.members {
 			want := []string{format.KeyFence, string(format.LeaseKey(kept))}
 			if i == kept%members {

@@ -87,11 +87,11 @@ func TestLeasesGrantedAtOnceAreReaped(t *testing.T) {
 		wg.Wait()
 		l.Close()
 		for id := range int64(leases) {
-			rec, ok := l.Book().Living(1 + id)
+			rec, ok := l.Cache().Live(1 + id)
 			require.True(t, ok)
 			w.timers.end(rec.Grant)
 		}
-		time.Sleep(lookAgain + time.Second)
+		time.Sleep(reconcileInterval + time.Second)
 		for id := range int64(leases) {
 			require.Zero(t, w.records(1+id))
 		}

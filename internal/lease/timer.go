@@ -35,17 +35,17 @@ func sentinelOf(key []byte) int64 { return int64(binary.BigEndian.Uint64(key[len
 
 // callLease calls a method of the coordinator's Lease service and retries
 // transient errors.
-func native[Req, Resp any](ctx context.Context, ask func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req) (*Resp, error) {
+func callLease[Req, Resp any](ctx context.Context, ask func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req) (*Resp, error) {
 	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*Resp, error) {
 		resp, err := ask(ctx, req)
-		return resp, wire.Name("", err)
+		return resp, wire.WithMember("", err)
 	})
 }
 
 // startTimer grants the timer of a grant and returns the TTL that the
 // coordinator chose. An existing timer is left as it is.
 func (l *Lessor) startTimer(ctx context.Context, g, ttl int64) (int64, error) {
-	resp, err := native(ctx, l.cfg.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: g, TTL: ttl})
+	resp, err := callLease(ctx, l.cfg.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: g, TTL: ttl})
 	switch {
 	case err == nil:
 		return resp.TTL, nil
@@ -61,13 +61,13 @@ func (l *Lessor) startTimer(ctx context.Context, g, ttl int64) (int64, error) {
 
 // timer reads the timer of a grant. The TTL is -1 if there is none.
 func (l *Lessor) timer(ctx context.Context, g int64) (*pb.LeaseTimeToLiveResponse, error) {
-	return native(ctx, l.cfg.Lease.LeaseTimeToLive, &pb.LeaseTimeToLiveRequest{ID: g})
+	return callLease(ctx, l.cfg.Lease.LeaseTimeToLive, &pb.LeaseTimeToLiveRequest{ID: g})
 }
 
 // stopTimer revokes the timer of a grant. stopped is false if there was none.
 func (l *Lessor) stopTimer(ctx context.Context, g int64) (stopped bool, err error) {
 	asked := 0
-	_, err = native(ctx, func(ctx context.Context, r *pb.LeaseRevokeRequest, _ ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
+	_, err = callLease(ctx, func(ctx context.Context, r *pb.LeaseRevokeRequest, _ ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
 		asked++
 		return l.cfg.Lease.LeaseRevoke(ctx, r)
 	}, &pb.LeaseRevokeRequest{ID: g})
@@ -80,12 +80,12 @@ func (l *Lessor) stopTimer(ctx context.Context, g int64) (stopped bool, err erro
 // putSentinel creates the sentinel of a grant whose timer is running, unless it
 // exists. It returns errExists if another grant has the sentinel, errEpoch if
 // the guard fails, and errGone if the timer has expired.
-func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec format.LeaseRecord) error {
+func (l *Lessor) putSentinel(ctx context.Context, guard []*pb.Compare, id int64, rec format.LeaseRecord) error {
 	key := sentinelKey(id)
-	resp, err := l.with(ctx, l.ofCoordinator, &pb.TxnRequest{
-		Compare: append([]*pb.Compare{request.Absent(key, nil)}, holds...),
+	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+		Compare: append([]*pb.Compare{request.Absent(key, nil)}, guard...),
 		Success: []*pb.RequestOp{putOp(key, rec.Encode(), rec.Grant)},
-		Failure: ifHolds(holds, getOp(key, nil)),
+		Failure: ifHolds(guard, getOp(key, nil)),
 	})
 	switch {
 	case errors.Is(err, rpctypes.ErrGRPCLeaseNotFound):
@@ -93,7 +93,7 @@ func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec fo
 	case err != nil || resp.Succeeded:
 		return err
 	}
-	t, err := otherwise(resp)
+	t, err := nestedResponse(resp)
 	if err != nil {
 		return err
 	}
@@ -112,8 +112,8 @@ func (l *Lessor) post(ctx context.Context, holds []*pb.Compare, id int64, rec fo
 // checkSentinel checks that a grant has its sentinel. It returns errExists if
 // another grant has it, errEpoch if the guard fails, and errGone if there is
 // none.
-func (l *Lessor) confirm(ctx context.Context, holds []*pb.Compare, id int64, rec format.LeaseRecord) error {
-	found, exists, err := l.sentinelIn(ctx, holds, id)
+func (l *Lessor) checkSentinel(ctx context.Context, guard []*pb.Compare, id int64, rec format.LeaseRecord) error {
+	found, exists, err := l.sentinelIn(ctx, guard, id)
 	switch {
 	case err != nil:
 		return err
@@ -126,8 +126,8 @@ func (l *Lessor) confirm(ctx context.Context, holds []*pb.Compare, id int64, rec
 }
 
 // sentinelIn reads a lease's sentinel. It returns errEpoch if the guard fails.
-func (l *Lessor) sentinelIn(ctx context.Context, holds []*pb.Compare, id int64) (rec format.LeaseRecord, exists bool, err error) {
-	resp, err := l.with(ctx, l.ofCoordinator, &pb.TxnRequest{Compare: holds, Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)}})
+func (l *Lessor) sentinelIn(ctx context.Context, guard []*pb.Compare, id int64) (rec format.LeaseRecord, exists bool, err error) {
+	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
 	}
@@ -147,8 +147,8 @@ func sentinelFrom(r *pb.RangeResponse) (rec format.LeaseRecord, exists bool, err
 
 // sentinel reads a lease's sentinel, which decides whether the lease is alive.
 func (l *Lessor) sentinel(ctx context.Context, id int64) (rec format.LeaseRecord, exists bool, err error) {
-	err = l.inEpoch(ctx, func(_ int64, holds []*pb.Compare) error {
-		rec, exists, err = l.sentinelIn(ctx, holds, id)
+	err = l.inEpoch(ctx, func(_ int64, guard []*pb.Compare) error {
+		rec, exists, err = l.sentinelIn(ctx, guard, id)
 		return err
 	})
 	return rec, exists, err
@@ -159,7 +159,7 @@ func (l *Lessor) sentinel(ctx context.Context, id int64) (rec format.LeaseRecord
 func Sentinels(ctx context.Context, coordinator pb.KVClient) (map[int64]format.LeaseRecord, error) {
 	resp, err := coordinator.Range(ctx, &pb.RangeRequest{Key: []byte(sentinelPrefix), RangeEnd: []byte(sentinelEnd)})
 	if err != nil {
-		return nil, wire.Name("", err)
+		return nil, wire.WithMember("", err)
 	}
 	all := make(map[int64]format.LeaseRecord, len(resp.Kvs))
 	for _, kv := range resp.Kvs {
@@ -175,16 +175,16 @@ func allSentinels() *pb.RequestOp { return getOp([]byte(sentinelPrefix), []byte(
 
 // sentinels runs reads of sentinels and returns the live grants, by lease id.
 func (l *Lessor) sentinels(ctx context.Context, reads ...*pb.RequestOp) (grants map[int64]int64, err error) {
-	err = l.inEpoch(ctx, func(_ int64, holds []*pb.Compare) error {
-		grants, err = l.sentinelsWhere(ctx, holds, reads...)
+	err = l.inEpoch(ctx, func(_ int64, guard []*pb.Compare) error {
+		grants, err = l.sentinelsIn(ctx, guard, reads...)
 		return err
 	})
 	return grants, err
 }
 
 // sentinelsIn is like sentinels, but returns errEpoch if the guard fails.
-func (l *Lessor) sentinelsWhere(ctx context.Context, holds []*pb.Compare, reads ...*pb.RequestOp) (map[int64]int64, error) {
-	resp, err := l.coordinator(ctx, &pb.TxnRequest{Compare: holds, Success: reads})
+func (l *Lessor) sentinelsIn(ctx context.Context, guard []*pb.Compare, reads ...*pb.RequestOp) (map[int64]int64, error) {
+	resp, err := l.coordinator(ctx, &pb.TxnRequest{Compare: guard, Success: reads})
 	if err != nil {
 		return nil, err
 	}
@@ -206,9 +206,9 @@ func (l *Lessor) sentinelsWhere(ctx context.Context, holds []*pb.Compare, reads 
 
 // inEpoch runs f in the current epoch, and again in the next one whenever f
 // returns errEpoch.
-func (l *Lessor) inEpoch(ctx context.Context, f func(epoch int64, holds []*pb.Compare) error) error {
+func (l *Lessor) inEpoch(ctx context.Context, f func(epoch int64, guard []*pb.Compare) error) error {
 	for {
-		err := f(l.cfg.Clock.Present())
+		err := f(l.cfg.Clock.EpochGuard())
 		if !errors.Is(err, errEpoch) {
 			return err
 		}
@@ -222,8 +222,8 @@ func (l *Lessor) inEpoch(ctx context.Context, f func(epoch int64, holds []*pb.Co
 // transaction. maxConcurrentGrants limits the timers that it starts
 // concurrently.
 const (
-	restoredAtOnce = 50
-	grantsAtOnce   = 32
+	restoreBatchSize    = 50
+	maxConcurrentGrants = 32
 )
 
 // retryExpired repeats a step whose timers expired before their sentinels were
@@ -234,27 +234,27 @@ var retryExpired = syncutil.RetryPolicy{Retryable: func(err error) bool { return
 // coordinator that has lost its data; see clock.Config. The timers start before
 // the new clock exists, which is safe because keep-alives reach them.
 func (l *Lessor) Restore(ctx context.Context, guard []*pb.Compare) error {
-	living, err := l.living(ctx)
+	live, err := l.liveRecords(ctx)
 	if err != nil {
 		return err
 	}
-	runs, err := l.sentinelsWhere(ctx, guard, allSentinels())
+	runs, err := l.sentinelsIn(ctx, guard, allSentinels())
 	if err != nil {
 		return err
 	}
 	var todo []grant
-	for id, rec := range living {
+	for id, rec := range live {
 		// A coordinator that has lost only its clock still has the timers. But
 		// an imported lease's sentinel may be on a temporary timer, so its own
 		// must be started.
-		if g, ok := runs[id]; !ok || g != rec.Grant || rec.Brought {
+		if g, ok := runs[id]; !ok || g != rec.Grant || rec.Imported {
 			todo = append(todo, grant{id, rec.Grant})
 		}
 	}
-	for part := range slices.Chunk(todo, restoredAtOnce) {
+	for part := range slices.Chunk(todo, restoreBatchSize) {
 		// If a timer expires before its sentinel is attached, retry only this
 		// chunk: restoring all leases may take longer than the shortest TTL.
-		err := retryExpired.Do(ctx, func(ctx context.Context) error { return l.restore(ctx, guard, part, living) })
+		err := retryExpired.Do(ctx, func(ctx context.Context) error { return l.restore(ctx, guard, part, live) })
 		if err != nil {
 			return err
 		}
@@ -267,7 +267,7 @@ func (l *Lessor) Restore(ctx context.Context, guard []*pb.Compare) error {
 // incarnation's guard fails.
 func (l *Lessor) restore(ctx context.Context, guard []*pb.Compare, part []grant, recs map[int64]format.LeaseRecord) error {
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(grantsAtOnce)
+	g.SetLimit(maxConcurrentGrants)
 	req := &pb.TxnRequest{Compare: guard}
 	for _, t := range part {
 		g.Go(func() error {
@@ -293,7 +293,7 @@ func (l *Lessor) restore(ctx context.Context, guard []*pb.Compare, part []grant,
 // liveRecords reads the records of all members and returns those that no member
 // has marked dead. If members have different grants of one id, none of them was
 // acknowledged, so any will do.
-func (l *Lessor) living(ctx context.Context) (map[int64]format.LeaseRecord, error) {
+func (l *Lessor) liveRecords(ctx context.Context) (map[int64]format.LeaseRecord, error) {
 	pages := make([][]*mvccpb.KeyValue, len(l.cfg.Members))
 	err := syncutil.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
 		pages[i], err = l.records(ctx, i)
@@ -302,7 +302,7 @@ func (l *Lessor) living(ctx context.Context) (map[int64]format.LeaseRecord, erro
 	if err != nil {
 		return nil, err
 	}
-	living, dead := map[int64]format.LeaseRecord{}, map[int64]bool{}
+	live, dead := map[int64]format.LeaseRecord{}, map[int64]bool{}
 	for _, kvs := range pages {
 		for _, kv := range kvs {
 			rec, err := format.ParseLease(kv.Value)
@@ -313,15 +313,15 @@ func (l *Lessor) living(ctx context.Context) (map[int64]format.LeaseRecord, erro
 				dead[rec.Grant] = true
 				continue
 			}
-			if _, ok := living[format.LeaseOf(kv.Key)]; !ok {
-				living[format.LeaseOf(kv.Key)] = rec
+			if _, ok := live[format.LeaseOf(kv.Key)]; !ok {
+				live[format.LeaseOf(kv.Key)] = rec
 			}
 		}
 	}
-	for id, rec := range living {
+	for id, rec := range live {
 		if dead[rec.Grant] {
-			delete(living, id)
+			delete(live, id)
 		}
 	}
-	return living, nil
+	return live, nil
 }

@@ -12,45 +12,45 @@ import (
 )
 
 // fullError wraps the rejection by a member that is out of space. It matches
-// wire.ErrAway, because lease work on that member is deferred as if it were
+// wire.ErrUnavailable, because lease work on that member is deferred as if it were
 // unavailable.
-type full struct{ error }
+type fullError struct{ error }
 
-func (full) Is(target error) bool { return target == wire.ErrAway }
+func (fullError) Is(target error) bool { return target == wire.ErrUnavailable }
 
-func (f full) Unwrap() error { return f.error }
+func (f fullError) Unwrap() error { return f.error }
 
 // forAvailable runs f for all members concurrently. It skips members that are
 // unavailable or full, unless they are in needed, and then returns
-// wire.ErrAway. It retries until at least one member responds, and fails if all
+// wire.ErrUnavailable. It retries until at least one member responds, and fails if all
 // that respond are full.
-func (l *Lessor) answering(ctx context.Context, needed []int, f func(ctx context.Context, member int) error) error {
+func (l *Lessor) forAvailable(ctx context.Context, needed []int, f func(ctx context.Context, member int) error) error {
 	for retry := (syncutil.Backoff{}); ; {
-		var answered atomic.Bool
+		var responded atomic.Bool
 		left := make([]error, len(l.cfg.Members)) // why each member was skipped
 		err := syncutil.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
 			if slices.Contains(needed, i) {
 				err = f(ctx, i)
 			} else {
-				err = l.whileThere(ctx, []int{i}, func(ctx context.Context) error { return f(ctx, i) })
-				if wire.Full(err) {
-					err = full{err}
+				err = l.whileAvailable(ctx, []int{i}, func(ctx context.Context) error { return f(ctx, i) })
+				if wire.IsFull(err) {
+					err = fullError{err}
 				}
 			}
-			if errors.Is(err, wire.ErrAway) {
+			if errors.Is(err, wire.ErrUnavailable) {
 				left[i] = err
 				return nil
 			}
-			answered.Store(true)
+			responded.Store(true)
 			return err
 		})
 		if err == nil {
 			err = cmp.Or(left...)
 		}
-		if answered.Load() {
+		if responded.Load() {
 			return err
 		}
-		if fullErr, ok := errors.AsType[full](errors.Join(left...)); ok {
+		if fullErr, ok := errors.AsType[fullError](errors.Join(left...)); ok {
 			return fullErr.error
 		}
 		if !retry.Wait(ctx) {
@@ -61,8 +61,8 @@ func (l *Lessor) answering(ctx context.Context, needed []int, f func(ctx context
 
 // awaitAllAvailable waits until all members are available. It returns false if
 // ctx ends first.
-func (l *Lessor) allThere(ctx context.Context) bool {
-	for retry := (syncutil.Backoff{}); slices.ContainsFunc(l.cfg.Members, Member.away); {
+func (l *Lessor) awaitAllAvailable(ctx context.Context) bool {
+	for retry := (syncutil.Backoff{}); slices.ContainsFunc(l.cfg.Members, Member.unavailable); {
 		if !retry.Wait(ctx) {
 			return false
 		}
@@ -70,15 +70,15 @@ func (l *Lessor) allThere(ctx context.Context) bool {
 	return true
 }
 
-func (m Member) away() bool { return m.There != nil && m.There().Err() != nil }
+func (m Member) unavailable() bool { return m.UpContext != nil && m.UpContext().Err() != nil }
 
 // whileAvailable runs f. If one of the members becomes unavailable, it cancels
-// f and returns wire.ErrAway.
-func (l *Lessor) whileThere(ctx context.Context, members []int, f func(ctx context.Context) error) error {
+// f and returns wire.ErrUnavailable.
+func (l *Lessor) whileAvailable(ctx context.Context, members []int, f func(ctx context.Context) error) error {
 	var available []context.Context
 	for _, i := range members {
-		if m := l.cfg.Members[i]; m.There != nil {
-			available = append(available, m.There())
+		if m := l.cfg.Members[i]; m.UpContext != nil {
+			available = append(available, m.UpContext())
 		}
 	}
 	ctx, done := syncutil.Until(ctx, available...)

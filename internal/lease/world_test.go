@@ -75,7 +75,7 @@ func (w *leaseHarness) follow(l *Lessor) {
 		m.Watch(func(rev int64, evs []*mvccpb.Event) {
 			for _, ev := range evs {
 				if format.KindOf(ev.Kv.Key) == format.KindLease {
-					l.Book().Follow(i, rev, ev.Kv)
+					l.Cache().Follow(i, rev, ev.Kv)
 				}
 			}
 		})
@@ -102,7 +102,7 @@ func requireFollowed(t *testing.T, ops []*pb.RequestOp) {
 }
 
 // Present, Sync and EpochChanged make the world a Clock.
-func (w *leaseHarness) Present() (int64, []*pb.Compare) {
+func (w *leaseHarness) EpochGuard() (int64, []*pb.Compare) {
 	return epoch, []*pb.Compare{request.ValueIs([]byte(epochKey), []byte("5"))}
 }
 
@@ -215,5 +215,5 @@ func (l *timers) end(id int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.ttl, id)
-	return l.server.End(id)
+	return l.server.Expire(id)
 }

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	shortest = 5 * time.Millisecond
-	longest  = 320 * time.Millisecond
+	minBackoff = 5 * time.Millisecond
+	maxBackoff = 320 * time.Millisecond
 )
 
 // Backoff spaces out consecutive failed attempts. The delay doubles from 5 to
@@ -25,7 +25,7 @@ func (b *Backoff) Reset() { b.failures = 0 }
 
 // Wait records a failure and sleeps. It returns false if ctx ends first.
 func (b *Backoff) Wait(ctx context.Context) bool {
-	d := min(cmp.Or(b.maxDelay, longest), shortest<<min(b.failures, 10))
+	d := min(cmp.Or(b.maxDelay, maxBackoff), minBackoff<<min(b.failures, 10))
 	b.failures++
 	return Pause(ctx, d/2+rand.N(d/2)) == nil
 }

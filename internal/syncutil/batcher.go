@@ -12,25 +12,25 @@ import (
 // BatcherConfig configures a Batcher for requests of type Q and responses of
 // type A.
 type BatcherConfig[Q, A any] struct {
-	Life    *Stopper
+	Stopper *Stopper
 	Timeout time.Duration // limits a request for queued calls
 	// MaxInFlight limits concurrent requests. Further calls are queued and then
 	// sent together. When many calls are queued, the limit drops to one.
-	Lone int
-	Most int // limits the calls in one request
+	MaxInFlight int
+	MaxCalls    int // limits the calls in one request
 
 	// Size returns the size of a response. It may be nil if responses are
 	// small. Sizes are not known in advance, so the Batcher uses the previous
 	// batch to estimate how many calls yield TargetBytes. A batch at most
 	// doubles from one request to the next.
-	Size  func(a A) int
-	Bytes int
+	Size        func(a A) int
+	TargetBytes int
 
 	// SendOne sends a request for one call. SendBatch sends one for several
 	// calls and returns their responses in order. If SendBatch fails, its error
 	// is dropped and each call is retried with SendOne.
-	Alone    func(ctx context.Context, q Q) (A, error)
-	Together func(ctx context.Context, qs []Q) ([]A, error)
+	SendOne   func(ctx context.Context, q Q) (A, error)
+	SendBatch func(ctx context.Context, qs []Q) ([]A, error)
 }
 
 // Batcher combines concurrent calls into shared requests, because a request
@@ -43,28 +43,28 @@ type BatcherConfig[Q, A any] struct {
 type Batcher[Q, A any] struct {
 	cfg BatcherConfig[Q, A]
 
-	mu       sync.Mutex
-	room     int           // most calls in the next request
-	out      int           // requests in flight
-	most     int           // current limit of inFlight
-	queue    []*call[Q, A] // calls waiting for a request
-	usual    float64       // calls per request, a moving average
-	answered int           // requests that have returned
-	watched  bool          // checkStalled is scheduled
-	era      int           // number of stalls detected
-	hang     int           // requests of earlier generations still in flight
+	mu            sync.Mutex
+	capacity      int           // most calls in the next request
+	inFlight      int           // requests in flight
+	limit         int           // current limit of inFlight
+	queue         []*call[Q, A] // calls waiting for a request
+	meanCalls     float64       // calls per request, a moving average
+	completed     int           // requests that have returned
+	stallTimerSet bool          // checkStalled is scheduled
+	generation    int           // number of stalls detected
+	stalled       int           // requests of earlier generations still in flight
 }
 
 const (
 	// singleRequestThreshold is the queue length from which one request is
 	// better than several, provided that all calls fit into it.
-	many = 3
+	singleRequestThreshold = 3
 	// gatherThreshold is the mean number of calls per request from which a call
 	// yields to let others join it.
-	crowded = 1.5
+	gatherThreshold = 1.5
 	// stallAfter is how long a request may block queued calls before it counts
 	// as stalled.
-	lateAfter = 50 * time.Millisecond
+	stallAfter = 50 * time.Millisecond
 )
 
 type call[Q, A any] struct {
@@ -77,23 +77,23 @@ type call[Q, A any] struct {
 
 // NewBatcher returns an idle Batcher.
 func NewBatcher[Q, A any](cfg BatcherConfig[Q, A]) *Batcher[Q, A] {
-	return &Batcher[Q, A]{cfg: cfg, room: cfg.Most, most: cfg.Lone}
+	return &Batcher[Q, A]{cfg: cfg, capacity: cfg.MaxCalls, limit: cfg.MaxInFlight}
 }
 
 // Do makes a call and waits for its response. If ctx ends first, a queued call
 // is dropped, but one that was already sent may still take effect.
 func (b *Batcher[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 	b.mu.Lock()
-	free := b.out < b.most && len(b.queue) == 0
-	if free && b.usual < crowded {
-		return b.alone(ctx, q)
+	free := b.inFlight < b.limit && len(b.queue) == 0
+	if free && b.meanCalls < gatherThreshold {
+		return b.sendInline(ctx, q)
 	}
 	x := &call[Q, A]{ctx: ctx, q: q, done: make(chan struct{})}
 	b.queue = append(b.queue, x)
 	if free && !b.gatherLocked(x) {
-		return b.alone(ctx, q)
+		return b.sendInline(ctx, q)
 	}
-	b.watchLocked()
+	b.startStallTimerLocked()
 	b.mu.Unlock()
 	if err := Await(ctx, x.done); err != nil {
 		b.drop(x)
@@ -104,12 +104,12 @@ func (b *Batcher[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 }
 
 // sendInline sends one call on the caller's goroutine. It unlocks mu.
-func (b *Batcher[Q, A]) alone(ctx context.Context, q Q) (A, error) {
-	b.out++
-	b.noteLocked(1)
-	defer b.next(b.era)
+func (b *Batcher[Q, A]) sendInline(ctx context.Context, q Q) (A, error) {
+	b.inFlight++
+	b.recordCallsLocked(1)
+	defer b.requestDone(b.generation)
 	b.mu.Unlock()
-	return b.cfg.Alone(ctx, q)
+	return b.cfg.SendOne(ctx, q)
 }
 
 // gatherLocked yields so that other calls can join first, and then sends the
@@ -120,20 +120,22 @@ func (b *Batcher[Q, A]) gatherLocked(first *call[Q, A]) bool {
 	b.mu.Unlock()
 	Gather()
 	b.mu.Lock()
-	if len(b.queue) == 1 && b.queue[0] == first && b.out < b.most {
+	if len(b.queue) == 1 && b.queue[0] == first && b.inFlight < b.limit {
 		b.queue = slices.Delete(b.queue, 0, 1)
 		return false
 	}
-	for len(b.queue) > 0 && b.out < b.most {
-		b.out++
-		b.goOn()
+	for len(b.queue) > 0 && b.inFlight < b.limit {
+		b.inFlight++
+		b.dispatch()
 		b.mu.Lock()
 	}
 	return true
 }
 
 // recordCallsLocked adds a request to the moving average.
-func (b *Batcher[Q, A]) noteLocked(calls int) { b.usual += (float64(calls) - b.usual) / 8 }
+func (b *Batcher[Q, A]) recordCallsLocked(calls int) {
+	b.meanCalls += (float64(calls) - b.meanCalls) / 8
+}
 
 // drop removes a canceled call from the queue, if it is still there.
 func (b *Batcher[Q, A]) drop(x *call[Q, A]) {
@@ -144,68 +146,68 @@ func (b *Batcher[Q, A]) drop(x *call[Q, A]) {
 
 // requestDone records that a request of the given generation has returned, and
 // sends queued calls.
-func (b *Batcher[Q, A]) next(generation int) {
+func (b *Batcher[Q, A]) requestDone(generation int) {
 	b.mu.Lock()
-	b.answered++
-	if generation < b.era {
-		b.hang--
+	b.completed++
+	if generation < b.generation {
+		b.stalled--
 	}
-	if b.most = b.cfg.Lone; b.hang == 0 && many <= len(b.queue) && len(b.queue) <= b.room {
-		b.most = 1
+	if b.limit = b.cfg.MaxInFlight; b.stalled == 0 && singleRequestThreshold <= len(b.queue) && len(b.queue) <= b.capacity {
+		b.limit = 1
 	}
-	if len(b.queue) == 0 || b.out > b.most { // Any queued calls wait for another request to return.
-		b.out--
-		b.watchLocked()
+	if len(b.queue) == 0 || b.inFlight > b.limit { // Any queued calls wait for another request to return.
+		b.inFlight--
+		b.startStallTimerLocked()
 		b.mu.Unlock()
 		return
 	}
-	b.goOn()
+	b.dispatch()
 }
 
 // dispatch sends queued calls in a request that inFlight already counts. It
 // unlocks mu.
-func (b *Batcher[Q, A]) goOn() {
-	n, generation := min(len(b.queue), b.room), b.era
-	b.noteLocked(n)
+func (b *Batcher[Q, A]) dispatch() {
+	n, generation := min(len(b.queue), b.capacity), b.generation
+	b.recordCallsLocked(n)
 	batch := append([]*call[Q, A](nil), b.queue[:n]...)
 	// Delete clears the tail, so the queue does not retain large responses.
 	b.queue = slices.Delete(b.queue, 0, n)
 	b.mu.Unlock()
-	if !b.cfg.Life.Spawn(func() {
-		defer b.next(generation)
+	if !b.cfg.Stopper.Spawn(func() {
+		defer b.requestDone(generation)
 		b.send(batch)
 	}) {
 		for _, x := range batch {
-			x.err = b.cfg.Life.Cause()
+			x.err = b.cfg.Stopper.Cause()
 			close(x.done)
 		}
-		b.next(generation)
+		b.requestDone(generation)
 	}
 }
 
 // startStallTimerLocked schedules checkStalled if calls are queued although
 // fewer than MaxInFlight requests are in flight.
-func (b *Batcher[Q, A]) watchLocked() {
-	if !b.watched && len(b.queue) > 0 && b.out < b.cfg.Lone {
-		b.watched = true
-		completed := b.answered
-		time.AfterFunc(lateAfter, func() { b.look(completed) })
+func (b *Batcher[Q, A]) startStallTimerLocked() {
+	if !b.stallTimerSet && len(b.queue) > 0 && b.inFlight < b.cfg.MaxInFlight {
+		b.stallTimerSet = true
+		completed := b.completed
+		time.AfterFunc(stallAfter, func() { b.checkStalled(completed) })
 	}
 }
 
 // checkStalled sends the queued calls in an additional request if no request
 // has returned since the timer was set.
-func (b *Batcher[Q, A]) look(completed int) {
+func (b *Batcher[Q, A]) checkStalled(completed int) {
 	b.mu.Lock()
-	b.watched = false
-	if b.answered != completed || len(b.queue) == 0 || b.out >= b.cfg.Lone {
-		b.watchLocked()
+	b.stallTimerSet = false
+	if b.completed != completed || len(b.queue) == 0 || b.inFlight >= b.cfg.MaxInFlight {
+		b.startStallTimerLocked()
 		b.mu.Unlock()
 		return
 	}
-	b.era, b.hang, b.most = b.era+1, b.out, b.cfg.Lone
-	b.out++
-	b.goOn()
+	b.generation, b.stalled, b.limit = b.generation+1, b.inFlight, b.cfg.MaxInFlight
+	b.inFlight++
+	b.dispatch()
 }
 
 func (b *Batcher[Q, A]) send(batch []*call[Q, A]) {
@@ -213,27 +215,27 @@ func (b *Batcher[Q, A]) send(batch []*call[Q, A]) {
 	for _, x := range batch {
 		callers.Add(x.ctx)
 	}
-	ctx, cancel := context.WithTimeout(callers.In(b.cfg.Life.Context()), b.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(callers.In(b.cfg.Stopper.Context()), b.cfg.Timeout)
 	defer cancel()
-	if len(batch) > 1 && b.together(ctx, batch) {
+	if len(batch) > 1 && b.sendBatch(ctx, batch) {
 		return
 	}
 	for _, x := range batch {
-		x.a, x.err = b.cfg.Alone(ctx, x.q)
+		x.a, x.err = b.cfg.SendOne(ctx, x.q)
 		close(x.done)
 	}
 }
 
-func (b *Batcher[Q, A]) together(ctx context.Context, batch []*call[Q, A]) bool {
+func (b *Batcher[Q, A]) sendBatch(ctx context.Context, batch []*call[Q, A]) bool {
 	qs := make([]Q, len(batch))
 	for i, x := range batch {
 		qs[i] = x.q
 	}
-	as, err := b.cfg.Together(ctx, qs)
+	as, err := b.cfg.SendBatch(ctx, qs)
 	if err != nil {
 		return false
 	}
-	b.brought(as)
+	b.adjustCapacity(as)
 	for i, x := range batch {
 		x.a = as[i]
 		close(x.done)
@@ -243,10 +245,10 @@ func (b *Batcher[Q, A]) together(ctx context.Context, batch []*call[Q, A]) bool 
 
 // minCapacity is the smallest batch limit when responses are large. A single
 // call would not update the size estimate.
-const leastShared = 2
+const minCapacity = 2
 
 // adjustCapacity sizes the next batch from the responses to the last one.
-func (b *Batcher[Q, A]) brought(as []A) {
+func (b *Batcher[Q, A]) adjustCapacity(as []A) {
 	if b.cfg.Size == nil {
 		return
 	}
@@ -256,5 +258,5 @@ func (b *Batcher[Q, A]) brought(as []A) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.room = min(max(len(as)*b.cfg.Bytes/max(bytes, 1), leastShared), 2*max(len(as), b.room), b.cfg.Most)
+	b.capacity = min(max(len(as)*b.cfg.TargetBytes/max(bytes, 1), minCapacity), 2*max(len(as), b.capacity), b.cfg.MaxCalls)
 }

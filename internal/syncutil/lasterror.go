@@ -13,13 +13,13 @@ import (
 // returns err unless the end of ctx caused it, because such an error says
 // nothing about the server.
 func LastError(ctx context.Context, last, err error) error {
-	if last == nil || ctx.Err() == nil || !ofContext(err) {
+	if last == nil || ctx.Err() == nil || !isContextError(err) {
 		return err
 	}
 	return last
 }
 
-func ofContext(err error) bool {
+func isContextError(err error) bool {
 	switch status.Code(err) {
 	case codes.Canceled, codes.DeadlineExceeded:
 		return true

@@ -38,13 +38,13 @@ type slotLatch struct {
 	refs int // holders and waiters; guarded by mu
 }
 
-const everything = math.MaxInt64
+const wholeMember = math.MaxInt64
 
 // NewLatches returns latches for the given number of members.
 func NewLatches(members int) *Latches {
 	s := &Latches{slots: map[slot]*slotLatch{}}
 	for range members {
-		s.members = append(s.members, semaphore.NewWeighted(everything))
+		s.members = append(s.members, semaphore.NewWeighted(wholeMember))
 	}
 	return s
 }
@@ -68,7 +68,7 @@ type heldClaim struct {
 // weight returns how much of the member's semaphore the claim takes.
 func (c LatchClaim) weight() int64 {
 	if len(c.Slots) == 0 {
-		return everything
+		return wholeMember
 	}
 	return 1
 }

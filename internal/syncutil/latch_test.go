@@ -44,10 +44,10 @@ func (s *Latches) idle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range s.members {
-		if !m.TryAcquire(everything) {
+		if !m.TryAcquire(wholeMember) {
 			return false
 		}
-		m.Release(everything)
+		m.Release(wholeMember)
 	}
 	return len(s.slots) == 0
 }

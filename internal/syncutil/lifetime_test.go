@@ -127,7 +127,7 @@ func TestLingering(t *testing.T) {
 					<-l.Context().Done()
 				}
 				begin := time.Now()
-				ctx, free := l.Lingering(timeout, linger)
+				ctx, free := l.WithGrace(timeout, linger)
 				defer free()
 				<-ctx.Done()
 				require.Equal(t, tt.lasts, time.Since(begin))
@@ -142,10 +142,10 @@ func TestFreedContextsLeaveNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := syncutil.NewStopper(t.Context())
 		begin := time.Now()
-		_, free := l.Lingering(time.Hour, time.Hour)
+		_, free := l.WithGrace(time.Hour, time.Hour)
 		free()
 		l.Stop(nil)
-		ctx, free := l.Lingering(time.Hour, time.Hour)
+		ctx, free := l.WithGrace(time.Hour, time.Hour)
 		synctest.Wait()
 		free()
 		<-ctx.Done()

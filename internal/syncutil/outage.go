@@ -8,10 +8,10 @@ import "sync/atomic"
 type Outage struct{ failing atomic.Bool }
 
 // Begin records a failure and reports whether it starts an outage.
-func (o *Outage) Begins() bool { return !o.failing.Swap(true) }
+func (o *Outage) Begin() bool { return !o.failing.Swap(true) }
 
 // End records a success and reports whether it ends an outage.
-func (o *Outage) Ends() bool { return o.failing.Load() && o.failing.Swap(false) }
+func (o *Outage) End() bool { return o.failing.Load() && o.failing.Swap(false) }
 
 // Active reports whether an outage is in progress.
-func (o *Outage) Lasts() bool { return o.failing.Load() }
+func (o *Outage) Active() bool { return o.failing.Load() }

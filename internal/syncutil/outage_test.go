@@ -14,28 +14,28 @@ import (
 
 func TestOutage(t *testing.T) {
 	var o syncutil.Outage
-	require.False(t, o.Ends())
+	require.False(t, o.End())
 	for range 2 {
-		require.True(t, o.Begins())
-		require.False(t, o.Begins())
-		require.True(t, o.Ends())
-		require.False(t, o.Ends())
+		require.True(t, o.Begin())
+		require.False(t, o.Begin())
+		require.True(t, o.End())
+		require.False(t, o.End())
 	}
 }
 
 func TestOutages(t *testing.T) {
 	var o syncutil.Outages[string]
-	require.False(t, o.Ends("a"))
+	require.False(t, o.End("a"))
 	for range 2 {
-		require.True(t, o.Begins("a"))
-		require.False(t, o.Begins("a"))
-		require.False(t, o.Begins("b"), "it goes on")
-		require.False(t, o.Ends("a"))
-		require.False(t, o.Ends("c"))
-		require.False(t, o.Begins("a"), "b has never ended")
-		require.False(t, o.Ends("b"))
-		require.True(t, o.Ends("a"))
-		require.False(t, o.Ends("a"))
+		require.True(t, o.Begin("a"))
+		require.False(t, o.Begin("a"))
+		require.False(t, o.Begin("b"), "it goes on")
+		require.False(t, o.End("a"))
+		require.False(t, o.End("c"))
+		require.False(t, o.Begin("a"), "b has never ended")
+		require.False(t, o.End("b"))
+		require.True(t, o.End("a"))
+		require.False(t, o.End("a"))
 	}
 }
 

@@ -10,7 +10,7 @@ type Outages[K comparable] struct {
 }
 
 // Begin records a failure of key and reports whether it starts an outage.
-func (o *Outages[K]) Begins(key K) bool {
+func (o *Outages[K]) Begin(key K) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.failing == nil {
@@ -23,7 +23,7 @@ func (o *Outages[K]) Begins(key K) bool {
 
 // End records that key has recovered or is gone, and reports whether that ends
 // an outage.
-func (o *Outages[K]) Ends(key K) bool {
+func (o *Outages[K]) End(key K) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	_, failed := o.failing[key]

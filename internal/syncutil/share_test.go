@@ -28,19 +28,19 @@ func serve(t *testing.T, test func(t *testing.T, s *server)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &server{life: NewStopper(context.Background()), answer: make(chan struct{})}
 		s.calls = NewBatcher(BatcherConfig[int, int]{
-			Life: s.life, Timeout: time.Second, Lone: 1, Most: 3,
-			Alone: func(ctx context.Context, q int) (int, error) {
+			Stopper: s.life, Timeout: time.Second, MaxInFlight: 1, MaxCalls: 3,
+			SendOne: func(ctx context.Context, q int) (int, error) {
 				as, err := s.ask(ctx, []int{q})
 				return as[0], err
 			},
-			Together: s.ask,
+			SendBatch: s.ask,
 		})
 		test(t, s)
 		s.life.Stop(ErrClosed)
 		s.life.Wait()
 		s.calls.mu.Lock()
 		defer s.calls.mu.Unlock()
-		require.Zero(t, s.calls.out)
+		require.Zero(t, s.calls.inFlight)
 		require.Empty(t, s.calls.queue)
 	})
 }
@@ -183,8 +183,8 @@ func TestManyWaitForOneRequest(t *testing.T) {
 			return qs, ctx.Err()
 		}
 		c := NewBatcher(BatcherConfig[int, int]{
-			Life: life, Timeout: time.Second, Lone: 2, Most: 64, Together: together,
-			Alone: func(ctx context.Context, q int) (int, error) {
+			Stopper: life, Timeout: time.Second, MaxInFlight: 2, MaxCalls: 64, SendBatch: together,
+			SendOne: func(ctx context.Context, q int) (int, error) {
 				_, err := together(ctx, []int{q})
 				return q, err
 			},
@@ -201,10 +201,10 @@ func TestManyWaitForOneRequest(t *testing.T) {
 		}
 		call(0, 1, 2, 3, 4, 5)
 		close(free[1])
-		time.Sleep(lateAfter / 2)
+		time.Sleep(stallAfter / 2)
 		require.EqualValues(t, 2, asked.Load())
 		require.EqualValues(t, 1, answered.Load())
-		time.Sleep(lateAfter)
+		time.Sleep(stallAfter)
 		require.EqualValues(t, 3, asked.Load())
 		require.EqualValues(t, 5, answered.Load())
 		for i := range 10 {
@@ -215,8 +215,8 @@ func TestManyWaitForOneRequest(t *testing.T) {
 		close(free[0])
 		time.Sleep(time.Second)
 		require.EqualValues(t, 46, answered.Load())
-		require.Zero(t, c.hang)
-		require.Zero(t, c.out)
+		require.Zero(t, c.stalled)
+		require.Zero(t, c.inFlight)
 		life.Stop(ErrClosed)
 		life.Wait()
 	})
@@ -238,7 +238,7 @@ func TestBurstsShareOneRequest(t *testing.T) {
 			time.Sleep(time.Millisecond)
 			return qs, ctx.Err()
 		}
-		calls := NewBatcher(BatcherConfig[int, int]{Life: life, Timeout: time.Second, Lone: 2, Most: each, Together: ask, Alone: func(ctx context.Context, q int) (int, error) {
+		calls := NewBatcher(BatcherConfig[int, int]{Stopper: life, Timeout: time.Second, MaxInFlight: 2, MaxCalls: each, SendBatch: ask, SendOne: func(ctx context.Context, q int) (int, error) {
 			_, err := ask(ctx, nil)
 			return q, err
 		}})
@@ -262,6 +262,6 @@ func TestBurstsShareOneRequest(t *testing.T) {
 		require.Less(t, time.Since(began), bursts*3/2*time.Millisecond, "what does not fit goes beside it")
 		come(1, 1)
 		require.True(t, direct.Load())
-		require.Zero(t, calls.out)
+		require.Zero(t, calls.inFlight)
 	})
 }

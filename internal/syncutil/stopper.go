@@ -112,7 +112,7 @@ func Until(ctx context.Context, others ...context.Context) (_ context.Context, d
 // WithGrace returns a context for short work that should finish even if the
 // Stopper stops. It ends after timeout, or at most grace after the stop. The
 // caller must call the returned function to release it.
-func (s *Stopper) Lingering(timeout, grace time.Duration) (context.Context, context.CancelFunc) {
+func (s *Stopper) WithGrace(timeout, grace time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(s.ctx))
 	limit := time.AfterFunc(timeout, func() { cancel(context.DeadlineExceeded) })
 	stop := context.AfterFunc(s.ctx, func() {

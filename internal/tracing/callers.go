@@ -24,7 +24,7 @@ func (c *Callers) Add(ctx context.Context) {
 		return
 	}
 	c.add(span)
-	all := sharedBy(ctx)
+	all := callersOf(ctx)
 	for _, other := range all.others {
 		c.add(other)
 	}
@@ -68,7 +68,7 @@ func (c Callers) In(ctx context.Context) context.Context {
 
 // callersOf returns the callers that In stored in ctx. The result is empty if
 // there was only one caller, or if ctx has since been given another span.
-func sharedBy(ctx context.Context) Callers {
+func callersOf(ctx context.Context) Callers {
 	all, ok := ctx.Value(callersKey{}).(Callers)
 	if !ok || all.first.SpanContext().SpanID() != trace.SpanContextFromContext(ctx).SpanID() {
 		return Callers{}

@@ -70,7 +70,7 @@ func (l *tracedLease) LeaseLeases(ctx context.Context, in *pb.LeaseLeasesRequest
 func traced[Req, Resp any](
 	ctx context.Context, t *Tracer, cluster, method string, call func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), in *Req, opts []grpc.CallOption,
 ) (*Resp, error) {
-	ctx, span := t.ask(ctx, cluster, method)
+	ctx, span := t.startClusterSpan(ctx, cluster, method)
 	resp, err := call(ctx, in, opts...)
 	span.End(err)
 	return resp, err

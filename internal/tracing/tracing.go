@@ -87,12 +87,12 @@ var (
 
 // startClusterSpan starts the span of a request to a cluster, if the span in
 // ctx is recording.
-func (t *Tracer) ask(ctx context.Context, cluster, method string) (context.Context, Span) {
+func (t *Tracer) startClusterSpan(ctx context.Context, cluster, method string) (context.Context, Span) {
 	if !trace.SpanFromContext(ctx).IsRecording() {
 		return ctx, Span{}
 	}
 	attributes := []attribute.KeyValue{systemEtcd, semconv.DBNamespace(cluster), semconv.DBOperationName(method)}
-	all := sharedBy(ctx)
+	all := callersOf(ctx)
 	if all.n > 1 {
 		attributes = append(attributes, semconv.DBOperationBatchSize(all.n))
 	}

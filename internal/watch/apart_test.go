@@ -56,7 +56,7 @@ func TestLanes(t *testing.T) {
 	require.Len(t, past.events(4), 4, "two watchers")
 	require.Equal(t, []string{"PUT a=4"}, future.events(1))
 	require.Equal(t, well.WatchId, both.recv().WatchId)
-	require.True(t, f.hub.parted.Load())
+	require.True(t, f.hub.hasGroups.Load())
 
 	last := f.src.commit(put("x", "5"), put("a", "5"))
 	f.src.release()
@@ -64,7 +64,7 @@ func TestLanes(t *testing.T) {
 	require.Len(t, near.events(1), 1)
 	require.Equal(t, last, near.progress())
 	require.NotEqual(t, held.WatchId, well.WatchId)
-	eventually(t, func() bool { return !f.hub.parted.Load() }, "the lanes do not end")
+	eventually(t, func() bool { return !f.hub.hasGroups.Load() }, "the lanes do not end")
 }
 
 // TestProgressOfThoseThatJoin: a watcher that catches up while progress is gathered has what is closed everywhere, and not what another one of its
@@ -104,7 +104,7 @@ func TestProgressIsNoLower(t *testing.T) {
 	f.src.set(func(f *fakeSource) { f.held = true })
 	last := f.src.commit(put("a", "1"))
 	f.src.goOn(0)
-	eventually(t, f.hub.parted.Load, "there is no lane")
+	eventually(t, f.hub.hasGroups.Load, "there is no lane")
 	eventually(t, func() bool { return c.progress() == last }, "no progress")
 	c.watch(&pb.WatchCreateRequest{Key: []byte("x")})
 	c.send(progressReq())
@@ -147,7 +147,7 @@ func TestProgressOfBusyWatchers(t *testing.T) {
 		last := f.src.commit(put("b", "1"))
 		f.src.goOn(0)
 		require.Equal(t, []string{"PUT a=1"}, c.events(1))
-		f.src.set(func(f *fakeSource) { f.told = last + more })
+		f.src.set(func(f *fakeSource) { f.returned = last + more })
 		c.send(progressReq())
 		c.ownProgress(last)
 	}

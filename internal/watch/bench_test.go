@@ -73,7 +73,7 @@ func BenchmarkThroughput(b *testing.B) {
 
 // BenchmarkIndex matches one event against many ranges that do not contain it.
 func BenchmarkIndex(b *testing.B) {
-	for _, ranges := range []int{1, fewRanges, 1000} {
+	for _, ranges := range []int{1, maxScanRanges, 1000} {
 		b.Run(fmt.Sprint("ranges=", ranges), func(b *testing.B) {
 			x := newIndex()
 			for i := range ranges {

@@ -13,17 +13,17 @@ import (
 const (
 	// chunkEvents is how many events the sender reads before it checks the
 	// queue again.
-	pieceEvents = 512
+	chunkEvents = 512
 	// noLimit lets catchUp read up to the closed revision.
 	noLimit = math.MaxInt64 - 1
 	// noRevision is above every revision.
-	none = math.MaxInt64
+	noRevision = math.MaxInt64
 )
 
 // fallBehind makes the sender serve a watcher that has been sent everything
 // below cursor.
 func (s *stream) fallBehind(w *watcher, cursor int64) {
-	if w.gone.Load() {
+	if w.canceled.Load() {
 		return
 	}
 	w.sender.behind, w.sender.cursor, w.sender.place = true, cursor, len(s.behind)
@@ -63,26 +63,26 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	from := w.sender.cursor
 	if compacted := s.hub.src.Compacted(); from < compacted {
 		s.setAside(w)
-		return true, s.overtaken(w, compacted)
+		return true, s.cancelCompacted(w, compacted)
 	}
-	if w.lane != "" && s.hub.parted.Load() && from > s.hub.src.Closed() {
-		return s.catchUpApart(w, limit)
+	if w.groupKey != "" && s.hub.hasGroups.Load() && from > s.hub.src.Closed() {
+		return s.catchUpGroup(w, limit)
 	}
-	evs, next, err := s.hub.src.Since(from, pieceEvents)
+	evs, next, err := s.hub.src.Since(from, chunkEvents)
 	switch {
 	case errors.Is(err, mergedlog.ErrEvicted):
 		s.awaitReplay(s.hub.src.Floor())
 		return true, nil
 	case err != nil:
-		s.hub.end(s.hub.terminal(err))
+		s.hub.end(s.hub.terminalError(err))
 		return false, s.finish()
 	}
 	if next > limit+1 {
 		next = limit + 1
 	}
-	switch at := s.unread(evs, from); {
+	switch at := s.firstUnread(evs, from); {
 	case at == from:
-		s.awaitReading(evs, from)
+		s.replayUnread(evs, from)
 		return true, nil
 	case at > 0:
 		next = min(next, at)
@@ -99,7 +99,7 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 
 // firstUnread returns the revision of the first unread event that a watcher
 // with a cursor at or above from still needs, or 0.
-func (s *stream) unread(evs []*mergedlog.Event, from int64) int64 {
+func (s *stream) firstUnread(evs []*mergedlog.Event, from int64) int64 {
 	for _, ev := range evs {
 		if ev.Unread != nil && s.lagging.wants(ev) && slices.ContainsFunc(s.behind, func(w *watcher) bool { return w.lacks(ev, from) }) {
 			return ev.Rev
@@ -118,8 +118,8 @@ func (w *watcher) lacks(ev *mergedlog.Event, from int64) bool {
 // limit.
 func (s *stream) nextBehind(limit int64) *watcher {
 	for range s.behind {
-		s.turnOf = (s.turnOf + 1) % len(s.behind)
-		if w := s.behind[s.turnOf]; w.sender.cursor <= limit {
+		s.behindTurn = (s.behindTurn + 1) % len(s.behind)
+		if w := s.behind[s.behindTurn]; w.sender.cursor <= limit {
 			return w
 		}
 	}
@@ -158,13 +158,13 @@ func (s *stream) deliver(x *index, watchers []*watcher, evs []*mergedlog.Event, 
 // report passes the lowest revision that the stream's watchers need to the hub,
 // so that the log retains it.
 func (s *stream) report() {
-	lowest := int64(none)
+	lowest := int64(noRevision)
 	for _, w := range s.behind {
 		lowest = min(lowest, w.sender.cursor)
 	}
-	for _, waiting := range [][]*watcher{s.replayOf, s.keysOf} {
+	for _, waiting := range [][]*watcher{s.rangeWaiters, s.keyWaiters} {
 		for _, w := range waiting {
-			if !w.gone.Load() {
+			if !w.canceled.Load() {
 				lowest = min(lowest, w.sender.cursor)
 			}
 		}
@@ -175,17 +175,17 @@ func (s *stream) report() {
 	for _, r := range s.keyReplays {
 		lowest = min(lowest, r.to+1)
 	}
-	if s.taken > 0 || lowest != s.reported {
-		s.hub.noted(s, lowest, s.taken)
-		s.taken, s.reported = 0, lowest
+	if s.behindProcessed > 0 || lowest != s.reported {
+		s.hub.reportBehind(s, lowest, s.behindProcessed)
+		s.behindProcessed, s.reported = 0, lowest
 	}
 }
 
 // cancelCompacted cancels a watcher that compaction has overtaken. As in etcd,
 // its id stays in use until the client cancels it, and the header has no
 // revision.
-func (s *stream) overtaken(w *watcher, compacted int64) error {
-	if !w.sender.created || w.sender.dead || w.gone.Load() {
+func (s *stream) cancelCompacted(w *watcher, compacted int64) error {
+	if !w.sender.created || w.sender.dead || w.canceled.Load() {
 		return nil
 	}
 	w.sender.dead = true

@@ -34,7 +34,7 @@ type fakeSource struct {
 	highest   int64
 	closed    int64
 	compacted int64
-	told      int64
+	returned  int64
 	shown     syncutil.Watermark // what Tell was called with: each response does, and must not wait for who commits
 	awaited   int64
 	passed    int64
@@ -147,13 +147,13 @@ func (f *fakeSource) Closed() int64 {
 	return f.closed
 }
 
-func (f *fakeSource) Told() int64 {
+func (f *fakeSource) Returned() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return max(f.told, f.shown.Load(), f.closed, f.compacted)
+	return max(f.returned, f.shown.Load(), f.closed, f.compacted)
 }
 
-func (f *fakeSource) Tell(rev int64) { f.shown.Raise(rev) }
+func (f *fakeSource) RecordReturned(rev int64) { f.shown.Raise(rev) }
 
 func (f *fakeSource) Passed(rev int64) {
 	f.mu.Lock()

@@ -30,14 +30,14 @@ func still(position, closed int64) (*stream, *recorder) {
 	client := &recorder{}
 	return &stream{
 		queue: newQueue(1 << 20), hub: h, grpc: client, watchers: map[int64]*watcher{}, lagging: newIndex(),
-		reached: reach{position: position},
+		positions: positions{position: position},
 	}, client
 }
 
 // place adds a watcher that has everything below cursor; one at the position is synced.
 func (s *stream) place(id, cursor int64) *watcher {
 	w := &watcher{stream: s, id: id, key: []byte("k"), notify: true}
-	w.sender = senderState{created: true, notifyDue: true, told: cursor - 1}
+	w.sender = senderState{created: true, notifyDue: true, returned: cursor - 1}
 	s.watchers[id] = w
 	if cursor > s.hub.position.Load() {
 		s.hub.syncLocked(w, cursor)
@@ -50,14 +50,14 @@ func (s *stream) place(id, cursor int64) *watcher {
 // TestGatherMeetsAtOneRevision: those behind come to exactly where the others are, however far that is and however far
 // the log has gone on, and the answer follows there.
 func TestGatherMeetsAtOneRevision(t *testing.T) {
-	const sent, closed = 4 * pieceEvents, 6 * pieceEvents
+	const sent, closed = 4 * chunkEvents, 6 * chunkEvents
 	s, client := still(sent, closed)
 	s.place(1, 2)
 	s.place(2, 1000)
 	s.place(3, sent+1)
-	s.asked, s.askedRev = true, sent-100
+	s.progressWanted, s.progressRev = true, sent-100
 	require.True(t, s.progressDue(sent))
-	require.NoError(t, s.gather(sent))
+	require.NoError(t, s.alignAndNotify(sent))
 	next := map[int64]int64{1: 2, 2: 1000}
 	for _, r := range client.got[:len(client.got)-1] {
 		for _, ev := range r.Events {
@@ -70,7 +70,7 @@ func TestGatherMeetsAtOneRevision(t *testing.T) {
 	require.True(t, isProgress(last))
 	require.EqualValues(t, -1, last.WatchId)
 	require.EqualValues(t, sent, last.Header.Revision)
-	require.False(t, s.asked)
+	require.False(t, s.progressWanted)
 	require.Empty(t, s.behind)
 	require.Equal(t, 3, s.hub.synced.len())
 }
@@ -80,31 +80,31 @@ func TestProgressNeverGoesBack(t *testing.T) {
 	const sent, ahead = 10, 15
 	s, client := still(sent, ahead)
 	w := s.place(1, ahead+1)
-	s.asked, s.askedRev = true, sent
+	s.progressWanted, s.progressRev = true, sent
 	require.True(t, s.progressDue(sent))
-	require.NoError(t, s.gather(sent))
+	require.NoError(t, s.alignAndNotify(sent))
 	notify := func(at int64) {
-		s.reached = reach{position: at}
+		s.positions = positions{position: at}
 		s.ticks++
 		require.NoError(t, s.notify())
 	}
 	notify(sent)
 	require.Empty(t, client.got)
-	require.True(t, s.asked)
+	require.True(t, s.progressWanted)
 	require.Equal(t, map[*stream]int64{s: ahead}, s.hub.waiting)
 
 	s.hub.advanceLocked(ahead)
 	require.Empty(t, s.hub.waiting)
 	<-s.wake
-	s.reached = reach{position: ahead}
-	require.NoError(t, s.gather(ahead))
+	s.positions = positions{position: ahead}
+	require.NoError(t, s.alignAndNotify(ahead))
 	notify(ahead)
 	require.Len(t, client.got, 2)
 	for i, id := range []int64{-1, 1} {
 		require.EqualValues(t, id, client.got[i].WatchId)
 		require.EqualValues(t, ahead, client.got[i].Header.Revision)
 	}
-	require.EqualValues(t, ahead, w.sender.told)
+	require.EqualValues(t, ahead, w.sender.returned)
 }
 
 // TestProgressRightAfterAnEvent lets the dispatcher and a progress request reach the sender at the same time.

@@ -11,7 +11,7 @@ import (
 // another member is unavailable and the closed revision stands still, the
 // dispatcher advances the group to the closed revision of its own members. The
 // group ends when the hub's position catches up with it.
-type lane struct {
+type group struct {
 	members  []int
 	position int64 // like Hub.position, and at or above it
 	synced   *index
@@ -19,7 +19,7 @@ type lane struct {
 
 // groupKeyOf returns the key for a set of members. It is empty for a watcher
 // that needs all members, which never joins a group.
-func nameOf(members []int) string {
+func groupKeyOf(members []int) string {
 	name := make([]byte, 0, 2*len(members))
 	for _, m := range members {
 		name = append(name, byte(m>>8), byte(m))
@@ -29,14 +29,14 @@ func nameOf(members []int) string {
 
 // indexOf and positionOf return the index and position of a group, or those of
 // the hub if the group is nil.
-func (h *Hub) indexOf(l *lane) *index {
+func (h *Hub) indexOf(l *group) *index {
 	if l != nil {
 		return l.synced
 	}
 	return h.synced
 }
 
-func (h *Hub) positionOf(l *lane) int64 {
+func (h *Hub) positionOf(l *group) int64 {
 	if l != nil {
 		return l.position
 	}
@@ -46,7 +46,7 @@ func (h *Hub) positionOf(l *lane) int64 {
 // closedFor returns the closed revision of a watcher's members while groups
 // exist, and the overall closed revision otherwise.
 func (h *Hub) closedFor(w *watcher) int64 {
-	if w.lane == "" || !h.parted.Load() {
+	if w.groupKey == "" || !h.hasGroups.Load() {
 		return h.src.Closed()
 	}
 	return max(h.src.Closed(), h.src.ClosedOn(w.members))
@@ -54,23 +54,23 @@ func (h *Hub) closedFor(w *watcher) int64 {
 
 // formGroups moves the synced watchers that do not need all members into
 // groups, if the source is stuck.
-func (h *Hub) part() {
+func (h *Hub) formGroups() {
 	if !h.src.Stuck() {
 		return
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.partable == 0 {
+	if h.groupable == 0 {
 		return
 	}
 	for _, w := range h.synced.all() {
-		if w.lane == "" {
+		if w.groupKey == "" {
 			continue
 		}
-		if h.lanes[w.lane] == nil {
-			h.lanes[w.lane] = &lane{members: w.members, position: h.position.Load(), synced: newIndex()}
-			h.parted.Store(true)
-			h.made.Add(1)
+		if h.groups[w.groupKey] == nil {
+			h.groups[w.groupKey] = &group{members: w.members, position: h.position.Load(), synced: newIndex()}
+			h.hasGroups.Store(true)
+			h.groupsCreated.Add(1)
 		}
 		h.dropLocked(w)
 		h.syncLocked(w, w.next)
@@ -79,8 +79,8 @@ func (h *Hub) part() {
 
 // mergeGroupsLocked ends the groups that the hub reaches when it advances to
 // rev, and returns their watchers to the hub's index.
-func (h *Hub) reuniteLocked(rev int64) {
-	for name, l := range h.lanes {
+func (h *Hub) mergeGroupsLocked(rev int64) {
+	for name, l := range h.groups {
 		if l.position > rev {
 			continue
 		}
@@ -88,28 +88,28 @@ func (h *Hub) reuniteLocked(rev int64) {
 		for _, w := range ws {
 			h.dropLocked(w)
 		}
-		delete(h.lanes, name)
+		delete(h.groups, name)
 		for _, w := range ws {
 			h.syncLocked(w, max(w.next, l.position+1))
 		}
 	}
-	h.parted.Store(len(h.lanes) > 0)
+	h.hasGroups.Store(len(h.groups) > 0)
 }
 
 // stepGroups advances every group by one step and reports whether more events
 // are ready.
-func (h *Hub) stepLanes() (more bool, err error) {
-	if !h.parted.Load() {
+func (h *Hub) stepGroups() (more bool, err error) {
+	if !h.hasGroups.Load() {
 		return false, nil
 	}
 	h.mu.Lock()
-	lanes := make([]*lane, 0, len(h.lanes))
-	for _, l := range h.lanes {
-		lanes = append(lanes, l)
+	groups := make([]*group, 0, len(h.groups))
+	for _, l := range h.groups {
+		groups = append(groups, l)
 	}
 	h.mu.Unlock()
-	for _, l := range lanes { // only the dispatcher advances groups
-		further, err := h.stepLane(l)
+	for _, l := range groups { // only the dispatcher advances groups
+		further, err := h.stepGroup(l)
 		if err != nil {
 			return false, err
 		}
@@ -118,7 +118,7 @@ func (h *Hub) stepLanes() (more bool, err error) {
 	return more, nil
 }
 
-func (h *Hub) stepLane(l *lane) (more bool, err error) {
+func (h *Hub) stepGroup(l *group) (more bool, err error) {
 	from := l.position + 1
 	evs, next, err := h.src.SinceOn(l.members, from, dispatchEvents)
 	h.mu.Lock()
@@ -141,46 +141,46 @@ func (h *Hub) stepLane(l *lane) (more bool, err error) {
 	l.position = next - 1
 	for s := range h.waiting { // each stream checks its own progress
 		delete(h.waiting, s)
-		s.rouse()
+		s.wakeSender()
 	}
 	return next <= h.src.ClosedOn(l.members), nil
 }
 
 // positions records the revisions up to which events are queued for a stream's
 // synced watchers.
-type reach struct {
-	lanes    int64              // Hub.groupsCreated at the time
-	position int64              // the hub's position
-	each     map[*watcher]int64 // positions of grouped watchers; nil if there were no groups
+type positions struct {
+	groupsCreated int64              // Hub.groupsCreated at the time
+	position      int64              // the hub's position
+	grouped       map[*watcher]int64 // positions of grouped watchers; nil if there were no groups
 }
 
-func (r reach) of(w *watcher) int64 {
-	if at, ok := r.each[w]; ok {
+func (r positions) of(w *watcher) int64 {
+	if at, ok := r.grouped[w]; ok {
 		return at
 	}
 	return r.position
 }
 
 // joined records the position of a watcher that has just become synced.
-func (r reach) joined(w *watcher) {
-	if r.each != nil {
-		r.each[w] = w.sender.cursor - 1
+func (r positions) joined(w *watcher) {
+	if r.grouped != nil {
+		r.grouped[w] = w.sender.cursor - 1
 	}
 }
 
 // positions returns the current positions of a stream's synced watchers.
-func (h *Hub) reached(s *stream) reach {
-	lanes := h.made.Load() // Load this first, so that movedLocked notices any later group.
-	if !h.parted.Load() {
-		return reach{lanes: lanes, position: h.position.Load()}
+func (h *Hub) positions(s *stream) positions {
+	groups := h.groupsCreated.Load() // Load this first, so that movedLocked notices any later group.
+	if !h.hasGroups.Load() {
+		return positions{groupsCreated: groups, position: h.position.Load()}
 	}
 	s.scratch = s.snapshot(s.scratch[:0])
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	r := reach{lanes, h.position.Load(), map[*watcher]int64{}}
+	r := positions{groups, h.position.Load(), map[*watcher]int64{}}
 	for _, w := range s.scratch {
-		if w.synced && w.in != nil {
-			r.each[w] = w.in.position
+		if w.synced && w.group != nil {
+			r.grouped[w] = w.group.position
 		}
 	}
 	clear(s.scratch)
@@ -188,29 +188,29 @@ func (h *Hub) reached(s *stream) reach {
 }
 
 // lowest returns the lowest position of the stream's live, synced watchers.
-func (s *stream) lowest(r reach) int64 {
-	if len(r.each) == 0 {
+func (s *stream) lowest(r positions) int64 {
+	if len(r.grouped) == 0 {
 		return r.position
 	}
-	low := int64(none)
+	low := int64(noRevision)
 	s.eachLive(func(w *watcher) {
 		if !w.sender.behind {
 			low = min(low, r.of(w))
 		}
 	})
-	if low == none {
+	if low == noRevision {
 		return r.position
 	}
 	return low
 }
 
 // movedLocked reports whether a watcher may have advanced since r was taken.
-func (h *Hub) movedLocked(r reach) bool {
-	if h.made.Load() != r.lanes {
+func (h *Hub) movedLocked(r positions) bool {
+	if h.groupsCreated.Load() != r.groupsCreated {
 		return true
 	}
-	for w, at := range r.each {
-		if !w.synced || h.positionOf(w.in) != at {
+	for w, at := range r.grouped {
+		if !w.synced || h.positionOf(w.group) != at {
 			return true
 		}
 	}
@@ -220,18 +220,18 @@ func (h *Hub) movedLocked(r reach) bool {
 // catchUpGroup is like catchUp for a watcher that is behind its group. It reads
 // the events of the watcher's members, and delivers them to all lagging
 // watchers of the same members.
-func (s *stream) catchUpApart(w *watcher, limit int64) (worked bool, err error) {
+func (s *stream) catchUpGroup(w *watcher, limit int64) (worked bool, err error) {
 	from := w.sender.cursor
-	evs, next, err := s.hub.src.SinceOn(w.members, from, pieceEvents)
+	evs, next, err := s.hub.src.SinceOn(w.members, from, chunkEvents)
 	switch {
 	case errors.Is(err, mergedlog.ErrEvicted):
-		s.await(func(o *watcher) bool {
-			return o.lane == w.lane && o.sender.cursor >= from && o.sender.cursor <= s.hub.closedFor(w)
+		s.setAsideForReplay(func(o *watcher) bool {
+			return o.groupKey == w.groupKey && o.sender.cursor >= from && o.sender.cursor <= s.hub.closedFor(w)
 		})
 		s.replaySoon()
 		return true, nil
 	case err != nil:
-		s.hub.end(s.hub.terminal(err))
+		s.hub.end(s.hub.terminalError(err))
 		return false, s.finish()
 	}
 	next = min(next, limit+1)
@@ -239,17 +239,17 @@ func (s *stream) catchUpApart(w *watcher, limit int64) (worked bool, err error) 
 		s.rejoin()
 		return false, nil
 	}
-	var mates []*watcher
+	var peers []*watcher
 	for _, o := range s.behind {
-		if o.lane == w.lane && o.sender.cursor >= from {
-			mates = append(mates, o)
+		if o.groupKey == w.groupKey && o.sender.cursor >= from {
+			peers = append(peers, o)
 		}
 	}
-	for _, o := range mates {
+	for _, o := range peers {
 		own := slices.DeleteFunc(slices.Clone(since(evs, o.sender.cursor)), func(ev *mergedlog.Event) bool { return !o.keys().Overlaps(ev.Keys()) })
 		if n := slices.IndexFunc(own, func(ev *mergedlog.Event) bool { return ev.Unread != nil }); n >= 0 {
-			s.await(func(b *watcher) bool { return b == o })
-			s.gathering = now
+			s.setAsideForReplay(func(b *watcher) bool { return b == o })
+			s.replayTimer = immediately
 			continue
 		}
 		own = own[:len(own)-len(since(own, next))]

@@ -33,25 +33,25 @@ type Hub struct {
 	src  Source
 	opts Options
 
-	position atomic.Int64 // events up to it are queued for the synced watchers
-	parted   atomic.Bool  // groups is not empty
-	made     atomic.Int64
-	events   atomic.Uint64
-	outage   syncutil.Outages[*replay] // failures to read history
+	position      atomic.Int64 // events up to it are queued for the synced watchers
+	hasGroups     atomic.Bool  // groups is not empty
+	groupsCreated atomic.Int64
+	events        atomic.Uint64
+	outage        syncutil.Outages[*replay] // failures to read history
 
-	mu       sync.Mutex
-	synced   *index
-	partable int              // watchers in synced that do not need all members
-	lanes    map[string]*lane // watchers ahead of position, by groupKey
-	watchers int
-	waiting  map[*stream]int64 // streams to wake when position reaches a revision
-	behind   map[*stream]int64 // lowest revision that each stream's lagging watchers need
+	mu        sync.Mutex
+	synced    *index
+	groupable int               // watchers in synced that do not need all members
+	groups    map[string]*group // watchers ahead of position, by groupKey
+	watchers  int
+	waiting   map[*stream]int64 // streams to wake when position reaches a revision
+	behind    map[*stream]int64 // lowest revision that each stream's lagging watchers need
 
 	stop    sync.Once
 	err     error         // why done was closed
 	done    chan struct{} // closed when the hub ends
 	stopped chan struct{} // closed when the dispatcher has returned
-	woken   chan struct{} // wakes the dispatcher although the log has not moved
+	wake    chan struct{} // wakes the dispatcher although the log has not moved
 }
 
 var _ pb.WatchServer = (*Hub)(nil)
@@ -62,15 +62,15 @@ func New(src Source, opts Options) *Hub {
 		src:     src,
 		opts:    opts.withDefaults(),
 		synced:  newIndex(),
-		lanes:   map[string]*lane{},
+		groups:  map[string]*group{},
 		waiting: map[*stream]int64{},
 		behind:  map[*stream]int64{},
 		done:    make(chan struct{}),
 		stopped: make(chan struct{}),
-		woken:   make(chan struct{}, 1),
+		wake:    make(chan struct{}, 1),
 	}
 	h.position.Store(src.Closed())
-	h.needs()
+	h.reportNeeds()
 	go h.dispatch()
 	return h
 }
@@ -79,7 +79,7 @@ func New(src Source, opts Options) *Hub {
 // whose client does not read ends only with the client's context. Close is
 // idempotent.
 func (h *Hub) Close() {
-	h.end(h.terminal(ErrClosed)) // the source may just have ended with its own error
+	h.end(h.terminalError(ErrClosed)) // the source may just have ended with its own error
 	<-h.stopped
 }
 
@@ -89,7 +89,7 @@ func (h *Hub) Stats() (watchers, lagging int, events uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	synced := h.synced.len()
-	for _, l := range h.lanes {
+	for _, l := range h.groups {
 		synced += l.synced.len()
 	}
 	return h.watchers, h.watchers - synced, h.events.Load()
@@ -99,7 +99,7 @@ func (h *Hub) Stats() (watchers, lagging int, events uint64) {
 func (h *Hub) Wants(evs []*mergedlog.Event) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, l := range h.lanes {
+	for _, l := range h.groups {
 		if slices.ContainsFunc(evs, l.synced.wants) {
 			return true
 		}
@@ -116,7 +116,7 @@ func (h *Hub) end(err error) {
 
 // header returns a response header for rev, and records rev as returned.
 func (h *Hub) header(rev int64) *pb.ResponseHeader {
-	h.src.Tell(rev)
+	h.src.RecordReturned(rev)
 	hd := h.src.Header()
 	hd.Revision = rev
 	return hd
@@ -124,7 +124,7 @@ func (h *Hub) header(rev int64) *pb.ResponseHeader {
 
 // Wake makes the dispatcher check its source again. Call it when the source
 // becomes stuck.
-func (h *Hub) Look() { syncutil.Wake(h.woken) }
+func (h *Hub) Wake() { syncutil.Wake(h.wake) }
 
 // dispatch follows the source until the hub ends.
 func (h *Hub) dispatch() {
@@ -140,21 +140,21 @@ func (h *Hub) dispatch() {
 			var err error
 			more, err = h.step()
 			if err == nil && !more {
-				h.part()
-				more, err = h.stepLanes()
+				h.formGroups()
+				more, err = h.stepGroups()
 			}
 			if err != nil {
-				h.end(h.terminal(err))
+				h.end(h.terminalError(err))
 				return
 			}
 			h.src.Passed(h.position.Load())
-			h.needs()
+			h.reportNeeds()
 		}
 		select {
 		case <-moved:
-		case <-h.woken:
+		case <-h.wake:
 		case <-h.src.Done():
-			h.end(h.terminal(h.src.Err()))
+			h.end(h.terminalError(h.src.Err()))
 			return
 		case <-h.done:
 			return
@@ -163,7 +163,7 @@ func (h *Hub) dispatch() {
 }
 
 // terminalError returns the source's error if it has ended, and err otherwise.
-func (h *Hub) terminal(err error) error {
+func (h *Hub) terminalError(err error) error {
 	if own := h.src.Err(); own != nil {
 		return own
 	}
@@ -187,7 +187,7 @@ func (h *Hub) step() (more bool, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if next > from {
-		h.reuniteLocked(next - 1)
+		h.mergeGroupsLocked(next - 1)
 	}
 	h.deliverLocked(h.synced, evs, next-1)
 	h.advanceLocked(next - 1)
@@ -199,7 +199,7 @@ func (h *Hub) step() (more bool, err error) {
 func (h *Hub) skip() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.synced.len() > 0 || len(h.lanes) > 0 {
+	if h.synced.len() > 0 || len(h.groups) > 0 {
 		return false
 	}
 	h.advanceLocked(h.src.Closed())
@@ -229,7 +229,7 @@ func (h *Hub) overrun(from int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	to := h.src.Closed()
-	h.reuniteLocked(to)
+	h.mergeGroupsLocked(to)
 	for _, w := range h.synced.all() {
 		if w.next <= to {
 			h.fallBehindLocked(w, max(w.next, from))
@@ -240,15 +240,15 @@ func (h *Hub) overrun(from int64) {
 
 func (h *Hub) fallBehindLocked(w *watcher, cursor int64) {
 	h.dropLocked(w)
-	h.fellLocked(w.stream, cursor)
+	h.trackBehindLocked(w.stream, cursor)
 	w.stream.enqueue(item{kind: itemBehind, w: w, rev: cursor})
 }
 
 // trackBehindLocked records that an item is about to be queued that puts a
 // watcher behind from cursor on.
-func (h *Hub) fellLocked(s *stream, cursor int64) {
-	s.fell.items++
-	s.fell.lowest = min(s.fell.lowest, cursor)
+func (h *Hub) trackBehindLocked(s *stream, cursor int64) {
+	s.queuedBehind.items++
+	s.queuedBehind.lowest = min(s.queuedBehind.lowest, cursor)
 	if low, ok := h.behind[s]; !ok || cursor < low {
 		h.behind[s] = cursor
 	}
@@ -257,24 +257,24 @@ func (h *Hub) fellLocked(s *stream, cursor int64) {
 // reportBehind records the lowest revision that a stream's watchers need, or
 // noRevision. items is the number of items counted by trackBehindLocked that
 // the sender has processed since its last report.
-func (h *Hub) noted(s *stream, lowest int64, items int) {
+func (h *Hub) reportBehind(s *stream, lowest int64, items int) {
 	h.mu.Lock()
-	s.fell.items -= items
-	if s.fell.items == 0 {
-		s.fell.lowest = none
+	s.queuedBehind.items -= items
+	if s.queuedBehind.items == 0 {
+		s.queuedBehind.lowest = noRevision
 	}
-	lowest = min(lowest, s.fell.lowest)
-	if lowest == none || s.ended {
+	lowest = min(lowest, s.queuedBehind.lowest)
+	if lowest == noRevision || s.ended {
 		delete(h.behind, s)
 	} else {
 		h.behind[s] = lowest
 	}
 	h.mu.Unlock()
-	h.needs()
+	h.reportNeeds()
 }
 
 // reportNeeds passes the lowest revision that any watcher needs to the source.
-func (h *Hub) needs() {
+func (h *Hub) reportNeeds() {
 	h.mu.Lock()
 	lowest := h.position.Load() + 1
 	for _, low := range h.behind {
@@ -294,7 +294,7 @@ func (h *Hub) advanceLocked(rev int64) {
 	for s, want := range h.waiting {
 		if rev >= want {
 			delete(h.waiting, s)
-			s.rouse()
+			s.wakeSender()
 		}
 	}
 }
@@ -305,8 +305,8 @@ func (h *Hub) await(s *stream, rev int64) {
 	h.src.Await(rev)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.position.Load() >= rev || h.movedLocked(s.reached) {
-		s.rouse()
+	if h.position.Load() >= rev || h.movedLocked(s.positions) {
+		s.wakeSender()
 		return
 	}
 	if lowest, ok := h.waiting[s]; !ok || rev < lowest {
@@ -319,7 +319,7 @@ func (h *Hub) await(s *stream, rev int64) {
 func (h *Hub) create(w *watcher, start int64) bool {
 	keys := w.keys()
 	w.members = h.src.MembersOf(keys)
-	w.lane = nameOf(w.members)
+	w.groupKey = groupKeyOf(w.members)
 	h.src.Follow(keys)
 	var covered int64
 	if start == 0 {
@@ -340,18 +340,18 @@ func (h *Hub) register(w *watcher, start, covered int64) bool {
 	if w.stream.ended {
 		return false
 	}
-	w.floor, w.bare = start, h.src.Compacted()
-	told := max(h.src.Told(), covered) // at least w.compacted
-	created := item{kind: itemCreated, w: w, resp: &pb.WatchResponse{Header: h.header(told), WatchId: w.id, Created: true}}
+	w.floor, w.compacted = start, h.src.Compacted()
+	returned := max(h.src.Returned(), covered) // at least w.compacted
+	created := item{kind: itemCreated, w: w, resp: &pb.WatchResponse{Header: h.header(returned), WatchId: w.id, Created: true}}
 	w.registered = true
 	h.watchers++
 	if start == 0 { // deliver everything above the header's revision
-		w.floor, start = told, told+1
+		w.floor, start = returned, returned+1
 	}
-	synced := start > h.positionOf(h.lanes[w.lane]) && start >= w.bare
+	synced := start > h.positionOf(h.groups[w.groupKey]) && start >= w.compacted
 	if !synced {
 		created.rev = start
-		h.fellLocked(w.stream, start)
+		h.trackBehindLocked(w.stream, start)
 	}
 	w.stream.enqueue(created)
 	if synced {
@@ -365,22 +365,22 @@ func (h *Hub) register(w *watcher, start, covered int64) bool {
 func (h *Hub) syncLocked(w *watcher, next int64) {
 	w.next = next
 	w.synced = true
-	w.in = h.lanes[w.lane]
-	h.indexOf(w.in).add(w)
-	if w.in == nil && w.lane != "" {
-		if h.partable++; h.src.Stuck() {
-			syncutil.Wake(h.woken)
+	w.group = h.groups[w.groupKey]
+	h.indexOf(w.group).add(w)
+	if w.group == nil && w.groupKey != "" {
+		if h.groupable++; h.src.Stuck() {
+			syncutil.Wake(h.wake)
 		}
 	}
 }
 
 // dropLocked removes a synced watcher from its index.
 func (h *Hub) dropLocked(w *watcher) {
-	h.indexOf(w.in).remove(w)
-	if w.in == nil && w.lane != "" {
-		h.partable--
+	h.indexOf(w.group).remove(w)
+	if w.group == nil && w.groupKey != "" {
+		h.groupable--
 	}
-	w.synced, w.in = false, nil
+	w.synced, w.group = false, nil
 }
 
 // join syncs the watchers in behind that have caught up with the dispatcher,
@@ -391,11 +391,11 @@ func (h *Hub) join(s *stream, behind []*watcher) []*watcher {
 	left := behind[:0]
 	for _, w := range behind {
 		switch {
-		case w.gone.Load():
+		case w.canceled.Load():
 			s.caughtUp(w)
-		case w.sender.cursor > h.positionOf(h.lanes[w.lane]):
+		case w.sender.cursor > h.positionOf(h.groups[w.groupKey]):
 			s.caughtUp(w)
-			s.reached.joined(w)
+			s.positions.joined(w)
 			h.syncLocked(w, w.sender.cursor)
 		default:
 			w.sender.place = len(left)
@@ -429,7 +429,7 @@ func (h *Hub) removeLocked(w *watcher) {
 func (h *Hub) cancel(w *watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	w.gone.Store(true)
+	w.canceled.Store(true)
 	h.removeLocked(w)
 }
 
@@ -443,5 +443,5 @@ func (h *Hub) leave(s *stream) {
 		h.removeLocked(w)
 	}
 	h.mu.Unlock()
-	h.needs()
+	h.reportNeeds()
 }

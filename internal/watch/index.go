@@ -11,21 +11,21 @@ import (
 
 // maxScanRanges is the number of ranges up to which a linear scan beats the
 // interval tree, which allocates on each lookup.
-const fewRanges = 16
+const maxScanRanges = 16
 
 // index finds the watchers of a key. Watchers of the same range share a bucket,
 // so an event is matched once per range however many watch it. An index is not
 // safe for concurrent use.
 type index struct {
-	points  map[string]*group
+	points  map[string]*bucket
 	tree    adt.IntervalTree // of the buckets in ranges
-	ranges  []*group
-	matched []*group // result of the current call of match
+	ranges  []*bucket
+	matched []*bucket // result of the current call of match
 	watches int
 }
 
 // bucket holds the watchers of one range.
-type group struct {
+type bucket struct {
 	key, end []byte // in etcd's convention
 	place    int    // index in index.ranges; -1 for a single key
 	watchers []*watcher
@@ -33,34 +33,34 @@ type group struct {
 }
 
 func newIndex() *index {
-	return &index{points: map[string]*group{}, tree: adt.NewIntervalTree()}
+	return &index{points: map[string]*bucket{}, tree: adt.NewIntervalTree()}
 }
 
 func (x *index) len() int { return x.watches }
 
 // add inserts a watcher, which must not be in any index.
 func (x *index) add(w *watcher) {
-	g := x.group(w)
-	w.group, w.place = g, len(g.watchers)
+	g := x.bucket(w)
+	w.bucket, w.place = g, len(g.watchers)
 	g.watchers = append(g.watchers, w)
 	x.watches++
 }
 
 // bucket finds or creates the bucket of w's range.
-func (x *index) group(w *watcher) *group {
+func (x *index) bucket(w *watcher) *bucket {
 	if len(w.end) == 0 {
 		g := x.points[string(w.key)]
 		if g == nil {
-			g = &group{key: w.key, place: -1}
+			g = &bucket{key: w.key, place: -1}
 			x.points[string(w.key)] = g
 		}
 		return g
 	}
 	ivl := interval(w.key, w.end)
 	if found := x.tree.Find(ivl); found != nil {
-		return found.Val.(*group)
+		return found.Val.(*bucket)
 	}
-	g := &group{key: w.key, end: w.end, place: len(x.ranges)}
+	g := &bucket{key: w.key, end: w.end, place: len(x.ranges)}
 	x.tree.Insert(ivl, g)
 	x.ranges = append(x.ranges, g)
 	return g
@@ -69,20 +69,20 @@ func (x *index) group(w *watcher) *group {
 // remove removes a watcher. The last watcher of its bucket takes its place, so
 // a backward loop over a bucket may remove the watcher that it visits.
 func (x *index) remove(w *watcher) {
-	g := w.group
+	g := w.bucket
 	last := len(g.watchers) - 1
 	g.watchers[w.place] = g.watchers[last]
 	g.watchers[w.place].place = w.place
 	g.watchers[last] = nil
 	g.watchers = g.watchers[:last]
-	w.group = nil
+	w.bucket = nil
 	x.watches--
 	if last == 0 {
 		x.drop(g)
 	}
 }
 
-func (x *index) drop(g *group) {
+func (x *index) drop(g *bucket) {
 	if g.place < 0 {
 		delete(x.points, string(g.key))
 		return
@@ -98,21 +98,21 @@ func (x *index) drop(g *group) {
 // match distributes events to the buckets that watch their keys, and returns
 // the buckets that got any. The caller must call take on each before the next
 // call of match.
-func (x *index) match(evs []*mergedlog.Event) []*group {
+func (x *index) match(evs []*mergedlog.Event) []*bucket {
 	clear(x.matched)
 	x.matched = x.matched[:0]
 	for _, ev := range evs {
 		key := ev.Kv.Key
 		if keys := ev.Keys(); !keys.Single() {
-			x.eachIn(keys, func(g *group) { x.hit(g, ev) })
+			x.eachIn(keys, func(g *bucket) { x.hit(g, ev) })
 			continue
 		}
 		if g := x.points[string(key)]; g != nil {
 			x.hit(g, ev)
 		}
-		if len(x.ranges) > fewRanges {
+		if len(x.ranges) > maxScanRanges {
 			x.tree.Visit(adt.NewBytesAffinePoint(key), func(n *adt.IntervalValue) bool {
-				x.hit(n.Val.(*group), ev)
+				x.hit(n.Val.(*bucket), ev)
 				return true
 			})
 			continue
@@ -131,20 +131,20 @@ func (x *index) wants(ev *mergedlog.Event) (yes bool) {
 	keys := ev.Keys()
 	switch {
 	case !keys.Single():
-		x.eachIn(keys, func(*group) { yes = true })
+		x.eachIn(keys, func(*bucket) { yes = true })
 		return yes
 	case x.points[string(keys.Key)] != nil:
 		return true
-	case len(x.ranges) > fewRanges:
+	case len(x.ranges) > maxScanRanges:
 		return x.tree.Intersects(adt.NewBytesAffinePoint(keys.Key))
 	}
-	return slices.ContainsFunc(x.ranges, func(g *group) bool { return g.contains(keys.Key) })
+	return slices.ContainsFunc(x.ranges, func(g *bucket) bool { return g.contains(keys.Key) })
 }
 
 // eachIn calls f for each bucket that overlaps a range. It scans all buckets,
 // which is acceptable because only some unread events cover a range, and those
 // are rare.
-func (x *index) eachIn(keys keyspace.Range, f func(g *group)) {
+func (x *index) eachIn(keys keyspace.Range, f func(g *bucket)) {
 	for _, g := range x.points {
 		if keys.Contains(g.key) {
 			f(g)
@@ -157,7 +157,7 @@ func (x *index) eachIn(keys keyspace.Range, f func(g *group)) {
 	}
 }
 
-func (x *index) hit(g *group, ev *mergedlog.Event) {
+func (x *index) hit(g *bucket, ev *mergedlog.Event) {
 	if len(g.events) == 0 {
 		x.matched = append(x.matched, g)
 	}
@@ -165,14 +165,14 @@ func (x *index) hit(g *group, ev *mergedlog.Event) {
 }
 
 // take returns and clears the events that match found.
-func (g *group) take() []*mergedlog.Event {
+func (g *bucket) take() []*mergedlog.Event {
 	evs := g.events
 	g.events = nil
 	return evs
 }
 
 // contains reports whether a key is in the bucket's range.
-func (g *group) contains(key []byte) bool {
+func (g *bucket) contains(key []byte) bool {
 	return keyspace.RangeOf(g.key, g.end).Contains(key)
 }
 

@@ -113,7 +113,7 @@ func TestProgressIsAnsweredThoughItIsAskedForAgain(t *testing.T) {
 	f.src.set(func(f *fakeSource) { f.held = true })
 	first := f.src.commit(put("k", "v"))
 	for rev := first; rev < first+10; rev = f.src.commit(put("k", "v")) {
-		f.src.set(func(f *fakeSource) { f.told = rev })
+		f.src.set(func(f *fakeSource) { f.returned = rev })
 		c.send(progressReq())
 		time.Sleep(time.Millisecond)
 		f.src.closeAt(rev - 1)
@@ -131,7 +131,7 @@ func TestProgressAskedForWhileAnotherWaits(t *testing.T) {
 		f.src.set(func(f *fakeSource) { f.held = true })
 		for range 2 {
 			rev := f.src.commit(put("k", "v"))
-			f.src.set(func(f *fakeSource) { f.told = rev })
+			f.src.set(func(f *fakeSource) { f.returned = rev })
 			c.send(progressReq())
 			synctest.Wait()
 		}

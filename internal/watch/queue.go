@@ -17,7 +17,7 @@ const (
 	itemEvents   itemKind = iota // send events to w; afterwards it has everything up to rev
 	itemBehind                   // w is behind from rev on
 	itemCreated                  // send resp; if rev > 0, w is behind from rev on
-	itemAnswer                   // send resp, which concerns no watcher
+	itemResponse                 // send resp, which concerns no watcher
 	itemCanceled                 // send resp and forget w
 	itemProgress                 // progress request; rev was the returned revision then
 )
@@ -48,7 +48,7 @@ const (
 	// itemOverhead is charged for each item in addition to its events.
 	itemOverhead = 96
 	// maxReusedItems is the largest capacity of an item slice that is reused.
-	keepItems = 4096
+	maxReusedItems = 4096
 )
 
 // queue holds the items that wait for a stream's sender. It is safe for any
@@ -95,17 +95,17 @@ func (q *queue) enqueue(it item) {
 func (q *queue) pushLocked(it item) {
 	q.items = append(q.items, it)
 	if len(q.items) == 1 {
-		q.rouse()
+		q.wakeSender()
 	}
 }
 
 // wakeSender makes the consumer check its stream again.
-func (q *queue) rouse() { syncutil.Wake(q.wake) }
+func (q *queue) wakeSender() { syncutil.Wake(q.wake) }
 
 // take returns all queued items. The slice is valid until the next call.
 func (q *queue) take() []item {
 	clear(q.taken)
-	if cap(q.taken) > keepItems {
+	if cap(q.taken) > maxReusedItems {
 		q.taken = nil
 	}
 	q.mu.Lock()

@@ -19,14 +19,14 @@ const (
 	// replayDelay is how long a replay waits for more watchers that need
 	// similar history. They tend to arrive together, and separate replays would
 	// take longer.
-	gatherReplay = 10 * time.Millisecond
+	replayDelay = 10 * time.Millisecond
 	// nearDivisor decides which watchers share a replay: those whose cursor is
 	// in its first 1/nearDivisor. They have to wait while the revisions before
 	// their cursor are read.
-	farShare = 4
+	nearDivisor = 4
 	// The pause after a failed replay doubles from minReplayPause to
 	// maxReplayPause.
-	replayPause    = 50 * time.Millisecond
+	minReplayPause = 50 * time.Millisecond
 	maxReplayPause = 2 * time.Second
 )
 
@@ -34,10 +34,10 @@ const (
 // the same revisions or watch the same single key. The sender owns all fields
 // except those that stream.read uses.
 type replay struct {
-	keys     []keyspace.Range // the watchers' ranges
-	alone    bool             // it uses Source.ReplayKey
-	from, to int64
-	stop     context.CancelFunc
+	keys      []keyspace.Range // the watchers' ranges
+	singleKey bool             // it uses Source.ReplayKey
+	from, to  int64
+	stop      context.CancelFunc
 
 	watchers []*watcher
 	index    *index // of watchers
@@ -46,42 +46,42 @@ type replay struct {
 
 // chunk is what a replay passes to the sender: events with revisions below
 // next, or the end of the replay.
-type piece struct {
-	of     *replay
-	events []*mergedlog.Event
-	next   int64
-	done   bool
-	refuse bool // with done: the key must be replayed as a range
-	err    *CompactedError
+type chunk struct {
+	replay   *replay
+	events   []*mergedlog.Event
+	next     int64
+	done     bool
+	fallback bool // with done: the key must be replayed as a range
+	err      *CompactedError
 }
 
 // awaitReplay sets aside the watchers below the log's floor and schedules a
 // replay for them.
 func (s *stream) awaitReplay(floor int64) {
-	s.await(func(w *watcher) bool { return w.sender.cursor < floor })
+	s.setAsideForReplay(func(w *watcher) bool { return w.sender.cursor < floor })
 	s.replaySoon()
 }
 
 // replayUnread sets aside the watchers that need an unread event at revision
 // from, and schedules an immediate replay.
-func (s *stream) awaitReading(evs []*mergedlog.Event, from int64) {
+func (s *stream) replayUnread(evs []*mergedlog.Event, from int64) {
 	for _, ev := range evs {
 		if ev.Rev == from && ev.Unread != nil {
-			s.await(func(w *watcher) bool { return w.lacks(ev, from) })
+			s.setAsideForReplay(func(w *watcher) bool { return w.lacks(ev, from) })
 		}
 	}
-	s.gathering = now // the replay is short, and later watchers would need other revisions
+	s.replayTimer = immediately // the replay is short, and later watchers would need other revisions
 }
 
 // immediately is a timer channel that is always ready.
-var now = func() <-chan time.Time {
+var immediately = func() <-chan time.Time {
 	c := make(chan time.Time)
 	close(c)
 	return c
 }()
 
 // setAsideForReplay queues the matching watchers in s.behind for a replay.
-func (s *stream) await(which func(w *watcher) bool) {
+func (s *stream) setAsideForReplay(which func(w *watcher) bool) {
 	for _, w := range slices.Backward(s.behind) {
 		// backward, because setAside swaps in the last watcher
 		if !which(w) {
@@ -89,27 +89,27 @@ func (s *stream) await(which func(w *watcher) bool) {
 		}
 		s.setAside(w)
 		if w.keys().Single() {
-			s.keysOf = append(s.keysOf, w)
+			s.keyWaiters = append(s.keyWaiters, w)
 		} else {
-			s.replayOf = append(s.replayOf, w)
+			s.rangeWaiters = append(s.rangeWaiters, w)
 		}
 	}
 }
 
 // replaySoon schedules replays to start after replayDelay.
 func (s *stream) replaySoon() {
-	if s.gathering == nil {
-		s.gathering = time.After(gatherReplay)
+	if s.replayTimer == nil {
+		s.replayTimer = time.After(replayDelay)
 	}
 }
 
 // startKeyReplays starts waiting single-key replays, up to maxKeyReplays.
-func (s *stream) startKeys() {
-	for len(s.keyReplays) > 0 && s.keysRead < maxKeyReplays {
+func (s *stream) startKeyReplays() {
+	for len(s.keyReplays) > 0 && s.runningKeyReplays < maxKeyReplays {
 		r := s.keyReplays[0]
 		s.keyReplays[0], s.keyReplays = nil, s.keyReplays[1:]
 		if r.live > 0 {
-			s.keysRead++
+			s.runningKeyReplays++
 			s.start(r)
 		}
 	}
@@ -117,7 +117,7 @@ func (s *stream) startKeys() {
 
 // startReplays starts waiting range replays, up to maxReplays.
 func (s *stream) startReplays() {
-	for len(s.replays)-s.keysRead < maxReplays {
+	for len(s.replays)-s.runningKeyReplays < maxReplays {
 		r := s.nextReplay()
 		if r == nil {
 			return
@@ -138,23 +138,23 @@ func (s *stream) start(r *replay) {
 
 // planKeyReplays creates one replay for each key with waiting single-key
 // watchers.
-func (s *stream) groupKeys() {
+func (s *stream) planKeyReplays() {
 	of := map[string]*replay{}
-	for _, w := range s.keysOf {
-		if w.gone.Load() {
+	for _, w := range s.keyWaiters {
+		if w.canceled.Load() {
 			continue
 		}
 		r := of[string(w.key)]
 		if r == nil {
-			r = &replay{alone: true, from: w.sender.cursor, to: s.replayTo(w), index: newIndex()}
+			r = &replay{singleKey: true, from: w.sender.cursor, to: s.replayTo(w), index: newIndex()}
 			of[string(w.key)] = r
 			s.keyReplays = append(s.keyReplays, r)
 		}
 		r.from = min(r.from, w.sender.cursor)
 		r.add(w)
 	}
-	clear(s.keysOf)
-	s.keysOf = s.keysOf[:0]
+	clear(s.keyWaiters)
+	s.keyWaiters = s.keyWaiters[:0]
 }
 
 // replayTo returns the revision up to which a watcher is replayed. Events in
@@ -170,31 +170,31 @@ func (s *stream) replayTo(w *watcher) int64 {
 // and all others near it. It returns nil if none is waiting.
 func (s *stream) nextReplay() *replay {
 	var first *watcher
-	for _, w := range s.replayOf {
-		if !w.gone.Load() && (first == nil || w.sender.cursor < first.sender.cursor) {
+	for _, w := range s.rangeWaiters {
+		if !w.canceled.Load() && (first == nil || w.sender.cursor < first.sender.cursor) {
 			first = w
 		}
 	}
 	if first == nil {
-		s.replayOf = nil
+		s.rangeWaiters = nil
 		return nil
 	}
 	from := first.sender.cursor
 	r := &replay{from: from, to: s.replayTo(first), index: newIndex()}
-	apart := r.to > s.hub.src.Closed() // revisions above Closed are closed only for first's group
-	near := from + max((r.to-from)/farShare, pieceEvents)
-	left := s.replayOf[:0]
-	for _, w := range s.replayOf {
+	aboveClosed := r.to > s.hub.src.Closed() // revisions above Closed are closed only for first's group
+	near := from + max((r.to-from)/nearDivisor, chunkEvents)
+	left := s.rangeWaiters[:0]
+	for _, w := range s.rangeWaiters {
 		switch {
-		case w.gone.Load():
-		case w.sender.cursor <= near && (!apart || w.lane == first.lane):
+		case w.canceled.Load():
+		case w.sender.cursor <= near && (!aboveClosed || w.groupKey == first.groupKey):
 			r.add(w)
 		default:
 			left = append(left, w)
 		}
 	}
-	clear(s.replayOf[len(left):])
-	s.replayOf = left
+	clear(s.rangeWaiters[len(left):])
+	s.rangeWaiters = left
 	return r
 }
 
@@ -223,26 +223,26 @@ func (s *stream) read(ctx context.Context, r *replay) {
 		if len(evs) == 0 {
 			return nil
 		}
-		p := piece{of: r, events: evs, next: from}
+		p := chunk{replay: r, events: evs, next: from}
 		evs, bytes = nil, 0
-		return s.hand(p)
+		return s.sendChunk(p)
 	}
 	outage := &s.hub.outage
-	goesOn := func() {
-		if outage.Ends(r) {
+	recovered := func() {
+		if outage.End(r) {
 			s.hub.opts.Logger.Info("history can be read again")
 		}
 	}
-	defer outage.Ends(r)
-	for pause := replayPause; ; {
-		refused := false
-		err := s.replay(ctx, r, from, &refused, func(more []*mergedlog.Event) error {
+	defer outage.End(r)
+	for pause := minReplayPause; ; {
+		fallback := false
+		err := s.replay(ctx, r, from, &fallback, func(more []*mergedlog.Event) error {
 			if len(more) == 0 {
 				return nil
 			}
-			goesOn()
+			recovered()
 			evs, from = append(evs, more...), more[len(more)-1].Rev+1
-			if bytes += int(sizeAll(more)); len(evs) < pieceEvents && bytes < s.hub.opts.MaxRequestBytes {
+			if bytes += int(sizeAll(more)); len(evs) < chunkEvents && bytes < s.hub.opts.MaxRequestBytes {
 				return nil
 			}
 			return flush()
@@ -253,14 +253,14 @@ func (s *stream) read(ctx context.Context, r *replay) {
 		compacted, overtaken := errors.AsType[*CompactedError](err)
 		if err == nil || ctx.Err() != nil || overtaken {
 			if err == nil {
-				goesOn()
+				recovered()
 			}
 			// A stopped replay also reports its end, because the sender counts
 			// running replays.
-			_ = s.hand(piece{of: r, next: r.to + 1, done: true, refuse: refused, err: compacted})
+			_ = s.sendChunk(chunk{replay: r, next: r.to + 1, done: true, fallback: fallback, err: compacted})
 			return
 		}
-		if outage.Begins(r) {
+		if outage.Begin(r) {
 			s.hub.opts.Logger.Warn("reading history for a watch failed; retrying", zap.Int64("revision", from), zap.Error(err))
 		}
 		select {
@@ -273,19 +273,19 @@ func (s *stream) read(ctx context.Context, r *replay) {
 
 // replay reads from the source. It sets fallback if a single key must be
 // replayed as a range.
-func (s *stream) replay(ctx context.Context, r *replay, from int64, refused *bool, fn func(evs []*mergedlog.Event) error) error {
-	if !r.alone {
+func (s *stream) replay(ctx context.Context, r *replay, from int64, fallback *bool, fn func(evs []*mergedlog.Event) error) error {
+	if !r.singleKey {
 		return s.hub.src.Replay(ctx, keyspace.SetOf(r.keys...), from, r.to, fn)
 	}
 	ok, err := s.hub.src.ReplayKey(ctx, r.keys[0].Key, from, r.to, fn)
-	*refused = !ok && err == nil
+	*fallback = !ok && err == nil
 	return err
 }
 
 // sendChunk passes a chunk to the sender, unless the stream ends first.
-func (s *stream) hand(p piece) error {
+func (s *stream) sendChunk(p chunk) error {
 	select {
-	case s.pieces <- p:
+	case s.chunks <- p:
 		return nil
 	case <-s.ctx.Done():
 		return s.ctx.Err()
@@ -293,28 +293,28 @@ func (s *stream) hand(p piece) error {
 }
 
 // handleChunk processes a chunk of a replay in the sender.
-func (s *stream) replayed(p piece) error {
-	r := p.of
+func (s *stream) handleChunk(p chunk) error {
+	r := p.replay
 	if !p.done {
 		return s.deliver(r.index, r.watchers, p.events, r.from, p.next)
 	}
 	delete(s.replays, r)
-	if r.alone {
-		s.keysRead--
+	if r.singleKey {
+		s.runningKeyReplays--
 	}
 	for _, w := range r.watchers {
 		w.sender.replay = nil
 		r.index.remove(w)
 		switch {
-		case w.gone.Load():
+		case w.canceled.Load():
 			continue
-		case p.refuse: // replay it with the ranges instead
-			s.replayOf = append(s.replayOf, w)
+		case p.fallback: // replay it with the ranges instead
+			s.rangeWaiters = append(s.rangeWaiters, w)
 			continue
 		case p.err == nil:
 			w.sender.cursor = max(w.sender.cursor, p.next)
 		case w.sender.cursor < max(p.err.Rev, s.hub.src.Compacted()):
-			if err := s.overtaken(w, max(p.err.Rev, s.hub.src.Compacted())); err != nil {
+			if err := s.cancelCompacted(w, max(p.err.Rev, s.hub.src.Compacted())); err != nil {
 				return err
 			}
 			continue
@@ -322,11 +322,11 @@ func (s *stream) replayed(p piece) error {
 		s.fallBehind(w, w.sender.cursor)
 	}
 	switch {
-	case p.refuse:
+	case p.fallback:
 		s.replaySoon()
-	case !r.alone:
+	case !r.singleKey:
 		s.startReplays()
 	}
-	s.startKeys()
+	s.startKeyReplays()
 	return nil
 }

@@ -78,7 +78,7 @@ func sharedReplays(t *testing.T, alone bool) {
 // TestReplaysWaitForNobodyFar: a watcher that lacks little is not kept waiting for one that lacks much.
 func TestReplaysWaitForNobodyFar(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const events = 4 * pieceEvents
+		const events = 4 * chunkEvents
 		f := setup(t, Options{})
 		for range events {
 			f.src.commit(put("k", "v"))
@@ -111,7 +111,7 @@ func TestReplaysWaitForNobodyFar(t *testing.T) {
 // TestReplaysAreFew: those who lack very different parts of history do not all have it read at once, and progress waits for all of them.
 func TestReplaysAreFew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const watchers, events = 3 * maxReplays, 8 * 3 * maxReplays * pieceEvents
+		const watchers, events = 3 * maxReplays, 8 * 3 * maxReplays * chunkEvents
 		f := setup(t, Options{})
 		for range events {
 			f.src.commit(put("k", ""))

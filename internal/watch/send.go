@@ -28,7 +28,7 @@ func (s *stream) send(broken <-chan error) error {
 	for {
 		busy, err := s.turn()
 		if err != nil {
-			return s.ending(err)
+			return s.streamError(err)
 		}
 		var again <-chan struct{}
 		if busy {
@@ -37,15 +37,15 @@ func (s *stream) send(broken <-chan error) error {
 		select {
 		case <-again:
 		case <-s.wake:
-		case <-s.gathering:
-			s.gathering = nil
-			s.groupKeys()
-			s.startKeys()
+		case <-s.replayTimer:
+			s.replayTimer = nil
+			s.planKeyReplays()
+			s.startKeyReplays()
 			s.startReplays()
-		case p := <-s.pieces:
-			err = s.replayed(p)
+		case p := <-s.chunks:
+			err = s.handleChunk(p)
 		case <-ticker.C:
-			s.tick, s.tickRev = true, s.hub.src.Told()
+			s.tick, s.tickRev = true, s.hub.src.Returned()
 			s.ticks++
 		case <-s.ctx.Done():
 			err = s.ctx.Err()
@@ -54,14 +54,14 @@ func (s *stream) send(broken <-chan error) error {
 			err = s.finish()
 		}
 		if err != nil {
-			return s.ending(err)
+			return s.streamError(err)
 		}
 	}
 }
 
 // streamError returns etcd's error if the client has gone away, and err
 // otherwise.
-func (s *stream) ending(err error) error {
+func (s *stream) streamError(err error) error {
 	if errors.Is(s.ctx.Err(), context.Canceled) || errors.Is(err, context.Canceled) {
 		return rpctypes.ErrGRPCWatchCanceled
 	}
@@ -81,8 +81,8 @@ func (s *stream) finish() error {
 	if compacted, ok := errors.AsType[*CompactedError](err); ok {
 		var failed error
 		s.eachLive(func(w *watcher) {
-			if failed == nil && max(w.floor, w.sender.resumes+1) < compacted.Rev {
-				failed = s.overtaken(w, compacted.Rev)
+			if failed == nil && max(w.floor, w.sender.resumeAfter+1) < compacted.Rev {
+				failed = s.cancelCompacted(w, compacted.Rev)
 			}
 		})
 		if failed != nil {
@@ -102,28 +102,28 @@ func (s *stream) turn() (busy bool, err error) {
 	defer s.report()
 	// Read this before take, so that the events up to these positions are among
 	// the items.
-	s.reached = s.hub.reached(s)
+	s.positions = s.hub.positions(s)
 	items := s.take()
 	for i := range items {
 		if err := s.process(&items[i]); err != nil {
 			return false, err
 		}
 	}
-	sent := s.lowest(s.reached)
-	gathered := s.asked && s.progressDue(sent)
-	if gathered {
-		err = s.gather(sent)
+	sent := s.lowest(s.positions)
+	aligning := s.progressWanted && s.progressDue(sent)
+	if aligning {
+		err = s.alignAndNotify(sent)
 	}
 	// Watchers in groups do not wait for the others to align, which may take as
 	// long as a member is unavailable.
-	if err == nil && (!gathered || s.asked && s.reached.each != nil) {
+	if err == nil && (!aligning || s.progressWanted && s.positions.grouped != nil) {
 		_, err = s.catchUp(noLimit)
 	}
-	if err == nil && s.asked && s.reached.each != nil {
-		err = s.answerEach()
+	if err == nil && s.progressWanted && s.positions.grouped != nil {
+		err = s.respondEach()
 	}
 	if err == nil && s.tick {
-		err = s.ticked(min(sent, s.lowest(s.reached)))
+		err = s.handleTick(min(sent, s.lowest(s.positions)))
 	}
 	return len(s.behind) > 0, err
 }
@@ -131,14 +131,14 @@ func (s *stream) turn() (busy bool, err error) {
 func (s *stream) process(it *item) (err error) {
 	defer s.sent(it)
 	if it.control() {
-		<-s.room
+		<-s.responseSlots
 	}
 	w := it.w
 	switch it.kind {
 	case itemEvents:
 		return s.sendEvents(w, it.events, it.rev)
 	case itemBehind:
-		s.taken++
+		s.behindProcessed++
 		s.fallBehind(w, it.rev)
 		return nil
 	case itemCreated:
@@ -146,11 +146,11 @@ func (s *stream) process(it *item) (err error) {
 		if err = s.grpc.Send(it.resp); err != nil || it.rev == 0 {
 			return err
 		}
-		s.taken++
-		if it.rev < w.bare {
+		s.behindProcessed++
+		if it.rev < w.compacted {
 			// Check this even if the log has not reached it.rev, or the watcher
 			// could become synced and never be canceled.
-			return s.overtaken(w, w.bare)
+			return s.cancelCompacted(w, w.compacted)
 		}
 		s.fallBehind(w, it.rev)
 		return nil
@@ -160,14 +160,14 @@ func (s *stream) process(it *item) (err error) {
 		}
 		return s.grpc.Send(it.resp)
 	case itemProgress:
-		if s.asked {
+		if s.progressWanted {
 			// A new request must not delay earlier ones, because clients may
 			// request progress continually.
-			s.askedNext = max(s.askedNext, it.rev)
+			s.nextProgressRev = max(s.nextProgressRev, it.rev)
 		} else {
-			s.asked, s.askedRev = true, it.rev
+			s.progressWanted, s.progressRev = true, it.rev
 		}
-		s.asks++
+		s.progressRequests++
 		return nil
 	default:
 		return s.grpc.Send(it.resp)
@@ -176,14 +176,14 @@ func (s *stream) process(it *item) (err error) {
 
 // sendEvents sends events to a watcher, which then has everything up to rev.
 func (s *stream) sendEvents(w *watcher, evs []*mergedlog.Event, rev int64) error {
-	for len(evs) > 0 && !w.gone.Load() && !w.sender.dead {
+	for len(evs) > 0 && !w.canceled.Load() && !w.sender.dead {
 		n := wholeRevisions(evs, s.hub.opts.MaxRequestBytes)
 		upTo := evs[n-1].Rev
 		if n == len(evs) {
 			upTo = rev
 		}
 		if own := w.events(evs[:n]); own != nil {
-			w.sender.notifyDue, w.sender.told, w.sender.resumes = false, upTo, own[len(own)-1].Kv.ModRevision
+			w.sender.notifyDue, w.sender.returned, w.sender.resumeAfter = false, upTo, own[len(own)-1].Kv.ModRevision
 			s.hub.events.Add(uint64(len(own)))
 			if err := s.respond(w, &pb.WatchResponse{Header: s.hub.header(upTo), WatchId: w.id, Events: own}); err != nil {
 				return err
@@ -205,14 +205,14 @@ func (s *stream) respond(w *watcher, r *pb.WatchResponse) error {
 // sent, are far enough to satisfy the pending progress request. As in etcd, a
 // request on a stream without watchers is dropped.
 func (s *stream) progressDue(sent int64) bool {
-	want, live := s.askedRev, false
+	want, live := s.progressRev, false
 	s.eachLive(func(w *watcher) {
 		live = true
 		want = max(want, w.floor)
 	})
 	switch {
 	case !live:
-		s.asked, s.askedNext = false, 0
+		s.progressWanted, s.nextProgressRev = false, 0
 	case sent < want:
 		s.hub.await(s, want)
 	default:
@@ -225,34 +225,34 @@ func (s *stream) progressDue(sent int64) bool {
 // synced ones are, and responds to the progress request at that revision. The
 // queue waits meanwhile. Draining it would advance the synced watchers, and on
 // a busy log all watchers might never be at one revision.
-func (s *stream) gather(sent int64) error {
+func (s *stream) alignAndNotify(sent int64) error {
 	for worked := true; worked; {
 		var err error
 		if worked, err = s.catchUp(sent); err != nil {
 			return err
 		}
 	}
-	synced := min(sent, s.lowest(s.reached)) // includes the watchers that have just become synced
-	rev, told := synced, s.askedRev
+	synced := min(sent, s.lowest(s.positions)) // includes the watchers that have just become synced
+	rev, returned := synced, s.progressRev
 	s.eachLive(func(w *watcher) {
-		told = max(told, w.floor, w.sender.told)
+		returned = max(returned, w.floor, w.sender.returned)
 		if w.sender.behind {
 			rev = min(rev, w.sender.cursor-1)
 		}
 	})
 	switch {
-	case rev >= told:
-		s.askedRev, s.askedNext = s.askedNext, 0
-		if s.asked = s.askedRev > rev; s.asked {
-			s.hub.await(s, s.askedRev)
+	case rev >= returned:
+		s.progressRev, s.nextProgressRev = s.nextProgressRev, 0
+		if s.progressWanted = s.progressRev > rev; s.progressWanted {
+			s.hub.await(s, s.progressRev)
 		}
 		// the next notification is no lower, even if watchers join
 		s.eachLive(func(w *watcher) { w.sender.notified(rev) })
 		return s.grpc.Send(s.progress(clientv3.InvalidWatchID, rev))
-	case synced < told:
+	case synced < returned:
 		// A watcher that has caught up is ahead of the dispatcher, or one is
 		// waiting for an unavailable member.
-		s.hub.await(s, told)
+		s.hub.await(s, returned)
 	}
 	return nil // a replay is running, and its chunks will wake the sender
 }
@@ -271,13 +271,13 @@ func (s *stream) eachLive(f func(w *watcher)) {
 
 // handleTick sends the periodic progress notifications once the watchers have
 // reached tickRev.
-func (s *stream) ticked(sent int64) error {
+func (s *stream) handleTick(sent int64) error {
 	if sent >= s.tickRev {
 		s.tick = false
 		return s.notify()
 	}
 	s.hub.await(s, s.tickRev)
-	if s.reached.each == nil {
+	if s.positions.grouped == nil {
 		return nil
 	}
 	return s.notify()
@@ -286,15 +286,15 @@ func (s *stream) ticked(sent int64) error {
 // respondEach responds to a progress request for each watcher that has reached
 // its revision, individually, while other watchers wait for an unavailable
 // member.
-func (s *stream) answerEach() (err error) {
+func (s *stream) respondEach() (err error) {
 	s.eachLive(func(w *watcher) {
 		st := &w.sender
-		at := s.reached.of(w)
-		if err != nil || st.behind || st.answered == s.asks || at < max(s.askedRev, w.floor, st.told) {
+		at := s.positions.of(w)
+		if err != nil || st.behind || st.lastRequest == s.progressRequests || at < max(s.progressRev, w.floor, st.returned) {
 			return
 		}
-		if at >= s.askedNext {
-			st.answered = s.asks
+		if at >= s.nextProgressRev {
+			st.lastRequest = s.progressRequests
 		} else if at == st.announced { // it has not advanced, and the latest request needs more
 			return
 		}
@@ -309,12 +309,12 @@ func (s *stream) answerEach() (err error) {
 // watchers that are not synced.
 func (s *stream) notify() (err error) {
 	s.eachLive(func(w *watcher) {
-		st, sent := &w.sender, s.reached.of(w)
-		if !w.notify || err != nil || sent < s.tickRev || st.ticked == s.ticks {
+		st, sent := &w.sender, s.positions.of(w)
+		if !w.notify || err != nil || sent < s.tickRev || st.lastTick == s.ticks {
 			return
 		}
-		st.ticked = s.ticks
-		if st.notifyDue && !st.behind && sent >= max(w.floor, st.told) {
+		st.lastTick = s.ticks
+		if st.notifyDue && !st.behind && sent >= max(w.floor, st.returned) {
 			st.notified(sent)
 			err = s.grpc.Send(s.progress(w.id, sent))
 		}

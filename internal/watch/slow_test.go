@@ -120,7 +120,7 @@ func TestReplayIsTriedAgain(t *testing.T) {
 		c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 2})
 		began := time.Now()
 		require.Equal(t, []string{"PUT k=2", "PUT k=3"}, c.events(2), "nothing is lost or doubled")
-		require.Equal(t, gatherReplay+7*replayPause, time.Since(began))
+		require.Equal(t, replayDelay+7*minReplayPause, time.Since(began))
 		synctest.Wait()
 		require.Len(t, logs.FilterMessageSnippet("reading history").All(), 1, "an outage is told once")
 		require.Len(t, logs.FilterMessageSnippet("can be read again").All(), 1)
@@ -211,14 +211,14 @@ func TestJoin(t *testing.T) {
 	f.src.set(func(f *fakeSource) { f.closed = 5 })
 	require.True(t, f.hub.skip())
 	require.EqualValues(t, 5, f.hub.position.Load())
-	s := &stream{queue: newQueue(1), hub: f.hub, lagging: newIndex(), fell: fell{lowest: none}}
+	s := &stream{queue: newQueue(1), hub: f.hub, lagging: newIndex(), queuedBehind: behindItems{lowest: noRevision}}
 	cursors := map[int64]bool{4: false, 5: false, 6: true, 7: true, 1: false}
 	for cursor := range cursors {
 		s.fallBehind(&watcher{stream: s, key: []byte("k"), id: cursor}, cursor)
 	}
 	gone := &watcher{stream: s, key: []byte("k"), id: 8}
 	s.fallBehind(gone, 8)
-	gone.gone.Store(true)
+	gone.canceled.Store(true)
 	s.behind = f.hub.join(s, s.behind)
 	require.Len(t, s.behind, 3)
 	require.Equal(t, 3, s.lagging.len())

@@ -20,10 +20,10 @@ type Source interface {
 	// Returned returns the highest revision that this process may have returned
 	// to a client, whether closed or not. It is at least Closed and Compacted.
 	// A watch without a start revision begins above it.
-	Told() int64
+	Returned() int64
 	// RecordReturned records that a revision is about to be returned to a
 	// client. It may be above Closed while a member is unavailable.
-	Tell(rev int64)
+	RecordReturned(rev int64)
 	// Await signals that a stream is waiting for a revision to close.
 	Await(rev int64)
 	// Compacted returns the compacted revision, or 0. Watches that start below

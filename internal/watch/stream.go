@@ -24,56 +24,56 @@ const (
 // maxPendingResponses limits a stream's requests whose response has not been
 // sent. clientv3 sends and handles responses in one goroutine, so a small limit
 // could deadlock both sides.
-const answersInFlight = 1 << 14
+const maxPendingResponses = 1 << 14
 
 // stream is one call of Watch, served by two goroutines. The receiver registers
 // and cancels watchers. The sender, which is the handler itself, sends all
 // responses. The dispatcher adds events to the queue.
 type stream struct {
 	queue
-	hub  *Hub
-	grpc pb.Watch_WatchServer
-	ctx  context.Context // the handler's
-	room chan struct{}   // semaphore for pending responses
+	hub           *Hub
+	grpc          pb.Watch_WatchServer
+	ctx           context.Context // the handler's
+	responseSlots chan struct{}   // semaphore for pending responses
 
 	// Guarded by Hub.mu.
-	ended bool // no more watchers can be registered
-	fell  fell
+	ended        bool // no more watchers can be registered
+	queuedBehind behindItems
 
 	watchersMu sync.Mutex
 	watchers   map[int64]*watcher // by id; only the receiver modifies it
 	nextID     int64              // owned by the receiver
 
 	// The sender owns the remaining fields.
-	behind     []*watcher // watchers that catch up from the log
-	lagging    *index     // index of behind
-	turnOf     int        // round-robin position in behind
-	asked      bool       // a progress request is pending
-	askedRev   int64      // lowest revision that satisfies it
-	askedNext  int64      // the same for later requests; 0 if there are none
-	asks       int        // number of progress requests so far
-	reached    reach      // of the synced watchers at the start of this turn
-	tick       bool       // the progress interval has passed
-	ticks      int
-	tickRev    int64 // the returned revision at that time
-	scratch    []*watcher
-	taken      int // items counted in queuedBehind and processed since the last report
-	reported   int64
-	replays    map[*replay]struct{} // running replays
-	replayOf   []*watcher           // watchers that wait for a range replay
-	keysOf     []*watcher           // watchers that wait for a single-key replay
-	keyReplays []*replay            // single-key replays that have not started
-	keysRead   int                  // single-key replays in replays
+	behind            []*watcher // watchers that catch up from the log
+	lagging           *index     // index of behind
+	behindTurn        int        // round-robin position in behind
+	progressWanted    bool       // a progress request is pending
+	progressRev       int64      // lowest revision that satisfies it
+	nextProgressRev   int64      // the same for later requests; 0 if there are none
+	progressRequests  int        // number of progress requests so far
+	positions         positions  // of the synced watchers at the start of this turn
+	tick              bool       // the progress interval has passed
+	ticks             int
+	tickRev           int64 // the returned revision at that time
+	scratch           []*watcher
+	behindProcessed   int // items counted in queuedBehind and processed since the last report
+	reported          int64
+	replays           map[*replay]struct{} // running replays
+	rangeWaiters      []*watcher           // watchers that wait for a range replay
+	keyWaiters        []*watcher           // watchers that wait for a single-key replay
+	keyReplays        []*replay            // single-key replays that have not started
+	runningKeyReplays int                  // single-key replays in replays
 	// replayTimer starts the waiting replays. It is nil if none are waiting, or
 	// if they start when another one ends.
-	gathering <-chan time.Time
-	pieces    chan piece
-	reading   sync.WaitGroup
+	replayTimer <-chan time.Time
+	chunks      chan chunk
+	reading     sync.WaitGroup
 }
 
 // behindItems summarizes the items in a stream's queue, or about to enter it,
 // that put a watcher behind: their number and their lowest revision.
-type fell struct {
+type behindItems struct {
 	items  int
 	lowest int64
 }
@@ -82,17 +82,17 @@ type fell struct {
 func (h *Hub) Watch(g pb.Watch_WatchServer) error {
 	ctx, cancel := context.WithCancel(g.Context())
 	s := &stream{
-		queue:    newQueue(h.opts.QueueBytes),
-		hub:      h,
-		grpc:     g,
-		ctx:      ctx,
-		room:     make(chan struct{}, answersInFlight),
-		watchers: map[int64]*watcher{},
-		lagging:  newIndex(),
-		fell:     fell{lowest: none},
-		reported: none,
-		replays:  map[*replay]struct{}{},
-		pieces:   make(chan piece),
+		queue:         newQueue(h.opts.QueueBytes),
+		hub:           h,
+		grpc:          g,
+		ctx:           ctx,
+		responseSlots: make(chan struct{}, maxPendingResponses),
+		watchers:      map[int64]*watcher{},
+		lagging:       newIndex(),
+		queuedBehind:  behindItems{lowest: noRevision},
+		reported:      noRevision,
+		replays:       map[*replay]struct{}{},
+		chunks:        make(chan chunk),
 	}
 	defer s.reading.Wait()
 	defer cancel()
@@ -121,12 +121,12 @@ func (s *stream) receive() error {
 			return err
 		}
 		select {
-		case s.room <- struct{}{}:
+		case s.responseSlots <- struct{}{}:
 		case <-s.ctx.Done():
 			return nil
 		}
 		if !s.handle(req) {
-			<-s.room
+			<-s.responseSlots
 		}
 	}
 }
@@ -142,7 +142,7 @@ func (s *stream) handle(req *pb.WatchRequest) bool {
 		if u.ProgressRequest == nil {
 			return false
 		}
-		s.enqueue(item{kind: itemProgress, rev: s.hub.src.Told()})
+		s.enqueue(item{kind: itemProgress, rev: s.hub.src.Returned()})
 		return true
 	default:
 		return false
@@ -152,24 +152,24 @@ func (s *stream) handle(req *pb.WatchRequest) bool {
 func (s *stream) create(req *pb.WatchCreateRequest) bool {
 	switch {
 	case req.StartRevision < 0:
-		s.refuse(rpctypes.ErrCompacted.Error())
+		s.reject(rpctypes.ErrCompacted.Error())
 		return true
 	case emptyRange(req):
-		s.refuse(reasonEmptyRange)
+		s.reject(reasonEmptyRange)
 		return true
 	}
 	w, ok := s.add(req)
 	if !ok {
-		s.refuse(reasonDuplicateID)
+		s.reject(reasonDuplicateID)
 		return true
 	}
 	return s.hub.create(w, req.StartRevision)
 }
 
 // reject responds to a create request that creates no watcher.
-func (s *stream) refuse(reason string) {
-	s.enqueue(item{kind: itemAnswer, resp: &pb.WatchResponse{
-		Header:       s.hub.header(s.hub.src.Told()),
+func (s *stream) reject(reason string) {
+	s.enqueue(item{kind: itemResponse, resp: &pb.WatchResponse{
+		Header:       s.hub.header(s.hub.src.Returned()),
 		WatchId:      clientv3.InvalidWatchID,
 		Created:      true,
 		Canceled:     true,
@@ -208,7 +208,7 @@ func (s *stream) cancel(id int64) bool {
 	}
 	s.hub.cancel(w)
 	s.enqueue(item{kind: itemCanceled, w: w, resp: &pb.WatchResponse{
-		Header:   s.hub.header(s.hub.src.Told()),
+		Header:   s.hub.header(s.hub.src.Returned()),
 		WatchId:  id,
 		Canceled: true,
 	}})

@@ -24,49 +24,49 @@ type watcher struct {
 	noPut    bool
 	noDelete bool
 	members  []int  // members that may hold its keys; nil for all
-	lane     string // identifies that set of members
+	groupKey string // identifies that set of members
 	// floor is the revision at which the watcher was created. No lower progress
 	// is announced. It is set before Created is queued.
 	floor int64
 	// compacted is the compacted revision at creation, set together with floor.
 	// As in etcd, events up to it have no previous value.
-	bare int64
+	compacted int64
 
-	gone atomic.Bool // canceled by the client; nothing more is sent
+	canceled atomic.Bool // canceled by the client; nothing more is sent
 
 	// The watcher's place in its current index, guarded like that index.
-	group *group
-	place int
+	bucket *bucket
+	place  int
 
 	// Guarded by Hub.mu.
-	registered bool  // counted in Hub.watchers
-	synced     bool  // in the index of the hub or of a group
-	in         *lane // while synced: its group, or nil for the hub's index
-	next       int64 // while synced: the first revision to deliver
+	registered bool   // counted in Hub.watchers
+	synced     bool   // in the index of the hub or of a group
+	group      *group // while synced: its group, or nil for the hub's index
+	next       int64  // while synced: the first revision to deliver
 
 	sender senderState
 }
 
 // senderState is the part of a watcher that only the stream's sender accesses.
 type senderState struct {
-	created bool  // Created was sent
-	dead    bool  // canceled by the server; the client may still cancel it
-	behind  bool  // not synced; everything below cursor was sent
-	cursor  int64 // while behind
-	place   int   // while behind: its index in stream.behind
-	told    int64 // highest header revision sent with events or progress
+	created  bool  // Created was sent
+	dead     bool  // canceled by the server; the client may still cancel it
+	behind   bool  // not synced; everything below cursor was sent
+	cursor   int64 // while behind
+	place    int   // while behind: its index in stream.behind
+	returned int64 // highest header revision sent with events or progress
 	// resumeAfter is the revision of the last event or progress notification,
 	// or 0. clientv3 resumes above it.
-	resumes   int64
-	announced int64   // revision of the last progress notification
-	answered  int     // last progress request that got an individual response
-	ticked    int     // last progress interval that was handled
-	notifyDue bool    // no events since the last tick
-	replay    *replay // the replay in progress, if any
+	resumeAfter int64
+	announced   int64   // revision of the last progress notification
+	lastRequest int     // last progress request that got an individual response
+	lastTick    int     // last progress interval that was handled
+	notifyDue   bool    // no events since the last tick
+	replay      *replay // the replay in progress, if any
 }
 
 // notified records a progress notification at rev.
-func (st *senderState) notified(rev int64) { st.told, st.resumes, st.announced = rev, rev, rev }
+func (st *senderState) notified(rev int64) { st.returned, st.resumeAfter, st.announced = rev, rev, rev }
 
 func newWatcher(s *stream, id int64, req *pb.WatchCreateRequest) *watcher {
 	w := &watcher{
@@ -140,7 +140,7 @@ func (w *watcher) events(evs []*mergedlog.Event) []*mvccpb.Event {
 				continue
 			}
 			c := &cells[len(own)]
-			if ev.PrevKv != nil && ev.Rev > w.bare {
+			if ev.PrevKv != nil && ev.Rev > w.compacted {
 				copyKV(&c.prev, ev.PrevKv)
 				c.ev.PrevKv = &c.prev
 			}

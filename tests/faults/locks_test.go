@@ -147,7 +147,7 @@ func (w *witness) patience(h hold) time.Duration {
 	holder, held, err := format.ParseHolder([]byte(h.by))
 	require.NoError(w.t, err)
 	require.True(w.t, held)
-	return max(holder.Patience, w.grace) + jitter
+	return max(holder.TTL, w.grace) + jitter
 }
 
 // requireReleased requires that no lock has outlived the grace for long, and that nothing is left of any transaction: no lock, and,
@@ -199,7 +199,7 @@ func isDecision(kv *mvccpb.KeyValue) bool {
 		return false
 	}
 	d, err := format.ParseDecision(kv.Value)
-	return err != nil || !d.GivenUp
+	return err != nil || !d.Aborted
 }
 
 func (w *witness) has(member *clientv3.Client, kind format.KeyKind) bool {

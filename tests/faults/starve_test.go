@@ -31,7 +31,7 @@ func TestPutMeetsLocksAgainAndAgain(t *testing.T) {
 	b := newBench(t, 1)
 	p := b.processes[0]
 	cli := b.cluster.Members[0].DirectClient(t)
-	h := format.Holder{ID: format.NewTxnID(), Primary: 1, Patience: time.Minute}
+	h := format.Holder{ID: format.NewTxnID(), Primary: 1, TTL: time.Minute}
 	var met atomic.Int32
 	around := func(p phase.Phase) func() {
 		if p != phase.Flight {
@@ -54,7 +54,7 @@ func TestRangeDeleteMeetsLocksAgainAndAgain(t *testing.T) {
 	_, err := p.meta.Put(patient(t), b.groups[0][0]+"k0", "v")
 	require.NoError(t, err)
 	claimed := b.cluster.Members[0].DirectClient(t).Watch(t.Context(), format.KeyLock)
-	h := format.Holder{ID: format.NewTxnID(), Primary: 1, Patience: time.Minute}
+	h := format.Holder{ID: format.NewTxnID(), Primary: 1, TTL: time.Minute}
 	free := b.lockUp(0, string(format.SlotKey(b.ring().Slot([]byte(b.groups[0][1])))), h)
 	last, err := p.meta.Put(patient(t), b.groups[0][0]+"k1", "v")
 	require.NoError(t, err)

@@ -144,7 +144,7 @@ func (c *mixedCluster) leftovers(member int) string {
 		case kind == format.KindTxn:
 			d, err := format.ParseDecision(kv.Value)
 			require.NoError(c.t, err)
-			if !d.GivenUp {
+			if !d.Aborted {
 				found.WriteString("decision ")
 			}
 		}

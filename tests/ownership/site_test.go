@@ -110,7 +110,7 @@ func simulated(t *testing.T, scenario func(w *world)) {
 				return via(ctx, req, func() (proto.Message, error) { return net(ctx, req, do) })
 			})
 			c.Canary = canary()
-			e := c.OpenCounted(g, metrics)
+			e := c.OpenWithMetrics(g, metrics)
 			return storeOf(e), e.Close
 		}
 		play(t, s, scenario)

@@ -28,19 +28,19 @@ const (
 
 // availability is a member's health, with contexts for callers that wait on it.
 type availability struct {
-	mu      sync.Mutex
-	health  health
-	lasts   context.Context // ends when the member goes down
-	end     context.CancelCauseFunc
-	awaited context.Context // ends when it has been down for AwayTimeout
-	giveUp  context.CancelCauseFunc
-	timer   *time.Timer // calls expire
+	mu       sync.Mutex
+	health   health
+	up       context.Context // ends when the member goes down
+	cancelUp context.CancelCauseFunc
+	timeout  context.Context // ends when it has been down for AwayTimeout
+	expire   context.CancelCauseFunc
+	timer    *time.Timer // calls expire
 }
 
 func newAvailability() *availability {
 	a := &availability{}
-	a.lasts, a.end = context.WithCancelCause(context.Background())
-	a.awaited, a.giveUp = context.WithCancelCause(context.Background())
+	a.up, a.cancelUp = context.WithCancelCause(context.Background())
+	a.timeout, a.expire = context.WithCancelCause(context.Background())
 	return a
 }
 
@@ -55,14 +55,14 @@ func (m *Member) transition(next health, from ...health) bool {
 	}
 	switch {
 	case a.health == down:
-		a.lasts, a.end = context.WithCancelCause(context.Background())
+		a.up, a.cancelUp = context.WithCancelCause(context.Background())
 		if a.timer != nil && !a.timer.Stop() {
-			a.awaited, a.giveUp = context.WithCancelCause(context.Background())
+			a.timeout, a.expire = context.WithCancelCause(context.Background())
 		}
 	case next == down:
-		a.end(wire.Away(m.Name))
-		if giveUp := a.giveUp; m.AwayTimeout > 0 {
-			a.timer = time.AfterFunc(m.AwayTimeout, func() { giveUp(wire.Name(m.Name, rpctypes.ErrGRPCNoLeader)) })
+		a.cancelUp(wire.Unavailable(m.Name))
+		if expire := a.expire; m.AwayTimeout > 0 {
+			a.timer = time.AfterFunc(m.AwayTimeout, func() { expire(wire.WithMember(m.Name, rpctypes.ErrGRPCNoLeader)) })
 		}
 	}
 	a.health = next
@@ -71,18 +71,18 @@ func (m *Member) transition(next health, from ...health) bool {
 
 // MarkSuspect records that the member did not respond to a cross-member
 // transaction. Later ones wait for it before they lock anything.
-func (m *Member) NoteAway() { m.transition(suspect, healthy) }
+func (m *Member) MarkSuspect() { m.transition(suspect, healthy) }
 
 // MarkDown records that the member's stream has failed, and reports whether it
 // was up before.
-func (m *Member) NoteUnwatched() bool { return m.transition(down, healthy, suspect) }
+func (m *Member) MarkDown() bool { return m.transition(down, healthy, suspect) }
 
 // MarkUp records that the member's stream is up, and reports whether it was
 // down before.
-func (m *Member) NoteWatched() bool { return m.transition(healthy, down) }
+func (m *Member) MarkUp() bool { return m.transition(healthy, down) }
 
 // Unavailable reports whether the member is suspect or down.
-func (m *Member) Away() bool {
+func (m *Member) Unavailable() bool {
 	m.availability.mu.Lock()
 	defer m.availability.mu.Unlock()
 	return m.availability.health != healthy
@@ -91,8 +91,8 @@ func (m *Member) Away() bool {
 // WaitAvailable polls an unavailable member until it responds, with the given
 // timeout for each request. It returns at once if the member is healthy, and
 // fails only with ctx's error.
-func (m *Member) AwaitBack(ctx context.Context, timeout time.Duration) error {
-	if !m.Away() {
+func (m *Member) WaitAvailable(ctx context.Context, timeout time.Duration) error {
+	if !m.Unavailable() {
 		return nil
 	}
 	// Back off before the first request too. A member may respond to reads and
@@ -100,7 +100,7 @@ func (m *Member) AwaitBack(ctx context.Context, timeout time.Duration) error {
 	if !new(syncutil.Backoff).Wait(ctx) {
 		return ctx.Err()
 	}
-	policy := syncutil.RetryPolicy{Retryable: func(error) bool { return m.Away() }, AttemptTimeout: timeout}
+	policy := syncutil.RetryPolicy{Retryable: func(error) bool { return m.Unavailable() }, AttemptTimeout: timeout}
 	if _, err := syncutil.Retry(ctx, policy, m.Revision); err != nil {
 		return ctx.Err()
 	}
@@ -111,20 +111,20 @@ func (m *Member) AwaitBack(ctx context.Context, timeout time.Duration) error {
 // UpContext returns a context that ends, with the cause wire.ErrUnavailable,
 // when the member goes down. While the member is down, the context has already
 // ended. A member counts as up until its first stream fails.
-func (m *Member) There() context.Context {
+func (m *Member) UpContext() context.Context {
 	m.availability.mu.Lock()
 	defer m.availability.mu.Unlock()
-	return m.availability.lasts
+	return m.availability.up
 }
 
 // TimeoutContext returns a context that ends once the member has been down for
 // Config.AwayTimeout. From then until the member recovers, the context has
 // already ended. Its cause names the member.
-func (m *Member) Awaited() context.Context {
+func (m *Member) TimeoutContext() context.Context {
 	m.availability.mu.Lock()
 	defer m.availability.mu.Unlock()
-	return m.availability.awaited
+	return m.availability.timeout
 }
 
 // Up reports whether the member's stream is up or has not been opened yet.
-func (m *Member) Watched() bool { return m.There().Err() == nil }
+func (m *Member) Up() bool { return m.UpContext().Err() == nil }

@@ -15,15 +15,15 @@ import (
 const (
 	// maxUnbatchedReads is how many single-key reads may be in flight to a
 	// member as separate requests.
-	loneReads = 2
+	maxUnbatchedReads = 2
 	// maxBatchReads limits the keys in one batched read. The member's
 	// --max-txn-ops limits them too.
-	sharedReads = 64
+	maxBatchReads = 64
 	// targetBatchBytes is the target size of the response to a batched read.
-	sharedBytes = 1 << 20
+	targetBatchBytes = 1 << 20
 )
 
-type points = syncutil.Batcher[*pb.RangeRequest, *pb.RangeResponse]
+type readBatcher = syncutil.Batcher[*pb.RangeRequest, *pb.RangeResponse]
 
 // newPointReads returns the batcher for single-key reads. A batch is a
 // serializable transaction of ranges, each at its own revision. One range can
@@ -32,30 +32,30 @@ type points = syncutil.Batcher[*pb.RangeRequest, *pb.RangeResponse]
 // If the server has not reached one of the revisions, the whole batch is
 // repeated linearizably. Repeating each read by itself would take as many
 // sequential requests.
-func (m *Member) newPoints() *points {
-	return m.sharing(m.RangeAt, func(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.RangeResponse, error) {
-		resps, err := m.pointsAt(ctx, reqs, false)
+func (m *Member) newPointReads() *readBatcher {
+	return m.newReadBatcher(m.RangeAt, func(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.RangeResponse, error) {
+		resps, err := m.readBatch(ctx, reqs, false)
 		if errors.Is(err, rpctypes.ErrGRPCFutureRev) {
-			resps, err = m.pointsAt(ctx, reqs, true)
+			resps, err = m.readBatch(ctx, reqs, true)
 		}
 		return resps, err
 	})
 }
 
 // newLinearizableReads returns a batcher for linearizable single-key reads.
-func (m *Member) newPresent() *points {
-	return m.sharing(m.RangeNow, func(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.RangeResponse, error) {
-		return m.pointsAt(ctx, reqs, true)
+func (m *Member) newLinearizableReads() *readBatcher {
+	return m.newReadBatcher(m.RangeLinearizable, func(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.RangeResponse, error) {
+		return m.readBatch(ctx, reqs, true)
 	})
 }
 
-func (m *Member) sharing(
-	alone func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error), together func(context.Context, []*pb.RangeRequest) ([]*pb.RangeResponse, error),
-) *points {
+func (m *Member) newReadBatcher(
+	readOne func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error), readMany func(context.Context, []*pb.RangeRequest) ([]*pb.RangeResponse, error),
+) *readBatcher {
 	return syncutil.NewBatcher(syncutil.BatcherConfig[*pb.RangeRequest, *pb.RangeResponse]{
-		Life: m.Life, Timeout: m.Timeout, Lone: loneReads, Most: min(sharedReads, m.MaxTxnOps),
-		Size: func(r *pb.RangeResponse) int { return proto.Size(r) }, Bytes: sharedBytes,
-		Alone: alone, Together: together,
+		Stopper: m.Stopper, Timeout: m.Timeout, MaxInFlight: maxUnbatchedReads, MaxCalls: min(maxBatchReads, m.MaxTxnOps),
+		Size: func(r *pb.RangeResponse) int { return proto.Size(r) }, TargetBytes: targetBatchBytes,
+		SendOne: readOne, SendBatch: readMany,
 	})
 }
 
@@ -66,24 +66,24 @@ func (m *Member) ReadPoint(ctx context.Context, req *pb.RangeRequest) (*pb.Range
 
 // ReadLinearizable is like ReadPoint, but the response header has a revision
 // that was current on the member at some time during the call.
-func (m *Member) ReadPresent(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
-	return m.present.Do(ctx, req)
+func (m *Member) ReadLinearizable(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+	return m.linearizable.Do(ctx, req)
 }
 
 // RangeLinearizable reads a range linearizably. The response header has a
 // revision that was current during the call, even if req reads an older one.
-func (m *Member) RangeNow(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
-	ctx, cancel := m.Life.WithContext(ctx)
+func (m *Member) RangeLinearizable(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+	ctx, cancel := m.Stopper.WithContext(ctx)
 	defer cancel()
-	return m.rangeNow(ctx, req)
+	return m.rangeLinearizable(ctx, req)
 }
 
 // readBatch reads several keys in one transaction. If all ranges are
 // serializable, etcd may serve them from a lagging server.
-func (m *Member) pointsAt(ctx context.Context, reqs []*pb.RangeRequest, present bool) ([]*pb.RangeResponse, error) {
+func (m *Member) readBatch(ctx context.Context, reqs []*pb.RangeRequest, linearizable bool) ([]*pb.RangeResponse, error) {
 	txn := &pb.TxnRequest{Success: make([]*pb.RequestOp, len(reqs))}
 	for i, r := range reqs {
-		r.Serializable = !present
+		r.Serializable = !linearizable
 		txn.Success[i] = request.Range(r)
 	}
 	resp, err := m.Txn(ctx, txn)

@@ -115,8 +115,8 @@ func slowly(t *testing.T, test func(t *testing.T, s *slow, m *Member)) {
 		s := &slow{answer: make(chan struct{})}
 		m := open(t, funcs{get: s.get, txn: s.txn})
 		test(t, s, m)
-		m.Life.Stop(syncutil.ErrClosed)
-		m.Life.Wait()
+		m.Stopper.Stop(syncutil.ErrClosed)
+		m.Stopper.Wait()
 	})
 }
 
@@ -124,17 +124,17 @@ func slowly(t *testing.T, test func(t *testing.T, s *slow, m *Member)) {
 func TestReadsShareRequests(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
 		var keys []string
-		for i := range 2 + sharedReads + 2 {
+		for i := range 2 + maxBatchReads + 2 {
 			keys = append(keys, fmt.Sprint(i))
 		}
 		errs := s.reads(t, t.Context(), m, keys...)
 		require.Equal(t, keys[:2], s.lone)
 		require.Empty(t, s.batches)
 		s.let(1)
-		require.Equal(t, [][]string{keys[2 : 2+sharedReads]}, s.batches)
+		require.Equal(t, [][]string{keys[2 : 2+maxBatchReads]}, s.batches)
 		require.Len(t, errs, 1)
 		s.let(3)
-		require.Equal(t, keys[2+sharedReads:], s.batches[1])
+		require.Equal(t, keys[2+maxBatchReads:], s.batches[1])
 		require.Len(t, errs, len(keys))
 		for key, err := range errs {
 			require.NoError(t, err, key)
@@ -155,34 +155,34 @@ func TestSharesFitTheMember(t *testing.T) {
 		require.Equal(t, [][]string{{"a", "b", "c"}}, s.batches)
 		require.Equal(t, []string{"1", "2", "d"}, s.lone)
 		require.Len(t, errs, 6)
-		m.Life.Stop(syncutil.ErrClosed)
-		m.Life.Wait()
+		m.Stopper.Stop(syncutil.ErrClosed)
+		m.Stopper.Wait()
 	})
 }
 
 // Large values travel by few, and small ones by many again.
 func TestSharesFollowWhatTheyBring(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
-		s.bytes = sharedBytes / 4
-		keys := make([]string, 2+sharedReads+100)
+		s.bytes = targetBatchBytes / 4
+		keys := make([]string, 2+maxBatchReads+100)
 		for i := range keys {
 			keys[i] = fmt.Sprint(i)
 		}
 		errs := s.reads(t, t.Context(), m, keys...)
 		s.let(2 + 2)
 		require.Len(t, s.batches, 4)
-		require.Len(t, s.batches[1], sharedReads)
+		require.Len(t, s.batches[1], maxBatchReads)
 		require.Len(t, s.batches[2], 3)
 		require.Len(t, s.batches[3], 3)
 		s.bytes = 0
 		close(s.answer)
 		synctest.Wait()
 		require.Len(t, errs, len(keys))
-		most := 0
+		limit := 0
 		for _, b := range s.batches[4:] {
-			most = max(most, len(b))
+			limit = max(limit, len(b))
 		}
-		require.GreaterOrEqual(t, most, 12)
+		require.GreaterOrEqual(t, limit, 12)
 	})
 }
 
@@ -242,7 +242,7 @@ func TestAReaderMayLeave(t *testing.T) {
 func TestTheEndAnswersAllReads(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "b", "c")
-		m.Life.Stop(syncutil.ErrClosed)
+		m.Stopper.Stop(syncutil.ErrClosed)
 		synctest.Wait()
 		require.Len(t, errs, 5)
 		for key, err := range errs {
@@ -320,7 +320,7 @@ func TestStatesOfManyKeys(t *testing.T) {
 			st, _, read := rd.State(keys[i])
 			require.True(t, read)
 			require.EqualValues(t, 100+i, st.KV.ModRevision)
-			require.Equal(t, st.KV.ModRevision, Uncached(keys[i], Cached(st, rd.Rev)).KV.ModRevision, "what the cache keeps is enough")
+			require.Equal(t, st.KV.ModRevision, FromCached(keys[i], ToCached(st, rd.Rev)).KV.ModRevision, "what the cache keeps is enough")
 		}
 		_, _, read := rd.State([]byte("other"))
 		require.False(t, read)
@@ -331,10 +331,10 @@ func TestStatesOfManyKeys(t *testing.T) {
 func TestReadKeysNoticesAMemberThatWentBack(t *testing.T) {
 	s := created(t)
 	m := open(t, s.Client(nil))
-	m.NoteShown(s.Revision() + 1)
+	m.RecordStreamRevision(s.Revision() + 1)
 	for _, linearizable := range []bool{false, true} {
 		_, err := m.ReadKeys(t.Context(), [][]byte{[]byte("k")}, linearizable)
 		require.NoError(t, err)
-		require.Equal(t, linearizable, m.WentBack())
+		require.Equal(t, linearizable, m.RolledBack())
 	}
 }

@@ -37,18 +37,18 @@ func (m *Member) RaiseCompacted(ctx context.Context, rev int64) error {
 		attempts++
 		return m.Txn(ctx, req)
 	}
-	resp, err := Persist(ctx, raise)
+	resp, err := RetryTransient(ctx, raise)
 	if status.Code(err) == codes.Unknown { // sent, but the outcome is unknown
-		resp, err = Persist(ctx, raise)
+		resp, err = RetryTransient(ctx, raise)
 	}
 	if err != nil || resp.Succeeded {
 		return err
 	}
 	if kvs := resp.Responses[0].GetResponseRange().GetKvs(); len(kvs) == 1 {
-		switch there := bytes.Compare(kvs[0].Value, want); {
-		case there == 0 && attempts > 1:
+		switch order := bytes.Compare(kvs[0].Value, want); {
+		case order == 0 && attempts > 1:
 			return nil
-		case there >= 0:
+		case order >= 0:
 			return rpctypes.ErrGRPCCompacted
 		}
 	}
@@ -63,7 +63,7 @@ func (m *Member) Full(ctx context.Context) bool {
 		Compare: []*pb.Compare{request.Absent(key, nil), request.ValueIs(key, nil)}, // never both
 		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: format.Pair(0, 0)})},
 	})
-	return wire.Full(err)
+	return wire.IsFull(err)
 }
 
 // LastRevisionUpTo returns the last member revision, at most newest, by which
@@ -71,7 +71,7 @@ func (m *Member) Full(ctx context.Context) bool {
 // the clock record, so the stamp need not be closed. If that revision is
 // compacted already, the result is some compacted revision.
 func (m *Member) LastRevisionUpTo(ctx context.Context, stamp, newest int64) (int64, error) {
-	past, from, to := m.Past(), int64(0), newest
+	past, from, to := m.History(), int64(0), newest
 	for from < to {
 		mid := to - (to-from)/2
 		highest, err := history.Highest(ctx, past, mid)
@@ -79,7 +79,7 @@ func (m *Member) LastRevisionUpTo(ctx context.Context, stamp, newest int64) (int
 		case errors.As(err, new(*history.MemberCompactedError)), err == nil && highest <= stamp:
 			from = mid
 		case err != nil:
-			return 0, wire.Name(m.Name, err)
+			return 0, wire.WithMember(m.Name, err)
 		default:
 			to = mid - 1
 		}
@@ -92,18 +92,18 @@ func (m *Member) LastRevisionUpTo(ctx context.Context, stamp, newest int64) (int
 // member is unavailable, until ctx ends. It succeeds if the member is already
 // compacted further.
 func (m *Member) Compact(ctx context.Context, rev int64, physical bool) error {
-	at, err := Persist(ctx, func(ctx context.Context) (int64, error) { return m.harmless(ctx, rev) })
+	at, err := RetryTransient(ctx, func(ctx context.Context) (int64, error) { return m.safeCompactRevision(ctx, rev) })
 	if err == nil {
-		_, err = Persist(ctx, func(ctx context.Context) (*pb.CompactionResponse, error) {
+		_, err = RetryTransient(ctx, func(ctx context.Context) (*pb.CompactionResponse, error) {
 			resp, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: at, Physical: physical})
-			m.Seen(m.Index, "compact", err)
+			m.OnRequest(m.Index, "compact", err)
 			return resp, err
 		})
 	}
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		return nil
 	}
-	return wire.Name(m.Name, err)
+	return wire.WithMember(m.Name, err)
 }
 
 // safeCompactRevision returns the last member revision up to rev at which
@@ -111,8 +111,8 @@ func (m *Member) Compact(ctx context.Context, rev int64, physical bool) error {
 // exactly the revision that it is compacted at. Current versions write no such
 // revision, but a member may still hold one. A revision that is already
 // compacted is safe.
-func (m *Member) harmless(ctx context.Context, rev int64) (int64, error) {
-	ctx, cancel := m.Life.WithContext(ctx)
+func (m *Member) safeCompactRevision(ctx context.Context, rev int64) (int64, error) {
+	ctx, cancel := m.Stopper.WithContext(ctx)
 	defer cancel()
 	for ; rev > 0; rev-- {
 		recreates, err := m.recreates(ctx, rev)
@@ -139,7 +139,7 @@ func (m *Member) recreates(ctx context.Context, rev int64) (bool, error) {
 		return false, err
 	}
 	found := false
-	err = m.Past().Watch(ctx, rev, false, func(r mergedlog.MemberRevision) (bool, error) {
+	err = m.History().Watch(ctx, rev, false, func(r mergedlog.MemberRevision) (bool, error) {
 		found = r.Rev == rev && recreated(r.Events)
 		return false, nil
 	})

@@ -18,19 +18,19 @@ import (
 type Member struct {
 	Config
 
-	points, present *points
+	points, linearizable *readBatcher
 	// states batches the linearizable reads that writes need. Writes may hold
 	// locks, so they must not queue behind users' gets.
-	states  *points
-	glances *glances
+	states      *readBatcher
+	inspections *inspectBatcher
 
 	availability *availability
 
-	newest   syncutil.Watermark // the highest member revision seen
-	wentBack atomic.Bool        // see RolledBack
+	newest     syncutil.Watermark // the highest member revision seen
+	rolledBack atomic.Bool        // see RolledBack
 
-	mu   sync.Mutex
-	from []byte // where ScanForeignKeys resumes; nil means the first key
+	mu        sync.Mutex
+	scanStart []byte // where ScanForeignKeys resumes; nil means the first key
 }
 
 // Config configures a Member. It must not change after New.
@@ -48,7 +48,7 @@ type Config struct {
 	// it is nil, all servers count as recent.
 	Version func(ctx context.Context) (string, error)
 
-	Life      *syncutil.Stopper // stops with the process
+	Stopper   *syncutil.Stopper // stops with the process
 	Timeout   time.Duration     // for a request that several callers share
 	MaxTxnOps int               // the member's --max-txn-ops
 	Logger    *zap.Logger
@@ -58,21 +58,21 @@ type Config struct {
 	// Stopped returns an error once nothing may be sent any more. OnRevision
 	// receives the member revisions in responses, and OnRequest the result of
 	// every request. All three must be fast and safe for concurrent use.
-	Stopped func() error
-	Reached func(member int, rev int64)
-	Seen    func(member int, method string, err error)
+	Stopped    func() error
+	OnRevision func(member int, rev int64)
+	OnRequest  func(member int, method string, err error)
 }
 
 // New returns a Member. It sends no request and starts no goroutine.
 func New(cfg Config) *Member {
 	m := &Member{Config: cfg, availability: newAvailability()}
-	m.points, m.present, m.states, m.glances = m.newPoints(), m.newPresent(), m.newPresent(), m.newGlances()
+	m.points, m.linearizable, m.states, m.inspections = m.newPointReads(), m.newLinearizableReads(), m.newLinearizableReads(), m.newInspectBatcher()
 	return m
 }
 
 // History returns a reader for the member's history.
-func (m *Member) Past() history.Member { return history.Of(m.KV, m.Watches(), m.ReadPoint) }
+func (m *Member) History() history.Member { return history.NewMember(m.KV, m.Watches(), m.ReadPoint) }
 
 // CloseTimeout is how long a closing process waits for requests in flight. It
 // waits twice as long for the outcomes of writes.
-const Linger = 500 * time.Millisecond
+const CloseTimeout = 500 * time.Millisecond

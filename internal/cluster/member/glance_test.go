@@ -19,22 +19,22 @@ import (
 
 // TestGlancesFitTheMember: those that share a request stay within the member's limit, whatever that is.
 func TestGlancesFitTheMember(t *testing.T) {
-	for _, most := range []int{20, 21, 64, 128} {
+	for _, limit := range []int{20, 21, 64, 128} {
 		synctest.Test(t, func(t *testing.T) {
 			s, requests := created(t), atomic.Int32{}
 			etcdfake.Seed(t, s, format.SlotKey(1), format.Number(1<<40))
 			m := open(t, s.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				requests.Add(1)
-				require.LessOrEqual(t, len(req.(*pb.TxnRequest).Success), most)
+				require.LessOrEqual(t, len(req.(*pb.TxnRequest).Success), limit)
 				time.Sleep(time.Millisecond)
 				return do()
-			}), func(c *Config) { c.MaxTxnOps = most })
+			}), func(c *Config) { c.MaxTxnOps = limit })
 			var all errgroup.Group
 			for i := range 100 {
 				key := fmt.Sprint(i)
 				etcdfake.Seed(t, s, key, []byte(key))
 				all.Go(func() error {
-					g, err := m.Glance(t.Context(), []byte(key), []int{0, 1, NoSlot}[i%3])
+					g, err := m.Inspect(t.Context(), []byte(key), []int{0, 1, NoSlot}[i%3])
 					if err == nil {
 						require.Equal(t, key, string(g.Key.Kvs[0].Value))
 						require.Equal(t, i%3 == 1, g.SeenAbove(1<<39))

@@ -17,34 +17,34 @@ import (
 // for the first one that metaetcd did not write. It resumes where the last call
 // stopped or where a read found a foreign key, and wraps around after the last
 // key. owned reports whether a key belongs on this member.
-func (m *Member) LookForStrays(ctx context.Context, owned func(key []byte) bool, most int64) error {
+func (m *Member) ScanForeignKeys(ctx context.Context, owned func(key []byte) bool, limit int64) error {
 	m.mu.Lock()
-	from := m.from
+	from := m.scanStart
 	m.mu.Unlock()
 	if from == nil {
 		from = []byte(format.FirstUserKey)
 	}
-	stray, next, err := topology.Stray(ctx, m.KV, owned, from, most)
-	m.lookFrom(next)
-	if stray != nil {
-		return &ForeignKeyError{Member: m.Name, Key: stray}
+	foreign, next, err := topology.FindForeignKey(ctx, m.KV, owned, from, limit)
+	m.setScanStart(next)
+	if foreign != nil {
+		return &ForeignKeyError{Member: m.Name, Key: foreign}
 	}
-	return wire.Name(m.Name, err)
+	return wire.WithMember(m.Name, err)
 }
 
 // setScanStart sets the key at which ScanForeignKeys resumes. It ignores nil.
-func (m *Member) lookFrom(key []byte) {
+func (m *Member) setScanStart(key []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if key != nil {
-		m.from = key
+		m.scanStart = key
 	}
 }
 
 // ReportForeign returns the error for a read that found a value without a
 // header. The next ScanForeignKeys starts at its key.
-func (m *Member) Foreign(key []byte) error {
-	m.lookFrom(key)
+func (m *Member) ReportForeign(key []byte) error {
+	m.setScanStart(key)
 	return &ForeignKeyError{Member: m.Name, Key: key}
 }
 
@@ -56,13 +56,13 @@ func serializable(req *pb.TxnRequest) bool {
 // observeRevision records the revision of a linearizable response. If it is
 // below seen, the highest revision known before the request, the member was
 // rolled back.
-func (m *Member) look(shown, rev int64) {
+func (m *Member) observeRevision(seen, rev int64) {
 	switch {
-	case rev >= shown:
+	case rev >= seen:
 		m.newest.Raise(rev)
-	case !m.wentBack.Swap(true):
+	case !m.rolledBack.Swap(true):
 		m.Logger.Error("a member has lost data or was rolled back; requests that need it cannot be served",
-			zap.String("member", m.Name), zap.Int64("revision", rev), zap.Int64("was", shown))
+			zap.String("member", m.Name), zap.Int64("revision", rev), zap.Int64("was", seen))
 	}
 }
 
@@ -70,10 +70,10 @@ func (m *Member) look(shown, rev int64) {
 // than one seen before, which means that the member lost data or was restored.
 // It stays true, because new writes raise the revision without bringing the
 // data back.
-func (m *Member) WentBack() bool { return m.wentBack.Load() }
+func (m *Member) RolledBack() bool { return m.rolledBack.Load() }
 
 // RecordStreamRevision records a member revision seen on the member's stream.
-func (m *Member) NoteShown(rev int64) { m.newest.Raise(rev) }
+func (m *Member) RecordStreamRevision(rev int64) { m.newest.Raise(rev) }
 
 // NotReached annotates the error of a wait for the member's stream to reach
 // rev. It adds the member's name to a context error, and returns any other

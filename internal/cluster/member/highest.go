@@ -12,7 +12,7 @@ import (
 // revision, whose stamp is at least as high.
 func (m *Member) HighestStamp(ctx context.Context, rev int64) (int64, error) {
 	for {
-		stamp, err := history.Highest(ctx, history.Of(m.KV, nil, nil), rev)
+		stamp, err := history.Highest(ctx, history.NewMember(m.KV, nil, nil), rev)
 		if !errors.As(err, new(*history.MemberCompactedError)) {
 			return stamp, err
 		}

@@ -14,20 +14,20 @@ import (
 
 // Inspection is the result of a linearizable read of a key, together with the
 // member's fence and lock, and the record of the key's slot.
-type Glance struct {
-	Key   *pb.RangeResponse // in stored form
-	Epoch int64             // the member's epoch
-	Lock  []byte            // the lock on the whole member; nil if it is free
-	fence int64
-	slot  []byte
-	brief bool // the slot was not read
+type Inspection struct {
+	Key    *pb.RangeResponse // in stored form
+	Epoch  int64             // the member's epoch
+	Lock   []byte            // the lock on the whole member; nil if it is free
+	fence  int64
+	slot   []byte
+	noSlot bool // the slot was not read
 }
 
 // SeenAbove reports whether the member may have deleted the key at a stamp
 // above rev, or the key's slot is locked. If the slot was not read, it reports
 // whether the key is absent.
-func (g *Glance) SeenAbove(rev int64) bool {
-	if g.brief {
+func (g *Inspection) SeenAbove(rev int64) bool {
+	if g.noSlot {
 		return len(g.Key.GetKvs()) == 0
 	}
 	return g.fence > rev || bytes.Compare(g.slot, format.Number(rev)) > 0
@@ -37,40 +37,40 @@ func (g *Glance) SeenAbove(rev int64) bool {
 const NoSlot = -1
 
 // inspectRequest is a key with its slot.
-type glanced struct {
+type inspectRequest struct {
 	key  []byte
 	slot int
 }
 
 // A batch of inspections reads inspectFixedOps records, plus up to
 // inspectOpsPerKey for each key.
-const glanceFrame, glanceEach = 2, 2
+const inspectFixedOps, inspectOpsPerKey = 2, 2
 
-type glances = syncutil.Batcher[glanced, *Glance]
+type inspectBatcher = syncutil.Batcher[inspectRequest, *Inspection]
 
-func (m *Member) newGlances() *glances {
-	return syncutil.NewBatcher(syncutil.BatcherConfig[glanced, *Glance]{
-		Life: m.Life, Timeout: m.Timeout, Lone: loneReads, Most: max((min(sharedReads, m.MaxTxnOps)-glanceFrame)/glanceEach, 1),
-		Size: func(g *Glance) int { return proto.Size(g.Key) }, Bytes: sharedBytes,
-		Alone: func(ctx context.Context, q glanced) (*Glance, error) {
-			gs, err := m.glance(ctx, []glanced{q})
+func (m *Member) newInspectBatcher() *inspectBatcher {
+	return syncutil.NewBatcher(syncutil.BatcherConfig[inspectRequest, *Inspection]{
+		Stopper: m.Stopper, Timeout: m.Timeout, MaxInFlight: maxUnbatchedReads, MaxCalls: max((min(maxBatchReads, m.MaxTxnOps)-inspectFixedOps)/inspectOpsPerKey, 1),
+		Size: func(g *Inspection) int { return proto.Size(g.Key) }, TargetBytes: targetBatchBytes,
+		SendOne: func(ctx context.Context, q inspectRequest) (*Inspection, error) {
+			gs, err := m.inspect(ctx, []inspectRequest{q})
 			if err != nil {
 				return nil, err
 			}
 			return gs[0], nil
 		},
-		Together: m.glance,
+		SendBatch: m.inspect,
 	})
 }
 
 // Inspect reads a key and its slot's record linearizably. Concurrent calls may
 // share a request.
-func (m *Member) Glance(ctx context.Context, key []byte, slot int) (*Glance, error) {
-	return m.glances.Do(ctx, glanced{key, slot})
+func (m *Member) Inspect(ctx context.Context, key []byte, slot int) (*Inspection, error) {
+	return m.inspections.Do(ctx, inspectRequest{key, slot})
 }
 
-func (m *Member) glance(ctx context.Context, qs []glanced) ([]*Glance, error) {
-	txn := &pb.TxnRequest{Success: make([]*pb.RequestOp, 0, glanceFrame+glanceEach*len(qs))}
+func (m *Member) inspect(ctx context.Context, qs []inspectRequest) ([]*Inspection, error) {
+	txn := &pb.TxnRequest{Success: make([]*pb.RequestOp, 0, inspectFixedOps+inspectOpsPerKey*len(qs))}
 	for _, name := range []string{format.KeyFence, format.KeyLock} {
 		txn.Success = append(txn.Success, request.Range(&pb.RangeRequest{Key: []byte(name)}))
 	}
@@ -94,10 +94,10 @@ func (m *Member) glance(ctx context.Context, qs []glanced) ([]*Glance, error) {
 	if err != nil {
 		return nil, err
 	}
-	gs, at := make([]*Glance, len(qs)), glanceFrame
+	gs, at := make([]*Inspection, len(qs)), inspectFixedOps
 	for i, q := range qs {
-		gs[i] = &Glance{Key: resp.Responses[at].GetResponseRange(), Epoch: epoch, Lock: value(1), fence: fence, brief: q.slot == NoSlot}
-		if at++; !gs[i].brief {
+		gs[i] = &Inspection{Key: resp.Responses[at].GetResponseRange(), Epoch: epoch, Lock: value(1), fence: fence, noSlot: q.slot == NoSlot}
+		if at++; !gs[i].noSlot {
 			gs[i].slot = value(at)
 			at++
 		}

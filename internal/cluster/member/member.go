@@ -19,7 +19,7 @@ import (
 // Txn sends a transaction, and cancels it if the process stops. Use Send for a
 // request that must finish even then.
 func (m *Member) Txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	ctx, cancel := m.Life.WithContext(ctx)
+	ctx, cancel := m.Stopper.WithContext(ctx)
 	defer cancel()
 	return m.Send(ctx, req)
 }
@@ -33,14 +33,14 @@ func (m *Member) Send(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse,
 	}
 	newest := m.newest.Load()
 	resp, err := m.KV.Txn(ctx, req)
-	m.Seen(m.Index, "txn", err)
+	m.OnRequest(m.Index, "txn", err)
 	if err == nil {
-		m.Reached(m.Index, resp.Header.GetRevision())
+		m.OnRevision(m.Index, resp.Header.GetRevision())
 		if !serializable(req) {
-			m.look(newest, resp.Header.GetRevision())
+			m.observeRevision(newest, resp.Header.GetRevision())
 		}
 	}
-	return resp, wire.Name(m.Name, err)
+	return resp, wire.WithMember(m.Name, err)
 }
 
 // RangeAt reads at a member revision that this process has seen. Every server
@@ -48,7 +48,7 @@ func (m *Member) Send(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse,
 // linearizably only if the server lags. Without a revision, the result may be
 // stale. RangeAt sets req.Serializable.
 func (m *Member) RangeAt(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
-	ctx, cancel := m.Life.WithContext(ctx)
+	ctx, cancel := m.Stopper.WithContext(ctx)
 	defer cancel()
 	req.Serializable = true
 	resp, err := m.KV.Range(ctx, req)
@@ -56,8 +56,8 @@ func (m *Member) RangeAt(ctx context.Context, req *pb.RangeRequest) (*pb.RangeRe
 		req.Serializable = false
 		resp, err = m.KV.Range(ctx, req)
 	}
-	m.Seen(m.Index, "range", err)
-	return resp, wire.Name(m.Name, err)
+	m.OnRequest(m.Index, "range", err)
+	return resp, wire.WithMember(m.Name, err)
 }
 
 // RangesAt is RangeAt for up to MaxTxnOps ranges in one request.
@@ -91,47 +91,47 @@ func (m *Member) RangesAt(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.R
 // Revision reads the member's current revision linearizably. As with Send, only
 // ctx cancels it.
 func (m *Member) Revision(ctx context.Context) (int64, error) {
-	resp, err := m.rangeNow(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
+	resp, err := m.rangeLinearizable(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
 	return resp.GetHeader().GetRevision(), err
 }
 
 // rangeLinearizable reads linearizably and records the member's revision.
-func (m *Member) rangeNow(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (m *Member) rangeLinearizable(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	newest := m.newest.Load()
 	req.Serializable = false
 	resp, err := m.KV.Range(ctx, req)
-	m.Seen(m.Index, "range", err)
+	m.OnRequest(m.Index, "range", err)
 	if err != nil {
-		return nil, wire.Name(m.Name, err)
+		return nil, wire.WithMember(m.Name, err)
 	}
-	m.Reached(m.Index, resp.Header.GetRevision())
-	m.look(newest, resp.Header.GetRevision())
+	m.OnRevision(m.Index, resp.Header.GetRevision())
+	m.observeRevision(newest, resp.Header.GetRevision())
 	return resp, nil
 }
 
 // HasReliableProgress reports whether all of the member's servers are known to
 // send correct progress notifications.
-func (m *Member) TellsProgress(ctx context.Context) bool {
+func (m *Member) HasReliableProgress(ctx context.Context) bool {
 	if m.Version == nil {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
 	version, err := m.Version(ctx)
-	return err == nil && wire.TellsProgress(version)
+	return err == nil && wire.HasReliableProgress(version)
 }
 
 // MaxReadRetryDelay is the longest pause between reads of an unavailable
 // member.
-const AwayRetry = 50 * time.Millisecond
+const MaxReadRetryDelay = 50 * time.Millisecond
 
 // RetryRead retries a read while the member is down, has no leader or times
 // out. Like a write, the read waits until ctx ends or the process stops. Other
 // errors are returned at once.
-func WhenBack[T any](ctx context.Context, life *syncutil.Stopper, read func() (T, error)) (T, error) {
-	policy := syncutil.RetryPolicy{MaxDelay: AwayRetry, Retryable: func(err error) bool {
+func RetryRead[T any](ctx context.Context, stopper *syncutil.Stopper, read func() (T, error)) (T, error) {
+	policy := syncutil.RetryPolicy{MaxDelay: MaxReadRetryDelay, Retryable: func(err error) bool {
 		code := status.Code(err)
-		return !life.Stopped() && (code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(err, context.DeadlineExceeded))
+		return !stopper.Stopped() && (code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(err, context.DeadlineExceeded))
 	}}
 	return syncutil.Retry(ctx, policy, func(context.Context) (T, error) { return read() })
 }
@@ -139,6 +139,6 @@ func WhenBack[T any](ctx context.Context, life *syncutil.Stopper, read func() (T
 // RetryTransient retries an idempotent request after transient errors, such as
 // an outage or a leader election. If ctx ends first, the error wraps the
 // member's last one.
-func Persist[T any](ctx context.Context, request func(ctx context.Context) (T, error)) (T, error) {
-	return syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.Passing}, request)
+func RetryTransient[T any](ctx context.Context, request func(ctx context.Context) (T, error)) (T, error) {
+	return syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient}, request)
 }

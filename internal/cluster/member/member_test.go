@@ -51,7 +51,7 @@ func TestSendOutlivesTheProcess(t *testing.T) {
 		errs := make(chan error, 2)
 		go func() { _, err := m.Txn(t.Context(), write); errs <- err }()
 		synctest.Wait()
-		m.Life.Stop(syncutil.ErrClosed)
+		m.Stopper.Stop(syncutil.ErrClosed)
 		require.Equal(t, codes.Canceled, status.Code(<-errs))
 		go func() { _, err := m.Send(t.Context(), write); errs <- err }()
 		synctest.Wait()
@@ -68,14 +68,14 @@ func TestRequestsAreSeen(t *testing.T) {
 	var reached int64
 	m := open(t, s.Client(nil), func(c *Config) {
 		c.Index = 4
-		c.Seen = func(i int, method string, err error) {
+		c.OnRequest = func(i int, method string, err error) {
 			require.Equal(t, 4, i)
 			if err != nil {
 				method += " failed"
 			}
 			methods = append(methods, method)
 		}
-		c.Reached = func(i int, rev int64) { require.Equal(t, 4, i); reached = rev }
+		c.OnRevision = func(i int, rev int64) { require.Equal(t, 4, i); reached = rev }
 	})
 	_, err := m.Txn(t.Context(), write)
 	require.NoError(t, err)
@@ -89,7 +89,7 @@ func TestRequestsAreSeen(t *testing.T) {
 	var named *wire.Error
 	require.ErrorAs(t, err, &named)
 	require.Equal(t, "a", named.Member)
-	_, err = m.LookAtFence(t.Context())
+	_, err = m.ReadFence(t.Context())
 	require.ErrorAs(t, err, &named)
 	require.Equal(t, []string{"txn", "range", "txn failed", "range failed"}, methods)
 }
@@ -147,21 +147,21 @@ func TestAwaitBack(t *testing.T) {
 			}
 			return do()
 		}))
-		require.NoError(t, m.AwaitBack(t.Context(), time.Second))
+		require.NoError(t, m.WaitAvailable(t.Context(), time.Second))
 		require.Zero(t, asked)
-		m.NoteAway()
+		m.MarkSuspect()
 		begin := time.Now()
-		require.NoError(t, m.AwaitBack(t.Context(), time.Second))
+		require.NoError(t, m.WaitAvailable(t.Context(), time.Second))
 		require.Equal(t, 3, asked)
 		require.InDelta(t, 2, time.Since(begin).Seconds(), 0.1)
-		require.NoError(t, m.AwaitBack(t.Context(), time.Second))
+		require.NoError(t, m.WaitAvailable(t.Context(), time.Second))
 		require.Equal(t, 3, asked, "it is back")
 
-		m.NoteAway()
+		m.MarkSuspect()
 		s.SetDown(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		require.ErrorIs(t, m.AwaitBack(ctx, time.Second), context.DeadlineExceeded)
+		require.ErrorIs(t, m.WaitAvailable(ctx, time.Second), context.DeadlineExceeded)
 	})
 }
 
@@ -173,7 +173,7 @@ func TestPersist(t *testing.T) {
 			again bool
 		}{
 			"unavailable":       {errDown, true},
-			"named":             {wire.Name("a", errDown), true},
+			"named":             {wire.WithMember("a", errDown), true},
 			"deadline":          {status.FromContextError(context.DeadlineExceeded).Err(), true},
 			"canceled":          {status.FromContextError(context.Canceled).Err(), true},
 			"own deadline":      {context.DeadlineExceeded, true},
@@ -183,7 +183,7 @@ func TestPersist(t *testing.T) {
 			"own":               {errors.New("odd"), false},
 		} {
 			calls := 0
-			v, err := Persist(t.Context(), func(context.Context) (int, error) {
+			v, err := RetryTransient(t.Context(), func(context.Context) (int, error) {
 				if calls++; calls < 4 {
 					return 0, tt.err
 				}
@@ -205,7 +205,7 @@ func TestPersistTellsWhatTheMemberSaid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		_, err := Persist(ctx, func(ctx context.Context) (int, error) {
+		_, err := RetryTransient(ctx, func(ctx context.Context) (int, error) {
 			if deadline, _ := ctx.Deadline(); time.Until(deadline) > time.Second {
 				return 0, errDown
 			}
@@ -220,7 +220,7 @@ func TestPersistTellsWhatTheMemberSaid(t *testing.T) {
 // Reads wait for their member as long as their caller does, and no longer than the process lives.
 func TestWhenBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		life, calls := syncutil.NewStopper(t.Context()), 0
+		stopper, calls := syncutil.NewStopper(t.Context()), 0
 		down := func(until int, err error) func() (int, error) {
 			calls = 0
 			return func() (int, error) {
@@ -231,29 +231,29 @@ func TestWhenBack(t *testing.T) {
 			}
 		}
 		begin := time.Now()
-		v, err := WhenBack(t.Context(), life, down(3, errDown))
+		v, err := RetryRead(t.Context(), stopper, down(3, errDown))
 		require.NoError(t, err)
 		require.Equal(t, 3, v)
-		require.LessOrEqual(t, time.Since(begin), 2*AwayRetry)
+		require.LessOrEqual(t, time.Since(begin), 2*MaxReadRetryDelay)
 
-		_, err = WhenBack(t.Context(), life, down(3, context.DeadlineExceeded))
+		_, err = RetryRead(t.Context(), stopper, down(3, context.DeadlineExceeded))
 		require.NoError(t, err, "a read that had its own end, in a queue")
 
-		_, err = WhenBack(t.Context(), life, down(3, rpctypes.ErrGRPCCompacted))
+		_, err = RetryRead(t.Context(), stopper, down(3, rpctypes.ErrGRPCCompacted))
 		require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)
 		require.Equal(t, 1, calls)
 
-		ctx, cancel := context.WithTimeout(t.Context(), 5*AwayRetry/2)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*MaxReadRetryDelay/2)
 		defer cancel()
-		_, err = WhenBack(ctx, life, down(1000, errDown))
+		_, err = RetryRead(ctx, stopper, down(1000, errDown))
 		require.ErrorIs(t, err, errDown)
 		require.Error(t, ctx.Err())
 
 		begin = time.Now()
-		time.AfterFunc(5*AwayRetry/2, func() { life.Stop(syncutil.ErrClosed) })
-		_, err = WhenBack(t.Context(), life, down(1000, errDown))
+		time.AfterFunc(5*MaxReadRetryDelay/2, func() { stopper.Stop(syncutil.ErrClosed) })
+		_, err = RetryRead(t.Context(), stopper, down(1000, errDown))
 		require.Equal(t, errDown, err)
-		require.InDelta(t, 3*AwayRetry, time.Since(begin), float64(AwayRetry/2))
+		require.InDelta(t, 3*MaxReadRetryDelay, time.Since(begin), float64(MaxReadRetryDelay/2))
 	})
 }
 
@@ -274,50 +274,50 @@ func TestOldDataAreNoticedOnce(t *testing.T) {
 	lost := func() int { return logs.FilterLevelExact(zap.ErrorLevel).Len() }
 	etcdfake.Seed(t, s, "k", nil)
 	ask()
-	require.False(t, m.WentBack())
+	require.False(t, m.RolledBack())
 	s.Restore(before)
 	_, err := m.RangesAt(t.Context(), []*pb.RangeRequest{{Key: []byte("k")}, {Key: []byte("l")}})
 	require.NoError(t, err)
-	require.False(t, m.WentBack(), "the server that was asked may lag")
+	require.False(t, m.RolledBack(), "the server that was asked may lag")
 	ask()
 	ask()
-	require.True(t, m.WentBack())
+	require.True(t, m.RolledBack())
 	require.Equal(t, 1, lost())
 	etcdfake.Seed(t, s, "k", nil)
 	ask()
-	require.True(t, m.WentBack(), "its revision has caught up")
+	require.True(t, m.RolledBack(), "its revision has caught up")
 	require.Equal(t, 1, lost())
 
 	m = open(t, s.Client(nil))
 	ask()
-	require.False(t, m.WentBack())
-	m.NoteShown(s.Revision() + 1)
+	require.False(t, m.RolledBack())
+	m.RecordStreamRevision(s.Revision() + 1)
 	ask()
-	require.True(t, m.WentBack(), "its stream had shown more")
+	require.True(t, m.RolledBack(), "its stream had shown more")
 }
 
 func TestOutagesOfTheStreamAreToldOnce(t *testing.T) {
 	m := open(t, etcdfake.New(1).Client(nil))
-	require.False(t, m.NoteWatched())
-	require.True(t, m.NoteUnwatched())
-	require.False(t, m.NoteUnwatched())
-	require.True(t, m.NoteWatched())
-	require.False(t, m.NoteWatched())
+	require.False(t, m.MarkUp())
+	require.True(t, m.MarkDown())
+	require.False(t, m.MarkDown())
+	require.True(t, m.MarkUp())
+	require.False(t, m.MarkUp())
 }
 
 // A member whose stream is down is away for transactions, too. One that missed a
 // single response still has its stream.
 func TestOneHealthState(t *testing.T) {
 	m := open(t, etcdfake.New(1).Client(nil))
-	m.NoteAway()
-	require.False(t, m.NoteWatched())
-	require.True(t, m.Away() && m.Watched())
-	require.True(t, m.NoteUnwatched())
-	m.NoteAway()
-	require.NoError(t, m.AwaitBack(t.Context(), time.Minute), "it responds")
-	require.True(t, m.Away() && !m.Watched(), "only its stream ends the outage")
-	require.True(t, m.NoteWatched())
-	require.True(t, !m.Away() && m.Watched())
+	m.MarkSuspect()
+	require.False(t, m.MarkUp())
+	require.True(t, m.Unavailable() && m.Up())
+	require.True(t, m.MarkDown())
+	m.MarkSuspect()
+	require.NoError(t, m.WaitAvailable(t.Context(), time.Minute), "it responds")
+	require.True(t, m.Unavailable() && !m.Up(), "only its stream ends the outage")
+	require.True(t, m.MarkUp())
+	require.True(t, !m.Unavailable() && m.Up())
 }
 
 func TestNotReached(t *testing.T) {

@@ -31,10 +31,10 @@ func (m *Member) ReadRecords(ctx context.Context) (Records, error) {
 
 // ReadRecordsAndLocks is like ReadRecords, but also returns the locks held at
 // the same revision.
-func (m *Member) ReadOpening(ctx context.Context) (Records, error) {
+func (m *Member) ReadRecordsAndLocks(ctx context.Context) (Records, error) {
 	key, end := format.SlotRange()
 	r, more, err := m.readWith(ctx, request.Range(&pb.RangeRequest{Key: []byte(format.KeyLock)}), request.Range(&pb.RangeRequest{Key: key, RangeEnd: end}))
-	r.Held = heldIn(m.Index, more)
+	r.Held = heldLocks(m.Index, more)
 	return r, err
 }
 
@@ -70,7 +70,7 @@ func (m *Member) readWith(ctx context.Context, more ...*pb.RequestOp) (Records, 
 // fence in Epoch is at least Fence.
 type Raised struct {
 	Epoch, Fence, Rev int64
-	Now               bool // this request raised the fence
+	Changed           bool // this request raised the fence
 }
 
 // Raise raises the member's fence, so that it rejects every stamp of the epoch
@@ -91,7 +91,7 @@ func (m *Member) Raise(ctx context.Context, epoch, stamp int64) (Raised, error) 
 	if err != nil {
 		return Raised{}, err
 	}
-	r := Raised{Epoch: epoch, Fence: stamp, Rev: resp.Header.Revision, Now: resp.Succeeded}
+	r := Raised{Epoch: epoch, Fence: stamp, Rev: resp.Header.Revision, Changed: resp.Succeeded}
 	if !resp.Succeeded {
 		kvs := resp.Responses[0].GetResponseRange().GetKvs()
 		if len(kvs) != 1 {
@@ -124,7 +124,7 @@ func (m *Member) ReadDecided(ctx context.Context) (map[format.TxnID]format.Decis
 }
 
 // heldLocks returns the slot locks and the member lock found in rs.
-func heldIn(member int, rs []*pb.ResponseOp) []mergedlog.Lock {
+func heldLocks(member int, rs []*pb.ResponseOp) []mergedlog.Lock {
 	var out []mergedlog.Lock
 	for _, r := range rs {
 		for _, kv := range r.GetResponseRange().GetKvs() {
@@ -132,7 +132,7 @@ func heldIn(member int, rs []*pb.ResponseOp) []mergedlog.Lock {
 			if err != nil || !held {
 				continue
 			}
-			slot := mergedlog.Whole
+			slot := mergedlog.WholeMember
 			if format.KindOf(kv.Key) == format.KindSlot {
 				slot = format.SlotOf(kv.Key)
 			}
@@ -144,13 +144,13 @@ func heldIn(member int, rs []*pb.ResponseOp) []mergedlog.Lock {
 
 // ReadFence reads the member's fence linearizably. Unlike a redundant Raise, it
 // costs no raft proposal.
-func (m *Member) LookAtFence(ctx context.Context) (Fence, error) {
-	ctx, cancel := m.Life.WithContext(ctx)
+func (m *Member) ReadFence(ctx context.Context) (Fence, error) {
+	ctx, cancel := m.Stopper.WithContext(ctx)
 	defer cancel()
 	resp, err := m.KV.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyFence)})
-	m.Seen(m.Index, "range", err)
+	m.OnRequest(m.Index, "range", err)
 	if err != nil {
-		return Fence{}, wire.Name(m.Name, err)
+		return Fence{}, wire.WithMember(m.Name, err)
 	}
 	if len(resp.Kvs) != 1 {
 		return Fence{}, m.lostFence()

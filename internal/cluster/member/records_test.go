@@ -21,12 +21,12 @@ func TestRaise(t *testing.T) {
 		epoch, stamp int64
 		want         Raised // without its revision
 	}{
-		"in its epoch":      {3, 11, Raised{Epoch: 3, Fence: 11, Now: true}},
+		"in its epoch":      {3, 11, Raised{Epoch: 3, Fence: 11, Changed: true}},
 		"not lower":         {3, 9, Raised{Epoch: 3, Fence: 10}},
 		"as high":           {3, 10, Raised{Epoch: 3, Fence: 10}},
 		"in an older epoch": {2, 99, Raised{Epoch: 3, Fence: 10}},
 		"in a newer epoch":  {4, 99, Raised{Epoch: 3, Fence: 10}},
-		"far":               {3, 1 << 40, Raised{Epoch: 3, Fence: 1 << 40, Now: true}},
+		"far":               {3, 1 << 40, Raised{Epoch: 3, Fence: 1 << 40, Changed: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := created(t)
@@ -36,7 +36,7 @@ func TestRaise(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, s.Revision(), got.Rev)
 			require.Equal(t, tt.want.Fence != 10, s.Revision() > before, "it writes only what is new")
-			at, err := m.LookAtFence(t.Context())
+			at, err := m.ReadFence(t.Context())
 			require.NoError(t, err)
 			require.Equal(t, Fence{Epoch: got.Epoch, Fence: got.Fence, Rev: got.Rev}, at)
 			got.Rev = 0
@@ -51,7 +51,7 @@ func TestALostFenceIsAnError(t *testing.T) {
 	require.NoError(t, err)
 	_, err = m.Raise(t.Context(), 3, 11)
 	require.ErrorContains(t, err, "member a has lost its fence")
-	_, err = m.LookAtFence(t.Context())
+	_, err = m.ReadFence(t.Context())
 	require.ErrorContains(t, err, "member a has lost its fence")
 	_, err = m.ReadRecords(t.Context())
 	require.ErrorContains(t, err, "member a has lost its record")
@@ -69,17 +69,17 @@ func TestRecords(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 
-	got, err = m.ReadOpening(t.Context())
+	got, err = m.ReadRecordsAndLocks(t.Context())
 	require.NoError(t, err)
 	require.Len(t, got.Held, 1)
 	require.Equal(t, [2]any{2, 7}, [2]any{got.Held[0].Member, got.Held[0].Slot})
 	require.Equal(t, h.ID, got.Held[0].ID)
 
 	etcdfake.Seed(t, s, format.KeyLock, h.Value())
-	got, err = m.ReadOpening(t.Context())
+	got, err = m.ReadRecordsAndLocks(t.Context())
 	require.NoError(t, err)
 	require.Len(t, got.Held, 2)
-	require.Equal(t, mergedlog.Whole, got.Held[0].Slot)
+	require.Equal(t, mergedlog.WholeMember, got.Held[0].Slot)
 }
 
 func TestDecisions(t *testing.T) {
@@ -113,7 +113,7 @@ func (p *past) Range(_ context.Context, req *pb.RangeRequest) (*pb.RangeResponse
 		if why, ok := p.marks[rev]; ok {
 			e := format.Mark{Stamp: 100 + rev, Kind: why}
 			if why == format.MarkPart {
-				e.Part.Shares = []format.PartCount{{Member: 1, Parts: 2}}
+				e.Part.Counts = []format.PartCount{{Member: 1, Parts: 2}}
 			}
 			resp.Kvs = []*mvccpb.KeyValue{{Key: req.Key, ModRevision: rev, Value: format.EncodeManifest(e)}}
 			break
@@ -177,7 +177,7 @@ func TestHarmless(t *testing.T) {
 			m := open(t, bridge.KVClient(&tt.past), func(c *Config) {
 				c.Watches = func() pb.WatchClient { return bridge.WatchClient(&tt.past) }
 			})
-			got, err := m.harmless(t.Context(), 10)
+			got, err := m.safeCompactRevision(t.Context(), 10)
 			require.NoError(t, err)
 			require.Equal(t, tt.want, got)
 		})
@@ -188,7 +188,7 @@ func TestHarmlessEndsWithItsCaller(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	m := open(t, created(t).Client(nil))
-	_, err := m.harmless(ctx, 10)
+	_, err := m.safeCompactRevision(ctx, 10)
 	require.Error(t, err)
 }
 
@@ -200,19 +200,19 @@ func TestForeignKeys(t *testing.T) {
 	for _, k := range []string{"a", "b", "c"} {
 		etcdfake.Seed(t, s, k, header(7).Value(nil))
 	}
-	require.NoError(t, m.LookForStrays(t.Context(), all, 2))
-	require.NoError(t, m.LookForStrays(t.Context(), all, 2))
+	require.NoError(t, m.ScanForeignKeys(t.Context(), all, 2))
+	require.NoError(t, m.ScanForeignKeys(t.Context(), all, 2))
 	etcdfake.Seed(t, s, "b", []byte("foreign"))
 	var foreign *ForeignKeyError
-	err := m.UsersView([]*mvccpb.KeyValue{{Key: []byte("a"), Value: header(7).Value([]byte("v"))}, {Key: []byte("b"), Value: []byte("foreign")}})
+	err := m.ToUser([]*mvccpb.KeyValue{{Key: []byte("a"), Value: header(7).Value([]byte("v"))}, {Key: []byte("b"), Value: []byte("foreign")}})
 	require.ErrorAs(t, err, &foreign)
 	require.Equal(t, ForeignKeyError{Member: "a", Key: []byte("b")}, *foreign)
-	err = m.LookForStrays(t.Context(), all, 1)
+	err = m.ScanForeignKeys(t.Context(), all, 1)
 	require.ErrorAs(t, err, &foreign)
 	require.Equal(t, "b", string(foreign.Key))
 	etcdfake.Seed(t, s, "b", header(8).Value(nil))
-	require.NoError(t, m.LookForStrays(t.Context(), all, 1))
-	err = m.LookForStrays(t.Context(), func(key []byte) bool { return string(key) != "c" }, 9)
+	require.NoError(t, m.ScanForeignKeys(t.Context(), all, 1))
+	err = m.ScanForeignKeys(t.Context(), func(key []byte) bool { return string(key) != "c" }, 9)
 	require.ErrorAs(t, err, &foreign)
 	require.Equal(t, "c", string(foreign.Key), "another member owns it")
 }

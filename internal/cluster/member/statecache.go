@@ -8,10 +8,10 @@ import (
 
 // KeyState is the cached state of a key at one member revision.
 type KeyState struct {
-	// NativeMod and NativeCreate are the key's member revisions. If the key is
-	// absent, NativeCreate is 0, and NativeMod is the member revision of the
+	// MemberMod and MemberCreate are the key's member revisions. If the key is
+	// absent, MemberCreate is 0, and MemberMod is the member revision of the
 	// delete or read that showed it.
-	NativeMod, NativeCreate int64
+	MemberMod, MemberCreate int64
 
 	// Stamp (the ModRevision), Create, Version and Lease are as users see them.
 	Stamp, Create, Version, Lease int64
@@ -29,10 +29,10 @@ type KeyState struct {
 
 // update replaces s, unless to is older.
 func (s *KeyState) update(to KeyState) {
-	if to.NativeMod < s.NativeMod {
+	if to.MemberMod < s.MemberMod {
 		return
 	}
-	to.Own = to.Own || s.Own && to.NativeMod == s.NativeMod
+	to.Own = to.Own || s.Own && to.MemberMod == s.MemberMod
 	*s = to
 }
 
@@ -53,9 +53,9 @@ type StateCache struct {
 }
 
 // maxCacheEntries limits the size of a cache.
-const mostEntries = 1 << 24
+const maxCacheEntries = 1 << 24
 
-func capacity(maxEntries int) int { return min(max(maxEntries, 1), mostEntries) }
+func capacity(maxEntries int) int { return min(max(maxEntries, 1), maxCacheEntries) }
 
 // NewStateCache returns a cache of at most maxEntries keys; at least one is kept.
 func NewStateCache(maxEntries int) *StateCache {
@@ -126,7 +126,7 @@ func (c *StateCache) Refresh(key []byte, state KeyState) {
 func (c *StateCache) Forget(key []byte, rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if known, ok := c.states.Peek(string(key)); ok && known.NativeMod < rev {
+	if known, ok := c.states.Peek(string(key)); ok && known.MemberMod < rev {
 		c.states.Remove(string(key))
 	}
 }
@@ -137,11 +137,11 @@ func (c *StateCache) Overwrite(key []byte, stamp, rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch known, ok := c.states.Peek(string(key)); {
-	case !ok || known.NativeMod >= rev:
-	case known.NativeCreate == 0:
+	case !ok || known.MemberMod >= rev:
+	case known.MemberCreate == 0:
 		c.states.Remove(string(key))
 	default:
-		known.Overwritten, known.Own, known.Stamp, known.NativeMod = true, false, stamp, rev
+		known.Overwritten, known.Own, known.Stamp, known.MemberMod = true, false, stamp, rev
 	}
 }
 

@@ -49,7 +49,7 @@ func (n *naive) learn(key string, s KeyState) {
 }
 
 func (n *naive) refresh(key string, s KeyState) {
-	if i := n.find(key); i >= 0 && s.NativeMod >= n.entries[i].state.NativeMod {
+	if i := n.find(key); i >= 0 && s.MemberMod >= n.entries[i].state.MemberMod {
 		n.entries[i].state = s
 	}
 }
@@ -57,12 +57,12 @@ func (n *naive) refresh(key string, s KeyState) {
 func (n *naive) overwrite(key string, stamp, rev int64) {
 	i := n.find(key)
 	switch {
-	case i < 0 || n.entries[i].state.NativeMod >= rev:
-	case n.entries[i].state.NativeCreate == 0:
+	case i < 0 || n.entries[i].state.MemberMod >= rev:
+	case n.entries[i].state.MemberCreate == 0:
 		n.entries = slices.Delete(n.entries, i, i+1)
 	default:
 		s := &n.entries[i].state
-		*s = KeyState{NativeMod: rev, NativeCreate: s.NativeCreate, Stamp: stamp, Overwritten: true}
+		*s = KeyState{MemberMod: rev, MemberCreate: s.MemberCreate, Stamp: stamp, Overwritten: true}
 	}
 }
 
@@ -77,7 +77,7 @@ func TestModel(t *testing.T) {
 			return func(t *rapid.T) {
 				rev++ // a state of its own for every step
 				mod := rapid.Int64Range(1, 8).Draw(t, "native mod")
-				do(append(buf[:0], keys.Draw(t, "key")...), KeyState{NativeMod: mod, NativeCreate: rapid.Int64Range(0, mod).Draw(t, "create"), Stamp: rev})
+				do(append(buf[:0], keys.Draw(t, "key")...), KeyState{MemberMod: mod, MemberCreate: rapid.Int64Range(0, mod).Draw(t, "create"), Stamp: rev})
 				clear(buf[:1]) // the cache must not keep the caller's bytes
 			}
 		}
@@ -103,12 +103,12 @@ func TestModel(t *testing.T) {
 				}
 			}),
 			"overwrite": step(func(key []byte, s KeyState) {
-				c.Overwrite(key, s.Stamp, s.NativeMod)
-				model.overwrite(string(key), s.Stamp, s.NativeMod)
+				c.Overwrite(key, s.Stamp, s.MemberMod)
+				model.overwrite(string(key), s.Stamp, s.MemberMod)
 			}),
 			"forget": step(func(key []byte, s KeyState) {
-				c.Forget(key, s.NativeMod)
-				model.entries = slices.DeleteFunc(model.entries, func(e entry) bool { return e.key == string(key) && e.state.NativeMod < s.NativeMod })
+				c.Forget(key, s.MemberMod)
+				model.entries = slices.DeleteFunc(model.entries, func(e entry) bool { return e.key == string(key) && e.state.MemberMod < s.MemberMod })
 			}),
 			"learn":   step(func(key []byte, s KeyState) { c.Learn(key, s); model.learn(string(key), s) }),
 			"refresh": step(func(key []byte, s KeyState) { c.Refresh(key, s); model.refresh(string(key), s) }),
@@ -124,7 +124,7 @@ func TestSize(t *testing.T) {
 	for _, size := range []int{-1, 0, 1, 2, 1025, 1 << 16} {
 		c := NewStateCache(size)
 		for i := range 4*size + 200 {
-			c.Learn(fmt.Appendf(nil, "key-%d", i), KeyState{NativeMod: int64(i + 1)})
+			c.Learn(fmt.Appendf(nil, "key-%d", i), KeyState{MemberMod: int64(i + 1)})
 			if size > 1<<12 && i+1 == size*3/4 {
 				require.Greater(t, c.entries(), i*99/100, "little is forgotten while there is room")
 			}
@@ -133,15 +133,15 @@ func TestSize(t *testing.T) {
 	}
 }
 
-func TestThereIsALargest(t *testing.T) { require.Equal(t, mostEntries, capacity(math.MaxInt)) }
+func TestThereIsALargest(t *testing.T) { require.Equal(t, maxCacheEntries, capacity(math.MaxInt)) }
 
 func TestColdKeysDoNotComeBack(t *testing.T) {
 	c := NewStateCache(2)
-	c.Learn([]byte("a"), KeyState{NativeMod: 1})
-	c.Learn([]byte("b"), KeyState{NativeMod: 2})
-	c.Refresh([]byte("a"), KeyState{NativeMod: 3})
-	c.Refresh([]byte("x"), KeyState{NativeMod: 4})
-	c.Learn([]byte("c"), KeyState{NativeMod: 5})
+	c.Learn([]byte("a"), KeyState{MemberMod: 1})
+	c.Learn([]byte("b"), KeyState{MemberMod: 2})
+	c.Refresh([]byte("a"), KeyState{MemberMod: 3})
+	c.Refresh([]byte("x"), KeyState{MemberMod: 4})
+	c.Learn([]byte("c"), KeyState{MemberMod: 5})
 	_, ok := c.Get([]byte("a"))
 	require.False(t, ok, "a refresh is no use")
 	_, ok = c.Get([]byte("x"))
@@ -158,19 +158,19 @@ func TestConcurrentUseNeverGoesBack(t *testing.T) {
 			seen := make([]int64, keys)
 			for r := range rounds {
 				for k := range keys {
-					key, s := fmt.Appendf(nil, "key-%d", k), KeyState{NativeMod: int64(1 + r*(w+1))}
-					s.Stamp = 2 * s.NativeMod
+					key, s := fmt.Appendf(nil, "key-%d", k), KeyState{MemberMod: int64(1 + r*(w+1))}
+					s.Stamp = 2 * s.MemberMod
 					if w%2 == 0 {
 						c.Learn(key, s)
 					} else {
 						c.Refresh(key, s)
 					}
 					got, ok := c.Get(key)
-					if ok && (got.NativeMod < seen[k] || got.Stamp != 2*got.NativeMod || w%2 == 0 && got.NativeMod < s.NativeMod) {
-						t.Errorf("key %d: %+v after %d, having told %d", k, got, seen[k], s.NativeMod)
+					if ok && (got.MemberMod < seen[k] || got.Stamp != 2*got.MemberMod || w%2 == 0 && got.MemberMod < s.MemberMod) {
+						t.Errorf("key %d: %+v after %d, having told %d", k, got, seen[k], s.MemberMod)
 						return
 					}
-					seen[k] = got.NativeMod
+					seen[k] = got.MemberMod
 				}
 			}
 		})
@@ -184,12 +184,12 @@ func BenchmarkCache(b *testing.B) {
 	c := NewStateCache(len(keys))
 	for i := range keys {
 		keys[i] = fmt.Appendf(nil, "/registry/pods/namespace-%03d/pod-%07d", i/100, i)
-		c.Learn(keys[i], KeyState{NativeMod: 1})
+		c.Learn(keys[i], KeyState{MemberMod: 1})
 	}
 	for name, do := range map[string]func(key []byte, i int){
 		"get":     func(key []byte, _ int) { c.Get(key) },
-		"refresh": func(key []byte, i int) { c.Refresh(key, KeyState{NativeMod: int64(i)}) },
-		"learn":   func(key []byte, i int) { c.Learn(key, KeyState{NativeMod: int64(i)}) },
+		"refresh": func(key []byte, i int) { c.Refresh(key, KeyState{MemberMod: int64(i)}) },
+		"learn":   func(key []byte, i int) { c.Learn(key, KeyState{MemberMod: int64(i)}) },
 	} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()

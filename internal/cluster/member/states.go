@@ -20,20 +20,20 @@ type Reading struct {
 	Ranges      map[string][]*mvccpb.KeyValue // by translate.Range.String
 	EmptyRanges map[string]bool               // whether a range is empty, by the same key
 
-	places map[string]int // index into Keys, built lazily if there are many
+	index map[string]int // index into Keys, built lazily if there are many
 }
 
 // State returns a key's state and the member revision of the read. It returns
 // false if the key was not read.
 func (r *Reading) State(key []byte) (translate.State, int64, bool) {
 	if len(r.Keys) > manyKeys {
-		if r.places == nil {
-			r.places = make(map[string]int, len(r.Keys))
+		if r.index == nil {
+			r.index = make(map[string]int, len(r.Keys))
 			for i, k := range r.Keys {
-				r.places[string(k)] = i
+				r.index[string(k)] = i
 			}
 		}
-		if i, found := r.places[string(key)]; found {
+		if i, found := r.index[string(key)]; found {
 			return r.States[i], r.Rev, true
 		}
 		return translate.State{}, 0, false
@@ -92,40 +92,40 @@ func (m *Member) States(ctx context.Context, keys [][]byte) (rev int64, states [
 
 // ToCached converts a state that was read at member revision rev to a cache
 // entry.
-func Cached(s translate.State, rev int64) KeyState {
+func ToCached(s translate.State, rev int64) KeyState {
 	if s.KV == nil {
-		return KeyState{NativeMod: rev}
+		return KeyState{MemberMod: rev}
 	}
 	return KeyState{
-		NativeMod: s.NativeMod, NativeCreate: s.NativeCreate, VersionBase: s.VersionBase,
+		MemberMod: s.MemberMod, MemberCreate: s.MemberCreate, VersionBase: s.VersionBase,
 		Stamp: s.KV.ModRevision, Create: s.KV.CreateRevision, Version: s.KV.Version, Lease: s.KV.Lease,
 	}
 }
 
 // CommittedWrite is a write of this process that has committed.
-type Landing struct {
-	Stamp, Rev int64 // Rev is the member revision
-	Answered   bool  // known from the member's response, not from the log
+type CommittedWrite struct {
+	Stamp, Rev   int64 // Rev is the member revision
+	FromResponse bool  // known from the member's response, not from the log
 }
 
 // CacheWrite updates the state cache with the effect of a committed step on its
 // key, which must belong to this member; see translate.Step.Changes.
-func (m *Member) Teach(c *StateCache, s translate.Step, before translate.State, at Landing) {
+func (m *Member) CacheWrite(c *StateCache, s translate.Step, before translate.State, at CommittedWrite) {
 	if s.Put == nil {
-		c.Learn(s.Delete.Key, KeyState{NativeMod: at.Rev})
+		c.Learn(s.Delete.Key, KeyState{MemberMod: at.Rev})
 		return
 	}
 	state := afterPut(before, s.Put, at.Stamp, at.Rev)
-	state.Own = at.Answered
+	state.Own = at.FromResponse
 	c.Learn(s.Put.Key, state)
 }
 
 // afterPut returns the cache entry for a key that was in the state before, and
 // was then put at the given stamp and member revision.
 func afterPut(before translate.State, put *pb.PutRequest, stamp, rev int64) KeyState {
-	s := KeyState{NativeMod: rev, NativeCreate: rev, Stamp: stamp, Create: stamp, Version: 1, Lease: put.Lease}
+	s := KeyState{MemberMod: rev, MemberCreate: rev, Stamp: stamp, Create: stamp, Version: 1, Lease: put.Lease}
 	if before.KV != nil {
-		s.NativeCreate, s.Create = before.NativeCreate, before.KV.CreateRevision
+		s.MemberCreate, s.Create = before.MemberCreate, before.KV.CreateRevision
 		s.Version, s.VersionBase = before.KV.Version+1, before.VersionBase
 		if put.IgnoreLease {
 			s.Lease = before.KV.Lease
@@ -135,25 +135,25 @@ func afterPut(before translate.State, put *pb.PutRequest, stamp, rev int64) KeyS
 }
 
 // FromCached converts a cache entry to a key's state, without its value.
-func Uncached(key []byte, s KeyState) translate.State {
-	if s.NativeCreate == 0 {
+func FromCached(key []byte, s KeyState) translate.State {
+	if s.MemberCreate == 0 {
 		return translate.State{}
 	}
 	if s.Overwritten {
-		s.NativeMod = 0
+		s.MemberMod = 0
 	}
 	return translate.State{
 		KV:        &mvccpb.KeyValue{Key: key, ModRevision: s.Stamp, CreateRevision: s.Create, Version: s.Version, Lease: s.Lease},
-		NativeMod: s.NativeMod, NativeCreate: s.NativeCreate, VersionBase: s.VersionBase, Own: s.Own,
+		MemberMod: s.MemberMod, MemberCreate: s.MemberCreate, VersionBase: s.VersionBase, Own: s.Own,
 	}
 }
 
 // ToUser converts stored key-value pairs in place to the form that users see.
 // It fails with a *ForeignKeyError.
-func (m *Member) UsersView(kvs []*mvccpb.KeyValue) error {
+func (m *Member) ToUser(kvs []*mvccpb.KeyValue) error {
 	for _, kv := range kvs {
 		if format.ToUser(kv) != nil {
-			return m.Foreign(kv.Key)
+			return m.ReportForeign(kv.Key)
 		}
 	}
 	return nil

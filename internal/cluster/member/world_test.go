@@ -25,8 +25,8 @@ const timeout = 10 * time.Second
 // open returns a member of a process that lives as long as the test, with adjustments.
 func open(t *testing.T, kv pb.KVClient, adjust ...func(*Config)) *Member {
 	cfg := Config{
-		Name: "a", KV: kv, Life: syncutil.NewStopper(t.Context()), Timeout: timeout, MaxTxnOps: 128, Logger: zap.NewNop(),
-		Stopped: func() error { return nil }, Reached: func(int, int64) {}, Seen: func(int, string, error) {},
+		Name: "a", KV: kv, Stopper: syncutil.NewStopper(t.Context()), Timeout: timeout, MaxTxnOps: 128, Logger: zap.NewNop(),
+		Stopped: func() error { return nil }, OnRevision: func(int, int64) {}, OnRequest: func(int, string, error) {},
 	}
 	for _, a := range adjust {
 		a(&cfg)

@@ -57,15 +57,15 @@ func TestStray(t *testing.T) {
 	owned := func(key []byte) bool { return string(key) != "elsewhere" }
 	look := func(from string, n int64) (string, string) {
 		t.Helper()
-		stray, next, err := topology.Stray(t.Context(), kv, owned, []byte(from), n)
+		foreign, next, err := topology.FindForeignKey(t.Context(), kv, owned, []byte(from), n)
 		require.NoError(t, err)
-		return string(stray), string(next)
+		return string(foreign), string(next)
 	}
 	next := format.FirstUserKey
 	for _, want := range []string{"d\x00", "g\x00", format.FirstUserKey} {
-		var stray string
-		stray, next = look(next, 3)
-		require.Empty(t, stray)
+		var foreign string
+		foreign, next = look(next, 3)
+		require.Empty(t, foreign)
 		require.Equal(t, want, next)
 	}
 	for _, value := range []string{"", "a", "what somebody wrote", "{}"} {
@@ -73,8 +73,8 @@ func TestStray(t *testing.T) {
 			before, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte(key)})
 			require.NoError(t, err)
 			write(key, []byte(value))
-			stray, _ := look(format.FirstUserKey, 100)
-			require.Equal(t, key, stray, "value %q", value)
+			foreign, _ := look(format.FirstUserKey, 100)
+			require.Equal(t, key, foreign, "value %q", value)
 			if len(before.Kvs) > 0 {
 				write(key, before.Kvs[0].Value)
 			} else {
@@ -84,6 +84,6 @@ func TestStray(t *testing.T) {
 		}
 	}
 	write("elsewhere", format.Header{Stamp: 5, Create: 5}.Value(nil))
-	stray, _ := look(format.FirstUserKey, 100)
-	require.Equal(t, "elsewhere", stray)
+	foreign, _ := look(format.FirstUserKey, 100)
+	require.Equal(t, "elsewhere", foreign)
 }

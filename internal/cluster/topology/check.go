@@ -11,11 +11,11 @@ import (
 
 // check compares the clusters' state with the configuration. On success, o.want
 // has the coordinator's ID and, if the meta cluster exists, its ID.
-func (o *opening) check(v *view) error {
+func (o *opener) check(v *view) error {
 	o.want.CoordinatorID = v.coordinator.EtcdID
 	o.want.ClusterID = prevailingID(v)
 	for _, check := range []func(*view) error{
-		o.checkDistinct, o.checkFormats, o.checkPlaces, o.checkNames, o.checkNumbers, o.checkRecords, o.checkCoordinator, o.checkEmpty,
+		o.checkDistinct, o.checkFormats, o.checkIdentities, o.checkNames, o.checkNumbers, o.checkRecords, o.checkCoordinator, o.checkEmpty,
 	} {
 		if err := check(v); err != nil {
 			return err
@@ -41,7 +41,7 @@ func prevailingID(v *view) (id uint64) {
 }
 
 // checkDistinct rejects an etcd cluster that is configured twice.
-func (o *opening) checkDistinct(v *view) error {
+func (o *opener) checkDistinct(v *view) error {
 	known := map[uint64]string{v.coordinator.EtcdID: "the coordinator"}
 	for i, m := range v.members {
 		if m.missing != nil {
@@ -57,7 +57,7 @@ func (o *opening) checkDistinct(v *view) error {
 
 // checkFormats adopts the format of the existing records, or of an import in
 // progress, because the format determines where keys live.
-func (o *opening) checkFormats(v *view) error {
+func (o *opener) checkFormats(v *view) error {
 	o.want.Format = format.FormatFor(o.want.Segments)
 	for i, m := range v.members {
 		switch {
@@ -69,8 +69,8 @@ func (o *opening) checkFormats(v *view) error {
 			return o.mismatch(ErrFormat, i, fmt.Sprintf("%d or %d", format.TopologyFormat, format.TopologyFormatNamed), got)
 		case m.topo != nil:
 			o.want.Format = m.topo.Format
-		case m.filling != nil:
-			o.want.Format = m.filling.Topology.Format
+		case m.importing != nil:
+			o.want.Format = m.importing.Topology.Format
 		}
 	}
 	o.ring = o.ring.WithPolicy(PolicyOf(o.want))
@@ -79,7 +79,7 @@ func (o *opening) checkFormats(v *view) error {
 
 // checkIdentities rejects members of other meta clusters, and clients that lead
 // to the wrong member.
-func (o *opening) checkPlaces(v *view) error {
+func (o *opener) checkIdentities(v *view) error {
 	for i, m := range v.members {
 		switch {
 		case m.topo == nil:
@@ -97,7 +97,7 @@ func (o *opening) checkPlaces(v *view) error {
 
 // checkNames rejects a configuration whose members differ from the recorded
 // ones.
-func (o *opening) checkNames(v *view) error {
+func (o *opener) checkNames(v *view) error {
 	for _, m := range v.members {
 		if m.topo == nil {
 			continue
@@ -123,7 +123,7 @@ func (o *opening) checkNames(v *view) error {
 // checkNumbers adopts the members' numbers and the choice of the member that
 // keeps the compacted revision. All records must agree on both. A new meta
 // cluster numbers its members from 1 in name order, and chooses the first.
-func (o *opening) checkNumbers(v *view) error {
+func (o *opener) checkNumbers(v *view) error {
 	o.want.Members, o.want.Compacted = nil, 1
 	for i, name := range o.names {
 		o.want.Members = append(o.want.Members, format.TopologyMember{Number: i + 1, Name: name})
@@ -142,7 +142,7 @@ func (o *opening) checkNumbers(v *view) error {
 	return nil
 }
 
-func (o *opening) checkRecords(v *view) error {
+func (o *opener) checkRecords(v *view) error {
 	for i, m := range v.members {
 		switch {
 		case m.topo == nil:
@@ -161,7 +161,7 @@ func (o *opening) checkRecords(v *view) error {
 
 // checkCoordinator rejects a coordinator that has another meta cluster's clock.
 // For a new meta cluster, that is any clock.
-func (o *opening) checkCoordinator(v *view) error {
+func (o *opener) checkCoordinator(v *view) error {
 	if served := v.coordinator.Cluster; served != 0 && served != o.want.ClusterID {
 		e := &Error{Kind: ErrForeignCoordinator, Want: "none", Got: hex(served)}
 		if o.want.ClusterID != 0 {
@@ -174,14 +174,14 @@ func (o *opening) checkCoordinator(v *view) error {
 
 // checkEmpty prevents creating records on an etcd that is in use, or that has
 // lost them.
-func (o *opening) checkEmpty(v *view) error {
+func (o *opener) checkEmpty(v *view) error {
 	begun := v.coordinator.Cluster != 0 || slices.ContainsFunc(v.members, func(m memberView) bool { return m.epoch > 0 })
 	for i, m := range v.members {
 		switch {
 		case m.topo != nil, m.missing != nil:
-		case m.filling != nil && o.filling:
-		case m.filling != nil:
-			return o.mismatch(ErrNotEmpty, i, "", "an import from "+m.filling.Source+" that has not finished: run `metaetcd import` again, or wipe the members")
+		case m.importing != nil && o.importing:
+		case m.importing != nil:
+			return o.mismatch(ErrNotEmpty, i, "", "an import from "+m.importing.Source+" that has not finished: run `metaetcd import` again, or wipe the members")
 		case m.foreign != nil:
 			return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q", m.foreign))
 		case begun:
@@ -191,7 +191,7 @@ func (o *opening) checkEmpty(v *view) error {
 	return nil
 }
 
-func (o *opening) mismatch(kind error, member int, want, got string) error {
+func (o *opener) mismatch(kind error, member int, want, got string) error {
 	return &Error{Kind: kind, Member: o.names[member], Want: want, Got: got}
 }
 

@@ -47,7 +47,7 @@ func initialValue(kind format.KeyKind, begin int64) (value []byte, ok bool) {
 
 // create initializes the members that have no topology record yet, in name
 // order. It returns again if another process has initialized one meanwhile.
-func (o *opening) create(ctx context.Context, v *view) (again bool, err error) {
+func (o *opener) create(ctx context.Context, v *view) (again bool, err error) {
 	if o.want.ClusterID == 0 {
 		o.want.ClusterID = randomID()
 	}
@@ -56,7 +56,7 @@ func (o *opening) create(ctx context.Context, v *view) (again bool, err error) {
 			continue
 		}
 		if again, err = o.createMember(ctx, i); err != nil {
-			return false, wire.Name(o.names[i], fmt.Errorf("creating its records: %w", err))
+			return false, wire.WithMember(o.names[i], fmt.Errorf("creating its records: %w", err))
 		}
 		if again {
 			return true, nil
@@ -67,7 +67,7 @@ func (o *opening) create(ctx context.Context, v *view) (again bool, err error) {
 }
 
 // createMember writes a member's records, the topology record last.
-func (o *opening) createMember(ctx context.Context, i int) (again bool, err error) {
+func (o *opener) createMember(ctx context.Context, i int) (again bool, err error) {
 	keys := [][]byte{
 		[]byte(format.KeyFence), []byte(format.KeyLock), []byte(format.KeyClock), []byte(format.KeyCompacted),
 	}
@@ -90,7 +90,7 @@ func (o *opening) createMember(ctx context.Context, i int) (again bool, err erro
 }
 
 // createRecords applies ops on member i. It returns again if o.guard failed.
-func (o *opening) createRecords(ctx context.Context, i int, ops ...*pb.RequestOp) (again bool, err error) {
+func (o *opener) createRecords(ctx context.Context, i int, ops ...*pb.RequestOp) (again bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
 	resp, err := o.members[i].KV.Txn(ctx, &pb.TxnRequest{

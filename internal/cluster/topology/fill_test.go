@@ -15,12 +15,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-func (w *etcdSet) fill(ctx context.Context, via etcdfake.Interceptor, source string) (*topology.Filling, error) {
-	return topology.Fill(ctx, w.coordinator.Client(nil), w.members(via, w.names()...), topology.Spec{Slots: 60}, source)
+func (w *etcdSet) fill(ctx context.Context, via etcdfake.Interceptor, source string) (*topology.Import, error) {
+	return topology.BeginImport(ctx, w.coordinator.Client(nil), w.members(via, w.names()...), topology.Spec{Slots: 60}, source)
 }
 
 // bring writes a key of another etcd to its member, as an importer does.
-func bring(t *testing.T, w *etcdSet, f *topology.Filling, key string, stamp int64) (landed bool) {
+func bring(t *testing.T, w *etcdSet, f *topology.Import, key string, stamp int64) (landed bool) {
 	resp, err := w.etcds[f.Names[f.Ring.MemberOf([]byte(key))]].Client(nil).Txn(t.Context(), &pb.TxnRequest{
 		Compare: f.Guard(),
 		Success: []*pb.RequestOp{kvtest.Put(key, format.Header{Stamp: stamp, Create: stamp}.Value(nil))},
@@ -130,7 +130,7 @@ func TestFillRefusesWhatIsNotNew(t *testing.T) {
 			require.NoError(t, err)
 		}, "an import from another: go on with that"},
 		"another sharding": {func(w *etcdSet) {
-			_, err := topology.Fill(t.Context(), w.coordinator.Client(nil), w.members(nil, "a", "b"), topology.Spec{Slots: 7}, "old")
+			_, err := topology.BeginImport(t.Context(), w.coordinator.Client(nil), w.members(nil, "a", "b"), topology.Spec{Slots: 7}, "old")
 			require.NoError(t, err)
 		}, "an import that began with the members [a b], 7 slots"},
 	} {

@@ -18,7 +18,7 @@ import (
 // Stored values begin with a stamp, so the member can compare them without
 // sending them. A foreign value that happens to begin like a stamp is not
 // detected.
-func Stray(ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, from []byte, n int64) (stray, next []byte, err error) {
+func FindForeignKey(ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, from []byte, n int64) (foreign, next []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
 	resp, err := kv.Range(ctx, &pb.RangeRequest{Key: from, RangeEnd: []byte{0}, KeysOnly: true, Limit: n, Serializable: true})
@@ -30,8 +30,8 @@ func Stray(ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, fro
 			return k.Key, from, nil
 		}
 	}
-	if stray, err = bareIn(ctx, kv, resp.Kvs); stray != nil || err != nil {
-		return stray, from, err
+	if foreign, err = findHeaderless(ctx, kv, resp.Kvs); foreign != nil || err != nil {
+		return foreign, from, err
 	}
 	next = []byte(format.FirstUserKey)
 	if resp.More {
@@ -42,12 +42,12 @@ func Stray(ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, fro
 
 // findHeaderless bisects consecutive keys for one whose value has no header. It
 // returns nil if there is none.
-func bareIn(ctx context.Context, kv pb.KVClient, kvs []*mvccpb.KeyValue) ([]byte, error) {
+func findHeaderless(ctx context.Context, kv pb.KVClient, kvs []*mvccpb.KeyValue) ([]byte, error) {
 	if len(kvs) == 0 {
 		return nil, nil
 	}
 	first, end := kvs[0].Key, after(kvs[len(kvs)-1].Key)
-	above, below := request.ValueAbove(first, format.Number(0)), request.ValueBelow(first, format.Number(format.TooHigh))
+	above, below := request.ValueAbove(first, format.Number(0)), request.ValueBelow(first, format.Number(format.StampLimit))
 	above.RangeEnd, below.RangeEnd = end, end
 	resp, err := kv.Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{above, below}})
 	if err != nil || resp.Succeeded {
@@ -55,10 +55,10 @@ func bareIn(ctx context.Context, kv pb.KVClient, kvs []*mvccpb.KeyValue) ([]byte
 	}
 	if len(kvs) > 1 {
 		half := len(kvs) / 2
-		if key, err := bareIn(ctx, kv, kvs[:half]); key != nil || err != nil {
+		if key, err := findHeaderless(ctx, kv, kvs[:half]); key != nil || err != nil {
 			return key, err
 		}
-		return bareIn(ctx, kv, kvs[half:])
+		return findHeaderless(ctx, kv, kvs[half:])
 	}
 	found, err := kv.Range(ctx, &pb.RangeRequest{Key: first})
 	if err != nil || len(found.Kvs) == 0 { // deleted meanwhile

@@ -36,7 +36,7 @@ func (w *etcdSet) setFormat(t *testing.T, key string, version int, members ...st
 func moved(t *testing.T, info topology.Info) (key, apart, named string) {
 	r, err := keyspace.NewRing(info.Names, info.Slots, keyspace.Policy{Segments: 1})
 	require.NoError(t, err)
-	old := r.WithPolicy(keyspace.Policy{Segments: 1, NameApart: true})
+	old := r.WithPolicy(keyspace.Policy{Segments: 1, SeparatePrefixKey: true})
 	for i := 0; ; i++ {
 		key = fmt.Sprintf("k%d", i)
 		if a, n := old.MemberOf([]byte(key)), r.MemberOf([]byte(key)); a != n {
@@ -54,7 +54,7 @@ func TestTheFormatIsKept(t *testing.T) {
 			open := func() (topology.Info, error) {
 				info, err := w.open(t.Context(), ms, spec)
 				if err == nil {
-					require.Equal(t, keyspace.Policy{Segments: 1, Separator: '/', NameApart: version == 2}, info.Policy)
+					require.Equal(t, keyspace.Policy{Segments: 1, Separator: '/', SeparatePrefixKey: version == 2}, info.Policy)
 				}
 				return info, err
 			}
@@ -75,9 +75,9 @@ func TestTheFormatIsKept(t *testing.T) {
 				require.Equal(t, created.ClusterID, topo.ClusterID)
 			}
 
-			key, home, stray := moved(t, info)
+			key, home, foreign := moved(t, info)
 			if version == 3 {
-				home, stray = stray, home
+				home, foreign = foreign, home
 			}
 			value := format.Header{Stamp: 5, Create: 5}.Value(nil)
 			etcdfake.Seed(t, w.etcds[home], key, value)
@@ -89,13 +89,13 @@ func TestTheFormatIsKept(t *testing.T) {
 			require.NoError(t, err, "without its coordinator's data")
 			w.startClock(t, info, ms)
 			w.etcds["a"].SetDown(true)
-			spec.Without = true
+			spec.AllowMissing = true
 			info, err = open()
 			require.NoError(t, err)
 			require.Equal(t, []int{0}, info.Missing)
 			w.etcds["a"].SetDown(false)
 
-			etcdfake.Seed(t, w.etcds[stray], key, value)
+			etcdfake.Seed(t, w.etcds[foreign], key, value)
 			_, err = open()
 			require.ErrorIs(t, err, topology.ErrNotEmpty)
 		})
@@ -107,10 +107,10 @@ func TestAnImportKeepsItsFormat(t *testing.T) {
 	for _, version := range []int{2, 3} {
 		w, spec := newEtcdSet("a", "b", "c"), topology.Spec{Slots: 60, Policy: keyspace.Policy{Segments: 1}}
 		ms := w.members(nil, "a", "b", "c")
-		_, err := topology.Fill(t.Context(), w.coordinator.Client(nil), ms, spec, "old")
+		_, err := topology.BeginImport(t.Context(), w.coordinator.Client(nil), ms, spec, "old")
 		require.NoError(t, err)
 		w.setFormat(t, format.KeyImport, version, "a", "b", "c")
-		f, err := topology.Fill(t.Context(), w.coordinator.Client(nil), ms, spec, "old")
+		f, err := topology.BeginImport(t.Context(), w.coordinator.Client(nil), ms, spec, "old")
 		require.NoError(t, err)
 		require.True(t, f.Begun)
 		key, apart, named := moved(t, f.Info)
@@ -120,7 +120,7 @@ func TestAnImportKeepsItsFormat(t *testing.T) {
 		info, err := w.open(t.Context(), ms, spec)
 		require.NoError(t, err)
 		require.Equal(t, f.Info, info)
-		require.Equal(t, version == 2, info.Policy.NameApart)
+		require.Equal(t, version == 2, info.Policy.SeparatePrefixKey)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestCreatorsOfTwoVersionsAgree(t *testing.T) {
 			require.NoError(t, first.err)
 			require.NoError(t, second.err)
 			version := 3
-			if first.info.Policy.NameApart {
+			if first.info.Policy.SeparatePrefixKey {
 				version = 2
 			}
 			formatsSeen[version] = true

@@ -24,7 +24,7 @@ import (
 // the `import` record, so it is the only writer. The clock starts at the
 // revision passed to Complete, above those of all keys, and older revisions
 // count as compacted.
-type Filling struct {
+type Import struct {
 	Info
 	Ring *keyspace.Ring // indexes members as Info.Names does
 
@@ -37,7 +37,7 @@ type Filling struct {
 	// meta cluster.
 	Done bool
 
-	o   *opening
+	o   *opener
 	rec format.ImportRecord
 }
 
@@ -48,26 +48,26 @@ var ErrTakenOver = errors.New("metaetcd: another import has taken over the membe
 // earlier run with the same source and configuration, which then cannot write
 // any more. It retries until ctx ends. If the configuration or the members do
 // not match, it returns an *Error and writes nothing.
-func Fill(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string) (*Filling, error) {
-	return fill(ctx, coordinator, members, spec, source, (*Filling).claim)
+func BeginImport(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string) (*Import, error) {
+	return prepareImport(ctx, coordinator, members, spec, source, (*Import).claim)
 }
 
 // CheckImport is a dry run of BeginImport. Its result only describes what
 // BeginImport would find.
-func CanFill(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string) (*Filling, error) {
-	return fill(ctx, coordinator, members, spec, source, func(*Filling, context.Context, *view) (bool, error) { return false, nil })
+func CheckImport(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string) (*Import, error) {
+	return prepareImport(ctx, coordinator, members, spec, source, func(*Import, context.Context, *view) (bool, error) { return false, nil })
 }
 
-func fill(
-	ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string, claim func(*Filling, context.Context, *view) (again bool, err error),
-) (*Filling, error) {
-	o, err := newOpening(coordinator, members, spec)
+func prepareImport(
+	ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string, claim func(*Import, context.Context, *view) (again bool, err error),
+) (*Import, error) {
+	o, err := newOpener(coordinator, members, spec)
 	if err != nil {
 		return nil, err
 	}
-	o.filling = true
-	f := &Filling{o: o, rec: format.ImportRecord{Source: source, Run: rand.Text()}}
-	err = persist(ctx, func(ctx context.Context) (again bool, err error) {
+	o.importing = true
+	f := &Import{o: o, rec: format.ImportRecord{Source: source, Run: rand.Text()}}
+	err = retry(ctx, func(ctx context.Context) (again bool, err error) {
 		v, again, err := o.examine(ctx)
 		if again || err != nil {
 			return again, err
@@ -85,41 +85,41 @@ func fill(
 }
 
 // claim records this run on every member that is not complete.
-func (f *Filling) claim(ctx context.Context, v *view) (again bool, err error) {
+func (f *Import) claim(ctx context.Context, v *view) (again bool, err error) {
 	for i, m := range v.members {
 		if m.topo != nil {
 			continue
 		}
 		now := request.Absent([]byte(format.KeyImport), nil)
-		if m.filling != nil {
-			now = request.ValueIs([]byte(format.KeyImport), m.filling.Encode())
+		if m.importing != nil {
+			now = request.ValueIs([]byte(format.KeyImport), m.importing.Encode())
 		}
 		f.o.guard = []*pb.Compare{request.Absent([]byte(format.KeyTopology), nil), now}
 		if again, err = f.o.createRecords(ctx, i, put([]byte(format.KeyImport), f.rec.Encode())); again || err != nil {
-			return again, wire.Name(f.o.names[i], err)
+			return again, wire.WithMember(f.o.names[i], err)
 		}
 	}
 	return false, nil
 }
 
 // adopt takes over the decisions of earlier runs.
-func (f *Filling) adopt(v *view) error {
+func (f *Import) adopt(v *view) error {
 	f.Begun, f.Sealed, f.Done = false, 0, true
 	for i, m := range v.members {
 		f.Done = f.Done && m.topo != nil
-		if m.filling == nil {
+		if m.importing == nil {
 			if m.topo != nil {
 				return f.o.mismatch(ErrNotEmpty, i, "", "a member of a meta cluster: an import needs new etcds")
 			}
 			continue
 		}
-		if m.filling.Source != f.rec.Source {
-			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import from %s: resume it, or wipe the members", m.filling.Source))
+		if m.importing.Source != f.rec.Source {
+			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import from %s: resume it, or wipe the members", m.importing.Source))
 		}
-		f.Begun, f.Sealed = true, max(f.Sealed, m.filling.Revision)
-		f.o.want.ClusterID = m.filling.Topology.ClusterID
-		if got := m.filling.Topology; !slices.Equal(got.Encode(), f.o.want.Encode()) {
-			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import that began with %s; resume it, or wipe the members", shape(got)))
+		f.Begun, f.Sealed = true, max(f.Sealed, m.importing.Revision)
+		f.o.want.ClusterID = m.importing.Topology.ClusterID
+		if got := m.importing.Topology; !slices.Equal(got.Encode(), f.o.want.Encode()) {
+			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import that began with %s; resume it, or wipe the members", describe(got)))
 		}
 	}
 	if f.o.want.ClusterID == 0 {
@@ -130,7 +130,7 @@ func (f *Filling) adopt(v *view) error {
 }
 
 // describe summarizes a topology for error messages.
-func shape(t format.TopologyRecord) string {
+func describe(t format.TopologyRecord) string {
 	names := make([]string, len(t.Members))
 	for i, m := range t.Members {
 		names[i] = m.Name
@@ -140,7 +140,7 @@ func shape(t format.TopologyRecord) string {
 
 // Guard returns the compares that every write to a member must include. They
 // fail once another run has taken over.
-func (f *Filling) Guard() []*pb.Compare {
+func (f *Import) Guard() []*pb.Compare {
 	return []*pb.Compare{
 		request.Absent([]byte(format.KeyTopology), nil), request.ValueIs([]byte(format.KeyImport), f.rec.Encode()),
 	}
@@ -149,7 +149,7 @@ func (f *Filling) Guard() []*pb.Compare {
 // Renew returns a transaction that rewrites a member's `import` record
 // unchanged. Earlier writes that also compare the record's revision are
 // rejected from then on.
-func (f *Filling) Renew() *pb.TxnRequest {
+func (f *Import) Renew() *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: f.Guard(), Success: []*pb.RequestOp{put([]byte(format.KeyImport), f.rec.Encode())}}
 }
 
@@ -157,24 +157,24 @@ func (f *Filling) Renew() *pb.TxnRequest {
 // revision, which must be above those of all keys. After its first write, no
 // key can change, and any other run must complete with the same revision. It
 // retries until ctx ends.
-func (f *Filling) Complete(ctx context.Context, revision int64) error {
-	return persist(ctx, func(ctx context.Context) (bool, error) {
-		v, err := f.o.look(ctx)
+func (f *Import) Complete(ctx context.Context, revision int64) error {
+	return retry(ctx, func(ctx context.Context) (bool, error) {
+		v, err := f.o.inspect(ctx)
 		if err != nil {
 			return false, err
 		}
 		sealed := f.rec
 		sealed.Revision = revision
 		for i, m := range v.members {
-			if m.topo != nil && (m.filling == nil || m.filling.Revision != revision) {
+			if m.topo != nil && (m.importing == nil || m.importing.Revision != revision) {
 				return false, ErrTakenOver // the other run has completed
 			}
-			if m.topo != nil || m.filling != nil && m.filling.Revision == revision {
+			if m.topo != nil || m.importing != nil && m.importing.Revision == revision {
 				continue
 			}
 			f.o.guard = f.Guard()
-			if refused, err := f.o.createRecords(ctx, i, put([]byte(format.KeyImport), sealed.Encode())); refused || err != nil {
-				return false, takenOver(f.o.names[i], refused, err)
+			if rejected, err := f.o.createRecords(ctx, i, put([]byte(format.KeyImport), sealed.Encode())); rejected || err != nil {
+				return false, takenOver(f.o.names[i], rejected, err)
 			}
 		}
 		f.o.begin = revision
@@ -183,17 +183,17 @@ func (f *Filling) Complete(ctx context.Context, revision int64) error {
 			if m.topo != nil {
 				continue
 			}
-			if refused, err := f.o.createMember(ctx, i); refused || err != nil {
-				return false, takenOver(f.o.names[i], refused, err)
+			if rejected, err := f.o.createMember(ctx, i); rejected || err != nil {
+				return false, takenOver(f.o.names[i], rejected, err)
 			}
 		}
 		return false, nil
 	})
 }
 
-func takenOver(member string, refused bool, err error) error {
-	if refused {
+func takenOver(member string, rejected bool, err error) error {
+	if rejected {
 		return ErrTakenOver
 	}
-	return wire.Name(member, err)
+	return wire.WithMember(member, err)
 }

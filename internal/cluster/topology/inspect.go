@@ -36,19 +36,19 @@ type memberView struct {
 	epoch int64 // the member's epoch
 	// foreign is a key that an interrupted creation cannot have left, or nil.
 	// It is only looked for if topo and importing are nil.
-	foreign []byte
-	filling *format.ImportRecord // nil without an import
-	missing error                // set if the member did not respond
+	foreign   []byte
+	importing *format.ImportRecord // nil without an import
+	missing   error                // set if the member did not respond
 }
 
 // memberWait is how long Open waits for unresponsive members if others have the
 // topology. Restoring a broken connection may take a few seconds.
-const awayAfter = 3 * time.Second
+const memberWait = 3 * time.Second
 
 // inspect reads the coordinator and then the members. The order matters: the
 // clock is created after the last topology record, so a view with a clock also
 // has all of those records.
-func (o *opening) look(ctx context.Context) (*view, error) {
+func (o *opener) inspect(ctx context.Context) (*view, error) {
 	v := &view{members: make([]memberView, len(o.members))}
 	err := requireVersion(ctx, "", o.version)
 	if err != nil {
@@ -60,56 +60,56 @@ func (o *opening) look(ctx context.Context) (*view, error) {
 		}
 		return nil, err
 	}
-	return v, o.lookAtMembers(ctx, v)
+	return v, o.inspectMembers(ctx, v)
 }
 
 // inspectMembers adds the members to a view. Those that do not respond are
 // marked as missing, if that is allowed.
-func (o *opening) lookAtMembers(ctx context.Context, v *view) error {
+func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var asked sync.WaitGroup
 	defer asked.Wait()
 	defer cancel()
-	type answer struct {
+	type result struct {
 		member int
 		view   memberView
 		err    error
 	}
-	answers := make(chan answer, len(o.members))
+	results := make(chan result, len(o.members))
 	for i, m := range o.members {
 		v.members[i].missing = fmt.Errorf("metaetcd: member %s: %w", m.Name, context.DeadlineExceeded)
 		asked.Go(func() {
 			err := requireVersion(ctx, m.Name, m.Version)
-			a := answer{member: i}
+			a := result{member: i}
 			if err == nil {
-				a.view, err = lookAt(ctx, m.KV)
-				err = wire.Name(m.Name, err)
+				a.view, err = inspectMember(ctx, m.KV)
+				err = wire.WithMember(m.Name, err)
 			}
 			a.err = err
-			answers <- a
+			results <- a
 		})
 	}
 	// Each inspection gets the full wait. One member may have failed the
 	// earlier ones, and the others need time to respond again.
-	patience := time.NewTimer(awayAfter)
-	defer patience.Stop()
+	timer := time.NewTimer(memberWait)
+	defer timer.Stop()
 	for range o.members {
 		var late <-chan time.Time
-		if o.without && v.known() {
-			late = patience.C
+		if o.allowMissing && v.known() {
+			late = timer.C
 		}
 		select {
-		case a := <-answers:
+		case a := <-results:
 			if a.err != nil && !transient(a.err) {
 				return a.err
 			}
 			v.members[a.member] = a.view
 			v.members[a.member].missing = a.err
 		case <-late:
-			return o.settleMissing(v)
+			return o.recordMissing(v)
 		}
 	}
-	return o.settleMissing(v)
+	return o.recordMissing(v)
 }
 
 // known reports whether the members that responded determine the topology. That
@@ -120,13 +120,13 @@ func (v *view) known() bool {
 
 // recordMissing records the missing members. It fails if none may be missing,
 // or if memberWait has not passed yet.
-func (o *opening) settleMissing(v *view) error {
+func (o *opener) recordMissing(v *view) error {
 	o.missing = nil
 	for i, m := range v.members {
 		if m.missing == nil {
 			continue
 		}
-		if !o.without || !v.known() || time.Since(o.begun) < awayAfter {
+		if !o.allowMissing || !v.known() || time.Since(o.begun) < memberWait {
 			return m.missing
 		}
 		o.missing = append(o.missing, i)
@@ -134,7 +134,7 @@ func (o *opening) settleMissing(v *view) error {
 	return nil
 }
 
-func lookAt(ctx context.Context, kv pb.KVClient) (memberView, error) {
+func inspectMember(ctx context.Context, kv pb.KVClient) (memberView, error) {
 	for {
 		resp, err := read(ctx, kv, &pb.RangeRequest{Key: []byte(format.KeyTopology)}, &pb.RangeRequest{Key: []byte(format.KeyFence)}, &pb.RangeRequest{Key: []byte(format.KeyImport)})
 		if err != nil {
@@ -142,20 +142,20 @@ func lookAt(ctx context.Context, kv pb.KVClient) (memberView, error) {
 		}
 		m := memberView{etcdID: resp.Header.ClusterId}
 		if found := resp.Responses[2].GetResponseRange().Kvs; len(found) > 0 {
-			filling, err := format.ParseImport(found[0].Value)
+			importing, err := format.ParseImport(found[0].Value)
 			if err != nil {
 				return m, err
 			}
-			m.filling = &filling
+			m.importing = &importing
 		}
 		if topo := resp.Responses[0].GetResponseRange().Kvs; len(topo) > 0 {
 			err = m.parse(topo[0].Value, resp.Responses[1].GetResponseRange())
 			return m, err
 		}
-		if m.filling != nil {
+		if m.importing != nil {
 			return m, nil
 		}
-		if empty, err := m.lookForForeignKeys(ctx, kv); empty || err != nil {
+		if empty, err := m.findForeignKey(ctx, kv); empty || err != nil {
 			return m, err
 		}
 	}
@@ -179,7 +179,7 @@ func (m *memberView) parse(topology []byte, fence *pb.RangeResponse) error {
 // findForeignKey checks an etcd without a topology record for anything other
 // than freshly created records, and sets m.foreign. It returns false if a
 // topology record has appeared meanwhile.
-func (m *memberView) lookForForeignKeys(ctx context.Context, kv pb.KVClient) (bool, error) {
+func (m *memberView) findForeignKey(ctx context.Context, kv pb.KVClient) (bool, error) {
 	user := []byte(format.FirstUserKey)
 	resp, err := read(ctx, kv,
 		&pb.RangeRequest{Key: user, RangeEnd: []byte{0}, KeysOnly: true, Limit: 1},

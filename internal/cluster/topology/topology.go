@@ -56,7 +56,7 @@ type Spec struct {
 	// AllowMissing lets an existing meta cluster be opened while some members
 	// do not respond, as long as another provides the topology. The missing
 	// members are not checked.
-	Without bool
+	AllowMissing bool
 }
 
 // Member is a configured member.
@@ -85,11 +85,11 @@ type Info struct {
 // Spec.AllowMissing permits. If the configuration does not match, it returns an
 // *Error at once.
 func Open(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec) (Info, error) {
-	o, err := newOpening(coordinator, members, spec)
+	o, err := newOpener(coordinator, members, spec)
 	if err != nil {
 		return Info{}, err
 	}
-	if err := persist(ctx, o.attempt); err != nil {
+	if err := retry(ctx, o.attempt); err != nil {
 		return Info{}, err
 	}
 	return o.info(), nil
@@ -99,7 +99,7 @@ func Open(ctx context.Context, coordinator pb.KVClient, members []Member, spec S
 var errChanged = errors.New("another process is changing the topology")
 
 // retry repeats an attempt until it succeeds, fails permanently, or ctx ends.
-func persist(ctx context.Context, attempt func(context.Context) (again bool, err error)) error {
+func retry(ctx context.Context, attempt func(context.Context) (again bool, err error)) error {
 	err := syncutil.RetryPolicy{Retryable: transient}.Do(ctx, func(ctx context.Context) error {
 		again, err := attempt(ctx)
 		if again && err == nil {
@@ -114,7 +114,7 @@ func persist(ctx context.Context, attempt func(context.Context) (again bool, err
 }
 
 // opener holds the state of one call of Open or BeginImport.
-type opening struct {
+type opener struct {
 	coordinator pb.KVClient
 	version     Version  // the coordinator's
 	members     []Member // sorted by name
@@ -124,22 +124,22 @@ type opening struct {
 
 	// want is the record expected on every member, except for the member's own
 	// name. The IDs come from the clusters.
-	want    format.TopologyRecord
-	fresh   bool
-	filling bool          // called by BeginImport
-	guard   []*pb.Compare // holds while records may be created
-	begin   int64         // the clock's first revision
-	suspect error         // the mismatch that the last inspection found, or nil
-	without bool          // see Spec.AllowMissing
-	begun   time.Time
-	missing []int // member indexes
+	want         format.TopologyRecord
+	fresh        bool
+	importing    bool          // called by BeginImport
+	guard        []*pb.Compare // holds while records may be created
+	begin        int64         // the clock's first revision
+	lastMismatch error         // the mismatch that the last inspection found, or nil
+	allowMissing bool          // see Spec.AllowMissing
+	begun        time.Time
+	missing      []int // member indexes
 }
 
-func newOpening(coordinator pb.KVClient, members []Member, spec Spec) (*opening, error) {
+func newOpener(coordinator pb.KVClient, members []Member, spec Spec) (*opener, error) {
 	if spec.Slots == 0 {
 		spec.Slots = DefaultSlots
 	}
-	o := &opening{coordinator: coordinator, version: spec.CoordinatorVersion, members: slices.Clone(members), chunk: maxChunk, guard: unclaimed, begin: 1, without: spec.Without, begun: time.Now()}
+	o := &opener{coordinator: coordinator, version: spec.CoordinatorVersion, members: slices.Clone(members), chunk: maxChunk, guard: unclaimed, begin: 1, allowMissing: spec.AllowMissing, begun: time.Now()}
 	if spec.MaxTxnOps > 0 {
 		o.chunk = max(min(maxChunk, spec.MaxTxnOps-1), 1)
 	}
@@ -160,12 +160,12 @@ func newOpening(coordinator pb.KVClient, members []Member, spec Spec) (*opening,
 
 // attempt inspects and checks all clusters, and creates the missing records. It
 // returns again if another process has changed them meanwhile.
-func (o *opening) attempt(ctx context.Context) (again bool, err error) {
+func (o *opener) attempt(ctx context.Context) (again bool, err error) {
 	v, again, err := o.examine(ctx)
 	if again || err != nil {
 		return again, err
 	}
-	if err := o.lookForStrays(ctx, v); err != nil {
+	if err := o.checkForeignKeys(ctx, v); err != nil {
 		return false, err
 	}
 	return o.create(ctx, v)
@@ -173,48 +173,48 @@ func (o *opening) attempt(ctx context.Context) (again bool, err error) {
 
 // examine inspects and checks all clusters. It returns again if the caller must
 // repeat it.
-func (o *opening) examine(ctx context.Context) (v *view, again bool, err error) {
-	if v, err = o.look(ctx); err != nil {
+func (o *opener) examine(ctx context.Context) (v *view, again bool, err error) {
+	if v, err = o.inspect(ctx); err != nil {
 		return nil, false, err
 	}
 	if err := o.check(v); err != nil {
 		// The members are not read atomically, and another process may be
 		// creating them. A member that looks empty next to one that is in use
 		// may have been completed in between. A second inspection settles that.
-		if again, o.suspect = o.suspect == nil, err; again {
+		if again, o.lastMismatch = o.lastMismatch == nil, err; again {
 			return nil, true, nil
 		}
 		return nil, false, err
 	}
-	o.suspect = nil
+	o.lastMismatch = nil
 	return v, false, nil
 }
 
 // foreignScanKeys is how many keys of each member Open checks.
-const strayKeys = 1000
+const foreignScanKeys = 1000
 
 // checkForeignKeys rejects a member that has a foreign key among its first
 // keys.
-func (o *opening) lookForStrays(ctx context.Context, v *view) error {
+func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
 	return syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error {
 		if v.members[i].topo == nil {
 			return nil
 		}
 		owned := func(key []byte) bool { return o.ring.MemberOf(key) == i }
-		stray, _, err := Stray(ctx, o.members[i].KV, owned, []byte(format.FirstUserKey), strayKeys)
-		if stray != nil {
-			return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q: delete it there, and allow only metaetcd to write to members", stray))
+		foreign, _, err := FindForeignKey(ctx, o.members[i].KV, owned, []byte(format.FirstUserKey), foreignScanKeys)
+		if foreign != nil {
+			return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q: delete it there, and allow only metaetcd to write to members", foreign))
 		}
-		return wire.Name(o.names[i], err)
+		return wire.WithMember(o.names[i], err)
 	})
 }
 
 // PolicyOf returns the placement policy of a meta cluster.
 func PolicyOf(t format.TopologyRecord) keyspace.Policy {
-	return keyspace.Policy{Segments: t.Segments, Separator: t.Separator, NameApart: t.Format == format.TopologyFormat}
+	return keyspace.Policy{Segments: t.Segments, Separator: t.Separator, SeparatePrefixKey: t.Format == format.TopologyFormat}
 }
 
-func (o *opening) info() Info {
+func (o *opener) info() Info {
 	in := Info{
 		ClusterID: o.want.ClusterID, CoordinatorID: o.want.CoordinatorID,
 		Names: o.names, Numbers: make([]int, len(o.names)), Slots: o.want.Slots, Policy: o.ring.Policy(), Fresh: o.fresh, Missing: o.missing,
@@ -231,7 +231,7 @@ func (o *opening) info() Info {
 
 // transient reports whether a failed request may succeed on retry.
 func transient(err error) bool {
-	if _, verdict := errors.AsType[*Error](err); verdict || errors.Is(err, format.ErrMalformed) || errors.Is(err, ErrTakenOver) {
+	if _, permanent := errors.AsType[*Error](err); permanent || errors.Is(err, format.ErrMalformed) || errors.Is(err, ErrTakenOver) {
 		return false
 	}
 	switch status.Code(err) {

@@ -349,7 +349,7 @@ func TestSlowMembersAreNotMissing(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 			return do()
 		}, "c")
-		info, err = w.open(t.Context(), append(w.members(nil, "a", "b"), slow...), topology.Spec{Slots: 60, Without: true})
+		info, err = w.open(t.Context(), append(w.members(nil, "a", "b"), slow...), topology.Spec{Slots: 60, AllowMissing: true})
 		require.NoError(t, err)
 		require.Equal(t, []int{0}, info.Missing)
 	})

@@ -13,7 +13,7 @@ type Version func(context.Context) (string, error)
 
 // minVersion is the oldest supported version of etcd. Older ones were never
 // tested.
-var oldest = struct{ major, minor int }{3, 5}
+var minVersion = struct{ major, minor int }{3, 5}
 
 // requireVersion rejects an etcd cluster that is too old. member is empty for
 // the coordinator.
@@ -25,15 +25,15 @@ func requireVersion(ctx context.Context, member string, version Version) error {
 	defer cancel()
 	got, err := version(ctx)
 	if err != nil {
-		return wire.Name(member, err)
+		return wire.WithMember(member, err)
 	}
 	// Accept a version that is undisclosed or cannot be parsed.
 	var major, minor int
 	if _, err := fmt.Sscanf(got, "%d.%d", &major, &minor); err != nil {
 		return nil
 	}
-	if major > oldest.major || major == oldest.major && minor >= oldest.minor {
+	if major > minVersion.major || major == minVersion.major && minor >= minVersion.minor {
 		return nil
 	}
-	return &Error{Kind: ErrVersion, Member: member, Want: fmt.Sprintf("%d.%d or later", oldest.major, oldest.minor), Got: got}
+	return &Error{Kind: ErrVersion, Member: member, Want: fmt.Sprintf("%d.%d or later", minVersion.major, minVersion.minor), Got: got}
 }

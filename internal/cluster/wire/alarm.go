@@ -17,7 +17,7 @@ import (
 // applied anyway: etcd applies the first write over the quota and then rejects
 // it. IsFull also matches by text, because a proxy or an interceptor may change
 // the code.
-func Full(err error) bool {
+func IsFull(err error) bool {
 	return slices.ContainsFunc([]error{rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCCorrupt}, func(alarm error) bool {
 		return errors.Is(err, alarm) || err != nil && rpctypes.ErrorDesc(err) == rpctypes.ErrorDesc(alarm)
 	})
@@ -29,7 +29,7 @@ func Full(err error) bool {
 func ListAlarms(ctx context.Context, cli *clientv3.Client) ([]string, error) {
 	maintenance := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection())
 	resp, err := read(ctx, cli, &HedgeTimer{}, &pb.AlarmRequest{Action: pb.AlarmRequest_GET}, func(ctx context.Context, in *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-		return maintenance.Alarm(ctx, in, awake(cli))
+		return maintenance.Alarm(ctx, in, reconnectOnFailure(cli))
 	})
 	if code := status.Code(err); code == codes.PermissionDenied || code == codes.Unimplemented {
 		return nil, nil

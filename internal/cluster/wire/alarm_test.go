@@ -14,13 +14,13 @@ import (
 func TestFull(t *testing.T) {
 	for _, alarm := range []error{rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCCorrupt} {
 		for _, err := range []error{
-			alarm, rpctypes.Error(alarm), Name("m", alarm), fmt.Errorf("again: %w", Name("m", alarm)),
-			status.Error(codes.Unknown, rpctypes.ErrorDesc(alarm)), Name("m", status.Error(codes.Unknown, rpctypes.ErrorDesc(alarm))),
+			alarm, rpctypes.Error(alarm), WithMember("m", alarm), fmt.Errorf("again: %w", WithMember("m", alarm)),
+			status.Error(codes.Unknown, rpctypes.ErrorDesc(alarm)), WithMember("m", status.Error(codes.Unknown, rpctypes.ErrorDesc(alarm))),
 		} {
-			require.True(t, Full(err), "%v", err)
+			require.True(t, IsFull(err), "%v", err)
 		}
 	}
-	for _, err := range []error{nil, errors.New("x"), rpctypes.ErrGRPCRequestTooLarge, Name("m", rpctypes.ErrGRPCTimeout)} {
-		require.False(t, Full(err), "%v", err)
+	for _, err := range []error{nil, errors.New("x"), rpctypes.ErrGRPCRequestTooLarge, WithMember("m", rpctypes.ErrGRPCTimeout)} {
+		require.False(t, IsFull(err), "%v", err)
 	}
 }

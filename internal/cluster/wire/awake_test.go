@@ -46,7 +46,7 @@ func TestClientsConnectSoonAgain(t *testing.T) {
 			watches := watchesOf(t, cli)
 			return func(ctx context.Context) error {
 				err := wire.Watch(ctx, watches, 1, false, func([]*mvccpb.Event) error { return nil })
-				if !wire.BrokeOff(err) {
+				if !wire.IsStreamBroken(err) {
 					return nil // it has reached the server
 				}
 				return err

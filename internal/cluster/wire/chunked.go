@@ -22,12 +22,12 @@ import (
 
 // maxChunkedAttempts limits how often a chunked read without a fixed revision
 // starts over because of a compaction.
-const overtaken = 3
+const maxChunkedAttempts = 3
 
-func unlessOvertaken[T any](named bool, read func() (T, error)) (T, error) {
+func retryIfCompacted[T any](fixedRev bool, read func() (T, error)) (T, error) {
 	for try := 1; ; try++ {
 		v, err := read()
-		if named || !errors.Is(err, rpctypes.ErrGRPCCompacted) || try == overtaken {
+		if fixedRev || !errors.Is(err, rpctypes.ErrGRPCCompacted) || try == maxChunkedAttempts {
 			return v, err
 		}
 	}
@@ -35,17 +35,17 @@ func unlessOvertaken[T any](named bool, read func() (T, error)) (T, error) {
 
 // messageTooLarge reports whether a response, or possibly the request, exceeded
 // a message size limit.
-func unfit(err error) bool {
+func messageTooLarge(err error) bool {
 	return status.Code(err) == codes.ResourceExhausted && strings.Contains(status.Convert(err).Message(), " large")
 }
 
 // rangeInChunks is Range for a response that is too large. It reads the
 // matching keys first, and then their values.
-func (k *kv) rangeInPieces(ctx context.Context, in *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (k *kv) rangeInChunks(ctx context.Context, in *pb.RangeRequest) (*pb.RangeResponse, error) {
 	keys := proto.CloneOf(in)
 	keys.KeysOnly = true
 	resp, err := k.rangeWhole(ctx, keys)
-	if unfit(err) && in.SortTarget == pb.RangeRequest_KEY && in.SortOrder != pb.RangeRequest_DESCEND {
+	if messageTooLarge(err) && in.SortTarget == pb.RangeRequest_KEY && in.SortOrder != pb.RangeRequest_DESCEND {
 		resp, err = k.rangeInPages(ctx, keys)
 	}
 	if err != nil || len(resp.Kvs) == 0 || in.KeysOnly {
@@ -60,7 +60,7 @@ func (k *kv) rangeInPieces(ctx context.Context, in *pb.RangeRequest) (*pb.RangeR
 		values.Success = append(values.Success, request.Range(&pb.RangeRequest{Key: kv.Key, Revision: at, Serializable: true}))
 	}
 	var kvs []*mvccpb.KeyValue
-	for some := range slices.Chunk(values.Success, pieceKeys) {
+	for some := range slices.Chunk(values.Success, maxChunkKeys) {
 		got, err := k.Txn(ctx, &pb.TxnRequest{Success: some})
 		if errors.Is(err, rpctypes.ErrGRPCFutureRev) { // the server lags
 			got, err = k.Txn(ctx, &pb.TxnRequest{Success: linearizable(some)})
@@ -92,7 +92,7 @@ func (k *kv) rangeInPages(ctx context.Context, in *pb.RangeRequest) (all *pb.Ran
 		}
 		got, err := k.rangeWhole(ctx, page)
 		switch {
-		case unfit(err) && page.Limit > 1:
+		case messageTooLarge(err) && page.Limit > 1:
 			page.Limit /= 2
 			continue
 		case errors.Is(err, rpctypes.ErrGRPCFutureRev) && page.Serializable: // the server lags
@@ -116,11 +116,11 @@ func (k *kv) rangeInPages(ctx context.Context, in *pb.RangeRequest) (all *pb.Ran
 }
 
 // maxChunkKeys limits the values read in one request.
-const pieceKeys = 16
+const maxChunkKeys = 16
 
 // txnInChunks is Txn for a read-only transaction whose response is too large.
 // It reads each half separately, the second at the revision of the first.
-func (k *kv) txnInPieces(ctx context.Context, in *pb.TxnRequest) (*pb.TxnResponse, error) {
+func (k *kv) txnInChunks(ctx context.Context, in *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if len(in.Success) == 1 {
 		r, err := k.Range(ctx, in.Success[0].GetRequestRange())
 		if err != nil {

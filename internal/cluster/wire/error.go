@@ -20,25 +20,27 @@ type Error struct {
 // WithMember adds the name of a cluster to err. An empty name means the
 // coordinator. It returns nil, and errors that already have a name, unchanged.
 // An error without a gRPC status gets the name only in its text.
-func Name(member string, err error) error {
+func WithMember(member string, err error) error {
 	if err == nil || errors.As(err, new(*Error)) {
 		return err
 	}
 	e := &Error{Member: member, Err: err}
 	if _, ok := status.FromError(err); !ok {
-		return fmt.Errorf("%s: %w", from(member), err)
+		return fmt.Errorf("%s: %w", errorPrefix(member), err)
 	}
 	return e
 }
 
 // ErrUnavailable reports that an operation was not done because a member is
 // unavailable.
-var ErrAway = errors.New("it is unavailable")
+var ErrUnavailable = errors.New("it is unavailable")
 
 // Unavailable returns ErrUnavailable with the member's name.
-func Away(member string) error { return fmt.Errorf("%s: %w", from(member), ErrAway) }
+func Unavailable(member string) error {
+	return fmt.Errorf("%s: %w", errorPrefix(member), ErrUnavailable)
+}
 
-func from(member string) string {
+func errorPrefix(member string) string {
 	if member == "" {
 		return "metaetcd: coordinator"
 	}
@@ -46,7 +48,7 @@ func from(member string) string {
 }
 
 func (e *Error) Error() string {
-	text := from(e.Member) + ": " + rpctypes.Error(e.Err).Error()
+	text := errorPrefix(e.Member) + ": " + rpctypes.Error(e.Err).Error()
 	if status.Code(e.Err) == codes.PermissionDenied {
 		text += " (the user that its client logs in with needs readwrite on all keys, those that begin with byte 0 included; to compact, the role root)"
 	}

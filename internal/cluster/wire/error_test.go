@@ -15,8 +15,8 @@ import (
 )
 
 func TestNamedErrors(t *testing.T) {
-	require.NoError(t, wire.Name("a", nil))
-	err := wire.Name("a", rpctypes.ErrGRPCNoSpace)
+	require.NoError(t, wire.WithMember("a", nil))
+	err := wire.WithMember("a", rpctypes.ErrGRPCNoSpace)
 	var e *wire.Error
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, "a", e.Member)
@@ -26,17 +26,17 @@ func TestNamedErrors(t *testing.T) {
 	require.NotErrorIs(t, err, rpctypes.ErrTooManyOps)
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 	require.Equal(t, rpctypes.ErrNoSpace, rpctypes.Error(err), "clientv3 takes it for etcd's own")
-	require.Equal(t, err, wire.Name("b", err), "the first name stays")
+	require.Equal(t, err, wire.WithMember("b", err), "the first name stays")
 	require.Equal(t, codes.ResourceExhausted, status.Code(fmt.Errorf("more: %w", err)))
 
-	err = wire.Name("", rpctypes.ErrGRPCPermissionDenied)
+	err = wire.WithMember("", rpctypes.ErrGRPCPermissionDenied)
 	require.ErrorContains(t, err, "metaetcd: coordinator: etcdserver: permission denied (the user")
 	require.ErrorContains(t, err, "readwrite on all keys")
 
 	own := errors.New("odd")
-	err = wire.Name("a", own)
+	err = wire.WithMember("a", own)
 	require.ErrorIs(t, err, own)
 	require.EqualError(t, err, "metaetcd: member a: odd")
 	require.False(t, errors.As(err, &e), "no answer of a cluster")
-	require.ErrorIs(t, wire.Name("a", context.Canceled), context.Canceled)
+	require.ErrorIs(t, wire.WithMember("a", context.Canceled), context.Canceled)
 }

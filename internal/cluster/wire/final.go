@@ -7,15 +7,15 @@ import (
 
 // FinalError is an error of the process itself, with a code that gRPC clients
 // do not retry.
-type Final struct {
+type FinalError struct {
 	Err  error
 	Code codes.Code
 }
 
-func (e Final) Error() string { return e.Err.Error() }
+func (e FinalError) Error() string { return e.Err.Error() }
 
 // Unwrap returns the error.
-func (e Final) Unwrap() error { return e.Err }
+func (e FinalError) Unwrap() error { return e.Err }
 
 // GRPCStatus implements the interface that package status looks for.
-func (e Final) GRPCStatus() *status.Status { return status.New(e.Code, e.Error()) }
+func (e FinalError) GRPCStatus() *status.Status { return status.New(e.Code, e.Error()) }

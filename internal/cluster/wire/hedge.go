@@ -15,15 +15,15 @@ type HedgeTimer struct {
 
 const (
 	// minHedgeDelay is the shortest wait before hedging.
-	soonest = 50 * time.Millisecond
+	minHedgeDelay = 50 * time.Millisecond
 	// initialHedgeDelay applies until a latency has been observed.
-	unknown = 250 * time.Millisecond
+	initialHedgeDelay = 250 * time.Millisecond
 	// maxHedgeDelay is the longest wait before the first hedge.
-	latest = 2 * time.Second
+	maxHedgeDelay = 2 * time.Second
 )
 
 // Observe records the latency of a request.
-func (p *HedgeTimer) Note(took time.Duration) {
+func (p *HedgeTimer) Observe(took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mean == 0 {
@@ -36,31 +36,31 @@ func (p *HedgeTimer) Note(took time.Duration) {
 }
 
 // Delay returns how long to wait for a response before hedging.
-func (p *HedgeTimer) Late() time.Duration {
+func (p *HedgeTimer) Delay() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mean == 0 {
-		return unknown
+		return initialHedgeDelay
 	}
-	return min(max(2*p.mean+4*p.dev, soonest), latest)
+	return min(max(2*p.mean+4*p.dev, minHedgeDelay), maxHedgeDelay)
 }
 
 // maxAttempts limits the attempts of one call that are in flight at once.
-const most = 8
+const maxAttempts = 8
 
 // HedgedRequest is a request that is sent again while it is slow, because
 // another server may respond if one hangs. It must be safe to execute more than
 // once.
 type HedgedRequest[T any] struct {
-	Pace *HedgeTimer
-	Send func(ctx context.Context) (T, error)
+	Timer *HedgeTimer
+	Send  func(ctx context.Context) (T, error)
 	// IsTransient reports whether an error may affect only one attempt, so that
 	// another in flight may still succeed.
-	Passing func(err error) bool
+	IsTransient func(err error) bool
 	// Late keeps the remaining attempts running once the call has returned, and
 	// OnLate receives their responses. If Late is nil, they are canceled.
-	Strays *LateResponses
-	Stray  func(answer T)
+	Late   *LateResponses
+	OnLate func(answer T)
 	Go     func(f func()) // runs an attempt; nil starts a goroutine
 }
 
@@ -72,39 +72,39 @@ type HedgedRequest[T any] struct {
 // transient error only if no other attempt is in flight. When ctx ends, all
 // attempts are canceled.
 func (r HedgedRequest[T]) Do(ctx context.Context) (T, error) {
-	c := &call[T]{HedgedRequest: r, answers: make(chan answer[T], most)}
-	defer c.leave()
-	wait := r.Pace.Late()
+	c := &call[T]{HedgedRequest: r, results: make(chan attemptResult[T], maxAttempts)}
+	defer c.finish()
+	wait := r.Timer.Delay()
 	late := time.NewTimer(wait)
 	defer late.Stop()
 	c.start(ctx)
 	for {
 		select {
-		case a := <-c.answers:
-			c.out--
+		case a := <-c.results:
+			c.inFlight--
 			if a.err == nil {
 				// Late responses do not count, so one slow server does not
 				// raise the delay.
-				r.Pace.Note(a.took)
+				r.Timer.Observe(a.took)
 			}
-			if a.err == nil || !r.Passing(a.err) || c.out == 0 {
+			if a.err == nil || !r.IsTransient(a.err) || c.inFlight == 0 {
 				return a.v, a.err
 			}
 		case <-late.C:
 			wait += wait / 2
 			late.Reset(wait)
-			if c.out < most {
+			if c.inFlight < maxAttempts {
 				c.start(ctx)
 			}
 		case <-ctx.Done():
-			c.Strays = nil
+			c.Late = nil
 			var none T
 			return none, ctx.Err()
 		}
 	}
 }
 
-type answer[T any] struct {
+type attemptResult[T any] struct {
 	v    T
 	err  error
 	took time.Duration
@@ -113,18 +113,18 @@ type answer[T any] struct {
 // call is a HedgedRequest in progress.
 type call[T any] struct {
 	HedgedRequest[T]
-	answers chan answer[T] // buffered for all attempts in flight
-	out     int
-	cancels []context.CancelFunc
+	results  chan attemptResult[T] // buffered for all attempts in flight
+	inFlight int
+	cancels  []context.CancelFunc
 
-	mu   sync.Mutex
-	over bool // Do has returned
+	mu       sync.Mutex
+	finished bool // Do has returned
 }
 
 func (c *call[T]) start(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	c.cancels = append(c.cancels, cancel)
-	c.out++
+	c.inFlight++
 	run := c.Go
 	if run == nil {
 		run = func(f func()) { go f() }
@@ -134,29 +134,29 @@ func (c *call[T]) start(ctx context.Context) {
 		began := time.Now()
 		v, err := c.Send(ctx)
 		c.mu.Lock()
-		over := c.over
+		over := c.finished
 		if !over {
-			c.answers <- answer[T]{v, err, time.Since(began)}
+			c.results <- attemptResult[T]{v, err, time.Since(began)}
 		}
 		c.mu.Unlock()
-		if over && err == nil && c.Stray != nil {
-			c.Stray(v)
+		if over && err == nil && c.OnLate != nil {
+			c.OnLate(v)
 		}
 	})
 }
 
 // finish hands the attempts in flight to Late, or cancels them.
-func (c *call[T]) leave() {
+func (c *call[T]) finish() {
 	c.mu.Lock()
-	c.over = true
+	c.finished = true
 	c.mu.Unlock()
-	for len(c.answers) > 0 {
-		if a := <-c.answers; a.err == nil && c.Stray != nil {
-			c.Stray(a.v)
+	for len(c.results) > 0 {
+		if a := <-c.results; a.err == nil && c.OnLate != nil {
+			c.OnLate(a.v)
 		}
 	}
-	if c.Strays != nil && c.out > 0 {
-		c.Strays.add(c.cancels...)
+	if c.Late != nil && c.inFlight > 0 {
+		c.Late.add(c.cancels...)
 		return
 	}
 	for _, cancel := range c.cancels {
@@ -176,7 +176,7 @@ func (s *LateResponses) add(cancels ...context.CancelFunc) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cancels = append(s.cancels, cancels...)
-	for ; len(s.cancels) > most; s.cancels = s.cancels[1:] {
+	for ; len(s.cancels) > maxAttempts; s.cancels = s.cancels[1:] {
 		s.cancels[0]()
 	}
 }

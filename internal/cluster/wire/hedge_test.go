@@ -29,12 +29,12 @@ func TestALateRequestIsSentBeside(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p wire.HedgeTimer
 		for range 50 {
-			p.Note(10 * time.Millisecond)
+			p.Observe(10 * time.Millisecond)
 		}
-		require.Equal(t, 50*time.Millisecond, p.Late())
+		require.Equal(t, 50*time.Millisecond, p.Delay())
 		var n atomic.Int32
 		began := time.Now()
-		got, err := wire.HedgedRequest[int]{Pace: &p, Passing: passing, Send: func(ctx context.Context) (int, error) {
+		got, err := wire.HedgedRequest[int]{Timer: &p, IsTransient: passing, Send: func(ctx context.Context) (int, error) {
 			if n.Add(1) < 3 {
 				return hang(ctx)
 			}
@@ -53,7 +53,7 @@ func TestASlowServerIsNotOverrun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p wire.HedgeTimer
 		var sent atomic.Int32
-		slow := wire.HedgedRequest[int]{Pace: &p, Passing: passing, Send: func(ctx context.Context) (int, error) {
+		slow := wire.HedgedRequest[int]{Timer: &p, IsTransient: passing, Send: func(ctx context.Context) (int, error) {
 			sent.Add(1)
 			time.Sleep(time.Minute)
 			return 1, ctx.Err()
@@ -70,14 +70,14 @@ func TestLateFollowsThePace(t *testing.T) {
 	for _, took := range []time.Duration{0, time.Millisecond, 40 * time.Millisecond, 900 * time.Millisecond} {
 		var p wire.HedgeTimer
 		for range 200 {
-			p.Note(took + rand.N(took/4+1))
+			p.Observe(took + rand.N(took/4+1))
 		}
-		require.Greater(t, p.Late(), took+took/4)
-		require.LessOrEqual(t, p.Late(), max(50*time.Millisecond, 4*took))
+		require.Greater(t, p.Delay(), took+took/4)
+		require.LessOrEqual(t, p.Delay(), max(50*time.Millisecond, 4*took))
 	}
 	var p wire.HedgeTimer
-	p.Note(time.Hour)
-	require.Equal(t, 2*time.Second, p.Late())
+	p.Observe(time.Hour)
+	require.Equal(t, 2*time.Second, p.Delay())
 }
 
 func TestErrors(t *testing.T) {
@@ -94,7 +94,7 @@ func TestErrors(t *testing.T) {
 		} {
 			var p wire.HedgeTimer
 			var sent atomic.Int32
-			_, err := wire.HedgedRequest[int]{Pace: &p, Passing: passing, Send: func(ctx context.Context) (int, error) {
+			_, err := wire.HedgedRequest[int]{Timer: &p, IsTransient: passing, Send: func(ctx context.Context) (int, error) {
 				if err := c.errs[sent.Add(1)-1]; err != nil {
 					return 0, err
 				}
@@ -105,7 +105,7 @@ func TestErrors(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := wire.HedgedRequest[int]{Pace: new(wire.HedgeTimer), Passing: passing, Send: hang, Strays: new(wire.LateResponses)}.Do(ctx)
+		_, err := wire.HedgedRequest[int]{Timer: new(wire.HedgeTimer), IsTransient: passing, Send: hang, Late: new(wire.LateResponses)}.Do(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		synctest.Wait()
 	})
@@ -118,14 +118,14 @@ func TestStrays(t *testing.T) {
 		var strays wire.LateResponses
 		var out, most atomic.Int32
 		var mu sync.Mutex
-		answers, next, lost := map[int]int{}, 0, 0
+		results, next, lost := map[int]int{}, 0, 0
 		note := func(n int) {
 			mu.Lock()
 			defer mu.Unlock()
-			answers[n]++
+			results[n]++
 		}
 		for range 300 {
-			got, err := wire.HedgedRequest[int]{Pace: &p, Passing: passing, Strays: &strays, Stray: note, Send: func(ctx context.Context) (int, error) {
+			got, err := wire.HedgedRequest[int]{Timer: &p, IsTransient: passing, Late: &strays, OnLate: note, Send: func(ctx context.Context) (int, error) {
 				most.Store(max(most.Load(), out.Add(1)))
 				defer out.Add(-1)
 				wait := time.Millisecond
@@ -150,8 +150,8 @@ func TestStrays(t *testing.T) {
 		}
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		require.Len(t, answers, next)
-		for n, times := range answers {
+		require.Len(t, results, next)
+		for n, times := range results {
 			require.Equal(t, 1, times, "answer %d", n)
 		}
 		require.LessOrEqual(t, most.Load(), int32(16))

@@ -24,7 +24,7 @@ import (
 func KV(cli *clientv3.Client) pb.KVClient { return newKV(cli, &knownVersions{}, Version(cli)) }
 
 func newKV(cli *clientv3.Client, known *knownVersions, ask func(context.Context) (string, error)) *kv {
-	return &kv{KVClient: oldServerGuard{clientv3.RetryKVClient(cli), known, ask}, cli: cli, opts: slices.Clip(append(callOptions(), awake(cli)))}
+	return &kv{KVClient: oldServerGuard{clientv3.RetryKVClient(cli), known, ask}, cli: cli, opts: slices.Clip(append(callOptions(), reconnectOnFailure(cli)))}
 }
 
 type kv struct {
@@ -42,19 +42,19 @@ func callOptions() []grpc.CallOption {
 
 func (k *kv) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
 	resp, err := k.rangeWhole(ctx, in, opts...)
-	if unfit(err) && len(in.RangeEnd) > 0 && !in.CountOnly {
-		return unlessOvertaken(in.Revision > 0, func() (*pb.RangeResponse, error) { return k.rangeInPieces(ctx, in) })
+	if messageTooLarge(err) && len(in.RangeEnd) > 0 && !in.CountOnly {
+		return retryIfCompacted(in.Revision > 0, func() (*pb.RangeResponse, error) { return k.rangeInChunks(ctx, in) })
 	}
 	return resp, err
 }
 
 func (k *kv) rangeWhole(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
 	opts = append(slices.Clip(opts), k.opts...)
-	pace := &k.points
+	latency := &k.points
 	if len(in.RangeEnd) > 0 {
-		pace = &k.lists
+		latency = &k.lists
 	}
-	return read(ctx, k.cli, pace, in, func(ctx context.Context, in *pb.RangeRequest) (*pb.RangeResponse, error) {
+	return read(ctx, k.cli, latency, in, func(ctx context.Context, in *pb.RangeRequest) (*pb.RangeResponse, error) {
 		return k.KVClient.Range(ctx, in, slices.Clone(opts)...)
 	})
 }
@@ -65,9 +65,9 @@ func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption
 		resp, err := read(ctx, k.cli, &k.lists, in, func(ctx context.Context, in *pb.TxnRequest) (*pb.TxnResponse, error) {
 			return k.KVClient.Txn(ctx, in, slices.Clone(opts)...)
 		})
-		if unfit(err) && divisible(in) && (len(in.Success) > 1 || len(in.Success[0].GetRequestRange().RangeEnd) > 0) {
-			named := !slices.ContainsFunc(in.Success, func(op *pb.RequestOp) bool { return op.GetRequestRange().Revision == 0 })
-			return unlessOvertaken(named, func() (*pb.TxnResponse, error) { return k.txnInPieces(ctx, in) })
+		if messageTooLarge(err) && divisible(in) && (len(in.Success) > 1 || len(in.Success[0].GetRequestRange().RangeEnd) > 0) {
+			fixedRev := !slices.ContainsFunc(in.Success, func(op *pb.RequestOp) bool { return op.GetRequestRange().Revision == 0 })
+			return retryIfCompacted(fixedRev, func() (*pb.TxnResponse, error) { return k.txnInChunks(ctx, in) })
 		}
 		return resp, err
 	}
@@ -87,22 +87,22 @@ func (k *kv) Compact(ctx context.Context, in *pb.CompactionRequest, opts ...grpc
 }
 
 // ping returns once the cluster has served a linearizable read.
-func (k *kv) present(ctx context.Context) error {
-	_, err := k.Range(ctx, presence())
+func (k *kv) ping(ctx context.Context) error {
+	_, err := k.Range(ctx, pingRequest())
 	return err
 }
 
 // read sends a read, and hedges it if cli has several endpoints. It does not
 // retain the request.
 func read[Req proto.Message, Resp any](
-	ctx context.Context, cli *clientv3.Client, pace *HedgeTimer, in Req, send func(ctx context.Context, in Req) (Resp, error),
+	ctx context.Context, cli *clientv3.Client, latency *HedgeTimer, in Req, send func(ctx context.Context, in Req) (Resp, error),
 ) (Resp, error) {
 	if len(cli.Endpoints()) < 2 {
 		return send(ctx, in)
 	}
 	in = proto.CloneOf(in) // attempts may outlive the call
 	var attempts atomic.Int32
-	resp, err := HedgedRequest[Resp]{Pace: pace, Passing: Passing, Send: func(ctx context.Context) (none Resp, _ error) {
+	resp, err := HedgedRequest[Resp]{Timer: latency, IsTransient: IsTransient, Send: func(ctx context.Context) (none Resp, _ error) {
 		if attempts.Add(1) > maxBlindAttempts && scans(in) && allRespond(ctx, cli) {
 			return none, errNoHungServer
 		}

@@ -82,7 +82,7 @@ func TestSilentStreamIsKeptWhileItsServerResponds(t *testing.T) {
 				err := wire.Watch(t.Context(), watches, 2, true, untilAnEvent)
 				require.Equal(t, c.after, time.Since(start))
 				require.Equal(t, c.delay == c.after, errors.Is(err, errEnough), "%v", err)
-				require.Equal(t, c.delay != c.after, wire.BrokeOff(err), "%v", err)
+				require.Equal(t, c.delay != c.after, wire.IsStreamBroken(err), "%v", err)
 			})
 		})
 	}
@@ -96,7 +96,7 @@ func TestSilenceTimeoutDoubles(t *testing.T) {
 			return nil, errors.New("overloaded")
 		})
 		streams := 1
-		for ; wire.BrokeOff(wire.Watch(t.Context(), watches, 2, true, untilAnEvent)); streams++ {
+		for ; wire.IsStreamBroken(wire.Watch(t.Context(), watches, 2, true, untilAnEvent)); streams++ {
 			require.Less(t, streams, 10)
 		}
 		require.Equal(t, 5, streams)

@@ -43,7 +43,7 @@ func TestStreamsMoveOnFromALearner(t *testing.T) {
 	servers := serversBehind(t, cli)
 
 	s.left.Store(1000)
-	require.True(t, wire.BrokeOff(wire.Watch(t.Context(), servers.Watches(), 5, false, untilAnEvent)), "only the learner is reachable")
+	require.True(t, wire.IsStreamBroken(wire.Watch(t.Context(), servers.Watches(), 5, false, untilAnEvent)), "only the learner is reachable")
 
 	s.left.Store(3)
 	require.Equal(t, errEnough, wire.Watch(t.Context(), servers.Watches(), 5, false, untilAnEvent))
@@ -51,7 +51,7 @@ func TestStreamsMoveOnFromALearner(t *testing.T) {
 	stream, err := servers.Lease().LeaseKeepAlive(t.Context())
 	require.NoError(t, err)
 	_, err = stream.Recv()
-	require.True(t, wire.Passing(err), "%v", err)
+	require.True(t, wire.IsTransient(err), "%v", err)
 }
 
 func TestWatcherMovesOnFromALearner(t *testing.T) {

@@ -18,7 +18,7 @@ func (s *Servers) Lease() pb.LeaseClient {
 type lease struct {
 	pb.LeaseClient
 	servers *Servers
-	pace    HedgeTimer // for LeaseTimeToLive
+	latency HedgeTimer // for LeaseTimeToLive
 }
 
 func newLease(c grpc.ClientConnInterface) pb.LeaseClient { return pb.NewLeaseClient(c) }
@@ -40,7 +40,7 @@ func (l *lease) LeaseRevoke(ctx context.Context, in *pb.LeaseRevokeRequest, opts
 }
 
 func (l *lease) LeaseTimeToLive(ctx context.Context, in *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption) (*pb.LeaseTimeToLiveResponse, error) {
-	return read(ctx, l.servers.cli, &l.pace, in, func(ctx context.Context, in *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
+	return read(ctx, l.servers.cli, &l.latency, in, func(ctx context.Context, in *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
 		return l.LeaseClient.LeaseTimeToLive(ctx, in, slices.Clip(opts)...)
 	})
 }

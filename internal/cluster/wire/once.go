@@ -26,12 +26,12 @@ import (
 func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grpc.CallOption) (T, error)) (T, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	g := &gate{cancel: cancel}
+	g := &onceCodec{cancel: cancel}
 	// Without a retry buffer, gRPC never resends a request that it has handed
 	// to a connection.
 	resp, err := call(ctx, grpc.ForceCodecV2(g), grpc.Header(&g.header), grpc.OnFinish(g.finished), grpc.MaxRetryRPCBufferSize(0))
 	if err != nil {
-		err = g.why(err)
+		err = g.callError(err)
 	}
 	return resp, err
 }
@@ -41,7 +41,7 @@ var errRepeated = errors.New("metaetcd: the request was sent already")
 
 // onceCodec is the codec for one call. gRPC encodes the request for each
 // attempt, just before sending it, so the codec can block retries.
-type gate struct {
+type onceCodec struct {
 	cancel context.CancelFunc // prevents further attempts
 
 	mu    sync.Mutex
@@ -54,7 +54,7 @@ type gate struct {
 }
 
 // Marshal implements encoding.CodecV2.
-func (g *gate) Marshal(v any) (_ mem.BufferSlice, err error) {
+func (g *onceCodec) Marshal(v any) (_ mem.BufferSlice, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.sent {
@@ -66,21 +66,21 @@ func (g *gate) Marshal(v any) (_ mem.BufferSlice, err error) {
 }
 
 // Unmarshal implements encoding.CodecV2.
-func (*gate) Unmarshal(data mem.BufferSlice, v any) error {
+func (*onceCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	return proto.Unmarshal(data.Materialize(), v.(proto.Message))
 }
 
 // Name returns an empty string, which keeps the default content type.
-func (*gate) Name() string { return "" }
+func (*onceCodec) Name() string { return "" }
 
 // finished records how an attempt ended. gRPC calls it before any retry logic
 // sees the result.
-func (g *gate) finished(err error) {
+func (g *onceCodec) finished(err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
 	case !g.sent || g.ended, strings.HasSuffix(status.Convert(err).Message(), errRepeated.Error()):
-	case untouched(err):
+	case notApplied(err):
 		g.sent = false
 	default:
 		g.ended, g.err, g.attempt.responded = true, err, g.header != nil
@@ -92,14 +92,14 @@ func (g *gate) finished(err error) {
 
 // callError replaces the call's error with that of the attempt that was sent,
 // if any.
-func (g *gate) why(err error) error {
+func (g *onceCodec) callError(err error) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
 	case !g.sent:
 		return err
 	case status.Code(g.err) == codes.ResourceExhausted && !g.attempt.rejected(g.err):
-		return Unfit(g.err)
+		return ResponseTooLarge(g.err)
 	case strings.Contains(status.Convert(g.err).Message(), httpTooLarge):
 		return status.Error(codes.ResourceExhausted, status.Convert(g.err).Message())
 	case g.err != nil:
@@ -108,21 +108,23 @@ func (g *gate) why(err error) error {
 	return status.Errorf(codes.Unknown, "the request was sent, and its response was lost: %v", err)
 }
 
-const unfitText = "the request was sent, and its response was too large"
+const responseTooLargeText = "the request was sent, and its response was too large"
 
 // ResponseTooLarge returns the error for a request that was applied, but whose
 // response exceeded a message size limit.
-func Unfit(cause error) error { return status.Errorf(codes.Unknown, "%s: %v", unfitText, cause) }
+func ResponseTooLarge(cause error) error {
+	return status.Errorf(codes.Unknown, "%s: %v", responseTooLargeText, cause)
+}
 
 // IsResponseTooLarge reports whether err comes from ResponseTooLarge.
-func IsUnfit(err error) bool {
-	return status.Code(err) == codes.Unknown && strings.HasPrefix(status.Convert(err).Message(), unfitText)
+func IsResponseTooLarge(err error) bool {
+	return status.Code(err) == codes.Unknown && strings.HasPrefix(status.Convert(err).Message(), responseTooLargeText)
 }
 
 // notApplied reports whether the server rejected a request for a reason
 // unrelated to its content, such as an expired token. The request was not
 // applied, so a retry is safe.
-func untouched(err error) bool {
+func notApplied(err error) bool {
 	switch rpctypes.ErrorDesc(err) {
 	case rpctypes.ErrorDesc(rpctypes.ErrGRPCInvalidAuthToken), rpctypes.ErrorDesc(rpctypes.ErrGRPCAuthOldRevision),
 		rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty), rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests):

@@ -256,16 +256,16 @@ func TestSecondRequestsBesideTheFirst(t *testing.T) {
 			resp *pb.TxnResponse
 			err  error
 		}
-		answers := make(chan answer)
+		results := make(chan answer)
 		go func() {
 			resp, err := kv.Txn(ctx, put, slices.Clone(opts)...)
-			answers <- answer{resp, err}
+			results <- answer{resp, err}
 		}()
 		<-first
 		_, err := kv.Txn(ctx, put, slices.Clone(opts)...)
 		require.Error(t, err)
 		close(second)
-		a := <-answers
+		a := <-results
 		return a.resp, a.err
 	})
 	require.NoError(t, err)

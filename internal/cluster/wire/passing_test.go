@@ -15,26 +15,26 @@ import (
 // What is passing is asked again; what is the request's own fault, or the cluster's for good, is told to the caller.
 func TestPassing(t *testing.T) {
 	for err, want := range map[error]bool{
-		status.Error(codes.Unavailable, "gone"):                                 true,
-		status.Error(codes.DeadlineExceeded, "late"):                            true,
-		status.Error(codes.Canceled, "cancelled"):                               true,
-		context.DeadlineExceeded:                                                true,
-		rpctypes.ErrGRPCRequestTooManyRequests:                                  true,
-		status.Error(codes.Unknown, "etcdserver: too many requests"):            true, // as etcd sends it
-		status.Error(codes.Unknown, "raft proposal dropped"):                    true,
-		status.Error(codes.Unknown, "anything"):                                 false,
-		rpctypes.ErrGRPCNoLeader:                                                true,
-		rpctypes.ErrGRPCTimeout:                                                 true,
-		context.Canceled:                                                        false,
-		rpctypes.ErrGRPCNoSpace:                                                 false,
-		rpctypes.ErrGRPCCompacted:                                               false,
-		rpctypes.ErrGRPCPermissionDenied:                                        false,
-		errors.New("anything"):                                                  false,
-		Final{Err: errors.New("it has failed"), Code: codes.FailedPrecondition}: false,
+		status.Error(codes.Unavailable, "gone"):                                      true,
+		status.Error(codes.DeadlineExceeded, "late"):                                 true,
+		status.Error(codes.Canceled, "cancelled"):                                    true,
+		context.DeadlineExceeded:                                                     true,
+		rpctypes.ErrGRPCRequestTooManyRequests:                                       true,
+		status.Error(codes.Unknown, "etcdserver: too many requests"):                 true, // as etcd sends it
+		status.Error(codes.Unknown, "raft proposal dropped"):                         true,
+		status.Error(codes.Unknown, "anything"):                                      false,
+		rpctypes.ErrGRPCNoLeader:                                                     true,
+		rpctypes.ErrGRPCTimeout:                                                      true,
+		context.Canceled:                                                             false,
+		rpctypes.ErrGRPCNoSpace:                                                      false,
+		rpctypes.ErrGRPCCompacted:                                                    false,
+		rpctypes.ErrGRPCPermissionDenied:                                             false,
+		errors.New("anything"):                                                       false,
+		FinalError{Err: errors.New("it has failed"), Code: codes.FailedPrecondition}: false,
 	} {
-		require.Equal(t, want, Passing(err), "%v", err)
-		require.Equal(t, want, Passing(fmt.Errorf("more: %w", err)), "%v", err)
-		require.Equal(t, want, Passing(Name("ash", err)), "%v", err)
+		require.Equal(t, want, IsTransient(err), "%v", err)
+		require.Equal(t, want, IsTransient(fmt.Errorf("more: %w", err)), "%v", err)
+		require.Equal(t, want, IsTransient(WithMember("ash", err)), "%v", err)
 	}
-	require.False(t, Passing(nil))
+	require.False(t, IsTransient(nil))
 }

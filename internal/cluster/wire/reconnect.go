@@ -13,13 +13,13 @@ import (
 
 // reconnectInterval is the minimum time between resets of a connection's
 // backoff.
-const wakeEvery = time.Second
+const reconnectInterval = time.Second
 
 // reconnectOnFailure returns an option that resets cli's connection backoff
 // when a request fails with Unavailable. After a long outage, gRPC would
 // otherwise wait up to two minutes to reconnect, although the cluster may have
 // recovered and a caller is waiting.
-func awake(cli *clientv3.Client) grpc.CallOption {
+func reconnectOnFailure(cli *clientv3.Client) grpc.CallOption {
 	conn := cli.ActiveConnection()
 	var last atomic.Int64
 	return grpc.OnFinish(func(err error) {
@@ -27,7 +27,7 @@ func awake(cli *clientv3.Client) grpc.CallOption {
 			return
 		}
 		now, before := time.Now().UnixNano(), last.Load()
-		if now-before >= int64(wakeEvery) && last.CompareAndSwap(before, now) {
+		if now-before >= int64(reconnectInterval) && last.CompareAndSwap(before, now) {
 			conn.ResetConnectBackoff()
 		}
 	})
@@ -36,17 +36,17 @@ func awake(cli *clientv3.Client) grpc.CallOption {
 // conn is a client's connection, with reconnectOnFailure on every call.
 type conn struct {
 	grpc.ClientConnInterface
-	awake grpc.CallOption
+	reconnect grpc.CallOption
 }
 
-func connOf(cli *clientv3.Client) conn { return conn{cli.ActiveConnection(), awake(cli)} }
+func connOf(cli *clientv3.Client) conn { return conn{cli.ActiveConnection(), reconnectOnFailure(cli)} }
 
 func (c conn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
-	return c.ClientConnInterface.Invoke(ctx, method, args, reply, append(opts, c.awake)...)
+	return c.ClientConnInterface.Invoke(ctx, method, args, reply, append(opts, c.reconnect)...)
 }
 
 func (c conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	stream, err := c.ClientConnInterface.NewStream(ctx, desc, method, append(opts, c.awake)...)
+	stream, err := c.ClientConnInterface.NewStream(ctx, desc, method, append(opts, c.reconnect)...)
 	if err != nil {
 		return nil, err
 	}

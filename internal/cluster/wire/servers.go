@@ -20,19 +20,19 @@ import (
 const (
 	// minSuspectDelay and maxSuspectDelay bound how long a write may take
 	// before its server is suspected to hang.
-	suspectAfter     = 300 * time.Millisecond
-	suspectAfterMost = 2 * time.Second
+	minSuspectDelay = 300 * time.Millisecond
+	maxSuspectDelay = 2 * time.Second
 	// suspectFactor is that delay as a multiple of the hedge delay. Canceling a
 	// write costs more than hedging a read.
-	suspectTimes = 3
+	suspectFactor = 3
 	// suspectGrace is how much longer a write may take after a later read has
 	// succeeded. After a leader election, both resume at once.
-	suspectRest = 100 * time.Millisecond
+	suspectGrace = 100 * time.Millisecond
 	// detourDuration is how long writes avoid a hung server before they may
 	// reach it again.
-	goAround = 10 * time.Second
+	detourDuration = 10 * time.Second
 	// searchTimeout limits the search for a responsive server.
-	seekWithin = 2 * time.Second
+	searchTimeout = 2 * time.Second
 )
 
 // errHung cancels a write whose server does not respond although the cluster
@@ -50,29 +50,29 @@ var errHung = errors.New("metaetcd: a server hangs")
 //
 // It is safe for concurrent use.
 type Servers struct {
-	cli  *clientv3.Client
-	life *syncutil.Stopper
-	kv   *kv
-	pace HedgeTimer // latency of writes
+	cli     *clientv3.Client
+	stopper *syncutil.Stopper
+	kv      *kv
+	latency HedgeTimer // latency of writes
 
 	versions knownVersions
 
 	// hungWrites counts consecutive canceled writes. Each one lengthens the
 	// delay, in case the server was only slow.
-	given atomic.Int32
+	hungWrites atomic.Int32
 
-	mu      sync.Mutex
-	conns   map[string]*grpc.ClientConn  // by endpoint, dialed on demand
-	around  *grpc.ClientConn             // to a responsive server; nil means use cli
-	until   time.Time                    // when the detour expires
-	seeking chan struct{}                // closed when the search ends; nil without one
-	watches map[chan<- struct{}]struct{} // notified when a server hangs
+	mu          sync.Mutex
+	conns       map[string]*grpc.ClientConn  // by endpoint, dialed on demand
+	detourConn  *grpc.ClientConn             // to a responsive server; nil means use cli
+	detourUntil time.Time                    // when the detour expires
+	searching   chan struct{}                // closed when the search ends; nil without one
+	watches     map[chan<- struct{}]struct{} // notified when a server hangs
 }
 
 // NewServers returns the Servers for cli's cluster. Its goroutines end with
 // stopper, and Close releases its connections.
-func NewServers(life *syncutil.Stopper, cli *clientv3.Client) *Servers {
-	s := &Servers{cli: cli, life: life, watches: map[chan<- struct{}]struct{}{}}
+func NewServers(stopper *syncutil.Stopper, cli *clientv3.Client) *Servers {
+	s := &Servers{cli: cli, stopper: stopper, watches: map[chan<- struct{}]struct{}{}}
 	s.kv = newKV(cli, &s.versions, s.Version)
 	s.kv.servers = s
 	return s
@@ -86,7 +86,7 @@ func (s *Servers) Close() {
 	for _, c := range s.conns {
 		_ = c.Close()
 	}
-	s.conns, s.around = nil, nil
+	s.conns, s.detourConn = nil, nil
 }
 
 // KV is like the function KV, but a transaction that writes fails with
@@ -110,9 +110,9 @@ func write[C, T any](ctx context.Context, s *Servers, via C, around func(grpc.Cl
 	}
 	sending, end := context.WithCancelCause(ctx)
 	begun, over := time.Now(), make(chan struct{})
-	suspect := time.AfterFunc(s.patience(), func() {
+	suspect := time.AfterFunc(s.suspectDelay(), func() {
 		defer close(over)
-		if s.kv.present(sending) == nil && syncutil.Pause(sending, suspectRest) == nil {
+		if s.kv.ping(sending) == nil && syncutil.Pause(sending, suspectGrace) == nil {
 			end(errHung)
 		}
 	})
@@ -124,11 +124,11 @@ func write[C, T any](ctx context.Context, s *Servers, via C, around func(grpc.Cl
 	hung := errors.Is(context.Cause(sending), errHung) && status.Code(err) == codes.Canceled
 	switch {
 	case err == nil:
-		s.pace.Note(time.Since(begun))
-		s.given.Store(0)
+		s.latency.Observe(time.Since(begun))
+		s.hungWrites.Store(0)
 	case hung:
-		s.given.Add(1)
-		if found := s.seek(); found != nil { //nolint:contextcheck // all callers share the search
+		s.hungWrites.Add(1)
+		if found := s.search(); found != nil { //nolint:contextcheck // all callers share the search
 			select {
 			case <-found: // so that the caller's next request takes the detour
 			case <-ctx.Done():
@@ -141,8 +141,8 @@ func write[C, T any](ctx context.Context, s *Servers, via C, around func(grpc.Cl
 
 // suspectDelay returns how long a write may take before its server is suspected
 // to hang.
-func (s *Servers) patience() time.Duration {
-	return min(max(suspectTimes*s.pace.Late(), suspectAfter<<min(s.given.Load(), 4)), suspectAfterMost)
+func (s *Servers) suspectDelay() time.Duration {
+	return min(max(suspectFactor*s.latency.Delay(), minSuspectDelay<<min(s.hungWrites.Load(), 4)), maxSuspectDelay)
 }
 
 // detour returns the connection that avoids a hung server, or nil if there is
@@ -150,73 +150,73 @@ func (s *Servers) patience() time.Duration {
 func (s *Servers) detour() *grpc.ClientConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.around == nil || !time.Now().Before(s.until) {
+	if s.detourConn == nil || !time.Now().Before(s.detourUntil) {
 		return nil
 	}
-	return s.around
+	return s.detourConn
 }
 
 // subscribe returns a channel that is signaled when any server hangs, and a
 // function that ends the subscription.
-func (s *Servers) follow() (suspected <-chan struct{}, leave func()) {
-	told := make(chan struct{}, 1)
+func (s *Servers) subscribe() (suspected <-chan struct{}, leave func()) {
+	notify := make(chan struct{}, 1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.watches[told] = struct{}{}
-	return told, func() {
+	s.watches[notify] = struct{}{}
+	return notify, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.watches, told)
+		delete(s.watches, notify)
 	}
 }
 
 // search notifies the watches of a hung server, and looks for a responsive one
 // in the background. It returns a channel that is closed when the search ends,
 // or nil if there is no search.
-func (s *Servers) seek() <-chan struct{} {
+func (s *Servers) search() <-chan struct{} {
 	if !s.several() {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for told := range s.watches {
-		syncutil.Wake(told)
+	for notify := range s.watches {
+		syncutil.Wake(notify)
 	}
-	if s.seeking != nil {
-		return s.seeking
+	if s.searching != nil {
+		return s.searching
 	}
 	found := make(chan struct{})
-	if s.life.Spawn(func() {
-		around := s.first(s.life.Context())
+	if s.stopper.Spawn(func() {
+		around := s.firstResponsive(s.stopper.Context())
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.around, s.until, s.seeking = around, time.Now().Add(goAround), nil
+		s.detourConn, s.detourUntil, s.searching = around, time.Now().Add(detourDuration), nil
 		close(found)
 	}) {
-		s.around, s.seeking = nil, found
+		s.detourConn, s.searching = nil, found
 	}
-	return s.seeking
+	return s.searching
 }
 
 // firstResponsive returns a connection to the first server that responds, or
 // nil.
-func (s *Servers) first(ctx context.Context) *grpc.ClientConn {
-	ctx, cancel := context.WithTimeout(ctx, seekWithin)
+func (s *Servers) firstResponsive(ctx context.Context) *grpc.ClientConn {
+	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	defer cancel()
 	conns := s.dial()
-	answers := make(chan *grpc.ClientConn, len(conns))
+	results := make(chan *grpc.ClientConn, len(conns))
 	for _, c := range conns {
 		asking.Go(func() {
-			if _, err := pb.NewKVClient(c).Range(ctx, presence(), callOptions()...); err != nil {
+			if _, err := pb.NewKVClient(c).Range(ctx, pingRequest(), callOptions()...); err != nil {
 				c = nil
 			}
-			answers <- c
+			results <- c
 		})
 	}
 	for range conns {
-		if c := <-answers; c != nil {
+		if c := <-results; c != nil {
 			return c
 		}
 	}
@@ -224,7 +224,7 @@ func (s *Servers) first(ctx context.Context) *grpc.ClientConn {
 }
 
 // pingRequest returns a very cheap linearizable read.
-func presence() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte{0}, CountOnly: true} }
+func pingRequest() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte{0}, CountOnly: true} }
 
 // dial returns a connection to each server. They are dialed with cli's
 // settings, and cached.

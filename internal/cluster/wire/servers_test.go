@@ -36,11 +36,11 @@ func serversOf(t *testing.T, servers ...*server) *wire.Servers {
 }
 
 func serversBehind(t *testing.T, cli *clientv3.Client) *wire.Servers {
-	life := syncutil.NewStopper(context.Background())
-	all := wire.NewServers(life, cli)
+	stopper := syncutil.NewStopper(context.Background())
+	all := wire.NewServers(stopper, cli)
 	t.Cleanup(func() {
-		life.Stop(syncutil.ErrClosed)
-		life.Wait()
+		stopper.Stop(syncutil.ErrClosed)
+		stopper.Wait()
 		all.Close()
 	})
 	return all

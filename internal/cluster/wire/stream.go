@@ -16,7 +16,7 @@ import (
 
 // WatchResponse is a response for one watcher of a stream. Without a watcher,
 // it reports that the stream has progressed to Rev.
-type Answer struct {
+type WatchResponse struct {
 	Watcher   int64 // clientv3.InvalidWatchID if there is none
 	Created   bool
 	Rev       int64           // the revision in the response header
@@ -40,22 +40,22 @@ type Stream struct {
 // positive ID that has never been used on the stream.
 func (s *Stream) Open(w *pb.WatchCreateRequest) {
 	w.Fragment = s.fragments
-	s.ask(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: w}})
+	s.enqueue(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: w}})
 }
 
 // Close cancels a watcher. Responses that are already in flight may still
 // arrive.
 func (s *Stream) Close(watcher int64) {
-	s.ask(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: watcher}}})
+	s.enqueue(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: watcher}}})
 }
 
 // RequestProgress requests a progress notification. The server may ignore it
 // while a watcher is behind.
-func (s *Stream) AskProgress() { s.ask(progressRequest) }
+func (s *Stream) RequestProgress() { s.enqueue(progressRequest) }
 
 var progressRequest = &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
 
-func (s *Stream) ask(r *pb.WatchRequest) {
+func (s *Stream) enqueue(r *pb.WatchRequest) {
 	s.mu.Lock()
 	s.queue = append(s.queue, r)
 	s.mu.Unlock()
@@ -98,7 +98,7 @@ var (
 //
 // It calls begin for each stream. begin must open the watchers after the last
 // revision that fn has consumed.
-func Follow(ctx context.Context, c pb.WatchClient, begin func(s *Stream), fn func(a Answer) error) error {
+func Follow(ctx context.Context, c pb.WatchClient, begin func(s *Stream), fn func(a WatchResponse) error) error {
 	for fragments := false; ; fragments = !fragments {
 		_, err := onAnyServer(func() (struct{}, error) { return struct{}{}, followOne(ctx, c, fragments, begin, fn) })
 		if !errors.Is(err, errNeedFragments) && !errors.Is(err, errCaughtUp) {
@@ -108,7 +108,7 @@ func Follow(ctx context.Context, c pb.WatchClient, begin func(s *Stream), fn fun
 }
 
 // followOne is Follow for a single stream.
-func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func(s *Stream), fn func(a Answer) error) error {
+func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func(s *Stream), fn func(a WatchResponse) error) error {
 	ctx, cancel := context.WithCancelCause(clientv3.WithRequireLeader(ctx))
 	var asking sync.WaitGroup
 	defer asking.Wait()
@@ -128,16 +128,16 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 	}
 	s := &Stream{fragments: fragments, woken: make(chan struct{}, 1)}
 	begin(s)
-	suspected, leave := server.follow()
+	suspected, leave := server.subscribe()
 	defer leave()
-	silent := newWatchdog(probe, server.patience(maxBusy))
+	silent := newWatchdog(probe, server.scaleTimeout(maxBusy))
 	asking.Go(func() { s.send(ctx, stream, suspected, silent) })
 	asking.Go(func() {
 		if silent.expires(ctx) {
 			cancel(errSilent)
 		}
 	})
-	wait := server.patience(opening)
+	wait := server.scaleTimeout(openTimeout)
 	// parts holds, by watcher, the events of a revision that may continue in
 	// the next fragment.
 	parts := map[int64][]*mvccpb.Event{}
@@ -148,15 +148,15 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 		silent.stop(resp.GetHeader())
 		switch {
 		case err != nil && errors.Is(context.Cause(ctx), errSilent):
-			server.heard(false) //nolint:contextcheck // all callers share the search
+			server.recordResult(false) //nolint:contextcheck // all callers share the search
 			return errSilent
-		case unfit(err) && !fragments:
+		case messageTooLarge(err) && !fragments:
 			return errNeedFragments
 		case err != nil:
 			return err
 		}
-		wait = server.patience(silence)
-		a := Answer{
+		wait = server.scaleTimeout(silenceTimeout)
+		a := WatchResponse{
 			Watcher: resp.WatchId, Created: resp.Created, Rev: resp.Header.GetRevision(),
 			Canceled: resp.Canceled || resp.CompactRevision != 0, Compacted: resp.CompactRevision, Reason: resp.CancelReason,
 		}
@@ -167,14 +167,14 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 		a.Events = append(a.Events, resp.Events...)
 		if resp.Fragment {
 			gotFragment = true
-			a.Events, parts[a.Watcher] = cut(a.Events)
+			a.Events, parts[a.Watcher] = splitLastRevision(a.Events)
 		}
 		// Events alone do not reset the timeouts: the response that a server was
 		// too slow to send may come after them again on the next stream.
 		caughtUp := a.Watcher == clientv3.InvalidWatchID && !a.Created
 		err = fn(a)
 		if caughtUp || err != nil {
-			server.heard(true) //nolint:contextcheck // true starts no search
+			server.recordResult(true) //nolint:contextcheck // true starts no search
 		}
 		switch {
 		case err != nil:
@@ -187,7 +187,7 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 
 // splitLastRevision splits off the events of the last revision, which may be
 // incomplete.
-func cut(evs []*mvccpb.Event) (whole, part []*mvccpb.Event) {
+func splitLastRevision(evs []*mvccpb.Event) (whole, part []*mvccpb.Event) {
 	n := len(evs)
 	for n > 0 && evs[n-1].Kv.ModRevision == evs[len(evs)-1].Kv.ModRevision {
 		n--
@@ -199,16 +199,16 @@ func cut(evs []*mvccpb.Event) (whole, part []*mvccpb.Event) {
 // regularly, so that a live server is never silent for long. If a hang is
 // suspected, it shortens the watchdog's timeout.
 func (s *Stream) send(ctx context.Context, stream pb.Watch_WatchClient, suspected <-chan struct{}, silent *watchdog) {
-	tick := time.NewTicker(askEvery)
+	tick := time.NewTicker(progressInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-s.woken:
 		case <-tick.C:
-			s.AskProgress()
+			s.RequestProgress()
 		case <-suspected:
 			silent.suspect()
-			s.AskProgress()
+			s.RequestProgress()
 		case <-ctx.Done():
 			return
 		}

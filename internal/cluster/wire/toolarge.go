@@ -33,7 +33,7 @@ func (a attempt) rejected(err error) bool {
 		return true
 	}
 	found := numbers.FindAllString(status.Convert(err).Message(), -1)
-	if a.responded || !unfit(err) || len(found) == 0 {
+	if a.responded || !messageTooLarge(err) || len(found) == 0 {
 		return false
 	}
 	limit, _ := strconv.Atoi(found[len(found)-1])

@@ -62,7 +62,7 @@ func TestSizeLimitsWithCompression(t *testing.T) {
 						return kv.Txn(ctx, kvtest.PutTxn("k", value), append(opts, c.client, grpc.UseCompressor(compressor))...)
 					})
 					require.Equal(t, c.rejected, status.Code(err) == codes.ResourceExhausted, "%s: %v", compressor, err)
-					require.Equal(t, !c.rejected, wire.IsUnfit(err), "%s: %v", compressor, err)
+					require.Equal(t, !c.rejected, wire.IsResponseTooLarge(err), "%s: %v", compressor, err)
 				}
 			}
 		})

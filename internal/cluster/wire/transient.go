@@ -12,7 +12,7 @@ import (
 // IsTransient reports whether err is a timeout, a cancellation, an overload or
 // an unavailable server. The same request may succeed later or on another
 // server. A write may already have been applied.
-func Passing(err error) bool {
+func IsTransient(err error) bool {
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
 		return true

@@ -21,9 +21,9 @@ import (
 // Status returns a function that reads the status of one of cli's servers, with
 // hedging.
 func Status(cli *clientv3.Client) func(context.Context) (*pb.StatusResponse, error) {
-	maintenance, wake, pace := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection()), awake(cli), &HedgeTimer{}
+	maintenance, wake, latency := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection()), reconnectOnFailure(cli), &HedgeTimer{}
 	return func(ctx context.Context) (*pb.StatusResponse, error) {
-		return read(ctx, cli, pace, &pb.StatusRequest{}, func(ctx context.Context, in *pb.StatusRequest) (*pb.StatusResponse, error) {
+		return read(ctx, cli, latency, &pb.StatusRequest{}, func(ctx context.Context, in *pb.StatusRequest) (*pb.StatusResponse, error) {
 			return maintenance.Status(ctx, in, wake)
 		})
 	}
@@ -124,7 +124,7 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 				continue
 			}
 			if reported[r.endpoint] = r.version; late == nil {
-				late = time.After(max(suspectAfter, suspectTimes*time.Since(asked)))
+				late = time.After(max(minSuspectDelay, suspectFactor*time.Since(asked)))
 			}
 		case <-late:
 			return reported, err
@@ -147,7 +147,7 @@ func compareCapability(a, b string) int {
 		switch {
 		case Outdated(version):
 			return 0
-		case !TellsProgress(version):
+		case !HasReliableProgress(version):
 			return 1
 		}
 		return 2
@@ -171,7 +171,7 @@ func olderThan(version string, least ...int) bool {
 }
 
 // MinVersions names the oldest supported release of each etcd release line.
-const LeastVersions = "3.5.22, 3.6.2 or 3.7.0"
+const MinVersions = "3.5.22, 3.6.2 or 3.7.0"
 
 // Outdated reports whether a version is known and older than MinVersions. Such
 // servers can lose watch events, or send progress ahead of events.
@@ -182,4 +182,6 @@ func Outdated(version string) bool {
 // HasReliableProgress reports whether servers of this version respond to a
 // progress request only after sending all earlier events on the stream. Before
 // 3.5.22 and 3.6.2, the response could overtake events.
-func TellsProgress(version string) bool { return parseVersion(version) != nil && !Outdated(version) }
+func HasReliableProgress(version string) bool {
+	return parseVersion(version) != nil && !Outdated(version)
+}

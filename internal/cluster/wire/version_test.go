@@ -17,7 +17,7 @@ func TestTellsProgress(t *testing.T) {
 		"": false, "3.4.40": false, "3.5.0": false, "3.5.21": false, "3.5.22": true, "3.5.35": true,
 		"3.6.0": false, "3.6.1": false, "3.6.2": true, "3.7.0": true, "3.7.0-rc.1": true, "4.0.0": true, "2.9.9": false, "unknown": false,
 	} {
-		require.Equal(t, want, wire.TellsProgress(version), version)
+		require.Equal(t, want, wire.HasReliableProgress(version), version)
 	}
 }
 

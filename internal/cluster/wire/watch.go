@@ -27,7 +27,7 @@ var errSilent = errors.New("metaetcd: the server of a watch is silent")
 
 // IsStreamBroken reports whether a watch ended because of its connection or its
 // server, so that a prompt retry may succeed.
-func BrokeOff(err error) bool {
+func IsStreamBroken(err error) bool {
 	if errors.Is(err, errSilent) || errors.Is(err, io.EOF) {
 		return true
 	}
@@ -38,13 +38,13 @@ func BrokeOff(err error) bool {
 const (
 	// progressInterval is how often a stream requests progress as a sign of
 	// life.
-	askEvery = 500 * time.Millisecond
+	progressInterval = 500 * time.Millisecond
 	// silenceTimeout is how long a server may send nothing, and openTimeout how
 	// long its first response may take. Both double with each consecutive
 	// timeout of a client, up to 64 times their value, because the server may
 	// only be slow.
-	silence, opening = 2 * time.Second, time.Second
-	mostDoublings    = 6
+	silenceTimeout, openTimeout = 2 * time.Second, time.Second
+	maxDoublings                = 6
 	// maxBusy limits the silence of a stream whose server responds to probes.
 	// It doubles like silenceTimeout.
 	maxBusy = time.Minute
@@ -84,31 +84,31 @@ func (w *watches) connect() (pb.WatchClient, serverProbe) {
 }
 
 // scaleTimeout doubles d for each consecutive stream that timed out.
-func (w *watches) patience(d time.Duration) time.Duration {
+func (w *watches) scaleTimeout(d time.Duration) time.Duration {
 	if w == nil {
-		return d << mostDoublings
+		return d << maxDoublings
 	}
-	return d << min(w.silent.Load(), mostDoublings)
+	return d << min(w.silent.Load(), maxDoublings)
 }
 
 // subscribe is Servers.subscribe, but accepts a nil receiver.
-func (w *watches) follow() (suspected <-chan struct{}, leave func()) {
+func (w *watches) subscribe() (suspected <-chan struct{}, leave func()) {
 	if w == nil {
 		return nil, func() {}
 	}
-	return w.servers.follow()
+	return w.servers.subscribe()
 }
 
 // recordResult records whether a stream's server responded. If it did not, it
 // starts a search for another.
-func (w *watches) heard(answered bool) {
+func (w *watches) recordResult(responded bool) {
 	switch {
 	case w == nil:
-	case answered:
+	case responded:
 		w.silent.Store(0)
 	default:
 		w.silent.Add(1)
-		w.servers.seek()
+		w.servers.search()
 	}
 }
 
@@ -123,7 +123,7 @@ func Watch(ctx context.Context, c pb.WatchClient, from int64, prevKV bool, fn fu
 	begin := func(s *Stream) {
 		s.Open(&pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: from, PrevKv: prevKV})
 	}
-	return Follow(ctx, c, begin, func(a Answer) error {
+	return Follow(ctx, c, begin, func(a WatchResponse) error {
 		switch {
 		case a.Compacted != 0:
 			return &CompactedError{a.Compacted}

@@ -91,16 +91,16 @@ func TestWatchesEnd(t *testing.T) {
 	none := func([]*mvccpb.Event) error { return nil }
 	err := wire.Watch(t.Context(), (&watched{responses: []*pb.WatchResponse{{Canceled: true, CompactRevision: 8}}}).dial(t), 1, false, none)
 	require.Equal(t, &wire.CompactedError{Rev: 8}, err)
-	require.False(t, wire.BrokeOff(err))
+	require.False(t, wire.IsStreamBroken(err))
 
 	err = wire.Watch(t.Context(), (&watched{responses: []*pb.WatchResponse{{Canceled: true, CancelReason: "no"}}}).dial(t), 1, false, none)
 	require.Equal(t, codes.FailedPrecondition, status.Code(err))
-	require.False(t, wire.BrokeOff(err))
+	require.False(t, wire.IsStreamBroken(err))
 
 	err = wire.Watch(t.Context(), (&watched{end: status.Error(codes.Unavailable, "gone")}).dial(t), 1, false, none)
-	require.True(t, wire.BrokeOff(err))
+	require.True(t, wire.IsStreamBroken(err))
 	err = wire.Watch(t.Context(), (&watched{end: rpctypes.ErrGRPCNoLeader}).dial(t), 1, false, none)
-	require.True(t, wire.BrokeOff(err), "of an election")
+	require.True(t, wire.IsStreamBroken(err), "of an election")
 
 	ctx, cancel := context.WithCancel(t.Context())
 	s := &watched{responses: []*pb.WatchResponse{response(false, 1, 1)}}
@@ -115,5 +115,5 @@ func TestWatchesEnd(t *testing.T) {
 func TestSilentServers(t *testing.T) {
 	err := wire.Watch(t.Context(), (&watched{}).dial(t), 1, false, func([]*mvccpb.Event) error { return nil })
 	require.ErrorContains(t, err, "silent")
-	require.True(t, wire.BrokeOff(err))
+	require.True(t, wire.IsStreamBroken(err))
 }

@@ -121,7 +121,7 @@ func responds(ctx context.Context, kv pb.KVClient, servers int, server uint64, t
 	for ; ctx.Err() == nil; _ = syncutil.Pause(ctx, timeout/probeRounds) {
 		for range servers {
 			reads.Go(func() {
-				if resp, err := kv.Range(ctx, presence()); err == nil && resp.Header.GetMemberId() == server {
+				if resp, err := kv.Range(ctx, pingRequest()); err == nil && resp.Header.GetMemberId() == server {
 					responded.Store(true)
 					cancel()
 				}
@@ -135,11 +135,11 @@ func responds(ctx context.Context, kv pb.KVClient, servers int, server uint64, t
 // allRespond reports whether two quick reads for each endpoint of cli all
 // succeed, which makes it unlikely that one of its servers hangs.
 func allRespond(ctx context.Context, cli *clientv3.Client) bool {
-	ctx, cancel := context.WithTimeout(ctx, suspectAfter)
+	ctx, cancel := context.WithTimeout(ctx, minSuspectDelay)
 	defer cancel()
 	kv := pb.NewKVClient(cli.ActiveConnection())
 	return syncutil.FanOut(ctx, 2*len(cli.Endpoints()), func(ctx context.Context, _ int) error {
-		_, err := kv.Range(ctx, presence())
+		_, err := kv.Range(ctx, pingRequest())
 		return err
 	}) == nil
 }

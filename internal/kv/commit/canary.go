@@ -12,13 +12,13 @@ import (
 // an operation in r. It must run before the batch writes anything else. If the
 // member does not respond, it reports nothing: the guards have still protected
 // the data.
-func (b *flight) blame(r reply) {
+func (b *batch) checkCanary(r reply) {
 	var suspects []*pb.Compare
 	for i, out := range r.outs {
 		suspects = append(suspects, r.ops[i].guarded.Suspects(out)...)
 	}
 	if len(suspects) > 0 {
-		ctx, cancel := context.WithTimeout(b.waited(), stallAfter)
+		ctx, cancel := context.WithTimeout(b.callersContext(), stallAfter)
 		defer cancel()
 		b.probe(ctx, suspects)
 	}
@@ -26,14 +26,14 @@ func (b *flight) blame(r reply) {
 
 // probe reports to the canary each guard that fails although no other process
 // has written. It bisects the guards, so it needs only one request if all hold.
-func (b *flight) probe(ctx context.Context, guards []*pb.Compare) {
-	if translate.Fits(1, len(guards), b.l.p.cfg.MaxTxnOps) || len(guards) == 1 {
-		if resp, err := b.txn(ctx, b.looks.sole.Probe(guards)); err != nil || !translate.Refuses(resp) {
+func (b *batch) probe(ctx context.Context, guards []*pb.Compare) {
+	if translate.Fits(1, len(guards), b.q.p.cfg.MaxTxnOps) || len(guards) == 1 {
+		if resp, err := b.txn(ctx, b.check.require.Probe(guards)); err != nil || !translate.ProbeFailed(resp) {
 			return
 		}
 	}
 	if len(guards) == 1 {
-		b.l.p.cfg.Canary(b.l.index, guards[0].Key)
+		b.q.p.cfg.Canary(b.q.index, guards[0].Key)
 		return
 	}
 	b.probe(ctx, guards[:len(guards)/2])

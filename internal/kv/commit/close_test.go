@@ -85,8 +85,8 @@ func TestCloseWhileALaneBuilds(t *testing.T) {
 		member, op := c.op(beside("key", kvtest.PutTxn(keys[1], "")))
 		op.Keys = [][]byte{[]byte(keys[1])} // it must wait for the slot clock of "key"
 		build := op.Build
-		op.Build = func(stamp int64, mark int, sole *translate.Sole) (*translate.Guarded, error) {
-			p.Shut()
+		op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
+			p.Shutdown()
 			return build(stamp, mark, sole)
 		}
 		waits := p.doLater(ctx, member, op)
@@ -163,7 +163,7 @@ func TestStop(t *testing.T) {
 		open()
 		require.True(t, flying[0].over())
 		require.NoError(t, flying[0].err, "it has landed")
-		p.Surrender(given...)
+		p.Abandon(given...)
 		p.Close()
 		require.Empty(t, c.fates(given[0].Rev), "nothing is sent any more")
 	})

@@ -328,16 +328,16 @@ func (m *member) saw(rev int64, events []*mvccpb.Event) {
 		if format.KindOf(ev.Kv.Key) != format.KindUser {
 			continue
 		}
-		l := landing{epoch: epoch, rev: rev, key: string(ev.Kv.Key)}
+		q := landing{epoch: epoch, rev: rev, key: string(ev.Kv.Key)}
 		if ev.Type == mvccpb.DELETE {
-			l.stamp = stampOf(entries.Entries, ev.Kv.Key)
-			m.deletes = append(m.deletes, l)
+			q.stamp = stampOf(entries.Entries, ev.Kv.Key)
+			m.deletes = append(m.deletes, q)
 			continue
 		}
 		h, value, err := format.ParseHeader(ev.Kv.Value)
 		require.NoError(m.c.t, err)
-		l.stamp, l.value = h.Stamp, string(value)
-		m.puts = append(m.puts, l)
+		q.stamp, q.value = h.Stamp, string(value)
+		m.puts = append(m.puts, q)
 	}
 	for _, s := range m.streams {
 		s <- mergedlog.MemberRevision{Rev: rev, Events: cloneEvents(events)}
@@ -348,7 +348,7 @@ func (m *member) saw(rev int64, events []*mvccpb.Event) {
 func stampOf(entries []format.Mark, key []byte) int64 {
 	for _, e := range entries {
 		for _, n := range e.Names {
-			if n.Names(key) {
+			if n.Matches(key) {
 				return e.Stamp
 			}
 		}
@@ -378,9 +378,9 @@ func cloneEvents(events []*mvccpb.Event) []*mvccpb.Event {
 func (c *cluster) marksOf(epoch, stamp int64) (out []landing) {
 	for _, m := range c.members {
 		m.mu.Lock()
-		for _, l := range m.marks {
-			if l.epoch == epoch && l.stamp == stamp {
-				out = append(out, l)
+		for _, q := range m.marks {
+			if q.epoch == epoch && q.stamp == stamp {
+				out = append(out, q)
 			}
 		}
 		m.mu.Unlock()

@@ -123,10 +123,10 @@ func TestALookupFails(t *testing.T) {
 		c.members[0].setLooks(loseReply)
 		known := false
 		member, op := c.lacks(kvtest.PutTxn("a", ""))
-		op.Know = func(int64, []translate.State) { known = true }
+		op.SetStates = func(int64, []translate.State) { known = true }
 		r, err := p.Do(ctx, member, op)
 		require.NoError(t, err)
-		require.True(t, r.Outcome.Landed)
+		require.True(t, r.Outcome.Committed)
 		require.False(t, known)
 		p.stop()
 		c.settled(p)

@@ -18,33 +18,33 @@ type Op struct {
 	// Missing lists the keys whose states must be read from the member before
 	// Build is called. SetStates receives the states in the same order, with
 	// the member revision of the read. It is not called if the read fails.
-	Missing [][]byte
-	Know    func(rev int64, states []translate.State)
+	Missing   [][]byte
+	SetStates func(rev int64, states []translate.State)
 
 	// Build builds the operation for a stamp. index is its position in the
 	// batch. The last argument is nil unless the batch is a single-writer
 	// batch. Returning translate.ErrStale requests a new stamp, and any other
 	// error fails the operation. In both cases the stamp is abandoned.
-	Build func(stamp int64, index int, sole *translate.Sole) (*translate.Guarded, error)
+	Build func(stamp int64, index int, sole *translate.SingleWriter) (*translate.Guarded, error)
 	// BuildExclusive replaces Build for an exclusive transaction. Exactly one
 	// of the two must be set.
-	Exclude func(stamp, epoch int64) (*translate.Exclusive, error)
+	BuildExclusive func(stamp, epoch int64) (*translate.Exclusive, error)
 	// OnOutcome, if not nil, receives the outcome before any other operation on
 	// the same keys is built.
-	Learn func(stamp int64, o translate.Outcome)
+	OnOutcome func(stamp int64, o translate.Outcome)
 
-	p      *Pipeline
-	hashes []keyHash  // hashes of Keys
-	room   [1]keyHash // avoids an allocation for a single key
-	ctx    context.Context
+	p       *Pipeline
+	hashes  []keyHash  // hashes of Keys
+	hashBuf [1]keyHash // avoids an allocation for a single key
+	ctx     context.Context
 	// statesLoaded is closed when the read of Missing has finished. It is nil
 	// if Missing is empty.
-	known  chan struct{}
-	asked  bool // the read of Missing has started
-	stamp  int64
-	epoch  int64
-	result Result
-	done   chan struct{} // closed when result is set
+	statesLoaded  chan struct{}
+	lookupStarted bool // the read of Missing has started
+	stamp         int64
+	epoch         int64
+	result        Result
+	done          chan struct{} // closed when result is set
 }
 
 // Result is the outcome of an operation. A rejected operation may be retried
@@ -55,8 +55,8 @@ type Result struct {
 	Outcome translate.Outcome
 	// Resolved is true if the member's response was lost and the outcome was
 	// read from its log. Outcome then has no results.
-	Settled bool
-	Err     error // Err means that nothing was committed, unless it is ErrUnknown.
+	Resolved bool
+	Err      error // Err means that nothing was committed, unless it is ErrUnknown.
 }
 
 // ErrClosed is returned for operations that were still queued when the pipeline
@@ -67,15 +67,15 @@ var ErrClosed = syncutil.ErrClosed
 // this process can no longer find out.
 var ErrUnknown = errors.New("metaetcd: the outcome of the write is unknown")
 
-func (o *Op) exclusive() bool { return o.Exclude != nil }
+func (o *Op) exclusive() bool { return o.BuildExclusive != nil }
 
 // ready reports whether Build may be called.
 func (o *Op) ready() bool {
-	if o.known == nil {
+	if o.statesLoaded == nil {
 		return true
 	}
 	select {
-	case <-o.known:
+	case <-o.statesLoaded:
 		return true
 	default:
 		return false
@@ -84,7 +84,7 @@ func (o *Op) ready() bool {
 
 func (o *Op) finish(r Result) {
 	if errors.Is(r.Err, ErrUnknown) { // This must happen before Quiet reports the keys as quiet.
-		o.p.traffic.unsure.Raise(o.stamp)
+		o.p.traffic.maxUnknown.Raise(o.stamp)
 	}
 	o.p.traffic.add(o, -1)
 	o.result = r

@@ -73,7 +73,7 @@ func (c *cluster) opOf(p *process, req *pb.TxnRequest) (member int, op *commit.O
 	member = plan.Members[0]
 	op = &commit.Op{Keys: plan.Keys, Size: plan.Size()}
 	v := &view{m: c.members[member], p: p}
-	op.Learn = func(_ int64, o translate.Outcome) { p.learn(v, plan.Keys, o) }
+	op.OnOutcome = func(_ int64, o translate.Outcome) { p.learn(v, plan.Keys, o) }
 	evaluate := func() (*translate.Run, error) {
 		run, err := plan.Evaluate(v)
 		if err == nil && !run.Writes(v) {
@@ -82,12 +82,12 @@ func (c *cluster) opOf(p *process, req *pb.TxnRequest) (member int, op *commit.O
 		return run, err
 	}
 	if plan.Exclusive() {
-		op.Exclude = func(stamp, epoch int64) (*translate.Exclusive, error) {
+		op.BuildExclusive = func(stamp, epoch int64) (*translate.Exclusive, error) {
 			run, err := evaluate()
 			if err != nil {
 				return nil, err
 			}
-			return plan.Exclude(run, v.state, v.rev, stamp, epoch, 0, c.ring.Slot)
+			return plan.BuildExclusive(run, v.state, v.rev, stamp, epoch, 0, c.ring.Slot)
 		}
 		return member, op
 	}
@@ -95,12 +95,12 @@ func (c *cluster) opOf(p *process, req *pb.TxnRequest) (member int, op *commit.O
 	if lease != 0 {
 		req.Success[0].GetRequestPut().Lease = 0
 	}
-	op.Build = func(stamp int64, mark int, sole *translate.Sole) (*translate.Guarded, error) {
+	op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
 		run, err := evaluate()
 		if err != nil {
 			return nil, err
 		}
-		run.Sole = sole
+		run.SingleWriter = sole
 		g, err := plan.Guard(run, v.state, stamp, mark, c.ring.Slot)
 		if err == nil && lease != 0 {
 			g.Txn.Success[0].GetRequestPut().Lease = lease
@@ -120,7 +120,7 @@ func (p *process) try(ctx context.Context, req *pb.TxnRequest) (commit.Result, e
 func (p *process) write(ctx context.Context, req *pb.TxnRequest) (commit.Result, error) {
 	for {
 		r, err := p.try(ctx, req)
-		if err != nil || r.Outcome.Landed {
+		if err != nil || r.Outcome.Committed {
 			return r, err
 		}
 	}
@@ -163,7 +163,7 @@ func (x *pending) landed(c *cluster) commit.Result {
 	c.t.Helper()
 	<-x.done
 	require.NoError(c.t, x.err)
-	require.True(c.t, x.Outcome.Landed)
+	require.True(c.t, x.Outcome.Committed)
 	return x.Result
 }
 
@@ -175,8 +175,8 @@ func (c *cluster) keysOn(member, n int) []string {
 // fates are what manifests say of a stamp in the first epoch.
 func (c *cluster) fates(stamp int64) (out []format.MarkKind) {
 	synctest.Wait()
-	for _, l := range c.marksOf(1, stamp) {
-		out = append(out, l.kind)
+	for _, q := range c.marksOf(1, stamp) {
+		out = append(out, q.kind)
 	}
 	return out
 }
@@ -212,7 +212,7 @@ func (m *member) hang() (release func()) {
 func (c *cluster) lacks(req *pb.TxnRequest) (member int, op *commit.Op) {
 	member, op = c.op(req)
 	op.Missing = op.Keys
-	op.Know = func(rev int64, states []translate.State) {
+	op.SetStates = func(rev int64, states []translate.State) {
 		if len(states) != len(op.Keys) || rev == 0 {
 			c.t.Errorf("%d states at %d for %d keys", len(states), rev, len(op.Keys))
 		}
@@ -265,8 +265,8 @@ func loseReply(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, 
 }
 
 func values(ls []landing) (out []string) {
-	for _, l := range ls {
-		out = append(out, l.value)
+	for _, q := range ls {
+		out = append(out, q.value)
 	}
 	slices.Sort(out)
 	return out

@@ -17,11 +17,11 @@ type order struct {
 	slotClocks map[int]Stamp
 	// batchSlots holds, for each batch in flight or being built, the slots
 	// whose clocks must be below the stamps of its operations.
-	batchSlots map[*flight]map[int]struct{}
+	batchSlots map[*batch]map[int]struct{}
 }
 
 func newOrder() order {
-	return order{busyKeys: map[keyHash]struct{}{}, slotClocks: map[int]Stamp{}, batchSlots: map[*flight]map[int]struct{}{}}
+	return order{busyKeys: map[keyHash]struct{}{}, slotClocks: map[int]Stamp{}, batchSlots: map[*batch]map[int]struct{}{}}
 }
 
 // keysFree reports whether no batch holds a key of the operation, and no
@@ -60,7 +60,7 @@ func (o *order) overtaken(epoch int64, g *translate.Guarded) bool {
 // operation sets the clock of a slot that another batch uses: either batch may
 // arrive first, so the operation must wait. Operations of the same batch share
 // the clock; see translate.SharedClocks.
-func (o *order) reserveSlots(b *flight, g *translate.Guarded) bool {
+func (o *order) reserveSlots(b *batch, g *translate.Guarded) bool {
 	if len(g.Slots) > 0 {
 		for other, slots := range o.batchSlots {
 			if other != b && !disjoint(slots, g.Slots) {
@@ -85,4 +85,4 @@ func (o *order) reserveSlots(b *flight, g *translate.Guarded) bool {
 }
 
 // freeSlots forgets a batch whose outcomes are all known.
-func (o *order) freeSlots(b *flight) { delete(o.batchSlots, b) }
+func (o *order) freeSlots(b *batch) { delete(o.batchSlots, b) }

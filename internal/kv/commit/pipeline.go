@@ -25,7 +25,7 @@ type Clock interface {
 }
 
 // InDoubtTracker resolves in-doubt writes; see internal/log/mergedlog.
-type Doubts interface {
+type InDoubtTracker interface {
 	Track(member int, epoch int64, sent ...mergedlog.Sent)
 	Untrack(member int, epoch int64, stamps ...int64)
 	Outcome(ctx context.Context, member int, epoch, stamp int64) (mergedlog.Outcome, error)
@@ -41,16 +41,16 @@ type Member struct {
 	// The result may be stale.
 	States func(ctx context.Context, keys [][]byte) (rev int64, states []translate.State, err error)
 	// Revision reads the member's current revision linearizably.
-	Present func(ctx context.Context) (rev int64, err error)
+	Revision func(ctx context.Context) (rev int64, err error)
 	// RaiseFence raises the member's fence to stamp in epoch, so that the log
 	// shows that an uncommitted stamp can no longer commit.
-	Raise func(ctx context.Context, epoch, stamp int64) error
+	RaiseFence func(ctx context.Context, epoch, stamp int64) error
 }
 
 // Config configures a Pipeline. The hooks may be nil.
 type Config struct {
 	Clock     Clock
-	Doubts    Doubts
+	InDoubt   InDoubtTracker
 	Members   []Member
 	MaxTxnOps int // the members' --max-txn-ops; default 128
 	MaxBytes  int // approximate size limit of a batch; default 1 MiB
@@ -60,9 +60,9 @@ type Config struct {
 	Grace   func() time.Duration
 	Logger  *zap.Logger
 
-	Closed    func() int64 // returns the closed revision; may be nil
-	OnBatch   func(member, ops int)
-	OnRefusal func(member int, fenced bool)
+	Closed      func() int64 // returns the closed revision; may be nil
+	OnBatch     func(member, ops int)
+	OnRejection func(member int, fenced bool)
 	// Canary, if set, makes single-writer batches keep all their guards. It is
 	// called with the key of each failed guard that would otherwise have been
 	// omitted.
@@ -71,20 +71,20 @@ type Config struct {
 
 // Pipeline is the group commit of one process. It is safe for concurrent use.
 type Pipeline struct {
-	cfg     Config
-	traffic traffic
-	flying  atomic.Int32  // batches in flight, over all queues
-	closing chan struct{} // closed by Close
-	ctx     context.Context
-	cancel  context.CancelFunc
-	wg      sync.WaitGroup
-	lanes   []*lane
-	once    sync.Once
-	reason  error // set before closing is closed
+	cfg      Config
+	traffic  traffic
+	inFlight atomic.Int32  // batches in flight, over all queues
+	closing  chan struct{} // closed by Close
+	ctx      context.Context
+	cancel   context.CancelFunc
+	wg       sync.WaitGroup
+	queues   []*writeQueue
+	once     sync.Once
+	reason   error // set before closing is closed
 
-	mu   sync.Mutex
-	held map[int64]int64 // stamps without an outcome yet, and their epochs
-	lost []Stamp         // abandoned stamps that no queue could accept
+	mu       sync.Mutex
+	held     map[int64]int64 // stamps without an outcome yet, and their epochs
+	unmarked []Stamp         // abandoned stamps that no queue could accept
 }
 
 // New returns a Pipeline and starts a write queue for each member.
@@ -107,45 +107,45 @@ func New(cfg Config) *Pipeline {
 	p := &Pipeline{cfg: cfg, closing: make(chan struct{}), held: map[int64]int64{}}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	for i, m := range cfg.Members {
-		p.lanes = append(p.lanes, newLane(p, i, m))
+		p.queues = append(p.queues, newWriteQueue(p, i, m))
 	}
-	for _, l := range p.lanes {
+	for _, q := range p.queues {
 		p.wg.Add(2)
-		go l.stampLoop()
-		go l.sendLoop()
+		go q.stampLoop()
+		go q.sendLoop()
 	}
 	return p
 }
 
 // Shutdown closes the write queues without waiting. Queued operations fail with
 // ErrClosed, and their stamps are abandoned. It is idempotent.
-func (p *Pipeline) Shut() { p.end(ErrClosed) }
+func (p *Pipeline) Shutdown() { p.shutdown(ErrClosed) }
 
 // Stop is like Shutdown, but sends nothing more. Queued operations fail with
 // reason, and other processes must fence off their stamps, as after a crash.
 // Operations in flight may still commit, and then report success.
-func (p *Pipeline) Stop(reason error) { p.end(reason) }
+func (p *Pipeline) Stop(reason error) { p.shutdown(reason) }
 
-func (p *Pipeline) end(reason error) {
+func (p *Pipeline) shutdown(reason error) {
 	p.once.Do(func() {
 		p.reason = reason
 		close(p.closing)
-		for _, l := range p.lanes {
-			l.close()
+		for _, q := range p.queues {
+			q.close()
 		}
 	})
 }
 
 // CancelWaits stops waiting for outcomes, so that operations in flight fail
 // with ErrUnknown. Call it after Shutdown or Stop.
-func (p *Pipeline) Abandon() { p.cancel() }
+func (p *Pipeline) CancelWaits() { p.cancel() }
 
 // Close calls Shutdown and waits for the pipeline's goroutines. Batches in
 // flight get stallAfter to finish. After that, their operations fail with
 // ErrUnknown, and other processes must fence off unmarked stamps, as after a
 // crash. Close is idempotent.
 func (p *Pipeline) Close() {
-	p.Shut()
+	p.Shutdown()
 	timer := time.AfterFunc(stallAfter, p.cancel)
 	p.wg.Wait()
 	timer.Stop()
@@ -153,7 +153,7 @@ func (p *Pipeline) Close() {
 }
 
 // closeReason returns why the pipeline was closed, or nil if it is open.
-func (p *Pipeline) ended() error {
+func (p *Pipeline) closeReason() error {
 	select {
 	case <-p.closing:
 		return p.reason
@@ -164,7 +164,7 @@ func (p *Pipeline) ended() error {
 
 // stopped reports whether Stop has forbidden further requests.
 func (p *Pipeline) stopped() bool {
-	err := p.ended()
+	err := p.closeReason()
 	return err != nil && !errors.Is(err, ErrClosed)
 }
 
@@ -174,21 +174,21 @@ func (p *Pipeline) stopped() bool {
 func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 	op.ctx, op.done = ctx, make(chan struct{})
 	if len(op.Missing) > 0 {
-		op.known = make(chan struct{})
+		op.statesLoaded = make(chan struct{})
 	}
-	op.p, op.hashes = p, op.room[:0]
+	op.p, op.hashes = p, op.hashBuf[:0]
 	for _, k := range op.Keys {
 		op.hashes = append(op.hashes, hashOf(k))
 	}
 	p.traffic.add(op, 1)
-	l := p.lanes[member]
-	if err := l.enqueue(op); err != nil {
+	q := p.queues[member]
+	if err := q.enqueue(op); err != nil {
 		op.finish(Result{Err: err})
 	}
 	if syncutil.Await(ctx, op.done) == nil {
 		return op.result, op.result.Err
 	}
-	l.wake() // lets the queue abandon the stamp
+	q.wake() // lets the queue abandon the stamp
 	select {
 	case <-op.done: // the outcome arrived just in time
 		return op.result, op.result.Err
@@ -197,4 +197,4 @@ func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 	}
 }
 
-var _ Doubts = (*mergedlog.Doubts)(nil)
+var _ InDoubtTracker = (*mergedlog.InDoubtWrites)(nil)

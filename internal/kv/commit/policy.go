@@ -7,13 +7,13 @@ import (
 )
 
 const (
-	maxFlights = 2
+	maxBatchesInFlight = 2
 	// maxBatchOps limits a batch regardless of the member's limit. Its stamps
 	// come from one allocation.
-	maxBatch = 1024
+	maxBatchOps = 1024
 	// minNested and maxNested bound how many nested batches follow after a
 	// guard has rejected a flat batch.
-	minIndependent, maxIndependent = 8, 64
+	minNested, maxNested = 8, 64
 	// maxLinger bounds lingering, however slow the member is.
 	maxLinger = 2 * time.Millisecond
 )
@@ -26,10 +26,10 @@ const (
 type policy struct {
 	// nested is active while the queue sends nested batches, because the member
 	// recently rejected a flat one.
-	independent *syncutil.Cooldown
+	nested *syncutil.Cooldown
 	// justStamped is true from the moment operations get their stamps until
 	// sendLoop has seen them. Until then they count as a batch in flight.
-	unseen bool
+	justStamped bool
 
 	meanOps     float64 // operations per batch, a moving average
 	lingerUntil time.Time
@@ -37,7 +37,7 @@ type policy struct {
 }
 
 func newPolicy(wake func()) policy {
-	p := policy{independent: syncutil.NewCooldown(minIndependent, maxIndependent), lingerTimer: time.AfterFunc(maxLinger, wake)}
+	p := policy{nested: syncutil.NewCooldown(minNested, maxNested), lingerTimer: time.AfterFunc(maxLinger, wake)}
 	p.lingerTimer.Stop()
 	return p
 }
@@ -51,44 +51,44 @@ func (p *policy) batchDone(ops int, roundTrip time.Duration) {
 }
 
 // flatBatchDone records the outcome of a flat batch.
-func (p *policy) allOrNoneDone(committed bool) {
+func (p *policy) flatBatchDone(committed bool) {
 	if committed {
-		p.independent.Succeed()
+		p.nested.Succeed()
 	} else {
-		p.independent.Fail()
+		p.nested.Fail()
 	}
 }
 
 // maxOps returns how many operations fit into a batch under --max-txn-ops. It
 // allows two guards for each, or one in a single-writer batch.
-func (l *lane) maxOps() int {
+func (q *writeQueue) maxOps() int {
 	each := 2
-	if l.solitude.relies() && !l.policy.independent.Active() && l.p.cfg.Canary == nil && l.flights == l.laden {
+	if q.singleWriter.established() && !q.policy.nested.Active() && q.p.cfg.Canary == nil && q.batches == q.writeBatches {
 		// A batch keeps its guards if another one is in flight.
 		each = 1
 	}
-	return min(max((l.p.cfg.MaxTxnOps-10)/each, 1), maxBatch)
+	return min(max((q.p.cfg.MaxTxnOps-10)/each, 1), maxBatchOps)
 }
 
 // delayStampsLocked reports whether the queued operations should wait for their
 // stamps. While a batch is in flight they do, unless they fill another one: a
 // stamp that waits holds up every reader of the meta cluster.
-func (l *lane) delayStampsLocked() bool {
-	full := len(l.queue)+len(l.stamped) >= l.maxOps()
-	return !full && (l.laden > 0 || l.policy.unseen) || l.lingerLocked()
+func (q *writeQueue) delayStampsLocked() bool {
+	full := len(q.pending)+len(q.stamped) >= q.maxOps()
+	return !full && (q.writeBatches > 0 || q.policy.justStamped) || q.lingerLocked()
 }
 
 // delayBatchLocked reports whether the next batch should wait for one in flight.
 // Every member transaction has a fixed cost, so only a full batch is sent as a
 // second one, and only if it gives up no chance to be a single-writer batch.
-func (l *lane) delayBatchLocked() bool {
+func (q *writeQueue) delayBatchLocked() bool {
 	switch {
-	case l.flights >= maxFlights, l.flights > 0 && len(l.stamped) == 0:
+	case q.batches >= maxBatchesInFlight, q.batches > 0 && len(q.stamped) == 0:
 		return true
-	case l.laden == 0:
+	case q.writeBatches == 0:
 		return false
 	}
-	return len(l.stamped) < l.maxOps() || !l.policy.independent.Active() && l.solitude.wants()
+	return len(q.stamped) < q.maxOps() || !q.policy.nested.Active() && q.singleWriter.enabled()
 }
 
 // lingerLocked reports whether an idle write queue should wait for more writes.
@@ -96,31 +96,31 @@ func (l *lane) delayBatchLocked() bool {
 // process has a batch in flight to any member, whose callers may write here
 // next. It waits for at most one round trip, capped at maxLinger. Without this,
 // 16 writers on three members put 12% less (make bench, "put, 16 writers").
-func (l *lane) lingerLocked() bool {
-	left := time.Until(l.policy.lingerUntil)
-	small := len(l.queue) < min(int(l.policy.meanOps), l.maxOps()) && !l.queue[0].exclusive()
-	if left <= 0 || !small || len(l.stamped)+len(l.surrendered) > 0 {
+func (q *writeQueue) lingerLocked() bool {
+	left := time.Until(q.policy.lingerUntil)
+	small := len(q.pending) < min(int(q.policy.meanOps), q.maxOps()) && !q.pending[0].exclusive()
+	if left <= 0 || !small || len(q.stamped)+len(q.abandoned) > 0 {
 		return false
 	}
 	// Set this before reading inFlight, so that Pipeline.batchDone cannot miss
 	// it.
-	l.lingering.Store(true)
-	if l.p.flying.Load() == 0 {
+	q.lingering.Store(true)
+	if q.p.inFlight.Load() == 0 {
 		return false
 	}
-	l.policy.lingerTimer.Reset(left)
+	q.policy.lingerTimer.Reset(left)
 	return true
 }
 
 // batchDone counts a batch as no longer in flight. After the last one, no write
 // queue has a reason to linger.
-func (p *Pipeline) flightDone() {
-	if p.flying.Add(-1) > 0 {
+func (p *Pipeline) batchDone() {
+	if p.inFlight.Add(-1) > 0 {
 		return
 	}
-	for _, l := range p.lanes {
-		if l.lingering.Swap(false) {
-			syncutil.Wake(l.wakeStamp)
+	for _, q := range p.queues {
+		if q.lingering.Swap(false) {
+			syncutil.Wake(q.wakeStamp)
 		}
 	}
 }

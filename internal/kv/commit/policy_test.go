@@ -35,7 +35,7 @@ func TestFlightsBesideMarksStayTogether(t *testing.T) {
 			return do()
 		})
 		_, op := c.op(kvtest.PutTxn(keys[0], ""))
-		op.Build = func(int64, int, *translate.Sole) (*translate.Guarded, error) { return nil, errNothing }
+		op.Build = func(int64, int, *translate.SingleWriter) (*translate.Guarded, error) { return nil, errNothing }
 		_, err := p.Do(ctx, 0, op)
 		require.ErrorIs(t, err, errNothing)
 		synctest.Wait()

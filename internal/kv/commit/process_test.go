@@ -44,7 +44,7 @@ func (p *process) learn(v *view, keys [][]byte, o translate.Outcome) {
 	for _, key := range keys {
 		s := v.read(key)
 		p.mu.Lock()
-		if delete(p.own, string(key)); o.Landed && o.Results != nil && s.NativeMod == o.MemberRev {
+		if delete(p.own, string(key)); o.Committed && o.Results != nil && s.MemberMod == o.MemberRev {
 			s.Own = true
 			p.own[string(key)] = s
 		}
@@ -55,61 +55,61 @@ func (p *process) learn(v *view, keys [][]byte, o translate.Outcome) {
 // tracker is a merged log that remembers which stamps were sent where.
 type tracker struct {
 	*mergedlog.Log
-	doubts *mergedlog.Doubts
+	doubts *mergedlog.InDoubtWrites
 	mu     sync.Mutex
 	sent   map[taken]map[int]bool // to which members; false: not tracked any more
 	open   int                    // tracked, and not untracked yet
 }
 
-func (l *tracker) Untrack(member int, epoch int64, stamps ...int64) {
-	l.mu.Lock()
+func (q *tracker) Untrack(member int, epoch int64, stamps ...int64) {
+	q.mu.Lock()
 	for _, s := range stamps {
-		if l.sent[taken{epoch, s}][member] {
-			l.open--
-			l.sent[taken{epoch, s}][member] = false
+		if q.sent[taken{epoch, s}][member] {
+			q.open--
+			q.sent[taken{epoch, s}][member] = false
 		}
 	}
-	l.mu.Unlock()
-	l.doubts.Untrack(member, epoch, stamps...)
+	q.mu.Unlock()
+	q.doubts.Untrack(member, epoch, stamps...)
 }
 
-func (l *tracker) Track(member int, epoch int64, sent ...mergedlog.Sent) {
-	l.mu.Lock()
+func (q *tracker) Track(member int, epoch int64, sent ...mergedlog.Sent) {
+	q.mu.Lock()
 	for _, s := range sent {
 		k := taken{epoch, s.Stamp}
-		if l.sent[k] == nil {
-			l.sent[k] = map[int]bool{}
+		if q.sent[k] == nil {
+			q.sent[k] = map[int]bool{}
 		}
-		if !l.sent[k][member] {
-			l.sent[k][member] = true
-			l.open++
+		if !q.sent[k][member] {
+			q.sent[k][member] = true
+			q.open++
 		}
 	}
-	l.mu.Unlock()
-	l.doubts.Track(member, epoch, sent...)
+	q.mu.Unlock()
+	q.doubts.Track(member, epoch, sent...)
 }
 
-func (l *tracker) Outcome(ctx context.Context, member int, epoch, stamp int64) (mergedlog.Outcome, error) {
-	return l.doubts.Outcome(ctx, member, epoch, stamp)
+func (q *tracker) Outcome(ctx context.Context, member int, epoch, stamp int64) (mergedlog.Outcome, error) {
+	return q.doubts.Outcome(ctx, member, epoch, stamp)
 }
 
-func (l *tracker) Seen(ctx context.Context, member int, epoch, stamp, rev int64) (mergedlog.Outcome, error) {
-	return l.doubts.Seen(ctx, member, epoch, stamp, rev)
+func (q *tracker) Seen(ctx context.Context, member int, epoch, stamp, rev int64) (mergedlog.Outcome, error) {
+	return q.doubts.Seen(ctx, member, epoch, stamp, rev)
 }
 
 // start starts a process. lag is how far its streams are behind; nil: not at all.
 func (c *cluster) start(lag func() time.Duration, with ...func(*commit.Config)) *process {
-	doubts := mergedlog.NewDoubts(len(c.members), c.ring.Slot)
-	log := mergedlog.New(mergedlog.Config{Members: len(c.members), SlotOf: c.ring.Slot, Doubts: doubts})
+	doubts := mergedlog.NewInDoubtWrites(len(c.members), c.ring.Slot)
+	log := mergedlog.New(mergedlog.Config{Members: len(c.members), SlotOf: c.ring.Slot, InDoubt: doubts})
 	p := &process{c: c, log: &tracker{Log: log, doubts: doubts, sent: map[taken]map[int]bool{}}, own: map[string]translate.State{}}
 	cfg := commit.Config{
-		Clock: c.clock, Doubts: p.log, Grace: func() time.Duration { return 20 * time.Millisecond },
+		Clock: c.clock, InDoubt: p.log, Grace: func() time.Duration { return 20 * time.Millisecond },
 		OnBatch: func(_, ops int) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			p.batches = append(p.batches, ops)
 		},
-		OnRefusal: func(int, bool) {
+		OnRejection: func(int, bool) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			p.refused++
@@ -132,9 +132,9 @@ func (c *cluster) start(lag func() time.Duration, with ...func(*commit.Config)) 
 			}
 		})
 		cfg.Members = append(cfg.Members, commit.Member{
-			Name: m.name, Raise: m.raise(p, i), States: m.states,
-			Present: func(context.Context) (int64, error) { return m.server.Revision(), nil },
-			Txn:     func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) { return m.txn(ctx, p, req) },
+			Name: m.name, RaiseFence: m.raise(p, i), States: m.states,
+			Revision: func(context.Context) (int64, error) { return m.server.Revision(), nil },
+			Txn:      func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) { return m.txn(ctx, p, req) },
 		})
 	}
 	require.NoError(c.t, p.log.Start(1))

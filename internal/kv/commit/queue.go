@@ -12,7 +12,7 @@ import (
 const (
 	// maxAbandoned limits the abandoned stamps in a batch, which keeps their
 	// record at 4 KiB.
-	maxSurrender = 512
+	maxAbandoned = 512
 	// pruneAt is the queue length at which enqueue starts to remove canceled
 	// operations.
 	pruneAt = 1024
@@ -24,13 +24,13 @@ const (
 // stampLoop or sendLoop, or in a batch. stampLoop and sendLoop run on one
 // goroutine each, and are woken through wakeStamp and wakeSend. mu guards the
 // fields below it.
-type lane struct {
+type writeQueue struct {
 	p      *Pipeline
 	index  int
 	member Member
 
 	wakeStamp, wakeSend chan struct{}
-	passes              translate.Passes
+	passes              translate.CheckedSlots
 	lingering           atomic.Bool // see lingerLocked
 
 	mu       sync.Mutex
@@ -38,56 +38,56 @@ type lane struct {
 	stamping bool // stampLoop is running
 	done     bool // sendLoop has ended
 
-	queue       []*Op   // waiting for a stamp
-	nextPrune   int     // len(pending) at which enqueue prunes next
-	stamped     []*Op   // in stamp order
-	parked      []*Op   // waiting for a slow lookup
-	surrendered []Stamp // stamps for the next batch to mark
+	pending   []*Op   // waiting for a stamp
+	nextPrune int     // len(pending) at which enqueue prunes next
+	stamped   []*Op   // in stamp order
+	parked    []*Op   // waiting for a slow lookup
+	abandoned []Stamp // stamps for the next batch to mark
 
-	flights int  // in flight or being built
-	laden   int  // batches that carry more than abandoned stamps
-	stalled int  // batches that are overdue or in doubt
-	alone   bool // an exclusive operation is stamped or in flight
+	batches      int  // in flight or being built
+	writeBatches int  // batches that carry more than abandoned stamps
+	stalled      int  // batches that are overdue or in doubt
+	hasExclusive bool // an exclusive operation is stamped or in flight
 
-	order    order    // keeps conflicting writes in stamp order
-	solitude solitude // decides which guards a batch may omit
-	policy   policy   // affects performance only
+	order        order             // keeps conflicting writes in stamp order
+	singleWriter singleWriterState // decides which guards a batch may omit
+	policy       policy            // affects performance only
 }
 
-func newLane(p *Pipeline, index int, m Member) *lane {
-	l := &lane{
+func newWriteQueue(p *Pipeline, index int, m Member) *writeQueue {
+	q := &writeQueue{
 		p: p, index: index, member: m, stamping: true, nextPrune: pruneAt,
 		wakeStamp: make(chan struct{}, 1), wakeSend: make(chan struct{}, 1),
-		order: newOrder(), solitude: newSolitude(soleAfter, soleRest),
+		order: newOrder(), singleWriter: newSingleWriterState(singleWriterAfter, minSingleWriterCooldown),
 	}
-	l.policy = newPolicy(func() { syncutil.Wake(l.wakeStamp) })
-	return l
+	q.policy = newPolicy(func() { syncutil.Wake(q.wakeStamp) })
+	return q
 }
 
-func (l *lane) enqueue(op *Op) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed {
-		return l.p.ended()
+func (q *writeQueue) enqueue(op *Op) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.closed {
+		return q.p.closeReason()
 	}
-	l.queue = append(l.queue, op)
-	if len(l.queue) >= l.nextPrune { // The member may be unavailable for a long time.
-		l.pruneLocked()
-		l.nextPrune = max(2*len(l.queue), pruneAt)
+	q.pending = append(q.pending, op)
+	if len(q.pending) >= q.nextPrune { // The member may be unavailable for a long time.
+		q.pruneLocked()
+		q.nextPrune = max(2*len(q.pending), pruneAt)
 	}
-	syncutil.Wake(l.wakeStamp)
+	syncutil.Wake(q.wakeStamp)
 	return nil
 }
 
 // wake wakes stampLoop and sendLoop.
-func (l *lane) wake() {
-	syncutil.Wake(l.wakeStamp)
-	syncutil.Wake(l.wakeSend)
+func (q *writeQueue) wake() {
+	syncutil.Wake(q.wakeStamp)
+	syncutil.Wake(q.wakeSend)
 }
 
 // pruneLocked fails the pending operations whose contexts have ended.
-func (l *lane) pruneLocked() {
-	l.queue = slices.DeleteFunc(l.queue, func(op *Op) bool {
+func (q *writeQueue) pruneLocked() {
+	q.pending = slices.DeleteFunc(q.pending, func(op *Op) bool {
 		err := op.ctx.Err()
 		if err != nil {
 			op.finish(Result{Err: err})
@@ -98,11 +98,11 @@ func (l *lane) pruneLocked() {
 
 // unstampLocked takes the stamps from operations that will not be sent with
 // them. The caller must abandon the returned stamps.
-func (l *lane) unstampLocked(ops []*Op) []Stamp {
+func (q *writeQueue) unstampLocked(ops []*Op) []Stamp {
 	var abandoned []Stamp
 	for _, op := range ops {
 		abandoned = append(abandoned, Stamp{op.stamp, op.epoch})
-		l.alone = l.alone && !op.exclusive()
+		q.hasExclusive = q.hasExclusive && !op.exclusive()
 	}
 	return abandoned
 }
@@ -110,73 +110,73 @@ func (l *lane) unstampLocked(ops []*Op) []Stamp {
 // requeueLocked returns operations to the head of the queue to get new stamps,
 // or fails them if the queue is closed. It returns their old stamps, which the
 // caller must abandon.
-func (l *lane) requeueLocked(ops []*Op) []Stamp {
-	abandoned := l.unstampLocked(ops)
-	if l.closed {
-		finish(ops, l.p.ended())
+func (q *writeQueue) requeueLocked(ops []*Op) []Stamp {
+	abandoned := q.unstampLocked(ops)
+	if q.closed {
+		finish(ops, q.p.closeReason())
 	} else {
-		l.queue = slices.Insert(l.queue, 0, ops...)
+		q.pending = slices.Insert(q.pending, 0, ops...)
 	}
 	return abandoned
 }
 
 // addAbandoned accepts abandoned stamps for a later batch to mark. It returns
 // false if the queue is not healthy.
-func (l *lane) carry(stamps []Stamp) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.worksLocked() {
+func (q *writeQueue) addAbandoned(stamps []Stamp) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !q.healthyLocked() {
 		return false
 	}
-	l.surrendered = append(l.surrendered, stamps...)
-	syncutil.Wake(l.wakeSend)
+	q.abandoned = append(q.abandoned, stamps...)
+	syncutil.Wake(q.wakeSend)
 	return true
 }
 
 // healthy reports whether the queue would accept abandoned stamps.
-func (l *lane) works() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.worksLocked()
+func (q *writeQueue) healthy() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.healthyLocked()
 }
 
-func (l *lane) worksLocked() bool { return l.stalled == 0 && !l.done && !l.p.stopped() }
+func (q *writeQueue) healthyLocked() bool { return q.stalled == 0 && !q.done && !q.p.stopped() }
 
 // overdue reports whether a batch is overdue or in doubt.
-func (l *lane) overdue() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.stalled > 0
+func (q *writeQueue) overdue() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.stalled > 0
 }
 
 // stallLocked records a stalled batch and returns all unsent stamps, which the
 // caller must abandon. Holding them while the member does not respond would
 // block every reader of the meta cluster. Their operations stay queued and get
 // new stamps later.
-func (l *lane) stallLocked() []Stamp {
-	l.stalled++
-	abandoned := append(l.surrendered, l.requeueLocked(l.stamped)...)
-	l.stamped, l.surrendered = nil, nil
+func (q *writeQueue) stallLocked() []Stamp {
+	q.stalled++
+	abandoned := append(q.abandoned, q.requeueLocked(q.stamped)...)
+	q.stamped, q.abandoned = nil, nil
 	return abandoned
 }
 
 // close fails the queued operations. A final batch marks their stamps, unless
 // the pipeline was stopped.
-func (l *lane) close() {
-	l.mu.Lock()
-	stamped := l.stamped
-	ops := slices.Concat(l.queue, stamped, l.parked)
-	abandoned := l.unstampLocked(stamped)
-	l.surrendered = append(l.surrendered, abandoned...)
-	if l.p.stopped() {
-		l.surrendered = nil
+func (q *writeQueue) close() {
+	q.mu.Lock()
+	stamped := q.stamped
+	ops := slices.Concat(q.pending, stamped, q.parked)
+	abandoned := q.unstampLocked(stamped)
+	q.abandoned = append(q.abandoned, abandoned...)
+	if q.p.stopped() {
+		q.abandoned = nil
 	}
-	l.queue, l.stamped, l.parked, l.closed = nil, nil, nil, true
-	l.mu.Unlock()
-	l.p.release(abandoned...)
-	finish(ops, l.p.ended())
-	syncutil.Wake(l.wakeStamp)
-	syncutil.Wake(l.wakeSend)
+	q.pending, q.stamped, q.parked, q.closed = nil, nil, nil, true
+	q.mu.Unlock()
+	q.p.release(abandoned...)
+	finish(ops, q.p.closeReason())
+	syncutil.Wake(q.wakeStamp)
+	syncutil.Wake(q.wakeSend)
 }
 
 func finish(ops []*Op, err error) {

@@ -20,22 +20,22 @@ import (
 // InDoubtTracker must be tracking the stamp. It returns err itself if nothing
 // was committed, and the caller must then abandon the stamp. It returns
 // ErrUnknown if the outcome can no longer be determined.
-func (p *Pipeline) Settle(member int, s Stamp, err error) (mergedlog.Outcome, error) {
+func (p *Pipeline) Resolve(member int, s Stamp, err error) (mergedlog.Outcome, error) {
 	if Definite(err) {
 		return mergedlog.Outcome{}, err
 	}
-	b := &flight{l: p.lanes[member], epoch: s.Epoch}
-	find := func() (mergedlog.Outcome, error) { return b.outcome(s.Rev, s.Rev) }
-	if wire.Full(err) {
-		find = func() (mergedlog.Outcome, error) { return b.decided(s.Rev) }
+	b := &batch{q: p.queues[member], epoch: s.Epoch}
+	find := func() (mergedlog.Outcome, error) { return b.awaitOutcome(s.Rev, s.Rev) }
+	if wire.IsFull(err) {
+		find = func() (mergedlog.Outcome, error) { return b.currentOutcome(s.Rev) }
 	}
 	out, findErr := find()
 	switch {
 	case findErr != nil:
 		// If several stamps commit together, s is the lowest, and a fence at s
 		// stops them all.
-		p.traffic.unsure.Raise(s.Rev)
-		return out, p.unknown(findErr)
+		p.traffic.maxUnknown.Raise(s.Rev)
+		return out, p.unknownOutcome(findErr)
 	case out.Kind == 0:
 		return out, err
 	}
@@ -44,8 +44,8 @@ func (p *Pipeline) Settle(member int, s Stamp, err error) (mergedlog.Outcome, er
 
 // unknownOutcome wraps the error that prevented resolving a write in
 // ErrUnknown.
-func (p *Pipeline) unknown(err error) error {
-	if why := p.ended(); why != nil && p.ctx.Err() != nil {
+func (p *Pipeline) unknownOutcome(err error) error {
+	if why := p.closeReason(); why != nil && p.ctx.Err() != nil {
 		// Do not wrap why: ErrClosed would imply that nothing was committed.
 		return fmt.Errorf("%w: %s", ErrUnknown, why.Error())
 	}
@@ -56,17 +56,17 @@ func (p *Pipeline) unknown(err error) error {
 // already processed the request, so an operation committed only if the log
 // shows its mark by the member's current revision. resolve would not work here,
 // because the server has no space to write a fence.
-func (b *flight) lookBack(ops []built, cause error) {
+func (b *batch) resolveNoSpace(ops []builtOp, cause error) {
 	if len(ops) == 0 {
-		_ = syncutil.Pause(b.l.p.ctx, resendAfter)
+		_ = syncutil.Pause(b.q.p.ctx, resendAfter)
 		return
 	}
 	for i := range ops {
-		out, err := b.decided(ops[i].stamp)
-		r := b.settled(out, err)
+		out, err := b.currentOutcome(ops[i].stamp)
+		r := b.resolvedResult(out, err)
 		if err == nil && out.Kind == 0 {
 			r = Result{Err: cause}
-			b.giveUp(b.l.index+1, ops[i].stamp)
+			b.abandon(b.q.index+1, ops[i].stamp)
 		}
 		b.deliver(ops[i:i+1], func(int) Result { return r })
 	}
@@ -74,10 +74,10 @@ func (b *flight) lookBack(ops []built, cause error) {
 
 // currentOutcome retries readOutcome until it succeeds or cannot succeed. Kind
 // is 0 if the stamp has left no trace.
-func (b *flight) decided(stamp int64) (mergedlog.Outcome, error) {
+func (b *batch) currentOutcome(stamp int64) (mergedlog.Outcome, error) {
 	for {
-		out, err := b.seen(stamp)
-		if err == nil || final(err) || syncutil.Pause(b.l.p.ctx, resendAfter) != nil {
+		out, err := b.readOutcome(stamp)
+		if err == nil || isPermanent(err) || syncutil.Pause(b.q.p.ctx, resendAfter) != nil {
 			return out, err
 		}
 	}
@@ -85,24 +85,24 @@ func (b *flight) decided(stamp int64) (mergedlog.Outcome, error) {
 
 // readOutcome waits for the log to reach the member's current revision, and
 // returns what it shows for the stamp.
-func (b *flight) seen(stamp int64) (mergedlog.Outcome, error) {
-	p := b.l.p
-	ctx, cancel := context.WithTimeout(b.waited(), p.cfg.Timeout)
+func (b *batch) readOutcome(stamp int64) (mergedlog.Outcome, error) {
+	p := b.q.p
+	ctx, cancel := context.WithTimeout(b.callersContext(), p.cfg.Timeout)
 	defer cancel()
-	rev, err := b.l.member.Present(ctx)
+	rev, err := b.q.member.Revision(ctx)
 	if err != nil {
 		return mergedlog.Outcome{}, err
 	}
-	return p.cfg.Doubts.Seen(ctx, b.l.index, b.epoch, stamp, rev)
+	return p.cfg.InDoubt.Seen(ctx, b.q.index, b.epoch, stamp, rev)
 }
 
 // isPermanent reports whether the InDoubtTracker would return err again.
-func final(err error) bool {
+func isPermanent(err error) bool {
 	return errors.Is(err, mergedlog.ErrUntracked) || errors.Is(err, mergedlog.ErrForgotten)
 }
 
 // stampsOf returns the stamps of ops.
-func stampsOf(ops []built) []int64 {
+func stampsOf(ops []builtOp) []int64 {
 	out := make([]int64, len(ops))
 	for i, o := range ops {
 		out[i] = o.stamp
@@ -112,30 +112,30 @@ func stampsOf(ops []built) []int64 {
 
 // wrongEpochResult is the result of an operation that was rejected because the
 // member is in another epoch.
-func refused(int) Result { return Result{Outcome: translate.Outcome{Fenced: true}} }
+func wrongEpochResult(int) Result { return Result{Outcome: translate.Outcome{Fenced: true}} }
 
 // deliver reports the outcomes to ops, releases their stamps and keys, and
 // finishes them.
-func (b *flight) deliver(ops []built, result func(i int) Result) {
-	l := b.l
+func (b *batch) deliver(ops []builtOp, result func(i int) Result) {
+	q := b.q
 	stamps := stampsOf(ops)
 	for i, o := range ops {
 		if r := result(i); r.Err == nil {
-			if o.Learn != nil {
-				o.Learn(o.stamp, r.Outcome)
+			if o.OnOutcome != nil {
+				o.OnOutcome(o.stamp, r.Outcome)
 			}
-			if h := l.p.cfg.OnRefusal; h != nil && !r.Outcome.Landed {
-				h(l.index, r.Outcome.Fenced)
+			if h := q.p.cfg.OnRejection; h != nil && !r.Outcome.Committed {
+				h(q.index, r.Outcome.Fenced)
 			}
 		}
 	}
-	l.p.cfg.Doubts.Untrack(l.index, b.epoch, stamps...)
-	l.p.release(b.stamps(stamps...)...)
-	l.mu.Lock()
+	q.p.cfg.InDoubt.Untrack(q.index, b.epoch, stamps...)
+	q.p.release(b.stamps(stamps...)...)
+	q.mu.Lock()
 	for _, o := range ops {
-		l.order.freeKeys(o.Op)
+		q.order.freeKeys(o.Op)
 	}
-	l.mu.Unlock()
+	q.mu.Unlock()
 	for i, o := range ops {
 		r := result(i)
 		r.Stamp, r.Epoch = o.stamp, b.epoch
@@ -145,13 +145,13 @@ func (b *flight) deliver(ops []built, result func(i int) Result) {
 
 // resolvedResult converts an outcome from the log, or the failure to get one,
 // to a Result.
-func (b *flight) settled(out mergedlog.Outcome, err error) Result {
+func (b *batch) resolvedResult(out mergedlog.Outcome, err error) Result {
 	if err != nil {
-		return Result{Err: b.l.p.unknown(err)}
+		return Result{Err: b.q.p.unknownOutcome(err)}
 	}
-	landed := out.Kind == mergedlog.Landed
-	return Result{Settled: true, Outcome: translate.Outcome{
-		Landed: landed, MemberRev: out.Rev,
+	landed := out.Kind == mergedlog.Committed
+	return Result{Resolved: true, Outcome: translate.Outcome{
+		Committed: landed, MemberRev: out.Rev,
 		// Without a mark, the operation may have failed a guard rather than the
 		// fence, so the states it was built on may be stale.
 		Fenced: !landed && out.Reason == format.MarkFenced,
@@ -161,37 +161,37 @@ func (b *flight) settled(out mergedlog.Outcome, err error) Result {
 // resolve reads the outcomes from the member's log after the response was lost.
 // It raises the member's fence until the log shows them: a stamp that has not
 // committed before the fence never will.
-func (b *flight) settle(ops []built, cause error) {
+func (b *batch) resolve(ops []builtOp, cause error) {
 	if len(ops) == 0 {
-		_ = syncutil.Pause(b.l.p.ctx, resendAfter)
+		_ = syncutil.Pause(b.q.p.ctx, resendAfter)
 		return
 	}
-	p := b.l.p
-	p.cfg.Logger.Info("resolving a member transaction whose response was lost", zap.String("member", b.l.member.Name), zap.Int("operations", len(ops)), zap.Error(cause))
+	p := b.q.p
+	p.cfg.Logger.Info("resolving a member transaction whose response was lost", zap.String("member", b.q.member.Name), zap.Int("operations", len(ops)), zap.Error(cause))
 	var high int64
 	for _, o := range ops {
 		high = max(high, o.stamp)
 	}
 	for i := range ops {
-		r := b.settled(b.outcome(ops[i].stamp, high))
+		r := b.resolvedResult(b.awaitOutcome(ops[i].stamp, high))
 		b.deliver(ops[i:i+1], func(int) Result { return r })
 	}
 }
 
 // awaitOutcome waits until the log shows the outcome of a stamp. After each
 // grace period without one, it raises the fence to high.
-func (b *flight) outcome(stamp, high int64) (mergedlog.Outcome, error) {
-	p := b.l.p
+func (b *batch) awaitOutcome(stamp, high int64) (mergedlog.Outcome, error) {
+	p := b.q.p
 	for {
 		ctx, cancel := context.WithTimeout(p.ctx, p.cfg.Grace())
-		out, err := p.cfg.Doubts.Outcome(ctx, b.l.index, b.epoch, stamp)
+		out, err := p.cfg.InDoubt.Outcome(ctx, b.q.index, b.epoch, stamp)
 		cancel()
-		if err == nil || final(err) || p.ctx.Err() != nil {
+		if err == nil || isPermanent(err) || p.ctx.Err() != nil {
 			return out, err
 		}
-		rctx, rcancel := context.WithTimeout(b.waited(), p.cfg.Timeout)
-		if err := b.l.member.Raise(rctx, b.epoch, high); err != nil {
-			_ = syncutil.Pause(b.l.p.ctx, 50*time.Millisecond)
+		rctx, rcancel := context.WithTimeout(b.callersContext(), p.cfg.Timeout)
+		if err := b.q.member.RaiseFence(rctx, b.epoch, high); err != nil {
+			_ = syncutil.Pause(b.q.p.ctx, 50*time.Millisecond)
 		}
 		rcancel()
 	}

@@ -31,7 +31,7 @@ func TestLaneStallsWhileItBuilds(t *testing.T) {
 		member, op := c.op(beside("key", kvtest.PutTxn(keys[1], "")))
 		op.Keys = [][]byte{[]byte(keys[1])} // it must wait for the slot clock of "key"
 		build := op.Build
-		op.Build = func(stamp int64, mark int, sole *translate.Sole) (*translate.Guarded, error) {
+		op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
 			if stamp == 3 {
 				time.Sleep(2 * time.Second)
 			}
@@ -106,7 +106,7 @@ func TestErrorsOfBuild(t *testing.T) {
 		build := func(err error) *commit.Op {
 			_, op := c.op(kvtest.PutTxn("a", ""))
 			real := op.Build
-			op.Build = func(stamp int64, mark int, sole *translate.Sole) (*translate.Guarded, error) {
+			op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
 				stamps = append(stamps, stamp)
 				if len(stamps) < 3 {
 					return nil, err
@@ -117,7 +117,7 @@ func TestErrorsOfBuild(t *testing.T) {
 		}
 		r, err := p.Do(ctx, 0, build(translate.ErrStale))
 		require.NoError(t, err)
-		require.True(t, r.Outcome.Landed)
+		require.True(t, r.Outcome.Committed)
 		require.Equal(t, []int64{2, 3, 4}, stamps, "an outdated stamp is replaced")
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(2))
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
@@ -252,7 +252,7 @@ func TestExclusiveThatNeverFlies(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 3000 {
 			_, op := c.op(kvtest.DeleteTxn("a", "z"))
-			op.Exclude = func(int64, int64) (*translate.Exclusive, error) { return nil, errNothing }
+			op.BuildExclusive = func(int64, int64) (*translate.Exclusive, error) { return nil, errNothing }
 			wg.Go(func() {
 				caller := ctx
 				if i%3 == 0 {
@@ -313,7 +313,7 @@ func TestALandingWakesWhatIsBeingBuilt(t *testing.T) {
 		for _, key := range keys[1:] {
 			m, op := c.op(kvtest.DeleteTxn(key, ""))
 			build := op.Build
-			op.Build = func(stamp int64, index int, sole *translate.Sole) (*translate.Guarded, error) {
+			op.Build = func(stamp int64, index int, sole *translate.SingleWriter) (*translate.Guarded, error) {
 				if index == len(keys)-2 {
 					land()
 				}

@@ -26,7 +26,7 @@ const stallAfter = time.Second
 const resendAfter = 100 * time.Millisecond
 
 // stamps pairs each number with the batch's epoch.
-func (b *flight) stamps(numbers ...int64) []Stamp {
+func (b *batch) stamps(numbers ...int64) []Stamp {
 	ss := make([]Stamp, len(numbers))
 	for i, n := range numbers {
 		ss[i] = Stamp{n, b.epoch}
@@ -36,127 +36,127 @@ func (b *flight) stamps(numbers ...int64) []Stamp {
 
 // abandon passes stamps of the batch to the first healthy queue, starting at
 // index.
-func (b *flight) giveUp(index int, numbers ...int64) {
-	b.l.p.surrender(index, b.stamps(numbers...)...)
+func (b *batch) abandon(index int, numbers ...int64) {
+	b.q.p.abandon(index, b.stamps(numbers...)...)
 }
 
 // run sends the batch and delivers every outcome. The batch counts as in flight
 // until all outcomes are known.
-func (b *flight) fly() {
-	b.watch()
+func (b *batch) run() {
+	b.startStallTimer()
 	if b.exclusive != nil {
-		b.sendAlone()
+		b.sendExclusive()
 	} else {
-		b.parts = [][]built{b.ops}
-		b.sendParts()
+		b.chunks = [][]builtOp{b.ops}
+		b.sendChunks()
 	}
-	b.land()
+	b.complete()
 }
 
 // sendChunks sends the remaining chunks, from the top of the stack.
-func (b *flight) sendParts() {
-	for n := len(b.parts); n > 0; n = len(b.parts) {
-		ops := b.parts[n-1]
-		b.parts = b.parts[:n-1]
-		b.conclude(b.ask(ops))
+func (b *batch) sendChunks() {
+	for n := len(b.chunks); n > 0; n = len(b.chunks) {
+		ops := b.chunks[n-1]
+		b.chunks = b.chunks[:n-1]
+		b.handleReply(b.send(ops))
 	}
 }
 
 // startStallTimer stalls the queue if the batch has not completed within
 // stallAfter.
-func (b *flight) watch() {
-	b.lateHandled = make(chan struct{})
-	b.late = time.AfterFunc(stallAfter, func() {
-		defer close(b.lateHandled)
+func (b *batch) startStallTimer() {
+	b.stallHandled = make(chan struct{})
+	b.stallTimer = time.AfterFunc(stallAfter, func() {
+		defer close(b.stallHandled)
 		b.stall()
 	})
 }
 
 // stall marks the batch as overdue and stalls its queue. It is idempotent.
-func (b *flight) stall() {
-	l := b.l
+func (b *batch) stall() {
+	q := b.q
 	var abandoned []Stamp
-	l.mu.Lock()
+	q.mu.Lock()
 	if !b.stalled {
 		b.stalled = true
-		abandoned = l.stallLocked()
+		abandoned = q.stallLocked()
 	}
-	l.mu.Unlock()
-	l.p.surrender(l.index+1, abandoned...)
+	q.mu.Unlock()
+	q.p.abandon(q.index+1, abandoned...)
 }
 
 // complete removes the batch from its queue once all outcomes are known.
-func (b *flight) land() {
-	if !b.late.Stop() {
-		<-b.lateHandled
+func (b *batch) complete() {
+	if !b.stallTimer.Stop() {
+		<-b.stallHandled
 	}
-	l := b.l
-	l.mu.Lock()
-	l.flights--
-	if !b.light {
-		l.laden--
-		l.policy.batchDone(len(b.ops), time.Since(b.departed))
+	q := b.q
+	q.mu.Lock()
+	q.batches--
+	if !b.marksOnly {
+		q.writeBatches--
+		q.policy.batchDone(len(b.ops), time.Since(b.sentAt))
 	}
-	l.order.freeSlots(b)
-	if b.alone != nil {
-		l.alone = false
+	q.order.freeSlots(b)
+	if b.exclusiveOp != nil {
+		q.hasExclusive = false
 	}
 	recovered := false
 	if b.stalled {
-		l.stalled--
-		recovered = l.stalled == 0
+		q.stalled--
+		recovered = q.stalled == 0
 	}
-	l.mu.Unlock()
-	l.p.flightDone()
+	q.mu.Unlock()
+	q.p.batchDone()
 	if recovered {
-		l.p.surrender(l.index, l.p.found()...)
+		q.p.abandon(q.index, q.p.takeUnmarked()...)
 	}
-	l.wake()
+	q.wake()
 }
 
 // reply is the result of sending one chunk of a batch.
 type reply struct {
-	ops       []built
-	surrender []int64
-	together  bool
+	ops       []builtOp
+	abandoned []int64
+	flat      bool
 	outs      []translate.Outcome
 	// rejected is set if the member rejected the chunk as a whole. Its stamps
 	// still need marks.
-	refused *translate.Batch
-	err     error
+	rejected *translate.Batch
+	err      error
 
-	rev    int64 // member revision of the commit
-	before int64 // see singleWriterState.committed
+	rev     int64 // member revision of the commit
+	prevRev int64 // see singleWriterState.committed
 }
 
 // send sends ops, and any abandoned stamps not yet sent, in one transaction.
-func (b *flight) ask(ops []built) reply {
-	p, abandoned := b.l.p, b.surrender
-	b.surrender = nil
-	tb := translate.Batch{Epoch: b.epoch, Closed: p.cfg.Closed(), Surrender: abandoned, Ops: make([]*translate.Guarded, len(ops))}
+func (b *batch) send(ops []builtOp) reply {
+	p, abandoned := b.q.p, b.abandoned
+	b.abandoned = nil
+	tb := translate.Batch{Epoch: b.epoch, Closed: p.cfg.Closed(), Abandoned: abandoned, Ops: make([]*translate.Guarded, len(ops))}
 	for i, o := range ops {
 		tb.Ops[i] = o.guarded
 	}
-	tb.Together = !b.l.policy.independent.Skip() && tb.CanTogether(p.cfg.MaxTxnOps)
-	if len(ops) == 0 && b.looks.sole != nil {
+	tb.Flat = !b.q.policy.nested.Skip() && tb.CanFlatten(p.cfg.MaxTxnOps)
+	if len(ops) == 0 && b.check.require != nil {
 		// Marks alone need not be rejected because of another writer.
-		b.looks.sole, b.looks.asks = nil, true
+		b.check.require, b.check.detect = nil, true
 	}
-	tb.Sole, tb.Asks = b.looks.sole, b.looks.asks
+	tb.SingleWriter, tb.ReadsManifest = b.check.require, b.check.detect
 	req := tb.Request()
-	p.cfg.Doubts.Track(b.l.index, b.epoch, sentOf(&tb)...)
+	p.cfg.InDoubt.Track(b.q.index, b.epoch, sentOf(&tb)...)
 	if h := p.cfg.OnBatch; h != nil {
-		h(b.l.index, len(ops))
+		h(b.q.index, len(ops))
 	}
 	resp, err := b.txn(callers(ops).In(p.ctx), req)
-	r := reply{ops: ops, surrender: abandoned, together: tb.Together, err: err}
+	r := reply{ops: ops, abandoned: abandoned, flat: tb.Flat, err: err}
 	if err == nil {
 		var marks bool
 		if r.outs, marks, r.err = tb.Decode(resp); marks {
-			r.refused = &tb
+			r.rejected = &tb
 		} else if r.err == nil {
-			r.rev, r.before = resp.Header.GetRevision(), tb.Before(resp)
-			b.l.passes.Note(&tb, r.outs)
+			r.rev, r.prevRev = resp.Header.GetRevision(), tb.PrevManifestRev(resp)
+			b.q.passes.Record(&tb, r.outs)
 		}
 	}
 	return r
@@ -164,126 +164,126 @@ func (b *flight) ask(ops []built) reply {
 
 // handleReply delivers the outcomes. If the server rejected the request because
 // of one operation, it splits the chunk and queues both halves.
-func (b *flight) conclude(r reply) {
-	ops, abandoned, err := r.ops, r.surrender, r.err
-	b.notice(r)
+func (b *batch) handleReply(r reply) {
+	ops, abandoned, err := r.ops, r.abandoned, r.err
+	b.updateSingleWriter(r)
 	var wrong *translate.WrongEpochError
 	switch {
 	case err == nil:
-		if r.together && len(r.outs) > 0 && b.looks.sole == nil && !r.outs[0].Fenced {
-			b.l.policy.allOrNoneDone(r.outs[0].Landed)
+		if r.flat && len(r.outs) > 0 && b.check.require == nil && !r.outs[0].Fenced {
+			b.q.policy.flatBatchDone(r.outs[0].Committed)
 		}
-		b.blame(r)
-		if r.refused != nil && len(ops)+len(abandoned) > 0 {
-			b.mark(r.refused, r.outs)
+		b.checkCanary(r)
+		if r.rejected != nil && len(ops)+len(abandoned) > 0 {
+			b.markRejected(r.rejected, r.outs)
 		}
 		b.deliver(ops, func(i int) Result { return Result{Outcome: r.outs[i]} })
 	case errors.As(err, &wrong):
-		b.sync()
-		b.deliver(ops, refused)
-	case wire.Full(err):
-		b.lookBack(ops, err)
-		b.giveUp(b.l.index+1, abandoned...)
+		b.syncEpoch()
+		b.deliver(ops, wrongEpochResult)
+	case wire.IsFull(err):
+		b.resolveNoSpace(ops, err)
+		b.abandon(b.q.index+1, abandoned...)
 	case !definite(err):
 		b.stall()
 		// They may be marked already, but a second mark is harmless.
-		b.giveUp(b.l.index+1, abandoned...)
-		b.takeBack()
-		b.settle(ops, err)
+		b.abandon(b.q.index+1, abandoned...)
+		b.requeueUnsent()
+		b.resolve(ops, err)
 	case len(ops) > 1:
 		// One operation caused the error, but the server does not say which.
 		// Nothing was committed, so the stamps can be sent again.
-		b.surrender = abandoned
-		b.parts = append(b.parts, ops[len(ops)/2:], ops[:len(ops)/2])
+		b.abandoned = abandoned
+		b.chunks = append(b.chunks, ops[len(ops)/2:], ops[:len(ops)/2])
 	default:
 		b.deliver(ops, func(int) Result { return Result{Err: err} })
 		if len(ops) == 0 {
-			_ = syncutil.Pause(b.l.p.ctx, resendAfter)
+			_ = syncutil.Pause(b.q.p.ctx, resendAfter)
 		}
-		b.giveUp(b.l.index+1, append(stampsOf(ops), abandoned...)...)
+		b.abandon(b.q.index+1, append(stampsOf(ops), abandoned...)...)
 	}
 }
 
 // updateSingleWriter records what a reply shows about other writers.
-func (b *flight) notice(r reply) {
-	l := b.l
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	switch s := &l.solitude; {
+func (b *batch) updateSingleWriter(r reply) {
+	q := b.q
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	switch s := &q.singleWriter; {
 	case r.err != nil:
-		s.forget()
-	case r.refused == nil:
-		s.landed(b.looks, r.rev, r.before, l.flights == 1)
-		if b.looks.sole != nil {
-			b.looks.sole.Last = r.rev // for the next chunk
+		s.reset()
+	case r.rejected == nil:
+		s.committed(b.check, r.rev, r.prevRev, q.batches == 1)
+		if b.check.require != nil {
+			b.check.require.Last = r.rev // for the next chunk
 		}
-	case len(r.outs) > 0 && r.outs[0].Together, len(r.outs) == 0 && b.looks.sole != nil:
-		s.disturbed()
+	case len(r.outs) > 0 && r.outs[0].WithBatch, len(r.outs) == 0 && b.check.require != nil:
+		s.otherWriterSeen()
 	default:
-		s.forget()
+		s.reset()
 	}
 }
 
 // markRejected marks the stamps of a batch that was rejected as a whole and so
 // left nothing on the member. The rejection is definite, so if this request
 // fails, any other queue may mark the stamps.
-func (b *flight) mark(tb *translate.Batch, outs []translate.Outcome) {
-	limit := b.l.p.cfg.MaxTxnOps
-	resp, err := b.txn(b.waited(), tb.Mark(outs, limit))
+func (b *batch) markRejected(tb *translate.Batch, outs []translate.Outcome) {
+	limit := b.q.p.cfg.MaxTxnOps
+	resp, err := b.txn(b.callersContext(), tb.Mark(outs, limit))
 	if err == nil {
-		b.put(resp)
+		b.recordOwnWrite(resp)
 		err = tb.DecodeMark(outs, limit, resp)
 	}
 	switch {
 	case err == nil:
 	case errors.As(err, new(*translate.WrongEpochError)):
-		b.sync() // Stamps of an old epoch need no marks.
+		b.syncEpoch() // Stamps of an old epoch need no marks.
 	default:
-		stamps := slices.Clone(tb.Surrender)
+		stamps := slices.Clone(tb.Abandoned)
 		for _, op := range tb.Ops {
 			stamps = append(stamps, op.Stamp)
 		}
-		b.giveUp(b.l.index+1, stamps...)
+		b.abandon(b.q.index+1, stamps...)
 	}
 }
 
 // recordOwnWrite records that this queue wrote the member revision in resp.
-func (b *flight) put(resp *pb.TxnResponse) {
-	b.l.mu.Lock()
-	defer b.l.mu.Unlock()
-	b.l.solitude.put(resp.Header.GetRevision())
+func (b *batch) recordOwnWrite(resp *pb.TxnResponse) {
+	b.q.mu.Lock()
+	defer b.q.mu.Unlock()
+	b.q.singleWriter.recordOwnWrite(resp.Header.GetRevision())
 }
 
 // requeueUnsent returns the unsent chunks to the queue. Otherwise their stamps
 // would be held until the in-doubt chunk is resolved.
-func (b *flight) takeBack() {
-	l := b.l
+func (b *batch) requeueUnsent() {
+	q := b.q
 	var ops []*Op
 	var numbers []int64
-	l.mu.Lock()
-	for _, part := range slices.Backward(b.parts) {
+	q.mu.Lock()
+	for _, part := range slices.Backward(b.chunks) {
 		for _, o := range part {
-			l.order.freeKeys(o.Op)
+			q.order.freeKeys(o.Op)
 			ops, numbers = append(ops, o.Op), append(numbers, o.stamp)
 		}
 	}
-	b.parts = nil
-	abandoned := l.requeueLocked(ops)
-	l.mu.Unlock()
-	l.p.cfg.Doubts.Untrack(l.index, b.epoch, numbers...)
-	l.p.surrender(l.index+1, abandoned...)
+	b.chunks = nil
+	abandoned := q.requeueLocked(ops)
+	q.mu.Unlock()
+	q.p.cfg.InDoubt.Untrack(q.index, b.epoch, numbers...)
+	q.p.abandon(q.index+1, abandoned...)
 }
 
-func (b *flight) sendAlone() {
-	ops := []built{{Op: b.alone, guarded: &translate.Guarded{}}}
-	b.l.p.cfg.Doubts.Track(b.l.index, b.epoch, mergedlog.Sent{Stamp: b.alone.stamp, Txn: b.exclusive.Txn})
-	resp, err := b.txn(b.waited(), b.exclusive.Txn)
-	b.l.mu.Lock()
-	b.l.solitude.forget()
-	b.l.mu.Unlock()
+func (b *batch) sendExclusive() {
+	ops := []builtOp{{Op: b.exclusiveOp, guarded: &translate.Guarded{}}}
+	b.q.p.cfg.InDoubt.Track(b.q.index, b.epoch, mergedlog.Sent{Stamp: b.exclusiveOp.stamp, Txn: b.exclusive.Txn})
+	resp, err := b.txn(b.callersContext(), b.exclusive.Txn)
+	b.q.mu.Lock()
+	b.q.singleWriter.reset()
+	b.q.mu.Unlock()
 	var out translate.Outcome
 	if err == nil {
-		b.put(resp)
+		b.recordOwnWrite(resp)
 		out, err = b.exclusive.Decode(resp)
 	}
 	var wrong *translate.WrongEpochError
@@ -291,34 +291,34 @@ func (b *flight) sendAlone() {
 	case err == nil:
 		b.deliver(ops, func(int) Result { return Result{Outcome: out} })
 	case errors.As(err, &wrong):
-		b.sync()
-		b.deliver(ops, refused)
-	case wire.Full(err):
-		b.lookBack(ops, err)
+		b.syncEpoch()
+		b.deliver(ops, wrongEpochResult)
+	case wire.IsFull(err):
+		b.resolveNoSpace(ops, err)
 	case !definite(err):
 		b.stall()
-		b.settle(ops, err)
+		b.resolve(ops, err)
 	default:
 		b.deliver(ops, func(int) Result { return Result{Err: err} })
-		b.giveUp(b.l.index+1, b.alone.stamp)
+		b.abandon(b.q.index+1, b.exclusiveOp.stamp)
 	}
 }
 
 // callersContext returns the context for requests made on behalf of all the
 // batch's callers.
-func (b *flight) waited() context.Context {
+func (b *batch) callersContext() context.Context {
 	all := callers(b.ops)
-	if b.alone != nil {
-		all.Add(b.alone.ctx)
+	if b.exclusiveOp != nil {
+		all.Add(b.exclusiveOp.ctx)
 	}
-	return all.In(b.l.p.ctx)
+	return all.In(b.q.p.ctx)
 }
 
 // txn sends a request. It retries if the server was too busy to process it.
-func (b *flight) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+func (b *batch) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	for {
-		sent, cancel := context.WithTimeout(ctx, b.l.p.cfg.Timeout)
-		resp, err := b.l.member.Txn(sent, req)
+		sent, cancel := context.WithTimeout(ctx, b.q.p.cfg.Timeout)
+		resp, err := b.q.member.Txn(sent, req)
 		cancel()
 		if err == nil || rpctypes.ErrorDesc(err) != rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests) {
 			return resp, err
@@ -332,12 +332,12 @@ func (b *flight) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, 
 // Definite reports whether err proves that the server rejected the request and
 // committed nothing. A "no space" error does not: etcd applies the request that
 // crosses its quota.
-func Definite(err error) bool { return definite(err) && !wire.Full(err) }
+func Definite(err error) bool { return definite(err) && !wire.IsFull(err) }
 
 // TooLarge reports whether err means that the request exceeds the server's size
 // limit.
 func TooLarge(err error) bool {
-	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && !wire.Full(err)
+	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && !wire.IsFull(err)
 }
 
 func definite(err error) bool {
@@ -351,9 +351,9 @@ func definite(err error) bool {
 
 // syncEpoch refreshes the clock's epoch after a member reported a different
 // one.
-func (b *flight) sync() {
-	if _, err := b.l.p.cfg.Clock.Sync(b.l.p.ctx); err != nil && b.l.p.ctx.Err() == nil {
-		b.l.p.cfg.Logger.Warn("could not read the clock's epoch", zap.String("member", b.l.member.Name), zap.Error(err))
+func (b *batch) syncEpoch() {
+	if _, err := b.q.p.cfg.Clock.Sync(b.q.p.ctx); err != nil && b.q.p.ctx.Err() == nil {
+		b.q.p.cfg.Logger.Warn("could not read the clock's epoch", zap.String("member", b.q.member.Name), zap.Error(err))
 	}
 }
 
@@ -361,7 +361,7 @@ func (b *flight) sync() {
 func sentOf(tb *translate.Batch) []mergedlog.Sent {
 	out, shared := make([]mergedlog.Sent, len(tb.Ops)), tb.SharedClocks()
 	for i, op := range tb.Ops {
-		out[i] = mergedlog.Sent{Stamp: op.Stamp, Txn: op.Txn, SharesClock: !tb.Together && shared.UsedBy(op)}
+		out[i] = mergedlog.Sent{Stamp: op.Stamp, Txn: op.Txn, SharesClock: !tb.Flat && shared.UsedBy(op)}
 	}
 	return out
 }

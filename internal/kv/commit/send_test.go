@@ -66,8 +66,8 @@ func TestPartsOfARefusedFlightGoBack(t *testing.T) {
 				require.ErrorIs(t, x.err, rpctypes.ErrGRPCLeaseNotFound)
 				require.Equal(t, int64(14), x.Stamp, "it was refused with a new stamp")
 			case i < 4:
-				require.True(t, x.Settled)
-				require.False(t, x.Outcome.Landed)
+				require.True(t, x.Resolved)
+				require.False(t, x.Outcome.Committed)
 			default:
 				require.Greater(t, x.landed(c).Stamp, int64(10))
 				landed++

@@ -30,8 +30,8 @@ func TestSettle(t *testing.T) {
 		why   format.MarkKind
 		err   error
 	}{
-		"landed":  {req: setClock, fault: loseReply, kind: mergedlog.Landed, why: format.MarkCommitted},
-		"refused": {req: refuse, fault: loseReply, kind: mergedlog.Refused, why: format.MarkPinned},
+		"landed":  {req: setClock, fault: loseReply, kind: mergedlog.Committed, why: format.MarkCommitted},
+		"refused": {req: refuse, fault: loseReply, kind: mergedlog.Rejected, why: format.MarkPinned},
 		"dead":    {req: setClock, fault: loseRequest, kind: mergedlog.Dead},
 		"refused by the server": {
 			req: setClock, err: rpctypes.ErrGRPCPermissionDenied,
@@ -40,7 +40,7 @@ func TestSettle(t *testing.T) {
 			},
 		},
 		"no space, landed": {
-			req: setClock, kind: mergedlog.Landed, why: format.MarkCommitted,
+			req: setClock, kind: mergedlog.Committed, why: format.MarkCommitted,
 			fault: func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 				return noSpace(do, true)
 			},
@@ -59,17 +59,17 @@ func TestSettle(t *testing.T) {
 				s, err := p.loose(tc.req)
 				c.members[0].setFault(nil)
 				require.Error(t, err)
-				out, err := p.Settle(0, s, err)
+				out, err := p.Resolve(0, s, err)
 				require.Equal(t, tc.err, err)
 				require.Equal(t, tc.kind, out.Kind)
 				require.Equal(t, tc.why, out.Reason)
 				_, fence := c.members[0].fence()
 				require.Equal(t, tc.kind == mergedlog.Dead, fence >= s.Rev, "a fence only where nothing else tells")
 				if err != nil {
-					p.Surrender(s)
+					p.Abandon(s)
 					require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(s.Rev))
 				} else {
-					p.Landed(s)
+					p.Release(s)
 				}
 				p.log.Untrack(0, s.Epoch, s.Rev)
 				p.stop()
@@ -90,13 +90,13 @@ func TestSettleGivesUp(t *testing.T) {
 				require.Error(t, err)
 				time.AfterFunc(time.Minute, p.Close)
 				began := time.Now()
-				_, err = p.Settle(0, s, errFault) // no fence can be raised
+				_, err = p.Resolve(0, s, errFault) // no fence can be raised
 				require.ErrorIs(t, err, commit.ErrUnknown)
 				require.NotErrorIs(t, err, commit.ErrClosed)
 				require.Equal(t, time.Minute, time.Since(began))
 
 				p.log.Untrack(0, s.Epoch, s.Rev)
-				_, err = p.Settle(0, s, cause)
+				_, err = p.Resolve(0, s, cause)
 				require.ErrorIs(t, err, commit.ErrUnknown)
 			})
 		})
@@ -110,8 +110,8 @@ func TestLostReplyIsSettled(t *testing.T) {
 			c.members[0].setFault(once(loseReply))
 			r, err := p.try(ctx, req)
 			require.NoError(t, err)
-			require.True(t, r.Settled)
-			require.True(t, r.Outcome.Landed)
+			require.True(t, r.Resolved)
+			require.True(t, r.Outcome.Committed)
 			require.False(t, r.Outcome.Fenced)
 			require.Equal(t, int64(2+i), r.Stamp, "it was sent once")
 			require.Equal(t, c.marksOf(1, r.Stamp)[0].rev, r.Outcome.MemberRev)
@@ -134,8 +134,8 @@ func TestLostRefusalSaysWhose(t *testing.T) {
 		}))
 		r, err := p.try(ctx, kvtest.PutTxn("a", "mine"))
 		require.NoError(t, err)
-		require.True(t, r.Settled)
-		require.False(t, r.Outcome.Landed)
+		require.True(t, r.Resolved)
+		require.False(t, r.Outcome.Committed)
 		require.False(t, r.Outcome.Fenced)
 		p.stop()
 		q.stop()
@@ -150,14 +150,14 @@ func TestLostRequestIsDead(t *testing.T) {
 			c.members[0].setFault(once(loseRequest))
 			r, err := p.try(ctx, req)
 			require.NoError(t, err)
-			require.True(t, r.Settled)
-			require.False(t, r.Outcome.Landed)
+			require.True(t, r.Resolved)
+			require.False(t, r.Outcome.Committed)
 			_, f := c.members[0].fence()
 			require.Equal(t, r.Stamp, f, "nothing but the fence tells")
 			require.Empty(t, c.fates(r.Stamp))
 			r, err = p.try(ctx, req)
 			require.NoError(t, err)
-			require.True(t, r.Outcome.Landed)
+			require.True(t, r.Outcome.Committed)
 		}
 		p.stop()
 		c.settled(p)
@@ -194,8 +194,8 @@ func TestOutOfSpaceMayHaveLanded(t *testing.T) {
 		})
 		r, err := p.try(ctx, kvtest.PutTxn("a", ""))
 		require.NoError(t, err)
-		require.True(t, r.Outcome.Landed)
-		require.True(t, r.Settled)
+		require.True(t, r.Outcome.Committed)
+		require.True(t, r.Resolved)
 		time.Sleep(time.Second)
 		require.Equal(t, []format.MarkKind{format.MarkCommitted}, c.fates(r.Stamp), "it landed, and was not surrendered as well")
 		c.members[0].setFault(nil)
@@ -207,7 +207,7 @@ func TestOutOfSpaceMayHaveLanded(t *testing.T) {
 // What was compacted meanwhile cannot be told.
 func TestOutOfSpaceAndNoLog(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
-		p := c.start(nil, func(cfg *commit.Config) { cfg.Doubts = forgetful{cfg.Doubts} })
+		p := c.start(nil, func(cfg *commit.Config) { cfg.InDoubt = forgetful{cfg.InDoubt} })
 		c.members[0].setFault(once(func(context.Context, *pb.TxnRequest, func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			return nil, rpctypes.ErrGRPCNoSpace
 		}))
@@ -219,7 +219,7 @@ func TestOutOfSpaceAndNoLog(t *testing.T) {
 	})
 }
 
-type forgetful struct{ commit.Doubts }
+type forgetful struct{ commit.InDoubtTracker }
 
 func (forgetful) Seen(context.Context, int, int64, int64, int64) (mergedlog.Outcome, error) {
 	return mergedlog.Outcome{}, mergedlog.ErrForgotten

@@ -26,8 +26,8 @@ func alone(c *cluster, key string, configure ...func(*commit.Config)) *process {
 // Locks, fences and epochs reject a single-writer batch like any other.
 func TestALaneThatIsAloneIsRefused(t *testing.T) {
 	holder := format.Holder{ID: format.NewTxnID(), Primary: 1}
-	whole := func(c *cluster) *translate.Share {
-		return &translate.NewPlan(kvtest.DeleteTxn("a", "z"), c.ring).Shares(c.ring, 128)[0]
+	whole := func(c *cluster) *translate.Participant {
+		return &translate.NewPlan(kvtest.DeleteTxn("a", "z"), c.ring).Participants(c.ring, 128)[0]
 	}
 	for name, upset := range map[string]func(c *cluster) *pb.TxnRequest{
 		"lock":  func(c *cluster) *pb.TxnRequest { return whole(c).Lock(1, holder) },
@@ -46,9 +46,9 @@ func TestALaneThatIsAloneIsRefused(t *testing.T) {
 				require.True(t, resp.Succeeded)
 				r, err := p.try(ctx, kvtest.PutTxn(key, "late"))
 				require.NoError(t, err)
-				require.False(t, r.Outcome.Landed)
+				require.False(t, r.Outcome.Committed)
 				require.True(t, r.Outcome.Fenced)
-				require.False(t, r.Settled)
+				require.False(t, r.Resolved)
 			})
 		})
 	}

@@ -61,13 +61,13 @@ func TestDeletesInOneSlotShareABatch(t *testing.T) {
 
 // sentStamps records what a pipeline tells its doubts.
 type sentStamps struct {
-	commit.Doubts
+	commit.InDoubtTracker
 	sent []mergedlog.Sent
 }
 
 func (s *sentStamps) Track(member int, epoch int64, sent ...mergedlog.Sent) {
 	s.sent = append(s.sent, sent...)
-	s.Doubts.Track(member, epoch, sent...)
+	s.InDoubtTracker.Track(member, epoch, sent...)
 }
 
 // The operations here are too large to commit all or none, and every two of
@@ -77,7 +77,9 @@ func TestIndependentOperationsShareSlotClocks(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		const maxTxnOps, pairs, width = 40, 7, 4
 		doubts := &sentStamps{}
-		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps, doubts.Doubts, cfg.Doubts = maxTxnOps, cfg.Doubts, doubts })
+		p := c.start(nil, func(cfg *commit.Config) {
+			cfg.MaxTxnOps, doubts.InDoubtTracker, cfg.InDoubt = maxTxnOps, cfg.InDoubt, doubts
+		})
 		var reqs []*pb.TxnRequest
 		for i := range 2 * pairs {
 			req := kvtest.PutTxn(c.keysInSlot(numSlots-1, 2*pairs)[i], "")

@@ -10,7 +10,7 @@ import (
 
 // sent is a flight of TestSolitude.
 type sent struct {
-	looks            looks
+	looks            writerCheck
 	arrived, refused bool // on the member
 	answered         bool
 	rev, before      int64
@@ -20,7 +20,7 @@ type sent struct {
 // never taken for somebody else.
 func TestSolitude(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := newSolitude(rapid.IntRange(1, 3).Draw(t, "after"), rapid.IntRange(0, 2).Draw(t, "rest"))
+		s := newSingleWriterState(rapid.IntRange(1, 3).Draw(t, "after"), rapid.IntRange(0, 2).Draw(t, "rest"))
 		others, faults := rapid.Bool().Draw(t, "others"), rapid.Bool().Draw(t, "faults")
 		var own []bool // by revision of the member: who has put the manifest
 		put := func(mine bool) (rev, before int64) {
@@ -43,12 +43,12 @@ func TestSolitude(t *testing.T) {
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"fly": func(t *rapid.T) {
-				if len(air) == maxFlights || slices.ContainsFunc(air, func(f *sent) bool { return f.looks.sole != nil }) {
+				if len(air) == maxBatchesInFlight || slices.ContainsFunc(air, func(f *sent) bool { return f.looks.require != nil }) {
 					return
 				}
-				f := &sent{looks: s.fly(len(air) == 0)}
+				f := &sent{looks: s.nextCheck(len(air) == 0)}
 				air = append(air, f)
-				if sole := f.looks.sole; sole != nil {
+				if sole := f.looks.require; sole != nil {
 					require.NotContains(t, own[sole.Since-1:sole.Last], false, "somebody else has written")
 				}
 			},
@@ -58,11 +58,11 @@ func TestSolitude(t *testing.T) {
 					return
 				}
 				f.arrived = true
-				if f.refused = f.looks.sole != nil && f.looks.sole.Last != int64(len(own)); f.refused {
+				if f.refused = f.looks.require != nil && f.looks.require.Last != int64(len(own)); f.refused {
 					require.True(t, others, "refused for its own writes")
 					return
 				}
-				if f.rev, f.before = put(true); !f.looks.asks {
+				if f.rev, f.before = put(true); !f.looks.detect {
 					f.before = 0
 				}
 			},
@@ -72,15 +72,15 @@ func TestSolitude(t *testing.T) {
 					return
 				}
 				f.answered = true
-				rest := s.rest.Remaining()
+				rest := s.cooldown.Remaining()
 				switch {
 				case faults && rapid.IntRange(0, 9).Draw(t, "lost") == 0:
-					s.forget()
+					s.reset()
 				case f.refused:
-					s.disturbed()
+					s.otherWriterSeen()
 				default:
-					s.landed(f.looks, f.rev, f.before, len(air) == 1)
-					require.False(t, !others && !faults && s.rest.Remaining() > rest, "disturbed by nobody")
+					s.committed(f.looks, f.rev, f.before, len(air) == 1)
+					require.False(t, !others && !faults && s.cooldown.Remaining() > rest, "disturbed by nobody")
 				}
 			},
 			"land": func(t *rapid.T) {

@@ -64,8 +64,8 @@ func TestALaneThatIsAlone(t *testing.T) {
 		*relied = nil
 		r, err := p.try(ctx, kvtest.PutTxn(keys[0], "mine"))
 		require.NoError(t, err)
-		require.False(t, r.Outcome.Landed)
-		require.True(t, r.Outcome.Together)
+		require.False(t, r.Outcome.Committed)
+		require.True(t, r.Outcome.WithBatch)
 		p.putSome(keys[0], 7)
 		require.Equal(t, []bool{true, false, false, false, false, false, false, true}, *relied)
 		require.Equal(t, 1, p.refused)
@@ -94,7 +94,7 @@ func TestALaneThatWasNotAlone(t *testing.T) {
 		require.Contains(t, *relied, true)
 		r, err := p.try(ctx, kvtest.PutTxn(keys[0], "mine"))
 		require.NoError(t, err)
-		require.False(t, r.Outcome.Landed, "it was built on what was there before")
+		require.False(t, r.Outcome.Committed, "it was built on what was there before")
 		synctest.Wait()
 		p.stop()
 		other.stop()
@@ -180,7 +180,7 @@ func TestALaneThatIsAloneMarksStamps(t *testing.T) {
 			return resp, err
 		})
 		_, op := c.op(kvtest.PutTxn(keys[0], ""))
-		op.Build = func(int64, int, *translate.Sole) (*translate.Guarded, error) { return nil, errNothing }
+		op.Build = func(int64, int, *translate.SingleWriter) (*translate.Guarded, error) { return nil, errNothing }
 		_, err := p.Do(ctx, 0, op)
 		require.ErrorIs(t, err, errNothing)
 		synctest.Wait()

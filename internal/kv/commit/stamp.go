@@ -19,11 +19,11 @@ func (p *Pipeline) Take(ctx context.Context, n int) ([]Stamp, error) {
 		return nil, err
 	}
 	p.hold(first, epoch, n)
-	p.traffic.crossed.Raise(first + int64(n) - 1)
-	return inARow(first, int64(n), epoch), nil
+	p.traffic.maxCross.Raise(first + int64(n) - 1)
+	return stampRange(first, int64(n), epoch), nil
 }
 
-func inARow(first, n, epoch int64) []Stamp {
+func stampRange(first, n, epoch int64) []Stamp {
 	stamps := make([]Stamp, n)
 	for i := range stamps {
 		stamps[i] = Stamp{first + int64(i), epoch}
@@ -33,20 +33,20 @@ func inARow(first, n, epoch int64) []Stamp {
 
 // Release releases stamps from Take that need no mark from a write queue,
 // normally because they have left their own on a member.
-func (p *Pipeline) Landed(stamps ...Stamp) {
+func (p *Pipeline) Release(stamps ...Stamp) {
 	p.release(stamps...)
 	p.traffic.any.Add(int64(-len(stamps)))
 }
 
 // Abandon releases stamps from Take that have left no mark on any member and
 // never will. A write queue marks them.
-func (p *Pipeline) Surrender(stamps ...Stamp) {
-	p.surrender(0, stamps...)
+func (p *Pipeline) Abandon(stamps ...Stamp) {
+	p.abandon(0, stamps...)
 	p.traffic.any.Add(int64(-len(stamps)))
 }
 
 // AbandonRange abandons the k unused stamps that start at first.
-func (p *Pipeline) SurrenderAll(first, k, epoch int64) { p.surrender(0, inARow(first, k, epoch)...) }
+func (p *Pipeline) AbandonRange(first, k, epoch int64) { p.abandon(0, stampRange(first, k, epoch)...) }
 
 // Holds reports whether this process has taken a stamp and is about to commit
 // or abandon it.
@@ -77,32 +77,32 @@ func (p *Pipeline) release(stamps ...Stamp) {
 
 // abandon passes unsent stamps to the first healthy queue, starting at index,
 // which marks them. If no queue is healthy, the stamps wait until one recovers.
-func (p *Pipeline) surrender(index int, stamps ...Stamp) {
+func (p *Pipeline) abandon(index int, stamps ...Stamp) {
 	p.release(stamps...)
 	for len(stamps) > 0 && !p.stopped() {
-		for i := range p.lanes {
-			if p.lanes[(index+i)%len(p.lanes)].carry(stamps) {
+		for i := range p.queues {
+			if p.queues[(index+i)%len(p.queues)].addAbandoned(stamps) {
 				return
 			}
 		}
 		p.mu.Lock()
-		p.lost = append(p.lost, stamps...)
+		p.unmarked = append(p.unmarked, stamps...)
 		p.mu.Unlock()
-		if !slices.ContainsFunc(p.lanes, (*lane).works) {
+		if !slices.ContainsFunc(p.queues, (*writeQueue).healthy) {
 			return
 		}
 		// A queue recovered in the meantime, and may have checked unmarked too
 		// early.
-		stamps = p.found()
+		stamps = p.takeUnmarked()
 	}
 }
 
 // takeUnmarked removes and returns the abandoned stamps that no queue accepted.
 // A queue calls it when it recovers.
-func (p *Pipeline) found() []Stamp {
+func (p *Pipeline) takeUnmarked() []Stamp {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := p.lost
-	p.lost = nil
+	s := p.unmarked
+	p.unmarked = nil
 	return s
 }

@@ -37,7 +37,7 @@ func refuse(stamp int64) *pb.TxnRequest {
 }
 
 func records(stamp int64, kind format.MarkKind, puts ...*pb.PutRequest) *pb.TxnRequest {
-	req := kvtest.Txn(translate.Note(format.MarksOf(kind, stamp)...))
+	req := kvtest.Txn(translate.PutManifest(format.MarksOf(kind, stamp)...))
 	for _, put := range puts {
 		req.Success = append(req.Success, request.Put(put))
 	}
@@ -54,10 +54,10 @@ func TestLooseStampsAreHeld(t *testing.T) {
 		require.Equal(t, []commit.Stamp{{Rev: 2, Epoch: 1}, {Rev: 3, Epoch: 1}}, append([]commit.Stamp{landed}, given...))
 		require.True(t, p.Holds(2))
 		require.True(t, p.Holds(3))
-		p.Landed(landed)
+		p.Release(landed)
 		require.False(t, p.Holds(2))
 		require.True(t, p.Holds(3))
-		p.Surrender(given...)
+		p.Abandon(given...)
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3), "some lane marks it")
 		require.False(t, p.Holds(3))
 		p.log.Untrack(0, 1, 2)
@@ -92,7 +92,7 @@ func TestSurrenderedStampsDoNotSpin(t *testing.T) {
 				})
 			}
 			member, op := c.op(kvtest.PutTxn("b", ""))
-			op.Build = func(int64, int, *translate.Sole) (*translate.Guarded, error) { return nil, errNothing }
+			op.Build = func(int64, int, *translate.SingleWriter) (*translate.Guarded, error) { return nil, errNothing }
 			_, err := p.Do(ctx, member, op)
 			require.ErrorIs(t, err, errNothing)
 			time.Sleep(10 * time.Second)
@@ -125,7 +125,7 @@ func TestNewEpoch(t *testing.T) {
 		release()
 		<-out.done
 		require.NoError(t, out.err)
-		require.False(t, out.Outcome.Landed)
+		require.False(t, out.Outcome.Committed)
 		require.True(t, out.Outcome.Fenced)
 		require.Equal(t, int64(1), out.Epoch)
 		require.Positive(t, c.clock.syncs)
@@ -134,9 +134,9 @@ func TestNewEpoch(t *testing.T) {
 		exclusive.landed(c)
 		p.stop()
 		for _, m := range c.members {
-			for _, l := range m.marks {
-				require.Equal(t, int64(2), l.epoch)
-				require.True(t, c.clock.taken[taken{2, l.stamp}], "stamp %d is of the old epoch", l.stamp)
+			for _, q := range m.marks {
+				require.Equal(t, int64(2), q.epoch)
+				require.True(t, c.clock.taken[taken{2, q.stamp}], "stamp %d is of the old epoch", q.stamp)
 			}
 		}
 		c.settled(p)
@@ -153,7 +153,7 @@ func TestNumbersComeAgain(t *testing.T) {
 		again := p.later(ctx, kvtest.PutTxn(c.keysOn(1, 1)[0], ""))
 		releaseOld()
 		<-old.done
-		require.False(t, old.Outcome.Landed)
+		require.False(t, old.Outcome.Committed)
 		require.True(t, p.Holds(old.Stamp))
 		releaseNew()
 		require.Equal(t, old.Stamp, again.landed(c).Stamp)
@@ -174,7 +174,7 @@ func TestSlotClocksOfAnOlderEpoch(t *testing.T) {
 		c.rebuild()
 		release()
 		<-old.done
-		require.False(t, old.Outcome.Landed)
+		require.False(t, old.Outcome.Committed)
 		require.Equal(t, int64(2), p.later(ctx, beside("key", kvtest.PutTxn(keys[1], ""))).landed(c).Stamp)
 		p.stop()
 		c.settled(p)

@@ -7,70 +7,70 @@ import (
 )
 
 // stampLoop allocates stamps for pending operations until the queue is closed.
-func (l *lane) stampLoop() {
-	defer l.p.wg.Done()
-	defer syncutil.Wake(l.wakeSend)
+func (q *writeQueue) stampLoop() {
+	defer q.p.wg.Done()
+	defer syncutil.Wake(q.wakeSend)
 	for {
-		ops, closed := l.wanting()
+		ops, closed := q.takePending()
 		if closed {
 			return
 		}
 		if len(ops) == 0 {
 			select {
-			case <-l.wakeStamp:
+			case <-q.wakeStamp:
 				syncutil.Gather()
 				continue
-			case <-l.p.ctx.Done():
+			case <-q.p.ctx.Done():
 				return
 			}
 		}
-		l.look(ops)
-		first, epoch, err := l.p.cfg.Clock.Take(callers(ops).In(l.p.ctx), int64(len(ops)))
+		q.startLookups(ops)
+		first, epoch, err := q.p.cfg.Clock.Take(callers(ops).In(q.p.ctx), int64(len(ops)))
 		if err != nil {
-			l.fail(ops, err)
+			q.fail(ops, err)
 			continue
 		}
-		l.stamp(ops, first, epoch)
+		q.assignStamps(ops, first, epoch)
 	}
 }
 
 // assignStamps gives ops consecutive stamps. If the queue has stalled or closed
 // in the meantime, it requeues ops and abandons the stamps.
-func (l *lane) stamp(ops []*Op, first, epoch int64) {
-	l.p.hold(first, epoch, len(ops))
+func (q *writeQueue) assignStamps(ops []*Op, first, epoch int64) {
+	q.p.hold(first, epoch, len(ops))
 	for i, op := range ops {
 		op.stamp, op.epoch = first+int64(i), epoch
 	}
 	var abandoned []Stamp
-	l.mu.Lock()
-	if l.closed || l.stalled > 0 {
-		abandoned = l.requeueLocked(ops)
+	q.mu.Lock()
+	if q.closed || q.stalled > 0 {
+		abandoned = q.requeueLocked(ops)
 	} else {
-		l.stamped = append(l.stamped, ops...)
-		l.policy.unseen = true
+		q.stamped = append(q.stamped, ops...)
+		q.policy.justStamped = true
 	}
-	l.mu.Unlock()
-	l.p.surrender(l.index, abandoned...)
-	syncutil.Wake(l.wakeSend)
+	q.mu.Unlock()
+	q.p.abandon(q.index, abandoned...)
+	syncutil.Wake(q.wakeSend)
 }
 
 // takePending removes and returns the operations that get the next stamps:
 // enough to fill a batch together with those already stamped. An exclusive
 // operation is returned alone, and only when no other operation in the queue
 // has a stamp.
-func (l *lane) wanting() (ops []*Op, closed bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed {
-		l.stamping = false
+func (q *writeQueue) takePending() (ops []*Op, closed bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.closed {
+		q.stamping = false
 		return nil, true
 	}
-	if l.stalled > 0 || l.alone || len(l.queue) == 0 || l.delayStampsLocked() {
+	if q.stalled > 0 || q.hasExclusive || len(q.pending) == 0 || q.delayStampsLocked() {
 		return nil, false
 	}
-	capacity, seen := l.maxOps()-len(l.stamped), 0
-	ops = make([]*Op, 0, max(min(capacity, len(l.queue)), 0))
-	for _, op := range l.queue {
+	capacity, seen := q.maxOps()-len(q.stamped), 0
+	ops = make([]*Op, 0, max(min(capacity, len(q.pending)), 0))
+	for _, op := range q.pending {
 		if len(ops) >= capacity || op.exclusive() && len(ops) > 0 {
 			break
 		}
@@ -79,27 +79,27 @@ func (l *lane) wanting() (ops []*Op, closed bool) {
 			seen++
 			continue
 		}
-		if op.exclusive() && (len(l.stamped) > 0 || l.flights > 0) {
+		if op.exclusive() && (len(q.stamped) > 0 || q.batches > 0) {
 			break
 		}
 		ops = append(ops, op)
 		seen++
 		if op.exclusive() {
-			l.alone = true
+			q.hasExclusive = true
 			break
 		}
 	}
-	l.queue = slices.Delete(l.queue, 0, seen)
+	q.pending = slices.Delete(q.pending, 0, seen)
 	return ops, false
 }
 
 // fail finishes operations for which the allocation of stamps failed.
-func (l *lane) fail(ops []*Op, err error) {
-	if l.p.ctx.Err() != nil {
-		err = l.p.ended()
+func (q *writeQueue) fail(ops []*Op, err error) {
+	if q.p.ctx.Err() != nil {
+		err = q.p.closeReason()
 	}
-	l.mu.Lock()
-	l.alone = l.alone && !ops[0].exclusive()
-	l.mu.Unlock()
+	q.mu.Lock()
+	q.hasExclusive = q.hasExclusive && !ops[0].exclusive()
+	q.mu.Unlock()
 	finish(ops, err)
 }

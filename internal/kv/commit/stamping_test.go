@@ -127,7 +127,7 @@ func TestMarksTravelBeside(t *testing.T) {
 		given, err := p.Take(ctx, 1)
 		require.NoError(t, err)
 		release := c.members[0].hang()
-		p.Surrender(given...)
+		p.Abandon(given...)
 		synctest.Wait()
 		a, b := p.unknown(ctx, kvtest.PutTxn("a", "")), p.later(ctx, kvtest.PutTxn("b", ""))
 		require.Equal(t, 2, c.members[0].mostInAir)

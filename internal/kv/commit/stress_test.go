@@ -223,7 +223,7 @@ func (s *storm) one(ctx context.Context, p *process, value string) {
 			_, op = s.lacks(req)
 		}
 		r, w.err = p.Do(ctx, member, op)
-		if w.err != nil || r.Outcome.Landed {
+		if w.err != nil || r.Outcome.Committed {
 			break
 		}
 	}
@@ -248,15 +248,15 @@ func (s *storm) check() {
 	puts, deletes := map[string][]landing{}, map[string][]landing{}
 	for _, m := range s.members {
 		last := map[string]int64{}
-		for _, l := range m.puts {
-			puts[l.value] = append(puts[l.value], l)
-			if l.stamp <= last[l.key] {
-				s.t.Errorf("%q was written at %d after %d", l.key, l.stamp, last[l.key])
+		for _, q := range m.puts {
+			puts[q.value] = append(puts[q.value], q)
+			if q.stamp <= last[q.key] {
+				s.t.Errorf("%q was written at %d after %d", q.key, q.stamp, last[q.key])
 			}
-			last[l.key] = l.stamp
+			last[q.key] = q.stamp
 		}
-		for _, l := range m.deletes {
-			deletes[l.key] = append(deletes[l.key], l)
+		for _, q := range m.deletes {
+			deletes[q.key] = append(deletes[q.key], q)
 		}
 	}
 	s.checkMarks()
@@ -284,16 +284,16 @@ func (s *storm) checkMarks() {
 	}
 	places, landed := map[taken]map[place]bool{}, map[taken]bool{}
 	for i, m := range s.members {
-		for _, l := range m.marks {
-			k := taken{l.epoch, l.stamp}
+		for _, q := range m.marks {
+			k := taken{q.epoch, q.stamp}
 			if !s.clock.taken[k] {
-				s.t.Errorf("stamp %d was marked in epoch %d, where nobody took it", l.stamp, l.epoch)
+				s.t.Errorf("stamp %d was marked in epoch %d, where nobody took it", q.stamp, q.epoch)
 			}
 			if places[k] == nil {
 				places[k] = map[place]bool{}
 			}
-			places[k][place{i, l.rev}] = true
-			landed[k] = landed[k] || l.kind.Committed()
+			places[k][place{i, q.rev}] = true
+			landed[k] = landed[k] || q.kind.Committed()
 		}
 	}
 	for k, at := range places {
@@ -332,8 +332,8 @@ func (s *storm) everythingCloses() {
 			from = next
 		}
 		for _, m := range s.members {
-			for _, l := range m.puts {
-				require.True(s.t, seen[fmt.Sprint(l.stamp, l.key)], "the log lacks the put of %q at %d", l.key, l.stamp)
+			for _, q := range m.puts {
+				require.True(s.t, seen[fmt.Sprint(q.stamp, q.key)], "the log lacks the put of %q at %d", q.key, q.stamp)
 			}
 		}
 	}

@@ -15,9 +15,9 @@ type traffic struct {
 	keys [1 << 14]atomic.Int32
 	// any counts writes that may change any key: exclusive operations, and
 	// stamps from Pipeline.Take.
-	any     atomic.Int64
-	crossed syncutil.Watermark // see Pipeline.MaxCrossStamp
-	unsure  syncutil.Watermark // highest stamp that ended with ErrUnknown
+	any        atomic.Int64
+	maxCross   syncutil.Watermark // see Pipeline.MaxCrossStamp
+	maxUnknown syncutil.Watermark // highest stamp that ended with ErrUnknown
 }
 
 // keyHash stands in for a key where a collision only causes a needless wait.
@@ -44,10 +44,10 @@ func (t *traffic) add(op *Op, n int32) {
 // closed them.
 func (p *Pipeline) Quiet(key []byte) (maxUnknown int64, quiet bool) {
 	quiet = p.traffic.of(hashOf(key)).Load() == 0 && p.traffic.any.Load() == 0
-	return p.traffic.unsure.Load(), quiet
+	return p.traffic.maxUnknown.Load(), quiet
 }
 
 // MaxCrossStamp returns the highest stamp of this process whose parts may be
 // applied after its outcome is known. When called after Quiet, it covers every
 // such stamp that Quiet did not count.
-func (p *Pipeline) Crossed() int64 { return p.traffic.crossed.Load() }
+func (p *Pipeline) MaxCrossStamp() int64 { return p.traffic.maxCross.Load() }

@@ -40,7 +40,7 @@ func TestQuiet(t *testing.T) {
 		op.landed(c)
 		quiet(true, true, true)
 
-		for _, end := range []func(...commit.Stamp){p.Landed, p.Surrender} {
+		for _, end := range []func(...commit.Stamp){p.Release, p.Abandon} {
 			stamps, err := p.Take(ctx, 2)
 			require.NoError(t, err)
 			quiet(false, false, false)
@@ -52,9 +52,9 @@ func TestQuiet(t *testing.T) {
 		lost, err := p.loose(setClock)
 		require.Error(t, err)
 		p.log.Untrack(0, lost.Epoch, lost.Rev)
-		_, err = p.Settle(0, lost, err)
+		_, err = p.Resolve(0, lost, err)
 		require.ErrorIs(t, err, commit.ErrUnknown)
-		p.Landed(lost)
+		p.Release(lost)
 		unknown = lost.Rev
 		quiet(true, true, true)
 		c.members[0].setFault(nil)
@@ -67,11 +67,11 @@ func TestCrossed(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, key := c.start(nil), c.keysOn(0, 1)[0]
 		p.later(ctx, kvtest.PutTxn(key, "")).landed(c)
-		require.Zero(t, p.Crossed())
+		require.Zero(t, p.MaxCrossStamp())
 
 		stamps, err := p.Take(ctx, 2)
 		require.NoError(t, err)
-		require.Equal(t, stamps[1].Rev, p.Crossed())
-		p.Surrender(stamps...)
+		require.Equal(t, stamps[1].Rev, p.MaxCrossStamp())
+		p.Abandon(stamps...)
 	})
 }

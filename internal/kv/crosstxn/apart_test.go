@@ -37,7 +37,7 @@ func TestStatesThatDoNotFitAreReadApart(t *testing.T) {
 			if err == nil && proto.Size(resp) >= len(large) {
 				lost++
 				p.resolver.Kick() // as its stream does
-				return nil, wire.Unfit(errors.New("too large"))
+				return nil, wire.ResponseTooLarge(errors.New("too large"))
 			}
 			return resp, err
 		})
@@ -81,7 +81,7 @@ func TestLargeStatesAreReadInTheEnd(t *testing.T) {
 			req.Compare = append(req.Compare, request.ValueBelow(key, []byte{1}))
 		}
 		other.resolve()
-		p.apart.Store(true)
+		p.chunkedReads.Store(true)
 		var read atomic.Int64
 		w.setRead(func(_, size int) {
 			read.Add(int64(size))

@@ -34,8 +34,8 @@ func (r *Runner) rollForward(ctx context.Context, primary int, id format.TxnID, 
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	for chunk := range slices.Chunk(ids, translate.Width(r.cfg.MaxTxnOps)) {
-		if _, err := r.insist(ctx, primary, removeDecisions(chunk)); err != nil {
+	for chunk := range slices.Chunk(ids, translate.MaxCompares(r.cfg.MaxTxnOps)) {
+		if _, err := r.sendWithRetry(ctx, primary, removeDecisions(chunk)); err != nil {
 			return err
 		}
 	}
@@ -83,7 +83,7 @@ func (r *Runner) applyAll(ctx context.Context, d format.Decided, release func(me
 // also succeeds if the part was applied before.
 func (r *Runner) applyPart(ctx context.Context, member int, part *pb.TxnRequest, id format.TxnID, stamp int64, onAttempt func(error)) error {
 	for {
-		resp, err := r.insist(ctx, member, part, onAttempt)
+		resp, err := r.sendWithRetry(ctx, member, part, onAttempt)
 		if err != nil || resp.Succeeded {
 			return err
 		}
@@ -91,7 +91,7 @@ func (r *Runner) applyPart(ctx context.Context, member int, part *pb.TxnRequest,
 		if locked == nil {
 			return nil
 		}
-		if resp, err = r.insist(ctx, member, locked); err != nil || resp.Succeeded {
+		if resp, err = r.sendWithRetry(ctx, member, locked); err != nil || resp.Succeeded {
 			return err
 		}
 	}
@@ -99,10 +99,10 @@ func (r *Runner) applyPart(ctx context.Context, member int, part *pb.TxnRequest,
 
 // sendWithRetry sends an idempotent request until the member accepts it or ctx
 // ends. It calls onAttempt with the error of each attempt.
-func (r *Runner) insist(ctx context.Context, at int, req *pb.TxnRequest, onAttempt ...func(error)) (*pb.TxnResponse, error) {
+func (r *Runner) sendWithRetry(ctx context.Context, at int, req *pb.TxnRequest, onAttempt ...func(error)) (*pb.TxnResponse, error) {
 	m := r.cfg.Members[at]
 	for warned := false; ; {
-		sendCtx, cancel := r.cfg.Life.Lingering(r.cfg.Timeout, member.Linger)
+		sendCtx, cancel := r.cfg.Stopper.WithGrace(r.cfg.Timeout, member.CloseTimeout)
 		resp, err := m.Send(tracing.Follow(sendCtx, ctx), req)
 		cancel()
 		for _, f := range onAttempt {
@@ -111,13 +111,13 @@ func (r *Runner) insist(ctx context.Context, at int, req *pb.TxnRequest, onAttem
 		if err == nil {
 			return resp, nil
 		}
-		m.NoteAway()
-		if rejected := commit.Definite(err) || wire.Full(err); rejected && !warned {
+		m.MarkSuspect()
+		if rejected := commit.Definite(err) || wire.IsFull(err); rejected && !warned {
 			warned = true
 			r.cfg.Logger.Warn("member rejected a part of a decided transaction; the closed revision cannot advance until it is applied", zap.String("member", m.Name), zap.Error(err))
 		}
 		r.cfg.Logger.Debug("could not apply a part of a decided transaction; retrying", zap.String("member", m.Name), zap.Error(err))
-		if syncutil.Pause(ctx, member.AwayRetry) != nil {
+		if syncutil.Pause(ctx, member.MaxReadRetryDelay) != nil {
 			return nil, err
 		}
 	}
@@ -131,13 +131,13 @@ func (r *Runner) insist(ctx context.Context, at int, req *pb.TxnRequest, onAttem
 // error from a member, ctx or the log.
 func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) error {
 	err := r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
-		decided, err := member.Persist(ctx, m.ReadDecided)
+		decided, err := member.RetryTransient(ctx, m.ReadDecided)
 		for id, d := range decided {
 			switch {
 			case err != nil:
-			case d.GivenUp && d.Epoch < r.cfg.Clock.Epoch(): // Its writer can no longer decide it.
-				_, err = r.insist(ctx, m.Index, removeDecisions([]format.TxnID{id}))
-			case !d.GivenUp && slices.ContainsFunc(d.All(id), func(t format.Decided) bool { return t.Stamp <= now }):
+			case d.Aborted && d.Epoch < r.cfg.Clock.Epoch(): // Its writer can no longer decide it.
+				_, err = r.sendWithRetry(ctx, m.Index, removeDecisions([]format.TxnID{id}))
+			case !d.Aborted && slices.ContainsFunc(d.All(id), func(t format.Decided) bool { return t.Stamp <= now }):
 				err = r.rollForward(ctx, m.Index, id, d)
 			}
 		}
@@ -147,9 +147,9 @@ func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) err
 		return err
 	}
 	return r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
-		rev, err := member.Persist(ctx, m.Revision)
+		rev, err := member.RetryTransient(ctx, m.Revision)
 		if err != nil {
-			return wire.Name(m.Name, err)
+			return wire.WithMember(m.Name, err)
 		}
 		return m.NotReached(rev, f.Log.WaitReached(ctx, m.Index, rev))
 	})

@@ -25,7 +25,7 @@ import (
 // decision is a request that leaves a decision, which says nothing.
 func decision(id format.TxnID) *pb.TxnRequest {
 	put := &pb.PutRequest{Key: format.TxnKey(id), Value: format.Number(1)}
-	return kvtest.Txn(request.Put(put), translate.Note())
+	return kvtest.Txn(request.Put(put), translate.PutManifest())
 }
 
 // part is one that leaves a name behind, on a member by its index.
@@ -85,7 +85,7 @@ func TestEachMemberIsToldToBeOverByItself(t *testing.T) {
 		require.Len(t, w.decisions(), 2)
 		cancel()
 		require.Error(t, <-applied)
-		require.Error(t, p.cfg.Members[1].AwaitBack(ctx, time.Second), "those that come next wait for it before they lock anything")
+		require.Error(t, p.cfg.Members[1].WaitAvailable(ctx, time.Second), "those that come next wait for it before they lock anything")
 	})
 }
 
@@ -111,14 +111,14 @@ func TestDecisionsAreRemovedManyAtATimeAfterTheirRest(t *testing.T) {
 			}
 			return do()
 		})
-		time.Sleep(sweepEvery - 1)
+		time.Sleep(cleanInterval - 1)
 		synctest.Wait()
 		require.Len(t, w.decisions(), 2*each)
 		require.Empty(t, w.tried())
 		time.Sleep(enough)
 		synctest.Wait()
 		require.Empty(t, w.decisions(), "nothing is lost when requests fail")
-		width := translate.Width(128)
+		width := translate.MaxCompares(128)
 		require.Len(t, failed, 2*((each+width-1)/width))
 	})
 }
@@ -153,7 +153,7 @@ func TestAFullPrimaryIsLeftAlone(t *testing.T) {
 		})
 		for n := range byte(100) {
 			p.cleaner.add(0, format.TxnID{n})
-			time.Sleep(sweepEvery)
+			time.Sleep(cleanInterval)
 		}
 		require.Less(t, len(w.tried()), 100)
 	})
@@ -190,7 +190,7 @@ func TestLocksAreGivenBackAsTheyWereFound(t *testing.T) {
 
 		other, p := w.start(), w.start()
 		first := other.locked(w.plan("first"), 1)
-		x := p.newCrossing(w.plan("second"), false)
+		x := p.newTwoPhaseTxn(w.plan("second"), false)
 		x.begin(w.feed)
 		ended := make(chan error, 1)
 		p.life.Spawn(func() { ended <- x.lock(t.Context(), w.feed) })
@@ -199,7 +199,7 @@ func TestLocksAreGivenBackAsTheyWereFound(t *testing.T) {
 		require.Equal(t, []int{1}, w.locks(), "who waits holds nothing")
 		require.Equal(t, found[0], clocks()[0])
 		first.abandon()
-		require.ErrorIs(t, <-ended, errAgain)
+		require.ErrorIs(t, <-ended, errRetry)
 		require.Equal(t, found, clocks())
 		require.Zero(t, w.feed.Log.Locked())
 	})
@@ -215,7 +215,7 @@ func TestGivingBackDoesNotInsist(t *testing.T) {
 		x.abandon()
 		require.Zero(t, time.Since(begin))
 		require.Equal(t, []int{1}, w.locks())
-		require.False(t, p.atWork(x.holder.ID))
+		require.False(t, p.isActive(x.holder.ID))
 		w.servers[1].SetDown(false)
 		p.resolve()
 		time.Sleep(enough)
@@ -260,9 +260,9 @@ func TestRun(t *testing.T) {
 }
 
 func TestPatienceIsBounded(t *testing.T) {
-	x := &crossing{patience: feed.MinPatience}
+	x := &twoPhaseTxn{lockTTL: feed.MinLockTTL}
 	for range 20 {
-		x.lost()
+		x.locksLost()
 	}
-	require.Equal(t, feed.MaxPatience, x.patience)
+	require.Equal(t, feed.MaxLockTTL, x.lockTTL)
 }

@@ -17,13 +17,13 @@ const (
 	// A second batch over the same members starts while the first is in flight
 	// only if minConcurrentBatch transactions are waiting. Fewer wait for a
 	// batch to finish.
-	underWay      = 2
-	worthItsWhile = 8
+	maxBatchesInFlight = 2
+	minConcurrentBatch = 8
 	// maxBatchWait limits that wait, because the batch in flight may be blocked
 	// by a lock or an unavailable member.
-	waitMost = 20 * time.Millisecond
+	maxBatchWait = 20 * time.Millisecond
 	// maxLatchWait limits how long a batch waits for latches.
-	latchMost = 50 * time.Millisecond
+	maxLatchWait = 50 * time.Millisecond
 	// After a batch has failed, between minCooldown and maxCooldown
 	// transactions skip batching. A single conflict is chance and must cost
 	// little; repeated ones mean hot keys.
@@ -41,31 +41,31 @@ const (
 // slot with each other, and their batches lock whole members, so one that ran
 // alone would gain nothing. They therefore run one batch at a time, and a batch
 // waits for latches and locks instead of breaking up.
-type ferry struct {
+type txnBatcher struct {
 	r        *Runner
 	large    bool
 	cooldown *syncutil.Cooldown
 
-	mu      sync.Mutex
-	away    int // number of running batches
-	waiting []*passenger
-	late    *time.Timer // set while small transactions are waiting
+	mu         sync.Mutex
+	inFlight   int // number of running batches
+	waiting    []*queuedTxn
+	flushTimer *time.Timer // set while small transactions are waiting
 }
 
 // queuedTxn is a transaction that waits for a batch.
-type passenger struct {
-	ctx      context.Context
-	plan     *translate.Plan
-	answered chan answer
+type queuedTxn struct {
+	ctx    context.Context
+	plan   *translate.Plan
+	result chan txnResult
 	// runAlone tells the caller to run the transaction itself, and to call the
 	// received function after the first attempt.
-	alone  chan func()
-	run    *translate.Run
-	passed int // batches missed because its slots were latched
+	runAlone chan func()
+	run      *translate.Run
+	skips    int // batches missed because its slots were latched
 }
 
 // maxSkips is how many batches a transaction may miss before it runs alone.
-const passMost = 4
+const maxSkips = 4
 
 // batchKey says which transactions may share a batch.
 type batchKey struct {
@@ -74,94 +74,94 @@ type batchKey struct {
 }
 
 // batcherFor returns the batcher for a key.
-func (r *Runner) ferryOver(key batchKey) *ferry {
-	b, ok := r.ferries.Load(key)
+func (r *Runner) batcherFor(key batchKey) *txnBatcher {
+	b, ok := r.batchers.Load(key)
 	if !ok {
-		b, _ = r.ferries.LoadOrStore(key, &ferry{r: r, large: key.large, cooldown: syncutil.NewCooldown(minCooldown, maxCooldown)})
+		b, _ = r.batchers.LoadOrStore(key, &txnBatcher{r: r, large: key.large, cooldown: syncutil.NewCooldown(minCooldown, maxCooldown)})
 	}
-	return b.(*ferry)
+	return b.(*txnBatcher)
 }
 
 // newBatch returns an empty batch of small or of large transactions.
-func (r *Runner) newCrowd(large bool) *translate.Crowd {
+func (r *Runner) newBatch(large bool) *translate.PlanGroup {
 	if large {
-		return translate.NewLargeCrowd(r.cfg.Ring, r.cfg.MaxTxnOps)
+		return translate.NewLargePlanGroup(r.cfg.Ring, r.cfg.MaxTxnOps)
 	}
-	return translate.NewCrowd(r.cfg.Ring, r.cfg.MaxTxnOps)
+	return translate.NewPlanGroup(r.cfg.Ring, r.cfg.MaxTxnOps)
 }
 
 // busy reports whether any of the transaction's slots is latched. It would then
 // delay the rest of its batch.
-func (t *passenger) busy(r *Runner) bool {
+func (t *queuedTxn) busy(r *Runner) bool {
 	return slices.ContainsFunc(t.plan.Keys, func(k []byte) bool { return r.latches.Busy(r.cfg.Ring.MemberOf(k), r.cfg.Ring.Slot(k)) })
 }
 
 // submit runs a transaction in a batch and returns its result. If notify is not
 // nil, the caller must instead run the transaction itself, and call notify
 // after the first attempt.
-func (b *ferry) board(ctx context.Context, plan *translate.Plan) (a answer, notify func()) {
-	t := &passenger{ctx: ctx, plan: plan, answered: make(chan answer, 1), alone: make(chan func(), 1)}
+func (b *txnBatcher) submit(ctx context.Context, plan *translate.Plan) (a txnResult, notify func()) {
+	t := &queuedTxn{ctx: ctx, plan: plan, result: make(chan txnResult, 1), runAlone: make(chan func(), 1)}
 	b.mu.Lock()
 	switch {
 	case b.cooldown.Skip():
 		b.mu.Unlock()
 		return a, func() {}
-	case b.away == 0 && len(b.waiting) == 0:
-		b.away++
+	case b.inFlight == 0 && len(b.waiting) == 0:
+		b.inFlight++
 		b.mu.Unlock()
-		return a, sync.OnceFunc(b.back)
+		return a, sync.OnceFunc(b.batchDone)
 	}
 	b.waiting = append(b.waiting, t)
-	if b.late == nil && !b.large {
-		b.late = time.AfterFunc(waitMost, b.depart)
+	if b.flushTimer == nil && !b.large {
+		b.flushTimer = time.AfterFunc(maxBatchWait, b.flush)
 	}
-	enough := !b.large && b.away < underWay && len(b.waiting) >= worthItsWhile
+	enough := !b.large && b.inFlight < maxBatchesInFlight && len(b.waiting) >= minConcurrentBatch
 	b.mu.Unlock()
 	if enough {
-		b.depart() //nolint:contextcheck // each transaction has its own context
+		b.flush() //nolint:contextcheck // each transaction has its own context
 	}
 	select {
-	case a = <-t.answered:
+	case a = <-t.result:
 		return a, nil
-	case notify = <-t.alone:
+	case notify = <-t.runAlone:
 		return a, notify
 	case <-ctx.Done():
 	}
 	b.mu.Lock() // flush selects and notifies transactions under this mutex.
 	select {
-	case notify = <-t.alone:
+	case notify = <-t.runAlone:
 	default:
 	}
 	b.mu.Unlock()
 	if notify != nil {
 		notify()
 	}
-	return answer{err: ctx.Err()}, nil
+	return txnResult{err: ctx.Err()}, nil
 }
 
 // batchDone records the end of a batch and starts the next one.
-func (b *ferry) back() {
+func (b *txnBatcher) batchDone() {
 	b.mu.Lock()
-	b.away--
+	b.inFlight--
 	b.mu.Unlock()
-	b.depart()
+	b.flush()
 }
 
 // flush starts a batch with as many waiting transactions as fit.
-func (b *ferry) depart() {
-	batch := b.r.newCrowd(b.large)
+func (b *txnBatcher) flush() {
+	batch := b.r.newBatch(b.large)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	var txns []*passenger
-	b.waiting = slices.DeleteFunc(b.waiting, func(t *passenger) bool {
+	var txns []*queuedTxn
+	b.waiting = slices.DeleteFunc(b.waiting, func(t *queuedTxn) bool {
 		switch {
 		case t.ctx.Err() != nil:
 			return true
 		case !b.large && t.busy(b.r):
-			if t.passed++; t.passed < passMost && b.away > 0 {
+			if t.skips++; t.skips < maxSkips && b.inFlight > 0 {
 				return false
 			}
-			t.alone <- func() {}
+			t.runAlone <- func() {}
 			return true
 		case batch.Add(t.plan):
 			txns = append(txns, t)
@@ -169,33 +169,33 @@ func (b *ferry) depart() {
 		}
 		return false
 	})
-	if b.late != nil {
-		b.late.Stop()
-		b.late = nil
+	if b.flushTimer != nil {
+		b.flushTimer.Stop()
+		b.flushTimer = nil
 	}
 	if len(b.waiting) > 0 && !b.large {
-		b.late = time.AfterFunc(waitMost, b.depart)
+		b.flushTimer = time.AfterFunc(maxBatchWait, b.flush)
 	}
 	if len(txns) == 0 {
 		return
 	}
-	b.away++
-	notify := sync.OnceFunc(b.back)
-	if len(txns) == 1 || !b.r.cfg.Life.Spawn(func() { b.cross(batch, txns, notify) }) {
+	b.inFlight++
+	notify := sync.OnceFunc(b.batchDone)
+	if len(txns) == 1 || !b.r.cfg.Stopper.Spawn(func() { b.runBatch(batch, txns, notify) }) {
 		for _, t := range txns {
-			t.alone <- notify
+			t.runAlone <- notify
 		}
 	}
 }
 
 // runBatch commits a batch. Transactions that it does not commit run alone.
-func (b *ferry) cross(batch *translate.Crowd, txns []*passenger, notify func()) {
+func (b *txnBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
 	defer notify()
-	x := b.r.newCrossing(batch.Plan(), true)
+	x := b.r.newTwoPhaseTxn(batch.Plan(), true)
 	for _, t := range txns {
 		x.callers.Add(t.ctx)
 	}
-	rest, err := x.together(b.r.cfg.Life.Context(), txns, b.large)
+	rest, err := x.commitBatch(b.r.cfg.Stopper.Context(), txns, b.large)
 	unknown := errors.Is(err, commit.ErrUnknown)
 	if err == nil {
 		b.cooldown.Succeed()
@@ -204,23 +204,23 @@ func (b *ferry) cross(batch *translate.Crowd, txns []*passenger, notify func()) 
 	}
 	for _, t := range rest {
 		if unknown && t.run != nil { // The transaction may have committed.
-			t.answered <- answer{err: err}
+			t.result <- txnResult{err: err}
 			continue
 		}
-		t.alone <- func() {}
+		t.runAlone <- func() {}
 	}
 }
 
 // commitBatch locks the keys of all transactions, and commits those that write
 // in one decision. It returns the others. If it cannot decide, it returns all
 // transactions and the error.
-func (x *crossing) together(ctx context.Context, txns []*passenger, large bool) (rest []*passenger, err error) {
-	latchWait := latchMost
+func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, large bool) (rest []*queuedTxn, err error) {
+	latchWait := maxLatchWait
 	if large {
-		latchWait = feed.MaxPatience
+		latchWait = feed.MaxLockTTL
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, latchWait)
-	x.held, err = x.runner.latches.Acquire(waitCtx, x.claims)
+	x.latches, err = x.runner.latches.Acquire(waitCtx, x.claims)
 	cancel()
 	if err != nil {
 		return txns, err
@@ -235,8 +235,8 @@ func (x *crossing) together(ctx context.Context, txns []*passenger, large bool) 
 			x.abandon()
 		}
 	}()
-	locked := x.plan.NewCross(x.runner.cfg.Ring, x.shares, x.locked)
-	var writers []*passenger
+	locked := x.plan.NewCross(x.runner.cfg.Ring, x.participants, x.locked)
+	var writers []*queuedTxn
 	var runs []*translate.Run
 	for _, t := range txns {
 		run, err := t.plan.Evaluate(locked)
@@ -258,10 +258,10 @@ func (x *crossing) together(ctx context.Context, txns []*passenger, large bool) 
 	x.finish(d) //nolint:contextcheck // the cleanup outlives the caller
 	for i, t := range writers {
 		respond := func() {
-			resp, err := x.runner.answer(t.ctx, t.plan, t.run, d.Stamp+int64(i), d.Results[i])
-			t.answered <- answer{resp, err}
+			resp, err := x.runner.respond(t.ctx, t.plan, t.run, d.Stamp+int64(i), d.Results[i])
+			t.result <- txnResult{resp, err}
 		}
-		if !t.run.Reads && !t.run.TellsPrevious() || !x.runner.cfg.Life.Spawn(respond) {
+		if !t.run.Reads && !t.run.NeedsPrevKV() || !x.runner.cfg.Stopper.Spawn(respond) {
 			respond()
 		}
 	}
@@ -270,8 +270,8 @@ func (x *crossing) together(ctx context.Context, txns []*passenger, large bool) 
 
 // lockBatch locks the batch's participants. On a conflict it fails, or, if wait
 // is set, waits and retries. On error it holds no locks.
-func (x *crossing) lockBatch(ctx context.Context, wait bool) error {
-	lock := x.lockShares
+func (x *twoPhaseTxn) lockBatch(ctx context.Context, wait bool) error {
+	lock := x.lockParticipants
 	if wait {
 		lock = x.lock
 	}
@@ -285,13 +285,13 @@ func (x *crossing) lockBatch(ctx context.Context, wait bool) error {
 			return nil
 		}
 		x.abandon() //nolint:contextcheck // locks are released even if ctx has ended
-		if !wait || !errors.Is(err, errAgain) || errors.Is(err, errAway) {
+		if !wait || !errors.Is(err, errRetry) || errors.Is(err, errUnavailable) {
 			return err
 		}
 	}
 }
 
 // allAvailable reports whether none of the members is known to be unavailable.
-func (r *Runner) there(members []int) bool {
-	return !slices.ContainsFunc(members, func(m int) bool { return r.cfg.Members[m].Away() })
+func (r *Runner) allAvailable(members []int) bool {
+	return !slices.ContainsFunc(members, func(m int) bool { return r.cfg.Members[m].Unavailable() })
 }

@@ -28,14 +28,14 @@ type value struct {
 const (
 	// chunkBytes is the approximate size of one read. The first read asks for
 	// firstChunkLen values.
-	pieceBytes = 1 << 20
-	firstPiece = 4
+	chunkBytes    = 1 << 20
+	firstChunkLen = 4
 )
 
 // readChunked reads the keys of a locked participant in separate requests:
 // first without values, and then the values that are not cached.
-func (x *crossing) readApart(ctx context.Context, i int, l *translate.Locked) error {
-	s := &x.shares[i]
+func (x *twoPhaseTxn) readChunked(ctx context.Context, i int, l *translate.Locked) error {
+	s := &x.participants[i]
 	reads := s.ReadsAt(l.MemberRev)
 	valued := make([]bool, len(reads))
 	for n, r := range reads {
@@ -62,7 +62,7 @@ func (x *crossing) readApart(ctx context.Context, i int, l *translate.Locked) er
 }
 
 // readValues caches the values of kvs at member revision rev.
-func (x *crossing) readValues(ctx context.Context, i int, kvs []*mvccpb.KeyValue, rev int64) error {
+func (x *twoPhaseTxn) readValues(ctx context.Context, i int, kvs []*mvccpb.KeyValue, rev int64) error {
 	if x.values[i] == nil {
 		x.values[i] = values{}
 	}
@@ -73,9 +73,9 @@ func (x *crossing) readValues(ctx context.Context, i int, kvs []*mvccpb.KeyValue
 			missing = append(missing, &pb.RangeRequest{Key: kv.Key, Revision: rev})
 		}
 	}
-	for n := firstPiece; len(missing) > 0; {
+	for n := firstChunkLen; len(missing) > 0; {
 		n = min(n, len(missing))
-		got, err := x.readAll(ctx, &x.shares[i], missing[:n])
+		got, err := x.readAll(ctx, &x.participants[i], missing[:n])
 		if err != nil {
 			return err
 		}
@@ -87,16 +87,16 @@ func (x *crossing) readValues(ctx context.Context, i int, kvs []*mvccpb.KeyValue
 			}
 		}
 		missing = missing[n:]
-		n = max(n*pieceBytes/size, 1)
+		n = max(n*chunkBytes/size, 1)
 	}
 	return nil
 }
 
 // readAll performs reads on a participant, in as many requests as --max-txn-ops
 // requires.
-func (x *crossing) readAll(ctx context.Context, s *translate.Share, reads []*pb.RangeRequest) (all []*pb.RangeResponse, err error) {
+func (x *twoPhaseTxn) readAll(ctx context.Context, s *translate.Participant, reads []*pb.RangeRequest) (all []*pb.RangeResponse, err error) {
 	m := x.runner.cfg.Members[s.Member]
-	for chunk := range slices.Chunk(reads, translate.Width(x.runner.cfg.MaxTxnOps)) {
+	for chunk := range slices.Chunk(reads, translate.MaxCompares(x.runner.cfg.MaxTxnOps)) {
 		txn := &pb.TxnRequest{}
 		for _, r := range chunk {
 			txn.Success = append(txn.Success, request.Range(r))
@@ -106,11 +106,11 @@ func (x *crossing) readAll(ctx context.Context, s *translate.Share, reads []*pb.
 		cancel()
 		switch {
 		case errors.Is(err, rpctypes.ErrGRPCCompacted):
-			return nil, errAgain
+			return nil, errRetry
 		case commit.Definite(err):
 			return nil, err
 		case err != nil:
-			return nil, errAway
+			return nil, errUnavailable
 		}
 		for _, r := range resp.Responses {
 			all = append(all, r.GetResponseRange())

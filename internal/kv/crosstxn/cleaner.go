@@ -18,11 +18,11 @@ import (
 
 // cleanInterval is how long finished decisions accumulate, so that one request
 // removes many.
-const sweepEvery = 100 * time.Millisecond
+const cleanInterval = 100 * time.Millisecond
 
 // maxUndecided limits how many undecided transactions are remembered. For most
 // of them, no lock is ever seen again.
-const mostUndecided = 1024
+const maxUndecided = 1024
 
 // decisionCleaner removes fully applied decisions, and the abort records of
 // this process's transactions. Both are useless but harmless. For those that a
@@ -34,14 +34,14 @@ type decisionCleaner struct {
 	// primaries; see unlocked.
 	undecided *lru.Cache[format.TxnID, int]
 
-	mu    sync.Mutex
-	done  map[int][]format.TxnID // by primary
-	awake map[int]bool           // whether clean is running, by primary
+	mu      sync.Mutex
+	done    map[int][]format.TxnID // by primary
+	running map[int]bool           // whether clean is running, by primary
 }
 
 func newDecisionCleaner(r *Runner) *decisionCleaner {
-	undecided, _ := lru.New[format.TxnID, int](mostUndecided) // fails only for a size below 1
-	return &decisionCleaner{runner: r, undecided: undecided, done: map[int][]format.TxnID{}, awake: map[int]bool{}}
+	undecided, _ := lru.New[format.TxnID, int](maxUndecided) // fails only for a size below 1
+	return &decisionCleaner{runner: r, undecided: undecided, done: map[int][]format.TxnID{}, running: map[int]bool{}}
 }
 
 // addUndecided queues the removal of a transaction's abort record. No decision
@@ -66,8 +66,8 @@ func (s *decisionCleaner) add(primary int, ids ...format.TxnID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.done[primary] = append(s.done[primary], ids...)
-	if !s.awake[primary] {
-		s.awake[primary] = s.runner.cfg.Life.Spawn(func() { s.clean(primary) })
+	if !s.running[primary] {
+		s.running[primary] = s.runner.cfg.Stopper.Spawn(func() { s.clean(primary) })
 	}
 }
 
@@ -77,7 +77,7 @@ func (s *decisionCleaner) take(primary int) []format.TxnID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ids := s.done[primary]
-	s.done[primary], s.awake[primary] = nil, len(ids) > 0
+	s.done[primary], s.running[primary] = nil, len(ids) > 0
 	return ids
 }
 
@@ -87,18 +87,18 @@ func (s *decisionCleaner) take(primary int) []format.TxnID {
 func (s *decisionCleaner) clean(primary int) {
 	cfg := &s.runner.cfg
 	for {
-		_ = syncutil.Pause(cfg.Life.Context(), sweepEvery)
+		_ = syncutil.Pause(cfg.Stopper.Context(), cleanInterval)
 		ids := s.take(primary)
 		if len(ids) == 0 {
 			return
 		}
-		for chunk := range slices.Chunk(ids, translate.Width(cfg.MaxTxnOps)) {
+		for chunk := range slices.Chunk(ids, translate.MaxCompares(cfg.MaxTxnOps)) {
 			req := removeDecisions(chunk)
 			for retry := (syncutil.Backoff{}); ; {
-				sendCtx, cancel := cfg.Life.Lingering(cfg.Timeout, member.Linger)
+				sendCtx, cancel := cfg.Stopper.WithGrace(cfg.Timeout, member.CloseTimeout)
 				_, err := cfg.Members[primary].Send(sendCtx, req)
 				cancel()
-				if err == nil || !retry.Wait(cfg.Life.Context()) {
+				if err == nil || !retry.Wait(cfg.Stopper.Context()) {
 					break
 				}
 			}
@@ -140,7 +140,7 @@ func (s *decisionCleaner) addClosed(ctx context.Context, m *member.Member, close
 	complete := err == nil
 	for id, d := range decisions {
 		switch {
-		case d.GivenUp: // An abort record must stay while its writer could still decide.
+		case d.Aborted: // An abort record must stay while its writer could still decide.
 		case slices.ContainsFunc(d.All(id), func(t format.Decided) bool { return t.Stamp > closed }):
 			complete = false
 		default:
@@ -151,7 +151,7 @@ func (s *decisionCleaner) addClosed(ctx context.Context, m *member.Member, close
 }
 
 func removeDecisions(ids []format.TxnID) *pb.TxnRequest {
-	req := &pb.TxnRequest{Success: []*pb.RequestOp{translate.Note()}}
+	req := &pb.TxnRequest{Success: []*pb.RequestOp{translate.PutManifest()}}
 	for _, id := range ids {
 		req.Success = append(req.Success, request.Delete(&pb.DeleteRangeRequest{Key: format.TxnKey(id)}))
 	}

@@ -32,7 +32,7 @@ func TestADeadWritersLeftoversAreClearedWithoutDemand(t *testing.T) {
 				t.Run(fmt.Sprintf("%s/after %d requests/member %d fails", name, sent, down), func(t *testing.T) {
 					fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 						gate := &fakemeta.Gate{}
-						writer := w.OpenApart(gate)
+						writer := w.OpenWithGate(gate)
 						gate.Set(dieAfter(sent))
 						req := kvtest.Txn(kvtest.Put(w.Key(0, 0), "last"), kvtest.Put(w.Key(1, 0), "last"))
 						if tt.whole {
@@ -49,7 +49,7 @@ func TestADeadWritersLeftoversAreClearedWithoutDemand(t *testing.T) {
 						w.Cluster.Members[down].SetDown(true)
 						ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 						defer cancel()
-						fresh, err := w.Try(ctx, nil)
+						fresh, err := w.TryOpen(ctx, nil)
 						require.NoError(t, err)
 						key := w.Key(1-down, 0)
 						resp, err := fresh.Reads.Range(ctx, &pb.RangeRequest{Key: []byte(key)})
@@ -96,7 +96,7 @@ func leftovers(t *testing.T, w fakemeta.World) (keys []string) {
 			case format.KindTxn:
 				d, err := format.ParseDecision(m.Get(key))
 				require.NoError(t, err)
-				if !d.GivenUp {
+				if !d.Aborted {
 					keys = append(keys, key)
 				}
 			}

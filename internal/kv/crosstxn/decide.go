@@ -17,20 +17,20 @@ import (
 
 // decide commits the decision together with the primary's part. Each run gets
 // its own stamp.
-func (x *crossing) decide(locked *translate.Cross, runs ...*translate.Run) (*translate.Decided, error) {
+func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*translate.Decided, error) {
 	for {
-		stamps, err := x.runner.cfg.Commit.Take(x.callers.In(x.runner.cfg.Life.Context()), len(runs))
+		stamps, err := x.runner.cfg.Commit.Take(x.callers.In(x.runner.cfg.Stopper.Context()), len(runs))
 		if err != nil {
 			return nil, err
 		}
 		if stamps[0].Epoch != x.epoch {
 			// An abort record protects only against decisions of its own epoch.
-			x.runner.cfg.Commit.Surrender(stamps...)
-			return nil, errAgain
+			x.runner.cfg.Commit.Abandon(stamps...)
+			return nil, errRetry
 		}
 		d, err := locked.Decide(runs, x.holder, stamps[0].Rev, stamps[0].Epoch, x.runner.cfg.Feeds.Closed())
 		if err != nil {
-			x.runner.cfg.Commit.Surrender(stamps...)
+			x.runner.cfg.Commit.Abandon(stamps...)
 			return nil, err
 		}
 		err = x.send(d, stamps)
@@ -39,13 +39,13 @@ func (x *crossing) decide(locked *translate.Cross, runs ...*translate.Run) (*tra
 			return d, nil
 		case errors.Is(err, translate.ErrStale):
 		case errors.As(err, new(*translate.WrongEpochError)):
-			if _, err := x.runner.cfg.Clock.Sync(x.runner.cfg.Life.Context()); err != nil {
+			if _, err := x.runner.cfg.Clock.Sync(x.runner.cfg.Stopper.Context()); err != nil {
 				return nil, err
 			}
 		case errors.Is(err, translate.ErrLost):
-			x.lost()
+			x.locksLost()
 			x.runner.cleaner.add(x.primary(), x.holder.ID) // The abort record is no longer needed.
-			return nil, errAgain
+			return nil, errRetry
 		default:
 			return nil, err
 		}
@@ -54,38 +54,38 @@ func (x *crossing) decide(locked *translate.Cross, runs ...*translate.Run) (*tra
 
 // send sends the decision and determines its outcome. Its stamps commit
 // together or not at all, so tracking the lowest is enough.
-func (x *crossing) send(d *translate.Decided, stamps []commit.Stamp) error {
+func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	primary, s := x.primary(), stamps[0]
-	x.runner.cfg.Doubts.Track(primary, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: d.Txn})
-	defer x.runner.cfg.Doubts.Untrack(primary, s.Epoch, s.Rev)
-	ctx, cancel := x.runner.cfg.Life.Lingering(x.runner.cfg.Timeout, member.Linger)
+	x.runner.cfg.InDoubt.Track(primary, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: d.Txn})
+	defer x.runner.cfg.InDoubt.Untrack(primary, s.Epoch, s.Rev)
+	ctx, cancel := x.runner.cfg.Stopper.WithGrace(x.runner.cfg.Timeout, member.CloseTimeout)
 	resp, err := x.runner.cfg.Members[primary].Send(x.callers.In(ctx), d.Txn)
 	cancel()
 	if err == nil {
-		x.runner.cfg.Commit.Landed(stamps...)
+		x.runner.cfg.Commit.Release(stamps...)
 		return d.Decode(resp)
 	}
 	if !commit.Definite(err) {
 		// Later transactions check the member before they lock.
-		x.runner.cfg.Members[primary].NoteAway()
+		x.runner.cfg.Members[primary].MarkSuspect()
 	}
-	out, err := x.runner.cfg.Commit.Settle(primary, s, err)
+	out, err := x.runner.cfg.Commit.Resolve(primary, s, err)
 	switch {
 	case errors.Is(err, commit.ErrUnknown):
-		x.runner.cfg.Commit.Landed(stamps...)
+		x.runner.cfg.Commit.Release(stamps...)
 		x.locked = nil // The transaction may be decided, so leave its locks to the resolvers.
 		return err
 	case err != nil:
-		x.runner.cfg.Commit.Surrender(stamps...)
+		x.runner.cfg.Commit.Abandon(stamps...)
 		return err
 	}
-	x.runner.cfg.Commit.Landed(s)
-	if out.Kind == mergedlog.Landed {
-		x.runner.cfg.Commit.Landed(stamps[1:]...)
+	x.runner.cfg.Commit.Release(s)
+	if out.Kind == mergedlog.Committed {
+		x.runner.cfg.Commit.Release(stamps[1:]...)
 		return nil
 	}
 	// The fence that closed the lowest stamp may be below the others.
-	x.runner.cfg.Commit.Surrender(stamps[1:]...)
+	x.runner.cfg.Commit.Abandon(stamps[1:]...)
 	if out.Kind == mergedlog.Dead || out.Reason == format.MarkFenced {
 		return translate.ErrStale
 	}
@@ -94,12 +94,12 @@ func (x *crossing) send(d *translate.Decided, stamps []commit.Stamp) error {
 
 // finish applies the remaining parts in the background, so that the caller need
 // not wait for them.
-func (x *crossing) finish(d *translate.Decided) {
+func (x *twoPhaseTxn) finish(d *translate.Decided) {
 	for range d.Results {
 		x.runner.cfg.OnDecided()
 	}
-	holder, held := x.holder, x.held
-	x.held = nil
+	holder, held := x.holder, x.latches
+	x.latches = nil
 	release := func(member int) {
 		held.ReleaseClaim(slices.IndexFunc(x.claims, func(c syncutil.LatchClaim) bool { return c.Member == member }))
 	}
@@ -107,24 +107,24 @@ func (x *crossing) finish(d *translate.Decided) {
 		release(x.primary()) // Its only part committed with the decision.
 	}
 	apply := func() {
-		if len(d.Parts) > 0 && x.runner.applyAll(x.callers.In(x.runner.cfg.Life.Context()), format.Decided{ID: holder.ID, Stamp: d.Stamp, Parts: d.Parts}, release) == nil {
+		if len(d.Parts) > 0 && x.runner.applyAll(x.callers.In(x.runner.cfg.Stopper.Context()), format.Decided{ID: holder.ID, Stamp: d.Stamp, Parts: d.Parts}, release) == nil {
 			x.runner.cleaner.add(x.primary(), holder.ID)
 		}
 		held.Release()
-		x.runner.open.Delete(holder.ID)
+		x.runner.active.Delete(holder.ID)
 	}
-	if len(d.Parts) == 0 || !x.runner.cfg.Life.Spawn(apply) {
+	if len(d.Parts) == 0 || !x.runner.cfg.Stopper.Spawn(apply) {
 		apply()
 	}
 }
 
 // respond builds the response of a transaction that was decided at stamp.
-func (r *Runner) answer(ctx context.Context, plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) (*pb.TxnResponse, error) {
-	if run.Reads || run.TellsPrevious() {
+func (r *Runner) respond(ctx context.Context, plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) (*pb.TxnResponse, error) {
+	if run.Reads || run.NeedsPrevKV() {
 		var err error
 		if results, err = r.cfg.Reads.Replay(ctx, run, stamp); err != nil {
 			return nil, err
 		}
 	}
-	return r.cfg.Reads.Landed(plan, run, stamp, results), nil
+	return r.cfg.Reads.RespondCommitted(plan, run, stamp, results), nil
 }

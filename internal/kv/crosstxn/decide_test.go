@@ -45,10 +45,10 @@ func TestADecisionWhoseAnswerIsLostIsSettled(t *testing.T) {
 		tries   int            // decisions that were sent
 		locks   int            // requests for locks of the primary: only who has met somebody takes them
 	}{
-		"it has landed":              {true, mergedlog.Outcome{Kind: mergedlog.Landed}, nil, nil, map[string]int{"landed": 1}, 1, 0},
+		"it has landed":              {true, mergedlog.Outcome{Kind: mergedlog.Committed}, nil, nil, map[string]int{"landed": 1}, 1, 0},
 		"it never will":              {false, mergedlog.Outcome{Kind: mergedlog.Dead}, nil, nil, map[string]int{"landed": 2}, 2, 0},
-		"a fence was in its way":     {false, mergedlog.Outcome{Kind: mergedlog.Refused, Reason: format.MarkFenced}, nil, nil, map[string]int{"landed": 2}, 2, 0},
-		"its locks had been taken":   {false, mergedlog.Outcome{Kind: mergedlog.Refused, Reason: format.MarkPinned}, nil, nil, map[string]int{"landed": 2}, 2, 1},
+		"a fence was in its way":     {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkFenced}, nil, nil, map[string]int{"landed": 2}, 2, 0},
+		"its locks had been taken":   {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkPinned}, nil, nil, map[string]int{"landed": 2}, 2, 1},
 		"it was refused for certain": {false, mergedlog.Outcome{}, errUnsettled, errUnsettled, map[string]int{"surrendered": 1}, 1, 0},
 		"nobody knows":               {true, mergedlog.Outcome{}, commit.ErrUnknown, commit.ErrUnknown, map[string]int{"landed": 1}, 1, 0},
 	} {
@@ -113,7 +113,7 @@ func TestLocksThatAreShownLaterAreTakenLater(t *testing.T) {
 		require.NoError(t, p.resolver.resolve(t.Context(), writer.holder))
 		require.Empty(t, w.locks())
 		_, err := writer.decideNow(t)
-		require.ErrorIs(t, err, errAgain, "it cannot be decided, though the primary is still locked")
+		require.ErrorIs(t, err, errRetry, "it cannot be decided, though the primary is still locked")
 		thaw()
 		synctest.Wait()
 		require.Equal(t, []int{0}, w.locks())

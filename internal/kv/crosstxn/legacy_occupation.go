@@ -29,13 +29,13 @@ import (
 // awaitOccupation waits until the member that rejected a lock request is no
 // longer occupied. It asks for a stamp first: a living occupier then releases
 // the members and the clock, and a dead one loses the clock.
-func (x *crossing) awaitOccupation(ctx context.Context, f *feed.Feed, held *heldError) error {
+func (x *twoPhaseTxn) awaitOccupation(ctx context.Context, f *feed.Feed, held *lockConflictError) error {
 	stamps, err := x.runner.cfg.Commit.Take(ctx, 1)
 	if err != nil {
 		return err
 	}
-	x.runner.cfg.Commit.Surrender(stamps...)
-	if err := f.Log.WaitLeft(ctx, held.member, held.rev); err != nil && !f.Over() {
+	x.runner.cfg.Commit.Abandon(stamps...)
+	if err := f.Log.WaitUnoccupied(ctx, held.member, held.rev); err != nil && !f.Ended() {
 		return err
 	}
 	return nil
@@ -52,7 +52,7 @@ func (x *crossing) awaitOccupation(ctx context.Context, f *feed.Feed, held *held
 // closed member.
 func (rs *resolver) endOccupation(ctx context.Context, h format.Holder) error {
 	r := rs.runner
-	if elsewhere, err := r.cfg.Clock.Elsewhere(ctx); err != nil || elsewhere {
+	if elsewhere, err := r.cfg.Clock.HeldElsewhere(ctx); err != nil || elsewhere {
 		return err
 	}
 	swapLock := func(ctx context.Context, m *member.Member, from, to []byte) error {
@@ -89,7 +89,7 @@ func (r *Runner) finishDecisions(ctx context.Context, m *member.Member, which fu
 		return err
 	}
 	for id, d := range decided {
-		if d.GivenUp || r.atWork(id) || !slices.ContainsFunc(d.All(id), which) {
+		if d.Aborted || r.isActive(id) || !slices.ContainsFunc(d.All(id), which) {
 			continue
 		}
 		r.cfg.OnRollForward()
@@ -106,7 +106,7 @@ func (r *Runner) finishDecisions(ctx context.Context, m *member.Member, which fu
 func (rs *resolver) finishPartial(now time.Time) {
 	stamp, primary := rs.view.Partial()
 	if stamp != rs.stuck.stamp {
-		rs.stuck.stamp, rs.stuck.due = stamp, now.Add(max(feed.MinPatience, rs.grace())+rand.N(feed.MinPatience))
+		rs.stuck.stamp, rs.stuck.due = stamp, now.Add(max(feed.MinLockTTL, rs.grace())+rand.N(feed.MinLockTTL))
 	}
 	if stamp == 0 || now.Before(rs.stuck.due) {
 		return

@@ -50,7 +50,7 @@ func (o *occupier) write(n, member int) (*pb.RequestOp, format.Mark) {
 	stamp, key := int64(2+n), o.keys[n][member]
 	return kvtest.Put(key, format.Header{Stamp: stamp, Create: stamp}.Value([]byte("decided"))), format.Mark{
 		Stamp: stamp, Kind: format.MarkPart, Names: []format.Name{{Touch: format.TouchPut, Key: key}},
-		Part: format.Part{Index: member, Shares: []format.PartCount{{Member: numbers[0], Parts: 1}, {Member: numbers[1], Parts: 1}}},
+		Part: format.Part{Index: member, Counts: []format.PartCount{{Member: numbers[0], Parts: 1}, {Member: numbers[1], Parts: 1}}},
 	}
 }
 
@@ -71,7 +71,7 @@ func (o *occupier) decide() bool {
 		op, entry := o.write(n, 1)
 		part, err := proto.Marshal(&pb.TxnRequest{
 			Compare: []*pb.Compare{request.ValueBelow(o.slot(n), format.Number(stamp))},
-			Success: []*pb.RequestOp{op, kvtest.Put(o.slot(n), format.Number(stamp)), translate.Note(entry), raiseClockOp(stamp)},
+			Success: []*pb.RequestOp{op, kvtest.Put(o.slot(n), format.Number(stamp)), translate.PutManifest(entry), raiseClockOp(stamp)},
 			Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: o.slot(n)})},
 		})
 		require.NoError(o.w.t, err)
@@ -80,7 +80,7 @@ func (o *occupier) decide() bool {
 		req.Compare, req.Success, entries = append(req.Compare, request.CreateIs(format.TxnKey(id), 0)), append(req.Success, op), append(entries, entry)
 	}
 	d := format.Decision{Stamp: all[0].Stamp, Parts: all[0].Parts, With: all[1:]}
-	req.Success = append(req.Success, kvtest.Put(format.TxnKey(o.ids[0]), d.Value()), translate.Note(entries...), raiseClockOp(3))
+	req.Success = append(req.Success, kvtest.Put(format.TxnKey(o.ids[0]), d.Value()), translate.PutManifest(entries...), raiseClockOp(3))
 	return o.send(0, req)
 }
 
@@ -131,7 +131,7 @@ func TestAClosedOccupationIsEnded(t *testing.T) {
 // clockElsewhere is a clock that another process holds.
 type clockElsewhere struct{ inEpoch }
 
-func (clockElsewhere) Elsewhere(context.Context) (bool, error) { return true, nil }
+func (clockElsewhere) HeldElsewhere(context.Context) (bool, error) { return true, nil }
 
 // While the occupier holds the clock, the resolver applies overdue parts but
 // leaves the members locked.
@@ -160,7 +160,7 @@ func TestInDoubtTransactionOfAnOccupier(t *testing.T) {
 			within(t, func(t *testing.T, w *txnHarness) {
 				p, o := w.start(), w.occupy()
 				inDoubt := format.Holder{ID: o.ids[1], Primary: numbers[0]}
-				o.send(1, kvtest.Txn(kvtest.Put(o.slot(1), inDoubt.Value()), kvtest.Put(format.KeyLock, ""), translate.Note()))
+				o.send(1, kvtest.Txn(kvtest.Put(o.slot(1), inDoubt.Value()), kvtest.Put(format.KeyLock, ""), translate.PutManifest()))
 				if tt.before {
 					require.True(t, o.decide())
 				}

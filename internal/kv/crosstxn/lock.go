@@ -20,15 +20,15 @@ import (
 
 // lock locks all participants. On a conflict, it releases its own locks and
 // then waits for the conflicting ones.
-func (x *crossing) lock(ctx context.Context, f *feed.Feed) error {
-	err := x.lockShares(ctx, f)
-	held, ok := errors.AsType[*heldError](err)
+func (x *twoPhaseTxn) lock(ctx context.Context, f *feed.Feed) error {
+	err := x.lockParticipants(ctx, f)
+	held, ok := errors.AsType[*lockConflictError](err)
 	if !ok {
 		return err
 	}
-	x.met = x.met || len(x.shares) > 2 // With two participants, only one is locked.
-	x.giveBack()                       //nolint:contextcheck // locks are released even if ctx has ended
-	x.tried()
+	x.conflicted = x.conflicted || len(x.participants) > 2 // With two participants, only one is locked.
+	x.unlock()                                             //nolint:contextcheck // locks are released even if ctx has ended
+	x.unblockBatcher()
 	x.runner.cfg.OnLockWait()
 	return x.wait(ctx, f, held)
 }
@@ -38,31 +38,31 @@ func (x *crossing) lock(ctx context.Context, f *feed.Feed) error {
 // read concurrently with the others. After a conflict, it locks one participant
 // at a time; otherwise two transactions with different primaries could collide
 // forever. It returns a *lockConflictError if another transaction holds a lock.
-func (x *crossing) lockShares(ctx context.Context, f *feed.Feed) error {
+func (x *twoPhaseTxn) lockParticipants(ctx context.Context, f *feed.Feed) error {
 	inOrder := 0 // number of participants to lock sequentially
 	switch {
-	case x.met, slices.ContainsFunc(x.shares, func(s translate.Share) bool { return s.Whole }): // see reserveMember
-		inOrder = len(x.shares)
-	case !x.shares[0].Pinned:
+	case x.conflicted, slices.ContainsFunc(x.participants, func(s translate.Participant) bool { return s.Whole }): // see reserveMember
+		inOrder = len(x.participants)
+	case !x.participants[0].Pinned:
 		inOrder = 1
 	}
 	for i := range inOrder {
-		if err := x.lockShare(ctx, f, i); err != nil {
+		if err := x.lockParticipant(ctx, f, i); err != nil {
 			return err
 		}
 	}
 	// Do not cancel on error: that would leave the outcome of a request
 	// unknown.
 	var others errgroup.Group
-	for i := inOrder; i < len(x.shares); i++ {
-		others.Go(func() error { return x.lockShare(ctx, f, i) })
+	for i := inOrder; i < len(x.participants); i++ {
+		others.Go(func() error { return x.lockParticipant(ctx, f, i) })
 	}
 	return others.Wait()
 }
 
 // pin reads a participant instead of locking it.
-func (x *crossing) pin(ctx context.Context, i int) error {
-	s := &x.shares[i]
+func (x *twoPhaseTxn) pin(ctx context.Context, i int) error {
+	s := &x.participants[i]
 	reqCtx, cancel := context.WithTimeout(ctx, x.runner.cfg.Timeout)
 	defer cancel()
 	m := x.runner.cfg.Members[s.Member]
@@ -75,27 +75,27 @@ func (x *crossing) pin(ctx context.Context, i int) error {
 	case ctx.Err() != nil: // The caller canceled, which says nothing about the member.
 		err = ctx.Err()
 	case !commit.Definite(err):
-		m.NoteAway()
-		err = errAway
+		m.MarkSuspect()
+		err = errUnavailable
 	}
 	return err
 }
 
 // lockConflictError means that, at member revision rev, another transaction
 // held the whole member or slots that this one needs.
-type heldError struct {
+type lockConflictError struct {
 	member   int
 	rev      int64
 	slots    []int
 	occupied bool // see legacy_occupation.go
 }
 
-func (e *heldError) Error() string { return "another transaction holds a lock" }
+func (e *lockConflictError) Error() string { return "another transaction holds a lock" }
 
 // wait waits until the conflicting locks are released, and then returns
 // errRetry.
-func (x *crossing) wait(ctx context.Context, f *feed.Feed, held *heldError) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*feed.MaxPatience)
+func (x *twoPhaseTxn) wait(ctx context.Context, f *feed.Feed, held *lockConflictError) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*feed.MaxLockTTL)
 	defer cancel()
 	if held.occupied {
 		if err := x.awaitOccupation(ctx, f, held); err != nil && ctx.Err() == nil {
@@ -105,38 +105,38 @@ func (x *crossing) wait(ctx context.Context, f *feed.Feed, held *heldError) erro
 	err := f.Log.WaitUnlocked(ctx, held.member, held.rev, held.slots...)
 	switch {
 	case ctx.Err() != nil:
-		return errAway // The member is unavailable, at least to the lock's holder.
-	case err != nil && !f.Over():
+		return errUnavailable // The member is unavailable, at least to the lock's holder.
+	case err != nil && !f.Ended():
 		return err
 	}
-	return errAgain // Also retry if compaction ended the feed: a new one will replace it.
+	return errRetry // Also retry if compaction ended the feed: a new one will replace it.
 }
 
 // lockParticipant locks one participant. It returns a *lockConflictError if
 // another transaction holds any of the locks.
-func (x *crossing) lockShare(ctx context.Context, f *feed.Feed, i int) error {
+func (x *twoPhaseTxn) lockParticipant(ctx context.Context, f *feed.Feed, i int) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	s := &x.shares[i]
+	s := &x.participants[i]
 	if s.Pinned {
 		return x.pin(ctx, i)
 	}
-	l, err := x.ask(s, s.Lock(x.epoch, x.holder), s.DecodeLock) //nolint:contextcheck // the request must finish even if ctx has ended
-	if err == nil && l.Refused && s.Whole && !l.Held {
+	l, err := x.sendLockRequest(s, s.Lock(x.epoch, x.holder), s.DecodeLock) //nolint:contextcheck // the request must finish even if ctx has ended
+	if err == nil && l.Rejected && s.Whole && !l.Held {
 		l, err = x.reserveMember(ctx, f, i)
 	}
 	if err != nil {
 		return err
 	}
-	if l.Refused {
+	if l.Rejected {
 		// For a whole member, the list of slots is empty: the member can be
 		// reserved while some are locked.
-		return &heldError{s.Member, l.MemberRev, s.Slots, l.Held && l.Holder.Occupies()}
+		return &lockConflictError{s.Member, l.MemberRev, s.Slots, l.Held && l.Holder.Occupies()}
 	}
 	x.locked[i] = l
-	if s.Apart {
-		return x.readApart(ctx, i, l)
+	if s.Chunked {
+		return x.readChunked(ctx, i, l)
 	}
 	return nil
 }
@@ -146,42 +146,42 @@ func (x *crossing) lockShare(ctx context.Context, f *feed.Feed, i int) error {
 // other writes, and the slots' holders may be waiting for an unavailable
 // member.
 const (
-	reserveFor     = 250 * time.Millisecond
-	reserveForMost = time.Second
+	minReserveTime = 250 * time.Millisecond
+	maxReserveTime = time.Second
 )
 
 // reserveTime returns the current limit for reserving one member.
 func reserveTime(f *feed.Feed) time.Duration {
-	return min(max(reserveFor, 2*f.Grace()), reserveForMost)
+	return min(max(minReserveTime, 2*f.Grace()), maxReserveTime)
 }
 
 // reserveMember locks a whole member on which slots are still locked, and waits
 // briefly for their release. This is the only case in which a transaction waits
 // while it holds locks. It cannot deadlock, because such transactions lock in
 // member order.
-func (x *crossing) reserveMember(ctx context.Context, f *feed.Feed, i int) (*translate.Locked, error) {
-	s := &x.shares[i]
-	l, err := x.ask(s, s.Claim(x.epoch, x.holder), s.DecodeClaim) //nolint:contextcheck // the request must finish even if ctx has ended
+func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*translate.Locked, error) {
+	s := &x.participants[i]
+	l, err := x.sendLockRequest(s, s.Claim(x.epoch, x.holder), s.DecodeClaim) //nolint:contextcheck // the request must finish even if ctx has ended
 	waiting, cancel := context.WithTimeout(ctx, reserveTime(f))
 	defer cancel()
-	for err == nil && !l.Refused {
+	for err == nil && !l.Rejected {
 		x.locked[i] = l
 		if err := f.Log.WaitSlotsUnlocked(waiting, s.Member, l.MemberRev); err != nil {
 			switch {
-			case f.Over():
-				err = errAgain
+			case f.Ended():
+				err = errRetry
 			case ctx.Err() == nil && waiting.Err() != nil:
-				err = &heldError{member: s.Member, rev: l.MemberRev, slots: lockedSlots(f, s.Member)}
+				err = &lockConflictError{member: s.Member, rev: l.MemberRev, slots: lockedSlots(f, s.Member)}
 			}
 			return nil, err
 		}
-		read, err := x.ask(s, s.Read(x.epoch, x.holder), s.DecodeRead) //nolint:contextcheck // the request must finish even if ctx has ended
-		if err != nil || !read.Refused {
+		read, err := x.sendLockRequest(s, s.Read(x.epoch, x.holder), s.DecodeRead) //nolint:contextcheck // the request must finish even if ctx has ended
+		if err != nil || !read.Rejected {
 			return read, err
 		}
 		if !read.Held || read.Holder.ID != x.holder.ID {
-			x.lost()
-			return nil, errAgain
+			x.locksLost()
+			return nil, errRetry
 		}
 		l.MemberRev = read.MemberRev
 	}
@@ -193,7 +193,7 @@ func (x *crossing) reserveMember(ctx context.Context, f *feed.Feed, i int) (*tra
 // locked.
 func lockedSlots(f *feed.Feed, member int) (slots []int) {
 	for _, l := range f.Log.Locks() {
-		if l.Member == member && l.Slot != mergedlog.Whole {
+		if l.Member == member && l.Slot != mergedlog.WholeMember {
 			slots = append(slots, l.Slot)
 		}
 	}
@@ -202,8 +202,8 @@ func lockedSlots(f *feed.Feed, member int) (slots []int) {
 
 // sendLockRequest sends a request for locks. If its outcome is unknown, any
 // locks that it took are left to the resolvers.
-func (x *crossing) ask(s *translate.Share, req *pb.TxnRequest, decode func(epoch int64, resp *pb.TxnResponse) (*translate.Locked, error)) (*translate.Locked, error) {
-	ctx, cancel := x.runner.cfg.Life.Lingering(x.runner.cfg.Timeout, member.Linger)
+func (x *twoPhaseTxn) sendLockRequest(s *translate.Participant, req *pb.TxnRequest, decode func(epoch int64, resp *pb.TxnResponse) (*translate.Locked, error)) (*translate.Locked, error) {
+	ctx, cancel := x.runner.cfg.Stopper.WithGrace(x.runner.cfg.Timeout, member.CloseTimeout)
 	defer cancel()
 	m := x.runner.cfg.Members[s.Member]
 	resp, err := m.Send(x.callers.In(ctx), req)
@@ -211,60 +211,60 @@ func (x *crossing) ask(s *translate.Share, req *pb.TxnRequest, decode func(epoch
 		if commit.Definite(err) {
 			return nil, err
 		}
-		x.noted.Store(true) // There may be locks that only a resolver will find.
-		if wire.Full(err) { // A full member does not recover by itself.
+		x.maybeAborted.Store(true) // There may be locks that only a resolver will find.
+		if wire.IsFull(err) {      // A full member does not recover by itself.
 			return nil, err
 		}
-		if wire.IsUnfit(err) {
-			x.runner.apart.Store(true)
-			return nil, errAway
+		if wire.IsResponseTooLarge(err) {
+			x.runner.chunkedReads.Store(true)
+			return nil, errUnavailable
 		}
-		m.NoteAway()
-		return nil, errAway
+		m.MarkSuspect()
+		return nil, errUnavailable
 	}
 	l, err := decode(x.epoch, resp)
 	if errors.As(err, new(*translate.WrongEpochError)) {
-		if _, err := x.runner.cfg.Clock.Sync(x.runner.cfg.Life.Context()); err != nil {
+		if _, err := x.runner.cfg.Clock.Sync(x.runner.cfg.Stopper.Context()); err != nil {
 			return nil, err
 		}
-		return nil, errAgain
+		return nil, errRetry
 	}
 	return l, err
 }
 
 // locksLost doubles the lock TTL for the next attempt, because a resolver took
 // this writer for dead.
-func (x *crossing) lost() {
-	x.met = true
-	x.patience = min(2*x.patience, feed.MaxPatience)
+func (x *twoPhaseTxn) locksLost() {
+	x.conflicted = true
+	x.lockTTL = min(2*x.lockTTL, feed.MaxLockTTL)
 }
 
 // abandon ends an attempt that will never be decided. It also ends one whose
 // outcome is unknown, in which case x.locked is empty and nothing is unlocked.
-func (x *crossing) abandon() {
-	x.giveBack()
-	if x.noted.Swap(false) {
+func (x *twoPhaseTxn) abandon() {
+	x.unlock()
+	if x.maybeAborted.Swap(false) {
 		x.runner.cleaner.addUndecided(x.primary(), x.holder.ID)
 	}
-	x.runner.open.Delete(x.holder.ID)
+	x.runner.active.Delete(x.holder.ID)
 }
 
 // unlock releases the attempt's locks. Any that it fails to release are left to
 // the resolvers.
-func (x *crossing) giveBack() {
-	ctx, cancel := x.runner.cfg.Life.Lingering(x.runner.cfg.Timeout, member.Linger)
+func (x *twoPhaseTxn) unlock() {
+	ctx, cancel := x.runner.cfg.Stopper.WithGrace(x.runner.cfg.Timeout, member.CloseTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for i, l := range x.locked {
-		if l == nil || x.shares[i].Pinned {
+		if l == nil || x.participants[i].Pinned {
 			continue
 		}
 		x.locked[i] = nil
-		s := &x.shares[i]
+		s := &x.participants[i]
 		wg.Go(func() {
 			_, err := x.runner.cfg.Members[s.Member].Send(x.callers.In(ctx), s.Unlock(x.holder, l))
-			if err != nil || time.Since(x.began) >= x.holder.Patience {
-				x.noted.Store(true)
+			if err != nil || time.Since(x.began) >= x.holder.TTL {
+				x.maybeAborted.Store(true)
 			}
 		})
 	}

@@ -26,8 +26,8 @@ func (w *txnHarness) removal() *translate.Plan {
 }
 
 // begin lets a transaction of a process lock what it needs.
-func (p *process) begin(plan *translate.Plan) (x *crossing, ended <-chan error) {
-	x = p.newCrossing(plan, false)
+func (p *process) begin(plan *translate.Plan) (x *twoPhaseTxn, ended <-chan error) {
+	x = p.newTwoPhaseTxn(plan, false)
 	x.begin(p.w.feed)
 	done := make(chan error, 1)
 	p.life.Spawn(func() { done <- x.lock(p.life.Context(), p.w.feed) })
@@ -54,10 +54,10 @@ func TestAMemberIsReserved(t *testing.T) {
 		require.Zero(t, p.waits.Load(), "it gives nothing back meanwhile")
 
 		late := w.start()
-		x := late.newCrossing(w.plan("late"), false)
+		x := late.newTwoPhaseTxn(w.plan("late"), false)
 		x.begin(w.feed)
-		var held *heldError
-		require.ErrorAs(t, x.lockShare(t.Context(), w.feed, 1), &held, "no more of the member's slots are locked")
+		var held *lockConflictError
+		require.ErrorAs(t, x.lockParticipant(t.Context(), w.feed, 1), &held, "no more of the member's slots are locked")
 
 		other.abandon()
 		require.NoError(t, <-ended)
@@ -98,14 +98,14 @@ func TestAMemberIsReservedAgain(t *testing.T) {
 		stays := w.start().locked(w.planOver("stays", 0), 0)
 		p := w.start()
 		_, ended := p.begin(w.removal())
-		time.Sleep(reserveForMost)
+		time.Sleep(maxReserveTime)
 		require.EqualValues(t, 1, p.waits.Load())
 		key := kvtest.KeysOn(w.ring, 0, 2, "k%d")[1]
 		later := w.start().locked(translate.NewPlan(kvtest.PutTxn(key, ""), w.ring), 0)
 		stays.abandon()
 		synctest.Wait()
 		require.Len(t, ended, 1, "it waits for the other slot")
-		require.ErrorIs(t, <-ended, errAgain)
+		require.ErrorIs(t, <-ended, errRetry)
 		later.abandon()
 	})
 }
@@ -114,12 +114,12 @@ func TestAMemberIsReservedAgain(t *testing.T) {
 func TestACallerThatLeavesIsNoOutage(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
-		x := p.newCrossing(w.plan("never"), true)
+		x := p.newTwoPhaseTxn(w.plan("never"), true)
 		x.begin(w.feed)
 		ctx, leave := context.WithCancel(t.Context())
 		leave()
 		require.ErrorIs(t, x.pin(ctx, 0), context.Canceled)
-		require.True(t, p.there(x.plan.Members))
+		require.True(t, p.allAvailable(x.plan.Members))
 		x.abandon()
 	})
 }
@@ -158,8 +158,8 @@ func TestAReservationThatWasTakenIsLost(t *testing.T) {
 		require.Empty(t, ended)
 		require.NoError(t, w.start().resolver.resolve(t.Context(), x.holder))
 		other.abandon()
-		require.ErrorIs(t, <-ended, errAgain)
-		require.Equal(t, 2*x.holder.Patience, x.patience)
+		require.ErrorIs(t, <-ended, errRetry)
+		require.Equal(t, 2*x.holder.TTL, x.lockTTL)
 		require.Empty(t, w.locks())
 	})
 }
@@ -171,7 +171,7 @@ func TestAReservationOutlivesTheLog(t *testing.T) {
 		_, ended := w.start().begin(w.removal())
 		require.Empty(t, ended)
 		w.feed.Log.Fail(mergedlog.ErrOverrun)
-		require.ErrorIs(t, <-ended, errAgain)
+		require.ErrorIs(t, <-ended, errRetry)
 	})
 }
 
@@ -226,7 +226,7 @@ func TestLeasesAreHeldWithTheLocks(t *testing.T) {
 		require.Equal(t, []int{0, 0}, w.holders())
 
 		x = p.locked(w.leased("never", false), 0, 1)
-		p.open.Delete(x.holder.ID) // its writer has gone
+		p.active.Delete(x.holder.ID) // its writer has gone
 		w.start().resolve()
 		time.Sleep(enough)
 		synctest.Wait()

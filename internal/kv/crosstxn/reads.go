@@ -15,22 +15,22 @@ import (
 // loadHeaders fills in the headers of keys in compared ranges that were read
 // without values. This can be slow while other writers wait for the locks, so
 // it returns errUnavailable if a member stops responding.
-func (x *crossing) showHeads(ctx context.Context) error {
+func (x *twoPhaseTxn) loadHeaders(ctx context.Context) error {
 	for i, l := range x.locked {
-		if len(l.Bare) == 0 {
+		if len(l.KeysOnly) == 0 {
 			continue
 		}
-		m := x.runner.cfg.Members[x.shares[i].Member]
-		readCtx, stop := x.whileThere(ctx, m)
-		err := x.runner.cfg.Reads.ShowHeads(readCtx, m, l.Bare, l.MemberRev, len(x.shares[i].Compared) == 1)
+		m := x.runner.cfg.Members[x.participants[i].Member]
+		readCtx, stop := x.whileAvailable(ctx, m)
+		err := x.runner.cfg.Reads.FillHeaders(readCtx, m, l.KeysOnly, l.MemberRev, len(x.participants[i].Compared) == 1)
 		switch {
 		case err == nil:
 		case errors.Is(err, rpctypes.ErrGRPCCompacted):
 			// The member was compacted after it was locked. The user asked for
 			// no revision, so retry.
-			err = errAgain
+			err = errRetry
 		case ctx.Err() == nil && readCtx.Err() != nil:
-			err = errAway
+			err = errUnavailable
 		}
 		stop()
 		if err != nil {
@@ -42,15 +42,15 @@ func (x *crossing) showHeads(ctx context.Context) error {
 
 // whileAvailable returns a context that is canceled when the member stops
 // responding. It polls the member until stop is called.
-func (x *crossing) whileThere(ctx context.Context, m *member.Member) (availCtx context.Context, stop func()) {
+func (x *twoPhaseTxn) whileAvailable(ctx context.Context, m *member.Member) (availCtx context.Context, stop func()) {
 	availCtx, stop = context.WithCancel(ctx)
-	x.runner.cfg.Life.Spawn(func() {
-		for syncutil.Pause(availCtx, feed.MinPatience) == nil {
+	x.runner.cfg.Stopper.Spawn(func() {
+		for syncutil.Pause(availCtx, feed.MinLockTTL) == nil {
 			pollCtx, cancel := context.WithTimeout(availCtx, x.runner.cfg.Timeout)
 			_, err := m.Revision(pollCtx)
 			cancel()
 			if err != nil && availCtx.Err() == nil {
-				m.NoteAway()
+				m.MarkSuspect()
 				stop()
 			}
 		}
@@ -61,8 +61,8 @@ func (x *crossing) whileThere(ctx context.Context, m *member.Member) (availCtx c
 // checkReads checks the revisions that the transaction's reads ask for. That
 // may depend on an unavailable member. If the check is slow, it releases the
 // locks and latches, finishes waiting, and restarts the transaction.
-func (x *crossing) checkReads(ctx context.Context, f *feed.Feed, run *translate.Run) error {
-	waitCtx, cancel := context.WithTimeout(ctx, feed.MinPatience)
+func (x *twoPhaseTxn) checkReads(ctx context.Context, f *feed.Feed, run *translate.Run) error {
+	waitCtx, cancel := context.WithTimeout(ctx, feed.MinLockTTL)
 	defer cancel()
 	err := x.runner.cfg.Reads.CheckReads(waitCtx, f, run)
 	if err != nil && waitCtx.Err() != nil && ctx.Err() == nil {
@@ -72,11 +72,11 @@ func (x *crossing) checkReads(ctx context.Context, f *feed.Feed, run *translate.
 		if err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			// Without locks, the transaction might no longer perform these
 			// reads.
-			return errAgain
+			return errRetry
 		}
 	}
-	if f.Overtook(err) {
-		return errAgain
+	if f.IsEndError(err) {
+		return errRetry
 	}
 	return err
 }

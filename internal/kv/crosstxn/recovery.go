@@ -34,7 +34,7 @@ func (rs *resolver) resolve(ctx context.Context, h format.Holder) error {
 	if held, err := rs.stillHeld(ctx, h); err != nil || !held {
 		return err
 	}
-	id, d, err := r.giveUp(ctx, r.cfg.Members[at], h.ID)
+	id, d, err := r.abort(ctx, r.cfg.Members[at], h.ID)
 	if err != nil {
 		return err
 	}
@@ -48,7 +48,7 @@ func (rs *resolver) resolve(ctx context.Context, h format.Holder) error {
 		// that arrived late.
 		ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
 		defer cancel()
-		return rs.giveUpOn(ctx, r.cfg.Members[i], h)
+		return rs.abortOn(ctx, r.cfg.Members[i], h)
 	})
 }
 
@@ -97,13 +97,13 @@ func (rs *resolver) catchUp(ctx context.Context, m *member.Member) error {
 
 // abort ensures that a transaction can never be decided. If it already is,
 // abort returns the decision and the ID of the record that holds it.
-func (r *Runner) giveUp(ctx context.Context, primary *member.Member, id format.TxnID) (format.TxnID, *format.Decision, error) {
+func (r *Runner) abort(ctx context.Context, primary *member.Member, id format.TxnID) (format.TxnID, *format.Decision, error) {
 	for {
-		resp, err := primary.Txn(ctx, translate.GiveUp(id, r.cfg.Clock.Epoch()))
+		resp, err := primary.Txn(ctx, translate.AbortRequest(id, r.cfg.Clock.Epoch()))
 		if err != nil {
 			return id, nil, err
 		}
-		d, err := translate.DecodeGiveUp(resp)
+		d, err := translate.DecodeAbort(resp)
 		switch {
 		case err == nil && d == nil:
 			return findSharedDecision(ctx, primary, id)
@@ -118,13 +118,13 @@ func (r *Runner) giveUp(ctx context.Context, primary *member.Member, id format.T
 
 // abortOn breaks the locks of an aborted transaction on m, as far as the
 // member's stream shows them. A later poll finds any others.
-func (rs *resolver) giveUpOn(ctx context.Context, m *member.Member, h format.Holder) error {
+func (rs *resolver) abortOn(ctx context.Context, m *member.Member, h format.Holder) error {
 	for taken := false; !taken && !rs.heldOn(m, h).free(); {
 		st, err := rs.readHeld(ctx, m, h)
 		if err != nil || st.free() {
 			return err
 		}
-		if taken, err = rs.runner.takeLocks(ctx, m, h, st); err != nil {
+		if taken, err = rs.runner.breakLocks(ctx, m, h, st); err != nil {
 			return err
 		}
 	}
@@ -133,8 +133,8 @@ func (rs *resolver) giveUpOn(ctx context.Context, m *member.Member, h format.Hol
 
 // breakLocks removes locks of an aborted transaction and reports whether it
 // removed all. If not, the caller must read them again.
-func (r *Runner) takeLocks(ctx context.Context, m *member.Member, h format.Holder, st heldState) (bool, error) {
-	taken, err := r.tryTakeLocks(ctx, m, h, st)
+func (r *Runner) breakLocks(ctx context.Context, m *member.Member, h format.Holder, st heldState) (bool, error) {
+	taken, err := r.tryBreakLocks(ctx, m, h, st)
 	if taken {
 		r.cfg.OnAbort()
 	}
@@ -143,33 +143,33 @@ func (r *Runner) takeLocks(ctx context.Context, m *member.Member, h format.Holde
 
 // tryBreakLocks is breakLocks without the metric. It sets the slot clocks to a
 // fresh stamp, which is higher than any that committed in those slots.
-func (r *Runner) tryTakeLocks(ctx context.Context, m *member.Member, h format.Holder, st heldState) (bool, error) {
+func (r *Runner) tryBreakLocks(ctx context.Context, m *member.Member, h format.Holder, st heldState) (bool, error) {
 	if st.whole {
-		resp, err := m.Txn(ctx, translate.Hold{Holder: h, Whole: true, Leases: st.leases}.Abort(st.epoch, 0, 0, r.cfg.MaxTxnOps))
+		resp, err := m.Txn(ctx, translate.Hold{Holder: h, Whole: true, Leases: st.leases}.Release(st.epoch, 0, 0, r.cfg.MaxTxnOps))
 		return err == nil && resp.Succeeded, err
 	}
-	slots := st.slots[:min(len(st.slots), translate.Width(r.cfg.MaxTxnOps)-1)]
+	slots := st.slots[:min(len(st.slots), translate.MaxCompares(r.cfg.MaxTxnOps)-1)]
 	taken, err := r.cfg.Commit.Take(ctx, 1)
 	if err != nil {
 		return false, err
 	}
 	s := taken[0]
-	resp, err := m.Txn(ctx, translate.Hold{Holder: h, Slots: slots, Leases: st.leases}.Abort(s.Epoch, s.Rev, r.cfg.Feeds.Closed(), r.cfg.MaxTxnOps))
+	resp, err := m.Txn(ctx, translate.Hold{Holder: h, Slots: slots, Leases: st.leases}.Release(s.Epoch, s.Rev, r.cfg.Feeds.Closed(), r.cfg.MaxTxnOps))
 	switch {
 	case err == nil && resp.Succeeded:
-		r.cfg.Commit.Landed(s)
+		r.cfg.Commit.Release(s)
 		return len(slots) == len(st.slots), nil
 	case err == nil: // Another resolver was first, or the epoch has changed.
-		r.cfg.Commit.Surrender(s)
+		r.cfg.Commit.Abandon(s)
 		_, err = r.cfg.Clock.Sync(ctx)
 		return false, err
 	}
 	// Only a definite rejection allows abandoning the stamp. Otherwise, if the
 	// request did not commit, it leaves a gap to be fenced off.
 	if commit.Definite(err) {
-		r.cfg.Commit.Surrender(s)
+		r.cfg.Commit.Abandon(s)
 	} else {
-		r.cfg.Commit.Landed(s)
+		r.cfg.Commit.Release(s)
 	}
 	return false, err
 }
@@ -219,7 +219,7 @@ func (rs *resolver) heldOn(m *member.Member, h format.Holder) (st heldState) {
 	for _, l := range rs.view.Locks() {
 		switch {
 		case l.Member != m.Index || l.ID != h.ID:
-		case l.Slot == mergedlog.Whole:
+		case l.Slot == mergedlog.WholeMember:
 			st.whole = true
 		default:
 			st.slots = append(st.slots, l.Slot)

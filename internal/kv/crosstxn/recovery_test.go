@@ -62,8 +62,8 @@ func TestTransactionsAreGivenUpBeforeTheirLocksAreTaken(t *testing.T) {
 		require.Zero(t, p.rolled.Load())
 
 		_, err := writer.decideNow(t)
-		require.ErrorIs(t, err, errAgain, "it cannot be decided any more")
-		require.Equal(t, 2*feed.MinPatience, writer.patience, "and asks for more the next time")
+		require.ErrorIs(t, err, errRetry, "it cannot be decided any more")
+		require.Equal(t, 2*feed.MinLockTTL, writer.lockTTL, "and asks for more the next time")
 		require.Equal(t, []string{"", ""}, []string{w.value(0), w.value(1)})
 		require.Zero(t, w.stamps.count("taken"))
 	})
@@ -82,7 +82,7 @@ func TestAMemberThatHangsKeepsOnlyItsOwnLocks(t *testing.T) {
 		p.resolve()
 		time.Sleep(enough)
 		require.Equal(t, []int{1}, w.locks())
-		require.NoError(t, dead.lockShare(t.Context(), w.feed, 2))
+		require.NoError(t, dead.lockParticipant(t.Context(), w.feed, 2))
 		time.Sleep(p.cfg.Timeout + enough)
 		require.Equal(t, []int{1}, w.locks())
 	})
@@ -135,13 +135,13 @@ func TestOwnTransactionsAreLeftAlone(t *testing.T) {
 		p.resolve()
 		time.Sleep(time.Minute)
 		require.Len(t, w.locks(), 2)
-		p.open.Delete(x.holder.ID) // it could not give them back
+		p.active.Delete(x.holder.ID) // it could not give them back
 		done := time.Now()
 		w.forget()
 		time.Sleep(enough)
 		synctest.Wait()
 		require.Empty(t, w.locks())
-		require.GreaterOrEqual(t, w.tried()[0].at.Sub(done), feed.MinPatience-lockTick, "its time begins when nobody is at work on it")
+		require.GreaterOrEqual(t, w.tried()[0].at.Sub(done), feed.MinLockTTL-lockPollInterval, "its time begins when nobody is at work on it")
 	})
 }
 
@@ -186,15 +186,15 @@ func TestResolversRestWhileAPrimaryIsAway(t *testing.T) {
 func TestResolversWaitForPatienceAndGrace(t *testing.T) {
 	for name, tc := range map[string]struct{ patience, grace, want time.Duration }{
 		"patience": {patience: time.Second, grace: 20 * time.Millisecond, want: time.Second},
-		"grace":    {patience: feed.MinPatience, grace: 3 * time.Second, want: 3 * time.Second},
+		"grace":    {patience: feed.MinLockTTL, grace: 3 * time.Second, want: 3 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			within(t, func(t *testing.T, w *txnHarness) {
-				x := w.start().newCrossing(w.plan("never"), false)
-				x.patience = tc.patience
+				x := w.start().newTwoPhaseTxn(w.plan("never"), false)
+				x.lockTTL = tc.patience
 				x.begin(w.feed)
 				begin := time.Now()
-				require.NoError(t, x.lockShare(t.Context(), w.feed, 0))
+				require.NoError(t, x.lockParticipant(t.Context(), w.feed, 0))
 				w.forget()
 				w.start(tc.grace).resolve()
 				time.Sleep(enough)
@@ -202,7 +202,7 @@ func TestResolversWaitForPatienceAndGrace(t *testing.T) {
 				require.Len(t, w.tried(), 2, "a note, and its locks")
 				took := w.tried()[0].at.Sub(begin)
 				require.Greater(t, took, tc.want)
-				require.LessOrEqual(t, took, tc.want+feed.MinPatience+2*lockTick)
+				require.LessOrEqual(t, took, tc.want+feed.MinLockTTL+2*lockPollInterval)
 			})
 		})
 	}
@@ -280,31 +280,31 @@ func (w *txnHarness) notes() (n int) {
 // What others note of a transaction that they give up is removed by its writer, if that lives and has not sent a decision.
 func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
 	for name, tt := range map[string]struct {
-		give  func(w *txnHarness, x *crossing, others func())
+		give  func(w *txnHarness, x *twoPhaseTxn, others func())
 		notes int
 	}{
-		"its locks were taken": {give: func(_ *txnHarness, x *crossing, others func()) {
+		"its locks were taken": {give: func(_ *txnHarness, x *twoPhaseTxn, others func()) {
 			others()
 			x.abandon()
 		}},
-		"it could not give them back": {give: func(w *txnHarness, x *crossing, others func()) {
+		"it could not give them back": {give: func(w *txnHarness, x *twoPhaseTxn, others func()) {
 			w.servers[1].SetDown(true)
 			x.abandon()
 			w.servers[1].SetDown(false)
 			others()
 		}},
-		"the answer to a lock was lost": {give: func(w *txnHarness, x *crossing, others func()) {
-			x.giveBack()
+		"the answer to a lock was lost": {give: func(w *txnHarness, x *twoPhaseTxn, others func()) {
+			x.unlock()
 			w.setFault(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				_, _ = do()
 				return nil, etcdfake.ErrLost
 			})
-			require.ErrorIs(w.t, x.lockShare(w.t.Context(), w.feed, 1), errAway)
+			require.ErrorIs(w.t, x.lockParticipant(w.t.Context(), w.feed, 1), errUnavailable)
 			w.setFault(nil)
 			x.abandon()
 			others()
 		}},
-		"a decision may be under way": {notes: 1, give: func(w *txnHarness, x *crossing, others func()) {
+		"a decision may be under way": {notes: 1, give: func(w *txnHarness, x *twoPhaseTxn, others func()) {
 			w.setFault(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
 				return nil, etcdfake.ErrLost
 			})
@@ -355,7 +355,7 @@ func TestADecisionIsOfTheEpochOfItsLocks(t *testing.T) {
 		}
 		w.stamps.late, p.cfg.Clock = 1, inEpoch(2)
 		_, err := slow.decideNow(t)
-		require.ErrorIs(t, err, errAgain)
+		require.ErrorIs(t, err, errRetry)
 		require.Empty(t, w.tried(), "nothing was sent")
 		require.NoError(t, p.FinishDecided(t.Context(), w.feed, 0))
 		require.Zero(t, notes())

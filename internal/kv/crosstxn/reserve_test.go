@@ -41,10 +41,10 @@ func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
 			held += min(row, 1)
 		}
 		require.NotZero(t, held, "it tries")
-		require.LessOrEqual(t, time.Duration(longest)*every, 2*reserveFor, "on one member, and then perhaps on the next")
+		require.LessOrEqual(t, time.Duration(longest)*every, 2*minReserveTime, "on one member, and then perhaps on the next")
 		require.Less(t, held, looks/4)
 
-		stuck.giveBack()
+		stuck.unlock()
 		synctest.Wait()
 		require.NoError(t, <-answered)
 		require.Empty(t, w.locks())
@@ -54,15 +54,15 @@ func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
 // Others let a member alone for as long as it is reserved: or who needs all of it would wait for ever where transactions take long.
 func TestAReservationLastsForItsTime(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
-		slow := w.start().newCrossing(w.plan("slow"), false)
-		slow.patience = feed.MaxPatience
+		slow := w.start().newTwoPhaseTxn(w.plan("slow"), false)
+		slow.lockTTL = feed.MaxLockTTL
 		slow.begin(w.feed)
-		require.NoError(t, slow.lockShare(t.Context(), w.feed, 1))
+		require.NoError(t, slow.lockParticipant(t.Context(), w.feed, 1))
 		others := w.start()
 		others.resolve()
 		_, ended := w.start().begin(w.removal())
 		others.resolver.Kick()
-		time.Sleep(reserveFor - 1)
+		time.Sleep(minReserveTime - 1)
 		require.Empty(t, ended)
 		slow.abandon()
 		require.NoError(t, <-ended)
@@ -73,7 +73,7 @@ func TestAReservationLastsForItsTime(t *testing.T) {
 // reserved reports whether some member is locked as a whole.
 func (w *txnHarness) reserved() bool {
 	for _, l := range w.feed.Log.Locks() {
-		if l.Slot == mergedlog.Whole {
+		if l.Slot == mergedlog.WholeMember {
 			return true
 		}
 	}

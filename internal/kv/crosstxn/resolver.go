@@ -16,7 +16,7 @@ import (
 
 // lockPollInterval is how often the resolver checks the locks while there are
 // any.
-const lockTick = 20 * time.Millisecond
+const lockPollInterval = 20 * time.Millisecond
 
 // lockView shows the locks seen in the members' streams. *mergedlog.Log
 // implements it.
@@ -93,10 +93,10 @@ func (rs *resolver) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for rs.look(time.Now()) { //nolint:contextcheck // the cleanup lives as long as the runner
-			tick := lockTick
+		for rs.poll(time.Now()) { //nolint:contextcheck // the cleanup lives as long as the runner
+			tick := lockPollInterval
 			if rs.view.Locked() == 0 {
-				tick = feed.MinPatience // An occupation may last long.
+				tick = feed.MinLockTTL // An occupation may last long.
 			}
 			if syncutil.Pause(ctx, tick) != nil {
 				return
@@ -107,8 +107,8 @@ func (rs *resolver) Run(ctx context.Context) {
 
 // poll starts resolving the overdue transactions. It reports whether there are
 // locks.
-func (rs *resolver) look(now time.Time) bool {
-	if rs.runner.cfg.Life.Stopped() { // A stopped process sends no requests.
+func (rs *resolver) poll(now time.Time) bool {
+	if rs.runner.cfg.Stopper.Stopped() { // A stopped process sends no requests.
 		return false
 	}
 	if rs.view.Occupied() > 0 {
@@ -122,9 +122,9 @@ func (rs *resolver) look(now time.Time) bool {
 		}
 		held[l.ID] = true
 		due, known := rs.due[l.ID]
-		if !known || rs.runner.atWork(l.ID) {
+		if !known || rs.runner.isActive(l.ID) {
 			// Add jitter, because every process sees the lock.
-			due = now.Add(max(l.Patience, rs.grace()) + rand.N(feed.MinPatience))
+			due = now.Add(max(l.TTL, rs.grace()) + rand.N(feed.MinLockTTL))
 			rs.due[l.ID] = due
 		}
 		if now.After(due) {
@@ -134,7 +134,7 @@ func (rs *resolver) look(now time.Time) bool {
 	for id := range rs.due {
 		if !held[id] {
 			delete(rs.due, id)
-			rs.over(id)
+			rs.markResolved(id)
 			rs.runner.cleaner.unlocked(id)
 		}
 	}
@@ -142,8 +142,8 @@ func (rs *resolver) look(now time.Time) bool {
 }
 
 // markResolved records that a transaction no longer needs recovery.
-func (rs *resolver) over(id format.TxnID) {
-	if rs.outage.Ends(id) {
+func (rs *resolver) markResolved(id format.TxnID) {
+	if rs.outage.End(id) {
 		rs.runner.cfg.Logger.Info("resolving transactions of dead writers works again")
 	}
 }
@@ -161,10 +161,10 @@ func (rs *resolver) finish(h format.Holder) {
 		for retry := (syncutil.Backoff{}); ; {
 			err := rs.resolve(ctx, h)
 			if err == nil {
-				rs.over(h.ID)
+				rs.markResolved(h.ID)
 				break
 			}
-			if ctx.Err() == nil && rs.outage.Begins(h.ID) {
+			if ctx.Err() == nil && rs.outage.Begin(h.ID) {
 				rs.runner.cfg.Logger.Info("could not resolve a transaction of a dead writer; retrying", zap.Error(err))
 			}
 			if !retry.Wait(ctx) {

@@ -23,27 +23,27 @@ import (
 // Runner runs the cross-member transactions of one process, and recovers those
 // of other processes. It is safe for concurrent use.
 type Runner struct {
-	cfg     Config
-	latches *syncutil.Latches
-	ferries sync.Map // *txnBatcher by batchKey
-	cleaner *decisionCleaner
+	cfg      Config
+	latches  *syncutil.Latches
+	batchers sync.Map // *txnBatcher by batchKey
+	cleaner  *decisionCleaner
 	// chunkedReads is set once a lock response has exceeded the message size
 	// limit. From then on, values are read in separate requests.
-	apart atomic.Bool
-	open  sync.Map // set of the format.TxnIDs that this process is running
+	chunkedReads atomic.Bool
+	active       sync.Map // set of the format.TxnIDs that this process is running
 }
 
 // Config configures a Runner. All fields are required.
 type Config struct {
-	Life    *syncutil.Stopper // no work starts after it has stopped
+	Stopper *syncutil.Stopper // no work starts after it has stopped
 	Feeds   *feed.Current     // shows when locks are released
 	Reads   Reads             // serves reads that the locks do not cover
 	Members []*member.Member  // ordered by index
 	Ring    *keyspace.Ring
 	Clock   Clock
 	Commit  Stamps
-	Doubts  *mergedlog.Doubts  // tracks decisions in flight for Commit.Resolve
-	Cache   *member.StateCache // used only for predictions
+	InDoubt *mergedlog.InDoubtWrites // tracks decisions in flight for Commit.Resolve
+	Cache   *member.StateCache       // used only for predictions
 
 	MaxTxnOps int           // the members' --max-txn-ops
 	Timeout   time.Duration // limits each request to a member
@@ -62,8 +62,8 @@ type Config struct {
 type Clock interface {
 	Epoch() int64
 	Sync(ctx context.Context) (epoch int64, err error)
-	// Elsewhere reports whether another process holds the clock.
-	Elsewhere(ctx context.Context) (bool, error)
+	// HeldElsewhere reports whether another process holds the clock.
+	HeldElsewhere(ctx context.Context) (bool, error)
 }
 
 // Stamps allocates stamps for decisions and for breaking locks, and resolves
@@ -71,19 +71,19 @@ type Clock interface {
 // passed exactly once to Release or Abandon.
 type Stamps interface {
 	Take(ctx context.Context, n int) ([]commit.Stamp, error)
-	Landed(stamps ...commit.Stamp)
-	Surrender(stamps ...commit.Stamp)
-	Settle(member int, s commit.Stamp, err error) (mergedlog.Outcome, error)
+	Release(stamps ...commit.Stamp)
+	Abandon(stamps ...commit.Stamp)
+	Resolve(member int, s commit.Stamp, err error) (mergedlog.Outcome, error)
 }
 
 // Reads serves the reads that a transaction needs in addition to those under
 // its locks; see internal/kv/read.
 type Reads interface {
-	ShowHeads(ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, together bool) error
+	FillHeaders(ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, together bool) error
 	CheckReads(ctx context.Context, f *feed.Feed, run *translate.Run) error
-	AnswerUnstamped(ctx context.Context, plan *translate.Plan, serializable bool) (resp *pb.TxnResponse, writes bool, err error)
+	EvaluateUnstamped(ctx context.Context, plan *translate.Plan, serializable bool) (resp *pb.TxnResponse, writes bool, err error)
 	Replay(ctx context.Context, run *translate.Run, stamp int64) ([]translate.Result, error)
-	Landed(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse
+	RespondCommitted(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse
 }
 
 // New returns a Runner. It starts no goroutines.
@@ -94,7 +94,7 @@ func New(cfg Config) *Runner {
 }
 
 // isActive reports whether this process is running the transaction.
-func (r *Runner) atWork(id format.TxnID) bool {
-	_, own := r.open.Load(id)
+func (r *Runner) isActive(id format.TxnID) bool {
+	_, own := r.active.Load(id)
 	return own
 }

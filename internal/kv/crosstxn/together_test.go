@@ -49,8 +49,8 @@ func (w *txnHarness) crossAll(p *process, n int) map[int64]bool {
 	require.Empty(w.t, w.locks())
 	require.Empty(w.t, w.decisions())
 	require.Zero(w.t, w.stamps.count("taken"))
-	f := p.ferryOver(batchKey{members: "[0 1]"})
-	require.Zero(w.t, f.away)
+	f := p.batcherFor(batchKey{members: "[0 1]"})
+	require.Zero(w.t, f.inFlight)
 	require.Empty(w.t, f.waiting)
 	return revs
 }
@@ -148,7 +148,7 @@ func TestCrossingTogetherOverABadNetwork(t *testing.T) {
 		p := w.start()
 		p.resolve()
 		p.life.Spawn(func() {
-			for syncutil.Pause(p.life.Context(), lockTick) == nil {
+			for syncutil.Pause(p.life.Context(), lockPollInterval) == nil {
 				p.resolver.Kick() // as its streams do
 			}
 		})

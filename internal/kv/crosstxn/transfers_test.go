@@ -137,7 +137,7 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 	engines := []*engine.Engine{first}
 	for range 2 {
 		g := &fakemeta.Gate{}
-		gates, engines = append(gates, g), append(engines, c.OpenApart(g))
+		gates, engines = append(gates, g), append(engines, c.OpenWithGate(g))
 	}
 	faults := etcdfake.Faults{MaxDelay: time.Duration(1+rng.Intn(5)) * time.Millisecond}
 	if rng.Intn(2) == 0 {
@@ -154,7 +154,7 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 				until, cancel := context.WithTimeout(ctx, to-from)
 				defer cancel()
 				for until.Err() == nil {
-					err := e.Over(until, b.transfer(until, e, own))
+					err := e.RequestError(until, b.transfer(until, e, own))
 					if err != nil && until.Err() == nil && !errors.Is(err, commit.ErrUnknown) && !errors.Is(err, syncutil.ErrClosed) {
 						t.Error(err)
 						return
@@ -201,10 +201,10 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 	}
 	working.Wait()
 	for _, e := range engines {
-		if e.Life.Stopped() {
-			require.ErrorIs(t, e.Life.Cause(), syncutil.ErrClosed)
+		if e.Stopper.Stopped() {
+			require.ErrorIs(t, e.Stopper.Cause(), syncutil.ErrClosed)
 		}
-		crossed, aborted = crossed+testutil.ToFloat64(e.Metrics.Crossings), aborted+testutil.ToFloat64(e.Metrics.Aborts)
+		crossed, aborted = crossed+testutil.ToFloat64(e.Metrics.CrossMemberTxns), aborted+testutil.ToFloat64(e.Metrics.Aborts)
 	}
 	last, stop := context.WithTimeout(t.Context(), 30*time.Second)
 	defer stop()

@@ -25,27 +25,27 @@ import (
 // background. It may still commit if it was about to be decided.
 func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
 	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps)}
-	simple := plan.Simple() && r.newCrowd(batch.large).Fits(plan)
-	x := r.newCrossing(plan, simple)
-	if simple && r.there(plan.Members) {
-		var a answer
-		if a, x.left = r.ferryOver(batch).board(ctx, plan); x.left == nil {
+	simple := plan.Simple() && r.newBatch(batch.large).Fits(plan)
+	x := r.newTwoPhaseTxn(plan, simple)
+	if simple && r.allAvailable(plan.Members) {
+		var a txnResult
+		if a, x.notifyBatcher = r.batcherFor(batch).submit(ctx, plan); x.notifyBatcher == nil {
 			return a.resp, a.err
 		}
 	}
-	return r.cross(ctx, x)
+	return r.runTwoPhase(ctx, x)
 }
 
 // runTwoPhase runs x on its own goroutine, so that x can finish or release its
 // locks after ctx ends.
-func (r *Runner) cross(ctx context.Context, x *crossing) (*pb.TxnResponse, error) {
+func (r *Runner) runTwoPhase(ctx context.Context, x *twoPhaseTxn) (*pb.TxnResponse, error) {
 	x.callers.Add(ctx)
-	result := make(chan answer, 1)
-	if !r.cfg.Life.Spawn(func() {
+	result := make(chan txnResult, 1)
+	if !r.cfg.Stopper.Spawn(func() {
 		resp, err := x.run(ctx)
-		result <- answer{resp, err}
+		result <- txnResult{resp, err}
 	}) {
-		return nil, r.cfg.Life.Cause()
+		return nil, r.cfg.Stopper.Cause()
 	}
 	select {
 	case a := <-result:
@@ -56,15 +56,15 @@ func (r *Runner) cross(ctx context.Context, x *crossing) (*pb.TxnResponse, error
 }
 
 // txnResult is the result that a caller receives.
-type answer struct {
+type txnResult struct {
 	resp *pb.TxnResponse
 	err  error
 }
 
-func (r *Runner) newCrossing(plan *translate.Plan, simple bool) *crossing {
-	x := &crossing{runner: r, plan: plan, shares: plan.Shares(r.cfg.Ring, r.cfg.MaxTxnOps), patience: feed.MinPatience}
-	x.values, x.simple = make([]values, len(x.shares)), simple
-	for _, s := range x.shares {
+func (r *Runner) newTwoPhaseTxn(plan *translate.Plan, simple bool) *twoPhaseTxn {
+	x := &twoPhaseTxn{runner: r, plan: plan, participants: plan.Participants(r.cfg.Ring, r.cfg.MaxTxnOps), lockTTL: feed.MinLockTTL}
+	x.values, x.simple = make([]values, len(x.participants)), simple
+	for _, s := range x.participants {
 		x.claims = append(x.claims, syncutil.LatchClaim{Member: s.Member, Slots: s.Slots})
 	}
 	return x
@@ -72,43 +72,43 @@ func (r *Runner) newCrossing(plan *translate.Plan, simple bool) *crossing {
 
 // twoPhaseTxn is the state of one two-phase commit. Its methods run on one
 // goroutine, except that participants may be locked concurrently.
-type crossing struct {
-	runner   *Runner
-	plan     *translate.Plan
-	shares   []translate.Share
-	claims   []syncutil.LatchClaim
-	patience time.Duration
-	simple   bool // the plan is simple and fits into a batch
-	met      bool // an attempt conflicted with another writer
-	callers  tracing.Callers
-	values   []values // by participant
+type twoPhaseTxn struct {
+	runner       *Runner
+	plan         *translate.Plan
+	participants []translate.Participant
+	claims       []syncutil.LatchClaim
+	lockTTL      time.Duration
+	simple       bool // the plan is simple and fits into a batch
+	conflicted   bool // an attempt conflicted with another writer
+	callers      tracing.Callers
+	values       []values // by participant
 
-	left func() // lets the next batch start; may be nil
+	notifyBatcher func() // lets the next batch start; may be nil
 
 	// State of the current attempt.
-	holder format.Holder
-	epoch  int64
-	began  time.Time
-	locked []*translate.Locked  // an entry is nil unless known to be locked
-	noted  atomic.Bool          // a resolver may write an abort record
-	held   *syncutil.LatchGuard // nil if the latches are not held
-	rest   syncutil.Backoff     // delays retries after errUnavailable
+	holder       format.Holder
+	epoch        int64
+	began        time.Time
+	locked       []*translate.Locked  // an entry is nil unless known to be locked
+	maybeAborted atomic.Bool          // a resolver may write an abort record
+	latches      *syncutil.LatchGuard // nil if the latches are not held
+	backoff      syncutil.Backoff     // delays retries after errUnavailable
 }
 
 var (
 	// errRetry restarts a transaction.
-	errAgain = errors.New("the transaction must be retried")
+	errRetry = errors.New("the transaction must be retried")
 	// errUnavailable restarts a transaction once an unavailable member has
 	// recovered.
-	errAway = fmt.Errorf("%w: a member is unavailable", errAgain)
+	errUnavailable = fmt.Errorf("%w: a member is unavailable", errRetry)
 )
 
-func (x *crossing) run(ctx context.Context) (*pb.TxnResponse, error) {
-	ctx, cancel := x.runner.cfg.Life.WithContext(ctx)
+func (x *twoPhaseTxn) run(ctx context.Context) (*pb.TxnResponse, error) {
+	ctx, cancel := x.runner.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	defer x.tried()
-	if x.foreseen() {
-		if resp, err := x.runner.unstamped(ctx, x.plan); !errors.Is(err, errAgain) {
+	defer x.unblockBatcher()
+	if x.predictsNoWrite() {
+		if resp, err := x.runner.respondFromSnapshot(ctx, x.plan); !errors.Is(err, errRetry) {
 			return resp, err
 		}
 	}
@@ -119,11 +119,11 @@ func (x *crossing) run(ctx context.Context) (*pb.TxnResponse, error) {
 		}
 		resp, decided, err := x.attempt(ctx)
 		switch {
-		case decided || !errors.Is(err, errAgain):
+		case decided || !errors.Is(err, errRetry):
 			return resp, err
-		case errors.Is(err, errAway):
+		case errors.Is(err, errUnavailable):
 			x.unlatch()
-			if !x.rest.Wait(ctx) {
+			if !x.backoff.Wait(ctx) {
 				return nil, ctx.Err()
 			}
 		}
@@ -131,37 +131,37 @@ func (x *crossing) run(ctx context.Context) (*pb.TxnResponse, error) {
 }
 
 // unblockBatcher lets the transactions queued behind this one proceed.
-func (x *crossing) tried() {
-	if x.left != nil {
-		x.left()
+func (x *twoPhaseTxn) unblockBatcher() {
+	if x.notifyBatcher != nil {
+		x.notifyBatcher()
 	}
 }
 
 // latch acquires the transaction's latches, unless it still holds them. It
 // first waits, holding nothing, for participants that were last seen
 // unavailable.
-func (x *crossing) latch(ctx context.Context) (err error) {
-	if x.held != nil {
+func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
+	if x.latches != nil {
 		return ctx.Err()
 	}
-	for _, s := range x.shares {
-		if err := x.runner.cfg.Members[s.Member].AwaitBack(ctx, x.runner.cfg.Timeout); err != nil {
+	for _, s := range x.participants {
+		if err := x.runner.cfg.Members[s.Member].WaitAvailable(ctx, x.runner.cfg.Timeout); err != nil {
 			return err
 		}
 	}
-	x.held, err = x.runner.latches.Acquire(ctx, x.claims)
+	x.latches, err = x.runner.latches.Acquire(ctx, x.claims)
 	return err
 }
 
 // unlatch releases the latches.
-func (x *crossing) unlatch() {
-	x.held.Release()
-	x.held = nil
+func (x *twoPhaseTxn) unlatch() {
+	x.latches.Release()
+	x.latches = nil
 }
 
 // predictsNoWrite reports whether the state cache shows that the transaction
 // would write nothing. A snapshot can then confirm that without locks.
-func (x *crossing) foreseen() bool {
+func (x *twoPhaseTxn) predictsNoWrite() bool {
 	if x.plan.NeedValue || x.plan.Exclusive() {
 		return false
 	}
@@ -180,7 +180,7 @@ type cacheView struct {
 func (v cacheView) Get(key []byte) *mvccpb.KeyValue {
 	s, ok := v.runner.cfg.Cache.Get(key)
 	*v.unknown = *v.unknown || !ok
-	return member.Uncached(key, s).KV
+	return member.FromCached(key, s).KV
 }
 
 // Range implements translate.View.
@@ -188,7 +188,7 @@ func (v cacheView) Range(translate.Range) []*mvccpb.KeyValue { return nil }
 
 // attempt locks, evaluates and decides once. If decided is true, the latches
 // are released as the parts are applied.
-func (x *crossing) attempt(ctx context.Context) (resp *pb.TxnResponse, decided bool, err error) {
+func (x *twoPhaseTxn) attempt(ctx context.Context) (resp *pb.TxnResponse, decided bool, err error) {
 	f, err := x.runner.cfg.Feeds.Wait(ctx)
 	if err != nil {
 		return nil, false, err
@@ -196,7 +196,7 @@ func (x *crossing) attempt(ctx context.Context) (resp *pb.TxnResponse, decided b
 	x.begin(f)
 	keep := false
 	defer func() { //nolint:contextcheck // locks are released even if ctx has ended
-		x.tried()
+		x.unblockBatcher()
 		if !keep {
 			x.abandon()
 		}
@@ -204,23 +204,23 @@ func (x *crossing) attempt(ctx context.Context) (resp *pb.TxnResponse, decided b
 	if err := x.lock(ctx, f); err != nil {
 		return nil, false, err
 	}
-	if err := x.showHeads(ctx); err != nil {
+	if err := x.loadHeaders(ctx); err != nil {
 		return nil, false, err
 	}
-	locked := x.plan.NewCross(x.runner.cfg.Ring, x.shares, x.locked)
+	locked := x.plan.NewCross(x.runner.cfg.Ring, x.participants, x.locked)
 	run, writes, err := locked.Run()
 	if err != nil || !writes {
-		return x.stepAside(ctx)
+		return x.releaseAndRespond(ctx)
 	}
 	if err := x.checkReads(ctx, f, run); err != nil {
 		return nil, false, err
 	}
-	if kept := locked.Unheld(run); len(kept) > 0 {
+	if kept := locked.UnheldLeases(run); len(kept) > 0 {
 		x.addLeases(kept)
-		return nil, false, errAgain
+		return nil, false, errRetry
 	}
-	if locked.Attaches(run) != nil { // The remains of an ended lease must be reaped first.
-		return x.stepAside(ctx)
+	if locked.CheckLeases(run) != nil { // The remains of an ended lease must be reaped first.
+		return x.releaseAndRespond(ctx)
 	}
 	d, err := x.decide(locked, run) //nolint:contextcheck // the outcome is needed even if ctx has ended
 	if err != nil {
@@ -231,63 +231,63 @@ func (x *crossing) attempt(ctx context.Context) (resp *pb.TxnResponse, decided b
 	if len(x.plan.Deleted) > 0 {
 		x.runner.cfg.OnRangeDelete(d.Stamp)
 	}
-	x.tried() // Building the response may block.
-	resp, err = x.runner.answer(ctx, x.plan, run, d.Stamp, d.Results[0])
+	x.unblockBatcher() // Building the response may block.
+	resp, err = x.runner.respond(ctx, x.plan, run, d.Stamp, d.Results[0])
 	return resp, true, err
 }
 
-func (x *crossing) begin(f *feed.Feed) {
+func (x *twoPhaseTxn) begin(f *feed.Feed) {
 	// reserved is the total time that reserving whole members may take. Earlier
 	// locks are held meanwhile.
 	var reserved time.Duration
-	for _, s := range x.shares {
+	for _, s := range x.participants {
 		if s.Whole {
 			reserved += reserveTime(f)
 		}
 	}
 	if reserved > 0 {
-		x.patience = max(x.patience, min(feed.MinPatience+reserved, feed.MaxPatience))
+		x.lockTTL = max(x.lockTTL, min(feed.MinLockTTL+reserved, feed.MaxLockTTL))
 	}
-	x.holder = format.Holder{ID: format.NewTxnID(), Primary: x.runner.cfg.Ring.Number(x.primary()), Patience: x.patience}
+	x.holder = format.Holder{ID: format.NewTxnID(), Primary: x.runner.cfg.Ring.Number(x.primary()), TTL: x.lockTTL}
 	x.epoch = x.runner.cfg.Clock.Epoch()
-	x.locked = make([]*translate.Locked, len(x.shares))
+	x.locked = make([]*translate.Locked, len(x.participants))
 	x.began = time.Now()
-	x.noted.Store(false)
-	for i := range x.shares {
-		x.shares[i].Apart = x.runner.apart.Load()
+	x.maybeAborted.Store(false)
+	for i := range x.participants {
+		x.participants[i].Chunked = x.runner.chunkedReads.Load()
 	}
 	// After a conflict, lock the primary instead of pinning it.
-	x.shares[0].Pinned = x.simple && !x.met && reserved == 0 && len(x.shares) > 1 && x.shares[0].Pinnable()
-	x.runner.open.Store(x.holder.ID, struct{}{})
+	x.participants[0].Pinned = x.simple && !x.conflicted && reserved == 0 && len(x.participants) > 1 && x.participants[0].Pinnable()
+	x.runner.active.Store(x.holder.ID, struct{}{})
 }
 
 // primary returns the member that stores the decision.
-func (x *crossing) primary() int { return x.shares[0].Member }
+func (x *twoPhaseTxn) primary() int { return x.participants[0].Member }
 
 // addLeases makes later attempts also hold these leases, on every participant.
-func (x *crossing) addLeases(leases []int64) {
-	for i := range x.shares {
-		x.shares[i].Leases = append(slices.Clip(x.shares[i].Leases), leases...)
+func (x *twoPhaseTxn) addLeases(leases []int64) {
+	for i := range x.participants {
+		x.participants[i].Leases = append(slices.Clip(x.participants[i].Leases), leases...)
 	}
 }
 
 // releaseAndRespond releases the locks and latches, and then responds from a
 // snapshot. The snapshot may have to wait for other members, or for an ended
 // lease to be reaped.
-func (x *crossing) stepAside(ctx context.Context) (*pb.TxnResponse, bool, error) {
+func (x *twoPhaseTxn) releaseAndRespond(ctx context.Context) (*pb.TxnResponse, bool, error) {
 	x.abandon() //nolint:contextcheck // locks are released even if ctx has ended
 	x.unlatch()
-	resp, err := x.runner.unstamped(ctx, x.plan)
+	resp, err := x.runner.respondFromSnapshot(ctx, x.plan)
 	return resp, false, err
 }
 
 // respondFromSnapshot evaluates a transaction that should write nothing on a
 // snapshot, and returns etcd's response or error. It returns errRetry if the
 // transaction does write there.
-func (r *Runner) unstamped(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
-	resp, writes, err := r.cfg.Reads.AnswerUnstamped(ctx, plan, false)
+func (r *Runner) respondFromSnapshot(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
+	resp, writes, err := r.cfg.Reads.EvaluateUnstamped(ctx, plan, false)
 	if err == nil && writes {
-		err = errAgain // The state has changed since.
+		err = errRetry // The state has changed since.
 	}
 	return resp, err
 }

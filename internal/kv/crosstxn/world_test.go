@@ -133,16 +133,16 @@ func (w *txnHarness) hold(member int) (thaw func()) {
 func (w *txnHarness) start(grace ...time.Duration) *process {
 	p := &process{w: w, life: syncutil.NewStopper(context.Background())}
 	cfg := Config{
-		Life: p.life, Feeds: feed.NewCurrent(p.life, feed.Identity{}), Reads: noReads{w}, Ring: w.ring, Clock: inEpoch(1), Commit: w.stamps,
-		Doubts: mergedlog.NewDoubts(len(w.servers), w.ring.Slot), Cache: member.NewStateCache(8), MaxTxnOps: 128, Timeout: 10 * time.Second, Logger: zap.NewNop(),
+		Stopper: p.life, Feeds: feed.NewCurrent(p.life, feed.Identity{}), Reads: noReads{w}, Ring: w.ring, Clock: inEpoch(1), Commit: w.stamps,
+		InDoubt: mergedlog.NewInDoubtWrites(len(w.servers), w.ring.Slot), Cache: member.NewStateCache(8), MaxTxnOps: 128, Timeout: 10 * time.Second, Logger: zap.NewNop(),
 		OnRangeDelete: func(int64) {}, OnDecided: func() { p.decided.Add(1) }, OnLockWait: func() { p.waits.Add(1) },
 		OnRollForward: func() { p.rolled.Add(1) }, OnAbort: func() { p.aborted.Add(1) },
 	}
 	cfg.Feeds.Set(w.feed)
 	for i, s := range w.servers {
 		cfg.Members = append(cfg.Members, member.New(member.Config{
-			Index: i, Name: w.ring.Names()[i], Life: p.life, Timeout: cfg.Timeout, MaxTxnOps: cfg.MaxTxnOps, Logger: zap.NewNop(),
-			Stopped: func() error { return nil }, Reached: func(int, int64) {}, Seen: func(int, string, error) {},
+			Index: i, Name: w.ring.Names()[i], Stopper: p.life, Timeout: cfg.Timeout, MaxTxnOps: cfg.MaxTxnOps, Logger: zap.NewNop(),
+			Stopped: func() error { return nil }, OnRevision: func(int, int64) {}, OnRequest: func(int, string, error) {},
 			KV: s.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				time.Sleep(p.far[i])
 				return w.via(ctx, i, req, do)
@@ -261,7 +261,7 @@ func (w *txnHarness) decisions() (keys []string) {
 			}
 			d, err := format.ParseDecision(s.Get(k))
 			require.NoError(w.t, err)
-			if !d.GivenUp {
+			if !d.Aborted {
 				keys = append(keys, k)
 			}
 		}
@@ -278,11 +278,11 @@ func (w *txnHarness) locks() (members []int) {
 }
 
 // locked begins a transaction of a process, and locks these shares.
-func (p *process) locked(plan *translate.Plan, shares ...int) *crossing {
-	x := p.newCrossing(plan, false)
+func (p *process) locked(plan *translate.Plan, shares ...int) *twoPhaseTxn {
+	x := p.newTwoPhaseTxn(plan, false)
 	x.begin(p.w.feed)
 	for _, i := range shares {
-		require.NoError(p.w.t, x.lockShare(p.w.t.Context(), p.w.feed, i))
+		require.NoError(p.w.t, x.lockParticipant(p.w.t.Context(), p.w.feed, i))
 	}
 	return x
 }
@@ -298,8 +298,8 @@ func (p *process) revision(plan *translate.Plan) int64 {
 }
 
 // decideNow decides a transaction that has all its locks, and applies no part.
-func (x *crossing) decideNow(t *testing.T) (*translate.Decided, error) {
-	locked := x.plan.NewCross(x.runner.cfg.Ring, x.shares, x.locked)
+func (x *twoPhaseTxn) decideNow(t *testing.T) (*translate.Decided, error) {
+	locked := x.plan.NewCross(x.runner.cfg.Ring, x.participants, x.locked)
 	run, writes, err := locked.Run()
 	require.NoError(t, err)
 	require.True(t, writes)
@@ -328,8 +328,8 @@ func (s *stamps) Take(ctx context.Context, n int) (taken []commit.Stamp, err err
 	return taken, ctx.Err()
 }
 
-func (s *stamps) Landed(stamps ...commit.Stamp)    { s.give(stamps, "landed") }
-func (s *stamps) Surrender(stamps ...commit.Stamp) { s.give(stamps, "surrendered") }
+func (s *stamps) Release(stamps ...commit.Stamp) { s.give(stamps, "landed") }
+func (s *stamps) Abandon(stamps ...commit.Stamp) { s.give(stamps, "surrendered") }
 
 func (s *stamps) give(stamps []commit.Stamp, what string) {
 	s.mu.Lock()
@@ -342,7 +342,7 @@ func (s *stamps) give(stamps []commit.Stamp, what string) {
 	}
 }
 
-func (s *stamps) Settle(_ int, st commit.Stamp, _ error) (mergedlog.Outcome, error) {
+func (s *stamps) Resolve(_ int, st commit.Stamp, _ error) (mergedlog.Outcome, error) {
 	if s.settle == nil {
 		return mergedlog.Outcome{}, commit.ErrUnknown
 	}
@@ -363,19 +363,19 @@ func (s *stamps) count(what string) (n int) {
 
 type inEpoch int64
 
-func (e inEpoch) Epoch() int64                            { return int64(e) }
-func (e inEpoch) Sync(context.Context) (int64, error)     { return int64(e), nil }
-func (e inEpoch) Elsewhere(context.Context) (bool, error) { return false, nil }
+func (e inEpoch) Epoch() int64                                { return int64(e) }
+func (e inEpoch) Sync(context.Context) (int64, error)         { return int64(e), nil }
+func (e inEpoch) HeldElsewhere(context.Context) (bool, error) { return false, nil }
 
 // noReads is for transactions that need nothing but what is under their locks.
 type noReads struct{ w *txnHarness }
 
-func (noReads) ShowHeads(context.Context, *member.Member, []*mvccpb.KeyValue, int64, bool) error {
+func (noReads) FillHeaders(context.Context, *member.Member, []*mvccpb.KeyValue, int64, bool) error {
 	return nil
 }
 func (noReads) CheckReads(context.Context, *feed.Feed, *translate.Run) error { return nil }
 
-func (r noReads) AnswerUnstamped(context.Context, *translate.Plan, bool) (*pb.TxnResponse, bool, error) {
+func (r noReads) EvaluateUnstamped(context.Context, *translate.Plan, bool) (*pb.TxnResponse, bool, error) {
 	if r.w.unstamped != nil {
 		return nil, false, r.w.unstamped
 	}
@@ -386,6 +386,6 @@ func (noReads) Replay(context.Context, *translate.Run, int64) ([]translate.Resul
 	return nil, commit.ErrUnknown
 }
 
-func (noReads) Landed(_ *translate.Plan, _ *translate.Run, stamp int64, _ []translate.Result) *pb.TxnResponse {
+func (noReads) RespondCommitted(_ *translate.Plan, _ *translate.Run, stamp int64, _ []translate.Result) *pb.TxnResponse {
 	return &pb.TxnResponse{Succeeded: true, Header: &pb.ResponseHeader{Revision: stamp}}
 }

@@ -19,47 +19,47 @@ import (
 
 // baseReader reads the members' bases of a snapshot at a closed revision. It
 // omits values where the request allows. It is not safe for concurrent use.
-type bases struct {
+type baseReader struct {
 	reader  *Reader
 	f       *feed.Feed
 	members []int
 	at      int64
 	fresh   bool // the snapshot is current, so it may fill the cache
 
-	shown    detail // the detail with which the bases are read
-	answered detail // the detail that the returned pairs need
+	baseDetail   detail // the detail with which the bases are read
+	resultDetail detail // the detail that the returned pairs need
 
 	snaps []mergedlog.MemberSnapshot // by member
 }
 
-func (r *Reader) newBases(f *feed.Feed, members []int, when moment, shown, answered detail) *bases {
-	return &bases{reader: r, f: f, members: members, at: when.at, fresh: when.at >= f.Log.Closed(), shown: shown, answered: answered}
+func (r *Reader) newBaseReader(f *feed.Feed, members []int, when readPoint, baseDetail, resultDetail detail) *baseReader {
+	return &baseReader{reader: r, f: f, members: members, at: when.at, fresh: when.at >= f.Log.Closed(), baseDetail: baseDetail, resultDetail: resultDetail}
 }
 
 // locate finds each member's base revision and tail.
-func (b *bases) locate(ctx context.Context, key, end []byte) (err error) {
+func (b *baseReader) locate(ctx context.Context, key, end []byte) (err error) {
 	b.snaps, err = b.f.Snapshot(ctx, b.at, b.members, key, end)
 	return err
 }
 
 // read serves a range request, with the events in own applied on top of the
 // snapshot.
-func (b *bases) read(ctx context.Context, native *pb.RangeRequest, own []*mergedlog.Event) (*pb.RangeResponse, error) {
-	if err := b.locate(ctx, native.Key, native.RangeEnd); err != nil {
+func (b *baseReader) read(ctx context.Context, memberReq *pb.RangeRequest, own []*mergedlog.Event) (*pb.RangeResponse, error) {
+	if err := b.locate(ctx, memberReq.Key, memberReq.RangeEnd); err != nil {
 		return nil, err
 	}
 	parts := make([]snapshotPart, len(b.members))
 	for i := range parts {
 		parts[i].Tail = b.snaps[i].Tail
 		if len(own) > 0 {
-			parts[i].Tail = overlayTail(parts[i].Tail, own, b.members[i], native.Key, native.RangeEnd)
+			parts[i].Tail = overlayTail(parts[i].Tail, own, b.members[i], memberReq.Key, memberReq.RangeEnd)
 		}
 	}
-	err := syncutil.FanOut(ctx, len(parts), func(ctx context.Context, i int) error { return b.readPart(ctx, native, i, &parts[i]) })
+	err := syncutil.FanOut(ctx, len(parts), func(ctx context.Context, i int) error { return b.readPart(ctx, memberReq, i, &parts[i]) })
 	if err != nil {
 		return nil, err
 	}
-	rest, err := restOfRange(native, parts)
+	rest, err := restOfRange(memberReq, parts)
 	if err != nil {
 		return nil, err
 	}
@@ -76,25 +76,25 @@ func (b *bases) read(ctx context.Context, native *pb.RangeRequest, own []*merged
 	if err != nil {
 		return nil, err
 	}
-	if b.shown == detailHeaders {
+	if b.baseDetail == detailHeaders {
 		err := syncutil.FanOut(ctx, len(parts), func(ctx context.Context, i int) error {
-			return b.completeOf(ctx, i, parts[i].Kvs, detailHeaders, true)
+			return b.completeMember(ctx, i, parts[i].Kvs, detailHeaders, true)
 		})
 		if err != nil {
 			return nil, err
 		}
 	}
-	resp, err := selectPairs(native, parts)
+	resp, err := selectPairs(memberReq, parts)
 	if err == nil {
 		// Pairs selected by key alone are contiguous. Pairs that make up at
 		// least half of the range are nearly so.
-		err = b.complete(ctx, resp.Kvs, b.shown == detailKeys || int64(2*len(resp.Kvs)) >= resp.Count)
+		err = b.complete(ctx, resp.Kvs, b.baseDetail == detailKeys || int64(2*len(resp.Kvs)) >= resp.Count)
 	}
 	return resp, err
 }
 
 // readPart reads the base of a part whose Tail is already set.
-func (b *bases) readPart(ctx context.Context, req *pb.RangeRequest, i int, part *snapshotPart) error {
+func (b *baseReader) readPart(ctx context.Context, req *pb.RangeRequest, i int, part *snapshotPart) error {
 	if len(req.RangeEnd) == 0 && len(part.Tail) > 0 {
 		// For a single key, the tail alone decides the result.
 		if part.Tail[0].PrevKv != nil {
@@ -112,22 +112,22 @@ func (b *bases) readPart(ctx context.Context, req *pb.RangeRequest, i int, part 
 
 // readBase sends a request to the i-th member. It converts pairs with values to
 // the user's view, and marks the others as unread.
-func (b *bases) readBase(ctx context.Context, native *pb.RangeRequest, i int) (*pb.RangeResponse, error) {
+func (b *baseReader) readBase(ctx context.Context, memberReq *pb.RangeRequest, i int) (*pb.RangeResponse, error) {
 	m := b.reader.cfg.Members[b.members[i]]
-	native.Revision, native.KeysOnly = b.snaps[i].Lo, b.shown < detailValues && !native.CountOnly
+	memberReq.Revision, memberReq.KeysOnly = b.snaps[i].Lo, b.baseDetail < detailValues && !memberReq.CountOnly
 	read := m.RangeAt
-	if len(native.RangeEnd) == 0 {
+	if len(memberReq.RangeEnd) == 0 {
 		read = m.ReadPoint
 	}
-	resp, err := member.WhenBack(ctx, b.reader.cfg.Life, func() (*pb.RangeResponse, error) { return read(ctx, native) })
+	resp, err := member.RetryRead(ctx, b.reader.cfg.Stopper, func() (*pb.RangeResponse, error) { return read(ctx, memberReq) })
 	if err != nil {
 		return nil, err
 	}
 	for _, kv := range resp.Kvs {
-		if native.KeysOnly {
+		if memberReq.KeysOnly {
 			setUnread(kv)
 		} else if err := format.ToUser(kv); err != nil {
-			return nil, m.Foreign(kv.Key)
+			return nil, m.ReportForeign(kv.Key)
 		}
 	}
 	return resp, nil
@@ -136,8 +136,8 @@ func (b *bases) readBase(ctx context.Context, native *pb.RangeRequest, i int) (*
 // complete fetches the headers or values that the selected pairs lack.
 // contiguous means that the pairs are all or most of the keys between the first
 // and the last.
-func (b *bases) complete(ctx context.Context, kvs []*mvccpb.KeyValue, together bool) error {
-	if b.answered > b.shown {
+func (b *baseReader) complete(ctx context.Context, kvs []*mvccpb.KeyValue, contiguous bool) error {
+	if b.resultDetail > b.baseDetail {
 		parts := make([][]*mvccpb.KeyValue, len(b.members))
 		for _, kv := range kvs {
 			i := slices.Index(b.members, b.reader.cfg.Ring.MemberOf(kv.Key))
@@ -148,29 +148,29 @@ func (b *bases) complete(ctx context.Context, kvs []*mvccpb.KeyValue, together b
 		}
 		err := syncutil.FanOut(ctx, len(parts), func(ctx context.Context, i int) error {
 			slices.SortFunc(parts[i], func(x, y *mvccpb.KeyValue) int { return bytes.Compare(x.Key, y.Key) })
-			return b.completeOf(ctx, i, parts[i], b.answered, together)
+			return b.completeMember(ctx, i, parts[i], b.resultDetail, contiguous)
 		})
 		if err != nil {
 			return err
 		}
 	}
-	dropMarks(kvs)
+	clearUnread(kvs)
 	return nil
 }
 
 // clearUnread removes the unread marker from the pairs.
-func dropMarks(kvs []*mvccpb.KeyValue) {
+func clearUnread(kvs []*mvccpb.KeyValue) {
 	for _, kv := range kvs {
-		if unreadPairs(kv) {
+		if isUnread(kv) {
 			kv.Value = nil
 		}
 	}
 }
 
 const (
-	headsAtOnce    = 256 // keys in one request that completes pairs
-	headRequests   = 3   // concurrent requests of that kind
-	cacheShareLent = 2   // a list may fill at most 1/n of the cache
+	maxKeysPerFetch     = 256 // keys in one request that completes pairs
+	maxFetchesPerMember = 3   // concurrent requests of that kind
+	cacheFillDivisor    = 2   // a list may fill at most 1/n of the cache
 )
 
 // completeMember raises one member's unread pairs, which are in key order, to
@@ -178,15 +178,15 @@ const (
 // has the same member revision, since a member revision never changes. All
 // other pairs are read with their values. If contiguous is set, adjacent pairs
 // are read as ranges.
-func (b *bases) completeOf(ctx context.Context, i int, kvs []*mvccpb.KeyValue, level detail, together bool) error {
+func (b *baseReader) completeMember(ctx context.Context, i int, kvs []*mvccpb.KeyValue, level detail, contiguous bool) error {
 	var runs [][]*mvccpb.KeyValue
 	missing := 0
 	for j, joined := 0, false; j < len(kvs); j++ {
-		if !unreadPairs(kvs[j]) || level == detailHeaders && b.reader.KnownHead(kvs[j]) {
+		if !isUnread(kvs[j]) || level == detailHeaders && b.reader.FillHeaderFromCache(kvs[j]) {
 			joined = false
 			continue
 		}
-		if last := len(runs) - 1; joined && together && len(runs[last]) < headsAtOnce {
+		if last := len(runs) - 1; joined && contiguous && len(runs[last]) < maxKeysPerFetch {
 			runs[last] = kvs[j-len(runs[last]) : j+1]
 		} else {
 			runs = append(runs, kvs[j:j+1])
@@ -194,12 +194,12 @@ func (b *bases) completeOf(ctx context.Context, i int, kvs []*mvccpb.KeyValue, l
 		missing++
 		joined = true
 	}
-	learn := b.fresh && missing <= b.reader.cfg.CacheEntries/cacheShareLent
+	learn := b.fresh && missing <= b.reader.cfg.CacheEntries/cacheFillDivisor
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(headRequests)
+	g.SetLimit(maxFetchesPerMember)
 	for len(runs) > 0 {
 		n, keys := 1, len(runs[0])
-		for n < min(len(runs), b.reader.cfg.MaxTxnOps) && keys+len(runs[n]) <= headsAtOnce {
+		for n < min(len(runs), b.reader.cfg.MaxTxnOps) && keys+len(runs[n]) <= maxKeysPerFetch {
 			keys += len(runs[n])
 			n++
 		}
@@ -213,9 +213,9 @@ func (b *bases) completeOf(ctx context.Context, i int, kvs []*mvccpb.KeyValue, l
 // FillHeaderFromCache converts a pair's revisions, version and lease to the
 // user's view if the cache has its header, and reports whether it did. kv must
 // hold the member's own revisions and version.
-func (r *Reader) KnownHead(kv *mvccpb.KeyValue) bool {
+func (r *Reader) FillHeaderFromCache(kv *mvccpb.KeyValue) bool {
 	s, ok := r.cfg.Cache.Get(kv.Key)
-	if !ok || s.NativeMod != kv.ModRevision || s.NativeCreate != kv.CreateRevision {
+	if !ok || s.MemberMod != kv.ModRevision || s.MemberCreate != kv.CreateRevision {
 		return false
 	}
 	kv.ModRevision, kv.CreateRevision, kv.Version, kv.Lease = s.Stamp, s.Create, kv.Version+s.VersionBase, s.Lease
@@ -223,7 +223,7 @@ func (r *Reader) KnownHead(kv *mvccpb.KeyValue) bool {
 }
 
 // readPairs fetches runs of pairs at the member's base revision.
-func (b *bases) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyValue, level detail, learn bool) error {
+func (b *baseReader) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyValue, level detail, learn bool) error {
 	m := b.reader.cfg.Members[b.members[i]]
 	reqs := make([]*pb.RangeRequest, len(runs))
 	for j, run := range runs {
@@ -232,7 +232,7 @@ func (b *bases) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyValue,
 			reqs[j].RangeEnd = append(slices.Clip(last), 0)
 		}
 	}
-	resps, err := member.WhenBack(ctx, b.reader.cfg.Life, func() ([]*pb.RangeResponse, error) { return m.RangesAt(ctx, reqs) })
+	resps, err := member.RetryRead(ctx, b.reader.cfg.Stopper, func() ([]*pb.RangeResponse, error) { return m.RangesAt(ctx, reqs) })
 	if err != nil {
 		return err
 	}
@@ -247,7 +247,7 @@ func (b *bases) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyValue,
 				return fmt.Errorf("%w: member %s does not have key %q", errOverlap, m.Name, kv.Key)
 			}
 			if b.fill(kv, found[0], level, learn) != nil {
-				return m.Foreign(kv.Key)
+				return m.ReportForeign(kv.Key)
 			}
 		}
 	}
@@ -255,7 +255,7 @@ func (b *bases) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyValue,
 }
 
 // fill completes kv from the pair that its member stores.
-func (b *bases) fill(kv, stored *mvccpb.KeyValue, level detail, learn bool) error {
+func (b *baseReader) fill(kv, stored *mvccpb.KeyValue, level detail, learn bool) error {
 	h, value, err := format.ParseHeader(stored.Value)
 	if err != nil {
 		return err
@@ -268,7 +268,7 @@ func (b *bases) fill(kv, stored *mvccpb.KeyValue, level detail, learn bool) erro
 	}
 	if learn {
 		b.reader.cfg.Cache.Learn(kv.Key, member.KeyState{
-			NativeMod: stored.ModRevision, NativeCreate: stored.CreateRevision, Stamp: h.Stamp, Create: h.Create, Version: kv.Version, Lease: h.Lease,
+			MemberMod: stored.ModRevision, MemberCreate: stored.CreateRevision, Stamp: h.Stamp, Create: h.Create, Version: kv.Version, Lease: h.Lease,
 			VersionBase: h.VersionBase,
 		})
 	}

@@ -132,7 +132,7 @@ func TestReadsBesideWritesAnswerWhatHasLanded(t *testing.T) {
 func TestReadsBesideWritesKnowOthers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, gate := w.Key(1, 0), &fakemeta.Gate{}
-		other := w.OpenApart(gate)
+		other := w.OpenWithGate(gate)
 		thaw := gate.Freeze(writes("others"))
 		landed := make(chan error, 1)
 		go func() {

@@ -20,17 +20,17 @@ const (
 // page identifies the remainder of a list after a page. A closed revision never
 // changes, so any caller can continue the list.
 type page struct {
-	f        *feed.Feed
-	at       int64
-	key, end string
-	members  int // the remainder may span fewer members than the list
-	shown    detail
+	f          *feed.Feed
+	at         int64
+	key, end   string
+	members    int // the remainder may span fewer members than the list
+	baseDetail detail
 }
 
 // bookmark holds a list's position and the keys that were read beyond it.
 type bookmark struct {
 	next   page
-	pieces *pager
+	pager  *pager
 	snaps  []mergedlog.MemberSnapshot
 	expiry *time.Timer
 }
@@ -46,7 +46,7 @@ type bookmarks struct {
 
 // save keeps b for bookmarkTTL. If necessary it evicts the oldest bookmark,
 // whose list was most likely abandoned.
-func (bs *bookmarks) leave(b bookmark) {
+func (bs *bookmarks) save(b bookmark) {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
 	if len(bs.all) == maxBookmarks {

@@ -19,7 +19,7 @@ import (
 //
 // Without this route, a get waits for every write in flight, which costs the
 // "get and update" rows of tests/bench about a sixth of their throughput.
-func (r *Reader) readBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, n clock.Count, closed int64) (*pb.RangeResponse, error) {
+func (r *Reader) fastGet(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, n clock.Count, closed int64) (*pb.RangeResponse, error) {
 	// The clock was read first, so any write queued after this check gets a
 	// higher stamp.
 	unsure, quiet := r.cfg.Commit.Quiet(req.Key)
@@ -27,17 +27,17 @@ func (r *Reader) readBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb
 		return nil, nil
 	}
 	m := r.cfg.Members[r.cfg.Ring.MemberOf(req.Key)]
-	g, err := m.Glance(ctx, req.Key, r.slotToRead(req.Key, closed))
+	g, err := m.Inspect(ctx, req.Key, r.slotToRead(req.Key, closed))
 	if err != nil || g.Epoch != n.Epoch {
 		return nil, nil //nolint:nilerr // the general route waits for the member
 	}
 	// The member is still in the same epoch, so the hold was not revoked. Every
 	// write acknowledged before the call is therefore at or below n.Now.
-	if resp := glimpse(g, req, n.Now); resp != nil && r.shown(ctx, f, n) {
-		r.cfg.Feeds.Tell(n.Now)
-		return r.headed(resp, n.Now), nil
+	if resp := responseFromRead(g, req, n.Now); resp != nil && r.waitStampSeen(ctx, f, n) {
+		r.cfg.Feeds.RecordReturned(n.Now)
+		return r.withHeader(resp, n.Now), nil
 	}
-	return r.readFrom(ctx, f, ns, req, n.Now, n.Epoch)
+	return r.readWhenClosed(ctx, f, ns, req, n.Now, n.Epoch)
 }
 
 // slotToRead returns the key's slot, or member.NoSlot if the get probably does
@@ -45,7 +45,7 @@ func (r *Reader) readBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb
 // transactions have no unapplied parts, and an existing key carries its own
 // stamp.
 func (r *Reader) slotToRead(key []byte, closed int64) int {
-	if s, _ := r.cfg.Cache.PeekOverwritten(key); s.NativeCreate != 0 && closed >= r.cfg.Commit.Crossed() {
+	if s, _ := r.cfg.Cache.PeekOverwritten(key); s.MemberCreate != 0 && closed >= r.cfg.Commit.MaxCrossStamp() {
 		return member.NoSlot
 	}
 	return r.cfg.Ring.Slot(key)
@@ -54,7 +54,7 @@ func (r *Reader) slotToRead(key []byte, closed int64) int {
 // responseFromRead returns the key's state at rev, based on g. It returns nil
 // if the key may have changed after rev, or a part of a transaction may be
 // unapplied.
-func glimpse(g *member.Glance, req *pb.RangeRequest, rev int64) *pb.RangeResponse {
+func responseFromRead(g *member.Inspection, req *pb.RangeRequest, rev int64) *pb.RangeResponse {
 	if g.SeenAbove(rev) || len(g.Lock) > 0 {
 		return nil
 	}
@@ -65,11 +65,11 @@ func glimpse(g *member.Glance, req *pb.RangeRequest, rev int64) *pb.RangeRespons
 // allocated stamp or a later one, and reports whether that happened in the same
 // epoch. If the stamp never reached a member, other processes could read a
 // lower revision, and the next epoch would allocate the stamp again.
-func (r *Reader) shown(ctx context.Context, f *feed.Feed, n clock.Count) bool {
+func (r *Reader) waitStampSeen(ctx context.Context, f *feed.Feed, n clock.Count) bool {
 	if f.Log.Highest() < n.Now { // avoid the timer if possible
-		waiting, cancel := context.WithTimeout(ctx, lookAgain)
+		waiting, cancel := context.WithTimeout(ctx, minClockRecheck)
 		defer cancel()
-		if f.Log.WaitShown(waiting, n.Now) != nil {
+		if f.Log.WaitHighest(waiting, n.Now) != nil {
 			return false
 		}
 	}

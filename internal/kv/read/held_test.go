@@ -301,8 +301,8 @@ func TestARefusalThatNoMemberAnsweredProvesNothing(t *testing.T) {
 // TestAKnownHeadHasTheVersion: also that of a key which was brought here from another etcd.
 func TestAKnownHeadHasTheVersion(t *testing.T) {
 	key, cache := []byte("imported"), member.NewStateCache(10)
-	cache.Learn(key, member.KeyState{NativeMod: 9, NativeCreate: 7, Stamp: 90, Create: 70, Version: 6, VersionBase: 4, Lease: 5})
+	cache.Learn(key, member.KeyState{MemberMod: 9, MemberCreate: 7, Stamp: 90, Create: 70, Version: 6, VersionBase: 4, Lease: 5})
 	kv := &mvccpb.KeyValue{Key: key, ModRevision: 9, CreateRevision: 7, Version: 2}
-	require.True(t, read.New(read.Config{Cache: cache}).KnownHead(kv))
+	require.True(t, read.New(read.Config{Cache: cache}).FillHeaderFromCache(kv))
 	require.Equal(t, &mvccpb.KeyValue{Key: key, ModRevision: 90, CreateRevision: 70, Version: 6, Lease: 5}, kv)
 }

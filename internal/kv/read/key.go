@@ -12,7 +12,7 @@ import (
 )
 
 // withHeader sets the header of resp, with revision rev.
-func (r *Reader) headed(resp *pb.RangeResponse, rev int64) *pb.RangeResponse {
+func (r *Reader) withHeader(resp *pb.RangeResponse, rev int64) *pb.RangeResponse {
 	resp.Header = r.cfg.Feeds.Header()
 	resp.Header.Revision = rev
 	return resp
@@ -26,8 +26,8 @@ const speculationCooldown = 32
 // only place that chooses the route. A fast route returns (nil, nil) if it
 // cannot prove its result; the read then takes the general route, which reads
 // the clock and waits for that revision to close.
-func (r *Reader) readPresent(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
-	ns := r.needsOf(keyspace.RangeOf(req.Key, req.RangeEnd))
+func (r *Reader) readCurrent(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
+	ns := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
 	count, held := r.cfg.Clock.Counted()
 	closed := ns.closed(f)
 	singleKey := len(req.RangeEnd) == 0
@@ -37,8 +37,8 @@ func (r *Reader) readPresent(ctx context.Context, f *feed.Feed, req *pb.RangeReq
 	case plainGet && idle:
 		resp, err = r.readHeld(ctx, f, ns, req, count.Epoch, closed)
 	case plainGet && held:
-		resp, err = r.readBeside(ctx, f, ns, req, count, closed)
-	case idle, singleKey && closed >= r.cfg.Feeds.Told() && !r.speculation.Skip():
+		resp, err = r.fastGet(ctx, f, ns, req, count, closed)
+	case idle, singleKey && closed >= r.cfg.Feeds.Returned() && !r.speculation.Skip():
 		return r.readSpeculatively(ctx, f, ns, req, closed)
 	}
 	if resp != nil || err != nil {
@@ -48,15 +48,15 @@ func (r *Reader) readPresent(ctx context.Context, f *feed.Feed, req *pb.RangeReq
 	if err != nil {
 		return nil, err
 	}
-	return r.readFrom(ctx, f, ns, req, target, epoch)
+	return r.readWhenClosed(ctx, f, ns, req, target, epoch)
 }
 
 // readSpeculatively reads at a closed revision while the clock is being read.
 // If the clock turns out to be higher, the result may miss an acknowledged
 // write, so it reads again at the clock's revision.
-func (r *Reader) readSpeculatively(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, closed int64) (*pb.RangeResponse, error) {
+func (r *Reader) readSpeculatively(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, closed int64) (*pb.RangeResponse, error) {
 	reading := r.cfg.Clock.StartRead(ctx)
-	resp, _ := r.rangeAt(ctx, f, req, moment{at: closed}) // readWhenClosed reports a persistent error
+	resp, _ := r.rangeAt(ctx, f, req, readPoint{at: closed}) // readWhenClosed reports a persistent error
 	target, epoch, err := reading.Wait(ctx)
 	switch {
 	case err != nil:
@@ -64,24 +64,24 @@ func (r *Reader) readSpeculatively(ctx context.Context, f *feed.Feed, ns needs, 
 	case target > closed:
 		r.speculation.Fail()
 	case resp != nil:
-		r.cfg.Feeds.Tell(closed)
-		return r.headed(resp, closed), nil
+		r.cfg.Feeds.RecordReturned(closed)
+		return r.withHeader(resp, closed), nil
 	}
-	return r.readFrom(ctx, f, ns, req, target, epoch)
+	return r.readWhenClosed(ctx, f, ns, req, target, epoch)
 }
 
 // readWhenClosed waits until target, a reading of the clock in epoch, is closed
 // for ns, and then serves the read.
-func (r *Reader) readFrom(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, target, epoch int64) (*pb.RangeResponse, error) {
-	at, err := r.reach(ctx, f, ns, target, epoch)
+func (r *Reader) readWhenClosed(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, target, epoch int64) (*pb.RangeResponse, error) {
+	at, err := r.waitClosed(ctx, f, ns, target, epoch)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := r.rangeAt(ctx, f, req, moment{at: at})
+	resp, err := r.rangeAt(ctx, f, req, readPoint{at: at})
 	if err != nil {
 		return nil, err
 	}
-	return r.headed(resp, at), nil
+	return r.withHeader(resp, at), nil
 }
 
 // readHeld serves a linearizable get with one request while this process holds
@@ -89,9 +89,9 @@ func (r *Reader) readFrom(ctx context.Context, f *feed.Feed, ns needs, req *pb.R
 // every acknowledged write, and the member's response and stream prove that it
 // was not revoked. readHeld returns (nil, nil) if the proof fails, and the
 // caller then takes the general route.
-func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest, epoch, at int64) (*pb.RangeResponse, error) {
+func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, epoch, at int64) (*pb.RangeResponse, error) {
 	m := r.cfg.Members[ns[0].members[0]]
-	found, err := m.ReadPresent(ctx, &pb.RangeRequest{Key: req.Key})
+	found, err := m.ReadLinearizable(ctx, &pb.RangeRequest{Key: req.Key})
 	if err != nil {
 		return nil, nil //nolint:nilerr // the general route waits for the member
 	}
@@ -101,16 +101,16 @@ func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns needs, req *pb.R
 		return nil, nil
 	}
 	resp := asOf(req, found, at)
-	if resp == nil || len(found.Kvs) == 0 && !r.last(at) { // it may have changed after at
-		if resp, err = r.rangeAt(ctx, f, req, moment{at: at}); err != nil {
+	if resp == nil || len(found.Kvs) == 0 && !r.isLastStamp(at) { // it may have changed after at
+		if resp, err = r.rangeAt(ctx, f, req, readPoint{at: at}); err != nil {
 			return nil, err
 		}
 	}
 	if f.Log.Epoch() != epoch {
 		return nil, nil
 	}
-	r.cfg.Feeds.Tell(at)
-	return r.headed(resp, at), nil
+	r.cfg.Feeds.RecordReturned(at)
+	return r.withHeader(resp, at), nil
 }
 
 // streamLag limits how long a get waits for the stream that proves the held
@@ -130,7 +130,7 @@ func (r *Reader) streamReaches(ctx context.Context, f *feed.Feed, member int, re
 
 // isLastStamp reports whether this process holds the clock and has allocated no
 // stamp above rev.
-func (r *Reader) last(rev int64) bool {
+func (r *Reader) isLastStamp(rev int64) bool {
 	n, held := r.cfg.Clock.Counted()
 	return held && n.Now <= rev
 }

@@ -14,16 +14,16 @@ import (
 )
 
 // readPoint is the state at which a range is read.
-type moment struct {
+type readPoint struct {
 	at  int64              // a revision that is closed for the range
 	own []*mergedlog.Event // earlier writes of the transaction at revision at+1
 }
 
 // rangeAt reads the snapshot at a readPoint. It ignores the request's own
 // revision, and the response has no header.
-func (r *Reader) rangeAt(ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when moment) (*pb.RangeResponse, error) {
-	shown, answered := details(req)
-	resp, err := r.pairsAt(ctx, f, req, when, shown, answered)
+func (r *Reader) rangeAt(ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when readPoint) (*pb.RangeResponse, error) {
+	baseDetail, resultDetail := details(req)
+	resp, err := r.pairsAt(ctx, f, req, when, baseDetail, resultDetail)
 	if err == nil && req.KeysOnly {
 		stripPairs(resp.Kvs, req.SortTarget)
 	}
@@ -33,7 +33,7 @@ func (r *Reader) rangeAt(ctx context.Context, f *feed.Feed, req *pb.RangeRequest
 // pairsAt is rangeAt with explicit levels of detail. The pairs have at least
 // resultDetail, and KeysOnly is not applied.
 func (r *Reader) pairsAt(
-	ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when moment, shown, answered detail,
+	ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when readPoint, baseDetail, resultDetail detail,
 ) (*pb.RangeResponse, error) {
 	key, end, empty := req.Key, req.RangeEnd, false
 	if len(end) > 0 {
@@ -42,14 +42,14 @@ func (r *Reader) pairsAt(
 	if empty {
 		return selectPairs(req, nil)
 	}
-	if len(end) == 0 && !req.CountOnly && (answered == detailValues || !r.cfg.Cache.Has(key)) {
-		shown, answered = detailValues, detailValues // cheaper than a second request
+	if len(end) == 0 && !req.CountOnly && (resultDetail == detailValues || !r.cfg.Cache.Has(key)) {
+		baseDetail, resultDetail = detailValues, detailValues // cheaper than a second request
 	}
-	native := rangeCopy(req, key, end)
-	b := r.newBases(f, r.cfg.Ring.MembersOf(key, end), when, shown, answered)
+	memberReq := rangeCopy(req, key, end)
+	b := r.newBaseReader(f, r.cfg.Ring.MembersOf(key, end), when, baseDetail, resultDetail)
 	for try := 1; ; try++ {
-		resp, err := b.read(ctx, native, when.own)
-		again, err := r.behind(ctx, f, b.members, when.at, try, err)
+		resp, err := b.read(ctx, memberReq, when.own)
+		again, err := r.retryAfterCompaction(ctx, f, b.members, when.at, try, err)
 		if !again {
 			return resp, f.OrEnd(err)
 		}
@@ -58,7 +58,7 @@ func (r *Reader) pairsAt(
 
 // maxCompactedAttempts limits the attempts of a read that keeps losing to
 // compactions by other processes.
-const behindTries = 3
+const maxCompactedAttempts = 3
 
 // retryAfterCompaction reports whether to retry a read that failed with err. It
 // does so if a member returned ErrCompacted although the meta cluster has not
@@ -67,11 +67,11 @@ const behindTries = 3
 // before this process has seen it. The function waits for the log to catch up
 // before it returns true. Otherwise it returns err, or the error that prevented
 // the check.
-func (r *Reader) behind(ctx context.Context, f *feed.Feed, members []int, at int64, try int, err error) (again bool, _ error) {
-	if !errors.Is(err, rpctypes.ErrGRPCCompacted) || try == behindTries {
+func (r *Reader) retryAfterCompaction(ctx context.Context, f *feed.Feed, members []int, at int64, try int, err error) (again bool, _ error) {
+	if !errors.Is(err, rpctypes.ErrGRPCCompacted) || try == maxCompactedAttempts {
 		return false, err
 	}
-	ctx, cancel := r.cfg.Life.WithContext(ctx)
+	ctx, cancel := r.cfg.Stopper.WithContext(ctx)
 	defer cancel()
 	if err := r.catchUp(ctx); err != nil {
 		return false, err
@@ -80,7 +80,7 @@ func (r *Reader) behind(ctx context.Context, f *feed.Feed, members []int, at int
 		return false, err
 	}
 	for _, i := range members {
-		rev, err := member.WhenBack(ctx, r.cfg.Life, func() (int64, error) { return r.cfg.Members[i].Revision(ctx) })
+		rev, err := member.RetryRead(ctx, r.cfg.Stopper, func() (int64, error) { return r.cfg.Members[i].Revision(ctx) })
 		if err == nil {
 			err = f.Log.WaitReached(ctx, i, rev)
 		}

@@ -16,7 +16,7 @@ import (
 
 // Config holds the dependencies of a Reader. It must not change.
 type Config struct {
-	Life        *syncutil.Stopper
+	Stopper     *syncutil.Stopper
 	Feeds       *feed.Current
 	Members     []*member.Member
 	CompactedOn *member.Member // the member that keeps the compacted record
@@ -63,7 +63,7 @@ func (r *Reader) Stream(ctx context.Context, req *pb.RangeRequest, send func(*pb
 		}
 		err := st.run(ctx, f)
 		// Once a chunk is sent, the stream cannot move to a newer revision.
-		return Asked(err, req.Revision > 0 || st.sent > 0)
+		return WrapIfRequested(err, req.Revision > 0 || st.sent > 0)
 	})
 }
 
@@ -71,7 +71,7 @@ func (r *Reader) Stream(ctx context.Context, req *pb.RangeRequest, send func(*pb
 // call, by any process.
 func (r *Reader) Revision(ctx context.Context) (rev int64, err error) {
 	err = r.Serve(ctx, func(f *feed.Feed) error {
-		rev, err = r.linearize(ctx, f, r.everything())
+		rev, err = r.linearize(ctx, f, r.allKeys())
 		return err
 	})
 	return rev, err
@@ -80,7 +80,7 @@ func (r *Reader) Revision(ctx context.Context) (rev int64, err error) {
 // read serves a validated range request from one snapshot.
 func (r *Reader) read(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if !req.Serializable && req.Revision <= 0 {
-		return r.readPresent(ctx, f, req)
+		return r.readCurrent(ctx, f, req)
 	}
 	when, header, err := r.readRevision(ctx, f, req)
 	if err != nil {
@@ -88,28 +88,28 @@ func (r *Reader) read(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (
 	}
 	resp, err := r.rangeAt(ctx, f, req, when)
 	if err != nil {
-		return nil, Asked(err, req.Revision > 0)
+		return nil, WrapIfRequested(err, req.Revision > 0)
 	}
 	rev, err := header(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return r.headed(resp, rev), nil
+	return r.withHeader(resp, rev), nil
 }
 
 // RequestedRevisionError wraps an error about a revision that the request
 // named. Such an error goes to the caller, because it does not mean that this
 // process is behind.
-type AskedError struct{ error }
+type RequestedRevisionError struct{ error }
 
 // Unwrap returns etcd's error.
-func (e AskedError) Unwrap() error { return e.error }
+func (e RequestedRevisionError) Unwrap() error { return e.error }
 
 // WrapIfRequested wraps a non-nil err in RequestedRevisionError if named is
 // true.
-func Asked(err error, named bool) error {
+func WrapIfRequested(err error, named bool) error {
 	if err == nil || !named {
 		return err
 	}
-	return AskedError{err}
+	return RequestedRevisionError{err}
 }

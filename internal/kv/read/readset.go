@@ -14,15 +14,15 @@ import (
 
 // readSet lists the ranges that a response depends on. A read waits only until
 // these are closed, so an unavailable member delays only reads of its own keys.
-type needs []need
+type readSet []memberRange
 
-type need struct {
+type memberRange struct {
 	keys    keyspace.Range
 	members []int
 }
 
 // readSetOf returns the read set of the ranges, without reserved keys.
-func (r *Reader) needsOf(ranges ...keyspace.Range) (ns needs) {
+func (r *Reader) readSetOf(ranges ...keyspace.Range) (ns readSet) {
 	for _, k := range ranges {
 		if len(k.End) > 0 {
 			var empty bool
@@ -30,24 +30,24 @@ func (r *Reader) needsOf(ranges ...keyspace.Range) (ns needs) {
 				continue
 			}
 		}
-		ns = append(ns, need{k, r.cfg.Ring.MembersOf(k.Key, k.End)})
+		ns = append(ns, memberRange{k, r.cfg.Ring.MembersOf(k.Key, k.End)})
 	}
 	return ns
 }
 
 // MembersOf returns the members that may hold user keys in an etcd range.
 func (r *Reader) MembersOf(key, end []byte) []int {
-	for _, n := range r.needsOf(keyspace.RangeOf(key, end)) {
+	for _, n := range r.readSetOf(keyspace.RangeOf(key, end)) {
 		return n.members
 	}
 	return nil
 }
 
 // allKeys returns the read set of the whole keyspace.
-func (r *Reader) everything() needs { return r.needsOf(keyspace.From([]byte{0})) }
+func (r *Reader) allKeys() readSet { return r.readSetOf(keyspace.From([]byte{0})) }
 
 // readSetOfPlan returns the read set of all branches of a transaction.
-func (r *Reader) needsOfPlan(plan *translate.Plan) needs {
+func (r *Reader) readSetOfPlan(plan *translate.Plan) readSet {
 	var ranges []keyspace.Range
 	for _, k := range plan.Keys {
 		ranges = append(ranges, keyspace.Range{Key: k})
@@ -55,7 +55,7 @@ func (r *Reader) needsOfPlan(plan *translate.Plan) needs {
 	for _, span := range slices.Concat(plan.Compared, plan.Deleted) {
 		ranges = append(ranges, keyspace.RangeOf(span.Key, span.End))
 	}
-	return r.needsOf(append(ranges, rangesIn(plan.Req)...)...)
+	return r.readSetOf(append(ranges, rangesIn(plan.Req)...)...)
 }
 
 // rangesIn returns the ranges that any branch of a transaction reads.
@@ -72,7 +72,7 @@ func rangesIn(txn *pb.TxnRequest) (ranges []keyspace.Range) {
 }
 
 // readSetOfRun returns the read set of the steps of a run.
-func (r *Reader) needsOfRun(run *translate.Run) needs {
+func (r *Reader) readSetOfRun(run *translate.Run) readSet {
 	var ranges []keyspace.Range
 	for _, s := range run.Steps {
 		switch {
@@ -84,11 +84,11 @@ func (r *Reader) needsOfRun(run *translate.Run) needs {
 			ranges = append(ranges, keyspace.RangeOf(s.Delete.Key, s.Delete.RangeEnd))
 		}
 	}
-	return r.needsOf(ranges...)
+	return r.readSetOf(ranges...)
 }
 
 // closed returns the highest revision that is closed for all ranges.
-func (ns needs) closed(f *feed.Feed) int64 {
+func (ns readSet) closed(f *feed.Feed) int64 {
 	rev := int64(0)
 	for i, n := range ns {
 		if at := f.Log.ClosedFor(n.members, n.keys.Key, n.keys.End); i == 0 || at < rev {
@@ -100,7 +100,7 @@ func (ns needs) closed(f *feed.Feed) int64 {
 
 // wait blocks until rev, which was allocated in epoch or earlier, is closed for
 // all ranges.
-func (ns needs) wait(ctx context.Context, f *feed.Feed, rev, epoch int64) error {
+func (ns readSet) wait(ctx context.Context, f *feed.Feed, rev, epoch int64) error {
 	if ns.closed(f) >= rev {
 		return nil
 	}
@@ -117,7 +117,7 @@ func (ns needs) wait(ctx context.Context, f *feed.Feed, rev, epoch int64) error 
 // ns is empty, it still waits until one member has seen rev. Otherwise a
 // process that derives the revision from the members could later return a lower
 // one.
-func (r *Reader) await(ctx context.Context, f *feed.Feed, ns needs, rev, epoch int64) error {
+func (r *Reader) await(ctx context.Context, f *feed.Feed, ns readSet, rev, epoch int64) error {
 	if len(ns) > 0 || f.Log.Closed() >= rev {
 		return ns.wait(ctx, f, rev, epoch)
 	}
@@ -139,6 +139,6 @@ func (r *Reader) await(ctx context.Context, f *feed.Feed, ns needs, rev, epoch i
 
 // timedOut reports whether err is the timeout of an inner wait while ctx is
 // still live.
-func unfinished(ctx context.Context, err error) bool {
+func timedOut(ctx context.Context, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded)
 }

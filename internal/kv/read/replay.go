@@ -16,9 +16,9 @@ import (
 
 // RespondCommitted builds the response of a transaction that committed at
 // stamp, and records stamp as returned.
-func (r *Reader) Landed(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse {
-	resp := plan.Answer(run, stamp, true, results)
-	resp.Header = r.cfg.Feeds.TellHeader(stamp)
+func (r *Reader) RespondCommitted(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse {
+	resp := plan.Response(run, stamp, true, results)
+	resp.Header = r.cfg.Feeds.HeaderAt(stamp)
 	return resp
 }
 
@@ -38,9 +38,9 @@ func (r *Reader) Replay(ctx context.Context, run *translate.Run, stamp int64) ([
 			return out, nil
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case r.cfg.Life.Stopped():
-			return nil, r.cfg.Life.Cause()
-		case f.Over(): // compaction overtook the log; wait for the next feed
+		case r.cfg.Stopper.Stopped():
+			return nil, r.cfg.Stopper.Cause()
+		case f.Ended(): // compaction overtook the log; wait for the next feed
 			continue
 		}
 		return nil, fmt.Errorf("%w: it took effect at revision %d, but its response could not be read: %s", commit.ErrUnknown, stamp, err.Error())
@@ -48,7 +48,7 @@ func (r *Reader) Replay(ctx context.Context, run *translate.Run, stamp int64) ([
 }
 
 func (r *Reader) replayOn(ctx context.Context, f *feed.Feed, run *translate.Run, stamp int64) ([]translate.Result, error) {
-	if err := r.needsOfRun(run).wait(ctx, f, stamp, r.cfg.Clock.Epoch()); err != nil {
+	if err := r.readSetOfRun(run).wait(ctx, f, stamp, r.cfg.Clock.Epoch()); err != nil {
 		return nil, err
 	}
 	rp := &replay{reader: r, f: f, stamp: stamp, byKey: map[string][]*mergedlog.Event{}}
@@ -57,7 +57,7 @@ func (r *Reader) replayOn(ctx context.Context, f *feed.Feed, run *translate.Run,
 	}
 	out := make([]translate.Result, len(run.Steps))
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(readsAtOnce)
+	g.SetLimit(maxConcurrentReads)
 	for i, s := range run.Steps {
 		if s.Range != nil {
 			own := rp.ownIn(s.Range) // later writes are appended beyond this slice
@@ -92,11 +92,11 @@ type replay struct {
 func (p *replay) readBefore(ctx context.Context, steps []translate.Step) error {
 	found := make([][]*mvccpb.KeyValue, len(steps))
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(readsAtOnce)
+	g.SetLimit(maxConcurrentReads)
 	for i, s := range steps {
 		if key := writtenKey(s); key != nil {
 			g.Go(func() error {
-				resp, err := p.reader.rangeAt(gctx, p.f, &pb.RangeRequest{Key: key}, moment{at: p.stamp - 1})
+				resp, err := p.reader.rangeAt(gctx, p.f, &pb.RangeRequest{Key: key}, readPoint{at: p.stamp - 1})
 				found[i] = resp.GetKvs()
 				return err
 			})
@@ -128,9 +128,9 @@ func writtenKey(s translate.Step) []byte {
 // it.
 func (p *replay) read(ctx context.Context, req *pb.RangeRequest, own []*mergedlog.Event) (*pb.RangeResponse, error) {
 	if req.Revision > 0 { // other values were validated and mean the current revision
-		return p.reader.rangeAt(ctx, p.f, req, moment{at: req.Revision})
+		return p.reader.rangeAt(ctx, p.f, req, readPoint{at: req.Revision})
 	}
-	return p.reader.rangeAt(ctx, p.f, req, moment{at: p.stamp - 1, own: own})
+	return p.reader.rangeAt(ctx, p.f, req, readPoint{at: p.stamp - 1, own: own})
 }
 
 // ownIn returns the transaction's writes so far that may be in the range.
@@ -142,18 +142,18 @@ func (p *replay) ownIn(req *pb.RangeRequest) []*mergedlog.Event {
 }
 
 // prevPairs returns the pairs that a write step replaces or deletes.
-func (p *replay) found(ctx context.Context, req *pb.RangeRequest, needs detail) ([]*mvccpb.KeyValue, error) {
+func (p *replay) prevPairs(ctx context.Context, req *pb.RangeRequest, needs detail) ([]*mvccpb.KeyValue, error) {
 	own := p.ownIn(req)
 	if len(req.RangeEnd) == 0 && len(own) == 0 {
 		return p.before[string(req.Key)], nil
 	}
-	resp, err := p.reader.pairsAt(ctx, p.f, req, moment{at: p.stamp - 1, own: own}, needs, needs)
+	resp, err := p.reader.pairsAt(ctx, p.f, req, readPoint{at: p.stamp - 1, own: own}, needs, needs)
 	return resp.GetKvs(), err
 }
 
 func (p *replay) write(ctx context.Context, s translate.Step) (translate.Result, error) {
 	if s.Put != nil {
-		prev, err := p.found(ctx, &pb.RangeRequest{Key: s.Put.Key}, detailValues)
+		prev, err := p.prevPairs(ctx, &pb.RangeRequest{Key: s.Put.Key}, detailValues)
 		if err != nil {
 			return translate.Result{}, err
 		}
@@ -164,12 +164,12 @@ func (p *replay) write(ctx context.Context, s translate.Step) (translate.Result,
 	if s.Delete.PrevKv {
 		needs = detailValues
 	}
-	prev, err := p.found(ctx, &pb.RangeRequest{Key: s.Delete.Key, RangeEnd: s.Delete.RangeEnd}, needs)
+	prev, err := p.prevPairs(ctx, &pb.RangeRequest{Key: s.Delete.Key, RangeEnd: s.Delete.RangeEnd}, needs)
 	if err != nil {
 		return translate.Result{}, err
 	}
 	for _, kv := range prev {
-		p.note(mvccpb.Event_DELETE, &mvccpb.KeyValue{Key: kv.Key, ModRevision: p.stamp}, kv)
+		p.record(mvccpb.Event_DELETE, &mvccpb.KeyValue{Key: kv.Key, ModRevision: p.stamp}, kv)
 	}
 	res := translate.Result{Deleted: int64(len(prev))}
 	if s.Delete.PrevKv {
@@ -191,10 +191,10 @@ func (p *replay) put(put *pb.PutRequest, prev []*mvccpb.KeyValue) {
 			kv.Lease = old.Lease
 		}
 	}
-	p.note(mvccpb.Event_PUT, kv, old)
+	p.record(mvccpb.Event_PUT, kv, old)
 }
 
-func (p *replay) note(t mvccpb.Event_EventType, kv, prev *mvccpb.KeyValue) {
+func (p *replay) record(t mvccpb.Event_EventType, kv, prev *mvccpb.KeyValue) {
 	ev := &mergedlog.Event{Rev: p.stamp, Type: t, Kv: kv, PrevKv: prev, Member: p.reader.cfg.Ring.MemberOf(kv.Key)}
 	p.own = append(p.own, ev)
 	p.byKey[string(kv.Key)] = append(p.byKey[string(kv.Key)], ev)

@@ -20,8 +20,8 @@ import (
 // rebuilt. The interval backs off, because each check asks the coordinator and
 // many readers wait when commits are slow.
 const (
-	lookAgain     = 100 * time.Millisecond
-	lookAgainMost = time.Second
+	minClockRecheck = 100 * time.Millisecond
+	maxClockRecheck = time.Second
 )
 
 // Serve calls read with the current feed. It retries if a compaction by another
@@ -36,12 +36,12 @@ func (r *Reader) Serve(ctx context.Context, read func(f *feed.Feed) error) error
 		switch {
 		case err == nil:
 			return nil
-		case errors.Is(err, rpctypes.ErrGRPCCompacted) && !errors.As(err, new(AskedError)):
+		case errors.Is(err, rpctypes.ErrGRPCCompacted) && !errors.As(err, new(RequestedRevisionError)):
 			err = r.catchUp(ctx)
 		}
 		switch {
 		case err == nil:
-		case !f.Overtook(err):
+		case !f.IsEndError(err):
 			return err
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -54,50 +54,50 @@ func (r *Reader) Serve(ctx context.Context, read func(f *feed.Feed) error) error
 // for the range. catchUp does not wait for the member that keeps the record
 // while it is unavailable, because the read may need only other members.
 func (r *Reader) catchUp(ctx context.Context) error {
-	asking, done := syncutil.Until(ctx, r.cfg.CompactedOn.There())
+	asking, done := syncutil.Until(ctx, r.cfg.CompactedOn.UpContext())
 	rec, err := r.cfg.CompactedOn.ReadRecords(asking)
 	switch err = done(err); {
 	case err == nil:
 		r.cfg.Feeds.Compacted.Raise(rec.Compacted)
-	case errors.Is(err, wire.ErrAway) || wire.Passing(err):
-		return syncutil.Pause(ctx, member.AwayRetry)
+	case errors.Is(err, wire.ErrUnavailable) || wire.IsTransient(err):
+		return syncutil.Pause(ctx, member.MaxReadRetryDelay)
 	}
 	return err
 }
 
 // linearize returns a revision that covers every write acknowledged before the
 // call, once it is closed for ns.
-func (r *Reader) linearize(ctx context.Context, f *feed.Feed, ns needs) (int64, error) {
-	return r.cover(ctx, f, ns, r.cfg.Clock.StartRead(ctx))
+func (r *Reader) linearize(ctx context.Context, f *feed.Feed, ns readSet) (int64, error) {
+	return r.linearizeFrom(ctx, f, ns, r.cfg.Clock.StartRead(ctx))
 }
 
 // linearizeFrom is like linearize, but covers the writes acknowledged before
 // reading was started.
-func (r *Reader) cover(ctx context.Context, f *feed.Feed, ns needs, reading clock.Reading) (int64, error) {
+func (r *Reader) linearizeFrom(ctx context.Context, f *feed.Feed, ns readSet, reading clock.Reading) (int64, error) {
 	target, epoch, err := reading.Wait(ctx)
 	if err != nil {
 		return 0, err
 	}
-	return r.reach(ctx, f, ns, target, epoch)
+	return r.waitClosed(ctx, f, ns, target, epoch)
 }
 
 // waitClosed waits until target, a reading of the clock in epoch, is closed for
 // ns. It returns the revision to read at, and records it as returned.
-func (r *Reader) reach(ctx context.Context, f *feed.Feed, ns needs, target, epoch int64) (int64, error) {
-	for wait := lookAgain; ; wait = min(2*wait, lookAgainMost) {
+func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, ns readSet, target, epoch int64) (int64, error) {
+	for wait := minClockRecheck; ; wait = min(2*wait, maxClockRecheck) {
 		waiting, cancel := context.WithTimeout(ctx, wait)
 		err := r.await(waiting, f, ns, target, epoch)
 		cancel()
 		if err == nil {
 			at := max(ns.closed(f), target) // an empty read set is closed at any revision
-			r.cfg.Feeds.Tell(at)
+			r.cfg.Feeds.RecordReturned(at)
 			return at, nil
 		}
-		if !unfinished(ctx, err) {
+		if !timedOut(ctx, err) {
 			return 0, err
 		}
 		// A rebuilt clock may never reach a value from the previous epoch.
-		within := lookAgain
+		within := minClockRecheck
 		if r.cfg.Clock.Epoch() != epoch {
 			// A new reading is probably required, so allow for a slow
 			// coordinator.
@@ -117,54 +117,54 @@ type headerRevision func(ctx context.Context) (int64, error)
 
 // readRevision chooses the revision at which to serve a range request, and the
 // revision for its header.
-func (r *Reader) readRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (when moment, header headerRevision, err error) {
+func (r *Reader) readRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (when readPoint, header headerRevision, err error) {
 	if req.Serializable {
 		at, header, err := r.serializableRevision(ctx, f, req)
-		return moment{at: at}, header, err
+		return readPoint{at: at}, header, err
 	}
-	ns := r.needsOf(keyspace.RangeOf(req.Key, req.RangeEnd))
+	ns := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
 	if req.Revision > 0 && req.Revision <= ns.closed(f) {
 		if err := r.checkRevision(ctx, f, ns, req.Revision); err != nil {
-			return moment{}, nil, Asked(err, true)
+			return readPoint{}, nil, WrapIfRequested(err, true)
 		}
-		return moment{at: req.Revision}, r.revisionBeside(ctx, f, ns, req), nil
+		return readPoint{at: req.Revision}, r.startHeaderRevision(ctx, f, ns, req), nil
 	}
 	w, err := r.linearize(ctx, f, ns)
 	if err != nil {
-		return moment{}, nil, err
+		return readPoint{}, nil, err
 	}
 	at := w
 	if req.Revision > 0 {
 		if err := r.checkRevision(ctx, f, ns, req.Revision); err != nil {
-			return moment{}, nil, Asked(err, true)
+			return readPoint{}, nil, WrapIfRequested(err, true)
 		}
 		at = req.Revision
 	}
-	return moment{at: at}, constant(max(w, at)), nil
+	return readPoint{at: at}, constant(max(w, at)), nil
 }
 
 // startHeaderRevision reads the clock concurrently with a read at a closed
 // revision. The reading only determines the header, and whether the revision
 // has been compacted meanwhile.
-func (r *Reader) revisionBeside(ctx context.Context, f *feed.Feed, ns needs, req *pb.RangeRequest) headerRevision {
+func (r *Reader) startHeaderRevision(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest) headerRevision {
 	reading := r.cfg.Clock.StartRead(ctx)
 	return func(ctx context.Context) (int64, error) {
-		w, err := r.cover(ctx, f, ns, reading)
+		w, err := r.linearizeFrom(ctx, f, ns, reading)
 		if err != nil {
 			return 0, err
 		}
-		return w, Asked(r.checkRevision(ctx, f, ns, req.Revision), true)
+		return w, WrapIfRequested(r.checkRevision(ctx, f, ns, req.Revision), true)
 	}
 }
 
 // checkRevision fails if rev is compacted or in the future. Otherwise it
 // returns once rev is closed for ns.
-func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, ns needs, rev int64) error {
+func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, ns readSet, rev int64) error {
 	if rev < 0 || rev < r.cfg.Feeds.Compacted.Load() {
 		return rpctypes.ErrGRPCCompacted
 	}
 	if rev <= ns.closed(f) {
-		r.cfg.Feeds.Tell(rev) // rev may be closed for this range only
+		r.cfg.Feeds.RecordReturned(rev) // rev may be closed for this range only
 		return nil
 	}
 	w, err := r.linearize(ctx, f, ns)
@@ -176,7 +176,7 @@ func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, ns needs, rev 
 
 // compactWait limits how long Compact waits for the current revision to close
 // when its own revision is already closed.
-const compactAfter = 250 * time.Millisecond
+const compactWait = 250 * time.Millisecond
 
 // RevisionFor returns the current closed revision for a call of Compact(rev).
 // If rev is already closed, it waits at most compactWait and then returns the
@@ -184,19 +184,19 @@ const compactAfter = 250 * time.Millisecond
 // the space that the compaction would free.
 func (r *Reader) RevisionFor(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
 	if rev > f.Log.Closed() {
-		return r.linearize(ctx, f, r.everything())
+		return r.linearize(ctx, f, r.allKeys())
 	}
-	wait, cancel := context.WithTimeout(ctx, compactAfter)
+	wait, cancel := context.WithTimeout(ctx, compactWait)
 	defer cancel()
-	at, err := r.linearize(wait, f, r.everything())
-	if unfinished(ctx, err) {
+	at, err := r.linearize(wait, f, r.allKeys())
+	if timedOut(ctx, err) {
 		return f.Log.Closed(), nil
 	}
 	return at, err
 }
 
 // headerTimeout limits how long a response waits for its header.
-const headerWithin = time.Second
+const headerTimeout = time.Second
 
 // StartHeader starts to determine a header that covers every write acknowledged
 // before the call, by any process. The caller does its work meanwhile and then
@@ -206,14 +206,14 @@ const headerWithin = time.Second
 func (r *Reader) StartHeader(ctx context.Context) (header func(ctx context.Context) *pb.ResponseHeader) {
 	reading := r.cfg.Clock.StartRead(ctx)
 	return func(ctx context.Context) *pb.ResponseHeader {
-		ctx, cancel := context.WithTimeout(ctx, headerWithin)
+		ctx, cancel := context.WithTimeout(ctx, headerTimeout)
 		defer cancel()
 		f, err := r.cfg.Feeds.Wait(ctx)
 		if err != nil {
 			return r.cfg.Feeds.KnownHeader()
 		}
 		h := r.cfg.Feeds.Header()
-		if h.Revision, err = r.cover(ctx, f, nil, reading); err != nil {
+		if h.Revision, err = r.linearizeFrom(ctx, f, nil, reading); err != nil {
 			return r.cfg.Feeds.KnownHeader()
 		}
 		return h
@@ -222,9 +222,9 @@ func (r *Reader) StartHeader(ctx context.Context) (header func(ctx context.Conte
 
 // WaitAllClosed waits until every write acknowledged before the call is closed
 // on all members.
-func (r *Reader) Settle(ctx context.Context) error {
+func (r *Reader) WaitAllClosed(ctx context.Context) error {
 	return r.Serve(ctx, func(f *feed.Feed) error {
-		_, err := r.linearize(ctx, f, r.everything())
+		_, err := r.linearize(ctx, f, r.allKeys())
 		return err
 	})
 }

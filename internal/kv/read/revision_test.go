@@ -78,7 +78,7 @@ func TestAReadAtARevision(t *testing.T) {
 		for _, serializable := range []bool{false, true} {
 			got := at(first, serializable)
 			require.ErrorIs(t, got.err, rpctypes.ErrGRPCCompacted)
-			require.ErrorAs(t, got.err, new(read.AskedError), "it is the request's own fault")
+			require.ErrorAs(t, got.err, new(read.RequestedRevisionError), "it is the request's own fault")
 			require.Equal(t, []string{"2"}, at(second, serializable).values(t), "what it was compacted at stays")
 		}
 	})
@@ -99,7 +99,7 @@ func TestBeingBehindIsNoError(t *testing.T) {
 		calls = 0
 		err = w.Reads.Serve(t.Context(), func(*feed.Feed) error {
 			calls++
-			return read.Asked(rpctypes.ErrGRPCCompacted, true)
+			return read.WrapIfRequested(rpctypes.ErrGRPCCompacted, true)
 		})
 		require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)
 		require.Equal(t, 1, calls)

@@ -14,7 +14,7 @@ import (
 // It covers every revision that this process has returned. The coordinator is
 // asked only if the request names a higher one.
 func (r *Reader) serializableRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (at int64, header headerRevision, err error) {
-	ns := r.needsOf(keyspace.RangeOf(req.Key, req.RangeEnd))
+	ns := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
 	if req.Revision <= 0 {
 		at, err = r.serialize(ctx, f, ns)
 		return at, constant(at), err
@@ -22,12 +22,12 @@ func (r *Reader) serializableRevision(ctx context.Context, f *feed.Feed, req *pb
 	known := r.cfg.Feeds.Known()
 	if req.Revision > known {
 		if err := r.checkRevision(ctx, f, ns, req.Revision); err != nil {
-			return 0, nil, Asked(err, true)
+			return 0, nil, WrapIfRequested(err, true)
 		}
 		known = r.cfg.Feeds.Known()
 	}
 	if req.Revision < r.cfg.Feeds.Compacted.Load() {
-		return 0, nil, Asked(rpctypes.ErrGRPCCompacted, true)
+		return 0, nil, WrapIfRequested(rpctypes.ErrGRPCCompacted, true)
 	}
 	return req.Revision, constant(known), ns.wait(ctx, f, req.Revision, r.cfg.Clock.Epoch())
 }
@@ -38,7 +38,7 @@ func constant(rev int64) headerRevision {
 
 // serialize returns a revision that covers every revision returned before the
 // call and is closed for ns.
-func (r *Reader) serialize(ctx context.Context, f *feed.Feed, ns needs) (int64, error) {
+func (r *Reader) serialize(ctx context.Context, f *feed.Feed, ns readSet) (int64, error) {
 	at := r.cfg.Feeds.Known()
 	if err := ns.wait(ctx, f, at, r.cfg.Clock.Epoch()); err != nil {
 		return 0, err

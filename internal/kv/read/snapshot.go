@@ -62,18 +62,18 @@ type snapshotPart struct {
 // left out, because the member would apply them to member revisions and stored
 // values.
 func planMembers(req *pb.RangeRequest, tail []*mergedlog.Event, members int) *pb.RangeRequest {
-	native := &pb.RangeRequest{Key: req.Key, RangeEnd: req.RangeEnd, CountOnly: req.CountOnly}
+	memberReq := &pb.RangeRequest{Key: req.Key, RangeEnd: req.RangeEnd, CountOnly: req.CountOnly}
 	if w := window(req); w > 0 && !req.CountOnly {
-		native.Limit = saturatingAdd(share(w, members), removed(tail))
+		memberReq.Limit = saturatingAdd(initialLimit(w, members), removed(tail))
 	}
-	return native
+	return memberReq
 }
 
 // initialLimit returns how many of the first w keys to request from each
 // member: the mean, plus two standard deviations, plus a few. A member that
 // holds more is asked a second time. That happens by chance about once in fifty
 // reads, or when the sharding policy keeps adjacent keys together.
-func share(w int64, members int) int64 {
+func initialLimit(w int64, members int) int64 {
 	const few = 2
 	if members < 2 {
 		return w

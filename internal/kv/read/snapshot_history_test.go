@@ -167,8 +167,8 @@ func (h *history) at(stamp int64) map[string]*mvccpb.KeyValue {
 	return state
 }
 
-// native is a member's own state at one of its revisions.
-func (h *history) native(member int, rev int64) map[string]*mvccpb.KeyValue {
+// memberReq is a member's own state at one of its revisions.
+func (h *history) memberReq(member int, rev int64) map[string]*mvccpb.KeyValue {
 	state := map[string]*mvccpb.KeyValue{}
 	for _, e := range h.members[member] {
 		if e.MemberRev > rev {

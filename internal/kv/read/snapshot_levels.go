@@ -22,7 +22,7 @@ const (
 // read without values and only the selected pairs are completed. A request that
 // sorts or filters many pairs to return a few then transfers only those few
 // values.
-func details(req *pb.RangeRequest) (shown, answered detail) {
+func details(req *pb.RangeRequest) (baseDetail, resultDetail detail) {
 	switch all := req.Limit <= 0 && !filtered(req); {
 	case req.CountOnly:
 		return detailKeys, detailKeys
@@ -32,12 +32,12 @@ func details(req *pb.RangeRequest) (shown, answered detail) {
 		return detailValues, detailValues
 	}
 	if req.SortTarget != pb.RangeRequest_KEY || filtered(req) {
-		shown = detailHeaders
+		baseDetail = detailHeaders
 	}
 	if req.KeysOnly {
-		return shown, detailHeaders
+		return baseDetail, detailHeaders
 	}
-	return shown, detailValues
+	return baseDetail, detailValues
 }
 
 // unread is a marker value, recognized by its address.
@@ -48,6 +48,6 @@ var unread = make([]byte, 0, 1)
 func setUnread(kv *mvccpb.KeyValue) { kv.Value = unread }
 
 // isUnread reports whether setUnread has marked the pair.
-func unreadPairs(kv *mvccpb.KeyValue) bool {
+func isUnread(kv *mvccpb.KeyValue) bool {
 	return len(kv.Value) == 0 && cap(kv.Value) == 1 && &kv.Value[:1][0] == &unread[:1][0]
 }

@@ -26,23 +26,23 @@ func TestSelectAnswersAsEtcd(t *testing.T) {
 		}
 		for range 32 {
 			req := drawRequest(t, h)
-			shown, answered := details(req)
-			require.LessOrEqual(t, shown, answered)
-			parts, los := readParts(t, h, req, r, own, shown)
+			baseDetail, resultDetail := details(req)
+			require.LessOrEqual(t, baseDetail, resultDetail)
+			parts, los := readParts(t, h, req, r, own, baseDetail)
 			got, err := selectPairs(req, parts)
 			require.NoError(t, err)
 			for _, kv := range got.Kvs {
-				if !unreadPairs(kv) {
+				if !isUnread(kv) {
 					continue
 				}
-				require.NotEqual(t, detailValues, shown)
+				require.NotEqual(t, detailValues, baseDetail)
 				m := h.owner[string(kv.Key)]
-				stored := h.native(m, los[m])[string(kv.Key)]
+				stored := h.memberReq(m, los[m])[string(kv.Key)]
 				require.NotNil(t, stored, "only what is in a base is unread")
-				if answered > shown {
+				if resultDetail > baseDetail {
 					kv.ModRevision, kv.CreateRevision, kv.Version, kv.Lease = stored.ModRevision, stored.CreateRevision, stored.Version, stored.Lease
 				}
-				if kv.Value = nil; answered == detailValues {
+				if kv.Value = nil; resultDetail == detailValues {
 					kv.Value = stored.Value
 				}
 			}
@@ -60,22 +60,22 @@ func shownAt(level detail, kvs []*mvccpb.KeyValue) []*mvccpb.KeyValue {
 	if level == detailValues {
 		return kvs
 	}
-	var shown []*mvccpb.KeyValue
+	var baseDetail []*mvccpb.KeyValue
 	for _, kv := range kvs {
 		kv = proto.Clone(kv).(*mvccpb.KeyValue)
 		if level == detailKeys {
 			kv = &mvccpb.KeyValue{Key: kv.Key, ModRevision: -1, CreateRevision: -2, Version: -3}
 		}
 		setUnread(kv)
-		shown = append(shown, kv)
+		baseDetail = append(baseDetail, kv)
 	}
-	return shown
+	return baseDetail
 }
 
 func TestLevels(t *testing.T) {
 	for name, tc := range map[string]struct {
-		req             *pb.RangeRequest
-		shown, answered detail
+		req                      *pb.RangeRequest
+		baseDetail, resultDetail detail
 	}{
 		"list":                 {&pb.RangeRequest{}, detailValues, detailValues},
 		"page":                 {&pb.RangeRequest{Limit: 500}, detailValues, detailValues},
@@ -94,20 +94,20 @@ func TestLevels(t *testing.T) {
 		"cut, then sorted":     {&pb.RangeRequest{Limit: 9, SortTarget: pb.RangeRequest_MOD}, detailValues, detailValues},
 		"all, sorted":          {&pb.RangeRequest{SortTarget: pb.RangeRequest_MOD}, detailValues, detailValues},
 	} {
-		shown, answered := details(tc.req)
-		require.Equal(t, []detail{tc.shown, tc.answered}, []detail{shown, answered}, name)
+		baseDetail, resultDetail := details(tc.req)
+		require.Equal(t, []detail{tc.baseDetail, tc.resultDetail}, []detail{baseDetail, resultDetail}, name)
 	}
 }
 
 // TestUnread: it is told from any value, whatever has become of the pair.
 func TestUnread(t *testing.T) {
 	kv := &mvccpb.KeyValue{}
-	require.False(t, unreadPairs(kv))
+	require.False(t, isUnread(kv))
 	for _, value := range [][]byte{{}, {0}, make([]byte, 0, 1), make([]byte, 0, 9)} {
 		kv.Value = value
-		require.False(t, unreadPairs(kv))
+		require.False(t, isUnread(kv))
 	}
 	setUnread(kv)
-	require.True(t, unreadPairs(kv))
+	require.True(t, isUnread(kv))
 	require.Empty(t, kv.Value)
 }

@@ -40,8 +40,8 @@ func collect(parts []snapshotPart, window int64) ([]*mvccpb.KeyValue, int64, err
 
 // head truncates kvs so that a list of n keys plus kvs does not exceed window.
 func head(kvs []*mvccpb.KeyValue, window int64, n int) []*mvccpb.KeyValue {
-	if room := window - int64(n); window > 0 && int64(len(kvs)) > room {
-		return kvs[:room]
+	if remaining := window - int64(n); window > 0 && int64(len(kvs)) > remaining {
+		return kvs[:remaining]
 	}
 	return kvs
 }

@@ -18,21 +18,21 @@ import (
 // returned. The pager stops after that key until the member has returned more,
 // so it never skips a key.
 type pager struct {
-	end     []byte
-	sources []source // by member
-	heads   byHead   // the sources that have a current key
-	blocked int      // number of sources to read before listing more
-	last    []byte   // the key listed last
-	total   int64
-	listed  int64 // keys listed so far, out of total
-	ahead   bool  // see Resume
+	end       []byte
+	sources   []source // by member
+	heads     byHead   // the sources that have a current key
+	blocked   int      // number of sources to read before listing more
+	last      []byte   // the key listed last
+	total     int64
+	listed    int64 // keys listed so far, out of total
+	readAhead bool  // see Resume
 }
 
 // source is the pager's state for one member.
 type source struct {
 	cursor
-	next  []byte // the key at which the base continues
-	asked bool
+	next    []byte // the key at which the base continues
+	counted bool
 }
 
 // newPager starts a list of the range of key and end, which must not be a
@@ -52,9 +52,9 @@ func newPager(key, end []byte, tails [][]*mergedlog.Event) *pager {
 // and passes every response to Add. If the keys are spread unevenly, Take may
 // return fewer than n, and the caller must call Plan again.
 func (p *pager) Plan(n int64) []*pb.RangeRequest {
-	want := share(n, len(p.sources))
+	want := initialLimit(n, len(p.sources))
 	fill := want
-	if p.ahead {
+	if p.readAhead {
 		fill = saturatingAdd(want, want)
 	}
 	reqs := make([]*pb.RangeRequest, len(p.sources))
@@ -71,8 +71,8 @@ func (p *pager) Plan(n int64) []*pb.RangeRequest {
 // must be in the user's view.
 func (p *pager) Add(i int, resp *pb.RangeResponse) {
 	s := &p.sources[i]
-	if !s.asked {
-		s.asked = true
+	if !s.counted {
+		s.counted = true
 		p.total += resp.Count
 	}
 	s.base, s.more = append(s.base, resp.Kvs...), resp.More
@@ -99,7 +99,7 @@ func (p *pager) Total() int64 { return p.total }
 // that wants a second page probably wants them all, so the pager now requests
 // two chunks at a time. This saves work, because a member counts the whole rest
 // of the range for every request.
-func (p *pager) Resume() { p.total, p.listed, p.ahead = p.total-p.listed, 0, true }
+func (p *pager) Resume() { p.total, p.listed, p.readAhead = p.total-p.listed, 0, true }
 
 // Take returns up to n further keys. It returns fewer at the end of the range,
 // or if a member must be read first. The only possible error is errOverlap.

@@ -35,16 +35,16 @@ func TestPiecesAreTheList(t *testing.T) {
 		for {
 			n := 1 + int64(uniform(9).Draw(t, "piece"))
 			asked := false
-			for m, native := range p.Plan(n) {
-				if native == nil {
+			for m, memberReq := range p.Plan(n) {
+				if memberReq == nil {
 					continue
 				}
 				asked = true
-				require.Positive(t, native.Limit)
+				require.Positive(t, memberReq.Limit)
 				if rapid.Bool().Draw(t, "smaller share") {
-					native.Limit = min(native.Limit, 1+int64(uniform(3).Draw(t, "share")))
+					memberReq.Limit = min(memberReq.Limit, 1+int64(uniform(3).Draw(t, "share")))
 				}
-				p.Add(m, etcdRange(native, h.native(m, los[m])))
+				p.Add(m, etcdRange(memberReq, h.memberReq(m, los[m])))
 			}
 			piece, err := p.Take(n)
 			require.NoError(t, err)
@@ -73,11 +73,11 @@ func TestPiecesReadKeysOnce(t *testing.T) {
 		states[i*7919%members][string(kv.Key)] = kv
 	}
 	p := newPager([]byte("k"), []byte("l"), make([][]*mergedlog.Event, members))
-	read, shown := 0, 0
+	read, baseDetail := 0, 0
 	for range 10 {
-		for m, native := range p.Plan(piece) {
-			if native != nil {
-				resp := etcdRange(native, states[m])
+		for m, memberReq := range p.Plan(piece) {
+			if memberReq != nil {
+				resp := etcdRange(memberReq, states[m])
 				read += len(resp.Kvs)
 				p.Add(m, resp)
 			}
@@ -85,9 +85,9 @@ func TestPiecesReadKeysOnce(t *testing.T) {
 		kvs, err := p.Take(piece)
 		require.NoError(t, err)
 		require.Len(t, kvs, piece)
-		shown += len(kvs)
+		baseDetail += len(kvs)
 	}
-	require.Less(t, read, shown*5/4)
+	require.Less(t, read, baseDetail*5/4)
 	require.EqualValues(t, members*each, p.Total())
 }
 

@@ -47,22 +47,22 @@ func readParts(t *rapid.T, h *history, req *pb.RangeRequest, r int64, own []*mer
 			lo = int64(uniform(int(lo)+1).Draw(t, "lo"))
 		}
 		tail := overlayTail(h.tail(m, lo, r, req.Key, req.RangeEnd), own, m, req.Key, req.RangeEnd)
-		native := planMembers(req, tail, len(h.members))
-		require.True(t, proto.Equal(native, &pb.RangeRequest{
-			Key: req.Key, RangeEnd: req.RangeEnd, CountOnly: req.CountOnly, Limit: native.Limit,
-		}), "the base depends on the native view: %v", native)
-		if len(h.members) > 1 && native.Limit > 1 && rapid.Bool().Draw(t, "smaller share") {
-			native.Limit = 1 + int64(uniform(int(min(native.Limit, 12))).Draw(t, "share"))
+		memberReq := planMembers(req, tail, len(h.members))
+		require.True(t, proto.Equal(memberReq, &pb.RangeRequest{
+			Key: req.Key, RangeEnd: req.RangeEnd, CountOnly: req.CountOnly, Limit: memberReq.Limit,
+		}), "the base depends on the native view: %v", memberReq)
+		if len(h.members) > 1 && memberReq.Limit > 1 && rapid.Bool().Draw(t, "smaller share") {
+			memberReq.Limit = 1 + int64(uniform(int(min(memberReq.Limit, 12))).Draw(t, "share"))
 		}
-		base := etcdRange(native, h.native(m, lo))
+		base := etcdRange(memberReq, h.memberReq(m, lo))
 		parts[m] = snapshotPart{Kvs: shownAt(level, base.Kvs), Count: base.Count, More: base.More, Tail: tail}
 		los[m] = lo
 	}
 	rest, err := restOfRange(req, parts)
 	require.NoError(t, err)
-	for m, native := range rest {
-		if native != nil {
-			parts[m].Kvs = append(parts[m].Kvs, shownAt(level, etcdRange(native, h.native(m, los[m])).Kvs)...)
+	for m, memberReq := range rest {
+		if memberReq != nil {
+			parts[m].Kvs = append(parts[m].Kvs, shownAt(level, etcdRange(memberReq, h.memberReq(m, los[m])).Kvs)...)
 		}
 	}
 	return parts, los
@@ -216,18 +216,18 @@ func TestShares(t *testing.T) {
 			}
 			parts := make([]snapshotPart, members)
 			for i := range parts {
-				native := planMembers(req, nil, members)
-				require.EqualValues(t, 167+24+2, native.Limit)
-				base := etcdRange(native, states[i])
+				memberReq := planMembers(req, nil, members)
+				require.EqualValues(t, 167+24+2, memberReq.Limit)
+				base := etcdRange(memberReq, states[i])
 				parts[i] = snapshotPart{Kvs: base.Kvs, Count: base.Count, More: base.More}
 			}
 			rest, err := restOfRange(req, parts)
 			require.NoError(t, err)
 			var asked []int64
-			for i, native := range rest {
-				asked = append(asked, native.GetLimit())
-				if native != nil {
-					parts[i].Kvs = append(parts[i].Kvs, etcdRange(native, states[i]).Kvs...)
+			for i, memberReq := range rest {
+				asked = append(asked, memberReq.GetLimit())
+				if memberReq != nil {
+					parts[i].Kvs = append(parts[i].Kvs, etcdRange(memberReq, states[i]).Kvs...)
 				}
 			}
 			require.Equal(t, tc.asked, asked)

@@ -57,9 +57,9 @@ func (r *Reader) readState(ctx context.Context, m *member.Member, plan *translat
 	for _, span := range plan.Compared {
 		kvs := rs[0].GetResponseRange().GetKvs()
 		if plan.ComparesValues(span) {
-			err = m.UsersView(kvs)
+			err = m.ToUser(kvs)
 		} else {
-			err = r.ShowHeads(ctx, m, kvs, rd.Rev, true)
+			err = r.FillHeaders(ctx, m, kvs, rd.Rev, true)
 		}
 		if err != nil {
 			return nil, err
@@ -77,13 +77,13 @@ func (r *Reader) readState(ctx context.Context, m *member.Member, plan *translat
 // been compacted above rev, and the caller must then read them again.
 // contiguous means that the pairs are all the keys between the first and the
 // last.
-func (r *Reader) ShowHeads(ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, together bool) error {
+func (r *Reader) FillHeaders(ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, contiguous bool) error {
 	for _, kv := range kvs {
 		setUnread(kv)
 	}
 	slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Key, b.Key) })
-	b := &bases{reader: r, members: []int{m.Index}, fresh: true, snaps: []mergedlog.MemberSnapshot{{Lo: rev}}}
-	err := b.completeOf(ctx, 0, kvs, detailHeaders, together)
-	dropMarks(kvs)
+	b := &baseReader{reader: r, members: []int{m.Index}, fresh: true, snaps: []mergedlog.MemberSnapshot{{Lo: rev}}}
+	err := b.completeMember(ctx, 0, kvs, detailHeaders, contiguous)
+	clearUnread(kvs)
 	return err
 }

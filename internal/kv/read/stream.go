@@ -19,16 +19,16 @@ import (
 )
 
 const (
-	firstChunk = 10   // keys in the first chunk if sizes are unknown, as in etcd
-	mostFirst  = 1000 // limit of the first chunk if sizes are known
-	mostGrowth = 16   // maximum ratio of keys in consecutive chunks
+	firstChunk     = 10   // keys in the first chunk if sizes are unknown, as in etcd
+	maxFirstChunk  = 1000 // limit of the first chunk if sizes are known
+	maxChunkGrowth = 16   // maximum ratio of keys in consecutive chunks
 	// chunkBytes is the target size of later chunks. Every chunk makes the
 	// members count the rest of the range.
-	chunkBytes = 1 << 20
-	knownSizes = 1 << 10 // ranges whose pair size is remembered
+	chunkBytes       = 1 << 20
+	sizeCacheEntries = 1 << 10 // ranges whose pair size is remembered
 	// largeChunk is the number of keys from which a chunk's pair size is
 	// remembered. Smaller streams always start as etcd's do.
-	large = 100
+	largeChunk = 100
 )
 
 // sizes remembers, for each range, the largest mean pair size of any chunk. A
@@ -41,14 +41,14 @@ type rangeEnd struct {
 }
 
 func newSizes() sizes {
-	c, _ := lru.New[rangeEnd, int](knownSizes) // fails only if the size is not positive
+	c, _ := lru.New[rangeEnd, int](sizeCacheEntries) // fails only if the size is not positive
 	return sizes{c}
 }
 
 // first returns the number of keys for the first chunk of a range.
 func (s sizes) first(r rangeEnd) int64 {
 	if size, known := s.Get(r); known {
-		return min(max(int64(chunkBytes/size), 1), mostFirst)
+		return min(max(int64(chunkBytes/size), 1), maxFirstChunk)
 	}
 	return firstChunk
 }
@@ -59,7 +59,7 @@ func (s sizes) learn(r rangeEnd, keys, bytes int) (size int) {
 	if keys > 0 {
 		size = max(size, bytes/keys, 1)
 	}
-	if keys >= large {
+	if keys >= largeChunk {
 		s.Add(r, size)
 	}
 	return size
@@ -71,10 +71,10 @@ type stream struct {
 	req    *pb.RangeRequest
 	send   func(*pb.RangeResponse) error
 
-	moment // the closed revision being sent
-	header headerRevision
-	sent   int64  // number of keys sent
-	next   []byte // the key after the last one sent
+	readPoint // the closed revision being sent
+	header    headerRevision
+	sent      int64  // number of keys sent
+	next      []byte // the key after the last one sent
 }
 
 // pin chooses the stream's revision. If the log restarted after a chunk was
@@ -82,12 +82,12 @@ type stream struct {
 // again, because the new log may have started without one of the members.
 func (s *stream) pin(ctx context.Context, f *feed.Feed) (err error) {
 	if s.sent == 0 {
-		s.moment, s.header, err = s.reader.readRevision(ctx, f, s.req)
+		s.readPoint, s.header, err = s.reader.readRevision(ctx, f, s.req)
 		return err
 	}
-	ns := s.reader.needsOf(keyspace.RangeOf(s.req.Key, s.req.RangeEnd))
+	ns := s.reader.readSetOf(keyspace.RangeOf(s.req.Key, s.req.RangeEnd))
 	if s.req.Revision > 0 {
-		s.header = s.reader.revisionBeside(ctx, f, ns, s.req)
+		s.header = s.reader.startHeaderRevision(ctx, f, ns, s.req)
 	}
 	return ns.wait(ctx, f, s.at, s.reader.cfg.Clock.Epoch())
 }
@@ -99,14 +99,14 @@ func (s *stream) run(ctx context.Context, f *feed.Feed) error {
 		key, end, empty = translate.ClipReserved(key, end)
 	}
 	if empty || len(end) == 0 || s.req.CountOnly || s.req.SortTarget != pb.RangeRequest_KEY {
-		return s.whole(ctx, f)
+		return s.sendBuffered(ctx, f)
 	}
 	members := s.reader.cfg.Ring.MembersOf(key, end)
 	if s.sent == 0 {
 		s.next = key
 	}
 	for try := 1; ; try++ {
-		again, err := s.reader.behind(ctx, f, members, s.at, try, s.pieces(ctx, f, end, members))
+		again, err := s.reader.retryAfterCompaction(ctx, f, members, s.at, try, s.sendIncrementally(ctx, f, end, members))
 		if !again {
 			return f.OrEnd(err)
 		}
@@ -118,8 +118,8 @@ func (s *stream) run(ctx context.Context, f *feed.Feed) error {
 // each chunk of such a range separately and continues after the chunk's last
 // key, so it can skip or repeat keys. sendBuffered sends what Range would
 // return.
-func (s *stream) whole(ctx context.Context, f *feed.Feed) error {
-	resp, err := s.reader.rangeAt(ctx, f, s.req, s.moment)
+func (s *stream) sendBuffered(ctx context.Context, f *feed.Feed) error {
+	resp, err := s.reader.rangeAt(ctx, f, s.req, s.readPoint)
 	if err != nil {
 		return err
 	}
@@ -140,9 +140,9 @@ func (s *stream) whole(ctx context.Context, f *feed.Feed) error {
 }
 
 // sendIncrementally sends a range in key order while it reads it.
-func (s *stream) pieces(ctx context.Context, f *feed.Feed, end []byte, members []int) error {
-	shown, answered := details(s.req)
-	b := s.reader.newBases(f, members, s.moment, shown, answered)
+func (s *stream) sendIncrementally(ctx context.Context, f *feed.Feed, end []byte, members []int) error {
+	baseDetail, resultDetail := details(s.req)
+	b := s.reader.newBaseReader(f, members, s.readPoint, baseDetail, resultDetail)
 	p, err := s.open(ctx, b, end)
 	if err != nil {
 		return err
@@ -180,8 +180,8 @@ func (s *stream) pieces(ctx context.Context, f *feed.Feed, end []byte, members [
 		if s.sent = sent; len(kvs) > 0 {
 			s.next = append(bytes.Clone(kvs[len(kvs)-1].Key), 0)
 		}
-		if resp.More && sent >= large {
-			s.reader.bookmarks.leave(bookmark{next: s.rest(b, end), pieces: p, snaps: b.snaps})
+		if resp.More && sent >= largeChunk {
+			s.reader.bookmarks.save(bookmark{next: s.nextPage(b, end), pager: p, snaps: b.snaps})
 		}
 		// An in-process receiver owns resp after this call.
 		if err := s.send(resp); err != nil || last {
@@ -191,17 +191,17 @@ func (s *stream) pieces(ctx context.Context, f *feed.Feed, end []byte, members [
 }
 
 // nextPage identifies the part of the range that has not been sent.
-func (s *stream) rest(b *bases, end []byte) page {
-	return page{f: b.f, at: s.at, key: string(s.next), end: string(end), members: len(b.members), shown: b.shown}
+func (s *stream) nextPage(b *baseReader, end []byte) page {
+	return page{f: b.f, at: s.at, key: string(s.next), end: string(end), members: len(b.members), baseDetail: b.baseDetail}
 }
 
 // open resumes the list from a bookmark if there is one. Otherwise it locates
 // the bases and starts a new list.
-func (s *stream) open(ctx context.Context, b *bases, end []byte) (*pager, error) {
-	if mark, found := s.reader.bookmarks.take(s.rest(b, end)); found {
+func (s *stream) open(ctx context.Context, b *baseReader, end []byte) (*pager, error) {
+	if mark, found := s.reader.bookmarks.take(s.nextPage(b, end)); found {
 		b.snaps = mark.snaps
-		mark.pieces.Resume()
-		return mark.pieces, nil
+		mark.pager.Resume()
+		return mark.pager, nil
 	}
 	if err := b.locate(ctx, s.next, end); err != nil {
 		return nil, err
@@ -216,7 +216,7 @@ func (s *stream) open(ctx context.Context, b *bases, end []byte) (*pager, error)
 
 // take reads from the members and returns up to n further keys. It returns at
 // least one unless the range is exhausted.
-func take(ctx context.Context, p *pager, b *bases, n int64) ([]*mvccpb.KeyValue, error) {
+func take(ctx context.Context, p *pager, b *baseReader, n int64) ([]*mvccpb.KeyValue, error) {
 	for {
 		reqs := p.Plan(n)
 		resps := make([]*pb.RangeResponse, len(reqs))
@@ -252,5 +252,5 @@ func nextChunk(n int64, size int) int64 {
 	if size == 0 {
 		return n
 	}
-	return min(max(int64(chunkBytes/size), 1), mostGrowth*n)
+	return min(max(int64(chunkBytes/size), 1), maxChunkGrowth*n)
 }

@@ -33,9 +33,9 @@ func TestSizes(t *testing.T) {
 	require.EqualValues(t, chunkBytes/2048, s.first(pods))
 	require.Equal(t, 60, s.learn(keys, 10, 600))
 	require.EqualValues(t, firstChunk, s.first(keys), "that was a small one")
-	require.Equal(t, 60, s.learn(keys, large, 60*large))
-	require.EqualValues(t, mostFirst, s.first(keys))
-	require.Equal(t, 2*chunkBytes, s.learn(pods, large, 2*chunkBytes*large))
+	require.Equal(t, 60, s.learn(keys, largeChunk, 60*largeChunk))
+	require.EqualValues(t, maxFirstChunk, s.first(keys))
+	require.Equal(t, 2*chunkBytes, s.learn(pods, largeChunk, 2*chunkBytes*largeChunk))
 	require.EqualValues(t, 1, s.first(pods))
 }
 
@@ -43,7 +43,7 @@ func TestTheOldestBookmarkMakesRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var bs bookmarks
 		for at := range int64(maxBookmarks + 1) {
-			bs.leave(bookmark{next: page{at: at}})
+			bs.save(bookmark{next: page{at: at}})
 		}
 		for at := range int64(maxBookmarks + 1) {
 			_, found := bs.take(page{at: at})

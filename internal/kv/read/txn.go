@@ -18,15 +18,15 @@ import (
 // ReadTxn serves a read-only transaction from one snapshot of any number of
 // members.
 func (r *Reader) ReadTxn(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
-	resp, _, err := r.AnswerUnstamped(ctx, plan, plan.Serializable())
+	resp, _, err := r.EvaluateUnstamped(ctx, plan, plan.Serializable())
 	return resp, err
 }
 
 // EvaluateUnstamped evaluates a transaction on a snapshot. If the transaction
 // writes nothing there, it returns the response, at a revision at which the
 // state it read was current. Otherwise writes is true.
-func (r *Reader) AnswerUnstamped(ctx context.Context, plan *translate.Plan, serializable bool) (resp *pb.TxnResponse, writes bool, err error) {
-	return r.answerUnstamped(ctx, plan, func(f *feed.Feed, ns needs) (int64, error) {
+func (r *Reader) EvaluateUnstamped(ctx context.Context, plan *translate.Plan, serializable bool) (resp *pb.TxnResponse, writes bool, err error) {
+	return r.evaluateUnstamped(ctx, plan, func(f *feed.Feed, ns readSet) (int64, error) {
 		if serializable {
 			return r.serialize(ctx, f, ns)
 		}
@@ -39,27 +39,27 @@ func (r *Reader) AnswerUnstamped(ctx context.Context, plan *translate.Plan, seri
 // every write acknowledged before the call, so the clock need not be read
 // again. The member's response is essential, because a process that holds the
 // clock may keep allocating in an epoch that has ended.
-func (r *Reader) AnswerRefused(ctx context.Context, plan *translate.Plan, at commit.Stamp) (resp *pb.TxnResponse, writes bool, err error) {
-	return r.answerUnstamped(ctx, plan, func(f *feed.Feed, ns needs) (int64, error) {
+func (r *Reader) EvaluateRejected(ctx context.Context, plan *translate.Plan, at commit.Stamp) (resp *pb.TxnResponse, writes bool, err error) {
+	return r.evaluateUnstamped(ctx, plan, func(f *feed.Feed, ns readSet) (int64, error) {
 		if at.Epoch != r.cfg.Clock.Epoch() {
 			return r.linearize(ctx, f, ns)
 		}
 		// Another process may have compacted above the stamp.
-		return r.reach(ctx, f, ns, max(at.Rev, r.cfg.Feeds.Compacted.Load()), at.Epoch)
+		return r.waitClosed(ctx, f, ns, max(at.Rev, r.cfg.Feeds.Compacted.Load()), at.Epoch)
 	})
 }
 
-func (r *Reader) answerUnstamped(
-	ctx context.Context, plan *translate.Plan, pin func(f *feed.Feed, ns needs) (int64, error),
+func (r *Reader) evaluateUnstamped(
+	ctx context.Context, plan *translate.Plan, pin func(f *feed.Feed, ns readSet) (int64, error),
 ) (resp *pb.TxnResponse, writes bool, err error) {
-	ns := r.needsOfPlan(plan)
+	ns := r.readSetOfPlan(plan)
 	answer := func(leases *leases) error {
 		return r.Serve(ctx, func(f *feed.Feed) error {
 			at, err := pin(f, ns)
 			if err != nil {
 				return err
 			}
-			resp, writes, err = r.answerAt(ctx, f, plan, at, leases)
+			resp, writes, err = r.evaluateAt(ctx, f, plan, at, leases)
 			return err
 		})
 	}
@@ -79,7 +79,7 @@ func (r *Reader) answerUnstamped(
 // leases is the result of checking a transaction's leases.
 type leases struct{ dead []int64 }
 
-func (r *Reader) answerAt(ctx context.Context, f *feed.Feed, plan *translate.Plan, at int64, leases *leases) (*pb.TxnResponse, bool, error) {
+func (r *Reader) evaluateAt(ctx context.Context, f *feed.Feed, plan *translate.Plan, at int64, leases *leases) (*pb.TxnResponse, bool, error) {
 	view, err := r.viewAt(ctx, f, plan, at)
 	if err != nil {
 		return nil, false, err
@@ -92,7 +92,7 @@ func (r *Reader) answerAt(ctx context.Context, f *feed.Feed, plan *translate.Pla
 		}
 		return nil, false, err
 	}
-	if run.WritesBeside(view.emptyRanges, view) {
+	if run.WritesGiven(view.emptyRanges, view) {
 		if err := r.CheckReads(ctx, f, run); err != nil {
 			return nil, false, err
 		}
@@ -102,13 +102,13 @@ func (r *Reader) answerAt(ctx context.Context, f *feed.Feed, plan *translate.Pla
 		if err := attachesTo(run, leases.dead); err != nil {
 			return nil, false, err
 		}
-		return nil, true, r.settleKept(ctx, plan, run)
+		return nil, true, r.resolveKeptLeases(ctx, plan, run)
 	}
 	results, err := r.rangesAt(ctx, f, run.Steps, at)
 	if err != nil {
 		return nil, false, err
 	}
-	resp := plan.Answer(run, at, false, results)
+	resp := plan.Response(run, at, false, results)
 	resp.Header = r.cfg.Feeds.Header()
 	resp.Header.Revision = at
 	return resp, false, nil
@@ -116,33 +116,33 @@ func (r *Reader) answerAt(ctx context.Context, f *feed.Feed, plan *translate.Pla
 
 // maxConcurrentReads limits the concurrent reads of one transaction. Reads of
 // single keys share requests.
-const readsAtOnce = 16
+const maxConcurrentReads = 16
 
 // rangesAt serves the reads among a transaction's steps. As in etcd, it
 // validates all their revisions before it reads anything.
 func (r *Reader) rangesAt(ctx context.Context, f *feed.Feed, steps []translate.Step, at int64) ([]translate.Result, error) {
 	revs := make([]int64, len(steps))
 	for i, s := range steps {
-		if revs[i] = at; s.Range == nil || !r.Names(s.Range) {
+		if revs[i] = at; s.Range == nil || !r.NamesRevision(s.Range) {
 			continue
 		}
 		switch revs[i] = s.Range.Revision; {
 		case revs[i] > at:
 			return nil, rpctypes.ErrGRPCFutureRev
 		case revs[i] < r.cfg.Feeds.Compacted.Load():
-			return nil, Asked(rpctypes.ErrGRPCCompacted, true)
+			return nil, WrapIfRequested(rpctypes.ErrGRPCCompacted, true)
 		}
 	}
 	results := make([]translate.Result, len(steps))
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(readsAtOnce)
+	g.SetLimit(maxConcurrentReads)
 	for i, s := range steps {
 		if s.Range == nil {
 			continue
 		}
 		g.Go(func() (err error) {
-			results[i].Range, err = r.rangeAt(gctx, f, s.Range, moment{at: revs[i]})
-			return Asked(err, r.Names(s.Range))
+			results[i].Range, err = r.rangeAt(gctx, f, s.Range, readPoint{at: revs[i]})
+			return WrapIfRequested(err, r.NamesRevision(s.Range))
 		})
 	}
 	return results, g.Wait()
@@ -152,10 +152,10 @@ func (r *Reader) rangesAt(ctx context.Context, f *feed.Feed, steps []translate.S
 // before the transaction commits.
 func (r *Reader) CheckReads(ctx context.Context, f *feed.Feed, run *translate.Run) error {
 	for _, s := range run.Steps {
-		if s.Range != nil && r.Names(s.Range) {
-			ns := r.needsOf(keyspace.RangeOf(s.Range.Key, s.Range.RangeEnd))
+		if s.Range != nil && r.NamesRevision(s.Range) {
+			ns := r.readSetOf(keyspace.RangeOf(s.Range.Key, s.Range.RangeEnd))
 			if err := r.checkRevision(ctx, f, ns, s.Range.Revision); err != nil {
-				return Asked(err, true)
+				return WrapIfRequested(err, true)
 			}
 		}
 	}
@@ -167,8 +167,8 @@ func (r *Reader) CheckReads(ctx context.Context, f *feed.Feed, run *translate.Ru
 // it commits.
 func (r *Reader) Readable(f *feed.Feed, run *translate.Run) bool {
 	return !slices.ContainsFunc(run.Steps, func(s translate.Step) bool {
-		return s.Range != nil && r.Names(s.Range) && (s.Range.Revision < r.cfg.Feeds.Compacted.Load() ||
-			s.Range.Revision > r.needsOf(keyspace.RangeOf(s.Range.Key, s.Range.RangeEnd)).closed(f))
+		return s.Range != nil && r.NamesRevision(s.Range) && (s.Range.Revision < r.cfg.Feeds.Compacted.Load() ||
+			s.Range.Revision > r.readSetOf(keyspace.RangeOf(s.Range.Key, s.Range.RangeEnd)).closed(f))
 	})
 }
 
@@ -176,7 +176,7 @@ func (r *Reader) Readable(f *feed.Feed, run *translate.Run) bool {
 // revision. As in etcd, -1 means the current revision until the first
 // compaction. After that it counts as compacted, as lower values always do.
 // Outside a transaction, every negative revision means the current one.
-func (r *Reader) Names(req *pb.RangeRequest) bool {
+func (r *Reader) NamesRevision(req *pb.RangeRequest) bool {
 	return req.Revision != 0 && (req.Revision != -1 || r.cfg.Feeds.Compacted.Load() > 0)
 }
 
@@ -202,23 +202,23 @@ func (r *Reader) viewAt(ctx context.Context, f *feed.Feed, plan *translate.Plan,
 	}
 	var asks []ask
 	for _, k := range plan.Keys {
-		asks = append(asks, ask{req: &pb.RangeRequest{Key: k}, needs: needed(plan.NeedValue)})
+		asks = append(asks, ask{req: &pb.RangeRequest{Key: k}, needs: compareDetail(plan.NeedValue)})
 	}
 	for _, span := range plan.Compared {
-		asks = append(asks, ask{req: &pb.RangeRequest{Key: span.Key, RangeEnd: span.End}, needs: needed(plan.ComparesValues(span))})
+		asks = append(asks, ask{req: &pb.RangeRequest{Key: span.Key, RangeEnd: span.End}, needs: compareDetail(plan.ComparesValues(span))})
 	}
 	for _, span := range plan.Deleted {
 		asks = append(asks, ask{req: &pb.RangeRequest{Key: span.Key, RangeEnd: span.End, CountOnly: true}})
 	}
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(readsAtOnce)
+	g.SetLimit(maxConcurrentReads)
 	for i := range asks {
 		g.Go(func() (err error) {
-			shown := detailKeys
+			baseDetail := detailKeys
 			if asks[i].needs == detailValues {
-				shown = detailValues
+				baseDetail = detailValues
 			}
-			asks[i].resp, err = r.pairsAt(gctx, f, asks[i].req, moment{at: at}, shown, asks[i].needs)
+			asks[i].resp, err = r.pairsAt(gctx, f, asks[i].req, readPoint{at: at}, baseDetail, asks[i].needs)
 			return err
 		})
 	}
@@ -241,7 +241,7 @@ func (r *Reader) viewAt(ctx context.Context, f *feed.Feed, plan *translate.Plan,
 }
 
 // compareDetail returns the detail needed to evaluate a compare.
-func needed(values bool) detail {
+func compareDetail(values bool) detail {
 	if values {
 		return detailValues
 	}
@@ -268,7 +268,7 @@ func attachesTo(run *translate.Run, dead []int64) error {
 // resolveKeptLeases resolves the leases that the run's puts keep. Afterwards,
 // live leases have records on the plan's members, and the keys of dead ones are
 // deleted.
-func (r *Reader) settleKept(ctx context.Context, plan *translate.Plan, run *translate.Run) error {
+func (r *Reader) resolveKeptLeases(ctx context.Context, plan *translate.Plan, run *translate.Run) error {
 	if len(run.Kept) == 0 {
 		return nil
 	}

@@ -21,18 +21,18 @@ type Hold struct {
 // transaction is already decided, DecodeAbort returns the decision. The request
 // requires the primary to be in epoch, so any process that might still send the
 // decision is in that epoch or an older one.
-func GiveUp(id format.TxnID, epoch int64) *pb.TxnRequest {
+func AbortRequest(id format.TxnID, epoch int64) *pb.TxnRequest {
 	key := format.TxnKey(id)
 	return &pb.TxnRequest{
 		Compare: append(inEpoch(epoch), request.CreateIs(key, 0)),
-		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: format.Decision{GivenUp: true, Epoch: epoch}.Value()}), Note()},
+		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: format.Decision{Aborted: true, Epoch: epoch}.Value()}), PutManifest()},
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: key}), request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})},
 	}
 }
 
 // DecodeAbort parses the response to AbortRequest. It returns a nil decision if
 // the transaction is aborted. It can fail with *WrongEpochError.
-func DecodeGiveUp(resp *pb.TxnResponse) (*format.Decision, error) {
+func DecodeAbort(resp *pb.TxnResponse) (*format.Decision, error) {
 	if resp.Succeeded {
 		return nil, nil
 	}
@@ -44,7 +44,7 @@ func DecodeGiveUp(resp *pb.TxnResponse) (*format.Decision, error) {
 		return nil, parseWrongEpoch(resp.Responses[1:])
 	}
 	d, err := format.ParseDecision(kvs[0].Value)
-	if err != nil || d.GivenUp {
+	if err != nil || d.Aborted {
 		return nil, err
 	}
 	return &d, nil
@@ -54,16 +54,16 @@ func DecodeGiveUp(resp *pb.TxnResponse) (*format.Decision, error) {
 // aborted transaction, and sets the slots' clocks to stamp. Any process may
 // send it. closed is a revision that the sender knows to be closed. The hold
 // must have at most MaxCompares slots.
-func (hold Hold) Abort(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnRequest {
+func (hold Hold) Release(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnRequest {
 	cs := append(heldBy(hold.Holder, hold.Whole, hold.Slots), inEpoch(epoch)...)
-	ops := letGo(hold.Holder, hold.Leases)
+	ops := releaseLeases(hold.Holder, hold.Leases)
 	if hold.Whole {
 		ops = append(ops, freeMember())
 	} else {
 		for _, s := range hold.Slots {
 			ops = append(ops, request.Put(&pb.PutRequest{Key: format.SlotKey(s), Value: format.Number(stamp)}))
 		}
-		ops = append(ops, Note(format.MarksOf(format.MarkTaken, stamp)...), raiseClock(epoch, stamp, closed))
+		ops = append(ops, PutManifest(format.MarksOf(format.MarkTaken, stamp)...), raiseClock(epoch, stamp, closed))
 	}
 	return &pb.TxnRequest{Compare: cs, Success: grouped(ops, maxTxnOps)}
 }

@@ -27,13 +27,13 @@ import (
 // A batch that is rejected as a whole writes nothing. The sender marks its
 // stamps with a separate request, Mark, after it has received the rejection.
 type Batch struct {
-	Epoch     int64
-	Closed    int64 // a revision that the sender knows to be closed
-	Ops       []*Guarded
-	Surrender []int64
-	Together  bool  // see CanFlatten
-	Sole      *Sole // as used to guard Ops; nil if other processes may write
-	Asks      bool  // see PrevManifestRev
+	Epoch         int64
+	Closed        int64 // a revision that the sender knows to be closed
+	Ops           []*Guarded
+	Abandoned     []int64
+	Flat          bool          // see CanFlatten
+	SingleWriter  *SingleWriter // as used to guard Ops; nil if other processes may write
+	ReadsManifest bool          // see PrevManifestRev
 }
 
 // Cost returns how much of a member's max-txn-ops the operation uses as a
@@ -57,11 +57,11 @@ func cost(t *pb.TxnRequest) int {
 const (
 	// trailerOps counts the operations that end every batch: the manifest and
 	// the clock.
-	frame = 2
+	trailerOps = 2
 	// raiseCost is the cost of the nested transaction that raises the clock.
 	raiseCost = 1
 	// These are the costs of Batch.SingleWriter and Batch.ReadsManifest.
-	soleGuards, asks = 1, 1
+	singleWriterGuards, manifestReads = 1, 1
 )
 
 // Fits reports whether a nested batch of n operations, the costliest of which
@@ -69,14 +69,14 @@ const (
 // longest list of each level from the budget of the levels below. Each of the
 // batch's SharedClocks counts as an operation.
 func Fits(n, costliest, maxTxnOps int) bool {
-	return max(n+frame+asks, memberGuards+soleGuards)+max(costliest, raiseCost) <= maxTxnOps
+	return max(n+trailerOps+manifestReads, memberGuards+singleWriterGuards)+max(costliest, raiseCost) <= maxTxnOps
 }
 
 // CanFlatten reports whether the flat form of the batch stays within a member's
 // max-txn-ops.
-func (b *Batch) CanTogether(maxTxnOps int) bool {
+func (b *Batch) CanFlatten(maxTxnOps int) bool {
 	compares, effects := b.size(b.SharedClocks())
-	return max(compares+memberGuards+soleGuards, effects+frame+asks)+raiseCost <= maxTxnOps
+	return max(compares+memberGuards+singleWriterGuards, effects+trailerOps+manifestReads)+raiseCost <= maxTxnOps
 }
 
 // size counts the compares and the effects of all operations.
@@ -96,7 +96,7 @@ func (b *Batch) bounds() (low, high int64) {
 	for _, op := range b.Ops {
 		low, high = min(low, op.Stamp), max(high, op.Stamp)
 	}
-	for _, s := range b.Surrender {
+	for _, s := range b.Abandoned {
 		high = max(high, s)
 	}
 	return low, high
@@ -110,35 +110,35 @@ func (b *Batch) Request() *pb.TxnRequest {
 	if len(b.Ops) > 0 {
 		guards = guardMember(b.Epoch, low)
 	}
-	req := &pb.TxnRequest{Compare: b.Sole.guard(guards), Failure: whyNot()}
-	entries := make([]format.Mark, 0, len(b.Ops)+len(b.Surrender))
+	req := &pb.TxnRequest{Compare: b.SingleWriter.guard(guards), Failure: readFenceAndLock()}
+	entries := make([]format.Mark, 0, len(b.Ops)+len(b.Abandoned))
 	shared := b.SharedClocks()
-	if b.Together {
-		entries = b.together(req, entries, shared)
+	if b.Flat {
+		entries = b.flatten(req, entries, shared)
 	} else {
-		req.Success = make([]*pb.RequestOp, 0, len(b.Ops)+len(shared)+asks+frame)
+		req.Success = make([]*pb.RequestOp, 0, len(b.Ops)+len(shared)+manifestReads+trailerOps)
 		for _, op := range b.Ops {
 			req.Success = append(req.Success, request.Txn(op.nested(shared)))
 		}
 	}
 	req.Success = shared.appendRaises(req.Success)
-	entries = append(entries, format.MarksOf(format.MarkAbandoned, b.Surrender...)...)
-	if b.Asks {
-		req.Success = append(req.Success, whoseLast())
+	entries = append(entries, format.MarksOf(format.MarkAbandoned, b.Abandoned...)...)
+	if b.ReadsManifest {
+		req.Success = append(req.Success, readManifest())
 	}
-	req.Success = append(req.Success, Note(entries...), raiseClock(b.Epoch, high, b.Closed))
+	req.Success = append(req.Success, PutManifest(entries...), raiseClock(b.Epoch, high, b.Closed))
 	return req
 }
 
 // flatten puts all guards and effects at the top level of req.
-func (b *Batch) together(req *pb.TxnRequest, entries []format.Mark, shared SharedClocks) []format.Mark {
+func (b *Batch) flatten(req *pb.TxnRequest, entries []format.Mark, shared SharedClocks) []format.Mark {
 	compares, effects := b.size(shared)
 	req.Compare = slices.Grow(req.Compare, compares)
-	req.Success = make([]*pb.RequestOp, 0, effects+asks+frame)
+	req.Success = make([]*pb.RequestOp, 0, effects+manifestReads+trailerOps)
 	for _, op := range b.Ops {
 		req.Compare = append(req.Compare, op.Txn.Compare...)
 		req.Success = append(req.Success, shared.effects(op)...)
-		entries = append(entries, op.landed())
+		entries = append(entries, op.committedMark())
 	}
 	return entries
 }
@@ -165,16 +165,16 @@ func ifEpoch(epoch int64, ops []*pb.RequestOp) *pb.RequestOp {
 
 // Outcome is the result of sending one operation.
 type Outcome struct {
-	Landed    bool
+	Committed bool
 	MemberRev int64    // revision of the member transaction
 	Results   []Result // if committed, the results of the writes, in order
 	Fenced    bool     // rejected by the fence or the lock
 	// WithBatch is set if the guard of some operation rejected the whole batch.
 	// If neither it nor Fenced is set, a rejection came from the operation's
 	// own guards.
-	Together bool
-	Keys     [][]byte // the pinned keys, if they were read after a rejection
-	States   []State  // the current states of Keys
+	WithBatch bool
+	Keys      [][]byte // the pinned keys, if they were read after a rejection
+	States    []State  // the current states of Keys
 }
 
 // Result is the result of one step of a run, in the user's view.
@@ -200,17 +200,17 @@ func (b *Batch) Decode(resp *pb.TxnResponse) (outs []Outcome, marks bool, err er
 	rev := resp.Header.GetRevision()
 	outs = make([]Outcome, len(b.Ops))
 	if !resp.Succeeded {
-		fenced, err := b.refusedBy(resp)
+		fenced, err := b.rejectedByFence(resp)
 		if err != nil {
 			return nil, false, err
 		}
 		for i := range outs {
-			outs[i] = Outcome{MemberRev: rev, Fenced: fenced, Together: !fenced}
+			outs[i] = Outcome{MemberRev: rev, Fenced: fenced, WithBatch: !fenced}
 		}
 		return outs, true, nil
 	}
-	if b.Together {
-		outs, err = b.decodeTogether(resp, outs)
+	if b.Flat {
+		outs, err = b.decodeFlat(resp, outs)
 		return outs, false, err
 	}
 	if len(resp.Responses) < len(b.Ops) {
@@ -233,9 +233,9 @@ func (b *Batch) Decode(resp *pb.TxnResponse) (outs []Outcome, marks bool, err er
 
 // rejectedByFence reports whether the fence or the lock, rather than another
 // guard, rejected the whole batch. It can fail with *WrongEpochError.
-func (b *Batch) refusedBy(resp *pb.TxnResponse) (fenced bool, err error) {
+func (b *Batch) rejectedByFence(resp *pb.TxnResponse) (fenced bool, err error) {
 	l := &Locked{}
-	fence, err := l.decodeRefusal(b.Epoch, resp)
+	fence, err := l.decodeRejection(b.Epoch, resp)
 	if err != nil {
 		return false, err
 	}
@@ -249,22 +249,22 @@ func (b *Batch) refusedBy(resp *pb.TxnResponse) (fenced bool, err error) {
 // allows.
 func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
 	kind := format.MarkFenced
-	if len(outs) > 0 && outs[0].Together {
+	if len(outs) > 0 && outs[0].WithBatch {
 		kind = format.MarkPinned
 	}
-	entries := make([]format.Mark, 0, len(b.Ops)+len(b.Surrender))
+	entries := make([]format.Mark, 0, len(b.Ops)+len(b.Abandoned))
 	for _, op := range b.Ops {
-		entries = append(entries, op.refused(kind))
+		entries = append(entries, op.rejectedMark(kind))
 	}
-	entries = append(entries, format.MarksOf(format.MarkAbandoned, b.Surrender...)...)
+	entries = append(entries, format.MarksOf(format.MarkAbandoned, b.Abandoned...)...)
 	_, high := b.bounds()
 	req := &pb.TxnRequest{
 		Compare: inEpoch(b.Epoch),
-		Success: []*pb.RequestOp{Note(entries...), raiseClock(b.Epoch, high, b.Closed)},
+		Success: []*pb.RequestOp{PutManifest(entries...), raiseClock(b.Epoch, high, b.Closed)},
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})},
 	}
 	if kind == format.MarkPinned {
-		for _, op := range b.marked(maxTxnOps) {
+		for _, op := range b.opsToRead(maxTxnOps) {
 			for _, k := range op.keys {
 				req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: k}))
 			}
@@ -275,8 +275,8 @@ func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
 
 // opsToRead returns the leading operations whose keys fit into the Mark
 // request.
-func (b *Batch) marked(maxTxnOps int) []*Guarded {
-	n := frame + raiseCost
+func (b *Batch) opsToRead(maxTxnOps int) []*Guarded {
+	n := trailerOps + raiseCost
 	for i, op := range b.Ops {
 		if n += len(op.keys); n > maxTxnOps {
 			return b.Ops[:i]
@@ -292,11 +292,11 @@ func (b *Batch) DecodeMark(outs []Outcome, maxTxnOps int, resp *pb.TxnResponse) 
 	if !resp.Succeeded {
 		return parseWrongEpoch(resp.Responses)
 	}
-	rest := resp.Responses[min(frame, len(resp.Responses)):]
+	rest := resp.Responses[min(trailerOps, len(resp.Responses)):]
 	if len(rest) == 0 {
 		return nil
 	}
-	for i, op := range b.marked(maxTxnOps) {
+	for i, op := range b.opsToRead(maxTxnOps) {
 		n := len(op.keys)
 		if len(rest) < n {
 			return errShape
@@ -314,20 +314,20 @@ func (b *Batch) DecodeMark(outs []Outcome, maxTxnOps int, resp *pb.TxnResponse) 
 	return nil
 }
 
-func (b *Batch) decodeTogether(resp *pb.TxnResponse, outs []Outcome) ([]Outcome, error) {
-	rest, room := resp.Responses, make([]Result, len(resp.Responses))
+func (b *Batch) decodeFlat(resp *pb.TxnResponse, outs []Outcome) ([]Outcome, error) {
+	rest, buf := resp.Responses, make([]Result, len(resp.Responses))
 	shared := b.SharedClocks()
 	for i, op := range b.Ops {
 		n := len(shared.effects(op))
 		if len(rest) < n {
 			return nil, errShape
 		}
-		rs, err := results(rest[:n], room[:op.write:op.write])
+		rs, err := results(rest[:n], buf[:op.numWrites:op.numWrites])
 		if err != nil {
 			return nil, err
 		}
-		outs[i] = Outcome{Landed: true, MemberRev: resp.Header.GetRevision(), Results: rs}
-		rest, room = rest[n:], room[n:]
+		outs[i] = Outcome{Committed: true, MemberRev: resp.Header.GetRevision(), Results: rs}
+		rest, buf = rest[n:], buf[n:]
 	}
 	return outs, nil
 }
@@ -360,8 +360,8 @@ func parseWrongEpoch(rs []*pb.ResponseOp) error {
 
 func (g *Guarded) decode(t *pb.TxnResponse) (Outcome, error) {
 	if t.Succeeded {
-		rs, err := results(t.Responses, make([]Result, g.write))
-		return Outcome{Landed: true, Results: rs}, err
+		rs, err := results(t.Responses, make([]Result, g.numWrites))
+		return Outcome{Committed: true, Results: rs}, err
 	}
 	if len(t.Responses) != 1+len(g.keys) {
 		return Outcome{}, errShape
@@ -386,7 +386,7 @@ func StateOf(r *pb.RangeResponse) (State, error) {
 		return State{}, nil
 	}
 	kv := r.Kvs[0]
-	s := State{KV: kv, NativeMod: kv.ModRevision, NativeCreate: kv.CreateRevision, HasValue: true}
+	s := State{KV: kv, MemberMod: kv.ModRevision, MemberCreate: kv.CreateRevision, HasValue: true}
 	native := kv.Version
 	err := format.ToUser(kv)
 	s.VersionBase = kv.Version - native

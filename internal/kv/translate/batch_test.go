@@ -27,10 +27,10 @@ func (w *writeModel) batch() {
 	if rapid.Bool().Draw(w.t, "own") {
 		by = &w.one
 	}
-	sole := by.relies(w.t)
+	writer := by.relies(w.t)
 	keys := map[string]bool{}
 	for range rapid.IntRange(0, 6).Draw(w.t, "operations") {
-		p, ok := w.passenger(keys, len(ops), by, sole)
+		p, ok := w.passenger(keys, len(ops), by, writer)
 		if !ok || by.passed(p.guarded) {
 			continue
 		}
@@ -43,16 +43,16 @@ func (w *writeModel) batch() {
 		surrender = append(surrender, w.stamp())
 	}
 	if len(ops) > 1 && w.rarely("split") {
-		w.send(epoch, ops[:len(ops)/2], surrender, by, sole)
+		w.send(epoch, ops[:len(ops)/2], surrender, by, writer)
 		ops, surrender = ops[len(ops)/2:], nil
 	}
 	if len(ops)+len(surrender) > 0 {
-		w.send(epoch, ops, surrender, by, sole)
+		w.send(epoch, ops, surrender, by, writer)
 	}
 }
 
 // passenger draws an operation on keys of its own.
-func (w *writeModel) passenger(keys map[string]bool, index int, by *process, sole *translate.Sole) (passenger, bool) {
+func (w *writeModel) passenger(keys map[string]bool, index int, by *process, writer *translate.SingleWriter) (passenger, bool) {
 	a := w.attempt(false, by)
 	if a == nil || slices.ContainsFunc(a.plan.Keys, func(k []byte) bool { return keys[string(k)] }) {
 		return passenger{}, false
@@ -61,7 +61,7 @@ func (w *writeModel) passenger(keys map[string]bool, index int, by *process, sol
 		keys[string(k)] = true
 	}
 	stamp := w.stamp()
-	a.run.Sole = sole
+	a.run.SingleWriter = writer
 	g, err := a.plan.Guard(a.run, a.view.state, stamp, index, w.ring.Slot)
 	switch {
 	case a.mixed():
@@ -76,13 +76,13 @@ func (w *writeModel) passenger(keys map[string]bool, index int, by *process, sol
 }
 
 // send sends one batch and checks everything that it did.
-func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *process, sole *translate.Sole) {
+func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *process, writer *translate.SingleWriter) {
 	before := w.get("\x00", "").Header.Revision
-	b := translate.Batch{Epoch: epoch, Closed: known, Surrender: surrender, Asks: by != nil && sole == nil}
+	b := translate.Batch{Epoch: epoch, Closed: known, Abandoned: surrender, ReadsManifest: by != nil && writer == nil}
 	if len(ops) > 0 {
-		b.Sole = sole
+		b.SingleWriter = writer
 	}
-	alone := w.alone(b.Sole)
+	alone := w.alone(b.SingleWriter)
 	low, high := int64(locked), int64(0)
 	for _, p := range ops {
 		b.Ops = append(b.Ops, p.guarded)
@@ -91,11 +91,11 @@ func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *p
 	for _, s := range surrender {
 		high = max(high, s)
 	}
-	b.Together = len(ops) > 0 && b.CanTogether(128) && rapid.Bool().Draw(w.t, "together")
+	b.Flat = len(ops) > 0 && b.CanFlatten(128) && rapid.Bool().Draw(w.t, "together")
 	resp := w.member.send(b.Request())
 	if by != nil {
-		if by.landed(&b, resp); sole != nil {
-			sole.Last = by.sole.Last
+		if by.landed(&b, resp); writer != nil {
+			writer.Last = by.writer.Last
 		}
 	}
 	outs, marks, err := b.Decode(resp)
@@ -112,7 +112,7 @@ func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *p
 		require.Equal(w.t, before, resp.Header.Revision, "what is refused as a whole leaves nothing")
 		w.mark(&b, outs)
 	} else if by != nil {
-		by.passes.Note(&b, outs)
+		by.passes.Record(&b, outs)
 	}
 	require.Equal(w.t, before+1, w.get("\x00", "").Header.Revision)
 	entries, clocks := w.marks(before + 1)
@@ -121,10 +121,10 @@ func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *p
 		require.Equal(w.t, format.Mark{Stamp: s, Kind: format.MarkAbandoned}, entries[s])
 	}
 	w.clock = max(w.clock, high)
-	w.outcomes(ops, outs, entries, b.Together || !alone, alone, fenced)
+	w.outcomes(ops, outs, entries, b.Flat || !alone, alone, fenced)
 	if by != nil {
 		for i, p := range ops {
-			if outs[i].Landed {
+			if outs[i].Committed {
 				w.learn(by, p.attempt, outs[i].MemberRev)
 			}
 		}
@@ -161,13 +161,13 @@ func (w *writeModel) outcomes(ops []passenger, outs []translate.Outcome, entries
 		if fenced {
 			refusal = format.MarkFenced
 		}
-		require.Equal(w.t, !fenced && lands[i] && (all || !together), out.Landed, "stamp %d: %v", p.stamp(), p.guarded.Txn)
+		require.Equal(w.t, !fenced && lands[i] && (all || !together), out.Committed, "stamp %d: %v", p.stamp(), p.guarded.Txn)
 		if !fenced {
 			require.Equal(w.t, rev, out.MemberRev)
 		}
 		require.Equal(w.t, fenced, out.Fenced)
-		require.Equal(w.t, together && !all && !fenced, out.Together)
-		if out.Landed {
+		require.Equal(w.t, together && !all && !fenced, out.WithBatch)
+		if out.Committed {
 			require.Equal(w.t, format.Mark{Stamp: p.stamp(), Kind: format.MarkCommitted, Names: p.guarded.Names}, e)
 			require.Len(w.t, e.Names, len(p.touched()))
 			for _, n := range e.Names {
@@ -180,7 +180,7 @@ func (w *writeModel) outcomes(ops []passenger, outs []translate.Outcome, entries
 		if fenced {
 			require.Empty(w.t, out.Keys)
 		} else {
-			w.refused(p.attempt, out)
+			w.rejected(p.attempt, out)
 		}
 	}
 }
@@ -208,7 +208,7 @@ func (w *writeModel) slotClocksAre(ops []passenger, outs []translate.Outcome, ap
 			if headed || slices.Contains(setters[s], p.stamp()) {
 				continue
 			}
-			if setters[s] = append(setters[s], p.stamp()); outs[i].Landed {
+			if setters[s] = append(setters[s], p.stamp()); outs[i].Committed {
 				want[s] = p.stamp()
 			}
 		}

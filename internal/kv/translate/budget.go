@@ -11,17 +11,17 @@ import (
 // memberGuards counts the compares of the epoch, the fence and the lock. A
 // decision needs one more, which checks that the transaction was not aborted.
 const (
-	memberGuards = 3
-	shareGuards  = memberGuards + 1
+	memberGuards   = 3
+	decisionGuards = memberGuards + 1
 )
 
 // MaxCompares limits the compares in a participant's request, which leaves part
 // of max-txn-ops for nested operations.
-func Width(maxTxnOps int) int { return max(maxTxnOps/3, 2) }
+func MaxCompares(maxTxnOps int) int { return max(maxTxnOps/3, 2) }
 
 // innermostCost is the highest cost of one operation of a participant: a
 // transaction with two compares.
-const innermost = 2
+const innermostCost = 2
 
 // groupSize returns how many of n operations to put in each list so that the
 // nested request stays within max-txn-ops. If no size is small enough, the
@@ -32,7 +32,7 @@ func groupSize(n, maxTxnOps int) int {
 		for power(size, levels) < n {
 			size++
 		}
-		if size == 2 || nests(size, levels, maxTxnOps) {
+		if size == 2 || canNest(size, levels, maxTxnOps) {
 			return size
 		}
 	}
@@ -42,24 +42,24 @@ func groupSize(n, maxTxnOps int) int {
 // depth. etcd subtracts the longest list of each level from max-txn-ops. At the
 // top level that may be the compares, and a failure branch that compares again
 // (see decide) needs the same budget below it.
-func nests(size, levels, maxTxnOps int) bool {
-	compares := Width(maxTxnOps)
-	return max(size, compares)+max(size*(levels-1)+innermost, compares) <= maxTxnOps
+func canNest(size, levels, maxTxnOps int) bool {
+	compares := MaxCompares(maxTxnOps)
+	return max(size, compares)+max(size*(levels-1)+innermostCost, compares) <= maxTxnOps
 }
 
 // Capacity returns how many operations always fit into a participant's request.
 // It stops counting once the number is ample.
-func Room(maxTxnOps int) int {
+func Capacity(maxTxnOps int) int {
 	const enough = 1 << 16
-	most := 0
-	for levels := 1; most < enough && nests(2, levels, maxTxnOps); levels++ {
+	limit := 0
+	for levels := 1; limit < enough && canNest(2, levels, maxTxnOps); levels++ {
 		size := 2
-		for nests(size+1, levels, maxTxnOps) {
+		for canNest(size+1, levels, maxTxnOps) {
 			size++
 		}
-		most = max(most, power(size, levels))
+		limit = max(limit, power(size, levels))
 	}
-	return most
+	return limit
 }
 
 func power(n, exponent int) int {

@@ -75,9 +75,9 @@ func TestBatchesFitTheBudget(t *testing.T) {
 			costliest = max(costliest, g.Cost())
 		}
 		for i := range rapid.IntRange(0, 600).Draw(t, "surrendered") {
-			b.Surrender = append(b.Surrender, int64(1000+i))
+			b.Abandoned = append(b.Abandoned, int64(1000+i))
 		}
-		if len(b.Ops)+len(b.Surrender) == 0 {
+		if len(b.Ops)+len(b.Abandoned) == 0 {
 			return
 		}
 		need := budget(t, b.Request())
@@ -85,12 +85,12 @@ func TestBatchesFitTheBudget(t *testing.T) {
 		require.GreaterOrEqual(t, fits, need)
 		require.LessOrEqual(t, fits, need+slack)
 
-		if len(b.Ops) == 0 || !b.CanTogether(1000) {
+		if len(b.Ops) == 0 || !b.CanFlatten(1000) {
 			return
 		}
-		b.Together = true
+		b.Flat = true
 		need = budget(t, b.Request())
-		fits = lowest(b.CanTogether)
+		fits = lowest(b.CanFlatten)
 		require.GreaterOrEqual(t, fits, need)
 		require.LessOrEqual(t, fits, need+slack)
 	})
@@ -109,8 +109,8 @@ func TestExclusiveCostIsExact(t *testing.T) {
 		if err != nil || !plan.Exclusive() {
 			return
 		}
-		x, err := plan.Exclude(run, v.state, 1, 100, 1, known, r.Slot)
-		require.Equal(t, run.Rounds(), err != nil)
+		x, err := plan.BuildExclusive(run, v.state, 1, 100, 1, known, r.Slot)
+		require.Equal(t, run.NeedsRounds(), err != nil)
 		if err != nil {
 			return
 		}
@@ -121,12 +121,12 @@ func TestExclusiveCostIsExact(t *testing.T) {
 // A share's request of as many operations as there is room for is taken, whatever max-txn-ops is.
 func TestRoom(t *testing.T) {
 	for _, ops := range []int{20, 21, 24, 29, 32, 128} {
-		most := translate.Room(ops)
-		t.Logf("%d operations with max-txn-ops %d", most, ops)
-		h := translate.Hold{Whole: true, Leases: make([]int64, most-1)}
+		limit := translate.Capacity(ops)
+		t.Logf("%d operations with max-txn-ops %d", limit, ops)
+		h := translate.Hold{Whole: true, Leases: make([]int64, limit-1)}
 		for i := range h.Leases {
 			h.Leases[i] = int64(i) // what is deleted twice is refused
 		}
-		require.ErrorIs(t, translate.ValidateTxn(h.Abort(1, 0, 0, ops), ops), translate.ErrReservedKey)
+		require.ErrorIs(t, translate.ValidateTxn(h.Release(1, 0, 0, ops), ops), translate.ErrReservedKey)
 	}
 }

@@ -12,14 +12,14 @@ import (
 // lane gives up stamps, each in a batch that follows the last landing.
 type lane struct {
 	*member
-	sole *translate.Sole
+	writer *translate.SingleWriter
 }
 
 func (l *lane) surrender(stamp int64) error {
-	b := &translate.Batch{Epoch: 1, Closed: known, Surrender: []int64{stamp}, Sole: l.sole}
+	b := &translate.Batch{Epoch: 1, Closed: known, Abandoned: []int64{stamp}, SingleWriter: l.writer}
 	resp := l.send(b.Request())
 	if resp.Succeeded {
-		l.sole = &translate.Sole{Last: resp.Header.Revision}
+		l.writer = &translate.SingleWriter{Last: resp.Header.Revision}
 	}
 	_, _, err := b.Decode(resp)
 	return err

@@ -74,7 +74,7 @@ func (g txns) sweep() *pb.TxnRequest {
 func (w *crossWorld) run(req *pb.TxnRequest) {
 	records := w.all((*member).protected)
 	x := w.begin(req)
-	cross := x.plan.NewCross(w.ring, x.shares, x.locked)
+	cross := x.plan.NewCross(w.ring, x.participants, x.locked)
 	run, writes, err := cross.Run()
 	_, _, want := w.truth().run(req, 1)
 	require.Equal(w.t, want, err)
@@ -118,7 +118,7 @@ func (w *crossWorld) plainRun(req *pb.TxnRequest) *pb.TxnResponse {
 
 func (w *crossWorld) land(x *crossed, run *translate.Run, cross *translate.Cross) {
 	d := x.decide(run, cross)
-	require.GreaterOrEqual(w.t, len(d.Parts), len(x.shares)-1)
+	require.GreaterOrEqual(w.t, len(d.Parts), len(x.participants)-1)
 	for s := w.log.Closed() + 1; s < d.Stamp; s++ {
 		w.surrender(s)
 	}
@@ -141,7 +141,7 @@ func (w *crossWorld) compareAnswers(x *crossed, run *translate.Run, d *translate
 			d.Results[0][i].Range, reads = reads[0], reads[1:]
 		}
 	}
-	got := x.plan.Answer(run, d.Stamp, true, d.Results[0])
+	got := x.plan.Response(run, d.Stamp, true, d.Results[0])
 	strip(want)
 	strip(got)
 	require.True(w.t, proto.Equal(want, got), "%v\nanswered  %v\nwant      %v", x.plan.Req, got, want)
@@ -253,21 +253,21 @@ func TestPartsThatDoNotFitAreNotDecided(t *testing.T) {
 		}
 		for ops, want := range map[int]error{20: rpctypes.ErrGRPCTooManyOps, 26: nil} {
 			plan := translate.NewPlan(req, r)
-			shares, h := plan.Shares(r, ops), format.Holder{ID: format.NewTxnID()}
-			locked := make([]*translate.Locked, len(shares))
-			for i, s := range shares {
+			participants, h := plan.Participants(r, ops), format.Holder{ID: format.NewTxnID()}
+			locked := make([]*translate.Locked, len(participants))
+			for i, s := range participants {
 				resp, err := kv[s.Member].Txn(t.Context(), s.Lock(1, h))
 				require.NoError(t, err)
 				locked[i], err = s.DecodeLock(1, resp)
 				require.NoError(t, err)
-				require.False(t, locked[i].Refused)
+				require.False(t, locked[i].Rejected)
 			}
-			cross := plan.NewCross(r, shares, locked)
+			cross := plan.NewCross(r, participants, locked)
 			run, _, err := cross.Run()
 			require.NoError(t, err)
 			_, err = cross.Decide([]*translate.Run{run}, h, 2, 1, 0)
 			require.Equal(t, want, err)
-			for i, s := range shares {
+			for i, s := range participants {
 				_, err := kv[s.Member].Txn(t.Context(), s.Unlock(h, locked[i]))
 				require.NoError(t, err)
 			}
@@ -288,8 +288,8 @@ func TestLockIsGuarded(t *testing.T) {
 		if w.flag("whole") {
 			x.plan = translate.NewPlan(remove("a", "z"), w.ring)
 		}
-		x.shares = x.plan.Shares(w.ring, w.ops)
-		s := &x.shares[0]
+		x.participants = x.plan.Participants(w.ring, w.ops)
+		s := &x.participants[0]
 		before := w.members[s.Member].protected()
 		for _, epoch := range []int64{0, 2} {
 			_, err := s.DecodeLock(epoch, w.send(s.Member, s.Lock(epoch, x.holder)))
@@ -308,13 +308,13 @@ func TestExclusiveSeesALatePart(t *testing.T) {
 		w := newCrossWorld(t, 8)
 		all := remove("a", "z")
 		landed := w.begin(both(kvtest.PutTxn("a", "v"), kvtest.PutTxn("b", "v"))) // keys of some members
-		cross := landed.plan.NewCross(w.ring, landed.shares, landed.locked)
+		cross := landed.plan.NewCross(w.ring, landed.participants, landed.locked)
 		run, _, err := cross.Run()
 		require.NoError(t, err)
 		w.land(landed, run, cross)
 
 		x := w.begin(all)
-		cross = x.plan.NewCross(w.ring, x.shares, x.locked)
+		cross = x.plan.NewCross(w.ring, x.participants, x.locked)
 		run, _, err = cross.Run()
 		require.NoError(t, err)
 		d := x.tryDecide(run, cross, w.stamp(), w.epoch, nil)
@@ -330,11 +330,11 @@ func TestExclusiveSeesALatePart(t *testing.T) {
 			run, err := plan.Evaluate(view)
 			require.NoError(t, err)
 			state := func(key []byte) translate.State { return m.state(string(key)) }
-			e, err := plan.Exclude(run, state, view.rev, d.Stamp+1, w.epoch, known, w.ring.Slot)
+			e, err := plan.BuildExclusive(run, state, view.rev, d.Stamp+1, w.epoch, known, w.ring.Slot)
 			require.NoError(t, err)
 			out, err := e.Decode(m.send(e.Txn))
 			require.NoError(t, err)
-			require.False(t, out.Landed, "it was evaluated on what the part has deleted")
+			require.False(t, out.Committed, "it was evaluated on what the part has deleted")
 		}
 	})
 }

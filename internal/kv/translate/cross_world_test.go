@@ -201,31 +201,31 @@ func (w *crossWorld) send(member int, req *pb.TxnRequest) *pb.TxnResponse {
 
 // crossed is a transaction under its locks.
 type crossed struct {
-	w      *crossWorld
-	plan   *translate.Plan
-	shares []translate.Share
-	holder format.Holder
-	locked []*translate.Locked
+	w            *crossWorld
+	plan         *translate.Plan
+	participants []translate.Participant
+	holder       format.Holder
+	locked       []*translate.Locked
 }
 
 // begin locks all that a transaction concerns.
 func (w *crossWorld) begin(req *pb.TxnRequest) *crossed {
 	x := &crossed{w: w, plan: translate.NewPlan(req, w.ring)}
-	x.shares = x.plan.Shares(w.ring, w.ops)
-	x.holder = format.Holder{ID: format.NewTxnID(), Primary: w.ring.Number(x.shares[0].Member)}
-	for i := range x.shares {
-		if s := &x.shares[i]; s.Whole && w.flag("claim") {
+	x.participants = x.plan.Participants(w.ring, w.ops)
+	x.holder = format.Holder{ID: format.NewTxnID(), Primary: w.ring.Number(x.participants[0].Member)}
+	for i := range x.participants {
+		if s := &x.participants[i]; s.Whole && w.flag("claim") {
 			x.locked = append(x.locked, x.claim(s))
 		} else {
 			x.locked = append(x.locked, x.lock(s))
 		}
-		x.show(&x.shares[i], x.locked[i].Bare)
+		x.show(&x.participants[i], x.locked[i].KeysOnly)
 	}
 	return x
 }
 
 // show fills in the headers of what was read without values.
-func (x *crossed) show(s *translate.Share, bare []*mvccpb.KeyValue) {
+func (x *crossed) show(s *translate.Participant, bare []*mvccpb.KeyValue) {
 	users := x.w.members[s.Member].users()
 	for _, kv := range bare {
 		require.Empty(x.w.t, kv.Value)
@@ -235,19 +235,19 @@ func (x *crossed) show(s *translate.Share, bare []*mvccpb.KeyValue) {
 }
 
 // lock locks a share, which nobody else can lock then.
-func (x *crossed) lock(s *translate.Share) *translate.Locked {
+func (x *crossed) lock(s *translate.Participant) *translate.Locked {
 	w := x.w
 	l, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, x.holder)))
 	require.NoError(w.t, err)
-	require.False(w.t, l.Refused)
+	require.False(w.t, l.Rejected)
 	before := w.members[s.Member].protected()
 	other := format.Holder{ID: format.NewTxnID(), Primary: 2}
-	refused, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, other)))
+	rejected, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, other)))
 	require.NoError(w.t, err)
-	require.True(w.t, refused.Refused)
-	require.Equal(w.t, s.Whole, refused.Held)
+	require.True(w.t, rejected.Rejected)
+	require.Equal(w.t, s.Whole, rejected.Held)
 	if s.Whole {
-		require.Equal(w.t, x.holder.ID, refused.Holder.ID)
+		require.Equal(w.t, x.holder.ID, rejected.Holder.ID)
 	}
 	require.Equal(w.t, before, w.members[s.Member].protected())
 	return l
@@ -257,45 +257,45 @@ func (x *crossed) lock(s *translate.Share) *translate.Locked {
 func (m *member) dropStale() {
 	for _, kv := range m.get("\x00", format.FirstUserKey).Kvs {
 		if format.KindOf(kv.Key) == format.KindAttached && m.state(string(format.AttachedTo(kv.Key))).KV == nil {
-			m.send(kvtest.Txn(translate.Note(), request.Delete(&pb.DeleteRangeRequest{Key: kv.Key})))
+			m.send(kvtest.Txn(translate.PutManifest(), request.Delete(&pb.DeleteRangeRequest{Key: kv.Key})))
 		}
 	}
 }
 
 // claim locks a member while one of its slots is locked, and reads it when that is free.
-func (x *crossed) claim(s *translate.Share) *translate.Locked {
+func (x *crossed) claim(s *translate.Participant) *translate.Locked {
 	w, m := x.w, x.w.members[s.Member]
 	slot := string(format.SlotKey(w.ring.SlotsOf(s.Member)[0]))
 	clock := m.get(slot, "").Kvs[0].Value
 	m.put(slot, format.Holder{ID: format.NewTxnID()}.Value())
-	refused, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, x.holder)))
+	rejected, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, x.holder)))
 	require.NoError(w.t, err)
-	require.True(w.t, refused.Refused && !refused.Held, "a slot is locked, the member is not")
+	require.True(w.t, rejected.Rejected && !rejected.Held, "a slot is locked, the member is not")
 	l, err := s.DecodeClaim(w.epoch, w.send(s.Member, s.Claim(w.epoch, x.holder)))
 	require.NoError(w.t, err)
-	require.False(w.t, l.Refused)
+	require.False(w.t, l.Rejected)
 	read, err := s.DecodeRead(w.epoch, w.send(s.Member, s.Read(w.epoch, x.holder)))
 	require.NoError(w.t, err)
-	require.True(w.t, read.Refused && read.Held && read.Holder.ID == x.holder.ID, "too early")
+	require.True(w.t, read.Rejected && read.Held && read.Holder.ID == x.holder.ID, "too early")
 	again, err := s.DecodeClaim(w.epoch, w.send(s.Member, s.Claim(w.epoch, format.Holder{ID: format.NewTxnID()})))
 	require.NoError(w.t, err)
-	require.True(w.t, again.Refused && again.Holder.ID == x.holder.ID, "nobody else claims it")
+	require.True(w.t, again.Rejected && again.Holder.ID == x.holder.ID, "nobody else claims it")
 	m.put(slot, clock)
 	m.put(format.KeyLock, format.Holder{ID: format.NewTxnID()}.Value())
 	read, err = s.DecodeRead(w.epoch, w.send(s.Member, s.Read(w.epoch, x.holder)))
 	require.NoError(w.t, err)
-	require.True(w.t, read.Refused && read.Held && read.Holder.ID != x.holder.ID, "lost")
+	require.True(w.t, read.Rejected && read.Held && read.Holder.ID != x.holder.ID, "lost")
 	m.put(format.KeyLock, x.holder.Value())
 	l, err = s.DecodeRead(w.epoch, w.send(s.Member, s.Read(w.epoch, x.holder)))
 	require.NoError(w.t, err)
-	require.False(w.t, l.Refused)
+	require.False(w.t, l.Rejected)
 	return l
 }
 
 // unlock is the writer's own way to give up: all is as before.
 func (x *crossed) unlock() {
-	for i := range x.shares {
-		s := &x.shares[i]
+	for i := range x.participants {
+		s := &x.participants[i]
 		require.True(x.w.t, x.w.send(s.Member, s.Unlock(x.holder, x.locked[i])).Succeeded)
 		require.False(x.w.t, x.w.send(s.Member, s.Unlock(x.holder, x.locked[i])).Succeeded, "twice")
 	}
@@ -305,13 +305,13 @@ func (x *crossed) unlock() {
 func (x *crossed) abort() {
 	w := x.w
 	x.giveUp()
-	for _, s := range x.shares {
+	for _, s := range x.participants {
 		hold := translate.Hold{Holder: x.holder, Whole: s.Whole, Leases: s.Leases}
-		for hold.Slots = range slices.Chunk(slices.Clone(s.Slots), translate.Width(w.ops)-1) {
+		for hold.Slots = range slices.Chunk(slices.Clone(s.Slots), translate.MaxCompares(w.ops)-1) {
 			stamp := w.skip()
-			require.False(w.t, w.send(s.Member, hold.Abort(w.epoch+1, stamp, known, w.ops)).Succeeded, "in another epoch")
-			require.True(w.t, w.send(s.Member, hold.Abort(w.epoch, stamp, known, w.ops)).Succeeded)
-			require.False(w.t, w.send(s.Member, hold.Abort(w.epoch, stamp, known, w.ops)).Succeeded, "twice")
+			require.False(w.t, w.send(s.Member, hold.Release(w.epoch+1, stamp, known, w.ops)).Succeeded, "in another epoch")
+			require.True(w.t, w.send(s.Member, hold.Release(w.epoch, stamp, known, w.ops)).Succeeded)
+			require.False(w.t, w.send(s.Member, hold.Release(w.epoch, stamp, known, w.ops)).Succeeded, "twice")
 			clock := w.members[s.Member].clock()
 			require.GreaterOrEqual(w.t, clock, stamp)
 			for _, slot := range hold.Slots {
@@ -319,7 +319,7 @@ func (x *crossed) abort() {
 			}
 		}
 		if s.Whole {
-			require.True(w.t, w.send(s.Member, hold.Abort(w.epoch, 0, 0, w.ops)).Succeeded)
+			require.True(w.t, w.send(s.Member, hold.Release(w.epoch, 0, 0, w.ops)).Succeeded)
 		}
 		begin, end := format.AllHeldRange()
 		require.Empty(w.t, w.members[s.Member].get(string(begin), string(end)).Kvs, "leases are held")
@@ -328,20 +328,20 @@ func (x *crossed) abort() {
 
 // giveUp makes sure that the transaction never will be decided. After a decision it is too late for that.
 func (x *crossed) giveUp() {
-	w, primary, key := x.w, x.shares[0].Member, format.TxnKey(x.holder.ID)
-	w.send(primary, kvtest.Txn(kvtest.Put(key, format.Decision{Stamp: 9}.Value()), translate.Note()))
-	d, err := translate.DecodeGiveUp(w.send(primary, translate.GiveUp(x.holder.ID, w.epoch)))
+	w, primary, key := x.w, x.participants[0].Member, format.TxnKey(x.holder.ID)
+	w.send(primary, kvtest.Txn(kvtest.Put(key, format.Decision{Stamp: 9}.Value()), translate.PutManifest()))
+	d, err := translate.DecodeAbort(w.send(primary, translate.AbortRequest(x.holder.ID, w.epoch)))
 	require.NoError(w.t, err)
 	require.EqualValues(w.t, 9, d.Stamp)
-	w.send(primary, kvtest.Txn(request.Delete(&pb.DeleteRangeRequest{Key: key}), translate.Note()))
-	_, err = translate.DecodeGiveUp(w.send(primary, translate.GiveUp(x.holder.ID, w.epoch+1)))
+	w.send(primary, kvtest.Txn(request.Delete(&pb.DeleteRangeRequest{Key: key}), translate.PutManifest()))
+	_, err = translate.DecodeAbort(w.send(primary, translate.AbortRequest(x.holder.ID, w.epoch+1)))
 	require.ErrorAs(w.t, err, new(*translate.WrongEpochError))
 	for range 2 {
-		d, err = translate.DecodeGiveUp(w.send(primary, translate.GiveUp(x.holder.ID, w.epoch)))
+		d, err = translate.DecodeAbort(w.send(primary, translate.AbortRequest(x.holder.ID, w.epoch)))
 		require.NoError(w.t, err)
 		require.Nil(w.t, d)
 	}
-	cross := x.plan.NewCross(w.ring, x.shares, x.locked)
+	cross := x.plan.NewCross(w.ring, x.participants, x.locked)
 	if run, writes, err := cross.Run(); err == nil && writes {
 		x.tryDecide(run, cross, w.stamp(), w.epoch, translate.ErrLost)
 	}
@@ -364,7 +364,7 @@ func (x *crossed) decide(run *translate.Run, cross *translate.Cross) *translate.
 		before := w.nativeRevs()
 		d, err := cross.Decide([]*translate.Run{run}, x.holder, stamp, w.epoch-1, known)
 		require.NoError(w.t, err)
-		require.ErrorAs(w.t, d.Decode(w.send(x.shares[0].Member, d.Txn)), &wrong)
+		require.ErrorAs(w.t, d.Decode(w.send(x.participants[0].Member, d.Txn)), &wrong)
 		require.Equal(w.t, w.epoch, wrong.Epoch)
 		require.Equal(w.t, before, w.nativeRevs(), "a stamp of an old epoch leaves nothing")
 	}
@@ -391,13 +391,13 @@ func (x *crossed) tryDecide(run *translate.Run, cross *translate.Cross, stamp, e
 	w := x.w
 	d, err := cross.Decide([]*translate.Run{run}, x.holder, stamp, epoch, known)
 	require.NoError(w.t, err)
-	primary := w.members[x.shares[0].Member]
-	require.ErrorIs(w.t, d.Decode(w.send(x.shares[0].Member, d.Txn)), want)
+	primary := w.members[x.participants[0].Member]
+	require.ErrorIs(w.t, d.Decode(w.send(x.participants[0].Member, d.Txn)), want)
 	if want == nil {
-		if d.Parts == nil || w.at(d.Parts[0]) != x.shares[0].Member {
-			x.landed(&x.shares[0], stamp, epoch)
+		if d.Parts == nil || w.at(d.Parts[0]) != x.participants[0].Member {
+			x.landed(&x.participants[0], stamp, epoch)
 		} else {
-			x.stillHeld(&x.shares[0])
+			x.stillHeld(&x.participants[0])
 		}
 		var kept []format.DecidedPart
 		for _, kv := range primary.get(string(format.TxnKey(x.holder.ID)), "").Kvs {
@@ -417,7 +417,7 @@ func (x *crossed) tryDecide(run *translate.Run, cross *translate.Cross, stamp, e
 }
 
 // landed checks what a part that was decided in an epoch leaves beside its writes.
-func (x *crossed) landed(s *translate.Share, stamp, decided int64) {
+func (x *crossed) landed(s *translate.Participant, stamp, decided int64) {
 	w, m := x.w, x.w.members[s.Member]
 	clock := m.clock()
 	require.GreaterOrEqual(w.t, clock, stamp)
@@ -433,12 +433,12 @@ func (x *crossed) landed(s *translate.Share, stamp, decided int64) {
 }
 
 // stillHeld checks that nobody else gets a member's locks between two parts. Entries of absent keys may be dropped then, as at any time.
-func (x *crossed) stillHeld(s *translate.Share) {
+func (x *crossed) stillHeld(s *translate.Participant) {
 	w := x.w
 	w.members[s.Member].dropStale()
 	l, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, format.Holder{ID: format.NewTxnID()})))
 	require.NoError(w.t, err)
-	require.True(w.t, l.Refused)
+	require.True(w.t, l.Rejected)
 }
 
 // apply lands the other parts in any order of the members, some of them twice, and some before their turn.
@@ -453,17 +453,17 @@ func (x *crossed) apply(d *translate.Decided) {
 			w.nextEpoch(d.Stamp)
 		}
 		if first := slices.IndexFunc(rest, func(p format.DecidedPart) bool { return w.at(p) == m }); first < i {
-			x.refused(rest[i])
+			x.rejected(rest[i])
 			continue
 		}
 		require.True(w.t, w.send(m, decidedTxn(w.t, rest[i])).Succeeded)
-		s := &x.shares[slices.IndexFunc(x.shares, func(s translate.Share) bool { return s.Member == m })]
+		s := &x.participants[slices.IndexFunc(x.participants, func(s translate.Participant) bool { return s.Member == m })]
 		if slices.ContainsFunc(rest[i+1:], func(p format.DecidedPart) bool { return w.at(p) == m }) {
 			x.stillHeld(s)
 		} else {
 			x.landed(s, d.Stamp, epoch)
 		}
-		x.refused(rest[i])
+		x.rejected(rest[i])
 		rest = slices.Delete(rest, i, i+1)
 		w.deliver()
 	}
@@ -475,8 +475,8 @@ func decidedTxn(t require.TestingT, p format.DecidedPart) *pb.TxnRequest {
 	return req
 }
 
-// refused sends a part that is not the next one of its member.
-func (x *crossed) refused(p format.DecidedPart) {
+// rejected sends a part that is not the next one of its member.
+func (x *crossed) rejected(p format.DecidedPart) {
 	w := x.w
 	rev := w.members[w.at(p)].get("\x00", "").Header.Revision
 	require.False(w.t, w.send(w.at(p), decidedTxn(w.t, p)).Succeeded, "applied twice, or too early")

@@ -31,7 +31,7 @@ type Step struct {
 
 // WrittenKey returns the single key that the step puts or deletes, or nil if
 // the step is a read or a range delete.
-func (s Step) Changes() []byte {
+func (s Step) WrittenKey() []byte {
 	if s.Delete != nil && len(s.Delete.RangeEnd) == 0 {
 		return s.Delete.Key
 	}
@@ -52,11 +52,11 @@ type Run struct {
 	Records map[int64][]byte
 	// SingleWriter is that of the batch for which the run is guarded, or nil.
 	// The caller sets it.
-	Sole *Sole
+	SingleWriter *SingleWriter
 
 	// Incremental state of deletes.
-	passed  int   // number of steps visited
-	removed cover // keys that those steps delete
+	visited int        // number of steps visited
+	removed rangeUnion // keys that those steps delete
 }
 
 // Evaluate chooses the branches on a view. As in etcd, the compares of all
@@ -122,8 +122,8 @@ func (r *Run) add(req *pb.TxnRequest, v View) error {
 
 // deletes reports whether any step added so far deletes the key.
 func (r *Run) deletes(key []byte) bool {
-	for ; r.passed < len(r.Steps); r.passed++ {
-		r.removed.meets(r.Steps[r.passed])
+	for ; r.visited < len(r.Steps); r.visited++ {
+		r.removed.visit(r.Steps[r.visited])
 	}
 	return r.removed.has(key)
 }
@@ -135,11 +135,11 @@ func (r *Run) hasDelete() bool {
 // Writes reports whether the run would change the view: it puts a key or
 // deletes an existing one. A range delete always counts, because the view does
 // not show whether the range is empty.
-func (r *Run) Writes(v View) bool { return r.WritesBeside(nil, v) }
+func (r *Run) Writes(v View) bool { return r.WritesGiven(nil, v) }
 
 // WritesGiven is like Writes, but ignores deletes of the ranges in empty, which
 // is keyed by Range.String.
-func (r *Run) WritesBeside(empty map[string]bool, v View) bool {
+func (r *Run) WritesGiven(empty map[string]bool, v View) bool {
 	for _, s := range r.Steps {
 		switch {
 		case s.Put != nil:
@@ -159,7 +159,7 @@ func (r *Run) WritesBeside(empty map[string]bool, v View) bool {
 }
 
 // NeedsPrevKV reports whether any put or delete requests the previous pairs.
-func (r *Run) TellsPrevious() bool {
+func (r *Run) NeedsPrevKV() bool {
 	return slices.ContainsFunc(r.Steps, func(s Step) bool {
 		return s.Put != nil && s.Put.PrevKv || s.Delete != nil && s.Delete.PrevKv
 	})

@@ -15,7 +15,7 @@ type Exclusive struct {
 	Epoch, Stamp int64
 	Txn          *pb.TxnRequest
 	keys         [][]byte
-	write        int
+	numWrites    int
 }
 
 // BuildExclusive builds the exclusive member transaction for run. readRev is
@@ -23,8 +23,8 @@ type Exclusive struct {
 // the transaction if a key in those ranges was put since, or any key on the
 // member was deleted. closed is a revision that the sender knows to be closed.
 // After ErrRounds the caller must lock the member.
-func (p *Plan) Exclude(run *Run, state func(key []byte) State, readRev, stamp, epoch, closed int64, slotOf func([]byte) int) (*Exclusive, error) {
-	if run.Rounds() {
+func (p *Plan) BuildExclusive(run *Run, state func(key []byte) State, readRev, stamp, epoch, closed int64, slotOf func([]byte) int) (*Exclusive, error) {
+	if run.NeedsRounds() {
 		return nil, ErrRounds
 	}
 	x := &Exclusive{Epoch: epoch, Stamp: stamp}
@@ -46,24 +46,24 @@ func (p *Plan) Exclude(run *Run, state func(key []byte) State, readRev, stamp, e
 			cs = append(cs, request.ModBelow(r.Key, r.End, readRev+1))
 		}
 	}
-	refused := []*pb.RequestOp{Note(format.MarksOf(format.MarkPinned, stamp)...), raiseClock(epoch, stamp, closed)}
+	rejected := []*pb.RequestOp{PutManifest(format.MarksOf(format.MarkPinned, stamp)...), raiseClock(epoch, stamp, closed)}
 	for _, t := range run.touched(nil) {
 		var err error
 		if cs, err = p.pin(cs, t.key, state(t.key), stamp, be); err != nil {
 			return nil, err
 		}
 		x.keys = append(x.keys, t.key)
-		refused = append(refused, request.Range(&pb.RangeRequest{Key: t.key}))
+		rejected = append(rejected, request.Range(&pb.RangeRequest{Key: t.key}))
 	}
 	cs = run.pinLeases(cs)
 	then := run.effects(state, stamp, 3)
-	x.write = len(then)
+	x.numWrites = len(then)
 	then = run.attach(then, run.touched(nil), state)
 	then = append(then,
 		request.Put(&pb.PutRequest{Key: []byte(format.KeyFence), Value: format.Pair(epoch, stamp)}),
 		putClock(format.ClockRecord{Epoch: epoch, Highest: stamp, Closed: closed}.Value()),
-		Note(format.Mark{Stamp: stamp, Kind: format.MarkExclusive, Names: run.names(p.Compared, slotOf)}))
-	x.Txn = &pb.TxnRequest{Compare: cs, Success: then, Failure: []*pb.RequestOp{ifEpoch(epoch, refused)}}
+		PutManifest(format.Mark{Stamp: stamp, Kind: format.MarkExclusive, Names: run.names(p.Compared, slotOf)}))
+	x.Txn = &pb.TxnRequest{Compare: cs, Success: then, Failure: []*pb.RequestOp{ifEpoch(epoch, rejected)}}
 	return x, nil
 }
 
@@ -74,8 +74,8 @@ func (x *Exclusive) Cost() int { return cost(x.Txn) }
 func (x *Exclusive) Decode(resp *pb.TxnResponse) (Outcome, error) {
 	out := Outcome{MemberRev: resp.Header.GetRevision()}
 	if resp.Succeeded {
-		rs, err := results(resp.Responses, make([]Result, x.write))
-		out.Landed, out.Results = true, rs
+		rs, err := results(resp.Responses, make([]Result, x.numWrites))
+		out.Committed, out.Results = true, rs
 		return out, err
 	}
 	if err := wrongEpoch(resp); err != nil {

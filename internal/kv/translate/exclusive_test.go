@@ -27,7 +27,7 @@ func (w *writeModel) exclusive() {
 	if w.rarely("other epoch") {
 		epoch += rapid.SampledFrom([]int64{-1, 1}).Draw(w.t, "epoch")
 	}
-	x, err := a.plan.Exclude(a.run, a.view.state, a.view.rev, stamp, epoch, known, w.ring.Slot)
+	x, err := a.plan.BuildExclusive(a.run, a.view.state, a.view.rev, stamp, epoch, known, w.ring.Slot)
 	switch {
 	case a.mixed():
 		require.ErrorIs(w.t, err, translate.ErrRounds)
@@ -51,14 +51,14 @@ func (w *writeModel) exclusive() {
 	require.Equal(w.t, before+1, out.MemberRev)
 	lands := w.lock == 0 && w.fence < stamp && w.clock < stamp && !slices.Contains(w.slotClocks[:], locked) &&
 		w.pinned(a, stamp) && w.rangesPinned(a)
-	require.Equal(w.t, lands, out.Landed)
+	require.Equal(w.t, lands, out.Committed)
 	marks, clocks := w.marks(out.MemberRev)
 	require.Empty(w.t, clocks)
 	require.Len(w.t, marks, 1)
 	w.clock = max(w.clock, stamp)
-	if !out.Landed {
+	if !out.Committed {
 		require.Equal(w.t, format.Mark{Stamp: stamp, Kind: format.MarkPinned}, marks[stamp])
-		w.refused(a, out)
+		w.rejected(a, out)
 		return
 	}
 	require.Equal(w.t, format.MarkExclusive, marks[stamp].Kind)
@@ -114,7 +114,7 @@ func (m *member) exclude(req *pb.TxnRequest, v *view, stamp int64) translate.Out
 	require.True(m.t, plan.Exclusive())
 	run, err := v.evaluate(plan)
 	require.NoError(m.t, err)
-	x, err := plan.Exclude(run, v.state, v.rev, stamp, 1, known, m.ring.Slot)
+	x, err := plan.BuildExclusive(run, v.state, v.rev, stamp, 1, known, m.ring.Slot)
 	require.NoError(m.t, err)
 	out, err := x.Decode(m.send(x.Txn))
 	require.NoError(m.t, err)
@@ -140,10 +140,10 @@ func TestComparedRangesArePinned(t *testing.T) {
 		}, false},
 	} {
 		m := newMember(t)
-		require.True(t, m.land(kvtest.PutTxn("a", "old"), m.look(), 10).Landed)
+		require.True(t, m.land(kvtest.PutTxn("a", "old"), m.look(), 10).Committed)
 		v := m.look()
 		tt.change(m)
-		require.Equal(t, tt.lands, m.exclude(compared(), v, 30).Landed, name)
+		require.Equal(t, tt.lands, m.exclude(compared(), v, 30).Committed, name)
 	}
 }
 
@@ -151,13 +151,13 @@ func TestComparedRangesArePinned(t *testing.T) {
 func TestDeletedRangesAreNotPinned(t *testing.T) {
 	m := newMember(t)
 	v := m.look()
-	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 10).Landed)
-	require.True(t, m.land(kvtest.PutTxn("b", ""), v, 11).Landed)
-	require.True(t, m.land(remove("b", ""), m.look(), 12).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 10).Committed)
+	require.True(t, m.land(kvtest.PutTxn("b", ""), v, 11).Committed)
+	require.True(t, m.land(remove("b", ""), m.look(), 12).Committed)
 	out := m.exclude(remove("a", "c"), v, 20)
-	require.True(t, out.Landed)
+	require.True(t, out.Committed)
 	require.Equal(t, int64(1), out.Results[0].Deleted)
-	require.False(t, m.land(kvtest.PutTxn("c", ""), v, 15).Landed, "its fence lets nothing below land any more")
+	require.False(t, m.land(kvtest.PutTxn("c", ""), v, 15).Committed, "its fence lets nothing below land any more")
 	m.put(string(format.SlotKey(0)), infinity)
-	require.False(t, m.exclude(remove("a", "c"), v, 30).Landed)
+	require.False(t, m.exclude(remove("a", "c"), v, 30).Committed)
 }

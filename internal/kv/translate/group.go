@@ -11,14 +11,14 @@ import (
 // must touch only single keys, name no lease, need one round, and have no
 // operation that can fail because of the state.
 func (p *Plan) Simple() bool {
-	var deletes cover
-	return !p.Exclusive() && len(p.Leases) == 0 && noDoubts(p.Req, &deletes) && !putsAny(p.Req, &deletes)
+	var deletes rangeUnion
+	return !p.Exclusive() && len(p.Leases) == 0 && cannotFail(p.Req, &deletes) && !putsAny(p.Req, &deletes)
 }
 
 // PlanGroup collects simple plans that can share one decision. No two of them
 // have a key in common, and one request per member can lock all their slots.
 // For large plans, see NewLargePlanGroup.
-type Crowd struct {
+type PlanGroup struct {
 	Plans []*Plan
 
 	ring      *keyspace.Ring
@@ -30,18 +30,18 @@ type Crowd struct {
 
 // maxGroupBytes limits the size of a group. The parts for other members are
 // sent twice: in the decision, and to their members.
-const crowdBytes = 256 << 10
+const maxGroupBytes = 256 << 10
 
 // NewPlanGroup returns an empty group.
-func NewCrowd(r *keyspace.Ring, maxTxnOps int) *Crowd {
-	return &Crowd{ring: r, perMember: Width(maxTxnOps) - shareGuards, bytes: crowdBytes}
+func NewPlanGroup(r *keyspace.Ring, maxTxnOps int) *PlanGroup {
+	return &PlanGroup{ring: r, perMember: MaxCompares(maxTxnOps) - decisionGuards, bytes: maxGroupBytes}
 }
 
 // Large reports whether the plan needs more than half of the slots that one
 // request can lock on some member. Two such plans rarely fit into a group from
 // NewPlanGroup.
 func (p *Plan) Large(r *keyspace.Ring, maxTxnOps int) bool {
-	half := (Width(maxTxnOps) - shareGuards) / 2
+	half := (MaxCompares(maxTxnOps) - decisionGuards) / 2
 	if len(p.Keys) <= half {
 		return false
 	}
@@ -55,13 +55,13 @@ func (p *Plan) Large(r *keyspace.Ring, maxTxnOps int) bool {
 
 // NewLargePlanGroup returns an empty group for large plans. It accepts as many
 // keys as one request can write, so its participants may lock whole members.
-func NewLargeCrowd(r *keyspace.Ring, maxTxnOps int) *Crowd {
+func NewLargePlanGroup(r *keyspace.Ring, maxTxnOps int) *PlanGroup {
 	const records = 5 // lock, fence, manifest, clock and decision
-	return &Crowd{ring: r, perMember: Room(maxTxnOps) - records, bytes: crowdBytes}
+	return &PlanGroup{ring: r, perMember: Capacity(maxTxnOps) - records, bytes: maxGroupBytes}
 }
 
 // Fits reports whether Add would accept p.
-func (c *Crowd) Fits(p *Plan) bool {
+func (c *PlanGroup) Fits(p *Plan) bool {
 	on := map[int]int{}
 	for _, k := range p.Keys {
 		m := c.ring.MemberOf(k)
@@ -74,7 +74,7 @@ func (c *Crowd) Fits(p *Plan) bool {
 }
 
 // Add adds p to the group. It returns false if p does not fit.
-func (c *Crowd) Add(p *Plan) bool {
+func (c *PlanGroup) Add(p *Plan) bool {
 	if !c.Fits(p) {
 		return false
 	}
@@ -92,7 +92,7 @@ func (c *Crowd) Add(p *Plan) bool {
 
 // Plan returns the union of the plans' keys and members, for use with
 // Participants and NewCross. Each plan is still evaluated separately.
-func (c *Crowd) Plan() *Plan {
+func (c *PlanGroup) Plan() *Plan {
 	all := &Plan{}
 	for _, p := range c.Plans {
 		all.Keys, all.Members = append(all.Keys, p.Keys...), append(all.Members, p.Members...)

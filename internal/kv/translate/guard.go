@@ -16,10 +16,10 @@ import (
 // State is the known state of one key on its member.
 type State struct {
 	KV *mvccpb.KeyValue // in the user's view; nil if the key is absent
-	// NativeMod is the member's ModRevision of an existing key. If it is 0, a
+	// MemberMod is the member's ModRevision of an existing key. If it is 0, a
 	// blind put may commit on top of other writers' puts.
-	NativeMod    int64
-	NativeCreate int64 // the member's CreateRevision of an existing key
+	MemberMod    int64
+	MemberCreate int64 // the member's CreateRevision of an existing key
 	VersionBase  int64 // user's version minus the member's; puts preserve it
 	HasValue     bool  // KV.Value is set; a cached header has no value
 	// Own is set if this process put the key and received the member's
@@ -34,16 +34,16 @@ var ErrStale = errors.New("state is newer than the stamp")
 // Guarded is one operation of a batch: writes that commit at Stamp if their
 // guards hold.
 type Guarded struct {
-	Stamp   int64
-	Txn     *pb.TxnRequest // the guards and the effects; see nested
-	spare   []*pb.Compare  // guards kept only for SingleWriter.Canary
-	Names   []format.Name
-	Slots   []int    // slots whose clocks it sets; see SharedClocks
-	Below   []int    // slots whose clocks must be below Stamp; includes Slots
-	checked []int    // the slots of Below that need a guard
-	keys    [][]byte // pinned keys, in the order in which a rejection reads them
-	write   int      // number of the user's writes, which come first in Success
-	index   int      // position in the batch
+	Stamp     int64
+	Txn       *pb.TxnRequest // the guards and the effects; see nested
+	redundant []*pb.Compare  // guards kept only for SingleWriter.Canary
+	Names     []format.Name
+	Slots     []int    // slots whose clocks it sets; see SharedClocks
+	Below     []int    // slots whose clocks must be below Stamp; includes Slots
+	checked   []int    // the slots of Below that need a guard
+	keys      [][]byte // pinned keys, in the order in which a rejection reads them
+	numWrites int      // number of the user's writes, which come first in Success
+	index     int      // position in the batch
 }
 
 // touch records what a run does to one key.
@@ -54,10 +54,10 @@ type touch struct {
 
 // touched returns each single key that the run writes or compares, once. It
 // uses buf if that is large enough.
-func (r *Run) touched(room []touch) []touch {
-	ts := slices.Grow(room[:0], len(r.Steps)+len(r.Compared))
+func (r *Run) touched(buf []touch) []touch {
+	ts := slices.Grow(buf[:0], len(r.Steps)+len(r.Compared))
 	var places map[string]int // nil if there are few keys
-	if cap(ts) > few {
+	if cap(ts) > maxLinearScan {
 		places = make(map[string]int, cap(ts))
 	}
 	at := func(key []byte) *touch {
@@ -95,7 +95,7 @@ func (r *Run) touched(room []touch) []touch {
 // After ErrStale the caller must take a newer stamp. After ErrRounds it must
 // lock the keys.
 func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index int, slotOf func([]byte) int) (*Guarded, error) {
-	if run.Rounds() {
+	if run.NeedsRounds() {
 		return nil, ErrRounds
 	}
 	x := &struct { // one allocation covers most operations
@@ -108,23 +108,23 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 	g.Stamp, g.Txn, g.keys, g.index = stamp, &x.txn, x.key[:0], index
 	be := format.Number(stamp)
 	touched := run.touched(make([]touch, 2))
-	if run.Sole == nil { // a single writer usually needs no guards
+	if run.SingleWriter == nil { // a single writer usually needs no guards
 		g.Txn.Compare = make([]*pb.Compare, 0, 3*len(touched))
 	}
-	var set finder[int]
-	below, checked := finder[int]{names: x.slot[:0]}, finder[int]{names: x.checked[:0]}
+	var set orderedSet[int]
+	below, checked := orderedSet[int]{names: x.slot[:0]}, orderedSet[int]{names: x.checked[:0]}
 	for _, t := range touched {
 		s, known := slotOf(t.key), state(t.key)
-		below.find(s)
+		below.add(s)
 		if !t.put { // a put leaves the stamp in the key's header
-			set.find(s)
+			set.add(s)
 		}
 		g.keys = append(g.keys, t.key)
-		spare := run.Sole.knows(known)
-		if !spare && !run.Sole.open(s, stamp) {
-			checked.find(s)
+		redundant := run.SingleWriter.canSkipGuard(known)
+		if !redundant && !run.SingleWriter.canSkipSlotGuard(s, stamp) {
+			checked.add(s)
 		}
-		if spare && !run.Sole.Canary {
+		if redundant && !run.SingleWriter.Canary {
 			if known.KV.GetModRevision() >= stamp {
 				return nil, ErrStale
 			}
@@ -135,15 +135,15 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 		if g.Txn.Compare, err = p.pin(g.Txn.Compare, t.key, known, stamp, be); err != nil {
 			return nil, err
 		}
-		if spare {
-			g.spare = append(g.spare, g.Txn.Compare[from:]...)
+		if redundant {
+			g.redundant = append(g.redundant, g.Txn.Compare[from:]...)
 		}
 	}
 	g.Slots, g.Below, g.checked, g.Names = set.names, below.names, checked.names, names(touched, slotOf)
-	g.guardSlots(run.Sole, be)
+	g.guardSlots(run.SingleWriter, be)
 	g.Txn.Compare = run.pinLeases(g.Txn.Compare)
 	g.Txn.Success = run.effects(state, stamp, len(set.names)+len(touched))
-	g.write = len(g.Txn.Success)
+	g.numWrites = len(g.Txn.Success)
 	g.Txn.Success = run.attach(g.Txn.Success, touched, state)
 	for _, s := range set.names {
 		g.Txn.Success = append(g.Txn.Success, request.Put(&pb.PutRequest{Key: format.SlotKey(s), Value: be}))
@@ -153,15 +153,15 @@ func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index 
 
 // guardSlots adds guards that the slots are unlocked and their clocks are below
 // the stamp. be is the encoded stamp.
-func (g *Guarded) guardSlots(sole *Sole, be []byte) {
-	slots, canary := g.checked, sole != nil && sole.Canary
+func (g *Guarded) guardSlots(writer *SingleWriter, be []byte) {
+	slots, canary := g.checked, writer != nil && writer.Canary
 	if canary {
 		slots = g.Below
 	}
 	for _, s := range slots {
 		guard := request.ValueBelow(format.SlotKey(s), be)
 		if g.Txn.Compare = append(g.Txn.Compare, guard); canary && !slices.Contains(g.checked, s) {
-			g.spare = append(g.spare, guard)
+			g.redundant = append(g.redundant, guard)
 		}
 	}
 }
@@ -171,10 +171,10 @@ func (g *Guarded) guardSlots(sole *Sole, be []byte) {
 func (g *Guarded) nested(shared SharedClocks) *pb.TxnRequest {
 	t := &pb.TxnRequest{
 		Compare: g.Txn.Compare,
-		Success: append(shared.effects(g), noteNested(g.index, g.landed())),
+		Success: append(shared.effects(g), putNestedManifest(g.index, g.committedMark())),
 		Failure: make([]*pb.RequestOp, 0, 1+len(g.keys)),
 	}
-	t.Failure = append(t.Failure, noteNested(g.index, g.refused(format.MarkPinned)))
+	t.Failure = append(t.Failure, putNestedManifest(g.index, g.rejectedMark(format.MarkPinned)))
 	for _, k := range g.keys {
 		t.Failure = append(t.Failure, request.Range(&pb.RangeRequest{Key: k}))
 	}
@@ -182,11 +182,11 @@ func (g *Guarded) nested(shared SharedClocks) *pb.TxnRequest {
 }
 
 // committedMark and rejectedMark return the operation's manifest entry.
-func (g *Guarded) landed() format.Mark {
+func (g *Guarded) committedMark() format.Mark {
 	return format.Mark{Stamp: g.Stamp, Kind: format.MarkCommitted, Names: g.Names}
 }
 
-func (g *Guarded) refused(kind format.MarkKind) format.Mark {
+func (g *Guarded) rejectedMark(kind format.MarkKind) format.Mark {
 	return format.Mark{Stamp: g.Stamp, Kind: kind}
 }
 
@@ -198,10 +198,10 @@ func (p *Plan) pin(cs []*pb.Compare, key []byte, s State, stamp int64, be []byte
 		return append(cs, request.CreateIs(key, 0)), nil
 	case s.KV.ModRevision >= stamp:
 		return nil, ErrStale
-	case p.blind && s.NativeMod == 0:
-		return append(cs, request.CreateIs(key, s.NativeCreate), request.ValueBelow(key, be)), nil
+	case p.blind && s.MemberMod == 0:
+		return append(cs, request.CreateIs(key, s.MemberCreate), request.ValueBelow(key, be)), nil
 	}
-	return append(cs, request.ModIs(key, s.NativeMod)), nil
+	return append(cs, request.ModIs(key, s.MemberMod)), nil
 }
 
 // effects returns one member operation for each write of the run, in order. The
@@ -213,7 +213,7 @@ func (r *Run) effects(state func([]byte) State, stamp int64, more int) []*pb.Req
 		case s.Put != nil:
 			ops = append(ops, request.Put(storedPut(s.Put, state(s.Put.Key), stamp)))
 		case s.Delete != nil:
-			ops = append(ops, request.Delete(nativeDelete(s.Delete)))
+			ops = append(ops, request.Delete(memberDelete(s.Delete)))
 		}
 	}
 	return ops
@@ -222,7 +222,7 @@ func (r *Run) effects(state func([]byte) State, stamp int64, more int) []*pb.Req
 // memberDelete removes the reserved keys from the range of a user's delete. If
 // no keys remain, it deletes an empty range, so that responses still line up
 // with steps.
-func nativeDelete(d *pb.DeleteRangeRequest) *pb.DeleteRangeRequest {
+func memberDelete(d *pb.DeleteRangeRequest) *pb.DeleteRangeRequest {
 	if len(d.RangeEnd) == 0 {
 		return d
 	}

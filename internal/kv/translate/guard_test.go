@@ -52,42 +52,42 @@ func (m *member) sendOne(g *translate.Guarded) translate.Outcome {
 
 func TestBlindPutsGoOverOlderPutsOnly(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(kvtest.PutTxn("a", "1"), m.look(), 10).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", "1"), m.look(), 10).Committed)
 	v := m.look().over([]byte("a"))
-	require.True(t, m.land(kvtest.PutTxn("a", "2"), m.look(), 30).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", "2"), m.look(), 30).Committed)
 
 	out := m.land(kvtest.PutTxn("a", "3"), v, 20)
-	require.False(t, out.Landed, "a put above the stamp had landed")
+	require.False(t, out.Committed, "a put above the stamp had landed")
 	require.Equal(t, int64(30), out.States[0].KV.ModRevision)
-	require.True(t, m.land(kvtest.PutTxn("a", "4"), v, 40).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", "4"), v, 40).Committed)
 
-	require.True(t, m.land(remove("a", ""), m.look(), 50).Landed)
-	require.True(t, m.land(kvtest.PutTxn("a", "5"), m.look(), 60).Landed)
-	require.False(t, m.land(kvtest.PutTxn("a", "6"), v, 70).Landed, "the key is another one than the header would say")
+	require.True(t, m.land(remove("a", ""), m.look(), 50).Committed)
+	require.True(t, m.land(kvtest.PutTxn("a", "5"), m.look(), 60).Committed)
+	require.False(t, m.land(kvtest.PutTxn("a", "6"), v, 70).Committed, "the key is another one than the header would say")
 	require.Equal(t, int64(60), m.users()["a"].CreateRevision)
 }
 
 // That the guard of a slot has held says nothing for lower stamps.
 func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(kvtest.PutTxn("a", "theirs"), m.look(), 10).Landed)
-	require.True(t, m.land(remove("a", ""), m.look(), 30).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", "theirs"), m.look(), 10).Committed)
+	require.True(t, m.land(remove("a", ""), m.look(), 30).Committed)
 	neighbour := "b"
 	for m.ring.Slot([]byte(neighbour)) != m.ring.Slot([]byte("a")) {
 		neighbour += "b"
 	}
 	rev := m.look().rev
-	sole := &translate.Sole{Since: rev, Last: rev, Passes: &translate.Passes{}}
+	writer := &translate.SingleWriter{Since: rev, Last: rev, CheckedSlots: &translate.CheckedSlots{}}
 	create := func(key string, stamp int64) (landed bool, guards int) {
 		plan, v := translate.NewPlan(kvtest.PutTxn(key, "mine"), m.ring), m.look()
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)
-		run.Sole = sole
+		run.SingleWriter = writer
 		g, err := plan.Guard(run, v.state, stamp, 0, m.ring.Slot)
 		require.NoError(t, err)
 		out := m.sendOne(g)
-		sole.Passes.Note(&translate.Batch{Ops: []*translate.Guarded{g}}, []translate.Outcome{out})
-		return out.Landed, len(g.Txn.Compare)
+		writer.CheckedSlots.Record(&translate.Batch{Ops: []*translate.Guarded{g}}, []translate.Outcome{out})
+		return out.Committed, len(g.Txn.Compare)
 	}
 	landed, guards := create(neighbour, 40)
 	require.True(t, landed)
@@ -103,16 +103,16 @@ func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
 func TestPasses(t *testing.T) {
 	m := newMember(t)
 	plan, v := translate.NewPlan(kvtest.PutTxn("a", ""), m.ring), m.look()
-	create := func(stamp int64, sole *translate.Sole) *translate.Guarded {
+	create := func(stamp int64, writer *translate.SingleWriter) *translate.Guarded {
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)
-		run.Sole = sole
+		run.SingleWriter = writer
 		g, err := plan.Guard(run, v.state, stamp, 0, m.ring.Slot)
 		require.NoError(t, err)
 		return g
 	}
 	const since = 7
-	passing, landed := create(40, nil), translate.Outcome{Landed: true, MemberRev: since}
+	passing, landed := create(40, nil), translate.Outcome{Committed: true, MemberRev: since}
 	for name, tt := range map[string]struct {
 		op     *translate.Guarded
 		out    translate.Outcome
@@ -121,26 +121,26 @@ func TestPasses(t *testing.T) {
 	}{
 		"it has landed":              {op: passing, out: landed, before: 49, spared: 1},
 		"it was refused":             {op: passing, out: translate.Outcome{MemberRev: since}},
-		"before somebody else wrote": {op: passing, out: translate.Outcome{Landed: true, MemberRev: since - 1}},
+		"before somebody else wrote": {op: passing, out: translate.Outcome{Committed: true, MemberRev: since - 1}},
 		"a higher stamp has landed":  {op: passing, out: landed, before: 51},
 	} {
-		sole := &translate.Sole{Since: since, Last: since, Passes: &translate.Passes{}}
-		sole.Passes.Note(&translate.Batch{Ops: []*translate.Guarded{{Stamp: tt.before}}}, []translate.Outcome{landed})
-		sole.Passes.Note(&translate.Batch{Ops: []*translate.Guarded{tt.op}}, []translate.Outcome{tt.out})
-		require.Len(t, create(50, sole).Txn.Compare, 2-tt.spared, name)
-		sole.Canary = true
-		g := create(50, sole)
+		writer := &translate.SingleWriter{Since: since, Last: since, CheckedSlots: &translate.CheckedSlots{}}
+		writer.CheckedSlots.Record(&translate.Batch{Ops: []*translate.Guarded{{Stamp: tt.before}}}, []translate.Outcome{landed})
+		writer.CheckedSlots.Record(&translate.Batch{Ops: []*translate.Guarded{tt.op}}, []translate.Outcome{tt.out})
+		require.Len(t, create(50, writer).Txn.Compare, 2-tt.spared, name)
+		writer.Canary = true
+		g := create(50, writer)
 		require.Len(t, g.Txn.Compare, 2, name)
-		require.Len(t, g.Suspects(translate.Outcome{Together: true}), tt.spared, name)
+		require.Len(t, g.Suspects(translate.Outcome{WithBatch: true}), tt.spared, name)
 	}
 }
 
 func TestComparedKeysAreProtected(t *testing.T) {
 	m := newMember(t)
 	v := m.look()
-	require.True(t, m.land(absent("a", kvtest.PutTxn("b", "")), v, 20).Landed)
-	require.False(t, m.land(kvtest.PutTxn("a", ""), v, 10).Landed, "a was seen absent at 20")
-	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 30).Landed)
+	require.True(t, m.land(absent("a", kvtest.PutTxn("b", "")), v, 20).Committed)
+	require.False(t, m.land(kvtest.PutTxn("a", ""), v, 10).Committed, "a was seen absent at 20")
+	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 30).Committed)
 }
 
 // The lane keeps the operations of a process out of each other's way by these.
@@ -163,10 +163,10 @@ func TestSlotsOfAnOperation(t *testing.T) {
 func TestDeletedKeysAreProtected(t *testing.T) {
 	m := newMember(t)
 	v := m.look()
-	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 10).Landed)
-	require.True(t, m.land(remove("a", ""), m.look(), 30).Landed)
-	require.False(t, m.land(kvtest.PutTxn("a", ""), v, 20).Landed)
-	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 40).Landed)
+	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 10).Committed)
+	require.True(t, m.land(remove("a", ""), m.look(), 30).Committed)
+	require.False(t, m.land(kvtest.PutTxn("a", ""), v, 20).Committed)
+	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 40).Committed)
 }
 
 // A range delete may name what is not the user's.
@@ -183,13 +183,13 @@ func TestReservedNamesAreNotDeleted(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, end != "\x01", plan.Exclusive())
 		if !plan.Exclusive() {
-			require.True(t, m.land(req, v, stamp).Landed)
+			require.True(t, m.land(req, v, stamp).Committed)
 		} else {
-			x, err := plan.Exclude(run, v.state, v.rev, stamp, 1, known, m.ring.Slot)
+			x, err := plan.BuildExclusive(run, v.state, v.rev, stamp, 1, known, m.ring.Slot)
 			require.NoError(t, err)
 			out, err := x.Decode(m.send(x.Txn))
 			require.NoError(t, err)
-			require.True(t, out.Landed)
+			require.True(t, out.Committed)
 		}
 		require.Len(t, m.get("\x00", "\x01").Kvs, 3+slots+len(m.records())+marksOf(m), "records")
 		require.Equal(t, end != "\x00", len(m.users()) > 0)
@@ -208,7 +208,7 @@ func marksOf(m *member) (n int) {
 // What etcd's servers panic at must not reach a member.
 func TestKeepingTheValueOfADeletedKey(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(kvtest.PutTxn("b", "v"), m.look(), 10).Landed)
+	require.True(t, m.land(kvtest.PutTxn("b", "v"), m.look(), 10).Committed)
 	for _, keep := range []*pb.PutRequest{{Key: []byte("b"), IgnoreValue: true}, {Key: []byte("b"), IgnoreLease: true}} {
 		req := remove("a", "\x00")
 		req.Success = append(req.Success, request.Put(keep))

@@ -71,7 +71,7 @@ func (r *Run) attach(ops []*pb.RequestOp, touched []touch, state func([]byte) St
 		if old != 0 && old != now {
 			ops = append(ops, request.Delete(&pb.DeleteRangeRequest{Key: format.AttachedKey(old, t.key)}))
 		}
-		if now != 0 && (old != now || s.NativeMod == 0) {
+		if now != 0 && (old != now || s.MemberMod == 0) {
 			ops = append(ops, request.Put(&pb.PutRequest{Key: format.AttachedKey(now, t.key)}))
 		}
 	}
@@ -94,7 +94,7 @@ func (r *Run) leasesAfter(touched []touch, state func([]byte) State) []int64 {
 		leases[i] = state(t.key).KV.GetLease()
 		places[string(t.key)] = i
 	}
-	var later cover // keys that later steps delete
+	var later rangeUnion // keys that later steps delete
 	for _, s := range slices.Backward(r.Steps) {
 		switch {
 		case s.Delete != nil:

@@ -31,9 +31,9 @@ func TestNothingIsAttachedToALeaseThatChanged(t *testing.T) {
 			m := newMember(t)
 			v := m.look()
 			change(m, string(format.LeaseKey(7)))
-			require.False(t, m.land(leased(7), v, 10).Landed)
-			require.True(t, m.land(leased(8), v, 20).Landed)
-			require.True(t, m.land(kvtest.PutTxn("a", ""), m.look(), 30).Landed)
+			require.False(t, m.land(leased(7), v, 10).Committed)
+			require.True(t, m.land(leased(8), v, 20).Committed)
+			require.True(t, m.land(kvtest.PutTxn("a", ""), m.look(), 30).Committed)
 			require.Empty(t, m.attached(7))
 		})
 	}
@@ -42,13 +42,13 @@ func TestNothingIsAttachedToALeaseThatChanged(t *testing.T) {
 // TestALeaseThatIsKeptIsPinned: a put that keeps its key's lease does not land when the lease has died: its keys are about to go.
 func TestALeaseThatIsKeptIsPinned(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(leased(7), m.look(), 10).Landed)
+	require.True(t, m.land(leased(7), m.look(), 10).Committed)
 	keep := kvtest.PutTxn("a", "kept")
 	keep.Success[0].GetRequestPut().IgnoreLease = true
-	require.True(t, m.land(keep, m.look(), 20).Landed)
+	require.True(t, m.land(keep, m.look(), 20).Committed)
 	v := m.look()
 	m.put(string(format.LeaseKey(7)), format.LeaseRecord{Grant: 1, Dead: true}.Encode())
-	require.False(t, m.land(keep, v, 30).Landed)
+	require.False(t, m.land(keep, v, 30).Committed)
 }
 
 // TestEntries: a lease's entries follow its keys, each written once.
@@ -61,7 +61,7 @@ func TestEntries(t *testing.T) {
 		t.Helper()
 		stamp += 10
 		out := m.land(req, m.look(), stamp)
-		require.True(t, out.Landed)
+		require.True(t, out.Committed)
 		require.Equal(t, seven, m.attached(7))
 		require.Equal(t, eight, m.attached(8))
 		m.users()
@@ -91,10 +91,10 @@ func TestEntriesOfRounds(t *testing.T) {
 // TestEntriesOfUnknownStates: who puts over other writers' puts knows the key's lease from before them.
 func TestEntriesOfUnknownStates(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(leased(7), m.look(), 10).Landed)
+	require.True(t, m.land(leased(7), m.look(), 10).Committed)
 	v := m.look().over([]byte("a"))
-	require.True(t, m.land(leased(8), m.look(), 20).Landed)
-	require.True(t, m.land(leased(7), v, 30).Landed)
+	require.True(t, m.land(leased(8), m.look(), 20).Committed)
+	require.True(t, m.land(leased(7), v, 30).Committed)
 	require.Equal(t, []string{"a"}, m.attached(7))
 	require.Equal(t, []string{"a"}, m.attached(8), "stays behind; the header says that it is outdated")
 	require.Equal(t, int64(7), m.users()["a"].Lease)

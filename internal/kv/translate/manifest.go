@@ -10,12 +10,12 @@ import (
 // PutManifest returns the put of a member transaction's manifest. An empty
 // manifest only shows that metaetcd wrote the revision. A transaction needs one
 // if it writes no other record that all processes watch.
-func Note(entries ...format.Mark) *pb.RequestOp {
+func PutManifest(entries ...format.Mark) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: []byte(format.KeyManifest), Value: format.EncodeManifest(entries...)})
 }
 
 // putNestedManifest is PutManifest for the i-th operation of a nested batch.
-func noteNested(i int, e format.Mark) *pb.RequestOp {
+func putNestedManifest(i int, e format.Mark) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: format.NestedKey(i), Value: format.EncodeManifest(e)})
 }
 

@@ -246,7 +246,7 @@ func (v *view) forget(key []byte) *view {
 func (v *view) over(key []byte) *view {
 	more := &view{rev: v.rev, states: maps.Clone(v.states), user: v.user, leases: v.leases}
 	s := v.states[string(key)]
-	s.NativeMod = 0
+	s.MemberMod = 0
 	more.states[string(key)] = s
 	return more
 }

@@ -14,30 +14,30 @@ import (
 // Participant is one member's side of a cross-member transaction. It locks the
 // slots of its keys. It locks the whole member instead if it involves ranges,
 // or more slots than one request can guard.
-type Share struct {
-	Member   int
-	Whole    bool
-	Slots    []int // nil if Whole
-	Keys     [][]byte
-	Compared []Range
-	Deleted  []Range
-	Leases   []int64          // leases that any branch attaches keys to
-	Pinned   bool             // not locked; the decision pins its keys instead
-	Apart    bool             // too large for one response; read with ReadsAt after locking
-	named    bool             // read the keys of deleted ranges, not just their count
-	values   func(Range) bool // whether to read a compared range's values
-	maxOps   int
+type Participant struct {
+	Member          int
+	Whole           bool
+	Slots           []int // nil if Whole
+	Keys            [][]byte
+	Compared        []Range
+	Deleted         []Range
+	Leases          []int64          // leases that any branch attaches keys to
+	Pinned          bool             // not locked; the decision pins its keys instead
+	Chunked         bool             // too large for one response; read with ReadsAt after locking
+	readDeletedKeys bool             // read the keys of deleted ranges, not just their count
+	values          func(Range) bool // whether to read a compared range's values
+	maxOps          int
 }
 
 // Participants splits the plan by member, in member order. The first
 // participant is the primary. A participant's requests stay within max-txn-ops
 // as long as they have at most Capacity operations.
-func (p *Plan) Shares(r *keyspace.Ring, maxTxnOps int) []Share {
-	shares := make([]Share, len(p.Members))
-	of := make(map[int]*Share, len(p.Members))
+func (p *Plan) Participants(r *keyspace.Ring, maxTxnOps int) []Participant {
+	participants := make([]Participant, len(p.Members))
+	of := make(map[int]*Participant, len(p.Members))
 	for i, m := range p.Members {
-		shares[i] = Share{Member: m, Leases: p.Leases, named: len(p.Deleted) > 1, values: p.ComparesValues, maxOps: maxTxnOps}
-		of[m] = &shares[i]
+		participants[i] = Participant{Member: m, Leases: p.Leases, readDeletedKeys: len(p.Deleted) > 1, values: p.ComparesValues, maxOps: maxTxnOps}
+		of[m] = &participants[i]
 	}
 	for _, k := range p.Keys {
 		s := of[r.MemberOf(k)]
@@ -54,26 +54,26 @@ func (p *Plan) Shares(r *keyspace.Ring, maxTxnOps int) []Share {
 			of[m].Deleted = append(of[m].Deleted, x)
 		}
 	}
-	for i := range shares {
-		s := &shares[i]
+	for i := range participants {
+		s := &participants[i]
 		slices.Sort(s.Slots)
 		s.Slots = slices.Compact(s.Slots)
-		if len(s.Compared)+len(s.Deleted) > 0 || len(s.Slots)+shareGuards > Width(maxTxnOps) {
+		if len(s.Compared)+len(s.Deleted) > 0 || len(s.Slots)+decisionGuards > MaxCompares(maxTxnOps) {
 			s.Whole, s.Slots = true, nil
 		}
 	}
-	return shares
+	return participants
 }
 
 // held returns compares that hold while h owns the participant's locks.
-func (s *Share) held(h format.Holder) []*pb.Compare { return heldBy(h, s.Whole, s.Slots) }
+func (s *Participant) held(h format.Holder) []*pb.Compare { return heldBy(h, s.Whole, s.Slots) }
 
 func heldBy(h format.Holder, whole bool, slots []int) []*pb.Compare {
 	v := h.Value()
 	if whole {
 		return []*pb.Compare{request.ValueIs([]byte(format.KeyLock), v)}
 	}
-	cs := make([]*pb.Compare, 0, len(slots)+shareGuards)
+	cs := make([]*pb.Compare, 0, len(slots)+decisionGuards)
 	for _, s := range slots {
 		cs = append(cs, request.ValueIs(format.SlotKey(s), v))
 	}
@@ -82,7 +82,7 @@ func heldBy(h format.Holder, whole bool, slots []int) []*pb.Compare {
 
 // Lock builds the request that locks the participant for h, provided that none
 // of it is locked, and reads the state needed to evaluate the transaction.
-func (s *Share) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
+func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	cs := append(inEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil))
 	then := s.lockFor(h)
 	if s.Whole {
@@ -92,31 +92,31 @@ func (s *Share) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 		cs = append(cs, request.ValueBelow(format.SlotKey(slot), format.Infinity()))
 		then[i].GetRequestPut().PrevKv = true
 	}
-	if !s.Apart {
+	if !s.Chunked {
 		then = append(then, s.reads()...)
 	}
 	for _, id := range s.Leases {
 		then = append(then, request.Put(&pb.PutRequest{Key: format.HeldKey(id, h.ID[:])}))
 	}
-	then = append(then, Note()) // see SingleWriter
-	return &pb.TxnRequest{Compare: cs, Success: grouped(then, s.maxOps), Failure: whyNot()}
+	then = append(then, PutManifest()) // see SingleWriter
+	return &pb.TxnRequest{Compare: cs, Success: grouped(then, s.maxOps), Failure: readFenceAndLock()}
 }
 
 // Pinnable reports whether the participant can go without locks if it is the
 // primary. That requires the pins of its keys to fit into the decision.
-func (s *Share) Pinnable() bool {
-	return !s.Whole && !s.Apart && len(s.Leases) == 0 && len(s.Keys)+len(s.Slots)+shareGuards < 2*Width(s.maxOps)
+func (s *Participant) Pinnable() bool {
+	return !s.Whole && !s.Chunked && len(s.Leases) == 0 && len(s.Keys)+len(s.Slots)+decisionGuards < 2*MaxCompares(s.maxOps)
 }
 
 // Pin returns the Locked of a Pinned participant, given the states of its keys.
-func (s *Share) Pin(states []State) *Locked { return &Locked{states: states} }
+func (s *Participant) Pin(states []State) *Locked { return &Locked{states: states} }
 
 // pins returns compares that hold while the keys are unchanged, the member is
 // unlocked and the slot clocks are below stamp.
-func (s *Share) pins(l *Locked, stamp int64) []*pb.Compare {
+func (s *Participant) pins(l *Locked, stamp int64) []*pb.Compare {
 	cs := []*pb.Compare{request.ValueIs([]byte(format.KeyLock), nil)}
 	for i, k := range s.Keys {
-		cs = append(cs, request.ModIs(k, l.states[i].NativeMod))
+		cs = append(cs, request.ModIs(k, l.states[i].MemberMod))
 	}
 	for _, slot := range s.Slots {
 		cs = append(cs, request.ValueBelow(format.SlotKey(slot), format.Number(stamp)))
@@ -125,7 +125,7 @@ func (s *Share) pins(l *Locked, stamp int64) []*pb.Compare {
 }
 
 // lockFor returns the puts that lock the participant for h.
-func (s *Share) lockFor(h format.Holder) []*pb.RequestOp {
+func (s *Participant) lockFor(h format.Holder) []*pb.RequestOp {
 	v := h.Value()
 	if s.Whole {
 		return []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(format.KeyLock), Value: v})}
@@ -139,8 +139,8 @@ func (s *Share) lockFor(h format.Holder) []*pb.RequestOp {
 
 // release returns the operations that release the participant's locks and lease
 // holds when the transaction commits.
-func (s *Share) release(h format.Holder, stamp, epoch int64) []*pb.RequestOp {
-	ops := letGo(h, s.Leases)
+func (s *Participant) release(h format.Holder, stamp, epoch int64) []*pb.RequestOp {
+	ops := releaseLeases(h, s.Leases)
 	if s.Whole {
 		fence := format.Pair(epoch, stamp)
 		ops = append(ops, freeMember(), request.Txn(&pb.TxnRequest{
@@ -159,15 +159,15 @@ func (s *Share) release(h format.Holder, stamp, epoch int64) []*pb.RequestOp {
 // slots are locked. No further slots can be locked then, and Read succeeds once
 // the existing locks are released. Without it, a transaction that needs a whole
 // member could starve.
-func (s *Share) Claim(epoch int64, h format.Holder) *pb.TxnRequest {
+func (s *Participant) Claim(epoch int64, h format.Holder) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: append(inEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil)),
 		Success: grouped(s.claims(h), s.maxOps),
-		Failure: whyNot(),
+		Failure: readFenceAndLock(),
 	}
 }
 
-func (s *Share) claims(h format.Holder) []*pb.RequestOp {
+func (s *Participant) claims(h format.Holder) []*pb.RequestOp {
 	ops := s.lockFor(h)
 	for _, id := range s.Leases {
 		ops = append(ops, request.Put(&pb.PutRequest{Key: format.HeldKey(id, h.ID[:])}))
@@ -177,9 +177,9 @@ func (s *Share) claims(h format.Holder) []*pb.RequestOp {
 
 // Read builds the request that reads a claimed participant, provided that no
 // slot is still locked.
-func (s *Share) Read(epoch int64, h format.Holder) *pb.TxnRequest {
-	req := &pb.TxnRequest{Compare: append(append(inEpoch(epoch), slotsFree()), s.held(h)...), Failure: whyNot()}
-	if !s.Apart {
+func (s *Participant) Read(epoch int64, h format.Holder) *pb.TxnRequest {
+	req := &pb.TxnRequest{Compare: append(append(inEpoch(epoch), slotsFree()), s.held(h)...), Failure: readFenceAndLock()}
+	if !s.Chunked {
 		req.Success = grouped(s.reads(), s.maxOps)
 	}
 	return req
@@ -188,7 +188,7 @@ func (s *Share) Read(epoch int64, h format.Holder) *pb.TxnRequest {
 // ReadsAt returns the reads of a Chunked participant at rev, the member
 // revision at which it was locked. The locks keep that state current. Pass the
 // responses to FillReads.
-func (s *Share) ReadsAt(rev int64) []*pb.RangeRequest {
+func (s *Participant) ReadsAt(rev int64) []*pb.RangeRequest {
 	var reqs []*pb.RangeRequest
 	for _, op := range s.reads() {
 		r := op.GetRequestRange()
@@ -199,18 +199,20 @@ func (s *Share) ReadsAt(rev int64) []*pb.RangeRequest {
 }
 
 // FillReads completes l with the responses to ReadsAt.
-func (s *Share) FillReads(l *Locked, rs []*pb.RangeResponse) error {
+func (s *Participant) FillReads(l *Locked, rs []*pb.RangeResponse) error {
 	ops := make([]*pb.ResponseOp, len(rs))
 	for i, r := range rs {
 		ops[i] = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: r}}
 	}
-	if len(ops) != s.read() {
+	if len(ops) != s.numReads() {
 		return errShape
 	}
 	return s.fill(l, ops)
 }
 
-func (s *Share) read() int { return len(s.Keys) + len(s.Compared) + len(s.Deleted) + len(s.Leases) }
+func (s *Participant) numReads() int {
+	return len(s.Keys) + len(s.Compared) + len(s.Deleted) + len(s.Leases)
+}
 
 func slotsFree() *pb.Compare {
 	key, end := format.SlotRange()
@@ -220,7 +222,7 @@ func slotsFree() *pb.Compare {
 }
 
 // reads returns the reads needed to evaluate the transaction.
-func (s *Share) reads() []*pb.RequestOp {
+func (s *Participant) reads() []*pb.RequestOp {
 	var ops []*pb.RequestOp
 	for _, k := range s.Keys {
 		ops = append(ops, request.Range(&pb.RangeRequest{Key: k}))
@@ -229,7 +231,7 @@ func (s *Share) reads() []*pb.RequestOp {
 		ops = append(ops, request.Range(&pb.RangeRequest{Key: r.Key, RangeEnd: r.End, KeysOnly: !s.values(r)}))
 	}
 	for _, r := range s.Deleted {
-		ops = append(ops, request.Range(&pb.RangeRequest{Key: r.Key, RangeEnd: r.End, CountOnly: !s.named, KeysOnly: s.named}))
+		ops = append(ops, request.Range(&pb.RangeRequest{Key: r.Key, RangeEnd: r.End, CountOnly: !s.readDeletedKeys, KeysOnly: s.readDeletedKeys}))
 	}
 	for _, id := range s.Leases {
 		ops = append(ops, request.Range(&pb.RangeRequest{Key: format.LeaseKey(id)}))
@@ -239,7 +241,7 @@ func (s *Share) reads() []*pb.RequestOp {
 
 // readFenceAndLock reads the two records that can reject a request apart from
 // its own guards.
-func whyNot() []*pb.RequestOp {
+func readFenceAndLock() []*pb.RequestOp {
 	return []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}), request.Range(&pb.RangeRequest{Key: []byte(format.KeyLock)})}
 }
 
@@ -254,7 +256,7 @@ func inEpoch(epoch int64) []*pb.Compare {
 // Locked is the result of an attempt to lock a participant, including the state
 // that was read under the locks.
 type Locked struct {
-	Refused   bool
+	Rejected  bool
 	Holder    format.Holder // if Rejected and Held, the owner of the member's lock
 	Held      bool          // the whole member is locked
 	MemberRev int64
@@ -267,13 +269,13 @@ type Locked struct {
 	// KeysOnly holds the pairs of compared ranges that were read without
 	// values, as the member returned them at MemberRev. The caller converts
 	// them to the user's view.
-	Bare []*mvccpb.KeyValue
+	KeysOnly []*mvccpb.KeyValue
 
-	living map[int64]bool // leases that keys can be attached to
+	liveLeases map[int64]bool // leases that keys can be attached to
 }
 
 // DecodeLock parses the response to Lock.
-func (s *Share) DecodeLock(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
+func (s *Participant) DecodeLock(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
 	puts := len(s.Slots)
 	if s.Whole {
 		puts = 1
@@ -283,7 +285,7 @@ func (s *Share) DecodeLock(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
 
 // DecodeClaim parses the response to Claim. Unless it was rejected, the caller
 // sends Read next.
-func (s *Share) DecodeClaim(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
+func (s *Participant) DecodeClaim(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
 	if resp.Succeeded {
 		return &Locked{MemberRev: resp.Header.GetRevision()}, nil
 	}
@@ -292,21 +294,21 @@ func (s *Share) DecodeClaim(epoch int64, resp *pb.TxnResponse) (*Locked, error) 
 
 // DecodeRead parses the response to Read. A rejection means that a slot is
 // still locked, or that another transaction now holds the member.
-func (s *Share) DecodeRead(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
+func (s *Participant) DecodeRead(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
 	return s.decode(epoch, resp, 0, 0)
 }
 
 // decode parses a response that holds the results of puts lock puts, then the
 // reads, then rest results to ignore. It can fail with *WrongEpochError.
-func (s *Share) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*Locked, error) {
-	l := &Locked{Refused: !resp.Succeeded, MemberRev: resp.Header.GetRevision(), living: map[int64]bool{}}
-	if l.Refused {
-		_, err := l.decodeRefusal(epoch, resp)
+func (s *Participant) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*Locked, error) {
+	l := &Locked{Rejected: !resp.Succeeded, MemberRev: resp.Header.GetRevision(), liveLeases: map[int64]bool{}}
+	if l.Rejected {
+		_, err := l.decodeRejection(epoch, resp)
 		return l, err
 	}
 	n := puts + rest
-	if !s.Apart {
-		n += s.read()
+	if !s.Chunked {
+		n += s.numReads()
 	}
 	rs := ungrouped(resp.Responses, n, s.maxOps)
 	if len(rs) != n {
@@ -320,14 +322,14 @@ func (s *Share) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*Lock
 	if len(l.clocks) != len(s.Slots) {
 		return nil, errShape
 	}
-	if s.Apart {
+	if s.Chunked {
 		return l, nil
 	}
 	return l, s.fill(l, rs[puts:])
 }
 
 // fill stores the responses to the reads in l.
-func (s *Share) fill(l *Locked, rs []*pb.ResponseOp) error {
+func (s *Participant) fill(l *Locked, rs []*pb.ResponseOp) error {
 	for range s.Keys {
 		state, err := StateOf(rs[0].GetResponseRange())
 		if err != nil {
@@ -337,7 +339,7 @@ func (s *Share) fill(l *Locked, rs []*pb.ResponseOp) error {
 	}
 	for _, r := range s.Compared {
 		kvs := rs[0].GetResponseRange().GetKvs()
-		if err := l.show(kvs, s.values(r)); err != nil {
+		if err := l.convertRange(kvs, s.values(r)); err != nil {
 			return err
 		}
 		l.ranges, rs = append(l.ranges, kvs), rs[1:]
@@ -351,7 +353,7 @@ func (s *Share) fill(l *Locked, rs []*pb.ResponseOp) error {
 			if err != nil {
 				return err
 			}
-			l.living[id] = !rec.Dead
+			l.liveLeases[id] = !rec.Dead
 		}
 	}
 	return nil
@@ -359,9 +361,9 @@ func (s *Share) fill(l *Locked, rs []*pb.ResponseOp) error {
 
 // convertRange converts the pairs of a compared range to the user's view, or
 // adds them to KeysOnly if they have no values.
-func (l *Locked) show(kvs []*mvccpb.KeyValue, values bool) error {
+func (l *Locked) convertRange(kvs []*mvccpb.KeyValue, values bool) error {
 	if !values {
-		l.Bare = append(l.Bare, kvs...)
+		l.KeysOnly = append(l.KeysOnly, kvs...)
 		return nil
 	}
 	for _, kv := range kvs {
@@ -374,7 +376,7 @@ func (l *Locked) show(kvs []*mvccpb.KeyValue, values bool) error {
 
 // decodeRejection parses the response to readFenceAndLock. It stores the lock's
 // holder in l and returns the fence. It can fail with *WrongEpochError.
-func (l *Locked) decodeRefusal(epoch int64, resp *pb.TxnResponse) (fence int64, err error) {
+func (l *Locked) decodeRejection(epoch int64, resp *pb.TxnResponse) (fence int64, err error) {
 	if len(resp.Responses) != 2 || len(resp.Responses[0].GetResponseRange().GetKvs()) != 1 {
 		return 0, errShape
 	}
@@ -394,8 +396,8 @@ func (l *Locked) decodeRefusal(epoch int64, resp *pb.TxnResponse) (fence int64, 
 // Unlock builds the request that restores the participant to its state before
 // Lock. Only the process that runs the transaction may send it, and only before
 // the decision.
-func (s *Share) Unlock(h format.Holder, l *Locked) *pb.TxnRequest {
-	ops := letGo(h, s.Leases)
+func (s *Participant) Unlock(h format.Holder, l *Locked) *pb.TxnRequest {
+	ops := releaseLeases(h, s.Leases)
 	if s.Whole {
 		ops = append(ops, freeMember())
 	}
@@ -407,7 +409,7 @@ func (s *Share) Unlock(h format.Holder, l *Locked) *pb.TxnRequest {
 
 // releaseLeases returns the deletes of the transaction's lease holds, which
 // allows the leases to expire.
-func letGo(h format.Holder, leases []int64) []*pb.RequestOp {
+func releaseLeases(h format.Holder, leases []int64) []*pb.RequestOp {
 	var ops []*pb.RequestOp
 	for _, id := range leases {
 		ops = append(ops, request.Delete(&pb.DeleteRangeRequest{Key: format.HeldKey(id, h.ID[:])}))

@@ -29,7 +29,7 @@ type Plan struct {
 	Leases    []int64 // distinct leases that any branch attaches keys to
 
 	// blind is set for a single unconditional put. It may commit on top of puts
-	// that this process has not seen (see State.NativeMod), after which the
+	// that this process has not seen (see State.MemberMod), after which the
 	// process knows only a lower bound of the key's version.
 	blind bool
 
@@ -49,10 +49,10 @@ func NewPlan(req *pb.TxnRequest, r *keyspace.Ring) *Plan {
 	slices.SortFunc(p.Keys, bytes.Compare)
 	p.Keys = slices.CompactFunc(p.Keys, bytes.Equal)
 	p.Leases = distinct(p.Leases)
-	if len(req.Compare) > few {
+	if len(req.Compare) > maxLinearScan {
 		p.absent = map[string]struct{}{}
 		for _, c := range req.Compare {
-			if demandsAbsent(c) {
+			if requiresAbsent(c) {
 				p.absent[string(c.Key)] = struct{}{}
 			}
 		}
@@ -136,8 +136,8 @@ func (p *Plan) members(ms []int, r *keyspace.Ring) []int {
 // AlwaysWrites reports whether the transaction puts a key in every state, and
 // does so in one round. Any other transaction may turn out to need no stamp.
 func (p *Plan) AlwaysWrites() bool {
-	var deletes cover
-	return alwaysPuts(p.Req) && noDoubts(p.Req, &deletes) && !putsAny(p.Req, &deletes)
+	var deletes rangeUnion
+	return alwaysPuts(p.Req) && cannotFail(p.Req, &deletes) && !putsAny(p.Req, &deletes)
 }
 
 // alwaysPuts reports whether every branch that can run contains a put.
@@ -150,14 +150,14 @@ func alwaysPuts(req *pb.TxnRequest) bool {
 
 // cannotFail reports whether no operation can fail because of the state. It
 // adds the deleted ranges to deletes.
-func noDoubts(req *pb.TxnRequest, deletes *cover) bool {
+func cannotFail(req *pb.TxnRequest, deletes *rangeUnion) bool {
 	for _, op := range slices.Concat(req.Success, req.Failure) {
 		switch {
 		case op.GetRequestPut() != nil && !isPlainPut(op.GetRequestPut()), op.GetRequestRange().GetRevision() != 0:
 			return false
 		case op.GetRequestDeleteRange() != nil:
 			deletes.add(keyspace.RangeOf(op.GetRequestDeleteRange().Key, op.GetRequestDeleteRange().RangeEnd))
-		case op.GetRequestTxn() != nil && !noDoubts(op.GetRequestTxn(), deletes):
+		case op.GetRequestTxn() != nil && !cannotFail(op.GetRequestTxn(), deletes):
 			return false
 		}
 	}
@@ -165,7 +165,7 @@ func noDoubts(req *pb.TxnRequest, deletes *cover) bool {
 }
 
 // putsAny reports whether some branch puts one of the keys.
-func putsAny(req *pb.TxnRequest, keys *cover) bool {
+func putsAny(req *pb.TxnRequest, keys *rangeUnion) bool {
 	return slices.ContainsFunc(slices.Concat(req.Success, req.Failure), func(op *pb.RequestOp) bool {
 		return op.GetRequestPut() != nil && keys.has(op.GetRequestPut().Key) || op.GetRequestTxn() != nil && putsAny(op.GetRequestTxn(), keys)
 	})
@@ -173,15 +173,15 @@ func putsAny(req *pb.TxnRequest, keys *cover) bool {
 
 // RequiresAbsent reports whether a top-level compare holds only while key is
 // absent.
-func (p *Plan) DemandsAbsent(key []byte) bool {
+func (p *Plan) RequiresAbsent(key []byte) bool {
 	if p.absent != nil {
 		_, demanded := p.absent[string(key)]
 		return demanded
 	}
-	return slices.ContainsFunc(p.Req.Compare, func(c *pb.Compare) bool { return bytes.Equal(c.Key, key) && demandsAbsent(c) })
+	return slices.ContainsFunc(p.Req.Compare, func(c *pb.Compare) bool { return bytes.Equal(c.Key, key) && requiresAbsent(c) })
 }
 
-func demandsAbsent(c *pb.Compare) bool {
+func requiresAbsent(c *pb.Compare) bool {
 	if c.Result != pb.Compare_EQUAL || len(c.RangeEnd) > 0 {
 		return false
 	}
@@ -217,7 +217,7 @@ func (p *Plan) Size() int {
 
 // longKeyBytes is the total key length above which keys matter for the size of
 // a request.
-const long = 64 << 10
+const longKeyBytes = 64 << 10
 
 // LongKeys reports whether the keys may make the request too large. A guarded
 // request holds each key at least twice, but a request under locks holds it
@@ -227,7 +227,7 @@ func (p *Plan) LongKeys() bool {
 	for _, k := range p.Keys {
 		n += len(k)
 	}
-	return n > long
+	return n > longKeyBytes
 }
 
 func valueBytes(req *pb.TxnRequest) int {

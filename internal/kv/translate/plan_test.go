@@ -26,9 +26,9 @@ func TestPlan(t *testing.T) {
 	require.True(t, p.Writes)
 	require.False(t, p.Exclusive())
 	require.Equal(t, 3*(len(keys[0])+len(keys[1]))+len("value"), p.Size())
-	require.False(t, p.DemandsAbsent([]byte(keys[0])), "not on the outer level")
-	require.True(t, translate.NewPlan(inner, r).DemandsAbsent([]byte(keys[0])))
-	require.False(t, translate.NewPlan(inner, r).DemandsAbsent([]byte(keys[1])))
+	require.False(t, p.RequiresAbsent([]byte(keys[0])), "not on the outer level")
+	require.True(t, translate.NewPlan(inner, r).RequiresAbsent([]byte(keys[0])))
+	require.False(t, translate.NewPlan(inner, r).RequiresAbsent([]byte(keys[1])))
 
 	p = translate.NewPlan(remove("\x00", "\x00"), r)
 	require.True(t, p.Exclusive())
@@ -160,7 +160,7 @@ func TestDecodeRefusesOtherShapes(t *testing.T) {
 	require.NoError(t, err)
 	g, err := plan.Guard(run, v.state, 10, 0, m.ring.Slot)
 	require.NoError(t, err)
-	x, err := plan.Exclude(run, v.state, v.rev, 10, 1, 0, m.ring.Slot)
+	x, err := plan.BuildExclusive(run, v.state, v.rev, 10, 1, 0, m.ring.Slot)
 	require.NoError(t, err)
 	answer := func(ops ...*pb.ResponseOp) *pb.ResponseOp {
 		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: &pb.TxnResponse{Succeeded: true, Responses: ops}}}
@@ -177,7 +177,7 @@ func TestDecodeRefusesOtherShapes(t *testing.T) {
 		}}}}},
 	} {
 		for _, together := range []bool{false, true} {
-			b := translate.Batch{Epoch: 1, Ops: []*translate.Guarded{g}, Together: together}
+			b := translate.Batch{Epoch: 1, Ops: []*translate.Guarded{g}, Flat: together}
 			_, _, err := b.Decode(resp)
 			if name == "a put" && together {
 				continue // of the operation's two effects

@@ -7,16 +7,16 @@ import (
 // Response builds the user's response from the results of the run's steps, in
 // order. rev is the transaction's revision or, if changed is false, the
 // revision at which it read. The caller fills in the outer header.
-func (p *Plan) Answer(run *Run, rev int64, changed bool, rs []Result) *pb.TxnResponse {
+func (p *Plan) Response(run *Run, rev int64, changed bool, rs []Result) *pb.TxnResponse {
 	before := rev
 	if changed {
 		before = rev - 1
 	}
-	a := answer{path: run.Path, results: rs, before: before, rev: rev}
+	a := responseBuilder{path: run.Path, results: rs, before: before, rev: rev}
 	return a.txn(p.Req)
 }
 
-type answer struct {
+type responseBuilder struct {
 	path    []bool
 	results []Result
 	before  int64 // revision in inner headers until the first change
@@ -24,22 +24,24 @@ type answer struct {
 	written bool
 }
 
-func (a *answer) revision() int64 {
+func (a *responseBuilder) revision() int64 {
 	if a.written {
 		return a.rev
 	}
 	return a.before
 }
 
-func (a *answer) header() *pb.ResponseHeader { return &pb.ResponseHeader{Revision: a.revision()} }
+func (a *responseBuilder) header() *pb.ResponseHeader {
+	return &pb.ResponseHeader{Revision: a.revision()}
+}
 
-func (a *answer) next() Result {
+func (a *responseBuilder) next() Result {
 	r := a.results[0]
 	a.results = a.results[1:]
 	return r
 }
 
-func (a *answer) txn(req *pb.TxnRequest) *pb.TxnResponse {
+func (a *responseBuilder) txn(req *pb.TxnRequest) *pb.TxnResponse {
 	ok := a.path[0]
 	a.path = a.path[1:]
 	ops := req.Failure
@@ -53,7 +55,7 @@ func (a *answer) txn(req *pb.TxnRequest) *pb.TxnResponse {
 	return resp
 }
 
-func (a *answer) op(op *pb.RequestOp) *pb.ResponseOp {
+func (a *responseBuilder) op(op *pb.RequestOp) *pb.ResponseOp {
 	switch o := op.Request.(type) {
 	case *pb.RequestOp_RequestPut:
 		r := a.next()

@@ -20,7 +20,7 @@ var ErrRounds = errors.New("the transaction puts a key and deletes it")
 type rounds struct {
 	one     bool               // no key is both put and deleted
 	puts    []adt.IntervalTree // keys, by round
-	deletes []cover            // by round
+	deletes []rangeUnion       // by round
 	last    int                // round of the latest delete; never decreases
 }
 
@@ -58,13 +58,13 @@ func (r *rounds) remove(x Range) int {
 
 func (r *rounds) grow(round int) {
 	for len(r.deletes) <= round {
-		r.puts, r.deletes = append(r.puts, adt.NewIntervalTree()), append(r.deletes, cover{})
+		r.puts, r.deletes = append(r.puts, adt.NewIntervalTree()), append(r.deletes, rangeUnion{})
 	}
 }
 
 // NeedsRounds reports whether the run needs more than one member revision. If
 // so, Guard and BuildExclusive fail with ErrRounds.
-func (r *Run) Rounds() bool {
+func (r *Run) NeedsRounds() bool {
 	puts, deletes := 0, 0
 	for _, s := range r.Steps {
 		switch {
@@ -77,12 +77,12 @@ func (r *Run) Rounds() bool {
 	if puts == 0 || deletes == 0 {
 		return false
 	}
-	var before, behind cover
-	if slices.ContainsFunc(r.Steps, before.meets) {
+	var before, behind rangeUnion
+	if slices.ContainsFunc(r.Steps, before.visit) {
 		return true
 	}
 	for _, s := range slices.Backward(r.Steps) {
-		if behind.meets(s) {
+		if behind.visit(s) {
 			return true
 		}
 	}
@@ -91,7 +91,7 @@ func (r *Run) Rounds() bool {
 
 // visit adds the keys that s deletes to c, and reports whether s puts a key
 // that is already in c.
-func (c *cover) meets(s Step) bool {
+func (c *rangeUnion) visit(s Step) bool {
 	if s.Delete != nil {
 		c.add(keyspace.RangeOf(s.Delete.Key, s.Delete.RangeEnd))
 	}

@@ -43,14 +43,14 @@ func TestPutAndDeleteOfAKeyTakeRounds(t *testing.T) {
 		"reserved names":                {in(k, remove("\x00", "\x01")), false},
 	} {
 		m := newMember(t)
-		require.True(t, m.land(kvtest.PutTxn("z", ""), m.look(), 10).Landed)
+		require.True(t, m.land(kvtest.PutTxn("z", ""), m.look(), 10).Committed)
 		plan, v := translate.NewPlan(x.req, m.ring), m.look()
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)
-		require.Equal(t, x.rounds, run.Rounds(), name)
+		require.Equal(t, x.rounds, run.NeedsRounds(), name)
 		_, err = plan.Guard(run, v.state, 20, 0, m.ring.Slot)
 		require.Equal(t, x.rounds, err != nil, name)
-		_, excluded := plan.Exclude(run, v.state, v.rev, 20, 1, 0, m.ring.Slot)
+		_, excluded := plan.BuildExclusive(run, v.state, v.rev, 20, 1, 0, m.ring.Slot)
 		require.Equal(t, x.rounds, excluded != nil, name)
 		if x.rounds {
 			require.ErrorIs(t, err, translate.ErrRounds, name)

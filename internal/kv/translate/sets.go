@@ -11,17 +11,17 @@ import (
 // scan is cheaper than a map or a tree.
 
 // maxLinearScan is the largest size at which a scan beats a map.
-const few = 16
+const maxLinearScan = 16
 
 // orderedSet is a set that keeps its elements in insertion order.
-type finder[K comparable] struct {
+type orderedSet[K comparable] struct {
 	names []K
 	index map[K]int // nil while the set is small
 }
 
 // add inserts name unless it is present. It returns the element's index and
 // whether it was inserted.
-func (f *finder[K]) find(name K) (place int, added bool) {
+func (f *orderedSet[K]) add(name K) (place int, added bool) {
 	if f.index == nil {
 		if i := slices.Index(f.names, name); i >= 0 {
 			return i, false
@@ -33,7 +33,7 @@ func (f *finder[K]) find(name K) (place int, added bool) {
 	switch {
 	case f.index != nil:
 		f.index[name] = len(f.names) - 1
-	case len(f.names) > few:
+	case len(f.names) > maxLinearScan:
 		f.index = make(map[K]int, 2*len(f.names))
 		for i, n := range f.names {
 			f.index[n] = i
@@ -43,13 +43,13 @@ func (f *finder[K]) find(name K) (place int, added bool) {
 }
 
 // rangeUnion is a union of key ranges. The zero value is empty.
-type cover struct {
+type rangeUnion struct {
 	keys   map[string]struct{}
 	ranges adt.IntervalTree
 }
 
 // add adds a range in etcd's convention.
-func (c *cover) add(r Range) {
+func (c *rangeUnion) add(r Range) {
 	if r.Single() {
 		if c.keys == nil {
 			c.keys = map[string]struct{}{}
@@ -83,7 +83,7 @@ func interval(r Range) (ivl adt.Interval, empty bool) {
 }
 
 // has reports whether a key lies in some range.
-func (c *cover) has(key []byte) bool {
+func (c *rangeUnion) has(key []byte) bool {
 	if _, ok := c.keys[string(key)]; ok {
 		return true
 	}

@@ -29,7 +29,7 @@ func drawRange(t *rapid.T) Range {
 // A cover has the keys that one of its ranges contains, and no others.
 func TestCoverIsTheUnionOfItsRanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var c cover
+		var c rangeUnion
 		var ranges []Range
 		for range rapid.IntRange(0, 20).Draw(t, "steps") {
 			r := drawRange(t)
@@ -47,18 +47,18 @@ func TestCoverIsTheUnionOfItsRanges(t *testing.T) {
 
 // Names keep the places that they got first, however many there are.
 func TestFinder(t *testing.T) {
-	var f finder[int]
-	for i := range 3 * few {
-		place, added := f.find(-i)
+	var f orderedSet[int]
+	for i := range 3 * maxLinearScan {
+		place, added := f.add(-i)
 		require.True(t, added)
 		require.Equal(t, i, place)
 		for j := range i + 1 {
-			place, added := f.find(-j)
+			place, added := f.add(-j)
 			require.False(t, added)
 			require.Equal(t, j, place)
 		}
 	}
-	require.Len(t, f.names, 3*few)
+	require.Len(t, f.names, 3*maxLinearScan)
 }
 
 // What a run does to the leases of its keys, step by step.
@@ -107,7 +107,7 @@ func TestLeasesAfterARun(t *testing.T) {
 				}
 			}
 			require.Equal(t, want, got[i], "key %q, steps %v", k, r.Steps)
-			require.True(t, !undone && !recreated || r.Rounds())
+			require.True(t, !undone && !recreated || r.NeedsRounds())
 		}
 	})
 }
@@ -145,4 +145,4 @@ type leased struct{ kv *mvccpb.KeyValue }
 
 func (l leased) Get([]byte) *mvccpb.KeyValue    { return l.kv }
 func (l leased) Range(Range) []*mvccpb.KeyValue { return nil }
-func (l leased) state([]byte) State             { return State{KV: l.kv, NativeMod: 3, NativeCreate: 3} }
+func (l leased) state([]byte) State             { return State{KV: l.kv, MemberMod: 3, MemberCreate: 3} }

@@ -13,12 +13,12 @@ import (
 // writes to a member. Every request that changes a key or locks a slot also
 // puts the member's manifest. One compare of the manifest therefore replaces
 // the guards of all keys that this process changed last.
-type Sole struct {
+type SingleWriter struct {
 	Since int64 // Since is the member revision from which only this process has put the manifest.
 	Last  int64 // member revision of the latest such put
 	// CheckedSlots lists the slots that need no guard. If it is nil, only the
 	// slots of keys that pass canSkipGuard go unguarded.
-	Passes *Passes
+	CheckedSlots *CheckedSlots
 	// Canary keeps the guards that could be skipped. None of them may fail
 	// unless another process has written.
 	Canary bool
@@ -27,16 +27,18 @@ type Sole struct {
 // canSkipGuard reports whether this process last wrote the key during its
 // current run as single writer. If so, st is current for as long as the
 // manifest compare holds.
-func (s *Sole) knows(st State) bool { return s != nil && st.Own && st.NativeMod >= s.Since }
+func (s *SingleWriter) canSkipGuard(st State) bool {
+	return s != nil && st.Own && st.MemberMod >= s.Since
+}
 
 // canSkipSlotGuard reports whether a slot's guard is certain to hold for stamp
 // unless another process has written. The write queue must account for clocks
 // that this process is about to set.
-func (s *Sole) open(slot int, stamp int64) bool {
-	if s == nil || s.Passes == nil {
+func (s *SingleWriter) canSkipSlotGuard(slot int, stamp int64) bool {
+	if s == nil || s.CheckedSlots == nil {
 		return false
 	}
-	p := s.Passes
+	p := s.CheckedSlots
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return stamp > p.high && p.revs[slot] >= s.Since
@@ -45,7 +47,7 @@ func (s *Sole) open(slot int, stamp int64) bool {
 // CheckedSlots records when this process's slot guards last held on a member,
 // which proves that the slot was unlocked and its clock below the stamp. The
 // zero value is ready to use. It is safe for concurrent use.
-type Passes struct {
+type CheckedSlots struct {
 	mu   sync.Mutex
 	revs map[int]int64 // member revision, by slot
 	high int64         // upper bound of the recorded stamps and the slot clocks they set
@@ -54,7 +56,7 @@ type Passes struct {
 // Record adds the decoded outcomes of a batch that was not rejected as a whole.
 // Call it for every batch that commits from SingleWriter.Since on, before
 // advancing SingleWriter.Last past that batch.
-func (p *Passes) Note(b *Batch, outs []Outcome) {
+func (p *CheckedSlots) Record(b *Batch, outs []Outcome) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.revs == nil {
@@ -63,7 +65,7 @@ func (p *Passes) Note(b *Batch, outs []Outcome) {
 	_, high := b.bounds()
 	p.high = max(p.high, high)
 	for i, op := range b.Ops {
-		if outs[i].Landed {
+		if outs[i].Committed {
 			for _, slot := range op.checked {
 				p.revs[slot] = outs[i].MemberRev
 			}
@@ -72,7 +74,7 @@ func (p *Passes) Note(b *Batch, outs []Outcome) {
 }
 
 // guard appends the compare that holds while no other process has written.
-func (s *Sole) guard(cs []*pb.Compare) []*pb.Compare {
+func (s *SingleWriter) guard(cs []*pb.Compare) []*pb.Compare {
 	if s == nil {
 		return cs
 	}
@@ -82,11 +84,11 @@ func (s *Sole) guard(cs []*pb.Compare) []*pb.Compare {
 // Suspects returns the redundant guards that may have rejected the operation
 // and that Probe can still test.
 func (g *Guarded) Suspects(out Outcome) (guards []*pb.Compare) {
-	if out.Landed || out.Fenced {
+	if out.Committed || out.Fenced {
 		return nil
 	}
-	for _, guard := range g.spare {
-		if out.Together || format.KindOf(guard.Key) == format.KindUser {
+	for _, guard := range g.redundant {
+		if out.WithBatch || format.KindOf(guard.Key) == format.KindUser {
 			// Other operations of a nested batch may have set the slot clocks
 			// since.
 			guards = append(guards, guard)
@@ -96,26 +98,26 @@ func (g *Guarded) Suspects(out Outcome) (guards []*pb.Compare) {
 }
 
 // Probe builds a read-only request that tests guards.
-func (s *Sole) Probe(guards []*pb.Compare) *pb.TxnRequest {
+func (s *SingleWriter) Probe(guards []*pb.Compare) *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: s.guard(nil), Success: []*pb.RequestOp{request.Txn(&pb.TxnRequest{Compare: guards})}}
 }
 
 // ProbeFailed reports whether the response to Probe shows that a guard fails
 // although no other process has written.
-func Refuses(resp *pb.TxnResponse) bool {
+func ProbeFailed(resp *pb.TxnResponse) bool {
 	return resp.Succeeded && len(resp.Responses) == 1 && !resp.Responses[0].GetResponseTxn().GetSucceeded()
 }
 
 // readManifest reads the member revision at which the manifest was last put.
-func whoseLast() *pb.RequestOp {
+func readManifest() *pb.RequestOp {
 	return request.Range(&pb.RangeRequest{Key: []byte(format.KeyManifest), KeysOnly: true})
 }
 
 // PrevManifestRev returns the member revision of the last manifest before a
 // committed batch that has ReadsManifest set. It returns 0 if the response does
 // not say.
-func (b *Batch) Before(resp *pb.TxnResponse) int64 {
-	if i := len(resp.Responses) - frame - asks; b.Asks && resp.Succeeded && i >= 0 {
+func (b *Batch) PrevManifestRev(resp *pb.TxnResponse) int64 {
+	if i := len(resp.Responses) - trailerOps - manifestReads; b.ReadsManifest && resp.Succeeded && i >= 0 {
 		if kvs := resp.Responses[i].GetResponseRange().GetKvs(); len(kvs) == 1 {
 			return kvs[0].ModRevision
 		}

@@ -35,11 +35,11 @@ func TestDeletesShareSlotClock(t *testing.T) {
 			var keys []string
 			for i := 0; len(keys) < 3; i++ {
 				if key := fmt.Sprint("key-", i); m.ring.Slot([]byte(key)) == 0 {
-					require.True(t, m.land(kvtest.PutTxn(key, ""), &view{}, int64(10+len(keys))).Landed)
+					require.True(t, m.land(kvtest.PutTxn(key, ""), &view{}, int64(10+len(keys))).Committed)
 					keys = append(keys, key)
 				}
 			}
-			b := translate.Batch{Epoch: 1, Together: tt.together}
+			b := translate.Batch{Epoch: 1, Flat: tt.together}
 			v := &view{states: map[string]translate.State{}}
 			for i, stamp := range []int64{20, 22, 21} {
 				v.states[keys[i]] = m.state(keys[i])
@@ -51,14 +51,14 @@ func TestDeletesShareSlotClock(t *testing.T) {
 				b.Ops = append(b.Ops, g)
 			}
 			if tt.changed {
-				require.True(t, m.land(kvtest.PutTxn(keys[1], "changed"), v, 15).Landed)
+				require.True(t, m.land(kvtest.PutTxn(keys[1], "changed"), v, 15).Committed)
 			}
 			m.put(slotKey, tt.before)
 
 			outs, _, err := b.Decode(m.send(b.Request()))
 			require.NoError(t, err)
 			for i, key := range keys {
-				require.Equal(t, tt.committed[i], outs[i].Landed, key)
+				require.Equal(t, tt.committed[i], outs[i].Committed, key)
 				require.Equal(t, tt.committed[i], m.state(key).KV == nil, key)
 				if tt.committed[i] {
 					require.Equal(t, key, string(outs[i].Results[0].Prev[0].Key))

@@ -13,9 +13,9 @@ import (
 
 // process is one of the writers: it knows its own changes as soon as it has made them, and may know that it is the only one that writes.
 type process struct {
-	sole   translate.Sole // Last 0: it does not know
+	writer translate.SingleWriter // Last 0: it does not know
 	known  map[string]change
-	passes translate.Passes
+	passes translate.CheckedSlots
 	slots  [slots]int64 // the highest stamps that it has set slot clocks to, or wanted to
 }
 
@@ -58,17 +58,17 @@ func (p *process) own(t *rapid.T, v *view) *view {
 }
 
 // relies says whether a batch of the process demands that nobody else writes.
-func (p *process) relies(t *rapid.T) *translate.Sole {
-	if p == nil || p.sole.Last == 0 || !rapid.Bool().Draw(t, "relies") {
+func (p *process) relies(t *rapid.T) *translate.SingleWriter {
+	if p == nil || p.writer.Last == 0 || !rapid.Bool().Draw(t, "relies") {
 		return nil
 	}
-	sole := p.sole
-	sole.Passes = &p.passes
-	return &sole
+	writer := p.writer
+	writer.CheckedSlots = &p.passes
+	return &writer
 }
 
 // alone says that nobody but the process has written since its last landing.
-func (w *writeModel) alone(s *translate.Sole) bool {
+func (w *writeModel) alone(s *translate.SingleWriter) bool {
 	return s == nil || w.get(format.KeyManifest, "").Kvs[0].ModRevision == s.Last
 }
 
@@ -76,13 +76,13 @@ func (w *writeModel) alone(s *translate.Sole) bool {
 func (p *process) landed(b *translate.Batch, resp *pb.TxnResponse) {
 	switch rev := resp.Header.Revision; {
 	case !resp.Succeeded:
-		p.sole = translate.Sole{}
-	case b.Sole != nil || p.sole.Last != 0 && b.Before(resp) == p.sole.Last:
-		p.sole.Last = rev
-	case b.Asks:
-		p.sole = translate.Sole{Since: rev, Last: rev}
+		p.writer = translate.SingleWriter{}
+	case b.SingleWriter != nil || p.writer.Last != 0 && b.PrevManifestRev(resp) == p.writer.Last:
+		p.writer.Last = rev
+	case b.ReadsManifest:
+		p.writer = translate.SingleWriter{Since: rev, Last: rev}
 	default:
-		p.sole = translate.Sole{}
+		p.writer = translate.SingleWriter{}
 	}
 }
 
@@ -90,7 +90,7 @@ func (p *process) landed(b *translate.Batch, resp *pb.TxnResponse) {
 func (w *writeModel) learn(p *process, a *attempt, rev int64) {
 	for key, put := range a.touched() {
 		s := w.state(key)
-		if s.NativeMod == rev || s.KV == nil {
+		if s.MemberMod == rev || s.KV == nil {
 			s.Own = put
 			p.known[key] = change{rev, s}
 		}

@@ -21,9 +21,9 @@ func TestTogetherIsOneEtcd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8, "b", "e")
 		for range rapid.IntRange(1, 6).Draw(t, "decisions") {
-			crowd, whole := translate.NewCrowd(w.ring, w.ops), w.flag("whole members")
+			crowd, whole := translate.NewPlanGroup(w.ring, w.ops), w.flag("whole members")
 			if whole {
-				crowd = translate.NewLargeCrowd(w.ring, w.ops)
+				crowd = translate.NewLargePlanGroup(w.ring, w.ops)
 			}
 			for range rapid.IntRange(1, 6).Draw(t, "transactions") {
 				if req := w.draw(); req != nil {
@@ -41,13 +41,13 @@ func TestTogetherIsOneEtcd(t *testing.T) {
 }
 
 // beginTogether locks what a crowd takes, or pins the primary.
-func (w *crossWorld) beginTogether(crowd *translate.Crowd, whole bool) *crossed {
+func (w *crossWorld) beginTogether(crowd *translate.PlanGroup, whole bool) *crossed {
 	x := &crossed{w: w, plan: crowd.Plan()}
-	x.shares = x.plan.Shares(w.ring, w.ops)
-	x.shares[0].Pinned = !whole && w.flag("pinned")
-	x.holder = format.Holder{ID: format.NewTxnID(), Primary: w.ring.Number(x.shares[0].Member)}
-	for i := range x.shares {
-		s := &x.shares[i]
+	x.participants = x.plan.Participants(w.ring, w.ops)
+	x.participants[0].Pinned = !whole && w.flag("pinned")
+	x.holder = format.Holder{ID: format.NewTxnID(), Primary: w.ring.Number(x.participants[0].Member)}
+	for i := range x.participants {
+		s := &x.participants[i]
 		require.True(w.t, whole || !s.Whole)
 		if whole && w.flag("whole") {
 			s.Whole, s.Slots = true, nil
@@ -65,15 +65,15 @@ func (w *crossWorld) beginTogether(crowd *translate.Crowd, whole bool) *crossed 
 	return x
 }
 
-func (w *crossWorld) runTogether(crowd *translate.Crowd, whole bool) {
+func (w *crossWorld) runTogether(crowd *translate.PlanGroup, whole bool) {
 	x := w.beginTogether(crowd, whole)
-	cross := x.plan.NewCross(w.ring, x.shares, x.locked)
+	cross := x.plan.NewCross(w.ring, x.participants, x.locked)
 	var plans []*translate.Plan
 	var runs []*translate.Run
 	for _, p := range crowd.Plans {
 		run, err := p.Evaluate(cross)
 		require.NoError(w.t, err, "nothing about a simple one can fail")
-		require.False(w.t, run.Rounds())
+		require.False(w.t, run.NeedsRounds())
 		if run.Writes(cross) {
 			plans, runs = append(plans, p), append(runs, run)
 		}
@@ -83,13 +83,13 @@ func (w *crossWorld) runTogether(crowd *translate.Crowd, whole bool) {
 		x.giveBack()
 		return
 	}
-	if x.shares[0].Pinned && w.rarely("changed") {
+	if x.participants[0].Pinned && w.rarely("changed") {
 		x.change(cross, runs)
 	}
 	first := w.stamp()
 	d, err := cross.Decide(runs, x.holder, first, w.epoch, known)
 	require.NoError(w.t, err)
-	require.NoError(w.t, d.Decode(w.send(x.shares[0].Member, d.Txn)))
+	require.NoError(w.t, d.Decode(w.send(x.participants[0].Member, d.Txn)))
 	w.deliver()
 	for _, p := range d.Parts {
 		require.Less(w.t, w.log.Closed(), first, "a part is missing")
@@ -112,7 +112,7 @@ func (w *crossWorld) runTogether(crowd *translate.Crowd, whole bool) {
 
 // change lets somebody touch a slot of the primary, which is not locked: nothing can be decided then.
 func (x *crossed) change(cross *translate.Cross, runs []*translate.Run) {
-	w, s := x.w, x.shares[0]
+	w, s := x.w, x.participants[0]
 	m, slot := w.members[s.Member], string(format.SlotKey(s.Slots[0]))
 	clock := slices.Clone(m.get(slot, "").Kvs[0].Value)
 	m.put(slot, format.Number(math.MaxInt64-1))
@@ -124,8 +124,8 @@ func (x *crossed) change(cross *translate.Cross, runs []*translate.Run) {
 
 // giveBack unlocks what is locked.
 func (x *crossed) giveBack() {
-	for i := range x.shares {
-		if s := &x.shares[i]; !s.Pinned {
+	for i := range x.participants {
+		if s := &x.participants[i]; !s.Pinned {
 			require.True(x.w.t, x.w.send(s.Member, s.Unlock(x.holder, x.locked[i])).Succeeded)
 		}
 	}
@@ -142,7 +142,7 @@ func TestCrowdHasRoom(t *testing.T) {
 		}
 		return translate.NewPlan(&pb.TxnRequest{Success: puts}, r)
 	}
-	c := translate.NewCrowd(r, 128)
+	c := translate.NewPlanGroup(r, 128)
 	require.True(t, c.Add(plan("k1", "k2")))
 	require.False(t, c.Add(plan("k2", "k3")))
 	require.True(t, c.Add(plan("k3")))
@@ -156,7 +156,7 @@ func TestCrowdHasRoom(t *testing.T) {
 	require.False(t, c.Add(large))
 	require.True(t, c.Add(plan("k4")))
 	require.Len(t, c.Plans, 3)
-	for _, s := range c.Plan().Shares(r, 128) {
+	for _, s := range c.Plan().Participants(r, 128) {
 		require.False(t, s.Whole)
 	}
 }

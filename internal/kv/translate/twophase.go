@@ -18,23 +18,23 @@ import (
 // Cross is a cross-member transaction whose participants are all locked, so the
 // state on which it is evaluated cannot change. It implements View.
 type Cross struct {
-	plan   *Plan
-	ring   *keyspace.Ring
-	shares []Share
-	locked []*Locked
+	plan         *Plan
+	ring         *keyspace.Ring
+	participants []Participant
+	locked       []*Locked
 
 	ranges  map[string][]*mvccpb.KeyValue // compared ranges, by Range.String
 	deleted []map[string]int              // by participant: Range.String to index in Deleted
 }
 
 // NewCross combines the state that was read under the participants' locks.
-func (p *Plan) NewCross(r *keyspace.Ring, shares []Share, locked []*Locked) *Cross {
-	x := &Cross{plan: p, ring: r, shares: shares, locked: locked}
+func (p *Plan) NewCross(r *keyspace.Ring, participants []Participant, locked []*Locked) *Cross {
+	x := &Cross{plan: p, ring: r, participants: participants, locked: locked}
 	if !p.Exclusive() {
 		return x
 	}
-	x.ranges, x.deleted = map[string][]*mvccpb.KeyValue{}, make([]map[string]int, len(shares))
-	for i, s := range shares {
+	x.ranges, x.deleted = map[string][]*mvccpb.KeyValue{}, make([]map[string]int, len(participants))
+	for i, s := range participants {
 		seen := make(map[string]bool, len(s.Compared)) // a range may be compared several times
 		for j, c := range s.Compared {
 			if name := c.String(); !seen[name] {
@@ -55,8 +55,8 @@ func (x *Cross) Get(key []byte) *mvccpb.KeyValue { return x.State(key).KV }
 
 // State returns the state of one of the plan's keys.
 func (x *Cross) State(key []byte) State {
-	for i := range x.shares {
-		if j, found := slices.BinarySearchFunc(x.shares[i].Keys, key, bytes.Compare); found {
+	for i := range x.participants {
+		if j, found := slices.BinarySearchFunc(x.participants[i].Keys, key, bytes.Compare); found {
 			return x.locked[i].states[j]
 		}
 	}
@@ -75,21 +75,21 @@ func (x *Cross) Run() (run *Run, writes bool, err error) {
 	for _, r := range x.plan.Deleted {
 		empty[r.String()] = true
 	}
-	for i, s := range x.shares {
+	for i, s := range x.participants {
 		for j, r := range s.Deleted {
 			if x.locked[i].deleted[j].GetCount() > 0 {
 				empty[r.String()] = false
 			}
 		}
 	}
-	return run, run.WritesBeside(empty, x), nil
+	return run, run.WritesGiven(empty, x), nil
 }
 
 // UnheldLeases returns the leases that the run's puts keep (IgnoreLease) but
 // the participants do not hold, because they were unknown at locking time.
-func (x *Cross) Unheld(run *Run) []int64 {
-	held := make(map[int64]bool, len(x.shares[0].Leases))
-	for _, id := range x.shares[0].Leases {
+func (x *Cross) UnheldLeases(run *Run) []int64 {
+	held := make(map[int64]bool, len(x.participants[0].Leases))
+	for _, id := range x.participants[0].Leases {
 		held[id] = true
 	}
 	return slices.DeleteFunc(slices.Clone(run.Kept), func(id int64) bool { return held[id] })
@@ -97,7 +97,7 @@ func (x *Cross) Unheld(run *Run) []int64 {
 
 // CheckLeases returns etcd's error if the run attaches a key to a lease that no
 // longer exists, or a put keeps such a lease.
-func (x *Cross) Attaches(run *Run) error {
+func (x *Cross) CheckLeases(run *Run) error {
 	for _, s := range run.Steps {
 		if s.Put == nil {
 			continue
@@ -106,7 +106,7 @@ func (x *Cross) Attaches(run *Run) error {
 		if s.Put.IgnoreLease {
 			lease = x.Get(s.Put.Key).GetLease()
 		}
-		if i := x.shareOf(s.Put.Key); lease != 0 && !x.locked[i].living[lease] {
+		if i := x.participantOf(s.Put.Key); lease != 0 && !x.locked[i].liveLeases[lease] {
 			return rpctypes.ErrGRPCLeaseNotFound
 		}
 	}
@@ -114,9 +114,9 @@ func (x *Cross) Attaches(run *Run) error {
 }
 
 // participantOf returns the index of a key's participant.
-func (x *Cross) shareOf(key []byte) int {
+func (x *Cross) participantOf(key []byte) int {
 	m := x.ring.MemberOf(key)
-	return slices.IndexFunc(x.shares, func(s Share) bool { return s.Member == m })
+	return slices.IndexFunc(x.participants, func(s Participant) bool { return s.Member == m })
 }
 
 // Decided holds the requests that commit runs at consecutive stamps from Stamp
@@ -136,24 +136,24 @@ type Decided struct {
 // decision.
 func (x *Cross) Decide(runs []*Run, h format.Holder, first, epoch, closed int64) (*Decided, error) {
 	parts, results := x.parts(runs, first)
-	at := landing{first: first, last: first + int64(len(runs)) - 1, epoch: epoch, closed: closed, slotOf: x.ring.Slot}
+	at := commitInfo{first: first, last: first + int64(len(runs)) - 1, epoch: epoch, closed: closed, slotOf: x.ring.Slot}
 	for i := range parts {
-		at.add(x.ring.Number(parts[i].share.Member))
+		at.add(x.ring.Number(parts[i].participant.Member))
 	}
 	d := &Decided{Stamp: first, Results: results}
 	for i := 1; i < len(parts); i++ {
 		req := parts[i].apply(h, at, i)
-		if cost(req) > parts[i].share.maxOps {
+		if cost(req) > parts[i].participant.maxOps {
 			return nil, rpctypes.ErrGRPCTooManyOps
 		}
 		txn, err := proto.Marshal(req)
 		if err != nil {
 			return nil, err
 		}
-		d.Parts = append(d.Parts, format.DecidedPart{Member: x.ring.Number(parts[i].share.Member), Txn: txn})
+		d.Parts = append(d.Parts, format.DecidedPart{Member: x.ring.Number(parts[i].participant.Member), Txn: txn})
 	}
 	d.Txn = parts[0].decide(h, at, x.locked[0], d.Parts)
-	if cost(d.Txn) > parts[0].share.maxOps {
+	if cost(d.Txn) > parts[0].participant.maxOps {
 		return nil, rpctypes.ErrGRPCTooManyOps
 	}
 	return d, nil
@@ -161,32 +161,32 @@ func (x *Cross) Decide(runs []*Run, h format.Holder, first, epoch, closed int64)
 
 // memberWork is what a transaction does on one member. It is one part, or
 // several consecutive parts if the transaction puts and deletes a key.
-type work struct {
-	share   *Share
-	rounds  rounds
-	parts   []part
-	entries []*pb.RequestOp // updates of lease entries
+type memberWork struct {
+	participant *Participant
+	rounds      rounds
+	parts       []part
+	entries     []*pb.RequestOp // updates of lease entries
 }
 
 // part is what a transaction does in one member revision. A member's last part
 // releases the locks.
 type part struct {
-	share *Share
-	round int
-	last  bool
-	ops   []*pb.RequestOp
-	names [][]format.Name // by run, in the order of the operations
+	participant *Participant
+	round       int
+	last        bool
+	ops         []*pb.RequestOp
+	names       [][]format.Name // by run, in the order of the operations
 }
 
 // commitInfo holds what is common to all parts of one decision.
-type landing struct {
+type commitInfo struct {
 	first, last   int64 // the stamps of the first and last run
 	epoch, closed int64
-	shares        []format.PartCount
+	partCounts    []format.PartCount
 	slotOf        func(key []byte) int
 }
 
-func (l *landing) stamps() (all []int64) {
+func (l *commitInfo) stamps() (all []int64) {
 	for s := l.first; s <= l.last; s++ {
 		all = append(all, s)
 	}
@@ -194,22 +194,22 @@ func (l *landing) stamps() (all []int64) {
 }
 
 // add counts the next part, which goes to the member with that number.
-func (l *landing) add(member int) {
-	if n := len(l.shares); n > 0 && l.shares[n-1].Member == member {
-		l.shares[n-1].Parts++
+func (l *commitInfo) add(member int) {
+	if n := len(l.partCounts); n > 0 && l.partCounts[n-1].Member == member {
+		l.partCounts[n-1].Parts++
 		return
 	}
-	l.shares = append(l.shares, format.PartCount{Member: member, Parts: 1})
+	l.partCounts = append(l.partCounts, format.PartCount{Member: member, Parts: 1})
 }
 
 // stepRef identifies a step of one of the runs.
-type place struct{ run, step int }
+type stepRef struct{ run, step int }
 
 // add appends an operation to the part of the given round. n is the manifest's
 // name for the events that it produces.
-func (w *work) add(round int, at place, n format.Name, op *pb.RequestOp) {
+func (w *memberWork) add(round int, at stepRef, n format.Name, op *pb.RequestOp) {
 	for len(w.parts) <= round {
-		w.parts = append(w.parts, part{share: w.share, round: len(w.parts)})
+		w.parts = append(w.parts, part{participant: w.participant, round: len(w.parts)})
 	}
 	p := &w.parts[round]
 	p.ops = append(p.ops, op)
@@ -221,7 +221,7 @@ func (w *work) add(round int, at place, n format.Name, op *pb.RequestOp) {
 }
 
 // remove adds a delete, unless it would produce no events.
-func (w *work) remove(x Range, at place, events int) {
+func (w *memberWork) remove(x Range, at stepRef, events int) {
 	if events > 0 {
 		w.add(w.rounds.remove(x), at, rangeName(format.TouchDelete, x), request.Delete(&pb.DeleteRangeRequest{Key: x.Key, RangeEnd: x.End}))
 	}
@@ -229,11 +229,11 @@ func (w *work) remove(x Range, at place, events int) {
 
 // finishParts returns the parts of all members, in the order in which each
 // member must apply its own.
-func finished(works []work) []part {
+func finishParts(works []memberWork) []part {
 	parts := make([]part, 0, len(works))
 	for _, w := range works {
 		if len(w.parts) == 0 {
-			w.parts = []part{{share: w.share}}
+			w.parts = []part{{participant: w.participant}}
 		}
 		last := &w.parts[len(w.parts)-1]
 		last.last, last.ops = true, append(last.ops, w.entries...)
@@ -246,32 +246,32 @@ func finished(works []work) []part {
 // events that it produces there. The counts are exact because all keys are
 // locked.
 func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
-	works := make([]work, len(x.shares))
-	one := !slices.ContainsFunc(runs, (*Run).Rounds)
-	for i := range x.shares {
-		works[i].share, works[i].rounds.one = &x.shares[i], one
+	works := make([]memberWork, len(x.participants))
+	one := !slices.ContainsFunc(runs, (*Run).NeedsRounds)
+	for i := range x.participants {
+		works[i].participant, works[i].rounds.one = &x.participants[i], one
 	}
-	var there *presence // nil if nothing is deleted
+	var present *presence // nil if nothing is deleted
 	if slices.ContainsFunc(runs, (*Run).hasDelete) {
-		there = x.presence()
+		present = x.presence()
 	}
 	results := make([][]Result, len(runs))
 	for i, run := range runs {
-		results[i] = x.spread(works, there, i, run, first+int64(i))
+		results[i] = x.assign(works, present, i, run, first+int64(i))
 	}
-	return finished(works), results
+	return finishParts(works), results
 }
 
 // assign does the work of parts for one run.
-func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp int64) []Result {
-	of := func(key []byte) *work { return &works[x.shareOf(key)] }
+func (x *Cross) assign(works []memberWork, present *presence, index int, run *Run, stamp int64) []Result {
+	of := func(key []byte) *memberWork { return &works[x.participantOf(key)] }
 	results := make([]Result, len(run.Steps))
 	for i, s := range run.Steps {
-		at := place{index, i}
+		at := stepRef{index, i}
 		switch {
 		case s.Put != nil:
 			state := x.State(s.Put.Key)
-			if there != nil && !there.set(s.Put.Key, true) {
+			if present != nil && !present.set(s.Put.Key, true) {
 				state = State{} // the key does not exist, so the put creates it
 			}
 			put := storedPut(s.Put, state, stamp)
@@ -280,7 +280,7 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 			w.add(w.rounds.put(s.Put.Key), at, format.Name{Touch: format.TouchPut, Key: s.Put.Key}, request.Put(put))
 		case s.Delete == nil:
 		case len(s.Delete.RangeEnd) == 0:
-			if there.set(s.Delete.Key, false) {
+			if present.set(s.Delete.Key, false) {
 				of(s.Delete.Key).remove(Range{Key: s.Delete.Key}, at, 1)
 				results[i].Deleted = 1
 			}
@@ -292,7 +292,7 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 				if empty || !concerned {
 					continue
 				}
-				n := there.remove(j, deleted)
+				n := present.remove(j, deleted)
 				works[j].remove(r, at, n)
 				results[i].Deleted += int64(n)
 			}
@@ -303,24 +303,24 @@ func (x *Cross) spread(works []work, there *presence, index int, run *Run, stamp
 }
 
 // attach adds the operations that keep the lease entries in step with a run.
-func (x *Cross) attach(works []work, run *Run) {
+func (x *Cross) attach(works []memberWork, run *Run) {
 	all := run.touched(make([]touch, 4))
 	if !run.leased(all, x.State) {
 		return
 	}
-	rounds := run.Rounds()
+	rounds := run.NeedsRounds()
 	state := func(key []byte) State {
 		s := x.State(key)
 		if rounds {
 			// The key may be absent between two parts, and its entry may be
 			// dropped meanwhile, so put the entry again.
-			s.NativeMod = 0
+			s.MemberMod = 0
 		}
 		return s
 	}
 	touched := make([][]touch, len(works))
 	for _, t := range all {
-		i := x.shareOf(t.key)
+		i := x.participantOf(t.key)
 		touched[i] = append(touched[i], t)
 	}
 	for i := range works {
@@ -332,52 +332,52 @@ func (x *Cross) attach(works []work, run *Run) {
 // manifest that identifies the part, and the clock. A member's last part
 // releases the locks in a way that keeps lower stamps from committing on the
 // locked keys. Earlier parts pass the locks to the next round.
-func (p *part) frame(h format.Holder, at landing, index int) []*pb.RequestOp {
+func (p *part) trailer(h format.Holder, at commitInfo, index int) []*pb.RequestOp {
 	var ops []*pb.RequestOp
 	if p.last {
-		ops = p.share.release(h, at.last, at.epoch)
+		ops = p.participant.release(h, at.last, at.epoch)
 	} else {
-		ops = p.share.lockFor(h.At(p.round + 1))
+		ops = p.participant.lockFor(h.At(p.round + 1))
 	}
 	entries := format.MarksOf(format.MarkPart, at.stamps()...)
 	for i := range entries {
-		entries[i].Part = format.Part{Index: index, Shares: at.shares}
+		entries[i].Part = format.Part{Index: index, Counts: at.partCounts}
 		if i < len(p.names) {
 			entries[i].Names = format.FitNames(p.names[i], at.slotOf)
 		}
 	}
-	return append(ops, Note(entries...), raiseClock(at.epoch, at.last, at.closed))
+	return append(ops, PutManifest(entries...), raiseClock(at.epoch, at.last, at.closed))
 }
 
 // apply builds the request for a part, guarded only by the locks. Once the
 // transaction is decided, the part must be applied whatever the epoch or the
 // fence. Applying it releases the locks or advances their round, so it takes
 // effect only once.
-func (p *part) apply(h format.Holder, at landing, index int) *pb.TxnRequest {
-	ops := append(p.ops, p.frame(h, at, index)...)
-	return &pb.TxnRequest{Compare: p.share.held(h.At(p.round)), Success: grouped(ops, p.share.maxOps)}
+func (p *part) apply(h format.Holder, at commitInfo, index int) *pb.TxnRequest {
+	ops := append(p.ops, p.trailer(h, at, index)...)
+	return &pb.TxnRequest{Compare: p.participant.held(h.At(p.round)), Success: grouped(ops, p.participant.maxOps)}
 }
 
 // decide builds the request for the first part, which also writes the decision
 // and so commits the others. It is rejected if the transaction was aborted.
-func (p *part) decide(h format.Holder, at landing, l *Locked, others []format.DecidedPart) *pb.TxnRequest {
+func (p *part) decide(h format.Holder, at commitInfo, l *Locked, others []format.DecidedPart) *pb.TxnRequest {
 	fence, key := []byte(format.KeyFence), format.TxnKey(h.ID)
 	below := request.ValueBelow(fence, format.Pair(at.epoch, at.first))
-	held := p.share.held(h)
-	if p.share.Pinned {
-		held = p.share.pins(l, at.first)
+	held := p.participant.held(h)
+	if p.participant.Pinned {
+		held = p.participant.pins(l, at.first)
 	}
 	cs := append([]*pb.Compare{request.ValueAbove(fence, format.Number(at.epoch)), below, request.CreateIs(key, 0)}, held...)
-	ops := append(p.ops, p.frame(h, at, 0)...)
+	ops := append(p.ops, p.trailer(h, at, 0)...)
 	if len(others) > 0 {
 		d := format.Decision{Stamp: at.first, Parts: others}
 		ops = append(ops, request.Put(&pb.PutRequest{Key: key, Value: d.Value()}))
 	}
 	lost, fenced := format.MarksOf(format.MarkPinned, at.stamps()...), format.MarksOf(format.MarkFenced, at.stamps()...)
 	return &pb.TxnRequest{
-		Compare: cs, Success: grouped(ops, p.share.maxOps),
+		Compare: cs, Success: grouped(ops, p.participant.maxOps),
 		Failure: []*pb.RequestOp{ifEpoch(at.epoch, []*pb.RequestOp{
-			request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{below}, Success: []*pb.RequestOp{Note(lost...)}, Failure: []*pb.RequestOp{Note(fenced...)}}),
+			request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{below}, Success: []*pb.RequestOp{PutManifest(lost...)}, Failure: []*pb.RequestOp{PutManifest(fenced...)}}),
 			raiseClock(at.epoch, at.last, at.closed),
 		})},
 	}

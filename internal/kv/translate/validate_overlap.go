@@ -20,7 +20,7 @@ import (
 //     the put.
 func checkOverlap(r *pb.TxnRequest) error {
 	for _, branch := range branches(r) {
-		if plainlyApart(branch) {
+		if triviallyDisjoint(branch) {
 			continue
 		}
 		if _, err := overlap(branch); err != nil {
@@ -32,7 +32,7 @@ func checkOverlap(r *pb.TxnRequest) error {
 
 // triviallyDisjoint recognizes, without allocating, the common branches that
 // have no conflict: one operation, or a few puts of different keys.
-func plainlyApart(ops []*pb.RequestOp) bool {
+func triviallyDisjoint(ops []*pb.RequestOp) bool {
 	const few = 8
 	if len(ops) == 1 {
 		return ops[0].GetRequestTxn() == nil
@@ -47,7 +47,7 @@ func plainlyApart(ops []*pb.RequestOp) bool {
 }
 
 // allKeys is the interval that contains every key.
-var everything = adt.NewStringAffineInterval("\x00", "")
+var allKeys = adt.NewStringAffineInterval("\x00", "")
 
 // changes are the keys that a list of operations may put or delete.
 type changes struct {
@@ -125,7 +125,7 @@ func (c *changes) nest(t *pb.TxnRequest) error {
 			return err
 		}
 	}
-	c.dels.Union(success.dels, everything)
-	c.dels.Union(failure.dels, everything)
+	c.dels.Union(success.dels, allKeys)
+	c.dels.Union(failure.dels, allKeys)
 	return nil
 }

@@ -193,7 +193,7 @@ func (w *writeModel) attempt(ranged bool, p *process) *attempt {
 		a.view = p.own(w.t, a.view)
 	}
 	for _, key := range a.plan.Keys {
-		if a.plan.DemandsAbsent(key) && w.rarely("guess") {
+		if a.plan.RequiresAbsent(key) && w.rarely("guess") {
 			a.view = a.view.forget(key)
 		}
 	}
@@ -264,11 +264,11 @@ func (w *writeModel) pinned(a *attempt, stamp int64) bool {
 			if now.created != 0 {
 				return false
 			}
-		case known.NativeMod == 0:
-			if now.created != known.NativeCreate || w.truth[key].ModRevision >= stamp {
+		case known.MemberMod == 0:
+			if now.created != known.MemberCreate || w.truth[key].ModRevision >= stamp {
 				return false
 			}
-		case now.created == 0 || now.changed != known.NativeMod:
+		case now.created == 0 || now.changed != known.MemberMod:
 			return false
 		}
 	}
@@ -293,7 +293,7 @@ func (w *writeModel) land(a *attempt, stamp int64, out translate.Outcome) {
 		}
 	}
 	require.Empty(w.t, own)
-	got := a.plan.Answer(a.run, stamp, true, results)
+	got := a.plan.Response(a.run, stamp, true, results)
 	require.True(w.t, proto.Equal(want, got), "%v\nanswered  %v\nwant      %v", a.plan.Req, got, want)
 	for _, key := range alphabet {
 		before, now := w.truth[key], after[key]
@@ -309,15 +309,15 @@ func (w *writeModel) land(a *attempt, stamp int64, out translate.Outcome) {
 	w.truth = after
 }
 
-// refused checks that a refusal brings the present states of what was pinned.
-func (w *writeModel) refused(a *attempt, out translate.Outcome) {
+// rejected checks that a refusal brings the present states of what was pinned.
+func (w *writeModel) rejected(a *attempt, out translate.Outcome) {
 	require.Empty(w.t, out.Results)
 	require.Len(w.t, out.States, len(out.Keys))
 	require.ElementsMatch(w.t, slices.Collect(mapKeys(a.touched())), strings(out.Keys))
 	for i, key := range out.Keys {
 		h, kv := w.native[string(key)], w.truth[string(key)]
-		require.Equal(w.t, h.changed, out.States[i].NativeMod)
-		require.Equal(w.t, h.created, out.States[i].NativeCreate)
+		require.Equal(w.t, h.changed, out.States[i].MemberMod)
+		require.Equal(w.t, h.created, out.States[i].MemberCreate)
 		require.Equal(w.t, kv != nil, out.States[i].HasValue)
 		require.True(w.t, equalKV(kv, out.States[i].KV), "state of %q: %v, want %v", key, out.States[i].KV, kv)
 	}

@@ -11,23 +11,23 @@ const minNewKeys, maxNewKeys = 64, 4096
 // requires that the key is absent. A wrong guess costs a rejected batch.
 // Without the guess, puts of new keys are a third slower (make bench, "put of
 // new keys").
-type novelty struct{ cooldown *syncutil.Cooldown }
+type absencePredictor struct{ cooldown *syncutil.Cooldown }
 
-func newNovelty() novelty {
-	n := novelty{syncutil.NewCooldown(minNewKeys, maxNewKeys)}
+func newAbsencePredictor() absencePredictor {
+	n := absencePredictor{syncutil.NewCooldown(minNewKeys, maxNewKeys)}
 	n.cooldown.Fail()
 	return n
 }
 
 // assumeAbsent reports whether an unknown key should be assumed absent.
-func (n novelty) expected() bool { return !n.cooldown.Active() }
+func (n absencePredictor) assumeAbsent() bool { return !n.cooldown.Active() }
 
 // observe records whether an unknown key was absent.
-func (n novelty) found(absent bool) {
+func (n absencePredictor) observe(absent bool) {
 	switch {
 	case absent:
 		n.cooldown.Skip()
-	case n.expected():
+	case n.assumeAbsent():
 		n.cooldown.Fail()
 	default:
 		n.cooldown.Suspend()

@@ -16,34 +16,34 @@ import (
 // attempt in that slot. By then the cache usually shows the newer state,
 // without a request to the member. Unconditional puts never wait, because they
 // overwrite other writes. It is safe for concurrent use.
-type rivals struct {
-	mu    sync.Mutex
-	slots map[int]int   // longest wait per slot, in units of meanLatency
-	took  time.Duration // moving average over attempts
+type contentionBackoff struct {
+	mu          sync.Mutex
+	slots       map[int]int   // longest wait per slot, in units of meanLatency
+	meanLatency time.Duration // moving average over attempts
 }
 
 const (
 	// maxBackoffFactor limits the wait under heavy contention, and maxBackoff
 	// limits it when commits are slow.
-	mostLandings = 16
-	longestWait  = 100 * time.Millisecond
+	maxBackoffFactor = 16
+	maxBackoff       = 100 * time.Millisecond
 )
 
 // recordConflict doubles the backoff of slots after a conflicting attempt.
-func (r *rivals) lost(slots []int, took time.Duration) {
+func (r *contentionBackoff) recordConflict(slots []int, took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.took += (took - r.took) / 8
+	r.meanLatency += (took - r.meanLatency) / 8
 	for _, s := range slots {
-		r.slots[s] = min(2*r.slots[s]+1, mostLandings)
+		r.slots[s] = min(2*r.slots[s]+1, maxBackoffFactor)
 	}
 }
 
 // recordCommit halves the backoff of slots after a successful attempt.
-func (r *rivals) landed(slots []int, took time.Duration) {
+func (r *contentionBackoff) recordCommit(slots []int, took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.took += (took - r.took) / 8
+	r.meanLatency += (took - r.meanLatency) / 8
 	for _, s := range slots {
 		if r.slots[s] /= 2; r.slots[s] == 0 {
 			delete(r.slots, s)
@@ -53,13 +53,13 @@ func (r *rivals) landed(slots []int, took time.Duration) {
 
 // wait sleeps for a random time if any of the slots had recent conflicts. It
 // returns ctx.Err() if ctx ends first.
-func (r *rivals) await(ctx context.Context, slots []int) error {
+func (r *contentionBackoff) wait(ctx context.Context, slots []int) error {
 	r.mu.Lock()
 	factor := 0
 	for _, s := range slots {
 		factor = max(factor, r.slots[s])
 	}
-	wait := min(time.Duration(factor)*r.took, longestWait)
+	wait := min(time.Duration(factor)*r.meanLatency, maxBackoff)
 	r.mu.Unlock()
 	if wait <= 0 || syncutil.Pause(ctx, rand.N(wait)) == nil {
 		return nil

@@ -17,9 +17,9 @@ import (
 
 // setLeaseRecords adds to run the records of its leases on the member, as this
 // process knows them. It returns false if a lease is dead or unknown.
-func (t *transaction) leasesOf(run *translate.Run) bool {
+func (t *transaction) setLeaseRecords(run *translate.Run) bool {
 	for _, id := range run.Leases() {
-		rec, ok := t.living(id)
+		rec, ok := t.liveLease(id)
 		if !ok {
 			return false
 		}
@@ -33,8 +33,8 @@ func (t *transaction) leasesOf(run *translate.Run) bool {
 
 // liveLease returns the cached record of a lease on the transaction's member.
 // It returns false if the lease is dead or unknown.
-func (t *transaction) living(id int64) (format.LeaseRecord, bool) {
-	rec, ok := t.writer.cfg.Leases.Book().Get(t.member.Index, id)
+func (t *transaction) liveLease(id int64) (format.LeaseRecord, bool) {
+	rec, ok := t.writer.cfg.Leases.Cache().Get(t.member.Index, id)
 	return rec, ok && !rec.Dead
 }
 
@@ -42,7 +42,7 @@ func (t *transaction) living(id int64) (format.LeaseRecord, bool) {
 // be live.
 func (t *transaction) leasesLive() bool {
 	for _, id := range t.plan.Leases {
-		if _, ok := t.living(id); !ok {
+		if _, ok := t.liveLease(id); !ok {
 			return false
 		}
 	}
@@ -52,16 +52,16 @@ func (t *transaction) leasesLive() bool {
 // readLeases reads the lease records that are unknown or may be stale. It
 // covers the leases that the transaction names, and those that its keys kept in
 // the last attempt.
-func (t *transaction) lookAtLeases(ctx context.Context) error {
+func (t *transaction) readLeases(ctx context.Context) error {
 	ids := t.plan.Leases
 	if t.run != nil {
 		ids = append(slices.Clip(ids), t.run.Kept...)
 	}
 	for _, id := range ids {
-		if _, ok := t.writer.cfg.Leases.Book().Get(t.member.Index, id); ok && !t.stale {
+		if _, ok := t.writer.cfg.Leases.Cache().Get(t.member.Index, id); ok && !t.stale {
 			continue
 		}
-		if _, _, err := t.writer.cfg.Leases.Look(ctx, t.member.Index, id); err != nil {
+		if _, _, err := t.writer.cfg.Leases.ReadRecord(ctx, t.member.Index, id); err != nil {
 			return err
 		}
 	}
@@ -73,18 +73,18 @@ func (t *transaction) lookAtLeases(ctx context.Context) error {
 // because it did not know the keys. This is best effort: leftover entries go
 // when their leases end. The wait is therefore short, or every range delete
 // would leave a goroutine behind while a member is unavailable.
-func (w *Writer) DropEntriesBehind(stamp int64) {
-	if w.cfg.Leases.Book().Empty() {
+func (w *Writer) DropLeaseEntriesAsync(stamp int64) {
+	if w.cfg.Leases.Cache().Empty() {
 		return // Avoid reading the deleted values just to find their leases.
 	}
-	w.cfg.Life.Spawn(func() {
-		waitCtx, cancel := context.WithTimeout(w.cfg.Life.Context(), w.cfg.Timeout)
+	w.cfg.Stopper.Spawn(func() {
+		waitCtx, cancel := context.WithTimeout(w.cfg.Stopper.Context(), w.cfg.Timeout)
 		defer cancel()
 		f, err := w.cfg.Feeds.Wait(waitCtx)
 		if err != nil || f.Log.WaitClosed(waitCtx, stamp) != nil {
 			return
 		}
-		evs, err := f.Events(w.cfg.Life.Context(), stamp)
+		evs, err := f.Events(w.cfg.Stopper.Context(), stamp)
 		if err != nil {
 			return
 		}
@@ -95,7 +95,7 @@ func (w *Writer) DropEntriesBehind(stamp int64) {
 			}
 		}
 		for m, entries := range stale {
-			if err := w.cfg.Leases.Drop(w.cfg.Life.Context(), m, entries); err != nil && !w.cfg.Life.Stopped() {
+			if err := w.cfg.Leases.Drop(w.cfg.Stopper.Context(), m, entries); err != nil && !w.cfg.Stopper.Stopped() {
 				w.cfg.Logger.Debug("could not remove lease entries; they stay until their leases end", zap.Error(err))
 			}
 		}
@@ -107,8 +107,8 @@ const (
 	// at one revision, and their size in the request that decides it. A larger
 	// lease is reaped in several steps. A low --max-txn-ops limits the keys
 	// further: each needs two operations, plus a few for the request.
-	keysAtOnce  = 4096
-	bytesAtOnce = 512 << 10
+	maxReapKeys  = 4096
+	maxReapBytes = 512 << 10
 )
 
 // DeleteAttached deletes the given keys of a lease, skipping any that was put
@@ -116,10 +116,10 @@ const (
 func (w *Writer) DeleteAttached(ctx context.Context, keys []lease.Attached) (int64, error) {
 	var last int64
 	keys = slices.SortedFunc(slices.Values(keys), func(a, b lease.Attached) int { return bytes.Compare(a.Key, b.Key) }) // as in etcd
-	maxKeys := min(keysAtOnce, translate.Room(w.cfg.MaxTxnOps)/3)
+	maxKeys := min(maxReapKeys, translate.Capacity(w.cfg.MaxTxnOps)/3)
 	for len(keys) > 0 {
 		req := &pb.TxnRequest{}
-		for size := 0; len(keys) > 0 && len(req.Success) < maxKeys && size < bytesAtOnce; keys = keys[1:] {
+		for size := 0; len(keys) > 0 && len(req.Success) < maxKeys && size < maxReapBytes; keys = keys[1:] {
 			req.Success = append(req.Success, deleteIfAt(keys[0].Key, keys[0].Rev))
 			size += 2 * len(keys[0].Key) // the key and its lease entry
 		}
@@ -128,14 +128,14 @@ func (w *Writer) DeleteAttached(ctx context.Context, keys []lease.Attached) (int
 			return last, err
 		}
 		last = max(last, resp.Header.Revision)
-		w.cfg.OnReapedKeys(deleted(resp))
+		w.cfg.OnReapedKeys(countDeleted(resp))
 	}
 	return last, nil
 }
 
 // countDeleted returns the number of keys that the nested transactions in resp
 // deleted.
-func deleted(resp *pb.TxnResponse) (n int64) {
+func countDeleted(resp *pb.TxnResponse) (n int64) {
 	for _, r := range resp.Responses {
 		for _, d := range r.GetResponseTxn().GetResponses() {
 			n += d.GetResponseDeleteRange().GetDeleted()

@@ -51,7 +51,7 @@ func TestAProcessThatEndsSettlesWhatWasLost(t *testing.T) {
 				return do()
 			}
 			go w.Close()
-			<-w.Life.Context().Done()
+			<-w.Stopper.Context().Done()
 			return nil, etcdfake.ErrLost
 		})
 		_, err := w.Writes.Do(t.Context(), kvtest.PutTxn(key, "mine"))
@@ -77,7 +77,7 @@ func TestPut(t *testing.T) {
 				})
 				resp, err := w.Writes.Put(t.Context(), &pb.PutRequest{Key: []byte(key), PrevKv: prev})
 				require.NoError(t, err)
-				require.Equal(t, resp.Header.Revision, w.Feeds.Told())
+				require.Equal(t, resp.Header.Revision, w.Feeds.Returned())
 				require.Equal(t, resp.Header.Revision, w.get(key).ModRevision)
 				require.Equal(t, prev, string(resp.PrevKv.GetValue()) == "before")
 			})

@@ -18,7 +18,7 @@ import (
 // read.
 func (t *transaction) missing() [][]byte {
 	if t.plan.NeedValue {
-		unknown := func(k []byte) bool { return !t.knows(k) }
+		unknown := func(k []byte) bool { return !t.hasState(k) }
 		if t.stale || slices.ContainsFunc(t.plan.Keys, unknown) {
 			return t.plan.Keys
 		}
@@ -26,11 +26,11 @@ func (t *transaction) missing() [][]byte {
 	}
 	var out [][]byte
 	for _, k := range t.plan.Keys {
-		if !t.knows(k) && !t.plan.DemandsAbsent(k) {
+		if !t.hasState(k) && !t.plan.RequiresAbsent(k) {
 			out = append(out, k)
 		}
 	}
-	if t.novel = len(out) > 0 && t.plan.Blind() && !t.stale && t.writer.novelty.expected(); t.novel {
+	if t.assumedAbsent = len(out) > 0 && t.plan.Blind() && !t.stale && t.writer.absence.assumeAbsent(); t.assumedAbsent {
 		return nil
 	}
 	return out
@@ -38,23 +38,23 @@ func (t *transaction) missing() [][]byte {
 
 // exceedsReadLimit reports whether there are more keys than one request can
 // read. The locking path has no such limit.
-func (t *transaction) tooMany(keys [][]byte) bool { return len(keys) > t.writer.cfg.MaxTxnOps }
+func (t *transaction) exceedsReadLimit(keys [][]byte) bool { return len(keys) > t.writer.cfg.MaxTxnOps }
 
 // fetch reads the states of keys into the cache. If the read fails, unknown
 // keys are assumed absent, and the guards check that.
 func (t *transaction) fetch(ctx context.Context, keys [][]byte, linearizable bool) {
 	if rd, err := t.readKeys(ctx, keys, linearizable); err == nil {
-		t.keep(rd)
+		t.storeStates(rd)
 	}
 }
 
 // hasState reports whether knownState would return a state. It is the only
 // cache access of an attempt that counts as a use, and happens before the
 // operation is queued.
-func (t *transaction) knows(key []byte) (ok bool) {
+func (t *transaction) hasState(key []byte) (ok bool) {
 	switch {
 	case t.read != nil || t.plan.NeedValue:
-		_, ok = t.known(key)
+		_, ok = t.knownState(key)
 	case t.plan.Blind():
 		_, ok = t.writer.cfg.Cache.GetOverwritten(key)
 	default:
@@ -65,17 +65,17 @@ func (t *transaction) knows(key []byte) (ok bool) {
 
 // knownState returns a key's state as this process knows it. It returns false
 // if the state is unknown, or if the value that was read is known to be stale.
-func (t *transaction) known(key []byte) (translate.State, bool) {
+func (t *transaction) knownState(key []byte) (translate.State, bool) {
 	s, ok := t.cached(key)
 	if t.read != nil {
-		if r, at, found := t.read.State(key); found && at >= s.NativeMod {
+		if r, at, found := t.read.State(key); found && at >= s.MemberMod {
 			return r, true
 		}
 	}
 	if !ok || t.plan.NeedValue { // The cache has no values.
 		return translate.State{}, false
 	}
-	return member.Uncached(key, s), true
+	return member.FromCached(key, s), true
 }
 
 func (t *transaction) cached(key []byte) (member.KeyState, bool) {
@@ -91,7 +91,7 @@ func (t *transaction) state(key []byte) translate.State {
 	b := t.builtOf(key)
 	if !b.known {
 		b.known = true
-		if s, ok := t.known(key); ok {
+		if s, ok := t.knownState(key); ok {
 			b.state = s
 		} else if t.read != nil { // The state is stale. Its pin will fail, and the rejection returns the current value.
 			b.state, _, _ = t.read.State(key)
@@ -99,7 +99,7 @@ func (t *transaction) state(key []byte) translate.State {
 		if t.stale && t.plan.Blind() {
 			// The cheaper pin failed because other processes write the key. Use
 			// the weaker one.
-			b.state.NativeMod = 0
+			b.state.MemberMod = 0
 		}
 	}
 	return b.state
@@ -119,31 +119,31 @@ func (t *transaction) Range(r translate.Range) []*mvccpb.KeyValue { return t.rea
 
 // onOutcome updates the state cache from an outcome. It runs before any other
 // operation on the same keys is built.
-func (t *transaction) learn(stamp int64, o translate.Outcome) {
-	if o.Fenced && !o.Landed {
+func (t *transaction) onOutcome(stamp int64, o translate.Outcome) {
+	if o.Fenced && !o.Committed {
 		return // The outcome says nothing about these keys.
 	}
-	if o.Together && !t.differs(o) {
+	if o.WithBatch && !t.differs(o) {
 		return // Another operation's guard failed.
 	}
-	if !o.Landed {
-		if t.novel && len(o.States) == 1 && o.States[0].KV != nil {
-			t.writer.novelty.found(false)
+	if !o.Committed {
+		if t.assumedAbsent && len(o.States) == 1 && o.States[0].KV != nil {
+			t.writer.absence.observe(false)
 		}
 		t.stale = true
 		t.read = nil
 		for i, k := range o.Keys {
-			t.writer.cfg.Cache.Learn(k, member.Cached(o.States[i], o.MemberRev))
+			t.writer.cfg.Cache.Learn(k, member.ToCached(o.States[i], o.MemberRev))
 		}
 		if t.plan.NeedValue && len(o.Keys) == len(t.plan.Keys) {
 			t.read, t.stale = &member.Reading{Rev: o.MemberRev, Keys: o.Keys, States: o.States}, false
 		}
 		return
 	}
-	at := member.Landing{Stamp: stamp, Rev: o.MemberRev, Answered: o.Results != nil}
+	at := member.CommittedWrite{Stamp: stamp, Rev: o.MemberRev, FromResponse: o.Results != nil}
 	for _, s := range t.run.Steps {
-		if key := s.Changes(); key != nil {
-			t.member.Teach(t.writer.cfg.Cache, s, t.builtOf(key).state, at)
+		if key := s.WrittenKey(); key != nil {
+			t.member.CacheWrite(t.writer.cfg.Cache, s, t.builtOf(key).state, at)
 		}
 	}
 }
@@ -153,11 +153,11 @@ func (t *transaction) learn(stamp int64, o translate.Outcome) {
 func (t *transaction) differs(o translate.Outcome) bool {
 	for i, k := range o.Keys {
 		switch b := t.builtOf(k); {
-		case b.state.KV != nil && b.state.NativeMod == 0: // Only the key's creation was pinned.
-			if b.state.NativeCreate != o.States[i].NativeCreate {
+		case b.state.KV != nil && b.state.MemberMod == 0: // Only the key's creation was pinned.
+			if b.state.MemberCreate != o.States[i].MemberCreate {
 				return true
 			}
-		case b.state.NativeMod != o.States[i].NativeMod:
+		case b.state.MemberMod != o.States[i].MemberMod:
 			return true
 		}
 	}
@@ -171,11 +171,11 @@ func (t *transaction) readKeys(ctx context.Context, keys [][]byte, linearizable 
 }
 
 // storeStates saves the result of a read in the cache and the transaction.
-func (t *transaction) keep(rd *member.Reading) {
+func (t *transaction) storeStates(rd *member.Reading) {
 	for i, k := range rd.Keys {
-		t.writer.cfg.Cache.Learn(k, member.Cached(rd.States[i], rd.Rev))
+		t.writer.cfg.Cache.Learn(k, member.ToCached(rd.States[i], rd.Rev))
 		if t.plan.Blind() && !t.stale {
-			t.writer.novelty.found(rd.States[i].KV == nil)
+			t.writer.absence.observe(rd.States[i].KV == nil)
 		}
 	}
 	t.read = rd // The cache has no values, and may evict a key before the transaction is built.

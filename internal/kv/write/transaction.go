@@ -17,7 +17,7 @@ import (
 
 // errNoWrite fails an operation that turns out to change nothing once the
 // states of its keys are known. It needs no stamp.
-var errReconsider = errors.New("nothing to write in the known state")
+var errNoWrite = errors.New("nothing to write in the known state")
 
 // transaction is a write to a single member. The caller's goroutine and the
 // write queue take turns using it: the queue builds it while the caller waits.
@@ -26,20 +26,20 @@ type transaction struct {
 	plan   *translate.Plan
 	member *member.Member
 
-	feed  *feed.Feed      // feed of the current attempt
-	read  *member.Reading // states that were read; if nil, the cache is used
-	run   *translate.Run  // latest evaluation
-	built []builtKey      // evaluated states, in the order of plan.Keys
-	room  [1]builtKey     // avoids an allocation for a single key
-	stale bool            // the last attempt was built on stale state
+	feed     *feed.Feed      // feed of the current attempt
+	read     *member.Reading // states that were read; if nil, the cache is used
+	run      *translate.Run  // latest evaluation
+	built    []builtKey      // evaluated states, in the order of plan.Keys
+	builtBuf [1]builtKey     // avoids an allocation for a single key
+	stale    bool            // the last attempt was built on stale state
 
-	novel bool // its key is unknown and assumed absent
+	assumedAbsent bool // its key is unknown and assumed absent
 
 	losses    int // attempts lost to other writers, locks or fences
 	overtakes int // overtaken attempts, not counted in losses
 	// rejected is the stamp of the last attempt that failed a guard. It is zero
 	// if there is none, or once respondFromSnapshot has used it.
-	refused commit.Stamp
+	rejected commit.Stamp
 }
 
 type builtKey struct {
@@ -49,12 +49,12 @@ type builtKey struct {
 
 // attempt tries once to commit the transaction. If done is true, resp and err
 // are final.
-func (t *transaction) attempt(ctx context.Context, respond answerFunc) (resp *pb.TxnResponse, done bool, err error) {
+func (t *transaction) attempt(ctx context.Context, respond respondFunc) (resp *pb.TxnResponse, done bool, err error) {
 	if t.feed, err = t.writer.cfg.Feeds.Wait(ctx); err != nil {
 		return nil, false, err
 	}
-	slots := t.contended()
-	if err := t.writer.rivals.await(ctx, slots); err != nil {
+	slots := t.contendedSlots()
+	if err := t.writer.contention.wait(ctx, slots); err != nil {
 		return nil, false, err
 	}
 	op, ready, err := t.prepare(ctx)
@@ -62,35 +62,35 @@ func (t *transaction) attempt(ctx context.Context, respond answerFunc) (resp *pb
 		return nil, false, err
 	}
 	if !ready {
-		return t.unstamped(ctx)
+		return t.respondFromSnapshot(ctx)
 	}
 	began := time.Now()
 	r, err := t.writer.cfg.Commit.Do(ctx, t.member.Index, op)
 	switch {
-	case errors.Is(err, errReconsider):
-		return t.unstamped(ctx)
+	case errors.Is(err, errNoWrite):
+		return t.respondFromSnapshot(ctx)
 	case err != nil:
 		return nil, false, err
-	case !r.Outcome.Landed:
+	case !r.Outcome.Committed:
 		switch {
-		case r.Outcome.Together: // Another operation's guard may have failed.
+		case r.Outcome.WithBatch: // Another operation's guard may have failed.
 		case t.overtakes < maxOvertakes && t.overtaken(r):
 			t.overtakes++
 		case r.Outcome.Fenced:
 			t.losses++
 		default:
 			t.losses++
-			t.writer.rivals.lost(slots, time.Since(began))
+			t.writer.contention.recordConflict(slots, time.Since(began))
 		}
-		if !r.Settled && !r.Outcome.Fenced {
+		if !r.Resolved && !r.Outcome.Fenced {
 			// A guard failed. A member checks guards only in the stamp's epoch.
-			t.refused = commit.Stamp{Rev: r.Stamp, Epoch: r.Epoch}
+			t.rejected = commit.Stamp{Rev: r.Stamp, Epoch: r.Epoch}
 		}
 		return nil, false, nil
 	}
-	t.writer.rivals.landed(slots, time.Since(began))
+	t.writer.contention.recordCommit(slots, time.Since(began))
 	if len(t.plan.Deleted) > 0 {
-		t.writer.DropEntriesBehind(r.Stamp) //nolint:contextcheck // the cleanup outlives the caller
+		t.writer.DropLeaseEntriesAsync(r.Stamp) //nolint:contextcheck // the cleanup outlives the caller
 	}
 	resp, err = respond(r)
 	return resp, true, err
@@ -113,7 +113,7 @@ func (t *transaction) overtaken(r commit.Result) bool {
 }
 
 // contendedSlots returns the slots that are subject to contention backoff.
-func (t *transaction) contended() []int {
+func (t *transaction) contendedSlots() []int {
 	if t.plan.Blind() {
 		return nil
 	}
@@ -127,47 +127,47 @@ func (t *transaction) contended() []int {
 // prepare returns the operation to queue. It returns false if the known states
 // show that the transaction would write nothing.
 func (t *transaction) prepare(ctx context.Context) (*commit.Op, bool, error) {
-	op := &commit.Op{Keys: t.plan.Keys, Size: t.plan.Size(), Learn: t.learn}
+	op := &commit.Op{Keys: t.plan.Keys, Size: t.plan.Size(), OnOutcome: t.onOutcome}
 	if t.plan.Exclusive() {
-		if err := t.lookAtLeases(ctx); err != nil {
+		if err := t.readLeases(ctx); err != nil {
 			return nil, false, err
 		}
-		rd, err := member.WhenBack(ctx, t.writer.cfg.Life, func() (*member.Reading, error) { return t.writer.cfg.Reads.ReadState(ctx, t.member, t.plan) })
+		rd, err := member.RetryRead(ctx, t.writer.cfg.Stopper, func() (*member.Reading, error) { return t.writer.cfg.Reads.ReadState(ctx, t.member, t.plan) })
 		if err != nil {
 			return nil, false, err
 		}
 		t.read = rd
-		op.Exclude = t.exclude
-		return t.judged(op)
+		op.BuildExclusive = t.buildExclusive
+		return t.evaluate(op)
 	}
 	op.Build = t.build
-	if err := t.lookAtLeases(ctx); err != nil {
+	if err := t.readLeases(ctx); err != nil {
 		return nil, false, err
 	}
 	missing := t.missing()
-	if t.tooMany(missing) {
+	if t.exceedsReadLimit(missing) {
 		return nil, false, rpctypes.ErrGRPCTooManyOps
 	}
 	if len(missing) == 0 {
 		if t.plan.Blind() && len(t.plan.Leases) == 0 {
 			return op, true, nil
 		}
-		return t.judged(op)
+		return t.evaluate(op)
 	}
 	if t.stale || !t.plan.AlwaysWrites() || !t.leasesLive() {
 		// Read first, and take a stamp only if one is needed.
-		rd, err := member.WhenBack(ctx, t.writer.cfg.Life, func() (*member.Reading, error) { return t.readKeys(ctx, missing, t.stale) })
+		rd, err := member.RetryRead(ctx, t.writer.cfg.Stopper, func() (*member.Reading, error) { return t.readKeys(ctx, missing, t.stale) })
 		if err != nil {
 			return nil, false, err
 		}
-		t.keep(rd)
-		return t.judged(op)
+		t.storeStates(rd)
+		return t.evaluate(op)
 	}
 	// Read the states while the stamp is allocated. The queue builds the
 	// operation when it has both.
 	op.Missing = missing
-	op.Know = func(rev int64, states []translate.State) {
-		t.keep(&member.Reading{Rev: rev, Keys: missing, States: states})
+	op.SetStates = func(rev int64, states []translate.State) {
+		t.storeStates(&member.Reading{Rev: rev, Keys: missing, States: states})
 	}
 	return op, true, nil
 }
@@ -175,9 +175,9 @@ func (t *transaction) prepare(ctx context.Context) (*commit.Op, bool, error) {
 // evaluate completes prepare once the states are known. It returns
 // translate.ErrRounds, before a stamp is taken, if the writes need several
 // requests.
-func (t *transaction) judged(op *commit.Op) (*commit.Op, bool, error) {
+func (t *transaction) evaluate(op *commit.Op) (*commit.Op, bool, error) {
 	writes := t.wouldWrite()
-	if writes && t.run.Rounds() {
+	if writes && t.run.NeedsRounds() {
 		return nil, false, translate.ErrRounds
 	}
 	return op, writes, nil
@@ -188,53 +188,53 @@ func (t *transaction) judged(op *commit.Op) (*commit.Op, bool, error) {
 // value of an absent key, because errors must be confirmed on a snapshot too.
 func (t *transaction) wouldWrite() bool {
 	if t.built == nil {
-		t.built = slices.Grow(t.room[:0], len(t.plan.Keys))[:len(t.plan.Keys)]
+		t.built = slices.Grow(t.builtBuf[:0], len(t.plan.Keys))[:len(t.plan.Keys)]
 	}
 	clear(t.built)
 	run, err := t.plan.Evaluate(t)
-	if err != nil || !run.Writes(t) || !t.writer.cfg.Reads.Readable(t.feed, run) || !t.leasesOf(run) {
+	if err != nil || !run.Writes(t) || !t.writer.cfg.Reads.Readable(t.feed, run) || !t.setLeaseRecords(run) {
 		return false
 	}
 	t.run = run
 	if t.read != nil && t.plan.Exclusive() {
-		return run.WritesBeside(t.read.EmptyRanges, t)
+		return run.WritesGiven(t.read.EmptyRanges, t)
 	}
 	return true
 }
 
-func (t *transaction) build(stamp int64, index int, sole *translate.Sole) (*translate.Guarded, error) {
+func (t *transaction) build(stamp int64, index int, sole *translate.SingleWriter) (*translate.Guarded, error) {
 	if !t.wouldWrite() {
-		return nil, errReconsider
+		return nil, errNoWrite
 	}
-	t.run.Sole = sole
+	t.run.SingleWriter = sole
 	return t.plan.Guard(t.run, t.state, stamp, index, t.writer.cfg.Ring.Slot)
 }
 
-func (t *transaction) exclude(stamp, epoch int64) (*translate.Exclusive, error) {
+func (t *transaction) buildExclusive(stamp, epoch int64) (*translate.Exclusive, error) {
 	if !t.wouldWrite() {
-		return nil, errReconsider
+		return nil, errNoWrite
 	}
-	return t.plan.Exclude(t.run, t.state, t.read.Rev, stamp, epoch, t.writer.cfg.Feeds.Closed(), t.writer.cfg.Ring.Slot)
+	return t.plan.BuildExclusive(t.run, t.state, t.read.Rev, stamp, epoch, t.writer.cfg.Feeds.Closed(), t.writer.cfg.Ring.Slot)
 }
 
 // respondFromSnapshot evaluates the transaction on a snapshot, and responds if
 // it writes nothing there. Otherwise the known states were stale, and the
 // attempt counts as a loss.
-func (t *transaction) unstamped(ctx context.Context) (*pb.TxnResponse, bool, error) {
+func (t *transaction) respondFromSnapshot(ctx context.Context) (*pb.TxnResponse, bool, error) {
 	var resp *pb.TxnResponse
 	var writes bool
 	var err error
-	if at := t.refused; at != (commit.Stamp{}) {
-		t.refused = commit.Stamp{} // If this snapshot is too old, the next attempt takes a newer one.
-		resp, writes, err = t.writer.cfg.Reads.AnswerRefused(ctx, t.plan, at)
+	if at := t.rejected; at != (commit.Stamp{}) {
+		t.rejected = commit.Stamp{} // If this snapshot is too old, the next attempt takes a newer one.
+		resp, writes, err = t.writer.cfg.Reads.EvaluateRejected(ctx, t.plan, at)
 	} else {
-		resp, writes, err = t.writer.cfg.Reads.AnswerUnstamped(ctx, t.plan, false)
+		resp, writes, err = t.writer.cfg.Reads.EvaluateUnstamped(ctx, t.plan, false)
 	}
 	if err != nil || !writes {
 		return resp, true, err
 	}
 	t.losses++
-	if t.tooMany(t.plan.Keys) {
+	if t.exceedsReadLimit(t.plan.Keys) {
 		return nil, false, rpctypes.ErrGRPCTooManyOps
 	}
 	if !t.plan.Exclusive() {
@@ -244,17 +244,17 @@ func (t *transaction) unstamped(ctx context.Context) (*pb.TxnResponse, bool, err
 }
 
 // respond builds the response of a committed transaction.
-func (t *transaction) answer(ctx context.Context, r commit.Result) (*pb.TxnResponse, error) {
+func (t *transaction) respond(ctx context.Context, r commit.Result) (*pb.TxnResponse, error) {
 	results := r.Outcome.Results
-	if r.Settled { // The member's response was lost. Puts without PrevKv do not need it.
+	if r.Resolved { // The member's response was lost. Puts without PrevKv do not need it.
 		results = make([]translate.Result, len(t.run.Steps))
 	}
 	needsResult := func(s translate.Step) bool { return s.Put == nil || s.Put.PrevKv }
-	if t.run.Reads || r.Settled && slices.ContainsFunc(t.run.Steps, needsResult) {
+	if t.run.Reads || r.Resolved && slices.ContainsFunc(t.run.Steps, needsResult) {
 		var err error
 		if results, err = t.writer.cfg.Reads.Replay(ctx, t.run, r.Stamp); err != nil {
 			return nil, err
 		}
 	}
-	return t.writer.cfg.Reads.Landed(t.plan, t.run, r.Stamp, results), nil
+	return t.writer.cfg.Reads.RespondCommitted(t.plan, t.run, r.Stamp, results), nil
 }

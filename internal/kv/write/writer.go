@@ -23,7 +23,7 @@ import (
 
 // Config configures a Writer. It must not change after New.
 type Config struct {
-	Life    *syncutil.Stopper
+	Stopper *syncutil.Stopper
 	Feeds   *feed.Current
 	Reads   *read.Reader
 	Cross   *crosstxn.Runner
@@ -44,14 +44,14 @@ type Config struct {
 // Writer runs the write transactions of one process. It is safe for concurrent
 // use.
 type Writer struct {
-	cfg     Config
-	rivals  rivals
-	novelty novelty
+	cfg        Config
+	contention contentionBackoff
+	absence    absencePredictor
 }
 
 // New returns a Writer. It starts no goroutines.
 func New(cfg Config) *Writer {
-	return &Writer{cfg: cfg, rivals: rivals{slots: map[int]int{}}, novelty: newNovelty()}
+	return &Writer{cfg: cfg, contention: contentionBackoff{slots: map[int]int{}}, absence: newAbsencePredictor()}
 }
 
 // maxLosses is how many attempts a single-member transaction may lose before it
@@ -64,7 +64,7 @@ const maxLosses = 3
 // errors, or commit.ErrUnknown if the transaction may have committed.
 func (w *Writer) Do(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	t := &transaction{writer: w, plan: translate.NewPlan(req, w.cfg.Ring)}
-	return t.do(ctx, func(r commit.Result) (*pb.TxnResponse, error) { return t.answer(ctx, r) })
+	return t.do(ctx, func(r commit.Result) (*pb.TxnResponse, error) { return t.respond(ctx, r) })
 }
 
 // Put is Do for a validated put.
@@ -73,9 +73,9 @@ func (w *Writer) Put(ctx context.Context, req *pb.PutRequest) (*pb.PutResponse, 
 	put := &pb.PutResponse{}
 	resp, err := t.do(ctx, func(r commit.Result) (*pb.TxnResponse, error) {
 		if req.PrevKv {
-			return t.answer(ctx, r)
+			return t.respond(ctx, r)
 		}
-		put.Header = w.cfg.Feeds.TellHeader(r.Stamp) // The header is the whole response.
+		put.Header = w.cfg.Feeds.HeaderAt(r.Stamp) // The header is the whole response.
 		return nil, nil
 	})
 	if err != nil {
@@ -89,11 +89,11 @@ func (w *Writer) Put(ctx context.Context, req *pb.PutRequest) (*pb.PutResponse, 
 
 // respondFunc builds the response of a transaction that committed through a
 // write queue.
-type answerFunc func(r commit.Result) (*pb.TxnResponse, error)
+type respondFunc func(r commit.Result) (*pb.TxnResponse, error)
 
 // do runs the transaction as a read, through its member's write queue, or under
 // locks.
-func (t *transaction) do(ctx context.Context, respond answerFunc) (*pb.TxnResponse, error) {
+func (t *transaction) do(ctx context.Context, respond respondFunc) (*pb.TxnResponse, error) {
 	w, plan := t.writer, t.plan
 	if !plan.Writes || len(plan.Members) == 0 {
 		return w.cfg.Reads.ReadTxn(ctx, plan)

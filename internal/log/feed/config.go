@@ -17,7 +17,7 @@ import (
 // Config holds the dependencies that a process's feeds share. They outlive
 // every feed.
 type Config struct {
-	Life        *syncutil.Stopper // of the process
+	Stopper     *syncutil.Stopper // of the process
 	Feeds       *Current
 	Members     []*member.Member // sorted by name
 	CompactedOn *member.Member   // has the authoritative `compacted` record
@@ -25,7 +25,7 @@ type Config struct {
 	Clock       *clock.Clock // must be open
 	Leases      *lease.Lessor
 	Cache       *member.StateCache
-	Doubts      *mergedlog.Doubts
+	InDoubt     *mergedlog.InDoubtWrites
 
 	MaxTxnOps        int           // the members' --max-txn-ops
 	Timeout          time.Duration // for each attempt to raise a fence in Open
@@ -40,7 +40,7 @@ type Config struct {
 	OnFence func()
 	// FinishDecided applies the cross-member transactions decided up to now,
 	// before the log starts at that revision.
-	Settle func(ctx context.Context, f *Feed, now int64) error
+	FinishDecided func(ctx context.Context, f *Feed, now int64) error
 	// Resolver creates a feed's resolver.
 	Resolver func(f *Feed) Resolver
 }

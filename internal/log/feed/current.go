@@ -24,11 +24,11 @@ import (
 // It keeps one for the whole process, because it cannot know which callers talk
 // to each other.
 type Current struct {
-	life *syncutil.Stopper
-	id   Identity
+	stopper *syncutil.Stopper
+	id      Identity
 
 	Compacted    syncutil.Watermark // highest known compacted revision
-	told         syncutil.Watermark // see RecordReturned
+	returned     syncutil.Watermark // see RecordReturned
 	closedBefore syncutil.Watermark // closed revision of earlier feeds
 
 	log atomic.Pointer[mergedlog.Log] // log is the newest feed's log, even while that feed is opening.
@@ -49,7 +49,7 @@ type Identity struct {
 // NewCurrent returns a Current without a feed, so Wait blocks until Set. l is
 // the process's stopper.
 func NewCurrent(l *syncutil.Stopper, id Identity) *Current {
-	return &Current{life: l, id: id, ready: notify.NewNotifier()}
+	return &Current{stopper: l, id: id, ready: notify.NewNotifier()}
 }
 
 // Set makes f the feed in use. Call it with nil between two feeds.
@@ -87,15 +87,15 @@ func (c *Current) Wait(ctx context.Context) (*Feed, error) {
 		// Get the channel before reading the feed, so that no Set is missed.
 		ready := c.ready.Receive()
 		f := c.Now()
-		if c.life.Stopped() {
-			return nil, c.life.Cause()
+		if c.stopper.Stopped() {
+			return nil, c.stopper.Cause()
 		}
-		if f != nil && !f.Over() {
+		if f != nil && !f.Ended() {
 			return f, nil
 		}
 		select {
 		case <-ready:
-		case <-c.life.Context().Done():
+		case <-c.stopper.Context().Done():
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -111,15 +111,15 @@ func (c *Current) follow(log *mergedlog.Log) {
 // RecordReturned raises the highest revision returned to any caller. Call it
 // before responding with a revision that may not be closed, because later reads
 // must cover it.
-func (c *Current) Tell(rev int64) { c.told.Raise(rev) }
+func (c *Current) RecordReturned(rev int64) { c.returned.Raise(rev) }
 
 // Returned returns the highest revision passed to RecordReturned.
-func (c *Current) Told() int64 { return c.told.Load() }
+func (c *Current) Returned() int64 { return c.returned.Load() }
 
 // Known returns the highest revision that this process's callers may have seen.
 // Later responses must cover it. It may not be closed yet, but it was allocated
 // and so will close.
-func (c *Current) Known() int64 { return max(c.Closed(), c.told.Load(), c.Compacted.Load()) }
+func (c *Current) Known() int64 { return max(c.Closed(), c.returned.Load(), c.Compacted.Load()) }
 
 // Closed returns the highest revision that any log of this process has closed.
 func (c *Current) Closed() int64 {
@@ -152,8 +152,8 @@ func (c *Current) Header() *pb.ResponseHeader {
 }
 
 // HeaderAt records rev as returned and returns a header with that revision.
-func (c *Current) TellHeader(rev int64) *pb.ResponseHeader {
-	c.Tell(rev)
+func (c *Current) HeaderAt(rev int64) *pb.ResponseHeader {
+	c.RecordReturned(rev)
 	h := c.Header()
 	h.Revision = rev
 	return h

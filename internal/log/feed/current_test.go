@@ -12,8 +12,8 @@ import (
 func TestKnown(t *testing.T) {
 	c := &Current{}
 	require.Zero(t, c.Known())
-	c.Tell(3)
-	c.Tell(2)
+	c.RecordReturned(3)
+	c.RecordReturned(2)
 	require.EqualValues(t, 3, c.Known())
 	require.Zero(t, c.Closed(), "it may not be closed")
 	c.Compacted.Raise(5)

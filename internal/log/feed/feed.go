@@ -36,11 +36,11 @@ type Feed struct {
 	passed    syncutil.Watermark // synced watchers need no events up to here
 	forgotten syncutil.Watermark // the log has dropped compacted events up to here
 
-	request syncutil.Watermark // slowest request in Open, in nanoseconds
-	there   []atomic.Bool      // by member, whether its stream is open
+	slowestRequest syncutil.Watermark // slowest request in Open, in nanoseconds
+	opened         []atomic.Bool      // by member, whether its stream is open
 
-	life *syncutil.Stopper // stops with the feed's cause
-	once sync.Once         // guards end
+	stopper *syncutil.Stopper // stops with the feed's cause
+	once    sync.Once         // guards end
 
 }
 
@@ -48,8 +48,8 @@ type Feed struct {
 func (f *Feed) end(err error) {
 	f.once.Do(func() {
 		f.Log.Fail(err)
-		f.life.Stop(err)
-		if !f.cfg.Life.Stopped() {
+		f.stopper.Stop(err)
+		if !f.cfg.Stopper.Stopped() {
 			f.cfg.Logger.Warn("the merged log ended", zap.Error(err))
 		}
 	})
@@ -63,23 +63,23 @@ func (f *Feed) Close() {
 	if f.hub != nil {
 		f.hub.Close()
 	}
-	f.life.Wait()
+	f.stopper.Wait()
 }
 
 // Done returns a channel that is closed when the feed ends.
-func (f *Feed) Done() <-chan struct{} { return f.life.Context().Done() }
+func (f *Feed) Done() <-chan struct{} { return f.stopper.Context().Done() }
 
 // Err returns why the feed ended, or nil. After ErrFatal the process must stop.
 // After mergedlog.ErrOverrun a new feed can be opened.
-func (f *Feed) Err() error { return f.life.Cause() }
+func (f *Feed) Err() error { return f.stopper.Cause() }
 
 // Ended reports whether the feed has ended or is ending. Its log then receives
 // no more events.
-func (f *Feed) Over() bool { return f.Log.Err() != nil }
+func (f *Feed) Ended() bool { return f.Log.Err() != nil }
 
 // IsEndError reports whether err is caused by the end of the feed. A new feed
 // follows unless the process stops.
-func (f *Feed) Overtook(err error) bool {
+func (f *Feed) IsEndError(err error) bool {
 	end := f.Log.Err()
 	return end != nil && errors.Is(err, end)
 }
@@ -96,7 +96,7 @@ func (f *Feed) OrEnd(err error) error {
 // Go runs fn in a goroutine whose context ends with the feed. Close waits for
 // it. Go does nothing if the feed has ended.
 func (f *Feed) Go(fn func(ctx context.Context)) {
-	f.life.Spawn(func() { fn(f.life.Context()) })
+	f.stopper.Spawn(func() { fn(f.stopper.Context()) })
 }
 
 // Watch serves a stream of the Watch service until the stream or the feed ends.
@@ -119,7 +119,7 @@ func (f *Feed) Snapshot(ctx context.Context, r int64, members []int, key, end []
 		// reads share.
 		return snaps, nil
 	}
-	ctx, cancel := f.cfg.Life.WithContext(ctx)
+	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
 	if err != nil {
 		return f.history.Snapshot(ctx, r, members, key, end)
@@ -147,7 +147,7 @@ func (f *Feed) Lo(ctx context.Context, member int, r int64) (int64, error) {
 			return lo, nil
 		}
 	}
-	ctx, cancel := f.cfg.Life.WithContext(ctx)
+	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
 	return f.history.Lo(ctx, member, r)
 }
@@ -173,7 +173,7 @@ func (f *Feed) Grace() time.Duration {
 // learnCompacted reads the compacted revision, so that it can be reported to
 // the watchers that compaction cancels.
 func (f *Feed) learnCompacted() {
-	ctx, cancel := context.WithTimeout(f.life.Context(), time.Second)
+	ctx, cancel := context.WithTimeout(f.stopper.Context(), time.Second)
 	defer cancel()
 	if r, err := f.cfg.CompactedOn.ReadRecords(ctx); err == nil {
 		f.cfg.Feeds.Compacted.Raise(r.Compacted)

@@ -23,9 +23,9 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // still returns a feed without streams, of a process that lives as long as the test.
 func still(t *testing.T) *Feed {
 	return &Feed{
-		cfg:  &Config{Life: syncutil.NewStopper(t.Context()), Logger: zap.NewNop(), Cache: member.NewStateCache(100)},
-		Log:  mergedlog.New(mergedlog.Config{Members: 1}),
-		life: syncutil.NewStopper(context.Background()),
+		cfg:     &Config{Stopper: syncutil.NewStopper(t.Context()), Logger: zap.NewNop(), Cache: member.NewStateCache(100)},
+		Log:     mergedlog.New(mergedlog.Config{Members: 1}),
+		stopper: syncutil.NewStopper(context.Background()),
 	}
 }
 
@@ -91,17 +91,17 @@ func TestEnd(t *testing.T) {
 	ran := make(chan error, 1)
 	f.Go(func(ctx context.Context) { <-ctx.Done(); ran <- f.Log.Err() })
 	require.NoError(t, f.Err())
-	require.False(t, f.Over())
-	require.False(t, f.Overtook(why))
+	require.False(t, f.Ended())
+	require.False(t, f.IsEndError(why))
 	require.Equal(t, why, f.OrEnd(why))
 	f.end(why)
 	f.Close()
 	require.Equal(t, why, <-ran)
 	<-f.Done()
 	require.Equal(t, why, f.Err())
-	require.True(t, f.Over())
-	require.True(t, f.Overtook(fmt.Errorf("a read: %w", why)))
-	require.False(t, f.Overtook(context.Canceled))
+	require.True(t, f.Ended())
+	require.True(t, f.IsEndError(fmt.Errorf("a read: %w", why)))
+	require.False(t, f.IsEndError(context.Canceled))
 	require.NoError(t, f.OrEnd(nil))
 	require.Equal(t, why, f.OrEnd(context.Canceled))
 	f.Go(func(context.Context) { t.Error("it has ended") })
@@ -149,19 +149,19 @@ func TestRefreshCache(t *testing.T) {
 	f := still(t)
 	cache := f.cfg.Cache
 	for _, key := range []string{"put", "deleted", "again", "newer", "unread", "removed", "ranged"} {
-		cache.Learn([]byte(key), member.KeyState{NativeMod: 4, NativeCreate: 4, Stamp: 40})
+		cache.Learn([]byte(key), member.KeyState{MemberMod: 4, MemberCreate: 4, Stamp: 40})
 	}
-	cache.Learn([]byte("newer"), member.KeyState{NativeMod: 9, NativeCreate: 4, Stamp: 90})
+	cache.Learn([]byte("newer"), member.KeyState{MemberMod: 9, MemberCreate: 4, Stamp: 90})
 	f.refreshCache([]mergedlog.Event{
 		event(5, "put", 50, 3, 6), event(6, "deleted", 60, 0, 0), event(7, "again", 70, 0, 0), event(7, "again", 71, 1, 0),
 		event(7, "newer", 72, 1, 0), event(8, "unknown", 80, 1, 0), unread(8, "unread", ""), unread(8, "newer", ""), unread(8, "r", "s"), unreadDelete(8, "removed"),
 	})
 	for key, want := range map[string]member.KeyState{
-		"put":     {NativeMod: 5, NativeCreate: 5, Stamp: 50, Create: 50, Version: 3, VersionBase: 2, Lease: 6},
-		"deleted": {NativeMod: 6},
-		"again":   {NativeMod: 7, NativeCreate: 7, Stamp: 71, Create: 71, Version: 1},
-		"newer":   {NativeMod: 9, NativeCreate: 4, Stamp: 90},
-		"ranged":  {NativeMod: 4, NativeCreate: 4, Stamp: 40},
+		"put":     {MemberMod: 5, MemberCreate: 5, Stamp: 50, Create: 50, Version: 3, VersionBase: 2, Lease: 6},
+		"deleted": {MemberMod: 6},
+		"again":   {MemberMod: 7, MemberCreate: 7, Stamp: 71, Create: 71, Version: 1},
+		"newer":   {MemberMod: 9, MemberCreate: 4, Stamp: 90},
+		"ranged":  {MemberMod: 4, MemberCreate: 4, Stamp: 40},
 	} {
 		got, known := cache.Get([]byte(key))
 		require.True(t, known, key)
@@ -171,7 +171,7 @@ func TestRefreshCache(t *testing.T) {
 	require.False(t, cache.Has([]byte("unread")))
 	got, known := cache.GetOverwritten([]byte("unread"))
 	require.True(t, known)
-	require.Equal(t, member.KeyState{NativeMod: 8, NativeCreate: 4, Stamp: 80, Overwritten: true}, got)
+	require.Equal(t, member.KeyState{MemberMod: 8, MemberCreate: 4, Stamp: 80, Overwritten: true}, got)
 	require.False(t, cache.Has([]byte("removed")))
 	_, known = cache.GetOverwritten([]byte("removed"))
 	require.False(t, known, "a delete leaves nothing")

@@ -13,15 +13,15 @@ import (
 const (
 	// unwantedDelay is added to the grace period for a gap that nothing in this
 	// process waits for, so that another process can close it.
-	patience = time.Second
+	unwantedDelay = time.Second
 	// probeAfter is how long W may block a caller before the fencer probes for
 	// an unavailable member.
 	probeAfter = 50 * time.Millisecond
 	// minMemberTimeout and maxMemberTimeout bound the time after which a silent
 	// member counts as unavailable. It grows when requests and commits are
 	// slow.
-	answerWithin     = 250 * time.Millisecond
-	answerWithinMost = time.Second
+	minMemberTimeout = 250 * time.Millisecond
+	maxMemberTimeout = time.Second
 )
 
 // fencerLog is the part of mergedlog.Log that the fencer uses.
@@ -37,7 +37,7 @@ type fencerLog interface {
 // called concurrently.
 type fencerMember struct {
 	// Read reads the member's fence linearizably.
-	Look func(ctx context.Context) (member.Fence, error)
+	Read func(ctx context.Context) (member.Fence, error)
 	// Raise raises the fence to rev, unless it is higher or in another epoch.
 	// It reports the resulting fence to the log and returns it.
 	Raise func(ctx context.Context, epoch, rev int64) (member.Fence, error)
@@ -94,19 +94,19 @@ type gapFencer struct {
 	stuck   bool
 
 	// Only the Run goroutine uses the remaining fields.
-	epoch   int64 // epoch of known
-	known   []sighting
-	missing int64        // gap at the last check; 0 if none, or if parts block W
-	closed  int64        // W at the last check
-	since   time.Time    // when W was first seen blocked there
-	awaits  bool         // a caller waits for a clock reading above W
-	blocked bool         // an event or a caller waits in the log
-	busy    chan outcome // result of the running attempt, or nil
-	rested  time.Time    // no attempt starts before this time
-	probed  chan finding // result of the running probe, or nil
+	epoch         int64 // epoch of known
+	known         []sighting
+	missing       int64            // gap at the last check; 0 if none, or if parts block W
+	closed        int64            // W at the last check
+	since         time.Time        // when W was first seen blocked there
+	awaits        bool             // a caller waits for a clock reading above W
+	blocked       bool             // an event or a caller waits in the log
+	busy          chan outcome     // result of the running attempt, or nil
+	cooldownUntil time.Time        // no attempt starts before this time
+	probed        chan probeResult // result of the running probe, or nil
 
 	suspected bool // the last probe found a member unavailable
-	apart     apart
+	degraded  degradedState
 	jitter    jitter
 }
 
@@ -123,7 +123,7 @@ type sighting struct {
 
 // newFencer returns a fencer that is idle until Run.
 func newFencer(cfg fencerConfig) *gapFencer {
-	f := &gapFencer{cfg: cfg, woken: make(chan struct{}, 1), jitter: jitter{limit: minJitter}, apart: newApart(len(cfg.Members))}
+	f := &gapFencer{cfg: cfg, woken: make(chan struct{}, 1), jitter: jitter{limit: minJitter}, degraded: newDegradedState(len(cfg.Members))}
 	f.grace.set(MinGrace)
 	return f
 }
@@ -153,11 +153,11 @@ func (f *gapFencer) awaitedIn(epoch int64) int64 {
 }
 
 // Grace returns how long a stamp may be missing before it is fenced off.
-func (f *gapFencer) Grace() time.Duration { return f.grace.present() }
+func (f *gapFencer) Grace() time.Duration { return f.grace.current() }
 
 // Run closes gaps until ctx is done.
 func (f *gapFencer) Run(ctx context.Context) {
-	again := time.NewTimer(patience)
+	again := time.NewTimer(unwantedDelay)
 	again.Stop()
 	defer again.Stop()
 	for {
@@ -166,12 +166,12 @@ func (f *gapFencer) Run(ctx context.Context) {
 		case <-again.C:
 		case o := <-f.busy:
 			f.busy = nil
-			f.resolved(time.Now(), o)
+			f.noteAttempt(time.Now(), o)
 		case p := <-f.probed:
 			f.probed = nil
-			f.found(p)
-		case i := <-f.apart.done:
-			f.apart.busy[i] = false
+			f.noteProbe(p)
+		case i := <-f.degraded.done:
+			f.degraded.busy[i] = false
 		case <-ctx.Done():
 			if f.busy != nil {
 				<-f.busy
@@ -179,11 +179,11 @@ func (f *gapFencer) Run(ctx context.Context) {
 			if f.probed != nil {
 				<-f.probed
 			}
-			f.apart.running.Wait()
+			f.degraded.running.Wait()
 			return
 		}
 		now := time.Now()
-		if wait := soonest(f.look(ctx, now), f.probe(ctx, now), f.closeApart(ctx, now)); wait > 0 {
+		if wait := soonest(f.check(ctx, now), f.probe(ctx, now), f.closeDegraded(ctx, now)); wait > 0 {
 			again.Reset(wait)
 		} else {
 			again.Stop()
@@ -195,7 +195,7 @@ func (f *gapFencer) Run(ctx context.Context) {
 // attempt on an overdue gap. It returns the delay until the next check, or 0 if
 // only an event calls for one. With many processes there is always some gap, so
 // it avoids needless checks.
-func (f *gapFencer) look(ctx context.Context, now time.Time) time.Duration {
+func (f *gapFencer) check(ctx context.Context, now time.Time) time.Duration {
 	f.grace.adapt(now, f.cfg.Log.FencedMarks())
 	if epoch := f.cfg.Epoch(); epoch != f.epoch {
 		f.epoch, f.known, f.missing = epoch, nil, 0
@@ -203,7 +203,7 @@ func (f *gapFencer) look(ctx context.Context, now time.Time) time.Duration {
 	awaited := f.awaitedIn(f.epoch)
 	missing, known, blocked := f.cfg.Log.Gap()
 	known = max(known, awaited)
-	f.noteLanded(now, missing)
+	f.noteCommitted(now, missing)
 	if missing > known {
 		f.known, f.since, f.awaits, f.blocked = f.known[:0], time.Time{}, false, false
 		f.setStuck(false)
@@ -221,8 +221,8 @@ func (f *gapFencer) look(ctx context.Context, now time.Time) time.Duration {
 		return 0 // Run checks again when the attempt ends
 	case f.cfg.Holds(missing): // This process will soon commit or abandon the stamp.
 		return 0
-	case now.Before(f.rested):
-		return f.rested.Sub(now)
+	case now.Before(f.cooldownUntil):
+		return f.cooldownUntil.Sub(now)
 	}
 	overdue, wait := f.due(now, missing, awaited >= missing, blocked)
 	if overdue.rev > 0 {
@@ -235,7 +235,7 @@ func (f *gapFencer) look(ctx context.Context, now time.Time) time.Duration {
 // sightings that are older than every timeout.
 func (f *gapFencer) noteKnown(now time.Time, known int64) {
 	old := 0
-	for old+1 < len(f.known) && now.Sub(f.known[old+1].t) > maxGrace+patience {
+	for old+1 < len(f.known) && now.Sub(f.known[old+1].t) > maxGrace+unwantedDelay {
 		old++
 	}
 	f.known = slices.Delete(f.known, 0, old)
@@ -254,14 +254,14 @@ func (f *gapFencer) noteMoved(now time.Time) {
 
 // noteCommitted reports to the grace period how long the previous gap lasted,
 // unless a fence may have closed it or an outage prolonged it.
-func (f *gapFencer) noteLanded(now time.Time, missing int64) {
+func (f *gapFencer) noteCommitted(now time.Time, missing int64) {
 	if f.missing == 0 || missing == f.missing {
 		return
 	}
 	if f.cfg.Log.FencedUpTo() < f.missing && !f.Stuck() {
 		for _, s := range f.known {
 			if s.rev >= f.missing {
-				f.grace.landed(s.t, now)
+				f.grace.committed(s.t, now)
 				break
 			}
 		}
@@ -286,9 +286,9 @@ func (f *gapFencer) due(now time.Time, missing int64, awaited, blocked bool) (ov
 		return overdue, wait
 	}
 	if !awaited && !f.cfg.Wanted() {
-		late += patience
+		late += unwantedDelay
 		if f.overdueIn(now, missing, late) > 0 {
-			return overdue, unwanted
+			return overdue, recheckInterval
 		}
 	}
 	for _, s := range f.known {
@@ -302,7 +302,7 @@ func (f *gapFencer) due(now time.Time, missing int64, awaited, blocked bool) (ov
 
 // recheckInterval is how often the fencer checks whether a gap has become
 // wanted.
-const unwanted = 50 * time.Millisecond
+const recheckInterval = 50 * time.Millisecond
 
 // overdueIn returns the time until the missing stamp has been known for late.
 func (f *gapFencer) overdueIn(now time.Time, missing int64, late time.Duration) time.Duration {

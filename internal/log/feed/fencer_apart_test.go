@@ -22,7 +22,7 @@ func TestMembersThatAreWellGoOn(t *testing.T) {
 				p.f.Await(1, 1)
 			}
 			for _, p := range w.processes {
-				require.Less(t, p.untilClosedOn(t, 0, 1)+p.untilClosedOn(t, 2, 1), 2*answerWithin)
+				require.Less(t, p.untilClosedOn(t, 0, 1)+p.untilClosedOn(t, 2, 1), 2*minMemberTimeout)
 			}
 			w.land(2, 2)
 			w.land(0, 3)
@@ -55,7 +55,7 @@ func TestWhatNoFenceEndsHoldsUpNoGaps(t *testing.T) {
 		p := w.processes[0]
 		p.held, w.members[1].full = true, true
 		w.land(0, 2)
-		require.Less(t, p.untilClosedOn(t, 0, 2), 2*answerWithin)
+		require.Less(t, p.untilClosedOn(t, 0, 2), 2*minMemberTimeout)
 		time.Sleep(5 * time.Second)
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -73,7 +73,7 @@ func TestMembersThatAreAwayAreFoundWithinTheGrace(t *testing.T) {
 		p.f.grace.quietSince = time.Now()
 		w.members[1].away = true
 		p.f.Await(1, 1)
-		time.Sleep(answerWithin + answerWithinMost)
+		time.Sleep(minMemberTimeout + maxMemberTimeout)
 		require.True(t, p.f.Stuck())
 		require.Equal(t, 1, p.stuck)
 		require.Less(t, p.untilClosedOn(t, 0, 1), maxGrace)

@@ -11,26 +11,26 @@ import (
 // degradedState is the fencer's state in degraded mode. While W is stuck, the
 // fencer closes gaps member by member, so that requests to healthy members
 // proceed.
-type apart struct {
+type degradedState struct {
 	busy    []bool   // by member, whether a raise is running
 	done    chan int // members whose raise has finished
 	running sync.WaitGroup
 }
 
-func newApart(members int) apart {
-	return apart{busy: make([]bool, members), done: make(chan int, members)}
+func newDegradedState(members int) degradedState {
+	return degradedState{busy: make([]bool, members), done: make(chan int, members)}
 }
 
 // closeDegraded raises the fence of each member that lacks an overdue stamp. It
 // does not wait for stamps that this process holds, because they are bound for
 // an unavailable member. It returns the delay until the next call, or 0 if none
 // is needed.
-func (f *gapFencer) closeApart(ctx context.Context, now time.Time) (again time.Duration) {
+func (f *gapFencer) closeDegraded(ctx context.Context, now time.Time) (again time.Duration) {
 	if !f.Stuck() || len(f.known) == 0 {
 		return 0
 	}
 	if !f.wanted() {
-		return unwanted
+		return recheckInterval
 	}
 	newest := f.known[len(f.known)-1].rev
 	due := int64(0)
@@ -40,14 +40,14 @@ func (f *gapFencer) closeApart(ctx context.Context, now time.Time) (again time.D
 		}
 		due = s.rev
 	}
-	for i, busy := range f.apart.busy {
+	for i, busy := range f.degraded.busy {
 		missing := f.cfg.Log.MissingOn(i)
 		switch {
 		case busy || missing > newest:
 		case missing > due:
 			again = MinGrace
 		default:
-			f.raiseApart(ctx, i, gap{f.epoch, missing, due})
+			f.raiseDegraded(ctx, i, gap{f.epoch, missing, due})
 		}
 	}
 	return again
@@ -55,11 +55,11 @@ func (f *gapFencer) closeApart(ctx context.Context, now time.Time) (again time.D
 
 // raiseDegraded raises one member's fence, after a delay in which another
 // process may do so.
-func (f *gapFencer) raiseApart(ctx context.Context, i int, g gap) {
-	f.apart.busy[i] = true
-	wait, timeout := f.jitter.wait(), f.within()
-	f.apart.running.Go(func() {
-		defer func() { f.apart.done <- i }()
+func (f *gapFencer) raiseDegraded(ctx context.Context, i int, g gap) {
+	f.degraded.busy[i] = true
+	wait, timeout := f.jitter.wait(), f.memberTimeout()
+	f.degraded.running.Go(func() {
+		defer func() { f.degraded.done <- i }()
 		if !pause(ctx, wait) || f.cfg.Log.MissingOn(i) > g.due {
 			return
 		}
@@ -72,24 +72,24 @@ func (f *gapFencer) raiseApart(ctx context.Context, i int, g gap) {
 			return r, err
 		})
 		switch {
-		case errors.Is(err, errAway): // The member may also be out of space and fail at once.
-			pause(ctx, answerWithin)
+		case errors.Is(err, errUnavailable): // The member may also be out of space and fail at once.
+			pause(ctx, minMemberTimeout)
 		case err != nil:
-			pause(ctx, rest)
+			pause(ctx, attemptCooldown)
 		case !f.reached(ctx, fences) || f.cfg.Log.MissingOn(i) <= g.due:
 			// The stream is stalled or the member has not begun, so another
 			// raise would not help.
-			pause(ctx, answerWithin)
+			pause(ctx, minMemberTimeout)
 		}
 	})
 }
 
 // soonest returns the shortest nonzero duration, or 0.
-func soonest(times ...time.Duration) (least time.Duration) {
+func soonest(times ...time.Duration) (shortest time.Duration) {
 	for _, t := range times {
-		if t > 0 && (least == 0 || t < least) {
-			least = t
+		if t > 0 && (shortest == 0 || t < shortest) {
+			shortest = t
 		}
 	}
-	return least
+	return shortest
 }

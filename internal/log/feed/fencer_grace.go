@@ -12,7 +12,7 @@ const (
 	maxGrace = 2 * time.Second
 	// quietPeriod is how long the grace period must have been ample before it
 	// is halved.
-	quiet = time.Second
+	quietPeriod = time.Second
 )
 
 // grace is how long a stamp may be missing before it is fenced off. It doubles
@@ -23,10 +23,10 @@ type grace struct {
 
 	doubledAt  time.Time
 	quietSince time.Time
-	killed     uint64 // stamps that fences had rejected at the last call of adapt
+	rejected   uint64 // stamps that fences had rejected at the last call of adapt
 }
 
-func (g *grace) present() time.Duration { return time.Duration(g.published.Load()) }
+func (g *grace) current() time.Duration { return time.Duration(g.published.Load()) }
 
 func (g *grace) set(d time.Duration) { g.published.Store(int64(min(max(d, MinGrace), maxGrace))) }
 
@@ -34,7 +34,7 @@ func (g *grace) set(d time.Duration) { g.published.Store(int64(min(max(d, MinGra
 // since until now. Writes that were pending together count once.
 func (g *grace) double(since, now time.Time) {
 	if !since.Before(g.doubledAt) {
-		g.set(2 * g.present())
+		g.set(2 * g.current())
 		g.doubledAt = now
 	}
 	g.quietSince = now
@@ -42,24 +42,24 @@ func (g *grace) double(since, now time.Time) {
 
 // committed records the commit of a stamp that was missing since the given
 // time.
-func (g *grace) landed(since, now time.Time) {
+func (g *grace) committed(since, now time.Time) {
 	switch took := now.Sub(since); {
-	case took > g.present()*2/3:
+	case took > g.current()*2/3:
 		g.double(since, now)
-	case took > g.present()/3: // Half the grace period would not be ample.
+	case took > g.current()/3: // Half the grace period would not be ample.
 		g.quietSince = now
 	}
 }
 
 // adapt takes the number of stamps that the fences of all processes have
 // rejected so far.
-func (g *grace) adapt(now time.Time, killed uint64) {
-	if killed != g.killed {
-		g.killed = killed
-		g.double(now.Add(-g.present()), now)
+func (g *grace) adapt(now time.Time, rejected uint64) {
+	if rejected != g.rejected {
+		g.rejected = rejected
+		g.double(now.Add(-g.current()), now)
 	}
-	for g.present() > MinGrace && now.Sub(g.quietSince) >= quiet {
-		g.set(g.present() / 2)
-		g.quietSince = g.quietSince.Add(quiet)
+	for g.current() > MinGrace && now.Sub(g.quietSince) >= quietPeriod {
+		g.set(g.current() / 2)
+		g.quietSince = g.quietSince.Add(quietPeriod)
 	}
 }

@@ -17,25 +17,25 @@ type gap struct{ epoch, missing, due int64 }
 
 // outcome is the result of an attempt to close a gap.
 type outcome struct {
-	contested bool // a fence has closed the gap, or will
-	won       bool // this process raised that fence
-	failed    bool // a member or its stream did not respond
-	away      bool // the failure is not due to this process being slow
-	took      time.Duration
+	contested   bool // a fence has closed the gap, or will
+	won         bool // this process raised that fence
+	failed      bool // a member or its stream did not respond
+	unavailable bool // the failure is not due to this process being slow
+	took        time.Duration
 }
 
 // streamTimeout limits how long the streams may take to reach the revisions in
 // the members' responses.
-const streamsWithin = 2 * time.Second
+const streamTimeout = 2 * time.Second
 
 // attemptCooldown is the pause after a failed attempt.
-const rest = 50 * time.Millisecond
+const attemptCooldown = 50 * time.Millisecond
 
 var (
 	// errNoResponse reports that a request to a member failed.
-	errNoAnswer = errors.New("a member does not respond")
+	errNoResponse = errors.New("a member does not respond")
 	// errUnavailable reports that the member's stream made no progress either.
-	errAway = fmt.Errorf("%w: it is unavailable", errNoAnswer)
+	errUnavailable = fmt.Errorf("%w: it is unavailable", errNoResponse)
 	// errEpoch reports that a member is in another epoch.
 	errEpoch = errors.New("a member is in another epoch")
 )
@@ -45,21 +45,21 @@ var (
 func (f *gapFencer) resolve(ctx context.Context, g gap, notBefore time.Time) {
 	done := make(chan outcome, 1)
 	f.busy = done
-	wait, timeout := f.jitter.wait(), f.within()
+	wait, timeout := f.jitter.wait(), f.memberTimeout()
 	go func() { done <- f.attempt(ctx, g, notBefore, wait, timeout) }()
 }
 
 // memberTimeout returns how long a member may take to respond.
-func (f *gapFencer) within() time.Duration {
-	return min(max(answerWithin, 4*f.jitter.roundTrip, 2*f.Grace()), answerWithinMost)
+func (f *gapFencer) memberTimeout() time.Duration {
+	return min(max(minMemberTimeout, 4*f.jitter.roundTrip, 2*f.Grace()), maxMemberTimeout)
 }
 
 // probeResult is the result of a probe.
-type finding struct {
-	away bool // a member did not respond and its stream is stalled
-	sure bool // others responded in half the time, so this process is not just slow
-	held bool // all members responded, but no fence can unblock W
-	took time.Duration
+type probeResult struct {
+	unavailable bool // a member did not respond and its stream is stalled
+	sure        bool // others responded in half the time, so this process is not just slow
+	unfenceable bool // all members responded, but no fence can unblock W
+	took        time.Duration
 }
 
 // probe checks for an unavailable member once a caller has waited for
@@ -74,29 +74,29 @@ func (f *gapFencer) probe(ctx context.Context, now time.Time) time.Duration {
 		return left
 	}
 	if !f.wanted() {
-		return unwanted
+		return recheckInterval
 	}
-	done := make(chan finding, 1)
+	done := make(chan probeResult, 1)
 	f.probed = done
-	epoch, timeout, closed := f.epoch, min(max(answerWithin, 4*f.jitter.roundTrip), answerWithinMost), f.cfg.Log.Closed()
+	epoch, timeout, closed := f.epoch, min(max(minMemberTimeout, 4*f.jitter.roundTrip), maxMemberTimeout), f.cfg.Log.Closed()
 	if f.suspected {
-		timeout = min(2*timeout, answerWithinMost)
+		timeout = min(2*timeout, maxMemberTimeout)
 	}
 	go func() {
-		again := time.NewTimer(answerWithin)
+		again := time.NewTimer(minMemberTimeout)
 		defer again.Stop()
 		begun := time.Now()
-		var answers atomic.Int64 // responses within half the timeout
+		var responses atomic.Int64 // responses within half the timeout
 		_, err := f.each(ctx, gap{epoch: epoch}, timeout, all, func(ctx context.Context, i int) (member.Fence, error) {
-			fence, err := f.lookAt(ctx, i)
+			fence, err := f.readFence(ctx, i)
 			if err == nil && time.Since(begun) < timeout/2 {
-				answers.Add(1)
+				responses.Add(1)
 			}
 			return fence, err
 		})
-		p := finding{took: time.Since(begun)}
-		if p.away = errors.Is(err, errAway) && f.cfg.Log.Closed() == closed; p.away {
-			p.took, p.sure = 0, answers.Load() > 0
+		p := probeResult{took: time.Since(begun)}
+		if p.unavailable = errors.Is(err, errUnavailable) && f.cfg.Log.Closed() == closed; p.unavailable {
+			p.took, p.sure = 0, responses.Load() > 0
 			done <- p
 			return
 		}
@@ -105,7 +105,7 @@ func (f *gapFencer) probe(ctx context.Context, now time.Time) time.Duration {
 		case <-ctx.Done():
 		}
 		missing, _, _ := f.cfg.Log.Gap()
-		p.held = missing == 0 && f.cfg.Log.Closed() == closed
+		p.unfenceable = missing == 0 && f.cfg.Log.Closed() == closed
 		done <- p
 	}()
 	return 0
@@ -114,26 +114,26 @@ func (f *gapFencer) probe(ctx context.Context, now time.Time) time.Duration {
 // noteProbe applies a probe's result. A failure that could be due to this
 // process being slow counts only if a second probe, with a longer timeout,
 // confirms it.
-func (f *gapFencer) found(p finding) {
+func (f *gapFencer) noteProbe(p probeResult) {
 	if p.took > 0 {
 		f.jitter.requested(p.took)
 	}
-	if p.held || p.away && (p.sure || f.suspected) {
+	if p.unfenceable || p.unavailable && (p.sure || f.suspected) {
 		f.setStuck(true)
 	}
-	f.suspected = p.away
+	f.suspected = p.unavailable
 }
 
 func all(int) bool { return true }
 
-func (f *gapFencer) lookAt(ctx context.Context, i int) (member.Fence, error) {
-	return f.cfg.Members[i].Look(ctx)
+func (f *gapFencer) readFence(ctx context.Context, i int) (member.Fence, error) {
+	return f.cfg.Members[i].Read(ctx)
 }
 
 // noteAttempt applies an attempt's outcome.
-func (f *gapFencer) resolved(now time.Time, o outcome) {
+func (f *gapFencer) noteAttempt(now time.Time, o outcome) {
 	if o.failed {
-		f.rested = now.Add(rest)
+		f.cooldownUntil = now.Add(attemptCooldown)
 	}
 	if o.contested {
 		f.jitter.gapFenced(o.won)
@@ -141,7 +141,7 @@ func (f *gapFencer) resolved(now time.Time, o outcome) {
 	if o.took > 0 {
 		f.jitter.requested(o.took)
 	}
-	if o.away {
+	if o.unavailable {
 		f.setStuck(true)
 	}
 }
@@ -153,14 +153,14 @@ func (f *gapFencer) attempt(ctx context.Context, g gap, notBefore time.Time, wai
 	if !pause(ctx, wait) {
 		return o
 	}
-	if f.over(g, &o) {
+	if f.gapClosed(g, &o) {
 		return o
 	}
 	begun := time.Now()
-	fences, err := f.each(ctx, g, timeout, all, f.lookAt)
+	fences, err := f.each(ctx, g, timeout, all, f.readFence)
 	took := time.Since(begun)
 	if err != nil {
-		if o.failed, o.away = true, errors.Is(err, errAway); !o.away {
+		if o.failed, o.unavailable = true, errors.Is(err, errUnavailable); !o.unavailable {
 			o.took = took // a lower bound
 		}
 		return o
@@ -169,10 +169,10 @@ func (f *gapFencer) attempt(ctx context.Context, g gap, notBefore time.Time, wai
 	// Let the streams deliver everything that had committed when the fences
 	// were read.
 	if !f.reached(ctx, fences) {
-		o.failed, o.away = true, true
+		o.failed, o.unavailable = true, true
 		return o
 	}
-	if !pause(ctx, time.Until(notBefore)) || f.over(g, &o) || f.cfg.Holds(g.missing) {
+	if !pause(ctx, time.Until(notBefore)) || f.gapClosed(g, &o) || f.cfg.Holds(g.missing) {
 		return o
 	}
 	lower := func(i int) bool { return fences[i].Fence < g.due }
@@ -188,8 +188,8 @@ func (f *gapFencer) attempt(ctx context.Context, g gap, notBefore time.Time, wai
 		return r, err
 	})
 	o.contested, o.won = true, won.Load()
-	o.away = errors.Is(err, errAway) || err == nil && !f.reached(ctx, raised)
-	o.failed = o.away || err != nil
+	o.unavailable = errors.Is(err, errUnavailable) || err == nil && !f.reached(ctx, raised)
+	o.failed = o.unavailable || err != nil
 	return o
 }
 
@@ -198,7 +198,7 @@ func pause(ctx context.Context, d time.Duration) bool { return syncutil.Pause(ct
 
 // gapClosed reports whether g is closed, and records in o whether a fence
 // closed it.
-func (f *gapFencer) over(g gap, o *outcome) bool {
+func (f *gapFencer) gapClosed(g gap, o *outcome) bool {
 	missing, _, _ := f.cfg.Log.Gap()
 	if missing == g.missing && f.cfg.Epoch() == g.epoch {
 		return false
@@ -236,9 +236,9 @@ func (f *gapFencer) askMember(ctx context.Context, epoch int64, i int, ask func(
 			f.cfg.OnError(i, err)
 		}
 		if f.cfg.Members[i].Position() == before {
-			return fence, errAway
+			return fence, errUnavailable
 		}
-		return fence, errNoAnswer
+		return fence, errNoResponse
 	case fence.Epoch != epoch:
 		f.cfg.Sync(ctx)
 		return fence, errEpoch
@@ -250,7 +250,7 @@ func (f *gapFencer) askMember(ctx context.Context, epoch int64, i int, ask func(
 // read. It allows more time than for requests, because this process may be
 // slow.
 func (f *gapFencer) reached(ctx context.Context, fences []member.Fence) bool {
-	ctx, cancel := context.WithTimeout(ctx, streamsWithin)
+	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
 	for i, fence := range fences {
 		if f.cfg.Members[i].WaitReached(ctx, fence.Rev) != nil {

@@ -31,7 +31,7 @@ type cluster struct {
 }
 
 // effect is a stamp that landed, or a fence.
-type effect struct{ landed, killed, fence int64 }
+type effect struct{ landed, rejected, fence int64 }
 
 // process is what one process sees, which is late by lag.
 type process struct {
@@ -68,7 +68,7 @@ func newFencerWorld(t *testing.T, members, processes int) *fencerWorld {
 		}
 		for m := range members {
 			cfg.Members = append(cfg.Members, fencerMember{
-				Look:  func(ctx context.Context) (member.Fence, error) { return w.look(ctx, m) },
+				Read:  func(ctx context.Context) (member.Fence, error) { return w.look(ctx, m) },
 				Raise: func(ctx context.Context, _, rev int64) (member.Fence, error) { return w.raise(ctx, m, rev) },
 				WaitReached: func(ctx context.Context, rev int64) error {
 					return p.waitReached(ctx, m, int(rev))
@@ -141,7 +141,7 @@ func (w *fencerWorld) land(m int, stamp int64) {
 	defer w.mu.Unlock()
 	e := effect{landed: stamp}
 	if w.members[m].fence >= stamp {
-		e = effect{killed: stamp}
+		e = effect{rejected: stamp}
 	}
 	w.appendLocked(m, e)
 }
@@ -160,13 +160,13 @@ func (p *process) take(m, n int) {
 	p.w.mu.Lock()
 	for ; p.pos[m] < n; p.pos[m]++ {
 		e := p.w.members[m].log[p.pos[m]]
-		p.highest = max(p.highest, e.landed, e.killed)
+		p.highest = max(p.highest, e.landed, e.rejected)
 		switch {
 		case e.fence > 0:
 			p.fences[m] = e.fence
-		case e.killed > 0:
+		case e.rejected > 0:
 			p.marks++
-			p.seen[e.killed] = true
+			p.seen[e.rejected] = true
 		default:
 			p.seen[e.landed] = true
 		}
@@ -280,7 +280,7 @@ func TestOfManyProcessesFewRaise(t *testing.T) {
 				stamp += 2
 				w.land(int(stamp)%3, stamp)
 				took := w.untilClosed(t, stamp)
-				time.Sleep(quiet)
+				time.Sleep(quietPeriod)
 				return took
 			}
 			for range 60 { // they learn of each other
@@ -323,7 +323,7 @@ func TestTheGraceGrowsBeforeAFenceKills(t *testing.T) {
 		}
 		require.Zero(t, w.raises)
 		require.Greater(t, w.processes[0].f.Grace(), longest)
-		time.Sleep(10 * quiet)
+		time.Sleep(10 * quietPeriod)
 		w.processes[0].f.Kick()
 		synctest.Wait()
 		require.Equal(t, MinGrace, w.processes[0].f.Grace(), "quiet times")
@@ -359,7 +359,7 @@ func TestKillsDoubleTheGrace(t *testing.T) {
 				require.Equal(t, want, p.f.Grace())
 			}
 		}
-		time.Sleep(20 * quiet)
+		time.Sleep(20 * quietPeriod)
 		w.processes[0].f.Kick()
 		synctest.Wait()
 		require.Equal(t, MinGrace, w.processes[0].f.Grace())
@@ -410,8 +410,8 @@ func TestWhatNobodyWantsIsFencedLate(t *testing.T) {
 		w.processes[0].wanted = false
 		w.land(0, 2)
 		took := w.untilClosed(t, 2)
-		require.Greater(t, took, patience)
-		require.Less(t, took, patience+MinGrace+unwanted+5*minJitter)
+		require.Greater(t, took, unwantedDelay)
+		require.Less(t, took, unwantedDelay+MinGrace+recheckInterval+5*minJitter)
 	})
 }
 
@@ -444,7 +444,7 @@ func TestOneStallDoublesTheGraceOnce(t *testing.T) {
 	g.set(MinGrace)
 	start := time.Now()
 	for range 10 {
-		g.landed(start, start.Add(time.Second))
+		g.committed(start, start.Add(time.Second))
 	}
-	require.Equal(t, 2*MinGrace, g.present())
+	require.Equal(t, 2*MinGrace, g.current())
 }

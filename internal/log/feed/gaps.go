@@ -21,14 +21,14 @@ func newFeedFencer(f *Feed) *gapFencer {
 			callers, evs := f.Log.Waiting(manyWaiting)
 			return callers || len(evs) == manyWaiting || f.hub.Wants(evs)
 		},
-		OnRaise: f.cfg.OnFence, OnStuck: func() { f.hub.Look() },
+		OnRaise: f.cfg.OnFence, OnStuck: func() { f.hub.Wake() },
 		OnError: func(i int, err error) {
 			f.cfg.Logger.Debug("failed to read or raise a member's fence", zap.String("member", f.cfg.Members[i].Name), zap.Error(err))
 		},
 	}
 	for _, m := range f.cfg.Members {
 		cfg.Members = append(cfg.Members, fencerMember{
-			Look: m.LookAtFence,
+			Read: m.ReadFence,
 			Raise: func(ctx context.Context, epoch, rev int64) (member.Fence, error) {
 				return f.RaiseFence(ctx, m, epoch, rev)
 			},
@@ -46,5 +46,5 @@ func (f *Feed) RaiseFence(ctx context.Context, m *member.Member, epoch, rev int6
 	if err == nil && r.Epoch == epoch {
 		f.Log.FenceHolds(m.Index, r.Epoch, r.Fence, r.Rev)
 	}
-	return member.Fence{Epoch: r.Epoch, Fence: r.Fence, Rev: r.Rev, Raised: r.Now}, err
+	return member.Fence{Epoch: r.Epoch, Fence: r.Fence, Rev: r.Rev, Raised: r.Changed}, err
 }

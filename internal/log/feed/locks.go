@@ -21,10 +21,10 @@ type Resolver interface {
 const (
 	// MinLockTTL is how long other processes initially leave a transaction's
 	// locks alone. Most transactions finish sooner.
-	MinPatience = 100 * time.Millisecond
+	MinLockTTL = 100 * time.Millisecond
 	// MaxLockTTL limits the TTL that a transaction requests after losing its
 	// locks.
-	MaxPatience = 2 * time.Second
+	MaxLockTTL = 2 * time.Second
 )
 
 // AwaitUnlocked waits while cross-member transactions lock the keys' slots,
@@ -38,11 +38,11 @@ func (c *Current) AwaitUnlocked(ctx context.Context, ring *keyspace.Ring, member
 		return true, err
 	}
 	if whole {
-		ctx, cancel := context.WithTimeout(ctx, MinPatience)
+		ctx, cancel := context.WithTimeout(ctx, MinLockTTL)
 		defer cancel()
 		return f.Log.WaitAllUnlocked(ctx, member, 0) == nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, MaxPatience)
+	ctx, cancel := context.WithTimeout(ctx, MaxLockTTL)
 	defer cancel()
 	slots := make([]int, len(keys))
 	for i, k := range keys {

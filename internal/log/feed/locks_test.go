@@ -22,7 +22,7 @@ func TestAwaitUnlocked(t *testing.T) {
 	key, other := []byte("k"), []byte("l")
 	require.NotEqual(t, r.Slot(key), r.Slot(other))
 	for name, tt := range map[string]struct {
-		lock  []int // locked slots, or mergedlog.Whole
+		lock  []int // locked slots, or mergedlog.WholeMember
 		whole bool
 		frees time.Duration // the locks are given up; 0: never
 		free  bool
@@ -31,10 +31,10 @@ func TestAwaitUnlocked(t *testing.T) {
 		"nothing is locked":                   {free: true},
 		"another slot is":                     {lock: []int{r.Slot(other)}, free: true},
 		"the key's slot is":                   {lock: []int{r.Slot(key)}, frees: time.Second, free: true, after: time.Second},
-		"the member is":                       {lock: []int{mergedlog.Whole}, frees: time.Second, free: true, after: time.Second},
-		"for too long":                        {lock: []int{r.Slot(key)}, after: MaxPatience},
-		"all is needed, and a slot is locked": {lock: []int{r.Slot(other)}, whole: true, frees: MinPatience / 2, free: true, after: MinPatience / 2},
-		"all is needed, for too long":         {lock: []int{r.Slot(other)}, whole: true, frees: time.Second, after: MinPatience},
+		"the member is":                       {lock: []int{mergedlog.WholeMember}, frees: time.Second, free: true, after: time.Second},
+		"for too long":                        {lock: []int{r.Slot(key)}, after: MaxLockTTL},
+		"all is needed, and a slot is locked": {lock: []int{r.Slot(other)}, whole: true, frees: MinLockTTL / 2, free: true, after: MinLockTTL / 2},
+		"all is needed, for too long":         {lock: []int{r.Slot(other)}, whole: true, frees: time.Second, after: MinLockTTL},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -46,13 +46,13 @@ func TestAwaitUnlocked(t *testing.T) {
 				}
 				f.Log.Open(0, mergedlog.MemberState{Rev: 9, Epoch: 1, Fence: 1, Clock: 1}, held...)
 				require.NoError(t, f.Log.Start(1))
-				c := NewCurrent(f.cfg.Life, Identity{})
+				c := NewCurrent(f.cfg.Stopper, Identity{})
 				c.Set(f)
 				if tt.frees > 0 {
 					end := time.AfterFunc(tt.frees, func() {
 						for i, slot := range tt.lock {
 							lock := &mvccpb.KeyValue{Key: []byte(format.KeyLock), ModRevision: int64(10 + i)}
-							if slot != mergedlog.Whole {
+							if slot != mergedlog.WholeMember {
 								lock.Key, lock.Value = format.SlotKey(slot), format.Number(1)
 							}
 							if err := f.Log.Append(0, []mergedlog.MemberRevision{{Rev: lock.ModRevision, Events: []*mvccpb.Event{{Kv: lock}}}}); err != nil {
@@ -79,8 +79,8 @@ func TestAwaitUnlockedEnds(t *testing.T) {
 		r, err := keyspace.NewRing([]string{"a"}, 16, keyspace.Policy{})
 		require.NoError(t, err)
 		f := still(t)
-		f.Log.Open(0, mergedlog.MemberState{Rev: 9, Epoch: 1}, mergedlog.Lock{Slot: mergedlog.Whole, Held: true, Holder: format.Holder{Primary: 1}})
-		c := NewCurrent(f.cfg.Life, Identity{})
+		f.Log.Open(0, mergedlog.MemberState{Rev: 9, Epoch: 1}, mergedlog.Lock{Slot: mergedlog.WholeMember, Held: true, Holder: format.Holder{Primary: 1}})
+		c := NewCurrent(f.cfg.Stopper, Identity{})
 		c.Set(f)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -89,7 +89,7 @@ func TestAwaitUnlockedEnds(t *testing.T) {
 		require.NoError(t, err)
 		require.False(t, free)
 		require.Equal(t, time.Second, time.Since(begin))
-		f.cfg.Life.Stop(syncutil.ErrClosed)
+		f.cfg.Stopper.Stop(syncutil.ErrClosed)
 		_, err = c.AwaitUnlocked(t.Context(), r, 0, false, []byte("k"))
 		require.ErrorIs(t, err, syncutil.ErrClosed)
 		f.Close()

@@ -23,14 +23,14 @@ import (
 // error it stops everything that it started. After ErrFatal the process must
 // stop; after mergedlog.ErrOverrun another attempt may succeed.
 func Open(ctx context.Context, cfg *Config) (*Feed, error) {
-	f := &Feed{cfg: cfg, life: syncutil.NewStopper(context.Background()), there: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // bound to the feed, not to the call
+	f := &Feed{cfg: cfg, stopper: syncutil.NewStopper(context.Background()), opened: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // bound to the feed, not to the call
 	numbers := make([]int, len(cfg.Members))
 	for i := range numbers {
 		numbers[i] = cfg.Ring.Number(i)
 	}
 	f.Log = mergedlog.New(mergedlog.Config{
 		Members: len(cfg.Members), Numbers: numbers, SlotOf: cfg.Ring.Slot, OneSlot: cfg.Ring.OneSlot,
-		MaxBytes: cfg.LogBytes, Doubts: cfg.Doubts, OnRecord: f.onRecord, OnEvents: f.refreshCache,
+		MaxBytes: cfg.LogBytes, InDoubt: cfg.InDoubt, OnRecord: f.onRecord, OnEvents: f.refreshCache,
 	})
 	cfg.Feeds.follow(f.Log)
 	f.Fencer = newFeedFencer(f)
@@ -57,47 +57,47 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 func (f *Feed) historyConfig() history.Config {
 	cfg := history.Config{Log: f.Log, SlotOf: f.cfg.Ring.Slot, Compacted: f.cfg.Feeds.Compacted.Load, MembersOf: f.cfg.Ring.MembersOf}
 	cfg.ReadCompacted = func(ctx context.Context) (int64, error) {
-		r, err := member.Persist(ctx, f.cfg.CompactedOn.ReadRecords)
+		r, err := member.RetryTransient(ctx, f.cfg.CompactedOn.ReadRecords)
 		return r.Compacted, err
 	}
 	for _, m := range f.cfg.Members {
-		cfg.Members = append(cfg.Members, m.Past())
+		cfg.Members = append(cfg.Members, m.History())
 	}
 	return cfg
 }
 
 // openResult is the result of opening one member.
-type opening struct {
+type openResult struct {
 	m   *member.Member
 	err error
 }
 
 // unavailableAfter is how long Open waits for the remaining members after one
 // has responded.
-const awayAfter = 2 * time.Second
+const unavailableAfter = 2 * time.Second
 
 // start opens the members' streams and starts the log at the clock's revision,
 // as the package comment describes. If some members are unavailable or have no
 // space for a fence, it begins with the others, and the rest join later.
 func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck // the streams are bound to the feed, not to the call
-	opened := make(chan opening, len(f.cfg.Members))
-	openCtx, giveUp := context.WithCancel(f.life.Context())
+	opened := make(chan openResult, len(f.cfg.Members))
+	openCtx, cancelOpen := context.WithCancel(f.stopper.Context())
 	defer func() {
 		if err != nil {
-			giveUp()
+			cancelOpen()
 		}
 	}()
 	for _, m := range f.cfg.Members {
-		f.life.Spawn(func() { opened <- opening{m, f.openMember(openCtx, m)} })
+		f.stopper.Spawn(func() { opened <- openResult{m, f.openMember(openCtx, m)} })
 	}
 	for missing := len(f.cfg.Members); missing > 0; missing-- {
 		var late <-chan time.Time
 		switch {
 		case missing == len(f.cfg.Members):
-		case missing == f.knownAway():
+		case missing == f.knownUnavailable():
 			late = time.After(0)
 		default:
-			late = time.After(awayAfter)
+			late = time.After(unavailableAfter)
 		}
 		select {
 		case o := <-opened:
@@ -105,9 +105,9 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 				return o.err
 			}
 		case <-late:
-			return f.startWithout(ctx, opened, missing)
+			return f.startDegraded(ctx, opened, missing)
 		case <-ctx.Done():
-			giveUp()
+			cancelOpen()
 			for ; missing > 0; missing-- {
 				if o := <-opened; o.err != nil { // This error names the member.
 					return o.err
@@ -116,17 +116,17 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 			return ctx.Err()
 		}
 	}
-	if err = f.startAll(ctx); wire.Full(err) {
-		return f.startWithout(ctx, opened, 0)
+	if err = f.startAll(ctx); wire.IsFull(err) {
+		return f.startDegraded(ctx, opened, 0)
 	}
 	return err
 }
 
 // knownUnavailable counts the unopened members that were already known to be
 // unavailable.
-func (f *Feed) knownAway() (n int) {
+func (f *Feed) knownUnavailable() (n int) {
 	for _, m := range f.cfg.Members {
-		if !f.there[m.Index].Load() && !m.Watched() {
+		if !f.opened[m.Index].Load() && !m.Up() {
 			n++
 		}
 	}
@@ -141,19 +141,19 @@ func (f *Feed) openMember(ctx context.Context, m *member.Member) error {
 			return err
 		}
 	}
-	if err := f.recall(ctx, m); err != nil {
+	if err := f.recoverUnseen(ctx, m); err != nil {
 		return err
 	}
-	f.there[m.Index].Store(true)
+	f.opened[m.Index].Store(true)
 	return nil
 }
 
 func (f *Feed) followMember(ctx context.Context, m *member.Member) error {
-	r, err := member.Persist(ctx, func(ctx context.Context) (member.Records, error) {
+	r, err := member.RetryTransient(ctx, func(ctx context.Context) (member.Records, error) {
 		asked := time.Now()
-		r, err := m.ReadOpening(ctx)
+		r, err := m.ReadRecordsAndLocks(ctx)
 		if err == nil {
-			f.request.Raise(int64(time.Since(asked)))
+			f.slowestRequest.Raise(int64(time.Since(asked)))
 		}
 		return r, err
 	})
@@ -165,7 +165,7 @@ func (f *Feed) followMember(ctx context.Context, m *member.Member) error {
 		return err
 	}
 	f.Log.Open(m.Index, r.MemberState, r.Held...)
-	f.life.Spawn(f.streams[m.Index].run)
+	f.stopper.Spawn(f.streams[m.Index].run)
 	return nil
 }
 
@@ -180,13 +180,13 @@ func (f *Feed) startAll(ctx context.Context) error {
 
 // startDegraded begins with the open members. In the background it adds the
 // missing members, which report on opened, and those that are out of space.
-func (f *Feed) startWithout(ctx context.Context, opened <-chan opening, missing int) error {
-	full, err := f.beginThere(ctx)
+func (f *Feed) startDegraded(ctx context.Context, opened <-chan openResult, missing int) error {
+	full, err := f.beginAvailable(ctx)
 	if err != nil {
 		return err
 	}
 	for _, m := range f.cfg.Members {
-		if !f.there[m.Index].Load() && m.NoteUnwatched() {
+		if !f.opened[m.Index].Load() && m.MarkDown() {
 			f.cfg.Logger.Warn("a member is unavailable; serving requests that need only the others", zap.String("member", m.Name))
 		}
 	}
@@ -196,18 +196,18 @@ func (f *Feed) startWithout(ctx context.Context, opened <-chan opening, missing 
 			late.Go(func() error {
 				select {
 				case o := <-opened:
-					return f.takeIn(lateCtx, o)
+					return f.addLateMember(lateCtx, o)
 				case <-lateCtx.Done():
 					return lateCtx.Err()
 				}
 			})
 		}
 		for _, m := range full {
-			late.Go(func() error { return f.takeIn(lateCtx, opening{m: m}) })
+			late.Go(func() error { return f.addLateMember(lateCtx, openResult{m: m}) })
 		}
 		err := late.Wait()
 		if err == nil {
-			err = f.insist(ctx, f.startAll)
+			err = f.retryStep(ctx, f.startAll)
 		}
 		switch {
 		case err == nil:
@@ -221,15 +221,15 @@ func (f *Feed) startWithout(ctx context.Context, opened <-chan opening, missing 
 
 // beginAvailable calls begin for the open members, and returns those that are
 // out of space.
-func (f *Feed) beginThere(ctx context.Context) (full []*member.Member, err error) {
+func (f *Feed) beginAvailable(ctx context.Context) (full []*member.Member, err error) {
 	errs := make([]error, len(f.cfg.Members))
 	g, gctx := errgroup.WithContext(ctx)
 	for i, m := range f.cfg.Members {
-		if !f.there[i].Load() {
+		if !f.opened[i].Load() {
 			continue
 		}
 		g.Go(func() error {
-			if errs[i] = f.begin(gctx, m); wire.Full(errs[i]) {
+			if errs[i] = f.begin(gctx, m); wire.IsFull(errs[i]) {
 				return nil
 			}
 			return errs[i]
@@ -248,21 +248,21 @@ func (f *Feed) beginThere(ctx context.Context) (full []*member.Member, err error
 
 // addLateMember begins a member that was unavailable or out of space, retrying
 // until it succeeds.
-func (f *Feed) takeIn(ctx context.Context, o opening) error {
+func (f *Feed) addLateMember(ctx context.Context, o openResult) error {
 	if o.err != nil {
-		if err := f.insist(ctx, func(ctx context.Context) error { return f.openMember(ctx, o.m) }); err != nil {
+		if err := f.retryStep(ctx, func(ctx context.Context) error { return f.openMember(ctx, o.m) }); err != nil {
 			return err
 		}
 	}
-	return f.insist(ctx, func(ctx context.Context) error { return f.begin(ctx, o.m) })
+	return f.retryStep(ctx, func(ctx context.Context) error { return f.begin(ctx, o.m) })
 }
 
 // retryStep retries a step of opening a member while the others are served. It
 // gives up only on a fatal error or when the feed ends.
-func (f *Feed) insist(ctx context.Context, step func(ctx context.Context) error) error {
+func (f *Feed) retryStep(ctx context.Context, step func(ctx context.Context) error) error {
 	for warned := false; ; warned = true {
 		err := step(ctx)
-		if err == nil || f.Over() || errors.Is(logError(err), ErrFatal) {
+		if err == nil || f.Ended() || errors.Is(logError(err), ErrFatal) {
 			return err
 		}
 		if !warned {
@@ -284,7 +284,7 @@ func (f *Feed) begin(ctx context.Context, m *member.Member) error {
 		if err != nil {
 			return err
 		}
-		if err := syncutil.Pause(ctx, f.patience()); err != nil {
+		if err := syncutil.Pause(ctx, f.initialGrace()); err != nil {
 			return err
 		}
 		ok, err := f.raiseOn(ctx, []*member.Member{m}, epoch, now)
@@ -294,7 +294,7 @@ func (f *Feed) begin(ctx context.Context, m *member.Member) error {
 		if ok {
 			// Record it only now: if the clock was lost in the meantime, it may
 			// resume below now.
-			f.cfg.Feeds.Tell(now)
+			f.cfg.Feeds.RecordReturned(now)
 			return f.Log.Begin(m.Index, now)
 		}
 	}
@@ -304,11 +304,11 @@ func (f *Feed) begin(ctx context.Context, m *member.Member) error {
 // off. It is the previous feed's grace period, or several request latencies if
 // that is more. A commit takes about as long as a linearizable read plus a disk
 // write.
-func (f *Feed) patience() time.Duration {
-	return min(max(MinGrace, f.cfg.Feeds.lastGrace(), requestsOfAGrace*time.Duration(f.request.Load())), maxGrace)
+func (f *Feed) initialGrace() time.Duration {
+	return min(max(MinGrace, f.cfg.Feeds.lastGrace(), requestsPerGrace*time.Duration(f.slowestRequest.Load())), maxGrace)
 }
 
-const requestsOfAGrace = 3
+const requestsPerGrace = 3
 
 // closeUpToClock reads the clock, gives writes in flight a grace period, fences
 // every member at the reading and starts the log there. It returns false if the
@@ -318,13 +318,13 @@ func (f *Feed) closeUpToClock(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if err := syncutil.Pause(ctx, f.patience()); err != nil {
+	if err := syncutil.Pause(ctx, f.initialGrace()); err != nil {
 		return false, err
 	}
 	if ok, err := f.raiseOn(ctx, f.cfg.Members, epoch, now); err != nil || !ok {
 		return false, err
 	}
-	if err := f.cfg.Settle(ctx, f, now); err != nil {
+	if err := f.cfg.FinishDecided(ctx, f, now); err != nil {
 		return false, err
 	}
 	return true, f.Log.Start(now)
@@ -339,13 +339,13 @@ func (f *Feed) raiseOn(ctx context.Context, members []*member.Member, epoch, now
 	g, gctx := errgroup.WithContext(ctx)
 	for _, m := range members {
 		g.Go(func() error {
-			r, err := member.Persist(gctx, func(ctx context.Context) (member.Raised, error) {
+			r, err := member.RetryTransient(gctx, func(ctx context.Context) (member.Raised, error) {
 				ctx, cancel := context.WithTimeout(ctx, f.cfg.Timeout) // the server may hang
 				defer cancel()
 				return m.Raise(ctx, epoch, now)
 			})
 			if err != nil {
-				return wire.Name(m.Name, err)
+				return wire.WithMember(m.Name, err)
 			}
 			f.Log.FenceHolds(m.Index, r.Epoch, r.Fence, r.Rev)
 			mu.Lock()

@@ -24,11 +24,11 @@ func TestRecall(t *testing.T) {
 		want         mergedlog.OutcomeKind
 		err          error
 	}{
-		"it has landed": {lands: true, want: mergedlog.Landed},
-		"it has landed, and the key was put again": {lands: true, again: true, want: mergedlog.Landed},
+		"it has landed": {lands: true, want: mergedlog.Committed},
+		"it has landed, and the key was put again": {lands: true, again: true, want: mergedlog.Committed},
 		"it never does":                             {want: mergedlog.Dead},
 		"never, and another one of the key has":     {again: true, want: mergedlog.Dead},
-		"compacted: the key still shows it":         {lands: true, compact: true, want: mergedlog.Landed},
+		"compacted: the key still shows it":         {lands: true, compact: true, want: mergedlog.Committed},
 		"compacted: the key does not tell any more": {lands: true, again: true, compact: true, err: mergedlog.ErrForgotten},
 		"compacted: it cannot have come":            {compact: true, want: mergedlog.Dead},
 	} {
@@ -41,8 +41,8 @@ func TestRecall(t *testing.T) {
 				stamp, epoch, err := w.cfg.Clock.Take(t.Context(), 1)
 				require.NoError(t, err)
 				ops := landing(key, epoch, stamp)
-				w.cfg.Doubts.Track(0, epoch, mergedlog.Sent{Stamp: stamp, Txn: &pb.TxnRequest{Success: ops}})
-				defer w.cfg.Doubts.Untrack(0, epoch, stamp)
+				w.cfg.InDoubt.Track(0, epoch, mergedlog.Sent{Stamp: stamp, Txn: &pb.TxnRequest{Success: ops}})
+				defer w.cfg.InDoubt.Untrack(0, epoch, stamp)
 				f.Close()
 
 				if tt.lands {
@@ -60,7 +60,7 @@ func TestRecall(t *testing.T) {
 				w.open()
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				out, err := w.cfg.Doubts.Outcome(ctx, 0, epoch, stamp)
+				out, err := w.cfg.InDoubt.Outcome(ctx, 0, epoch, stamp)
 				require.ErrorIs(t, err, tt.err)
 				require.Equal(t, tt.want, out.Kind)
 			})

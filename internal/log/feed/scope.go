@@ -21,7 +21,7 @@ var (
 )
 
 // watchSpec describes a watcher to open on the stream.
-type watchOrder struct {
+type watchSpec struct {
 	ID     int64
 	Keys   keyspace.Range
 	PrevKV bool
@@ -29,11 +29,11 @@ type watchOrder struct {
 }
 
 // streamActions lists what the caller must do on the stream.
-type watchOrders struct {
-	Open  []watchOrder
-	Close []int64
-	Ask   bool // request progress now
-	Waits bool // request progress shortly, if Waits is still set then
+type streamActions struct {
+	Open            []watchSpec
+	Close           []int64
+	RequestProgress bool // request progress now
+	Waits           bool // request progress shortly, if Waits is still set then
 }
 
 // streamScope decides what a process watches on one member, and assembles
@@ -70,37 +70,37 @@ type streamScope struct {
 
 	begun      bool
 	unreliable bool  // the server may report progress too early
-	suspects   bool  // a revision was skipped, so watch everything
+	sawSkip    bool  // a revision was skipped, so watch everything
 	start      int64 // revision after which the stream began
 	last       int64 // last revision from the leading watcher
-	out        int64 // last revision released
+	released   int64 // last revision released
 	quiet      int64 // value of last when progress was ahead of it, or 0
 
 	ids int64
 	// lastAcked is the last watcher that the server created or rejected. The
 	// server responds in order.
-	answer  int64
-	byID    map[int64]*scopeWatcher
-	leading *scopeWatcher
-	next    *scopeWatcher // replaces leading once it has caught up; may be nil
-	since   int64         // last revision from the previous leading watcher
-	ranged  bool          // the ranges have their own watchers
-	settled bool          // all range watchers are synced
-	queue   []revision
-	brought map[int64][]*mvccpb.Event // range events of unreleased revisions
-	names   names                     // of the first queued revision
-	whole   whole
-	orders  watchOrders
+	lastAcked   int64
+	byID        map[int64]*scopeWatcher
+	leading     *scopeWatcher
+	next        *scopeWatcher // replaces leading once it has caught up; may be nil
+	since       int64         // last revision from the previous leading watcher
+	ranged      bool          // the ranges have their own watchers
+	synced      bool          // all range watchers are synced
+	queue       []revision
+	rangeEvents map[int64][]*mvccpb.Event // range events of unreleased revisions
+	names       names                     // of the first queued revision
+	coverage    coverage
+	actions     streamActions
 }
 
 // scopeWatcher is one watcher on the stream.
 type scopeWatcher struct {
-	watchOrder
+	watchSpec
 	everything bool
 	resumes    bool // must deliver everything after the stream's start
 	created    bool
 	since      int64 // delivers the revisions after this one
-	born       int64 // member revision at creation, if it starts in the past
+	createdAt  int64 // member revision at creation, if it starts in the past
 	complete   int64 // has delivered everything up to this revision
 	from       int64 // a range watcher is synced from here on; 0 if unknown
 	ahead      []revision
@@ -119,14 +119,14 @@ func newScope() *streamScope { return &streamScope{interests: newInterests()} }
 // Begin starts a new stream after rev, the last released revision. Revisions
 // that the previous stream had not released arrive again. If the server's
 // progress notifications are not reliable, the stream watches everything.
-func (s *streamScope) Begin(rev int64, reliable bool) watchOrders {
+func (s *streamScope) Begin(rev int64, reliable bool) streamActions {
 	s.unreliable = !reliable
-	s.begun, s.start, s.last, s.out, s.since, s.quiet = true, rev, rev, rev, rev, 0
-	s.byID, s.ids, s.answer, s.next, s.queue, s.brought = map[int64]*scopeWatcher{}, 0, 0, nil, nil, map[int64][]*mvccpb.Event{}
-	s.names.rev, s.orders = 0, watchOrders{}
-	s.leading = s.openLeading(s.suspects || s.prefersAll())
+	s.begun, s.start, s.last, s.released, s.since, s.quiet = true, rev, rev, rev, rev, 0
+	s.byID, s.ids, s.lastAcked, s.next, s.queue, s.rangeEvents = map[int64]*scopeWatcher{}, 0, 0, nil, nil, map[int64][]*mvccpb.Event{}
+	s.names.rev, s.actions = 0, streamActions{}
+	s.leading = s.openLeading(s.sawSkip || s.prefersAll())
 	s.leading.resumes = true
-	s.suspects, s.ranged = false, !s.leading.everything
+	s.sawSkip, s.ranged = false, !s.leading.everything
 	for _, i := range s.interests.list {
 		i.watch = nil
 		if s.ranged {
@@ -134,8 +134,8 @@ func (s *streamScope) Begin(rev int64, reliable bool) watchOrders {
 			i.watch.from, i.watch.resumes = rev+1, true
 		}
 	}
-	s.whole.forget()
-	return s.Orders()
+	s.coverage.forget()
+	return s.Actions()
 }
 
 // openLeading opens a leading watcher, for everything or for the watched
@@ -150,40 +150,40 @@ func (s *streamScope) openLeading(everything bool) *scopeWatcher {
 }
 
 func (s *streamScope) open(keys keyspace.Range, prevKV bool) *scopeWatcher {
-	w := &scopeWatcher{watchOrder: watchOrder{Keys: keys, PrevKV: prevKV}}
-	s.order(w, 0)
-	s.settled = false
+	w := &scopeWatcher{watchSpec: watchSpec{Keys: keys, PrevKV: prevKV}}
+	s.requestWatcher(w, 0)
+	s.synced = false
 	return w
 }
 
-func (s *streamScope) order(w *scopeWatcher, from int64) {
+func (s *streamScope) requestWatcher(w *scopeWatcher, from int64) {
 	s.ids++
 	w.ID, w.From = s.ids, from
-	s.orders.Open = append(s.orders.Open, w.watchOrder)
+	s.actions.Open = append(s.actions.Open, w.watchSpec)
 	s.byID[w.ID] = w
 }
 
 func (s *streamScope) close(w *scopeWatcher) {
 	if w != nil && s.byID[w.ID] == w {
 		delete(s.byID, w.ID)
-		s.orders.Close = append(s.orders.Close, w.ID)
+		s.actions.Close = append(s.actions.Close, w.ID)
 	}
 }
 
 // Actions returns the actions that have accumulated since the last call.
-func (s *streamScope) Orders() watchOrders {
-	o := s.orders
-	if s.orders = (watchOrders{}); !s.begun {
+func (s *streamScope) Actions() streamActions {
+	o := s.actions
+	if s.actions = (streamActions{}); !s.begun {
 		return o
 	}
-	s.settled = s.settled || s.allKeepUp(math.MaxInt64)
-	o.Waits = s.next != nil || len(s.queue) > 0 || !s.settled
+	s.synced = s.synced || s.allSynced(math.MaxInt64)
+	o.Waits = s.next != nil || len(s.queue) > 0 || !s.synced
 	return o
 }
 
 // Created handles the creation of a watcher at member revision rev.
 func (s *streamScope) Created(id, rev int64) []mergedlog.MemberRevision {
-	s.answer = id
+	s.lastAcked = id
 	w := s.byID[id]
 	if w == nil {
 		return nil
@@ -195,22 +195,22 @@ func (s *streamScope) Created(id, rev int64) []mergedlog.MemberRevision {
 	w.created = true
 	w.since, w.complete = rev, max(w.complete, rev)
 	if s.last > s.start || rev > s.last {
-		s.orders.Ask = true // find out whether it is synced
+		s.actions.RequestProgress = true // find out whether it is synced
 		return nil
 	}
 	if w != s.next { // Nothing has been written that it could lag behind.
-		s.keepsUp(w)
+		s.markSynced(w)
 	}
-	s.relieve()
+	s.promoteNext()
 	return s.release()
 }
 
 // Rejected handles the server's rejection of a watcher. The response has no ID,
 // so it applies to the oldest unacknowledged watcher. Revisions do not wait for
 // a rejected range, and the next stream requests it again.
-func (s *streamScope) Refused() ([]mergedlog.MemberRevision, error) {
-	s.answer++
-	w := s.byID[s.answer]
+func (s *streamScope) Rejected() ([]mergedlog.MemberRevision, error) {
+	s.lastAcked++
+	w := s.byID[s.lastAcked]
 	if w == nil {
 		return nil, nil
 	}
@@ -223,7 +223,7 @@ func (s *streamScope) Refused() ([]mergedlog.MemberRevision, error) {
 		s.follow()
 	}
 	w.from = 0
-	s.whole.forget()
+	s.coverage.forget()
 	return s.release(), nil
 }
 
@@ -234,9 +234,9 @@ func (s *streamScope) Refused() ([]mergedlog.MemberRevision, error) {
 func (s *streamScope) resume(w *scopeWatcher, rev int64) {
 	if w.created = w.From > 0 || rev <= s.start; !w.created {
 		s.close(w)
-		s.order(w, s.start+1)
+		s.requestWatcher(w, s.start+1)
 	} else if w.From > 0 {
-		w.born = rev
+		w.createdAt = rev
 	}
 }
 
@@ -254,7 +254,7 @@ func (s *streamScope) Events(id int64, evs []*mvccpb.Event) ([]mergedlog.MemberR
 		}
 		evs = evs[n:]
 	}
-	s.relieve()
+	s.promoteNext()
 	return s.release(), nil
 }
 
@@ -265,11 +265,11 @@ func (s *streamScope) take(w *scopeWatcher, r revision) error {
 		return s.lead(r)
 	case w == s.next:
 		w.ahead = append(w.ahead, r)
-	case r.rev > s.out:
-		s.brought[r.rev] = append(s.brought[r.rev], r.events...)
+	case r.rev > s.released:
+		s.rangeEvents[r.rev] = append(s.rangeEvents[r.rev], r.events...)
 		fallthrough
 	default:
-		s.keepsUp(w)
+		s.markSynced(w)
 	}
 	return nil
 }
@@ -280,7 +280,7 @@ func (s *streamScope) lead(r revision) error {
 	case r.rev <= s.last:
 		return nil
 	case r.rev > s.last+1 && !r.all:
-		s.suspects = true
+		s.sawSkip = true
 		return errRevisionSkipped
 	}
 	s.last = r.rev
@@ -289,10 +289,10 @@ func (s *streamScope) lead(r revision) error {
 }
 
 // markSynced records that a range watcher is delivering current events.
-func (s *streamScope) keepsUp(w *scopeWatcher) {
+func (s *streamScope) markSynced(w *scopeWatcher) {
 	if w.from == 0 {
 		w.from = max(s.last, w.complete) + 1
-		s.whole.forget()
+		s.coverage.forget()
 	}
 }
 
@@ -304,25 +304,25 @@ func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 		if !w.created {
 			continue
 		}
-		if w.complete < rev && rev <= w.born {
+		if w.complete < rev && rev <= w.createdAt {
 			// The notification may predate the watcher, which then still has
 			// earlier events to deliver.
 			w.from = rev + 1
-			s.whole.forget()
+			s.coverage.forget()
 		}
 		if w.complete = max(w.complete, rev); w != s.leading && w != s.next {
-			s.keepsUp(w)
+			s.markSynced(w)
 		}
 	}
 	if rev > s.last && s.leading.created && !s.leading.everything {
 		if s.quiet == s.last && s.last > 0 {
-			s.suspects = true // the latest revisions have no watched record
+			s.sawSkip = true // the latest revisions have no watched record
 			return nil, errRevisionSkipped
 		}
 		s.quiet = s.last
 	}
-	s.tidy()
-	s.relieve()
+	s.dropUnused()
+	s.promoteNext()
 	return s.release(), nil
 }
 
@@ -347,14 +347,14 @@ func (s *streamScope) Lost(id int64) ([]mergedlog.MemberRevision, error) {
 			}
 		}
 	}
-	s.whole.forget()
+	s.coverage.forget()
 	return s.release(), nil
 }
 
 // promoteNext makes next the leading watcher if it has caught up.
-func (s *streamScope) relieve() {
+func (s *streamScope) promoteNext() {
 	w := s.next
-	if w == nil || !w.created || s.last < w.since || w.complete < s.last || !w.everything && !s.allKeepUp(s.last+1) {
+	if w == nil || !w.created || s.last < w.since || w.complete < s.last || !w.everything && !s.allSynced(s.last+1) {
 		return
 	}
 	s.close(s.leading)
@@ -370,7 +370,7 @@ func (s *streamScope) relieve() {
 
 // allSynced reports whether every range that needs its own watcher is covered
 // from rev on.
-func (s *streamScope) allKeepUp(rev int64) bool {
+func (s *streamScope) allSynced(rev int64) bool {
 	if s.target().everything {
 		return true
 	}
@@ -390,15 +390,15 @@ func (s *streamScope) release() (out []mergedlog.MemberRevision) {
 		s.weigh(r)
 		m := mergedlog.MemberRevision{Rev: r.rev, Events: r.events}
 		if !r.all {
-			m.Scoped, m.Whole = true, s.wholeAt(r.rev)
-			for _, ev := range s.brought[r.rev] {
-				if m.Whole.Contains(ev.Kv.Key) {
+			m.Scoped, m.Covered = true, s.coverageAt(r.rev)
+			for _, ev := range s.rangeEvents[r.rev] {
+				if m.Covered.Contains(ev.Kv.Key) {
 					m.Events = append(m.Events, ev)
 				}
 			}
 		}
-		delete(s.brought, r.rev)
-		s.out = r.rev
+		delete(s.rangeEvents, r.rev)
+		s.released = r.rev
 		out = append(out, m)
 	}
 	clear(s.queue[:n])
@@ -417,13 +417,13 @@ func (s *streamScope) waits(r *revision) bool {
 		return false
 	}
 	for _, keys := range s.names.of(r) {
-		if !s.interests.overlap(keys) || keys.Single() && contains(s.brought[r.rev], keys.Key) || !s.interests.await(keys, r.rev) {
+		if !s.interests.overlap(keys) || keys.Single() && contains(s.rangeEvents[r.rev], keys.Key) || !s.interests.await(keys, r.rev) {
 			continue
 		}
 		if s.names.asked != r.rev && !s.names.puts {
 			// A range or a delete may match no keys, so only a progress
 			// notification shows that all events have arrived.
-			s.names.asked, s.orders.Ask = r.rev, true
+			s.names.asked, s.actions.RequestProgress = r.rev, true
 		}
 		return true
 	}

@@ -8,12 +8,12 @@ import (
 
 const (
 	// costWindow is the number of written keys between two decisions.
-	window = 512
+	costWindow = 512
 	// sampleEvery is the sampling interval, in revisions, while the stream
 	// watches everything.
-	sampled = 16
+	sampleEvery = 16
 	// responseCost is the cost of one watch response, in events.
-	message = 2
+	responseCost = 2
 )
 
 // weights compares the cost of watching ranges with that of watching
@@ -33,7 +33,7 @@ type weights struct {
 }
 
 func (s *streamScope) prefersAll() bool {
-	if s.unreliable || len(s.interests.list) > mostWatches || s.weights.broad && len(s.interests.list) > 0 {
+	if s.unreliable || len(s.interests.list) > maxRangeWatchers || s.weights.broad && len(s.interests.list) > 0 {
 		return true
 	}
 	for _, i := range s.interests.ranged {
@@ -51,7 +51,7 @@ func (s *streamScope) weigh(r *revision) {
 	if len(s.interests.list) == 0 {
 		return
 	}
-	if w.skipped++; r.all && w.skipped%sampled != 0 {
+	if w.skipped++; r.all && w.skipped%sampleEvery != 0 {
 		return
 	}
 	written := s.names.of(r)
@@ -68,10 +68,10 @@ func (s *streamScope) weigh(r *revision) {
 	if w.wanted > before {
 		w.messages += s.rangesOf(written)
 	}
-	if w.written < window {
+	if w.written < costWindow {
 		return
 	}
-	cost := w.wanted + message*w.messages
+	cost := w.wanted + responseCost*w.messages
 	if w.broad {
 		w.broad = 2*cost > w.written
 	} else {

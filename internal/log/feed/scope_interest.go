@@ -9,7 +9,7 @@ import (
 
 // maxRangeWatchers is the number of ranges above which the stream watches
 // everything.
-const mostWatches = 1024
+const maxRangeWatchers = 1024
 
 // interests holds the ranges that this process's clients watch.
 type interests struct {
@@ -144,7 +144,7 @@ func (s *streamScope) reconsider() {
 }
 
 // dropUnused removes the ranges that have no references.
-func (s *streamScope) tidy() {
+func (s *streamScope) dropUnused() {
 	n := len(s.interests.list)
 	s.interests.list = slices.DeleteFunc(s.interests.list, func(i *interest) bool {
 		if i.users > 0 {
@@ -157,7 +157,7 @@ func (s *streamScope) tidy() {
 	if len(s.interests.list) < n {
 		s.interests.ranged = slices.DeleteFunc(s.interests.ranged, func(i *interest) bool { return i.users <= 0 })
 		s.interests.changed = true
-		s.whole.forget()
+		s.coverage.forget()
 	}
 	s.reconsider()
 }
@@ -170,30 +170,30 @@ func (s *streamScope) closeRanges() {
 		i.watch = nil
 	}
 	s.ranged = false
-	s.whole.forget()
+	s.coverage.forget()
 }
 
 // coverage caches the keys that the range watchers cover.
-type whole struct {
+type coverage struct {
 	known bool
 	keys  keyspace.Set
 	from  int64 // first revision at which all of them are covered
 }
 
-func (w *whole) forget() { w.known = false }
+func (w *coverage) forget() { w.known = false }
 
 // coverageAt returns the keys for which a scoped revision has all events.
-func (s *streamScope) wholeAt(rev int64) keyspace.Set {
-	if w := &s.whole; !w.known {
-		*w = whole{known: true, keys: s.coveredAt(math.MaxInt64)}
+func (s *streamScope) coverageAt(rev int64) keyspace.Set {
+	if w := &s.coverage; !w.known {
+		*w = coverage{known: true, keys: s.coveredAt(math.MaxInt64)}
 		for _, i := range s.interests.list {
 			if i.watch != nil {
 				w.from = max(w.from, i.watch.from)
 			}
 		}
 	}
-	if rev >= s.whole.from {
-		return s.whole.keys
+	if rev >= s.coverage.from {
+		return s.coverage.keys
 	}
 	return s.coveredAt(rev)
 }

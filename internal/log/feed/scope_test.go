@@ -28,7 +28,7 @@ type server struct {
 }
 
 type native struct {
-	watchOrder
+	watchSpec
 	announced bool
 	born      int64 // the server's revision then
 	sent      int64
@@ -67,13 +67,13 @@ func (s *server) write() {
 		case 2:
 			n.Touch = format.TouchCompare
 		}
-		if slices.ContainsFunc([]byte(letters), func(c byte) bool { k := []byte{c}; return n.Names(k) && touched[string(k)] }) {
+		if slices.ContainsFunc([]byte(letters), func(c byte) bool { k := []byte{c}; return n.Matches(k) && touched[string(k)] }) {
 			continue
 		}
 		entries = append(entries, format.Mark{Stamp: s.stamp, Kind: format.MarkCommitted, Names: []format.Name{n}})
 		for _, c := range letters {
 			k := string(c)
-			if !n.Writes() || !n.Names([]byte(k)) {
+			if !n.Writes() || !n.Matches([]byte(k)) {
 				continue
 			}
 			touched[k] = true
@@ -93,9 +93,9 @@ func (s *server) write() {
 }
 
 // obey does what the scope orders.
-func (s *server) obey(o watchOrders) {
+func (s *server) obey(o streamActions) {
 	for _, w := range o.Open {
-		n := &native{watchOrder: w, born: s.rev(), sent: w.From - 1}
+		n := &native{watchSpec: w, born: s.rev(), sent: w.From - 1}
 		if w.From == 0 {
 			n.sent = s.rev()
 		}
@@ -104,7 +104,7 @@ func (s *server) obey(o watchOrders) {
 	for _, id := range o.Close {
 		s.watches = slices.DeleteFunc(s.watches, func(n *native) bool { return n.ID == id })
 	}
-	s.asked = s.asked || o.Ask
+	s.asked = s.asked || o.RequestProgress
 }
 
 // serve sends something, if there is anything to send.
@@ -200,7 +200,7 @@ func (p *scopeProcess) arrive() {
 	}
 	require.NoError(p.t, err)
 	p.take(revs)
-	p.obey(p.scope.Orders())
+	p.obey(p.scope.Actions())
 	for _, keys := range p.wants {
 		if rev, ok := p.scope.Covered(keys); ok && rev <= p.out {
 			p.covered[keys.String()] = keys
@@ -213,10 +213,10 @@ func (p *scopeProcess) take(revs []mergedlog.MemberRevision) {
 	for _, r := range revs {
 		p.out++
 		require.Equal(p.t, p.out, r.Rev, "revisions come in order, without a gap")
-		want := chosen(p.revs[r.Rev-1], func(key []byte) bool { return !r.Scoped || format.Followed(key) || r.Whole.Contains(key) })
-		require.ElementsMatch(p.t, namesOf(want), namesOf(r.Events), "revision %d, whole %v", r.Rev, r.Whole.Ranges())
+		want := chosen(p.revs[r.Rev-1], func(key []byte) bool { return !r.Scoped || format.Followed(key) || r.Covered.Contains(key) })
+		require.ElementsMatch(p.t, namesOf(want), namesOf(r.Events), "revision %d, whole %v", r.Rev, r.Covered.Ranges())
 		for _, keys := range p.covered {
-			require.True(p.t, !r.Scoped || len(r.Whole.Outside(keys.Above([]byte{1}))) == 0, "revision %d lacks %v, which was covered", r.Rev, keys)
+			require.True(p.t, !r.Scoped || len(r.Covered.Outside(keys.Above([]byte{1}))) == 0, "revision %d lacks %v, which was covered", r.Rev, keys)
 		}
 	}
 }
@@ -251,7 +251,7 @@ func (p *scopeProcess) interest() {
 		p.wants = append(p.wants, keys)
 		p.scope.Want(keys)
 	}
-	p.obey(p.scope.Orders())
+	p.obey(p.scope.Actions())
 }
 
 // TestModel has watchers that lag, break off and are compacted, under interests that come and go.
@@ -306,7 +306,7 @@ func (p *scopeProcess) quiesce() {
 		}
 	}
 	require.Equal(p.t, p.rev(), p.out, "everything is handed out")
-	require.False(p.t, p.scope.Orders().Waits)
+	require.False(p.t, p.scope.Actions().Waits)
 	for _, keys := range p.wants {
 		_, ok := p.scope.Covered(keys)
 		require.True(p.t, ok, "%v is covered in the end", keys)
@@ -326,7 +326,7 @@ func TestUnreliableProgress(t *testing.T) {
 		require.Equal(t, want, open[0].PrevKV)
 	}
 	s.Want(keyspace.Range{Key: []byte("k")})
-	require.Empty(t, s.Orders().Open)
+	require.Empty(t, s.Actions().Open)
 	_, covered := s.Covered(keyspace.Range{Key: []byte("k")})
 	require.True(t, covered)
 }
@@ -336,7 +336,7 @@ func TestRangesOfAQuietMemberAreCovered(t *testing.T) {
 	s, keys := newScope(), keyspace.Range{Key: []byte("k")}
 	s.Begin(7, true)
 	s.Want(keys)
-	open := s.Orders().Open
+	open := s.Actions().Open
 	require.Len(t, open, 1)
 	_, covered := s.Covered(keys)
 	require.False(t, covered)
@@ -353,7 +353,7 @@ func TestManyInterests(t *testing.T) {
 	want := func() {
 		n++
 		s.Want(keyspace.RangeOf(fmt.Append(nil, n), nil))
-		s.Orders()
+		s.Actions()
 	}
 	for range 1100 {
 		want()
@@ -369,7 +369,7 @@ func TestProgressFromBeforeAWatcher(t *testing.T) {
 	for _, w := range s.Begin(7, true).Open {
 		s.Created(w.ID, 8)
 	}
-	open := s.Orders().Open
+	open := s.Actions().Open
 	require.Len(t, open, 2)
 	for _, w := range open {
 		require.EqualValues(t, 8, w.From)
@@ -382,6 +382,6 @@ func TestProgressFromBeforeAWatcher(t *testing.T) {
 	revs, err = s.Events(open[0].ID, []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: []byte(format.KeyManifest), Value: format.EncodeManifest(names), ModRevision: 8}}})
 	require.NoError(t, err)
 	for _, r := range revs {
-		require.False(t, r.Whole.Contains(key))
+		require.False(t, r.Covered.Contains(key))
 	}
 }

@@ -59,10 +59,10 @@ func (s source) Leave(keys keyspace.Range) {
 
 // coverTimeout limits how long a watch from the current revision waits for its
 // keys to be covered, because a member may be unavailable.
-const coverWithin = time.Second
+const coverTimeout = time.Second
 
 func (s source) Covered(ctx context.Context, keys keyspace.Range) (above int64) {
-	ctx, cancel := context.WithTimeout(ctx, coverWithin)
+	ctx, cancel := context.WithTimeout(ctx, coverTimeout)
 	defer cancel()
 	for _, m := range s.f.cfg.Ring.MembersOf(keys.Key, keys.End) {
 		highest, ok := s.f.streams[m].covered(ctx, keys)
@@ -71,32 +71,32 @@ func (s source) Covered(ctx context.Context, keys keyspace.Range) (above int64) 
 		}
 		above = max(above, highest)
 	}
-	s.f.cfg.Feeds.Tell(above)
+	s.f.cfg.Feeds.RecordReturned(above)
 	return above
 }
 
 const (
 	// replayBatch is the number of log events that Replay handles at a time.
-	replayPiece = 512
+	replayBatch = 512
 	// maxUnread limits the unread events of a batch that are read one by one.
 	// Above it, replaying the members' histories is faster.
-	manyUnread = 128
+	maxUnread = 128
 )
 
 // Replay serves events from the log where it can, and reads the rest from the
 // members.
 func (s source) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error) error {
-	ctx, cancel := s.f.cfg.Life.WithContext(ctx)
+	ctx, cancel := s.f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
 	for from <= to {
-		evs, next, err := s.f.Log.Since(from, replayPiece)
+		evs, next, err := s.f.Log.Since(from, replayBatch)
 		unread := 0
 		for _, e := range evs {
 			if e.Unread != nil && keys.Overlaps(e.Keys()) {
 				unread++
 			}
 		}
-		if err != nil || next == from || unread > manyUnread {
+		if err != nil || next == from || unread > maxUnread {
 			return s.f.history.Replay(ctx, keys, from, to, fn)
 		}
 		if evs, err = s.f.history.Fill(ctx, evs, keys); err != nil {
@@ -119,18 +119,18 @@ func (s source) ReplayKey(ctx context.Context, key []byte, from, to int64, fn fu
 	if from >= s.f.Log.Floor() { // The log knows the events, though they may be unread.
 		return true, s.Replay(ctx, keyspace.SetOf(keyspace.Range{Key: key}), from, to, fn)
 	}
-	ctx, cancel := s.f.cfg.Life.WithContext(ctx)
+	ctx, cancel := s.f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
 	return s.f.history.ReplayKey(ctx, key, from, to, fn)
 }
 
 func (s source) Compacted() int64 { return s.f.cfg.Feeds.Compacted.Load() }
 
-func (s source) Told() int64 { return s.f.cfg.Feeds.Known() }
+func (s source) Returned() int64 { return s.f.cfg.Feeds.Known() }
 
-func (s source) Tell(rev int64) { s.f.cfg.Feeds.Tell(rev) }
+func (s source) RecordReturned(rev int64) { s.f.cfg.Feeds.RecordReturned(rev) }
 
-func (s source) Await(rev int64) { s.f.Fencer.Await(s.f.cfg.Clock.Epoch(), min(rev, s.Told())) }
+func (s source) Await(rev int64) { s.f.Fencer.Await(s.f.cfg.Clock.Epoch(), min(rev, s.Returned())) }
 
 func (s source) Header() *pb.ResponseHeader { return s.f.cfg.Feeds.Header() }
 
@@ -148,7 +148,7 @@ func (s source) Needs(rev int64) { s.f.Log.Needs(rev) }
 // Err returns why the feed ended. It reports an overrun as a compaction, as
 // etcd would.
 func (s source) Err() error {
-	if !s.f.Over() {
+	if !s.f.Ended() {
 		return nil
 	}
 	<-s.Done()

@@ -44,13 +44,13 @@ type stream struct {
 	f *Feed
 	m *member.Member
 
-	mu      sync.Mutex
-	scope   *streamScope
-	wire    *wire.Stream     // nil while disconnected
-	remind  *time.Timer      // repeats the progress request; nil if not needed
-	changed *notify.Notifier // fires when coverage may have changed
-	refused error            // why the server rejected a watcher on this stream, or nil
-	renewed time.Time        // when a rejection last caused a reopening
+	mu        sync.Mutex
+	scope     *streamScope
+	wire      *wire.Stream     // nil while disconnected
+	remind    *time.Timer      // repeats the progress request; nil if not needed
+	changed   *notify.Notifier // fires when coverage may have changed
+	rejection error            // why the server rejected a watcher on this stream, or nil
+	renewed   time.Time        // when a rejection last caused a reopening
 }
 
 func newStream(f *Feed, m *member.Member) *stream {
@@ -60,7 +60,7 @@ func newStream(f *Feed, m *member.Member) *stream {
 // run keeps the stream open until the feed ends, reopening it when it breaks.
 func (s *stream) run() {
 	f, m := s.f, s.m
-	ctx, watches := f.life.Context(), m.Watches()
+	ctx, watches := f.stopper.Context(), m.Watches()
 	for ctx.Err() == nil {
 		err := s.follow(ctx, watches)
 		if errors.Is(err, errLog) {
@@ -76,7 +76,7 @@ func (s *stream) run() {
 		if errors.Is(err, errRevisionSkipped) {
 			continue // the next stream delivers the skipped revision
 		}
-		if m.NoteUnwatched() {
+		if m.MarkDown() {
 			f.cfg.Logger.Warn("a member's stream broke; retrying", zap.String("member", m.Name), zap.Error(err))
 		}
 		_ = syncutil.Pause(ctx, streamRetry)
@@ -87,16 +87,16 @@ func (s *stream) run() {
 // (errLog).
 func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
 	defer s.ended()
-	reliable := s.m.TellsProgress(ctx)
-	return wire.Follow(ctx, watches, func(w *wire.Stream) { s.begin(w, reliable) }, func(a wire.Answer) error {
-		revs, err := s.take(a)
-		if err == nil && s.m.NoteWatched() {
+	reliable := s.m.HasReliableProgress(ctx)
+	return wire.Follow(ctx, watches, func(w *wire.Stream) { s.begin(w, reliable) }, func(a wire.WatchResponse) error {
+		revs, err := s.handle(a)
+		if err == nil && s.m.MarkUp() {
 			s.f.cfg.Logger.Info("a member's stream has recovered", zap.String("member", s.m.Name))
 		}
 		if err != nil || len(revs) == 0 {
 			return err
 		}
-		s.m.NoteShown(revs[len(revs)-1].Rev)
+		s.m.RecordStreamRevision(revs[len(revs)-1].Rev)
 		if err := s.f.Log.Append(s.m.Index, revs); err != nil {
 			return logError(err)
 		}
@@ -109,14 +109,14 @@ func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
 func (s *stream) begin(w *wire.Stream, reliable bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.wire, s.refused = w, nil
-	s.obey(s.scope.Begin(s.f.Log.Position(s.m.Index).Rev, reliable))
+	s.wire, s.rejection = w, nil
+	s.perform(s.scope.Begin(s.f.Log.Position(s.m.Index).Rev, reliable))
 }
 
 func (s *stream) ended() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.refused = nil
+	s.rejection = nil
 	if s.wire = nil; s.remind != nil {
 		s.remind.Stop()
 		s.remind = nil
@@ -126,13 +126,13 @@ func (s *stream) ended() {
 
 // handle passes a response to the scope and returns the revisions that it
 // releases.
-func (s *stream) take(a wire.Answer) (revs []mergedlog.MemberRevision, err error) {
+func (s *stream) handle(a wire.WatchResponse) (revs []mergedlog.MemberRevision, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case a.Canceled && a.Watcher == clientv3.InvalidWatchID:
-		s.refused = status.Error(codes.FailedPrecondition, a.Reason)
-		revs, err = s.scope.Refused()
+		s.rejection = status.Error(codes.FailedPrecondition, a.Reason)
+		revs, err = s.scope.Rejected()
 	case a.Canceled:
 		revs, err = s.scope.Lost(a.Watcher)
 	case a.Created:
@@ -148,12 +148,12 @@ func (s *stream) take(a wire.Answer) (revs []mergedlog.MemberRevision, err error
 			err = fmt.Errorf("%w: %w", errLog, mergedlog.ErrOverrun)
 		}
 	}
-	if s.refused != nil && err == nil && time.Since(s.renewed) >= renewAfter {
+	if s.rejection != nil && err == nil && time.Since(s.renewed) >= renewAfter {
 		// A stream keeps the auth token that it was opened with, which may have
 		// expired.
-		s.renewed, err = time.Now(), s.refused
+		s.renewed, err = time.Now(), s.rejection
 	}
-	s.obey(s.scope.Orders())
+	s.perform(s.scope.Actions())
 	s.changed.Notify()
 	return revs, err
 }
@@ -161,15 +161,15 @@ func (s *stream) take(a wire.Answer) (revs []mergedlog.MemberRevision, err error
 const (
 	// progressRetry is the interval between progress requests. A server ignores
 	// them while any watcher is unsynced.
-	askAgain = 20 * time.Millisecond
+	progressRetry = 20 * time.Millisecond
 	// rejectedProgressRetry replaces progressRetry after the server has
 	// rejected a watcher, because that watcher waits for as long as the stream
 	// lasts.
-	askRefused = 500 * time.Millisecond
+	rejectedProgressRetry = 500 * time.Millisecond
 )
 
 // perform carries out the scope's actions.
-func (s *stream) obey(o watchOrders) {
+func (s *stream) perform(o streamActions) {
 	if s.wire == nil {
 		return
 	}
@@ -179,13 +179,13 @@ func (s *stream) obey(o watchOrders) {
 	for _, id := range o.Close {
 		s.wire.Close(id)
 	}
-	if o.Ask {
-		s.wire.AskProgress()
+	if o.RequestProgress {
+		s.wire.RequestProgress()
 	}
 	if o.Waits && s.remind == nil {
-		again := askAgain
-		if s.refused != nil {
-			again = askRefused
+		again := progressRetry
+		if s.rejection != nil {
+			again = rejectedProgressRetry
 		}
 		s.remind = time.AfterFunc(again, s.reminded)
 	}
@@ -195,16 +195,16 @@ func (s *stream) reminded() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.remind = nil
-	o := s.scope.Orders()
-	o.Ask = o.Ask || o.Waits
-	s.obey(o)
+	o := s.scope.Actions()
+	o.RequestProgress = o.RequestProgress || o.Waits
+	s.perform(o)
 }
 
 func (s *stream) want(keys keyspace.Range) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.scope.Want(keys)
-	s.obey(s.scope.Orders())
+	s.perform(s.scope.Actions())
 }
 
 func (s *stream) leave(keys keyspace.Range) {
@@ -263,9 +263,9 @@ func (f *Feed) refreshCache(evs []mergedlog.Event) {
 			}
 			continue
 		}
-		st := member.KeyState{NativeMod: e.MemberRev}
+		st := member.KeyState{MemberMod: e.MemberRev}
 		if e.Type == mvccpb.Event_PUT {
-			st.NativeCreate, st.Stamp, st.Create, st.Version, st.Lease = e.NativeCreate, e.Rev, e.Kv.CreateRevision, e.Kv.Version, e.Kv.Lease
+			st.MemberCreate, st.Stamp, st.Create, st.Version, st.Lease = e.NativeCreate, e.Rev, e.Kv.CreateRevision, e.Kv.Version, e.Kv.Lease
 			st.VersionBase = e.VersionBase
 		}
 		f.cfg.Cache.Refresh(e.Kv.Key, st)
@@ -277,7 +277,7 @@ func (f *Feed) refreshCache(evs []mergedlog.Event) {
 func (f *Feed) onRecord(member int, rev int64, kv *mvccpb.KeyValue) {
 	kind := format.KindOf(kv.Key)
 	if kind == format.KindLease {
-		f.cfg.Leases.Book().Follow(member, rev, kv)
+		f.cfg.Leases.Cache().Follow(member, rev, kv)
 	}
 	if kind != format.KindCompacted {
 		return

@@ -126,7 +126,7 @@ func TestAListEndsWithTheProcess(t *testing.T) {
 		}()
 		synctest.Wait()
 		require.Empty(t, done, "it waits for the member")
-		w.cfg.Life.Stop(syncutil.ErrClosed)
+		w.cfg.Stopper.Stop(syncutil.ErrClosed)
 		require.Error(t, <-done)
 		require.NoError(t, ctx.Err())
 	})
@@ -168,14 +168,14 @@ func TestARefusedRangeRenewsTheStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		s := w.open().streams[0]
-		refused := wire.Answer{Watcher: clientv3.InvalidWatchID, Created: true, Canceled: true, Reason: "etcdserver: invalid auth token"}
-		_, err := s.take(refused)
+		refused := wire.WatchResponse{Watcher: clientv3.InvalidWatchID, Created: true, Canceled: true, Reason: "etcdserver: invalid auth token"}
+		_, err := s.handle(refused)
 		require.ErrorContains(t, err, "invalid auth token")
-		s.refused = nil // as the end of the stream does
-		_, err = s.take(refused)
+		s.rejection = nil // as the end of the stream does
+		_, err = s.handle(refused)
 		require.NoError(t, err)
 		time.Sleep(renewAfter)
-		_, err = s.take(wire.Answer{Watcher: clientv3.InvalidWatchID})
+		_, err = s.handle(wire.WatchResponse{Watcher: clientv3.InvalidWatchID})
 		require.ErrorContains(t, err, "invalid auth token")
 	})
 }

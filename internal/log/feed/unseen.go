@@ -20,17 +20,17 @@ import (
 // recoverUnseen reads what a member committed before this feed's stream began
 // and that no earlier stream delivered. Without those revisions, a missing mark
 // would prove nothing about writes that were in flight at the time.
-func (f *Feed) recall(ctx context.Context, m *member.Member) error {
-	past, doubts := m.Past(), f.cfg.Doubts
+func (f *Feed) recoverUnseen(ctx context.Context, m *member.Member) error {
+	past, inDoubt := m.History(), f.cfg.InDoubt
 	for {
-		u, missing := doubts.Unseen(m.Index)
+		u, missing := inDoubt.Unseen(m.Index)
 		if !missing {
 			return nil
 		}
-		err := f.tell(ctx, m, u, u.After)
+		err := f.observeState(ctx, m, u, u.After)
 		if err == nil {
 			err = past.Watch(ctx, u.After+1, false, func(r mergedlog.MemberRevision) (bool, error) {
-				return doubts.Show(m.Index, r), nil
+				return inDoubt.ObserveRevision(m.Index, r), nil
 			})
 		} else if errors.Is(err, rpctypes.ErrGRPCCompacted) { // A watch reports the compacted revision.
 			err = past.Watch(ctx, u.After, false, func(mergedlog.MemberRevision) (bool, error) { return false, nil })
@@ -39,7 +39,7 @@ func (f *Feed) recall(ctx context.Context, m *member.Member) error {
 			}
 		}
 		if gone, ok := errors.AsType[*history.MemberCompactedError](err); ok {
-			err = f.tell(ctx, m, u, gone.Rev)
+			err = f.observeState(ctx, m, u, gone.Rev)
 		}
 		if err != nil && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			return fmt.Errorf("metaetcd: member %s: resolving in-doubt writes: %w", m.Name, err)
@@ -48,7 +48,7 @@ func (f *Feed) recall(ctx context.Context, m *member.Member) error {
 }
 
 // observeState reports the member's state at rev to the in-doubt writes.
-func (f *Feed) tell(ctx context.Context, m *member.Member, u mergedlog.Unseen, rev int64) error {
+func (f *Feed) observeState(ctx context.Context, m *member.Member, u mergedlog.Unseen, rev int64) error {
 	rev = max(rev, 1) // 0 would read the current revision
 	keys, marks, marksEnd := mergedlog.MarkRecords()
 	asks := []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: marks, RangeEnd: marksEnd, Revision: rev})}
@@ -57,7 +57,7 @@ func (f *Feed) tell(ctx context.Context, m *member.Member, u mergedlog.Unseen, r
 	}
 	var kvs []*mvccpb.KeyValue
 	for some := range slices.Chunk(asks, f.cfg.MaxTxnOps) {
-		resp, err := member.Persist(ctx, func(ctx context.Context) (*pb.TxnResponse, error) { return m.Txn(ctx, &pb.TxnRequest{Success: some}) })
+		resp, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.TxnResponse, error) { return m.Txn(ctx, &pb.TxnRequest{Success: some}) })
 		if err != nil {
 			return err
 		}
@@ -65,6 +65,6 @@ func (f *Feed) tell(ctx context.Context, m *member.Member, u mergedlog.Unseen, r
 			kvs = append(kvs, r.GetResponseRange().GetKvs()...)
 		}
 	}
-	f.cfg.Doubts.At(m.Index, rev, kvs)
+	f.cfg.InDoubt.ObserveState(m.Index, rev, kvs)
 	return nil
 }

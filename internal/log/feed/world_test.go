@@ -51,11 +51,11 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 	r, err := keyspace.NewRing(append([]string{"a", "b"}, more...), 16, keyspace.Policy{})
 	require.NoError(t, err)
 	w.cfg = &Config{
-		Life: life, Ring: r, Cache: member.NewStateCache(100), Doubts: mergedlog.NewDoubts(len(r.Names()), r.Slot),
+		Stopper: life, Ring: r, Cache: member.NewStateCache(100), InDoubt: mergedlog.NewInDoubtWrites(len(r.Names()), r.Slot),
 		MaxTxnOps: 128, Timeout: time.Second, Logger: zap.NewNop(),
 		Holds: func(int64) bool { return false }, OnFence: func() {},
-		Settle:   func(context.Context, *Feed, int64) error { return w.step("settle") },
-		Resolver: func(*Feed) Resolver { return idle{} },
+		FinishDecided: func(context.Context, *Feed, int64) error { return w.step("settle") },
+		Resolver:      func(*Feed) Resolver { return idle{} },
 	}
 	w.cfg.Feeds = NewCurrent(life, Identity{Epoch: func() int64 { return w.cfg.Clock.Epoch() }})
 	clocks := clock.Config{Coordinator: etcdfake.New(100).Client(nil), ClusterID: 7, CoordinatorID: 100, Highest: w.cfg.Feeds.Highest}
@@ -67,8 +67,8 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 		etcdfake.SeedMember(t, s, 0, 0, 1)
 		m := member.New(member.Config{
 			Index: i, Name: name, KV: s.Client(w.note(name)), Watches: func() pb.WatchClient { return bridge.WatchClient(st) },
-			Life: life, Timeout: time.Second, MaxTxnOps: 128, Logger: zap.NewNop(),
-			Stopped: func() error { return nil }, Reached: w.cfg.Doubts.Reached, Seen: func(int, string, error) {},
+			Stopper: life, Timeout: time.Second, MaxTxnOps: 128, Logger: zap.NewNop(),
+			Stopped: func() error { return nil }, OnRevision: w.cfg.InDoubt.Reached, OnRequest: func(int, string, error) {},
 		})
 		w.cfg.Members = append(w.cfg.Members, m)
 		clocks.Members = append(clocks.Members, clock.Member{Name: name, KV: s.Client(nil)})

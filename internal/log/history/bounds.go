@@ -11,25 +11,25 @@ import (
 
 // memberHistory finds revisions in one member's history and caches what it
 // learns.
-type past struct {
+type memberHistory struct {
 	Member
 	h  *History
 	id int
 
-	samples samples
-	index   atomic.Pointer[index]
-	turn    chan struct{} // held while a caller extends the index
+	samples   samples
+	index     atomic.Pointer[index]
+	extending chan struct{} // held while a caller extends the index
 }
 
 // bracket returns lo(r), and hi(r) or a later revision. It does not extend the
 // index. It bisects over the `clock` record for bounds that neither the log nor
 // the index has exactly.
-func (p *past) bracket(ctx context.Context, r int64) (lo, hi int64, err error) {
+func (p *memberHistory) bracket(ctx context.Context, r int64) (lo, hi int64, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
 		return 0, 0, err
 	}
-	if lo, hi, err = p.live(max(r, p.h.log.Began(p.id))); err != nil {
+	if lo, hi, err = p.logBounds(max(r, p.h.log.Began(p.id))); err != nil {
 		return 0, 0, err
 	}
 	if r < p.h.log.Began(p.id) {
@@ -44,13 +44,13 @@ func (p *past) bracket(ctx context.Context, r int64) (lo, hi int64, err error) {
 	if lo, err = p.bisect(ctx, lo, hi, r); err != nil {
 		return 0, 0, err
 	}
-	hi, err = p.closes(ctx, lo, hi, r)
+	hi, err = p.findHi(ctx, lo, hi, r)
 	return lo, hi, err
 }
 
 // recordHi records that no stamp <= r committed after rev, although the `clock`
 // record there does not show it.
-func (p *past) ends(ctx context.Context, rev, r int64) error {
+func (p *memberHistory) recordHi(ctx context.Context, rev, r int64) error {
 	clock, err := p.Clock(ctx, rev)
 	if err == nil {
 		clock.Closed = max(clock.Closed, r)
@@ -62,8 +62,8 @@ func (p *past) ends(ctx context.Context, rev, r int64) error {
 // findHi returns a revision in [from, to] after which no stamp <= r committed,
 // given that to is one. The result need not be the first, because the closed
 // revisions that writers record do not always ascend.
-func (p *past) closes(ctx context.Context, from, to, r int64) (int64, error) {
-	from, to = p.samples.closes(from, to, r)
+func (p *memberHistory) findHi(ctx context.Context, from, to, r int64) (int64, error) {
+	from, to = p.samples.hi(from, to, r)
 	for from < to {
 		mid := from + (to-from)/2
 		clock, err := p.clockAt(ctx, mid)
@@ -80,7 +80,7 @@ func (p *past) closes(ctx context.Context, from, to, r int64) (int64, error) {
 }
 
 // clockAt calls Clock and caches the result.
-func (p *past) clockAt(ctx context.Context, rev int64) (format.ClockRecord, error) {
+func (p *memberHistory) clockAt(ctx context.Context, rev int64) (format.ClockRecord, error) {
 	clock, err := p.Clock(ctx, rev)
 	if err == nil {
 		p.samples.add(rev, clock)
@@ -90,13 +90,13 @@ func (p *past) clockAt(ctx context.Context, rev int64) (format.ClockRecord, erro
 
 // bounds is like bracket, but extends the index to cover r and takes hi(r) from
 // it. It suits callers that read many revisions.
-func (p *past) bounds(ctx context.Context, r int64) (lo, hi int64, err error) {
+func (p *memberHistory) bounds(ctx context.Context, r int64) (lo, hi int64, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
 		return 0, 0, err
 	}
 	if r >= p.h.log.Began(p.id) {
-		return p.live(r)
+		return p.logBounds(r)
 	}
 	x, err := p.cover(ctx, r)
 	if err != nil {
@@ -107,16 +107,16 @@ func (p *past) bounds(ctx context.Context, r int64) (lo, hi int64, err error) {
 }
 
 // lo returns lo(r) without extending the index.
-func (p *past) lo(ctx context.Context, r int64) (lo int64, err error) {
+func (p *memberHistory) lo(ctx context.Context, r int64) (lo int64, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
 		return 0, err
 	}
 	if r >= p.h.log.Began(p.id) {
-		lo, _, err = p.live(r)
+		lo, _, err = p.logBounds(r)
 		return lo, err
 	}
-	x, err := p.known(r)
+	x, err := p.currentIndex(r)
 	if err != nil {
 		return 0, err
 	}
@@ -129,17 +129,17 @@ func (p *past) lo(ctx context.Context, r int64) (lo int64, err error) {
 
 // hi returns hi(r) or a later revision. bounds must have been called with r or
 // a lower revision.
-func (p *past) hi(r int64) (int64, error) {
+func (p *memberHistory) hi(r int64) (int64, error) {
 	if r < p.h.log.Began(p.id) {
 		return p.index.Load().hi(r), nil
 	}
-	_, hi, err := p.live(r)
+	_, hi, err := p.logBounds(r)
 	return hi, err
 }
 
 // logBounds returns the bounds from the log's index, for r at or above the
 // log's start.
-func (p *past) live(r int64) (lo, hi int64, err error) {
+func (p *memberHistory) logBounds(r int64) (lo, hi int64, err error) {
 	lo, hi, ok := p.h.log.Lo(p.id, r)
 	if !ok {
 		return 0, 0, p.h.overtaken(r)
@@ -148,19 +148,19 @@ func (p *past) live(r int64) (lo, hi int64, err error) {
 }
 
 // loOf returns lo(r) from an index that covers r.
-func (p *past) loOf(ctx context.Context, x *index, r int64) (int64, error) {
+func (p *memberHistory) loOf(ctx context.Context, x *index, r int64) (int64, error) {
 	from, to, grew := x.lo(r)
 	if grew {
 		return p.bisect(ctx, from, to, r)
 	}
 	// All stamps after the index are above the log's start.
-	lo, _, err := p.live(p.h.log.Began(p.id))
+	lo, _, err := p.logBounds(p.h.log.Began(p.id))
 	return max(lo, x.upTo), err
 }
 
 // currentIndex returns the index. If there is none yet, it returns an empty one
 // at hi of the log's start.
-func (p *past) known(r int64) (*index, error) {
+func (p *memberHistory) currentIndex(r int64) (*index, error) {
 	if x := p.index.Load(); x != nil {
 		return x, nil
 	}
@@ -173,18 +173,18 @@ func (p *past) known(r int64) (*index, error) {
 
 // cover returns an index that covers r, for r below the log's start. One caller
 // extends it at a time while the others wait.
-func (p *past) cover(ctx context.Context, r int64) (*index, error) {
+func (p *memberHistory) cover(ctx context.Context, r int64) (*index, error) {
 	for {
 		if x := p.index.Load(); x != nil && x.base <= r {
 			return x, nil
 		}
 		select {
-		case p.turn <- struct{}{}:
+		case p.extending <- struct{}{}:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 		err := p.extend(ctx, r)
-		<-p.turn
+		<-p.extending
 		if err != nil && !isCompacted(err) {
 			return nil, err
 		}
@@ -194,11 +194,11 @@ func (p *past) cover(ctx context.Context, r int64) (*index, error) {
 // extend makes the index cover r. It fails with a *MemberCompactedError if the
 // member is compacted meanwhile. It first waits for outstanding parts below the
 // log's start, which the index would otherwise never include.
-func (p *past) extend(ctx context.Context, r int64) error {
+func (p *memberHistory) extend(ctx context.Context, r int64) error {
 	if err := p.h.log.WaitClosedFor(ctx, []int{p.id}, anyKey, anyKey, p.h.log.Began(p.id)); err != nil {
 		return err
 	}
-	later, err := p.known(r)
+	later, err := p.currentIndex(r)
 	if err != nil || later.base <= r {
 		return err
 	}
@@ -219,7 +219,7 @@ func (p *past) extend(ctx context.Context, r int64) error {
 }
 
 // readStamps builds x's entries from the member's history.
-func (p *past) readStamps(ctx context.Context, x *index) error {
+func (p *memberHistory) readStamps(ctx context.Context, x *index) error {
 	if x.after >= x.upTo {
 		return nil
 	}
@@ -240,7 +240,7 @@ func (p *past) readStamps(ctx context.Context, x *index) error {
 
 // find returns lo(r) and the clock at that revision, for r below the index
 // later.
-func (p *past) find(ctx context.Context, later *index, r int64) (lo, clock int64, err error) {
+func (p *memberHistory) find(ctx context.Context, later *index, r int64) (lo, clock int64, err error) {
 	if lo, err = p.bisect(ctx, 1, later.after, r); err != nil {
 		return 0, 0, err
 	}
@@ -255,7 +255,7 @@ func (p *past) find(ctx context.Context, later *index, r int64) (lo, clock int64
 // bisect returns the last revision in [from, to] by which no stamp above r had
 // arrived, or from if there is none. If that revision is compacted, it returns
 // the result of compactedAbove.
-func (p *past) bisect(ctx context.Context, from, to, r int64) (int64, error) {
+func (p *memberHistory) bisect(ctx context.Context, from, to, r int64) (int64, error) {
 	gone, last := false, to
 	from, to = p.samples.lo(from, to, r)
 	for from < to {
@@ -291,7 +291,7 @@ func (p *past) bisect(ctx context.Context, from, to, r int64) (int64, error) {
 // ahead of the member's stream if only revisions without stamps lie between. A
 // watch reports the compacted revision, but would read the whole history if it
 // succeeded, so one is opened only at a revision known to be compacted.
-func (p *past) compactedAbove(ctx context.Context, rev, r int64) (int64, error) {
+func (p *memberHistory) compactedAbove(ctx context.Context, rev, r int64) (int64, error) {
 	for at := rev + 1; ; {
 		if ok, err := p.rebase(ctx, at, r); ok || err != nil {
 			return at, err
@@ -309,7 +309,7 @@ func (p *past) compactedAbove(ctx context.Context, rev, r int64) (int64, error) 
 // rev, the member's compacted revision. It can if all stamps up to rev are at
 // most r. Otherwise rebase fails, because the reader is overtaken. It returns
 // false without an error if the member was compacted again.
-func (p *past) rebase(ctx context.Context, rev, r int64) (ok bool, err error) {
+func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (ok bool, err error) {
 	clock, err := p.Clock(ctx, rev)
 	switch {
 	case isCompacted(err):

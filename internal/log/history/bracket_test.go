@@ -78,7 +78,7 @@ func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
 		}
 	}, puts(5))
 	m := &counted{member: p.members[0]}
-	p.h.pasts[0].Member = m
+	p.h.members[0].Member = m
 	require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 3, member: 1}))
 	require.Positive(t, m.manifests)
 	require.Zero(t, m.watches)
@@ -96,7 +96,7 @@ func TestTheEndOfATailIsRemembered(t *testing.T) {
 		p.h.manifestBound = bound
 		for _, m := range []**counted{&first, &second} {
 			*m = &counted{member: p.members[0]}
-			p.h.pasts[0].Member = *m
+			p.h.members[0].Member = *m
 			require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 101, member: 1}))
 		}
 		return first, second
@@ -166,7 +166,7 @@ func TestSamples(t *testing.T) {
 		a, b := s.lo(from, to, r)
 		require.True(t, from <= a && a <= lo && lo <= b && b <= to, "lo %d in [%d, %d]", lo, a, b)
 
-		a, b = s.closes(from, to, r)
+		a, b = s.hi(from, to, r)
 		require.True(t, from <= a && a <= b && b <= to)
 		require.True(t, b == to || truth[b].Closed >= r)
 	})

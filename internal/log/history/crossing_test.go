@@ -18,7 +18,7 @@ func (w *historyModel) cross() {
 	x, parts := &crossing{w: w}, 0
 	for _, m := range w.members {
 		s := &share{m: m, slot: w.draw(keysPerMember / 2), whole: w.draw(4) == 0, again: w.draw(3) == 0}
-		if m.locked[mergedlog.Whole] != nil || m.locked[s.lock()] != nil || s.whole && len(m.locked) > 0 {
+		if m.locked[mergedlog.WholeMember] != nil || m.locked[s.lock()] != nil || s.whole && len(m.locked) > 0 {
 			return
 		}
 		takes := format.PartCount{Member: m.id + 1, Parts: 1}
@@ -80,7 +80,7 @@ func (m *member) held() (out []mergedlog.Lock) {
 // lock is what is locked of the member.
 func (s *share) lock() int {
 	if s.whole {
-		return mergedlog.Whole
+		return mergedlog.WholeMember
 	}
 	return testSlot([]byte(keyName(s.m.id, 2*s.slot)))
 }
@@ -163,7 +163,7 @@ type doer = func(op int, change func())
 // part lands the next part of the transaction.
 func (x *crossing) part(s *share, last bool, ops func(c *change, do doer)) []landing {
 	c := s.m.begin()
-	c.part = &format.Part{Index: s.next, Shares: x.parts}
+	c.part = &format.Part{Index: s.next, Counts: x.parts}
 	s.next++
 	ops(c, func(op int, change func()) {
 		before := len(c.landed)

@@ -174,7 +174,7 @@ func TestCoarseLog(t *testing.T) {
 // TestCanceled: whoever waits for the index to be extended goes when its context ends.
 func TestCanceled(t *testing.T) {
 	p := directed(t, 1, puts(5), puts(5))
-	p.h.pasts[0].turn <- struct{}{}
+	p.h.members[0].extending <- struct{}{}
 	ctx, cancel := context.WithCancel(context.Background())
 	errs := make(chan error)
 	go func() {
@@ -182,7 +182,7 @@ func TestCanceled(t *testing.T) {
 	}()
 	cancel()
 	require.ErrorIs(t, <-errs, context.Canceled)
-	<-p.h.pasts[0].turn
+	<-p.h.members[0].extending
 	require.NoError(t, p.ask(context.Background(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 4, member: 1}))
 }
 
@@ -277,7 +277,7 @@ func TestOneKeyIsFoundByPointReads(t *testing.T) {
 	for _, key := range []string{hot, cold, keyName(0, 3)} {
 		for r := int64(2); r < revisions; r += 97 {
 			a := &asked{member: p.members[0]}
-			p.h.pasts[0].Member = a
+			p.h.members[0].Member = a
 			require.NoError(t, p.askSnapshot(context.Background(), query{from: r, key: []byte(key)}), "%s at %d", key, r)
 			require.Zero(t, a.watches)
 			require.LessOrEqual(t, a.states, 16)
@@ -318,7 +318,7 @@ func TestLocksHideAKey(t *testing.T) {
 				c.del(key, deleted)
 				c.hold(slot, holder.At(1))
 				c.mark(deleted, format.MarkPart)
-				c.part = &format.Part{Shares: []format.PartCount{{Member: 1, Parts: 2}}}
+				c.part = &format.Part{Counts: []format.PartCount{{Member: 1, Parts: 2}}}
 				w.flying = []int64{deleted} // the other part
 				c.commit()
 				write(2, held)
@@ -327,7 +327,7 @@ func TestLocksHideAKey(t *testing.T) {
 				c.put(keyName(0, 1), deleted)
 				c.slot(slot, deleted)
 				c.mark(deleted, format.MarkPart)
-				c.part = &format.Part{Index: 1, Shares: []format.PartCount{{Member: 1, Parts: 2}}}
+				c.part = &format.Part{Index: 1, Counts: []format.PartCount{{Member: 1, Parts: 2}}}
 				w.flying = nil
 				c.commit()
 				write(2, held)

@@ -15,7 +15,7 @@ import (
 )
 
 // maxConcurrentFills limits the concurrent reads of one call of Fill.
-const fillsAtOnce = 64
+const maxConcurrentFills = 64
 
 // Fill returns the events in evs that belong to keys, reading the contents of
 // unread events from the members. It keeps the stamps in order and does not
@@ -28,9 +28,9 @@ func (h *History) Fill(ctx context.Context, evs []*mergedlog.Event, keys keyspac
 		}
 	}
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(fillsAtOnce)
+	g.SetLimit(maxConcurrentFills)
 	for _, gr := range groups {
-		gr.fill(gctx, h.pasts[gr.events[0].Member], keys, g)
+		gr.fill(gctx, h.members[gr.events[0].Member], keys, g)
 	}
 	if err := g.Wait(); err != nil {
 		return nil, err
@@ -52,7 +52,7 @@ func (h *History) Complete(ctx context.Context, snaps []mergedlog.MemberSnapshot
 	for i := range snaps {
 		s := &snaps[i]
 		if keys.Single() { // A truncated name can be the prefix of many keys.
-			s.Tail = slices.DeleteFunc(s.Tail, func(e *mergedlog.Event) bool { return e.Unread != nil && !e.Unread.Names(keys.Key) })
+			s.Tail = slices.DeleteFunc(s.Tail, func(e *mergedlog.Event) bool { return e.Unread != nil && !e.Unread.Matches(keys.Key) })
 		}
 		if !s.Unread() {
 			continue
@@ -65,7 +65,7 @@ func (h *History) Complete(ctx context.Context, snaps []mergedlog.MemberSnapshot
 		}
 		tail, err := h.Fill(ctx, s.Tail, keyspace.SetOf(keys))
 		if err != nil {
-			return status(err)
+			return toEtcdError(err)
 		}
 		s.Tail = tail
 	}
@@ -89,7 +89,7 @@ func addTo(groups []*group, e *mergedlog.Event) []*group {
 
 // fill reads the group's unread events. It reads single keys one by one, and
 // the whole revision if an event has a range or a truncated key.
-func (gr *group) fill(ctx context.Context, p *past, keys keyspace.Set, g *errgroup.Group) {
+func (gr *group) fill(ctx context.Context, p *memberHistory, keys keyspace.Set, g *errgroup.Group) {
 	for _, e := range gr.events {
 		if e.Unread != nil && !e.Unread.Keys().Single() {
 			g.Go(func() (err error) {
@@ -118,13 +118,13 @@ func (gr *group) fill(ctx context.Context, p *past, keys keyspace.Set, g *errgro
 
 // event reads the contents of an unread event of a single key. It returns nil
 // if the operation changed nothing.
-func (p *past) event(ctx context.Context, e *mergedlog.Event) (*mergedlog.Event, error) {
+func (p *memberHistory) event(ctx context.Context, e *mergedlog.Event) (*mergedlog.Event, error) {
 	full := *e
 	full.Unread = nil
 	if e.Type == mvccpb.Event_PUT {
 		kv, err := p.Point(ctx, e.MemberRev, e.Kv.Key)
 		if err != nil {
-			return nil, p.lacking(e, err)
+			return nil, p.readError(e, err)
 		}
 		if kv == nil || kv.ModRevision != e.MemberRev {
 			return nil, fmt.Errorf("%w: the put of key %q at revision %d is gone", mergedlog.ErrOverrun, e.Kv.Key, e.MemberRev)
@@ -139,7 +139,7 @@ func (p *past) event(ctx context.Context, e *mergedlog.Event) (*mergedlog.Event,
 	}
 	prev, err := p.Point(ctx, e.MemberRev-1, e.Kv.Key)
 	if err != nil {
-		return nil, p.lacking(e, err)
+		return nil, p.readError(e, err)
 	}
 	if prev == nil && e.Type == mvccpb.Event_DELETE {
 		return nil, nil
@@ -152,10 +152,10 @@ func (p *past) event(ctx context.Context, e *mergedlog.Event) (*mergedlog.Event,
 
 // revision reads the events for keys that share the stamp and member revision
 // of the given events.
-func (p *past) revision(ctx context.Context, of []*mergedlog.Event, keys keyspace.Set) (out []*mergedlog.Event, err error) {
+func (p *memberHistory) revision(ctx context.Context, of []*mergedlog.Event, keys keyspace.Set) (out []*mergedlog.Event, err error) {
 	r, err := p.written(ctx, of)
 	if err != nil {
-		return nil, p.lacking(of[0], err)
+		return nil, p.readError(of[0], err)
 	}
 	evs, _, err := mergedlog.NewParser(p.id).Parse(&r)
 	for i := range evs {
@@ -163,19 +163,19 @@ func (p *past) revision(ctx context.Context, of []*mergedlog.Event, keys keyspac
 		if e.Rev != of[0].Rev || e.Unread != nil || !keys.Contains(e.Kv.Key) {
 			continue
 		}
-		if e.Bare() {
-			return nil, p.lacking(e, &MemberCompactedError{Rev: r.Rev})
+		if e.MissingPrevKV() {
+			return nil, p.readError(e, &MemberCompactedError{Rev: r.Rev})
 		}
 		out = append(out, e)
 	}
-	return out, p.lacking(of[0], err)
+	return out, p.readError(of[0], err)
 }
 
 // written returns the member revision of the given events, with at least the
 // changes that they name. It uses a watch only for a truncated name, which can
 // match very many keys, because a watch makes the member read everything since
 // then.
-func (p *past) written(ctx context.Context, of []*mergedlog.Event) (r mergedlog.MemberRevision, err error) {
+func (p *memberHistory) written(ctx context.Context, of []*mergedlog.Event) (r mergedlog.MemberRevision, err error) {
 	rev := of[0].MemberRev
 	var named []keyspace.Range
 	for _, e := range of {
@@ -193,8 +193,8 @@ func (p *past) written(ctx context.Context, of []*mergedlog.Event) (r mergedlog.
 		return r, err
 	}
 	r = found[0]
-	r.Scoped, r.Whole = true, keyspace.SetOf(named...)
-	for _, k := range r.Whole.Ranges() {
+	r.Scoped, r.Covered = true, keyspace.SetOf(named...)
+	for _, k := range r.Covered.Ranges() {
 		before, err := p.Range(ctx, rev-1, k)
 		if err != nil {
 			return r, err
@@ -229,7 +229,7 @@ func changes(rev int64, before, after []*mvccpb.KeyValue) (evs []*mvccpb.Event) 
 
 // readError converts a compaction error from reading e into the error of an
 // overtaken reader.
-func (p *past) lacking(e *mergedlog.Event, err error) error {
+func (p *memberHistory) readError(e *mergedlog.Event, err error) error {
 	if isCompacted(err) || errors.Is(err, mergedlog.ErrOverrun) {
 		return p.h.overtaken(e.Rev - 1)
 	}

@@ -31,7 +31,7 @@ func TestFill(t *testing.T) {
 			for rev := m.origin + 1; rev <= m.rev(); rev++ {
 				want = append(want, textsOf(t, m, m.deliverable(rev, true), keys)...)
 				r := m.deliverable(rev, true)
-				r.Scoped, r.Whole = true, whole
+				r.Scoped, r.Covered = true, whole
 				r.Events = slices.DeleteFunc(r.Events, func(ev *mvccpb.Event) bool {
 					return format.KindOf(ev.Kv.Key) == format.KindUser && !whole.Contains(ev.Kv.Key)
 				})

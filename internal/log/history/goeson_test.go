@@ -30,7 +30,7 @@ func TestTheIndexWaitsForLockedKeys(t *testing.T) {
 		}
 		part := func(i int, do func(c *change)) {
 			land(func(c *change) {
-				c.part = &format.Part{Index: i, Shares: []format.PartCount{{Member: 1, Parts: 2}}}
+				c.part = &format.Part{Index: i, Counts: []format.PartCount{{Member: 1, Parts: 2}}}
 				do(c)
 				c.mark(4, format.MarkPart)
 			})
@@ -86,9 +86,9 @@ func TestModelThatGoesOn(t *testing.T) {
 			}
 			return c
 		}
-		there := p.members[:0]
+		exists := p.members[:0]
 		cfg := Config{Log: p.log, SlotOf: testSlot, Compacted: p.Compacted, MembersOf: func(key, end []byte) (ids []int) {
-			for _, m := range there {
+			for _, m := range exists {
 				if len(end) > 0 || testSlot(key)/100 == m.id {
 					ids = append(ids, m.id)
 				}
@@ -104,7 +104,7 @@ func TestModelThatGoesOn(t *testing.T) {
 		}
 		compacts := p.draw(2) == 0
 		begin := func(n int) {
-			late := p.members[len(there):n]
+			late := p.members[len(exists):n]
 			for _, m := range late {
 				p.log.Open(m.id, m.state(), m.held()...)
 				at[m.id] = m.rev()
@@ -115,53 +115,53 @@ func TestModelThatGoesOn(t *testing.T) {
 			for _, m := range late {
 				require.NoError(t, p.log.Begin(m.id, c))
 			}
-			there = p.members[:n]
+			exists = p.members[:n]
 		}
 		goOn := func() {
 			for range 10 {
 				steps(3)
-				m := there[p.draw(len(there))]
+				m := exists[p.draw(len(exists))]
 				deliver(m, min(m.rev(), at[m.id]+int64(p.draw(6))))
 				if p.draw(4) == 0 {
-					fence(there)
+					fence(exists)
 				}
 				if compacts && p.draw(8) == 0 {
 					p.plan = []compaction{{tick: p.tick + p.draw(30), rev: p.knownClosed(), silent: p.draw(2) == 0, forget: p.draw(2) == 0}}
 				}
-				p.askThere(t, there, deliver)
+				p.askThere(t, exists, deliver)
 			}
 		}
 		begin(1 + p.draw(len(p.members)))
 		goOn()
 		begin(len(p.members))
 		p.finish()
-		require.NoError(t, p.log.Start(fence(there)))
+		require.NoError(t, p.log.Start(fence(exists)))
 		goOn()
 	})
 }
 
 // askThere asks for something that is closed on the members that are there.
-func (p *process) askThere(t *rapid.T, there []*member, deliver func(m *member, upTo int64)) {
+func (p *process) askThere(t *rapid.T, exists []*member, deliver func(m *member, upTo int64)) {
 	all := p.landed
 	defer func() { p.landed = all }()
 	p.landed = nil
 	for _, l := range all {
-		if l.member < len(there) {
+		if l.member < len(exists) {
 			p.landed = append(p.landed, l)
 		}
 	}
 	slices.SortStableFunc(p.landed, byStamp)
 	everybody := p.members
 	defer func() { p.members = everybody }()
-	p.members = there
+	p.members = exists
 
 	q := p.randomQuery()
-	q.member = len(there)
+	q.member = len(exists)
 	if q.kind == askLo {
 		q.member = 0
 	}
 	var ids []int
-	for _, m := range there {
+	for _, m := range exists {
 		ids = append(ids, m.id)
 	}
 	key, end := []byte{0}, []byte{0}
@@ -178,7 +178,7 @@ func (p *process) askThere(t *rapid.T, there []*member, deliver func(m *member, 
 	q.to = q.from + int64(p.draw(int(closed-q.from)+1))
 	err := p.ask(t.Context(), q)
 	if q.kind == askSnapshot && errors.Is(err, rpctypes.ErrGRPCCompacted) { // the streams are behind: the reader waits for them, and asks again
-		for _, m := range there {
+		for _, m := range exists {
 			deliver(m, m.rev())
 		}
 		err = p.ask(t.Context(), q)

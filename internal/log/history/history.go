@@ -44,8 +44,8 @@ const (
 // methods wait for unavailable members until their context is done.
 type History struct {
 	cfg        Config
-	log        live
-	pasts      []*past
+	log        liveLog
+	members    []*memberHistory
 	pageBytes  int64
 	indexBound int
 
@@ -53,7 +53,7 @@ type History struct {
 }
 
 // liveLog is the part of mergedlog.Log that a History uses.
-type live interface {
+type liveLog interface {
 	Began(member int) int64
 	MissingOn(member int) int64
 	Lo(member int, r int64) (lo, hi int64, ok bool)
@@ -71,7 +71,7 @@ func newHistory(cfg Config, pageBytes int64, indexBound int) *History {
 	h := &History{cfg: cfg, log: cfg.Log, pageBytes: pageBytes, indexBound: indexBound, manifestBound: manifestBound}
 	all := make([]int, len(cfg.Members))
 	for i, m := range cfg.Members {
-		h.pasts = append(h.pasts, &past{Member: correct(m), h: h, id: i, turn: make(chan struct{}, 1)})
+		h.members = append(h.members, &memberHistory{Member: correct(m), h: h, id: i, extending: make(chan struct{}, 1)})
 		all[i] = i
 	}
 	if cfg.MembersOf == nil {
@@ -83,8 +83,8 @@ func newHistory(cfg Config, pageBytes int64, indexBound int) *History {
 // Lo returns a member's last revision before any stamp above r. It fails with
 // etcd's ErrCompacted or with mergedlog.ErrNotClosed.
 func (h *History) Lo(ctx context.Context, member int, r int64) (int64, error) {
-	lo, err := h.pasts[member].lo(ctx, r)
-	return lo, status(err)
+	lo, err := h.members[member].lo(ctx, r)
+	return lo, toEtcdError(err)
 }
 
 // Snapshot returns each member's base and tail at revision r, like
@@ -95,17 +95,17 @@ func (h *History) Snapshot(ctx context.Context, r int64, members []int, key, end
 	g, ctx := errgroup.WithContext(ctx)
 	for i, id := range members {
 		g.Go(func() (err error) {
-			snaps[i], err = h.pasts[id].snapshot(ctx, r, key, end)
+			snaps[i], err = h.members[id].snapshot(ctx, r, key, end)
 			return err
 		})
 	}
 	if err := g.Wait(); err != nil {
-		return nil, status(err)
+		return nil, toEtcdError(err)
 	}
 	return snaps, nil
 }
 
-func (p *past) snapshot(ctx context.Context, r int64, key, end []byte) (mergedlog.MemberSnapshot, error) {
+func (p *memberHistory) snapshot(ctx context.Context, r int64, key, end []byte) (mergedlog.MemberSnapshot, error) {
 	if len(end) == 0 {
 		if rev, ok, err := p.atKey(ctx, r, key); ok || err != nil {
 			return mergedlog.MemberSnapshot{Lo: rev}, err
@@ -113,18 +113,18 @@ func (p *past) snapshot(ctx context.Context, r int64, key, end []byte) (mergedlo
 	}
 	// The end of the tail can be cached unless parts may still be applied to
 	// locked keys.
-	settled := p.h.log.ClosedFor([]int{p.id}, anyKey, anyKey) >= r
+	final := p.h.log.ClosedFor([]int{p.id}, anyKey, anyKey) >= r
 	lo, hi, err := p.bracket(ctx, r)
 	if err != nil {
 		return mergedlog.MemberSnapshot{}, err
 	}
 	read := p.tail
 	if hi-lo > p.h.manifestBound {
-		read = p.watched
+		read = p.watchTail
 	}
 	snap, last, err := read(ctx, lo, hi, r, keyspace.RangeOf(key, end))
-	if err == nil && settled && last < hi {
-		err = p.ends(ctx, last, r)
+	if err == nil && final && last < hi {
+		err = p.recordHi(ctx, last, r)
 	}
 	if isCompacted(err) { // compacted above lo(r)
 		err = p.h.overtaken(r)
@@ -138,7 +138,7 @@ func (p *past) snapshot(ctx context.Context, r int64, key, end []byte) (mergedlo
 }
 
 // watchTail is like tail but uses a watch, which is faster for many revisions.
-func (p *past) watched(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (snap mergedlog.MemberSnapshot, last int64, err error) {
+func (p *memberHistory) watchTail(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (snap mergedlog.MemberSnapshot, last int64, err error) {
 	t := newReader(p, lo, hi, keyspace.SetOf(keys))
 	t.to, t.last = r, lo
 	for t.pos < t.target {
@@ -161,10 +161,10 @@ func (p *past) watched(ctx context.Context, lo, hi, r int64, keys keyspace.Range
 // <= r. It also returns the last revision with a stamp <= r, or lo. It reads
 // only manifests, because a watch would make the member read everything since
 // then and block writes meanwhile.
-func (p *past) tail(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (snap mergedlog.MemberSnapshot, last int64, err error) {
+func (p *memberHistory) tail(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (snap mergedlog.MemberSnapshot, last int64, err error) {
 	snap.Lo, last = lo, lo
-	for from := lo + 1; from <= hi; from += manifestsAtOnce {
-		revs, err := p.Manifests(ctx, from, min(from+manifestsAtOnce-1, hi))
+	for from := lo + 1; from <= hi; from += manifestBatch {
+		revs, err := p.Manifests(ctx, from, min(from+manifestBatch-1, hi))
 		if err != nil {
 			return snap, 0, err
 		}
@@ -189,7 +189,7 @@ func (p *past) tail(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (
 
 // check returns an error if r cannot be read. The revision just below the
 // compacted one is readable, because a watch may start after it.
-func (p *past) check(r int64) error {
+func (p *memberHistory) check(r int64) error {
 	switch {
 	case !p.h.closed(r, p.id):
 		return mergedlog.ErrNotClosed
@@ -212,7 +212,7 @@ func (h *History) overtaken(r int64) error {
 }
 
 // toEtcdError converts a compaction error to etcd's.
-func status(err error) error {
+func toEtcdError(err error) error {
 	if errors.As(err, new(*watch.CompactedError)) {
 		return rpctypes.ErrGRPCCompacted
 	}

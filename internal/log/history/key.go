@@ -59,16 +59,16 @@ const (
 // fence, which does not stop it. A transaction that locks later has a later
 // stamp, because it allocates the stamp after locking. On an occupied member
 // the slot clock still counts, but the fence does not.
-func (p *past) atKey(ctx context.Context, r int64, key []byte) (rev int64, ok bool, err error) {
+func (p *memberHistory) atKey(ctx context.Context, r int64, key []byte) (rev int64, ok bool, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
 		return 0, false, err
 	}
-	s := search{past: p, r: r, key: key, slot: p.h.cfg.SlotOf(key), from: 1}
+	s := search{memberHistory: p, r: r, key: key, slot: p.h.cfg.SlotOf(key), from: 1}
 	if r >= p.h.log.Began(p.id) {
-		s.from, s.to, err = p.live(r)
+		s.from, s.to, err = p.logBounds(r)
 	} else {
-		_, s.to, err = p.live(p.h.log.Began(p.id))
+		_, s.to, err = p.logBounds(p.h.log.Began(p.id))
 	}
 	if err != nil {
 		return 0, false, err
@@ -79,13 +79,13 @@ func (p *past) atKey(ctx context.Context, r int64, key []byte) (rev int64, ok bo
 // search finds the member revision for atKey. At from, nothing above r has
 // committed on the key. After to, nothing at or below r commits.
 type search struct {
-	*past
+	*memberHistory
 	r    int64
 	key  []byte
 	slot int
 
-	from, to int64
-	gone     bool // from is compacted, so its state is unknown
+	from, to  int64
+	compacted bool // from is compacted, so its state is unknown
 }
 
 func (s *search) run(ctx context.Context) (int64, bool, error) {
@@ -133,7 +133,7 @@ func (s *search) around(ctx context.Context, mid int64) (done, known bool, err e
 func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err error) {
 	state, err := s.State(ctx, rev, s.key, s.slot)
 	if isCompacted(err) {
-		s.from, s.gone = max(s.from, rev), true
+		s.from, s.compacted = max(s.from, rev), true
 		return false, true, nil
 	}
 	if err != nil {
@@ -152,7 +152,7 @@ func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err er
 	closed := !state.Locked && (state.Slot > s.r || state.Fence > s.r && !state.Occupied)
 	switch {
 	case state.Clock <= s.r || state.Kv != nil || !state.Locked && max(state.Slot, state.Fence) <= s.r: // Nothing above r has committed.
-		s.from, s.gone = rev, false
+		s.from, s.compacted = rev, false
 		return rev == s.to || closed && state.Clock > s.r, true, nil
 	case closed && rev < s.to:
 		s.to = rev
@@ -164,7 +164,7 @@ func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err er
 // steps scans the remaining revisions backward. The key has its state at r from
 // its last change at or below r until its next change.
 func (s *search) steps(ctx context.Context) (int64, bool, error) {
-	if s.gone {
+	if s.compacted {
 		if s.to-s.from != 1 {
 			return 0, false, nil
 		}
@@ -195,7 +195,7 @@ func (s *search) steps(ctx context.Context) (int64, bool, error) {
 
 // changeAt returns a key's change in one member revision and its stamp. The
 // stamp is 0 if the key did not change.
-func (p *past) changeAt(ctx context.Context, rev int64, key []byte) (changed mergedlog.MemberRevision, stamp int64, err error) {
+func (p *memberHistory) changeAt(ctx context.Context, rev int64, key []byte) (changed mergedlog.MemberRevision, stamp int64, err error) {
 	if changed, err = p.Change(ctx, rev, key); err != nil {
 		return changed, 0, err
 	}
@@ -211,6 +211,6 @@ func (p *past) changeAt(ctx context.Context, rev int64, key []byte) (changed mer
 	return changed, evs[0].Rev, nil
 }
 
-func (p *past) foreign(kv *mvccpb.KeyValue, err error) error {
+func (p *memberHistory) foreign(kv *mvccpb.KeyValue, err error) error {
 	return fmt.Errorf("%w: key %q at revision %d: %w", mergedlog.ErrForeignWrite, kv.Key, kv.ModRevision, err)
 }

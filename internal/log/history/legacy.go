@@ -91,7 +91,7 @@ func (c *corrected) floor(ctx context.Context, epoch, rev int64) (int64, error) 
 	for !known || !s.ended && s.next <= rev {
 		var err error
 		if known {
-			err = c.readOn(ctx, &s, rev)
+			err = c.readMore(ctx, &s, rev)
 		} else {
 			s, err = c.findStart(ctx, epoch, rev)
 		}
@@ -135,7 +135,7 @@ func (c *corrected) findStart(ctx context.Context, epoch, rev int64) (epochStart
 		}
 	}
 	s.next = s.first
-	if err := c.readOn(ctx, &s, s.first); err != nil || s.ended {
+	if err := c.readMore(ctx, &s, s.first); err != nil || s.ended {
 		return s, err
 	}
 	clock, err := c.Clock(ctx, s.first-1)
@@ -147,8 +147,8 @@ func (c *corrected) findStart(ctx context.Context, epoch, rev int64) (epochStart
 }
 
 // readMore reads the next manifests of an epoch's start, up to rev at most.
-func (c *corrected) readOn(ctx context.Context, s *epochStart, rev int64) error {
-	to := min(s.next+manifestsAtOnce-1, rev)
+func (c *corrected) readMore(ctx context.Context, s *epochStart, rev int64) error {
+	to := min(s.next+manifestBatch-1, rev)
 	revs, err := c.Manifests(ctx, s.next, to)
 	if err != nil {
 		return err
@@ -177,7 +177,7 @@ func (c *corrected) readOn(ctx context.Context, s *epochStart, rev int64) error 
 // stamp above r, given that none has by from. The result is from unless the
 // record is too high after it. A process that has followed the manifests
 // compacts at the later revision, so every reader must compute the same one.
-func (p *past) skipUnnamed(ctx context.Context, from, to, r int64) (int64, error) {
+func (p *memberHistory) skipUnnamed(ctx context.Context, from, to, r int64) (int64, error) {
 	if from >= to || p.samples.namesAbove(from+1, r) {
 		return from, nil
 	}
@@ -197,22 +197,22 @@ func (p *past) skipUnnamed(ctx context.Context, from, to, r int64) (int64, error
 // is above r only because it is too high. The manifests before rev are gone, so
 // it takes two other facts: the stamp in the record belongs to a part that
 // arrived after rev, and the user has compacted nothing above r.
-func (p *past) raisedEarly(ctx context.Context, rev, stamp, r int64) (bool, error) {
+func (p *memberHistory) raisedEarly(ctx context.Context, rev, stamp, r int64) (bool, error) {
 	if p.h.cfg.ReadCompacted == nil || r < p.h.cfg.Compacted()-1 {
 		return false, nil
 	}
-	_, to, err := p.live(max(stamp, p.h.log.Began(p.id)))
+	_, to, err := p.logBounds(max(stamp, p.h.log.Began(p.id)))
 	if err != nil { // the stamp is not closed yet
-		_, to, err = p.live(p.h.log.MissingOn(p.id) - 1)
+		_, to, err = p.logBounds(p.h.log.MissingOn(p.id) - 1)
 	}
 	if err == nil {
-		to, err = p.closes(ctx, rev, min(to, rev+legacyBound), stamp)
+		to, err = p.findHi(ctx, rev, min(to, rev+legacyBound), stamp)
 	}
 	if err != nil {
 		return false, err
 	}
 	arrived, _, err := p.firstNaming(ctx, rev+1, to, func(e *format.Mark) bool {
-		return e.Stamp == stamp && e.Kind == format.MarkPart && e.Part.Of() == len(e.Part.Shares)
+		return e.Stamp == stamp && e.Kind == format.MarkPart && e.Part.Total() == len(e.Part.Counts)
 	})
 	if err != nil || arrived == 0 {
 		return false, err
@@ -223,8 +223,8 @@ func (p *past) raisedEarly(ctx context.Context, rev, stamp, r int64) (bool, erro
 
 // firstNaming returns the first revision in [from, to] whose manifests have a
 // matching entry, and the entry's stamp. It returns 0 if there is none.
-func (p *past) firstNaming(ctx context.Context, from, to int64, match func(*format.Mark) bool) (rev, stamp int64, err error) {
-	for n := int64(1); from <= to; from, n = from+n, manifestsAtOnce {
+func (p *memberHistory) firstNaming(ctx context.Context, from, to int64, match func(*format.Mark) bool) (rev, stamp int64, err error) {
+	for n := int64(1); from <= to; from, n = from+n, manifestBatch {
 		revs, err := p.Manifests(ctx, from, min(from+n-1, to))
 		if err != nil {
 			return 0, 0, err

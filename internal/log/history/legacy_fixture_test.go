@@ -82,7 +82,7 @@ func (l *legacy) put(member, n int, stamp int64) {
 // part sends a member's part of a transaction whose primary is member 0.
 func (l *legacy) part(member, n int, stamp, epoch int64) {
 	shares := []format.PartCount{{Member: l.ring.Number(0), Parts: 1}, {Member: l.ring.Number(1), Parts: 1}}
-	l.putAs(member, n, epoch, format.Mark{Stamp: stamp, Kind: format.MarkPart, Part: format.Part{Index: member, Shares: shares}})
+	l.putAs(member, n, epoch, format.Mark{Stamp: stamp, Kind: format.MarkPart, Part: format.Part{Index: member, Counts: shares}})
 }
 
 func (l *legacy) remove(member, n int, stamp int64) {

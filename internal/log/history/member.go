@@ -71,7 +71,7 @@ type client struct {
 
 // NewMember returns a Member that uses the given services. It reads single keys
 // through point, which should expect many concurrent calls.
-func Of(kv pb.KVClient, watch pb.WatchClient, point func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error)) Member {
+func NewMember(kv pb.KVClient, watch pb.WatchClient, point func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error)) Member {
 	return &client{kv, watch, point}
 }
 
@@ -82,7 +82,7 @@ var errDone = errors.New("the reader is done")
 // before it returns.
 func (c *client) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
 	for retry := (syncutil.Backoff{}); ; {
-		var why error // fn's error
+		var fnErr error // fn's error
 		err := wire.Watch(ctx, c.watch, from, prevKV, func(evs []*mvccpb.Event) error {
 			retry.Reset()
 			if len(evs) == 0 {
@@ -93,15 +93,15 @@ func (c *client) Watch(ctx context.Context, from int64, prevKV bool, fn func(r m
 			if more && err == nil {
 				return nil
 			}
-			why = err
+			fnErr = err
 			return errDone
 		})
 		switch compacted, ok := errors.AsType[*wire.CompactedError](err); {
 		case errors.Is(err, errDone):
-			return why
+			return fnErr
 		case ok:
 			return &MemberCompactedError{Rev: compacted.Rev}
-		case !wire.BrokeOff(err) && ctx.Err() == nil:
+		case !wire.IsStreamBroken(err) && ctx.Err() == nil:
 			return rpctypes.Error(err)
 		case !retry.Wait(ctx):
 			return ctx.Err()
@@ -144,7 +144,7 @@ func (c *client) Point(ctx context.Context, rev int64, key []byte) (*mvccpb.KeyV
 			return nil, nil
 		case errors.Is(err, rpctypes.ErrGRPCCompacted):
 			return nil, &MemberCompactedError{}
-		case !wire.Passing(err) || !retry.Wait(ctx):
+		case !wire.IsTransient(err) || !retry.Wait(ctx):
 			return nil, rpctypes.Error(err)
 		}
 	}
@@ -205,7 +205,7 @@ func (c *client) State(ctx context.Context, rev int64, key []byte, slot int) (s 
 
 // manifestBatch is the number of revisions whose manifests one request reads.
 // Members must allow at least 20 operations per transaction.
-const manifestsAtOnce = 16
+const manifestBatch = 16
 
 // Manifests implements Member.
 func (c *client) Manifests(ctx context.Context, from, to int64) (revs []mergedlog.MemberRevision, err error) {
@@ -281,7 +281,7 @@ func (c *client) read(ctx context.Context, ranges ...*pb.RangeRequest) ([][]*mvc
 			return nil, &MemberCompactedError{}
 		case errors.Is(err, rpctypes.ErrGRPCFutureRev) && serializable:
 			serializable = false
-		case !wire.Passing(err) || !retry.Wait(ctx):
+		case !wire.IsTransient(err) || !retry.Wait(ctx):
 			return nil, rpctypes.Error(err)
 		}
 	}

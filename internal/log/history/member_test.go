@@ -78,7 +78,7 @@ func (s *server) Txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, 
 
 func (s *server) member() Member {
 	kv := bridge.KVClient(s)
-	return Of(kv, bridge.WatchClient(s), func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) { return kv.Range(ctx, req) })
+	return NewMember(kv, bridge.WatchClient(s), func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) { return kv.Range(ctx, req) })
 }
 
 func eventsAt(revs ...int64) *pb.WatchResponse {
@@ -179,7 +179,7 @@ func TestManifests(t *testing.T) {
 		_, err := kv.Txn(ctx, txn)
 		require.NoError(t, err)
 	}
-	m := Of(kv, nil, nil)
+	m := NewMember(kv, nil, nil)
 	revs, err := m.Manifests(ctx, 2, 5)
 	require.NoError(t, err)
 	var got [][2]int64

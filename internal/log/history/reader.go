@@ -13,7 +13,7 @@ import (
 // reader reads one member's events for some keys, with stamps in [from, to]. It
 // has read up to member revision pos and must reach target.
 type reader struct {
-	*past
+	*memberHistory
 	parser      *mergedlog.Parser
 	keys        keyspace.Set
 	from, to    int64
@@ -22,8 +22,8 @@ type reader struct {
 	events      []*mergedlog.Event // in the member's order until page sorts them
 }
 
-func newReader(p *past, pos, target int64, keys keyspace.Set) *reader {
-	return &reader{past: p, parser: mergedlog.NewParser(p.id), keys: keys, pos: pos, target: target}
+func newReader(p *memberHistory, pos, target int64, keys keyspace.Set) *reader {
+	return &reader{memberHistory: p, parser: mergedlog.NewParser(p.id), keys: keys, pos: pos, target: target}
 }
 
 // read reads about the given number of bytes of events, or up to the target. It
@@ -47,7 +47,7 @@ func (t *reader) read(ctx context.Context, bytes int64) error {
 			switch {
 			case e.Rev < t.from || e.Rev > t.to || !t.keys.Contains(e.Kv.Key):
 				continue
-			case e.Bare():
+			case e.MissingPrevKV():
 				return false, &MemberCompactedError{Rev: rev}
 			}
 			kept = append(kept, e)
@@ -66,7 +66,7 @@ func (t *reader) rebase(ctx context.Context, err error, r int64) (bool, error) {
 	if !errors.As(err, &c) {
 		return false, err
 	}
-	ok, err := t.past.rebase(ctx, c.Rev, r)
+	ok, err := t.memberHistory.rebase(ctx, c.Rev, r)
 	if ok {
 		t.pos = c.Rev
 	}
@@ -90,7 +90,7 @@ func (t *reader) page(ctx context.Context) error {
 
 // take moves the events of stamp, which must be the lowest buffered one, to
 // evs.
-func (t *reader) pass(stamp int64, evs []*mergedlog.Event) []*mergedlog.Event {
+func (t *reader) take(stamp int64, evs []*mergedlog.Event) []*mergedlog.Event {
 	t.from = stamp + 1
 	n := 0
 	for n < len(t.events) && t.events[n].Rev == stamp {

@@ -36,7 +36,7 @@ func (h *History) Replay(ctx context.Context, keys keyspace.Set, from, to int64,
 		}
 		evs = evs[:0]
 		for _, t := range m {
-			evs = t.pass(stamp, evs)
+			evs = t.take(stamp, evs)
 		}
 		if n := len(evs); n > 0 && (evs[0].Member != evs[n-1].Member || evs[0].MemberRev != evs[n-1].MemberRev) {
 			mergedlog.JoinParts(evs)
@@ -63,7 +63,7 @@ type merge []*reader
 func (h *History) merge(ctx context.Context, keys keyspace.Set, from, to int64) (merge, error) {
 	var m merge
 	for _, id := range h.membersOf(keys) {
-		t := newReader(h.pasts[id], 0, 0, keys)
+		t := newReader(h.members[id], 0, 0, keys)
 		t.from, t.to = from, to
 		m = append(m, t)
 	}

@@ -16,7 +16,7 @@ const (
 	// changes, Replay is faster.
 	maxKeySteps = 512
 	// maxKeyBytes limits the buffered events of one key.
-	keyBytes = 1 << 20
+	maxKeyBytes = 1 << 20
 )
 
 // ReplayKey is like Replay for one key, but uses point reads of only that key's
@@ -32,7 +32,7 @@ func (h *History) ReplayKey(ctx context.Context, key []byte, from, to int64, fn 
 	}
 	var evs []*mergedlog.Event
 	for _, id := range h.cfg.MembersOf(key, nil) {
-		w := &walk{past: h.pasts[id], key: key, slot: h.cfg.SlotOf(key), from: from, to: to}
+		w := &walk{memberHistory: h.members[id], key: key, slot: h.cfg.SlotOf(key), from: from, to: to}
 		if ok, err := w.run(ctx); err != nil || !ok {
 			return ok, err
 		}
@@ -62,7 +62,7 @@ func (h *History) ReplayKey(ctx context.Context, key []byte, from, to int64, fn 
 // fence or the member's lock in the same revision, so the last change of those
 // is the latest possible delete.
 type walk struct {
-	*past
+	*memberHistory
 	key      []byte
 	slot     int
 	from, to int64
@@ -79,7 +79,7 @@ func (w *walk) run(ctx context.Context) (ok bool, err error) {
 	if err := w.check(max(w.from-1, firstClock)); err != nil {
 		return false, err
 	}
-	if _, w.rev, err = w.live(max(w.to, w.h.log.Began(w.id))); err != nil {
+	if _, w.rev, err = w.logBounds(max(w.to, w.h.log.Began(w.id))); err != nil {
 		return false, err
 	}
 	for range maxKeySteps {
@@ -93,7 +93,7 @@ func (w *walk) run(ctx context.Context) (ok bool, err error) {
 			return false, nil
 		case err != nil:
 			return false, err
-		case w.bytes > keyBytes:
+		case w.bytes > maxKeyBytes:
 			return false, nil
 		case done:
 			slices.SortStableFunc(w.events, func(a, b *mergedlog.Event) int { return cmp.Compare(a.MemberRev, b.MemberRev) })

@@ -27,8 +27,8 @@ type sample struct {
 func (s *samples) add(rev int64, clock format.ClockRecord) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i, there := s.at(rev)
-	if there {
+	i, exists := s.at(rev)
+	if exists {
 		s.all[i].clock.Closed = max(s.all[i].clock.Closed, clock.Closed)
 		return
 	}
@@ -48,7 +48,7 @@ func (s *samples) add(rev int64, clock format.ClockRecord) {
 func (s *samples) noteNamed(rev, stamp int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if i, there := s.at(rev); there {
+	if i, exists := s.at(rev); exists {
 		s.all[i].named = max(s.all[i].named, stamp)
 	}
 }
@@ -57,8 +57,8 @@ func (s *samples) noteNamed(rev, stamp int64) {
 func (s *samples) namesAbove(rev, r int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i, there := s.at(rev)
-	return there && s.all[i].named > r
+	i, exists := s.at(rev)
+	return exists && s.all[i].named > r
 }
 
 // at returns the index of the first sample at or after rev, and whether it is
@@ -89,7 +89,7 @@ func (s *samples) lo(from, to, r int64) (int64, int64) {
 
 // hi narrows [from, to] in the search for a revision after which no stamp <= r
 // committed. to must be such a revision.
-func (s *samples) closes(from, to, r int64) (int64, int64) {
+func (s *samples) hi(from, to, r int64) (int64, int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	i, _ := s.at(from)

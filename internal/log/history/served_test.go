@@ -64,7 +64,7 @@ func (m *member) changesOf(rev int64, evs []*mvccpb.Event) map[int]int64 {
 		case format.KindSlot:
 			changed[format.SlotOf(ev.Kv.Key)] = rev
 		case format.KindFence, format.KindLock:
-			changed[mergedlog.Whole] = rev
+			changed[mergedlog.WholeMember] = rev
 		}
 	}
 	return changed
@@ -102,7 +102,7 @@ func (m *member) State(ctx context.Context, rev int64, key []byte, slot int) (Ke
 	}
 	at := m.shown[rev]
 	clock := at.slots[slot]
-	return KeyState{Kv: at.keys[string(key)], Slot: clock, Fence: at.fence, Clock: m.clocks[rev].Highest, Locked: at.whole || clock == math.MaxInt64, Changed: max(at.changed[slot], at.changed[mergedlog.Whole])}, nil
+	return KeyState{Kv: at.keys[string(key)], Slot: clock, Fence: at.fence, Clock: m.clocks[rev].Highest, Locked: at.whole || clock == math.MaxInt64, Changed: max(at.changed[slot], at.changed[mergedlog.WholeMember])}, nil
 }
 
 // Manifests implements Member.

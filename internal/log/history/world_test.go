@@ -280,7 +280,7 @@ func (c *change) operation(stamp int64, slot int) {
 	case c.fence >= stamp:
 		c.mark(stamp, format.MarkFenced)
 		return
-	case c.locked[mergedlog.Whole] != nil, c.slots[name] >= stamp, stampOf(c.keys[a]) >= stamp, stampOf(c.keys[b]) >= stamp:
+	case c.locked[mergedlog.WholeMember] != nil, c.slots[name] >= stamp, stampOf(c.keys[a]) >= stamp, stampOf(c.keys[b]) >= stamp:
 		c.mark(stamp, format.MarkPinned)
 		return
 	}
@@ -415,7 +415,7 @@ func (c *change) commit() {
 	m := c.member
 	m.fence = c.fenceAt
 	m.revs, m.clocks, m.states = append(m.revs, c.evs), append(m.clocks, clock), append(m.states, state)
-	m.shown = append(m.shown, shown{m.changesOf(c.rev, c.evs), m.fence, maps.Clone(m.slots), m.locked[mergedlog.Whole] != nil, maps.Clone(m.keys)})
+	m.shown = append(m.shown, shown{m.changesOf(c.rev, c.evs), m.fence, maps.Clone(m.slots), m.locked[mergedlog.WholeMember] != nil, maps.Clone(m.keys)})
 	m.w.landed = append(m.w.landed, c.landed...)
 }
 

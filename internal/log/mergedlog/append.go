@@ -74,7 +74,7 @@ func (l *Log) integrateLocked(m *member) error {
 // events.
 func (l *Log) noteMarksLocked(m *member) error {
 	p := &m.parser
-	l.cfg.Doubts.marked(m.id, m.log, p.rev, p.marks)
+	l.cfg.InDoubt.recordMarks(m.id, m.generation, p.rev, p.marks)
 	evs := p.evs
 	for _, mk := range p.marks {
 		n := 0
@@ -113,7 +113,7 @@ func (l *Log) noteClockLocked(m *member, stamp int64) {
 	m.Clock = max(m.Clock, stamp)
 	if stamp > l.highest.Load() {
 		l.highest.Store(stamp)
-		l.shown.wake(stamp)
+		l.highestWaiters.wake(stamp)
 	}
 }
 
@@ -142,7 +142,7 @@ func (l *Log) noteReachedLocked(m *member) {
 		}
 	}
 	m.raises = remaining
-	l.cfg.Doubts.stands(m.id, m.log, m.MemberState)
+	l.cfg.InDoubt.advance(m.id, m.generation, m.MemberState)
 	m.waiters.wake(m.Rev)
 }
 
@@ -163,20 +163,20 @@ func (l *Log) advanceLocked() {
 // advanceAllLocked advances W.
 func (l *Log) advanceAllLocked() {
 	was := l.closed.Load()
-	if l.window.bytes > l.memory.max/manyShare {
-		l.memory.waited = l.highest.Load()
+	if l.window.bytes > l.memory.max/backlogDivisor {
+		l.memory.backlogEnd = l.highest.Load()
 	}
 	w, forgotten := was, false
 	partial := l.partials.lowest()
 	fenced := min(l.minFence, partial-1)
 	for {
-		stamp, gone := l.window.lowest(), l.window.gone.lowest()
+		stamp, gone := l.window.lowest(), l.window.evicted.lowest()
 		if next := min(stamp, gone); next >= partial || next > max(w, fenced)+1 {
 			break
 		}
 		if gone <= stamp {
-			w = max(w, l.window.gone[0].to)
-			l.window.gone = l.window.gone[1:]
+			w = max(w, l.window.evicted[0].to)
+			l.window.evicted = l.window.evicted[1:]
 			l.memory.forget(w + 1)
 			forgotten = true
 			continue
@@ -203,7 +203,7 @@ func (l *Log) failLocked(err error) {
 	}
 	l.err = err
 	l.waiters.wake(forever)
-	l.shown.wake(forever)
+	l.highestWaiters.wake(forever)
 	for _, m := range l.members {
 		m.waiters.wake(forever)
 		m.closing.waiters.wake(forever)

@@ -49,7 +49,7 @@ func (l *Log) noteLimitLocked(m *member, c Lock) {
 		case s.began == 0: // The lock may be older than everything seen.
 			at = 0
 		case m.locks.occupied(): // A transaction decided under the occupation may also be older.
-			at = max(s.limits[Whole].at, l.closed.Load())
+			at = max(s.limits[WholeMember].at, l.closed.Load())
 		}
 		s.limits[c.Slot] = limit{c.ID, at}
 	}
@@ -129,7 +129,7 @@ func (l *Log) MissingOn(member int) int64 {
 }
 
 // anySlot stands for a range whose keys do not share a slot.
-const anySlot = Whole
+const anySlot = WholeMember
 
 // closedOnLocked returns a member's closed revision for one slot, or for all
 // keys if slot is anySlot.
@@ -147,7 +147,7 @@ func (s *closing) of(slot int) int64 {
 		return s.all
 	}
 	r := s.free
-	for _, slot := range []int{slot, Whole} {
+	for _, slot := range []int{slot, WholeMember} {
 		if lim, held := s.limits[slot]; held {
 			r = min(r, lim.at)
 		}

@@ -168,9 +168,9 @@ func (w *logModel) landPart(x *crossing, s *worldShare) {
 	t.parted = &worldPart{stamp: x.stamp, ops: map[string]int{}}
 	for _, o := range x.shares {
 		if o == s {
-			t.parted.Index = t.parted.Of() + o.at
+			t.parted.Index = t.parted.Total() + o.at
 		}
-		t.parted.Shares = append(t.parted.Shares, format.PartCount{Member: o.m.id + 1, Parts: o.rounds})
+		t.parted.Counts = append(t.parted.Counts, format.PartCount{Member: o.m.id + 1, Parts: o.rounds})
 	}
 	s.at++
 	firsts := s.slots
@@ -271,11 +271,11 @@ func (t *worldTxn) lockMember(h *format.Holder) {
 	t.m.holder = h
 	if h == nil {
 		t.record([]byte(format.KeyLock), nil)
-		delete(t.rev.locks, Whole)
+		delete(t.rev.locks, WholeMember)
 		return
 	}
 	t.record([]byte(format.KeyLock), h.Value())
-	t.rev.locks[Whole] = *h
+	t.rev.locks[WholeMember] = *h
 }
 
 // orders gives the events of a part the places of their operations.
@@ -344,7 +344,7 @@ func (m *model) notePart(p *worldPart) {
 		return
 	}
 	if m.parts[p.stamp] == nil {
-		m.parts[p.stamp] = make([]bool, p.Of())
+		m.parts[p.stamp] = make([]bool, p.Total())
 	}
 	m.parts[p.stamp][p.Index] = true
 }

@@ -19,7 +19,7 @@ import (
 type sender struct {
 	t      *rapid.T
 	w      *logModel
-	doubts *Doubts
+	doubts *InDoubtWrites
 	log    *Log
 	open   []bool
 	at     []int64 // member revision that the log has come to
@@ -38,7 +38,7 @@ type sentStamp struct {
 func newSender(t *rapid.T) *sender {
 	n := rapid.IntRange(1, 3).Draw(t, "members")
 	s := &sender{
-		t: t, w: newLogModel(t, n), doubts: NewDoubts(n, worldSlot),
+		t: t, w: newLogModel(t, n), doubts: NewInDoubtWrites(n, worldSlot),
 		compacted: make([]int64, n), everGone: make([]bool, n),
 	}
 	s.w.onSend = func(member int, f flight, txn *pb.TxnRequest) {
@@ -54,7 +54,7 @@ func newSender(t *rapid.T) *sender {
 
 // reopen begins with a new log. Its streams begin one after the other.
 func (s *sender) reopen() {
-	s.log = New(Config{Members: len(s.w.members), SlotOf: worldSlot, Doubts: s.doubts})
+	s.log = New(Config{Members: len(s.w.members), SlotOf: worldSlot, InDoubt: s.doubts})
 	s.open, s.at = make([]bool, len(s.w.members)), make([]int64, len(s.w.members))
 	s.openNext()
 }
@@ -91,10 +91,10 @@ func (s *sender) recall(i, n int) {
 	if at < s.compacted[i] {
 		at, s.everGone[i] = s.compacted[i], true
 	}
-	s.doubts.At(i, at, s.heldAt(i, at, u.Keys))
+	s.doubts.ObserveState(i, at, s.heldAt(i, at, u.Keys))
 	for more := true; more && n > 0 && at < s.w.members[i].state.Rev; n-- {
 		at++
-		more = s.doubts.Show(i, s.w.members[i].deliverable(at))
+		more = s.doubts.ObserveRevision(i, s.w.members[i].deliverable(at))
 	}
 }
 
@@ -125,9 +125,9 @@ func (s *sender) truth(d sentStamp, rev int64) Outcome {
 	for _, r := range m.history[:min(rev, m.state.Rev)] {
 		for _, mk := range r.marks {
 			if mk.stamp == d.stamp && r.before.Epoch == d.epoch {
-				o := Outcome{Kind: Refused, Reason: mk.kind, Rev: r.after.Rev}
+				o := Outcome{Kind: Rejected, Reason: mk.kind, Rev: r.after.Rev}
 				if mk.kind.Committed() {
-					o.Kind = Landed
+					o.Kind = Committed
 				}
 				return o
 			}
@@ -154,7 +154,7 @@ func (s *sender) check() {
 		s.checkClaim(*d)
 		rev := 1 + int64(s.w.draw(int(s.w.members[d.member].state.Rev)+1))
 		if out, err := s.doubts.Seen(ctx, d.member, d.epoch, d.stamp, rev); err == nil && out.Kind == 0 {
-			require.NotEqual(s.t, Landed, s.truth(*d, rev).Kind, "stamp %d of member %d was not seen, up to %d", d.stamp, d.member, rev)
+			require.NotEqual(s.t, Committed, s.truth(*d, rev).Kind, "stamp %d of member %d was not seen, up to %d", d.stamp, d.member, rev)
 		}
 	}
 }
@@ -164,12 +164,12 @@ func (s *sender) checkClaim(d sentStamp) {
 		return
 	}
 	truth := s.truth(d, forever)
-	require.Equal(s.t, truth.Kind == Landed, d.claim.Kind == Landed, "stamp %d of epoch %d on member %d: %v, in truth %v", d.stamp, d.epoch, d.member, d.claim, truth)
+	require.Equal(s.t, truth.Kind == Committed, d.claim.Kind == Committed, "stamp %d of epoch %d on member %d: %v, in truth %v", d.stamp, d.epoch, d.member, d.claim, truth)
 	if by := s.truth(d, d.claim.Rev); !s.everGone[d.member] && by.Kind != 0 { // a late refusal may follow
 		require.Equal(s.t, by.Kind, d.claim.Kind, "stamp %d of member %d", d.stamp, d.member)
-		require.True(s.t, by.Kind == Landed || by.Reason == d.claim.Reason, "stamp %d of member %d", d.stamp, d.member)
+		require.True(s.t, by.Kind == Committed || by.Reason == d.claim.Reason, "stamp %d of member %d", d.stamp, d.member)
 	}
-	if truth.Kind == Landed && truth.Rev != d.claim.Rev { // a slot that was given back shows it again, or it is another part's
+	if truth.Kind == Committed && truth.Rev != d.claim.Rev { // a slot that was given back shows it again, or it is another part's
 		for _, e := range s.w.members[d.member].history[d.claim.Rev-1].evs {
 			require.Equal(s.t, d.stamp, e.stamp, "stamp %d of member %d landed at %d, not at %d", d.stamp, d.member, truth.Rev, d.claim.Rev)
 		}

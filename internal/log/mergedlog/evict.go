@@ -80,18 +80,18 @@ func (rs runs) stamps() (n int) {
 
 // evictDivisor makes each eviction free an extra fraction of the limit, because
 // an eviction scans all waiting events.
-const letGoShare = 8
+const evictDivisor = 8
 
 // evict drops the events of the lowest stamps if the window exceeds maxBytes,
 // and reports whether it did.
-func (w *window) letGo(maxBytes int64) bool {
+func (w *window) evict(maxBytes int64) bool {
 	if w.bytes <= maxBytes {
 		return false
 	}
-	for w.bytes > maxBytes-maxBytes/letGoShare {
+	for w.bytes > maxBytes-maxBytes/evictDivisor {
 		stamp := w.heap[0].stamp
 		w.pop()
-		w.gone.add(stamp)
+		w.evicted.add(stamp)
 	}
 	return true
 }
@@ -103,10 +103,10 @@ func (l *Log) boundLocked() {
 	if l.memory.bytes > l.memory.max {
 		l.evictLocked(false)
 	}
-	if !l.window.letGo((mostTimes - 1) * l.memory.max) {
+	if !l.window.evict((hardLimitFactor - 1) * l.memory.max) {
 		return
 	}
 	for _, m := range l.members {
-		m.tail.letGo(l.window.gone)
+		m.tail.evict(l.window.evicted)
 	}
 }

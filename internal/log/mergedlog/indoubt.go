@@ -16,9 +16,9 @@ type OutcomeKind uint8
 
 // The kinds of outcomes.
 const (
-	Landed  OutcomeKind = iota + 1 // took effect exactly once
-	Refused                        // reached the member and changed nothing
-	Dead                           // took no effect and never will
+	Committed OutcomeKind = iota + 1 // took effect exactly once
+	Rejected                         // reached the member and changed nothing
+	Dead                             // took no effect and never will
 )
 
 // Outcome is the outcome of a write that was sent.
@@ -49,33 +49,33 @@ type Sent struct {
 // opened after compaction overtook its predecessor has missed some (see
 // Unseen). Such a write stays in doubt until ObserveState and ObserveRevision
 // have supplied them.
-type Doubts struct {
+type InDoubtWrites struct {
 	slotOf  func(key []byte) int
-	members []*observed
+	members []*memberView
 
 	mu sync.Mutex // guards the members' fields, except known
 }
 
 // memberView is what the process has seen of one member.
-type observed struct {
+type memberView struct {
 	// known is a revision that the member has reached. Any write sent from now
 	// on commits above it.
 	known atomic.Int64
 
-	log     int         // generation of the newest log; older logs are ignored
-	now     MemberState // position of that log's stream
-	from    int64       // that stream has delivered (from, now.Rev]
-	sent    map[doubt]*question
-	changed *notify.Notifier // fires when any field changes
+	generation int         // generation of the newest log; older logs are ignored
+	now        MemberState // position of that log's stream
+	from       int64       // that stream has delivered (from, now.Rev]
+	sent       map[writeID]*inDoubtWrite
+	changed    *notify.Notifier // fires when any field changes
 }
 
 // writeID identifies a write. The stamp alone is not enough: after the
 // coordinator loses its data, a stamp that never committed can be allocated
 // again.
-type doubt struct{ epoch, stamp int64 }
+type writeID struct{ epoch, stamp int64 }
 
 // inDoubtWrite is the state of one tracked write.
-type question struct {
+type inDoubtWrite struct {
 	Outcome // Kind is 0 while the outcome is unknown
 	txn     *pb.TxnRequest
 	after   int64 // an unnoticed commit must be above this member revision
@@ -85,16 +85,16 @@ type question struct {
 }
 
 // NewInDoubtWrites returns an empty set. Its arguments are as in Config.
-func NewDoubts(members int, slotOf func(key []byte) int) *Doubts {
-	d := &Doubts{slotOf: slotOf, members: make([]*observed, members)}
+func NewInDoubtWrites(members int, slotOf func(key []byte) int) *InDoubtWrites {
+	d := &InDoubtWrites{slotOf: slotOf, members: make([]*memberView, members)}
 	for i := range d.members {
-		d.members[i] = &observed{sent: map[doubt]*question{}, changed: notify.NewNotifier()}
+		d.members[i] = &memberView{sent: map[writeID]*inDoubtWrite{}, changed: notify.NewNotifier()}
 	}
 	return d
 }
 
 // Reached records that a response has shown the member at revision rev.
-func (d *Doubts) Reached(member int, rev int64) {
+func (d *InDoubtWrites) Reached(member int, rev int64) {
 	known := &d.members[member].known
 	for {
 		old := known.Load()
@@ -105,25 +105,25 @@ func (d *Doubts) Reached(member int, rev int64) {
 }
 
 // Track starts tracking writes. Call it before sending them to the member.
-func (d *Doubts) Track(member int, epoch int64, sent ...Sent) {
+func (d *InDoubtWrites) Track(member int, epoch int64, sent ...Sent) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	o := d.members[member]
 	after := o.known.Load()
-	qs := make([]question, len(sent))
+	qs := make([]inDoubtWrite, len(sent))
 	for i, s := range sent {
-		qs[i] = question{txn: s.Txn, after: after, sharesClock: s.SharesClock}
-		o.sent[doubt{epoch, s.Stamp}] = &qs[i]
+		qs[i] = inDoubtWrite{txn: s.Txn, after: after, sharesClock: s.SharesClock}
+		o.sent[writeID{epoch, s.Stamp}] = &qs[i]
 	}
 }
 
 // Untrack stops tracking writes.
-func (d *Doubts) Untrack(member int, epoch int64, stamps ...int64) {
+func (d *InDoubtWrites) Untrack(member int, epoch int64, stamps ...int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	o := d.members[member]
 	for _, s := range stamps {
-		delete(o.sent, doubt{epoch, s})
+		delete(o.sent, writeID{epoch, s})
 	}
 	o.wake()
 }
@@ -132,19 +132,19 @@ func (d *Doubts) Untrack(member int, epoch int64, stamps ...int64) {
 // mark appears on the member in its epoch, or a newer epoch or a fence at or
 // above its stamp appears first, and the write is dead. Outcome fails with the
 // context's error, ErrUntracked or ErrForgotten.
-func (d *Doubts) Outcome(ctx context.Context, member int, epoch, stamp int64) (Outcome, error) {
-	return d.wait(ctx, member, doubt{epoch, stamp}, forever)
+func (d *InDoubtWrites) Outcome(ctx context.Context, member int, epoch, stamp int64) (Outcome, error) {
+	return d.wait(ctx, member, writeID{epoch, stamp}, forever)
 }
 
 // Seen is like Outcome, but also returns once everything up to member revision
 // rev has been checked. Kind is 0 if the write has no outcome by then.
-func (d *Doubts) Seen(ctx context.Context, member int, epoch, stamp, rev int64) (Outcome, error) {
-	return d.wait(ctx, member, doubt{epoch, stamp}, rev)
+func (d *InDoubtWrites) Seen(ctx context.Context, member int, epoch, stamp, rev int64) (Outcome, error) {
+	return d.wait(ctx, member, writeID{epoch, stamp}, rev)
 }
 
-func (d *Doubts) wait(ctx context.Context, member int, of doubt, rev int64) (Outcome, error) {
+func (d *InDoubtWrites) wait(ctx context.Context, member int, of writeID, rev int64) (Outcome, error) {
 	for {
-		out, changed, err := d.look(d.members[member], of, rev)
+		out, changed, err := d.check(d.members[member], of, rev)
 		if changed == nil {
 			return out, err
 		}
@@ -158,7 +158,7 @@ func (d *Doubts) wait(ctx context.Context, member int, of doubt, rev int64) (Out
 
 // check returns the result if it is certain, and otherwise a channel to wait
 // on.
-func (d *Doubts) look(o *observed, of doubt, rev int64) (Outcome, <-chan struct{}, error) {
+func (d *InDoubtWrites) check(o *memberView, of writeID, rev int64) (Outcome, <-chan struct{}, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	q, ok := o.sent[of]
@@ -179,16 +179,16 @@ func (d *Doubts) look(o *observed, of doubt, rev int64) (Outcome, <-chan struct{
 
 // covers reports whether every revision from before the write was sent up to
 // the stream's position has been checked.
-func (o *observed) covers(q *question) bool { return !q.lost && q.after >= o.from }
+func (o *memberView) covers(q *inDoubtWrite) bool { return !q.lost && q.after >= o.from }
 
 // dead reports whether a write that has no mark so far can never commit.
-func (o *observed) dead(of doubt) bool { return o.now.Epoch > of.epoch || o.now.Fence >= of.stamp }
+func (o *memberView) dead(of writeID) bool { return o.now.Epoch > of.epoch || o.now.Fence >= of.stamp }
 
-func (o *observed) wake() { o.changed.Notify() }
+func (o *memberView) wake() { o.changed.Notify() }
 
 // open registers a new log whose stream starts after s, and returns the log's
 // generation.
-func (d *Doubts) open(member int, s MemberState) (log int) {
+func (d *InDoubtWrites) open(member int, s MemberState) (log int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	o := d.members[member]
@@ -201,18 +201,18 @@ func (d *Doubts) open(member int, s MemberState) (log int) {
 		}
 		q.after = max(q.after, o.now.Rev)
 	}
-	o.log, o.from, o.now = o.log+1, s.Rev, s
+	o.generation, o.from, o.now = o.generation+1, s.Rev, s
 	d.Reached(member, s.Rev)
 	o.wake()
-	return o.log
+	return o.generation
 }
 
 // advance records the new position of a member's stream.
-func (d *Doubts) stands(member, log int, s MemberState) {
+func (d *InDoubtWrites) advance(member, log int, s MemberState) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	o := d.members[member]
-	if log != o.log {
+	if log != o.generation {
 		return
 	}
 	o.now = s
@@ -222,24 +222,24 @@ func (d *Doubts) stands(member, log int, s MemberState) {
 
 // recordMarks records the marks of the stream's next revision. They belong to
 // the epoch in which that revision began.
-func (d *Doubts) marked(member, log int, rev int64, marks []mark) {
+func (d *InDoubtWrites) recordMarks(member, log int, rev int64, marks []mark) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	o := d.members[member]
-	if log != o.log || len(o.sent) == 0 {
+	if log != o.generation || len(o.sent) == 0 {
 		return
 	}
 	for _, mk := range marks {
-		if q, ok := o.sent[doubt{o.now.Epoch, mk.stamp}]; ok && q.Kind == 0 {
-			q.settle(mk, rev)
+		if q, ok := o.sent[writeID{o.now.Epoch, mk.stamp}]; ok && q.Kind == 0 {
+			q.resolve(mk, rev)
 		}
 	}
 }
 
 // resolve sets the outcome from a mark at member revision rev.
-func (q *question) settle(mk mark, rev int64) {
-	q.Outcome = Outcome{Kind: Refused, Reason: mk.kind, Rev: rev}
+func (q *inDoubtWrite) resolve(mk mark, rev int64) {
+	q.Outcome = Outcome{Kind: Rejected, Reason: mk.kind, Rev: rev}
 	if mk.kind.Committed() {
-		q.Kind = Landed
+		q.Kind = Committed
 	}
 }

@@ -50,7 +50,7 @@ func TestDeletesOfARevisionAreParsedInLinearTime(t *testing.T) {
 			p := &parser{}
 			require.NoError(t, p.parse(&r))
 			require.Len(t, p.evs, tt.puts+n)
-			require.LessOrEqual(t, p.looked, tt.each*(tt.puts+n), "%s of %d keys", tt.name, n)
+			require.LessOrEqual(t, p.steps, tt.each*(tt.puts+n), "%s of %d keys", tt.name, n)
 		}
 	}
 }

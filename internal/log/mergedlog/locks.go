@@ -8,7 +8,7 @@ import (
 )
 
 // WholeMember is the Slot of a lock on an entire member.
-const Whole = -1
+const WholeMember = -1
 
 // Lock reports that a cross-member transaction holds a slot or a whole member,
 // or that the lock was released.
@@ -23,7 +23,7 @@ type Lock struct {
 type locks map[int]format.Holder
 
 func (ls locks) whole() bool {
-	_, held := ls[Whole]
+	_, held := ls[WholeMember]
 	return held
 }
 
@@ -31,12 +31,12 @@ func (ls locks) whole() bool {
 // for all its transactions. Such a lock lasts until another process requests
 // the clock, so callers must not wait for it as they do for other locks.
 func (ls locks) occupied() bool {
-	h, held := ls[Whole]
+	h, held := ls[WholeMember]
 	return held && h.Occupies()
 }
 
 // txnCount returns the number of locks held by single transactions.
-func (ls locks) passing() int {
+func (ls locks) txnCount() int {
 	if ls.occupied() {
 		return len(ls) - 1
 	}
@@ -55,16 +55,16 @@ func (l *Log) noteLocksLocked(m *member, changes []Lock) {
 	released := false
 	for _, c := range changes {
 		l.noteLimitLocked(m, c)
-		n, passing := len(m.locks), m.locks.passing()
+		n, txnCount := len(m.locks), m.locks.txnCount()
 		if c.Held {
 			m.locks[c.Slot] = c.Holder
 		} else {
 			delete(m.locks, c.Slot)
 		}
 		released = released || len(m.locks) < n
-		now := m.locks.passing()
-		l.locked.Add(int64(now - passing))
-		l.occupied.Add(int64(len(m.locks) - now - n + passing))
+		now := m.locks.txnCount()
+		l.locked.Add(int64(now - txnCount))
+		l.occupied.Add(int64(len(m.locks) - now - n + txnCount))
 	}
 	if released {
 		l.unlocked.Notify()
@@ -101,12 +101,12 @@ func (l *Log) WaitUnlocked(ctx context.Context, member int, rev int64, slots ...
 
 // WaitAllUnlocked is like WaitUnlocked for all slots of the member.
 func (l *Log) WaitAllUnlocked(ctx context.Context, member int, rev int64) error {
-	return l.waitWhile(ctx, member, rev, func(ls locks) bool { return ls.passing() > 0 })
+	return l.waitWhile(ctx, member, rev, func(ls locks) bool { return ls.txnCount() > 0 })
 }
 
 // WaitUnoccupied is like WaitUnlocked, but waits until no process occupies the
 // member (see Occupied).
-func (l *Log) WaitLeft(ctx context.Context, member int, rev int64) error {
+func (l *Log) WaitUnoccupied(ctx context.Context, member int, rev int64) error {
 	return l.waitWhile(ctx, member, rev, locks.occupied)
 }
 

@@ -55,8 +55,8 @@ type MemberRevision struct {
 	// Scoped means that Events has user events only for the keys in Covered.
 	// They follow the records, in any order. The log learns of the other writes
 	// from the manifests.
-	Scoped bool
-	Whole  keyspace.Set
+	Scoped  bool
+	Covered keyspace.Set
 }
 
 // MemberState is the position of a member's stream and the member's records at
@@ -122,7 +122,7 @@ type Config struct {
 
 	// InDoubt receives the marks and fences that the streams deliver.
 	// Successive logs share it. By default the log creates its own.
-	Doubts *Doubts
+	InDoubt *InDoubtWrites
 
 	// OnRecord, if set, receives puts of the `compacted` record, and puts and
 	// deletes of lease records, in the order of each member's stream. A deleted
@@ -155,20 +155,20 @@ type Log struct {
 
 	occupied atomic.Int64 // see locks.occupied
 
-	mu       sync.RWMutex
-	members  []*member
-	started  bool
-	start    int64  // argument of Start
-	minFence int64  // lowest fence of all members
-	window   window // stamps above W
-	partials partials
-	memory   memory // released events
-	waiters  waiters
-	shown    waiters
-	advanced *notify.Notifier // fires when W moves
-	moved    *notify.Notifier // fires when a member's closed revision moves
-	unlocked *notify.Notifier // fires when a lock is released
-	err      error            // terminal error
+	mu             sync.RWMutex
+	members        []*member
+	started        bool
+	start          int64  // argument of Start
+	minFence       int64  // lowest fence of all members
+	window         window // stamps above W
+	partials       partials
+	memory         memory // released events
+	waiters        waiters
+	highestWaiters waiters
+	advanced       *notify.Notifier // fires when W moves
+	moved          *notify.Notifier // fires when a member's closed revision moves
+	unlocked       *notify.Notifier // fires when a lock is released
+	err            error            // terminal error
 }
 
 // member is the log's state for one member. Log.mu guards the fields from
@@ -179,7 +179,7 @@ type member struct {
 	parser parser
 
 	MemberState
-	log int // result of InDoubtWrites.open
+	generation int // result of InDoubtWrites.open
 	// ordered is the highest fence that a transaction set at its own stamp to
 	// order itself.
 	ordered int64
@@ -202,9 +202,9 @@ func newLog(cfg Config, bound int) *Log {
 	if cfg.MaxBytes <= 0 {
 		cfg.MaxBytes = defaultMaxBytes
 	}
-	cfg.MaxBytes = min(cfg.MaxBytes, math.MaxInt64/mostTimes)
-	if cfg.Doubts == nil {
-		cfg.Doubts = NewDoubts(cfg.Members, cfg.SlotOf)
+	cfg.MaxBytes = min(cfg.MaxBytes, math.MaxInt64/hardLimitFactor)
+	if cfg.InDoubt == nil {
+		cfg.InDoubt = NewInDoubtWrites(cfg.Members, cfg.SlotOf)
 	}
 	if cfg.OneSlot == nil {
 		cfg.OneSlot = func(key, end []byte) (int, bool) {
@@ -218,7 +218,7 @@ func newLog(cfg Config, bound int) *Log {
 		cfg.Numbers = append(cfg.Numbers, i+1)
 	}
 	l := &Log{cfg: cfg, advanced: notify.NewNotifier(), moved: notify.NewNotifier(), unlocked: notify.NewNotifier()}
-	l.memory.max, l.memory.most = cfg.MaxBytes, mostTimes*cfg.MaxBytes
+	l.memory.max, l.memory.hardMax = cfg.MaxBytes, hardLimitFactor*cfg.MaxBytes
 	for i := range cfg.Members {
 		l.members = append(l.members, &member{
 			id:     i,
@@ -245,7 +245,7 @@ func (l *Log) Open(member int, s MemberState, held ...Lock) {
 	l.noteClockLocked(m, s.Clock)
 	m.index.base = s.Clock
 	l.noteLocksLocked(m, held)
-	m.log = l.cfg.Doubts.open(member, m.MemberState)
+	m.generation = l.cfg.InDoubt.open(member, m.MemberState)
 	l.noteReachedLocked(m)
 }
 
@@ -341,7 +341,7 @@ func (l *Log) Gap() (missing, known int64, blocked bool) {
 	defer l.mu.RUnlock()
 	known = l.highest.Load()
 	w := l.closed.Load()
-	blocked = l.window.waits() > 0 || len(l.waiters) > 0
+	blocked = l.window.count() > 0 || len(l.waiters) > 0
 	if !l.started || l.partials.lowest() == w+1 {
 		return 0, known, blocked
 	}
@@ -360,7 +360,7 @@ type Stats struct {
 func (l *Log) Stats() Stats {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return Stats{Released: l.memory.events.len(), Bytes: l.memory.bytes, Pending: l.window.waits(), Waiting: l.window.bytes}
+	return Stats{Released: l.memory.events.len(), Bytes: l.memory.bytes, Pending: l.window.count(), Waiting: l.window.bytes}
 }
 
 // Fail ends the log: all waiters and later appends get err. Only the first

@@ -367,5 +367,5 @@ func TestDeleteBehindAPutOfTheSameRevision(t *testing.T) {
 	old := rev()
 	read, _, err := NewParser(0).Parse(&old)
 	require.NoError(t, err)
-	require.False(t, read[1].Bare(), "nothing is missing")
+	require.False(t, read[1].MissingPrevKV(), "nothing is missing")
 }

@@ -16,24 +16,24 @@ const perEvent = 320
 // than max. It is retained until the watchers have received it, as long as all
 // events, including those now above W, fit into hardMax.
 type memory struct {
-	max, most int64
-	bytes     int64
-	events    queue[*Event]
-	floor     int64 // every released event with a stamp >= floor is here
+	max, hardMax int64
+	bytes        int64
+	events       queue[*Event]
+	floor        int64 // every released event with a stamp >= floor is here
 
-	waited int64        // stamps up to here were part of a backlog
-	needed atomic.Int64 // lowest stamp that a watcher needs; 0 if none
-	over   atomic.Bool  // whether bytes exceeds max
+	backlogEnd int64        // stamps up to here were part of a backlog
+	needed     atomic.Int64 // lowest stamp that a watcher needs; 0 if none
+	over       atomic.Bool  // whether bytes exceeds max
 }
 
 const (
 	// hardLimitFactor times Config.MaxBytes limits the memory of all events.
 	// One share is for recent released events. The rest is for events above W
 	// and for a released backlog.
-	mostTimes = 3
+	hardLimitFactor = 3
 	// backlogDivisor sets the fraction of Config.MaxBytes above which the
 	// waiting events count as a backlog.
-	manyShare = 8
+	backlogDivisor = 8
 )
 
 func (e *Event) size() int64 {
@@ -65,7 +65,7 @@ func (m *memory) evict(waiting int64) bool {
 	was := m.floor
 	for m.bytes > m.max {
 		oldest := m.events.all()[0].Rev
-		if m.held(oldest) && m.bytes+waiting <= m.most {
+		if m.held(oldest) && m.bytes+waiting <= m.hardMax {
 			break
 		}
 		m.forget(oldest + 1)
@@ -78,7 +78,7 @@ func (m *memory) evict(waiting int64) bool {
 // it.
 func (m *memory) held(stamp int64) bool {
 	needed := m.needed.Load()
-	return needed > 0 && needed <= stamp && stamp <= m.waited
+	return needed > 0 && needed <= stamp && stamp <= m.backlogEnd
 }
 
 // Needs records that no reader of the log needs events below rev. The value

@@ -85,7 +85,7 @@ func TestNothingStaysForEver(t *testing.T) {
 	o.end(t)
 	for range 4 * most {
 		o.write(t, 1)
-		require.LessOrEqual(t, o.Stats().Bytes, int64(mostTimes*most*eventBytes))
+		require.LessOrEqual(t, o.Stats().Bytes, int64(hardLimitFactor*most*eventBytes))
 	}
 	require.Equal(t, most, o.Stats().Released)
 }
@@ -117,14 +117,14 @@ func TestWhatDoesNotFitIsLetGo(t *testing.T) {
 	for i := range 20 * most {
 		o.write(t, 1)
 		s := o.Stats()
-		require.LessOrEqual(t, s.Waiting, int64((mostTimes-1)*most*eventBytes))
+		require.LessOrEqual(t, s.Waiting, int64((hardLimitFactor-1)*most*eventBytes))
 		require.LessOrEqual(t, s.Bytes, int64(most*eventBytes))
 		require.Equal(t, i+2, s.Pending)
 		snaps, err := o.Snapshot(w, []int{0}, []byte("b"), nil)
 		require.NoError(t, err)
 		require.Len(t, snaps[0].Tail, 1)
 	}
-	require.Len(t, o.window.gone, 1, "runs of stamps, not stamps")
+	require.Len(t, o.window.evicted, 1, "runs of stamps, not stamps")
 	callers, _ := o.Waiting(1)
 	require.True(t, callers, "somebody may want what is not known any more")
 	_, err := o.Snapshot(w+1, []int{0}, []byte("b"), nil)
@@ -157,7 +157,7 @@ func TestAnOpeningIsBounded(t *testing.T) {
 	l.Open(0, begin)
 	for i := range int64(10 * most) {
 		require.NoError(t, l.Append(0, at(11+i, put("a", 11+i, 11+i, 6+i))))
-		require.LessOrEqual(t, l.Stats().Waiting, int64((mostTimes-1)*most*eventBytes))
+		require.LessOrEqual(t, l.Stats().Waiting, int64((hardLimitFactor-1)*most*eventBytes))
 	}
 	l.Open(1, begin)
 	const c = 6 + 5*most
@@ -231,17 +231,17 @@ func (o *outage) check(t *rapid.T, most, needed int64) {
 	for i, e := range evs {
 		require.Equal(t, o.Closed()-int64(len(evs)-1-i), e.Rev, "stamps are dense, and the last one is W")
 	}
-	if released := o.Closed() - 5; int64(s.Released) < min(most, released) && o.stamp-5 <= (mostTimes-1)*most {
+	if released := o.Closed() - 5; int64(s.Released) < min(most, released) && o.stamp-5 <= (hardLimitFactor-1)*most {
 		t.Fatalf("%d events in memory of %d, %d are to be kept", s.Released, released, most)
 	}
-	if s.Waiting > (mostTimes-1)*most*eventBytes {
+	if s.Waiting > (hardLimitFactor-1)*most*eventBytes {
 		t.Fatalf("%d bytes wait, and %d are to be kept", s.Waiting, most*eventBytes)
 	}
 	switch {
 	case int64(s.Released) <= most:
 	case needed == 0 || o.Floor() < needed:
 		t.Fatalf("%d events in memory, from %d on, and nothing is needed below %d", s.Released, o.Floor(), needed)
-	case s.Bytes+s.Waiting > mostTimes*most*eventBytes:
+	case s.Bytes+s.Waiting > hardLimitFactor*most*eventBytes:
 		t.Fatalf("%d bytes in memory, %d wait, and %d are to be kept", s.Bytes, s.Waiting, most*eventBytes)
 	}
 }

@@ -111,7 +111,7 @@ func (m *model) checkOutcomes() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	for _, d := range m.doubts {
-		got, err := m.log.cfg.Doubts.Outcome(ctx, d.member, d.epoch, d.stamp)
+		got, err := m.log.cfg.InDoubt.Outcome(ctx, d.member, d.epoch, d.stamp)
 		want, ok := m.outcome(d)
 		if !ok {
 			require.ErrorIs(m.t, err, context.Canceled, "stamp %d", d.stamp)
@@ -148,7 +148,7 @@ func (m *model) checkState() {
 				}
 			}
 			for _, mk := range r.marks {
-				if _, whole := r.locks[Whole]; mk.kind == format.MarkFenced && !whole && mk.stamp > ordered {
+				if _, whole := r.locks[WholeMember]; mk.kind == format.MarkFenced && !whole && mk.stamp > ordered {
 					fenced++
 				}
 			}
@@ -161,7 +161,7 @@ func (m *model) checkState() {
 	}
 	require.Equal(m.t, fenced, m.log.FencedMarks())
 	stats := m.log.Stats()
-	if bound := (mostTimes - 1) * m.log.memory.max; m.tight {
+	if bound := (hardLimitFactor - 1) * m.log.memory.max; m.tight {
 		require.LessOrEqual(m.t, stats.Waiting, bound)
 		require.LessOrEqual(m.t, stats.Bytes, m.log.memory.max)
 	} else if !m.scoped {

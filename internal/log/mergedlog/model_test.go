@@ -50,7 +50,7 @@ func newModel(t *rapid.T) *model {
 	}
 	m.w.onSend = func(member int, f flight, _ *pb.TxnRequest) {
 		if m.opened[member] >= 0 && m.w.draw(3) == 0 {
-			m.log.cfg.Doubts.Track(member, f.epoch, Sent{Stamp: f.stamp})
+			m.log.cfg.InDoubt.Track(member, f.epoch, Sent{Stamp: f.stamp})
 			m.doubts = append(m.doubts, modelDoubt{member, f})
 		}
 	}
@@ -232,9 +232,9 @@ func (m *model) outcome(d modelDoubt) (Outcome, bool) {
 	for _, r := range m.w.members[d.member].history[m.opened[d.member]:at.Rev] {
 		for _, mk := range r.marks {
 			if mk.stamp == d.stamp && r.before.Epoch == d.epoch {
-				o := Outcome{Kind: Refused, Reason: mk.kind, Rev: r.after.Rev}
+				o := Outcome{Kind: Rejected, Reason: mk.kind, Rev: r.after.Rev}
 				if mk.kind.Committed() {
-					o.Kind = Landed
+					o.Kind = Committed
 				}
 				return o, true
 			}

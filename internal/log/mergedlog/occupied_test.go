@@ -17,11 +17,11 @@ func TestOccupied(t *testing.T) {
 		l.Open(1, begin)
 		require.NoError(t, l.Start(5))
 		all, doubt := format.Holder{ID: format.NewTxnID()}, format.Holder{ID: format.NewTxnID(), Primary: 2}
-		require.NoError(t, l.Append(0, at(11, lockRec(Whole, all))))
+		require.NoError(t, l.Append(0, at(11, lockRec(WholeMember, all))))
 		require.Equal(t, []int{0, 1}, []int{l.Locked(), l.Occupied()})
 		require.NoError(t, l.WaitUnlocked(t.Context(), 0, 0, 0))
 		require.NoError(t, l.WaitAllUnlocked(t.Context(), 0, 0))
-		left := wait(func() error { return l.WaitLeft(t.Context(), 0, 0) })
+		left := wait(func() error { return l.WaitUnoccupied(t.Context(), 0, 0) })
 		over, _ := left.returned()
 		require.False(t, over)
 

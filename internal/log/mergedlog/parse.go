@@ -19,10 +19,10 @@ type mark struct {
 // parser converts one member revision at a time into marks and events. The next
 // parse overwrites everything but the events.
 type parser struct {
-	member   int
-	onRecord func(member int, rev int64, kv *mvccpb.KeyValue)
-	bare     bool // previous values may be missing
-	some     bool // events and the manifests of puts may be missing
+	member             int
+	onRecord           func(member int, rev int64, kv *mvccpb.KeyValue)
+	allowNoPrevKV      bool // previous values may be missing
+	allowMissingEvents bool // events and the manifests of puts may be missing
 
 	rev      int64
 	empty    bool
@@ -47,19 +47,19 @@ type parser struct {
 	indexed   int
 	// steps counts the names and events visited. A test checks that it is
 	// linear.
-	looked int
-	room   []unreadKey // preallocated for unread events
-	lent   bool        // unread events refer to the manifest's memory
+	steps          int
+	unreadBuf      []unreadKey // preallocated for unread events
+	sharesManifest bool        // unread events refer to the manifest's memory
 }
 
 // parse parses one revision. It reads the manifests first, because they assign
 // the events to stamps.
 func (p *parser) parse(r *MemberRevision) error {
-	if p.lent {
-		p.manifest.Leave()
+	if p.sharesManifest {
+		p.manifest.Detach()
 	}
 	*p = parser{
-		member: p.member, onRecord: p.onRecord, bare: p.bare, some: p.some,
+		member: p.member, onRecord: p.onRecord, allowNoPrevKV: p.allowNoPrevKV, allowMissingEvents: p.allowMissingEvents,
 		rev: r.Rev, empty: len(r.Events) == 0, manifest: p.manifest, marks: p.marks[:0], locks: p.locks[:0], parts: p.parts,
 	}
 	clear(p.parts)
@@ -76,7 +76,7 @@ func (p *parser) parse(r *MemberRevision) error {
 			return p.foreign(ev, err)
 		}
 	}
-	if !p.followed && !p.empty && !p.some {
+	if !p.followed && !p.empty && !p.allowMissingEvents {
 		return p.foreign(r.Events[0], fmt.Errorf("%w: the revision has none of the records that metaetcd always writes", format.ErrMalformed))
 	}
 	if err := p.readManifests(); err != nil {
@@ -84,7 +84,7 @@ func (p *parser) parse(r *MemberRevision) error {
 	}
 	parse := p.parseEvents
 	if r.Scoped {
-		parse = func(evs []*mvccpb.Event, users int) error { return p.parseScoped(evs, users, r.Whole) }
+		parse = func(evs []*mvccpb.Event, users int) error { return p.parseScoped(evs, users, r.Covered) }
 	}
 	if err := parse(r.Events, users); err != nil {
 		return err
@@ -105,7 +105,7 @@ func (p *parser) parseRecord(kind format.KeyKind, ev *mvccpb.Event) (err error) 
 		p.fenced = true
 		p.epoch, p.fence, err = format.ParsePair(ev.Kv.Value)
 	case format.KindLock:
-		return p.parseLock(Whole, ev)
+		return p.parseLock(WholeMember, ev)
 	case format.KindCompacted:
 		if p.onRecord != nil && ev.Type == mvccpb.Event_PUT {
 			p.onRecord(p.member, p.rev, ev.Kv)
@@ -166,10 +166,10 @@ func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 		}
 		stamp, order := int64(0), 0
 		switch e, n := at.find(p, ev); {
-		case n == nil && p.some && ev.Type == mvccpb.Event_PUT: // The header has the stamp.
+		case n == nil && p.allowMissingEvents && ev.Type == mvccpb.Event_PUT: // The header has the stamp.
 		case n == nil:
 			return p.foreign(ev, fmt.Errorf("%w: no manifest names it, or not in this order", format.ErrMalformed))
-		case p.some: // A key's events are ordered by member revision alone.
+		case p.allowMissingEvents: // A key's events are ordered by member revision alone.
 			stamp = e.Stamp
 		default:
 			stamp, order = e.Stamp, n.Op
@@ -178,7 +178,7 @@ func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 			return err
 		}
 	}
-	if at.rest(); at.missing != nil && !p.some {
+	if at.finish(); at.missing != nil && !p.allowMissingEvents {
 		return fmt.Errorf("%w: the put of key %q at revision %d is gone", ErrOverrun, at.missing.Key, p.rev)
 	}
 	return nil
@@ -203,14 +203,14 @@ func (c *cursor) find(p *parser, ev *mvccpb.Event) (*format.Mark, *format.Name) 
 		if c.name >= len(e.Names) {
 			continue
 		}
-		p.looked++
+		p.steps++
 		n := &e.Names[c.name]
 		deletes := ev.Type == mvccpb.Event_DELETE
 		switch {
-		case n.Touch == format.TouchPut && !c.put && !deletes && n.Names(ev.Kv.Key):
+		case n.Touch == format.TouchPut && !c.put && !deletes && n.Matches(ev.Kv.Key):
 			c.put = true
 			return e, n
-		case n.Touch == format.TouchDelete && deletes && n.Names(ev.Kv.Key):
+		case n.Touch == format.TouchDelete && deletes && n.Matches(ev.Kv.Key):
 			return e, n
 		}
 	}
@@ -218,7 +218,7 @@ func (c *cursor) find(p *parser, ev *mvccpb.Event) (*format.Mark, *format.Name) 
 }
 
 // finish visits the remaining names.
-func (c *cursor) rest() {
+func (c *cursor) finish() {
 	for c.entry < len(c.entries) {
 		c.next()
 	}
@@ -261,7 +261,7 @@ func (p *parser) parseEvent(ev *mvccpb.Event, stamp int64, order int) error {
 			return nil
 		}
 	}
-	if ev.PrevKv == nil && p.bare {
+	if ev.PrevKv == nil && p.allowNoPrevKV {
 		p.evs = append(p.evs, e)
 		return nil
 	}
@@ -280,7 +280,7 @@ func (p *parser) parseEvent(ev *mvccpb.Event, stamp int64, order int) error {
 // because a revision can delete any number of keys.
 func (p *parser) createdHere(key []byte) bool {
 	for ; p.indexed < len(p.evs); p.indexed++ {
-		p.looked++
+		p.steps++
 		if e := &p.evs[p.indexed]; e.NativeCreate == p.rev {
 			if p.created == nil {
 				p.created = map[string]struct{}{}

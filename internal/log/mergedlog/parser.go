@@ -14,13 +14,13 @@ type Parser struct{ p parser }
 
 // NewParser returns a parser for the revisions of one member.
 func NewParser(member int) *Parser {
-	return &Parser{parser{member: member, bare: true}}
+	return &Parser{parser{member: member, allowNoPrevKV: true}}
 }
 
 // NewKeyParser is like NewParser for revisions that contain only the events of
 // some keys. They must include the manifests of deletes.
 func NewKeyParser(member int) *Parser {
-	return &Parser{parser{member: member, bare: true, some: true}}
+	return &Parser{parser{member: member, allowNoPrevKV: true, allowMissingEvents: true}}
 }
 
 // Parse returns the events of a revision, sorted by stamp and then in the
@@ -36,7 +36,7 @@ func (p *Parser) Parse(r *MemberRevision) (evs []Event, highest int64, err error
 
 // MissingPrevKV reports whether the event has no previous value although it did
 // not create the key. A Log never releases such an event.
-func (e *Event) Bare() bool {
+func (e *Event) MissingPrevKV() bool {
 	return e.PrevKv == nil && e.NativeCreate != e.MemberRev
 }
 

@@ -33,8 +33,8 @@ type partial struct {
 func (ps *partials) add(stamp int64, part format.Part, evs []Event) []Event {
 	p := ps.byStamp[stamp]
 	if p == nil {
-		of := part.Of()
-		p = &partial{of: slices.Clone(part.Shares), seen: make([]bool, of), missing: of, evs: make([]Event, 0, len(evs)+len(part.Shares)-1)}
+		of := part.Total()
+		p = &partial{of: slices.Clone(part.Counts), seen: make([]bool, of), missing: of, evs: make([]Event, 0, len(evs)+len(part.Counts)-1)}
 		if ps.byStamp == nil {
 			ps.byStamp = map[int64]*partial{}
 		}
@@ -51,7 +51,7 @@ func (ps *partials) add(stamp int64, part format.Part, evs []Event) []Event {
 	}
 	ps.remove(stamp)
 	slices.SortStableFunc(p.evs, func(a, b Event) int { return byOrder(&a, &b) })
-	fromBefore(len(p.evs), func(i int) *Event { return &p.evs[i] })
+	fixPrevKVs(len(p.evs), func(i int) *Event { return &p.evs[i] })
 	return p.evs
 }
 
@@ -66,7 +66,7 @@ func byOrder(a, b *Event) int {
 // the events.
 func JoinParts(evs []*Event) {
 	slices.SortStableFunc(evs, byOrder)
-	fromBefore(len(evs), func(i int) *Event { return evs[i] })
+	fixPrevKVs(len(evs), func(i int) *Event { return evs[i] })
 }
 
 // EachStamp calls f with the events of each stamp in order, joining those from
@@ -99,7 +99,7 @@ func EachStamp(evs []*Event, f func(evs []*Event) error) error {
 // etcd reports the value from before the transaction as the previous one. A
 // member that applied the transaction in several revisions reports the
 // intermediate value instead.
-func fromBefore(n int, at func(i int) *Event) {
+func fixPrevKVs(n int, at func(i int) *Event) {
 	revs, several := map[int]int64{}, false
 	for i := 0; i < n && !several; i++ {
 		e := at(i)

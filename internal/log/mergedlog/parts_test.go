@@ -17,7 +17,7 @@ import (
 func partRec(stamp int64, of, index int, ops ...int) *mvccpb.Event {
 	e := format.Mark{Stamp: stamp, Kind: format.MarkPart, Part: format.Part{Index: index}}
 	for i := range of {
-		e.Part.Shares = append(e.Part.Shares, format.PartCount{Member: i + 1, Parts: 1})
+		e.Part.Counts = append(e.Part.Counts, format.PartCount{Member: i + 1, Parts: 1})
 	}
 	for _, op := range ops {
 		e.Names = append(e.Names, format.Name{Touch: format.TouchPut, Op: op})
@@ -26,7 +26,7 @@ func partRec(stamp int64, of, index int, ops ...int) *mvccpb.Event {
 }
 
 func lockRec(slot int, h format.Holder) *mvccpb.Event {
-	if slot == Whole {
+	if slot == WholeMember {
 		return rec([]byte(format.KeyLock), h.Value())
 	}
 	return rec(format.SlotKey(slot), h.Value())
@@ -235,7 +235,7 @@ func TestWaitUnlocked(t *testing.T) {
 		}
 		still(slot, all, slots)
 		// Another takes the member over all slots, and then the slot is free.
-		require.NoError(t, l.Append(0, at(11, lockRec(Whole, other))))
+		require.NoError(t, l.Append(0, at(11, lockRec(WholeMember, other))))
 		require.Equal(t, 2, l.Locked())
 		require.NoError(t, l.Append(0, at(12, rec(format.SlotKey(3), format.Number(4)))))
 		done(slots)
@@ -267,7 +267,7 @@ func TestWaitUnlocked(t *testing.T) {
 func TestWaitUnlockedEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := testLog(t, 1)
-		require.NoError(t, l.Append(0, at(11, lockRec(Whole, format.Holder{Primary: 1}))))
+		require.NoError(t, l.Append(0, at(11, lockRec(WholeMember, format.Holder{Primary: 1}))))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.ErrorIs(t, l.WaitUnlocked(ctx, 0, 0, 1), context.DeadlineExceeded)

@@ -13,7 +13,7 @@ import (
 // parseScoped builds the events of a scoped revision, in manifest order. Writes
 // for which the stream delivered no event become unread events.
 func (p *parser) parseScoped(evs []*mvccpb.Event, users int, covered keyspace.Set) error {
-	events := shownOf(evs, users)
+	events := deliveredOf(evs, users)
 	for i := range p.manifest.Entries {
 		e := &p.manifest.Entries[i]
 		for j := range e.Names {
@@ -22,10 +22,10 @@ func (p *parser) parseScoped(evs []*mvccpb.Event, users int, covered keyspace.Se
 				continue
 			}
 			first := len(p.evs)
-			if err := p.parseShown(e, n, events); err != nil {
+			if err := p.parseDelivered(e, n, events); err != nil {
 				return err
 			}
-			p.parseUnshown(e.Stamp, n, events, covered)
+			p.parseUndelivered(e.Stamp, n, events, covered)
 			if len(n.End) > 0 { // The events of one operation are sorted by key.
 				slices.SortFunc(p.evs[first:], func(a, b Event) int { return slices.Compare(a.Kv.Key, b.Kv.Key) })
 			}
@@ -40,35 +40,35 @@ func (p *parser) parseScoped(evs []*mvccpb.Event, users int, covered keyspace.Se
 }
 
 // delivered is a user event that the stream delivered.
-type shown struct {
+type delivered struct {
 	ev    *mvccpb.Event
 	named bool // whether a manifest names it
 }
 
 // deliveredOf returns the user events sorted by key. It removes duplicates,
 // which overlapping watchers produce.
-func shownOf(evs []*mvccpb.Event, users int) []shown {
+func deliveredOf(evs []*mvccpb.Event, users int) []delivered {
 	if users == 0 {
 		return nil
 	}
-	out := make([]shown, 0, users)
+	out := make([]delivered, 0, users)
 	for _, ev := range evs {
 		if format.KindOf(ev.Kv.Key) == format.KindUser {
-			out = append(out, shown{ev: ev})
+			out = append(out, delivered{ev: ev})
 		}
 	}
-	slices.SortFunc(out, func(a, b shown) int { return slices.Compare(a.ev.Kv.Key, b.ev.Kv.Key) })
-	return slices.CompactFunc(out, func(a, b shown) bool { return slices.Equal(a.ev.Kv.Key, b.ev.Kv.Key) })
+	slices.SortFunc(out, func(a, b delivered) int { return slices.Compare(a.ev.Kv.Key, b.ev.Kv.Key) })
+	return slices.CompactFunc(out, func(a, b delivered) bool { return slices.Equal(a.ev.Kv.Key, b.ev.Kv.Key) })
 }
 
 // from returns the events with keys >= key.
-func from(all []shown, key []byte) []shown {
-	i, _ := slices.BinarySearchFunc(all, key, func(s shown, key []byte) int { return slices.Compare(s.ev.Kv.Key, key) })
+func from(all []delivered, key []byte) []delivered {
+	i, _ := slices.BinarySearchFunc(all, key, func(s delivered, key []byte) int { return slices.Compare(s.ev.Kv.Key, key) })
 	return all[i:]
 }
 
 // parseDelivered builds the delivered events of one operation.
-func (p *parser) parseShown(e *format.Mark, n *format.Name, all []shown) error {
+func (p *parser) parseDelivered(e *format.Mark, n *format.Name, all []delivered) error {
 	keys := n.Keys()
 	some := from(all, keys.Key)
 	for i := range some {
@@ -76,7 +76,7 @@ func (p *parser) parseShown(e *format.Mark, n *format.Name, all []shown) error {
 		if !keys.Contains(s.ev.Kv.Key) {
 			break
 		}
-		if s.named || (n.Touch == format.TouchDelete) != (s.ev.Type == mvccpb.Event_DELETE) || !n.Names(s.ev.Kv.Key) {
+		if s.named || (n.Touch == format.TouchDelete) != (s.ev.Type == mvccpb.Event_DELETE) || !n.Matches(s.ev.Kv.Key) {
 			continue
 		}
 		s.named = true
@@ -89,7 +89,7 @@ func (p *parser) parseShown(e *format.Mark, n *format.Name, all []shown) error {
 
 // parseUndelivered builds unread events for the keys that an operation may have
 // written and for which no event was delivered.
-func (p *parser) parseUnshown(stamp int64, n *format.Name, all []shown, covered keyspace.Set) {
+func (p *parser) parseUndelivered(stamp int64, n *format.Name, all []delivered, covered keyspace.Set) {
 	if keys := n.Keys(); !keys.Single() && !n.Cut {
 		for _, rest := range covered.Outside(keys) {
 			p.unread(stamp, &format.Name{Touch: n.Touch, Op: n.Op, Key: rest.Key, End: rest.End})
@@ -97,7 +97,7 @@ func (p *parser) parseUnshown(stamp int64, n *format.Name, all []shown, covered 
 		return
 	}
 	for _, s := range from(all, n.Key) {
-		if n.Names(s.ev.Kv.Key) {
+		if n.Matches(s.ev.Kv.Key) {
 			return
 		}
 		if !n.Cut {
@@ -118,16 +118,16 @@ type unreadKey struct {
 
 // unread adds an unread event, which takes ownership of the name's keys.
 func (p *parser) unread(stamp int64, n *format.Name) {
-	if len(p.room) == 0 {
+	if len(p.unreadBuf) == 0 {
 		names := 0
 		for i := range p.manifest.Entries {
 			names += len(p.manifest.Entries[i].Names)
 		}
-		p.room = make([]unreadKey, names)
+		p.unreadBuf = make([]unreadKey, names)
 		p.evs = slices.Grow(p.evs, names)
 	}
-	u := &p.room[0]
-	p.room, p.lent = p.room[1:], true
+	u := &p.unreadBuf[0]
+	p.unreadBuf, p.sharesManifest = p.unreadBuf[1:], true
 	u.kv.Key, u.kv.ModRevision, u.name = n.Key, stamp, *n
 	e := Event{Rev: stamp, Kv: &u.kv, Member: p.member, MemberRev: p.rev, Order: n.Op, Unread: &u.name}
 	if n.Touch == format.TouchDelete {

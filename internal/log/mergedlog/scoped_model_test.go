@@ -19,12 +19,12 @@ func (m *model) scope(r MemberRevision) MemberRevision {
 		key, end := m.randomRange()
 		ranges = append(ranges, keyspace.RangeOf(key, end))
 	}
-	r.Scoped, r.Whole = true, keyspace.SetOf(ranges...)
+	r.Scoped, r.Covered = true, keyspace.SetOf(ranges...)
 	records, users := r.Events[:0:0], r.Events[:0:0]
 	for _, ev := range r.Events {
 		switch {
 		case format.KindOf(ev.Kv.Key) == format.KindUser:
-			if r.Whole.Contains(ev.Kv.Key) {
+			if r.Covered.Contains(ev.Kv.Key) {
 				users = append(users, ev)
 				if m.w.draw(4) == 0 { // two watchers have brought it
 					users = append(users, ev)

@@ -53,7 +53,7 @@ func (l *Log) SinceFor(members []int, key, end []byte, from int64, maxEvents int
 // revision lo have stamps in [from, s]. It returns to if there are fewer.
 func (t *tail) enough(lo, from, to int64, n int) int64 {
 	highest := from
-	for _, e := range t.behind(lo) {
+	for _, e := range t.after(lo) {
 		if from <= e.stamp && e.stamp <= to {
 			if highest = max(highest, e.stamp); n == 0 {
 				return highest
@@ -66,7 +66,7 @@ func (t *tail) enough(lo, from, to int64, n int) int64 {
 
 // stamped returns the events in (lo, hi] with stamps in [from, to].
 func (t *tail) stamped(lo, hi, from, to int64) (evs []*Event) {
-	for _, e := range t.behind(lo) {
+	for _, e := range t.after(lo) {
 		if e.rev > hi {
 			break
 		}
@@ -78,7 +78,7 @@ func (t *tail) stamped(lo, hi, from, to int64) (evs []*Event) {
 }
 
 // after returns the events after member revision lo.
-func (t *tail) behind(lo int64) []tailEvent {
+func (t *tail) after(lo int64) []tailEvent {
 	all := t.events.all()
 	return all[sort.Search(len(all), func(i int) bool { return all[i].rev > lo }):]
 }
@@ -86,5 +86,5 @@ func (t *tail) behind(lo int64) []tailEvent {
 // lacksFrom reports whether an event after lo with a stamp in [from, to] may
 // have been evicted.
 func (t *tail) lacksFrom(lo, from, to int64) bool {
-	return lo < t.gone || t.hole.to > lo && t.hole.lowest <= to && t.hole.highest >= from
+	return lo < t.droppedRev || t.hole.to > lo && t.hole.lowest <= to && t.hole.highest >= from
 }

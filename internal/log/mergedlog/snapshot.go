@@ -11,9 +11,9 @@ import (
 // snapshots. It has the released events in memory, the events above W, and a
 // few evicted ones between them.
 type tail struct {
-	events queue[tailEvent]
-	gone   int64 // highest member revision of a dropped event, or 0
-	hole   hole
+	events     queue[tailEvent]
+	droppedRev int64 // highest member revision of a dropped event, or 0
+	hole       hole
 }
 
 // hole bounds the events above W that were evicted from the middle of a tail.
@@ -37,15 +37,15 @@ func (t *tail) add(evs []Event) {
 // trim drops events from the front while old returns true.
 func (t *tail) trim(old func(tailEvent) bool) {
 	for t.events.len() > 0 && old(t.events.all()[0]) {
-		t.gone = max(t.gone, t.events.pop().rev)
+		t.droppedRev = max(t.droppedRev, t.events.pop().rev)
 	}
 	if t.hole.to > 0 && (t.events.len() == 0 || t.events.all()[0].rev >= t.hole.from) {
-		t.gone, t.hole = max(t.gone, t.hole.to), hole{} // the hole has reached the front
+		t.droppedRev, t.hole = max(t.droppedRev, t.hole.to), hole{} // the hole has reached the front
 	}
 }
 
 // evict drops the events of the given stamps from anywhere in the tail.
-func (t *tail) letGo(stamps runs) {
+func (t *tail) evict(stamps runs) {
 	all := t.events.all()
 	kept := all[:0]
 	for _, e := range all {
@@ -70,7 +70,7 @@ func (t *tail) lacks(lo, hi, r int64) bool {
 	if lo >= hi {
 		return false
 	}
-	return lo < t.gone || t.hole.to > lo && t.hole.from <= hi && t.hole.lowest <= r
+	return lo < t.droppedRev || t.hole.to > lo && t.hole.from <= hi && t.hole.lowest <= r
 }
 
 // between returns the events in (lo, hi] with stamps <= r and keys in the range.

@@ -21,7 +21,7 @@ type Unseen struct {
 // Unseen returns the member revisions that the caller must supply next: After
 // to ObserveState, and then each later one to ObserveRevision. ok is false if
 // nothing is missing.
-func (d *Doubts) Unseen(member int) (u Unseen, ok bool) {
+func (d *InDoubtWrites) Unseen(member int) (u Unseen, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	o := d.members[member]
@@ -45,7 +45,7 @@ func (d *Doubts) Unseen(member int) (u Unseen, ok bool) {
 	return u, ok
 }
 
-func (o *observed) missing(q *question) bool { return q.Kind == 0 && !q.lost && !o.covers(q) }
+func (o *memberView) missing(q *inDoubtWrite) bool { return q.Kind == 0 && !q.lost && !o.covers(q) }
 
 // MarkRecords returns the single keys and the range of manifests that
 // ObserveState needs in addition to Unseen.Keys.
@@ -60,7 +60,7 @@ func MarkRecords() (keys [][]byte, from, end []byte) {
 // member's clock has not arrived, and a committed put leaves its stamp or a
 // higher one in its value and slot clock. Writes that they leave undecided fail
 // with ErrForgotten.
-func (d *Doubts) At(member int, rev int64, kvs []*mvccpb.KeyValue) {
+func (d *InDoubtWrites) ObserveState(member int, rev int64, kvs []*mvccpb.KeyValue) {
 	e := evidenceOf(kvs)
 	e.slotOf = d.slotOf
 	d.mu.Lock()
@@ -70,7 +70,7 @@ func (d *Doubts) At(member int, rev int64, kvs []*mvccpb.KeyValue) {
 		switch {
 		case !o.missing(q):
 		case q.after <= rev:
-			q.judge(of, rev, e)
+			q.applyState(of, rev, e)
 		case e.epoch > of.epoch:
 			q.Outcome = Outcome{Kind: Dead, Rev: rev}
 		}
@@ -80,7 +80,7 @@ func (d *Doubts) At(member int, rev int64, kvs []*mvccpb.KeyValue) {
 
 // ObserveRevision takes the next member revision and reports whether more are
 // needed.
-func (d *Doubts) Show(member int, r MemberRevision) (more bool) {
+func (d *InDoubtWrites) ObserveRevision(member int, r MemberRevision) (more bool) {
 	kvs := make([]*mvccpb.KeyValue, 0, len(r.Events))
 	for _, ev := range r.Events {
 		if ev.Type == mvccpb.Event_PUT {
@@ -93,7 +93,7 @@ func (d *Doubts) Show(member int, r MemberRevision) (more bool) {
 	o := d.members[member]
 	for of, q := range o.sent {
 		if o.missing(q) {
-			q.show(of, r.Rev, e)
+			q.applyRevision(of, r.Rev, e)
 			more = more || o.missing(q)
 		}
 	}
@@ -103,7 +103,7 @@ func (d *Doubts) Show(member int, r MemberRevision) (more bool) {
 
 // foundMark is a mark and the member revision at which it was found: that of
 // the commit, or a later one that released a lock.
-type found struct {
+type foundMark struct {
 	mark
 	rev int64
 }
@@ -117,7 +117,7 @@ type evidence struct {
 	// clockIsExact means that a manifest names a stamp that is not a part, so
 	// the clock has not gone back.
 	clockIsExact bool
-	marks        map[int64]found
+	marks        map[int64]foundMark
 	// slotClocks maps a stamp to the member revision that set a slot clock to
 	// it.
 	slotClocks map[int64]int64
@@ -126,7 +126,7 @@ type evidence struct {
 }
 
 func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
-	e := evidence{marks: map[int64]found{}, slotClocks: map[int64]int64{}, stamps: map[string]int64{}}
+	e := evidence{marks: map[int64]foundMark{}, slotClocks: map[int64]int64{}, stamps: map[string]int64{}}
 	for _, kv := range kvs {
 		kind := format.KindOf(kv.Key)
 		// Malformed values are ignored here. They fail the log that receives
@@ -142,7 +142,7 @@ func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 				e.stamps[string(kv.Key)], e.slotClocks[stamp] = stamp, kv.ModRevision
 			}
 		case format.KindTxn:
-			if dec, err := format.ParseDecision(kv.Value); err == nil && !dec.GivenUp {
+			if dec, err := format.ParseDecision(kv.Value); err == nil && !dec.Aborted {
 				for _, t := range dec.All(format.TxnID{}) {
 					e.mark(mark{t.Stamp, format.MarkCommitted}, kv.ModRevision)
 				}
@@ -166,12 +166,12 @@ func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 // markOf returns the mark that the evidence gives an in-doubt write. A slot
 // clock at the write's stamp proves a commit, unless its batch shared that
 // clock.
-func (e *evidence) markOf(q *question, stamp int64) (found, bool) {
+func (e *evidence) markOf(q *inDoubtWrite, stamp int64) (foundMark, bool) {
 	if mk, ok := e.marks[stamp]; ok || q.sharesClock {
 		return mk, ok
 	}
 	rev, ok := e.slotClocks[stamp]
-	return found{mark{stamp, format.MarkCommitted}, rev}, ok
+	return foundMark{mark{stamp, format.MarkCommitted}, rev}, ok
 }
 
 // mark records a mark. A manifest's kind takes precedence over one inferred
@@ -180,12 +180,12 @@ func (e *evidence) mark(mk mark, rev int64) {
 	if old, ok := e.marks[mk.stamp]; ok {
 		mk.kind, rev = max(mk.kind, old.kind), min(rev, old.rev)
 	}
-	e.marks[mk.stamp] = found{mk, rev}
+	e.marks[mk.stamp] = foundMark{mk, rev}
 }
 
 // applyState draws all possible conclusions about earlier revisions from the
 // member's state at rev.
-func (q *question) judge(of doubt, rev int64, e evidence) {
+func (q *inDoubtWrite) applyState(of writeID, rev int64, e evidence) {
 	mk, marked := e.markOf(q, of.stamp)
 	// Release 087d858 may have lowered the clock with a part in a later epoch.
 	notArrived := e.clock < of.stamp && (e.clockEpoch <= of.epoch || e.clockIsExact)
@@ -196,19 +196,19 @@ func (q *question) judge(of doubt, rev int64, e evidence) {
 			q.Outcome = Outcome{Kind: Dead, Rev: rev}
 		}
 	case e.epoch <= of.epoch && marked: // No earlier epoch can have committed the same stamp.
-		q.settle(mk.mark, mk.rev)
+		q.resolve(mk.mark, mk.rev)
 	default:
 		q.lost = true
 	}
 }
 
 // applyRevision applies the changes of the next member revision, rev.
-func (q *question) show(of doubt, rev int64, e evidence) {
+func (q *inDoubtWrite) applyRevision(of writeID, rev int64, e evidence) {
 	fresh := rev > q.after
 	q.after = max(q.after, rev)
 	// Marks belong to the epoch in which the revision began.
 	if mk, ok := e.markOf(q, of.stamp); ok && fresh {
-		q.settle(mk.mark, rev)
+		q.resolve(mk.mark, rev)
 	} else if e.epoch > of.epoch {
 		q.Outcome = Outcome{Kind: Dead, Rev: rev}
 	}
@@ -217,7 +217,7 @@ func (q *question) show(of doubt, rev int64, e evidence) {
 // leftNothing reports whether a key that the write would have put proves that
 // it did not commit. Stamps ascend on each key and slot clock, and a delete
 // raises the key's slot clock or the fence.
-func (q *question) leftNothing(stamp int64, e evidence) (proven bool) {
+func (q *inDoubtWrite) leftNothing(stamp int64, e evidence) (proven bool) {
 	eachPut(q.txn, func(key []byte) {
 		at, exists := e.stamps[string(key)]
 		if !exists && format.KindOf(key) == format.KindUser && e.fence < stamp {

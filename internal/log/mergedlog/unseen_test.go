@@ -40,7 +40,7 @@ func TestForgotten(t *testing.T) {
 	laterClock := kv([]byte(format.KeyClock), format.ClockRecord{Epoch: epoch + 1, Highest: stamp - 1}.Value())
 	laterWrite := kv([]byte(format.KeyManifest), format.EncodeManifest(format.MarksOf(format.MarkCommitted, stamp-1)...))
 	id := format.NewTxnID()
-	landed, dead := Outcome{Landed, format.MarkCommitted, 7}, Outcome{Kind: Dead, Rev: 30}
+	landed, dead := Outcome{Committed, format.MarkCommitted, 7}, Outcome{Kind: Dead, Rev: 30}
 	for name, c := range map[string]struct {
 		txn  *pb.TxnRequest
 		kvs  []*mvccpb.KeyValue
@@ -58,10 +58,10 @@ func TestForgotten(t *testing.T) {
 		"the slot shows it":                  {puts(slot), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), slotAt(stamp)}, landed},
 		"the slot shows a lower one":         {puts(slot), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), slotAt(stamp - 1)}, dead},
 		"the slot shows a higher one":        {puts(slot), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), slotAt(stamp + 1)}, Outcome{}},
-		"a manifest refuses it":              {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), note(stamp, format.MarkFenced)}, Outcome{Refused, format.MarkFenced, 7}},
-		"a manifest has it among others":     {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), kv([]byte(format.KeyManifest), format.EncodeManifest(format.MarksOf(format.MarkPinned, 7, stamp)...))}, Outcome{Refused, format.MarkPinned, 7}},
+		"a manifest refuses it":              {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), note(stamp, format.MarkFenced)}, Outcome{Rejected, format.MarkFenced, 7}},
+		"a manifest has it among others":     {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), kv([]byte(format.KeyManifest), format.EncodeManifest(format.MarksOf(format.MarkPinned, 7, stamp)...))}, Outcome{Rejected, format.MarkPinned, 7}},
 		"a manifest says that it landed":     {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), note(stamp, format.MarkCommitted)}, landed},
-		"a manifest says more than the key":  {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), user(stamp), note(stamp, format.MarkExclusive)}, Outcome{Landed, format.MarkExclusive, 7}},
+		"a manifest says more than the key":  {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), user(stamp), note(stamp, format.MarkExclusive)}, Outcome{Committed, format.MarkExclusive, 7}},
 		"it is decided":                      {puts(format.TxnKey(id)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), kv(format.TxnKey(id), format.Decision{Stamp: stamp}.Value())}, landed},
 		"a new epoch may have used it again": {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch+1, 5), clock(9), user(stamp)}, Outcome{}},
 		"a new epoch has written below it":   {nil, []*mvccpb.KeyValue{fence(epoch+1, 5), laterClock, laterWrite}, Outcome{Kind: Dead, Rev: 20}},
@@ -69,19 +69,19 @@ func TestForgotten(t *testing.T) {
 		"a new epoch, which it has not seen": {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch+1, 5), clock(stamp - 1)}, Outcome{Kind: Dead, Rev: 20}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := NewDoubts(1, worldSlot)
+			d := NewInDoubtWrites(1, worldSlot)
 			d.Reached(0, 5)
 			d.Track(0, epoch, Sent{Stamp: stamp, Txn: c.txn})
-			log := New(Config{Members: 1, SlotOf: worldSlot, Doubts: d})
+			log := New(Config{Members: 1, SlotOf: worldSlot, InDoubt: d})
 			log.Open(0, MemberState{Rev: 30, Epoch: epoch, Fence: 100})
 			ctx, cancel := bounded()
 			defer cancel()
 			u, missing := d.Unseen(0)
 			require.True(t, missing)
 			require.Equal(t, []int64{5, 30}, []int64{u.After, u.UpTo})
-			d.At(0, 20, c.kvs)
+			d.ObserveState(0, 20, c.kvs)
 			for rev := int64(21); rev <= 30; rev++ {
-				d.Show(0, MemberRevision{Rev: rev})
+				d.ObserveRevision(0, MemberRevision{Rev: rev})
 			}
 			out, err := d.Outcome(ctx, 0, epoch, stamp)
 			if c.want.Kind == 0 {

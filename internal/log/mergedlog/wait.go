@@ -60,11 +60,11 @@ func (l *Log) WaitClosed(ctx context.Context, rev int64) error {
 }
 
 // WaitHighest waits until Highest reaches rev, ctx is done or the log fails.
-func (l *Log) WaitShown(ctx context.Context, rev int64) error {
+func (l *Log) WaitHighest(ctx context.Context, rev int64) error {
 	if l.highest.Load() >= rev {
 		return nil
 	}
-	return l.wait(ctx, &l.shown, rev, l.highest.Load)
+	return l.wait(ctx, &l.highestWaiters, rev, l.highest.Load)
 }
 
 // WaitReached waits until the member's stream has reached member revision rev,
@@ -76,9 +76,9 @@ func (l *Log) WaitReached(ctx context.Context, member int, rev int64) error {
 
 // wait blocks in queue until current, which runs with mu held, returns at least
 // rev.
-func (l *Log) wait(ctx context.Context, queue *waiters, rev int64, present func() int64) error {
+func (l *Log) wait(ctx context.Context, queue *waiters, rev int64, current func() int64) error {
 	l.mu.Lock()
-	if present() >= rev {
+	if current() >= rev {
 		l.mu.Unlock()
 		return nil
 	}
@@ -102,7 +102,7 @@ func (l *Log) wait(ctx context.Context, queue *waiters, rev int64, present func(
 		heap.Remove(queue, w.at)
 	}
 	switch {
-	case present() >= rev:
+	case current() >= rev:
 		return nil
 	case l.err != nil:
 		return l.err

@@ -117,20 +117,20 @@ func TestOutcome(t *testing.T) {
 		revs []MemberRevision
 		want Outcome
 	}{
-		{"put", landing, Outcome{Landed, format.MarkCommitted, 11}},
-		{"delete", at(11, slotRec(stamp), with(del("a", 11), put("a", 3, 3, 3))), Outcome{Landed, format.MarkCommitted, 11}},
-		{"compare", at(11, markRec(0, stamp, format.MarkCommitted)), Outcome{Landed, format.MarkCommitted, 11}},
+		{"put", landing, Outcome{Committed, format.MarkCommitted, 11}},
+		{"delete", at(11, slotRec(stamp), with(del("a", 11), put("a", 3, 3, 3))), Outcome{Committed, format.MarkCommitted, 11}},
+		{"compare", at(11, markRec(0, stamp, format.MarkCommitted)), Outcome{Committed, format.MarkCommitted, 11}},
 		{
 			"exclusive",
 			at(11, put("a", 11, 11, stamp), markRec(0, stamp, format.MarkExclusive), fenceRec(epoch, stamp)),
-			Outcome{Landed, format.MarkExclusive, 11},
+			Outcome{Committed, format.MarkExclusive, 11},
 		},
-		{"fenced", at(11, markRec(0, stamp, format.MarkFenced)), Outcome{Refused, format.MarkFenced, 11}},
-		{"slot ahead", at(11, markRec(0, stamp, format.MarkPinned)), Outcome{Refused, format.MarkPinned, 11}},
-		{"surrendered", at(11, markRec(0, stamp, format.MarkAbandoned)), Outcome{Refused, format.MarkAbandoned, 11}},
+		{"fenced", at(11, markRec(0, stamp, format.MarkFenced)), Outcome{Rejected, format.MarkFenced, 11}},
+		{"slot ahead", at(11, markRec(0, stamp, format.MarkPinned)), Outcome{Rejected, format.MarkPinned, 11}},
+		{"surrendered", at(11, markRec(0, stamp, format.MarkAbandoned)), Outcome{Rejected, format.MarkAbandoned, 11}},
 		{"behind a fence", at(11, fenceRec(epoch, stamp)), Outcome{Kind: Dead, Rev: 11}},
 		{"behind an epoch", at(11, fenceRec(epoch+1, 5)), Outcome{Kind: Dead, Rev: 11}},
-		{"landed, then fenced", append(landing, at(12, fenceRec(epoch+1, stamp))...), Outcome{Landed, format.MarkCommitted, 11}},
+		{"landed, then fenced", append(landing, at(12, fenceRec(epoch+1, stamp))...), Outcome{Committed, format.MarkCommitted, 11}},
 		{
 			"the number of a later epoch",
 			append(at(11, fenceRec(epoch+1, 5)), at(12, put("a", 12, 12, stamp))...),
@@ -140,8 +140,8 @@ func TestOutcome(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l := testLog(t, 2)
-			l.cfg.Doubts.Track(0, epoch, Sent{Stamp: stamp})
-			l.cfg.Doubts.Track(1, epoch, Sent{Stamp: stamp}) // nothing shows up here
+			l.cfg.InDoubt.Track(0, epoch, Sent{Stamp: stamp})
+			l.cfg.InDoubt.Track(1, epoch, Sent{Stamp: stamp}) // nothing shows up here
 			ctx, cancel := bounded()
 			defer cancel()
 			type result struct {
@@ -150,7 +150,7 @@ func TestOutcome(t *testing.T) {
 			}
 			before := make(chan result)
 			go func() {
-				o, err := l.cfg.Doubts.Outcome(ctx, 0, epoch, stamp)
+				o, err := l.cfg.InDoubt.Outcome(ctx, 0, epoch, stamp)
 				before <- result{o, err}
 			}()
 			for i := range c.revs {
@@ -165,14 +165,14 @@ func TestOutcome(t *testing.T) {
 			require.NoError(t, got.err)
 			require.Equal(t, c.want.Kind, got.Kind)
 			cancel()
-			after, err := l.cfg.Doubts.Outcome(ctx, 0, epoch, stamp)
+			after, err := l.cfg.InDoubt.Outcome(ctx, 0, epoch, stamp)
 			require.NoError(t, err)
 			require.Equal(t, c.want, after)
 
-			_, err = l.cfg.Doubts.Outcome(ctx, 1, epoch, stamp)
+			_, err = l.cfg.InDoubt.Outcome(ctx, 1, epoch, stamp)
 			require.ErrorIs(t, err, context.Canceled)
-			l.cfg.Doubts.Untrack(0, epoch, stamp)
-			_, err = l.cfg.Doubts.Outcome(ctx, 0, epoch, stamp)
+			l.cfg.InDoubt.Untrack(0, epoch, stamp)
+			_, err = l.cfg.InDoubt.Outcome(ctx, 0, epoch, stamp)
 			require.ErrorIs(t, err, ErrUntracked)
 		})
 	}
@@ -201,12 +201,12 @@ func cloneKv(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 // TestOutcomeOfRaise: the answer of a raise kills a stamp as the fence record does.
 func TestOutcomeOfRaise(t *testing.T) {
 	l := testLog(t, 2)
-	l.cfg.Doubts.Track(0, 1, Sent{Stamp: 8})
+	l.cfg.InDoubt.Track(0, 1, Sent{Stamp: 8})
 	results := make(chan Outcome)
 	ctx, cancel := bounded()
 	defer cancel()
 	go func() {
-		o, _ := l.cfg.Doubts.Outcome(ctx, 0, 1, 8)
+		o, _ := l.cfg.InDoubt.Outcome(ctx, 0, 1, 8)
 		results <- o
 	}()
 	l.FenceHolds(0, 1, 8, 12)
@@ -232,14 +232,14 @@ func TestConcurrency(t *testing.T) {
 					stamp := 6 + (i*perRev+j)*members + int64(m)
 					evs = append(evs, put(fmt.Sprintf("%d-%d", m, j), rev, rev, stamp))
 				}
-				l.cfg.Doubts.Track(m, 1, Sent{Stamp: 6 + i*perRev*members + int64(m)})
+				l.cfg.InDoubt.Track(m, 1, Sent{Stamp: 6 + i*perRev*members + int64(m)})
 				if err := l.Append(m, at(rev, evs...)); err != nil {
 					t.Error(err)
 				}
-				if o, err := l.cfg.Doubts.Outcome(ctx, m, 1, 6+i*perRev*members+int64(m)); err != nil || o.Kind != Landed {
+				if o, err := l.cfg.InDoubt.Outcome(ctx, m, 1, 6+i*perRev*members+int64(m)); err != nil || o.Kind != Committed {
 					t.Error(o, err)
 				}
-				l.cfg.Doubts.Untrack(m, 1, 6+i*perRev*members+int64(m))
+				l.cfg.InDoubt.Untrack(m, 1, 6+i*perRev*members+int64(m))
 				l.FenceHolds(m, 1, 6+(i-1)*perRev*members, rev)
 			}
 		})

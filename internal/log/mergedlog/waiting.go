@@ -14,7 +14,7 @@ func (l *Log) FencedUpTo() int64 {
 func (l *Log) Waiting(maxEvents int) (callers bool, evs []*Event) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	callers = len(l.waiters) > 0 || len(l.window.gone) > 0
+	callers = len(l.waiters) > 0 || len(l.window.evicted) > 0
 	for _, m := range l.members {
 		callers = callers || len(m.closing.waiters) > 0
 	}

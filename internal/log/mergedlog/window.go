@@ -10,11 +10,11 @@ type pending struct {
 // window holds the marked stamps above W in a min-heap. Stamps arrive nearly in
 // order, so a push rarely moves anything.
 type window struct {
-	heap   []pending
-	events int   // number of events in heap
-	bytes  int64 // their size
-	gone   runs  // stamps above W whose events were evicted
-	seen   runs  // all marked stamps above W
+	heap    []pending
+	events  int   // number of events in heap
+	bytes   int64 // their size
+	evicted runs  // stamps above W whose events were evicted
+	seen    runs  // all marked stamps above W
 }
 
 func (w *window) push(stamp int64, evs []Event) {
@@ -43,7 +43,7 @@ func (w *window) lowest() int64 {
 }
 
 // count returns the number of waiting events. An evicted stamp counts as one.
-func (w *window) waits() int { return w.events + w.gone.stamps() }
+func (w *window) count() int { return w.events + w.evicted.stamps() }
 
 // pop removes the lowest stamp and returns its events.
 func (w *window) pop() []Event {
@@ -77,6 +77,6 @@ func (w *window) drop(c int64) {
 	for w.lowest() <= c {
 		w.pop()
 	}
-	w.gone.drop(c)
+	w.evicted.drop(c)
 	w.seen.drop(c)
 }

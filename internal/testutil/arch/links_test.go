@@ -19,7 +19,7 @@ var (
 
 // Every relative link in a Markdown file must point to an existing file and, if
 // it has an anchor, to an existing heading.
-func TestNoLinkIsDead(t *testing.T) {
+func TestNoBrokenLinks(t *testing.T) {
 	require.NoError(t, filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(path) != ".md" {
 			return err

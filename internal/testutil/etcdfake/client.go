@@ -44,7 +44,7 @@ func (c *client) call(ctx context.Context, req proto.Message) (proto.Message, er
 }
 
 // typedResponse casts resp to T. It returns the zero T if err is not nil.
-func answer[T proto.Message](resp proto.Message, err error) (t T, _ error) {
+func typedResponse[T proto.Message](resp proto.Message, err error) (t T, _ error) {
 	if err != nil {
 		return t, err
 	}
@@ -52,23 +52,23 @@ func answer[T proto.Message](resp proto.Message, err error) (t T, _ error) {
 }
 
 func (c *client) Range(ctx context.Context, req *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
-	return answer[*pb.RangeResponse](c.call(ctx, req))
+	return typedResponse[*pb.RangeResponse](c.call(ctx, req))
 }
 
 func (c *client) Put(ctx context.Context, req *pb.PutRequest, _ ...grpc.CallOption) (*pb.PutResponse, error) {
-	return answer[*pb.PutResponse](c.call(ctx, req))
+	return typedResponse[*pb.PutResponse](c.call(ctx, req))
 }
 
 func (c *client) DeleteRange(ctx context.Context, req *pb.DeleteRangeRequest, _ ...grpc.CallOption) (*pb.DeleteRangeResponse, error) {
-	return answer[*pb.DeleteRangeResponse](c.call(ctx, req))
+	return typedResponse[*pb.DeleteRangeResponse](c.call(ctx, req))
 }
 
 func (c *client) Txn(ctx context.Context, req *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
-	return answer[*pb.TxnResponse](c.call(ctx, req))
+	return typedResponse[*pb.TxnResponse](c.call(ctx, req))
 }
 
 func (c *client) Compact(ctx context.Context, req *pb.CompactionRequest, _ ...grpc.CallOption) (*pb.CompactionResponse, error) {
-	return answer[*pb.CompactionResponse](c.call(ctx, req))
+	return typedResponse[*pb.CompactionResponse](c.call(ctx, req))
 }
 
 func (c *client) RangeStream(context.Context, *pb.RangeRequest, ...grpc.CallOption) (pb.KV_RangeStreamClient, error) {

@@ -43,8 +43,8 @@ func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Clien
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"http://fake"}, Logger: zap.NewNop(),
 		DialOptions: append(opts, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			dialing.Lock()
-			defer dialing.Unlock()
+			dialMu.Lock()
+			defer dialMu.Unlock()
 			return pipe.DialContext(ctx)
 		})),
 	})
@@ -61,7 +61,7 @@ func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Clien
 // dialMu serializes dialing. A new pipe has timers that fire immediately, and
 // the race detector may crash if two goroutines of a synctest bubble create
 // such timers concurrently: https://go.dev/issue/78156.
-var dialing sync.Mutex
+var dialMu sync.Mutex
 
 type kvServer struct {
 	pb.UnimplementedKVServer
@@ -103,7 +103,7 @@ type watchServer struct {
 }
 
 // watcher is one watch on a stream.
-type watching struct {
+type watcher struct {
 	*pb.WatchCreateRequest
 	next int64 // next revision to send
 }
@@ -111,7 +111,7 @@ type watching struct {
 func (w *watchServer) Watch(stream pb.Watch_WatchServer) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
-	asked := make(chan *pb.WatchRequest)
+	requests := make(chan *pb.WatchRequest)
 	go func() { // exits when the stream ends
 		for {
 			r, err := stream.Recv()
@@ -123,41 +123,41 @@ func (w *watchServer) Watch(stream pb.Watch_WatchServer) error {
 				return
 			}
 			select {
-			case asked <- r:
+			case requests <- r:
 			case <-ctx.Done():
 				return
 			}
 		}
 	}()
-	var watches []*watching
+	var watches []*watcher
 	for {
-		more := w.s.more()
+		more := w.s.changed()
 		for _, o := range watches {
-			if err := w.bring(stream, o); err != nil {
+			if err := w.catchUp(stream, o); err != nil {
 				return err
 			}
 		}
-		watches = slices.DeleteFunc(watches, func(o *watching) bool { return o.next == 0 })
+		watches = slices.DeleteFunc(watches, func(o *watcher) bool { return o.next == 0 })
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-more:
-		case r := <-asked:
+		case r := <-requests:
 			var resp *pb.WatchResponse
 			switch u := r.RequestUnion.(type) {
 			case *pb.WatchRequest_CreateRequest:
-				o := &watching{u.CreateRequest, u.CreateRequest.StartRevision}
+				o := &watcher{u.CreateRequest, u.CreateRequest.StartRevision}
 				resp = &pb.WatchResponse{Header: w.header(), WatchId: o.WatchId, Created: true}
 				if o.next == 0 {
 					o.next = resp.Header.Revision + 1
 				}
 				watches = append(watches, o)
 			case *pb.WatchRequest_CancelRequest:
-				watches = slices.DeleteFunc(watches, func(o *watching) bool { return o.WatchId == u.CancelRequest.WatchId })
+				watches = slices.DeleteFunc(watches, func(o *watcher) bool { return o.WatchId == u.CancelRequest.WatchId })
 				resp = &pb.WatchResponse{Header: w.header(), WatchId: u.CancelRequest.WatchId, Canceled: true}
 			case *pb.WatchRequest_ProgressRequest:
 				resp = &pb.WatchResponse{Header: w.header(), WatchId: clientv3.InvalidWatchID}
-				if slices.ContainsFunc(watches, func(o *watching) bool { return o.next <= resp.Header.Revision }) {
+				if slices.ContainsFunc(watches, func(o *watcher) bool { return o.next <= resp.Header.Revision }) {
 					continue // etcd also ignores the request while a watcher lags
 				}
 			}
@@ -176,7 +176,7 @@ func (w *watchServer) header() *pb.ResponseHeader {
 
 // catchUp sends o the events that it has not received. If they are compacted,
 // it cancels the watch and sets o.next to 0.
-func (w *watchServer) bring(stream pb.Watch_WatchServer, o *watching) error {
+func (w *watchServer) catchUp(stream pb.Watch_WatchServer, o *watcher) error {
 	found, err := w.s.since(o.next)
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		o.next = 0
@@ -186,9 +186,9 @@ func (w *watchServer) bring(stream pb.Watch_WatchServer, o *watching) error {
 		return err
 	}
 	for _, rev := range found {
-		o.next = rev.left.rev + 1
-		resp := &pb.WatchResponse{Header: w.header(), WatchId: o.WatchId, Events: chosen(o.WatchCreateRequest, rev.events)}
-		resp.Header.Revision = rev.left.rev
+		o.next = rev.after.rev + 1
+		resp := &pb.WatchResponse{Header: w.header(), WatchId: o.WatchId, Events: filterEvents(o.WatchCreateRequest, rev.events)}
+		resp.Header.Revision = rev.after.rev
 		if len(resp.Events) == 0 {
 			continue
 		}
@@ -200,7 +200,7 @@ func (w *watchServer) bring(stream pb.Watch_WatchServer, o *watching) error {
 }
 
 // filterEvents returns the events that match r's range and filters.
-func chosen(r *pb.WatchCreateRequest, events []*mvccpb.Event) (out []*mvccpb.Event) {
+func filterEvents(r *pb.WatchCreateRequest, events []*mvccpb.Event) (out []*mvccpb.Event) {
 	in := keyspace.RangeOf(r.Key, r.RangeEnd)
 	for _, ev := range events {
 		left := false
@@ -243,7 +243,7 @@ type leaseServer struct {
 }
 
 func (l *leaseServer) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	if _, there := l.ttl.LoadOrStore(r.ID, r.TTL); there {
+	if _, exists := l.ttl.LoadOrStore(r.ID, r.TTL); exists {
 		return nil, rpctypes.ErrGRPCLeaseExist
 	}
 	l.s.Grant(r.ID)
@@ -252,7 +252,7 @@ func (l *leaseServer) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*p
 
 func (l *leaseServer) LeaseRevoke(_ context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
 	l.ttl.Delete(r.ID)
-	if !l.s.End(r.ID) {
+	if !l.s.Expire(r.ID) {
 		return nil, rpctypes.ErrGRPCLeaseNotFound
 	}
 	return &pb.LeaseRevokeResponse{}, nil
@@ -268,8 +268,8 @@ func (l *leaseServer) LeaseLeases(context.Context, *pb.LeaseLeasesRequest) (*pb.
 }
 
 func (l *leaseServer) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
-	ttl, there := l.ttl.Load(r.ID)
-	if !there {
+	ttl, exists := l.ttl.Load(r.ID)
+	if !exists {
 		return &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}, nil
 	}
 	return &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: ttl.(int64), GrantedTTL: ttl.(int64)}, nil
@@ -287,7 +287,7 @@ func (l *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error
 			return err
 		}
 		resp := &pb.LeaseKeepAliveResponse{ID: r.ID}
-		if ttl, there := l.ttl.Load(r.ID); there {
+		if ttl, exists := l.ttl.Load(r.ID); exists {
 			resp.TTL = ttl.(int64)
 		}
 		if err := stream.Send(resp); err != nil {

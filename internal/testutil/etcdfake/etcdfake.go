@@ -41,7 +41,7 @@ type Server struct {
 	kvs       map[string]*mvccpb.KeyValue
 	leases    map[int64]bool
 	watchers  []func(rev int64, events []*mvccpb.Event)
-	past      *past // nil until KeepHistory
+	history   *history // nil until KeepHistory
 }
 
 // Snapshot is a Server's data at one revision.
@@ -79,8 +79,8 @@ func (s *Server) Restore(from Snapshot) {
 	if s.kvs == nil {
 		s.kvs = make(map[string]*mvccpb.KeyValue)
 	}
-	if s.past != nil {
-		s.past = newPast(s)
+	if s.history != nil {
+		s.history = newHistory(s)
 	}
 }
 
@@ -101,19 +101,19 @@ func (s *Server) Grant(ids ...int64) {
 
 // Expire removes a lease and deletes its keys in one revision, as expiry or
 // revocation does in etcd. It reports whether the lease existed.
-func (s *Server) End(id int64) bool {
+func (s *Server) Expire(id int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	there := s.leases[id]
+	exists := s.leases[id]
 	delete(s.leases, id)
 	x := execution{Server: s, rev: s.rev + 1}
 	for _, key := range slices.Clone(s.keys) {
-		if there && s.kvs[key].Lease == id {
+		if exists && s.kvs[key].Lease == id {
 			x.remove(&pb.DeleteRangeRequest{Key: []byte(key)})
 		}
 	}
 	x.commit()
-	return there
+	return exists
 }
 
 // Watch calls seen with the events of every later revision, like a watch on all
@@ -130,7 +130,7 @@ func (s *Server) SetDown(down bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.down = down
-	s.past.tell()
+	s.history.notify()
 }
 
 // SetFull raises or disarms the NOSPACE alarm. A full server rejects every
@@ -190,7 +190,7 @@ func (s *Server) handle(req proto.Message) (proto.Message, error) {
 	}
 	t, ok := req.(*pb.TxnRequest)
 	if !ok {
-		t = &pb.TxnRequest{Success: []*pb.RequestOp{single(req)}}
+		t = &pb.TxnRequest{Success: []*pb.RequestOp{asOp(req)}}
 	}
 	if s.full && containsPut(t) {
 		return nil, rpctypes.ErrGRPCNoSpace
@@ -204,7 +204,7 @@ func (s *Server) handle(req proto.Message) (proto.Message, error) {
 
 // asOp wraps a plain request as a transaction operation, which etcd executes
 // the same way.
-func single(req proto.Message) *pb.RequestOp {
+func asOp(req proto.Message) *pb.RequestOp {
 	switch req := req.(type) {
 	case *pb.RangeRequest:
 		return request.Range(req)

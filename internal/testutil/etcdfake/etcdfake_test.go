@@ -24,7 +24,7 @@ func version(key string, n int64) *pb.Compare {
 	}
 }
 
-func TestATransactionIsOneRevision(t *testing.T) {
+func TestTransactionCreatesOneRevision(t *testing.T) {
 	s := etcdfake.New(7)
 	kv := s.Client(nil)
 	resp, err := kv.Txn(t.Context(), kvtest.Txn(kvtest.Put("a", "1"), kvtest.Put("b", "2"), kvtest.Get("a", "\x00")))
@@ -77,7 +77,7 @@ func TestValueComparesOfAbsentKeysFail(t *testing.T) {
 	}
 }
 
-func TestMalformedRequestsAreRefused(t *testing.T) {
+func TestMalformedRequestsAreRejected(t *testing.T) {
 	many := make([]*pb.RequestOp, 129)
 	for i := range many {
 		many[i] = kvtest.Get("a", "")
@@ -104,7 +104,7 @@ func TestMalformedRequestsAreRefused(t *testing.T) {
 	}
 }
 
-func TestLostRepliesHaveHappened(t *testing.T) {
+func TestWriteIsAppliedWhenItsResponseIsLost(t *testing.T) {
 	s := etcdfake.New(7)
 	for faults, want := range map[etcdfake.Faults]int64{{LoseRequest: 1}: 1, {LoseReply: 1}: 2} {
 		_, err := s.Client(faults.Interceptor()).Put(t.Context(), &pb.PutRequest{Key: []byte("a")})

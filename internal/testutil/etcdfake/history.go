@@ -12,21 +12,21 @@ import (
 
 // history holds every revision since KeepHistory. Server.mu guards it. A nil
 // history records nothing.
-type past struct {
-	first int64 // revision of revs[0]
-	revs  []revision
-	more  chan struct{} // closed and replaced to wake the watchers
-	shown int64         // highest revision visible to watchers; 0 means no limit
+type history struct {
+	first      int64 // revision of revs[0]
+	revs       []revision
+	changed    chan struct{} // closed and replaced to wake the watchers
+	maxVisible int64         // highest revision visible to watchers; 0 means no limit
 }
 
 // revision holds the events of one revision and the data after it.
 type revision struct {
 	events []*mvccpb.Event
-	left   Snapshot
+	after  Snapshot
 }
 
-func newPast(s *Server) *past {
-	p := &past{first: s.rev, more: make(chan struct{})}
+func newHistory(s *Server) *history {
+	p := &history{first: s.rev, changed: make(chan struct{})}
 	p.add(s, nil)
 	return p
 }
@@ -36,25 +36,25 @@ func newPast(s *Server) *past {
 func (s *Server) KeepHistory() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.past == nil {
-		s.past = newPast(s)
+	if s.history == nil {
+		s.history = newHistory(s)
 	}
 }
 
 // add records the server's current revision.
-func (p *past) add(s *Server, events []*mvccpb.Event) {
+func (p *history) add(s *Server, events []*mvccpb.Event) {
 	if p == nil {
 		return
 	}
-	p.revs = append(p.revs, revision{events: events, left: Snapshot{rev: s.rev, keys: slices.Clone(s.keys), kvs: maps.Clone(s.kvs)}})
-	p.tell()
+	p.revs = append(p.revs, revision{events: events, after: Snapshot{rev: s.rev, keys: slices.Clone(s.keys), kvs: maps.Clone(s.kvs)}})
+	p.notify()
 }
 
 // notify wakes the watchers.
-func (p *past) tell() {
+func (p *history) notify() {
 	if p != nil {
-		close(p.more)
-		p.more = make(chan struct{})
+		close(p.changed)
+		p.changed = make(chan struct{})
 	}
 }
 
@@ -64,7 +64,7 @@ func (s *Server) checkRevision(rev int64) error {
 	switch {
 	case rev <= 0:
 		return nil
-	case s.past == nil || rev < s.past.first:
+	case s.history == nil || rev < s.history.first:
 		return status.Error(codes.Unimplemented, "etcdfake: no history")
 	case rev > s.rev:
 		return rpctypes.ErrGRPCFutureRev
@@ -79,15 +79,15 @@ func (s *Server) at(rev int64) ([]string, map[string]*mvccpb.KeyValue) {
 	if rev <= 0 {
 		return s.keys, s.kvs
 	}
-	then := s.past.revs[rev-s.past.first].left
+	then := s.history.revs[rev-s.history.first].after
 	return then.keys, then.kvs
 }
 
 // changed returns a channel that is closed when watchers may have new events.
-func (s *Server) more() <-chan struct{} {
+func (s *Server) changed() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.past.more
+	return s.history.changed
 }
 
 // since returns the revisions that a watch starting at from can see.
@@ -99,20 +99,20 @@ func (s *Server) since(from int64) (found []revision, err error) {
 		return nil, status.Error(codes.Unavailable, "etcdfake: down")
 	case from < s.compacted:
 		return nil, rpctypes.ErrGRPCCompacted
-	case from <= s.past.first:
-		from = s.past.first + 1
+	case from <= s.history.first:
+		from = s.history.first + 1
 	}
-	to := int64(len(s.past.revs))
-	if s.past.shown > 0 {
-		to = min(to, s.past.shown-s.past.first+1)
+	to := int64(len(s.history.revs))
+	if s.history.maxVisible > 0 {
+		to = min(to, s.history.maxVisible-s.history.first+1)
 	}
-	return s.past.revs[min(from-s.past.first, to):to], nil
+	return s.history.revs[min(from-s.history.first, to):to], nil
 }
 
 // ShowUntil hides revisions above rev from watch streams. 0 removes the limit.
 func (s *Server) ShowUntil(rev int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.past.shown = rev
-	s.past.tell()
+	s.history.maxVisible = rev
+	s.history.notify()
 }

@@ -28,12 +28,12 @@ func (s *Server) txn(req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if err := translate.ValidateTxn(req, maxTxnOps); err != nil && !errors.Is(err, translate.ErrReservedKey) {
 		return nil, err
 	}
-	way := s.decide(req)
-	if err := s.checkOps(req, way); err != nil {
+	path := s.decide(req)
+	if err := s.checkOps(req, path); err != nil {
 		return nil, err
 	}
 	x := execution{Server: s, rev: s.rev + 1}
-	resp := x.run(req, way)
+	resp := x.run(req, path)
 	x.commit()
 	resp.Header = s.header()
 	return resp, nil
@@ -61,9 +61,9 @@ func (s *Server) decide(req *pb.TxnRequest) *branch {
 
 // checkOps rejects operations that name a missing revision, key or lease. It
 // checks only the branches that will run.
-func (s *Server) checkOps(req *pb.TxnRequest, way *branch) error {
-	nested := way.nested
-	for _, op := range taken(req, way.ok) {
+func (s *Server) checkOps(req *pb.TxnRequest, path *branch) error {
+	nested := path.nested
+	for _, op := range taken(req, path.ok) {
 		switch r := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
 			if err := s.checkRevision(r.RequestRange.Revision); err != nil {
@@ -136,7 +136,7 @@ func (x *execution) commit() {
 		return
 	}
 	x.Server.rev++
-	x.past.add(x.Server, x.events)
+	x.history.add(x.Server, x.events)
 	for _, seen := range x.watchers {
 		seen(x.rev, x.events)
 	}
@@ -144,8 +144,8 @@ func (x *execution) commit() {
 
 // addEvent records the event for a write. As in etcd, PrevKv is the state
 // before the transaction, and a creation has none.
-func (x *execution) note(kind mvccpb.Event_EventType, kv, prev *mvccpb.KeyValue) {
-	if len(x.watchers) == 0 && x.past == nil {
+func (x *execution) addEvent(kind mvccpb.Event_EventType, kv, prev *mvccpb.KeyValue) {
+	if len(x.watchers) == 0 && x.history == nil {
 		return
 	}
 	key := string(kv.Key)
@@ -155,17 +155,17 @@ func (x *execution) note(kind mvccpb.Event_EventType, kv, prev *mvccpb.KeyValue)
 		}
 		x.before[key] = prev
 	}
-	ev := &mvccpb.Event{Type: kind, Kv: view(kv)}
+	ev := &mvccpb.Event{Type: kind, Kv: cloneKV(kv)}
 	if old := x.before[key]; old != nil && (kind == mvccpb.DELETE || kv.CreateRevision != kv.ModRevision) {
-		ev.PrevKv = view(old)
+		ev.PrevKv = cloneKV(old)
 	}
 	x.events = append(x.events, ev)
 }
 
-func (x *execution) run(req *pb.TxnRequest, way *branch) *pb.TxnResponse {
-	resp := &pb.TxnResponse{Succeeded: way.ok}
-	nested := way.nested
-	for _, op := range taken(req, way.ok) {
+func (x *execution) run(req *pb.TxnRequest, path *branch) *pb.TxnResponse {
+	resp := &pb.TxnResponse{Succeeded: path.ok}
+	nested := path.nested
+	for _, op := range taken(req, path.ok) {
 		out := &pb.ResponseOp{}
 		switch r := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
@@ -205,7 +205,7 @@ func (x *execution) read(req *pb.RangeRequest) *pb.RangeResponse {
 		keys, resp.More = keys[:req.Limit], true
 	}
 	for _, key := range keys {
-		kv := view(kvs[key])
+		kv := cloneKV(kvs[key])
 		if kv.ModRevision < req.MinModRevision {
 			continue
 		}
@@ -218,7 +218,7 @@ func (x *execution) read(req *pb.RangeRequest) *pb.RangeResponse {
 }
 
 // cloneKV copies kv for a response, so that callers cannot modify stored data.
-func view(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
+func cloneKV(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
 		Key: bytes.Clone(kv.Key), Value: bytes.Clone(kv.Value), Version: kv.Version, Lease: kv.Lease,
 		CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision,
@@ -244,10 +244,10 @@ func (x *execution) put(req *pb.PutRequest) *pb.PutResponse {
 		kv.Lease = prev.Lease
 	}
 	x.kvs[key] = kv
-	x.note(mvccpb.PUT, kv, prev)
+	x.addEvent(mvccpb.PUT, kv, prev)
 	resp := &pb.PutResponse{Header: x.opHeader()}
 	if req.PrevKv && prev != nil {
-		resp.PrevKv = view(prev)
+		resp.PrevKv = cloneKV(prev)
 	}
 	return resp
 }
@@ -258,9 +258,9 @@ func (x *execution) remove(req *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
 	resp := &pb.DeleteRangeResponse{Header: x.opHeader(), Deleted: int64(len(keys))}
 	for _, key := range keys {
 		if req.PrevKv {
-			resp.PrevKvs = append(resp.PrevKvs, view(x.kvs[key]))
+			resp.PrevKvs = append(resp.PrevKvs, cloneKV(x.kvs[key]))
 		}
-		x.note(mvccpb.DELETE, &mvccpb.KeyValue{Key: []byte(key), ModRevision: x.rev}, x.kvs[key])
+		x.addEvent(mvccpb.DELETE, &mvccpb.KeyValue{Key: []byte(key), ModRevision: x.rev}, x.kvs[key])
 		delete(x.kvs, key)
 		i, _ := slices.BinarySearch(x.keys, key)
 		x.keys = slices.Delete(x.keys, i, i+1)

@@ -54,7 +54,7 @@ func New(t testing.TB, members int) *Cluster {
 	c.cfg = engine.Config{
 		Coordinator: c.dial(c.Coordinator, c.Clock), Policy: keyspace.Policy{Segments: 1},
 		Timeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute, Logger: zap.NewNop(),
-		LeaseEnds: func() clientv3.Watcher { return silent{} },
+		SentinelWatcher: func() clientv3.Watcher { return silentWatcher{} },
 	}
 	t.Cleanup(func() { require.NoError(t, errors.Join(c.TakeClockFaults()...)) })
 	for i := range members {
@@ -79,32 +79,32 @@ func (c *Cluster) dial(s *etcdfake.Server, g *Gate) *clientv3.Client {
 
 // silentWatcher never delivers an event, so the process sees no lease expire.
 // It replaces clientv3's watcher, which cannot run in a synctest bubble.
-type silent struct{ clientv3.Watcher }
+type silentWatcher struct{ clientv3.Watcher }
 
-func (silent) Watch(context.Context, string, ...clientv3.OpOption) clientv3.WatchChan {
+func (silentWatcher) Watch(context.Context, string, ...clientv3.OpOption) clientv3.WatchChan {
 	return make(chan clientv3.WatchResponse)
 }
 
-func (silent) Close() error { return nil }
+func (silentWatcher) Close() error { return nil }
 
 // Open starts a process, which is closed when the test ends.
 func (c *Cluster) Open() *engine.Engine {
 	c.t.Helper()
-	e, err := c.Try(context.Background(), nil)
+	e, err := c.TryOpen(context.Background(), nil)
 	require.NoError(c.t, err)
 	return e
 }
 
 // OpenWithGate starts a process with its own clients. Its KV requests pass
 // through g instead of the cluster's gates.
-func (c *Cluster) OpenApart(g *Gate) *engine.Engine {
+func (c *Cluster) OpenWithGate(g *Gate) *engine.Engine {
 	c.t.Helper()
-	return c.OpenCounted(g, nil)
+	return c.OpenWithMetrics(g, nil)
 }
 
 // OpenWithMetrics is like OpenWithGate, and registers the process's metrics
 // with reg.
-func (c *Cluster) OpenCounted(g *Gate, reg prometheus.Registerer) *engine.Engine {
+func (c *Cluster) OpenWithMetrics(g *Gate, reg prometheus.Registerer) *engine.Engine {
 	c.t.Helper()
 	shared := c.cfg
 	defer func() { c.cfg = shared }()
@@ -113,14 +113,14 @@ func (c *Cluster) OpenCounted(g *Gate, reg prometheus.Registerer) *engine.Engine
 	for i, m := range c.Members {
 		c.cfg.Members = append(c.cfg.Members, engine.Member{Name: Name(i), Client: c.dial(m, g)})
 	}
-	e, err := c.Try(context.Background(), reg)
+	e, err := c.TryOpen(context.Background(), reg)
 	require.NoError(c.t, err)
 	return e
 }
 
 // TryOpen is like Open, but takes a context and returns the error. It registers
 // the process's metrics with reg, unless reg is nil.
-func (c *Cluster) Try(ctx context.Context, reg prometheus.Registerer) (*engine.Engine, error) {
+func (c *Cluster) TryOpen(ctx context.Context, reg prometheus.Registerer) (*engine.Engine, error) {
 	c.t.Helper()
 	cfg := c.cfg
 	cfg.Slots, cfg.MaxTxnOps, cfg.CacheEntries, cfg.Canary = c.Slots, c.MaxTxnOps, c.CacheEntries, c.Canary

@@ -14,7 +14,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestAProcessOnFakes(t *testing.T) {
+func TestProcessReadsWritesOfAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := fakemeta.New(t, 2)
 		a, b := c.Open(), c.Open()

@@ -22,7 +22,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const quiet = 100 * time.Millisecond
 
 // waitTimeout limits waits that must succeed.
-const patience = time.Minute
+const waitTimeout = time.Minute
 
 // echo starts a server that sends everything back, and a proxy to it.
 func echo(t *testing.T) *tcpproxy.Proxy {
@@ -69,7 +69,7 @@ func requireRefused(t *testing.T, p *tcpproxy.Proxy) {
 		return
 	}
 	defer func() { _ = conn.Close() }()
-	require.NoError(t, conn.SetReadDeadline(time.Now().Add(patience)))
+	require.NoError(t, conn.SetReadDeadline(time.Now().Add(waitTimeout)))
 	_, err = conn.Read(make([]byte, 1))
 	require.Error(t, err)
 	require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
@@ -81,7 +81,7 @@ func roundTrip(t *testing.T, conn net.Conn) time.Duration {
 	start := time.Now()
 	_, err := conn.Write([]byte{1})
 	require.NoError(t, err)
-	require.NoError(t, conn.SetReadDeadline(start.Add(patience)))
+	require.NoError(t, conn.SetReadDeadline(start.Add(waitTimeout)))
 	_, err = io.ReadFull(conn, make([]byte, 1))
 	require.NoError(t, err)
 	return time.Since(start)
@@ -142,7 +142,7 @@ func TestCutHoldsAndHealDelivers(t *testing.T) {
 	p.Heal()
 	p.Heal()
 	for _, c := range []net.Conn{conn, fresh} {
-		require.NoError(t, c.SetReadDeadline(time.Now().Add(patience)))
+		require.NoError(t, c.SetReadDeadline(time.Now().Add(waitTimeout)))
 		_, err := io.ReadFull(c, make([]byte, 1))
 		require.NoError(t, err)
 		roundTrip(t, c)

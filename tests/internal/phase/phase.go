@@ -77,7 +77,7 @@ func ofTxn(txn *pb.TxnRequest) Phase {
 		switch format.KindOf(put.GetKey()) {
 		case format.KindTxn:
 			d, err := format.ParseDecision(put.GetValue())
-			decided, givenUp = err == nil && !d.GivenUp, d.GivenUp
+			decided, givenUp = err == nil && !d.Aborted, d.Aborted
 		case format.KindLock, format.KindSlot:
 			locks = locks || IsLocked(put.GetValue())
 		case format.KindManifest:

@@ -52,28 +52,28 @@ type Config struct {
 	Members     []metaetcd.Member
 	Topology    format.TopologyRecord // as recorded on any member
 
-	Timeout  time.Duration // for each request
-	Patience time.Duration // between the two reads of transient state
-	History  int64         // number of recent revisions to audit on each member
-	Read     func(keys int)
+	Timeout      time.Duration // for each request
+	RecheckDelay time.Duration // between the two reads of transient state
+	History      int64         // number of recent revisions to audit on each member
+	Read         func(keys int)
 }
 
 // timeoutKV applies a timeout to each request.
-type prompt struct {
+type timeoutKV struct {
 	pb.KVClient
-	within time.Duration
+	timeout time.Duration
 }
 
 // Range implements pb.KVClient.
-func (p prompt) Range(ctx context.Context, req *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.within)
+func (p timeoutKV) Range(ctx context.Context, req *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	return p.KVClient.Range(ctx, req, opts...)
 }
 
 // Txn implements pb.KVClient.
-func (p prompt) Txn(ctx context.Context, req *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.within)
+func (p timeoutKV) Txn(ctx context.Context, req *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	return p.KVClient.Txn(ctx, req, opts...)
 }
@@ -89,19 +89,19 @@ type checker struct {
 // Run checks the meta cluster. It returns an error only if it cannot read the
 // data.
 func Run(ctx context.Context, cfg Config) (*Report, error) {
-	c := &checker{Config: cfg, coordinator: prompt{wire.KV(cfg.Coordinator), cfg.Timeout}}
+	c := &checker{Config: cfg, coordinator: timeoutKV{wire.KV(cfg.Coordinator), cfg.Timeout}}
 	if missing := c.match(); len(missing) > 0 {
 		return &Report{Findings: missing}, nil
 	}
 	r := &Report{}
-	seen, err := c.look(ctx)
+	seen, err := c.readView(ctx)
 	if err != nil {
 		return nil, err
 	}
 	r.Leases = len(seen.sentinels)
-	r.Findings = c.lasting(seen)
-	passing := c.passing(seen)
-	pages := make([]pages, len(c.members))
+	r.Findings = c.permanent(seen)
+	transient := c.transient(seen)
+	pages := make([]keyScan, len(c.members))
 	audits := make([][]Finding, len(c.members))
 	g, gctx := errgroup.WithContext(ctx)
 	for i, m := range c.members {
@@ -110,7 +110,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 			if audits[i], err = m.auditClock(gctx, max(1, rev-c.History+1), rev); err == nil {
 				pages[i], err = m.readKeys(gctx, c.Read)
 			}
-			return wire.Name(m.name, err)
+			return wire.WithMember(m.name, err)
 		})
 	}
 	if err := g.Wait(); err != nil {
@@ -120,14 +120,14 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		r.Keys += pages[i].keys
 		r.Findings = slices.Concat(r.Findings, audits[i], pages[i].findings())
 	}
-	if len(passing) > 0 {
-		if err := syncutil.Pause(ctx, c.Patience); err != nil {
+	if len(transient) > 0 {
+		if err := syncutil.Pause(ctx, c.RecheckDelay); err != nil {
 			return nil, err
 		}
-		if seen, err = c.look(ctx); err != nil {
+		if seen, err = c.readView(ctx); err != nil {
 			return nil, err
 		}
-		r.Findings = append(r.Findings, stayed(passing, c.passing(seen))...)
+		r.Findings = append(r.Findings, persisting(transient, c.transient(seen))...)
 	}
 	return r, nil
 }
@@ -156,13 +156,13 @@ func (c *checker) match() (missing []Finding) {
 	c.ring = r
 	for i, name := range r.Names() {
 		at := slices.IndexFunc(c.Members, func(m metaetcd.Member) bool { return m.Name == name })
-		c.members = append(c.members, &member{name: name, index: i, kv: prompt{wire.KV(c.Members[at].Client), c.Timeout}, ring: r})
+		c.members = append(c.members, &member{name: name, index: i, kv: timeoutKV{wire.KV(c.Members[at].Client), c.Timeout}, ring: r})
 	}
 	return nil
 }
 
 // view holds the records of all clusters, read at about the same time.
-type sight struct {
+type view struct {
 	clock     clock.Inspection
 	foreign   error // set if the coordinator is not this meta cluster's
 	sentinels map[int64]format.LeaseRecord
@@ -171,13 +171,13 @@ type sight struct {
 
 // readView reads the members before the coordinator, so that the clock covers
 // every stamp seen on them.
-func (c *checker) look(ctx context.Context) (*sight, error) {
-	s := &sight{members: make([]*records, len(c.members))}
+func (c *checker) readView(ctx context.Context) (*view, error) {
+	s := &view{members: make([]*records, len(c.members))}
 	g, gctx := errgroup.WithContext(ctx)
 	for i, m := range c.members {
 		g.Go(func() (err error) {
 			s.members[i], err = m.readRecords(gctx, c.Timeout)
-			return wire.Name(m.name, err)
+			return wire.WithMember(m.name, err)
 		})
 	}
 	if err := g.Wait(); err != nil {
@@ -196,10 +196,10 @@ func (c *checker) look(ctx context.Context) (*sight, error) {
 }
 
 // summarize lists the first few items after what, and counts the rest.
-func several(what string, all []string) string {
-	const most = 3
-	if len(all) <= most {
+func summarize(what string, all []string) string {
+	const maxListed = 3
+	if len(all) <= maxListed {
 		return what + " " + strings.Join(all, ", ")
 	}
-	return fmt.Sprintf("%s %s and %d more", what, strings.Join(all[:most], ", "), len(all)-most)
+	return fmt.Sprintf("%s %s and %d more", what, strings.Join(all[:maxListed], ", "), len(all)-maxListed)
 }

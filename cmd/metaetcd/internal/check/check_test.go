@@ -28,7 +28,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const slots = 40
 
 // fixture is an idle meta cluster with some data.
-type world struct {
+type fixture struct {
 	t       *testing.T
 	cfg     check.Config
 	members []*clientv3.Client
@@ -36,7 +36,7 @@ type world struct {
 	lease   int64
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots}))
 	target := cluster.Config()
 	cli, err := metaetcd.New(t.Context(), target)
@@ -56,7 +56,7 @@ func newWorld(t *testing.T) *world {
 	require.NoError(t, err)
 	require.NoError(t, cli.Close())
 
-	w := &world{t: t, lease: int64(lease.ID), cfg: check.Config{Coordinator: target.Coordinator, Members: target.Members, Timeout: time.Minute, Patience: time.Millisecond}}
+	w := &fixture{t: t, lease: int64(lease.ID), cfg: check.Config{Coordinator: target.Coordinator, Members: target.Members, Timeout: time.Minute, RecheckDelay: time.Millisecond}}
 	var names []string
 	for _, m := range target.Members {
 		w.members, names = append(w.members, m.Client), append(names, m.Name)
@@ -68,7 +68,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) get(cli *clientv3.Client, key string) []byte {
+func (w *fixture) get(cli *clientv3.Client, key string) []byte {
 	resp, err := cli.Get(w.t.Context(), key)
 	require.NoError(w.t, err)
 	if len(resp.Kvs) == 0 {
@@ -78,7 +78,7 @@ func (w *world) get(cli *clientv3.Client, key string) []byte {
 }
 
 // set writes a key directly to a cluster, or deletes it if value is nil.
-func (w *world) set(cli *clientv3.Client, key string, value []byte) {
+func (w *fixture) set(cli *clientv3.Client, key string, value []byte) {
 	var err error
 	if value == nil {
 		_, err = cli.Delete(w.t.Context(), key)
@@ -88,7 +88,7 @@ func (w *world) set(cli *clientv3.Client, key string, value []byte) {
 	require.NoError(w.t, err)
 }
 
-func (w *world) check() []string {
+func (w *fixture) check() []string {
 	report, err := check.Run(w.t.Context(), w.cfg)
 	require.NoError(w.t, err)
 	var all []string
@@ -101,9 +101,9 @@ func (w *world) check() []string {
 
 // on returns a key that belongs on member if owned is set, and on another
 // member otherwise.
-func (w *world) on(member int, its bool) string {
+func (w *fixture) on(member int, owned bool) string {
 	for i := 0; ; i++ {
-		if key := fmt.Sprintf("/new/%d", i); (w.ring.MemberOf([]byte(key)) == member) == its {
+		if key := fmt.Sprintf("/new/%d", i); (w.ring.MemberOf([]byte(key)) == member) == owned {
 			return key
 		}
 	}
@@ -111,8 +111,8 @@ func (w *world) on(member int, its bool) string {
 
 // Each kind of corruption causes exactly one finding, which disappears when it
 // is undone.
-func TestEachDamageIsFound(t *testing.T) {
-	w := newWorld(t)
+func TestEachCorruptionIsFound(t *testing.T) {
+	w := newFixture(t)
 	require.Empty(t, w.check())
 	m, coordinator := w.members[1], w.cfg.Coordinator
 	mine, other := string(format.SlotKey(w.ring.SlotsOf(1)[0])), string(format.SlotKey(w.ring.SlotsOf(0)[0]))
@@ -174,8 +174,8 @@ func TestEachDamageIsFound(t *testing.T) {
 
 // Leftover state is found even if other transient state appears between the two
 // reads.
-func TestWhatStaysIsFoundAmongWhatPasses(t *testing.T) {
-	w := newWorld(t)
+func TestLeftoversAreFoundAmidActivity(t *testing.T) {
+	w := newFixture(t)
 	m, id := w.members[1], format.NewTxnID()
 	ended := func(lease int64) {
 		w.set(m, string(format.LeaseKey(lease)), format.LeaseRecord{Grant: 3, TTL: 9}.Encode())
@@ -196,8 +196,8 @@ func TestWhatStaysIsFoundAmongWhatPasses(t *testing.T) {
 
 // A missing lease record causes several findings, and a wrong configuration is
 // reported.
-func TestMoreDamages(t *testing.T) {
-	w := newWorld(t)
+func TestMissingLeaseAndWrongConfig(t *testing.T) {
+	w := newFixture(t)
 	w.set(w.members[1], string(format.LeaseKey(w.lease)), nil)
 	found := strings.Join(w.check(), "\n")
 	for _, want := range []string{"member-1 has keys attached to unknown leases", " more", "member-1 has attachment entries of unknown leases", "member-1 has no record of live leases"} {
@@ -231,7 +231,7 @@ func TestInUse(t *testing.T) {
 	target := cluster.Config()
 	topology, err := target.Members[0].Client.Get(t.Context(), format.KeyTopology)
 	require.NoError(t, err)
-	cfg := check.Config{Coordinator: target.Coordinator, Members: target.Members, Timeout: time.Minute, Patience: 3 * time.Second, History: 1000}
+	cfg := check.Config{Coordinator: target.Coordinator, Members: target.Members, Timeout: time.Minute, RecheckDelay: 3 * time.Second, History: 1000}
 	cfg.Topology, err = format.ParseTopology(topology.Kvs[0].Value)
 	require.NoError(t, err)
 	for range 2 {

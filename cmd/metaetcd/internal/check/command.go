@@ -26,16 +26,16 @@ Nothing is written, and the meta cluster may be in use. The exit code is 1 if so
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
-	patience := cmd.Flags().Duration("patience", 5*time.Second, "how long a lock or an ending lease may stay unchanged before it is reported")
+	recheckDelay := cmd.Flags().Duration("patience", 5*time.Second, "how long a lock or an ending lease may stay unchanged before it is reported")
 	history := cmd.Flags().Int64("history", 10000, "number of recent uncompacted revisions to check on each member")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return run(cmd.Context(), flags, output, *patience, *history, cmd.OutOrStdout(), cmd.ErrOrStderr())
+		return run(cmd.Context(), flags, output, *recheckDelay, *history, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
 
-func run(ctx context.Context, flags *connect.Flags, output *cli.Output, patience time.Duration, history int64, out, side io.Writer) (err error) {
-	if patience <= 0 {
+func run(ctx context.Context, flags *connect.Flags, output *cli.Output, recheckDelay time.Duration, history int64, out, side io.Writer) (err error) {
+	if recheckDelay <= 0 {
 		return cli.Usagef("--patience must be more than 0")
 	}
 	if history < 0 {
@@ -52,7 +52,7 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, patience
 	}
 	progress := cli.NewProgress(side, "keys read", 0)
 	report, err := Run(ctx, Config{
-		Coordinator: clusters.Coordinator, Members: clusters.Members, Topology: topology, Timeout: clusters.Timeout(), Patience: patience, History: history,
+		Coordinator: clusters.Coordinator, Members: clusters.Members, Topology: topology, Timeout: clusters.Timeout(), RecheckDelay: recheckDelay, History: history,
 		Read: func(keys int) { progress.Add(int64(keys)) },
 	})
 	progress.Done()

@@ -25,7 +25,7 @@ const legacyClock = "release 087d858 causes this and may then list, watch or com
 
 // revisionsPerTxn is the number of member revisions that one request reads.
 // Each takes two operations.
-const revisionsAtOnce = lookupsAtOnce / 2
+const revisionsPerTxn = lookupsPerTxn / 2
 
 // readHighest returns the highest stamp that had reached the member by rev,
 // even if the `clock` record has gone back. It returns 0 if the member was
@@ -34,7 +34,7 @@ func (m *member) readHighest(ctx context.Context, rev int64, timeout time.Durati
 	// history.Highest retries forever, and needs a few dozen requests.
 	ctx, cancel := context.WithTimeout(ctx, 4*timeout)
 	defer cancel()
-	highest, err := history.Highest(ctx, history.Of(m.kv, nil, nil), rev)
+	highest, err := history.Highest(ctx, history.NewMember(m.kv, nil, nil), rev)
 	if errors.As(err, new(*history.MemberCompactedError)) || errors.Is(err, format.ErrMalformed) {
 		return 0, nil
 	}
@@ -49,7 +49,7 @@ func (m *member) auditClock(ctx context.Context, from, to int64) ([]Finding, err
 	var found []Finding
 	unseen := []error{format.ErrClockWentBack, format.ErrClockBehind, format.ErrClockUnnamed}
 	for begun := false; from <= to; {
-		revisions, err := m.readRevisions(ctx, from, min(from+revisionsAtOnce-1, to), !begun)
+		revisions, err := m.readRevisions(ctx, from, min(from+revisionsPerTxn-1, to), !begun)
 		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			audit, begun = format.ClockAudit{}, false
 			from, err = m.firstReadable(ctx, from, to)

@@ -13,8 +13,8 @@ import (
 
 // Each corruption of the `clock` record is found, and following the advice
 // clears the finding.
-func TestADamagedClockRecordIsFound(t *testing.T) {
-	w := newWorld(t)
+func TestCorruptClockRecordIsFound(t *testing.T) {
+	w := newFixture(t)
 	w.cfg.History = 1000
 	m := w.members[1]
 	// followAdvice writes a key on the member and compacts after that write.
@@ -25,8 +25,8 @@ func TestADamagedClockRecordIsFound(t *testing.T) {
 		require.NoError(t, err)
 		defer func() { require.NoError(t, cli.Close()) }()
 		var rev int64
-		for _, its := range []bool{false, false, true, false} {
-			resp, err := cli.Put(t.Context(), w.on(1, its), "v")
+		for _, owned := range []bool{false, false, true, false} {
+			resp, err := cli.Put(t.Context(), w.on(1, owned), "v")
 			require.NoError(t, err)
 			rev = resp.Header.Revision
 		}
@@ -74,7 +74,7 @@ func TestADamagedClockRecordIsFound(t *testing.T) {
 	epoch, _, err := format.ParsePair(w.get(m, format.KeyFence))
 	require.NoError(t, err)
 	require.Greater(t, epoch, clock.Epoch)
-	part := format.Part{Index: 1, Shares: []format.PartCount{{Member: w.ring.Number(0), Parts: 1}, {Member: w.ring.Number(1), Parts: 1}}}
+	part := format.Part{Index: 1, Counts: []format.PartCount{{Member: w.ring.Number(0), Parts: 1}, {Member: w.ring.Number(1), Parts: 1}}}
 	commit(format.Mark{Stamp: 5, Kind: format.MarkPart, Part: part}, format.ClockRecord{Epoch: epoch, Highest: 5})
 	found = w.check()
 	require.Len(t, found, 2, "keys and slots above the record are not reported as lost data")

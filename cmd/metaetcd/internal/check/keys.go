@@ -16,32 +16,32 @@ import (
 )
 
 // keyScan is the result of scanning a member's keys.
-type pages struct {
+type keyScan struct {
 	name string
 	keys int64
 
-	bare     listed // keys whose values have no header
-	stray    listed // keys that belong on other members
-	high     listed // keys above the member's highest stamp
-	entries  listed // leased keys without an attachment entry
-	orphaned listed // keys whose lease has no record
-	dangling listed // attachment entries whose lease has no record
+	bare     sample // keys whose values have no header
+	stray    sample // keys that belong on other members
+	high     sample // keys above the member's highest stamp
+	entries  sample // leased keys without an attachment entry
+	orphaned sample // keys whose lease has no record
+	dangling sample // attachment entries whose lease has no record
 }
 
 // sample counts items and keeps the names of the first few.
-type listed struct {
+type sample struct {
 	names []string
 	n     int
 }
 
-func (l *listed) add(format string, name any) {
+func (l *sample) add(format string, name any) {
 	if l.n++; l.n <= 3 {
 		l.names = append(l.names, fmt.Sprintf(format, name))
 	}
 }
 
-func (l *listed) String() string {
-	s := several("", l.names)
+func (l *sample) String() string {
+	s := summarize("", l.names)
 	if more := l.n - len(l.names); more > 0 {
 		s += fmt.Sprintf(" and %d more", more)
 	}
@@ -49,13 +49,13 @@ func (l *listed) String() string {
 }
 
 const (
-	keysAtOnce    = 500
-	lookupsAtOnce = 100 // etcd's default for --max-txn-ops is 128
+	pageSize      = 500
+	lookupsPerTxn = 100 // etcd's default for --max-txn-ops is 128
 )
 
 // readKeys checks all user keys, and then all lease attachment entries.
-func (m *member) readKeys(ctx context.Context, read func(int)) (pages, error) {
-	p := pages{name: m.name}
+func (m *member) readKeys(ctx context.Context, read func(int)) (keyScan, error) {
+	p := keyScan{name: m.name}
 	from, end := []byte(format.FirstUserKey), []byte{0}
 	err := m.eachPage(ctx, from, end, false, func(kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
 		p.keys += int64(len(kvs))
@@ -88,7 +88,7 @@ func (m *member) eachPage(
 ) error {
 	for {
 		resp, err := m.kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
-			request.Range(&pb.RangeRequest{Key: from, RangeEnd: end, Limit: keysAtOnce, KeysOnly: keysOnly}),
+			request.Range(&pb.RangeRequest{Key: from, RangeEnd: end, Limit: pageSize, KeysOnly: keysOnly}),
 			request.Range(&pb.RangeRequest{Key: []byte(format.KeyClock)}),
 		}})
 		if err != nil {
@@ -114,7 +114,7 @@ func (m *member) eachPage(
 
 // keys checks a page of user keys. A leased key must have its attachment entry
 // and the lease record at the same revision.
-func (m *member) keys(ctx context.Context, p *pages, kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
+func (m *member) keys(ctx context.Context, p *keyScan, kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
 	var leased, entries, records [][]byte
 	for _, kv := range kvs {
 		h, _, err := format.ParseHeader(kv.Value)
@@ -141,7 +141,7 @@ func (m *member) keys(ctx context.Context, p *pages, kvs []*mvccpb.KeyValue, clo
 // absent calls f for each key that the member did not have at rev.
 func (m *member) absent(ctx context.Context, keys [][]byte, rev int64, f func(i int)) error {
 	at := 0
-	for some := range slices.Chunk(keys, lookupsAtOnce) {
+	for some := range slices.Chunk(keys, lookupsPerTxn) {
 		req := &pb.TxnRequest{}
 		for _, k := range some {
 			req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: k, Revision: rev, CountOnly: true}))
@@ -160,9 +160,9 @@ func (m *member) absent(ctx context.Context, keys [][]byte, rev int64, f func(i 
 	return nil
 }
 
-func (p *pages) findings() (found []Finding) {
+func (p *keyScan) findings() (found []Finding) {
 	for _, x := range []struct {
-		all        *listed
+		all        *sample
 		what, todo string
 	}{
 		{&p.bare, "has keys that metaetcd did not write:", foreign},

@@ -63,7 +63,7 @@ func (m *member) readRecords(ctx context.Context, timeout time.Duration) (*recor
 	for _, kv := range slices.Concat(resp.Responses[0].GetResponseRange().Kvs, resp.Responses[1].GetResponseRange().Kvs) {
 		kind := format.KindOf(kv.Key)
 		seen[kind] = true
-		if err := r.take(kind, kv); err != nil {
+		if err := r.add(kind, kv); err != nil {
 			r.broken = append(r.broken, fmt.Sprintf("%q", kv.Key))
 		}
 	}
@@ -82,7 +82,7 @@ func (m *member) readRecords(ctx context.Context, timeout time.Duration) (*recor
 }
 
 // add parses and stores one record. It fails if the record is malformed.
-func (r *records) take(kind format.KeyKind, kv *mvccpb.KeyValue) (err error) {
+func (r *records) add(kind format.KeyKind, kv *mvccpb.KeyValue) (err error) {
 	switch kind {
 	case format.KindTopology:
 		t, err := format.ParseTopology(kv.Value)
@@ -114,7 +114,7 @@ func (r *records) take(kind format.KeyKind, kv *mvccpb.KeyValue) (err error) {
 			return err
 		}
 		d, err := format.ParseDecision(kv.Value)
-		if err != nil || d.GivenUp {
+		if err != nil || d.Aborted {
 			return err
 		}
 		for _, t := range d.All(id) {
@@ -145,19 +145,19 @@ const (
 )
 
 // permanent returns the findings that work in progress cannot explain.
-func (c *checker) lasting(s *sight) (found []Finding) {
+func (c *checker) permanent(s *view) (found []Finding) {
 	for i, r := range s.members {
 		add := func(todo, format string, args ...any) {
 			found = append(found, Finding{c.members[i].name, fmt.Sprintf(format, args...), todo})
 		}
 		if len(r.missing) > 0 {
-			add(restore, "%s: it has lost data", several("has no record", r.missing))
+			add(restore, "%s: it has lost data", summarize("has no record", r.missing))
 		}
 		if len(r.broken) > 0 {
-			add(restore, "%s", several("has records that cannot be read:", r.broken))
+			add(restore, "%s", summarize("has records that cannot be read:", r.broken))
 		}
 		if len(r.unknown) > 0 {
-			add(foreign, "%s", several("has reserved keys that metaetcd does not write:", r.unknown))
+			add(foreign, "%s", summarize("has reserved keys that metaetcd does not write:", r.unknown))
 		}
 		if t := r.topology; t != nil {
 			want := c.Topology
@@ -167,14 +167,14 @@ func (c *checker) lasting(s *sight) (found []Finding) {
 			}
 		}
 		if wrong := c.undecidable(r); len(wrong) > 0 {
-			add(restore, "%s", several("has decisions that cannot be applied, for the transactions", wrong))
+			add(restore, "%s", summarize("has decisions that cannot be applied, for the transactions", wrong))
 		}
 		found = slices.Concat(found, c.slots(i, r), r.lowClock(c.members[i].name))
 		if s.foreign == nil && s.clock.Epoch > 0 && !s.clock.Held && r.epoch == s.clock.Epoch && r.highest > s.clock.Now {
 			add("wipe the coordinator; any process then rebuilds the clock", "has seen revision %d, and the coordinator's clock is at %d", r.highest, s.clock.Now)
 		}
 	}
-	return append(found, c.ofCoordinator(s)...)
+	return append(found, c.checkCoordinator(s)...)
 }
 
 // undecidable returns the transactions whose decisions name an unknown member,
@@ -200,9 +200,9 @@ func (c *checker) slots(i int, r *records) (found []Finding) {
 	mine := map[int]bool{}
 	for _, slot := range c.ring.SlotsOf(i) {
 		mine[slot] = true
-		at, there := r.slots[slot]
+		at, exists := r.slots[slot]
 		switch {
-		case !there:
+		case !exists:
 			none = append(none, fmt.Sprint(slot))
 		case at > r.highest && at != math.MaxInt64:
 			high = append(high, fmt.Sprint(slot))
@@ -216,18 +216,18 @@ func (c *checker) slots(i int, r *records) (found []Finding) {
 	slices.Sort(others)
 	name := c.members[i].name
 	if len(none) > 0 {
-		found = append(found, Finding{name, several("has no clock for the slots", none) + ": their keys cannot be written", restore})
+		found = append(found, Finding{name, summarize("has no clock for the slots", none) + ": their keys cannot be written", restore})
 	}
 	if len(high) > 0 {
-		found = append(found, Finding{name, several("has clocks above every revision that it has seen, for the slots", high), restore})
+		found = append(found, Finding{name, summarize("has clocks above every revision that it has seen, for the slots", high), restore})
 	}
 	if len(others) > 0 {
-		found = append(found, Finding{name, several("has clocks of other members' slots:", others), foreign})
+		found = append(found, Finding{name, summarize("has clocks of other members' slots:", others), foreign})
 	}
 	return found
 }
 
-func (c *checker) ofCoordinator(s *sight) []Finding {
+func (c *checker) checkCoordinator(s *view) []Finding {
 	const wipe = "wipe it; any process then rebuilds the clock"
 	switch {
 	case s.foreign != nil:

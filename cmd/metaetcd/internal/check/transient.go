@@ -8,7 +8,7 @@ import (
 
 // transient is a list of items that are normal while processes work. An item is
 // a problem only if a later read still finds it.
-type passing struct {
+type transient struct {
 	cluster, what string
 	all           []string // sorted
 }
@@ -17,18 +17,18 @@ const anyProcess = "start a process such as `metaetcd serve` to clean this up; i
 
 // persisting reports the items of earlier that are also in later. It compares
 // items individually, so that unrelated activity cannot hide one.
-func stayed(earlier, later []passing) (found []Finding) {
+func persisting(earlier, later []transient) (found []Finding) {
 	for _, p := range earlier {
-		at := slices.IndexFunc(later, func(l passing) bool { return l.cluster == p.cluster && l.what == p.what })
+		at := slices.IndexFunc(later, func(l transient) bool { return l.cluster == p.cluster && l.what == p.what })
 		if at < 0 {
 			continue
 		}
 		left := slices.DeleteFunc(p.all, func(one string) bool {
-			_, there := slices.BinarySearch(later[at].all, one)
-			return !there
+			_, exists := slices.BinarySearch(later[at].all, one)
+			return !exists
 		})
 		if len(left) > 0 {
-			found = append(found, Finding{p.cluster, several(p.what, left), anyProcess})
+			found = append(found, Finding{p.cluster, summarize(p.what, left), anyProcess})
 		}
 	}
 	return found
@@ -36,11 +36,11 @@ func stayed(earlier, later []passing) (found []Finding) {
 
 // transient returns the work in progress that s shows. It persists if no
 // process finishes it.
-func (c *checker) passing(s *sight) (found []passing) {
+func (c *checker) transient(s *view) (found []transient) {
 	add := func(cluster, what string, all ...string) {
 		if len(all) > 0 {
 			slices.Sort(all)
-			found = append(found, passing{cluster, what, all})
+			found = append(found, transient{cluster, what, all})
 		}
 	}
 	for i, r := range s.members {
@@ -65,15 +65,15 @@ func (c *checker) passing(s *sight) (found []passing) {
 	for i, r := range s.members {
 		var none, other, ended []string
 		for id, rec := range s.sentinels {
-			switch mine, there := r.leases[id]; {
-			case !there:
+			switch mine, exists := r.leases[id]; {
+			case !exists:
 				none = append(none, fmt.Sprintf("%x", id))
 			case mine.Grant != rec.Grant:
 				other = append(other, fmt.Sprintf("%x", id))
 			}
 		}
 		for id := range r.leases {
-			if _, lives := s.sentinels[id]; !lives {
+			if _, live := s.sentinels[id]; !live {
 				ended = append(ended, fmt.Sprintf("%x", id))
 			}
 		}

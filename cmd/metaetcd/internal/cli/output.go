@@ -32,9 +32,9 @@ type Table struct {
 // Print writes result as one line of JSON, or writes the tables. The table
 // format has headers and aligned columns; the simple format has comma-separated
 // rows.
-func (o *Output) Print(w io.Writer, answer any, tables ...Table) error {
+func (o *Output) Print(w io.Writer, result any, tables ...Table) error {
 	if o.form == "json" {
-		return json.NewEncoder(w).Encode(answer)
+		return json.NewEncoder(w).Encode(result)
 	}
 	for i, t := range tables {
 		if o.form == "simple" {

@@ -23,7 +23,7 @@ type Progress struct {
 	ended chan struct{}
 }
 
-const lineEvery = 10 * time.Second
+const lineInterval = 10 * time.Second
 
 // NewProgress starts reporting until Done is called. what names the units, and
 // total is their number, or 0 if unknown.
@@ -59,7 +59,7 @@ func (p *Progress) Done() {
 
 func (p *Progress) lines() {
 	defer close(p.ended)
-	tick := time.NewTicker(lineEvery)
+	tick := time.NewTicker(lineInterval)
 	defer tick.Stop()
 	for {
 		select {

@@ -78,7 +78,7 @@ func (c *Clusters) dial(ctx context.Context, to *Cluster) (*clientv3.Client, err
 	plain := func(endpoint string) bool { return strings.HasPrefix(endpoint, "http://") }
 	if to.CACert != "" && !slices.ContainsFunc(to.Endpoints, plain) {
 		// the option applies to all endpoints
-		options = append(options, grpc.WithTransportCredentials(newRenewed(tls, to.CACert)))
+		options = append(options, grpc.WithTransportCredentials(newReloadingTLS(tls, to.CACert)))
 	}
 	user, password, _ := strings.Cut(to.User, ":")
 	cli, err := clientv3.New(clientv3.Config{

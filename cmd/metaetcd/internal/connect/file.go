@@ -58,13 +58,13 @@ func readFile(name string) (*File, error) {
 	dec := yaml.NewDecoder(bytes.NewReader(text))
 	dec.KnownFields(true)
 	if err := dec.Decode(&f); err != nil && !errors.Is(err, io.EOF) { // an empty file is valid
-		return nil, cli.Usagef("--config %s: %w", name, plain(err))
+		return nil, cli.Usagef("--config %s: %w", name, simplifyYAMLError(err))
 	}
 	return &f, nil
 }
 
 // simplifyYAMLError removes Go type names from an error of the yaml package.
-func plain(err error) error {
+func simplifyYAMLError(err error) error {
 	wrong, ok := errors.AsType[*yaml.TypeError](err)
 	if !ok {
 		return errors.New(strings.TrimPrefix(err.Error(), "yaml: "))

@@ -67,7 +67,7 @@ func (f *Flags) ServeSection() error {
 		if flag.Changed {
 			continue
 		}
-		if err := f.fs.Set(name.Value, text(value)); err != nil {
+		if err := f.fs.Set(name.Value, flagValue(value)); err != nil {
 			return cli.Usagef("--config %s: line %d: %w", f.file, name.Line, err)
 		}
 	}
@@ -75,7 +75,7 @@ func (f *Flags) ServeSection() error {
 }
 
 // flagValue formats a YAML value as a command-line argument.
-func text(value *yaml.Node) string {
+func flagValue(value *yaml.Node) string {
 	if value.Kind != yaml.SequenceNode {
 		return value.Value
 	}

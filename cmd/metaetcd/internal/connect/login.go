@@ -19,16 +19,16 @@ import (
 type login struct{ opened atomic.Bool }
 
 // loginTimeout limits the first attempt.
-const loginWithin = 3 * time.Second
+const loginTimeout = 3 * time.Second
 
 func (l *login) unary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if l.opened.Load() {
 		return invoker(ctx, method, req, reply, cc, opts...)
 	}
-	ctx, cancel := context.WithTimeout(ctx, loginWithin)
+	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	err := invoker(ctx, method, req, reply, cc, opts...)
-	if wire.Passing(err) {
+	if wire.IsTransient(err) {
 		return rpctypes.ErrGRPCAuthNotEnabled
 	}
 	return err

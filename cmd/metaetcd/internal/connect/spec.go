@@ -70,18 +70,18 @@ func (s *spec) check(all Credentials) error {
 		clusters = append(clusters, &s.members[i].Cluster)
 	}
 	for i, c := range clusters {
-		who := "coordinator"
+		label := "coordinator"
 		if i > 0 {
-			who = "member " + s.members[i-1].Name
+			label = "member " + s.members[i-1].Name
 		}
 		own := c.files()
 		c.Credentials = c.or(all)
 		secure, err := c.check()
 		if err != nil {
-			return cli.Usagef("%s: %w", who, err)
+			return cli.Usagef("%s: %w", label, err)
 		}
 		if own && !secure {
-			return cli.Usagef("%s: certificates are set, but none of its URLs begins with https://", who)
+			return cli.Usagef("%s: certificates are set, but none of its URLs begins with https://", label)
 		}
 		encrypted = encrypted || secure
 	}
@@ -93,15 +93,15 @@ func (s *spec) check(all Credentials) error {
 
 // or fills the empty fields of c from defaults. It treats the certificate and
 // its key as a pair.
-func (c Credentials) or(others Credentials) Credentials {
+func (c Credentials) or(defaults Credentials) Credentials {
 	if c.CACert == "" {
-		c.CACert = others.CACert
+		c.CACert = defaults.CACert
 	}
 	if c.Cert == "" && c.Key == "" {
-		c.Cert, c.Key = others.Cert, others.Key
+		c.Cert, c.Key = defaults.Cert, defaults.Key
 	}
 	if c.User == "" {
-		c.User = others.User
+		c.User = defaults.User
 	}
 	return c
 }

@@ -10,18 +10,18 @@ import (
 )
 
 // reloadingTLS rereads the CA certificates for each connection.
-type renewed struct {
+type reloadingTLS struct {
 	credentials.TransportCredentials
 	config *tls.Config
 	caCert string
 }
 
-func newRenewed(config *tls.Config, caCert string) credentials.TransportCredentials {
-	return renewed{credentials.NewTLS(config), config, caCert}
+func newReloadingTLS(config *tls.Config, caCert string) credentials.TransportCredentials {
+	return reloadingTLS{credentials.NewTLS(config), config, caCert}
 }
 
 // ClientHandshake implements credentials.TransportCredentials.
-func (r renewed) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (r reloadingTLS) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	roots, err := tlsutil.NewCertPool([]string{r.caCert})
 	if err != nil {
 		return nil, nil, err
@@ -32,4 +32,6 @@ func (r renewed) ClientHandshake(ctx context.Context, authority string, conn net
 }
 
 // Clone implements credentials.TransportCredentials.
-func (r renewed) Clone() credentials.TransportCredentials { return newRenewed(r.config, r.caCert) }
+func (r reloadingTLS) Clone() credentials.TransportCredentials {
+	return newReloadingTLS(r.config, r.caCert)
+}

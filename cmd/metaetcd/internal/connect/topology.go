@@ -21,21 +21,21 @@ import (
 func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	type answer struct {
+	type result struct {
 		topology format.TopologyRecord
 		err      error
 	}
-	answers := make(chan answer, len(c.Members))
+	results := make(chan result, len(c.Members))
 	for _, m := range c.Members {
 		go func() {
-			var a answer
+			var a result
 			a.topology, a.err = topologyOf(ctx, m)
-			answers <- a
+			results <- a
 		}()
 	}
 	none := ErrNoMetaCluster
 	for range c.Members {
-		a := <-answers
+		a := <-results
 		if a.err == nil || errors.Is(a.err, format.ErrTopologyFormat) {
 			// all members have the same format
 			return a.topology, a.err
@@ -50,14 +50,14 @@ func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) 
 
 func topologyOf(ctx context.Context, m metaetcd.Member) (format.TopologyRecord, error) {
 	kv := wire.KV(m.Client) // reconnects quickly
-	resp, err := member.Persist(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
+	resp, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
 		return kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
 	})
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return format.TopologyRecord{}, fmt.Errorf("member %s does not respond: %w (last error: %w)", m.Name, ctx.Err(), err)
 	case err != nil:
-		return format.TopologyRecord{}, wire.Name(m.Name, err)
+		return format.TopologyRecord{}, wire.WithMember(m.Name, err)
 	case len(resp.Kvs) == 0:
 		return format.TopologyRecord{}, ErrNoMetaCluster
 	}

@@ -84,7 +84,7 @@ func (c *command) run(ctx context.Context, stdout, stderr io.Writer) (err error)
 	registry := serve.Registry()
 	meta, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: etcds.coordinator, Members: etcds.members, Logger: lg, Metrics: registry})
 	if err != nil {
-		return c.explained(err)
+		return c.explain(err)
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	fmt.Fprintf(stdout, "A meta cluster of %d members is served at %s. Try\n\n  etcdctl put /greeting hello\n  etcdctl get --prefix /\n\nPress Ctrl-C to stop.\n",
@@ -117,7 +117,7 @@ func (c *command) directory() (dir string, release func() error, err error) {
 
 // explain adds advice to err if the directory holds a different number of
 // members.
-func (c *command) explained(err error) error {
+func (c *command) explain(err error) error {
 	if errors.Is(err, metaetcd.ErrMissingMember) || errors.Is(err, metaetcd.ErrUnknownMember) {
 		return fmt.Errorf("%s holds a meta cluster with a different number of members: give that number with --members, or another --data-dir (%w)", c.dir, err)
 	}

@@ -60,14 +60,14 @@ source was written to after the cutover, it fails; run it without --follow to ig
 }
 
 func (c *command) run(ctx context.Context, in io.Reader, out io.Writer) error {
-	err := c.bring(ctx, in, out)
+	err := c.runImport(ctx, in, out)
 	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
 		return errors.New("interrupted: run it again with the same flags to resume")
 	}
 	return err
 }
 
-func (c *command) bring(ctx context.Context, in io.Reader, out io.Writer) (err error) {
+func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (err error) {
 	if err := c.from.Check(); err != nil {
 		return err
 	}
@@ -116,22 +116,22 @@ func (c *command) bring(ctx context.Context, in io.Reader, out io.Writer) (err e
 // cutOver returns a channel that is closed when in yields a line or the cutover
 // signal arrives.
 func cutOver(in io.Reader) (cut <-chan struct{}, stop func()) {
-	told, signals, quit := make(chan struct{}), make(chan os.Signal, 1), make(chan struct{})
-	tell := sync.OnceFunc(func() { close(told) })
+	triggered, signals, quit := make(chan struct{}), make(chan os.Signal, 1), make(chan struct{})
+	trigger := sync.OnceFunc(func() { close(triggered) })
 	notify(signals)
 	go func() {
 		select {
 		case <-signals:
-			tell()
+			trigger()
 		case <-quit:
 		}
 	}()
 	go func() { // may run until exit, as a terminal read cannot be interrupted
 		if _, err := bufio.NewReader(in).ReadString('\n'); err == nil {
-			tell()
+			trigger()
 		}
 	}()
-	return told, func() {
+	return triggered, func() {
 		signal.Stop(signals)
 		close(quit)
 	}

@@ -29,7 +29,7 @@ func (j *job) differences(ctx context.Context, revision int64) iter.Seq2[change,
 		// below, or to the end if below is nil.
 		surplus := func(c *cursor, below []byte) bool {
 			for ; c.err == nil && c.kv != nil && (below == nil || bytes.Compare(c.kv.Key, below) < 0); c.next() {
-				if !yield(change{key: c.kv.Key, there: true, lease: c.kv.Lease}, nil) {
+				if !yield(change{key: c.kv.Key, exists: true, lease: c.kv.Lease}, nil) {
 					return false
 				}
 			}
@@ -48,7 +48,7 @@ func (j *job) differences(ctx context.Context, revision int64) iter.Seq2[change,
 			todo := change{key: kv.Key, now: kv}
 			if c.kv != nil && bytes.Equal(c.kv.Key, kv.Key) {
 				same := proto.Equal(c.kv, kv)
-				todo.there, todo.lease = true, c.kv.Lease
+				todo.exists, todo.lease = true, c.kv.Lease
 				if c.next(); same {
 					continue
 				}

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	lookEvery    = 100 * time.Millisecond // for the source's revision during cutover
-	atRest       = time.Second            // without a write, after which the source counts as idle
-	eventsAtOnce = 10_000
+	pollInterval      = 100 * time.Millisecond // for the source's revision during cutover
+	idleTime          = time.Second            // without a write, after which the source counts as idle
+	maxPendingChanges = 10_000
 )
 
 // errBehind means that the source compacted revisions before the importer saw
@@ -31,8 +31,8 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 	watcher := wire.Watcher(j.source)
 	defer func() { _ = watcher.Close() }()
 	watch := watchSince(ctx, watcher, at)
-	look := time.NewTicker(lookEvery)
-	defer look.Stop()
+	poll := time.NewTicker(pollInterval)
+	defer poll.Stop()
 	var seen int64
 	var since time.Time
 	cut := j.CutOver
@@ -42,15 +42,15 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 			if !open {
 				return at, errors.Join(errors.New("the source's watch has ended"), ctx.Err())
 			}
-			reached, err := j.take(ctx, resp, watch)
+			reached, err := j.applyResponses(ctx, resp, watch)
 			if err != nil {
 				return at, err
 			}
 			at = max(at, reached)
 		case <-cut:
 			cut = nil
-			j.say("cutting over: stop writing to the source; waiting until it is idle")
-		case <-look.C:
+			j.printf("cutting over: stop writing to the source; waiting until it is idle")
+		case <-poll.C:
 			if cut != nil {
 				continue
 			}
@@ -61,7 +61,7 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 			if now != seen {
 				seen, since = now, time.Now()
 			}
-			if at >= now && time.Since(since) >= atRest {
+			if at >= now && time.Since(since) >= idleTime {
 				return at, nil
 			}
 			if err := watcher.RequestProgress(ctx); err != nil {
@@ -78,10 +78,10 @@ func watchSince(ctx context.Context, source clientv3.Watcher, since int64) clien
 
 // applyResponses applies resp and any responses queued behind it. It returns
 // the revision up to which the members are complete.
-func (j *job) take(ctx context.Context, resp clientv3.WatchResponse, watch clientv3.WatchChan) (reached int64, err error) {
+func (j *job) applyResponses(ctx context.Context, resp clientv3.WatchResponse, watch clientv3.WatchChan) (reached int64, err error) {
 	todo := map[string]change{}
 	for {
-		if err := failure(resp); err != nil {
+		if err := watchError(resp); err != nil {
 			return 0, err
 		}
 		for _, e := range resp.Events {
@@ -91,7 +91,7 @@ func (j *job) take(ctx context.Context, resp clientv3.WatchResponse, watch clien
 		if resp.IsProgressNotify() {
 			reached = max(reached, resp.Header.Revision)
 		}
-		if len(todo) < eventsAtOnce {
+		if len(todo) < maxPendingChanges {
 			select {
 			case next, open := <-watch:
 				if resp = next; open {
@@ -114,7 +114,7 @@ func (j *job) take(ctx context.Context, resp clientv3.WatchResponse, watch clien
 }
 
 // watchError returns the error that ended a watch, if any.
-func failure(resp clientv3.WatchResponse) error {
+func watchError(resp clientv3.WatchResponse) error {
 	switch err := resp.Err(); {
 	case errors.Is(err, rpctypes.ErrCompacted):
 		return errBehind
@@ -129,7 +129,7 @@ func failure(resp clientv3.WatchResponse) error {
 func collect(todo map[string]change, e *clientv3.Event) {
 	c, again := todo[string(e.Kv.Key)]
 	if !again {
-		c = change{key: e.Kv.Key, there: !e.IsCreate(), lease: e.PrevKv.GetLease()}
+		c = change{key: e.Kv.Key, exists: !e.IsCreate(), lease: e.PrevKv.GetLease()}
 	}
 	if c.now = e.Kv; e.Type == clientv3.EventTypeDelete {
 		c.now = nil

@@ -20,13 +20,13 @@ import (
 )
 
 // output collects what an importer prints.
-type said struct {
+type output struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 	news chan struct{}
 }
 
-func (s *said) Write(b []byte) (int, error) {
+func (s *output) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	select {
@@ -36,7 +36,7 @@ func (s *said) Write(b []byte) (int, error) {
 	return s.text.Write(b)
 }
 
-func (s *said) String() string {
+func (s *output) String() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.text.String()
@@ -44,7 +44,7 @@ func (s *said) String() string {
 
 // wait waits until the output contains what. It fails the test if the importer
 // ends first.
-func (s *said) wait(t *testing.T, what string, ended <-chan error) {
+func (s *output) wait(t *testing.T, what string, ended <-chan error) {
 	t.Helper()
 	for !strings.Contains(s.String(), what) {
 		select {
@@ -131,7 +131,7 @@ func TestFollow(t *testing.T) {
 	defer stop()
 	writer, ended, cut := make(chan error, 1), make(chan error, 1), make(chan struct{})
 	go func() { writer <- churn(writing, source, n) }()
-	out := &said{news: make(chan struct{}, 1)}
+	out := &output{news: make(chan struct{}, 1)}
 	began := time.Now()
 	go func() {
 		ended <- importer.Run(t.Context(), importer.Config{Source: source, Name: "an etcd", Target: cluster.Config(), CutOver: cut, Out: out})

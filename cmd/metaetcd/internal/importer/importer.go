@@ -3,7 +3,7 @@
 // revision.
 //
 // The importer fills the members before they become a meta cluster (see
-// topology.Filling), so it is their only writer. After an interruption, the
+// topology.Import), so it is their only writer. After an interruption, the
 // next run with the same source compares the members with the source and
 // resumes.
 package importer
@@ -52,12 +52,12 @@ type Config struct {
 type job struct {
 	Config
 	source   *clientv3.Client
-	filling  *topology.Filling
+	filling  *topology.Import
 	target   *target
 	progress *cli.Progress
 }
 
-func (j *job) say(format string, args ...any) { fmt.Fprintf(j.Out, format+"\n", args...) }
+func (j *job) printf(format string, args ...any) { fmt.Fprintf(j.Out, format+"\n", args...) }
 
 // Run imports the source. On success, the meta cluster has the same keys, and
 // its revision is the source's plus 1 plus Bump.
@@ -72,16 +72,16 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	begin := j.filling.Sealed
 	if begin != 0 {
-		if err := j.nothingMissed(ctx, begin); err != nil {
+		if err := j.checkNothingMissed(ctx, begin); err != nil {
 			return err
 		}
 	}
 	if j.filling.Done {
-		j.say("the import from %s is already complete", cfg.Name)
+		j.printf("the import from %s is already complete", cfg.Name)
 		return nil
 	}
 	if begin == 0 {
-		if revision, err = j.bring(ctx, revision); err != nil {
+		if revision, err = j.sync(ctx, revision); err != nil {
 			return err
 		}
 		begin = revision + 1 + j.Bump
@@ -98,18 +98,18 @@ func (j *job) survey(ctx context.Context) (revision int64, err error) {
 	if err != nil {
 		return 0, fmt.Errorf("the source does not respond: %w", err)
 	}
-	if err := j.refuseReserved(ctx); err != nil {
+	if err := j.rejectReserved(ctx); err != nil {
 		return 0, err
 	}
 	leases, err := j.source.Leases(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("listing the source's leases: %w", err)
 	}
-	j.say("source: %s, %d keys and %d leases at revision %d", j.Name, count.Count, len(leases.Leases), count.Header.Revision)
+	j.printf("source: %s, %d keys and %d leases at revision %d", j.Name, count.Count, len(leases.Leases), count.Header.Revision)
 	return count.Header.Revision, nil
 }
 
-func (j *job) refuseReserved(ctx context.Context) error {
+func (j *job) rejectReserved(ctx context.Context) error {
 	reserved, err := j.source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithLimit(1), clientv3.WithKeysOnly())
 	if err != nil {
 		return fmt.Errorf("the source does not respond: %w", err)
@@ -139,9 +139,9 @@ func (j *job) claim(ctx context.Context) (err error) {
 		members = append(members, topology.Member{Name: m.Name, KV: wire.KV(m.Client), Version: wire.Version(m.Client)})
 		clients[m.Name] = m.Client
 	}
-	fill := topology.Fill
+	fill := topology.BeginImport
 	if j.DryRun {
-		fill = topology.CanFill
+		fill = topology.CheckImport
 	}
 	if j.filling, err = fill(ctx, wire.KV(cfg.Coordinator), members, spec, j.Name); err != nil {
 		return err
@@ -158,13 +158,13 @@ func (j *job) claim(ctx context.Context) (err error) {
 	case j.filling.Begun:
 		how = "is partly filled; resuming"
 	}
-	j.say("target: the meta cluster of %v %s", j.filling.Names, how)
+	j.printf("target: the meta cluster of %v %s", j.filling.Names, how)
 	return nil
 }
 
 // sync copies the source to the members, and returns the revision that they
 // match.
-func (j *job) bring(ctx context.Context, revision int64) (int64, error) {
+func (j *job) sync(ctx context.Context, revision int64) (int64, error) {
 	for {
 		if err := j.copy(ctx, revision); err != nil {
 			return 0, err
@@ -175,7 +175,7 @@ func (j *job) bring(ctx context.Context, revision int64) (int64, error) {
 		if j.CutOver == nil {
 			break
 		}
-		j.say("following the source; press Enter, or send SIGUSR1, to cut over")
+		j.printf("following the source; press Enter, or send SIGUSR1, to cut over")
 		j.progress = cli.NewProgress(j.Out, "changes followed", 0)
 		at, err := j.follow(ctx, revision)
 		j.progress.Done()
@@ -186,17 +186,17 @@ func (j *job) bring(ctx context.Context, revision int64) (int64, error) {
 		if !errors.Is(err, errBehind) {
 			return 0, err
 		}
-		j.say("%v: comparing everything again", err)
+		j.printf("%v: comparing everything again", err)
 		if revision, err = revisionOf(ctx, j.source); err != nil {
 			return 0, err
 		}
 	}
-	if err := j.refuseReserved(ctx); err != nil {
+	if err := j.rejectReserved(ctx); err != nil {
 		return 0, err
 	}
-	n, err := j.bringLeases(ctx)
+	n, err := j.importLeases(ctx)
 	if err == nil && n > 0 {
-		j.say("%d leases imported", n)
+		j.printf("%d leases imported", n)
 	}
 	return revision, err
 }
@@ -231,7 +231,7 @@ func (j *job) same(want, got uint32, revision int64) error {
 	if want != got {
 		return fmt.Errorf("the members have the hash %08x, and the source %08x at revision %d: run the import again to compare every key", got, want, revision)
 	}
-	j.say("verified: both sides have the hash %08x at revision %d", want, revision)
+	j.printf("verified: both sides have the hash %08x at revision %d", want, revision)
 	return nil
 }
 
@@ -243,11 +243,11 @@ func (j *job) open(ctx context.Context, begin int64) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, client.Close()) }()
-	if err := j.nothingMissed(ctx, begin); err != nil {
+	if err := j.checkNothingMissed(ctx, begin); err != nil {
 		// Complete may have waited long for an unavailable cluster
 		return err
 	}
-	j.say("the meta cluster is at revision %d: clients can switch to it", begin)
+	j.printf("the meta cluster is at revision %d: clients can switch to it", begin)
 	if j.CutOver == nil { // nothing has changed since compare
 		return nil
 	}

@@ -70,7 +70,7 @@ func TestImport(t *testing.T) {
 	require.Equal(t, revision+1, got.Header.Revision)
 	_, err = cli.Get(ctx, "/often/7", clientv3.WithRev(revision))
 	require.ErrorIs(t, err, rpctypes.ErrCompacted)
-	goesOn(t, cli, source, revision+1, cluster.Client)
+	requireSameBehavior(t, cli, source, revision+1, cluster.Client)
 
 	before := got.Kvs[0]
 	_, err = cli.Put(ctx, "/often/7", "again")
@@ -97,7 +97,7 @@ func TestImport(t *testing.T) {
 // requireSameBehavior makes the same changes on both sides. A watch from first,
 // the source's last revision plus one, must show the same events, even in a
 // process that starts later.
-func goesOn(t *testing.T, cli *metaetcd.Client, source *clientv3.Client, first int64, later func(testing.TB) *metaetcd.Client) {
+func requireSameBehavior(t *testing.T, cli *metaetcd.Client, source *clientv3.Client, first int64, later func(testing.TB) *metaetcd.Client) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -39,7 +39,7 @@ func TestInterruptedImport(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		stop.Store(cancel)
 		left.Store(requests)
-		out := &said{}
+		out := &output{}
 		err := importer.Run(ctx, importer.Config{Source: source, Name: "an etcd", Target: target, Out: out})
 		cancel()
 		if err == nil {

@@ -20,10 +20,10 @@ import (
 
 // Requests are retried after connections break. The original requests change
 // nothing if they arrive later.
-func TestRequestsThatArriveLate(t *testing.T) {
+func TestLateRequestsChangeNothing(t *testing.T) {
 	etcd := etcdfake.New(2)
 	members := []topology.Member{{Name: "ash", KV: etcd.Client(nil)}}
-	filling, err := topology.Fill(t.Context(), etcdfake.New(1).Client(nil), members, topology.Spec{Slots: 8}, "an etcd")
+	filling, err := topology.BeginImport(t.Context(), etcdfake.New(1).Client(nil), members, topology.Spec{Slots: 8}, "an etcd")
 	require.NoError(t, err)
 	var late []func() (proto.Message, error)
 	sent := 0
@@ -51,7 +51,7 @@ func TestRequestsThatArriveLate(t *testing.T) {
 		if rev%4 == 3 {
 			now = nil
 		}
-		require.NoError(t, to.write(t.Context(), 0, []change{{key: []byte("k"), now: now, there: rev > 2}}, false))
+		require.NoError(t, to.write(t.Context(), 0, []change{{key: []byte("k"), now: now, exists: rev > 2}}, false))
 		unchanged()
 		require.NoError(t, to.repeat(t.Context(), 0, []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: from, RangeEnd: end})}))
 		require.NoError(t, to.repeat(t.Context(), 0, []*pb.RequestOp{request.Put(&pb.PutRequest{Key: format.LeaseKey(rev)})}))

@@ -36,7 +36,7 @@ func TestFollowASourceWithALearner(t *testing.T) {
 	redirect.Store(true)
 
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
-	ended, cut, out := make(chan error, 1), make(chan struct{}), &said{news: make(chan struct{}, 1)}
+	ended, cut, out := make(chan error, 1), make(chan struct{}), &output{news: make(chan struct{}, 1)}
 	cfg := importer.Config{Source: source, Name: "an etcd", Target: cluster.Config(), CutOver: cut, Out: out}
 	go func() { ended <- importer.Run(t.Context(), cfg) }()
 	out.wait(t, "press Enter", ended)

@@ -20,7 +20,7 @@ import (
 
 // importLeases starts the source's leases with their remaining TTLs, and writes
 // their records to all members.
-func (j *job) bringLeases(ctx context.Context) (int, error) {
+func (j *job) importLeases(ctx context.Context) (int, error) {
 	attached, err := j.target.attached(ctx)
 	if err != nil {
 		return 0, err
@@ -29,11 +29,11 @@ func (j *job) bringLeases(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	todo := make([]lease.Brought, len(leases))
+	todo := make([]lease.Imported, len(leases))
 	for i, l := range leases {
-		todo[i] = lease.Brought(l)
+		todo[i] = lease.Imported(l)
 	}
-	recs, err := lease.Bring(ctx, wire.KV(j.Target.Coordinator), clientv3.RetryLeaseClient(j.Target.Coordinator), j.owns, todo)
+	recs, err := lease.Import(ctx, wire.KV(j.Target.Coordinator), clientv3.RetryLeaseClient(j.Target.Coordinator), j.owns, todo)
 	if err != nil {
 		return 0, err
 	}
@@ -72,7 +72,7 @@ func (t *target) repeat(ctx context.Context, member int, ops []*pb.RequestOp) er
 		switch {
 		case err == nil, errors.Is(err, topology.ErrTakenOver):
 			return err
-		case !errors.Is(err, errRefused) && !wire.Passing(err), !retry.Wait(ctx):
+		case !errors.Is(err, errRejected) && !wire.IsTransient(err), !retry.Wait(ctx):
 			return fmt.Errorf("member %s: %w", t.filling.Names[member], errors.Join(err, ctx.Err()))
 		}
 	}

@@ -18,7 +18,7 @@ func (j *job) cutAt(begin int64) int64 { return begin - 1 - j.Bump }
 // checkNothingMissed fails if the source was written to after cutover, because
 // the meta cluster lacks those writes. Without CutOver, later writes are
 // ignored.
-func (j *job) nothingMissed(ctx context.Context, begin int64) error {
+func (j *job) checkNothingMissed(ctx context.Context, begin int64) error {
 	if j.CutOver == nil {
 		return nil
 	}
@@ -46,19 +46,19 @@ func (j *job) missed(ctx context.Context, since int64) (string, error) {
 	watcher := wire.Watcher(j.source)
 	defer func() { _ = watcher.Close() }()
 	watch, ended := watchSince(ctx, watcher, since), map[int64]bool{}
-	look := time.NewTicker(lookEvery)
-	defer look.Stop()
+	poll := time.NewTicker(pollInterval)
+	defer poll.Stop()
 	for since < now {
 		select {
 		case resp, open := <-watch:
 			if !open {
 				return "", errors.Join(errors.New("the source's watch has ended"), ctx.Err())
 			}
-			if err := failure(resp); err != nil {
+			if err := watchError(resp); err != nil {
 				return "", err
 			}
 			for _, e := range resp.Events {
-				if with, err := j.wentWithLease(ctx, e, ended); err != nil {
+				if with, err := j.deletedByLease(ctx, e, ended); err != nil {
 					return "", err
 				} else if !with {
 					return fmt.Sprintf("%s of the key %q at revision %d", e.Type, e.Kv.Key, e.Kv.ModRevision), nil
@@ -68,7 +68,7 @@ func (j *job) missed(ctx context.Context, since int64) (string, error) {
 			if resp.IsProgressNotify() {
 				since = max(since, resp.Header.Revision)
 			}
-		case <-look.C:
+		case <-poll.C:
 			if err := watcher.RequestProgress(ctx); err != nil {
 				return "", fmt.Errorf("asking the source's watch for its progress: %w", err)
 			}
@@ -80,7 +80,7 @@ func (j *job) missed(ctx context.Context, since int64) (string, error) {
 // deletedByLease reports whether e is a deletion caused by the end of a lease.
 // That is not a missed write, because the lease also expires in the meta
 // cluster. ended caches the result by lease.
-func (j *job) wentWithLease(ctx context.Context, e *clientv3.Event, ended map[int64]bool) (bool, error) {
+func (j *job) deletedByLease(ctx context.Context, e *clientv3.Event, ended map[int64]bool) (bool, error) {
 	id := e.PrevKv.GetLease()
 	if e.Type != clientv3.EventTypeDelete || id == 0 {
 		return false, nil

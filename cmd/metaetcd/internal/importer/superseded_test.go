@@ -23,7 +23,7 @@ func TestSupersededImport(t *testing.T) {
 	_, err = source.Put(t.Context(), "/leased", "", clientv3.WithLease(granted.ID))
 	require.NoError(t, err)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
-	cut, ended, out := make(chan struct{}), make(chan error, 1), &said{news: make(chan struct{}, 1)}
+	cut, ended, out := make(chan struct{}), make(chan error, 1), &output{news: make(chan struct{}, 1)}
 	cfg := importer.Config{Source: source, Name: "an etcd", Target: cluster.Config(), Out: io.Discard}
 	forgotten := cfg
 	forgotten.CutOver, forgotten.Out = cut, out

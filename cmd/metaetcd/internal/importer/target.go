@@ -24,7 +24,7 @@ import (
 // target writes to the members being filled. It puts a key only where the key
 // is absent, so the member's own version of each key is 1.
 type target struct {
-	filling *topology.Filling
+	filling *topology.Import
 	clients []*clientv3.Client // sorted by member name
 	members []pb.KVClient
 	// mod revision of each member's `import` record, which guards all writes; 0
@@ -34,10 +34,10 @@ type target struct {
 
 // change is a pending put or delete of a key.
 type change struct {
-	key   []byte
-	now   *mvccpb.KeyValue // the source's pair, or nil to delete
-	there bool             // the member may have the key
-	lease int64            // the key's current lease on the member
+	key    []byte
+	now    *mvccpb.KeyValue // the source's pair, or nil to delete
+	exists bool             // the member may have the key
+	lease  int64            // the key's current lease on the member
 }
 
 const (
@@ -64,11 +64,11 @@ type batch struct {
 // within a few thousand changes.
 func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) error {
 	g, gctx := errgroup.WithContext(ctx)
-	lanes, pending := make([]chan batch, len(t.members)), make([]batch, len(t.members))
-	for i := range lanes {
-		lanes[i] = make(chan batch, 1)
+	queues, pending := make([]chan batch, len(t.members)), make([]batch, len(t.members))
+	for i := range queues {
+		queues[i] = make(chan batch, 1)
 		g.Go(func() error {
-			for b := range lanes[i] {
+			for b := range queues[i] {
 				if err := t.write(gctx, i, b.changes, false); err != nil {
 					return err
 				}
@@ -78,7 +78,7 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 	}
 	send := func(i int) {
 		select {
-		case lanes[i] <- pending[i]:
+		case queues[i] <- pending[i]:
 		case <-gctx.Done():
 		}
 		pending[i] = batch{}
@@ -96,11 +96,11 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 		p := &pending[i]
 		p.changes, p.ops, p.bytes = append(p.changes, c), p.ops+ops, p.bytes+bytes
 	}
-	for i, lane := range lanes {
+	for i, queue := range queues {
 		if len(pending[i].changes) > 0 {
 			send(i)
 		}
-		close(lane)
+		close(queue)
 	}
 	if err := g.Wait(); err != nil {
 		return err
@@ -110,7 +110,7 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 
 // errRejected means that a key exists unexpectedly, or that the `import` record
 // was put again.
-var errRefused = errors.New("an earlier request has arrived late")
+var errRejected = errors.New("an earlier request has arrived late")
 
 // send runs a transaction on a member if the conditions hold. After a failure,
 // the next call first puts the `import` record again. Earlier requests compare
@@ -129,7 +129,7 @@ func (t *target) send(ctx context.Context, member int, ops []*pb.RequestOp, cond
 	guard := append(t.filling.Guard(), request.ModIs([]byte(format.KeyImport), t.renewed[member]))
 	resp, err := t.members[member].Txn(ctx, &pb.TxnRequest{Compare: append(guard, conditions...), Success: ops})
 	if err == nil && !resp.Succeeded {
-		err = errRefused
+		err = errRejected
 	}
 	if err != nil {
 		t.renewed[member] = 0
@@ -155,7 +155,7 @@ func (t *target) write(ctx context.Context, member int, changes []change, again 
 			return t.write(ctx, member, changes[half:], true)
 		case errors.Is(err, rpctypes.ErrGRPCRequestTooLarge):
 			return fmt.Errorf("member %s rejects the %d-byte value of the key %q: start it with a larger --max-request-bytes", name, len(changes[0].now.GetValue()), changes[0].key)
-		case !errors.Is(err, errRefused) && !wire.Passing(err):
+		case !errors.Is(err, errRejected) && !wire.IsTransient(err):
 			return fmt.Errorf("member %s: %w", name, err)
 		}
 		if last = syncutil.LastError(ctx, last, err); !retry.Wait(ctx) {
@@ -170,7 +170,7 @@ func (t *target) try(ctx context.Context, member int, changes []change, again bo
 	var remove, puts []*pb.RequestOp
 	var absent []*pb.Compare
 	for _, c := range changes {
-		if again || c.there {
+		if again || c.exists {
 			remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: c.key}))
 			if c.lease != 0 {
 				remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: format.AttachedKey(c.lease, c.key)}))

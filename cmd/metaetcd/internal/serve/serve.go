@@ -103,7 +103,7 @@ func Registry() *prometheus.Registry {
 
 // shutdownTimeout limits how long a stopping server waits for requests in
 // flight.
-const patience = 10 * time.Second
+const shutdownTimeout = 10 * time.Second
 
 // Serve serves until the server fails, or until ctx ends, in which case it
 // returns nil.
@@ -113,7 +113,7 @@ func Serve(ctx context.Context, o *server.Options, ports *server.Ports, cfg serv
 		return err
 	}
 	defer func() {
-		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 		defer cancel()
 		s.Stop(stopping)
 	}()

@@ -11,12 +11,12 @@ import (
 
 // drainer ends long-running calls when the server stops, with an error that
 // makes clients retry on another server.
-type endings struct {
+type drainer struct {
 	ctx context.Context // canceled when the server stops
 }
 
 // longRunning lists the methods that can block indefinitely.
-var endless = map[string]bool{
+var longRunning = map[string]bool{
 	"/etcdserverpb.Watch/Watch":          true,
 	"/etcdserverpb.Lease/LeaseKeepAlive": true,
 	"/v3lockpb.Lock/Lock":                true,
@@ -26,7 +26,7 @@ var endless = map[string]bool{
 }
 
 // within derives a context that also ends when the server stops.
-func (e endings) within(ctx context.Context) (context.Context, func()) {
+func (e drainer) within(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(e.ctx, cancel)
 	return ctx, func() {
@@ -35,8 +35,8 @@ func (e endings) within(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-func (e endings) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if !endless[info.FullMethod] {
+func (e drainer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if !longRunning[info.FullMethod] {
 		return handler(ctx, req)
 	}
 	ctx, free := e.within(ctx)
@@ -48,29 +48,29 @@ func (e endings) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	return resp, err
 }
 
-func (e endings) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	if !endless[info.FullMethod] {
+func (e drainer) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if !longRunning[info.FullMethod] {
 		return handler(srv, ss)
 	}
 	ctx, free := e.within(ss.Context())
 	defer free()
-	err := handler(srv, endingStream{ss, ctx})
+	err := handler(srv, drainingStream{ss, ctx})
 	if e.ctx.Err() != nil {
 		return rpctypes.ErrGRPCStopped
 	}
 	return err
 }
 
-type endingStream struct {
+type drainingStream struct {
 	grpc.ServerStream
 	ctx context.Context
 }
 
-func (s endingStream) Context() context.Context { return s.ctx }
+func (s drainingStream) Context() context.Context { return s.ctx }
 
 // RecvMsg also returns when the context ends. gRPC's RecvMsg would block until
 // the handler returns.
-func (s endingStream) RecvMsg(m any) error {
+func (s drainingStream) RecvMsg(m any) error {
 	received := make(chan error, 1)
 	go func() { received <- s.ServerStream.RecvMsg(m) }()
 	select {

@@ -29,11 +29,11 @@ func probe(ctx context.Context, meta *metaetcd.Client) (*pb.ResponseHeader, erro
 	case ctx.Err() != nil:
 		return nil, fmt.Errorf("metaetcd: no member can be watched at the moment: %w", ctx.Err())
 	default:
-		return nil, errOver
+		return nil, errShutDown
 	}
 }
 
-var errOver = status.Error(codes.FailedPrecondition, "metaetcd: the client of the meta cluster has shut down")
+var errShutDown = status.Error(codes.FailedPrecondition, "metaetcd: the client of the meta cluster has shut down")
 
 // headers supplies headers like the library's for the responses that the server
 // builds itself.

@@ -50,7 +50,7 @@ func gateway(ctx context.Context, conn *grpc.ClientConn) (http.Handler, error) {
 }
 
 // httpHandlers returns the HTTP endpoints other than the gateway.
-func pages(meta *metaetcd.Client, metrics prometheus.Gatherer, pprof bool) *http.ServeMux {
+func httpHandlers(meta *metaetcd.Client, metrics prometheus.Gatherer, pprof bool) *http.ServeMux {
 	mux := http.NewServeMux()
 	all := &clusterHealth{meta: meta}
 	alive := func(ctx context.Context) error {
@@ -87,16 +87,16 @@ func pages(meta *metaetcd.Client, metrics prometheus.Gatherer, pprof bool) *http
 }
 
 func serveHealth(w http.ResponseWriter, err error) {
-	answer := struct {
+	body := struct {
 		Health string `json:"health"`
 		Reason string `json:"reason"`
 	}{Health: "true"}
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
-		answer.Health, answer.Reason = "false", oneLine(err)
+		body.Health, body.Reason = "false", oneLine(err)
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
-	_ = json.NewEncoder(w).Encode(answer)
+	_ = json.NewEncoder(w).Encode(body)
 }
 
 func serveVersion(w http.ResponseWriter, _ *http.Request) {

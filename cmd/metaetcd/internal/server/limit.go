@@ -17,7 +17,7 @@ import (
 type limits struct {
 	bytes    int
 	requests int64
-	now      atomic.Int64
+	inFlight atomic.Int64
 }
 
 func (l *limits) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
@@ -27,8 +27,8 @@ func (l *limits) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	if m, ok := req.(proto.Message); ok && proto.Size(m) > l.bytes {
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
-	defer l.now.Add(-1)
-	if l.now.Add(1) > l.requests {
+	defer l.inFlight.Add(-1)
+	if l.inFlight.Add(1) > l.requests {
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	return handler(ctx, req)

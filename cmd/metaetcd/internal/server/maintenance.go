@@ -82,7 +82,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	for _, c := range s.clusters {
 		alarms, err := c.Client.AlarmList(ctx)
 		if err != nil {
-			return nil, named(c, err)
+			return nil, clusterError(c, err)
 		}
 		for _, a := range alarms.Alarms {
 			if r.Action == pb.AlarmRequest_DEACTIVATE {
@@ -91,7 +91,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 				}
 				s.logger.Info("disarming an alarm", zap.Stringer("cluster", c), zap.Stringer("alarm", a.Alarm))
 				if _, err := c.Client.AlarmDisarm(ctx, (*clientv3.AlarmMember)(a)); err != nil {
-					return nil, named(c, err)
+					return nil, clusterError(c, err)
 				}
 			}
 			resp.Alarms = append(resp.Alarms, a)
@@ -119,7 +119,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 				continue
 			}
 			if err != nil {
-				return nil, named(c, err)
+				return nil, clusterError(c, err)
 			}
 			s.logger.Info("defragmented", zap.Stringer("cluster", c), zap.String("endpoint", endpoint), zap.Duration("took", time.Since(begin)))
 		}
@@ -138,7 +138,7 @@ func (*maintenanceServer) Downgrade(context.Context, *pb.DowngradeRequest) (*pb.
 }
 
 // clusterError prefixes err with the cluster's name and keeps its gRPC code.
-func named(c survey.Cluster, err error) error {
+func clusterError(c survey.Cluster, err error) error {
 	code := status.Code(err)
 	type coded interface{ Code() codes.Code }
 	if e, ok := errors.AsType[interface {

@@ -77,15 +77,15 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 	cfg.Meta.Install(s.own) //nolint:contextcheck // what is installed lives as long as the server
 	ending, end := context.WithCancel(context.WithoutCancel(ctx))
 	s.end = end
-	most, endings := &limits{bytes: o.maxRequestBytes, requests: int64(o.maxRequests)}, endings{ending}
+	limiter, endings := &limits{bytes: o.maxRequestBytes, requests: int64(o.maxRequests)}, drainer{ending}
 	web, inside := newHandover(), bufconn.Listen(1<<20)
 	metrics := grpcprom.NewServerMetrics()
 	opts := o.grpc()
 	if cfg.Tracing != nil {
-		opts = append(opts, grpc.StatsHandler(otelgrpc.NewServerHandler(traced(cfg.Tracing)...)))
+		opts = append(opts, grpc.StatsHandler(otelgrpc.NewServerHandler(traceOptions(cfg.Tracing)...)))
 	}
 	s.grpc = grpc.NewServer(append(opts, grpc.Creds(splitter{web}),
-		grpc.ChainUnaryInterceptor(metrics.UnaryServerInterceptor(), most.unary, endings.unary),
+		grpc.ChainUnaryInterceptor(metrics.UnaryServerInterceptor(), limiter.unary, endings.unary),
 		grpc.ChainStreamInterceptor(metrics.StreamServerInterceptor(), endings.stream))...)
 	s.register(cfg, headers, o.name, ports.urls)
 	metrics.InitializeMetrics(s.grpc)
@@ -98,17 +98,17 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 	}
 	s.serve(func() error { return s.grpc.Serve(inside) })
 	s.serve(func() error { return s.http.Serve(web) })
-	s.serve(func() error { return lookAfter(s.own.Ctx(), cfg.Meta) }) //nolint:contextcheck // it lives as long as the server
+	s.serve(func() error { return monitor(s.own.Ctx(), cfg.Meta) }) //nolint:contextcheck // it lives as long as the server
 	return s, nil
 }
 
-const lookInterval = 2 * time.Second
+const monitorInterval = 2 * time.Second
 
 // monitor returns an error once the metaetcd.Client has shut down. The client
 // does so when it detects a violated invariant, such as a foreign write on a
 // member, and only a new client can continue.
-func lookAfter(ctx context.Context, meta *metaetcd.Client) error {
-	tick := time.NewTicker(lookInterval)
+func monitor(ctx context.Context, meta *metaetcd.Client) error {
+	tick := time.NewTicker(monitorInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -147,7 +147,7 @@ func (s *Server) openGateway(ctx context.Context, o *Options, cfg Config, inside
 	if err != nil {
 		return errors.Join(err, s.conn.Close())
 	}
-	mux := pages(cfg.Meta, cfg.Metrics, o.pprof)
+	mux := httpHandlers(cfg.Meta, cfg.Metrics, o.pprof)
 	mux.Handle("/v3/", http.MaxBytesHandler(api, 2*int64(o.maxRequestBytes)+overhead)) // allows for base64 and JSON
 	s.http = &http.Server{Handler: mux, ReadHeaderTimeout: time.Minute, ErrorLog: zap.NewStdLog(cfg.Logger.Named("http").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))}
 	return nil

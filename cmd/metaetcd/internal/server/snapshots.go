@@ -47,12 +47,12 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, out grpc.ServerStrea
 		return err
 	}
 	defer func() { _ = snap.Close() }()
-	_, err = snap.WriteTo(&blobs{out: out, remaining: uint64(snap.Size())})
+	_, err = snap.WriteTo(&blobWriter{out: out, remaining: uint64(snap.Size())})
 	return err
 }
 
 // blobWriter sends a snapshot in messages of the same size as etcd's.
-type blobs struct {
+type blobWriter struct {
 	out       grpc.ServerStreamingServer[pb.SnapshotResponse]
 	remaining uint64
 }
@@ -60,7 +60,7 @@ type blobs struct {
 const blobBytes = 32 << 10
 
 // Write implements io.Writer.
-func (b *blobs) Write(p []byte) (int, error) {
+func (b *blobWriter) Write(p []byte) (int, error) {
 	for sent := 0; sent < len(p); {
 		// Send retains the slice, and the caller reuses p.
 		blob := append([]byte(nil), p[sent:min(sent+blobBytes, len(p))]...)

@@ -112,19 +112,19 @@ func sniff(conn net.Conn) (net.Conn, string, error) {
 		}
 		read = read[:len(read)+n]
 		if !bytes.HasPrefix(preface, read) {
-			return &unread{conn, read}, http1, nil
+			return &replayConn{conn, read}, http1, nil
 		}
 	}
-	return &unread{conn, read}, http2, nil
+	return &replayConn{conn, read}, http2, nil
 }
 
 // replayConn returns bytes that were already read before it reads from Conn.
-type unread struct {
+type replayConn struct {
 	net.Conn
 	first []byte
 }
 
-func (u *unread) Read(p []byte) (int, error) {
+func (u *replayConn) Read(p []byte) (int, error) {
 	if len(u.first) == 0 {
 		return u.Conn.Read(p)
 	}

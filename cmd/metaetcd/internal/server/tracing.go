@@ -59,7 +59,7 @@ func (t *Tracing) Provider(ctx context.Context) (*sdktrace.TracerProvider, error
 }
 
 // traceOptions returns the otelgrpc options that propagate traces.
-func traced(p *sdktrace.TracerProvider) []otelgrpc.Option {
+func traceOptions(p *sdktrace.TracerProvider) []otelgrpc.Option {
 	return []otelgrpc.Option{
 		otelgrpc.WithTracerProvider(p),
 		otelgrpc.WithPropagators(propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, propagation.Baggage{})),
@@ -68,5 +68,5 @@ func traced(p *sdktrace.TracerProvider) []otelgrpc.Option {
 
 // TracedClient returns a dial option that propagates traces to the clusters.
 func TracedClient(p *sdktrace.TracerProvider) grpc.DialOption {
-	return grpc.WithStatsHandler(otelgrpc.NewClientHandler(traced(p)...))
+	return grpc.WithStatsHandler(otelgrpc.NewClientHandler(traceOptions(p)...))
 }

@@ -60,13 +60,13 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	// longer, so that meta can first name an unavailable member
-	from := prompt{meta, 2 * flags.Timeout()}
+	from := timeoutSource{meta, 2 * flags.Timeout()}
 	count, err := from.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly())
 	if err != nil {
 		return err
 	}
 	progress := cli.NewProgress(out, "keys read", count.Count)
-	snap, err := Take(ctx, counted{from, progress}, dir)
+	snap, err := Take(ctx, countingSource{from, progress}, dir)
 	progress.Done()
 	if err != nil {
 		return err
@@ -80,40 +80,40 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 }
 
 // timeoutSource applies a timeout to each request.
-type prompt struct {
+type timeoutSource struct {
 	Source
-	within time.Duration
+	timeout time.Duration
 }
 
 // Get implements Source.
-func (p prompt) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.within)
+func (p timeoutSource) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	return p.Source.Get(ctx, key, opts...)
 }
 
 // Leases implements Source.
-func (p prompt) Leases(ctx context.Context) (*clientv3.LeaseLeasesResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.within)
+func (p timeoutSource) Leases(ctx context.Context) (*clientv3.LeaseLeasesResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	return p.Source.Leases(ctx)
 }
 
 // TimeToLive implements Source.
-func (p prompt) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.within)
+func (p timeoutSource) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	return p.Source.TimeToLive(ctx, id, opts...)
 }
 
 // countingSource reports the number of keys read.
-type counted struct {
+type countingSource struct {
 	Source
 	progress *cli.Progress
 }
 
 // Get implements Source.
-func (c counted) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+func (c countingSource) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	resp, err := c.Source.Get(ctx, key, opts...)
 	if err == nil {
 		c.progress.Add(int64(len(resp.Kvs)))

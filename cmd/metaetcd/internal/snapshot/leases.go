@@ -18,7 +18,7 @@ type Lease struct {
 }
 
 // maxLeaseRequests limits concurrent TimeToLive requests.
-const leasesAtOnce = 32
+const maxLeaseRequests = 32
 
 // Leases returns the live leases and those in attached, sorted by ID. attached
 // holds the leases of the keys that were read. If one has ended since, it gets
@@ -39,7 +39,7 @@ func Leases(ctx context.Context, from Source, attached map[int64]bool) ([]Lease,
 	ids = slices.Compact(ids)
 	all := make([]Lease, len(ids))
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(leasesAtOnce)
+	g.SetLimit(maxLeaseRequests)
 	for i, id := range ids {
 		g.Go(func() error {
 			l, err := from.TimeToLive(gctx, clientv3.LeaseID(id))

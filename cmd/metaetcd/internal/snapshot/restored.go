@@ -124,8 +124,8 @@ func (h heldLeases) Leases(context.Context) (*clientv3.LeaseLeasesResponse, erro
 
 // TimeToLive implements clientv3.Lease.
 func (h heldLeases) TimeToLive(_ context.Context, id clientv3.LeaseID, _ ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
-	ttl, there := h.ttls[id]
-	if !there {
+	ttl, ok := h.ttls[id]
+	if !ok {
 		return &clientv3.LeaseTimeToLiveResponse{ID: id, TTL: -1}, nil
 	}
 	return &clientv3.LeaseTimeToLiveResponse{ID: id, TTL: ttl, GrantedTTL: ttl}, nil

@@ -10,7 +10,7 @@ import (
 )
 
 // If two backups to the same file overlap, the file holds exactly one of them.
-func TestSavedAtTheSameTime(t *testing.T) {
+func TestConcurrentSaves(t *testing.T) {
 	const size = 16 << 20
 	path := filepath.Join(t.TempDir(), "backup.db")
 	var saving errgroup.Group

@@ -85,7 +85,7 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 }
 
 // A lease keeps its full TTL even if the import takes longer than that.
-func TestLeasesOfASnapshotDoNotRunOut(t *testing.T) {
+func TestSnapshotLeasesDoNotExpire(t *testing.T) {
 	cli := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	lease, err := cli.Grant(t.Context(), 1000)
 	require.NoError(t, err)

@@ -66,7 +66,7 @@ func readingError(revision int64, err error) error {
 	return fmt.Errorf("reading the keys at revision %d: %w", revision, err)
 }
 
-func present(ctx context.Context, from Getter) (int64, error) {
+func currentRevision(ctx context.Context, from Getter) (int64, error) {
 	resp, err := from.Get(ctx, format.FirstUserKey, clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, fmt.Errorf("reading the current revision: %w", err)

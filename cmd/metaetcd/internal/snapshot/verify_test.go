@@ -28,7 +28,7 @@ func TestVerify(t *testing.T) {
 	damaged[700]++
 	for name, c := range map[string]struct {
 		file []byte
-		says string
+		want string
 	}{
 		"empty":              {nil, "no checksum at its end"},
 		"a copy of the data": {database, "no checksum at its end"},
@@ -41,7 +41,7 @@ func TestVerify(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "file")
 			require.NoError(t, os.WriteFile(file, c.file, 0o600))
 			err := snapshot.Verify(file)
-			require.ErrorContains(t, err, c.says)
+			require.ErrorContains(t, err, c.want)
 			require.ErrorContains(t, err, file)
 			require.NotContains(t, err.Error(), "\n")
 		})

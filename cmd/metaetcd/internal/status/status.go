@@ -86,23 +86,23 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w io.Wr
 	}
 	defer func() { _ = clusters.Close() }()
 	var s Status
-	amiss := s.look(ctx, clusters)
+	problems := s.collect(ctx, clusters)
 	if err := output.Print(w, s, s.tables()...); err != nil {
 		return err
 	}
-	return amiss
+	return problems
 }
 
 // collect fills in as much of s as it can, and returns the problems it finds.
-func (s *Status) look(ctx context.Context, clusters *connect.Clusters) error {
+func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error {
 	asking, cancel := context.WithTimeout(ctx, clusters.Timeout())
 	defer cancel()
-	var amiss []error
-	answers := false
+	var problems []error
+	coordinatorUp := false
 	for _, server := range survey.Servers(asking, survey.Clusters(clusters.Coordinator, clusters.Members)) {
 		one := Server{Cluster: server.Name(), Endpoint: server.Endpoint, Up: server.Err == nil}
 		if one.Up {
-			answers = answers || server.Member == ""
+			coordinatorUp = coordinatorUp || server.Member == ""
 			one.Version, one.Errors, one.Restricted = server.Status.Version, server.Status.Errors, server.Restricted
 			one.Leader = !server.Restricted && server.Status.Leader == server.Status.Header.MemberId
 			one.DBSize, one.InUse = server.Status.DbSize, server.Status.DbSizeInUse
@@ -110,14 +110,14 @@ func (s *Status) look(ctx context.Context, clusters *connect.Clusters) error {
 			one.Errors = []string{server.Err.Error()}
 		}
 		for _, e := range one.Errors {
-			amiss = append(amiss, fmt.Errorf("%s: %s: %s", server.Cluster, server.Endpoint, e))
+			problems = append(problems, fmt.Errorf("%s: %s: %s", server.Cluster, server.Endpoint, e))
 		}
 		s.Servers = append(s.Servers, one)
 	}
-	if !answers { // opening needs the coordinator, but not every member
-		return errors.Join(amiss...)
+	if !coordinatorUp { // opening needs the coordinator, but not every member
+		return errors.Join(problems...)
 	}
-	return errors.Join(append(amiss, s.open(ctx, clusters))...)
+	return errors.Join(append(problems, s.open(ctx, clusters))...)
 }
 
 // open opens the meta cluster and fills in s.Meta.

@@ -152,7 +152,7 @@ func planStamp(planners []*planner, places *keyspace.Ring, events []event) error
 	for i, p := range parts {
 		entry := format.Mark{Stamp: stamp, Kind: format.MarkCommitted, Names: format.FitNames(p.names, places.Slot)}
 		if len(parts) > 1 {
-			entry.Kind, entry.Part = format.MarkPart, format.Part{Index: i, Shares: shares}
+			entry.Kind, entry.Part = format.MarkPart, format.Part{Index: i, Counts: shares}
 		}
 		last := i == len(parts)-1 || parts[i+1].member != p.member
 		planners[p.member].replay(entry, p.ops, last)

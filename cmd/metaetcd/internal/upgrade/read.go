@@ -78,7 +78,7 @@ func (r *reader) readTo(ctx context.Context, rev int64) error {
 	if r.pos >= rev {
 		return nil
 	}
-	past := history.Of(r.kv, pb.NewWatchClient(r.client.ActiveConnection()), nil)
+	past := history.NewMember(r.kv, pb.NewWatchClient(r.client.ActiveConnection()), nil)
 	return past.Watch(ctx, r.pos+1, true, func(next mergedlog.MemberRevision) (bool, error) {
 		if err := r.copyRevision(next.Events); err != nil {
 			return false, fmt.Errorf("member revision %d: %w", next.Rev, err)

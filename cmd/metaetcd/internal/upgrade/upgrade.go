@@ -61,7 +61,7 @@ func (u *upgrade) count(p phase) (n int) {
 // each calls f for all members concurrently. Its error names the member.
 func (u *upgrade) each(ctx context.Context, f func(context.Context, *member) error) error {
 	return syncutil.FanOut(ctx, len(u.members), func(ctx context.Context, i int) error {
-		return wire.Name(u.members[i].name, f(ctx, u.members[i]))
+		return wire.WithMember(u.members[i].name, f(ctx, u.members[i]))
 	})
 }
 
@@ -70,7 +70,7 @@ func (u *upgrade) each(ctx context.Context, f func(context.Context, *member) err
 func (u *upgrade) inOrder(f func(*member) error) error {
 	for _, m := range u.members {
 		if err := f(m); err != nil {
-			return wire.Name(m.name, err)
+			return wire.WithMember(m.name, err)
 		}
 	}
 	return nil
@@ -195,7 +195,7 @@ func (u *upgrade) rewrite(ctx context.Context, s *spool, side io.Writer) error {
 	}
 	if u.count(current) == 0 {
 		if _, err := u.coordinator.txn(ctx, request.Only(deletePrefix(oldClockPrefix))); err != nil {
-			return wire.Name("", err)
+			return wire.WithMember("", err)
 		}
 	}
 	return u.inOrder(func(m *member) error {
