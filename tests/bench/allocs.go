@@ -17,14 +17,16 @@ import (
 
 const (
 	allocWriters = 128
-	// allocOps is how many puts or events are counted, and as many before them are not.
+	// allocOps is the number of puts or events that are measured, after a
+	// warm-up of the same size.
 	allocOps = 30_000
 )
 
-// allocation is what one operation costs the process that performs it.
+// allocation is the client's heap allocation per operation.
 type allocation struct{ objects, bytes float64 }
 
-// allocTest measures a side; every etcd is a process of its own.
+// allocTest measures the allocations of one side. Each etcd runs in its own
+// process, so only the client's allocations count.
 type allocTest struct {
 	name    string
 	measure func(ctx context.Context, target rig.Target, s *rig.Side) (allocation, error)
@@ -35,8 +37,9 @@ var allocTests = []allocTest{
 	{"allocations per event, 1 watcher", allocsPerEvent},
 }
 
-// runAllocations prints what puts and events cost the client's heap. For the meta cluster, a put includes the process's share
-// in following the members: it sees its own writes come by.
+// runAllocations prints the client's allocations per put and per event. On a
+// meta cluster, a put includes the cost of reading its event from the member's
+// feed.
 func runAllocations(ctx context.Context, o *options, out *table) error {
 	layout := o.Layout
 	layout.Start = rig.Process
@@ -66,7 +69,8 @@ func (o *options) measureAllocs(ctx context.Context, s side, layout rig.Layout, 
 	return t.measure(ctx, cluster.Target, opened)
 }
 
-// allocsOf counts what f, which performs allocOps operations, allocates.
+// allocsOf measures the allocations of f, which must perform allocOps
+// operations.
 func allocsOf(f func() error) (allocation, error) {
 	var before, after runtime.MemStats
 	runtime.GC()
@@ -89,7 +93,7 @@ func allocsPerPut(ctx context.Context, _ rig.Target, s *rig.Side) (allocation, e
 	return allocsOf(puts)
 }
 
-// putMany puts allocOps times, over a tenth as many keys.
+// putMany performs allocOps puts over a tenth as many keys.
 func putMany(ctx context.Context, s *rig.Side) error {
 	return load.Each(ctx, allocWriters, allocOps, func(ctx context.Context, i int) error {
 		_, err := s.Put(ctx, key(i%(allocOps/10)), value)
@@ -97,7 +101,7 @@ func putMany(ctx context.Context, s *rig.Side) error {
 	})
 }
 
-// allocsPerEvent watches what another process writes.
+// allocsPerEvent measures a watcher of another process's writes.
 func allocsPerEvent(ctx context.Context, target rig.Target, s *rig.Side) (allocation, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -114,7 +118,7 @@ func allocsPerEvent(ctx context.Context, target rig.Target, s *rig.Side) (alloca
 	return allocsOf(receive)
 }
 
-// receiveMany takes allocOps events.
+// receiveMany receives allocOps events.
 func receiveMany(events clientv3.WatchChan) error {
 	timeout := time.After(time.Minute)
 	for n := 0; n < allocOps; {
@@ -131,7 +135,7 @@ func receiveMany(events clientv3.WatchChan) error {
 	return nil
 }
 
-// rolePutter is a process that puts twice as often as allocOps, and a bit, into a target.
+// rolePutter is a child process that performs three times allocOps puts.
 const rolePutter = "putter"
 
 func putterRole(ctx context.Context, config []byte) (string, func() error, error) {

@@ -11,13 +11,13 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// sweep is how many writers the charts are over.
+// sweep lists the numbers of writers on the charts' x axis.
 var sweep = []int{1, 2, 4, 8, 16, 32, 64, 128, 256, 512}
 
-// curves draw what tests with different numbers of writers have measured.
+// curves plots the results of tests with different numbers of writers.
 type curves struct {
 	names            pair[string]   // of each side's line
-	writers          map[string]int // of each test
+	writers          map[string]int // by test name
 	rates, latencies *chart.Chart
 }
 
@@ -32,7 +32,8 @@ func (c *curves) row(test test, rounds []pair[*load.Result]) {
 	}
 }
 
-// runCharts draws throughput and latency of puts over the number of writers: of a plain etcd, of a process that holds the clock, and of two
+// runCharts plots put throughput and latency against the number of writers for
+// a plain etcd, for one process that holds the clock, and for two processes
 // that share it.
 func runCharts(ctx context.Context, o *options) error {
 	rates := &chart.Chart{Title: "Puts per second", X: "writers", Y: "puts per second"}

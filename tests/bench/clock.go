@@ -13,7 +13,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// clockTests take stamps from one clock: one at a time, as writers do, and as many as a full batch of the group commit.
+// clockTests allocate stamps from one clock, either singly or a full batch's
+// worth at a time.
 var clockTests = []struct {
 	name    string
 	callers int
@@ -23,7 +24,8 @@ var clockTests = []struct {
 	{"clock, 64 callers taking 60 stamps", 64, 60},
 }
 
-// runClock prints how fast the clock is when nothing is done with its stamps.
+// runClock prints the clock's allocation rate in isolation. The stamps are not
+// used.
 func runClock(ctx context.Context, o *options, out *table) error {
 	for _, t := range clockTests {
 		if o.Sides == plain.String() || !o.Run.MatchString(t.name) {
@@ -42,7 +44,8 @@ func runClock(ctx context.Context, o *options, out *table) error {
 	return nil
 }
 
-// measureClock runs a round against a coordinator of its own, which a meta cluster has to create.
+// measureClock runs one round against a new coordinator. It opens a meta
+// cluster first, which creates the clock record.
 func (o *options) measureClock(ctx context.Context, callers int, stamps int64) (_ *load.Result, err error) {
 	cluster, side, err := o.open(ctx, meta, o.Layout)
 	if err != nil {

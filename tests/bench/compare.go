@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// side is one of the two things compared.
+// side selects the plain etcd or the meta cluster.
 type side int
 
 const (
@@ -24,14 +24,14 @@ const (
 
 func (s side) String() string { return [...]string{"plain", "meta"}[s] }
 
-// pair has a value for each side; that of a side that is left out is the zero value.
+// pair holds one value per side. A side that does not run has the zero value.
 type pair[T any] [2]T
 
 // A group of benchmarks shares servers, which start empty.
 type group struct {
-	processes int                                          // that each side's servers have; 0: one
+	processes int                                          // client processes per side; 0 means one
 	sharding  metaetcd.Sharding                            // of the meta cluster
-	load      func(ctx context.Context, s *rig.Side) error // nil: nothing
+	load      func(ctx context.Context, s *rig.Side) error // writes the initial keys; may be nil
 	tests     []test
 }
 
@@ -42,13 +42,14 @@ type test struct {
 	compare ratio
 }
 
-// prepareFunc gets one side ready for all rounds of a test.
+// prepareFunc prepares one side for all rounds of a test.
 type prepareFunc func(ctx context.Context, s *rig.Side) (round, error)
 
 // round measures for about d.
 type round func(ctx context.Context, d time.Duration) (*load.Result, error)
 
-// by makes a test of an operation that so many workers perform back to back, spread over the side's processes.
+// by builds a test in which the given number of workers, spread over the side's
+// processes, perform an operation back to back.
 func by(workers int, prepare func(ctx context.Context, s *rig.Side, workers int) (load.Op, error)) prepareFunc {
 	return func(ctx context.Context, s *rig.Side) (round, error) {
 		processes := append([]*rig.Side{s}, s.Others...)
@@ -83,8 +84,9 @@ func ofMedianAbove(floor time.Duration) ratio {
 	return ratio{name: "p50", of: func(r *load.Result) float64 { return max(r.Latency.Quantile(0.5), floor).Seconds() }}
 }
 
-// eventFloor keeps the ratio of events' delays meaningful: a plain etcd's single watcher often has the event before the writer
-// has the acknowledgement.
+// eventFloor keeps the ratio of event latencies meaningful. On a plain etcd, a
+// single watcher often receives the event before the writer receives the
+// response.
 const eventFloor = 100 * time.Microsecond
 
 var groups = []group{
@@ -153,7 +155,7 @@ var groups = []group{
 	}},
 }
 
-// results gets what a test has measured.
+// results receives the measurements of a test.
 type results interface {
 	row(test test, rounds []pair[*load.Result])
 }
@@ -182,7 +184,7 @@ func (o *options) chosen(tests []test) []test {
 	return chosen
 }
 
-// sidesRun are the sides to run, in order.
+// sidesRun returns the sides to run, in order.
 func (o *options) sidesRun() []side {
 	switch o.Sides {
 	case plain.String():
@@ -250,8 +252,8 @@ func (o *options) servers(s side, layout rig.Layout) (*rig.Cluster, error) {
 	return layout.Meta(o.Members)
 }
 
-// runTest measures the sides in turn, after a round of each that does not count. Every other time the other side goes first,
-// so that nothing that drifts favours one.
+// runTest measures the sides in turn, after one warm-up round each. The order
+// alternates so that drift favors neither side.
 func runTest(ctx context.Context, o *options, t test, sides pair[*rig.Side]) ([]pair[*load.Result], error) {
 	var measure pair[round]
 	order := o.sidesRun()

@@ -14,8 +14,9 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// increment adds one to any of n counters, which lie on one member of a meta cluster, as processes do that share a counter: get,
-// compare and swap, and once more if somebody else was faster. Only what succeeds counts.
+// increment increments one of n counters on the same member by a get and a
+// compare-and-swap, and retries on a conflict. Only successful increments count
+// as operations.
 func increment(n int) func(context.Context, *rig.Side, int) (load.Op, error) {
 	return func(_ context.Context, s *rig.Side, _ int) (load.Op, error) {
 		counters, err := onOneMember(s.Peers, n)
@@ -47,7 +48,7 @@ func incrementOnce(ctx context.Context, s *rig.Side, k string) (bool, error) {
 	return err == nil && swap.Succeeded, err
 }
 
-// onOneMember names n keys that lie on the first member.
+// onOneMember returns n keys that are stored on the first member.
 func onOneMember(members []string, n int) ([]string, error) {
 	r, err := keyspace.NewRing(members, topology.DefaultSlots, keyspace.Policy{Separator: '/'})
 	if err != nil {

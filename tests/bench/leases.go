@@ -20,16 +20,18 @@ import (
 const (
 	leases     = 10_000
 	leasedKeys = 10_000
-	// renewTTL is that of the leases that are kept alive: clientv3 renews each every third of it.
+	// renewTTL is the TTL of the leases that are kept alive. clientv3 renews a
+	// lease every third of its TTL.
 	renewTTL = 9
 	// renewFor is how long keep-alives are measured.
 	renewFor = 4 * renewTTL / 3 * time.Second
-	// expireTTL is that of the lease with many keys.
+	// expireTTL is the TTL of the lease with many keys.
 	expireTTL = 3
 )
 
-// runLeases prints what many leases cost, and what a large one does when it ends. Every server has a process of its own, so
-// that its processor time can be told from the client's.
+// runLeases prints the cost of keeping many leases alive and of ending a lease
+// with many keys. Each server runs in its own process, to separate its CPU time
+// from the client's.
 func runLeases(ctx context.Context, o *options, out *table) error {
 	for _, t := range []struct {
 		name    string
@@ -65,8 +67,9 @@ func (o *options) onOwnServers(
 	return measure(ctx, cluster, opened)
 }
 
-// measureRenewals grants leases, keeps them alive, and measures the processor time of the client and of the server that
-// keeps the timers, and the renewals that the latter sees.
+// measureRenewals grants leases and keeps them alive. It measures the renewal
+// rate and the CPU time of the client and of the server that runs the lease
+// timers.
 func measureRenewals(ctx context.Context, c *rig.Cluster, s *rig.Side) (string, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -134,7 +137,7 @@ func usageOf(c *rig.Cluster) (u usage, err error) {
 	return u, err
 }
 
-// metric reads a metric without labels of an etcd.
+// metric reads an unlabeled metric from an etcd.
 func metric(endpoint, name string) (float64, error) {
 	if !strings.Contains(endpoint, "://") {
 		endpoint = "http://" + endpoint
@@ -152,7 +155,8 @@ func metric(endpoint, name string) (float64, error) {
 	return 0, fmt.Errorf("%s has no metric %s", endpoint, name)
 }
 
-// measureEnds revokes one lease with many keys, and lets another expire: how long a watcher waits for the last delete.
+// measureEnds measures the revocation of a lease with many keys, and the time
+// from the expiry of another until a watcher receives the last delete.
 func measureEnds(ctx context.Context, _ *rig.Cluster, s *rig.Side) (string, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -184,7 +188,8 @@ func measureEnds(ctx context.Context, _ *rig.Cluster, s *rig.Side) (string, erro
 	return fmt.Sprintf("revoked in %.2f s; expired: last delete %.2f s after the TTL, %d revisions", revoked.Seconds(), last.Sub(end).Seconds(), revisions), nil
 }
 
-// attachMany puts keys with a lease that does not end meanwhile.
+// attachMany attaches leasedKeys keys to a new lease, which it keeps alive
+// until it returns.
 func attachMany(ctx context.Context, s *rig.Side) (clientv3.LeaseID, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the keep-alive
@@ -211,7 +216,8 @@ func attachMany(ctx context.Context, s *rig.Side) (clientv3.LeaseID, error) {
 	return lease.ID, g.Wait()
 }
 
-// awaitDeletes waits for all of them, and returns when the last one came, and how many revisions they had.
+// awaitDeletes waits for leasedKeys deletes. It returns the arrival time of the
+// last one and the number of revisions that they span.
 func awaitDeletes(events clientv3.WatchChan) (last time.Time, revisions int, err error) {
 	seen := map[int64]bool{}
 	for n := 0; n < leasedKeys; {

@@ -1,13 +1,14 @@
-// Command bench compares a meta cluster with a plain etcd: the same operations through the same interfaces of clientv3, on the
-// same machine, in the same run. Rounds of both take turns, and what is printed as a ratio is the median of the ratios of
-// neighbouring rounds, with the smallest and the largest.
+// Command bench compares a meta cluster with a plain etcd. It runs the same
+// clientv3 operations on both, in alternating rounds on the same machine. Each
+// row shows the median, minimum and maximum of the ratios between adjacent
+// rounds.
 //
 //	make bench
 //	make bench BENCH='-run "put|cas" -rounds 9'
 //	make bench BENCH='-run "put, 128" -side meta -cpuprofile /tmp/cpu.pprof'
 //
-// By default clients and servers share one process, as they share the machine; -procs gives every etcd a process of its own,
-// so that profiles and processor times are the client's alone.
+// By default, clients and servers share one process. With -procs, each etcd
+// runs in its own process, so profiles cover only the client.
 package main
 
 import (
@@ -20,10 +21,10 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// options are the command line's.
+// options holds the command-line flags.
 type options struct {
 	rig.Comparison
-	charts string // where charts go; empty: there are none
+	charts string // output directory; empty disables charts
 }
 
 func main() { rig.Main(map[string]rig.Role{rolePutter: putterRole}, bench) }

@@ -14,10 +14,11 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// hotKeys are so few that writers are in each other's way.
+// hotKeys is small enough that writers contend for the keys.
 const hotKeys = 10
 
-// A pair of keys lives on two members of a meta cluster, if it has as many; a plain etcd is given the same pairs.
+// pairer chooses pairs of keys on different members, if there is more than one
+// member. A plain etcd gets the same pairs.
 type pairer struct {
 	ring   *keyspace.Ring
 	spread bool
@@ -28,7 +29,7 @@ func newPairer(members []string) (*pairer, error) {
 	return &pairer{ring: r, spread: len(members) > 1}, err
 }
 
-// apart reports whether two keys may be a pair.
+// canPair reports whether two keys can form a pair.
 func (p *pairer) apart(a, b string) bool {
 	return a != b && (!p.spread || p.ring.MemberOf([]byte(a)) != p.ring.MemberOf([]byte(b)))
 }
@@ -48,7 +49,7 @@ func putPairs(n int) func(context.Context, *rig.Side, int) (load.Op, error) {
 	}
 }
 
-// swapPairs swaps each worker's pairs of keys from revision to revision.
+// swapPairs updates each worker's own pairs of keys by compare-and-swap.
 func swapPairs(ctx context.Context, s *rig.Side, workers int) (load.Op, error) {
 	type state struct {
 		pairs [keysPerWorker][2]string
@@ -89,7 +90,7 @@ func swapPairs(ctx context.Context, s *rig.Side, workers int) (load.Op, error) {
 			return err
 		}
 		if !resp.Succeeded {
-			return errors.New("a pair has changed, though nobody else writes it")
+			return errors.New("a pair has changed, though it has only one writer")
 		}
 		st.revs[st.turn] = resp.Header.Revision
 		return nil

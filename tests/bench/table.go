@@ -28,7 +28,7 @@ const (
 	sideFormat  = "%8s %7s %7s %4s"
 )
 
-// title prints the head of the table, once.
+// title prints the table header on the first call.
 func (t *table) title() {
 	if !t.titled {
 		fmt.Fprintf(t.w, titleFormat, "", "plain etcd          ", "meta cluster         ", "", "", "")
@@ -86,7 +86,7 @@ func (t *table) clockRow(name string, rates []float64) {
 	fmt.Fprintf(t.w, titleFormat, name, "", fmt.Sprintf("%.0f stamps per s", rate), "", spread, "")
 }
 
-// sideColumns are the medians over all rounds of a side.
+// sideColumns formats a side's medians over all rounds.
 func sideColumns(rounds []pair[*load.Result], s side) string {
 	if rounds[0][s] == nil {
 		return fmt.Sprintf(sideFormat, "", "", "", "")
@@ -97,7 +97,7 @@ func sideColumns(rounds []pair[*load.Result], s side) string {
 		fmt.Sprintf("%.1f", middle(rounds, s, func(r *load.Result) float64 { return r.CPU })))
 }
 
-// middle is the median over all rounds of a side.
+// middle returns a side's median over all rounds.
 func middle(rounds []pair[*load.Result], s side, of func(r *load.Result) float64) float64 {
 	var values []float64
 	for _, r := range rounds {
@@ -107,7 +107,8 @@ func middle(rounds []pair[*load.Result], s side, of func(r *load.Result) float64
 	return median(values)
 }
 
-// pairRatios are meta to plain, round by round, sorted; none if a side was left out.
+// pairRatios returns the sorted meta-to-plain ratios of all rounds, or none if
+// only one side ran.
 func pairRatios(compare ratio, rounds []pair[*load.Result]) []float64 {
 	var ratios []float64
 	for _, r := range rounds {
@@ -119,13 +120,13 @@ func pairRatios(compare ratio, rounds []pair[*load.Result]) []float64 {
 	return ratios
 }
 
-// median of sorted values.
+// median returns the median of sorted values.
 func median(sorted []float64) float64 {
 	n := len(sorted)
 	return (sorted[(n-1)/2] + sorted[n/2]) / 2
 }
 
-// short prints nanoseconds in at most seven characters.
+// short formats nanoseconds in at most seven characters.
 func short(ns float64) string {
 	switch d := time.Duration(ns); {
 	case d < 10*time.Millisecond:
@@ -135,7 +136,7 @@ func short(ns float64) string {
 	}
 }
 
-// printMachine says what the figures depend on.
+// printMachine prints the hardware and the settings of the run.
 func printMachine(o *options) error {
 	sync, err := syncTime(o.Layout.Dir)
 	if err != nil {
@@ -150,7 +151,7 @@ func printMachine(o *options) error {
 	return nil
 }
 
-// syncTime is how long the disk takes to make a small overwrite durable.
+// syncTime measures how long the disk takes to sync a small overwrite.
 func syncTime(dir string) (_ time.Duration, err error) {
 	const writes, size = 200, 2048
 	f, err := os.CreateTemp(dir, "metaetcd-bench-")

@@ -20,7 +20,8 @@ func result(ops int, latency time.Duration) *load.Result {
 func TestRatiosArePairwise(t *testing.T) {
 	rounds := []pair[*load.Result]{
 		{plain: result(100, time.Millisecond), meta: result(300, 2*time.Millisecond)},
-		{plain: result(10, time.Millisecond), meta: result(20, 3*time.Millisecond)}, // a slow moment of the machine
+		// the machine was slow in this round
+		{plain: result(10, time.Millisecond), meta: result(20, 3*time.Millisecond)},
 		{plain: result(100, time.Millisecond), meta: result(100, time.Millisecond)},
 	}
 	require.Equal(t, []float64{1, 2, 3}, pairRatios(ofRate, rounds))

@@ -10,7 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// runLogged prints how many bytes a put takes in the write-ahead logs of all of a side's servers, the coordinator included.
+// runLogged prints the WAL bytes per put, summed over a side's servers,
+// including the coordinator.
 func runLogged(ctx context.Context, o *options, out *table) error {
 	const name = "write-ahead log per put, 128 writers"
 	if !o.Run.MatchString(name) {
@@ -29,13 +30,13 @@ func runLogged(ctx context.Context, o *options, out *table) error {
 
 func (o *options) loggedPerPut(ctx context.Context, s side) (_ float64, err error) {
 	layout := o.Layout
-	layout.Start = rig.Embed // they count in this process
+	layout.Start = rig.Embed // the servers' metrics must be in this process
 	cluster, opened, err := o.open(ctx, s, layout)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, opened.Close(), cluster.Stop()) }()
-	var after [2]float64 // the puts that create the keys, and those that count
+	var after [2]float64 // after creating the keys, and after the measured puts
 	for i := range after {
 		if err := putMany(ctx, opened); err != nil {
 			return 0, err
@@ -47,7 +48,7 @@ func (o *options) loggedPerPut(ctx context.Context, s side) (_ float64, err erro
 	return (after[1] - after[0]) / allocOps, nil
 }
 
-// logged is what all servers in this process have written to their logs, in bytes, by their own count.
+// logged returns the WAL bytes written by all servers in this process.
 func logged() (float64, error) {
 	const name = "etcd_disk_wal_write_bytes_total"
 	families, err := prometheus.DefaultGatherer.Gather()

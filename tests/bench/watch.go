@@ -10,18 +10,18 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// A moment of a put from which its event's way is counted.
+// moment is the point of a put from which event latency is measured.
 type moment int
 
 const (
 	sincePut moment = iota // the put starts
-	sinceAck               // the put is acknowledged; an event that is there before counts as zero
+	sinceAck               // the put is acknowledged; an earlier event counts as zero
 )
 
 const watchedKey = "/bench/watched"
 
-// watch puts the same key again and again, each time after all watchers have seen the last event, and measures the events'
-// way to each watcher.
+// watch measures event latency for each watcher. It puts one key repeatedly,
+// each time after all watchers have received the previous event.
 func watch(watchers int, since moment) prepareFunc {
 	return func(_ context.Context, s *rig.Side) (round, error) {
 		return func(ctx context.Context, d time.Duration) (*load.Result, error) {
@@ -96,5 +96,5 @@ func measureEvents(ctx context.Context, s *rig.Side, watchers int, d time.Durati
 	return r, nil
 }
 
-// eventTimeout is when an event counts as lost.
+// eventTimeout is the time after which an event counts as lost.
 const eventTimeout = 10 * time.Second

@@ -16,16 +16,16 @@ import (
 
 const (
 	valueSize = 256
-	// keyCount keys exist before puts overwrite and gets read them.
+	// keyCount is the number of keys loaded for the put and get benchmarks.
 	keyCount = 20_000
 	listSize = 1_000
-	// keysPerWorker are the keys that a worker updates in turn, by compare-and-swap.
+	// keysPerWorker is the number of keys that each worker updates in turn.
 	keysPerWorker = 8
-	// loaders write the keys that a benchmark starts from.
+	// loaders is the number of workers that write the initial keys.
 	loaders = 64
 )
 
-// value does not compress, as little does that is worth storing.
+// value is random so that it does not compress.
 var value = func() string {
 	b := make([]byte, valueSize)
 	for i := range b {
@@ -71,7 +71,8 @@ func create(_ context.Context, s *rig.Side, _ int) (load.Op, error) {
 	}, nil
 }
 
-// update swaps each worker's keys from revision to revision, as Kubernetes does.
+// update updates each worker's own keys by compare-and-swap, as Kubernetes
+// does.
 func update(ctx context.Context, s *rig.Side, workers int) (load.Op, error) {
 	type state struct {
 		revs [keysPerWorker]int64
@@ -96,7 +97,8 @@ func update(ctx context.Context, s *rig.Side, workers int) (load.Op, error) {
 	}, err
 }
 
-// swap writes k if its revision is rev, which must be so, and stores the new one unless newRev is nil.
+// swap writes k if its mod revision is rev and returns an error otherwise. It
+// stores the new revision in newRev unless that is nil.
 func swap(ctx context.Context, s *rig.Side, k string, rev int64, newRev *int64) error {
 	txn := s.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(k), "=", rev)).Then(clientv3.OpPut(k, value))
 	if rev > 0 {
@@ -107,7 +109,7 @@ func swap(ctx context.Context, s *rig.Side, k string, rev int64, newRev *int64) 
 		return err
 	}
 	if !resp.Succeeded {
-		return fmt.Errorf("%s is not at revision %d, though nobody else writes it: %v", k, rev, resp.Responses)
+		return fmt.Errorf("%s is not at revision %d, though it has only one writer: %v", k, rev, resp.Responses)
 	}
 	if newRev != nil {
 		*newRev = resp.Header.Revision

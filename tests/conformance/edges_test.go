@@ -17,7 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// soon bounds what must not hang.
+// opContext returns a context that expires after opTimeout.
 func soon(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), opTimeout)
@@ -69,7 +69,7 @@ func TestCompactionBounds(t *testing.T) {
 	require.Equal(t, rpctypes.ErrFutureRev, err)
 }
 
-// TestRefusedTransactionWritesNothing: a revision that a read names is checked before anything lands.
+// The revision of a read in a transaction is checked before any write commits.
 func TestRefusedTransactionWritesNothing(t *testing.T) {
 	cli := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	put, err := cli.Put(soon(t), "k", "1")
@@ -80,9 +80,10 @@ func TestRefusedTransactionWritesNothing(t *testing.T) {
 	require.NoError(t, err)
 
 	for rev, want := range map[int64]error{
-		put.Header.Revision:         rpctypes.ErrCompacted,
-		-1:                          rpctypes.ErrCompacted,
-		again.Header.Revision + 1:   rpctypes.ErrFutureRev, // what would be the transaction's own
+		put.Header.Revision: rpctypes.ErrCompacted,
+		-1:                  rpctypes.ErrCompacted,
+		// the revision that the transaction would get
+		again.Header.Revision + 1:   rpctypes.ErrFutureRev,
 		again.Header.Revision + 100: rpctypes.ErrFutureRev,
 	} {
 		write, read := clientv3.OpPut("k", "3"), clientv3.OpGet("k", clientv3.WithRev(rev))
@@ -102,8 +103,9 @@ func TestRefusedTransactionWritesNothing(t *testing.T) {
 	require.Equal(t, again.Header.Revision, got.Kvs[0].ModRevision)
 }
 
-// TestNegativeRevisions: they are the present for a read by itself. In a transaction, -1 is the present until something is
-// compacted, and others never are.
+// A standalone read treats a negative revision as the current one. In a
+// transaction, -1 is the current revision until the first compaction, and lower
+// revisions always fail.
 func TestNegativeRevisions(t *testing.T) {
 	plain, meta := plainStore(t), metaStore(t, metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync()).Client(t))
 	check := func(compacted bool) {
@@ -149,7 +151,7 @@ func TestNegativeRevisions(t *testing.T) {
 	check(true)
 }
 
-// shown is what the reads of a transaction show, without revisions.
+// shown formats the results of a transaction's reads, without revisions.
 func shown(rs []*pb.ResponseOp) (all [][]string) {
 	for _, r := range rs {
 		if rr := r.GetResponseRange(); rr != nil {
@@ -203,8 +205,9 @@ func TestReservedKeysAreRefused(t *testing.T) {
 	require.Zero(t, all.Count)
 }
 
-// TestWhatSpansMembersHappensAtOnce: a transaction and a range delete over all members have one revision each, and a watch shows them
-// whole: the puts in the order of the operations, the deletes in the order of the keys.
+// A transaction and a range delete over all members have one revision each. A
+// watch delivers each in one response: puts in operation order, deletes in key
+// order.
 func TestWhatSpansMembersHappensAtOnce(t *testing.T) {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli, other := cluster.Client(t), cluster.Client(t)
@@ -221,7 +224,7 @@ func TestWhatSpansMembersHappensAtOnce(t *testing.T) {
 	for _, m := range cluster.Members {
 		all, err := m.DirectClient(t).Get(soon(t), "\x01", clientv3.WithFromKey(), clientv3.WithCountOnly())
 		require.NoError(t, err)
-		require.NotZero(t, all.Count, "%s has none of the keys: this test shows less than it should", m.Name())
+		require.NotZero(t, all.Count, "%s has none of the keys: the test does not cover all members", m.Name())
 	}
 	del, err := cli.Delete(soon(t), "", clientv3.WithPrefix())
 	require.NoError(t, err)
@@ -245,7 +248,7 @@ func requireAtOnce(t *testing.T, resp clientv3.WatchResponse, rev int64, want []
 	require.Equal(t, want, got)
 }
 
-// TestRefusedTransactionOverMembersWritesNothing: what a member has to say against its part counts before any part is applied.
+// If one member rejects its part, no part is applied.
 func TestRefusedTransactionOverMembersWritesNothing(t *testing.T) {
 	cli := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	for i := range keys {
@@ -272,8 +275,8 @@ func TestRefusedTransactionOverMembersWritesNothing(t *testing.T) {
 	}
 }
 
-// TestRequestSizes: of one put, and of a transaction whose parts would be small enough.
-// TestLongKeys: a key may have as many bytes as etcd takes in a request, though a write has to name it more than once.
+// A key can be as long as etcd's request limit allows, although a write names
+// it more than once.
 func TestLongKeys(t *testing.T) {
 	plain := plainStore(t)
 	for members := range 2 {
@@ -310,7 +313,7 @@ func TestRequestSizes(t *testing.T) {
 		}
 		for _, k := range append(slices.Clone(keys), "k") {
 			_, err := cli.Put(soon(t), k, "small")
-			require.NoError(t, err, "a refused request left something behind")
+			require.NoError(t, err, "a rejected request left something behind")
 		}
 	}
 }

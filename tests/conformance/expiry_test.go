@@ -15,8 +15,9 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestExpiry: leases of short TTLs with random keys, attached, moved and detached; some are kept alive and the others end. What is
-// left, and which keys were deleted with which lease, is the same on both sides, whenever it happened.
+// TestExpiry attaches random keys to leases, moves and detaches them, and lets
+// some leases expire. Both sides must keep the same keys and delete the same
+// keys with the same leases, regardless of timing.
 func TestExpiry(t *testing.T) {
 	t.Parallel()
 	const leases, expired, shortest = 6, 3, 5
@@ -36,7 +37,8 @@ func TestExpiry(t *testing.T) {
 			_, err := s.leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id(i), TTL: 3600})
 			require.NoError(t, err)
 		}
-		// The TTL of those that end begins when all keys are there: another lease with the same keys takes their place.
+		// Once all keys exist, move those that should expire to a short lease,
+		// so that its TTL starts only then.
 		attached := map[string]int{}
 		for range 60 {
 			key := fmt.Sprintf("x%02d", r.IntN(20))
@@ -76,7 +78,8 @@ func TestExpiry(t *testing.T) {
 	require.Equal(t, results[0], results[1])
 }
 
-// outcome shows what is left of keys and leases, and what was deleted with which lease.
+// outcome describes the remaining keys and leases, and the lease of each
+// deleted key.
 func (s *store) outcome(t *testing.T, deleted map[string]int64) string {
 	t.Helper()
 	resp, err := s.kv.Get(soon(t), "x", clientv3.WithPrefix())
@@ -86,7 +89,7 @@ func (s *store) outcome(t *testing.T, deleted map[string]int64) string {
 		out += fmt.Sprintln(string(kv.Key), kv.Version, kv.Lease)
 	}
 	left := map[int64]bool{}
-	require.Eventually(t, func() bool { // the keys go first
+	require.Eventually(t, func() bool { // keys are deleted before their lease
 		list, err := s.lessor.Leases(soon(t))
 		require.NoError(t, err)
 		clear(left)

@@ -10,21 +10,24 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// leases are the ids that requests name: none, some that come and go, and one that never is.
+// leases lists the lease IDs for requests: no lease, one that never exists, and
+// some that are granted and revoked.
 var leases = []int64{0, 0, 0, 9999, 7001, 7002, -7003}
 
-// keys are few, so that operations meet, and not more than twelve: of those, etcd's sort keeps equal ones in key order, of more it
-// keeps no promise. All but the last three have a first path segment. See crowd for more.
+// keys is small so that operations collide. It must not exceed twelve keys,
+// because etcd's sort is stable only up to that size. All but the last three
+// have a first path segment. See bulkPut for more keys.
 var keys = []string{
 	"a/1", "a/2", "a/2/x", "a/\xff", "b/1", "b/2", "b/2\x00", "c/1", "c/2",
 	"a", "d", "\xff",
 }
 
-// generator draws requests whose revisions are the plain etcd's.
+// generator draws requests in terms of the plain etcd's revisions.
 type generator struct {
 	*rapid.T
 	revs *revisions
-	// group tells which keys live together under the cluster's sharding policy.
+	// group maps keys to the same string if the sharding policy places them
+	// together.
 	group func(key string) string
 
 	nestedDeletes bool // of the transaction being drawn
@@ -41,7 +44,8 @@ func (g *generator) oneIn(n int, label string) bool {
 
 func (g *generator) key() string { return sample(g, keys, "key") }
 
-// among returns what a request's keys are drawn from: all keys, or those that live with a random one.
+// among returns the candidate keys for a request: all keys, or one random
+// group.
 func (g *generator) among() []string {
 	if g.oneIn(2, "anywhere") {
 		return keys
@@ -60,8 +64,9 @@ func (g *generator) value() []byte {
 	return []byte(sample(g, []string{"", "0", "1", "2", "10", "v", "longer\x00value"}, "value"))
 }
 
-// rev is 0, something below, or a revision from before the compaction up to the future. It is drawn relative to the present, so
-// that a sequence can be repeated.
+// rev draws 0, a negative revision, or one between the compacted past and the
+// future. It is relative to the current revision so that a sequence is
+// reproducible.
 func (g *generator) rev() int64 {
 	switch rapid.IntRange(0, 8).Draw(g.T, "rev kind") {
 	case 6, 7:
@@ -74,8 +79,8 @@ func (g *generator) rev() int64 {
 	}
 }
 
-// rangeEnd is the end of a range that starts at key: a single key, a prefix, an explicit end (possibly before the start, or a
-// known key), or everything from key on.
+// rangeEnd draws the end of a range that starts at key: none, a prefix end, a
+// known key (possibly before the start), or the end of the keyspace.
 func (g *generator) rangeEnd(key string, among []string) []byte {
 	switch rapid.IntRange(0, 5).Draw(g.T, "range kind") {
 	case 0:
@@ -119,8 +124,9 @@ func (g *generator) get(among []string) *pb.RangeRequest {
 	return req
 }
 
-// stream is a get for RangeStream. Without an order, but with another target than the key, etcd sorts each chunk by itself and then
-// goes on from a wrong key: nothing to compare with.
+// stream draws a RangeStream request. It avoids a sort target other than the
+// key without a sort order, because etcd then sorts each chunk separately and
+// continues from the wrong key.
 func (g *generator) stream() streamed {
 	req := g.get(keys)
 	if req.SortOrder == pb.RangeRequest_NONE {
@@ -146,10 +152,10 @@ func (g *generator) put(among []string) *pb.PutRequest {
 
 func (g *generator) lease() int64 { return sample(g, leases, "lease") }
 
-// renewed asks for a lease to be kept alive once.
+// renewed is a request for a single keep-alive.
 type renewed struct{ *pb.LeaseKeepAliveRequest }
 
-// leased is an operation on a lease. None ends by itself while the test runs.
+// leased draws a lease request. No lease expires during the test.
 func (g *generator) leased() any {
 	id := sample(g, leases[3:], "lease")
 	switch rapid.IntRange(0, 7).Draw(g.T, "lease op") {
@@ -203,9 +209,10 @@ func (g *generator) compare(among []string) *pb.Compare {
 	return c
 }
 
-// txn draws a transaction of at most the given depth of nesting. Duplicate keys happen by themselves, except where etcd does not
-// notice that a key is put and deleted at once, see mixed: between nested transactions, so that all of one transaction put or all
-// delete, and below a delete without an end, so that there are none.
+// txn draws a transaction with at most the given nesting depth. Duplicate keys
+// occur by chance. It avoids the two cases in which etcd does not detect a put
+// and a delete of the same key, which mixed covers: nested transactions either
+// all put or all delete, and no delete is open-ended.
 func (g *generator) txn(among []string, depth int) *pb.TxnRequest {
 	g.nestedDeletes = g.oneIn(2, "nested deletes")
 	return g.level(among, depth, false)
@@ -246,8 +253,10 @@ func (g *generator) op(among []string, depth int, nested, readOnly bool) *pb.Req
 	}
 }
 
-// mixed is a transaction that puts and deletes keys in the ways that etcd lets pass: in nested transactions of which those that put
-// come first, and below deletes without an end. None of its puts keeps anything: of a deleted key that ends etcd's servers.
+// mixed draws a transaction that puts and deletes the same keys in the ways
+// that etcd accepts: in nested transactions with the puts first, and with
+// open-ended deletes. Its puts never ignore the value or the lease, which
+// crashes etcd on a deleted key.
 func (g *generator) mixed() *pb.TxnRequest {
 	among := g.among()
 	req := &pb.TxnRequest{}
@@ -283,7 +292,8 @@ func (g *generator) mixed() *pb.TxnRequest {
 	return req
 }
 
-// compaction does not name a revision that puts and deletes a key: compacted there, an etcd loses the key.
+// compaction draws a compaction. It avoids revisions that both put and delete a
+// key, because etcd loses the key when it is compacted there.
 func (g *generator) compaction() *pb.CompactionRequest {
 	rev := g.rev()
 	for g.revs.mixed[rev] {
@@ -292,7 +302,7 @@ func (g *generator) compaction() *pb.CompactionRequest {
 	return &pb.CompactionRequest{Revision: rev, Physical: g.oneIn(2, "physical")}
 }
 
-// broken damages a request so that validation has to refuse it, most of the time.
+// broken draws a request that is usually invalid.
 func (g *generator) broken() any {
 	switch rapid.IntRange(0, 6).Draw(g.T, "damage") {
 	case 0:
@@ -320,10 +330,11 @@ func (g *generator) broken() any {
 	}
 }
 
-// allowed is the number of operations, and of compares, that etcd allows in a transaction.
+// maxTxnOps is etcd's limit on the operations, and on the compares, in a
+// transaction.
 const allowed = 128
 
-// crowded is a transaction at or just over what etcd allows.
+// largeTxn draws a transaction at or just over etcd's limit.
 func (g *generator) crowded() *pb.TxnRequest {
 	req := &pb.TxnRequest{}
 	for i := range allowed + rapid.IntRange(0, 1).Draw(g.T, "over") {
@@ -333,11 +344,12 @@ func (g *generator) crowded() *pb.TxnRequest {
 	return req
 }
 
-// crowdPrefix begins keys that exist only between a crowd and its dispersal. By segments, they live on one member.
+// bulkPrefix is the prefix of keys that exist only between bulkPut and
+// bulkDelete. With sharding by segments, they are on one member.
 const crowdPrefix = "m/"
 
-// crowd is a transaction that puts as many keys as etcd allows, or a few less, on the condition that they, and with them up to as
-// many others, are absent.
+// bulkPut draws a transaction that puts up to maxTxnOps keys if an equally
+// large, possibly overlapping set of keys is absent.
 func (g *generator) crowd() *pb.TxnRequest {
 	req := &pb.TxnRequest{}
 	first := rapid.IntRange(0, allowed).Draw(g.T, "first compared")
@@ -355,8 +367,8 @@ func (g *generator) many() int {
 	return sample(g, []int{allowed, allowed - 1, allowed / 2, allowed/2 - 1, 45}, "many")
 }
 
-// disperse deletes a crowd: the range at once, or key by key, of which some may be absent, and what is left as a range; sometimes
-// beside another change.
+// bulkDelete draws a transaction that deletes the keys of bulkPut as a range,
+// sometimes after deleting single keys, and sometimes together with a put.
 func (g *generator) disperse() *pb.TxnRequest {
 	req := &pb.TxnRequest{}
 	del := func(key string, end []byte) {
@@ -376,7 +388,8 @@ func (g *generator) disperse() *pb.TxnRequest {
 	return req
 }
 
-// watch begins at the next event at the latest: which later one a future revision is depends on those that pass without one.
+// watch draws a watch that starts no later than the next revision. Later
+// revisions are not comparable, because the meta cluster can skip revisions.
 func (g *generator) watch() *pb.WatchCreateRequest {
 	key := g.key()
 	req := &pb.WatchCreateRequest{

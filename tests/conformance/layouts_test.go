@@ -6,12 +6,12 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// layout is a meta cluster to compare with.
+// layout is a meta cluster configuration to test.
 type layout struct {
 	name     string
 	members  int
 	sharding metaetcd.Sharding
-	group    func(key string) string // keys of one group share a member, as the sharding policy promises
+	group    func(key string) string // the sharding policy places the keys of a group on one member
 }
 
 var layouts = []layout{

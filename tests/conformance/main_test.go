@@ -1,5 +1,5 @@
-// Package conformance shows that the meta cluster cannot be told from one etcd: every request has the same answer, and every
-// watch the same events.
+// Package conformance tests that a meta cluster behaves like one etcd: every
+// request gets the same response, and every watch the same events.
 package conformance
 
 import (
@@ -10,7 +10,8 @@ import (
 	"go.uber.org/goleak"
 )
 
-// Defaults of TestModel's flags: about 8,000 requests, or, with METAETCD_LONG set, 200,000.
+// defaults makes TestModel send about 8,000 requests. With METAETCD_LONG set,
+// it sends about 200,000.
 var defaults = map[string]string{"rapid.checks": "12", "rapid.steps": "250", "rapid.nofailfile": "true", "rapid.shrinktime": "15s"}
 
 func TestMain(m *testing.M) {

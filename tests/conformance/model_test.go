@@ -9,9 +9,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestModel runs random sequences of requests against one plain etcd and one meta cluster and demands the same answers and the
-// same watch events, with revisions compared by rank. -rapid.checks and -rapid.steps set the number and the length of the
-// sequences, -rapid.seed repeats one.
+// TestModel runs random request sequences against a plain etcd and a meta
+// cluster. It requires the same responses and watch events, comparing revisions
+// by rank. -rapid.checks and -rapid.steps set the number and length of the
+// sequences, and -rapid.seed reproduces one.
 func TestModel(t *testing.T) {
 	for _, l := range layouts {
 		t.Run(l.name, func(t *testing.T) {
@@ -23,8 +24,8 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// sequence is one random sequence, from an empty keyspace. Watches that began anywhere in it are compared before each
-// compaction, which takes previous values away, and at the end.
+// sequence runs one random sequence from an empty keyspace. It compares the
+// watches at the end and before each compaction, which removes previous values.
 func (p *pair) sequence(t *rapid.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -47,7 +48,8 @@ func (ws *watches) draw(t *rapid.T) {
 	ws.start(t, s.client, s.req.(*pb.WatchCreateRequest))
 }
 
-// actions are the steps of a sequence; each is listed as often as it is likely.
+// actions returns the possible steps of a sequence. Duplicates make a step more
+// likely.
 func (p *pair) actions(ws *watches) map[string]func(*rapid.T) {
 	request := func(draw func(*generator) any) func(*rapid.T) {
 		return func(t *rapid.T) { p.run(t, p.draw(t, draw)) }

@@ -5,7 +5,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// requestOp is the clientv3 operation that sends the given request.
+// requestOp converts a request to a clientv3 operation.
 func requestOp(req any) (clientv3.Op, error) {
 	switch req := req.(type) {
 	case *pb.RangeRequest:
@@ -91,7 +91,7 @@ func requestOps(reqs []*pb.RequestOp) ([]clientv3.Op, error) {
 	return ops, nil
 }
 
-// inner is the request within a transaction's operation; nil when there is none.
+// inner returns the request in a transaction operation, or nil.
 func inner(op *pb.RequestOp) any {
 	switch u := op.Request.(type) {
 	case *pb.RequestOp_RequestRange:

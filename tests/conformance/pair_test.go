@@ -20,21 +20,22 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// opTimeout is far above what any request takes; one that reaches it hangs.
+// opTimeout detects hangs. It is far longer than any request takes.
 const opTimeout = 30 * time.Second
 
-// pair is a plain etcd and two processes of a meta cluster, which have seen the same requests.
+// pair is a plain etcd and a meta cluster with two processes. Both sides
+// receive the same requests.
 type pair struct {
 	layout
 	plain   *store
 	metas   []*store
 	clients []*metaetcd.Client
-	ids     []*pb.ResponseHeader // what each client's headers say, revisions aside
+	ids     []*pb.ResponseHeader // each client's header fields, except the revision
 	revs    *revisions
 
-	compacted int64 // on plain
+	compacted int64 // on the plain etcd
 
-	ops, passed int // requests; revisions that passed without an event
+	ops, passed int // requests sent; revisions without an event
 }
 
 func newPair(t *testing.T, l layout) *pair {
@@ -49,7 +50,7 @@ func newPair(t *testing.T, l layout) *pair {
 	return p
 }
 
-// reset empties both sides, compacts them, and starts the bijection of revisions anew.
+// reset empties and compacts both sides, and restarts the revision mapping.
 func (p *pair) reset(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
@@ -65,7 +66,8 @@ func (p *pair) reset(ctx context.Context) error {
 	return nil
 }
 
-// restart ends all leases, deletes all keys at one revision, and compacts everything up to the deletes' revision, which it returns.
+// restart revokes all leases, deletes all keys and compacts at the revision of
+// the delete, which it returns.
 func restart(ctx context.Context, s *store) (int64, error) {
 	leases, err := s.lessor.Leases(ctx)
 	if err != nil {
@@ -89,14 +91,15 @@ func restart(ctx context.Context, s *store) (int64, error) {
 	return rev, err
 }
 
-// step is a request, the client of the meta cluster that it goes to, and the surface that it takes on both sides.
+// step is a request, the meta cluster client that sends it, and whether both
+// sides use raw gRPC or clientv3.
 type step struct {
 	req    any
 	client int
 	wire   bool
 }
 
-// GoString is how rapid shows a step of a failed sequence.
+// GoString formats a step for rapid's failure report.
 func (s step) GoString() string {
 	surface := "clientv3"
 	if s.wire {
@@ -105,7 +108,7 @@ func (s step) GoString() string {
 	return fmt.Sprintf("client %d by %s: %s", s.client, surface, format(s.req))
 }
 
-// draw draws a step around a request.
+// draw draws a request and the way to send it.
 func (p *pair) draw(t *rapid.T, request func(*generator) any) step {
 	at := fmt.Sprintf("at %d", p.revs.current())
 	return rapid.Custom(func(t *rapid.T) step {
@@ -117,13 +120,13 @@ func (p *pair) draw(t *rapid.T, request func(*generator) any) step {
 	}).Draw(t, at)
 }
 
-// answer is what a request got.
+// result is a response or an error.
 type answer struct {
 	resp proto.Message
 	err  error
 }
 
-// run sends a request to both sides and fails the test unless the answers are the same.
+// run sends a request to both sides and fails the test if the results differ.
 func (p *pair) run(t *rapid.T, s step) {
 	p.knowPresent(t)
 	if serializable(s.req) {
@@ -143,7 +146,7 @@ func (p *pair) run(t *rapid.T, s step) {
 	}
 }
 
-// askMeta sends the request as the meta cluster is to get it.
+// askMeta translates the request's revisions and sends it to the meta cluster.
 func (p *pair) askMeta(ctx context.Context, s step) answer {
 	var translated any
 	switch req := s.req.(type) {
@@ -164,7 +167,8 @@ func ask(ctx context.Context, s *store, req any, wire bool) answer {
 	return answer{resp, err}
 }
 
-// knowPresent accounts for revisions that passed without an event: a future revision must be in both sides' future.
+// refreshRevision reads the meta cluster's current revision, which may have no
+// event. A future revision must be in the future on both sides.
 func (p *pair) knowPresent(t *rapid.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), opTimeout)
 	defer cancel()
@@ -178,20 +182,22 @@ func (p *pair) knowPresent(t *rapid.T) {
 	p.revs.present = rev
 }
 
-// compare fails the test unless the answers are the same. A write's revision joins the bijection first.
+// compare fails the test if the responses differ. It first adds a write's
+// revision to the mapping.
 func (p *pair) compare(t *rapid.T, client int, plain, meta proto.Message) {
-	meta = proto.Clone(meta) // the meta cluster may share what it answers
+	meta = proto.Clone(meta) // the meta cluster may share its responses
 	ph, mh := headerOf(plain), headerOf(meta)
 	if mh == nil || ph == nil {
-		t.Fatalf("an answer without a header\nplain: %s\nmeta:  %s", format(plain), format(meta))
+		t.Fatalf("response without a header\nplain: %s\nmeta:  %s", format(plain), format(meta))
 	}
 	if mh.Revision < p.revs.present {
-		t.Fatalf("header revision %d, but the present was %d before the request", mh.Revision, p.revs.present)
+		t.Fatalf("header revision %d, but the current revision was %d before the request", mh.Revision, p.revs.present)
 	}
 	if ph.Revision > p.revs.current() {
 		rev := mh.Revision
 		if _, ok := meta.(*pb.LeaseRevokeResponse); ok {
-			rev = p.eventAfter(t, p.revs.present) // another client may have deleted the keys, and a revision have passed since
+			// another client may have deleted the keys at an earlier revision
+			rev = p.eventAfter(t, p.revs.present)
 		}
 		p.passed += int(rev - p.revs.newest() - 1)
 		if err := p.revs.add(rev); err != nil {
@@ -206,22 +212,23 @@ func (p *pair) compare(t *rapid.T, client int, plain, meta proto.Message) {
 	levelLease(plain)
 	levelLease(meta)
 	if !proto.Equal(plain, meta) {
-		t.Fatalf("answers differ\nplain: %s\nmeta:  %s", format(plain), format(meta))
+		t.Fatalf("responses differ\nplain: %s\nmeta:  %s", format(plain), format(meta))
 	}
 }
 
-// eventAfter returns the revision of the first event behind rev.
+// eventAfter returns the revision of the first event after rev.
 func (p *pair) eventAfter(t *rapid.T, rev int64) int64 {
 	ctx, cancel := context.WithTimeout(t.Context(), opTimeout)
 	defer cancel()
 	resp := <-p.clients[0].Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(rev+1))
 	if len(resp.Events) == 0 {
-		t.Fatalf("no event behind revision %d: %v", rev, resp.Err())
+		t.Fatalf("no event after revision %d: %v", rev, resp.Err())
 	}
 	return resp.Events[0].Kv.ModRevision
 }
 
-// levelLease removes what depends on time, and on the order of a map, from answers about a lease.
+// normalizeLease removes the effects of time and map order from a lease
+// response.
 func levelLease(resp proto.Message) {
 	if r, ok := resp.(*pb.LeaseTimeToLiveResponse); ok && r.TTL > 0 {
 		r.TTL = r.GrantedTTL
@@ -229,7 +236,8 @@ func levelLease(resp proto.Message) {
 	}
 }
 
-// checkIdentity: cluster id, member id and raft term are there and constant for one client, and the cluster id for all.
+// checkIdentity checks that the cluster ID, member ID and raft term are set and
+// constant for each client, and that all clients agree on the cluster ID.
 func (p *pair) checkIdentity(t *rapid.T, client int, h *pb.ResponseHeader) {
 	if h.ClusterId == 0 || h.MemberId == 0 || h.RaftTerm == 0 {
 		t.Fatalf("an incomplete header: %s", format(h))
@@ -246,7 +254,8 @@ func (p *pair) checkIdentity(t *rapid.T, client int, h *pb.ResponseHeader) {
 	}
 }
 
-// settle waits until a client has caught up with what others wrote: what is serializable may be behind, as on a follower.
+// awaitCatchUp waits until a client has seen the other client's writes.
+// Serializable reads can lag, as on an etcd follower.
 func (p *pair) settle(t *rapid.T, client int) {
 	deadline := time.Now().Add(opTimeout)
 	for p.clients[client].ClosedRevision() < p.revs.present {
@@ -261,8 +270,9 @@ func headerOf(resp proto.Message) *pb.ResponseHeader {
 	return resp.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader()
 }
 
-// serializable tells whether a request may be answered from what a server knows, by etcd's definition: a transaction is if it
-// holds nothing but serializable reads. Of what is asked of leases, that goes for the revision in the header.
+// serializable reports whether etcd may serve a request from local state. A
+// transaction qualifies if it contains only serializable reads. For lease
+// queries, this applies to the header revision.
 func serializable(req any) bool {
 	switch req := req.(type) {
 	case streamed:
@@ -282,7 +292,7 @@ func serializable(req any) bool {
 	return false
 }
 
-// format shows a message on one line, and of a very long one the beginning.
+// format formats a message on one line, truncating long ones.
 func format(v any) string {
 	switch v := v.(type) {
 	case streamed:

@@ -10,18 +10,18 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// revisions is the order-preserving bijection between the revisions of the plain etcd, which are dense, and those of the
-// meta cluster, some of which may pass without an event.
+// revisions is an order-preserving mapping between the plain etcd's revisions,
+// which are dense, and the meta cluster's, some of which have no event.
 type revisions struct {
 	base    int64   // the plain revision of meta[0]
 	meta    []int64 // strictly increasing
-	present int64   // the newest meta revision known, with or without an event; at least the newest of an event
-	crowds  []int64 // plain revisions at which there are more keys than usual
+	present int64   // the newest known meta revision, with or without an event
+	crowds  []int64 // plain revisions at which the keys of bulkPut exist
 
 	mixed map[int64]bool // plain revisions that may put and delete a key
 }
 
-// crowded notes that there are more keys than usual at the newest revision.
+// recordBulk records that the keys of bulkPut exist at the newest revision.
 func (r *revisions) crowded() { r.crowds = append(r.crowds, r.current()) }
 
 // current is the newest plain revision.
@@ -39,11 +39,12 @@ func (r *revisions) add(meta int64) error {
 	return nil
 }
 
-// headroom is far more than the revisions that pass without an event during one request.
+// headroom far exceeds the number of revisions skipped during one request.
 const headroom = 1000
 
-// toMeta translates a revision that a request names. Revisions before the base are compacted on both sides and stay so; future ones
-// stay in the future, also if revisions pass while the request is under way.
+// toMeta translates a revision in a request. Revisions before the base stay
+// compacted. Future revisions stay in the future, even if the meta cluster
+// skips revisions during the request.
 func (r *revisions) toMeta(plain int64) int64 {
 	switch {
 	case plain <= 0:
@@ -57,8 +58,8 @@ func (r *revisions) toMeta(plain int64) int64 {
 	}
 }
 
-// lower translates a revision that events are wanted from: the next event, whatever its revision turns out to be, is wanted from the
-// next revision.
+// lower translates a lower bound. The next plain revision maps to the next meta
+// revision, so the bound includes the next event whatever its revision is.
 func (r *revisions) lower(plain int64) int64 {
 	if plain == r.current()+1 {
 		return r.present + 1
@@ -66,7 +67,8 @@ func (r *revisions) lower(plain int64) int64 {
 	return r.toMeta(plain)
 }
 
-// event translates the revision of an event. One that the meta cluster made up becomes negative.
+// event translates the revision of an event. An unknown revision becomes
+// negative.
 func (r *revisions) event(meta int64) int64 {
 	if meta == 0 {
 		return 0
@@ -78,13 +80,13 @@ func (r *revisions) event(meta int64) int64 {
 	return r.base + int64(i)
 }
 
-// rank translates the revision of a header: the newest event at or below it.
+// rank translates a header revision to that of the newest event at or below it.
 func (r *revisions) rank(meta int64) int64 {
 	i := sort.Search(len(r.meta), func(i int) bool { return r.meta[i] > meta })
 	return r.base + int64(i) - 1
 }
 
-// request returns a copy of a request to the plain etcd as the meta cluster is to get it.
+// request returns a copy of a request with the meta cluster's revisions.
 func (r *revisions) request(req proto.Message) proto.Message {
 	req = proto.Clone(req)
 	switch req := req.(type) {
@@ -130,7 +132,8 @@ func (r *revisions) txnRequest(req *pb.TxnRequest) {
 	}
 }
 
-// response translates an answer of the meta cluster, in place, into the plain etcd's revisions.
+// response translates a meta cluster's response to the plain etcd's revisions,
+// in place.
 func (r *revisions) response(resp proto.Message) {
 	switch resp := resp.(type) {
 	case *pb.PutResponse:
@@ -161,7 +164,8 @@ func (r *revisions) response(resp proto.Message) {
 	}
 }
 
-// header leaves a revision of zero, that of a nested transaction, as it is.
+// header translates a header. It keeps the zero revision of a nested
+// transaction.
 func (r *revisions) header(h *pb.ResponseHeader) {
 	if h != nil && h.Revision != 0 {
 		h.Revision = r.rank(h.Revision)
@@ -181,7 +185,8 @@ func (r *revisions) keyValue(kv *mvccpb.KeyValue) {
 	}
 }
 
-// eventOf returns a copy of an event of the meta cluster, which may share it among watches, in the plain etcd's revisions.
+// eventOf translates a meta cluster's event to the plain etcd's revisions. It
+// returns a copy because watches can share events.
 func (r *revisions) eventOf(ev *mvccpb.Event) *mvccpb.Event {
 	ev = proto.Clone(ev).(*mvccpb.Event)
 	r.keyValue(ev.Kv)

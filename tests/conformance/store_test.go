@@ -22,8 +22,9 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// store is one of the things compared, by both of its surfaces: clientv3's interfaces, which applications use, and the gRPC
-// services, which take requests that clientv3 cannot make.
+// store is one side of the comparison. It is reachable through clientv3, which
+// applications use, and through raw gRPC, which accepts requests that clientv3
+// cannot build.
 type store struct {
 	kv      clientv3.KV
 	watcher clientv3.Watcher
@@ -32,10 +33,10 @@ type store struct {
 	leases  pb.LeaseClient
 }
 
-// streamed asks for a range by RangeStream.
+// streamed is a range request to be sent with RangeStream.
 type streamed struct{ *pb.RangeRequest }
 
-// errUnexpressible: the request must take the other surface.
+// errUnexpressible means that the request must be sent through raw gRPC.
 var errUnexpressible = errors.New("clientv3 cannot express the request")
 
 func plainStore(t *testing.T) *store {
@@ -67,7 +68,7 @@ func newStore(kv clientv3.KV, w clientv3.Watcher, l clientv3.Lease, conn grpc.Cl
 	return &store{kv: kv, watcher: w, lessor: l, wire: pb.NewKVClient(conn), leases: pb.NewLeaseClient(conn)}
 }
 
-// do runs one request. Errors are clientv3's, whatever the surface.
+// do runs one request. It always returns errors in clientv3's form.
 func (s *store) do(ctx context.Context, req any, wire bool) (proto.Message, error) {
 	if !wire {
 		resp, err := s.viaClient(ctx, req)
@@ -154,12 +155,14 @@ func (s *store) viaClient(ctx context.Context, req any) (proto.Message, error) {
 	}
 }
 
-// errNoLease: the request is not about a lease.
+// errNoLease means that the request is not a lease request.
 var errNoLease = errors.New("no request about a lease")
 
 func (s *store) viaLessor(ctx context.Context, req any) (proto.Message, error) {
 	switch req := req.(type) {
-	case *pb.LeaseGrantRequest, renewed, *pb.LeaseLeasesRequest: // with an id that is chosen; an error instead of the answer; without the type of the answer
+	case *pb.LeaseGrantRequest, renewed, *pb.LeaseLeasesRequest:
+		// clientv3 cannot choose an ID, turns a keep-alive response into an
+		// error, and lists leases in another type
 		return nil, errUnexpressible
 	case *pb.LeaseRevokeRequest:
 		resp, err := s.lessor.Revoke(ctx, clientv3.LeaseID(req.ID))
@@ -217,15 +220,17 @@ func collect(stream grpc.ServerStreamingClient[pb.RangeStreamResponse]) (*pb.Ran
 	}
 }
 
-// leaseChecked is the one difference in errors that is allowed: of a request that is wrong in two ways, etcd reports a lease that
-// does not exist where it comes first, the meta cluster only when nothing else is wrong, as leases are known to their members
-// alone.
+// leaseChecked reports the only allowed difference in errors. If a request has
+// two faults, etcd reports a missing lease when that comes first. The meta
+// cluster reports it only if nothing else is wrong, because only members check
+// leases.
 func leaseChecked(plain, meta error) bool {
 	return sameError(plain, rpctypes.ErrLeaseNotFound) &&
 		(sameError(meta, rpctypes.ErrKeyNotFound) || sameError(meta, rpctypes.ErrCompacted) || sameError(meta, rpctypes.ErrFutureRev))
 }
 
-// sameError compares errors the way applications do: etcd's own by identity, others by code and text.
+// sameError compares errors as applications do: etcd's errors by identity, and
+// others by code and text.
 func sameError(a, b error) bool {
 	if a == nil || b == nil {
 		return a == nil && b == nil

@@ -15,20 +15,20 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// progressEvery is how often a stream is asked for its progress until it answers: etcd ignores the question while one of the
-// stream's watchers is catching up.
+// progressEvery is the retry interval for progress requests. etcd ignores them
+// while a watcher on the stream is catching up.
 const progressEvery = 10 * time.Millisecond
 
-// watched is one watch on one side, and what it has delivered.
+// watched is a watch on one side, with the events that it has delivered.
 type watched struct {
-	ctx       context.Context // names the stream
+	ctx       context.Context // selects the stream
 	responses clientv3.WatchChan
 	from      int64
 	fragment  bool
-	created   int64 // the header's revision at creation; 0 if it was refused
+	created   int64 // header revision at creation; 0 if the watch was rejected
 	events    []*mvccpb.Event
 	last      int64 // revision of the newest event
-	progress  int64 // everything up to here was announced to have been delivered
+	progress  int64 // revision of the latest progress notification
 	ended     bool
 	err       error
 	compacted int64
@@ -68,7 +68,8 @@ func startWatch(ctx context.Context, w clientv3.Watcher, req *pb.WatchCreateRequ
 	}
 }
 
-// take records one response and checks what holds for every watch: order, and nothing at or below an announced revision.
+// take records a response. It checks that events are ordered and that none is
+// at or below the revision of a progress notification.
 func (w *watched) take(resp clientv3.WatchResponse, open bool) error {
 	if !open {
 		w.ended = true
@@ -96,8 +97,9 @@ func (w *watched) take(resp clientv3.WatchResponse, open bool) error {
 	return nil
 }
 
-// drain collects responses until each watch has ended or announced the given revision, but for those that begin later: etcd
-// is silent about their progress.
+// drain collects responses until each watch has ended or reported progress up
+// to rev. It skips watches that start after rev, for which etcd reports no
+// progress.
 func drain(watcher clientv3.Watcher, watches []*watched, rev int64) error {
 	deadline := time.Now().Add(opTimeout)
 	for _, w := range watches {
@@ -125,12 +127,13 @@ type watchPair struct {
 	req         *pb.WatchCreateRequest
 	client      int
 	plain, meta *watched
-	compared    int // events that were found equal so far
+	compared    int // number of events already compared
 }
 
-// watches are the watches of one sequence. Those of one client share a stream, as in applications, except for those that begin
-// in the future, as etcd announces no progress to a stream with one of them, and those that are refused, as clientv3 gives
-// their error to others of the stream.
+// watches holds the watches of one sequence. A client's watches share a stream,
+// with two exceptions. A watch that starts in the future would suppress etcd's
+// progress notifications for the stream. A rejected watch would make clientv3
+// pass its error to the others.
 type watches struct {
 	*pair
 	ctx  context.Context
@@ -185,8 +188,9 @@ func (ws *watches) check(t *rapid.T) {
 	}
 }
 
-// compare fails the test unless both sides delivered the same. The meta cluster may know the previous value of an event at the
-// compacted revision; whether etcd still does is a matter of timing.
+// compare fails the test if the sides delivered different events. At the
+// compacted revision, the meta cluster may have a previous value that etcd has
+// already dropped.
 func (w *watchPair) compare(t *rapid.T, revs *revisions, compacted int64) {
 	for i := w.compared; i < len(w.meta.events); i++ {
 		w.meta.events[i] = revs.eventOf(w.meta.events[i])
@@ -210,7 +214,7 @@ func (w *watchPair) compare(t *rapid.T, revs *revisions, compacted int64) {
 	}
 }
 
-// formatEvents shows the event that differs and how many follow.
+// formatEvents formats event i and the number of events after it.
 func formatEvents(events []*mvccpb.Event, i int) string {
 	if i >= len(events) {
 		return "no event"

@@ -15,7 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// well is a meta cluster on which nothing is amiss, in the notation of promtool, with a sample each minute.
+// healthy describes a healthy meta cluster in promtool's notation, with one
+// sample per minute.
 var well = []string{
 	`metaetcd_up{job="m",instance="p"} 1x20`,
 	`metaetcd_up{job="m",instance="q"} 1x20`,
@@ -46,7 +47,8 @@ var well = []string{
 	`etcd_disk_wal_fsync_duration_seconds_bucket{job="s",instance="ash",le="+Inf"} 0+600x20`,
 }
 
-// ills are what each alert is there for: series in the place of those of well that have the same labels, or beside these.
+// symptoms lists the series that trigger each alert. They replace the healthy
+// series with the same labels, or are added.
 var ills = map[string][]string{
 	"MetaetcdClientStopped":       {`metaetcd_up{job="m",instance="p"} 1x19 0`},
 	"MetaetcdCanaryRefused":       {`metaetcd_canary_refusals_total{job="m",instance="p"} 0x19 1`},
@@ -67,7 +69,7 @@ var ills = map[string][]string{
 	"MetaetcdServerDiskSlow":      {`etcd_disk_wal_fsync_duration_seconds_bucket{job="s",instance="ash",le="0.064"} 0+300x20`},
 }
 
-// TestAlertsFire: each alert fires on what it is there for, and no other does, nor any when all is well.
+// Each symptom fires exactly its own alert, and a healthy cluster fires none.
 func TestAlertsFire(t *testing.T) {
 	groups, errs := rulefmt.ParseFile(alerts, false, model.LegacyValidation)
 	require.Empty(t, errs)
@@ -102,7 +104,8 @@ func TestAlertsFire(t *testing.T) {
 	}
 }
 
-// recorded is a Prometheus that has seen well, with some series in the place of others.
+// recorded returns a Prometheus storage with the healthy series, overridden by
+// symptom.
 func recorded(t *testing.T, ill []string) storage.Queryable {
 	t.Helper()
 	var all []promql.Series
@@ -131,7 +134,7 @@ func recorded(t *testing.T, ill []string) storage.Queryable {
 	}}
 }
 
-// found is a storage.SeriesSet.
+// found implements storage.SeriesSet.
 type found struct {
 	series []promql.Series
 	next   int

@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestCompose: Docker Compose takes the file, and shows nobody the etcd clusters. That it works is shown in cmd/metaetcd.
+// TestCompose checks that the Compose file is valid and does not expose the
+// etcd clusters. The tests of cmd/metaetcd check that it works.
 func TestCompose(t *testing.T) {
 	const folder = "../../deploy"
 	project, err := loader.LoadWithContext(t.Context(), types.ConfigDetails{

@@ -1,4 +1,5 @@
-// Package deploy shows that what is in the folder deploy fits what the library and etcd export.
+// Package deploy tests that the files in deploy/ match the metrics that the
+// library and etcd export.
 package deploy
 
 import (
@@ -33,7 +34,7 @@ const (
 	operations = "../../docs/operations"
 )
 
-// series are the labels of all time series, by their names.
+// series maps the name of each time series to its labels.
 type series map[string]map[string]bool
 
 func (s series) add(f *dto.MetricFamily) {
@@ -43,7 +44,7 @@ func (s series) add(f *dto.MetricFamily) {
 	}
 	for _, name := range names {
 		if s[name] == nil {
-			s[name] = map[string]bool{"job": true, "instance": true} // Prometheus' own
+			s[name] = map[string]bool{"job": true, "instance": true} // added by Prometheus
 		}
 		s[name]["le"] = s[name]["le"] || strings.HasSuffix(name, "_bucket")
 		for _, m := range f.Metric {
@@ -54,7 +55,8 @@ func (s series) add(f *dto.MetricFamily) {
 	}
 }
 
-// exported are the time series of a process, and of an etcd server of a meta cluster.
+// exported returns the time series of a process and of a member's etcd server,
+// and the names of the library's metrics.
 func exported(t *testing.T) (all series, ours []string) {
 	t.Helper()
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
@@ -93,7 +95,8 @@ func exported(t *testing.T) (all series, ours []string) {
 	return all, ours
 }
 
-// conflict makes two processes write a key until one has lost: only then there is a series of conflicts.
+// conflict makes two processes write a key until a write conflicts. The
+// conflicts metric has no series before that.
 func conflict(ctx context.Context, t *testing.T, a, b clientv3.KV, reg prometheus.Gatherer) {
 	t.Helper()
 	there := func() bool {
@@ -113,7 +116,7 @@ func conflict(ctx context.Context, t *testing.T, a, b clientv3.KV, reg prometheu
 	}
 }
 
-// check finds fault with an expression that names what nobody exports.
+// check fails the test if expr uses a metric or label that is not exported.
 func (s series) check(t *testing.T, where, expr string) {
 	t.Helper()
 	parsed, err := parser.ParseExpr(expr)
@@ -121,7 +124,7 @@ func (s series) check(t *testing.T, where, expr string) {
 	labels := map[string]bool{}
 	parser.Inspect(parsed, func(n parser.Node, _ []parser.Node) error {
 		if v, ok := n.(*parser.VectorSelector); ok {
-			require.Contains(t, s, v.Name, "%s: nobody exports it", where)
+			require.Contains(t, s, v.Name, "%s: the metric is not exported", where)
 			for _, m := range v.LabelMatchers {
 				require.True(t, m.Name == model.MetricNameLabel || s[v.Name][m.Name], "%s: %s has no label %q", where, v.Name, m.Name)
 			}
@@ -217,7 +220,7 @@ func TestMonitoring(t *testing.T) {
 
 var heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
 
-// anchorsOf are the fragments that lead to a document's headings.
+// anchorsOf returns the anchors of a document's headings.
 func anchorsOf(doc string) (all []string) {
 	for _, h := range heading.FindAllStringSubmatch(doc, -1) {
 		all = append(all, strings.ReplaceAll(strings.ToLower(h[1]), " ", "-"))

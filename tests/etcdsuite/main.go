@@ -1,5 +1,6 @@
-// Command etcdsuite runs etcd's own integration tests of KV, Watch, Lease and the recipes on a plain etcd and on a meta cluster,
-// and prints how many pass on each. It fails if a test ends otherwise than suite/expectations.txt says.
+// Command etcdsuite runs etcd's integration tests of KV, Watch, Lease and the
+// recipes on a plain etcd and on a meta cluster, and prints how many pass on
+// each. It fails if a result differs from suite/expectations.txt.
 //
 //	make etcdsuite
 //	go run . -side meta -run 'TestLease' integration/clientv3/lease
@@ -27,8 +28,8 @@ func run(ctx context.Context, args []string) error {
 	fs.IntVar(&r.count, "count", 1, "how often each test is run")
 	fs.IntVar(&r.parallel, "p", runtime.GOMAXPROCS(0), "how many tests run at once")
 	fs.BoolVar(&r.race, "race", false, "build with the race detector")
-	fs.BoolVar(&r.verbose, "v", false, "print what failing tests wrote")
-	fs.BoolVar(&r.all, "all", false, "also the tests that are left out")
+	fs.BoolVar(&r.verbose, "v", false, "print the output of failing tests")
+	fs.BoolVar(&r.all, "all", false, "also run the excluded tests")
 	if err := fs.Parse(args); err != nil {
 		return err
 	}

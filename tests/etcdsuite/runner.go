@@ -11,7 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
-// attempts are how often a flaky test may be run until it passes.
+// attempts is the maximum number of runs of a flaky test.
 const attempts = 3
 
 type runner struct {
@@ -23,7 +23,8 @@ type runner struct {
 	expected           suite.Expectations
 }
 
-// run runs the tests on one side, and prints the counts and what is not as expected.
+// run runs the tests on one side and prints the counts and any unexpected
+// results.
 func (r *runner) run(ctx context.Context, meta bool) error {
 	side, err := suite.Build(ctx, r.packages, meta, r.race)
 	if err != nil {
@@ -71,7 +72,7 @@ func (r *runner) run(ctx context.Context, meta bool) error {
 	return nil
 }
 
-// chosen are the tests that concern a meta cluster, as often as they shall be run.
+// chosen returns the selected tests, repeated count times.
 func (r *runner) chosen(side *suite.Side) ([]suite.Test, error) {
 	tests, err := r.expected.Concerned(r.packages, side.Tests)
 	if err != nil {
@@ -94,7 +95,7 @@ func (r *runner) chosen(side *suite.Side) ([]suite.Test, error) {
 	return chosen, nil
 }
 
-// judge expects a plain etcd to pass everything.
+// judge returns a test's unexpected results. A plain etcd must pass every test.
 func (r *runner) judge(meta bool, test suite.Test, o *upstream.Outcomes) []string {
 	if meta {
 		return r.expected.Judge(test, o)

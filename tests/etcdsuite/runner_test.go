@@ -10,7 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/etcdsuite/suite"
 )
 
-// bounded are packages and tests that touch every service, and take some minutes at most.
+// A subset of the tests that covers every service and takes a few minutes at
+// most.
 var (
 	boundedPackages = []string{"integration", "integration/clientv3", "integration/clientv3/lease", "integration/clientv3/watch"}
 	bounded         = regexp.MustCompile(`^integration TestV3(Put|Txn|DeleteRange|Range|LeaseGrant|LeaseExists)` +
@@ -19,7 +20,8 @@ var (
 		`|^integration/clientv3/watch TestWatch(Range|Reconn|Event|With|Compact|CancelRunning|ErrConnClosed|RequestProgress)`)
 )
 
-// TestSome runs some of etcd's tests on a meta cluster; make etcdsuite runs all.
+// TestSome runs a subset of etcd's tests on a meta cluster. `make etcdsuite`
+// runs all of them.
 func TestSome(t *testing.T) {
 	expected, err := suite.Expected()
 	require.NoError(t, err)

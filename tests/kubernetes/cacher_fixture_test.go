@@ -26,7 +26,8 @@ import (
 	"k8s.io/utils/clock"
 )
 
-// cacherSetup is what a test of package cacher varies; the zero value is upstream's default.
+// cacherSetup holds the options of a cacher test. The zero value is upstream's
+// default.
 type cacherSetup struct {
 	server        *embed.Config
 	codec         runtime.Codec
@@ -40,7 +41,7 @@ type cached struct {
 	*cacher.CacheDelegator
 	cache  *cacher.Cacher
 	client *kubernetes.Client
-	open   func() *cached // once more, over the same etcd
+	open   func() *cached // opens another cache over the same etcd
 }
 
 func newCached(t testing.TB, s side, setup cacherSetup) (context.Context, *cached) {
@@ -60,18 +61,19 @@ func newCached(t testing.TB, s side, setup cacherSetup) (context.Context, *cache
 	t.Cleanup(store.Close)
 	var open func() *cached
 	open = func() *cached {
-		etcd3.TestOnlyResetResourceSizeEstimator(store) // every cache brings its own
+		etcd3.TestOnlyResetResourceSizeEstimator(store) // each cache installs its own estimator
 		return openCache(t, setup, cli, store, open)
 	}
 	return context.Background(), open()
 }
 
-// openCache starts a watch cache whose first list fails, as upstream's do, and waits until it is ready.
+// openCache starts a watch cache whose first list fails, as upstream's do, and
+// waits until it is ready.
 func openCache(t testing.TB, setup cacherSetup, cli *kubernetes.Client, store storage.Interface, open func() *cached) *cached {
 	t.Helper()
 	failing := &storagetesting.StorageInjectingListErrors{Interface: store, Errors: 1}
 	if clientfeatures.FeatureGates().Enabled(clientfeatures.WatchListClient) {
-		failing.Errors = 0 // it watches where it listed
+		failing.Errors = 0 // the cache starts with a watch instead of a list
 	}
 	config := cacher.Config{
 		Storage:             failing,
@@ -123,7 +125,7 @@ func podAttributes(obj runtime.Object) (labels.Set, fields.Set, error) {
 	}, nil
 }
 
-// podIndexes are those that kube-apiserver keeps for pods.
+// podIndexes returns the indexes that kube-apiserver keeps for pods.
 func podIndexes() (storage.IndexerFuncs, *cache.Indexers) {
 	node := func(obj any) string { return obj.(*example.Pod).Spec.NodeName }
 	return storage.IndexerFuncs{"spec.nodeName": func(obj runtime.Object) string { return node(obj) }},
@@ -143,8 +145,8 @@ func (c *cached) compact(ctx context.Context, t *testing.T, resourceVersion stri
 	awaitCompaction(t, c, compactEtcd(ctx, t, c.client.Client, resourceVersion))
 }
 
-// hurriedClock makes the cache look for compactions at once. It does so every 15 seconds; upstream's tests call it instead,
-// which is private.
+// hurriedClock shortens the cache's 15-second poll for compactions. Upstream's
+// tests call a private method instead.
 type hurriedClock struct{ clock.RealClock }
 
 const compactionPoll = 15 * time.Second
@@ -165,7 +167,8 @@ func hurried(d time.Duration) time.Duration {
 	return d
 }
 
-// reopened is a store whose cache is opened anew by a compaction, so that it has no history left from before.
+// reopened is a store that reopens its cache after a compaction, so that no
+// earlier history remains.
 type reopened struct{ *cached }
 
 func (r *reopened) compact(ctx context.Context, t *testing.T, resourceVersion string) {

@@ -24,16 +24,16 @@ func cacherTestWith(name string, setup cacherSetup, run func(ctx context.Context
 	}}
 }
 
-// cacherInterface is a test of upstream's that wants a store and nothing else.
+// cacherInterface wraps an upstream test that needs only a store.
 func cacherInterface(name string, run func(context.Context, *testing.T, storage.Interface)) testCase {
 	return cacherTest(name, func(ctx context.Context, t *testing.T, c *cached) { run(ctx, t, c) })
 }
 
-// What lies in etcd and how often it is asked is etcd3's business, not the cache's.
+// Stored values and request counts are checked for etcd3, not for the cache.
 func notStored(context.Context, *testing.T, string) {}
 func notCounted(*testing.T, uint64, uint64)         {}
 
-// TestCacher is what k8s.io/apiserver/pkg/storage/cacher/cacher_test.go calls.
+// TestCacher mirrors k8s.io/apiserver/pkg/storage/cacher/cacher_test.go.
 func TestCacher(t *testing.T) {
 	runCases(t, []testCase{
 		cacherTest("Create", func(ctx context.Context, t *testing.T, c *cached) {
@@ -95,7 +95,7 @@ func TestCacher(t *testing.T) {
 	})
 }
 
-// TestCacherLists is what cacher_test.go calls for lists.
+// TestCacherLists mirrors the list tests of cacher_test.go.
 func TestCacherLists(t *testing.T) {
 	cases := []testCase{
 		cacherInterface("ListPaging", storagetesting.RunTestListPaging),
@@ -142,7 +142,7 @@ func cacherLists(snapshots bool) testCase {
 	})
 }
 
-// TestCacherWatch is what cacher_test.go calls for watches.
+// TestCacherWatch mirrors the watch tests of cacher_test.go.
 func TestCacherWatch(t *testing.T) {
 	awaitedTest := func(name string, run func(context.Context, *testing.T, storage.Interface)) testCase {
 		return alone(name, func(t *testing.T, s side) {
@@ -168,11 +168,11 @@ func TestCacherWatch(t *testing.T) {
 		cacherTestWith("NamespaceScopedWatch", cacherSetup{indexed: true}, func(ctx context.Context, t *testing.T, c *cached) {
 			storagetesting.RunTestNamespaceScopedWatch(ctx, t, c)
 		}),
-		alone("WatchDispatchBookmarkEvents", func(t *testing.T, s side) { // it gives itself three seconds
+		alone("WatchDispatchBookmarkEvents", func(t *testing.T, s side) { // it has a three-second timeout
 			ctx, c := newCached(t, s, cacherSetup{})
 			storagetesting.RunTestWatchDispatchBookmarkEvents(ctx, t, c, true)
 		}),
-		alone("WatchBookmarksWithCorrectResourceVersion", func(t *testing.T, s side) { // it gives itself three seconds
+		alone("WatchBookmarksWithCorrectResourceVersion", func(t *testing.T, s side) { // it has a three-second timeout
 			ctx, c := newCached(t, s, cacherSetup{})
 			storagetesting.RunTestOptionalWatchBookmarksWithCorrectResourceVersion(ctx, t, c)
 		}),

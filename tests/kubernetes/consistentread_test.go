@@ -16,9 +16,9 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// TestConsistentReadsComeFromTheCache: an apiserver asks each endpoint of its client for its version, and only if that
-// pleases it are consistent lists served from the watch cache, with RequestProgress telling how far the cache is. With a client
-// that cannot answer this is off in silence, and every list goes to etcd.
+// An API server serves consistent lists from the watch cache, using
+// RequestProgress, only if each endpoint of its client reports a suitable
+// version. Otherwise it silently sends every list to etcd.
 func TestConsistentReadsComeFromTheCache(t *testing.T) {
 	for _, s := range sides {
 		t.Run(s.name, func(t *testing.T) {
@@ -34,13 +34,14 @@ func TestConsistentReadsComeFromTheCache(t *testing.T) {
 				listed, lists := c.consistentList(t)
 				require.GreaterOrEqual(t, listed, rev, "not consistent")
 				require.Zero(t, lists, "the list went to etcd")
-				require.Greater(t, requests.Load(), asked, "nobody asked how far the cache is")
+				require.Greater(t, requests.Load(), asked, "the cache did not request progress")
 			}
 		})
 	}
 }
 
-// TestConsistentReadsWithoutProgress is the control: where the feature is off, the same list is seen to go to etcd.
+// TestConsistentReadsWithoutProgress is the control: with the feature off, the
+// same list goes to etcd.
 func TestConsistentReadsWithoutProgress(t *testing.T) {
 	before := feature.DefaultFeatureSupportChecker
 	feature.DefaultFeatureSupportChecker = unsupported{before}
@@ -55,7 +56,8 @@ type unsupported struct{ feature.FeatureSupportChecker }
 
 func (unsupported) Supports(storage.Feature) bool { return false }
 
-// consistentList lists the latest state, and says at which revision and with how many lists of etcd.
+// consistentList lists the latest state. It returns the revision and the number
+// of lists sent to etcd.
 func (c *cached) consistentList(t *testing.T) (rev int64, lists int) {
 	t.Helper()
 	const recorded = "consistent"

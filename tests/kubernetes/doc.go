@@ -1,6 +1,8 @@
-// Package kubernetes runs Kubernetes' own storage tests on a meta cluster: the functions RunTest… of
-// k8s.io/apiserver/pkg/storage/testing, called as the packages etcd3 and cacher call them, on a kubernetes.Client that the
-// meta cluster is installed on. A plain etcd runs the same list beside it, so that a difference is metaetcd's.
+// Package kubernetes runs Kubernetes' storage tests on a meta cluster. It calls
+// the RunTest functions of k8s.io/apiserver/pkg/storage/testing as the packages
+// etcd3 and cacher do, on a kubernetes.Client with the meta cluster installed.
+// The same tests run on a plain etcd as a control.
 //
-// Command upstream goes further: it runs these two packages' tests themselves, private ones included, on both.
+// The upstream command also runs those two packages' own tests, including the
+// private ones, on both sides.
 package kubernetes

@@ -28,18 +28,20 @@ const (
 	tick     = 20 * time.Millisecond
 
 	valuePrefix = "test!"
-	// mostPerRequest is etcd3's maxLimit: how far the pages of a filtered list grow.
+	// maxPageSize is etcd3's maxLimit, up to which the pages of a filtered list
+	// grow.
 	mostPerRequest = 10_000
 )
 
-// etcdSetup is what a test of package etcd3 varies; the zero value is upstream's default.
+// etcdSetup holds the options of an etcd3 test. The zero value is upstream's
+// default.
 type etcdSetup struct {
 	server      *embed.Config
 	codec       runtime.Codec
 	transformer value.Transformer
 }
 
-// etcdStore is an etcd3 store and what its tests look at behind its back.
+// etcdStore is an etcd3 store with the internals that its tests inspect.
 type etcdStore struct {
 	storage.Interface
 	client      *kubernetes.Client
@@ -59,7 +61,8 @@ func newEtcdStore(t testing.TB, s side, setup etcdSetup) (context.Context, *etcd
 	st.transformer.set(setup.transformer)
 	leases := etcd3.NewDefaultLeaseManagerConfig()
 	leases.ReuseDurationSeconds = 1
-	uncounted := clientv3.NewCtxClient(context.Background()) // the compactor reads when it wants to
+	// the compactor's reads must not be counted
+	uncounted := clientv3.NewCtxClient(context.Background())
 	uncounted.KV, uncounted.Watcher = st.kv().KV, st.client.Watcher
 	compactor := etcd3.NewCompactor(uncounted, 0, clock.RealClock{}, nil)
 	t.Cleanup(compactor.Stop)
@@ -87,7 +90,7 @@ func (st *etcdStore) compact(ctx context.Context, t *testing.T, resourceVersion 
 	awaitCompaction(t, st, compactEtcd(ctx, t, st.client.Client, resourceVersion))
 }
 
-// stored checks what lies in etcd: an object without what only the server knows.
+// stored checks that the object in etcd has no server-generated fields.
 func (st *etcdStore) stored(ctx context.Context, t *testing.T, key string) {
 	resp, err := st.client.KV.Get(ctx, key)
 	require.NoError(t, err)
@@ -98,7 +101,7 @@ func (st *etcdStore) stored(ctx context.Context, t *testing.T, key string) {
 	assert.Empty(t, obj.(*example.Pod).SelfLink) //nolint:staticcheck // deprecated, and so not to be stored
 }
 
-// keys are the names of all pods, as the store itself asks for them.
+// keys lists the keys of all pods with the same request as the store.
 func (st *etcdStore) keys(ctx context.Context) ([]string, error) {
 	resp, err := st.client.KV.Get(ctx, "/pods/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
@@ -111,7 +114,8 @@ func (st *etcdStore) keys(ctx context.Context) ([]string, error) {
 	return keys, nil
 }
 
-// calls checks how many objects a list has read, and in how many requests: pages double until they are full.
+// calls checks how many objects a list read and how many requests it sent. The
+// page size doubles up to maxPageSize.
 func (st *etcdStore) calls(t *testing.T, pageSize, objects uint64) {
 	reads := st.transformer.get().(*storagetesting.PrefixTransformer).GetReadsAndReset()
 	assert.Equal(t, objects, reads, "objects read")

@@ -21,12 +21,12 @@ func etcdTest(name string, run func(ctx context.Context, t *testing.T, st *etcdS
 	}}
 }
 
-// etcdInterface is a test of upstream's that wants a store and nothing else.
+// etcdInterface wraps an upstream test that needs only a store.
 func etcdInterface(name string, run func(context.Context, *testing.T, storage.Interface)) testCase {
 	return etcdTest(name, func(ctx context.Context, t *testing.T, st *etcdStore) { run(ctx, t, st) })
 }
 
-// streamed is a test that runs without and with lists as streams.
+// streamed runs a test with RangeStream disabled and enabled.
 func streamed(name string, run func(t *testing.T, s side, stream bool)) testCase {
 	return alone(name, func(t *testing.T, s side) {
 		for _, stream := range []bool{false, true} {
@@ -39,7 +39,7 @@ func streamed(name string, run func(t *testing.T, s side, stream bool)) testCase
 	})
 }
 
-// TestEtcd3 is what k8s.io/apiserver/pkg/storage/etcd3/store_test.go calls.
+// TestEtcd3 mirrors k8s.io/apiserver/pkg/storage/etcd3/store_test.go.
 func TestEtcd3(t *testing.T) {
 	runCases(t, []testCase{
 		etcdTest("Create", func(ctx context.Context, t *testing.T, st *etcdStore) {
@@ -113,7 +113,7 @@ func TestEtcd3(t *testing.T) {
 	})
 }
 
-// TestEtcd3Lists is what store_test.go calls for lists.
+// TestEtcd3Lists mirrors the list tests of store_test.go.
 func TestEtcd3Lists(t *testing.T) {
 	runCases(t, []testCase{
 		streamed("List", func(t *testing.T, s side, stream bool) {

@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/kubernetes/testserver"
 )
 
-// TestEtcd3Watch is what k8s.io/apiserver/pkg/storage/etcd3/watcher_test.go calls.
+// TestEtcd3Watch mirrors k8s.io/apiserver/pkg/storage/etcd3/watcher_test.go.
 func TestEtcd3Watch(t *testing.T) {
 	cases := []testCase{
 		etcdInterface("Watch", storagetesting.RunTestWatch),
@@ -42,7 +42,7 @@ func TestEtcd3Watch(t *testing.T) {
 			ctx, st := newEtcdStore(t, s, etcdSetup{})
 			storagetesting.RunTestWatchWithUnsafeDelete(ctx, t, st, corruptObject(t))
 		}),
-		alone("WatchDispatchBookmarkEvents", func(t *testing.T, s side) { // it gives itself three seconds
+		alone("WatchDispatchBookmarkEvents", func(t *testing.T, s side) { // it has a three-second timeout
 			ctx, st := newEtcdStore(t, s, etcdSetup{server: progressive(t)})
 			storagetesting.RunTestWatchDispatchBookmarkEvents(ctx, t, st, false)
 		}),
@@ -57,7 +57,7 @@ func TestEtcd3Watch(t *testing.T) {
 	runCases(t, cases)
 }
 
-// watchSemantics are the tests of watches that begin with a list, taken as a stream or page by page.
+// watchSemantics tests watches that start with a streamed or paginated list.
 func watchSemantics(stream bool) testCase {
 	return alone(fmt.Sprintf("RangeStream=%v", stream), func(t *testing.T, s side) {
 		setGate(t, features.EtcdRangeStream, stream)
@@ -77,7 +77,7 @@ func watchSemantics(stream bool) testCase {
 	})
 }
 
-// progressive is a server that tells idle watches of progress each second.
+// progressive configures a server to send progress notifications every second.
 func progressive(t *testing.T) *embed.Config {
 	cfg := testserver.NewTestConfig(t)
 	cfg.WatchProgressNotifyInterval = time.Second

@@ -52,7 +52,8 @@ func setGate(t *testing.T, gate featuregate.Feature, on bool) {
 	featuregatetesting.SetFeatureGateDuringTest(t, utilfeature.DefaultFeatureGate, gate, on)
 }
 
-// freshSupport makes the process forget, for the rest of the test, what it found out about its etcds.
+// freshSupport resets the cached results of etcd feature checks for the rest of
+// the test.
 func freshSupport(t *testing.T) {
 	t.Helper()
 	before := feature.DefaultFeatureSupportChecker
@@ -69,7 +70,8 @@ func increaseRV(cli *clientv3.Client) storagetesting.IncreaseRVFunc {
 	}
 }
 
-// compactEtcd compacts as an apiserver does: under a key that says who may, tried twice if it was not us.
+// compactEtcd compacts as an API server does, guarded by the version of the
+// compaction key. It retries once with the current version.
 func compactEtcd(ctx context.Context, t *testing.T, cli *clientv3.Client, resourceVersion string) int64 {
 	rv, err := versioner.ParseResourceVersion(resourceVersion)
 	require.NoError(t, err)
@@ -81,17 +83,18 @@ func compactEtcd(ctx context.Context, t *testing.T, cli *clientv3.Client, resour
 	return int64(rv)
 }
 
-// awaitCompaction waits until the store has noticed the compaction, if it looks for one.
+// awaitCompaction waits until the store has noticed the compaction, if it
+// tracks compactions.
 func awaitCompaction(t *testing.T, store storage.Interface, rv int64) {
 	if utilfeature.DefaultFeatureGate.Enabled(features.ListFromCacheSnapshot) {
 		require.Eventually(t, func() bool { return store.CompactRevision() == rv }, patience, tick)
 	}
 }
 
-// errSynthetic is what broken codecs and transformers answer.
+// errSynthetic is returned by the failing codecs and transformers.
 var errSynthetic = errors.New("synthetic error")
 
-// failingTransformer fails to read while it is told to.
+// failingTransformer fails reads while fail is set.
 type failingTransformer struct {
 	value.Transformer
 	fail atomic.Bool
@@ -104,7 +107,7 @@ func (f *failingTransformer) TransformFromStorage(ctx context.Context, data []by
 	return f.Transformer.TransformFromStorage(ctx, data, dataCtx)
 }
 
-// failingCodec fails to decode while it is told to.
+// failingCodec fails to decode while fail is set.
 type failingCodec struct {
 	runtime.Codec
 	fail atomic.Bool

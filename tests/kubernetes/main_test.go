@@ -14,7 +14,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/kubernetes/testserver"
 )
 
-// parallel is how many tests run at once: more than there may be processors, for they wait most of the time.
+// parallel is the number of concurrent tests. It can exceed the number of CPUs
+// because the tests mostly wait.
 const parallel = "4"
 
 func TestMain(m *testing.M) {
@@ -30,7 +31,7 @@ type devNull struct{}
 
 func (devNull) Write(p []byte) (int, error) { return len(p), nil }
 
-// side is what a list of tests runs on.
+// side is a plain etcd or a meta cluster to run tests on.
 type side struct {
 	name string
 	run  func(t testing.TB, cfg *embed.Config) *kubernetes.Client
@@ -38,22 +39,24 @@ type side struct {
 
 var sides = []side{{"plain", testserver.RunPlain}, {"meta", testserver.RunEtcd}}
 
-// lasting is a server whose leases live for three seconds at least. Upstream's test of Get reads, in parallel subtests, what it has
-// given a TTL of one second.
+// lasting configures a server with a minimum lease TTL of three seconds.
+// Upstream's Get test reads an object with a one-second TTL in parallel
+// subtests.
 func lasting(t *testing.T) *embed.Config {
 	cfg := testserver.NewTestConfig(t)
 	cfg.ElectionMs = 2000
 	return cfg
 }
 
-// testCase is one test of upstream's, under upstream's name.
+// testCase is an upstream test under its upstream name.
 type testCase struct {
 	name  string
 	alone bool
 	run   func(t *testing.T, s side)
 }
 
-// alone is a test that sets what others of the process see, a feature gate, or one that cannot wait for others.
+// alone marks a test that must not run in parallel, because it sets a feature
+// gate or is sensitive to timing.
 func alone(name string, run func(t *testing.T, s side)) testCase { return testCase{name, true, run} }
 
 // runCases runs tests on one side after the other.
@@ -63,7 +66,7 @@ func runCases(t *testing.T, cases []testCase) {
 	}
 }
 
-// runOn runs those that are alone, and then the others at once.
+// runOn runs the tests marked alone in sequence, then the others in parallel.
 func runOn(t *testing.T, s side, cases []testCase) {
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {

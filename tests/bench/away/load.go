@@ -17,16 +17,17 @@ import (
 )
 
 const (
-	groups  = 8  // of keys, on the members that stay
-	keys    = 20 // of a group
-	workers = 4  // of each kind
-	// grace is how long after members have gone the first stall is allowed for.
+	groups  = 8  // of keys, on the healthy members
+	keys    = 20 // per group
+	workers = 4  // per kind of request
+	// grace is the time after the start of an outage in which a slow request
+	// counts as the first stall.
 	grace = time.Second
-	// patience bounds a request to members that are away.
+	// outageTimeout limits a request to an unavailable member.
 	patience = 5 * time.Second
 )
 
-// phase is a part of the run.
+// phase is a stage of the run, relative to the outage.
 type phase = int32
 
 const (
@@ -37,13 +38,13 @@ const (
 	phases
 )
 
-// generator makes requests of several kinds.
+// generator sends requests of several kinds.
 type generator struct {
 	side   *rig.Side
-	here   []string // groups on the members that stay, with their separators
-	there  []string // and on those that go
+	here   []string // key prefixes on the healthy members
+	there  []string // key prefixes on the members that are frozen
 	phase  atomic.Int32
-	change atomic.Int64 // when it began, in Unix nanoseconds
+	change atomic.Int64 // start of the phase, in Unix nanoseconds
 	kinds  []*kind
 }
 
@@ -56,13 +57,14 @@ type kind struct {
 	phases [phases]counts
 }
 
-// counts are what was measured in a phase.
+// counts holds the measurements of one phase.
 type counts struct {
 	hist         load.Hist
-	first, later time.Duration // the longest request that began within the grace, and after it
+	first, later time.Duration // the slowest request that began within grace, and after it
 }
 
-// newLoad prepares a load on the groups of the first members, beside some on the others.
+// newLoad prepares a measured load on the healthy members, which come first,
+// and a background load on the others.
 func newLoad(ctx context.Context, side *rig.Side, stay, members int) (*generator, error) {
 	g := &generator{side: side}
 	r, err := keyspace.NewRing(rig.MemberNames(members), topology.DefaultSlots, keyspace.Policy{Segments: 1})
@@ -115,7 +117,8 @@ func key(group string, i int) string { return fmt.Sprintf("%s%04d", group, i%key
 
 func (g *generator) group(i int) string { return g.here[i/keys%len(g.here)] }
 
-// swap reads a key and puts it if it is at its revision, or so many behind it.
+// swap reads a key and updates it by compare-and-swap. If behind is not zero,
+// it compares with an older revision, so the compare fails.
 func (g *generator) swap(ctx context.Context, i int, behind int64) error {
 	k := key(g.group(i), i) + "/swapped"
 	resp, err := g.side.Get(ctx, k, clientv3.WithSerializable())
@@ -137,7 +140,8 @@ func (g *generator) enter(p phase) {
 	g.phase.Store(p)
 }
 
-// start begins the load, with a watcher of each group. stop ends it, and says what went wrong.
+// start starts the load and one watcher per group. stop ends them and returns
+// their errors.
 func (g *generator) start(ctx context.Context) (stop func() error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
@@ -170,7 +174,7 @@ func (g *generator) start(ctx context.Context) (stop func() error) {
 	for _, group := range g.here {
 		all.Go(func() { fail(g.watch(ctx, events, group)) })
 	}
-	for w := range workers { // for those that go
+	for w := range workers { // background writes to the frozen members
 		all.Go(func() {
 			for i := w; ctx.Err() == nil; i++ {
 				some, cancel := context.WithTimeout(ctx, patience)
@@ -186,11 +190,11 @@ func (g *generator) start(ctx context.Context) (stop func() error) {
 	}
 }
 
-// note counts a request that has just ended in the phase that it began in.
+// record adds a completed request to the current phase.
 func (g *generator) note(k *kind, begun time.Time) {
 	took, since := time.Since(begun), time.Duration(begun.UnixNano()-g.change.Load())
 	p := g.phase.Load()
-	if since < 0 { // it has seen the change
+	if since < 0 { // it began in the previous phase
 		since = 0
 	}
 	k.mu.Lock()
@@ -204,7 +208,8 @@ func (g *generator) note(k *kind, begun time.Time) {
 	}
 }
 
-// watch follows a group, and puts a key of its own there that tells when it was put.
+// watch watches a group and measures event latency by repeatedly putting one
+// key in it.
 func (g *generator) watch(ctx context.Context, k *kind, group string) error {
 	own := group + "watched"
 	responses := g.side.Watch(ctx, group, clientv3.WithPrefix())

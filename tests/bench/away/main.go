@@ -1,6 +1,8 @@
-// Command away shows what is left of a meta cluster for those who need only members that are well, while others are away: how many requests of
-// each kind there are, how long they take, and the longest stall. Every etcd is a process of the operating system. Keys are sharded by their first
-// segment, and each kind of request keeps to groups of keys on the members that stay.
+// Command away measures requests to healthy members while other members are
+// unavailable. For each kind of request it prints the throughput, the latency
+// and the longest stall. Each etcd runs in its own process. Keys are sharded by
+// their first segment, and the measured requests use only keys on the healthy
+// members.
 //
 //	make bench-away
 //	make bench-away AWAY='-members 4 -away 1,2,3 -for 60s'
@@ -31,9 +33,9 @@ func main() { rig.Main(nil, measure) }
 func parse(args []string) (*options, error) {
 	o := &options{layout: rig.Layout{Start: rig.Process}}
 	fs := flag.NewFlagSet("away", flag.ContinueOnError)
-	away := fs.String("away", "1,2,3", "how many members are away")
+	away := fs.String("away", "1,2,3", "numbers of unavailable members")
 	fs.IntVar(&o.members, "members", 4, "members of the meta cluster")
-	fs.DurationVar(&o.length, "for", 20*time.Second, "how long the load is measured before, and then while members are away")
+	fs.DurationVar(&o.length, "for", 20*time.Second, "duration of the measurement before the outage, and of the outage")
 	fs.StringVar(&o.layout.Dir, "dir", "", "where members keep their data (default: the system's temporary directory)")
 	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
 	if err := rig.ParseArgs(fs, args); err != nil {
@@ -45,7 +47,7 @@ func parse(args []string) (*options, error) {
 	}
 	for _, n := range o.away {
 		if n >= o.members {
-			return nil, errors.New("one member has to stay")
+			return nil, errors.New("at least one member must stay available")
 		}
 	}
 	if o.length <= 0 {
@@ -63,7 +65,7 @@ func measure(ctx context.Context, args []string) error {
 	fmt.Fprintln(out, "away\t\tbefore/s\tp99 ms\taway/s\t× before\tp99 ms\t× before\tfirst stall ms\tlater stalls ms\t")
 	for _, n := range o.away {
 		if err := o.round(ctx, out, n); err != nil {
-			return fmt.Errorf("%d of %d members away: %w", n, o.members, err)
+			return fmt.Errorf("%d of %d members unavailable: %w", n, o.members, err)
 		}
 		if err := out.Flush(); err != nil {
 			return err
@@ -72,7 +74,8 @@ func measure(ctx context.Context, args []string) error {
 	return nil
 }
 
-// round measures with so many members away, on servers of its own.
+// round starts new servers and measures an outage of the given number of
+// members.
 func (o *options) round(ctx context.Context, out *tabwriter.Writer, away int) (err error) {
 	o.layout.Sharding = metaetcd.Sharding{Segments: 1}
 	cluster, err := o.layout.Meta(o.members)
@@ -116,7 +119,8 @@ func (o *options) round(ctx context.Context, out *tabwriter.Writer, away int) (e
 	return ctx.Err()
 }
 
-// warmUp is how long the load runs before it is measured, and after members have come back.
+// warmUp is how long the load runs before the measurement, and after the
+// members recover.
 const warmUp = 3 * time.Second
 
 func wait(ctx context.Context, d time.Duration) {

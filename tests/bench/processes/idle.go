@@ -25,20 +25,21 @@ const (
 	readKey    = "/processes/read"
 )
 
-// idleConfig says what a nearly idle process connects to, and the file that it leaves what it has seen in.
+// idleConfig names a nearly idle process's target and its result file.
 type idleConfig struct {
 	rig.Target
 	Result string
 }
 
-// seen is what a process has seen from the first event of the watched key on.
+// observed holds what a process measured after the first event of the watched
+// key.
 type seen struct {
 	Events, Gets []time.Duration
 	Received     float64 // bytes per second
 	counts
 }
 
-// counts are a client's metrics.
+// counts holds a client's fence metrics.
 type counts struct{ Raises, Fenced float64 }
 
 func (c counts) minus(o counts) counts {
@@ -52,14 +53,14 @@ type idle struct {
 	received atomic.Int64
 
 	mu       sync.Mutex
-	began    time.Time // zero: no event was seen
+	began    time.Time // zero until the first event
 	before   counts
 	bytes    int64
 	seen     seen
 	problems []error
 }
 
-// idleRole reads and watches until its parent has seen enough.
+// idleRole reads and watches until the parent process stops it.
 func idleRole(ctx context.Context, config []byte) (string, func() error, error) {
 	var cfg idleConfig
 	if err := json.Unmarshal(config, &cfg); err != nil {
@@ -127,7 +128,7 @@ func (p *idle) result(file string) error {
 		return p.problems[0]
 	}
 	if p.began.IsZero() {
-		return errors.New("no event has come")
+		return errors.New("no event received")
 	}
 	now, err := countsOf(p.reg)
 	if err != nil {
@@ -142,7 +143,7 @@ func (p *idle) result(file string) error {
 	return os.WriteFile(file, b, 0o600)
 }
 
-// countsOf sums up a client's metrics; a plain etcd's client has none.
+// countsOf sums a client's fence metrics. A plain etcd's client has none.
 func countsOf(reg *prometheus.Registry) (c counts, err error) {
 	families, err := reg.Gather()
 	for _, f := range families {

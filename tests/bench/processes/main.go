@@ -1,6 +1,7 @@
-// Command processes shows what many processes cost that do next to nothing, beside one that writes. Each reads a key once a second and
-// watches another one; the writer is offered so many puts a second. Every one of them, and every etcd, is a process of
-// the operating system. A plain etcd and a meta cluster take turns.
+// Command processes measures the cost of many nearly idle processes next to one
+// writer. Each idle process reads one key every second and watches another. The
+// writer is offered a fixed rate of puts. Each client and each etcd runs in its
+// own process. A plain etcd and a meta cluster are measured in turn.
 //
 //	make bench-processes
 //	make bench-processes PROCESSES='-processes 50 -side meta -round 20s'
@@ -39,8 +40,8 @@ func parse(args []string) (*options, error) {
 	fs.IntVar(&o.members, "members", 3, "members of the meta cluster")
 	fs.IntVar(&o.rate, "rate", 2000, "puts per second that the writer is offered")
 	fs.IntVar(&o.size, "size", 1024, "bytes of a value")
-	fs.DurationVar(&o.warmup, "warmup", 2*time.Second, "writing before it counts")
-	fs.DurationVar(&o.duration, "round", 8*time.Second, "writing that counts, of each row")
+	fs.DurationVar(&o.warmup, "warmup", 2*time.Second, "duration of the warm-up")
+	fs.DurationVar(&o.duration, "round", 8*time.Second, "duration of the measurement for each row")
 	fs.StringVar(&o.layout.Dir, "dir", "", "where members and the plain etcd keep their data (default: the system's temporary directory)")
 	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
 	if err := rig.ParseArgs(fs, args); err != nil {
@@ -78,7 +79,7 @@ func compare(ctx context.Context, args []string) error {
 			if err != nil {
 				return fmt.Errorf("%s, %d processes: %w", side, n, err)
 			}
-			ratio := "" // to a plain etcd's of the same run
+			ratio := "" // to the plain etcd in the same run
 			if side == rig.Plain {
 				plain = r.Rate
 			} else if plain > 0 {
@@ -95,7 +96,7 @@ func compare(ctx context.Context, args []string) error {
 	return nil
 }
 
-// short is a duration with about three digits.
+// short formats a duration with about three digits.
 func short(d time.Duration) string {
 	if d < 10*time.Millisecond {
 		return d.Round(10 * time.Microsecond).String()

@@ -19,24 +19,25 @@ import (
 )
 
 const (
-	// writers is how many puts may be on their way at once.
+	// writers is the maximum number of puts in flight.
 	writers = 256
 	keys    = 1000
 	// notifyEvery is how often the watched key is put.
 	notifyEvery = 100 * time.Millisecond
-	// opening bounds how many processes start at the same time.
+	// opening limits how many processes start concurrently.
 	opening = 8
 )
 
 // result is one row.
 type result struct {
-	Rate               float64 // puts per second that were acknowledged
+	Rate               float64 // acknowledged puts per second
 	Puts, Events, Gets load.Hist
-	Received           float64 // bytes per second and nearly idle process
-	counts                     // of all processes; fenced: as the writer saw them
+	Received           float64 // bytes per second per idle process
+	counts                     // Raises covers all processes, Fenced only the writer
 }
 
-// run measures the writer beside n nearly idle processes, on servers of their own.
+// run starts new servers and measures the writer next to n nearly idle
+// processes.
 func (o *options) run(ctx context.Context, side string, n int) (_ *result, err error) {
 	cluster, err := o.servers(side)
 	if err != nil {
@@ -112,7 +113,8 @@ func stop(children []*rig.Child) error {
 	return errors.Join(errs...)
 }
 
-// write offers the writer its puts. The first event of the watched key tells the others that it counts.
+// write runs the writer. The first event of the watched key signals to the idle
+// processes that the measurement has started.
 func (o *options) write(ctx context.Context, s *rig.Side, reg *prometheus.Registry) (*result, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -166,7 +168,8 @@ func (o *options) write(ctx context.Context, s *rig.Side, reg *prometheus.Regist
 	return r, err
 }
 
-// offer offers so many puts a second for a time. What nobody takes, while all are busy, is not offered again.
+// offer offers rate puts per second for d. It drops the puts that do not fit
+// into the channel.
 func offer(ctx context.Context, to chan<- time.Time, rate int, d time.Duration) {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
@@ -186,7 +189,7 @@ func offer(ctx context.Context, to chan<- time.Time, rate int, d time.Duration) 
 	}
 }
 
-// notify puts the watched key every now and then, with the time.
+// notify periodically writes the current time to the watched key.
 func notify(ctx context.Context, s *rig.Side) error {
 	tick := time.NewTicker(notifyEvery)
 	defer tick.Stop()
@@ -203,7 +206,7 @@ func notify(ctx context.Context, s *rig.Side) error {
 	}
 }
 
-// collect adds what the nearly idle processes have seen.
+// collect adds the results of the idle processes.
 func (r *result) collect(dir string, n int) error {
 	for i := range n {
 		b, err := os.ReadFile(resultFile(dir, i))

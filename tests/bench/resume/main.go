@@ -1,5 +1,7 @@
-// Command resume shows what it costs to get what was missed: watchers after a member was away, watchers from the past, the first
-// read of an old revision, and the events of a large range delete. Every etcd is a process of the operating system. A plain etcd and a meta cluster take turns.
+// Command resume measures the cost of catching up: watchers after a member
+// outage, watchers that start in the past, the first read at an old revision,
+// and the events of a large range delete. Each etcd runs in its own process. A
+// plain etcd and a meta cluster are measured in turn.
 //
 //	make bench-resume
 //	make bench-resume RESUME='-run outage -side meta -outage 300s -watchers 1'
@@ -36,10 +38,10 @@ type options struct {
 	layout    rig.Layout
 }
 
-// row is what one measurement shows.
+// row is the result of one measurement.
 type row struct {
 	took     time.Duration
-	received int64 // bytes meanwhile
+	received int64 // bytes received during the measurement
 	text     string
 }
 
@@ -59,11 +61,11 @@ func parse(args []string) (*options, error) {
 	watchers := fs.String("watchers", "1,20,100", "numbers of watchers")
 	fs.IntVar(&o.members, "members", 3, "members of the meta cluster")
 	fs.IntVar(&o.rounds, "rounds", 3, "measured rounds of each row; the median is shown")
-	fs.DurationVar(&o.outage, "outage", 25*time.Second, "how long a member is away")
-	fs.IntVar(&o.rate, "rate", 2000, "puts per second meanwhile")
-	fs.IntVar(&o.size, "size", 1024, "bytes of a value put meanwhile")
-	fs.IntVar(&o.behind, "behind", 30_000, "events that watchers from the past lack")
-	fs.IntVar(&o.revisions, "revisions", 300_000, "revisions behind which an old one is read")
+	fs.DurationVar(&o.outage, "outage", 25*time.Second, "duration of the member outage")
+	fs.IntVar(&o.rate, "rate", 2000, "puts per second during the outage")
+	fs.IntVar(&o.size, "size", 1024, "value size in bytes during the outage")
+	fs.IntVar(&o.behind, "behind", 30_000, "events that watchers from the past must catch up on")
+	fs.IntVar(&o.revisions, "revisions", 300_000, "length of the history for reads at old revisions")
 	fs.StringVar(&o.layout.Dir, "dir", "", "where members and the plain etcd keep their data (default: the system's temporary directory)")
 	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
 	if err := rig.ParseArgs(fs, args); err != nil {
@@ -161,7 +163,7 @@ func compare(ctx context.Context, args []string) error {
 	return nil
 }
 
-// round measures a row once, on servers of its own.
+// round measures a benchmark once, on new servers.
 func (o *options) round(ctx context.Context, side string, b benchmark) (_ *row, err error) {
 	cluster, err := o.servers(side)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// heap follows how much of the heap is used.
+// heap samples heap usage.
 type heap struct {
 	done chan struct{}
 	wg   sync.WaitGroup
@@ -35,14 +35,15 @@ func startHeap() *heap {
 	return h
 }
 
-// stop returns the most that was used, in bytes.
+// stop ends the sampling and returns the peak usage in bytes.
 func (h *heap) stop() uint64 {
 	close(h.done)
 	h.wg.Wait()
 	return h.most
 }
 
-// resident is the most memory that this process had so far, in bytes; 0 where the system does not tell.
+// resident returns this process's peak resident memory in bytes, or 0 if the
+// system does not report it.
 func resident() int64 {
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // endValue is the value of the last put that a watcher waits for.
 const endValue = "end"
 
-// open opens the target with a count of what is received.
+// open opens the target with a counter of received bytes.
 func open(ctx context.Context, c *rig.Cluster) (*rig.Side, *atomic.Int64, error) {
 	target, received := c.Target, new(atomic.Int64)
 	target.Received = received
@@ -24,8 +24,10 @@ func open(ctx context.Context, c *rig.Cluster) (*rig.Side, *atomic.Int64, error)
 	return side, received, err
 }
 
-// outageOf has n watchers of everything, stops the last member, writes on the others, and measures from its return on until all watchers have
-// everything. A plain etcd's watchers begin when all is written.
+// outageOf starts n watchers of all keys, freezes the last member and writes to
+// the others. It measures the time from the member's recovery until all
+// watchers have caught up. On a plain etcd, the watchers start after the writes
+// instead.
 func (o *options) outageOf(ctx context.Context, c *rig.Cluster, n int) (_ *row, err error) {
 	side, received, err := open(ctx, c)
 	if err != nil {
@@ -89,7 +91,7 @@ func (o *options) outageOf(ctx context.Context, c *rig.Cluster, n int) (_ *row, 
 		events/n, end.Header.Revision-closed, float64(during)/(1<<20), float64(heap.stop())/(1<<20), float64(resident())/(1<<20))}, err
 }
 
-// write has another process write while something is done.
+// write runs a writer process until while returns.
 func (o *options) write(c *rig.Cluster, keys []string, while func() error) error {
 	writer, err := rig.Spawn(roleWrite, writeConfig{Target: c.Target, Keys: keys, Rate: o.rate, Size: o.size})
 	if err != nil {
@@ -98,7 +100,7 @@ func (o *options) write(c *rig.Cluster, keys []string, while func() error) error
 	return errors.Join(while(), writer.Stop())
 }
 
-// keysBut returns the keys without some.
+// keysBut returns all keys except the given ones.
 func (o *options) keysBut(without []string) (left []string) {
 	for i := range keys {
 		if key := keyOf(i); !slices.Contains(without, key) {
@@ -108,7 +110,8 @@ func (o *options) keysBut(without []string) (left []string) {
 	return left
 }
 
-// placement puts every key once, and returns which do not lie on a member, and which do.
+// placement puts every key once and returns the keys that are not stored on m,
+// and those that are.
 func (o *options) placement(ctx context.Context, side *rig.Side, m *rig.Server) (elsewhere, there []string, err error) {
 	value := string(make([]byte, o.size))
 	for _, key := range o.keysBut(nil) {
@@ -131,8 +134,8 @@ func (o *options) placement(ctx context.Context, side *rig.Side, m *rig.Server) 
 	return o.keysBut(there), there, nil
 }
 
-// past measures n watchers that begin before the last events, in a process that was not there when they came: each of one key, or all of
-// everything.
+// past measures n watchers that start at an old revision in a new process. Each
+// watches one key if narrow is set, and all keys otherwise.
 func (o *options) past(ctx context.Context, c *rig.Cluster, n int, narrow bool) (_ *row, err error) {
 	before, err := fill(ctx, c.Target, o.behind)
 	if err != nil {
@@ -166,7 +169,8 @@ func (o *options) past(ctx context.Context, c *rig.Cluster, n int, narrow bool) 
 	return &row{took: time.Since(begun), received: received.Load() - already, text: fmt.Sprintf("%d events each", events/n)}, err
 }
 
-// firstGet measures the first read of an old revision, by a process that was not there then, in the middle of the history.
+// firstGet measures a new process's first read at a revision in the middle of
+// the history.
 func (o *options) firstGet(ctx context.Context, c *rig.Cluster) (_ *row, err error) {
 	before, err := fill(ctx, c.Target, o.revisions)
 	if err != nil {
@@ -177,7 +181,7 @@ func (o *options) firstGet(ctx context.Context, c *rig.Cluster) (_ *row, err err
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, side.Close()) }()
-	if _, err := side.Get(ctx, keyOf(0)); err != nil { // connections, and what else there is to begin
+	if _, err := side.Get(ctx, keyOf(0)); err != nil { // warm up the connections
 		return nil, err
 	}
 	begun, already := time.Now(), received.Load()

@@ -16,7 +16,7 @@ import (
 
 const (
 	roleWrite = "write"
-	// writers is how many puts may be on their way at once.
+	// writers is the maximum number of puts in flight.
 	writers = 256
 	keys    = 1000
 	prefix  = "/resume/"
@@ -24,15 +24,15 @@ const (
 
 func keyOf(i int) string { return fmt.Sprintf("%skeys/%04d", prefix, i) }
 
-// writeConfig says what a writing process writes, until its parent has seen enough.
+// writeConfig describes the load of a writer process.
 type writeConfig struct {
 	rig.Target
 	Keys []string
 	Rate int // puts per second
-	Size int // bytes of a value
+	Size int // value size in bytes
 }
 
-// writeRole is a process that writes.
+// writeRole writes until the parent process stops it.
 func writeRole(ctx context.Context, config []byte) (string, func() error, error) {
 	var cfg writeConfig
 	if err := json.Unmarshal(config, &cfg); err != nil {
@@ -45,7 +45,7 @@ func writeRole(ctx context.Context, config []byte) (string, func() error, error)
 	offered := make(chan struct{}, writers)
 	var wg sync.WaitGroup
 	failures := make(chan error, writers)
-	putting := context.WithoutCancel(ctx) // what has begun is ended
+	putting := context.WithoutCancel(ctx) // let puts in flight finish
 	value := string(make([]byte, cfg.Size))
 	for w := range writers {
 		wg.Go(func() {
@@ -88,7 +88,8 @@ func writeRole(ctx context.Context, config []byte) (string, func() error, error)
 	}, nil
 }
 
-// fill puts n values of a quarter of a KiB, spread over the keys, and returns the revision before the first.
+// fill puts n values of 256 bytes, spread over the keys, and returns the
+// revision before the first.
 func fill(ctx context.Context, target rig.Target, n int) (before int64, err error) {
 	side, err := target.Open(ctx)
 	if err != nil {
@@ -106,7 +107,9 @@ func fill(ctx context.Context, target rig.Target, n int) (before int64, err erro
 	})
 }
 
-// watch starts n watches that end with the key end, and returns what waits for all of them and counts their events.
+// watch starts n watches, each of which stops at an event with the value end.
+// The returned function waits for them and returns their total number of
+// events.
 func watch(ctx context.Context, side *rig.Side, n int, from int64, of func(i int) (key string, opts []clientv3.OpOption), end string) func() (events int, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	counts, errs := make([]int, n), make([]error, n)

@@ -1,5 +1,7 @@
-// Command serve compares three ways to an etcd: a plain one, a meta cluster through the library, and a meta cluster through
-// `metaetcd serve`. Every server is a process of its own, each way has its own, and they take turns.
+// Command serve compares three setups: a plain etcd, a meta cluster through the
+// library, and a meta cluster through `metaetcd serve`. Each setup has its own
+// servers, each server runs in its own process, and the setups are measured in
+// turn.
 //
 //	make bench-serve
 //	make bench-serve SERVE='-run "put|get" -rounds 9 -round 2s'
@@ -128,7 +130,7 @@ func compare(ctx context.Context, args []string) (err error) {
 	return nil
 }
 
-// measure lets the ways take turns, after a round of each that does not count.
+// measure runs the setups in turn, after one warm-up round each.
 func (o *options) measure(ctx context.Context, ways []way, workers int, op func(context.Context, clientv3.KV) error) ([][]*load.Result, error) {
 	results := make([][]*load.Result, len(ways))
 	for round := range o.rounds + 1 {
@@ -160,7 +162,7 @@ func latency(results []*load.Result, q float64) string {
 	return time.Duration(ns).Round(10 * time.Microsecond).String()
 }
 
-// ratio is that of the rates.
+// ratio formats the ratio of the median rates.
 func ratio(of, to []*load.Result) string {
 	return fmt.Sprintf("%.2f", median(of, (*load.Result).Rate)/median(to, (*load.Result).Rate))
 }

@@ -18,13 +18,14 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
-// way is one way to an etcd.
+// setup is one of the compared configurations.
 type way struct {
 	name string
 	kv   clientv3.KV
 }
 
-// open starts all servers, and returns the plain etcd, the library and the server in this order. stop ends all of it, also after an error.
+// open starts all servers and returns the setups in the order plain etcd,
+// library, `metaetcd serve`. The caller must call stop even after an error.
 func (o *options) open(ctx context.Context) (ways []way, stop func() error, err error) {
 	var ends []func() error
 	stop = func() error {
@@ -73,7 +74,8 @@ func (o *options) open(ctx context.Context) (ways []way, stop func() error, err 
 	return append(ways, way{"metaetcd serve", cli}), stop, nil
 }
 
-// serve builds the command of this repository and starts it in front of a meta cluster. It returns when it serves.
+// serve builds the metaetcd command, starts it in front of a meta cluster and
+// waits until it is serving.
 func serve(ctx context.Context, behind rig.Target) (url string, stop func() error, err error) {
 	dir, err := os.MkdirTemp("", "metaetcd-serve-")
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package harness is the meta cluster that stands in the place of an etcd cluster of etcd's own test framework. The changed
-// framework calls it; see package tree.
+// Package harness provides the meta cluster that replaces the etcd cluster in
+// etcd's test framework. The patched framework calls it; see package tree.
 package harness
 
 import (
@@ -18,13 +18,14 @@ import (
 )
 
 const (
-	// openTimeout grants a busy machine what it takes to elect leaders.
+	// openTimeout allows for leader elections on a busy machine.
 	openTimeout = 60 * time.Second
-	// pipeBytes is what may be under way on a connection without being read.
+	// pipeBytes is the buffer size of the in-memory connection.
 	pipeBytes = 1 << 20
 )
 
-// Meta is one process of a meta cluster, with its services on a gRPC server besides. It is safe for concurrent use.
+// Meta is one process of a meta cluster and a gRPC server for its services. It
+// is safe for concurrent use.
 type Meta struct {
 	client *metaetcd.Client
 	server *grpc.Server
@@ -32,7 +33,8 @@ type Meta struct {
 	conn   *grpc.ClientConn
 }
 
-// Start opens the meta cluster. The server takes requests that are as long as opts allow.
+// Start opens the meta cluster. opts configure the gRPC server, for example its
+// maximum request size.
 func Start(cfg metaetcd.Config, opts ...grpc.ServerOption) (*Meta, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), openTimeout)
 	defer cancel()
@@ -54,13 +56,13 @@ func Start(cfg metaetcd.Config, opts ...grpc.ServerOption) (*Meta, error) {
 	return m, nil
 }
 
-// Install puts the meta cluster into cli, which was not used yet.
+// Install installs the meta cluster on cli, which must not have been used yet.
 func (m *Meta) Install(cli *clientv3.Client) { m.client.Install(cli) }
 
-// Conn is a connection to the server that the meta cluster is registered on.
+// Conn returns a connection to the gRPC server.
 func (m *Meta) Conn() grpc.ClientConnInterface { return m.conn }
 
-// Close ends what Start began.
+// Close stops the server and closes the meta cluster.
 func (m *Meta) Close() error {
 	err := m.conn.Close()
 	m.server.Stop()

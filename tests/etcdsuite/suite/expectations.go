@@ -10,31 +10,33 @@ import (
 
 // Kinds of expectations.
 const (
-	// Out is a test that does not concern a meta cluster, with all that its name, a regular expression, matches as a whole.
+	// Out excludes tests that do not apply to a meta cluster. The name is a
+	// regular expression that must match the whole test name.
 	Out = "out"
 	// Differs is a test, or a subtest, that fails on a meta cluster.
 	Differs = "differs"
-	// Flaky is a test that fails now and then on a plain etcd as well: it is tried again.
+	// Flaky is a test that sometimes fails on a plain etcd too. It is retried.
 	Flaky = "flaky"
 )
 
 //go:embed expectations.txt
 var expectationsText string
 
-// Expectation is what is known of a test, and why.
+// Expectation is the expected result of a test, with its reason.
 type Expectation struct {
 	Kind   string
-	Test   Test // of Out, the name is a regular expression
+	Test   Test // for Out, the name is a regular expression
 	Reason string
 }
 
-// Expectations are what expectations.txt says.
+// Expectations is the content of expectations.txt.
 type Expectations []Expectation
 
-// Expected returns what expectations.txt says.
+// Expected parses expectations.txt.
 func Expected() (Expectations, error) { return parse(expectationsText) }
 
-// parse reads lines of kind, package and name, and then a colon and the reason. A "#" begins a comment.
+// parse reads lines of the form "kind package name: reason". Lines that start
+// with "#" are comments.
 func parse(text string) (Expectations, error) {
 	var es Expectations
 	for line := range strings.Lines(text) {
@@ -61,7 +63,8 @@ func parse(text string) (Expectations, error) {
 	return es, nil
 }
 
-// Concerned are those of the packages' tests that are not left out. An expectation that is about none of them is an error.
+// Concerned returns the tests that are not excluded. It fails if an expectation
+// for one of the packages matches no test.
 func (es Expectations) Concerned(packages []string, tests []Test) ([]Test, error) {
 	used := make([]bool, len(es))
 	var in []Test
@@ -84,7 +87,8 @@ func (es Expectations) Concerned(packages []string, tests []Test) ([]Test, error
 	return in, nil
 }
 
-// matches says whether the expectation is about the test function of this name or one of its subtests.
+// matches reports whether the expectation applies to the named test function or
+// one of its subtests.
 func (e Expectation) matches(function string) bool {
 	if e.Kind == Out {
 		return regexp.MustCompile("^(" + e.Test.Name + ")$").MatchString(function)
@@ -97,7 +101,7 @@ func topLevel(name string) string {
 	return function
 }
 
-// Of are the expectations of a kind that are about a test function or its subtests.
+// Of returns the expectations of a kind for a test function and its subtests.
 func (es Expectations) Of(kind string, function Test) (of Expectations) {
 	for _, e := range es {
 		if e.Kind == kind && e.Test.Package == function.Package && e.matches(function.Name) {

@@ -53,7 +53,7 @@ func TestJudge(t *testing.T) {
 	es := expectations(t, someExpectations)
 	d := Test{"a", "TestD"}
 	for name, c := range map[string]struct {
-		verdicts string // name and verdict, by turns
+		verdicts string // alternating names and verdicts
 		wrong    string
 	}{
 		"as expected":         {"TestD fail TestD/one fail TestD/two pass", ""},
@@ -74,7 +74,7 @@ func TestJudge(t *testing.T) {
 	require.Equal(t, []string{"b TestD fails"}, es.Judge(Test{"b", "TestD"}, o), "flaky is not expected to fail")
 }
 
-// TestExpected: the list can be read.
+// TestExpected checks that expectations.txt parses.
 func TestExpected(t *testing.T) {
 	es, err := Expected()
 	require.NoError(t, err)

@@ -1,5 +1,6 @@
-// Package suite runs etcd's integration tests on a plain etcd or on a meta cluster, each test in a process of its own: a test
-// that hangs or leaks tells on nobody else, and as many run at once as the machine has processors.
+// Package suite runs etcd's integration tests on a plain etcd or on a meta
+// cluster. Each test runs in its own process, so tests can run in parallel and
+// a hang or leak affects no other test.
 package suite
 
 import (
@@ -19,7 +20,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
-// Packages whose tests are run, those that Expectations leaves out excepted.
+// Packages lists the packages whose tests run, unless Expectations excludes
+// them.
 var Packages = []string{
 	"common",
 	"integration",
@@ -42,12 +44,12 @@ type Test struct{ Package, Name string }
 
 func (t Test) String() string { return t.Package + " " + t.Name }
 
-// Side is etcd's tests, built for a plain etcd or for the meta cluster.
+// Side is etcd's test suite, built for a plain etcd or for the meta cluster.
 type Side struct {
 	tree     *tree.Tree
 	binaries string
-	toJSON   string // the command that reads what a test binary writes
-	Tests    []Test // all of them
+	toJSON   string // path of the test2json tool
+	Tests    []Test // including the excluded tests
 }
 
 // Build makes the packages' test binaries. Close removes them.
@@ -85,7 +87,7 @@ func Build(ctx context.Context, packages []string, meta, race bool) (_ *Side, er
 	return s, nil
 }
 
-// Close removes what Build made.
+// Close removes the files that Build created.
 func (s *Side) Close() {
 	_ = os.RemoveAll(s.binaries)
 	s.tree.Remove()
@@ -113,7 +115,8 @@ func (s *Side) command(ctx context.Context, pkg string, args ...string) *exec.Cm
 	return cmd
 }
 
-// Run runs a test. A process that fails although its test passed, because something leaked or it broke off, is a test that fails.
+// Run runs a test. The test fails if its process fails, for example after a
+// leak or a crash, even if the test function passed.
 func (s *Side) Run(ctx context.Context, test Test) (*upstream.Outcomes, error) {
 	cmd := s.command(ctx, test.Package, "-test.v=test2json", "-test.run=^"+test.Name+"$", "-test.timeout="+testTimeout)
 	var out bytes.Buffer
@@ -143,7 +146,8 @@ func (s *Side) read(ctx context.Context, o *upstream.Outcomes, out io.Reader) er
 	return err
 }
 
-// RunAll runs the tests, so many at a time, and hands each one's outcomes to done, which need not be safe for concurrent use.
+// RunAll runs up to parallel tests at a time and passes the outcomes of each to
+// done. Calls of done are serialized.
 func (s *Side) RunAll(ctx context.Context, tests []Test, parallel int, done func(Test, *upstream.Outcomes)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -9,8 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
-// Judge compares how a test function and its subtests ended on the meta cluster with what is expected, and returns what is not
-// as it should be. A test that fails only because one of its subtests does is not named beside it.
+// Judge returns the unexpected results of a test function and its subtests on
+// the meta cluster. A test with a failing subtest is not reported itself.
 func (es Expectations) Judge(function Test, o *upstream.Outcomes) (wrong []string) {
 	differs := map[string]bool{}
 	for _, e := range es.Of(Differs, function) {

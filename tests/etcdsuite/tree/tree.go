@@ -1,6 +1,8 @@
-// Package tree makes a copy of etcd's module of integration tests, go.etcd.io/etcd/tests/v3, in a temporary folder, and changes
-// it there: what its framework starts is an etcd cluster with a meta cluster in front. No test is changed but for the examples,
-// which dial by themselves. Every change looks for the text that it is about, and fails if etcd has another.
+// Package tree copies etcd's integration test module, go.etcd.io/etcd/tests/v3,
+// to a temporary directory and patches its framework to put a meta cluster in
+// front of each etcd cluster. No test is changed except the examples, which
+// dial directly. Each patch fails if etcd's source does not contain the
+// expected text.
 package tree
 
 import (
@@ -16,15 +18,15 @@ import (
 
 const (
 	module      = "go.etcd.io/etcd/tests/v3"
-	etcdModule  = "go.etcd.io/etcd/client/v3" // its version is the one that is tested
-	cacheModule = "go.etcd.io/etcd/cache/v3"  // the module proxy does not have it; one file of tests needs it
+	etcdModule  = "go.etcd.io/etcd/client/v3" // determines the version to test
+	cacheModule = "go.etcd.io/etcd/cache/v3"  // not on the module proxy; only cacheTests needs it
 	cacheTests  = "integration/cache_test.go"
 )
 
-// parts of the module that are copied.
+// parts lists the directories to copy.
 var parts = []string{"common", "fixtures", "framework", "integration"}
 
-// Tree is the copy. It is removed by Remove.
+// Tree is the copy of the module. Call Remove to delete it.
 type Tree struct {
 	Dir       string // of the module
 	Workspace string // the go.work file
@@ -70,7 +72,8 @@ func download(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	// Outside of any module: the module asks for one that the proxy does not have.
+	// Run outside any module, because this one requires a module that the proxy
+	// does not have.
 	answer, err := upstream.Go(ctx, os.TempDir(), []string{"GOWORK=off", "GOFLAGS=-mod=mod"}, "mod", "download", "-json", module+"@"+version)
 	if err != nil {
 		return "", fmt.Errorf("%w\n%s", err, answer)
@@ -100,7 +103,8 @@ func (t *Tree) copyFrom(source string) error {
 	return os.Remove(filepath.Join(t.Dir, cacheTests))
 }
 
-// freeModule takes from go.mod what holds inside of etcd's repository only, and the module that cannot be had.
+// freeModule removes the repository-local replace directives and the
+// unavailable cache module from go.mod.
 func (t *Tree) freeModule(ctx context.Context) error {
 	text, err := upstream.Go(ctx, t.Dir, []string{"GOWORK=off"}, "mod", "edit", "-json")
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestReplace: an edit finds its place once, or says what it looked for.
+// An edit fails unless its text occurs exactly once.
 func TestReplace(t *testing.T) {
 	tr := &Tree{Dir: t.TempDir()}
 	file := filepath.Join(tr.Dir, "a.go")
@@ -21,7 +21,7 @@ func TestReplace(t *testing.T) {
 	require.ErrorContains(t, tr.replace(edit{"a.go", "four", ""}), "0 times, not once")
 }
 
-// TestSubstituteDial: examples that dial in another way are not overlooked.
+// substituteDial fails if the examples dial in an unknown way.
 func TestSubstituteDial(t *testing.T) {
 	tr := &Tree{Dir: t.TempDir()}
 	file := filepath.Join(tr.Dir, "example_a_test.go")
@@ -33,5 +33,5 @@ func TestSubstituteDial(t *testing.T) {
 	text, err = os.ReadFile(filepath.Join(tr.Dir, "meta_test.go"))
 	require.NoError(t, err)
 	require.Contains(t, string(text), "package a_test\n")
-	require.ErrorContains(t, tr.substituteDial("."), "tell package tree")
+	require.ErrorContains(t, tr.substituteDial("."), "update package tree")
 }

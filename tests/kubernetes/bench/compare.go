@@ -12,12 +12,12 @@ import (
 type test struct {
 	name    string
 	workers int
-	aim     float64 // of the ratio of rates; 0: none
-	// prepare returns the operation, and what ends what it started.
+	// prepare returns the operation and a cleanup function.
 	prepare func(ctx context.Context, s *side) (op load.Op, done func(), err error)
 }
 
-// compare measures a test in turns on both sides, after a round that does not count, and prints the line. A side may be nil.
+// compare measures a test on both sides in turn, after a warm-up round, and
+// prints its row. A side may be nil.
 func compare(ctx context.Context, o *options, t test, plain, meta *side) error {
 	var results [2][]*load.Result
 	var ops [2]load.Op
@@ -51,19 +51,19 @@ func compare(ctx context.Context, o *options, t test, plain, meta *side) error {
 }
 
 const (
-	titleFormat = "%-44s  %-24s  %-24s  %-6s %-13s %s\n"
+	titleFormat = "%-44s  %-24s  %-24s  %-6s %s\n"
 	sideTitle   = "  per s     p50      p99"
 	sideFormat  = "%7.0f %8s %8s"
 )
 
 func title() {
-	fmt.Printf(titleFormat, "", "plain etcd", "meta cluster", "", "", "")
-	fmt.Printf(titleFormat, "", sideTitle, sideTitle, "ratio", "min … max", "aim")
+	fmt.Printf(titleFormat, "", "plain etcd", "meta cluster", "", "")
+	fmt.Printf(titleFormat, "", sideTitle, sideTitle, "ratio", "min … max")
 }
 
 func row(t test, plain, meta []*load.Result) {
 	if len(plain) == 0 || len(meta) == 0 {
-		fmt.Printf(titleFormat, t.name, column(plain), column(meta), "", "", "")
+		fmt.Printf(titleFormat, t.name, column(plain), column(meta), "", "")
 		return
 	}
 	var ratios []float64
@@ -71,18 +71,11 @@ func row(t test, plain, meta []*load.Result) {
 		ratios = append(ratios, meta[i].Rate()/plain[i].Rate())
 	}
 	slices.Sort(ratios)
-	ratio, aim := median(ratios), ""
-	if t.aim > 0 {
-		aim = fmt.Sprintf("≥ %.2f reached", t.aim)
-		if ratio < t.aim {
-			aim = fmt.Sprintf("≥ %.2f missed", t.aim)
-		}
-	}
-	fmt.Printf(titleFormat, t.name, column(plain), column(meta), fmt.Sprintf("%.2f", ratio),
-		fmt.Sprintf("%.2f … %.2f", ratios[0], ratios[len(ratios)-1]), aim)
+	fmt.Printf(titleFormat, t.name, column(plain), column(meta), fmt.Sprintf("%.2f", median(ratios)),
+		fmt.Sprintf("%.2f … %.2f", ratios[0], ratios[len(ratios)-1]))
 }
 
-// column shows the medians of a side's rounds, if there were any.
+// column formats the medians of a side's rounds, if any.
 func column(rounds []*load.Result) string {
 	if len(rounds) == 0 {
 		return ""
@@ -102,7 +95,7 @@ func column(rounds []*load.Result) string {
 	return fmt.Sprintf(sideFormat, middle((*load.Result).Rate), quantile(0.5), quantile(0.99))
 }
 
-// median of sorted values.
+// median returns the median of sorted values.
 func median(sorted []float64) float64 {
 	n := len(sorted)
 	return (sorted[(n-1)/2] + sorted[n/2]) / 2

@@ -15,12 +15,15 @@ import (
 
 const (
 	watchers = 100
-	// warmUp is how many updates the cache sees before it is watched. It sizes a watch's buffer by the rate that it has seen, 10 events at first, and
-	// ends a watch whose buffer stays full: a meta cluster's events come in batches.
+	// warmUp is the number of updates before the watches start. The cache sizes
+	// a watch's buffer by the event rate so far, starting at 10 events, and
+	// ends a watch whose buffer stays full. A meta cluster delivers events in
+	// batches, which need a larger buffer.
 	warmUp = 4000
 )
 
-// fanOut is an update that ends when every watch of the cache has shown it.
+// fanOut returns an update that completes when every watch of the cache has
+// delivered it.
 func fanOut(ctx context.Context, s *side) (_ load.Op, _ func(), err error) {
 	cached, stopCache, err := s.openCache(ctx)
 	if err != nil {
@@ -66,7 +69,8 @@ func fanOut(ctx context.Context, s *side) (_ load.Op, _ func(), err error) {
 	}, done, nil
 }
 
-// audience is the watches, and which marks they have still to show. Safe for concurrent use.
+// audience tracks which updates the watches have yet to deliver. It is safe for
+// concurrent use.
 type audience struct {
 	watches []watch.Interface
 	reading sync.WaitGroup
@@ -77,7 +81,8 @@ type audience struct {
 	pending map[string]*shown
 }
 
-// shown is how many watches have not shown a mark; all is closed when none is left.
+// shown counts the watches that have not delivered an update. all is closed
+// when the count reaches zero.
 type shown struct {
 	left int
 	all  chan struct{}
@@ -88,14 +93,15 @@ func (a *audience) join(w watch.Interface) {
 	a.reading.Go(func() {
 		defer a.end.Do(func() { close(a.ended) })
 		for ev := range w.ResultChan() {
-			if obj, err := meta.Accessor(ev.Object); err == nil { // a pod, or what the cache wraps around one
+			if obj, err := meta.Accessor(ev.Object); err == nil {
+				// a pod, or the cache's wrapper of one
 				a.show(obj.GetAnnotations()[mark])
 			}
 		}
 	})
 }
 
-// expect is called before what makes the mark.
+// expect must be called before the update that sets the annotation to as.
 func (a *audience) expect(as string) <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -1,6 +1,8 @@
-// Command bench compares what an API server does with its storage on a plain etcd and on a meta cluster: the shapes of
-// k8s.io/apiserver/pkg/storage/testing/store_benchmarks.go, its pods included, through etcd3 and, for watches, the watch cache.
-// Rounds of both sides take turns; the ratio is the median of neighbouring rounds' ratios, with the smallest and the largest.
+// Command bench compares an API server's storage operations on a plain etcd and
+// on a meta cluster. It uses the workloads and pods of
+// k8s.io/apiserver/pkg/storage/testing/store_benchmarks.go, through etcd3 and,
+// for watches, the watch cache. The sides run in alternating rounds. Each row
+// shows the median, minimum and maximum of the ratios between adjacent rounds.
 //
 //	make bench-kubernetes
 //	make bench-kubernetes BENCH='-run list -rounds 9'
@@ -23,7 +25,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// options are the command line's.
+// options holds the command-line flags.
 type options struct {
 	rig.Comparison
 	pods int
@@ -38,7 +40,7 @@ func parse(args []string) (*options, error) {
 	o := &options{}
 	fs := flag.NewFlagSet("bench", flag.ContinueOnError)
 	o.Flags(fs, 3*time.Second)
-	fs.IntVar(&o.pods, "pods", 10_000, "pods that are there before")
+	fs.IntVar(&o.pods, "pods", 10_000, "number of pods to load first")
 	if err := o.Parse(fs, args); err != nil {
 		return nil, err
 	}
@@ -48,7 +50,7 @@ func parse(args []string) (*options, error) {
 	return o, nil
 }
 
-// bench starts both sides once, fills them alike and runs all benchmarks on them.
+// bench starts both sides, loads the same pods and runs the benchmarks.
 func bench(ctx context.Context, args []string) (err error) {
 	o, err := parse(args)
 	if err != nil {

@@ -33,11 +33,11 @@ const (
 	namespaces = 50
 	nodes      = 500
 	fillers    = 64 // workers that create the pods
-	// paddingBytes make upstream's exemplar as large as pods are, 2 KiB.
+	// paddingBytes pads upstream's example pod to a realistic 2 KiB.
 	paddingBytes = 1390
 )
 
-// side is one of the two things compared, with the pods in it.
+// side is a plain etcd or a meta cluster, loaded with pods.
 type side struct {
 	data    storagetesting.BenchmarkData
 	codec   runtime.Codec
@@ -100,7 +100,7 @@ func (s *side) openStore(cli *kubernetes.Client) error {
 
 // openCache puts a watch cache over the store.
 func (s *side) openCache(ctx context.Context) (storage.Interface, func(), error) {
-	etcd3.TestOnlyResetResourceSizeEstimator(s.store) // every cache brings its own
+	etcd3.TestOnlyResetResourceSizeEstimator(s.store) // each cache installs its own estimator
 	c, err := cacher.NewCacherFromConfig(cacher.Config{
 		Storage:             s.store,
 		Versioner:           storage.APIObjectVersioner{},
@@ -120,7 +120,9 @@ func (s *side) openCache(ctx context.Context) (storage.Interface, func(), error)
 	stop := func() {
 		delegator.Stop()
 		c.Stop()
-		etcd3.TestOnlyResetResourceSizeEstimator(s.store) // or it keeps the cache, with all its history, for later tests to collect around
+		// the estimator would keep the cache alive and slow down later garbage
+		// collections
+		etcd3.TestOnlyResetResourceSizeEstimator(s.store)
 	}
 	if err := c.Wait(ctx); err != nil {
 		stop()

@@ -17,20 +17,20 @@ import (
 
 const pageSize = 500
 
-// Lists come first: later tests add pods.
+// Lists run first because later tests add pods.
 var tests = []test{
-	{"list all in pages of 500, 1 reader", 1, 0.95, by(list)},
-	{"list all in pages of 500, 4 readers", 4, 0, by(list)},
-	{"get, 1 reader", 1, 0, by(get)},
-	{"get, 64 readers", 64, 0, by(get)},
-	{"GuaranteedUpdate, 1 writer", 1, 0.65, by(update)},
-	{"GuaranteedUpdate, 64 writers", 64, 1.2, by(update)},
-	{"GuaranteedUpdate seen by 100 cached watches, 16", 16, 0, fanOut},
-	{"create, 1 writer", 1, 0, by(create)},
-	{"create, 64 writers", 64, 1.5, by(create)},
+	{"list all in pages of 500, 1 reader", 1, by(list)},
+	{"list all in pages of 500, 4 readers", 4, by(list)},
+	{"get, 1 reader", 1, by(get)},
+	{"get, 64 readers", 64, by(get)},
+	{"GuaranteedUpdate, 1 writer", 1, by(update)},
+	{"GuaranteedUpdate, 64 writers", 64, by(update)},
+	{"GuaranteedUpdate seen by 100 cached watches, 16", 16, fanOut},
+	{"create, 1 writer", 1, by(create)},
+	{"create, 64 writers", 64, by(create)},
 }
 
-// by is a test that starts nothing.
+// by wraps an operation that needs no setup or cleanup.
 func by(op func(s *side) load.Op) func(context.Context, *side) (load.Op, func(), error) {
 	return func(_ context.Context, s *side) (load.Op, func(), error) { return op(s), func() {}, nil }
 }
@@ -84,7 +84,7 @@ const mark = "touched"
 
 func newMark() string { return strconv.FormatUint(rand.Uint64(), 36) }
 
-// touch marks a pod.
+// touch sets a pod's annotation.
 func touch(ctx context.Context, store storage.Interface, key, as string) error {
 	return store.GuaranteedUpdate(ctx, key, &example.Pod{}, false, nil, storage.SimpleUpdate(func(obj runtime.Object) (runtime.Object, error) {
 		pod, ok := obj.(*example.Pod)

@@ -1,5 +1,6 @@
-// Package testserver is k8s.io/apiserver/pkg/storage/etcd3/testserver with a meta cluster in place of the etcd: the same
-// functions, so that whatever is tested on that package's clients can be tested on these.
+// Package testserver is a drop-in replacement for
+// k8s.io/apiserver/pkg/storage/etcd3/testserver that starts a meta cluster
+// instead of an etcd.
 package testserver
 
 import (
@@ -24,17 +25,19 @@ const (
 	openTimeout = 30 * time.Second
 )
 
-// NewTestConfig returns a configuration for RunEtcd and RunPlain, which take ticks, elections, the progress interval and the
-// quota from it. Its servers start quickly: with one server to a cluster, a short election is safe. It also shortens the least
-// TTL of leases, which is one and a half of it, to one second.
+// NewTestConfig returns a configuration for RunEtcd and RunPlain, which use its
+// tick, election timeout, progress interval and quota. The short election
+// timeout is safe for single-node clusters and makes them start quickly. It
+// also lowers the minimum lease TTL to one second.
 func NewTestConfig(testing.TB) *embed.Config {
 	cfg := embed.NewConfig()
 	cfg.TickMs, cfg.ElectionMs = 10, 100
 	return cfg
 }
 
-// RunEtcd starts a meta cluster of three members and returns a client that it is installed on, with the recorders that
-// Kubernetes' tests expect. Everything ends with the test. A nil configuration is the default one.
+// RunEtcd starts a meta cluster of three members for the duration of the test.
+// It returns a client with the meta cluster installed and with the recorders
+// that Kubernetes' tests expect. A nil cfg selects the default.
 func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	t.Helper()
 	cluster := metaetcdtest.New(t, members, options(t, cfg)...)

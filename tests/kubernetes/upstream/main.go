@@ -1,11 +1,13 @@
-// Command upstream runs Kubernetes' own storage tests on a plain etcd and on a meta cluster of three members, and prints how
-// many passed on each, with every test that did not end alike.
+// Command upstream runs Kubernetes' storage tests on a plain etcd and on a meta
+// cluster of three members. It prints how many passed on each and lists the
+// tests that failed or differ.
 //
 //	make kubernetes
 //
-// First this module's tests, which call the functions that k8s.io/apiserver/pkg/storage/testing exports. Then all tests of the
-// packages etcd3 and cacher, private ones included: on a copy of k8s.io/apiserver in which one file is another, the one that
-// starts an etcd for a test and returns its client.
+// It first runs this module's tests, which call the exported functions of
+// k8s.io/apiserver/pkg/storage/testing. It then runs all tests of the packages
+// etcd3 and cacher in a copy of k8s.io/apiserver, replacing the one file that
+// starts an etcd for a test.
 package main
 
 import (
@@ -21,13 +23,13 @@ func main() { rig.Main(nil, run) }
 
 const ownPackage = "github.com/metaetcd/metaetcd/tests/kubernetes"
 
-// suites of k8s.io/apiserver.
+// suites lists the packages of k8s.io/apiserver to test.
 var suites = []string{"./pkg/storage/etcd3", "./pkg/storage/cacher"}
 
 func run(ctx context.Context, args []string) error {
 	fs := flag.NewFlagSet("upstream", flag.ContinueOnError)
-	only := fs.String("run", "", "only tests that this regular expression matches, as go test has it")
-	verbose := fs.Bool("v", false, "print what tests that failed on the meta cluster wrote")
+	only := fs.String("run", "", "run only the tests that match this regular expression, as in go test")
+	verbose := fs.Bool("v", false, "print the output of tests that failed on the meta cluster")
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return err
 	}

@@ -20,7 +20,8 @@ type report struct {
 
 const missing = "missing"
 
-// compare prints how many tests ended how on each side, subtests included, and those that differ.
+// compare prints each side's result counts, including subtests, and the tests
+// that failed or differ.
 func (r *report) compare(suite string, plain, meta *upstream.Outcomes) {
 	const format = "%-34s  %-32s  %-32s\n"
 	if !r.titled {
@@ -54,7 +55,7 @@ func verdictOf(o *upstream.Outcomes, name string) string {
 	return missing
 }
 
-// err says whether any test failed or ended differently.
+// err returns an error if any test failed or differed.
 func (r *report) err() error {
 	if r.different > 0 {
 		return fmt.Errorf("%d tests failed or ended differently", r.different)
@@ -62,8 +63,8 @@ func (r *report) err() error {
 	return nil
 }
 
-// split separates this module's tests, each of which runs on both sides, by the part of the name that says on which. Tests that
-// contain the sides, and those that have none, are left out.
+// split separates this module's results by the side in the subtest name. It
+// drops tests whose name has no side.
 func split(o *upstream.Outcomes) (plain, meta *upstream.Outcomes) {
 	sides := map[string]*upstream.Outcomes{"plain": upstream.NewOutcomes(), "meta": upstream.NewOutcomes()}
 	for name, verdict := range o.Verdict {

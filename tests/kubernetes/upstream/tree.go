@@ -57,7 +57,7 @@ func newTree(ctx context.Context) (_ *tree, err error) {
 	return t, err
 }
 
-// substitute puts the meta cluster in the place of etcd, and restore undoes it.
+// substitute replaces etcd with the meta cluster. restore undoes it.
 func (t *tree) substitute() error { return t.write(t.ours) }
 func (t *tree) restore() error    { return t.write(t.original) }
 
