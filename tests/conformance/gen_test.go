@@ -375,7 +375,7 @@ func (g *generator) disperse() *pb.TxnRequest {
 		op := &pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: end, PrevKv: g.oneIn(3, "prev kv")}
 		req.Success = append(req.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: op}})
 	}
-	if g.oneIn(2, "beside") {
+	if g.oneIn(2, "with a put") {
 		put := &pb.PutRequest{Key: []byte(g.key()), Value: g.value()}
 		req.Success = append(req.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
 	}

@@ -97,7 +97,7 @@ func openCache(t testing.TB, setup cacherSetup, cli *kubernetes.Client, store st
 	require.Eventually(t, func() bool {
 		consumed, err := failing.ErrorsConsumed()
 		return consumed && err == nil
-	}, patience, tick)
+	}, timeout, tick)
 	require.NoError(t, c.Wait(context.Background()))
 	d := cacher.NewCacheDelegator(c, failing)
 	t.Cleanup(d.Stop)
@@ -183,7 +183,7 @@ func (a awaited) Create(ctx context.Context, key string, obj, out runtime.Object
 	if err := a.cached.Create(ctx, key, obj, out, ttl); err != nil {
 		return err
 	}
-	return wait.PollUntilContextTimeout(ctx, tick, patience, true, func(ctx context.Context) (bool, error) {
+	return wait.PollUntilContextTimeout(ctx, tick, timeout, true, func(ctx context.Context) (bool, error) {
 		got := newPod()
 		err := a.Get(ctx, key, storage.GetOptions{ResourceVersion: "0"}, got)
 		if storage.IsNotFound(err) {

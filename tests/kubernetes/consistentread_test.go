@@ -26,7 +26,7 @@ func TestConsistentReadsComeFromTheCache(t *testing.T) {
 			requests, c := newCountedCache(t, s)
 			require.Eventually(t, func() bool {
 				return feature.DefaultFeatureSupportChecker.Supports(storage.RequestWatchProgress)
-			}, patience, tick, "the check of the endpoints' versions found that RequestProgress does not work")
+			}, timeout, tick, "the check of the endpoints' versions found that RequestProgress does not work")
 
 			for range 5 {
 				asked := requests.Load()

@@ -24,13 +24,13 @@ import (
 )
 
 const (
-	patience = 2 * time.Minute
-	tick     = 20 * time.Millisecond
+	timeout = 2 * time.Minute
+	tick    = 20 * time.Millisecond
 
 	valuePrefix = "test!"
 	// maxPageSize is etcd3's maxLimit, up to which the pages of a filtered list
 	// grow.
-	mostPerRequest = 10_000
+	maxPageSize = 10_000
 )
 
 // etcdSetup holds the options of an etcd3 test. The zero value is upstream's
@@ -121,7 +121,7 @@ func (st *etcdStore) calls(t *testing.T, pageSize, objects uint64) {
 	assert.Equal(t, objects, reads, "objects read")
 	want := uint64(1)
 	for sum, limit := uint64(1), pageSize; pageSize != 0 && sum < objects; want++ {
-		limit = min(2*limit, mostPerRequest)
+		limit = min(2*limit, maxPageSize)
 		sum += limit
 	}
 	require.Equal(t, want, st.kv().GetReadsAndReset()+st.kv().GetStreamReadsAndReset(), "requests")

@@ -87,7 +87,7 @@ func compactEtcd(ctx context.Context, t *testing.T, cli *clientv3.Client, resour
 // tracks compactions.
 func awaitCompaction(t *testing.T, store storage.Interface, rv int64) {
 	if utilfeature.DefaultFeatureGate.Enabled(features.ListFromCacheSnapshot) {
-		require.Eventually(t, func() bool { return store.CompactRevision() == rv }, patience, tick)
+		require.Eventually(t, func() bool { return store.CompactRevision() == rv }, timeout, tick)
 	}
 }
 

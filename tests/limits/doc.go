@@ -1,2 +1,3 @@
-// Package limits shows that a meta cluster needs no more of its members than it says.
+// Package limits tests that a meta cluster works with the documented minimum
+// limits on its members and their clients.
 package limits

@@ -15,8 +15,9 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestLeastTxnOps: members that take 20 operations in a transaction are enough for everything: creation, batches, compares of
-// many keys, transactions on many keys of several members and of one, and the end of a lease with many keys.
+// Members that allow 20 operations per transaction support everything:
+// creation, batches, many compares, large transactions on one or several
+// members, and revoking a lease with many keys.
 func TestLeastTxnOps(t *testing.T) {
 	const ops, keys = 20, 100
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 1, Slots: 64}),

@@ -18,7 +18,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// most is what the borrowed clients take in one message, whatever a request allows.
+// maxMessageBytes is the borrowed clients' receive limit. It overrides the
+// limit of individual calls.
 const most = 4 << 20
 
 func bounded(cfg *clientv3.Config) {
@@ -33,8 +34,8 @@ func bounded(cfg *clientv3.Config) {
 		}))
 }
 
-// TestSmallMessages: clients that take four megabytes at once get through with the largest values, whatever group commit, shared reads,
-// streams and history make of them.
+// Clients with a 4 MiB receive limit can handle the largest values, even when
+// batches, shared reads, feeds and history combine them.
 func TestSmallMessages(t *testing.T) {
 	const keys, workers = 16, 8
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
@@ -66,7 +67,7 @@ func TestSmallMessages(t *testing.T) {
 		}
 		return err
 	})
-	// Processes are in each other's way: what is refused brings what is there.
+	// The processes conflict, and a rejected write returns the current values.
 	all(func(i int) error {
 		for _, cli := range clients {
 			if _, err := cli.Txn(ctx).If(clientv3.Compare(clientv3.Value(key(i)), ">", "")).
@@ -83,7 +84,7 @@ func TestSmallMessages(t *testing.T) {
 		}
 		return err
 	})
-	// A fresh process knows no key; it lists, compares and looks back.
+	// A new process has no cached keys. It lists, compares and reads the past.
 	fresh := cluster.Client(t)
 	list, err := fresh.Get(ctx, "k", clientv3.WithPrefix())
 	require.NoError(t, err)

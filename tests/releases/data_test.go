@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
-// binaries are the programs that the tests of data run.
+// binaries holds the programs that the data tests run.
 type binaries struct {
 	today   string // today's metaetcd command
 	proxies map[release.Commit]string

@@ -140,7 +140,7 @@ const (
 	undecided = "transaction without one"
 )
 
-// crash kills the process while a transaction across members is decided and has
+// crash kills the process while a cross-member transaction is decided and has
 // committed only on its primary. If alsoUndecided, a second one holds its locks
 // and is about to be decided. crash returns a function that adds the first to
 // the model once its revision is known.

@@ -1,5 +1,7 @@
-// Package robustness runs the traffic of etcd's own robustness tests on a meta cluster whose clusters and processes fail, and lets their model
-// and their validators judge what clients were told: linearizability, watch guarantees, reads of the past.
+// Package robustness runs the traffic of etcd's robustness tests on a meta
+// cluster while its clusters and processes fail. etcd's model and validators
+// then check the responses for linearizability, watch guarantees and reads at
+// past revisions.
 package robustness
 
 import (
@@ -13,14 +15,15 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// patience is how long anything may take on a slow machine.
-const patience = 3 * time.Minute
+// timeout limits any wait, allowing for a slow machine.
+const timeout = 3 * time.Minute
 
 func TestMain(m *testing.M) {
 	rig.RunRole(map[string]rig.Role{serveRole: serve})
-	traffic.RequestTimeout = 20 * time.Second // requests wait while something is away; the default is for an etcd that does not
+	// requests block during an outage, longer than the default allows
+	traffic.RequestTimeout = 20 * time.Second
 	goleak.VerifyTestMain(m)
 }
 
-// long reports whether everything is to happen, and not a choice of it.
+// long reports whether to inject all faults instead of a random sample.
 func long() bool { return os.Getenv("METAETCD_LONG") != "" }

@@ -21,7 +21,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// serveRole is a process of the operating system that opens the meta cluster and serves etcd's API.
+// serveRole is a child process that opens the meta cluster and serves etcd's
+// API.
 const serveRole = "serve"
 
 type serveConfig struct {
@@ -56,14 +57,14 @@ func serve(ctx context.Context, config []byte) (string, func() error, error) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/clock", func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(clockOf(metrics)) })
 	mux.HandleFunc("/stop", steps.stop)
-	go func() { _ = http.Serve(control, mux) }() //nolint:gosec // a test's
+	go func() { _ = http.Serve(control, mux) }() //nolint:gosec // test-only server
 	return api.Addr().String() + " " + control.Addr().String(), func() error {
 		server.Stop()
 		return errors.Join(control.Close(), side.Close())
 	}, nil
 }
 
-// maintenance tells the revision, which is all that the traffic asks for.
+// maintenance reports only the revision, which is all that the traffic needs.
 type maintenance struct {
 	pb.UnimplementedMaintenanceServer
 	meta *metaetcd.Client
@@ -77,7 +78,7 @@ func (m *maintenance) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.Stat
 	return &pb.StatusResponse{Header: resp.Header}, nil
 }
 
-// clock is what a process says of who counts the stamps.
+// clock holds a process's metrics of clock ownership.
 type clock struct{ Held, Taken, Left, Ended int }
 
 func (c *clock) add(o clock) {
@@ -99,14 +100,14 @@ func clockOf(metrics prometheus.Gatherer) (c clock) {
 	return c
 }
 
-// process is one that serves.
+// process is a child process in serveRole.
 type process struct {
 	t        *testing.T
 	servers  rig.Target
 	child    *rig.Child
 	endpoint string
 	control  string // address
-	past     clock  // of those that were killed in its place
+	past     clock  // totals of its killed predecessors
 }
 
 func startProcess(t *testing.T, c *metaetcdtest.Cluster) *process {
@@ -120,7 +121,7 @@ func startProcess(t *testing.T, c *metaetcdtest.Cluster) *process {
 	return p
 }
 
-// start starts the process, at the address that it had before.
+// start starts the process, reusing its previous address.
 func (p *process) start() {
 	p.t.Helper()
 	child, err := rig.Spawn(serveRole, serveConfig{Servers: p.servers, Listen: p.endpoint})
@@ -131,7 +132,7 @@ func (p *process) start() {
 	require.True(p.t, found, child.Answer)
 }
 
-// kill kills the process. Another one takes its place when start is called.
+// kill kills the process. Call start to replace it.
 func (p *process) kill() {
 	p.t.Helper()
 	p.past.add(p.clock())
@@ -144,16 +145,16 @@ func (p *process) clock() (c clock) {
 	return c
 }
 
-// stopAt returns when the process stands still at a step.
+// stopAt waits until the process reaches a step and freezes it there.
 func (p *process) stopAt(s step) {
 	p.t.Helper()
 	p.ask("stop?"+s.query(), nil)
 	require.NoError(p.t, p.child.Freeze())
 }
 
-func (p *process) ask(what string, answer any) {
+func (p *process) ask(what string, out any) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), timeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.control+"/"+what, http.NoBody)
 	require.NoError(p.t, err)
@@ -161,7 +162,7 @@ func (p *process) ask(what string, answer any) {
 	require.NoError(p.t, err, what)
 	defer func() { _ = resp.Body.Close() }()
 	require.Equal(p.t, http.StatusOK, resp.StatusCode)
-	if answer != nil {
-		require.NoError(p.t, json.NewDecoder(resp.Body).Decode(answer))
+	if out != nil {
+		require.NoError(p.t, json.NewDecoder(resp.Body).Decode(out))
 	}
 }

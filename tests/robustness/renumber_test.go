@@ -13,10 +13,12 @@ import (
 	"go.etcd.io/etcd/tests/v3/robustness/report"
 )
 
-// ranks are the revisions at which something has happened, in order. etcd's model numbers them without gaps; a meta cluster may skip some.
+// ranks lists the revisions that have events, in order. etcd's model numbers
+// revisions consecutively, but a meta cluster can skip some.
 type ranks []int64
 
-// of is the model's number of what was so at a revision: 1 is the empty state. 0 and less mean no revision.
+// of returns the model's revision for the state at rev. Revision 1 is the empty
+// state. Revisions of 0 or less are returned unchanged.
 func (r ranks) of(rev int64) int64 {
 	if rev <= 0 {
 		return rev
@@ -28,7 +30,7 @@ func (r ranks) of(rev int64) int64 {
 	return int64(n) + 1
 }
 
-// from is the model's number of the first revision at or above one.
+// from returns the model's number for the first revision at or above rev.
 func (r ranks) from(rev int64) int64 {
 	if rev <= 0 {
 		return rev
@@ -46,7 +48,7 @@ func TestRanks(t *testing.T) {
 	}
 }
 
-// requestsOf are all requests of all clients.
+// requestsOf iterates over the requests of all clients.
 func requestsOf(reports []report.ClientReport) iter.Seq2[*porcupine.Operation, model.EtcdRequest] {
 	return func(yield func(*porcupine.Operation, model.EtcdRequest) bool) {
 		for i := range reports {
@@ -59,7 +61,7 @@ func requestsOf(reports []report.ClientReport) iter.Seq2[*porcupine.Operation, m
 	}
 }
 
-// renumber gives clients' reports the model's numbers.
+// renumber converts the clients' reports to the model's revisions.
 func (r ranks) renumber(reports []report.ClientReport) {
 	for op, q := range requestsOf(reports) {
 		op.Input, op.Output = r.request(q), r.response(op.Output.(model.MaybeEtcdResponse))
@@ -124,10 +126,11 @@ func (r ranks) pairs(kvs []model.KeyValue) []model.KeyValue {
 	return kvs
 }
 
-// tellingCompactions leaves out the compactions that the model cannot tell from others, once revisions are renumbered: those at a revision that
-// had not happened and then never did, and all but the first at revisions between which nothing happened.
-func tellingCompactions(reports []report.ClientReport) {
-	first := map[int64]int64{} // when the first of a revision was called
+// dropAmbiguousCompactions removes compactions that the model would misjudge
+// after renumbering: those rejected for a future revision, and all but the
+// first successful one at the same model revision.
+func dropAmbiguousCompactions(reports []report.ClientReport) {
+	first := map[int64]int64{} // call time of the first compaction at each revision
 	for op, q := range requestsOf(reports) {
 		if resp := op.Output.(model.MaybeEtcdResponse); q.Type == model.Compact && resp.ClientError == "" && resp.Error == "" {
 			if at, known := first[q.Compact.Revision]; !known || op.Call < at {
@@ -143,7 +146,7 @@ func tellingCompactions(reports []report.ClientReport) {
 	}
 }
 
-// leasesOf are the leases that were granted, in order.
+// leasesOf returns the granted leases, sorted.
 func leasesOf(reports []report.ClientReport) []int64 {
 	granted := map[int64]bool{}
 	for _, q := range requestsOf(reports) {

@@ -29,15 +29,15 @@ import (
 
 var futureRev = mvcc.ErrFutureRev.Error()
 
-// TestRobustness: processes take the clock, and meanwhile something happens to them or to the clusters. What clients were told is what one
-// etcd could have told them.
+// TestRobustness injects faults into processes and clusters while a process
+// holds the clock. A single etcd must be able to produce all responses.
 func TestRobustness(t *testing.T) {
 	onOne := []phase.Phase{phase.Get, phase.Flight}
 	across := []phase.Phase{phase.Get, phase.Flight, phase.Lock, phase.Decide, phase.Part, phase.Tidy}
 	for name, tt := range map[string]struct {
 		traffic traffic.Traffic
 		prefix  string        // of its keys
-		phases  []phase.Phase // of requests that a process makes for it while it holds the clock
+		phases  []phase.Phase // of the requests that this traffic causes under a held clock
 	}{
 		"puts, deletes, leases, transactions across members": {traffic.EtcdPutDeleteLease, "key", across},
 		"Kubernetes":                     {traffic.Kubernetes, "/registry/pods/", onOne},
@@ -48,10 +48,10 @@ func TestRobustness(t *testing.T) {
 			rand.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
 			stalls := []time.Duration{time.Second, 100 * time.Millisecond, 10 * time.Second}
 			if !long() {
-				steps, stalls = steps[:atOnce], stalls[:1]
+				steps, stalls = steps[:stepsPerRun], stalls[:1]
 			}
 			undecided := 0
-			for some := range slices.Chunk(steps, atOnce) {
+			for some := range slices.Chunk(steps, stepsPerRun) {
 				for _, d := range stalls {
 					t.Run(d.String(), func(t *testing.T) {
 						defer func() {
@@ -63,15 +63,16 @@ func TestRobustness(t *testing.T) {
 					})
 				}
 			}
-			require.LessOrEqual(t, undecided, len(steps)/atOnce, "runs that the model could not decide")
+			require.LessOrEqual(t, undecided, len(steps)/stepsPerRun, "runs that the model could not decide")
 		})
 	}
 }
 
-// atOnce is how many steps one run has: a model that had to guess what became of many requests would not come to an end.
-const atOnce = 2
+// stepsPerRun limits the steps in one run. The model does not finish if too
+// many requests have unknown outcomes.
+const stepsPerRun = 2
 
-// world is a meta cluster, processes that serve it, and traffic.
+// world is a meta cluster, the processes that serve it, and their traffic.
 type world struct {
 	t         *testing.T
 	cluster   *metaetcdtest.Cluster
@@ -85,7 +86,7 @@ type world struct {
 
 func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step, stall time.Duration) {
 	w := &world{t: t, traffic: tf, prefix: prefix, cluster: metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())}
-	w.witness = look(t, w.cluster.Client(t))
+	w.witness = startWitness(t, w.cluster.Client(t))
 	for range 3 {
 		w.processes = append(w.processes, startProcess(t, w.cluster))
 	}
@@ -98,13 +99,13 @@ func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step, stall ti
 	}
 	require.NoError(t, traffic.CheckEmptyDatabaseAtStart(t.Context(), zap.NewNop(), w.endpoints(w.processes), w.clients))
 
-	all := slices.Clone(troubles)
+	all := slices.Clone(faults)
 	for _, s := range steps {
-		all = append(all, standStillAt(s, stall))
+		all = append(all, freezeAt(s, stall))
 	}
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
-	for _, trouble := range all {
-		w.suffer(trouble)
+	for _, fault := range all {
+		w.inject(fault)
 	}
 	w.judge(len(all))
 }
@@ -137,8 +138,8 @@ func (w *world) work(ps ...*process) (stop func()) {
 	})
 }
 
-// suffer lets something happen while one process, which is the only one that works, holds the clock.
-func (w *world) suffer(happens trouble) {
+// inject injects a fault while the only process with traffic holds the clock.
+func (w *world) inject(happens fault) {
 	w.t.Helper()
 	rand.Shuffle(len(w.processes), func(i, j int) { w.processes[i], w.processes[j] = w.processes[j], w.processes[i] })
 	holder, others := w.processes[0], w.processes[1:]
@@ -149,22 +150,23 @@ func (w *world) suffer(happens trouble) {
 	happens(w, holder, others)
 	w.witness.more()
 	stop()
-	holder.kill() // with nothing in hand. One that has lost the clock often takes it rarely
+	holder.kill() // restart it while idle: a process that lost the clock backs off from acquiring it
 	holder.start()
 }
 
-// untilHeld waits until a process, which works, holds the clock.
+// untilHeld waits until a process with traffic holds the clock.
 func (w *world) untilHeld(holder *process) {
 	w.t.Helper()
-	require.Eventually(w.t, func() bool { return holder.clock().Held == 1 }, patience, 20*time.Millisecond)
+	require.Eventually(w.t, func() bool { return holder.clock().Held == 1 }, timeout, 20*time.Millisecond)
 }
 
-// trouble is what happens while a process holds the clock.
-type trouble func(w *world, holder *process, others []*process)
+// fault is injected while a process holds the clock.
+type fault func(w *world, holder *process, others []*process)
 
-// standStillAt stops the holder, by SIGSTOP, with a request in hand. It wakes up after a time; unless that is too short for it, others have ended its
-// hold and gone on by then.
-func standStillAt(s step, d time.Duration) trouble {
+// freezeAt freezes the holder with SIGSTOP in the middle of a request, and
+// thaws it after d. Unless d is too short, the other processes have revoked its
+// hold and written by then.
+func freezeAt(s step, d time.Duration) fault {
 	return func(w *world, holder *process, others []*process) {
 		ask := w.connect(holder)
 		holder.stopAt(s)
@@ -173,16 +175,17 @@ func standStillAt(s step, d time.Duration) trouble {
 		if time.Sleep(d); d >= time.Second {
 			w.witness.more()
 		}
-		answered := ask()
+		responded := ask()
 		time.Sleep(rand.N(d / 10))
 		require.NoError(w.t, holder.child.Thaw())
-		answered()
+		responded()
 	}
 }
 
-// connect returns what asks a process for all keys. If it stands still, that is the first that it hears of when it wakes up, and others have written
-// meanwhile.
-func (w *world) connect(p *process) (ask func() (answered func())) {
+// connect connects readers to a process and returns a function that starts a
+// list on each. If the process is frozen, these are the first requests that it
+// sees after thawing, when others have already written.
+func (w *world) connect(p *process) (ask func() (responded func())) {
 	w.t.Helper()
 	const readers = 4
 	var connected []*client.RecordingClient
@@ -205,8 +208,8 @@ func (w *world) connect(p *process) (ask func() (answered func())) {
 	}
 }
 
-var troubles = []trouble{
-	func(w *world, _ *process, others []*process) { // the clock is given back
+var faults = []fault{
+	func(w *world, _ *process, others []*process) { // the holder releases the clock
 		stop := w.work(others...)
 		defer stop()
 		w.witness.more()
@@ -218,21 +221,23 @@ var troubles = []trouble{
 		w.witness.more()
 		holder.start()
 	},
-	func(w *world, holder *process, others []*process) { // the coordinator loses everything
+	func(w *world, holder *process, others []*process) { // the coordinator loses its data
 		w.cluster.Coordinator.Stop()
-		for holder.clock().Held == 0 { // given back just before, as when a member is slow: nobody could write
+		for holder.clock().Held == 0 {
+			// just released, e.g. due to a slow member, so no process could
+			// write
 			w.cluster.Coordinator.Start()
 			w.untilHeld(holder)
 			w.cluster.Coordinator.Stop()
 		}
 		w.cluster.Coordinator.Wipe()
-		w.witness.more() // the holder goes on
+		w.witness.more() // the holder keeps writing
 		stop := w.work(others...)
 		defer stop()
 		w.cluster.Coordinator.Start()
 		w.witness.more()
 	},
-	func(w *world, _ *process, others []*process) { // a member is away for a moment
+	func(w *world, _ *process, others []*process) { // a member is briefly unavailable
 		stop := w.work(others...)
 		defer stop()
 		m := w.cluster.Members[rand.N(len(w.cluster.Members))]
@@ -242,29 +247,31 @@ var troubles = []trouble{
 	},
 }
 
-// thinking is how long the model may take. It mostly needs less than a second, but there are runs for which it would need years.
-const thinking = time.Minute
+// modelTimeout limits the linearizability check. It usually takes less than a
+// second, but some histories would take years.
+const modelTimeout = time.Minute
 
-// judge checks what clients were told.
+// judge validates the responses that clients received.
 func (w *world) judge(holds int) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(w.t.Context(), timeout)
 	defer cancel()
 	last, err := w.clients.NewClient(w.endpoints(w.processes))
 	require.NoError(w.t, err)
-	resp, err := last.Put(ctx, "tombstone", "true") // the validators want the last operation to succeed
+	// the validators require the last operation to succeed
+	resp, err := last.Put(ctx, "tombstone", "true")
 	require.NoError(w.t, err)
 	w.witness.reached(resp.Header.Revision)
 	w.witness.end()
 	reports := w.clients.Reports()
 	revisions, _ := w.witness.happened()
 	revisions.renumber(reports)
-	tellingCompactions(reports)
+	dropAmbiguousCompactions(reports)
 
 	config := validate.Config{ExpectRevisionUnique: w.traffic.ExpectUniqueRevision()}
-	result := validate.ValidateAndReturnVisualize(zaptest.NewLogger(w.t, zaptest.Level(zap.WarnLevel)), config, reports, w.witness.requests(reports), thinking)
+	result := validate.ValidateAndReturnVisualize(zaptest.NewLogger(w.t, zaptest.Level(zap.WarnLevel)), config, reports, w.witness.requests(reports), modelTimeout)
 	if s := result.Linearization.Status; s == validate.Timeout || s == validate.DeadlineExceeded {
-		w.t.Skipf("undecided after %s: too many requests whose outcome nobody was told", thinking)
+		w.t.Skipf("undecided after %s: too many requests with unknown outcomes", modelTimeout)
 	}
 	if dir := os.Getenv("METAETCD_REPORT"); dir != "" && result.Linearization.Error() != nil {
 		require.NoError(w.t, porcupine.VisualizePath(result.Linearization.Model, result.Linearization.Info, filepath.Join(dir, "history.html")))
@@ -277,7 +284,7 @@ func (w *world) judge(holds int) {
 		clock.add(p.clock())
 	}
 	stats := traffic.CalculateStats(reports, 0, time.Hour)
-	w.t.Logf("%d revisions; %d requests, and %d that failed; the clock was taken %d times, left %d times, and ended %d times",
+	w.t.Logf("%d revisions; %d requests, and %d that failed; the clock was acquired %d times, released %d times, and revoked %d times",
 		len(revisions), stats.Successes, stats.Failures, clock.Taken, clock.Left, clock.Ended)
 	require.GreaterOrEqual(w.t, clock.Taken, holds)
 	require.Positive(w.t, clock.Ended)

@@ -15,8 +15,9 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
-// step is when a process stands still: before it sends a request of a phase to some cluster, or when that was answered and the process has not
-// heard of it.
+// step is a point at which to freeze a process: before it sends a request of a
+// phase, or after the cluster has responded but before the process handles the
+// response.
 type step struct {
 	phase phase.Phase
 	after bool
@@ -60,7 +61,8 @@ func (s *stepper) pass(req any, after bool) {
 	}
 }
 
-// stop answers when a step has come, and holds its request there until the process has been stopped and goes on.
+// stop responds when the process reaches a step, and blocks the request at that
+// step until the process has been frozen and thawed.
 func (s *stepper) stop(w http.ResponseWriter, r *http.Request) {
 	at, err := stepOf(r.URL.Query())
 	if err != nil {

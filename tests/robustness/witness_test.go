@@ -18,7 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// witness sees everything that happens, as a process that nothing happens to.
+// witness records all events through a process that gets no faults.
 type witness struct {
 	t    *testing.T
 	ends context.CancelFunc
@@ -30,7 +30,7 @@ type witness struct {
 	err    error
 }
 
-func look(t *testing.T, meta *metaetcd.Client) *witness {
+func startWitness(t *testing.T, meta *metaetcd.Client) *witness {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &witness{t: t, ends: cancel, last: 1}
 	watch := meta.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(2), clientv3.WithPrevKV())
@@ -56,7 +56,7 @@ func (w *witness) end() {
 	w.done.Wait()
 }
 
-// reached waits until a revision was seen.
+// reached waits until the witness has seen a revision.
 func (w *witness) reached(rev int64) {
 	w.t.Helper()
 	require.Eventually(w.t, func() bool {
@@ -64,27 +64,27 @@ func (w *witness) reached(rev int64) {
 		defer w.mu.Unlock()
 		require.NoError(w.t, w.err)
 		return w.last >= rev
-	}, patience, 5*time.Millisecond)
+	}, timeout, 5*time.Millisecond)
 }
 
-// enough is how many events show that traffic goes on.
-const enough = 30
+// progressEvents is the number of events that shows that traffic continues.
+const progressEvents = 30
 
-// more waits until enough more was seen.
+// more waits for progressEvents more events.
 func (w *witness) more() {
 	w.t.Helper()
 	w.mu.Lock()
-	want := len(w.events) + enough
+	want := len(w.events) + progressEvents
 	w.mu.Unlock()
 	require.Eventually(w.t, func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		require.NoError(w.t, w.err)
 		return len(w.events) >= want
-	}, patience, 5*time.Millisecond)
+	}, timeout, 5*time.Millisecond)
 }
 
-// happened is what the witness saw, revision by revision.
+// happened returns the recorded events by revision.
 func (w *witness) happened() (revisions ranks, events map[int64][]*clientv3.Event) {
 	events = map[int64][]*clientv3.Event{}
 	for _, ev := range w.events {
@@ -97,8 +97,10 @@ func (w *witness) happened() (revisions ranks, events map[int64][]*clientv3.Even
 	return revisions, events
 }
 
-// requests makes of what the witness saw the requests that etcd's log would have: what was persisted, in order. reports tell which of them
-// revoked leases, and when: they are renumbered by then, and their revocations get the revisions of the deletes.
+// requests reconstructs from the events the persisted requests that etcd's log
+// would contain, in order. It uses the reports, which must already be
+// renumbered, to identify lease revocations, and sets the revision of each
+// revocation to that of its deletes.
 func (w *witness) requests(reports []report.ClientReport) (requests []model.EtcdRequest) {
 	revisions, events := w.happened()
 	leases := newLeases(reports, w.events)
@@ -122,7 +124,8 @@ func (w *witness) requests(reports []report.ClientReport) (requests []model.Etcd
 		requests = append(requests, model.EtcdRequest{Type: model.Txn, Txn: txn})
 	}
 	leases.date(reports)
-	// Whether a compaction that was not answered took effect does not show. It may have, at any time.
+	// A compaction without a response leaves no event. It may have taken effect
+	// at any time.
 	for op, q := range requestsOf(reports) {
 		if q.Type == model.Compact && op.Output.(model.MaybeEtcdResponse).Error != "" {
 			requests = append(requests, q)
@@ -131,18 +134,19 @@ func (w *witness) requests(reports []report.ClientReport) (requests []model.Etcd
 	return requests
 }
 
-// leases tell what ended them, and what was deleted one by one.
+// leases distinguishes lease revocations from explicit deletes.
 type leases struct {
 	revoked  map[int64][]revoked // by lease
-	unknown  map[int64]bool      // some request to revoke it was not answered
-	last     map[int64]int64     // the last revision that attached a key to it
-	ended    map[int64]int64     // the model's revisions at which their keys went
-	deletes  map[int64]bool      // the model's revisions at which somebody deleted keys by name
-	attached map[string]int64    // the leases of keys that are there
+	unknown  map[int64]bool      // leases with a revoke request that got no response
+	last     map[int64]int64     // the last revision that attached a key to each lease
+	ended    map[int64]int64     // the model revision at which each lease's keys were deleted
+	deletes  map[int64]bool      // model revisions of explicit deletes
+	attached map[string]int64    // the lease of each existing key
 }
 
-// revoked is a request to revoke a lease that was answered: at a revision of the model, and when somebody had been told another one.
-type revoked struct{ told, before int64 }
+// revoked is an acknowledged revocation. returned is its model revision, and
+// before is the highest one returned to any client before the call.
+type revoked struct{ returned, before int64 }
 
 func newLeases(reports []report.ClientReport, events []*clientv3.Event) *leases {
 	l := &leases{revoked: map[int64][]revoked{}, unknown: map[int64]bool{}, last: map[int64]int64{}, attached: map[string]int64{}, ended: map[int64]int64{}, deletes: map[int64]bool{}}
@@ -156,7 +160,7 @@ func newLeases(reports []report.ClientReport, events []*clientv3.Event) *leases 
 		case resp.Error != "":
 			l.unknown[q.LeaseRevoke.LeaseID] = true
 		default:
-			l.revoked[q.LeaseRevoke.LeaseID] = append(l.revoked[q.LeaseRevoke.LeaseID], revoked{resp.Revision, toldBefore(reports, op.Call)})
+			l.revoked[q.LeaseRevoke.LeaseID] = append(l.revoked[q.LeaseRevoke.LeaseID], revoked{resp.Revision, returnedBefore(reports, op.Call)})
 		}
 	}
 	for _, ev := range events {
@@ -165,8 +169,9 @@ func newLeases(reports []report.ClientReport, events []*clientv3.Event) *leases 
 	return l
 }
 
-// toldBefore is the highest revision of the model that anybody was told before a time.
-func toldBefore(reports []report.ClientReport, at int64) (rev int64) {
+// returnedBefore returns the highest model revision returned to any client
+// before a time.
+func returnedBefore(reports []report.ClientReport, at int64) (rev int64) {
 	for op := range requestsOf(reports) {
 		if op.Return < at {
 			rev = max(rev, op.Output.(model.MaybeEtcdResponse).Revision)
@@ -175,9 +180,11 @@ func toldBefore(reports []report.ClientReport, at int64) (rev int64) {
 	return rev
 }
 
-// end takes in what happened at the next revision, whose number in the model is rev, and tells whether a lease was revoked then: all its keys go at
-// once, it is never used again, nobody has deleted them by name, and somebody has revoked it, or may have. A delete by name that was not answered
-// looks the same; but who revokes the lease later did not do it.
+// end processes the events of the next model revision, rev, and reports whether
+// they are a lease revocation. They are if they delete all keys of a lease that
+// is never used again, no client deleted the keys explicitly, and a client
+// revoked the lease or may have. An explicit delete without a response looks
+// the same, but a revocation that began later cannot be the cause.
 func (l *leases) end(rev int64, events []*clientv3.Event) (id int64, ended bool) {
 	id, deletes := l.attached[string(events[0].Kv.Key)], 0
 	for _, ev := range events {
@@ -196,15 +203,15 @@ func (l *leases) end(rev int64, events []*clientv3.Event) (id int64, ended bool)
 	if l.deletes[rev] || slices.Contains(slices.Collect(maps.Values(l.attached)), id) || l.last[id] >= events[0].Kv.ModRevision {
 		return 0, false
 	}
-	if slices.ContainsFunc(l.revoked[id], func(r revoked) bool { return r.before < rev && rev <= r.told }) {
+	if slices.ContainsFunc(l.revoked[id], func(r revoked) bool { return r.before < rev && rev <= r.returned }) {
 		l.ended[id] = rev
 		return id, true
 	}
 	return id, l.unknown[id]
 }
 
-// date gives revocations the revisions at which keys went. Who revokes a lease is told that one, or a later one if another process
-// was faster with the deletes.
+// date sets the revision of each revocation to that of its deletes. The caller
+// can get a later revision if another process deleted the keys first.
 func (l *leases) date(reports []report.ClientReport) {
 	for op, q := range requestsOf(reports) {
 		resp := op.Output.(model.MaybeEtcdResponse)
@@ -218,22 +225,23 @@ func (l *leases) date(reports []report.ClientReport) {
 	}
 }
 
-// TestWhoRevokesALeaseLaterHasNotDeletedItsKey: a delete that was not answered has.
-func TestWhoRevokesALeaseLaterHasNotDeletedItsKey(t *testing.T) {
+// If a revocation begins after a key's deletion was observed, the cause must be
+// a delete that got no response.
+func TestLaterRevocationIsNotTheCauseOfADelete(t *testing.T) {
 	event := func(kind mvccpb.Event_EventType, rev, lease int64) *clientv3.Event {
 		return &clientv3.Event{Type: kind, Kv: &mvccpb.KeyValue{Key: []byte("k"), ModRevision: rev, Lease: lease}}
 	}
 	w := &witness{t: t, events: []*clientv3.Event{event(mvccpb.PUT, 2, 7), event(mvccpb.DELETE, 3, 0)}}
 	revisions, _ := w.happened()
 	deleted := revisions.of(3)
-	answered := func(call, back, rev int64, q model.EtcdRequest) porcupine.Operation {
+	responded := func(call, back, rev int64, q model.EtcdRequest) porcupine.Operation {
 		resp := model.MaybeEtcdResponse{EtcdResponse: model.EtcdResponse{Revision: rev}}
 		return porcupine.Operation{Call: call, Return: back, Input: q, Output: resp}
 	}
 	read := model.EtcdRequest{Type: model.Range, Range: &model.RangeRequest{}}
 	revoke := model.EtcdRequest{Type: model.LeaseRevoke, LeaseRevoke: &model.LeaseRevokeRequest{LeaseID: 7}}
-	for _, begins := range []int64{5, 25} { // before the read is answered, and behind it
-		reports := []report.ClientReport{{KeyValue: []porcupine.Operation{answered(10, 20, deleted, read), answered(begins, 30, deleted+1, revoke)}}}
+	for _, begins := range []int64{5, 25} { // before and after the read returns
+		reports := []report.ClientReport{{KeyValue: []porcupine.Operation{responded(10, 20, deleted, read), responded(begins, 30, deleted+1, revoke)}}}
 		requests := w.requests(reports)
 		last := requests[len(requests)-1]
 		if begins < 20 {

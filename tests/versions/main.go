@@ -1,5 +1,6 @@
-// Command versions runs the conformance tests, the recipes and the client's tests on members and coordinators of every supported
-// version of etcd, and on a mixture of them, and prints which passed. The etcd that answers are compared with is always the newest.
+// Command versions runs the conformance, recipe and client tests with members
+// and coordinators of each supported etcd version, and of a mixture, and prints
+// the results. The plain etcd used for comparison is always the newest version.
 //
 //	make versions
 package main
@@ -19,13 +20,13 @@ import (
 
 func main() { rig.Main(nil, run) }
 
-// suites are packages of the module tests.
+// suites lists packages in the tests module.
 var suites = []string{"conformance", "recipes", "client"}
 
 func run(ctx context.Context, args []string) error {
 	fs := flag.NewFlagSet("versions", flag.ContinueOnError)
-	only := fs.String("run", "", "only tests that this regular expression matches, as go test has it")
-	verbose := fs.Bool("v", false, "print what failing tests wrote")
+	only := fs.String("run", "", "run only the tests that match this regular expression, as in go test")
+	verbose := fs.Bool("v", false, "print the output of failing tests")
 	mixture := strings.Join(minors, ",")
 	of := fs.String("of", strings.Join(minors, " ")+" "+mixture, "versions of coordinator and members, in turn, for each run: 3.5,3.6 is a mixture")
 	if err := rig.ParseArgs(fs, args); err != nil {
@@ -61,12 +62,13 @@ func run(ctx context.Context, args []string) error {
 		}
 	}
 	if failed > 0 {
-		return errors.New("not all passed")
+		return errors.New("some tests failed")
 	}
 	return nil
 }
 
-// check runs a suite on the servers that the environment names, and returns how many of its tests failed.
+// check runs a suite on the servers that the environment names, and returns how
+// many of its tests failed.
 func check(ctx context.Context, versions, suite, only string, verbose bool) (failed int, err error) {
 	o, err := upstream.GoTest(ctx, "", "", only, "github.com/metaetcd/metaetcd/tests/"+suite)
 	if err != nil {

@@ -8,7 +8,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
-// minors are the supported versions of etcd, oldest first. The newest patch of each is in servers/, in a module of its own.
+// minors are the supported versions of etcd, oldest first. The newest patch of
+// each is in servers/, in a module of its own.
 var minors = []string{"3.5", "3.6", "3.7"}
 
 const ownPackage = "github.com/metaetcd/metaetcd/tests/versions"
@@ -22,7 +23,7 @@ func buildServers(ctx context.Context, dir string) (map[string]string, error) {
 	binaries := map[string]string{}
 	for _, minor := range minors {
 		binaries[minor] = filepath.Join(dir, "etcd-"+minor)
-		// Each in its own module, outside of the workspace, which has one version of each.
+		// Build outside the workspace, which allows only one version of etcd.
 		if _, err := upstream.Go(ctx, filepath.Join(own, "servers", minor), []string{"GOWORK=off"},
 			"build", "-o", binaries[minor], "go.etcd.io/etcd/server/v3"); err != nil {
 			return nil, err
@@ -31,7 +32,8 @@ func buildServers(ctx context.Context, dir string) (map[string]string, error) {
 	return binaries, nil
 }
 
-// install puts a copy of the binary in the place of whatever is there, also while that runs.
+// install replaces the file at path with a copy of binary, even if that file is
+// running.
 func install(binary, path string) error {
 	text, err := os.ReadFile(binary)
 	if err != nil {

@@ -24,20 +24,23 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience ends what hangs; nothing waits for it.
+// timeout detects hangs. A passing test never reaches it.
 const patience = 2 * time.Minute
 
-// snapshotCount is how many entries etcd logs between snapshots. An etcd 3.7 cannot read what 3.5 logged since the last one, with
-// 3.6 in between or not; it is long gone where more is written than in a test.
+// snapshotCount is the number of log entries between etcd's snapshots. etcd 3.7
+// cannot read entries that 3.5 logged after the last snapshot, even after a run
+// of 3.6. A real cluster writes enough that they are long gone.
 const snapshotCount = 5
 
-// TestUpgrade takes a meta cluster from the oldest version of etcd to the newest, one cluster after another, under a client that
-// keeps a lease, a mutex and a watch. At every step it lists, writes on every member at once, and looks back.
+// TestUpgrade upgrades a meta cluster from the oldest to the newest etcd
+// version, one cluster at a time, while a client keeps a lease, a mutex and a
+// watch. After each step, the client writes to all members in one transaction
+// and reads current and past revisions.
 func TestUpgrade(t *testing.T) {
 	dir := t.TempDir()
 	binaries, err := buildServers(t.Context(), dir)
 	require.NoError(t, err)
-	var paths []string // a file for each cluster, which is replaced when that is upgraded
+	var paths []string // one binary per cluster, replaced by the upgrade
 	for i := range 4 {
 		paths = append(paths, filepath.Join(dir, fmt.Sprint("node-", i)))
 		require.NoError(t, install(binaries[minors[0]], paths[i]))
@@ -53,13 +56,14 @@ func TestUpgrade(t *testing.T) {
 			require.NoError(t, install(binaries[minor], paths[i]))
 			node.Start()
 			u.step(t)
-			newUser(t, cluster.Client(t)).step(t) // who comes later
+			newUser(t, cluster.Client(t)).step(t) // a process that starts later
 		}
 		requireVersions(t, cluster, minor)
 	}
 }
 
-// requireVersions waits until every cluster has agreed on the version, as it must have before the next upgrade.
+// requireVersions waits until every cluster has agreed on the version, which
+// etcd requires before the next upgrade.
 func requireVersions(t *testing.T, cluster *metaetcdtest.Cluster, minor string) {
 	t.Helper()
 	for _, node := range cluster.Nodes() {
@@ -85,7 +89,7 @@ func getJSON(ctx context.Context, url string, to any) error {
 	return errors.Join(json.NewDecoder(resp.Body).Decode(to), resp.Body.Close())
 }
 
-// user is one process with keys of its own.
+// user is a process with its own keys.
 type user struct {
 	cli     *metaetcd.Client
 	prefix  string
@@ -93,7 +97,7 @@ type user struct {
 	mutex   *concurrency.Mutex
 	watch   clientv3.WatchChan
 	keys    int   // written at every step
-	steps   int   // that are done
+	steps   int   // completed so far
 	first   int64 // the revision of the first step, when every key had its first value
 }
 
@@ -116,7 +120,8 @@ func newUser(t *testing.T, cli *metaetcd.Client) *user {
 	return u
 }
 
-// step does a transaction over all members, and looks at it in every way.
+// step commits a transaction over all members and checks it with lists, the
+// watch and the lease.
 func (u *user) step(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -131,7 +136,7 @@ func (u *user) step(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, txn.Succeeded, "the mutex is held")
 	rev := txn.Header.Revision
-	for i := range u.keys { // more than a snapshot's worth for everybody
+	for i := range u.keys { // enough writes for a snapshot on every cluster
 		_, err := u.cli.Put(ctx, fmt.Sprint(u.prefix, "other-", i), value)
 		require.NoError(t, err)
 	}

@@ -1,4 +1,4 @@
-// Package chart draws what benchmarks have measured, as SVG.
+// Package chart draws benchmark results as SVG.
 package chart
 
 import (
@@ -13,23 +13,24 @@ import (
 	"gonum.org/v1/plot/vg/draw"
 )
 
-// Chart has lines over a logarithmic axis of numbers of something, each with a tick of its own.
+// Chart is a line chart with a logarithmic x axis that has a tick at each
+// measured value.
 type Chart struct {
 	Title, X, Y string
 	LogY        bool
 	Lines       []Line
 }
 
-// Line is one of them.
+// Line is a named series of points.
 type Line struct {
 	Name   string
 	Points []Point
 }
 
-// Point is what was measured with X of something.
+// Point is one measurement.
 type Point struct{ X, Y float64 }
 
-// Add adds a point to a line, which may be new.
+// Add adds a point to the named line, creating the line if necessary.
 func (c *Chart) Add(line string, x, y float64) {
 	i := slices.IndexFunc(c.Lines, func(l Line) bool { return l.Name == line })
 	if i < 0 {
@@ -47,7 +48,7 @@ var colours = []color.Color{
 	color.RGBA{R: 0xd9, G: 0x6b, B: 0x0c, A: 0xff},
 }
 
-// Save writes the chart to a file, whose ending is .svg.
+// Save writes the chart to a file, whose name must end in .svg.
 func (c *Chart) Save(file string) error {
 	p := plot.New()
 	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = c.Title, c.X, c.Y
@@ -77,7 +78,7 @@ func (c *Chart) Save(file string) error {
 	return p.Save(width, height, file)
 }
 
-// counts puts a tick at each number that was measured.
+// counts returns a tick for each measured x value.
 func counts(lines []Line) plot.Ticker {
 	var ticks plot.ConstantTicks
 	seen := map[float64]bool{}

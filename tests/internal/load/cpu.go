@@ -10,7 +10,8 @@ import (
 // userHZ is the unit of /proc/stat on every Linux that Go runs on.
 const userHZ = 100
 
-// CPU measures how many processors the whole machine keeps busy: clients, servers and whoever else is there.
+// CPU measures the CPU usage of the whole machine, including unrelated
+// processes.
 type CPU struct {
 	start time.Time
 	busy  float64 // seconds
@@ -23,7 +24,8 @@ func StartCPU() CPU {
 	return CPU{start: time.Now(), busy: busy, known: ok}
 }
 
-// Busy is the average number of busy processors since the start; 0 if the system does not tell.
+// Busy returns the average number of busy CPUs since the start, or 0 if the
+// system does not report it.
 func (c CPU) Busy() float64 {
 	busy, ok := busySeconds()
 	elapsed := time.Since(c.start).Seconds()
@@ -33,7 +35,8 @@ func (c CPU) Busy() float64 {
 	return (busy - c.busy) / elapsed
 }
 
-// busySeconds sums the first line of /proc/stat without its idle and iowait columns. Guest time is part of user time.
+// busySeconds sums the first line of /proc/stat without its idle and iowait
+// columns. Guest time is part of user time.
 func busySeconds() (float64, bool) {
 	stat, err := os.ReadFile("/proc/stat")
 	if err != nil {

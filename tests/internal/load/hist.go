@@ -5,11 +5,13 @@ import (
 	"time"
 )
 
-// subBits is how many bits below the leading one tell buckets apart: values are kept to about one in 2^subBits.
+// subBits is the number of bits after the leading one that select a bucket. The
+// relative precision is about 1/2^subBits.
 const subBits = 6
 
-// Hist is a histogram of durations with buckets that grow with the value: quantiles are true to 1.6%. Durations below zero
-// count as zero. The zero value is empty. Not for concurrent use.
+// Hist is a histogram of durations whose quantiles are accurate to 1.6%.
+// Negative durations count as zero. The zero value is empty. It is not safe for
+// concurrent use.
 type Hist struct {
 	buckets [(65 - subBits) << subBits]uint32
 	count   int
@@ -21,7 +23,7 @@ func (h *Hist) Add(d time.Duration) {
 	h.count++
 }
 
-// Merge adds what o has counted.
+// Merge adds the counts of o.
 func (h *Hist) Merge(o *Hist) {
 	for i, n := range o.buckets {
 		h.buckets[i] += n
@@ -32,7 +34,8 @@ func (h *Hist) Merge(o *Hist) {
 // Count is the number of durations counted.
 func (h *Hist) Count() int { return h.count }
 
-// Quantile returns the duration that the share q of all durations, 0 < q <= 1, does not exceed; zero if there are none.
+// Quantile returns the q-quantile for 0 < q <= 1, or zero if the histogram is
+// empty.
 func (h *Hist) Quantile(q float64) time.Duration {
 	rank := int(q * float64(h.count))
 	for i, n := range h.buckets {
@@ -43,7 +46,8 @@ func (h *Hist) Quantile(q float64) time.Duration {
 	return 0
 }
 
-// bucketOf keeps small values as they are; of others, the position of the leading bit and the subBits that follow it.
+// bucketOf gives each small value its own bucket. For larger values, it uses
+// the position of the leading bit and the next subBits bits.
 func bucketOf(v uint64) int {
 	shift := bits.Len64(v) - subBits - 1
 	if shift <= 0 {

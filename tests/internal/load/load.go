@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Op performs one operation for one of the workers, 0, 1, …, and returns when it is acknowledged. No worker has two operations
-// under way.
+// Op performs one operation and returns when it is acknowledged. Workers are
+// numbered from 0, and each runs one operation at a time.
 type Op func(ctx context.Context, worker int) error
 
 // Result is what a Run measured.
@@ -20,14 +20,14 @@ type Result struct {
 	Ops     int
 	Elapsed time.Duration
 	Latency Hist
-	CPU     float64 // processors busy on the whole machine, on average; 0 where the system does not tell
+	CPU     float64 // average busy CPUs on the machine; 0 if unknown
 }
 
 // Rate is operations per second.
 func (r *Result) Rate() float64 { return float64(r.Ops) / r.Elapsed.Seconds() }
 
-// Run lets the workers perform operations back to back for d. An operation that ends later does not count. The first error
-// ends the run.
+// Run has the workers perform operations back to back for d. Operations that
+// complete after d are not counted. The first error ends the run.
 func Run(ctx context.Context, workers int, d time.Duration, op Op) (*Result, error) {
 	g, ctx := errgroup.WithContext(ctx)
 	hists := make([]Hist, workers)
@@ -63,7 +63,7 @@ func Run(ctx context.Context, workers int, d time.Duration, op Op) (*Result, err
 	return r, nil
 }
 
-// Each performs op(0), op(1), … op(n-1), by the given number of workers.
+// Each calls op for 0 through n-1, using the given number of workers.
 func Each(ctx context.Context, workers, n int, op func(ctx context.Context, i int) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	var next atomic.Int64

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// ProcessTime is the processor time that a process has taken; pid 0: this one.
+// ProcessTime returns the CPU time of a process. A pid of 0 means this process.
 func ProcessTime(pid int) (time.Duration, error) {
 	name := "self"
 	if pid != 0 {
@@ -18,7 +18,7 @@ func ProcessTime(pid int) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	// The command's name, in parentheses, may hold anything.
+	// The command name, in parentheses, can contain any character.
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
 	if len(fields) < 13 {
 		return 0, fmt.Errorf("/proc/%s/stat has %d fields", name, len(fields))

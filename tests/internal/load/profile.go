@@ -8,12 +8,13 @@ import (
 	"runtime/pprof"
 )
 
-// Profiles are the files to write profiles of a whole run to; empty: none.
+// Profiles names the output files for profiles of a whole run. An empty name
+// disables that profile.
 type Profiles struct {
 	cpu, mem, block, mutex string
 }
 
-// Flags are the command line's.
+// Flags registers the profiling flags.
 func (p *Profiles) Flags(fs *flag.FlagSet) {
 	fs.StringVar(&p.cpu, "cpuprofile", "", "write a CPU profile to this file")
 	fs.StringVar(&p.mem, "memprofile", "", "write a profile of all allocations to this file")
@@ -21,7 +22,7 @@ func (p *Profiles) Flags(fs *flag.FlagSet) {
 	fs.StringVar(&p.mutex, "mutexprofile", "", "write a profile of lock contention to this file")
 }
 
-// Start begins profiling and returns what ends it and writes the files.
+// Start starts profiling. stop ends it and writes the files.
 func (p *Profiles) Start() (stop func() error, err error) {
 	var cpu *os.File
 	if p.cpu != "" {

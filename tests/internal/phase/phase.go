@@ -1,4 +1,5 @@
-// Package phase recognises what a process of the meta cluster sends a request for, so that tests can let something happen right then.
+// Package phase classifies the requests that a process sends to its clusters,
+// so that tests can inject a fault at a given protocol step.
 package phase
 
 import (
@@ -9,28 +10,28 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Phase is what a request to a cluster is for.
+// Phase is the protocol step that a request belongs to.
 type Phase int
 
 // The phases.
 const (
 	Other   Phase = iota
-	Add           // takes stamps
-	Flight        // lands writes
-	Rebuild       // creates a record of the clock
-	Lock          // locks slots, or a member, for a transaction across members
-	Decide        // lands its decision
-	Part          // applies another of its parts
-	Unlock        // gives locks back
+	Add           // allocates stamps
+	Flight        // commits a batch of writes
+	Rebuild       // creates a clock record
+	Lock          // locks slots or a member for a cross-member transaction
+	Decide        // commits the transaction's decision
+	Part          // applies one of its other parts
+	Unlock        // releases locks
 	Tidy          // removes a decision
-	Note          // notes that there will be none
+	Note          // writes an abort record
 	Read          // reads keys
 
-	// Only Is tells this from the others.
-	Get // reads users' keys
+	// Of never returns the following phase; only Is recognizes it.
+	Get // reads user keys
 )
 
-// Is reports whether a request is of the phase.
+// Is reports whether a request belongs to the phase.
 func (p Phase) Is(req any) bool {
 	if p == Get {
 		txn, _ := req.(*pb.TxnRequest)
@@ -41,7 +42,7 @@ func (p Phase) Is(req any) bool {
 	return Of(req) == p
 }
 
-// Of tells the phase of a request, by the records that it writes.
+// Of returns the phase of a request, based on the records that it writes.
 func Of(req any) Phase {
 	if _, ok := req.(*pb.RangeRequest); ok {
 		return Read
@@ -63,13 +64,14 @@ func Of(req any) Phase {
 			return Flight
 		}
 	}
-	if txn.Success[0].GetRequestPut().GetIgnoreValue() && len(txn.Success) > 1 { // a holder's heartbeat reads nothing
+	if txn.Success[0].GetRequestPut().GetIgnoreValue() && len(txn.Success) > 1 {
+		// a holder's heartbeat has no read
 		return Add
 	}
 	return Other
 }
 
-// ofTxn recognises the requests of transactions across members by the records that they write.
+// ofTxn classifies the requests of cross-member transactions.
 func ofTxn(txn *pb.TxnRequest) Phase {
 	decided, locks, parted, tidied, givenUp := false, false, false, false, false
 	for _, op := range Operations(txn.Success) {
@@ -92,7 +94,7 @@ func ofTxn(txn *pb.TxnRequest) Phase {
 		return Note
 	case decided:
 		return Decide
-	case parted && held: // it may leave the locks to the member's next part
+	case parted && held: // it may keep the locks for the member's next part
 		return Part
 	case locks:
 		return Lock
@@ -104,10 +106,11 @@ func ofTxn(txn *pb.TxnRequest) Phase {
 	return Other
 }
 
-// IsHeld recognises a compare that demands a transaction's lock.
+// IsHeld reports whether a compare requires a transaction's lock.
 func IsHeld(c *pb.Compare) bool { return c.Result == pb.Compare_EQUAL && IsLocked(c.GetValue()) }
 
-// Operations are the operations of a branch, and of the branches within that run if all goes well.
+// Operations returns the operations of a branch, including those in the success
+// branches of nested transactions.
 func Operations(ops []*pb.RequestOp) []*pb.RequestOp {
 	var all []*pb.RequestOp
 	for _, op := range ops {
@@ -117,7 +120,8 @@ func Operations(ops []*pb.RequestOp) []*pb.RequestOp {
 	return all
 }
 
-// IsLocked reports whether the record of a slot or of a member's lock says that a transaction holds it, and not a process for all its transactions.
+// IsLocked reports whether a slot record or member lock is held by one
+// transaction. A process-wide lock of an earlier release does not count.
 func IsLocked(value []byte) bool {
 	h, held, err := format.ParseHolder(value)
 	return err == nil && held && !h.Occupies()

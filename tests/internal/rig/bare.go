@@ -18,8 +18,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// bare shards and batches as the library does, and does nothing else: no clock, no guards, no manifests, no streams, no atomicity across
-// members. It is no store, but a yardstick: what the library would reach on this machine if its protocol cost nothing.
+// bare shards and batches like the library, but has no clock, guards,
+// manifests, feeds or cross-member atomicity. It is not a usable store. It
+// shows what the library could reach on this machine if its protocol were free.
 type bare struct {
 	pb.KVClient // nil: benchmarks use nothing else
 
@@ -28,7 +29,8 @@ type bare struct {
 	reads, writes []chan *bareCall // by member
 }
 
-// bareCall is one operation on one key, with the compares and the alternative that it may have.
+// bareCall is an operation on one key, with optional compares and a failure
+// branch.
 type bareCall struct {
 	key  string
 	req  *pb.TxnRequest
@@ -36,7 +38,7 @@ type bareCall struct {
 	done chan error
 }
 
-var errBare = errors.New("-bare can get, put and swap one key, and put several: choose such benchmarks with -run")
+var errBare = errors.New("-bare supports only single-key gets and swaps, and puts: select such benchmarks with -run")
 
 // openBare opens the members without the library.
 func (s *Side) openBare(ctx context.Context, t Target) (err error) {
@@ -65,7 +67,7 @@ func (s *Side) openBare(ctx context.Context, t Target) (err error) {
 	return nil
 }
 
-// serveBare sends all that waits in a lane in one request, one request at a time.
+// serveBare sends the calls in a queue in batches, one request at a time.
 func serveBare(ctx context.Context, kv pb.KVClient, lane chan *bareCall) {
 	var waiting []*bareCall
 	for keys := map[string]bool{}; ; clear(keys) {
@@ -77,7 +79,7 @@ func serveBare(ctx context.Context, kv pb.KVClient, lane chan *bareCall) {
 				return
 			}
 		}
-		runtime.Gosched() // as the library's lanes wait for those whom they woke
+		runtime.Gosched() // like the library's write queues, yield to the callers just woken
 		runtime.Gosched()
 		for len(lane) > 0 && len(waiting) < cap(lane) {
 			waiting = append(waiting, <-lane)
@@ -94,7 +96,8 @@ func serveBare(ctx context.Context, kv pb.KVClient, lane chan *bareCall) {
 	}
 }
 
-// sendBare answers calls by one transaction, or by one each where a compare fails.
+// sendBare sends a batch as one transaction. If a compare fails, it sends each
+// call separately.
 func sendBare(ctx context.Context, kv pb.KVClient, batch []*bareCall) {
 	all := &pb.TxnRequest{}
 	for _, c := range batch {
@@ -142,7 +145,8 @@ func (b *bare) Put(ctx context.Context, r *pb.PutRequest, _ ...grpc.CallOption) 
 	return resp.Responses[0].GetResponsePut(), nil
 }
 
-// Txn implements pb.KVClient. Of several puts it waits for the first, as the library waits for a decision; the others follow it.
+// Txn implements pb.KVClient. It waits only for the first put, as the library
+// waits only for a decision, and sends the others afterwards.
 func (b *bare) Txn(_ context.Context, r *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
 	other := func(op *pb.RequestOp) bool { return op.GetRequestPut() == nil }
 	if len(r.Success) == 0 || len(r.Compare) > 1 || slices.ContainsFunc(r.Success, other) {

@@ -10,18 +10,22 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// Layout says how servers are started and where they keep their data.
+// Layout describes how servers are started and where they store their data.
 type Layout struct {
-	Start          func(ServerConfig) (*Server, error) // Embed or Process
-	Dir            string                              // of members and plain etcds; empty: the system's temporary directory
-	CoordinatorDir string                              // a tmpfs: the coordinator's writes are not meant to cost anything
-	Cgroup         func(name string) (string, error)   // control groups for members and plain etcds; nil: none
-	MaxTxnOps      uint                                // --max-txn-ops of members and plain etcds; 0: etcd's default
-	Sharding       metaetcd.Sharding                   // of the meta cluster
-	Bare           bool                                // see Target
+	Start func(ServerConfig) (*Server, error) // Embed or Process
+	// for members and plain etcds; empty means the temporary directory
+	Dir string
+	// should be a tmpfs, so that the coordinator's syncs are free
+	CoordinatorDir string
+	// control groups for members and plain etcds; nil: none
+	Cgroup func(name string) (string, error)
+	// --max-txn-ops of members and plain etcds; 0: etcd's default
+	MaxTxnOps uint
+	Sharding  metaetcd.Sharding // of the meta cluster
+	Bare      bool              // see Target
 }
 
-// Cluster is the running servers of a target.
+// Cluster is the set of running servers behind a target.
 type Cluster struct {
 	Target
 	servers []*Server
@@ -36,7 +40,7 @@ func (l Layout) Meta(members int) (*Cluster, error) {
 	return l.run("coordinator", MemberNames(members)...)
 }
 
-// MemberNames are the names of so many members.
+// MemberNames returns the names of the given number of members.
 func MemberNames(members int) []string {
 	names := make([]string, members)
 	for i := range names {
@@ -89,7 +93,8 @@ func (c *Cluster) start(start func(ServerConfig) (*Server, error), parent string
 	return s.Endpoint, nil
 }
 
-// Lessor is the server that keeps the timers of leases: the coordinator, or the plain etcd.
+// Lessor returns the server that runs lease timers: the coordinator, or the
+// plain etcd.
 func (c *Cluster) Lessor() *Server { return c.servers[0] }
 
 // Member is the server of the i-th member of a meta cluster.

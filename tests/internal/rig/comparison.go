@@ -24,29 +24,30 @@ const (
 	Meta  = "meta"
 )
 
-// Comparison is what the command line of a benchmark says of how to compare a plain etcd with a meta cluster.
+// Comparison holds the common flags of benchmarks that compare a plain etcd
+// with a meta cluster.
 type Comparison struct {
 	Members  int
-	Rounds   int           // measured, of each side
+	Rounds   int           // measured rounds per side
 	Duration time.Duration // of a round
 	Run      *regexp.Regexp
 	Sides    string // Both, Plain or Meta
-	Procs    bool   // every etcd in a process of its own
+	Procs    bool   // run each etcd in its own process
 	Layout   Layout
 	Profiles load.Profiles
 
 	run string
 }
 
-// Flags are the command line's; round is the length of a round if it does not say.
+// Flags registers the flags. round is the default length of a round.
 func (c *Comparison) Flags(fs *flag.FlagSet, round time.Duration) {
 	fs.IntVar(&c.Members, "members", 3, "members of the meta cluster")
 	fs.IntVar(&c.Rounds, "rounds", 5, "measured rounds of each side")
 	fs.DurationVar(&c.Duration, "round", round, "length of a round")
 	fs.StringVar(&c.run, "run", ".", "only benchmarks whose name this regular expression matches")
 	fs.StringVar(&c.Sides, "side", Both, "plain, meta or both")
-	fs.BoolVar(&c.Procs, "procs", false, "every etcd in a process of its own")
-	fs.BoolVar(&c.Layout.Bare, "bare", false, "in the place of the library, sharding and batching without any protocol or guarantee: a yardstick for gets, puts and swaps")
+	fs.BoolVar(&c.Procs, "procs", false, "run each etcd in its own process")
+	fs.BoolVar(&c.Layout.Bare, "bare", false, "replace the library with sharding and batching only, as a baseline for gets, puts and swaps")
 	fs.StringVar(&c.Layout.Dir, "dir", "", "where members and the plain etcd keep their data (default: the system's temporary directory)")
 	fs.StringVar(&c.Layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
 	fs.UintVar(&c.Layout.MaxTxnOps, "max-txn-ops", 0, "the etcds' --max-txn-ops; 0: etcd's default")
@@ -83,19 +84,21 @@ func ParseArgs(fs *flag.FlagSet, args []string) error {
 	return nil
 }
 
-// Numbers parses the value of a flag that is a list of numbers, with commas between them, none of which is below least.
+// Numbers parses a flag's comma-separated list of numbers, each of which must
+// be at least minimum.
 func Numbers(name, list string, least int) (numbers []int, err error) {
 	for s := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < least {
-			return nil, fmt.Errorf("-%s: %q is not a number from %d on", name, s, least)
+			return nil, fmt.Errorf("-%s: %q is not a number of at least %d", name, s, least)
 		}
 		numbers = append(numbers, n)
 	}
 	return numbers, nil
 }
 
-// Main runs a command until it is done or interrupted, and exits if it fails. Child processes play their role instead.
+// Main runs a command until it returns or is interrupted, and exits if it
+// fails. A child process runs its role instead.
 func Main(roles map[string]Role, command func(ctx context.Context, args []string) error) {
 	RunRole(roles)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

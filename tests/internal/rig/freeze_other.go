@@ -6,13 +6,13 @@ import "errors"
 
 var errNoSignals = errors.New("processes cannot be stopped on this system")
 
-// Freeze stops the server's process where it stands, and Thaw lets it go on.
+// Freeze suspends the server's process until Thaw.
 func (s *Server) Freeze() error { return errNoSignals }
 
 // Thaw ends Freeze.
 func (s *Server) Thaw() error { return nil }
 
-// Freeze stops the child where it stands, and Thaw lets it go on.
+// Freeze suspends the child until Thaw.
 func (c *Child) Freeze() error { return errNoSignals }
 
 // Thaw ends Freeze.

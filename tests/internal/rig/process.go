@@ -14,16 +14,18 @@ import (
 	"time"
 )
 
-// roleEnv names what a re-executed benchmark binary is to be. Its configuration is the first line of standard input, and the
-// rest of standard input is its parent's life: a child ends when it ends, however that happens.
+// roleEnv names the role of a re-executed binary. The child reads its
+// configuration from the first line of standard input. It exits when standard
+// input closes, so it never outlives its parent.
 const roleEnv = "METAETCD_BENCH_ROLE"
 
 const roleEtcd = "etcd"
 
 const stopTimeout = 30 * time.Second
 
-// A Role is what a child process does: it gets its configuration and a context that ends with the parent's interest. The
-// answer, one line, goes to the parent; cleanup runs when the context has ended.
+// A Role is the job of a child process. It receives its configuration and a
+// context that ends when the parent stops the child. The one-line response goes
+// to the parent, and cleanup runs after the context ends.
 type Role func(ctx context.Context, config []byte) (answer string, cleanup func() error, err error)
 
 // RunRole must be the first call of main. In a child process it does not return.
@@ -92,7 +94,7 @@ type Child struct {
 	stdin  io.Closer
 }
 
-// Spawn starts this binary again in the given role and waits for its answer.
+// Spawn starts this binary again in the given role and waits for its response.
 func Spawn(role string, config any) (*Child, error) {
 	line, err := json.Marshal(config)
 	if err != nil {
@@ -122,13 +124,13 @@ func Spawn(role string, config any) (*Child, error) {
 	}
 	answer, err := bufio.NewReader(stdout).ReadString('\n')
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("process %s ended without an answer", role), c.Stop())
+		return nil, errors.Join(fmt.Errorf("process %s exited without a response", role), c.Stop())
 	}
 	c.Answer = strings.TrimSpace(answer)
 	return c, nil
 }
 
-// Stop asks the child to end, and makes it end.
+// Stop asks the child to exit and kills it after stopTimeout.
 func (c *Child) Stop() error {
 	_ = c.stdin.Close()
 	kill := time.AfterFunc(stopTimeout, func() { _ = c.cmd.Process.Kill() })
@@ -136,14 +138,14 @@ func (c *Child) Stop() error {
 	return c.cmd.Wait()
 }
 
-// Kill ends the child without a word to anybody, by SIGKILL, and waits until it is gone.
+// Kill sends SIGKILL to the child and waits until it has exited.
 func (c *Child) Kill() error {
 	err := c.cmd.Process.Kill()
 	_ = c.cmd.Wait()
 	return err
 }
 
-// Process starts a server as a process of its own and waits until it serves.
+// Process starts a server in its own process and waits until it is serving.
 func Process(cfg ServerConfig) (*Server, error) {
 	child, err := Spawn(roleEtcd, cfg)
 	if err != nil {

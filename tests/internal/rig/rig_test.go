@@ -52,7 +52,7 @@ func TestServerEndsWithItsParent(t *testing.T) {
 	case err := <-done:
 		require.NoError(t, err)
 	case <-time.After(stopTimeout):
-		t.Fatal("the server goes on")
+		t.Fatal("the server is still running")
 	}
 }
 

@@ -1,5 +1,5 @@
-// Package rig starts the etcd servers that benchmarks compare, in this process or each in one of its own, and opens them as a
-// plain etcd or as a meta cluster.
+// Package rig starts etcd servers for benchmarks, in this process or in their
+// own, and opens them as a plain etcd or as a meta cluster.
 package rig
 
 import (
@@ -23,15 +23,16 @@ type ServerConfig struct {
 	Name      string
 	Dir       string // the server's own data directory
 	MaxTxnOps uint   `json:",omitempty"` // --max-txn-ops; 0: etcd's default
-	// Cgroup is the directory of a control group that the server joins before it touches the disk. Only for servers that are
-	// processes of their own; empty: none.
+	// Cgroup is the directory of an optional control group that the server
+	// joins before it uses the disk. It requires a separate process.
 	Cgroup string `json:",omitempty"`
 }
 
-// Server is a running single-node etcd with the settings of an etcd out of the box: every write is synced to disk.
+// Server is a running single-node etcd with default settings: it syncs every
+// write to disk.
 type Server struct {
 	Endpoint string // host:port for clients
-	PID      int    // of its process; 0: this one
+	PID      int    // 0 if the server runs in this process
 	stop     func() error
 }
 

@@ -27,7 +27,7 @@ type Target struct {
 	Bare        bool // a meta cluster is opened without the library; see bare
 
 	Metrics  prometheus.Registerer `json:"-"` // of the meta cluster's client; nil: none
-	Received *atomic.Int64         `json:"-"` // counts the bytes of messages that come from the servers; nil: nobody does
+	Received *atomic.Int64         `json:"-"` // if set, counts the bytes received from the servers
 	Options  []grpc.DialOption     `json:"-"` // of the clients
 }
 
@@ -37,9 +37,9 @@ type Side struct {
 	clientv3.Watcher
 	clientv3.Lease
 	Meta  *metaetcd.Client // nil: a plain etcd, or bare members
-	Peers []string         // names of the members that the compared meta cluster has; of a plain etcd, too
+	Peers []string         // member names of the compared meta cluster; also set for a plain etcd
 
-	Others []*Side // the same target, opened again, as by other processes; each is closed by itself
+	Others []*Side // further clients that act as other processes; closed separately
 
 	close []func() error
 }
@@ -95,10 +95,12 @@ func (s *Side) dial(ctx context.Context, t Target, endpoint string) (*clientv3.C
 	return cli, err
 }
 
-// window is what docs/operations/configure.md recommends.
+// window is the flow-control window that docs/operations/configure.md
+// recommends.
 const window = 16 << 20
 
-// ClientConfig is that of all clients, of plain etcds too: a window of a fixed size, and the defaults for the rest.
+// ClientConfig returns the configuration of all clients, including those of
+// plain etcds: the defaults with a fixed flow-control window.
 func ClientConfig(endpoint string, opts ...grpc.DialOption) clientv3.Config {
 	return clientv3.Config{
 		Endpoints: []string{endpoint}, Logger: zap.NewNop(),
@@ -118,7 +120,7 @@ func Dial(ctx context.Context, endpoint string, opts ...grpc.DialOption) (*clien
 	return cli, nil
 }
 
-// receipts counts what is received.
+// receivedBytes counts the bytes of incoming messages.
 type receipts struct{ bytes *atomic.Int64 }
 
 // TagRPC implements stats.Handler.
@@ -137,7 +139,7 @@ func (r receipts) HandleRPC(_ context.Context, s stats.RPCStats) {
 	}
 }
 
-// Close closes the clients, the meta cluster's before those it borrowed.
+// Close closes the meta cluster's client and then the clients that it borrowed.
 func (s *Side) Close() error {
 	var errs []error
 	for _, c := range slices.Backward(s.close) {

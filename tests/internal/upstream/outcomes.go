@@ -1,4 +1,5 @@
-// Package upstream runs other projects' tests, in a workspace of a changed copy of their module and this repository's modules.
+// Package upstream runs other projects' tests in a workspace that contains a
+// patched copy of their module and this repository's modules.
 package upstream
 
 import (
@@ -13,20 +14,20 @@ import (
 	"strings"
 )
 
-// How a test ended, as go test has it.
+// Test results, as go test reports them.
 const (
 	Pass = "pass"
 	Fail = "fail"
 	Skip = "skip"
 )
 
-// Outcomes are a run's tests, subtests included, by name: how each ended, and what it wrote.
+// Outcomes holds the result and output of each test and subtest, by name.
 type Outcomes struct {
 	Verdict map[string]string
 	Output  map[string]string
 }
 
-// NewOutcomes returns the outcomes of no test.
+// NewOutcomes returns empty outcomes.
 func NewOutcomes() *Outcomes {
 	return &Outcomes{Verdict: map[string]string{}, Output: map[string]string{}}
 }
@@ -38,8 +39,9 @@ type event struct {
 	Output string
 }
 
-// GoTest runs a package's tests in dir, in the given workspace or in this repository's. Failing tests are no error; a package
-// that cannot be tested is.
+// GoTest runs a package's tests in dir, in the given workspace or in this
+// repository's. It returns an error if the tests cannot run, but not if they
+// fail.
 func GoTest(ctx context.Context, dir, workspace, run, pkg string) (*Outcomes, error) {
 	cmd := exec.CommandContext(ctx, "go", "test", "-json", "-count=1", "-timeout=30m", "-run="+run, pkg)
 	cmd.Dir, cmd.Stderr = dir, os.Stderr
@@ -62,7 +64,7 @@ func GoTest(ctx context.Context, dir, workspace, run, pkg string) (*Outcomes, er
 	return o, nil
 }
 
-// Read adds what go test -json says, to its end.
+// Read adds all events of a go test -json stream.
 func (o *Outcomes) Read(r io.Reader) {
 	lines := bufio.NewReader(r)
 	for {
@@ -74,7 +76,7 @@ func (o *Outcomes) Read(r io.Reader) {
 	}
 }
 
-// take records a line; lines that are not go test's are what a test wrote around it.
+// take records a line. It ignores lines that are not JSON.
 func (o *Outcomes) take(line []byte) {
 	var e event
 	if json.Unmarshal(line, &e) != nil {
@@ -90,7 +92,7 @@ func (o *Outcomes) take(line []byte) {
 	}
 }
 
-// Count says how many tests ended so.
+// Count returns the number of tests with the given verdict.
 func (o *Outcomes) Count(verdict string) (n int) {
 	for _, v := range o.Verdict {
 		if v == verdict {

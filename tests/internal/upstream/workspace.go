@@ -9,9 +9,10 @@ import (
 	"strings"
 )
 
-// WriteWorkspace writes a go.work file into dir, with the modules in the given directories, and returns its name. A module that
-// is copied into a workspace is a main module, so that its own go.sum vouches for what only its tests need. Sums are those of the
-// repository in root, to begin with.
+// WriteWorkspace writes a go.work file for the given module directories into
+// dir and returns its path. A copied module becomes a main module, so its own
+// go.sum covers its test dependencies. go.work.sum starts as a copy of the one
+// in root.
 func WriteWorkspace(dir, root string, modules ...string) (string, error) {
 	file := filepath.Join(dir, "go.work")
 	text := fmt.Sprintf("go 1.26.0\n\nuse (\n\t%s\n)\n", strings.Join(modules, "\n\t"))
@@ -25,7 +26,8 @@ func WriteWorkspace(dir, root string, modules ...string) (string, error) {
 	return file, os.WriteFile(file+".sum", sums, 0o600)
 }
 
-// Go runs the go command in dir, with more environment, and returns what it wrote.
+// Go runs the go command in dir with additional environment variables and
+// returns its output.
 func Go(ctx context.Context, dir string, env []string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir, cmd.Stderr = dir, os.Stderr

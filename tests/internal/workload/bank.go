@@ -12,14 +12,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// ErrTotal says that what transactions keep together was seen apart.
+// ErrTotal means that a client saw only part of a transfer.
 var ErrTotal = errors.New("money appeared or disappeared")
 
-// Bank is accounts among which money moves, though it neither comes nor goes: whoever sees all of them at one revision sees the
-// same total.
+// Bank is a set of accounts whose total is the same at every revision, because
+// money only moves between them.
 type Bank struct {
 	Accounts []string
-	opened   int64 // revision from which on the accounts are there
+	opened   int64 // revision that created the accounts
 	total    int64
 }
 
@@ -42,13 +42,14 @@ func (c *Client) OpenBank(ctx context.Context, accounts []string, balance int64)
 	return b, err
 }
 
-// Transfer reads accounts at one revision and moves money from the first to each of the others, in one transaction, unless somebody
-// else touched one of them meanwhile.
+// Transfer reads the accounts at one revision and moves money from the first to
+// each of the others in one transaction. It does nothing if an account changed
+// in between.
 func (c *Client) Transfer(ctx context.Context, accounts ...string) (done bool, err error) {
 	return c.TransferIf(ctx, nil, accounts...)
 }
 
-// TransferIf is Transfer on further conditions.
+// TransferIf is Transfer with additional conditions.
 func (c *Client) TransferIf(ctx context.Context, conditions []clientv3.Cmp, accounts ...string) (done bool, err error) {
 	kvs, err := c.getAll(ctx, accounts)
 	if err != nil {
@@ -79,7 +80,8 @@ func (c *Client) TransferIf(ctx context.Context, conditions []clientv3.Cmp, acco
 	return a.wrote, err
 }
 
-// balances are the effects of setting accounts to balances, and the operations that do so.
+// balances returns the effects and the operations that set the accounts'
+// balances.
 func (c *Client) balances(accounts []string, balances []int64) (effects []Effect, puts []clientv3.Op) {
 	unique := c.run.Value(c.Name)
 	for i, account := range accounts {
@@ -89,7 +91,7 @@ func (c *Client) balances(accounts []string, balances []int64) (effects []Effect
 	return effects, puts
 }
 
-// getAll reads keys in one transaction; nil: the key is absent.
+// getAll reads keys in one transaction. An absent key yields nil.
 func (c *Client) getAll(ctx context.Context, keys []string) (kvs []*mvccpb.KeyValue, err error) {
 	_, err = c.call(ctx, "get of several keys", nil, func(ctx context.Context) (a answer, err error) {
 		resp, err := c.store.Txn(ctx).Then(gets(keys)...).Commit()
@@ -102,7 +104,7 @@ func (c *Client) getAll(ctx context.Context, keys []string) (kvs []*mvccpb.KeyVa
 	return kvs, err
 }
 
-// toldAll notes the answers of a transaction that did nothing but get keys.
+// addReads records the results of a transaction that only reads the given keys.
 func (a *answer) toldAll(keys []string, resp *clientv3.TxnResponse) []*mvccpb.KeyValue {
 	kvs := make([]*mvccpb.KeyValue, len(keys))
 	for i, key := range keys {
@@ -132,8 +134,8 @@ func (b *Bank) some(n int) []string {
 	return accounts
 }
 
-// Check fails the test, now, unless everybody who was told of all accounts was told the same total: by the events up to any
-// revision, or by a list of everything at any.
+// Check stops the test unless the total is correct in every full list and at
+// every revision of every full watch.
 func (b *Bank) Check(t testing.TB, h *History) {
 	t.Helper()
 	states, lists, errs := b.violations(h)
@@ -141,7 +143,7 @@ func (b *Bank) Check(t testing.TB, h *History) {
 		t.Fatalf("%d wrong totals from %d to %d: %v", n, b.opened, h.Last, errors.Join(errs[:min(n, most)]...))
 	}
 	if lists == 0 {
-		t.Fatalf("nobody listed all accounts: this test shows less than it should")
+		t.Fatalf("no client listed all accounts, so no list was checked")
 	}
 	t.Logf("%d states rebuilt from watches and %d lists have the same total", states, lists)
 }
@@ -170,8 +172,9 @@ func (b *Bank) violations(h *History) (states, lists int, errs []error) {
 	return states, lists, errs
 }
 
-// follow rebuilds the state at every revision of a log that begins after another one, and returns how many it found right, and
-// the first that was not.
+// follow replays the events in before and then those in log, checking the total
+// at each revision of log. It returns the number of correct states and the
+// first error.
 func (b *Bank) follow(first []*mvccpb.KeyValue, before, log []moment) (right int, err error) {
 	now := map[string]int64{}
 	for _, account := range b.Accounts {

@@ -11,26 +11,27 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// What is promised, and was not kept. The first six are of watches, named as in etcd's robustness tests.
+// Kinds of violations. The first six concern watches and are named as in etcd's
+// robustness tests.
 var (
 	ErrOrdered      = errors.New("events are not ordered by revision")
 	ErrUnique       = errors.New("an event was delivered twice")
-	ErrAtomic       = errors.New("the events of one revision came apart")
+	ErrAtomic       = errors.New("the events of one revision were split")
 	ErrReliable     = errors.New("events were lost, or watches differ")
 	ErrResumable    = errors.New("a watch from a past revision delivered something else")
 	ErrBookmarkable = errors.New("progress was announced before its events")
 
-	ErrWrite    = errors.New("a write took effect not once, or not where it was told")
-	ErrState    = errors.New("a read saw another state than the events make")
+	ErrWrite    = errors.New("a write did not take effect exactly once at its returned revision")
+	ErrState    = errors.New("a read does not match the events")
 	ErrCount    = errors.New("a counter skipped or repeated a number")
-	ErrRealTime = errors.New("a revision is behind one that was told before")
+	ErrRealTime = errors.New("a revision is lower than one returned earlier")
 	ErrCall     = errors.New("a request failed, and its context had not ended")
 )
 
-// most bounds how many violations are shown.
+// maxShown limits how many violations are printed.
 const most = 10
 
-// Check fails the test, now, unless the history is what one etcd could have shown.
+// Check stops the test unless a single etcd could have produced the history.
 func (h *History) Check(t testing.TB) {
 	t.Helper()
 	errs := h.Violations()
@@ -41,7 +42,8 @@ func (h *History) Check(t testing.TB) {
 	t.Fatalf("%d violations of the history from %d to %d: %v", n, h.Base, h.Last, errors.Join(errs[:min(n, most)]...))
 }
 
-// Violations returns everything that one etcd could not have shown.
+// Violations returns everything in the history that a single etcd could not
+// have produced.
 func (h *History) Violations() []error {
 	errs := slices.Clone(h.Faults)
 	events := h.Events()
@@ -60,7 +62,8 @@ func (h *History) Violations() []error {
 	return errs
 }
 
-// Events is the longest record of what happened: that of the first client that lived to the end.
+// Events returns the reference log: the events of the first client whose full
+// watch lasted to the end.
 func (h *History) Events() []*clientv3.Event {
 	for _, s := range h.Streams {
 		if s.whole() {
@@ -70,7 +73,7 @@ func (h *History) Events() []*clientv3.Event {
 	return nil
 }
 
-// checkStream checks one stream in itself and against the log.
+// checkStream checks a stream's own consistency and compares it with the log.
 func (h *History) checkStream(s *Stream, log []*clientv3.Event) []error {
 	name := s.String()
 	var errs []error
@@ -117,7 +120,8 @@ func (h *History) checkStream(s *Stream, log []*clientv3.Event) []error {
 
 func compareRevision(ev *clientv3.Event, rev int64) int { return cmp.Compare(ev.Kv.ModRevision, rev) }
 
-// sameLog compares a stream with the part of the log that it watched; of a lost client's, with how far it got.
+// sameLog compares a stream with the part of the log that it watched. A lost
+// stream only has to match a prefix.
 func sameLog(s *Stream, log []*clientv3.Event, last int64) error {
 	begin, _ := slices.BinarySearchFunc(log, s.From, compareRevision)
 	got := s.Log(last)
@@ -141,7 +145,7 @@ func sameLog(s *Stream, log []*clientv3.Event, last int64) error {
 	return nil
 }
 
-// moment is what happened at one revision.
+// revisionEvents holds the events of one revision.
 type moment struct {
 	rev    int64
 	events []*clientv3.Event
@@ -159,14 +163,15 @@ func byRevision(events []*clientv3.Event) []moment {
 	return log
 }
 
-// checkWrites assigns each revision of the log to one write, and each write to at most one revision: an acknowledged one to the
-// revision that it was told.
+// checkWrites matches each revision of the log with one write, and each write
+// with at most one revision. An acknowledged write must have its returned
+// revision.
 func checkWrites(writes []*Write, log []moment) []error {
 	var errs []error
 	byRev, byValue, unknownDeletes := map[int64]*Write{}, map[string]*Write{}, map[string]int{}
 	for _, w := range writes {
 		if other := byRev[w.Rev]; w.Rev > 0 && other != nil {
-			errs = append(errs, fmt.Errorf("%w: revision %d was told twice, for %s and %s", ErrUnique, w.Rev, w, other))
+			errs = append(errs, fmt.Errorf("%w: revision %d was returned twice, for %s and %s", ErrUnique, w.Rev, w, other))
 		}
 		if w.Rev > 0 {
 			byRev[w.Rev] = w
@@ -186,14 +191,14 @@ func checkWrites(writes []*Write, log []moment) []error {
 		case w != nil:
 		case ev.Type == clientv3.EventTypeDelete:
 			if unknownDeletes[string(ev.Kv.Key)]--; unknownDeletes[string(ev.Kv.Key)] < 0 || len(m.events) > 1 {
-				errs = append(errs, fmt.Errorf("%w: nobody made the delete of %q at %d", ErrWrite, ev.Kv.Key, m.rev))
+				errs = append(errs, fmt.Errorf("%w: no write matches the delete of %q at %d", ErrWrite, ev.Kv.Key, m.rev))
 			}
 			continue
 		default:
 			w = byValue[string(ev.Kv.Value)]
 		}
 		if w == nil {
-			errs = append(errs, fmt.Errorf("%w: nobody made %s", ErrWrite, describe(m.events[0])))
+			errs = append(errs, fmt.Errorf("%w: no write matches %s", ErrWrite, describe(m.events[0])))
 			continue
 		}
 		if before, twice := done[w]; twice {
@@ -218,7 +223,8 @@ func (s *Stream) String() string {
 	return fmt.Sprintf("%s's watch of %q from %d", s.Client, s.Prefix, s.From)
 }
 
-// compare compares a write with the revision at which it took effect. Its events come in the order of its operations, as in etcd.
+// compare compares a write with the events of its revision, which must be in
+// operation order, as in etcd.
 func (w *Write) compare(m moment) []error {
 	var errs []error
 	if w.Rev > 0 && w.Rev != m.rev {
@@ -235,7 +241,7 @@ func (w *Write) compare(m moment) []error {
 	return errs
 }
 
-// is reports whether an event is the effect.
+// is reports whether an event matches the effect.
 func (e Effect) is(ev *clientv3.Event) bool {
 	if e.Delete {
 		return ev.Type == clientv3.EventTypeDelete && string(ev.Kv.Key) == e.Key
@@ -257,5 +263,5 @@ func (w *Write) String() string {
 	if w.Rev == 0 {
 		return b.String() + " of unknown outcome"
 	}
-	return fmt.Sprintf("%s told to be at %d", b.String(), w.Rev)
+	return fmt.Sprintf("%s with returned revision %d", b.String(), w.Rev)
 }

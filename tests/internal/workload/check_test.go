@@ -25,7 +25,7 @@ func newHistoryBuilder() *historyBuilder {
 	return &historyBuilder{h: &History{Base: 1, Last: 1}, now: map[string]*mvccpb.KeyValue{}}
 }
 
-// write makes a write of the effects, which is acknowledged.
+// write records an acknowledged write with the given effects.
 func (w *historyBuilder) write(effects ...Effect) *Write {
 	w.h.Last++
 	for _, e := range effects {
@@ -57,7 +57,7 @@ func (w *historyBuilder) list() *Read {
 	return r
 }
 
-// watch adds a stream that was told all that it should be, a response for each revision.
+// watch adds a correct stream with one response per revision.
 func (w *historyBuilder) watch(s Stream) *Stream {
 	for _, m := range byRevision(w.events) {
 		var events []*clientv3.Event
@@ -77,7 +77,7 @@ func (w *historyBuilder) watch(s Stream) *Stream {
 
 func put(key, value string) Effect { return Effect{Key: key, Value: value} }
 
-// scene is a history in which everything is as it should be, and its parts.
+// scene is a valid history and its parts.
 type scene struct {
 	h                        *History
 	whole, resumed, listener *Stream
@@ -115,7 +115,7 @@ func TestNothingIsWrong(t *testing.T) {
 	require.Empty(t, newScene().h.Violations())
 }
 
-// TestUnknownOutcomes: a write of unknown outcome may have happened or not.
+// A write with an unknown outcome may or may not have taken effect.
 func TestUnknownOutcomes(t *testing.T) {
 	s := newScene()
 	s.put.Rev, s.both.Rev = 0, 0
@@ -123,7 +123,7 @@ func TestUnknownOutcomes(t *testing.T) {
 	require.Empty(t, s.h.Violations())
 }
 
-// TestEndedEarly: a stream that was given up need not have got everything, but nothing else.
+// An abandoned stream may end early, but its events must be correct.
 func TestEndedEarly(t *testing.T) {
 	s := newScene()
 	s.listener.Lost = true
@@ -133,7 +133,8 @@ func TestEndedEarly(t *testing.T) {
 	require.NotEmpty(t, s.h.Violations())
 }
 
-// TestEveryPromiseCanBreak: each violation of a history that is fine otherwise is found, and called by its name.
+// Each violation in an otherwise valid history is detected and reported with
+// the right error.
 func TestEveryPromiseCanBreak(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
@@ -164,14 +165,14 @@ func TestEveryPromiseCanBreak(t *testing.T) {
 			first.Events, second.Events = first.Events[:1], second.Events[1:]
 			s.whole.Responses = slices.Replace(s.whole.Responses, i, i+1, first, second)
 		}},
-		{"a transaction in another order, for everybody", ErrWrite, func(s *scene) {
+		{"a transaction in another order, on every stream", ErrWrite, func(s *scene) {
 			for _, st := range s.h.Streams {
 				if i := st.at(3); i >= 0 {
 					slices.Reverse(st.Responses[i].Events)
 				}
 			}
 		}},
-		{"half a transaction, for everybody", ErrAtomic, func(s *scene) {
+		{"half a transaction, on every stream", ErrAtomic, func(s *scene) {
 			for _, st := range s.h.Streams {
 				if i := st.at(3); i >= 0 {
 					st.Responses[i].Events = st.Responses[i].Events[:1]
@@ -202,13 +203,13 @@ func TestEveryPromiseCanBreak(t *testing.T) {
 		{"progress of the far future", ErrBookmarkable, func(s *scene) {
 			s.resumed.Responses = slices.Insert(s.resumed.Responses, 0, Response{Rev: 8})
 		}},
-		{"an acknowledged write that nobody saw", ErrWrite, func(s *scene) {
+		{"an acknowledged write without an event", ErrWrite, func(s *scene) {
 			s.h.Writes = append(s.h.Writes, &Write{Client: "a", Effects: []Effect{put("g/k0", "v9")}, Rev: 9})
 		}},
-		{"a write told at another revision", ErrWrite, func(s *scene) { s.last.Rev = 9 }},
-		{"an event that nobody made", ErrWrite, func(s *scene) { s.h.Writes = without(s.h.Writes, 1) }},
-		{"a delete that nobody made", ErrWrite, func(s *scene) { s.h.Writes = without(s.h.Writes, 3) }},
-		{"a revision told twice", ErrUnique, func(s *scene) { s.last.Rev = s.both.Rev }},
+		{"a write with a wrong returned revision", ErrWrite, func(s *scene) { s.last.Rev = 9 }},
+		{"an event without a write", ErrWrite, func(s *scene) { s.h.Writes = without(s.h.Writes, 1) }},
+		{"a delete without a write", ErrWrite, func(s *scene) { s.h.Writes = without(s.h.Writes, 3) }},
+		{"a revision returned twice", ErrUnique, func(s *scene) { s.last.Rev = s.both.Rev }},
 		{"a write that happened twice", ErrWrite, func(s *scene) {
 			s.put.Rev, s.last.Rev = 0, 0
 			s.put.Effects = slices.Concat(s.put.Effects, s.last.Effects)
@@ -242,7 +243,7 @@ func TestEveryPromiseCanBreak(t *testing.T) {
 	}
 }
 
-// TestTotals: money that is lost on the way is missed, in events and in lists.
+// A wrong total is detected in both events and lists.
 func TestTotals(t *testing.T) {
 	bank := &Bank{Accounts: []string{"a/x", "b/x", "c/x"}, opened: 3, total: 30}
 	newHistory := func() (h *History, early, late *Read, whole *Stream) {

@@ -11,7 +11,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Client is one process under load. Its requests, made by workers or by the test itself, are all recorded.
+// Client is one process under load. It records all requests, whether its
+// workers or the test make them.
 type Client struct {
 	Name string
 
@@ -21,16 +22,17 @@ type Client struct {
 	workers sync.WaitGroup
 
 	mu        sync.Mutex
-	listeners []*watching // further streams that last to the end
+	listeners []*watching // additional streams that last until the end of the run
 
 	ctx     context.Context // ends when the process is lost
 	cancel  context.CancelFunc
-	resting context.Context // ends when the workers shall end
+	resting context.Context // canceled to stop the workers
 	rest    context.CancelFunc
 }
 
-// Lose ends the client as the loss of its process would: the outcome of what it has under way is unknown, its stream breaks off.
-// It must not be used any more.
+// Lose simulates the loss of the client's process: its in-flight requests have
+// unknown outcomes, and its streams end early. The client must not be used
+// afterwards.
 func (c *Client) Lose() {
 	c.end()
 	for _, w := range c.watches() {
@@ -38,7 +40,7 @@ func (c *Client) Lose() {
 	}
 }
 
-// Rest ends the client's workers.
+// StopWorkers stops the client's workers and waits for them.
 func (c *Client) Rest() {
 	c.rest()
 	c.workers.Wait()
@@ -52,29 +54,30 @@ func (c *Client) end() {
 	}
 }
 
-// watches are the streams that last to the end.
+// watches returns the streams that last until the end of the run.
 func (c *Client) watches() []*watching {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([]*watching{c.stream}, c.listeners...)
 }
 
-// answer is what a request was told.
+// result is what a request returned.
 type answer struct {
 	rev     int64
 	wrote   bool
-	effects []Effect // where only the answer tells them
+	effects []Effect // set if the effects are known only from the response
 	reads   []*Read
 }
 
-// told makes an answer of a state at a revision.
+// addRead records that the response showed a range's state at a revision.
 func (a *answer) told(rev int64, key, end string, kvs ...*mvccpb.KeyValue) *Read {
 	r := &Read{Key: key, RangeEnd: end, Rev: rev, KVs: kvs}
 	a.reads = append(a.reads, r)
 	return r
 }
 
-// call makes a request and records it. Effects is what it does if it writes.
+// call makes a request and records it. effects are the request's changes if it
+// writes.
 func (c *Client) call(ctx context.Context, what string, effects []Effect, request func(ctx context.Context) (answer, error)) (answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, Patience)
 	defer cancel()
@@ -87,7 +90,7 @@ func (c *Client) call(ctx context.Context, what string, effects []Effect, reques
 	case err != nil && (!hasEnded(ctx, err) || span.Took() >= Patience):
 		c.run.fault(ErrCall, "%s: %s: %v (after %s)", c.Name, what, err, span.Took())
 	case err == nil && (a.rev < floor || a.wrote && a.rev == floor):
-		c.run.fault(ErrRealTime, "%s: %s was told revision %d, but %d was known when it began", c.Name, what, a.rev, floor)
+		c.run.fault(ErrRealTime, "%s: %s returned revision %d, but %d was known when it began", c.Name, what, a.rev, floor)
 	}
 	if a.effects != nil {
 		effects = a.effects
@@ -106,8 +109,9 @@ func (c *Client) call(ctx context.Context, what string, effects []Effect, reques
 	return a, err
 }
 
-// hasEnded reports whether a request failed because its context ended. Its deadline travels, and a server may see it pass
-// first: etcd then answers ErrTimeout.
+// hasEnded reports whether a request failed because its context ended. The
+// server can see the deadline pass before the client does, and then returns
+// ErrTimeout.
 func hasEnded(ctx context.Context, err error) bool {
 	if ctx.Err() != nil {
 		return true
@@ -116,7 +120,7 @@ func hasEnded(ctx context.Context, err error) bool {
 	return ok && errors.Is(err, rpctypes.ErrTimeout) && time.Until(deadline) < 100*time.Millisecond
 }
 
-// Put writes a value of its own and returns its revision.
+// Put writes a unique value and returns its revision.
 func (c *Client) Put(ctx context.Context, key string) (int64, error) {
 	value := c.run.Value(c.Name)
 	a, err := c.call(ctx, "put", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a answer, err error) {
@@ -129,7 +133,7 @@ func (c *Client) Put(ctx context.Context, key string) (int64, error) {
 	return a.rev, err
 }
 
-// Swap is Put, and learns what was there before.
+// Swap is like Put, and also records the previous value.
 func (c *Client) Swap(ctx context.Context, key string) error {
 	value := c.run.Value(c.Name)
 	_, err := c.call(ctx, "put with the previous value", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a answer, err error) {
@@ -143,7 +147,7 @@ func (c *Client) Swap(ctx context.Context, key string) error {
 	return err
 }
 
-// Delete removes a key, if it is there, and learns what was there.
+// Delete deletes a key if it exists and records the previous value.
 func (c *Client) Delete(ctx context.Context, key string) error {
 	_, err := c.call(ctx, "delete", []Effect{{Key: key, Delete: true}}, func(ctx context.Context) (a answer, err error) {
 		resp, err := c.store.Delete(ctx, key, clientv3.WithPrevKV())
@@ -174,7 +178,7 @@ func (c *Client) PutBoth(ctx context.Context, left, right string) error {
 	return err
 }
 
-// Increment counts one further, unless another client does so at the same time.
+// Increment increments a counter, unless another client does so concurrently.
 func (c *Client) Increment(ctx context.Context, key string) error {
 	kv, err := c.Get(ctx, key)
 	if err != nil {
@@ -199,7 +203,7 @@ func (c *Client) Increment(ctx context.Context, key string) error {
 	return err
 }
 
-// Get reads a key; nil: it is absent.
+// Get reads a key. It returns nil if the key is absent.
 func (c *Client) Get(ctx context.Context, key string) (kv *mvccpb.KeyValue, err error) {
 	_, err = c.call(ctx, "get", nil, func(ctx context.Context) (a answer, err error) {
 		resp, err := c.store.Get(ctx, key)
@@ -215,13 +219,13 @@ func (c *Client) Get(ctx context.Context, key string) (kv *mvccpb.KeyValue, err 
 	return kv, err
 }
 
-// List reads all keys, at present or at a revision.
+// List reads all keys at rev, or at the current revision if rev is 0.
 func (c *Client) List(ctx context.Context, rev int64) error {
 	_, err := c.ListSome(ctx, "", rev, Shape{})
 	return err
 }
 
-// ListSome reads the keys with a prefix, at present or at a revision.
+// ListSome is like List for the keys with a prefix.
 func (c *Client) ListSome(ctx context.Context, prefix string, rev int64, shape Shape) (*Read, error) {
 	opts := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithRev(rev), clientv3.WithLimit(shape.Limit)}
 	if shape.KeysOnly {
@@ -249,8 +253,9 @@ func (c *Client) ListSome(ctx context.Context, prefix string, rev int64, shape S
 	return r, err
 }
 
-// DeleteGroup removes all keys with a prefix, and learns what they were. Only the answer tells what it did, so neither
-// its context nor its client may end before.
+// DeleteGroup deletes all keys with a prefix and records their previous values.
+// Its effects are known only from the response, so its context and its client
+// must not end before it returns.
 func (c *Client) DeleteGroup(ctx context.Context, prefix string) error {
 	_, err := c.call(ctx, "range delete", nil, func(ctx context.Context) (a answer, err error) {
 		resp, err := c.store.Delete(ctx, prefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
@@ -272,7 +277,8 @@ func (c *Client) DeleteGroup(ctx context.Context, prefix string) error {
 	return err
 }
 
-// PutBetweenLists writes a key in one transaction with lists of everything before and after.
+// PutBetweenLists lists all keys, writes a key and lists again, in one
+// transaction.
 func (c *Client) PutBetweenLists(ctx context.Context, key string) error {
 	value := c.run.Value(c.Name)
 	list := clientv3.OpGet("", clientv3.WithPrefix())
@@ -288,7 +294,7 @@ func (c *Client) PutBetweenLists(ctx context.Context, key string) error {
 	return err
 }
 
-// from is where a range of keys with a prefix begins.
+// from returns the start of a prefix's range.
 func from(prefix string) string {
 	if prefix == "" {
 		return "\x00"
@@ -296,7 +302,7 @@ func from(prefix string) string {
 	return prefix
 }
 
-// ListKnown reads all keys as the process knows them. The answer may be outdated.
+// ListSerializable reads all keys with a serializable read, which may be stale.
 func (c *Client) ListKnown(ctx context.Context) error {
 	_, err := c.call(ctx, "serializable list", nil, func(ctx context.Context) (a answer, err error) {
 		resp, err := c.store.Get(ctx, "", clientv3.WithPrefix(), clientv3.WithSerializable())

@@ -1,19 +1,25 @@
-// Package workload puts a store under load from several clients at once, records what every request and every watch was told,
-// and checks afterwards that all of it fits one history.
+// Package workload puts a store under load from several clients, records every
+// response and watch event, and then checks that they form one consistent
+// history.
 //
-//	run := workload.Start(t, cli)            // what is there now is the beginning of the history
-//	a := run.Join("a", cli)                  // a process: its watch of everything is recorded from the beginning on
+//	run := workload.Start(t, cli) // the history starts with the current state
+//	a := run.Join("a", cli)       // records a watch of all keys
 //	a.Work(workload.Load{Groups: []string{"g0/", "g1/"}, Pace: 5 * time.Millisecond})
-//	…                                        // break something
+//	… // inject a fault
 //	run.Finish().Check(t)
 //
-// Keys live in groups, which are prefixes that end with a slash; most writes touch keys of one group, so that they stay on one
-// member where the first path segment decides the placement. Pairs of keys and accounts of a bank may lie anywhere. Every value is
-// written once and names its write, so an event can be assigned to the request that made it.
+// Keys belong to groups, which are prefixes that end with a slash. Most writes
+// touch one group, so they stay on one member if keys are sharded by their
+// first segment. Key pairs and bank accounts can be on any member. Every value
+// is unique, so each event can be matched with its request.
 //
-// Checked is what one etcd promises. Of watches, by the names of etcd's own robustness tests: Ordered, Unique, Atomic,
-// Reliable, Resumable, Bookmarkable. Of writes: each acknowledged one took effect once, at the revision it was told, and each
-// of unknown outcome at most once. Of reads: each saw the state that the events up to its revision make. Of time: nobody
-// is told a revision below one that somebody was told before the request began. Of errors: no caller gets one but
-// where its own context ended. Of a bank: at every revision its accounts have the same total.
+// The checks are the guarantees of a single etcd:
+//   - Watches are Ordered, Unique, Atomic, Reliable, Resumable and
+//     Bookmarkable, as defined by etcd's robustness tests.
+//   - An acknowledged write takes effect exactly once, at its returned
+//     revision. A write with an unknown outcome takes effect at most once.
+//   - A read sees the state that results from the events up to its revision.
+//   - No request returns a revision lower than one returned before it began.
+//   - A request fails only if its own context ends.
+//   - A bank's accounts have the same total at every revision.
 package workload

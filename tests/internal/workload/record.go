@@ -8,58 +8,58 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Span is when a request was made and when it was answered.
+// Span holds the start and end time of a request.
 type Span struct{ Begin, End time.Time }
 
-// Took is how long the answer took.
+// Took returns the duration of the request.
 func (s Span) Took() time.Duration { return s.End.Sub(s.Begin) }
 
 // Effect is what a write does to one key.
 type Effect struct {
 	Key    string
-	Value  string // of a put: no other write has it
+	Value  string // for a put; unique across writes
 	Delete bool
 }
 
-// Write is a request that changes keys, as its caller knows it.
+// Write is a request that changes keys, as seen by its caller.
 type Write struct {
 	Client  string
 	Effects []Effect
-	Rev     int64 // of the answer; 0: the outcome is unknown
+	Rev     int64 // returned revision; 0 if the outcome is unknown
 	Span
 }
 
-// Read is what somebody was told of the state at a revision.
+// Read is the state of a range at a revision, as returned to a client.
 type Read struct {
 	Client   string
 	Key      string
 	RangeEnd string // as in etcd; empty: the key alone
 	Rev      int64
 	KVs      []*mvccpb.KeyValue
-	Present  bool // a request of its own for the present state, linearizable; otherwise Span is empty
+	Present  bool // a standalone linearizable read of the current state; otherwise Span is empty
 	Span
 
 	Shape
-	Counted bool // Count and More are as the answer said
+	Counted bool // Count and More are set from the response
 	Count   int64
 	More    bool
 }
 
-// Shape is how much of what it found a read was told.
+// Shape holds the options that restrict what a read returns.
 type Shape struct {
 	Limit     int64 // 0: none
 	KeysOnly  bool
 	CountOnly bool
 }
 
-// Response is what a watch delivered at once.
+// Response is one watch response.
 type Response struct {
 	Rev    int64 // of the header
 	At     time.Time
 	Events []*clientv3.Event // none: a progress notification
 }
 
-// last is the highest revision that the response says to be delivered.
+// last returns the revision up to which the response completes the stream.
 func (r Response) last() int64 {
 	if n := len(r.Events); n > 0 {
 		return r.Events[n-1].Kv.ModRevision
@@ -72,17 +72,17 @@ type Stream struct {
 	Client    string
 	Prefix    string // of the keys that it watched; empty: all
 	From      int64
-	Resumed   bool // opened after From, to go on where something else ended
-	Lost      bool // the client was lost, or gave the watch up: it may end early
-	Listed    bool // opened with a list of the same keys at From-1, which is First
+	Resumed   bool // opened at a past revision, to continue an earlier watch
+	Lost      bool // may end early: the client was lost or canceled the watch
+	Listed    bool // follows a list of the same keys at From-1, stored in First
 	First     []*mvccpb.KeyValue
 	Responses []Response
 }
 
-// whole reports whether the stream is of everything that happened.
+// whole reports whether the stream is a client's complete watch of all keys.
 func (s *Stream) whole() bool { return s.Prefix == "" && !s.Lost && !s.Resumed && !s.Listed }
 
-// reached is how far the stream got.
+// reached returns the highest revision that the stream has covered.
 func (s *Stream) reached() int64 {
 	rev := s.From - 1
 	for _, r := range s.Responses {
@@ -126,5 +126,5 @@ type History struct {
 	Writes  []*Write
 	Reads   []*Read
 	Streams []*Stream
-	Faults  []error // what was wrong in itself
+	Faults  []error // violations detected during the run
 }

@@ -13,8 +13,9 @@ import (
 // state is the keys at a revision.
 type state map[string]*mvccpb.KeyValue
 
-// replay rebuilds every state up to last from the first one and the log, and compares it with the events themselves and with
-// the reads, which are sorted by revision.
+// replay rebuilds every state up to last from the first state and the log. It
+// checks the events and the reads against these states. The reads must be
+// sorted by revision.
 func replay(first []*mvccpb.KeyValue, log []moment, reads []*Read, last int64) []error {
 	var errs []error
 	now := state{}
@@ -41,10 +42,11 @@ func replay(first []*mvccpb.KeyValue, log []moment, reads []*Read, last int64) [
 	return errs
 }
 
-// mostRebuilt is how many later reads a list and a watch from there are compared with.
+// maxRebuilt limits how many reads rebuild checks.
 const mostRebuilt = 64
 
-// rebuild makes of a list and the watch from there every state that anybody read later.
+// rebuild checks later reads against the states that result from a list and the
+// watch that follows it.
 func (h *History) rebuild(s *Stream, reads []*Read) []error {
 	var later []*Read
 	for _, r := range reads {
@@ -66,7 +68,7 @@ func (h *History) rebuild(s *Stream, reads []*Read) []error {
 	return errs
 }
 
-// apply makes the event's change, and checks what the event says of the state before and after.
+// apply applies an event and checks its previous and new key-value pairs.
 func (s state) apply(ev *clientv3.Event) error {
 	key := string(ev.Kv.Key)
 	prev := s[key]
@@ -128,7 +130,7 @@ func (s state) compare(r *Read) error {
 	return fmt.Errorf("%w: %s's read of %q at %d: %v should not be there", ErrState, r.Client, r.Key, r.Rev, r.KVs[len(want)])
 }
 
-// of is what a read of the shape is told of what it found.
+// of returns the part of kvs that a read with this shape returns.
 func (s Shape) of(kvs []*mvccpb.KeyValue) []*mvccpb.KeyValue {
 	if s.CountOnly {
 		return nil
@@ -145,7 +147,7 @@ func (s Shape) of(kvs []*mvccpb.KeyValue) []*mvccpb.KeyValue {
 	return kvs
 }
 
-// sameKV is proto.Equal, for the very many.
+// sameKV is a faster proto.Equal for key-value pairs.
 func sameKV(a, b *mvccpb.KeyValue) bool {
 	if a == nil || b == nil {
 		return a == b

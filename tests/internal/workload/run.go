@@ -12,29 +12,31 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Patience is how long a request may take, whatever is broken meanwhile: one that takes longer hangs. No fault lasts as long; what is
-// granted beside is a machine on which everything else is tested at the same time. What faults may add is bounded by the tests.
+// Timeout is the time after which a request counts as hung. It is longer than
+// any injected fault and allows for a heavily loaded machine. Tests bound the
+// delay that a fault may cause separately.
 const Patience = 3 * time.Minute
 
-// Store is what is put under load.
+// Store is the system under test.
 type Store interface {
 	clientv3.KV
 	clientv3.Watcher
 }
 
-// Run is one load and its record. Methods are safe for concurrent use, but those that take or hold a testing.TB belong to the
-// test's own goroutine.
+// Run is a workload and its recorded history. Its methods are safe for
+// concurrent use, except that those that use the testing.TB must run in the
+// test's goroutine.
 type Run struct {
 	t      testing.TB
 	serial atomic.Int64 // makes values unique
-	told   atomic.Int64 // the highest revision that anybody was told
+	told   atomic.Int64 // the highest revision returned to any client
 
 	mu      sync.Mutex
 	h       History
 	clients []*Client
 }
 
-// Start begins a history with what the store holds at present.
+// Start begins a history with the store's current state.
 func Start(t testing.TB, s Store) *Run {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), Patience)
@@ -48,7 +50,7 @@ func Start(t testing.TB, s Store) *Run {
 	return r
 }
 
-// Join adds a process and records its watch of everything from now on.
+// Join adds a process and starts recording its watch of all keys.
 func (r *Run) Join(name string, s Store) *Client {
 	c := &Client{Name: name, run: r, store: s}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -61,7 +63,7 @@ func (r *Run) Join(name string, s Store) *Client {
 	return c
 }
 
-// Record adds a write that somebody else made.
+// Record adds a write that was not made through a Client.
 func (r *Run) Record(w *Write) {
 	r.mu.Lock()
 	r.h.Writes = append(r.h.Writes, w)
@@ -69,10 +71,11 @@ func (r *Run) Record(w *Write) {
 	r.tell(w.Rev)
 }
 
-// Value makes a value that no other write has.
+// Value returns a unique value.
 func (r *Run) Value(client string) string { return fmt.Sprintf("%s#%d", client, r.serial.Add(1)) }
 
-// Finish ends the load, waits until every watch has delivered all of it, and lets every client read the end and watch a part again.
+// Finish stops the load and waits until every watch has caught up. Each client
+// then reads the final state and watches part of the history again.
 func (r *Run) Finish() *History {
 	r.t.Helper()
 	clients := r.present()
@@ -117,10 +120,10 @@ func (r *Run) present() []*Client {
 // Base is the revision that the history begins after.
 func (r *Run) Base() int64 { return r.h.Base }
 
-// Told is the highest revision that anybody was told.
+// Returned is the highest revision returned to any client.
 func (r *Run) Told() int64 { return r.told.Load() }
 
-// tell notes that somebody was told a revision.
+// recordReturned records that a revision was returned to a client.
 func (r *Run) tell(rev int64) {
 	for old := r.told.Load(); rev > old && !r.told.CompareAndSwap(old, rev); old = r.told.Load() {
 	}
@@ -132,7 +135,7 @@ func (r *Run) read(rd *Read) {
 	r.mu.Unlock()
 }
 
-// fault notes what is wrong whatever else happened.
+// fault records a violation that is evident without the rest of the history.
 func (r *Run) fault(kind error, format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -8,7 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// progressEvery is how often a watch is asked for its progress.
+// progressEvery is the interval between progress requests.
 const progressEvery = 100 * time.Millisecond
 
 // watching is a stream that is being recorded.
@@ -63,7 +63,8 @@ func (w *watching) record(ctx context.Context, responses clientv3.WatchChan) {
 	}
 }
 
-// ask asks for progress, which is announced to all watches of the client. What is announced is checked like events.
+// ask periodically requests progress notifications, which reach all of the
+// client's watches and are checked like events.
 func (w *watching) ask(ctx context.Context) {
 	tick := time.NewTicker(progressEvery)
 	defer tick.Stop()
@@ -97,7 +98,8 @@ func (w *watching) await(ctx context.Context, rev int64) {
 	}
 }
 
-// giveUp ends the stream before the end of the run, and returns how far it got.
+// abandon ends the stream before the end of the run and returns the revision
+// that it reached.
 func (w *watching) giveUp() int64 {
 	w.s.Lost = true
 	w.stop()

@@ -10,32 +10,36 @@ import (
 	"time"
 )
 
-// Load says what the workers of a client do.
+// Load describes the work of a client's workers.
 type Load struct {
-	Groups []string      // one worker for each; its requests touch one group only, but for pairs
-	Pace   time.Duration // a worker's mean rest between two requests
-	Hasty  int           // one in so many writes is given up after a moment; 0: none
-	Lists  bool          // one more worker lists everything, at present and past revisions
+	Groups []string      // one worker each; its requests stay in the group, except for Pairs
+	Pace   time.Duration // a worker's mean pause between requests
+	Hasty  int           // one in this many requests gets a very short timeout; 0: none
+	Lists  bool          // adds a worker that lists all keys at current and past revisions
 
-	Pairs   map[string][2]string // of a group: two keys that are written together; missing: left and right in the group itself
-	Bank    *Bank                // move money as well, by
-	Tellers int                  // so many further workers
-	Deletes bool                 // delete groups as well
-	Shapes  bool                 // list in every shape, also groups, and in transactions that write
-	Listens bool                 // one more worker lists and watches from there, gives up and goes on
+	// two keys per group that are written together; default: "left" and "right"
+	// in the group
+	Pairs   map[string][2]string
+	Bank    *Bank // accounts for the tellers
+	Tellers int   // number of workers that transfer money
+	Deletes bool  // also delete whole groups
+	// adds a worker that lists with all options, also inside write transactions
+	Shapes  bool
+	Listens bool // adds a worker that lists, watches from there, cancels and resumes
 }
 
-// counterKey ends the keys that Increment counts on.
+// counterKey is the suffix of the keys that Increment uses.
 const counterKey = "/counter"
 
-// patienceOfHasty is how long a hasty write waits: anything from one millisecond to 256, so that on any machine some are given
-// up before they are sent and some after.
+// shortTimeout returns a timeout between 1 and 256 ms, so that on any machine
+// some requests expire before they are sent and some after.
 func patienceOfHasty() time.Duration { return time.Millisecond << rand.N(9) }
 
 // Work starts workers, which end with the run or the client.
 func (c *Client) Work(l Load) { c.Burst(l) }
 
-// Burst is Work until pause is called, which waits for the requests under way.
+// Burst is like Work, but the workers also stop when pause is called. pause
+// waits for requests in flight.
 func (c *Client) Burst(l Load) (pause func()) {
 	working, stop := context.WithCancel(c.resting)
 	var these sync.WaitGroup
@@ -66,7 +70,7 @@ func (c *Client) Burst(l Load) (pause func()) {
 
 func (c *Client) loop(working context.Context, pace time.Duration, request func(ctx context.Context)) {
 	for working.Err() == nil {
-		request(c.ctx) //nolint:contextcheck // what has begun is finished
+		request(c.ctx) //nolint:contextcheck // a request in flight must complete
 		select {
 		case <-time.After(rand.N(2*pace + 1)):
 		case <-working.Done():
@@ -74,7 +78,7 @@ func (c *Client) loop(working context.Context, pace time.Duration, request func(
 	}
 }
 
-// one makes one request in a group. Errors are in the record.
+// one makes a random request in a group. Errors are recorded in the history.
 func (c *Client) one(ctx context.Context, l Load, group string) {
 	if l.Hasty > 0 && rand.N(l.Hasty) == 0 {
 		hasty, cancel := context.WithTimeout(ctx, patienceOfHasty())
@@ -115,13 +119,13 @@ func (c *Client) list(ctx context.Context) {
 	}
 }
 
-// past is some revision of the run.
+// past returns a random revision of the run.
 func (c *Client) past() int64 {
 	base := c.run.Base()
 	return base + rand.N(c.run.told.Load()-base+1)
 }
 
-// listShape lists something in some way.
+// listShape makes a list with a random prefix, revision and shape.
 func (c *Client) listShape(ctx context.Context, l Load) {
 	group := l.Groups[rand.N(len(l.Groups))]
 	if rand.N(8) == 0 {
@@ -140,10 +144,12 @@ func (c *Client) listShape(ctx context.Context, l Load) {
 	_, _ = c.ListSome(ctx, prefix, rev, shapes[rand.N(len(shapes))])
 }
 
-// longestListened bounds how long a watch lives that is given up.
+// maxListen limits the lifetime of a watch that is abandoned.
 const longestListened = time.Second
 
-// listen lists and watches from there. The watch lasts to the end, or it is given up and another one goes on.
+// listen lists and then watches from the list's revision. It abandons and
+// resumes the watch a random number of times, and keeps the last one until the
+// end of the run.
 func (c *Client) listen(ctx context.Context, l Load) {
 	var prefix string
 	var rev int64
@@ -170,7 +176,7 @@ func (c *Client) listen(ctx context.Context, l Load) {
 	c.mu.Unlock()
 }
 
-// Count starts workers that do nothing but count on a group's counter.
+// Count starts workers that only increment a group's counter.
 func (c *Client) Count(group string, workers int, pace time.Duration) {
 	for range workers {
 		c.workers.Go(func() {
@@ -179,10 +185,10 @@ func (c *Client) Count(group string, workers int, pace time.Duration) {
 	}
 }
 
-// counted is the value of a counter: its number, and which write it is.
+// counted formats a counter value: the number and a unique suffix.
 func counted(n int64, unique string) string { return fmt.Sprintf("%d %s", n, unique) }
 
-// Number is what a counter of this value stands at; -1: it is none.
+// Number parses a counter value. It returns -1 if the value is not a counter.
 func Number(value []byte) int64 {
 	text, _, _ := strings.Cut(string(value), " ")
 	n, err := strconv.ParseInt(text, 10, 64)

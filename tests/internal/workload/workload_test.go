@@ -13,8 +13,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// One plain etcd is what the check is made of, so it must pass: with several clients, with writes that are given up, and with
-// one client lost.
+// The checks describe a single etcd, so a plain etcd must pass them with
+// several clients, canceled writes and a lost client.
 func TestPlainEtcdPasses(t *testing.T) {
 	etcd := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync())
 	first := etcd.Client(t)
@@ -49,8 +49,9 @@ func TestPlainEtcdPasses(t *testing.T) {
 	goOn()
 	h := run.Finish()
 	for _, err := range h.Violations() {
-		// A watch that etcd creates while it answers an older request for progress may be told of that answer before its first
-		// events: v3rpc sends Created and the rest from two channels.
+		// If etcd creates a watch while it handles an earlier progress request,
+		// the notification can precede the watch's first events, because v3rpc
+		// sends them from two channels.
 		require.ErrorIs(t, err, workload.ErrBookmarkable)
 	}
 	bank.Check(t, h)
