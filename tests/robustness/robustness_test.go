@@ -224,8 +224,8 @@ var faults = []fault{
 	func(w *world, holder *process, others []*process) { // the coordinator loses its data
 		w.cluster.Coordinator.Stop()
 		for holder.clock().Held == 0 {
-			// just released, e.g. due to a slow member, so no process could
-			// write
+			// The holder has just released the clock, for example because a
+			// member was slow. No process could write now, so try again.
 			w.cluster.Coordinator.Start()
 			w.untilHeld(holder)
 			w.cluster.Coordinator.Stop()
