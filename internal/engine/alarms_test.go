@@ -13,8 +13,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// Some versions of etcd permit Status only to root, and a few the list of alarms
-// as well. Neither makes a cluster unhealthy.
+// Some etcd versions restrict Status to root, and a few also restrict listing
+// alarms. Neither denial makes a cluster unhealthy.
 func TestAlarmsWithoutPermissionForStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var raised []*pb.AlarmMember

@@ -19,14 +19,14 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// halfOpen is an engine as it is before there is anything but its life.
+// halfOpen returns an engine that has only its stopper and metrics.
 func halfOpen(t *testing.T, reg prometheus.Registerer) *Engine {
 	set, err := NewMetrics(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
 	require.NoError(t, err)
 	return &Engine{Stopper: syncutil.NewStopper(context.Background()), Metrics: set, logger: zap.NewNop()}
 }
 
-// silentClock is a clock whose coordinator does not answer.
+// silentClock is a clock whose coordinator does not respond.
 type silentClock struct{}
 
 func (silentClock) Take(ctx context.Context, _ int64) (first, epoch int64, err error) {
@@ -41,7 +41,8 @@ func (silentClock) Sync(ctx context.Context) (int64, error) {
 
 func (silentClock) Epoch() int64 { return 0 }
 
-// running has the lanes and the lessor, too, and waits for a feed. It has no member that could be asked.
+// running returns an engine with write queues and a lessor, but no feed and no
+// reachable member.
 func running(t *testing.T) *Engine {
 	e := halfOpen(t, nil)
 	e.Feeds = feed.NewCurrent(e.Stopper, feed.Identity{})
@@ -51,7 +52,7 @@ func running(t *testing.T) *Engine {
 	return e
 }
 
-// A process that has failed tells everybody why: who waits, who comes, and who sends.
+// After a failure, waiting callers, new callers and senders all get its cause.
 func TestAFailureTellsEverybodyWhy(t *testing.T) {
 	e := running(t)
 	waited := make(chan error, 1)
@@ -73,7 +74,8 @@ func TestAFailureTellsEverybodyWhy(t *testing.T) {
 	require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrForeignWrite, "the first cause counts")
 }
 
-// A process that is closed finishes what it has begun, but takes nothing new.
+// A closed process finishes the requests it has started but accepts no new
+// ones.
 func TestAClosedProcessMayStillSend(t *testing.T) {
 	e := running(t)
 	require.NoError(t, e.failure())
@@ -85,7 +87,8 @@ func TestAClosedProcessMayStillSend(t *testing.T) {
 	require.ErrorIs(t, err, syncutil.ErrClosed)
 }
 
-// The lanes are shut before what runs in the life is waited for, or it would wait for them for ever.
+// Close stops the write queues before it waits for background goroutines, which
+// could otherwise block on them forever.
 func TestTheLanesAreShutBeforeTheLifeIsAwaited(t *testing.T) {
 	e := running(t)
 	var err error
@@ -101,7 +104,7 @@ func TestTheLanesAreShutBeforeTheLifeIsAwaited(t *testing.T) {
 	require.ErrorIs(t, err, commit.ErrClosed)
 }
 
-// What could not be opened is unwound, whatever there was of it: its names in the registry are free again.
+// Closing a partly opened engine unregisters its metrics.
 func TestCloseOfWhatIsHalfOpen(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	for range 2 {

@@ -15,7 +15,7 @@ import (
 )
 
 // killAsHolder has a new process write until it holds the clock, and then
-// blocks all its requests for good.
+// blocks all its requests permanently.
 func killAsHolder(t *testing.T, c *fakemeta.Cluster) {
 	gate := &fakemeta.Gate{}
 	e := c.OpenWithGate(gate)

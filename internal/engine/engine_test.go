@@ -21,7 +21,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// A feed that compaction has overtaken is replaced: who comes meanwhile waits, and is told no less than before.
+// A feed that compaction overtakes is replaced. Callers wait for the new one,
+// and revisions do not go back.
 func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		c, e := w.Cluster, w.Engine
@@ -29,7 +30,7 @@ func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 		rev, before := fakemeta.Put(t, e, key, "v"), e.Feeds.Now()
 		require.NotNil(t, before)
 
-		// The stream breaks off, and the member is compacted before it is opened again.
+		// Break the stream and compact the member before it reopens.
 		m := c.Members[0]
 		m.SetDown(true)
 		synctest.Wait()
@@ -56,7 +57,7 @@ func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 	})
 }
 
-// A write that somebody else has made on a member ends the process: nobody could say what its revision is.
+// A write that bypasses metaetcd has no stamp, so it stops the process.
 func TestAForeignWriteEndsTheProcess(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		c, e := w.Cluster, w.Engine
@@ -81,10 +82,10 @@ func TestAForeignWriteEndsTheProcess(t *testing.T) {
 
 func m0Revision(c *fakemeta.Cluster) int64 { return c.Members[0].Revision() }
 
-// Whichever request is refused while a process opens, Open fails, and leaves nothing: no goroutine, which the bubble would wait for, and no
-// metrics.
+// Open fails cleanly whichever request is rejected. It leaks no metrics and no
+// goroutines, which synctest would detect.
 func TestWhereverOpeningFailsNothingIsLeft(t *testing.T) {
-	refused := status.Error(codes.PermissionDenied, "refused")
+	rejected := status.Error(codes.PermissionDenied, "rejected")
 	for _, created := range []bool{false, true} {
 		failures, opened := 0, false
 		for allowed := int64(0); !opened; allowed++ {
@@ -99,7 +100,7 @@ func TestWhereverOpeningFailsNothingIsLeft(t *testing.T) {
 					case passed <- struct{}{}:
 						return do()
 					default:
-						return nil, refused
+						return nil, rejected
 					}
 				}
 				for _, g := range append(c.Gates, c.Clock) {
@@ -115,7 +116,7 @@ func TestWhereverOpeningFailsNothingIsLeft(t *testing.T) {
 				} else {
 					failures++
 					require.Nil(t, e)
-					require.ErrorContains(t, err, "refused")
+					require.ErrorContains(t, err, "rejected")
 				}
 				left, err := reg.Gather()
 				require.NoError(t, err)
@@ -126,14 +127,14 @@ func TestWhereverOpeningFailsNothingIsLeft(t *testing.T) {
 	}
 }
 
-// A member that was missing may turn out to have lost its data while the process is still being opened: Open says so, also
-// where it waits for that member to rebuild the clock.
+// A missing member may turn out to have lost its data during Open. Open reports
+// that, even while it waits for the member to rebuild the clock.
 func TestAMissingMemberThatDoesNotFitEndsOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := fakemeta.New(t, 2)
 		c.Open().Close()
 		thaw := c.Gates[1].Freeze(nil)
-		time.AfterFunc(3050*time.Millisecond, func() { // the topology is opened without it after three seconds
+		time.AfterFunc(3050*time.Millisecond, func() { // Open proceeds without the member after 3s
 			c.Coordinator.Wipe()
 			c.Members[1].Wipe()
 			thaw()
@@ -146,7 +147,7 @@ func TestAMissingMemberThatDoesNotFitEndsOpen(t *testing.T) {
 	})
 }
 
-// A member that refuses to be compacted does not keep the others from it.
+// If one member rejects a compaction, the others are still compacted.
 func TestMembersAreCompactedWhateverOneSays(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		compacts := func(req proto.Message) bool {
@@ -155,7 +156,7 @@ func TestMembersAreCompactedWhateverOneSays(t *testing.T) {
 		}
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if compacts(req) {
-				return nil, status.Error(codes.PermissionDenied, "refused")
+				return nil, status.Error(codes.PermissionDenied, "rejected")
 			}
 			return do()
 		})
@@ -163,7 +164,7 @@ func TestMembersAreCompactedWhateverOneSays(t *testing.T) {
 		time.AfterFunc(time.Second, thaw)
 		rev := fakemeta.Put(t, w.Engine, w.Key(1, 0), "v")
 		_, err := w.Compact(t.Context(), &pb.CompactionRequest{Revision: rev})
-		require.ErrorContains(t, err, "refused")
+		require.ErrorContains(t, err, "rejected")
 		require.Positive(t, w.Cluster.Members[1].Compacted())
 	})
 }

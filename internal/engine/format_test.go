@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// A key that is named like a prefix lies with what is below it, but in a meta cluster of the older format, where it stays for ever.
+// A key named like a prefix is placed with the keys under that prefix, except
+// in a meta cluster of format 2, which keeps its placement.
 func TestKeysLieWhereTheFormatSays(t *testing.T) {
 	for _, version := range []int{2, 3} {
 		synctest.Test(t, func(t *testing.T) {

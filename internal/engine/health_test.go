@@ -13,7 +13,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// A cluster is not away because one of its servers hangs: another one tells the alarms.
+// One hanging server does not make a cluster unavailable. Another server
+// reports the alarms.
 func TestAlarmsAreToldByAServerThatAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var asked atomic.Int32
@@ -26,7 +27,7 @@ func TestAlarmsAreToldByAServerThatAnswers(t *testing.T) {
 			}))
 		require.NoError(t, err)
 		defer stop()
-		cli.SetEndpoints("http://hangs", "http://answers")
+		cli.SetEndpoints("http://hangs", "http://responds")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		require.NoError(t, alarms(ctx, "ash", cli))

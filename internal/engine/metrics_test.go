@@ -17,7 +17,8 @@ import (
 
 func state() prometheus.Collector { return prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}) }
 
-// counts are what a registry shows of counters and histograms (how often they were observed) that are not 0, by name and labels.
+// counts returns the non-zero counter values and histogram sample counts, by
+// name and labels.
 func counts(t *testing.T, reg *prometheus.Registry) map[string]float64 {
 	t.Helper()
 	families, err := reg.Gather()
@@ -68,12 +69,13 @@ func TestWhatIsCounted(t *testing.T) {
 		"conflicts_total{member=ash,reason=fenced}":                      1,
 		"conflicts_total{member=birch,reason=pin}":                       1,
 		"stamps_per_add{}":       1,
-		"clock_rebuilds_total{}": 1, // the first epoch is the creation
+		"clock_rebuilds_total{}": 1, // the first epoch is not a rebuild
 		"fences_raised_total{}":  1,
 	}, counts(t, reg))
 }
 
-// All collectors are registered or none, and all are taken back, so that the next client of the process can register.
+// Registration is all or nothing, and Unregister removes every collector, so
+// another client can use the registry.
 func TestAllAreRegisteredOrNone(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	clash := prometheus.NewCounter(prometheus.CounterOpts{Namespace: engine.MetricsNamespace, Name: "fences_raised_total", Help: "another one of this name"})
@@ -100,7 +102,7 @@ func TestAllAreRegisteredOrNone(t *testing.T) {
 	require.Empty(t, left)
 }
 
-// Nobody has to ask whether there is a registry.
+// Metrics are safe to use without a registry.
 func TestWithoutARegistry(t *testing.T) {
 	m, err := engine.NewMetrics(nil, nil)
 	require.NoError(t, err)

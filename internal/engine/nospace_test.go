@@ -89,7 +89,7 @@ func TestCompactNeedsNoSpace(t *testing.T) {
 	}
 }
 
-// testCompactWhileFull takes the coordinator for cluster number 3.
+// testCompactWhileFull treats index 3 in full as the coordinator.
 func testCompactWhileFull(s *spaceTest, full []int, starting bool) {
 	t, clusters := s.t, append(s.Members[:3:3], s.Coordinator)
 	rejecting := map[int]bool{}

@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// renumbered is a cluster whose members have other numbers than places, and whose second member keeps the compacted revision.
+// renumbered returns a cluster whose member numbers differ from their indexes,
+// and whose second member stores the compacted revision.
 func renumbered(t *testing.T) *fakemeta.Cluster {
 	c := fakemeta.New(t, 3)
 	c.Open().Close()
@@ -32,7 +33,7 @@ func renumbered(t *testing.T) *fakemeta.Cluster {
 	return c
 }
 
-// Members go by their numbers in locks, and parts find them by these.
+// Locks and decided parts identify members by number, not by index.
 func TestMembersGoByTheirNumbers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := renumbered(t)
@@ -68,7 +69,8 @@ func TestMembersGoByTheirNumbers(t *testing.T) {
 	})
 }
 
-// The compacted revision is kept where the topology says, and followed there.
+// The member that the topology names stores the compacted revision, and
+// processes follow it there.
 func TestCompactedIsKeptWhereTheTopologySays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := renumbered(t)

@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// drawStamp prefers the numbers at which encodings change their length, and small ones.
+// drawStamp favors small numbers and those at which encodings change length.
 func drawStamp() *rapid.Generator[int64] {
 	return rapid.OneOf(
 		rapid.Int64Range(1, 300),
@@ -50,7 +50,7 @@ func TestHeaderRoundTrip(t *testing.T) {
 	})
 }
 
-// The bytes are on users' disks: this encoding must be readable for ever.
+// This encoding is stored on users' disks and must stay readable.
 func TestHeaderGolden(t *testing.T) {
 	for _, tt := range []struct {
 		h    Header
@@ -64,7 +64,8 @@ func TestHeaderGolden(t *testing.T) {
 	require.Len(t, Header{Stamp: math.MaxInt64, Create: 1, VersionBase: math.MaxInt64, Lease: -1}.Append(nil), 8+9+9+10)
 }
 
-// Etcd's Value compare is bytes.Compare: it must order stored values as their stamps are ordered.
+// etcd compares values with bytes.Compare, which must order stored values by
+// stamp.
 func TestStoredValuesAreOrderedByStamp(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := drawHeader().Draw(t, "header")
@@ -121,7 +122,7 @@ func TestToUser(t *testing.T) {
 		want       []byte
 	}{
 		{"value", "v", []byte("v")},
-		{"empty value", "", nil}, // as etcd's own answers have it
+		{"empty value", "", nil}, // as in etcd's responses
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			kv := &mvccpb.KeyValue{
@@ -169,7 +170,8 @@ func FuzzParseHeader(f *testing.F) {
 	})
 }
 
-// TestTextIsNoHeader: what somebody else writes to a member is mostly text.
+// Foreign values on a member are usually text, which must not parse as a
+// header.
 func TestTextIsNoHeader(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.StringMatching(`[ -~].{0,40}`).Draw(t, "text")

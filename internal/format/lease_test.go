@@ -19,7 +19,7 @@ func TestLeaseGolden(t *testing.T) {
 
 func TestLeaseRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		want := LeaseRecord{Grant: rapid.Int64().Draw(t, "grant"), TTL: rapid.Int64().Draw(t, "ttl"), Dead: rapid.Bool().Draw(t, "dead"), Imported: rapid.Bool().Draw(t, "brought")}
+		want := LeaseRecord{Grant: rapid.Int64().Draw(t, "grant"), TTL: rapid.Int64().Draw(t, "ttl"), Dead: rapid.Bool().Draw(t, "dead"), Imported: rapid.Bool().Draw(t, "imported")}
 		got, err := ParseLease(want.Encode())
 		require.NoError(t, err)
 		require.Equal(t, want, got)
@@ -41,7 +41,7 @@ func TestParseLeaseErrors(t *testing.T) {
 	}
 }
 
-// TestLeaseRanges: each range holds what is the lease's, and nothing of its neighbours.
+// Each range contains its lease's keys and none of a neighboring lease's.
 func TestLeaseRanges(t *testing.T) {
 	in := func(k, key, end []byte) bool { return bytes.Compare(k, key) >= 0 && bytes.Compare(k, end) < 0 }
 	for _, id := range []int64{1, 0xff, 0x1ff, math.MaxInt64, math.MinInt64, -1} {

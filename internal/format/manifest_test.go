@@ -52,7 +52,8 @@ func drawEntry(t *rapid.T) Mark {
 	return e
 }
 
-// What is encoded is decoded again, by a decoder that has decoded others before, and equal entries have equal bytes.
+// Manifests round-trip, also through a reused decoder, and equal entries have
+// equal encodings.
 func TestRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var d ManifestDecoder
@@ -76,7 +77,8 @@ func TestRoundTrip(t *testing.T) {
 	})
 }
 
-// What is cut short is either refused or has fewer entries.
+// A truncated manifest is either rejected or decodes to a prefix of its
+// entries.
 func TestCutShort(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		entries := rapid.SliceOfN(rapid.Custom(drawEntry), 1, 4).Draw(t, "entries")
@@ -93,14 +95,14 @@ func TestCutShort(t *testing.T) {
 	})
 }
 
-// A name is that of its key or range and of no other key.
+// A name matches its key or range and no other key.
 func TestNames(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		whole := Name{Touch: TouchPut, Key: drawKey(t)}
 		if rapid.Bool().Draw(t, "range") {
 			whole.End = drawKey(t)
 		}
-		limit := rapid.IntRange(0, MaxName).Draw(t, "most")
+		limit := rapid.IntRange(0, MaxName).Draw(t, "limit")
 		n := whole.Shorten(limit, slotOf)
 		require.LessOrEqual(t, len(n.Key)*min(len(n.End), 1), len(whole.Key))
 		key := drawKey(t)
@@ -121,7 +123,7 @@ func TestNames(t *testing.T) {
 	})
 }
 
-// The names of a transaction take a small part of a request, whatever its keys are.
+// A transaction's names stay small, however long or many its keys are.
 func TestFit(t *testing.T) {
 	var names []Name
 	for i := range 3000 {
@@ -141,7 +143,7 @@ func TestFit(t *testing.T) {
 	require.Less(t, len(EncodeManifest(Mark{Stamp: 1, Kind: MarkCommitted, Names: long})), 100)
 }
 
-// The bytes are on users' disks: they must be readable for ever.
+// This encoding is stored on users' disks and must stay readable.
 func TestGolden(t *testing.T) {
 	for _, tt := range []struct {
 		entries []Mark
@@ -176,26 +178,26 @@ func TestGolden(t *testing.T) {
 
 func TestMalformed(t *testing.T) {
 	for name, b := range map[string]string{
-		"nothing":               "",
-		"another version":       "\x02",
-		"no kind":               "\x01\x00\x02\x00",
-		"an unknown kind":       "\x01\x08\x02\x00",
-		"an unknown touch":      "\x01\x51\x02\x00\x01a",
-		"stamp 0":               "\x01\x07\x00\x00",
-		"a stamp below":         "\x01\x07\x01\x00",
-		"no names":              "\x01\x07\x02",
-		"a name that is cut":    "\x01\x11\x02\x00\x05abc",
-		"too much in common":    "\x01\x11\x02\x01\x01a",
-		"too little in common":  "\x01\x11\x02\x00\x01a\x11\x02\x00\x02ab",
-		"an overlong number":    "\x01\x11\x02\x80\x00\x01a",
-		"an overlong stamp":     "\x01\x07\x82\x00\x00",
-		"a part of nothing":     "\x01\x03\x02\x00\x00\x00",
-		"a part behind the end": "\x01\x03\x02\x01\x01\x01\x01\x00",
-		"a part of no member":   "\x01\x03\x02\x01\x00\x01\x00\x00",
-		"a share without parts": "\x01\x03\x02\x02\x01\x01\x02\x00\x00\x00",
-		"one name by itself":    "\x01\x01\x02\x01\x01\x00\x01a",
-		"an empty range":        "\x01\x01\x02\x01\x09\x00\x01a\x01\x00"[:8] + "\x00\x00",
-		"no hash":               "\x01\x01\x02\x01\x11\x00\x01a\x05\x01\x02\x03",
+		"nothing":                     "",
+		"another version":             "\x02",
+		"no kind":                     "\x01\x00\x02\x00",
+		"an unknown kind":             "\x01\x08\x02\x00",
+		"an unknown touch":            "\x01\x51\x02\x00\x01a",
+		"stamp 0":                     "\x01\x07\x00\x00",
+		"a stamp below":               "\x01\x07\x01\x00",
+		"no names":                    "\x01\x07\x02",
+		"a name that is cut":          "\x01\x11\x02\x00\x05abc",
+		"too much in common":          "\x01\x11\x02\x01\x01a",
+		"too little in common":        "\x01\x11\x02\x00\x01a\x11\x02\x00\x02ab",
+		"an overlong number":          "\x01\x11\x02\x80\x00\x01a",
+		"an overlong stamp":           "\x01\x07\x82\x00\x00",
+		"a part of nothing":           "\x01\x03\x02\x00\x00\x00",
+		"a part past the end":         "\x01\x03\x02\x01\x01\x01\x01\x00",
+		"a part of no member":         "\x01\x03\x02\x01\x00\x01\x00\x00",
+		"a participant without parts": "\x01\x03\x02\x02\x01\x01\x02\x00\x00\x00",
+		"one name by itself":          "\x01\x01\x02\x01\x01\x00\x01a",
+		"an empty range":              "\x01\x01\x02\x01\x09\x00\x01a\x01\x00"[:8] + "\x00\x00",
+		"no hash":                     "\x01\x01\x02\x01\x11\x00\x01a\x05\x01\x02\x03",
 	} {
 		_, err := DecodeManifest([]byte(b))
 		require.ErrorIs(t, err, ErrMalformed, name)
@@ -229,7 +231,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// BenchmarkEncode shows what an operation takes in a manifest: bytes/op.
+// BenchmarkEncode also reports the manifest bytes per operation.
 func BenchmarkEncode(b *testing.B) {
 	entries := make([]Mark, 32)
 	for i := range entries {

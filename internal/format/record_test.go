@@ -96,7 +96,8 @@ func TestNestedKeysAreDistinct(t *testing.T) {
 	require.False(t, KeyManifest >= string(begin) && KeyManifest < string(end))
 }
 
-// What everybody follows sorts in front of what only some need, and both in front of users' keys.
+// Records that every process follows sort first, then the other records, then
+// user keys.
 func TestFollowed(t *testing.T) {
 	for _, key := range []string{
 		KeyTopology, KeyFence, KeyLock, KeyCompacted, KeyManifest, string(SlotKey(math.MaxUint16)), string(NestedKey(math.MaxUint16)), string(LeaseKey(-1)),
@@ -114,7 +115,7 @@ func TestFollowed(t *testing.T) {
 	}
 }
 
-// The bytes are on users' disks: these encodings must be readable for ever.
+// These encodings are stored on users' disks and must stay readable.
 func TestRecordGolden(t *testing.T) {
 	require.Equal(t, "\x00slot/\x01\x02", string(SlotKey(0x102)))
 	require.Equal(t, "\x00m/\x01\x02", string(NestedKey(0x102)))
@@ -133,7 +134,7 @@ func TestNumberRoundTripAndOrder(t *testing.T) {
 		require.Equal(t, cmp.Compare(a, b), bytes.Compare(Number(a), Number(b)))
 		require.Negative(t, bytes.Compare(Number(a), Infinity()))
 
-		got, err := ParseNumber(append(Number(a), drawBytes().Draw(t, "behind")...))
+		got, err := ParseNumber(append(Number(a), drawBytes().Draw(t, "suffix")...))
 		require.NoError(t, err)
 		require.Equal(t, a, got)
 	})
@@ -152,7 +153,8 @@ func TestParseNumber(t *testing.T) {
 	require.ErrorIs(t, err, ErrMalformed)
 }
 
-// Fences and clocks are compared by etcd as bytes: by epoch first, then by number.
+// etcd compares fences and clocks as bytes, which must order them by epoch and
+// then by number.
 func TestPairRoundTripAndOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.OneOf(rapid.Int64Range(0, 3), drawStamp())
@@ -167,7 +169,8 @@ func TestPairRoundTripAndOrder(t *testing.T) {
 	})
 }
 
-// A clock is ordered by its epoch, then by its highest stamp, and its first 16 bytes are those of a pair.
+// A clock is ordered by its epoch, then by its highest stamp, and its first 16
+// bytes are those of a pair.
 func TestClockRecord(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		draw := func() ClockRecord {

@@ -33,7 +33,7 @@ func TestTopologyRoundTrip(t *testing.T) {
 	})
 }
 
-// The bytes are on users' disks: this encoding must be readable for ever.
+// This encoding is stored on users' disks and must stay readable.
 func TestTopologyGolden(t *testing.T) {
 	want := TopologyRecord{
 		Format: 2, ClusterID: math.MaxUint64, Member: "b", Members: []TopologyMember{{1, "a"}, {3, "b"}}, Compacted: 3, Slots: 4096, Segments: 2, Separator: '/', CoordinatorID: 1,
@@ -53,7 +53,8 @@ func TestTopologyGolden(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-// The version before knows format 2 only. It must not open what it would place keys otherwise in, and may open the rest.
+// The previous release knows only format 2. A new meta cluster uses format 3
+// only if that release would place its keys differently.
 func TestFormatOfNewMetaClusters(t *testing.T) {
 	for segments, want := range []int{2, 3, 3, 3} {
 		require.Equal(t, want, FormatFor(segments))
@@ -69,7 +70,7 @@ func TestParseTopologyRefuses(t *testing.T) {
 		"no format":                 `{"slots":1,"members":[{"number":1,"name":"a"}],"compacted":1}`,
 		"a negative format":         `{"format":-1,"slots":1,"members":[{"number":1,"name":"a"}],"compacted":1}`,
 		"an unknown field":          `{"format":2,"slots":1,"members":[{"number":1,"name":"a"}],"compacted":1,"shards":1}`,
-		"a field of a kind":         `{"format":2,"slots":"1","members":[{"number":1,"name":"a"}],"compacted":1}`,
+		"a field of the wrong type": `{"format":2,"slots":"1","members":[{"number":1,"name":"a"}],"compacted":1}`,
 		"a number as id":            `{"format":2,"slots":1,"members":[{"number":1,"name":"a"}],"compacted":1,"cluster_id":5}`,
 		"a wide separator":          `{"format":2,"slots":1,"members":[{"number":1,"name":"a"}],"compacted":1,"separator":256}`,
 		"no slots":                  `{"format":2,"members":[{"number":1,"name":"a"}],"compacted":1}`,
@@ -80,7 +81,7 @@ func TestParseTopologyRefuses(t *testing.T) {
 		"a number twice":            `{"format":2,"slots":1,"members":[{"number":1,"name":"a"},{"number":1,"name":"b"}],"compacted":1}`,
 		"compacted nowhere":         `{"format":2,"slots":1,"members":[{"number":1,"name":"a"}],"compacted":2}`,
 		"negative segments":         `{"format":2,"slots":1,"members":[{"number":1,"name":"a"}],"compacted":1,"segments":-1}`,
-		"something behind it":       `{"format":2,"slots":1,"members":[{"number":1,"name":"a"}],"compacted":1}{}`,
+		"trailing data":             `{"format":2,"slots":1,"members":[{"number":1,"name":"a"}],"compacted":1}{}`,
 	} {
 		got, err := ParseTopology([]byte(encoded))
 		require.ErrorIs(t, err, ErrMalformed, name)

@@ -23,7 +23,8 @@ func TestTxnIDsDiffer(t *testing.T) {
 	require.Len(t, seen, 1000)
 }
 
-// Decisions have keys of their own in the range that is read at a start.
+// Each decision has its own key within the range that a process reads at
+// startup.
 func TestTxnKeys(t *testing.T) {
 	begin, end := TxnRange()
 	rapid.Check(t, func(t *rapid.T) {
@@ -47,7 +48,7 @@ func TestTxnKeys(t *testing.T) {
 func TestHolderRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := Holder{ID: drawTxnID(t), Primary: rapid.IntRange(1, MaxMembers).Draw(t, "primary")}
-		h.TTL = time.Duration(rapid.IntRange(0, math.MaxUint16).Draw(t, "patience")) * time.Millisecond
+		h.TTL = time.Duration(rapid.IntRange(0, math.MaxUint16).Draw(t, "ttl")) * time.Millisecond
 		h = h.At(rapid.IntRange(0, math.MaxUint16).Draw(t, "round"))
 		v := h.Value()
 		got, held, err := ParseHolder(v)
@@ -96,7 +97,7 @@ func drawDecided(t *rapid.T) (d Decided) {
 	return d
 }
 
-// requireDecided demands that the same transactions are decided.
+// requireDecided checks that two lists of decided transactions are equal.
 func requireDecided(t require.TestingT, want, got []Decided) {
 	require.Len(t, got, len(want))
 	for i, d := range want {
@@ -153,7 +154,7 @@ func TestMalformedDecisions(t *testing.T) {
 	}
 }
 
-// The bytes are on users' disks: these encodings must be readable for ever.
+// These encodings are stored on users' disks and must stay readable.
 func TestTxnGolden(t *testing.T) {
 	id := TxnID([]byte("0123456789abcdef"))
 	require.Equal(t, "\x00~txn/0123456789abcdef", string(TxnKey(id)))

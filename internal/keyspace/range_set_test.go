@@ -9,7 +9,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// TestSets compares sets with what their ranges hold, key by key.
+// A set contains exactly the keys of its ranges.
 func TestSets(t *testing.T) {
 	var universe []string
 	for _, a := range []string{"a", "b", "c", "d", "\xff"} {
@@ -46,7 +46,7 @@ func TestSets(t *testing.T) {
 			overlaps = overlaps || both
 			require.Equal(t, other.Contains([]byte(k)) && !both, outside.Contains([]byte(k)), "%q outside", k)
 		}
-		if overlaps { // a range may overlap where the universe has no key
+		if overlaps { // ranges can also overlap outside the universe
 			require.True(t, set.Overlaps(other))
 		}
 		if !set.Overlaps(other) {

@@ -45,7 +45,8 @@ func TestString(t *testing.T) {
 	require.NotEqual(t, keyspace.RangeOf([]byte(`a"-"b`), nil).String(), keyspace.RangeOf([]byte("a"), []byte(`b"-"`)).String())
 }
 
-// letters are few, so that keys and ends meet; zero and 0xff have rules of their own.
+// The alphabet is small so that keys and range ends collide. It includes the
+// special cases 0 and 0xff.
 var (
 	letters = []byte{0, 1, 'a', 0xff}
 	keys    = rapid.Map(rapid.SliceOfN(rapid.SampledFrom(letters), 0, 3), func(b []byte) []byte { return b })
@@ -54,7 +55,8 @@ var (
 	})
 )
 
-// universe has every key of up to four letters: with one more than the bounds have, no non-empty range misses all of them.
+// universe holds every key of up to four letters. That is one more than the
+// bounds have, so every non-empty range contains one of its keys.
 var universe = func() (all [][]byte) {
 	all = [][]byte{{}}
 	for from, n := 0, 0; n < 4; n++ {
@@ -69,7 +71,7 @@ var universe = func() (all [][]byte) {
 	return all
 }()
 
-// in is the rule, as etcd's documentation has it.
+// in implements the range convention in etcd's documentation.
 func in(key []byte, r keyspace.Range) bool {
 	k, lo, hi := string(key), string(r.Key), string(r.End)
 	switch hi {

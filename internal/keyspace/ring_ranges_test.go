@@ -10,7 +10,7 @@ import (
 )
 
 func TestMembersOf(t *testing.T) {
-	const all = "everyone"
+	const all = "all members"
 	for _, tt := range []struct {
 		name     string
 		segments int
@@ -42,7 +42,7 @@ func TestMembersOf(t *testing.T) {
 		{"short key to its prefix", 1, "a", "a/", all},
 		{"name of a prefix", 2, "a/b", "", []string{"a/b/"}},
 		{"name of a prefix and the next key", 2, "a/b", "a/b\x00\x00", []string{"a/b/", "a/b\x00/"}},
-		{"name of a prefix and what is below", 2, "a/b", "a/b0", all}, // as "a/b-" is
+		{"name of a prefix and what is below", 2, "a/b", "a/b0", all}, // includes "a/b-"
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			r := mustNew(t, memberNames(7), slots, Policy{Segments: tt.segments})
@@ -77,7 +77,7 @@ func TestMembersOfHighestPrefix(t *testing.T) {
 	}
 }
 
-// A member without slots is never asked, whatever the range.
+// MembersOf never returns a member that owns no slots.
 func TestMembersOfLeavesOutMembersWithoutSlots(t *testing.T) {
 	r := mustNew(t, memberNames(5), 1, Policy{})
 	require.Equal(t, []int{r.Owner(0)}, r.MembersOf([]byte{0}, []byte{0}))
@@ -99,7 +99,8 @@ func FuzzMembersOf(f *testing.F) {
 	})
 }
 
-// The model asks every key of a small universe. It includes what decides: zeros, the separator and its successor.
+// The model checks every key of a small universe, built from the bytes that
+// matter: zero, the separator and its successor.
 func TestMembersOfIsExact(t *testing.T) {
 	universe := enumerate([]byte{0, '/', '0', 'a'}, 5)
 	var rings []*Ring
@@ -127,14 +128,15 @@ func TestMembersOfIsExact(t *testing.T) {
 		for _, k := range universe {
 			ask(k)
 		}
-		// Infinite ranges need more keys than the universe has to show all their members.
+		// An infinite range needs keys beyond the universe to reach all its
+		// members.
 		for _, k := range append(universe, key) {
 			for range 3 {
 				k = append(slices.Clip(k), 'a')
 				ask(k)
 			}
 		}
-		// So do those that begin behind the part that key shares with its successors.
+		// So does a range whose keys start after a prefix of key.
 		starts := [][]byte{key}
 		for n := range append(slices.Clip(key), '/') {
 			starts = append(starts, PrefixEnd(append(slices.Clip(key), '/')[:n+1]))
@@ -155,7 +157,7 @@ func TestMembersOfIsExact(t *testing.T) {
 	})
 }
 
-// contains is etcd's convention of ranges, spelled out.
+// contains implements etcd's range convention.
 func contains(key, end, k []byte) bool {
 	switch {
 	case len(end) == 0:

@@ -67,7 +67,8 @@ func TestNewRefuses(t *testing.T) {
 	}
 }
 
-// Placement is a wire format. If this test fails, existing clusters would look for their keys in the wrong places.
+// Placement is a wire format. If this test fails, existing clusters would look
+// for their keys in the wrong places.
 func TestGolden(t *testing.T) {
 	r := mustNew(t, []string{"a", "b", "c"}, slots, Policy{})
 	for key, want := range map[string]int{
@@ -121,7 +122,7 @@ func TestPlacementIgnoresOrder(t *testing.T) {
 		require.Equal(t, a.Names(), b.Names())
 		require.Equal(t, owners(a), owners(b))
 		require.True(t, slices.IsSorted(a.Names()))
-		require.Equal(t, before, shuffled, "New must not reorder its argument")
+		require.Equal(t, before, shuffled, "NewRing must not reorder its argument")
 	})
 }
 
@@ -157,7 +158,8 @@ func TestSlotsMoveOnlyToTheNewMember(t *testing.T) {
 	})
 }
 
-// The load of n members is binomial: 4096 slots deviate from the mean by sqrt((n-1)/4096), relative to it.
+// The slots per member are binomially distributed. With n members and 4096
+// slots, the relative standard deviation is sqrt((n-1)/4096).
 func TestBalance(t *testing.T) {
 	for _, n := range []int{3, 5, 10} {
 		relative := math.Sqrt(float64(n-1) / slots)
@@ -186,7 +188,8 @@ func requireBalanced(t *testing.T, names []string, tolerance float64) {
 	}
 }
 
-// Keys of the usual shapes must fill the slots evenly too: a chi-squared test against the uniform distribution.
+// Typical keys must spread evenly over the slots. This is a chi-squared test
+// against the uniform distribution.
 func TestKeysSpreadOverSlots(t *testing.T) {
 	const keys = 64 * slots
 	r := mustNew(t, memberNames(3), slots, Policy{})
@@ -203,7 +206,7 @@ func TestKeysSpreadOverSlots(t *testing.T) {
 	require.InDelta(t, freedom, chi, 5*math.Sqrt(2*freedom))
 }
 
-// Placement follows names; numbers are what is stored.
+// Placement depends on member names. Records store member numbers.
 func TestNumbers(t *testing.T) {
 	r, err := NewRing([]string{"b", "a", "c"}, 64, Policy{})
 	require.NoError(t, err)

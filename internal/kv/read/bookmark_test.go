@@ -20,7 +20,7 @@ const listed, pageSize = 800, 100
 
 func listedKey(i int) string { return fmt.Sprintf("k%04d", i) }
 
-// fill puts the keys, and returns the request of the first page.
+// fill puts the keys and returns the request for the first page.
 func (w *world) fill() *pb.RangeRequest {
 	req := everything()
 	for from := 0; from < listed; from += pageSize {
@@ -35,13 +35,13 @@ func (w *world) fill() *pb.RangeRequest {
 	return req
 }
 
-// page streams a range, and makes the request that of the next page.
+// page streams one page and advances req to the next.
 func (w *world) page(req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	all := &pb.RangeResponse{}
 	err := w.Reads.Stream(w.t.Context(), req, func(r *pb.RangeResponse) error {
 		proto.Merge(all, r)
 		for _, kv := range r.Kvs {
-			clear(kv.Key) // they are the receiver's
+			clear(kv.Key) // the receiver owns the pairs
 		}
 		return nil
 	})
@@ -51,7 +51,7 @@ func (w *world) page(req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return all, err
 }
 
-// TestPagesReadEachKeyOnce: as long as they follow each other soon.
+// Pages that follow each other quickly read each key only once.
 func TestPagesReadEachKeyOnce(t *testing.T) {
 	for _, pause := range []time.Duration{time.Second, time.Minute} {
 		run(t, func(t *testing.T, w *world) {
@@ -73,7 +73,7 @@ func TestPagesReadEachKeyOnce(t *testing.T) {
 				time.Sleep(pause)
 			}
 			if pause == time.Minute {
-				require.Greater(t, read.Load(), int64(listed), "nothing is kept for so long")
+				require.Greater(t, read.Load(), int64(listed), "bookmarks must expire")
 				return
 			}
 			require.EqualValues(t, listed, read.Load())
@@ -82,7 +82,8 @@ func TestPagesReadEachKeyOnce(t *testing.T) {
 	}
 }
 
-// TestAPageIsWhatRangeAnswers: whatever has changed since the page before, in the keyspace or in the request.
+// A page equals the Range response, even if the keyspace or the request changed
+// since the previous page.
 func TestAPageIsWhatRangeAnswers(t *testing.T) {
 	for name, change := range map[string]func(req *pb.RangeRequest, now int64){
 		"nothing":  func(*pb.RangeRequest, int64) {},

@@ -23,22 +23,22 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// hold makes the process take the clock, as the only one that takes stamps.
+// acquireClock writes until the process holds the clock.
 func (w *world) hold() {
 	w.t.Helper()
 	for range 1000 {
 		w.Put(w.Key(0, 0), "held")
 		if _, held := w.Engine.Clock.Counted(); held {
-			synctest.Wait() // for what was put last to come through the stream
+			synctest.Wait() // until the stream delivers the last put
 			return
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	require.Fail(w.t, "the process does not take the clock")
+	require.Fail(w.t, "the process did not acquire the clock")
 }
 
-// TestReadsWhileTheClockIsHeld: no read asks the coordinator. A get proves with
-// its only request that the clock is still held; a list sends one more.
+// No read contacts the coordinator. A get's only request also proves the hold.
+// A list needs one extra request.
 func TestReadsWhileTheClockIsHeld(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.Put(w.Key(1, 0), "other")
@@ -71,8 +71,8 @@ func TestReadsWhileTheClockIsHeld(t *testing.T) {
 	})
 }
 
-// TestAListOfOneWhoHasLostTheClock: another process has ended the hold and written, and this one's streams show that only while the list waits for its
-// proof, or later.
+// Another process revokes the hold and writes. This process's streams show that
+// only while the list waits for its proof, or later.
 func TestAListOfOneWhoHasLostTheClock(t *testing.T) {
 	for _, lag := range []time.Duration{5 * time.Millisecond, time.Second} {
 		t.Run(lag.String(), func(t *testing.T) {
@@ -94,7 +94,7 @@ func listOfOneWhoHasLostTheClock(t *testing.T, w *world, lag time.Duration) {
 	resp, err := other.Writes.Do(t.Context(), kvtest.PutTxn(w.Key(1, 0), "newer"))
 	require.NoError(t, err)
 	_, held := w.Engine.Clock.Counted()
-	require.True(t, held, "it knows already")
+	require.True(t, held, "the process noticed the revocation too early")
 	present, past := w.ask(everything()), w.ask(page)
 	time.Sleep(lag)
 	require.Empty(t, present)
@@ -108,21 +108,23 @@ func listOfOneWhoHasLostTheClock(t *testing.T, w *world, lag time.Duration) {
 	require.GreaterOrEqual(t, got.Header.Revision, resp.Header.Revision)
 }
 
-// TestAListAfterALostHoldIsNotOfItsCount: what a holder had counted and never landed is above the clock of the next epoch. Nobody is told of it there, and no
-// fence goes there, however long the coordinator takes.
+// Stamps that the holder allocated but never committed lie above the next
+// epoch's clock. They must not be returned or fenced in that epoch, however
+// slow the coordinator is.
 func TestAListAfterALostHoldIsNotOfItsCount(t *testing.T) {
 	for _, slow := range []time.Duration{0, 60 * time.Millisecond, 120 * time.Millisecond, 300 * time.Millisecond} {
 		t.Run(slow.String(), func(t *testing.T) {
 			run(t, func(t *testing.T, w *world) {
 				w.hold()
-				_, _, err := w.Engine.Clock.Take(t.Context(), 50) // which never land
+				_, _, err := w.Engine.Clock.Take(t.Context(), 50) // never committed
 				require.NoError(t, err)
 				other := w.Open()
 				w.Coordinator.Wipe()
 				resp, err := other.Writes.Do(t.Context(), kvtest.PutTxn(w.Key(1, 0), "newer"))
 				require.NoError(t, err)
 				w.Cluster.Clock.Set(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-					if err := syncutil.Pause(ctx, slow); err != nil { // a hedged request may outlive the test
+					if err := syncutil.Pause(ctx, slow); err != nil {
+						// a hedged request may outlive the test
 						return nil, err
 					}
 					return do()
@@ -208,7 +210,8 @@ func TestAListOfAMemberWithoutALeader(t *testing.T) {
 	})
 }
 
-// TestWhatChangesWhileAKeyIsReadIsNotOfBefore: the member tells what it has now, which may be of a later revision than the answer.
+// The member returns its current state, which may be newer than the response's
+// revision.
 func TestWhatChangesWhileAKeyIsReadIsNotOfBefore(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
@@ -241,7 +244,8 @@ func TestWhatChangesWhileAKeyIsReadIsNotOfBefore(t *testing.T) {
 	})
 }
 
-// TestAGetThatMeetsAWriteAsksOnceMore: whether an absent key was there before is read at the revision that is proved already.
+// To learn whether an absent key existed before a concurrent write, the get
+// reads again at the revision that it has already proved.
 func TestAGetThatMeetsAWriteAsksOnceMore(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
@@ -257,8 +261,9 @@ func TestAGetThatMeetsAWriteAsksOnceMore(t *testing.T) {
 	})
 }
 
-// TestARefusalThatNoMemberAnsweredProvesNothing: while this process sleeps, another one ends its hold, gives out the same numbers, and has its writes
-// acknowledged. The number that this process counts then covers none of them.
+// While this process stalls, another one revokes its hold, allocates the same
+// stamps and commits writes. This process's counter does not cover those
+// writes, so a failed compare must not rely on it.
 func TestARefusalThatNoMemberAnsweredProvesNothing(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
@@ -298,7 +303,7 @@ func TestARefusalThatNoMemberAnsweredProvesNothing(t *testing.T) {
 	})
 }
 
-// TestAKnownHeadHasTheVersion: also that of a key which was brought here from another etcd.
+// A header from the cache has the right version, even for an imported key.
 func TestAKnownHeadHasTheVersion(t *testing.T) {
 	key, cache := []byte("imported"), member.NewStateCache(10)
 	cache.Learn(key, member.KeyState{MemberMod: 9, MemberCreate: 7, Stamp: 90, Create: 70, Version: 6, VersionBase: 4, Lease: 5})

@@ -11,7 +11,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// What lies before a process's log is read from the members' own histories: the same answers, at the same revisions.
+// Revisions older than a process's log are read from the members' histories,
+// with the same results.
 func TestWhatTheLogDoesNotHaveIsReadFromTheMembers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		now := map[string]string{}
@@ -52,6 +53,6 @@ func TestWhatTheLogDoesNotHaveIsReadFromTheMembers(t *testing.T) {
 			require.Positive(t, s.Compacted(), "member %d", member)
 		}
 		require.ErrorIs(t, read(revs[9]).err, rpctypes.ErrGRPCCompacted)
-		require.ElementsMatch(t, want[10], read(revs[10]).values(t), "what it was compacted at stays")
+		require.ElementsMatch(t, want[10], read(revs[10]).values(t), "the compacted revision must stay readable")
 	})
 }

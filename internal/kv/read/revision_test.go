@@ -22,8 +22,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// TestALinearizableReadWaitsForTheClosedRevision: what was stamped before it may have been acknowledged, so it waits until nothing
-// below the clock's reading can land any more.
+// Any write stamped before a read may have been acknowledged, so the read waits
+// until the clock's revision is closed.
 func TestALinearizableReadWaitsForTheClosedRevision(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.Put(w.Key(0, 0), "old")
@@ -38,18 +38,19 @@ func TestALinearizableReadWaitsForTheClosedRevision(t *testing.T) {
 	})
 }
 
-// TestASerializableReadCoversWhatWasTold: it covers what this process has acknowledged, though that is not closed, and the coordinator is away.
+// A serializable read covers the writes that this process has acknowledged,
+// even if they are not closed and the coordinator is unavailable.
 func TestASerializableReadCoversWhatWasTold(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		thaw := w.Gates[1].Freeze(nil)
 		put := w.begin(w.Key(1, 0), "held")
-		told := w.Put(w.Key(0, 0), "told")
+		told := w.Put(w.Key(0, 0), "returned")
 		require.Less(t, w.Feeds.Closed(), told, "the other member holds up the closed revision")
 		clock := w.Cluster.Clock.Freeze(nil)
 		r := get(w.Key(0, 0))
 		r.Serializable = true
 		got := <-w.ask(r)
-		require.Equal(t, []string{"told"}, got.values(t))
+		require.Equal(t, []string{"returned"}, got.values(t))
 		require.GreaterOrEqual(t, got.Header.Revision, told)
 		require.Empty(t, w.ask(get(w.Key(0, 0))), "a linearizable one needs the coordinator")
 		clock()
@@ -70,7 +71,7 @@ func TestAReadAtARevision(t *testing.T) {
 		for _, serializable := range []bool{false, true} {
 			got := at(first, serializable)
 			require.Equal(t, []string{"1"}, got.values(t))
-			require.GreaterOrEqual(t, got.Header.Revision, second, "the header is of the present")
+			require.GreaterOrEqual(t, got.Header.Revision, second, "the header must have the current revision")
 			require.Equal(t, []string{"2"}, at(second, serializable).values(t))
 			require.ErrorIs(t, at(second+1, serializable).err, rpctypes.ErrGRPCFutureRev)
 		}
@@ -78,13 +79,14 @@ func TestAReadAtARevision(t *testing.T) {
 		for _, serializable := range []bool{false, true} {
 			got := at(first, serializable)
 			require.ErrorIs(t, got.err, rpctypes.ErrGRPCCompacted)
-			require.ErrorAs(t, got.err, new(read.RequestedRevisionError), "it is the request's own fault")
-			require.Equal(t, []string{"2"}, at(second, serializable).values(t), "what it was compacted at stays")
+			require.ErrorAs(t, got.err, new(read.RequestedRevisionError), "the request named the revision")
+			require.Equal(t, []string{"2"}, at(second, serializable).values(t), "the compacted revision must stay readable")
 		}
 	})
 }
 
-// TestBeingBehindIsNoError: a compaction that the request did not ask for has overtaken this process, which catches up and reads again.
+// If compaction overtakes a read that did not request a revision, the process
+// catches up and reads again.
 func TestBeingBehindIsNoError(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		calls := 0
@@ -106,7 +108,8 @@ func TestBeingBehindIsNoError(t *testing.T) {
 	})
 }
 
-// TestBeingBehindWaitsForNoOtherMember: another process, to which all members answer, has compacted above the closed revision of this one.
+// Another process, which can reach all members, has compacted above this one's
+// closed revision.
 func TestBeingBehindWaitsForNoOtherMember(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -126,7 +129,7 @@ func TestBeingBehindWaitsForNoOtherMember(t *testing.T) {
 		done := w.ask(&pb.RangeRequest{Key: []byte(key), RangeEnd: keyspace.PrefixEnd([]byte(key))})
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		require.Len(t, done, 1, "it waits for the other member")
+		require.Len(t, done, 1, "it must not wait for the other member")
 		require.Equal(t, []string{"new"}, (<-done).values(t))
 		require.True(t, overtaken)
 		require.Less(t, w.Feeds.Closed(), rev)
@@ -135,7 +138,8 @@ func TestBeingBehindWaitsForNoOtherMember(t *testing.T) {
 	})
 }
 
-// TestBeingBehindWhileTheRecordIsAway: what was compacted is recorded on one member. While that is away, reads of others do not wait for it.
+// One member stores the compacted revision. Reads of other members do not wait
+// for it while it is unavailable.
 func TestBeingBehindWhileTheRecordIsAway(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(1, 0)
@@ -152,13 +156,14 @@ func TestBeingBehindWhileTheRecordIsAway(t *testing.T) {
 		done := w.ask(&pb.RangeRequest{Key: []byte(key), RangeEnd: keyspace.PrefixEnd([]byte(key))})
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		require.Len(t, done, 1, "it waits for the record")
+		require.Len(t, done, 1, "it must not wait for the record")
 		require.Equal(t, []string{"v"}, (<-done).values(t))
 		require.True(t, overtaken.Load())
 	})
 }
 
-// TestBeingBehindWaitsForItsMembers: one member has refused a list as compacted, and another one that it needs is away.
+// One member rejects a list as compacted while another member that the list
+// needs is unavailable.
 func TestBeingBehindWaitsForItsMembers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.Put(w.Key(0, 0), "v")
@@ -174,7 +179,7 @@ func TestBeingBehindWaitsForItsMembers(t *testing.T) {
 		})
 		w.Gates[1].Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if away.Load() {
-				return nil, status.Error(codes.Unavailable, "away")
+				return nil, status.Error(codes.Unavailable, "unavailable")
 			}
 			return do()
 		})
@@ -182,14 +187,14 @@ func TestBeingBehindWaitsForItsMembers(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		require.True(t, overtaken.Load())
-		require.Empty(t, done, "the other member is away")
+		require.Empty(t, done, "the other member is unavailable")
 		away.Store(false)
 		require.Equal(t, []string{"v", "v"}, (<-done).values(t))
 	})
 }
 
-// TestAMemberThatIsAwayDoesNotStopReadsOfOthers: the key's member is asked alone, after a while, but never before the clock has answered:
-// a stamp is what makes the read linearizable.
+// After a delay, a get proceeds with only the key's member. It still waits for
+// the clock, whose revision makes it linearizable.
 func TestAMemberThatIsAwayDoesNotStopReadsOfOthers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.Put(w.Key(0, 0), "v")
@@ -199,7 +204,7 @@ func TestAMemberThatIsAwayDoesNotStopReadsOfOthers(t *testing.T) {
 		done := w.ask(get(w.Key(0, 0)))
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		require.Empty(t, done, "the clock has not answered")
+		require.Empty(t, done, "the clock has not responded")
 		clock()
 		began := time.Now()
 		got := <-done
@@ -211,14 +216,15 @@ func TestAMemberThatIsAwayDoesNotStopReadsOfOthers(t *testing.T) {
 	})
 }
 
-// TestAReadingOfAClockThatWasRebuilt: a clock that was rebuilt may never come to a reading of its predecessor.
+// A rebuilt clock may never reach a revision that was read from the old one, so
+// a read must not wait for that revision.
 func TestAReadingOfAClockThatWasRebuilt(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		w.Put(key, "v")
-		_, old, err := w.Engine.Clock.Take(t.Context(), 1000) // by somebody who dies
+		_, old, err := w.Engine.Clock.Take(t.Context(), 1000) // as if by a process that then dies
 		require.NoError(t, err)
-		for _, g := range w.Gates { // nobody can close what it has taken
+		for _, g := range w.Gates { // keep those stamps from being fenced
 			g.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				if raises(req, old) {
 					return nil, etcdfake.ErrLost
@@ -253,8 +259,8 @@ func raises(req proto.Message, epoch int64) bool {
 	return false
 }
 
-// TestASerializableReadAtARevisionIsNotTakenBack: the revision is closed for the key alone, because another member is away. What is read there
-// counts as told.
+// The revision is closed only for the key, because another member is
+// unavailable. Reading at it raises the returned revision.
 func TestASerializableReadAtARevisionIsNotTakenBack(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, other := w.Key(0, 0), w.Open()
@@ -264,7 +270,8 @@ func TestASerializableReadAtARevisionIsNotTakenBack(t *testing.T) {
 		resp, err := other.Writes.Do(t.Context(), kvtest.PutTxn(key, "new"))
 		require.NoError(t, err)
 		rev := resp.Header.Revision
-		_, err = other.Reads.Range(t.Context(), get(key)) // which closes it on the key's member, for everybody
+		// closes it on the key's member for all processes
+		_, err = other.Reads.Range(t.Context(), get(key))
 		require.NoError(t, err)
 		synctest.Wait()
 		require.Less(t, w.Feeds.Known(), rev)

@@ -10,7 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// benchParts spreads n keys over the members and lets each tail change every step-th key (0: empty tails).
+// benchParts spreads n keys over the members. The tails change every step-th
+// key, or none if step is 0.
 func benchParts(n, members, step int) []snapshotPart {
 	parts := make([]snapshotPart, members)
 	for i := range n {
@@ -46,7 +47,7 @@ func BenchmarkMerge(b *testing.B) {
 			b.Run(fmt.Sprintf("keys=%d/%s", n, bc.name), func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
-					kvs = kvs[:0] // Merge takes over the base
+					kvs = kvs[:0] // mergeParts takes ownership of the base
 					for i, p := range parts {
 						from := len(kvs)
 						kvs = append(kvs, p.Kvs...)

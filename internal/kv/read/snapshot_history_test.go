@@ -15,16 +15,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// history is what members committed, together with what that means.
+// history is a model of the events that the members committed.
 type history struct {
-	keys    []string             // every key that was ever written to
+	keys    []string             // all keys that may be written
 	owner   map[string]int       // the member of a key
 	members [][]*mergedlog.Event // per member, in member order
 	stamps  int64                // the highest stamp
 }
 
-// drawHistory lets writes land on members out of stamp order, as far as the guards allow: the stamps of one key
-// grow.
+// drawHistory commits writes out of stamp order, as far as the guards allow:
+// each key's stamps increase.
 func drawHistory(t *rapid.T) *history {
 	h := &history{owner: map[string]int{}}
 	h.members = make([][]*mergedlog.Event, oneOf(1, 1, 2, 3, 5).Draw(t, "members"))
@@ -40,8 +40,8 @@ func drawHistory(t *rapid.T) *history {
 	return h
 }
 
-// uniform draws from 0 to n-1. rapid's own generators prefer the small ones, and with them short histories of few
-// keys, whose tails hold nothing of interest.
+// uniform draws uniformly from 0 to n-1. rapid's generators prefer small
+// values, which yield short histories with trivial tails.
 func uniform(n int) *rapid.Generator[int] {
 	return rapid.Custom(func(t *rapid.T) int {
 		i := 0
@@ -60,7 +60,8 @@ func oneOf[E any](choices ...E) *rapid.Generator[E] {
 	return rapid.Map(uniform(len(choices)), func(i int) E { return choices[i] })
 }
 
-// drawLandings orders the stamps from 2 on by when they land.
+// drawCommitOrder returns the stamps from 2 to highest in a random commit
+// order.
 func drawLandings(t *rapid.T, highest int64) []int64 {
 	type landing struct{ stamp, at int64 }
 	var ls []landing
@@ -75,7 +76,7 @@ func drawLandings(t *rapid.T, highest int64) []int64 {
 	return stamps
 }
 
-// land commits a transaction of one or a few keys on one member.
+// commit commits a transaction of one or a few keys on one member.
 func (h *history) land(t *rapid.T, stamp int64) {
 	member := -1
 	written := map[string]bool{}
@@ -87,7 +88,7 @@ func (h *history) land(t *rapid.T, stamp int64) {
 		member, written[k] = h.owner[k], true
 		last := h.lastOf(k)
 		if last != nil && last.Rev > stamp {
-			continue // the guard refuses it
+			continue // the guard rejects it
 		}
 		if e := drawEvent(t, k, stamp, current(last)); e != nil {
 			e.Member, e.MemberRev = member, h.nextRev(member, stamp)
@@ -96,7 +97,7 @@ func (h *history) land(t *rapid.T, stamp int64) {
 	}
 }
 
-// lastOf is the newest event of a key on its member, or nil.
+// lastOf returns the newest event of a key, or nil.
 func (h *history) lastOf(key string) *mergedlog.Event {
 	for _, e := range slices.Backward(h.members[h.owner[key]]) {
 		if string(e.Kv.Key) == key {
@@ -106,7 +107,7 @@ func (h *history) lastOf(key string) *mergedlog.Event {
 	return nil
 }
 
-// nextRev is the member revision of a landing: one per stamp.
+// nextRev returns the member revision for a stamp. Each stamp gets one.
 func (h *history) nextRev(member int, stamp int64) int64 {
 	evs := h.members[member]
 	if len(evs) == 0 {
@@ -118,7 +119,7 @@ func (h *history) nextRev(member int, stamp int64) int64 {
 	return evs[len(evs)-1].MemberRev + 1
 }
 
-// current is what an event leaves behind.
+// current returns the pair after an event, or nil if the key is absent.
 func current(e *mergedlog.Event) *mvccpb.KeyValue {
 	if e == nil || e.Type == mvccpb.Event_DELETE {
 		return nil
@@ -126,7 +127,8 @@ func current(e *mergedlog.Event) *mvccpb.KeyValue {
 	return e.Kv
 }
 
-// drawEvent changes a key that is prev now; nil when a delete finds nothing.
+// drawEvent draws a change to a key whose current pair is prev. It returns nil
+// for a delete of an absent key.
 func drawEvent(t *rapid.T, key string, stamp int64, prev *mvccpb.KeyValue) *mergedlog.Event {
 	e := &mergedlog.Event{Rev: stamp, PrevKv: prev}
 	if oneOf(false, false, false, true).Draw(t, "delete") {
@@ -148,7 +150,8 @@ func drawEvent(t *rapid.T, key string, stamp int64, prev *mvccpb.KeyValue) *merg
 	return e
 }
 
-// at is the merged keyspace at a stamp, by its definition: of every key the event with the highest stamp.
+// at returns the merged keyspace at a stamp: for each key, the newest event at
+// or below it.
 func (h *history) at(stamp int64) map[string]*mvccpb.KeyValue {
 	newest := map[string]*mergedlog.Event{}
 	for _, evs := range h.members {
@@ -167,7 +170,7 @@ func (h *history) at(stamp int64) map[string]*mvccpb.KeyValue {
 	return state
 }
 
-// memberReq is a member's own state at one of its revisions.
+// memberState returns a member's keyspace at a member revision.
 func (h *history) memberReq(member int, rev int64) map[string]*mvccpb.KeyValue {
 	state := map[string]*mvccpb.KeyValue{}
 	for _, e := range h.members[member] {
@@ -182,7 +185,7 @@ func (h *history) memberReq(member int, rev int64) map[string]*mvccpb.KeyValue {
 	return state
 }
 
-// lo is the last revision of a member before any stamp above r.
+// lo returns the last member revision before any stamp above r.
 func (h *history) lo(member int, r int64) int64 {
 	var rev int64
 	for _, e := range h.members[member] {
@@ -194,7 +197,7 @@ func (h *history) lo(member int, r int64) int64 {
 	return rev
 }
 
-// tail is what the merged log hands out with a base at lo.
+// tail returns the tail that the merged log provides for a base at lo.
 func (h *history) tail(member int, lo, r int64, key, end []byte) []*mergedlog.Event {
 	var tail []*mergedlog.Event
 	for _, e := range h.members[member] {
@@ -205,7 +208,7 @@ func (h *history) tail(member int, lo, r int64, key, end []byte) []*mergedlog.Ev
 	return tail
 }
 
-// clones copies events in depth.
+// clones returns deep copies of events.
 func clones(events ...[]*mergedlog.Event) []*mergedlog.Event {
 	var all []*mergedlog.Event
 	for _, e := range slices.Concat(events...) {
@@ -219,8 +222,8 @@ func clones(events ...[]*mergedlog.Event) []*mergedlog.Event {
 	return all
 }
 
-// etcdRange answers a request as etcd does, step by step, on a materialised keyspace. What it returns is its
-// own.
+// etcdRange evaluates req on state step by step, as etcd does. The response
+// shares no memory with state.
 func etcdRange(req *pb.RangeRequest, state map[string]*mvccpb.KeyValue) *pb.RangeResponse {
 	kvs := sortedRange(state, req.Key, req.RangeEnd)
 	resp := &pb.RangeResponse{Count: int64(len(kvs))}
@@ -273,7 +276,7 @@ func etcdRange(req *pb.RangeRequest, state map[string]*mvccpb.KeyValue) *pb.Rang
 	return resp
 }
 
-// sortedRange copies the pairs of an etcd range, by key.
+// sortedRange returns copies of the pairs in a range, sorted by key.
 func sortedRange(state map[string]*mvccpb.KeyValue, key, end []byte) []*mvccpb.KeyValue {
 	var kvs []*mvccpb.KeyValue
 	for k, kv := range state {

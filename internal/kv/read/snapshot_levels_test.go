@@ -12,8 +12,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// TestSelectAnswersAsEtcd reads bases with no more than Levels demands, completes what Select leaves, and compares with etcd's
-// answer.
+// The test reads bases with only the detail that details requires, completes
+// the result of selectPairs, and compares it with etcd's response.
 func TestSelectAnswersAsEtcd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := drawHistory(t)
@@ -55,21 +55,22 @@ func TestSelectAnswersAsEtcd(t *testing.T) {
 	})
 }
 
-// shownAt is what pairs show at a level. The revisions that keys alone are shown with mean nothing.
+// withDetail reduces pairs to a detail level. At detailKeys, their revisions
+// are meaningless.
 func shownAt(level detail, kvs []*mvccpb.KeyValue) []*mvccpb.KeyValue {
 	if level == detailValues {
 		return kvs
 	}
-	var baseDetail []*mvccpb.KeyValue
+	var reduced []*mvccpb.KeyValue
 	for _, kv := range kvs {
 		kv = proto.Clone(kv).(*mvccpb.KeyValue)
 		if level == detailKeys {
 			kv = &mvccpb.KeyValue{Key: kv.Key, ModRevision: -1, CreateRevision: -2, Version: -3}
 		}
 		setUnread(kv)
-		baseDetail = append(baseDetail, kv)
+		reduced = append(reduced, kv)
 	}
-	return baseDetail
+	return reduced
 }
 
 func TestLevels(t *testing.T) {
@@ -99,7 +100,7 @@ func TestLevels(t *testing.T) {
 	}
 }
 
-// TestUnread: it is told from any value, whatever has become of the pair.
+// The unread marker differs from every real value, including empty ones.
 func TestUnread(t *testing.T) {
 	kv := &mvccpb.KeyValue{}
 	require.False(t, isUnread(kv))

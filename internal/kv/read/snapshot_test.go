@@ -15,8 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// TestMergeAnswersAsEtcd compares snapshots of random histories, read as the protocol reads them from members that
-// obey Plan's requests, with etcd's semantics on the merged keyspace.
+// Snapshots of random histories, read with the requests of planMembers, equal
+// etcd's response on the merged keyspace.
 func TestMergeAnswersAsEtcd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := drawHistory(t)
@@ -38,7 +38,8 @@ func TestMergeAnswersAsEtcd(t *testing.T) {
 	})
 }
 
-// readParts reads each member's base and tail, the base with what a level says of its pairs. It also returns where the bases are.
+// readParts reads each member's tail, and its base at the given detail level.
+// It also returns the member revisions of the bases.
 func readParts(t *rapid.T, h *history, req *pb.RangeRequest, r int64, own []*mergedlog.Event, level detail) ([]snapshotPart, []int64) {
 	parts, los := make([]snapshotPart, len(h.members)), make([]int64, len(h.members))
 	for m := range parts {
@@ -50,7 +51,7 @@ func readParts(t *rapid.T, h *history, req *pb.RangeRequest, r int64, own []*mer
 		memberReq := planMembers(req, tail, len(h.members))
 		require.True(t, proto.Equal(memberReq, &pb.RangeRequest{
 			Key: req.Key, RangeEnd: req.RangeEnd, CountOnly: req.CountOnly, Limit: memberReq.Limit,
-		}), "the base depends on the native view: %v", memberReq)
+		}), "the base depends on the member's own metadata: %v", memberReq)
 		if len(h.members) > 1 && memberReq.Limit > 1 && rapid.Bool().Draw(t, "smaller share") {
 			memberReq.Limit = 1 + int64(uniform(int(min(memberReq.Limit, 12))).Draw(t, "share"))
 		}
@@ -68,7 +69,8 @@ func readParts(t *rapid.T, h *history, req *pb.RangeRequest, r int64, own []*mer
 	return parts, los
 }
 
-// drawOwnWrites lets a transaction with the given stamp write, and applies that to state.
+// drawOwnWrites draws the writes of a transaction at stamp and applies them to
+// state.
 func drawOwnWrites(t *rapid.T, h *history, state map[string]*mvccpb.KeyValue, stamp int64) []*mergedlog.Event {
 	var own []*mergedlog.Event
 	for range oneOf(0, 1, 3, 8).Draw(t, "own writes") {
@@ -107,7 +109,7 @@ func drawRequest(t *rapid.T, h *history) *pb.RangeRequest {
 		req.Key, req.RangeEnd = []byte{1}, []byte{0}
 	case "from":
 		req.RangeEnd = []byte{0}
-	case "between": // also where the end is not behind the start
+	case "between": // includes empty and inverted ranges
 		req.RangeEnd = []byte(oneOf(edges...).Draw(t, "end"))
 	case "prefix":
 		req.Key, req.RangeEnd = []byte("b"), []byte("c")
@@ -192,13 +194,14 @@ func TestPlanLimit(t *testing.T) {
 	}
 }
 
-// TestShares: of many keys every member is asked for its share, and again if it holds more of them.
+// Each member is asked for its share of a large limit, and asked again if it
+// holds more of the result.
 func TestShares(t *testing.T) {
 	const limit, members = 500, 3
 	req := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), Limit: limit}
 	for name, tc := range map[string]struct {
 		owner func(i int) int
-		asked []int64 // of Rest, by member
+		asked []int64 // limits from restOfRange, by member
 	}{
 		"spread":          {owner: func(i int) int { return i % members }},
 		"clumped":         {owner: func(i int) int { return i / 1000 }, asked: []int64{501 - 193, 501 - 2*193, 0}},
@@ -238,7 +241,8 @@ func TestShares(t *testing.T) {
 	}
 }
 
-// TestRestCountsWhatTheTailRemoves: of what lies behind the cut, the tail removes two keys, and one key in front of it decides.
+// The first member has returned one of the three keys needed. Its tail deletes
+// two later keys, so the follow-up request asks for two extra.
 func TestRestCountsWhatTheTailRemoves(t *testing.T) {
 	a, c, d, z := put("a", 2, 2, 1, nil), put("c", 3, 3, 1, nil), put("d", 4, 4, 1, nil), put("z", 5, 5, 1, nil)
 	parts := []snapshotPart{
@@ -253,7 +257,8 @@ func TestRestCountsWhatTheTailRemoves(t *testing.T) {
 	require.Nil(t, rest[1])
 }
 
-// TestCutBeforeSort is etcd's own way with a limit and a sort target but no order: the first keys, sorted.
+// Given a limit and a sort target but no order, etcd truncates by key and then
+// sorts.
 func TestCutBeforeSort(t *testing.T) {
 	a, b, c, d := put("a", 9, 9, 1, nil).Kv, put("b", 5, 5, 1, nil).Kv, put("c", 2, 2, 1, nil).Kv, put("d", 1, 1, 1, nil).Kv
 	for name, parts := range map[string][]snapshotPart{
@@ -303,7 +308,7 @@ func TestMergeOfNothing(t *testing.T) {
 	}
 }
 
-// TestMergeLimitedKeepsNoMore checks that the answer does not keep the pairs alive that it does not show.
+// The response does not retain the pairs beyond its limit.
 func TestMergeLimitedKeepsNoMore(t *testing.T) {
 	kvs := []*mvccpb.KeyValue{put("a", 2, 2, 1, nil).Kv, put("b", 3, 3, 1, nil).Kv, put("c", 4, 4, 1, nil).Kv}
 	resp, err := mergeParts(&pb.RangeRequest{Limit: 1, SortOrder: pb.RangeRequest_DESCEND, SortTarget: pb.RangeRequest_MOD},

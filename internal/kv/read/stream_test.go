@@ -13,17 +13,18 @@ func TestNextChunk(t *testing.T) {
 		size int
 		want int64
 	}{
-		{10, 10, 160},             // not more than sixteen times as many
-		{10, chunkBytes / 30, 30}, // as many as are of the right size
-		{10, chunkBytes / 5, 5},   // fewer
+		{10, 10, 160},             // grows at most 16-fold
+		{10, chunkBytes / 30, 30}, // fills chunkBytes
+		{10, chunkBytes / 5, 5},   // shrinks
 		{10, chunkBytes * 9, 1},   // at least one
-		{10, 0, 10},               // nothing to judge by
+		{10, 0, 10},               // size unknown
 	} {
 		require.Equal(t, tc.want, nextChunk(tc.n, tc.size), "%v", tc)
 	}
 }
 
-// TestSizes: the largest pairs decide, and those without values say nothing of the others.
+// The largest pairs determine the estimate. Keys-only reads have a separate
+// one.
 func TestSizes(t *testing.T) {
 	s, pods, keys := newSizes(), rangeEnd{"pods0", false}, rangeEnd{"pods0", true}
 	require.EqualValues(t, firstChunk, s.first(pods))
@@ -32,7 +33,7 @@ func TestSizes(t *testing.T) {
 	require.Equal(t, 2048, s.learn(pods, 0, 10))
 	require.EqualValues(t, chunkBytes/2048, s.first(pods))
 	require.Equal(t, 60, s.learn(keys, 10, 600))
-	require.EqualValues(t, firstChunk, s.first(keys), "that was a small one")
+	require.EqualValues(t, firstChunk, s.first(keys), "a small chunk is not enough to estimate from")
 	require.Equal(t, 60, s.learn(keys, largeChunk, 60*largeChunk))
 	require.EqualValues(t, maxFirstChunk, s.first(keys))
 	require.Equal(t, 2*chunkBytes, s.learn(pods, largeChunk, 2*chunkBytes*largeChunk))

@@ -15,7 +15,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// world is two members and a process.
+// world is two members and one process.
 type world struct {
 	fakemeta.World
 	t *testing.T
@@ -27,15 +27,16 @@ func run(t *testing.T, test func(t *testing.T, w *world)) {
 
 func get(key string) *pb.RangeRequest { return &pb.RangeRequest{Key: []byte(key)} }
 
-// everything is what can only be read from all members.
+// everything returns a request for all test keys, which spans all members.
 func everything() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")} }
 
-// begin begins a put that the key's member holds.
+// startPut starts a put that a gate must block. The returned function waits for
+// its revision.
 func (w *world) begin(key, value string) (rev func() int64) {
 	done := make(chan int64, 1)
 	go func() { done <- w.Put(key, value) }()
 	synctest.Wait()
-	require.Empty(w.t, done, "the member does not hold the put")
+	require.Empty(w.t, done, "the put was not blocked")
 	return func() int64 { return <-done }
 }
 
@@ -49,7 +50,7 @@ func (w *world) compact(member int) {
 	require.NoError(w.t, err)
 }
 
-// overtake ends the feed: it compacts a member above what its stream has shown.
+// overtake stops the feed by compacting a member past its stream's position.
 func (w *world) overtake(member int) {
 	w.Cluster.Members[member].SetDown(true)
 	synctest.Wait()
@@ -62,7 +63,7 @@ type answer struct {
 	err error
 }
 
-// ask begins a read.
+// startRange starts a read and waits until it finishes or blocks.
 func (w *world) ask(r *pb.RangeRequest) <-chan answer {
 	done := make(chan answer, 1)
 	go func() {

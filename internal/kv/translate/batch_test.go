@@ -10,13 +10,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// passenger is one operation of a batch.
+// batchOp is one operation of a batch.
 type passenger struct {
 	guarded *translate.Guarded
 	attempt *attempt
 }
 
-// batch sends a few operations at once, or, as after an error that is one operation's own, in two parts.
+// batch sends a few operations in one batch. Sometimes it splits the batch in
+// two, as the write queue does after an error caused by one operation.
 func (w *writeModel) batch() {
 	epoch := w.epoch
 	if w.rarely("other epoch") {
@@ -39,7 +40,7 @@ func (w *writeModel) batch() {
 		}
 	}
 	var surrender []int64
-	for range rapid.IntRange(0, 2).Draw(w.t, "surrendered") {
+	for range rapid.IntRange(0, 2).Draw(w.t, "abandoned") {
 		surrender = append(surrender, w.stamp())
 	}
 	if len(ops) > 1 && w.rarely("split") {
@@ -51,7 +52,7 @@ func (w *writeModel) batch() {
 	}
 }
 
-// passenger draws an operation on keys of its own.
+// drawOp draws an operation that shares no key with the rest of the batch.
 func (w *writeModel) passenger(keys map[string]bool, index int, by *process, writer *translate.SingleWriter) (passenger, bool) {
 	a := w.attempt(false, by)
 	if a == nil || slices.ContainsFunc(a.plan.Keys, func(k []byte) bool { return keys[string(k)] }) {
@@ -75,7 +76,7 @@ func (w *writeModel) passenger(keys map[string]bool, index int, by *process, wri
 	return passenger{guarded: g, attempt: a}, true
 }
 
-// send sends one batch and checks everything that it did.
+// send sends one batch and checks all its effects.
 func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *process, writer *translate.SingleWriter) {
 	before := w.get("\x00", "").Header.Revision
 	b := translate.Batch{Epoch: epoch, Closed: known, Abandoned: surrender, ReadsManifest: by != nil && writer == nil}
@@ -91,7 +92,7 @@ func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *p
 	for _, s := range surrender {
 		high = max(high, s)
 	}
-	b.Flat = len(ops) > 0 && b.CanFlatten(128) && rapid.Bool().Draw(w.t, "together")
+	b.Flat = len(ops) > 0 && b.CanFlatten(128) && rapid.Bool().Draw(w.t, "flat")
 	resp := w.member.send(b.Request())
 	if by != nil {
 		if by.landed(&b, resp); writer != nil {
@@ -109,7 +110,7 @@ func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *p
 	require.NoError(w.t, err)
 	fenced := len(ops) > 0 && (w.fence >= low || w.lock != 0)
 	if marks {
-		require.Equal(w.t, before, resp.Header.Revision, "what is refused as a whole leaves nothing")
+		require.Equal(w.t, before, resp.Header.Revision, "a batch that is rejected as a whole must write nothing")
 		w.mark(&b, outs)
 	} else if by != nil {
 		by.passes.Record(&b, outs)
@@ -135,7 +136,8 @@ func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *p
 	}
 }
 
-// mark marks what was refused as a whole; in another epoch, it leaves nothing.
+// mark writes the marks of a batch that was rejected as a whole. It first
+// checks that the request writes nothing in the wrong epoch.
 func (w *writeModel) mark(b *translate.Batch, outs []translate.Outcome) {
 	before := w.get("\x00", "").Header.Revision
 	late := *b
@@ -147,7 +149,8 @@ func (w *writeModel) mark(b *translate.Batch, outs []translate.Outcome) {
 	require.NoError(w.t, b.DecodeMark(outs, 128, w.member.send(b.Mark(outs, 128))))
 }
 
-// outcomes checks what became of each operation. All guards are evaluated on the state before the batch.
+// checkOutcomes checks the outcome of each operation. All guards are evaluated
+// on the state before the batch.
 func (w *writeModel) outcomes(ops []passenger, outs []translate.Outcome, entries map[int64]format.Mark, together, alone, fenced bool) {
 	require.Len(w.t, outs, len(ops))
 	lands := make([]bool, len(ops))
@@ -198,8 +201,9 @@ func (w *writeModel) slotsBelow(keys map[string]bool, stamp int64) bool {
 	return true
 }
 
-// slotClocksAre checks that exactly the slots of keys that are protected without a header of their own were set.
-// A batch that was applied raises a shared clock whatever became of its operations.
+// checkSlotClocks checks that the batch set exactly the slot clocks of the keys
+// that it protects without writing a header. An applied batch raises a shared
+// clock regardless of its operations' outcomes.
 func (w *writeModel) slotClocksAre(ops []passenger, outs []translate.Outcome, applied bool, got map[int]int64) {
 	want, setters := map[int]int64{}, map[int][]int64{}
 	for i, p := range ops {

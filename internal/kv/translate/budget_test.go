@@ -15,19 +15,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// budget is the lowest max-txn-ops with which etcd takes a request. It must take it with some.
+// budget returns the lowest max-txn-ops at which etcd accepts req. It fails the
+// test if there is none.
 func budget(t *rapid.T, req *pb.TxnRequest) int {
 	for ops := 1; ops < 1000; ops++ {
 		err := translate.ValidateTxn(req, ops)
-		if err == nil || errors.Is(err, translate.ErrReservedKey) { // the reserved names are checked last
+		if err == nil || errors.Is(err, translate.ErrReservedKey) { // reserved keys are checked last
 			return ops
 		}
 	}
-	t.Fatalf("etcd never takes %v: %v", req, translate.ValidateTxn(req, 1000))
+	t.Fatalf("etcd never accepts %v: %v", req, translate.ValidateTxn(req, 1000))
 	return 0
 }
 
-// lowest is the lowest max-txn-ops that ok accepts.
+// lowest returns the lowest max-txn-ops that ok accepts.
 func lowest(ok func(maxTxnOps int) bool) int {
 	ops := 1
 	for !ok(ops) {
@@ -36,7 +37,7 @@ func lowest(ok func(maxTxnOps int) bool) int {
 	return ops
 }
 
-// wide draws a run of any size on keys that no other has.
+// drawWideOp draws an operation of random size on keys unique to index.
 func wide(t *rapid.T, r *keyspace.Ring, index int) *translate.Guarded {
 	key := func(i int) string { return fmt.Sprintf("%d/%d", index, i) }
 	stamp := int64(100 + index)
@@ -61,9 +62,11 @@ func wide(t *rapid.T, r *keyspace.Ring, index int) *translate.Guarded {
 	return g
 }
 
-// What fits is taken by etcd; and little is left unused.
+// etcd accepts every batch that Fits accepts, and Fits wastes little of the
+// budget.
 func TestBatchesFitTheBudget(t *testing.T) {
-	r, err := keyspace.NewRing([]string{"m"}, 256, keyspace.Policy{}) // few enough that operations share clocks
+	// few slots, so operations share clocks
+	r, err := keyspace.NewRing([]string{"m"}, 256, keyspace.Policy{})
 	require.NoError(t, err)
 	const slack = 3
 	rapid.Check(t, func(t *rapid.T) {
@@ -74,7 +77,7 @@ func TestBatchesFitTheBudget(t *testing.T) {
 			b.Ops = append(b.Ops, g)
 			costliest = max(costliest, g.Cost())
 		}
-		for i := range rapid.IntRange(0, 600).Draw(t, "surrendered") {
+		for i := range rapid.IntRange(0, 600).Draw(t, "abandoned") {
 			b.Abandoned = append(b.Abandoned, int64(1000+i))
 		}
 		if len(b.Ops)+len(b.Abandoned) == 0 {
@@ -118,14 +121,15 @@ func TestExclusiveCostIsExact(t *testing.T) {
 	})
 }
 
-// A share's request of as many operations as there is room for is taken, whatever max-txn-ops is.
+// etcd accepts a participant's request of Capacity operations, for any
+// max-txn-ops.
 func TestRoom(t *testing.T) {
 	for _, ops := range []int{20, 21, 24, 29, 32, 128} {
 		limit := translate.Capacity(ops)
 		t.Logf("%d operations with max-txn-ops %d", limit, ops)
 		h := translate.Hold{Whole: true, Leases: make([]int64, limit-1)}
 		for i := range h.Leases {
-			h.Leases[i] = int64(i) // what is deleted twice is refused
+			h.Leases[i] = int64(i) // the lease IDs must be distinct
 		}
 		require.ErrorIs(t, translate.ValidateTxn(h.Release(1, 0, 0, ops), ops), translate.ErrReservedKey)
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// lane gives up stamps, each in a batch that follows the last landing.
+// abandoner abandons stamps, each in a single-writer batch that follows its
+// last commit.
 type lane struct {
 	*member
 	writer *translate.SingleWriter
@@ -35,7 +36,8 @@ func TestSingleWriterBatchDoesNotLowerTheClock(t *testing.T) {
 	require.EqualValues(t, 40, l.clock())
 }
 
-// Epochs are raised without a manifest, so it has to see that by itself, also where it changes no key.
+// Raising the epoch writes no manifest, so a single-writer batch must check the
+// epoch itself, even if it changes no key.
 func TestSingleWriterBatchIsRejectedInALaterEpoch(t *testing.T) {
 	l := &lane{member: newMember(t)}
 	require.NoError(t, l.surrender(10))

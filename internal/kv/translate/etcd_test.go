@@ -14,11 +14,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// etcd is the keyspace as the user sees it, with etcd's rules in their plainest form. Pairs are never changed in place.
+// etcd is a minimal model of etcd's keyspace. Pairs are never modified in
+// place.
 type etcd map[string]*mvccpb.KeyValue
 
-// run executes a transaction at a revision, etcd's way: all compares on the state before it, then one operation after the
-// other. The receiver stays as it is.
+// run executes a transaction at rev as etcd does: it evaluates all compares on
+// the initial state and applies the operations in order. It does not modify e.
 func (e etcd) run(req *pb.TxnRequest, rev int64) (after etcd, resp *pb.TxnResponse, err error) {
 	x := &execution{before: e, etcd: maps.Clone(e), rev: rev}
 	if x.etcd == nil {
@@ -54,7 +55,7 @@ func holds(c *pb.Compare, kv *mvccpb.KeyValue) bool {
 	}[c.Result]
 }
 
-// execution is one transaction of an etcd.
+// execution is the state of a running transaction.
 type execution struct {
 	before etcd
 	etcd
@@ -137,7 +138,7 @@ func (x *execution) read(r *pb.RangeRequest) *pb.RangeResponse {
 	return resp
 }
 
-// ranges returns the answers to the ranges in a response, in order.
+// ranges returns the range responses in resp, in order.
 func ranges(resp *pb.TxnResponse) []*pb.RangeResponse {
 	var out []*pb.RangeResponse
 	for _, op := range resp.Responses {

@@ -69,7 +69,8 @@ func (w *writeModel) exclusive() {
 	w.land(a, stamp, out)
 }
 
-// rangesPinned says that nothing was put into the compared ranges, and that nothing can have been deleted there.
+// rangesPinned reports whether the compared ranges have had no put, and cannot
+// have had a delete, since the writer read them.
 func (w *writeModel) rangesPinned(a *attempt) bool {
 	if len(a.plan.Compared) == 0 {
 		return true
@@ -84,7 +85,8 @@ func (w *writeModel) rangesPinned(a *attempt) bool {
 	return w.slotRev <= a.view.rev && w.fenceRev <= a.view.rev && w.lockRev <= a.view.rev
 }
 
-// settleRanges is the part of land that only range compares and range deletes have.
+// recordRangeAccess checks and updates lastAccess for the keys in compared and
+// deleted ranges.
 func (w *writeModel) settleRanges(a *attempt, stamp int64) {
 	touched := a.touched()
 	for _, key := range alphabet {
@@ -97,7 +99,8 @@ func (w *writeModel) settleRanges(a *attempt, stamp int64) {
 	}
 }
 
-// compared compares all keys below "c" with a revision above all others, and puts "d".
+// compared returns a transaction that compares the range from "a" to "c" with a
+// high revision, and puts "d".
 func compared() *pb.TxnRequest {
 	req := kvtest.PutTxn("d", "")
 	req.Compare = []*pb.Compare{{
@@ -107,7 +110,7 @@ func compared() *pb.TxnRequest {
 	return req
 }
 
-// exclude sends an exclusive transaction that was evaluated on v.
+// commitExclusive evaluates an exclusive transaction on v and sends it.
 func (m *member) exclude(req *pb.TxnRequest, v *view, stamp int64) translate.Outcome {
 	m.t.Helper()
 	plan := translate.NewPlan(req, m.ring)
@@ -121,20 +124,20 @@ func (m *member) exclude(req *pb.TxnRequest, v *view, stamp int64) translate.Out
 	return out
 }
 
-// What was compared is pinned, with the keys that are not there.
+// A compared range is pinned, including its absent keys.
 func TestComparedRangesArePinned(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(m *member)
 		lands  bool
 	}{
 		"nothing":                  {func(*member) {}, true},
-		"a put beside it":          {func(m *member) { m.land(kvtest.PutTxn("e", ""), m.look(), 20) }, true},
+		"a put outside it":         {func(m *member) { m.land(kvtest.PutTxn("e", ""), m.look(), 20) }, true},
 		"a put of a key in it":     {func(m *member) { m.land(kvtest.PutTxn("a", "new"), m.look(), 20) }, false},
 		"a put of a new key in it": {func(m *member) { m.land(kvtest.PutTxn("b", ""), m.look(), 20) }, false},
 		"a delete":                 {func(m *member) { m.land(remove("a", ""), m.look(), 20) }, false},
 		"an exclusive delete":      {func(m *member) { m.exclude(remove("a", "b"), m.look(), 20) }, false},
 		"a fence above":            {func(m *member) { m.put(format.KeyFence, format.Pair(1, 30)) }, false},
-		"a landing above":          {func(m *member) { m.land(kvtest.PutTxn("e", ""), m.look(), 40) }, false},
+		"a commit above":           {func(m *member) { m.land(kvtest.PutTxn("e", ""), m.look(), 40) }, false},
 		"a locked slot": {func(m *member) {
 			m.put(string(format.SlotKey(0)), infinity)
 		}, false},
@@ -147,7 +150,8 @@ func TestComparedRangesArePinned(t *testing.T) {
 	}
 }
 
-// A range delete asks for nothing but its stamp to be the highest, and for no lock.
+// A range delete requires only that its stamp is the highest and that nothing
+// is locked.
 func TestDeletedRangesAreNotPinned(t *testing.T) {
 	m := newMember(t)
 	v := m.look()
@@ -157,7 +161,7 @@ func TestDeletedRangesAreNotPinned(t *testing.T) {
 	out := m.exclude(remove("a", "c"), v, 20)
 	require.True(t, out.Committed)
 	require.Equal(t, int64(1), out.Results[0].Deleted)
-	require.False(t, m.land(kvtest.PutTxn("c", ""), v, 15).Committed, "its fence lets nothing below land any more")
+	require.False(t, m.land(kvtest.PutTxn("c", ""), v, 15).Committed, "its fence must reject lower stamps")
 	m.put(string(format.SlotKey(0)), infinity)
 	require.False(t, m.exclude(remove("a", "c"), v, 30).Committed)
 }

@@ -9,19 +9,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// alphabet has the lowest key that a user may have, and more keys than there are slots.
+// alphabet includes the lowest user key and has more keys than there are slots.
 var alphabet = []string{"\x01", "a", "b", "c", "d", "e", "f"}
 
 var leases = []int64{0, 0, 7, 8}
 
-// txns generates transactions that etcd accepts. Those with ranged need an exclusive run.
+// txns generates transactions that etcd accepts. If ranged is set, they may
+// compare or delete ranges, which makes them exclusive.
 type txns struct {
 	t      *rapid.T
-	e      etcd // what compares are aimed at
+	e      etcd // source of the compared values
 	ranged bool
 }
 
-// draw returns nil when etcd would refuse what came out.
+// draw returns a random transaction, or nil if etcd would reject it.
 func (g txns) draw() *pb.TxnRequest {
 	var req *pb.TxnRequest
 	switch rapid.IntRange(0, 9).Draw(g.t, "shape") {
@@ -87,9 +88,9 @@ func (g txns) put() *pb.RequestOp {
 func (g txns) remove() *pb.RequestOp {
 	d := &pb.DeleteRangeRequest{Key: g.key(), PrevKv: g.flag("prev")}
 	switch n := rapid.IntRange(0, 9).Draw(g.t, "end"); {
-	case n == 0: // holds only reserved names
+	case n == 0: // only reserved keys
 		d.Key, d.RangeEnd = []byte{0}, []byte{1}
-	case n == 1: // holds nothing
+	case n == 1: // empty range
 		d.RangeEnd = []byte("\x01")
 	case n < 6 && g.ranged:
 		d.RangeEnd = rapid.SampledFrom([][]byte{{0}, []byte("c"), []byte("e")}).Draw(g.t, "to")
@@ -100,14 +101,15 @@ func (g txns) remove() *pb.RequestOp {
 	return request.Delete(d)
 }
 
-// undo puts keys in one nested transaction and deletes some in a later one, which etcd overlooks.
+// undo puts a key in one nested transaction and deletes keys in a later one.
+// etcd does not detect that overlap.
 func (g txns) undo() *pb.TxnRequest {
 	put, del := kvtest.Txn(g.put()), kvtest.Txn(g.remove())
 	if g.flag("same key") {
 		del.Success[0].GetRequestDeleteRange().Key = put.Success[0].GetRequestPut().Key
 	}
 	req := kvtest.Txn(request.Txn(put), request.Txn(del))
-	if g.flag("from a key on") && g.ranged { // which etcd takes for an empty interval
+	if g.flag("from a key on") && g.ranged { // etcd's overlap check treats it as empty
 		d := g.remove()
 		d.GetRequestDeleteRange().RangeEnd = []byte{0}
 		req.Success = append([]*pb.RequestOp{d}, req.Success...)

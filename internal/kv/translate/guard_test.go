@@ -19,18 +19,18 @@ func remove(key, end string) *pb.TxnRequest {
 	return &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: d}}}}
 }
 
-// both runs two transactions after each other in one.
+// both nests a and b in one transaction.
 func both(a, b *pb.TxnRequest) *pb.TxnRequest {
 	return kvtest.Txn(request.Txn(a), request.Txn(b))
 }
 
-// absent compares a key with absence.
+// absent adds a compare that requires key to be absent.
 func absent(key string, req *pb.TxnRequest) *pb.TxnRequest {
 	req.Compare = append(req.Compare, &pb.Compare{Key: []byte(key), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{}})
 	return req
 }
 
-// land sends a transaction built on what v knows, in a batch of its own.
+// commit evaluates a transaction on v and sends it in its own batch.
 func (m *member) land(req *pb.TxnRequest, v *view, stamp int64) translate.Outcome {
 	m.t.Helper()
 	plan := translate.NewPlan(req, m.ring)
@@ -57,17 +57,17 @@ func TestBlindPutsGoOverOlderPutsOnly(t *testing.T) {
 	require.True(t, m.land(kvtest.PutTxn("a", "2"), m.look(), 30).Committed)
 
 	out := m.land(kvtest.PutTxn("a", "3"), v, 20)
-	require.False(t, out.Committed, "a put above the stamp had landed")
+	require.False(t, out.Committed, "a put above the stamp was committed")
 	require.Equal(t, int64(30), out.States[0].KV.ModRevision)
 	require.True(t, m.land(kvtest.PutTxn("a", "4"), v, 40).Committed)
 
 	require.True(t, m.land(remove("a", ""), m.look(), 50).Committed)
 	require.True(t, m.land(kvtest.PutTxn("a", "5"), m.look(), 60).Committed)
-	require.False(t, m.land(kvtest.PutTxn("a", "6"), v, 70).Committed, "the key is another one than the header would say")
+	require.False(t, m.land(kvtest.PutTxn("a", "6"), v, 70).Committed, "the key was recreated, so the header would be wrong")
 	require.Equal(t, int64(60), m.users()["a"].CreateRevision)
 }
 
-// That the guard of a slot has held says nothing for lower stamps.
+// A slot guard that passed for one stamp proves nothing about lower stamps.
 func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
 	m := newMember(t)
 	require.True(t, m.land(kvtest.PutTxn("a", "theirs"), m.look(), 10).Committed)
@@ -99,7 +99,9 @@ func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
 	require.Equal(t, 1, guards)
 }
 
-// Which landings spare a create at stamp 50 the guard of its slot. A canary keeps the guard, and suspects it in just these cases.
+// Each case checks whether an earlier outcome lets a create at stamp 50 skip
+// its slot guard. A canary keeps the guard, and suspects it exactly when it
+// could have been skipped.
 func TestPasses(t *testing.T) {
 	m := newMember(t)
 	plan, v := translate.NewPlan(kvtest.PutTxn("a", ""), m.ring), m.look()
@@ -112,17 +114,17 @@ func TestPasses(t *testing.T) {
 		return g
 	}
 	const since = 7
-	passing, landed := create(40, nil), translate.Outcome{Committed: true, MemberRev: since}
+	checked, landed := create(40, nil), translate.Outcome{Committed: true, MemberRev: since}
 	for name, tt := range map[string]struct {
 		op     *translate.Guarded
 		out    translate.Outcome
-		before int64 // the stamp of a batch whose answer came before
+		before int64 // stamp of an earlier committed batch
 		spared int
 	}{
-		"it has landed":              {op: passing, out: landed, before: 49, spared: 1},
-		"it was refused":             {op: passing, out: translate.Outcome{MemberRev: since}},
-		"before somebody else wrote": {op: passing, out: translate.Outcome{Committed: true, MemberRev: since - 1}},
-		"a higher stamp has landed":  {op: passing, out: landed, before: 51},
+		"committed":                    {op: checked, out: landed, before: 49, spared: 1},
+		"rejected":                     {op: checked, out: translate.Outcome{MemberRev: since}},
+		"before another process wrote": {op: checked, out: translate.Outcome{Committed: true, MemberRev: since - 1}},
+		"a higher stamp is committed":  {op: checked, out: landed, before: 51},
 	} {
 		writer := &translate.SingleWriter{Since: since, Last: since, CheckedSlots: &translate.CheckedSlots{}}
 		writer.CheckedSlots.Record(&translate.Batch{Ops: []*translate.Guarded{{Stamp: tt.before}}}, []translate.Outcome{landed})
@@ -143,7 +145,8 @@ func TestComparedKeysAreProtected(t *testing.T) {
 	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 30).Committed)
 }
 
-// The lane keeps the operations of a process out of each other's way by these.
+// The write queue uses Slots and Below to keep a process's operations from
+// conflicting.
 func TestSlotsOfAnOperation(t *testing.T) {
 	m := newMember(t)
 	req := absent("a", kvtest.PutTxn("b", ""))
@@ -169,13 +172,13 @@ func TestDeletedKeysAreProtected(t *testing.T) {
 	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 40).Committed)
 }
 
-// A range delete may name what is not the user's.
+// A range delete may cover reserved keys but must not delete them.
 func TestReservedNamesAreNotDeleted(t *testing.T) {
 	m := newMember(t)
 	for i, end := range []string{"\x01", "\x00", "b"} {
 		stamp := int64(10 * (i + 1))
 		req := both(remove("\x00", end), kvtest.PutTxn("f", ""))
-		if end == "\x00" { // a key is not put and deleted in one revision
+		if end == "\x00" { // one revision cannot put and delete a key
 			req = remove("\x00", end)
 		}
 		plan, v := translate.NewPlan(req, m.ring), m.look()
@@ -205,7 +208,7 @@ func marksOf(m *member) (n int) {
 	return n
 }
 
-// What etcd's servers panic at must not reach a member.
+// This request makes an etcd server panic, so it must not reach a member.
 func TestKeepingTheValueOfADeletedKey(t *testing.T) {
 	m := newMember(t)
 	require.True(t, m.land(kvtest.PutTxn("b", "v"), m.look(), 10).Committed)

@@ -39,7 +39,8 @@ func TestNothingIsAttachedToALeaseThatChanged(t *testing.T) {
 	}
 }
 
-// TestALeaseThatIsKeptIsPinned: a put that keeps its key's lease does not land when the lease has died: its keys are about to go.
+// A put with IgnoreLease is rejected if the lease has died, because its keys
+// are about to be deleted.
 func TestALeaseThatIsKeptIsPinned(t *testing.T) {
 	m := newMember(t)
 	require.True(t, m.land(leased(7), m.look(), 10).Committed)
@@ -51,7 +52,7 @@ func TestALeaseThatIsKeptIsPinned(t *testing.T) {
 	require.False(t, m.land(keep, v, 30).Committed)
 }
 
-// TestEntries: a lease's entries follow its keys, each written once.
+// A lease's attachment entries track its keys, and each is written only once.
 func TestEntries(t *testing.T) {
 	m := newMember(t)
 	keep := kvtest.PutTxn("a", "kept")
@@ -78,7 +79,8 @@ func TestEntries(t *testing.T) {
 	step(remove("a", ""), none, none)
 }
 
-// TestEntriesOfRounds: a transaction that deletes a key and puts it again leaves it absent for a while, and its entry may be dropped then.
+// A transaction that deletes a key and puts it again leaves the key absent
+// between rounds, when its entry may be dropped.
 func TestEntriesOfRounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8)
@@ -88,7 +90,7 @@ func TestEntriesOfRounds(t *testing.T) {
 	})
 }
 
-// TestEntriesOfUnknownStates: who puts over other writers' puts knows the key's lease from before them.
+// A blind put knows only the lease that the key had before other writers' puts.
 func TestEntriesOfUnknownStates(t *testing.T) {
 	m := newMember(t)
 	require.True(t, m.land(leased(7), m.look(), 10).Committed)
@@ -96,6 +98,6 @@ func TestEntriesOfUnknownStates(t *testing.T) {
 	require.True(t, m.land(leased(8), m.look(), 20).Committed)
 	require.True(t, m.land(leased(7), v, 30).Committed)
 	require.Equal(t, []string{"a"}, m.attached(7))
-	require.Equal(t, []string{"a"}, m.attached(8), "stays behind; the header says that it is outdated")
+	require.Equal(t, []string{"a"}, m.attached(8), "the entry remains, and the header shows that it is stale")
 	require.Equal(t, int64(7), m.users()["a"].Lease)
 }

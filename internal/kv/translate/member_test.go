@@ -33,7 +33,7 @@ type member struct {
 	ring *keyspace.Ring
 }
 
-// newMember makes a member that some pairs were brought to.
+// newMember creates a member with the given imported pairs.
 func newMember(t tester, brought ...*mvccpb.KeyValue) *member {
 	server := etcdfake.New(1)
 	r, err := keyspace.NewRing([]string{"m"}, slots, keyspace.Policy{})
@@ -59,14 +59,15 @@ func newMember(t tester, brought ...*mvccpb.KeyValue) *member {
 	return m
 }
 
-// bring stores a pair that was written elsewhere, with all that its user knows of it.
+// importKV stores a pair from another etcd, preserving its metadata.
 func (m *member) bring(kv *mvccpb.KeyValue) {
 	m.t.Helper()
 	h := format.Header{Stamp: kv.ModRevision, Create: kv.CreateRevision, VersionBase: kv.Version - 1, Lease: kv.Lease}
 	m.put(string(kv.Key), h.Value(kv.Value))
 }
 
-// requireOneFate demands that no revision of a member puts and deletes one key.
+// requireNoPutAndDelete checks that a member revision does not both put and
+// delete a key.
 func requireOneFate(t require.TestingT, evs []*mvccpb.Event) {
 	fate := map[string]mvccpb.Event_EventType{}
 	for _, e := range evs {
@@ -105,13 +106,13 @@ func (m *member) state(key string) translate.State {
 	return s
 }
 
-// users returns the keyspace in the user's view. The member itself knows of no lease, and the entries of each name all keys
-// that are attached to it.
+// users returns the keyspace as users see it. It checks that no key has one of
+// the member's own leases and that every leased key has an attachment entry.
 func (m *member) users() etcd {
 	m.t.Helper()
 	e := etcd{}
 	for _, kv := range m.get(format.FirstUserKey, "\x00").Kvs {
-		require.Zero(m.t, kv.Lease, "the lease that the member knows of %q", kv.Key)
+		require.Zero(m.t, kv.Lease, "the member's own lease on %q", kv.Key)
 		require.NoError(m.t, format.ToUser(kv))
 		e[string(kv.Key)] = kv
 		if kv.Lease != 0 {
@@ -121,7 +122,7 @@ func (m *member) users() etcd {
 	return e
 }
 
-// attached are the entries of a lease.
+// attached returns the keys in a lease's attachment entries.
 func (m *member) attached(lease int64) []string {
 	m.t.Helper()
 	key, end := format.AttachedRange(lease)
@@ -132,7 +133,7 @@ func (m *member) attached(lease int64) []string {
 	return keys
 }
 
-// records are the leases' records.
+// records returns the lease records by ID.
 func (m *member) records() map[int64][]byte {
 	m.t.Helper()
 	key, end := format.LeaseRange()
@@ -143,7 +144,7 @@ func (m *member) records() map[int64][]byte {
 	return rs
 }
 
-// marks reads the stamps off a member revision's manifests, and the slots whose clocks it set.
+// marks returns the marks and the slot clocks written at a member revision.
 func (m *member) marks(rev int64) (marks map[int64]format.Mark, clocks map[int]int64) {
 	m.t.Helper()
 	marks, clocks = map[int64]format.Mark{}, map[int]int64{}
@@ -168,21 +169,22 @@ func (m *member) marks(rev int64) (marks map[int64]format.Mark, clocks map[int]i
 	return marks, clocks
 }
 
-// known is what requests say that their sender knows to be closed.
+// knownClosed is the closed revision that the tests' requests carry.
 const known = 7
 
-// clock reads the highest stamp off the record. Whoever raises it says what it knows to be closed.
+// clock returns the highest stamp in the clock record. It checks that the
+// request that raised it also stored the closed revision.
 func (m *member) clock() int64 {
 	m.t.Helper()
 	c, err := format.ParseClock(m.get(format.KeyClock, "").Kvs[0].Value)
 	require.NoError(m.t, err)
-	if c.Highest > 1 { // as the member was made
+	if c.Highest > 1 { // not the initial record
 		require.EqualValues(m.t, known, c.Closed)
 	}
 	return c.Highest
 }
 
-// requireParsed demands that a log can read what the member has committed.
+// requireParsed checks that the merged log can parse a member revision.
 func requireParsed(t require.TestingT, p *mergedlog.Parser, rev int64, evs []*mvccpb.Event) {
 	r := mergedlog.MemberRevision{Rev: rev}
 	for _, e := range evs {
@@ -200,7 +202,7 @@ func (m *member) pair(key string) (epoch, n int64) {
 	return epoch, n
 }
 
-// view is a state that a writer has read of a member at one of its revisions.
+// view is a writer's snapshot of a member at one member revision.
 type view struct {
 	rev    int64
 	states map[string]translate.State
@@ -218,7 +220,7 @@ func (m *member) look() *view {
 	return v
 }
 
-// evaluate is Plan.Evaluate with what the writer knows of leases.
+// evaluate calls Plan.Evaluate and adds the view's lease records.
 func (v *view) evaluate(p *translate.Plan) (*translate.Run, error) {
 	run, err := p.Evaluate(v)
 	run.Records = v.leases
@@ -234,7 +236,7 @@ func (v *view) Range(r translate.Range) (kvs []*mvccpb.KeyValue) {
 	return kvs
 }
 
-// forget makes the writer take a key for absent.
+// forget returns a copy of v in which key is absent.
 func (v *view) forget(key []byte) *view {
 	less := &view{rev: v.rev, states: maps.Clone(v.states), user: maps.Clone(v.user), leases: v.leases}
 	delete(less.states, string(key))
@@ -242,7 +244,8 @@ func (v *view) forget(key []byte) *view {
 	return less
 }
 
-// over lets a blind put of a key go over other writers' puts.
+// withBlindPut returns a copy of v that lets a blind put of key overwrite other
+// writers' puts.
 func (v *view) over(key []byte) *view {
 	more := &view{rev: v.rev, states: maps.Clone(v.states), user: v.user, leases: v.leases}
 	s := v.states[string(key)]
@@ -260,4 +263,4 @@ func wrongEpoch(err error) (epoch int64, ok bool) {
 
 var infinity = format.Holder{ID: format.TxnID{1}}.Value()
 
-const locked = math.MaxInt64 // as record.ParseNumber reads an infinite slot clock
+const locked = math.MaxInt64 // how format.ParseNumber reads a locked slot

@@ -15,13 +15,13 @@ import (
 func TestPlan(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"m", "n"}, 4096, keyspace.Policy{})
 	require.NoError(t, err)
-	keys := []string{kvtest.KeyOn(r, 0, "k%d"), kvtest.KeyOn(r, 1, "k%d")} // one of each member
+	keys := []string{kvtest.KeyOn(r, 0, "k%d"), kvtest.KeyOn(r, 1, "k%d")} // one on each member
 	inner := absent(keys[0], kvtest.PutTxn(keys[1], "value"))
 	outer := remove(keys[1], "")
 	outer.Failure = []*pb.RequestOp{request.Txn(inner), {Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("read")}}}}
 
 	p := translate.NewPlan(outer, r)
-	require.ElementsMatch(t, []string{keys[0], keys[1]}, strings(p.Keys), "of all branches, each once, without what is only read")
+	require.ElementsMatch(t, []string{keys[0], keys[1]}, strings(p.Keys), "want the keys of all branches once each, except those only read")
 	require.Equal(t, []int{0, 1}, p.Members)
 	require.True(t, p.Writes)
 	require.False(t, p.Exclusive())
@@ -65,7 +65,7 @@ func TestPlanBlind(t *testing.T) {
 	}
 }
 
-// A cached state has no value, and of the version only a lower bound.
+// A cached state has no value and only a lower bound for the version.
 func TestPlanNeedsValues(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"m"}, 1, keyspace.Policy{})
 	require.NoError(t, err)
@@ -92,7 +92,8 @@ func TestPlanNeedsValues(t *testing.T) {
 	}
 }
 
-// What may turn out to change nothing must not take a stamp before that is known.
+// A transaction that may write nothing must not allocate a stamp until it is
+// known to write.
 func TestPlanAlwaysWrites(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"m"}, 1, keyspace.Policy{})
 	require.NoError(t, err)
@@ -151,7 +152,7 @@ func TestPlanSerializable(t *testing.T) {
 	require.False(t, translate.NewPlan(kvtest.PutTxn("a", ""), r).Serializable())
 }
 
-// A member that answers with another shape is not believed.
+// A response whose shape does not match the request is an error.
 func TestDecodeRefusesOtherShapes(t *testing.T) {
 	m := newMember(t)
 	v := m.look()
@@ -162,16 +163,16 @@ func TestDecodeRefusesOtherShapes(t *testing.T) {
 	require.NoError(t, err)
 	x, err := plan.BuildExclusive(run, v.state, v.rev, 10, 1, 0, m.ring.Slot)
 	require.NoError(t, err)
-	answer := func(ops ...*pb.ResponseOp) *pb.ResponseOp {
+	txnResponse := func(ops ...*pb.ResponseOp) *pb.ResponseOp {
 		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: &pb.TxnResponse{Succeeded: true, Responses: ops}}}
 	}
 	foreign := &pb.ResponseOp{Response: &pb.ResponseOp_ResponsePut{ResponsePut: &pb.PutResponse{}}}
 	for name, resp := range map[string]*pb.TxnResponse{
-		"nothing":          {Succeeded: true},
-		"a put":            {Succeeded: true, Responses: []*pb.ResponseOp{foreign}},
-		"an empty answer":  {Succeeded: true, Responses: []*pb.ResponseOp{answer()}},
-		"a refusal":        {},
-		"an empty refusal": {Responses: []*pb.ResponseOp{answer()}},
+		"nothing":            {Succeeded: true},
+		"a put":              {Succeeded: true, Responses: []*pb.ResponseOp{foreign}},
+		"an empty response":  {Succeeded: true, Responses: []*pb.ResponseOp{txnResponse()}},
+		"a rejection":        {},
+		"an empty rejection": {Responses: []*pb.ResponseOp{txnResponse()}},
 		"a lost epoch": {Responses: []*pb.ResponseOp{{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: &pb.TxnResponse{
 			Responses: []*pb.ResponseOp{{Response: &pb.ResponseOp_ResponseRange{ResponseRange: &pb.RangeResponse{}}}},
 		}}}}},
@@ -180,9 +181,9 @@ func TestDecodeRefusesOtherShapes(t *testing.T) {
 			b := translate.Batch{Epoch: 1, Ops: []*translate.Guarded{g}, Flat: together}
 			_, _, err := b.Decode(resp)
 			if name == "a put" && together {
-				continue // of the operation's two effects
+				continue // matches the operation's two effects
 			}
-			require.Error(t, err, "%s, together %v", name, together)
+			require.Error(t, err, "%s, flat %v", name, together)
 		}
 		if name != "a put" {
 			_, err := x.Decode(resp)

@@ -11,9 +11,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// What puts and deletes a key in one transaction, in whatever shape etcd lets pass, is not sent as one revision of a member.
+// A transaction that puts and deletes the same key, in any form that etcd
+// accepts, is never sent as one member revision.
 func TestPutAndDeleteOfAKeyTakeRounds(t *testing.T) {
-	in := func(ops ...*pb.TxnRequest) *pb.TxnRequest { // in the transaction itself
+	in := func(ops ...*pb.TxnRequest) *pb.TxnRequest { // concatenates without nesting
 		req := &pb.TxnRequest{}
 		for _, op := range ops {
 			req.Success = append(req.Success, op.Success...)
@@ -32,12 +33,12 @@ func TestPutAndDeleteOfAKeyTakeRounds(t *testing.T) {
 		"delete, put, delete":           {in(from, k, from), true},
 		"delete everything, put":        {in(remove("\x00", "\x00"), k), true},
 		"put here, delete there":        {in(k, kvtest.Txn(request.Txn(from))), true},
-		"one nested behind the other":   {both(k, remove("k", "")), true},
-		"a range nested behind":         {both(k, remove("j", "l")), true},
+		"one nested after the other":    {both(k, remove("k", "")), true},
+		"a range nested after":          {both(k, remove("j", "l")), true},
 		"deep":                          {both(both(kvtest.PutTxn("z", ""), k), both(remove("b", ""), remove("k", ""))), true},
 		"another key":                   {both(k, remove("b", "")), false},
 		"a range without it":            {both(k, remove("l", "z")), false},
-		"from a key on behind it":       {in(remove("l", "\x00"), k), false},
+		"from a key on after it":        {in(remove("l", "\x00"), k), false},
 		"on branches of which one runs": {other, false},
 		"two deletes":                   {in(from, from), false},
 		"reserved names":                {in(k, remove("\x00", "\x01")), false},

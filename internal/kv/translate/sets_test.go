@@ -26,7 +26,7 @@ func drawRange(t *rapid.T) Range {
 	return r
 }
 
-// A cover has the keys that one of its ranges contains, and no others.
+// A rangeUnion contains exactly the keys of its ranges.
 func TestCoverIsTheUnionOfItsRanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var c rangeUnion
@@ -45,7 +45,7 @@ func TestCoverIsTheUnionOfItsRanges(t *testing.T) {
 	})
 }
 
-// Names keep the places that they got first, however many there are.
+// An element keeps its first index as the set grows.
 func TestFinder(t *testing.T) {
 	var f orderedSet[int]
 	for i := range 3 * maxLinearScan {
@@ -61,7 +61,7 @@ func TestFinder(t *testing.T) {
 	require.Len(t, f.names, 3*maxLinearScan)
 }
 
-// What a run does to the leases of its keys, step by step.
+// leasesAfter agrees with a step-by-step evaluation of the run.
 func TestLeasesAfterARun(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		keys := []string{"a", "b", "c"}
@@ -89,7 +89,7 @@ func TestLeasesAfterARun(t *testing.T) {
 		})
 		for i, k := range keys {
 			want := before[k]
-			undone, recreated := false, false // the key is put, and deleted behind or before that
+			undone, recreated := false, false // the key is deleted after or before a put
 			for j, s := range r.Steps {
 				switch {
 				case s.Delete != nil && keyspace.RangeOf(s.Delete.Key, s.Delete.RangeEnd).Contains([]byte(k)):
@@ -112,7 +112,8 @@ func TestLeasesAfterARun(t *testing.T) {
 	})
 }
 
-// BenchmarkManyKeys plans, evaluates and guards the deletion of so many keys of a lease, each under a condition.
+// BenchmarkManyKeys plans, evaluates and guards conditional deletes of many
+// keys of one lease.
 func BenchmarkManyKeys(b *testing.B) {
 	for _, n := range []int{1_000, 2_000, 4_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
@@ -140,7 +141,7 @@ func BenchmarkManyKeys(b *testing.B) {
 	}
 }
 
-// leased is a view in which every key is there, with a lease.
+// leased is a view in which every key exists and has a lease.
 type leased struct{ kv *mvccpb.KeyValue }
 
 func (l leased) Get([]byte) *mvccpb.KeyValue    { return l.kv }

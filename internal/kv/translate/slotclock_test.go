@@ -11,8 +11,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// The rules of SharedClocks, on a batch that deletes three keys of one slot at
-// the stamps 20, 22 and 21.
+// This tests SharedClocks with a batch that deletes three keys of one slot at
+// stamps 20, 22 and 21.
 func TestDeletesShareSlotClock(t *testing.T) {
 	slotKey := string(format.SlotKey(0))
 	for name, tt := range map[string]struct {

@@ -7,7 +7,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// What tests build transactions from.
+// This file has helpers that build transactions.
 
 // Short names keep the tables readable.
 var del, get, nested, then = kvtest.Delete, kvtest.Get, request.Txn, kvtest.Txn

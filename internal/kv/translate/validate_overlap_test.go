@@ -24,7 +24,7 @@ func TestOverlap(t *testing.T) {
 
 		{"put, then delete", ops(put("a"), del("a", "")), true},
 		{"delete, then put", ops(del("a", ""), put("a")), true},
-		{"delete beside put", ops(del("a", ""), put("a\x00")), false},
+		{"delete next to put", ops(del("a", ""), put("a\x00")), false},
 		{"put at a range's start", ops(del("a", "c"), put("a")), true},
 		{"put within a range", ops(del("a", "c"), put("b\xff")), true},
 		{"put at a range's end", ops(del("a", "c"), put("c")), false},
@@ -33,7 +33,7 @@ func TestOverlap(t *testing.T) {
 		{"put between two ranges", ops(del("a", "c"), del("d", "f"), put("c")), false},
 		{"inverted range", ops(del("c", "a"), put("b")), false},
 
-		// From-key deletes are empty intervals to etcd.
+		// etcd treats from-key deletes as empty intervals.
 		{"put from key", ops(del("a", "\x00"), put("a"), put("b")), false},
 		{"put and delete of everything", ops(del("\x00", "\x00"), put("a")), false},
 
@@ -57,7 +57,8 @@ func TestOverlap(t *testing.T) {
 		{"both branches, twice", ops(nested(either(ops(put("a")), ops(put("a")))), nested(either(ops(put("a")), ops(put("a"))))), true},
 		{"nested delete, then nested put", ops(nested(then(del("a", ""))), nested(then(put("a")))), true},
 		{"nested delete otherwise, then nested put", ops(nested(otherwise(del("a", ""))), nested(otherwise(put("a")))), true},
-		// Etcd looks at a nested transaction's deletes only after its puts, and never looks back.
+		// etcd collects a nested transaction's deletes after its puts and does
+		// not recheck earlier puts.
 		{"nested put, then nested delete", ops(nested(then(put("a"))), nested(then(del("a", "")))), false},
 
 		{"two levels down", ops(put("a"), nested(then(nested(otherwise(put("a")))))), true},
@@ -85,7 +86,8 @@ func TestCompareAndSwapDoesNotAllocate(t *testing.T) {
 	}))
 }
 
-// An effect is a put or a delete, with the way that leads to it: which operation of a list, which branch of it.
+// An effect is a put or a delete with its path: the operation index and branch
+// at each level.
 type effect struct {
 	way      []step
 	put      bool
@@ -112,7 +114,7 @@ func effects(list []*pb.RequestOp, way []step) []effect {
 	return all
 }
 
-// collide is etcd's rule for a put and another effect, pair by pair.
+// collide reports whether etcd considers a put and another effect to overlap.
 func collide(put, other effect) bool {
 	depth := 0
 	for put.way[depth] == other.way[depth] {
@@ -149,7 +151,8 @@ func TestOverlapAgainstModel(t *testing.T) {
 	})
 }
 
-// drawOps draws a list of operations, with at most depth levels. Collisions are neither rare nor the rule.
+// drawOps draws operations nested at most depth levels, with a moderate rate of
+// collisions.
 func drawOps(t *rapid.T, depth int) []*pb.RequestOp {
 	name := rapid.StringMatching(`[a-h][a-c]?`)
 	end := rapid.OneOf(rapid.Just(""), rapid.Just("\x00"), name)

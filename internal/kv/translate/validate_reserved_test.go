@@ -33,7 +33,7 @@ func TestErrReservedKey(t *testing.T) {
 }
 
 func TestFromStatus(t *testing.T) {
-	sent := status.FromProto(status.Convert(ErrReservedKey).Proto()).Err() // what arrives over a wire
+	sent := status.FromProto(status.Convert(ErrReservedKey).Proto()).Err() // as a gRPC client receives it
 	require.NotErrorIs(t, sent, ErrReservedKey)
 	require.ErrorIs(t, ClientErrorFromStatus(sent), ErrReservedKey)
 	require.ErrorIs(t, ClientErrorFromStatus(fmt.Errorf("wrapped: %w", sent)), ErrReservedKey)
@@ -103,7 +103,7 @@ func TestClipKeepsUserKeysAndDropsTheRest(t *testing.T) {
 	})
 }
 
-// contains is etcd's convention of ranges, spelled out.
+// contains implements etcd's range convention.
 func contains(key, end, k []byte) bool {
 	switch {
 	case len(end) == 0:

@@ -13,7 +13,7 @@ import (
 
 var key = []byte("k")
 
-// rangeCases are what Range and ValidateRangeStream have in common.
+// rangeCases apply to both ValidateRange and ValidateRangeStream.
 var rangeCases = []struct {
 	name string
 	r    *pb.RangeRequest
@@ -141,7 +141,7 @@ func TestTxn(t *testing.T) {
 		{"too many compares", when(compare("a", ""), compare("b", "")), 1, rpctypes.ErrGRPCTooManyOps},
 		{"too many operations", then(get("a", ""), get("a", "")), 1, rpctypes.ErrGRPCTooManyOps},
 		{"too many operations otherwise", otherwise(get("a", ""), get("a", "")), 1, rpctypes.ErrGRPCTooManyOps},
-		{"branches count apart", either(ops(put("a"), put("b")), ops(put("a"), put("b"))), 2, nil},
+		{"branches count separately", either(ops(put("a"), put("b")), ops(put("a"), put("b"))), 2, nil},
 		{"nested fits what is left", then(get("a", ""), nested(then(put("a"), put("b")))), 4, nil},
 		{"nested exceeds what is left", then(get("a", ""), nested(then(put("a"), put("b")))), 3, rpctypes.ErrGRPCTooManyOps},
 		{"the longest list counts", &pb.TxnRequest{

@@ -14,33 +14,36 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// writeModel is one member, several writers whose knowledge is more or less outdated, and the truth.
+// writeModel is one member, several writers with possibly stale views, and the
+// expected keyspace.
 type writeModel struct {
 	*member
 	t *rapid.T
 
 	truth etcd
-	views []*view // what writers may believe, latest last
+	views []*view // writers' views, latest last
 	one   process // one of the writers
 
 	epoch, fence, clock, lock int64
 	slotClocks                [slots]int64
 	native                    map[string]history
-	slotRev, fenceRev         int64 // member revisions at which a slot clock and the fence were last set
-	lockRev                   int64 // and the lock
+	slotRev, fenceRev         int64 // member revisions of the last slot clock and fence writes
+	lockRev                   int64 // member revision of the last lock write
 
 	used    map[int64]bool // stamps
 	base    int64          // below all stamps of the epoch
 	highest int64
-	// For every key the highest stamp that wrote, deleted, compared or read it. This is what the guards are for, said
-	// without slots, fences and pins: nothing may land on a key below it.
+	// lastAccess is the highest stamp that wrote, deleted, compared or read
+	// each key. No lower stamp may commit on that key. Slots, fences and pins
+	// exist to enforce this invariant.
 	settled map[string]int64
 }
 
-// history says when a member last changed and last created a key; created is 0 for an absent one.
+// history holds the member revisions at which a key was last changed and
+// created. Both are 0 for an absent key.
 type history struct{ changed, created int64 }
 
-// brought is what was on the member before its first epoch.
+// imported is the member's content before its first epoch.
 var brought = []*mvccpb.KeyValue{
 	{Key: []byte("a"), Value: []byte("v"), CreateRevision: 3, ModRevision: 8, Version: 5},
 	{Key: []byte("d"), CreateRevision: 9, ModRevision: 9, Version: 1},
@@ -75,7 +78,7 @@ func testTransactions(t *testing.T) {
 		w := newWriteModel(t)
 		t.Repeat(map[string]func(*rapid.T){
 			"":          func(*rapid.T) { w.check() },
-			"look":      w.do((*writeModel).look),
+			"read":      w.do((*writeModel).look),
 			"batch 1":   w.do((*writeModel).batch),
 			"batch 2":   w.do((*writeModel).batch),
 			"batch 3":   w.do((*writeModel).batch),
@@ -105,7 +108,7 @@ func (w *writeModel) look() {
 	}
 }
 
-// stamp returns an unused stamp, not far from the others.
+// stamp returns an unused stamp near the highest one.
 func (w *writeModel) stamp() int64 {
 	s := max(w.highest+rapid.Int64Range(-6, 3).Draw(w.t, "stamp"), w.base+1)
 	for w.used[s] {
@@ -150,7 +153,7 @@ func (w *writeModel) rebuild() {
 	}
 }
 
-// regrant gives a lease another record, as its death or another grant of the id does.
+// regrant changes a lease's record, as its death or a new grant of its ID does.
 func (w *writeModel) regrant() {
 	if w.rarely("regrant") {
 		id := rapid.SampledFrom(leases[2:]).Draw(w.t, "lease")
@@ -158,7 +161,7 @@ func (w *writeModel) regrant() {
 	}
 }
 
-// check compares the member with the truth.
+// check compares the member with the model.
 func (w *writeModel) check() {
 	got := w.users()
 	require.Len(w.t, got, len(w.truth))
@@ -175,7 +178,8 @@ type attempt struct {
 	run  *translate.Run
 }
 
-// attempt draws a transaction and evaluates it on what its writer knows, which is p or anybody. Nil: it would not write.
+// attempt draws a transaction and evaluates it on the view of p, or of another
+// writer if p is nil. It returns nil if the transaction would not write.
 func (w *writeModel) attempt(ranged bool, p *process) *attempt {
 	req := txns{w.t, w.truth, ranged}.draw()
 	if req == nil {
@@ -185,7 +189,7 @@ func (w *writeModel) attempt(ranged bool, p *process) *attempt {
 	if a.plan.Exclusive() != ranged {
 		return nil
 	}
-	if rapid.IntRange(0, 2).Draw(w.t, "look") > 0 {
+	if rapid.IntRange(0, 2).Draw(w.t, "read") > 0 {
 		w.look()
 	}
 	a.view = w.views[max(0, len(w.views)-1-rapid.SampledFrom([]int{0, 0, 1, 2}).Draw(w.t, "views ago"))]
@@ -212,7 +216,7 @@ func (w *writeModel) attempt(ranged bool, p *process) *attempt {
 	return a
 }
 
-// touched are the keys that the guards protect, and whether they end with the stamp in their header.
+// touched maps each guarded key to whether its header ends up with the stamp.
 func (a *attempt) touched() map[string]bool {
 	keys := map[string]bool{}
 	for _, s := range a.run.Steps {
@@ -231,7 +235,8 @@ func (a *attempt) touched() map[string]bool {
 	return keys
 }
 
-// mixed says that a key is put and deleted, which is not for one revision of a member.
+// mixed reports whether the run puts and deletes a key, which one member
+// revision must not do.
 func (a *attempt) mixed() bool {
 	return slices.ContainsFunc(a.run.Steps, func(p translate.Step) bool {
 		return p.Put != nil && slices.ContainsFunc(a.run.Steps, func(s translate.Step) bool {
@@ -240,7 +245,7 @@ func (a *attempt) mixed() bool {
 	})
 }
 
-// stale says that the writer knows already that its stamp is too low.
+// stale reports whether the writer's view shows that the stamp is too low.
 func (a *attempt) stale(stamp int64) bool {
 	for key := range a.touched() {
 		if kv := a.view.states[key].KV; kv != nil && kv.ModRevision >= stamp {
@@ -250,7 +255,7 @@ func (a *attempt) stale(stamp int64) bool {
 	return false
 }
 
-// pinned says that what the writer relied on is still so.
+// pinned reports whether the state that the writer relied on is unchanged.
 func (w *writeModel) pinned(a *attempt, stamp int64) bool {
 	for _, id := range a.run.Leases() {
 		if string(a.view.leases[id]) != string(w.records()[id]) {
@@ -275,7 +280,7 @@ func (w *writeModel) pinned(a *attempt, stamp int64) bool {
 	return true
 }
 
-// land applies a transaction to the truth and checks what the member answered.
+// commit applies a transaction to the model and checks the member's response.
 func (w *writeModel) land(a *attempt, stamp int64, out translate.Outcome) {
 	for key := range a.touched() {
 		require.Greater(w.t, stamp, w.settled[key], "%q was written, deleted, compared or read above the stamp", key)
@@ -309,7 +314,8 @@ func (w *writeModel) land(a *attempt, stamp int64, out translate.Outcome) {
 	w.truth = after
 }
 
-// rejected checks that a refusal brings the present states of what was pinned.
+// requireRejected checks that a rejection returns the current states of the
+// pinned keys.
 func (w *writeModel) rejected(a *attempt, out translate.Outcome) {
 	require.Empty(w.t, out.Results)
 	require.Len(w.t, out.States, len(out.Keys))

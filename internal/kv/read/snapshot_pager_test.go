@@ -12,8 +12,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// TestPiecesAreTheList compares a list in pieces of random sizes, from members that answer with as little as they like, with etcd's
-// list of the merged keyspace.
+// A list read in pages of random sizes equals etcd's list of the merged
+// keyspace, even if members return fewer pairs than requested.
 func TestPiecesAreTheList(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := drawHistory(t)
@@ -60,8 +60,8 @@ func TestPiecesAreTheList(t *testing.T) {
 	})
 }
 
-// TestPiecesReadKeysOnce: of keys that are spread, a list of pieces reads little more than it shows, in one round of requests for
-// each piece.
+// If keys are spread evenly, the pager reads few more pairs than it returns and
+// needs one round of requests per page.
 func TestPiecesReadKeysOnce(t *testing.T) {
 	const members, each, piece = 3, 1000, 120
 	states := make([]map[string]*mvccpb.KeyValue, members)
@@ -73,7 +73,7 @@ func TestPiecesReadKeysOnce(t *testing.T) {
 		states[i*7919%members][string(kv.Key)] = kv
 	}
 	p := newPager([]byte("k"), []byte("l"), make([][]*mergedlog.Event, members))
-	read, baseDetail := 0, 0
+	read, returned := 0, 0
 	for range 10 {
 		for m, memberReq := range p.Plan(piece) {
 			if memberReq != nil {
@@ -85,9 +85,9 @@ func TestPiecesReadKeysOnce(t *testing.T) {
 		kvs, err := p.Take(piece)
 		require.NoError(t, err)
 		require.Len(t, kvs, piece)
-		baseDetail += len(kvs)
+		returned += len(kvs)
 	}
-	require.Less(t, read, baseDetail*5/4)
+	require.Less(t, read, returned*5/4)
 	require.EqualValues(t, members*each, p.Total())
 }
 

@@ -23,7 +23,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// Lock, Decide and Apply on several members give the state, the answers and the events of one plain etcd.
+// Locking, deciding and applying on several members yields the same state,
+// responses and events as a single etcd.
 func TestCrossIsOneEtcd(t *testing.T) {
 	for i := range 4 {
 		t.Run(strconv.Itoa(i), func(t *testing.T) {
@@ -57,7 +58,7 @@ func (w *crossWorld) draw() *pb.TxnRequest {
 	return req
 }
 
-// sweep deletes ranges and keys that were deleted before in the same transaction.
+// sweep draws a transaction whose deletes overlap.
 func (g txns) sweep() *pb.TxnRequest {
 	g.ranged = true
 	req := &pb.TxnRequest{}
@@ -70,7 +71,7 @@ func (g txns) sweep() *pb.TxnRequest {
 	return req
 }
 
-// run takes a transaction through one of its lives.
+// run executes a transaction and randomly unlocks, aborts or commits it.
 func (w *crossWorld) run(req *pb.TxnRequest) {
 	records := w.all((*member).protected)
 	x := w.begin(req)
@@ -81,15 +82,15 @@ func (w *crossWorld) run(req *pb.TxnRequest) {
 	switch {
 	case err != nil || !writes:
 		x.unlock()
-		require.Equal(w.t, records, w.all((*member).protected), "given back as it was found")
+		require.Equal(w.t, records, w.all((*member).protected), "unlocking must restore the records")
 		if err == nil {
 			before := w.plain.Revision()
 			w.plainRun(req)
-			require.Equal(w.t, before, w.plain.Revision(), "it writes")
+			require.Equal(w.t, before, w.plain.Revision(), "etcd wrote although the run does not")
 		}
 	case w.rarely("unlock"):
 		x.unlock()
-		require.Equal(w.t, records, w.all((*member).protected), "given back as it was found")
+		require.Equal(w.t, records, w.all((*member).protected), "unlocking must restore the records")
 	case w.rarely("abort"):
 		x.abort()
 		x.tryDecide(run, cross, w.skip(), w.epoch, translate.ErrLost)
@@ -99,7 +100,7 @@ func (w *crossWorld) run(req *pb.TxnRequest) {
 	w.closeGaps()
 }
 
-// closeGaps closes what was skipped.
+// closeGaps abandons all skipped stamps.
 func (w *crossWorld) closeGaps() {
 	for s := w.log.Closed() + 1; s <= w.plain.Revision(); s++ {
 		w.surrender(s)
@@ -133,7 +134,8 @@ func (w *crossWorld) land(x *crossed, run *translate.Run, cross *translate.Cross
 	require.Equal(w.t, plainEvents(w.events), logEvents(evs), "%v", x.plan.Req)
 }
 
-// compareAnswers leaves out what a transaction answers from snapshots: reads, and what was there before.
+// compareResponses compares the response with etcd's. It ignores reads and
+// previous values, which come from snapshots.
 func (w *crossWorld) compareAnswers(x *crossed, run *translate.Run, d *translate.Decided, want *pb.TxnResponse) {
 	reads := ranges(want)
 	for i, s := range run.Steps {
@@ -186,7 +188,7 @@ func logEvents(evs []*mergedlog.Event) (out []string) {
 	return out
 }
 
-// Every request of a transaction of any size keeps within max-txn-ops.
+// Every request stays within max-txn-ops, however large the transaction.
 func TestCrossFitsTheBudget(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 64)
@@ -223,7 +225,8 @@ func TestCrossFitsTheBudget(t *testing.T) {
 	})
 }
 
-// A part that its member would refuse is not decided, though its locks have fitted: the writer gives them back.
+// If a member would reject a part as too large, the transaction is not decided,
+// even though its locks fit. The writer can still unlock.
 func TestPartsThatDoNotFitAreNotDecided(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"m0", "m1"}, 8, keyspace.Policy{})
 	require.NoError(t, err)
@@ -241,7 +244,9 @@ func TestPartsThatDoNotFitAreNotDecided(t *testing.T) {
 			}
 		}
 		req, keys := &pb.TxnRequest{}, make([]int, 2)
-		for i := 0; keys[1-long] == 0 || keys[long] < 127; i++ { // each takes a put, two entries and a hold; and the part a few more
+		for i := 0; keys[1-long] == 0 || keys[long] < 127; i++ {
+			// Each key costs a put, two attachment entries and a lease hold.
+			// The part adds a few more operations.
 			key := fmt.Sprint("k", i)
 			m := r.MemberOf([]byte(key))
 			if m != long && keys[m] > 0 {
@@ -279,7 +284,8 @@ func putOp(key string, lease int64) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: []byte(key), Lease: lease})
 }
 
-// A lock of a slot is taken only where the member works in the epoch, nobody holds the member, and no slot is held.
+// A lock request for the wrong epoch reports the member's epoch and changes
+// nothing.
 func TestLockIsGuarded(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8)
@@ -301,13 +307,13 @@ func TestLockIsGuarded(t *testing.T) {
 	})
 }
 
-// A part that deletes a range in a later epoch leaves the fence alone. A range compare that was read before it must be
-// refused all the same.
+// A part that deletes a range in a later epoch does not raise the fence. A
+// range compare that was evaluated before the part must still be rejected.
 func TestExclusiveSeesALatePart(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8)
 		all := remove("a", "z")
-		landed := w.begin(both(kvtest.PutTxn("a", "v"), kvtest.PutTxn("b", "v"))) // keys of some members
+		landed := w.begin(both(kvtest.PutTxn("a", "v"), kvtest.PutTxn("b", "v"))) // put keys on some members
 		cross := landed.plan.NewCross(w.ring, landed.participants, landed.locked)
 		run, _, err := cross.Run()
 		require.NoError(t, err)

@@ -15,8 +15,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// Transactions that are decided together give the state, the answers and the events of one plain etcd that takes them one after the other. Their
-// primary may be locked, or not.
+// Transactions that share a decision yield the same state, responses and events
+// as a single etcd that runs them in order, whether their primary is locked or
+// pinned.
 func TestTogetherIsOneEtcd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8, "b", "e")
@@ -40,7 +41,8 @@ func TestTogetherIsOneEtcd(t *testing.T) {
 	})
 }
 
-// beginTogether locks what a crowd takes, or pins the primary.
+// beginGroup locks a group's participants. It sometimes pins the primary
+// instead of locking it.
 func (w *crossWorld) beginTogether(crowd *translate.PlanGroup, whole bool) *crossed {
 	x := &crossed{w: w, plan: crowd.Plan()}
 	x.participants = x.plan.Participants(w.ring, w.ops)
@@ -72,7 +74,7 @@ func (w *crossWorld) runTogether(crowd *translate.PlanGroup, whole bool) {
 	var runs []*translate.Run
 	for _, p := range crowd.Plans {
 		run, err := p.Evaluate(cross)
-		require.NoError(w.t, err, "nothing about a simple one can fail")
+		require.NoError(w.t, err, "a simple transaction cannot fail")
 		require.False(w.t, run.NeedsRounds())
 		if run.Writes(cross) {
 			plans, runs = append(plans, p), append(runs, run)
@@ -110,7 +112,8 @@ func (w *crossWorld) runTogether(crowd *translate.PlanGroup, whole bool) {
 	require.Equal(w.t, w.plain.Revision(), w.log.Closed())
 }
 
-// change lets somebody touch a slot of the primary, which is not locked: nothing can be decided then.
+// changePinnedSlot changes a slot on the pinned primary and checks that the
+// decision fails.
 func (x *crossed) change(cross *translate.Cross, runs []*translate.Run) {
 	w, s := x.w, x.participants[0]
 	m, slot := w.members[s.Member], string(format.SlotKey(s.Slots[0]))
@@ -122,7 +125,7 @@ func (x *crossed) change(cross *translate.Cross, runs []*translate.Run) {
 	m.put(slot, clock)
 }
 
-// giveBack unlocks what is locked.
+// unlockUnpinned unlocks all participants that are not pinned.
 func (x *crossed) giveBack() {
 	for i := range x.participants {
 		if s := &x.participants[i]; !s.Pinned {
@@ -131,7 +134,8 @@ func (x *crossed) giveBack() {
 	}
 }
 
-// What has a key in common with others, or is too much for a member or a request, stays behind.
+// A group rejects a plan that shares a key with it or exceeds the limits of a
+// member or a request.
 func TestCrowdHasRoom(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"a", "b"}, 64, keyspace.Policy{})
 	require.NoError(t, err)

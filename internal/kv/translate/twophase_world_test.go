@@ -21,27 +21,28 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// crossWorld is members whose streams fill a merged log, and one plain etcd that is to look the same from outside: stamps
-// are the plain one's revisions.
+// crossWorld is a set of members that feed a merged log, and a plain etcd as
+// the reference. Stamps are the reference's revisions.
 type crossWorld struct {
 	t       *rapid.T
 	ring    *keyspace.Ring
 	members []*member
-	streams [][]mergedlog.MemberRevision // of each member, not delivered yet
+	streams [][]mergedlog.MemberRevision // undelivered, by member
 	log     *mergedlog.Log
 	epoch   int64
 	ops     int // max-txn-ops
 
 	plain  *etcdfake.Server
-	kv     pb.KVClient // of plain
+	kv     pb.KVClient // client of plain
 	events []*mvccpb.Event
 }
 
-// newCrossWorld makes members that some keys were brought to, each written several times before.
+// newCrossWorld creates the members and imports the given keys, each with
+// several earlier versions.
 func newCrossWorld(t *rapid.T, slots int, brought ...string) *crossWorld {
 	r, err := keyspace.NewRing([]string{"m0", "m1", "m2"}, slots, keyspace.Policy{})
 	require.NoError(t, err)
-	r = r.Numbered([]int{7, 1, 4}) // unlike their places
+	r = r.Numbered([]int{7, 1, 4}) // differ from the indexes
 	w := &crossWorld{
 		t: t, ring: r, epoch: 1, plain: etcdfake.New(9), streams: make([][]mergedlog.MemberRevision, 3),
 		log: mergedlog.New(mergedlog.Config{Members: 3, Numbers: r.Numbers(0, 1, 2), SlotOf: r.Slot}),
@@ -82,7 +83,8 @@ func newCrossWorld(t *rapid.T, slots int, brought ...string) *crossWorld {
 	return w
 }
 
-// manyLeases are there beside those that random transactions use.
+// manyLeases returns lease IDs in addition to those that random transactions
+// use.
 func manyLeases() (ids []int64) {
 	for id := range int64(120) {
 		ids = append(ids, 1000+id)
@@ -93,7 +95,7 @@ func manyLeases() (ids []int64) {
 func (w *crossWorld) flag(what string) bool   { return rapid.Bool().Draw(w.t, what) }
 func (w *crossWorld) rarely(what string) bool { return rapid.IntRange(0, 7).Draw(w.t, what) == 0 }
 
-// deliver brings what the members have committed to the log.
+// deliver appends the members' new revisions to the log.
 func (w *crossWorld) deliver() {
 	for i, revs := range w.streams {
 		require.NoError(w.t, w.log.Append(i, revs))
@@ -101,29 +103,29 @@ func (w *crossWorld) deliver() {
 	}
 }
 
-// at is the member that takes a part.
+// at returns the index of the member that applies p.
 func (w *crossWorld) at(p format.DecidedPart) int {
 	m, err := w.ring.Member(p.Member)
 	require.NoError(w.t, err)
 	return m
 }
 
-// stamp takes the plain etcd's next revision.
+// stamp returns the reference's next revision.
 func (w *crossWorld) stamp() int64 { return w.plain.Revision() + 1 }
 
-// skip gives the next revision of the plain etcd to nothing that users see.
+// skip uses up a revision of the reference without changing its keys.
 func (w *crossWorld) skip() (stamp int64) {
 	stamp = w.stamp()
 	w.plainRun(both(kvtest.PutTxn("x", ""), remove("x", "")))
 	return stamp
 }
 
-// surrender closes a stamp that nothing landed with.
+// abandon marks an unused stamp as abandoned.
 func (w *crossWorld) surrender(stamp int64) {
 	w.members[0].put(format.KeyManifest, format.EncodeManifest(format.MarksOf(format.MarkAbandoned, stamp)...))
 }
 
-// truth is what users have to see.
+// truth returns the reference's keyspace.
 func (w *crossWorld) truth() etcd {
 	resp, err := w.kv.Range(context.Background(), &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}})
 	require.NoError(w.t, err)
@@ -134,13 +136,13 @@ func (w *crossWorld) truth() etcd {
 	return e
 }
 
-// check compares what users see.
+// check compares the members' user keys with the reference.
 func (w *crossWorld) check() {
 	truth := w.truth()
 	n := 0
 	for i, m := range w.members {
 		for key, kv := range m.users() {
-			require.Equal(w.t, i, w.ring.MemberOf([]byte(key)), "%q is on a member that it is not of", key)
+			require.Equal(w.t, i, w.ring.MemberOf([]byte(key)), "%q is on the wrong member", key)
 			require.True(w.t, proto.Equal(truth[key], kv), "%q is %v, want %v", key, kv, truth[key])
 			n++
 		}
@@ -148,7 +150,8 @@ func (w *crossWorld) check() {
 	require.Len(w.t, truth, n)
 }
 
-// protected are a member's slot clocks, lock and fence, which an attempt that comes to nothing must not change.
+// protected returns a member's slot clocks, lock and fence, which a failed
+// attempt must not change.
 func (m *member) protected() string {
 	s := fmt.Sprintf("lock %x fence %x", m.get(format.KeyLock, "").Kvs[0].Value, m.get(format.KeyFence, "").Kvs[0].Value)
 	begin, end := format.SlotRange()
@@ -165,8 +168,8 @@ func (w *crossWorld) all(of func(m *member) string) (out []string) {
 	return out
 }
 
-// fits checks a request against etcd's own counting, and that a stricter etcd would take it too: none of its deletes has the key
-// of one of its puts.
+// fits checks req against etcd's operation limit. It also checks that no delete
+// covers a key that req puts, so a stricter etcd would accept it too.
 func (w *crossWorld) fits(req *pb.TxnRequest) *pb.TxnRequest {
 	puts, deletes := changes(req.Success)
 	for _, key := range puts {
@@ -199,7 +202,7 @@ func (w *crossWorld) send(member int, req *pb.TxnRequest) *pb.TxnResponse {
 	return w.members[member].send(w.fits(req))
 }
 
-// crossed is a transaction under its locks.
+// lockedTxn is a cross-member transaction that holds its locks.
 type crossed struct {
 	w            *crossWorld
 	plan         *translate.Plan
@@ -208,7 +211,7 @@ type crossed struct {
 	locked       []*translate.Locked
 }
 
-// begin locks all that a transaction concerns.
+// begin locks all participants of a transaction.
 func (w *crossWorld) begin(req *pb.TxnRequest) *crossed {
 	x := &crossed{w: w, plan: translate.NewPlan(req, w.ring)}
 	x.participants = x.plan.Participants(w.ring, w.ops)
@@ -224,7 +227,7 @@ func (w *crossWorld) begin(req *pb.TxnRequest) *crossed {
 	return x
 }
 
-// show fills in the headers of what was read without values.
+// fillHeaders fills in the headers of pairs that were read without values.
 func (x *crossed) show(s *translate.Participant, bare []*mvccpb.KeyValue) {
 	users := x.w.members[s.Member].users()
 	for _, kv := range bare {
@@ -234,7 +237,7 @@ func (x *crossed) show(s *translate.Participant, bare []*mvccpb.KeyValue) {
 	}
 }
 
-// lock locks a share, which nobody else can lock then.
+// lock locks a participant and checks that no other transaction can lock it.
 func (x *crossed) lock(s *translate.Participant) *translate.Locked {
 	w := x.w
 	l, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, x.holder)))
@@ -253,7 +256,8 @@ func (x *crossed) lock(s *translate.Participant) *translate.Locked {
 	return l
 }
 
-// dropStale deletes the entries of keys that are absent, as who has deleted a range does.
+// dropStale deletes the attachment entries of absent keys, as a writer does
+// after a range delete.
 func (m *member) dropStale() {
 	for _, kv := range m.get("\x00", format.FirstUserKey).Kvs {
 		if format.KindOf(kv.Key) == format.KindAttached && m.state(string(format.AttachedTo(kv.Key))).KV == nil {
@@ -262,7 +266,8 @@ func (m *member) dropStale() {
 	}
 }
 
-// claim locks a member while one of its slots is locked, and reads it when that is free.
+// claim locks a whole member while another transaction holds one of its slots,
+// and reads the member once the slot is free.
 func (x *crossed) claim(s *translate.Participant) *translate.Locked {
 	w, m := x.w, x.w.members[s.Member]
 	slot := string(format.SlotKey(w.ring.SlotsOf(s.Member)[0]))
@@ -279,7 +284,7 @@ func (x *crossed) claim(s *translate.Participant) *translate.Locked {
 	require.True(w.t, read.Rejected && read.Held && read.Holder.ID == x.holder.ID, "too early")
 	again, err := s.DecodeClaim(w.epoch, w.send(s.Member, s.Claim(w.epoch, format.Holder{ID: format.NewTxnID()})))
 	require.NoError(w.t, err)
-	require.True(w.t, again.Rejected && again.Holder.ID == x.holder.ID, "nobody else claims it")
+	require.True(w.t, again.Rejected && again.Holder.ID == x.holder.ID, "no other transaction may claim it")
 	m.put(slot, clock)
 	m.put(format.KeyLock, format.Holder{ID: format.NewTxnID()}.Value())
 	read, err = s.DecodeRead(w.epoch, w.send(s.Member, s.Read(w.epoch, x.holder)))
@@ -292,7 +297,7 @@ func (x *crossed) claim(s *translate.Participant) *translate.Locked {
 	return l
 }
 
-// unlock is the writer's own way to give up: all is as before.
+// unlock releases the locks as the writer does, restoring the previous state.
 func (x *crossed) unlock() {
 	for i := range x.participants {
 		s := &x.participants[i]
@@ -301,7 +306,7 @@ func (x *crossed) unlock() {
 	}
 }
 
-// abort is a helper's way. Later, nobody can decide.
+// abort aborts the transaction and releases its locks as the resolver does.
 func (x *crossed) abort() {
 	w := x.w
 	x.giveUp()
@@ -326,7 +331,8 @@ func (x *crossed) abort() {
 	}
 }
 
-// giveUp makes sure that the transaction never will be decided. After a decision it is too late for that.
+// writeAbortRecord checks that an abort has no effect after a decision, and
+// that no decision is possible after an abort.
 func (x *crossed) giveUp() {
 	w, primary, key := x.w, x.participants[0].Member, format.TxnKey(x.holder.ID)
 	w.send(primary, kvtest.Txn(kvtest.Put(key, format.Decision{Stamp: 9}.Value()), translate.PutManifest()))
@@ -347,7 +353,8 @@ func (x *crossed) giveUp() {
 	}
 }
 
-// decide lands the transaction on its primary, past a fence or an epoch that comes in between.
+// decide commits the transaction on its primary, sometimes after a fence or a
+// new epoch has rejected a first attempt.
 func (x *crossed) decide(run *translate.Run, cross *translate.Cross) *translate.Decided {
 	w := x.w
 	if w.rarely("fence") {
@@ -366,12 +373,13 @@ func (x *crossed) decide(run *translate.Run, cross *translate.Cross) *translate.
 		require.NoError(w.t, err)
 		require.ErrorAs(w.t, d.Decode(w.send(x.participants[0].Member, d.Txn)), &wrong)
 		require.Equal(w.t, w.epoch, wrong.Epoch)
-		require.Equal(w.t, before, w.nativeRevs(), "a stamp of an old epoch leaves nothing")
+		require.Equal(w.t, before, w.nativeRevs(), "a stamp of an old epoch must write nothing")
 	}
 	return x.tryDecide(run, cross, w.stamp(), w.epoch, nil)
 }
 
-// nextEpoch does to the members what a rebuild of the coordinator does, and then fences a stamp.
+// nextEpoch raises the members' epoch, as a clock rebuild does. On some members
+// it also raises the fence.
 func (w *crossWorld) nextEpoch(fence int64) {
 	w.epoch++
 	for _, m := range w.members {
@@ -410,13 +418,14 @@ func (x *crossed) tryDecide(run *translate.Run, cross *translate.Cross, stamp, e
 		return d
 	}
 	clock := primary.clock()
-	require.GreaterOrEqual(w.t, clock, stamp, "a refusal raises the clock")
+	require.GreaterOrEqual(w.t, clock, stamp, "a rejection raises the clock")
 	marks, _ := primary.marks(primary.get("\x00", "").Header.Revision)
-	require.Contains(w.t, marks, stamp, "a refusal leaves its mark")
+	require.Contains(w.t, marks, stamp, "a rejection leaves its mark")
 	return d
 }
 
-// landed checks what a part that was decided in an epoch leaves beside its writes.
+// requireApplied checks a participant's clock, fence and locks after its last
+// part. decided is the epoch of the decision.
 func (x *crossed) landed(s *translate.Participant, stamp, decided int64) {
 	w, m := x.w, x.w.members[s.Member]
 	clock := m.clock()
@@ -432,7 +441,8 @@ func (x *crossed) landed(s *translate.Participant, stamp, decided int64) {
 	require.Empty(w.t, m.get(format.KeyLock, "").Kvs[0].Value)
 }
 
-// stillHeld checks that nobody else gets a member's locks between two parts. Entries of absent keys may be dropped then, as at any time.
+// requireLocked checks that no other transaction can lock a member between two
+// parts. It also drops stale attachment entries, which may happen at any time.
 func (x *crossed) stillHeld(s *translate.Participant) {
 	w := x.w
 	w.members[s.Member].dropStale()
@@ -441,7 +451,8 @@ func (x *crossed) stillHeld(s *translate.Participant) {
 	require.True(w.t, l.Rejected)
 }
 
-// apply lands the other parts in any order of the members, some of them twice, and some before their turn.
+// apply applies the remaining parts in random member order. It also sends parts
+// twice and out of order.
 func (x *crossed) apply(d *translate.Decided) {
 	w, epoch := x.w, x.w.epoch
 	rest := slices.Clone(d.Parts)
@@ -449,7 +460,7 @@ func (x *crossed) apply(d *translate.Decided) {
 		require.Less(w.t, w.log.Closed(), d.Stamp, "a part is missing")
 		i := rapid.IntRange(0, len(rest)-1).Draw(w.t, "next")
 		m := w.at(rest[i])
-		if w.rarely("late epoch") { // a decided part lands in any epoch
+		if w.rarely("late epoch") { // a decided part applies in any epoch
 			w.nextEpoch(d.Stamp)
 		}
 		if first := slices.IndexFunc(rest, func(p format.DecidedPart) bool { return w.at(p) == m }); first < i {
@@ -475,7 +486,7 @@ func decidedTxn(t require.TestingT, p format.DecidedPart) *pb.TxnRequest {
 	return req
 }
 
-// rejected sends a part that is not the next one of its member.
+// requireRejected checks that a member rejects a part that is not its next.
 func (x *crossed) rejected(p format.DecidedPart) {
 	w := x.w
 	rev := w.members[w.at(p)].get("\x00", "").Header.Revision

@@ -20,7 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// writes picks requests that put a value; glances those that read a key beside what is under way.
+// writes matches requests that contain value.
 func writes(value string) func(proto.Message) bool {
 	return func(req proto.Message) bool {
 		return strings.Contains(req.(interface{ String() string }).String(), value)
@@ -37,8 +37,9 @@ func glances(key string) func(proto.Message) bool {
 	}
 }
 
-// once calls before and behind around the first request that choose picks.
-func once(choose func(proto.Message) bool, before, behind func()) func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
+// once returns a gate function that runs two callbacks around the first request
+// that choose matches.
+func once(choose func(proto.Message) bool, before, after func()) func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
 	met := false
 	return func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if met || !choose(req) {
@@ -46,14 +47,14 @@ func once(choose func(proto.Message) bool, before, behind func()) func(context.C
 		}
 		met = true
 		before()
-		defer behind()
+		defer after()
 		return do()
 	}
 }
 
 func nothing() {}
 
-// TestReadsBesideWrites: a get does not wait for writes of other keys; and it waits for those of its own.
+// A get waits for writes in flight to its own key, but not to other keys.
 func TestReadsBesideWrites(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
@@ -73,7 +74,8 @@ func TestReadsBesideWrites(t *testing.T) {
 	})
 }
 
-// TestReadsBesideWritesSpareTheSlot of a key that is known to be there. One that is not there needs it, and does not wait either.
+// A fast get reads the slot clock only if the key is not known to exist. It
+// does not wait in either case.
 func TestReadsBesideWritesSpareTheSlot(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
@@ -100,7 +102,8 @@ func TestReadsBesideWritesSpareTheSlot(t *testing.T) {
 	})
 }
 
-// TestReadsBesideWritesAnswerWhatHasLanded: nobody is told a revision that others could be given after a crash. The hold is proved once, however long that takes.
+// A get never returns an uncommitted revision, which could be allocated again
+// after a crash. It proves the hold only once, however long it waits.
 func TestReadsBesideWritesAnswerWhatHasLanded(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
@@ -120,7 +123,7 @@ func TestReadsBesideWritesAnswerWhatHasLanded(t *testing.T) {
 		})
 		slow := w.begin(w.Key(0, 1), "slow")
 		asked := w.ask(get(w.Key(1, 0)))
-		time.Sleep(140 * time.Millisecond) // it has stopped waiting for what is shown
+		time.Sleep(140 * time.Millisecond) // outlasts the fast get's wait
 		require.Empty(t, asked)
 		require.Zero(t, proofs.Load())
 		thaw()
@@ -128,7 +131,8 @@ func TestReadsBesideWritesAnswerWhatHasLanded(t *testing.T) {
 	})
 }
 
-// TestReadsBesideWritesKnowOthers: what others have sent before this process had the clock may still land.
+// Writes that other processes sent before this one acquired the clock may still
+// commit.
 func TestReadsBesideWritesKnowOthers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, gate := w.Key(1, 0), &fakemeta.Gate{}
@@ -140,7 +144,7 @@ func TestReadsBesideWritesKnowOthers(t *testing.T) {
 			landed <- err
 		}()
 		synctest.Wait()
-		raise := w.Gates[1].Freeze(func(req proto.Message) bool { // which would refuse it
+		raise := w.Gates[1].Freeze(func(req proto.Message) bool { // the fence would reject the write
 			txn, ok := req.(*pb.TxnRequest)
 			put := txn.GetSuccess()
 			return ok && len(put) == 1 && string(put[0].GetRequestPut().GetKey()) == format.KeyFence && len(put[0].GetRequestPut().Value) == len(format.Pair(1, 1))
@@ -155,13 +159,14 @@ func TestReadsBesideWritesKnowOthers(t *testing.T) {
 	})
 }
 
-// TestReadsBesideWritesSeeTransactions: what is decided on another member has happened, though its part here has not landed; so has what is about to be
-// decided here.
+// A get must see a transaction that is decided on another member but not yet
+// applied on the key's, and one that is about to be decided on the key's
+// member.
 func TestReadsBesideWritesSeeTransactions(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.hold()
 		first, second := w.Key(0, 1), w.Key(1, 1)
-		w.Put(second, "known") // of such keys, the slot is not always read
+		w.Put(second, "known") // a get may skip the slot of a cached key
 		txn := func(value string) <-chan int64 {
 			done := make(chan int64, 1)
 			go func() {
@@ -187,7 +192,7 @@ func TestReadsBesideWritesSeeTransactions(t *testing.T) {
 	})
 }
 
-// TestReadsBesideWritesSeeRanges: so has what is decided for a range.
+// A get must see a range delete that is decided but not yet applied.
 func TestReadsBesideWritesSeeRanges(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(1, 0)
@@ -209,7 +214,7 @@ func TestReadsBesideWritesSeeRanges(t *testing.T) {
 	})
 }
 
-// TestReadsBesideWritesAreOfOneMoment: what has come after the revision of the answer is not in it.
+// A response contains no write above its header revision.
 func TestReadsBesideWritesAreOfOneMoment(t *testing.T) {
 	key := func(w *world) string { return w.Key(1, 0) }
 	for name, tt := range map[string]struct {
@@ -245,7 +250,8 @@ func TestReadsBesideWritesAreOfOneMoment(t *testing.T) {
 	}
 }
 
-// TestReadsBesideWritesEndWithTheHold: another process ends the hold while the member is read, and gives out the same numbers again.
+// Another process revokes the hold during the read and allocates the same
+// stamps again.
 func TestReadsBesideWritesEndWithTheHold(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, other := w.Key(1, 0), w.Open()
@@ -265,7 +271,8 @@ func TestReadsBesideWritesEndWithTheHold(t *testing.T) {
 	})
 }
 
-// TestReadsBesideWritesKnowThatTheHoldHasEnded: nor is a read behind what was acknowledged before it, though no stream has told of that.
+// A get covers writes acknowledged before it, even if no stream has shown yet
+// that the hold was revoked.
 func TestReadsBesideWritesKnowThatTheHoldHasEnded(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		other := w.Open()
@@ -287,7 +294,7 @@ func TestReadsBesideWritesKnowThatTheHoldHasEnded(t *testing.T) {
 	})
 }
 
-// endHold has another process end this one's hold, and write to a key.
+// revokeHold has another process revoke this one's hold and write key.
 func (w *world) endHold(other *engine.Engine, key string) (rev int64) {
 	w.t.Helper()
 	w.Coordinator.Wipe()

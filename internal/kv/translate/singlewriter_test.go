@@ -11,33 +11,36 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// process is one of the writers: it knows its own changes as soon as it has made them, and may know that it is the only one that writes.
+// process models a writer that caches its own changes and may know that it is
+// the single writer.
 type process struct {
-	writer translate.SingleWriter // Last 0: it does not know
+	writer translate.SingleWriter // Last is 0 if unknown
 	known  map[string]change
 	passes translate.CheckedSlots
-	slots  [slots]int64 // the highest stamps that it has set slot clocks to, or wanted to
+	slots  [slots]int64 // highest stamp it has sent for each slot clock
 }
 
-// passed says that the process itself has set a slot clock that an operation needs below its stamp. Its lanes keep such a one back.
+// overtaken reports whether the process has itself raised a slot clock that g
+// needs below its stamp. The write queue would not send such an operation.
 func (p *process) passed(g *translate.Guarded) bool {
 	return p != nil && slices.ContainsFunc(g.Below, func(s int) bool { return p.slots[s] >= g.Stamp })
 }
 
-// sets notes the slot clocks that an operation sets.
+// recordSlots records the slot clocks that g sets.
 func (p *process) sets(g *translate.Guarded) {
 	for _, s := range g.Slots {
 		p.slots[s] = max(p.slots[s], g.Stamp)
 	}
 }
 
-// change is a state that the process itself has left, at a member revision.
+// change is a key state that the process wrote at a member revision.
 type change struct {
 	rev   int64
 	state translate.State
 }
 
-// own adds to a view what the process has changed since, and still has in its cache.
+// withOwnWrites returns v plus the process's later changes that are still
+// cached.
 func (p *process) own(t *rapid.T, v *view) *view {
 	more := &view{rev: v.rev, states: maps.Clone(v.states), user: maps.Clone(v.user), leases: v.leases}
 	for _, key := range alphabet {
@@ -57,9 +60,10 @@ func (p *process) own(t *rapid.T, v *view) *view {
 	return more
 }
 
-// relies says whether a batch of the process demands that nobody else writes.
+// drawSingleWriter randomly returns the state for a single-writer batch, or nil
+// for an ordinary one.
 func (p *process) relies(t *rapid.T) *translate.SingleWriter {
-	if p == nil || p.writer.Last == 0 || !rapid.Bool().Draw(t, "relies") {
+	if p == nil || p.writer.Last == 0 || !rapid.Bool().Draw(t, "single writer") {
 		return nil
 	}
 	writer := p.writer
@@ -67,12 +71,13 @@ func (p *process) relies(t *rapid.T) *translate.SingleWriter {
 	return &writer
 }
 
-// alone says that nobody but the process has written since its last landing.
+// singleWriterHolds reports whether s is nil or no other process has written
+// since s.Last.
 func (w *writeModel) alone(s *translate.SingleWriter) bool {
 	return s == nil || w.get(format.KeyManifest, "").Kvs[0].ModRevision == s.Last
 }
 
-// landed takes in the answer to a batch of the process.
+// recordResponse updates the single-writer state from a batch's response.
 func (p *process) landed(b *translate.Batch, resp *pb.TxnResponse) {
 	switch rev := resp.Header.Revision; {
 	case !resp.Succeeded:
@@ -86,7 +91,7 @@ func (p *process) landed(b *translate.Batch, resp *pb.TxnResponse) {
 	}
 }
 
-// learn notes what the process knows of the keys of an operation that has landed.
+// learn caches the key states that a committed operation left.
 func (w *writeModel) learn(p *process, a *attempt, rev int64) {
 	for key, put := range a.touched() {
 		s := w.state(key)

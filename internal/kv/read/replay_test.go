@@ -23,7 +23,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// TestAReplayKeepsTheOrderOfATransaction: each of its reads finds the writes in front of it, and none behind.
+// Each read in a transaction sees the writes before it and none after it.
 func TestAReplayKeepsTheOrderOfATransaction(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		a, b := w.Key(0, 0)+"a", w.Key(0, 0)+"b"
@@ -47,7 +47,8 @@ func TestAReplayKeepsTheOrderOfATransaction(t *testing.T) {
 	})
 }
 
-// TestALostAnswerIsReplayed: a write whose answer was lost is found on the log, and what it would have answered is read.
+// If a write's response is lost, the write is found in the log and its response
+// is reconstructed.
 func TestALostAnswerIsReplayed(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -74,12 +75,13 @@ func TestALostAnswerIsReplayed(t *testing.T) {
 	})
 }
 
-// TestACompactionBetweenTheReadsOfATransaction: what it compares is read by several requests, and a compaction between them is none of its business.
+// A transaction reads its compared keys in several requests. A compaction
+// between them must not fail it.
 func TestACompactionBetweenTheReadsOfATransaction(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, m := w.Key(0, 0), w.Cluster.Members[0]
 		other := world{fakemeta.World{Cluster: w.Cluster, Engine: w.Open()}, t}
-		other.Put(key+"a", "v") // so that this process does not know its header
+		other.Put(key+"a", "v") // so this process has no cached header
 		compacted := false
 		w.Gates[0].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == key+"a" && r.Revision > 0 && !compacted {
@@ -99,13 +101,14 @@ func TestACompactionBetweenTheReadsOfATransaction(t *testing.T) {
 	})
 }
 
-// TestWhatLiesBetweenComparedRangesIsNotRead: the ranges of a transaction across members may lie far apart, and it holds locks while it reads them.
+// A cross-member transaction holds locks while it reads its compared ranges, so
+// it must not read the keys between them.
 func TestWhatLiesBetweenComparedRangesIsNotRead(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		first, between, last := w.Key(0, 0)+"a", w.Key(0, 0)+"b", w.Key(0, 0)+"c"
 		other := world{fakemeta.World{Cluster: w.Cluster, Engine: w.Open()}, t}
 		for _, key := range []string{first, between, last} {
-			other.Put(key, "v") // so that this process does not know their headers
+			other.Put(key, "v") // so this process has no cached headers
 		}
 		req := kvtest.PutTxn(w.Key(1, 0), "v")
 		for _, key := range []string{first, last} {
@@ -126,7 +129,8 @@ func TestWhatLiesBetweenComparedRangesIsNotRead(t *testing.T) {
 	})
 }
 
-// TestAComparedRangeIsReadAtOnce: a transaction across members that compares one range does not read its keys one by one under its locks.
+// A cross-member transaction does not read a compared range key by key while it
+// holds locks.
 func TestAComparedRangeIsReadAtOnce(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		prefix := w.Key(0, 0)
@@ -134,7 +138,8 @@ func TestAComparedRangeIsReadAtOnce(t *testing.T) {
 		for i := range 100 {
 			puts = append(puts, kvtest.Put(fmt.Sprintf("%s%02d", prefix, i), "v"))
 		}
-		_, err := w.Open().Writes.Do(t.Context(), &pb.TxnRequest{Success: puts}) // so that this process does not know their headers
+		// so this process has no cached headers
+		_, err := w.Open().Writes.Do(t.Context(), &pb.TxnRequest{Success: puts})
 		require.NoError(t, err)
 		reads := 0
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -151,7 +156,8 @@ func TestAComparedRangeIsReadAtOnce(t *testing.T) {
 	})
 }
 
-// TestTheReadsOfATransactionDoNotQueue: many keys are often read by one transaction, which is one round trip of etcd's.
+// etcd serves a transaction of many reads in one round trip, so the reads must
+// not run one after another.
 func TestTheReadsOfATransactionDoNotQueue(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		const keys, trip = 60, 100 * time.Millisecond
@@ -180,7 +186,8 @@ func TestTheReadsOfATransactionDoNotQueue(t *testing.T) {
 	})
 }
 
-// TestStreamsGrow: a stream begins with a small chunk, grows, and is one snapshot in the order of keys.
+// A stream starts with a small chunk, then grows, and returns one snapshot in
+// key order.
 func TestStreamsGrow(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		var want []string
@@ -216,14 +223,15 @@ func TestStreamsGrow(t *testing.T) {
 		require.False(t, last.More)
 
 		err = w.Reads.Stream(t.Context(), everything(), func(r *pb.RangeResponse) error {
-			require.Len(t, r.Kvs, 200, "by now it is known how large they are")
+			require.Len(t, r.Kvs, 200, "the size of the pairs is known by now")
 			return nil
 		})
 		require.NoError(t, err)
 	})
 }
 
-// TestAStreamLosesNothingWithItsFeed: the last chunk waits for its header when compaction overtakes the feed. It is sent by the next one.
+// Compaction overtakes the feed while the last chunk waits for its header. The
+// chunk is sent once the feed is replaced.
 func TestAStreamLosesNothingWithItsFeed(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -243,7 +251,7 @@ func TestAStreamLosesNothingWithItsFeed(t *testing.T) {
 			})
 		}()
 		synctest.Wait()
-		require.Empty(t, done, "it waits for what is stamped")
+		require.Empty(t, done, "it must wait for the write in flight")
 
 		w.overtake(0)
 		<-before.Done()
@@ -254,7 +262,8 @@ func TestAStreamLosesNothingWithItsFeed(t *testing.T) {
 	})
 }
 
-// TestAStreamWaitsForItsRevision: it has begun when compaction overtakes its feed, and the next one opens without a member, where nothing is closed.
+// Compaction overtakes the feed mid-stream, and the new feed opens without one
+// member. The stream waits until its revision is closed there.
 func TestAStreamWaitsForItsRevision(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		var want, got []string
