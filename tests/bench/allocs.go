@@ -102,7 +102,7 @@ func putMany(ctx context.Context, s *rig.Side) error {
 }
 
 // allocsPerEvent measures a watcher of another process's writes.
-func allocsPerEvent(ctx context.Context, target rig.Target, s *rig.Side) (allocation, error) {
+func allocsPerEvent(ctx context.Context, target rig.Target, s *rig.Side) (_ allocation, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	events := s.Watch(ctx, key(0)[:len(key(0))-6], clientv3.WithPrefix())
