@@ -9,7 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// BenchmarkTake measures the sharing, on a coordinator in memory with a network of half a millisecond around it.
+// BenchmarkTake measures batched allocation against an in-memory coordinator
+// with up to 0.5 ms of network delay.
 func BenchmarkTake(b *testing.B) {
 	for _, callers := range []int{1, 16, 128, 512} {
 		for _, k := range []int64{1, 60} {

@@ -48,14 +48,16 @@ func TestTakeAddsAnyNumber(t *testing.T) {
 	}
 }
 
-// Stamps are dense and unique over goroutines and processes, and calls that follow each other see each other.
+// Stamps are dense and unique across goroutines and processes, and each call
+// observes the calls that finished before it began.
 func TestStampsAreDenseUniqueAndInRealTimeOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, ctx := newClockHarness(t, 2), within(t)
 		slow := etcdfake.Faults{MaxDelay: 3 * time.Millisecond}.Interceptor()
 		var ended lastStamp
 		cfg := w.config(slow)
-		cfg.Highest = ended.get // what others take while an add is under way is no reason for alarm
+		// Concurrent allocations by other processes must not trigger a rebuild.
+		cfg.Highest = ended.get
 		clocks := []*clock.Clock{w.openConfig(cfg), w.openConfig(cfg), w.openConfig(cfg)}
 		all := newIssued()
 		var wg sync.WaitGroup
@@ -67,13 +69,13 @@ func TestStampsAreDenseUniqueAndInRealTimeOrder(t *testing.T) {
 					if rand.IntN(3) == 0 {
 						now, _, err := c.Read(ctx)
 						require.NoError(t, err)
-						require.GreaterOrEqual(t, now, before, "a read missed a stamp that was taken before it began")
+						require.GreaterOrEqual(t, now, before, "a read missed a stamp allocated before it began")
 						continue
 					}
 					k := 1 + rand.Int64N(300)
 					first, epoch, err := c.Take(ctx, k)
 					require.NoError(t, err)
-					require.Greater(t, first, before, "a stamp is not above one that was taken before")
+					require.Greater(t, first, before, "a stamp is not above an earlier one")
 					ended.raise(first + k - 1)
 					all.add(first, k, epoch)
 				}
@@ -88,7 +90,7 @@ func TestStampsAreDenseUniqueAndInRealTimeOrder(t *testing.T) {
 	})
 }
 
-// lastStamp is the highest stamp of any call that has ended.
+// lastStamp is the highest stamp of any finished call.
 type lastStamp struct {
 	mu sync.Mutex
 	n  int64
@@ -106,7 +108,7 @@ func (l *lastStamp) raise(n int64) {
 	l.n = max(l.n, n)
 }
 
-// What waits together is answered by few transactions.
+// Concurrent callers are served by a few transactions.
 func TestCallersShareTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 1)
@@ -119,7 +121,7 @@ func TestCallersShareTransactions(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 			return do()
 		})
-		time.Sleep(time.Second) // the fences of a new epoch are raised in the background
+		time.Sleep(time.Second) // wait for the new epoch's fences
 		mu.Lock()
 		clear(sent)
 		mu.Unlock()
@@ -184,9 +186,9 @@ func TestCallersWaitWhileTheCoordinatorIsDown(t *testing.T) {
 		}()
 		time.Sleep(time.Minute)
 		w.coordinator.SetDown(false)
-		require.EqualValues(t, 2, <-done, "what the first caller abandoned was sent all the same")
-		require.Equal(t, 1, logged.FilterMessageSnippet("does not answer").Len())
-		require.Equal(t, 1, logged.FilterMessageSnippet("answers again").Len())
+		require.EqualValues(t, 2, <-done, "the abandoned allocation must not be sent")
+		require.Equal(t, 1, logged.FilterMessageSnippet("does not respond").Len())
+		require.Equal(t, 1, logged.FilterMessageSnippet("responds again").Len())
 	})
 }
 
@@ -326,7 +328,7 @@ func TestAWrongCoordinatorIsNotALostOne(t *testing.T) {
 	require.EqualValues(t, 1, epoch)
 }
 
-// switching is a client that can be pointed elsewhere.
+// switchableKV is a client that can be redirected to another cluster.
 type switching struct {
 	mu sync.Mutex
 	pb.KVClient

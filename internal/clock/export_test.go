@@ -1,4 +1,4 @@
 package clock
 
-// SeenAsHeld reports whether adds and reads currently find the clock held.
+// SeenAsHeld reports whether allocations and reads see the clock as held.
 func (c *Clock) SeenAsHeld() bool { return c.epoch.Load().ownership.Held }

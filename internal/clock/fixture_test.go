@@ -25,7 +25,7 @@ const (
 	coordinatorID = 0xc0
 )
 
-// clockHarness is a coordinator and initialised members.
+// clockHarness is a fake coordinator with initialized members.
 type clockHarness struct {
 	t           testing.TB
 	coordinator *etcdfake.Server
@@ -42,8 +42,9 @@ func newClockHarness(t testing.TB, members int) *clockHarness {
 	return w
 }
 
-// config returns the configuration of one process. Its requests go through via, which may be nil. No add is sent again because this
-// machine is slow.
+// config returns the configuration of one process. Its requests go through via,
+// which may be nil. Hedging is off, so that a slow test machine does not
+// duplicate allocations.
 func (w *clockHarness) config(via etcdfake.Interceptor) clock.Config {
 	cfg := clock.Config{
 		Coordinator: w.coordinator.Client(via), ClusterID: clusterID, CoordinatorID: coordinatorID, SingleServer: true,
@@ -54,7 +55,7 @@ func (w *clockHarness) config(via etcdfake.Interceptor) clock.Config {
 	return cfg
 }
 
-// open starts a process. It is closed with the test.
+// open starts a process, which is closed when the test ends.
 func (w *clockHarness) open(via etcdfake.Interceptor) *clock.Clock {
 	return w.openConfig(w.config(via))
 }
@@ -66,15 +67,16 @@ func (w *clockHarness) openConfig(cfg clock.Config) *clock.Clock {
 	return c
 }
 
-// within bounds what should not take long, in the time of synctest mostly: where requests are lost, an opening may begin many times.
+// testContext returns a context with a generous timeout, usually in synctest's
+// fake time. Open may restart many times if requests are lost.
 func within(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// land does what a write does on a member: guarded by epoch and fence, it raises the clock record. It reports whether
-// the stamp landed.
+// commit imitates a write to a member: guarded by the epoch and the fence, it
+// raises the clock record. It reports whether the stamp committed.
 func (w *clockHarness) land(member int, epoch, stamp int64) bool {
 	return land(w.t, w.members[member].Client(nil), epoch, stamp)
 }
@@ -105,7 +107,7 @@ func land(t testing.TB, kv pb.KVClient, epoch, stamp int64) bool {
 	}
 }
 
-// issued collects the stamps that were handed out, and finds those that were handed out twice.
+// issued collects allocated stamps and detects duplicates.
 type issued struct {
 	mu     sync.Mutex
 	epochs map[int64]map[int64]bool // epoch -> stamps

@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/clock"
 )
 
-// fullMember has a member of a process's configuration refuse what needs space while it is full. The others are faster.
+// fullMember makes member 1 reject puts while full is set. It also responds
+// later than the other members.
 func (w *clockHarness) fullMember(cfg clock.Config, full *atomic.Bool) clock.Config {
 	space := whileSpace(full)
 	cfg.Members[1].KV = w.members[1].Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -25,7 +26,9 @@ func (w *clockHarness) fullMember(cfg clock.Config, full *atomic.Bool) clock.Con
 	return cfg
 }
 
-// Nobody could end the hold of a process that dies while a member has no space for the next epoch. So it is given back before, and nobody takes it.
+// If the holder died while a member has no space for the next epoch, its hold
+// could not be revoked. So the holder releases the clock, and no process
+// acquires it.
 func TestTheClockIsGivenBackWhereAMemberIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -48,8 +51,8 @@ func TestTheClockIsGivenBackWhereAMemberIsFull(t *testing.T) {
 	})
 }
 
-// A hold is not ended before every member has space for the next epoch. Until then readers have no need of the clock; that they are answered does
-// not end the outage.
+// A hold is not revoked until every member has space for the next epoch. Reads
+// do not need the clock meanwhile, and their success does not end the outage.
 func TestAHoldLastsWhileAMemberIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -79,13 +82,13 @@ func TestAHoldLastsWhileAMemberIsFull(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 		}
 		require.Error(t, <-taken)
-		require.Equal(t, 1, logged.FilterMessageSnippet("does not answer").Len())
-		require.Zero(t, logged.FilterMessageSnippet("answers again").Len())
+		require.Equal(t, 1, logged.FilterMessageSnippet("does not respond").Len())
+		require.Zero(t, logged.FilterMessageSnippet("responds again").Len())
 		full.Store(false)
 		first, epoch, err := two.Take(within(t), 1)
 		require.NoError(t, err)
 		require.EqualValues(t, 2, epoch)
 		require.Greater(t, first, last)
-		require.Equal(t, 1, logged.FilterMessageSnippet("answers again").Len())
+		require.Equal(t, 1, logged.FilterMessageSnippet("responds again").Len())
 	})
 }

@@ -22,7 +22,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// holder returns the configuration of a process that may hold the clock. It tells held what it does.
+// holder returns the configuration of a process that may hold the clock. It
+// counts ownership changes in held.
 func (w *clockHarness) holder(via etcdfake.Interceptor, held *holds) clock.Config {
 	cfg := w.config(via)
 	cfg.Watches = w.watches(w.coordinator)
@@ -44,7 +45,7 @@ func (w *clockHarness) watches(s *etcdfake.Server) pb.WatchClient {
 	return pb.NewWatchClient(cli.ActiveConnection())
 }
 
-// unless is a net that brings nothing while it is cut.
+// dropWhile drops all requests while cut is set.
 func unless(cut *atomic.Bool) etcdfake.Interceptor {
 	return func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if cut.Load() {
@@ -56,7 +57,8 @@ func unless(cut *atomic.Bool) etcdfake.Interceptor {
 
 type holds struct{ taken, left, ended atomic.Int64 }
 
-// takeUntil takes stamps, one every few milliseconds, until something is so, and returns the last one.
+// takeUntil allocates a stamp every few milliseconds until done returns true,
+// and returns the last stamp.
 func takeUntil(t *testing.T, c *clock.Clock, so func() bool) (last int64) {
 	for !so() {
 		first, _, err := c.Take(within(t), 1)
@@ -75,7 +77,7 @@ func TestALoneProcessHoldsTheClock(t *testing.T) {
 		one, two := w.openConfig(w.holder(nil, &a)), w.openConfig(w.holder(nil, &b))
 		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
 
-		w.coordinator.SetDown(true) // it is not needed any more
+		w.coordinator.SetDown(true) // the holder does not need it
 		first, epoch, err := one.Take(within(t), 5)
 		require.NoError(t, err)
 		require.Equal(t, last+1, first)
@@ -86,15 +88,15 @@ func TestALoneProcessHoldsTheClock(t *testing.T) {
 		require.True(t, w.land(0, epoch, first+1))
 		w.coordinator.SetDown(false)
 
-		now, _, err = two.Read(within(t)) // who reads leaves the clock where it is
+		now, _, err = two.Read(within(t)) // a read does not request the clock
 		require.NoError(t, err)
-		require.Equal(t, first+1, now, "what the members have seen")
+		require.Equal(t, first+1, now, "want the highest committed stamp")
 		require.Zero(t, a.left.Load())
 
 		next, epoch, err := two.Take(within(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, last+6, next)
-		require.EqualValues(t, 1, epoch, "nothing that is under way dies when the clock is given back")
+		require.EqualValues(t, 1, epoch, "a release must keep the epoch")
 		require.EqualValues(t, 1, a.left.Load())
 		first, _, err = one.Take(within(t), 1)
 		require.NoError(t, err)
@@ -109,7 +111,7 @@ func TestWhoHasNothingToWriteGivesTheClockBack(t *testing.T) {
 		c := w.openConfig(w.holder(nil, &h))
 		last := takeUntil(t, c, func() bool { return h.taken.Load() == 1 })
 		time.Sleep(5 * time.Second)
-		require.Zero(t, h.left.Load(), "it may write now and then")
+		require.Zero(t, h.left.Load(), "a short pause must not release the clock")
 		time.Sleep(15 * time.Second)
 		require.EqualValues(t, 1, h.left.Load())
 		now, _, err := w.open(nil).Read(within(t))
@@ -126,7 +128,7 @@ func TestTheClockIsGivenBackWhereAMemberIsAway(t *testing.T) {
 		takeUntil(t, c, func() bool { return h.taken.Load() == 1 })
 		w.members[1].SetDown(true)
 		last := takeUntil(t, c, func() bool { return h.left.Load() == 1 })
-		c.Close() // whatever becomes of it now
+		c.Close() // the former holder is not needed
 		first, _, err := other.Take(within(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, last+1, first)
@@ -147,14 +149,14 @@ func TestCloseGivesTheClockBack(t *testing.T) {
 	})
 }
 
-// A process that holds the clock and cannot be asked for it loses it with its epoch: what it does then takes no effect, and what it reads is
-// of the present.
+// An unreachable holder loses the clock through a new epoch. Its later reads
+// and allocations use the new epoch.
 func TestAHoldThatCannotBeAskedForIsEnded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
 		var a, b holds
 		cfg, cut := w.holder(nil, &a), new(atomic.Bool)
-		cfg.Watches = w.watches(etcdfake.New(1)) // it does not hear of it
+		cfg.Watches = w.watches(etcdfake.New(1)) // it misses requests for the clock
 		cfg.Coordinator = w.coordinator.Client(unless(cut))
 		one, two := w.openConfig(cfg), w.openConfig(w.holder(nil, &b))
 		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
@@ -174,7 +176,7 @@ func TestAHoldThatCannotBeAskedForIsEnded(t *testing.T) {
 		}()
 		now, epoch, err := one.Read(within(t))
 		require.NoError(t, err)
-		require.EqualValues(t, 2, epoch, "it has read a clock that nobody goes by any more")
+		require.EqualValues(t, 2, epoch, "read the clock of an old epoch")
 		require.GreaterOrEqual(t, now, first)
 		next, _, err := one.Take(within(t), 1)
 		require.NoError(t, err)
@@ -182,7 +184,8 @@ func TestAHoldThatCannotBeAskedForIsEnded(t *testing.T) {
 	})
 }
 
-// Who gives the clock back gives out nothing more, however long the answer takes.
+// A holder stops allocating when it sends the release, however long the
+// response takes.
 func TestWhoGivesTheClockBackHasStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -198,7 +201,7 @@ func TestWhoGivesTheClockBackHasStopped(t *testing.T) {
 		require.Equal(t, last+1, first)
 		<-answer.reached
 		_, _, err = one.Read(within(t))
-		require.NoError(t, err, "members tell what readers need")
+		require.NoError(t, err, "members must serve the read")
 		time.AfterFunc(time.Second, answer.release)
 		next, _, err := one.Take(within(t), 1)
 		require.NoError(t, err)
@@ -206,14 +209,16 @@ func TestWhoGivesTheClockBackHasStopped(t *testing.T) {
 	})
 }
 
-// changesHands reports whether a request replaces the record that says in whose hands the clock is by one that has a field.
+// setsOwnership reports whether req writes an ownership record that contains
+// field.
 func changesHands(req proto.Message, field string) bool {
 	txn, ok := req.(*pb.TxnRequest)
 	return ok && len(txn.Success) > 0 && strings.Contains(string(txn.Success[0].GetRequestPut().GetValue()), field)
 }
 
-// Where the answer to the taking of the clock is lost, or that of a server that is out of space, which may have given it all the same, the process
-// finds out that it has the clock, and gives it back: when it is closed, and when it has nothing more to write.
+// An acquisition may succeed although its response is lost or is an
+// out-of-space error. The process must discover that it holds the clock, and
+// release it when it is closed or idle.
 func TestATakingWhoseAnswerIsLost(t *testing.T) {
 	for _, answer := range []error{etcdfake.ErrLost, rpctypes.ErrGRPCNoSpace} {
 		for _, end := range []func(c *clock.Clock){(*clock.Clock).Close, func(*clock.Clock) { time.Sleep(time.Minute) }} {
@@ -243,7 +248,8 @@ func TestATakingWhoseAnswerIsLost(t *testing.T) {
 	}
 }
 
-// A coordinator that is out of space, or refuses to give the clock for another reason, is asked for it ever more rarely.
+// A process backs off if the coordinator keeps rejecting its acquisitions, for
+// lack of space or for another reason.
 func TestATakingThatIsRefused(t *testing.T) {
 	for _, first := range []error{rpctypes.ErrGRPCNoSpace, etcdfake.ErrLost} {
 		synctest.Test(t, func(t *testing.T) {
@@ -272,7 +278,7 @@ func TestATakingThatIsRefused(t *testing.T) {
 	}
 }
 
-// The holder also learns that the clock is wanted where its watch is silent.
+// The holder notices a request for the clock even if its watch is silent.
 func TestADeafHolderGivesTheClockBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -288,7 +294,7 @@ func TestADeafHolderGivesTheClockBack(t *testing.T) {
 	})
 }
 
-// One member that answers is enough for the holder's reads, whichever it is.
+// Any one available member is enough for the holder's reads.
 func TestAnyMemberProvesAHold(t *testing.T) {
 	for away := range 2 {
 		synctest.Test(t, func(t *testing.T) {
@@ -305,7 +311,8 @@ func TestAnyMemberProvesAHold(t *testing.T) {
 	}
 }
 
-// Members and memory answer in the coordinator's place while the clock is held. That does not hide that the coordinator is away.
+// While the clock is held, reads are served from members and from memory. They
+// must not hide that the coordinator is unavailable.
 func TestACoordinatorThatIsAwayShowsWhileTheClockIsHeld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -338,17 +345,18 @@ func TestACoordinatorThatIsAwayShowsWhileTheClockIsHeld(t *testing.T) {
 		for _, c := range clocks {
 			require.False(t, c.Available())
 		}
-		require.Zero(t, logged.FilterMessageSnippet("answers again").Len())
+		require.Zero(t, logged.FilterMessageSnippet("responds again").Len())
 		w.coordinator.SetDown(false)
 		read()
 		for _, c := range clocks {
 			require.True(t, c.Available())
 		}
-		require.Equal(t, 2, logged.FilterMessageSnippet("does not answer").Len())
+		require.Equal(t, 2, logged.FilterMessageSnippet("does not respond").Len())
 	})
 }
 
-// Members answer those who read while another process holds the clock, also beside somebody who writes and has to wait for the coordinator.
+// While another process holds the clock, members serve reads, even if a
+// concurrent allocation is waiting for the coordinator.
 func TestReadsDoNotWaitForTheClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -371,7 +379,7 @@ func TestReadsDoNotWaitForTheClock(t *testing.T) {
 		defer cancel()
 		first := two.StartRead(ctx)
 		synctest.Wait()
-		second := two.StartRead(ctx) // it waits for the first one
+		second := two.StartRead(ctx) // queued behind the first
 		go func() { _, _, _ = two.Take(ctx, 1) }()
 		for _, r := range []clock.Reading{first, second} {
 			_, _, err := r.Wait(ctx)
@@ -380,8 +388,8 @@ func TestReadsDoNotWaitForTheClock(t *testing.T) {
 	})
 }
 
-// Processes write and read in bursts, on nets that lose what they like, while coordinators are wiped now and then: the clock is taken, given
-// back and ended all the time.
+// Processes write and read in bursts over lossy networks while the coordinator
+// is wiped at times. The clock is acquired, released and revoked throughout.
 func TestTheClockChangesHands(t *testing.T) {
 	var sum holds
 	for round := range 10 {
@@ -389,7 +397,7 @@ func TestTheClockChangesHands(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { changeHands(t, &sum) })
 		})
 	}
-	t.Logf("taken %d times, left %d times, ended %d times", sum.taken.Load(), sum.left.Load(), sum.ended.Load())
+	t.Logf("acquired %d times, released %d times, revoked %d times", sum.taken.Load(), sum.left.Load(), sum.ended.Load())
 	require.Greater(t, sum.taken.Load(), int64(10))
 	require.Positive(t, sum.ended.Load())
 }
@@ -418,12 +426,12 @@ func changeHands(t *testing.T, sum *holds) {
 			return unless(cut)(ctx, req, func() (proto.Message, error) { return net.Interceptor()(ctx, req, do) })
 		})
 		if rand.IntN(3) == 0 {
-			cfg.Watches = w.watches(etcdfake.New(1)) // it does not hear who wants the clock
+			cfg.Watches = w.watches(etcdfake.New(1)) // it misses requests for the clock
 		}
 		note := cfg.Hooks.Held
 		cfg.Hooks.Held = func(now bool) {
 			note(now)
-			if now && rand.IntN(2) == 0 { // it is cut off with the clock in its hands
+			if now && rand.IntN(2) == 0 { // partition the holder
 				cut.Store(true)
 				cutter.Go(func() {
 					time.Sleep(time.Duration(rand.IntN(5000)) * time.Millisecond)
@@ -449,14 +457,14 @@ func changeHands(t *testing.T, sum *holds) {
 	h.check(t)
 }
 
-// burst takes stamps and lands them, one after the other, and reads the clock now and then.
+// burst allocates and commits stamps sequentially, with occasional reads.
 func (h *history) burst(t *testing.T, w *clockHarness, c *clock.Clock) {
 	for range 100 {
 		before := h.highest()
 		if rand.IntN(4) == 0 {
 			now, _, err := c.Read(within(t))
 			require.NoError(t, err)
-			require.GreaterOrEqual(t, now, before, "a read missed what had landed")
+			require.GreaterOrEqual(t, now, before, "a read missed a committed stamp")
 			continue
 		}
 		k := 1 + rand.Int64N(3)
@@ -469,7 +477,7 @@ func (h *history) burst(t *testing.T, w *clockHarness, c *clock.Clock) {
 			require.NoError(t, err)
 			continue
 		}
-		require.Greater(t, stamp, before, "it landed below what had landed before it was taken")
+		require.Greater(t, stamp, before, "a stamp is below one that committed before its allocation")
 		h.land(epoch, stamp)
 	}
 }

@@ -15,11 +15,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// cleanupTime is how long processes may take to clear what a dead one left.
+// cleanupTime is how long processes may take to clean up after a dead one.
 const cleanupTime = 6 * time.Second
 
-// Idle processes clear what would need every member, so that a member can fail
-// afterwards without blocking the clock.
+// Idle processes perform the repairs that need every member, so that a member
+// can fail afterwards without blocking the clock.
 func TestIdleProcessesRepairTheClock(t *testing.T) {
 	for name, damage := range map[string]func(t *testing.T, w *clockHarness){
 		"the holder died":           func(t *testing.T, w *clockHarness) { w.leaveDeadHolder(t) },
@@ -65,8 +65,9 @@ func withoutHeartbeats(_ context.Context, req proto.Message, do func() (proto.Me
 	return do()
 }
 
-// Processes that only read leave the clock with a holder that is alive. One that
-// neither writes nor sends heartbeats is asked for it, and keeps its epoch.
+// Processes that only read leave the clock with a live holder. A holder that
+// neither writes nor sends heartbeats is asked to release it, and the epoch
+// continues.
 func TestMonitorsLeaveALiveHolderAlone(t *testing.T) {
 	for name, tt := range map[string]struct {
 		via           etcdfake.Interceptor

@@ -21,7 +21,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// The coordinator is wiped again and again while several processes take stamps and land them.
+// The coordinator is wiped repeatedly while several processes allocate and
+// commit stamps.
 func TestWipesUnderLoad(t *testing.T) {
 	for round := range 20 {
 		t.Run(fmt.Sprint(round), func(t *testing.T) { synctest.Test(t, wipesUnderLoad) })
@@ -45,7 +46,8 @@ func wipesUnderLoad(t *testing.T) {
 	var wiper, writers sync.WaitGroup
 	wiper.Go(func() {
 		for wiping.Err() == nil {
-			// Long enough for some rebuilding to come to its end on the slowest net: it takes a dozen requests.
+			// A rebuild takes a dozen requests. This is long enough for some
+			// rebuilds to finish on the slowest network.
 			time.Sleep(time.Duration(50+rand.IntN(500)) * time.Millisecond)
 			w.coordinator.Wipe()
 		}
@@ -59,7 +61,7 @@ func wipesUnderLoad(t *testing.T) {
 	h.check(t)
 }
 
-// history is what processes took from the clock, and what of it landed.
+// history records which stamps were allocated and which committed.
 type history struct {
 	*issued
 
@@ -75,7 +77,8 @@ func (h *history) highest() int64 {
 	return h.top
 }
 
-// write takes stamps and lands them a little later; where it may not, it syncs.
+// write allocates stamps and commits them a little later. If a commit is
+// rejected, it syncs the clock.
 func (h *history) write(t *testing.T, w *clockHarness, c *clock.Clock) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
@@ -108,11 +111,12 @@ func (h *history) land(epoch, stamp int64) {
 	h.top = max(h.top, stamp)
 }
 
-// check demands that all stamps of an epoch are above all that landed in older ones.
+// check verifies that all stamps of an epoch are above those committed in older
+// epochs.
 func (h *history) check(t *testing.T) {
 	require.Empty(t, h.issued.twice, "issued twice")
-	require.Empty(t, h.twice, "landed twice")
-	highest := map[int64]int64{} // of an epoch
+	require.Empty(t, h.twice, "committed twice")
+	highest := map[int64]int64{} // by epoch
 	for stamp, epoch := range h.landed {
 		highest[epoch] = max(highest[epoch], stamp)
 	}
@@ -120,12 +124,13 @@ func (h *history) check(t *testing.T) {
 		lowest := slices.Min(slices.Collect(maps.Keys(stamps)))
 		for older, landed := range highest {
 			require.True(t, older >= epoch || landed < lowest,
-				"epoch %d issued %d, and epoch %d had landed %d", epoch, lowest, older, landed)
+				"epoch %d issued %d, and epoch %d had committed %d", epoch, lowest, older, landed)
 		}
 	}
 }
 
-// hold lets the first request that matches pass, and holds its answer back until release is called.
+// responseGate executes the first matching request after it is armed, and
+// delays the response until release is called.
 type hold struct {
 	match    func(proto.Message) bool
 	armed    atomic.Bool
@@ -167,13 +172,15 @@ func readsClock(req proto.Message) bool {
 	return false
 }
 
-// A process that read the members' epochs before the coordinator was lost again must not claim what was claimed since.
+// A process that read the members' epochs before the coordinator was wiped
+// again must not claim an epoch that has been claimed since.
 func TestAnEpochIsNeverClaimedTwice(t *testing.T) {
 	w := newClockHarness(t, 1)
 	h := newHold(readsFence)
 	slow, fast := w.open(h.intercept), w.open(nil)
 	defer h.release()
-	require.Eventually(t, func() bool { // the first clock's own raise behind its creation reads fences as well
+	require.Eventually(t, func() bool {
+		// Wait for the initial raising of the fences, which also reads them.
 		_, f, err := format.ParsePair(w.members[0].Get(format.KeyFence))
 		return err == nil && f == 1
 	}, time.Minute, time.Millisecond)
@@ -195,7 +202,8 @@ func TestAnEpochIsNeverClaimedTwice(t *testing.T) {
 	require.Equal(t, [2]int64{first + 1, 3}, <-got)
 }
 
-// A process whose claim belongs to a life of the coordinator that is over must not lower the members' epochs.
+// A process whose claim belongs to an earlier incarnation of the coordinator
+// must not lower the members' epochs.
 func TestEpochsOnlyGrow(t *testing.T) {
 	w := newClockHarness(t, 1)
 	h := newHold(claims)
@@ -227,7 +235,7 @@ func claims(req proto.Message) bool {
 	return ok && len(r.Success) > 0 && string(r.Success[0].GetRequestPut().GetKey()) == clock.Prefix+"clock/claim"
 }
 
-// What lands while a clock is being rebuilt is either dead or below the new clock.
+// A write during a rebuild is either rejected or below the new clock.
 func TestNothingLandsBehindTheBase(t *testing.T) {
 	w := newClockHarness(t, 2)
 	h := newHold(readsClock)
@@ -251,7 +259,7 @@ func TestNothingLandsBehindTheBase(t *testing.T) {
 	require.Equal(t, first+1, <-got)
 }
 
-// A fence that was raised was shown to somebody, like a stamp that landed.
+// A raised fence may have been observed, just like a committed stamp.
 func TestTheBaseIsAboveEveryFence(t *testing.T) {
 	w := newClockHarness(t, 2)
 	c := w.open(nil)
@@ -318,7 +326,7 @@ func TestRebuildingWaitsForAllMembers(t *testing.T) {
 	})
 }
 
-// A process dies in the middle of a rebuild, and another one completes it.
+// A process dies during a rebuild, and another process completes it.
 func TestRebuildsThatWereInterruptedComplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for writes := range int64(10) {

@@ -19,7 +19,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// A coordinator that was restored from a snapshot is not supported, but must not be believed either.
+// Restoring the coordinator from a snapshot is not supported, but the restored
+// clock must not be trusted.
 func TestARestoredClockIsThrownAway(t *testing.T) {
 	for name, call := range map[string]func(c *clock.Clock) (stamp, epoch int64, err error){
 		"Take": func(c *clock.Clock) (int64, int64, error) { return c.Take(within(t), 1) },
@@ -61,13 +62,13 @@ func TestARestoredEpochIsThrownAway(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 2, epoch)
 
-	t.Run("by a process that knows better", func(t *testing.T) {
+	t.Run("by a process that has seen a later epoch", func(t *testing.T) {
 		w.coordinator.Restore(saved)
 		_, epoch, err := c.Take(within(t), 1)
 		require.NoError(t, err)
 		require.EqualValues(t, 3, epoch)
 	})
-	t.Run("by a process that a member has told so", func(t *testing.T) {
+	t.Run("by a process that syncs with the members", func(t *testing.T) {
 		w.coordinator.Restore(saved)
 		_, epoch, err := idle.Take(within(t), 1)
 		require.NoError(t, err)
@@ -82,16 +83,16 @@ func TestARestoredEpochIsThrownAway(t *testing.T) {
 	})
 }
 
-// A snapshot from the middle of a rebuild holds a claim that is out of date.
+// A snapshot taken during a rebuild contains a stale claim.
 func TestARestoredClaimIsThrownAway(t *testing.T) {
 	w := newClockHarness(t, 1)
-	var before []etcdfake.Snapshot // of the coordinator, before each write anywhere
+	var before []etcdfake.Snapshot // one for each write to any cluster
 	w.open(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if etcdfake.Writes(req) {
 			before = append(before, w.coordinator.Save())
 		}
 		return do()
-	}).Close() // it goes on writing behind its opening
+	}).Close() // it keeps writing after Open returns
 	c := w.open(nil)
 	for range 2 {
 		w.coordinator.Wipe()
@@ -125,8 +126,9 @@ func TestADamagedClockIsThrownAway(t *testing.T) {
 	}
 }
 
-// TestRestoreComesBeforeTheClock: what else is kept on the coordinator is restored when the members have left the old epoch, and
-// before anybody can find the new one; and only on the life of the coordinator that it was meant for.
+// Config.Restore runs after the members have left the old epoch and before the
+// new one is visible. Its writes apply only to the incarnation of the
+// coordinator that it was called for.
 func TestRestoreComesBeforeTheClock(t *testing.T) {
 	w := newClockHarness(t, 2)
 	coordinator := w.coordinator.Client(nil)
@@ -157,7 +159,7 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 		txn, err := coordinator.Txn(ctx, &pb.TxnRequest{Compare: incarnation, Success: []*pb.RequestOp{put}})
 		require.NoError(t, err)
 		if !txn.Succeeded {
-			return fmt.Errorf("another life")
+			return fmt.Errorf("another incarnation")
 		}
 		return nil
 	}
@@ -170,7 +172,7 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 	_, after, err := c.Read(within(t))
 	require.NoError(t, err)
 	require.Greater(t, after, epoch)
-	require.Equal(t, 3, restores, "the first one was for a life that had ended")
+	require.Equal(t, 3, restores, "the first call was for an earlier incarnation")
 	resp, err := coordinator.Range(t.Context(), &pb.RangeRequest{Key: []byte(key)})
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 1)
@@ -183,8 +185,8 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 	require.True(t, txn.Succeeded)
 }
 
-// TestALateRestoreChangesNothing: of two processes that rebuild at once, the slower one does not restore what may have ended since the
-// other one created the clock.
+// If two processes rebuild concurrently, the slower one must not restore state
+// that may have been deleted since the faster one created the clock.
 func TestALateRestoreChangesNothing(t *testing.T) {
 	w := newClockHarness(t, 2)
 	coordinator := w.coordinator.Client(nil)
@@ -192,7 +194,7 @@ func TestALateRestoreChangesNothing(t *testing.T) {
 	late, begun, goOn := errors.New("too late"), make(chan struct{}), make(chan struct{})
 	cfg := w.config(nil)
 	cfg.Restore = func(ctx context.Context, incarnation []*pb.Compare) error {
-		close(begun) // once: there is a clock afterwards
+		close(begun) // runs once: the clock exists afterwards
 		<-goOn
 		put := kvtest.Put(key, "")
 		txn, err := coordinator.Txn(ctx, &pb.TxnRequest{Compare: incarnation, Success: []*pb.RequestOp{put}})

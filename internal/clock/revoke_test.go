@@ -19,8 +19,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// leaveDeadHolder has a new process acquire the clock and then lose all its
-// connections for good.
+// leaveDeadHolder makes a new process acquire the clock and then lose all its
+// connections permanently.
 func (w *clockHarness) leaveDeadHolder(t *testing.T) {
 	var h holds
 	var dead atomic.Bool
@@ -179,8 +179,8 @@ func TestSporadicFailuresDoNotRestartTheWaitForAHolder(t *testing.T) {
 	})
 }
 
-// An add that finds the clock held while its own process does not count yet
-// would wait for the whole hold. So counting must start first.
+// An allocation that sees the clock as held before its own process allocates
+// locally would wait for the whole hold. So local allocation must start first.
 func TestCountingStartsBeforeTheHoldIsPublished(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)

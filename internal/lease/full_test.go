@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// filled has the last member refuse what needs space, as long as that is so.
+// fullMember makes the last member reject writes that need space while full is
+// set.
 func (w *leaseHarness) filled(full *atomic.Bool) func(*Config) {
 	last := len(w.members) - 1
 	return func(cfg *Config) {
@@ -38,7 +39,8 @@ func (w *leaseHarness) filled(full *atomic.Bool) func(*Config) {
 	}
 }
 
-// TestLeasesWhileAMemberIsFull: they are granted, and end, on the others, as while it is away. Who asks for the end is told why that is not all.
+// Leases are granted and reaped on the other members, as when a member is
+// unavailable. Revoke reports why it could not finish.
 func TestLeasesWhileAMemberIsFull(t *testing.T) {
 	for name, marked := range map[string]bool{"before it ends": false, "when it is marked": true} {
 		t.Run(name, func(t *testing.T) {
@@ -68,7 +70,7 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 				require.Nil(t, w.members[0].Get("a"))
 				require.Nil(t, w.members[1].Get("b"))
 				require.NotNil(t, w.members[2].Get("c"))
-				require.Equal(t, 3, w.records(7), "the dead record is the proof that it has ended")
+				require.Equal(t, 3, w.records(7), "dead records must remain until all keys are deleted")
 				full.Store(false)
 				time.Sleep(time.Minute)
 				require.Nil(t, w.members[2].Get("c"))
@@ -78,7 +80,7 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 	}
 }
 
-// TestGrantWhereNobodyHasSpace fails, as with one etcd.
+// The grant fails, as it does in etcd.
 func TestGrantWhereNobodyHasSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 1)

@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// hold holds back the first request that puts the record of a lease until release is closed.
+// recordGate delays the first put of a lease record until release is closed.
 type hold struct{ reached, release chan struct{} }
 
 func newHold() *hold { return &hold{make(chan struct{}), make(chan struct{})} }
@@ -32,11 +32,11 @@ func (h *hold) intercept(_ context.Context, req proto.Message, do func() (proto.
 	return do()
 }
 
-// TestRecordsThatComeLate: while a process enters the records of a lease, another one revokes it. No record stays when both are done,
-// whoever it is that enters them.
+// One process revokes a lease while another writes its records. No stale record
+// remains, whether Grant or Dead wrote it.
 func TestRecordsThatComeLate(t *testing.T) {
 	for name, tc := range map[string]struct {
-		granted bool // before
+		granted bool // the lease exists beforehand
 		enter   func(ctx context.Context, slow *Lessor) (any, error)
 		want    any
 	}{
@@ -77,7 +77,7 @@ func TestRecordsThatComeLate(t *testing.T) {
 	}
 }
 
-// confirmAll demands the sentinel of every record.
+// confirmAll verifies that every live record has a sentinel.
 func (l *Lessor) confirmAll(w *leaseHarness) error {
 	live, err := l.liveRecords(w.t.Context())
 	_, guard := w.EpochGuard()
@@ -89,8 +89,8 @@ func (l *Lessor) confirmAll(w *leaseHarness) error {
 	return err
 }
 
-// TestLateRecordIsNoticed: a record whose sentinel has gone is reaped soon after a stream has shown it, and not only when everything is
-// compared.
+// A record without a sentinel is reaped soon after a feed delivers it, without
+// waiting for the next reconciliation.
 func TestLateRecordIsNoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)

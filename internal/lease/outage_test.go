@@ -24,7 +24,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// refusing is a coordinator that opens no streams while it is down.
+// flakyCoordinator fails to open streams while it is down.
 type refusing struct {
 	*coordinator
 	down atomic.Bool
@@ -39,7 +39,7 @@ func (r *refusing) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) 
 	return r.coordinator.LeaseKeepAlive(ctx, opts...)
 }
 
-// TestOutageIsLoggedOnce: however often the stream is opened in vain before there is an answer.
+// An outage is logged once, however often the stream fails to open.
 func TestOutageIsLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zapcore.InfoLevel)
@@ -61,18 +61,19 @@ func TestOutageIsLoggedOnce(t *testing.T) {
 			before := r.asks.Load()
 			time.Sleep(time.Minute)
 			require.Greater(t, r.asks.Load()-before, int64(100))
-			require.Equal(t, outage+1, logs.FilterMessageSnippet("broke off").Len())
-			require.Equal(t, outage, logs.FilterMessageSnippet("answered again").Len())
+			require.Equal(t, outage+1, logs.FilterMessageSnippet("keep-alive stream failed").Len())
+			require.Equal(t, outage, logs.FilterMessageSnippet("keep-alive stream has recovered").Len())
 			r.down.Store(false)
 			time.Sleep(time.Second)
 			require.True(t, renew())
-			require.Equal(t, outage+1, logs.FilterMessageSnippet("answered again").Len())
+			require.Equal(t, outage+1, logs.FilterMessageSnippet("keep-alive stream has recovered").Len())
 		}
 		require.Equal(t, 4, logs.Len())
 	})
 }
 
-// TestUnknownLeasesThatCannotBeRenewed: everybody who asks is told why, and the log once, however many there are.
+// If uncached leases cannot be renewed, every caller gets the error, but it is
+// logged once.
 func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zapcore.InfoLevel)
@@ -100,7 +101,7 @@ func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 				time.Sleep(time.Second)
 			}
 			require.EqualValues(t, 50, told.Load())
-			require.Equal(t, outage+1, logs.FilterMessageSnippet("could not be renewed").Len())
+			require.Equal(t, outage+1, logs.FilterMessageSnippet("failed to renew a lease").Len())
 			refused.Store(false)
 			responded := int64(-1)
 			l.Renew(t.Context(), 7, func(ttl int64, _ error) { responded = ttl })
@@ -111,7 +112,8 @@ func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 	})
 }
 
-// forbidding refuses streams while it has a reason to, when they are opened or when they are read.
+// rejectingTimers rejects streams while reason is set, either when they are
+// opened or when they are read.
 type forbidding struct {
 	renewed
 	opens  bool
@@ -137,9 +139,10 @@ type forbidden struct {
 func (f *forbidden) Send(*pb.LeaseKeepAliveRequest) error      { return nil }
 func (f *forbidden) Recv() (*pb.LeaseKeepAliveResponse, error) { return nil, f.reason }
 
-// TestKeepAlivesThatAreRefused: who keeps a lease alive that is known is told why the coordinator does not; what passes is waited for.
+// A keep-alive for a cached lease returns the coordinator's rejection, and
+// waits out transient errors.
 func TestKeepAlivesThatAreRefused(t *testing.T) {
-	for name, opens := range map[string]bool{"when the stream is opened": false, "behind that": true} {
+	for name, opens := range map[string]bool{"when the stream is opened": false, "when the stream is read": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w, c := newLeaseHarness(t, 1), &coordinator{answers: true}
@@ -178,7 +181,8 @@ func TestKeepAlivesThatAreRefused(t *testing.T) {
 	}
 }
 
-// TestKeepAliveOfALeaseThatCannotBeReaped: who asks for one that has ended waits for what passes by itself, and is told of the rest.
+// A keep-alive for an ended lease waits out transient errors of the reaping,
+// and returns the others.
 func TestKeepAliveOfALeaseThatCannotBeReaped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 1)
@@ -208,7 +212,8 @@ func TestKeepAliveOfALeaseThatCannotBeReaped(t *testing.T) {
 	})
 }
 
-// TestAbandonedKeepAlives: clients that ask again and again, and leave, while the coordinator is silent are forgotten.
+// Keep-alives whose clients have canceled do not accumulate while the
+// coordinator is silent.
 func TestAbandonedKeepAlives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, c := newLeaseHarness(t, 1), &coordinator{}
@@ -228,7 +233,7 @@ func TestAbandonedKeepAlives(t *testing.T) {
 		var told [2]atomic.Int64
 		for range 500 {
 			ctx, leave := context.WithCancel(t.Context())
-			for i := range told { // one lease is known, and one is not
+			for i := range told { // one lease is cached, the other is not
 				l.Renew(ctx, 7+int64(i), func(int64, error) { told[i].Add(1) })
 			}
 			time.Sleep(500 * time.Millisecond)

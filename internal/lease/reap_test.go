@@ -12,7 +12,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// TestReapWaitsForKeysThatMove: while others write the keys of a lease, so that none can be deleted, it is not tried all the time.
+// Reaping backs off while concurrent writes keep it from deleting the lease's
+// keys.
 func TestReapWaitsForKeysThatMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
@@ -36,8 +37,8 @@ func TestReapWaitsForKeysThatMove(t *testing.T) {
 	})
 }
 
-// TestTimeToLiveOfALeaseThatHasEnded: it is answered when none of its keys is left, and until the coordinator has come to a timer that has
-// run out, it is not asked all the time.
+// TimeToLive of an ended lease returns once its keys are deleted. It backs off
+// while the coordinator has not yet revoked the expired timer.
 func TestTimeToLiveOfALeaseThatHasEnded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
@@ -66,7 +67,7 @@ func TestTimeToLiveOfALeaseThatHasEnded(t *testing.T) {
 	})
 }
 
-// TestReapsAreCounted: a lease that has ended is counted by who removed what was left of it, and by nobody else.
+// An ended lease is counted only by the process that removed its records.
 func TestReapsAreCounted(t *testing.T) {
 	w := newLeaseHarness(t, 2)
 	counts := [2]int{}
@@ -85,7 +86,8 @@ func TestReapsAreCounted(t *testing.T) {
 	require.Equal(t, [2]int{0, 1}, counts)
 }
 
-// TestHeldLeasesKeepNoOthers: leases that transactions hold, which nobody can settle while a member is away, do not keep others from being reaped.
+// Leases held by transactions, which cannot be resolved while a member is
+// unavailable, do not block the reaping of other leases.
 func TestHeldLeasesKeepNoOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 1)

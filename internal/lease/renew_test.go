@@ -21,13 +21,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// coordinator answers keep-alives on streams that can break.
+// fakeCoordinator serves keep-alives on streams that can break.
 type coordinator struct {
 	pb.LeaseClient
 	mu      sync.Mutex
 	streams []*stream
-	answers bool           // each request is answered at once
-	blocked map[int64]bool // but for these, and those behind them on their streams
+	answers bool           // respond to each request immediately
+	blocked map[int64]bool // These timers block their streams.
 }
 
 func (c *coordinator) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
@@ -50,14 +50,14 @@ func (c *coordinator) answer(is bool) {
 	c.answers = is
 }
 
-// since returns the streams that were opened after one.
+// since returns the streams that were opened after s.
 func (c *coordinator) since(s *stream) []*stream {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.streams[1+slices.Index(c.streams, s):])
 }
 
-// asked is how often each timer was asked for.
+// requested returns the number of keep-alives for each timer.
 func (c *coordinator) asked() map[int64]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -70,7 +70,7 @@ func (c *coordinator) asked() map[int64]int {
 	return asked
 }
 
-// last is the newest stream, and the ids that were asked for on it.
+// last returns the newest stream and the IDs requested on it.
 func (c *coordinator) last() (*stream, []int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -113,7 +113,7 @@ func (s *stream) Recv() (*pb.LeaseKeepAliveResponse, error) {
 
 func (s *stream) CloseSend() error { return nil }
 
-// openRenewer opens one that knows of some timers that they run.
+// openRenewer returns a renewer that knows the given timers to be running.
 func openRenewer(t *testing.T, running ...int64) (*renewer, *coordinator) {
 	c := &coordinator{blocked: map[int64]bool{}}
 	life := syncutil.NewStopper(context.Background())
@@ -128,7 +128,8 @@ func openRenewer(t *testing.T, running ...int64) (*renewer, *coordinator) {
 	return rn, c
 }
 
-// block holds up the answers for timers, as etcd does for those that have run out and are not revoked yet; and no longer.
+// block blocks or unblocks the responses for timers. etcd blocks them for
+// timers that have expired but are not revoked yet.
 func (c *coordinator) block(is bool, gs ...int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -137,7 +138,7 @@ func (c *coordinator) block(is bool, gs ...int64) {
 	}
 }
 
-// tally counts the answers to renewals, by timer.
+// tally counts the responses to renewals, by timer.
 type tally struct {
 	mu   sync.Mutex
 	told map[int64]int
@@ -159,9 +160,10 @@ func (y *tally) all() map[int64]int {
 	return maps.Clone(y.told)
 }
 
-// TestRenewals: who comes before a renewal is sent shares it, and those who come later share the next, which is sent when that is
-// answered; what was not answered is sent again, with those who came meanwhile, the first on a stream of its own, and the others
-// in order; each is told once.
+// Callers share a renewal that is not sent yet. Later callers share the next
+// one, which is sent after the response. When a stream breaks, pending renewals
+// are resent with the new ones: the first on a dedicated stream, the others in
+// order. Each caller gets one response.
 func TestRenewals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t, 1, 2, 3)
@@ -174,12 +176,12 @@ func TestRenewals(t *testing.T) {
 		ask(1)
 		ask(1)
 		first, asked := c.last()
-		require.Equal(t, []int64{1}, asked, "the others came after the first was sent")
+		require.Equal(t, []int64{1}, asked, "later callers must wait for the next renewal")
 		first.out <- &pb.LeaseKeepAliveResponse{ID: 1, TTL: 1}
 		synctest.Wait()
 		_, asked = c.last()
 		require.Equal(t, []int64{1, 1}, asked)
-		require.Equal(t, map[int64]int{1: 1}, y.all(), "the others' was sent after they came")
+		require.Equal(t, map[int64]int{1: 1}, y.all(), "later callers must not share the first response")
 		ask(2)
 		ask(2)
 		close(first.broken)
@@ -190,7 +192,7 @@ func TestRenewals(t *testing.T) {
 		require.Len(t, again, 2)
 		slices.SortFunc(again, func(a, b *stream) int { return len(b.asked) - len(a.asked) })
 		require.Equal(t, []int64{2, 3}, again[0].asked)
-		require.Equal(t, []int64{1}, again[1].asked, "it may be what held up the others")
+		require.Equal(t, []int64{1}, again[1].asked, "the first timer may have blocked the others")
 		for _, s := range again {
 			for _, id := range s.asked {
 				s.out <- &pb.LeaseKeepAliveResponse{ID: id, TTL: id}
@@ -201,7 +203,8 @@ func TestRenewals(t *testing.T) {
 	})
 }
 
-// TestTokenThatHasRunOut: a client with a password gets another one with the next stream, and nobody is told.
+// A client with a password gets a new token with the next stream, so callers
+// see no error.
 func TestTokenThatHasRunOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t, 1, 2)
@@ -220,10 +223,11 @@ func TestTokenThatHasRunOut(t *testing.T) {
 	})
 }
 
-// TestOutage: clients ask again and again while the coordinator is silent. A stream is asked for a timer once, and when the coordinator is
-// back each timer is renewed once, for all who have asked, however many streams have broken.
+// Clients keep renewing while the coordinator is silent. Each timer is
+// requested once per stream. After recovery, each timer is renewed once for all
+// its callers, however many streams have broken.
 func TestOutage(t *testing.T) {
-	for name, ttl := range map[string]int64{"on the shared stream": 3600, "on streams of their own": 0} {
+	for name, ttl := range map[string]int64{"on the shared stream": 3600, "on dedicated streams": 0} {
 		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { outage(t, ttl) }) })
 	}
 }
@@ -253,11 +257,11 @@ func outage(t *testing.T, ttl int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range c.streams {
-		require.Len(t, s.asked, len(slices.Compact(slices.Sorted(slices.Values(s.asked)))), "a stream is asked once for a timer")
+		require.Len(t, s.asked, len(slices.Compact(slices.Sorted(slices.Values(s.asked)))), "a timer must be requested once per stream")
 	}
 }
 
-// TestSilentStream: a stream that says nothing is given up, but not while there is nothing to say.
+// A silent stream is replaced, but only if a request is pending.
 func TestSilentStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t, 5, 6)
@@ -274,13 +278,15 @@ func TestSilentStream(t *testing.T) {
 		require.Equal(t, 1, c.count())
 		c.answer(true)
 		time.Sleep(renewTimeout)
-		require.Equal(t, 3, c.count(), "a new one, and one for what may have held up others")
+		require.Equal(t, 3, c.count(), "want a new shared stream and a dedicated one")
 		require.EqualValues(t, 6, <-answer)
 	})
 }
 
-// TestTimersThatHaveRunOutHoldUpNobody: etcd answers for a timer that has run out when it has revoked it, and answers in order. Those that
-// run are renewed meanwhile, however many others there are; these are each asked for once at a time, and told in the end.
+// etcd responds in order, and responds for an expired timer only after revoking
+// it. Running timers must be renewed meanwhile, however many have expired. Each
+// expired timer has one request in flight at a time, and its callers get a
+// response eventually.
 func TestTimersThatHaveRunOutHoldUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t, 1, 2, 3)
@@ -296,7 +302,7 @@ func TestTimersThatHaveRunOutHoldUpNobody(t *testing.T) {
 		for range 2 {
 			y.ask(rn, out[0])
 			synctest.Wait()
-			require.Equal(t, 2, c.count(), "it is being asked for")
+			require.Equal(t, 2, c.count(), "a request is already in flight")
 		}
 		want[out[0]] = 3
 		y.ask(rn, out...)
@@ -316,16 +322,16 @@ func TestTimersThatHaveRunOutHoldUpNobody(t *testing.T) {
 		y.ask(rn, 1, 2)
 		time.Sleep(renewTimeout + time.Second)
 		want[2]++
-		require.Equal(t, want, y.all(), "1 ran, but has been revoked")
+		require.Equal(t, want, y.all(), "timer 1 was running, but has been revoked")
 	})
 }
 
-// TestRunningTimersAreKnown: timers count as running for as long as they do for certain.
+// A timer counts as running only while it certainly is.
 func TestRunningTimersAreKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t)
 		c.answer(true)
-		for range 3 { // the TTL is 60, and the first renewal goes alone
+		for range 3 { // The TTL is 60. The first renewal uses a dedicated stream.
 			_, err := rn.renewAndWait(t.Context(), 60)
 			require.NoError(t, err)
 			time.Sleep(30 * time.Second)
@@ -334,7 +340,7 @@ func TestRunningTimersAreKnown(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		_, err := rn.renewAndWait(t.Context(), 60)
 		require.NoError(t, err)
-		require.Equal(t, 3, c.count(), "it might have run out")
+		require.Equal(t, 3, c.count(), "the timer may have expired")
 		rn.prune()
 		require.Len(t, rn.aliveUntil, 1)
 		time.Sleep(time.Minute)

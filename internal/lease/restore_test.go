@@ -12,8 +12,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// TestRestoreOutlivesTimers: there are more leases than timers can be started in the shortest TTL. Every timer runs out when so many
-// others have been started since; all sentinels are posted nevertheless.
+// There are more leases than timers can be started within the shortest TTL.
+// Here a timer expires once a fixed number of others have started. All
+// sentinels must still be written.
 func TestRestoreOutlivesTimers(t *testing.T) {
 	const leases, lifetime = 10 * restoreBatchSize, 2 * restoreBatchSize
 	w := newLeaseHarness(t, 2)
@@ -38,7 +39,8 @@ func TestRestoreOutlivesTimers(t *testing.T) {
 	require.EqualValues(t, leases, started.Load())
 }
 
-// TestRestoreStartsTimersAgain: a timer that has run out before its sentinel was posted does not make the rest fail.
+// A timer that expires before its sentinel is written does not fail the
+// restore.
 func TestRestoreStartsTimersAgain(t *testing.T) {
 	w := newLeaseHarness(t, 2)
 	for id := range int64(3) {
@@ -54,7 +56,7 @@ func TestRestoreStartsTimersAgain(t *testing.T) {
 	require.Equal(t, 3, w.sentinels())
 }
 
-// TestRestoreIsGuarded: nothing is posted where life does not hold.
+// No sentinel is written if the incarnation guard fails.
 func TestRestoreIsGuarded(t *testing.T) {
 	w := newLeaseHarness(t, 1)
 	etcdfake.Seed(t, w.members[0], format.LeaseKey(7), liveRecord(1000, 60).Encode())

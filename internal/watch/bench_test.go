@@ -7,7 +7,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// BenchmarkFanOut measures from the commit of one event until every watcher has it.
+// BenchmarkFanOut measures the time from the commit of one event until every
+// watcher has it.
 func BenchmarkFanOut(b *testing.B) {
 	for _, streams := range []int{1, 10} {
 		for _, watchers := range []int{1, 100, 1000} {
@@ -54,7 +55,7 @@ func benchFanOut(b *testing.B, streams, watchers int, end []byte) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*watchers), "ns/event")
 }
 
-// BenchmarkThroughput measures one watcher of a log that does not wait for it.
+// BenchmarkThroughput measures one watcher whose writer does not wait for it.
 func BenchmarkThroughput(b *testing.B) {
 	f := setup(b, Options{})
 	c := f.openFor(24 * patience)

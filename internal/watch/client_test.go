@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/bridge"
 )
 
-// watcher returns clientv3's Watcher over the hub, with a client whose own connection is never used.
+// watcher returns clientv3's Watcher over the hub, with a client whose own
+// connection is never used.
 func (f *fixture) watcher() clientv3.Watcher {
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{"127.0.0.1:1"}})
 	require.NoError(f.t, err)
@@ -98,11 +99,11 @@ func TestClientCancelOneOfTwo(t *testing.T) {
 	cancel()
 	for range a {
 	}
-	eventually(t, func() bool { n, _, _ := f.hub.Stats(); return n == 1 }, "the hub should know")
+	eventually(t, func() bool { n, _, _ := f.hub.Stats(); return n == 1 }, "the hub should remove the watcher")
 	f.src.commit(put("a", "1"))
 	require.Len(t, next(t, b).Events, 1)
 	require.NoError(t, w.Close())
-	eventually(t, func() bool { n, _, _ := f.hub.Stats(); return n == 0 }, "the hub should know")
+	eventually(t, func() bool { n, _, _ := f.hub.Stats(); return n == 0 }, "the hub should remove the watcher")
 }
 
 func TestClientCompactedAndFailed(t *testing.T) {
@@ -115,7 +116,8 @@ func TestClientCompactedAndFailed(t *testing.T) {
 	r := next(t, w.Watch(t.Context(), "a", clientv3.WithRev(2)))
 	require.Equal(t, rpctypes.ErrCompacted, r.Err())
 	require.EqualValues(t, 4, r.CompactRevision)
-	// On a stream of its own: clientv3 may hang where a creation is refused while its stream's last watch ends.
+	// Use a new stream: clientv3 may hang if a creation is rejected while the
+	// stream's last watch ends.
 	r = next(t, f.watcher().Watch(t.Context(), "a", clientv3.WithRev(-3)))
 	require.Equal(t, rpctypes.ErrCompacted, r.Err())
 
@@ -128,7 +130,8 @@ func TestClientCompactedAndFailed(t *testing.T) {
 	}
 }
 
-// TestClientNamespace: it rewrites keys in place, and must not rewrite those of others.
+// clientv3/namespace rewrites keys in place, which must not affect other
+// watchers.
 func TestClientNamespace(t *testing.T) {
 	f := setup(t, Options{})
 	w := f.watcher()
@@ -150,7 +153,7 @@ func TestClientNamespace(t *testing.T) {
 	}
 }
 
-// TestThousandsOfWatchers: on one client, in several ranges, created in the past and now.
+// One client watches several ranges, from past revisions and from now.
 func TestThousandsOfWatchers(t *testing.T) {
 	const watchers = 5000
 	f := setup(t, Options{})

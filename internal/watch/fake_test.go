@@ -23,39 +23,39 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience bounds waits that must succeed.
+// waitTimeout bounds waits that must succeed.
 const patience = time.Minute
 
-// fakeSource is a log in memory that can evict, compact, hold back and fail.
+// fakeSource is an in-memory log that can evict, compact, stall and fail.
 type fakeSource struct {
 	mu        sync.Mutex
 	state     map[string]*mvccpb.KeyValue
-	events    []*mergedlog.Event // all there ever were
+	events    []*mergedlog.Event // never evicted
 	highest   int64
 	closed    int64
 	compacted int64
 	returned  int64
-	shown     syncutil.Watermark // what Tell was called with: each response does, and must not wait for who commits
+	shown     syncutil.Watermark // RecordReturned raises this. It must not wait for a commit.
 	awaited   int64
 	passed    int64
 	needed    int64
-	keeps     bool  // what is above the floor stays
+	keeps     bool  // events above the floor are retained
 	floor     int64 // Since fails below it
 	held      bool  // commits do not advance the closed revision
-	silent    bool  // advancing tells nobody
+	silent    bool  // advancing wakes no waiter
 	advanced  chan struct{}
 	done      chan struct{}
 	err       error
-	replay    func(from int64) error // asked before every stamp of a replay
+	replay    func(from int64) error // called before each replayed stamp
 	replays   int
-	noKeys    bool                           // history is not read for single keys
-	hides     func(ev *mergedlog.Event) bool // an event is unread in the log; nil: none is
-	follows   map[string]int                 // who watches which keys
-	covered   int64                          // above this everything is there
+	noKeys    bool                           // ReplayKey declines
+	hides     func(ev *mergedlog.Event) bool // selects unread events; may be nil
+	follows   map[string]int                 // watchers by key range
+	covered   int64                          // the log is complete above it
 	sinces    int
-	ahead     map[int]int64 // up to where members are closed while another is away; nil: none is
+	ahead     map[int]int64 // closed revisions by member in degraded mode, or nil
 	hole      int64         // SinceOn fails below it
-	rest      chan struct{} // the dispatcher waits for it with what it has read; nil: it does not
+	rest      chan struct{} // If set, the dispatcher blocks on pause after each read.
 }
 
 func newSource() *fakeSource {
@@ -117,7 +117,7 @@ func (f *fakeSource) set(change func(*fakeSource)) {
 	change(f)
 }
 
-// closeAt closes what is held up to a revision.
+// closeAt closes stalled commits up to rev.
 func (f *fakeSource) closeAt(rev int64) {
 	f.set(func(f *fakeSource) {
 		f.closed = rev
@@ -126,7 +126,7 @@ func (f *fakeSource) closeAt(rev int64) {
 	})
 }
 
-// release closes everything that was held back.
+// release closes all stalled commits.
 func (f *fakeSource) release() {
 	f.set(func(f *fakeSource) { f.held, f.silent, f.ahead = false, false, nil; f.advanceLocked() })
 }
@@ -202,7 +202,7 @@ func (f *fakeSource) Advanced() <-chan struct{} {
 
 func (f *fakeSource) Moved() <-chan struct{} { return f.Advanced() }
 
-// MembersOf: keys up to "b…" are on one member, the others on another. A range from "a" to "b" is on the first.
+// MembersOf places keys below "c" on member 0 and the others on member 1.
 func (f *fakeSource) MembersOf(keys keyspace.Range) []int {
 	first := func(key []byte) bool { return bytes.Compare(key, []byte("c")) < 0 }
 	switch {
@@ -233,7 +233,7 @@ func (f *fakeSource) ClosedOn(members []int) int64 {
 	return f.closedOnLocked(members)
 }
 
-// goOn closes everything for a member, while another is away.
+// closeOn closes all commits on one member while the other is unavailable.
 func (f *fakeSource) goOn(member int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -304,7 +304,7 @@ func (f *fakeSource) since(from int64, maxEvents int) ([]*mergedlog.Event, int64
 	return evs, next, nil
 }
 
-// unreadOf is what a log has of an event that it has not read.
+// unreadOf returns ev as an unread event.
 func unreadOf(ev *mergedlog.Event) *mergedlog.Event {
 	n := &format.Name{Touch: format.TouchPut, Key: ev.Kv.Key}
 	if ev.Type == mvccpb.Event_DELETE {
@@ -438,7 +438,7 @@ func (c *client) recv() *pb.WatchResponse {
 	return r
 }
 
-// watch creates a watcher and returns its Created.
+// watch creates a watcher and returns the creation response.
 func (c *client) watch(r *pb.WatchCreateRequest) *pb.WatchResponse {
 	c.send(createReq(r))
 	resp := c.recv()
@@ -446,7 +446,7 @@ func (c *client) watch(r *pb.WatchCreateRequest) *pb.WatchResponse {
 	return resp
 }
 
-// events receives until n events have come, and returns them in etcdctl's manner.
+// events receives n events and formats them as etcdctl does.
 func (c *client) events(n int) []string {
 	var got []string
 	for len(got) < n {
@@ -459,7 +459,8 @@ func (c *client) events(n int) []string {
 	return got
 }
 
-// progress asks for progress and returns the answer, which must come next.
+// progress requests progress and returns the revision of the response, which
+// must come next.
 func (c *client) progress() int64 {
 	c.send(progressReq())
 	return c.progressAnswer()

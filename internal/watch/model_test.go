@@ -18,17 +18,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// modelWatch is one watch of the model test: what was asked for and what came.
+// modelWatch holds the request of one watch and what it received.
 type modelWatch struct {
 	req      *pb.WatchCreateRequest
-	start    int64 // the first revision it is to see; known once it is created
+	start    int64 // first revision to deliver; set on creation
 	got      []*mvccpb.Event
 	last     int64 // highest revision promised
 	notified int64
 	partial  bool // a fragment is to follow
 	canceled bool
 	compact  int64
-	left     atomic.Bool // its client has cancelled it
+	left     atomic.Bool // canceled by its client
 }
 
 func (w *modelWatch) wants(ev *mergedlog.Event) bool {
@@ -41,7 +41,7 @@ func (w *modelWatch) wants(ev *mergedlog.Event) bool {
 	return in && ev.Rev >= w.start && !slices.Contains(w.req.Filters, drop)
 }
 
-// modelStream reads one stream at its own pace and checks everything that can be checked at once.
+// modelStream reads one stream at its own pace and checks each response.
 type modelStream struct {
 	src     *fakeSource
 	cs      pb.Watch_WatchClient
@@ -49,18 +49,19 @@ type modelStream struct {
 	watches map[int64]*modelWatch
 }
 
-// lastWatch is created when everything has happened. Compaction cannot cancel it, so there is somebody to be told about
-// the progress that is asked for next.
+// lastWatch is the ID of a watch created after all steps. Compaction cannot
+// cancel it, so the final progress request gets a response.
 const lastWatch = 1000
 
-// events returns the source's events; those above the closed revision may be closed for some members.
+// events returns the source's events. Those above the closed revision may be
+// closed on some members.
 func (s *modelStream) events() []*mergedlog.Event {
 	s.src.mu.Lock()
 	defer s.src.mu.Unlock()
 	return s.src.rangeLocked(0, s.src.highest)
 }
 
-// read runs until the final progress request is answered.
+// read runs until the response to the final progress request.
 func (s *modelStream) read() error {
 	for {
 		r, err := s.cs.Recv()
@@ -85,7 +86,7 @@ func (s *modelStream) read() error {
 	}
 }
 
-// progress checks that nothing up to rev is missing anywhere.
+// progress checks that no watch lacks an event up to rev.
 func (s *modelStream) progress(rev int64) error {
 	for _, w := range s.watches {
 		if w.start == 0 || w.canceled || w.left.Load() {
@@ -98,7 +99,8 @@ func (s *modelStream) progress(rev int64) error {
 	return nil
 }
 
-// progressOf checks that nothing up to rev is missing, and that the client will not resume below what it has.
+// progressOf checks that w lacks no event up to rev, and that its client would
+// not resume below what it has received.
 func (s *modelStream) progressOf(w *modelWatch, rev int64) error {
 	if rev < w.start-1 || rev < w.last || rev < w.notified || len(w.got) > 0 && rev < w.got[len(w.got)-1].Kv.ModRevision {
 		return fmt.Errorf("below the start %d, the last notification %d, or an event", w.start, w.notified)
@@ -107,7 +109,8 @@ func (s *modelStream) progressOf(w *modelWatch, rev int64) error {
 	return w.complete(s.events(), rev)
 }
 
-// complete checks what came against the log, which it must hold up to rev.
+// complete compares the received events with the log. None may be missing up to
+// rev.
 func (w *modelWatch) complete(log []*mergedlog.Event, rev int64) error {
 	i := 0
 	for _, ev := range log {
@@ -133,10 +136,11 @@ func (w *modelWatch) complete(log []*mergedlog.Event, rev int64) error {
 	return nil
 }
 
-// take checks one response of one watch.
+// checkResponse checks one response of one watch.
 func (s *modelStream) take(w *modelWatch, r *pb.WatchResponse) error {
 	switch {
-	case w != nil && w.compact != 0 && r.Canceled && r.CompactRevision == 0: // the client lets go of it
+	case w != nil && w.compact != 0 && r.Canceled && r.CompactRevision == 0:
+		// The client canceled a compacted watch.
 		return nil
 	case w == nil || w.canceled:
 		return fmt.Errorf("unexpected response %v", r)
@@ -172,7 +176,7 @@ func (s *modelStream) take(w *modelWatch, r *pb.WatchResponse) error {
 	if n := len(w.got); n > 0 && w.last < w.got[n-1].Kv.ModRevision {
 		return fmt.Errorf("header %d below its events", w.last)
 	}
-	return w.complete(s.events(), w.last) // that is also: whole revisions
+	return w.complete(s.events(), w.last) // also detects split revisions
 }
 
 func genWatch(t *rapid.T, id, highest int64) *pb.WatchCreateRequest {
@@ -205,8 +209,9 @@ func genWatch(t *rapid.T, id, highest int64) *pb.WatchCreateRequest {
 	return req
 }
 
-// TestModel runs random watches over a random history, with consumers of different speed, tiny queues, a log that is
-// held back, evicts and is compacted, and compares what each watch saw with the log.
+// TestModel runs random watches over a random history and compares what each
+// received with the log. Consumers vary in speed, queues are tiny, and the log
+// stalls, evicts and is compacted.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		src := newSource()
@@ -265,7 +270,7 @@ func TestModel(t *testing.T) {
 	})
 }
 
-// modelStep does one random thing.
+// modelStep performs one random action.
 func modelStep(t *rapid.T, src *fakeSource, streams []*modelStream, requests [][]*pb.WatchRequest) {
 	switch rapid.IntRange(0, 13).Draw(t, "step") {
 	case 0:

@@ -18,20 +18,20 @@ func TestProgressRequest(t *testing.T) {
 func testProgressRequest(t *testing.T) {
 	f := setup(t, Options{})
 	c := f.open()
-	c.send(progressReq()) // with nobody to tell, it is dropped, as in etcd
+	c.send(progressReq()) // dropped without watchers, as in etcd
 	synctest.Wait()
 	c.watch(&pb.WatchCreateRequest{Key: []byte("k")})
 	c.watch(&pb.WatchCreateRequest{Key: []byte("l")})
 	require.EqualValues(t, 1, c.progress())
 	f.src.commit(put("other", "1"))
-	require.EqualValues(t, 2, c.progress(), "also of what nobody watches")
+	require.EqualValues(t, 2, c.progress(), "progress must cover unwatched keys")
 	f.src.commit(put("k", "1"))
 	c.send(progressReq())
 	require.Equal(t, []string{"PUT k=1"}, c.events(1))
 	require.EqualValues(t, 3, c.progressAnswer())
 }
 
-// TestProgressWaitsForTheFuture: an announcement below a watcher's start would make its client resume there.
+// Progress below a watcher's start revision would make its client resume there.
 func TestProgressWaitsForTheFuture(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
@@ -70,8 +70,9 @@ func (c *client) background() <-chan *pb.WatchResponse {
 	return got
 }
 
-// TestProgressUnderLoad: with a log that never rests, every request is answered, at or above what was closed when it
-// was made, and never ahead of an event; with a queue that is full at once, and with one that takes thousands of events.
+// Under constant writes, every progress request gets a response that covers the
+// closed revision at the time of the request and never overtakes an event. The
+// test uses a tiny queue and a large one.
 func TestProgressUnderLoad(t *testing.T) {
 	for _, queueBytes := range []int{500, 0} {
 		t.Run(fmt.Sprint("queue=", queueBytes), func(t *testing.T) {
@@ -97,7 +98,8 @@ func TestProgressUnderLoad(t *testing.T) {
 			defer writer.Wait()
 			defer close(stop)
 			seen := map[int64]int64{}
-			// Where the writer outruns the client, every answer comes behind a whole queue: so the events are bounded, too.
+			// If the writer outruns the client, every response waits behind a
+			// full queue. So bound the number of events too.
 			for asked := 0; asked < 200 && seen[0] < 30_000; asked++ {
 				f.checkProgress(c, seen, watchers)
 			}
@@ -105,7 +107,8 @@ func TestProgressUnderLoad(t *testing.T) {
 	}
 }
 
-// TestProgressIsAnsweredThoughItIsAskedForAgain: each request wants what was told by then, and that is always ahead of what is closed.
+// Each request waits for the returned revision, which is always ahead of the
+// closed revision. Later requests must not starve earlier ones.
 func TestProgressIsAnsweredThoughItIsAskedForAgain(t *testing.T) {
 	f := setup(t, Options{})
 	c := f.open()
@@ -121,7 +124,8 @@ func TestProgressIsAnsweredThoughItIsAskedForAgain(t *testing.T) {
 	require.GreaterOrEqual(t, c.progressAnswer(), first)
 }
 
-// TestProgressAskedForWhileAnotherWaits: the second request wants more, and is answered as soon as that is there, whatever else happens.
+// The second request needs a higher revision, and gets its response as soon as
+// that is closed.
 func TestProgressAskedForWhileAnotherWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
@@ -145,7 +149,8 @@ func TestProgressAskedForWhileAnotherWaits(t *testing.T) {
 	})
 }
 
-// checkProgress asks for progress on a stream whose watchers see every revision; seen is what came so far.
+// checkProgress requests progress on a stream whose watchers see every
+// revision. seen holds each watcher's last revision.
 func (f *fixture) checkProgress(c *client, seen map[int64]int64, watchers int64) {
 	asked := f.src.Closed()
 	c.send(progressReq())
@@ -159,7 +164,7 @@ func (f *fixture) checkProgress(c *client, seen map[int64]int64, watchers int64)
 		}
 		if isProgress(r) {
 			require.GreaterOrEqual(f.t, r.Header.Revision, asked)
-			for id := range watchers { // below what it has seen, a client would resume too early
+			for id := range watchers { // Lower progress would make a client resume too early.
 				require.Equal(f.t, r.Header.Revision, max(seen[id], 1))
 			}
 			return
@@ -202,7 +207,7 @@ func TestProgressOfWatchersBehind(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		require.Empty(t, got, "the answer comes last")
+		require.Empty(t, got, "progress must come last")
 		_, lagging, events := f.hub.Stats()
 		require.Zero(t, lagging)
 		require.EqualValues(t, 5*watchers, events)
@@ -234,7 +239,7 @@ func TestProgressNotify(t *testing.T) {
 		require.NotEmpty(t, (<-got).Events)
 		time.Sleep(9*time.Minute + 58*time.Second)
 		synctest.Wait()
-		require.Empty(t, got, "an event stands for the next notification")
+		require.Empty(t, got, "an event replaces the next notification")
 		time.Sleep(13 * time.Minute)
 		synctest.Wait()
 		require.Len(t, got, 1)

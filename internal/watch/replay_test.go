@@ -11,8 +11,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestReplaysAreShared: history is read once for all watchers of a stream that lack the same of it, whatever they watch; but once for each
-// single key that is watched, and where that is refused, once for all of them.
+// The watchers of a stream that lack the same revisions share one replay,
+// whatever their ranges. Each single key gets its own replay, unless the source
+// declines; then the keys share one too.
 func TestReplaysAreShared(t *testing.T) {
 	for _, alone := range []bool{true, false} {
 		t.Run(fmt.Sprintf("keys alone: %v", alone), func(t *testing.T) { sharedReplays(t, alone) })
@@ -71,11 +72,11 @@ func sharedReplays(t *testing.T, alone bool) {
 		}
 		replays := f.src.count(func(f *fakeSource) int { return f.replays })
 		require.GreaterOrEqual(t, replays, want-1)
-		require.LessOrEqual(t, replays, want+1, "who comes while one has just begun makes another one")
+		require.LessOrEqual(t, replays, want+1, "a late watcher may add one replay")
 	})
 }
 
-// TestReplaysWaitForNobodyFar: a watcher that lacks little is not kept waiting for one that lacks much.
+// A watcher that is slightly behind does not wait for one that is far behind.
 func TestReplaysWaitForNobodyFar(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const events = 4 * chunkEvents
@@ -108,7 +109,8 @@ func TestReplaysWaitForNobodyFar(t *testing.T) {
 	})
 }
 
-// TestReplaysAreFew: those who lack very different parts of history do not all have it read at once, and progress waits for all of them.
+// Replays of very different parts of history do not all run at once, and
+// progress waits for all of them.
 func TestReplaysAreFew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const watchers, events = 3 * maxReplays, 8 * 3 * maxReplays * chunkEvents
@@ -143,11 +145,12 @@ func TestReplaysAreFew(t *testing.T) {
 			}
 			n += len(r.Events)
 		}
-		require.Equal(t, want, n, "the answer comes last")
+		require.Equal(t, want, n, "progress must come last")
 	})
 }
 
-// TestCompactionEndsOnlyWhoItPassed: of those that history is read for together, the ones that lack nothing of what is gone go on.
+// Of the watchers that share a replay, compaction cancels only those that need
+// compacted revisions.
 func TestCompactionEndsOnlyWhoItPassed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
@@ -181,8 +184,9 @@ func TestCompactionEndsOnlyWhoItPassed(t *testing.T) {
 	})
 }
 
-// TestNobodyWhoIsThereReadsHistory: a source that keeps what it was not told to be needless spares every watcher that came in time the
-// reading of history, however slowly it is read, and hears of it when somebody goes on, or away.
+// If the source retains events until the hub no longer needs them, existing
+// watchers never replay history, however slow their clients are. The hub
+// notifies the source when a watcher advances or goes away.
 func TestNobodyWhoIsThereReadsHistory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const events = 500
@@ -201,7 +205,7 @@ func TestNobodyWhoIsThereReadsHistory(t *testing.T) {
 			synctest.Wait()
 			evict()
 		}
-		require.Less(t, needed(), int64(events), "there are some who do not read")
+		require.Less(t, needed(), int64(events), "stalled watchers still need events")
 		at := needed()
 		gone.cancel()
 		for n := 0; n < 5*events; {
@@ -212,7 +216,7 @@ func TestNobodyWhoIsThereReadsHistory(t *testing.T) {
 			evict()
 		}
 		synctest.Wait()
-		require.EqualValues(t, events+2, needed(), "everybody has everything")
+		require.EqualValues(t, events+2, needed(), "all watchers have caught up")
 		require.Zero(t, f.src.count(func(f *fakeSource) int { return f.replays }))
 		f.hub.mu.Lock()
 		defer f.hub.mu.Unlock()

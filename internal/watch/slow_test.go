@@ -17,7 +17,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestStalledConsumer: one stream does not read; the other sees everything at once, and memory stays bounded.
+// One stream does not read. The other gets every event promptly, and memory
+// stays bounded.
 func TestStalledConsumer(t *testing.T) {
 	const limit, value, events = 16 << 10, 1 << 10, 2000
 	f := setup(t, Options{QueueBytes: limit})
@@ -76,7 +77,7 @@ func TestHistoryOlderThanMemory(t *testing.T) {
 	require.Equal(t, 1, f.src.count(func(f *fakeSource) int { return f.replays }))
 }
 
-// TestReplayDelaysNobody: while history is read for one watcher, the others of its stream go on.
+// While history is replayed for one watcher, the others on its stream continue.
 func TestReplayDelaysNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
@@ -119,10 +120,10 @@ func TestReplayIsTriedAgain(t *testing.T) {
 		c := f.open()
 		c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 2})
 		began := time.Now()
-		require.Equal(t, []string{"PUT k=2", "PUT k=3"}, c.events(2), "nothing is lost or doubled")
+		require.Equal(t, []string{"PUT k=2", "PUT k=3"}, c.events(2), "nothing is lost or duplicated")
 		require.Equal(t, replayDelay+7*minReplayPause, time.Since(began))
 		synctest.Wait()
-		require.Len(t, logs.FilterMessageSnippet("reading history").All(), 1, "an outage is told once")
+		require.Len(t, logs.FilterMessageSnippet("reading history").All(), 1, "an outage is logged once")
 		require.Len(t, logs.FilterMessageSnippet("can be read again").All(), 1)
 	})
 }
@@ -167,14 +168,14 @@ func TestReplayCancelled(t *testing.T) {
 			require.True(t, c.recv().Canceled)
 		}
 		f.src.set(func(f *fakeSource) { f.replay = nil })
-		require.Equal(t, []string{"PUT k=2", "PUT k=3"}, c.events(2), "the cancelled ones made room")
+		require.Equal(t, []string{"PUT k=2", "PUT k=3"}, c.events(2), "cancelled watchers must free their replays")
 		synctest.Wait()
 		watchers, lagging, _ := f.hub.Stats()
 		require.Equal(t, []int{1, 0}, []int{watchers, lagging})
 	})
 }
 
-// TestDispatcherOverrun: the log's memory overtakes even the dispatcher.
+// The log evicts events before even the dispatcher has read them.
 func TestDispatcherOverrun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
@@ -205,7 +206,8 @@ func TestDispatcherOverrun(t *testing.T) {
 	})
 }
 
-// TestJoin: a watcher joins only where the dispatcher has not been yet.
+// A watcher becomes synced only if its cursor is above the dispatcher's
+// position.
 func TestJoin(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.set(func(f *fakeSource) { f.closed = 5 })
@@ -234,8 +236,8 @@ func TestJoin(t *testing.T) {
 	require.Equal(t, 2, f.hub.synced.len())
 }
 
-// TestLargeBacklogIsSplitBetweenRevisions: no response grows with the backlog, none splits a revision, and the header
-// of none promises more than was sent.
+// No response grows with the backlog or splits a revision, and no header
+// promises more than was sent.
 func TestLargeBacklogIsSplitBetweenRevisions(t *testing.T) {
 	const limit = 4 << 10
 	f := setup(t, Options{MaxRequestBytes: limit})
@@ -295,7 +297,7 @@ func TestSourceFails(t *testing.T) {
 			f := setup(t, Options{})
 			c := f.open()
 			c.watch(&pb.WatchCreateRequest{Key: []byte("k")})
-			c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 7}) // lacks nothing
+			c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 7}) // needs no compacted revision
 			f.src.fail(tc.err)
 			if name == "compacted" {
 				r := c.recv()
@@ -316,7 +318,8 @@ func TestSourceFails(t *testing.T) {
 	}
 }
 
-// A watcher whose creation is under way when the source ends is not looked at (a test for the race detector).
+// The hub must not access a watcher that is still being created when the source
+// fails. This test relies on the race detector.
 func TestSourceFailsWhileWatchersAreCreated(t *testing.T) {
 	for range 50 {
 		f := setup(t, Options{})

@@ -53,7 +53,7 @@ func TestRefusedCreations(t *testing.T) {
 	c.send(&pb.WatchRequest{})
 	c.send(createReq(nil))
 	c.send(cancelReq(99))
-	require.EqualValues(t, 0, c.watch(&pb.WatchCreateRequest{Key: []byte("k")}).WatchId, "refusals take no id, nonsense no answer")
+	require.EqualValues(t, 0, c.watch(&pb.WatchCreateRequest{Key: []byte("k")}).WatchId, "rejections use no ID, and invalid requests get no response")
 	watchers, lagging, _ := f.hub.Stats()
 	require.Equal(t, []int{1, 0}, []int{watchers, lagging})
 }
@@ -91,7 +91,8 @@ func TestStartNow(t *testing.T) {
 	require.Equal(t, []string{"PUT k=new"}, c.events(1))
 }
 
-// TestStartNowAheadOfTheDispatcher creates watchers while the dispatcher does not know yet what is closed.
+// TestStartNowAheadOfTheDispatcher creates watchers while the dispatcher does
+// not know yet what is closed.
 func TestStartNowAheadOfTheDispatcher(t *testing.T) {
 	synctest.Test(t, testStartNowAheadOfTheDispatcher)
 }
@@ -164,17 +165,19 @@ func TestStartCompacted(t *testing.T) {
 	require.EqualValues(t, 0, canceled.Header.Revision, "as etcd")
 	c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 4})
 	require.Len(t, c.events(2), 2, "the compacted revision itself can be watched")
-	require.EqualValues(t, 5, c.progress(), "a dead watcher holds up nobody")
+	require.EqualValues(t, 5, c.progress(), "a canceled watcher must not block progress")
 	watchers, _, _ := f.hub.Stats()
 	require.Equal(t, 1, watchers)
-	c.send(cancelReq(0)) // clientv3 does that
+	c.send(cancelReq(0)) // as clientv3 does
 	r := c.recv()
 	require.True(t, r.Canceled)
 	require.Zero(t, r.CompactRevision)
 }
 
-// TestStartCompactedAheadOfTheLog: another process has compacted what this one has not closed, as a member is away. A watch from below that is
-// refused, and does not join those that lack nothing with one that has caught up on another member.
+// A member is unavailable, and another process has compacted revisions that
+// this one has not closed. A watch from below the compaction is canceled. It
+// must not become synced along with a watcher that has caught up on a healthy
+// member.
 func TestStartCompactedAheadOfTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
@@ -183,7 +186,7 @@ func TestStartCompactedAheadOfTheLog(t *testing.T) {
 		c.watch(&pb.WatchCreateRequest{Key: []byte("a")})
 		f.src.set(func(f *fakeSource) { f.held = true })
 		last := int64(0)
-		for range 20 { // more than the stream takes before they are received
+		for range 20 { // more than the stream buffers
 			last = f.src.commit(put("a", "1"))
 			f.src.goOn(0)
 			synctest.Wait()
@@ -253,7 +256,7 @@ func TestPrevKVAndFilters(t *testing.T) {
 	}, got)
 }
 
-// TestEventsAreTheWatchersOwn: clientv3/namespace rewrites the keys of what it received.
+// clientv3/namespace rewrites the keys of the events that it receives.
 func TestEventsAreTheWatchersOwn(t *testing.T) {
 	f := setup(t, Options{})
 	a, b := f.open(), f.open()
@@ -297,8 +300,8 @@ func TestCopiesAreComplete(t *testing.T) {
 	var own mvccpb.KeyValue
 	copyKV(&own, kv)
 	require.True(t, proto.Equal(kv, &own))
-	require.Equal(t, 3, (&mvccpb.Event{}).ProtoReflect().Descriptor().Fields().Len(), "cells know type, kv and prev_kv")
-	require.Equal(t, 8, (&pb.WatchResponse{}).ProtoReflect().Descriptor().Fields().Len(), "fragmentOf knows them")
+	require.Equal(t, 3, (&mvccpb.Event{}).ProtoReflect().Descriptor().Fields().Len(), "event copies cover only type, kv and prev_kv")
+	require.Equal(t, 8, (&pb.WatchResponse{}).ProtoReflect().Descriptor().Fields().Len(), "fragments must copy every field")
 }
 
 func TestCancel(t *testing.T) {
@@ -335,7 +338,7 @@ func TestStreamEndRemovesItsWatchers(t *testing.T) {
 	require.Len(t, other.events(2), 2)
 }
 
-// TestClientGone: what the handler of a stream returns is etcd's.
+// The stream handler returns the same errors as etcd's.
 func TestClientGone(t *testing.T) {
 	f := setup(t, Options{})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -346,7 +349,7 @@ func TestClientGone(t *testing.T) {
 	require.Equal(t, errBoom, f.hub.Watch(idleStream{ctx: t.Context(), broken: errBoom}))
 }
 
-// idleStream is a client that asks for nothing.
+// idleStream is a stream whose client sends no request.
 type idleStream struct {
 	pb.Watch_WatchServer
 	ctx    context.Context

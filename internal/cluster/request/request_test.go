@@ -18,7 +18,8 @@ func TestOperations(t *testing.T) {
 	require.Same(t, x, request.Txn(x).GetRequestTxn())
 }
 
-// The compares mean on an etcd what their comments say: "b" was created at 2 with "1" and put at 3 with "2", "d" is absent.
+// The compares behave as documented. "b" was created at revision 2 with "1" and
+// set to "2" at revision 3, and "d" is absent.
 func TestCompares(t *testing.T) {
 	b, d := []byte("b"), []byte("d")
 	one, two, three := []byte("1"), []byte("2"), []byte("3")

@@ -15,24 +15,24 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// Each case spoils a meta cluster of the members a, b and c, or its configuration. Opening it says what is wrong and
-// writes nothing.
+// Each case breaks a meta cluster of the members a, b and c, or its
+// configuration. Open must report the problem and write nothing.
 func TestErrors(t *testing.T) {
 	type setup struct {
 		*etcdSet
 		t    *testing.T
 		ms   []topology.Member // as configured: a, b, c
 		spec topology.Spec
-		info topology.Info // of the meta cluster
+		info topology.Info // set if created
 	}
-	other := func(s *setup) *etcdSet { // another meta cluster with the same coordinator cluster id
+	other := func(s *setup) *etcdSet { // Another meta cluster with the same coordinator cluster ID.
 		w := newEtcdSet("a", "b", "c", "x")
 		_, err := w.open(s.t.Context(), w.members(nil, "a", "b", "c"), s.spec)
 		require.NoError(s.t, err)
 		return w
 	}
 	for name, tc := range map[string]struct {
-		created bool // before the spoiling
+		created bool // create the meta cluster before breaking it
 		spoil   func(s *setup)
 		kind    error
 		member  string
@@ -79,7 +79,7 @@ func TestErrors(t *testing.T) {
 			spoil:   func(s *setup) { etcdfake.Seed(s.t, s.coordinator, "\xff", nil) },
 			kind:    topology.ErrNotEmpty, text: []string{"the coordinator", `"\xff"`},
 		},
-		"new members with the coordinator of others": {
+		"new members with a foreign coordinator": {
 			created: true,
 			spoil: func(s *setup) {
 				for _, e := range s.etcds {
@@ -88,7 +88,7 @@ func TestErrors(t *testing.T) {
 			},
 			kind: topology.ErrForeignCoordinator, text: []string{"want none"},
 		},
-		"members with the coordinator of others": {
+		"members with a foreign coordinator": {
 			created: true,
 			spoil: func(s *setup) {
 				w := other(s)
@@ -118,14 +118,14 @@ func TestErrors(t *testing.T) {
 			spoil:   func(s *setup) { s.ms = s.ms[:2] },
 			kind:    topology.ErrMissingMember, member: "c", text: []string{"want [a b c]", "got [a b]"},
 		},
-		"a new member too many": {
+		"an extra new member": {
 			created: true,
 			spoil: func(s *setup) {
 				s.ms = append(s.ms, topology.Member{Name: "d", KV: etcdfake.New(4).Client(nil)})
 			},
 			kind: topology.ErrUnknownMember, member: "d", text: []string{"want [a b c]", "got [a b c d]"},
 		},
-		"a member of others too many": {
+		"an extra foreign member": {
 			created: true,
 			spoil: func(s *setup) {
 				w := newEtcdSet("x")
@@ -135,7 +135,7 @@ func TestErrors(t *testing.T) {
 			},
 			kind: topology.ErrForeignMember, member: "x",
 		},
-		"a member of others in the place of the first": {
+		"a foreign member in place of the first": {
 			created: true,
 			spoil:   func(s *setup) { s.ms[0].KV = other(s).etcds["a"].Client(nil) },
 			kind:    topology.ErrForeignMember, member: "a",
@@ -258,7 +258,8 @@ func version(v string) topology.Version {
 	return func(context.Context) (string, error) { return v, nil }
 }
 
-// TestVersions: what is new enough, or does not tell, is taken; who cannot be asked yet is asked again.
+// A recent or unknown version is accepted, and a failed version request is
+// retried.
 func TestVersions(t *testing.T) {
 	for _, v := range []string{"3.5.0", "3.5.35", "3.6.0-rc.1", "3.10.1", "4.0.0", "", "unknown"} {
 		w := newEtcdSet("a")

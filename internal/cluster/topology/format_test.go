@@ -25,14 +25,16 @@ import (
 
 var formatField = regexp.MustCompile(`"format":\d+`)
 
-// setFormat makes a record of members one of another version. Nothing else differs as long as there are no keys.
+// setFormat changes the format version of a record on the given members. The
+// formats differ in nothing else while there are no keys.
 func (w *etcdSet) setFormat(t *testing.T, key string, version int, members ...string) {
 	for _, name := range members {
 		etcdfake.Seed(t, w.etcds[name], key, formatField.ReplaceAll(w.etcds[name].Get(key), fmt.Appendf(nil, `"format":%d`, version)))
 	}
 }
 
-// moved returns a key that the formats place on different members, and these.
+// movedKey returns a key that formats 2 and 3 place on different members, and
+// those members.
 func moved(t *testing.T, info topology.Info) (key, apart, named string) {
 	r, err := keyspace.NewRing(info.Names, info.Slots, keyspace.Policy{Segments: 1})
 	require.NoError(t, err)
@@ -45,7 +47,8 @@ func moved(t *testing.T, info topology.Info) (key, apart, named string) {
 	}
 }
 
-// A meta cluster keeps the format that it was created with, whoever completes it and opens it, and its keys lie where that says.
+// A meta cluster keeps the format that it was created with, whichever process
+// completes or opens it, and places keys by that format.
 func TestTheFormatIsKept(t *testing.T) {
 	for _, version := range []int{2, 3} {
 		synctest.Test(t, func(t *testing.T) {
@@ -61,7 +64,7 @@ func TestTheFormatIsKept(t *testing.T) {
 			created, err := w.open(t.Context(), ms, spec)
 			require.NoError(t, err)
 			w.setFormat(t, format.KeyTopology, version, "a")
-			for _, name := range []string{"b", "c"} { // as if its creator had got no further than a
+			for _, name := range []string{"b", "c"} { // as if creation had stopped after a
 				_, err := w.etcds[name].Client(nil).DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte(format.KeyTopology)})
 				require.NoError(t, err)
 			}
@@ -102,7 +105,8 @@ func TestTheFormatIsKept(t *testing.T) {
 	}
 }
 
-// An import goes on in the format that it has begun with: some of its keys are there.
+// An import resumes in its original format, because some keys are already
+// placed.
 func TestAnImportKeepsItsFormat(t *testing.T) {
 	for _, version := range []int{2, 3} {
 		w, spec := newEtcdSet("a", "b", "c"), topology.Spec{Slots: 60, Policy: keyspace.Policy{Segments: 1}}
@@ -124,8 +128,10 @@ func TestAnImportKeepsItsFormat(t *testing.T) {
 	}
 }
 
-// Several processes create a meta cluster at once, and one of them is of the version before, which writes format 2 and refuses 3. Whoever is first, all
-// members get the same format, and every process that opens places keys by it.
+// Several processes create a meta cluster concurrently. One runs the previous
+// release, which writes format 2 and rejects format 3. Whichever is first, all
+// members get the same format, and every process that opens the meta cluster
+// places keys by it.
 func TestCreatorsOfTwoVersionsAgree(t *testing.T) {
 	formatsSeen := map[int]bool{}
 	rapid.Check(t, func(rt *rapid.T) {

@@ -42,7 +42,7 @@ func newEtcdSet(names ...string) *etcdSet {
 	return w
 }
 
-// members configures the etcds under their own names, in the given order.
+// members returns the configuration of the named etcds, in the given order.
 func (w *etcdSet) members(via etcdfake.Interceptor, names ...string) []topology.Member {
 	var ms []topology.Member
 	for _, name := range names {
@@ -55,7 +55,7 @@ func (w *etcdSet) open(ctx context.Context, ms []topology.Member, spec topology.
 	return topology.Open(ctx, w.coordinator.Client(nil), ms, spec)
 }
 
-// startClock does what follows the creation of a topology.
+// startClock opens the clock, which is the step after creating a topology.
 func (w *etcdSet) startClock(t testing.TB, info topology.Info, ms []topology.Member) {
 	cfg := clock.Config{Coordinator: w.coordinator.Client(nil), ClusterID: info.ClusterID, CoordinatorID: info.CoordinatorID}
 	for _, m := range ms {
@@ -66,7 +66,7 @@ func (w *etcdSet) startClock(t testing.TB, info topology.Info, ms []topology.Mem
 	require.NoError(t, c.Open(context.Background()))
 }
 
-// revisions tells writes: no etcd writes without moving its revision.
+// revisions returns the revision of every etcd, to detect writes.
 func (w *etcdSet) revisions() []int64 {
 	revs := []int64{w.coordinator.Revision()}
 	for _, name := range w.names() {
@@ -83,7 +83,7 @@ func (w *etcdSet) names() (names []string) {
 	return names
 }
 
-// numbered are the members of a new meta cluster with these names, in order.
+// numbered returns the members of a new meta cluster with these names.
 func numbered(names []string) (ms []format.TopologyMember) {
 	for i, name := range names {
 		ms = append(ms, format.TopologyMember{Number: i + 1, Name: name})
@@ -91,7 +91,7 @@ func numbered(names []string) (ms []format.TopologyMember) {
 	return ms
 }
 
-// checkRecords demands that all members have all records.
+// checkRecords verifies that every member has all its records.
 func (w *etcdSet) checkRecords(t require.TestingT, info topology.Info) {
 	r, err := keyspace.NewRing(info.Names, info.Slots, info.Policy)
 	require.NoError(t, err)
@@ -142,11 +142,11 @@ func TestCreateThenOpen(t *testing.T) {
 		}
 		w.coordinator.Wipe()
 		_, err = w.open(t.Context(), w.members(nil, "a", "b", "c"), spec)
-		require.NoError(t, err, "a coordinator that lost its data is no wrong one")
+		require.NoError(t, err, "a wiped coordinator must be accepted")
 	}
 }
 
-// Members that take few operations in a transaction are created by more of them.
+// Creation uses more transactions if max-txn-ops is low.
 func TestCreationFitsTheBudget(t *testing.T) {
 	const ops = 20
 	w := newEtcdSet("a", "b")
@@ -163,7 +163,8 @@ func TestCreationFitsTheBudget(t *testing.T) {
 	w.checkRecords(t, info)
 }
 
-// Numbers are what was recorded, and so is the member that keeps the compacted revision, whatever the order of names.
+// Member numbers, and the member that keeps the compacted revision, come from
+// the records and not from the order of names.
 func TestNumbersAreThoseOfTheRecords(t *testing.T) {
 	w := newEtcdSet("a", "b", "c")
 	info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 64})
@@ -193,7 +194,8 @@ func TestDefaultSlots(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// Creation is cut off after each of its writes in turn, with and without the write that was cut off, and done again.
+// Creation is interrupted at each of its writes in turn, with that write
+// applied or lost, and then repeated.
 func TestInterruptedCreationsComplete(t *testing.T) {
 	for _, lost := range []bool{true, false} {
 		for n := 0; ; n++ {
@@ -239,8 +241,8 @@ func TestLostRequestsAndRepliesAreRepeated(t *testing.T) {
 	})
 }
 
-// Several processes create the same meta cluster at once, under all kinds of interleavings, and one of them goes on at
-// once to start the clock.
+// Several processes create the same meta cluster under random interleavings,
+// and each starts the clock as soon as it has finished.
 func TestCreatorsAtOnceAgree(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		creators := rapid.IntRange(2, 4).Draw(rt, "creators")
@@ -285,11 +287,12 @@ func TestCreatorsAtOnceAgree(t *testing.T) {
 	})
 }
 
-// A process sees b before, and a after another process has created the meta cluster and begun to use it. That looks as
-// if b had lost its data.
+// A process reads b before another process creates the meta cluster and starts
+// using it, and reads a afterwards. That must not be mistaken for data loss on
+// b.
 func TestACreationSeenHalfIsNoLoss(t *testing.T) {
 	w := newEtcdSet("a", "b")
-	seen := make(chan struct{}, 2) // answers of b
+	seen := make(chan struct{}, 2) // responses of b
 	b := w.members(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		resp, err := do()
 		select {
@@ -301,7 +304,7 @@ func TestACreationSeenHalfIsNoLoss(t *testing.T) {
 	var created topology.Info
 	between := sync.OnceFunc(func() {
 		<-seen // no topology
-		<-seen // nor anything else
+		<-seen // no other key
 		ms := w.members(nil, "a", "b")
 		var err error
 		created, err = w.open(t.Context(), ms, topology.Spec{})
@@ -337,7 +340,8 @@ func TestUnreachableMembersAreWaitedFor(t *testing.T) {
 	})
 }
 
-// While one member refuses connections, those that answer later than others are not missing.
+// While one member refuses connections, a member that is merely slow is not
+// reported as missing.
 func TestSlowMembersAreNotMissing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newEtcdSet("a", "b", "c")

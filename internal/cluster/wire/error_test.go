@@ -22,10 +22,10 @@ func TestNamedErrors(t *testing.T) {
 	require.Equal(t, "a", e.Member)
 	require.EqualError(t, err, "metaetcd: member a: etcdserver: mvcc: database space exceeded")
 	require.ErrorIs(t, err, rpctypes.ErrGRPCNoSpace, "as on the wire")
-	require.ErrorIs(t, err, rpctypes.ErrNoSpace, "as clientv3 has it")
+	require.ErrorIs(t, err, rpctypes.ErrNoSpace, "as clientv3 returns it")
 	require.NotErrorIs(t, err, rpctypes.ErrTooManyOps)
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
-	require.Equal(t, rpctypes.ErrNoSpace, rpctypes.Error(err), "clientv3 takes it for etcd's own")
+	require.Equal(t, rpctypes.ErrNoSpace, rpctypes.Error(err), "clientv3 must recognize etcd's error")
 	require.Equal(t, err, wire.WithMember("b", err), "the first name stays")
 	require.Equal(t, codes.ResourceExhausted, status.Code(fmt.Errorf("more: %w", err)))
 
@@ -37,6 +37,6 @@ func TestNamedErrors(t *testing.T) {
 	err = wire.WithMember("a", own)
 	require.ErrorIs(t, err, own)
 	require.EqualError(t, err, "metaetcd: member a: odd")
-	require.False(t, errors.As(err, &e), "no answer of a cluster")
+	require.False(t, errors.As(err, &e), "not a cluster's response")
 	require.ErrorIs(t, wire.WithMember("a", context.Canceled), context.Canceled)
 }

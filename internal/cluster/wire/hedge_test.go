@@ -15,11 +15,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-var errPassing, errFinal = errors.New("passing"), errors.New("final")
+var errPassing, errFinal = errors.New("transient"), errors.New("final")
 
 func passing(err error) bool { return errors.Is(err, errPassing) }
 
-// hang is a server that does not answer.
+// hang imitates a server that does not respond.
 func hang(ctx context.Context) (int, error) {
 	<-ctx.Done()
 	return 0, ctx.Err()
@@ -48,7 +48,7 @@ func TestALateRequestIsSentBeside(t *testing.T) {
 	})
 }
 
-// What is slow and not dead is sent few more requests, and is waited for.
+// A slow server gets only a few hedged requests, and the caller waits for it.
 func TestASlowServerIsNotOverrun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p wire.HedgeTimer
@@ -65,7 +65,7 @@ func TestASlowServerIsNotOverrun(t *testing.T) {
 	})
 }
 
-// Requests that take as long as they do now are not late, whatever that is.
+// The hedge delay stays above the usual latency, whatever that is.
 func TestLateFollowsThePace(t *testing.T) {
 	for _, took := range []time.Duration{0, time.Millisecond, 40 * time.Millisecond, 900 * time.Millisecond} {
 		var p wire.HedgeTimer
@@ -83,14 +83,15 @@ func TestLateFollowsThePace(t *testing.T) {
 func TestErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, c := range []struct {
-			errs []error // of the attempts; nil: it hangs
+			errs []error // one per attempt; nil hangs
 			want error
 			sent int32
 		}{
 			{[]error{errPassing}, errPassing, 1},
 			{[]error{errFinal}, errFinal, 1},
 			{[]error{nil, errFinal}, errFinal, 2},
-			{[]error{nil, errPassing, errFinal}, errFinal, 3}, // a passing one does not end what is out
+			// A transient error does not cancel attempts in flight.
+			{[]error{nil, errPassing, errFinal}, errFinal, 3},
 		} {
 			var p wire.HedgeTimer
 			var sent atomic.Int32
@@ -111,7 +112,8 @@ func TestErrors(t *testing.T) {
 	})
 }
 
-// Every answer is the call's or a stray's, once; and not too many strays are out.
+// Every response is delivered once, to the caller or to OnLate, and the number
+// of attempts in flight is bounded.
 func TestStrays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p wire.HedgeTimer
@@ -152,7 +154,7 @@ func TestStrays(t *testing.T) {
 		synctest.Wait()
 		require.Len(t, results, next)
 		for n, times := range results {
-			require.Equal(t, 1, times, "answer %d", n)
+			require.Equal(t, 1, times, "response %d", n)
 		}
 		require.LessOrEqual(t, most.Load(), int32(16))
 		require.Positive(t, lost)

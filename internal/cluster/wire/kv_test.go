@@ -24,7 +24,7 @@ func (s *server) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeRespon
 
 var readTxn = kvtest.Txn(kvtest.Get("k", ""))
 
-// One of two servers hangs. Whoever reads is answered by the other, long before the request's own end.
+// One of two servers hangs. The other serves reads long before their deadline.
 func TestReadsAskAnotherServer(t *testing.T) {
 	hung, well := startServer(t), startServer(t)
 	hung.answer = func(ctx context.Context, _ int32) error {
@@ -51,7 +51,8 @@ func TestReadsAskAnotherServer(t *testing.T) {
 	}
 	require.Less(t, time.Since(start), time.Minute)
 
-	// What is late for good ends with its caller, as gRPC has it.
+	// If all servers hang, the read fails at the caller's deadline with gRPC's
+	// status.
 	well.answer = hung.answer
 	short, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()

@@ -89,7 +89,7 @@ func TestSilentStreamIsKeptWhileItsServerResponds(t *testing.T) {
 }
 
 // A server that is too slow even for probes gets twice the time on each new
-// stream, so the work is not repeated without end.
+// stream, so the work is not repeated forever.
 func TestSilenceTimeoutDoubles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		watches := dialSlowEvents(t, 20*time.Second, func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {

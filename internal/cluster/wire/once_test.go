@@ -37,7 +37,7 @@ type server struct {
 	arrived  atomic.Int32 // requests that write
 	reads    atomic.Int32
 	logins   atomic.Int32
-	answer   func(ctx context.Context, n int32) error // to the nth; nil: it is applied
+	answer   func(ctx context.Context, n int32) error // result of the nth request; nil means success
 	withAuth bool
 }
 
@@ -52,7 +52,7 @@ func startServer(t *testing.T) *server {
 	return s
 }
 
-// serve serves what is registered until the test ends, at an address that it returns.
+// serve runs a gRPC server until the test ends, and returns its address.
 func serve(t *testing.T, register func(g *grpc.Server)) string {
 	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
@@ -114,14 +114,14 @@ func always(err error) func(context.Context, int32) error {
 	return func(context.Context, int32) error { return err }
 }
 
-// perTry bounds each attempt, as a borrowed client may.
+// perTry sets a timeout on each attempt, as a caller's client may.
 func perTry(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 	defer cancel()
 	return invoke(ctx, method, req, reply, cc, opts...)
 }
 
-// insistent repeats whatever fails.
+// retryAll retries every failure.
 func insistent(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) (err error) {
 	for range 5 {
 		if err = invoke(ctx, method, req, reply, cc, opts...); err == nil {
@@ -131,30 +131,31 @@ func insistent(ctx context.Context, method string, req, reply any, cc *grpc.Clie
 	return err
 }
 
-// detached repeats whatever fails, whatever has become of the caller.
+// retryDetached retries every failure, even after the caller has canceled.
 func detached(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	return insistent(context.WithoutCancel(ctx), method, req, reply, cc, invoke, opts...)
 }
 
-// lying answers that something else was wrong.
+// replaceError replaces the result with an unrelated error.
 func lying(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	_ = invoke(ctx, method, req, reply, cc, opts...)
 	return status.Error(codes.InvalidArgument, "lying")
 }
 
-// retryPolicy is gRPC's own, of a service configuration.
+// retryPolicy is a service config that enables gRPC's own retries.
 const retryPolicy = `{"methodConfig": [{"name": [{"service": "etcdserverpb.KV"}], "retryPolicy": {
 	"maxAttempts": 4, "initialBackoff": "0.01s", "maxBackoff": "0.01s", "backoffMultiplier": 1,
 	"retryableStatusCodes": ["UNAVAILABLE", "CANCELLED", "INTERNAL"]}}]}`
 
 func TestTransactionsThatWriteAreSentOnce(t *testing.T) {
 	canceled := status.Error(codes.Canceled, "a hop has cancelled")
-	unavailable := status.Error(codes.Unavailable, "the answer was lost")
+	unavailable := status.Error(codes.Unavailable, "the response was lost")
 	hang := func(ctx context.Context, _ int32) error {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	// once the first has been applied, others are refused for certain: the outcome of the first counts.
+	// The first attempt is applied and later ones are rejected. The outcome of
+	// the first must be reported.
 	thenRefuse := func(_ context.Context, n int32) error {
 		if n == 1 {
 			return unavailable
@@ -166,18 +167,18 @@ func TestTransactionsThatWriteAreSentOnce(t *testing.T) {
 		via    []grpc.UnaryClientInterceptor
 		want   codes.Code
 	}{
-		"answered":                {always(nil), nil, codes.OK},
-		"cancelled":               {always(canceled), nil, codes.Canceled},
-		"deadline":                {always(context.DeadlineExceeded), nil, codes.DeadlineExceeded},
-		"unavailable":             {always(unavailable), nil, codes.Unavailable},
-		"a timeout for each try":  {hang, []grpc.UnaryClientInterceptor{perTry}, codes.DeadlineExceeded},
-		"a retry middleware":      {thenRefuse, []grpc.UnaryClientInterceptor{insistent}, codes.Unavailable},
-		"both":                    {hang, []grpc.UnaryClientInterceptor{insistent, perTry}, codes.DeadlineExceeded},
-		"a detached middleware":   {thenRefuse, []grpc.UnaryClientInterceptor{detached}, codes.Unavailable},
-		"a lying middleware":      {always(unavailable), []grpc.UnaryClientInterceptor{lying}, codes.Unavailable},
-		"lying about a success":   {always(nil), []grpc.UnaryClientInterceptor{lying}, codes.Unknown},
-		"refused, and repeated":   {always(rpctypes.ErrGRPCNoSpace), []grpc.UnaryClientInterceptor{insistent}, codes.ResourceExhausted},
-		"nothing that it can use": {always(rpctypes.ErrGRPCTooManyOps), []grpc.UnaryClientInterceptor{insistent}, codes.InvalidArgument},
+		"success":                {always(nil), nil, codes.OK},
+		"cancelled":              {always(canceled), nil, codes.Canceled},
+		"deadline":               {always(context.DeadlineExceeded), nil, codes.DeadlineExceeded},
+		"unavailable":            {always(unavailable), nil, codes.Unavailable},
+		"a timeout for each try": {hang, []grpc.UnaryClientInterceptor{perTry}, codes.DeadlineExceeded},
+		"a retry middleware":     {thenRefuse, []grpc.UnaryClientInterceptor{insistent}, codes.Unavailable},
+		"both":                   {hang, []grpc.UnaryClientInterceptor{insistent, perTry}, codes.DeadlineExceeded},
+		"a detached middleware":  {thenRefuse, []grpc.UnaryClientInterceptor{detached}, codes.Unavailable},
+		"a lying middleware":     {always(unavailable), []grpc.UnaryClientInterceptor{lying}, codes.Unavailable},
+		"lying about a success":  {always(nil), []grpc.UnaryClientInterceptor{lying}, codes.Unknown},
+		"rejected and retried":   {always(rpctypes.ErrGRPCNoSpace), []grpc.UnaryClientInterceptor{insistent}, codes.ResourceExhausted},
+		"invalid request":        {always(rpctypes.ErrGRPCTooManyOps), []grpc.UnaryClientInterceptor{insistent}, codes.InvalidArgument},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startServer(t)
@@ -190,17 +191,17 @@ func TestTransactionsThatWriteAreSentOnce(t *testing.T) {
 	}
 }
 
-// gRPC's own retries, too.
+// gRPC's own retry policy must not resend a write either.
 func TestRetryPoliciesDoNotRepeatWrites(t *testing.T) {
 	s := startServer(t)
-	s.answer = always(status.Error(codes.Unavailable, "the answer was lost"))
+	s.answer = always(status.Error(codes.Unavailable, "the response was lost"))
 	conn, err := grpc.NewClient(s.addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultServiceConfig(retryPolicy))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, conn.Close()) }()
 	kv := pb.NewKVClient(conn)
 	_, err = kv.Txn(t.Context(), put)
 	require.Equal(t, codes.Unavailable, status.Code(err))
-	require.EqualValues(t, 4, s.arrived.Load(), "the policy is none")
+	require.EqualValues(t, 4, s.arrived.Load(), "the retry policy has no effect")
 
 	s.arrived.Store(0)
 	_, err = wire.Once(t.Context(), func(ctx context.Context, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
@@ -210,7 +211,8 @@ func TestRetryPoliciesDoNotRepeatWrites(t *testing.T) {
 	require.EqualValues(t, 1, s.arrived.Load())
 }
 
-// A message that was too large may have been the answer: then the request was applied.
+// A size error may refer to the response, in which case the request was
+// applied.
 func TestMessagesThatDoNotFit(t *testing.T) {
 	small := func(limit grpc.CallOption) grpc.UnaryClientInterceptor {
 		return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
@@ -223,13 +225,13 @@ func TestMessagesThatDoNotFit(t *testing.T) {
 		arrived int32
 		want    codes.Code
 	}{
-		"the answer":                    {nil, grpc.MaxCallRecvMsgSize(1), 1, codes.Unknown},
-		"the request":                   {nil, grpc.MaxCallSendMsgSize(1), 0, codes.ResourceExhausted},
-		"the request, at the server":    {status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. 1)", proto.Size(put)), grpc.EmptyCallOption{}, 1, codes.ResourceExhausted},
-		"the answer, on its way":        {status.Error(codes.ResourceExhausted, "grpc: received message larger than max (123456 vs. 1)"), grpc.EmptyCallOption{}, 1, codes.Unknown},
-		"something that nobody tells":   {status.Error(codes.ResourceExhausted, "enough"), grpc.EmptyCallOption{}, 1, codes.Unknown},
-		"too many requests":             {rpctypes.ErrGRPCRequestTooManyRequests, grpc.EmptyCallOption{}, 1, codes.ResourceExhausted},
-		"no space, which does not mean": {rpctypes.ErrGRPCNoSpace, grpc.EmptyCallOption{}, 1, codes.ResourceExhausted},
+		"the response":               {nil, grpc.MaxCallRecvMsgSize(1), 1, codes.Unknown},
+		"the request":                {nil, grpc.MaxCallSendMsgSize(1), 0, codes.ResourceExhausted},
+		"the request, at the server": {status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. 1)", proto.Size(put)), grpc.EmptyCallOption{}, 1, codes.ResourceExhausted},
+		"the response, at a proxy":   {status.Error(codes.ResourceExhausted, "grpc: received message larger than max (123456 vs. 1)"), grpc.EmptyCallOption{}, 1, codes.Unknown},
+		"unknown cause":              {status.Error(codes.ResourceExhausted, "enough"), grpc.EmptyCallOption{}, 1, codes.Unknown},
+		"too many requests":          {rpctypes.ErrGRPCRequestTooManyRequests, grpc.EmptyCallOption{}, 1, codes.ResourceExhausted},
+		"no space":                   {rpctypes.ErrGRPCNoSpace, grpc.EmptyCallOption{}, 1, codes.ResourceExhausted},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startServer(t)
@@ -241,7 +243,7 @@ func TestMessagesThatDoNotFit(t *testing.T) {
 	}
 }
 
-// Whoever sends a second request beside the first sends nothing, and the first goes on.
+// A concurrent second attempt is not sent, and the first continues.
 func TestSecondRequestsBesideTheFirst(t *testing.T) {
 	s := startServer(t)
 	first, second := make(chan struct{}), make(chan struct{})
@@ -273,7 +275,7 @@ func TestSecondRequestsBesideTheFirst(t *testing.T) {
 	require.EqualValues(t, 1, s.arrived.Load())
 }
 
-// What never left may be tried by whoever likes to, and its error is its own.
+// A request that was never sent may be retried, and keeps its own error.
 func TestRequestsThatDidNotLeave(t *testing.T) {
 	s := startServer(t)
 	tries := 0
@@ -295,7 +297,8 @@ func TestRequestsThatDidNotLeave(t *testing.T) {
 	require.EqualValues(t, 1, s.arrived.Load())
 }
 
-// A token that has expired is refreshed, and the request sent again: it was not applied.
+// A request with an expired token was not applied, so it is resent with a new
+// token.
 func TestTokensAreRefreshed(t *testing.T) {
 	for name, refused := range map[string]error{
 		"expired": rpctypes.ErrGRPCInvalidAuthToken, "changed": rpctypes.ErrGRPCAuthOldRevision, "lost": rpctypes.ErrGRPCUserEmpty,
@@ -320,7 +323,7 @@ func TestTokensAreRefreshed(t *testing.T) {
 	}
 }
 
-// A revocation that was sent twice would be told that there is no such lease.
+// A resent revocation would fail with "lease not found".
 func TestLeasesAreRevokedOnce(t *testing.T) {
 	s := startServer(t)
 	s.answer = always(status.Error(codes.Canceled, "a hop has cancelled"))
@@ -333,7 +336,7 @@ func TestLeasesAreRevokedOnce(t *testing.T) {
 	require.EqualValues(t, 2, s.arrived.Load())
 }
 
-// Reads are retried as clientv3 does.
+// Reads are retried as in clientv3.
 func TestReadsAreRepeated(t *testing.T) {
 	s := startServer(t)
 	s.answer = func(_ context.Context, n int32) error {

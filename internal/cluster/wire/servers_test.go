@@ -19,7 +19,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// serversOf returns the servers of a cluster, and what ends them.
+// serversOf returns a wire.Servers for the given servers, which is closed when
+// the test ends.
 func serversOf(t *testing.T, servers ...*server) *wire.Servers {
 	t.Helper()
 	var eps []string
@@ -50,14 +51,15 @@ func watchesOf(t *testing.T, cli *clientv3.Client) pb.WatchClient {
 	return serversBehind(t, cli).Watches()
 }
 
-// untilItsEnd does not answer.
+// blockUntilDone never responds.
 func untilItsEnd(ctx context.Context, _ int32) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
-// One of two servers hangs. A transaction that writes is with it until its own end, unless it is given up: it is not sent twice, and
-// its outcome is unknown. The others go to the server that answers.
+// One of two servers hangs. A write to it is abandoned before its deadline: it
+// is not resent, and its outcome is unknown. Later writes go to the healthy
+// server.
 func TestWritesAreGivenUpOnAServerThatHangs(t *testing.T) {
 	hung, well := startServer(t), startServer(t)
 	hung.answer = untilItsEnd
@@ -76,10 +78,11 @@ func TestWritesAreGivenUpOnAServerThatHangs(t *testing.T) {
 	}
 	require.EqualValues(t, lost, hung.arrived.Load())
 	require.NotZero(t, lost)
-	require.Less(t, lost, 5, "a server that hangs is gone around; the first writes may come before another one is found")
+	require.Less(t, lost, 5, "only the first few writes may go to the hung server")
 }
 
-// Where nobody answers, it is the cluster that is away, or this process that is slow: the request keeps its time.
+// If no server responds, either the cluster is unavailable or this process is
+// slow. The write then waits until its deadline.
 func TestWritesWaitForAClusterThatIsAway(t *testing.T) {
 	one, other := startServer(t), startServer(t)
 	one.answer, other.answer = untilItsEnd, untilItsEnd
@@ -89,10 +92,11 @@ func TestWritesWaitForAClusterThatIsAway(t *testing.T) {
 	_, err := kv.Txn(ctx, put)
 	require.Equal(t, codes.DeadlineExceeded, status.Code(err))
 	end, _ := ctx.Deadline()
-	require.Less(t, time.Until(end), 100*time.Millisecond, "the server may notice a moment before")
+	require.Less(t, time.Until(end), 100*time.Millisecond, "the server may see the deadline slightly earlier")
 }
 
-// A server that is slow is not one that hangs: it answers in time, or the more patience it finds.
+// A slow server does not count as hung, because the timeout grows with its
+// latency.
 func TestSlowServersDoNotHang(t *testing.T) {
 	one, other := startServer(t), startServer(t)
 	var slow atomic.Int64

@@ -30,8 +30,8 @@ func (echo) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	return &pb.TxnResponse{Responses: []*pb.ResponseOp{{Response: &pb.ResponseOp_ResponsePut{ResponsePut: put}}}}, nil
 }
 
-// Each of gRPC's four size limits, with and without compression: a write counts
-// as rejected exactly if the limit was one for requests.
+// The test covers gRPC's four size limits, with and without compression. A
+// write counts as rejected only if the limit applies to requests.
 func TestSizeLimitsWithCompression(t *testing.T) {
 	const limit = 50
 	zeros, random := make([]byte, 200<<10), make([]byte, 200<<10)
@@ -69,7 +69,7 @@ func TestSizeLimitsWithCompression(t *testing.T) {
 	}
 }
 
-// Servers with an older gRPC, and proxies, use other words.
+// Proxies and servers with an older gRPC use other error texts.
 func TestSizeErrorsOfOtherServers(t *testing.T) {
 	for message, want := range map[string]codes.Code{
 		"grpc: received message after decompression larger than max (501 vs. 500)": codes.ResourceExhausted,

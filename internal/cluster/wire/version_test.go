@@ -21,7 +21,7 @@ func TestTellsProgress(t *testing.T) {
 	}
 }
 
-// versioned is a server of some version; without one it hangs.
+// versioned is a server that reports a version, or hangs if it has none.
 type versioned struct {
 	pb.UnimplementedMaintenanceServer
 	version string
@@ -34,7 +34,8 @@ func (v versioned) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusR
 	return &pb.StatusResponse{Version: v.version}, ctx.Err()
 }
 
-// A watch may be on any server: one that is old counts, whichever the client would ask, and one that hangs holds up nothing.
+// A watch may run on any server, so an old server determines the version,
+// whichever one the client would ask. A hung server does not block the call.
 func TestTheOldServerCounts(t *testing.T) {
 	for _, c := range []struct {
 		servers []string

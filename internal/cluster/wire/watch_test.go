@@ -17,7 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// watched answers every watch with the same responses.
+// watchServer sends the same responses to every watch.
 type watched struct {
 	pb.UnimplementedWatchServer
 	responses []*pb.WatchResponse
@@ -48,7 +48,7 @@ func (s *watched) dial(t *testing.T, opts ...grpc.DialOption) pb.WatchClient {
 	return watchesOf(t, (&server{addr: addr}).dial(t, clientv3.Config{}, opts...))
 }
 
-// response has an event of a size for each revision.
+// response returns a response with one event of the given size per revision.
 func response(fragment bool, size int, revs ...int64) *pb.WatchResponse {
 	resp := &pb.WatchResponse{Fragment: fragment}
 	for _, rev := range revs {
@@ -57,7 +57,8 @@ func response(fragment bool, size int, revs ...int64) *pb.WatchResponse {
 	return resp
 }
 
-// Revisions come whole, whatever fragments they come in, and the client's own limit of a message does not matter.
+// Revisions are delivered whole however they are fragmented, and regardless of
+// the client's own message size limit.
 func TestFragments(t *testing.T) {
 	s := &watched{responses: []*pb.WatchResponse{
 		response(false, 1, 5, 5, 6),
@@ -100,7 +101,7 @@ func TestWatchesEnd(t *testing.T) {
 	err = wire.Watch(t.Context(), (&watched{end: status.Error(codes.Unavailable, "gone")}).dial(t), 1, false, none)
 	require.True(t, wire.IsStreamBroken(err))
 	err = wire.Watch(t.Context(), (&watched{end: rpctypes.ErrGRPCNoLeader}).dial(t), 1, false, none)
-	require.True(t, wire.IsStreamBroken(err), "of an election")
+	require.True(t, wire.IsStreamBroken(err), "during an election")
 
 	ctx, cancel := context.WithCancel(t.Context())
 	s := &watched{responses: []*pb.WatchResponse{response(false, 1, 1)}}
@@ -111,7 +112,7 @@ func TestWatchesEnd(t *testing.T) {
 	require.Error(t, err)
 }
 
-// A server that sends nothing, not even progress, is given up.
+// A watch fails if its server sends nothing, not even progress.
 func TestSilentServers(t *testing.T) {
 	err := wire.Watch(t.Context(), (&watched{}).dial(t), 1, false, func([]*mvccpb.Event) error { return nil })
 	require.ErrorContains(t, err, "silent")

@@ -11,8 +11,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// Callers that leave leave no gap: whoever has stamps marked gets theirs. Those that stay get their own, and an add that everybody has
-// left is not sent.
+// Canceled callers leave no gap, because their stamps are passed to
+// Config.Unused. The other callers get their own stamps. An allocation whose
+// callers have all canceled is not sent.
 func TestCallersThatLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 1)
@@ -67,7 +68,7 @@ func TestCallersThatLeave(t *testing.T) {
 		close(<-gates)
 		require.NoError(t, <-first)
 		synctest.Wait()
-		require.Equal(t, 3, adds, "nobody wanted the fourth")
+		require.Equal(t, 3, adds, "the fourth allocation must not be sent")
 		require.Len(t, unused.epochs[1], 5)
 	})
 }

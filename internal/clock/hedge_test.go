@@ -15,9 +15,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// hanging loses some requests and some answers in silence: whoever waits for them waits until its own end.
+// hanging silently drops some requests and responses, so their callers block
+// until their contexts end.
 type hanging struct {
-	requests, answers float64 // how many of them
+	requests, answers float64 // probabilities
 }
 
 func (h hanging) intercept(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -32,12 +33,13 @@ func (h hanging) intercept(ctx context.Context, _ proto.Message, do func() (prot
 		return nil, etcdfake.ErrLost
 	}
 	if rand.Float64() < h.answers {
-		time.Sleep(rand.N(time.Second)) // or it is very late
+		time.Sleep(rand.N(time.Second)) // a very late response
 	}
 	return resp, err
 }
 
-// A coordinator of which some servers hang costs callers a moment, not the time that a request may take.
+// If some of the coordinator's servers hang, callers are delayed briefly, and
+// not for the whole request timeout.
 func TestLateAddsAreSentBeside(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, ctx := newClockHarness(t, 1), within(t)
@@ -56,10 +58,10 @@ func TestLateAddsAreSentBeside(t *testing.T) {
 					before, start := ended.get(), time.Now()
 					first, epoch, err := c.Take(ctx, 3)
 					require.NoError(t, err)
-					require.Greater(t, first, before, "a stamp is not above one that was taken before")
+					require.Greater(t, first, before, "a stamp is not above an earlier one")
 					ended.raise(first + 2)
 					all.add(first, 3, epoch)
-					require.Less(t, time.Since(start), 9*time.Second, "a request may take 10 s")
+					require.Less(t, time.Since(start), 9*time.Second, "must not wait for the 10 s request timeout")
 				}
 			})
 		}
@@ -69,7 +71,7 @@ func TestLateAddsAreSentBeside(t *testing.T) {
 	})
 }
 
-// Where one of the coordinator's servers hangs, the clock changes hands all the same.
+// Ownership changes even while one of the coordinator's servers hangs.
 func TestAServerHangsWhileTheClockChangesHands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -79,7 +81,7 @@ func TestAServerHangsWhileTheClockChangesHands(t *testing.T) {
 		cfg := w.holder(nil, &a)
 		cfg.SingleServer = false
 		cfg.Coordinator = w.coordinator.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			if hangs.Load() && etcdfake.Writes(req) && sent.Add(1)%2 == 1 { // it has every other turn
+			if hangs.Load() && etcdfake.Writes(req) && sent.Add(1)%2 == 1 { // round robin over two servers
 				<-ctx.Done()
 				return nil, etcdfake.ErrLost
 			}

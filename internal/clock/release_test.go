@@ -20,7 +20,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// whileSpace is an etcd that refuses, once it is full, what etcd refuses then: transactions with a put on any branch.
+// rejectWhenFull imitates an etcd that is out of space. While full is set, it
+// rejects transactions with a put in either branch.
 func whileSpace(full *atomic.Bool) etcdfake.Interceptor {
 	return func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		txn, _ := req.(*pb.TxnRequest)
@@ -32,15 +33,15 @@ func whileSpace(full *atomic.Bool) etcdfake.Interceptor {
 	}
 }
 
-// Where the coordinator is out of space, nobody could count but the process that holds the clock. So it goes on, whyever it would give the clock
-// back, and gives it back when there is space.
+// While the coordinator is out of space, only the holder can allocate. So it
+// keeps the clock, whatever its reason to release it, until there is space.
 func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
-	for name, askedFirst := range map[string]bool{"it is not used": false, "another process has asked for it": true} {
+	for name, askedFirst := range map[string]bool{"the clock is idle": false, "another process requested the clock": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newClockHarness(t, 2)
 				var a holds
-				var full, lastOne atomic.Bool // there is space for one request that asks for the clock
+				var full, lastOne atomic.Bool // lastOne leaves space for one request for the clock.
 				lastOne.Store(askedFirst)
 				space := whileSpace(&full)
 				core, logged := observer.New(zap.WarnLevel)
@@ -49,7 +50,9 @@ func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
 				cfg.Coordinator = w.coordinator.Client(space)
 				others.Coordinator = w.coordinator.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 					if wantsClock(req) && lastOne.CompareAndSwap(true, false) {
-						full.Store(true) // first: the holder hears of the request before it is answered
+						// Set it first: the holder sees the request before do
+						// returns.
+						full.Store(true)
 						return do()
 					}
 					return space(ctx, req, do)
@@ -72,7 +75,7 @@ func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
 				require.Equal(t, last+1, first)
 				full.Store(false)
 				require.Equal(t, first+1, <-asked)
-				require.Zero(t, logged.FilterMessageSnippet("epoch is ended").Len())
+				require.Zero(t, logged.FilterMessageSnippet("revoked the hold").Len())
 			})
 		})
 	}
@@ -83,7 +86,8 @@ func wantsClock(req proto.Message) bool {
 	return ok && strings.HasSuffix(string(txn.Success[0].GetRequestPut().GetKey()), "wanted")
 }
 
-// The coordinator is silent, or fails, for a while just when the clock is asked for. That is not the holder's fault, and its epoch goes on.
+// The coordinator hangs or fails briefly just as the clock is requested. The
+// holder is not at fault, so its epoch continues.
 func TestASilentCoordinatorEndsNoHold(t *testing.T) {
 	for fails, outage := range map[bool]time.Duration{false: time.Second, true: 450 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
@@ -109,7 +113,7 @@ func TestASilentCoordinatorEndsNoHold(t *testing.T) {
 			one, two := w.openConfig(cfg), w.openConfig(others)
 			last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
 			first, epoch, err := two.Take(within(t), 1)
-			time.Sleep(time.Second) // for what is still on its way
+			time.Sleep(time.Second) // wait for requests in flight
 			require.NoError(t, err)
 			require.EqualValues(t, 1, epoch)
 			require.Equal(t, last+1, first)
@@ -117,7 +121,8 @@ func TestASilentCoordinatorEndsNoHold(t *testing.T) {
 	}
 }
 
-// The coordinator goes away for good just when the clock is asked for. The caller is told why, and nobody asks on after it has left.
+// The coordinator fails permanently just as the clock is requested. The caller
+// gets the cause, and the retries stop once it has returned.
 func TestTheCoordinatorFailsWhileTheClockIsWanted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -149,7 +154,8 @@ func TestTheCoordinatorFailsWhileTheClockIsWanted(t *testing.T) {
 	})
 }
 
-// An answer to the giving back that comes when the coordinator has lost its data, and has a new clock, says nothing of that.
+// A response to a release is ignored if it arrives after the coordinator has
+// lost its data and the clock has been rebuilt.
 func TestTheClockIsGivenBackInAnEpochThatIsOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -176,7 +182,8 @@ func TestTheClockIsGivenBackInAnEpochThatIsOver(t *testing.T) {
 	})
 }
 
-// Members that are slow to prove a hold may do so when its epoch is over, and the process holds the clock of the next one.
+// A slow member may confirm a hold after its epoch has ended. That must not
+// affect the process's hold in the next epoch.
 func TestALateProofIsNotOfTheNextHold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 8)

@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// Leases that are granted at the same time share requests, and each has what it would have alone; of those that want one id, one gets it.
+// Concurrent grants share requests, with the same results as separate ones. Of
+// two grants of one ID, exactly one succeeds.
 func TestGrantsShareRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 3)
@@ -38,7 +39,7 @@ func TestGrantsShareRequests(t *testing.T) {
 			wg.Go(func() {
 				wanted := int64(7)
 				if i > 1 {
-					wanted = 0 // any
+					wanted = 0 // any ID
 				}
 				id, ttl, err := l.Grant(t.Context(), wanted, 100)
 				mu.Lock()
@@ -59,13 +60,14 @@ func TestGrantsShareRequests(t *testing.T) {
 		}
 		require.Equal(t, 1, exist)
 		require.Equal(t, len(ids), w.sentinels())
-		// Those that travel with both grants of one id go one by one, and what each of them writes to the members after it.
+		// A batch that contains both grants of one ID is retried grant by
+		// grant, and so are its writes to the members.
 		require.Less(t, txns, 4*200/2, "most transactions share a request")
 		l.Close()
 	})
 }
 
-// TestLeasesGrantedAtOnceAreReaped: by another process, when the one that granted them has gone.
+// Another process reaps the leases after the granting process has stopped.
 func TestLeasesGrantedAtOnceAreReaped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const leases = 50

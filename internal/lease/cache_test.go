@@ -12,7 +12,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// TestBookNeverGoesBack: reads and the stream tell of the same records, in any order.
+// Reads and the feed report the same records, in any order.
 func TestBookNeverGoesBack(t *testing.T) {
 	b := NewCache(2)
 	one, two := format.LeaseRecord{Grant: 1}, format.LeaseRecord{Grant: 2}
@@ -28,7 +28,7 @@ func TestBookNeverGoesBack(t *testing.T) {
 			require.Equal(t, *want, got)
 		}
 		_, ok = b.Get(0, 7)
-		require.False(t, ok, "of another member")
+		require.False(t, ok, "the record belongs to another member")
 	}
 	require.NoError(t, b.Load(1, 10, []*mvccpb.KeyValue{kv(one)}))
 	is(&one)
@@ -59,7 +59,7 @@ func TestBookNeverGoesBack(t *testing.T) {
 	require.ErrorIs(t, b.Load(1, 50, []*mvccpb.KeyValue{gone}), format.ErrMalformed)
 }
 
-// TestBookTakesAllRecordsOfARevision: leases that were granted at once have their records in one revision of a member.
+// Leases granted in one batch have their records in one member revision.
 func TestBookTakesAllRecordsOfARevision(t *testing.T) {
 	b := NewCache(1)
 	for id := int64(7); id <= 8; id++ {

@@ -9,8 +9,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestWatchFromNowBeginsAboveItsHeader: what follows the revision of Created comes, all of it and nothing else, though writes that
-// were told of are not closed yet.
+// A watch from now gets exactly the events above the revision of its creation
+// response, even if acknowledged writes are not closed yet.
 func TestWatchFromNowBeginsAboveItsHeader(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.set(func(f *fakeSource) { f.held = true })
@@ -21,7 +21,7 @@ func TestWatchFromNowBeginsAboveItsHeader(t *testing.T) {
 	require.EqualValues(t, 2, now.Header.Revision)
 	f.src.commit(put("k", "3"))
 	past := c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 2, WatchId: 2})
-	require.EqualValues(t, 2, past.Header.Revision, "the present revision, as far as anybody was told")
+	require.EqualValues(t, 2, past.Header.Revision, "want the returned revision")
 	future := c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 99, WatchId: 3})
 	require.EqualValues(t, 2, future.Header.Revision)
 	f.src.release()
@@ -33,7 +33,7 @@ func TestWatchFromNowBeginsAboveItsHeader(t *testing.T) {
 	require.Equal(t, map[int64][]string{1: {"PUT k=3"}, 2: {"PUT k=2", "PUT k=3"}}, got)
 }
 
-// TestWatchFromNowIsNotCompacted: another process has compacted at a revision that this one has not closed yet.
+// Another process has compacted at a revision that this one has not closed yet.
 func TestWatchFromNowIsNotCompacted(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.set(func(f *fakeSource) { f.held = true })
@@ -56,8 +56,8 @@ func TestWatchFromNowIsNotCompacted(t *testing.T) {
 	require.Equal(t, []string{"PUT k=3", "PUT k=4"}, seen[5])
 }
 
-// TestProgressCoversWhatWasTold: no notification says less than what the client was told before it asked, or before the interval had
-// passed; and somebody is told to close what it waits for.
+// Progress is never below the revision returned before the request, or before
+// the interval elapsed. The hub asks the source to close that revision.
 func TestProgressCoversWhatWasTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
@@ -88,7 +88,8 @@ func TestProgressCoversWhatWasTold(t *testing.T) {
 	})
 }
 
-// TestProgressIsNotBelowAnEarlierHeader: a watcher that has caught up was told of more than the dispatcher has come to when progress is due.
+// When progress is due, a watcher that caught up has already received a header
+// above the dispatcher's position.
 func TestProgressIsNotBelowAnEarlierHeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
@@ -109,25 +110,26 @@ func TestProgressIsNotBelowAnEarlierHeader(t *testing.T) {
 	})
 }
 
-// TestAnswersCoverWhatWasTold: so do the headers of cancellations and refusals.
+// The headers of cancellations and rejections also cover the returned revision.
 func TestAnswersCoverWhatWasTold(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.set(func(f *fakeSource) { f.returned = 7 })
 	c := f.open()
 	require.EqualValues(t, 7, c.watch(&pb.WatchCreateRequest{Key: []byte("k"), WatchId: 1}).Header.Revision)
-	require.EqualValues(t, 7, c.watch(&pb.WatchCreateRequest{Key: []byte("k"), WatchId: 1}).Header.Revision, "refused")
+	require.EqualValues(t, 7, c.watch(&pb.WatchCreateRequest{Key: []byte("k"), WatchId: 1}).Header.Revision, "rejected")
 	c.send(cancelReq(1))
 	require.EqualValues(t, 7, c.recv().Header.Revision)
 }
 
-// TestPassed: the log may forget what was queued for the watchers that keep up, and nothing above.
+// The log may evict what was queued for the synced watchers, and nothing above
+// it.
 func TestPassed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
 		c := f.open()
 		c.watch(&pb.WatchCreateRequest{Key: []byte("k")})
 		synctest.Wait()
-		f.src.set(func(f *fakeSource) { f.silent = true }) // the dispatcher is a moment behind
+		f.src.set(func(f *fakeSource) { f.silent = true }) // make the dispatcher lag
 		f.src.commit(put("k", "2"))
 		synctest.Wait()
 		passed := func(f *fakeSource) int { return int(f.passed) }

@@ -18,7 +18,8 @@ func genKey() *rapid.Generator[[]byte] {
 	return rapid.SliceOfN(rapid.SampledFrom([]byte{1, 'a', 'b', 0xff}), 1, 3)
 }
 
-// TestIndexModel compares the index with a look at every watcher, with few ranges and with many.
+// TestIndexModel compares the index with a linear scan, for few and for many
+// ranges.
 func TestIndexModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x := newIndex()
@@ -71,7 +72,8 @@ func TestIndexModel(t *testing.T) {
 	})
 }
 
-// etcdFragments is etcd's rule, word for word: size after every event.
+// etcdFragments splits a response as etcd does, computing the size after every
+// event.
 func etcdFragments(wr *pb.WatchResponse, maxBytes int) (out [][]string) {
 	if proto.Size(wr) < maxBytes || len(wr.Events) < 2 {
 		return [][]string{show(wr)}
@@ -104,7 +106,7 @@ func TestFragmentsModel(t *testing.T) {
 		want := show(wr)
 		require.NoError(t, sendFragments(wr, limit, func(f *pb.WatchResponse) error {
 			if len(got) > 0 {
-				require.True(t, merged.Fragment, "only the last says that it is")
+				require.True(t, merged.Fragment, "only the last response may clear Fragment")
 			}
 			got = append(got, show(f))
 			if merged == nil {

@@ -7,7 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// recorder is a stream's client that takes everything at once.
+// recorder is a server stream that records responses without blocking.
 type recorder struct {
 	pb.Watch_WatchServer
 	got []*pb.WatchResponse
@@ -18,8 +18,8 @@ func (r *recorder) Send(m *pb.WatchResponse) error {
 	return nil
 }
 
-// still returns a stream of a hub whose dispatcher stands still at a position of the test's choosing, in a log in which
-// every revision from 2 to closed changes "k".
+// frozenStream returns a stream of a hub whose dispatcher is stopped at
+// position. Every revision from 2 to closed changes "k".
 func still(position, closed int64) (*stream, *recorder) {
 	src := newSource()
 	for src.highest < closed {
@@ -34,7 +34,8 @@ func still(position, closed int64) (*stream, *recorder) {
 	}, client
 }
 
-// place adds a watcher that has everything below cursor; one at the position is synced.
+// addAt adds a watcher that has received everything below cursor. It is synced
+// if cursor is above the dispatcher's position.
 func (s *stream) place(id, cursor int64) *watcher {
 	w := &watcher{stream: s, id: id, key: []byte("k"), notify: true}
 	w.sender = senderState{created: true, notifyDue: true, returned: cursor - 1}
@@ -47,8 +48,9 @@ func (s *stream) place(id, cursor int64) *watcher {
 	return w
 }
 
-// TestGatherMeetsAtOneRevision: those behind come to exactly where the others are, however far that is and however far
-// the log has gone on, and the answer follows there.
+// Lagging watchers catch up to exactly the position of the others, however far
+// behind they are and however far the log has advanced. The progress response
+// follows at that revision.
 func TestGatherMeetsAtOneRevision(t *testing.T) {
 	const sent, closed = 4 * chunkEvents, 6 * chunkEvents
 	s, client := still(sent, closed)
@@ -75,7 +77,8 @@ func TestGatherMeetsAtOneRevision(t *testing.T) {
 	require.Equal(t, 3, s.hub.synced.len())
 }
 
-// TestProgressNeverGoesBack: a watcher that caught up ahead of the dispatcher has seen more than the position says.
+// A watcher that caught up ahead of the dispatcher has seen revisions above the
+// dispatcher's position.
 func TestProgressNeverGoesBack(t *testing.T) {
 	const sent, ahead = 10, 15
 	s, client := still(sent, ahead)
@@ -107,7 +110,7 @@ func TestProgressNeverGoesBack(t *testing.T) {
 	require.EqualValues(t, ahead, w.sender.returned)
 }
 
-// TestProgressRightAfterAnEvent lets the dispatcher and a progress request reach the sender at the same time.
+// An event and a progress request reach the sender at the same time.
 func TestProgressRightAfterAnEvent(t *testing.T) {
 	f := setup(t, Options{})
 	c := f.open()

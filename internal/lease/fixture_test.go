@@ -25,7 +25,7 @@ const (
 	epochKey = "\x00metaetcd/clock/epoch"
 )
 
-// leaseHarness is a coordinator, which works in epoch, and members.
+// leaseHarness is a fake coordinator in a fixed epoch, with members.
 type leaseHarness struct {
 	t           *testing.T
 	coordinator *etcdfake.Server
@@ -44,7 +44,8 @@ func newLeaseHarness(t *testing.T, members int) *leaseHarness {
 	return w
 }
 
-// open starts a process; its requests to the members go through via, which may be nil.
+// open starts a process. Its requests to the members go through via, which may
+// be nil.
 func (w *leaseHarness) open(via etcdfake.Interceptor, adjust ...func(*Config)) *Lessor {
 	cfg := Config{
 		Clock: w, KV: w.coordinator.Client(nil), Lease: w.timers, MaxTxnOps: 128, Logger: zap.NewNop(),
@@ -69,7 +70,8 @@ func (w *leaseHarness) open(via etcdfake.Interceptor, adjust ...func(*Config)) *
 	return l
 }
 
-// follow shows a process what happens to the members' records from now on, as their streams do.
+// follow delivers later changes of the members' lease records to l, as the
+// feeds do.
 func (w *leaseHarness) follow(l *Lessor) {
 	for i, m := range w.members {
 		m.Watch(func(rev int64, evs []*mvccpb.Event) {
@@ -82,8 +84,9 @@ func (w *leaseHarness) follow(l *Lessor) {
 	}
 }
 
-// requireFollowed demands that operations which write anything write, in any case, a record that everybody follows: what others
-// did not follow would look like somebody else's.
+// requireFollowed verifies that operations that write always write a record
+// that every process follows. Otherwise the write would look like a foreign
+// one.
 func requireFollowed(t *testing.T, ops []*pb.RequestOp) {
 	t.Helper()
 	followed := func(op *pb.RequestOp) bool {
@@ -94,14 +97,14 @@ func requireFollowed(t *testing.T, ops []*pb.RequestOp) {
 	}
 	for _, op := range ops {
 		if op.GetRequestPut() != nil || op.GetRequestDeleteRange() != nil {
-			t.Errorf("only what nobody follows is written: %v", ops)
+			t.Errorf("the operations write no followed record: %v", ops)
 		}
 		requireFollowed(t, op.GetRequestTxn().GetSuccess())
 		requireFollowed(t, op.GetRequestTxn().GetFailure())
 	}
 }
 
-// Present, Sync and EpochChanged make the world a Clock.
+// EpochGuard, Sync and EpochChanged implement Clock.
 func (w *leaseHarness) EpochGuard() (int64, []*pb.Compare) {
 	return epoch, []*pb.Compare{request.ValueIs([]byte(epochKey), []byte("5"))}
 }
@@ -116,7 +119,7 @@ func (w *leaseHarness) attach(member int, key string, lease int64) {
 	etcdfake.Seed(w.t, w.members[member], format.AttachedKey(lease, []byte(key)), nil)
 }
 
-// remove deletes keys and the entries that name them.
+// remove deletes keys and their attachment entries.
 func (w *leaseHarness) remove(keys []Attached) error {
 	for _, m := range w.members {
 		for _, k := range keys {
@@ -144,7 +147,7 @@ func (w *leaseHarness) records(id int64) (n int) {
 	return n
 }
 
-// sentinels counts them.
+// sentinels counts the sentinels on the coordinator.
 func (w *leaseHarness) sentinels() (n int) {
 	for _, k := range w.coordinator.Keys() {
 		if strings.HasPrefix(k, sentinelPrefix) {
@@ -154,7 +157,7 @@ func (w *leaseHarness) sentinels() (n int) {
 	return n
 }
 
-// silent is a watcher to whom nothing is shown.
+// silentWatcher never delivers an event.
 type silent struct{ clientv3.Watcher }
 
 func (silent) Watch(context.Context, string, ...clientv3.OpOption) clientv3.WatchChan {
@@ -163,15 +166,15 @@ func (silent) Watch(context.Context, string, ...clientv3.OpOption) clientv3.Watc
 
 func (silent) Close() error { return nil }
 
-// timers are the native leases of the coordinator.
+// timers fakes the coordinator's own etcd leases.
 type timers struct {
 	pb.LeaseClient
 	server *etcdfake.Server
 
 	mu      sync.Mutex
 	ttl     map[int64]int64
-	left    func(id int64) int64 // what LeaseTimeToLive says; nil: the whole TTL
-	granted func(id int64)       // called after a grant, which may end leases; may be nil
+	left    func(id int64) int64 // If set, left overrides the TTL that LeaseTimeToLive returns.
+	granted func(id int64)       // If set, granted is called after each grant. It may expire leases.
 }
 
 func (l *timers) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest, _ ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
@@ -210,7 +213,7 @@ func (l *timers) LeaseRevoke(_ context.Context, r *pb.LeaseRevokeRequest, _ ...g
 	return &pb.LeaseRevokeResponse{}, nil
 }
 
-// end is also what happens when a timer runs out.
+// expire removes a timer, as expiry or revocation does.
 func (l *timers) end(id int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -19,7 +19,7 @@ func (w *etcdSet) fill(ctx context.Context, via etcdfake.Interceptor, source str
 	return topology.BeginImport(ctx, w.coordinator.Client(nil), w.members(via, w.names()...), topology.Spec{Slots: 60}, source)
 }
 
-// bring writes a key of another etcd to its member, as an importer does.
+// importKey writes a key to its member, as an importer does.
 func bring(t *testing.T, w *etcdSet, f *topology.Import, key string, stamp int64) (landed bool) {
 	resp, err := w.etcds[f.Names[f.Ring.MemberOf([]byte(key))]].Client(nil).Txn(t.Context(), &pb.TxnRequest{
 		Compare: f.Guard(),
@@ -52,7 +52,7 @@ func TestAFilledMetaClusterBeginsAtItsRevision(t *testing.T) {
 
 	_, err = w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 60})
 	require.ErrorIs(t, err, topology.ErrNotEmpty)
-	require.ErrorContains(t, err, "an import from old that has not come to its end")
+	require.ErrorContains(t, err, "an import from old that has not finished")
 
 	require.NoError(t, f.Complete(t.Context(), 71))
 	info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 60})
@@ -62,15 +62,16 @@ func TestAFilledMetaClusterBeginsAtItsRevision(t *testing.T) {
 		require.Equal(t, format.Number(71), w.etcds[name].Get(format.KeyCompacted))
 	}
 	require.EqualValues(t, 71, w.revision(t, info, w.members(nil, "a", "b", "c")))
-	require.False(t, bring(t, w, f, "k", 70), "an importer writes to a meta cluster")
-	require.ErrorIs(t, f.Complete(t.Context(), 80), topology.ErrTakenOver, "it begins elsewhere")
+	require.False(t, bring(t, w, f, "k", 70), "an importer wrote to a completed meta cluster")
+	require.ErrorIs(t, f.Complete(t.Context(), 80), topology.ErrTakenOver, "completed at another revision")
 
 	done, err := w.fill(t.Context(), nil, "old")
 	require.NoError(t, err)
 	require.True(t, done.Done)
 }
 
-// One who fills stops wherever it is, and the next goes on.
+// An import is interrupted after each of its writes in turn, and the next
+// import completes it.
 func TestInterruptedFillingsComplete(t *testing.T) {
 	for left := 0; ; left++ {
 		w := newEtcdSet("a", "b", "c")
@@ -96,7 +97,7 @@ func TestInterruptedFillingsComplete(t *testing.T) {
 			return
 		}
 		before := f
-		requests = 1 << 30 // the one before was only slow
+		requests = 1 << 30 // the previous importer was only slow
 		f, err = w.fill(t.Context(), nil, "old")
 		require.NoError(t, err, "after %d writes", left)
 		require.False(t, f.Done)
@@ -106,7 +107,7 @@ func TestInterruptedFillingsComplete(t *testing.T) {
 		}
 		if f.Sealed != 0 {
 			require.EqualValues(t, 71, f.Sealed)
-			require.False(t, before != nil && bring(t, w, before, "k", 7), "a key is changed after the end")
+			require.False(t, before != nil && bring(t, w, before, "k", 7), "a key changed after the import was sealed")
 		}
 		require.NoError(t, f.Complete(t.Context(), 71))
 		info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 60})
@@ -128,7 +129,7 @@ func TestFillRefusesWhatIsNotNew(t *testing.T) {
 		"another source": {func(w *etcdSet) {
 			_, err := w.fill(t.Context(), nil, "another")
 			require.NoError(t, err)
-		}, "an import from another: go on with that"},
+		}, "an import from another: resume it"},
 		"another sharding": {func(w *etcdSet) {
 			_, err := topology.BeginImport(t.Context(), w.coordinator.Client(nil), w.members(nil, "a", "b"), topology.Spec{Slots: 7}, "old")
 			require.NoError(t, err)

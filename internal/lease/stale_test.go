@@ -13,7 +13,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// troubled are timers of a coordinator with a server that lags behind, and with no space; the first answer to a revocation is lost.
+// faultyTimers imitates a coordinator that has a lagging server and is out of
+// space. It loses the response to the first revocation.
 type troubled struct {
 	*timers
 	revoked int
@@ -35,7 +36,7 @@ func (l *troubled) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest, op
 	return resp, err
 }
 
-// TestLeasesOfAServerThatLags: a lease that was granted is listed, whatever server lists the timers.
+// A granted lease is listed, whichever server lists the timers.
 func TestLeasesOfAServerThatLags(t *testing.T) {
 	w := newLeaseHarness(t, 1)
 	_, _, err := w.open(nil).Grant(t.Context(), 7, 60)
@@ -45,7 +46,8 @@ func TestLeasesOfAServerThatLags(t *testing.T) {
 	require.Equal(t, []int64{7}, ids)
 }
 
-// TestRevokeBehindALaterGrant: a process that has not seen that a lease was revoked and granted again revokes the later one.
+// A process that missed that a lease was revoked and granted again revokes the
+// later grant.
 func TestRevokeBehindALaterGrant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 1)
@@ -64,7 +66,6 @@ func TestRevokeBehindALaterGrant(t *testing.T) {
 	})
 }
 
-// TestErrorsOfTimers: they name the coordinator.
 func TestErrorsOfTimers(t *testing.T) {
 	w := newLeaseHarness(t, 1)
 	_, _, err := w.open(nil, func(cfg *Config) { cfg.Lease = &troubled{timers: w.timers} }).Grant(t.Context(), 7, 60)

@@ -18,7 +18,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// A client that rests for an hour between its attempts connects soon after the server is back, whatever waits for it.
+// A client with a one-hour reconnect backoff reconnects soon after the server
+// recovers, for every kind of request.
 func TestClientsConnectSoonAgain(t *testing.T) {
 	for name, ask := range map[string]func(cli *clientv3.Client) func(ctx context.Context) error{
 		"a read": func(cli *clientv3.Client) func(context.Context) error {
@@ -47,7 +48,7 @@ func TestClientsConnectSoonAgain(t *testing.T) {
 			return func(ctx context.Context) error {
 				err := wire.Watch(ctx, watches, 1, false, func([]*mvccpb.Event) error { return nil })
 				if !wire.IsStreamBroken(err) {
-					return nil // it has reached the server
+					return nil // it reached the server
 				}
 				return err
 			}

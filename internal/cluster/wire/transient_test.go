@@ -12,7 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// What is passing is asked again; what is the request's own fault, or the cluster's for good, is told to the caller.
+// Transient errors are retried. Invalid requests and permanent failures of the
+// cluster are returned to the caller.
 func TestPassing(t *testing.T) {
 	for err, want := range map[error]bool{
 		status.Error(codes.Unavailable, "gone"):                                      true,

@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// Entries are read and dropped by requests that keep within max-txn-ops, and whatever that is, by some.
+// The requests that read and drop entries stay within max-txn-ops, and make
+// progress whatever its value.
 func TestEntriesFitTheBudget(t *testing.T) {
 	const id = 7
 	for _, ops := range []int{-1, 0, 1, 2, 3, 20, 128} {
@@ -49,7 +50,8 @@ func TestEntriesFitTheBudget(t *testing.T) {
 	}
 }
 
-// TestSmallMessages: a lease ends whatever its keys hold, and however long their names are, also where a client takes little in one message.
+// A lease can be revoked however large its keys and values are, even if the
+// client's message size limit is small.
 func TestSmallMessages(t *testing.T) {
 	const most = 4 << 10
 	w := newLeaseHarness(t, 1)

@@ -15,7 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The holder looks at the coordinator often, and has little time for each look. One that is slow is not away, until it answers nothing at all.
+// The holder polls the coordinator often, with a short timeout. A slow
+// coordinator counts as available until it stops responding altogether.
 func TestASlowCoordinatorIsNotAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -34,7 +35,7 @@ func TestASlowCoordinatorIsNotAway(t *testing.T) {
 		})
 		c := w.openConfig(cfg)
 		takeUntil(t, c, func() bool { return held.taken.Load() == 1 })
-		work := func() { // else it gives the clock back
+		work := func() { // an idle holder would release the clock
 			for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 				_, _, err := c.Take(within(t), 1)
 				require.NoError(t, err)
@@ -47,15 +48,17 @@ func TestASlowCoordinatorIsNotAway(t *testing.T) {
 		delay.Store(int64(time.Hour))
 		work()
 		require.False(t, c.Available())
-		require.Equal(t, 1, logged.FilterMessageSnippet("does not answer").Len())
+		require.Equal(t, 1, logged.FilterMessageSnippet("does not respond").Len())
 		delay.Store(0)
 		work()
 		require.True(t, c.Available())
 	})
 }
 
-// A coordinator that is out of space answers who reads, and refuses who writes: that is one outage, which is over when there is space, also where
-// nobody writes any more. A member that is away, without which there is no new clock, is not the coordinator.
+// A coordinator that is out of space serves reads and rejects writes. That is
+// one outage, which ends when there is space, even if no caller writes any
+// more. An unavailable member that blocks a rebuild is not an outage of the
+// coordinator.
 func TestWhetherTheCoordinatorAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
@@ -99,8 +102,8 @@ func TestWhetherTheCoordinatorAnswers(t *testing.T) {
 	})
 }
 
-// A coordinator that has refused to answer at all, as one does whose user has lost a role, answers again when it does, also where the process
-// that holds the clock does nothing but write.
+// A coordinator that rejected all requests, as it does when its user loses a
+// role, becomes available once it accepts them, even if the holder only writes.
 func TestARefusalPasses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)

@@ -16,7 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// renewed are timers that can be renewed as well.
+// renewableTimers adds keep-alives to timers.
 type renewed struct {
 	*timers
 	c *coordinator
@@ -26,16 +26,17 @@ func (r renewed) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (p
 	return r.c.LeaseKeepAlive(ctx, opts...)
 }
 
-// owns is asked by an import that has the members.
+// owns is the ownership check of an import that still owns the members.
 func owns(context.Context) error { return nil }
 
-// endClock makes the coordinator one that has never had a clock.
+// deleteClock makes the coordinator look as if it never had a clock.
 func (w *leaseHarness) endClock() {
 	_, err := w.coordinator.Client(nil).DeleteRange(w.t.Context(), &pb.DeleteRangeRequest{Key: []byte(epochKey)})
 	require.NoError(w.t, err)
 }
 
-// brought makes a world in which the leases 1, 2, … were brought, with 600 seconds, of which 5 are left, and so 30 here.
+// importLeases returns a harness with the imported leases 1 to n. Each has a
+// TTL of 600 seconds with 5 remaining, which the import raises to 30.
 func brought(t *testing.T, n int64) (*leaseHarness, *Lessor) {
 	w := newLeaseHarness(t, 2)
 	var leases []Imported
@@ -64,7 +65,8 @@ func brought(t *testing.T, n int64) (*leaseHarness, *Lessor) {
 	return w, l
 }
 
-// endRests lets all timers run out that were started for what was left.
+// expireRemainders expires all timers that were started for the remaining time
+// of an imported lease.
 func (w *leaseHarness) endRests() {
 	w.timers.mu.Lock()
 	var rests []int64
@@ -79,9 +81,10 @@ func (w *leaseHarness) endRests() {
 	}
 }
 
-// A lease that was brought ends when its rest is over, unless it was renewed before: then it has its own TTL.
+// An imported lease ends when its remaining time is over. If it is renewed
+// before that, it gets its full TTL.
 func TestBroughtLeases(t *testing.T) {
-	w, l := brought(t, 130) // more than one request takes
+	w, l := brought(t, 130) // more than fit in one request
 	left, ttl, _, err := l.TimeToLive(t.Context(), 1, false)
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{30, 600}, [2]int64{left, ttl})
@@ -114,7 +117,8 @@ func TestBroughtLeasesAreRevoked(t *testing.T) {
 	require.Equal(t, 1, w.sentinels())
 }
 
-// TestBroughtLeasesThatHaveEnded: the book still has them, and their own timers run.
+// The leases have ended, but they are still cached and their full-TTL timers
+// still run.
 func TestBroughtLeasesThatHaveEnded(t *testing.T) {
 	w, l := brought(t, 2)
 	w.attach(0, "k", 2)
@@ -128,13 +132,14 @@ func TestBroughtLeasesThatHaveEnded(t *testing.T) {
 	require.Zero(t, w.records(1)+w.records(2))
 }
 
-// An import that was forgotten goes on when another has taken over the members: it leaves the coordinator alone, however late it notices.
+// An import may still be running after another has taken over the members. It
+// must not change the coordinator, however late it notices.
 func TestASupersededImportBringsNoLeases(t *testing.T) {
 	one, other := []Imported{{ID: 1, TTL: 600, Remaining: 600}}, []Imported{{ID: 1, TTL: 600, Remaining: 500}, {ID: 2, TTL: 600, Remaining: 600}}
 	superseded := errors.New("superseded")
-	for name, clocked := range map[string]bool{"before there is a clock": false, "in a living meta cluster": true} {
+	for name, clocked := range map[string]bool{"before there is a clock": false, "in a running meta cluster": true} {
 		t.Run(name, func(t *testing.T) {
-			for after := range 4 { // so many of its transactions
+			for after := range 4 { // transactions before the takeover
 				w := newLeaseHarness(t, 1)
 				w.endClock()
 				var want map[int64]format.LeaseRecord

@@ -11,7 +11,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// TestLastErrorIsNotTheContexts: what the end of the caller's context cut off says nothing of whom it asked.
+// A request interrupted by the caller's context says nothing about the cluster,
+// so the previous error is reported.
 func TestLastErrorIsNotTheContexts(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	asked := 0

@@ -12,8 +12,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// TestLanes: while a member is away, watchers of what the others have go on: with events, progress, and new watchers from now, from the past and
-// from the future. Those that need all members wait, and get everything when it is back.
+// While a member is unavailable, watchers of the other members' keys get events
+// and progress, and new ones can start at any revision. Watchers that need all
+// members wait, and get everything after recovery.
 func TestLanes(t *testing.T) {
 	f := setup(t, Options{})
 	first := f.src.commit(put("a", "0"), put("x", "0"))
@@ -29,7 +30,7 @@ func TestLanes(t *testing.T) {
 	second := f.src.commit(put("a", "2"))
 	f.src.goOn(0)
 	require.Equal(t, []string{"PUT a=2"}, near.events(1))
-	require.Equal(t, second, near.progress(), "it was told of that")
+	require.Equal(t, second, near.progress(), "progress must cover the delivered event")
 
 	past := f.open()
 	past.watch(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: first})
@@ -39,7 +40,7 @@ func TestLanes(t *testing.T) {
 	future := f.open()
 	future.watch(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: second + 2})
 
-	// One that shares a stream with those that wait is answered by itself.
+	// A watcher that shares a stream with blocked ones gets its own progress.
 	both := f.open()
 	held := both.watch(&pb.WatchCreateRequest{Key: []byte("x")})
 	well := both.watch(&pb.WatchCreateRequest{Key: []byte("a")})
@@ -64,11 +65,12 @@ func TestLanes(t *testing.T) {
 	require.Len(t, near.events(1), 1)
 	require.Equal(t, last, near.progress())
 	require.NotEqual(t, held.WatchId, well.WatchId)
-	eventually(t, func() bool { return !f.hub.hasGroups.Load() }, "the lanes do not end")
+	eventually(t, func() bool { return !f.hub.hasGroups.Load() }, "the watcher groups were not dissolved")
 }
 
-// TestProgressOfThoseThatJoin: a watcher that catches up while progress is gathered has what is closed everywhere, and not what another one of its
-// stream has from the members that are well.
+// A watcher that catches up during a progress request gets only what is closed
+// on all members, even if another watcher of its stream is further ahead on the
+// healthy ones.
 func TestProgressOfThoseThatJoin(t *testing.T) {
 	f := setup(t, Options{})
 	first := f.src.commit(put("a", "0"), put("x", "0"))
@@ -95,7 +97,8 @@ func TestProgressOfThoseThatJoin(t *testing.T) {
 	require.Equal(t, first+2, c.progressAnswer())
 }
 
-// TestProgressIsNoLower: what was announced to all watchers of a stream holds when there is another one, which waits for a member that is away.
+// Progress announced to a whole stream still holds after a watcher is added
+// that waits for an unavailable member.
 func TestProgressIsNoLower(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.commit(put("a", "0"))
@@ -104,7 +107,7 @@ func TestProgressIsNoLower(t *testing.T) {
 	f.src.set(func(f *fakeSource) { f.held = true })
 	last := f.src.commit(put("a", "1"))
 	f.src.goOn(0)
-	eventually(t, f.hub.hasGroups.Load, "there is no lane")
+	eventually(t, f.hub.hasGroups.Load, "there is no watcher group")
 	eventually(t, func() bool { return c.progress() == last }, "no progress")
 	c.watch(&pb.WatchCreateRequest{Key: []byte("x")})
 	c.send(progressReq())
@@ -113,7 +116,8 @@ func TestProgressIsNoLower(t *testing.T) {
 	require.Equal(t, last, c.progressAnswer())
 }
 
-// TestLanesDoNotWaitForProgress: a watcher that has fallen behind gets its events though its client waits for progress, which others hold up.
+// A lagging watcher gets its events even while other watchers block a progress
+// request on its stream.
 func TestLanesDoNotWaitForProgress(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.commit(put("a", "0"))
@@ -126,7 +130,7 @@ func TestLanesDoNotWaitForProgress(t *testing.T) {
 	require.Equal(t, []string{"PUT a=1"}, c.events(1))
 	c.send(progressReq())
 	c.ownProgress(last)
-	f.src.set(func(f *fakeSource) { f.hides = func(*mergedlog.Event) bool { return true } }) // so that it falls behind
+	f.src.set(func(f *fakeSource) { f.hides = func(*mergedlog.Event) bool { return true } }) // make it lag
 	last = f.src.commit(put("a", "2"))
 	f.src.goOn(0)
 	require.Equal(t, []string{"PUT a=2"}, c.events(1))
@@ -134,7 +138,8 @@ func TestLanesDoNotWaitForProgress(t *testing.T) {
 	require.Equal(t, last, c.progressAnswer())
 }
 
-// TestProgressOfBusyWatchers: who asks for progress all the time gets it, though each time more was told, and the last event's header has said as much.
+// Every progress request gets a response, even if the returned revision keeps
+// rising and the last event's header already had the same revision.
 func TestProgressOfBusyWatchers(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.commit(put("a", "0"))

@@ -21,7 +21,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// What does not fit into the messages that a client takes is read in pieces, and is the same.
+// A response above the client's message size limit is read in chunks, with the
+// same result.
 func TestAnswersThatDoNotFitComeInPieces(t *testing.T) {
 	s := etcdfake.New(1)
 	s.KeepHistory()
@@ -58,12 +59,13 @@ func TestAnswersThatDoNotFitComeInPieces(t *testing.T) {
 		require.NoError(t, err)
 		got, err := small.Txn(t.Context(), &pb.TxnRequest{Success: ops})
 		require.NoError(t, err)
-		for i, r := range want.Responses { // the headers within say nothing that the one without does not
+		for i, r := range want.Responses { // The inner headers add nothing to the outer one.
 			r.GetResponseRange().Header, got.Responses[i].GetResponseRange().Header = nil, nil
 		}
 		require.True(t, proto.Equal(want, got))
 	}
-	// Compaction comes between the pieces, once. What names no revision is read again.
+	// One compaction happens between chunks. A read without an explicit
+	// revision starts over.
 	var compacted atomic.Bool
 	overtaken := wire.KV(dialTo(t, s, 4*value, func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if r, ok := req.(*pb.RangeRequest); ok && r.KeysOnly && compacted.CompareAndSwap(false, true) {
@@ -79,12 +81,13 @@ func TestAnswersThatDoNotFitComeInPieces(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, compacted.Load())
 	require.Equal(t, "new", string(got.Kvs[0].Value))
-	// One value alone cannot be cut.
+	// A single value cannot be split.
 	_, err = wire.KV(dialTo(t, s, value)).Range(t.Context(), lists[0])
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 }
 
-// dialTo returns a client that takes messages of so many bytes, whatever a call allows.
+// dialTo returns a client that receives at most maxBytes per message, whatever
+// the call options say.
 func dialTo(t *testing.T, s *etcdfake.Server, most int, via ...etcdfake.Interceptor) *clientv3.Client {
 	t.Helper()
 	var front etcdfake.Interceptor

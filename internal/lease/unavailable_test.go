@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// remote is a member that can be away: nothing reaches it then.
+// flakyMember is a member that can become unavailable.
 type remote struct {
 	mu    sync.Mutex
 	there context.Context
@@ -22,7 +22,8 @@ type remote struct {
 	back  chan struct{}
 }
 
-// silence makes it answer no more, and found tells that.
+// hang blocks the member's requests. markUnavailable reports the outage to the
+// lessor.
 func (o *remote) silence() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -60,7 +61,7 @@ func (o *remote) await(ctx context.Context) error {
 	}
 }
 
-// outages lets the members of a lessor be away.
+// flakyMembers returns members and an option that makes a lessor use them.
 func outages(members int) (all []*remote, adjust func(*Config)) {
 	for range members {
 		o := &remote{back: make(chan struct{})}
@@ -81,15 +82,16 @@ func outages(members int) (all []*remote, adjust func(*Config)) {
 	}
 }
 
-// TestGrantWhileAMemberIsAway: the others have the record, and the member gets it when a key there is attached. If the coordinator loses its data
-// before, the lease lives on.
+// The available members get the record, and the unavailable one gets it when a
+// key on it is attached. The lease survives if the coordinator loses its data
+// before that.
 func TestGrantWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 3)
 		members, adjust := outages(3)
 		l := w.open(nil, adjust)
 		members[2].silence()
-		time.AfterFunc(time.Second, members[2].found) // while it is asked
+		time.AfterFunc(time.Second, members[2].found) // while the request is in flight
 		begun := time.Now()
 		id, ttl, err := l.Grant(t.Context(), 0, 60)
 		require.NoError(t, err)
@@ -101,7 +103,7 @@ func TestGrantWhileAMemberIsAway(t *testing.T) {
 		members[2].heal()
 		live, err := l.liveRecords(t.Context())
 		require.NoError(t, err)
-		require.Contains(t, live, id, "what a rebuild of the coordinator finds")
+		require.Contains(t, live, id, "a rebuild of the coordinator must find the lease")
 		dead, err := l.Dead(t.Context(), []int64{id}, []int{2})
 		require.NoError(t, err)
 		require.Empty(t, dead)
@@ -109,7 +111,8 @@ func TestGrantWhileAMemberIsAway(t *testing.T) {
 	})
 }
 
-// TestGrantBehindOneOnAMemberThatIsAway: what an earlier grant of the id has left there does not pass for the later one's.
+// A record that an earlier grant of the ID left on an unavailable member is not
+// mistaken for the later grant's.
 func TestGrantBehindOneOnAMemberThatIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
@@ -140,7 +143,8 @@ func TestGrantBehindOneOnAMemberThatIsAway(t *testing.T) {
 	})
 }
 
-// TestGrantThatRunsOutWhileAMemberIsAway: the next attempt does not wait for what the member may have of the last.
+// If a grant expires before it completes, the retry does not wait for an
+// unavailable member that may have the first attempt's record.
 func TestGrantThatRunsOutWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
@@ -158,7 +162,8 @@ func TestGrantThatRunsOutWhileAMemberIsAway(t *testing.T) {
 	})
 }
 
-// TestGrantWhileNobodyAnswers: nobody would know of the lease without the coordinator.
+// A grant waits for at least one member. Otherwise only the coordinator would
+// know of the lease.
 func TestGrantWhileNobodyAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
@@ -178,8 +183,9 @@ func TestGrantWhileNobodyAnswers(t *testing.T) {
 	})
 }
 
-// TestReapWhileAMemberIsAway: the keys of a lease that has ended go on the members that answer, so that who waits for them can go on; the rest
-// follows. Whoever is told that the lease has ended is told so when nothing is left of it.
+// The keys of an ended lease are deleted on the available members first, so
+// that callers waiting for them can proceed. Revoke returns only when nothing
+// is left of the lease.
 func TestReapWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
@@ -201,7 +207,7 @@ func TestReapWhileAMemberIsAway(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		require.Nil(t, w.members[0].Get("a"))
 		require.NotNil(t, w.members[1].Get("b"))
-		require.Equal(t, 2, w.records(7), "the dead record is the proof that it has ended")
+		require.Equal(t, 2, w.records(7), "dead records must remain until all keys are deleted")
 		require.Empty(t, revoked)
 
 		members[1].heal()
@@ -211,7 +217,7 @@ func TestReapWhileAMemberIsAway(t *testing.T) {
 	})
 }
 
-// TestRevokeWhileAMemberIsAway: its error is that of the caller's context.
+// Revoke returns the error of the caller's context.
 func TestRevokeWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)

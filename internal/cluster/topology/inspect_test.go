@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// TestTheRightClusterIsBlamed: a member does not answer, and the end of the caller's context cuts off a request to the coordinator.
+// A member is unreachable, and the caller's context interrupts a request to the
+// coordinator. The error must name the member.
 func TestTheRightClusterIsBlamed(t *testing.T) {
 	w := newEtcdSet("a", "b")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -42,7 +43,8 @@ func TestTheRightClusterIsBlamed(t *testing.T) {
 	require.Equal(t, "b", named.Member)
 }
 
-// TestStray finds what somebody else wrote, wherever it lies, and goes round.
+// FindForeignKey finds a key written by another client wherever it is, and
+// wraps around at the end of the key space.
 func TestStray(t *testing.T) {
 	w := newEtcdSet("a")
 	kv := w.etcds["a"].Client(nil)
@@ -68,7 +70,7 @@ func TestStray(t *testing.T) {
 		require.Empty(t, foreign)
 		require.Equal(t, want, next)
 	}
-	for _, value := range []string{"", "a", "what somebody wrote", "{}"} {
+	for _, value := range []string{"", "a", "some foreign value!", "{}"} {
 		for _, key := range []string{"a", "cc", "h"} {
 			before, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte(key)})
 			require.NoError(t, err)
