@@ -16,16 +16,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// slow is a server that answers when it is told to: a request takes a token of answer. A read's value is its key.
+// gatedServer responds to one request per token sent on gate. A read returns
+// its own key.
 type slow struct {
 	answer chan struct{}
 
 	mu      sync.Mutex
-	lone    []string   // keys of requests for one key, in the order of their arrival
-	batches [][]string // those of the others
-	bad     string     // reads of it fail
-	lags    bool       // it does not have the revisions yet
-	bytes   int        // of values
+	lone    []string   // keys of single reads, in arrival order
+	batches [][]string // keys of batched reads
+	bad     string     // reads of this key fail
+	lags    bool       // fail serializable reads with ErrFutureRev
+	bytes   int        // value size
 }
 
 func (s *slow) get(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
@@ -80,8 +81,9 @@ func (s *slow) read(req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: 5}, Kvs: []*mvccpb.KeyValue{{Key: req.Key, ModRevision: req.Revision, Value: make([]byte, s.bytes)}}}, nil
 }
 
-// reads starts a read of each key, in order, and returns where their errors appear. It is for a bubble of synctest, in which each
-// request arrives before the next one is sent.
+// reads starts a read of each key, in order, and returns the map that receives
+// their errors. It needs a synctest bubble, so that each request arrives before
+// the next is sent.
 func (s *slow) reads(t *testing.T, ctx context.Context, m *Member, keys ...string) map[string]error {
 	errs := map[string]error{}
 	for i, key := range keys {
@@ -101,7 +103,7 @@ func (s *slow) reads(t *testing.T, ctx context.Context, m *Member, keys ...strin
 	return errs
 }
 
-// let answers n requests, one after the other.
+// release lets the server respond to n requests, one at a time.
 func (s *slow) let(n int) {
 	for range n {
 		s.answer <- struct{}{}
@@ -109,7 +111,8 @@ func (s *slow) let(n int) {
 	}
 }
 
-// slowly runs a test in a bubble, with a member that answers when it is told to.
+// withGatedServer runs a test in a synctest bubble, with a member backed by a
+// gatedServer.
 func slowly(t *testing.T, test func(t *testing.T, s *slow, m *Member)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &slow{answer: make(chan struct{})}
@@ -120,7 +123,8 @@ func slowly(t *testing.T, test func(t *testing.T, s *slow, m *Member)) {
 	})
 }
 
-// Two requests are out; what comes meanwhile shares the next one, as much as a transaction may hold.
+// While two requests are in flight, further reads are batched, up to
+// maxBatchReads.
 func TestReadsShareRequests(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
 		var keys []string
@@ -140,12 +144,12 @@ func TestReadsShareRequests(t *testing.T) {
 			require.NoError(t, err, key)
 		}
 		s.reads(t, t.Context(), m, "late", "later")
-		require.Equal(t, []string{"late", "later"}, s.lone[2:], "nothing is out any more")
+		require.Equal(t, []string{"late", "later"}, s.lone[2:], "no request is in flight")
 		s.let(2)
 	})
 }
 
-// The member's limit of operations bounds what shares a request, and one read alone is no transaction.
+// MaxTxnOps limits the batch size. A single read is sent without a transaction.
 func TestSharesFitTheMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &slow{answer: make(chan struct{})}
@@ -160,7 +164,7 @@ func TestSharesFitTheMember(t *testing.T) {
 	})
 }
 
-// Large values travel by few, and small ones by many again.
+// Batches shrink for large values and grow again for small ones.
 func TestSharesFollowWhatTheyBring(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
 		s.bytes = targetBatchBytes / 4
@@ -186,7 +190,7 @@ func TestSharesFollowWhatTheyBring(t *testing.T) {
 	})
 }
 
-// A read that fails fails no other of those that shared its request.
+// A failing read does not fail the other reads in its batch.
 func TestAShareThatFailsIsReadOneByOne(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
 		s.bad = "bad"
@@ -205,7 +209,7 @@ func TestAShareThatFailsIsReadOneByOne(t *testing.T) {
 	})
 }
 
-// Behind a server that lags, reads share requests as well.
+// If the server lags, a batch is retried linearizably as a batch.
 func TestAShareIsReadBehindAServerThatLags(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "b", "c")
@@ -222,7 +226,7 @@ func TestAShareIsReadBehindAServerThatLags(t *testing.T) {
 	})
 }
 
-// A caller that leaves waits no longer; the others who share its request get theirs.
+// A canceled caller returns at once. The other reads in its batch complete.
 func TestAReaderMayLeave(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
 		ctx, leave := context.WithCancel(t.Context())
@@ -238,7 +242,7 @@ func TestAReaderMayLeave(t *testing.T) {
 	})
 }
 
-// The end of the process answers everybody: those whose request is out, and those who wait.
+// Stopping the process fails both in-flight and queued reads.
 func TestTheEndAnswersAllReads(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "b", "c")
@@ -251,7 +255,7 @@ func TestTheEndAnswersAllReads(t *testing.T) {
 	})
 }
 
-// A shared request that a server leaves hanging does not hold up the reads behind it for ever.
+// A batch that hangs times out, so it cannot block later reads forever.
 func TestASharedRequestIsBounded(t *testing.T) {
 	slowly(t, func(t *testing.T, s *slow, m *Member) {
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "b")
@@ -267,7 +271,7 @@ func TestASharedRequestIsBounded(t *testing.T) {
 
 func TestReadKeys(t *testing.T) {
 	s := created(t)
-	var sent []bool // of each request: it is linearizable
+	var sent []bool // whether each request is linearizable
 	server := s.Client(nil)
 	m := open(t, funcs{
 		get: func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
@@ -320,14 +324,15 @@ func TestStatesOfManyKeys(t *testing.T) {
 			st, _, read := rd.State(keys[i])
 			require.True(t, read)
 			require.EqualValues(t, 100+i, st.KV.ModRevision)
-			require.Equal(t, st.KV.ModRevision, FromCached(keys[i], ToCached(st, rd.Rev)).KV.ModRevision, "what the cache keeps is enough")
+			require.Equal(t, st.KV.ModRevision, FromCached(keys[i], ToCached(st, rd.Rev)).KV.ModRevision, "the cached state keeps the revision")
 		}
 		_, _, read := rd.State([]byte("other"))
 		require.False(t, read)
 	}
 }
 
-// Only a linearizable answer shows that a member has gone back: any other may be of a server that lags.
+// Only a linearizable response proves a rollback. Any other may come from a
+// lagging server.
 func TestReadKeysNoticesAMemberThatWentBack(t *testing.T) {
 	s := created(t)
 	m := open(t, s.Client(nil))

@@ -16,7 +16,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// The record only grows, and who finds it there already is told so, but not by its own request whose answer was lost.
+// The compacted record only increases. A caller that finds it at or above its
+// revision gets ErrCompacted, unless its own request, whose response was lost,
+// may have raised it.
 func TestRaiseCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := created(t)
@@ -51,7 +53,8 @@ func TestRaiseCompacted(t *testing.T) {
 	})
 }
 
-// A member is compacted once it is there, and no further than it is asked; one that is further already has done what was asked.
+// Compact retries until the member responds, and compacts no further than
+// requested. It succeeds if the member is already compacted further.
 func TestCompact(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := created(t)

@@ -24,7 +24,7 @@ import (
 
 var write = kvtest.PutTxn("k", "")
 
-// What was stopped sends nothing, and says why.
+// A stopped process sends no transaction, and returns the cause.
 func TestAStoppedProcessSendsNothing(t *testing.T) {
 	s, why := created(t), errors.New("stopped")
 	m := open(t, s.Client(nil), func(c *Config) { c.Stopped = func() error { return why } })
@@ -36,7 +36,8 @@ func TestAStoppedProcessSendsNothing(t *testing.T) {
 	require.Equal(t, rev, s.Revision())
 }
 
-// The end of the process cuts off Txn, but not Send: Close waits for writes that are under way.
+// Stopping the process cancels Txn but not Send, because Close waits for
+// in-flight writes.
 func TestSendOutlivesTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, hold := created(t), make(chan struct{})
@@ -61,7 +62,8 @@ func TestSendOutlivesTheProcess(t *testing.T) {
 	})
 }
 
-// Every request is counted, with its error, which names the member; and every revision that an answer shows is told.
+// OnRequest sees every request and its error, which names the member.
+// OnRevision sees the revision of every response.
 func TestRequestsAreSeen(t *testing.T) {
 	s := created(t)
 	var methods []string
@@ -94,7 +96,8 @@ func TestRequestsAreSeen(t *testing.T) {
 	require.Equal(t, []string{"txn", "range", "txn failed", "range failed"}, methods)
 }
 
-// A server that lags behind what was seen is asked linearizably, for one range and for several.
+// If a server lags behind a revision that the process has seen, the read is
+// repeated linearizably, for one range or several.
 func TestServersThatLag(t *testing.T) {
 	s := created(t)
 	var serializable []bool
@@ -135,7 +138,8 @@ func TestServersThatLag(t *testing.T) {
 	}
 }
 
-// A member that was away is asked until it answers, each time for as long as the timeout; who was not is not asked.
+// WaitAvailable polls a suspect member until it responds, with a timeout for
+// each attempt. It does not poll a healthy member.
 func TestAwaitBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, asked := created(t), 0
@@ -155,7 +159,7 @@ func TestAwaitBack(t *testing.T) {
 		require.Equal(t, 3, asked)
 		require.InDelta(t, 2, time.Since(begin).Seconds(), 0.1)
 		require.NoError(t, m.WaitAvailable(t.Context(), time.Second))
-		require.Equal(t, 3, asked, "it is back")
+		require.Equal(t, 3, asked, "the member has recovered")
 
 		m.MarkSuspect()
 		s.SetDown(true)
@@ -165,7 +169,7 @@ func TestAwaitBack(t *testing.T) {
 	})
 }
 
-// Errors that say nothing of the request are passed over; others, and answers, are not.
+// RetryTransient retries only transient errors.
 func TestPersist(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for name, tt := range map[string]struct {
@@ -200,7 +204,8 @@ func TestPersist(t *testing.T) {
 	})
 }
 
-// Where the context ends it, the error is the member's, not the context's.
+// If the context ends the retries, the member's error is returned, not the
+// context's.
 func TestPersistTellsWhatTheMemberSaid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -217,7 +222,7 @@ func TestPersistTellsWhatTheMemberSaid(t *testing.T) {
 	})
 }
 
-// Reads wait for their member as long as their caller does, and no longer than the process lives.
+// RetryRead retries until the caller's context ends or the process stops.
 func TestWhenBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stopper, calls := syncutil.NewStopper(t.Context()), 0
@@ -237,7 +242,7 @@ func TestWhenBack(t *testing.T) {
 		require.LessOrEqual(t, time.Since(begin), 2*MaxReadRetryDelay)
 
 		_, err = RetryRead(t.Context(), stopper, down(3, context.DeadlineExceeded))
-		require.NoError(t, err, "a read that had its own end, in a queue")
+		require.NoError(t, err, "a queued read's own timeout is retried")
 
 		_, err = RetryRead(t.Context(), stopper, down(3, rpctypes.ErrGRPCCompacted))
 		require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)
@@ -257,8 +262,9 @@ func TestWhenBack(t *testing.T) {
 	})
 }
 
-// A member that goes back to older data is logged once, and reported for good: that its revision catches up brings nothing back. What may
-// be outdated by itself says nothing.
+// A rollback is logged once and reported permanently, because catching up in
+// revisions does not restore the lost data. A response that may be stale proves
+// nothing.
 func TestOldDataAreNoticedOnce(t *testing.T) {
 	s := created(t)
 	before := s.Save()
@@ -293,7 +299,7 @@ func TestOldDataAreNoticedOnce(t *testing.T) {
 	require.False(t, m.RolledBack())
 	m.RecordStreamRevision(s.Revision() + 1)
 	ask()
-	require.True(t, m.RolledBack(), "its stream had shown more")
+	require.True(t, m.RolledBack(), "its stream had delivered a later revision")
 }
 
 func TestOutagesOfTheStreamAreToldOnce(t *testing.T) {
@@ -305,8 +311,8 @@ func TestOutagesOfTheStreamAreToldOnce(t *testing.T) {
 	require.False(t, m.MarkUp())
 }
 
-// A member whose stream is down is away for transactions, too. One that missed a
-// single response still has its stream.
+// A member whose stream is down is also unavailable for transactions. A member
+// that missed a single response keeps its stream.
 func TestOneHealthState(t *testing.T) {
 	m := open(t, etcdfake.New(1).Client(nil))
 	m.MarkSuspect()

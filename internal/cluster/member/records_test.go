@@ -15,7 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// A fence goes up in its epoch, and in no other way.
+// Raise only raises a fence, and only in the fence's epoch.
 func TestRaise(t *testing.T) {
 	for name, tt := range map[string]struct {
 		epoch, stamp int64
@@ -35,7 +35,7 @@ func TestRaise(t *testing.T) {
 			got, err := m.Raise(t.Context(), tt.epoch, tt.stamp)
 			require.NoError(t, err)
 			require.Equal(t, s.Revision(), got.Rev)
-			require.Equal(t, tt.want.Fence != 10, s.Revision() > before, "it writes only what is new")
+			require.Equal(t, tt.want.Fence != 10, s.Revision() > before, "it writes only if the fence changes")
 			at, err := m.ReadFence(t.Context())
 			require.NoError(t, err)
 			require.Equal(t, Fence{Epoch: got.Epoch, Fence: got.Fence, Rev: got.Rev}, at)
@@ -95,11 +95,11 @@ func TestDecisions(t *testing.T) {
 	require.Contains(t, got, id)
 }
 
-// past is a member that is read and watched at old revisions: at each, the manifest and what was written.
+// fakeHistory is a member that serves manifests and events at old revisions.
 type past struct {
 	pb.UnimplementedKVServer
 	pb.UnimplementedWatchServer
-	marks     map[int64]format.MarkKind // of revisions that wrote it
+	marks     map[int64]format.MarkKind // manifest kind, by revision
 	events    map[int64][]*mvccpb.Event
 	compacted int64
 }
@@ -161,17 +161,17 @@ func TestHarmless(t *testing.T) {
 		past past
 		want int64
 	}{
-		"no such revision":          {past{}, 10},
-		"of its own, harmless":      {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: other(10)}}, 10},
-		"recreates":                 {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 9},
-		"a part that recreates":     {past{marks: map[int64]format.MarkKind{10: format.MarkPart}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 9},
-		"an earlier one":            {past{marks: map[int64]format.MarkKind{9: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 11: recreates(11)}}, 10},
-		"several in a row":          {past{marks: map[int64]format.MarkKind{9: format.MarkExclusive, 10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 10: recreates(10)}}, 8},
-		"shared, never recreates":   {past{marks: map[int64]format.MarkKind{10: format.MarkCommitted}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 10},
-		"compacted already":         {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, compacted: 11}, 10},
-		"compacted below that":      {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: recreates(10)}, compacted: 10}, 9},
-		"the events are not there":  {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{11: recreates(11)}}, 10},
-		"nothing is harmless but 0": {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive, 9: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 10: recreates(10)}, compacted: 9}, 8},
+		"no such revision":                {past{}, 10},
+		"exclusive, recreates nothing":    {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: other(10)}}, 10},
+		"recreates":                       {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 9},
+		"a part that recreates":           {past{marks: map[int64]format.MarkKind{10: format.MarkPart}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 9},
+		"an earlier one":                  {past{marks: map[int64]format.MarkKind{9: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 11: recreates(11)}}, 10},
+		"several in a row":                {past{marks: map[int64]format.MarkKind{9: format.MarkExclusive, 10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 10: recreates(10)}}, 8},
+		"a batch never recreates":         {past{marks: map[int64]format.MarkKind{10: format.MarkCommitted}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 10},
+		"compacted already":               {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, compacted: 11}, 10},
+		"compacted below that":            {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: recreates(10)}, compacted: 10}, 9},
+		"the events are not there":        {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{11: recreates(11)}}, 10},
+		"no uncompacted revision is safe": {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive, 9: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 10: recreates(10)}, compacted: 9}, 8},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := open(t, bridge.KVClient(&tt.past), func(c *Config) {
@@ -192,7 +192,8 @@ func TestHarmlessEndsWithItsCaller(t *testing.T) {
 	require.Error(t, err)
 }
 
-// Reads that meet a foreign key name it, and the next look begins there.
+// A read that finds a foreign key names it, and the next scan starts at that
+// key.
 func TestForeignKeys(t *testing.T) {
 	s := created(t)
 	m := open(t, s.Client(nil))

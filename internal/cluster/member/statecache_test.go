@@ -16,7 +16,7 @@ type entry struct {
 	state KeyState
 }
 
-// naive is a cache as a list, the least recently used key first.
+// naiveCache is a cache kept as a list, least recently used key first.
 type naive struct {
 	max     int
 	entries []entry
@@ -75,7 +75,7 @@ func TestModel(t *testing.T) {
 		rev := int64(0)
 		step := func(do func(key []byte, s KeyState)) func(*rapid.T) {
 			return func(t *rapid.T) {
-				rev++ // a state of its own for every step
+				rev++ // makes each step's state unique
 				mod := rapid.Int64Range(1, 8).Draw(t, "native mod")
 				do(append(buf[:0], keys.Draw(t, "key")...), KeyState{MemberMod: mod, MemberCreate: rapid.Int64Range(0, mod).Draw(t, "create"), Stamp: rev})
 				clear(buf[:1]) // the cache must not keep the caller's bytes
@@ -117,7 +117,7 @@ func TestModel(t *testing.T) {
 	})
 }
 
-// entries counts what is cached.
+// entries returns the number of cached keys.
 func (c *StateCache) entries() int { return c.states.Len() }
 
 func TestSize(t *testing.T) {
@@ -126,7 +126,7 @@ func TestSize(t *testing.T) {
 		for i := range 4*size + 200 {
 			c.Learn(fmt.Appendf(nil, "key-%d", i), KeyState{MemberMod: int64(i + 1)})
 			if size > 1<<12 && i+1 == size*3/4 {
-				require.Greater(t, c.entries(), i*99/100, "little is forgotten while there is room")
+				require.Greater(t, c.entries(), i*99/100, "few keys are evicted below capacity")
 			}
 		}
 		require.Equal(t, max(size, 1), c.entries())
@@ -143,12 +143,13 @@ func TestColdKeysDoNotComeBack(t *testing.T) {
 	c.Refresh([]byte("x"), KeyState{MemberMod: 4})
 	c.Learn([]byte("c"), KeyState{MemberMod: 5})
 	_, ok := c.Get([]byte("a"))
-	require.False(t, ok, "a refresh is no use")
+	require.False(t, ok, "a refresh does not count as a use")
 	_, ok = c.Get([]byte("x"))
 	require.False(t, ok, "a refresh does not insert")
 }
 
-// TestConcurrentUseNeverGoesBack lets writers race with old and new knowledge of the same keys.
+// TestConcurrentUseNeverGoesBack races writers that store old and new states of
+// the same keys.
 func TestConcurrentUseNeverGoesBack(t *testing.T) {
 	const keys, rounds = 64, 200
 	c := NewStateCache(1 << 14)
@@ -167,7 +168,7 @@ func TestConcurrentUseNeverGoesBack(t *testing.T) {
 					}
 					got, ok := c.Get(key)
 					if ok && (got.MemberMod < seen[k] || got.Stamp != 2*got.MemberMod || w%2 == 0 && got.MemberMod < s.MemberMod) {
-						t.Errorf("key %d: %+v after %d, having told %d", k, got, seen[k], s.MemberMod)
+						t.Errorf("key %d: %+v after %d, having stored %d", k, got, seen[k], s.MemberMod)
 						return
 					}
 					seen[k] = got.MemberMod

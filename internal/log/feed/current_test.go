@@ -8,7 +8,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// TestKnown: what was told is the highest of all that is told: acknowledged writes, compactions, and what was closed, in earlier logs too.
+// Known is the highest of the acknowledged writes, the compacted revision, and
+// the closed revisions of this and earlier logs.
 func TestKnown(t *testing.T) {
 	c := &Current{}
 	require.Zero(t, c.Known())
@@ -17,7 +18,7 @@ func TestKnown(t *testing.T) {
 	require.EqualValues(t, 3, c.Known())
 	require.Zero(t, c.Closed(), "it may not be closed")
 	c.Compacted.Raise(5)
-	require.EqualValues(t, 5, c.Known(), "another process has compacted what this one has not closed")
+	require.EqualValues(t, 5, c.Known(), "another process compacted above this one's closed revision")
 	c.closedBefore.Raise(9)
 	c.log.Store(mergedlog.New(mergedlog.Config{Members: 1}))
 	require.EqualValues(t, 9, c.Closed(), "the new log has not begun")

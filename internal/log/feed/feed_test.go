@@ -20,7 +20,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// still returns a feed without streams, of a process that lives as long as the test.
+// newIdleFeed returns a feed without streams, whose process stops with the
+// test.
 func still(t *testing.T) *Feed {
 	return &Feed{
 		cfg:     &Config{Stopper: syncutil.NewStopper(t.Context()), Logger: zap.NewNop(), Cache: member.NewStateCache(100)},
@@ -29,7 +30,8 @@ func still(t *testing.T) *Feed {
 	}
 }
 
-// Requests wait while there is no feed, or while the one that there is has ended, for the next.
+// Requests wait for the next feed if there is none or the current one has
+// ended.
 func TestWaitForAFeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := NewCurrent(syncutil.NewStopper(t.Context()), Identity{})
@@ -62,7 +64,7 @@ func TestWaitForAFeed(t *testing.T) {
 	})
 }
 
-// Who waits leaves with its context, or with the process, whose cause it gets.
+// Wait returns when its context ends, or with the cause when the process stops.
 func TestWaitEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		life := syncutil.NewStopper(t.Context())
@@ -85,7 +87,8 @@ func TestWaitEnds(t *testing.T) {
 	})
 }
 
-// A feed ends once, with the first cause, after its log has failed; then nothing of it runs, and nothing more begins.
+// A feed ends once, with the first cause, after its log has failed. Its
+// goroutines then exit, and no new ones start.
 func TestEnd(t *testing.T) {
 	f, why := still(t), fmt.Errorf("%w: %w", errLog, mergedlog.ErrOverrun)
 	ran := make(chan error, 1)
@@ -108,7 +111,8 @@ func TestEnd(t *testing.T) {
 	f.Close()
 }
 
-// Errors of the log that contradict the protocol end the process; a feed that was overtaken is opened again.
+// Log errors that show a protocol violation are fatal. An overrun is not,
+// because the feed can be reopened.
 func TestErrorsOfTheLog(t *testing.T) {
 	for err, fatal := range map[error]bool{
 		mergedlog.ErrForeignWrite: true, mergedlog.ErrClockBroken: true, mergedlog.ErrOutOfOrder: true, mergedlog.ErrOverrun: false,
@@ -120,7 +124,7 @@ func TestErrorsOfTheLog(t *testing.T) {
 	}
 }
 
-// event is a change of a key as a log has it. A version of 0 is a delete's.
+// event returns a log event for a key. Version 0 makes it a delete.
 func event(rev int64, key string, stamp, version, lease int64) mergedlog.Event {
 	e := mergedlog.Event{Rev: stamp, MemberRev: rev, Kv: &mvccpb.KeyValue{Key: []byte(key), ModRevision: stamp}}
 	if version == 0 {
@@ -143,8 +147,9 @@ func unreadDelete(rev int64, key string) mergedlog.Event {
 	return e
 }
 
-// The cache learns what a revision leaves of the keys that it knows. Of those that an unread put went over it keeps what still holds, unread deletes
-// make it forget, and it takes nothing that is older or that it does not know.
+// Events refresh cached keys. An unread put keeps only the fields that still
+// hold, and an unread delete drops the entry. Older events and uncached keys
+// are ignored.
 func TestRefreshCache(t *testing.T) {
 	f := still(t)
 	cache := f.cfg.Cache

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fencerWorld is some members, which number what happens to them, and the processes that follow it.
+// fencerHarness is a set of fake members and the processes that follow them.
 type fencerWorld struct {
 	mu        sync.Mutex
 	members   []*cluster
@@ -22,18 +22,18 @@ type fencerWorld struct {
 	looks     int
 }
 
-// cluster is one member: its revisions are the effects in its log.
+// fakeMember is a member whose revisions are the effects in its log.
 type cluster struct {
 	log   []effect
 	fence int64
 	away  bool
-	full  bool // it refuses fences
+	full  bool // rejects fences
 }
 
-// effect is a stamp that landed, or a fence.
+// effect is a committed stamp, a rejected stamp or a fence.
 type effect struct{ landed, rejected, fence int64 }
 
-// process is what one process sees, which is late by lag.
+// process is one process's view of the members, delayed by lag.
 type process struct {
 	w        *fencerWorld
 	f        *gapFencer
@@ -45,9 +45,9 @@ type process struct {
 	highest  int64
 	marks    uint64
 	wanted   bool
-	late     bool // the members have not begun
-	held     bool // the closed revision is held up by what no fence ends
-	stuck    int  // so often a member was found away
+	late     bool // the log has not begun any member
+	held     bool // W is blocked, and no fence helps
+	stuck    int  // calls of OnStuck
 	holds    map[int64]bool
 	reaching *sync.Cond
 }
@@ -135,7 +135,7 @@ func (w *fencerWorld) raise(ctx context.Context, m int, rev int64) (member.Fence
 	return f, err
 }
 
-// land lands a stamp on a member, or leaves a mark that it came too late.
+// commit commits a stamp on a member, or marks it rejected if it is fenced.
 func (w *fencerWorld) land(m int, stamp int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -155,7 +155,7 @@ func (w *fencerWorld) appendLocked(m int, e effect) {
 	}
 }
 
-// take shows a process the log of a member up to a revision.
+// deliver advances the process's view of member m to revision n.
 func (p *process) take(m, n int) {
 	p.w.mu.Lock()
 	for ; p.pos[m] < n; p.pos[m]++ {
@@ -226,7 +226,8 @@ func (p *process) MissingOn(m int) int64 {
 	return closed + 1
 }
 
-// untilClosedOn waits until a process has closed a stamp on a member, and returns how long that took.
+// untilClosedOn waits until a process has closed a stamp on a member, and
+// returns how long that took.
 func (p *process) untilClosedOn(t *testing.T, m int, stamp int64) time.Duration {
 	begun := time.Now()
 	for p.MissingOn(m) <= stamp {
@@ -248,7 +249,8 @@ func (p *process) FencedMarks() uint64 {
 	return p.marks
 }
 
-// untilClosed waits until all processes have closed a stamp, and returns how long that took.
+// untilClosed waits until all processes have closed a stamp, and returns how
+// long that took.
 func (w *fencerWorld) untilClosed(t *testing.T, stamp int64) time.Duration {
 	begun := time.Now()
 	for _, p := range w.processes {
@@ -260,7 +262,8 @@ func (w *fencerWorld) untilClosed(t *testing.T, stamp int64) time.Duration {
 	return time.Since(begun)
 }
 
-// A stamp that never lands is fenced off soon after the grace, once on each member.
+// A stamp that never commits is fenced soon after the grace period, with one
+// raise per member.
 func TestADeadStampIsFencedOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFencerWorld(t, 3, 1)
@@ -270,7 +273,8 @@ func TestADeadStampIsFencedOff(t *testing.T) {
 	})
 }
 
-// However many processes see the same gaps, few of them raise, and who is alone does not wait for others.
+// However many processes see a gap, few of them raise fences. A single process
+// does not wait for others.
 func TestOfManyProcessesFewRaise(t *testing.T) {
 	for _, n := range []int{1, 5, 50} {
 		synctest.Test(t, func(t *testing.T) {
@@ -283,7 +287,7 @@ func TestOfManyProcessesFewRaise(t *testing.T) {
 				time.Sleep(quietPeriod)
 				return took
 			}
-			for range 60 { // they learn of each other
+			for range 60 { // let the jitter adapt
 				gap()
 			}
 			w.mu.Lock()
@@ -294,7 +298,7 @@ func TestOfManyProcessesFewRaise(t *testing.T) {
 			for range gaps {
 				all += gap()
 			}
-			t.Logf("%d processes: %.1f raises, %.1f looks a gap, %v", n, float64(w.raises)/gaps, float64(w.looks)/gaps, all/gaps)
+			t.Logf("%d processes: %.1f raises, %.1f reads per gap, %v", n, float64(w.raises)/gaps, float64(w.looks)/gaps, all/gaps)
 			require.LessOrEqual(t, w.raises, 2*3*gaps, "of %d processes", n)
 			require.LessOrEqual(t, w.looks, 4*3*gaps, "of %d processes", n)
 			require.Less(t, all/gaps, MinGrace+maxJitter)
@@ -305,7 +309,8 @@ func TestOfManyProcessesFewRaise(t *testing.T) {
 	}
 }
 
-// Landings that become slow, little by little, are never fenced: the grace is ahead of them.
+// If commits slow down gradually, the grace period stays ahead of them and none
+// is fenced.
 func TestTheGraceGrowsBeforeAFenceKills(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFencerWorld(t, 2, 3)
@@ -314,7 +319,7 @@ func TestTheGraceGrowsBeforeAFenceKills(t *testing.T) {
 		for delay := 2 * time.Millisecond; delay < time.Second; delay = delay * 5 / 4 {
 			for range 3 {
 				stamp += 2
-				w.land(0, stamp) // the one before is known from here on
+				w.land(0, stamp) // reveals the gap at stamp-1
 				time.Sleep(delay)
 				w.land(1, stamp-1)
 				w.untilClosed(t, stamp)
@@ -326,11 +331,12 @@ func TestTheGraceGrowsBeforeAFenceKills(t *testing.T) {
 		time.Sleep(10 * quietPeriod)
 		w.processes[0].f.Kick()
 		synctest.Wait()
-		require.Equal(t, MinGrace, w.processes[0].f.Grace(), "quiet times")
+		require.Equal(t, MinGrace, w.processes[0].f.Grace(), "after a quiet period")
 	})
 }
 
-// Dead stamps do not make the grace grow: they say nothing of landings.
+// Dead stamps say nothing about commit latency, so they do not extend the grace
+// period.
 func TestDeadStampsDoNotMakeTheGraceGrow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFencerWorld(t, 2, 2)
@@ -342,7 +348,8 @@ func TestDeadStampsDoNotMakeTheGraceGrow(t *testing.T) {
 	})
 }
 
-// Where a fence has killed a stamp all the same, the grace doubles for everybody, and halves in quiet times.
+// When a fence rejects a write, every process doubles its grace period. It
+// halves again in quiet periods.
 func TestKillsDoubleTheGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFencerWorld(t, 2, 2)
@@ -366,7 +373,8 @@ func TestKillsDoubleTheGrace(t *testing.T) {
 	})
 }
 
-// A process that is late itself sees gaps that there are not: it finds out, and fences nothing. Nor does it take a member for one that is away.
+// A lagging process sees gaps that do not exist. It detects this, raises no
+// fence, and does not consider any member unavailable.
 func TestASlowProcessFencesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFencerWorld(t, 2, 1)
@@ -380,9 +388,10 @@ func TestASlowProcessFencesNothing(t *testing.T) {
 	})
 }
 
-// A member that answers while the log shows nothing of it is not asked to raise its fence again and again.
+// If a member responds but the log does not show its new fence, the fencer does
+// not repeat the raise in a tight loop.
 func TestARaiseThatDoesNotShowIsNotRepeatedAtOnce(t *testing.T) {
-	for name, late := range map[string]bool{"its stream stands still": false, "it has not begun": true} {
+	for name, late := range map[string]bool{"its stream is stalled": false, "it has not begun": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newFencerWorld(t, 2, 1)
@@ -403,7 +412,8 @@ func TestARaiseThatDoesNotShowIsNotRepeatedAtOnce(t *testing.T) {
 	}
 }
 
-// What nobody in this process waits for is left to others, for a while.
+// If no caller in this process waits for a gap, the fencer leaves it to other
+// processes for a while.
 func TestWhatNobodyWantsIsFencedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFencerWorld(t, 2, 1)

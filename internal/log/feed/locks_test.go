@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// An operation waits for the locks of its keys' slots, or of any slot if it needs the whole member; not for others, and not for ever.
+// An operation waits, for a limited time, for locks on its keys' slots, or on
+// any slot if it needs the whole member. It ignores other locks.
 func TestAwaitUnlocked(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"a"}, 16, keyspace.Policy{})
 	require.NoError(t, err)
@@ -24,17 +25,17 @@ func TestAwaitUnlocked(t *testing.T) {
 	for name, tt := range map[string]struct {
 		lock  []int // locked slots, or mergedlog.WholeMember
 		whole bool
-		frees time.Duration // the locks are given up; 0: never
+		frees time.Duration // when to unlock; 0 for never
 		free  bool
 		after time.Duration
 	}{
-		"nothing is locked":                   {free: true},
-		"another slot is":                     {lock: []int{r.Slot(other)}, free: true},
-		"the key's slot is":                   {lock: []int{r.Slot(key)}, frees: time.Second, free: true, after: time.Second},
-		"the member is":                       {lock: []int{mergedlog.WholeMember}, frees: time.Second, free: true, after: time.Second},
-		"for too long":                        {lock: []int{r.Slot(key)}, after: MaxLockTTL},
-		"all is needed, and a slot is locked": {lock: []int{r.Slot(other)}, whole: true, frees: MinLockTTL / 2, free: true, after: MinLockTTL / 2},
-		"all is needed, for too long":         {lock: []int{r.Slot(other)}, whole: true, frees: time.Second, after: MinLockTTL},
+		"nothing is locked": {free: true},
+		"another slot is":   {lock: []int{r.Slot(other)}, free: true},
+		"the key's slot is": {lock: []int{r.Slot(key)}, frees: time.Second, free: true, after: time.Second},
+		"the member is":     {lock: []int{mergedlog.WholeMember}, frees: time.Second, free: true, after: time.Second},
+		"for too long":      {lock: []int{r.Slot(key)}, after: MaxLockTTL},
+		"the whole member is needed, and a slot is locked": {lock: []int{r.Slot(other)}, whole: true, frees: MinLockTTL / 2, free: true, after: MinLockTTL / 2},
+		"the whole member is needed, for too long":         {lock: []int{r.Slot(other)}, whole: true, frees: time.Second, after: MinLockTTL},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -73,7 +74,8 @@ func TestAwaitUnlocked(t *testing.T) {
 	}
 }
 
-// The operation's caller may go, and the process may end: the first is for the operation to find out.
+// AwaitUnlocked returns an error if the process stops. If the context ends, it
+// leaves that for the operation to detect.
 func TestAwaitUnlockedEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, err := keyspace.NewRing([]string{"a"}, 16, keyspace.Policy{})

@@ -20,13 +20,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// Each member's records come before its stream, and all streams before the fences and what was decided.
+// Open reads each member's records before it starts that stream. It starts all
+// streams before it raises fences and finishes decided transactions.
 func TestOrderOfOpening(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		stamp := w.write(0, "k")
 		f := w.open()
-		require.GreaterOrEqual(t, f.Log.Closed(), stamp, "what was acknowledged before is covered")
+		require.GreaterOrEqual(t, f.Log.Closed(), stamp, "earlier acknowledged writes are covered")
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		at := func(step string) int {
@@ -40,13 +41,14 @@ func TestOrderOfOpening(t *testing.T) {
 			for _, o := range []string{"a", "b"} {
 				require.Less(t, at("stream "+m), at("fence "+o))
 			}
-			require.Less(t, at("fence "+m), at("settle"))
+			require.Less(t, at("fence "+m), at("finish decided"))
 		}
 	})
 }
 
-// Where requests are slow, so are landings: a writer in flight is granted more than the least grace. It would be killed otherwise, or, as
-// here where nothing guards it, land behind the fence.
+// If requests are slow, commits are too, so Open grants in-flight writes more
+// than the minimum grace period. Otherwise the write would be rejected or, as
+// it has no guard here, commit behind the fence.
 func TestAnOpeningGrantsAGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -65,7 +67,7 @@ func TestAnOpeningGrantsAGrace(t *testing.T) {
 	})
 }
 
-// A stream that breaks off goes on behind what the log has.
+// A broken stream resumes after the log's position.
 func TestStreamsAreReopened(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -87,7 +89,8 @@ func TestStreamsAreReopened(t *testing.T) {
 	})
 }
 
-// Compaction that overtakes a stream ends the feed: what it has missed is lost. The next one opens behind it, and what was told stays.
+// Compaction that overtakes a stream ends the feed, because the missed events
+// are lost. The next feed opens after them, and Known does not decrease.
 func TestCompactionEndsTheFeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -110,7 +113,7 @@ func TestCompactionEndsTheFeed(t *testing.T) {
 	})
 }
 
-// Close waits for all that the feed runs, though members do not answer.
+// Close waits for the feed's goroutines, even if members do not respond.
 func TestCloseLeavesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -129,7 +132,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 	})
 }
 
-// An opening that is given up leaves nothing either.
+// An Open that times out leaks no goroutines.
 func TestAnOpeningIsGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -143,7 +146,8 @@ func TestAnOpeningIsGivenUp(t *testing.T) {
 	})
 }
 
-// An opening begins with the members that answer. What was told covers what was acknowledged before, and the others follow when they are back.
+// Open begins with the members that respond. Known covers all earlier
+// acknowledged writes, and the other members join when they recover.
 func TestAnOpeningWithoutAMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -165,7 +169,8 @@ func TestAnOpeningWithoutAMember(t *testing.T) {
 	})
 }
 
-// What passes by itself does not end a feed that a member comes late to: an election while its past is looked through, an answer that was lost.
+// Transient errors while a recovered member joins do not end the feed. Examples
+// are an election while its history is read, and a lost response.
 func TestALateMemberMeetsErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -180,10 +185,10 @@ func TestALateMemberMeetsErrors(t *testing.T) {
 		w.members[1].SetDown(true)
 		f := w.open()
 
-		lost := status.Error(codes.Unknown, "the request was sent, and its answer was lost")
+		lost := status.Error(codes.Unknown, "the request was sent, and its response was lost")
 		w.mu.Lock()
 		w.streams[1].noLeader = true
-		w.fails = map[string]error{"past b": rpctypes.ErrGRPCNoLeader, "fence b": lost, "settle": lost}
+		w.fails = map[string]error{"history b": rpctypes.ErrGRPCNoLeader, "fence b": lost, "finish decided": lost}
 		w.mu.Unlock()
 		w.members[1].SetDown(false)
 		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
@@ -193,7 +198,8 @@ func TestALateMemberMeetsErrors(t *testing.T) {
 	})
 }
 
-// A member that was away and refuses everything when it is back is one that is away still: it ends nothing, and holds up no other one.
+// A member that recovers but rejects every request still counts as unavailable.
+// It neither ends the feed nor blocks other members.
 func TestALateMemberRefuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t, "c")
@@ -214,7 +220,8 @@ func TestALateMemberRefuses(t *testing.T) {
 	})
 }
 
-// A watch gets the events of its member while another is away that a write is on its way to.
+// A watch receives its member's events while a write is in flight to another,
+// unavailable member.
 func TestAWatchWhileAMemberIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -251,7 +258,8 @@ func requireTold(t *testing.T, watch pb.Watch_WatchClient, rev int64) {
 	require.Equal(t, rev, resp.Events[0].Kv.ModRevision)
 }
 
-// A member without space takes no fence. So an opening begins with the others, as if it were away, and they go on without it.
+// A member that is out of space rejects fences. Open treats it as unavailable,
+// and the other members proceed without it.
 func TestAnOpeningWithAFullMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -268,7 +276,7 @@ func TestAnOpeningWithAFullMember(t *testing.T) {
 		full.Store(true)
 		f := w.open()
 		require.NoError(t, f.Log.WaitClosedFor(t.Context(), []int{0}, []byte(key), nil, stamp))
-		_, _ = w.take(0, key) // it never lands
+		_, _ = w.take(0, key) // never commits
 		stamp = w.write(0, key)
 		f.Fencer.Await(w.cfg.Clock.Epoch(), stamp)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -15,8 +15,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// server is a member with the watchers of one stream, as etcd serves them: each in the order of revisions, one behind another; progress
-// only when none is behind, and none begins in the future, and perhaps before a watcher is announced. That it is may overtake what was sent before.
+// server models how etcd serves the watchers of one stream. Each watcher
+// receives revisions in order, but may lag behind the others. Progress is sent
+// only if no watcher lags or starts in the future, and may precede a watcher's
+// creation response. That response may overtake earlier ones.
 type server struct {
 	t       *rapid.T
 	revs    [][]*mvccpb.Event // revision i+1 at i
@@ -30,12 +32,12 @@ type server struct {
 type native struct {
 	watchSpec
 	announced bool
-	born      int64 // the server's revision then
+	born      int64 // server revision at creation
 	sent      int64
 }
 
 type response struct {
-	watcher  int64 // 0: progress
+	watcher  int64 // 0 for progress
 	created  bool
 	rev      int64
 	events   []*mvccpb.Event
@@ -92,7 +94,7 @@ func (s *server) write() {
 	s.revs = append(s.revs, evs)
 }
 
-// obey does what the scope orders.
+// apply performs the actions that the scope requests.
 func (s *server) obey(o streamActions) {
 	for _, w := range o.Open {
 		n := &native{watchSpec: w, born: s.rev(), sent: w.From - 1}
@@ -107,9 +109,9 @@ func (s *server) obey(o streamActions) {
 	s.asked = s.asked || o.RequestProgress
 }
 
-// serve sends something, if there is anything to send.
+// serve may send one pending response.
 func (s *server) serve() {
-	s.asked = s.asked || s.draw(10) == 0 // the stream looks whether the server lives
+	s.asked = s.asked || s.draw(10) == 0 // the stream's liveness check
 	if s.asked && s.draw(3) == 0 {
 		s.asked = false
 		if !slices.ContainsFunc(s.watches, func(n *native) bool { return n.sent < s.rev() || n.From > s.rev() }) {
@@ -156,7 +158,7 @@ func chosen(evs []*mvccpb.Event, in func([]byte) bool) (out []*mvccpb.Event) {
 	return out
 }
 
-// scopeProcess is a scope with what is to be true of it.
+// scopeProcess is a scope together with its expected state.
 type scopeProcess struct {
 	*server
 	scope   *streamScope
@@ -170,7 +172,7 @@ func (p *scopeProcess) begin() {
 	p.obey(p.scope.Begin(p.out, true))
 }
 
-// arrive brings the scope the next response.
+// arrive delivers the next response to the scope.
 func (p *scopeProcess) arrive() {
 	if len(p.server.out) == 0 {
 		return
@@ -183,7 +185,7 @@ func (p *scopeProcess) arrive() {
 	case r.watcher == 0:
 		if slices.ContainsFunc(p.watches, func(n *native) bool { return n.From > 0 && r.rev <= n.born }) ||
 			slices.ContainsFunc(p.server.out, func(r response) bool { return r.compacts }) {
-			p.covered = map[string]keyspace.Range{} // it may be older than the watcher
+			p.covered = map[string]keyspace.Range{} // may predate the watcher
 		}
 		revs, err = p.scope.Progress(r.rev)
 	case r.compacts:
@@ -194,7 +196,8 @@ func (p *scopeProcess) arrive() {
 	default:
 		revs, err = p.scope.Events(r.watcher, r.events)
 	}
-	if errors.Is(err, errWatcherLost) || errors.Is(err, errRevisionSkipped) { // progress from before the leading watcher was there looks like a skip
+	if errors.Is(err, errWatcherLost) || errors.Is(err, errRevisionSkipped) {
+		// progress that predates the leading watcher looks like a skip
 		p.begin()
 		return
 	}
@@ -208,7 +211,7 @@ func (p *scopeProcess) arrive() {
 	}
 }
 
-// take looks at what is handed out.
+// checkReleased checks the revisions that the scope releases.
 func (p *scopeProcess) take(revs []mergedlog.MemberRevision) {
 	for _, r := range revs {
 		p.out++
@@ -223,14 +226,15 @@ func (p *scopeProcess) take(revs []mergedlog.MemberRevision) {
 
 func namesOf(evs []*mvccpb.Event) (out []string) {
 	for _, ev := range evs {
-		if s := fmt.Sprintf("%v %q", ev.Type, ev.Kv.Key); !slices.Contains(out, s) { // two watchers may bring one
+		if s := fmt.Sprintf("%v %q", ev.Type, ev.Kv.Key); !slices.Contains(out, s) {
+			// two watchers may deliver one event
 			out = append(out, s)
 		}
 	}
 	return out
 }
 
-// interest changes what somebody watches.
+// changeInterest adds or removes a watched range.
 func (p *scopeProcess) interest() {
 	if n := len(p.wants); n > 0 && p.draw(2) == 0 {
 		keys := p.wants[p.draw(n)]
@@ -254,7 +258,8 @@ func (p *scopeProcess) interest() {
 	p.obey(p.scope.Actions())
 }
 
-// TestModel has watchers that lag, break off and are compacted, under interests that come and go.
+// TestScopeModel adds and removes ranges while watchers lag, disconnect and are
+// compacted.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := &scopeProcess{server: &server{t: t, keys: map[string]bool{}}, scope: newScope(), covered: map[string]keyspace.Range{}}
@@ -274,7 +279,7 @@ func TestModel(t *testing.T) {
 			case x < 38:
 				p.interest()
 			case x < 39:
-				p.begin() // the stream has broken off: what is covered stays so
+				p.begin() // the stream broke; ranges stay covered
 			default:
 				if n := len(p.watches); n > 1 { // compaction ends a range's watcher
 					if w := p.watches[1+p.draw(n-1)]; w.announced {
@@ -288,7 +293,7 @@ func TestModel(t *testing.T) {
 	})
 }
 
-// quiesce lets everything arrive: nothing is left to wait for.
+// quiesce delivers all responses and checks that the scope has caught up.
 func (p *scopeProcess) quiesce() {
 	for range 20 {
 		for _, n := range p.watches {
@@ -299,13 +304,13 @@ func (p *scopeProcess) quiesce() {
 				p.send(n)
 			}
 		}
-		require.False(p.t, slices.ContainsFunc(p.watches, func(n *native) bool { return n.From > p.rev() }), "an idle server tells that it lives")
+		require.False(p.t, slices.ContainsFunc(p.watches, func(n *native) bool { return n.From > p.rev() }), "an idle server must be able to report progress")
 		p.server.out = append(p.server.out, response{rev: p.rev()})
 		for len(p.server.out) > 0 {
 			p.arrive()
 		}
 	}
-	require.Equal(p.t, p.rev(), p.out, "everything is handed out")
+	require.Equal(p.t, p.rev(), p.out, "all revisions are released")
 	require.False(p.t, p.scope.Actions().Waits)
 	for _, keys := range p.wants {
 		_, ok := p.scope.Covered(keys)
@@ -313,11 +318,12 @@ func (p *scopeProcess) quiesce() {
 	}
 	if len(p.wants) == 0 {
 		require.Len(p.t, p.watches, 1)
-		require.False(p.t, p.watches[0].PrevKV, "who watches nothing follows the records")
+		require.False(p.t, p.watches[0].PrevKV, "without watches, only the records are followed")
 	}
 }
 
-// Where progress means nothing, everything is followed, whatever is watched.
+// If progress notifications are unreliable, the stream follows all keys,
+// whatever is watched.
 func TestUnreliableProgress(t *testing.T) {
 	s := newScope()
 	for _, want := range []bool{false, true} {
@@ -331,7 +337,7 @@ func TestUnreliableProgress(t *testing.T) {
 	require.True(t, covered)
 }
 
-// Nobody writes, and a new range is covered without progress.
+// On an idle member, a new range is covered without a progress notification.
 func TestRangesOfAQuietMemberAreCovered(t *testing.T) {
 	s, keys := newScope(), keyspace.Range{Key: []byte("k")}
 	s.Begin(7, true)
@@ -346,7 +352,8 @@ func TestRangesOfAQuietMemberAreCovered(t *testing.T) {
 	require.EqualValues(t, 7, rev)
 }
 
-// What one more range costs does not grow with how many there are: thousands may be watched one by one.
+// The cost of adding a range does not grow with the number of ranges, because
+// thousands of keys may be watched individually.
 func TestManyInterests(t *testing.T) {
 	s, n := newScope(), 0
 	s.Begin(1, true)
@@ -361,8 +368,9 @@ func TestManyInterests(t *testing.T) {
 	require.Less(t, testing.AllocsPerRun(100, want), 50.0)
 }
 
-// A stream goes on behind where the last one was, and the server says how far it is before it has the watchers that go on there. That it has
-// them overtakes what it said. A delete that they are still to bring is not taken for one that found nothing.
+// A resumed stream may report progress before the server creates its watchers,
+// and their creation responses may overtake that report. A delete that they
+// have yet to deliver must not be mistaken for one that matched no key.
 func TestProgressFromBeforeAWatcher(t *testing.T) {
 	s, key := newScope(), []byte("k")
 	s.Want(keyspace.Range{Key: key})

@@ -19,8 +19,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// A write that is not of metaetcd shows no record that is followed. It is found by the revision that the stream skips, or, where it is the last
-// one, by progress; and its key is named.
+// A foreign write touches no followed record. The stream detects it by the
+// skipped revision, or by progress if it is the last one, and the error names
+// its key.
 func TestForeignWritesAreFoundByWhatIsSkipped(t *testing.T) {
 	for name, more := range map[string]bool{"last": false, "skipped": true} {
 		t.Run(name, func(t *testing.T) {
@@ -43,7 +44,7 @@ func TestForeignWritesAreFoundByWhatIsSkipped(t *testing.T) {
 	}
 }
 
-// openWatch opens a watch on a feed, and returns what brings its next events.
+// openWatch opens a watch on a feed. next returns its next response.
 func openWatch(t *testing.T, f *Feed, create *pb.WatchCreateRequest) (next func() *pb.WatchResponse, end func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	stream, err := bridge.WatchClient(f.hub).Watch(ctx)
@@ -58,7 +59,7 @@ func openWatch(t *testing.T, f *Feed, create *pb.WatchCreateRequest) (next func(
 	return next, cancel
 }
 
-// unreadOf are the keys whose events the log has not read.
+// unreadOf returns the keys of the log's unread events.
 func unreadOf(t *testing.T, f *Feed) (keys []string) {
 	evs, _, err := f.Log.Since(f.Log.Floor(), 0)
 	require.NoError(t, err)
@@ -70,7 +71,8 @@ func unreadOf(t *testing.T, f *Feed) (keys []string) {
 	return keys
 }
 
-// Only what somebody watches is in the log with its values. What is not is read for those who watch it from the past, and for those who list it.
+// The log holds values only for watched keys. Other events are read on demand
+// for lists and for watches that start in the past.
 func TestWhatIsWatchedIsRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -99,7 +101,7 @@ func TestWhatIsWatchedIsRead(t *testing.T) {
 		}
 		endPast()
 		end()
-		time.Sleep(time.Minute) // what nobody watches any more is given up
+		time.Sleep(time.Minute) // unwatched ranges are dropped
 		put("b")
 		put("a3")
 		synctest.Wait()
@@ -107,7 +109,7 @@ func TestWhatIsWatchedIsRead(t *testing.T) {
 	})
 }
 
-// A list that reads what the log has not read does not outlive the process.
+// A list that is fetching unread events ends when the process stops.
 func TestAListEndsWithTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -132,7 +134,8 @@ func TestAListEndsWithTheProcess(t *testing.T) {
 	})
 }
 
-// What the log has whole costs a read nothing beside the log's own work.
+// If the log holds a snapshot's events, the feed adds no allocations to the
+// read.
 func TestASnapshotInMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -144,7 +147,8 @@ func TestASnapshotInMemory(t *testing.T) {
 	})
 }
 
-// A watch from now waits for its keys to be followed, but for no member that is away.
+// A watch from the current revision waits until its keys are followed, but not
+// for an unavailable member.
 func TestCoveredGivesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -159,11 +163,12 @@ func TestCoveredGivesUp(t *testing.T) {
 		s.Follow(others)
 		defer s.Leave(others)
 		require.Zero(t, s.Covered(t.Context(), others))
-		require.Positive(t, s.Covered(t.Context(), keys), "it stays covered: the next stream goes on where this one was")
+		require.Positive(t, s.Covered(t.Context(), keys), "the range stays covered because the next stream resumes here")
 	})
 }
 
-// A stream whose token has run out is refused new ranges. The next one has a new token; where permission is denied, that does not help.
+// A member rejects new ranges on a stream whose token has expired. A new stream
+// gets a new token, which does not help if permission is denied.
 func TestARefusedRangeRenewsTheStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -180,7 +185,8 @@ func TestARefusedRangeRenewsTheStream(t *testing.T) {
 	})
 }
 
-// A range that is denied for good is not asked for all the time, and nothing waits for it.
+// A permanently denied range is not retried in a tight loop, and blocks
+// nothing.
 func TestADeniedRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
@@ -188,7 +194,7 @@ func TestADeniedRange(t *testing.T) {
 		st.denied = key
 		f := w.open()
 		f.streams[0].want(keyspace.Range{Key: []byte(key)})
-		time.Sleep(time.Second) // it was tried again on another stream
+		time.Sleep(time.Second) // retried on a new stream
 		f.streams[0].want(keyspace.RangeOf([]byte(key), []byte("z")))
 		time.Sleep(renewAfter / 2)
 		st.mu.Lock()

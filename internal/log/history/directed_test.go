@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
-// directed returns a process with no history but what the caller makes; the log starts after the past.
+// directed returns a process whose history the caller scripts. The log starts
+// between past and present.
 func directed(t *testing.T, members int, past, present func(w *historyModel)) *process {
 	p := &process{historyModel: newHistoryModel(nil, members), full: true}
 	past(p.historyModel)
@@ -48,8 +49,9 @@ func directed(t *testing.T, members int, past, present func(w *historyModel)) *p
 	return p
 }
 
-// puts lands n pairs of stamps on two keys of the last member, each in the wrong order, and after each a stamp that
-// changes nothing on the others, and revisions without a stamp.
+// puts commits n pairs of stamps, each out of order, on two keys of the last
+// member. After each pair it abandons a stamp on every other member and adds
+// revisions without a stamp.
 func puts(n int) func(w *historyModel) {
 	return func(w *historyModel) {
 		last := len(w.members) - 1
@@ -72,10 +74,9 @@ func puts(n int) func(w *historyModel) {
 	}
 }
 
-// TestReplayOutlivesCompaction: what compaction takes from behind a replay, the replay does not need.
-// everything is all keys.
 var everything = keyspace.SetOf(keyspace.From([]byte{0}))
 
+// A replay is unaffected by compaction of revisions that it has passed.
 func TestReplayOutlivesCompaction(t *testing.T) {
 	p := directed(t, 2, func(w *historyModel) {
 		w.clock++
@@ -102,7 +103,8 @@ func TestReplayOutlivesCompaction(t *testing.T) {
 		func([]*mergedlog.Event) error { return boom }))
 }
 
-// TestCompactedByRecord: what the user has compacted is gone, though members may not have come to it.
+// Revisions that the user has compacted are gone, even if the members are not
+// compacted yet.
 func TestCompactedByRecord(t *testing.T) {
 	p := directed(t, 1, puts(5), puts(5))
 	p.known, p.compacted = 9, 9
@@ -119,7 +121,8 @@ func TestCompactedByRecord(t *testing.T) {
 	require.NoError(t, replay(21), "an empty interval")
 }
 
-// TestQuietMember: the base of a member without news moves on with the member, as its compaction does.
+// The base of a member without new events advances with the member, as its
+// compaction point does.
 func TestQuietMember(t *testing.T) {
 	p := directed(t, 1, func(w *historyModel) { puts(3)(w); w.clock += 10 }, func(*historyModel) {})
 	ctx, m := context.Background(), p.members[0]
@@ -132,7 +135,8 @@ func TestQuietMember(t *testing.T) {
 	require.NoError(t, p.ask(ctx, q))
 }
 
-// TestCompactedAheadOfTheStream: another process may have compacted a quiet member further than this one's stream has come. Nothing is lost.
+// Another process may compact an idle member beyond this process's stream
+// position. No events are lost.
 func TestCompactedAheadOfTheStream(t *testing.T) {
 	p := directed(t, 1, func(w *historyModel) { puts(3)(w); w.clock += 10 }, func(*historyModel) {})
 	began := p.log.Began(0)
@@ -150,10 +154,10 @@ func (l coarseLog) Lo(member int, r int64) (lo, hi int64, ok bool) {
 	return lo - 5, hi, ok
 }
 
-// TestCoarseLog: a log that has forgotten where exactly a base is may point below where another process has
-// compacted. Then what is compacted is as good a base.
+// A log with a thinned index may return a base below the revision at which
+// another process compacted. That revision then serves as the base.
 func TestCoarseLog(t *testing.T) {
-	for tick := range 5 { // of the compaction; then the watch has passed the events that it takes
+	for tick := range 5 { // at later ticks, the watch has passed the compacted events
 		p := directed(t, 1, puts(5), puts(10))
 		p.h.log = coarseLog{p.log}
 		const r = 20
@@ -171,7 +175,8 @@ func TestCoarseLog(t *testing.T) {
 	}
 }
 
-// TestCanceled: whoever waits for the index to be extended goes when its context ends.
+// A caller that waits for the index to be extended returns when its context
+// ends.
 func TestCanceled(t *testing.T) {
 	p := directed(t, 1, puts(5), puts(5))
 	p.h.members[0].extending <- struct{}{}
@@ -186,7 +191,7 @@ func TestCanceled(t *testing.T) {
 	require.NoError(t, p.ask(context.Background(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 4, member: 1}))
 }
 
-// TestFailures: errors of members reach the caller, and do no lasting harm.
+// Member errors reach the caller and do not affect later calls.
 func TestFailures(t *testing.T) {
 	p := directed(t, 1, puts(5), puts(5))
 	boom := errors.New("boom")
@@ -205,7 +210,7 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-// failing fails once, after some calls.
+// failingMember fails once, after a number of calls.
 type failing struct {
 	*member
 	after int
@@ -233,7 +238,7 @@ func (f *failing) Clock(ctx context.Context, rev int64) (format.ClockRecord, err
 	return f.member.Clock(ctx, rev)
 }
 
-// asked counts what is asked of a member.
+// pointReadCounter counts a member's point reads and watches.
 type asked struct {
 	*member
 	states, changes, watches int
@@ -254,7 +259,8 @@ func (a *asked) Watch(ctx context.Context, from int64, prevKV bool, fn func(r me
 	return a.member.Watch(ctx, from, prevKV, fn)
 }
 
-// TestOneKeyIsFoundByPointReads: a key at an old revision needs no history but a few reads of the key, however much has happened.
+// Reading one key at an old revision takes a few point reads and no watch,
+// however long the history is.
 func TestOneKeyIsFoundByPointReads(t *testing.T) {
 	const revisions = 5000
 	hot, cold := keyName(0, 0), keyName(0, 2)
@@ -286,8 +292,9 @@ func TestOneKeyIsFoundByPointReads(t *testing.T) {
 	}
 }
 
-// TestLocksHideAKey: where a slot is locked, its clock says nothing of deletes. What lies behind and in front of the lock is asked then, and
-// what is left, revision by revision, or all that has happened.
+// The clock of a locked slot says nothing about deletes. The reader then checks
+// the revisions before and after the lock, and searches the rest one at a time
+// or, if there are many, by scanning the history.
 func TestLocksHideAKey(t *testing.T) {
 	for name, held := range map[string]int{"a short lock": 10, "a long one": 10 * maxSteps} {
 		t.Run(name, func(t *testing.T) {

@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
-// TestFill shows revisions in part, and has the rest read.
+// TestFill parses partially streamed revisions and checks that Fill reads the
+// rest.
 func TestFill(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newProcess(t, true)
@@ -63,7 +64,8 @@ func textsOf(t *rapid.T, m *member, r mergedlog.MemberRevision, keys keyspace.Se
 	return out
 }
 
-// TestCompleteTellsKeysWithOneBeginningApart: the tail of a key may have another one, of whose name only their common beginning is left.
+// A key's tail may hold another key, whose name was shortened to their common
+// prefix.
 func TestCompleteTellsKeysWithOneBeginningApart(t *testing.T) {
 	long := []byte(strings.Repeat("k", 2*format.MaxName))
 	for _, most := range []int{format.MaxName, 0} {
@@ -79,7 +81,7 @@ func TestCompleteTellsKeysWithOneBeginningApart(t *testing.T) {
 	}
 }
 
-// What was compacted since it was shown is gone, and says so.
+// Fill reports compaction if an unread event has been compacted since.
 func TestFillIsOvertakenByCompaction(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newProcess(t, true)

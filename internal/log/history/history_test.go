@@ -23,15 +23,15 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// process is what is under test in a world.
+// process is the log and history under test, with their model cluster.
 type process struct {
 	*historyModel
 	log  *mergedlog.Log
 	h    *History
-	full bool // its log has seen everything
+	full bool // the log has seen all revisions
 }
 
-// newProcess makes a world that has some past, a log that was started in it, and some more history.
+// newProcess generates some history, starts a log, and generates more.
 func newProcess(t *rapid.T, full bool) *process {
 	p := &process{historyModel: newHistoryModel(t, rapid.IntRange(1, 3).Draw(t, "members")), full: full}
 	steps := func(label string, max int) {
@@ -102,7 +102,7 @@ func newProcess(t *rapid.T, full bool) *process {
 	return p
 }
 
-// query is one question for the history.
+// query is one call to History.
 type query struct {
 	kind     int
 	key, end []byte
@@ -137,7 +137,8 @@ func (p *process) randomQuery() query {
 	return q
 }
 
-// ask compares an answer with the model. It may run concurrently.
+// checkQuery compares a query's result with the model. It is safe for
+// concurrent use.
 func (p *process) ask(ctx context.Context, q query) error {
 	var err error
 	switch q.kind {
@@ -181,7 +182,7 @@ func (p *process) askReplay(ctx context.Context, q query) error {
 				return err
 			}
 			if called {
-				return errors.New("a replay that is given up has shown something")
+				return errors.New("ReplayKey declined after delivering events")
 			}
 			return whole(ctx, key, nil, from, to, fn)
 		}
@@ -200,7 +201,7 @@ func (p *process) askReplay(ctx context.Context, q query) error {
 			}
 		}
 		if n == 0 || len(evs) == 0 {
-			wrong = errors.New("events out of nothing")
+			wrong = errors.New("unexpected or empty batch of events")
 			return wrong
 		}
 		want = want[n:]
@@ -238,7 +239,7 @@ func (p *process) askSnapshot(ctx context.Context, q query) error {
 	for i, id := range ids {
 		m := p.members[id]
 		if snaps[i].Lo < m.serve() {
-			return p.mayBeCompacted(rpctypes.ErrGRPCCompacted, r) // as reading the base says
+			return p.mayBeCompacted(rpctypes.ErrGRPCCompacted, r) // reading the base would fail
 		}
 		got := maps.Clone(m.states[snaps[i].Lo])
 		if got == nil {
@@ -249,7 +250,7 @@ func (p *process) askSnapshot(ctx context.Context, q query) error {
 		for _, e := range snaps[i].Tail {
 			switch {
 			case e.Rev > r || e.MemberRev <= snaps[i].Lo || e.Member != id || outside(string(e.Kv.Key), ""):
-				return fmt.Errorf("member %d: %+v is not of the tail", id, e)
+				return fmt.Errorf("member %d: %+v does not belong in the tail", id, e)
 			case e.Type == mvccpb.Event_DELETE:
 				delete(got, string(e.Kv.Key))
 			default:
@@ -289,7 +290,7 @@ func (p *process) askLo(ctx context.Context, q query) error {
 	return nil
 }
 
-// events says whether any event is in (after, upTo].
+// events reports whether (after, upTo] holds a user event.
 func (m *member) events(after, upTo int64) bool {
 	for _, evs := range m.revs[after+1 : upTo+1] {
 		for _, ev := range evs {
@@ -308,7 +309,7 @@ func (p *process) mayBeCompacted(err error, r int64) error {
 	return nil
 }
 
-// TestModel asks for everything while nothing is compacted.
+// TestModel runs all kinds of queries without compaction.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newProcess(t, rapid.Bool().Draw(t, "full"))
@@ -343,15 +344,15 @@ func (p *process) planCompactions() {
 	slices.SortFunc(p.plan, func(a, b compaction) int { return cmp.Compare(a.tick, b.tick) })
 }
 
-// TestCompaction lets compactions come in between. Each answer is right, or says that it is compacted; and that is
-// said only where it is so.
+// TestCompaction interleaves compactions with queries. Each query returns the
+// right result, or reports compaction only if its revision is compacted.
 func TestCompaction(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newProcess(t, true)
 		p.planCompactions()
 		for range 12 {
 			q := p.randomQuery()
-			if p.draw(2) == 0 { // as near to the edge as it gets
+			if p.draw(2) == 0 { // at the compaction boundary
 				q.from = max(p.userCompacted()-1+int64(p.draw(2)), 0)
 				q.to = max(q.to, q.from)
 			}
@@ -360,7 +361,7 @@ func TestCompaction(t *testing.T) {
 	})
 }
 
-// TestConcurrency does the same with many callers at once.
+// TestConcurrency runs many queries at once, with or without compactions.
 func TestConcurrency(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newProcess(t, true)

@@ -119,7 +119,7 @@ func TestADamagedMemberReadsRightAroundCompaction(t *testing.T) {
 						l := damaged(t, d.fault, d.write)
 						l.put(0, 3, 14)
 						before := l.Open()
-						l.verifyReads(before, 9) // it remembers its bisections
+						l.verifyReads(before, 9) // caches its bisections
 						compact(l, rev)
 						synctest.Wait()
 						l.verify(before, rev)

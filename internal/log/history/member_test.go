@@ -18,12 +18,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// server answers every watch with the same responses, and has been compacted, or not.
+// server sends the same responses to every watch, and may be compacted.
 type server struct {
 	pb.UnimplementedWatchServer
 	pb.UnimplementedKVServer
 	responses []*pb.WatchResponse
-	end       error // of the stream, after the responses
+	end       error // ends the stream after the responses
 	asked     *pb.WatchCreateRequest
 	compacted int64
 }
@@ -135,7 +135,7 @@ func TestWatchEnds(t *testing.T) {
 	require.Error(t, err)
 }
 
-// An election breaks a watch off, and it goes on where it was.
+// A watch that an election interrupts resumes where it stopped.
 func TestWatchesOutliveElections(t *testing.T) {
 	s := &server{responses: []*pb.WatchResponse{eventsAt(5, 6)}, end: rpctypes.ErrGRPCNoLeader}
 	again := errors.New("again")
@@ -166,7 +166,8 @@ func TestClock(t *testing.T) {
 	require.ErrorIs(t, err, format.ErrMalformed)
 }
 
-// TestManifests: those of a revision are what it has put, not what is there from before.
+// Manifests returns the manifests that each revision wrote, not those left by
+// earlier revisions.
 func TestManifests(t *testing.T) {
 	ctx, s := t.Context(), etcdfake.New(1)
 	s.KeepHistory()

@@ -12,7 +12,8 @@ import (
 
 const benchOps = 60
 
-// benchRevision is a batch of updates with 256-byte values, as a member's stream delivers it.
+// benchRevision is a batch of updates with 256-byte values, as a member's
+// stream delivers it.
 func benchRevision(rev, stamp int64) MemberRevision {
 	r := MemberRevision{Rev: rev, Events: make([]*mvccpb.Event, 0, benchOps+2)}
 	value := make([]byte, 256)
@@ -34,8 +35,8 @@ func benchRevision(rev, stamp int64) MemberRevision {
 	return r
 }
 
-// BenchmarkAppend measures batches of 60 updates on their way through the log, from three members in
-// turns that land in reverse order.
+// BenchmarkAppend measures appending batches of 60 updates. Three members take
+// turns, and each round commits in reverse stamp order.
 func BenchmarkAppend(b *testing.B) {
 	const members = 3
 	l := New(Config{Members: members, SlotOf: func([]byte) int { return 0 }, MaxBytes: 8 << 20})
@@ -73,7 +74,8 @@ func BenchmarkAppend(b *testing.B) {
 	b.ReportMetric(float64(mallocs)/per, "allocs/event")
 }
 
-// BenchmarkSnapshot measures base and tail of one key at W while 2,000 events wait above it.
+// BenchmarkSnapshot measures a snapshot of one key at W while 2,000 events are
+// pending above W.
 func BenchmarkSnapshot(b *testing.B) {
 	l := New(Config{Members: 1, SlotOf: func([]byte) int { return 0 }})
 	l.Open(0, MemberState{Rev: 10, Epoch: 1, Fence: 100, Clock: 100})

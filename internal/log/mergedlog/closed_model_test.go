@@ -11,14 +11,15 @@ import (
 	"pgregory.net/rapid"
 )
 
-// claimant reads ranges of single members at revisions that are closed for them, though not for all, and remembers what it read.
+// scopedReader reads ranges of single members at revisions that are closed for
+// those ranges but above W, and records the results.
 type claimant struct {
 	*model
 	claims []claim
-	told   map[string]int64 // by key: up to where it was said to be closed
+	told   map[string]int64 // last result of ClosedFor, by key
 }
 
-// goesOn demands that what was closed for a key is so for good.
+// checkMonotonic checks that no key's closed revision decreases.
 func (c *claimant) goesOn() {
 	for i := range c.w.members {
 		for k := range keysPerMember {
@@ -37,7 +38,8 @@ type claim struct {
 	state    map[string]string
 }
 
-// read reads every member, and one key of each, at all revisions above the closed one that it shows.
+// read reads each member, and one of its keys, at every revision above W that
+// is closed for that range.
 func (c *claimant) read() {
 	for i := range c.w.members {
 		key := []byte(c.w.key(i, c.w.draw(keysPerMember)))
@@ -77,7 +79,7 @@ func (c *claimant) state(member int, s MemberSnapshot, key, end []byte) map[stri
 	return state
 }
 
-// begin begins with some members before the log starts, where nothing is closed for all, and reads them.
+// begin calls Log.Begin for some members and reads them before the log starts.
 func (c *claimant) begin() {
 	for i, wm := range c.w.members {
 		if c.w.claimed >= 0 || c.w.draw(2) == 0 {
@@ -102,10 +104,11 @@ func (c *claimant) begin() {
 	}
 }
 
-// follow takes the events of a range, or of a whole member, that are closed for it beyond W.
+// follow fetches the follower's events that are closed for its range but above
+// W.
 func (c *claimant) follow(f *follower) {
 	if f.next <= c.closed {
-		f.next = c.closed + 1 // Since has the rest
+		f.next = c.closed + 1 // Since covers up to W
 		f.from = f.next
 		f.got = nil
 	}
@@ -123,7 +126,7 @@ func (c *claimant) follow(f *follower) {
 	f.next = next
 }
 
-// follower is somebody who watches a range of some members.
+// follower models a watcher of a range on some members.
 type follower struct {
 	members    []int
 	key, end   []byte
@@ -131,7 +134,7 @@ type follower struct {
 	got        []string
 }
 
-// checkFollower compares what a follower got with what has landed.
+// checkFollower compares a follower's events with the committed ones.
 func (c *claimant) checkFollower(f *follower) {
 	var want []string
 	for _, e := range c.released() {
@@ -142,7 +145,8 @@ func (c *claimant) checkFollower(f *follower) {
 	require.Equal(c.t, want, f.got, "[%d, %d) of [%q, %q) on %v", f.from, f.next, f.key, f.end, f.members)
 }
 
-// check compares the claims with what has landed, when nothing can land any more.
+// check compares the recorded reads with the committed events. Call it once no
+// more writes can commit.
 func (c *claimant) check() {
 	for _, x := range c.claims {
 		want := c.stateAt(x.rev)
@@ -153,7 +157,7 @@ func (c *claimant) check() {
 	}
 }
 
-// finish closes everything.
+// finish closes all stamps.
 func (c *claimant) finish() {
 	for c.w.claimed >= 0 {
 		c.w.rebuild()
@@ -171,7 +175,7 @@ func (c *claimant) finish() {
 	require.Equal(c.t, c.w.clock, c.closed)
 }
 
-// TestClosedForModel: among members that obey the protocol, nothing changes any more what a range shows at a revision that is closed for it.
+// The state of a range never changes at a revision that is closed for it.
 func TestClosedForModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := &claimant{model: newModel(t), told: map[string]int64{}}

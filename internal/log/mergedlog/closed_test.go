@@ -10,8 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// TestClosedFor: a member is closed by marks and by its own fence, whatever the others do; and keys that are locked by a transaction of
-// another primary stand.
+// Marks and a member's own fence close that member, regardless of the other
+// members. Keys locked by a transaction with another primary do not advance.
 func TestClosedFor(t *testing.T) {
 	ctx, cancel := bounded()
 	defer cancel()
@@ -42,12 +42,13 @@ func TestClosedFor(t *testing.T) {
 	_, err := l.Snapshot(7, []int{0, 1}, []byte{0}, []byte{0})
 	require.ErrorIs(t, err, ErrNotClosed)
 
-	// Marks that another member shows close, too.
+	// Marks on another member also close stamps for this one.
 	require.NoError(t, l.Append(1, at(11, markRec(0, 8, format.MarkCommitted))))
 	require.EqualValues(t, 8, closed(0))
 	require.EqualValues(t, 5, closed(1))
 
-	// The transaction that holds the lock may have a stamp above 8; that of a later lock has one above 10.
+	// The transaction that holds the lock may have any stamp above 8. The
+	// holder of a later lock has a stamp above 10.
 	holder := func(n byte, primary int) []byte { return format.Holder{ID: format.TxnID{n}, Primary: primary}.Value() }
 	require.NoError(t, l.Append(0, at(12, rec(format.SlotKey(0), holder(1, 2)), rec(format.SlotKey(1), holder(2, 1)))))
 	require.NoError(t, l.Append(0, at(13, fenceRec(1, 10))))
@@ -57,7 +58,8 @@ func TestClosedFor(t *testing.T) {
 	require.NoError(t, <-locked)
 	require.EqualValues(t, 10, closed(0))
 
-	// Who locks the whole member beside a locked slot takes nothing back of the others.
+	// Locking the whole member while a slot is locked does not lower the closed
+	// revision of other slots.
 	require.NoError(t, l.Append(1, at(12, markRec(0, 11, format.MarkCommitted))))
 	require.EqualValues(t, 11, l.ClosedFor([]int{0}, []byte("k"), nil))
 	require.NoError(t, l.Append(0, at(15, rec([]byte(format.KeyLock), holder(4, 2)))))

@@ -11,7 +11,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// deletion is a member revision that puts some keys and deletes n others: as one exclusive transaction that deletes a range, or by name.
+// deletion returns a member revision that puts some keys and deletes n others,
+// either by range in an exclusive transaction or by name.
 func deletion(puts, n int, exclusive bool) MemberRevision {
 	var evs []*mvccpb.Event
 	e := format.Mark{Stamp: 6, Kind: format.MarkExclusive}
@@ -33,17 +34,18 @@ func deletion(puts, n int, exclusive bool) MemberRevision {
 	return raw(11, append(evs, noteRec(0, e))...)[0]
 }
 
-// A revision may delete any number of keys: the work that a delete makes does not grow with what else is in its revision.
+// A revision may delete any number of keys, so the cost of one delete must not
+// grow with the size of its revision.
 func TestDeletesOfARevisionAreParsedInLinearTime(t *testing.T) {
 	for _, n := range []int{1 << 10, 1 << 12} {
 		for _, tt := range []struct {
 			name      string
 			puts      int
 			exclusive bool
-			each      int // looks that a key may take
+			each      int // steps allowed per key
 		}{
 			{"a range", 0, true, 2},
-			{"a range, behind as many puts", n, true, 2},
+			{"a range, after as many puts", n, true, 2},
 			{"keys by name", 0, false, 3},
 		} {
 			r := deletion(tt.puts, n, tt.exclusive)
@@ -55,11 +57,12 @@ func TestDeletesOfARevisionAreParsedInLinearTime(t *testing.T) {
 	}
 }
 
-// While a member is away, what the others have waits above W: a piece of it takes no more than a piece, however much there is.
+// While a member is unavailable, the other members' events queue above W. The
+// cost of reading one page must not grow with that backlog.
 func TestPiecesOfABacklogDoNotGrowWithIt(t *testing.T) {
 	const n, piece = 1 << 14, 16
 	l := testLog(t, 2)
-	for i := range int64(n) { // 6 never comes: it is the other member's
+	for i := range int64(n) { // stamp 6 never arrives
 		stamp := 7 + i
 		require.NoError(t, l.Append(0, at(11+2*i, fenceRec(1, stamp-1))))
 		require.NoError(t, l.Append(0, at(12+2*i, put(fmt.Sprint(i), 12+2*i, 12+2*i, stamp), markRec(0, stamp, format.MarkCommitted))))
@@ -78,7 +81,7 @@ func TestPiecesOfABacklogDoNotGrowWithIt(t *testing.T) {
 	require.Less(t, (after.TotalAlloc-before.TotalAlloc)/n, uint64(1<<10), "bytes for each event")
 }
 
-// BenchmarkRangeDelete is one revision that deletes so many keys, on its way through the log.
+// BenchmarkRangeDelete measures appending one revision that deletes n keys.
 func BenchmarkRangeDelete(b *testing.B) {
 	for _, n := range []int{20_000, 40_000, 80_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
@@ -97,7 +100,8 @@ func BenchmarkRangeDelete(b *testing.B) {
 	}
 }
 
-// BenchmarkPartials has so many transactions wait for their second parts, which then come in the order of their stamps.
+// BenchmarkPartials has n transactions wait for their second parts, which then
+// arrive in stamp order.
 func BenchmarkPartials(b *testing.B) {
 	for _, n := range []int{5_000, 10_000, 20_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {

@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// The members of these tests have one slot, and begin at revision 10 in epoch 1 with fence and clock at 5.
+// begin is the initial state of members in these tests. Each has one slot.
 var begin = MemberState{Rev: 10, Epoch: 1, Fence: 5, Clock: 5}
 
 func testLog(t testing.TB, members int) *Log {
@@ -44,7 +44,7 @@ func rec(key, value []byte) *mvccpb.Event {
 	return &mvccpb.Event{Kv: &mvccpb.KeyValue{Key: key, Value: value}}
 }
 
-// markRec is a manifest that says what became of a stamp.
+// markRec returns a manifest with one stamp's outcome.
 func markRec(i int, stamp int64, kind format.MarkKind) *mvccpb.Event {
 	return noteRec(i, format.Mark{Stamp: stamp, Kind: kind})
 }
@@ -59,7 +59,8 @@ func fenceRec(epoch, f int64) *mvccpb.Event {
 	return rec([]byte(format.KeyFence), format.Pair(epoch, f))
 }
 
-// at is a member revision with a manifest that names its events; deletes have the stamp of the slot's clock.
+// at returns a member revision with a manifest that names its events. Deletes
+// take the stamp of the slot clock.
 func at(rev int64, evs ...*mvccpb.Event) []MemberRevision {
 	return raw(rev, noted(evs)...)
 }
@@ -70,7 +71,7 @@ func raw(rev int64, evs ...*mvccpb.Event) []MemberRevision {
 
 func noted(evs []*mvccpb.Event) []*mvccpb.Event {
 	var entries []format.Mark
-	var alone *mvccpb.Event // the manifest of what has the revision for itself
+	var alone *mvccpb.Event // an exclusive or part manifest
 	var slot int64
 	for _, ev := range evs {
 		switch format.KindOf(ev.Kv.Key) {
@@ -160,16 +161,16 @@ func TestAppendErrors(t *testing.T) {
 		{"mark of stamp 0", at(11, markRec(0, 0, format.MarkCommitted)), ErrForeignWrite},
 		{"put without a manifest", raw(11, put("a", 11, 11, 6)), ErrForeignWrite},
 		{"put that no manifest names", raw(11, put("a", 11, 11, 6), noteRec(0, named(6, putOf("b")))), ErrForeignWrite},
-		{"put beside a manifest", raw(11, put("a", 11, 11, 6), put("b", 11, 11, 6), noteRec(0, named(6, putOf("a")))), ErrForeignWrite},
-		{"named put that is not there", raw(11, put("a", 11, 11, 6), noteRec(0, named(6, putOf("a"), putOf("b")))), ErrOverrun},
-		{"named put that is not there, before another", raw(11, put("b", 11, 11, 6), noteRec(0, named(6, putOf("a"), putOf("b")))), ErrOverrun},
+		{"extra put that the manifest omits", raw(11, put("a", 11, 11, 6), put("b", 11, 11, 6), noteRec(0, named(6, putOf("a")))), ErrForeignWrite},
+		{"missing named put", raw(11, put("a", 11, 11, 6), noteRec(0, named(6, putOf("a"), putOf("b")))), ErrOverrun},
+		{"missing named put, before another", raw(11, put("b", 11, 11, 6), noteRec(0, named(6, putOf("a"), putOf("b")))), ErrOverrun},
 		{"put in another order", raw(11, put("b", 11, 11, 6), put("a", 11, 11, 6), noteRec(0, named(6, putOf("a"), putOf("b")))), ErrForeignWrite},
 		{"put with another stamp", raw(11, put("a", 11, 11, 6), noteRec(0, named(7, putOf("a")))), ErrForeignWrite},
 		{"delete of a put key", raw(11, with(del("a", 11), put("a", 3, 3, 3)), noteRec(0, named(6, putOf("a")))), ErrForeignWrite},
 		{"put of a deleted key", raw(11, put("a", 11, 11, 6), noteRec(0, named(6, format.Name{Touch: format.TouchDelete, Key: []byte("a")}))), ErrForeignWrite},
 		{"put of a compared key", raw(11, put("a", 11, 11, 6), noteRec(0, named(6, format.Name{Touch: format.TouchCompare, Key: []byte("a")}))), ErrForeignWrite},
-		{"stamp beside an exclusive one", at(11, markRec(0, 6, format.MarkExclusive), markRec(1, 7, format.MarkAbandoned)), ErrForeignWrite},
-		{"nothing that is followed", at(11, rec(format.TxnKey(format.TxnID{1}), format.Number(3))), ErrForeignWrite},
+		{"second stamp in an exclusive revision", at(11, markRec(0, 6, format.MarkExclusive), markRec(1, 7, format.MarkAbandoned)), ErrForeignWrite},
+		{"no followed record", at(11, rec(format.TxnKey(format.TxnID{1}), format.Number(3))), ErrForeignWrite},
 		{"deleted slot clock", at(11, del(string(format.SlotKey(0)), 11)), ErrForeignWrite},
 		{"malformed fence", at(11, rec([]byte(format.KeyFence), format.Number(6))), ErrForeignWrite},
 		{"put of a closed stamp", at(11, put("a", 11, 11, 5)), ErrClockBroken},
@@ -181,10 +182,10 @@ func TestAppendErrors(t *testing.T) {
 		{"revision twice", append(at(11, put("a", 11, 11, 6)), at(11, put("b", 11, 11, 7))...), ErrOutOfOrder},
 		{"revision before the stream", at(10, put("a", 10, 10, 6)), ErrOutOfOrder},
 
-		{"late refusal", at(11, markRec(0, 4, format.MarkFenced)), nil},
-		{"late surrender", at(11, markRec(0, 4, format.MarkAbandoned)), nil},
+		{"late rejection", at(11, markRec(0, 4, format.MarkFenced)), nil},
+		{"late abandonment", at(11, markRec(0, 4, format.MarkAbandoned)), nil},
 		{"locked slot", at(11, rec(format.SlotKey(0), format.Holder{}.Value())), nil},
-		{"a manifest that says nothing", at(11, rec(format.TxnKey(format.TxnID{1}), format.Number(3)), noteRec(0)), nil},
+		{"empty manifest", at(11, rec(format.TxnKey(format.TxnID{1}), format.Number(3)), noteRec(0)), nil},
 		{"progress, twice", append(at(12), at(12)...), nil},
 		{"progress from the past", at(9), nil},
 		{"unknown record", at(11, rec([]byte("\x00news"), nil)), nil},
@@ -201,7 +202,7 @@ func TestAppendErrors(t *testing.T) {
 			}
 			require.ErrorIs(t, err, c.want)
 			require.ErrorIs(t, l.Err(), c.want, "the log has failed")
-			require.ErrorIs(t, l.Append(0, at(20)), c.want, "and stays so")
+			require.ErrorIs(t, l.Append(0, at(20)), c.want, "the failure is permanent")
 			require.ErrorIs(t, l.WaitClosed(context.Background(), 100), c.want)
 		})
 	}
@@ -211,7 +212,7 @@ func TestStart(t *testing.T) {
 	l := New(Config{Members: 2, SlotOf: func([]byte) int { return 0 }})
 	require.ErrorIs(t, l.Start(5), ErrNotFenced, "no member is open")
 	l.Open(0, begin)
-	require.ErrorIs(t, l.Start(5), ErrNotFenced, "one is not")
+	require.ErrorIs(t, l.Start(5), ErrNotFenced, "member 1 is not open")
 	l.Open(1, MemberState{Rev: 10, Epoch: 1, Fence: 9, Clock: 8})
 	require.ErrorIs(t, l.Start(5), ErrClockBroken, "member 1 had stamp 8 already")
 	require.ErrorIs(t, l.Start(8), ErrNotFenced)
@@ -242,17 +243,18 @@ func TestStart(t *testing.T) {
 	require.Equal(t, "a", string(snaps[0].Tail[0].Kv.Key))
 }
 
-// TestFences: a fence closes when it was seen on every member, and a raise counts when the stream is there.
+// Fences close a stamp once every member has one. A raise counts only when the
+// stream reaches its revision.
 func TestFences(t *testing.T) {
 	l := testLog(t, 3)
 	require.NoError(t, l.Append(0, at(11, fenceRec(1, 20))))
 	require.NoError(t, l.Append(1, at(11, fenceRec(1, 30))))
-	require.Equal(t, int64(5), l.Closed(), "member 2 may still land 6")
+	require.Equal(t, int64(5), l.Closed(), "member 2 may still commit 6")
 
 	l.FenceHolds(2, 1, 20, 12)
 	require.Equal(t, int64(5), l.Closed(), "the stream has not reached 12")
 	require.NoError(t, l.Append(2, at(11, put("a", 11, 11, 15))))
-	require.Equal(t, int64(5), l.Closed(), "nor here; a write comes before the fence")
+	require.Equal(t, int64(5), l.Closed(), "a write precedes the fence in the stream")
 	require.NoError(t, l.Append(2, at(12)))
 	require.Equal(t, int64(20), l.Closed())
 	evs, _, err := l.Since(6, 0)
@@ -262,7 +264,7 @@ func TestFences(t *testing.T) {
 	l.FenceHolds(0, 1, 25, 11)
 	require.Equal(t, int64(20), l.Closed())
 	l.FenceHolds(2, 1, 25, 12)
-	require.Equal(t, int64(25), l.Closed(), "the stream was there already")
+	require.Equal(t, int64(25), l.Closed(), "the stream had already reached 12")
 
 	l.FenceHolds(0, 2, 28, 11)
 	l.FenceHolds(2, 1, 28, 13)
@@ -273,7 +275,7 @@ func TestFences(t *testing.T) {
 	require.Equal(t, int64(2), l.Epoch())
 }
 
-// TestFenceJump: a fence may close billions of stamps at once.
+// A fence may close billions of stamps at once.
 func TestFenceJump(t *testing.T) {
 	l := testLog(t, 1)
 	const far = math.MaxInt64 / 4
@@ -301,7 +303,7 @@ func TestOnRecord(t *testing.T) {
 	require.Equal(t, []string{"0@11 compacted=x"}, seen)
 }
 
-// TestUserView: what leaves the log is what etcd would show.
+// The log returns events as etcd would show them.
 func TestUserView(t *testing.T) {
 	l := testLog(t, 1)
 	stored := format.Header{Stamp: 7, Create: 3, VersionBase: 2, Lease: 9}.Value(nil)
@@ -321,7 +323,7 @@ func TestUserView(t *testing.T) {
 	require.Equal(t, `b="value" create=6 mod=6 version=1 lease=0`, kvString(evs[2].PrevKv))
 }
 
-// TestLoNeedsNoEvents: the index outlives the events.
+// The index outlives the events.
 func TestLoNeedsNoEvents(t *testing.T) {
 	l := New(Config{Members: 1, SlotOf: func([]byte) int { return 0 }, MaxBytes: 1})
 	l.Open(0, begin)
@@ -335,9 +337,9 @@ func TestLoNeedsNoEvents(t *testing.T) {
 	require.True(t, ok)
 	require.Equal(t, [2]int64{10, 12}, [2]int64{lo, hi})
 	_, err := l.Snapshot(7, []int{0}, []byte("a"), nil)
-	require.ErrorIs(t, err, ErrEvicted, "it had a tail")
+	require.ErrorIs(t, err, ErrEvicted, "the tail is evicted")
 	snaps, err := l.Snapshot(8, []int{0}, []byte("a"), nil)
-	require.NoError(t, err, "it has none")
+	require.NoError(t, err, "the tail is empty")
 	require.Equal(t, []MemberSnapshot{{Lo: 12}}, snaps)
 	for _, r := range []int64{4, 10} {
 		_, _, ok = l.Lo(0, r)
@@ -345,7 +347,8 @@ func TestLoNeedsNoEvents(t *testing.T) {
 	}
 }
 
-// A member may hold revisions that put and delete a key, though none are written any more.
+// A member may hold old revisions that both put and delete a key, although
+// writers no longer produce them.
 func TestDeleteBehindAPutOfTheSameRevision(t *testing.T) {
 	rev := func() MemberRevision {
 		h := format.Header{Stamp: 5, Create: 5}

@@ -7,14 +7,15 @@ import (
 	"pgregory.net/rapid"
 )
 
-// eventBytes is what an event of these tests counts.
+// eventBytes is the accounted size of an event in these tests.
 const eventBytes = perEvent + 1 + 5
 
-// outage is a log of two members, of which the second is away: what lands on the first waits.
+// outage is a log of two members. While the second is unavailable, events from
+// the first stay pending.
 type outage struct {
 	*Log
 	rev, stamp int64 // of the first member's last event
-	missing    int64 // a stamp that is on its way to the second
+	missing    int64 // a stamp in flight to the second
 }
 
 func newOutage(t require.TestingT, maxEvents int64) *outage {
@@ -26,13 +27,13 @@ func newOutage(t require.TestingT, maxEvents int64) *outage {
 	return &outage{Log: l, rev: 10, stamp: 5}
 }
 
-// begin takes a stamp that does not land for a while.
+// begin allocates a stamp that does not commit until end is called.
 func (o *outage) begin() {
 	o.stamp++
 	o.missing = o.stamp
 }
 
-// end lands it.
+// end commits the missing stamp.
 func (o *outage) end(t require.TestingT) {
 	rev := o.missing + 10
 	require.NoError(t, o.Append(1, at(rev, put("z", rev, rev, o.missing))))
@@ -46,8 +47,7 @@ func (o *outage) write(t require.TestingT, n int) {
 	}
 }
 
-// TestWhatHasWaitedStaysForWatchers: what is released at once, after it has waited for long, is not evicted before those who follow the log
-// have got it.
+// A backlog that is released at once is not evicted before watchers read it.
 func TestWhatHasWaitedStaysForWatchers(t *testing.T) {
 	const most = 100
 	o := newOutage(t, most)
@@ -60,7 +60,7 @@ func TestWhatHasWaitedStaysForWatchers(t *testing.T) {
 	require.EqualValues(t, 2*most*eventBytes, o.Stats().Waiting)
 	o.end(t)
 	require.Zero(t, o.Stats().Waiting)
-	require.LessOrEqual(t, o.Floor(), from, "the watchers have not got it")
+	require.LessOrEqual(t, o.Floor(), from, "the watchers have not read the backlog")
 	evs, _, err := o.Since(from, 0)
 	require.NoError(t, err)
 	require.Len(t, evs, 2*most+1)
@@ -68,18 +68,18 @@ func TestWhatHasWaitedStaysForWatchers(t *testing.T) {
 	o.Needs(from + 50)
 	require.Equal(t, from+50, o.Floor())
 	o.write(t, 1)
-	require.Equal(t, from+50, o.Floor(), "what they lack stays")
+	require.Equal(t, from+50, o.Floor(), "events that watchers need are kept")
 	o.Needs(o.Closed() + 1)
-	require.Equal(t, most, o.Stats().Released, "back to what is kept at any time")
+	require.Equal(t, most, o.Stats().Released, "the log shrinks to MaxBytes")
 }
 
-// TestNothingStaysForEver: somebody who does not go on does not hold more than was released at once, and not even that for good.
+// A stalled watcher retains at most the released backlog, and only temporarily.
 func TestNothingStaysForEver(t *testing.T) {
 	const most = 100
 	o := newOutage(t, most)
 	o.Needs(6)
 	o.write(t, 3*most)
-	require.Equal(t, most, o.Stats().Released, "what comes and goes is evicted as ever")
+	require.Equal(t, most, o.Stats().Released, "without a backlog, eviction is as usual")
 	o.begin()
 	o.write(t, 2*most)
 	o.end(t)
@@ -90,7 +90,7 @@ func TestNothingStaysForEver(t *testing.T) {
 	require.Equal(t, most, o.Stats().Released)
 }
 
-// TestNobodyNeedsAnything: a log that nobody follows keeps what it is to keep.
+// Without watchers, the log keeps no more than MaxBytes.
 func TestNobodyNeedsAnything(t *testing.T) {
 	const most = 100
 	o := newOutage(t, most)
@@ -100,14 +100,15 @@ func TestNobodyNeedsAnything(t *testing.T) {
 	require.Equal(t, most, o.Stats().Released)
 }
 
-// TestWhatDoesNotFitIsLetGo: a member that stays away costs a bounded memory. What was let go is evicted when W moves, and what was not
-// is there; reads at W go on as before.
+// Memory stays bounded while a member is unavailable. Once W advances, reads of
+// evicted events fail and the other events are available. Reads at W work
+// throughout.
 func TestWhatDoesNotFitIsLetGo(t *testing.T) {
 	const most = 100
 	o := newOutage(t, most)
 	o.Needs(6)
 	o.write(t, most)
-	// W stops in the middle of a member revision, so that reads at W have a tail.
+	// W stops within a member revision, so reads at W have a tail.
 	o.rev, o.stamp = o.rev+1, o.stamp+1
 	o.begin()
 	w := o.missing - 1
@@ -126,7 +127,7 @@ func TestWhatDoesNotFitIsLetGo(t *testing.T) {
 	}
 	require.Len(t, o.window.evicted, 1, "runs of stamps, not stamps")
 	callers, _ := o.Waiting(1)
-	require.True(t, callers, "somebody may want what is not known any more")
+	require.True(t, callers, "a caller may need the evicted events")
 	_, err := o.Snapshot(w+1, []int{0}, []byte("b"), nil)
 	require.ErrorIs(t, err, ErrNotClosed)
 
@@ -139,10 +140,10 @@ func TestWhatDoesNotFitIsLetGo(t *testing.T) {
 	evs, _, err := o.Since(floor, 0)
 	require.NoError(t, err)
 	require.Len(t, evs, int(o.stamp-floor+1))
-	require.Greater(t, len(evs), most, "they are for those who follow the log")
+	require.Greater(t, len(evs), most, "extra events are kept for watchers")
 	require.Equal(t, floor-1, o.ReplayTo())
 	_, err = o.Snapshot(w, []int{0}, []byte("b"), nil)
-	require.ErrorIs(t, err, ErrEvicted, "its tail is as old as what was let go")
+	require.ErrorIs(t, err, ErrEvicted, "the tail is as old as the evicted events")
 	_, err = o.Snapshot(o.stamp, []int{0, 1}, []byte("b"), nil)
 	require.NoError(t, err)
 	o.Needs(o.Closed() + 1)
@@ -150,7 +151,7 @@ func TestWhatDoesNotFitIsLetGo(t *testing.T) {
 	require.Equal(t, o.Closed(), o.ReplayTo())
 }
 
-// TestAnOpeningIsBounded: so is what waits for a log to be started, while the streams bring more.
+// Events that arrive before the log starts are bounded too.
 func TestAnOpeningIsBounded(t *testing.T) {
 	const most = 10
 	l := New(Config{Members: 2, SlotOf: func([]byte) int { return 0 }, MaxBytes: most * eventBytes})
@@ -172,7 +173,7 @@ func TestAnOpeningIsBounded(t *testing.T) {
 	require.NotEmpty(t, evs)
 }
 
-// TestRuns: a set of stamps.
+// runs behaves as a set of stamps.
 func TestRuns(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var rs runs
@@ -182,7 +183,7 @@ func TestRuns(t *testing.T) {
 			set[stamp] = true
 			last := int64(-1)
 			for _, r := range rs {
-				require.Less(t, last+1, r.from, "they do not touch: %v", rs)
+				require.Less(t, last+1, r.from, "runs must not be adjacent: %v", rs)
 				require.LessOrEqual(t, r.from, r.to)
 				last = r.to
 			}
@@ -194,8 +195,8 @@ func TestRuns(t *testing.T) {
 	})
 }
 
-// TestMemoryModel: whatever waits, is released and is needed, events in memory are what comes last, as many as are to be kept
-// at least, not more than the bound, and all that those lack who follow the log, unless the bound forbids it.
+// The log keeps the latest events: at least MaxBytes of them and at most the
+// hard limit. Within that limit, it keeps every event that watchers still need.
 func TestMemoryModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		most := rapid.Int64Range(8, 64).Draw(t, "max")

@@ -31,7 +31,7 @@ func (m *model) checkSince() {
 		require.NoError(m.t, err)
 		require.Greater(m.t, next, from)
 		if batch > 0 && len(evs) > batch {
-			require.Equal(m.t, evs[0].Rev, evs[len(evs)-1].Rev, "more than asked for, but not one stamp")
+			require.Equal(m.t, evs[0].Rev, evs[len(evs)-1].Rev, "only a single stamp may exceed the limit")
 		}
 		for _, e := range m.fill(evs, []byte{0}, []byte{0}) {
 			require.NotEmpty(m.t, want)
@@ -106,7 +106,8 @@ func (m *model) checkLo(r int64) {
 	require.Equal(m.t, m.stateAt(r), got, "state at %d between lo and hi", r)
 }
 
-// checkOutcomes compares what the log says of every stamp in doubt with the delivered history.
+// checkOutcomes compares the reported outcome of every in-doubt write with the
+// delivered history.
 func (m *model) checkOutcomes() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -175,7 +176,7 @@ func (m *model) checkState() {
 		require.Zero(m.t, missing, "parts are not missing")
 	} else {
 		require.Equal(m.t, m.closed+1, missing)
-		require.True(m.t, blocked == wantBlocked || blocked && (m.tight || m.scoped), "of what was let go or is unread, it is not known what were events")
+		require.True(m.t, blocked == wantBlocked || blocked && (m.tight || m.scoped), "only evicted or unread stamps may be reported as blocked without events")
 	}
 	require.Equal(m.t, lockStrings(m.locksSeen()), lockStrings(m.log.Locks()))
 	require.Equal(m.t, len(m.locksSeen()), m.log.Locked())
@@ -194,8 +195,8 @@ func kvString(kv *mvccpb.KeyValue) string {
 		kv.Key, kv.Value, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease)
 }
 
-// checkPrevious replays the released events: what one says of the value before it is what there was before its stamp, and nothing
-// if a put follows a delete.
+// checkPrevious replays the released events. Each previous value must be the
+// key's value before that stamp, or nil for a put that follows a delete.
 func (m *model) checkPrevious() {
 	from := m.log.Floor()
 	state := m.stateAt(from - 1)

@@ -12,13 +12,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// model is the naive counterpart of a log: it looks at everything from the beginning, every time.
+// model is a naive log that recomputes everything from the full history.
 type model struct {
 	t      *rapid.T
 	w      *logModel
 	log    *Log
-	tight  bool // the log may have evicted
-	scoped bool // it is shown users' keys in part
+	tight  bool // the log may have evicted events
+	scoped bool // the log sees only some user keys
 
 	opened    []int64 // member revision; -1: not open
 	at        []MemberState
@@ -63,7 +63,7 @@ func (m *model) open(i int) {
 	m.log.Open(i, s, m.w.members[i].held()...)
 }
 
-// deliver brings up to n revisions of the member to the log.
+// deliver appends up to n of the member's revisions to the log.
 func (m *model) deliver(i, n int) {
 	wm := m.w.members[i]
 	var revs []MemberRevision
@@ -113,7 +113,7 @@ func (m *model) minFence() int64 {
 	return f
 }
 
-// advance is the definition of W.
+// advance computes W from its definition and checks the log against it.
 func (m *model) advance() {
 	if m.start == 0 {
 		return
@@ -124,7 +124,7 @@ func (m *model) advance() {
 	require.Equal(m.t, m.closed, m.log.Closed(), "closed revision")
 }
 
-// startUp goes the way of a starting process.
+// startUp follows the steps of a starting process.
 func (m *model) startUp() {
 	for m.start == 0 {
 		for m.w.claimed >= 0 {
@@ -163,7 +163,8 @@ func (m *model) startUp() {
 	}
 }
 
-// released is what Since has to show: events in (start, closed], by stamp, then as they landed.
+// released returns the events that Since must return: those in (start, closed],
+// ordered by stamp and then by commit order.
 func (m *model) released() (evs []worldEvent) {
 	for _, e := range m.w.landed {
 		if e.stamp > m.start && e.stamp <= m.closed {
@@ -179,7 +180,7 @@ func (m *model) released() (evs []worldEvent) {
 	return evs
 }
 
-// stateAt replays everything that ever landed.
+// stateAt replays all committed events up to r.
 func (m *model) stateAt(r int64) map[string]string {
 	evs := slices.Clone(m.w.landed)
 	slices.SortStableFunc(evs, func(a, b worldEvent) int { return int(a.stamp - b.stamp) })
@@ -273,7 +274,8 @@ func (m *model) step() {
 	m.checkState()
 }
 
-// TestModel runs random members that obey the protocol and compares the log with the definitions.
+// TestModel runs random members that obey the protocol and compares the log
+// with the definitions.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := newModel(t)

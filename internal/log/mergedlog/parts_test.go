@@ -13,7 +13,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// partRec is the manifest of a part whose events are of these operations. Each member has one.
+// partRec returns the manifest of a part whose events belong to the given
+// operations. Each member has one part.
 func partRec(stamp int64, of, index int, ops ...int) *mvccpb.Event {
 	e := format.Mark{Stamp: stamp, Kind: format.MarkPart, Part: format.Part{Index: index}}
 	for i := range of {
@@ -42,12 +43,12 @@ func keysSince(t *testing.T, l *Log, from int64) (keys []string) {
 	return keys
 }
 
-// A transaction across members is released whole, in the order of its operations, whatever part comes last and however
-// high the fences are.
+// A cross-member transaction is released whole and in operation order,
+// regardless of the fences and of which part arrives last.
 func TestPartsAreReleasedTogether(t *testing.T) {
 	for _, order := range [][]int{{0, 1, 2}, {1, 0, 2}, {2, 1, 0}, {1, 2, 0}} {
 		l := testLog(t, 3)
-		parts := [][]MemberRevision{ // a log rewrites what it gets
+		parts := [][]MemberRevision{ // Append modifies its input
 			at(11, put("b", 11, 11, 6), put("e", 11, 11, 6), partRec(6, 3, 0, 1, 4)),
 			at(11, put("d", 11, 11, 6), put("a", 11, 11, 6), partRec(6, 3, 1, 0, 9)),
 			at(11, partRec(6, 3, 2)),
@@ -62,7 +63,7 @@ func TestPartsAreReleasedTogether(t *testing.T) {
 	}
 }
 
-// What is closed below a partial transaction is not held up, what is above is.
+// A partially delivered transaction blocks later stamps but not earlier ones.
 func TestAPartialStampHoldsUpWhatIsAbove(t *testing.T) {
 	l := testLog(t, 2)
 	require.NoError(t, l.Append(0, at(11, put("a", 11, 11, 8), partRec(8, 2, 0, 0))))
@@ -72,23 +73,24 @@ func TestAPartialStampHoldsUpWhatIsAbove(t *testing.T) {
 	require.True(t, blocked)
 	require.NoError(t, l.Append(1, at(11, lockRec(0, format.Holder{ID: format.NewTxnID(), Primary: 1}))))
 	require.NoError(t, l.Append(1, at(12, fenceRec(1, 30))))
-	require.Equal(t, int64(7), l.Closed(), "the fences close all but what is known to have parts")
+	require.Equal(t, int64(7), l.Closed(), "fences do not close a partial stamp")
 	missing, _, _ = l.Gap()
 	require.Zero(t, missing, "no fence would help")
 	_, err := l.Snapshot(8, []int{1}, []byte("a"), nil)
 	require.ErrorIs(t, err, ErrNotClosed)
 	_, err = l.Snapshot(8, []int{0}, []byte("a"), nil)
-	require.NoError(t, err, "its part is there")
+	require.NoError(t, err, "member 0's part has arrived")
 	snaps, err := l.Snapshot(7, []int{0}, []byte("a"), nil)
 	require.NoError(t, err)
 	require.Equal(t, []MemberSnapshot{{Lo: 10}}, snaps, "its first part is not in the snapshot below it")
 
-	require.NoError(t, l.Append(1, at(13, put("c", 13, 13, 8), slotRec(8), partRec(8, 2, 1, 1))), "a part lands below the fence")
+	require.NoError(t, l.Append(1, at(13, put("c", 13, 13, 8), slotRec(8), partRec(8, 2, 1, 1))), "a part is applied below the fence")
 	require.Equal(t, int64(30), l.Closed())
 	require.Equal(t, []string{"a", "c", "b"}, keysSince(t, l, 6))
 }
 
-// A writer that gives back a slot restores its clock: the stamp of a transaction whose other parts are still to come.
+// A writer that unlocks a slot restores its clock, possibly to the stamp of a
+// transaction whose other parts have not arrived yet.
 func TestARestoredClockClosesNothing(t *testing.T) {
 	l := testLog(t, 2)
 	require.NoError(t, l.Append(0, at(11, put("a", 11, 11, 6), slotRec(6), partRec(6, 2, 0, 0))))
@@ -101,16 +103,18 @@ func TestARestoredClockClosesNothing(t *testing.T) {
 	require.Equal(t, int64(7), l.Closed())
 	require.Equal(t, []string{"a", "b"}, keysSince(t, l, 6))
 	require.NoError(t, l.Append(0, at(15, lockRec(0, format.Holder{}))))
-	require.NoError(t, l.Append(0, at(16, slotRec(6))), "nor is it late when it is closed")
+	require.NoError(t, l.Append(0, at(16, slotRec(6))), "restoring a closed stamp is no error")
 	require.Equal(t, []string{"a", "b"}, keysSince(t, l, 6))
 }
 
-// A process that starts has every part of what is at or below its beginning behind it, seen or not.
+// When a log starts, all parts at or below its start are already applied,
+// whether or not it has seen them.
 func TestStartForgetsPartials(t *testing.T) {
 	l := New(Config{Members: 2, SlotOf: func([]byte) int { return 0 }})
 	l.Open(0, begin)
 	l.Open(1, MemberState{Rev: 10, Epoch: 1, Fence: 5, Clock: 7})
-	// Of 7, the other part landed before the stream of member 1 began; of 9 it is still to come.
+	// The other part of 7 was applied before member 1's stream began. The other
+	// part of 9 is still to come.
 	require.NoError(t, l.Append(0, at(11, put("a", 11, 11, 7), partRec(7, 2, 0, 0))))
 	require.NoError(t, l.Append(0, at(12, put("b", 12, 12, 9), partRec(9, 2, 0, 0))))
 	l.FenceHolds(0, 1, 8, 12)
@@ -127,12 +131,12 @@ func TestStartForgetsPartials(t *testing.T) {
 
 func TestMalformedParts(t *testing.T) {
 	for name, evs := range map[string][]*mvccpb.Event{
-		"more events than it says": {put("a", 11, 11, 6), partRec(6, 2, 0)},
-		"an exclusive one beside":  {put("a", 11, 11, 6), partRec(6, 2, 0, 0), markRec(1, 7, format.MarkExclusive)},
-		"index beyond":             {partRec(6, 2, 2)},
-		"no parts":                 {markRec(0, 6, format.MarkPart)},
-		"cut lock":                 {rec(format.SlotKey(0), format.Infinity())},
-		"cut lock of a member":     {rec([]byte(format.KeyLock), format.Infinity())},
+		"more events than it says":   {put("a", 11, 11, 6), partRec(6, 2, 0)},
+		"with an exclusive stamp":    {put("a", 11, 11, 6), partRec(6, 2, 0, 0), markRec(1, 7, format.MarkExclusive)},
+		"index beyond":               {partRec(6, 2, 2)},
+		"no parts":                   {markRec(0, 6, format.MarkPart)},
+		"truncated lock":             {rec(format.SlotKey(0), format.Infinity())},
+		"truncated lock of a member": {rec([]byte(format.KeyLock), format.Infinity())},
 	} {
 		l := testLog(t, 2)
 		require.ErrorIs(t, l.Append(0, at(11, evs...)), ErrForeignWrite, name)
@@ -152,7 +156,8 @@ func TestJoinParts(t *testing.T) {
 	require.Equal(t, "zbcda", keys)
 }
 
-// TestPreviousIsFromBeforeTheTransaction: a member takes a transaction that puts and deletes a key in several revisions.
+// A member applies a transaction that puts and deletes a key in several
+// revisions. Previous values must still date from before the transaction.
 func TestPreviousIsFromBeforeTheTransaction(t *testing.T) {
 	pair := func(key, value string) *mvccpb.KeyValue {
 		return &mvccpb.KeyValue{Key: []byte(key), Value: []byte(value)}
@@ -184,7 +189,7 @@ func TestPreviousIsFromBeforeTheTransaction(t *testing.T) {
 	}
 }
 
-// waiting reports whether a call has not returned yet, in a bubble of synctest.
+// waiting is a call that may still be blocked. It needs a synctest bubble.
 type waiting struct{ done chan error }
 
 func wait(call func() error) waiting {
@@ -234,7 +239,8 @@ func TestWaitUnlocked(t *testing.T) {
 			}
 		}
 		still(slot, all, slots)
-		// Another takes the member over all slots, and then the slot is free.
+		// Another transaction locks the whole member, and then the slot is
+		// unlocked.
 		require.NoError(t, l.Append(0, at(11, lockRec(WholeMember, other))))
 		require.Equal(t, 2, l.Locked())
 		require.NoError(t, l.Append(0, at(12, rec(format.SlotKey(3), format.Number(4)))))
@@ -245,7 +251,7 @@ func TestWaitUnlocked(t *testing.T) {
 		require.Zero(t, l.Locked())
 		require.Empty(t, l.Locks())
 
-		// A holder that follows another at once is waited for as well.
+		// The wait continues if the lock passes directly to another holder.
 		require.NoError(t, l.Append(0, at(14, lockRec(3, one))))
 		slot = wait(func() error { return l.WaitUnlocked(ctx, 0, 0, 3) })
 		require.NoError(t, l.Append(0, at(15, lockRec(3, other))))
@@ -254,7 +260,8 @@ func TestWaitUnlocked(t *testing.T) {
 		require.NoError(t, l.Append(0, at(16, slotRec(4), rec(format.SlotKey(3), format.Number(4)))))
 		done(slot)
 
-		// The stream has to be where the lock was met.
+		// The stream must first reach the revision at which the caller saw the
+		// lock.
 		behind := wait(func() error { return l.WaitUnlocked(ctx, 0, 18, 3) })
 		still(behind)
 		require.NoError(t, l.Append(0, at(18, lockRec(3, one))))
@@ -283,7 +290,8 @@ func TestWaitUnlockedEnds(t *testing.T) {
 	})
 }
 
-// A transaction that has a member for itself leaves a fence there. Who is refused by it, or by a member's lock, was not too slow.
+// An exclusive transaction leaves a fence. Writes rejected by that fence or by
+// a member lock were not slow, so FencedMarks does not count them.
 func TestFencedMarks(t *testing.T) {
 	count := func(revs ...[]MemberRevision) uint64 {
 		l := testLog(t, 1)

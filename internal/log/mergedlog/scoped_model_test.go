@@ -9,7 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// scope leaves out some of what a revision holds, as a process does that follows only some keys.
+// scope drops some of a revision's events, as the stream of a process that
+// follows only some keys does.
 func (m *model) scope(r MemberRevision) MemberRevision {
 	if !m.scoped || m.w.draw(4) == 0 {
 		return r
@@ -26,7 +27,7 @@ func (m *model) scope(r MemberRevision) MemberRevision {
 		case format.KindOf(ev.Kv.Key) == format.KindUser:
 			if r.Covered.Contains(ev.Kv.Key) {
 				users = append(users, ev)
-				if m.w.draw(4) == 0 { // two watchers have brought it
+				if m.w.draw(4) == 0 { // delivered by two watchers
 					users = append(users, ev)
 				}
 			}
@@ -41,7 +42,8 @@ func (m *model) scope(r MemberRevision) MemberRevision {
 	return r
 }
 
-// fill is what a reader of a range makes of events: revisions with some that are unread are read from their members.
+// fill returns the events in a range as a reader sees them. It reads revisions
+// with unread events from their members.
 func (m *model) fill(evs []*Event, key, end []byte) (out []*Event) {
 	type place struct {
 		member int

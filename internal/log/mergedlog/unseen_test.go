@@ -11,7 +11,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// TestForgotten: what a compacted member still tells of a stamp that was sent before.
+// The state of a compacted member may still prove the outcome of a stamp that
+// was sent before the compaction.
 func TestForgotten(t *testing.T) {
 	const epoch, stamp = 1, 8
 	const key = "k0/0"
@@ -44,23 +45,23 @@ func TestForgotten(t *testing.T) {
 	for name, c := range map[string]struct {
 		txn  *pb.TxnRequest
 		kvs  []*mvccpb.KeyValue
-		want Outcome // none: forgotten
+		want Outcome // zero for ErrForgotten
 	}{
-		"the clock has not come to it":       {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(stamp - 1)}, dead},
+		"the clock is below it":              {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(stamp - 1)}, dead},
 		"the clock is at it":                 {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(stamp)}, Outcome{}},
 		"the key shows it":                   {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), user(stamp)}, landed},
 		"the key shows a lower one":          {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), user(stamp - 1)}, dead},
 		"the key shows a higher one":         {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), user(stamp + 1)}, Outcome{}},
-		"no key, and nobody deleted it":      {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), slotAt(stamp - 1)}, dead},
+		"no key, and no later delete":        {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), slotAt(stamp - 1)}, dead},
 		"no key, and its slot was passed":    {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), slotAt(stamp + 1)}, Outcome{}},
 		"no key, and its slot is locked":     {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), kv(slot, format.Holder{}.Value())}, Outcome{}},
 		"no key, and a range was deleted":    {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, stamp), clock(9), slotAt(stamp - 1)}, Outcome{}},
 		"the slot shows it":                  {puts(slot), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), slotAt(stamp)}, landed},
 		"the slot shows a lower one":         {puts(slot), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), slotAt(stamp - 1)}, dead},
 		"the slot shows a higher one":        {puts(slot), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), slotAt(stamp + 1)}, Outcome{}},
-		"a manifest refuses it":              {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), note(stamp, format.MarkFenced)}, Outcome{Rejected, format.MarkFenced, 7}},
+		"a manifest rejects it":              {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), note(stamp, format.MarkFenced)}, Outcome{Rejected, format.MarkFenced, 7}},
 		"a manifest has it among others":     {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), kv([]byte(format.KeyManifest), format.EncodeManifest(format.MarksOf(format.MarkPinned, 7, stamp)...))}, Outcome{Rejected, format.MarkPinned, 7}},
-		"a manifest says that it landed":     {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), note(stamp, format.MarkCommitted)}, landed},
+		"a manifest marks it committed":      {nil, []*mvccpb.KeyValue{fence(epoch, 5), clock(9), note(stamp, format.MarkCommitted)}, landed},
 		"a manifest says more than the key":  {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), user(stamp), note(stamp, format.MarkExclusive)}, Outcome{Committed, format.MarkExclusive, 7}},
 		"it is decided":                      {puts(format.TxnKey(id)), []*mvccpb.KeyValue{fence(epoch, 5), clock(9), kv(format.TxnKey(id), format.Decision{Stamp: stamp}.Value())}, landed},
 		"a new epoch may have used it again": {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch+1, 5), clock(9), user(stamp)}, Outcome{}},

@@ -15,7 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// bounded makes a test that would hang fail instead.
+// testContext returns a context whose timeout turns a hang into a failure.
 func bounded() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), time.Minute)
 }
@@ -44,7 +44,7 @@ func TestWaitClosed(t *testing.T) {
 	cancel()
 	require.ErrorIs(t, <-results, context.Canceled)
 	require.ErrorIs(t, <-results, context.Canceled)
-	require.Zero(t, l.waiting(), "whoever gives up leaves nothing behind")
+	require.Zero(t, l.waiting(), "canceled waiters are removed")
 	_, _, blocked = l.Gap()
 	require.False(t, blocked)
 }
@@ -99,9 +99,9 @@ func TestFail(t *testing.T) {
 	require.Equal(t, boom, l.Append(0, at(12, put("c", 12, 12, 7))))
 	require.Equal(t, boom, l.Start(5))
 	l.FenceHolds(0, 1, 50, 11)
-	require.Equal(t, int64(6), l.Closed(), "a failed log stands still")
+	require.Equal(t, int64(6), l.Closed(), "a failed log does not advance")
 
-	require.NoError(t, l.WaitClosed(ctx, 6), "what was closed stays so")
+	require.NoError(t, l.WaitClosed(ctx, 6), "closed revisions stay closed")
 	evs, next, err := l.Since(6, 0)
 	require.NoError(t, err)
 	require.Len(t, evs, 1)
@@ -127,10 +127,10 @@ func TestOutcome(t *testing.T) {
 		},
 		{"fenced", at(11, markRec(0, stamp, format.MarkFenced)), Outcome{Rejected, format.MarkFenced, 11}},
 		{"slot ahead", at(11, markRec(0, stamp, format.MarkPinned)), Outcome{Rejected, format.MarkPinned, 11}},
-		{"surrendered", at(11, markRec(0, stamp, format.MarkAbandoned)), Outcome{Rejected, format.MarkAbandoned, 11}},
+		{"abandoned", at(11, markRec(0, stamp, format.MarkAbandoned)), Outcome{Rejected, format.MarkAbandoned, 11}},
 		{"behind a fence", at(11, fenceRec(epoch, stamp)), Outcome{Kind: Dead, Rev: 11}},
 		{"behind an epoch", at(11, fenceRec(epoch+1, 5)), Outcome{Kind: Dead, Rev: 11}},
-		{"landed, then fenced", append(landing, at(12, fenceRec(epoch+1, stamp))...), Outcome{Committed, format.MarkCommitted, 11}},
+		{"committed, then fenced", append(landing, at(12, fenceRec(epoch+1, stamp))...), Outcome{Committed, format.MarkCommitted, 11}},
 		{
 			"the number of a later epoch",
 			append(at(11, fenceRec(epoch+1, 5)), at(12, put("a", 12, 12, stamp))...),
@@ -141,7 +141,7 @@ func TestOutcome(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			l := testLog(t, 2)
 			l.cfg.InDoubt.Track(0, epoch, Sent{Stamp: stamp})
-			l.cfg.InDoubt.Track(1, epoch, Sent{Stamp: stamp}) // nothing shows up here
+			l.cfg.InDoubt.Track(1, epoch, Sent{Stamp: stamp}) // never reaches member 1
 			ctx, cancel := bounded()
 			defer cancel()
 			type result struct {
@@ -178,7 +178,7 @@ func TestOutcome(t *testing.T) {
 	}
 }
 
-// clone copies what Append would rewrite.
+// clone copies the parts of r that Append modifies.
 func clone(r MemberRevision) MemberRevision {
 	c := MemberRevision{Rev: r.Rev}
 	for _, ev := range r.Events {
@@ -198,7 +198,7 @@ func cloneKv(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	}
 }
 
-// TestOutcomeOfRaise: the answer of a raise kills a stamp as the fence record does.
+// The response to a raise proves a stamp dead, as the fence record does.
 func TestOutcomeOfRaise(t *testing.T) {
 	l := testLog(t, 2)
 	l.cfg.InDoubt.Track(0, 1, Sent{Stamp: 8})
@@ -215,7 +215,8 @@ func TestOutcomeOfRaise(t *testing.T) {
 	require.Equal(t, Outcome{Kind: Dead, Rev: 12}, <-results)
 }
 
-// TestConcurrency lets writers, readers and waiters at one log at once; the race detector does the checking.
+// TestConcurrency runs writers, readers and waiters on one log for the race
+// detector.
 func TestConcurrency(t *testing.T) {
 	const members, revs, perRev = 3, 400, 4
 	l := testLog(t, members)

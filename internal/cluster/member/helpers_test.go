@@ -22,7 +22,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const timeout = 10 * time.Second
 
-// open returns a member of a process that lives as long as the test, with adjustments.
+// open returns a member whose process stops with the test.
 func open(t *testing.T, kv pb.KVClient, adjust ...func(*Config)) *Member {
 	cfg := Config{
 		Name: "a", KV: kv, Stopper: syncutil.NewStopper(t.Context()), Timeout: timeout, MaxTxnOps: 128, Logger: zap.NewNop(),
@@ -34,20 +34,21 @@ func open(t *testing.T, kv pb.KVClient, adjust ...func(*Config)) *Member {
 	return New(cfg)
 }
 
-// created is a server with the records of a member in epoch 3: fence 10, clock 12, nothing compacted.
+// newSeededServer returns a server with a member's records: epoch 3, fence 10,
+// clock 12, nothing compacted.
 func created(t *testing.T) *etcdfake.Server {
 	s := etcdfake.New(1)
 	etcdfake.SeedMember(t, s, 3, 10, 12)
 	return s
 }
 
-// observed returns a logger and what is logged to it.
+// observed returns a logger and its recorded entries.
 func observed() (*zap.Logger, *observer.ObservedLogs) {
 	core, logs := observer.New(zap.DebugLevel)
 	return zap.New(core), logs
 }
 
-// funcs is a KV service of functions.
+// fakeKV is a KV client backed by functions.
 type funcs struct {
 	pb.KVClient
 	get func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error)

@@ -14,23 +14,23 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// What became of a write that was under way while no feed looked is found in the member's past; where that is compacted, in what is left
-// of it.
+// The outcome of a write that was in flight between two feeds is found in the
+// member's history or, after compaction, in its remaining state.
 func TestRecall(t *testing.T) {
 	const key = "k"
 	for name, tt := range map[string]struct {
-		lands, again bool // it lands; then another write of the key does
-		compact      bool // the member is compacted at what it has come to then
+		lands, again bool // the write commits; a later one overwrites it
+		compact      bool // compact the member afterwards
 		want         mergedlog.OutcomeKind
 		err          error
 	}{
-		"it has landed": {lands: true, want: mergedlog.Committed},
-		"it has landed, and the key was put again": {lands: true, again: true, want: mergedlog.Committed},
-		"it never does":                             {want: mergedlog.Dead},
-		"never, and another one of the key has":     {again: true, want: mergedlog.Dead},
-		"compacted: the key still shows it":         {lands: true, compact: true, want: mergedlog.Committed},
-		"compacted: the key does not tell any more": {lands: true, again: true, compact: true, err: mergedlog.ErrForgotten},
-		"compacted: it cannot have come":            {compact: true, want: mergedlog.Dead},
+		"it commits":                            {lands: true, want: mergedlog.Committed},
+		"it commits, and the key was put again": {lands: true, again: true, want: mergedlog.Committed},
+		"it never commits":                      {want: mergedlog.Dead},
+		"only another write of the key commits": {again: true, want: mergedlog.Dead},
+		"compacted: the key still shows it":     {lands: true, compact: true, want: mergedlog.Committed},
+		"compacted: the key was overwritten":    {lands: true, again: true, compact: true, err: mergedlog.ErrForgotten},
+		"compacted: it cannot have committed":   {compact: true, want: mergedlog.Dead},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -52,7 +52,7 @@ func TestRecall(t *testing.T) {
 					w.write(0, key)
 				}
 				if tt.compact {
-					w.txn(0, kvtest.Put(format.KeyLock, "")) // what says nothing of stamps
+					w.txn(0, kvtest.Put(format.KeyLock, "")) // a revision without a stamp
 					_, err := s.Client(nil).Compact(t.Context(), &pb.CompactionRequest{Revision: s.Revision()})
 					require.NoError(t, err)
 					w.streams[0].breakOff(s.Revision())

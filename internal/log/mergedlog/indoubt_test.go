@@ -15,24 +15,25 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// sender is a process that sends stamps and settles them, while compaction overtakes its log again and again.
+// sender is a process that sends writes and resolves their outcomes while
+// compaction repeatedly overtakes its log.
 type sender struct {
 	t      *rapid.T
 	w      *logModel
 	doubts *InDoubtWrites
 	log    *Log
 	open   []bool
-	at     []int64 // member revision that the log has come to
+	at     []int64 // the log's position, by member
 
 	compacted []int64
-	everGone  []bool // history was read, and was compacted
+	everGone  []bool // catchUp found its history compacted
 	sent      []sentStamp
 }
 
 type sentStamp struct {
 	member int
 	flight
-	claim Outcome // what the doubts said first
+	claim Outcome // first outcome reported
 }
 
 func newSender(t *rapid.T) *sender {
@@ -42,7 +43,7 @@ func newSender(t *rapid.T) *sender {
 		compacted: make([]int64, n), everGone: make([]bool, n),
 	}
 	s.w.onSend = func(member int, f flight, txn *pb.TxnRequest) {
-		if s.w.draw(4) == 0 { // another process's
+		if s.w.draw(4) == 0 { // sent by another process
 			return
 		}
 		s.doubts.Track(member, f.epoch, Sent{Stamp: f.stamp, Txn: txn})
@@ -52,7 +53,7 @@ func newSender(t *rapid.T) *sender {
 	return s
 }
 
-// reopen begins with a new log. Its streams begin one after the other.
+// reopen starts a new log, whose members open one at a time.
 func (s *sender) reopen() {
 	s.log = New(Config{Members: len(s.w.members), SlotOf: worldSlot, InDoubt: s.doubts})
 	s.open, s.at = make([]bool, len(s.w.members)), make([]int64, len(s.w.members))
@@ -67,7 +68,8 @@ func (s *sender) openNext() {
 	}
 }
 
-// deliver brings up to n revisions to the log, unless they are compacted.
+// deliver appends up to n revisions to the log. It reopens the log if they are
+// compacted.
 func (s *sender) deliver(i, n int) {
 	m := s.w.members[i]
 	for ; n > 0 && s.open[i] && s.at[i] < m.state.Rev; n-- {
@@ -80,7 +82,7 @@ func (s *sender) deliver(i, n int) {
 	}
 }
 
-// recall tells the doubts what they have not seen, a few revisions at most.
+// catchUp shows the in-doubt writes up to n of the revisions that they missed.
 func (s *sender) recall(i, n int) {
 	u, missing := s.doubts.Unseen(i)
 	if !missing {
@@ -98,7 +100,7 @@ func (s *sender) recall(i, n int) {
 	}
 }
 
-// heldAt reads what At needs of a member at a member revision.
+// heldAt reads the keys that ObserveState needs at a member revision.
 func (s *sender) heldAt(i int, rev int64, keys [][]byte) (kvs []*mvccpb.KeyValue) {
 	records, marks, marksEnd := MarkRecords()
 	state := map[string]*mvccpb.KeyValue{}
@@ -119,7 +121,8 @@ func (s *sender) heldAt(i int, rev int64, keys [][]byte) (kvs []*mvccpb.KeyValue
 	return kvs
 }
 
-// truth is the mark that a stamp has left on its member; Kind 0: none, up to rev.
+// truth returns the outcome that a stamp's mark on its member shows. Kind is 0
+// if there is no mark up to rev.
 func (s *sender) truth(d sentStamp, rev int64) Outcome {
 	m := s.w.members[d.member]
 	for _, r := range m.history[:min(rev, m.state.Rev)] {
@@ -136,7 +139,7 @@ func (s *sender) truth(d sentStamp, rev int64) Outcome {
 	return Outcome{}
 }
 
-// check asks for every stamp, and holds the answers against what has happened so far.
+// check compares the reported outcome of every stamp with the history so far.
 func (s *sender) check() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -145,7 +148,7 @@ func (s *sender) check() {
 		out, err := s.doubts.Outcome(ctx, d.member, d.epoch, d.stamp)
 		switch {
 		case errors.Is(err, ErrForgotten):
-			require.True(s.t, s.everGone[d.member], "nothing was compacted: stamp %d of member %d", d.stamp, d.member)
+			require.True(s.t, s.everGone[d.member], "no history was compacted: stamp %d of member %d", d.stamp, d.member)
 		case err != nil:
 			require.ErrorIs(s.t, err, context.Canceled)
 		case d.claim.Kind == 0:
@@ -165,13 +168,13 @@ func (s *sender) checkClaim(d sentStamp) {
 	}
 	truth := s.truth(d, forever)
 	require.Equal(s.t, truth.Kind == Committed, d.claim.Kind == Committed, "stamp %d of epoch %d on member %d: %v, in truth %v", d.stamp, d.epoch, d.member, d.claim, truth)
-	if by := s.truth(d, d.claim.Rev); !s.everGone[d.member] && by.Kind != 0 { // a late refusal may follow
+	if by := s.truth(d, d.claim.Rev); !s.everGone[d.member] && by.Kind != 0 { // a late rejection may follow
 		require.Equal(s.t, by.Kind, d.claim.Kind, "stamp %d of member %d", d.stamp, d.member)
 		require.True(s.t, by.Kind == Committed || by.Reason == d.claim.Reason, "stamp %d of member %d", d.stamp, d.member)
 	}
-	if truth.Kind == Committed && truth.Rev != d.claim.Rev { // a slot that was given back shows it again, or it is another part's
+	if truth.Kind == Committed && truth.Rev != d.claim.Rev { // a restored slot or another part
 		for _, e := range s.w.members[d.member].history[d.claim.Rev-1].evs {
-			require.Equal(s.t, d.stamp, e.stamp, "stamp %d of member %d landed at %d, not at %d", d.stamp, d.member, truth.Rev, d.claim.Rev)
+			require.Equal(s.t, d.stamp, e.stamp, "stamp %d of member %d committed at %d, not at %d", d.stamp, d.member, truth.Rev, d.claim.Rev)
 		}
 	}
 }
@@ -200,8 +203,9 @@ func (s *sender) step() {
 	}
 }
 
-// TestDoubts: whatever is compacted, and whenever logs begin, what is said of a stamp is true and stays so; and in the end something is
-// said of all but those whose traces are gone.
+// Reported outcomes are correct and stable, whatever is compacted and whenever
+// logs reopen. Every write is eventually resolved unless compaction removed its
+// evidence.
 func TestDoubts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSender(t)

@@ -4,22 +4,22 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// worldMark is what a manifest is to say of a stamp.
+// modelMark is a manifest's entry for one stamp.
 type worldMark struct {
 	stamp int64
 	kind  format.MarkKind
 	names []format.Name
 }
 
-// worldPart is a part of a transaction across members.
+// modelPart is a part of a cross-member transaction.
 type worldPart struct {
 	stamp int64
 	format.Part
-	op  int            // under way
-	ops map[string]int // of the keys that were touched
+	op  int            // current operation
+	ops map[string]int // operation by touched key
 }
 
-// mark notes what the manifest is to say of a stamp.
+// mark adds or updates the manifest's entry for a stamp.
 func (t *worldTxn) mark(stamp int64, kind format.MarkKind) *worldMark {
 	t.clock = max(t.clock, stamp)
 	for i := range t.rev.marks {
@@ -32,7 +32,7 @@ func (t *worldTxn) mark(stamp int64, kind format.MarkKind) *worldMark {
 	return &t.rev.marks[len(t.rev.marks)-1]
 }
 
-// name notes what a stamp that landed touches.
+// name records a key or range that a committed stamp touches.
 func (t *worldTxn) name(stamp int64, n format.Name) {
 	if t.parted != nil {
 		n.Op = t.parted.op
@@ -42,7 +42,8 @@ func (t *worldTxn) name(stamp int64, n format.Name) {
 	m.names = append(m.names, n)
 }
 
-// note writes the manifests: one of everything, or one of each operation, as they are if it is decided inside of the request.
+// writeManifests writes one manifest for the revision, or one per operation as
+// a nested batch does.
 func (t *worldTxn) note(w *logModel) {
 	if len(t.rev.events) == 0 && len(t.rev.marks) == 0 {
 		return

@@ -19,29 +19,30 @@ import (
 
 const keysPerMember = 4 // two keys to a slot
 
-// historyModel is a cluster that obeys the protocol, in one epoch: members with native histories and a clock. Its methods
-// without a lock are for the one goroutine that makes it. Without a t nothing is random.
+// historyModel is a cluster that obeys the protocol within one epoch: a clock,
+// and members with their own histories. Only the goroutine that builds it may
+// call the methods that take no lock. If t is nil, nothing is random.
 type historyModel struct {
 	t       *rapid.T
 	members []*member
 	clock   int64
 	flying  []int64     // stamps
-	crosses []*crossing // under way
+	crosses []*crossing // in progress
 	landed  []landing
 
 	mu        sync.Mutex
-	compacted int64 // what the user asked for
-	known     int64 // what the process under test knows of it
+	compacted int64 // the revision that the user requested
+	known     int64 // the compacted revision that the process knows
 	plan      []compaction
 	tick      int // calls and revisions served so far
 }
 
-// compaction is to happen at a tick.
+// compaction is a compaction scheduled for a tick.
 type compaction struct {
 	tick   int
 	rev    int64
 	silent bool // the process does not learn of it
-	forget bool // its log does
+	forget bool // the log learns of it
 }
 
 type landing struct {
@@ -51,11 +52,12 @@ type landing struct {
 	text   string
 	value  string // kvString; empty for a delete
 
-	parted bool // of a transaction across members: in the order of
-	order  int  // its operation, then by key
+	parted bool // cross-member events are ordered
+	order  int  // by operation index, then by key
 }
 
-// byStamp is the order in which landings are replayed; those of a member that are not parts stay as they landed.
+// byStamp orders events as a replay does. Events of a single-member stamp keep
+// their commit order.
 func byStamp(a, b landing) int {
 	if a.stamp == b.stamp && a.parted {
 		return cmp.Or(a.order-b.order, strings.Compare(a.key, b.key))
@@ -68,7 +70,7 @@ type member struct {
 	id        int
 	origin    int64
 	fence     int64
-	compacted int64 // native; guarded by the world's mu
+	compacted int64 // a member revision; guarded by w.mu
 	onCompact func(rev int64)
 
 	slots  map[int]int64     // math.MaxInt64: locked
@@ -80,9 +82,9 @@ type member struct {
 	shown  []shown              // by member revision
 }
 
-// shown is what a member shows of single keys at a member revision.
+// keyStates holds what point reads see at a member revision.
 type shown struct {
-	changed map[int]int64 // by what is locked, the last change; the fence and the member's lock count as the whole member's
+	changed map[int]int64 // last change by slot; the fence and the member lock count as WholeMember
 	fence   int64
 	slots   map[int]int64
 	whole   bool
@@ -102,7 +104,8 @@ func newHistoryModel(t *rapid.T, members int) *historyModel {
 	return w
 }
 
-// create initialises the member, after somebody else had used it or not.
+// create initializes the member. If used is set, it has earlier foreign
+// history.
 func (m *member) create(used bool) {
 	next := func(clock int64, evs ...*mvccpb.Event) {
 		for _, ev := range evs {
@@ -140,7 +143,7 @@ func testSlot(key []byte) int {
 
 func keyName(member, i int) string { return fmt.Sprintf("k%d/%d", i, member) }
 
-// step does one random thing.
+// step performs one random action.
 func (w *historyModel) step() {
 	m := w.members[w.draw(len(w.members))]
 	switch x := w.draw(24); {
@@ -170,7 +173,7 @@ func (w *historyModel) step() {
 			t.commit()
 		}
 	case x < 19:
-		w.pick() // dies
+		w.pick() // its writer crashes
 	case x < 20:
 		w.cross()
 	case x < 23:
@@ -180,7 +183,7 @@ func (w *historyModel) step() {
 	}
 }
 
-// pick takes a stamp out of flight, the older ones more often.
+// pick removes an in-flight stamp and returns it, preferring older ones.
 func (w *historyModel) pick() (int64, bool) {
 	if len(w.flying) == 0 {
 		return 0, false
@@ -191,7 +194,7 @@ func (w *historyModel) pick() (int64, bool) {
 	return stamp, true
 }
 
-// raise lifts the fence and returns the revision at which it holds.
+// raise raises the fence and returns the revision at which it holds.
 func (m *member) raise(fence int64) int64 {
 	if m.fence < fence {
 		t := m.begin()
@@ -201,15 +204,15 @@ func (m *member) raise(fence int64) int64 {
 	return m.rev()
 }
 
-// change is one member revision in the making.
+// change builds one member revision.
 type change struct {
 	*member
 	rev     int64
 	evs     []*mvccpb.Event
 	clock   int64
 	entries []format.Mark
-	part    *format.Part // of a transaction across members
-	op      int          // of it, that is under way
+	part    *format.Part // set for a cross-member transaction
+	op      int          // the part's current operation
 	landed  []landing
 	fenceAt int64
 }
@@ -227,7 +230,7 @@ func (c *change) raise(fence int64) {
 	c.record(format.KeyFence, format.Pair(0, fence))
 }
 
-// mark notes what the manifest is to say of a stamp.
+// mark adds or updates the manifest's entry for a stamp.
 func (c *change) mark(stamp int64, kind format.MarkKind) *format.Mark {
 	c.clock = max(c.clock, stamp)
 	for i := range c.entries {
@@ -249,7 +252,8 @@ func (c *change) name(stamp int64, touch format.Touch, key string) {
 	e.Names = append(e.Names, n)
 }
 
-// knownClosed is a revision that some writer knows to be closed: nothing at or below it is still to land.
+// knownClosed returns a revision that a writer may know to be closed. No stamp
+// at or below it can still commit.
 func (w *historyModel) knownClosed() int64 {
 	closed := w.clock
 	for _, stamp := range w.flying {
@@ -272,7 +276,7 @@ func (c *change) slot(slot int, stamp int64) {
 	c.record(string(format.SlotKey(slot)), format.Number(stamp))
 }
 
-// operation lands one operation on the two keys of a slot.
+// operation applies one operation to the two keys of a slot.
 func (c *change) operation(stamp int64, slot int) {
 	a, b := keyName(c.id, 2*slot), keyName(c.id, 2*slot+1)
 	name := testSlot([]byte(a))
@@ -300,7 +304,7 @@ func (c *change) operation(stamp int64, slot int) {
 	}
 }
 
-// exclusive lands a transaction that has the member for itself.
+// exclusive applies an exclusive transaction.
 func (c *change) exclusive(stamp int64) {
 	if c.fence >= stamp || c.clock >= stamp || len(c.locked) > 0 {
 		c.mark(stamp, format.MarkPinned)
@@ -372,7 +376,7 @@ func (c *change) del(key string, stamp int64) {
 	c.remove(key, stamp)
 }
 
-// delRange deletes keys of the member by one operation.
+// delRange deletes a range of the member's keys in one operation.
 func (c *change) delRange(from, to int, stamp int64) {
 	e := c.mark(stamp, format.MarkCommitted)
 	e.Names = append(e.Names, format.Name{Touch: format.TouchDelete, Key: []byte(keyName(c.id, from)), End: []byte(keyName(c.id, to) + "\x00")})
@@ -392,7 +396,7 @@ func (c *change) remove(key string, stamp int64) {
 	c.landed = append(c.landed, landing{stamp: stamp, member: c.id, key: key, text: text})
 }
 
-// commit makes the revision the member's next one.
+// commit appends the revision to the member's history.
 func (c *change) commit() {
 	if len(c.entries) > 0 {
 		if c.part != nil {
@@ -419,7 +423,7 @@ func (c *change) commit() {
 	m.w.landed = append(m.w.landed, c.landed...)
 }
 
-// deliverable is a copy of the member's revision for its reader to own.
+// deliverable returns a copy of a member revision that the reader may modify.
 func (m *member) deliverable(rev int64, prev bool) mergedlog.MemberRevision {
 	r := mergedlog.MemberRevision{Rev: rev}
 	for _, ev := range m.revs[rev] {
@@ -432,8 +436,8 @@ func (m *member) deliverable(rev int64, prev bool) mergedlog.MemberRevision {
 	return r
 }
 
-// serve is the beginning of every call and revision: compactions happen then. It returns where the member is
-// compacted.
+// serve runs the compactions that are due, and returns the member's compacted
+// revision. It is called before each call or revision is served.
 func (m *member) serve() int64 {
 	w := m.w
 	w.mu.Lock()
@@ -462,7 +466,7 @@ func (w *historyModel) compact(c compaction) {
 	}
 }
 
-// lo is the definition.
+// lo computes lo(r) from its definition.
 func (m *member) lo(r int64) int64 {
 	lo := m.rev()
 	for lo > m.origin && m.clocks[lo].Highest > r {

@@ -29,20 +29,21 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// feedHarness is a meta cluster of two members or more, for a bubble of synctest.
+// feedHarness is a meta cluster of two or more members. It needs a synctest
+// bubble.
 type feedHarness struct {
 	t       *testing.T
 	members []*etcdfake.Server
 	streams []*streams
 	cfg     *Config
 
-	slow   time.Duration     // what the opening's reads of members take
+	slow   time.Duration     // latency of Open's member reads
 	onStep func(what string) // may be nil
 
 	mu     sync.Mutex
-	steps  []string         // what the opening asked for
-	fails  map[string]error // what steps end with, once
-	denies string           // the member that refuses everything
+	steps  []string         // the steps that Open performed
+	fails  map[string]error // errors that steps return once
+	denies string           // the member that rejects all requests
 }
 
 func newFeedHarness(t *testing.T, more ...string) *feedHarness {
@@ -54,7 +55,7 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 		Stopper: life, Ring: r, Cache: member.NewStateCache(100), InDoubt: mergedlog.NewInDoubtWrites(len(r.Names()), r.Slot),
 		MaxTxnOps: 128, Timeout: time.Second, Logger: zap.NewNop(),
 		Holds: func(int64) bool { return false }, OnFence: func() {},
-		FinishDecided: func(context.Context, *Feed, int64) error { return w.step("settle") },
+		FinishDecided: func(context.Context, *Feed, int64) error { return w.step("finish decided") },
 		Resolver:      func(*Feed) Resolver { return idle{} },
 	}
 	w.cfg.Feeds = NewCurrent(life, Identity{Epoch: func() int64 { return w.cfg.Clock.Epoch() }})
@@ -116,7 +117,8 @@ func (w *feedHarness) deny(member string) {
 	w.denies = member
 }
 
-// note notes what a member is asked for.
+// interceptor records a member's requests as steps, and injects errors and
+// delays.
 func (w *feedHarness) note(name string) etcdfake.Interceptor {
 	return func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if w.denied() == name {
@@ -128,7 +130,7 @@ func (w *feedHarness) note(name string) etcdfake.Interceptor {
 			marks, _ := format.NestedRange()
 			switch {
 			case bytes.Equal(key, marks):
-				if err := w.step("past " + name); err != nil {
+				if err := w.step("history " + name); err != nil {
 					return nil, err
 				}
 			case t.Success[0].GetRequestPut() != nil:
@@ -152,21 +154,22 @@ func (w *feedHarness) txn(member int, ops ...*pb.RequestOp) {
 	require.NoError(w.t, err)
 }
 
-// write lands a new key with a new stamp on a member, and returns the stamp.
+// write commits a new key at a new stamp on a member, and returns the stamp.
 func (w *feedHarness) write(member int, key string) int64 {
 	stamp, land := w.take(member, key)
 	land()
 	return stamp
 }
 
-// take is write in two steps: it takes the stamp, and land lands the key.
+// allocate is write in two steps: it allocates the stamp, and commit writes the
+// key.
 func (w *feedHarness) take(member int, key string) (stamp int64, land func()) {
 	stamp, epoch, err := w.cfg.Clock.Take(w.t.Context(), 1)
 	require.NoError(w.t, err)
 	return stamp, func() { w.txn(member, landing(key, epoch, stamp)...) }
 }
 
-// landing is how a new key lands.
+// putOps returns the operations that commit a new key.
 func landing(key string, epoch, stamp int64) []*pb.RequestOp {
 	h := format.Header{Stamp: stamp, Create: stamp}
 	e := format.Mark{Stamp: stamp, Kind: format.MarkCommitted, Names: []format.Name{{Touch: format.TouchPut, Key: []byte(key)}}}
@@ -178,28 +181,29 @@ func landing(key string, epoch, stamp int64) []*pb.RequestOp {
 	}
 }
 
-// idle is a Resolver for feeds without locks.
+// idleResolver is a Resolver for feeds without locks.
 type idle struct{}
 
 func (idle) Run(ctx context.Context) { <-ctx.Done() }
 func (idle) Kick()                   {}
 
-// streams is the Watch service of a member, which can break off.
+// streams is a member's Watch service, with injectable failures.
 type streams struct {
 	pb.UnimplementedWatchServer
 	member pb.WatchServer
 	opened func()
 
 	mu        sync.Mutex
-	broken    chan struct{} // closed to break off the streams that there are
+	broken    chan struct{} // closed to break the open streams
 	compacted int64
-	noLeader  bool    // the next watch of the history ends with it
+	noLeader  bool    // fail the next history watch
 	asked     []int64 // start revisions of all watchers
-	denied    string  // the key that nobody may watch
-	progress  int     // how often it was asked for
+	denied    string  // watches of this key are denied
+	progress  int     // number of progress requests
 }
 
-// breakOff breaks off all streams; those that are opened again find the history compacted at a revision (0: not).
+// disconnect breaks all streams. New streams find the history compacted at the
+// given revision, unless it is 0.
 func (s *streams) breakOff(compacted int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -224,14 +228,14 @@ func (s *streams) Watch(stream pb.Watch_WatchServer) error {
 	return s.member.Watch(&watched{Watch_WatchServer: stream, s: s, ctx: ctx})
 }
 
-// watched is a stream as the member sees it.
+// interceptedStream is the server side of a stream.
 type watched struct {
 	pb.Watch_WatchServer
 	s    *streams
 	ctx  context.Context
 	seen bool
 
-	denied []int64 // the watchers of what is denied
+	denied []int64 // IDs of denied watchers
 }
 
 func (w *watched) Context() context.Context { return w.ctx }
@@ -263,7 +267,7 @@ func (w *watched) Recv() (*pb.WatchRequest, error) {
 		}
 		compacted := w.s.compacted
 		w.s.asked = append(w.s.asked, create.StartRevision)
-		ends := w.s.noLeader && create.WatchId == 0 // a feed names its watchers
+		ends := w.s.noLeader && create.WatchId == 0 // only history watches have ID 0
 		w.s.noLeader = w.s.noLeader && !ends
 		w.s.mu.Unlock()
 		if ends {

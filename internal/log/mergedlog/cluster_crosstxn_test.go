@@ -13,28 +13,29 @@ import (
 
 const infinite = int64(math.MaxInt64) // the clock of a locked slot
 
-// crossing is a transaction across members of the world: what it has locked, and once it is decided, what is to land.
+// crossTxn is a cross-member transaction in the model: its locks and, once it
+// is decided, the parts to apply.
 type crossing struct {
 	holder format.Holder
 	shares []*worldShare
-	stamp  int64 // 0: not decided
+	stamp  int64 // 0 until decided
 	epoch  int64
-	ops    int // how many the parts have named
+	ops    int // last operation index used
 }
 
 type worldShare struct {
 	m      *worldMember
 	whole  bool
-	slots  []int // first keys, that is 0 or 2
+	slots  []int // each slot's first key: 0 or 2
 	clocks []int64
-	rounds int // parts
-	at     int // how many of them have landed
+	rounds int // number of parts
+	at     int // parts applied so far
 	put    map[string]bool
 }
 
 func (s *worldShare) landed() bool { return s.at == s.rounds }
 
-// cross goes one step ahead with some transaction across members.
+// stepCrossTxn starts a cross-member transaction or advances one by a step.
 func (w *logModel) cross() {
 	if len(w.crossings) == 0 || w.draw(4) == 0 {
 		w.lock()
@@ -59,7 +60,7 @@ func (w *logModel) cross() {
 	}
 }
 
-// lock begins a transaction on what is free.
+// lock starts a transaction on slots and members that are unlocked.
 func (w *logModel) lock() {
 	x := &crossing{holder: format.Holder{ID: format.NewTxnID()}}
 	for _, m := range w.members {
@@ -106,7 +107,7 @@ func (m *worldMember) slotLocked() bool {
 	return false
 }
 
-// unlock gives back what was found, as the writer does.
+// unlock releases the locks and restores the slot clocks, as the writer does.
 func (w *logModel) unlock(s *worldShare) {
 	t := s.m.begin()
 	if s.whole {
@@ -120,7 +121,7 @@ func (w *logModel) unlock(s *worldShare) {
 	t.commit(w)
 }
 
-// abort takes slots from a transaction whose writer has gone, at a new stamp.
+// abort releases the slots of a crashed writer's transaction at a new stamp.
 func (w *logModel) abort(s *worldShare) {
 	if w.claimed >= 0 {
 		w.unlock(s)
@@ -137,7 +138,8 @@ func (w *logModel) abort(s *worldShare) {
 	t.commit(w)
 }
 
-// decide takes a stamp and lands the primary's part, unless the coordinator is away.
+// decide allocates a stamp and applies the primary's part, unless the
+// coordinator is unavailable.
 func (w *logModel) decide(x *crossing) {
 	if w.claimed >= 0 {
 		return
@@ -148,7 +150,7 @@ func (w *logModel) decide(x *crossing) {
 	if w.onSend != nil {
 		w.onSend(primary.m.id, f, nil)
 	}
-	if w.draw(4) == 0 { // a fence is faster
+	if w.draw(4) == 0 { // a fence wins the race
 		w.raise(primary.m, w.epoch, f.stamp)
 		t := primary.m.begin()
 		t.mark(f.stamp, format.MarkFenced)
@@ -159,7 +161,8 @@ func (w *logModel) decide(x *crossing) {
 	w.landPart(x, primary)
 }
 
-// landPart lands the next part of a share, whatever the epoch and the fence are. The last one gives up the locks.
+// applyPart applies a participant's next part, regardless of the epoch and the
+// fence. The last part releases the locks.
 func (w *logModel) landPart(x *crossing, s *worldShare) {
 	if s.landed() {
 		return
@@ -186,7 +189,7 @@ func (w *logModel) landPart(x *crossing, s *worldShare) {
 	}
 }
 
-// passLocks gives up the locks, or leaves them to the next part.
+// passLocks releases the locks or passes them to the next part.
 func (w *logModel) passLocks(x *crossing, s *worldShare, t *worldTxn) {
 	next := x.holder.At(s.at)
 	switch {
@@ -211,10 +214,11 @@ func (w *logModel) passLocks(x *crossing, s *worldShare, t *worldTxn) {
 	}
 }
 
-// partOps writes on the keys of some slots. An operation belongs to one part, or is a range delete that the last parts of all
-// members have. A key is put once at most, and never put and deleted by one part.
+// partOps writes to the keys of some slots. Each operation belongs to one part,
+// except a range delete that the last parts of all members share. A key is put
+// at most once, and no part both puts and deletes it.
 func (w *logModel) partOps(x *crossing, s *worldShare, t *worldTxn, firsts []int) {
-	all := 1000 // the last operation of every transaction: it deletes what is left to delete
+	all := 1000 // index of the final range delete
 	for _, i := range firsts {
 		a, b := w.key(t.m.id, i), w.key(t.m.id, i+1)
 		switch w.draw(4) {
@@ -240,7 +244,7 @@ func (w *logModel) partOps(x *crossing, s *worldShare, t *worldTxn, firsts []int
 	}
 }
 
-// partPut puts a key, or deletes it if the transaction has put it.
+// partPut puts a key, or deletes it if the transaction has already put it.
 func (w *logModel) partPut(x *crossing, s *worldShare, t *worldTxn, key string) {
 	w.partOp(x, t, func() {
 		if s.put[key] {
@@ -253,7 +257,7 @@ func (w *logModel) partPut(x *crossing, s *worldShare, t *worldTxn, key string) 
 }
 
 func (w *logModel) partOp(x *crossing, t *worldTxn, do func()) {
-	x.ops += 1 + w.draw(3) // others' operations are in between
+	x.ops += 1 + w.draw(3) // leave gaps for other members
 	t.parted.op = x.ops
 	do()
 }
@@ -278,7 +282,7 @@ func (t *worldTxn) lockMember(h *format.Holder) {
 	t.rev.locks[WholeMember] = *h
 }
 
-// orders gives the events of a part the places of their operations.
+// assignOrder sets each event's order to the index of its operation.
 func (t *worldTxn) orders() {
 	for i := range t.rev.evs {
 		e := &t.rev.evs[i]
@@ -286,7 +290,8 @@ func (t *worldTxn) orders() {
 	}
 }
 
-// finishDecided lands what is missing of the transactions that were decided up to c, as a starting process does.
+// finishDecided applies the missing parts of transactions decided at or below
+// c, as a starting process does.
 func (w *logModel) finishDecided(c int64) {
 	for _, x := range slices.Clone(w.crossings) {
 		if x.stamp > 0 && x.stamp <= c {
@@ -299,7 +304,7 @@ func (w *logModel) finishDecided(c int64) {
 	}
 }
 
-// heldAt are a member's locks at a member revision.
+// heldAt returns a member's locks at a member revision.
 func (m *worldMember) heldAt(rev int64) map[int]format.Holder {
 	if rev == 0 {
 		return nil
@@ -322,7 +327,7 @@ func lockStrings(ls []Lock) (out []string) {
 	return out
 }
 
-// locksSeen are the locks where the streams stand.
+// locksSeen returns the locks held at the streams' positions.
 func (m *model) locksSeen() (out []Lock) {
 	for i, wm := range m.w.members {
 		for slot, h := range wm.heldAt(m.at[i].Rev) {
@@ -332,13 +337,13 @@ func (m *model) locksSeen() (out []Lock) {
 	return out
 }
 
-// partial says that some parts of a stamp were delivered, but not all.
+// partial reports whether some but not all parts of a stamp were delivered.
 func (m *model) partial(stamp int64) bool {
 	p := m.parts[stamp]
 	return p != nil && slices.Contains(p, false)
 }
 
-// notePart takes the mark of a part.
+// notePart records that a part was delivered.
 func (m *model) notePart(p *worldPart) {
 	if p == nil {
 		return
@@ -356,7 +361,8 @@ func cloneLocks(m *worldMember) map[int]format.Holder {
 	return map[int]format.Holder{}
 }
 
-// shuffle puts records in front of users' keys, or leaves them behind. The events of keys stay in the order of the operations.
+// shuffle may move records ahead of user events. User events stay in operation
+// order.
 func (t *worldTxn) shuffle(w *logModel) {
 	if w.draw(2) > 0 {
 		return

@@ -14,8 +14,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// TestTheIndexWaitsForLockedKeys: a transaction that puts a key and deletes it does so in two revisions. The log may begin between them, while
-// another member is away.
+// A transaction that puts and deletes a key takes two revisions. The log may
+// begin between them while another member is unavailable.
 func TestTheIndexWaitsForLockedKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &process{historyModel: newHistoryModel(nil, 2)}
@@ -59,7 +59,8 @@ func TestTheIndexWaitsForLockedKeys(t *testing.T) {
 	})
 }
 
-// TestModelThatGoesOn asks while members go on, and from before the last of them is there: what was learned for one answer is right for the next.
+// TestModelWithOngoingWrites queries while members commit, starting before all
+// of them are open. State cached for one query must be correct for the next.
 func TestModelThatGoesOn(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := &process{historyModel: newHistoryModel(t, rapid.IntRange(1, 3).Draw(t, "members"))}
@@ -140,7 +141,8 @@ func TestModelThatGoesOn(t *testing.T) {
 	})
 }
 
-// askThere asks for something that is closed on the members that are there.
+// checkOpenMembers checks a random query at a revision that is closed on the
+// open members.
 func (p *process) askThere(t *rapid.T, exists []*member, deliver func(m *member, upTo int64)) {
 	all := p.landed
 	defer func() { p.landed = all }()
@@ -170,14 +172,15 @@ func (p *process) askThere(t *rapid.T, exists []*member, deliver func(m *member,
 	}
 	for _, id := range ids {
 		if (q.kind == askReplay || q.kind == askReplayKey) && p.log.ClosedFor([]int{id}, key, end) < p.log.Began(id) {
-			return // it would wait
+			return // it would block
 		}
 	}
 	closed := p.log.ClosedFor(ids, key, end)
 	q.from = int64(p.draw(int(closed) + 1))
 	q.to = q.from + int64(p.draw(int(closed-q.from)+1))
 	err := p.ask(t.Context(), q)
-	if q.kind == askSnapshot && errors.Is(err, rpctypes.ErrGRPCCompacted) { // the streams are behind: the reader waits for them, and asks again
+	if q.kind == askSnapshot && errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		// the streams lag, so wait for them and retry as a reader does
 		for _, m := range exists {
 			deliver(m, m.rev())
 		}

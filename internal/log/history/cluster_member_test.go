@@ -18,8 +18,8 @@ import (
 
 var errPastTheEnd = errors.New("watched for a revision that does not exist")
 
-// Watch implements Member. Compaction in the middle ends it, sometimes only after some revisions that were read
-// before.
+// Watch implements Member. A concurrent compaction ends it, sometimes only
+// after a few revisions that were already read.
 func (m *member) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
 	if c := m.serve(); from < c {
 		return &MemberCompactedError{Rev: c}
@@ -53,7 +53,8 @@ func (m *member) Clock(ctx context.Context, rev int64) (format.ClockRecord, erro
 	return m.clocks[rev], nil
 }
 
-// changesOf is what has changed last, up to the revision that has these events.
+// changesOf returns the revision of each slot's last change, up to rev, whose
+// events are evs.
 func (m *member) changesOf(rev int64, evs []*mvccpb.Event) map[int]int64 {
 	changed := maps.Clone(m.shown[rev-1].changed)
 	if changed == nil {
@@ -73,7 +74,7 @@ func (m *member) changesOf(rev int64, evs []*mvccpb.Event) map[int]int64 {
 // Point implements Member.
 func (m *member) Point(ctx context.Context, rev int64, key []byte) (*mvccpb.KeyValue, error) {
 	s, err := m.State(ctx, rev, key, testSlot(key))
-	return proto.CloneOf(s.Kv), err // the caller's own
+	return proto.CloneOf(s.Kv), err // the caller may modify it
 }
 
 // Range implements Member.

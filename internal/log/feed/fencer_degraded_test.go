@@ -8,8 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A member that does not answer holds up the closed revision, and no other member: these are closed soon after it was found to be away, and
-// then after the grace, also for stamps that this process itself has on their way to it.
+// An unresponsive member blocks W but not the other members. They close soon
+// after the outage is detected, and from then on after the grace period, even
+// for stamps that this process has in flight to that member.
 func TestMembersThatAreWellGoOn(t *testing.T) {
 	for _, processes := range []int{1, 5} {
 		synctest.Test(t, func(t *testing.T) {
@@ -39,7 +40,7 @@ func TestMembersThatAreWellGoOn(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			w.mu.Lock()
-			require.LessOrEqual(t, w.raises, 2*2+2*processes, "those away are asked as well")
+			require.LessOrEqual(t, w.raises, 2*2+2*processes, "including raises sent to unavailable members")
 			p.holds = nil
 			w.members[1].away, w.members[3].away = false, false
 			w.mu.Unlock()
@@ -48,7 +49,8 @@ func TestMembersThatAreWellGoOn(t *testing.T) {
 	}
 }
 
-// A member without space answers, but may keep the log from starting, or a transaction from being finished. That holds up no gaps of others.
+// A member that is out of space responds, but may keep the log from starting or
+// a transaction from finishing. Gaps on the other members still close.
 func TestWhatNoFenceEndsHoldsUpNoGaps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFencerWorld(t, 2, 1)
@@ -63,7 +65,8 @@ func TestWhatNoFenceEndsHoldsUpNoGaps(t *testing.T) {
 	})
 }
 
-// A member that is away is found though no gap is overdue for long, because landings were slow before.
+// An unavailable member is detected even if earlier slow commits have made the
+// grace period long.
 func TestMembersThatAreAwayAreFoundWithinTheGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFencerWorld(t, 2, 1)
@@ -80,7 +83,7 @@ func TestMembersThatAreAwayAreFoundWithinTheGrace(t *testing.T) {
 	})
 }
 
-// Where all members are slow to answer, and their streams to deliver, none is away.
+// If all members and streams are slow, no member counts as unavailable.
 func TestASlowMachineHasNoMemberAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFencerWorld(t, 3, 1)

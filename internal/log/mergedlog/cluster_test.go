@@ -17,13 +17,14 @@ import (
 
 const keysPerMember = 4 // two keys to a slot
 
-// logModel is a cluster that obeys the protocol: members with native histories, and a clock.
+// logModel is a cluster that obeys the protocol: a clock, and members with
+// their own histories.
 type logModel struct {
 	t         *rapid.T
 	members   []*worldMember
 	epoch     int64
 	clock     int64
-	claimed   int // members that a rebuild under way has set the next epoch on; -1: none is under way
+	claimed   int // members that the current rebuild has moved to the next epoch, or -1
 	flying    []flight
 	landed    []worldEvent
 	crossings []*crossing
@@ -39,23 +40,24 @@ type worldEvent struct {
 	kv    *mvccpb.KeyValue // user's view
 	rev   int64
 
-	parted bool // of a transaction across members: released in the order of
-	order  int  // its operation, then by key
+	parted bool // cross-member events are released
+	order  int  // by operation index, then by key
 }
 
 type worldMember struct {
 	id      int
 	state   MemberState
 	slots   map[int]int64
-	holder  *format.Holder // of the whole member
+	holder  *format.Holder // holder of the member lock
 	keys    map[string]*mvccpb.KeyValue
 	history []worldRev                    // revision i+1 at i
-	states  []map[string]*mvccpb.KeyValue // native, revision i at i
+	states  []map[string]*mvccpb.KeyValue // stored form, by revision
 
-	underway []pendingRequest // sent to the member, and not there yet
+	underway []pendingRequest // sent but not yet received
 }
 
-// pendingRequest is a flight with what it will do, if nothing is in its way: on keys i and i+1, which share a slot.
+// pendingRequest is a stamp and the operation that it will apply, unless
+// rejected, to keys i and i+1, which share a slot.
 type pendingRequest struct {
 	flight
 	i, kind int
@@ -67,7 +69,7 @@ type worldRev struct {
 	evs    []worldEvent // in the order of events
 	before MemberState
 	after  MemberState
-	locks  map[int]format.Holder // after it
+	locks  map[int]format.Holder // after this revision
 	part   *worldPart
 }
 
@@ -94,7 +96,7 @@ func worldSlot(key []byte) int {
 	return member*100 + i/2
 }
 
-// step does one random thing.
+// step performs one random action.
 func (w *logModel) step() {
 	m := w.members[w.draw(len(w.members))]
 	switch x := w.draw(28); {
@@ -107,7 +109,7 @@ func (w *logModel) step() {
 	case x < 16:
 		w.surrender(m)
 	case x < 17 && len(w.flying) > 0:
-		w.pick() // dies
+		w.pick() // its writer crashes
 	case x < 18:
 		w.raise(m, w.epoch, 1+int64(w.draw(int(w.clock))))
 	case x < 24:
@@ -131,7 +133,7 @@ func (w *logModel) take(n int) {
 	}
 }
 
-// pick takes a stamp out of flight, the older ones more often.
+// pick removes an in-flight stamp and returns it, preferring older ones.
 func (w *logModel) pick() flight {
 	i := min(w.draw(len(w.flying)), w.draw(len(w.flying)))
 	f := w.flying[i]
@@ -139,7 +141,7 @@ func (w *logModel) pick() flight {
 	return f
 }
 
-// rebuild goes one step ahead in replacing a lost coordinator.
+// rebuild advances the replacement of a lost coordinator by one step.
 func (w *logModel) rebuild() {
 	if w.claimed < 0 {
 		if w.draw(3) > 0 {
@@ -168,7 +170,7 @@ type raiseReply struct {
 	epoch, fence, rev int64
 }
 
-// raise lifts the member's fence; ok is false in another epoch.
+// raise raises the member's fence. ok is false if the epoch differs.
 func (w *logModel) raise(m *worldMember, epoch, fence int64) (r raiseReply, ok bool) {
 	if m.state.Epoch != epoch {
 		return r, false
@@ -192,7 +194,7 @@ func (w *logModel) surrender(m *worldMember) {
 	}
 }
 
-// refuse lets a batch be refused as a whole: one manifest marks all its stamps.
+// rejectBatch rejects a whole batch. One manifest marks all its stamps.
 func (w *logModel) refuse(m *worldMember) {
 	var stamps []int64
 	for len(stamps) < 3 && len(w.flying) > 0 {
@@ -214,7 +216,8 @@ func (w *logModel) refuse(m *worldMember) {
 	t.commit(w)
 }
 
-// batch lands some stamps on the member, one operation each, on disjoint slots.
+// batch commits some stamps on the member, one operation each, on disjoint
+// slots.
 func (w *logModel) batch(m *worldMember) {
 	if w.draw(6) == 0 {
 		w.refuse(m)
@@ -230,14 +233,14 @@ func (w *logModel) batch(m *worldMember) {
 			w.onSend(m.id, f, nil)
 		}
 		if w.draw(8) == 0 || f.epoch != m.state.Epoch {
-			continue // lost on the way, or of another epoch: leaves nothing
+			continue // lost or from another epoch: no mark
 		}
 		w.operation(t, f.stamp, i, w.draw(kinds))
 	}
 	t.commit(w)
 }
 
-// send sends a request to the member, that takes its time.
+// send sends the member a request that arrives later.
 func (w *logModel) send(m *worldMember) {
 	if len(w.flying) == 0 {
 		return
@@ -249,7 +252,7 @@ func (w *logModel) send(m *worldMember) {
 	m.underway = append(m.underway, r)
 }
 
-// arrive lets a request come to the member, or get lost.
+// arrive delivers a pending request to the member, or loses it.
 func (w *logModel) arrive(m *worldMember) {
 	if len(m.underway) == 0 {
 		return
@@ -265,7 +268,7 @@ func (w *logModel) arrive(m *worldMember) {
 	t.commit(w)
 }
 
-// wouldPut is what an operation puts if it lands.
+// wouldPut returns the puts that an operation makes if it commits.
 func (w *logModel) wouldPut(m *worldMember, r pendingRequest) *pb.TxnRequest {
 	a, b := []byte(w.key(m.id, r.i)), []byte(w.key(m.id, r.i+1))
 	slot := format.SlotKey(worldSlot(a))
@@ -273,7 +276,7 @@ func (w *logModel) wouldPut(m *worldMember, r pendingRequest) *pb.TxnRequest {
 	txn := &pb.TxnRequest{}
 	for i, key := range keys {
 		op := kvtest.Put(key, "")
-		if i > 0 { // however deep
+		if i > 0 { // nested puts count too
 			op = request.Txn(kvtest.Txn(op))
 		}
 		txn.Success = append(txn.Success, op)
@@ -281,10 +284,10 @@ func (w *logModel) wouldPut(m *worldMember, r pendingRequest) *pb.TxnRequest {
 	return txn
 }
 
-// kinds is how many operations there are.
+// kinds is the number of operation kinds.
 const kinds = 7
 
-// operation lands one operation on the keys i and i+1, which share a slot.
+// operation applies one operation to keys i and i+1, which share a slot.
 func (w *logModel) operation(t *worldTxn, stamp int64, i, kind int) {
 	m := t.m
 	a, b := w.key(m.id, i), w.key(m.id, i+1)
@@ -316,7 +319,7 @@ func (w *logModel) operation(t *worldTxn, stamp int64, i, kind int) {
 	}
 }
 
-// exclusive lands a transaction that has the member for itself.
+// exclusive sends the member an exclusive transaction.
 func (w *logModel) exclusive(m *worldMember) {
 	if len(w.flying) == 0 {
 		return
@@ -364,7 +367,7 @@ func userView(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return kv
 }
 
-// worldTxn is one member revision in the making.
+// modelTxn builds one member revision.
 type worldTxn struct {
 	m      *worldMember
 	rev    worldRev
@@ -406,13 +409,14 @@ func (t *worldTxn) put(w *logModel, key string, stamp int64) {
 	t.rev.events = append(t.rev.events, &mvccpb.Event{Kv: kv, PrevKv: prev})
 }
 
-// del deletes a key, which may not be there.
+// del deletes a key, which need not exist.
 func (t *worldTxn) del(key string, stamp int64) {
 	t.name(stamp, format.Name{Touch: format.TouchDelete, Key: []byte(key)})
 	t.remove(key, stamp)
 }
 
-// delRange deletes, by one operation, the keys that the revision does not touch otherwise.
+// delRange deletes, in one operation, the keys that the revision has not
+// touched.
 func (t *worldTxn) delRange(w *logModel, stamp int64) {
 	t.name(stamp, format.Name{Touch: format.TouchDelete, Key: []byte("k"), End: []byte("l")})
 	for i := range keysPerMember {
@@ -435,7 +439,7 @@ func (t *worldTxn) remove(key string, stamp int64) {
 	t.rev.events = append(t.rev.events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: kv, PrevKv: prev})
 }
 
-// commit makes the revision the member's next one.
+// commit appends the revision to the member's history.
 func (t *worldTxn) commit(w *logModel) {
 	m := t.m
 	t.note(w)
@@ -480,7 +484,7 @@ func (t *worldTxn) commit(w *logModel) {
 	m.history = append(m.history, t.rev)
 }
 
-// deliverable is a copy of the member's revision for a log to own.
+// deliverable returns a copy of a member revision that a log may modify.
 func (m *worldMember) deliverable(rev int64) MemberRevision {
 	r := MemberRevision{Rev: rev}
 	for _, ev := range m.history[rev-1].events {

@@ -13,7 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// counted counts what a member is asked for.
+// countingMember counts a member's clock reads, manifest reads and watches.
 type counted struct {
 	*member
 	clocks, manifests, watches int
@@ -34,8 +34,9 @@ func (c *counted) Manifests(ctx context.Context, from, to int64) ([]mergedlog.Me
 	return c.member.Manifests(ctx, from, to)
 }
 
-// A snapshot of the distant past takes a few records and the manifests of its tail, however much has landed since; and never a watch, for which a
-// member reads all that while nobody can write to it.
+// A snapshot of the distant past reads a few records and the manifests of its
+// tail, however much has committed since. It never opens a watch, which would
+// make the member read all that history and block writes meanwhile.
 func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
 	p := directed(t, 1, puts(2000), puts(50))
 	m := &counted{member: p.members[0]}
@@ -46,24 +47,24 @@ func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
 	_, err := p.log.Snapshot(began+21, []int{0}, []byte{0}, []byte{0})
 	require.ErrorIs(t, err, mergedlog.ErrEvicted)
 	for _, r := range []int64{1000, 1001, 2, 3999, began + 20, began + 21} {
-		for _, most := range []int{probes, 0} { // then it is known: the next page of a list
+		for _, most := range []int{probes, 0} { // cached the second time, as for a list's next page
 			m.clocks, m.manifests = 0, 0
 			require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: r, member: 1}))
 			require.LessOrEqual(t, m.clocks, most, "at %d", r)
-			require.LessOrEqual(t, m.manifests, 1+min(most, 1), "the tail, and once the revision behind the base, at %d", r)
+			require.LessOrEqual(t, m.manifests, 1+min(most, 1), "the tail, and once the revision after the base, at %d", r)
 			require.Zero(t, m.watches, "at %d", r)
 		}
 	}
 	p.compact(compaction{rev: 1002, silent: true})
 	_, err = p.h.Snapshot(t.Context(), 999, []int{0}, []byte{0}, []byte{0})
-	require.Equal(t, rpctypes.ErrGRPCCompacted, err, "what is known does not outlive it")
+	require.Equal(t, rpctypes.ErrGRPCCompacted, err, "cached bounds do not survive compaction")
 	require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 1002, member: 1}))
 	_, err = New(cfg).Snapshot(t.Context(), 999, []int{0}, []byte{0}, []byte{0})
 	require.Equal(t, rpctypes.ErrGRPCCompacted, err)
-	require.Zero(t, m.watches, "what is overtaken is found without one")
+	require.Zero(t, m.watches, "compaction is detected without a watch")
 }
 
-// TestARangeDeleteInATailNeedsNoWatch: what it has deleted is read from the revision before it.
+// The keys that a range delete removed are read from the preceding revision.
 func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
 	p := directed(t, 1, func(w *historyModel) {
 		for i, change := range []func(c *change){
@@ -84,8 +85,8 @@ func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
 	require.Zero(t, m.watches)
 }
 
-// TestTheEndOfATailIsRemembered: while a member is away, nobody knows of anything that it is closed. So the end of a tail is looked for in all that
-// came since, but once.
+// While a member is unavailable, writers record no newer closed revision.
+// Finding the end of a tail then scans all later revisions, but only once.
 func TestTheEndOfATailIsRemembered(t *testing.T) {
 	read := func(bound int64) (first, second *counted) {
 		p := directed(t, 1, func(w *historyModel) {
@@ -105,12 +106,13 @@ func TestTheEndOfATailIsRemembered(t *testing.T) {
 	require.Greater(t, first.manifests, 50)
 	require.LessOrEqual(t, second.manifests, 1)
 	first, second = read(manifestBound)
-	require.Equal(t, 1, first.manifests, "only the revision behind the base: a watch is cheaper")
+	require.Equal(t, 1, first.manifests, "only the revision after the base: a watch is cheaper")
 	require.Equal(t, 1, first.watches)
 	require.Zero(t, second.watches)
 }
 
-// TestLockedKeysMayHaveMoreToCome: where a tail ends for some keys says nothing of those that a transaction across members holds.
+// The end of a tail for some keys does not apply to keys that a cross-member
+// transaction has locked.
 func TestLockedKeysMayHaveMoreToCome(t *testing.T) {
 	p := directed(t, 2, func(*historyModel) {}, puts(5))
 	m, ctx := p.members[0], t.Context()
@@ -142,7 +144,7 @@ func TestLockedKeysMayHaveMoreToCome(t *testing.T) {
 	require.NoError(t, p.ask(ctx, q))
 }
 
-// Samples narrow a bisection, and hide nothing from it.
+// Samples narrow a bisection without excluding its result.
 func TestSamples(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := int64(rapid.IntRange(1, 30).Draw(t, "revisions"))

@@ -11,9 +11,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// cross begins a transaction across members: it locks a slot of each, or a whole member, unless something is locked already. Its operations
-// go to the members in turn; then comes a range delete, of which each of them has some. Some members have a second part, which deletes what
-// the first has put, and puts what it has deleted.
+// beginCrossTxn starts a cross-member transaction by locking a slot of each
+// member, or the whole member, unless one is already locked. The operations go
+// to the members in turn, followed by a range delete that spans them all. Some
+// members get a second part that reverses the puts and deletes of the first.
 func (w *historyModel) cross() {
 	x, parts := &crossing{w: w}, 0
 	for _, m := range w.members {
@@ -43,29 +44,29 @@ func (w *historyModel) cross() {
 	w.crosses = append(w.crosses, x)
 }
 
-// crossing is a transaction across members on its way.
+// crossTxn is a cross-member transaction in progress.
 type crossing struct {
 	w      *historyModel
 	holder format.Holder
-	shares []*share // that have parts to come
-	stamp  int64    // 0: it is not decided
+	shares []*share // with parts left to apply
+	stamp  int64    // 0 until decided
 	parts  []format.PartCount
 }
 
-// share is a member's part of it.
+// participant is one member's role in a cross-member transaction.
 type share struct {
 	m      *member
 	slot   int // of its keys
 	whole  bool
 	again  bool
-	before int64 // the clock of the slot
+	before int64 // slot clock before locking
 	next   int   // index of its next part
 
 	keys map[string]*mvccpb.KeyValue // before the first of two parts
-	done []landing                   // by it
+	done []landing                   // events of the first part
 }
 
-// held are the member's locks at present.
+// held returns the member's current locks.
 func (m *member) held() (out []mergedlog.Lock) {
 	for slot, x := range m.locked {
 		h := x.holder
@@ -77,7 +78,7 @@ func (m *member) held() (out []mergedlog.Lock) {
 	return out
 }
 
-// lock is what is locked of the member.
+// lock returns the locked slot, or WholeMember.
 func (s *share) lock() int {
 	if s.whole {
 		return mergedlog.WholeMember
@@ -85,7 +86,8 @@ func (s *share) lock() int {
 	return testSlot([]byte(keyName(s.m.id, 2*s.slot)))
 }
 
-// proceed takes some transaction a step further: it is decided, given up, or one of its parts lands.
+// stepCrossTxn decides or aborts a random transaction, or applies one of its
+// parts.
 func (w *historyModel) proceed() {
 	if len(w.crosses) == 0 {
 		return
@@ -110,7 +112,7 @@ func (x *crossing) decide() {
 	x.land(x.shares[0])
 }
 
-// finish lands what is decided, so that a log can begin.
+// finish applies all decided transactions, so that a log can start.
 func (w *historyModel) finish() {
 	for _, x := range slices.Clone(w.crosses) {
 		for x.stamp > 0 && len(x.shares) > 0 {
@@ -123,7 +125,7 @@ func (x *crossing) end() {
 	x.w.crosses = slices.DeleteFunc(x.w.crosses, func(o *crossing) bool { return o == x })
 }
 
-// land lands the next part of a share.
+// applyPart applies a participant's next part.
 func (x *crossing) land(s *share) {
 	a, b := keyName(s.m.id, 2*s.slot), keyName(s.m.id, 2*s.slot+1)
 	if s.done == nil {
@@ -157,10 +159,10 @@ func (x *crossing) land(s *share) {
 	}
 }
 
-// doer makes a change that is an operation of the transaction.
+// doer runs change as operation op of the transaction.
 type doer = func(op int, change func())
 
-// part lands the next part of the transaction.
+// part commits one part, whose operations ops supplies.
 func (x *crossing) part(s *share, last bool, ops func(c *change, do doer)) []landing {
 	c := s.m.begin()
 	c.part = &format.Part{Index: s.next, Counts: x.parts}
@@ -185,7 +187,7 @@ func (x *crossing) part(s *share, last bool, ops func(c *change, do doer)) []lan
 	return c.landed
 }
 
-// unlock gives up the lock of a share, in a revision of its own if the transaction has no part in it.
+// unlock releases a participant's lock, in a separate revision if in is nil.
 func (x *crossing) unlock(s *share, in *change) {
 	c, clock := in, x.stamp
 	if c == nil {
@@ -213,7 +215,8 @@ func (c *change) hold(slot int, h format.Holder) {
 	c.record(string(format.SlotKey(slot)), h.Value())
 }
 
-// undo deletes a key that the transaction has put, or puts it if it has deleted it. What was before is from before the transaction.
+// undo deletes a key that the transaction put, or puts a key that it deleted.
+// The previous value dates from before the transaction.
 func (c *change) undo(done landing, before *mvccpb.KeyValue) {
 	if done.value == "" {
 		c.put(done.key, done.stamp)

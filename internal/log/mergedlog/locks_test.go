@@ -9,7 +9,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// An occupation is no transaction that would end by itself. What was locked at its end may be as old as its beginning.
+// A member lock without a primary belongs to no transaction, so writers do not
+// wait for it. A slot that is still locked when it is released may have been
+// decided at any time since the member lock was taken.
 func TestOccupied(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := New(Config{Members: 2, SlotOf: func(key []byte) int { return int(key[0] - 'a') }})

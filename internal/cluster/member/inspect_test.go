@@ -17,7 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// TestGlancesFitTheMember: those that share a request stay within the member's limit, whatever that is.
+// Batched Inspect calls stay within the member's MaxTxnOps.
 func TestGlancesFitTheMember(t *testing.T) {
 	for _, limit := range []int{20, 21, 64, 128} {
 		synctest.Test(t, func(t *testing.T) {
