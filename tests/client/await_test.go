@@ -12,8 +12,9 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestAwayTimeout: lists and watches that need a member which is away fail after a while, by its name. What does not need it goes on, on the same
-// client, and so does everything when it is back.
+// TestAwayTimeout checks that lists and watches that need an unavailable member
+// fail after AwayTimeout with an error that names it. Other requests on the
+// same client continue, and all succeed once the member recovers.
 func TestAwayTimeout(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
@@ -51,7 +52,7 @@ func TestAwayTimeout(t *testing.T) {
 	own, theirs := begin(cli), begin(installed)
 
 	cluster.Members[2].Stop()
-	for range 2 { // the second time at once
+	for range 2 { // The second round fails immediately.
 		for _, prefix := range []string{away, ""} {
 			_, err := cli.Get(ctx, prefix, clientv3.WithPrefix())
 			named(err)
@@ -81,7 +82,7 @@ func TestAwayTimeout(t *testing.T) {
 	require.True(t, progress.IsProgressNotify())
 
 	cluster.Members[2].Start()
-	put(t, cli, away+"k", "1") // writes wait
+	put(t, cli, away+"k", "1") // Writes wait for the member.
 	require.Eventually(t, func() bool {
 		_, err := cli.Get(ctx, "", clientv3.WithPrefix())
 		return err == nil

@@ -18,8 +18,10 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestOneMemberDown: a write is in flight to a member that does not answer, so that nobody knows whether its revision will
-// ever be there. What the other members hold is read and written all the same, and reads take no revisions; what concerns all members waits.
+// TestOneMemberDown leaves a write in flight to an unresponsive member, so that
+// its stamp cannot close. Keys on the other members remain readable and
+// writable, and reads consume no revisions. Requests that need all members
+// wait.
 func TestOneMemberDown(t *testing.T) {
 	t.Parallel()
 	t.Run("silent", func(t *testing.T) { oneMemberDown(t, (*metaetcdtest.Node).Cut, (*metaetcdtest.Node).Heal) })
@@ -45,7 +47,7 @@ func oneMemberDown(t *testing.T, fall, rise func(*metaetcdtest.Node)) {
 	var err error
 	ctx := within(t, patience)
 	inFlight.Go(func() { resp, err = a.Put(ctx, dead, "during") })
-	// It has its stamp as soon as the others' revisions leave one out.
+	// The write has its stamp once the other writes skip a revision.
 	missing := base + 1
 	for put(t, b, keys[0], "meanwhile") == missing {
 		missing++
@@ -66,7 +68,8 @@ func oneMemberDown(t *testing.T, fall, rise func(*metaetcdtest.Node)) {
 
 	requireLoneWatches(t, a, keys[0])
 
-	// What needs all members waits. The closed revision must not pass what may still come.
+	// Requests that need all members wait. The closed revision must not pass a
+	// write that may still commit.
 	_, rangeErr := a.Get(within(t, 100*time.Millisecond), "", clientv3.WithPrefix())
 	require.ErrorIs(t, rangeErr, context.DeadlineExceeded)
 	_, revisionErr := b.Revision(within(t, 100*time.Millisecond))
@@ -80,7 +83,8 @@ func oneMemberDown(t *testing.T, fall, rise func(*metaetcdtest.Node)) {
 	for _, kv := range []clientv3.KV{a, b} {
 		require.ElementsMatch(t, want, list(t, kv))
 	}
-	// All events come now, each once and in order, that of the member that was down in its place.
+	// All events now arrive once and in order, including the recovered
+	// member's.
 	seen := map[string]string{}
 	for highest := base; highest < resp.Header.Revision || len(seen) < len(want); {
 		got := takeResponse(t, everything)
@@ -96,15 +100,17 @@ func oneMemberDown(t *testing.T, fall, rise func(*metaetcdtest.Node)) {
 	}
 }
 
-// TestCoordinatorLostWhileAMemberIsAway: there are no revisions to be had until the member is back, for a new clock needs all members. What is known
-// of the others is read and watched meanwhile, and nothing of it is lost.
+// TestCoordinatorLostWhileMemberUnavailable checks that writes wait for the
+// member, because rebuilding the clock needs all members. The history of the
+// other members can still be read and watched, and none of it is lost.
 func TestCoordinatorLostWhileAMemberIsAway(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cli, other := cluster.Client(t), cluster.Client(t)
 	prefix, dead := groupOn(t, cluster, 0), groupOn(t, cluster, 2)+"k"
 	put(t, cli, dead, "before")
-	revs := []int64{put(t, other, prefix+"k", "0")} // so that nobody has the clock to himself
+	// A second writer keeps cli from holding the clock.
+	revs := []int64{put(t, other, prefix+"k", "0")}
 	live := cli.Watch(t.Context(), prefix, clientv3.WithPrefix())
 	for i := range 3 {
 		revs = append(revs, put(t, cli, prefix+"k", fmt.Sprint(i+1)))
@@ -137,7 +143,8 @@ func TestCoordinatorLostWhileAMemberIsAway(t *testing.T) {
 	require.ElementsMatch(t, []string{dead + "=before", prefix + "k=after"}, list(t, other))
 }
 
-// requireLoneWatches watches the group of keys of one member, from now and from the past, and asks for progress.
+// requireSingleMemberWatches watches a prefix on one member, from the current
+// and from a past revision, and requests progress.
 func requireLoneWatches(t *testing.T, cli *metaetcd.Client, key string) {
 	t.Helper()
 	prefix := key[:strings.Index(key, "/")+1] + "watched/"
@@ -169,7 +176,8 @@ func requireLoneWatches(t *testing.T, cli *metaetcd.Client, key string) {
 	require.Len(t, take(t, now, 2), 2)
 }
 
-// requireLoneRanges reads the group of keys of one member in all other ways, and returns the highest revision that it was told.
+// requireSingleMemberRanges reads a prefix on one member in several ways and
+// returns the highest header revision.
 func requireLoneRanges(t *testing.T, kv clientv3.KV, key, value string) int64 {
 	t.Helper()
 	ctx := within(t, patience)
@@ -193,8 +201,8 @@ func requireLoneRanges(t *testing.T, kv clientv3.KV, key, value string) int64 {
 	return max(swap.Header.Revision, at.Header.Revision, known.Header.Revision)
 }
 
-// requireLoneReads reads single keys, all at once, and fails the test unless each is answered, and right; a key without a value is
-// absent.
+// requireSingleKeyReads gets the keys concurrently and fails the test unless
+// each has the value. An empty value means that the keys are absent.
 func requireLoneReads(t *testing.T, kvs []clientv3.KV, keys []string, value string) {
 	t.Helper()
 	var g errgroup.Group
@@ -219,8 +227,9 @@ func requireLoneReads(t *testing.T, kvs []clientv3.KV, keys []string, value stri
 	require.NoError(t, g.Wait())
 }
 
-// TestSlowClockFencesNothing: a read that waits for the coordinator, and for nothing else, is not fenced: that would ask the coordinator
-// again, and cost a revision.
+// TestSlowClockFencesNothing checks that a read that waits only for the
+// coordinator raises no fence. A fence would need the coordinator too, and
+// would cost a revision.
 func TestSlowClockFencesNothing(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -236,8 +245,10 @@ func TestSlowClockFencesNothing(t *testing.T) {
 	require.Equal(t, rev+1, put(t, cli, "k", "w"))
 }
 
-// TestLeasesWhileAMemberIsAway: leases are granted, and what hangs on one that has ended goes from the members that are there: whoever waits for a
-// lock there gets it. The rest follows when the member is back.
+// TestLeasesWhileMemberUnavailable checks that leases can still be granted, and
+// that an expired lease's keys are deleted from the available members, so that
+// locks there are released. The remaining keys are deleted when the member
+// recovers.
 func TestLeasesWhileAMemberIsAway(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))

@@ -12,7 +12,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// A process that was cut off comes back, however much was written meanwhile, and however little its clients take in one message.
+// TestBacklogAboveTheClientsLimit checks that a partitioned process catches up
+// even if its backlog exceeds its clients' maximum message size.
 func TestBacklogAboveTheClientsLimit(t *testing.T) {
 	cluster := newCluster(t, 1, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) { cfg.MaxCallRecvMsgSize = 2 << 20 }))
 	writer, cut := open(t, cluster.DirectConfig()), cluster.Client(t)
@@ -34,7 +35,7 @@ func TestBacklogAboveTheClientsLimit(t *testing.T) {
 	got, err := cut.Get(within(t, patience), "k", clientv3.WithPrefix(), clientv3.WithCountOnly())
 	require.NoError(t, err)
 	require.EqualValues(t, 9, got.Count)
-	// The same by its past, for a watch that begins there.
+	// A watch that replays the same events from history succeeds too.
 	seen := 0
 	for resp := range cut.Watch(within(t, patience), "k", clientv3.WithPrefix(), clientv3.WithRev(at+1), clientv3.WithPrevKV()) {
 		require.NoError(t, resp.Err())

@@ -9,11 +9,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// mostOps is how many operations a transaction may have.
+// maxTxnOps is the limit on operations in a transaction.
 const mostOps = 128
 
-// TestMoreKeysThanOneReadTells: a process that knows none of the keys of a transaction, all on one member, has to read more of them
-// than fit into one request.
+// TestTxnWithMoreKeysThanOneReadFits checks that a transaction succeeds when
+// the process has none of its keys cached and must read more of them from one
+// member than fit in one request.
 func TestMoreKeysThanOneReadTells(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)
@@ -54,7 +55,7 @@ func TestMoreKeysThanOneReadTells(t *testing.T) {
 		require.True(t, resp.Succeeded)
 	})
 	t.Run("keys of a lease", func(t *testing.T) {
-		require.NoError(t, a.Close()) // it would help
+		require.NoError(t, a.Close()) // Otherwise a would help to delete the keys.
 		b := cluster.Client(t)
 		_, err := b.Revoke(within(t, patience), lease.ID)
 		require.NoError(t, err)

@@ -17,7 +17,8 @@ import (
 	"go.etcd.io/etcd/client/v3/ordering"
 )
 
-// TestNamespace: the wrapper changes the events and key-values that it gets in place. Nobody else may see that.
+// TestNamespace checks that other receivers are unaffected when the namespace
+// wrapper modifies events and key-values in place.
 func TestNamespace(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -29,7 +30,8 @@ func TestNamespace(t *testing.T) {
 	watch := func(w clientv3.Watcher, prefix string, rev int64) clientv3.WatchChan {
 		return w.Watch(t.Context(), prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithRev(rev))
 	}
-	// Live, one installed client and the meta client itself, both with and without the wrapper.
+	// Start live watches on an installed client and on the meta client, with
+	// and without the wrapper.
 	inside := []clientv3.WatchChan{watch(namespace.NewWatcher(cli.Watcher, "ns/"), "k", 0), watch(namespace.NewWatcher(meta, "ns/"), "k", 0)}
 	outside := []clientv3.WatchChan{watch(cli.Watcher, "ns/k", 0), watch(meta, "ns/k", 0), watch(meta, "", 0)}
 
@@ -56,7 +58,7 @@ func TestNamespace(t *testing.T) {
 			}
 		}
 	}
-	// History as well, and before the live ones were read.
+	// Replay the history too, before the live watches are read.
 	check(watch(namespace.NewWatcher(meta, "ns/"), "k", 2), "")
 	for _, w := range inside {
 		check(w, "")
@@ -78,7 +80,7 @@ func TestNamespace(t *testing.T) {
 	require.Equal(t, "ns/k1=x", list(t, meta)[0])
 }
 
-// TestMirror copies a keyspace by clientv3's own list and watch.
+// TestMirror copies a keyspace with clientv3's mirror package.
 func TestMirror(t *testing.T) {
 	t.Parallel()
 	const n = 30
@@ -124,7 +126,8 @@ func TestMirror(t *testing.T) {
 	}
 }
 
-// TestOrdering: linearizable answers never go back, whoever of two processes gives them.
+// TestOrdering checks that the revisions of linearizable responses never
+// decrease when requests alternate between two processes.
 func TestOrdering(t *testing.T) {
 	t.Parallel()
 	const n = 40
@@ -147,7 +150,8 @@ func TestOrdering(t *testing.T) {
 	}
 }
 
-// alternating sends every other request to the other process. It is not safe for concurrent use.
+// alternating sends every other request to the other process. It is not safe
+// for concurrent use.
 type alternating struct {
 	kvs  []clientv3.KV
 	next int
@@ -197,7 +201,8 @@ func TestDo(t *testing.T) {
 	require.ErrorIs(t, err, rpctypes.ErrEmptyKey)
 }
 
-// TestQueue: a recipe of etcd's, by which everything put in by one process comes out at another, once and in order.
+// TestQueue checks that etcd's queue recipe delivers items from one process to
+// another once and in order.
 func TestQueue(t *testing.T) {
 	t.Parallel()
 	const n = 20

@@ -17,7 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// calls are all that can be asked of a client.
+// calls are the client's operations, by name.
 var calls = map[string]func(ctx context.Context, cli *metaetcd.Client) error{
 	"Get": func(ctx context.Context, cli *metaetcd.Client) error {
 		_, err := cli.Get(ctx, "k")
@@ -85,12 +85,13 @@ func TestClose(t *testing.T) {
 	require.Error(t, cli.RequestProgress(t.Context()))
 	require.EqualValues(t, 2, cli.ClosedRevision(), "what was known stays known")
 
-	// What was borrowed is still open.
+	// The caller's etcd clients are still open.
 	require.Equal(t, []string{"k=v"}, list(t, open(t, cfg)))
 }
 
-// TestCloseUnderLoad: whatever a client is asked while it is closed, by several at once, ends soon: with an answer, with ErrClosed
-// or, if it takes longer than Close waits, with ErrUnknownOutcome. What was acknowledged is there.
+// TestCloseUnderLoad checks that requests that race with concurrent calls to
+// Close end promptly: with a response, with ErrClosed or, if they outlast
+// Close's wait, with ErrUnknownOutcome. No acknowledged write is lost.
 func TestCloseUnderLoad(t *testing.T) {
 	cluster := newCluster(t, 2)
 	cfg := cluster.Config()
@@ -102,7 +103,7 @@ func TestCloseUnderLoad(t *testing.T) {
 		unexpected := make(chan error, 1000)
 		var acknowledged atomic.Int64
 		for name, call := range calls {
-			if name == "Compact" { // refuses what is compacted already
+			if name == "Compact" { // Compact rejects a revision that is already compacted.
 				continue
 			}
 			for range 3 {
@@ -157,14 +158,15 @@ func TestCloseUnderLoad(t *testing.T) {
 	}
 }
 
-// TestCloseDuringAnOutage: Close does not wait for long for those who do not answer, and what waits for them ends.
+// TestCloseDuringAnOutage checks that Close does not wait long for an
+// unresponsive cluster, and that it ends the requests that do.
 func TestCloseDuringAnOutage(t *testing.T) {
 	var sent requests
 	cluster := newCluster(t, 2, sent.seen())
 	for _, node := range []*metaetcdtest.Node{cluster.Coordinator, cluster.Members[1]} {
 		t.Run(node.Name(), func(t *testing.T) {
 			cfg := cluster.Config()
-			cfg.MemberTimeout = patience // that is not what ends the requests
+			cfg.MemberTimeout = patience // The timeout must not be what ends the requests.
 			cli, err := metaetcd.New(within(t, patience), cfg)
 			require.NoError(t, err)
 			keys := []string{keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 1, "k")}
@@ -197,11 +199,12 @@ func TestCloseDuringAnOutage(t *testing.T) {
 			require.Less(t, time.Since(begin), soon)
 			close(errs)
 			for err := range errs {
-				if err != nil && !errors.Is(err, metaetcd.ErrUnknownOutcome) { // of writes that were sent
+				if err != nil && !errors.Is(err, metaetcd.ErrUnknownOutcome) {
+					// ErrUnknownOutcome is for writes that were sent.
 					require.ErrorIs(t, err, metaetcd.ErrClosed)
 				}
 			}
-			for range w { // what landed on the other member before Close may still come
+			for range w { // Events that the other member committed before Close may still arrive.
 			}
 			requireNoneLeft(t)
 		})

@@ -17,8 +17,9 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestCompactOutlivesLeaderChanges: a member whose leader is lost with a proposal answers so after seconds, whether the proposal was
-// applied or not. Compact goes on, and is done once it returns.
+// TestCompactSurvivesLeaderChanges checks that Compact retries and completes
+// when a member loses its leader. The member then reports a timeout whether or
+// not it applied the proposal.
 func TestCompactOutlivesLeaderChanges(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -18,11 +18,12 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestCompactionOvertakes: a process is cut off from a member, while another one writes there and compacts that away. Its
-// watchers get ErrCompacted, as if one etcd had compacted under them, but for one that lacks nothing; it itself goes on.
+// TestCompactionOvertakesFeed cuts a process off from a member while another
+// process writes to it and compacts. Watchers that missed events get
+// ErrCompacted, as they would from etcd, and the process keeps working.
 func TestCompactionOvertakes(t *testing.T) {
 	t.Parallel()
-	for member := range 2 { // the first one keeps the compacted revision
+	for member := range 2 { // The first member stores the compacted revision.
 		t.Run(fmt.Sprint("member ", member), func(t *testing.T) { compactionOvertakes(t, member) })
 	}
 }
@@ -62,7 +63,8 @@ func compactionOvertakes(t *testing.T, member int) {
 	put(t, fast, key, "after")
 	now := put(t, fast, other, "after")
 
-	// Requests that wait for the member are answered when it is back, whatever happens to the log meanwhile.
+	// Requests that wait for the member succeed when it recovers, even though
+	// the log is replaced.
 	answers := make(chan error)
 	waiting := waitingRequests(slow, other, compacted, now)
 	for what, do := range waiting {
@@ -82,7 +84,7 @@ func compactionOvertakes(t *testing.T, member int) {
 
 	for i, w := range watches {
 		var end clientv3.WatchResponse
-		for ended := false; !ended; { // what the healthy member had in between may or may not come first
+		for ended := false; !ended; { // The healthy member's events may or may not arrive first.
 			end = takeResponse(t, w)
 			ended = end.Err() != nil
 		}
@@ -91,7 +93,8 @@ func compactionOvertakes(t *testing.T, member int) {
 		require.Equal(t, compacted, end.CompactRevision)
 		requireEnded(t, w)
 	}
-	// The healthy member's own watch has lost nothing, if it was found in time that the other one was away.
+	// The watch on the healthy member loses nothing, provided that the process
+	// detected the outage in time.
 	for done := false; !done; {
 		got := takeResponse(t, well)
 		if got.Canceled {
@@ -103,7 +106,8 @@ func compactionOvertakes(t *testing.T, member int) {
 		}
 	}
 
-	// List and watch from there, as everybody does who got ErrCompacted, on the same handles.
+	// Recover from ErrCompacted in the usual way, on the same handles: list,
+	// then watch.
 	resp, err := cli.Get(within(t, patience), "", clientv3.WithPrefix())
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, resp.Header.Revision, now)
@@ -128,7 +132,8 @@ func compactionOvertakes(t *testing.T, member int) {
 	require.NoError(t, slow.Health(within(t, patience)))
 }
 
-// waitingRequests need every member. Each fails if it is answered wrongly. One writes the healthy member's key again.
+// waitingRequests returns requests that need every member. Each returns an
+// error if its response is wrong. One rewrites the healthy member's key.
 func waitingRequests(cli *metaetcd.Client, healthy string, compacted, now int64) map[string]func(context.Context) error {
 	after := func(kvs []*mvccpb.KeyValue) error {
 		if len(kvs) != 2 || string(kvs[0].Value) != "after" || string(kvs[1].Value) != "after" {
@@ -185,7 +190,8 @@ func waitingRequests(cli *metaetcd.Client, healthy string, compacted, now int64)
 	}
 }
 
-// TestBrokenStreams: members' streams break off all the time, and watchers notice nothing but a delay.
+// TestBrokenStreams checks that watchers see only a delay when the members'
+// streams break repeatedly.
 func TestBrokenStreams(t *testing.T) {
 	t.Parallel()
 	const n = 60
@@ -215,8 +221,8 @@ func TestBrokenStreams(t *testing.T) {
 	require.Len(t, list(t, watcher), 5)
 }
 
-// TestMemberWithoutLeader: a member of three servers loses two of them. Its streams end with ErrNoLeader, and resume when
-// it has a leader again.
+// TestMemberWithoutLeader stops two of a member's three servers. Its streams
+// end with ErrNoLeader and resume when it has a leader again.
 func TestMemberWithoutLeader(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1, metaetcdtest.WithServers(3), metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {

@@ -20,13 +20,15 @@ import (
 )
 
 const (
-	// slots is few: creation writes a record for each.
+	// slots is small because creating a cluster writes a record for each.
 	slots = 64
-	// patience bounds waits that must succeed. Only a failure takes that long.
+	// waitTimeout bounds waits that must succeed. Only a failing test reaches
+	// it.
 	patience = 2 * time.Minute
-	// soon is how late, on a busy machine, something may be that has a time limit of its own.
+	// slack is how far a busy machine may overrun an operation's own time
+	// limit.
 	soon = 10 * time.Second
-	// tick is how often something is looked at that nothing announces.
+	// tick is the polling interval.
 	tick = 5 * time.Millisecond
 )
 
@@ -38,7 +40,8 @@ func newCluster(t *testing.T, members int, opts ...metaetcdtest.Option) *metaetc
 	return metaetcdtest.New(t, members, append(defaults, opts...)...)
 }
 
-// open opens a client with a configuration that cluster.Client does not make, and closes it when the test ends.
+// open opens a client with a custom configuration and closes it when the test
+// ends.
 func open(t *testing.T, cfg metaetcd.Config) *metaetcd.Client {
 	t.Helper()
 	cli, err := metaetcd.New(within(t, patience), cfg)
@@ -53,7 +56,8 @@ func keyOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, prefix strin
 	return nameOn(t, cluster, member, keyspace.Policy{}, prefix, "")
 }
 
-// groupOn returns a first segment, with its separator, that lives on the given member of a cluster which shards by it.
+// groupOn returns a first path segment, with its separator, that maps to the
+// given member of a cluster sharded by one segment.
 func groupOn(t *testing.T, cluster *metaetcdtest.Cluster, member int) string {
 	t.Helper()
 	return nameOn(t, cluster, member, keyspace.Policy{Segments: 1}, "g", "/")
@@ -66,7 +70,7 @@ func nameOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, policy keys
 	return kvtest.KeyOn(r, index, strings.ReplaceAll(prefix, "%", "%%")+"%04d"+suffix)
 }
 
-// list returns what a range of everything shows, as key=value.
+// list returns all keys as key=value.
 func list(t *testing.T, kv clientv3.KV, opts ...clientv3.OpOption) []string {
 	t.Helper()
 	resp, err := kv.Get(within(t, patience), "", append([]clientv3.OpOption{clientv3.WithPrefix()}, opts...)...)
@@ -79,7 +83,8 @@ func list(t *testing.T, kv clientv3.KV, opts ...clientv3.OpOption) []string {
 	return all
 }
 
-// take reads n events off a watch. Every response on the way must be one of events, in order.
+// take reads n events from a watch. It fails the test on an error or if the
+// events are out of order.
 func take(t *testing.T, w clientv3.WatchChan, n int) []*clientv3.Event {
 	t.Helper()
 	var evs []*clientv3.Event
@@ -110,7 +115,7 @@ func takeResponse(t *testing.T, w clientv3.WatchChan) clientv3.WatchResponse {
 	}
 }
 
-// quiet fails the test if a watch says anything for a while.
+// requireQuiet fails the test if the watch delivers a response within d.
 func quiet(t *testing.T, w clientv3.WatchChan, d time.Duration) {
 	t.Helper()
 	select {
@@ -120,7 +125,7 @@ func quiet(t *testing.T, w clientv3.WatchChan, d time.Duration) {
 	}
 }
 
-// describe shows events as "revision key=value", deletes without a value.
+// describe formats events as "revision key=value". Deletes have no value.
 func describe(evs []*clientv3.Event) []string {
 	var out []string
 	for _, ev := range evs {
@@ -133,7 +138,7 @@ func describe(evs []*clientv3.Event) []string {
 	return out
 }
 
-// nativeRevisions reads the revisions of the etcds themselves: they move with every write, whoever did it.
+// etcdRevisions returns each etcd's own revision, which any write advances.
 func nativeRevisions(t *testing.T, clients []*clientv3.Client) []int64 {
 	t.Helper()
 	var revs []int64
@@ -154,10 +159,12 @@ func directClients(t *testing.T, nodes ...*metaetcdtest.Node) []*clientv3.Client
 	return clients
 }
 
-// library is found in the stacks of all goroutines that the library has started, the etcd watchers it opened included.
+// libraryFrames identify the stacks of the goroutines that the library starts,
+// including those of its etcd watchers.
 var library = []string{"github.com/metaetcd/metaetcd.", "github.com/metaetcd/metaetcd/internal/", "client/v3.(*watch"}
 
-// requireNoneLeft fails the test unless all goroutines of the library end soon. Clients of etcds may stay open.
+// requireNoGoroutines fails the test unless all of the library's goroutines
+// exit. The etcd clients may stay open.
 func requireNoneLeft(t *testing.T) {
 	t.Helper()
 	var left []string

@@ -17,7 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// ended checks what waited when a client was closed.
+// requireClosedError checks the error of a request that Close interrupted.
 func ended(t *testing.T, err error) {
 	t.Helper()
 	if !errors.Is(err, metaetcd.ErrUnknownOutcome) {
@@ -25,8 +25,8 @@ func ended(t *testing.T, err error) {
 	}
 }
 
-// TestCloseWhileFrozen: whatever waits for a cluster that does not answer, without a deadline, ends with Close, which takes its
-// second.
+// TestCloseWhileFrozen checks that Close promptly ends every kind of request
+// that waits, without a deadline, for an unresponsive cluster.
 func TestCloseWhileFrozen(t *testing.T) {
 	var sent requests
 	cluster := newCluster(t, 2, sent.seen())
@@ -97,20 +97,20 @@ func TestCloseWhileFrozen(t *testing.T) {
 	for _, node := range names {
 		for name, call := range calls {
 			if name == "revoke" && node == cluster.Coordinator {
-				continue // the lease is revoked at last
+				continue // This would succeed in revoking the lease.
 			}
 			t.Run(node.Name()+" "+name, func(t *testing.T) {
 				cfg := cluster.Config()
-				cfg.MemberTimeout = patience // that is not what ends it
+				cfg.MemberTimeout = patience // The timeout must not be what ends the request.
 				cli, err := metaetcd.New(within(t, patience), cfg)
 				require.NoError(t, err)
-				w := cli.Watch(t.Context(), "k", clientv3.WithPrefix(), clientv3.WithRev(first)) // its replay waits as well
+				w := cli.Watch(t.Context(), "k", clientv3.WithPrefix(), clientv3.WithRev(first)) // The watch's replay waits too.
 				node.Cut()
 				defer node.Heal()
 				done, asked := make(chan error, 1), sent.next(node)
 				go func() { done <- call(t.Context(), cli) }()
 				select {
-				case err := <-done: // it needs nothing of the one that is frozen
+				case err := <-done: // The request did not need the frozen cluster.
 					require.NoError(t, err)
 					done <- metaetcd.ErrClosed
 				case <-asked:
@@ -121,7 +121,7 @@ func TestCloseWhileFrozen(t *testing.T) {
 				require.NoError(t, cli.Close())
 				err = <-done
 				require.Less(t, time.Since(begin), soon)
-				if err != nil { // it may have ended well just then
+				if err != nil { // The request may have succeeded just before Close.
 					ended(t, err)
 				}
 				for range w {
@@ -132,7 +132,8 @@ func TestCloseWhileFrozen(t *testing.T) {
 	}
 }
 
-// TestCloseWhileSettling: a transaction across members whose decision was sent, and whose member is silent since, does not hold up Close.
+// TestCloseWhileResolving checks that Close does not wait for a cross-member
+// transaction whose primary stopped responding after the decision was sent.
 func TestCloseWhileSettling(t *testing.T) {
 	cluster := newCluster(t, 2)
 	primary, other := cluster.Members[0], cluster.Members[1]
@@ -185,7 +186,8 @@ func TestCloseWhileSettling(t *testing.T) {
 	requireNoneLeft(t)
 }
 
-// TestCloseWhileReopening: nor does a log that is being opened again, or what waits for it.
+// TestCloseWhileReopening checks that Close does not wait for the log to
+// reopen, and ends the requests that do.
 func TestCloseWhileReopening(t *testing.T) {
 	p := newOverrun(t)
 	waits := make(chan error, 4)
@@ -195,7 +197,8 @@ func TestCloseWhileReopening(t *testing.T) {
 		func() error { _, err := p.Put(t.Context(), p.keys[1], "x", clientv3.WithPrevKV()); return err },
 		func() error {
 			_, err := p.Compact(t.Context(), 2)
-			if errors.Is(err, rpctypes.ErrCompacted) { // it was looked at before the log ended
+			if errors.Is(err, rpctypes.ErrCompacted) {
+				// The revision was checked before the log ended.
 				return metaetcd.ErrClosed
 			}
 			return err
@@ -213,7 +216,8 @@ func TestCloseWhileReopening(t *testing.T) {
 	require.Less(t, time.Since(begin), soon)
 }
 
-// TestNewUnwinds: New that does not succeed leaves nothing, soon after its context has ended.
+// TestFailedNewCleansUp checks that New returns promptly when its context ends
+// and leaves no goroutines.
 func TestNewUnwinds(t *testing.T) {
 	cluster := newCluster(t, 2)
 	cfg := cluster.Config()

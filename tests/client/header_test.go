@@ -11,7 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// headersOf asks a client for everything that has a header.
+// headersOf makes every kind of request and returns the response headers.
 func headersOf(t *testing.T, cli *metaetcd.Client) []*pb.ResponseHeader {
 	t.Helper()
 	ctx := within(t, patience)
@@ -50,8 +50,9 @@ func headersOf(t *testing.T, cli *metaetcd.Client) []*pb.ResponseHeader {
 	}
 }
 
-// TestHeaders: every answer of a client names the same cluster, member and term, with a revision that never goes back, and
-// all clients name the same cluster.
+// TestHeaders checks that all responses of a client carry the same cluster ID,
+// member ID and term, that their revisions never decrease, and that all clients
+// report the same cluster ID.
 func TestHeaders(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)

@@ -31,7 +31,7 @@ func TestRevision(t *testing.T) {
 		require.NoError(t, err)
 		require.GreaterOrEqual(t, rev, written, "everything acknowledged is covered")
 		require.GreaterOrEqual(t, b.ClosedRevision(), rev)
-		// It can be read at, and watched from: nothing is missed or seen twice.
+		// The returned revision is readable and includes every write.
 		resp, err := b.Get(t.Context(), "", clientv3.WithPrefix(), clientv3.WithRev(rev), clientv3.WithCountOnly())
 		require.NoError(t, err)
 		require.EqualValues(t, min(i+1, 26), resp.Count)
@@ -42,7 +42,8 @@ func TestRevision(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// TestClosedRevision: it follows other processes' writes without being asked, and serializable reads are served at it.
+// TestClosedRevision checks that the closed revision follows other processes'
+// writes without any request, and that serializable reads are served at it.
 func TestClosedRevision(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -63,7 +64,8 @@ func TestHealth(t *testing.T) {
 	cli := cluster.Client(t)
 	require.NoError(t, cli.Health(within(t, patience)))
 
-	// unwell waits until Health says that these nodes, and only these, do not answer. On a slow machine others may be late as well.
+	// requireUnhealthy waits until Health reports exactly these nodes. On a
+	// slow machine it may briefly report others too.
 	unwell := func(ill ...*metaetcdtest.Node) {
 		t.Helper()
 		require.Eventually(t, func() bool {

@@ -16,19 +16,20 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// written is a history as its writer knows it. A revision may pass without an event, when a write had to take a second stamp.
+// writeHistory is the history as the writer recorded it. A revision has no
+// event if its write had to retry with a new stamp.
 type written struct {
-	states []state // by ascending revision; the first is the empty store
+	states []state // by ascending revision, starting with the empty store
 }
 
-// state is what an event left in the store.
+// state is the content of the store after an event.
 type state struct {
 	rev   int64
-	event string // as describe shows it
+	event string // formatted by describe
 	kvs   map[string]string
 }
 
-// at returns the index of the state that was there at a revision, the first if there was none.
+// at returns the index of the state at rev, or 0 if rev precedes all states.
 func (w *written) at(rev int64) int {
 	i, exact := slices.BinarySearchFunc(w.states, rev, func(s state, rev int64) int { return cmp.Compare(s.rev, rev) })
 	if !exact {
@@ -37,10 +38,10 @@ func (w *written) at(rev int64) int {
 	return max(i, 0)
 }
 
-// last is the newest revision.
+// last returns the newest revision.
 func (w *written) last() int64 { return w.states[len(w.states)-1].rev }
 
-// list returns the store at a revision, as the function list shows it.
+// list returns the store at rev, in the format of the function list.
 func (w *written) list(rev int64) []string {
 	kvs := w.states[w.at(rev)].kvs
 	all := []string{}
@@ -50,7 +51,7 @@ func (w *written) list(rev int64) []string {
 	return all
 }
 
-// events returns those from a revision on.
+// events returns the events at or after rev.
 func (w *written) events(rev int64) []string {
 	var events []string
 	for _, s := range w.states[w.at(rev-1)+1:] {
@@ -59,7 +60,8 @@ func (w *written) events(rev int64) []string {
 	return events
 }
 
-// write goes on with random puts and deletes of a few keys, through random ones of the clients.
+// write makes n random puts and deletes of a few keys, each through a random
+// client.
 func (w *written) write(t *testing.T, n int, clients ...*metaetcd.Client) {
 	t.Helper()
 	if w.states == nil {
@@ -87,7 +89,8 @@ func (w *written) write(t *testing.T, n int, clients ...*metaetcd.Client) {
 	}
 }
 
-// check compares what a client knows of the past, from the compacted revision on, with what was written.
+// check compares the client's reads and watches, from the compacted revision
+// on, with the recorded history.
 func (w *written) check(t *testing.T, cli *metaetcd.Client, compacted int64) {
 	t.Helper()
 	from := max(compacted, 1)
@@ -120,7 +123,7 @@ func (w *written) check(t *testing.T, cli *metaetcd.Client, compacted int64) {
 	}
 }
 
-// checkWatch watches from a revision on.
+// checkWatch compares a watch from rev with the recorded history.
 func (w *written) checkWatch(t *testing.T, cli *metaetcd.Client, rev, compacted int64) {
 	t.Helper()
 	watch := cli.Watch(t.Context(), "", clientv3.WithPrefix(), clientv3.WithRev(rev), clientv3.WithPrevKV())
@@ -128,7 +131,7 @@ func (w *written) checkWatch(t *testing.T, cli *metaetcd.Client, rev, compacted 
 	evs := take(t, watch, len(want))
 	require.Equal(t, want, describe(evs), "a watch from %d", rev)
 	for _, ev := range evs {
-		if ev.Kv.ModRevision <= compacted { // as in etcd, what was before is gone
+		if ev.Kv.ModRevision <= compacted { // As in etcd, the previous value is compacted.
 			continue
 		}
 		before, ok := w.states[w.at(ev.Kv.ModRevision-1)].kvs[string(ev.Kv.Key)]
@@ -139,8 +142,9 @@ func (w *written) checkWatch(t *testing.T, cli *metaetcd.Client, rev, compacted 
 	}
 }
 
-// TestHistory: the past can be read and watched by processes that were there, by one that remembers next to nothing, and by
-// one that came later, before and after compactions.
+// TestHistory checks that past revisions can be read and watched, before and
+// after compactions, by a process that saw the writes, by one with a tiny log,
+// and by one that started later.
 func TestHistory(t *testing.T) {
 	t.Parallel()
 	const n = 100
@@ -174,7 +178,7 @@ func TestHistory(t *testing.T) {
 	w.write(t, 10, a, b)
 	check("at the end", n+10)
 
-	// Everything can go but the present.
+	// Compact everything but the current revision.
 	now := w.last()
 	_, err := a.Compact(within(t, patience), now, clientv3.WithCompactPhysical())
 	require.NoError(t, err)

@@ -9,7 +9,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestInstalledHandlesEnd: a client that was closed, or its connection, answers nothing any more, as with a server; other clients do.
+// TestInstalledHandlesEnd checks that an installed client fails all requests
+// once it or its connection is closed, as it would with a real server. Other
+// clients keep working.
 func TestInstalledHandlesEnd(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -28,7 +30,7 @@ func TestInstalledHandlesEnd(t *testing.T) {
 			<-alive
 			watch := cli.Watch(within(t, patience), "k", clientv3.WithCreatedNotify())
 			require.True(t, takeResponse(t, watch).Created)
-			kept := cli.KV // whoever keeps a handle keeps no way around
+			kept := cli.KV // A handle saved before Close must fail too.
 			require.NoError(t, end(cli))
 			for what, call := range map[string]func(context.Context) error{
 				"get":    func(ctx context.Context) error { _, err := kept.Get(ctx, "k"); return err },
@@ -58,8 +60,9 @@ func TestInstalledHandlesEnd(t *testing.T) {
 	}
 }
 
-// TestInstallOnAContextOfItsOwn: as with a server, the context that a client was made with ends no requests; one that has no connection
-// has nothing else.
+// TestInstallWithClientContext checks that canceling the context that created a
+// client does not fail its requests, as with a real server. A client without a
+// connection is the exception: its context is its only lifetime.
 func TestInstallOnAContextOfItsOwn(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)

@@ -15,7 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// lazy is a client that has not connected yet.
+// lazyClient returns a client that has not connected yet.
 func lazy(t *testing.T, endpoints ...string) *clientv3.Client {
 	t.Helper()
 	cli, err := clientv3.New(clientv3.Config{
@@ -28,7 +28,7 @@ func lazy(t *testing.T, endpoints ...string) *clientv3.Client {
 	return cli
 }
 
-// installed is a client of member 0 with the meta cluster installed.
+// installed returns a client of member 0 with the meta cluster installed.
 func installed(t *testing.T, cluster *metaetcdtest.Cluster, meta *metaetcd.Client) *clientv3.Client {
 	t.Helper()
 	cli := lazy(t, cluster.Members[0].Endpoint())
@@ -42,7 +42,7 @@ func TestInstall(t *testing.T) {
 	meta := cluster.Client(t)
 	a, b := installed(t, cluster, meta), installed(t, cluster, meta)
 
-	// Requests and watches are the meta cluster's …
+	// KV requests and watches go to the meta cluster.
 	watches := []clientv3.WatchChan{
 		a.Watch(t.Context(), "k", clientv3.WithPrefix()), b.Watch(t.Context(), "k", clientv3.WithPrefix()), meta.Watch(t.Context(), "k", clientv3.WithPrefix()),
 	}
@@ -55,7 +55,7 @@ func TestInstall(t *testing.T) {
 	for _, w := range watches {
 		require.Equal(t, []string{"2 k1=a", "3 k2=b"}, describe(take(t, w, 2)))
 	}
-	// … and everything else is the real server's.
+	// Everything else goes to the real server.
 	require.Equal(t, []string{cluster.Members[0].Endpoint()}, a.Endpoints())
 	status, err := a.Status(within(t, patience), a.Endpoints()[0])
 	require.NoError(t, err)
@@ -66,7 +66,7 @@ func TestInstall(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, members.Members, 1)
 
-	// Closing a client ends its own watches and nobody else's.
+	// Closing a client ends only its own watches.
 	require.NoError(t, a.Close())
 	requireEnded(t, watches[0])
 	put(t, b, "k3", "b")
@@ -79,7 +79,7 @@ func TestInstall(t *testing.T) {
 	require.Equal(t, []string{"5 k4=meta"}, describe(take(t, watches[2], 1)))
 	require.Len(t, list(t, b), 4, "a closed Watcher leaves the KV")
 
-	// The handles of a client end with the meta cluster's client.
+	// Closing the meta client ends the installed handles.
 	c := installed(t, cluster, meta)
 	w := c.Watch(t.Context(), "k", clientv3.WithPrefix())
 	put(t, c, "k5", "c")
@@ -92,7 +92,8 @@ func TestInstall(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestInstallNeedsNoServer: what a client is for, after Install, does not go through its own connection.
+// TestInstallNeedsNoServer checks that an installed client's KV requests and
+// watches do not use its own connection.
 func TestInstallNeedsNoServer(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)
@@ -111,7 +112,8 @@ func clusterID(t *testing.T, kv clientv3.KV) uint64 {
 	return resp.Header.ClusterId
 }
 
-// requireEnded fails the test unless a watch's channel is closed soon.
+// requireEnded fails the test unless the watch channel closes without further
+// events.
 func requireEnded(t *testing.T, w clientv3.WatchChan) {
 	t.Helper()
 	timeout := time.After(patience)

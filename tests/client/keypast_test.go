@@ -12,8 +12,10 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// TestPastOfSingleKeys: what a process that was not there shows of single keys, by gets at every revision and by watches from everywhere, is
-// what one that was there has seen: puts, deletes, range deletes, transactions across members, and such that put and delete one key.
+// TestSingleKeyHistory checks that a process that starts late returns the same
+// history of each key, through gets and watches, as a live watcher saw. The
+// history has puts, deletes, range deletes, cross-member transactions, and
+// transactions that both put and delete a key.
 func TestPastOfSingleKeys(t *testing.T) {
 	t.Parallel()
 	const keys, steps = 8, 250
@@ -45,7 +47,7 @@ func TestPastOfSingleKeys(t *testing.T) {
 		_, err := writers[rand.N(len(writers))].Txn(within(t, patience)).Then(ops...).Commit()
 		require.NoError(t, err)
 		if i == steps/2 {
-			require.NoError(t, writers[1].Close()) // fences are raised when a process starts
+			require.NoError(t, writers[1].Close()) // A starting process raises the fences.
 			writers[1] = cluster.Client(t)
 		}
 	}

@@ -26,7 +26,7 @@ func grant(t *testing.T, l clientv3.Lease, ttl int64) clientv3.LeaseID {
 	return resp.ID
 }
 
-// putLeased attaches a key.
+// putLeased puts a key with a lease.
 func putLeased(t *testing.T, kv clientv3.KV, key string, id clientv3.LeaseID) {
 	t.Helper()
 	_, err := kv.Put(within(t, patience), key, "v", clientv3.WithLease(id))
@@ -75,7 +75,7 @@ func TestLeases(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, id, get.Kvs[0].Lease)
 
-	// Re-attached, and detached.
+	// Move one key to another lease and detach a second.
 	putLeased(t, a, keys[0], other)
 	put(t, b, keys[1], "free")
 	take(t, w, 2)
@@ -104,7 +104,8 @@ func TestLeases(t *testing.T) {
 	require.Equal(t, rpctypes.ErrLeaseTTLTooLarge, err)
 }
 
-// TestChosenLeases: ids that the caller chooses, as the service takes them.
+// TestCallerChosenLeaseIDs checks that the lease service accepts IDs that the
+// caller chooses.
 func TestChosenLeases(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -133,7 +134,7 @@ func TestExpiry(t *testing.T) {
 	cluster := newCluster(t, 3)
 	a, b := cluster.Client(t), cluster.Client(t)
 	ctx := within(t, patience)
-	const ttl = 5 // seconds: all keys are there before
+	const ttl = 5 // seconds; long enough to attach all keys
 	id := grant(t, a, ttl)
 	kept := grant(t, b, ttl)
 	alive, err := b.KeepAlive(ctx, kept)
@@ -165,13 +166,14 @@ func TestExpiry(t *testing.T) {
 	require.Equal(t, []string{"other"}, attached(t, a, kept))
 }
 
-// leaseService is the client's lease service over a connection.
+// leaseService returns a gRPC client of cli's lease service.
 func leaseService(t *testing.T, cli *metaetcd.Client) pb.LeaseClient {
 	t.Helper()
 	return pb.NewLeaseClient(serve(t, cli).ActiveConnection())
 }
 
-// records reads the names of the reserved records on the members that begin with one of the prefixes.
+// records returns the keys of the members' reserved records that have one of
+// the prefixes.
 func records(t *testing.T, cluster *metaetcdtest.Cluster, prefixes ...string) (names []string) {
 	t.Helper()
 	for _, m := range cluster.Members {
@@ -193,7 +195,8 @@ const (
 	leaseEntries = "\x00~attached/"
 )
 
-// TestLeasedKeysInRangeDeletes: entries of keys that range deletes removed do not stay.
+// TestLeasedKeysInRangeDeletes checks that the attachment entries of keys that
+// a range delete removed are cleaned up.
 func TestLeasedKeysInRangeDeletes(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
@@ -212,7 +215,8 @@ func TestLeasedKeysInRangeDeletes(t *testing.T) {
 	require.Empty(t, records(t, cluster, leaseEntries, leaseRecords))
 }
 
-// TestHeldLease: a lease that a prepared transaction holds on some member does not die before it is let go.
+// TestHeldLease checks that a lease cannot be revoked while a prepared
+// transaction holds it on a member.
 func TestHeldLease(t *testing.T) {
 	t.Parallel()
 	var sent requests
@@ -230,7 +234,7 @@ func TestHeldLease(t *testing.T) {
 		_, err := cli.Revoke(t.Context(), id)
 		done <- err
 	}()
-	for range 10 { // it is asked again and again
+	for range 10 { // The revocation keeps polling the member.
 		happened(t, sent.next(cluster.Members[1]), "nobody asks the member that holds the lease")
 	}
 	require.Empty(t, done, "the lease ended")
@@ -241,7 +245,8 @@ func TestHeldLease(t *testing.T) {
 	require.Empty(t, list(t, cli))
 }
 
-// TestLeftoverRecords: records that a process left behind when it died in the middle of a grant, whose timer has run out since, go.
+// TestLeftoverRecords checks that lease records left by a process that died
+// during a grant are removed once their timer is gone.
 func TestLeftoverRecords(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -259,11 +264,12 @@ func TestLeftoverRecords(t *testing.T) {
 
 	_, err = cluster.Members[1].DirectClient(t).Put(within(t, patience), string(format.LeaseKey(9)), string(format.LeaseRecord{Grant: 13, TTL: 60}.Encode()))
 	require.NoError(t, err)
-	cluster.Client(t) // a process that starts looks for them
+	cluster.Client(t) // A starting process scans for leftover records.
 	require.Eventually(t, func() bool { return len(records(t, cluster, leaseRecords)) == 2 }, patience, tick)
 }
 
-// killOn marks a lease dead on one member, as a process does that dies in the middle of reaping it.
+// killOn marks a lease dead on one member, like a process that dies while
+// reaping it.
 func killOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, id clientv3.LeaseID) {
 	t.Helper()
 	cli := cluster.Members[member].DirectClient(t)
@@ -278,8 +284,10 @@ func killOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, id clientv3
 	require.NoError(t, err)
 }
 
-// TestKeysDieWithTheirLease: once a lease has died, a put that keeps it finds its key gone, as in etcd, and does not save the key from those
-// who delete it: on one member, with others, and with a range.
+// TestKeysDieWithTheirLease checks that a put with IgnoreLease finds its key
+// deleted once the lease is dead, as in etcd, and cannot save the key from the
+// reaper. It covers a single put, a cross-member transaction and one with a
+// range.
 func TestKeysDieWithTheirLease(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -315,7 +323,8 @@ func TestKeysDieWithTheirLease(t *testing.T) {
 	}
 }
 
-// TestNoLeaseMeansNoKeys: a transaction across members that may attach a key to a lease which has died is answered when its keys are gone.
+// TestNoLeaseMeansNoKeys checks that a cross-member transaction that may attach
+// a key to a dead lease returns only after the lease's keys are deleted.
 func TestNoLeaseMeansNoKeys(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -336,7 +345,9 @@ func TestNoLeaseMeansNoKeys(t *testing.T) {
 		attach := clientv3.OpPut(k0, "", clientv3.WithLease(id))
 		_, err := cli.Txn(within(t, patience)).If(tc.compares...).Then(attach, clientv3.OpPut(k1, "")).Commit()
 		require.Equal(t, tc.want, err, name)
-		if name == "it would not" { // nothing that it does or answers depends on the lease, so nobody looks at it
+		if name == "it would not" {
+			// The outcome does not depend on the lease, so the transaction
+			// never checks it.
 			_, err := cli.Revoke(within(t, patience), id)
 			require.NoError(t, err)
 		}
@@ -344,7 +355,8 @@ func TestNoLeaseMeansNoKeys(t *testing.T) {
 	}
 }
 
-// TestMinimalTTL: a TTL that is too short becomes what a plain etcd makes of it.
+// TestMinimalTTL checks that a TTL below the minimum is raised as a plain etcd
+// raises it.
 func TestMinimalTTL(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)
@@ -358,7 +370,8 @@ func TestMinimalTTL(t *testing.T) {
 	}
 }
 
-// TestLeaseOfABranch: only the branch that runs needs its leases.
+// TestOnlyExecutedBranchNeedsLease checks that an unknown lease fails a
+// transaction only if its branch runs.
 func TestLeaseOfABranch(t *testing.T) {
 	t.Parallel()
 	cli := newCluster(t, 2).Client(t)
@@ -377,8 +390,9 @@ func TestLeaseOfABranch(t *testing.T) {
 	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 }
 
-// TestReadBehindACompaction: another process compacts right up to revisions of a member that hold no stamp, and that this one
-// has not seen yet. What may be read can be read.
+// TestReadAtCompactedRevision checks that the compacted revision stays readable
+// when another process compacts up to member revisions that have no stamp and
+// that the reader has not seen yet.
 func TestReadBehindACompaction(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)

@@ -15,7 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// observed is a client whose log lines, of every level, are kept.
+// openWithLogs opens a client and records its log at every level.
 func observed(t *testing.T, cfg metaetcd.Config) (*metaetcd.Client, *observer.ObservedLogs) {
 	t.Helper()
 	core, logs := observer.New(zapcore.DebugLevel)
@@ -23,7 +23,7 @@ func observed(t *testing.T, cfg metaetcd.Config) (*metaetcd.Client, *observer.Ob
 	return open(t, cfg), logs
 }
 
-// text renders log lines with all their fields.
+// logText renders log lines with all their fields.
 func text(t *testing.T, logs *observer.ObservedLogs) string {
 	t.Helper()
 	enc := zapcore.NewJSONEncoder(zap.NewProductionEncoderConfig())
@@ -36,10 +36,10 @@ func text(t *testing.T, logs *observer.ObservedLogs) string {
 	return b.String()
 }
 
-// secret marks the keys and values of the tests of logs.
+// secret appears in the keys and values that must not be logged.
 const secret = "s3cr3t"
 
-// use asks a client for a bit of everything, with secret keys and values.
+// exercise makes a variety of requests with secret keys and values.
 func use(t *testing.T, cli *metaetcd.Client) {
 	t.Helper()
 	ctx := within(t, patience)
@@ -70,13 +70,13 @@ func use(t *testing.T, cli *metaetcd.Client) {
 	require.NoError(t, cli.Health(ctx))
 }
 
-// TestLogsAreQuiet: in normal operation, which includes requests that fail by their own fault, there is nothing that an
-// operator would have to read.
+// TestLogsAreQuiet checks that normal operation, including invalid requests,
+// logs no warnings or errors.
 func TestLogsAreQuiet(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	cfg := cluster.Config()
-	cfg.MemberTimeout = patience // a busy machine is not what this is about
+	cfg.MemberTimeout = patience // Avoid timeouts on a busy machine.
 	cli, logs := observed(t, cfg)
 	use(t, cli)
 	require.NoError(t, cli.Close())
@@ -89,7 +89,8 @@ func TestLogsAreQuiet(t *testing.T) {
 	require.NotContains(t, text(t, logs), secret)
 }
 
-// TestLogsTellOfFailures: failures are logged by the name of who failed, and no line has anything of the users in it.
+// TestLogsReportFailures checks that failures of the coordinator and of members
+// are logged, and that no line contains user data.
 func TestLogsTellOfFailures(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)

@@ -1,7 +1,7 @@
-// Package client shows on real etcds that a metaetcd.Client keeps what its documentation promises beside the requests
-// themselves: how a meta cluster is created, checked and opened, what Install and Register hand out, how a client is
-// observed and closed, and how it lives through compaction and failures. Requests against one etcd's are package
-// conformance's.
+// Package client tests the documented behavior of metaetcd.Client on real etcd
+// servers: creating, validating and opening a meta cluster, Install and
+// Register, observability, Close, and recovery from compaction and failures.
+// Package conformance compares individual requests with etcd.
 package client
 
 import (
@@ -13,7 +13,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// parallel is how many tests run at once: more than there may be processors, for they wait most of the time.
+// parallel is how many tests run at once. It may exceed the number of CPUs
+// because the tests mostly wait.
 const parallel = "4"
 
 func TestMain(m *testing.M) {

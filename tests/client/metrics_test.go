@@ -18,8 +18,9 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// value is a metric of a registry, by its name and some of its labels ("key=value"): the sum over all series that have
-// these, 0 if there is none yet. Of a histogram it is the number of observations, or, with the suffix "_sum" on the name, their sum.
+// value returns the sum of a metric over the series that have the given labels
+// ("key=value"), or 0 if there are none. For a histogram it returns the number
+// of observations, or their sum if name ends in "_sum".
 func value(t *testing.T, reg prometheus.Gatherer, name string, labels ...string) float64 {
 	t.Helper()
 	families, err := reg.Gather()
@@ -53,13 +54,14 @@ func value(t *testing.T, reg prometheus.Gatherer, name string, labels ...string)
 	return total
 }
 
-// becomes waits until a metric has a value: callers and watchers see what happened before it is counted, now and then.
+// awaitMetric waits until a metric has a value. Callers and watchers can see an
+// operation before it is counted.
 func becomes(t *testing.T, reg prometheus.Gatherer, want float64, name string, labels ...string) {
 	t.Helper()
 	require.Eventually(t, func() bool { return value(t, reg, name, labels...) == want }, patience, tick, "%s %v", name, labels)
 }
 
-// measured is a client with a registry of its own.
+// openWithMetrics opens a client with its own registry.
 func measured(t *testing.T, cfg metaetcd.Config) (*metaetcd.Client, *prometheus.Registry) {
 	t.Helper()
 	reg := prometheus.NewRegistry()
@@ -108,7 +110,8 @@ func TestMetrics(t *testing.T) {
 		require.GreaterOrEqual(t, value(t, reg, "metaetcd_member_behind_stamps", "member="+m.Name()), 0.0)
 	}
 
-	// What another process does shows in the state and not in the requests.
+	// Another process's write changes the state metrics but not the request
+	// metrics.
 	rev := put(t, other, "k0", "theirs")
 	take(t, w, 1)
 	is(float64(rev), "metaetcd_closed_revision")
@@ -131,7 +134,7 @@ func TestMetrics(t *testing.T) {
 	_, err = cli.Get(within(t, time.Second), "", clientv3.WithPrefix())
 	cluster.Coordinator.Heal()
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.Eventually(t, func() bool { // its caller does not wait for that
+	require.Eventually(t, func() bool { // The call returns before the request is counted.
 		return value(t, reg, "metaetcd_request_duration_seconds", "method=Range", "code=DeadlineExceeded") == 1
 	}, patience, tick)
 	_, err = cli.Txn(t.Context()).Then(clientv3.OpPut("k0", "v")).Commit()
@@ -145,7 +148,8 @@ func TestMetrics(t *testing.T) {
 	is(1, "metaetcd_request_duration_seconds", "method=Compact")
 	take(t, w, 2)
 
-	// Two processes after one key: some stamps are refused and taken again.
+	// Two processes contend for one key, so some writes are rejected and
+	// retried.
 	var wg sync.WaitGroup
 	failed := make(chan error, 2)
 	for _, c := range []*metaetcd.Client{cli, other} {
@@ -171,7 +175,7 @@ func TestMetrics(t *testing.T) {
 		require.NotEmpty(t, f.GetHelp())
 	}
 
-	// Watchers that end are not counted any more, nor is anything of a client that was closed.
+	// Close unregisters all of the client's metrics.
 	require.NoError(t, cli.Close())
 	families, err = reg.Gather()
 	require.NoError(t, err)
@@ -191,7 +195,8 @@ func TestMetricsOfWatchers(t *testing.T) {
 	require.Eventually(t, func() bool { return value(t, reg, "metaetcd_watchers") == 0 }, patience, tick)
 }
 
-// TestMetricsOfFailures: a lost clock is rebuilt, a gap is fenced, and both are counted; clusters that are away are seen, and the client's own end.
+// TestMetricsOfFailures checks that the metrics show a clock rebuild, a fenced
+// gap, unavailable clusters and a stopped client.
 func TestMetricsOfFailures(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -209,7 +214,7 @@ func TestMetricsOfFailures(t *testing.T) {
 	becomes(1, "metaetcd_clock_rebuilds_total")
 	becomes(2, "metaetcd_epoch")
 
-	// A stamp that somebody took and lost: here the clock's own key is counted up, as by a process that died then.
+	// Leave a gap, like a process that allocates a stamp and dies.
 	loseStamp(t, cluster.Coordinator.DirectClient(t))
 	require.Equal(t, []string{"k=w"}, list(t, cli))
 	require.Eventually(t, func() bool { return value(t, reg, "metaetcd_fences_raised_total") > 0 }, patience, tick)
@@ -227,7 +232,7 @@ func TestMetricsOfFailures(t *testing.T) {
 	becomes(0, "metaetcd_up")
 }
 
-// loseStamp takes one stamp from the clock and does nothing with it.
+// loseStamp allocates one stamp and never uses it.
 func loseStamp(t *testing.T, coordinator *clientv3.Client) {
 	t.Helper()
 	resp, err := coordinator.Get(within(t, patience), "", clientv3.WithPrefix(), clientv3.WithKeysOnly())
@@ -242,13 +247,14 @@ func loseStamp(t *testing.T, coordinator *clientv3.Client) {
 	require.FailNow(t, "the clock has no lowest digit", "%v", resp.Kvs)
 }
 
-// TestOneRegistryForTwoClients: the second New says what is wrong, and takes nothing from the first.
+// TestOneRegistryForTwoClients checks that a second New on the same registry
+// fails with a clear error and leaves the first client's metrics intact.
 func TestOneRegistryForTwoClients(t *testing.T) {
 	cluster := newCluster(t, 1)
 	cfg := cluster.Config()
 	first, reg := measured(t, cfg)
 	var before int
-	require.Eventually(t, func() bool { // what New has started goes on for a while
+	require.Eventually(t, func() bool { // Wait for the goroutines that New started to level off.
 		was := before
 		before = len(libraryGoroutines())
 		return before == was
@@ -261,7 +267,8 @@ func TestOneRegistryForTwoClients(t *testing.T) {
 
 	put(t, first, "k", "v")
 	require.EqualValues(t, 1, value(t, reg, "metaetcd_request_duration_seconds", "method=Put"))
-	// After Close the place is free again; and labels that tell clients apart make room for several.
+	// After Close the registry can be reused. With distinguishing labels,
+	// several clients can share one.
 	require.NoError(t, first.Close())
 	again := open(t, cfg)
 	put(t, again, "k", "v")
@@ -274,7 +281,8 @@ func TestOneRegistryForTwoClients(t *testing.T) {
 	}
 }
 
-// TestKeysOfLeasesAreCounted: while keys are detached from a lease, it is revoked. Those that were deleted are counted, and no others.
+// TestKeysOfLeasesAreCounted revokes a lease while its keys are being detached.
+// Only the keys that were actually deleted are counted.
 func TestKeysOfLeasesAreCounted(t *testing.T) {
 	t.Parallel()
 	const keys, writers = 400, 8

@@ -12,8 +12,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestReadsThatNeedNoValues: values that a request does not ask for stay where they are, but for those whose revisions a process
-// does not know yet.
+// TestReadsFetchNoUnneededValues checks that members send no values that a
+// request does not ask for, except for keys whose revisions the process has not
+// cached yet.
 func TestReadsThatNeedNoValues(t *testing.T) {
 	t.Parallel()
 	const keys, size = 320, 10 << 10
@@ -55,7 +56,7 @@ func TestReadsThatNeedNoValues(t *testing.T) {
 		t.Logf("%s: %d bytes", name, n)
 		assert.Less(t, n, int64(few), name)
 	}
-	// What needs no revisions is cheap from the start.
+	// Requests that need no revisions are cheap even with a cold cache.
 	for name, opts := range map[string][]clientv3.OpOption{
 		"count":                {clientv3.WithCountOnly()},
 		"count of a page":      {clientv3.WithCountOnly(), clientv3.WithLimit(3)},
@@ -109,7 +110,7 @@ func TestReadsThatNeedNoValues(t *testing.T) {
 			require.EqualValues(t, keys, resp.Responses[0].GetResponseRange().Count)
 		}
 	})
-	// What others write afterwards is followed, whatever is known.
+	// Later writes by another process are visible despite the cache.
 	for i := range 5 {
 		put(t, writer, fmt.Sprintf("k%03d", i), "new")
 		put(t, writer, fmt.Sprintf("kn%d", i), "new")

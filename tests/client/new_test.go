@@ -56,7 +56,8 @@ func TestReopen(t *testing.T) {
 	require.NoError(t, first.Close())
 	requireNoneLeft(t)
 
-	// The order of members means nothing, and the clients that were borrowed are still good.
+	// The order of members does not matter, and the etcd clients are still
+	// usable.
 	slices.Reverse(cfg.Members)
 	again := open(t, cfg)
 	require.Equal(t, []string{"k=1"}, list(t, again))
@@ -68,8 +69,9 @@ func TestReopen(t *testing.T) {
 	require.Greater(t, put(t, again, "k", "2"), resp.Header.Revision)
 }
 
-// TestNewNeedsACluster: New keeps asking until its context ends, says who is missing, and leaves nothing behind. A meta cluster is created
-// on all members at once; later it is opened by any of them.
+// TestNewWaitsForMissingCluster checks that New retries until its context ends,
+// names the missing cluster, and leaves nothing behind. Creating a meta cluster
+// needs all members; opening it needs any one.
 func TestNewNeedsACluster(t *testing.T) {
 	const limit = 2 * time.Second
 	cluster := newCluster(t, 2)
@@ -104,8 +106,9 @@ func TestNewNeedsACluster(t *testing.T) {
 	require.Equal(t, []string{"k=v"}, list(t, cluster.Client(t)))
 }
 
-// TestNewWithoutAMember: a process that begins while a member is away serves what the others hold, and the rest once it is back. That
-// member is checked then as well.
+// TestNewWithoutAMember checks that a process that starts while a member is
+// unavailable serves the keys of the others. When the member recovers, the
+// process validates it and serves its keys too.
 func TestNewWithoutAMember(t *testing.T) {
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cfg, away := cluster.Config(), cluster.Members[2]
@@ -151,7 +154,8 @@ func TestNewWithoutAMember(t *testing.T) {
 	require.ErrorContains(t, err, away.Name())
 }
 
-// TestMembersComeBackOneByOne: what only needs members that are there is served, whoever else was missing when the process began.
+// TestMembersRecoverOneByOne checks that a process serves each member as soon
+// as it recovers, even if others have been missing since the process started.
 func TestMembersComeBackOneByOne(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
@@ -176,7 +180,7 @@ func TestMembersComeBackOneByOne(t *testing.T) {
 	require.NoError(t, cli.Health(within(t, patience)))
 }
 
-// TestNewEndsWithItsContext cuts New short at every stage.
+// TestNewEndsWithItsContext cancels New at every stage.
 func TestNewEndsWithItsContext(t *testing.T) {
 	cluster := newCluster(t, 3)
 	cfg := cluster.Config()

@@ -8,7 +8,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestWhatChangesNothingTakesNoRevision: also of keys that the process knows nothing of.
+// TestNoOpWritesConsumeNoRevision checks that a write that changes nothing
+// consumes no revision, even if its keys are not cached.
 func TestWhatChangesNothingTakesNoRevision(t *testing.T) {
 	cluster := newCluster(t, 2)
 	writer := open(t, cluster.Config())
@@ -42,7 +43,8 @@ func TestWhatChangesNothingTakesNoRevision(t *testing.T) {
 		"nested": txn(clientv3.Compare(clientv3.Version(there), ">", 0),
 			clientv3.OpTxn([]clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(there), "<", before)}, []clientv3.Op{write}, []clientv3.Op{clientv3.OpDelete("nowhere")})),
 	} {
-		// Where the coordinator is slow to answer, a stamp is asked for again, and one may be left over. It is not so each time.
+		// If the coordinator is slow, the allocation is repeated and may waste
+		// a stamp. That is rare, so try several times.
 		taken := true
 		for try := 0; taken && try < 5; try++ {
 			cold := open(t, cluster.Config())

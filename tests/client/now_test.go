@@ -15,7 +15,9 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// A watch without a revision begins behind what its process was told has landed, though that may not be closed yet.
+// TestWatchStartsAfterAcknowledgedWrites checks that a watch without a revision
+// starts after the process's acknowledged writes, even if their revisions are
+// not closed yet.
 func TestWatchBeginsBehindAcknowledgedWrites(t *testing.T) {
 	cli := metaetcdtest.New(t, 3).Client(t)
 	for i := range 100 {
@@ -33,9 +35,10 @@ func TestWatchBeginsBehindAcknowledgedWrites(t *testing.T) {
 	}
 }
 
-// TestWatchFromNowBesideCompactions: another process compacts at the present, again and again, while this one is a moment behind.
-// A watch without a revision begins all the same, and brings all that follows its header's revision, unless this process itself is
-// overtaken.
+// TestWatchFromNowDuringCompactions checks that a watch without a revision
+// starts while another process keeps compacting at the current revision. It
+// delivers every event after its header revision, unless compaction overtakes
+// the process's own log.
 func TestWatchFromNowBesideCompactions(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -55,7 +58,9 @@ func TestWatchFromNowBesideCompactions(t *testing.T) {
 	})
 	defer compactor.Wait()
 	defer stop()
-	ends, next := 0, 0 // before the last round, and before this one: a stream whose log has ended may take one more watch
+	// The counts before the previous round and before this one. A stream whose
+	// log has ended may accept one more watch.
+	ends, next := 0, 0
 	for i := range 100 {
 		ends, next = next, overtaken()
 		one, cancel := context.WithCancel(ctx)

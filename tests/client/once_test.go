@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// hop loses answers to transactions, after they were applied, in the way of a proxy that gives up.
+// lossyProxy drops the response to an applied transaction, like a proxy that
+// times out.
 type hop struct{ loses atomic.Bool }
 
 func (h *hop) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
@@ -27,8 +28,9 @@ func (h *hop) intercept(ctx context.Context, method string, req, reply any, cc *
 	return err
 }
 
-// Whatever the borrowed clients do with answers that are lost, a put is one event, and a compare-and-swap does not fail because
-// of itself.
+// TestLostResponsesDoNotRepeatWrites checks that a put creates one event and a
+// compare-and-swap does not conflict with itself, however the etcd clients
+// handle a lost response.
 func TestLostAnswersDoNotRepeatWrites(t *testing.T) {
 	var h hop
 	cluster := newCluster(t, 2, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
@@ -50,7 +52,7 @@ func TestLostAnswersDoNotRepeatWrites(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, n, got.Kvs[0].Version)
 	}
-	// Transactions across members send more of them.
+	// A cross-member transaction sends several requests.
 	other := keyOn(t, cluster, 1, "o")
 	for n := int64(1); n < 8; n++ {
 		h.loses.Store(true)
@@ -64,8 +66,9 @@ func TestLostAnswersDoNotRepeatWrites(t *testing.T) {
 	require.EqualValues(t, 14, got.Kvs[0].Version)
 }
 
-// Clusters that demand a password: a server that has restarted has forgotten the tokens, and one whose users have changed
-// refuses those that are older.
+// TestTokensAreRefreshed checks that the client reauthenticates when a server
+// has lost its tokens in a restart, or rejects them because its users have
+// changed.
 func TestTokensAreRefreshed(t *testing.T) {
 	cluster := newCluster(t, 1, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.Username, cfg.Password = "root", "secret"

@@ -17,7 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// alarms are those that keep an etcd from taking writes, and what it answers then.
+// alarms maps the alarms that block writes to the errors that etcd then
+// returns.
 var alarms = map[pb.AlarmType]error{pb.AlarmType_NOSPACE: rpctypes.ErrNoSpace, pb.AlarmType_CORRUPT: rpctypes.ErrCorrupt}
 
 func setAlarm(t *testing.T, etcd *clientv3.Client, alarm pb.AlarmType, action pb.AlarmRequest_AlarmAction) {
@@ -26,8 +27,9 @@ func setAlarm(t *testing.T, etcd *clientv3.Client, alarm pb.AlarmType, action pb
 	require.NoError(t, err)
 }
 
-// TestAMemberThatTakesNoWrites: what it holds can be read, and the others go on, also for a process that begins meanwhile. That one has the rest when the
-// alarm is over.
+// TestMemberRejectsWrites checks that a member with an alarm stays readable and
+// the others stay writable. A process that starts during the alarm uses the
+// other members, and that member once the alarm is cleared.
 func TestAMemberThatTakesNoWrites(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -63,7 +65,8 @@ func TestAMemberThatTakesNoWrites(t *testing.T) {
 	}
 }
 
-// TestAlarms: Health tells them, and an error of one member says whose it is to those who look.
+// TestAlarms checks that Health reports alarms, and that a member's error is a
+// MemberError that names it.
 func TestAlarms(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -102,8 +105,9 @@ func TestAlarms(t *testing.T) {
 	put(t, cli, key, "v")
 }
 
-// TestForeignKeys: what somebody else has written to a member is refused by New where it sees it, and told by Health, with the member's
-// name.
+// TestForeignKeys checks that New rejects a member on which it finds a key that
+// metaetcd did not write, and that Health reports such keys. Both name the
+// member.
 func TestForeignKeys(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -122,11 +126,11 @@ func TestForeignKeys(t *testing.T) {
 		_, err = etcd.Delete(within(t, patience), foreign)
 		require.NoError(t, err)
 	}
-	_, err = etcd.Put(within(t, patience), "z", "") // behind what New looks at
+	_, err = etcd.Put(within(t, patience), "z", "") // beyond the keys that New checks
 	require.NoError(t, err)
 	cli := open(t, cluster.Config())
 	var told *metaetcd.ForeignKeyError
-	for range 3 { // a thousand keys at a time
+	for range 3 { // Health checks a thousand keys per call.
 		if err = cli.Health(within(t, patience)); err != nil {
 			break
 		}
@@ -139,7 +143,8 @@ func TestForeignKeys(t *testing.T) {
 	require.Equal(t, name, told.Member)
 }
 
-// TestWipedMember: a member that comes back without its data is in the log once, and in Health.
+// TestWipedMember checks that a member that restarts without its data is logged
+// once and reported by Health.
 func TestWipedMember(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -160,7 +165,8 @@ func TestWipedMember(t *testing.T) {
 	require.Equal(t, 1, logs.FilterMessageSnippet("a member has lost its data").Len())
 }
 
-// TestAuth: with etcd's users on, metaetcd needs one that may read and write all keys, and nobody else can write.
+// TestAuth checks that, with etcd's authentication enabled, metaetcd needs a
+// user who can read and write all keys, and that other users cannot write.
 func TestAuth(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -200,7 +206,8 @@ func TestAuth(t *testing.T) {
 	require.Equal(t, rpctypes.ErrPermissionDenied, err)
 }
 
-// protect turns on etcd's users: root, one for metaetcd as docs/operations/secure.md has it, and one who may do nothing.
+// enableAuth turns on authentication with three users: root, metaetcd as in
+// docs/operations/secure.md, and one without permissions.
 func protect(t *testing.T, etcd *clientv3.Client) {
 	t.Helper()
 	ctx := within(t, patience)

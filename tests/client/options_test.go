@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestProgressInterval: an idle watcher that asked for progress is told of revisions that concern others.
+// TestProgressInterval checks that an idle watcher with progress notifications
+// learns of revisions that changed other keys.
 func TestProgressInterval(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -35,7 +36,8 @@ func TestProgressInterval(t *testing.T) {
 	quiet(t, silent, 0)
 }
 
-// TestMemberTxnOps: members that allow few operations in a transaction are written to in batches that fit.
+// TestMemberTxnOps checks that batches respect a member's low limit on
+// operations in a transaction.
 func TestMemberTxnOps(t *testing.T) {
 	t.Parallel()
 	const ops, writers = 24, 60
@@ -45,7 +47,7 @@ func TestMemberTxnOps(t *testing.T) {
 			cfg.MaxTxnOps = ops
 		}
 	}))
-	require.NoError(t, cluster.Client(t).Close()) // created with the default
+	require.NoError(t, cluster.Client(t).Close()) // Create the cluster under the default limit.
 	limited = true
 	cluster.Members[0].Stop()
 	cluster.Members[0].Start()
@@ -69,7 +71,9 @@ func TestMemberTxnOps(t *testing.T) {
 	require.Zero(t, value(t, reg, "metaetcd_member_requests_total", "code=InvalidArgument"), "requests that the member refused")
 }
 
-// TestMemberTimeout: an answer that takes longer than that is settled on the member's log. Nobody notices but by the time.
+// TestMemberTimeout checks that a write whose response takes longer than
+// MemberTimeout is resolved from the member's log. The caller sees only a
+// delay.
 func TestMemberTimeout(t *testing.T) {
 	t.Parallel()
 	const n = 4
@@ -95,7 +99,8 @@ func TestMemberTimeout(t *testing.T) {
 	require.Contains(t, text(t, logs), "settling a member transaction whose answer was lost")
 }
 
-// TestCacheEntries: writing a key whose header is remembered needs no read.
+// TestCacheEntries checks that writing a key whose header is cached needs no
+// read.
 func TestCacheEntries(t *testing.T) {
 	t.Parallel()
 	const keys, rounds = 20, 3

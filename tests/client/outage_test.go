@@ -51,7 +51,7 @@ func (s *countedStream) SendMsg(m any) error {
 	return s.ClientStream.SendMsg(m)
 }
 
-// all is how many renewals were sent, and on how many streams.
+// all returns the number of renewals sent and of streams opened.
 func (r *renewals) all() (sent, streams int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -63,8 +63,10 @@ func (r *renewals) all() (sent, streams int) {
 	return sent, len(r.streams)
 }
 
-// TestKeepAlivesThroughAnOutage: the coordinator falls silent while clients ask again and again for keep-alives. Each lease is renewed
-// for the first of them, and for all others together when it is back; and once more for each stream that broke.
+// TestKeepAlivesThroughAnOutage makes the coordinator unresponsive while
+// callers keep sending keep-alives. Each lease is renewed once for the first
+// request, once for all the others after the outage, and once more for each
+// broken stream.
 func TestKeepAlivesThroughAnOutage(t *testing.T) {
 	t.Parallel()
 	const leases, asked = 30, 20
@@ -101,7 +103,7 @@ func TestKeepAlivesThroughAnOutage(t *testing.T) {
 	cluster.Coordinator.Cut()
 	for range asked {
 		ask()
-		time.Sleep(10 * time.Millisecond) // several requests for each of them are made one after the other
+		time.Sleep(10 * time.Millisecond) // Spread each lease's requests over time.
 	}
 	cluster.Coordinator.Heal()
 	require.NoError(t, clients.Wait())

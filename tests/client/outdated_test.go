@@ -50,8 +50,9 @@ func (o *oldServers) intercept(ctx context.Context, method string, req, reply an
 	return err
 }
 
-// One outdated server among three is found, is reported, and gets nothing that
-// would crash it. The client works nevertheless.
+// TestOutdatedServers checks that one outdated server among three is detected
+// and reported, and receives no request that would crash it. The client still
+// works.
 func TestOutdatedServers(t *testing.T) {
 	t.Parallel()
 	var o oldServers

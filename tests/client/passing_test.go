@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// New meets a leader change in each of its requests, in turn, and does not mind.
+// TestNewWaitsForLeaderChanges checks that New succeeds when any one of its
+// requests fails with a leader change.
 func TestNewWaitsForLeaderChanges(t *testing.T) {
 	var left atomic.Int32 // requests until the one that fails
 	hop := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
@@ -34,7 +35,7 @@ func TestNewWaitsForLeaderChanges(t *testing.T) {
 	for n := int32(1); ; n++ {
 		left.Store(1 << 30)
 		cfg := cluster.Config()
-		require.NoError(t, first.Close()) // what it asks does not count
+		require.NoError(t, first.Close()) // Its requests must not be counted.
 		left.Store(n)
 		cli, err := metaetcd.New(within(t, patience), cfg)
 		met := left.Load() <= 0

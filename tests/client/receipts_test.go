@@ -17,7 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// receipts counts the bytes of messages that members send, by method.
+// byteCounter counts the bytes received from members, by method.
 type receipts struct {
 	mu    sync.Mutex
 	bytes map[string]int64
@@ -40,7 +40,7 @@ func (r *receipts) HandleRPC(ctx context.Context, s stats.RPCStats) {
 	}
 }
 
-// reset returns what has come since the last time.
+// reset returns the counts since the last reset.
 func (r *receipts) reset() (bytes map[string]int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -48,14 +48,14 @@ func (r *receipts) reset() (bytes map[string]int64) {
 	return bytes
 }
 
-// by is how many bytes the answers of members' KV services have while f runs.
+// during returns the bytes of KV responses received while f runs.
 func (r *receipts) by(f func()) int64 {
 	r.reset()
 	f()
 	return sum(r.reset(), "/etcdserverpb.KV/")
 }
 
-// sum is that of the methods with a prefix.
+// sum adds up the counts of the methods with a prefix.
 func sum(bytes map[string]int64, prefix string) (n int64) {
 	for method, b := range bytes {
 		if strings.HasPrefix(method, prefix) {
@@ -65,7 +65,8 @@ func sum(bytes map[string]int64, prefix string) (n int64) {
 	return n
 }
 
-// counted is a cluster's configuration for a process of which it is counted what it receives from the members.
+// countingConfig returns a configuration whose member clients count the bytes
+// that they receive.
 func counted(t *testing.T, cluster *metaetcdtest.Cluster) (metaetcd.Config, *receipts) {
 	t.Helper()
 	r := &receipts{bytes: map[string]int64{}}

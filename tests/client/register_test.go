@@ -18,7 +18,8 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// serve registers a client of the meta cluster on a gRPC server and returns a plain etcd client of that.
+// serve registers a client of the meta cluster on a gRPC server and returns a
+// plain etcd client of that.
 func serve(t *testing.T, meta *metaetcd.Client) *clientv3.Client {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -36,7 +37,8 @@ func serve(t *testing.T, meta *metaetcd.Client) *clientv3.Client {
 	return cli
 }
 
-// TestRegister: what is registered on a server is etcd to a client that knows nothing of metaetcd.
+// TestRegister checks that a plain etcd client can use the services that
+// Register adds to a gRPC server.
 func TestRegister(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)
@@ -89,11 +91,12 @@ func TestRegister(t *testing.T) {
 	require.Equal(t, codes.Unimplemented, status.Code(err), "only KV and Watch are offered")
 }
 
-// errorCases are requests that fail, with etcd's own errors or with metaetcd's. At revision 8, compacted at 5.
+// errorCases are requests that fail with etcd's or metaetcd's errors. They
+// assume a store at revision 8, compacted at 5.
 var errorCases = []struct {
 	name string
 	do   func(context.Context, clientv3.KV) error
-	want error // nil: by code and text
+	want error // if nil, match by code and text
 	code codes.Code
 	says []string
 }{
@@ -178,7 +181,8 @@ func make129() []clientv3.Op {
 	return ops
 }
 
-// TestErrors: errors are the same in process and over gRPC: etcd's by identity, metaetcd's as a status.
+// TestErrors checks that errors are the same in process and over gRPC. It
+// compares etcd's errors by identity and metaetcd's by status.
 func TestErrors(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)
@@ -212,7 +216,8 @@ func TestErrors(t *testing.T) {
 	require.ErrorIs(t, err, metaetcd.ErrReservedKey)
 }
 
-// TestContexts: a request ends with its context, with the context's own error.
+// TestContexts checks that a request ends with its context and returns the
+// context's error.
 func TestContexts(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)
@@ -241,7 +246,7 @@ func TestContexts(t *testing.T) {
 				require.ErrorIs(t, err, c.want)
 				require.Less(t, time.Since(begin), soon)
 			}
-			// The coordinator is not needed for what is known already.
+			// A serializable read does not need the coordinator.
 			require.Equal(t, []string{"k=v"}, list(t, kv, clientv3.WithSerializable()))
 		})
 	}

@@ -21,22 +21,23 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// hook sees the transactions of one process on their way to a cluster: it may hold one up before it calls send, and say what
-// comes of it.
+// hook intercepts a process's transactions to one cluster. It may delay the
+// call to send and replace its result.
 type hook func(ctx context.Context, req *pb.TxnRequest, send func() error) error
 
-// tap is between one process and one cluster.
+// tap intercepts the traffic between one process and one cluster.
 type tap struct {
 	hook atomic.Pointer[hook]
 
 	mu      sync.Mutex
-	stopped chan struct{} // watches show nothing; closed when they break off
-	caught  chan struct{} // gets a token for each that would have shown something
+	stopped chan struct{} // non-nil while watches are paused; closed to break them
+	caught  chan struct{} // signaled when a watch response is withheld
 }
 
 func (p *tap) on(h hook) { p.hook.Store(&h) }
 
-// stopWatches lets watches show nothing until resume is called. They break off then: resume waits until there was something to show.
+// stopWatches withholds all watch responses. The returned function waits until
+// one has been withheld and then breaks the streams.
 func (p *tap) stopWatches() (resume func()) {
 	stopped, caught := make(chan struct{}), make(chan struct{}, 1)
 	p.mu.Lock()
@@ -102,19 +103,21 @@ func (p *tap) dial(t *testing.T, node *metaetcdtest.Node) *clientv3.Client {
 	return cli
 }
 
-// overrunProcess is a process whose log is about to be overtaken by compaction on the first member.
+// overtakenProcess is a process whose log is about to be overtaken by
+// compaction on the first member.
 type overrunProcess struct {
 	*metaetcd.Client
 	coordinator, member tap
-	keys                [2]string // on the first member by name, and on the other one
+	keys                [2]string // on the first member by name, and on the other
 	adds                chan struct{}
-	openings            chan struct{} // closed: the new log may open
-	opening             chan struct{} // closed when the new log is about to look at the first member
+	openings            chan struct{} // close to let the new log open
+	opening             chan struct{} // closed when the new log is about to read the first member
 	resume              func()
 }
 
-// newOverrun opens a process that wrote its keys once, lets another one write and compact behind the back of its streams, and holds
-// up the stamps that it takes from now on, and the opening of its next log.
+// newOvertaken opens a process, writes its keys once and pauses its watches
+// while another process writes and compacts. It then blocks the process's
+// allocations and the opening of its next log.
 func newOverrun(t *testing.T, others ...string) *overrunProcess {
 	t.Helper()
 	cluster := newCluster(t, 2)
@@ -184,7 +187,8 @@ func newOverrun(t *testing.T, others ...string) *overrunProcess {
 	return p
 }
 
-// overtake lets the request that was begun meanwhile land while the new log is being opened, and its answer get lost.
+// overtake lets the pending request commit while the new log is being opened,
+// and drops its response.
 func (p *overrunProcess) overtake(t *testing.T) {
 	t.Helper()
 	p.resume()
@@ -205,12 +209,12 @@ func after(ctx context.Context, gate <-chan struct{}, send func() error) error {
 	}
 }
 
-// opens reports whether a transaction reads where a log begins.
+// opensLog reports whether a transaction reads the starting point of a log.
 func opens(req *pb.TxnRequest) bool {
 	return len(req.Success) > 3 && string(req.Success[3].GetRequestRange().GetKey()) == format.KeyLock
 }
 
-// lands reports whether a transaction writes a user's key.
+// writesUserKey reports whether a transaction puts a user's key.
 func lands(req *pb.TxnRequest) bool {
 	for _, op := range req.Success {
 		if put := op.GetRequestPut(); put != nil && format.KindOf(put.Key) == format.KindUser {
@@ -223,8 +227,9 @@ func lands(req *pb.TxnRequest) bool {
 	return false
 }
 
-// TestLandedWhileTheLogIsOpened: a write lands behind the log that compaction has overtaken, and before the next one begins. No stream
-// shows it, its answer is lost, and it took effect all the same, once.
+// TestCommitWhileLogReopens commits a write after compaction has overtaken the
+// log and before the next log starts. No stream shows the write and its
+// response is lost, yet it must succeed and take effect once.
 func TestLandedWhileTheLogIsOpened(t *testing.T) {
 	t.Parallel()
 	for name, do := range map[string]func(ctx context.Context, p *overrunProcess) error{

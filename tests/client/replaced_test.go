@@ -15,14 +15,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// TestRequestsWaitForTheNextLog: between the moment at which compaction overtakes a log and that at which another one serves, nobody
-// is told. Here the log itself finds that it lacks a previous value, and its feed has not ended yet.
+// TestRequestsWaitForTheNextLog checks that requests wait, rather than fail,
+// between the end of an overtaken log and the start of the next. Here the log
+// itself finds a previous value missing before its feed has ended.
 func TestRequestsWaitForTheNextLog(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	first := 0
 	if cluster.Members[1].Name() < cluster.Members[0].Name() {
-		first = 1 // it has the record of what is compacted
+		first = 1 // This member stores the compacted revision.
 	}
 	native, other := cluster.Members[first].DirectClient(t), cluster.Client(t)
 	var member tap
@@ -38,7 +39,7 @@ func TestRequestsWaitForTheNextLog(t *testing.T) {
 	}{open(t, cfg), [2]string{keyOn(t, cluster, first, "k"), keyOn(t, cluster, 1-first, "k")}}
 	for _, key := range p.keys {
 		put(t, other, key, "before")
-		_, err := p.Get(within(t, patience), key) // its streams have shown it
+		_, err := p.Get(within(t, patience), key) // Wait until p's streams have delivered the write.
 		require.NoError(t, err)
 	}
 	resume := member.stopWatches()
@@ -59,7 +60,7 @@ func TestRequestsWaitForTheNextLog(t *testing.T) {
 		return send()
 	})
 	resume()
-	<-ending // the log has failed, and its feed is about to end
+	<-ending // The log has failed, and its feed is about to end.
 	calls := []func() error{
 		func() error { _, err := p.Get(t.Context(), p.keys[0]); return err },
 		func() error { _, err := p.Get(t.Context(), p.keys[1]); return err },
@@ -79,7 +80,8 @@ func TestRequestsWaitForTheNextLog(t *testing.T) {
 		go func() { done <- call() }()
 	}
 	left := len(calls)
-	for window := time.After(300 * time.Millisecond); ; { // most come to the log that has failed
+	for window := time.After(300 * time.Millisecond); ; {
+		// Let most of the requests reach the failed log.
 		select {
 		case err := <-done:
 			require.NoError(t, err)
@@ -95,7 +97,8 @@ func TestRequestsWaitForTheNextLog(t *testing.T) {
 	}
 }
 
-// TestStoppedClientSendsNothing: a client that stops for good tells why, also those whose writes waited, and these do not land.
+// TestStoppedClientSendsNothing checks that a client that stops permanently
+// returns the reason to its waiting writes and does not send them.
 func TestStoppedClientSendsNothing(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -142,7 +145,8 @@ func TestStoppedClientSendsNothing(t *testing.T) {
 	}
 }
 
-// TestNewBesideCompaction: compaction overtakes the log that New opens. It opens another one.
+// TestNewDuringCompaction checks that New opens another log if compaction
+// overtakes the first.
 func TestNewBesideCompaction(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)

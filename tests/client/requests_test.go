@@ -15,14 +15,14 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// requests tells of what clients of a cluster's nodes send: the event to wait for when something is to be under way. It is safe for
-// concurrent use.
+// requestSpy signals when clients send requests to a cluster's nodes, so that a
+// test can wait until one is in flight. It is safe for concurrent use.
 type requests struct {
 	mu      sync.Mutex
-	waiting map[string][]chan struct{} // for the next request to a server, by address
+	waiting map[string][]chan struct{} // waiters for the next request, by server address
 }
 
-// seen is an option of a cluster whose clients r is told of.
+// option returns a cluster option that reports the clients' requests to r.
 func (r *requests) seen() metaetcdtest.Option {
 	return metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		to := slices.Clone(cfg.Endpoints)
@@ -49,7 +49,7 @@ func (r *requests) tell(servers []string) {
 	}
 }
 
-// next is closed with the next request to a node.
+// next returns a channel that is closed on the next request to node.
 func (r *requests) next(node *metaetcdtest.Node) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -61,7 +61,8 @@ func (r *requests) next(node *metaetcdtest.Node) <-chan struct{} {
 	return next
 }
 
-// happened waits for an event.
+// awaitSignal waits for event, and fails the test with the message what on a
+// timeout.
 func happened(t *testing.T, event <-chan struct{}, what string) {
 	t.Helper()
 	select {

@@ -14,8 +14,8 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// TestReservedKeys: the names that members keep for themselves can be neither read nor written one by one, on any way, and
-// no range or watch shows them.
+// TestReservedKeys checks that no request can read or write a reserved key, and
+// that no range or watch returns one.
 func TestReservedKeys(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -46,7 +46,8 @@ func TestReservedKeys(t *testing.T) {
 		t.Run(name, func(t *testing.T) { require.ErrorIs(t, do(), metaetcd.ErrReservedKey) })
 	}
 
-	// Every member has records of its own now, and keys around them: the lowest and the highest that a user may have.
+	// Surround the members' records with user keys, including the lowest and
+	// highest possible.
 	keys := []string{"\x01", "\x01\x00", "a", "\xfe", "\xff", "\xff\xff\xff"}
 	for i := range 40 {
 		keys = append(keys, fmt.Sprintf("k%02d", i))
@@ -96,7 +97,8 @@ func TestReservedKeys(t *testing.T) {
 		})
 	}
 
-	// Overwriting, deleting and comparing leave records on the members; a watch of everything sees the user's keys alone.
+	// Compares and deletes leave records on the members, but a watch of all
+	// keys sees only user keys.
 	for _, key := range keys {
 		_, err := cli.Txn(ctx).If(clientv3.Compare(clientv3.Value(key), "=", "v")).Then(clientv3.OpDelete(key)).Commit()
 		require.NoError(t, err)
@@ -110,7 +112,7 @@ func TestReservedKeys(t *testing.T) {
 	take(t, everything, 1)
 	quiet(t, records, 10*tick)
 
-	// On one member everything can be deleted at once, but for the records.
+	// With a single member, deleting all keys still spares the records.
 	one := newCluster(t, 1)
 	lone := one.Client(t)
 	put(t, lone, "a", "v")
@@ -133,7 +135,8 @@ func countRecords(t *testing.T, native *clientv3.Client) int64 {
 	return resp.Count
 }
 
-// TestValuesAreTheUsers: what members keep beside the value never shows, whatever the value looks like.
+// TestValueHeadersAreHidden checks that the stored header never leaks into a
+// value, whatever bytes the value has.
 func TestValuesAreTheUsers(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)

@@ -14,8 +14,10 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// Borrowed clients rest for long between attempts to connect; by default for up to two minutes, here for an hour. Whoever waits
-// for a cluster goes on when it is back, and so does New.
+// TestClientsWithLongReconnectBackoff checks that requests and New continue as
+// soon as a cluster recovers, even if the etcd clients back off for long
+// between connection attempts. The default is up to two minutes; here it is an
+// hour.
 func TestClientsThatRestForLong(t *testing.T) {
 	rest := backoff.Config{BaseDelay: time.Hour, MaxDelay: time.Hour, Multiplier: 1}
 	cluster := newCluster(t, 2, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {

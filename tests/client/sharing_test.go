@@ -9,7 +9,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestAnswersAreTheReceivers: what one receiver appends to what it got is no other's business, as over a connection.
+// TestResponsesAreNotShared checks that appending to a returned key or value
+// does not affect other receivers.
 func TestAnswersAreTheReceivers(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)

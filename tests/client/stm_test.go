@@ -18,12 +18,12 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// An stmLevel is an isolation level, and what it promises.
+// An stmLevel is an isolation level and its guarantees.
 type stmLevel struct {
 	level     concurrency.Isolation
 	name      string
-	snapshots bool // all reads of one attempt are of one revision
-	repeats   bool // what was read is so when the writes happen
+	snapshots bool // an attempt reads at one revision
+	repeats   bool // the reads still hold at commit
 }
 
 var stmLevels = []stmLevel{
@@ -33,8 +33,9 @@ var stmLevels = []stmLevel{
 	{concurrency.ReadCommitted, "ReadCommitted", false, false},
 }
 
-// TestSTM: etcd's software transactional memory, unmodified, over keys on all members: several processes at once move money among
-// accounts, count their transfers and create and delete twins.
+// TestSTM runs etcd's unmodified software transactional memory over keys on all
+// members. Several processes transfer money, count their transfers, and create
+// and delete a pair of keys.
 func TestSTM(t *testing.T) {
 	t.Parallel()
 	const processes, workers, transfers = 3, 2, 6
@@ -60,7 +61,8 @@ func TestSTM(t *testing.T) {
 					return nil
 				})
 			}
-			// One transfer may lose to all others in turn, so patience is for the next one of anybody's.
+			// One transfer may lose to all others in turn, so the timeout
+			// restarts whenever any transfer succeeds.
 			ctx, giveUp := context.WithCancelCause(t.Context())
 			defer giveUp(nil)
 			stalled := time.AfterFunc(patience, func() { giveUp(fmt.Errorf("no transfer for %s", patience)) })
@@ -94,7 +96,7 @@ func TestSTM(t *testing.T) {
 
 const stmBalance = 100
 
-// stmBank is the keys of one isolation level.
+// stmBank holds the keys for one isolation level.
 type stmBank struct {
 	stmLevel
 	prefix   string
@@ -122,7 +124,8 @@ func (b *stmBank) open(ctx context.Context, cli *clientv3.Client) error {
 	return err
 }
 
-// transfer moves money between two accounts, counts the transfer, and makes the twins appear or disappear.
+// transfer moves money between two accounts, counts the transfer, and creates
+// or deletes the twins.
 func (b *stmBank) transfer(ctx context.Context, cli *clientv3.Client) error {
 	pick := rand.Perm(len(b.accounts))
 	from, to, amount, create := b.accounts[pick[0]], b.accounts[pick[1]], rand.IntN(10), rand.IntN(2) == 0
@@ -157,7 +160,8 @@ func (b *stmBank) transfer(ctx context.Context, cli *clientv3.Client) error {
 	return err
 }
 
-// checkAttempt reads all accounts, now and then, where the level promises that they fit together.
+// checkAttempt sometimes checks the total inside an attempt, if the level
+// guarantees snapshots.
 func (b *stmBank) checkAttempt(s concurrency.STM, dice int) error {
 	if !b.snapshots || dice > 3 {
 		return nil
@@ -176,7 +180,8 @@ func (b *stmBank) checkAttempt(s concurrency.STM, dice int) error {
 	return nil
 }
 
-// check lists everything: the total is as ever, and both twins are there, or none.
+// check verifies that the total is unchanged and that both twins exist or
+// neither does.
 func (b *stmBank) check(ctx context.Context, cli *clientv3.Client) error {
 	resp, err := cli.Get(ctx, b.prefix, clientv3.WithPrefix())
 	if err != nil {
@@ -200,7 +205,7 @@ func (b *stmBank) check(ctx context.Context, cli *clientv3.Client) error {
 	return nil
 }
 
-// stmNumber is the number that the first of some keys holds, if any.
+// stmNumber returns the number in the first key, or 0 if there is none.
 func stmNumber(kvs []*mvccpb.KeyValue) int {
 	if len(kvs) == 0 {
 		return 0

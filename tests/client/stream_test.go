@@ -15,7 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// fill puts n keys with a prefix and values of the given size, many at once.
+// fill concurrently puts n keys with a prefix and values of the given size.
 func fill(t *testing.T, kv clientv3.KV, prefix string, n, size int) {
 	t.Helper()
 	var g errgroup.Group
@@ -29,8 +29,9 @@ func fill(t *testing.T, kv clientv3.KV, prefix string, n, size int) {
 	require.NoError(t, g.Wait())
 }
 
-// TestStreamedChunksAreTheReceivers: a receiver may take a chunk apart while the next one is made, as Kubernetes does, which lets
-// go of each pair that it has decoded. The race detector sees who looks at it afterwards.
+// TestReceiverMayModifyStreamedChunks checks that a receiver may modify a chunk
+// while the next is built. Kubernetes does so to release each pair that it has
+// decoded. The race detector catches any later access by the library.
 func TestStreamedChunksAreTheReceivers(t *testing.T) {
 	t.Parallel()
 	const keys = 300
@@ -55,7 +56,8 @@ func TestStreamedChunksAreTheReceivers(t *testing.T) {
 	}
 }
 
-// TestStreamThatCompactionOvertakes: it ends with etcd's error, also when the members still have what it would go on with.
+// TestStreamOvertakenByCompaction checks that the stream ends with
+// ErrCompacted, even if the members still have the rest of its data.
 func TestStreamThatCompactionOvertakes(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -78,7 +80,8 @@ func TestStreamThatCompactionOvertakes(t *testing.T) {
 	require.Equal(t, rpctypes.ErrCompacted, err)
 }
 
-// TestSortedStream: a stream that is sorted by something else than the key is what a get answers, in chunks.
+// TestSortedStream checks that a stream sorted by a target other than the key
+// returns the same result as Get, in chunks.
 func TestSortedStream(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -109,7 +112,7 @@ func TestSortedStream(t *testing.T) {
 	}
 }
 
-// kinds shows pairs with their revisions.
+// describeKVs formats key-values with their metadata.
 func kinds(kvs []*mvccpb.KeyValue) []string {
 	var all []string
 	for kv := range slices.Values(kvs) {

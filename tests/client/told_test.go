@@ -19,8 +19,9 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// teller notes every revision that one client is told, and fails when it is told less than before: whatever is asked after an answer
-// was there is answered at that revision or above.
+// revisionTracker records the highest revision returned to one client. A
+// request that starts after a response must return at least that response's
+// revision.
 type teller struct {
 	cli   *metaetcd.Client
 	told  atomic.Int64
@@ -36,10 +37,11 @@ func newTeller(t *testing.T, cluster *metaetcdtest.Cluster) *teller {
 	return told
 }
 
-// errLess is what a client finds that was told less than before.
+// errRegressed reports a revision below one returned earlier.
 var errLess = errors.New("told less than before")
 
-// ask makes a request. It fails with errLess, or the request's error: what fails tells nothing.
+// do makes a request and records its revision. It returns errRegressed or the
+// request's error. A failed request records nothing.
 func (t *teller) ask(what string, request func() (int64, error)) error {
 	before := t.told.Load()
 	rev, err := request()
@@ -54,13 +56,14 @@ func (t *teller) ask(what string, request func() (int64, error)) error {
 	return nil
 }
 
-// toldKey is a key that one worker alone writes and reads.
+// trackedKey is a key that only one worker writes and reads.
 type toldKey struct {
 	name string
-	rev  int64 // the highest of its revisions that the worker was told, by the answer to a write or by a read
+	rev  int64 // the key's highest revision that a write or read has returned
 }
 
-// look judges what a read has shown of the key. It may be of a write whose answer was lost; but then nothing older is shown any more.
+// observe checks a read of the key. The read may show a write whose response
+// was lost, but no later read may show anything older.
 func (k *toldKey) look(kvs []*mvccpb.KeyValue, header int64) (int64, error) {
 	var mod int64
 	if len(kvs) > 0 {
@@ -73,7 +76,7 @@ func (k *toldKey) look(kvs []*mvccpb.KeyValue, header int64) (int64, error) {
 	return header, nil
 }
 
-// requests are what a client can ask, by name.
+// requests returns the client's operations, by name.
 func (t *teller) requests(ctx context.Context, k *toldKey) map[string]func() (int64, error) {
 	read := func(opts ...clientv3.OpOption) func() (int64, error) {
 		return func() (int64, error) {
@@ -144,7 +147,7 @@ func txnRev(resp *clientv3.TxnResponse, err error) (int64, error) {
 	return resp.Header.Revision, nil
 }
 
-// watch creates a watch.
+// watch creates a watch and returns its header revision.
 func (t *teller) watch(ctx context.Context, k *toldKey) (int64, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -158,7 +161,9 @@ func (t *teller) watch(ctx context.Context, k *toldKey) (int64, error) {
 	return created.Header.Revision, nil
 }
 
-// TestNobodyIsToldLess: under load, while another process writes and compacts, and while the log is being reopened.
+// TestReturnedRevisionsNeverDecrease checks that a client's revisions are
+// monotonic under load, while another process writes and compacts, and while
+// the log reopens.
 func TestNobodyIsToldLess(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -205,7 +210,8 @@ func TestNobodyIsToldLess(t *testing.T) {
 	require.NoError(t, g.Wait())
 }
 
-// reopen cuts a process off from a member, and compacts what it has not seen there.
+// reopen forces a process to reopen its log: it cuts the process off from a
+// member and compacts the writes that it missed.
 func reopen(t *testing.T, cut, heal func(), fast *metaetcd.Client, key string) {
 	t.Helper()
 	cut()
@@ -219,8 +225,9 @@ func reopen(t *testing.T, cut, heal func(), fast *metaetcd.Client, key string) {
 	heal()
 }
 
-// TestReadsBesideAMemberThatHangs: what holds up the closed revision holds up no serializable read of other members, and these show
-// what their client was told of.
+// TestReadsWhileMemberHangs checks that a member that stalls the closed
+// revision does not block serializable reads of other members, and that those
+// reads cover every revision returned to the client.
 func TestReadsBesideAMemberThatHangs(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)
@@ -233,7 +240,7 @@ func TestReadsBesideAMemberThatHangs(t *testing.T) {
 	ctx := within(t, patience)
 	var hanging errgroup.Group
 	hanging.Go(func() error { _, err := told.cli.Put(ctx, dead, "during"); return err })
-	missing := base + 1 // it has its stamp as soon as the others' revisions leave one out
+	missing := base + 1 // The write has its stamp once the other writes skip a revision.
 	for put(t, other, well, "meanwhile") == missing {
 		missing++
 	}

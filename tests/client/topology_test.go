@@ -12,12 +12,13 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// etcds is what the cases of TestTopologyErrors are put together from. The clients are shared by all cases: New only borrows.
+// etcds holds the servers for TestTopologyErrors. All cases share the clients,
+// because New does not close them.
 type etcds struct {
 	home, other  metaetcd.Config    // two meta clusters that are in use
 	blank, spare *clientv3.Client   // empty etcds
-	used         *clientv3.Client   // an etcd with somebody's key in it
-	all          []*clientv3.Client // every etcd there is
+	used         *clientv3.Client   // an etcd with a foreign key
+	all          []*clientv3.Client // all of the above
 }
 
 func newEtcds(t *testing.T) *etcds {
@@ -39,15 +40,16 @@ func newEtcds(t *testing.T) *etcds {
 	return e
 }
 
-// fresh is a configuration of empty etcds, which would become a meta cluster.
+// fresh returns a valid configuration of empty etcds.
 func (e *etcds) fresh() metaetcd.Config {
 	return metaetcd.Config{Coordinator: e.blank, Members: []metaetcd.Member{{Name: "m", Client: e.spare}}, Sharding: e.home.Sharding}
 }
 
-// topologyCase makes a configuration that is wrong by change. The error says says, beside the member's name.
+// topologyCase is an invalid configuration, made by applying change to base.
+// The error must contain the member's name and the strings in contains.
 type topologyCase struct {
 	name   string
-	base   func(*etcds) metaetcd.Config // nil: home
+	base   func(*etcds) metaetcd.Config // home if nil
 	change func(*etcds, *metaetcd.Config)
 	kind   error
 	member string
@@ -189,8 +191,8 @@ var topologyCases = []topologyCase{
 	},
 }
 
-// TestTopologyErrors: every wrong configuration is refused by an error that says what is wrong with which member, and
-// nothing is written to any etcd.
+// TestTopologyErrors checks that New rejects every invalid configuration with
+// an error that names the problem and the member, and writes to no etcd.
 func TestTopologyErrors(t *testing.T) {
 	e := newEtcds(t)
 	before := nativeRevisions(t, e.all)
@@ -218,7 +220,7 @@ func TestTopologyErrors(t *testing.T) {
 			require.Equal(t, before, nativeRevisions(t, e.all), "something was written")
 		})
 	}
-	// All of them are as good as before.
+	// The valid configurations still work.
 	for _, cfg := range []metaetcd.Config{e.home, e.other} {
 		require.Equal(t, []string{"k=v"}, list(t, open(t, cfg)))
 	}

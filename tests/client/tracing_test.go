@@ -28,11 +28,11 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// serverSpans are what etcd servers have exported.
+// serverSpans collects the spans that etcd servers export.
 type serverSpans struct {
 	collector.UnimplementedTraceServiceServer
 	mu   sync.Mutex
-	more chan struct{} // closed when there are more
+	more chan struct{} // closed when more spans arrive
 	all  []serverSpan
 }
 
@@ -59,7 +59,8 @@ func (s *serverSpans) Export(_ context.Context, req *collector.ExportTraceServic
 	return &collector.ExportTraceServiceResponse{}, nil
 }
 
-// await waits for a server's span below one of parents. False: ctx has ended.
+// await waits for a server's span that is a child of one of parents. It returns
+// false if ctx ends first.
 func (s *serverSpans) await(ctx context.Context, server string, parents []sdktrace.ReadOnlySpan) bool {
 	for {
 		s.mu.Lock()
@@ -82,7 +83,8 @@ func (s *serverSpans) await(ctx context.Context, server string, parents []sdktra
 	}
 }
 
-// collectSpans serves a collector, and makes servers that are processes of their own export to it without delay.
+// collectSpans starts a collector and returns an option that makes servers
+// export to it promptly. The servers must run as separate processes.
 func collectSpans(t *testing.T) (*serverSpans, metaetcdtest.Option) {
 	t.Helper()
 	t.Setenv("OTEL_BSP_SCHEDULE_DELAY", "20") // ms
@@ -97,17 +99,18 @@ func collectSpans(t *testing.T) (*serverSpans, metaetcdtest.Option) {
 	})
 	return spans, metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
 		cfg.EnableDistributedTracing, cfg.DistributedTracingAddress = true, ln.Addr().String()
-		cfg.DistributedTracingServiceName = strings.TrimSuffix(cfg.Name, "-0") // the node's name, without the server's number
+		// the node's name, without the server's number
+		cfg.DistributedTracingServiceName = strings.TrimSuffix(cfg.Name, "-0")
 	})
 }
 
-// recorded are the spans of a program's provider.
+// recordingProvider is a tracer provider that records its spans.
 type recorded struct {
 	*sdktrace.TracerProvider
 	spans *tracetest.SpanRecorder
 }
 
-// trace runs f below a span of its own, and returns the spans of its trace that have ended by then, by their names.
+// trace runs f in a new trace and returns the trace's finished spans, by name.
 func (r recorded) trace(t *testing.T, f func(ctx context.Context) error) (caller trace.SpanID, spans map[string][]sdktrace.ReadOnlySpan) {
 	t.Helper()
 	ctx, span := r.Tracer("caller").Start(within(t, patience), "caller")
@@ -123,11 +126,13 @@ func (r recorded) trace(t *testing.T, f func(ctx context.Context) error) (caller
 	return span.SpanContext().SpanID(), spans
 }
 
-// exportWithin is how long a server that is not busy takes to export a span. When one of a batch has a key that is no UTF-8, as the records
-// of leases have, etcd 3.7 drops the batch.
+// exportWithin is how long an idle server takes to export a span. etcd 3.7
+// drops a whole batch if one span has a key that is not UTF-8, as lease records
+// do.
 const exportWithin = time.Second
 
-// reaches traces f until a server has exported a span of the request that it got.
+// requireServerSpan repeats f until the server has exported a span for its
+// request.
 func (r recorded) reaches(t *testing.T, servers *serverSpans, server, rpc string, f func(ctx context.Context) error) {
 	t.Helper()
 	for begun := time.Now(); time.Since(begun) < patience; {
@@ -139,7 +144,8 @@ func (r recorded) reaches(t *testing.T, servers *serverSpans, server, rpc string
 	require.FailNow(t, "no span", "%s of %s", rpc, server)
 }
 
-// TestTracing: one trace goes from the caller through the library to the members' own spans, and nothing that users write is in any span.
+// TestTracing checks that one trace runs from the caller through the library to
+// the members' own spans, and that no span contains user data.
 func TestTracing(t *testing.T) {
 	servers, exporting := collectSpans(t)
 	recorder := tracetest.NewSpanRecorder()
@@ -160,7 +166,7 @@ func TestTracing(t *testing.T) {
 			name        string
 			do          func(ctx context.Context) error
 			asks        []string // spans of requests to clusters
-			server, rpc string   // one of these, as the server sees it
+			server, rpc string   // the server's span for one of them
 		}{
 			{"Put", func(ctx context.Context) error {
 				_, err := cli.Put(ctx, here, "swordfish")
@@ -253,7 +259,7 @@ func TestTracing(t *testing.T) {
 		require.Len(t, failed.Events(), 1)
 	})
 
-	t.Run("Without", func(t *testing.T) { // the members' spans are in the caller's trace all the same
+	t.Run("Without", func(t *testing.T) { // The members' spans still join the caller's trace.
 		program.reaches(t, servers, "member-1", "etcdserverpb.KV/Txn", func(ctx context.Context) error {
 			_, err := untraced.Put(ctx, there, "swordfish")
 			return err

@@ -16,12 +16,13 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestVersionOfServers: New refuses an etcd that says it is too old, and does not mind one that does not say.
+// TestServerVersion checks that New rejects an etcd that reports too old a
+// version, and accepts one that reports none.
 func TestVersionOfServers(t *testing.T) {
 	t.Parallel()
 	var (
-		version string     // that Status tells
-		code    codes.Code // that it ends with
+		version string     // the version that Status returns
+		code    codes.Code // the code that Status returns
 	)
 	cluster := newCluster(t, 2, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(

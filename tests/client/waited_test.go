@@ -10,12 +10,16 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestWhatHasWaitedIsNotReadAgain: after a member was away, watchers get what waited for it. As long as it fits, no member is asked for it
-// again, though it is more than the log keeps otherwise; beyond that the memory is bounded, and nothing is lost all the same.
+// TestBufferedEventsAreNotReread checks that watchers receive the events that
+// were buffered while a member was unavailable. If they fit the buffer, which
+// exceeds the log's usual size, they are not fetched again. If not, memory
+// stays bounded and still no event is lost.
 func TestWhatHasWaitedIsNotReadAgain(t *testing.T) {
 	t.Parallel()
 	t.Run("fits", func(t *testing.T) {
-		const writes, tries = 190, 3 // where processors are short, it may be read again now and then: why is not known
+		// When CPU is scarce the events are occasionally reread. The cause is
+		// unknown.
+		const writes, tries = 190, 3
 		for range tries {
 			again := readAgain(t, writes)
 			if sum(again, "") < writes*waitingValue/4 {
@@ -28,10 +32,11 @@ func TestWhatHasWaitedIsNotReadAgain(t *testing.T) {
 	t.Run("does not fit", func(t *testing.T) { readAgain(t, 500) })
 }
 
-// waitingValue is the size of values that wait.
+// waitingValue is the size of the buffered values.
 const waitingValue = 1 << 10
 
-// readAgain lets writes wait for a member, and returns how many bytes a process receives to give them to its watchers, by method.
+// readAgain buffers writes during a member's outage. It returns how many bytes
+// the process then receives to deliver them to its watchers, by method.
 func readAgain(t *testing.T, writes int) map[string]int64 {
 	t.Helper()
 	const logBytes, few = 256 << 10, 10
@@ -44,7 +49,8 @@ func readAgain(t *testing.T, writes int) map[string]int64 {
 	key, dead := keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 1, "k")
 	content := strings.Repeat("v", waitingValue)
 	put(t, writer, key, content)
-	base := put(t, cli, dead, "before") // its state is known then: the next one is sent at once
+	// This caches the key's state, so the next put is sent without a read.
+	base := put(t, cli, dead, "before")
 	const watchers = 20
 	var watches []clientv3.WatchChan
 	for i := range watchers {
@@ -57,19 +63,19 @@ func readAgain(t *testing.T, writes int) map[string]int64 {
 		watches = append(watches, w)
 	}
 
-	cluster.Members[1].Cut() // for the counted client: the other one goes around it
+	cluster.Members[1].Cut() // The writer connects directly and is not affected.
 	var landing sync.WaitGroup
 	landing.Go(func() {
 		_, err := cli.Put(within(t, patience), dead, "held up")
 		require.NoError(t, err)
 	})
 	written := 0
-	require.Eventually(t, func() bool { // its stamp is missing
+	require.Eventually(t, func() bool { // Wait until the put's stamp leaves a gap.
 		put(t, writer, key, content)
 		written++
 		return metric("metaetcd_pending_stamps") > few
 	}, patience, tick)
-	early := written - int(metric("metaetcd_pending_stamps")) // they did not wait
+	early := written - int(metric("metaetcd_pending_stamps")) // These writes were not buffered.
 	for ; written < writes; written++ {
 		put(t, writer, key, content)
 		waiting := metric("metaetcd_waiting_bytes")

@@ -9,7 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// TestAnswersLost: one answer in twenty of all members and of the coordinator gets lost, after the request was served.
+// TestLostResponses drops one in twenty responses from the members and the
+// coordinator after the request was served.
 func TestAnswersLost(t *testing.T) {
 	b := newBench(t, 3)
 	for _, p := range b.processes {

@@ -16,7 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// patient is a context for a request that must be answered.
+// requestContext returns a context for a request that must succeed.
 func patient(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), workload.Patience)
@@ -24,7 +24,8 @@ func patient(t *testing.T) context.Context {
 	return ctx
 }
 
-// TestRangeDeleteWhileAMemberIsAway: it cannot go on, and it does not hold up the members that it does not wait for.
+// TestRangeDeleteWhileMemberUnavailable checks that a range delete that waits
+// for one member does not block the others.
 func TestRangeDeleteWhileAMemberIsAway(t *testing.T) {
 	b := newBench(t, 2)
 	healthy, lost := b.groups[0][0]+"k0", b.cluster.Members[members-1]
@@ -67,8 +68,9 @@ func TestRangeDeleteWhileAMemberIsAway(t *testing.T) {
 	require.Empty(t, resp.Kvs)
 }
 
-// TestPartsDoNotHoldUpTurns: a transaction of a process waits for one before it only where that has work left; and not even there
-// while it could go on elsewhere.
+// TestPendingPartsDoNotBlockOtherTransactions checks that a transaction waits
+// for an earlier one of its process only on members where that one has an
+// unapplied part, and not even there while it can make progress elsewhere.
 func TestPartsDoNotHoldUpTurns(t *testing.T) {
 	b := newBench(t, 1)
 	p := b.processes[0]
@@ -90,7 +92,7 @@ func TestPartsDoNotHoldUpTurns(t *testing.T) {
 	require.NoError(t, puts("decided, too", keys[0], keys[2]), "its members are free, or will be")
 	var waiting errgroup.Group
 	waiting.Go(func() error { return puts("waits", keys[:]...) })
-	time.Sleep(10 * pace) // most often it has its turn on keys[0] then
+	time.Sleep(10 * pace) // By then it usually has its turn on keys[0].
 	require.NoError(t, puts("goes on", keys[0], free))
 
 	p.wire.blocked.Store(int32(phase.Other))

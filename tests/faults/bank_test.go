@@ -18,21 +18,25 @@ import (
 )
 
 const (
-	// atOnce is how many processes are on their way to death at the same time.
+	// concurrentVictims is how many processes head for a crash at once.
 	atOnce = 3
-	// perMember is how many accounts there are on every member: more than those processes need, so that each finds some that nobody
-	// died over a moment ago. They are opened in one transaction.
+	// perMember is the number of accounts on each member. It exceeds what the
+	// victims need, so that each finds accounts that no recent crash has
+	// locked. One transaction opens them all.
 	perMember = 42
-	// agony is how long a process may take to come to the steps that it dies at, after the first of them; less than its requests wait.
+	// allStepsTimeout is how long a victim may take to reach its remaining
+	// crash steps after the first. It is shorter than the timeout of its
+	// requests.
 	agony = time.Second
-	// life is how long it may take to come to the first.
+	// firstStepTimeout is how long a victim may take to reach its first step.
 	life = 10 * time.Second
 	// pastLists is how many past revisions are listed at the end.
 	pastLists = 48
 )
 
-// TestDeathInATransfer: processes die at every step of transfers over all members, between the first lock and the last part. The
-// others finish them or give them up, soon; nobody ever sees half of one.
+// TestCrashDuringTransfer crashes processes at every step of a transfer over
+// all members, from the first lock to the last part. Other processes promptly
+// finish or abort the transfers, and no reader sees half of one.
 func TestDeathInATransfer(t *testing.T) {
 	b := newBench(t, 2)
 	bank := b.openBank()
@@ -48,7 +52,8 @@ func TestDeathInATransfer(t *testing.T) {
 	requireFates(t, h, deaths)
 }
 
-// TestDeathInATransferOfMembers: the same, where whole members are locked.
+// TestCrashDuringTransferWithMemberLocks is TestCrashDuringTransfer with
+// transfers that lock whole members.
 func TestDeathInATransferOfMembers(t *testing.T) {
 	b := newBench(t, 2)
 	bank := b.openBank()
@@ -67,7 +72,8 @@ func TestDeathInATransferOfMembers(t *testing.T) {
 	requireFates(t, h, deaths)
 }
 
-// TestTransfersWhileAMemberRestarts: one member after the other restarts while processes die in transfers.
+// TestTransfersWhileAMemberRestarts restarts each member in turn while
+// processes crash during transfers.
 func TestTransfersWhileAMemberRestarts(t *testing.T) {
 	b := newBench(t, 2)
 	b.transfersBeside(func(i int) {
@@ -79,7 +85,8 @@ func TestTransfersWhileAMemberRestarts(t *testing.T) {
 	})
 }
 
-// TestTransfersWhileTheCoordinatorIsLost: the coordinator comes back with nothing while processes die in transfers.
+// TestTransfersWhileTheCoordinatorIsLost wipes the coordinator while processes
+// crash during transfers.
 func TestTransfersWhileTheCoordinatorIsLost(t *testing.T) {
 	b := newBench(t, 2)
 	b.transfersBeside(func(int) {
@@ -91,8 +98,8 @@ func TestTransfersWhileTheCoordinatorIsLost(t *testing.T) {
 	})
 }
 
-// transfersBeside moves money, with deaths in between, while something else is broken as often as there are members, and mended
-// each time.
+// transfersDuring runs transfers and crashes while it calls fault for each
+// member. fault must undo its damage before it returns.
 func (b *bench) transfersBeside(trouble func(i int)) {
 	b.t.Helper()
 	bank := b.openBank()
@@ -122,7 +129,7 @@ func (b *bench) openBank() *workload.Bank {
 	for m := range byMember {
 		byMember[m] = kvtest.KeysOn(r, m, perMember, "account%d/balance")
 	}
-	var accounts []string // the i-th of each member are neighbours
+	var accounts []string // interleaved by member
 	for i := range perMember {
 		for m := range byMember {
 			accounts = append(accounts, byMember[m][i])
@@ -133,14 +140,15 @@ func (b *bench) openBank() *workload.Bank {
 	return bank
 }
 
-// death is a transfer that its process died over.
+// crash is a transfer that was in progress when its process crashed.
 type death struct {
 	fate
 	process string
 }
 
-// dieInTransfers lets processes die, some at a time, until n transfers or more were left behind at every step; in each process, they
-// get stuck at all steps, or, if whole members are locked, at one.
+// crashInTransfers crashes processes, a few at a time, until at least n
+// transfers were interrupted at every step. Each process has transfers stuck at
+// many steps, or at one if whole members are locked.
 func (b *bench) dieInTransfers(bank *workload.Bank, n int, wholeMembers bool) []death {
 	b.t.Helper()
 	begin := time.Now()
@@ -148,7 +156,7 @@ func (b *bench) dieInTransfers(bank *workload.Bank, n int, wholeMembers bool) []
 	for i := 0; i < len(bank.Accounts); i += members {
 		triples <- bank.Accounts[i : i+members]
 	}
-	locked := members - 1 // the decision is made on the other one
+	locked := members - 1 // The remaining member takes the decision.
 	if wholeMembers {
 		locked = members
 	}
@@ -181,7 +189,7 @@ func (b *bench) dieInTransfers(bank *workload.Bank, n int, wholeMembers bool) []
 	return todo.all
 }
 
-// deaths is what has happened and what is still to come.
+// crashSchedule tracks past and remaining crashes.
 type deaths struct {
 	steps []step
 
@@ -191,8 +199,9 @@ type deaths struct {
 	processes int
 }
 
-// next says which steps a process is to die at, and its name; none: enough have died. As decisions are removed together, only one
-// of the steps around that is among them.
+// next returns the name of the next victim and the steps for it to crash at, or
+// no steps if there have been enough crashes. Decisions are removed in batches,
+// so it picks at most one cleanup step.
 func (d *deaths) next(one bool) (name string, next []step) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -222,13 +231,15 @@ func (d *deaths) add(process string, fates []fate) {
 	}
 }
 
-// apart is how long after another a transfer begins, so that each crosses by itself.
+// transferSpacing separates the starts of transfers so that they are not
+// batched.
 const apart = 3 * pace
 
-// dieAt opens a process that makes a transfer for each step, and dies when all are stuck there, or those that came so far.
+// crashAt opens a process and starts a transfer for each step. It crashes the
+// process when all are stuck at their steps, or after a timeout.
 func (b *bench) dieAt(ctx context.Context, name string, locked int, steps []step, triples chan []string, wholeMembers bool) ([]fate, error) {
 	p, err := b.start(ctx)
-	if err != nil { // a server is away
+	if err != nil { // A server is unavailable.
 		time.Sleep(10 * pace)
 		return nil, ctx.Err()
 	}
@@ -236,12 +247,12 @@ func (b *bench) dieAt(ctx context.Context, name string, locked int, steps []step
 	doom := newDoom(locked, steps...)
 	p.wire.doom.Store(doom)
 	var conditions []clientv3.Cmp
-	if wholeMembers { // a compare of a range, which is empty, on all members
+	if wholeMembers { // Comparing an empty range locks all members.
 		conditions = append(conditions, clientv3.Compare(clientv3.CreateRevision("nobody/"), "=", 0).WithPrefix())
 	}
 	var work sync.WaitGroup
 	var taken [][]string
-	defer func() { // only now: a death is known by the accounts
+	defer func() { // Return the accounts only now, because they identify the crash.
 		for _, accounts := range taken {
 			triples <- accounts
 		}
@@ -256,7 +267,7 @@ func (b *bench) dieAt(ctx context.Context, name string, locked int, steps []step
 			}
 		})
 	}
-	finished := make(chan struct{}) // not so if one is stuck
+	finished := make(chan struct{}) // stays open while a transfer is stuck
 	go func() {
 		work.Wait()
 		close(finished)
@@ -268,7 +279,7 @@ func (b *bench) dieAt(ctx context.Context, name string, locked int, steps []step
 	}
 	select {
 	case <-doom.all:
-	case <-time.After(agony): // parts may be under way though all is finished
+	case <-time.After(agony): // Parts may still be in flight after the transfers return.
 	}
 	p.wire.dead.Store(true)
 	p.Lose()
@@ -277,7 +288,8 @@ func (b *bench) dieAt(ctx context.Context, name string, locked int, steps []step
 	return doom.died(), ctx.Err()
 }
 
-// requireFates requires that the transfers of the dead happened if they were decided, and only then.
+// requireOutcomes requires that an interrupted transfer took effect if and only
+// if it was decided.
 func requireFates(t *testing.T, h *workload.History, deaths []death) {
 	t.Helper()
 	happened := map[string]bool{}
@@ -300,7 +312,7 @@ func requireFates(t *testing.T, h *workload.History, deaths []death) {
 	t.Logf("deaths at each step: %v", count)
 }
 
-// listPast ends the load, and has a process that has seen nothing of it list many past revisions.
+// listPast stops the load and lists many past revisions through a new process.
 func (b *bench) listPast() {
 	b.t.Helper()
 	for _, p := range b.processes {

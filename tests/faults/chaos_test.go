@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestEverythingAtOnce: faults of all kinds in any order, two at a time.
+// TestRandomFaults injects faults of all kinds in random order, up to two at a
+// time.
 func TestEverythingAtOnce(t *testing.T) {
 	b := newBench(t, 3)
 	for _, p := range b.processes {
@@ -38,16 +39,16 @@ func TestEverythingAtOnce(t *testing.T) {
 	t.Logf("broken: %v", trouble.done)
 }
 
-// chaos is what is broken at the moment.
+// chaos tracks the active faults.
 type chaos struct {
 	*bench
-	ends   []func() // of the faults that last
+	ends   []func() // each undoes one active fault
 	broken [members + 1]bool
 	done   map[string]int
 	born   int
 }
 
-// begin breaks something.
+// begin injects a random fault.
 func (c *chaos) begin() {
 	c.t.Helper()
 	var name string
@@ -111,15 +112,15 @@ func (c *chaos) breakNode(i int) string {
 	}
 }
 
-// loseAnswers loses one in twenty of a process's answers.
+// loseResponses drops one in twenty of a process's responses.
 func (c *chaos) loseAnswers() {
 	p := c.processes[rand.N(len(c.processes))]
 	p.wire.lose.Store(50)
 	c.ends = append(c.ends, func() { p.wire.lose.Store(0) })
 }
 
-// kill kills a process in the middle of a write or of a transaction, or on its way to one. The first one lives: the others' records are compared with
-// its own.
+// kill crashes a process during or just before a write or transaction. It
+// spares the first process, whose history is the reference for the others.
 func (c *chaos) kill() {
 	i := 1 + rand.N(len(c.processes)-1)
 	p := c.processes[i]
@@ -133,7 +134,7 @@ func (c *chaos) kill() {
 	})
 }
 
-// refill starts processes in the place of those that died.
+// refill replaces the crashed processes.
 func (c *chaos) refill() {
 	c.t.Helper()
 	for len(c.processes) < 3 {

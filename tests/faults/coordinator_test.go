@@ -13,12 +13,13 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// rebuildBound is how soon after the coordinator's return every process writes again. It takes a new connection, which is tried
-// every half second at least, and some round trips; the rest is for a busy machine.
+// rebuildBound is how soon every process must write again after the coordinator
+// recovers. That takes a reconnect, attempted about every half second, and a
+// few round trips. The rest is slack for a busy machine.
 const rebuildBound = 10 * time.Second
 
-// TestCoordinatorLost: the coordinator stops and comes back with nothing, again and again, under load. Every process notices and
-// all of them rebuild the clock at once.
+// TestCoordinatorLost repeatedly wipes the coordinator under load. Every
+// process notices, and they rebuild the clock concurrently.
 func TestCoordinatorLost(t *testing.T) {
 	b := newBench(t, 3)
 	for _, p := range b.processes {
@@ -41,8 +42,8 @@ func TestCoordinatorLost(t *testing.T) {
 	require.Less(t, slices.Max(back), rebuildBound)
 }
 
-// TestCoordinatorLostWhileRebuilding: it is lost again between two steps of the rebuilding of its clock, which a slow way to it
-// drags out.
+// TestCoordinatorLostWhileRebuilding wipes the coordinator again between two
+// steps of a rebuild, which added latency prolongs.
 func TestCoordinatorLostWhileRebuilding(t *testing.T) {
 	b := newBench(t, 3)
 	for _, p := range b.processes {
@@ -55,7 +56,7 @@ func TestCoordinatorLostWhileRebuilding(t *testing.T) {
 		b.cluster.Coordinator.Wipe()
 		b.drainSteps()
 		b.cluster.Coordinator.Start()
-		// Three processes take three steps each, or fewer where one was ahead of the others.
+		// Each of three processes takes up to three steps.
 		if b.awaitSteps(1 + rand.N(9)) {
 			unfinished++
 		}
@@ -66,7 +67,7 @@ func TestCoordinatorLostWhileRebuilding(t *testing.T) {
 	b.finish()
 }
 
-// drainSteps forgets the steps of rebuilding that were made.
+// drainSteps discards the rebuild steps signaled so far.
 func (b *bench) drainSteps() {
 	for {
 		select {
@@ -77,7 +78,8 @@ func (b *bench) drainSteps() {
 	}
 }
 
-// awaitSteps waits for n steps of rebuilding. It reports false if all processes were done before.
+// awaitSteps waits for n rebuild steps. It reports false if the processes
+// finish first.
 func (b *bench) awaitSteps(n int) bool {
 	for range n {
 		select {
@@ -89,7 +91,8 @@ func (b *bench) awaitSteps(n int) bool {
 	return true
 }
 
-// TestCoordinatorAway: the coordinator restarts with its data, or is cut off for a while. The clock goes on where it was.
+// TestCoordinatorUnavailable checks that the clock is not rebuilt when the
+// coordinator restarts with its data or is partitioned.
 func TestCoordinatorAway(t *testing.T) {
 	b := newBench(t, 3)
 	for _, p := range b.processes {
@@ -110,7 +113,7 @@ func TestCoordinatorAway(t *testing.T) {
 	b.finish()
 }
 
-// epoch is the clock's, as headers show it.
+// epoch returns the clock's epoch, from a response header.
 func (b *bench) epoch() uint64 {
 	b.t.Helper()
 	resp, err := b.processes[0].meta.Get(b.t.Context(), "any")
@@ -118,7 +121,8 @@ func (b *bench) epoch() uint64 {
 	return resp.Header.RaftTerm
 }
 
-// requireKnownReads: what a process knows can be read without the coordinator.
+// requireKnownReads requires that each process can list at a revision it knows
+// without the coordinator.
 func (b *bench) requireKnownReads() {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Patience)

@@ -1,6 +1,9 @@
-// Package faults breaks what a meta cluster stands on, under load from several processes, and shows that nobody is told
-// anything but what one etcd could have said: processes die between the stamp and the landing of their writes, and at every step
-// of transactions across members, the coordinator is lost with its data, members restart or are cut off, answers get lost.
+// Package faults injects failures into a meta cluster under load from several
+// processes, and checks that every response is one that a single etcd could
+// have given. Processes crash between allocating a stamp and committing, and at
+// every step of cross-member transactions. The coordinator loses its data,
+// members restart or are partitioned, and responses are lost.
 //
-// Every test ends with the check of the whole history (package workload). With METAETCD_LONG set there are more rounds.
+// The tests under load end by checking the whole history with package workload.
+// Set METAETCD_LONG for more rounds.
 package faults

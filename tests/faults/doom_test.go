@@ -11,15 +11,17 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
-// step is a step of a transfer over all members, and what becomes of a transfer whose writer dies there.
+// step is a point in a transfer over all members, and whether the transfer
+// takes effect if its process crashes there.
 type step struct {
 	at       moment
-	survives int // requests that come to the moment before
+	survives int // requests that pass the point first
 	name     string
 	happens  bool
 }
 
-// stepsOf are those of a transfer that locks so many members.
+// stepsOf returns the steps of a transfer that locks the given number of
+// members.
 func stepsOf(locked int) []step {
 	return []step{
 		{afterLock, 0, "one member is locked", false},
@@ -37,19 +39,20 @@ func stepsOf(locked int) []step {
 	}
 }
 
-// fate is the step that a transaction gets stuck at, and how far it came.
+// txnProgress is a transaction's crash step and its progress toward it.
 type fate struct {
 	step
-	key    string // one of those that it touches
-	locks  int    // members that it has locked
+	key    string // one of its keys
+	locks  int    // members locked so far
 	passed map[moment]int
 	stuck  bool
 
 	decided bool
 }
 
-// doom makes transactions of a process get stuck, each at a step of its own, before the process dies. It gives a step to each
-// transaction that begins, as long as there are some. A nil doom is none.
+// crashPlan blocks each of a process's transactions at a different step before
+// the process crashes. Each new transaction is assigned a step while any
+// remain. A nil crashPlan blocks nothing.
 type doom struct {
 	locked int // members that a transaction locks
 
@@ -58,9 +61,9 @@ type doom struct {
 	fates map[format.TxnID]*fate
 	stuck int
 	want  int
-	first chan struct{} // closed when one is stuck
-	all   chan struct{} // closed when as many are stuck as there were steps
-	most  chan struct{} // closed when all but one are
+	first chan struct{} // closed when one transaction is stuck
+	all   chan struct{} // closed when every step has a stuck transaction
+	most  chan struct{} // closed when all but one are stuck
 }
 
 func newDoom(locked int, steps ...step) *doom {
@@ -71,8 +74,9 @@ func newDoom(locked int, steps ...step) *doom {
 	return d
 }
 
-// delay holds up the last answer about locks of a transaction that gets stuck when it takes its stamp: stamps are taken for many
-// at once, so it must be the last.
+// delay withholds the last lock response of the transaction that is to block on
+// its allocation. Allocations are batched, so that transaction must be the last
+// to need one.
 func (d *doom) delay(ctx context.Context, req any) {
 	if d == nil || phase.Of(req) != phase.Lock {
 		return
@@ -89,7 +93,8 @@ func (d *doom) delay(ctx context.Context, req any) {
 	}
 }
 
-// sticks reports whether a request gets stuck before it is sent or, with its reply, before its sender hears of it.
+// blocks reports whether a request must hang: before it is sent if reply is
+// nil, and otherwise before its response is delivered.
 func (d *doom) sticks(req, reply any) bool {
 	if d == nil {
 		return false
@@ -110,7 +115,7 @@ func (d *doom) sticks(req, reply any) bool {
 	at := moments.before
 	if reply != nil {
 		if resp, ok := reply.(*pb.TxnResponse); !ok || !resp.Succeeded {
-			return false // it was refused
+			return false // The member rejected it.
 		}
 		at = moments.after
 	}
@@ -126,7 +131,7 @@ func (d *doom) sticks(req, reply any) bool {
 		case afterDecision, beforePart:
 			f.decided = true
 		case beforeTidying:
-			if !f.decided { // what is removed is the note that it was given up
+			if !f.decided { // The request removes an abort record.
 				d.returnLocked(id)
 				continue
 			}
@@ -142,7 +147,8 @@ func (d *doom) sticks(req, reply any) bool {
 	return sticks
 }
 
-// stampSticksLocked: the stamp is that of a transaction that has locked all members, and none of the others needs one any more.
+// blocksStampLocked reports whether an allocation must hang: its transaction
+// has all its locks, and all the others are already stuck.
 func (d *doom) stampSticksLocked() bool {
 	for _, f := range d.fates {
 		if f.at == beforeTxnStamp && f.locks == d.locked && !f.stuck && d.stuck == d.want-1 {
@@ -170,17 +176,20 @@ func (d *doom) stickLocked(f *fate) {
 	}
 }
 
-// fateLocked returns the fate of a transaction, which a new one is given; nil: none.
+// progressLocked returns a transaction's progress, assigning a step to a new
+// one. It returns nil if the transaction has no step.
 func (d *doom) fateLocked(id format.TxnID, req *pb.TxnRequest, p phase.Phase) *fate {
 	f := d.fates[id]
-	if keys := userKeys(req); f == nil && p == phase.Lock && len(d.steps) > 0 && len(keys) == 1 { // several transfers cross together otherwise
+	if keys := userKeys(req); f == nil && p == phase.Lock && len(d.steps) > 0 && len(keys) == 1 {
+		// More keys mean a batch of several transfers.
 		f = &fate{step: d.steps[0], passed: map[moment]int{}, key: keys[0]}
 		d.steps, d.fates[id] = d.steps[1:], f
 	}
 	return f
 }
 
-// returnLocked gives a step to another transaction, if one has given back its locks before it came to it.
+// returnLocked frees the steps of transactions that unlocked before reaching
+// them.
 func (d *doom) returnLocked(ids ...format.TxnID) {
 	for _, id := range ids {
 		if f := d.fates[id]; f != nil && !f.stuck {
@@ -190,7 +199,7 @@ func (d *doom) returnLocked(ids ...format.TxnID) {
 	}
 }
 
-// died returns the fates that came true.
+// reached returns the transactions that are stuck at their steps.
 func (d *doom) died() []fate {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -203,7 +212,7 @@ func (d *doom) died() []fate {
 	return out
 }
 
-// idsOf finds the transactions that a request is about.
+// idsOf returns the IDs of the transactions in a request.
 func idsOf(txn *pb.TxnRequest) []format.TxnID {
 	var ids []format.TxnID
 	add := func(id format.TxnID, ok bool) {
@@ -232,7 +241,7 @@ func idsOf(txn *pb.TxnRequest) []format.TxnID {
 	return ids
 }
 
-// userKeys are the users' keys that a request reads.
+// userKeys returns the user keys that a request reads.
 func userKeys(txn *pb.TxnRequest) (keys []string) {
 	for _, op := range phase.Operations(txn.Success) {
 		if key := op.GetRequestRange().GetKey(); len(key) > 0 && format.KindOf(key) == format.KindUser {

@@ -35,17 +35,17 @@ const (
 // sharding keeps a group of keys on one member.
 var sharding = metaetcd.Sharding{Segments: 1}
 
-// pace is the workers' in most tests. Two or three processes with six workers each leave a machine of two cores little to spare,
-// the race detector included.
+// pace is the workers' mean pause in most tests. Under the race detector, two
+// or three processes with six workers each nearly saturate two cores.
 const pace = 10 * time.Millisecond
 
-// bench is a meta cluster under load.
+// fixture is a meta cluster under load.
 type bench struct {
 	t       *testing.T
 	cluster *metaetcdtest.Cluster
-	groups  [][]string // of each member: groups of keys that live there
+	groups  [][]string // key prefixes, by member
 	run     *workload.Run
-	steps   chan struct{} // see wire
+	steps   chan struct{} // see interceptor
 
 	opened    atomic.Int32
 	processes []*process
@@ -57,12 +57,12 @@ type process struct {
 	meta *metaetcd.Client
 	wire *wire
 	logs *observer.ObservedLogs
-	end  func() // closes it
+	end  func() // closes the process
 
 	metrics *prometheus.Registry
 }
 
-// newBench starts the servers and n processes, without load.
+// newFixture starts the servers and n processes, without load.
 func newBench(t *testing.T, n int, opts ...metaetcdtest.Option) *bench {
 	t.Helper()
 	opts = append(opts, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding))
@@ -77,7 +77,8 @@ func newBench(t *testing.T, n int, opts ...metaetcdtest.Option) *bench {
 	return b
 }
 
-// findGroups finds groups of keys on each member. Keys are stored under their own names, so the members themselves show where.
+// findGroups finds key prefixes on each member. Keys are stored under their own
+// names, so it reads the members directly.
 func (b *bench) findGroups(cli clientv3.KV) {
 	b.t.Helper()
 	var direct []*clientv3.Client
@@ -100,8 +101,8 @@ func (b *bench) findGroups(cli clientv3.KV) {
 
 func (b *bench) all() []string { return slices.Concat(b.groups...) }
 
-// load is what a process does in most tests: everything, everywhere. Pairs of keys lie on different members; they keep away from
-// each member's first group.
+// load returns the usual workload: all operations on all members. The keys of a
+// pair are on different members and avoid each member's first group.
 func (b *bench) load() workload.Load {
 	pairs := map[string][2]string{}
 	for m := range b.groups {
@@ -143,12 +144,12 @@ func (b *bench) start(ctx context.Context) (*process, error) {
 	return p, nil
 }
 
-// grace is how long the process waits at present for a stamp that is missing.
+// grace returns the process's current grace period for a gap.
 func (p *process) grace() time.Duration {
 	return time.Duration(p.metric("metaetcd_grace_seconds") * float64(time.Second))
 }
 
-// metric is the present value of a gauge or a counter without labels.
+// metric returns the value of a gauge or counter without labels.
 func (p *process) metric(name string) float64 {
 	families, _ := p.metrics.Gather()
 	for _, f := range families {
@@ -160,7 +161,7 @@ func (p *process) metric(name string) float64 {
 	return 0
 }
 
-// ring is where the cluster's keys are.
+// ring returns the cluster's key placement.
 func (b *bench) ring() *keyspace.Ring {
 	b.t.Helper()
 	var names []string
@@ -172,13 +173,13 @@ func (b *bench) ring() *keyspace.Ring {
 	return r
 }
 
-// join makes a process part of the run, without load.
+// join adds a process to the run, without load.
 func (b *bench) join(p *process, name string) {
 	p.Client = b.run.Join(name, p.meta)
 	b.processes = append(b.processes, p)
 }
 
-// finish ends the load and checks everything.
+// finish stops the load and checks the history.
 func (b *bench) finish() *workload.History {
 	b.t.Helper()
 	h := b.run.Finish()
@@ -188,7 +189,8 @@ func (b *bench) finish() *workload.History {
 	return h
 }
 
-// unknown counts the puts of unknown outcome, of one client or all, that took effect, and those that did not.
+// unknown counts the puts of unknown outcome that did and did not take effect,
+// for one client or, if client is empty, for all.
 func unknown(h *workload.History, client string) (landed, never int) {
 	values := map[string]bool{}
 	for _, ev := range h.Events() {
@@ -206,7 +208,8 @@ func unknown(h *workload.History, client string) (landed, never int) {
 	return landed, never
 }
 
-// settled counts the member transactions whose outcome was read off the members' logs.
+// resolved counts the in-doubt writes that were resolved from the members'
+// logs.
 func (b *bench) settled() int {
 	n := 0
 	for _, p := range b.processes {

@@ -13,23 +13,28 @@ import (
 )
 
 const (
-	// window is how long after a death the others are looked at: longer than any delay that is allowed.
+	// window is how long the other processes are observed after a crash. It
+	// exceeds medianDelay.
 	window = 300 * time.Millisecond
-	// medianDelay is what is promised of what a death adds to the slowest request of a window. A gap costs a grace of 20 ms
-	// and the raise of the fences, so there is room even for two cores under the race detector.
+	// medianDelay bounds the median latency that a crash adds to the slowest
+	// request of a window. A gap costs a 20 ms grace period and raising the
+	// fences, which leaves slack even for two cores under the race detector.
 	medianDelay = 200 * time.Millisecond
-	// worstDelay bounds what a fault adds to the slowest request of all, beside what a few requests take on the machine just then. Where
-	// that is busy with something else, the grace has grown, up to 2 s, because of writes that were merely slow.
+	// worstDelay bounds the latency that a fault adds to any request, on top of
+	// the machine's own latency for a few requests. On a busy machine, slow
+	// writes can grow the grace period to 2 s.
 	worstDelay = 3 * time.Second
 )
 
-// TestDeathInTheMiddleOfAWrite: processes die at the worst moments of their writes. The stamps they leave behind hold up the
-// others' reads and watches only for a moment, and what landed, landed once.
+// TestCrashDuringWrite crashes processes at the worst points of their writes.
+// The gaps that they leave delay other processes' reads and watches only
+// briefly, and no write commits twice.
 func TestDeathInTheMiddleOfAWrite(t *testing.T) {
 	b := newBench(t, 2)
 	machine := b.readDirectly()
 	for _, p := range b.processes {
-		p.Work(workload.Load{Groups: b.all(), Pace: 3 * pace, Lists: true}) // light: what is measured is not the machine
+		// A light load keeps the machine from being the bottleneck.
+		p.Work(workload.Load{Groups: b.all(), Pace: 3 * pace, Lists: true})
 	}
 	deaths := map[moment][]time.Time{}
 	for i := range rounds(5) {
@@ -50,22 +55,24 @@ func TestDeathInTheMiddleOfAWrite(t *testing.T) {
 	usual := report(t, h, deaths, never)
 	for _, m := range []moment{beforeStamp, beforeLanding, afterLanding} {
 		d := report(t, h, deaths, m)
-		landings := median(usual.reads) // reads wait for them
+		landings := median(usual.reads) // Reads wait for writes to commit.
 		require.Less(t, median(d.reads), promised(median(usual.reads), landings))
 		require.Less(t, median(d.watches), promised(median(usual.watches), landings))
 		d.requireShort(t, spans)
 	}
 }
 
-// promised is how long the slowest request of a window may take, after a death, where it takes so long without one. What a gap costs
-// follows the landings: a grace that is half as long again as they take, and then a look at the fences and a raise. On a slow
-// machine that is more than what is promised otherwise.
+// allowedDelay bounds the slowest request of a window after a crash, given the
+// usual value without one. The cost of a gap scales with the commit latency: a
+// grace period of 1.5 times that, then reading and raising the fences. On a
+// slow machine this exceeds medianDelay.
 func promised(usual, landings time.Duration) time.Duration {
 	return usual + max(3*landings, medianDelay)
 }
 
-// requireLandings requires that processes did leave writes behind that landed without their knowing: those whose last flight held
-// more than deletes.
+// requireUnacknowledgedCommits requires that some crashed processes left writes
+// that committed without a response. It can detect only batches that contain a
+// put.
 func (b *bench) requireLandings(h *workload.History, n int) {
 	b.t.Helper()
 	left := 0
@@ -78,7 +85,8 @@ func (b *bench) requireLandings(h *workload.History, n int) {
 	require.Greater(b.t, left, n/8)
 }
 
-// die makes a process die of its next request that comes to the moment, and returns when that was.
+// crash crashes the process when its next request reaches point m, and returns
+// the time.
 func (p *process) die(t *testing.T, m moment) time.Time {
 	t.Helper()
 	died := make(chan time.Time, 1)
@@ -88,7 +96,7 @@ func (p *process) die(t *testing.T, m moment) time.Time {
 	select {
 	case at := <-died:
 		p.Lose()
-		go p.end() // nothing of it reaches anybody
+		go p.end() // None of its requests reach a server.
 		return at
 	case <-time.After(workload.Patience):
 		t.Fatalf("%s: no request came to the moment %s", p.Name, m)
@@ -96,13 +104,14 @@ func (p *process) die(t *testing.T, m moment) time.Time {
 	}
 }
 
-// delays are the slowest requests of some windows, one for each.
+// delays holds the slowest read and watch of each window.
 type delays struct {
 	begin          []time.Time
 	reads, watches []time.Duration
 }
 
-// requireShort requires that no request took long, beside what a few requests in turn took on the machine meanwhile.
+// requireShort requires that no request exceeded worstDelay plus the machine's
+// latency for a few sequential requests.
 func (d delays) requireShort(t *testing.T, machine [][]workload.Span) {
 	t.Helper()
 	for i, at := range d.begin {
@@ -112,7 +121,7 @@ func (d delays) requireShort(t *testing.T, machine [][]workload.Span) {
 	}
 }
 
-// report prints and returns the delays after deaths at a moment.
+// report logs and returns the delays after the crashes at point m.
 func report(t *testing.T, h *workload.History, deaths map[moment][]time.Time, m moment) delays {
 	t.Helper()
 	d := delaysAfter(h, deaths[m])
@@ -121,8 +130,8 @@ func report(t *testing.T, h *workload.History, deaths map[moment][]time.Time, m 
 	return d
 }
 
-// delaysAfter finds the slowest read that was under way in the window after each death, and how far a watch was behind
-// the acknowledgement of a write in it.
+// delaysAfter finds, in the window after each crash, the slowest read and the
+// longest lag of a watch behind a write's acknowledgement.
 func delaysAfter(h *workload.History, deaths []time.Time) delays {
 	reads, watches := make([]time.Duration, len(deaths)), make([]time.Duration, len(deaths))
 	for i, at := range deaths {
@@ -147,7 +156,8 @@ func delaysAfter(h *workload.History, deaths []time.Time) delays {
 
 func median(ds []time.Duration) time.Duration { return quantile(ds, 0.5) }
 
-// quantile is the largest but for a share of all: of few, not the very largest.
+// quantile returns the q-quantile. It rounds down, so a small sample does not
+// yield its maximum.
 func quantile(ds []time.Duration, q float64) time.Duration {
 	return slices.Sorted(slices.Values(ds))[int(q*float64(len(ds)-1))]
 }

@@ -11,9 +11,11 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// TestTheHolderNeedsNoCoordinator: with the coordinator down, the process that holds the clock puts, gets, lists, watches and makes transactions
-// across members. Keys are attached to leases that there are. Grants, renewals and revocations wait for the coordinator, and in a long run the
-// outage outlasts a lease's TTL without ending it.
+// TestTheHolderNeedsNoCoordinator checks that the process that holds the clock
+// can put, get, list, watch, commit cross-member transactions and attach keys
+// to existing leases while the coordinator is down. Grants, renewals and
+// revocations wait. In a long run, the outage outlasts a lease's TTL without
+// expiring it.
 func TestTheHolderNeedsNoCoordinator(t *testing.T) {
 	b := newBench(t, 1)
 	p, c := b.processes[0], b.cluster.Coordinator
@@ -31,7 +33,9 @@ func TestTheHolderNeedsNoCoordinator(t *testing.T) {
 	holds := func() bool { return p.metric("metaetcd_clock_held") == 1 }
 	for {
 		require.Eventually(t, holds, workload.Patience, pace)
-		if c.Stop(); holds() { // else it was given back just before, as when a member is slow
+		if c.Stop(); holds() {
+			// Otherwise the clock was just released, for example because a
+			// member was slow.
 			break
 		}
 		c.Start()
@@ -40,7 +44,7 @@ func TestTheHolderNeedsNoCoordinator(t *testing.T) {
 	key, other := b.groups[0][0]+"held", b.groups[1][0]+"held"
 	require.NoError(t, p.PutBoth(ctx, key, other))
 	b.writesAgain()
-	b.finish() // which puts, lists and watches, from the past too
+	b.finish() // finish puts, lists and watches, also at past revisions.
 
 	_, err = p.meta.Put(ctx, key, "leased", clientv3.WithLease(lease.ID))
 	require.NoError(t, err)

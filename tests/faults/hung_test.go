@@ -15,11 +15,14 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// hungFor is less than any request is given that the hung server got first: 10 s on the coordinator, as long as the caller has on a
-// member. It is what a busy machine may need for an election and the rest.
+// hungFor is below the timeout of a request to the hung server: 10 s on the
+// coordinator, and the caller's deadline on a member. It leaves a busy machine
+// time for an election.
 const hungFor = 9 * time.Second
 
-// TestCoordinatorServerHangs: to its clients, one of the coordinator's three servers hangs, each in turn; the leader, too.
+// TestCoordinatorServerHangs checks that requests succeed while each of the
+// coordinator's three servers, including the leader, stops responding to
+// clients in turn.
 func TestCoordinatorServerHangs(t *testing.T) {
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithCoordinatorServers(3)))
 	cli := c.Client(t)
@@ -39,8 +42,9 @@ func TestCoordinatorServerHangs(t *testing.T) {
 	}
 }
 
-// TestMemberServerHangs: to its clients, one of a member's three servers hangs, each in turn. Reads are answered by the others, also
-// where the stream came from that one.
+// TestMemberServerHangs checks that reads succeed while each of a member's
+// three servers stops responding to clients in turn, even the one that served
+// the watch stream.
 func TestMemberServerHangs(t *testing.T) {
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithServers(3)))
 	cli := c.Client(t)
@@ -62,7 +66,7 @@ func TestMemberServerHangs(t *testing.T) {
 	}
 }
 
-// within demands that a request is served in time.
+// within requires that a request succeeds in less than d.
 func within(t *testing.T, d time.Duration, request func(ctx context.Context) error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), workload.Patience)

@@ -9,8 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
-// TestAbortsAreCounted: every lock that is taken from a writer that has gone counts once, in the process that took it, whichever
-// member it is on.
+// TestAbortsAreCounted checks that each lock taken from a dead writer is
+// counted once, by the process that took it, whichever member it is on.
 func TestAbortsAreCounted(t *testing.T) {
 	b := newBench(t, 3)
 	slot := string(format.SlotKey(b.ring().Slot([]byte(b.groups[1][0]))))

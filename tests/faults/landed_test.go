@@ -13,8 +13,9 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
-// TestCompactedBehindALanding: what a transaction was to answer is compacted between its landing and its answer. It must not look
-// as if it had been refused.
+// TestCompactionBetweenCommitAndResponse compacts the revision that a committed
+// transaction needs for its response. The error must not suggest that the
+// transaction was rejected.
 func TestCompactedBehindALanding(t *testing.T) {
 	b := newBench(t, 2)
 	writer, other := b.processes[0], b.processes[1].meta

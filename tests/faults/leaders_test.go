@@ -14,8 +14,10 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// TestLeadersKilledFrozenAndMoved: all clusters have three servers, and on each of them, beside each other, leaders are killed, frozen or
-// moved, and followers frozen, one server at a time. No write that was acknowledged is lost, and no caller sees an error.
+// TestLeadersKilledFrozenAndMoved runs every cluster with three servers.
+// Concurrently on each, it kills, freezes or moves the leader, or freezes a
+// follower, one server at a time. No acknowledged write is lost, and no caller
+// sees an error.
 func TestLeadersKilledFrozenAndMoved(t *testing.T) {
 	b := newBench(t, 2, metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3))
 	for _, p := range b.processes {
@@ -57,14 +59,15 @@ func TestLeadersKilledFrozenAndMoved(t *testing.T) {
 		len(reads), median(reads), slices.Max(reads), len(writes), median(writes), slices.Max(writes), b.settled())
 }
 
-// struckNode is a node one of whose servers is struck now and then.
+// faultyNode is a node with a recurring fault on one of its servers.
 type struckNode struct {
 	*metaetcdtest.Node
-	next time.Time // something happens to it, or ends
-	end  func()    // what lasts; nil: nothing
+	next time.Time // when the next fault starts or the current one ends
+	end  func()    // undoes the current fault; nil if there is none
 }
 
-// goOn ends what lasts, or lets something happen, if it is time, and returns what.
+// advance starts or ends a fault if one is due, and returns the name of a new
+// fault.
 func (n *struckNode) goOn(t *testing.T) (what string) {
 	t.Helper()
 	if time.Now().Before(n.next) {
@@ -90,7 +93,7 @@ func (n *struckNode) strike(t *testing.T) string {
 	t.Helper()
 	if rand.IntN(4) == 0 {
 		if err := moveLeader(t, n.Node); err != nil {
-			return "" // it has moved by itself
+			return "" // The leader has already moved.
 		}
 		return "the leader is moved"
 	}
@@ -122,7 +125,7 @@ func moveLeader(t *testing.T, n *metaetcdtest.Node) error {
 	return errors.New("a single server")
 }
 
-// moveTo asks one server after the other: the leader alone does it.
+// moveTo tries each server in turn, because only the leader accepts MoveLeader.
 func moveTo(ctx context.Context, cli *clientv3.Client, id uint64) (err error) {
 	for range 2 * len(cli.Endpoints()) {
 		if _, err = cli.MoveLeader(ctx, id); err == nil {

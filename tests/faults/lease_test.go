@@ -23,7 +23,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// leaseBench is a meta cluster for leases. It opens processes that can die.
+// leaseFixture is a meta cluster for lease tests. Its processes can be crashed.
 type leaseBench struct {
 	t       *testing.T
 	cluster *metaetcdtest.Cluster
@@ -53,7 +53,7 @@ func (b *leaseBench) grant(l clientv3.Lease, ttl int64) clientv3.LeaseID {
 	return resp.ID
 }
 
-// expect waits until exactly these keys are left with a prefix.
+// expect waits until the prefix has exactly these keys.
 func (b *leaseBench) expect(kv clientv3.KV, prefix string, keys ...string) {
 	b.t.Helper()
 	var got []string
@@ -71,20 +71,21 @@ func (b *leaseBench) expect(kv clientv3.KV, prefix string, keys ...string) {
 	require.Equal(b.t, keys, got)
 }
 
-// expectNothingLeft waits until no record of any lease is left.
+// expectNothingLeft waits until all lease records are gone.
 func (b *leaseBench) expectNothingLeft() {
 	b.t.Helper()
-	cli, _ := b.open() // reaps
+	cli, _ := b.open() // A starting process reaps leftover leases.
 	for deadline := time.Now().Add(workload.Patience); len(b.leftovers()) > 0 && time.Now().Before(deadline); time.Sleep(tick) {
 	}
 	require.Empty(b.t, b.leftovers())
 	require.NoError(b.t, cli.Close())
 }
 
-// tick is how often something is looked at that nothing announces.
+// tick is the polling interval.
 const tick = 50 * time.Millisecond
 
-// leftovers are the reserved records about leases on all members, sentinels on the coordinator included.
+// leftovers returns the lease records on the members and the sentinels on the
+// coordinator.
 func (b *leaseBench) leftovers() []string {
 	b.t.Helper()
 	var names []string
@@ -102,9 +103,10 @@ func (b *leaseBench) leftovers() []string {
 	return names
 }
 
-// TestReaperKilledAtEveryStep: a process dies before and after each request that it takes to revoke a lease. Others finish what
-// it has begun, at once or, if there are none, when one starts: no key of the lease stays, and none that was rewritten, detached or
-// attached to another lease goes.
+// TestReaperKilledAtEveryStep crashes a process before and after each request
+// of a revocation. Another process finishes the revocation, immediately or when
+// it starts. Every key of the lease is deleted, except those that were
+// rewritten, detached or moved to another lease.
 func TestReaperKilledAtEveryStep(t *testing.T) {
 	t.Run("beside others", func(t *testing.T) {
 		t.Parallel()
@@ -137,10 +139,10 @@ func TestReaperKilledAtEveryStep(t *testing.T) {
 	})
 }
 
-// maxSteps is more than the requests of a revocation, and their answers.
+// maxSteps exceeds the number of requests and responses in a revocation.
 const maxSteps = 60
 
-// stepsOfReaping are all steps, or, in short tests, every so many of them.
+// stepsOfReaping returns every stride-th step, or all steps in a long run.
 func stepsOfReaping(stride int) (steps []int) {
 	if long() {
 		stride = 1
@@ -151,8 +153,9 @@ func stepsOfReaping(stride int) (steps []int) {
 	return steps
 }
 
-// killReaper kills a process at a step of a revocation, and reports whether it got through before. Without a witness there is no
-// other process then.
+// killReaper crashes a process at a step of a revocation, and reports whether
+// the revocation finished first. If witness is nil, no other process runs at
+// the time of the crash.
 func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bool) {
 	b.t.Helper()
 	reaper, w := b.open()
@@ -160,7 +163,7 @@ func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bo
 	prefix := fmt.Sprintf("%d.%x/", step, id)
 	gone := "gone" + strings.ReplaceAll(prefix, "/", "-")
 	var first int64
-	for i := range 8 { // first segments differ, so they lie on both members
+	for i := range 8 { // Different first segments spread the keys over both members.
 		first = max(first, clienttest.Put(b.t, reaper, fmt.Sprintf("%s%d/", gone, i), "", clientv3.WithLease(id)))
 	}
 	for _, name := range []string{"attached", "detached", "later", "rewritten"} {
@@ -199,7 +202,7 @@ func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bo
 	}
 	left, err := witness.TimeToLive(b.ctx(), id)
 	require.NoError(b.t, err)
-	if left.TTL >= 0 { // it died before it had begun
+	if left.TTL >= 0 { // The reaper crashed before it changed anything.
 		_, err = witness.Revoke(b.ctx(), id)
 		require.NoError(b.t, err)
 	}
@@ -213,8 +216,10 @@ func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bo
 	return survived
 }
 
-// TestSlowReaper: a reaper is held up before and after each of its requests. Meanwhile another one brings the lease to its end, the id is
-// granted again, and keys are put again, attached to it, to another lease or to none. Whatever the slow one does then, these stay.
+// TestSlowReaper pauses a reaper before and after each of its requests.
+// Meanwhile another process finishes the revocation, grants the same ID again,
+// and rewrites the keys with that lease, another lease or none. The slow reaper
+// must not delete those keys.
 func TestSlowReaper(t *testing.T) {
 	b := newLeaseBench(t)
 	witness, _ := b.open()
@@ -247,12 +252,13 @@ func (b *leaseBench) slowReaper(witness *metaetcd.Client, step int) {
 		clienttest.Put(b.t, witness, prefix+"again", "new", clientv3.WithLease(id))
 	}
 	w.countdown.Store(int32(step))
-	// It is the new grant that a slow revocation may end, if it had not found the old one yet.
+	// The slow revocation may end the new grant if it had not read the old one
+	// yet.
 	_, err := reaper.Revoke(b.ctx(), id)
-	if w.countdown.Swap(0) > 0 { // it had done before
+	if w.countdown.Swap(0) > 0 { // The revocation finished before the step.
 		return
 	}
-	<-paused // it may have been a request behind the revocation's back
+	<-paused // The paused request may have been a background one.
 	left, lerr := witness.TimeToLive(b.ctx(), id)
 	require.NoError(b.t, lerr)
 	if left.TTL < 0 {
@@ -260,7 +266,7 @@ func (b *leaseBench) slowReaper(witness *metaetcd.Client, step int) {
 		names = names[1:]
 	}
 	b.expect(witness, prefix, names...)
-	time.Sleep(100 * time.Millisecond) // for what comes late
+	time.Sleep(100 * time.Millisecond) // Wait for late deletes.
 	b.expect(witness, prefix, names...)
 	for _, l := range []clientv3.LeaseID{id, other} {
 		if _, err := witness.Revoke(b.ctx(), l); err != nil {
@@ -270,7 +276,7 @@ func (b *leaseBench) slowReaper(witness *metaetcd.Client, step int) {
 	b.expect(witness, prefix, prefix+"rewritten")
 }
 
-// regrant grants a lease with a chosen id.
+// regrant grants a lease with the given ID.
 func (b *leaseBench) regrant(cli *metaetcd.Client, id clientv3.LeaseID) {
 	b.t.Helper()
 	var srv capture
@@ -288,8 +294,9 @@ func (c *capture) RegisterService(_ *grpc.ServiceDesc, impl any) {
 	}
 }
 
-// requireDeletes: a watch from a revision sees so many keys whose names begin with "gone" deleted, each once, in order, with the
-// lease in the previous value.
+// requireDeletes requires that a watch from a revision sees n deletes of keys
+// that start with "gone": each once, in order, and with the lease in the
+// previous value.
 func (b *leaseBench) requireDeletes(cli clientv3.Watcher, from, lease int64, n int) {
 	b.t.Helper()
 	ctx, cancel := context.WithCancel(b.ctx())
@@ -302,7 +309,7 @@ func (b *leaseBench) requireDeletes(cli clientv3.Watcher, from, lease int64, n i
 			require.GreaterOrEqual(b.t, ev.Kv.ModRevision, last)
 			last = ev.Kv.ModRevision
 			if ev.PrevKv.Lease != lease {
-				continue // of another test
+				continue // The event belongs to another test.
 			}
 			require.False(b.t, seen[string(ev.Kv.Key)], "deleted twice: %s", ev.Kv.Key)
 			seen[string(ev.Kv.Key)] = true
@@ -317,8 +324,9 @@ func (b *leaseBench) requireDeletes(cli clientv3.Watcher, from, lease int64, n i
 	require.Zero(b.t, n, "deletes that were not seen")
 }
 
-// TestExpiryWithoutProcesses: the only process dies. When one starts again, the keys of the leases that ended meanwhile go, and a watch
-// that resumes from before sees it.
+// TestExpiryWithoutProcesses crashes the only process. The next process to
+// start deletes the keys of the leases that expired meanwhile, and a resumed
+// watch sees the deletes.
 func TestExpiryWithoutProcesses(t *testing.T) {
 	b := newLeaseBench(t)
 	cli, w := b.open()
@@ -347,13 +355,13 @@ func TestExpiryWithoutProcesses(t *testing.T) {
 	b.expectNothingLeft()
 }
 
-// TestCoordinatorLostWithLeases: the coordinator is wiped while leases live. None ends early, each ends at most one TTL later than
-// it would have, and keep-alives go on.
+// TestCoordinatorLostWithLeases wipes the coordinator while leases are live. No
+// lease expires early or more than one TTL late, and keep-alives continue.
 func TestCoordinatorLostWithLeases(t *testing.T) {
 	const (
 		ttl       = 5 * time.Second
-		late      = 10 * time.Second // for a busy machine: noticing, reaping
-		ttlOfKept = 15 * time.Second // clientv3 gives a lease up that was not renewed for so long
+		late      = 10 * time.Second // time for a busy machine to notice and reap
+		ttlOfKept = 15 * time.Second // clientv3 drops a lease that is not renewed for this long
 	)
 	b := newLeaseBench(t)
 	a, _ := b.open()

@@ -20,41 +20,43 @@ import (
 )
 
 const (
-	// shortest is how long locks are let alone at least.
+	// minLockTTL is the shortest time before another process takes a lock.
 	shortest = 100 * time.Millisecond
-	// jitter keeps processes from finishing the same transaction at once.
+	// jitter keeps processes from resolving the same transaction at once.
 	jitter = 100 * time.Millisecond
-	// outlived is how much longer than the grace a lock may live whose writer has gone.
+	// lockSlack is how long a dead writer's lock may outlive the grace period.
 	outlived = time.Second
-	// inTurn is how many requests, one after the other, it may take to finish a transaction, those that it queues behind included:
-	// processes die over a dozen at a time. They are granted the time that they take on a machine that is slow or busy.
+	// resolveRequests is how many sequential requests it may take to resolve a
+	// transaction, including those queued ahead of it: a crash interrupts a
+	// dozen at once. Each is allowed the machine's current request latency.
 	inTurn = 20
 )
 
-// witness watches the locks on the members, around everything that is broken and without metaetcd.
+// lockWatcher watches the locks on the members directly, bypassing metaetcd and
+// the injected faults.
 type witness struct {
 	t       *testing.T
 	bench   *bench
 	members []*metaetcdtest.Node
 	direct  []*clientv3.Client
 	stop    func()
-	machine func() [][]workload.Span // requests that have nothing to do with metaetcd
+	machine func() [][]workload.Span // baseline requests that bypass metaetcd
 
 	mu     sync.Mutex
 	held   map[string]*hold // by member and record
 	done   []hold
-	grace  time.Duration // the longest that any process had at any time
+	grace  time.Duration // the longest grace period of any process
 	excuse []workload.Span
 }
 
-// hold is the life of one lock.
+// lockSpan is the lifetime of one lock.
 type hold struct {
 	where string
 	by    string // the record's value
 	workload.Span
 }
 
-// watchLocks begins to watch.
+// watchLocks starts a lockWatcher.
 func (b *bench) watchLocks() *witness {
 	b.t.Helper()
 	w := &witness{t: b.t, bench: b, members: b.cluster.Members, held: map[string]*hold{}, machine: b.readDirectly()}
@@ -89,7 +91,7 @@ func (b *bench) watchLocks() *witness {
 	return w
 }
 
-// follow notes what a member's records say of locks.
+// follow records the changes to a member's locks.
 func (w *witness) follow(member string, changes clientv3.WatchChan) {
 	for resp := range changes {
 		now := time.Now()
@@ -116,7 +118,8 @@ func (w *witness) change(where, value string, now time.Time) {
 	}
 }
 
-// while runs what keeps locks from being given back: that time does not count.
+// exclude runs a fault that prevents unlocking, and excludes its duration from
+// the ages of locks.
 func (w *witness) while(away func()) {
 	s := workload.Span{Begin: time.Now()}
 	away()
@@ -126,7 +129,7 @@ func (w *witness) while(away func()) {
 	w.excuse = append(w.excuse, s)
 }
 
-// age is how long a lock lived while nothing was away.
+// age returns how long a lock was held outside the excluded spans.
 func (w *witness) age(h hold) time.Duration {
 	age := h.Took()
 	for _, s := range w.excuse {
@@ -142,7 +145,7 @@ func (w *witness) age(h hold) time.Duration {
 	return age
 }
 
-// patience is how long others let a lock alone.
+// lockTTL returns how long other processes wait before they take a lock.
 func (w *witness) patience(h hold) time.Duration {
 	holder, held, err := format.ParseHolder([]byte(h.by))
 	require.NoError(w.t, err)
@@ -150,8 +153,8 @@ func (w *witness) patience(h hold) time.Duration {
 	return max(holder.TTL, w.grace) + jitter
 }
 
-// requireReleased requires that no lock has outlived the grace for long, and that nothing is left of any transaction: no lock, and,
-// after another process has come, no decision.
+// requireReleased requires that no lock long outlived the grace period, that no
+// lock remains, and that no decision remains once a new process has started.
 func (w *witness) requireReleased() {
 	w.t.Helper()
 	require.Eventually(w.t, func() bool { return w.nothingLeft(format.KindLock) }, workload.Patience, pace, "locks are left")
@@ -174,7 +177,7 @@ func (w *witness) requireReleased() {
 		median(ages), quantile(ages, 0.99), slices.Max(ages), slow, shortest, w.grace)
 }
 
-// slowest is the longest request that was under way in a span.
+// slowest returns the duration of the longest request that overlaps a span.
 func slowest(machine [][]workload.Span, in workload.Span) time.Duration {
 	var longest time.Duration
 	for _, s := range slices.Concat(machine...) {
@@ -185,7 +188,8 @@ func slowest(machine [][]workload.Span, in workload.Span) time.Duration {
 	return longest
 }
 
-// nothingLeft reads the members' records themselves: locks, or decisions.
+// nothingLeft reports whether the members have no locks and, for KindTxn, no
+// decisions.
 func (w *witness) nothingLeft(kind format.KeyKind) bool {
 	w.mu.Lock()
 	watched := len(w.held)
@@ -193,7 +197,8 @@ func (w *witness) nothingLeft(kind format.KeyKind) bool {
 	return watched == 0 && !slices.ContainsFunc(w.direct, func(m *clientv3.Client) bool { return w.has(m, kind) })
 }
 
-// isDecision tells decisions from notes that there will be none, which stay until the next epoch.
+// isDecision reports whether kv is a decision and not an abort record. Abort
+// records stay until the next epoch.
 func isDecision(kv *mvccpb.KeyValue) bool {
 	if format.KindOf(kv.Key) != format.KindTxn {
 		return false

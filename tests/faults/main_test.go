@@ -20,7 +20,7 @@ func TestMain(m *testing.M) {
 
 func long() bool { return os.Getenv("METAETCD_LONG") != "" }
 
-// rounds is how often something is broken: n times, or eight times as often.
+// rounds returns how often to inject a fault: n times, or 8n in a long run.
 func rounds(n int) int {
 	if long() {
 		return 8 * n

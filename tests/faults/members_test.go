@@ -15,18 +15,21 @@ import (
 )
 
 const (
-	// away is how long a member is cut off.
+	// partitionTime is how long a member is cut off.
 	away = 2 * time.Second
-	// down is how long a member is stopped: longer than clientv3 goes on asking a server that is not there.
+	// downtime is how long a member is stopped. It outlasts clientv3's retries.
 	down = 4 * time.Second
-	// aside is how long a request may take that needs nothing of what is broken, beside what a few requests in turn take on a
-	// machine that is slow or busy.
+	// unaffectedBound bounds a request that does not need the failed member, on
+	// top of the machine's latency for a few sequential requests.
 	aside = time.Second
-	aFew  = 6 // the members are looked at, once or twice; a stamp, and the fenced read; and what is in front of these
+	// one or two checks of the members, an allocation, the fenced read, and
+	// requests queued ahead
+	aFew = 6
 )
 
-// TestMemberAway: one member after the other is stopped for a while, or cut off for two seconds, under load; once its connections
-// survive that, and once they are reset. Reads and writes of single keys on the others go on meanwhile.
+// TestMemberUnavailable stops or partitions each member in turn under load.
+// Connections survive one partition and are reset after the other. Single-key
+// reads and writes on the other members continue.
 func TestMemberAway(t *testing.T) {
 	b := newBench(t, 3)
 	usual := b.readDirectly()
@@ -55,7 +58,7 @@ func TestMemberAway(t *testing.T) {
 	require.NotZero(t, settled, "no outcome was unknown: this test shows less than it should")
 }
 
-// memberFault takes a member away and brings it back.
+// memberFault makes a member unavailable and restores it.
 type memberFault struct {
 	name       string
 	lasts      time.Duration
@@ -66,12 +69,13 @@ var faultsOfMembers = [members]memberFault{
 	{"restarts", down, (*metaetcdtest.Node).Stop, (*metaetcdtest.Node).Start},
 	{"is cut off", away, (*metaetcdtest.Node).Cut, (*metaetcdtest.Node).Heal},
 	{"is cut off and resets", away, cutFarAway, func(n *metaetcdtest.Node) {
-		n.Refuse() // what was on its way is lost
+		n.Refuse() // Drop the data in flight.
 		n.Heal()
 	}},
 }
 
-// cutFarAway cuts a member off while requests and answers are on their way, as there always are over a distance.
+// cutWithTrafficInFlight partitions a member while requests and responses are
+// in flight, as they always are on a long link.
 func cutFarAway(n *metaetcdtest.Node) {
 	n.Delay(pace)
 	time.Sleep(10 * pace)
@@ -79,7 +83,7 @@ func cutFarAway(n *metaetcdtest.Node) {
 	n.Delay(0)
 }
 
-// takeAway takes a member away for a while.
+// injectOutage applies a fault to a member for the fault's duration.
 func (b *bench) takeAway(member int, f memberFault) outage {
 	b.t.Helper()
 	n := b.cluster.Members[member]
@@ -91,7 +95,7 @@ func (b *bench) takeAway(member int, f memberFault) outage {
 	return o
 }
 
-// outage is a time in which a member was away.
+// outage is a period in which a member was unavailable.
 type outage struct {
 	fault  memberFault
 	member int
@@ -102,7 +106,8 @@ func (o outage) String() string { return fmt.Sprintf("member %d %s", o.member, o
 
 func (o outage) overlaps(s workload.Span) bool { return s.Begin.Before(o.End) && s.End.After(o.Begin) }
 
-// slowest is the longest span that the outage overlaps, of those of the other members.
+// slowest returns the longest request to another member that overlaps the
+// outage.
 func (o outage) slowest(spans [][]workload.Span) time.Duration {
 	var longest time.Duration
 	for m := range spans {
@@ -115,8 +120,9 @@ func (o outage) slowest(spans [][]workload.Span) time.Duration {
 	return longest
 }
 
-// readDirectly reads from each member, around everything that is broken and without metaetcd: what a request takes on this
-// machine at that time. The result ends it and returns each member's reads.
+// readDirectly measures the machine's baseline latency by reading each member
+// directly, bypassing metaetcd and the injected faults. The returned function
+// stops it and returns each member's reads.
 func (b *bench) readDirectly() func() [][]workload.Span {
 	b.t.Helper()
 	ctx, cancel := context.WithCancel(b.t.Context())
@@ -127,7 +133,7 @@ func (b *bench) readDirectly() func() [][]workload.Span {
 		g.Go(func() error {
 			for ctx.Err() == nil {
 				begin := time.Now()
-				if _, err := cli.Get(ctx, "any"); err == nil { // it may be stopped
+				if _, err := cli.Get(ctx, "any"); err == nil { // The member may be stopped.
 					spans[i] = append(spans[i], workload.Span{Begin: begin, End: time.Now()})
 				}
 				time.Sleep(2 * pace)
@@ -142,8 +148,9 @@ func (b *bench) readDirectly() func() [][]workload.Span {
 	}
 }
 
-// requireAside requires that single keys on the other members were read and written all through an outage, and how quickly:
-// machine is the slowest request of the time that had nothing to do with the outage.
+// requireUnaffected requires that single keys on the other members were read
+// and written promptly throughout an outage. machine is the slowest baseline
+// request of that period.
 func (b *bench) requireAside(h *workload.History, o outage, machine time.Duration) {
 	b.t.Helper()
 	for m, groups := range b.groups {

@@ -21,8 +21,9 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// mortalEnv makes the test binary a mortal: a process of the meta cluster of which only the writes that it reports are known,
-// and which dies by SIGKILL in the middle of one. It carries the orders, in JSON.
+// victimEnv makes the test binary run as a victim: a process that reports its
+// writes on standard output and kills itself with SIGKILL during one. The
+// variable holds a victimConfig in JSON.
 const mortalEnv = "METAETCD_FAULTS_MORTAL"
 
 type orders struct {
@@ -30,16 +31,17 @@ type orders struct {
 	Servers servers
 	Keys    []string
 	DieAt   moment
-	After   int32 // requests that come to the moment and are survived
+	After   int32 // requests that pass the point before the crash
 }
 
-// What a mortal reports, a line each, before and after a write.
+// A victim prints one line before each write and one after it.
 const (
 	tryLine = "try %s %s\n" // key, value
 	ackLine = "ack %s %d\n" // value, revision
 )
 
-// liveAndDie is the main function of a mortal. It also ends with its parent, when standard input does.
+// runVictim is the main function of a victim. It also exits when its parent
+// closes standard input.
 func liveAndDie() {
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin)
@@ -72,8 +74,9 @@ func liveAndDie() {
 	select {}
 }
 
-// TestKilledProcesses: real processes are killed in the middle of their writes, two at a time, one after the other, while others
-// write the same keys. What they were told stays, and of the rest each write took effect once or never.
+// TestKilledProcesses kills real processes during their writes, two at a time,
+// while others write the same keys. Acknowledged writes survive, and every
+// other write takes effect at most once.
 func TestKilledProcesses(t *testing.T) {
 	b := newBench(t, 2)
 	machine := b.readDirectly()
@@ -111,7 +114,8 @@ func TestKilledProcesses(t *testing.T) {
 	}
 }
 
-// watchDie runs a mortal, records its writes, and returns when it died.
+// runUntilKilled runs a victim, records its writes, and returns the time of its
+// death.
 func (b *bench) watchDie(ctx context.Context, o orders) (time.Time, error) {
 	env, err := json.Marshal(o)
 	if err != nil {
@@ -120,7 +124,7 @@ func (b *bench) watchDie(ctx context.Context, o orders) (time.Time, error) {
 	cmd := exec.CommandContext(ctx, os.Args[0])
 	cmd.Env = append(os.Environ(), mortalEnv+"="+string(env))
 	cmd.Stderr = os.Stderr
-	if _, err := cmd.StdinPipe(); err != nil { // ends with this process
+	if _, err := cmd.StdinPipe(); err != nil { // The pipe closes when this process exits.
 		return time.Time{}, err
 	}
 	out, err := cmd.StdoutPipe()

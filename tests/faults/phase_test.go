@@ -2,24 +2,24 @@ package faults
 
 import "github.com/metaetcd/metaetcd/tests/internal/phase"
 
-// moment is when, in the course of a write, a process dies.
+// crashPoint is the point in a write at which a process crashes.
 type moment int32
 
 const (
 	never         moment = iota
-	beforeStamp          // the coordinator has handed out stamps, and the process has not heard of them
-	beforeLanding        // the stamps are known, and nothing was sent to the member
-	afterLanding         // the member has committed, and the process has not heard of it
+	beforeStamp          // the coordinator has allocated stamps, but its response has not arrived
+	beforeLanding        // the stamps have arrived, but nothing was sent to the member
+	afterLanding         // the member has committed, but its response has not arrived
 
-	// Of a transaction across members.
-	beforeLock     // a member's locks have not been asked for
-	afterLock      // a member's locks are taken, and the process has not heard of it
-	beforeTxnStamp // as beforeStamp, when a transaction's locks are taken on every member
+	// The remaining points are in a cross-member transaction.
+	beforeLock     // a member's locks have not been requested
+	afterLock      // a member is locked, but its response has not arrived
+	beforeTxnStamp // like beforeStamp, once every member is locked
 	beforeDecision
 	afterDecision
-	beforePart // the decision has landed, and a member has not been sent its part
+	beforePart // the decision has committed, but a part was not sent
 	afterPart
-	beforeTidying // all parts have landed, and the decision's record is still there
+	beforeTidying // all parts are applied, but the decision record remains
 	afterTidying
 )
 
@@ -31,7 +31,7 @@ func (m moment) String() string {
 	}[m]
 }
 
-// momentsOf are the moments before and after a request of a phase.
+// crashPoints maps a phase to the points before and after its request.
 var momentsOf = map[phase.Phase]struct{ before, after moment }{
 	phase.Add:    {never, beforeStamp},
 	phase.Flight: {beforeLanding, afterLanding},

@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// serverFault is what happens to one of several servers that are processes.
+// serverFault is a fault of one server in a node whose servers are separate
+// processes.
 type serverFault struct {
 	name       string
 	leader     bool
@@ -29,7 +30,7 @@ var serverFaults = []serverFault{
 	{"a follower is frozen", false, (*metaetcdtest.Node).FreezeServer, (*metaetcdtest.Node).ThawServer},
 }
 
-// strike lets a fault happen to a node for a while.
+// inject starts the fault on a node and returns the affected server.
 func (f serverFault) strike(t *testing.T, n *metaetcdtest.Node) (server int) {
 	t.Helper()
 	leader := -1
@@ -42,16 +43,16 @@ func (f serverFault) strike(t *testing.T, n *metaetcdtest.Node) (server int) {
 	return server
 }
 
-// stalls are what requests of a few kinds, each kind one after the other, take at most.
+// stalls records the worst latencies of a few kinds of sequential requests.
 type stalls struct {
 	mu     sync.Mutex
-	worst  map[string]time.Duration // of those that were answered
-	gap    map[string]time.Duration // between answers
+	worst  map[string]time.Duration // slowest successful request
+	gap    map[string]time.Duration // longest time between responses
 	failed map[string]int
-	took   []time.Duration // what answers took, in all
+	took   []time.Duration // latencies of all successful requests
 }
 
-// reset forgets what was.
+// reset clears the maxima and the failure counts.
 func (s *stalls) reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -68,7 +69,8 @@ func (s *stalls) String() string {
 	return text[2:]
 }
 
-// requireShort requires that nothing failed, and that answers came, at the latest, after a time.
+// requireShort requires that no request failed and that every gap between
+// responses was below bound.
 func (s *stalls) requireShort(t *testing.T, bound time.Duration) {
 	t.Helper()
 	s.mu.Lock()
@@ -79,14 +81,15 @@ func (s *stalls) requireShort(t *testing.T, bound time.Duration) {
 	}
 }
 
-// usual is what an answer takes most often.
+// usual returns the median latency.
 func (s *stalls) usual() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return median(s.took)
 }
 
-// stalling makes requests of each kind. Each has a time of its own, or as long as it takes.
+// measureStalls sends requests of each kind until the test ends. Each request
+// has the timeout each.
 func stalling(t *testing.T, kv clientv3.KV, each time.Duration) *stalls {
 	s := &stalls{}
 	s.reset()
@@ -129,12 +132,15 @@ func stalling(t *testing.T, kv clientv3.KV, each time.Duration) *stalls {
 	return s
 }
 
-// stallBound is how long requests may be without an answer when a server fails, on a machine that is not slow: an election takes 1 to 2 s,
-// and a stream is opened again after 2 s of silence. It is below the 7 s after which etcd answers a proposal that was lost with its leader.
+// stallBound is how long requests may stall on a fast machine when a server
+// fails. An election takes 1 to 2 s, and a stream is reopened after 2 s of
+// silence. The bound is below the 7 s after which etcd times out a proposal
+// that was lost with its leader.
 const stallBound = 4 * time.Second
 
-// TestAServerFails: one of the three servers of the coordinator, or of a member, is killed or hangs. Requests wait about as long as
-// they would with an etcd, and none fails.
+// TestAServerFails kills or freezes one of the three servers of the coordinator
+// or of a member. Requests wait about as long as with a plain etcd, and none
+// fails.
 func TestAServerFails(t *testing.T) {
 	opts := []metaetcdtest.Option{metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3)}
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, append(opts, metaetcdtest.WithCoordinatorServers(3))...))

@@ -14,8 +14,9 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
-// TestPutThatFollowsADeleteOutlivesCompaction: an etcd that is compacted at a revision that deletes and puts a key loses the key, and
-// its process ends at the next read. A transaction that does both is not in one revision of its member.
+// TestPutAfterDeleteSurvivesCompaction checks that a transaction that deletes
+// and puts a key uses separate member revisions. If etcd is compacted at a
+// revision that does both, it loses the key and crashes on the next read.
 func TestPutThatFollowsADeleteOutlivesCompaction(t *testing.T) {
 	nested := func(op clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{op}, nil) }
 	for name, shape := range map[string]func(k string) []clientv3.Op{
@@ -63,11 +64,13 @@ func TestPutThatFollowsADeleteOutlivesCompaction(t *testing.T) {
 	}
 }
 
-// TestAMemberIsNotCompactedWhereItWouldLoseAKey: it may hold a revision that deletes and puts a key, though none are written any more.
+// TestCompactionAvoidsRevisionThatLosesKey checks that a member is not
+// compacted at a revision that deletes and puts a key. Older releases wrote
+// such revisions.
 func TestAMemberIsNotCompactedWhereItWouldLoseAKey(t *testing.T) {
 	cluster := clockaudit.Follow(t, metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync()))
 	cli := cluster.Client(t)
-	var keys [2]string // on each member
+	var keys [2]string // one on each member
 	for i := byte('a'); keys[0] == "" || keys[1] == ""; i++ {
 		k := string(i)
 		_, err := cli.Put(patient(t), k, "v0")
@@ -84,7 +87,7 @@ func TestAMemberIsNotCompactedWhereItWouldLoseAKey(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, cli.Close())
 
-	// As it was written once: nobody is there who sees it now.
+	// Forge such a revision while no process is running.
 	direct, stamp := cluster.Members[0].DirectClient(t), last.Header.Revision
 	fence, err := direct.Get(patient(t), format.KeyFence)
 	require.NoError(t, err)
@@ -116,8 +119,9 @@ func TestAMemberIsNotCompactedWhereItWouldLoseAKey(t *testing.T) {
 	require.Equal(t, "v1", string(got.Kvs[0].Value))
 }
 
-// TestDeathBetweenRounds: a transaction that puts and deletes a key is on its member in parts. Its writer goes when the first has
-// landed: nobody sees it alone, and others bring the rest.
+// TestCrashBetweenRounds stalls the writer of a transaction that puts and
+// deletes a key, and so takes several rounds on its member, after the first
+// round. No reader sees that round alone, and another process applies the rest.
 func TestDeathBetweenRounds(t *testing.T) {
 	b := newBench(t, 2)
 	writer, other := b.processes[0], b.processes[1].meta
@@ -143,7 +147,7 @@ func TestDeathBetweenRounds(t *testing.T) {
 	require.Equal(t, "old", string(past.Kvs[0].Value))
 
 	resp := <-watch
-	for resp.IsProgressNotify() { // others of the stream have asked for it
+	for resp.IsProgressNotify() { // Other watchers on the stream requested progress.
 		resp = <-watch
 	}
 	require.NoError(t, resp.Err())

@@ -23,7 +23,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// noSpace raises the alarm that makes a member refuse everything that needs space, and returns what ends it.
+// noSpace returns functions that raise and clear a member's NOSPACE alarm.
 func (b *bench) noSpace(member int) (raise, disarm func() error) {
 	b.t.Helper()
 	m := pb.NewMaintenanceClient(b.cluster.Members[member].DirectClient(b.t).ActiveConnection())
@@ -36,7 +36,8 @@ func (b *bench) noSpace(member int) (raise, disarm func() error) {
 	return alarm(pb.AlarmRequest_ACTIVATE), alarm(pb.AlarmRequest_DEACTIVATE)
 }
 
-// TestNoSpaceUnderLocks: a member has no space for the locks of a transaction. It fails, and gives back what it has locked.
+// TestNoSpaceUnderLocks checks that a transaction fails and releases its other
+// locks if one member has no space for its lock.
 func TestNoSpaceUnderLocks(t *testing.T) {
 	b := newBench(t, 1)
 	cli := b.processes[0].meta
@@ -54,8 +55,9 @@ func TestNoSpaceUnderLocks(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestNoSpaceForADecidedPart: the space runs out between the locks and the part. The closed revision stands still then, and what is
-// below can be compacted, to make space. Then the part is applied.
+// TestNoSpaceForADecidedPart runs a member out of space between its lock and
+// its part. The closed revision stalls, but earlier revisions can be compacted
+// to free space. The part is then applied.
 func TestNoSpaceForADecidedPart(t *testing.T) {
 	b := newBench(t, 1)
 	p := b.processes[0]
@@ -147,7 +149,7 @@ func TestOutOfSpace(t *testing.T) {
 		require.NoError(t, cli.Health(patient(t)))
 	}
 
-	fill(4) // the member takes writes again
+	fill(4) // The member accepts writes again.
 
 	// Live keys fill the member. Deleting them takes a larger quota.
 	resize := func(bytes int64) {

@@ -14,7 +14,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
-// lockUp writes a record of a member as a transaction does that locks it, and returns what gives the lock back.
+// injectLock writes a lock record as a transaction would, and returns a
+// function that releases it.
 func (b *bench) lockUp(member int, key string, h format.Holder) (free func()) {
 	b.t.Helper()
 	cli := b.cluster.Members[member].DirectClient(b.t)
@@ -26,7 +27,8 @@ func (b *bench) lockUp(member int, key string, h format.Holder) (free func()) {
 	}
 }
 
-// TestPutMeetsLocksAgainAndAgain: whenever it arrives, somebody has locked the member. Then it locks its slot itself.
+// TestPutIsNotStarvedByLocks checks that a put that keeps finding its member
+// locked falls back to locking its own slot.
 func TestPutMeetsLocksAgainAndAgain(t *testing.T) {
 	b := newBench(t, 1)
 	p := b.processes[0]
@@ -47,7 +49,8 @@ func TestPutMeetsLocksAgainAndAgain(t *testing.T) {
 	require.Positive(t, met.Load())
 }
 
-// TestRangeDeleteMeetsLocksAgainAndAgain: there is no moment at which no slot of the member is locked. Then it claims the member.
+// TestRangeDeleteIsNotStarvedByLocks checks that a range delete claims the
+// member if some slot of it is always locked.
 func TestRangeDeleteMeetsLocksAgainAndAgain(t *testing.T) {
 	b := newBench(t, 1)
 	p := b.processes[0]
@@ -59,7 +62,7 @@ func TestRangeDeleteMeetsLocksAgainAndAgain(t *testing.T) {
 	last, err := p.meta.Put(patient(t), b.groups[0][0]+"k1", "v")
 	require.NoError(t, err)
 	_, err = p.meta.Get(patient(t), b.groups[0][0], clientv3.WithPrefix())
-	require.NoError(t, err) // so it has seen the lock
+	require.NoError(t, err) // The process has now seen the lock.
 	var deleted *clientv3.DeleteResponse
 	var deleting errgroup.Group
 	ctx := patient(t)

@@ -21,31 +21,35 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
-// openTimeout bounds the opening of a process while others put the servers under load, on a machine that may be busy with more.
+// openTimeout bounds opening a process while the servers and the machine are
+// under load.
 const openTimeout = 3 * time.Minute
 
-// wire is between one process and all of its servers. Every request of the process passes it.
+// interceptor injects faults into the unary requests from one process to all
+// servers.
 type wire struct {
 	canary  bool            // see metaetcd.Config
-	onDeath func()          // called by the request that the process dies of
-	steps   chan<- struct{} // gets a token for each step of rebuilding the clock, if there is room; may be nil
+	onDeath func()          // called by the request that triggers the crash
+	steps   chan<- struct{} // signaled, without blocking, for each step of a clock rebuild; may be nil
 
-	died     moment       // see die
-	armed    atomic.Int32 // the moment to die at
-	survives atomic.Int32 // how many requests come to that moment before
+	died     moment       // see crash
+	armed    atomic.Int32 // the point to crash at
+	survives atomic.Int32 // requests that pass that point first
 	dead     atomic.Bool
 
-	doom atomic.Pointer[doom] // what becomes of the process's transactions across members; may be nil
+	doom atomic.Pointer[doom] // blocks cross-member transactions; may be nil
 
-	// countdown, once set, goes down by one before each request is sent, and by one before its answer arrives. At 0 the
-	// process dies, or, with a pause, that request waits for it.
+	// countdown, if set, is decremented before each request is sent and before
+	// its response is delivered. At 0 the process crashes or, if pause is set,
+	// that request waits for pause to return.
 	countdown atomic.Int32
 	pause     func()
 
-	blocked atomic.Int32                                       // the phase whose requests are not sent
-	around  atomic.Pointer[func(p phase.Phase) (after func())] // what happens before and after a request
+	blocked atomic.Int32 // the phase whose requests are not sent
+	// hooks that run before and after a request
+	around atomic.Pointer[func(p phase.Phase) (after func())]
 
-	lose atomic.Int32 // how many of 1,000 answers get lost
+	lose atomic.Int32 // responses dropped per 1,000
 	lost atomic.Int64
 
 	clients []*clientv3.Client
@@ -83,10 +87,11 @@ func (w *wire) intercept(ctx context.Context, method string, req, reply any, cc 
 	return nil
 }
 
-// lossCodes are what a client is told of an answer that was lost: by its connection, by a hop that gave up, by a timeout of its own.
+// lossCodes are the ways in which a client sees a lost response: a broken
+// connection, a proxy that cancels, or its own timeout.
 var lossCodes = []codes.Code{codes.Unavailable, codes.Canceled, codes.DeadlineExceeded}
 
-// ticks counts down, and kills the process when its time has come.
+// countDown decrements the countdown and reports whether the process crashed.
 func (w *wire) ticks() bool {
 	if w.countdown.Load() == 0 || w.countdown.Add(-1) != 0 {
 		return false
@@ -100,7 +105,8 @@ func (w *wire) ticks() bool {
 	return true
 }
 
-// diesAt kills the process if this is the moment. From then on nothing leaves it and nothing reaches it.
+// crashesAt crashes the process if m is the armed point. After that, no request
+// or response passes.
 func (w *wire) diesAt(m moment) bool {
 	if m == never || moment(w.armed.Load()) != m || w.survives.Add(-1) >= 0 || !w.armed.CompareAndSwap(int32(m), int32(never)) {
 		return false
@@ -110,13 +116,13 @@ func (w *wire) diesAt(m moment) bool {
 	return true
 }
 
-// hang is what a request does whose process is dead.
+// hang blocks a request of a crashed process.
 func hang(ctx context.Context) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
-// servers is where a meta cluster is found.
+// servers holds the endpoints of a meta cluster.
 type servers struct {
 	Coordinator []string
 	Members     map[string][]string
@@ -130,7 +136,7 @@ func serversOf(c *metaetcdtest.Cluster) servers {
 	return s
 }
 
-// open opens a meta cluster as a process all of whose requests pass the wire.
+// open opens a client whose requests pass through w.
 func (w *wire) open(ctx context.Context, s servers, lg *zap.Logger, metrics prometheus.Registerer) (*metaetcd.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
@@ -149,7 +155,7 @@ func (w *wire) open(ctx context.Context, s servers, lg *zap.Logger, metrics prom
 	return metaetcd.New(ctx, cfg)
 }
 
-// dial opens a client of one server. It reconnects quickly.
+// dial opens an etcd client that reconnects quickly.
 func (w *wire) dial(endpoints []string) (*clientv3.Client, error) {
 	retry := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 500 * time.Millisecond}
 	cli, err := clientv3.New(clientv3.Config{
@@ -167,7 +173,7 @@ func (w *wire) dial(endpoints []string) (*clientv3.Client, error) {
 	return cli, err
 }
 
-// close closes the clients.
+// close closes the etcd clients.
 func (w *wire) close() {
 	for _, cli := range w.clients {
 		_ = cli.Close()

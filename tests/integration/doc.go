@@ -1,3 +1,4 @@
-// Package integration puts a meta cluster of three members under mixed load from several processes, and checks that all of
-// what they were told fits one history: see package workload for what that means.
+// Package integration puts a three-member meta cluster under mixed load from
+// several processes, and checks that all responses fit one history. Package
+// workload defines the checks.
 package integration

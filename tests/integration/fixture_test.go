@@ -22,14 +22,15 @@ const (
 	processes       = 3
 	groupsPerMember = 2
 
-	// far is how much later than the others the first process's requests arrive at the members: stamps that it took
-	// earlier land later.
+	// extraLatency delays the first process's requests to the members, so that
+	// its stamps commit out of order.
 	far = 2 * time.Millisecond
-	// progressInterval is short, so that watches are told of progress without asking.
+	// progressInterval is short so that watches get periodic progress
+	// notifications.
 	progressInterval = 50 * time.Millisecond
 )
 
-// bench is a meta cluster of several processes.
+// fixture is a meta cluster with several processes.
 type bench struct {
 	t        *testing.T
 	cluster  *metaetcdtest.Cluster
@@ -40,7 +41,8 @@ type bench struct {
 	processes []*workload.Client
 }
 
-// newBench starts servers and processes, without load. The first process is far.
+// newFixture starts servers and processes, without load. The first process has
+// extraLatency.
 func newBench(t *testing.T, sharding metaetcd.Sharding) *bench {
 	t.Helper()
 	b := &bench{t: t, sharding: sharding, cluster: metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding))}
@@ -79,15 +81,15 @@ func (b *bench) open(cfg metaetcd.Config) *metaetcd.Client {
 	return cli
 }
 
-// join makes a process part of the run, without load.
+// join adds a process to the run, without load.
 func (b *bench) join(cli *metaetcd.Client) {
 	b.processes = append(b.processes, b.run.Join(fmt.Sprintf("p%d", len(b.processes)), cli))
 }
 
-// groups are as many groups as there are keys like them on every member.
+// groups returns groupsPerMember key prefixes for each member.
 func (b *bench) groups() []string { return b.keysOnEach(groupsPerMember, "g%d/") }
 
-// keysOnEach returns n keys of every member, in the order of their numbers.
+// keysOnEach returns n keys on every member, in numeric order.
 func (b *bench) keysOnEach(n int, pattern string) (keys []string) {
 	found := make([]int, members)
 	for i := 0; len(keys) < members*n; i++ {
@@ -100,7 +102,8 @@ func (b *bench) keysOnEach(n int, pattern string) (keys []string) {
 	return keys
 }
 
-// load lets the processes work for a while, and until the run has come to so many revisions: a slow machine takes longer.
+// load waits for d and until the run has produced the given number of
+// revisions, which takes longer on a slow machine.
 func (b *bench) load(d time.Duration, revisions int64) {
 	b.t.Helper()
 	time.Sleep(lasting(d))
@@ -122,11 +125,11 @@ func (b *bench) pairs(groups []string) map[string][2]string {
 	return pairs
 }
 
-// accounts are n keys on every member.
+// accounts returns n account keys on every member.
 func (b *bench) accounts(n int) []string { return b.keysOnEach(n, "account%d/balance") }
 
-// late counts the writes that landed on their member after one with a higher stamp: what makes a snapshot more than one of
-// the member's own revisions.
+// outOfOrder counts the writes that committed on their member after one with a
+// higher stamp. Such writes force a snapshot to combine a base with a tail.
 func (b *bench) late() int {
 	b.t.Helper()
 	late := 0
@@ -143,7 +146,8 @@ func (b *bench) lateOn(member *clientv3.Client) int {
 	now, err := member.Get(ctx, "\x01", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	require.NoError(b.t, err)
 	last := now.Header.Revision
-	// Reserved records are watched as well, so that the member's last revision shows up.
+	// Watch the reserved records too, so that the member's last revision
+	// appears.
 	late, highest := 0, int64(0)
 	for resp := range member.Watch(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithRev(1)) {
 		require.NoError(b.t, resp.Err())

@@ -18,11 +18,11 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// seen is what one watch was told.
+// watchRecord is what one watch received.
 type seen struct {
 	key, end string
-	after    int64 // everything above it is to come
-	upTo     int64 // and had, up to here
+	after    int64 // the watch covers revisions above this one
+	upTo     int64 // and is complete up to this one
 	events   []*clientv3.Event
 }
 
@@ -32,7 +32,7 @@ func (s *seen) wants(ev *clientv3.Event) bool {
 	return in && ev.Kv.ModRevision > s.after && ev.Kv.ModRevision <= s.upTo
 }
 
-// check compares it with all that has happened.
+// check compares the received events with the full history.
 func (s *seen) check(all []*clientv3.Event) error {
 	i := 0
 	for _, ev := range all {
@@ -54,7 +54,8 @@ func (s *seen) check(all []*clientv3.Event) error {
 	return nil
 }
 
-// glance watches some keys for a moment: until it has been told of so many revisions, or for about as long as it takes to be told of them.
+// watchBriefly watches a key or range until it has received the given number of
+// responses, including progress notifications.
 func glance(ctx context.Context, cli *metaetcd.Client, key, end string, rev int64, responses int) (*seen, error) {
 	ctx, cancel := context.WithTimeout(ctx, workload.Patience)
 	defer cancel()
@@ -82,8 +83,10 @@ func glance(ctx context.Context, cli *metaetcd.Client, key, end string, rev int6
 	return nil, fmt.Errorf("[%q, %q) after %d: the watch ended: %w", key, end, s.after, ctx.Err())
 }
 
-// TestInterestsComeAndGo: one process watches one key after the other, ranges and everything, for moments, from now on and from the past; another
-// one watches a single key, and a third nothing, while they and others write.
+// TestWatchChurn checks that short-lived watches are complete under write load.
+// One process keeps opening watches on keys, ranges and the whole keyspace,
+// from current and past revisions. A second watches one key, and a third only
+// reads.
 func TestInterestsComeAndGo(t *testing.T) {
 	glances := int64(400)
 	if os.Getenv("METAETCD_LONG") != "" {
@@ -138,7 +141,7 @@ func TestInterestsComeAndGo(t *testing.T) {
 		keep(glance(ctx, steady, groups[0]+"counter", "", 0, 100))
 	})
 	wg.Go(func() {
-		for i := 0; ctx.Err() == nil; i++ { // it reads what others write, and they what it does
+		for i := 0; ctx.Err() == nil; i++ { // The process without watches reads the others' writes.
 			group := groups[i%len(groups)]
 			list, err := blind.Get(ctx, group, clientv3.WithPrefix())
 			if err == nil && len(list.Kvs) > 0 {
@@ -167,7 +170,7 @@ func TestInterestsComeAndGo(t *testing.T) {
 	}
 	checked := 0
 	for _, s := range all {
-		if s.after < from-1 { // it has seen what was before the run
+		if s.after < from-1 { // The watch started before the recorded history.
 			continue
 		}
 		require.NoError(t, s.check(events))

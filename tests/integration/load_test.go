@@ -13,26 +13,27 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// pace is the workers' mean rest between two requests: enough to keep two cores busy.
+// pace is the workers' mean pause between requests. It keeps two cores busy.
 const pace = 5 * time.Millisecond
 
-// TestLoadBySegments: mixed load on groups of keys that stay on one member each.
+// TestLoadBySegments runs mixed load on groups of keys that each stay on one
+// member.
 func TestLoadBySegments(t *testing.T) {
 	b := newBench(t, metaetcd.Sharding{Segments: 1, Slots: 512})
 	groups := b.groups()
 	underLoad(b, workload.Load{Groups: groups, Pace: pace, Lists: true, Shapes: true, Listens: true, Deletes: true})
 }
 
-// TestLoadByKeys: mixed load on keys that are placed one by one, so that every prefix is spread over all members, and pairs of keys
-// and deleted groups are.
+// TestLoadByKeys runs mixed load on keys that are placed individually, so that
+// prefixes, pairs and range deletes span members.
 func TestLoadByKeys(t *testing.T) {
 	b := newBench(t, metaetcd.Sharding{Slots: 512})
 	groups := b.groups()
 	underLoad(b, workload.Load{Groups: groups, Pace: pace, Lists: true, Shapes: true, Listens: true, Deletes: true, Pairs: b.pairs(groups)})
 }
 
-// work lets all processes work for a while, and for so many writes at least. It reads the whole past while they do and after, and checks
-// what everybody was told.
+// work runs the load for at least d and the given number of writes. It reads
+// past revisions during and after the load, and checks the history.
 func (b *bench) work(load workload.Load, d time.Duration, writes int64) *workload.History {
 	b.t.Helper()
 	from := b.run.Told()
@@ -40,18 +41,18 @@ func (b *bench) work(load workload.Load, d time.Duration, writes int64) *workloa
 		p.Work(load)
 	}
 	b.load(d, writes)
-	b.readPast(from, b.run.Told(), pastReads/4) // others still write
+	b.readPast(from, b.run.Told(), pastReads/4) // The load is still running.
 	for _, p := range b.processes {
 		p.Rest()
 	}
-	b.join(b.open(b.cluster.DirectConfig())) // has seen nothing of it
+	b.join(b.open(b.cluster.DirectConfig())) // This process has seen none of the writes.
 	b.readPast(from, b.run.Told(), pastReads)
 	h := b.run.Finish()
 	h.Check(b.t)
 	return h
 }
 
-// underLoad is work for tests that are about the order of writes.
+// underLoad runs work and requires that some writes committed out of order.
 func underLoad(b *bench, load workload.Load) {
 	t := b.t
 	t.Helper()
@@ -65,8 +66,8 @@ func underLoad(b *bench, load workload.Load) {
 // pastReads bounds how many past revisions are read at the end.
 const pastReads = 600
 
-// readPast reads everything at each past revision, through one process after the other; where there are more than most, at evenly
-// spread ones.
+// readPast lists all keys at past revisions, rotating through the processes. It
+// samples about maxReads revisions evenly.
 func (b *bench) readPast(from, to, most int64) {
 	step := max((to-from)/most, 1)
 	var next atomic.Int64
@@ -120,7 +121,8 @@ func report(t *testing.T, h *workload.History) {
 	require.NotZero(t, announced)
 }
 
-// TestCounters: every acknowledged increment is in the counter, once. All processes count on one key, and each on many.
+// TestCounters checks that every acknowledged increment is counted exactly
+// once, both on one hot key and on many keys.
 func TestCounters(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
@@ -162,8 +164,9 @@ func TestCounters(t *testing.T) {
 
 func counter(i int) string { return fmt.Sprintf("c%d/", i) }
 
-// TestBank: all processes move money among few accounts on all members, and list everything at present and past revisions. At
-// each, whether listed or rebuilt from a watch, the total is the same.
+// TestBank checks that the total stays the same while all processes transfer
+// money among a few accounts on all members. It checks lists at current and
+// past revisions, and the state rebuilt from a watch.
 func TestBank(t *testing.T) {
 	b := newBench(t, metaetcd.Sharding{Slots: 512})
 	bank, err := b.processes[0].OpenBank(t.Context(), b.accounts(4), 100)

@@ -10,7 +10,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// lasting is how long a load lasts: d, or, with METAETCD_LONG set, twelve times as long.
+// loadDuration returns d, or 12 times d if METAETCD_LONG is set.
 func lasting(d time.Duration) time.Duration {
 	if os.Getenv("METAETCD_LONG") != "" {
 		return 12 * d

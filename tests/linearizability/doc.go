@@ -1,4 +1,5 @@
-// Package linearizability lets several processes use a meta cluster at once, records when each request was made and answered, and
-// has porcupine look for an order in which one etcd could have served them all. There are two models: a register for each key,
-// which knows values only, and the whole store with its revisions.
+// Package linearizability records the concurrent requests of several processes
+// and has porcupine search for an order in which one etcd could have served
+// them. It has two models: a register for each key, which tracks only values,
+// and the whole store with its revisions.
 package linearizability

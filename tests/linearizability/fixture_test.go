@@ -22,14 +22,14 @@ import (
 const (
 	members   = 3
 	processes = 4
-	routines  = 3 // of each process
+	routines  = 3 // per process
 
-	// patience bounds a request that nobody gives up, and a check.
+	// waitTimeout bounds ordinary requests and the linearizability check.
 	patience = 2 * time.Minute
-	// hasty: one request in so many is given up after a moment, at most hastiest.
+	// One in cancelOneIn requests gets a timeout below maxShortTimeout.
 	hasty    = 80
 	hastiest = 8 * time.Millisecond
-	// far is how much later the requests of one process arrive at the members than those of the others.
+	// extraLatency delays one process's requests to the members.
 	far = time.Millisecond
 )
 
@@ -56,10 +56,10 @@ func open(t *testing.T, sharding metaetcd.Sharding) (*metaetcdtest.Cluster, []*m
 	return cluster, clients
 }
 
-// calm lets all members be there.
+// noFaults leaves all members running.
 func calm(*metaetcdtest.Cluster) (end func()) { return func() {} }
 
-// comeAndGo stops one member after the other for a while, until end is called.
+// restartMembers keeps restarting random members until end is called.
 func comeAndGo(cluster *metaetcdtest.Cluster) (end func()) {
 	over := make(chan struct{})
 	var wg sync.WaitGroup
@@ -82,7 +82,8 @@ func comeAndGo(cluster *metaetcdtest.Cluster) (end func()) {
 	}
 }
 
-// user makes requests, one after the other. An error of a request whose context has ended leaves its outcome unknown.
+// user makes sequential requests. If a request fails after its context has
+// ended, its outcome is unknown.
 type user interface {
 	request(ctx context.Context, kv clientv3.KV, rng *rand.Rand) (input, output any, err error)
 }
@@ -90,10 +91,10 @@ type user interface {
 // unknown is the output of a request of unknown outcome.
 type unknown struct{}
 
-// never is the time of an answer that did not come.
+// never is the return time of a request without a response.
 const never = math.MaxInt64
 
-// drive lets users make n requests each, at the same time, and returns the history.
+// drive runs concurrent users for n requests each and returns the history.
 func drive(t *testing.T, clients []*metaetcd.Client, n int, join func() user) []porcupine.Operation {
 	t.Helper()
 	var mu sync.Mutex
@@ -141,7 +142,8 @@ func limit(rng *rand.Rand) time.Duration {
 	return patience
 }
 
-// check fails the test unless the history is linearizable, and then leaves a picture of it.
+// check fails the test and writes a visualization if the history is not
+// linearizable.
 func check(t *testing.T, model porcupine.Model, history []porcupine.Operation) {
 	t.Helper()
 	start := time.Now()

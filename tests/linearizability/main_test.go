@@ -9,7 +9,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rounds is how many histories are made: n, or, with METAETCD_LONG set, twenty times as many.
+// rounds returns n, or 20 times n if METAETCD_LONG is set.
 func rounds(n int) int {
 	if os.Getenv("METAETCD_LONG") != "" {
 		return 20 * n

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// at makes an operation that was under way from call to answer.
+// at returns an operation with the given call and return times.
 func at(call, answer int64, input, output any) porcupine.Operation {
 	return porcupine.Operation{Call: call, Return: answer, Input: input, Output: output}
 }

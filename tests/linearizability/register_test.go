@@ -20,15 +20,15 @@ type method int
 
 const (
 	get       method = iota
-	put              // the output is the value before
-	blindPut         // without an output
-	swap             // puts value if the register holds expected; the output is what it holds otherwise
-	remove           // the output is the value before
-	removeIf         // removes if the register holds expected; the output is what it holds otherwise
+	put              // returns the previous value
+	blindPut         // returns nothing
+	swap             // puts value if the register holds expected, or returns its value
+	remove           // returns the previous value
+	removeIf         // deletes if the register holds expected, or returns its value
 	manyTimes        // number of methods
 )
 
-// registerInput is a request on one key. Values are never empty: that is an absent key.
+// registerInput is a request on one key. An empty value means an absent key.
 type registerInput struct {
 	method   method
 	key      int
@@ -37,7 +37,7 @@ type registerInput struct {
 }
 
 type registerOutput struct {
-	done  bool // of swap and removeIf
+	done  bool // whether swap or removeIf succeeded
 	value string
 }
 
@@ -92,7 +92,7 @@ func (in registerInput) step(now string, out registerOutput, known bool) (ok boo
 	return out.value == now, next
 }
 
-// registerUser remembers what it saw last.
+// registerUser makes random requests based on the values that it last saw.
 type registerUser struct {
 	serial *atomic.Int64
 	seen   map[int]string
@@ -105,7 +105,7 @@ func registerKey(k int) string { return fmt.Sprintf("register/%d", k) }
 func (u *registerUser) request(ctx context.Context, kv clientv3.KV, rng *rand.Rand) (any, any, error) {
 	in := registerInput{method: method(rng.IntN(int(manyTimes))), key: rng.IntN(registers)}
 	if rng.IntN(3) == 0 {
-		in.key = 0 // one is hot
+		in.key = 0 // Key 0 is hot.
 	}
 	if in.method == put || in.method == blindPut || in.method == swap {
 		in.value = fmt.Sprint(u.serial.Add(1))
@@ -167,10 +167,11 @@ func (in registerInput) do(ctx context.Context, kv clientv3.KV) (out registerOut
 	return out, nil
 }
 
-// TestRegisters: puts, gets, swaps and deletes of single keys are linearizable, also where some are given up.
+// TestRegisters checks that puts, gets, swaps and deletes of single keys are
+// linearizable, even if some are canceled.
 func TestRegisters(t *testing.T) { testRegisters(t, calm, rounds(200)) }
 
-// TestRegistersWhileMembersComeAndGo: so they are while members are away, and when they are back.
+// TestRegistersWhileMembersRestart is TestRegisters with member outages.
 func TestRegistersWhileMembersComeAndGo(t *testing.T) { testRegisters(t, comeAndGo, rounds(80)) }
 
 func testRegisters(t *testing.T, trouble func(*metaetcdtest.Cluster) (end func()), n int) {

@@ -25,19 +25,19 @@ import (
 
 var bySegment = metaetcd.Sharding{Segments: 1, Slots: 512}
 
-// storeUser remembers what it saw last.
+// storeUser makes random requests based on the state that it last saw.
 type storeUser struct {
 	names  []string
 	serial *atomic.Int64
 	seen   [keys]cell
 }
 
-// draw makes a request.
+// draw generates a random request.
 func (u *storeUser) draw(rng *rand.Rand) (in storeInput) {
 	k := rng.IntN(keys)
-	other := k ^ 1 // of the same group
+	other := k ^ 1 // in the same group
 	if rng.IntN(3) > 0 {
-		other = (k + 1 + rng.IntN(keys-1)) % keys // most often on another member
+		other = (k + 1 + rng.IntN(keys-1)) % keys // usually on another member
 	}
 	put := change{k, u.serial.Add(1)}
 	is := func(k int) pin { return pin{k, u.seen[k].mod} }
@@ -56,7 +56,7 @@ func (u *storeUser) draw(rng *rand.Rand) (in storeInput) {
 		in.changes = []change{{k, 0}}
 	case n < 75:
 		in.pins, in.changes, in.look = []pin{is(k)}, []change{put}, []int{k}
-	case n < 88: // what is compared is not written
+	case n < 88: // Compare one key and write another.
 		in.pins, in.changes, in.look = []pin{is(other)}, []change{put}, []int{k, other}
 	case n < 91:
 		in.pins, in.changes, in.look = []pin{is(k), is(other)}, []change{put, {other, 0}}, []int{k, other}
@@ -82,7 +82,7 @@ func (u *storeUser) newest() int64 {
 
 func (u *storeUser) request(ctx context.Context, kv clientv3.KV, rng *rand.Rand) (any, any, error) {
 	in := u.draw(rng)
-	if in.all { // is never given up: which deletes were its own is in its answer only
+	if in.all { // Never cancel a range delete: only its response shows which keys it deleted.
 		patient, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
 		defer cancel()
 		ctx = patient
@@ -102,7 +102,8 @@ func (u *storeUser) request(ctx context.Context, kv clientv3.KV, rng *rand.Rand)
 	return in, out, nil
 }
 
-// do makes the request as a user would: by a plain method, if there is one.
+// do sends the request through Get, Put or Delete if possible, and otherwise
+// through Txn.
 func (u *storeUser) do(ctx context.Context, kv clientv3.KV, in storeInput) (out storeOutput, err error) {
 	out.done = true
 	var opts []clientv3.OpOption
@@ -183,7 +184,7 @@ func (u *storeUser) op(c change, opts ...clientv3.OpOption) clientv3.Op {
 	return clientv3.OpPut(u.names[c.key], strconv.FormatInt(c.value, 10), opts...)
 }
 
-// cells are the states of keys, of which those that are present were found.
+// cells returns the states of the keys ks. Keys missing from found are absent.
 func (u *storeUser) cells(ks []int, found []*mvccpb.KeyValue) []cell {
 	out := make([]cell, len(ks))
 	for _, kv := range found {
@@ -202,8 +203,8 @@ func number(kv *mvccpb.KeyValue) int64 {
 	return n
 }
 
-// wrote reports whether a request changed something, so that the revision it was told is its own. That of any other may be
-// another request's as well.
+// wrote reports whether a request changed the store and so created its
+// revision. Other requests may share a revision.
 func wrote(in storeInput, out storeOutput) bool {
 	if !out.done || len(in.changes) == 0 {
 		return false
@@ -213,10 +214,11 @@ func wrote(in storeInput, out storeOutput) bool {
 	return puts || removes
 }
 
-// testify says of the requests of unknown outcome what the witness, a watch, saw of them; those of which it saw nothing did nothing.
-// Puts have unique values. A delete that nobody is known to have made is that of the request that began first.
+// resolveUnknown fills in the unknown outcomes from a watch's events, and drops
+// the requests that had no effect. Puts are identified by their unique values.
+// An unattributed delete goes to the request that started first.
 func testify(history []porcupine.Operation, events []*clientv3.Event, names []string) []porcupine.Operation {
-	assigned := map[int64]bool{} // revisions whose deletes are known to be part of something else
+	assigned := map[int64]bool{} // revisions whose deletes are already attributed
 	for _, op := range history {
 		if out, ok := op.Output.(storeOutput); ok && wrote(op.Input.(storeInput), out) {
 			assigned[out.rev] = true
@@ -257,7 +259,7 @@ func testify(history []porcupine.Operation, events []*clientv3.Event, names []st
 	return known
 }
 
-// storeNames are the names of the keys. Every group is on another member.
+// storeNames returns the keys. Each group is on a different member.
 func storeNames(t *testing.T, cluster *metaetcdtest.Cluster) []string {
 	t.Helper()
 	r := clienttest.Ring(t, cluster.Members, bySegment.Slots, keyspace.Policy{Segments: bySegment.Segments, Separator: '/'})
@@ -273,11 +275,12 @@ func storeNames(t *testing.T, cluster *metaetcdtest.Cluster) []string {
 	return names
 }
 
-// TestStore: requests on all of a small store, with all that is told of revisions, are linearizable; stale reads are of the past,
-// but never of what was not.
+// TestStore checks that requests over a small store, including all returned
+// revisions, are linearizable. Serializable reads may be stale but must show a
+// state that existed.
 func TestStore(t *testing.T) { testStore(t, calm, rounds(200)) }
 
-// TestStoreWhileMembersComeAndGo: so they are while members are away, and when they are back.
+// TestStoreWhileMembersRestart is TestStore with member outages.
 func TestStoreWhileMembersComeAndGo(t *testing.T) { testStore(t, comeAndGo, rounds(80)) }
 
 func testStore(t *testing.T, trouble func(*metaetcdtest.Cluster) (end func()), n int) {

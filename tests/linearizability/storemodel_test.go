@@ -8,14 +8,14 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// The whole store: a few keys in groups, each of which is on another member.
+// The modeled store has a few groups of keys, each on a different member.
 const (
 	groups       = 3
 	keysPerGroup = 2
 	keys         = groups * keysPerGroup
 )
 
-// cell is a key's state; zero: it is absent.
+// cell is a key's state. The zero value is an absent key.
 type cell struct{ value, create, mod, version int64 }
 
 // store is the state of an etcd.
@@ -30,17 +30,18 @@ type pin struct {
 	mod int64
 }
 
-// change puts a value, which is unique, or, if it is 0, deletes.
+// change puts a unique value, or deletes the key if the value is 0.
 type change struct {
 	key   int
 	value int64
 }
 
-// storeInput is a transaction: if all pins hold, the changes are made, in order; in any case the keys of look are read then.
-// A plain get, list, put or delete is one as well.
+// storeInput is a transaction. If all pins hold, it makes the changes in order.
+// In either case it then reads the keys in reads. Plain gets, lists, puts and
+// deletes are special cases.
 type storeInput struct {
 	pins    []pin
-	below   int64 // a compare of the range of all keys: none that is present has a ModRevision from here on; 0: no such compare
+	below   int64 // if not 0, a compare that every key's ModRevision is below it
 	all     bool  // the changes are a range delete
 	changes []change
 	look    []int
@@ -50,13 +51,14 @@ type storeInput struct {
 type storeOutput struct {
 	rev    int64
 	done   bool   // the pins held
-	before []cell // of the changed keys, in their order, where they were asked for
-	seen   []cell // of look
-	lost   bool   // the answer did not come: what the witness says is here, and neither before nor seen are known
+	before []cell // previous states of the changed keys, if requested
+	seen   []cell // states of the keys in reads
+	lost   bool   // the response was lost: rev comes from the watch, and before and seen are unknown
 }
 
-// storeModel is one etcd with keys cells, where a revision may pass without an event but none goes backwards: a write is at a
-// revision above all before it, anything else at one that is not below.
+// storeModel models one etcd in which a revision may have no event. A write's
+// revision is above all earlier ones, and no request's revision is below an
+// earlier one.
 func storeModel(first int64) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return store{rev: first} },
@@ -107,15 +109,16 @@ func (c cell) after(ch change, rev int64) cell {
 	return cell{value: ch.value, create: c.create, mod: rev, version: c.version + 1}
 }
 
-// narrow narrows the requests' times by what the order of revisions demands: a request comes after all that are at lower
-// revisions, and after the write at its own. So the end of time, where a lost answer would come, and the beginning, from where on a
-// stale read may be served, turn into moments close by; and porcupine, which tries requests in the order of their calls, is
-// fast. What it has to find stays the same.
+// narrow tightens the requests' intervals using the order of revisions: a
+// request follows all those at lower revisions, and the write at its own. This
+// bounds the intervals of lost responses and stale reads, which are otherwise
+// open-ended. It speeds up porcupine, which tries requests in call order,
+// without changing the verdict.
 func narrow(history []porcupine.Operation) {
 	slices.SortFunc(history, func(a, b porcupine.Operation) int {
 		return cmp.Or(cmp.Compare(revision(a), revision(b)), cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Call, b.Call))
 	})
-	var rev, before, beside int64 // calls: of all before the revision, and of reads at the revision
+	var rev, before, beside int64 // latest call times: of earlier revisions, and of reads at this one
 	for i := range history {
 		op := &history[i]
 		if revision(*op) != rev {
@@ -131,7 +134,7 @@ func narrow(history []porcupine.Operation) {
 			beside = max(beside, op.Call)
 		}
 	}
-	after := int64(never) // the first answer of all that come later in the order; only writes get lost
+	after := int64(never) // the earliest return of all later requests; only writes have lost responses
 	for i := len(history) - 1; i >= 0; i-- {
 		op := &history[i]
 		if op.Return == never {
@@ -143,7 +146,8 @@ func narrow(history []porcupine.Operation) {
 
 func revision(op porcupine.Operation) int64 { return op.Output.(storeOutput).rev }
 
-// rank is 0 of what made its revision, and 1 of what only saw it.
+// rank returns 0 for a request that created its revision and 1 for one that
+// only observed it.
 func rank(op porcupine.Operation) int {
 	in, out := op.Input.(storeInput), op.Output.(storeOutput)
 	puts := slices.ContainsFunc(in.changes, func(c change) bool { return c.value != 0 })

@@ -13,21 +13,23 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// The kinds of changes of hands.
+// The kinds of ownership change.
 const (
 	taken     = "taken"
 	givenBack = "given back"
 	ended     = "ended"
 )
 
-// tally is what became of the changes of one kind.
+// tally summarizes the changes of one kind.
 type tally struct {
 	n       int
-	longest time.Duration // put that began during one
+	longest time.Duration // slowest put that started during one
 }
 
-// TestChangesOfHands: two to five processes start and stop writing at random, and holders stand still or die. Every guarantee holds, and no
-// caller sees an error. A long run has an hour of simulated time and ten minutes of real time.
+// TestOwnershipChanges has two to five processes start and stop writing at
+// random, while holders freeze or crash. Every guarantee holds, and no caller
+// sees an error. A long run covers an hour of simulated time and ten minutes of
+// real time.
 func TestChangesOfHands(t *testing.T) {
 	for name, tt := range map[string]struct {
 		on    stage
@@ -49,14 +51,15 @@ func TestChangesOfHands(t *testing.T) {
 	}
 }
 
-// change is one change of hands.
+// change is one change of the clock's ownership.
 type change struct {
 	workload.Span
 	kind    string
-	stalled string // the process that stood still meanwhile, if any
+	stalled string // the process that was frozen, if any
 }
 
-// changeHands returns how long it took.
+// changeOwners runs several ownership changes, adds them to sum, and returns
+// the elapsed time.
 func (w *world) changeHands(sum map[string]*tally) time.Duration {
 	const turns = 8
 	var changes []change
@@ -69,7 +72,9 @@ func (w *world) changeHands(sum map[string]*tally) time.Duration {
 		rand.Shuffle(len(ps), func(i, j int) { ps[i], ps[j] = ps[j], ps[i] })
 		holder, others := ps[0], ps[1:2+rand.N(len(ps)-1)]
 		changes = append(changes, w.take(holder), w.contest(holder, others, turn%2 == 1))
-		if holder.count("clock_holds", "left") > 1 && !holder.dead.Load() { // it would wait ever longer before it takes the clock
+		if holder.count("clock_holds", "left") > 1 && !holder.dead.Load() {
+			// Replace it, because its cooldown before acquiring the clock keeps
+			// growing.
 			w.remove(holder)
 		}
 	}
@@ -86,7 +91,7 @@ func (w *world) changeHands(sum map[string]*tally) time.Duration {
 	return lasted
 }
 
-// take has a process write until it holds the clock.
+// acquire has a process write until it holds the clock.
 func (w *world) take(p *process) change {
 	begin := time.Now()
 	w.write(p)
@@ -95,15 +100,16 @@ func (w *world) take(p *process) change {
 	if rand.N(2) == 0 {
 		require.NoError(w.t, p.DeleteGroup(w.t.Context(), w.load.Groups[0]+"k"))
 	}
-	p.pause() // so that each put belongs to one change
+	p.pause() // Pause so that each put belongs to one change.
 	return change{Span: workload.Span{Begin: begin, End: time.Now()}, kind: taken}
 }
 
-// contest has others write beside the holder, which may fail first. Then nobody writes any more.
+// contest has other processes write while the holder does, and then stops all
+// writers. If fails is set, the holder first freezes or crashes.
 func (w *world) contest(holder *process, others []*process, fails bool) change {
 	c := change{Span: workload.Span{Begin: time.Now()}, kind: givenBack}
 	w.write(holder)
-	time.Sleep(rand.N(2 * pace)) // with whatever it has in hand then
+	time.Sleep(rand.N(2 * pace)) // Let it get some writes in flight.
 	if fails {
 		c.stalled = holder.Name
 		if holder.freeze(); rand.N(2) == 0 {
@@ -130,7 +136,7 @@ func (w *world) contest(holder *process, others []*process, fails bool) change {
 	return c
 }
 
-// endings is how many holds the living have ended.
+// revocations returns how many holds the live processes have revoked.
 func (w *world) endings() (n int) {
 	for _, p := range w.living {
 		n += p.count("clock_holds", "ended")
@@ -138,20 +144,22 @@ func (w *world) endings() (n int) {
 	return n
 }
 
-// TestGivingBackKillsNoFlight: a write that is on its way while the clock is given back lands with the stamp that it has.
+// TestReleaseKeepsInFlightWrites checks that a write that is in flight while
+// the clock is released commits with its original stamp.
 func TestGivingBackKillsNoFlight(t *testing.T) {
-	const slow = feed.MinGrace * 3 / 4 // a stamp that takes longer is fenced off, whoever has the clock
+	// A slower write would be fenced, whichever process owns the clock.
+	const slow = feed.MinGrace * 3 / 4
 	simulated(t, func(w *world) {
 		w.living[0].Rest()
 		holder, other := w.open(), w.open()
 		w.await("the clock is taken", func() bool { w.serves(holder); return holder.holds() })
-		time.Sleep(time.Second) // until nothing else is on its way
+		time.Sleep(time.Second) // Wait until nothing else is in flight.
 		refused := holder.count("conflicts")
 		late, there := make(chan int64, 3), make(chan struct{})
 		holder.trap.Store(&trap{step{is: phase.Flight.Is}, func() { close(there); time.Sleep(slow) }})
 		go func() {
 			for range cap(late) {
-				rev, _ := holder.Put(w.t.Context(), w.spare[0]) // errors are in the record
+				rev, _ := holder.Put(w.t.Context(), w.spare[0]) // The history records any error.
 				late <- rev
 			}
 		}()

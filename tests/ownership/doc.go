@@ -1,3 +1,4 @@
-// Package ownership tests the clock's changes of hands: under load, and with something going wrong at each of their steps. The same scenarios run
-// on etcds in memory, in simulated time, and on real servers.
+// Package ownership tests changes of the clock's ownership, under load and with
+// a failure at each step. The same scenarios run on in-memory etcds in
+// simulated time, and on real servers.
 package ownership

@@ -21,8 +21,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
-// TestOccupierOfRelease runs today's processes beside one of 087d858 that
-// occupies the members, and after it has died.
+// TestOccupierOfRelease runs current processes together with one of release
+// 087d858 that occupies the members, and after that process has died.
 func TestOccupierOfRelease(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles a release")

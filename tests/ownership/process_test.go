@@ -14,25 +14,26 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// process is one process of the meta cluster, and what stands between it and its servers.
+// process is one process of the meta cluster, with its fault injection.
 type process struct {
 	*workload.Client
 	metrics *prometheus.Registry
-	end     func() // closes it
-	pause   func() // ends its writing, and waits for what is under way
+	end     func() // closes the process
+	pause   func() // stops its writers and waits for their requests
 
 	trap   atomic.Pointer[trap]
-	frozen atomic.Pointer[chan struct{}] // closed by the thaw
+	frozen atomic.Pointer[chan struct{}] // closed by thaw
 	dead   atomic.Bool
 }
 
-// step is a moment in what a process does: a request is about to be sent, or was carried out and the process has not heard of it.
+// step is the point just before a matching request is sent or, if after is set,
+// just before its response is delivered.
 type step struct {
 	is    func(req any) bool
 	after bool
 }
 
-// trap is what happens, once, when a process comes to a step.
+// trap is an action that runs once when a process reaches a step.
 type trap struct {
 	step
 	spring func()
@@ -55,7 +56,7 @@ func (p *process) pass(ctx context.Context, req proto.Message, after bool) error
 		t.spring()
 	}
 	if thawed := p.frozen.Load(); thawed != nil {
-		<-*thawed // however late it is then
+		<-*thawed // The request continues even if its deadline has passed.
 	}
 	if p.dead.Load() {
 		<-ctx.Done()
@@ -64,7 +65,8 @@ func (p *process) pass(ctx context.Context, req proto.Message, after bool) error
 	return nil
 }
 
-// freezeAt returns what tells whether the process has come to a step, where it is frozen.
+// freezeAt freezes the process when it reaches s. The returned function reports
+// whether it has.
 func (p *process) freezeAt(s step) (there func() bool) {
 	var sprung atomic.Bool
 	p.trap.Store(&trap{s, func() {
@@ -74,7 +76,8 @@ func (p *process) freezeAt(s step) (there func() bool) {
 	return sprung.Load
 }
 
-// freeze holds up all requests and answers of the process. Its timers and streams go on: tests/robustness stops these, too.
+// freeze blocks all requests and responses of the process. Its timers and
+// streams keep running; tests/robustness stops those too.
 func (p *process) freeze() { p.frozen.CompareAndSwap(nil, new(make(chan struct{}))) }
 
 func (p *process) thaw() {
@@ -83,7 +86,7 @@ func (p *process) thaw() {
 	}
 }
 
-// count is the sum of the counters of a name that have these values among those of their labels.
+// count sums the series of a counter that have all the given label values.
 func (p *process) count(name string, values ...string) (n int) {
 	families, _ := p.metrics.Gather()
 	for _, f := range families {
@@ -106,7 +109,8 @@ func (p *process) holds() bool {
 	return p.count("clock_holds", "taken") > p.count("clock_holds", "left")
 }
 
-// puts recognises requests by the end of a record's name, and something in its value.
+// puts returns a matcher for requests that put a key ending in name with a
+// value containing value.
 func puts(name, value string) func(req any) bool {
 	return func(req any) bool {
 		txn, _ := req.(*pb.TxnRequest)
@@ -117,7 +121,8 @@ func puts(name, value string) func(req any) bool {
 	}
 }
 
-// around calls f with some of the steps before and after a kind of request.
+// around calls f with the steps before and after a kind of request, or with one
+// of them in a short run.
 func around(name string, is func(req any) bool, f func(name string, s step)) {
 	for _, when := range some("before ", "after ") {
 		f(when+name, step{is, when == "after "})

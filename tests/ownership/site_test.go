@@ -27,7 +27,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func long() bool { return os.Getenv("METAETCD_LONG") != "" }
 
-// canary reports whether the next process is one.
+// canary reports whether the next process runs as a canary.
 func canary() bool { return rand.N(2) == 0 || os.Getenv("METAETCDTEST_CANARY") != "" }
 
 const (
@@ -35,12 +35,12 @@ const (
 	slots   = 64
 )
 
-// site is the servers of a meta cluster.
+// backend is the set of servers of a meta cluster.
 type site struct {
 	coordinator node
 	members     []node
-	simulated   bool // nothing is late because the machine is slow
-	// open starts a process all of whose requests pass via.
+	simulated   bool // time is simulated, so a slow machine delays nothing
+	// open starts a process whose requests pass through via.
 	open func(via etcdfake.Interceptor, metrics prometheus.Registerer) (_ workload.Store, end func())
 }
 
@@ -51,7 +51,7 @@ type node interface {
 	Wipe()
 }
 
-// A stage runs a scenario on a site of its own.
+// A runner runs a scenario on a new backend.
 type stage func(t *testing.T, scenario func(w *world))
 
 // everywhere runs a scenario in simulated time, and in long runs on real servers as well.
@@ -63,7 +63,7 @@ func everywhere(t *testing.T, name string, scenario func(w *world)) {
 }
 
 func embedded(t *testing.T, scenario func(w *world)) {
-	var next etcdfake.Interceptor // of the process that is being opened
+	var next etcdfake.Interceptor // for the process being opened
 	c := clockaudit.Follow(t, metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 1, Slots: slots}),
 		metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 			if next != nil {

@@ -10,8 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// TestTheHolderFailsAtEveryStep: a holder is killed, or stands still and goes on, with something in hand,
-// while another process wants to write.
+// TestTheHolderFailsAtEveryStep checks that another process can write when the
+// holder is killed or frozen with a request in flight.
 func TestTheHolderFailsAtEveryStep(t *testing.T) {
 	for name, is := range map[string]func(req any) bool{
 		"locking": phase.Lock.Is, "a read": phase.Get.Is, "a write": phase.Flight.Is,
@@ -29,7 +29,7 @@ func TestTheHolderFailsAtEveryStep(t *testing.T) {
 	}
 }
 
-// some are all cases in a long run, and one of them otherwise.
+// some returns all cases in a long run, and a random one otherwise.
 func some[T any](cases ...T) []T {
 	if long() {
 		return cases
@@ -37,7 +37,8 @@ func some[T any](cases ...T) []T {
 	return []T{cases[rand.N(len(cases))]}
 }
 
-// failAt has a holder stand still at a step; 0: for ever.
+// failAt freezes a holder at a step for the given time, or kills it if that is
+// 0.
 func (w *world) failAt(s step, still time.Duration) {
 	holder, other := w.open(), w.open()
 	w.write(holder)
@@ -50,14 +51,14 @@ func (w *world) failAt(s step, still time.Duration) {
 	time.Sleep(still)
 	if still >= time.Second {
 		w.serves(other)
-		holder.Count(w.load.Groups[0], 1, pace) // it is asked before it wakes
+		holder.Count(w.load.Groups[0], 1, pace) // Queue requests before it thaws.
 		holder.Work(workload.Load{Lists: true, Pace: pace})
 		time.Sleep(pace)
 	}
 	w.goOn()
 }
 
-// goOn thaws everybody, and waits until all are served.
+// resumeAll thaws all processes and waits until each serves requests.
 func (w *world) goOn() {
 	for _, p := range w.living {
 		p.thaw()
@@ -67,7 +68,7 @@ func (w *world) goOn() {
 	}
 }
 
-// A moment leads up to a step in the life of a hold, and returns the process that is frozen there.
+// A setup drives a hold to a step and returns the process that is frozen there.
 type moment func(w *world, holder, other *process, s step) *process
 
 func taking(w *world, holder, _ *process, s step) *process {
@@ -104,10 +105,12 @@ func ending(w *world, holder, other *process, s step) *process {
 	return taking(w, other, nil, s)
 }
 
-// outage is how long a server is away: long enough for everybody to notice.
+// outage is how long a server is down. It is long enough for every process to
+// notice.
 const outage = 2 * time.Second
 
-// A trouble begins while a process is frozen at a step, lets it go on, and ends.
+// A fault starts while a process is frozen at a step, thaws the process, and
+// ends.
 type trouble struct {
 	name   string
 	strike func(w *world, holder, other, frozen *process)
@@ -131,14 +134,15 @@ var troubles = []trouble{
 		away(w.members[m], frozen.thaw, func() {
 			awake := holder.frozen.Load() == nil
 			w.await("the clock is given back", func() bool { return !awake || !holder.holds() })
-			if w.kill(holder); awake && w.endings() == 0 { // a new epoch would take every member
+			if w.kill(holder); awake && w.endings() == 0 { // A new epoch would need every member.
 				w.serves(other, m)
 			}
 		})
 	}},
 }
 
-// away stops a server for an outage, at whose beginning and end something happens.
+// withOutage stops a server for an outage. It calls first at the start and last
+// at the end.
 func away(n node, first, last func()) {
 	n.Stop()
 	defer n.Start()
@@ -147,7 +151,8 @@ func away(n node, first, last func()) {
 	last()
 }
 
-// TestServersFailAtEveryStep: while the clock is taken, held, wanted, given back and ended.
+// TestServersFailAtEveryStep fails servers while the clock is acquired, held,
+// requested, released and revoked.
 func TestServersFailAtEveryStep(t *testing.T) {
 	for name, tt := range map[string]struct {
 		moment moment

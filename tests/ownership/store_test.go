@@ -12,14 +12,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
-// store is an engine as far as the load uses it. It stands in for metaetcd.Client, because clientv3's watchers keep the time of a synctest bubble
-// from passing.
+// store adapts an engine to the workload. It replaces metaetcd.Client because
+// clientv3's watchers keep time from advancing in a synctest bubble.
 type store struct {
 	clientv3.KV
 	watches pb.WatchClient
 
 	mu     sync.Mutex
-	stream pb.Watch_WatchClient // of the first watch, which lasts
+	stream pb.Watch_WatchClient // the stream of the first watch, which stays open
 }
 
 func storeOf(e *engine.Engine) *store {
@@ -41,7 +41,7 @@ func (s *store) Watch(ctx context.Context, key string, opts ...clientv3.OpOption
 		s.stream = stream
 	}
 	go func() {
-		defer close(out) // the load complains if that is too early
+		defer close(out) // The workload reports a watch that ends early.
 		for err == nil {
 			var r *pb.WatchResponse
 			if r, err = stream.Recv(); err == nil {

@@ -18,23 +18,24 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
-// pace is the mean rest of each of a process's five writers.
+// pace is the mean pause of each of a process's five writers.
 const pace = 30 * time.Millisecond
 
-// world is a meta cluster, processes on it, and the record of all that they are told.
+// world is a meta cluster, its processes, and the history of their requests.
 type world struct {
 	site
 	t       *testing.T
 	run     *workload.Run
 	load    workload.Load
-	spare   []string // by member: a key in a slot that the load leaves alone
+	spare   []string // by member, a key in a slot that the load does not use
 	living  []*process
 	opened  int
 	closing sync.WaitGroup
-	history *workload.History // nil: not finished
+	history *workload.History // nil until finish
 }
 
-// play runs a scenario, and checks all that happened. Beside the scenario's processes there is one that only reads and watches.
+// runScenario runs a scenario and checks its history. It adds one process that
+// only reads and watches.
 func play(t *testing.T, s site, scenario func(w *world)) {
 	w := &world{site: s, t: t, load: workload.Load{Pace: pace, Tellers: 2, Pairs: map[string][2]string{}}}
 	defer func() {
@@ -80,10 +81,11 @@ func (w *world) open() *process {
 	return p
 }
 
-// write has a process put, delete, get, count and move money, until its pause.
+// write has a process put, delete, get, count and transfer money until p.pause
+// is called.
 func (w *world) write(p *process) { p.pause = p.Burst(w.load) }
 
-// kill ends a process with all that it has in hand.
+// kill crashes a process with its requests in flight.
 func (w *world) kill(p *process) {
 	p.dead.Store(true)
 	w.remove(p)
@@ -108,7 +110,7 @@ func (w *world) await(what string, so func() bool) {
 	}
 }
 
-// serves returns when a process has written and read on every member, but for those named.
+// requireServes writes and reads through p on every member except those listed.
 func (w *world) serves(p *process, but ...int) {
 	w.t.Helper()
 	for m, key := range w.spare {
@@ -122,7 +124,8 @@ func (w *world) serves(p *process, but ...int) {
 	}
 }
 
-// finish ends the load and checks everything, once.
+// finish stops the load and checks the history. Later calls return the same
+// history.
 func (w *world) finish() *workload.History {
 	if w.history == nil {
 		h := w.run.Finish()
@@ -136,7 +139,8 @@ func (w *world) finish() *workload.History {
 	return w.history
 }
 
-// register is the model of one key, which knows nothing of revisions. A write has its value as the input, a read as the output.
+// register models one key without revisions. A write's value is the input, and
+// a read's value is the output.
 var register = porcupine.Model{
 	Init: func() any { return "" },
 	Step: func(state, written, read any) (bool, any) {
@@ -147,7 +151,7 @@ var register = porcupine.Model{
 	},
 }
 
-// accessesOf are the writes and linearizable gets of each key.
+// accessesOf returns the writes and linearizable gets of each key.
 func accessesOf(h *workload.History) map[string][]porcupine.Operation {
 	start, ops, shown := h.Writes[0].Begin, map[string][]porcupine.Operation{}, map[string]bool{}
 	during := func(s workload.Span) porcupine.Operation {
@@ -162,7 +166,8 @@ func accessesOf(h *workload.History) map[string][]porcupine.Operation {
 			op.Return = math.MaxInt64
 		}
 		for _, e := range w.Effects {
-			if op.Input = e.Value; w.Rev > 0 || shown[e.Value] { // those that never happened would only make the search long
+			if op.Input = e.Value; w.Rev > 0 || shown[e.Value] {
+				// Writes without effect would only slow the search.
 				ops[e.Key] = append(ops[e.Key], op)
 			}
 		}

@@ -29,7 +29,7 @@ func TestMutex(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, owner.Succeeded)
 
-	// Whoever has waited longest is next.
+	// Waiters acquire the mutex in arrival order.
 	order := make(chan int, 3)
 	for i := range 3 {
 		m := concurrency.NewMutex(session(t, ps[i%2]), "lock")
@@ -93,17 +93,18 @@ func TestElection(t *testing.T) {
 	require.NoError(t, resumed.Proclaim(ctx(t), "b2"))
 	require.Equal(t, "b2", next())
 
-	// Nobody keeps the leader's session alive any more.
+	// Stop renewing the leader's session.
 	go func() { elected <- ea.Campaign(context.WithoutCancel(t.Context()), "a4") }()
 	b.Orphan()
 	require.NoError(t, <-elected)
 	require.Equal(t, "a4", next())
 	cancel()
-	for range seen { // ends with its context
+	for range seen { // The channel closes with its context.
 	}
 }
 
-// TestSTM: transfers between accounts keep their sum, at every isolation that promises it.
+// TestSTM checks that transfers preserve the total at every isolation level
+// that guarantees it.
 func TestSTM(t *testing.T) {
 	t.Parallel()
 	for name, sharding := range map[string]metaetcd.Sharding{"one member": together, "members": {}} {

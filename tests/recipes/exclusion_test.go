@@ -29,9 +29,11 @@ type exclusion struct {
 	holders  atomic.Int32 // at present
 	orphaned atomic.Bool  // the one that had it last went away with it
 
-	held      atomic.Int32 // how often by somebody who counts
-	ended     atomic.Int32 // sessions that were left to run out
-	killed    atomic.Int32 // processes, with the lock in their hands
+	held  atomic.Int32 // how often by somebody who counts
+	ended atomic.Int32 // sessions that were left to run out
+	// T a transaction fails and releases its other locks if one member has no
+	// space for its lock.
+	killed    atomic.Int32
 	inherited atomic.Int32 // how often it came free because a lease had ended
 }
 
@@ -52,9 +54,10 @@ func (x *exclusion) leave(withIt bool) {
 	x.orphaned.Store(withIt)
 }
 
-// TestMutualExclusion: many holders, some of which go away with the lock: sessions that nobody keeps alive any more, and processes
-// that are killed. There is never more than one holder, each of their writes is under the lock, and the lock of one that went away
-// comes free.
+// TestMutualExclusion: many holders, some of which go away with the lock:
+// sessions that nobody keeps alive any more, and processes that are killed.
+// There is never more than one holder, each of their writes is under the lock,
+// and the lock of one that went away comes free.
 func TestMutualExclusion(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, together)
@@ -90,7 +93,8 @@ func TestMutualExclusion(t *testing.T) {
 	require.Equal(t, fmt.Sprint(x.held.Load()), string(resp.Kvs[0].Value))
 }
 
-// oneSession holds the lock a few times, and leaves its session to run out, with the lock or without.
+// oneSession holds the lock a few times, and leaves its session to run out,
+// with the lock or without.
 func (x *exclusion) oneSession(end context.Context, cli *clientv3.Client) error {
 	s, err := concurrency.NewSession(cli, concurrency.WithTTL(ttl))
 	if err != nil {
@@ -141,7 +145,8 @@ func (x *exclusion) oneProcess(servers rig.Target) error {
 	return p.Kill()
 }
 
-// increment raises a counter, if the lock is still held: what it reads, nobody else has changed meanwhile.
+// increment increments a counter if the lock is still held, so that no other
+// process can have changed it since the read.
 func increment(cli *clientv3.Client, m *concurrency.Mutex) error {
 	resp, err := cli.Get(context.Background(), counter)
 	if err != nil {

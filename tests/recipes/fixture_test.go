@@ -1,5 +1,6 @@
-// Package recipes shows that what etcd's client offers on top of its interfaces works over a meta cluster as it is: with clients of
-// an ordinary server on which the meta cluster is installed, several processes at once.
+// Package recipes runs the unmodified recipes and wrappers of etcd's client on
+// a meta cluster. Each test uses ordinary clients with the meta cluster
+// installed, usually from several processes.
 package recipes
 
 import (
@@ -28,22 +29,25 @@ func TestMain(m *testing.M) {
 }
 
 const (
-	// patience bounds waits that must succeed. Only a failure takes that long.
+	// waitTimeout bounds waits that must succeed. Only a failing test reaches
+	// it.
 	patience = 2 * time.Minute
-	// ttl is that of sessions whose holders die, in seconds: long enough for a busy machine to keep the others alive.
+	// ttl is the sessions' TTL in seconds. It is long enough for a busy machine
+	// to renew them.
 	ttl = 5
 )
 
-// together keeps what has the same first path segment on one member.
+// bySegment keeps keys with the same first path segment on one member.
 var together = metaetcd.Sharding{Segments: 1}
 
-// process stands for one process of a meta cluster: it has an ordinary client, and shares nothing with others but the servers.
+// process simulates one process of a meta cluster. It has an ordinary client
+// and shares only the servers with other processes.
 type process struct {
 	*clientv3.Client
 	meta *metaetcd.Client
 }
 
-// start starts a meta cluster of three members, and what stands for some processes.
+// start starts a three-member meta cluster and n processes.
 func start(t *testing.T, n int, sharding metaetcd.Sharding) []*process {
 	t.Helper()
 	return startOn(t, newCluster(t, sharding), n)
@@ -73,7 +77,7 @@ func startOn(t *testing.T, cluster *metaetcdtest.Cluster, n int) []*process {
 
 func ctx(t *testing.T) context.Context { return clienttest.Within(t, patience) }
 
-// session opens a session that is left to run out when the test ends.
+// session opens a session that is left to expire when the test ends.
 func session(t *testing.T, p *process) *concurrency.Session {
 	t.Helper()
 	s, err := concurrency.NewSession(p.Client, concurrency.WithTTL(ttl))
@@ -82,7 +86,7 @@ func session(t *testing.T, p *process) *concurrency.Session {
 	return s
 }
 
-// within fails the test unless f returns soon.
+// within fails the test unless f succeeds within waitTimeout.
 func within(t *testing.T, what string, f func() error) {
 	t.Helper()
 	done := make(chan error, 1)

@@ -18,17 +18,18 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// holderRole is a process that takes a lock, and may take the leadership, and keeps them until it is killed.
+// holderRole is a process that takes a lock, and optionally wins an election,
+// and holds them until it is killed.
 const holderRole = "holder"
 
-// holding is what a holder takes.
+// holderConfig says what a holder acquires.
 type holding struct {
 	Servers    rig.Target
 	Lock       string
-	Leadership string // empty: none
+	Leadership string // empty for no election
 }
 
-// hold is what a holder does. Its answer is its lease.
+// hold is the holder's main function. It returns its lease ID.
 func hold(ctx context.Context, config []byte) (answer string, cleanup func() error, err error) {
 	var h holding
 	if err := json.Unmarshal(config, &h); err != nil {
@@ -59,7 +60,7 @@ func hold(ctx context.Context, config []byte) (answer string, cleanup func() err
 	return strconv.FormatInt(int64(s.Lease()), 10), cleanup, nil
 }
 
-// serversOf is where a meta cluster is found.
+// serversOf returns the endpoints of a meta cluster.
 func serversOf(cluster *metaetcdtest.Cluster, sharding metaetcd.Sharding) rig.Target {
 	servers := rig.Target{Coordinator: cluster.Coordinator.Endpoint(), Sharding: sharding}
 	for _, m := range cluster.Members {
@@ -68,7 +69,8 @@ func serversOf(cluster *metaetcdtest.Cluster, sharding metaetcd.Sharding) rig.Ta
 	return servers
 }
 
-// TestProcessKilled: a process is killed that has a lock, and the leadership. Others go on when its lease has ended, and no sooner.
+// TestProcessKilled kills a process that holds a lock and is the leader. Other
+// processes take over when its lease expires, and no sooner.
 func TestProcessKilled(t *testing.T) {
 	t.Parallel()
 	const lock, leadership = "lock", "leader"
@@ -100,7 +102,7 @@ func TestProcessKilled(t *testing.T) {
 			return err == nil && resp.Count == 2
 		}, patience, time.Millisecond, "nobody waits for the %s", prefix)
 	}
-	renewed := time.Now() // its lease lasts a whole TTL from here
+	renewed := time.Now() // The lease lasts a full TTL from here.
 	_, err = ps[1].KeepAliveOnce(ctx(t), clientv3.LeaseID(id))
 	require.NoError(t, err)
 	require.NoError(t, holder.Kill())

@@ -24,7 +24,8 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// TestQueue: what several processes put in comes out once, and what one of them put in, in its order.
+// TestQueue checks that items enqueued by several processes are each dequeued
+// exactly once.
 func TestQueue(t *testing.T) {
 	t.Parallel()
 	ps := start(t, 3, metaetcd.Sharding{})
@@ -98,7 +99,7 @@ func TestBarriers(t *testing.T) {
 			return err
 		})
 	}
-	time.Sleep(100 * time.Millisecond) // nobody passes meanwhile
+	time.Sleep(100 * time.Millisecond) // No waiter may pass during this time.
 	released.Store(true)
 	require.NoError(t, b.Release())
 	within(t, "the barrier", g.Wait)
@@ -121,7 +122,8 @@ func TestBarriers(t *testing.T) {
 	within(t, "the double barrier", g.Wait)
 }
 
-// TestRWMutex: writers are alone, readers are not, and locks come free whose holders' sessions nobody keeps alive any more.
+// TestRWMutex checks that writers are exclusive, that readers share the lock,
+// and that it is released when its holder's session expires.
 func TestRWMutex(t *testing.T) {
 	t.Parallel()
 	ps := start(t, 3, metaetcd.Sharding{})
@@ -143,7 +145,7 @@ func TestRWMutex(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			defer s.Orphan() // with the last lock, which nobody gives back
+			defer s.Orphan() // The last lock is never unlocked.
 			for n := range 8 {
 				m := recipe.NewRWMutex(s, "rw")
 				lock, unlock, who := m.RLock, m.RUnlock, &readers
@@ -175,8 +177,8 @@ func TestRWMutex(t *testing.T) {
 	require.NotZero(t, together.Load(), "no two readers at once")
 }
 
-// TestLeasing: a leased cache gives what was written last, by whomever. Its transactions touch a key and the leasing key that
-// belongs to it.
+// TestLeasing checks that the leasing cache returns the latest write of any
+// process. Its transactions touch a key and the corresponding leasing key.
 func TestLeasing(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -219,7 +221,8 @@ func TestLeasing(t *testing.T) {
 	}
 }
 
-// TestMirror: a mirror has what its source has, whatever happens while it begins.
+// TestMirror checks that a mirror converges to its source even if it starts
+// during writes.
 func TestMirror(t *testing.T) {
 	t.Parallel()
 	ps := start(t, 2, metaetcd.Sharding{})
@@ -286,7 +289,7 @@ func TestMirror(t *testing.T) {
 	require.Equal(t, source, copied)
 }
 
-// TestNamespace: KV, Watcher and Lease behind a prefix, and a mutex upon them.
+// TestNamespace uses KV, Watcher, Lease and a mutex behind a prefix.
 func TestNamespace(t *testing.T) {
 	t.Parallel()
 	ps := start(t, 1, metaetcd.Sharding{})
@@ -310,7 +313,8 @@ func TestNamespace(t *testing.T) {
 	require.Equal(t, clientv3.EventTypeDelete, (<-w).Events[0].Type)
 }
 
-// TestNaming: endpoints of a service come and go, with their leases as well.
+// TestNaming checks that service endpoints are added and removed, including by
+// lease expiry.
 func TestNaming(t *testing.T) {
 	t.Parallel()
 	ps := start(t, 2, metaetcd.Sharding{})
@@ -328,7 +332,7 @@ func TestNaming(t *testing.T) {
 	var batch []*endpoints.Update
 	next := func() *endpoints.Update {
 		t.Helper()
-		if len(batch) == 0 { // several changes may come at once
+		if len(batch) == 0 { // Several changes may arrive at once.
 			batch = <-changes
 			require.NotEmpty(t, batch, "the watch has ended")
 		}
@@ -348,6 +352,6 @@ func TestNaming(t *testing.T) {
 	require.NoError(t, other.DeleteEndpoint(ctx(t), "service/b"))
 	require.Equal(t, "service/b", next().Key)
 	cancel()
-	for range changes { // ends with its context
+	for range changes { // The channel closes with its context.
 	}
 }

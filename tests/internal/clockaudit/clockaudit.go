@@ -1,4 +1,4 @@
-// Package clockaudit runs manifest.ClockAudit on the members of a real cluster.
+// Package clockaudit runs format.ClockAudit on the members of a real cluster.
 package clockaudit
 
 import (
@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// reachTimeout is how long a member may take to answer at the end of the
+	// reachTimeout is how long a member may take to respond at the end of the
 	// test. A member that is down by then was audited until it went down.
 	reachTimeout = 2 * time.Second
-	// catchUpTimeout is how long the audit of a member that answers may lag.
+	// catchUpTimeout is how long the audit of an available member may lag.
 	catchUpTimeout = time.Minute
 )
 
@@ -51,7 +51,7 @@ type follower struct {
 }
 
 // lastManifest returns the last revision that put a manifest, or 0 if the
-// member does not answer.
+// member does not respond.
 func (f *follower) lastManifest(ctx context.Context) int64 {
 	ctx, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()

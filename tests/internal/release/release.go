@@ -1,5 +1,5 @@
-// Package release builds programs from the released commits of this
-// repository, so that tests can run them beside today's code.
+// Package release builds programs from the released commits of this repository,
+// so that tests can run them together with the current code.
 //
 // It needs git and the repository's history.
 package release
