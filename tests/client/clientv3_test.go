@@ -134,7 +134,7 @@ func TestOrdering(t *testing.T) {
 	cluster := newCluster(t, 2)
 	a, b := cluster.Client(t), cluster.Client(t)
 	violation := func(op clientv3.Op, resp clientv3.OpResponse, prev int64) error {
-		return fmt.Errorf("%s answered at %d after %d", op.KeyBytes(), resp.Get().Header.Revision, prev)
+		return fmt.Errorf("%s returned at %d after %d", op.KeyBytes(), resp.Get().Header.Revision, prev)
 	}
 	kv := ordering.NewKV(&alternating{[]clientv3.KV{a, b}, 0, a}, violation)
 	for i := range n {

@@ -83,7 +83,7 @@ func TestClose(t *testing.T) {
 	}
 	requireEnded(t, cli.Watch(t.Context(), "k"))
 	require.Error(t, cli.RequestProgress(t.Context()))
-	require.EqualValues(t, 2, cli.ClosedRevision(), "what was known stays known")
+	require.EqualValues(t, 2, cli.ClosedRevision(), "the closed revision survives Close")
 
 	// The caller's etcd clients are still open.
 	require.Equal(t, []string{"k=v"}, list(t, open(t, cfg)))
@@ -192,7 +192,7 @@ func TestCloseDuringAnOutage(t *testing.T) {
 					errs <- err
 				})
 			}
-			happened(t, asked, "nobody asks the one that is away")
+			happened(t, asked, "no request reached the unavailable node")
 			begin := time.Now()
 			require.NoError(t, cli.Close())
 			wg.Wait()

@@ -167,7 +167,7 @@ func waitingRequests(cli *metaetcd.Client, healthy string, compacted, now int64)
 			}
 			return after(resp.Responses[0].GetResponseRange().Kvs)
 		},
-		"transaction that landed": func(ctx context.Context) error {
+		"transaction that committed": func(ctx context.Context) error {
 			resp, err := cli.Txn(ctx).Then(clientv3.OpPut(healthy, "after"), clientv3.OpGet("k", clientv3.WithPrefix())).Commit()
 			if err != nil {
 				return err

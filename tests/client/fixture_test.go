@@ -110,7 +110,7 @@ func takeResponse(t *testing.T, w clientv3.WatchChan) clientv3.WatchResponse {
 		require.True(t, ok, "the watch ended")
 		return resp
 	case <-time.After(patience):
-		require.FailNow(t, "the watch says nothing")
+		require.FailNow(t, "timed out waiting for a watch response")
 		panic("unreachable")
 	}
 }
@@ -120,7 +120,7 @@ func quiet(t *testing.T, w clientv3.WatchChan, d time.Duration) {
 	t.Helper()
 	select {
 	case resp := <-w:
-		require.FailNow(t, "the watch was to be quiet", "%+v", resp)
+		require.FailNow(t, "unexpected watch response", "%+v", resp)
 	case <-time.After(d):
 	}
 }
@@ -173,7 +173,7 @@ func requireNoneLeft(t *testing.T) {
 			return
 		}
 	}
-	require.FailNow(t, "goroutines are left", "%d, the first of them:\n%s", len(left), left[0])
+	require.FailNow(t, "goroutines leaked", "%d, the first of them:\n%s", len(left), left[0])
 }
 
 func libraryGoroutines() []string {

@@ -73,7 +73,7 @@ func TestCloseWhileFrozen(t *testing.T) {
 			_, err := cli.Delete(ctx, "k", clientv3.WithPrefix(), clientv3.WithPrevKV())
 			return err
 		},
-		"put with an answer": func(ctx context.Context, cli *metaetcd.Client) error {
+		"put with previous value": func(ctx context.Context, cli *metaetcd.Client) error {
 			_, err := cli.Put(ctx, keys[0], "x", clientv3.WithPrevKV())
 			return err
 		},
@@ -115,7 +115,7 @@ func TestCloseWhileFrozen(t *testing.T) {
 					done <- metaetcd.ErrClosed
 				case <-asked:
 				case <-time.After(patience):
-					require.FailNow(t, "nobody asks the one that is frozen")
+					require.FailNow(t, "no request reached the frozen node")
 				}
 				begin := time.Now()
 				require.NoError(t, cli.Close())
@@ -178,7 +178,7 @@ func TestCloseWhileSettling(t *testing.T) {
 		done <- err
 	}()
 	<-lost
-	happened(t, settling, "it is not settled")
+	happened(t, settling, "the transaction was not resolved")
 	begin := time.Now()
 	require.NoError(t, cli.Close())
 	require.ErrorIs(t, <-done, metaetcd.ErrUnknownOutcome)

@@ -72,11 +72,11 @@ func TestHeaders(t *testing.T) {
 		require.NotZero(t, first.MemberId)
 		require.NotZero(t, first.RaftTerm)
 		for j, h := range hs {
-			require.Equal(t, first.ClusterId, h.ClusterId, "answer %d", j)
-			require.Equal(t, first.MemberId, h.MemberId, "answer %d", j)
-			require.Equal(t, first.RaftTerm, h.RaftTerm, "answer %d", j)
+			require.Equal(t, first.ClusterId, h.ClusterId, "response %d", j)
+			require.Equal(t, first.MemberId, h.MemberId, "response %d", j)
+			require.Equal(t, first.RaftTerm, h.RaftTerm, "response %d", j)
 			if j > 0 && j < len(hs)-1 {
-				require.GreaterOrEqual(t, h.Revision, hs[j-1].Revision, "answer %d", j)
+				require.GreaterOrEqual(t, h.Revision, hs[j-1].Revision, "response %d", j)
 			}
 		}
 		identities[cli] = first

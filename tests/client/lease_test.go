@@ -235,7 +235,7 @@ func TestHeldLease(t *testing.T) {
 		done <- err
 	}()
 	for range 10 { // The revocation keeps polling the member.
-		happened(t, sent.next(cluster.Members[1]), "nobody asks the member that holds the lease")
+		happened(t, sent.next(cluster.Members[1]), "no request reached the member that holds the lease")
 	}
 	require.Empty(t, done, "the lease ended")
 	require.Equal(t, []string{"k=v"}, list(t, cli))
@@ -259,7 +259,7 @@ func TestLeftoverRecords(t *testing.T) {
 	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 	srv := leaseService(t, cli)
 	_, err = srv.LeaseGrant(within(t, patience), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
-	require.NoError(t, err, "what is left of an old lease is not in the way of a new one")
+	require.NoError(t, err, "leftover records must not block a new grant")
 	require.Equal(t, []string{string(format.LeaseKey(7)), string(format.LeaseKey(7))}, records(t, cluster, leaseRecords))
 
 	_, err = cluster.Members[1].DirectClient(t).Put(within(t, patience), string(format.LeaseKey(9)), string(format.LeaseRecord{Grant: 13, TTL: 60}.Encode()))
@@ -303,7 +303,7 @@ func TestKeysDieWithTheirLease(t *testing.T) {
 			_, err := cli.Txn(within(t, patience)).Then(keep, clientv3.OpPut(k1, "new")).Commit()
 			return err
 		},
-		"beside a range": func() error {
+		"with a range": func() error {
 			_, err := cli.Txn(within(t, patience)).Then(keep, clientv3.OpDelete("x", clientv3.WithPrefix())).Commit()
 			return err
 		},
@@ -334,9 +334,9 @@ func TestNoLeaseMeansNoKeys(t *testing.T) {
 		compares []clientv3.Cmp
 		want     error
 	}{
-		"it would":                {nil, rpctypes.ErrLeaseNotFound},
-		"it would if the key was": {[]clientv3.Cmp{clientv3.Compare(clientv3.Value(k0), "=", "v")}, nil},
-		"it would not":            {[]clientv3.Cmp{clientv3.Compare(clientv3.Value(k0), "=", "other")}, nil},
+		"attaches":                   {nil, rpctypes.ErrLeaseNotFound},
+		"attaches if the key exists": {[]clientv3.Cmp{clientv3.Compare(clientv3.Value(k0), "=", "v")}, nil},
+		"does not attach":            {[]clientv3.Cmp{clientv3.Compare(clientv3.Value(k0), "=", "other")}, nil},
 	} {
 		id := grant(t, cli, 3600)
 		putLeased(t, cli, k0, id)
@@ -345,7 +345,7 @@ func TestNoLeaseMeansNoKeys(t *testing.T) {
 		attach := clientv3.OpPut(k0, "", clientv3.WithLease(id))
 		_, err := cli.Txn(within(t, patience)).If(tc.compares...).Then(attach, clientv3.OpPut(k1, "")).Commit()
 		require.Equal(t, tc.want, err, name)
-		if name == "it would not" {
+		if name == "does not attach" {
 			// The outcome does not depend on the lease, so the transaction
 			// never checks it.
 			_, err := cli.Revoke(within(t, patience), id)

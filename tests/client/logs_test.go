@@ -108,14 +108,14 @@ func TestLogsTellOfFailures(t *testing.T) {
 	cluster.Coordinator.Stop()
 	cluster.Coordinator.Wipe()
 	done := write()
-	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("the clock does not answer").Len() > 0 }, patience, tick)
+	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("the clock does not respond").Len() > 0 }, patience, tick)
 	cluster.Coordinator.Start()
 	require.NoError(t, <-done)
 	for _, m := range cluster.Members {
 		m.Refuse()
 	}
 	done = write()
-	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("a member's stream broke off").Len() > 0 }, patience, tick)
+	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("a member's stream broke").Len() > 0 }, patience, tick)
 	for _, m := range cluster.Members {
 		m.Heal()
 	}
@@ -127,5 +127,5 @@ func TestLogsTellOfFailures(t *testing.T) {
 	all := text(t, logs)
 	require.NotContains(t, all, secret)
 	require.Contains(t, all, `"the coordinator has a new clock","epoch":2`)
-	require.Less(t, logs.Len(), 60, "lines must not come by the request: %s", all)
+	require.Less(t, logs.Len(), 60, "failures must not be logged per request: %s", all)
 }

@@ -101,7 +101,7 @@ func TestNewNeedsACluster(t *testing.T) {
 	require.NoError(t, cli.Close())
 	check(t, "opening, the coordinator refuses", cluster.Coordinator, (*metaetcdtest.Node).Refuse)
 	cluster.Members[1].Cut()
-	check(t, "opening, no member answers", cluster.Members[0], (*metaetcdtest.Node).Cut)
+	check(t, "opening, no member responds", cluster.Members[0], (*metaetcdtest.Node).Cut)
 	cluster.Members[1].Heal()
 	require.Equal(t, []string{"k=v"}, list(t, cluster.Client(t)))
 }

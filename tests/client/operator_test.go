@@ -96,7 +96,7 @@ func TestAlarms(t *testing.T) {
 				installed := cluster.Members[0].Client(t)
 				cli.Install(installed)
 				_, err = installed.Put(within(t, patience), key, "v")
-				require.Equal(t, want, err, "what was written for etcd compares with ==")
+				require.Equal(t, want, err, "code written for etcd compares errors with ==")
 			}
 			setAlarm(t, etcd, alarm, pb.AlarmRequest_DEACTIVATE)
 			require.Eventually(t, func() bool { return cli.Health(within(t, patience)) == nil }, patience, tick)
@@ -159,10 +159,10 @@ func TestWipedMember(t *testing.T) {
 	for range 3 {
 		require.Eventually(t, func() bool {
 			err := cli.Health(within(t, soon))
-			return err != nil && strings.Contains(err.Error(), "member "+cluster.Members[1].Name()+" has lost its data")
+			return err != nil && strings.Contains(err.Error(), "member "+cluster.Members[1].Name()+" has lost data")
 		}, patience, tick)
 	}
-	require.Equal(t, 1, logs.FilterMessageSnippet("a member has lost its data").Len())
+	require.Equal(t, 1, logs.FilterMessageSnippet("a member has lost data").Len())
 }
 
 // TestAuth checks that, with etcd's authentication enabled, metaetcd needs a
@@ -200,7 +200,7 @@ func TestAuth(t *testing.T) {
 	require.Equal(t, []string{"k1=v", "k2=v", "k3=v"}, list(t, cli))
 	require.NoError(t, cli.Health(within(t, patience)))
 	_, err = cli.Compact(within(t, patience), 2)
-	require.ErrorIs(t, err, rpctypes.ErrPermissionDenied, "etcd has that for root alone")
+	require.ErrorIs(t, err, rpctypes.ErrPermissionDenied, "etcd allows only root to compact")
 	require.ErrorContains(t, err, "to compact, the role root")
 	_, err = login(t, cluster.Members[0], "other").Put(within(t, patience), "k", "stray")
 	require.Equal(t, rpctypes.ErrPermissionDenied, err)

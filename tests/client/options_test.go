@@ -68,7 +68,7 @@ func TestMemberTxnOps(t *testing.T) {
 	require.NoError(t, g.Wait())
 	require.Len(t, list(t, cli), writers)
 	require.GreaterOrEqual(t, value(t, reg, "metaetcd_operations_per_batch_sum"), 3.0*writers)
-	require.Zero(t, value(t, reg, "metaetcd_member_requests_total", "code=InvalidArgument"), "requests that the member refused")
+	require.Zero(t, value(t, reg, "metaetcd_member_requests_total", "code=InvalidArgument"), "requests that the member rejected")
 }
 
 // TestMemberTimeout checks that a write whose response takes longer than
@@ -95,8 +95,8 @@ func TestMemberTimeout(t *testing.T) {
 	cluster.Members[0].Delay(0)
 	resp, err := cli.Get(within(t, patience), "k")
 	require.NoError(t, err)
-	require.EqualValues(t, n+1, resp.Kvs[0].Version, "each write has landed once")
-	require.Contains(t, text(t, logs), "settling a member transaction whose answer was lost")
+	require.EqualValues(t, n+1, resp.Kvs[0].Version, "each write committed once")
+	require.Contains(t, text(t, logs), "resolving a member transaction whose response was lost")
 }
 
 // TestCacheEntries checks that writing a key whose header is cached needs no

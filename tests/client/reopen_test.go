@@ -180,7 +180,7 @@ func newOverrun(t *testing.T, others ...string) *overrunProcess {
 				return send()
 			})
 			defer close(p.openings)
-			return status.Error(codes.Unavailable, "the answer was lost")
+			return status.Error(codes.Unavailable, "the response was lost")
 		}
 		return send()
 	})
@@ -240,7 +240,7 @@ func TestLandedWhileTheLogIsOpened(t *testing.T) {
 		"compare and swap": func(ctx context.Context, p *overrunProcess) error {
 			resp, err := p.Txn(ctx).If(clientv3.Compare(clientv3.Version(p.keys[0]), "=", 1)).Then(clientv3.OpPut(p.keys[0], "after")).Commit()
 			if err == nil && !resp.Succeeded {
-				err = fmt.Errorf("it took effect, and was answered as failed")
+				err = fmt.Errorf("it took effect, and was reported as failed")
 			}
 			return err
 		},
@@ -248,7 +248,7 @@ func TestLandedWhileTheLogIsOpened(t *testing.T) {
 			resp, err := p.Txn(ctx).If(clientv3.Compare(clientv3.Version(p.keys[0]), "=", 1), clientv3.Compare(clientv3.Version(p.keys[1]), "=", 1)).
 				Then(clientv3.OpPut(p.keys[0], "after"), clientv3.OpPut(p.keys[1], "after")).Commit()
 			if err == nil && !resp.Succeeded {
-				err = fmt.Errorf("it took effect, and was answered as failed")
+				err = fmt.Errorf("it took effect, and was reported as failed")
 			}
 			return err
 		},

@@ -129,12 +129,12 @@ var topologyCases = []topologyCase{
 		kind:   topology.ErrWrongCoordinator, member: "member-0", says: []string{"the coordinator is another"},
 	},
 	{
-		name:   "coordinator that somebody uses",
+		name:   "coordinator that holds other data",
 		change: func(e *etcds, cfg *metaetcd.Config) { cfg.Coordinator = e.used },
 		kind:   topology.ErrNotEmpty, says: []string{"the coordinator holds data", `"app/key"`},
 	},
 	{
-		name: "new, with a coordinator that somebody uses", base: (*etcds).fresh,
+		name: "new, with a coordinator that holds other data", base: (*etcds).fresh,
 		change: func(e *etcds, cfg *metaetcd.Config) { cfg.Coordinator = e.used },
 		kind:   topology.ErrNotEmpty, says: []string{"the coordinator holds data", `"app/key"`},
 	},
@@ -144,7 +144,7 @@ var topologyCases = []topologyCase{
 		kind:   topology.ErrForeignCoordinator,
 	},
 	{
-		name: "new, with a member that somebody uses", base: (*etcds).fresh,
+		name: "new, with a member that holds other data", base: (*etcds).fresh,
 		change: func(e *etcds, cfg *metaetcd.Config) {
 			cfg.Members = append(cfg.Members, metaetcd.Member{Name: "n", Client: e.used})
 		},

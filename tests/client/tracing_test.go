@@ -242,7 +242,7 @@ func TestTracing(t *testing.T) {
 			require.Contains(t, puts, l.SpanContext.SpanID())
 			require.True(t, slices.ContainsFunc(puts[l.SpanContext.SpanID()].Links(), func(back sdktrace.Link) bool {
 				return back.SpanContext.Equal(shared.SpanContext())
-			}), "the request leads to what was asked for it")
+			}), "the request must link to its batch")
 		}
 	})
 

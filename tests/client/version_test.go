@@ -52,5 +52,5 @@ func TestVersionOfServers(t *testing.T) {
 		require.NoError(t, open())
 	}
 	version, code = "", codes.OK
-	require.NoError(t, open(), "who tells nothing")
+	require.NoError(t, open(), "an empty version is accepted")
 }

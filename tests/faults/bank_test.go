@@ -185,7 +185,7 @@ func (b *bench) dieInTransfers(bank *workload.Bank, n int, wholeMembers bool) []
 	if err := g.Wait(); err != nil {
 		b.t.Errorf("a process should have died: %v; still to come: %v", err, todo.left)
 	}
-	b.t.Logf("%d processes died over %d transfers within %s", todo.processes, len(todo.all), time.Since(begin))
+	b.t.Logf("%d processes crashed during %d transfers within %s", todo.processes, len(todo.all), time.Since(begin))
 	return todo.all
 }
 
@@ -219,7 +219,7 @@ func (d *deaths) next(one bool) (name string, next []step) {
 		}
 	}
 	d.processes++
-	return fmt.Sprintf("mortal%d", d.processes), next
+	return fmt.Sprintf("victim%d", d.processes), next
 }
 
 func (d *deaths) add(process string, fates []fate) {
@@ -305,8 +305,8 @@ func requireFates(t *testing.T, h *workload.History, deaths []death) {
 	count := map[string]int{}
 	for _, d := range deaths {
 		w := byKey[d.process+d.key]
-		require.NotNil(t, w, "%s died over a transfer of %s that it never made", d.process, d.key)
-		require.Equal(t, d.happens, happened[w.Effects[0].Value], "%s, of whose writer nothing was heard when %s: whether it happened", w, d.name)
+		require.NotNil(t, w, "%s crashed during a transfer of %s that it never made", d.process, d.key)
+		require.Equal(t, d.happens, happened[w.Effects[0].Value], "%s, whose writer crashed when %s: wrong outcome", w, d.name)
 		count[d.name]++
 	}
 	t.Logf("deaths at each step: %v", count)
@@ -319,7 +319,7 @@ func (b *bench) listPast() {
 		p.Rest()
 	}
 	young := b.open()
-	b.join(young, "young")
+	b.join(young, "fresh")
 	from, to := b.run.Base(), b.run.Told()
 	var g errgroup.Group
 	g.SetLimit(8)

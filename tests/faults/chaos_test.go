@@ -57,7 +57,7 @@ func (c *chaos) begin() {
 		name = "a process dies"
 		c.kill()
 	case rand.N(5) == 0:
-		name = "answers get lost"
+		name = "responses are lost"
 		c.loseAnswers()
 	case c.broken[node]:
 		return
@@ -140,7 +140,7 @@ func (c *chaos) refill() {
 	for len(c.processes) < 3 {
 		c.born++
 		young := c.open()
-		c.join(young, fmt.Sprintf("young%d", c.born))
+		c.join(young, fmt.Sprintf("fresh%d", c.born))
 		young.Work(c.load())
 	}
 }

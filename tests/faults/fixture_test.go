@@ -213,7 +213,7 @@ func unknown(h *workload.History, client string) (landed, never int) {
 func (b *bench) settled() int {
 	n := 0
 	for _, p := range b.processes {
-		n += p.logs.FilterMessageSnippet("settling a member transaction").Len()
+		n += p.logs.FilterMessageSnippet("resolving a member transaction").Len()
 	}
 	return n
 }

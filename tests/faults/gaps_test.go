@@ -40,7 +40,7 @@ func TestDeathInTheMiddleOfAWrite(t *testing.T) {
 	for i := range rounds(5) {
 		for _, m := range []moment{beforeStamp, beforeLanding, afterLanding} {
 			p := b.open()
-			b.join(p, fmt.Sprintf("mortal%d-%d", i, m))
+			b.join(p, fmt.Sprintf("victim%d-%d", i, m))
 			p.Work(workload.Load{Groups: b.all(), Pace: pace})
 			time.Sleep(rand.N(50 * time.Millisecond))
 			deaths[never] = append(deaths[never], time.Now())
@@ -81,7 +81,7 @@ func (b *bench) requireLandings(h *workload.History, n int) {
 			left++
 		}
 	}
-	b.t.Logf("%d of %d processes that died after a landing left writes behind", left, n)
+	b.t.Logf("%d of %d processes that crashed after a commit left writes behind", left, n)
 	require.Greater(b.t, left, n/8)
 }
 
@@ -99,7 +99,7 @@ func (p *process) die(t *testing.T, m moment) time.Time {
 		go p.end() // None of its requests reach a server.
 		return at
 	case <-time.After(workload.Patience):
-		t.Fatalf("%s: no request came to the moment %s", p.Name, m)
+		t.Fatalf("%s: no request reached the crash point %s", p.Name, m)
 		return time.Time{}
 	}
 }

@@ -44,7 +44,7 @@ func TestLeadersKilledFrozenAndMoved(t *testing.T) {
 	for _, n := range nodes {
 		n.heal()
 	}
-	t.Logf("everything goes on after %s", b.writesAgain())
+	t.Logf("writes resumed after %s", b.writesAgain())
 	h := b.finish()
 	var reads, writes []time.Duration
 	for _, r := range h.Reads {
@@ -55,7 +55,7 @@ func TestLeadersKilledFrozenAndMoved(t *testing.T) {
 	for _, w := range h.Writes {
 		writes = append(writes, w.Took())
 	}
-	t.Logf("%v; %d reads, median %s, worst %s; %d writes, median %s, worst %s; %d member transactions were settled", struck,
+	t.Logf("%v; %d reads, median %s, worst %s; %d writes, median %s, worst %s; %d member transactions were resolved", struck,
 		len(reads), median(reads), slices.Max(reads), len(writes), median(writes), slices.Max(writes), b.settled())
 }
 

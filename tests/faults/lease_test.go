@@ -108,7 +108,7 @@ func (b *leaseBench) leftovers() []string {
 // it starts. Every key of the lease is deleted, except those that were
 // rewritten, detached or moved to another lease.
 func TestReaperKilledAtEveryStep(t *testing.T) {
-	t.Run("beside others", func(t *testing.T) {
+	t.Run("with other processes", func(t *testing.T) {
 		t.Parallel()
 		b := newLeaseBench(t)
 		witness, _ := b.open()
@@ -124,7 +124,7 @@ func TestReaperKilledAtEveryStep(t *testing.T) {
 			}
 		})
 		require.NotZero(t, survived.Load(), "a revocation takes more steps")
-		require.Less(t, survived.Load(), int32(maxSteps/4), "hardly anybody was killed")
+		require.Less(t, survived.Load(), int32(maxSteps/4), "too few reapers were killed")
 		b.expectNothingLeft()
 	})
 	t.Run("alone", func(t *testing.T) {
@@ -342,7 +342,7 @@ func TestExpiryWithoutProcesses(t *testing.T) {
 	require.Eventually(t, func() bool {
 		running, err := timers.Leases(ctx)
 		return err == nil && len(running.Leases) == 1
-	}, workload.Patience, tick, "the lease does not run out")
+	}, workload.Patience, tick, "the lease did not expire")
 
 	again, _ := b.open()
 	b.expect(again, "gone")
@@ -395,7 +395,7 @@ func TestCoordinatorLostWithLeases(t *testing.T) {
 			resp, err := a.Get(b.ctx(), d.key)
 			require.NoError(t, err)
 			if len(resp.Kvs) > 0 {
-				require.Less(t, before.Sub(d.granted), 2*ttl+late, "%s lives on", d.key)
+				require.Less(t, before.Sub(d.granted), 2*ttl+late, "%s did not expire", d.key)
 				return false
 			}
 			require.Greater(t, time.Since(d.granted), ttl-time.Millisecond, "%s ended early", d.key)

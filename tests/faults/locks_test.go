@@ -172,7 +172,7 @@ func (w *witness) requireReleased() {
 		}
 		require.Less(w.t, age, w.patience(h)+outlived+inTurn*slowest(machine, h.Span), "%s was held by %x for %s", h.where, h.by, h.Took())
 	}
-	require.NotEmpty(w.t, ages, "nobody took a lock: this test shows less than it should")
+	require.NotEmpty(w.t, ages, "no lock was taken: the test missed the case it targets")
 	w.t.Logf("%d locks, held for %s (median), %s (99 %%), %s (worst); %d for longer than %s; the longest grace was %s", len(ages),
 		median(ages), quantile(ages, 0.99), slices.Max(ages), slow, shortest, w.grace)
 }

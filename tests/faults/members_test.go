@@ -45,7 +45,7 @@ func TestMemberAway(t *testing.T) {
 			time.Sleep(500 * time.Millisecond)
 			o := b.takeAway((i+round)%members, faultsOfMembers[i])
 			outages = append(outages, o)
-			t.Logf("%s: everything goes on after %s", o, b.writesAgain())
+			t.Logf("%s: writes resumed after %s", o, b.writesAgain())
 		}
 	}
 	h := b.finish()
@@ -54,8 +54,8 @@ func TestMemberAway(t *testing.T) {
 		b.requireAside(h, o, o.slowest(machine))
 	}
 	settled := b.settled()
-	t.Logf("%d member transactions were settled", settled)
-	require.NotZero(t, settled, "no outcome was unknown: this test shows less than it should")
+	t.Logf("%d member transactions were resolved", settled)
+	require.NotZero(t, settled, "no outcome was unknown: the test missed the case it targets")
 }
 
 // memberFault makes a member unavailable and restores it.
@@ -175,7 +175,7 @@ func (b *bench) requireAside(h *workload.History, o outage, machine time.Duratio
 			o, m, len(reads), median(reads), slices.Max(reads), len(writes), median(writes), slices.Max(writes), machine)
 		for _, took := range [][]time.Duration{reads, writes} {
 			require.Less(b.t, quantile(took, 0.9), aside+aFew*machine)
-			require.Less(b.t, slices.Max(took), 2*aside+aFew*machine, "a whole member that somebody holds, besides")
+			require.Less(b.t, slices.Max(took), 2*aside+aFew*machine, "this allows for waiting on a member lock")
 		}
 	}
 }

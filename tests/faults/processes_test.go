@@ -64,7 +64,7 @@ func (s *stalls) String() string {
 	defer s.mu.Unlock()
 	text := ""
 	for _, kind := range []string{"put", "get", "list"} {
-		text += fmt.Sprintf("; %s: worst %s, without an answer %s, %d failed", kind, s.worst[kind].Round(time.Millisecond), s.gap[kind].Round(time.Millisecond), s.failed[kind])
+		text += fmt.Sprintf("; %s: worst %s, longest stall %s, %d failed", kind, s.worst[kind].Round(time.Millisecond), s.gap[kind].Round(time.Millisecond), s.failed[kind])
 	}
 	return text[2:]
 }

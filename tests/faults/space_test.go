@@ -78,12 +78,12 @@ func TestNoSpaceForADecidedPart(t *testing.T) {
 	require.NoError(t, raise())
 	compacted, err := p.meta.Compact(patient(t), before.Header.Revision)
 	require.NoError(t, err)
-	require.Less(t, p.meta.ClosedRevision(), txn.Header.Revision, "the part has yet to land")
-	require.Equal(t, txn.Header.Revision, compacted.Header.Revision, "what was told before is covered")
+	require.Less(t, p.meta.ClosedRevision(), txn.Header.Revision, "the part is not applied yet")
+	require.Equal(t, txn.Header.Revision, compacted.Header.Revision, "the header covers earlier responses")
 	_, err = p.meta.Get(patient(t), one, clientv3.WithRev(before.Header.Revision-1), clientv3.WithSerializable())
 	require.ErrorIs(t, err, rpctypes.ErrCompacted)
 	require.Eventually(t, func() bool {
-		return p.logs.FilterMessageSnippet("a member refuses a part").FilterField(zap.String("member", "member-1")).Len() == 1
+		return p.logs.FilterMessageSnippet("member rejected a part").FilterField(zap.String("member", "member-1")).Len() == 1
 	}, workload.Patience, pace)
 
 	require.NoError(t, disarm())

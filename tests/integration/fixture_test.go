@@ -108,7 +108,7 @@ func (b *bench) load(d time.Duration, revisions int64) {
 	b.t.Helper()
 	time.Sleep(lasting(d))
 	enough := func() bool { return b.run.Told()-b.run.Base() >= revisions }
-	require.Eventually(b.t, enough, workload.Patience, pace, "hardly anything happens")
+	require.Eventually(b.t, enough, workload.Patience, pace, "the load made too little progress")
 }
 
 // pairs finds two keys of each group that live on different members.

@@ -59,8 +59,8 @@ func underLoad(b *bench, load workload.Load) {
 	h := b.work(load, 2*time.Second, 300)
 	late := b.late()
 	report(t, h)
-	t.Logf("%d writes landed after later ones", late)
-	require.NotZero(t, late, "every member was written in order: this test shows less than it should")
+	t.Logf("%d writes committed after later ones", late)
+	require.NotZero(t, late, "every member was written in order: the test missed the case it targets")
 }
 
 // pastReads bounds how many past revisions are read at the end.

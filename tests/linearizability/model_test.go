@@ -38,12 +38,12 @@ func TestRegisterModel(t *testing.T) {
 		{"a swap that lost for no reason", false, []porcupine.Operation{
 			at(10, 19, registerInput{method: swap, value: "b", expected: "a"}, registerOutput{value: "a"}),
 		}},
-		{"a given up put, seen late", true, []porcupine.Operation{
+		{"a canceled put, seen late", true, []porcupine.Operation{
 			at(10, never, registerInput{method: put, value: "b"}, unknown{}),
 			at(20, 29, registerInput{method: get}, registerOutput{value: "a"}),
 			at(30, 39, registerInput{method: get}, registerOutput{value: "b"}),
 		}},
-		{"a given up put, seen and undone", false, []porcupine.Operation{
+		{"a canceled put, seen and undone", false, []porcupine.Operation{
 			at(10, never, registerInput{method: put, value: "b"}, unknown{}),
 			at(20, 29, registerInput{method: get}, registerOutput{value: "b"}),
 			at(30, 39, registerInput{method: get}, registerOutput{value: "a"}),

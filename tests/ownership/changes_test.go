@@ -15,9 +15,9 @@ import (
 
 // The kinds of ownership change.
 const (
-	taken     = "taken"
-	givenBack = "given back"
-	ended     = "ended"
+	taken     = "acquired"
+	givenBack = "released"
+	ended     = "revoked"
 )
 
 // tally summarizes the changes of one kind.
@@ -95,7 +95,7 @@ func (w *world) changeHands(sum map[string]*tally) time.Duration {
 func (w *world) take(p *process) change {
 	begin := time.Now()
 	w.write(p)
-	w.await("the clock is taken", p.holds)
+	w.await("the clock is acquired", p.holds)
 	time.Sleep(rand.N(500 * time.Millisecond))
 	if rand.N(2) == 0 {
 		require.NoError(w.t, p.DeleteGroup(w.t.Context(), w.load.Groups[0]+"k"))
@@ -130,7 +130,7 @@ func (w *world) contest(holder *process, others []*process, fails bool) change {
 		c.kind = ended
 	}
 	if w.simulated {
-		require.Equal(w.t, fails, c.kind == ended, "a hold is ended if its holder fails, and only then")
+		require.Equal(w.t, fails, c.kind == ended, "a hold is revoked if and only if its holder fails")
 	}
 	w.await("the holder knows that it has lost the clock", func() bool { return holder.dead.Load() || !holder.holds() })
 	return c
@@ -152,7 +152,7 @@ func TestGivingBackKillsNoFlight(t *testing.T) {
 	simulated(t, func(w *world) {
 		w.living[0].Rest()
 		holder, other := w.open(), w.open()
-		w.await("the clock is taken", func() bool { w.serves(holder); return holder.holds() })
+		w.await("the clock is acquired", func() bool { w.serves(holder); return holder.holds() })
 		time.Sleep(time.Second) // Wait until nothing else is in flight.
 		refused := holder.count("conflicts")
 		late, there := make(chan int64, 3), make(chan struct{})

@@ -57,7 +57,7 @@ func TestOccupierOfRelease(t *testing.T) {
 			c.requireClearedAndUsable(cli)
 		})
 	}
-	run("decided, beside an idle process", func(c *mixedCluster) {
+	run("decided, with an idle process", func(c *mixedCluster) {
 		cli := c.Client(c.t)
 		c.crashOccupier("decided")
 		c.requireClearedAndUsable(cli)

@@ -15,7 +15,7 @@ import (
 func TestTheHolderFailsAtEveryStep(t *testing.T) {
 	for name, is := range map[string]func(req any) bool{
 		"locking": phase.Lock.Is, "a read": phase.Get.Is, "a write": phase.Flight.Is,
-		"a decision": phase.Decide.Is, "a part": phase.Part.Is, "tidying": phase.Tidy.Is,
+		"a decision": phase.Decide.Is, "a part": phase.Part.Is, "cleanup": phase.Tidy.Is,
 	} {
 		around(name, is, func(name string, s step) {
 			for _, still := range some(0, 100*time.Millisecond, time.Second, 10*time.Second) {
@@ -42,8 +42,8 @@ func some[T any](cases ...T) []T {
 func (w *world) failAt(s step, still time.Duration) {
 	holder, other := w.open(), w.open()
 	w.write(holder)
-	w.await("the clock is taken", holder.holds)
-	w.await("the step comes", holder.freezeAt(s))
+	w.await("the clock is acquired", holder.holds)
+	w.await("the step is reached", holder.freezeAt(s))
 	w.write(other)
 	if still == 0 {
 		w.kill(holder)
@@ -74,14 +74,14 @@ type moment func(w *world, holder, other *process, s step) *process
 func taking(w *world, holder, _ *process, s step) *process {
 	there := holder.freezeAt(s)
 	w.write(holder)
-	w.await("the step comes", there)
+	w.await("the step is reached", there)
 	return holder
 }
 
 func holding(w *world, holder, _ *process, s step) *process {
 	w.write(holder)
-	w.await("the clock is taken", holder.holds)
-	w.await("the step comes", holder.freezeAt(s))
+	w.await("the clock is acquired", holder.holds)
+	w.await("the step is reached", holder.freezeAt(s))
 	return holder
 }
 
@@ -93,10 +93,10 @@ func wanting(w *world, holder, other *process, s step) *process {
 
 func givingBack(w *world, holder, other *process, s step) *process {
 	w.write(holder)
-	w.await("the clock is taken", holder.holds)
+	w.await("the clock is acquired", holder.holds)
 	there := holder.freezeAt(s)
 	w.write(other)
-	w.await("the step comes", there)
+	w.await("the step is reached", there)
 	return holder
 }
 
@@ -123,17 +123,17 @@ var troubles = []trouble{
 	{"the coordinator is wiped", func(w *world, _, _, frozen *process) {
 		away(w.coordinator, frozen.thaw, w.coordinator.Wipe)
 	}},
-	{"a member is away", func(w *world, _, _, frozen *process) {
+	{"a member is unavailable", func(w *world, _, _, frozen *process) {
 		away(w.members[rand.N(members)], frozen.thaw, func() {})
 	}},
-	{"a member is away and the holder is killed at once", func(w *world, holder, _, frozen *process) {
+	{"a member is unavailable and the holder is killed at once", func(w *world, holder, _, frozen *process) {
 		away(w.members[rand.N(members)], func() { w.kill(holder); frozen.thaw() }, func() {})
 	}},
-	{"a member is away and the holder is killed later", func(w *world, holder, other, frozen *process) {
+	{"a member is unavailable and the holder is killed later", func(w *world, holder, other, frozen *process) {
 		m := rand.N(members)
 		away(w.members[m], frozen.thaw, func() {
 			awake := holder.frozen.Load() == nil
-			w.await("the clock is given back", func() bool { return !awake || !holder.holds() })
+			w.await("the clock is released", func() bool { return !awake || !holder.holds() })
 			if w.kill(holder); awake && w.endings() == 0 { // A new epoch would need every member.
 				w.serves(other, m)
 			}
@@ -158,12 +158,12 @@ func TestServersFailAtEveryStep(t *testing.T) {
 		moment moment
 		is     func(req any) bool
 	}{
-		"taking":      {taking, puts("/hand", `"held":true`)},
+		"acquiring":   {taking, puts("/hand", `"held":true`)},
 		"a decision":  {holding, phase.Decide.Is},
 		"a part":      {holding, phase.Part.Is},
-		"wanting":     {wanting, puts("/wanted", "")},
-		"giving back": {givingBack, puts("/hand", `"held":false`)},
-		"ending":      {ending, puts("/ended", "")},
+		"requesting":  {wanting, puts("/wanted", "")},
+		"releasing":   {givingBack, puts("/hand", `"held":false`)},
+		"revoking":    {ending, puts("/ended", "")},
 		"claiming":    {ending, puts("/claim", "")},
 		"a new clock": {ending, puts("/epoch", "")},
 	} {

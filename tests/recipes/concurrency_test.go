@@ -124,7 +124,7 @@ func transfer(t *testing.T, ps []*process, iso concurrency.Isolation) {
 		_, err := ps[0].Put(ctx(t), account(i), strconv.Itoa(each))
 		require.NoError(t, err)
 	}
-	for _, p := range ps { // RepeatableReads reads serializably, which may be behind
+	for _, p := range ps { // RepeatableReads uses serializable reads, which may be stale.
 		_, err := p.Get(ctx(t), account(0))
 		require.NoError(t, err)
 	}

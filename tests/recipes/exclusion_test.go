@@ -24,20 +24,19 @@ const (
 	counter   = "m/counter" // on the same member
 )
 
-// exclusion watches over a lock.
+// exclusion checks that a lock has at most one holder.
 type exclusion struct {
-	holders  atomic.Int32 // at present
-	orphaned atomic.Bool  // the one that had it last went away with it
+	holders  atomic.Int32 // current holders
+	orphaned atomic.Bool  // the last holder abandoned the lock
 
-	held  atomic.Int32 // how often by somebody who counts
-	ended atomic.Int32 // sessions that were left to run out
-	// T a transaction fails and releases its other locks if one member has no
-	// space for its lock.
+	held  atomic.Int32 // acquisitions that incremented the counter
+	ended atomic.Int32 // sessions that were left to expire
+	// holder processes that were killed
 	killed    atomic.Int32
-	inherited atomic.Int32 // how often it came free because a lease had ended
+	inherited atomic.Int32 // acquisitions after a holder's lease expired
 }
 
-// enter is called by who has got the lock.
+// enter is called after acquiring the lock.
 func (x *exclusion) enter() error {
 	if n := x.holders.Add(1); n > 1 {
 		return fmt.Errorf("%d holders at once", n)
@@ -48,16 +47,16 @@ func (x *exclusion) enter() error {
 	return nil
 }
 
-// leave is called by who is about to give the lock back, or to go away with it.
+// leave is called before releasing or abandoning the lock.
 func (x *exclusion) leave(withIt bool) {
 	x.holders.Add(-1)
 	x.orphaned.Store(withIt)
 }
 
-// TestMutualExclusion: many holders, some of which go away with the lock:
-// sessions that nobody keeps alive any more, and processes that are killed.
-// There is never more than one holder, each of their writes is under the lock,
-// and the lock of one that went away comes free.
+// TestMutualExclusion has many holders contend for a lock. Some abandon it, by
+// orphaning their session or by being killed. There is never more than one
+// holder, every write happens under the lock, and an abandoned lock is
+// released.
 func TestMutualExclusion(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, together)
@@ -87,20 +86,20 @@ func TestMutualExclusion(t *testing.T) {
 	require.NoError(t, g.Wait())
 	t.Logf("held %d times; %d sessions were left to run out, and %d processes were killed; the lock of one that had gone came free %d times",
 		x.held.Load(), x.ended.Load(), x.killed.Load(), x.inherited.Load())
-	require.NotZero(t, x.inherited.Load(), "this test shows less than it should")
+	require.NotZero(t, x.inherited.Load(), "the test missed the case it targets")
 	resp, err := ps[0].Get(ctx(t), counter)
 	require.NoError(t, err)
 	require.Equal(t, fmt.Sprint(x.held.Load()), string(resp.Kvs[0].Value))
 }
 
-// oneSession holds the lock a few times, and leaves its session to run out,
-// with the lock or without.
+// oneSession takes the lock a few times and then lets its session expire,
+// possibly while it holds the lock.
 func (x *exclusion) oneSession(end context.Context, cli *clientv3.Client) error {
 	s, err := concurrency.NewSession(cli, concurrency.WithTTL(ttl))
 	if err != nil {
 		return err
 	}
-	defer s.Orphan() // after the end it may have the lock, and not know
+	defer s.Orphan() // Once end is done, the session may hold the lock without knowing.
 	m := concurrency.NewMutex(s, exclusive)
 	for n := 1 + rand.IntN(8); n > 0; n-- {
 		err := m.Lock(end)

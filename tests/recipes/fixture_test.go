@@ -95,6 +95,6 @@ func within(t *testing.T, what string, f func() error) {
 	case err := <-done:
 		require.NoError(t, err, what)
 	case <-time.After(patience):
-		require.FailNow(t, "it takes too long", what)
+		require.FailNow(t, "timed out", what)
 	}
 }

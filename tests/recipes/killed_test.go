@@ -100,7 +100,7 @@ func TestProcessKilled(t *testing.T) {
 		require.Eventually(t, func() bool {
 			resp, err := ps[0].Get(ctx(t), prefix+"/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 			return err == nil && resp.Count == 2
-		}, patience, time.Millisecond, "nobody waits for the %s", prefix)
+		}, patience, time.Millisecond, "no waiter for the %s", prefix)
 	}
 	renewed := time.Now() // The lease lasts a full TTL from here.
 	_, err = ps[1].KeepAliveOnce(ctx(t), clientv3.LeaseID(id))
@@ -109,7 +109,7 @@ func TestProcessKilled(t *testing.T) {
 	for range 2 {
 		next := <-taken
 		require.NoError(t, next.err)
-		require.GreaterOrEqual(t, next.at.Sub(renewed), ttl*time.Second, "the dead one's lease had not ended")
+		require.GreaterOrEqual(t, next.at.Sub(renewed), ttl*time.Second, "the killed holder's lease had not expired")
 	}
 	leader, err = e.Leader(ctx(t))
 	require.NoError(t, err)

@@ -253,7 +253,7 @@ func TestMirror(t *testing.T) {
 	select {
 	case <-halfway:
 	case <-time.After(patience):
-		require.FailNow(t, "the writers do not come on")
+		require.FailNow(t, "the writers made no progress")
 	}
 	copied := map[string]string{}
 	sync := mirror.NewSyncer(ps[1].Client, "m/", 0)

@@ -24,8 +24,8 @@ func TestCompactedBehindALanding(t *testing.T) {
 		lands phase.Phase
 		ops   []clientv3.Op
 	}{
-		"on one member":  {phase.Flight, []clientv3.Op{clientv3.OpPut(one, "landed"), clientv3.OpGet(one)}},
-		"across members": {phase.Decide, []clientv3.Op{clientv3.OpPut(one, "landed", clientv3.WithPrevKV()), clientv3.OpPut(two, "landed")}},
+		"on one member":  {phase.Flight, []clientv3.Op{clientv3.OpPut(one, "committed"), clientv3.OpGet(one)}},
+		"across members": {phase.Decide, []clientv3.Op{clientv3.OpPut(one, "committed", clientv3.WithPrevKV()), clientv3.OpPut(two, "committed")}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := writer.meta.Put(patient(t), one, "before")
@@ -37,7 +37,7 @@ func TestCompactedBehindALanding(t *testing.T) {
 					if err != nil {
 						return err
 					}
-					if string(resp.Kvs[0].Value) == "landed" {
+					if string(resp.Kvs[0].Value) == "committed" {
 						break
 					}
 				}

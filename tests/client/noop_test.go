@@ -59,6 +59,6 @@ func TestWhatChangesNothingTakesNoRevision(t *testing.T) {
 			now = after
 			require.NoError(t, cold.Close())
 		}
-		require.False(t, taken, "a revision has passed: %s", name)
+		require.False(t, taken, "a revision was consumed: %s", name)
 	}
 }

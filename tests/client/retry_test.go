@@ -23,7 +23,7 @@ type hop struct{ loses atomic.Bool }
 func (h *hop) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
 	if _, ok := req.(*pb.TxnRequest); ok && h.loses.CompareAndSwap(true, false) {
-		return status.Error(codes.Canceled, "the hop gave up")
+		return status.Error(codes.Canceled, "the proxy timed out")
 	}
 	return err
 }

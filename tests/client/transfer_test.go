@@ -69,7 +69,7 @@ func TestReadsThatNeedNoValues(t *testing.T) {
 		cheap(name, func() { same(opts...) })
 	}
 	if learned := received.by(func() { same(clientv3.WithKeysOnly()) }); learned < all/2 {
-		t.Fatalf("%d bytes: this process was to know nothing of the keys", learned)
+		t.Fatalf("%d bytes: the process should have had no keys cached", learned)
 	}
 	for name, opts := range map[string][]clientv3.OpOption{
 		"keys":                {clientv3.WithKeysOnly()},

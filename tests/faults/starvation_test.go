@@ -74,5 +74,5 @@ func TestRangeDeleteMeetsLocksAgainAndAgain(t *testing.T) {
 	free()
 	require.NoError(t, deleting.Wait())
 	require.EqualValues(t, 2, deleted.Deleted)
-	require.Equal(t, last.Header.Revision+1, deleted.Header.Revision, "it was refused before")
+	require.Equal(t, last.Header.Revision+1, deleted.Header.Revision, "a rejected attempt consumed a revision")
 }

@@ -18,12 +18,12 @@ func TestAnswersLost(t *testing.T) {
 		p.wire.lose.Store(50)
 	}
 	time.Sleep(time.Duration(rounds(4)) * time.Second)
-	require.Eventually(t, func() bool { return b.settled() > 0 }, workload.Patience, tick, "no outcome was unknown: this test shows less than it should")
+	require.Eventually(t, func() bool { return b.settled() > 0 }, workload.Patience, tick, "no outcome was unknown: the test missed the case it targets")
 	var lost int64
 	for _, p := range b.processes {
 		p.wire.lose.Store(0)
 		lost += p.wire.lost.Load()
 	}
 	b.finish()
-	t.Logf("%d answers lost, %d member transactions settled", lost, b.settled())
+	t.Logf("%d responses lost, %d member transactions resolved", lost, b.settled())
 }

@@ -176,6 +176,6 @@ func TestInterestsComeAndGo(t *testing.T) {
 		require.NoError(t, s.check(events))
 		checked += len(s.events)
 	}
-	t.Logf("%d watches of a moment, %d events", len(all), checked)
+	t.Logf("%d short watches, %d events", len(all), checked)
 	require.Greater(t, len(all), int(glances)/2)
 }

@@ -97,7 +97,7 @@ func TestKilledProcesses(t *testing.T) {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(2)
 	for i := range rounds(24) {
-		o := orders{Name: fmt.Sprintf("mortal%d", i), Servers: serversOf(b.cluster), Keys: keys, DieAt: moment(i%3) + beforeStamp, After: rand.Int32N(30)}
+		o := orders{Name: fmt.Sprintf("victim%d", i), Servers: serversOf(b.cluster), Keys: keys, DieAt: moment(i%3) + beforeStamp, After: rand.Int32N(30)}
 		g.Go(func() error {
 			at, err := b.watchDie(ctx, o)
 			deaths.Lock()
@@ -157,7 +157,7 @@ func (b *bench) watchDie(ctx context.Context, o orders) (time.Time, error) {
 		b.run.Record(w)
 	}
 	if s, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || s.Signal() != syscall.SIGKILL || ctx.Err() != nil {
-		return at, fmt.Errorf("%s did not die of its own hand: %s", o.Name, cmd.ProcessState)
+		return at, fmt.Errorf("%s did not kill itself: %s", o.Name, cmd.ProcessState)
 	}
 	return at, err
 }

@@ -25,9 +25,9 @@ const (
 
 func (m moment) String() string {
 	return [...]string{
-		"never", "before its stamp arrives", "between stamp and landing", "between landing and answer",
+		"never", "before its stamp arrives", "between stamp and commit", "between commit and response",
 		"before a lock", "after a lock", "before the transaction's stamp arrives", "before the decision", "after the decision",
-		"before a part", "after a part", "before tidying", "after tidying",
+		"before a part", "after a part", "before cleanup", "after cleanup",
 	}[m]
 }
 

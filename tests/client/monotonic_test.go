@@ -38,7 +38,7 @@ func newTeller(t *testing.T, cluster *metaetcdtest.Cluster) *teller {
 }
 
 // errRegressed reports a revision below one returned earlier.
-var errLess = errors.New("told less than before")
+var errLess = errors.New("returned revision decreased")
 
 // do makes a request and records its revision. It returns errRegressed or the
 // request's error. A failed request records nothing.

@@ -31,9 +31,9 @@ func stepsOf(locked int) []step {
 		{beforeDecision, 0, "nothing is decided", false},
 		{afterDecision, 0, "it is decided", true},
 		{beforePart, 0, "no other part is sent", true},
-		{afterPart, 0, "one other part has landed", true},
+		{afterPart, 0, "one other part is applied", true},
 		{beforePart, members - 2, "one part is not sent", true},
-		{afterPart, members - 2, "all parts have landed", true},
+		{afterPart, members - 2, "all parts are applied", true},
 		{beforeTidying, 0, "the decision is still there", true},
 		{afterTidying, 0, "nothing is left to do", true},
 	}

@@ -82,7 +82,7 @@ func (w *wire) intercept(ctx context.Context, method string, req, reply any, cc 
 	}
 	if rand.Int32N(1000) < w.lose.Load() {
 		w.lost.Add(1)
-		return status.Error(lossCodes[rand.IntN(len(lossCodes))], "the answer was lost")
+		return status.Error(lossCodes[rand.IntN(len(lossCodes))], "the response was lost")
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ func TestWhatHasWaitedIsNotReadAgain(t *testing.T) {
 			if sum(again, "") < writes*waitingValue/4 {
 				return
 			}
-			t.Logf("it was read again: %v bytes", again)
+			t.Logf("events were reread: %v bytes", again)
 		}
 		t.Fail()
 	})

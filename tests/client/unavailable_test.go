@@ -267,12 +267,12 @@ func TestLeasesWhileAMemberIsAway(t *testing.T) {
 	gone := b.Watch(within(t, patience), there, clientv3.WithFilterPut())
 
 	cluster.Members[2].Cut()
-	require.Len(t, take(t, gone, 1), 1, "it runs out")
+	require.Len(t, take(t, gone, 1), 1, "the lease expires")
 	during, err := a.Grant(within(t, patience), 3600)
 	require.NoError(t, err)
 	attach(during.ID, there)
 	_, err = a.Revoke(within(t, time.Second), before.ID)
-	require.ErrorIs(t, err, context.DeadlineExceeded, "something may be left of it")
+	require.ErrorIs(t, err, context.DeadlineExceeded, "the unavailable member may still have its keys")
 
 	cluster.Members[2].Heal()
 	_, err = a.Revoke(within(t, patience), before.ID)
