@@ -22,10 +22,10 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience bounds waits that must succeed.
+// waitTimeout bounds waits that must succeed.
 const patience = time.Minute
 
-// fakeKV answers what its fields say.
+// fakeKV responds as its fields specify.
 type fakeKV struct {
 	pb.UnimplementedKVServer
 	rng    func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error)
@@ -160,7 +160,8 @@ func TestIncomingMetadataOfTheCallerStayOut(t *testing.T) {
 	require.Empty(t, in)
 }
 
-// TestGetStream shows what kube-apiserver relies on: the chunks in order, and an error in the middle as the last value.
+// TestGetStream shows what kube-apiserver relies on: the chunks in order, and
+// an error in the middle as the last value.
 func TestGetStream(t *testing.T) {
 	clients(t, func(t *testing.T, c *clientv3.Client) {
 		for _, fail := range []error{nil, rpctypes.ErrGRPCCompacted, io.EOF} {

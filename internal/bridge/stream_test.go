@@ -25,7 +25,8 @@ type fakeWatch struct {
 
 func (f *fakeWatch) Watch(s pb.Watch_WatchServer) error { return f.serve(s) }
 
-// echo answers every creation with Created and one event of the asked key.
+// echo responds to each create request with Created and one event for the
+// requested key.
 func echo(s pb.Watch_WatchServer) error {
 	var id int64
 	for {
@@ -63,7 +64,7 @@ func TestWatch(t *testing.T) {
 		r := <-ch
 		require.NoError(t, r.Err())
 		require.Equal(t, "k", string(r.Events[0].Kv.Key))
-		cancel() // the last watch of a stream takes the stream with it
+		cancel() // canceling the last watch closes the stream
 		require.Equal(t, codes.Canceled, status.Code(<-ended))
 		for range ch {
 		}
@@ -176,7 +177,8 @@ func TestStreamSendAfterTheEnd(t *testing.T) {
 	require.Eventually(t, func() bool { return errors.Is(cs.Send(&pb.WatchRequest{}), io.EOF) }, patience, time.Millisecond)
 }
 
-// TestStreamCancel ends the caller's context while both ends wait for the other, or have nothing to wait for.
+// TestStreamCancel cancels the caller's context while both ends are blocked or
+// idle.
 func TestStreamCancel(t *testing.T) {
 	for name, serve := range map[string]func(pb.Watch_WatchServer) error{
 		"receiving": func(s pb.Watch_WatchServer) error { _, err := s.Recv(); return err },
@@ -205,7 +207,8 @@ func TestStreamCancel(t *testing.T) {
 	}
 }
 
-// TestStreamHandlerLeavesAGoroutine: etcd's own watch server returns while its receiving goroutine still waits.
+// etcd's own watch server returns while its receiving goroutine is still
+// blocked.
 func TestStreamHandlerLeavesAGoroutine(t *testing.T) {
 	left := make(chan error, 2)
 	cs := openWatch(t.Context(), t, func(s pb.Watch_WatchServer) error {
@@ -249,7 +252,7 @@ func TestStreamMetadata(t *testing.T) {
 	_, err = cs.Recv()
 	require.NoError(t, err)
 	_, err = cs.Recv()
-	require.Equal(t, codes.Internal, status.Code(err), "a second header is refused")
+	require.Equal(t, codes.Internal, status.Code(err), "a second header is rejected")
 	require.Equal(t, []string{"1", "2"}, cs.Trailer().Get("t"))
 }
 
@@ -258,7 +261,7 @@ func TestStreamHeaderOfTheDead(t *testing.T) {
 	cs := openWatch(ctx, t, func(s pb.Watch_WatchServer) error { <-s.Context().Done(); return nil })
 	cancel()
 	_, err := cs.Header()
-	if err != nil { // the handler may have been the quicker one
+	if err != nil { // the handler may have finished first
 		require.Equal(t, codes.Canceled, status.Code(err))
 	}
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A joint context ends as the one of its two that has ended, whoever looks at it first, and when.
+// A joined context reports the error and cause of the parent that ended,
+// whichever method is called first, and whenever.
 func TestJoin(t *testing.T) {
 	errOwn, errOther := errors.New("own"), errors.New("other")
 	looks := map[string]func(ctx context.Context) error{
@@ -63,7 +64,7 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// A select that looks once must not go on with a life that is over.
+// A single select must see that a parent has already ended.
 func TestJoinHasEndedAtTheFirstLook(t *testing.T) {
 	other, end := context.WithCancel(t.Context())
 	end()
@@ -78,7 +79,7 @@ func TestJoinHasEndedAtTheFirstLook(t *testing.T) {
 	}
 }
 
-// registry is a context that never ends, and counts the functions that wait for that.
+// registry is a context that never ends and counts its registered AfterFuncs.
 type registry struct {
 	context.Context
 	done    chan struct{}
@@ -92,7 +93,8 @@ func (r *registry) AfterFunc(func()) (stop func() bool) {
 	return func() bool { r.waiting--; return true }
 }
 
-// The other one lives as long as the client, and would keep every call.
+// The other context lives as long as the client, so it would leak a
+// registration for every call.
 func TestJoinLeavesNothingWithTheOther(t *testing.T) {
 	other := &registry{Context: context.Background(), done: make(chan struct{})}
 	ctx, free := syncutil.Join(t.Context(), other)

@@ -20,7 +20,7 @@ type taker struct {
 	cancel context.CancelFunc
 }
 
-// take asks for claims, in a bubble of synctest.
+// take requests claims. It must run in a synctest bubble.
 func take(s *Latches, claims ...LatchClaim) *taker {
 	ctx, cancel := context.WithCancel(context.Background())
 	k := &taker{cancel: cancel}
@@ -39,7 +39,7 @@ func (k *taker) release() {
 
 func claim(member int, slots ...int) LatchClaim { return LatchClaim{Member: member, Slots: slots} }
 
-// idle says that nothing is left behind.
+// idle reports whether no latch state remains.
 func (s *Latches) idle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -77,7 +77,7 @@ func TestLatchesOfWholeMembers(t *testing.T) {
 		whole := take(set, claim(0))
 		require.False(t, whole.done, "a slot is taken")
 		later := take(set, claim(0, 2))
-		require.False(t, later.done, "nobody passes who waits for all of the member")
+		require.False(t, later.done, "no claim overtakes a waiting whole-member claim")
 		other := take(set, claim(1))
 		require.True(t, other.done)
 		slot.release()
@@ -108,7 +108,7 @@ func TestClaimsAreReleasedOneByOne(t *testing.T) {
 		next := take(set, claim(0, 1))
 		a.release()
 		require.True(t, second.done)
-		require.False(t, next.done, "nothing is given back twice")
+		require.False(t, next.done, "nothing is released twice")
 		for _, k := range []*taker{first, second, next} {
 			k.release()
 		}
@@ -116,7 +116,7 @@ func TestClaimsAreReleasedOneByOne(t *testing.T) {
 	})
 }
 
-// Whoever gives up gives back what it had, and leaves the queue.
+// A canceled Acquire releases what it holds and leaves the queue.
 func TestAcquireEndsWithItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		set := NewLatches(3)
@@ -154,13 +154,14 @@ func TestAcquireFailsWhenItsContextHasEnded(t *testing.T) {
 
 const forever = 1 << 30
 
-// Claims of any shape neither meet nor wait in a circle (the bubble would deadlock), and leave nothing.
+// Arbitrary claims are never held in conflict, never deadlock, and leave no
+// state behind.
 func TestNobodyMeetsAndNobodyWaitsForEver(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		members := rapid.IntRange(1, 3).Draw(r, "members")
 		type person struct {
 			claims    []LatchClaim
-			at, holds time.Duration // in milliseconds, as patience
+			at, holds time.Duration // in milliseconds, like the timeout
 			patience  time.Duration
 		}
 		people := rapid.SliceOfN(rapid.Custom(func(r *rapid.T) person {
@@ -189,7 +190,9 @@ func TestNobodyMeetsAndNobodyWaitsForEver(t *testing.T) {
 				all.Go(func() {
 					time.Sleep(p.at * time.Millisecond)
 					ctx := t.Context()
-					if p.patience < forever { // who waits for ever must not have a timer: the bubble would wait for it
+					if p.patience < forever {
+						// An unbounded wait must have no timer, or the bubble
+						// would wait for it.
 						var cancel context.CancelFunc
 						ctx, cancel = context.WithTimeout(ctx, p.patience*time.Millisecond)
 						defer cancel()
@@ -204,7 +207,7 @@ func TestNobodyMeetsAndNobodyWaitsForEver(t *testing.T) {
 					mu.Lock()
 					for _, o := range inside {
 						if meet(p.claims, o) {
-							t.Errorf("%v and %v meet", p.claims, o)
+							t.Errorf("%v and %v overlap", p.claims, o)
 						}
 					}
 					inside[i] = p.claims

@@ -39,7 +39,8 @@ func TestOutages(t *testing.T) {
 	}
 }
 
-// TestLast: what the end of a context cut off says less than what failed before.
+// An earlier failure is more informative than an error caused by the end of the
+// context.
 func TestLast(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	refused, late := errors.New("refused"), status.Error(codes.DeadlineExceeded, "late")

@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestUntil: what ends by one of the others says why, and what ends by itself keeps its error.
+// A call that another context ends returns that context's cause. A call that
+// ends by itself keeps its error.
 func TestUntil(t *testing.T) {
 	boom := errors.New("boom")
 	other, end := context.WithCancelCause(t.Context())

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// fakeSpan is a span that is recorded or not, and keeps its links.
+// fakeSpan is a span that may be recording and keeps its links.
 type fakeSpan struct {
 	noop.Span
 	id       byte
@@ -51,7 +51,7 @@ func (t fakeTracer) Start(ctx context.Context, _ string, opts ...trace.SpanStart
 	return trace.ContextWithSpan(ctx, s), s
 }
 
-// fakeKV keeps the context that it was asked with.
+// fakeKV keeps the context of its last call.
 type fakeKV struct {
 	pb.KVClient
 	ctx context.Context
@@ -72,8 +72,8 @@ func linked(s *fakeSpan) (ids []byte) {
 	return ids
 }
 
-// TestRequestsOfMany: the span of a request that several wait for is the first recorded one's child, and linked with the others, however
-// often they were put together on the way.
+// The span of a shared request is a child of the first recording caller's span
+// and links to the others, however often the calls were batched.
 func TestRequestsOfMany(t *testing.T) {
 	provider, kv := &fakeProvider{}, &fakeKV{}
 	traced := New(provider).KV(kv, "ash")
@@ -104,13 +104,14 @@ func TestRequestsOfMany(t *testing.T) {
 		require.Equal(t, want, linked(s), "span %d", s.id)
 	}
 
-	// What is asked below belongs to that request alone.
+	// Nested requests belong to that request alone.
 	_, _ = traced.Txn(kv.ctx, nil)
 	require.Equal(t, asked.id, provider.started[1].parent)
 	require.Empty(t, provider.started[1].links)
 }
 
-// TestNobodysRequests: what nobody waits for, or nobody records, makes no span. The context keeps who waits.
+// A request without a recording caller creates no span. The context still
+// carries its callers.
 func TestNobodysRequests(t *testing.T) {
 	provider, kv := &fakeProvider{}, &fakeKV{}
 	traced := New(provider).KV(kv, "ash")
@@ -121,7 +122,7 @@ func TestNobodysRequests(t *testing.T) {
 	require.Equal(t, unrecorded.SpanContext(), trace.SpanContextFromContext(kv.ctx))
 }
 
-// TestNoTracingIsFree: without tracing, a request allocates nothing here, alone or with others.
+// Without tracing, neither a single nor a shared request allocates.
 func TestNoTracingIsFree(t *testing.T) {
 	tracer, kv := New(nil), &fakeKV{}
 	require.Nil(t, tracer)
@@ -137,13 +138,14 @@ func TestNoTracingIsFree(t *testing.T) {
 		}
 		more.AddAll(all)
 		if more.In(life) != life || Follow(life, ctx) != life {
-			panic("a context was made for nobody")
+			panic("a context was created without callers")
 		}
 		span.End(err)
 	}))
 }
 
-// TestErrorsWithoutKeys: what etcd says of a request is told, and what a process says of the members' contents is not.
+// Spans include etcd's errors, but not the process's own error texts, which may
+// contain keys.
 func TestErrorsWithoutKeys(t *testing.T) {
 	for err, want := range map[error]string{
 		rpctypes.ErrGRPCLeaseExist:                                       "etcdserver: lease already exists",

@@ -29,8 +29,8 @@ func TestClose(t *testing.T) {
 			require.True(t, x.over())
 			require.ErrorIs(t, x.err, commit.ErrClosed)
 		}
-		require.False(t, first.over(), "what is in flight is awaited")
-		require.False(t, second.over(), "what is in flight is awaited")
+		require.False(t, first.over(), "Close waits for batches in flight")
+		require.False(t, second.over(), "Close waits for batches in flight")
 		time.Sleep(time.Second / 2)
 		release()
 		first.landed(c)
@@ -44,8 +44,8 @@ func TestClose(t *testing.T) {
 	})
 }
 
-// TestCloseWhileStampsAreTaken: an operation that gets its stamp when the pipeline is closed does not use it, in a lane's goroutine or
-// in its caller's.
+// An operation whose stamp arrives after Close does not use it, whether the
+// queue's goroutine or the caller's allocated it.
 func TestCloseWhileStampsAreTaken(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -75,7 +75,8 @@ func TestCloseWhileStampsAreTaken(t *testing.T) {
 	})
 }
 
-// TestCloseWhileALaneBuilds: what finds no place in a flight when the pipeline is closed does not travel any more.
+// An operation that has not joined a batch when the pipeline closes is not
+// sent.
 func TestCloseWhileALaneBuilds(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
@@ -121,7 +122,8 @@ func TestCloseWithoutAnAnswer(t *testing.T) {
 	})
 }
 
-// TestLogEnds: an outcome that one log has not shown is waited for, because another log will, until the pipeline ends.
+// If a log ends before it shows an outcome, the caller waits for the next log,
+// until the pipeline shuts down.
 func TestLogEnds(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -137,7 +139,8 @@ func TestLogEnds(t *testing.T) {
 	})
 }
 
-// TestStop: a pipeline that is stopped sends nothing any more, and what waits gets the reason.
+// A stopped pipeline sends nothing more, and waiting operations fail with the
+// cause.
 func TestStop(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
@@ -145,12 +148,14 @@ func TestStop(t *testing.T) {
 		open := c.members[0].hang()
 		defer c.members[0].blind()()
 		flying := []*pending{p.later(ctx, kvtest.PutTxn(keys[0], ""))}
-		time.Sleep(50 * time.Millisecond) // so that the lane stalls before the slow one is parked, and nobody flies in its place
+		// The queue must stall before the slow operation is parked, so that no
+		// other is sent in its place.
+		time.Sleep(50 * time.Millisecond)
 		slow := p.unknown(ctx, kvtest.PutTxn(keys[3], ""))
 		queued := []*pending{p.later(ctx, kvtest.PutTxn(keys[1], "")), p.later(ctx, kvtest.PutTxn(keys[2], ""))}
 		given, err := p.Take(ctx, 1)
 		require.NoError(t, err)
-		time.Sleep(1100 * time.Millisecond) // one is parked, and the lane has stalled
+		time.Sleep(1100 * time.Millisecond) // One operation is parked, and the queue has stalled.
 		reason := errors.New("the reason")
 		p.Stop(reason)
 		for _, op := range append(queued, slow) {
@@ -162,7 +167,7 @@ func TestStop(t *testing.T) {
 		require.False(t, flying[0].over())
 		open()
 		require.True(t, flying[0].over())
-		require.NoError(t, flying[0].err, "it has landed")
+		require.NoError(t, flying[0].err, "the write committed")
 		p.Abandon(given...)
 		p.Close()
 		require.Empty(t, c.fates(given[0].Rev), "nothing is sent any more")

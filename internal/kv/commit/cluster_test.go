@@ -25,8 +25,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// cluster is a meta cluster in memory: a clock and members, with the marks that they got. All tests run in bubbles of
-// synctest: time costs nothing there, and an operation that is forgotten deadlocks them.
+// cluster is an in-memory meta cluster: a clock, and members that record their
+// marks. All tests run in synctest bubbles, where time is simulated and a
+// forgotten operation causes a deadlock.
 type cluster struct {
 	t       testing.TB
 	ring    *keyspace.Ring
@@ -49,16 +50,16 @@ func newCluster(t testing.TB, members int) *cluster {
 	return c
 }
 
-// clock hands out stamps, and takes note of them.
+// clock allocates stamps and records them.
 type clock struct {
 	mu    sync.Mutex
 	next  int64
 	epoch int64
 	taken map[taken]bool
-	takes []int64              // how many stamps at once
+	takes []int64              // size of each allocation
 	syncs int                  // calls of Sync
-	delay func() time.Duration // before the add, and after it; nil: none
-	gate  chan struct{}        // adds wait for it; nil: open
+	delay func() time.Duration // before and after an allocation; may be nil
+	gate  chan struct{}        // blocks allocations; nil if open
 }
 
 type taken struct{ epoch, stamp int64 }
@@ -121,7 +122,7 @@ func (c *clock) Epoch() int64 {
 	return c.epoch
 }
 
-// shut makes adds wait; the returned function opens the gate again.
+// block makes allocations wait until the returned function is called.
 func (c *clock) shut() (open func()) {
 	gate := make(chan struct{})
 	c.mu.Lock()
@@ -135,7 +136,7 @@ func (c *clock) shut() (open func()) {
 	}
 }
 
-// member is one member cluster: a server, and what its log showed.
+// member is a fake member and a record of its log.
 type member struct {
 	c      *cluster
 	name   string
@@ -145,7 +146,7 @@ type member struct {
 
 	mu        sync.Mutex
 	fault     fault // nil: none
-	looks     fault // of lookups, without their requests; nil: none
+	looks     fault // injected into lookups, which pass it no request; may be nil
 	inAir     map[*process][]map[string]bool
 	mostInAir int
 	requests  int
@@ -156,7 +157,8 @@ type member struct {
 	lastFence []byte
 }
 
-// landing is a stamp in a member's log: what became of it, or a put or a delete of a user's key.
+// logEntry is a stamp in a member's log: either its mark, or a put or delete of
+// a user key.
 type landing struct {
 	epoch, stamp int64
 	member       string
@@ -193,7 +195,7 @@ func (m *member) fence() (epoch, f int64) {
 	return epoch, f
 }
 
-// txn is how a process reaches the member.
+// txn sends a process's request to the member.
 func (m *member) txn(ctx context.Context, p *process, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	leave := m.enter(p, req)
 	defer leave()
@@ -210,7 +212,8 @@ func (m *member) txn(ctx context.Context, p *process, req *pb.TxnRequest) (*pb.T
 	return fault(ctx, req, do)
 }
 
-// enter checks that no other request of the process in the air may write the same keys.
+// enter checks that no other in-flight request of the process may write the
+// same keys.
 func (m *member) enter(p *process, req *pb.TxnRequest) (leave func()) {
 	keys := written(req)
 	m.mu.Lock()
@@ -218,7 +221,7 @@ func (m *member) enter(p *process, req *pb.TxnRequest) (leave func()) {
 	for _, other := range m.inAir[p] {
 		for key := range keys {
 			if other[key] {
-				m.c.t.Errorf("two flights write %q", key)
+				m.c.t.Errorf("two batches write %q", key)
 			}
 		}
 	}
@@ -232,7 +235,8 @@ func (m *member) enter(p *process, req *pb.TxnRequest) (leave func()) {
 	}
 }
 
-// written are the user keys and slot clocks that a request writes on some branch.
+// written returns the user keys and slot clocks that any branch of a request
+// writes.
 func written(req *pb.TxnRequest) map[string]bool {
 	keys := map[string]bool{}
 	for _, op := range slices.Concat(req.Success, req.Failure) {
@@ -255,7 +259,7 @@ func written(req *pb.TxnRequest) map[string]bool {
 	return keys
 }
 
-// states answers a lookup.
+// states serves a lookup.
 func (m *member) states(ctx context.Context, keys [][]byte) (rev int64, states []translate.State, err error) {
 	m.mu.Lock()
 	looks := m.looks
@@ -284,7 +288,8 @@ func (m *member) setFault(f fault) {
 	m.fault = f
 }
 
-// raise raises the fence, as the library does, and tells the log what holds from which revision on.
+// raise raises the fence as the library does, and reports the fence and its
+// revision to the log.
 func (m *member) raise(p *process, index int) func(ctx context.Context, epoch, stamp int64) error {
 	return func(ctx context.Context, epoch, stamp int64) error {
 		fence := []byte(format.KeyFence)
@@ -309,7 +314,8 @@ func (m *member) raise(p *process, index int) func(ctx context.Context, epoch, s
 	}
 }
 
-// saw takes the marks off a revision of the server, and passes it on to the streams.
+// onRevision records the marks of a member revision and forwards it to the
+// streams.
 func (m *member) saw(rev int64, events []*mvccpb.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -344,7 +350,7 @@ func (m *member) saw(rev int64, events []*mvccpb.Event) {
 	}
 }
 
-// stampOf is the stamp that names a key.
+// stampOf returns the stamp of the mark that names key.
 func stampOf(entries []format.Mark, key []byte) int64 {
 	for _, e := range entries {
 		for _, n := range e.Names {
@@ -356,7 +362,7 @@ func stampOf(entries []format.Mark, key []byte) int64 {
 	return 0
 }
 
-// presentFence is the fence in force once events have happened.
+// fenceAfter returns the fence in force after events.
 func (m *member) presentFence(events []*mvccpb.Event) []byte {
 	for _, ev := range events {
 		if format.KindOf(ev.Kv.Key) == format.KindFence {
@@ -374,7 +380,7 @@ func cloneEvents(events []*mvccpb.Event) []*mvccpb.Event {
 	return out
 }
 
-// marksOf returns what the cluster shows of a stamp.
+// marksOf returns the entries for a stamp on all members.
 func (c *cluster) marksOf(epoch, stamp int64) (out []landing) {
 	for _, m := range c.members {
 		m.mu.Lock()
@@ -388,10 +394,10 @@ func (c *cluster) marksOf(epoch, stamp int64) (out []landing) {
 	return out
 }
 
-// bubble runs a test in a bubble of synctest.
+// bubble runs a test in a synctest bubble.
 func bubble(t *testing.T, members int, test func(t *testing.T, c *cluster)) {
 	synctest.Test(t, func(t *testing.T) { test(t, newCluster(t, members)) })
 }
 
-// errFault leaves the outcome of a request open.
+// errFault leaves the outcome of a request unknown.
 var errFault = etcdfake.ErrLost

@@ -1,6 +1,6 @@
 package commit
 
-// Queued is how many operations of a member wait for a stamp.
+// Queued returns the number of operations for a member that wait for a stamp.
 func (p *Pipeline) Queued(member int) int {
 	q := p.queues[member]
 	q.mu.Lock()
@@ -8,10 +8,12 @@ func (p *Pipeline) Queued(member int) int {
 	return len(q.pending)
 }
 
-// Stalled reports whether a member has left a flight without an answer for so long that its lane takes no stamps.
+// Stalled reports whether a batch is so overdue that the member's queue
+// allocates no stamps.
 func (p *Pipeline) Stalled(member int) bool { return p.queues[member].overdue() }
 
-// Trust makes a process rely on being alone after so many landings, and look again after so many flights.
+// SetSingleWriterLimits sets the number of commits after which a process acts
+// as the single writer, and its cooldown in batches.
 func (p *Pipeline) Trust(after, rest int) {
 	for _, q := range p.queues {
 		q.mu.Lock()

@@ -16,7 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// takes makes the member's requests take time.
+// setLatency delays the member's requests.
 func (m *member) takes(each func() time.Duration) {
 	m.setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 		time.Sleep(each())
@@ -24,18 +24,19 @@ func (m *member) takes(each func() time.Duration) {
 	})
 }
 
-// Fewer operations than usual wait for more only while another member's flight is out, and no longer than the last flight took.
+// A smaller-than-average batch lingers only while a batch to another member is
+// in flight, and no longer than the last batch took.
 func TestOperationsLinger(t *testing.T) {
 	const took, usual = time.Millisecond, 4
 	for name, tt := range map[string]struct {
-		other time.Duration // that a flight to another member takes; 0: there is none
+		other time.Duration // latency of a batch to another member; 0 if there is none
 		ops   int
 		waits time.Duration
 	}{
-		"nobody to wait for":     {ops: 1},
-		"until the other lands":  {ops: 1, other: took / 4, waits: took / 4},
-		"the other takes long":   {ops: 1, other: 100 * took, waits: took},
-		"about as many as usual": {ops: usual - 1, other: 100 * took},
+		"no other batch":          {ops: 1},
+		"until the other commits": {ops: 1, other: took / 4, waits: took / 4},
+		"the other takes long":    {ops: 1, other: 100 * took, waits: took},
+		"about as many as usual":  {ops: usual - 1, other: 100 * took},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, 2, func(t *testing.T, c *cluster) {
@@ -69,8 +70,9 @@ func TestOperationsLinger(t *testing.T) {
 	}
 }
 
-// Where members take their time whatever they are sent, lingering saves requests and costs next to no time: those who come later do not miss the flight. Without
-// it a flight has 3.9 writes, and a write takes 1.4 flights.
+// If a member's latency does not depend on the batch size, lingering saves
+// requests and adds almost no latency, because later writes catch the batch.
+// Without lingering, a batch has 3.9 writes and a write takes 1.4 round trips.
 func TestLingeringSavesRequests(t *testing.T) {
 	const members, writers, each, flight = 3, 16, 300, time.Millisecond
 	bubble(t, members, func(t *testing.T, c *cluster) {
@@ -97,7 +99,7 @@ func TestLingeringSavesRequests(t *testing.T) {
 		}
 		all.Wait()
 		shared, took := writers*each/float64(flights.Load()), float64(waited.Load())/float64(writers*each*flight)
-		t.Logf("%.2f writes in a flight, %.2f flights for a write", shared, took)
+		t.Logf("%.2f writes per batch, %.2f round trips per write", shared, took)
 		require.Greater(t, shared, 4.1)
 		require.Less(t, took, 1.55)
 	})

@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// What cannot be built for long gives up its stamp meanwhile: it would hold up every reader.
+// An operation with a slow lookup abandons its stamp, which would otherwise
+// block every reader.
 func TestSlowReadsHoldNoStamps(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -40,7 +41,8 @@ func TestSlowReadsHoldNoStamps(t *testing.T) {
 		require.Greater(t, stays.landed(c).Stamp, again.Stamp)
 		require.Equal(t, []string{"before", keys[0], "quick"}, []string{c.members[0].puts[1].value, c.members[0].puts[2].value, c.members[0].puts[0].value})
 
-		// One whose caller leaves before that is not waited for either.
+		// An operation that is canceled before then does not block others
+		// either.
 		see = c.members[0].blind()
 		leaving, leave = context.WithCancel(ctx)
 		gone := p.unknown(leaving, kvtest.PutTxn(keys[3], ""))
@@ -55,7 +57,8 @@ func TestSlowReadsHoldNoStamps(t *testing.T) {
 	})
 }
 
-// What the operations of a batch lack is read at once, beside their stamps, and in several requests only if there is no other way.
+// A batch looks up its missing states concurrently with the allocation, in as
+// few requests as possible.
 func TestABatchIsLookedUpAtOnce(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		var mu sync.Mutex
@@ -83,12 +86,12 @@ func TestABatchIsLookedUpAtOnce(t *testing.T) {
 				all = append(all, p.later(ctx, req))
 			}
 		}
-		require.Empty(t, asked, "nothing is read for what has to wait")
+		require.Empty(t, asked, "waiting operations are not looked up")
 		open := c.clock.shut()
 		release()
 		head.landed(c)
 		synctest.Wait()
-		require.Equal(t, []int{86}, asked, "beside the stamps")
+		require.Equal(t, []int{86}, asked, "concurrently with the allocation")
 		open()
 		for _, x := range all {
 			x.landed(c)
@@ -116,7 +119,8 @@ func TestABatchIsLookedUpAtOnce(t *testing.T) {
 	})
 }
 
-// A lookup that fails holds nobody up: what stays unknown is for the guards.
+// A failed lookup blocks no operation. The guards cover the states that remain
+// unknown.
 func TestALookupFails(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)

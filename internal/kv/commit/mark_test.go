@@ -11,7 +11,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// overtake lets the first request come to the member behind somebody's change, and the second one take its own way.
+// overtake runs change just before the first request reaches the member, and
+// applies the fault second to the next request.
 func (m *member) overtake(change func(), second fault) {
 	n := 0
 	m.setFault(func(ctx context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
@@ -25,12 +26,13 @@ func (m *member) overtake(change func(), second fault) {
 	})
 }
 
-// passSlot makes the guard of a key's slot fail.
+// failSlotGuard makes the guard of a key's slot fail.
 func (m *member) passSlot(key string) func() {
 	return func() { m.put(string(format.SlotKey(m.c.ring.Slot([]byte(key)))), format.Number(1000)) }
 }
 
-// A flight that is refused as a whole leaves nothing on the member. The next request marks its stamp, and brings the states of its keys.
+// A rejected flat batch leaves nothing on the member. The next request marks
+// its stamp and reads the states of its keys.
 func TestRefusedFlightsAreMarked(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(m *member)
@@ -66,7 +68,7 @@ func TestRefusedFlightsAreMarked(t *testing.T) {
 	}
 }
 
-// Where the mark is not answered, another member takes it.
+// If a mark gets no response, it is sent to another member.
 func TestAMarkThatIsLostGoesElsewhere(t *testing.T) {
 	for name, second := range map[string]fault{"on its way": loseRequest, "on its way back": loseReply} {
 		t.Run(name, func(t *testing.T) {
@@ -85,7 +87,8 @@ func TestAMarkThatIsLostGoesElsewhere(t *testing.T) {
 	}
 }
 
-// A flight whose answer was lost may have been refused, and nobody marks it: it may also be on its way.
+// A batch whose response was lost may have been rejected. It is not marked,
+// because it may also still be in flight.
 func TestALostRefusalIsNotMarked(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p, m := c.start(nil), c.members[0]
@@ -107,7 +110,8 @@ func TestALostRefusalIsNotMarked(t *testing.T) {
 	})
 }
 
-// The process holds the stamp until its mark is answered, and Close waits for it.
+// The process holds the stamp until its mark is acknowledged, and Close waits
+// for that.
 func TestAStampIsHeldUntilItIsMarked(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, m := c.start(nil), c.members[0]
@@ -132,7 +136,7 @@ func TestAStampIsHeldUntilItIsMarked(t *testing.T) {
 	})
 }
 
-// A stamp of an older epoch than the member's leaves nothing, whether it lands or is marked.
+// A stamp from an epoch older than the member's writes neither data nor a mark.
 func TestNothingIsMarkedInAnotherEpoch(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, m := c.start(nil), c.members[0]

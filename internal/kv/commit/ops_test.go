@@ -18,17 +18,18 @@ import (
 
 var ctx = context.Background()
 
-// beside adds a compare of another key, which always holds.
+// withCompare adds a compare on another key that always succeeds.
 func beside(key string, req *pb.TxnRequest) *pb.TxnRequest {
 	c := &pb.Compare{Key: []byte(key), Target: pb.Compare_MOD, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_ModRevision{ModRevision: -1}}
 	req.Compare = append(req.Compare, c)
 	return req
 }
 
-// view is what a member holds now, but for what a process knows that it has left there last.
+// view reads a member's current state, except for keys whose last write the
+// process remembers as its own.
 type view struct {
 	m   *member
-	p   *process // nil: nobody
+	p   *process // may be nil
 	rev int64
 }
 
@@ -62,10 +63,11 @@ func (v *view) Range(r translate.Range) []*mvccpb.KeyValue {
 
 var errNothing = errors.New("nothing to write")
 
-// op makes an operation of a transaction, which reads what it needs when it is built. A range is that of the first member.
+// op turns a transaction into an operation that reads the states it needs when
+// it is built. Ranges go to the first member.
 func (c *cluster) op(req *pb.TxnRequest) (member int, op *commit.Op) { return c.opOf(nil, req) }
 
-// op makes an operation that relies on what the process knows.
+// op returns an operation that uses the process's cached states.
 func (p *process) op(req *pb.TxnRequest) (member int, op *commit.Op) { return p.c.opOf(p, req) }
 
 func (c *cluster) opOf(p *process, req *pb.TxnRequest) (member int, op *commit.Op) {
@@ -116,7 +118,7 @@ func (p *process) try(ctx context.Context, req *pb.TxnRequest) (commit.Result, e
 	return p.Do(ctx, member, op)
 }
 
-// write tries until the transaction has landed.
+// write retries until the transaction commits.
 func (p *process) write(ctx context.Context, req *pb.TxnRequest) (commit.Result, error) {
 	for {
 		r, err := p.try(ctx, req)
@@ -158,7 +160,7 @@ func (x *pending) over() bool {
 	}
 }
 
-// landed waits for an operation that must land.
+// committed waits for an operation and requires that it commits.
 func (x *pending) landed(c *cluster) commit.Result {
 	c.t.Helper()
 	<-x.done
@@ -172,7 +174,7 @@ func (c *cluster) keysOn(member, n int) []string {
 	return kvtest.KeysOn(c.ring, member, n, "key-%d")
 }
 
-// fates are what manifests say of a stamp in the first epoch.
+// markKinds returns the kinds of a stamp's marks in the first epoch.
 func (c *cluster) fates(stamp int64) (out []format.MarkKind) {
 	synctest.Wait()
 	for _, q := range c.marksOf(1, stamp) {
@@ -181,7 +183,8 @@ func (c *cluster) fates(stamp int64) (out []format.MarkKind) {
 	return out
 }
 
-// requests is how many requests the members got, raises among them.
+// requests returns the number of requests that the members received, including
+// fence raises.
 func (c *cluster) requests() (n int) {
 	for _, m := range c.members {
 		m.mu.Lock()
@@ -191,7 +194,7 @@ func (c *cluster) requests() (n int) {
 	return n
 }
 
-// hang lets requests of a member wait until the returned function is called.
+// hang blocks the member's requests until the returned function is called.
 func (m *member) hang() (release func()) {
 	gate := make(chan struct{})
 	m.setFault(func(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
@@ -208,7 +211,7 @@ func (m *member) hang() (release func()) {
 	}
 }
 
-// lacks makes an operation of a transaction that lacks the states of its keys.
+// opWithLookup returns an operation that must look up the states of its keys.
 func (c *cluster) lacks(req *pb.TxnRequest) (member int, op *commit.Op) {
 	member, op = c.op(req)
 	op.Missing = op.Keys
@@ -220,13 +223,15 @@ func (c *cluster) lacks(req *pb.TxnRequest) (member int, op *commit.Op) {
 	return member, op
 }
 
-// unknown is an operation in the background that lacks the states of its keys.
+// laterWithLookup starts an operation in the background that must look up the
+// states of its keys.
 func (p *process) unknown(ctx context.Context, req *pb.TxnRequest) *pending {
 	member, op := p.c.lacks(req)
 	return p.doLater(ctx, member, op)
 }
 
-// blind lets lookups of a member wait until the returned function is called.
+// blockLookups blocks the member's lookups until the returned function is
+// called.
 func (m *member) blind() (see func()) {
 	gate := make(chan struct{})
 	m.setLooks(func(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
@@ -243,7 +248,7 @@ func (m *member) blind() (see func()) {
 	}
 }
 
-// once lets one request that writes a key of the user's fail.
+// once injects a fault into one request that writes a user key.
 func once(fail fault) fault {
 	failed := false
 	return func(ctx context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {

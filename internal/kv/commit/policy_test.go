@@ -13,7 +13,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// Beside a flight that only marks stamps, a lane that relies on nobody else keeps its guards; so it takes no more operations than fit with them.
+// While a marks-only batch is in flight, a single writer keeps its guards. It
+// must therefore limit a batch to the operations that fit with their guards.
 func TestFlightsBesideMarksStayTogether(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)

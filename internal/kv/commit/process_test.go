@@ -21,11 +21,12 @@ type process struct {
 	streams sync.WaitGroup
 	refused int
 	batches []int
-	own     map[string]translate.State // by key; what the process has put last, as far as it knows
+	own     map[string]translate.State // the process's last known put of each key
 	mu      sync.Mutex
 }
 
-// knows is the state that the process has left a key in, if it was the last to change it as far as it knows.
+// ownState returns the state of a key if, as far as the process knows, it wrote
+// the key last.
 func (p *process) knows(key []byte) (translate.State, bool) {
 	if p == nil {
 		return translate.State{}, false
@@ -36,7 +37,7 @@ func (p *process) knows(key []byte) (translate.State, bool) {
 	return s, ok
 }
 
-// learn takes in what the process is told of its own puts.
+// recordOutcome records the outcome of the process's own puts.
 func (p *process) learn(v *view, keys [][]byte, o translate.Outcome) {
 	if p == nil {
 		return
@@ -57,8 +58,8 @@ type tracker struct {
 	*mergedlog.Log
 	doubts *mergedlog.InDoubtWrites
 	mu     sync.Mutex
-	sent   map[taken]map[int]bool // to which members; false: not tracked any more
-	open   int                    // tracked, and not untracked yet
+	sent   map[taken]map[int]bool // by member; false once untracked
+	open   int                    // stamps still tracked
 }
 
 func (q *tracker) Untrack(member int, epoch int64, stamps ...int64) {
@@ -97,7 +98,7 @@ func (q *tracker) Seen(ctx context.Context, member int, epoch, stamp, rev int64)
 	return q.doubts.Seen(ctx, member, epoch, stamp, rev)
 }
 
-// start starts a process. lag is how far its streams are behind; nil: not at all.
+// start starts a process. If lag is not nil, it delays the process's streams.
 func (c *cluster) start(lag func() time.Duration, with ...func(*commit.Config)) *process {
 	doubts := mergedlog.NewInDoubtWrites(len(c.members), c.ring.Slot)
 	log := mergedlog.New(mergedlog.Config{Members: len(c.members), SlotOf: c.ring.Slot, InDoubt: doubts})
@@ -160,8 +161,8 @@ func (p *process) stop() {
 	p.streams.Wait()
 }
 
-// settled checks that nobody has to wait for a stamp: each has a mark, is of an old epoch, or was sent to a member that
-// refuses it by now.
+// requireResolved checks that no stamp can block a reader: each has a mark,
+// belongs to an old epoch, or was sent to a member that now rejects it.
 func (c *cluster) settled(ps ...*process) {
 	c.t.Helper()
 	for _, p := range ps {

@@ -21,10 +21,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// What was about to fly when the lane stalled keeps no stamp either.
+// An operation that was about to be sent when the queue stalled abandons its
+// stamp too.
 func TestLaneStallsWhileItBuilds(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
-		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 11 }) // one operation in a flight
+		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 11 }) // one operation per batch
 		keys := c.keysOn(0, 2)
 		release := c.members[0].hang()
 		out := p.later(ctx, beside("key", kvtest.PutTxn(keys[0], "")))
@@ -48,7 +49,8 @@ func TestLaneStallsWhileItBuilds(t *testing.T) {
 	})
 }
 
-// While a flight is out, others gather; a second one goes when it is full. enter checks that they share nothing.
+// Operations accumulate while a batch is in flight, and a second batch is sent
+// once it is full. enter checks that the two do not overlap.
 func TestTwoFlightsAtMost(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -72,8 +74,8 @@ func TestTwoFlightsAtMost(t *testing.T) {
 		}
 		wg.Wait()
 		require.Equal(t, 2, m.mostInAir)
-		require.Zero(t, p.refused, "a process never refuses itself")
-		require.Less(t, len(p.batches), 200, "operations share flights")
+		require.Zero(t, p.refused, "a process never conflicts with itself")
+		require.Less(t, len(p.batches), 200, "operations share batches")
 		p.stop()
 		c.settled(p)
 	})
@@ -138,8 +140,8 @@ func TestErrorsOfBuild(t *testing.T) {
 	})
 }
 
-// Who needs a key waits for those that came before, whatever else they wait for; and who leaves gives no key free that a
-// flight holds.
+// Operations get a key in arrival order, whatever else the earlier ones wait
+// for. Canceling an operation does not release a key that a batch holds.
 func TestKeysAreGivenInTurn(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -155,7 +157,7 @@ func TestKeysAreGivenInTurn(t *testing.T) {
 		leave()
 		require.True(t, gone.over())
 		var others []*pending
-		for i := range 100 { // a full second flight must not pass them
+		for i := range 100 { // a full second batch must not overtake them
 			others = append(others, p.later(ctx, kvtest.PutTxn(fmt.Sprint(i), "")))
 		}
 		require.Equal(t, 2, c.members[0].mostInAir)
@@ -168,15 +170,16 @@ func TestKeysAreGivenInTurn(t *testing.T) {
 		}
 		p.stop()
 		require.Zero(t, p.refused)
-		require.Len(t, c.clock.taken, 103, "nobody had to take another stamp, and who has gone took none")
+		require.Len(t, c.clock.taken, 103, "no operation needed a second stamp, and the canceled one took none")
 		c.settled(p)
 	})
 }
 
-// One that sets a slot clock is not passed for ever by others that need it.
+// An operation that sets a slot clock is not starved by others that need the
+// clock.
 func TestSlotClocksAreGivenInTurn(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
-		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 14 }) // two operations in a flight
+		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 14 }) // two operations per batch
 		c.members[0].setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			time.Sleep(time.Duration(1+rand.IntN(10)) * time.Millisecond)
 			return do()
@@ -243,7 +246,7 @@ func TestExclusiveTravelsAlone(t *testing.T) {
 	})
 }
 
-// Exclusive operations that end before they fly let the next one go.
+// An exclusive operation that ends before it is sent unblocks the next one.
 func TestExclusiveThatNeverFlies(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -290,7 +293,8 @@ func TestSmallBudgets(t *testing.T) {
 	}
 }
 
-// A whole batch needs a slot clock, and the flight that holds it lands while the batch is being built. The lane looks empty then.
+// A full batch needs a slot clock, and the batch that holds the clock commits
+// while the first is being built. The queue looks empty at that moment.
 func TestALandingWakesWhatIsBeingBuilt(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 20 })

@@ -29,7 +29,8 @@ func TestBusyServersAreAskedAgain(t *testing.T) {
 	})
 }
 
-// The first half's answer is lost: the second half does not wait for it with its stamps.
+// The response to the first half of a split batch is lost. The second half does
+// not hold its stamps while it waits.
 func TestPartsOfARefusedFlightGoBack(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -51,20 +52,20 @@ func TestPartsOfARefusedFlightGoBack(t *testing.T) {
 				return do()
 			}
 			if requests++; requests == 1 {
-				return do() // the whole flight, refused
+				return do() // rejects the whole batch
 			}
 			<-ctx.Done()
 			return nil, ctx.Err()
 		})
 		head.landed(c)
-		time.Sleep(10500 * time.Millisecond) // the first half's time is over
+		time.Sleep(10500 * time.Millisecond) // the first half times out
 		landed := 0
 		for i, x := range all {
 			<-x.done
 			switch {
 			case i == 7:
 				require.ErrorIs(t, x.err, rpctypes.ErrGRPCLeaseNotFound)
-				require.Equal(t, int64(14), x.Stamp, "it was refused with a new stamp")
+				require.Equal(t, int64(14), x.Stamp, "it was rejected with a new stamp")
 			case i < 4:
 				require.True(t, x.Resolved)
 				require.False(t, x.Outcome.Committed)
@@ -79,7 +80,8 @@ func TestPartsOfARefusedFlightGoBack(t *testing.T) {
 	})
 }
 
-// An error that is one operation's own does not say whose: the flight is halved until it is alone.
+// An error does not say which operation caused it, so the batch is halved until
+// that operation is isolated.
 func TestOnlyTheGuiltyFail(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -110,8 +112,8 @@ func TestOnlyTheGuiltyFail(t *testing.T) {
 			stamps[x.Stamp] = true
 		}
 		require.Len(t, stamps, 59)
-		require.Len(t, c.clock.taken, 61, "nobody needed another stamp")
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(given.Stamp), "by the flight that was halved")
+		require.Len(t, c.clock.taken, 61, "no operation needed a second stamp")
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(given.Stamp), "by the batch that was halved")
 		require.Equal(t, "a", c.marksOf(1, given.Stamp)[0].member)
 		require.Zero(t, p.refused)
 		p.stop()
@@ -119,7 +121,7 @@ func TestOnlyTheGuiltyFail(t *testing.T) {
 	})
 }
 
-// What a caller's context carries is for its own servers.
+// Values in a caller's context are meant for the caller's own servers.
 func TestCallersContextValuesDoNotReachTheMember(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)

@@ -15,7 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// alone starts a process whose next flight is a single-writer batch.
+// startSingleWriter starts a process whose next batch is a single-writer batch.
 func alone(c *cluster, key string, configure ...func(*commit.Config)) *process {
 	p := c.start(nil, configure...)
 	p.Trust(1, 0)

@@ -59,7 +59,8 @@ func TestDeletesInOneSlotShareABatch(t *testing.T) {
 	})
 }
 
-// sentStamps records what a pipeline tells its doubts.
+// sentStamps records the stamps that a pipeline reports to its in-doubt
+// tracker.
 type sentStamps struct {
 	commit.InDoubtTracker
 	sent []mergedlog.Sent
@@ -70,8 +71,8 @@ func (s *sentStamps) Track(member int, epoch int64, sent ...mergedlog.Sent) {
 	s.InDoubtTracker.Track(member, epoch, sent...)
 }
 
-// The operations here are too large to commit all or none, and every two of
-// them share four clocks. The raises count against max-txn-ops, and the doubts
+// These operations are too large for a flat batch, and every two of them share
+// four clocks. The raises count against max-txn-ops, and the in-doubt tracker
 // must know that these clocks prove no commit.
 func TestIndependentOperationsShareSlotClocks(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {

@@ -17,7 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// loose takes a stamp and sends it to member 0 as the clock of a slot, without a lane.
+// sendUnqueued allocates a stamp and writes it to a slot clock on member 0,
+// bypassing the queue.
 func (p *process) loose(req func(stamp int64) *pb.TxnRequest) (commit.Stamp, error) {
 	taken, err := p.Take(ctx, 1)
 	require.NoError(p.c.t, err)
@@ -58,7 +59,7 @@ func TestLooseStampsAreHeld(t *testing.T) {
 		require.False(t, p.Holds(2))
 		require.True(t, p.Holds(3))
 		p.Abandon(given...)
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3), "some lane marks it")
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3), "some queue marks it")
 		require.False(t, p.Holds(3))
 		p.log.Untrack(0, 1, 2)
 		p.stop()
@@ -80,7 +81,7 @@ func TestTakeFailsWithItsContext(t *testing.T) {
 	})
 }
 
-// A member that takes nothing any more cannot mark anything either.
+// A member that rejects all writes cannot mark stamps either.
 func TestSurrenderedStampsDoNotSpin(t *testing.T) {
 	for _, cause := range []error{rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCPermissionDenied, errFault} {
 		bubble(t, 2, func(t *testing.T, c *cluster) {
@@ -113,7 +114,8 @@ func TestSurrenderedStampsDoNotSpin(t *testing.T) {
 	}
 }
 
-// Stamps of an older epoch are dead. A mark of theirs could be mistaken for a new stamp.
+// Stamps of an older epoch are dead. Their marks could be mistaken for those of
+// new stamps.
 func TestNewEpoch(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -143,7 +145,8 @@ func TestNewEpoch(t *testing.T) {
 	})
 }
 
-// A number that did not land is handed out again in the new epoch: the old one's end does not touch it.
+// An uncommitted stamp is allocated again in the new epoch. Releasing the old
+// stamp does not affect the new one.
 func TestNumbersComeAgain(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -163,7 +166,7 @@ func TestNumbersComeAgain(t *testing.T) {
 	})
 }
 
-// A slot clock that was to be set in an older epoch, and was not, is in nobody's way.
+// An uncommitted write to a slot clock from an older epoch blocks no operation.
 func TestSlotClocksOfAnOlderEpoch(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -181,7 +184,7 @@ func TestSlotClocksOfAnOlderEpoch(t *testing.T) {
 	})
 }
 
-// rebuild makes a new epoch, as after the loss of the coordinator.
+// rebuild starts a new epoch, as after the loss of the coordinator.
 func (c *cluster) rebuild() {
 	c.clock.mu.Lock()
 	defer c.clock.mu.Unlock()
@@ -194,5 +197,5 @@ func (c *cluster) rebuild() {
 		base = max(base, f, clock.Highest)
 	}
 	c.clock.epoch++
-	c.clock.next = base + 1 // numbers that did not land are handed out again
+	c.clock.next = base + 1 // uncommitted stamps are allocated again
 }

@@ -19,7 +19,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// Stamps that were asked for before the lane stalled are given up when they come.
+// Stamps that were requested before the queue stalled are abandoned when they
+// arrive.
 func TestLaneStallsWhileItTakes(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
@@ -50,13 +51,14 @@ func TestStampsAreTakenAfterArrival(t *testing.T) {
 		open()
 		require.Equal(t, int64(2), first.landed(c).Stamp)
 		require.Equal(t, []int64{3, 4}, sorted(second.landed(c).Stamp, third.landed(c).Stamp))
-		require.Equal(t, []int64{1, 2}, c.clock.takes, "the add that was under way is not joined, the next one is shared")
+		require.Equal(t, []int64{1, 2}, c.clock.takes, "the allocation in flight is not joined, the next one is shared")
 		p.stop()
 		c.settled(p)
 	})
 }
 
-// What waits while a flight is out holds no stamps, and travels together then; unless it is a whole batch, which does not wait.
+// Operations that wait behind a batch hold no stamps and are then sent
+// together. A full batch does not wait.
 func TestNoStampsAhead(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -80,7 +82,7 @@ func TestNoStampsAhead(t *testing.T) {
 		for i := range 3*batch + 1 {
 			all = append(all, p.later(ctx, kvtest.PutTxn(keys[i], "")))
 		}
-		require.Equal(t, []int64{1, batch, batch}, c.clock.takes, "a second batch flies, a third is ready")
+		require.Equal(t, []int64{1, batch, batch}, c.clock.takes, "a second batch is in flight, a third is ready")
 		require.Equal(t, []int{1, batch}, p.batches)
 		release()
 		for _, x := range all {
@@ -92,7 +94,8 @@ func TestNoStampsAhead(t *testing.T) {
 	})
 }
 
-// Sixteen writers on three members could fly by fives; by stamps ahead, two half batches would take turns.
+// Sixteen writers on three members can form batches of five. If stamps were
+// allocated ahead, two half-size batches would alternate.
 func TestFlightsAreFull(t *testing.T) {
 	bubble(t, 3, func(t *testing.T, c *cluster) {
 		c.clock.delay = func() time.Duration { return 100 * time.Microsecond }
@@ -120,7 +123,7 @@ func TestFlightsAreFull(t *testing.T) {
 	})
 }
 
-// Marks of surrendered stamps hold nobody up.
+// Marks of abandoned stamps delay no write.
 func TestMarksTravelBeside(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)

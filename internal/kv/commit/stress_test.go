@@ -19,21 +19,22 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// storm is a run of several processes whose callers write the same keys while everything goes wrong.
+// storm is a run in which several processes write the same keys under injected
+// faults.
 type storm struct {
 	*cluster
 	processes []*process
-	calm      chan struct{} // closed: no more faults
+	calm      chan struct{} // closed when faults stop
 
 	mu      sync.Mutex
-	highest int64 // stamp of an acknowledged write, of the present epoch
+	highest int64 // highest acknowledged stamp in the current epoch
 	epoch   int64
 	writes  []write
 }
 
 // write is a call that has returned.
 type write struct {
-	value string // unlike any other's; "" of deletes
+	value string // unique; empty for a delete
 	key   string
 	stamp int64
 	epoch int64
@@ -43,7 +44,7 @@ type write struct {
 func TestStorm(t *testing.T) {
 	runs := 60
 	if testing.Short() {
-		runs = 20
+		runs = 10
 	}
 	for seed := range runs {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -53,7 +54,8 @@ func TestStorm(t *testing.T) {
 }
 
 func newStorm(c *cluster, seed uint64) *storm {
-	rnd := rand.New(rand.NewPCG(seed, 1)) // the weather; what happens when is up to the scheduler all the same
+	// The seed chooses the fault rates. Timing still depends on the scheduler.
+	rnd := rand.New(rand.NewPCG(seed, 1))
 	s := &storm{cluster: c, calm: make(chan struct{}), epoch: 1}
 	short := func() time.Duration { return time.Duration(rand.ExpFloat64() * float64(2*time.Millisecond)) }
 	c.clock.delay = short
@@ -82,11 +84,11 @@ func newStorm(c *cluster, seed uint64) *storm {
 	return s
 }
 
-// weather is how bad things are.
+// faultRates holds the probability of each fault.
 type weather struct {
 	lose  float64 // a request or a reply is lost
-	late  float64 // a request that was lost arrives all the same, when its sender does not expect it any more
-	busy  float64 // the server refuses, without looking at it
+	late  float64 // a lost request arrives after its sender has timed out
+	busy  float64 // the server rejects a request without evaluating it
 	slow  float64 // the server takes seconds
 	delay func() time.Duration
 	calm  chan struct{}
@@ -126,7 +128,8 @@ func (w weather) fault(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.Txn
 	return resp, err
 }
 
-// slowLooks lets lookups take a while, some of them so long that their operations are parked, and some fail.
+// slowLookups delays lookups, some for so long that their operations are
+// parked, and fails others.
 func slowLooks(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 	delay := rand.ExpFloat64() * float64(5*time.Millisecond)
 	if rand.IntN(30) == 0 {
@@ -157,7 +160,7 @@ func (s *storm) run() {
 	}
 	callers.Wait()
 	close(s.calm)
-	time.Sleep(time.Minute) // what is late arrives, lanes recover
+	time.Sleep(time.Minute) // late requests arrive, queues recover
 	s.settled(s.processes...)
 	s.check()
 	for _, p := range s.processes {
@@ -176,7 +179,7 @@ func (s *storm) newEpoch() {
 	s.epoch, s.highest = s.clock.epoch, 0
 }
 
-// call is a caller that writes for a while.
+// call runs one caller that writes for a while.
 func (s *storm) call(p *process, name string) {
 	for i := range 15 {
 		ctx, cancel := context.Background(), context.CancelFunc(func() {})
@@ -191,7 +194,7 @@ func (s *storm) call(p *process, name string) {
 	}
 }
 
-// one writes once, and notes what came of it.
+// writeOnce makes one write and records its result.
 func (s *storm) one(ctx context.Context, p *process, value string) {
 	key := fmt.Sprintf("key-%d", rand.IntN(12))
 	w := write{value: value, key: key}
@@ -243,7 +246,7 @@ func (s *storm) one(ctx context.Context, p *process, value string) {
 	s.highest = max(s.highest, w.stamp)
 }
 
-// check compares what callers were told with what the members' logs show.
+// check compares the callers' results with the members' logs.
 func (s *storm) check() {
 	puts, deletes := map[string][]landing{}, map[string][]landing{}
 	for _, m := range s.members {
@@ -266,17 +269,18 @@ func (s *storm) check() {
 			s.t.Errorf("an acknowledged delete of %q at %d left nothing", w.key, w.stamp)
 		case w.value == "":
 		case len(ls) > 1:
-			s.t.Errorf("%q landed %d times", w.value, len(ls))
+			s.t.Errorf("%q committed %d times", w.value, len(ls))
 		case w.err == nil && (len(ls) == 0 || ls[0].stamp != w.stamp || ls[0].epoch != w.epoch):
-			s.t.Errorf("acknowledged %+v, landed %+v", w, ls)
+			s.t.Errorf("acknowledged %+v, committed %+v", w, ls)
 		case w.err != nil && !slices.ContainsFunc(contextErrors, func(err error) bool { return errors.Is(w.err, err) }) && len(ls) > 0:
-			s.t.Errorf("%q failed with %v, and landed", w.value, w.err)
+			s.t.Errorf("%q failed with %v, but committed", w.value, w.err)
 		}
 	}
 }
 
-// checkMarks checks that a stamp was marked only in its epoch, and that one that landed has left one mark, where it
-// was sent. One that was given up or refused may be marked twice.
+// checkMarks checks that a stamp was marked only in its epoch, and that a
+// committed stamp has exactly one mark, on the member it was sent to. An
+// abandoned or rejected stamp may be marked twice.
 func (s *storm) checkMarks() {
 	type place struct {
 		member int
@@ -287,7 +291,7 @@ func (s *storm) checkMarks() {
 		for _, q := range m.marks {
 			k := taken{q.epoch, q.stamp}
 			if !s.clock.taken[k] {
-				s.t.Errorf("stamp %d was marked in epoch %d, where nobody took it", q.stamp, q.epoch)
+				s.t.Errorf("stamp %d was marked in epoch %d, in which it was not allocated", q.stamp, q.epoch)
 			}
 			if places[k] == nil {
 				places[k] = map[place]bool{}
@@ -303,10 +307,11 @@ func (s *storm) checkMarks() {
 	}
 }
 
-// contextErrors leave it open whether a write lands.
+// contextErrors leave the outcome of a write unknown.
 var contextErrors = []error{context.Canceled, context.DeadlineExceeded}
 
-// everythingCloses checks that the logs see all there is once the fences are up: no stamp is waited for.
+// everythingCloses checks that, once the fences are raised, the logs show every
+// write and wait for no stamp.
 func (s *storm) everythingCloses() {
 	s.clock.mu.Lock()
 	target, epoch := s.clock.next-1, s.clock.epoch

@@ -10,7 +10,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// TestQuiet: a key is quiet unless something is on its way that may change it.
+// A key is quiet unless a write that may change it is in flight.
 func TestQuiet(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)

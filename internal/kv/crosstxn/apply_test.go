@@ -22,13 +22,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// decision is a request that leaves a decision, which says nothing.
+// decision returns a request that stores an empty decision.
 func decision(id format.TxnID) *pb.TxnRequest {
 	put := &pb.PutRequest{Key: format.TxnKey(id), Value: format.Number(1)}
 	return kvtest.Txn(request.Put(put), translate.PutManifest())
 }
 
-// part is one that leaves a name behind, on a member by its index.
+// part returns a part that writes name on the member with the given index.
 func part(t *testing.T, member int, name byte) format.DecidedPart {
 	txn, err := proto.Marshal(decision(format.TxnID{name}))
 	require.NoError(t, err)
@@ -58,11 +58,12 @@ func TestPartsAreAppliedInTheirOrderUntilTheyAreTaken(t *testing.T) {
 				order = append(order, nameOf(wr.req))
 			}
 		}
-		require.Equal(t, "acd", string(slices.Compact(order)), "nothing is sent before what comes before it is taken")
+		require.Equal(t, "acd", string(slices.Compact(order)), "a part is sent only after the previous one is applied")
 	})
 }
 
-// Who waits for latches of a member that takes its parts is not held up by one that does not.
+// A member that does not accept its parts does not block callers that wait for
+// latches on another member.
 func TestEachMemberIsToldToBeOverByItself(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
@@ -80,7 +81,7 @@ func TestEachMemberIsToldToBeOverByItself(t *testing.T) {
 		})
 		synctest.Wait()
 		mu.Lock()
-		require.ElementsMatch(t, []int{0, 1}, told, "when it is done, or does not answer")
+		require.ElementsMatch(t, []int{0, 1}, told, "when it is done, or does not respond")
 		mu.Unlock()
 		require.Len(t, w.decisions(), 2)
 		cancel()
@@ -123,7 +124,7 @@ func TestDecisionsAreRemovedManyAtATimeAfterTheirRest(t *testing.T) {
 	})
 }
 
-// What is added while a sweep is under way is not forgotten.
+// A decision that is added during a sweep is not forgotten.
 func TestTheNextSweepTakesWhatCameDuringTheLast(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
@@ -144,7 +145,8 @@ func TestTheNextSweepTakesWhatCameDuringTheLast(t *testing.T) {
 	})
 }
 
-// A primary that is out of space is asked by one request at a time, ever more rarely.
+// A primary that is out of space gets one request at a time, with growing
+// backoff.
 func TestAFullPrimaryIsLeftAlone(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
@@ -159,7 +161,7 @@ func TestAFullPrimaryIsLeftAlone(t *testing.T) {
 	})
 }
 
-// A process that is closed does not wait for the rest, and asks once.
+// When the process stops, the cleaner skips its delay and makes one attempt.
 func TestTheCleanerEndsWithTheProcess(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
@@ -196,7 +198,7 @@ func TestLocksAreGivenBackAsTheyWereFound(t *testing.T) {
 		p.life.Spawn(func() { ended <- x.lock(t.Context(), w.feed) })
 		synctest.Wait()
 		require.EqualValues(t, 1, p.waits.Load())
-		require.Equal(t, []int{1}, w.locks(), "who waits holds nothing")
+		require.Equal(t, []int{1}, w.locks(), "a waiting transaction holds no locks")
 		require.Equal(t, found[0], clocks()[0])
 		first.abandon()
 		require.ErrorIs(t, <-ended, errRetry)
@@ -205,7 +207,8 @@ func TestLocksAreGivenBackAsTheyWereFound(t *testing.T) {
 	})
 }
 
-// What cannot be given back is left to the resolvers, and nobody waits for it.
+// Locks that cannot be released are left to the resolvers, and the caller does
+// not wait for them.
 func TestGivingBackDoesNotInsist(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
@@ -224,7 +227,8 @@ func TestGivingBackDoesNotInsist(t *testing.T) {
 	})
 }
 
-// Writers of the same keys, in two processes, one of which dies: the others finish, one after the other.
+// Two processes write the same keys, and one dies. The remaining writers finish
+// in turn.
 func TestRun(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("dead"), 0, 1)

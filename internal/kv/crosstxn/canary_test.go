@@ -11,8 +11,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
-// TestCanary: a process that writes alone is wrong about a key, which was put without a trace in any manifest. The canary counts that, and the write
-// is made on what is there. It does not count what another process has done.
+// A single writer has a stale state for a key that was put without a manifest
+// entry. The canary counts this, and the write uses the actual state. The
+// canary does not count writes by other processes.
 func TestCanary(t *testing.T) {
 	for name, tt := range map[string]struct {
 		canary, byProcess bool
@@ -32,7 +33,7 @@ func TestCanary(t *testing.T) {
 					putAll(t, w.Engine, "before", key)
 				}
 				synctest.Wait()
-				m.ShowUntil(m.Revision()) // or the stream would tell
+				m.ShowUntil(m.Revision()) // otherwise the stream would reveal the put
 				if tt.byProcess {
 					putAll(t, other, "other", key)
 				} else {

@@ -63,8 +63,8 @@ func TestADeadWritersLeftoversAreClearedWithoutDemand(t *testing.T) {
 	}
 }
 
-// dieAfter lets n requests write to members, and loses everything after them.
-// Each takes a moment, so that the streams show it before the next one.
+// dieAfter lets n requests write to members and drops all later ones. Each
+// request takes a moment, so that the streams show it before the next one.
 func dieAfter(n int) etcdfake.Interceptor {
 	var sent atomic.Int64
 	return func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -79,12 +79,13 @@ func dieAfter(n int) etcdfake.Interceptor {
 	}
 }
 
-// guardsMember tells a request to a member from one to the coordinator.
+// guardsMember distinguishes requests to a member from requests to the
+// coordinator.
 func guardsMember(c *pb.Compare) bool {
 	return slices.Contains([]format.KeyKind{format.KindFence, format.KindLock, format.KindSlot}, format.KindOf(c.Key))
 }
 
-// leftovers are the keys of all locks and decisions.
+// leftovers returns the keys of all locks and decisions.
 func leftovers(t *testing.T, w fakemeta.World) (keys []string) {
 	for _, m := range w.Cluster.Members {
 		for _, key := range m.Keys() {

@@ -31,26 +31,27 @@ func decides(req proto.Message) bool {
 	return false
 }
 
-var errUnsettled = errors.New("it cannot be settled now")
+var errUnsettled = errors.New("it cannot be resolved now")
 
-// What became of a decision whose answer was lost decides how the writer goes on: as if it had the answer, with another stamp, from the
-// beginning, or not at all.
+// If the response to a decision is lost, the resolved outcome determines
+// whether the writer continues normally, retries with a new stamp, starts over
+// or fails.
 func TestADecisionWhoseAnswerIsLostIsSettled(t *testing.T) {
 	for name, tt := range map[string]struct {
 		arrives bool
 		out     mergedlog.Outcome
 		err     error
 		want    error
-		ends    map[string]int // of the stamps
+		ends    map[string]int // final states of the stamps
 		tries   int            // decisions that were sent
-		locks   int            // requests for locks of the primary: only who has met somebody takes them
+		locks   int            // lock requests to the primary, sent only after a conflict
 	}{
-		"it has landed":              {true, mergedlog.Outcome{Kind: mergedlog.Committed}, nil, nil, map[string]int{"landed": 1}, 1, 0},
-		"it never will":              {false, mergedlog.Outcome{Kind: mergedlog.Dead}, nil, nil, map[string]int{"landed": 2}, 2, 0},
-		"a fence was in its way":     {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkFenced}, nil, nil, map[string]int{"landed": 2}, 2, 0},
-		"its locks had been taken":   {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkPinned}, nil, nil, map[string]int{"landed": 2}, 2, 1},
-		"it was refused for certain": {false, mergedlog.Outcome{}, errUnsettled, errUnsettled, map[string]int{"surrendered": 1}, 1, 0},
-		"nobody knows":               {true, mergedlog.Outcome{}, commit.ErrUnknown, commit.ErrUnknown, map[string]int{"landed": 1}, 1, 0},
+		"committed":           {true, mergedlog.Outcome{Kind: mergedlog.Committed}, nil, nil, map[string]int{"released": 1}, 1, 0},
+		"dead":                {false, mergedlog.Outcome{Kind: mergedlog.Dead}, nil, nil, map[string]int{"released": 2}, 2, 0},
+		"fenced":              {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkFenced}, nil, nil, map[string]int{"released": 2}, 2, 0},
+		"locks broken":        {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkPinned}, nil, nil, map[string]int{"released": 2}, 2, 1},
+		"definitely rejected": {false, mergedlog.Outcome{}, errUnsettled, errUnsettled, map[string]int{"abandoned": 1}, 1, 0},
+		"unknown":             {true, mergedlog.Outcome{}, commit.ErrUnknown, commit.ErrUnknown, map[string]int{"released": 1}, 1, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			within(t, func(t *testing.T, w *txnHarness) {
@@ -86,7 +87,7 @@ func TestADecisionWhoseAnswerIsLostIsSettled(t *testing.T) {
 					}
 				}
 				require.Equal(t, []int{tt.tries, tt.locks}, []int{tries, locks})
-				for _, end := range []string{"taken", "landed", "surrendered"} {
+				for _, end := range []string{"taken", "released", "abandoned"} {
 					require.Equal(t, tt.ends[end], w.stamps.count(end), end)
 				}
 				switch {
@@ -95,16 +96,17 @@ func TestADecisionWhoseAnswerIsLostIsSettled(t *testing.T) {
 					require.Empty(t, w.locks())
 					require.EqualValues(t, 1, p.decided.Load())
 				case errors.Is(tt.want, commit.ErrUnknown):
-					require.Equal(t, []int{1}, w.locks(), "it may be decided: who finds the locks finds out")
+					require.Equal(t, []int{1}, w.locks(), "it may be decided: a resolver will find out")
 				default:
-					require.Empty(t, w.locks(), "it is not decided: everything is given back")
+					require.Empty(t, w.locks(), "it is not decided: all locks are released")
 				}
 			})
 		})
 	}
 }
 
-// A stream that lags shows no lock that is there: it is taken when the stream shows it.
+// A lock that a lagging stream has not shown yet is broken once the stream
+// shows it.
 func TestLocksThatAreShownLaterAreTakenLater(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		thaw := w.hold(0)

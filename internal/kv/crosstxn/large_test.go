@@ -19,8 +19,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// Large transactions of two processes share their requests even though the
-// processes meet each other's locks. Each commits whole, at its own revision.
+// Large transactions share requests even when two processes conflict on locks.
+// Each commits atomically, at its own revision.
 func TestLargeTransactionsAreBatched(t *testing.T) {
 	const writers, rounds, keys = 8, 4, 100
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {

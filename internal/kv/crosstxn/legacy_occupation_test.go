@@ -15,9 +15,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// occupier sends the requests of a process of 087d858 that occupies two
-// members. It has two transactions, with the stamps 2 and 3, that one request
-// decides. Each puts one key on each member.
+// occupier sends the requests of an older version (087d858) that occupies two
+// members. One request decides its two transactions, which have stamps 2 and 3.
+// Each puts one key on each member.
 type occupier struct {
 	w      *txnHarness
 	holder format.Holder

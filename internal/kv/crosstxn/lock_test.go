@@ -18,14 +18,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// removal deletes a range that has keys of both members: it needs them as a whole.
+// removal returns a range delete over both members, which needs whole-member
+// locks.
 func (w *txnHarness) removal() *translate.Plan {
 	return translate.NewPlan(&pb.TxnRequest{Success: []*pb.RequestOp{
 		request.Delete(&pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}),
 	}}, w.ring)
 }
 
-// begin lets a transaction of a process lock what it needs.
+// begin starts acquiring a transaction's locks.
 func (p *process) begin(plan *translate.Plan) (x *twoPhaseTxn, ended <-chan error) {
 	x = p.newTwoPhaseTxn(plan, false)
 	x.begin(p.w.feed)
@@ -35,7 +36,9 @@ func (p *process) begin(plan *translate.Plan) (x *twoPhaseTxn, ended <-chan erro
 	return x, done
 }
 
-// Who needs a whole member of which slots are locked reserves it, so that nobody locks more of them, and goes on when they are free.
+// A transaction that needs a whole member with locked slots reserves the
+// member. That blocks new slot locks, and the transaction continues once the
+// old ones are released.
 func TestAMemberIsReserved(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		_, err := w.start().Run(t.Context(), w.plan("old"))
@@ -51,7 +54,7 @@ func TestAMemberIsReserved(t *testing.T) {
 		synctest.Wait()
 		require.Empty(t, ended)
 		require.ElementsMatch(t, []int{0, 1, 1}, w.locks(), "both members, and the slot that was locked before")
-		require.Zero(t, p.waits.Load(), "it gives nothing back meanwhile")
+		require.Zero(t, p.waits.Load(), "it releases nothing meanwhile")
 
 		late := w.start()
 		x := late.newTwoPhaseTxn(w.plan("late"), false)
@@ -68,7 +71,8 @@ func TestAMemberIsReserved(t *testing.T) {
 	})
 }
 
-// Who needs a whole member that somebody else has reserves it next: it does not wait for a moment in which no slot is locked either.
+// A transaction that needs a member reserved by another takes the next
+// reservation. It does not wait for a moment when no slot is locked.
 func TestAMemberIsReservedInTurn(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		_, err := w.start().Run(t.Context(), w.plan("old"))
@@ -92,7 +96,8 @@ func TestAMemberIsReservedInTurn(t *testing.T) {
 	})
 }
 
-// Who gives a member back because a slot of it has stayed locked waits for that slot alone: others are locked all the time.
+// A transaction that released a member because a slot stayed locked waits only
+// for that slot, since other slots may be locked at any time.
 func TestAMemberIsReservedAgain(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		stays := w.start().locked(w.planOver("stays", 0), 0)
@@ -110,7 +115,8 @@ func TestAMemberIsReservedAgain(t *testing.T) {
 	})
 }
 
-// A caller that leaves while the primary is read says nothing of the primary: others would wait for it, as for one that is away.
+// Canceling a read of the primary does not mark the primary unavailable, which
+// would make other transactions wait for it.
 func TestACallerThatLeavesIsNoOutage(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
@@ -124,7 +130,8 @@ func TestACallerThatLeavesIsNoOutage(t *testing.T) {
 	})
 }
 
-// Two processes may each lock what the other one needs next, at the same pace: they do not go on like that.
+// Two processes may each lock what the other needs next. They do not keep
+// retrying in lockstep.
 func TestTransactionsThatMeetDoNotRepeatInStep(t *testing.T) {
 	for name, first := range map[string]int{"over the same members": 0, "with primaries of their own": 1} {
 		t.Run(name, func(t *testing.T) {
@@ -150,7 +157,8 @@ func TestTransactionsThatMeetDoNotRepeatInStep(t *testing.T) {
 	}
 }
 
-// A member that was reserved is read only under the reservation: who has lost it starts over, and asks for more patience.
+// A reserved member is read only under the reservation. A transaction that
+// loses it starts over with a longer lock TTL.
 func TestAReservationThatWasTakenIsLost(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		other := w.start().locked(w.plan("other"), 1)
@@ -164,7 +172,8 @@ func TestAReservationThatWasTakenIsLost(t *testing.T) {
 	})
 }
 
-// The log may end while a transaction waits under its reservation: there will be another one.
+// If the log ends while a transaction waits under its reservation, the
+// transaction continues with the next log.
 func TestAReservationOutlivesTheLog(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("other"), 1)
@@ -177,7 +186,8 @@ func TestAReservationOutlivesTheLog(t *testing.T) {
 
 const lease = 7
 
-// leased puts a value at one key of each member, under a lease; or keeps the keys' lease.
+// leased returns a plan that puts a value at one key of each member, either
+// with a lease or keeping the keys' current lease.
 func (w *txnHarness) leased(value string, keep bool) *translate.Plan {
 	req := &pb.TxnRequest{}
 	for i := range w.servers {
@@ -190,14 +200,14 @@ func (w *txnHarness) leased(value string, keep bool) *translate.Plan {
 	return translate.NewPlan(req, w.ring)
 }
 
-// grant makes the members' records of the lease.
+// grant writes the lease's record on each member.
 func (w *txnHarness) grant(rec format.LeaseRecord) {
 	for _, s := range w.servers {
 		etcdfake.Seed(w.t, s, format.LeaseKey(lease), rec.Encode())
 	}
 }
 
-// holders is how many transactions hold the lease, by member.
+// holders returns the number of transactions that hold the lease, by member.
 func (w *txnHarness) holders() (n []int) {
 	key, end := format.HeldRange(lease)
 	for _, s := range w.servers {
@@ -208,14 +218,15 @@ func (w *txnHarness) holders() (n []int) {
 	return n
 }
 
-// leaseOf is the lease of the key of plan on a member.
+// leaseOf returns the lease of plan's key on a member.
 func (w *txnHarness) leaseOf(member int) int64 {
 	h, _, err := format.ParseHeader(w.servers[member].Get(string(w.keyOn(member))))
 	require.NoError(w.t, err)
 	return h.Lease
 }
 
-// A transaction holds its leases with its locks: they are let go with the parts, when it gives up, and when somebody else gives it up.
+// A transaction holds its leases with its locks. They are released when its
+// parts are applied, when it unlocks, and when another process aborts it.
 func TestLeasesAreHeldWithTheLocks(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60})
@@ -226,7 +237,7 @@ func TestLeasesAreHeldWithTheLocks(t *testing.T) {
 		require.Equal(t, []int{0, 0}, w.holders())
 
 		x = p.locked(w.leased("never", false), 0, 1)
-		p.active.Delete(x.holder.ID) // its writer has gone
+		p.active.Delete(x.holder.ID) // its writer has died
 		w.start().resolve()
 		time.Sleep(enough)
 		synctest.Wait()
@@ -244,7 +255,8 @@ func TestLeasesAreHeldWithTheLocks(t *testing.T) {
 	})
 }
 
-// Which leases keys keep is known only under the locks: the next attempt holds these as well.
+// The leases that keys keep are known only under the locks, so the next attempt
+// holds those too.
 func TestKeptLeasesAreHeldInTheNextAttempt(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60})
@@ -256,7 +268,7 @@ func TestKeptLeasesAreHeldInTheNextAttempt(t *testing.T) {
 		_, err = p.Run(t.Context(), w.leased("new", true))
 		require.NoError(t, err)
 		synctest.Wait()
-		var holds []bool // of the requests that lock the primary
+		var holds []bool // for each request that locks the primary
 		for _, wr := range w.tried() {
 			if locks, held := lockedBy(wr.req); wr.member == 0 && locks {
 				holds = append(holds, held)
@@ -271,7 +283,8 @@ func TestKeptLeasesAreHeldInTheNextAttempt(t *testing.T) {
 	})
 }
 
-// lockedBy reports whether a request locks slots, and whether it holds the lease with them.
+// lockedBy reports whether a request locks slots, and whether it holds the
+// lease with them.
 func lockedBy(req *pb.TxnRequest) (locks, holds bool) {
 	for _, op := range req.Success {
 		if nested := op.GetRequestTxn(); nested != nil {
@@ -290,7 +303,8 @@ func lockedBy(req *pb.TxnRequest) (locks, holds bool) {
 	return locks, holds
 }
 
-// Nothing is attached to a lease that has ended: the transaction gives everything back before it finds out what becomes of it.
+// No key is attached to a lease that has ended. The transaction releases its
+// locks before it determines its result.
 func TestALeaseThatHasEndedTakesNoKeys(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60, Dead: true})
@@ -300,6 +314,6 @@ func TestALeaseThatHasEndedTakesNoKeys(t *testing.T) {
 		require.Empty(t, w.locks())
 		require.Equal(t, []int{0, 0}, w.holders())
 		require.Empty(t, w.value(0))
-		require.Zero(t, w.stamps.count("landed"), "it has taken no stamp")
+		require.Zero(t, w.stamps.count("released"), "it has taken no stamp")
 	})
 }

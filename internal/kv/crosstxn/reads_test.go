@@ -27,7 +27,7 @@ func putAll(t *testing.T, e *engine.Engine, value string, keys ...string) {
 	fakemeta.Do(t, e, req)
 }
 
-// begin runs a transaction beside the test.
+// begin runs a transaction in the background.
 func begin(t *testing.T, e *engine.Engine, txn *pb.TxnRequest) <-chan error {
 	done := make(chan error, 1)
 	go func() {
@@ -37,22 +37,25 @@ func begin(t *testing.T, e *engine.Engine, txn *pb.TxnRequest) <-chan error {
 	return done
 }
 
-// writable makes sure that keys can be written soon.
+// writable checks that keys can be written without a long wait.
 func writable(t *testing.T, e *engine.Engine, keys ...string) {
 	t.Helper()
 	for _, key := range keys {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		_, err := e.Writes.Do(ctx, kvtest.PutTxn(key, "other"))
 		cancel()
-		require.NoError(t, err, "nobody needs the member that is away")
+		require.NoError(t, err, "the write does not need the unavailable member")
 	}
 }
 
-// A transaction may name a revision that is not closed as long as some other member is away: it waits for that without locks.
+// A transaction may read at a revision that cannot close while another member
+// is unavailable. It waits without holding locks.
 func TestReadsOfAMemberThatIsAwayHoldNoLocks(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
 		a, b, c := w.Key(0, 0), w.Key(1, 0), w.Key(2, 0)
-		writable(t, w.Engine, c) // now it is known, and the next write takes a stamp before the member is asked
+		// The key is now cached, so the next write allocates a stamp before it
+		// contacts the member.
+		writable(t, w.Engine, c)
 		thaw := w.Gates[2].Freeze(nil)
 		defer thaw()
 		unsettled := begin(t, w.Engine, kvtest.PutTxn(c, "unsettled"))
@@ -73,12 +76,13 @@ func TestReadsOfAMemberThatIsAwayHoldNoLocks(t *testing.T) {
 	})
 }
 
-// A member may go away between the answer to a lock and what is read under it.
+// A member may become unavailable between the lock response and the reads under
+// that lock.
 func TestAMemberThatGoesAwayUnderLocksFreesTheOthers(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		a, b := w.Key(0, 0), w.Key(1, 0)
 		writable(t, w.Engine, a, b)
-		stranger := w.Open() // it does not know the versions of what it has not written
+		stranger := w.Open() // It does not know the versions of keys that it has not written.
 		gone := make(chan func(), 1)
 		w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			resp, err := do()

@@ -20,14 +20,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// enough is longer than a resolver leaves anybody alone in these tests.
+// enough is longer than a resolver waits in these tests.
 const enough = 5 * time.Second
 
 func TestADecisionIsRolledForward(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		_, err := w.start().locked(w.plan("new"), 0, 1).decideNow(t)
 		require.NoError(t, err)
-		require.Equal(t, []string{"new", ""}, []string{w.value(0), w.value(1)}, "the primary's part lands with the decision")
+		require.Equal(t, []string{"new", ""}, []string{w.value(0), w.value(1)}, "the primary's part is applied with the decision")
 		require.Len(t, w.decisions(), 1)
 
 		p := w.start()
@@ -56,7 +56,7 @@ func TestTransactionsAreGivenUpBeforeTheirLocksAreTaken(t *testing.T) {
 		for _, req := range w.tried() {
 			order = append(order, req.member)
 		}
-		require.Equal(t, 0, order[0], "a note on the primary keeps it from being decided")
+		require.Equal(t, 0, order[0], "an abort record on the primary keeps it from being decided")
 		require.ElementsMatch(t, []int{0, 0, 1}, order)
 		require.EqualValues(t, 2, p.aborted.Load(), "one for each member")
 		require.Zero(t, p.rolled.Load())
@@ -69,7 +69,8 @@ func TestTransactionsAreGivenUpBeforeTheirLocksAreTaken(t *testing.T) {
 	})
 }
 
-// A member that hangs, with locks of a writer that has gone, does not keep those on others from being taken, nor those that come late.
+// A hanging member with a dead writer's locks does not stop the resolver from
+// breaking locks on other members, including locks that appear later.
 func TestAMemberThatHangsKeepsOnlyItsOwnLocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTxnHarness(t, "a", "b", "c")
@@ -104,7 +105,8 @@ func TestWithoutLocksOnThePrimaryTheOthersAreTaken(t *testing.T) {
 	})
 }
 
-// The writer may be alive, and decide between the look for a decision and the taking of its locks.
+// The writer may be alive, and decide after the resolver checks for a decision
+// but before it breaks the locks.
 func TestADecisionThatComesBetweenIsFound(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		writer := w.start().locked(w.plan("new"), 0, 1)
@@ -124,7 +126,7 @@ func TestADecisionThatComesBetweenIsFound(t *testing.T) {
 		require.Empty(t, w.decisions())
 		require.Zero(t, p.aborted.Load())
 		require.EqualValues(t, 1, p.rolled.Load())
-		require.Zero(t, w.stamps.count("surrendered"), "no stamp is taken for locks before")
+		require.Zero(t, w.stamps.count("abandoned"), "no stamp is taken for locks before")
 	})
 }
 
@@ -135,17 +137,18 @@ func TestOwnTransactionsAreLeftAlone(t *testing.T) {
 		p.resolve()
 		time.Sleep(time.Minute)
 		require.Len(t, w.locks(), 2)
-		p.active.Delete(x.holder.ID) // it could not give them back
+		p.active.Delete(x.holder.ID) // it failed to unlock
 		done := time.Now()
 		w.forget()
 		time.Sleep(enough)
 		synctest.Wait()
 		require.Empty(t, w.locks())
-		require.GreaterOrEqual(t, w.tried()[0].at.Sub(done), feed.MinLockTTL-lockPollInterval, "its time begins when nobody is at work on it")
+		require.GreaterOrEqual(t, w.tried()[0].at.Sub(done), feed.MinLockTTL-lockPollInterval, "the TTL starts when the transaction becomes inactive")
 	})
 }
 
-// A member that is away is told of once, however often it is asked, and however many writers it concerns.
+// An unavailable member is logged once, regardless of the number of attempts
+// and writers.
 func TestAnOutageOfTheResolverIsLoggedOnce(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("never"), 0, 1)
@@ -156,16 +159,17 @@ func TestAnOutageOfTheResolverIsLoggedOnce(t *testing.T) {
 		w.servers[0].SetDown(true)
 		p.resolve()
 		time.Sleep(time.Minute)
-		require.Len(t, logs.FilterMessageSnippet("could not finish").All(), 1)
+		require.Len(t, logs.FilterMessageSnippet("could not resolve").All(), 1)
 		w.servers[0].SetDown(false)
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		require.Empty(t, w.locks())
-		require.Len(t, logs.FilterMessageSnippet("finished again").All(), 1)
+		require.Len(t, logs.FilterMessageSnippet("works again").All(), 1)
 	})
 }
 
-// While a primary is away, the other members are asked less and less often whether its transaction still has locks there.
+// While a primary is unavailable, the resolver checks the other members for the
+// transaction's locks less and less often.
 func TestResolversRestWhileAPrimaryIsAway(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("never"), 0, 1)
@@ -185,7 +189,7 @@ func TestResolversRestWhileAPrimaryIsAway(t *testing.T) {
 
 func TestResolversWaitForPatienceAndGrace(t *testing.T) {
 	for name, tc := range map[string]struct{ patience, grace, want time.Duration }{
-		"patience": {patience: time.Second, grace: 20 * time.Millisecond, want: time.Second},
+		"lock TTL": {patience: time.Second, grace: 20 * time.Millisecond, want: time.Second},
 		"grace":    {patience: feed.MinLockTTL, grace: 3 * time.Second, want: 3 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -199,7 +203,7 @@ func TestResolversWaitForPatienceAndGrace(t *testing.T) {
 				w.start(tc.grace).resolve()
 				time.Sleep(enough)
 				synctest.Wait()
-				require.Len(t, w.tried(), 2, "a note, and its locks")
+				require.Len(t, w.tried(), 2, "an abort record, and its locks")
 				took := w.tried()[0].at.Sub(begin)
 				require.Greater(t, took, tc.want)
 				require.LessOrEqual(t, took, tc.want+feed.MinLockTTL+2*lockPollInterval)
@@ -208,7 +212,8 @@ func TestResolversWaitForPatienceAndGrace(t *testing.T) {
 	}
 }
 
-// Several processes find the same locks, over a network that loses requests and answers: each lock is taken once, each part has its effect once.
+// Several processes find the same locks over a lossy network. Each lock is
+// broken once, and each part takes effect once.
 func TestSeveralResolversEndItOnce(t *testing.T) {
 	for name, decided := range map[string]bool{"undecided": false, "decided": true} {
 		t.Run(name, func(t *testing.T) {
@@ -257,7 +262,7 @@ func TestFinishDecided(t *testing.T) {
 	})
 }
 
-// Locks of a transaction whose primary is not there are nobody's fault that could be mended here.
+// The resolver cannot repair a lock whose primary is not a member.
 func TestALockThatNamesNoMemberIsRefused(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		err := w.start().resolver.resolve(t.Context(), format.Holder{Primary: 1})
@@ -265,7 +270,7 @@ func TestALockThatNamesNoMemberIsRefused(t *testing.T) {
 	})
 }
 
-// notes are how many transactions are noted to be given up.
+// abortRecords returns the number of abort records.
 func (w *txnHarness) notes() (n int) {
 	for _, s := range w.servers {
 		for _, k := range s.Keys() {
@@ -277,23 +282,24 @@ func (w *txnHarness) notes() (n int) {
 	return n - len(w.decisions())
 }
 
-// What others note of a transaction that they give up is removed by its writer, if that lives and has not sent a decision.
+// A live writer that has sent no decision removes the abort record that another
+// process wrote for its transaction.
 func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
 	for name, tt := range map[string]struct {
 		give  func(w *txnHarness, x *twoPhaseTxn, others func())
 		notes int
 	}{
-		"its locks were taken": {give: func(_ *txnHarness, x *twoPhaseTxn, others func()) {
+		"its locks were broken": {give: func(_ *txnHarness, x *twoPhaseTxn, others func()) {
 			others()
 			x.abandon()
 		}},
-		"it could not give them back": {give: func(w *txnHarness, x *twoPhaseTxn, others func()) {
+		"it failed to unlock": {give: func(w *txnHarness, x *twoPhaseTxn, others func()) {
 			w.servers[1].SetDown(true)
 			x.abandon()
 			w.servers[1].SetDown(false)
 			others()
 		}},
-		"the answer to a lock was lost": {give: func(w *txnHarness, x *twoPhaseTxn, others func()) {
+		"a lock response was lost": {give: func(w *txnHarness, x *twoPhaseTxn, others func()) {
 			x.unlock()
 			w.setFault(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				_, _ = do()
@@ -317,11 +323,11 @@ func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			within(t, func(t *testing.T, w *txnHarness) {
-				p := w.start(enough) // others are first
+				p := w.start(enough) // other resolvers act first
 				x := p.locked(w.plan("never"), 0, 1)
 				p.resolve()
 				tt.give(w, x, func() {
-					p.resolver.Kick() // as its streams do when there are locks
+					p.resolver.Kick() // as its streams would on seeing locks
 					w.start().resolve()
 					time.Sleep(enough / 2)
 					require.Empty(t, w.locks())
@@ -333,7 +339,8 @@ func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
 	}
 }
 
-// Notes that transactions were given up hold for the epoch of their locks: no decision is made in a later one, and there they can go.
+// An abort record applies to the epoch of the transaction's locks. No decision
+// is made in a later epoch, so the record can then be removed.
 func TestADecisionIsOfTheEpochOfItsLocks(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		writer := w.start().locked(w.plan("never"), 0, 1)

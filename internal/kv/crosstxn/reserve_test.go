@@ -15,8 +15,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// A transaction that needs a whole member takes it from everybody else while it waits for slots that others have locked. These may
-// wait for a member that is away: so it gives the member back, again and again, and most of the time others can write there.
+// A transaction that reserves a member blocks other writers while it waits for
+// locked slots, whose holders may be waiting for an unavailable member. It
+// therefore releases the member repeatedly, so that others can write most of
+// the time.
 func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		stuck := w.start().locked(w.plan("stuck"), 0, 1)
@@ -51,7 +53,8 @@ func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
 	})
 }
 
-// Others let a member alone for as long as it is reserved: or who needs all of it would wait for ever where transactions take long.
+// Resolvers respect a reservation for its full duration. Otherwise, slow
+// transactions would starve one that needs the whole member.
 func TestAReservationLastsForItsTime(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		slow := w.start().newTwoPhaseTxn(w.plan("slow"), false)

@@ -37,8 +37,8 @@ func swaps(t *testing.T, w fakemeta.World, key string, rev int64) bool {
 	return resp.Succeeded
 }
 
-// The response to a put may arrive after a transaction across members has
-// changed the key again. A single writer must not rely on that put.
+// The response to a put may arrive after a cross-member transaction has changed
+// the key again. A single writer must not rely on that put.
 func TestALateResponseDoesNotHideALaterTransaction(t *testing.T) {
 	for m := range 2 {
 		fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {

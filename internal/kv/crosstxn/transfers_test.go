@@ -76,7 +76,8 @@ func balance(t *testing.T, r *pb.RangeResponse) int {
 	return n
 }
 
-// transfer moves 1 from one account to another, if they are as they were seen. Sometimes an empty account is deleted, and opened again.
+// transfer moves 1 between two accounts if neither has changed since it was
+// read. It sometimes deletes an empty account, which is later reopened.
 func (b *bank) transfer(ctx context.Context, e *engine.Engine, rng *rand.Rand) error {
 	from, to := b.accounts[rng.Intn(len(b.accounts))], b.accounts[rng.Intn(len(b.accounts))]
 	if from == to {
@@ -111,9 +112,13 @@ func (b *bank) transfer(ctx context.Context, e *engine.Engine, rng *rand.Rand) e
 	return err
 }
 
-// Whatever becomes of processes and requests, money is neither lost nor made, at no revision.
+// The total balance is the same at every revision, whichever processes and
+// requests fail.
 func TestTransfers(t *testing.T) {
 	crossed, aborted, seeds, runs := 0.0, 0.0, 8, 0
+	if testing.Short() {
+		seeds = 2
+	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -122,9 +127,9 @@ func TestTransfers(t *testing.T) {
 			})
 		})
 	}
-	t.Log(crossed, "transactions across members,", aborted, "locks taken from others")
-	if runs == seeds && (crossed < float64(10*seeds) || aborted == 0) {
-		t.Errorf("%v transactions across members, and %v locks taken: these runs show less than they should", crossed, aborted)
+	t.Log(crossed, "cross-member transactions,", aborted, "locks broken")
+	if !testing.Short() && runs == seeds && (crossed < float64(10*seeds) || aborted == 0) {
+		t.Errorf("%v cross-member transactions, and %v locks broken: too few for a meaningful test", crossed, aborted)
 	}
 }
 
@@ -167,11 +172,11 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 	for _, g := range append(gates, c.Gates...) {
 		g.Set(faults.Interceptor())
 	}
-	// One after the other works alone, with some time in common.
+	// The processes take turns working alone, with some overlap.
 	work(engines[1], 0, 3*time.Second, 1+rng.Intn(4))
 	work(engines[2], 2800*time.Millisecond, 6*time.Second, 1+rng.Intn(4))
 	work(engines[0], time.Duration(5500+rng.Intn(1000))*time.Millisecond, 9*time.Second, 1+rng.Intn(4))
-	for i, g := range gates { // they are cut off in the middle of their work, and some come back
+	for i, g := range gates { // Disconnect processes in mid-work, and reconnect some.
 		at := time.Duration(3*i)*time.Second + time.Duration(500+rng.Intn(2500))*time.Millisecond
 		stays := rng.Intn(2) == 0
 		away := time.Duration(rng.Intn(2000)) * time.Millisecond
@@ -183,7 +188,7 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 			}
 		})
 	}
-	for range rng.Intn(3) { // so are members, for all
+	for range rng.Intn(3) { // Disconnect members from all processes.
 		m, at, away := c.Members[rng.Intn(len(c.Members))], rng.Intn(8000), rng.Intn(1500)
 		working.Go(func() {
 			time.Sleep(time.Duration(at) * time.Millisecond)
@@ -192,7 +197,7 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 			m.SetDown(false)
 		})
 	}
-	if rng.Intn(3) == 0 { // one is closed in the middle of its work
+	if rng.Intn(3) == 0 { // Close one process in mid-work.
 		e, at := engines[1+rng.Intn(2)], 500+rng.Intn(5000)
 		working.Go(func() {
 			time.Sleep(time.Duration(at) * time.Millisecond)
@@ -212,7 +217,7 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 	require.NoError(t, err)
 	for _, a := range b.accounts {
 		_, err := first.Writes.Do(last, kvtest.PutTxn(a, "0"))
-		require.NoError(t, err, "nobody holds it any more")
+		require.NoError(t, err, "no lock remains")
 	}
 	return crossed, aborted
 }

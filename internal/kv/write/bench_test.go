@@ -9,7 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// BenchmarkPut is what a put costs with etcds in memory. Their work is in it, so that a profile says more than the time.
+// BenchmarkPut measures a put against in-memory members. The time includes the
+// members' work, so a profile is more informative.
 func BenchmarkPut(b *testing.B) {
 	const keys = 20_000
 	c := fakemeta.New(b, 3)

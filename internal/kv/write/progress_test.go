@@ -17,8 +17,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// soon runs a transaction on the first member that may read a key there so many times at most. Until it takes locks, before and after run around
-// each of these reads.
+// soon runs a transaction on the first member and limits how often it may read
+// key. Until the transaction takes locks, before and after run around each
+// read.
 func (w *world) soon(most int32, key string, r *pb.TxnRequest, before, after func()) (*pb.TxnResponse, error) {
 	w.t.Helper()
 	ctx, cancel := context.WithCancel(w.t.Context())
@@ -47,7 +48,8 @@ func (w *world) soon(most int32, key string, r *pb.TxnRequest, before, after fun
 
 func nothing() {}
 
-// TestPutsDoNotStarveWhoNeedsTheValue: this process puts the key between each reading of its value and what is built on it.
+// The process puts the key between each read of its value and the write that
+// depends on that read.
 func TestPutsDoNotStarveWhoNeedsTheValue(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -70,7 +72,7 @@ func TestPutsDoNotStarveWhoNeedsTheValue(t *testing.T) {
 	})
 }
 
-// TestAReadOfARevisionNeedsItsMemberAlone: it lands while another member is away.
+// The transaction commits while another member is unavailable.
 func TestAReadOfARevisionNeedsItsMemberAlone(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -82,14 +84,14 @@ func TestAReadOfARevisionNeedsItsMemberAlone(t *testing.T) {
 		require.Equal(t, rev, w.get(key).ModRevision)
 		r := kvtest.PutTxn(key, "after")
 		r.Success = append(r.Success, request.Range(&pb.RangeRequest{Key: []byte(key), Revision: rev}))
-		resp, err := w.soon(2, key, r, nothing, nothing) // both for the answer
+		resp, err := w.soon(2, key, r, nothing, nothing) // both reads are for the response
 		require.NoError(t, err)
 		require.Less(t, w.Feeds.Closed(), rev, "the other member holds up the closed revision")
 		require.Equal(t, "before", string(resp.Responses[1].GetResponseRange().Kvs[0].Value))
 	})
 }
 
-// TestASmallCacheIsEnough: what was read for a transaction serves it, though there is no room to remember it.
+// A transaction uses the states read for it even if the cache cannot hold them.
 func TestASmallCacheIsEnough(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := fakemeta.New(t, 2)
@@ -100,14 +102,14 @@ func TestASmallCacheIsEnough(t *testing.T) {
 		for _, key := range []string{a, w.Key(0, 0) + "c"} {
 			swap.Compare = append(swap.Compare, request.ModIs([]byte(key), fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))))
 		}
-		w.Engine = c.Open() // it knows none of them
+		w.Engine = c.Open() // with an empty cache
 		resp, err := w.soon(1, a, swap, nothing, nothing)
 		require.NoError(t, err)
 		require.True(t, resp.Succeeded)
 	})
 }
 
-// TestLookingInVainLeadsToLocks: whenever a transaction looks at its key, the key is away for a moment.
+// The key is briefly deleted whenever the transaction reads it.
 func TestLookingInVainLeadsToLocks(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)

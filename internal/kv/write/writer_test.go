@@ -47,7 +47,7 @@ func (w *world) get(key string) *mvccpb.KeyValue {
 	return resp.Kvs[0]
 }
 
-// stamps counts those that were taken by fn.
+// stamps returns the number of stamps that fn allocates.
 func (w *world) stamps(fn func()) int64 {
 	w.t.Helper()
 	before, _, err := w.Engine.Clock.Read(w.t.Context())
@@ -58,7 +58,8 @@ func (w *world) stamps(fn func()) int64 {
 	return after - before
 }
 
-// TestWhatChangesNothingTakesNoStamp: etcd's revision would not move, either.
+// A transaction that changes nothing takes no stamp, just as it would not
+// advance etcd's revision.
 func TestWhatChangesNothingTakesNoStamp(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -66,11 +67,11 @@ func TestWhatChangesNothingTakesNoStamp(t *testing.T) {
 		failing := kvtest.PutTxn(key, "x")
 		failing.Compare = []*pb.Compare{request.Absent([]byte(key), nil)}
 		for name, r := range map[string]*pb.TxnRequest{
-			"a delete of nothing":         kvtest.DeleteTxn(w.Key(0, 1), ""),
-			"a range delete of nothing":   kvtest.DeleteTxn(w.Key(0, 1), w.Key(0, 1)+"\xff"),
-			"a compare that fails":        failing,
-			"nothing at all":              {},
-			"a delete of nothing, beside": {Success: []*pb.RequestOp{kvtest.DeleteTxn(w.Key(0, 1), "").Success[0], kvtest.DeleteTxn(w.Key(1, 1), "").Success[0]}},
+			"a delete of nothing":                kvtest.DeleteTxn(w.Key(0, 1), ""),
+			"a range delete of nothing":          kvtest.DeleteTxn(w.Key(0, 1), w.Key(0, 1)+"\xff"),
+			"a compare that fails":               failing,
+			"nothing at all":                     {},
+			"a delete of nothing on two members": {Success: []*pb.RequestOp{kvtest.DeleteTxn(w.Key(0, 1), "").Success[0], kvtest.DeleteTxn(w.Key(1, 1), "").Success[0]}},
 		} {
 			require.Zero(t, w.stamps(func() { require.Equal(t, rev, fakemeta.Do(t, w.Engine, r), name) }), name)
 		}
@@ -78,7 +79,8 @@ func TestWhatChangesNothingTakesNoStamp(t *testing.T) {
 	})
 }
 
-// TestABlindPutReadsWhatItDoesNotKnow: a key is read once, beside the stamp, and known from then on.
+// An unknown key is read once, concurrently with the allocation, and then
+// cached.
 func TestABlindPutReadsWhatItDoesNotKnow(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -95,13 +97,14 @@ func TestABlindPutReadsWhatItDoesNotKnow(t *testing.T) {
 		for i := range int32(3) {
 			fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
 			require.EqualValues(t, 1, reads.Load())
-			require.Equal(t, i+1, writes.Load(), "no pin was refused")
+			require.Equal(t, i+1, writes.Load(), "no pin was rejected")
 		}
 		require.EqualValues(t, 3, w.get(key).Version)
 	})
 }
 
-// TestABlindPutGoesOverOthersPuts: what they did not change is all that it needs, so it reads nothing, and lands at once.
+// A blind put depends only on state that other puts leave unchanged, so it
+// commits at once without a read.
 func TestABlindPutGoesOverOthersPuts(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		me, other := w.Open(), w.Open()
@@ -112,7 +115,7 @@ func TestABlindPutGoesOverOthersPuts(t *testing.T) {
 		}
 		created := fakemeta.Do(t, me, kvtest.PutTxn(key, "v"))
 		fakemeta.Do(t, other, kvtest.PutTxn(key, "o"))
-		see(me) // by now, what the other one has put is known to be there
+		see(me) // the process has now seen the other's put
 		var last int64
 		require.Equal(t, 1, w.requests(key, func() { last = fakemeta.Do(t, me, kvtest.PutTxn(key, "w")) }))
 		require.Equal(t, &mvccpb.KeyValue{Key: []byte(key), Value: []byte("w"), CreateRevision: created, ModRevision: last, Version: 3}, w.get(key))
@@ -125,7 +128,8 @@ func TestABlindPutGoesOverOthersPuts(t *testing.T) {
 	})
 }
 
-// TestNewKeysAreNotRead: who has put many new keys takes the next unknown one for new. If it is not, nothing is lost.
+// After many puts of new keys, a process assumes that the next unknown key is
+// absent. A wrong guess loses no data.
 func TestNewKeysAreNotRead(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		old := w.Key(0, 0)
@@ -148,11 +152,12 @@ func TestNewKeysAreNotRead(t *testing.T) {
 		got := w.get(old)
 		require.Equal(t, created, got.CreateRevision)
 		require.EqualValues(t, 2, got.Version)
-		learn(128) // it was wrong once
+		learn(128) // it guessed wrong once
 	})
 }
 
-// requests counts those to the first member that mention a text, while do runs.
+// requests counts the requests to the first member that contain text while do
+// runs.
 func (w *world) requests(text string, do func()) (n int) {
 	w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if mentions(req, text) {
@@ -165,7 +170,7 @@ func (w *world) requests(text string, do func()) (n int) {
 	return n
 }
 
-// mentions reports whether a request has a text in it.
+// mentions reports whether a request contains text.
 func mentions(req proto.Message, text string) bool {
 	b, err := proto.Marshal(req)
 	return err == nil && bytes.Contains(b, []byte(text))
@@ -187,7 +192,8 @@ func locks(req proto.Message) bool {
 	return false
 }
 
-// meet makes another process put a key in front of each of the next writes that have the text "mine" in them.
+// injectConflicts makes another process put key just before each of the next
+// writes that contain "mine".
 func (w *world) meet(other *engine.Engine, key string, times int) (locked *atomic.Bool) {
 	locked = &atomic.Bool{}
 	w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -204,7 +210,8 @@ func (w *world) meet(other *engine.Engine, key string, times int) (locked *atomi
 	return locked
 }
 
-// TestARefusedPinLearns: a write that met another one is built again on what it found, and lands behind it.
+// After a conflict, a write is rebuilt on the state that it found, and commits
+// after the other write.
 func TestARefusedPinLearns(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -219,7 +226,7 @@ func TestARefusedPinLearns(t *testing.T) {
 	})
 }
 
-// TestLossesLeadToLocks: a write that meets others again and again takes the locks of its keys, and lands.
+// A write that keeps conflicting locks its keys and commits.
 func TestLossesLeadToLocks(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -233,7 +240,8 @@ func TestLossesLeadToLocks(t *testing.T) {
 	})
 }
 
-// TestLeasesThatDoNotLive: nothing is attached to a lease that was never granted or has ended, and no stamp is taken for it.
+// A put with a lease that was never granted or has ended attaches nothing and
+// takes no stamp.
 func TestLeasesThatDoNotLive(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -253,8 +261,9 @@ func TestLeasesThatDoNotLive(t *testing.T) {
 	})
 }
 
-// TestDeleteAttachedInChunks: where the members take few operations, a lease's keys go at several revisions. One that was put since
-// it was seen stays.
+// If members allow few operations per transaction, a lease's keys are deleted
+// over several revisions. A key that was put again after it was listed
+// survives.
 func TestDeleteAttachedInChunks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := fakemeta.New(t, 2)
@@ -269,7 +278,7 @@ func TestDeleteAttachedInChunks(t *testing.T) {
 		before := fakemeta.Do(t, w.Engine, kvtest.PutTxn(kept, "again"))
 		last, err := w.Writes.DeleteAttached(t.Context(), keys)
 		require.NoError(t, err)
-		counts := map[int64]bool{} // of what was left
+		counts := map[int64]bool{} // numbers of remaining keys
 		for rev := before; rev <= last; rev++ {
 			at, err := w.Reads.Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), Revision: rev})
 			require.NoError(t, err)
@@ -284,8 +293,8 @@ func TestDeleteAttachedInChunks(t *testing.T) {
 	})
 }
 
-// TestARefusedSwapIsAnsweredByItsStamp: what a refused attempt has found to fail is answered at a revision that covers its stamp, and
-// the clock is not asked for another one.
+// If a rejected attempt shows that the compare fails, the response uses a
+// revision that covers the attempt's stamp, without reading the clock again.
 func TestARefusedSwapIsAnsweredByItsStamp(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -321,8 +330,8 @@ func TestARefusedSwapIsAnsweredByItsStamp(t *testing.T) {
 	})
 }
 
-// TestValuesAreReadTogether: a transaction that compares the values of several keys reads all of them again when one has changed since. None
-// is taken for absent because it was not read with the last one.
+// A transaction that compares several values rereads all of them when one has
+// changed. No key is treated as absent because the last read omitted it.
 func TestValuesAreReadTogether(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		a, b := w.Key(0, 0), w.Key(0, 1)
@@ -344,7 +353,8 @@ func TestValuesAreReadTogether(t *testing.T) {
 			case met.Load() == 0 && mentions(req, "mine"):
 				met.Store(1)
 				theirs()
-			case met.Load() == 1 && etcdfake.Writes(req) && mentions(req, b): // it marks the refused stamp, and reads the keys
+			case met.Load() == 1 && etcdfake.Writes(req) && mentions(req, b):
+				// marks the rejected stamp and reads the keys
 				met.Store(2)
 				resp, err := do()
 				theirs()
@@ -365,7 +375,8 @@ func TestValuesAreReadTogether(t *testing.T) {
 	})
 }
 
-// TestNobodyWaitsLongForEntries: while a revision cannot be closed, the range deletes behind it leave nobody waiting.
+// While a revision cannot close, later range deletes leave no goroutine waiting
+// for it.
 func TestNobodyWaitsLongForEntries(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -377,17 +388,17 @@ func TestNobodyWaitsLongForEntries(t *testing.T) {
 		away, leave := context.WithCancel(t.Context())
 		defer leave()
 		go func() { _, _ = w.Writes.Do(away, kvtest.PutTxn(w.Key(1, 0), "v")) }()
-		synctest.Wait() // its stamp is on its way to a member that is away
+		synctest.Wait() // its stamp is in flight to an unavailable member
 		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, key+"\xff"))
 		synctest.Wait()
 		stacks := make([]byte, 4<<20)
-		require.Contains(t, string(stacks[:runtime.Stack(stacks, true)]), "DropEntriesBehind")
+		require.Contains(t, string(stacks[:runtime.Stack(stacks, true)]), "DropLeaseEntriesAsync")
 		time.Sleep(time.Minute)
-		require.NotContains(t, string(stacks[:runtime.Stack(stacks, true)]), "DropEntriesBehind")
+		require.NotContains(t, string(stacks[:runtime.Stack(stacks, true)]), "DropLeaseEntriesAsync")
 	})
 }
 
-// TestRangeDeletesReadNothingBack: without leases, what a range delete has removed is not read.
+// Without leases, a range delete does not read the keys that it removed.
 func TestRangeDeletesReadNothingBack(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -399,11 +410,12 @@ func TestRangeDeletesReadNothingBack(t *testing.T) {
 	})
 }
 
-// TestPutsAreKnownBeforeTheStreamShowsThem: where nobody else writes, no guard would notice that a compare was evaluated on an earlier put.
+// A single writer has no guard that would catch a compare evaluated on an
+// earlier put.
 func TestPutsAreKnownBeforeTheStreamShowsThem(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, m := w.Key(0, 0), w.Cluster.Members[0]
-		for range 100 { // until one guard does for all
+		for range 100 { // until the process is the single writer
 			fakemeta.Do(t, w.Engine, kvtest.PutTxn(w.Key(0, 1), ""))
 		}
 		m.ShowUntil(m.Revision())

@@ -36,7 +36,7 @@ func TestWaitWaitsForWhatWasSpawned(t *testing.T) {
 	})
 }
 
-// Nothing runs after Wait, whoever spawns while the life ends.
+// Nothing runs after Wait returns, even if Spawn races with stopping.
 func TestSpawnAgainstEnd(t *testing.T) {
 	for range 100 {
 		l := syncutil.NewStopper(t.Context())
@@ -113,9 +113,9 @@ func TestLingering(t *testing.T) {
 		endsAfter, lasts time.Duration
 		cause            error
 	}{
-		"the life goes on":                {time.Hour, timeout, context.DeadlineExceeded},
-		"the life ends":                   {3 * time.Second, 3*time.Second + linger, errClosed},
-		"the life has ended":              {0, linger, errClosed},
+		"still running":                   {time.Hour, timeout, context.DeadlineExceeded},
+		"stops later":                     {3 * time.Second, 3*time.Second + linger, errClosed},
+		"already stopped":                 {0, linger, errClosed},
 		"the timeout is before the grace": {timeout - linger/2, timeout, context.DeadlineExceeded},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -137,7 +137,8 @@ func TestLingering(t *testing.T) {
 	}
 }
 
-// What was freed leaves nothing that would end later: synctest would wait for it.
+// A released context leaves no timer or goroutine, which synctest would wait
+// for.
 func TestFreedContextsLeaveNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := syncutil.NewStopper(t.Context())

@@ -14,10 +14,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// oneByOne lets one operation make a flight: a whole batch, for which stamps are taken ahead.
+// oneByOne limits a batch to one operation. Every batch is then full, so its
+// stamps are allocated ahead.
 func oneByOne(cfg *commit.Config) { cfg.MaxTxnOps = 11 }
 
-// A member that does not answer gets no stamps, and those that wait for it are marked elsewhere.
+// No stamps are allocated for an unresponsive member, and the stamps of its
+// waiting operations are marked on another member.
 func TestStalledLaneHoldsNoStamps(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
@@ -37,7 +39,7 @@ func TestStalledLaneHoldsNoStamps(t *testing.T) {
 		require.Equal(t, int64(1), int64(len(c.marksOf(1, 4))))
 		late := p.later(ctx, kvtest.PutTxn(keys[3], ""))
 		time.Sleep(3 * time.Second)
-		require.Equal(t, int64(5), c.clock.next, "no stamps for a stalled lane")
+		require.Equal(t, int64(5), c.clock.next, "no stamps for a stalled queue")
 		require.Equal(t, int64(5), p.later(ctx, kvtest.PutTxn(other, "")).landed(c).Stamp)
 		release()
 		require.Equal(t, []int64{2, 3}, sorted(first.landed(c).Stamp, second.landed(c).Stamp))
@@ -47,7 +49,8 @@ func TestStalledLaneHoldsNoStamps(t *testing.T) {
 	})
 }
 
-// With no member to mark them, stamps wait for the first that recovers.
+// If no member can mark abandoned stamps, they wait for the first member to
+// recover.
 func TestAllLanesStall(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		bubble(t, 2, func(t *testing.T, c *cluster) {
@@ -71,7 +74,7 @@ func TestAllLanesStall(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			require.True(t, p.Stalled(0))
 			require.True(t, p.Stalled(1))
-			require.Less(t, c.requests(), 1000, "nobody spins")
+			require.Less(t, c.requests(), 1000, "no queue spins")
 			release[1]()
 			time.Sleep(10 * time.Second)
 			require.False(t, p.Stalled(1))
@@ -86,7 +89,7 @@ func TestAllLanesStall(t *testing.T) {
 	}
 }
 
-// What the caller's context ends, ends wherever it is; its stamp is marked by another flight.
+// A canceled operation returns at any stage, and another batch marks its stamp.
 func TestCallersThatLeave(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
@@ -94,7 +97,7 @@ func TestCallersThatLeave(t *testing.T) {
 		release := c.members[0].hang()
 		head := p.later(ctx, kvtest.PutTxn(keys[0], "head"))
 		leaving, leave := context.WithCancel(ctx)
-		flying := p.later(leaving, kvtest.PutTxn(keys[1], "flies"))
+		flying := p.later(leaving, kvtest.PutTxn(keys[1], "sent"))
 		stamped := p.later(leaving, kvtest.PutTxn(keys[2], "never"))
 		queued := p.later(leaving, kvtest.PutTxn(keys[3], "never"))
 		require.Equal(t, 1, p.Queued(0))
@@ -106,15 +109,15 @@ func TestCallersThatLeave(t *testing.T) {
 		release()
 		head.landed(c)
 		last := p.later(ctx, kvtest.PutTxn(keys[4], "last")).landed(c)
-		require.Equal(t, []string{"flies", "head", "last"}, values(c.members[0].puts))
+		require.Equal(t, []string{"sent", "head", "last"}, values(c.members[0].puts))
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(4))
-		require.Equal(t, int64(5), last.Stamp, "what waited without a caller took no stamp")
+		require.Equal(t, int64(5), last.Stamp, "canceled operations took no stamp")
 		p.stop()
 		c.settled(p)
 	})
 }
 
-// So does what waits for its stamp.
+// An operation can be canceled while it waits for its stamp.
 func TestCallersThatLeaveTheClock(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
@@ -167,7 +170,7 @@ func TestCallersThatLeaveAQueue(t *testing.T) {
 		<-head.done
 		_, err := p.write(ctx, kvtest.PutTxn("last", ""))
 		require.NoError(t, err)
-		require.Less(t, len(c.clock.taken), 10, "who has gone needs no stamp")
+		require.Less(t, len(c.clock.taken), 10, "canceled operations need no stamp")
 		p.stop()
 		c.settled(p)
 	})

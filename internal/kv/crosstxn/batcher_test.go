@@ -21,7 +21,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// pair puts a value at two keys, each on another member, which no other pair has.
+// pair returns a plan that puts a value at two keys on different members. No
+// two pairs share a key.
 func (w *txnHarness) pair(n int, value string) (plan *translate.Plan, keys [2]string) {
 	req := &pb.TxnRequest{}
 	for m := range keys {
@@ -33,7 +34,7 @@ func (w *txnHarness) pair(n int, value string) (plan *translate.Plan, keys [2]st
 
 func (w *txnHarness) slotOf(key string) int { return w.ring.Slot([]byte(key)) }
 
-// crossAll runs a transaction for each of n pairs at once, and returns their revisions.
+// runPairs runs n pair transactions concurrently and returns their revisions.
 func (w *txnHarness) crossAll(p *process, n int) map[int64]bool {
 	landed := make(chan int64, n)
 	for i := range n {
@@ -60,7 +61,8 @@ func slow(_ context.Context, _ proto.Message, do func() (proto.Message, error)) 
 	return do()
 }
 
-// Transactions that arrive while others are on their way cross together: they share their requests, and each has a revision of its own.
+// Transactions that arrive while others are in flight share requests, and each
+// gets its own revision.
 func TestManyCrossTogether(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
@@ -78,7 +80,7 @@ func TestManyCrossTogether(t *testing.T) {
 	})
 }
 
-// Callers that go away take nobody's turn.
+// Canceled callers do not hold up other transactions.
 func TestCallersThatGoTakeNoTurn(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
@@ -97,7 +99,8 @@ func TestCallersThatGoTakeNoTurn(t *testing.T) {
 	})
 }
 
-// Large transactions on the same keys run one by one, beside small ones.
+// Large transactions on the same keys run one at a time, concurrently with
+// small ones.
 func TestLargeTransactionsBesideSmallOnes(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
@@ -117,7 +120,8 @@ func TestLargeTransactionsBesideSmallOnes(t *testing.T) {
 	})
 }
 
-// Where some of them meet a lock, each goes on by itself: the others need not wait for it.
+// If part of a batch conflicts with a lock, each transaction continues alone,
+// so the others need not wait.
 func TestWhoMeetsALockHoldsUpNoOthers(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
@@ -134,13 +138,14 @@ func TestWhoMeetsALockHoldsUpNoOthers(t *testing.T) {
 		p.life.Spawn(func() { revs <- w.crossAll(p, 16) })
 		time.Sleep(60 * time.Millisecond)
 		require.Positive(t, free)
-		require.GreaterOrEqual(t, int(p.decided.Load()), free/2) // some wait behind those who wait
+		// some are queued behind blocked transactions
+		require.GreaterOrEqual(t, int(p.decided.Load()), free/2)
 		other.abandon()
 		require.Len(t, <-revs, 16)
 	})
 }
 
-// Over a network that loses requests, each takes effect once.
+// Each transaction takes effect once, even if the network loses requests.
 func TestCrossingTogetherOverABadNetwork(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(etcdfake.Faults{MaxDelay: 20 * time.Millisecond, LoseRequest: 0.05}.Interceptor())
@@ -149,7 +154,7 @@ func TestCrossingTogetherOverABadNetwork(t *testing.T) {
 		p.resolve()
 		p.life.Spawn(func() {
 			for syncutil.Pause(p.life.Context(), lockPollInterval) == nil {
-				p.resolver.Kick() // as its streams do
+				p.resolver.Kick() // as its streams would
 			}
 		})
 		const n = 40

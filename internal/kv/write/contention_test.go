@@ -18,8 +18,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// TestWhoHasLostLooksAgain: ten processes that swap one key, again and again, send hardly more than what lands. Without a wait, all of
-// them would send a swap each time, and nine of ten be refused.
+// Ten processes that repeatedly swap one key send few more requests than
+// commit. Without backoff, nine in ten swaps would be rejected.
 func TestWhoHasLostLooksAgain(t *testing.T) {
 	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
 		const each = 20
@@ -60,7 +60,7 @@ func TestWhoHasLostLooksAgain(t *testing.T) {
 		wg.Wait()
 		resp, err := w.Reads.Range(t.Context(), &pb.RangeRequest{Key: key})
 		require.NoError(t, err)
-		require.EqualValues(t, 10*each, resp.Kvs[0].Version, "each landed once")
+		require.EqualValues(t, 10*each, resp.Kvs[0].Version, "each committed once")
 		require.Positive(t, lost.Load())
 		require.Less(t, writes.Load(), int64(3*10*each))
 	})

@@ -32,27 +32,28 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const slots = 16
 
-// numbers are the members', unlike their places.
+// numbers are the member numbers, which deliberately differ from the indexes.
 var numbers = []int{7, 3, 9, 4}
 
-// txnHarness is members in memory, two if the test does not ask for more, whose streams fill a merged log at once. Its tests run in bubbles of synctest.
+// txnHarness has in-memory members, two by default, whose streams feed a merged
+// log without delay. Its tests run in synctest bubbles.
 type txnHarness struct {
 	t       *testing.T
 	ring    *keyspace.Ring
 	servers []*etcdfake.Server
-	feed    *feed.Feed // with nothing but a log
+	feed    *feed.Feed // has only a log
 	stamps  *stamps
 
-	unstamped error // what a transaction gets that is answered from a snapshot; nil: it would write
+	unstamped error // result of evaluating on a snapshot; nil if the transaction would write
 
 	mu     sync.Mutex
-	fault  etcdfake.Interceptor   // of all requests that write, of all processes; nil: none
-	read   func(member, size int) // is told of what does not write, when it is answered; may be nil
-	writes []write                // that were tried, in order
+	fault  etcdfake.Interceptor   // intercepts every write request; may be nil
+	read   func(member, size int) // called with the response size of each read; may be nil
+	writes []write                // attempted writes, in order
 
 	streams sync.Mutex
-	held    []bool                       // the members' streams that show nothing at present
-	shown   [][]mergedlog.MemberRevision // what these are still to show
+	held    []bool                       // which members' streams are paused
+	shown   [][]mergedlog.MemberRevision // revisions buffered by paused streams
 }
 
 // write is a request that writes.
@@ -68,12 +69,12 @@ type process struct {
 	w        *txnHarness
 	life     *syncutil.Stopper
 	resolver *resolver
-	far      map[int]time.Duration // how long requests are on their way to members
+	far      map[int]time.Duration // request latency by member
 
 	decided, waits, rolled, aborted atomic.Int64
 }
 
-// within runs a test in a bubble.
+// within runs a test in a synctest bubble.
 func within(t *testing.T, test func(t *testing.T, w *txnHarness)) {
 	synctest.Test(t, func(t *testing.T) { test(t, newTxnHarness(t, "a", "b")) })
 }
@@ -102,7 +103,7 @@ func newTxnHarness(t *testing.T, members ...string) *txnHarness {
 	return w
 }
 
-// show makes a member's stream show revisions, unless it is held.
+// show delivers revisions on a member's stream, unless it is paused.
 func (w *txnHarness) show(member int, revs ...mergedlog.MemberRevision) {
 	w.streams.Lock()
 	defer w.streams.Unlock()
@@ -115,7 +116,7 @@ func (w *txnHarness) show(member int, revs ...mergedlog.MemberRevision) {
 	}
 }
 
-// hold makes a member's stream lag behind the member, until the function that it returns is called.
+// hold pauses a member's stream until the returned function is called.
 func (w *txnHarness) hold(member int) (thaw func()) {
 	set := func(held bool) {
 		w.streams.Lock()
@@ -161,13 +162,13 @@ func (w *txnHarness) start(grace ...time.Duration) *process {
 	return p
 }
 
-// stop ends the process, as far as it lives, and waits until nothing of it is left.
+// stop stops the process if it is running, and waits for its goroutines.
 func (p *process) stop() {
 	p.life.Stop(syncutil.ErrClosed)
 	p.life.Wait()
 }
 
-// resolve has the process look after locks, as it does with a feed.
+// resolve starts the process's resolver, as opening a feed does.
 func (p *process) resolve() {
 	p.life.Spawn(func() { p.resolver.Run(p.life.Context()) })
 	p.resolver.Kick()
@@ -207,7 +208,7 @@ func (w *txnHarness) setRead(read func(member, size int)) {
 	w.read = read
 }
 
-// forget drops the writes so far.
+// forget clears the recorded writes.
 func (w *txnHarness) forget() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -241,7 +242,8 @@ func (w *txnHarness) planOver(value string, members ...int) *translate.Plan {
 	return translate.NewPlan(req, w.ring)
 }
 
-// value is what users see at the key of plan on a member; "": nothing.
+// value returns the user-visible value of plan's key on a member, or "" if it
+// is absent.
 func (w *txnHarness) value(member int) string {
 	stored := w.servers[member].Get(string(w.keyOn(member)))
 	if stored == nil {
@@ -252,7 +254,8 @@ func (w *txnHarness) value(member int) string {
 	return string(v)
 }
 
-// decisions are the keys of the decisions on all members, but for notes that there will be none.
+// decisions returns the keys of the decisions on all members, excluding abort
+// records.
 func (w *txnHarness) decisions() (keys []string) {
 	for _, s := range w.servers {
 		for _, k := range s.Keys() {
@@ -269,7 +272,7 @@ func (w *txnHarness) decisions() (keys []string) {
 	return keys
 }
 
-// locks are the members that somebody has locks on, as they are.
+// locks returns the members that currently have locks.
 func (w *txnHarness) locks() (members []int) {
 	for _, l := range w.feed.Log.Locks() {
 		members = append(members, l.Member)
@@ -277,7 +280,7 @@ func (w *txnHarness) locks() (members []int) {
 	return members
 }
 
-// locked begins a transaction of a process, and locks these shares.
+// locked begins a transaction and locks the given participants.
 func (p *process) locked(plan *translate.Plan, shares ...int) *twoPhaseTxn {
 	x := p.newTwoPhaseTxn(plan, false)
 	x.begin(p.w.feed)
@@ -287,7 +290,7 @@ func (p *process) locked(plan *translate.Plan, shares ...int) *twoPhaseTxn {
 	return x
 }
 
-// revision runs a transaction, and returns the revision that it landed at.
+// revision runs a transaction and returns its commit revision.
 func (p *process) revision(plan *translate.Plan) int64 {
 	resp, err := p.Run(p.w.t.Context(), plan)
 	if err != nil {
@@ -306,13 +309,13 @@ func (x *twoPhaseTxn) decideNow(t *testing.T) (*translate.Decided, error) {
 	return x.decide(locked, run)
 }
 
-// stamps hands out stamps, and takes note of what became of them.
+// stamps allocates stamps and records their final states.
 type stamps struct {
-	settle func(s commit.Stamp) (mergedlog.Outcome, error) // nil: nothing can be found out
+	settle func(s commit.Stamp) (mergedlog.Outcome, error) // nil if outcomes cannot be resolved
 
 	mu   sync.Mutex
 	next int64
-	late int64 // epochs that have begun since the first
+	late int64 // epochs started since the first
 	out  map[int64]string
 }
 
@@ -328,8 +331,8 @@ func (s *stamps) Take(ctx context.Context, n int) (taken []commit.Stamp, err err
 	return taken, ctx.Err()
 }
 
-func (s *stamps) Release(stamps ...commit.Stamp) { s.give(stamps, "landed") }
-func (s *stamps) Abandon(stamps ...commit.Stamp) { s.give(stamps, "surrendered") }
+func (s *stamps) Release(stamps ...commit.Stamp) { s.give(stamps, "released") }
+func (s *stamps) Abandon(stamps ...commit.Stamp) { s.give(stamps, "abandoned") }
 
 func (s *stamps) give(stamps []commit.Stamp, what string) {
 	s.mu.Lock()
@@ -349,7 +352,7 @@ func (s *stamps) Resolve(_ int, st commit.Stamp, _ error) (mergedlog.Outcome, er
 	return s.settle(st)
 }
 
-// count returns how many stamps came to such an end.
+// count returns the number of stamps in the given state.
 func (s *stamps) count(what string) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -367,7 +370,7 @@ func (e inEpoch) Epoch() int64                                { return int64(e) 
 func (e inEpoch) Sync(context.Context) (int64, error)         { return int64(e), nil }
 func (e inEpoch) HeldElsewhere(context.Context) (bool, error) { return false, nil }
 
-// noReads is for transactions that need nothing but what is under their locks.
+// noReads serves transactions that read only what they have locked.
 type noReads struct{ w *txnHarness }
 
 func (noReads) FillHeaders(context.Context, *member.Member, []*mvccpb.KeyValue, int64, bool) error {

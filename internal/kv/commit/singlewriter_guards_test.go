@@ -19,12 +19,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// relies reports whether a request demands that nobody else writes.
+// requiresSingleWriter reports whether a request requires that no other process
+// has written.
 func relies(req *pb.TxnRequest) bool {
 	return slices.ContainsFunc(req.Compare, func(c *pb.Compare) bool { return string(c.Key) == format.KeyManifest })
 }
 
-// relying notes for each request that writes a key whether it relies on nobody else.
+// recordSingleWriter records, for each request that writes a key, whether it is
+// a single-writer batch.
 func (m *member) relying() (relied *[]bool) {
 	relied = &[]bool{}
 	m.setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
@@ -37,17 +39,18 @@ func (m *member) relying() (relied *[]bool) {
 	return relied
 }
 
-// putSome puts a key n times, one after the other.
+// putSome puts a key n times in sequence.
 func (p *process) putSome(key string, n int) {
 	p.c.t.Helper()
 	for i := range n {
 		_, err := p.write(ctx, kvtest.PutTxn(key, fmt.Sprint(i)))
 		require.NoError(p.c.t, err)
-		synctest.Wait() // the answer comes before the lane is free
+		synctest.Wait() // the response arrives before the queue is idle
 	}
 }
 
-// Who finds nobody else drops its guards, until somebody else writes; then it writes as before, and looks less often.
+// A process that detects no other writer drops its guards. Once another process
+// writes, it restores them and checks less often.
 func TestALaneThatIsAlone(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, other := c.start(nil), c.start(nil)
@@ -55,7 +58,8 @@ func TestALaneThatIsAlone(t *testing.T) {
 		relied := c.members[0].relying()
 		keys := c.keysOn(0, 2)
 		p.putSome(keys[0], 8)
-		// Three that do not care, one that begins to, two that find nobody, and the others rely on it.
+		// Three batches do not check, one starts checking, two find no other
+		// writer, and the remaining ones are single-writer batches.
 		require.Equal(t, []bool{false, false, false, false, false, false, true, true}, *relied)
 		require.Zero(t, p.refused)
 
@@ -80,7 +84,8 @@ func TestALaneThatIsAlone(t *testing.T) {
 	})
 }
 
-// What somebody else has put between two landings of a lane that is about to rely on itself is not gone over.
+// A queue that is about to become the single writer does not overlook another
+// process's put between two of its commits.
 func TestALaneThatWasNotAlone(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, other := c.start(nil), c.start(nil)
@@ -102,7 +107,8 @@ func TestALaneThatWasNotAlone(t *testing.T) {
 	})
 }
 
-// The guard of a slot is left out once it has held, until somebody else has written. A canary keeps it.
+// A slot's guard is omitted once it has succeeded, until another process
+// writes. A canary keeps the guard.
 func TestSlotsWithoutGuards(t *testing.T) {
 	for _, canary := range []bool{false, true} {
 		bubble(t, 1, func(t *testing.T, c *cluster) {
@@ -121,7 +127,7 @@ func TestSlotsWithoutGuards(t *testing.T) {
 				return do()
 			})
 			n := 0
-			guarded := func() bool { // is the put of a new key in the slot
+			guarded := func() bool { // reports whether a put of a new key guards the slot
 				for n++; c.ring.Slot(fmt.Append(nil, n)) != slot; {
 					n++
 				}
@@ -142,7 +148,8 @@ func TestSlotsWithoutGuards(t *testing.T) {
 	}
 }
 
-// An operation lands that has one compare too many to land as its flight is planned.
+// An operation commits even if it has one compare too many for the planned form
+// of its batch.
 func TestALaneThatIsAloneTakesLargeOperations(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 10 })
@@ -165,7 +172,8 @@ func TestALaneThatIsAloneTakesLargeOperations(t *testing.T) {
 	})
 }
 
-// What the lane itself flies beside a flight is not taken for somebody else's.
+// The queue does not mistake its own concurrent marks for another process's
+// writes.
 func TestALaneThatIsAloneMarksStamps(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -175,7 +183,8 @@ func TestALaneThatIsAloneMarksStamps(t *testing.T) {
 		c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			resp, err := do()
 			if len(written(req)) == 0 {
-				time.Sleep(time.Millisecond) // so that the answer comes after that of the flight beside it
+				// so that this response follows that of the concurrent batch
+				time.Sleep(time.Millisecond)
 			}
 			return resp, err
 		})
@@ -195,8 +204,9 @@ func TestALaneThatIsAloneMarksStamps(t *testing.T) {
 	})
 }
 
-// Who is alone is not much slower for it, whatever its transactions are, where nothing but the time of a flight counts: one is in the air and
-// not two, and takes twice as many.
+// If only round trips count, a single writer is not much slower for any kind of
+// transaction: it has one batch in flight instead of two, but that batch is
+// twice as large.
 func TestALaneThatIsAloneIsNotSlow(t *testing.T) {
 	const callers = 150
 	for _, x := range []struct{ puts, size int }{{1, 1}, {20, 1}, {1, 20 << 10}} {

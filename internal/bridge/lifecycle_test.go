@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// bounded is a client whose life ends with a connection, or with a context.
+// bounded returns a client whose lifecycle ends with a connection or a context.
 func bounded(t *testing.T, s pb.KVServer, ofConn bool) (kv pb.KVClient, end func()) {
 	if !ofConn {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -32,7 +32,8 @@ func bounded(t *testing.T, s pb.KVServer, ofConn bool) (kv pb.KVClient, end func
 	}
 }
 
-// TestLife: calls fail when the life has ended, those under way included, each with the error of a closed connection.
+// Once the lifecycle ends, all calls, including those in flight, fail with the
+// error of a closed connection.
 func TestLife(t *testing.T) {
 	for name, ofConn := range map[string]bool{"connection": true, "context": false} {
 		t.Run(name, func(t *testing.T) {
@@ -82,7 +83,7 @@ func TestLife(t *testing.T) {
 	}
 }
 
-// TestWhyALifeEndsIsNotTold: a caller would take the life's deadline for its own.
+// A caller would mistake the lifecycle's deadline for its own.
 func TestWhyALifeEndsIsNotTold(t *testing.T) {
 	for _, cause := range []error{context.DeadlineExceeded, errors.New("shut down")} {
 		over, end := context.WithCancelCause(t.Context())
@@ -96,7 +97,8 @@ func TestWhyALifeEndsIsNotTold(t *testing.T) {
 	}
 }
 
-// TestLifeIsNoticed: nobody has to follow a connection for the next call to fail; what is not followed is not waited for.
+// The next call fails even if no goroutine monitors the connection, and there
+// is then no monitor to wait for.
 func TestLifeIsNoticed(t *testing.T) {
 	conn, err := grpc.NewClient("127.0.0.1:1", grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)

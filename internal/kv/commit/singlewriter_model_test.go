@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// sent is a flight of TestSolitude.
+// sent is a batch in TestSingleWriterModel.
 type sent struct {
 	looks            writerCheck
 	arrived, refused bool // on the member
@@ -16,13 +16,14 @@ type sent struct {
 	rev, before      int64
 }
 
-// TestSolitude: whoever relies on nobody else is right about the past, whatever the order in which two flights land and are answered; and who is alone is
-// never taken for somebody else.
+// A process that assumes it was the single writer is right, in whatever order
+// two batches commit and return. It also never mistakes its own writes for
+// another process's.
 func TestSolitude(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSingleWriterState(rapid.IntRange(1, 3).Draw(t, "after"), rapid.IntRange(0, 2).Draw(t, "rest"))
 		others, faults := rapid.Bool().Draw(t, "others"), rapid.Bool().Draw(t, "faults")
-		var own []bool // by revision of the member: who has put the manifest
+		var own []bool // by member revision: whether this process put the manifest
 		put := func(mine bool) (rev, before int64) {
 			own = append(own, mine)
 			return int64(len(own)), int64(len(own) - 1)
@@ -39,17 +40,17 @@ func TestSolitude(t *testing.T) {
 			if len(some) == 0 {
 				return nil
 			}
-			return rapid.SampledFrom(some).Draw(t, "flight")
+			return rapid.SampledFrom(some).Draw(t, "batch")
 		}
 		t.Repeat(map[string]func(*rapid.T){
-			"fly": func(t *rapid.T) {
+			"send": func(t *rapid.T) {
 				if len(air) == maxBatchesInFlight || slices.ContainsFunc(air, func(f *sent) bool { return f.looks.require != nil }) {
 					return
 				}
 				f := &sent{looks: s.nextCheck(len(air) == 0)}
 				air = append(air, f)
 				if sole := f.looks.require; sole != nil {
-					require.NotContains(t, own[sole.Since-1:sole.Last], false, "somebody else has written")
+					require.NotContains(t, own[sole.Since-1:sole.Last], false, "another process has written")
 				}
 			},
 			"arrive": func(t *rapid.T) {
@@ -59,14 +60,14 @@ func TestSolitude(t *testing.T) {
 				}
 				f.arrived = true
 				if f.refused = f.looks.require != nil && f.looks.require.Last != int64(len(own)); f.refused {
-					require.True(t, others, "refused for its own writes")
+					require.True(t, others, "rejected for its own writes")
 					return
 				}
 				if f.rev, f.before = put(true); !f.looks.detect {
 					f.before = 0
 				}
 			},
-			"answer": func(t *rapid.T) {
+			"respond": func(t *rapid.T) {
 				f := pick(t, func(f *sent) bool { return f.arrived && !f.answered })
 				if f == nil {
 					return
@@ -80,10 +81,10 @@ func TestSolitude(t *testing.T) {
 					s.otherWriterSeen()
 				default:
 					s.committed(f.looks, f.rev, f.before, len(air) == 1)
-					require.False(t, !others && !faults && s.cooldown.Remaining() > rest, "disturbed by nobody")
+					require.False(t, !others && !faults && s.cooldown.Remaining() > rest, "cooldown without another writer")
 				}
 			},
-			"land": func(t *rapid.T) {
+			"commit": func(t *rapid.T) {
 				f := pick(t, func(f *sent) bool { return f.answered })
 				air = slices.DeleteFunc(air, func(x *sent) bool { return x == f })
 			},

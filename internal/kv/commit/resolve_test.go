@@ -15,7 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// What became of a loose stamp is read off the member's log, or it never lands.
+// Resolve reads the outcome of a stamp from the member's log, or ensures that
+// the stamp never commits.
 func TestSettle(t *testing.T) {
 	noSpace := func(do func() (*pb.TxnResponse, error), lands bool) (*pb.TxnResponse, error) {
 		if lands {
@@ -30,16 +31,16 @@ func TestSettle(t *testing.T) {
 		why   format.MarkKind
 		err   error
 	}{
-		"landed":  {req: setClock, fault: loseReply, kind: mergedlog.Committed, why: format.MarkCommitted},
-		"refused": {req: refuse, fault: loseReply, kind: mergedlog.Rejected, why: format.MarkPinned},
-		"dead":    {req: setClock, fault: loseRequest, kind: mergedlog.Dead},
-		"refused by the server": {
+		"committed": {req: setClock, fault: loseReply, kind: mergedlog.Committed, why: format.MarkCommitted},
+		"rejected":  {req: refuse, fault: loseReply, kind: mergedlog.Rejected, why: format.MarkPinned},
+		"dead":      {req: setClock, fault: loseRequest, kind: mergedlog.Dead},
+		"rejected by the server": {
 			req: setClock, err: rpctypes.ErrGRPCPermissionDenied,
 			fault: func(context.Context, *pb.TxnRequest, func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 				return nil, rpctypes.ErrGRPCPermissionDenied
 			},
 		},
-		"no space, landed": {
+		"no space, committed": {
 			req: setClock, kind: mergedlog.Committed, why: format.MarkCommitted,
 			fault: func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 				return noSpace(do, true)
@@ -64,7 +65,7 @@ func TestSettle(t *testing.T) {
 				require.Equal(t, tc.kind, out.Kind)
 				require.Equal(t, tc.why, out.Reason)
 				_, fence := c.members[0].fence()
-				require.Equal(t, tc.kind == mergedlog.Dead, fence >= s.Rev, "a fence only where nothing else tells")
+				require.Equal(t, tc.kind == mergedlog.Dead, fence >= s.Rev, "a fence is raised only as a last resort")
 				if err != nil {
 					p.Abandon(s)
 					require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(s.Rev))
@@ -79,7 +80,7 @@ func TestSettle(t *testing.T) {
 	}
 }
 
-// Whoever has nothing to look it up in cannot find out.
+// Without a log, the outcome stays unknown.
 func TestSettleGivesUp(t *testing.T) {
 	for name, cause := range map[string]error{"lost": errFault, "no space": rpctypes.ErrGRPCNoSpace} {
 		t.Run(name, func(t *testing.T) {
@@ -123,7 +124,8 @@ func TestLostReplyIsSettled(t *testing.T) {
 	})
 }
 
-// A refusal whose answer was lost is no fence's where it is a guard's: what the operation was built on did not hold.
+// If the response to a guard's rejection is lost, the outcome still blames the
+// guard and not a fence: the operation was built on stale state.
 func TestLostRefusalSaysWhose(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, q := c.start(nil), c.start(nil)
@@ -153,7 +155,7 @@ func TestLostRequestIsDead(t *testing.T) {
 			require.True(t, r.Resolved)
 			require.False(t, r.Outcome.Committed)
 			_, f := c.members[0].fence()
-			require.Equal(t, r.Stamp, f, "nothing but the fence tells")
+			require.Equal(t, r.Stamp, f, "only the fence decides the outcome")
 			require.Empty(t, c.fates(r.Stamp))
 			r, err = p.try(ctx, req)
 			require.NoError(t, err)
@@ -164,7 +166,7 @@ func TestLostRequestIsDead(t *testing.T) {
 	})
 }
 
-// A request may arrive when its sender has long given up waiting.
+// A request may arrive long after its sender timed out.
 func TestLateRequestIsRefused(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
@@ -177,13 +179,14 @@ func TestLateRequestIsRefused(t *testing.T) {
 		require.Equal(t, int64(3), r.Stamp)
 		time.Sleep(time.Minute)
 		require.Equal(t, []string{"v"}, values(c.members[0].puts))
-		require.Empty(t, c.fates(2), "nobody was told that it was refused")
+		require.Empty(t, c.fates(2), "no process saw the rejection")
 		p.stop()
 		c.settled(p)
 	})
 }
 
-// Etcd applies the first request over its quota, and answers that there is no space.
+// etcd applies the first request that exceeds its quota, but still returns a
+// no-space error.
 func TestOutOfSpaceMayHaveLanded(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(func() time.Duration { return 50 * time.Millisecond })
@@ -197,14 +200,14 @@ func TestOutOfSpaceMayHaveLanded(t *testing.T) {
 		require.True(t, r.Outcome.Committed)
 		require.True(t, r.Resolved)
 		time.Sleep(time.Second)
-		require.Equal(t, []format.MarkKind{format.MarkCommitted}, c.fates(r.Stamp), "it landed, and was not surrendered as well")
+		require.Equal(t, []format.MarkKind{format.MarkCommitted}, c.fates(r.Stamp), "the stamp committed and was not also abandoned")
 		c.members[0].setFault(nil)
 		p.stop()
 		c.settled(p)
 	})
 }
 
-// What was compacted meanwhile cannot be told.
+// The outcome stays unknown if the log was compacted in the meantime.
 func TestOutOfSpaceAndNoLog(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.InDoubt = forgetful{cfg.InDoubt} })
@@ -215,7 +218,7 @@ func TestOutOfSpaceAndNoLog(t *testing.T) {
 		require.ErrorIs(t, err, commit.ErrUnknown)
 		require.ErrorIs(t, err, mergedlog.ErrForgotten)
 		require.False(t, p.Holds(2))
-		require.Empty(t, c.fates(2), "it may have landed: it is not marked elsewhere")
+		require.Empty(t, c.fates(2), "it may have committed: it is not marked elsewhere")
 	})
 }
 

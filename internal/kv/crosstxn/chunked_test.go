@@ -20,8 +20,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// The answer to a lock brings what the transaction is evaluated on. Where it does not fit into a message, the locks are taken all the
-// same: the next attempts read by themselves, under their locks.
+// The lock response carries the states that the transaction is evaluated on. If
+// they do not fit in a message, the locks are still taken, and later attempts
+// read the states separately under their locks.
 func TestStatesThatDoNotFitAreReadApart(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		for _, s := range w.servers {
@@ -36,7 +37,7 @@ func TestStatesThatDoNotFitAreReadApart(t *testing.T) {
 			resp, err := do()
 			if err == nil && proto.Size(resp) >= len(large) {
 				lost++
-				p.resolver.Kick() // as its stream does
+				p.resolver.Kick() // as its stream would
 				return nil, wire.ResponseTooLarge(errors.New("too large"))
 			}
 			return resp, err
@@ -64,7 +65,8 @@ func TestStatesThatDoNotFitAreReadApart(t *testing.T) {
 	})
 }
 
-// Who reads for longer than others let its locks alone goes on where it was, instead of reading it all again, for ever.
+// A transaction whose read outlasts its lock TTL resumes the read. If it
+// started over, it would never finish.
 func TestLargeStatesAreReadInTheEnd(t *testing.T) {
 	const each, perSecond = 1 << 20, 2 << 20
 	within(t, func(t *testing.T, w *txnHarness) {

@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestRivals: who has lost waits, the longer the more often, within bounds; who has landed soon does not; elsewhere nobody does.
+// The backoff grows with each conflict, up to a bound. It does not apply after
+// a quick commit, or where there was no conflict.
 func TestRivals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &contentionBackoff{slots: map[int]int{}}

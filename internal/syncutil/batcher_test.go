@@ -16,7 +16,7 @@ import (
 
 var errBad = errors.New("bad")
 
-// server doubles numbers when it is told to, but for those that are bad.
+// server doubles numbers when the test allows it, and fails on bad ones.
 type server struct {
 	calls  *Batcher[int, int]
 	life   *Stopper
@@ -83,7 +83,8 @@ func (s *server) let(n int) {
 	}
 }
 
-// What comes while a request is out shares the next ones, in order, and each call gets its own answer.
+// Calls that arrive while a request is in flight share the next requests, in
+// order, and each gets its own response.
 func TestCallsShareRequests(t *testing.T) {
 	serve(t, func(t *testing.T, s *server) {
 		var all []<-chan result
@@ -102,7 +103,7 @@ func TestCallsShareRequests(t *testing.T) {
 	})
 }
 
-// Calls that were answered are not kept by the queue that they have waited in.
+// The queue keeps no reference to completed calls.
 func TestTheQueueKeepsNothing(t *testing.T) {
 	serve(t, func(t *testing.T, s *server) {
 		for q := range 8 {
@@ -126,7 +127,7 @@ func TestOneThatFailsFailsNoOther(t *testing.T) {
 	})
 }
 
-// Who leaves is not asked for, unless the request is out already.
+// A canceled call is dropped unless its request is already in flight.
 func TestCallersMayLeave(t *testing.T) {
 	serve(t, func(t *testing.T, s *server) {
 		ctx, leave := context.WithCancel(t.Context())
@@ -157,7 +158,7 @@ func TestTheEndAnswersAll(t *testing.T) {
 	})
 }
 
-// A shared request that hangs does not hold up the calls behind it for ever.
+// A shared request that hangs does not block later calls forever.
 func TestASharedRequestIsBounded(t *testing.T) {
 	serve(t, func(t *testing.T, s *server) {
 		first, a, b := s.call(t.Context(), 1), s.call(t.Context(), 2), s.call(t.Context(), 3)
@@ -168,7 +169,8 @@ func TestASharedRequestIsBounded(t *testing.T) {
 	})
 }
 
-// Where many wait, one request is out at a time. If that hangs, the others go on beside it.
+// When many calls wait, one request is in flight at a time. If it hangs, other
+// requests are sent concurrently.
 func TestManyWaitForOneRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		life := NewStopper(context.Background())
@@ -222,9 +224,10 @@ func TestManyWaitForOneRequest(t *testing.T) {
 	})
 }
 
-// Where calls come in bursts, the first does not go ahead of the others. One that nobody follows is made by its caller.
+// In a burst, the first call waits for the others. A solitary call is sent
+// inline by its caller.
 func TestBurstsShareOneRequest(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that who yields lets all others run
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that yielding runs all other goroutines
 	synctest.Test(t, func(t *testing.T) {
 		const bursts, each = 100, 8
 		life := NewStopper(context.Background())
@@ -259,7 +262,7 @@ func TestBurstsShareOneRequest(t *testing.T) {
 		require.Less(t, requests.Load(), int32(bursts*3/2))
 		began := time.Now()
 		come(bursts, 2*each)
-		require.Less(t, time.Since(began), bursts*3/2*time.Millisecond, "what does not fit goes beside it")
+		require.Less(t, time.Since(began), bursts*3/2*time.Millisecond, "calls that do not fit are sent concurrently")
 		come(1, 1)
 		require.True(t, direct.Load())
 		require.Zero(t, calls.inFlight)

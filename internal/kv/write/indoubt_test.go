@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// TestALostAnswerIsNotReadForAPut: a put that tells nothing of what was there succeeds when its answer is lost, though that has been compacted.
+// A put that returns no previous value succeeds when its response is lost, even
+// if that value has been compacted.
 func TestALostAnswerIsNotReadForAPut(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -41,7 +42,8 @@ func TestALostAnswerIsNotReadForAPut(t *testing.T) {
 	})
 }
 
-// TestAProcessThatEndsSettlesWhatWasLost: a write whose request was lost when its process is closed is known not to have landed.
+// If a write's request is lost while the process closes, the caller learns that
+// it did not commit.
 func TestAProcessThatEndsSettlesWhatWasLost(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
@@ -60,7 +62,7 @@ func TestAProcessThatEndsSettlesWhatWasLost(t *testing.T) {
 	})
 }
 
-// TestPut: its answer is the same whether the member's arrives or not.
+// A put returns the same result whether or not the member's response arrives.
 func TestPut(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		for _, prev := range []bool{false, true} {
