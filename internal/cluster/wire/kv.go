@@ -21,7 +21,10 @@ import (
 // endpoints. A response that is too large is read in chunks. Transactions that
 // write are sent once. Only the server limits the size of a request; the
 // client's default of 2 MiB does not apply.
-func KV(cli *clientv3.Client) pb.KVClient { return newKV(cli, &knownVersions{}, Version(cli)) }
+func KV(cli *clientv3.Client) pb.KVClient {
+	known := &knownVersions{}
+	return newKV(cli, known, askOnDemand(cli, known))
+}
 
 func newKV(cli *clientv3.Client, known *knownVersions, ask func(context.Context) (string, error)) *kv {
 	return &kv{KVClient: oldServerGuard{clientv3.RetryKVClient(cli), known, ask}, cli: cli, opts: slices.Clip(append(callOptions(), reconnectOnFailure(cli)))}

@@ -3,8 +3,10 @@ package wire
 import (
 	"context"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 )
 
@@ -21,7 +23,39 @@ func panicsOnCancel(version string) bool { return olderThan(version, 3, 5, 7) }
 type oldServerGuard struct {
 	pb.KVClient
 	known *knownVersions
-	ask   func(context.Context) (string, error) // used until a version is known
+	ask   func(context.Context) (string, error) // used until a version is known, and to recheck
+}
+
+// recheckInterval is how often askOnDemand has the servers asked again while one
+// has not reported its version. It also limits how long that may take.
+const recheckInterval = time.Second
+
+// askOnDemand returns oldServerGuard.ask for a caller that has no Servers. A
+// server that is down or late may be an old one, so it schedules another check
+// until all have reported.
+func askOnDemand(cli *clientv3.Client, known *knownVersions) func(context.Context) (string, error) {
+	return func(ctx context.Context) (string, error) {
+		s := &Servers{cli: cli}
+		defer s.Close()
+		least, err := s.version(ctx, known)
+		if _, complete := known.of(cli.Endpoints()); !complete {
+			at := time.Now().Add(recheckInterval)
+			known.recheckAt.Store(&at)
+		}
+		return least, err
+	}
+}
+
+// recheck asks for the versions again if that is due. It ignores the end of
+// ctx, because a hedged read would otherwise cancel every slow check.
+func (g oldServerGuard) recheck(ctx context.Context) {
+	at := g.known.recheckAt.Load()
+	if at == nil || g.known.least.Load() == nil || time.Now().Before(*at) || !g.known.recheckAt.CompareAndSwap(at, nil) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recheckInterval)
+	defer cancel()
+	_, _ = g.ask(ctx) // after an error, the known versions stay
 }
 
 // neverWritten is a reserved key that no record has.
@@ -32,6 +66,7 @@ func (g oldServerGuard) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc
 	if writes(in) {
 		return g.KVClient.Txn(ctx, in, opts...)
 	}
+	g.recheck(ctx)
 	version := g.known.least.Load()
 	if version == nil {
 		least, err := g.ask(ctx)

@@ -51,6 +51,11 @@ func versionIn(resp *pb.StatusResponse, err error) (string, error) {
 // empty for a server that may not be asked. Once one server has responded,
 // Version waits only briefly for the others.
 func (s *Servers) Version(ctx context.Context) (string, error) {
+	return s.version(ctx, &s.versions)
+}
+
+// version is Version, and adds what the servers report to known.
+func (s *Servers) version(ctx context.Context, known *knownVersions) (string, error) {
 	if s.cli.ActiveConnection() == nil {
 		return "", nil
 	}
@@ -59,27 +64,30 @@ func (s *Servers) Version(ctx context.Context) (string, error) {
 		return "", err
 	}
 	endpoints := s.cli.Endpoints()
-	s.versions.mu.Lock()
-	defer s.versions.mu.Unlock()
-	for endpoint, version := range s.versions.byEndpoint {
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	for endpoint, version := range known.byEndpoint {
 		if _, ok := reported[endpoint]; !ok && slices.Contains(endpoints, endpoint) {
 			reported[endpoint] = version
 		}
 	}
 	least := slices.MinFunc(slices.Collect(maps.Values(reported)), compareCapability)
-	s.versions.byEndpoint = reported
-	s.versions.least.Store(&least)
+	known.byEndpoint = reported
+	known.least.Store(&least)
 	return least, nil
 }
 
 // Versions returns the version that each endpoint last reported to Version, and
 // whether all endpoints have reported one. It sends nothing.
 func (s *Servers) Versions() (byEndpoint map[string]string, complete bool) {
-	endpoints := s.cli.Endpoints()
-	s.versions.mu.Lock()
-	defer s.versions.mu.Unlock()
-	return maps.Clone(s.versions.byEndpoint), !slices.ContainsFunc(endpoints, func(endpoint string) bool {
-		_, ok := s.versions.byEndpoint[endpoint]
+	return s.versions.of(s.cli.Endpoints())
+}
+
+func (k *knownVersions) of(endpoints []string) (byEndpoint map[string]string, complete bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return maps.Clone(k.byEndpoint), !slices.ContainsFunc(endpoints, func(endpoint string) bool {
+		_, ok := k.byEndpoint[endpoint]
 		return !ok
 	})
 }
@@ -138,6 +146,9 @@ type knownVersions struct {
 	mu         sync.Mutex
 	byEndpoint map[string]string
 	least      atomic.Pointer[string] // nil until a server has reported
+	// recheckAt is when oldServerGuard asks again, or nil. Only askOnDemand
+	// sets it; the owner of a Servers repeats Version itself.
+	recheckAt atomic.Pointer[time.Time]
 }
 
 // compareCapability orders outdated versions first, oldest first, then those
