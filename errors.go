@@ -117,8 +117,9 @@ var (
 	ErrMemberNumbers error = topology.ErrNumbers
 	// ErrTopologyFormat means that this version of metaetcd cannot read the
 	// member's records, which another version wrote. Nothing has been written.
-	// Open the meta cluster with that version, or create a new one on empty
-	// etcd clusters and copy the keys.
+	// If the records have format 1, stop all processes and convert them in
+	// place with the command `metaetcd upgrade`. If a later version wrote them,
+	// open the meta cluster with that version.
 	ErrTopologyFormat error = topology.ErrFormat
 )
 

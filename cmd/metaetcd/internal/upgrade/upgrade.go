@@ -46,6 +46,7 @@ type upgrade struct {
 	members     []*member             // sorted by name
 	topology    format.TopologyRecord // as it is after the upgrade
 	ring        *keyspace.Ring
+	freezing    bool // this run has begun to freeze the members
 }
 
 // count returns how many members are in a phase.
@@ -88,13 +89,24 @@ func (u *upgrade) run(ctx context.Context, path string, side io.Writer) error {
 	}
 	if !s.Sealed {
 		if err := u.prepare(ctx, s, side); err != nil {
-			return errors.Join(fmt.Errorf("%w; no key was changed: run `metaetcd upgrade` again", err), s.remove())
+			return errors.Join(u.prepareError(err), s.remove())
 		}
 	}
 	if err := u.rewrite(ctx, s, side); err != nil {
-		return errors.Join(fmt.Errorf("%w; keep %s and run `metaetcd upgrade` again to continue", err, path), s.close())
+		return errors.Join(fmt.Errorf("%w; %s: keep %s and run `metaetcd upgrade` again to continue", err, staysClosed, path), s.close())
 	}
 	return s.remove()
+}
+
+const staysClosed = "the meta cluster stays closed to both releases until the upgrade is completed"
+
+// prepareError adds to an error of prepare what state the meta cluster is in,
+// and how to continue. A request to freeze may take effect although it fails.
+func (u *upgrade) prepareError(err error) error {
+	if !u.freezing && u.count(frozen) == 0 {
+		return fmt.Errorf("%w; no key was changed: run `metaetcd upgrade` again", err)
+	}
+	return fmt.Errorf("%w; no key was lost, but %s: remove the cause and run `metaetcd upgrade` again (--spool may name a file on another disk)", err, staysClosed)
 }
 
 // checkSpool rejects a spool that does not belong to the members' state.
@@ -135,6 +147,7 @@ func (u *upgrade) prepare(ctx context.Context, s *spool, side io.Writer) error {
 			return err
 		}
 	}
+	u.freezing = true
 	if err := u.inOrder(func(m *member) error { return m.freeze(ctx, s.ID) }); err != nil {
 		return err
 	}
