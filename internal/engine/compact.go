@@ -3,9 +3,11 @@ package engine
 import (
 	"context"
 	"errors"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -17,7 +19,7 @@ import (
 // Compact discards the history below a revision. It first raises the record of
 // the compacted revision by compare-and-swap, so that every process rejects
 // older reads, and then compacts each member. It works even if clusters are out
-// of space.
+// of space. Repeating it at the same revision finishes an interrupted call.
 //
 // Compact returns once all members have responded, with a header that covers
 // the current revision. Errors are ErrCompacted, ErrFutureRev, or name the
@@ -41,7 +43,7 @@ func (e *Engine) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Resp
 		}
 		if err == nil {
 			h.Revision = max(h.Revision, current, c.rev)
-			err = e.compact(ctx, f, c, r.Physical)
+			err = e.compact(ctx, f, c, r)
 		}
 		return read.WrapIfRequested(err, true)
 	})
@@ -75,25 +77,70 @@ func (e *Engine) planFromLog(ctx context.Context, f *feed.Feed, rev, current int
 	return c, nil
 }
 
-func (e *Engine) compact(ctx context.Context, f *feed.Feed, c compaction, physical bool) error {
-	if c.rev <= e.Feeds.Compacted.Load() { // the record may lag if its member was full
+func (e *Engine) compact(ctx context.Context, f *feed.Feed, c compaction, r *pb.CompactionRequest) error {
+	if compacted := e.Feeds.Compacted.Load(); c.rev <= compacted { // the record may lag if its member was full
+		if c.rev > 0 && r.Revision >= compacted {
+			e.repeatCompaction(ctx, c, compacted, r.Physical)
+		}
 		return rpctypes.ErrGRPCCompacted
 	}
-	err := e.compactionMember().RaiseCompacted(ctx, c.rev)
-	if wire.IsFull(err) {
-		err = e.recordCompactedElsewhere(ctx, c.rev)
-	}
-	if err != nil {
+	if err := e.recordCompacted(ctx, c.rev); err != nil {
 		return err
 	}
 	e.Feeds.Compacted.Raise(c.rev)
 	f.Forget()
-	// A failure on one member must not cancel the others, because this revision
-	// cannot be compacted again.
+	// A failure on one member must not keep the others from freeing space.
 	return syncutil.FanOutAll(len(e.Members)+1, func(i int) error {
 		if i == len(e.Members) {
-			return e.compactFullCoordinator(ctx, physical)
+			return e.compactFullCoordinator(ctx, r.Physical)
 		}
-		return e.Members[i].Compact(ctx, c.memberRevs[i], physical)
+		return e.Members[i].Compact(ctx, c.memberRevs[i], r.Physical)
 	})
+}
+
+// recordCompacted stores the compacted revision. It returns ErrCompacted if the
+// record is already at or above rev.
+func (e *Engine) recordCompacted(ctx context.Context, rev int64) error {
+	err := e.compactionMember().RaiseCompacted(ctx, rev)
+	if wire.IsFull(err) {
+		return e.recordCompactedElsewhere(ctx, rev)
+	}
+	return err
+}
+
+// repeatWait limits how long a repeated Compact waits for a cluster that is
+// slow, or unavailable without being known as such.
+const repeatWait = time.Second
+
+// repeatCompaction runs the steps of the latest compaction again, because the
+// first call may have been interrupted. Most repeats have nothing left to do,
+// so it skips members that are down, and continues in the background after
+// repeatWait.
+func (e *Engine) repeatCompaction(ctx context.Context, c compaction, compacted int64, physical bool) {
+	waiting, finished := context.WithTimeout(ctx, repeatWait)
+	defer finished()
+	e.Stopper.Spawn(func() { //nolint:contextcheck // it may outlive the request
+		defer finished()
+		ctx, cancel := context.WithTimeout(e.Stopper.Context(), e.timeout)
+		defer cancel()
+		err := syncutil.FanOutAll(len(e.Members)+1, func(i int) (err error) {
+			if i == len(e.Members) {
+				return e.compactFullCoordinator(ctx, physical)
+			}
+			m := e.Members[i]
+			if !m.Up() {
+				return nil
+			}
+			if m == e.compactionMember() {
+				if err = e.recordCompacted(ctx, compacted); errors.Is(err, rpctypes.ErrGRPCCompacted) {
+					err = nil
+				}
+			}
+			return errors.Join(err, m.Compact(ctx, c.memberRevs[i], physical))
+		})
+		if err != nil && !e.Stopper.Stopped() {
+			e.logger.Warn("failed to repeat a compaction", zap.Int64("revision", compacted), zap.Error(err))
+		}
+	})
+	<-waiting.Done()
 }

@@ -88,28 +88,38 @@ func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, 
 //
 // Either way the keeper's record is raised in the background once it has space.
 func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error {
-	keeper := e.compactionMember()
 	for _, m := range e.Members {
-		if m == keeper || !m.Up() {
+		if m == e.compactionMember() || !m.Up() {
 			continue
 		}
 		err := m.RaiseCompacted(ctx, rev)
-		if err == nil {
-			break
+		if wire.IsFull(err) {
+			continue
 		}
-		if !wire.IsFull(err) {
-			return err
+		if err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			e.raiseKeeperLater(rev) //nolint:contextcheck // it outlives the request
 		}
+		return err
 	}
-	e.Stopper.Spawn(func() { //nolint:contextcheck // it outlives the request
+	e.raiseKeeperLater(rev) //nolint:contextcheck // it outlives the request
+	return nil
+}
+
+// raiseKeeperLater raises the keeper's record to rev once the keeper has space,
+// unless a later compaction comes first. Repeated calls share one goroutine.
+func (e *Engine) raiseKeeperLater(rev int64) {
+	if e.pendingCompacted.Swap(rev) == rev {
+		return
+	}
+	e.Stopper.Spawn(func() {
+		defer e.pendingCompacted.CompareAndSwap(rev, 0)
 		ctx := e.Stopper.Context()
 		for syncutil.Pause(ctx, spaceCheckInterval) == nil && e.Feeds.Compacted.Load() <= rev {
-			if !wire.IsFull(keeper.RaiseCompacted(ctx, rev)) {
+			if !wire.IsFull(e.compactionMember().RaiseCompacted(ctx, rev)) {
 				return
 			}
 		}
 	})
-	return nil
 }
 
 // compactFullCoordinator drops the coordinator's whole history if it reports

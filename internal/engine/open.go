@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -63,6 +64,8 @@ type Engine struct {
 
 	closing        sync.Once
 	outdatedLogged sync.Map // set of outdatedServer
+
+	pendingCompacted atomic.Int64 // see raiseKeeperLater
 }
 
 // coordinatorName is the coordinator's key in maps by member name.

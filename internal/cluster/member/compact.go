@@ -2,9 +2,12 @@ package member
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -17,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // RaiseCompacted raises this member's record of the meta cluster's compacted
@@ -53,6 +57,51 @@ func (m *Member) RaiseCompacted(ctx context.Context, rev int64) error {
 		}
 	}
 	return fmt.Errorf("metaetcd: member %s has lost its record of the compacted revision", m.Name)
+}
+
+// compactedTimeout limits how long ReadCompacted waits for a member that hangs
+// and is not yet known to be down.
+const compactedTimeout = time.Second
+
+// ReadCompacted reads each member's record of the compacted revision and passes
+// it to found, concurrently. The highest one counts, because another member
+// stores the revision while its keeper is full. ReadCompacted skips members
+// that are unavailable, and returns only errors that a retry would not cure.
+func ReadCompacted(ctx context.Context, members []*Member, found func(rev int64)) error {
+	ctx, cancel := context.WithTimeout(ctx, compactedTimeout)
+	defer cancel()
+	return syncutil.FanOutAll(len(members), func(i int) error {
+		m := members[i]
+		if !m.Up() {
+			return nil
+		}
+		asking, done := syncutil.Until(ctx, m.UpContext())
+		r, err := m.ReadRecords(asking)
+		switch err = done(err); {
+		case err == nil:
+			found(r.Compacted)
+		case ctx.Err() != nil, errors.Is(err, wire.ErrUnavailable), wire.IsTransient(err):
+			return nil
+		}
+		return err
+	})
+}
+
+// CompactedBound returns an upper bound of the compacted revision: the highest
+// record of the keeper, which it waits for, and of the available members. While
+// the keeper is full, a compaction may be recorded nowhere, so the bound is
+// math.MaxInt64.
+func CompactedBound(ctx context.Context, keeper *Member, members []*Member) (int64, error) {
+	r, err := RetryTransient(ctx, keeper.ReadRecords)
+	if err != nil {
+		return 0, err
+	}
+	if keeper.Full(ctx) {
+		return math.MaxInt64, nil
+	}
+	var highest syncutil.Watermark
+	err = ReadCompacted(ctx, members, func(rev int64) { highest.Raise(rev) })
+	return max(r.Compacted, highest.Load()), cmp.Or(err, ctx.Err())
 }
 
 // Full reports whether the member rejects puts because of an alarm or its

@@ -73,7 +73,10 @@ func (r *Reader) retryAfterCompaction(ctx context.Context, f *feed.Feed, members
 	}
 	ctx, cancel := r.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	if err := r.catchUp(ctx); err != nil {
+	// A stale record costs only futile attempts here, so the read does not wait
+	// for the other members' records.
+	keeper := []*member.Member{r.cfg.CompactedOn}
+	if err := member.ReadCompacted(ctx, keeper, func(rev int64) { r.cfg.Feeds.Compacted.Raise(rev) }); err != nil {
 		return false, err
 	}
 	if at < r.cfg.Feeds.Compacted.Load() {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -32,12 +31,13 @@ func (r *Reader) Serve(ctx context.Context, read func(f *feed.Feed) error) error
 		if err != nil {
 			return err
 		}
+		compacted := r.cfg.Feeds.Compacted.Load()
 		err = read(f)
 		switch {
 		case err == nil:
 			return nil
 		case errors.Is(err, rpctypes.ErrGRPCCompacted) && !errors.As(err, new(RequestedRevisionError)):
-			err = r.catchUp(ctx)
+			err = r.catchUp(ctx, compacted)
 		}
 		switch {
 		case err == nil:
@@ -51,18 +51,25 @@ func (r *Reader) Serve(ctx context.Context, read func(f *feed.Feed) error) error
 
 // catchUp fetches the compacted revision after a compaction by another process.
 // The next read then uses at least that revision, and waits until it is closed
-// for the range. catchUp does not wait for the member that keeps the record
-// while it is unavailable, because the read may need only other members.
-func (r *Reader) catchUp(ctx context.Context) error {
-	asking, done := syncutil.Until(ctx, r.cfg.CompactedOn.UpContext())
-	rec, err := r.cfg.CompactedOn.ReadRecords(asking)
-	switch err = done(err); {
-	case err == nil:
-		r.cfg.Feeds.Compacted.Raise(rec.Compacted)
-	case errors.Is(err, wire.ErrUnavailable) || wire.IsTransient(err):
-		return syncutil.Pause(ctx, member.MaxReadRetryDelay)
+// for the range. catchUp returns as soon as it finds a revision above known,
+// because the read may not need the other members. If there is none, as when
+// all members were too full to record it, catchUp pauses.
+func (r *Reader) catchUp(ctx context.Context, known int64) error {
+	compacted := &r.cfg.Feeds.Compacted
+	asking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	err := member.ReadCompacted(asking, r.cfg.Members, func(rev int64) {
+		if compacted.Raise(rev); compacted.Load() > known {
+			cancel()
+		}
+	})
+	switch {
+	case compacted.Load() > known:
+		return nil
+	case err != nil:
+		return err
 	}
-	return err
+	return syncutil.Pause(ctx, member.MaxReadRetryDelay)
 }
 
 // linearize returns a revision that covers every write acknowledged before the

@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
@@ -141,15 +142,15 @@ func (f *Feed) Events(ctx context.Context, rev int64) ([]*mergedlog.Event, error
 var everything = keyspace.SetOf(keyspace.From([]byte{0}))
 
 // Lo returns a member's last revision before any stamp above r.
-func (f *Feed) Lo(ctx context.Context, member int, r int64) (int64, error) {
+func (f *Feed) Lo(ctx context.Context, index int, r int64) (int64, error) {
 	if r >= 0 {
-		if lo, _, ok := f.Log.Lo(member, r); ok {
+		if lo, _, ok := f.Log.Lo(index, r); ok {
 			return lo, nil
 		}
 	}
 	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	return f.history.Lo(ctx, member, r)
+	return f.history.Lo(ctx, index, r)
 }
 
 // Forget drops compacted events from the log, except those that synced watchers
@@ -173,9 +174,6 @@ func (f *Feed) Grace() time.Duration {
 // learnCompacted reads the compacted revision, so that it can be reported to
 // the watchers that compaction cancels.
 func (f *Feed) learnCompacted() {
-	ctx, cancel := context.WithTimeout(f.stopper.Context(), time.Second)
-	defer cancel()
-	if r, err := f.cfg.CompactedOn.ReadRecords(ctx); err == nil {
-		f.cfg.Feeds.Compacted.Raise(r.Compacted)
-	}
+	// After an error, the watchers get the revision that is already known.
+	_ = member.ReadCompacted(f.stopper.Context(), f.cfg.Members, func(rev int64) { f.cfg.Feeds.Compacted.Raise(rev) })
 }

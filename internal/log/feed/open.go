@@ -57,8 +57,7 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 func (f *Feed) historyConfig() history.Config {
 	cfg := history.Config{Log: f.Log, SlotOf: f.cfg.Ring.Slot, Compacted: f.cfg.Feeds.Compacted.Load, MembersOf: f.cfg.Ring.MembersOf}
 	cfg.ReadCompacted = func(ctx context.Context) (int64, error) {
-		r, err := member.RetryTransient(ctx, f.cfg.CompactedOn.ReadRecords)
-		return r.Compacted, err
+		return member.CompactedBound(ctx, f.cfg.CompactedOn, f.cfg.Members)
 	}
 	for _, m := range f.cfg.Members {
 		cfg.Members = append(cfg.Members, m.History())
