@@ -19,6 +19,9 @@ import (
 // A served meta cluster migrates to one with more members while it is written
 // to.
 func TestMoveToMoreMembers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	first, second := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()), metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli := first.Client(t)
 	put := func(i int) {

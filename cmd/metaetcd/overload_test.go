@@ -19,6 +19,9 @@ import (
 // TestLimits overloads a server by cutting off its member, so that requests
 // pile up.
 func TestLimits(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	const maxRequests = 4
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())

@@ -23,6 +23,9 @@ import (
 // TestMutualTLS uses client certificates both from clients to the server and
 // from the server to the clusters.
 func TestMutualTLS(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	inner, dir := makeCertificates(t, t.TempDir()), t.TempDir()
 	outer := makeCertificates(t, dir)
@@ -88,6 +91,9 @@ func TestMutualTLS(t *testing.T) {
 // A running process picks up a new CA from the same file when the clusters
 // change their certificates.
 func TestCARotation(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	dir := t.TempDir()
 	files := makeCertificates(t, dir)
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {

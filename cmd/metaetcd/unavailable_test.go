@@ -12,6 +12,9 @@ import (
 
 // Commands that need all clusters time out if one is unavailable.
 func TestUnavailableClusterTimesOut(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	cluster.Client(t)
 	fails := func(name string) {
@@ -32,6 +35,9 @@ func TestUnavailableClusterTimesOut(t *testing.T) {
 // A server starts while a member is unavailable, and other commands report on
 // the remaining ones, even with a password.
 func TestStartWithUnavailableMember(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	for _, n := range cluster.Nodes() {
 		etcd := n.Client(t)

@@ -15,6 +15,9 @@ import (
 // exceeds the log's usual size, they are not fetched again. If not, memory
 // stays bounded and still no event is lost.
 func TestWhatHasWaitedIsNotReadAgain(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	t.Run("fits", func(t *testing.T) {
 		// When CPU is scarce the events are occasionally reread. The cause is

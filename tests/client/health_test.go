@@ -58,6 +58,9 @@ func TestClosedRevision(t *testing.T) {
 }
 
 func TestHealth(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	const limit = 2 * time.Second
 	cluster := newCluster(t, 3)

@@ -146,6 +146,9 @@ func (w *written) checkWatch(t *testing.T, cli *metaetcd.Client, rev, compacted 
 // after compactions, by a process that saw the writes, by one with a tiny log,
 // and by one that started later.
 func TestHistory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	const n = 100
 	cluster := newCluster(t, 3)

@@ -17,6 +17,9 @@ import (
 // history has puts, deletes, range deletes, cross-member transactions, and
 // transactions that both put and delete a key.
 func TestPastOfSingleKeys(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	const keys, steps = 8, 250
 	cluster := newCluster(t, 3)

@@ -73,6 +73,9 @@ func TestReopen(t *testing.T) {
 // names the missing cluster, and leaves nothing behind. Creating a meta cluster
 // needs all members; opening it needs any one.
 func TestNewNeedsACluster(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	const limit = 2 * time.Second
 	cluster := newCluster(t, 2)
 	direct := directClients(t, cluster.Nodes()...)
@@ -110,6 +113,9 @@ func TestNewNeedsACluster(t *testing.T) {
 // unavailable serves the keys of the others. When the member recovers, the
 // process validates it and serves its keys too.
 func TestNewWithoutAMember(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cfg, away := cluster.Config(), cluster.Members[2]
 	keys := []string{groupOn(t, cluster, 0) + "k", groupOn(t, cluster, 1) + "k"}
@@ -157,6 +163,9 @@ func TestNewWithoutAMember(t *testing.T) {
 // TestMembersRecoverOneByOne checks that a process serves each member as soon
 // as it recovers, even if others have been missing since the process started.
 func TestMembersComeBackOneByOne(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cfg := cluster.Config()

@@ -19,6 +19,9 @@ import (
 // between connection attempts. The default is up to two minutes; here it is an
 // hour.
 func TestClientsThatRestForLong(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	rest := backoff.Config{BaseDelay: time.Hour, MaxDelay: time.Hour, Multiplier: 1}
 	cluster := newCluster(t, 2, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.DialOptions = []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{Backoff: rest, MinConnectTimeout: 20 * time.Second})}

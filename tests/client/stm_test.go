@@ -37,6 +37,9 @@ var stmLevels = []stmLevel{
 // members. Several processes transfer money, count their transfers, and create
 // and delete a pair of keys.
 func TestSTM(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	const processes, workers, transfers = 3, 2, 6
 	cluster := newCluster(t, 3)

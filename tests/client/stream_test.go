@@ -33,6 +33,9 @@ func fill(t *testing.T, kv clientv3.KV, prefix string, n, size int) {
 // while the next is built. Kubernetes does so to release each pair that it has
 // decoded. The race detector catches any later access by the library.
 func TestStreamedChunksAreTheReceivers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	const keys = 300
 	cluster := newCluster(t, 2)

@@ -278,6 +278,9 @@ func TestRefusedTransactionOverMembersWritesNothing(t *testing.T) {
 // A key can be as long as etcd's request limit allows, although a write names
 // it more than once.
 func TestLongKeys(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	plain := plainStore(t)
 	for members := range 2 {
 		cli := metaetcdtest.New(t, members+1, metaetcdtest.WithUnsafeNoFsync()).Client(t)

@@ -38,6 +38,9 @@ const (
 // all members, from the first lock to the last part. Other processes promptly
 // finish or abort the transfers, and no reader sees half of one.
 func TestDeathInATransfer(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	b := newBench(t, 2)
 	bank := b.openBank()
 	locks := b.watchLocks()
@@ -55,6 +58,9 @@ func TestDeathInATransfer(t *testing.T) {
 // TestCrashDuringTransferWithMemberLocks is TestCrashDuringTransfer with
 // transfers that lock whole members.
 func TestDeathInATransferOfMembers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	b := newBench(t, 2)
 	bank := b.openBank()
 	locks := b.watchLocks()
@@ -75,6 +81,9 @@ func TestDeathInATransferOfMembers(t *testing.T) {
 // TestTransfersWhileAMemberRestarts restarts each member in turn while
 // processes crash during transfers.
 func TestTransfersWhileAMemberRestarts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	b := newBench(t, 2)
 	b.transfersBeside(func(i int) {
 		m := b.cluster.Members[i]
@@ -88,6 +97,9 @@ func TestTransfersWhileAMemberRestarts(t *testing.T) {
 // TestTransfersWhileTheCoordinatorIsLost wipes the coordinator while processes
 // crash during transfers.
 func TestTransfersWhileTheCoordinatorIsLost(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	b := newBench(t, 2)
 	b.transfersBeside(func(int) {
 		b.cluster.Coordinator.Stop()

@@ -30,6 +30,9 @@ const (
 // The gaps that they leave delay other processes' reads and watches only
 // briefly, and no write commits twice.
 func TestDeathInTheMiddleOfAWrite(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	b := newBench(t, 2)
 	machine := b.readDirectly()
 	for _, p := range b.processes {

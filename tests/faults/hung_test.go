@@ -24,6 +24,9 @@ const hungFor = 9 * time.Second
 // coordinator's three servers, including the leader, stops responding to
 // clients in turn.
 func TestCoordinatorServerHangs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithCoordinatorServers(3)))
 	cli := c.Client(t)
 	for i := range 3 {
@@ -46,6 +49,9 @@ func TestCoordinatorServerHangs(t *testing.T) {
 // three servers stops responding to clients in turn, even the one that served
 // the watch stream.
 func TestMemberServerHangs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithServers(3)))
 	cli := c.Client(t)
 	for i := range 3 {

@@ -19,6 +19,9 @@ import (
 // follower, one server at a time. No acknowledged write is lost, and no caller
 // sees an error.
 func TestLeadersKilledFrozenAndMoved(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	b := newBench(t, 2, metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3))
 	for _, p := range b.processes {
 		load := b.load()

@@ -358,6 +358,9 @@ func TestExpiryWithoutProcesses(t *testing.T) {
 // TestCoordinatorLostWithLeases wipes the coordinator while leases are live. No
 // lease expires early or more than one TTL late, and keep-alives continue.
 func TestCoordinatorLostWithLeases(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	const (
 		ttl       = 5 * time.Second
 		late      = 10 * time.Second // time for a busy machine to notice and reap

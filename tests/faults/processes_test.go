@@ -142,6 +142,9 @@ const stallBound = 4 * time.Second
 // or of a member. Requests wait about as long as with a plain etcd, and none
 // fails.
 func TestAServerFails(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	opts := []metaetcdtest.Option{metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3)}
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, append(opts, metaetcdtest.WithCoordinatorServers(3))...))
 	plain := metaetcdtest.Plain(t, opts...)

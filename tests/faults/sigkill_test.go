@@ -78,6 +78,9 @@ func liveAndDie() {
 // while others write the same keys. Acknowledged writes survive, and every
 // other write takes effect at most once.
 func TestKilledProcesses(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	b := newBench(t, 2)
 	machine := b.readDirectly()
 	for _, p := range b.processes {

@@ -37,6 +37,9 @@ const snapshotCount = 5
 // watch. After each step, the client writes to all members in one transaction
 // and reads current and past revisions.
 func TestUpgrade(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	dir := t.TempDir()
 	binaries, err := buildServers(t.Context(), dir)
 	require.NoError(t, err)
