@@ -23,7 +23,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // waitTimeout bounds waits that must succeed.
-const patience = time.Minute
+const waitTimeout = time.Minute
 
 // fakeKV responds as its fields specify.
 type fakeKV struct {

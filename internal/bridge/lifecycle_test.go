@@ -34,7 +34,7 @@ func bounded(t *testing.T, s pb.KVServer, ofConn bool) (kv pb.KVClient, end func
 
 // Once the lifecycle ends, all calls, including those in flight, fail with the
 // error of a closed connection.
-func TestLife(t *testing.T) {
+func TestLifecycle(t *testing.T) {
 	for name, ofConn := range map[string]bool{"connection": true, "context": false} {
 		t.Run(name, func(t *testing.T) {
 			served := make(chan struct{}, 2)
@@ -84,7 +84,7 @@ func TestLife(t *testing.T) {
 }
 
 // A caller would mistake the lifecycle's deadline for its own.
-func TestWhyALifeEndsIsNotTold(t *testing.T) {
+func TestLifecycleCauseIsHidden(t *testing.T) {
 	for _, cause := range []error{context.DeadlineExceeded, errors.New("shut down")} {
 		over, end := context.WithCancelCause(t.Context())
 		kv := ContextLifecycle(over).KVClient(&fakeKV{rng: func(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
@@ -99,7 +99,7 @@ func TestWhyALifeEndsIsNotTold(t *testing.T) {
 
 // The next call fails even if no goroutine monitors the connection, and there
 // is then no monitor to wait for.
-func TestLifeIsNoticed(t *testing.T) {
+func TestClosedConnectionIsNoticed(t *testing.T) {
 	conn, err := grpc.NewClient("127.0.0.1:1", grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
 	lifecycle := ConnLifecycle(conn)

@@ -113,7 +113,7 @@ func (fakeLease) LeaseKeepAlive(s pb.Lease_LeaseKeepAliveServer) error {
 
 func TestLease(t *testing.T) {
 	clients(t, func(t *testing.T, c *clientv3.Client) {
-		l := clientv3.NewLeaseFromLeaseClient(LeaseClient(fakeLease{}), c, patience)
+		l := clientv3.NewLeaseFromLeaseClient(LeaseClient(fakeLease{}), c, waitTimeout)
 		defer func() { require.NoError(t, l.Close()) }()
 		g, err := l.Grant(t.Context(), 5)
 		require.NoError(t, err)
@@ -174,7 +174,7 @@ func TestStreamSendAfterTheEnd(t *testing.T) {
 	cs := openWatch(t.Context(), t, func(pb.Watch_WatchServer) error { return rpctypes.ErrGRPCNoLeader })
 	_, err := cs.Recv()
 	require.Equal(t, rpctypes.ErrGRPCNoLeader, err)
-	require.Eventually(t, func() bool { return errors.Is(cs.Send(&pb.WatchRequest{}), io.EOF) }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return errors.Is(cs.Send(&pb.WatchRequest{}), io.EOF) }, waitTimeout, time.Millisecond)
 }
 
 // TestStreamCancel cancels the caller's context while both ends are blocked or

@@ -17,10 +17,10 @@ import (
 
 // The holder polls the coordinator often, with a short timeout. A slow
 // coordinator counts as available until it stops responding altogether.
-func TestASlowCoordinatorIsNotAway(t *testing.T) {
+func TestSlowCoordinatorStaysAvailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var held holds
+		var held holdCounts
 		var delay atomic.Int64
 		core, logged := observer.New(zap.WarnLevel)
 		cfg := w.holder(nil, &held)
@@ -34,10 +34,10 @@ func TestASlowCoordinatorIsNotAway(t *testing.T) {
 			}
 		})
 		c := w.openConfig(cfg)
-		takeUntil(t, c, func() bool { return held.taken.Load() == 1 })
+		takeUntil(t, c, func() bool { return held.acquired.Load() == 1 })
 		work := func() { // an idle holder would release the clock
 			for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-				_, _, err := c.Take(within(t), 1)
+				_, _, err := c.Take(testContext(t), 1)
 				require.NoError(t, err)
 			}
 		}
@@ -59,13 +59,13 @@ func TestASlowCoordinatorIsNotAway(t *testing.T) {
 // one outage, which ends when there is space, even if no caller writes any
 // more. An unavailable member that blocks a rebuild is not an outage of the
 // coordinator.
-func TestWhetherTheCoordinatorAnswers(t *testing.T) {
+func TestCoordinatorAvailability(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
 		var full atomic.Bool
 		core, logged := observer.New(zap.InfoLevel)
 		cfg := w.config(nil)
-		cfg.Coordinator, cfg.Logger = w.coordinator.Client(whileSpace(&full)), zap.New(core)
+		cfg.Coordinator, cfg.Logger = w.coordinator.Client(rejectWhenFull(&full)), zap.New(core)
 		c := w.openConfig(cfg)
 		logged.TakeAll()
 		write := func() {
@@ -104,10 +104,10 @@ func TestWhetherTheCoordinatorAnswers(t *testing.T) {
 
 // A coordinator that rejected all requests, as it does when its user loses a
 // role, becomes available once it accepts them, even if the holder only writes.
-func TestARefusalPasses(t *testing.T) {
+func TestCoordinatorRecoversFromPermissionError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var held holds
+		var held holdCounts
 		var denied atomic.Bool
 		cfg := w.holder(nil, &held)
 		cfg.Coordinator = w.coordinator.Client(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -117,7 +117,7 @@ func TestARefusalPasses(t *testing.T) {
 			return do()
 		})
 		c := w.openConfig(cfg)
-		takeUntil(t, c, func() bool { return held.taken.Load() == 1 })
+		takeUntil(t, c, func() bool { return held.acquired.Load() == 1 })
 		denied.Store(true)
 		takeUntil(t, c, func() bool { return !c.Available() })
 		denied.Store(false)

@@ -14,7 +14,7 @@ import (
 // Canceled callers leave no gap, because their stamps are passed to
 // Config.Unused. The other callers get their own stamps. An allocation whose
 // callers have all canceled is not sent.
-func TestCallersThatLeave(t *testing.T) {
+func TestCanceledCallersLeaveNoGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 1)
 		gates, adds := make(chan chan struct{}, 10), 0

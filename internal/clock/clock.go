@@ -146,7 +146,7 @@ type Clock struct {
 	// recovery is a semaphore that serializes changes of epoch and ownership.
 	recovery chan struct{}
 
-	hold         hold
+	hold         responseGate
 	prover       atomic.Uint32 // selects the member that proves holds
 	singleWriter singleWriterDetector
 

@@ -19,7 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-func TestANewClockStandsAtOne(t *testing.T) {
+func TestNewClockStartsAtOne(t *testing.T) {
 	c := newClockHarness(t, 3).open(nil)
 	now, epoch, err := c.Read(t.Context())
 	require.NoError(t, err)
@@ -33,7 +33,7 @@ func TestANewClockStandsAtOne(t *testing.T) {
 	require.EqualValues(t, 1, epoch)
 }
 
-func TestTakeAddsAnyNumber(t *testing.T) {
+func TestTakeAllocatesAnyCount(t *testing.T) {
 	c := newClockHarness(t, 1).open(nil)
 	next := int64(2)
 	for _, k := range []int64{1, 2, 3, 4, 7, 8, 100, 1000, 2048, clock.MaxTake, 1, clock.MaxTake} {
@@ -52,7 +52,7 @@ func TestTakeAddsAnyNumber(t *testing.T) {
 // observes the calls that finished before it began.
 func TestStampsAreDenseUniqueAndInRealTimeOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, ctx := newClockHarness(t, 2), within(t)
+		w, ctx := newClockHarness(t, 2), testContext(t)
 		slow := etcdfake.Faults{MaxDelay: 3 * time.Millisecond}.Interceptor()
 		var ended lastStamp
 		cfg := w.config(slow)
@@ -192,7 +192,7 @@ func TestCallersWaitWhileTheCoordinatorIsDown(t *testing.T) {
 	})
 }
 
-func TestCloseEndsAllWaiting(t *testing.T) {
+func TestCloseUnblocksCallers(t *testing.T) {
 	w := newClockHarness(t, 1)
 	c := w.open(nil)
 	w.coordinator.SetDown(true)
@@ -235,7 +235,7 @@ func TestOpenRetriesUntilItsContextEnds(t *testing.T) {
 	})
 }
 
-func TestOwnCompaction(t *testing.T) {
+func TestCoordinatorIsCompacted(t *testing.T) {
 	w := newClockHarness(t, 1)
 	cfg := w.config(nil)
 	cfg.CompactEvery = 20
@@ -274,7 +274,7 @@ func TestHooks(t *testing.T) {
 	require.Equal(t, []int64{1, 1}, epochs)
 }
 
-func TestForeignCoordinatorsAreRefused(t *testing.T) {
+func TestForeignCoordinatorsAreRejected(t *testing.T) {
 	for _, key := range []string{"\x00", "\x00clock", "\x00metaetcd", "\x00metaetcd0", "\x00topology", "a", "\xff"} {
 		w := newClockHarness(t, 1)
 		etcdfake.Seed(t, w.coordinator, key, nil)
@@ -288,7 +288,7 @@ func TestForeignCoordinatorsAreRefused(t *testing.T) {
 	}
 }
 
-func TestTheCoordinatorOfAnotherMetaClusterIsRefused(t *testing.T) {
+func TestCoordinatorOfAnotherMetaClusterIsRejected(t *testing.T) {
 	w := newClockHarness(t, 1)
 	w.open(nil)
 	cfg := w.config(nil)
@@ -302,15 +302,15 @@ func TestTheCoordinatorOfAnotherMetaClusterIsRefused(t *testing.T) {
 	require.Equal(t, before, w.coordinator.Revision(), "something was written")
 }
 
-func TestAWrongCoordinatorIsNotALostOne(t *testing.T) {
+func TestWrongCoordinatorIsNotRebuilt(t *testing.T) {
 	w := newClockHarness(t, 1)
 	wrong := etcdfake.New(0xbad)
 	cfg := w.config(nil)
 	right := cfg.Coordinator
-	away := &switching{KVClient: right}
-	cfg.Coordinator = away
+	target := &switchableKV{KVClient: right}
+	cfg.Coordinator = target
 	c := w.openConfig(cfg)
-	away.set(wrong.Client(nil))
+	target.set(wrong.Client(nil))
 	for range 3 {
 		var e *clock.WrongCoordinatorError
 		_, _, err := c.Take(t.Context(), 1)
@@ -322,25 +322,25 @@ func TestAWrongCoordinatorIsNotALostOne(t *testing.T) {
 		require.ErrorAs(t, err, &e)
 	}
 	require.Empty(t, wrong.Keys(), "the wrong coordinator was written to")
-	away.set(right)
+	target.set(right)
 	_, epoch, err := c.Take(t.Context(), 1)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, epoch)
 }
 
 // switchableKV is a client that can be redirected to another cluster.
-type switching struct {
+type switchableKV struct {
 	mu sync.Mutex
 	pb.KVClient
 }
 
-func (s *switching) set(kv pb.KVClient) {
+func (s *switchableKV) set(kv pb.KVClient) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.KVClient = kv
 }
 
-func (s *switching) Txn(ctx context.Context, req *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+func (s *switchableKV) Txn(ctx context.Context, req *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
 	s.mu.Lock()
 	kv := s.KVClient
 	s.mu.Unlock()

@@ -63,13 +63,13 @@ func (w *clockHarness) open(via etcdfake.Interceptor) *clock.Clock {
 func (w *clockHarness) openConfig(cfg clock.Config) *clock.Clock {
 	c := clock.New(cfg)
 	w.t.Cleanup(c.Close)
-	require.NoError(w.t, c.Open(within(w.t)))
+	require.NoError(w.t, c.Open(testContext(w.t)))
 	return c
 }
 
 // testContext returns a context with a generous timeout, usually in synctest's
 // fake time. Open may restart many times if requests are lost.
-func within(t testing.TB) context.Context {
+func testContext(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	t.Cleanup(cancel)
 	return ctx
@@ -77,11 +77,11 @@ func within(t testing.TB) context.Context {
 
 // commit imitates a write to a member: guarded by the epoch and the fence, it
 // raises the clock record. It reports whether the stamp committed.
-func (w *clockHarness) land(member int, epoch, stamp int64) bool {
-	return land(w.t, w.members[member].Client(nil), epoch, stamp)
+func (w *clockHarness) commit(member int, epoch, stamp int64) bool {
+	return commitStamp(w.t, w.members[member].Client(nil), epoch, stamp)
 }
 
-func land(t testing.TB, kv pb.KVClient, epoch, stamp int64) bool {
+func commitStamp(t testing.TB, kv pb.KVClient, epoch, stamp int64) bool {
 	for {
 		resp, err := kv.Txn(context.Background(), kvtest.Txn(kvtest.Get(format.KeyFence, ""), kvtest.Get(format.KeyClock, "")))
 		require.NoError(t, err)

@@ -18,7 +18,7 @@ import (
 // hanging silently drops some requests and responses, so their callers block
 // until their contexts end.
 type hanging struct {
-	requests, answers float64 // probabilities
+	requests, responses float64 // probabilities
 }
 
 func (h hanging) intercept(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -28,11 +28,11 @@ func (h hanging) intercept(ctx context.Context, _ proto.Message, do func() (prot
 		return nil, etcdfake.ErrLost
 	}
 	resp, err := do()
-	if rand.Float64() < h.answers {
+	if rand.Float64() < h.responses {
 		<-ctx.Done()
 		return nil, etcdfake.ErrLost
 	}
-	if rand.Float64() < h.answers {
+	if rand.Float64() < h.responses {
 		time.Sleep(rand.N(time.Second)) // a very late response
 	}
 	return resp, err
@@ -40,9 +40,9 @@ func (h hanging) intercept(ctx context.Context, _ proto.Message, do func() (prot
 
 // If some of the coordinator's servers hang, callers are delayed briefly, and
 // not for the whole request timeout.
-func TestLateAddsAreSentBeside(t *testing.T) {
+func TestSlowAllocationsAreHedged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, ctx := newClockHarness(t, 1), within(t)
+		w, ctx := newClockHarness(t, 1), testContext(t)
 		var ended lastStamp
 		all := newIssued()
 		cfg := w.config(nil)
@@ -72,10 +72,10 @@ func TestLateAddsAreSentBeside(t *testing.T) {
 }
 
 // Ownership changes even while one of the coordinator's servers hangs.
-func TestAServerHangsWhileTheClockChangesHands(t *testing.T) {
+func TestOwnershipChangesWhileServerHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a holds
+		var a holdCounts
 		var hangs atomic.Bool
 		var sent atomic.Int64
 		cfg := w.holder(nil, &a)
@@ -88,10 +88,10 @@ func TestAServerHangsWhileTheClockChangesHands(t *testing.T) {
 			return do()
 		})
 		one, two := w.openConfig(cfg), w.openConfig(cfg)
-		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+		last := takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
 		hangs.Store(true)
 		begin := time.Now()
-		first, epoch, err := two.Take(within(t), 1)
+		first, epoch, err := two.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, epoch)
 		require.Equal(t, last+1, first)

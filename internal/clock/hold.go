@@ -14,10 +14,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// hold is the in-memory clock of a holder. A hold starts at most once, when the
+// responseGate is the in-memory clock of a holder. A hold starts at most once, when the
 // coordinator's record is seen to name it. Once it has stopped counting it
 // never resumes, whatever the record says.
-type hold struct {
+type responseGate struct {
 	mu       sync.Mutex
 	proposed string // nonce of an acquisition that has not yet started a hold
 	nonce    string // nonce of the last hold that started
@@ -33,7 +33,7 @@ type hold struct {
 // propose returns the nonce of the next hold. It keeps returning the same one
 // until that hold starts, so that the process recognizes the hold whichever
 // attempt is applied.
-func (h *hold) propose(nonce string) string {
+func (h *responseGate) propose(nonce string) string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.proposed == "" {
@@ -44,7 +44,7 @@ func (h *hold) propose(nonce string) string {
 
 // start starts the proposed hold if the coordinator's records name it, and
 // reports whether it did.
-func (h *hold) start(found *records) bool {
+func (h *responseGate) start(found *records) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !found.ownership.Held || found.ownership.Nonce != h.proposed {
@@ -57,7 +57,7 @@ func (h *hold) start(found *records) bool {
 
 // count allocates k stamps and returns the last one. held is false if this
 // process does not hold the clock.
-func (h *hold) count(k int64) (clock, epoch int64, held bool) {
+func (h *responseGate) count(k int64) (clock, epoch int64, held bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.counting {
@@ -69,7 +69,7 @@ func (h *hold) count(k int64) (clock, epoch int64, held bool) {
 
 // used returns the number of calls served and the hold's epoch. held is false
 // if the hold has ended.
-func (h *hold) used() (uses, epoch int64, held bool) {
+func (h *responseGate) used() (uses, epoch int64, held bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.uses, h.epoch, h.counting
@@ -77,7 +77,7 @@ func (h *hold) used() (uses, epoch int64, held bool) {
 
 // current returns the coordinator's records from the start of the current hold,
 // or nil if there is no hold.
-func (h *hold) current() *records {
+func (h *responseGate) current() *records {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.counting {
@@ -88,7 +88,7 @@ func (h *hold) current() *records {
 
 // stop stops counting and returns the number of stamps that this hold
 // allocated. stopped is false if counting had already stopped.
-func (h *hold) stop() (counted int64, stopped bool) {
+func (h *responseGate) stop() (counted int64, stopped bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.counting {
@@ -100,7 +100,7 @@ func (h *hold) stop() (counted int64, stopped bool) {
 
 // end ends the hold unless it belongs to a later epoch, and wakes the callers
 // that wait for its release.
-func (h *hold) end(epoch int64) {
+func (h *responseGate) end(epoch int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.epoch > epoch {
@@ -116,7 +116,7 @@ func (h *hold) end(epoch int64) {
 // awaitRelease returns a channel that is closed when this process's hold with
 // the given nonce has ended. It returns nil if the hold is another process's or
 // has already ended.
-func (h *hold) awaitRelease(nonce string) <-chan struct{} {
+func (h *responseGate) awaitRelease(nonce string) <-chan struct{} {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if nonce != h.nonce {

@@ -24,17 +24,17 @@ import (
 
 // holder returns the configuration of a process that may hold the clock. It
 // counts ownership changes in held.
-func (w *clockHarness) holder(via etcdfake.Interceptor, held *holds) clock.Config {
+func (w *clockHarness) holder(via etcdfake.Interceptor, held *holdCounts) clock.Config {
 	cfg := w.config(via)
 	cfg.Watches = w.watches(w.coordinator)
 	cfg.Hooks.Held = func(now bool) {
 		if now {
-			held.taken.Add(1)
+			held.acquired.Add(1)
 		} else {
-			held.left.Add(1)
+			held.released.Add(1)
 		}
 	}
-	cfg.Hooks.Revoked = func() { held.ended.Add(1) }
+	cfg.Hooks.Revoked = func() { held.revoked.Add(1) }
 	return cfg
 }
 
@@ -46,7 +46,7 @@ func (w *clockHarness) watches(s *etcdfake.Server) pb.WatchClient {
 }
 
 // dropWhile drops all requests while cut is set.
-func unless(cut *atomic.Bool) etcdfake.Interceptor {
+func dropWhile(cut *atomic.Bool) etcdfake.Interceptor {
 	return func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if cut.Load() {
 			return nil, etcdfake.ErrLost
@@ -55,13 +55,13 @@ func unless(cut *atomic.Bool) etcdfake.Interceptor {
 	}
 }
 
-type holds struct{ taken, left, ended atomic.Int64 }
+type holdCounts struct{ acquired, released, revoked atomic.Int64 }
 
 // takeUntil allocates a stamp every few milliseconds until done returns true,
 // and returns the last stamp.
-func takeUntil(t *testing.T, c *clock.Clock, so func() bool) (last int64) {
-	for !so() {
-		first, _, err := c.Take(within(t), 1)
+func takeUntil(t *testing.T, c *clock.Clock, done func() bool) (last int64) {
+	for !done() {
+		first, _, err := c.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.True(t, last == 0 || first == last+1, "%d follows %d", first, last)
 		last = first
@@ -70,79 +70,79 @@ func takeUntil(t *testing.T, c *clock.Clock, so func() bool) (last int64) {
 	return last
 }
 
-func TestALoneProcessHoldsTheClock(t *testing.T) {
+func TestSingleWriterHoldsClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a, b holds
+		var a, b holdCounts
 		one, two := w.openConfig(w.holder(nil, &a)), w.openConfig(w.holder(nil, &b))
-		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+		last := takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
 
 		w.coordinator.SetDown(true) // the holder does not need it
-		first, epoch, err := one.Take(within(t), 5)
+		first, epoch, err := one.Take(testContext(t), 5)
 		require.NoError(t, err)
 		require.Equal(t, last+1, first)
 		require.EqualValues(t, 1, epoch)
-		now, _, err := one.Read(within(t))
+		now, _, err := one.Read(testContext(t))
 		require.NoError(t, err)
 		require.Equal(t, last+5, now)
-		require.True(t, w.land(0, epoch, first+1))
+		require.True(t, w.commit(0, epoch, first+1))
 		w.coordinator.SetDown(false)
 
-		now, _, err = two.Read(within(t)) // a read does not request the clock
+		now, _, err = two.Read(testContext(t)) // a read does not request the clock
 		require.NoError(t, err)
 		require.Equal(t, first+1, now, "want the highest committed stamp")
-		require.Zero(t, a.left.Load())
+		require.Zero(t, a.released.Load())
 
-		next, epoch, err := two.Take(within(t), 1)
+		next, epoch, err := two.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, last+6, next)
 		require.EqualValues(t, 1, epoch, "a release must keep the epoch")
-		require.EqualValues(t, 1, a.left.Load())
-		first, _, err = one.Take(within(t), 1)
+		require.EqualValues(t, 1, a.released.Load())
+		first, _, err = one.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, next+1, first)
 	})
 }
 
-func TestWhoHasNothingToWriteGivesTheClockBack(t *testing.T) {
+func TestIdleHolderReleasesClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var h holds
+		var h holdCounts
 		c := w.openConfig(w.holder(nil, &h))
-		last := takeUntil(t, c, func() bool { return h.taken.Load() == 1 })
+		last := takeUntil(t, c, func() bool { return h.acquired.Load() == 1 })
 		time.Sleep(5 * time.Second)
-		require.Zero(t, h.left.Load(), "a short pause must not release the clock")
+		require.Zero(t, h.released.Load(), "a short pause must not release the clock")
 		time.Sleep(15 * time.Second)
-		require.EqualValues(t, 1, h.left.Load())
-		now, _, err := w.open(nil).Read(within(t))
+		require.EqualValues(t, 1, h.released.Load())
+		now, _, err := w.open(nil).Read(testContext(t))
 		require.NoError(t, err)
 		require.Equal(t, last, now)
 	})
 }
 
-func TestTheClockIsGivenBackWhereAMemberIsAway(t *testing.T) {
+func TestClockIsReleasedWhenMemberIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var h holds
+		var h holdCounts
 		c, other := w.openConfig(w.holder(nil, &h)), w.open(nil)
-		takeUntil(t, c, func() bool { return h.taken.Load() == 1 })
+		takeUntil(t, c, func() bool { return h.acquired.Load() == 1 })
 		w.members[1].SetDown(true)
-		last := takeUntil(t, c, func() bool { return h.left.Load() == 1 })
+		last := takeUntil(t, c, func() bool { return h.released.Load() == 1 })
 		c.Close() // the former holder is not needed
-		first, _, err := other.Take(within(t), 1)
+		first, _, err := other.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, last+1, first)
 	})
 }
 
-func TestCloseGivesTheClockBack(t *testing.T) {
+func TestCloseReleasesClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var h holds
+		var h holdCounts
 		c, other := w.openConfig(w.holder(nil, &h)), w.open(nil)
-		last := takeUntil(t, c, func() bool { return h.taken.Load() == 1 })
+		last := takeUntil(t, c, func() bool { return h.acquired.Load() == 1 })
 		c.Close()
-		first, epoch, err := other.Take(within(t), 1)
+		first, epoch, err := other.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, last+1, first)
 		require.EqualValues(t, 1, epoch)
@@ -151,34 +151,34 @@ func TestCloseGivesTheClockBack(t *testing.T) {
 
 // An unreachable holder loses the clock through a new epoch. Its later reads
 // and allocations use the new epoch.
-func TestAHoldThatCannotBeAskedForIsEnded(t *testing.T) {
+func TestUnreachableHolderIsRevoked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a, b holds
+		var a, b holdCounts
 		cfg, cut := w.holder(nil, &a), new(atomic.Bool)
 		cfg.Watches = w.watches(etcdfake.New(1)) // it misses requests for the clock
-		cfg.Coordinator = w.coordinator.Client(unless(cut))
+		cfg.Coordinator = w.coordinator.Client(dropWhile(cut))
 		one, two := w.openConfig(cfg), w.openConfig(w.holder(nil, &b))
-		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
-		require.True(t, w.land(0, 1, last))
+		last := takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
+		require.True(t, w.commit(0, 1, last))
 		cut.Store(true)
 
-		first, epoch, err := two.Take(within(t), 1)
+		first, epoch, err := two.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.EqualValues(t, 2, epoch)
 		require.Equal(t, last+1, first)
-		require.EqualValues(t, 1, b.ended.Load())
-		require.True(t, w.land(1, epoch, first))
+		require.EqualValues(t, 1, b.revoked.Load())
+		require.True(t, w.commit(1, epoch, first))
 
 		go func() {
 			time.Sleep(time.Second)
 			cut.Store(false)
 		}()
-		now, epoch, err := one.Read(within(t))
+		now, epoch, err := one.Read(testContext(t))
 		require.NoError(t, err)
 		require.EqualValues(t, 2, epoch, "read the clock of an old epoch")
 		require.GreaterOrEqual(t, now, first)
-		next, _, err := one.Take(within(t), 1)
+		next, _, err := one.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Greater(t, next, first)
 	})
@@ -186,24 +186,24 @@ func TestAHoldThatCannotBeAskedForIsEnded(t *testing.T) {
 
 // A holder stops allocating when it sends the release, however long the
 // response takes.
-func TestWhoGivesTheClockBackHasStopped(t *testing.T) {
+func TestHolderStopsAllocatingBeforeRelease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a holds
-		answer := newHold(func(req proto.Message) bool { return changesHands(req, `"held":false`) })
+		var a holdCounts
+		answer := newResponseGate(func(req proto.Message) bool { return setsOwnership(req, `"held":false`) })
 		cfg := w.holder(nil, &a)
 		cfg.Coordinator = w.coordinator.Client(answer.intercept)
 		one, two := w.openConfig(cfg), w.open(nil)
-		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+		last := takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
 		answer.armed.Store(true)
-		first, _, err := two.Take(within(t), 1)
+		first, _, err := two.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, last+1, first)
 		<-answer.reached
-		_, _, err = one.Read(within(t))
+		_, _, err = one.Read(testContext(t))
 		require.NoError(t, err, "members must serve the read")
 		time.AfterFunc(time.Second, answer.release)
-		next, _, err := one.Take(within(t), 1)
+		next, _, err := one.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, first+1, next)
 	})
@@ -211,7 +211,7 @@ func TestWhoGivesTheClockBackHasStopped(t *testing.T) {
 
 // setsOwnership reports whether req writes an ownership record that contains
 // field.
-func changesHands(req proto.Message, field string) bool {
+func setsOwnership(req proto.Message, field string) bool {
 	txn, ok := req.(*pb.TxnRequest)
 	return ok && len(txn.Success) > 0 && strings.Contains(string(txn.Success[0].GetRequestPut().GetValue()), field)
 }
@@ -219,17 +219,17 @@ func changesHands(req proto.Message, field string) bool {
 // An acquisition may succeed although its response is lost or is an
 // out-of-space error. The process must discover that it holds the clock, and
 // release it when it is closed or idle.
-func TestATakingWhoseAnswerIsLost(t *testing.T) {
+func TestAcquisitionWithLostResponseIsReleased(t *testing.T) {
 	for _, answer := range []error{etcdfake.ErrLost, rpctypes.ErrGRPCNoSpace} {
 		for _, end := range []func(c *clock.Clock){(*clock.Clock).Close, func(*clock.Clock) { time.Sleep(time.Minute) }} {
 			synctest.Test(t, func(t *testing.T) {
 				w := newClockHarness(t, 2)
-				var a, b holds
+				var a, b holdCounts
 				var taken atomic.Bool
 				cfg := w.holder(nil, &a)
 				cfg.Coordinator = w.coordinator.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 					resp, err := do()
-					if changesHands(req, `"held":true`) && taken.CompareAndSwap(false, true) {
+					if setsOwnership(req, `"held":true`) && taken.CompareAndSwap(false, true) {
 						<-ctx.Done()
 						return nil, answer
 					}
@@ -238,11 +238,11 @@ func TestATakingWhoseAnswerIsLost(t *testing.T) {
 				one, two := w.openConfig(cfg), w.openConfig(w.holder(nil, &b))
 				last := takeUntil(t, one, taken.Load)
 				end(one)
-				first, epoch, err := two.Take(within(t), 1)
+				first, epoch, err := two.Take(testContext(t), 1)
 				require.NoError(t, err)
 				require.Equal(t, last+1, first)
 				require.EqualValues(t, 1, epoch)
-				require.Zero(t, b.ended.Load())
+				require.Zero(t, b.revoked.Load())
 			})
 		}
 	}
@@ -250,18 +250,18 @@ func TestATakingWhoseAnswerIsLost(t *testing.T) {
 
 // A process backs off if the coordinator keeps rejecting its acquisitions, for
 // lack of space or for another reason.
-func TestATakingThatIsRefused(t *testing.T) {
+func TestRejectedAcquisitionBacksOff(t *testing.T) {
 	for _, first := range []error{rpctypes.ErrGRPCNoSpace, etcdfake.ErrLost} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newClockHarness(t, 2)
 			var asked atomic.Int64
-			cfg := w.holder(nil, new(holds))
+			cfg := w.holder(nil, new(holdCounts))
 			cfg.Coordinator = w.coordinator.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				switch {
-				case changesHands(req, `"held":true`):
+				case setsOwnership(req, `"held":true`):
 					asked.Add(1)
 					return nil, first
-				case changesHands(req, `"held":false`):
+				case setsOwnership(req, `"held":false`):
 					asked.Add(1)
 					return nil, rpctypes.ErrGRPCNoSpace
 				}
@@ -269,7 +269,7 @@ func TestATakingThatIsRefused(t *testing.T) {
 			})
 			c := w.openConfig(cfg)
 			for start := time.Now(); time.Since(start) < time.Minute; time.Sleep(5 * time.Millisecond) {
-				_, _, err := c.Read(within(t))
+				_, _, err := c.Read(testContext(t))
 				require.NoError(t, err)
 			}
 			require.Positive(t, asked.Load())
@@ -279,15 +279,15 @@ func TestATakingThatIsRefused(t *testing.T) {
 }
 
 // The holder notices a request for the clock even if its watch is silent.
-func TestADeafHolderGivesTheClockBack(t *testing.T) {
+func TestHolderWithSilentWatchReleasesClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a holds
+		var a holdCounts
 		cfg := w.holder(nil, &a)
 		cfg.Watches = w.watches(etcdfake.New(1))
 		one, two := w.openConfig(cfg), w.open(nil)
-		last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
-		first, epoch, err := two.Take(within(t), 1)
+		last := takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
+		first, epoch, err := two.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, last+1, first)
 		require.EqualValues(t, 1, epoch)
@@ -295,16 +295,16 @@ func TestADeafHolderGivesTheClockBack(t *testing.T) {
 }
 
 // Any one available member is enough for the holder's reads.
-func TestAnyMemberProvesAHold(t *testing.T) {
-	for away := range 2 {
+func TestAnyMemberConfirmsHold(t *testing.T) {
+	for target := range 2 {
 		synctest.Test(t, func(t *testing.T) {
 			w := newClockHarness(t, 2)
-			var a holds
+			var a holdCounts
 			c := w.openConfig(w.holder(nil, &a))
-			last := takeUntil(t, c, func() bool { return a.taken.Load() == 1 })
+			last := takeUntil(t, c, func() bool { return a.acquired.Load() == 1 })
 			w.coordinator.SetDown(true)
-			w.members[away].SetDown(true)
-			now, _, err := c.Read(within(t))
+			w.members[target].SetDown(true)
+			now, _, err := c.Read(testContext(t))
 			require.NoError(t, err)
 			require.Equal(t, last, now)
 		})
@@ -313,10 +313,10 @@ func TestAnyMemberProvesAHold(t *testing.T) {
 
 // While the clock is held, reads are served from members and from memory. They
 // must not hide that the coordinator is unavailable.
-func TestACoordinatorThatIsAwayShowsWhileTheClockIsHeld(t *testing.T) {
+func TestCoordinatorOutageIsReportedWhileClockIsHeld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a, b holds
+		var a, b holdCounts
 		core, logged := observer.New(zap.InfoLevel)
 		cfg := w.holder(nil, &a)
 		cfg.Logger = zap.New(core)
@@ -327,13 +327,13 @@ func TestACoordinatorThatIsAwayShowsWhileTheClockIsHeld(t *testing.T) {
 		read := func() {
 			for range 20 {
 				for _, c := range clocks {
-					_, _, err := c.Read(within(t))
+					_, _, err := c.Read(testContext(t))
 					require.NoError(t, err)
 				}
 				time.Sleep(50 * time.Millisecond)
 			}
 		}
-		takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+		takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
 		read()
 		w.coordinator.SetDown(true)
 		for _, c := range clocks {
@@ -360,7 +360,7 @@ func TestACoordinatorThatIsAwayShowsWhileTheClockIsHeld(t *testing.T) {
 func TestReadsDoNotWaitForTheClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a holds
+		var a holdCounts
 		var hangs atomic.Bool
 		cfg := w.config(etcdfake.Faults{MaxDelay: 10 * time.Millisecond}.Interceptor())
 		cfg.Coordinator = w.coordinator.Client(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -371,8 +371,8 @@ func TestReadsDoNotWaitForTheClock(t *testing.T) {
 			return do()
 		})
 		one, two := w.openConfig(w.holder(nil, &a)), w.openConfig(cfg)
-		takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
-		_, _, err := two.Read(within(t))
+		takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
+		_, _, err := two.Read(testContext(t))
 		require.NoError(t, err)
 		hangs.Store(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -390,25 +390,25 @@ func TestReadsDoNotWaitForTheClock(t *testing.T) {
 
 // Processes write and read in bursts over lossy networks while the coordinator
 // is wiped at times. The clock is acquired, released and revoked throughout.
-func TestTheClockChangesHands(t *testing.T) {
-	var sum holds
+func TestRandomOwnershipChanges(t *testing.T) {
+	var sum holdCounts
 	for round := range 10 {
 		t.Run(fmt.Sprint(round), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { changeHands(t, &sum) })
+			synctest.Test(t, func(t *testing.T) { runOwnershipChanges(t, &sum) })
 		})
 	}
-	t.Logf("acquired %d times, released %d times, revoked %d times", sum.taken.Load(), sum.left.Load(), sum.ended.Load())
-	require.Greater(t, sum.taken.Load(), int64(10))
-	require.Positive(t, sum.ended.Load())
+	t.Logf("acquired %d times, released %d times, revoked %d times", sum.acquired.Load(), sum.released.Load(), sum.revoked.Load())
+	require.Greater(t, sum.acquired.Load(), int64(10))
+	require.Positive(t, sum.revoked.Load())
 }
 
-func changeHands(t *testing.T, sum *holds) {
+func runOwnershipChanges(t *testing.T, sum *holdCounts) {
 	w := newClockHarness(t, 1+rand.IntN(4))
 	net := etcdfake.Faults{
 		MaxDelay:    time.Duration(1+rand.IntN(20)) * time.Millisecond,
 		LoseRequest: 0.1 * rand.Float64() * rand.Float64(), LoseReply: 0.1 * rand.Float64() * rand.Float64(),
 	}
-	h := &history{issued: newIssued(), landed: map[int64]int64{}}
+	h := &history{issued: newIssued(), committed: map[int64]int64{}}
 	wiping, stop := context.WithCancel(t.Context())
 	var wiper, cutter, writers sync.WaitGroup
 	if rand.IntN(3) == 0 {
@@ -423,7 +423,7 @@ func changeHands(t *testing.T, sum *holds) {
 		cfg, cut := w.holder(net.Interceptor(), sum), new(atomic.Bool)
 		cfg.Highest = h.highest
 		cfg.Coordinator = w.coordinator.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			return unless(cut)(ctx, req, func() (proto.Message, error) { return net.Interceptor()(ctx, req, do) })
+			return dropWhile(cut)(ctx, req, func() (proto.Message, error) { return net.Interceptor()(ctx, req, do) })
 		})
 		if rand.IntN(3) == 0 {
 			cfg.Watches = w.watches(etcdfake.New(1)) // it misses requests for the clock
@@ -462,22 +462,22 @@ func (h *history) burst(t *testing.T, w *clockHarness, c *clock.Clock) {
 	for range 100 {
 		before := h.highest()
 		if rand.IntN(4) == 0 {
-			now, _, err := c.Read(within(t))
+			now, _, err := c.Read(testContext(t))
 			require.NoError(t, err)
 			require.GreaterOrEqual(t, now, before, "a read missed a committed stamp")
 			continue
 		}
 		k := 1 + rand.Int64N(3)
-		first, epoch, err := c.Take(within(t), k)
+		first, epoch, err := c.Take(testContext(t), k)
 		require.NoError(t, err)
 		h.add(first, k, epoch)
 		stamp := first + rand.Int64N(k)
-		if !w.land(rand.IntN(len(w.members)), epoch, stamp) {
-			_, err := c.Sync(within(t))
+		if !w.commit(rand.IntN(len(w.members)), epoch, stamp) {
+			_, err := c.Sync(testContext(t))
 			require.NoError(t, err)
 			continue
 		}
 		require.Greater(t, stamp, before, "a stamp is below one that committed before its allocation")
-		h.land(epoch, stamp)
+		h.recordCommit(epoch, stamp)
 	}
 }

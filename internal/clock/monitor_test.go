@@ -31,7 +31,7 @@ func TestIdleProcessesRepairTheClock(t *testing.T) {
 				if putsRecord(req, "epoch") {
 					dead.Store(true)
 				}
-				return unless(&dead)(ctx, req, do)
+				return dropWhile(&dead)(ctx, req, do)
 			})
 			ctx, cancel := context.WithTimeout(t.Context(), 600*time.Millisecond)
 			defer cancel()
@@ -42,13 +42,13 @@ func TestIdleProcessesRepairTheClock(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newClockHarness(t, 2)
-				var h holds
+				var h holdCounts
 				idle := []*clock.Clock{w.openConfig(w.holder(nil, &h)), w.openConfig(w.holder(nil, &h))}
 				damage(t, w)
 				time.Sleep(cleanupTime)
 				w.members[1].SetDown(true)
 				for _, c := range append(idle, w.open(nil)) {
-					_, epoch, err := c.Take(within(t), 1)
+					_, epoch, err := c.Take(testContext(t), 1)
 					require.NoError(t, err)
 					require.EqualValues(t, 2, epoch)
 				}
@@ -80,23 +80,23 @@ func TestMonitorsLeaveALiveHolderAlone(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newClockHarness(t, 2)
-				var a, b holds
+				var a, b holdCounts
 				holder, reader := w.openConfig(w.holder(tt.via, &a)), w.openConfig(w.holder(nil, &b))
-				takeUntil(t, holder, func() bool { return a.taken.Load() == 1 })
+				takeUntil(t, holder, func() bool { return a.acquired.Load() == 1 })
 				for range 60 {
 					if tt.writes {
-						stamp, epoch, err := holder.Take(within(t), 1)
+						stamp, epoch, err := holder.Take(testContext(t), 1)
 						require.NoError(t, err)
-						require.True(t, w.land(0, epoch, stamp))
+						require.True(t, w.commit(0, epoch, stamp))
 					}
 					for _, c := range []*clock.Clock{holder, reader} {
-						_, epoch, err := c.Read(within(t))
+						_, epoch, err := c.Read(testContext(t))
 						require.NoError(t, err)
 						require.EqualValues(t, 1, epoch)
 					}
 					time.Sleep(time.Second)
 				}
-				require.Equal(t, tt.keeps, a.left.Load() == 0)
+				require.Equal(t, tt.keeps, a.released.Load() == 0)
 			})
 		})
 	}
@@ -106,16 +106,16 @@ func TestMonitorsLeaveALiveHolderAlone(t *testing.T) {
 func TestCoordinatorOutageDoesNotDisturbTheHolder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a holds
+		var a holdCounts
 		holder := w.openConfig(w.holder(nil, &a))
-		w.openConfig(w.holder(nil, new(holds)))
-		takeUntil(t, holder, func() bool { return a.taken.Load() == 1 })
+		w.openConfig(w.holder(nil, new(holdCounts)))
+		takeUntil(t, holder, func() bool { return a.acquired.Load() == 1 })
 		for second := range 40 {
 			w.coordinator.SetDown(5 <= second && second < 30)
-			_, _, err := holder.Read(within(t))
+			_, _, err := holder.Read(testContext(t))
 			require.NoError(t, err)
 			time.Sleep(time.Second)
 		}
-		require.Zero(t, a.left.Load())
+		require.Zero(t, a.released.Load())
 	})
 }

@@ -35,7 +35,7 @@ func wipesUnderLoad(t *testing.T) {
 		MaxDelay:    time.Duration(1+rand.IntN(20)) * time.Millisecond,
 		LoseRequest: 0.1 * rand.Float64(), LoseReply: 0.1 * rand.Float64(),
 	}
-	h := &history{issued: newIssued(), landed: map[int64]int64{}}
+	h := &history{issued: newIssued(), committed: map[int64]int64{}}
 	var clocks []*clock.Clock
 	for range 1 + rand.IntN(4) {
 		cfg := w.config(net.Interceptor())
@@ -65,10 +65,10 @@ func wipesUnderLoad(t *testing.T) {
 type history struct {
 	*issued
 
-	mu     sync.Mutex
-	landed map[int64]int64 // stamp -> epoch
-	top    int64
-	twice  []string
+	mu        sync.Mutex
+	committed map[int64]int64 // stamp -> epoch
+	top       int64
+	twice     []string
 }
 
 func (h *history) highest() int64 {
@@ -89,9 +89,9 @@ func (h *history) write(t *testing.T, w *clockHarness, c *clock.Clock) {
 		h.add(first, k, epoch)
 		time.Sleep(time.Duration(rand.IntN(200)) * time.Millisecond)
 		stamp := first + rand.Int64N(k)
-		landed := w.land(rand.IntN(len(w.members)), epoch, stamp)
-		if landed {
-			h.land(epoch, stamp)
+		committed := w.commit(rand.IntN(len(w.members)), epoch, stamp)
+		if committed {
+			h.recordCommit(epoch, stamp)
 			continue
 		}
 		before := c.Epoch()
@@ -101,13 +101,13 @@ func (h *history) write(t *testing.T, w *clockHarness, c *clock.Clock) {
 	}
 }
 
-func (h *history) land(epoch, stamp int64) {
+func (h *history) recordCommit(epoch, stamp int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if other, ok := h.landed[stamp]; ok {
+	if other, ok := h.committed[stamp]; ok {
 		h.twice = append(h.twice, fmt.Sprintf("%d in epochs %d and %d", stamp, other, epoch))
 	}
-	h.landed[stamp] = epoch
+	h.committed[stamp] = epoch
 	h.top = max(h.top, stamp)
 }
 
@@ -117,21 +117,21 @@ func (h *history) check(t *testing.T) {
 	require.Empty(t, h.issued.twice, "issued twice")
 	require.Empty(t, h.twice, "committed twice")
 	highest := map[int64]int64{} // by epoch
-	for stamp, epoch := range h.landed {
+	for stamp, epoch := range h.committed {
 		highest[epoch] = max(highest[epoch], stamp)
 	}
 	for epoch, stamps := range h.epochs {
 		lowest := slices.Min(slices.Collect(maps.Keys(stamps)))
-		for older, landed := range highest {
-			require.True(t, older >= epoch || landed < lowest,
-				"epoch %d issued %d, and epoch %d had committed %d", epoch, lowest, older, landed)
+		for older, committed := range highest {
+			require.True(t, older >= epoch || committed < lowest,
+				"epoch %d issued %d, and epoch %d had committed %d", epoch, lowest, older, committed)
 		}
 	}
 }
 
 // responseGate executes the first matching request after it is armed, and
 // delays the response until release is called.
-type hold struct {
+type responseGate struct {
 	match    func(proto.Message) bool
 	armed    atomic.Bool
 	reached  chan struct{}
@@ -139,13 +139,13 @@ type hold struct {
 	release  func()
 }
 
-func newHold(match func(proto.Message) bool) *hold {
-	h := &hold{match: match, reached: make(chan struct{}), released: make(chan struct{})}
+func newResponseGate(match func(proto.Message) bool) *responseGate {
+	h := &responseGate{match: match, reached: make(chan struct{}), released: make(chan struct{})}
 	h.release = sync.OnceFunc(func() { close(h.released) })
 	return h
 }
 
-func (h *hold) intercept(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+func (h *responseGate) intercept(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 	resp, err := do()
 	if h.match(req) && h.armed.CompareAndSwap(true, false) {
 		close(h.reached)
@@ -176,7 +176,7 @@ func readsClock(req proto.Message) bool {
 // again must not claim an epoch that has been claimed since.
 func TestAnEpochIsNeverClaimedTwice(t *testing.T) {
 	w := newClockHarness(t, 1)
-	h := newHold(readsFence)
+	h := newResponseGate(readsFence)
 	slow, fast := w.open(h.intercept), w.open(nil)
 	defer h.release()
 	require.Eventually(t, func() bool {
@@ -188,15 +188,15 @@ func TestAnEpochIsNeverClaimedTwice(t *testing.T) {
 	h.armed.Store(true)
 	got := make(chan [2]int64, 1)
 	go func() {
-		first, epoch, err := slow.Take(within(t), 1)
+		first, epoch, err := slow.Take(testContext(t), 1)
 		require.NoError(t, err)
 		got <- [2]int64{first, epoch}
 	}()
 	<-h.reached
-	first, epoch, err := fast.Take(within(t), 10)
+	first, epoch, err := fast.Take(testContext(t), 10)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, epoch)
-	require.True(t, w.land(0, epoch, first))
+	require.True(t, w.commit(0, epoch, first))
 	w.coordinator.Wipe()
 	h.release()
 	require.Equal(t, [2]int64{first + 1, 3}, <-got)
@@ -206,21 +206,21 @@ func TestAnEpochIsNeverClaimedTwice(t *testing.T) {
 // must not lower the members' epochs.
 func TestEpochsOnlyGrow(t *testing.T) {
 	w := newClockHarness(t, 1)
-	h := newHold(claims)
+	h := newResponseGate(claims)
 	slow, fast := w.open(h.intercept), w.open(nil)
 	defer h.release()
 	w.coordinator.Wipe()
 	h.armed.Store(true)
 	got := make(chan int64, 1)
 	go func() {
-		_, epoch, err := slow.Take(within(t), 1)
+		_, epoch, err := slow.Take(testContext(t), 1)
 		require.NoError(t, err)
 		got <- epoch
 	}()
 	<-h.reached
 	for range 2 {
 		w.coordinator.Wipe()
-		_, _, err := fast.Take(within(t), 1)
+		_, _, err := fast.Take(testContext(t), 1)
 		require.NoError(t, err)
 	}
 	h.release()
@@ -236,25 +236,25 @@ func claims(req proto.Message) bool {
 }
 
 // A write during a rebuild is either rejected or below the new clock.
-func TestNothingLandsBehindTheBase(t *testing.T) {
+func TestOldEpochCannotCommitAboveBase(t *testing.T) {
 	w := newClockHarness(t, 2)
-	h := newHold(readsClock)
+	h := newResponseGate(readsClock)
 	c := w.open(h.intercept)
 	defer h.release()
-	first, epoch, err := c.Take(within(t), 10)
+	first, epoch, err := c.Take(testContext(t), 10)
 	require.NoError(t, err)
-	require.True(t, w.land(0, epoch, first))
+	require.True(t, w.commit(0, epoch, first))
 	w.coordinator.Wipe()
 	h.armed.Store(true)
 	got := make(chan int64, 1)
 	go func() {
-		again, _, err := c.Take(within(t), 1)
+		again, _, err := c.Take(testContext(t), 1)
 		require.NoError(t, err)
 		got <- again
 	}()
 	<-h.reached
-	require.False(t, w.land(0, epoch, first+9), "the clock was read before the epoch was raised everywhere")
-	require.False(t, w.land(1, epoch, first+9), "the clock was read before the epoch was raised everywhere")
+	require.False(t, w.commit(0, epoch, first+9), "the clock was read before the epoch was raised everywhere")
+	require.False(t, w.commit(1, epoch, first+9), "the clock was read before the epoch was raised everywhere")
 	h.release()
 	require.Equal(t, first+1, <-got)
 }
@@ -265,7 +265,7 @@ func TestTheBaseIsAboveEveryFence(t *testing.T) {
 	c := w.open(nil)
 	etcdfake.Seed(t, w.members[1], format.KeyFence, format.Pair(1, 500))
 	w.coordinator.Wipe()
-	first, epoch, err := c.Take(within(t), 1)
+	first, epoch, err := c.Take(testContext(t), 1)
 	require.NoError(t, err)
 	require.EqualValues(t, 501, first)
 	require.EqualValues(t, 2, epoch)
@@ -274,21 +274,21 @@ func TestTheBaseIsAboveEveryFence(t *testing.T) {
 	}, time.Minute, time.Millisecond, "the members' fences are not raised to the base")
 }
 
-func TestAddsCompareTheEpoch(t *testing.T) {
+func TestAllocationsCompareEpoch(t *testing.T) {
 	w := newClockHarness(t, 1)
 	a, b := w.open(nil), w.open(nil)
 	changed := b.EpochChanged()
 	w.coordinator.Wipe()
-	_, epoch, err := a.Take(within(t), 5)
+	_, epoch, err := a.Take(testContext(t), 5)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, epoch)
 	require.EqualValues(t, 1, b.Epoch())
-	first, epoch, err := b.Take(within(t), 1)
+	first, epoch, err := b.Take(testContext(t), 1)
 	require.NoError(t, err)
 	require.EqualValues(t, 7, first)
 	require.EqualValues(t, 2, epoch)
 	<-changed
-	now, epoch, err := a.Read(within(t))
+	now, epoch, err := a.Read(testContext(t))
 	require.NoError(t, err)
 	require.EqualValues(t, 7, now)
 	require.EqualValues(t, 2, epoch)
@@ -297,12 +297,12 @@ func TestAddsCompareTheEpoch(t *testing.T) {
 func TestSyncRebuildsOrFollows(t *testing.T) {
 	w := newClockHarness(t, 1)
 	a, b := w.open(nil), w.open(nil)
-	epoch, err := a.Sync(within(t))
+	epoch, err := a.Sync(testContext(t))
 	require.NoError(t, err)
 	require.EqualValues(t, 1, epoch)
 	w.coordinator.Wipe()
 	for _, c := range []*clock.Clock{a, b} {
-		epoch, err := c.Sync(within(t))
+		epoch, err := c.Sync(testContext(t))
 		require.NoError(t, err)
 		require.EqualValues(t, 2, epoch)
 	}

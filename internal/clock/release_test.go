@@ -22,7 +22,7 @@ import (
 
 // rejectWhenFull imitates an etcd that is out of space. While full is set, it
 // rejects transactions with a put in either branch.
-func whileSpace(full *atomic.Bool) etcdfake.Interceptor {
+func rejectWhenFull(full *atomic.Bool) etcdfake.Interceptor {
 	return func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		txn, _ := req.(*pb.TxnRequest)
 		puts := func(op *pb.RequestOp) bool { return op.GetRequestPut() != nil }
@@ -35,21 +35,21 @@ func whileSpace(full *atomic.Bool) etcdfake.Interceptor {
 
 // While the coordinator is out of space, only the holder can allocate. So it
 // keeps the clock, whatever its reason to release it, until there is space.
-func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
+func TestClockIsNotReleasedToFullCoordinator(t *testing.T) {
 	for name, askedFirst := range map[string]bool{"the clock is idle": false, "another process requested the clock": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newClockHarness(t, 2)
-				var a holds
+				var a holdCounts
 				var full, lastOne atomic.Bool // lastOne leaves space for one request for the clock.
 				lastOne.Store(askedFirst)
-				space := whileSpace(&full)
+				space := rejectWhenFull(&full)
 				core, logged := observer.New(zap.WarnLevel)
 				cfg, others := w.holder(nil, &a), w.config(nil)
 				others.Logger = zap.New(core)
 				cfg.Coordinator = w.coordinator.Client(space)
 				others.Coordinator = w.coordinator.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-					if wantsClock(req) && lastOne.CompareAndSwap(true, false) {
+					if requestsClock(req) && lastOne.CompareAndSwap(true, false) {
 						// Set it first: the holder sees the request before do
 						// returns.
 						full.Store(true)
@@ -58,11 +58,11 @@ func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
 					return space(ctx, req, do)
 				})
 				one, two := w.openConfig(cfg), w.openConfig(others)
-				last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+				last := takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
 				full.Store(!askedFirst)
 				asked := make(chan int64, 1)
 				go func() {
-					first, epoch, err := two.Take(within(t), 1)
+					first, epoch, err := two.Take(testContext(t), 1)
 					require.NoError(t, err)
 					require.EqualValues(t, 1, epoch)
 					asked <- first
@@ -81,23 +81,23 @@ func TestTheClockIsKeptFromAFullCoordinator(t *testing.T) {
 	}
 }
 
-func wantsClock(req proto.Message) bool {
+func requestsClock(req proto.Message) bool {
 	txn, ok := req.(*pb.TxnRequest)
 	return ok && strings.HasSuffix(string(txn.Success[0].GetRequestPut().GetKey()), "wanted")
 }
 
 // The coordinator hangs or fails briefly just as the clock is requested. The
 // holder is not at fault, so its epoch continues.
-func TestASilentCoordinatorEndsNoHold(t *testing.T) {
+func TestCoordinatorOutageDoesNotRevokeHold(t *testing.T) {
 	for fails, outage := range map[bool]time.Duration{false: time.Second, true: 450 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newClockHarness(t, 2)
-			var a holds
+			var a holdCounts
 			var asked atomic.Pointer[time.Time]
 			silent := func(d time.Duration) pb.KVClient {
 				return w.coordinator.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 					switch at, now := asked.Load(), time.Now(); {
-					case at == nil && wantsClock(req):
+					case at == nil && requestsClock(req):
 						asked.Store(&now)
 					case at == nil:
 					case fails && now.Sub(*at) < d:
@@ -111,8 +111,8 @@ func TestASilentCoordinatorEndsNoHold(t *testing.T) {
 			cfg, others := w.holder(nil, &a), w.config(nil)
 			cfg.Coordinator, others.Coordinator = silent(outage+100*time.Millisecond), silent(outage)
 			one, two := w.openConfig(cfg), w.openConfig(others)
-			last := takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
-			first, epoch, err := two.Take(within(t), 1)
+			last := takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
+			first, epoch, err := two.Take(testContext(t), 1)
 			time.Sleep(time.Second) // wait for requests in flight
 			require.NoError(t, err)
 			require.EqualValues(t, 1, epoch)
@@ -123,23 +123,23 @@ func TestASilentCoordinatorEndsNoHold(t *testing.T) {
 
 // The coordinator fails permanently just as the clock is requested. The caller
 // gets the cause, and the retries stop once it has returned.
-func TestTheCoordinatorFailsWhileTheClockIsWanted(t *testing.T) {
+func TestCoordinatorFailsWhileClockIsRequested(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a holds
+		var a holdCounts
 		var cut, down atomic.Bool
 		var requests atomic.Int64
-		one := w.openConfig(w.holder(unless(&cut), &a))
+		one := w.openConfig(w.holder(dropWhile(&cut), &a))
 		others := w.config(nil)
 		others.Coordinator = w.coordinator.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if requests.Add(1); down.Load() {
 				return nil, rpctypes.ErrGRPCNoLeader
 			}
-			down.Store(wantsClock(req))
+			down.Store(requestsClock(req))
 			return do()
 		})
 		two := w.openConfig(others)
-		takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+		takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
 		cut.Store(true)
 
 		short, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -156,23 +156,23 @@ func TestTheCoordinatorFailsWhileTheClockIsWanted(t *testing.T) {
 
 // A response to a release is ignored if it arrives after the coordinator has
 // lost its data and the clock has been rebuilt.
-func TestTheClockIsGivenBackInAnEpochThatIsOver(t *testing.T) {
+func TestReleaseResponseFromOldEpochIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a holds
+		var a holdCounts
 		core, logged := observer.New(zap.ErrorLevel)
-		answer := newHold(func(req proto.Message) bool { return changesHands(req, `"held":false`) })
+		answer := newResponseGate(func(req proto.Message) bool { return setsOwnership(req, `"held":false`) })
 		cfg := w.holder(nil, &a)
 		cfg.Coordinator, cfg.Logger = w.coordinator.Client(answer.intercept), zap.New(core)
 		one, two := w.openConfig(cfg), w.open(nil)
-		takeUntil(t, one, func() bool { return a.taken.Load() == 1 })
+		takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
 		answer.armed.Store(true)
-		_, _, err := two.Take(within(t), 1)
+		_, _, err := two.Take(testContext(t), 1)
 		require.NoError(t, err)
 		<-answer.reached
 		w.coordinator.Wipe()
 		for _, c := range []*clock.Clock{two, one} {
-			_, epoch, err := c.Read(within(t))
+			_, epoch, err := c.Read(testContext(t))
 			require.NoError(t, err)
 			require.EqualValues(t, 2, epoch)
 		}
@@ -184,10 +184,10 @@ func TestTheClockIsGivenBackInAnEpochThatIsOver(t *testing.T) {
 
 // A slow member may confirm a hold after its epoch has ended. That must not
 // affect the process's hold in the next epoch.
-func TestALateProofIsNotOfTheNextHold(t *testing.T) {
+func TestLateConfirmationDoesNotAffectNextHold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 8)
-		var a holds
+		var a holdCounts
 		var proofs atomic.Int64
 		c := w.openConfig(w.holder(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			end, _ := ctx.Deadline()
@@ -197,20 +197,20 @@ func TestALateProofIsNotOfTheNextHold(t *testing.T) {
 			}
 			return do()
 		}, &a))
-		takeUntil(t, c, func() bool { return a.taken.Load() == 1 })
+		takeUntil(t, c, func() bool { return a.acquired.Load() == 1 })
 		reading := c.StartRead(t.Context())
 		synctest.Wait()
 		w.coordinator.Wipe()
-		for ; a.taken.Load() < 2; time.Sleep(5 * time.Millisecond) {
-			_, _, err := c.Take(within(t), 1)
+		for ; a.acquired.Load() < 2; time.Sleep(5 * time.Millisecond) {
+			_, _, err := c.Take(testContext(t), 1)
 			require.NoError(t, err)
 		}
 		require.Less(t, proofs.Load(), int64(8))
-		_, epoch, err := reading.Wait(within(t))
+		_, epoch, err := reading.Wait(testContext(t))
 		require.NoError(t, err)
 		require.EqualValues(t, 2, epoch)
 		w.coordinator.SetDown(true)
-		_, _, err = c.Take(within(t), 1)
+		_, _, err = c.Take(testContext(t), 1)
 		require.NoError(t, err)
 	})
 }

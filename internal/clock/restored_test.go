@@ -21,11 +21,11 @@ import (
 
 // Restoring the coordinator from a snapshot is not supported, but the restored
 // clock must not be trusted.
-func TestARestoredClockIsThrownAway(t *testing.T) {
+func TestRestoredClockIsDiscarded(t *testing.T) {
 	for name, call := range map[string]func(c *clock.Clock) (stamp, epoch int64, err error){
-		"Take": func(c *clock.Clock) (int64, int64, error) { return c.Take(within(t), 1) },
+		"Take": func(c *clock.Clock) (int64, int64, error) { return c.Take(testContext(t), 1) },
 		"Read": func(c *clock.Clock) (int64, int64, error) {
-			now, epoch, err := c.Read(within(t))
+			now, epoch, err := c.Read(testContext(t))
 			return now + 1, epoch, err
 		},
 	} {
@@ -37,9 +37,9 @@ func TestARestoredClockIsThrownAway(t *testing.T) {
 			cfg.Highest, cfg.Logger = highest.Load, zap.New(core)
 			c := w.openConfig(cfg)
 			saved := w.coordinator.Save()
-			first, epoch, err := c.Take(within(t), 100)
+			first, epoch, err := c.Take(testContext(t), 100)
 			require.NoError(t, err)
-			require.True(t, w.land(0, epoch, first+99))
+			require.True(t, w.commit(0, epoch, first+99))
 			highest.Store(first + 99)
 			w.coordinator.Restore(saved)
 
@@ -52,28 +52,28 @@ func TestARestoredClockIsThrownAway(t *testing.T) {
 	}
 }
 
-func TestARestoredEpochIsThrownAway(t *testing.T) {
+func TestRestoredEpochIsDiscarded(t *testing.T) {
 	w := newClockHarness(t, 1)
 	idle := w.open(nil)
 	c := w.open(nil)
 	saved := w.coordinator.Save()
 	w.coordinator.Wipe()
-	_, epoch, err := c.Take(within(t), 1)
+	_, epoch, err := c.Take(testContext(t), 1)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, epoch)
 
 	t.Run("by a process that has seen a later epoch", func(t *testing.T) {
 		w.coordinator.Restore(saved)
-		_, epoch, err := c.Take(within(t), 1)
+		_, epoch, err := c.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.EqualValues(t, 3, epoch)
 	})
 	t.Run("by a process that syncs with the members", func(t *testing.T) {
 		w.coordinator.Restore(saved)
-		_, epoch, err := idle.Take(within(t), 1)
+		_, epoch, err := idle.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, epoch)
-		epoch, err = idle.Sync(within(t))
+		epoch, err = idle.Sync(testContext(t))
 		require.NoError(t, err)
 		require.EqualValues(t, 4, epoch)
 	})
@@ -84,7 +84,7 @@ func TestARestoredEpochIsThrownAway(t *testing.T) {
 }
 
 // A snapshot taken during a rebuild contains a stale claim.
-func TestARestoredClaimIsThrownAway(t *testing.T) {
+func TestRestoredClaimIsDiscarded(t *testing.T) {
 	w := newClockHarness(t, 1)
 	var before []etcdfake.Snapshot // one for each write to any cluster
 	w.open(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -96,19 +96,19 @@ func TestARestoredClaimIsThrownAway(t *testing.T) {
 	c := w.open(nil)
 	for range 2 {
 		w.coordinator.Wipe()
-		_, _, err := c.Take(within(t), 1)
+		_, _, err := c.Take(testContext(t), 1)
 		require.NoError(t, err)
 	}
 	require.EqualValues(t, 3, c.Epoch())
 	for i, saved := range before {
 		w.coordinator.Restore(saved)
-		_, epoch, err := c.Take(within(t), 1)
+		_, epoch, err := c.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.EqualValues(t, 4+i, epoch)
 	}
 }
 
-func TestADamagedClockIsThrownAway(t *testing.T) {
+func TestDamagedClockIsDiscarded(t *testing.T) {
 	w := newClockHarness(t, 1)
 	c := w.open(nil)
 	take := func(ctx context.Context) (int64, int64, error) { return c.Take(ctx, 1) }
@@ -118,7 +118,7 @@ func TestADamagedClockIsThrownAway(t *testing.T) {
 			resp, err := w.coordinator.Client(nil).DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte(clock.Prefix + lost)})
 			require.NoError(t, err)
 			require.EqualValues(t, 1, resp.Deleted)
-			_, epoch, err := call(within(t))
+			_, epoch, err := call(testContext(t))
 			require.NoError(t, err)
 			require.Equal(t, want, epoch)
 			want++
@@ -169,7 +169,7 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 	require.EqualValues(t, 1, epoch)
 	wipe = true
 	w.coordinator.Wipe()
-	_, after, err := c.Read(within(t))
+	_, after, err := c.Read(testContext(t))
 	require.NoError(t, err)
 	require.Greater(t, after, epoch)
 	require.Equal(t, 3, restores, "the first call was for an earlier incarnation")
@@ -191,11 +191,11 @@ func TestALateRestoreChangesNothing(t *testing.T) {
 	w := newClockHarness(t, 2)
 	coordinator := w.coordinator.Client(nil)
 	key := clock.Prefix + "restored"
-	late, begun, goOn := errors.New("too late"), make(chan struct{}), make(chan struct{})
+	late, begun, proceed := errors.New("too late"), make(chan struct{}), make(chan struct{})
 	cfg := w.config(nil)
 	cfg.Restore = func(ctx context.Context, incarnation []*pb.Compare) error {
 		close(begun) // runs once: the clock exists afterwards
-		<-goOn
+		<-proceed
 		put := kvtest.Put(key, "")
 		txn, err := coordinator.Txn(ctx, &pb.TxnRequest{Compare: incarnation, Success: []*pb.RequestOp{put}})
 		if err == nil && !txn.Succeeded {
@@ -206,10 +206,10 @@ func TestALateRestoreChangesNothing(t *testing.T) {
 	slow := clock.New(cfg)
 	t.Cleanup(slow.Close)
 	opened := make(chan error, 1)
-	go func() { opened <- slow.Open(within(t)) }()
+	go func() { opened <- slow.Open(testContext(t)) }()
 	<-begun
 	fast := w.open(nil)
-	close(goOn)
+	close(proceed)
 	require.NoError(t, <-opened)
 	require.NotContains(t, w.coordinator.Keys(), key)
 	require.Equal(t, fast.Epoch(), slow.Epoch())

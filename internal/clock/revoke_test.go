@@ -22,10 +22,10 @@ import (
 // leaveDeadHolder makes a new process acquire the clock and then lose all its
 // connections permanently.
 func (w *clockHarness) leaveDeadHolder(t *testing.T) {
-	var h holds
+	var h holdCounts
 	var dead atomic.Bool
-	c := w.openConfig(w.holder(unless(&dead), &h))
-	takeUntil(t, c, func() bool { return h.taken.Load() == 1 })
+	c := w.openConfig(w.holder(dropWhile(&dead), &h))
+	takeUntil(t, c, func() bool { return h.acquired.Load() == 1 })
 	dead.Store(true)
 }
 
@@ -73,7 +73,7 @@ func TestRevokingAHoldRestoresNothing(t *testing.T) {
 		var writers sync.WaitGroup
 		for _, c := range clocks {
 			writers.Go(func() {
-				_, epoch, err := c.Take(within(t), 1)
+				_, epoch, err := c.Take(testContext(t), 1)
 				require.NoError(t, err)
 				require.EqualValues(t, 2, epoch)
 			})
@@ -102,7 +102,7 @@ func TestDataLossDuringARevocationIsRestored(t *testing.T) {
 						}
 						return do()
 					}, new(atomic.Int64)))
-					_, _, err := c.Take(within(t), 1)
+					_, _, err := c.Take(testContext(t), 1)
 					require.NoError(t, err)
 					require.True(t, wiped.Load())
 					require.Contains(t, w.coordinator.Keys(), restoredKey)
@@ -126,12 +126,12 @@ func TestSnapshotOfARevocationIsRestored(t *testing.T) {
 			}
 			return resp, err
 		}, new(atomic.Int64)))
-		_, _, err := c.Take(within(t), 1)
+		_, _, err := c.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.NotContains(t, w.coordinator.Keys(), restoredKey)
 
 		w.coordinator.Restore(saved)
-		_, epoch, err := c.Take(within(t), 1)
+		_, epoch, err := c.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.EqualValues(t, 3, epoch)
 		require.Contains(t, w.coordinator.Keys(), restoredKey)
@@ -149,7 +149,7 @@ func TestRevocationByAnEarlierReleaseRestoresNothing(t *testing.T) {
 		require.NoError(t, err)
 		_, err = kv.Put(t.Context(), &pb.PutRequest{Key: []byte(clock.Prefix + "clock/ended")})
 		require.NoError(t, err)
-		_, epoch, err := c.Take(within(t), 1)
+		_, epoch, err := c.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.EqualValues(t, 2, epoch)
 		require.Zero(t, restores.Load())
@@ -186,7 +186,7 @@ func TestCountingStartsBeforeTheHoldIsPublished(t *testing.T) {
 		w := newClockHarness(t, 2)
 		var c *clock.Clock
 		var counting, publishedFirst atomic.Bool
-		cfg := w.holder(nil, new(holds))
+		cfg := w.holder(nil, new(holdCounts))
 		cfg.Hooks.Held = func(held bool) {
 			if held {
 				publishedFirst.Store(c.SeenAsHeld())

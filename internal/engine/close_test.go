@@ -53,7 +53,7 @@ func running(t *testing.T) *Engine {
 }
 
 // After a failure, waiting callers, new callers and senders all get its cause.
-func TestAFailureTellsEverybodyWhy(t *testing.T) {
+func TestFailureIsReportedToAllCallers(t *testing.T) {
 	e := running(t)
 	waited := make(chan error, 1)
 	go func() {
@@ -89,7 +89,7 @@ func TestAClosedProcessMayStillSend(t *testing.T) {
 
 // Close stops the write queues before it waits for background goroutines, which
 // could otherwise block on them forever.
-func TestTheLanesAreShutBeforeTheLifeIsAwaited(t *testing.T) {
+func TestCloseStopsWriteQueuesBeforeWaiting(t *testing.T) {
 	e := running(t)
 	var err error
 	require.True(t, e.Stopper.Spawn(func() {
@@ -105,7 +105,7 @@ func TestTheLanesAreShutBeforeTheLifeIsAwaited(t *testing.T) {
 }
 
 // Closing a partly opened engine unregisters its metrics.
-func TestCloseOfWhatIsHalfOpen(t *testing.T) {
+func TestCloseOfPartlyOpenedEngine(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	for range 2 {
 		halfOpen(t, reg).Close()

@@ -58,7 +58,7 @@ func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 }
 
 // A write that bypasses metaetcd has no stamp, so it stops the process.
-func TestAForeignWriteEndsTheProcess(t *testing.T) {
+func TestForeignWriteStopsTheProcess(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		c, e := w.Cluster, w.Engine
 		key := c.Key(0, 0)
@@ -84,7 +84,7 @@ func m0Revision(c *fakemeta.Cluster) int64 { return c.Members[0].Revision() }
 
 // Open fails cleanly whichever request is rejected. It leaks no metrics and no
 // goroutines, which synctest would detect.
-func TestWhereverOpeningFailsNothingIsLeft(t *testing.T) {
+func TestFailedOpenLeaksNothing(t *testing.T) {
 	rejected := status.Error(codes.PermissionDenied, "rejected")
 	for _, created := range []bool{false, true} {
 		failures, opened := 0, false
@@ -129,7 +129,7 @@ func TestWhereverOpeningFailsNothingIsLeft(t *testing.T) {
 
 // A missing member may turn out to have lost its data during Open. Open reports
 // that, even while it waits for the member to rebuild the clock.
-func TestAMissingMemberThatDoesNotFitEndsOpen(t *testing.T) {
+func TestOpenFailsIfMissingMemberLostData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := fakemeta.New(t, 2)
 		c.Open().Close()
@@ -148,7 +148,7 @@ func TestAMissingMemberThatDoesNotFitEndsOpen(t *testing.T) {
 }
 
 // If one member rejects a compaction, the others are still compacted.
-func TestMembersAreCompactedWhateverOneSays(t *testing.T) {
+func TestCompactContinuesAfterMemberError(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		compacts := func(req proto.Message) bool {
 			_, is := req.(*pb.CompactionRequest)

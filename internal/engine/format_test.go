@@ -18,7 +18,7 @@ import (
 
 // A key named like a prefix is placed with the keys under that prefix, except
 // in a meta cluster of format 2, which keeps its placement.
-func TestKeysLieWhereTheFormatSays(t *testing.T) {
+func TestPlacementFollowsTopologyFormat(t *testing.T) {
 	for _, version := range []int{2, 3} {
 		synctest.Test(t, func(t *testing.T) {
 			c := fakemeta.New(t, 3)

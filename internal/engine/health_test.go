@@ -15,7 +15,7 @@ import (
 
 // One hanging server does not make a cluster unavailable. Another server
 // reports the alarms.
-func TestAlarmsAreToldByAServerThatAnswers(t *testing.T) {
+func TestAlarmsSkipUnresponsiveServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var asked atomic.Int32
 		cli, stop, err := etcdfake.New(1).Dial(nil, grpc.WithChainUnaryInterceptor(

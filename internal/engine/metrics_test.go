@@ -39,7 +39,7 @@ func counts(t *testing.T, reg *prometheus.Registry) map[string]float64 {
 	return out
 }
 
-func TestWhatIsCounted(t *testing.T) {
+func TestMetricsAreRecorded(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	m, err := engine.NewMetrics(reg, state())
 	require.NoError(t, err)

@@ -34,7 +34,7 @@ func renumbered(t *testing.T) *fakemeta.Cluster {
 }
 
 // Locks and decided parts identify members by number, not by index.
-func TestMembersGoByTheirNumbers(t *testing.T) {
+func TestLocksAndPartsUseMemberNumbers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := renumbered(t)
 		a, b := c.Open(), c.Open()

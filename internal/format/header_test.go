@@ -77,7 +77,7 @@ func TestStoredValuesAreOrderedByStamp(t *testing.T) {
 	})
 }
 
-func TestParseHeaderRefuses(t *testing.T) {
+func TestParseHeaderRejectsMalformed(t *testing.T) {
 	good := Header{Stamp: 9, Create: 9}.Value(nil)
 	number := func(fields ...uint64) []byte {
 		b := Number(9)
@@ -172,7 +172,7 @@ func FuzzParseHeader(f *testing.F) {
 
 // Foreign values on a member are usually text, which must not parse as a
 // header.
-func TestTextIsNoHeader(t *testing.T) {
+func TestTextIsNotAHeader(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.StringMatching(`[ -~].{0,40}`).Draw(t, "text")
 		_, _, err := ParseHeader([]byte(text))

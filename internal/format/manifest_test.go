@@ -79,7 +79,7 @@ func TestRoundTrip(t *testing.T) {
 
 // A truncated manifest is either rejected or decodes to a prefix of its
 // entries.
-func TestCutShort(t *testing.T) {
+func TestTruncatedManifest(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		entries := rapid.SliceOfN(rapid.Custom(drawEntry), 1, 4).Draw(t, "entries")
 		b := EncodeManifest(entries...)
@@ -124,7 +124,7 @@ func TestNames(t *testing.T) {
 }
 
 // A transaction's names stay small, however long or many its keys are.
-func TestFit(t *testing.T) {
+func TestFitNames(t *testing.T) {
 	var names []Name
 	for i := range 3000 {
 		names = append(names, Name{Touch: TouchPut, Key: fmt.Appendf(nil, "%0200d", i)})
@@ -176,7 +176,7 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-func TestMalformed(t *testing.T) {
+func TestMalformedManifests(t *testing.T) {
 	for name, b := range map[string]string{
 		"nothing":                     "",
 		"another version":             "\x02",
@@ -205,8 +205,8 @@ func TestMalformed(t *testing.T) {
 }
 
 func TestKinds(t *testing.T) {
-	for kind, landed := range map[MarkKind]bool{MarkCommitted: true, MarkExclusive: true, MarkPart: true, MarkTaken: true, MarkFenced: false, MarkPinned: false, MarkAbandoned: false, 0: false, 8: false} {
-		require.Equal(t, landed, kind.Committed(), kind)
+	for kind, committed := range map[MarkKind]bool{MarkCommitted: true, MarkExclusive: true, MarkPart: true, MarkTaken: true, MarkFenced: false, MarkPinned: false, MarkAbandoned: false, 0: false, 8: false} {
+		require.Equal(t, committed, kind.Committed(), kind)
 		require.NotEmpty(t, kind.String())
 	}
 	require.Equal(t, int64(9), HighestStamp(append(MarksOf(MarkCommitted, 3, 9), MarksOf(MarkFenced, 4)...)))

@@ -188,7 +188,7 @@ func TestClockRecord(t *testing.T) {
 	})
 }
 
-func TestParsersRefuse(t *testing.T) {
+func TestParsersRejectMalformed(t *testing.T) {
 	for name, b := range map[string][]byte{
 		"nothing":            nil,
 		"a pair":             Pair(1, 2),

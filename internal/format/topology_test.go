@@ -61,7 +61,7 @@ func TestFormatOfNewMetaClusters(t *testing.T) {
 	}
 }
 
-func TestParseTopologyRefuses(t *testing.T) {
+func TestParseTopologyRejectsMalformed(t *testing.T) {
 	for name, encoded := range map[string]string{
 		"nothing":                   "",
 		"other bytes":               "\x00\x01",

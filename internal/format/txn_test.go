@@ -72,7 +72,7 @@ func TestHolderRoundTrip(t *testing.T) {
 	})
 }
 
-func TestHolderBoundsPatience(t *testing.T) {
+func TestHolderCapsTTL(t *testing.T) {
 	h, _, err := ParseHolder(Holder{Primary: 1, TTL: time.Hour}.Value())
 	require.NoError(t, err)
 	require.Equal(t, math.MaxUint16*time.Millisecond, h.TTL)

@@ -50,7 +50,7 @@ func TestCanonicalPolicy(t *testing.T) {
 
 func TestPrefixSharesASlot(t *testing.T) {
 	r := mustNew(t, memberNames(3), slots, Policy{Segments: 2})
-	apart, whole := r.WithPolicy(Policy{Segments: 2, SeparatePrefixKey: true}), r.WithPolicy(Policy{})
+	separate, whole := r.WithPolicy(Policy{Segments: 2, SeparatePrefixKey: true}), r.WithPolicy(Policy{})
 	rapid.Check(t, func(t *rapid.T) {
 		segment := rapid.StringMatching(`[a-z]{0,4}`)
 		prefix := segment.Draw(t, "first") + "/" + segment.Draw(t, "second") + "/"
@@ -60,7 +60,7 @@ func TestPrefixSharesASlot(t *testing.T) {
 		require.Equal(t, r.Slot(a), r.Slot(b))
 		name := []byte(prefix[:len(prefix)-1])
 		require.Equal(t, r.Slot(a), r.Slot(name), "the key that is named like the prefix")
-		require.Equal(t, whole.Slot(name), apart.Slot(name), "in topology format 2")
-		require.Equal(t, r.Slot(a), apart.Slot(a))
+		require.Equal(t, whole.Slot(name), separate.Slot(name), "in topology format 2")
+		require.Equal(t, r.Slot(a), separate.Slot(a))
 	})
 }

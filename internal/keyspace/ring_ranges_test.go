@@ -105,8 +105,8 @@ func TestMembersOfIsExact(t *testing.T) {
 	universe := enumerate([]byte{0, '/', '0', 'a'}, 5)
 	var rings []*Ring
 	for segments := range 4 {
-		for _, apart := range []bool{false, true} {
-			rings = append(rings, mustNew(t, memberNames(3), 8, Policy{Segments: segments, SeparatePrefixKey: apart}))
+		for _, separate := range []bool{false, true} {
+			rings = append(rings, mustNew(t, memberNames(3), 8, Policy{Segments: segments, SeparatePrefixKey: separate}))
 		}
 	}
 	name := rapid.SliceOfN(rapid.SampledFrom([]byte{0, '/', '0', 'a'}), 0, 5)

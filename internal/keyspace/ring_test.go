@@ -43,7 +43,7 @@ func drawNames(lo, hi int) *rapid.Generator[[]string] {
 	return rapid.SliceOfNDistinct(rapid.StringN(1, 8, -1), lo, hi, rapid.ID[string])
 }
 
-func TestNewRefuses(t *testing.T) {
+func TestNewRingRejectsInvalidArguments(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		names []string
@@ -89,10 +89,10 @@ func TestGolden(t *testing.T) {
 	require.Equal(t, 2319, byPrefix.Slot([]byte("/registry/pods")))
 	require.Equal(t, 3399, byPrefix.Slot([]byte("/registry")))
 
-	apart := byPrefix.WithPolicy(Policy{Segments: 3, SeparatePrefixKey: true}) // topology format 2
-	require.Equal(t, 2319, apart.Slot([]byte("/registry/pods/default/nginx")))
-	require.Equal(t, 3882, apart.Slot([]byte("/registry/pods")))
-	require.Equal(t, 3399, apart.Slot([]byte("/registry")))
+	separate := byPrefix.WithPolicy(Policy{Segments: 3, SeparatePrefixKey: true}) // topology format 2
+	require.Equal(t, 2319, separate.Slot([]byte("/registry/pods/default/nginx")))
+	require.Equal(t, 3882, separate.Slot([]byte("/registry/pods")))
+	require.Equal(t, 3399, separate.Slot([]byte("/registry")))
 
 	for _, tt := range []struct {
 		names []string
@@ -226,7 +226,7 @@ func TestNumbers(t *testing.T) {
 	require.Equal(t, r.owner, x.owner)
 }
 
-func TestReturnedSlicesAreTheCallers(t *testing.T) {
+func TestReturnedSlicesAreCopies(t *testing.T) {
 	r := mustNew(t, []string{"a", "b"}, 64, Policy{})
 	r.Names()[0] = "z"
 	r.SlotsOf(0)[0] = -1

@@ -13,7 +13,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // Reads and the feed report the same records, in any order.
-func TestBookNeverGoesBack(t *testing.T) {
+func TestCacheIgnoresStaleUpdates(t *testing.T) {
 	b := NewCache(2)
 	one, two := format.LeaseRecord{Grant: 1}, format.LeaseRecord{Grant: 2}
 	kv := func(r format.LeaseRecord) *mvccpb.KeyValue {
@@ -60,7 +60,7 @@ func TestBookNeverGoesBack(t *testing.T) {
 }
 
 // Leases granted in one batch have their records in one member revision.
-func TestBookTakesAllRecordsOfARevision(t *testing.T) {
+func TestCacheAcceptsAllRecordsOfRevision(t *testing.T) {
 	b := NewCache(1)
 	for id := int64(7); id <= 8; id++ {
 		b.Follow(0, 5, &mvccpb.KeyValue{Key: format.LeaseKey(id), Value: liveRecord(id, 60).Encode()})

@@ -52,7 +52,7 @@ func (w *leaseHarness) open(via etcdfake.Interceptor, adjust ...func(*Config)) *
 		Delete: func(_ context.Context, keys []Attached) (int64, error) {
 			return 1, w.remove(keys)
 		},
-		Watch: func() clientv3.Watcher { return silent{} },
+		Watch: func() clientv3.Watcher { return silentWatcher{} },
 	}
 	for i, m := range w.members {
 		kv := m.Client(via)
@@ -158,13 +158,13 @@ func (w *leaseHarness) sentinels() (n int) {
 }
 
 // silentWatcher never delivers an event.
-type silent struct{ clientv3.Watcher }
+type silentWatcher struct{ clientv3.Watcher }
 
-func (silent) Watch(context.Context, string, ...clientv3.OpOption) clientv3.WatchChan {
+func (silentWatcher) Watch(context.Context, string, ...clientv3.OpOption) clientv3.WatchChan {
 	return make(chan clientv3.WatchResponse)
 }
 
-func (silent) Close() error { return nil }
+func (silentWatcher) Close() error { return nil }
 
 // timers fakes the coordinator's own etcd leases.
 type timers struct {
@@ -207,14 +207,14 @@ func (l *timers) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRequest
 }
 
 func (l *timers) LeaseRevoke(_ context.Context, r *pb.LeaseRevokeRequest, _ ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
-	if !l.end(r.ID) {
+	if !l.expire(r.ID) {
 		return nil, rpctypes.ErrGRPCLeaseNotFound
 	}
 	return &pb.LeaseRevokeResponse{}, nil
 }
 
 // expire removes a timer, as expiry or revocation does.
-func (l *timers) end(id int64) bool {
+func (l *timers) expire(id int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.ttl, id)

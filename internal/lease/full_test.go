@@ -18,7 +18,7 @@ import (
 
 // fullMember makes the last member reject writes that need space while full is
 // set.
-func (w *leaseHarness) filled(full *atomic.Bool) func(*Config) {
+func (w *leaseHarness) fullMember(full *atomic.Bool) func(*Config) {
 	last := len(w.members) - 1
 	return func(cfg *Config) {
 		txn, remove := cfg.Members[last].Txn, cfg.Delete
@@ -47,7 +47,7 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newLeaseHarness(t, 3)
 				var full atomic.Bool
-				l := w.open(nil, w.filled(&full))
+				l := w.open(nil, w.fullMember(&full))
 				w.follow(l)
 				l.Run()
 				_, _, err := l.Grant(t.Context(), 7, 60)
@@ -81,12 +81,12 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 }
 
 // The grant fails, as it does in etcd.
-func TestGrantWhereNobodyHasSpace(t *testing.T) {
+func TestGrantFailsWhenAllMembersAreFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 1)
 		var full atomic.Bool
 		full.Store(true)
-		_, _, err := w.open(nil, w.filled(&full)).Grant(t.Context(), 0, 60)
+		_, _, err := w.open(nil, w.fullMember(&full)).Grant(t.Context(), 0, 60)
 		require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 	})
 }

@@ -91,7 +91,7 @@ func TestLeasesGrantedAtOnceAreReaped(t *testing.T) {
 		for id := range int64(leases) {
 			rec, ok := l.Cache().Live(1 + id)
 			require.True(t, ok)
-			w.timers.end(rec.Grant)
+			w.timers.expire(rec.Grant)
 		}
 		time.Sleep(reconcileInterval + time.Second)
 		for id := range int64(leases) {

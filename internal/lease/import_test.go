@@ -17,12 +17,12 @@ import (
 )
 
 // renewableTimers adds keep-alives to timers.
-type renewed struct {
+type renewableTimers struct {
 	*timers
-	c *coordinator
+	c *fakeCoordinator
 }
 
-func (r renewed) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
+func (r renewableTimers) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
 	return r.c.LeaseKeepAlive(ctx, opts...)
 }
 
@@ -30,20 +30,20 @@ func (r renewed) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (p
 func owns(context.Context) error { return nil }
 
 // deleteClock makes the coordinator look as if it never had a clock.
-func (w *leaseHarness) endClock() {
+func (w *leaseHarness) deleteClock() {
 	_, err := w.coordinator.Client(nil).DeleteRange(w.t.Context(), &pb.DeleteRangeRequest{Key: []byte(epochKey)})
 	require.NoError(w.t, err)
 }
 
 // importLeases returns a harness with the imported leases 1 to n. Each has a
 // TTL of 600 seconds with 5 remaining, which the import raises to 30.
-func brought(t *testing.T, n int64) (*leaseHarness, *Lessor) {
+func importLeases(t *testing.T, n int64) (*leaseHarness, *Lessor) {
 	w := newLeaseHarness(t, 2)
 	var leases []Imported
 	for id := int64(1); id <= n; id++ {
 		leases = append(leases, Imported{ID: id, TTL: 600, Remaining: 5})
 	}
-	w.endClock()
+	w.deleteClock()
 	etcdfake.Seed(t, w.coordinator, sentinelKey(99), []byte("of an earlier run"))
 	recs, err := Import(t.Context(), w.coordinator.Client(nil), w.timers, owns, leases)
 	require.NoError(t, err)
@@ -56,7 +56,7 @@ func brought(t *testing.T, n int64) (*leaseHarness, *Lessor) {
 	}
 	etcdfake.Seed(t, w.coordinator, epochKey, []byte(fmt.Sprint(epoch)))
 	l := w.open(nil, func(cfg *Config) {
-		cfg.Lease = renewed{w.timers, &coordinator{answers: true}}
+		cfg.Lease = renewableTimers{w.timers, &fakeCoordinator{responding: true}}
 	})
 	require.NoError(t, l.Restore(t.Context(), nil), "as with the first clock")
 	for i := range w.members {
@@ -67,24 +67,24 @@ func brought(t *testing.T, n int64) (*leaseHarness, *Lessor) {
 
 // expireRemainders expires all timers that were started for the remaining time
 // of an imported lease.
-func (w *leaseHarness) endRests() {
+func (w *leaseHarness) expireRemainders() {
 	w.timers.mu.Lock()
-	var rests []int64
+	var remainders []int64
 	for id, ttl := range w.timers.ttl {
 		if ttl == 30 {
-			rests = append(rests, id)
+			remainders = append(remainders, id)
 		}
 	}
 	w.timers.mu.Unlock()
-	for _, id := range rests {
-		w.timers.end(id)
+	for _, id := range remainders {
+		w.timers.expire(id)
 	}
 }
 
 // An imported lease ends when its remaining time is over. If it is renewed
 // before that, it gets its full TTL.
-func TestBroughtLeases(t *testing.T) {
-	w, l := brought(t, 130) // more than fit in one request
+func TestImportedLeasesExpireUnlessRenewed(t *testing.T) {
+	w, l := importLeases(t, 130) // more than fit in one request
 	left, ttl, _, err := l.TimeToLive(t.Context(), 1, false)
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{30, 600}, [2]int64{left, ttl})
@@ -96,7 +96,7 @@ func TestBroughtLeases(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 600, left)
 
-	w.endRests()
+	w.expireRemainders()
 	require.Equal(t, 1, w.sentinels())
 	dead, err := l.Dead(t.Context(), []int64{1, 2}, nil)
 	require.NoError(t, err)
@@ -105,8 +105,8 @@ func TestBroughtLeases(t *testing.T) {
 	require.Equal(t, 2, w.records(1))
 }
 
-func TestBroughtLeasesAreRevoked(t *testing.T) {
-	w, l := brought(t, 2)
+func TestImportedLeasesAreRevoked(t *testing.T) {
+	w, l := importLeases(t, 2)
 	w.attach(0, "k", 1)
 	_, err := l.Revoke(t.Context(), 1)
 	require.NoError(t, err)
@@ -119,10 +119,10 @@ func TestBroughtLeasesAreRevoked(t *testing.T) {
 
 // The leases have ended, but they are still cached and their full-TTL timers
 // still run.
-func TestBroughtLeasesThatHaveEnded(t *testing.T) {
-	w, l := brought(t, 2)
+func TestExpiredImportedLeasesAreReaped(t *testing.T) {
+	w, l := importLeases(t, 2)
 	w.attach(0, "k", 2)
-	w.endRests()
+	w.expireRemainders()
 	left, _, _, err := l.TimeToLive(t.Context(), 1, false)
 	require.NoError(t, err)
 	require.EqualValues(t, -1, left)
@@ -134,14 +134,14 @@ func TestBroughtLeasesThatHaveEnded(t *testing.T) {
 
 // An import may still be running after another has taken over the members. It
 // must not change the coordinator, however late it notices.
-func TestASupersededImportBringsNoLeases(t *testing.T) {
+func TestSupersededImportWritesNoLeases(t *testing.T) {
 	one, other := []Imported{{ID: 1, TTL: 600, Remaining: 600}}, []Imported{{ID: 1, TTL: 600, Remaining: 500}, {ID: 2, TTL: 600, Remaining: 600}}
 	superseded := errors.New("superseded")
 	for name, clocked := range map[string]bool{"before there is a clock": false, "in a running meta cluster": true} {
 		t.Run(name, func(t *testing.T) {
 			for after := range 4 { // transactions before the takeover
 				w := newLeaseHarness(t, 1)
-				w.endClock()
+				w.deleteClock()
 				var want map[int64]format.LeaseRecord
 				taken := false
 				takeOver := func() {

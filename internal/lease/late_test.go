@@ -15,11 +15,11 @@ import (
 )
 
 // recordGate delays the first put of a lease record until release is closed.
-type hold struct{ reached, release chan struct{} }
+type recordGate struct{ reached, release chan struct{} }
 
-func newHold() *hold { return &hold{make(chan struct{}), make(chan struct{})} }
+func newRecordGate() *recordGate { return &recordGate{make(chan struct{}), make(chan struct{})} }
 
-func (h *hold) intercept(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+func (h *recordGate) intercept(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 	txn, ok := req.(*pb.TxnRequest)
 	if ok && len(txn.Success) == 1 && format.KindOf(txn.Success[0].GetRequestPut().GetKey()) == format.KindLease {
 		select {
@@ -34,7 +34,7 @@ func (h *hold) intercept(_ context.Context, req proto.Message, do func() (proto.
 
 // One process revokes a lease while another writes its records. No stale record
 // remains, whether Grant or Dead wrote it.
-func TestRecordsThatComeLate(t *testing.T) {
+func TestRecordsWrittenAfterRevokeAreRemoved(t *testing.T) {
 	for name, tc := range map[string]struct {
 		granted bool // the lease exists beforehand
 		enter   func(ctx context.Context, slow *Lessor) (any, error)
@@ -50,7 +50,7 @@ func TestRecordsThatComeLate(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newLeaseHarness(t, 1)
-			h := newHold()
+			h := newRecordGate()
 			slow, other := w.open(h.intercept), w.open(nil)
 			if tc.granted {
 				_, _, err := other.Grant(t.Context(), 7, 60)

@@ -53,14 +53,14 @@ func TestEntriesFitTheBudget(t *testing.T) {
 // A lease can be revoked however large its keys and values are, even if the
 // client's message size limit is small.
 func TestSmallMessages(t *testing.T) {
-	const most = 4 << 10
+	const maxBytes = 4 << 10
 	w := newLeaseHarness(t, 1)
 	l := w.open(nil, func(cfg *Config) {
 		txn := cfg.Members[0].Txn
 		cfg.Members[0].Txn = func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 			resp, err := txn(ctx, req)
-			if proto.Size(resp) > most {
-				return nil, status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", proto.Size(resp), most)
+			if proto.Size(resp) > maxBytes {
+				return nil, status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", proto.Size(resp), maxBytes)
 			}
 			return resp, err
 		}

@@ -25,18 +25,18 @@ import (
 )
 
 // flakyCoordinator fails to open streams while it is down.
-type refusing struct {
-	*coordinator
-	down atomic.Bool
-	asks atomic.Int64
+type flakyCoordinator struct {
+	*fakeCoordinator
+	down  atomic.Bool
+	opens atomic.Int64
 }
 
-func (r *refusing) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
-	r.asks.Add(1)
+func (r *flakyCoordinator) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
+	r.opens.Add(1)
 	if r.down.Load() {
 		return nil, errors.New("refused")
 	}
-	return r.coordinator.LeaseKeepAlive(ctx, opts...)
+	return r.fakeCoordinator.LeaseKeepAlive(ctx, opts...)
 }
 
 // An outage is logged once, however often the stream fails to open.
@@ -44,9 +44,9 @@ func TestOutageIsLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zapcore.InfoLevel)
 		rn, c := openRenewer(t)
-		r := &refusing{coordinator: c}
+		r := &flakyCoordinator{fakeCoordinator: c}
 		rn.lease, rn.log = r, zap.New(core)
-		c.answer(true)
+		c.setResponding(true)
 		renew := func() (responded bool) {
 			rn.started(7, time.Now(), 3600)
 			rn.add(t.Context(), 7, func(int64, error) { responded = true })
@@ -58,9 +58,9 @@ func TestOutageIsLoggedOnce(t *testing.T) {
 			s, _ := c.last()
 			r.down.Store(true)
 			close(s.broken)
-			before := r.asks.Load()
+			before := r.opens.Load()
 			time.Sleep(time.Minute)
-			require.Greater(t, r.asks.Load()-before, int64(100))
+			require.Greater(t, r.opens.Load()-before, int64(100))
 			require.Equal(t, outage+1, logs.FilterMessageSnippet("keep-alive stream failed").Len())
 			require.Equal(t, outage, logs.FilterMessageSnippet("keep-alive stream has recovered").Len())
 			r.down.Store(false)
@@ -90,17 +90,17 @@ func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 		})
 		for outage := range 2 {
 			refused.Store(true)
-			var told atomic.Int64
+			var results atomic.Int64
 			for range 10 {
 				for id := range int64(5) {
 					l.Renew(t.Context(), 7+id, func(_ int64, err error) {
 						require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
-						told.Add(1)
+						results.Add(1)
 					})
 				}
 				time.Sleep(time.Second)
 			}
-			require.EqualValues(t, 50, told.Load())
+			require.EqualValues(t, 50, results.Load())
 			require.Equal(t, outage+1, logs.FilterMessageSnippet("failed to renew a lease").Len())
 			refused.Store(false)
 			responded := int64(-1)
@@ -114,67 +114,67 @@ func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 
 // rejectingTimers rejects streams while reason is set, either when they are
 // opened or when they are read.
-type forbidding struct {
-	renewed
+type rejectingTimers struct {
+	renewableTimers
 	opens  bool
 	reason atomic.Pointer[error]
 }
 
-func (f *forbidding) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
+func (f *rejectingTimers) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
 	reason := f.reason.Load()
 	if reason == nil {
-		return f.renewed.LeaseKeepAlive(ctx, opts...)
+		return f.renewableTimers.LeaseKeepAlive(ctx, opts...)
 	}
 	if f.opens {
-		return &forbidden{reason: *reason}, nil
+		return &rejectedStream{reason: *reason}, nil
 	}
 	return nil, *reason
 }
 
-type forbidden struct {
+type rejectedStream struct {
 	pb.Lease_LeaseKeepAliveClient
 	reason error
 }
 
-func (f *forbidden) Send(*pb.LeaseKeepAliveRequest) error      { return nil }
-func (f *forbidden) Recv() (*pb.LeaseKeepAliveResponse, error) { return nil, f.reason }
+func (f *rejectedStream) Send(*pb.LeaseKeepAliveRequest) error      { return nil }
+func (f *rejectedStream) Recv() (*pb.LeaseKeepAliveResponse, error) { return nil, f.reason }
 
 // A keep-alive for a cached lease returns the coordinator's rejection, and
 // waits out transient errors.
-func TestKeepAlivesThatAreRefused(t *testing.T) {
+func TestRejectedKeepAlives(t *testing.T) {
 	for name, opens := range map[string]bool{"when the stream is opened": false, "when the stream is read": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w, c := newLeaseHarness(t, 1), &coordinator{answers: true}
-				f := &forbidding{renewed: renewed{w.timers, c}, opens: opens}
+				w, c := newLeaseHarness(t, 1), &fakeCoordinator{responding: true}
+				f := &rejectingTimers{renewableTimers: renewableTimers{w.timers, c}, opens: opens}
 				l := w.open(nil, func(cfg *Config) { cfg.Lease = f })
 				for id := range int64(3) {
 					_, _, err := l.Grant(t.Context(), 1+id, 3600)
 					require.NoError(t, err)
 				}
-				told := make(chan error, 10)
+				results := make(chan error, 10)
 				ask := func() {
 					for id := range int64(3) {
-						l.Renew(t.Context(), 1+id, func(_ int64, err error) { told <- err })
+						l.Renew(t.Context(), 1+id, func(_ int64, err error) { results <- err })
 					}
 				}
-				refusal, lost := rpctypes.ErrGRPCPermissionDenied, status.Error(codes.Unknown, "not a primary lessor")
-				f.reason.Store(&refusal)
+				rejection, lost := rpctypes.ErrGRPCPermissionDenied, status.Error(codes.Unknown, "not a primary lessor")
+				f.reason.Store(&rejection)
 				ask()
 				time.Sleep(time.Minute)
-				require.Len(t, told, 3)
+				require.Len(t, results, 3)
 				for range 3 {
-					err := <-told
+					err := <-results
 					require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
 					require.ErrorAs(t, err, new(*wire.Error))
 				}
 				f.reason.Store(&lost)
 				ask()
 				time.Sleep(time.Minute)
-				require.Empty(t, told)
+				require.Empty(t, results)
 				f.reason.Store(nil)
 				for range 3 {
-					require.NoError(t, <-told)
+					require.NoError(t, <-results)
 				}
 			})
 		})
@@ -200,12 +200,12 @@ func TestKeepAliveOfALeaseThatCannotBeReaped(t *testing.T) {
 		etcdfake.Seed(t, w.members[0], format.LeaseKey(7), liveRecord(1000, 60).Encode())
 		w.attach(0, "k", 7)
 		for _, want := range []error{rpctypes.ErrGRPCNoSpace, nil} {
-			told := make(chan error, 1)
+			results := make(chan error, 1)
 			l.Renew(t.Context(), 7, func(ttl int64, err error) {
 				require.Zero(t, ttl)
-				told <- err
+				results <- err
 			})
-			require.ErrorIs(t, <-told, want)
+			require.ErrorIs(t, <-results, want)
 		}
 		require.Empty(t, fails)
 		require.Zero(t, w.records(7))
@@ -216,10 +216,10 @@ func TestKeepAliveOfALeaseThatCannotBeReaped(t *testing.T) {
 // coordinator is silent.
 func TestAbandonedKeepAlives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, c := newLeaseHarness(t, 1), &coordinator{}
+		w, c := newLeaseHarness(t, 1), &fakeCoordinator{}
 		var down atomic.Bool
 		l := w.open(nil, func(cfg *Config) {
-			cfg.Lease = renewed{w.timers, c}
+			cfg.Lease = renewableTimers{w.timers, c}
 			cfg.KV = w.coordinator.Client(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				if down.Load() {
 					return nil, rpctypes.ErrGRPCTimeout
@@ -230,21 +230,21 @@ func TestAbandonedKeepAlives(t *testing.T) {
 		_, _, err := l.Grant(t.Context(), 7, 3600)
 		require.NoError(t, err)
 		down.Store(true)
-		var told [2]atomic.Int64
+		var results [2]atomic.Int64
 		for range 500 {
 			ctx, leave := context.WithCancel(t.Context())
-			for i := range told { // one lease is cached, the other is not
-				l.Renew(ctx, 7+int64(i), func(int64, error) { told[i].Add(1) })
+			for i := range results { // one lease is cached, the other is not
+				l.Renew(ctx, 7+int64(i), func(int64, error) { results[i].Add(1) })
 			}
 			time.Sleep(500 * time.Millisecond)
 			leave()
 		}
 		down.Store(false)
-		c.answer(true)
+		c.setResponding(true)
 		time.Sleep(2 * renewTimeout)
-		for i := range told {
-			require.Positive(t, told[i].Load())
-			require.Less(t, told[i].Load(), int64(50))
+		for i := range results {
+			require.Positive(t, results[i].Load())
+			require.Less(t, results[i].Load(), int64(50))
 		}
 	})
 }

@@ -14,7 +14,7 @@ import (
 
 // Reaping backs off while concurrent writes keep it from deleting the lease's
 // keys.
-func TestReapWaitsForKeysThatMove(t *testing.T) {
+func TestReapBacksOffUnderContention(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
 		tries, begun := 0, time.Now()
@@ -54,7 +54,7 @@ func TestTimeToLiveOfALeaseThatHasEnded(t *testing.T) {
 		asked, begun := 0, time.Now()
 		w.timers.left = func(id int64) int64 {
 			if asked++; asked >= 1000 || time.Since(begun) > 3*time.Second {
-				go w.timers.end(id)
+				go w.timers.expire(id)
 			}
 			return -1
 		}
@@ -88,7 +88,7 @@ func TestReapsAreCounted(t *testing.T) {
 
 // Leases held by transactions, which cannot be resolved while a member is
 // unavailable, do not block the reaping of other leases.
-func TestHeldLeasesKeepNoOthers(t *testing.T) {
+func TestHeldLeasesDoNotBlockReaping(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 1)
 		l := w.open(nil)
@@ -102,7 +102,7 @@ func TestHeldLeasesKeepNoOthers(t *testing.T) {
 			} else {
 				time.Sleep(2 * reconcileInterval)
 			}
-			w.timers.end(rec.Grant)
+			w.timers.expire(rec.Grant)
 		}
 		time.Sleep(2 * reconcileInterval)
 		require.Zero(t, w.records(maxConcurrentReaps+1))

@@ -22,48 +22,48 @@ import (
 )
 
 // fakeCoordinator serves keep-alives on streams that can break.
-type coordinator struct {
+type fakeCoordinator struct {
 	pb.LeaseClient
-	mu      sync.Mutex
-	streams []*stream
-	answers bool           // respond to each request immediately
-	blocked map[int64]bool // These timers block their streams.
+	mu         sync.Mutex
+	streams    []*fakeStream
+	responding bool           // respond to each request immediately
+	blocked    map[int64]bool // These timers block their streams.
 }
 
-func (c *coordinator) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
-	s := &stream{c: c, ctx: ctx, out: make(chan *pb.LeaseKeepAliveResponse, 100), broken: make(chan struct{})}
+func (c *fakeCoordinator) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
+	s := &fakeStream{c: c, ctx: ctx, out: make(chan *pb.LeaseKeepAliveResponse, 100), broken: make(chan struct{})}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.streams = append(c.streams, s)
 	return s, nil
 }
 
-func (c *coordinator) count() int {
+func (c *fakeCoordinator) count() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.streams)
 }
 
-func (c *coordinator) answer(is bool) {
+func (c *fakeCoordinator) setResponding(is bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.answers = is
+	c.responding = is
 }
 
 // since returns the streams that were opened after s.
-func (c *coordinator) since(s *stream) []*stream {
+func (c *fakeCoordinator) since(s *fakeStream) []*fakeStream {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.streams[1+slices.Index(c.streams, s):])
 }
 
 // requested returns the number of keep-alives for each timer.
-func (c *coordinator) asked() map[int64]int {
+func (c *fakeCoordinator) requested() map[int64]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	asked := map[int64]int{}
 	for _, s := range c.streams {
-		for _, g := range s.asked {
+		for _, g := range s.requested {
 			asked[g]++
 		}
 	}
@@ -71,36 +71,36 @@ func (c *coordinator) asked() map[int64]int {
 }
 
 // last returns the newest stream and the IDs requested on it.
-func (c *coordinator) last() (*stream, []int64) {
+func (c *fakeCoordinator) last() (*fakeStream, []int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.streams[len(c.streams)-1]
-	return s, slices.Clone(s.asked)
+	return s, slices.Clone(s.requested)
 }
 
-type stream struct {
+type fakeStream struct {
 	grpc.ClientStream
-	c      *coordinator
-	ctx    context.Context
-	asked  []int64
-	stuck  bool
-	out    chan *pb.LeaseKeepAliveResponse
-	broken chan struct{}
-	reason error // why it breaks; may be nil
+	c         *fakeCoordinator
+	ctx       context.Context
+	requested []int64
+	stuck     bool
+	out       chan *pb.LeaseKeepAliveResponse
+	broken    chan struct{}
+	reason    error // why it breaks; may be nil
 }
 
-func (s *stream) Send(r *pb.LeaseKeepAliveRequest) error {
+func (s *fakeStream) Send(r *pb.LeaseKeepAliveRequest) error {
 	s.c.mu.Lock()
 	defer s.c.mu.Unlock()
-	s.asked = append(s.asked, r.ID)
+	s.requested = append(s.requested, r.ID)
 	s.stuck = s.stuck || s.c.blocked[r.ID]
-	if s.c.answers && !s.stuck {
+	if s.c.responding && !s.stuck {
 		s.out <- &pb.LeaseKeepAliveResponse{ID: r.ID, TTL: r.ID}
 	}
 	return nil
 }
 
-func (s *stream) Recv() (*pb.LeaseKeepAliveResponse, error) {
+func (s *fakeStream) Recv() (*pb.LeaseKeepAliveResponse, error) {
 	select {
 	case r := <-s.out:
 		return r, nil
@@ -111,26 +111,26 @@ func (s *stream) Recv() (*pb.LeaseKeepAliveResponse, error) {
 	}
 }
 
-func (s *stream) CloseSend() error { return nil }
+func (s *fakeStream) CloseSend() error { return nil }
 
 // openRenewer returns a renewer that knows the given timers to be running.
-func openRenewer(t *testing.T, running ...int64) (*renewer, *coordinator) {
-	c := &coordinator{blocked: map[int64]bool{}}
-	life := syncutil.NewStopper(context.Background())
-	rn := newRenewer(life, Config{Lease: c, Logger: zap.NewNop()})
+func openRenewer(t *testing.T, running ...int64) (*renewer, *fakeCoordinator) {
+	c := &fakeCoordinator{blocked: map[int64]bool{}}
+	stopper := syncutil.NewStopper(context.Background())
+	rn := newRenewer(stopper, Config{Lease: c, Logger: zap.NewNop()})
 	for _, g := range running {
 		rn.started(g, time.Now(), 3600)
 	}
 	t.Cleanup(func() {
-		life.Stop(nil)
-		life.Wait()
+		stopper.Stop(nil)
+		stopper.Wait()
 	})
 	return rn, c
 }
 
 // block blocks or unblocks the responses for timers. etcd blocks them for
 // timers that have expired but are not revoked yet.
-func (c *coordinator) block(is bool, gs ...int64) {
+func (c *fakeCoordinator) block(is bool, gs ...int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, g := range gs {
@@ -140,16 +140,16 @@ func (c *coordinator) block(is bool, gs ...int64) {
 
 // tally counts the responses to renewals, by timer.
 type tally struct {
-	mu   sync.Mutex
-	told map[int64]int
+	mu      sync.Mutex
+	results map[int64]int
 }
 
-func (y *tally) ask(rn *renewer, gs ...int64) {
+func (y *tally) renew(rn *renewer, gs ...int64) {
 	for _, g := range gs {
 		rn.add(context.Background(), g, func(int64, error) {
 			y.mu.Lock()
 			defer y.mu.Unlock()
-			y.told[g]++
+			y.results[g]++
 		})
 	}
 }
@@ -157,7 +157,7 @@ func (y *tally) ask(rn *renewer, gs ...int64) {
 func (y *tally) all() map[int64]int {
 	y.mu.Lock()
 	defer y.mu.Unlock()
-	return maps.Clone(y.told)
+	return maps.Clone(y.results)
 }
 
 // Callers share a renewal that is not sent yet. Later callers share the next
@@ -167,9 +167,9 @@ func (y *tally) all() map[int64]int {
 func TestRenewals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t, 1, 2, 3)
-		y := &tally{told: map[int64]int{}}
+		y := &tally{results: map[int64]int{}}
 		ask := func(g int64) {
-			y.ask(rn, g)
+			y.renew(rn, g)
 			synctest.Wait()
 		}
 		ask(1)
@@ -185,16 +185,16 @@ func TestRenewals(t *testing.T) {
 		ask(2)
 		ask(2)
 		close(first.broken)
-		y.ask(rn, 3, 3)
+		y.renew(rn, 3, 3)
 		time.Sleep(time.Second)
-		c.answer(true)
+		c.setResponding(true)
 		again := c.since(first)
 		require.Len(t, again, 2)
-		slices.SortFunc(again, func(a, b *stream) int { return len(b.asked) - len(a.asked) })
-		require.Equal(t, []int64{2, 3}, again[0].asked)
-		require.Equal(t, []int64{1}, again[1].asked, "the first timer may have blocked the others")
+		slices.SortFunc(again, func(a, b *fakeStream) int { return len(b.requested) - len(a.requested) })
+		require.Equal(t, []int64{2, 3}, again[0].requested)
+		require.Equal(t, []int64{1}, again[1].requested, "the first timer may have blocked the others")
 		for _, s := range again {
-			for _, id := range s.asked {
+			for _, id := range s.requested {
 				s.out <- &pb.LeaseKeepAliveResponse{ID: id, TTL: id}
 			}
 		}
@@ -205,20 +205,20 @@ func TestRenewals(t *testing.T) {
 
 // A client with a password gets a new token with the next stream, so callers
 // see no error.
-func TestTokenThatHasRunOut(t *testing.T) {
+func TestExpiredTokenIsRefreshed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t, 1, 2)
-		told := make(chan error, 2)
+		results := make(chan error, 2)
 		for g := range int64(2) {
-			rn.add(t.Context(), 1+g, func(_ int64, err error) { told <- err })
+			rn.add(t.Context(), 1+g, func(_ int64, err error) { results <- err })
 		}
 		synctest.Wait()
 		s, _ := c.last()
 		s.reason = rpctypes.ErrGRPCInvalidAuthToken
-		c.answer(true)
+		c.setResponding(true)
 		close(s.broken)
 		for range 2 {
-			require.NoError(t, <-told)
+			require.NoError(t, <-results)
 		}
 	})
 }
@@ -226,15 +226,15 @@ func TestTokenThatHasRunOut(t *testing.T) {
 // Clients keep renewing while the coordinator is silent. Each timer is
 // requested once per stream. After recovery, each timer is renewed once for all
 // its callers, however many streams have broken.
-func TestOutage(t *testing.T) {
+func TestRenewalsDuringOutage(t *testing.T) {
 	for name, ttl := range map[string]int64{"on the shared stream": 3600, "on dedicated streams": 0} {
-		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { outage(t, ttl) }) })
+		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { testRenewalsDuringOutage(t, ttl) }) })
 	}
 }
 
-func outage(t *testing.T, ttl int64) {
+func testRenewalsDuringOutage(t *testing.T, ttl int64) {
 	rn, c := openRenewer(t)
-	y := &tally{told: map[int64]int{}}
+	y := &tally{results: map[int64]int{}}
 	want := map[int64]int{}
 	const each = 50
 	var all []int64
@@ -243,21 +243,21 @@ func outage(t *testing.T, ttl int64) {
 		rn.started(g, time.Now(), ttl)
 	}
 	for range each { // as clientv3 does
-		y.ask(rn, all...)
+		y.renew(rn, all...)
 		time.Sleep(500 * time.Millisecond)
 	}
 	require.Empty(t, y.all())
-	c.answer(true)
-	before := c.asked()
+	c.setResponding(true)
+	before := c.requested()
 	time.Sleep(2 * renewTimeout)
 	require.Equal(t, want, y.all())
-	for g, n := range c.asked() {
+	for g, n := range c.requested() {
 		require.Equal(t, before[g]+1, n, "timer %d, after the outage", g)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range c.streams {
-		require.Len(t, s.asked, len(slices.Compact(slices.Sorted(slices.Values(s.asked)))), "a timer must be requested once per stream")
+		require.Len(t, s.requested, len(slices.Compact(slices.Sorted(slices.Values(s.requested)))), "a timer must be requested once per stream")
 	}
 }
 
@@ -265,18 +265,18 @@ func outage(t *testing.T, ttl int64) {
 func TestSilentStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t, 5, 6)
-		c.answer(true)
+		c.setResponding(true)
 		ttl, err := rn.renewAndWait(t.Context(), 5)
 		require.NoError(t, err)
 		require.EqualValues(t, 5, ttl)
 		time.Sleep(10 * renewTimeout)
 		require.Equal(t, 1, c.count())
-		c.answer(false)
+		c.setResponding(false)
 		answer := make(chan int64, 1)
 		rn.add(t.Context(), 6, func(ttl int64, _ error) { answer <- ttl })
 		time.Sleep(renewTimeout / 2)
 		require.Equal(t, 1, c.count())
-		c.answer(true)
+		c.setResponding(true)
 		time.Sleep(renewTimeout)
 		require.Equal(t, 3, c.count(), "want a new shared stream and a dedicated one")
 		require.EqualValues(t, 6, <-answer)
@@ -287,11 +287,11 @@ func TestSilentStream(t *testing.T) {
 // it. Running timers must be renewed meanwhile, however many have expired. Each
 // expired timer has one request in flight at a time, and its callers get a
 // response eventually.
-func TestTimersThatHaveRunOutHoldUpNobody(t *testing.T) {
+func TestExpiredTimersDoNotBlockRenewals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t, 1, 2, 3)
-		y := &tally{told: map[int64]int{}}
-		c.answer(true)
+		y := &tally{results: map[int64]int{}}
+		c.setResponding(true)
 		want := map[int64]int{1: 1, 2: 1, 3: 1}
 		var out []int64
 		for g := int64(100); g < 100+2*maxDedicatedStreams; g++ {
@@ -300,13 +300,13 @@ func TestTimersThatHaveRunOutHoldUpNobody(t *testing.T) {
 		}
 		c.block(true, out...)
 		for range 2 {
-			y.ask(rn, out[0])
+			y.renew(rn, out[0])
 			synctest.Wait()
 			require.Equal(t, 2, c.count(), "a request is already in flight")
 		}
 		want[out[0]] = 3
-		y.ask(rn, out...)
-		y.ask(rn, 1, 2, 3)
+		y.renew(rn, out...)
+		y.renew(rn, 1, 2, 3)
 		synctest.Wait()
 		require.Equal(t, map[int64]int{1: 1, 2: 1, 3: 1}, y.all())
 		require.Equal(t, 1+maxDedicatedStreams, c.count())
@@ -319,7 +319,7 @@ func TestTimersThatHaveRunOutHoldUpNobody(t *testing.T) {
 			rn.started(g, time.Now(), 3600)
 		}
 		c.block(true, 1)
-		y.ask(rn, 1, 2)
+		y.renew(rn, 1, 2)
 		time.Sleep(renewTimeout + time.Second)
 		want[2]++
 		require.Equal(t, want, y.all(), "timer 1 was running, but has been revoked")
@@ -330,7 +330,7 @@ func TestTimersThatHaveRunOutHoldUpNobody(t *testing.T) {
 func TestRunningTimersAreKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rn, c := openRenewer(t)
-		c.answer(true)
+		c.setResponding(true)
 		for range 3 { // The TTL is 60. The first renewal uses a dedicated stream.
 			_, err := rn.renewAndWait(t.Context(), 60)
 			require.NoError(t, err)

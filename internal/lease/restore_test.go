@@ -30,7 +30,7 @@ func TestRestoreOutlivesTimers(t *testing.T) {
 		order[n].Store(g)
 		if n > lifetime {
 			if old := order[n-lifetime].Load(); w.coordinator.Get(string(sentinelKey(old-1000))) == nil {
-				w.timers.end(old)
+				w.timers.expire(old)
 			}
 		}
 	}
@@ -49,7 +49,7 @@ func TestRestoreStartsTimersAgain(t *testing.T) {
 	var ended atomic.Int64
 	w.timers.granted = func(g int64) {
 		if ended.Add(1) <= 2 {
-			w.timers.end(g)
+			w.timers.expire(g)
 		}
 	}
 	require.NoError(t, w.open(nil).Restore(t.Context(), nil))

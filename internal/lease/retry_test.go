@@ -13,7 +13,7 @@ import (
 
 // A request interrupted by the caller's context says nothing about the cluster,
 // so the previous error is reported.
-func TestLastErrorIsNotTheContexts(t *testing.T) {
+func TestRetryReportsErrorBeforeCancellation(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	asked := 0
 	_, err := syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (int, error) {

@@ -15,20 +15,20 @@ import (
 
 // faultyTimers imitates a coordinator that has a lagging server and is out of
 // space. It loses the response to the first revocation.
-type troubled struct {
+type faultyTimers struct {
 	*timers
 	revoked int
 }
 
-func (*troubled) LeaseLeases(context.Context, *pb.LeaseLeasesRequest, ...grpc.CallOption) (*pb.LeaseLeasesResponse, error) {
+func (*faultyTimers) LeaseLeases(context.Context, *pb.LeaseLeasesRequest, ...grpc.CallOption) (*pb.LeaseLeasesResponse, error) {
 	return &pb.LeaseLeasesResponse{Leases: []*pb.LeaseStatus{{ID: 1000}}}, nil
 }
 
-func (*troubled) LeaseGrant(context.Context, *pb.LeaseGrantRequest, ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
+func (*faultyTimers) LeaseGrant(context.Context, *pb.LeaseGrantRequest, ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
 	return nil, rpctypes.ErrGRPCNoSpace
 }
 
-func (l *troubled) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest, opts ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
+func (l *faultyTimers) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest, opts ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
 	resp, err := l.timers.LeaseRevoke(ctx, r, opts...)
 	if l.revoked++; l.revoked == 1 {
 		return nil, rpctypes.ErrGRPCTimeout
@@ -41,17 +41,17 @@ func TestLeasesOfAServerThatLags(t *testing.T) {
 	w := newLeaseHarness(t, 1)
 	_, _, err := w.open(nil).Grant(t.Context(), 7, 60)
 	require.NoError(t, err)
-	ids, err := w.open(nil, func(cfg *Config) { cfg.Lease = &troubled{timers: w.timers} }).Leases(t.Context())
+	ids, err := w.open(nil, func(cfg *Config) { cfg.Lease = &faultyTimers{timers: w.timers} }).Leases(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, []int64{7}, ids)
 }
 
 // A process that missed that a lease was revoked and granted again revokes the
 // later grant.
-func TestRevokeBehindALaterGrant(t *testing.T) {
+func TestRevokeWithStaleCacheRevokesLaterGrant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 1)
-		behind, other := w.open(nil, func(cfg *Config) { cfg.Lease = &troubled{timers: w.timers} }), w.open(nil)
+		behind, other := w.open(nil, func(cfg *Config) { cfg.Lease = &faultyTimers{timers: w.timers} }), w.open(nil)
 		_, _, err := other.Grant(t.Context(), 7, 60)
 		require.NoError(t, err)
 		require.NoError(t, behind.Load(t.Context(), 0))
@@ -66,9 +66,9 @@ func TestRevokeBehindALaterGrant(t *testing.T) {
 	})
 }
 
-func TestErrorsOfTimers(t *testing.T) {
+func TestTimerErrorsNameCoordinator(t *testing.T) {
 	w := newLeaseHarness(t, 1)
-	_, _, err := w.open(nil, func(cfg *Config) { cfg.Lease = &troubled{timers: w.timers} }).Grant(t.Context(), 7, 60)
+	_, _, err := w.open(nil, func(cfg *Config) { cfg.Lease = &faultyTimers{timers: w.timers} }).Grant(t.Context(), 7, 60)
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 	require.ErrorAs(t, err, new(*wire.Error))
 }

@@ -15,43 +15,43 @@ import (
 )
 
 // flakyMember is a member that can become unavailable.
-type remote struct {
-	mu    sync.Mutex
-	there context.Context
-	leave context.CancelCauseFunc
-	back  chan struct{}
+type flakyMember struct {
+	mu        sync.Mutex
+	up        context.Context
+	cancel    context.CancelCauseFunc
+	recovered chan struct{}
 }
 
 // hang blocks the member's requests. markUnavailable reports the outage to the
 // lessor.
-func (o *remote) silence() {
+func (o *flakyMember) hang() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.back = make(chan struct{})
+	o.recovered = make(chan struct{})
 }
 
-func (o *remote) found() {
+func (o *flakyMember) markUnavailable() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.leave(wire.ErrUnavailable)
+	o.cancel(wire.ErrUnavailable)
 }
 
-func (o *remote) heal() {
+func (o *flakyMember) heal() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.there, o.leave = context.WithCancelCause(context.Background())
-	close(o.back)
+	o.up, o.cancel = context.WithCancelCause(context.Background())
+	close(o.recovered)
 }
 
-func (o *remote) There() context.Context {
+func (o *flakyMember) UpContext() context.Context {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.there
+	return o.up
 }
 
-func (o *remote) await(ctx context.Context) error {
+func (o *flakyMember) await(ctx context.Context) error {
 	o.mu.Lock()
-	back := o.back
+	back := o.recovered
 	o.mu.Unlock()
 	select {
 	case <-back:
@@ -62,16 +62,16 @@ func (o *remote) await(ctx context.Context) error {
 }
 
 // flakyMembers returns members and an option that makes a lessor use them.
-func outages(members int) (all []*remote, adjust func(*Config)) {
+func flakyMembers(members int) (all []*flakyMember, adjust func(*Config)) {
 	for range members {
-		o := &remote{back: make(chan struct{})}
+		o := &flakyMember{recovered: make(chan struct{})}
 		o.heal()
 		all = append(all, o)
 	}
 	return all, func(cfg *Config) {
 		for i := range cfg.Members {
 			m, txn := &cfg.Members[i], cfg.Members[i].Txn
-			m.UpContext = all[i].There
+			m.UpContext = all[i].UpContext
 			m.Txn = func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 				if err := all[i].await(ctx); err != nil {
 					return nil, err
@@ -85,13 +85,13 @@ func outages(members int) (all []*remote, adjust func(*Config)) {
 // The available members get the record, and the unavailable one gets it when a
 // key on it is attached. The lease survives if the coordinator loses its data
 // before that.
-func TestGrantWhileAMemberIsAway(t *testing.T) {
+func TestGrantWhileMemberIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 3)
-		members, adjust := outages(3)
+		members, adjust := flakyMembers(3)
 		l := w.open(nil, adjust)
-		members[2].silence()
-		time.AfterFunc(time.Second, members[2].found) // while the request is in flight
+		members[2].hang()
+		time.AfterFunc(time.Second, members[2].markUnavailable) // while the request is in flight
 		begun := time.Now()
 		id, ttl, err := l.Grant(t.Context(), 0, 60)
 		require.NoError(t, err)
@@ -113,20 +113,20 @@ func TestGrantWhileAMemberIsAway(t *testing.T) {
 
 // A record that an earlier grant of the ID left on an unavailable member is not
 // mistaken for the later grant's.
-func TestGrantBehindOneOnAMemberThatIsAway(t *testing.T) {
+func TestRegrantReplacesRecordOnUnavailableMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
-		members, adjust := outages(2)
+		members, adjust := flakyMembers(2)
 		l := w.open(nil, adjust)
 		for i := range w.members {
 			require.NoError(t, l.Load(t.Context(), i))
 		}
-		away := func(i int) {
-			members[i].silence()
-			members[i].found()
+		makeUnavailable := func(i int) {
+			members[i].hang()
+			members[i].markUnavailable()
 			time.AfterFunc(time.Minute, members[i].heal)
 		}
-		away(0)
+		makeUnavailable(0)
 		begun := time.Now()
 		_, _, err := l.Grant(t.Context(), 7, 3600)
 		require.NoError(t, err)
@@ -134,9 +134,9 @@ func TestGrantBehindOneOnAMemberThatIsAway(t *testing.T) {
 		require.Equal(t, 1, l.Cache().Count())
 		time.Sleep(time.Hour)
 		for g := range w.timers.ttl {
-			w.timers.end(g)
+			w.timers.expire(g)
 		}
-		away(1)
+		makeUnavailable(1)
 		_, _, err = l.Grant(t.Context(), 7, 3600)
 		require.NoError(t, err)
 		require.Equal(t, w.members[0].Get(string(format.LeaseKey(7))), w.members[1].Get(string(format.LeaseKey(7))))
@@ -145,14 +145,14 @@ func TestGrantBehindOneOnAMemberThatIsAway(t *testing.T) {
 
 // If a grant expires before it completes, the retry does not wait for an
 // unavailable member that may have the first attempt's record.
-func TestGrantThatRunsOutWhileAMemberIsAway(t *testing.T) {
+func TestGrantExpiresWhileMemberIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
-		members, adjust := outages(2)
+		members, adjust := flakyMembers(2)
 		l := w.open(nil, adjust)
-		members[1].silence()
-		time.AfterFunc(10*time.Second, members[1].found)
-		w.timers.granted = func(g int64) { time.AfterFunc(5*time.Second, func() { w.timers.end(g) }) }
+		members[1].hang()
+		time.AfterFunc(10*time.Second, members[1].markUnavailable)
+		w.timers.granted = func(g int64) { time.AfterFunc(5*time.Second, func() { w.timers.expire(g) }) }
 		begun := time.Now()
 		id, _, err := l.Grant(t.Context(), 0, 5)
 		require.NoError(t, err)
@@ -164,14 +164,14 @@ func TestGrantThatRunsOutWhileAMemberIsAway(t *testing.T) {
 
 // A grant waits for at least one member. Otherwise only the coordinator would
 // know of the lease.
-func TestGrantWhileNobodyAnswers(t *testing.T) {
+func TestGrantWaitsForOneMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
-		members, adjust := outages(2)
+		members, adjust := flakyMembers(2)
 		l := w.open(nil, adjust)
 		for _, m := range members {
-			m.silence()
-			m.found()
+			m.hang()
+			m.markUnavailable()
 		}
 		time.AfterFunc(time.Minute, members[1].heal)
 		begun := time.Now()
@@ -186,10 +186,10 @@ func TestGrantWhileNobodyAnswers(t *testing.T) {
 // The keys of an ended lease are deleted on the available members first, so
 // that callers waiting for them can proceed. Revoke returns only when nothing
 // is left of the lease.
-func TestReapWhileAMemberIsAway(t *testing.T) {
+func TestReapWhileMemberIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
-		members, adjust := outages(2)
+		members, adjust := flakyMembers(2)
 		l := w.open(nil, adjust)
 		l.Run()
 		_, _, err := l.Grant(t.Context(), 7, 60)
@@ -197,8 +197,8 @@ func TestReapWhileAMemberIsAway(t *testing.T) {
 		w.attach(0, "a", 7)
 		w.attach(1, "b", 7)
 
-		members[1].silence()
-		members[1].found()
+		members[1].hang()
+		members[1].markUnavailable()
 		revoked := make(chan error, 1)
 		go func() {
 			_, err := l.Revoke(t.Context(), 7)
@@ -218,15 +218,15 @@ func TestReapWhileAMemberIsAway(t *testing.T) {
 }
 
 // Revoke returns the error of the caller's context.
-func TestRevokeWhileAMemberIsAway(t *testing.T) {
+func TestRevokeWhileMemberIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
-		members, adjust := outages(2)
+		members, adjust := flakyMembers(2)
 		l := w.open(nil, adjust)
 		_, _, err := l.Grant(t.Context(), 7, 60)
 		require.NoError(t, err)
-		members[1].silence()
-		members[1].found()
+		members[1].hang()
+		members[1].markUnavailable()
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		_, err = l.Revoke(ctx, 7)

@@ -128,7 +128,7 @@ func TestOneThatFailsFailsNoOther(t *testing.T) {
 }
 
 // A canceled call is dropped unless its request is already in flight.
-func TestCallersMayLeave(t *testing.T) {
+func TestCanceledCallsAreNotSent(t *testing.T) {
 	serve(t, func(t *testing.T, s *server) {
 		ctx, leave := context.WithCancel(t.Context())
 		first, left, stays := s.call(t.Context(), 1), s.call(ctx, 2), s.call(t.Context(), 3)
@@ -148,7 +148,7 @@ func TestCallersMayLeave(t *testing.T) {
 	})
 }
 
-func TestTheEndAnswersAll(t *testing.T) {
+func TestStopFailsAllCalls(t *testing.T) {
 	serve(t, func(t *testing.T, s *server) {
 		first, waits := s.call(t.Context(), 1), s.call(t.Context(), 2)
 		s.life.Stop(ErrClosed)

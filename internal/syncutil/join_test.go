@@ -65,7 +65,7 @@ func TestJoin(t *testing.T) {
 }
 
 // A single select must see that a parent has already ended.
-func TestJoinHasEndedAtTheFirstLook(t *testing.T) {
+func TestJoinIsDoneAtTheFirstCheck(t *testing.T) {
 	other, end := context.WithCancel(t.Context())
 	end()
 	for range 100 {

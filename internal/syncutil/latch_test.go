@@ -156,7 +156,7 @@ const forever = 1 << 30
 
 // Arbitrary claims are never held in conflict, never deadlock, and leave no
 // state behind.
-func TestNobodyMeetsAndNobodyWaitsForEver(t *testing.T) {
+func TestClaimsNeverOverlapOrDeadlock(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		members := rapid.IntRange(1, 3).Draw(r, "members")
 		type person struct {
@@ -206,7 +206,7 @@ func TestNobodyMeetsAndNobodyWaitsForEver(t *testing.T) {
 					}
 					mu.Lock()
 					for _, o := range inside {
-						if meet(p.claims, o) {
+						if overlap(p.claims, o) {
 							t.Errorf("%v and %v overlap", p.claims, o)
 						}
 					}
@@ -230,7 +230,7 @@ func TestNobodyMeetsAndNobodyWaitsForEver(t *testing.T) {
 	})
 }
 
-func meet(a, b []LatchClaim) bool {
+func overlap(a, b []LatchClaim) bool {
 	for _, x := range a {
 		for _, y := range b {
 			if x.Member != y.Member {

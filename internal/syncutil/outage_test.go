@@ -41,7 +41,7 @@ func TestOutages(t *testing.T) {
 
 // An earlier failure is more informative than an error caused by the end of the
 // context.
-func TestLast(t *testing.T) {
+func TestLastError(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	refused, late := errors.New("refused"), status.Error(codes.DeadlineExceeded, "late")
 	require.Equal(t, late, syncutil.LastError(ctx, refused, late), "the attempt's own deadline")

@@ -107,7 +107,7 @@ func TestWithin(t *testing.T) {
 	})
 }
 
-func TestLingering(t *testing.T) {
+func TestWithGrace(t *testing.T) {
 	const timeout, linger = 10 * time.Second, time.Second
 	for name, tt := range map[string]struct {
 		endsAfter, lasts time.Duration

@@ -74,7 +74,7 @@ func linked(s *fakeSpan) (ids []byte) {
 
 // The span of a shared request is a child of the first recording caller's span
 // and links to the others, however often the calls were batched.
-func TestRequestsOfMany(t *testing.T) {
+func TestSharedRequestSpans(t *testing.T) {
 	provider, kv := &fakeProvider{}, &fakeKV{}
 	traced := New(provider).KV(kv, "ash")
 	spans := []*fakeSpan{{id: 1}, {id: 2, recorded: true}, {id: 3, recorded: true}, {id: 4}, {id: 5, recorded: true}}
@@ -112,7 +112,7 @@ func TestRequestsOfMany(t *testing.T) {
 
 // A request without a recording caller creates no span. The context still
 // carries its callers.
-func TestNobodysRequests(t *testing.T) {
+func TestUntracedRequestsHaveNoSpan(t *testing.T) {
 	provider, kv := &fakeProvider{}, &fakeKV{}
 	traced := New(provider).KV(kv, "ash")
 	_, _ = traced.Txn(t.Context(), nil)

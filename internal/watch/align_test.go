@@ -20,7 +20,7 @@ func (r *recorder) Send(m *pb.WatchResponse) error {
 
 // frozenStream returns a stream of a hub whose dispatcher is stopped at
 // position. Every revision from 2 to closed changes "k".
-func still(position, closed int64) (*stream, *recorder) {
+func frozenStream(position, closed int64) (*stream, *recorder) {
 	src := newSource()
 	for src.highest < closed {
 		src.commit(put("k", "v"))
@@ -36,7 +36,7 @@ func still(position, closed int64) (*stream, *recorder) {
 
 // addAt adds a watcher that has received everything below cursor. It is synced
 // if cursor is above the dispatcher's position.
-func (s *stream) place(id, cursor int64) *watcher {
+func (s *stream) addAt(id, cursor int64) *watcher {
 	w := &watcher{stream: s, id: id, key: []byte("k"), notify: true}
 	w.sender = senderState{created: true, notifyDue: true, returned: cursor - 1}
 	s.watchers[id] = w
@@ -51,12 +51,12 @@ func (s *stream) place(id, cursor int64) *watcher {
 // Lagging watchers catch up to exactly the position of the others, however far
 // behind they are and however far the log has advanced. The progress response
 // follows at that revision.
-func TestGatherMeetsAtOneRevision(t *testing.T) {
+func TestProgressAlignsWatchersAtOneRevision(t *testing.T) {
 	const sent, closed = 4 * chunkEvents, 6 * chunkEvents
-	s, client := still(sent, closed)
-	s.place(1, 2)
-	s.place(2, 1000)
-	s.place(3, sent+1)
+	s, client := frozenStream(sent, closed)
+	s.addAt(1, 2)
+	s.addAt(2, 1000)
+	s.addAt(3, sent+1)
 	s.progressWanted, s.progressRev = true, sent-100
 	require.True(t, s.progressDue(sent))
 	require.NoError(t, s.alignAndNotify(sent))
@@ -81,8 +81,8 @@ func TestGatherMeetsAtOneRevision(t *testing.T) {
 // dispatcher's position.
 func TestProgressNeverGoesBack(t *testing.T) {
 	const sent, ahead = 10, 15
-	s, client := still(sent, ahead)
-	w := s.place(1, ahead+1)
+	s, client := frozenStream(sent, ahead)
+	w := s.addAt(1, ahead+1)
 	s.progressWanted, s.progressRev = true, sent
 	require.True(t, s.progressDue(sent))
 	require.NoError(t, s.alignAndNotify(sent))
@@ -119,6 +119,6 @@ func TestProgressRightAfterAnEvent(t *testing.T) {
 		rev := f.src.commit(put("k", "v"))
 		c.send(progressReq())
 		require.EqualValues(t, rev, c.recv().Header.Revision, "the event")
-		require.Equal(t, rev, c.progressAnswer())
+		require.Equal(t, rev, c.recvProgress())
 	}
 }

@@ -27,7 +27,7 @@ func benchFanOut(b *testing.B, streams, watchers int, end []byte) {
 	f := setup(b, Options{})
 	cs := make([]*client, streams)
 	for i := range cs {
-		cs[i] = f.openFor(24 * patience)
+		cs[i] = f.openFor(24 * waitTimeout)
 		for range watchers / streams {
 			cs[i].watch(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: end})
 		}
@@ -58,7 +58,7 @@ func benchFanOut(b *testing.B, streams, watchers int, end []byte) {
 // BenchmarkThroughput measures one watcher whose writer does not wait for it.
 func BenchmarkThroughput(b *testing.B) {
 	f := setup(b, Options{})
-	c := f.openFor(24 * patience)
+	c := f.openFor(24 * waitTimeout)
 	c.watch(&pb.WatchCreateRequest{Key: []byte("k")})
 	b.ReportAllocs()
 	n := 0

@@ -31,7 +31,7 @@ func next(t testing.TB, ch clientv3.WatchChan) clientv3.WatchResponse {
 	case r, ok := <-ch:
 		require.True(t, ok, "the channel is closed")
 		return r
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatal("no response")
 		return clientv3.WatchResponse{}
 	}

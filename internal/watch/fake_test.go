@@ -24,38 +24,38 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // waitTimeout bounds waits that must succeed.
-const patience = time.Minute
+const waitTimeout = time.Minute
 
 // fakeSource is an in-memory log that can evict, compact, stall and fail.
 type fakeSource struct {
-	mu        sync.Mutex
-	state     map[string]*mvccpb.KeyValue
-	events    []*mergedlog.Event // never evicted
-	highest   int64
-	closed    int64
-	compacted int64
-	returned  int64
-	shown     syncutil.Watermark // RecordReturned raises this. It must not wait for a commit.
-	awaited   int64
-	passed    int64
-	needed    int64
-	keeps     bool  // events above the floor are retained
-	floor     int64 // Since fails below it
-	held      bool  // commits do not advance the closed revision
-	silent    bool  // advancing wakes no waiter
-	advanced  chan struct{}
-	done      chan struct{}
-	err       error
-	replay    func(from int64) error // called before each replayed stamp
-	replays   int
-	noKeys    bool                           // ReplayKey declines
-	hides     func(ev *mergedlog.Event) bool // selects unread events; may be nil
-	follows   map[string]int                 // watchers by key range
-	covered   int64                          // the log is complete above it
-	sinces    int
-	ahead     map[int]int64 // closed revisions by member in degraded mode, or nil
-	hole      int64         // SinceOn fails below it
-	rest      chan struct{} // If set, the dispatcher blocks on pause after each read.
+	mu         sync.Mutex
+	state      map[string]*mvccpb.KeyValue
+	events     []*mergedlog.Event // never evicted
+	highest    int64
+	closed     int64
+	compacted  int64
+	returned   int64
+	recorded   syncutil.Watermark // RecordReturned raises this. It must not wait for a commit.
+	awaited    int64
+	passed     int64
+	needed     int64
+	retains    bool  // events above the floor are retained
+	floor      int64 // Since fails below it
+	stalled    bool  // commits do not advance the closed revision
+	silent     bool  // advancing wakes no waiter
+	advanced   chan struct{}
+	done       chan struct{}
+	err        error
+	replay     func(from int64) error // called before each replayed stamp
+	replays    int
+	noKeys     bool                           // ReplayKey declines
+	isUnread   func(ev *mergedlog.Event) bool // selects unread events; may be nil
+	follows    map[string]int                 // watchers by key range
+	covered    int64                          // the log is complete above it
+	sinceCalls int
+	ahead      map[int]int64 // closed revisions by member in degraded mode, or nil
+	groupFloor int64         // SinceOn fails below it
+	pause      chan struct{} // If set, the dispatcher blocks on pause after each read.
 }
 
 func newSource() *fakeSource {
@@ -97,7 +97,7 @@ func (f *fakeSource) commit(ops ...op) int64 {
 		}
 		f.events = append(f.events, ev)
 	}
-	if !f.held {
+	if !f.stalled {
 		f.advanceLocked()
 	}
 	return f.highest
@@ -128,7 +128,7 @@ func (f *fakeSource) closeAt(rev int64) {
 
 // release closes all stalled commits.
 func (f *fakeSource) release() {
-	f.set(func(f *fakeSource) { f.held, f.silent, f.ahead = false, false, nil; f.advanceLocked() })
+	f.set(func(f *fakeSource) { f.stalled, f.silent, f.ahead = false, false, nil; f.advanceLocked() })
 }
 
 func (f *fakeSource) fail(err error) {
@@ -150,10 +150,10 @@ func (f *fakeSource) Closed() int64 {
 func (f *fakeSource) Returned() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return max(f.returned, f.shown.Load(), f.closed, f.compacted)
+	return max(f.returned, f.recorded.Load(), f.closed, f.compacted)
 }
 
-func (f *fakeSource) RecordReturned(rev int64) { f.shown.Raise(rev) }
+func (f *fakeSource) RecordReturned(rev int64) { f.recorded.Raise(rev) }
 
 func (f *fakeSource) Passed(rev int64) {
 	f.mu.Lock()
@@ -170,7 +170,7 @@ func (f *fakeSource) Floor() int64 {
 func (f *fakeSource) ReplayTo() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.keeps {
+	if f.retains {
 		return min(f.floor-1, f.closed)
 	}
 	return f.closed
@@ -234,7 +234,7 @@ func (f *fakeSource) ClosedOn(members []int) int64 {
 }
 
 // closeOn closes all commits on one member while the other is unavailable.
-func (f *fakeSource) goOn(member int) {
+func (f *fakeSource) closeOn(member int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.ahead == nil {
@@ -267,7 +267,7 @@ func (f *fakeSource) rangeLocked(from, to int64) []*mergedlog.Event {
 func (f *fakeSource) Since(from int64, maxEvents int) ([]*mergedlog.Event, int64, error) {
 	evs, next, err := f.since(from, maxEvents)
 	f.mu.Lock()
-	rest := f.rest
+	rest := f.pause
 	f.mu.Unlock()
 	if rest != nil && maxEvents == dispatchEvents {
 		<-rest
@@ -278,7 +278,7 @@ func (f *fakeSource) Since(from int64, maxEvents int) ([]*mergedlog.Event, int64
 func (f *fakeSource) since(from int64, maxEvents int) ([]*mergedlog.Event, int64, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.sinces++
+	f.sinceCalls++
 	switch {
 	case f.err != nil:
 		return nil, from, f.err
@@ -297,7 +297,7 @@ func (f *fakeSource) since(from int64, maxEvents int) ([]*mergedlog.Event, int64
 	}
 	evs = append([]*mergedlog.Event(nil), evs...)
 	for i, ev := range evs {
-		if f.hides != nil && f.hides(ev) {
+		if f.isUnread != nil && f.isUnread(ev) {
 			evs[i] = unreadOf(ev)
 		}
 	}
@@ -378,9 +378,9 @@ func (f *fakeSource) replayOf(ctx context.Context, keys keyspace.Set, from, to i
 
 func (f *fakeSource) ReplayKey(ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error) (bool, error) {
 	f.mu.Lock()
-	refuse := f.noKeys
+	decline := f.noKeys
 	f.mu.Unlock()
-	if refuse {
+	if decline {
 		return false, nil
 	}
 	f.set(func(f *fakeSource) { f.replays++ })
@@ -408,7 +408,7 @@ type client struct {
 	cancel context.CancelFunc
 }
 
-func (f *fixture) open() *client { return f.openFor(patience) }
+func (f *fixture) open() *client { return f.openFor(waitTimeout) }
 
 func (f *fixture) openFor(d time.Duration) *client {
 	ctx, cancel := context.WithTimeout(f.t.Context(), d)
@@ -463,10 +463,10 @@ func (c *client) events(n int) []string {
 // must come next.
 func (c *client) progress() int64 {
 	c.send(progressReq())
-	return c.progressAnswer()
+	return c.recvProgress()
 }
 
-func (c *client) progressAnswer() int64 {
+func (c *client) recvProgress() int64 {
 	r := c.recv()
 	require.True(c.t, isProgress(r) && r.WatchId == -1, "%v", r)
 	return r.Header.Revision
@@ -493,5 +493,5 @@ func show(r *pb.WatchResponse) (s []string) {
 var errBoom = errors.New("boom")
 
 func eventually(t testing.TB, cond func() bool, msg string) {
-	require.Eventually(t, cond, patience, time.Millisecond, msg)
+	require.Eventually(t, cond, waitTimeout, time.Millisecond, msg)
 }

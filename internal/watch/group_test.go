@@ -15,20 +15,20 @@ import (
 // While a member is unavailable, watchers of the other members' keys get events
 // and progress, and new ones can start at any revision. Watchers that need all
 // members wait, and get everything after recovery.
-func TestLanes(t *testing.T) {
+func TestGroupsContinueWhileMemberIsUnavailable(t *testing.T) {
 	f := setup(t, Options{})
 	first := f.src.commit(put("a", "0"), put("x", "0"))
 	near, all := f.open(), f.open()
 	near.watch(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b")})
 	all.watch(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte{0}})
 
-	f.src.set(func(f *fakeSource) { f.held = true })
+	f.src.set(func(f *fakeSource) { f.stalled = true })
 	f.src.commit(put("x", "1"))
 	f.src.commit(put("a", "1"))
-	f.src.goOn(0)
+	f.src.closeOn(0)
 	require.Equal(t, []string{"PUT a=1"}, near.events(1))
 	second := f.src.commit(put("a", "2"))
-	f.src.goOn(0)
+	f.src.closeOn(0)
 	require.Equal(t, []string{"PUT a=2"}, near.events(1))
 	require.Equal(t, second, near.progress(), "progress must cover the delivered event")
 
@@ -43,20 +43,20 @@ func TestLanes(t *testing.T) {
 	// A watcher that shares a stream with blocked ones gets its own progress.
 	both := f.open()
 	held := both.watch(&pb.WatchCreateRequest{Key: []byte("x")})
-	well := both.watch(&pb.WatchCreateRequest{Key: []byte("a")})
+	healthy := both.watch(&pb.WatchCreateRequest{Key: []byte("a")})
 	both.send(progressReq())
 	answer := both.recv()
 	require.True(t, isProgress(answer))
-	require.Equal(t, well.WatchId, answer.WatchId)
+	require.Equal(t, healthy.WatchId, answer.WatchId)
 	require.Equal(t, second, answer.Header.Revision)
 
 	f.src.commit(put("a", "3"))
 	f.src.commit(put("a", "4"))
-	f.src.goOn(0)
+	f.src.closeOn(0)
 	require.Len(t, near.events(2), 2)
 	require.Len(t, past.events(4), 4, "two watchers")
 	require.Equal(t, []string{"PUT a=4"}, future.events(1))
-	require.Equal(t, well.WatchId, both.recv().WatchId)
+	require.Equal(t, healthy.WatchId, both.recv().WatchId)
 	require.True(t, f.hub.hasGroups.Load())
 
 	last := f.src.commit(put("x", "5"), put("a", "5"))
@@ -64,22 +64,22 @@ func TestLanes(t *testing.T) {
 	require.Len(t, all.events(7), 7)
 	require.Len(t, near.events(1), 1)
 	require.Equal(t, last, near.progress())
-	require.NotEqual(t, held.WatchId, well.WatchId)
+	require.NotEqual(t, held.WatchId, healthy.WatchId)
 	eventually(t, func() bool { return !f.hub.hasGroups.Load() }, "the watcher groups were not dissolved")
 }
 
 // A watcher that catches up during a progress request gets only what is closed
 // on all members, even if another watcher of its stream is further ahead on the
 // healthy ones.
-func TestProgressOfThoseThatJoin(t *testing.T) {
+func TestProgressWhileWatcherCatchesUp(t *testing.T) {
 	f := setup(t, Options{})
 	first := f.src.commit(put("a", "0"), put("x", "0"))
 	c := f.open()
 	c.watch(&pb.WatchCreateRequest{Key: []byte("a")})
-	f.src.set(func(f *fakeSource) { f.held = true })
+	f.src.set(func(f *fakeSource) { f.stalled = true })
 	f.src.commit(put("x", "1"))
 	f.src.commit(put("a", "1"))
-	f.src.goOn(0)
+	f.src.closeOn(0)
 	require.Equal(t, []string{"PUT a=1"}, c.events(1))
 
 	require.Equal(t, first+2, c.progress())
@@ -94,48 +94,48 @@ func TestProgressOfThoseThatJoin(t *testing.T) {
 	require.Len(t, c.events(2), 2)
 	f.src.release()
 	require.Len(t, c.events(2), 2)
-	require.Equal(t, first+2, c.progressAnswer())
+	require.Equal(t, first+2, c.recvProgress())
 }
 
 // Progress announced to a whole stream still holds after a watcher is added
 // that waits for an unavailable member.
-func TestProgressIsNoLower(t *testing.T) {
+func TestStreamProgressDoesNotDecreaseInDegradedMode(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.commit(put("a", "0"))
 	c := f.open()
 	c.watch(&pb.WatchCreateRequest{Key: []byte("a"), Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}})
-	f.src.set(func(f *fakeSource) { f.held = true })
+	f.src.set(func(f *fakeSource) { f.stalled = true })
 	last := f.src.commit(put("a", "1"))
-	f.src.goOn(0)
+	f.src.closeOn(0)
 	eventually(t, f.hub.hasGroups.Load, "there is no watcher group")
 	eventually(t, func() bool { return c.progress() == last }, "no progress")
 	c.watch(&pb.WatchCreateRequest{Key: []byte("x")})
 	c.send(progressReq())
 	c.ownProgress(last)
 	f.src.release()
-	require.Equal(t, last, c.progressAnswer())
+	require.Equal(t, last, c.recvProgress())
 }
 
 // A lagging watcher gets its events even while other watchers block a progress
 // request on its stream.
-func TestLanesDoNotWaitForProgress(t *testing.T) {
+func TestGroupsDoNotWaitForProgress(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.commit(put("a", "0"))
 	c := f.open()
 	c.watch(&pb.WatchCreateRequest{Key: []byte("a")})
 	c.watch(&pb.WatchCreateRequest{Key: []byte("x")})
-	f.src.set(func(f *fakeSource) { f.held = true })
+	f.src.set(func(f *fakeSource) { f.stalled = true })
 	last := f.src.commit(put("a", "1"))
-	f.src.goOn(0)
+	f.src.closeOn(0)
 	require.Equal(t, []string{"PUT a=1"}, c.events(1))
 	c.send(progressReq())
 	c.ownProgress(last)
-	f.src.set(func(f *fakeSource) { f.hides = func(*mergedlog.Event) bool { return true } }) // make it lag
+	f.src.set(func(f *fakeSource) { f.isUnread = func(*mergedlog.Event) bool { return true } }) // make it lag
 	last = f.src.commit(put("a", "2"))
-	f.src.goOn(0)
+	f.src.closeOn(0)
 	require.Equal(t, []string{"PUT a=2"}, c.events(1))
 	f.src.release()
-	require.Equal(t, last, c.progressAnswer())
+	require.Equal(t, last, c.recvProgress())
 }
 
 // Every progress request gets a response, even if the returned revision keeps
@@ -146,11 +146,11 @@ func TestProgressOfBusyWatchers(t *testing.T) {
 	c := f.open()
 	c.watch(&pb.WatchCreateRequest{Key: []byte("a")})
 	c.watch(&pb.WatchCreateRequest{Key: []byte("x")})
-	f.src.set(func(f *fakeSource) { f.held = true })
+	f.src.set(func(f *fakeSource) { f.stalled = true })
 	for more := range int64(3) {
 		f.src.commit(put("a", "1"))
 		last := f.src.commit(put("b", "1"))
-		f.src.goOn(0)
+		f.src.closeOn(0)
 		require.Equal(t, []string{"PUT a=1"}, c.events(1))
 		f.src.set(func(f *fakeSource) { f.returned = last + more })
 		c.send(progressReq())
@@ -174,7 +174,7 @@ func (f *fakeSource) SinceOn(members []int, from int64, maxEvents int) ([]*merge
 		return nil, from, f.err
 	case from > to:
 		return nil, from, nil
-	case from < f.hole:
+	case from < f.groupFloor:
 		return nil, from, mergedlog.ErrEvicted
 	}
 	evs := slices.DeleteFunc(slices.Clone(f.rangeLocked(from, to)), func(ev *mergedlog.Event) bool {
@@ -188,7 +188,7 @@ func (f *fakeSource) SinceOn(members []int, from int64, maxEvents int) ([]*merge
 		}
 	}
 	for i, ev := range evs {
-		if f.hides != nil && f.hides(ev) {
+		if f.isUnread != nil && f.isUnread(ev) {
 			evs[i] = unreadOf(ev)
 		}
 	}

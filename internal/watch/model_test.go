@@ -20,15 +20,15 @@ import (
 
 // modelWatch holds the request of one watch and what it received.
 type modelWatch struct {
-	req      *pb.WatchCreateRequest
-	start    int64 // first revision to deliver; set on creation
-	got      []*mvccpb.Event
-	last     int64 // highest revision promised
-	notified int64
-	partial  bool // a fragment is to follow
-	canceled bool
-	compact  int64
-	left     atomic.Bool // canceled by its client
+	req            *pb.WatchCreateRequest
+	start          int64 // first revision to deliver; set on creation
+	got            []*mvccpb.Event
+	last           int64 // highest revision promised
+	notified       int64
+	partial        bool // a fragment is to follow
+	canceled       bool
+	compact        int64
+	clientCanceled atomic.Bool // canceled by its client
 }
 
 func (w *modelWatch) wants(ev *mergedlog.Event) bool {
@@ -77,7 +77,7 @@ func (s *modelStream) read() error {
 			}
 			continue
 		}
-		if err := s.take(s.watches[r.WatchId], r); err != nil {
+		if err := s.checkResponse(s.watches[r.WatchId], r); err != nil {
 			return fmt.Errorf("watch %v: %w", s.watches[r.WatchId].req, err)
 		}
 		if s.pause > 0 {
@@ -89,7 +89,7 @@ func (s *modelStream) read() error {
 // progress checks that no watch lacks an event up to rev.
 func (s *modelStream) progress(rev int64) error {
 	for _, w := range s.watches {
-		if w.start == 0 || w.canceled || w.left.Load() {
+		if w.start == 0 || w.canceled || w.clientCanceled.Load() {
 			continue
 		}
 		if err := s.progressOf(w, rev); err != nil {
@@ -137,7 +137,7 @@ func (w *modelWatch) complete(log []*mergedlog.Event, rev int64) error {
 }
 
 // checkResponse checks one response of one watch.
-func (s *modelStream) take(w *modelWatch, r *pb.WatchResponse) error {
+func (s *modelStream) checkResponse(w *modelWatch, r *pb.WatchResponse) error {
 	switch {
 	case w != nil && w.compact != 0 && r.Canceled && r.CompactRevision == 0:
 		// The client canceled a compacted watch.
@@ -217,7 +217,7 @@ func TestModel(t *testing.T) {
 		src := newSource()
 		src.noKeys = rapid.Bool().Draw(t, "no keys")
 		if n := rapid.SampledFrom([]int64{0, 1, 2, 7}).Draw(t, "unread"); n > 0 { // 1 of n events
-			src.hides = func(ev *mergedlog.Event) bool { return (ev.Rev+int64(ev.Kv.Key[0]))%n == 0 }
+			src.isUnread = func(ev *mergedlog.Event) bool { return (ev.Rev+int64(ev.Kv.Key[0]))%n == 0 }
 		}
 		hub := New(src, Options{
 			QueueBytes:       rapid.SampledFrom([]int{1, 600, 4000, 1 << 20}).Draw(t, "queue"),
@@ -237,7 +237,7 @@ func TestModel(t *testing.T) {
 				requests[i] = append(requests[i], createReq(req))
 			}
 			s.watches[lastWatch] = &modelWatch{req: &pb.WatchCreateRequest{WatchId: lastWatch, Key: []byte("z")}}
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 			s.cs, _ = bridge.WatchClient(hub).Watch(ctx)
 			defer cancel()
 			streams[i] = s
@@ -282,7 +282,7 @@ func modelStep(t *rapid.T, src *fakeSource, streams []*modelStream, requests [][
 			})
 		}
 	case 2:
-		src.set(func(f *fakeSource) { f.held = true })
+		src.set(func(f *fakeSource) { f.stalled = true })
 	case 3:
 		src.release()
 	case 4, 5, 6:
@@ -293,7 +293,7 @@ func modelStep(t *rapid.T, src *fakeSource, streams []*modelStream, requests [][
 		}
 		if rapid.IntRange(0, 3).Draw(t, "cancel") == 0 {
 			id := rapid.Int64Range(1, int64(len(streams[i].watches)-1)).Draw(t, "whom")
-			streams[i].watches[id].left.Store(true)
+			streams[i].watches[id].clientCanceled.Store(true)
 			_ = streams[i].cs.Send(cancelReq(id))
 		}
 		if rapid.Bool().Draw(t, "ask") {
@@ -302,10 +302,10 @@ func modelStep(t *rapid.T, src *fakeSource, streams []*modelStream, requests [][
 	case 7:
 		time.Sleep(20 * time.Microsecond)
 	case 8:
-		if src.count(func(f *fakeSource) int { return map[bool]int{true: 1}[f.held] }) > 0 {
-			src.goOn(rapid.IntRange(0, 1).Draw(t, "member"))
+		if src.count(func(f *fakeSource) int { return map[bool]int{true: 1}[f.stalled] }) > 0 {
+			src.closeOn(rapid.IntRange(0, 1).Draw(t, "member"))
 		}
-		src.set(func(f *fakeSource) { f.hole = f.highest - rapid.Int64Range(0, 10).Draw(t, "in memory") })
+		src.set(func(f *fakeSource) { f.groupFloor = f.highest - rapid.Int64Range(0, 10).Draw(t, "in memory") })
 	default:
 		var ops []op
 		for _, k := range rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "al", "b", "bz", "c", "d", "e"}), 1, 4, rapid.ID).Draw(t, "keys") {
@@ -324,7 +324,7 @@ func checkModel(t *rapid.T, src *fakeSource, streams []*modelStream) {
 	for _, s := range streams {
 		for id, w := range s.watches {
 			switch {
-			case w.canceled && w.compact == 0 && w.left.Load():
+			case w.canceled && w.compact == 0 && w.clientCanceled.Load():
 			case w.canceled && (w.compact == 0 || w.compact > src.compacted || w.start >= w.compact):
 				t.Fatalf("watch %v was cancelled at %d", w.req, w.compact)
 			case w.canceled:

@@ -28,7 +28,7 @@ func testProgressRequest(t *testing.T) {
 	f.src.commit(put("k", "1"))
 	c.send(progressReq())
 	require.Equal(t, []string{"PUT k=1"}, c.events(1))
-	require.EqualValues(t, 3, c.progressAnswer())
+	require.EqualValues(t, 3, c.recvProgress())
 }
 
 // Progress below a watcher's start revision would make its client resume there.
@@ -109,11 +109,11 @@ func TestProgressUnderLoad(t *testing.T) {
 
 // Each request waits for the returned revision, which is always ahead of the
 // closed revision. Later requests must not starve earlier ones.
-func TestProgressIsAnsweredThoughItIsAskedForAgain(t *testing.T) {
+func TestRepeatedProgressRequestsDoNotStarve(t *testing.T) {
 	f := setup(t, Options{})
 	c := f.open()
 	c.watch(&pb.WatchCreateRequest{Key: []byte("quiet")})
-	f.src.set(func(f *fakeSource) { f.held = true })
+	f.src.set(func(f *fakeSource) { f.stalled = true })
 	first := f.src.commit(put("k", "v"))
 	for rev := first; rev < first+10; rev = f.src.commit(put("k", "v")) {
 		f.src.set(func(f *fakeSource) { f.returned = rev })
@@ -121,18 +121,18 @@ func TestProgressIsAnsweredThoughItIsAskedForAgain(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		f.src.closeAt(rev - 1)
 	}
-	require.GreaterOrEqual(t, c.progressAnswer(), first)
+	require.GreaterOrEqual(t, c.recvProgress(), first)
 }
 
 // The second request needs a higher revision, and gets its response as soon as
 // that is closed.
-func TestProgressAskedForWhileAnotherWaits(t *testing.T) {
+func TestOverlappingProgressRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
 		c := f.open()
 		c.watch(&pb.WatchCreateRequest{Key: []byte("quiet")})
 		got := c.background()
-		f.src.set(func(f *fakeSource) { f.held = true })
+		f.src.set(func(f *fakeSource) { f.stalled = true })
 		for range 2 {
 			rev := f.src.commit(put("k", "v"))
 			f.src.set(func(f *fakeSource) { f.returned = rev })
@@ -172,7 +172,7 @@ func (f *fixture) checkProgress(c *client, seen map[int64]int64, watchers int64)
 	}
 }
 
-func TestProgressOfWatchersBehind(t *testing.T) {
+func TestProgressWaitsForLaggingWatchers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const watchers = 8
 		f := setup(t, Options{})

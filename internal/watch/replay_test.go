@@ -33,7 +33,7 @@ func sharedReplays(t *testing.T, alone bool) {
 			}
 			c.watch(req)
 		}
-		f.src.set(func(f *fakeSource) { f.held = true })
+		f.src.set(func(f *fakeSource) { f.stalled = true })
 		for range events {
 			f.src.commit(put("k0", "v"), put("k1", "v"), put("other", "v"))
 		}
@@ -77,7 +77,7 @@ func sharedReplays(t *testing.T, alone bool) {
 }
 
 // A watcher that is slightly behind does not wait for one that is far behind.
-func TestReplaysWaitForNobodyFar(t *testing.T) {
+func TestShortReplayDoesNotWaitForLongOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const events = 4 * chunkEvents
 		f := setup(t, Options{})
@@ -111,7 +111,7 @@ func TestReplaysWaitForNobodyFar(t *testing.T) {
 
 // Replays of very different parts of history do not all run at once, and
 // progress waits for all of them.
-func TestReplaysAreFew(t *testing.T) {
+func TestConcurrentReplaysAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const watchers, events = 3 * maxReplays, 8 * 3 * maxReplays * chunkEvents
 		f := setup(t, Options{})
@@ -151,7 +151,7 @@ func TestReplaysAreFew(t *testing.T) {
 
 // Of the watchers that share a replay, compaction cancels only those that need
 // compacted revisions.
-func TestCompactionEndsOnlyWhoItPassed(t *testing.T) {
+func TestCompactionCancelsOnlyAffectedWatchers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
 		for range 9 {
@@ -187,7 +187,7 @@ func TestCompactionEndsOnlyWhoItPassed(t *testing.T) {
 // If the source retains events until the hub no longer needs them, existing
 // watchers never replay history, however slow their clients are. The hub
 // notifies the source when a watcher advances or goes away.
-func TestNobodyWhoIsThereReadsHistory(t *testing.T) {
+func TestRetainedEventsAvoidReplays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const events = 500
 		f := setup(t, Options{QueueBytes: 4 << 10})

@@ -13,7 +13,7 @@ import (
 // response, even if acknowledged writes are not closed yet.
 func TestWatchFromNowBeginsAboveItsHeader(t *testing.T) {
 	f := setup(t, Options{})
-	f.src.set(func(f *fakeSource) { f.held = true })
+	f.src.set(func(f *fakeSource) { f.stalled = true })
 	c := f.open()
 	f.src.commit(put("k", "2"))
 	f.src.set(func(f *fakeSource) { f.returned = f.highest })
@@ -36,7 +36,7 @@ func TestWatchFromNowBeginsAboveItsHeader(t *testing.T) {
 // Another process has compacted at a revision that this one has not closed yet.
 func TestWatchFromNowIsNotCompacted(t *testing.T) {
 	f := setup(t, Options{})
-	f.src.set(func(f *fakeSource) { f.held = true })
+	f.src.set(func(f *fakeSource) { f.stalled = true })
 	f.src.commit(put("k", "2"))
 	f.src.commit(put("k", "3"))
 	f.src.set(func(f *fakeSource) { f.compacted = 3 })
@@ -58,13 +58,13 @@ func TestWatchFromNowIsNotCompacted(t *testing.T) {
 
 // Progress is never below the revision returned before the request, or before
 // the interval elapsed. The hub asks the source to close that revision.
-func TestProgressCoversWhatWasTold(t *testing.T) {
+func TestProgressCoversReturnedRevision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
 		c := f.openFor(3 * time.Hour)
 		c.watch(&pb.WatchCreateRequest{Key: []byte("k"), ProgressNotify: true, WatchId: 1})
 		got := c.background()
-		f.src.set(func(f *fakeSource) { f.held = true })
+		f.src.set(func(f *fakeSource) { f.stalled = true })
 		returned := f.src.commit(put("other", "2"))
 		f.src.set(func(f *fakeSource) { f.returned = returned })
 		c.send(progressReq())
@@ -74,12 +74,12 @@ func TestProgressCoversWhatWasTold(t *testing.T) {
 		f.src.release()
 		require.Equal(t, returned, (<-got).Header.Revision)
 
-		f.src.set(func(f *fakeSource) { f.held, f.returned = true, returned+1 })
+		f.src.set(func(f *fakeSource) { f.stalled, f.returned = true, returned+1 })
 		time.Sleep(12 * time.Minute)
 		synctest.Wait()
 		require.Empty(t, got)
 		require.EqualValues(t, returned+1, f.src.count(func(f *fakeSource) int { return int(f.awaited) }))
-		f.src.set(func(f *fakeSource) { f.held = false })
+		f.src.set(func(f *fakeSource) { f.stalled = false })
 		f.src.commit(put("other", "3"))
 		r := <-got
 		require.True(t, isProgress(r))
@@ -96,7 +96,7 @@ func TestProgressIsNotBelowAnEarlierHeader(t *testing.T) {
 		c := f.open()
 		c.watch(&pb.WatchCreateRequest{Key: []byte("quiet")})
 		rest := make(chan struct{})
-		f.src.set(func(f *fakeSource) { f.returned, f.rest = 2, rest })
+		f.src.set(func(f *fakeSource) { f.returned, f.pause = 2, rest })
 		c.send(progressReq())
 		f.src.commit(put("k", "2"))
 		synctest.Wait()
@@ -106,12 +106,12 @@ func TestProgressIsNotBelowAnEarlierHeader(t *testing.T) {
 		rest <- struct{}{}
 		synctest.Wait()
 		close(rest)
-		require.Equal(t, last, c.progressAnswer())
+		require.Equal(t, last, c.recvProgress())
 	})
 }
 
 // The headers of cancellations and rejections also cover the returned revision.
-func TestAnswersCoverWhatWasTold(t *testing.T) {
+func TestHeadersCoverReturnedRevision(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.set(func(f *fakeSource) { f.returned = 7 })
 	c := f.open()

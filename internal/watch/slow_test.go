@@ -78,7 +78,7 @@ func TestHistoryOlderThanMemory(t *testing.T) {
 }
 
 // While history is replayed for one watcher, the others on its stream continue.
-func TestReplayDelaysNobody(t *testing.T) {
+func TestReplayDoesNotDelayOtherWatchers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
 		f.src.commit(put("k", "2"))
@@ -100,7 +100,7 @@ func TestReplayDelaysNobody(t *testing.T) {
 	})
 }
 
-func TestReplayIsTriedAgain(t *testing.T) {
+func TestReplayIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.InfoLevel)
 		f := setup(t, Options{Logger: zap.New(core)})
@@ -184,7 +184,7 @@ func TestDispatcherOverrun(t *testing.T) {
 		c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 4, WatchId: 2})
 		c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 6, WatchId: 3})
 		synctest.Wait()
-		f.src.set(func(f *fakeSource) { f.held = true })
+		f.src.set(func(f *fakeSource) { f.stalled = true })
 		for i := 2; i < 6; i++ {
 			f.src.commit(put("k", fmt.Sprint(i)))
 		}

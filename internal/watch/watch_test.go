@@ -32,7 +32,7 @@ func TestIDs(t *testing.T) {
 	require.EqualValues(t, 2, c.watch(&pb.WatchCreateRequest{Key: key, WatchId: 2}).WatchId, "free again")
 }
 
-func TestRefusedCreations(t *testing.T) {
+func TestRejectedCreations(t *testing.T) {
 	f := setup(t, Options{})
 	f.src.commit(put("k", "1"))
 	c := f.open()
@@ -115,7 +115,7 @@ func testStartNowAheadOfTheDispatcher(t *testing.T) {
 		got[r.WatchId] = show(r)
 	}
 	require.Equal(t, map[int64][]string{1: {"PUT k=2", "PUT k=3"}, 3: {"PUT k=3"}}, got)
-	require.EqualValues(t, 3, c.progressAnswer(), "not before revision 3 is dispatched")
+	require.EqualValues(t, 3, c.recvProgress(), "not before revision 3 is dispatched")
 }
 
 func TestStartInThePast(t *testing.T) {
@@ -184,11 +184,11 @@ func TestStartCompactedAheadOfTheLog(t *testing.T) {
 		f.src.commit(put("a", "0"))
 		c := f.open()
 		c.watch(&pb.WatchCreateRequest{Key: []byte("a")})
-		f.src.set(func(f *fakeSource) { f.held = true })
+		f.src.set(func(f *fakeSource) { f.stalled = true })
 		last := int64(0)
 		for range 20 { // more than the stream buffers
 			last = f.src.commit(put("a", "1"))
-			f.src.goOn(0)
+			f.src.closeOn(0)
 			synctest.Wait()
 		}
 		f.src.set(func(f *fakeSource) { f.compacted = 4 })
@@ -237,7 +237,7 @@ func TestPrevKVAndFilters(t *testing.T) {
 		req.Key = []byte("k")
 		c.watch(req)
 	}
-	f.src.set(func(f *fakeSource) { f.held = true })
+	f.src.set(func(f *fakeSource) { f.stalled = true })
 	f.src.commit(put("k", "1"))
 	f.src.commit(put("k", "2"))
 	f.src.commit(del("k"))
@@ -257,7 +257,7 @@ func TestPrevKVAndFilters(t *testing.T) {
 }
 
 // clientv3/namespace rewrites the keys of the events that it receives.
-func TestEventsAreTheWatchersOwn(t *testing.T) {
+func TestEachWatcherGetsItsOwnEvents(t *testing.T) {
 	f := setup(t, Options{})
 	a, b := f.open(), f.open()
 	for _, c := range []*client{a, b} {

@@ -30,7 +30,7 @@ func newPairer(members []string) (*pairer, error) {
 }
 
 // canPair reports whether two keys can form a pair.
-func (p *pairer) apart(a, b string) bool {
+func (p *pairer) canPair(a, b string) bool {
 	return a != b && (!p.spread || p.ring.MemberOf([]byte(a)) != p.ring.MemberOf([]byte(b)))
 }
 
@@ -40,7 +40,7 @@ func putPairs(n int) func(context.Context, *rig.Side, int) (load.Op, error) {
 		pairs, err := newPairer(s.Peers)
 		return func(ctx context.Context, _ int) error {
 			a, b := key(rand.IntN(n)), key(rand.IntN(n))
-			for !pairs.apart(a, b) {
+			for !pairs.canPair(a, b) {
 				b = key(rand.IntN(n))
 			}
 			_, err := s.Txn(ctx).Then(clientv3.OpPut(a, value), clientv3.OpPut(b, value)).Commit()
@@ -65,7 +65,7 @@ func swapPairs(ctx context.Context, s *rig.Side, workers int) (load.Op, error) {
 		for i := range keysPerWorker {
 			a := fmt.Sprintf("/bench/pairs/%04d/%d/a", w, i)
 			b := a
-			for j := 0; !pairs.apart(a, b); j++ {
+			for j := 0; !pairs.canPair(a, b); j++ {
 				b = fmt.Sprintf("/bench/pairs/%04d/%d/b%d", w, i, j)
 			}
 			resp, err := s.Txn(ctx).Then(clientv3.OpPut(a, value), clientv3.OpPut(b, value)).Commit()

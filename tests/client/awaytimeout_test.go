@@ -23,14 +23,14 @@ func TestAwayTimeout(t *testing.T) {
 	cli := open(t, cfg)
 	installed := installed(t, cluster, cli)
 
-	healthy, away := groupOn(t, cluster, 0), groupOn(t, cluster, 2)
+	healthy, unavailable := groupOn(t, cluster, 0), groupOn(t, cluster, 2)
 	put(t, cli, healthy+"k", "0")
-	put(t, cli, away+"k", "0")
-	ctx := within(t, patience)
-	type watches struct{ healthy, away, everything clientv3.WatchChan }
+	put(t, cli, unavailable+"k", "0")
+	ctx := within(t, waitTimeout)
+	type watches struct{ healthy, unavailable, everything clientv3.WatchChan }
 	begin := func(w clientv3.Watcher) watches {
 		var all []clientv3.WatchChan
-		for _, prefix := range []string{healthy, away, ""} {
+		for _, prefix := range []string{healthy, unavailable, ""} {
 			c := w.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 			require.True(t, takeResponse(t, c).Created)
 			all = append(all, c)
@@ -53,7 +53,7 @@ func TestAwayTimeout(t *testing.T) {
 
 	cluster.Members[2].Stop()
 	for range 2 { // The second round fails immediately.
-		for _, prefix := range []string{away, ""} {
+		for _, prefix := range []string{unavailable, ""} {
 			_, err := cli.Get(ctx, prefix, clientv3.WithPrefix())
 			named(err)
 			_, err = installed.Get(ctx, prefix, clientv3.WithPrefix())
@@ -66,12 +66,12 @@ func TestAwayTimeout(t *testing.T) {
 			named(err)
 		}
 	}
-	for _, c := range []clientv3.WatchChan{own.away, own.everything, cli.Watch(ctx, away, clientv3.WithPrefix())} {
+	for _, c := range []clientv3.WatchChan{own.unavailable, own.everything, cli.Watch(ctx, unavailable, clientv3.WithPrefix())} {
 		named(ended(c))
 		_, open := <-c
 		require.False(t, open)
 	}
-	for _, c := range []clientv3.WatchChan{theirs.away, theirs.everything, installed.Watch(ctx, away, clientv3.WithPrefix())} {
+	for _, c := range []clientv3.WatchChan{theirs.unavailable, theirs.everything, installed.Watch(ctx, unavailable, clientv3.WithPrefix())} {
 		require.Equal(t, rpctypes.ErrNoLeader, ended(c))
 	}
 	put(t, cli, healthy+"k", "1")
@@ -82,13 +82,13 @@ func TestAwayTimeout(t *testing.T) {
 	require.True(t, progress.IsProgressNotify())
 
 	cluster.Members[2].Start()
-	put(t, cli, away+"k", "1") // Writes wait for the member.
+	put(t, cli, unavailable+"k", "1") // Writes wait for the member.
 	require.Eventually(t, func() bool {
 		_, err := cli.Get(ctx, "", clientv3.WithPrefix())
 		return err == nil
-	}, patience, tick)
+	}, waitTimeout, tick)
 	own = begin(cli)
-	put(t, cli, away+"k", "2")
+	put(t, cli, unavailable+"k", "2")
 	require.Equal(t, "2", string(take(t, own.everything, 1)[0].Kv.Value))
-	require.Equal(t, "2", string(take(t, own.away, 1)[0].Kv.Value))
+	require.Equal(t, "2", string(take(t, own.unavailable, 1)[0].Kv.Value))
 }

@@ -25,19 +25,19 @@ func TestBacklogAboveTheClientsLimit(t *testing.T) {
 	for i := range 8 {
 		wg.Go(func() {
 			for range writes / 8 {
-				_, err := writer.Put(within(t, patience), "k"+string(rune('a'+i)), value)
+				_, err := writer.Put(within(t, waitTimeout), "k"+string(rune('a'+i)), value)
 				require.NoError(t, err)
 			}
 		})
 	}
 	wg.Wait()
 	cluster.Members[0].Heal()
-	got, err := cut.Get(within(t, patience), "k", clientv3.WithPrefix(), clientv3.WithCountOnly())
+	got, err := cut.Get(within(t, waitTimeout), "k", clientv3.WithPrefix(), clientv3.WithCountOnly())
 	require.NoError(t, err)
 	require.EqualValues(t, 9, got.Count)
 	// A watch that replays the same events from history succeeds too.
 	seen := 0
-	for resp := range cut.Watch(within(t, patience), "k", clientv3.WithPrefix(), clientv3.WithRev(at+1), clientv3.WithPrevKV()) {
+	for resp := range cut.Watch(within(t, waitTimeout), "k", clientv3.WithPrefix(), clientv3.WithRev(at+1), clientv3.WithPrevKV()) {
 		require.NoError(t, resp.Err())
 		if seen += len(resp.Events); seen == writes {
 			break

@@ -14,7 +14,7 @@ import (
 // were buffered while a member was unavailable. If they fit the buffer, which
 // exceeds the log's usual size, they are not fetched again. If not, memory
 // stays bounded and still no event is lost.
-func TestWhatHasWaitedIsNotReadAgain(t *testing.T) {
+func TestBufferedEventsAreNotReread(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
@@ -44,9 +44,9 @@ func readAgain(t *testing.T, writes int) map[string]int64 {
 	t.Helper()
 	const logBytes, few = 256 << 10, 10
 	cluster := newCluster(t, 2)
-	cfg, received := counted(t, cluster)
+	cfg, received := countingConfig(t, cluster)
 	cfg.LogBytes = logBytes
-	cli, reg := measured(t, cfg)
+	cli, reg := openWithMetrics(t, cfg)
 	metric := func(name string) int64 { return int64(value(t, reg, name)) }
 	writer := open(t, cluster.DirectConfig())
 	key, dead := keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 1, "k")
@@ -67,9 +67,9 @@ func readAgain(t *testing.T, writes int) map[string]int64 {
 	}
 
 	cluster.Members[1].Cut() // The writer connects directly and is not affected.
-	var landing sync.WaitGroup
-	landing.Go(func() {
-		_, err := cli.Put(within(t, patience), dead, "held up")
+	var inFlight sync.WaitGroup
+	inFlight.Go(func() {
+		_, err := cli.Put(within(t, waitTimeout), dead, "held up")
 		require.NoError(t, err)
 	})
 	written := 0
@@ -77,7 +77,7 @@ func readAgain(t *testing.T, writes int) map[string]int64 {
 		put(t, writer, key, content)
 		written++
 		return metric("metaetcd_pending_stamps") > few
-	}, patience, tick)
+	}, waitTimeout, tick)
 	early := written - int(metric("metaetcd_pending_stamps")) // These writes were not buffered.
 	for ; written < writes; written++ {
 		put(t, writer, key, content)
@@ -86,10 +86,10 @@ func readAgain(t *testing.T, writes int) map[string]int64 {
 		require.LessOrEqual(t, waiting+metric("metaetcd_log_bytes"), int64(3*logBytes))
 	}
 	last := put(t, writer, key, "last")
-	require.Eventually(t, func() bool { return metric("metaetcd_pending_stamps") > int64(written-early) }, patience, tick)
+	require.Eventually(t, func() bool { return metric("metaetcd_pending_stamps") > int64(written-early) }, waitTimeout, tick)
 	received.reset()
 	cluster.Members[1].Heal()
-	landing.Wait()
+	inFlight.Wait()
 
 	var want []int64
 	for i, w := range watches {

@@ -18,20 +18,20 @@ import (
 )
 
 // byteCounter counts the bytes received from members, by method.
-type receipts struct {
+type byteCounter struct {
 	mu    sync.Mutex
 	bytes map[string]int64
 }
 
 type methodKey struct{}
 
-func (*receipts) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
-func (*receipts) HandleConn(context.Context, stats.ConnStats)                       {}
-func (*receipts) TagRPC(ctx context.Context, info *stats.RPCTagInfo) context.Context {
+func (*byteCounter) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
+func (*byteCounter) HandleConn(context.Context, stats.ConnStats)                       {}
+func (*byteCounter) TagRPC(ctx context.Context, info *stats.RPCTagInfo) context.Context {
 	return context.WithValue(ctx, methodKey{}, info.FullMethodName)
 }
 
-func (r *receipts) HandleRPC(ctx context.Context, s stats.RPCStats) {
+func (r *byteCounter) HandleRPC(ctx context.Context, s stats.RPCStats) {
 	if in, ok := s.(*stats.InPayload); ok {
 		method, _ := ctx.Value(methodKey{}).(string)
 		r.mu.Lock()
@@ -41,7 +41,7 @@ func (r *receipts) HandleRPC(ctx context.Context, s stats.RPCStats) {
 }
 
 // reset returns the counts since the last reset.
-func (r *receipts) reset() (bytes map[string]int64) {
+func (r *byteCounter) reset() (bytes map[string]int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	bytes, r.bytes = r.bytes, map[string]int64{}
@@ -49,7 +49,7 @@ func (r *receipts) reset() (bytes map[string]int64) {
 }
 
 // during returns the bytes of KV responses received while f runs.
-func (r *receipts) by(f func()) int64 {
+func (r *byteCounter) during(f func()) int64 {
 	r.reset()
 	f()
 	return sum(r.reset(), "/etcdserverpb.KV/")
@@ -67,9 +67,9 @@ func sum(bytes map[string]int64, prefix string) (n int64) {
 
 // countingConfig returns a configuration whose member clients count the bytes
 // that they receive.
-func counted(t *testing.T, cluster *metaetcdtest.Cluster) (metaetcd.Config, *receipts) {
+func countingConfig(t *testing.T, cluster *metaetcdtest.Cluster) (metaetcd.Config, *byteCounter) {
 	t.Helper()
-	r := &receipts{bytes: map[string]int64{}}
+	r := &byteCounter{bytes: map[string]int64{}}
 	cfg := cluster.Config()
 	for i, m := range cluster.Members {
 		cli, err := clientv3.New(clientv3.Config{Endpoints: m.Endpoints(), Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithStatsHandler(r)}})

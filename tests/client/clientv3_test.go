@@ -38,7 +38,7 @@ func TestNamespace(t *testing.T) {
 	for i := range n {
 		put(t, kv, fmt.Sprint("k", i%7), fmt.Sprint(i))
 	}
-	_, err := kv.Delete(within(t, patience), "k0")
+	_, err := kv.Delete(within(t, waitTimeout), "k0")
 	require.NoError(t, err)
 
 	check := func(w clientv3.WatchChan, prefix string) {
@@ -71,7 +71,7 @@ func TestNamespace(t *testing.T) {
 		require.Equal(t, "k1=43", list(t, kv)[0])
 		require.Equal(t, "ns/k1=43", list(t, meta)[0])
 	}
-	resp, err := kv.Txn(within(t, patience)).If(clientv3.Compare(clientv3.Value("k1"), "=", "43")).
+	resp, err := kv.Txn(within(t, waitTimeout)).If(clientv3.Compare(clientv3.Value("k1"), "=", "43")).
 		Then(clientv3.OpGet("k1"), clientv3.OpPut("k1", "x", clientv3.WithPrevKV())).Commit()
 	require.NoError(t, err)
 	require.True(t, resp.Succeeded)
@@ -91,7 +91,7 @@ func TestMirror(t *testing.T) {
 	}
 	s := mirror.NewSyncer(cli, "m/", 0)
 	copied := map[string]string{}
-	bases, errs := s.SyncBase(within(t, patience))
+	bases, errs := s.SyncBase(within(t, waitTimeout))
 	for resp := range bases {
 		for _, kv := range resp.Kvs {
 			copied[string(kv.Key)] = string(kv.Value)
@@ -104,7 +104,7 @@ func TestMirror(t *testing.T) {
 	for i := range n {
 		key := fmt.Sprintf("m/%02d", i)
 		if i%3 == 0 {
-			_, err := cli.Delete(within(t, patience), key)
+			_, err := cli.Delete(within(t, waitTimeout), key)
 			require.NoError(t, err)
 		} else {
 			put(t, cli, key, "update")
@@ -139,11 +139,11 @@ func TestOrdering(t *testing.T) {
 	kv := ordering.NewKV(&alternating{[]clientv3.KV{a, b}, 0, a}, violation)
 	for i := range n {
 		key := fmt.Sprint("k", i%5)
-		_, err := kv.Txn(within(t, patience)).If(clientv3.Compare(clientv3.Value(key), "=", "none")).
+		_, err := kv.Txn(within(t, waitTimeout)).If(clientv3.Compare(clientv3.Value(key), "=", "none")).
 			Then(clientv3.OpPut(key, "none")).Else(clientv3.OpPut(key, fmt.Sprint(i))).Commit()
 		require.NoError(t, err)
 		for range 2 {
-			resp, err := kv.Get(within(t, patience), key)
+			resp, err := kv.Get(within(t, waitTimeout), key)
 			require.NoError(t, err)
 			require.Equal(t, fmt.Sprint(i), string(resp.Kvs[0].Value))
 		}
@@ -173,7 +173,7 @@ func TestDo(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := installed(t, cluster, cluster.Client(t))
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	do := func(op clientv3.Op) clientv3.OpResponse {
 		t.Helper()
 		resp, err := cli.Do(ctx, op)
@@ -235,7 +235,7 @@ func TestKubernetes(t *testing.T) {
 	cluster := newCluster(t, 3)
 	cli := installed(t, cluster, cluster.Client(t))
 	k := kubernetes.Client{Client: cli}
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 
 	created, err := k.OptimisticPut(ctx, "/pods/a", []byte("1"), 0, kubernetes.PutOptions{})
 	require.NoError(t, err)

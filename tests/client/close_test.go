@@ -74,12 +74,12 @@ func TestClose(t *testing.T) {
 	w := cli.Watch(t.Context(), "k", clientv3.WithRev(1))
 	take(t, w, 1)
 	require.NoError(t, cli.Close())
-	requireNoneLeft(t)
+	requireNoGoroutines(t)
 	requireEnded(t, w)
 	require.NoError(t, cli.Close(), "Close is idempotent")
 
 	for name, call := range calls {
-		t.Run(name, func(t *testing.T) { require.ErrorIs(t, call(within(t, patience), cli), metaetcd.ErrClosed) })
+		t.Run(name, func(t *testing.T) { require.ErrorIs(t, call(within(t, waitTimeout), cli), metaetcd.ErrClosed) })
 	}
 	requireEnded(t, cli.Watch(t.Context(), "k"))
 	require.Error(t, cli.RequestProgress(t.Context()))
@@ -135,7 +135,7 @@ func TestCloseUnderLoad(t *testing.T) {
 				}
 			})
 		}
-		require.Eventually(t, func() bool { return acknowledged.Load() >= int64(20*round) }, patience, tick)
+		require.Eventually(t, func() bool { return acknowledged.Load() >= int64(20*round) }, waitTimeout, tick)
 		begin := time.Now()
 		for range 3 {
 			wg.Go(func() {
@@ -145,7 +145,7 @@ func TestCloseUnderLoad(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		require.Less(t, time.Since(begin), soon)
+		require.Less(t, time.Since(begin), slack)
 		close(unexpected)
 		for err := range unexpected {
 			require.NoError(t, err)
@@ -161,13 +161,13 @@ func TestCloseUnderLoad(t *testing.T) {
 // TestCloseDuringAnOutage checks that Close does not wait long for an
 // unresponsive cluster, and that it ends the requests that do.
 func TestCloseDuringAnOutage(t *testing.T) {
-	var sent requests
-	cluster := newCluster(t, 2, sent.seen())
+	var sent requestSpy
+	cluster := newCluster(t, 2, sent.option())
 	for _, node := range []*metaetcdtest.Node{cluster.Coordinator, cluster.Members[1]} {
 		t.Run(node.Name(), func(t *testing.T) {
 			cfg := cluster.Config()
-			cfg.MemberTimeout = patience // The timeout must not be what ends the requests.
-			cli, err := metaetcd.New(within(t, patience), cfg)
+			cfg.MemberTimeout = waitTimeout // The timeout must not be what ends the requests.
+			cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 			require.NoError(t, err)
 			keys := []string{keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 1, "k")}
 			var rev int64
@@ -192,11 +192,11 @@ func TestCloseDuringAnOutage(t *testing.T) {
 					errs <- err
 				})
 			}
-			happened(t, asked, "no request reached the unavailable node")
+			awaitSignal(t, asked, "no request reached the unavailable node")
 			begin := time.Now()
 			require.NoError(t, cli.Close())
 			wg.Wait()
-			require.Less(t, time.Since(begin), soon)
+			require.Less(t, time.Since(begin), slack)
 			close(errs)
 			for err := range errs {
 				if err != nil && !errors.Is(err, metaetcd.ErrUnknownOutcome) {
@@ -206,7 +206,7 @@ func TestCloseDuringAnOutage(t *testing.T) {
 			}
 			for range w { // Events that the other member committed before Close may still arrive.
 			}
-			requireNoneLeft(t)
+			requireNoGoroutines(t)
 		})
 	}
 }

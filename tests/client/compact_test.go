@@ -20,7 +20,7 @@ import (
 // TestCompactSurvivesLeaderChanges checks that Compact retries and completes
 // when a member loses its leader. The member then reports a timeout whether or
 // not it applied the proposal.
-func TestCompactOutlivesLeaderChanges(t *testing.T) {
+func TestCompactSurvivesLeaderChanges(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		applied bool
@@ -53,7 +53,7 @@ func TestCompactOutlivesLeaderChanges(t *testing.T) {
 			for _, key := range []string{"a", "b", "c", "d"} {
 				rev = put(t, cli, key, "v")
 			}
-			ctx := within(t, patience)
+			ctx := within(t, waitTimeout)
 			_, err := cli.Compact(ctx, rev)
 			require.NoError(t, err)
 			require.EqualValues(t, 1, lost.Load())

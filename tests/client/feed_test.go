@@ -21,7 +21,7 @@ import (
 // TestCompactionOvertakesFeed cuts a process off from a member while another
 // process writes to it and compacts. Watchers that missed events get
 // ErrCompacted, as they would from etcd, and the process keeps working.
-func TestCompactionOvertakes(t *testing.T) {
+func TestCompactionOvertakesFeed(t *testing.T) {
 	t.Parallel()
 	for member := range 2 { // The first member stores the compacted revision.
 		t.Run(fmt.Sprint("member ", member), func(t *testing.T) { compactionOvertakes(t, member) })
@@ -42,15 +42,15 @@ func compactionOvertakes(t *testing.T, member int) {
 	watches := []clientv3.WatchChan{
 		watch(begin), watch(begin, clientv3.WithPrevKV(), clientv3.WithProgressNotify()),
 	}
-	well := slow.Watch(t.Context(), other, clientv3.WithRev(begin))
+	healthy := slow.Watch(t.Context(), other, clientv3.WithRev(begin))
 	future := watch(begin + 100)
-	_, err := slow.Compact(within(t, patience), begin-1)
+	_, err := slow.Compact(within(t, waitTimeout), begin-1)
 	require.NoError(t, err)
 	put(t, slow, key, "seen")
 	put(t, slow, other, "seen")
 	take(t, watches[0], 2)
 	take(t, watches[1], 2)
-	take(t, well, 1)
+	take(t, healthy, 1)
 
 	lost.Refuse()
 	var compacted int64
@@ -58,28 +58,28 @@ func compactionOvertakes(t *testing.T, member int) {
 		put(t, fast, key, fmt.Sprint("unseen", i))
 		compacted = put(t, fast, other, fmt.Sprint("unseen", i))
 	}
-	_, err = fast.Compact(within(t, patience), compacted)
+	_, err = fast.Compact(within(t, waitTimeout), compacted)
 	require.NoError(t, err)
 	put(t, fast, key, "after")
 	now := put(t, fast, other, "after")
 
 	// Requests that wait for the member succeed when it recovers, even though
 	// the log is replaced.
-	answers := make(chan error)
+	responses := make(chan error)
 	waiting := waitingRequests(slow, other, compacted, now)
 	for what, do := range waiting {
 		go func() {
-			if err := do(within(t, patience)); err != nil {
-				answers <- fmt.Errorf("%s: %w", what, err)
+			if err := do(within(t, waitTimeout)); err != nil {
+				responses <- fmt.Errorf("%s: %w", what, err)
 				return
 			}
-			answers <- nil
+			responses <- nil
 		}()
 	}
 	time.Sleep(100 * time.Millisecond)
 	lost.Heal()
 	for range waiting {
-		require.NoError(t, <-answers)
+		require.NoError(t, <-responses)
 	}
 
 	for i, w := range watches {
@@ -96,7 +96,7 @@ func compactionOvertakes(t *testing.T, member int) {
 	// The watch on the healthy member loses nothing, provided that the process
 	// detected the outage in time.
 	for done := false; !done; {
-		got := takeResponse(t, well)
+		got := takeResponse(t, healthy)
 		if got.Canceled {
 			require.ErrorIs(t, got.Err(), rpctypes.ErrCompacted)
 			break
@@ -108,7 +108,7 @@ func compactionOvertakes(t *testing.T, member int) {
 
 	// Recover from ErrCompacted in the usual way, on the same handles: list,
 	// then watch.
-	resp, err := cli.Get(within(t, patience), "", clientv3.WithPrefix())
+	resp, err := cli.Get(within(t, waitTimeout), "", clientv3.WithPrefix())
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, resp.Header.Revision, now)
 	for _, kv := range resp.Kvs {
@@ -129,7 +129,7 @@ func compactionOvertakes(t *testing.T, member int) {
 		last = put(t, slow, key, "later")
 	}
 	require.Equal(t, last, take(t, future, 1)[0].Kv.ModRevision)
-	require.NoError(t, slow.Health(within(t, patience)))
+	require.NoError(t, slow.Health(within(t, waitTimeout)))
 }
 
 // waitingRequests returns requests that need every member. Each returns an
@@ -235,16 +235,16 @@ func TestMemberWithoutLeader(t *testing.T) {
 
 	member := cluster.Members[0]
 	var leader int
-	require.Eventually(t, func() bool { leader = member.Leader(); return leader >= 0 }, patience, tick)
+	require.Eventually(t, func() bool { leader = member.Leader(); return leader >= 0 }, waitTimeout, tick)
 	for i := range 2 {
 		member.StopServer((leader + i) % 3)
 	}
 	written := make(chan error, 1)
 	go func() {
-		_, err := cli.Put(within(t, patience), "k", "2")
+		_, err := cli.Put(within(t, waitTimeout), "k", "2")
 		written <- err
 	}()
-	quiet(t, w, 800*time.Millisecond)
+	requireQuiet(t, w, 800*time.Millisecond)
 	select {
 	case err := <-written:
 		require.FailNow(t, "a write without a leader", "%v", err)

@@ -24,10 +24,10 @@ const (
 	slots = 64
 	// waitTimeout bounds waits that must succeed. Only a failing test reaches
 	// it.
-	patience = 2 * time.Minute
+	waitTimeout = 2 * time.Minute
 	// slack is how far a busy machine may overrun an operation's own time
 	// limit.
-	soon = 10 * time.Second
+	slack = 10 * time.Second
 	// tick is the polling interval.
 	tick = 5 * time.Millisecond
 )
@@ -44,7 +44,7 @@ func newCluster(t *testing.T, members int, opts ...metaetcdtest.Option) *metaetc
 // ends.
 func open(t *testing.T, cfg metaetcd.Config) *metaetcd.Client {
 	t.Helper()
-	cli, err := metaetcd.New(within(t, patience), cfg)
+	cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, cli.Close()) })
 	return cli
@@ -73,7 +73,7 @@ func nameOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, policy keys
 // list returns all keys as key=value.
 func list(t *testing.T, kv clientv3.KV, opts ...clientv3.OpOption) []string {
 	t.Helper()
-	resp, err := kv.Get(within(t, patience), "", append([]clientv3.OpOption{clientv3.WithPrefix()}, opts...)...)
+	resp, err := kv.Get(within(t, waitTimeout), "", append([]clientv3.OpOption{clientv3.WithPrefix()}, opts...)...)
 	require.NoError(t, err)
 	require.EqualValues(t, len(resp.Kvs), resp.Count)
 	all := []string{}
@@ -109,14 +109,14 @@ func takeResponse(t *testing.T, w clientv3.WatchChan) clientv3.WatchResponse {
 	case resp, ok := <-w:
 		require.True(t, ok, "the watch ended")
 		return resp
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		require.FailNow(t, "timed out waiting for a watch response")
 		panic("unreachable")
 	}
 }
 
 // requireQuiet fails the test if the watch delivers a response within d.
-func quiet(t *testing.T, w clientv3.WatchChan, d time.Duration) {
+func requireQuiet(t *testing.T, w clientv3.WatchChan, d time.Duration) {
 	t.Helper()
 	select {
 	case resp := <-w:
@@ -139,11 +139,11 @@ func describe(evs []*clientv3.Event) []string {
 }
 
 // etcdRevisions returns each etcd's own revision, which any write advances.
-func nativeRevisions(t *testing.T, clients []*clientv3.Client) []int64 {
+func etcdRevisions(t *testing.T, clients []*clientv3.Client) []int64 {
 	t.Helper()
 	var revs []int64
 	for _, cli := range clients {
-		resp, err := cli.Get(within(t, patience), "k", clientv3.WithCountOnly())
+		resp, err := cli.Get(within(t, waitTimeout), "k", clientv3.WithCountOnly())
 		require.NoError(t, err)
 		revs = append(revs, resp.Header.Revision)
 	}
@@ -161,14 +161,14 @@ func directClients(t *testing.T, nodes ...*metaetcdtest.Node) []*clientv3.Client
 
 // libraryFrames identify the stacks of the goroutines that the library starts,
 // including those of its etcd watchers.
-var library = []string{"github.com/metaetcd/metaetcd.", "github.com/metaetcd/metaetcd/internal/", "client/v3.(*watch"}
+var libraryFrames = []string{"github.com/metaetcd/metaetcd.", "github.com/metaetcd/metaetcd/internal/", "client/v3.(*watch"}
 
 // requireNoGoroutines fails the test unless all of the library's goroutines
 // exit. The etcd clients may stay open.
-func requireNoneLeft(t *testing.T) {
+func requireNoGoroutines(t *testing.T) {
 	t.Helper()
 	var left []string
-	for deadline := time.Now().Add(patience / 4); time.Now().Before(deadline); time.Sleep(tick) {
+	for deadline := time.Now().Add(waitTimeout / 4); time.Now().Before(deadline); time.Sleep(tick) {
 		if left = libraryGoroutines(); len(left) == 0 {
 			return
 		}
@@ -180,6 +180,6 @@ func libraryGoroutines() []string {
 	buf := make([]byte, 4<<20)
 	stacks := strings.Split(string(buf[:runtime.Stack(buf, true)]), "\n\n")
 	return slices.DeleteFunc(stacks, func(stack string) bool {
-		return !slices.ContainsFunc(library, func(name string) bool { return strings.Contains(stack, name) })
+		return !slices.ContainsFunc(libraryFrames, func(name string) bool { return strings.Contains(stack, name) })
 	})
 }

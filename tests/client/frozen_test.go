@@ -18,7 +18,7 @@ import (
 )
 
 // requireClosedError checks the error of a request that Close interrupted.
-func ended(t *testing.T, err error) {
+func requireClosedError(t *testing.T, err error) {
 	t.Helper()
 	if !errors.Is(err, metaetcd.ErrUnknownOutcome) {
 		require.ErrorIs(t, err, metaetcd.ErrClosed)
@@ -28,21 +28,21 @@ func ended(t *testing.T, err error) {
 // TestCloseWhileFrozen checks that Close promptly ends every kind of request
 // that waits, without a deadline, for an unresponsive cluster.
 func TestCloseWhileFrozen(t *testing.T) {
-	var sent requests
-	cluster := newCluster(t, 2, sent.seen())
+	var sent requestSpy
+	cluster := newCluster(t, 2, sent.option())
 	names := []*metaetcdtest.Node{cluster.Members[0], cluster.Members[1], cluster.Coordinator}
 	var keys [2]string
 	for i := range keys {
 		keys[i] = keyOn(t, cluster, i, "k")
 	}
-	seed, err := metaetcd.New(within(t, patience), cluster.DirectConfig())
+	seed, err := metaetcd.New(within(t, waitTimeout), cluster.DirectConfig())
 	require.NoError(t, err)
 	first := put(t, seed, keys[0], "1")
 	for range 3 {
 		put(t, seed, keys[0], "more")
 		put(t, seed, keys[1], "more")
 	}
-	granted, err := seed.Grant(within(t, patience), 600)
+	granted, err := seed.Grant(within(t, waitTimeout), 600)
 	require.NoError(t, err)
 	require.NoError(t, seed.Close())
 	calls := map[string]func(ctx context.Context, cli *metaetcd.Client) error{
@@ -101,8 +101,8 @@ func TestCloseWhileFrozen(t *testing.T) {
 			}
 			t.Run(node.Name()+" "+name, func(t *testing.T) {
 				cfg := cluster.Config()
-				cfg.MemberTimeout = patience // The timeout must not be what ends the request.
-				cli, err := metaetcd.New(within(t, patience), cfg)
+				cfg.MemberTimeout = waitTimeout // The timeout must not be what ends the request.
+				cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 				require.NoError(t, err)
 				w := cli.Watch(t.Context(), "k", clientv3.WithPrefix(), clientv3.WithRev(first)) // The watch's replay waits too.
 				node.Cut()
@@ -114,19 +114,19 @@ func TestCloseWhileFrozen(t *testing.T) {
 					require.NoError(t, err)
 					done <- metaetcd.ErrClosed
 				case <-asked:
-				case <-time.After(patience):
+				case <-time.After(waitTimeout):
 					require.FailNow(t, "no request reached the frozen node")
 				}
 				begin := time.Now()
 				require.NoError(t, cli.Close())
 				err = <-done
-				require.Less(t, time.Since(begin), soon)
+				require.Less(t, time.Since(begin), slack)
 				if err != nil { // The request may have succeeded just before Close.
-					ended(t, err)
+					requireClosedError(t, err)
 				}
 				for range w {
 				}
-				requireNoneLeft(t)
+				requireNoGoroutines(t)
 			})
 		}
 	}
@@ -134,7 +134,7 @@ func TestCloseWhileFrozen(t *testing.T) {
 
 // TestCloseWhileResolving checks that Close does not wait for a cross-member
 // transaction whose primary stopped responding after the decision was sent.
-func TestCloseWhileSettling(t *testing.T) {
+func TestCloseWhileResolving(t *testing.T) {
 	cluster := newCluster(t, 2)
 	primary, other := cluster.Members[0], cluster.Members[1]
 	if other.Name() < primary.Name() {
@@ -152,18 +152,18 @@ func TestCloseWhileSettling(t *testing.T) {
 			cfg.Members[i].Client = p.dial(t, primary)
 		}
 	}
-	cli, err := metaetcd.New(within(t, patience), cfg)
+	cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 	require.NoError(t, err)
 	for _, key := range keys {
 		put(t, cli, key, "before")
 	}
-	lost, settling := make(chan struct{}), make(chan struct{})
-	settles := sync.OnceFunc(func() { close(settling) })
+	lost, resolving := make(chan struct{}), make(chan struct{})
+	signalResolving := sync.OnceFunc(func() { close(resolving) })
 	p.on(func(_ context.Context, req *pb.TxnRequest, send func() error) error {
-		if !lands(req) {
+		if !writesUserKey(req) {
 			select {
 			case <-lost:
-				settles()
+				signalResolving()
 			default:
 			}
 			return send()
@@ -178,18 +178,18 @@ func TestCloseWhileSettling(t *testing.T) {
 		done <- err
 	}()
 	<-lost
-	happened(t, settling, "the transaction was not resolved")
+	awaitSignal(t, resolving, "the transaction was not resolved")
 	begin := time.Now()
 	require.NoError(t, cli.Close())
 	require.ErrorIs(t, <-done, metaetcd.ErrUnknownOutcome)
-	require.Less(t, time.Since(begin), soon)
-	requireNoneLeft(t)
+	require.Less(t, time.Since(begin), slack)
+	requireNoGoroutines(t)
 }
 
 // TestCloseWhileReopening checks that Close does not wait for the log to
 // reopen, and ends the requests that do.
 func TestCloseWhileReopening(t *testing.T) {
-	p := newOverrun(t)
+	p := newOvertaken(t)
 	waits := make(chan error, 4)
 	for _, call := range []func() error{
 		func() error { _, err := p.Get(t.Context(), p.keys[0]); return err },
@@ -211,17 +211,17 @@ func TestCloseWhileReopening(t *testing.T) {
 	begin := time.Now()
 	require.NoError(t, p.Close())
 	for range cap(waits) {
-		ended(t, <-waits)
+		requireClosedError(t, <-waits)
 	}
-	require.Less(t, time.Since(begin), soon)
+	require.Less(t, time.Since(begin), slack)
 }
 
 // TestFailedNewCleansUp checks that New returns promptly when its context ends
 // and leaves no goroutines.
-func TestNewUnwinds(t *testing.T) {
+func TestFailedNewCleansUp(t *testing.T) {
 	cluster := newCluster(t, 2)
 	cfg := cluster.Config()
-	cli, err := metaetcd.New(within(t, patience), cfg)
+	cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 	require.NoError(t, err)
 	put(t, cli, "k", "v")
 	require.NoError(t, cli.Close())
@@ -234,8 +234,8 @@ func TestNewUnwinds(t *testing.T) {
 			defer cancel()
 			_, err := metaetcd.New(ctx, cfg)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
-			require.Less(t, time.Since(begin), soon)
-			requireNoneLeft(t)
+			require.Less(t, time.Since(begin), slack)
+			requireNoGoroutines(t)
 		})
 	}
 }

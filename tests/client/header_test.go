@@ -14,7 +14,7 @@ import (
 // headersOf makes every kind of request and returns the response headers.
 func headersOf(t *testing.T, cli *metaetcd.Client) []*pb.ResponseHeader {
 	t.Helper()
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	w := cli.Watch(t.Context(), "k", clientv3.WithCreatedNotify())
 	created := takeResponse(t, w)
 	put, err := cli.Put(ctx, "k", "v")

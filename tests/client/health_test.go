@@ -50,7 +50,7 @@ func TestClosedRevision(t *testing.T) {
 	a, b := cluster.Client(t), cluster.Client(t)
 	require.EqualValues(t, 1, b.ClosedRevision())
 	rev := put(t, a, "k", "v")
-	require.Eventually(t, func() bool { return b.ClosedRevision() >= rev }, patience, tick)
+	require.Eventually(t, func() bool { return b.ClosedRevision() >= rev }, waitTimeout, tick)
 	resp, err := b.Get(t.Context(), "k", clientv3.WithSerializable())
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 1)
@@ -65,42 +65,42 @@ func TestHealth(t *testing.T) {
 	const limit = 2 * time.Second
 	cluster := newCluster(t, 3)
 	cli := cluster.Client(t)
-	require.NoError(t, cli.Health(within(t, patience)))
+	require.NoError(t, cli.Health(within(t, waitTimeout)))
 
 	// requireUnhealthy waits until Health reports exactly these nodes. On a
 	// slow machine it may briefly report others too.
-	unwell := func(ill ...*metaetcdtest.Node) {
+	requireUnhealthy := func(unhealthy ...*metaetcdtest.Node) {
 		t.Helper()
 		require.Eventually(t, func() bool {
 			begin := time.Now()
 			err := cli.Health(within(t, limit))
-			require.Less(t, time.Since(begin), limit+soon)
+			require.Less(t, time.Since(begin), limit+slack)
 			return err != nil && !slices.ContainsFunc(cluster.Nodes(), func(n *metaetcdtest.Node) bool {
-				return slices.Contains(ill, n) != strings.Contains(err.Error(), n.Name())
+				return slices.Contains(unhealthy, n) != strings.Contains(err.Error(), n.Name())
 			})
-		}, patience, tick)
+		}, waitTimeout, tick)
 	}
-	well := func() {
+	healthy := func() {
 		t.Helper()
-		require.Eventually(t, func() bool { return cli.Health(within(t, patience)) == nil }, patience, tick)
+		require.Eventually(t, func() bool { return cli.Health(within(t, waitTimeout)) == nil }, waitTimeout, tick)
 	}
 	first, second := cluster.Members[0], cluster.Members[1]
 	second.Stop()
-	unwell(second)
+	requireUnhealthy(second)
 	second.Start()
-	well()
+	healthy()
 	first.Cut()
 	second.Refuse()
-	unwell(first, second)
+	requireUnhealthy(first, second)
 	cluster.Coordinator.Refuse()
-	unwell(first, second, cluster.Coordinator)
+	requireUnhealthy(first, second, cluster.Coordinator)
 	first.Heal()
 	second.Heal()
-	unwell(cluster.Coordinator)
+	requireUnhealthy(cluster.Coordinator)
 	cluster.Coordinator.Cut()
-	unwell(cluster.Coordinator)
+	requireUnhealthy(cluster.Coordinator)
 	cluster.Coordinator.Heal()
-	well()
+	healthy()
 	put(t, cli, "k", "v")
 	require.Equal(t, []string{"k=v"}, list(t, cli))
 }

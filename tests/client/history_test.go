@@ -18,7 +18,7 @@ import (
 
 // writeHistory is the history as the writer recorded it. A revision has no
 // event if its write had to retry with a new stamp.
-type written struct {
+type writeHistory struct {
 	states []state // by ascending revision, starting with the empty store
 }
 
@@ -30,7 +30,7 @@ type state struct {
 }
 
 // at returns the index of the state at rev, or 0 if rev precedes all states.
-func (w *written) at(rev int64) int {
+func (w *writeHistory) at(rev int64) int {
 	i, exact := slices.BinarySearchFunc(w.states, rev, func(s state, rev int64) int { return cmp.Compare(s.rev, rev) })
 	if !exact {
 		i--
@@ -39,10 +39,10 @@ func (w *written) at(rev int64) int {
 }
 
 // last returns the newest revision.
-func (w *written) last() int64 { return w.states[len(w.states)-1].rev }
+func (w *writeHistory) last() int64 { return w.states[len(w.states)-1].rev }
 
 // list returns the store at rev, in the format of the function list.
-func (w *written) list(rev int64) []string {
+func (w *writeHistory) list(rev int64) []string {
 	kvs := w.states[w.at(rev)].kvs
 	all := []string{}
 	for _, key := range slices.Sorted(maps.Keys(kvs)) {
@@ -52,7 +52,7 @@ func (w *written) list(rev int64) []string {
 }
 
 // events returns the events at or after rev.
-func (w *written) events(rev int64) []string {
+func (w *writeHistory) events(rev int64) []string {
 	var events []string
 	for _, s := range w.states[w.at(rev-1)+1:] {
 		events = append(events, s.event)
@@ -62,7 +62,7 @@ func (w *written) events(rev int64) []string {
 
 // write makes n random puts and deletes of a few keys, each through a random
 // client.
-func (w *written) write(t *testing.T, n int, clients ...*metaetcd.Client) {
+func (w *writeHistory) write(t *testing.T, n int, clients ...*metaetcd.Client) {
 	t.Helper()
 	if w.states == nil {
 		w.states = []state{{rev: 1}}
@@ -75,7 +75,7 @@ func (w *written) write(t *testing.T, n int, clients ...*metaetcd.Client) {
 		}
 		key := fmt.Sprint("k", rand.N(12))
 		if _, ok := next.kvs[key]; ok && rand.N(4) == 0 {
-			resp, err := cli.Delete(within(t, patience), key)
+			resp, err := cli.Delete(within(t, waitTimeout), key)
 			require.NoError(t, err)
 			delete(next.kvs, key)
 			next.rev, next.event = resp.Header.Revision, fmt.Sprintf("%d %s", resp.Header.Revision, key)
@@ -91,13 +91,13 @@ func (w *written) write(t *testing.T, n int, clients ...*metaetcd.Client) {
 
 // check compares the client's reads and watches, from the compacted revision
 // on, with the recorded history.
-func (w *written) check(t *testing.T, cli *metaetcd.Client, compacted int64) {
+func (w *writeHistory) check(t *testing.T, cli *metaetcd.Client, compacted int64) {
 	t.Helper()
 	from := max(compacted, 1)
 	for rev := from; rev <= w.last(); rev += 1 + rand.Int64N(15) {
 		require.Equal(t, w.list(rev), list(t, cli, clientv3.WithRev(rev)), "revision %d", rev)
 		for _, key := range []string{"k0", "k7"} {
-			resp, err := cli.Get(within(t, patience), key, clientv3.WithRev(rev), clientv3.WithSerializable())
+			resp, err := cli.Get(within(t, waitTimeout), key, clientv3.WithRev(rev), clientv3.WithSerializable())
 			require.NoError(t, err)
 			value, ok := w.states[w.at(rev)].kvs[key]
 			require.Equal(t, ok, resp.Count == 1)
@@ -113,9 +113,9 @@ func (w *written) check(t *testing.T, cli *metaetcd.Client, compacted int64) {
 		return
 	}
 	for _, rev := range []int64{compacted - 1, 1} {
-		_, err := cli.Get(within(t, patience), "k0", clientv3.WithRev(rev))
+		_, err := cli.Get(within(t, waitTimeout), "k0", clientv3.WithRev(rev))
 		require.Equal(t, rpctypes.ErrCompacted, err, "revision %d", rev)
-		_, err = cli.Get(within(t, patience), "", clientv3.WithPrefix(), clientv3.WithRev(rev))
+		_, err = cli.Get(within(t, waitTimeout), "", clientv3.WithPrefix(), clientv3.WithRev(rev))
 		require.Equal(t, rpctypes.ErrCompacted, err, "revision %d", rev)
 		resp := takeResponse(t, cli.Watch(t.Context(), "k0", clientv3.WithRev(rev)))
 		require.Equal(t, rpctypes.ErrCompacted, resp.Err(), "a watch from %d", rev)
@@ -124,7 +124,7 @@ func (w *written) check(t *testing.T, cli *metaetcd.Client, compacted int64) {
 }
 
 // checkWatch compares a watch from rev with the recorded history.
-func (w *written) checkWatch(t *testing.T, cli *metaetcd.Client, rev, compacted int64) {
+func (w *writeHistory) checkWatch(t *testing.T, cli *metaetcd.Client, rev, compacted int64) {
 	t.Helper()
 	watch := cli.Watch(t.Context(), "", clientv3.WithPrefix(), clientv3.WithRev(rev), clientv3.WithPrevKV())
 	want := w.events(rev)
@@ -156,7 +156,7 @@ func TestHistory(t *testing.T) {
 	forgetful.LogBytes = 2 << 10
 	a, b := cluster.Client(t), open(t, forgetful)
 	clients := map[string]*metaetcd.Client{"remembers": a, "forgets": b}
-	var w written
+	var w writeHistory
 	w.write(t, n, a, b)
 	clients["came later"] = open(t, forgetful)
 	w.write(t, n, a, b)
@@ -170,9 +170,9 @@ func TestHistory(t *testing.T) {
 	check("whole", 0)
 
 	for _, compacted := range []int64{3, n / 2, n + 10} {
-		_, err := b.Compact(within(t, patience), compacted)
+		_, err := b.Compact(within(t, waitTimeout), compacted)
 		require.NoError(t, err)
-		_, err = a.Compact(within(t, patience), compacted)
+		_, err = a.Compact(within(t, waitTimeout), compacted)
 		require.Equal(t, rpctypes.ErrCompacted, err)
 		requireCompacted(t, clients, compacted)
 		check(fmt.Sprint("compacted at ", compacted), compacted)
@@ -183,7 +183,7 @@ func TestHistory(t *testing.T) {
 
 	// Compact everything but the current revision.
 	now := w.last()
-	_, err := a.Compact(within(t, patience), now, clientv3.WithCompactPhysical())
+	_, err := a.Compact(within(t, waitTimeout), now, clientv3.WithCompactPhysical())
 	require.NoError(t, err)
 	requireCompacted(t, clients, now)
 	check("all gone", now)
@@ -194,8 +194,8 @@ func requireCompacted(t *testing.T, clients map[string]*metaetcd.Client, rev int
 	t.Helper()
 	for _, cli := range clients {
 		require.Eventually(t, func() bool {
-			_, err := cli.Get(within(t, patience), "k0", clientv3.WithRev(rev-1), clientv3.WithSerializable())
+			_, err := cli.Get(within(t, waitTimeout), "k0", clientv3.WithRev(rev-1), clientv3.WithSerializable())
 			return err != nil
-		}, patience, tick)
+		}, waitTimeout, tick)
 	}
 }

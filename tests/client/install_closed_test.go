@@ -23,12 +23,12 @@ func TestInstalledHandlesEnd(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			cli := installed(t, cluster, meta)
 			put(t, cli, "k", "v")
-			lease, err := cli.Grant(within(t, patience), 60)
+			lease, err := cli.Grant(within(t, waitTimeout), 60)
 			require.NoError(t, err)
 			alive, err := cli.KeepAlive(t.Context(), lease.ID)
 			require.NoError(t, err)
 			<-alive
-			watch := cli.Watch(within(t, patience), "k", clientv3.WithCreatedNotify())
+			watch := cli.Watch(within(t, waitTimeout), "k", clientv3.WithCreatedNotify())
 			require.True(t, takeResponse(t, watch).Created)
 			kept := cli.KV // A handle saved before Close must fail too.
 			require.NoError(t, end(cli))
@@ -51,7 +51,7 @@ func TestInstalledHandlesEnd(t *testing.T) {
 				"leases": func(ctx context.Context) error { _, err := cli.Leases(ctx); return err },
 				"alive":  func(ctx context.Context) error { _, err := cli.KeepAliveOnce(ctx, lease.ID); return err },
 			} {
-				err := call(within(t, patience))
+				err := call(within(t, waitTimeout))
 				require.True(t, clientv3.IsConnCanceled(err), "%s: %v", what, err)
 			}
 			requireEnded(t, watch)
@@ -63,7 +63,7 @@ func TestInstalledHandlesEnd(t *testing.T) {
 // TestInstallWithClientContext checks that canceling the context that created a
 // client does not fail its requests, as with a real server. A client without a
 // connection is the exception: its context is its only lifetime.
-func TestInstallOnAContextOfItsOwn(t *testing.T) {
+func TestInstallWithClientContext(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	meta := cluster.Client(t)
@@ -77,6 +77,6 @@ func TestInstallOnAContextOfItsOwn(t *testing.T) {
 	put(t, bare, "k", "v")
 	cancel()
 	put(t, cli, "k", "w")
-	_, err = bare.Put(within(t, patience), "k", "x")
+	_, err = bare.Put(within(t, waitTimeout), "k", "x")
 	require.True(t, clientv3.IsConnCanceled(err), "%v", err)
 }

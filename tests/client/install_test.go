@@ -16,7 +16,7 @@ import (
 )
 
 // lazyClient returns a client that has not connected yet.
-func lazy(t *testing.T, endpoints ...string) *clientv3.Client {
+func lazyClient(t *testing.T, endpoints ...string) *clientv3.Client {
 	t.Helper()
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints:   endpoints,
@@ -31,7 +31,7 @@ func lazy(t *testing.T, endpoints ...string) *clientv3.Client {
 // installed returns a client of member 0 with the meta cluster installed.
 func installed(t *testing.T, cluster *metaetcdtest.Cluster, meta *metaetcd.Client) *clientv3.Client {
 	t.Helper()
-	cli := lazy(t, cluster.Members[0].Endpoint())
+	cli := lazyClient(t, cluster.Members[0].Endpoint())
 	meta.Install(cli)
 	return cli
 }
@@ -57,12 +57,12 @@ func TestInstall(t *testing.T) {
 	}
 	// Everything else goes to the real server.
 	require.Equal(t, []string{cluster.Members[0].Endpoint()}, a.Endpoints())
-	status, err := a.Status(within(t, patience), a.Endpoints()[0])
+	status, err := a.Status(within(t, waitTimeout), a.Endpoints()[0])
 	require.NoError(t, err)
 	require.NotEqual(t, status.Header.ClusterId, clusterID(t, a))
-	native := cluster.Members[0].DirectClient(t)
-	require.Equal(t, status.Header.ClusterId, clusterID(t, native))
-	members, err := a.MemberList(within(t, patience))
+	direct := cluster.Members[0].DirectClient(t)
+	require.Equal(t, status.Header.ClusterId, clusterID(t, direct))
+	members, err := a.MemberList(within(t, waitTimeout))
 	require.NoError(t, err)
 	require.Len(t, members.Members, 1)
 
@@ -86,9 +86,9 @@ func TestInstall(t *testing.T) {
 	take(t, w, 1)
 	require.NoError(t, meta.Close())
 	requireEnded(t, w)
-	_, err = c.Put(within(t, patience), "k6", "c")
+	_, err = c.Put(within(t, waitTimeout), "k6", "c")
 	require.ErrorIs(t, err, metaetcd.ErrClosed)
-	_, err = c.Status(within(t, patience), c.Endpoints()[0])
+	_, err = c.Status(within(t, waitTimeout), c.Endpoints()[0])
 	require.NoError(t, err)
 }
 
@@ -97,7 +97,7 @@ func TestInstall(t *testing.T) {
 func TestInstallNeedsNoServer(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)
-	nowhere := lazy(t, "127.0.0.1:1")
+	nowhere := lazyClient(t, "127.0.0.1:1")
 	cluster.Client(t).Install(nowhere)
 	w := nowhere.Watch(t.Context(), "k")
 	put(t, nowhere, "k", "v")
@@ -107,7 +107,7 @@ func TestInstallNeedsNoServer(t *testing.T) {
 
 func clusterID(t *testing.T, kv clientv3.KV) uint64 {
 	t.Helper()
-	resp, err := kv.Get(within(t, patience), "k")
+	resp, err := kv.Get(within(t, waitTimeout), "k")
 	require.NoError(t, err)
 	return resp.Header.ClusterId
 }
@@ -116,7 +116,7 @@ func clusterID(t *testing.T, kv clientv3.KV) uint64 {
 // events.
 func requireEnded(t *testing.T, w clientv3.WatchChan) {
 	t.Helper()
-	timeout := time.After(patience)
+	timeout := time.After(waitTimeout)
 	for {
 		select {
 		case resp, ok := <-w:

@@ -16,7 +16,7 @@ import (
 // history of each key, through gets and watches, as a live watcher saw. The
 // history has puts, deletes, range deletes, cross-member transactions, and
 // transactions that both put and delete a key.
-func TestPastOfSingleKeys(t *testing.T) {
+func TestSingleKeyHistory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
@@ -47,7 +47,7 @@ func TestPastOfSingleKeys(t *testing.T) {
 		case 7:
 			ops = []clientv3.Op{nested(clientv3.OpDelete(one, clientv3.WithFromKey())), nested(clientv3.OpPut(one, value))}
 		}
-		_, err := writers[rand.N(len(writers))].Txn(within(t, patience)).Then(ops...).Commit()
+		_, err := writers[rand.N(len(writers))].Txn(within(t, waitTimeout)).Then(ops...).Commit()
 		require.NoError(t, err)
 		if i == steps/2 {
 			require.NoError(t, writers[1].Close()) // A starting process raises the fences.
@@ -73,7 +73,7 @@ func TestPastOfSingleKeys(t *testing.T) {
 		key := fmt.Sprint("k", i)
 		all := byKey[key]
 		for rev := base; rev <= end; rev += 1 + rand.Int64N(3) {
-			resp, err := late.Get(within(t, patience), key, clientv3.WithRev(rev))
+			resp, err := late.Get(within(t, waitTimeout), key, clientv3.WithRev(rev))
 			require.NoError(t, err)
 			want := ""
 			for _, ev := range all {

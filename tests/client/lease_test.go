@@ -20,7 +20,7 @@ import (
 
 func grant(t *testing.T, l clientv3.Lease, ttl int64) clientv3.LeaseID {
 	t.Helper()
-	resp, err := l.Grant(within(t, patience), ttl)
+	resp, err := l.Grant(within(t, waitTimeout), ttl)
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, resp.TTL, ttl)
 	return resp.ID
@@ -29,14 +29,14 @@ func grant(t *testing.T, l clientv3.Lease, ttl int64) clientv3.LeaseID {
 // putLeased puts a key with a lease.
 func putLeased(t *testing.T, kv clientv3.KV, key string, id clientv3.LeaseID) {
 	t.Helper()
-	_, err := kv.Put(within(t, patience), key, "v", clientv3.WithLease(id))
+	_, err := kv.Put(within(t, waitTimeout), key, "v", clientv3.WithLease(id))
 	require.NoError(t, err)
 }
 
 // attached lists a lease's keys.
 func attached(t *testing.T, l clientv3.Lease, id clientv3.LeaseID) []string {
 	t.Helper()
-	resp, err := l.TimeToLive(within(t, patience), id, clientv3.WithAttachedKeys())
+	resp, err := l.TimeToLive(within(t, waitTimeout), id, clientv3.WithAttachedKeys())
 	require.NoError(t, err)
 	keys := []string{}
 	for _, k := range resp.Keys {
@@ -51,7 +51,7 @@ func TestLeases(t *testing.T) {
 	a, b := cluster.Client(t), cluster.Client(t)
 	id := grant(t, a, 60)
 	other := grant(t, a, 30)
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 
 	all, err := b.Leases(ctx)
 	require.NoError(t, err)
@@ -106,12 +106,12 @@ func TestLeases(t *testing.T) {
 
 // TestCallerChosenLeaseIDs checks that the lease service accepts IDs that the
 // caller chooses.
-func TestChosenLeases(t *testing.T) {
+func TestCallerChosenLeaseIDs(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
 	srv := leaseService(t, cli)
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	for _, id := range []int64{7, -7, math.MinInt64, math.MaxInt64} {
 		resp, err := srv.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: 60})
 		require.NoError(t, err)
@@ -133,7 +133,7 @@ func TestExpiry(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	a, b := cluster.Client(t), cluster.Client(t)
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	const ttl = 5 // seconds; long enough to attach all keys
 	id := grant(t, a, ttl)
 	kept := grant(t, b, ttl)
@@ -159,7 +159,7 @@ func TestExpiry(t *testing.T) {
 		select {
 		case resp := <-alive:
 			require.NotNil(t, resp)
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			require.FailNow(t, "no keep-alive")
 		}
 	}
@@ -179,7 +179,7 @@ func records(t *testing.T, cluster *metaetcdtest.Cluster, prefixes ...string) (n
 	for _, m := range cluster.Members {
 		cli := m.DirectClient(t)
 		for _, p := range prefixes {
-			resp, err := cli.Get(within(t, patience), p, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+			resp, err := cli.Get(within(t, waitTimeout), p, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 			require.NoError(t, err)
 			for _, kv := range resp.Kvs {
 				names = append(names, string(kv.Key))
@@ -206,11 +206,11 @@ func TestLeasedKeysInRangeDeletes(t *testing.T) {
 		putLeased(t, cli, fmt.Sprint("a/", i), id)
 	}
 	putLeased(t, cli, "b/", id)
-	_, err := cli.Delete(within(t, patience), "a/", clientv3.WithPrefix())
+	_, err := cli.Delete(within(t, waitTimeout), "a/", clientv3.WithPrefix())
 	require.NoError(t, err)
 	require.Equal(t, []string{"b/"}, attached(t, cli, id))
-	require.Eventually(t, func() bool { return len(records(t, cluster, leaseEntries)) == 1 }, patience, tick)
-	_, err = cli.Revoke(within(t, patience), id)
+	require.Eventually(t, func() bool { return len(records(t, cluster, leaseEntries)) == 1 }, waitTimeout, tick)
+	_, err = cli.Revoke(within(t, waitTimeout), id)
 	require.NoError(t, err)
 	require.Empty(t, records(t, cluster, leaseEntries, leaseRecords))
 }
@@ -219,15 +219,15 @@ func TestLeasedKeysInRangeDeletes(t *testing.T) {
 // transaction holds it on a member.
 func TestHeldLease(t *testing.T) {
 	t.Parallel()
-	var sent requests
-	cluster := newCluster(t, 2, sent.seen())
+	var sent requestSpy
+	cluster := newCluster(t, 2, sent.option())
 	cli := cluster.Client(t)
 	id := grant(t, cli, 60)
 	putLeased(t, cli, "k", id)
 	direct := cluster.Members[1].DirectClient(t)
 	held := string(format.HeldKey(int64(id), []byte("some transaction")))
 	note := clientv3.OpPut(format.KeyManifest, string(format.EncodeManifest()))
-	_, err := direct.Txn(within(t, patience)).Then(clientv3.OpPut(held, ""), note).Commit()
+	_, err := direct.Txn(within(t, waitTimeout)).Then(clientv3.OpPut(held, ""), note).Commit()
 	require.NoError(t, err)
 	done := make(chan error, 1)
 	go func() {
@@ -235,11 +235,11 @@ func TestHeldLease(t *testing.T) {
 		done <- err
 	}()
 	for range 10 { // The revocation keeps polling the member.
-		happened(t, sent.next(cluster.Members[1]), "no request reached the member that holds the lease")
+		awaitSignal(t, sent.next(cluster.Members[1]), "no request reached the member that holds the lease")
 	}
 	require.Empty(t, done, "the lease ended")
 	require.Equal(t, []string{"k=v"}, list(t, cli))
-	_, err = direct.Txn(within(t, patience)).Then(clientv3.OpDelete(held), note).Commit()
+	_, err = direct.Txn(within(t, waitTimeout)).Then(clientv3.OpDelete(held), note).Commit()
 	require.NoError(t, err)
 	require.NoError(t, <-done)
 	require.Empty(t, list(t, cli))
@@ -252,20 +252,20 @@ func TestLeftoverRecords(t *testing.T) {
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
 	for i, rec := range []format.LeaseRecord{{Grant: 11, TTL: 60}, {Grant: 12, TTL: 60, Dead: true}} {
-		_, err := cluster.Members[i].DirectClient(t).Put(within(t, patience), string(format.LeaseKey(int64(7+i))), string(rec.Encode()))
+		_, err := cluster.Members[i].DirectClient(t).Put(within(t, waitTimeout), string(format.LeaseKey(int64(7+i))), string(rec.Encode()))
 		require.NoError(t, err)
 	}
-	_, err := cli.Put(within(t, patience), "k", "v", clientv3.WithLease(8))
+	_, err := cli.Put(within(t, waitTimeout), "k", "v", clientv3.WithLease(8))
 	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 	srv := leaseService(t, cli)
-	_, err = srv.LeaseGrant(within(t, patience), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
+	_, err = srv.LeaseGrant(within(t, waitTimeout), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err, "leftover records must not block a new grant")
 	require.Equal(t, []string{string(format.LeaseKey(7)), string(format.LeaseKey(7))}, records(t, cluster, leaseRecords))
 
-	_, err = cluster.Members[1].DirectClient(t).Put(within(t, patience), string(format.LeaseKey(9)), string(format.LeaseRecord{Grant: 13, TTL: 60}.Encode()))
+	_, err = cluster.Members[1].DirectClient(t).Put(within(t, waitTimeout), string(format.LeaseKey(9)), string(format.LeaseRecord{Grant: 13, TTL: 60}.Encode()))
 	require.NoError(t, err)
 	cluster.Client(t) // A starting process scans for leftover records.
-	require.Eventually(t, func() bool { return len(records(t, cluster, leaseRecords)) == 2 }, patience, tick)
+	require.Eventually(t, func() bool { return len(records(t, cluster, leaseRecords)) == 2 }, waitTimeout, tick)
 }
 
 // killOn marks a lease dead on one member, like a process that dies while
@@ -274,13 +274,13 @@ func killOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, id clientv3
 	t.Helper()
 	cli := cluster.Members[member].DirectClient(t)
 	key := string(format.LeaseKey(int64(id)))
-	resp, err := cli.Get(within(t, patience), key)
+	resp, err := cli.Get(within(t, waitTimeout), key)
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 1)
 	rec, err := format.ParseLease(resp.Kvs[0].Value)
 	require.NoError(t, err)
 	rec.Dead = true
-	_, err = cli.Put(within(t, patience), key, string(rec.Encode()))
+	_, err = cli.Put(within(t, waitTimeout), key, string(rec.Encode()))
 	require.NoError(t, err)
 }
 
@@ -296,15 +296,15 @@ func TestKeysDieWithTheirLease(t *testing.T) {
 	keep := clientv3.OpPut(k0, "kept", clientv3.WithIgnoreLease())
 	for name, write := range map[string]func() error{
 		"alone": func() error {
-			_, err := cli.Do(within(t, patience), keep)
+			_, err := cli.Do(within(t, waitTimeout), keep)
 			return err
 		},
 		"with a key of another member": func() error {
-			_, err := cli.Txn(within(t, patience)).Then(keep, clientv3.OpPut(k1, "new")).Commit()
+			_, err := cli.Txn(within(t, waitTimeout)).Then(keep, clientv3.OpPut(k1, "new")).Commit()
 			return err
 		},
 		"with a range": func() error {
-			_, err := cli.Txn(within(t, patience)).Then(keep, clientv3.OpDelete("x", clientv3.WithPrefix())).Commit()
+			_, err := cli.Txn(within(t, waitTimeout)).Then(keep, clientv3.OpDelete("x", clientv3.WithPrefix())).Commit()
 			return err
 		},
 	} {
@@ -343,12 +343,12 @@ func TestNoLeaseMeansNoKeys(t *testing.T) {
 		putLeased(t, cli, k1, id)
 		killOn(t, cluster, 0, id)
 		attach := clientv3.OpPut(k0, "", clientv3.WithLease(id))
-		_, err := cli.Txn(within(t, patience)).If(tc.compares...).Then(attach, clientv3.OpPut(k1, "")).Commit()
+		_, err := cli.Txn(within(t, waitTimeout)).If(tc.compares...).Then(attach, clientv3.OpPut(k1, "")).Commit()
 		require.Equal(t, tc.want, err, name)
 		if name == "does not attach" {
 			// The outcome does not depend on the lease, so the transaction
 			// never checks it.
-			_, err := cli.Revoke(within(t, patience), id)
+			_, err := cli.Revoke(within(t, waitTimeout), id)
 			require.NoError(t, err)
 		}
 		require.Empty(t, list(t, cli), name)
@@ -362,9 +362,9 @@ func TestMinimalTTL(t *testing.T) {
 	cluster := newCluster(t, 1)
 	plain := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).DirectClient(t)
 	for _, ttl := range []int64{-5, 0, 1, 2, 3} {
-		want, err := plain.Grant(within(t, patience), ttl)
+		want, err := plain.Grant(within(t, waitTimeout), ttl)
 		require.NoError(t, err)
-		got, err := cluster.Client(t).Grant(within(t, patience), ttl)
+		got, err := cluster.Client(t).Grant(within(t, waitTimeout), ttl)
 		require.NoError(t, err)
 		require.Equal(t, want.TTL, got.TTL, "%d", ttl)
 	}
@@ -372,11 +372,11 @@ func TestMinimalTTL(t *testing.T) {
 
 // TestOnlyExecutedBranchNeedsLease checks that an unknown lease fails a
 // transaction only if its branch runs.
-func TestLeaseOfABranch(t *testing.T) {
+func TestOnlyExecutedBranchNeedsLease(t *testing.T) {
 	t.Parallel()
 	cli := newCluster(t, 2).Client(t)
 	unknown := clientv3.OpPut("k", "v", clientv3.WithLease(4711))
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	txn := func(version int64) (*clientv3.TxnResponse, error) {
 		return cli.Txn(ctx).If(clientv3.Compare(clientv3.Version("k"), "=", version)).Then(unknown).Else(clientv3.OpPut("k", "other")).Commit()
 	}
@@ -393,7 +393,7 @@ func TestLeaseOfABranch(t *testing.T) {
 // TestReadAtCompactedRevision checks that the compacted revision stays readable
 // when another process compacts up to member revisions that have no stamp and
 // that the reader has not seen yet.
-func TestReadBehindACompaction(t *testing.T) {
+func TestReadAtCompactedRevision(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	a, b := cluster.Client(t), cluster.Client(t)
@@ -401,12 +401,12 @@ func TestReadBehindACompaction(t *testing.T) {
 	for i := range 40 {
 		rev := put(t, a, "k", fmt.Sprint(i))
 		for range 3 {
-			_, err := srv.LeaseGrant(within(t, patience), &pb.LeaseGrantRequest{TTL: 60})
+			_, err := srv.LeaseGrant(within(t, waitTimeout), &pb.LeaseGrantRequest{TTL: 60})
 			require.NoError(t, err)
 		}
-		_, err := a.Compact(within(t, patience), rev)
+		_, err := a.Compact(within(t, waitTimeout), rev)
 		require.NoError(t, err)
-		_, err = b.Get(within(t, patience), "", clientv3.WithPrefix(), clientv3.WithRev(rev))
+		_, err = b.Get(within(t, waitTimeout), "", clientv3.WithPrefix(), clientv3.WithRev(rev))
 		require.NoError(t, err)
 	}
 }

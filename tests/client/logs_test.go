@@ -16,7 +16,7 @@ import (
 )
 
 // openWithLogs opens a client and records its log at every level.
-func observed(t *testing.T, cfg metaetcd.Config) (*metaetcd.Client, *observer.ObservedLogs) {
+func openWithLogs(t *testing.T, cfg metaetcd.Config) (*metaetcd.Client, *observer.ObservedLogs) {
 	t.Helper()
 	core, logs := observer.New(zapcore.DebugLevel)
 	cfg.Logger = zap.New(core)
@@ -24,7 +24,7 @@ func observed(t *testing.T, cfg metaetcd.Config) (*metaetcd.Client, *observer.Ob
 }
 
 // logText renders log lines with all their fields.
-func text(t *testing.T, logs *observer.ObservedLogs) string {
+func logText(t *testing.T, logs *observer.ObservedLogs) string {
 	t.Helper()
 	enc := zapcore.NewJSONEncoder(zap.NewProductionEncoderConfig())
 	var b strings.Builder
@@ -40,9 +40,9 @@ func text(t *testing.T, logs *observer.ObservedLogs) string {
 const secret = "s3cr3t"
 
 // exercise makes a variety of requests with secret keys and values.
-func use(t *testing.T, cli *metaetcd.Client) {
+func exercise(t *testing.T, cli *metaetcd.Client) {
 	t.Helper()
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	w := cli.Watch(t.Context(), secret, clientv3.WithPrefix())
 	for i := range 20 {
 		put(t, cli, fmt.Sprint(secret, i), secret)
@@ -76,31 +76,31 @@ func TestLogsAreQuiet(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	cfg := cluster.Config()
-	cfg.MemberTimeout = patience // Avoid timeouts on a busy machine.
-	cli, logs := observed(t, cfg)
-	use(t, cli)
+	cfg.MemberTimeout = waitTimeout // Avoid timeouts on a busy machine.
+	cli, logs := openWithLogs(t, cfg)
+	exercise(t, cli)
 	require.NoError(t, cli.Close())
 	loud := logs.Filter(func(e observer.LoggedEntry) bool { return e.Level > zapcore.InfoLevel })
-	require.Empty(t, text(t, loud))
+	require.Empty(t, logText(t, loud))
 	told := logs.Filter(func(e observer.LoggedEntry) bool {
 		return e.Level >= zapcore.InfoLevel && !strings.HasSuffix(e.Message, "holds the clock")
 	})
-	require.LessOrEqual(t, told.Len(), 3, text(t, told))
-	require.NotContains(t, text(t, logs), secret)
+	require.LessOrEqual(t, told.Len(), 3, logText(t, told))
+	require.NotContains(t, logText(t, logs), secret)
 }
 
 // TestLogsReportFailures checks that failures of the coordinator and of members
 // are logged, and that no line contains user data.
-func TestLogsTellOfFailures(t *testing.T) {
+func TestLogsReportFailures(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)
-	cli, logs := observed(t, cluster.Config())
+	cli, logs := openWithLogs(t, cluster.Config())
 	put(t, cli, "before", secret)
 
 	write := func() <-chan error {
 		done := make(chan error, 1)
 		go func() {
-			_, err := cli.Put(within(t, patience), secret, secret)
+			_, err := cli.Put(within(t, waitTimeout), secret, secret)
 			done <- err
 		}()
 		return done
@@ -108,14 +108,14 @@ func TestLogsTellOfFailures(t *testing.T) {
 	cluster.Coordinator.Stop()
 	cluster.Coordinator.Wipe()
 	done := write()
-	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("the clock does not respond").Len() > 0 }, patience, tick)
+	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("the clock does not respond").Len() > 0 }, waitTimeout, tick)
 	cluster.Coordinator.Start()
 	require.NoError(t, <-done)
 	for _, m := range cluster.Members {
 		m.Refuse()
 	}
 	done = write()
-	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("a member's stream broke").Len() > 0 }, patience, tick)
+	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("a member's stream broke").Len() > 0 }, waitTimeout, tick)
 	for _, m := range cluster.Members {
 		m.Heal()
 	}
@@ -124,7 +124,7 @@ func TestLogsTellOfFailures(t *testing.T) {
 	require.Contains(t, list(t, cli), "after="+secret)
 	require.NoError(t, cli.Close())
 
-	all := text(t, logs)
+	all := logText(t, logs)
 	require.NotContains(t, all, secret)
 	require.Contains(t, all, `"the coordinator has a new clock","epoch":2`)
 	require.Less(t, logs.Len(), 60, "failures must not be logged per request: %s", all)

@@ -56,13 +56,13 @@ func value(t *testing.T, reg prometheus.Gatherer, name string, labels ...string)
 
 // awaitMetric waits until a metric has a value. Callers and watchers can see an
 // operation before it is counted.
-func becomes(t *testing.T, reg prometheus.Gatherer, want float64, name string, labels ...string) {
+func awaitMetric(t *testing.T, reg prometheus.Gatherer, want float64, name string, labels ...string) {
 	t.Helper()
-	require.Eventually(t, func() bool { return value(t, reg, name, labels...) == want }, patience, tick, "%s %v", name, labels)
+	require.Eventually(t, func() bool { return value(t, reg, name, labels...) == want }, waitTimeout, tick, "%s %v", name, labels)
 }
 
 // openWithMetrics opens a client with its own registry.
-func measured(t *testing.T, cfg metaetcd.Config) (*metaetcd.Client, *prometheus.Registry) {
+func openWithMetrics(t *testing.T, cfg metaetcd.Config) (*metaetcd.Client, *prometheus.Registry) {
 	t.Helper()
 	reg := prometheus.NewRegistry()
 	cfg.Metrics = reg
@@ -73,11 +73,11 @@ func TestMetrics(t *testing.T) {
 	t.Parallel()
 	const n = 30
 	cluster := newCluster(t, 3)
-	cli, reg := measured(t, cluster.Config())
+	cli, reg := openWithMetrics(t, cluster.Config())
 	other := cluster.Client(t)
 	is := func(want float64, name string, labels ...string) {
 		t.Helper()
-		becomes(t, reg, want, name, labels...)
+		awaitMetric(t, reg, want, name, labels...)
 	}
 	is(0, "metaetcd_request_duration_seconds", "method=Put")
 	is(1, "metaetcd_closed_revision")
@@ -95,7 +95,7 @@ func TestMetrics(t *testing.T) {
 	is(n, "metaetcd_request_duration_seconds", "method=Put", "code=OK")
 	require.Eventually(t, func() bool {
 		return value(t, reg, "metaetcd_stamps_per_add_sum")+value(t, reg, "metaetcd_stamps_counted_total") == n
-	}, patience, tick)
+	}, waitTimeout, tick)
 	is(n, "metaetcd_operations_per_batch_sum")
 	is(n, "metaetcd_operations_per_batch")
 	is(n+1, "metaetcd_closed_revision")
@@ -136,7 +136,7 @@ func TestMetrics(t *testing.T) {
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.Eventually(t, func() bool { // The call returns before the request is counted.
 		return value(t, reg, "metaetcd_request_duration_seconds", "method=Range", "code=DeadlineExceeded") == 1
-	}, patience, tick)
+	}, waitTimeout, tick)
 	_, err = cli.Txn(t.Context()).Then(clientv3.OpPut("k0", "v")).Commit()
 	require.NoError(t, err)
 	is(1, "metaetcd_request_duration_seconds", "method=Txn")
@@ -185,14 +185,14 @@ func TestMetrics(t *testing.T) {
 func TestMetricsOfWatchers(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)
-	cli, reg := measured(t, cluster.Config())
+	cli, reg := openWithMetrics(t, cluster.Config())
 	ctx, cancel := context.WithCancel(t.Context())
 	for range 5 {
 		takeResponse(t, cli.Watch(ctx, "k", clientv3.WithCreatedNotify()))
 	}
 	require.EqualValues(t, 5, value(t, reg, "metaetcd_watchers"))
 	cancel()
-	require.Eventually(t, func() bool { return value(t, reg, "metaetcd_watchers") == 0 }, patience, tick)
+	require.Eventually(t, func() bool { return value(t, reg, "metaetcd_watchers") == 0 }, waitTimeout, tick)
 }
 
 // TestMetricsOfFailures checks that the metrics show a clock rebuild, a fenced
@@ -200,46 +200,49 @@ func TestMetricsOfWatchers(t *testing.T) {
 func TestMetricsOfFailures(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
-	cli, reg := measured(t, cluster.Config())
+	cli, reg := openWithMetrics(t, cluster.Config())
 	before := put(t, cli, "k", "v")
 	require.Zero(t, value(t, reg, "metaetcd_clock_rebuilds_total"))
 	cluster.Coordinator.Stop()
-	becomes := func(want float64, name string, labels ...string) { t.Helper(); becomes(t, reg, want, name, labels...) }
+	awaitMetric := func(want float64, name string, labels ...string) {
+		t.Helper()
+		awaitMetric(t, reg, want, name, labels...)
+	}
 	_, err := cli.Get(within(t, 50*time.Millisecond), "k")
 	require.Error(t, err)
-	becomes(0, "metaetcd_coordinator_up")
+	awaitMetric(0, "metaetcd_coordinator_up")
 	cluster.Coordinator.Wipe()
 	cluster.Coordinator.Start()
 	require.Greater(t, put(t, cli, "k", "w"), before)
-	becomes(1, "metaetcd_clock_rebuilds_total")
-	becomes(2, "metaetcd_epoch")
+	awaitMetric(1, "metaetcd_clock_rebuilds_total")
+	awaitMetric(2, "metaetcd_epoch")
 
 	// Leave a gap, like a process that allocates a stamp and dies.
 	loseStamp(t, cluster.Coordinator.DirectClient(t))
 	require.Equal(t, []string{"k=w"}, list(t, cli))
-	require.Eventually(t, func() bool { return value(t, reg, "metaetcd_fences_raised_total") > 0 }, patience, tick)
-	becomes(1, "metaetcd_coordinator_up")
+	require.Eventually(t, func() bool { return value(t, reg, "metaetcd_fences_raised_total") > 0 }, waitTimeout, tick)
+	awaitMetric(1, "metaetcd_coordinator_up")
 
 	cluster.Members[0].Stop()
-	becomes(0, "metaetcd_member_up", "member=member-0")
+	awaitMetric(0, "metaetcd_member_up", "member=member-0")
 	require.EqualValues(t, 1, value(t, reg, "metaetcd_member_up", "member=member-1"))
 	cluster.Members[0].Start()
-	becomes(1, "metaetcd_member_up", "member=member-0")
+	awaitMetric(1, "metaetcd_member_up", "member=member-0")
 
 	require.EqualValues(t, 1, value(t, reg, "metaetcd_up"))
-	_, err = cluster.Members[0].DirectClient(t).Put(within(t, patience), "stray", "")
+	_, err = cluster.Members[0].DirectClient(t).Put(within(t, waitTimeout), "stray", "")
 	require.NoError(t, err)
-	becomes(0, "metaetcd_up")
+	awaitMetric(0, "metaetcd_up")
 }
 
 // loseStamp allocates one stamp and never uses it.
 func loseStamp(t *testing.T, coordinator *clientv3.Client) {
 	t.Helper()
-	resp, err := coordinator.Get(within(t, patience), "", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	resp, err := coordinator.Get(within(t, waitTimeout), "", clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	require.NoError(t, err)
 	for _, kv := range resp.Kvs {
 		if strings.HasSuffix(string(kv.Key), "w_00") {
-			_, err := coordinator.Put(within(t, patience), string(kv.Key), "", clientv3.WithIgnoreValue())
+			_, err := coordinator.Put(within(t, waitTimeout), string(kv.Key), "", clientv3.WithIgnoreValue())
 			require.NoError(t, err)
 			return
 		}
@@ -252,18 +255,18 @@ func loseStamp(t *testing.T, coordinator *clientv3.Client) {
 func TestOneRegistryForTwoClients(t *testing.T) {
 	cluster := newCluster(t, 1)
 	cfg := cluster.Config()
-	first, reg := measured(t, cfg)
+	first, reg := openWithMetrics(t, cfg)
 	var before int
 	require.Eventually(t, func() bool { // Wait for the goroutines that New started to level off.
 		was := before
 		before = len(libraryGoroutines())
 		return before == was
-	}, patience, time.Second)
+	}, waitTimeout, time.Second)
 	cfg.Metrics = reg
 	_, err := metaetcd.New(t.Context(), cfg)
 	require.ErrorContains(t, err, "metaetcd: cannot register metrics")
 	require.ErrorAs(t, err, new(prometheus.AlreadyRegisteredError))
-	require.Eventually(t, func() bool { return len(libraryGoroutines()) <= before }, patience, tick)
+	require.Eventually(t, func() bool { return len(libraryGoroutines()) <= before }, waitTimeout, tick)
 
 	put(t, first, "k", "v")
 	require.EqualValues(t, 1, value(t, reg, "metaetcd_request_duration_seconds", "method=Put"))
@@ -287,7 +290,7 @@ func TestKeysOfLeasesAreCounted(t *testing.T) {
 	t.Parallel()
 	const keys, writers = 400, 8
 	cluster := newCluster(t, 2)
-	cli, reg := measured(t, cluster.Config())
+	cli, reg := openWithMetrics(t, cluster.Config())
 	id := grant(t, cli, 3600)
 	var attaching, detaching sync.WaitGroup
 	for i := range writers {
@@ -308,17 +311,17 @@ func TestKeysOfLeasesAreCounted(t *testing.T) {
 		})
 	}
 	<-begun
-	_, err := cli.Revoke(within(t, patience), id)
+	_, err := cli.Revoke(within(t, waitTimeout), id)
 	require.NoError(t, err)
 	detaching.Wait()
 	deletes, last, seen := 0, put(t, cli, "l", ""), int64(0)
-	for w := cli.Watch(within(t, patience), "k", clientv3.WithRange("m"), clientv3.WithRev(2)); seen < last; {
+	for w := cli.Watch(within(t, waitTimeout), "k", clientv3.WithRange("m"), clientv3.WithRev(2)); seen < last; {
 		for _, ev := range takeResponse(t, w).Events {
 			if seen = ev.Kv.ModRevision; ev.Type == clientv3.EventTypeDelete {
 				deletes++
 			}
 		}
 	}
-	becomes(t, reg, float64(deletes), "metaetcd_lease_keys_deleted_total")
-	becomes(t, reg, 1, "metaetcd_leases_reaped_total")
+	awaitMetric(t, reg, float64(deletes), "metaetcd_lease_keys_deleted_total")
+	awaitMetric(t, reg, 1, "metaetcd_leases_reaped_total")
 }

@@ -22,69 +22,69 @@ import (
 // revisionTracker records the highest revision returned to one client. A
 // request that starts after a response must return at least that response's
 // revision.
-type teller struct {
-	cli   *metaetcd.Client
-	told  atomic.Int64
-	lease clientv3.LeaseID
+type revisionTracker struct {
+	cli     *metaetcd.Client
+	highest atomic.Int64
+	lease   clientv3.LeaseID
 }
 
-func newTeller(t *testing.T, cluster *metaetcdtest.Cluster) *teller {
+func newRevisionTracker(t *testing.T, cluster *metaetcdtest.Cluster) *revisionTracker {
 	t.Helper()
-	told := &teller{cli: cluster.Client(t)}
-	lease, err := told.cli.Grant(within(t, patience), 3600)
+	told := &revisionTracker{cli: cluster.Client(t)}
+	lease, err := told.cli.Grant(within(t, waitTimeout), 3600)
 	require.NoError(t, err)
 	told.lease = lease.ID
 	return told
 }
 
 // errRegressed reports a revision below one returned earlier.
-var errLess = errors.New("returned revision decreased")
+var errRegressed = errors.New("returned revision decreased")
 
 // do makes a request and records its revision. It returns errRegressed or the
 // request's error. A failed request records nothing.
-func (t *teller) ask(what string, request func() (int64, error)) error {
-	before := t.told.Load()
+func (t *revisionTracker) do(what string, request func() (int64, error)) error {
+	before := t.highest.Load()
 	rev, err := request()
 	if err == nil && rev < before {
-		err = fmt.Errorf("%w: %d after %d", errLess, rev, before)
+		err = fmt.Errorf("%w: %d after %d", errRegressed, rev, before)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
-	for old := before; old < rev && !t.told.CompareAndSwap(old, rev); old = t.told.Load() {
+	for old := before; old < rev && !t.highest.CompareAndSwap(old, rev); old = t.highest.Load() {
 	}
 	return nil
 }
 
 // trackedKey is a key that only one worker writes and reads.
-type toldKey struct {
+type trackedKey struct {
 	name string
 	rev  int64 // the key's highest revision that a write or read has returned
 }
 
 // observe checks a read of the key. The read may show a write whose response
 // was lost, but no later read may show anything older.
-func (k *toldKey) look(kvs []*mvccpb.KeyValue, header int64) (int64, error) {
+func (k *trackedKey) observe(kvs []*mvccpb.KeyValue, header int64) (int64, error) {
 	var mod int64
 	if len(kvs) > 0 {
 		mod = kvs[0].ModRevision
 	}
 	if mod < k.rev {
-		return 0, fmt.Errorf("%w: %s is at %d after %d", errLess, k.name, mod, k.rev)
+		return 0, fmt.Errorf("%w: %s is at %d after %d", errRegressed, k.name, mod, k.rev)
 	}
 	k.rev = mod
 	return header, nil
 }
 
 // requests returns the client's operations, by name.
-func (t *teller) requests(ctx context.Context, k *toldKey) map[string]func() (int64, error) {
+func (t *revisionTracker) requests(ctx context.Context, k *trackedKey) map[string]func() (int64, error) {
 	read := func(opts ...clientv3.OpOption) func() (int64, error) {
 		return func() (int64, error) {
 			resp, err := t.cli.Get(ctx, k.name, opts...)
 			if err != nil {
 				return 0, err
 			}
-			return k.look(resp.Kvs, resp.Header.Revision)
+			return k.observe(resp.Kvs, resp.Header.Revision)
 		}
 	}
 	return map[string]func() (int64, error){
@@ -110,7 +110,7 @@ func (t *teller) requests(ctx context.Context, k *toldKey) map[string]func() (in
 			if resp.Succeeded {
 				kvs = resp.Responses[0].GetResponseRange().Kvs
 			}
-			return k.look(kvs, resp.Header.Revision)
+			return k.observe(kvs, resp.Header.Revision)
 		},
 		"failed compare": func() (int64, error) {
 			return txnRev(t.cli.Txn(ctx).If(clientv3.Compare(clientv3.Version(k.name), "=", -1)).Then(clientv3.OpPut(k.name, "never")).Commit())
@@ -148,7 +148,7 @@ func txnRev(resp *clientv3.TxnResponse, err error) (int64, error) {
 }
 
 // watch creates a watch and returns its header revision.
-func (t *teller) watch(ctx context.Context, k *toldKey) (int64, error) {
+func (t *revisionTracker) watch(ctx context.Context, k *trackedKey) (int64, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	created := <-t.cli.Watch(ctx, k.name, clientv3.WithCreatedNotify())
@@ -164,23 +164,23 @@ func (t *teller) watch(ctx context.Context, k *toldKey) (int64, error) {
 // TestReturnedRevisionsNeverDecrease checks that a client's revisions are
 // monotonic under load, while another process writes and compacts, and while
 // the log reopens.
-func TestNobodyIsToldLess(t *testing.T) {
+func TestReturnedRevisionsNeverDecrease(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
-	told := newTeller(t, cluster)
+	told := newRevisionTracker(t, cluster)
 	fast := open(t, cluster.DirectConfig())
 
-	ctx, stop := context.WithCancel(within(t, patience))
+	ctx, stop := context.WithCancel(within(t, waitTimeout))
 	defer stop()
 	var asked atomic.Int64
 	g, gctx := errgroup.WithContext(ctx)
 	for worker := range 6 {
-		k := &toldKey{name: fmt.Sprint("key", worker)}
+		k := &trackedKey{name: fmt.Sprint("key", worker)}
 		g.Go(func() error {
 			for gctx.Err() == nil {
 				for what, request := range told.requests(ctx, k) {
-					switch err := told.ask(what, request); {
-					case errors.Is(err, errLess):
+					switch err := told.do(what, request); {
+					case errors.Is(err, errRegressed):
 						return err
 					case err == nil:
 						asked.Add(1)
@@ -219,7 +219,7 @@ func reopen(t *testing.T, cut, heal func(), fast *metaetcd.Client, key string) {
 	for i := range 10 {
 		rev = put(t, fast, key, fmt.Sprint(i))
 	}
-	_, err := fast.Compact(within(t, patience), rev)
+	_, err := fast.Compact(within(t, waitTimeout), rev)
 	require.NoError(t, err)
 	put(t, fast, key, "after")
 	heal()
@@ -228,33 +228,33 @@ func reopen(t *testing.T, cut, heal func(), fast *metaetcd.Client, key string) {
 // TestReadsWhileMemberHangs checks that a member that stalls the closed
 // revision does not block serializable reads of other members, and that those
 // reads cover every revision returned to the client.
-func TestReadsBesideAMemberThatHangs(t *testing.T) {
+func TestReadsWhileMemberHangs(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)
-	told := newTeller(t, cluster)
+	told := newRevisionTracker(t, cluster)
 	other := open(t, cluster.DirectConfig())
-	well, dead := keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 2, "k")
+	healthy, dead := keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 2, "k")
 	base := put(t, told.cli, dead, "before")
 
 	cluster.Members[2].Cut()
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	var hanging errgroup.Group
 	hanging.Go(func() error { _, err := told.cli.Put(ctx, dead, "during"); return err })
 	missing := base + 1 // The write has its stamp once the other writes skip a revision.
-	for put(t, other, well, "meanwhile") == missing {
+	for put(t, other, healthy, "meanwhile") == missing {
 		missing++
 	}
-	k := &toldKey{name: well}
+	k := &trackedKey{name: healthy}
 	requests := told.requests(ctx, k)
 	for range 3 {
 		for _, what := range []string{
 			"put", "serializable get", "transaction without branches", "serializable transaction", "time to live", "leases", "keep-alive", "watch",
 			"get", "serializable get", "serializable transaction",
 		} {
-			require.NoError(t, told.ask(what, requests[what]))
+			require.NoError(t, told.do(what, requests[what]))
 		}
 		require.Less(t, told.cli.ClosedRevision(), missing)
-		at, err := told.cli.Get(ctx, well, clientv3.WithSerializable(), clientv3.WithRev(k.rev))
+		at, err := told.cli.Get(ctx, healthy, clientv3.WithSerializable(), clientv3.WithRev(k.rev))
 		require.NoError(t, err)
 		require.Equal(t, k.rev, at.Kvs[0].ModRevision)
 	}
@@ -262,5 +262,5 @@ func TestReadsBesideAMemberThatHangs(t *testing.T) {
 	require.ErrorIs(t, err, context.DeadlineExceeded, "the member that hangs may hold what is missing")
 	cluster.Members[2].Heal()
 	require.NoError(t, hanging.Wait())
-	require.ElementsMatch(t, []string{well + "=v", dead + "=during"}, list(t, told.cli, clientv3.WithSerializable()))
+	require.ElementsMatch(t, []string{healthy + "=v", dead + "=during"}, list(t, told.cli, clientv3.WithSerializable()))
 }

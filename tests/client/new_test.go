@@ -17,7 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-func TestManyCreateTheSameCluster(t *testing.T) {
+func TestConcurrentCreation(t *testing.T) {
 	t.Parallel()
 	const processes = 4
 	cluster := newCluster(t, 3)
@@ -26,7 +26,7 @@ func TestManyCreateTheSameCluster(t *testing.T) {
 	errs := make([]error, processes)
 	for i := range processes {
 		cfg := cluster.Config()
-		wg.Go(func() { clients[i], errs[i] = metaetcd.New(within(t, patience), cfg) })
+		wg.Go(func() { clients[i], errs[i] = metaetcd.New(within(t, waitTimeout), cfg) })
 	}
 	wg.Wait()
 	for i, cli := range clients {
@@ -54,7 +54,7 @@ func TestReopen(t *testing.T) {
 	resp, err := first.Put(t.Context(), "k", "1")
 	require.NoError(t, err)
 	require.NoError(t, first.Close())
-	requireNoneLeft(t)
+	requireNoGoroutines(t)
 
 	// The order of members does not matter, and the etcd clients are still
 	// usable.
@@ -72,7 +72,7 @@ func TestReopen(t *testing.T) {
 // TestNewWaitsForMissingCluster checks that New retries until its context ends,
 // names the missing cluster, and leaves nothing behind. Creating a meta cluster
 // needs all members; opening it needs any one.
-func TestNewNeedsACluster(t *testing.T) {
+func TestNewWaitsForMissingCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
@@ -82,7 +82,7 @@ func TestNewNeedsACluster(t *testing.T) {
 	check := func(t *testing.T, name string, missing *metaetcdtest.Node, fault func(*metaetcdtest.Node)) {
 		t.Run(name, func(t *testing.T) {
 			cfg := cluster.Config()
-			before := nativeRevisions(t, direct)
+			before := etcdRevisions(t, direct)
 			fault(missing)
 			defer missing.Heal()
 			ctx := within(t, limit)
@@ -92,9 +92,9 @@ func TestNewNeedsACluster(t *testing.T) {
 			require.Nil(t, cli)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.ErrorContains(t, err, missing.Name())
-			require.Less(t, took, limit+soon)
-			requireNoneLeft(t)
-			require.Equal(t, before, nativeRevisions(t, direct), "something was written")
+			require.Less(t, took, limit+slack)
+			requireNoGoroutines(t)
+			require.Equal(t, before, etcdRevisions(t, direct), "something was written")
 		})
 	}
 	check(t, "creating, the coordinator is silent", cluster.Coordinator, (*metaetcdtest.Node).Cut)
@@ -117,52 +117,52 @@ func TestNewWithoutAMember(t *testing.T) {
 		t.Skip("slow")
 	}
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
-	cfg, away := cluster.Config(), cluster.Members[2]
+	cfg, unavailable := cluster.Config(), cluster.Members[2]
 	keys := []string{groupOn(t, cluster, 0) + "k", groupOn(t, cluster, 1) + "k"}
 	dead := groupOn(t, cluster, 2) + "k"
-	first, err := metaetcd.New(within(t, patience), cfg)
+	first, err := metaetcd.New(within(t, waitTimeout), cfg)
 	require.NoError(t, err)
 	for _, key := range append(keys, dead) {
 		put(t, first, key, "before")
 	}
 	require.NoError(t, first.Close())
 
-	away.Stop()
+	unavailable.Stop()
 	cli := open(t, cfg)
-	requireLoneReads(t, []clientv3.KV{cli}, keys, "before")
+	requireSingleKeyReads(t, []clientv3.KV{cli}, keys, "before")
 	for _, key := range keys {
 		put(t, cli, key, "during")
-		requireLoneRanges(t, cli, key, "during")
-		requireLoneWatches(t, cli, key)
+		requireSingleMemberRanges(t, cli, key, "during")
+		requireSingleMemberWatches(t, cli, key)
 	}
-	require.ErrorContains(t, cli.Health(within(t, time.Second)), away.Name())
+	require.ErrorContains(t, cli.Health(within(t, time.Second)), unavailable.Name())
 	_, err = cli.Get(within(t, 100*time.Millisecond), dead)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	var inFlight sync.WaitGroup
-	inFlight.Go(func() { _, err = cli.Put(within(t, patience), dead, "during") })
+	inFlight.Go(func() { _, err = cli.Put(within(t, waitTimeout), dead, "during") })
 
-	away.Start()
+	unavailable.Start()
 	inFlight.Wait()
 	require.NoError(t, err)
 	require.ElementsMatch(t, []string{keys[0] + "=during", keys[1] + "=during", dead + "=during"}, list(t, cli))
-	require.NoError(t, cli.Health(within(t, patience)))
+	require.NoError(t, cli.Health(within(t, waitTimeout)))
 	require.NoError(t, cli.Close())
 
-	away.Stop()
+	unavailable.Stop()
 	cli = open(t, cfg)
-	away.Wipe()
-	away.Start()
+	unavailable.Wipe()
+	unavailable.Start()
 	require.Eventually(t, func() bool {
 		_, err = cli.Get(t.Context(), keys[0])
 		return err != nil
-	}, patience, tick)
+	}, waitTimeout, tick)
 	require.ErrorIs(t, err, topology.ErrLostMember)
-	require.ErrorContains(t, err, away.Name())
+	require.ErrorContains(t, err, unavailable.Name())
 }
 
 // TestMembersRecoverOneByOne checks that a process serves each member as soon
 // as it recovers, even if others have been missing since the process started.
-func TestMembersComeBackOneByOne(t *testing.T) {
+func TestMembersRecoverOneByOne(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
@@ -180,13 +180,13 @@ func TestMembersComeBackOneByOne(t *testing.T) {
 	cluster.Members[1].Stop()
 	cluster.Members[2].Stop()
 	cli := open(t, cfg)
-	requireLoneReads(t, []clientv3.KV{cli}, keys[:1], "before")
+	requireSingleKeyReads(t, []clientv3.KV{cli}, keys[:1], "before")
 	cluster.Members[1].Start()
-	requireLoneReads(t, []clientv3.KV{cli}, keys[:2], "before")
+	requireSingleKeyReads(t, []clientv3.KV{cli}, keys[:2], "before")
 	put(t, cli, keys[1], "during")
 	cluster.Members[2].Start()
-	requireLoneReads(t, []clientv3.KV{cli}, keys[2:], "before")
-	require.NoError(t, cli.Health(within(t, patience)))
+	requireSingleKeyReads(t, []clientv3.KV{cli}, keys[2:], "before")
+	require.NoError(t, cli.Health(within(t, waitTimeout)))
 }
 
 // TestNewEndsWithItsContext cancels New at every stage.
@@ -194,13 +194,13 @@ func TestNewEndsWithItsContext(t *testing.T) {
 	cluster := newCluster(t, 3)
 	cfg := cluster.Config()
 	t.Run("canceled before", func(t *testing.T) {
-		before := nativeRevisions(t, directClients(t, cluster.Nodes()...))
+		before := etcdRevisions(t, directClients(t, cluster.Nodes()...))
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		_, err := metaetcd.New(ctx, cfg)
 		require.ErrorIs(t, err, context.Canceled)
-		requireNoneLeft(t)
-		require.Equal(t, before, nativeRevisions(t, directClients(t, cluster.Nodes()...)))
+		requireNoGoroutines(t)
+		require.Equal(t, before, etcdRevisions(t, directClients(t, cluster.Nodes()...)))
 	})
 	t.Run("canceled on the way", func(t *testing.T) {
 		opened := false
@@ -209,7 +209,7 @@ func TestNewEndsWithItsContext(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			stop := time.AfterFunc(d, cancel)
 			cli, err := metaetcd.New(ctx, cfg)
-			require.Less(t, time.Since(begin), d+soon)
+			require.Less(t, time.Since(begin), d+slack)
 			if opened = err == nil; opened {
 				require.NoError(t, cli.Close())
 			} else {
@@ -217,7 +217,7 @@ func TestNewEndsWithItsContext(t *testing.T) {
 			}
 			stop.Stop()
 			cancel()
-			requireNoneLeft(t)
+			requireNoGoroutines(t)
 		}
 	})
 	put(t, cluster.Client(t), "k", "v")

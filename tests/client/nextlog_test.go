@@ -25,7 +25,7 @@ func TestRequestsWaitForTheNextLog(t *testing.T) {
 	if cluster.Members[1].Name() < cluster.Members[0].Name() {
 		first = 1 // This member stores the compacted revision.
 	}
-	native, other := cluster.Members[first].DirectClient(t), cluster.Client(t)
+	direct, other := cluster.Members[first].DirectClient(t), cluster.Client(t)
 	var member tap
 	cfg := cluster.DirectConfig()
 	for i := range cfg.Members {
@@ -39,15 +39,15 @@ func TestRequestsWaitForTheNextLog(t *testing.T) {
 	}{open(t, cfg), [2]string{keyOn(t, cluster, first, "k"), keyOn(t, cluster, 1-first, "k")}}
 	for _, key := range p.keys {
 		put(t, other, key, "before")
-		_, err := p.Get(within(t, patience), key) // Wait until p's streams have delivered the write.
+		_, err := p.Get(within(t, waitTimeout), key) // Wait until p's streams have delivered the write.
 		require.NoError(t, err)
 	}
 	resume := member.stopWatches()
 	put(t, other, p.keys[0], "lost")
 	put(t, other, p.keys[0], "after")
-	resp, err := native.Get(within(t, patience), p.keys[0])
+	resp, err := direct.Get(within(t, waitTimeout), p.keys[0])
 	require.NoError(t, err)
-	_, err = native.Compact(within(t, patience), resp.Kvs[0].ModRevision)
+	_, err = direct.Compact(within(t, waitTimeout), resp.Kvs[0].ModRevision)
 	require.NoError(t, err)
 	ending := make(chan struct{})
 	end := make(chan struct{})
@@ -110,12 +110,12 @@ func TestStoppedClientSendsNothing(t *testing.T) {
 	for i := range keys {
 		keys[i] = keyOn(t, cluster, i, "k")
 	}
-	adds, held := make(chan struct{}), make(chan struct{})
+	allocations, held := make(chan struct{}), make(chan struct{})
 	var once sync.Once
 	coordinator.on(func(ctx context.Context, req *pb.TxnRequest, send func() error) error {
 		if len(req.Success) > 0 && req.Success[0].GetRequestPut() != nil {
 			once.Do(func() { close(held) })
-			return after(ctx, adds, send)
+			return after(ctx, allocations, send)
 		}
 		return send()
 	})
@@ -128,18 +128,18 @@ func TestStoppedClientSendsNothing(t *testing.T) {
 	}()
 	<-held
 	members := [2]*clientv3.Client{cluster.Members[0].DirectClient(t), cluster.Members[1].DirectClient(t)}
-	_, err := members[0].Put(within(t, patience), "foreign", "v")
+	_, err := members[0].Put(within(t, waitTimeout), "foreign", "v")
 	require.NoError(t, err)
 	require.Eventually(t, func() bool {
-		_, err := cli.Get(within(t, patience), keys[1], clientv3.WithSerializable())
+		_, err := cli.Get(within(t, waitTimeout), keys[1], clientv3.WithSerializable())
 		return err != nil
-	}, patience, tick)
-	close(adds)
+	}, waitTimeout, tick)
+	close(allocations)
 	for range cap(waits) {
 		require.ErrorContains(t, <-waits, "client stopped")
 	}
 	for i, m := range members {
-		resp, err := m.Get(within(t, patience), keys[i], clientv3.WithPrefix(), clientv3.WithCountOnly())
+		resp, err := m.Get(within(t, waitTimeout), keys[i], clientv3.WithPrefix(), clientv3.WithCountOnly())
 		require.NoError(t, err)
 		require.Zero(t, resp.Count)
 	}
@@ -147,7 +147,7 @@ func TestStoppedClientSendsNothing(t *testing.T) {
 
 // TestNewDuringCompaction checks that New opens another log if compaction
 // overtakes the first.
-func TestNewBesideCompaction(t *testing.T) {
+func TestNewDuringCompaction(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	other := cluster.Client(t)
@@ -182,7 +182,7 @@ func TestNewBesideCompaction(t *testing.T) {
 		}
 		return send()
 	})
-	cli, err := metaetcd.New(within(t, patience), cfg)
+	cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 	require.NoError(t, err)
 	require.Equal(t, []string{key + "=v"}, list(t, cli))
 	require.NoError(t, cli.Close())

@@ -10,7 +10,7 @@ import (
 
 // TestNoOpWritesConsumeNoRevision checks that a write that changes nothing
 // consumes no revision, even if its keys are not cached.
-func TestWhatChangesNothingTakesNoRevision(t *testing.T) {
+func TestNoOpWritesConsumeNoRevision(t *testing.T) {
 	cluster := newCluster(t, 2)
 	writer := open(t, cluster.Config())
 	there := keyOn(t, cluster, 0, "there")

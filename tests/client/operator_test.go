@@ -23,14 +23,14 @@ var alarms = map[pb.AlarmType]error{pb.AlarmType_NOSPACE: rpctypes.ErrNoSpace, p
 
 func setAlarm(t *testing.T, etcd *clientv3.Client, alarm pb.AlarmType, action pb.AlarmRequest_AlarmAction) {
 	t.Helper()
-	_, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(within(t, patience), &pb.AlarmRequest{Action: action, MemberID: 1, Alarm: alarm})
+	_, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(within(t, waitTimeout), &pb.AlarmRequest{Action: action, MemberID: 1, Alarm: alarm})
 	require.NoError(t, err)
 }
 
 // TestMemberRejectsWrites checks that a member with an alarm stays readable and
 // the others stay writable. A process that starts during the alarm uses the
 // other members, and that member once the alarm is cleared.
-func TestAMemberThatTakesNoWrites(t *testing.T) {
+func TestMemberRejectsWrites(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	first := cluster.Client(t)
@@ -39,23 +39,23 @@ func TestAMemberThatTakesNoWrites(t *testing.T) {
 	etcd := cluster.Members[0].DirectClient(t)
 	holds := func(cli *metaetcd.Client, key, want string) {
 		t.Helper()
-		resp, err := cli.Get(within(t, patience), key)
+		resp, err := cli.Get(within(t, waitTimeout), key)
 		require.NoError(t, err)
 		require.Len(t, resp.Kvs, 1)
 		require.Equal(t, want, string(resp.Kvs[0].Value))
 	}
 	for alarm, want := range alarms {
 		setAlarm(t, etcd, alarm, pb.AlarmRequest_ACTIVATE)
-		_, err := first.Put(within(t, patience), theirs, "refused")
+		_, err := first.Put(within(t, waitTimeout), theirs, "refused")
 		require.ErrorIs(t, err, want)
 		holds(first, theirs, "before")
 		second := cluster.Client(t)
 		for _, cli := range []*metaetcd.Client{first, second} {
 			put(t, cli, others, alarm.String())
 			holds(cli, others, alarm.String())
-			_, err := cli.Put(within(t, patience), theirs, "refused")
+			_, err := cli.Put(within(t, waitTimeout), theirs, "refused")
 			require.ErrorIs(t, err, want)
-			_, err = cli.Grant(within(t, patience), 60)
+			_, err = cli.Grant(within(t, waitTimeout), 60)
 			require.NoError(t, err)
 		}
 		require.Len(t, list(t, first), 2)
@@ -75,9 +75,9 @@ func TestAlarms(t *testing.T) {
 	for _, node := range []*metaetcdtest.Node{cluster.Members[1], cluster.Coordinator} {
 		etcd := node.DirectClient(t)
 		for alarm, want := range alarms {
-			require.NoError(t, cli.Health(within(t, patience)))
+			require.NoError(t, cli.Health(within(t, waitTimeout)))
 			setAlarm(t, etcd, alarm, pb.AlarmRequest_ACTIVATE)
-			err := cli.Health(within(t, soon))
+			err := cli.Health(within(t, slack))
 			var member *metaetcd.MemberError
 			require.ErrorAs(t, err, &member)
 			require.ErrorContains(t, err, node.Name())
@@ -86,7 +86,7 @@ func TestAlarms(t *testing.T) {
 				require.Equal(t, node.Name(), member.Member)
 			}
 			if node == cluster.Members[1] {
-				_, err := cli.Put(within(t, patience), key, "v")
+				_, err := cli.Put(within(t, waitTimeout), key, "v")
 				require.ErrorIs(t, err, want)
 				require.ErrorAs(t, err, &member)
 				require.Equal(t, node.Name(), member.Member)
@@ -95,11 +95,11 @@ func TestAlarms(t *testing.T) {
 				require.Equal(t, etcd.Code(), status.Code(err))
 				installed := cluster.Members[0].Client(t)
 				cli.Install(installed)
-				_, err = installed.Put(within(t, patience), key, "v")
+				_, err = installed.Put(within(t, waitTimeout), key, "v")
 				require.Equal(t, want, err, "code written for etcd compares errors with ==")
 			}
 			setAlarm(t, etcd, alarm, pb.AlarmRequest_DEACTIVATE)
-			require.Eventually(t, func() bool { return cli.Health(within(t, patience)) == nil }, patience, tick)
+			require.Eventually(t, func() bool { return cli.Health(within(t, waitTimeout)) == nil }, waitTimeout, tick)
 		}
 	}
 	put(t, cli, key, "v")
@@ -111,34 +111,34 @@ func TestAlarms(t *testing.T) {
 func TestForeignKeys(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
-	first, err := metaetcd.New(within(t, patience), cluster.Config())
+	first, err := metaetcd.New(within(t, waitTimeout), cluster.Config())
 	require.NoError(t, err)
 	fill(t, first, "k", 2500, 10)
 	require.NoError(t, first.Close())
 	name, etcd := cluster.Members[1].Name(), cluster.Members[1].DirectClient(t)
 	for _, foreign := range []string{"a", "k", "k0001x"} {
-		_, err = etcd.Put(within(t, patience), foreign, "what somebody wrote")
+		_, err = etcd.Put(within(t, waitTimeout), foreign, "what somebody wrote")
 		require.NoError(t, err)
-		_, err = metaetcd.New(within(t, patience), cluster.Config())
+		_, err = metaetcd.New(within(t, waitTimeout), cluster.Config())
 		require.ErrorIs(t, err, metaetcd.ErrNotEmpty)
 		require.ErrorContains(t, err, name)
 		require.ErrorContains(t, err, fmt.Sprintf("%q", foreign))
-		_, err = etcd.Delete(within(t, patience), foreign)
+		_, err = etcd.Delete(within(t, waitTimeout), foreign)
 		require.NoError(t, err)
 	}
-	_, err = etcd.Put(within(t, patience), "z", "") // beyond the keys that New checks
+	_, err = etcd.Put(within(t, waitTimeout), "z", "") // beyond the keys that New checks
 	require.NoError(t, err)
 	cli := open(t, cluster.Config())
 	var told *metaetcd.ForeignKeyError
 	for range 3 { // Health checks a thousand keys per call.
-		if err = cli.Health(within(t, patience)); err != nil {
+		if err = cli.Health(within(t, waitTimeout)); err != nil {
 			break
 		}
 	}
 	require.ErrorAs(t, err, &told)
 	require.Equal(t, name, told.Member)
 	require.Equal(t, "z", string(told.Key))
-	_, err = cli.Get(within(t, patience), "k", clientv3.WithFromKey())
+	_, err = cli.Get(within(t, waitTimeout), "k", clientv3.WithFromKey())
 	require.ErrorAs(t, err, &told)
 	require.Equal(t, name, told.Member)
 }
@@ -148,19 +148,19 @@ func TestForeignKeys(t *testing.T) {
 func TestWipedMember(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
-	cli, logs := observed(t, cluster.Config())
+	cli, logs := openWithLogs(t, cluster.Config())
 	for i := range 20 {
 		put(t, cli, fmt.Sprint("k", i), "v")
 	}
-	require.NoError(t, cli.Health(within(t, patience)))
+	require.NoError(t, cli.Health(within(t, waitTimeout)))
 	cluster.Members[1].Stop()
 	cluster.Members[1].Wipe()
 	cluster.Members[1].Start()
 	for range 3 {
 		require.Eventually(t, func() bool {
-			err := cli.Health(within(t, soon))
+			err := cli.Health(within(t, slack))
 			return err != nil && strings.Contains(err.Error(), "member "+cluster.Members[1].Name()+" has lost data")
-		}, patience, tick)
+		}, waitTimeout, tick)
 	}
 	require.Equal(t, 1, logs.FilterMessageSnippet("a member has lost data").Len())
 }
@@ -171,7 +171,7 @@ func TestAuth(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	for _, node := range cluster.Nodes() {
-		protect(t, node.DirectClient(t))
+		enableAuth(t, node.DirectClient(t))
 	}
 	as := func(user string) metaetcd.Config {
 		cfg := metaetcd.Config{Coordinator: login(t, cluster.Coordinator, user), Sharding: metaetcd.Sharding{Slots: slots}}
@@ -180,37 +180,37 @@ func TestAuth(t *testing.T) {
 		}
 		return cfg
 	}
-	_, err := metaetcd.New(within(t, patience), as("other"))
+	_, err := metaetcd.New(within(t, waitTimeout), as("other"))
 	require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
 	require.ErrorContains(t, err, "metaetcd: coordinator: ")
 	require.ErrorContains(t, err, "needs readwrite on all keys")
 	cli := open(t, as("metaetcd"))
 	w := cli.Watch(t.Context(), "k", clientv3.WithPrefix())
-	lease, err := cli.Grant(within(t, patience), 60)
+	lease, err := cli.Grant(within(t, waitTimeout), 60)
 	require.NoError(t, err)
-	_, err = cli.Put(within(t, patience), "k", "v", clientv3.WithLease(lease.ID))
+	_, err = cli.Put(within(t, waitTimeout), "k", "v", clientv3.WithLease(lease.ID))
 	require.NoError(t, err)
-	_, err = cli.KeepAliveOnce(within(t, patience), lease.ID)
+	_, err = cli.KeepAliveOnce(within(t, waitTimeout), lease.ID)
 	require.NoError(t, err)
-	_, err = cli.Txn(within(t, patience)).Then(clientv3.OpPut("k1", "v"), clientv3.OpPut("k2", "v"), clientv3.OpPut("k3", "v")).Commit()
+	_, err = cli.Txn(within(t, waitTimeout)).Then(clientv3.OpPut("k1", "v"), clientv3.OpPut("k2", "v"), clientv3.OpPut("k3", "v")).Commit()
 	require.NoError(t, err)
-	_, err = cli.Revoke(within(t, patience), lease.ID)
+	_, err = cli.Revoke(within(t, waitTimeout), lease.ID)
 	require.NoError(t, err)
 	take(t, w, 5)
 	require.Equal(t, []string{"k1=v", "k2=v", "k3=v"}, list(t, cli))
-	require.NoError(t, cli.Health(within(t, patience)))
-	_, err = cli.Compact(within(t, patience), 2)
+	require.NoError(t, cli.Health(within(t, waitTimeout)))
+	_, err = cli.Compact(within(t, waitTimeout), 2)
 	require.ErrorIs(t, err, rpctypes.ErrPermissionDenied, "etcd allows only root to compact")
 	require.ErrorContains(t, err, "to compact, the role root")
-	_, err = login(t, cluster.Members[0], "other").Put(within(t, patience), "k", "stray")
+	_, err = login(t, cluster.Members[0], "other").Put(within(t, waitTimeout), "k", "stray")
 	require.Equal(t, rpctypes.ErrPermissionDenied, err)
 }
 
 // enableAuth turns on authentication with three users: root, metaetcd as in
 // docs/operations/secure.md, and one without permissions.
-func protect(t *testing.T, etcd *clientv3.Client) {
+func enableAuth(t *testing.T, etcd *clientv3.Client) {
 	t.Helper()
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	steps := []func() error{
 		func() error { _, err := etcd.RoleAdd(ctx, "metaetcd"); return err },
 		func() error {

@@ -33,7 +33,7 @@ func TestProgressInterval(t *testing.T) {
 		announced = resp.Header.Revision
 		require.LessOrEqual(t, announced, cli.ClosedRevision())
 	}
-	quiet(t, silent, 0)
+	requireQuiet(t, silent, 0)
 }
 
 // TestMemberTxnOps checks that batches respect a member's low limit on
@@ -53,7 +53,7 @@ func TestMemberTxnOps(t *testing.T) {
 	cluster.Members[0].Start()
 	cfg := cluster.Config()
 	cfg.MemberTxnOps = ops
-	cli, reg := measured(t, cfg)
+	cli, reg := openWithMetrics(t, cfg)
 	var g errgroup.Group
 	for i := range writers {
 		g.Go(func() error {
@@ -80,7 +80,7 @@ func TestMemberTimeout(t *testing.T) {
 	cluster := newCluster(t, 1)
 	cfg := cluster.Config()
 	cfg.MemberTimeout = 50 * time.Millisecond
-	cli, logs := observed(t, cfg)
+	cli, logs := openWithLogs(t, cfg)
 	put(t, cli, "k", "before")
 	cluster.Members[0].Delay(60 * time.Millisecond)
 	for i := range n {
@@ -88,15 +88,15 @@ func TestMemberTimeout(t *testing.T) {
 		if i > 0 {
 			prev = fmt.Sprint(i - 1)
 		}
-		resp, err := cli.Put(within(t, patience), "k", fmt.Sprint(i), clientv3.WithPrevKV())
+		resp, err := cli.Put(within(t, waitTimeout), "k", fmt.Sprint(i), clientv3.WithPrevKV())
 		require.NoError(t, err)
 		require.Equal(t, prev, string(resp.PrevKv.Value))
 	}
 	cluster.Members[0].Delay(0)
-	resp, err := cli.Get(within(t, patience), "k")
+	resp, err := cli.Get(within(t, waitTimeout), "k")
 	require.NoError(t, err)
 	require.EqualValues(t, n+1, resp.Kvs[0].Version, "each write committed once")
-	require.Contains(t, text(t, logs), "resolving a member transaction whose response was lost")
+	require.Contains(t, logText(t, logs), "resolving a member transaction whose response was lost")
 }
 
 // TestCacheEntries checks that writing a key whose header is cached needs no
@@ -107,8 +107,8 @@ func TestCacheEntries(t *testing.T) {
 	cluster := newCluster(t, 1)
 	small := cluster.Config()
 	small.CacheEntries = 1
-	remembers, much := measured(t, cluster.Config())
-	forgets, little := measured(t, small)
+	remembers, much := openWithMetrics(t, cluster.Config())
+	forgets, little := openWithMetrics(t, small)
 	reads := func(reg *prometheus.Registry) float64 {
 		return value(t, reg, "metaetcd_member_requests_total", "method=range")
 	}
@@ -120,7 +120,7 @@ func TestCacheEntries(t *testing.T) {
 		}
 	}
 	for _, kv := range []clientv3.KV{remembers, forgets} {
-		resp, err := kv.Get(within(t, patience), "", clientv3.WithPrefix())
+		resp, err := kv.Get(within(t, waitTimeout), "", clientv3.WithPrefix())
 		require.NoError(t, err)
 		require.Len(t, resp.Kvs, 2*keys)
 		for _, kv := range resp.Kvs {

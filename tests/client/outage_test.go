@@ -90,7 +90,7 @@ func TestKeepAlivesThroughAnOutage(t *testing.T) {
 	ask := func() {
 		for _, id := range ids {
 			clients.Go(func() error {
-				resp, err := m.KeepAliveOnce(within(t, patience), id)
+				resp, err := m.KeepAliveOnce(within(t, waitTimeout), id)
 				if err == nil && resp.TTL != 600 {
 					err = fmt.Errorf("lease %x has %d seconds", id, resp.TTL)
 				}

@@ -67,13 +67,13 @@ func TestOutdatedServers(t *testing.T) {
 	open := func() (*metaetcd.Client, *observer.ObservedLogs) {
 		core, logs := observer.New(zap.WarnLevel)
 		cfg.Logger = zap.New(core)
-		cli, err := metaetcd.New(within(t, patience), cfg)
+		cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, cli.Close()) })
 		return cli, logs
 	}
 	cli, logs := open()
-	err := cli.Health(within(t, patience))
+	err := cli.Health(within(t, waitTimeout))
 	require.ErrorIs(t, err, metaetcd.ErrOutdatedServer)
 	for _, endpoint := range endpoints {
 		require.ErrorContains(t, err, endpoint+" runs 3.5.0")
@@ -81,23 +81,23 @@ func TestOutdatedServers(t *testing.T) {
 	require.Equal(t, 2, logs.FilterMessageSnippet("outdated").Len())
 
 	o.readOnly.Store(0) // on a busy machine New may not have waited for the old server
-	lease, err := cli.Grant(within(t, patience), 3600)
+	lease, err := cli.Grant(within(t, waitTimeout), 3600)
 	require.NoError(t, err)
 	var last int64
 	for i := range 3 {
-		put, err := cli.Put(within(t, patience), fmt.Sprint("k", i), "v", clientv3.WithLease(lease.ID))
+		put, err := cli.Put(within(t, waitTimeout), fmt.Sprint("k", i), "v", clientv3.WithLease(lease.ID))
 		require.NoError(t, err)
-		get, err := cli.Get(within(t, patience), fmt.Sprint("k", i))
+		get, err := cli.Get(within(t, waitTimeout), fmt.Sprint("k", i))
 		require.NoError(t, err)
 		last = put.Header.Revision
 		require.Equal(t, last, get.Kvs[0].ModRevision)
 	}
-	list, err := cli.Get(within(t, patience), "k", clientv3.WithPrefix(), clientv3.WithRev(last-1))
+	list, err := cli.Get(within(t, waitTimeout), "k", clientv3.WithPrefix(), clientv3.WithRev(last-1))
 	require.NoError(t, err)
 	require.Len(t, list.Kvs, 2)
-	_, err = cli.Compact(within(t, patience), last)
+	_, err = cli.Compact(within(t, waitTimeout), last)
 	require.NoError(t, err)
-	_, err = cli.Revoke(within(t, patience), lease.ID)
+	_, err = cli.Revoke(within(t, waitTimeout), lease.ID)
 	require.NoError(t, err)
 	require.NoError(t, cli.Close())
 	require.Zero(t, o.readOnly.Load())
@@ -108,5 +108,5 @@ func TestOutdatedServers(t *testing.T) {
 	_, logs = open()
 	require.Zero(t, logs.FilterMessageSnippet("outdated").Len())
 	o.silent.Store(false)
-	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("outdated").Len() == 1 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return logs.FilterMessageSnippet("outdated").Len() == 1 }, waitTimeout, 10*time.Millisecond)
 }

@@ -18,13 +18,13 @@ import (
 // soon as a cluster recovers, even if the etcd clients back off for long
 // between connection attempts. The default is up to two minutes; here it is an
 // hour.
-func TestClientsThatRestForLong(t *testing.T) {
+func TestClientsWithLongReconnectBackoff(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
-	rest := backoff.Config{BaseDelay: time.Hour, MaxDelay: time.Hour, Multiplier: 1}
+	reconnect := backoff.Config{BaseDelay: time.Hour, MaxDelay: time.Hour, Multiplier: 1}
 	cluster := newCluster(t, 2, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
-		cfg.DialOptions = []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{Backoff: rest, MinConnectTimeout: 20 * time.Second})}
+		cfg.DialOptions = []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 20 * time.Second})}
 	}))
 	cli := cluster.Client(t)
 	for i, n := range cluster.Nodes() {
@@ -32,22 +32,22 @@ func TestClientsThatRestForLong(t *testing.T) {
 		n.Refuse()
 		done := make(chan error, 3)
 		go func() {
-			_, err := cli.Put(within(t, patience), keyOn(t, cluster, max(i-1, 0), "k"), "v")
+			_, err := cli.Put(within(t, waitTimeout), keyOn(t, cluster, max(i-1, 0), "k"), "v")
 			done <- err
 		}()
 		go func() {
-			_, err := cli.Grant(within(t, patience), 60)
+			_, err := cli.Grant(within(t, waitTimeout), 60)
 			done <- err
 		}()
 		cfg := cluster.Config()
 		go func() {
-			another, err := metaetcd.New(within(t, patience), cfg)
+			another, err := metaetcd.New(within(t, waitTimeout), cfg)
 			if err == nil {
 				err = another.Close()
 			}
 			done <- err
 		}()
-		require.Eventually(t, func() bool { return cli.Health(within(t, soon)) != nil }, patience, tick)
+		require.Eventually(t, func() bool { return cli.Health(within(t, slack)) != nil }, waitTimeout, tick)
 		n.Heal()
 		for range 3 {
 			require.NoError(t, <-done)

@@ -28,7 +28,7 @@ func serve(t *testing.T, meta *metaetcd.Client) *clientv3.Client {
 	meta.Register(srv)
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(ln) }()
-	cli := lazy(t, ln.Addr().String())
+	cli := lazyClient(t, ln.Addr().String())
 	t.Cleanup(func() {
 		_ = cli.Close()
 		srv.Stop()
@@ -44,7 +44,7 @@ func TestRegister(t *testing.T) {
 	cluster := newCluster(t, 3)
 	meta := cluster.Client(t)
 	cli := serve(t, meta)
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 
 	w := cli.Watch(clientv3.WithRequireLeader(t.Context()), "", clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 	created := takeResponse(t, w)
@@ -94,11 +94,11 @@ func TestRegister(t *testing.T) {
 // errorCases are requests that fail with etcd's or metaetcd's errors. They
 // assume a store at revision 8, compacted at 5.
 var errorCases = []struct {
-	name string
-	do   func(context.Context, clientv3.KV) error
-	want error // if nil, match by code and text
-	code codes.Code
-	says []string
+	name     string
+	do       func(context.Context, clientv3.KV) error
+	want     error // if nil, match by code and text
+	code     codes.Code
+	contains []string
 }{
 	{name: "compacted read", want: rpctypes.ErrCompacted, do: func(ctx context.Context, kv clientv3.KV) error {
 		_, err := kv.Get(ctx, "k0", clientv3.WithRev(4))
@@ -156,7 +156,7 @@ var errorCases = []struct {
 		_, err := kv.Put(ctx, "k0", strings.Repeat("v", 1900<<10))
 		return err
 	}},
-	{name: "reserved key", code: codes.InvalidArgument, says: []string{"metaetcd: key is reserved"}, do: func(ctx context.Context, kv clientv3.KV) error {
+	{name: "reserved key", code: codes.InvalidArgument, contains: []string{"metaetcd: key is reserved"}, do: func(ctx context.Context, kv clientv3.KV) error {
 		_, err := kv.Put(ctx, "\x00topology", "mine")
 		return err
 	}},
@@ -190,20 +190,20 @@ func TestErrors(t *testing.T) {
 	for i := range 7 {
 		put(t, meta, "k"+string(rune('0'+i)), "v")
 	}
-	_, err := meta.Compact(within(t, patience), 5)
+	_, err := meta.Compact(within(t, waitTimeout), 5)
 	require.NoError(t, err)
 	before := list(t, meta)
 	surfaces := map[string]clientv3.KV{"in process": meta, "installed": installed(t, cluster, meta), "over gRPC": serve(t, meta)}
 	for surface, kv := range surfaces {
 		for _, c := range errorCases {
 			t.Run(surface+"/"+c.name, func(t *testing.T) {
-				err := c.do(within(t, patience), kv)
+				err := c.do(within(t, waitTimeout), kv)
 				if c.want != nil {
 					require.Equal(t, c.want, err, "etcd's errors are compared by identity")
 				} else {
 					require.Equal(t, c.code, status.Code(err), "%v", err)
 				}
-				for _, s := range c.says {
+				for _, s := range c.contains {
 					require.ErrorContains(t, err, s)
 				}
 			})
@@ -244,7 +244,7 @@ func TestContexts(t *testing.T) {
 				require.ErrorIs(t, err, c.want)
 				_, err = kv.Txn(c.ctx).If(clientv3.Compare(clientv3.Value("k"), "=", "v")).Then(clientv3.OpDelete("k")).Commit()
 				require.ErrorIs(t, err, c.want)
-				require.Less(t, time.Since(begin), soon)
+				require.Less(t, time.Since(begin), slack)
 			}
 			// A serializable read does not need the coordinator.
 			require.Equal(t, []string{"k=v"}, list(t, kv, clientv3.WithSerializable()))

@@ -105,11 +105,11 @@ func (p *tap) dial(t *testing.T, node *metaetcdtest.Node) *clientv3.Client {
 
 // overtakenProcess is a process whose log is about to be overtaken by
 // compaction on the first member.
-type overrunProcess struct {
+type overtakenProcess struct {
 	*metaetcd.Client
 	coordinator, member tap
 	keys                [2]string // on the first member by name, and on the other
-	adds                chan struct{}
+	allocations         chan struct{}
 	openings            chan struct{} // close to let the new log open
 	opening             chan struct{} // closed when the new log is about to read the first member
 	resume              func()
@@ -118,14 +118,14 @@ type overrunProcess struct {
 // newOvertaken opens a process, writes its keys once and pauses its watches
 // while another process writes and compacts. It then blocks the process's
 // allocations and the opening of its next log.
-func newOverrun(t *testing.T, others ...string) *overrunProcess {
+func newOvertaken(t *testing.T, others ...string) *overtakenProcess {
 	t.Helper()
 	cluster := newCluster(t, 2)
 	first := cluster.Members[0]
 	if cluster.Members[1].Name() < first.Name() {
 		first = cluster.Members[1]
 	}
-	p := &overrunProcess{adds: make(chan struct{}), openings: make(chan struct{}), opening: make(chan struct{})}
+	p := &overtakenProcess{allocations: make(chan struct{}), openings: make(chan struct{}), opening: make(chan struct{})}
 	cfg := cluster.DirectConfig()
 	cfg.Coordinator = p.coordinator.dial(t, cluster.Coordinator)
 	for i := range cfg.Members {
@@ -144,7 +144,7 @@ func newOverrun(t *testing.T, others ...string) *overrunProcess {
 	}
 
 	p.resume = p.member.stopWatches()
-	other, err := metaetcd.New(within(t, patience), cluster.DirectConfig())
+	other, err := metaetcd.New(within(t, waitTimeout), cluster.DirectConfig())
 	require.NoError(t, err)
 	var rev int64
 	for i := range 10 {
@@ -153,28 +153,28 @@ func newOverrun(t *testing.T, others ...string) *overrunProcess {
 	for _, key := range others {
 		rev = put(t, other, key, "other")
 	}
-	_, err = other.Compact(within(t, patience), rev)
+	_, err = other.Compact(within(t, waitTimeout), rev)
 	require.NoError(t, err)
 	require.NoError(t, other.Close())
 
 	p.coordinator.on(func(ctx context.Context, req *pb.TxnRequest, send func() error) error {
 		if len(req.Success) > 0 && req.Success[0].GetRequestPut() != nil {
-			return after(ctx, p.adds, send)
+			return after(ctx, p.allocations, send)
 		}
 		return send()
 	})
 	var once sync.Once
 	p.member.on(func(ctx context.Context, req *pb.TxnRequest, send func() error) error {
 		switch {
-		case opens(req):
+		case opensLog(req):
 			once.Do(func() { close(p.opening) })
 			return after(ctx, p.openings, send)
-		case lands(req):
+		case writesUserKey(req):
 			if err := send(); err != nil {
 				return err
 			}
 			p.member.on(func(ctx context.Context, req *pb.TxnRequest, send func() error) error {
-				if opens(req) {
+				if opensLog(req) {
 					return after(ctx, p.openings, send)
 				}
 				return send()
@@ -189,15 +189,15 @@ func newOverrun(t *testing.T, others ...string) *overrunProcess {
 
 // overtake lets the pending request commit while the new log is being opened,
 // and drops its response.
-func (p *overrunProcess) overtake(t *testing.T) {
+func (p *overtakenProcess) overtake(t *testing.T) {
 	t.Helper()
 	p.resume()
 	select {
 	case <-p.opening:
-	case <-within(t, patience).Done():
+	case <-within(t, waitTimeout).Done():
 		require.FailNow(t, "no log is opened")
 	}
-	close(p.adds)
+	close(p.allocations)
 }
 
 func after(ctx context.Context, gate <-chan struct{}, send func() error) error {
@@ -210,17 +210,17 @@ func after(ctx context.Context, gate <-chan struct{}, send func() error) error {
 }
 
 // opensLog reports whether a transaction reads the starting point of a log.
-func opens(req *pb.TxnRequest) bool {
+func opensLog(req *pb.TxnRequest) bool {
 	return len(req.Success) > 3 && string(req.Success[3].GetRequestRange().GetKey()) == format.KeyLock
 }
 
 // writesUserKey reports whether a transaction puts a user's key.
-func lands(req *pb.TxnRequest) bool {
+func writesUserKey(req *pb.TxnRequest) bool {
 	for _, op := range req.Success {
 		if put := op.GetRequestPut(); put != nil && format.KindOf(put.Key) == format.KindUser {
 			return true
 		}
-		if nested := op.GetRequestTxn(); nested != nil && lands(nested) {
+		if nested := op.GetRequestTxn(); nested != nil && writesUserKey(nested) {
 			return true
 		}
 	}
@@ -230,21 +230,21 @@ func lands(req *pb.TxnRequest) bool {
 // TestCommitWhileLogReopens commits a write after compaction has overtaken the
 // log and before the next log starts. No stream shows the write and its
 // response is lost, yet it must succeed and take effect once.
-func TestLandedWhileTheLogIsOpened(t *testing.T) {
+func TestCommitWhileLogReopens(t *testing.T) {
 	t.Parallel()
-	for name, do := range map[string]func(ctx context.Context, p *overrunProcess) error{
-		"put": func(ctx context.Context, p *overrunProcess) error {
+	for name, do := range map[string]func(ctx context.Context, p *overtakenProcess) error{
+		"put": func(ctx context.Context, p *overtakenProcess) error {
 			_, err := p.Put(ctx, p.keys[0], "after")
 			return err
 		},
-		"compare and swap": func(ctx context.Context, p *overrunProcess) error {
+		"compare and swap": func(ctx context.Context, p *overtakenProcess) error {
 			resp, err := p.Txn(ctx).If(clientv3.Compare(clientv3.Version(p.keys[0]), "=", 1)).Then(clientv3.OpPut(p.keys[0], "after")).Commit()
 			if err == nil && !resp.Succeeded {
 				err = fmt.Errorf("it took effect, and was reported as failed")
 			}
 			return err
 		},
-		"across members": func(ctx context.Context, p *overrunProcess) error {
+		"across members": func(ctx context.Context, p *overtakenProcess) error {
 			resp, err := p.Txn(ctx).If(clientv3.Compare(clientv3.Version(p.keys[0]), "=", 1), clientv3.Compare(clientv3.Version(p.keys[1]), "=", 1)).
 				Then(clientv3.OpPut(p.keys[0], "after"), clientv3.OpPut(p.keys[1], "after")).Commit()
 			if err == nil && !resp.Succeeded {
@@ -255,12 +255,12 @@ func TestLandedWhileTheLogIsOpened(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := newOverrun(t)
+			p := newOvertaken(t)
 			done := make(chan error, 1)
-			go func() { done <- do(within(t, patience), p) }()
+			go func() { done <- do(within(t, waitTimeout), p) }()
 			p.overtake(t)
 			require.NoError(t, <-done)
-			resp, err := p.Get(within(t, patience), p.keys[0])
+			resp, err := p.Get(within(t, waitTimeout), p.keys[0])
 			require.NoError(t, err)
 			require.Equal(t, "after", string(resp.Kvs[0].Value))
 			require.EqualValues(t, 2, resp.Kvs[0].Version)

@@ -21,10 +21,10 @@ func TestReservedKeys(t *testing.T) {
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
 	everything := cli.Watch(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithRev(1), clientv3.WithPrevKV())
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 
 	const key = "\x00fence"
-	refused := map[string]func() error{
+	rejected := map[string]func() error{
 		"get":         func() error { _, err := cli.Get(ctx, key); return err },
 		"stale get":   func() error { _, err := cli.Get(ctx, key, clientv3.WithSerializable()); return err },
 		"put":         func() error { _, err := cli.Put(ctx, key, "v"); return err },
@@ -42,7 +42,7 @@ func TestReservedKeys(t *testing.T) {
 			return err
 		},
 	}
-	for name, do := range refused {
+	for name, do := range rejected {
 		t.Run(name, func(t *testing.T) { require.ErrorIs(t, do(), metaetcd.ErrReservedKey) })
 	}
 
@@ -110,34 +110,34 @@ func TestReservedKeys(t *testing.T) {
 	records := cli.Watch(t.Context(), "\x00", clientv3.WithRange("\x01"), clientv3.WithRev(1))
 	put(t, cli, "k", "v")
 	take(t, everything, 1)
-	quiet(t, records, 10*tick)
+	requireQuiet(t, records, 10*tick)
 
 	// With a single member, deleting all keys still spares the records.
 	one := newCluster(t, 1)
-	lone := one.Client(t)
-	put(t, lone, "a", "v")
-	put(t, lone, "b", "v")
-	native := one.Members[0].DirectClient(t)
-	before := countRecords(t, native)
-	del, err := lone.Delete(ctx, "\x00", clientv3.WithFromKey())
+	single := one.Client(t)
+	put(t, single, "a", "v")
+	put(t, single, "b", "v")
+	direct := one.Members[0].DirectClient(t)
+	before := countRecords(t, direct)
+	del, err := single.Delete(ctx, "\x00", clientv3.WithFromKey())
 	require.NoError(t, err)
 	require.EqualValues(t, 2, del.Deleted)
-	require.GreaterOrEqual(t, countRecords(t, native), before)
-	put(t, lone, "c", "v")
-	require.Equal(t, []string{"c=v"}, list(t, lone))
+	require.GreaterOrEqual(t, countRecords(t, direct), before)
+	put(t, single, "c", "v")
+	require.Equal(t, []string{"c=v"}, list(t, single))
 }
 
 // countRecords counts the reserved records of a member.
-func countRecords(t *testing.T, native *clientv3.Client) int64 {
+func countRecords(t *testing.T, direct *clientv3.Client) int64 {
 	t.Helper()
-	resp, err := native.Get(within(t, patience), "\x00", clientv3.WithRange("\x01"), clientv3.WithCountOnly())
+	resp, err := direct.Get(within(t, waitTimeout), "\x00", clientv3.WithRange("\x01"), clientv3.WithCountOnly())
 	require.NoError(t, err)
 	return resp.Count
 }
 
 // TestValueHeadersAreHidden checks that the stored header never leaks into a
 // value, whatever bytes the value has.
-func TestValuesAreTheUsers(t *testing.T) {
+func TestValueHeadersAreHidden(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
@@ -146,13 +146,13 @@ func TestValuesAreTheUsers(t *testing.T) {
 	for i, v := range values {
 		key := fmt.Sprint("k", i)
 		put(t, cli, key, "before")
-		resp, err := cli.Put(within(t, patience), key, v, clientv3.WithPrevKV())
+		resp, err := cli.Put(within(t, waitTimeout), key, v, clientv3.WithPrevKV())
 		require.NoError(t, err)
 		require.Equal(t, "before", string(resp.PrevKv.Value))
-		got, err := cli.Get(within(t, patience), key)
+		got, err := cli.Get(within(t, waitTimeout), key)
 		require.NoError(t, err)
 		require.Equal(t, v, string(got.Kvs[0].Value))
-		txn, err := cli.Txn(within(t, patience)).If(clientv3.Compare(clientv3.Value(key), "=", v)).Then(clientv3.OpDelete(key, clientv3.WithPrevKV())).Commit()
+		txn, err := cli.Txn(within(t, waitTimeout)).If(clientv3.Compare(clientv3.Value(key), "=", v)).Then(clientv3.OpDelete(key, clientv3.WithPrevKV())).Commit()
 		require.NoError(t, err)
 		require.True(t, txn.Succeeded)
 		require.Equal(t, v, string(txn.Responses[0].GetResponseDeleteRange().PrevKvs[0].Value))

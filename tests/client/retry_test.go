@@ -18,9 +18,9 @@ import (
 
 // lossyProxy drops the response to an applied transaction, like a proxy that
 // times out.
-type hop struct{ loses atomic.Bool }
+type lossyProxy struct{ loses atomic.Bool }
 
-func (h *hop) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func (h *lossyProxy) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
 	if _, ok := req.(*pb.TxnRequest); ok && h.loses.CompareAndSwap(true, false) {
 		return status.Error(codes.Canceled, "the proxy timed out")
@@ -31,8 +31,8 @@ func (h *hop) intercept(ctx context.Context, method string, req, reply any, cc *
 // TestLostResponsesDoNotRepeatWrites checks that a put creates one event and a
 // compare-and-swap does not conflict with itself, however the etcd clients
 // handle a lost response.
-func TestLostAnswersDoNotRepeatWrites(t *testing.T) {
-	var h hop
+func TestLostResponsesDoNotRepeatWrites(t *testing.T) {
+	var h lossyProxy
 	cluster := newCluster(t, 2, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(h.intercept))
 	}))
@@ -44,11 +44,11 @@ func TestLostAnswersDoNotRepeatWrites(t *testing.T) {
 		if n%2 == 0 {
 			put(t, cli, key, "x")
 		} else {
-			resp, err := cli.Txn(within(t, patience)).If(clientv3.Compare(clientv3.Version(key), "=", n-1)).Then(clientv3.OpPut(key, "y")).Commit()
+			resp, err := cli.Txn(within(t, waitTimeout)).If(clientv3.Compare(clientv3.Version(key), "=", n-1)).Then(clientv3.OpPut(key, "y")).Commit()
 			require.NoError(t, err)
 			require.True(t, resp.Succeeded, "the transaction failed against itself")
 		}
-		got, err := cli.Get(within(t, patience), key)
+		got, err := cli.Get(within(t, waitTimeout), key)
 		require.NoError(t, err)
 		require.Equal(t, n, got.Kvs[0].Version)
 	}
@@ -56,12 +56,12 @@ func TestLostAnswersDoNotRepeatWrites(t *testing.T) {
 	other := keyOn(t, cluster, 1, "o")
 	for n := int64(1); n < 8; n++ {
 		h.loses.Store(true)
-		resp, err := cli.Txn(within(t, patience)).If(clientv3.Compare(clientv3.Version(other), "=", n-1)).
+		resp, err := cli.Txn(within(t, waitTimeout)).If(clientv3.Compare(clientv3.Version(other), "=", n-1)).
 			Then(clientv3.OpPut(key, "z"), clientv3.OpPut(other, "z")).Commit()
 		require.NoError(t, err)
 		require.True(t, resp.Succeeded)
 	}
-	got, err := cli.Get(within(t, patience), key)
+	got, err := cli.Get(within(t, waitTimeout), key)
 	require.NoError(t, err)
 	require.EqualValues(t, 14, got.Kvs[0].Version)
 }
@@ -81,11 +81,11 @@ func TestTokensAreRefreshed(t *testing.T) {
 	}
 	for _, n := range cluster.Nodes() {
 		cli := plain(n)
-		_, err := cli.UserAdd(within(t, patience), "root", "secret")
+		_, err := cli.UserAdd(within(t, waitTimeout), "root", "secret")
 		require.NoError(t, err)
-		_, err = cli.UserGrantRole(within(t, patience), "root", "root")
+		_, err = cli.UserGrantRole(within(t, waitTimeout), "root", "root")
 		require.NoError(t, err)
-		_, err = cli.AuthEnable(within(t, patience))
+		_, err = cli.AuthEnable(within(t, waitTimeout))
 		require.NoError(t, err)
 	}
 	cli := cluster.Client(t)
@@ -96,11 +96,11 @@ func TestTokensAreRefreshed(t *testing.T) {
 		put(t, cli, "k", "forgotten")
 	}
 	for _, n := range cluster.Nodes() {
-		_, err := n.Client(t).UserAdd(within(t, patience), "somebody", "else")
+		_, err := n.Client(t).UserAdd(within(t, waitTimeout), "somebody", "else")
 		require.NoError(t, err)
 		put(t, cli, "k", "older")
 	}
-	got, err := cli.Get(within(t, patience), "k")
+	got, err := cli.Get(within(t, waitTimeout), "k")
 	require.NoError(t, err)
 	require.EqualValues(t, 5, got.Kvs[0].Version)
 }

@@ -11,7 +11,7 @@ import (
 
 // TestResponsesAreNotShared checks that appending to a returned key or value
 // does not affect other receivers.
-func TestAnswersAreTheReceivers(t *testing.T) {
+func TestResponsesAreNotShared(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	cli := cluster.Client(t)
@@ -28,13 +28,13 @@ func TestAnswersAreTheReceivers(t *testing.T) {
 		got = append(got, evs[0].Kv, evs[1].Kv, evs[1].PrevKv)
 	}
 	for range n {
-		one, err := cli.Get(within(t, patience), "key")
+		one, err := cli.Get(within(t, waitTimeout), "key")
 		require.NoError(t, err)
-		all, err := cli.Get(within(t, patience), "", clientv3.WithPrefix())
+		all, err := cli.Get(within(t, waitTimeout), "", clientv3.WithPrefix())
 		require.NoError(t, err)
-		old, err := cli.Get(within(t, patience), "key", clientv3.WithRev(2))
+		old, err := cli.Get(within(t, waitTimeout), "key", clientv3.WithRev(2))
 		require.NoError(t, err)
-		txn, err := cli.Txn(within(t, patience)).Then(clientv3.OpGet("key")).Commit()
+		txn, err := cli.Txn(within(t, waitTimeout)).Then(clientv3.OpGet("key")).Commit()
 		require.NoError(t, err)
 		got = append(got, one.Kvs[0], all.Kvs[0], old.Kvs[0], txn.Responses[0].GetResponseRange().Kvs[0])
 	}

@@ -50,13 +50,13 @@ func TestSTM(t *testing.T) {
 	for _, l := range stmLevels {
 		t.Run(l.name, func(t *testing.T) {
 			b := newSTMBank(l, func(member int, prefix string) string { return keyOn(t, cluster, member, l.name+"/"+prefix) })
-			require.NoError(t, b.open(within(t, patience), clients[0]))
+			require.NoError(t, b.open(within(t, waitTimeout), clients[0]))
 			var done atomic.Bool
 			var checks errgroup.Group
 			for _, cli := range clients {
 				checks.Go(func() error {
 					for !done.Load() {
-						if err := b.check(within(t, patience), cli); err != nil {
+						if err := b.check(within(t, waitTimeout), cli); err != nil {
 							return err
 						}
 						time.Sleep(tick)
@@ -66,9 +66,9 @@ func TestSTM(t *testing.T) {
 			}
 			// One transfer may lose to all others in turn, so the timeout
 			// restarts whenever any transfer succeeds.
-			ctx, giveUp := context.WithCancelCause(t.Context())
-			defer giveUp(nil)
-			stalled := time.AfterFunc(patience, func() { giveUp(fmt.Errorf("no transfer for %s", patience)) })
+			ctx, cancel := context.WithCancelCause(t.Context())
+			defer cancel(nil)
+			stalled := time.AfterFunc(waitTimeout, func() { cancel(fmt.Errorf("no transfer for %s", waitTimeout)) })
 			defer stalled.Stop()
 			var g errgroup.Group
 			for i := range processes * workers {
@@ -77,7 +77,7 @@ func TestSTM(t *testing.T) {
 						if err := b.transfer(ctx, clients[i%processes]); err != nil {
 							return errors.Join(err, context.Cause(ctx))
 						}
-						stalled.Reset(patience)
+						stalled.Reset(waitTimeout)
 					}
 					return nil
 				})
@@ -86,8 +86,8 @@ func TestSTM(t *testing.T) {
 			done.Store(true)
 			require.NoError(t, checks.Wait())
 			require.NoError(t, err)
-			require.NoError(t, b.check(within(t, patience), clients[0]))
-			count, err := clients[0].Get(within(t, patience), b.counter)
+			require.NoError(t, b.check(within(t, waitTimeout), clients[0]))
+			count, err := clients[0].Get(within(t, waitTimeout), b.counter)
 			require.NoError(t, err)
 			if n := stmNumber(count.Kvs); l.repeats {
 				require.Equal(t, processes*workers*transfers, n, "a transfer was not counted")

@@ -22,7 +22,7 @@ func fill(t *testing.T, kv clientv3.KV, prefix string, n, size int) {
 	g.SetLimit(32)
 	for i := range n {
 		g.Go(func() error {
-			_, err := kv.Put(within(t, patience), fmt.Sprintf("%s%04d", prefix, i), strings.Repeat("v", size))
+			_, err := kv.Put(within(t, waitTimeout), fmt.Sprintf("%s%04d", prefix, i), strings.Repeat("v", size))
 			return err
 		})
 	}
@@ -32,7 +32,7 @@ func fill(t *testing.T, kv clientv3.KV, prefix string, n, size int) {
 // TestReceiverMayModifyStreamedChunks checks that a receiver may modify a chunk
 // while the next is built. Kubernetes does so to release each pair that it has
 // decoded. The race detector catches any later access by the library.
-func TestStreamedChunksAreTheReceivers(t *testing.T) {
+func TestReceiverMayModifyStreamedChunks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
@@ -42,7 +42,7 @@ func TestStreamedChunksAreTheReceivers(t *testing.T) {
 	cli := cluster.Client(t)
 	fill(t, cli, "k", keys, 20<<10)
 	for range 20 {
-		chunks, err := cli.GetStream(within(t, patience), "k", clientv3.WithPrefix())
+		chunks, err := cli.GetStream(within(t, waitTimeout), "k", clientv3.WithPrefix())
 		require.NoError(t, err)
 		var got, parts int
 		for chunk := range chunks {
@@ -61,19 +61,19 @@ func TestStreamedChunksAreTheReceivers(t *testing.T) {
 
 // TestStreamOvertakenByCompaction checks that the stream ends with
 // ErrCompacted, even if the members still have the rest of its data.
-func TestStreamThatCompactionOvertakes(t *testing.T) {
+func TestStreamOvertakenByCompaction(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
 	fill(t, cli, "k", 1000, 10<<10)
-	ctx, cancel := context.WithCancel(within(t, patience))
+	ctx, cancel := context.WithCancel(within(t, waitTimeout))
 	defer cancel()
 	chunks, err := cli.GetStream(ctx, "k", clientv3.WithPrefix())
 	require.NoError(t, err)
 	first := <-chunks
 	require.NoError(t, first.Err())
 	require.Len(t, first.Kvs, 10, "as in etcd")
-	_, err = cli.Compact(within(t, patience), put(t, cli, "z", "v"), clientv3.WithCompactPhysical())
+	_, err = cli.Compact(within(t, waitTimeout), put(t, cli, "z", "v"), clientv3.WithCompactPhysical())
 	require.NoError(t, err)
 	for chunk := range chunks {
 		if err = chunk.Err(); err != nil {
@@ -95,9 +95,9 @@ func TestSortedStream(t *testing.T) {
 	for _, target := range []clientv3.SortTarget{clientv3.SortByVersion, clientv3.SortByCreateRevision, clientv3.SortByModRevision, clientv3.SortByValue} {
 		for _, limit := range []int64{0, 3, 12, 25, 100} {
 			opts := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithSort(target, clientv3.SortNone), clientv3.WithLimit(limit)}
-			want, err := cli.Get(within(t, patience), "k", opts...)
+			want, err := cli.Get(within(t, waitTimeout), "k", opts...)
 			require.NoError(t, err)
-			chunks, err := cli.GetStream(within(t, patience), "k", opts...)
+			chunks, err := cli.GetStream(within(t, waitTimeout), "k", opts...)
 			require.NoError(t, err)
 			var kvs []*mvccpb.KeyValue
 			var last clientv3.RangeStreamResponse
@@ -106,7 +106,7 @@ func TestSortedStream(t *testing.T) {
 				require.NoError(t, last.Err())
 				kvs, parts = append(kvs, last.Kvs...), parts+1
 			}
-			require.Equal(t, kinds(want.Kvs), kinds(kvs), "by %v, at most %d", target, limit)
+			require.Equal(t, describeKVs(want.Kvs), describeKVs(kvs), "by %v, at most %d", target, limit)
 			require.Equal(t, want.Count, last.Count)
 			require.Equal(t, want.More, last.More)
 			require.Equal(t, want.Header.Revision, last.Header.Revision)
@@ -116,7 +116,7 @@ func TestSortedStream(t *testing.T) {
 }
 
 // describeKVs formats key-values with their metadata.
-func kinds(kvs []*mvccpb.KeyValue) []string {
+func describeKVs(kvs []*mvccpb.KeyValue) []string {
 	var all []string
 	for kv := range slices.Values(kvs) {
 		all = append(all, fmt.Sprintf("%s=%s create %d mod %d version %d lease %d", kv.Key, kv.Value, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease))

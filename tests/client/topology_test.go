@@ -48,38 +48,38 @@ func (e *etcds) fresh() metaetcd.Config {
 // topologyCase is an invalid configuration, made by applying change to base.
 // The error must contain the member's name and the strings in contains.
 type topologyCase struct {
-	name   string
-	base   func(*etcds) metaetcd.Config // home if nil
-	change func(*etcds, *metaetcd.Config)
-	kind   error
-	member string
-	says   []string
+	name     string
+	base     func(*etcds) metaetcd.Config // home if nil
+	change   func(*etcds, *metaetcd.Config)
+	kind     error
+	member   string
+	contains []string
 }
 
 var topologyCases = []topologyCase{
 	{
 		name:   "missing member",
 		change: func(_ *etcds, cfg *metaetcd.Config) { cfg.Members = cfg.Members[:2] },
-		kind:   topology.ErrMissingMember, member: "member-2", says: []string{"[member-0 member-1 member-2]", "got [member-0 member-1]"},
+		kind:   topology.ErrMissingMember, member: "member-2", contains: []string{"[member-0 member-1 member-2]", "got [member-0 member-1]"},
 	},
 	{
 		name: "extra member",
 		change: func(e *etcds, cfg *metaetcd.Config) {
 			cfg.Members = append(cfg.Members, metaetcd.Member{Name: "member-3", Client: e.blank})
 		},
-		kind: topology.ErrUnknownMember, member: "member-3", says: []string{"got [member-0 member-1 member-2 member-3]"},
+		kind: topology.ErrUnknownMember, member: "member-3", contains: []string{"got [member-0 member-1 member-2 member-3]"},
 	},
 	{
 		name: "swapped names",
 		change: func(_ *etcds, cfg *metaetcd.Config) {
 			cfg.Members[0].Client, cfg.Members[1].Client = cfg.Members[1].Client, cfg.Members[0].Client
 		},
-		kind: topology.ErrSwappedMember, member: "member-0", says: []string{"want member-0", "got member-1"},
+		kind: topology.ErrSwappedMember, member: "member-0", contains: []string{"want member-0", "got member-1"},
 	},
 	{
 		name:   "renamed member",
 		change: func(_ *etcds, cfg *metaetcd.Config) { cfg.Members[1].Name = "berlin" },
-		kind:   topology.ErrRenamedMember, member: "berlin", says: []string{"want member-1", "got berlin"},
+		kind:   topology.ErrRenamedMember, member: "berlin", contains: []string{"want member-1", "got berlin"},
 	},
 	{
 		name:   "member of another meta cluster",
@@ -94,49 +94,49 @@ var topologyCases = []topologyCase{
 	{
 		name:   "one etcd as two members",
 		change: func(_ *etcds, cfg *metaetcd.Config) { cfg.Members[2].Client = cfg.Members[1].Client },
-		kind:   topology.ErrSameCluster, member: "member-2", says: []string{"as member member-1"},
+		kind:   topology.ErrSameCluster, member: "member-2", contains: []string{"as member member-1"},
 	},
 	{
 		name:   "other slot count",
 		change: func(_ *etcds, cfg *metaetcd.Config) { cfg.Sharding.Slots = 128 },
-		kind:   topology.ErrSlots, member: "member-0", says: []string{"want 64", "got 128"},
+		kind:   topology.ErrSlots, member: "member-0", contains: []string{"want 64", "got 128"},
 	},
 	{
 		name:   "other sharding",
 		change: func(_ *etcds, cfg *metaetcd.Config) { cfg.Sharding.Segments = 2 },
-		kind:   topology.ErrPolicy, member: "member-0", says: []string{"want the whole key", "got the first 2 segments, ended by '/'"},
+		kind:   topology.ErrPolicy, member: "member-0", contains: []string{"want the whole key", "got the first 2 segments, ended by '/'"},
 	},
 	{
 		name: "coordinator and member swapped",
 		change: func(_ *etcds, cfg *metaetcd.Config) {
 			cfg.Coordinator, cfg.Members[0].Client = cfg.Members[0].Client, cfg.Coordinator
 		},
-		kind: topology.ErrNotEmpty, says: []string{"the coordinator holds data"},
+		kind: topology.ErrNotEmpty, contains: []string{"the coordinator holds data"},
 	},
 	{
 		name:   "a member as coordinator too",
 		change: func(_ *etcds, cfg *metaetcd.Config) { cfg.Coordinator = cfg.Members[0].Client },
-		kind:   topology.ErrNotEmpty, says: []string{"the coordinator holds data"},
+		kind:   topology.ErrNotEmpty, contains: []string{"the coordinator holds data"},
 	},
 	{
 		name:   "empty etcd in place of the coordinator",
 		change: func(e *etcds, cfg *metaetcd.Config) { cfg.Coordinator = e.blank },
-		kind:   topology.ErrWrongCoordinator, member: "member-0", says: []string{"the coordinator is another", "want ", "got "},
+		kind:   topology.ErrWrongCoordinator, member: "member-0", contains: []string{"the coordinator is another", "want ", "got "},
 	},
 	{
 		name:   "another meta cluster's coordinator",
 		change: func(e *etcds, cfg *metaetcd.Config) { cfg.Coordinator = e.other.Coordinator },
-		kind:   topology.ErrWrongCoordinator, member: "member-0", says: []string{"the coordinator is another"},
+		kind:   topology.ErrWrongCoordinator, member: "member-0", contains: []string{"the coordinator is another"},
 	},
 	{
 		name:   "coordinator that holds other data",
 		change: func(e *etcds, cfg *metaetcd.Config) { cfg.Coordinator = e.used },
-		kind:   topology.ErrNotEmpty, says: []string{"the coordinator holds data", `"app/key"`},
+		kind:   topology.ErrNotEmpty, contains: []string{"the coordinator holds data", `"app/key"`},
 	},
 	{
 		name: "new, with a coordinator that holds other data", base: (*etcds).fresh,
 		change: func(e *etcds, cfg *metaetcd.Config) { cfg.Coordinator = e.used },
-		kind:   topology.ErrNotEmpty, says: []string{"the coordinator holds data", `"app/key"`},
+		kind:   topology.ErrNotEmpty, contains: []string{"the coordinator holds data", `"app/key"`},
 	},
 	{
 		name: "new, with another meta cluster's coordinator", base: (*etcds).fresh,
@@ -148,19 +148,19 @@ var topologyCases = []topologyCase{
 		change: func(e *etcds, cfg *metaetcd.Config) {
 			cfg.Members = append(cfg.Members, metaetcd.Member{Name: "n", Client: e.used})
 		},
-		kind: topology.ErrNotEmpty, member: "n", says: []string{`"app/key"`},
+		kind: topology.ErrNotEmpty, member: "n", contains: []string{`"app/key"`},
 	},
 	{
 		name: "new, with another meta cluster's member", base: (*etcds).fresh,
 		change: func(e *etcds, cfg *metaetcd.Config) {
 			cfg.Members = append(cfg.Members, metaetcd.Member{Name: "n", Client: e.other.Members[0].Client})
 		},
-		kind: topology.ErrRenamedMember, member: "n", says: []string{"want member-0"},
+		kind: topology.ErrRenamedMember, member: "n", contains: []string{"want member-0"},
 	},
 	{
 		name: "new, with one etcd for everything", base: (*etcds).fresh,
 		change: func(_ *etcds, cfg *metaetcd.Config) { cfg.Coordinator = cfg.Members[0].Client },
-		kind:   topology.ErrSameCluster, member: "m", says: []string{"as the coordinator"},
+		kind:   topology.ErrSameCluster, member: "m", contains: []string{"as the coordinator"},
 	},
 	{
 		name: "no members", base: (*etcds).fresh,
@@ -177,7 +177,7 @@ var topologyCases = []topologyCase{
 		change: func(e *etcds, cfg *metaetcd.Config) {
 			cfg.Members = append(cfg.Members, metaetcd.Member{Name: "m", Client: e.used})
 		},
-		kind: topology.ErrConfig, says: []string{`"m"`},
+		kind: topology.ErrConfig, contains: []string{`"m"`},
 	},
 	{
 		name: "negative slot count", base: (*etcds).fresh,
@@ -195,7 +195,7 @@ var topologyCases = []topologyCase{
 // an error that names the problem and the member, and writes to no etcd.
 func TestTopologyErrors(t *testing.T) {
 	e := newEtcds(t)
-	before := nativeRevisions(t, e.all)
+	before := etcdRevisions(t, e.all)
 	for _, c := range topologyCases {
 		t.Run(c.name, func(t *testing.T) {
 			cfg := e.home
@@ -205,7 +205,7 @@ func TestTopologyErrors(t *testing.T) {
 			cfg.Members = append([]metaetcd.Member{}, cfg.Members...)
 			c.change(e, &cfg)
 
-			cli, err := metaetcd.New(within(t, patience), cfg)
+			cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 			if err == nil {
 				require.NoError(t, cli.Close())
 			}
@@ -213,11 +213,11 @@ func TestTopologyErrors(t *testing.T) {
 			require.ErrorAs(t, err, &wrong)
 			require.ErrorIs(t, err, c.kind)
 			require.Equal(t, c.member, wrong.Member)
-			for _, s := range append(c.says, "metaetcd: ", c.member) {
+			for _, s := range append(c.contains, "metaetcd: ", c.member) {
 				require.ErrorContains(t, err, s)
 			}
-			requireNoneLeft(t)
-			require.Equal(t, before, nativeRevisions(t, e.all), "something was written")
+			requireNoGoroutines(t)
+			require.Equal(t, before, etcdRevisions(t, e.all), "something was written")
 		})
 	}
 	// The valid configurations still work.
@@ -235,5 +235,5 @@ func TestIncompleteConfigurations(t *testing.T) {
 	require.ErrorContains(t, err, "metaetcd: Config.Coordinator")
 	_, err = metaetcd.New(t.Context(), metaetcd.Config{Coordinator: idle, Members: []metaetcd.Member{{Name: "m"}}})
 	require.ErrorContains(t, err, `metaetcd: member "m"`)
-	requireNoneLeft(t)
+	requireNoGoroutines(t)
 }

@@ -105,15 +105,15 @@ func collectSpans(t *testing.T) (*serverSpans, metaetcdtest.Option) {
 }
 
 // recordingProvider is a tracer provider that records its spans.
-type recorded struct {
+type recordingProvider struct {
 	*sdktrace.TracerProvider
 	spans *tracetest.SpanRecorder
 }
 
 // trace runs f in a new trace and returns the trace's finished spans, by name.
-func (r recorded) trace(t *testing.T, f func(ctx context.Context) error) (caller trace.SpanID, spans map[string][]sdktrace.ReadOnlySpan) {
+func (r recordingProvider) trace(t *testing.T, f func(ctx context.Context) error) (caller trace.SpanID, spans map[string][]sdktrace.ReadOnlySpan) {
 	t.Helper()
-	ctx, span := r.Tracer("caller").Start(within(t, patience), "caller")
+	ctx, span := r.Tracer("caller").Start(within(t, waitTimeout), "caller")
 	err := f(ctx)
 	span.End()
 	require.NoError(t, err)
@@ -133,9 +133,9 @@ const exportWithin = time.Second
 
 // requireServerSpan repeats f until the server has exported a span for its
 // request.
-func (r recorded) reaches(t *testing.T, servers *serverSpans, server, rpc string, f func(ctx context.Context) error) {
+func (r recordingProvider) requireServerSpan(t *testing.T, servers *serverSpans, server, rpc string, f func(ctx context.Context) error) {
 	t.Helper()
-	for begun := time.Now(); time.Since(begun) < patience; {
+	for begun := time.Now(); time.Since(begun) < waitTimeout; {
 		_, spans := r.trace(t, f)
 		if servers.await(within(t, exportWithin), server, spans[rpc]) {
 			return
@@ -149,7 +149,7 @@ func (r recorded) reaches(t *testing.T, servers *serverSpans, server, rpc string
 func TestTracing(t *testing.T) {
 	servers, exporting := collectSpans(t)
 	recorder := tracetest.NewSpanRecorder()
-	program := recorded{sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(recorder)), recorder}
+	program := recordingProvider{sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(recorder)), recorder}
 	cluster := newCluster(t, 2, metaetcdtest.WithProcesses(), exporting, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.DialOptions = append(cfg.DialOptions, grpc.WithStatsHandler(otelgrpc.NewClientHandler(
 			otelgrpc.WithTracerProvider(program), otelgrpc.WithPropagators(propagation.TraceContext{}),
@@ -177,8 +177,8 @@ func TestTracing(t *testing.T) {
 				return err
 			}, []string{"Range member-0", "Range member-1", "Txn coordinator"}, "member-1", "KV/Range"},
 			{"RangeStream", func(ctx context.Context) error {
-				answers, err := cli.GetStream(ctx, "", clientv3.WithPrefix())
-				for a := range answers {
+				responses, err := cli.GetStream(ctx, "", clientv3.WithPrefix())
+				for a := range responses {
 					err = a.Err()
 				}
 				return err
@@ -205,7 +205,7 @@ func TestTracing(t *testing.T) {
 					require.Equal(t, spans[c.name][0].SpanContext().SpanID(), spans[ask][0].Parent().SpanID(), ask)
 				}
 				if c.server != "" {
-					program.reaches(t, servers, c.server, "etcdserverpb."+c.rpc, c.do)
+					program.requireServerSpan(t, servers, c.server, "etcdserverpb."+c.rpc, c.do)
 				}
 			})
 		}
@@ -260,7 +260,7 @@ func TestTracing(t *testing.T) {
 	})
 
 	t.Run("Without", func(t *testing.T) { // The members' spans still join the caller's trace.
-		program.reaches(t, servers, "member-1", "etcdserverpb.KV/Txn", func(ctx context.Context) error {
+		program.requireServerSpan(t, servers, "member-1", "etcdserverpb.KV/Txn", func(ctx context.Context) error {
 			_, err := untraced.Put(ctx, there, "swordfish")
 			return err
 		})

@@ -15,44 +15,44 @@ import (
 // TestReadsFetchNoUnneededValues checks that members send no values that a
 // request does not ask for, except for keys whose revisions the process has not
 // cached yet.
-func TestReadsThatNeedNoValues(t *testing.T) {
+func TestReadsFetchNoUnneededValues(t *testing.T) {
 	t.Parallel()
 	const keys, size = 320, 10 << 10
 	const all, few = keys * size, keys * size / 20
 	cluster := newCluster(t, 3)
 	writer := cluster.Client(t)
-	lease, err := writer.Grant(within(t, patience), 3600)
+	lease, err := writer.Grant(within(t, waitTimeout), 3600)
 	require.NoError(t, err)
 	var g errgroup.Group
 	g.SetLimit(32)
 	for i := range keys {
 		g.Go(func() error {
-			_, err := writer.Put(within(t, patience), fmt.Sprintf("k%03d", i*7%keys), strings.Repeat("v", size), clientv3.WithLease(lease.ID))
+			_, err := writer.Put(within(t, waitTimeout), fmt.Sprintf("k%03d", i*7%keys), strings.Repeat("v", size), clientv3.WithLease(lease.ID))
 			return err
 		})
 	}
 	require.NoError(t, g.Wait())
 	mid := writer.ClosedRevision() - keys/2
-	cfg, received := counted(t, cluster)
+	cfg, received := countingConfig(t, cluster)
 	cli := open(t, cfg)
 	get := func(opts ...clientv3.OpOption) *clientv3.GetResponse {
 		t.Helper()
-		resp, err := cli.Get(within(t, patience), "k", append([]clientv3.OpOption{clientv3.WithPrefix()}, opts...)...)
+		resp, err := cli.Get(within(t, waitTimeout), "k", append([]clientv3.OpOption{clientv3.WithPrefix()}, opts...)...)
 		require.NoError(t, err)
 		return resp
 	}
 	same := func(opts ...clientv3.OpOption) {
 		t.Helper()
-		want, err := writer.Get(within(t, patience), "k", append([]clientv3.OpOption{clientv3.WithPrefix()}, opts...)...)
+		want, err := writer.Get(within(t, waitTimeout), "k", append([]clientv3.OpOption{clientv3.WithPrefix()}, opts...)...)
 		require.NoError(t, err)
 		got := get(opts...)
-		require.Equal(t, kinds(want.Kvs), kinds(got.Kvs))
+		require.Equal(t, describeKVs(want.Kvs), describeKVs(got.Kvs))
 		require.Equal(t, want.Count, got.Count)
 		require.Equal(t, want.More, got.More)
 	}
 	cheap := func(name string, f func()) {
 		t.Helper()
-		n := received.by(f)
+		n := received.during(f)
 		t.Logf("%s: %d bytes", name, n)
 		assert.Less(t, n, int64(few), name)
 	}
@@ -68,7 +68,7 @@ func TestReadsThatNeedNoValues(t *testing.T) {
 	} {
 		cheap(name, func() { same(opts...) })
 	}
-	if learned := received.by(func() { same(clientv3.WithKeysOnly()) }); learned < all/2 {
+	if learned := received.during(func() { same(clientv3.WithKeysOnly()) }); learned < all/2 {
 		t.Fatalf("%d bytes: the process should have had no keys cached", learned)
 	}
 	for name, opts := range map[string][]clientv3.OpOption{
@@ -88,14 +88,14 @@ func TestReadsThatNeedNoValues(t *testing.T) {
 		cheap(name, func() { same(opts...) })
 	}
 	cheap("stream of keys", func() {
-		chunks, err := cli.GetStream(within(t, patience), "k", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+		chunks, err := cli.GetStream(within(t, waitTimeout), "k", clientv3.WithPrefix(), clientv3.WithKeysOnly())
 		require.NoError(t, err)
 		got, err := clientv3.GetStreamToGetResponse(chunks)
 		require.NoError(t, err)
-		require.Equal(t, kinds(get(clientv3.WithKeysOnly()).Kvs), kinds(got.Kvs))
+		require.Equal(t, describeKVs(get(clientv3.WithKeysOnly()).Kvs), describeKVs(got.Kvs))
 	})
 	cheap("keys of a lease", func() {
-		left, err := cli.TimeToLive(within(t, patience), lease.ID, clientv3.WithAttachedKeys())
+		left, err := cli.TimeToLive(within(t, waitTimeout), lease.ID, clientv3.WithAttachedKeys())
 		require.NoError(t, err)
 		require.Len(t, left.Keys, keys)
 	})
@@ -104,7 +104,7 @@ func TestReadsThatNeedNoValues(t *testing.T) {
 			clientv3.Compare(clientv3.CreateRevision("k"), "=", 0), clientv3.Compare(clientv3.ModRevision("k"), "<", mid),
 			clientv3.Compare(clientv3.Version("k"), ">", 1), clientv3.Compare(clientv3.LeaseValue("k"), "=", 0),
 		} {
-			resp, err := cli.Txn(within(t, patience)).If(cmp.WithPrefix()).Then(clientv3.OpPut("x", "v")).Else(clientv3.OpGet("k", clientv3.WithPrefix(), clientv3.WithCountOnly())).Commit()
+			resp, err := cli.Txn(within(t, waitTimeout)).If(cmp.WithPrefix()).Then(clientv3.OpPut("x", "v")).Else(clientv3.OpGet("k", clientv3.WithPrefix(), clientv3.WithCountOnly())).Commit()
 			require.NoError(t, err)
 			require.False(t, resp.Succeeded)
 			require.EqualValues(t, keys, resp.Responses[0].GetResponseRange().Count)
@@ -115,7 +115,7 @@ func TestReadsThatNeedNoValues(t *testing.T) {
 		put(t, writer, fmt.Sprintf("k%03d", i), "new")
 		put(t, writer, fmt.Sprintf("kn%d", i), "new")
 	}
-	_, err = writer.Delete(within(t, patience), "k010")
+	_, err = writer.Delete(within(t, waitTimeout), "k010")
 	require.NoError(t, err)
 	put(t, writer, "k010", "again")
 	cheap("after changes", func() {

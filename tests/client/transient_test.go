@@ -30,14 +30,14 @@ func TestNewWaitsForLeaderChanges(t *testing.T) {
 	}))
 	first := cluster.Client(t)
 	put(t, first, "k", "v")
-	_, err := first.Grant(within(t, patience), 600)
+	_, err := first.Grant(within(t, waitTimeout), 600)
 	require.NoError(t, err)
 	for n := int32(1); ; n++ {
 		left.Store(1 << 30)
 		cfg := cluster.Config()
 		require.NoError(t, first.Close()) // Its requests must not be counted.
 		left.Store(n)
-		cli, err := metaetcd.New(within(t, patience), cfg)
+		cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 		met := left.Load() <= 0
 		require.NoError(t, err, "request %d", n)
 		require.NoError(t, cli.Close())

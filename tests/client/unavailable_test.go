@@ -28,9 +28,9 @@ func TestOneMemberDown(t *testing.T) {
 	t.Run("stopped", func(t *testing.T) { oneMemberDown(t, (*metaetcdtest.Node).Stop, (*metaetcdtest.Node).Start) })
 }
 
-func oneMemberDown(t *testing.T, fall, rise func(*metaetcdtest.Node)) {
+func oneMemberDown(t *testing.T, fail, restore func(*metaetcdtest.Node)) {
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
-	a, reg := measured(t, cluster.Config())
+	a, reg := openWithMetrics(t, cluster.Config())
 	b := cluster.Client(t)
 	group := func(member int) string { return groupOn(t, cluster, member) }
 	down, dead := cluster.Members[2], group(2)+"k"
@@ -41,11 +41,11 @@ func oneMemberDown(t *testing.T, fall, rise func(*metaetcdtest.Node)) {
 	}
 	everything := b.Watch(t.Context(), "", clientv3.WithPrefix(), clientv3.WithRev(base+1))
 
-	fall(down)
+	fail(down)
 	var inFlight sync.WaitGroup
 	var resp *clientv3.PutResponse
 	var err error
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	inFlight.Go(func() { resp, err = a.Put(ctx, dead, "during") })
 	// The write has its stamp once the other writes skip a revision.
 	missing := base + 1
@@ -57,16 +57,16 @@ func oneMemberDown(t *testing.T, fall, rise func(*metaetcdtest.Node)) {
 		for _, key := range keys {
 			put(t, b, key, value)
 		}
-		requireLoneReads(t, []clientv3.KV{a, b}, keys, value)
+		requireSingleKeyReads(t, []clientv3.KV{a, b}, keys, value)
 		for _, key := range keys {
-			rev := requireLoneRanges(t, a, key, value)
+			rev := requireSingleMemberRanges(t, a, key, value)
 			require.Equal(t, rev+1, put(t, b, key, value), "reads take no revisions")
 		}
 	}
-	requireLoneReads(t, []clientv3.KV{a}, []string{group(0) + "absent"}, "")
+	requireSingleKeyReads(t, []clientv3.KV{a}, []string{group(0) + "absent"}, "")
 	require.Positive(t, value(t, reg, "metaetcd_pending_stamps"))
 
-	requireLoneWatches(t, a, keys[0])
+	requireSingleMemberWatches(t, a, keys[0])
 
 	// Requests that need all members wait. The closed revision must not pass a
 	// write that may still commit.
@@ -76,7 +76,7 @@ func oneMemberDown(t *testing.T, fall, rise func(*metaetcdtest.Node)) {
 	require.ErrorIs(t, revisionErr, context.DeadlineExceeded)
 	require.Less(t, b.ClosedRevision(), missing)
 
-	rise(down)
+	restore(down)
 	inFlight.Wait()
 	require.NoError(t, err)
 	want := []string{dead + "=during", keys[0] + "=last", keys[1] + "=last"}
@@ -103,7 +103,7 @@ func oneMemberDown(t *testing.T, fall, rise func(*metaetcdtest.Node)) {
 // TestCoordinatorLostWhileMemberUnavailable checks that writes wait for the
 // member, because rebuilding the clock needs all members. The history of the
 // other members can still be read and watched, and none of it is lost.
-func TestCoordinatorLostWhileAMemberIsAway(t *testing.T) {
+func TestCoordinatorLostWhileMemberUnavailable(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cli, other := cluster.Client(t), cluster.Client(t)
@@ -121,7 +121,7 @@ func TestCoordinatorLostWhileAMemberIsAway(t *testing.T) {
 	cluster.Coordinator.Stop()
 	cluster.Coordinator.Wipe()
 	cluster.Coordinator.Start()
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	for range 3 {
 		past := cli.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(revs[0]))
 		require.Len(t, take(t, past, len(revs)), len(revs))
@@ -145,12 +145,12 @@ func TestCoordinatorLostWhileAMemberIsAway(t *testing.T) {
 
 // requireSingleMemberWatches watches a prefix on one member, from the current
 // and from a past revision, and requests progress.
-func requireLoneWatches(t *testing.T, cli *metaetcd.Client, key string) {
+func requireSingleMemberWatches(t *testing.T, cli *metaetcd.Client, key string) {
 	t.Helper()
 	prefix := key[:strings.Index(key, "/")+1] + "watched/"
 	key = prefix + "k"
 	begin := put(t, cli, key, "0")
-	ctx, cancel := context.WithCancel(within(t, patience))
+	ctx, cancel := context.WithCancel(within(t, waitTimeout))
 	defer cancel()
 	past := cli.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(begin))
 	now := cli.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
@@ -178,9 +178,9 @@ func requireLoneWatches(t *testing.T, cli *metaetcd.Client, key string) {
 
 // requireSingleMemberRanges reads a prefix on one member in several ways and
 // returns the highest header revision.
-func requireLoneRanges(t *testing.T, kv clientv3.KV, key, value string) int64 {
+func requireSingleMemberRanges(t *testing.T, kv clientv3.KV, key, value string) int64 {
 	t.Helper()
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	prefix := key[:strings.Index(key, "/")+1]
 	all, err := kv.Get(ctx, prefix, clientv3.WithPrefix())
 	require.NoError(t, err)
@@ -203,10 +203,10 @@ func requireLoneRanges(t *testing.T, kv clientv3.KV, key, value string) int64 {
 
 // requireSingleKeyReads gets the keys concurrently and fails the test unless
 // each has the value. An empty value means that the keys are absent.
-func requireLoneReads(t *testing.T, kvs []clientv3.KV, keys []string, value string) {
+func requireSingleKeyReads(t *testing.T, kvs []clientv3.KV, keys []string, value string) {
 	t.Helper()
 	var g errgroup.Group
-	ctx := within(t, patience)
+	ctx := within(t, waitTimeout)
 	for i, kv := range kvs {
 		for _, key := range keys {
 			g.Go(func() error {
@@ -233,11 +233,11 @@ func requireLoneReads(t *testing.T, kvs []clientv3.KV, keys []string, value stri
 func TestSlowClockFencesNothing(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
-	cli, reg := measured(t, cluster.Config())
+	cli, reg := openWithMetrics(t, cluster.Config())
 	rev := put(t, cli, "k", "v")
-	require.Eventually(t, func() bool { return cli.ClosedRevision() >= rev }, patience, tick)
+	require.Eventually(t, func() bool { return cli.ClosedRevision() >= rev }, waitTimeout, tick)
 	cluster.Coordinator.Delay(400 * time.Millisecond)
-	resp, err := cli.Get(within(t, patience), "k")
+	resp, err := cli.Get(within(t, waitTimeout), "k")
 	require.NoError(t, err)
 	require.Equal(t, rev, resp.Header.Revision)
 	cluster.Coordinator.Delay(0)
@@ -249,37 +249,37 @@ func TestSlowClockFencesNothing(t *testing.T) {
 // that an expired lease's keys are deleted from the available members, so that
 // locks there are released. The remaining keys are deleted when the member
 // recovers.
-func TestLeasesWhileAMemberIsAway(t *testing.T) {
+func TestLeasesWhileMemberUnavailable(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	a, b := cluster.Client(t), cluster.Client(t)
-	there, away := groupOn(t, cluster, 0)+"k", groupOn(t, cluster, 2)+"k"
+	there, unavailable := groupOn(t, cluster, 0)+"k", groupOn(t, cluster, 2)+"k"
 	attach := func(id clientv3.LeaseID, keys ...string) {
 		t.Helper()
 		for _, key := range keys {
-			_, err := a.Put(within(t, patience), key, "v", clientv3.WithLease(id))
+			_, err := a.Put(within(t, waitTimeout), key, "v", clientv3.WithLease(id))
 			require.NoError(t, err)
 		}
 	}
-	before, err := a.Grant(within(t, patience), 5)
+	before, err := a.Grant(within(t, waitTimeout), 5)
 	require.NoError(t, err)
-	attach(before.ID, there, away)
-	gone := b.Watch(within(t, patience), there, clientv3.WithFilterPut())
+	attach(before.ID, there, unavailable)
+	gone := b.Watch(within(t, waitTimeout), there, clientv3.WithFilterPut())
 
 	cluster.Members[2].Cut()
 	require.Len(t, take(t, gone, 1), 1, "the lease expires")
-	during, err := a.Grant(within(t, patience), 3600)
+	during, err := a.Grant(within(t, waitTimeout), 3600)
 	require.NoError(t, err)
 	attach(during.ID, there)
 	_, err = a.Revoke(within(t, time.Second), before.ID)
 	require.ErrorIs(t, err, context.DeadlineExceeded, "the unavailable member may still have its keys")
 
 	cluster.Members[2].Heal()
-	_, err = a.Revoke(within(t, patience), before.ID)
+	_, err = a.Revoke(within(t, waitTimeout), before.ID)
 	require.ErrorIs(t, err, rpctypes.ErrLeaseNotFound)
 	require.Equal(t, []string{there + "=v"}, list(t, b))
-	attach(during.ID, away)
-	left, err := b.TimeToLive(within(t, patience), during.ID, clientv3.WithAttachedKeys())
+	attach(during.ID, unavailable)
+	left, err := b.TimeToLive(within(t, waitTimeout), during.ID, clientv3.WithAttachedKeys())
 	require.NoError(t, err)
-	require.ElementsMatch(t, []string{there, away}, []string{string(left.Keys[0]), string(left.Keys[1])})
+	require.ElementsMatch(t, []string{there, unavailable}, []string{string(left.Keys[0]), string(left.Keys[1])})
 }

@@ -18,7 +18,7 @@ import (
 
 // TestServerVersion checks that New rejects an etcd that reports too old a
 // version, and accepts one that reports none.
-func TestVersionOfServers(t *testing.T) {
+func TestServerVersion(t *testing.T) {
 	t.Parallel()
 	var (
 		version string     // the version that Status returns
@@ -36,7 +36,7 @@ func TestVersionOfServers(t *testing.T) {
 			}))
 	}))
 	open := func() error {
-		cli, err := metaetcd.New(within(t, patience), cluster.Config())
+		cli, err := metaetcd.New(within(t, waitTimeout), cluster.Config())
 		if err == nil {
 			err = cli.Close()
 		}

@@ -18,7 +18,7 @@ import (
 // TestWatchStartsAfterAcknowledgedWrites checks that a watch without a revision
 // starts after the process's acknowledged writes, even if their revisions are
 // not closed yet.
-func TestWatchBeginsBehindAcknowledgedWrites(t *testing.T) {
+func TestWatchStartsAfterAcknowledgedWrites(t *testing.T) {
 	cli := metaetcdtest.New(t, 3).Client(t)
 	for i := range 100 {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -39,7 +39,7 @@ func TestWatchBeginsBehindAcknowledgedWrites(t *testing.T) {
 // starts while another process keeps compacting at the current revision. It
 // delivers every event after its header revision, unless compaction overtakes
 // the process's own log.
-func TestWatchFromNowBesideCompactions(t *testing.T) {
+func TestWatchFromNowDuringCompactions(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	core, logs := observer.New(zap.WarnLevel)
@@ -47,7 +47,7 @@ func TestWatchFromNowBesideCompactions(t *testing.T) {
 	cfg.Logger = zap.New(core)
 	cli, other := open(t, cfg), open(t, cluster.DirectConfig())
 	overtaken := func() int { return logs.FilterMessage("the merged log ended").Len() }
-	ctx, stop := context.WithCancel(within(t, patience))
+	ctx, stop := context.WithCancel(within(t, waitTimeout))
 	var compactor sync.WaitGroup
 	compactor.Go(func() {
 		for ctx.Err() == nil {
@@ -75,7 +75,7 @@ func TestWatchFromNowBesideCompactions(t *testing.T) {
 		require.Greater(t, after, created.Header.Revision)
 		resp := takeResponse(t, events)
 		if resp.Err() != nil {
-			require.Eventually(t, func() bool { return overtaken() > ends }, soon, tick, "round %d: %+v", i, resp)
+			require.Eventually(t, func() bool { return overtaken() > ends }, slack, tick, "round %d: %+v", i, resp)
 		} else {
 			require.Equal(t, after, resp.Events[0].Kv.ModRevision, "round %d", i)
 		}

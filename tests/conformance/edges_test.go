@@ -18,7 +18,7 @@ import (
 )
 
 // opContext returns a context that expires after opTimeout.
-func soon(t *testing.T) context.Context {
+func opContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), opTimeout)
 	t.Cleanup(cancel)
@@ -27,13 +27,13 @@ func soon(t *testing.T) context.Context {
 
 func TestFreshClusterCountsLikeEtcd(t *testing.T) {
 	cli := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync()).Client(t)
-	rev, err := cli.Revision(soon(t))
+	rev, err := cli.Revision(opContext(t))
 	require.NoError(t, err)
 	require.EqualValues(t, 1, rev)
-	empty, err := cli.Get(soon(t), "k")
+	empty, err := cli.Get(opContext(t), "k")
 	require.NoError(t, err)
 	require.EqualValues(t, 1, empty.Header.Revision)
-	put, err := cli.Put(soon(t), "k", "v")
+	put, err := cli.Put(opContext(t), "k", "v")
 	require.NoError(t, err)
 	require.EqualValues(t, 2, put.Header.Revision)
 }
@@ -43,40 +43,40 @@ func TestCompactionBounds(t *testing.T) {
 	cli, other := cluster.Client(t), cluster.Client(t)
 	var revs []int64
 	for range 5 {
-		put, err := cli.Put(soon(t), "k", "v")
+		put, err := cli.Put(opContext(t), "k", "v")
 		require.NoError(t, err)
 		revs = append(revs, put.Header.Revision)
 	}
 	last := revs[len(revs)-1]
-	_, err := cli.Compact(soon(t), last+1)
+	_, err := cli.Compact(opContext(t), last+1)
 	require.Equal(t, rpctypes.ErrFutureRev, err)
-	_, err = cli.Compact(soon(t), revs[2])
+	_, err = cli.Compact(opContext(t), revs[2])
 	require.NoError(t, err)
 	for _, c := range []*metaetcd.Client{cli, other} {
 		for _, rev := range []int64{1, revs[0], revs[1]} {
-			_, err = c.Get(soon(t), "k", clientv3.WithRev(rev))
+			_, err = c.Get(opContext(t), "k", clientv3.WithRev(rev))
 			require.Equal(t, rpctypes.ErrCompacted, err, "read at %d, compacted at %d", rev, revs[2])
-			_, err = c.Compact(soon(t), rev)
+			_, err = c.Compact(opContext(t), rev)
 			require.Equal(t, rpctypes.ErrCompacted, err)
 		}
-		got, err := c.Get(soon(t), "k", clientv3.WithRev(revs[2]))
+		got, err := c.Get(opContext(t), "k", clientv3.WithRev(revs[2]))
 		require.NoError(t, err)
 		require.EqualValues(t, 3, got.Kvs[0].Version)
 	}
-	_, err = cli.Compact(soon(t), revs[2])
+	_, err = cli.Compact(opContext(t), revs[2])
 	require.Equal(t, rpctypes.ErrCompacted, err)
-	_, err = cli.Get(soon(t), "k", clientv3.WithRev(last+1))
+	_, err = cli.Get(opContext(t), "k", clientv3.WithRev(last+1))
 	require.Equal(t, rpctypes.ErrFutureRev, err)
 }
 
 // The revision of a read in a transaction is checked before any write commits.
-func TestRefusedTransactionWritesNothing(t *testing.T) {
+func TestRejectedTransactionWritesNothing(t *testing.T) {
 	cli := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync()).Client(t)
-	put, err := cli.Put(soon(t), "k", "1")
+	put, err := cli.Put(opContext(t), "k", "1")
 	require.NoError(t, err)
-	again, err := cli.Put(soon(t), "k", "2")
+	again, err := cli.Put(opContext(t), "k", "2")
 	require.NoError(t, err)
-	_, err = cli.Compact(soon(t), again.Header.Revision)
+	_, err = cli.Compact(opContext(t), again.Header.Revision)
 	require.NoError(t, err)
 
 	for rev, want := range map[int64]error{
@@ -93,11 +93,11 @@ func TestRefusedTransactionWritesNothing(t *testing.T) {
 			{write, clientv3.OpTxn(nil, []clientv3.Op{read}, nil)},
 			{read, clientv3.OpTxn(nil, []clientv3.Op{write}, nil)},
 		} {
-			_, err := cli.Txn(soon(t)).Then(ops...).Commit()
+			_, err := cli.Txn(opContext(t)).Then(ops...).Commit()
 			require.Equal(t, want, err, "a read at %d", rev)
 		}
 	}
-	got, err := cli.Get(soon(t), "k")
+	got, err := cli.Get(opContext(t), "k")
 	require.NoError(t, err)
 	require.Equal(t, "2", string(got.Kvs[0].Value))
 	require.Equal(t, again.Header.Revision, got.Kvs[0].ModRevision)
@@ -115,8 +115,8 @@ func TestNegativeRevisions(t *testing.T) {
 			reads, writes := []clientv3.Op{read}, []clientv3.Op{clientv3.OpPut(keys[0], "now"), read}
 			across := []clientv3.Op{read, clientv3.OpPut(keys[0], "x"), clientv3.OpPut(keys[1], "y"), clientv3.OpPut(keys[2], "z"), read}
 			for _, ops := range [][]clientv3.Op{reads, writes, across, {clientv3.OpTxn(nil, writes, nil)}} {
-				want, wantErr := plain.kv.Txn(soon(t)).Then(ops...).Commit()
-				got, gotErr := meta.kv.Txn(soon(t)).Then(ops...).Commit()
+				want, wantErr := plain.kv.Txn(opContext(t)).Then(ops...).Commit()
+				got, gotErr := meta.kv.Txn(opContext(t)).Then(ops...).Commit()
 				require.Truef(t, sameError(wantErr, gotErr), "plain: %v\nmeta:  %v", wantErr, gotErr)
 				require.Equal(t, compacted || rev < -1, wantErr != nil)
 				if wantErr == nil {
@@ -129,23 +129,23 @@ func TestNegativeRevisions(t *testing.T) {
 				&pb.RangeRequest{Key: []byte(keys[0]), Revision: rev, Serializable: true},
 				streamed{&pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c"), Revision: rev}},
 			} {
-				want, err := plain.do(soon(t), one, true)
+				want, err := plain.do(opContext(t), one, true)
 				require.NoError(t, err)
-				got, err := meta.do(soon(t), one, true)
+				got, err := meta.do(opContext(t), one, true)
 				require.NoError(t, err)
 				require.Equal(t, shownRange(want.(*pb.RangeResponse)), shownRange(got.(*pb.RangeResponse)))
 			}
 		}
 	}
 	for _, k := range keys[:5] {
-		_, err := plain.kv.Put(soon(t), k, "first")
+		_, err := plain.kv.Put(opContext(t), k, "first")
 		require.NoError(t, err)
-		_, err = meta.kv.Put(soon(t), k, "first")
+		_, err = meta.kv.Put(opContext(t), k, "first")
 		require.NoError(t, err)
 	}
 	check(false)
 	for _, kv := range []clientv3.KV{plain.kv, meta.kv} {
-		_, err := kv.Compact(soon(t), 3)
+		_, err := kv.Compact(opContext(t), 3)
 		require.NoError(t, err)
 	}
 	check(true)
@@ -172,13 +172,13 @@ func shownRange(r *pb.RangeResponse) (all []string) {
 func TestWatchFromTheFuture(t *testing.T) {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli, other := cluster.Client(t), cluster.Client(t)
-	rev, err := cli.Revision(soon(t))
+	rev, err := cli.Revision(opContext(t))
 	require.NoError(t, err)
 	from := rev + 10
-	watch := other.Watch(soon(t), "", clientv3.WithPrefix(), clientv3.WithRev(from))
+	watch := other.Watch(opContext(t), "", clientv3.WithPrefix(), clientv3.WithRev(from))
 	var want []int64
 	for range 15 {
-		put, err := cli.Put(soon(t), "k", "v")
+		put, err := cli.Put(opContext(t), "k", "v")
 		require.NoError(t, err)
 		if put.Header.Revision >= from {
 			want = append(want, put.Header.Revision)
@@ -195,11 +195,11 @@ func TestWatchFromTheFuture(t *testing.T) {
 	}
 }
 
-func TestReservedKeysAreRefused(t *testing.T) {
+func TestReservedKeysAreRejected(t *testing.T) {
 	cli := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()).Client(t)
-	_, err := cli.Put(soon(t), "\x00k", "v")
+	_, err := cli.Put(opContext(t), "\x00k", "v")
 	require.ErrorContains(t, err, "metaetcd: ")
-	all, err := cli.Get(soon(t), "", clientv3.WithPrefix())
+	all, err := cli.Get(opContext(t), "", clientv3.WithPrefix())
 	require.NoError(t, err)
 	require.Empty(t, all.Kvs, "internal records show up in a range")
 	require.Zero(t, all.Count)
@@ -208,36 +208,36 @@ func TestReservedKeysAreRefused(t *testing.T) {
 // A transaction and a range delete over all members have one revision each. A
 // watch delivers each in one response: puts in operation order, deletes in key
 // order.
-func TestWhatSpansMembersHappensAtOnce(t *testing.T) {
+func TestCrossMemberWriteHasOneRevision(t *testing.T) {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli, other := cluster.Client(t), cluster.Client(t)
-	watch := other.Watch(soon(t), "", clientv3.WithPrefix(), clientv3.WithRev(2))
+	watch := other.Watch(opContext(t), "", clientv3.WithPrefix(), clientv3.WithRev(2))
 	backwards := slices.Sorted(slices.Values(keys))
 	slices.Reverse(backwards)
 	var puts []clientv3.Op
 	for _, k := range backwards {
 		puts = append(puts, clientv3.OpPut(k, "v"))
 	}
-	put, err := cli.Txn(soon(t)).Then(puts...).Commit()
+	put, err := cli.Txn(opContext(t)).Then(puts...).Commit()
 	require.NoError(t, err)
-	requireAtOnce(t, <-watch, put.Header.Revision, backwards)
+	requireOneRevision(t, <-watch, put.Header.Revision, backwards)
 	for _, m := range cluster.Members {
-		all, err := m.DirectClient(t).Get(soon(t), "\x01", clientv3.WithFromKey(), clientv3.WithCountOnly())
+		all, err := m.DirectClient(t).Get(opContext(t), "\x01", clientv3.WithFromKey(), clientv3.WithCountOnly())
 		require.NoError(t, err)
 		require.NotZero(t, all.Count, "%s has none of the keys: the test does not cover all members", m.Name())
 	}
-	del, err := cli.Delete(soon(t), "", clientv3.WithPrefix())
+	del, err := cli.Delete(opContext(t), "", clientv3.WithPrefix())
 	require.NoError(t, err)
 	require.EqualValues(t, len(keys), del.Deleted)
-	requireAtOnce(t, <-watch, del.Header.Revision, slices.Sorted(slices.Values(keys)))
+	requireOneRevision(t, <-watch, del.Header.Revision, slices.Sorted(slices.Values(keys)))
 	for rev, n := range map[int64]int{put.Header.Revision - 1: 0, put.Header.Revision: len(keys), del.Header.Revision - 1: len(keys), del.Header.Revision: 0} {
-		all, err := other.Get(soon(t), "", clientv3.WithPrefix(), clientv3.WithRev(rev))
+		all, err := other.Get(opContext(t), "", clientv3.WithPrefix(), clientv3.WithRev(rev))
 		require.NoError(t, err)
 		require.Len(t, all.Kvs, n, "at %d", rev)
 	}
 }
 
-func requireAtOnce(t *testing.T, resp clientv3.WatchResponse, rev int64, want []string) {
+func requireOneRevision(t *testing.T, resp clientv3.WatchResponse, rev int64, want []string) {
 	t.Helper()
 	require.NoError(t, resp.Err())
 	var got []string
@@ -249,7 +249,7 @@ func requireAtOnce(t *testing.T, resp clientv3.WatchResponse, rev int64, want []
 }
 
 // If one member rejects its part, no part is applied.
-func TestRefusedTransactionOverMembersWritesNothing(t *testing.T) {
+func TestRejectedCrossMemberTransactionWritesNothing(t *testing.T) {
 	cli := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	for i := range keys {
 		var ops []clientv3.Op
@@ -260,17 +260,17 @@ func TestRefusedTransactionOverMembersWritesNothing(t *testing.T) {
 			}
 			ops = append(ops, op)
 		}
-		_, err := cli.Txn(soon(t)).Then(ops...).Commit()
+		_, err := cli.Txn(opContext(t)).Then(ops...).Commit()
 		require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 		ops[i] = clientv3.OpPut(keys[i], "", clientv3.WithIgnoreValue())
-		_, err = cli.Txn(soon(t)).Then(ops...).Commit()
+		_, err = cli.Txn(opContext(t)).Then(ops...).Commit()
 		require.Equal(t, rpctypes.ErrKeyNotFound, err)
 	}
-	all, err := cli.Get(soon(t), "", clientv3.WithPrefix())
+	all, err := cli.Get(opContext(t), "", clientv3.WithPrefix())
 	require.NoError(t, err)
 	require.Empty(t, all.Kvs)
 	for _, k := range keys { // no lock was left behind
-		_, err := cli.Put(soon(t), k, "v")
+		_, err := cli.Put(opContext(t), k, "v")
 		require.NoError(t, err)
 	}
 }
@@ -287,8 +287,8 @@ func TestLongKeys(t *testing.T) {
 		for _, size := range []int{700 << 10, 780 << 10, 1400 << 10, 1700 << 10} {
 			key := strings.Repeat("k", size)
 			for _, op := range []clientv3.Op{clientv3.OpPut(key, "v"), clientv3.OpGet(key), clientv3.OpPut(key, "w"), clientv3.OpDelete(key)} {
-				_, want := plain.kv.Do(soon(t), op)
-				if _, got := cli.Do(soon(t), op); op.IsDelete() && want != nil {
+				_, want := plain.kv.Do(opContext(t), op)
+				if _, got := cli.Do(opContext(t), op); op.IsDelete() && want != nil {
 					require.NoError(t, got, "a delete that finds nothing is a read, of any size")
 				} else {
 					require.True(t, sameError(want, got), "%d bytes on %d members\nplain: %v\nmeta:  %v", size, members+1, want, got)
@@ -309,13 +309,13 @@ func TestRequestSizes(t *testing.T) {
 				parts = append(parts, clientv3.OpPut(k, part))
 			}
 			for name, ops := range map[string][]clientv3.Op{"one put": {clientv3.OpPut("k", whole)}, "many puts": parts} {
-				_, want := plain.kv.Txn(soon(t)).Then(ops...).Commit()
-				_, got := cli.Txn(soon(t)).Then(ops...).Commit()
+				_, want := plain.kv.Txn(opContext(t)).Then(ops...).Commit()
+				_, got := cli.Txn(opContext(t)).Then(ops...).Commit()
 				require.True(t, sameError(want, got), "%s of %d bytes on %d members\nplain: %v\nmeta:  %v", name, size, members+1, want, got)
 			}
 		}
 		for _, k := range append(slices.Clone(keys), "k") {
-			_, err := cli.Put(soon(t), k, "small")
+			_, err := cli.Put(opContext(t), k, "small")
 			require.NoError(t, err, "a rejected request left something behind")
 		}
 	}

@@ -82,7 +82,7 @@ func TestExpiry(t *testing.T) {
 // deleted key.
 func (s *store) outcome(t *testing.T, deleted map[string]int64) string {
 	t.Helper()
-	resp, err := s.kv.Get(soon(t), "x", clientv3.WithPrefix())
+	resp, err := s.kv.Get(opContext(t), "x", clientv3.WithPrefix())
 	require.NoError(t, err)
 	out := fmt.Sprintln("deleted", deleted)
 	for _, kv := range resp.Kvs {
@@ -90,7 +90,7 @@ func (s *store) outcome(t *testing.T, deleted map[string]int64) string {
 	}
 	left := map[int64]bool{}
 	require.Eventually(t, func() bool { // keys are deleted before their lease
-		list, err := s.lessor.Leases(soon(t))
+		list, err := s.lessor.Leases(opContext(t))
 		require.NoError(t, err)
 		clear(left)
 		for _, l := range list.Leases {

@@ -112,7 +112,7 @@ func (g *generator) get(among []string) *pb.RangeRequest {
 	if g.oneIn(2, "limited") {
 		req.Limit = rapid.Int64Range(-1, 6).Draw(g.T, "limit")
 	}
-	if g.oneIn(3, "sorted") && !slices.Contains(g.revs.crowds, req.Revision) {
+	if g.oneIn(3, "sorted") && !slices.Contains(g.revs.bulkRevs, req.Revision) {
 		req.SortOrder = pb.RangeRequest_SortOrder(rapid.Int32Range(0, 2).Draw(g.T, "order"))
 		req.SortTarget = pb.RangeRequest_SortTarget(rapid.Int32Range(0, 4).Draw(g.T, "target"))
 	}
@@ -322,7 +322,7 @@ func (g *generator) broken() any {
 		req.Success = append(req.Success, &pb.RequestOp{})
 		return req
 	case 5:
-		return g.crowded()
+		return g.largeTxn()
 	default:
 		req := g.txn(g.among(), 0)
 		req.Compare = append(req.Compare, &pb.Compare{})
@@ -332,12 +332,12 @@ func (g *generator) broken() any {
 
 // maxTxnOps is etcd's limit on the operations, and on the compares, in a
 // transaction.
-const allowed = 128
+const maxTxnOps = 128
 
 // largeTxn draws a transaction at or just over etcd's limit.
-func (g *generator) crowded() *pb.TxnRequest {
+func (g *generator) largeTxn() *pb.TxnRequest {
 	req := &pb.TxnRequest{}
-	for i := range allowed + rapid.IntRange(0, 1).Draw(g.T, "over") {
+	for i := range maxTxnOps + rapid.IntRange(0, 1).Draw(g.T, "over") {
 		get := &pb.RangeRequest{Key: fmt.Appendf(nil, "a/%d", i)}
 		req.Success = append(req.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: get}})
 	}
@@ -346,16 +346,16 @@ func (g *generator) crowded() *pb.TxnRequest {
 
 // bulkPrefix is the prefix of keys that exist only between bulkPut and
 // bulkDelete. With sharding by segments, they are on one member.
-const crowdPrefix = "m/"
+const bulkPrefix = "m/"
 
 // bulkPut draws a transaction that puts up to maxTxnOps keys if an equally
 // large, possibly overlapping set of keys is absent.
-func (g *generator) crowd() *pb.TxnRequest {
+func (g *generator) bulkPut() *pb.TxnRequest {
 	req := &pb.TxnRequest{}
-	first := rapid.IntRange(0, allowed).Draw(g.T, "first compared")
+	first := rapid.IntRange(0, maxTxnOps).Draw(g.T, "first compared")
 	for i := range g.many() {
-		key := fmt.Appendf(nil, "%s%d", crowdPrefix, i)
-		compared := fmt.Appendf(nil, "%s%d", crowdPrefix, first+i)
+		key := fmt.Appendf(nil, "%s%d", bulkPrefix, i)
+		compared := fmt.Appendf(nil, "%s%d", bulkPrefix, first+i)
 		put := &pb.PutRequest{Key: key, Value: g.value()}
 		req.Compare = append(req.Compare, &pb.Compare{Key: compared, Target: pb.Compare_VERSION, TargetUnion: &pb.Compare_Version{}})
 		req.Success = append(req.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
@@ -364,12 +364,12 @@ func (g *generator) crowd() *pb.TxnRequest {
 }
 
 func (g *generator) many() int {
-	return sample(g, []int{allowed, allowed - 1, allowed / 2, allowed/2 - 1, 45}, "many")
+	return sample(g, []int{maxTxnOps, maxTxnOps - 1, maxTxnOps / 2, maxTxnOps/2 - 1, 45}, "many")
 }
 
 // bulkDelete draws a transaction that deletes the keys of bulkPut as a range,
 // sometimes after deleting single keys, and sometimes together with a put.
-func (g *generator) disperse() *pb.TxnRequest {
+func (g *generator) bulkDelete() *pb.TxnRequest {
 	req := &pb.TxnRequest{}
 	del := func(key string, end []byte) {
 		op := &pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: end, PrevKv: g.oneIn(3, "prev kv")}
@@ -380,11 +380,11 @@ func (g *generator) disperse() *pb.TxnRequest {
 		req.Success = append(req.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
 	}
 	if g.oneIn(2, "key by key") {
-		for i := range allowed - 2 {
-			del(fmt.Sprintf("%s%d", crowdPrefix, i), nil)
+		for i := range maxTxnOps - 2 {
+			del(fmt.Sprintf("%s%d", bulkPrefix, i), nil)
 		}
 	}
-	del(crowdPrefix, []byte(clientv3.GetPrefixRangeEnd(crowdPrefix)))
+	del(bulkPrefix, []byte(clientv3.GetPrefixRangeEnd(bulkPrefix)))
 	return req
 }
 

@@ -61,9 +61,9 @@ func (p *pair) actions(ws *watches) map[string]func(*rapid.T) {
 	compact := request(func(g *generator) any { return g.compaction() })
 	mixed := request(func(g *generator) any { return g.mixed() })
 	crowd := func(t *rapid.T) {
-		p.run(t, p.draw(t, func(g *generator) any { return g.crowd() }))
-		p.revs.crowded()
-		p.run(t, p.draw(t, func(g *generator) any { return g.disperse() }))
+		p.run(t, p.draw(t, func(g *generator) any { return g.bulkPut() }))
+		p.revs.recordBulk()
+		p.run(t, p.draw(t, func(g *generator) any { return g.bulkDelete() }))
 	}
 	return map[string]func(*rapid.T){
 		"put": put, "put again": put, "put more": put,

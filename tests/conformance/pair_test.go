@@ -121,16 +121,16 @@ func (p *pair) draw(t *rapid.T, request func(*generator) any) step {
 }
 
 // result is a response or an error.
-type answer struct {
+type result struct {
 	resp proto.Message
 	err  error
 }
 
 // run sends a request to both sides and fails the test if the results differ.
 func (p *pair) run(t *rapid.T, s step) {
-	p.knowPresent(t)
+	p.refreshRevision(t)
 	if serializable(s.req) {
-		p.settle(t, s.client)
+		p.awaitCatchUp(t, s.client)
 	}
 	meta := p.askMeta(t.Context(), s)
 	plain := ask(t.Context(), p.plain, s.req, s.wire)
@@ -147,7 +147,7 @@ func (p *pair) run(t *rapid.T, s step) {
 }
 
 // askMeta translates the request's revisions and sends it to the meta cluster.
-func (p *pair) askMeta(ctx context.Context, s step) answer {
+func (p *pair) askMeta(ctx context.Context, s step) result {
 	var translated any
 	switch req := s.req.(type) {
 	case streamed:
@@ -160,16 +160,16 @@ func (p *pair) askMeta(ctx context.Context, s step) answer {
 	return ask(ctx, p.metas[s.client], translated, s.wire)
 }
 
-func ask(ctx context.Context, s *store, req any, wire bool) answer {
+func ask(ctx context.Context, s *store, req any, wire bool) result {
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
 	resp, err := s.do(ctx, req, wire)
-	return answer{resp, err}
+	return result{resp, err}
 }
 
 // refreshRevision reads the meta cluster's current revision, which may have no
 // event. A future revision must be in the future on both sides.
-func (p *pair) knowPresent(t *rapid.T) {
+func (p *pair) refreshRevision(t *rapid.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), opTimeout)
 	defer cancel()
 	rev, err := p.clients[0].Revision(ctx)
@@ -209,8 +209,8 @@ func (p *pair) compare(t *rapid.T, client int, plain, meta proto.Message) {
 		h.ClusterId, h.MemberId, h.RaftTerm = 0, 0, 0
 	}
 	p.revs.response(meta)
-	levelLease(plain)
-	levelLease(meta)
+	normalizeLease(plain)
+	normalizeLease(meta)
 	if !proto.Equal(plain, meta) {
 		t.Fatalf("responses differ\nplain: %s\nmeta:  %s", format(plain), format(meta))
 	}
@@ -229,7 +229,7 @@ func (p *pair) eventAfter(t *rapid.T, rev int64) int64 {
 
 // normalizeLease removes the effects of time and map order from a lease
 // response.
-func levelLease(resp proto.Message) {
+func normalizeLease(resp proto.Message) {
 	if r, ok := resp.(*pb.LeaseTimeToLiveResponse); ok && r.TTL > 0 {
 		r.TTL = r.GrantedTTL
 		slices.SortFunc(r.Keys, bytes.Compare)
@@ -256,7 +256,7 @@ func (p *pair) checkIdentity(t *rapid.T, client int, h *pb.ResponseHeader) {
 
 // awaitCatchUp waits until a client has seen the other client's writes.
 // Serializable reads can lag, as on an etcd follower.
-func (p *pair) settle(t *rapid.T, client int) {
+func (p *pair) awaitCatchUp(t *rapid.T, client int) {
 	deadline := time.Now().Add(opTimeout)
 	for p.clients[client].ClosedRevision() < p.revs.present {
 		if time.Now().After(deadline) {

@@ -13,16 +13,16 @@ import (
 // revisions is an order-preserving mapping between the plain etcd's revisions,
 // which are dense, and the meta cluster's, some of which have no event.
 type revisions struct {
-	base    int64   // the plain revision of meta[0]
-	meta    []int64 // strictly increasing
-	present int64   // the newest known meta revision, with or without an event
-	crowds  []int64 // plain revisions at which the keys of bulkPut exist
+	base     int64   // the plain revision of meta[0]
+	meta     []int64 // strictly increasing
+	present  int64   // the newest known meta revision, with or without an event
+	bulkRevs []int64 // plain revisions at which the keys of bulkPut exist
 
 	mixed map[int64]bool // plain revisions that may put and delete a key
 }
 
 // recordBulk records that the keys of bulkPut exist at the newest revision.
-func (r *revisions) crowded() { r.crowds = append(r.crowds, r.current()) }
+func (r *revisions) recordBulk() { r.bulkRevs = append(r.bulkRevs, r.current()) }
 
 // current is the newest plain revision.
 func (r *revisions) current() int64 { return r.base + int64(len(r.meta)) - 1 }

@@ -143,8 +143,8 @@ type watches struct {
 // start opens a watch on both sides, at the same rank even if its revision is zero.
 func (ws *watches) start(t *rapid.T, client int, req *pb.WatchCreateRequest) {
 	w := &watchPair{req: req, client: client}
-	ws.knowPresent(t)
-	ws.settle(t, w.client)
+	ws.refreshRevision(t)
+	ws.awaitCatchUp(t, w.client)
 	ctx := ws.ctx
 	if req.StartRevision > ws.revs.current() || emptyRange(req) {
 		ctx = metadata.AppendToOutgoingContext(ctx, "stream", fmt.Sprint(len(ws.open)))

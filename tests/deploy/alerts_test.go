@@ -17,7 +17,7 @@ import (
 
 // healthy describes a healthy meta cluster in promtool's notation, with one
 // sample per minute.
-var well = []string{
+var healthy = []string{
 	`metaetcd_up{job="m",instance="p"} 1x20`,
 	`metaetcd_up{job="m",instance="q"} 1x20`,
 	`metaetcd_member_up{job="m",instance="p",member="ash"} 1x20`,
@@ -49,7 +49,7 @@ var well = []string{
 
 // symptoms lists the series that trigger each alert. They replace the healthy
 // series with the same labels, or are added.
-var ills = map[string][]string{
+var symptoms = map[string][]string{
 	"MetaetcdClientStopped":       {`metaetcd_up{job="m",instance="p"} 1x19 0`},
 	"MetaetcdCanaryRefused":       {`metaetcd_canary_refusals_total{job="m",instance="p"} 0x19 1`},
 	"MetaetcdMemberAway":          {`metaetcd_member_up{job="m",instance="p",member="ash"} 0x20`, `metaetcd_member_up{job="m",instance="q",member="ash"} 0x20`},
@@ -75,8 +75,8 @@ func TestAlertsFire(t *testing.T) {
 	require.Empty(t, errs)
 	engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1e6, Timeout: time.Minute})
 	defer func() { require.NoError(t, engine.Close()) }()
-	firing := func(ill []string) (names []string) {
-		data := recorded(t, ill)
+	firing := func(symptom []string) (names []string) {
+		data := recorded(t, symptom)
 		for _, group := range groups.Groups {
 			for _, rule := range group.Rules {
 				q, err := engine.NewInstantQuery(t.Context(), data, nil, rule.Expr, time.UnixMilli(0).Add(20*time.Minute))
@@ -98,18 +98,18 @@ func TestAlertsFire(t *testing.T) {
 	for _, group := range groups.Groups {
 		rules += len(group.Rules)
 	}
-	require.Len(t, ills, rules)
-	for alert, ill := range ills {
-		require.Equal(t, []string{alert}, firing(ill))
+	require.Len(t, symptoms, rules)
+	for alert, symptom := range symptoms {
+		require.Equal(t, []string{alert}, firing(symptom))
 	}
 }
 
 // recorded returns a Prometheus storage with the healthy series, overridden by
 // symptom.
-func recorded(t *testing.T, ill []string) storage.Queryable {
+func recorded(t *testing.T, symptom []string) storage.Queryable {
 	t.Helper()
 	var all []promql.Series
-	for _, desc := range slices.Concat(ill, well) {
+	for _, desc := range slices.Concat(symptom, healthy) {
 		metric, values, err := parser.ParseSeriesDesc(desc)
 		require.NoError(t, err, desc)
 		if slices.ContainsFunc(all, func(s promql.Series) bool { return labels.Equal(s.Metric, metric) }) {

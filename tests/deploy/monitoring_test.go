@@ -99,12 +99,12 @@ func exported(t *testing.T) (all series, ours []string) {
 // conflicts metric has no series before that.
 func conflict(ctx context.Context, t *testing.T, a, b clientv3.KV, reg prometheus.Gatherer) {
 	t.Helper()
-	there := func() bool {
+	hasConflicts := func() bool {
 		families, err := reg.Gather()
 		require.NoError(t, err)
 		return slices.ContainsFunc(families, func(f *dto.MetricFamily) bool { return f.GetName() == "metaetcd_conflicts_total" })
 	}
-	for !there() {
+	for !hasConflicts() {
 		theirs := make(chan error)
 		go func() {
 			_, err := b.Put(ctx, "k", "theirs")

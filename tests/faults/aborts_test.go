@@ -12,19 +12,19 @@ import (
 // TestAbortsAreCounted checks that each lock taken from a dead writer is
 // counted once, by the process that took it, whichever member it is on.
 func TestAbortsAreCounted(t *testing.T) {
-	b := newBench(t, 3)
+	b := newFixture(t, 3)
 	slot := string(format.SlotKey(b.ring().Slot([]byte(b.groups[1][0]))))
 	for want, lock := range []struct {
 		member int
 		key    string
 	}{{0, format.KeyLock}, {1, slot}, {1, format.KeyLock}, {0, format.KeyLock}} {
-		b.lockUp(lock.member, lock.key, format.Holder{ID: format.NewTxnID(), Primary: 1})
+		b.injectLock(lock.member, lock.key, format.Holder{ID: format.NewTxnID(), Primary: 1})
 		cli := b.cluster.Members[lock.member].DirectClient(t)
 		taken := func() bool {
 			resp, err := cli.Get(t.Context(), lock.key)
 			return err == nil && !phase.IsLocked(resp.Kvs[0].Value)
 		}
-		require.Eventually(t, taken, outlived*10, pace)
+		require.Eventually(t, taken, lockSlack*10, pace)
 		aborts := func() int {
 			n := 0.0
 			for _, p := range b.processes {
@@ -32,7 +32,7 @@ func TestAbortsAreCounted(t *testing.T) {
 			}
 			return int(n)
 		}
-		require.Eventually(t, func() bool { return aborts() >= want+1 }, outlived*10, pace)
+		require.Eventually(t, func() bool { return aborts() >= want+1 }, lockSlack*10, pace)
 		require.Equal(t, want+1, aborts())
 	}
 }

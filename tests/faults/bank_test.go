@@ -19,7 +19,7 @@ import (
 
 const (
 	// concurrentVictims is how many processes head for a crash at once.
-	atOnce = 3
+	concurrentVictims = 3
 	// perMember is the number of accounts on each member. It exceeds what the
 	// victims need, so that each finds accounts that no recent crash has
 	// locked. One transaction opens them all.
@@ -27,9 +27,9 @@ const (
 	// allStepsTimeout is how long a victim may take to reach its remaining
 	// crash steps after the first. It is shorter than the timeout of its
 	// requests.
-	agony = time.Second
+	allStepsTimeout = time.Second
 	// firstStepTimeout is how long a victim may take to reach its first step.
-	life = 10 * time.Second
+	firstStepTimeout = 10 * time.Second
 	// pastLists is how many past revisions are listed at the end.
 	pastLists = 48
 )
@@ -37,31 +37,31 @@ const (
 // TestCrashDuringTransfer crashes processes at every step of a transfer over
 // all members, from the first lock to the last part. Other processes promptly
 // finish or abort the transfers, and no reader sees half of one.
-func TestDeathInATransfer(t *testing.T) {
+func TestCrashDuringTransfer(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
-	b := newBench(t, 2)
+	b := newFixture(t, 2)
 	bank := b.openBank()
 	locks := b.watchLocks()
 	for _, p := range b.processes {
 		p.Work(workload.Load{Bank: bank, Tellers: 2, Pace: 3 * pace, Lists: true})
 	}
-	deaths := b.dieInTransfers(bank, rounds(4), false)
+	crashes := b.crashInTransfers(bank, rounds(4), false)
 	b.listPast()
 	h := b.finish()
 	bank.Check(t, h)
 	locks.requireReleased()
-	requireFates(t, h, deaths)
+	requireOutcomes(t, h, crashes)
 }
 
 // TestCrashDuringTransferWithMemberLocks is TestCrashDuringTransfer with
 // transfers that lock whole members.
-func TestDeathInATransferOfMembers(t *testing.T) {
+func TestCrashDuringTransferWithMemberLocks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
-	b := newBench(t, 2)
+	b := newFixture(t, 2)
 	bank := b.openBank()
 	locks := b.watchLocks()
 	for _, p := range b.processes {
@@ -71,11 +71,11 @@ func TestDeathInATransferOfMembers(t *testing.T) {
 	if long() {
 		atEveryStep = 50
 	}
-	deaths := b.dieInTransfers(bank, atEveryStep, true)
+	crashes := b.crashInTransfers(bank, atEveryStep, true)
 	h := b.finish()
 	bank.Check(t, h)
 	locks.requireReleased()
-	requireFates(t, h, deaths)
+	requireOutcomes(t, h, crashes)
 }
 
 // TestTransfersWhileAMemberRestarts restarts each member in turn while
@@ -84,8 +84,8 @@ func TestTransfersWhileAMemberRestarts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
-	b := newBench(t, 2)
-	b.transfersBeside(func(i int) {
+	b := newFixture(t, 2)
+	b.transfersDuring(func(i int) {
 		m := b.cluster.Members[i]
 		m.Stop()
 		time.Sleep(rand.N(500 * time.Millisecond))
@@ -100,8 +100,8 @@ func TestTransfersWhileTheCoordinatorIsLost(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
-	b := newBench(t, 2)
-	b.transfersBeside(func(int) {
+	b := newFixture(t, 2)
+	b.transfersDuring(func(int) {
 		b.cluster.Coordinator.Stop()
 		b.cluster.Coordinator.Wipe()
 		time.Sleep(rand.N(200 * time.Millisecond))
@@ -112,29 +112,29 @@ func TestTransfersWhileTheCoordinatorIsLost(t *testing.T) {
 
 // transfersDuring runs transfers and crashes while it calls fault for each
 // member. fault must undo its damage before it returns.
-func (b *bench) transfersBeside(trouble func(i int)) {
+func (b *fixture) transfersDuring(fault func(i int)) {
 	b.t.Helper()
 	bank := b.openBank()
 	locks := b.watchLocks()
 	for _, p := range b.processes {
 		p.Work(workload.Load{Bank: bank, Tellers: 2, Pace: 2 * pace, Lists: true})
 	}
-	dying := make(chan []death, 1)
-	go func() { dying <- b.dieInTransfers(bank, rounds(2), false) }()
+	dying := make(chan []crash, 1)
+	go func() { dying <- b.crashInTransfers(bank, rounds(2), false) }()
 	for i := range rounds(1) * members {
 		time.Sleep(rand.N(500 * time.Millisecond))
-		locks.while(func() { trouble(i % members) })
+		locks.exclude(func() { fault(i % members) })
 	}
-	deaths := <-dying
+	crashes := <-dying
 	b.listPast()
 	h := b.finish()
 	bank.Check(b.t, h)
 	locks.requireReleased()
-	requireFates(b.t, h, deaths)
+	requireOutcomes(b.t, h, crashes)
 }
 
 // openBank opens accounts on every member, each in a slot of its own.
-func (b *bench) openBank() *workload.Bank {
+func (b *fixture) openBank() *workload.Bank {
 	b.t.Helper()
 	r := b.ring()
 	byMember := make([][]string, members)
@@ -153,15 +153,15 @@ func (b *bench) openBank() *workload.Bank {
 }
 
 // crash is a transfer that was in progress when its process crashed.
-type death struct {
-	fate
+type crash struct {
+	txnProgress
 	process string
 }
 
 // crashInTransfers crashes processes, a few at a time, until at least n
 // transfers were interrupted at every step. Each process has transfers stuck at
 // many steps, or at one if whole members are locked.
-func (b *bench) dieInTransfers(bank *workload.Bank, n int, wholeMembers bool) []death {
+func (b *fixture) crashInTransfers(bank *workload.Bank, n int, wholeMembers bool) []crash {
 	b.t.Helper()
 	begin := time.Now()
 	triples := make(chan []string, len(bank.Accounts)/members)
@@ -172,25 +172,25 @@ func (b *bench) dieInTransfers(bank *workload.Bank, n int, wholeMembers bool) []
 	if wholeMembers {
 		locked = members
 	}
-	todo := &deaths{steps: stepsOf(locked), left: map[step]int{}}
+	todo := &crashSchedule{steps: stepsOf(locked), left: map[step]int{}}
 	for _, s := range todo.steps {
 		todo.left[s] = n
 	}
 	ctx, cancel := context.WithTimeout(b.t.Context(), 5*time.Minute+time.Duration(n)*time.Minute)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
-	for range atOnce {
+	for range concurrentVictims {
 		g.Go(func() error {
 			for {
 				name, next := todo.next(wholeMembers)
 				if len(next) == 0 {
 					return nil
 				}
-				fates, err := b.dieAt(ctx, name, locked, next, triples, wholeMembers)
+				txns, err := b.crashAt(ctx, name, locked, next, triples, wholeMembers)
 				if err != nil {
 					return fmt.Errorf("%s: %w", name, err)
 				}
-				todo.add(name, fates)
+				todo.add(name, txns)
 			}
 		})
 	}
@@ -202,25 +202,25 @@ func (b *bench) dieInTransfers(bank *workload.Bank, n int, wholeMembers bool) []
 }
 
 // crashSchedule tracks past and remaining crashes.
-type deaths struct {
+type crashSchedule struct {
 	steps []step
 
 	mu        sync.Mutex
 	left      map[step]int
-	all       []death
+	all       []crash
 	processes int
 }
 
 // next returns the name of the next victim and the steps for it to crash at, or
 // no steps if there have been enough crashes. Decisions are removed in batches,
 // so it picks at most one cleanup step.
-func (d *deaths) next(one bool) (name string, next []step) {
+func (d *crashSchedule) next(one bool) (name string, next []step) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var tidying bool
 	for _, i := range rand.Perm(len(d.steps)) {
 		s := d.steps[i]
-		tidies := s.at == beforeTidying || s.at == afterTidying
+		tidies := s.at == beforeCleanup || s.at == afterCleanup
 		if d.left[s] <= 0 || tidying && tidies {
 			continue
 		}
@@ -234,30 +234,30 @@ func (d *deaths) next(one bool) (name string, next []step) {
 	return fmt.Sprintf("victim%d", d.processes), next
 }
 
-func (d *deaths) add(process string, fates []fate) {
+func (d *crashSchedule) add(process string, txns []txnProgress) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, f := range fates {
+	for _, f := range txns {
 		d.left[f.step]--
-		d.all = append(d.all, death{f, process})
+		d.all = append(d.all, crash{f, process})
 	}
 }
 
 // transferSpacing separates the starts of transfers so that they are not
 // batched.
-const apart = 3 * pace
+const transferSpacing = 3 * pace
 
 // crashAt opens a process and starts a transfer for each step. It crashes the
 // process when all are stuck at their steps, or after a timeout.
-func (b *bench) dieAt(ctx context.Context, name string, locked int, steps []step, triples chan []string, wholeMembers bool) ([]fate, error) {
+func (b *fixture) crashAt(ctx context.Context, name string, locked int, steps []step, triples chan []string, wholeMembers bool) ([]txnProgress, error) {
 	p, err := b.start(ctx)
 	if err != nil { // A server is unavailable.
 		time.Sleep(10 * pace)
 		return nil, ctx.Err()
 	}
 	p.Client = b.run.Join(name, p.meta)
-	doom := newDoom(locked, steps...)
-	p.wire.doom.Store(doom)
+	plan := newCrashPlan(locked, steps...)
+	p.faults.plan.Store(plan)
 	var conditions []clientv3.Cmp
 	if wholeMembers { // Comparing an empty range locks all members.
 		conditions = append(conditions, clientv3.Compare(clientv3.CreateRevision("nobody/"), "=", 0).WithPrefix())
@@ -270,7 +270,7 @@ func (b *bench) dieAt(ctx context.Context, name string, locked int, steps []step
 		}
 	}()
 	for range steps {
-		time.Sleep(apart)
+		time.Sleep(transferSpacing)
 		accounts := <-triples
 		taken = append(taken, accounts)
 		work.Go(func() {
@@ -285,24 +285,24 @@ func (b *bench) dieAt(ctx context.Context, name string, locked int, steps []step
 		close(finished)
 	}()
 	select {
-	case <-doom.first:
+	case <-plan.first:
 	case <-finished:
-	case <-time.After(life):
+	case <-time.After(firstStepTimeout):
 	}
 	select {
-	case <-doom.all:
-	case <-time.After(agony): // Parts may still be in flight after the transfers return.
+	case <-plan.all:
+	case <-time.After(allStepsTimeout): // Parts may still be in flight after the transfers return.
 	}
-	p.wire.dead.Store(true)
+	p.faults.dead.Store(true)
 	p.Lose()
 	<-finished
 	go p.end()
-	return doom.died(), ctx.Err()
+	return plan.reached(), ctx.Err()
 }
 
 // requireOutcomes requires that an interrupted transfer took effect if and only
 // if it was decided.
-func requireFates(t *testing.T, h *workload.History, deaths []death) {
+func requireOutcomes(t *testing.T, h *workload.History, crashes []crash) {
 	t.Helper()
 	happened := map[string]bool{}
 	for _, ev := range h.Events() {
@@ -315,7 +315,7 @@ func requireFates(t *testing.T, h *workload.History, deaths []death) {
 		}
 	}
 	count := map[string]int{}
-	for _, d := range deaths {
+	for _, d := range crashes {
 		w := byKey[d.process+d.key]
 		require.NotNil(t, w, "%s crashed during a transfer of %s that it never made", d.process, d.key)
 		require.Equal(t, d.happens, happened[w.Effects[0].Value], "%s, whose writer crashed when %s: wrong outcome", w, d.name)
@@ -325,18 +325,18 @@ func requireFates(t *testing.T, h *workload.History, deaths []death) {
 }
 
 // listPast stops the load and lists many past revisions through a new process.
-func (b *bench) listPast() {
+func (b *fixture) listPast() {
 	b.t.Helper()
 	for _, p := range b.processes {
-		p.Rest()
+		p.StopWorkers()
 	}
-	young := b.open()
-	b.join(young, "fresh")
-	from, to := b.run.Base(), b.run.Told()
+	fresh := b.open()
+	b.join(fresh, "fresh")
+	from, to := b.run.Base(), b.run.Returned()
 	var g errgroup.Group
 	g.SetLimit(8)
 	for rev := from; rev <= to; rev += max((to-from)/pastLists, 1) {
-		g.Go(func() error { return young.List(b.t.Context(), rev) })
+		g.Go(func() error { return fresh.List(b.t.Context(), rev) })
 	}
 	require.NoError(b.t, g.Wait())
 }

@@ -17,17 +17,17 @@ import (
 )
 
 // requestContext returns a context for a request that must succeed.
-func patient(t *testing.T) context.Context {
+func requestContext(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), workload.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), workload.Timeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
 // TestRangeDeleteWhileMemberUnavailable checks that a range delete that waits
 // for one member does not block the others.
-func TestRangeDeleteWhileAMemberIsAway(t *testing.T) {
-	b := newBench(t, 2)
+func TestRangeDeleteWhileMemberUnavailable(t *testing.T) {
+	b := newFixture(t, 2)
 	healthy, lost := b.groups[0][0]+"k0", b.cluster.Members[members-1]
 	locked := make(chan struct{})
 	var locks atomic.Int32
@@ -44,7 +44,7 @@ func TestRangeDeleteWhileAMemberIsAway(t *testing.T) {
 
 	lost.Refuse()
 	var deleting errgroup.Group
-	ctx := patient(t)
+	ctx := requestContext(t)
 	deleting.Go(func() error {
 		_, err := b.processes[0].meta.Delete(ctx, "g", clientv3.WithPrefix())
 		return err
@@ -52,18 +52,18 @@ func TestRangeDeleteWhileAMemberIsAway(t *testing.T) {
 	<-locked
 	for range 10 {
 		for _, p := range b.processes {
-			_, err := p.meta.Put(patient(t), healthy, "meanwhile")
+			_, err := p.meta.Put(requestContext(t), healthy, "meanwhile")
 			require.NoError(t, err)
 		}
 	}
-	_, err := b.processes[0].meta.Txn(patient(t)).Then(clientv3.OpPut(healthy, "both"), clientv3.OpPut(b.groups[1][0]+"k0", "both")).Commit()
+	_, err := b.processes[0].meta.Txn(requestContext(t)).Then(clientv3.OpPut(healthy, "both"), clientv3.OpPut(b.groups[1][0]+"k0", "both")).Commit()
 	require.NoError(t, err)
 	time.Sleep(500 * time.Millisecond)
 	require.LessOrEqual(t, locks.Load(), int32(2), "a healthy member was locked again and again")
 
 	lost.Heal()
 	require.NoError(t, deleting.Wait())
-	resp, err := b.processes[1].meta.Get(patient(t), "g", clientv3.WithPrefix())
+	resp, err := b.processes[1].meta.Get(requestContext(t), "g", clientv3.WithPrefix())
 	require.NoError(t, err)
 	require.Empty(t, resp.Kvs)
 }
@@ -71,8 +71,8 @@ func TestRangeDeleteWhileAMemberIsAway(t *testing.T) {
 // TestPendingPartsDoNotBlockOtherTransactions checks that a transaction waits
 // for an earlier one of its process only on members where that one has an
 // unapplied part, and not even there while it can make progress elsewhere.
-func TestPartsDoNotHoldUpTurns(t *testing.T) {
-	b := newBench(t, 1)
+func TestPendingPartsDoNotBlockOtherTransactions(t *testing.T) {
+	b := newFixture(t, 1)
 	p := b.processes[0]
 	var keys [members]string
 	for m := range keys {
@@ -83,11 +83,11 @@ func TestPartsDoNotHoldUpTurns(t *testing.T) {
 		for _, k := range keys {
 			ops = append(ops, clientv3.OpPut(k, value))
 		}
-		_, err := p.meta.Txn(patient(t)).Then(ops...).Commit()
+		_, err := p.meta.Txn(requestContext(t)).Then(ops...).Commit()
 		return err
 	}
 	free := b.groups[2][1] + "k0"
-	p.wire.blocked.Store(int32(phase.Part))
+	p.faults.blocked.Store(int32(phase.Part))
 	require.NoError(t, puts("decided", keys[0], keys[1]))
 	require.NoError(t, puts("decided, too", keys[0], keys[2]), "its members are free, or will be")
 	var waiting errgroup.Group
@@ -95,10 +95,10 @@ func TestPartsDoNotHoldUpTurns(t *testing.T) {
 	time.Sleep(10 * pace) // By then it usually has its turn on keys[0].
 	require.NoError(t, puts("goes on", keys[0], free))
 
-	p.wire.blocked.Store(int32(phase.Other))
+	p.faults.blocked.Store(int32(phase.Other))
 	require.NoError(t, waiting.Wait())
 	for _, k := range keys {
-		resp, err := p.meta.Get(patient(t), k)
+		resp, err := p.meta.Get(requestContext(t), k)
 		require.NoError(t, err)
 		require.Equal(t, "waits", string(resp.Kvs[0].Value))
 	}

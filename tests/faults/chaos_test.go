@@ -12,36 +12,36 @@ import (
 
 // TestRandomFaults injects faults of all kinds in random order, up to two at a
 // time.
-func TestEverythingAtOnce(t *testing.T) {
-	b := newBench(t, 3)
+func TestRandomFaults(t *testing.T) {
+	b := newFixture(t, 3)
 	for _, p := range b.processes {
 		p.Work(b.load())
 	}
-	var trouble chaos
-	trouble.bench = b
+	var fault chaos
+	fault.fixture = b
 	for range rounds(15) {
-		trouble.begin()
+		fault.begin()
 		time.Sleep(rand.N(200 * time.Millisecond))
-		if n := len(trouble.ends); n > 1 || n > 0 && rand.N(2) == 0 {
-			trouble.end(rand.N(len(trouble.ends)))
+		if n := len(fault.ends); n > 1 || n > 0 && rand.N(2) == 0 {
+			fault.end(rand.N(len(fault.ends)))
 		}
-		if len(trouble.ends) == 0 {
-			trouble.refill()
+		if len(fault.ends) == 0 {
+			fault.refill()
 			time.Sleep(rand.N(300 * time.Millisecond))
 		}
 	}
-	for len(trouble.ends) > 0 {
-		trouble.end(0)
+	for len(fault.ends) > 0 {
+		fault.end(0)
 	}
-	trouble.refill()
+	fault.refill()
 	require.Less(t, b.writesAgain(), rebuildBound)
 	b.finish()
-	t.Logf("broken: %v", trouble.done)
+	t.Logf("broken: %v", fault.done)
 }
 
 // chaos tracks the active faults.
 type chaos struct {
-	*bench
+	*fixture
 	ends   []func() // each undoes one active fault
 	broken [members + 1]bool
 	done   map[string]int
@@ -58,7 +58,7 @@ func (c *chaos) begin() {
 		c.kill()
 	case rand.N(5) == 0:
 		name = "responses are lost"
-		c.loseAnswers()
+		c.loseResponses()
 	case c.broken[node]:
 		return
 	default:
@@ -93,7 +93,7 @@ func (c *chaos) breakNode(i int) string {
 		last(n.Heal)
 		return n.Name() + " is cut off"
 	case kind == 1:
-		cutFarAway(n)
+		cutWithTrafficInFlight(n)
 		last(func() { n.Refuse(); n.Heal() })
 		return n.Name() + " is cut off and resets"
 	case kind == 2:
@@ -113,10 +113,10 @@ func (c *chaos) breakNode(i int) string {
 }
 
 // loseResponses drops one in twenty of a process's responses.
-func (c *chaos) loseAnswers() {
+func (c *chaos) loseResponses() {
 	p := c.processes[rand.N(len(c.processes))]
-	p.wire.lose.Store(50)
-	c.ends = append(c.ends, func() { p.wire.lose.Store(0) })
+	p.faults.lose.Store(50)
+	c.ends = append(c.ends, func() { p.faults.lose.Store(0) })
 }
 
 // kill crashes a process during or just before a write or transaction. It
@@ -125,10 +125,10 @@ func (c *chaos) kill() {
 	i := 1 + rand.N(len(c.processes)-1)
 	p := c.processes[i]
 	c.processes = slices.Delete(c.processes, i, i+1)
-	p.wire.onDeath = func() {}
-	p.wire.armed.Store(1 + rand.Int32N(int32(afterTidying)))
+	p.faults.onCrash = func() {}
+	p.faults.armed.Store(1 + rand.Int32N(int32(afterCleanup)))
 	c.ends = append(c.ends, func() {
-		p.wire.dead.Store(true)
+		p.faults.dead.Store(true)
 		p.Lose()
 		go p.end()
 	})
@@ -139,8 +139,8 @@ func (c *chaos) refill() {
 	c.t.Helper()
 	for len(c.processes) < 3 {
 		c.born++
-		young := c.open()
-		c.join(young, fmt.Sprintf("fresh%d", c.born))
-		young.Work(c.load())
+		fresh := c.open()
+		c.join(fresh, fmt.Sprintf("fresh%d", c.born))
+		fresh.Work(c.load())
 	}
 }

@@ -16,21 +16,21 @@ import (
 // TestCompactionBetweenCommitAndResponse compacts the revision that a committed
 // transaction needs for its response. The error must not suggest that the
 // transaction was rejected.
-func TestCompactedBehindALanding(t *testing.T) {
-	b := newBench(t, 2)
+func TestCompactionBetweenCommitAndResponse(t *testing.T) {
+	b := newFixture(t, 2)
 	writer, other := b.processes[0], b.processes[1].meta
 	one, two := b.groups[0][0]+"k0", b.groups[1][0]+"k0"
 	for name, txn := range map[string]struct {
-		lands phase.Phase
-		ops   []clientv3.Op
+		commitPhase phase.Phase
+		ops         []clientv3.Op
 	}{
-		"on one member":  {phase.Flight, []clientv3.Op{clientv3.OpPut(one, "committed"), clientv3.OpGet(one)}},
+		"on one member":  {phase.Batch, []clientv3.Op{clientv3.OpPut(one, "committed"), clientv3.OpGet(one)}},
 		"across members": {phase.Decide, []clientv3.Op{clientv3.OpPut(one, "committed", clientv3.WithPrevKV()), clientv3.OpPut(two, "committed")}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := writer.meta.Put(patient(t), one, "before")
+			_, err := writer.meta.Put(requestContext(t), one, "before")
 			require.NoError(t, err)
-			ctx := patient(t)
+			ctx := requestContext(t)
 			compact := sync.OnceValue(func() error {
 				for {
 					resp, err := other.Get(ctx, one)
@@ -49,13 +49,13 @@ func TestCompactedBehindALanding(t *testing.T) {
 			})
 			around := func(p phase.Phase) func() {
 				return func() {
-					if p == txn.lands {
+					if p == txn.commitPhase {
 						_ = compact()
 					}
 				}
 			}
-			writer.wire.around.Store(&around)
-			defer writer.wire.around.Store(nil)
+			writer.faults.around.Store(&around)
+			defer writer.faults.around.Store(nil)
 			_, err = writer.meta.Txn(ctx).Then(txn.ops...).Commit()
 			require.NoError(t, compact())
 			require.ErrorIs(t, err, metaetcd.ErrUnknownOutcome)

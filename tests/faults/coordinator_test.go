@@ -21,7 +21,7 @@ const rebuildBound = 10 * time.Second
 // TestCoordinatorLost repeatedly wipes the coordinator under load. Every
 // process notices, and they rebuild the clock concurrently.
 func TestCoordinatorLost(t *testing.T) {
-	b := newBench(t, 3)
+	b := newFixture(t, 3)
 	for _, p := range b.processes {
 		p.Work(b.load())
 	}
@@ -45,7 +45,7 @@ func TestCoordinatorLost(t *testing.T) {
 // TestCoordinatorLostWhileRebuilding wipes the coordinator again between two
 // steps of a rebuild, which added latency prolongs.
 func TestCoordinatorLostWhileRebuilding(t *testing.T) {
-	b := newBench(t, 3)
+	b := newFixture(t, 3)
 	for _, p := range b.processes {
 		p.Work(b.load())
 	}
@@ -68,7 +68,7 @@ func TestCoordinatorLostWhileRebuilding(t *testing.T) {
 }
 
 // drainSteps discards the rebuild steps signaled so far.
-func (b *bench) drainSteps() {
+func (b *fixture) drainSteps() {
 	for {
 		select {
 		case <-b.steps:
@@ -80,7 +80,7 @@ func (b *bench) drainSteps() {
 
 // awaitSteps waits for n rebuild steps. It reports false if the processes
 // finish first.
-func (b *bench) awaitSteps(n int) bool {
+func (b *fixture) awaitSteps(n int) bool {
 	for range n {
 		select {
 		case <-b.steps:
@@ -93,8 +93,8 @@ func (b *bench) awaitSteps(n int) bool {
 
 // TestCoordinatorUnavailable checks that the clock is not rebuilt when the
 // coordinator restarts with its data or is partitioned.
-func TestCoordinatorAway(t *testing.T) {
-	b := newBench(t, 3)
+func TestCoordinatorUnavailable(t *testing.T) {
+	b := newFixture(t, 3)
 	for _, p := range b.processes {
 		p.Work(b.load())
 	}
@@ -114,7 +114,7 @@ func TestCoordinatorAway(t *testing.T) {
 }
 
 // epoch returns the clock's epoch, from a response header.
-func (b *bench) epoch() uint64 {
+func (b *fixture) epoch() uint64 {
 	b.t.Helper()
 	resp, err := b.processes[0].meta.Get(b.t.Context(), "any")
 	require.NoError(b.t, err)
@@ -123,20 +123,20 @@ func (b *bench) epoch() uint64 {
 
 // requireKnownReads requires that each process can list at a revision it knows
 // without the coordinator.
-func (b *bench) requireKnownReads() {
+func (b *fixture) requireKnownReads() {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Patience)
+	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Timeout)
 	defer cancel()
 	for _, p := range b.processes {
-		require.NoError(b.t, p.ListKnown(ctx))
+		require.NoError(b.t, p.ListSerializable(ctx))
 	}
 }
 
 // writesAgain returns how long it takes until every process has written on every member.
-func (b *bench) writesAgain() time.Duration {
+func (b *fixture) writesAgain() time.Duration {
 	b.t.Helper()
 	begin := time.Now()
-	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Patience)
+	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Timeout)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	for _, p := range b.processes {

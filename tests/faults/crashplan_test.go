@@ -14,7 +14,7 @@ import (
 // step is a point in a transfer over all members, and whether the transfer
 // takes effect if its process crashes there.
 type step struct {
-	at       moment
+	at       crashPoint
 	survives int // requests that pass the point first
 	name     string
 	happens  bool
@@ -34,17 +34,17 @@ func stepsOf(locked int) []step {
 		{afterPart, 0, "one other part is applied", true},
 		{beforePart, members - 2, "one part is not sent", true},
 		{afterPart, members - 2, "all parts are applied", true},
-		{beforeTidying, 0, "the decision is still there", true},
-		{afterTidying, 0, "nothing is left to do", true},
+		{beforeCleanup, 0, "the decision is still there", true},
+		{afterCleanup, 0, "nothing is left to do", true},
 	}
 }
 
 // txnProgress is a transaction's crash step and its progress toward it.
-type fate struct {
+type txnProgress struct {
 	step
 	key    string // one of its keys
 	locks  int    // members locked so far
-	passed map[moment]int
+	passed map[crashPoint]int
 	stuck  bool
 
 	decided bool
@@ -53,23 +53,23 @@ type fate struct {
 // crashPlan blocks each of a process's transactions at a different step before
 // the process crashes. Each new transaction is assigned a step while any
 // remain. A nil crashPlan blocks nothing.
-type doom struct {
+type crashPlan struct {
 	locked int // members that a transaction locks
 
-	mu    sync.Mutex
-	steps []step
-	fates map[format.TxnID]*fate
-	stuck int
-	want  int
-	first chan struct{} // closed when one transaction is stuck
-	all   chan struct{} // closed when every step has a stuck transaction
-	most  chan struct{} // closed when all but one are stuck
+	mu        sync.Mutex
+	steps     []step
+	txns      map[format.TxnID]*txnProgress
+	stuck     int
+	want      int
+	first     chan struct{} // closed when one transaction is stuck
+	all       chan struct{} // closed when every step has a stuck transaction
+	allButOne chan struct{} // closed when all but one are stuck
 }
 
-func newDoom(locked int, steps ...step) *doom {
-	d := &doom{locked: locked, steps: steps, want: len(steps), fates: map[format.TxnID]*fate{}, first: make(chan struct{}), all: make(chan struct{}), most: make(chan struct{})}
+func newCrashPlan(locked int, steps ...step) *crashPlan {
+	d := &crashPlan{locked: locked, steps: steps, want: len(steps), txns: map[format.TxnID]*txnProgress{}, first: make(chan struct{}), all: make(chan struct{}), allButOne: make(chan struct{})}
 	if d.want == 1 {
-		close(d.most)
+		close(d.allButOne)
 	}
 	return d
 }
@@ -77,17 +77,17 @@ func newDoom(locked int, steps ...step) *doom {
 // delay withholds the last lock response of the transaction that is to block on
 // its allocation. Allocations are batched, so that transaction must be the last
 // to need one.
-func (d *doom) delay(ctx context.Context, req any) {
+func (d *crashPlan) delay(ctx context.Context, req any) {
 	if d == nil || phase.Of(req) != phase.Lock {
 		return
 	}
 	d.mu.Lock()
-	f := d.fates[idsOf(req.(*pb.TxnRequest))[0]]
+	f := d.txns[idsOf(req.(*pb.TxnRequest))[0]]
 	last := f != nil && f.at == beforeTxnStamp && f.locks == d.locked
 	d.mu.Unlock()
 	if last {
 		select {
-		case <-d.most:
+		case <-d.allButOne:
 		case <-ctx.Done():
 		}
 	}
@@ -95,21 +95,21 @@ func (d *doom) delay(ctx context.Context, req any) {
 
 // blocks reports whether a request must hang: before it is sent if reply is
 // nil, and otherwise before its response is delivered.
-func (d *doom) sticks(req, reply any) bool {
+func (d *crashPlan) blocks(req, reply any) bool {
 	if d == nil {
 		return false
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := phase.Of(req)
-	if p == phase.Add {
-		return reply != nil && d.stampSticksLocked()
+	if p == phase.Allocate {
+		return reply != nil && d.blocksStampLocked()
 	}
-	moments, known := momentsOf[p]
+	moments, known := crashPoints[p]
 	if p == phase.Unlock {
 		d.returnLocked(idsOf(req.(*pb.TxnRequest))...)
 	}
-	if !known || p == phase.Flight {
+	if !known || p == phase.Batch {
 		return false
 	}
 	at := moments.before
@@ -121,7 +121,7 @@ func (d *doom) sticks(req, reply any) bool {
 	}
 	sticks := false
 	for _, id := range idsOf(req.(*pb.TxnRequest)) {
-		f := d.fateLocked(id, req.(*pb.TxnRequest), p)
+		f := d.progressLocked(id, req.(*pb.TxnRequest), p)
 		if f == nil {
 			continue
 		}
@@ -130,7 +130,7 @@ func (d *doom) sticks(req, reply any) bool {
 			f.locks++
 		case afterDecision, beforePart:
 			f.decided = true
-		case beforeTidying:
+		case beforeCleanup:
 			if !f.decided { // The request removes an abort record.
 				d.returnLocked(id)
 				continue
@@ -141,7 +141,7 @@ func (d *doom) sticks(req, reply any) bool {
 			f.passed[at]++
 		}
 		if sticks {
-			d.stickLocked(f)
+			d.markStuckLocked(f)
 		}
 	}
 	return sticks
@@ -149,17 +149,17 @@ func (d *doom) sticks(req, reply any) bool {
 
 // blocksStampLocked reports whether an allocation must hang: its transaction
 // has all its locks, and all the others are already stuck.
-func (d *doom) stampSticksLocked() bool {
-	for _, f := range d.fates {
+func (d *crashPlan) blocksStampLocked() bool {
+	for _, f := range d.txns {
 		if f.at == beforeTxnStamp && f.locks == d.locked && !f.stuck && d.stuck == d.want-1 {
-			d.stickLocked(f)
+			d.markStuckLocked(f)
 			return true
 		}
 	}
 	return false
 }
 
-func (d *doom) stickLocked(f *fate) {
+func (d *crashPlan) markStuckLocked(f *txnProgress) {
 	if f.stuck {
 		return
 	}
@@ -172,39 +172,39 @@ func (d *doom) stickLocked(f *fate) {
 		close(d.all)
 	}
 	if d.stuck == d.want-1 {
-		close(d.most)
+		close(d.allButOne)
 	}
 }
 
 // progressLocked returns a transaction's progress, assigning a step to a new
 // one. It returns nil if the transaction has no step.
-func (d *doom) fateLocked(id format.TxnID, req *pb.TxnRequest, p phase.Phase) *fate {
-	f := d.fates[id]
+func (d *crashPlan) progressLocked(id format.TxnID, req *pb.TxnRequest, p phase.Phase) *txnProgress {
+	f := d.txns[id]
 	if keys := userKeys(req); f == nil && p == phase.Lock && len(d.steps) > 0 && len(keys) == 1 {
 		// More keys mean a batch of several transfers.
-		f = &fate{step: d.steps[0], passed: map[moment]int{}, key: keys[0]}
-		d.steps, d.fates[id] = d.steps[1:], f
+		f = &txnProgress{step: d.steps[0], passed: map[crashPoint]int{}, key: keys[0]}
+		d.steps, d.txns[id] = d.steps[1:], f
 	}
 	return f
 }
 
 // returnLocked frees the steps of transactions that unlocked before reaching
 // them.
-func (d *doom) returnLocked(ids ...format.TxnID) {
+func (d *crashPlan) returnLocked(ids ...format.TxnID) {
 	for _, id := range ids {
-		if f := d.fates[id]; f != nil && !f.stuck {
-			delete(d.fates, id)
+		if f := d.txns[id]; f != nil && !f.stuck {
+			delete(d.txns, id)
 			d.steps = append(d.steps, f.step)
 		}
 	}
 }
 
 // reached returns the transactions that are stuck at their steps.
-func (d *doom) died() []fate {
+func (d *crashPlan) reached() []txnProgress {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	var out []fate
-	for _, f := range d.fates {
+	var out []txnProgress
+	for _, f := range d.txns {
 		if f.stuck {
 			out = append(out, *f)
 		}

@@ -3,13 +3,13 @@ package faults
 import "github.com/metaetcd/metaetcd/tests/internal/phase"
 
 // crashPoint is the point in a write at which a process crashes.
-type moment int32
+type crashPoint int32
 
 const (
-	never         moment = iota
-	beforeStamp          // the coordinator has allocated stamps, but its response has not arrived
-	beforeLanding        // the stamps have arrived, but nothing was sent to the member
-	afterLanding         // the member has committed, but its response has not arrived
+	never        crashPoint = iota
+	beforeStamp             // the coordinator has allocated stamps, but its response has not arrived
+	beforeCommit            // the stamps have arrived, but nothing was sent to the member
+	afterCommit             // the member has committed, but its response has not arrived
 
 	// The remaining points are in a cross-member transaction.
 	beforeLock     // a member's locks have not been requested
@@ -19,11 +19,11 @@ const (
 	afterDecision
 	beforePart // the decision has committed, but a part was not sent
 	afterPart
-	beforeTidying // all parts are applied, but the decision record remains
-	afterTidying
+	beforeCleanup // all parts are applied, but the decision record remains
+	afterCleanup
 )
 
-func (m moment) String() string {
+func (m crashPoint) String() string {
 	return [...]string{
 		"never", "before its stamp arrives", "between stamp and commit", "between commit and response",
 		"before a lock", "after a lock", "before the transaction's stamp arrives", "before the decision", "after the decision",
@@ -32,11 +32,11 @@ func (m moment) String() string {
 }
 
 // crashPoints maps a phase to the points before and after its request.
-var momentsOf = map[phase.Phase]struct{ before, after moment }{
-	phase.Add:    {never, beforeStamp},
-	phase.Flight: {beforeLanding, afterLanding},
-	phase.Lock:   {beforeLock, afterLock},
-	phase.Decide: {beforeDecision, afterDecision},
-	phase.Part:   {beforePart, afterPart},
-	phase.Tidy:   {beforeTidying, afterTidying},
+var crashPoints = map[phase.Phase]struct{ before, after crashPoint }{
+	phase.Allocate: {never, beforeStamp},
+	phase.Batch:    {beforeCommit, afterCommit},
+	phase.Lock:     {beforeLock, afterLock},
+	phase.Decide:   {beforeDecision, afterDecision},
+	phase.Part:     {beforePart, afterPart},
+	phase.Tidy:     {beforeCleanup, afterCleanup},
 }

@@ -40,7 +40,7 @@ var sharding = metaetcd.Sharding{Segments: 1}
 const pace = 10 * time.Millisecond
 
 // fixture is a meta cluster under load.
-type bench struct {
+type fixture struct {
 	t       *testing.T
 	cluster *metaetcdtest.Cluster
 	groups  [][]string // key prefixes, by member
@@ -54,19 +54,19 @@ type bench struct {
 // process is one process of the meta cluster.
 type process struct {
 	*workload.Client
-	meta *metaetcd.Client
-	wire *wire
-	logs *observer.ObservedLogs
-	end  func() // closes the process
+	meta   *metaetcd.Client
+	faults *interceptor
+	logs   *observer.ObservedLogs
+	end    func() // closes the process
 
 	metrics *prometheus.Registry
 }
 
 // newFixture starts the servers and n processes, without load.
-func newBench(t *testing.T, n int, opts ...metaetcdtest.Option) *bench {
+func newFixture(t *testing.T, n int, opts ...metaetcdtest.Option) *fixture {
 	t.Helper()
 	opts = append(opts, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding))
-	b := &bench{t: t, cluster: clockaudit.Follow(t, metaetcdtest.New(t, members, opts...)), groups: make([][]string, members), steps: make(chan struct{}, 64)}
+	b := &fixture{t: t, cluster: clockaudit.Follow(t, metaetcdtest.New(t, members, opts...)), groups: make([][]string, members), steps: make(chan struct{}, 64)}
 	first := b.open()
 	b.findGroups(first.meta)
 	b.run = workload.Start(t, first.meta)
@@ -79,7 +79,7 @@ func newBench(t *testing.T, n int, opts ...metaetcdtest.Option) *bench {
 
 // findGroups finds key prefixes on each member. Keys are stored under their own
 // names, so it reads the members directly.
-func (b *bench) findGroups(cli clientv3.KV) {
+func (b *fixture) findGroups(cli clientv3.KV) {
 	b.t.Helper()
 	var direct []*clientv3.Client
 	for _, m := range b.cluster.Members {
@@ -99,21 +99,21 @@ func (b *bench) findGroups(cli clientv3.KV) {
 	}
 }
 
-func (b *bench) all() []string { return slices.Concat(b.groups...) }
+func (b *fixture) all() []string { return slices.Concat(b.groups...) }
 
 // load returns the usual workload: all operations on all members. The keys of a
 // pair are on different members and avoid each member's first group.
-func (b *bench) load() workload.Load {
+func (b *fixture) load() workload.Load {
 	pairs := map[string][2]string{}
 	for m := range b.groups {
 		one, other := b.groups[m][1], b.groups[(m+1)%members][1]
 		pairs[one] = [2]string{one + "left", other + "right"}
 	}
-	return workload.Load{Groups: b.all(), Pairs: pairs, Pace: pace, Hasty: 25, Lists: true}
+	return workload.Load{Groups: b.all(), Pairs: pairs, Pace: pace, ShortTimeouts: 25, Lists: true}
 }
 
 // open starts a process.
-func (b *bench) open() *process {
+func (b *fixture) open() *process {
 	b.t.Helper()
 	p, err := b.start(b.t.Context())
 	require.NoError(b.t, err)
@@ -121,18 +121,18 @@ func (b *bench) open() *process {
 }
 
 // start is open for goroutines other than the test's.
-func (b *bench) start(ctx context.Context) (*process, error) {
+func (b *fixture) start(ctx context.Context) (*process, error) {
 	core, logs := observer.New(zap.InfoLevel)
-	p := &process{wire: &wire{steps: b.steps, canary: b.opened.Add(1)%2 == 0 || os.Getenv("METAETCDTEST_CANARY") != ""}, logs: logs, metrics: prometheus.NewRegistry()}
-	meta, err := p.wire.open(ctx, serversOf(b.cluster), zap.New(core), p.metrics)
+	p := &process{faults: &interceptor{steps: b.steps, canary: b.opened.Add(1)%2 == 0 || os.Getenv("METAETCDTEST_CANARY") != ""}, logs: logs, metrics: prometheus.NewRegistry()}
+	meta, err := p.faults.open(ctx, serversOf(b.cluster), zap.New(core), p.metrics)
 	if err != nil {
-		p.wire.close()
+		p.faults.close()
 		return nil, err
 	}
 	p.meta = meta
 	p.end = sync.OnceFunc(func() {
 		_ = meta.Close()
-		p.wire.close()
+		p.faults.close()
 	})
 	b.t.Cleanup(func() {
 		p.end()
@@ -162,7 +162,7 @@ func (p *process) metric(name string) float64 {
 }
 
 // ring returns the cluster's key placement.
-func (b *bench) ring() *keyspace.Ring {
+func (b *fixture) ring() *keyspace.Ring {
 	b.t.Helper()
 	var names []string
 	for _, m := range b.cluster.Members {
@@ -174,24 +174,24 @@ func (b *bench) ring() *keyspace.Ring {
 }
 
 // join adds a process to the run, without load.
-func (b *bench) join(p *process, name string) {
+func (b *fixture) join(p *process, name string) {
 	p.Client = b.run.Join(name, p.meta)
 	b.processes = append(b.processes, p)
 }
 
 // finish stops the load and checks the history.
-func (b *bench) finish() *workload.History {
+func (b *fixture) finish() *workload.History {
 	b.t.Helper()
 	h := b.run.Finish()
 	h.Check(b.t)
-	landed, never := unknown(h, "")
-	b.t.Logf("%d events, %d reads; of %d writes of unknown outcome %d took effect", len(h.Events()), len(h.Reads), landed+never, landed)
+	committed, never := unknown(h, "")
+	b.t.Logf("%d events, %d reads; of %d writes of unknown outcome %d took effect", len(h.Events()), len(h.Reads), committed+never, committed)
 	return h
 }
 
 // unknown counts the puts of unknown outcome that did and did not take effect,
 // for one client or, if client is empty, for all.
-func unknown(h *workload.History, client string) (landed, never int) {
+func unknown(h *workload.History, client string) (committed, never int) {
 	values := map[string]bool{}
 	for _, ev := range h.Events() {
 		values[string(ev.Kv.Value)] = true
@@ -200,17 +200,17 @@ func unknown(h *workload.History, client string) (landed, never int) {
 		switch {
 		case w.Rev > 0 || w.Effects[0].Delete || client != "" && w.Client != client:
 		case values[w.Effects[0].Value]:
-			landed++
+			committed++
 		default:
 			never++
 		}
 	}
-	return landed, never
+	return committed, never
 }
 
 // resolved counts the in-doubt writes that were resolved from the members'
 // logs.
-func (b *bench) settled() int {
+func (b *fixture) resolved() int {
 	n := 0
 	for _, p := range b.processes {
 		n += p.logs.FilterMessageSnippet("resolving a member transaction").Len()

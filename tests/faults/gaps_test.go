@@ -29,38 +29,38 @@ const (
 // TestCrashDuringWrite crashes processes at the worst points of their writes.
 // The gaps that they leave delay other processes' reads and watches only
 // briefly, and no write commits twice.
-func TestDeathInTheMiddleOfAWrite(t *testing.T) {
+func TestCrashDuringWrite(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
-	b := newBench(t, 2)
+	b := newFixture(t, 2)
 	machine := b.readDirectly()
 	for _, p := range b.processes {
 		// A light load keeps the machine from being the bottleneck.
 		p.Work(workload.Load{Groups: b.all(), Pace: 3 * pace, Lists: true})
 	}
-	deaths := map[moment][]time.Time{}
+	crashes := map[crashPoint][]time.Time{}
 	for i := range rounds(5) {
-		for _, m := range []moment{beforeStamp, beforeLanding, afterLanding} {
+		for _, m := range []crashPoint{beforeStamp, beforeCommit, afterCommit} {
 			p := b.open()
 			b.join(p, fmt.Sprintf("victim%d-%d", i, m))
 			p.Work(workload.Load{Groups: b.all(), Pace: pace})
 			time.Sleep(rand.N(50 * time.Millisecond))
-			deaths[never] = append(deaths[never], time.Now())
+			crashes[never] = append(crashes[never], time.Now())
 			time.Sleep(window)
-			deaths[m] = append(deaths[m], p.die(t, m))
+			crashes[m] = append(crashes[m], p.crash(t, m))
 			time.Sleep(window)
 		}
 	}
 	h := b.finish()
 	spans := machine()
-	b.requireLandings(h, len(deaths[afterLanding]))
-	usual := report(t, h, deaths, never)
-	for _, m := range []moment{beforeStamp, beforeLanding, afterLanding} {
-		d := report(t, h, deaths, m)
-		landings := median(usual.reads) // Reads wait for writes to commit.
-		require.Less(t, median(d.reads), promised(median(usual.reads), landings))
-		require.Less(t, median(d.watches), promised(median(usual.watches), landings))
+	b.requireUnacknowledgedCommits(h, len(crashes[afterCommit]))
+	usual := report(t, h, crashes, never)
+	for _, m := range []crashPoint{beforeStamp, beforeCommit, afterCommit} {
+		d := report(t, h, crashes, m)
+		commitLatency := median(usual.reads) // Reads wait for writes to commit.
+		require.Less(t, median(d.reads), allowedDelay(median(usual.reads), commitLatency))
+		require.Less(t, median(d.watches), allowedDelay(median(usual.watches), commitLatency))
 		d.requireShort(t, spans)
 	}
 }
@@ -69,18 +69,18 @@ func TestDeathInTheMiddleOfAWrite(t *testing.T) {
 // usual value without one. The cost of a gap scales with the commit latency: a
 // grace period of 1.5 times that, then reading and raising the fences. On a
 // slow machine this exceeds medianDelay.
-func promised(usual, landings time.Duration) time.Duration {
-	return usual + max(3*landings, medianDelay)
+func allowedDelay(usual, commitLatency time.Duration) time.Duration {
+	return usual + max(3*commitLatency, medianDelay)
 }
 
 // requireUnacknowledgedCommits requires that some crashed processes left writes
 // that committed without a response. It can detect only batches that contain a
 // put.
-func (b *bench) requireLandings(h *workload.History, n int) {
+func (b *fixture) requireUnacknowledgedCommits(h *workload.History, n int) {
 	b.t.Helper()
 	left := 0
 	for _, p := range b.processes {
-		if landed, _ := unknown(h, p.Name); p.wire.died == afterLanding && landed > 0 {
+		if committed, _ := unknown(h, p.Name); p.faults.died == afterCommit && committed > 0 {
 			left++
 		}
 	}
@@ -90,18 +90,18 @@ func (b *bench) requireLandings(h *workload.History, n int) {
 
 // crash crashes the process when its next request reaches point m, and returns
 // the time.
-func (p *process) die(t *testing.T, m moment) time.Time {
+func (p *process) crash(t *testing.T, m crashPoint) time.Time {
 	t.Helper()
 	died := make(chan time.Time, 1)
-	p.wire.died = m
-	p.wire.onDeath = func() { died <- time.Now() }
-	p.wire.armed.Store(int32(m))
+	p.faults.died = m
+	p.faults.onCrash = func() { died <- time.Now() }
+	p.faults.armed.Store(int32(m))
 	select {
 	case at := <-died:
 		p.Lose()
 		go p.end() // None of its requests reach a server.
 		return at
-	case <-time.After(workload.Patience):
+	case <-time.After(workload.Timeout):
 		t.Fatalf("%s: no request reached the crash point %s", p.Name, m)
 		return time.Time{}
 	}
@@ -120,24 +120,24 @@ func (d delays) requireShort(t *testing.T, machine [][]workload.Span) {
 	for i, at := range d.begin {
 		took := max(d.reads[i], d.watches[i])
 		meanwhile := workload.Span{Begin: at.Add(-took), End: at.Add(window + took)}
-		require.Less(t, took, worstDelay+aFew*slowest(machine, meanwhile))
+		require.Less(t, took, worstDelay+sequentialRequests*slowest(machine, meanwhile))
 	}
 }
 
 // report logs and returns the delays after the crashes at point m.
-func report(t *testing.T, h *workload.History, deaths map[moment][]time.Time, m moment) delays {
+func report(t *testing.T, h *workload.History, crashes map[crashPoint][]time.Time, m crashPoint) delays {
 	t.Helper()
-	d := delaysAfter(h, deaths[m])
-	t.Logf("%d deaths %s: slowest read in %s: median %s, worst %s; slowest watch: median %s, worst %s", len(deaths[m]), m, window,
+	d := delaysAfter(h, crashes[m])
+	t.Logf("%d deaths %s: slowest read in %s: median %s, worst %s; slowest watch: median %s, worst %s", len(crashes[m]), m, window,
 		median(d.reads), slices.Max(d.reads), median(d.watches), slices.Max(d.watches))
 	return d
 }
 
 // delaysAfter finds, in the window after each crash, the slowest read and the
 // longest lag of a watch behind a write's acknowledgement.
-func delaysAfter(h *workload.History, deaths []time.Time) delays {
-	reads, watches := make([]time.Duration, len(deaths)), make([]time.Duration, len(deaths))
-	for i, at := range deaths {
+func delaysAfter(h *workload.History, crashes []time.Time) delays {
+	reads, watches := make([]time.Duration, len(crashes)), make([]time.Duration, len(crashes))
+	for i, at := range crashes {
 		for _, r := range h.Reads {
 			if r.Present && r.End.After(at) && r.Begin.Before(at.Add(window)) {
 				reads[i] = max(reads[i], r.Took())
@@ -154,7 +154,7 @@ func delaysAfter(h *workload.History, deaths []time.Time) delays {
 			}
 		}
 	}
-	return delays{deaths, reads, watches}
+	return delays{crashes, reads, watches}
 }
 
 func median(ds []time.Duration) time.Duration { return quantile(ds, 0.5) }

@@ -17,9 +17,9 @@ import (
 // revocations wait. In a long run, the outage outlasts a lease's TTL without
 // expiring it.
 func TestTheHolderNeedsNoCoordinator(t *testing.T) {
-	b := newBench(t, 1)
+	b := newFixture(t, 1)
 	p, c := b.processes[0], b.cluster.Coordinator
-	ctx, cancel := context.WithTimeout(t.Context(), workload.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), workload.Timeout)
 	defer cancel()
 	ttl, outage := int64(3600), time.Duration(0)
 	if long() {
@@ -32,7 +32,7 @@ func TestTheHolderNeedsNoCoordinator(t *testing.T) {
 	p.Work(b.load())
 	holds := func() bool { return p.metric("metaetcd_clock_held") == 1 }
 	for {
-		require.Eventually(t, holds, workload.Patience, pace)
+		require.Eventually(t, holds, workload.Timeout, pace)
 		if c.Stop(); holds() {
 			// Otherwise the clock was just released, for example because a
 			// member was slow.

@@ -75,7 +75,7 @@ func TestMemberServerHangs(t *testing.T) {
 // within requires that a request succeeds in less than d.
 func within(t *testing.T, d time.Duration, request func(ctx context.Context) error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), workload.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), workload.Timeout)
 	defer cancel()
 	start := time.Now()
 	require.NoError(t, request(ctx))

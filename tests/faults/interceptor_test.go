@@ -27,17 +27,17 @@ const openTimeout = 3 * time.Minute
 
 // interceptor injects faults into the unary requests from one process to all
 // servers.
-type wire struct {
+type interceptor struct {
 	canary  bool            // see metaetcd.Config
-	onDeath func()          // called by the request that triggers the crash
+	onCrash func()          // called by the request that triggers the crash
 	steps   chan<- struct{} // signaled, without blocking, for each step of a clock rebuild; may be nil
 
-	died     moment       // see crash
+	died     crashPoint   // see crash
 	armed    atomic.Int32 // the point to crash at
 	survives atomic.Int32 // requests that pass that point first
 	dead     atomic.Bool
 
-	doom atomic.Pointer[doom] // blocks cross-member transactions; may be nil
+	plan atomic.Pointer[crashPlan] // blocks cross-member transactions; may be nil
 
 	// countdown, if set, is decremented before each request is sent and before
 	// its response is delivered. At 0 the process crashes or, if pause is set,
@@ -56,12 +56,12 @@ type wire struct {
 }
 
 // intercept is a grpc.UnaryClientInterceptor below clientv3's own retries.
-func (w *wire) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	if w.dead.Load() || w.ticks() {
+func (w *interceptor) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	if w.dead.Load() || w.countDown() {
 		return hang(ctx)
 	}
 	p := phase.Of(req)
-	if p != phase.Other && w.blocked.Load() == int32(p) || w.diesAt(momentsOf[p].before) || w.doom.Load().sticks(req, nil) {
+	if p != phase.Other && w.blocked.Load() == int32(p) || w.crashesAt(crashPoints[p].before) || w.plan.Load().blocks(req, nil) {
 		return hang(ctx)
 	}
 	if around := w.around.Load(); around != nil {
@@ -70,10 +70,10 @@ func (w *wire) intercept(ctx context.Context, method string, req, reply any, cc 
 	if err := invoke(ctx, method, req, reply, cc, opts...); err != nil {
 		return err
 	}
-	if w.dead.Load() || w.ticks() || w.diesAt(momentsOf[p].after) || w.doom.Load().sticks(req, reply) {
+	if w.dead.Load() || w.countDown() || w.crashesAt(crashPoints[p].after) || w.plan.Load().blocks(req, reply) {
 		return hang(ctx)
 	}
-	w.doom.Load().delay(ctx, req)
+	w.plan.Load().delay(ctx, req)
 	if p == phase.Rebuild {
 		select {
 		case w.steps <- struct{}{}:
@@ -92,7 +92,7 @@ func (w *wire) intercept(ctx context.Context, method string, req, reply any, cc 
 var lossCodes = []codes.Code{codes.Unavailable, codes.Canceled, codes.DeadlineExceeded}
 
 // countDown decrements the countdown and reports whether the process crashed.
-func (w *wire) ticks() bool {
+func (w *interceptor) countDown() bool {
 	if w.countdown.Load() == 0 || w.countdown.Add(-1) != 0 {
 		return false
 	}
@@ -101,18 +101,18 @@ func (w *wire) ticks() bool {
 		return false
 	}
 	w.dead.Store(true)
-	w.onDeath()
+	w.onCrash()
 	return true
 }
 
 // crashesAt crashes the process if m is the armed point. After that, no request
 // or response passes.
-func (w *wire) diesAt(m moment) bool {
-	if m == never || moment(w.armed.Load()) != m || w.survives.Add(-1) >= 0 || !w.armed.CompareAndSwap(int32(m), int32(never)) {
+func (w *interceptor) crashesAt(m crashPoint) bool {
+	if m == never || crashPoint(w.armed.Load()) != m || w.survives.Add(-1) >= 0 || !w.armed.CompareAndSwap(int32(m), int32(never)) {
 		return false
 	}
 	w.dead.Store(true)
-	w.onDeath()
+	w.onCrash()
 	return true
 }
 
@@ -137,7 +137,7 @@ func serversOf(c *metaetcdtest.Cluster) servers {
 }
 
 // open opens a client whose requests pass through w.
-func (w *wire) open(ctx context.Context, s servers, lg *zap.Logger, metrics prometheus.Registerer) (*metaetcd.Client, error) {
+func (w *interceptor) open(ctx context.Context, s servers, lg *zap.Logger, metrics prometheus.Registerer) (*metaetcd.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	cfg := metaetcd.Config{Sharding: sharding, Logger: lg, Metrics: metrics, Canary: w.canary}
@@ -156,7 +156,7 @@ func (w *wire) open(ctx context.Context, s servers, lg *zap.Logger, metrics prom
 }
 
 // dial opens an etcd client that reconnects quickly.
-func (w *wire) dial(endpoints []string) (*clientv3.Client, error) {
+func (w *interceptor) dial(endpoints []string) (*clientv3.Client, error) {
 	retry := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 500 * time.Millisecond}
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints: endpoints,
@@ -174,7 +174,7 @@ func (w *wire) dial(endpoints []string) (*clientv3.Client, error) {
 }
 
 // close closes the etcd clients.
-func (w *wire) close() {
+func (w *interceptor) close() {
 	for _, cli := range w.clients {
 		_ = cli.Close()
 	}

@@ -22,7 +22,7 @@ func TestLeadersKilledFrozenAndMoved(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
-	b := newBench(t, 2, metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3))
+	b := newFixture(t, 2, metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3))
 	for _, p := range b.processes {
 		load := b.load()
 		load.Pace = 5 * pace
@@ -32,15 +32,15 @@ func TestLeadersKilledFrozenAndMoved(t *testing.T) {
 	if long() {
 		lasts = 3 * time.Minute
 	}
-	struck := map[string]int{}
-	var nodes []*struckNode
+	injected := map[string]int{}
+	var nodes []*faultyNode
 	for _, n := range b.cluster.Nodes() {
-		nodes = append(nodes, &struckNode{Node: n})
+		nodes = append(nodes, &faultyNode{Node: n})
 	}
 	for until := time.Now().Add(lasts); time.Now().Before(until); time.Sleep(pace) {
 		for _, n := range nodes {
-			if what := n.goOn(t); what != "" {
-				struck[what]++
+			if what := n.advance(t); what != "" {
+				injected[what]++
 			}
 		}
 	}
@@ -58,12 +58,12 @@ func TestLeadersKilledFrozenAndMoved(t *testing.T) {
 	for _, w := range h.Writes {
 		writes = append(writes, w.Took())
 	}
-	t.Logf("%v; %d reads, median %s, worst %s; %d writes, median %s, worst %s; %d member transactions were resolved", struck,
-		len(reads), median(reads), slices.Max(reads), len(writes), median(writes), slices.Max(writes), b.settled())
+	t.Logf("%v; %d reads, median %s, worst %s; %d writes, median %s, worst %s; %d member transactions were resolved", injected,
+		len(reads), median(reads), slices.Max(reads), len(writes), median(writes), slices.Max(writes), b.resolved())
 }
 
 // faultyNode is a node with a recurring fault on one of its servers.
-type struckNode struct {
+type faultyNode struct {
 	*metaetcdtest.Node
 	next time.Time // when the next fault starts or the current one ends
 	end  func()    // undoes the current fault; nil if there is none
@@ -71,13 +71,13 @@ type struckNode struct {
 
 // advance starts or ends a fault if one is due, and returns the name of a new
 // fault.
-func (n *struckNode) goOn(t *testing.T) (what string) {
+func (n *faultyNode) advance(t *testing.T) (what string) {
 	t.Helper()
 	if time.Now().Before(n.next) {
 		return ""
 	}
 	if n.end == nil {
-		what = n.strike(t)
+		what = n.inject(t)
 	} else {
 		n.heal()
 	}
@@ -85,14 +85,14 @@ func (n *struckNode) goOn(t *testing.T) (what string) {
 	return what
 }
 
-func (n *struckNode) heal() {
+func (n *faultyNode) heal() {
 	if n.end != nil {
 		n.end()
 	}
 	n.end = nil
 }
 
-func (n *struckNode) strike(t *testing.T) string {
+func (n *faultyNode) inject(t *testing.T) string {
 	t.Helper()
 	if rand.IntN(4) == 0 {
 		if err := moveLeader(t, n.Node); err != nil {
@@ -101,14 +101,14 @@ func (n *struckNode) strike(t *testing.T) string {
 		return "the leader is moved"
 	}
 	f := serverFaults[rand.IntN(len(serverFaults))]
-	i := f.strike(t, n.Node)
+	i := f.inject(t, n.Node)
 	n.end = func() { f.end(n.Node, i) }
 	return f.name
 }
 
 // moveLeader makes another server of a node its leader.
 func moveLeader(t *testing.T, n *metaetcdtest.Node) error {
-	ctx, cancel := context.WithTimeout(context.Background(), workload.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), workload.Timeout)
 	defer cancel()
 	cli := n.Client(t)
 	defer func() { _ = cli.Close() }()

@@ -24,19 +24,19 @@ import (
 )
 
 // leaseFixture is a meta cluster for lease tests. Its processes can be crashed.
-type leaseBench struct {
+type leaseFixture struct {
 	t       *testing.T
 	cluster *metaetcdtest.Cluster
 }
 
-func newLeaseBench(t *testing.T) *leaseBench {
+func newLeaseFixture(t *testing.T) *leaseFixture {
 	t.Helper()
-	return &leaseBench{t, clockaudit.Follow(t, metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding)))}
+	return &leaseFixture{t, clockaudit.Follow(t, metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding)))}
 }
 
-func (b *leaseBench) open() (*metaetcd.Client, *wire) {
+func (b *leaseFixture) open() (*metaetcd.Client, *interceptor) {
 	b.t.Helper()
-	w := &wire{onDeath: func() {}}
+	w := &interceptor{onCrash: func() {}}
 	b.t.Cleanup(w.close)
 	cli, err := w.open(b.t.Context(), serversOf(b.cluster), nil, nil)
 	require.NoError(b.t, err)
@@ -44,9 +44,9 @@ func (b *leaseBench) open() (*metaetcd.Client, *wire) {
 	return cli, w
 }
 
-func (b *leaseBench) ctx() context.Context { return clienttest.Within(b.t, workload.Patience) }
+func (b *leaseFixture) ctx() context.Context { return clienttest.Within(b.t, workload.Timeout) }
 
-func (b *leaseBench) grant(l clientv3.Lease, ttl int64) clientv3.LeaseID {
+func (b *leaseFixture) grant(l clientv3.Lease, ttl int64) clientv3.LeaseID {
 	b.t.Helper()
 	resp, err := l.Grant(b.ctx(), ttl)
 	require.NoError(b.t, err)
@@ -54,10 +54,10 @@ func (b *leaseBench) grant(l clientv3.Lease, ttl int64) clientv3.LeaseID {
 }
 
 // expect waits until the prefix has exactly these keys.
-func (b *leaseBench) expect(kv clientv3.KV, prefix string, keys ...string) {
+func (b *leaseFixture) expect(kv clientv3.KV, prefix string, keys ...string) {
 	b.t.Helper()
 	var got []string
-	for deadline := time.Now().Add(workload.Patience); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(workload.Timeout); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		resp, err := kv.Get(b.ctx(), prefix, clientv3.WithPrefix())
 		require.NoError(b.t, err)
 		got = nil
@@ -72,10 +72,10 @@ func (b *leaseBench) expect(kv clientv3.KV, prefix string, keys ...string) {
 }
 
 // expectNothingLeft waits until all lease records are gone.
-func (b *leaseBench) expectNothingLeft() {
+func (b *leaseFixture) expectNothingLeft() {
 	b.t.Helper()
 	cli, _ := b.open() // A starting process reaps leftover leases.
-	for deadline := time.Now().Add(workload.Patience); len(b.leftovers()) > 0 && time.Now().Before(deadline); time.Sleep(tick) {
+	for deadline := time.Now().Add(workload.Timeout); len(b.leftovers()) > 0 && time.Now().Before(deadline); time.Sleep(tick) {
 	}
 	require.Empty(b.t, b.leftovers())
 	require.NoError(b.t, cli.Close())
@@ -86,7 +86,7 @@ const tick = 50 * time.Millisecond
 
 // leftovers returns the lease records on the members and the sentinels on the
 // coordinator.
-func (b *leaseBench) leftovers() []string {
+func (b *leaseFixture) leftovers() []string {
 	b.t.Helper()
 	var names []string
 	for _, n := range b.cluster.Nodes() {
@@ -110,14 +110,14 @@ func (b *leaseBench) leftovers() []string {
 func TestReaperKilledAtEveryStep(t *testing.T) {
 	t.Run("with other processes", func(t *testing.T) {
 		t.Parallel()
-		b := newLeaseBench(t)
+		b := newLeaseFixture(t)
 		witness, _ := b.open()
 		var survived atomic.Int32
 		t.Run("steps", func(t *testing.T) {
 			for _, step := range stepsOfReaping(2) {
 				t.Run(fmt.Sprint(step), func(t *testing.T) {
 					t.Parallel()
-					if (&leaseBench{t, b.cluster}).killReaper(witness, step) {
+					if (&leaseFixture{t, b.cluster}).killReaper(witness, step) {
 						survived.Add(1)
 					}
 				})
@@ -129,7 +129,7 @@ func TestReaperKilledAtEveryStep(t *testing.T) {
 	})
 	t.Run("alone", func(t *testing.T) {
 		t.Parallel()
-		b := newLeaseBench(t)
+		b := newLeaseFixture(t)
 		for _, step := range stepsOfReaping(8) {
 			if b.killReaper(nil, step) {
 				break
@@ -156,7 +156,7 @@ func stepsOfReaping(stride int) (steps []int) {
 // killReaper crashes a process at a step of a revocation, and reports whether
 // the revocation finished first. If witness is nil, no other process runs at
 // the time of the crash.
-func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bool) {
+func (b *leaseFixture) killReaper(witness *metaetcd.Client, step int) (survived bool) {
 	b.t.Helper()
 	reaper, w := b.open()
 	id, other := b.grant(reaper, 3600), b.grant(reaper, 3600)
@@ -171,7 +171,7 @@ func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bo
 	}
 	clienttest.Put(b.t, reaper, prefix+"detached", "")
 	died, done := make(chan struct{}), make(chan error, 1)
-	w.onDeath = func() { close(died) }
+	w.onCrash = func() { close(died) }
 	w.countdown.Store(int32(step))
 	ctx, cancel := context.WithCancel(b.t.Context())
 	defer cancel()
@@ -221,17 +221,17 @@ func (b *leaseBench) killReaper(witness *metaetcd.Client, step int) (survived bo
 // and rewrites the keys with that lease, another lease or none. The slow reaper
 // must not delete those keys.
 func TestSlowReaper(t *testing.T) {
-	b := newLeaseBench(t)
+	b := newLeaseFixture(t)
 	witness, _ := b.open()
 	for _, step := range stepsOfReaping(3) {
 		t.Run(fmt.Sprint(step), func(t *testing.T) {
 			t.Parallel()
-			(&leaseBench{t, b.cluster}).slowReaper(witness, step)
+			(&leaseFixture{t, b.cluster}).slowReaper(witness, step)
 		})
 	}
 }
 
-func (b *leaseBench) slowReaper(witness *metaetcd.Client, step int) {
+func (b *leaseFixture) slowReaper(witness *metaetcd.Client, step int) {
 	b.t.Helper()
 	reaper, w := b.open()
 	id, other := b.grant(reaper, 3600), b.grant(reaper, 3600)
@@ -277,7 +277,7 @@ func (b *leaseBench) slowReaper(witness *metaetcd.Client, step int) {
 }
 
 // regrant grants a lease with the given ID.
-func (b *leaseBench) regrant(cli *metaetcd.Client, id clientv3.LeaseID) {
+func (b *leaseFixture) regrant(cli *metaetcd.Client, id clientv3.LeaseID) {
 	b.t.Helper()
 	var srv capture
 	cli.Register(&srv)
@@ -297,7 +297,7 @@ func (c *capture) RegisterService(_ *grpc.ServiceDesc, impl any) {
 // requireDeletes requires that a watch from a revision sees n deletes of keys
 // that start with "gone": each once, in order, and with the lease in the
 // previous value.
-func (b *leaseBench) requireDeletes(cli clientv3.Watcher, from, lease int64, n int) {
+func (b *leaseFixture) requireDeletes(cli clientv3.Watcher, from, lease int64, n int) {
 	b.t.Helper()
 	ctx, cancel := context.WithCancel(b.ctx())
 	defer cancel()
@@ -328,7 +328,7 @@ func (b *leaseBench) requireDeletes(cli clientv3.Watcher, from, lease int64, n i
 // start deletes the keys of the leases that expired meanwhile, and a resumed
 // watch sees the deletes.
 func TestExpiryWithoutProcesses(t *testing.T) {
-	b := newLeaseBench(t)
+	b := newLeaseFixture(t)
 	cli, w := b.open()
 	short, lasting := b.grant(cli, 5), b.grant(cli, 3600)
 	var rev int64
@@ -342,7 +342,7 @@ func TestExpiryWithoutProcesses(t *testing.T) {
 	require.Eventually(t, func() bool {
 		running, err := timers.Leases(ctx)
 		return err == nil && len(running.Leases) == 1
-	}, workload.Patience, tick, "the lease did not expire")
+	}, workload.Timeout, tick, "the lease did not expire")
 
 	again, _ := b.open()
 	b.expect(again, "gone")
@@ -366,7 +366,7 @@ func TestCoordinatorLostWithLeases(t *testing.T) {
 		late      = 10 * time.Second // time for a busy machine to notice and reap
 		ttlOfKept = 15 * time.Second // clientv3 drops a lease that is not renewed for this long
 	)
-	b := newLeaseBench(t)
+	b := newLeaseFixture(t)
 	a, _ := b.open()
 	c, _ := b.open()
 	type dying struct {
@@ -413,7 +413,7 @@ func TestCoordinatorLostWithLeases(t *testing.T) {
 	case resp, ok := <-alive:
 		require.True(t, ok, "the keep-alive ended")
 		require.EqualValues(t, ttlOfKept/time.Second, resp.TTL)
-	case <-time.After(workload.Patience):
+	case <-time.After(workload.Timeout):
 		require.FailNow(t, "no keep-alive", "%s after the beginning", time.Since(begin))
 	}
 	b.expect(a, "kept", "kept")

@@ -21,45 +21,45 @@ import (
 
 const (
 	// minLockTTL is the shortest time before another process takes a lock.
-	shortest = 100 * time.Millisecond
+	minLockTTL = 100 * time.Millisecond
 	// jitter keeps processes from resolving the same transaction at once.
 	jitter = 100 * time.Millisecond
 	// lockSlack is how long a dead writer's lock may outlive the grace period.
-	outlived = time.Second
+	lockSlack = time.Second
 	// resolveRequests is how many sequential requests it may take to resolve a
 	// transaction, including those queued ahead of it: a crash interrupts a
 	// dozen at once. Each is allowed the machine's current request latency.
-	inTurn = 20
+	resolveRequests = 20
 )
 
 // lockWatcher watches the locks on the members directly, bypassing metaetcd and
 // the injected faults.
-type witness struct {
+type lockWatcher struct {
 	t       *testing.T
-	bench   *bench
+	bench   *fixture
 	members []*metaetcdtest.Node
 	direct  []*clientv3.Client
 	stop    func()
 	machine func() [][]workload.Span // baseline requests that bypass metaetcd
 
-	mu     sync.Mutex
-	held   map[string]*hold // by member and record
-	done   []hold
-	grace  time.Duration // the longest grace period of any process
-	excuse []workload.Span
+	mu       sync.Mutex
+	held     map[string]*lockSpan // by member and record
+	done     []lockSpan
+	grace    time.Duration // the longest grace period of any process
+	excluded []workload.Span
 }
 
 // lockSpan is the lifetime of one lock.
-type hold struct {
+type lockSpan struct {
 	where string
 	by    string // the record's value
 	workload.Span
 }
 
 // watchLocks starts a lockWatcher.
-func (b *bench) watchLocks() *witness {
+func (b *fixture) watchLocks() *lockWatcher {
 	b.t.Helper()
-	w := &witness{t: b.t, bench: b, members: b.cluster.Members, held: map[string]*hold{}, machine: b.readDirectly()}
+	w := &lockWatcher{t: b.t, bench: b, members: b.cluster.Members, held: map[string]*lockSpan{}, machine: b.readDirectly()}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	w.stop = func() { cancel(); wg.Wait() }
@@ -92,7 +92,7 @@ func (b *bench) watchLocks() *witness {
 }
 
 // follow records the changes to a member's locks.
-func (w *witness) follow(member string, changes clientv3.WatchChan) {
+func (w *lockWatcher) follow(member string, changes clientv3.WatchChan) {
 	for resp := range changes {
 		now := time.Now()
 		w.mu.Lock()
@@ -105,7 +105,7 @@ func (w *witness) follow(member string, changes clientv3.WatchChan) {
 	}
 }
 
-func (w *witness) change(where, value string, now time.Time) {
+func (w *lockWatcher) change(where, value string, now time.Time) {
 	h := w.held[where]
 	if h != nil && h.by != value {
 		h.End = now
@@ -114,25 +114,25 @@ func (w *witness) change(where, value string, now time.Time) {
 		h = nil
 	}
 	if h == nil && phase.IsLocked([]byte(value)) {
-		w.held[where] = &hold{where: where, by: value, Span: workload.Span{Begin: now}}
+		w.held[where] = &lockSpan{where: where, by: value, Span: workload.Span{Begin: now}}
 	}
 }
 
 // exclude runs a fault that prevents unlocking, and excludes its duration from
 // the ages of locks.
-func (w *witness) while(away func()) {
+func (w *lockWatcher) exclude(away func()) {
 	s := workload.Span{Begin: time.Now()}
 	away()
 	s.End = time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.excuse = append(w.excuse, s)
+	w.excluded = append(w.excluded, s)
 }
 
 // age returns how long a lock was held outside the excluded spans.
-func (w *witness) age(h hold) time.Duration {
+func (w *lockWatcher) age(h lockSpan) time.Duration {
 	age := h.Took()
-	for _, s := range w.excuse {
+	for _, s := range w.excluded {
 		begin, end := s.Begin, s.End
 		if begin.Before(h.Begin) {
 			begin = h.Begin
@@ -146,7 +146,7 @@ func (w *witness) age(h hold) time.Duration {
 }
 
 // lockTTL returns how long other processes wait before they take a lock.
-func (w *witness) patience(h hold) time.Duration {
+func (w *lockWatcher) lockTTL(h lockSpan) time.Duration {
 	holder, held, err := format.ParseHolder([]byte(h.by))
 	require.NoError(w.t, err)
 	require.True(w.t, held)
@@ -155,11 +155,11 @@ func (w *witness) patience(h hold) time.Duration {
 
 // requireReleased requires that no lock long outlived the grace period, that no
 // lock remains, and that no decision remains once a new process has started.
-func (w *witness) requireReleased() {
+func (w *lockWatcher) requireReleased() {
 	w.t.Helper()
-	require.Eventually(w.t, func() bool { return w.nothingLeft(format.KindLock) }, workload.Patience, pace, "locks are left")
+	require.Eventually(w.t, func() bool { return w.nothingLeft(format.KindLock) }, workload.Timeout, pace, "locks are left")
 	w.bench.open()
-	require.Eventually(w.t, func() bool { return w.nothingLeft(format.KindTxn) }, workload.Patience, pace, "decisions are left")
+	require.Eventually(w.t, func() bool { return w.nothingLeft(format.KindTxn) }, workload.Timeout, pace, "decisions are left")
 	w.stop()
 	machine := w.machine()
 	var ages []time.Duration
@@ -167,14 +167,14 @@ func (w *witness) requireReleased() {
 	for _, h := range w.done {
 		age := w.age(h)
 		ages = append(ages, age)
-		if age >= shortest {
+		if age >= minLockTTL {
 			slow++
 		}
-		require.Less(w.t, age, w.patience(h)+outlived+inTurn*slowest(machine, h.Span), "%s was held by %x for %s", h.where, h.by, h.Took())
+		require.Less(w.t, age, w.lockTTL(h)+lockSlack+resolveRequests*slowest(machine, h.Span), "%s was held by %x for %s", h.where, h.by, h.Took())
 	}
 	require.NotEmpty(w.t, ages, "no lock was taken: the test missed the case it targets")
 	w.t.Logf("%d locks, held for %s (median), %s (99 %%), %s (worst); %d for longer than %s; the longest grace was %s", len(ages),
-		median(ages), quantile(ages, 0.99), slices.Max(ages), slow, shortest, w.grace)
+		median(ages), quantile(ages, 0.99), slices.Max(ages), slow, minLockTTL, w.grace)
 }
 
 // slowest returns the duration of the longest request that overlaps a span.
@@ -190,7 +190,7 @@ func slowest(machine [][]workload.Span, in workload.Span) time.Duration {
 
 // nothingLeft reports whether the members have no locks and, for KindTxn, no
 // decisions.
-func (w *witness) nothingLeft(kind format.KeyKind) bool {
+func (w *lockWatcher) nothingLeft(kind format.KeyKind) bool {
 	w.mu.Lock()
 	watched := len(w.held)
 	w.mu.Unlock()
@@ -207,7 +207,7 @@ func isDecision(kv *mvccpb.KeyValue) bool {
 	return err != nil || !d.Aborted
 }
 
-func (w *witness) has(member *clientv3.Client, kind format.KeyKind) bool {
+func (w *lockWatcher) has(member *clientv3.Client, kind format.KeyKind) bool {
 	slots, slotsEnd := format.SlotRange()
 	txns, txnsEnd := format.TxnRange()
 	resp, err := member.Txn(w.t.Context()).Then(

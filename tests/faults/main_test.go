@@ -11,8 +11,8 @@ import (
 
 func TestMain(m *testing.M) {
 	metaetcdtest.ServeProcess()
-	if os.Getenv(mortalEnv) != "" {
-		liveAndDie()
+	if os.Getenv(victimEnv) != "" {
+		runVictim()
 		os.Exit(1)
 	}
 	goleak.VerifyTestMain(m)

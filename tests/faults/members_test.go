@@ -16,22 +16,22 @@ import (
 
 const (
 	// partitionTime is how long a member is cut off.
-	away = 2 * time.Second
+	partitionTime = 2 * time.Second
 	// downtime is how long a member is stopped. It outlasts clientv3's retries.
-	down = 4 * time.Second
+	downtime = 4 * time.Second
 	// unaffectedBound bounds a request that does not need the failed member, on
 	// top of the machine's latency for a few sequential requests.
-	aside = time.Second
+	unaffectedBound = time.Second
 	// one or two checks of the members, an allocation, the fenced read, and
 	// requests queued ahead
-	aFew = 6
+	sequentialRequests = 6
 )
 
 // TestMemberUnavailable stops or partitions each member in turn under load.
 // Connections survive one partition and are reset after the other. Single-key
 // reads and writes on the other members continue.
-func TestMemberAway(t *testing.T) {
-	b := newBench(t, 3)
+func TestMemberUnavailable(t *testing.T) {
+	b := newFixture(t, 3)
 	usual := b.readDirectly()
 	for _, p := range b.processes {
 		p.Work(b.load())
@@ -43,7 +43,7 @@ func TestMemberAway(t *testing.T) {
 	for round := range rounds(1) {
 		for i := range members {
 			time.Sleep(500 * time.Millisecond)
-			o := b.takeAway((i+round)%members, faultsOfMembers[i])
+			o := b.injectOutage((i+round)%members, faultsOfMembers[i])
 			outages = append(outages, o)
 			t.Logf("%s: writes resumed after %s", o, b.writesAgain())
 		}
@@ -51,11 +51,11 @@ func TestMemberAway(t *testing.T) {
 	h := b.finish()
 	machine := usual()
 	for _, o := range outages {
-		b.requireAside(h, o, o.slowest(machine))
+		b.requireUnaffected(h, o, o.slowest(machine))
 	}
-	settled := b.settled()
-	t.Logf("%d member transactions were resolved", settled)
-	require.NotZero(t, settled, "no outcome was unknown: the test missed the case it targets")
+	resolved := b.resolved()
+	t.Logf("%d member transactions were resolved", resolved)
+	require.NotZero(t, resolved, "no outcome was unknown: the test missed the case it targets")
 }
 
 // memberFault makes a member unavailable and restores it.
@@ -66,9 +66,9 @@ type memberFault struct {
 }
 
 var faultsOfMembers = [members]memberFault{
-	{"restarts", down, (*metaetcdtest.Node).Stop, (*metaetcdtest.Node).Start},
-	{"is cut off", away, (*metaetcdtest.Node).Cut, (*metaetcdtest.Node).Heal},
-	{"is cut off and resets", away, cutFarAway, func(n *metaetcdtest.Node) {
+	{"restarts", downtime, (*metaetcdtest.Node).Stop, (*metaetcdtest.Node).Start},
+	{"is cut off", partitionTime, (*metaetcdtest.Node).Cut, (*metaetcdtest.Node).Heal},
+	{"is cut off and resets", partitionTime, cutWithTrafficInFlight, func(n *metaetcdtest.Node) {
 		n.Refuse() // Drop the data in flight.
 		n.Heal()
 	}},
@@ -76,7 +76,7 @@ var faultsOfMembers = [members]memberFault{
 
 // cutWithTrafficInFlight partitions a member while requests and responses are
 // in flight, as they always are on a long link.
-func cutFarAway(n *metaetcdtest.Node) {
+func cutWithTrafficInFlight(n *metaetcdtest.Node) {
 	n.Delay(pace)
 	time.Sleep(10 * pace)
 	n.Cut()
@@ -84,7 +84,7 @@ func cutFarAway(n *metaetcdtest.Node) {
 }
 
 // injectOutage applies a fault to a member for the fault's duration.
-func (b *bench) takeAway(member int, f memberFault) outage {
+func (b *fixture) injectOutage(member int, f memberFault) outage {
 	b.t.Helper()
 	n := b.cluster.Members[member]
 	o := outage{fault: f, member: member, Span: workload.Span{Begin: time.Now()}}
@@ -123,7 +123,7 @@ func (o outage) slowest(spans [][]workload.Span) time.Duration {
 // readDirectly measures the machine's baseline latency by reading each member
 // directly, bypassing metaetcd and the injected faults. The returned function
 // stops it and returns each member's reads.
-func (b *bench) readDirectly() func() [][]workload.Span {
+func (b *fixture) readDirectly() func() [][]workload.Span {
 	b.t.Helper()
 	ctx, cancel := context.WithCancel(b.t.Context())
 	var g errgroup.Group
@@ -151,7 +151,7 @@ func (b *bench) readDirectly() func() [][]workload.Span {
 // requireUnaffected requires that single keys on the other members were read
 // and written promptly throughout an outage. machine is the slowest baseline
 // request of that period.
-func (b *bench) requireAside(h *workload.History, o outage, machine time.Duration) {
+func (b *fixture) requireUnaffected(h *workload.History, o outage, machine time.Duration) {
 	b.t.Helper()
 	for m, groups := range b.groups {
 		if m == o.member {
@@ -174,8 +174,8 @@ func (b *bench) requireAside(h *workload.History, o outage, machine time.Duratio
 		b.t.Logf("%s: on member %d: %d reads, median %s, worst %s; %d writes, median %s, worst %s; reads without metaetcd, worst %s",
 			o, m, len(reads), median(reads), slices.Max(reads), len(writes), median(writes), slices.Max(writes), machine)
 		for _, took := range [][]time.Duration{reads, writes} {
-			require.Less(b.t, quantile(took, 0.9), aside+aFew*machine)
-			require.Less(b.t, slices.Max(took), 2*aside+aFew*machine, "this allows for waiting on a member lock")
+			require.Less(b.t, quantile(took, 0.9), unaffectedBound+sequentialRequests*machine)
+			require.Less(b.t, slices.Max(took), 2*unaffectedBound+sequentialRequests*machine, "this allows for waiting on a member lock")
 		}
 	}
 }

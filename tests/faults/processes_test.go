@@ -31,10 +31,10 @@ var serverFaults = []serverFault{
 }
 
 // inject starts the fault on a node and returns the affected server.
-func (f serverFault) strike(t *testing.T, n *metaetcdtest.Node) (server int) {
+func (f serverFault) inject(t *testing.T, n *metaetcdtest.Node) (server int) {
 	t.Helper()
 	leader := -1
-	require.Eventually(t, func() bool { leader = n.Leader(); return leader >= 0 }, workload.Patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { leader = n.Leader(); return leader >= 0 }, workload.Timeout, 10*time.Millisecond)
 	server = leader
 	if !f.leader {
 		server = (leader + 1) % len(n.Endpoints())
@@ -90,7 +90,7 @@ func (s *stalls) usual() time.Duration {
 
 // measureStalls sends requests of each kind until the test ends. Each request
 // has the timeout each.
-func stalling(t *testing.T, kv clientv3.KV, each time.Duration) *stalls {
+func measureStalls(t *testing.T, kv clientv3.KV, each time.Duration) *stalls {
 	s := &stalls{}
 	s.reset()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -101,7 +101,7 @@ func stalling(t *testing.T, kv clientv3.KV, each time.Duration) *stalls {
 		"list": func(ctx context.Context, _ int) error { _, err := kv.Get(ctx, "k", clientv3.WithPrefix()); return err },
 	} {
 		workers.Go(func() {
-			answered := time.Now()
+			lastResponse := time.Now()
 			for n := 0; ctx.Err() == nil; n++ {
 				once, end := context.WithTimeout(ctx, each)
 				begun := time.Now()
@@ -116,9 +116,9 @@ func stalling(t *testing.T, kv clientv3.KV, each time.Duration) *stalls {
 					s.failed[kind]++
 				} else {
 					s.worst[kind] = max(s.worst[kind], now.Sub(begun))
-					s.gap[kind] = max(s.gap[kind], now.Sub(answered))
+					s.gap[kind] = max(s.gap[kind], now.Sub(lastResponse))
 					s.took = append(s.took, now.Sub(begun))
-					answered = now
+					lastResponse = now
 				}
 				s.mu.Unlock()
 				time.Sleep(pace)
@@ -148,7 +148,7 @@ func TestAServerFails(t *testing.T) {
 	opts := []metaetcdtest.Option{metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3)}
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, append(opts, metaetcdtest.WithCoordinatorServers(3))...))
 	plain := metaetcdtest.Plain(t, opts...)
-	ours, theirs := stalling(t, c.Client(t), workload.Patience), stalling(t, plain.Client(t), 5*time.Second)
+	ours, theirs := measureStalls(t, c.Client(t), workload.Timeout), measureStalls(t, plain.Client(t), 5*time.Second)
 	lasts := 6 * time.Second
 	if long() {
 		lasts = 20 * time.Second
@@ -159,7 +159,7 @@ func TestAServerFails(t *testing.T) {
 				time.Sleep(2 * time.Second)
 				ours.reset()
 				theirs.reset()
-				here, there := f.strike(t, node), f.strike(t, plain)
+				here, there := f.inject(t, node), f.inject(t, plain)
 				time.Sleep(lasts)
 				f.end(node, here)
 				f.end(plain, there)

@@ -17,7 +17,7 @@ import (
 // TestPutAfterDeleteSurvivesCompaction checks that a transaction that deletes
 // and puts a key uses separate member revisions. If etcd is compacted at a
 // revision that does both, it loses the key and crashes on the next read.
-func TestPutThatFollowsADeleteOutlivesCompaction(t *testing.T) {
+func TestPutAfterDeleteSurvivesCompaction(t *testing.T) {
 	nested := func(op clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{op}, nil) }
 	for name, shape := range map[string]func(k string) []clientv3.Op{
 		"flat": func(k string) []clientv3.Op {
@@ -37,22 +37,22 @@ func TestPutThatFollowsADeleteOutlivesCompaction(t *testing.T) {
 				cli := cluster.Client(t)
 				const k, other = "k", "a"
 				put := func(key string) int64 {
-					resp, err := cli.Put(patient(t), key, "v0")
+					resp, err := cli.Put(requestContext(t), key, "v0")
 					require.NoError(t, err)
 					return resp.Header.Revision
 				}
 				put(k)
 				put("l")
 				before := put(other)
-				txn, err := cli.Txn(patient(t)).Then(shape(k)...).Commit()
+				txn, err := cli.Txn(requestContext(t)).Then(shape(k)...).Commit()
 				require.NoError(t, err)
-				_, err = cli.Compact(patient(t), put(other), clientv3.WithCompactPhysical())
+				_, err = cli.Compact(requestContext(t), put(other), clientv3.WithCompactPhysical())
 				require.NoError(t, err)
 				for _, m := range cluster.Members {
 					m.Stop()
 					m.Start()
 				}
-				got, err := cli.Get(patient(t), k)
+				got, err := cli.Get(requestContext(t), k)
 				require.NoError(t, err)
 				require.Len(t, got.Kvs, 1, "the key is gone")
 				kv := got.Kvs[0]
@@ -67,33 +67,33 @@ func TestPutThatFollowsADeleteOutlivesCompaction(t *testing.T) {
 // TestCompactionAvoidsRevisionThatLosesKey checks that a member is not
 // compacted at a revision that deletes and puts a key. Older releases wrote
 // such revisions.
-func TestAMemberIsNotCompactedWhereItWouldLoseAKey(t *testing.T) {
+func TestCompactionAvoidsRevisionThatLosesKey(t *testing.T) {
 	cluster := clockaudit.Follow(t, metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync()))
 	cli := cluster.Client(t)
 	var keys [2]string // one on each member
 	for i := byte('a'); keys[0] == "" || keys[1] == ""; i++ {
 		k := string(i)
-		_, err := cli.Put(patient(t), k, "v0")
+		_, err := cli.Put(requestContext(t), k, "v0")
 		require.NoError(t, err)
 		for m := range keys {
-			resp, err := cluster.Members[m].DirectClient(t).Get(patient(t), k, clientv3.WithCountOnly())
+			resp, err := cluster.Members[m].DirectClient(t).Get(requestContext(t), k, clientv3.WithCountOnly())
 			require.NoError(t, err)
 			if resp.Count > 0 {
 				keys[m] = k
 			}
 		}
 	}
-	last, err := cli.Put(patient(t), keys[0], "v0")
+	last, err := cli.Put(requestContext(t), keys[0], "v0")
 	require.NoError(t, err)
 	require.NoError(t, cli.Close())
 
 	// Forge such a revision while no process is running.
 	direct, stamp := cluster.Members[0].DirectClient(t), last.Header.Revision
-	fence, err := direct.Get(patient(t), format.KeyFence)
+	fence, err := direct.Get(requestContext(t), format.KeyFence)
 	require.NoError(t, err)
 	epoch, _, err := format.ParsePair(fence.Kvs[0].Value)
 	require.NoError(t, err)
-	forged, err := direct.Txn(patient(t)).Then(
+	forged, err := direct.Txn(requestContext(t)).Then(
 		clientv3.OpDelete(keys[0], clientv3.WithFromKey()),
 		clientv3.OpPut(keys[0], string(format.Header{Stamp: stamp, Create: stamp}.Value([]byte("v1")))),
 		clientv3.OpPut(format.KeyFence, string(format.Pair(epoch, stamp))),
@@ -104,16 +104,16 @@ func TestAMemberIsNotCompactedWhereItWouldLoseAKey(t *testing.T) {
 	require.NoError(t, err)
 
 	cli = cluster.Client(t)
-	put, err := cli.Put(patient(t), keys[1], "v1")
+	put, err := cli.Put(requestContext(t), keys[1], "v1")
 	require.NoError(t, err)
-	now, err := direct.Get(patient(t), "k")
+	now, err := direct.Get(requestContext(t), "k")
 	require.NoError(t, err)
 	require.Equal(t, forged.Header.Revision, now.Header.Revision, "the member is where it would be compacted")
-	_, err = cli.Compact(patient(t), put.Header.Revision, clientv3.WithCompactPhysical())
+	_, err = cli.Compact(requestContext(t), put.Header.Revision, clientv3.WithCompactPhysical())
 	require.NoError(t, err)
 	cluster.Members[0].Stop()
 	cluster.Members[0].Start()
-	got, err := cli.Get(patient(t), keys[0])
+	got, err := cli.Get(requestContext(t), keys[0])
 	require.NoError(t, err)
 	require.Len(t, got.Kvs, 1, "the key is gone")
 	require.Equal(t, "v1", string(got.Kvs[0].Value))
@@ -122,27 +122,27 @@ func TestAMemberIsNotCompactedWhereItWouldLoseAKey(t *testing.T) {
 // TestCrashBetweenRounds stalls the writer of a transaction that puts and
 // deletes a key, and so takes several rounds on its member, after the first
 // round. No reader sees that round alone, and another process applies the rest.
-func TestDeathBetweenRounds(t *testing.T) {
-	b := newBench(t, 2)
+func TestCrashBetweenRounds(t *testing.T) {
+	b := newFixture(t, 2)
 	writer, other := b.processes[0], b.processes[1].meta
 	k := b.groups[0][0] + "k"
 	nested := func(op clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{op}, nil) }
-	before, err := other.Put(patient(t), k, "old")
+	before, err := other.Put(requestContext(t), k, "old")
 	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(patient(t))
+	ctx, cancel := context.WithCancel(requestContext(t))
 	defer cancel()
 	watch := other.Watch(ctx, k, clientv3.WithPrevKV(), clientv3.WithRev(before.Header.Revision+1))
 
-	writer.wire.blocked.Store(int32(phase.Part))
-	txn, err := writer.meta.Txn(patient(t)).Then(
+	writer.faults.blocked.Store(int32(phase.Part))
+	txn, err := writer.meta.Txn(requestContext(t)).Then(
 		nested(clientv3.OpPut(k, "new")), nested(clientv3.OpDelete(k)), clientv3.OpDelete(k, clientv3.WithFromKey()),
 	).Commit()
 	require.NoError(t, err)
-	got, err := other.Get(patient(t), k)
+	got, err := other.Get(requestContext(t), k)
 	require.NoError(t, err)
 	require.Empty(t, got.Kvs)
 	require.GreaterOrEqual(t, got.Header.Revision, txn.Header.Revision)
-	past, err := other.Get(patient(t), k, clientv3.WithRev(txn.Header.Revision-1))
+	past, err := other.Get(requestContext(t), k, clientv3.WithRev(txn.Header.Revision-1))
 	require.NoError(t, err)
 	require.Equal(t, "old", string(past.Kvs[0].Value))
 

@@ -24,13 +24,13 @@ import (
 // victimEnv makes the test binary run as a victim: a process that reports its
 // writes on standard output and kills itself with SIGKILL during one. The
 // variable holds a victimConfig in JSON.
-const mortalEnv = "METAETCD_FAULTS_MORTAL"
+const victimEnv = "METAETCD_FAULTS_MORTAL"
 
-type orders struct {
+type victimConfig struct {
 	Name    string
 	Servers servers
 	Keys    []string
-	DieAt   moment
+	DieAt   crashPoint
 	After   int32 // requests that pass the point before the crash
 }
 
@@ -42,16 +42,16 @@ const (
 
 // runVictim is the main function of a victim. It also exits when its parent
 // closes standard input.
-func liveAndDie() {
+func runVictim() {
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		os.Exit(1)
 	}()
-	var o orders
-	if err := json.Unmarshal([]byte(os.Getenv(mortalEnv)), &o); err != nil {
+	var o victimConfig
+	if err := json.Unmarshal([]byte(os.Getenv(victimEnv)), &o); err != nil {
 		panic(err)
 	}
-	w := &wire{onDeath: func() { _ = syscall.Kill(os.Getpid(), syscall.SIGKILL) }}
+	w := &interceptor{onCrash: func() { _ = syscall.Kill(os.Getpid(), syscall.SIGKILL) }}
 	cli, err := w.open(context.Background(), o.Servers, nil, nil)
 	if err != nil {
 		panic(err)
@@ -81,7 +81,7 @@ func TestKilledProcesses(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
-	b := newBench(t, 2)
+	b := newFixture(t, 2)
 	machine := b.readDirectly()
 	for _, p := range b.processes {
 		p.Work(b.load())
@@ -90,42 +90,42 @@ func TestKilledProcesses(t *testing.T) {
 	for _, g := range b.all() {
 		keys = append(keys, g+"k0", g+"k1")
 	}
-	var deaths struct {
+	var crashes struct {
 		sync.Mutex
-		at map[moment][]time.Time
+		at map[crashPoint][]time.Time
 	}
-	deaths.at = map[moment][]time.Time{}
+	crashes.at = map[crashPoint][]time.Time{}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rounds(5))*time.Minute)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(2)
 	for i := range rounds(24) {
-		o := orders{Name: fmt.Sprintf("victim%d", i), Servers: serversOf(b.cluster), Keys: keys, DieAt: moment(i%3) + beforeStamp, After: rand.Int32N(30)}
+		o := victimConfig{Name: fmt.Sprintf("victim%d", i), Servers: serversOf(b.cluster), Keys: keys, DieAt: crashPoint(i%3) + beforeStamp, After: rand.Int32N(30)}
 		g.Go(func() error {
-			at, err := b.watchDie(ctx, o)
-			deaths.Lock()
-			defer deaths.Unlock()
-			deaths.at[o.DieAt] = append(deaths.at[o.DieAt], at)
+			at, err := b.runUntilKilled(ctx, o)
+			crashes.Lock()
+			defer crashes.Unlock()
+			crashes.at[o.DieAt] = append(crashes.at[o.DieAt], at)
 			return err
 		})
 	}
 	require.NoError(t, g.Wait())
 	h := b.finish()
 	spans := machine()
-	for m := range deaths.at {
-		report(t, h, deaths.at, m).requireShort(t, spans)
+	for m := range crashes.at {
+		report(t, h, crashes.at, m).requireShort(t, spans)
 	}
 }
 
 // runUntilKilled runs a victim, records its writes, and returns the time of its
 // death.
-func (b *bench) watchDie(ctx context.Context, o orders) (time.Time, error) {
+func (b *fixture) runUntilKilled(ctx context.Context, o victimConfig) (time.Time, error) {
 	env, err := json.Marshal(o)
 	if err != nil {
 		return time.Time{}, err
 	}
 	cmd := exec.CommandContext(ctx, os.Args[0])
-	cmd.Env = append(os.Environ(), mortalEnv+"="+string(env))
+	cmd.Env = append(os.Environ(), victimEnv+"="+string(env))
 	cmd.Stderr = os.Stderr
 	if _, err := cmd.StdinPipe(); err != nil { // The pipe closes when this process exits.
 		return time.Time{}, err

@@ -24,7 +24,7 @@ import (
 )
 
 // noSpace returns functions that raise and clear a member's NOSPACE alarm.
-func (b *bench) noSpace(member int) (raise, disarm func() error) {
+func (b *fixture) noSpace(member int) (raise, disarm func() error) {
 	b.t.Helper()
 	m := pb.NewMaintenanceClient(b.cluster.Members[member].DirectClient(b.t).ActiveConnection())
 	alarm := func(do pb.AlarmRequest_AlarmAction) func() error {
@@ -39,19 +39,19 @@ func (b *bench) noSpace(member int) (raise, disarm func() error) {
 // TestNoSpaceUnderLocks checks that a transaction fails and releases its other
 // locks if one member has no space for its lock.
 func TestNoSpaceUnderLocks(t *testing.T) {
-	b := newBench(t, 1)
+	b := newFixture(t, 1)
 	cli := b.processes[0].meta
 	one, two := b.groups[0][0]+"k0", b.groups[1][0]+"k0"
 	raise, disarm := b.noSpace(1)
 	require.NoError(t, raise())
-	_, err := cli.Txn(patient(t)).Then(clientv3.OpPut(one, "v"), clientv3.OpPut(two, "v")).Commit()
+	_, err := cli.Txn(requestContext(t)).Then(clientv3.OpPut(one, "v"), clientv3.OpPut(two, "v")).Commit()
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
-	_, err = cli.Delete(patient(t), "g", clientv3.WithPrefix())
+	_, err = cli.Delete(requestContext(t), "g", clientv3.WithPrefix())
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
-	_, err = cli.Txn(patient(t)).Then(clientv3.OpPut(one, "w"), clientv3.OpPut(b.groups[2][0]+"k0", "w")).Commit()
+	_, err = cli.Txn(requestContext(t)).Then(clientv3.OpPut(one, "w"), clientv3.OpPut(b.groups[2][0]+"k0", "w")).Commit()
 	require.NoError(t, err)
 	require.NoError(t, disarm())
-	_, err = cli.Txn(patient(t)).Then(clientv3.OpPut(one, "x"), clientv3.OpPut(two, "x")).Commit()
+	_, err = cli.Txn(requestContext(t)).Then(clientv3.OpPut(one, "x"), clientv3.OpPut(two, "x")).Commit()
 	require.NoError(t, err)
 }
 
@@ -59,7 +59,7 @@ func TestNoSpaceUnderLocks(t *testing.T) {
 // its part. The closed revision stalls, but earlier revisions can be compacted
 // to free space. The part is then applied.
 func TestNoSpaceForADecidedPart(t *testing.T) {
-	b := newBench(t, 1)
+	b := newFixture(t, 1)
 	p := b.processes[0]
 	one, two := b.groups[0][0]+"k0", b.groups[1][0]+"k0"
 	raise, disarm := b.noSpace(1)
@@ -70,25 +70,25 @@ func TestNoSpaceForADecidedPart(t *testing.T) {
 		}
 		return func() {}
 	}
-	p.wire.around.Store(&around)
-	before, err := p.meta.Put(patient(t), one, "before")
+	p.faults.around.Store(&around)
+	before, err := p.meta.Put(requestContext(t), one, "before")
 	require.NoError(t, err)
-	txn, err := p.meta.Txn(patient(t)).Then(clientv3.OpPut(one, "v"), clientv3.OpPut(two, "v")).Commit()
+	txn, err := p.meta.Txn(requestContext(t)).Then(clientv3.OpPut(one, "v"), clientv3.OpPut(two, "v")).Commit()
 	require.NoError(t, err)
 	require.NoError(t, raise())
-	compacted, err := p.meta.Compact(patient(t), before.Header.Revision)
+	compacted, err := p.meta.Compact(requestContext(t), before.Header.Revision)
 	require.NoError(t, err)
 	require.Less(t, p.meta.ClosedRevision(), txn.Header.Revision, "the part is not applied yet")
 	require.Equal(t, txn.Header.Revision, compacted.Header.Revision, "the header covers earlier responses")
-	_, err = p.meta.Get(patient(t), one, clientv3.WithRev(before.Header.Revision-1), clientv3.WithSerializable())
+	_, err = p.meta.Get(requestContext(t), one, clientv3.WithRev(before.Header.Revision-1), clientv3.WithSerializable())
 	require.ErrorIs(t, err, rpctypes.ErrCompacted)
 	require.Eventually(t, func() bool {
 		return p.logs.FilterMessageSnippet("member rejected a part").FilterField(zap.String("member", "member-1")).Len() == 1
-	}, workload.Patience, pace)
+	}, workload.Timeout, pace)
 
 	require.NoError(t, disarm())
 	for _, k := range []string{one, two} {
-		resp, err := p.meta.Get(patient(t), k)
+		resp, err := p.meta.Get(requestContext(t), k)
 		require.NoError(t, err)
 		require.Equal(t, "v", string(resp.Kvs[0].Value))
 	}
@@ -101,7 +101,7 @@ func TestOutOfSpace(t *testing.T) {
 	const small = 16 << 20
 	var quota atomic.Int64
 	quota.Store(small)
-	b := newBench(t, 1, metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
+	b := newFixture(t, 1, metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
 		if cfg.Name == "member-0-0" {
 			cfg.QuotaBackendBytes = quota.Load()
 		}
@@ -111,7 +111,7 @@ func TestOutOfSpace(t *testing.T) {
 	value := strings.Repeat("v", 256<<10)
 	fill := func(keys int) (last int64) {
 		for i := 0; ; i++ {
-			resp, err := running.Put(patient(t), key(i%keys), value)
+			resp, err := running.Put(requestContext(t), key(i%keys), value)
 			if err != nil {
 				require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 				require.Greater(t, i, 8, "there was space")
@@ -121,32 +121,32 @@ func TestOutOfSpace(t *testing.T) {
 		}
 	}
 	runbook := func(cli *metaetcd.Client, rev int64) {
-		_, err := cli.Compact(patient(t), rev, clientv3.WithCompactPhysical())
+		_, err := cli.Compact(requestContext(t), rev, clientv3.WithCompactPhysical())
 		require.NoError(t, err)
-		_, err = member.Defragment(patient(t), member.Endpoints()[0])
+		_, err = member.Defragment(requestContext(t), member.Endpoints()[0])
 		require.NoError(t, err)
-		_, err = member.AlarmDisarm(patient(t), &clientv3.AlarmMember{})
+		_, err = member.AlarmDisarm(requestContext(t), &clientv3.AlarmMember{})
 		require.NoError(t, err)
 	}
 
 	// History fills the member, and a process that starts now compacts it.
 	last := fill(4)
-	require.ErrorIs(t, running.Health(patient(t)), rpctypes.ErrNoSpace)
-	_, err := member.Delete(patient(t), "\x00absent")
+	require.ErrorIs(t, running.Health(requestContext(t)), rpctypes.ErrNoSpace)
+	_, err := member.Delete(requestContext(t), "\x00absent")
 	require.NoError(t, err)
-	_, err = running.Delete(patient(t), key(0))
+	_, err = running.Delete(requestContext(t), key(0))
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 	starting := b.cluster.Client(t)
 	runbook(starting, last)
 	for _, cli := range []*metaetcd.Client{running, starting} {
-		resp, err := cli.Get(patient(t), group, clientv3.WithPrefix(), clientv3.WithRev(last), clientv3.WithKeysOnly())
+		resp, err := cli.Get(requestContext(t), group, clientv3.WithPrefix(), clientv3.WithRev(last), clientv3.WithKeysOnly())
 		require.NoError(t, err)
 		require.Len(t, resp.Kvs, 4)
 		require.Eventually(t, func() bool {
-			_, err := cli.Get(patient(t), key(0), clientv3.WithRev(last-1))
+			_, err := cli.Get(requestContext(t), key(0), clientv3.WithRev(last-1))
 			return errors.Is(err, rpctypes.ErrCompacted)
-		}, workload.Patience, pace)
-		require.NoError(t, cli.Health(patient(t)))
+		}, workload.Timeout, pace)
+		require.NoError(t, cli.Health(requestContext(t)))
 	}
 
 	fill(4) // The member accepts writes again.
@@ -156,15 +156,15 @@ func TestOutOfSpace(t *testing.T) {
 		b.cluster.Members[0].Stop()
 		quota.Store(bytes)
 		b.cluster.Members[0].Start()
-		_, err := member.AlarmDisarm(patient(t), &clientv3.AlarmMember{})
+		_, err := member.AlarmDisarm(requestContext(t), &clientv3.AlarmMember{})
 		require.NoError(t, err)
 	}
 	resize(2 * small)
 	fill(math.MaxInt)
 	resize(8 * small)
-	_, err = running.Delete(patient(t), group, clientv3.WithPrefix())
+	_, err = running.Delete(requestContext(t), group, clientv3.WithPrefix())
 	require.NoError(t, err)
-	next, err := running.Put(patient(t), key(0), "v")
+	next, err := running.Put(requestContext(t), key(0), "v")
 	require.NoError(t, err)
 	runbook(running, next.Header.Revision)
 	resize(small)

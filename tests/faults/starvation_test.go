@@ -16,7 +16,7 @@ import (
 
 // injectLock writes a lock record as a transaction would, and returns a
 // function that releases it.
-func (b *bench) lockUp(member int, key string, h format.Holder) (free func()) {
+func (b *fixture) injectLock(member int, key string, h format.Holder) (free func()) {
 	b.t.Helper()
 	cli := b.cluster.Members[member].DirectClient(b.t)
 	resp, err := cli.Put(b.t.Context(), key, string(h.Value()), clientv3.WithPrevKV())
@@ -29,43 +29,43 @@ func (b *bench) lockUp(member int, key string, h format.Holder) (free func()) {
 
 // TestPutIsNotStarvedByLocks checks that a put that keeps finding its member
 // locked falls back to locking its own slot.
-func TestPutMeetsLocksAgainAndAgain(t *testing.T) {
-	b := newBench(t, 1)
+func TestPutIsNotStarvedByLocks(t *testing.T) {
+	b := newFixture(t, 1)
 	p := b.processes[0]
 	cli := b.cluster.Members[0].DirectClient(t)
 	h := format.Holder{ID: format.NewTxnID(), Primary: 1, TTL: time.Minute}
 	var met atomic.Int32
 	around := func(p phase.Phase) func() {
-		if p != phase.Flight {
+		if p != phase.Batch {
 			return func() {}
 		}
 		met.Add(1)
 		_, _ = cli.Put(t.Context(), format.KeyLock, string(h.Value()))
 		return func() { _, _ = cli.Put(t.Context(), format.KeyLock, "") }
 	}
-	p.wire.around.Store(&around)
-	_, err := p.meta.Put(patient(t), b.groups[0][0]+"k0", "v")
+	p.faults.around.Store(&around)
+	_, err := p.meta.Put(requestContext(t), b.groups[0][0]+"k0", "v")
 	require.NoError(t, err)
 	require.Positive(t, met.Load())
 }
 
 // TestRangeDeleteIsNotStarvedByLocks checks that a range delete claims the
 // member if some slot of it is always locked.
-func TestRangeDeleteMeetsLocksAgainAndAgain(t *testing.T) {
-	b := newBench(t, 1)
+func TestRangeDeleteIsNotStarvedByLocks(t *testing.T) {
+	b := newFixture(t, 1)
 	p := b.processes[0]
-	_, err := p.meta.Put(patient(t), b.groups[0][0]+"k0", "v")
+	_, err := p.meta.Put(requestContext(t), b.groups[0][0]+"k0", "v")
 	require.NoError(t, err)
 	claimed := b.cluster.Members[0].DirectClient(t).Watch(t.Context(), format.KeyLock)
 	h := format.Holder{ID: format.NewTxnID(), Primary: 1, TTL: time.Minute}
-	free := b.lockUp(0, string(format.SlotKey(b.ring().Slot([]byte(b.groups[0][1])))), h)
-	last, err := p.meta.Put(patient(t), b.groups[0][0]+"k1", "v")
+	free := b.injectLock(0, string(format.SlotKey(b.ring().Slot([]byte(b.groups[0][1])))), h)
+	last, err := p.meta.Put(requestContext(t), b.groups[0][0]+"k1", "v")
 	require.NoError(t, err)
-	_, err = p.meta.Get(patient(t), b.groups[0][0], clientv3.WithPrefix())
+	_, err = p.meta.Get(requestContext(t), b.groups[0][0], clientv3.WithPrefix())
 	require.NoError(t, err) // The process has now seen the lock.
 	var deleted *clientv3.DeleteResponse
 	var deleting errgroup.Group
-	ctx := patient(t)
+	ctx := requestContext(t)
 	deleting.Go(func() (err error) {
 		deleted, err = p.meta.Delete(ctx, b.groups[0][0], clientv3.WithPrefix())
 		return err

@@ -24,14 +24,14 @@ const (
 
 	// extraLatency delays the first process's requests to the members, so that
 	// its stamps commit out of order.
-	far = 2 * time.Millisecond
+	extraLatency = 2 * time.Millisecond
 	// progressInterval is short so that watches get periodic progress
 	// notifications.
 	progressInterval = 50 * time.Millisecond
 )
 
 // fixture is a meta cluster with several processes.
-type bench struct {
+type fixture struct {
 	t        *testing.T
 	cluster  *metaetcdtest.Cluster
 	sharding metaetcd.Sharding
@@ -43,12 +43,12 @@ type bench struct {
 
 // newFixture starts servers and processes, without load. The first process has
 // extraLatency.
-func newBench(t *testing.T, sharding metaetcd.Sharding) *bench {
+func newFixture(t *testing.T, sharding metaetcd.Sharding) *fixture {
 	t.Helper()
-	b := &bench{t: t, sharding: sharding, cluster: metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding))}
+	b := &fixture{t: t, sharding: sharding, cluster: metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding))}
 	b.ring = b.newRing()
 	for _, m := range b.cluster.Members {
-		m.Delay(far)
+		m.Delay(extraLatency)
 	}
 	first := b.open(b.cluster.Config())
 	b.run = workload.Start(t, first)
@@ -59,7 +59,7 @@ func newBench(t *testing.T, sharding metaetcd.Sharding) *bench {
 	return b
 }
 
-func (b *bench) newRing() *keyspace.Ring {
+func (b *fixture) newRing() *keyspace.Ring {
 	b.t.Helper()
 	var names []string
 	for _, m := range b.cluster.Members {
@@ -70,9 +70,9 @@ func (b *bench) newRing() *keyspace.Ring {
 	return r
 }
 
-func (b *bench) open(cfg metaetcd.Config) *metaetcd.Client {
+func (b *fixture) open(cfg metaetcd.Config) *metaetcd.Client {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Patience)
+	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Timeout)
 	defer cancel()
 	cfg.ProgressInterval = progressInterval
 	cli, err := metaetcd.New(ctx, cfg)
@@ -82,15 +82,15 @@ func (b *bench) open(cfg metaetcd.Config) *metaetcd.Client {
 }
 
 // join adds a process to the run, without load.
-func (b *bench) join(cli *metaetcd.Client) {
+func (b *fixture) join(cli *metaetcd.Client) {
 	b.processes = append(b.processes, b.run.Join(fmt.Sprintf("p%d", len(b.processes)), cli))
 }
 
 // groups returns groupsPerMember key prefixes for each member.
-func (b *bench) groups() []string { return b.keysOnEach(groupsPerMember, "g%d/") }
+func (b *fixture) groups() []string { return b.keysOnEach(groupsPerMember, "g%d/") }
 
 // keysOnEach returns n keys on every member, in numeric order.
-func (b *bench) keysOnEach(n int, pattern string) (keys []string) {
+func (b *fixture) keysOnEach(n int, pattern string) (keys []string) {
 	found := make([]int, members)
 	for i := 0; len(keys) < members*n; i++ {
 		key := fmt.Sprintf(pattern, i)
@@ -104,15 +104,15 @@ func (b *bench) keysOnEach(n int, pattern string) (keys []string) {
 
 // load waits for d and until the run has produced the given number of
 // revisions, which takes longer on a slow machine.
-func (b *bench) load(d time.Duration, revisions int64) {
+func (b *fixture) load(d time.Duration, revisions int64) {
 	b.t.Helper()
-	time.Sleep(lasting(d))
-	enough := func() bool { return b.run.Told()-b.run.Base() >= revisions }
-	require.Eventually(b.t, enough, workload.Patience, pace, "the load made too little progress")
+	time.Sleep(loadDuration(d))
+	enough := func() bool { return b.run.Returned()-b.run.Base() >= revisions }
+	require.Eventually(b.t, enough, workload.Timeout, pace, "the load made too little progress")
 }
 
 // pairs finds two keys of each group that live on different members.
-func (b *bench) pairs(groups []string) map[string][2]string {
+func (b *fixture) pairs(groups []string) map[string][2]string {
 	pairs := map[string][2]string{}
 	for _, g := range groups {
 		left := g + "left"
@@ -126,22 +126,22 @@ func (b *bench) pairs(groups []string) map[string][2]string {
 }
 
 // accounts returns n account keys on every member.
-func (b *bench) accounts(n int) []string { return b.keysOnEach(n, "account%d/balance") }
+func (b *fixture) accounts(n int) []string { return b.keysOnEach(n, "account%d/balance") }
 
 // outOfOrder counts the writes that committed on their member after one with a
 // higher stamp. Such writes force a snapshot to combine a base with a tail.
-func (b *bench) late() int {
+func (b *fixture) outOfOrder() int {
 	b.t.Helper()
 	late := 0
 	for _, m := range b.cluster.Members {
-		late += b.lateOn(m.DirectClient(b.t))
+		late += b.outOfOrderOn(m.DirectClient(b.t))
 	}
 	return late
 }
 
-func (b *bench) lateOn(member *clientv3.Client) int {
+func (b *fixture) outOfOrderOn(member *clientv3.Client) int {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Patience)
+	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Timeout)
 	defer cancel()
 	now, err := member.Get(ctx, "\x01", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	require.NoError(b.t, err)

@@ -19,7 +19,7 @@ const pace = 5 * time.Millisecond
 // TestLoadBySegments runs mixed load on groups of keys that each stay on one
 // member.
 func TestLoadBySegments(t *testing.T) {
-	b := newBench(t, metaetcd.Sharding{Segments: 1, Slots: 512})
+	b := newFixture(t, metaetcd.Sharding{Segments: 1, Slots: 512})
 	groups := b.groups()
 	underLoad(b, workload.Load{Groups: groups, Pace: pace, Lists: true, Shapes: true, Listens: true, Deletes: true})
 }
@@ -27,37 +27,37 @@ func TestLoadBySegments(t *testing.T) {
 // TestLoadByKeys runs mixed load on keys that are placed individually, so that
 // prefixes, pairs and range deletes span members.
 func TestLoadByKeys(t *testing.T) {
-	b := newBench(t, metaetcd.Sharding{Slots: 512})
+	b := newFixture(t, metaetcd.Sharding{Slots: 512})
 	groups := b.groups()
 	underLoad(b, workload.Load{Groups: groups, Pace: pace, Lists: true, Shapes: true, Listens: true, Deletes: true, Pairs: b.pairs(groups)})
 }
 
 // work runs the load for at least d and the given number of writes. It reads
 // past revisions during and after the load, and checks the history.
-func (b *bench) work(load workload.Load, d time.Duration, writes int64) *workload.History {
+func (b *fixture) work(load workload.Load, d time.Duration, writes int64) *workload.History {
 	b.t.Helper()
-	from := b.run.Told()
+	from := b.run.Returned()
 	for _, p := range b.processes {
 		p.Work(load)
 	}
 	b.load(d, writes)
-	b.readPast(from, b.run.Told(), pastReads/4) // The load is still running.
+	b.readPast(from, b.run.Returned(), pastReads/4) // The load is still running.
 	for _, p := range b.processes {
-		p.Rest()
+		p.StopWorkers()
 	}
 	b.join(b.open(b.cluster.DirectConfig())) // This process has seen none of the writes.
-	b.readPast(from, b.run.Told(), pastReads)
+	b.readPast(from, b.run.Returned(), pastReads)
 	h := b.run.Finish()
 	h.Check(b.t)
 	return h
 }
 
 // underLoad runs work and requires that some writes committed out of order.
-func underLoad(b *bench, load workload.Load) {
+func underLoad(b *fixture, load workload.Load) {
 	t := b.t
 	t.Helper()
 	h := b.work(load, 2*time.Second, 300)
-	late := b.late()
+	late := b.outOfOrder()
 	report(t, h)
 	t.Logf("%d writes committed after later ones", late)
 	require.NotZero(t, late, "every member was written in order: the test missed the case it targets")
@@ -68,8 +68,8 @@ const pastReads = 600
 
 // readPast lists all keys at past revisions, rotating through the processes. It
 // samples about maxReads revisions evenly.
-func (b *bench) readPast(from, to, most int64) {
-	step := max((to-from)/most, 1)
+func (b *fixture) readPast(from, to, maxReads int64) {
+	step := max((to-from)/maxReads, 1)
 	var next atomic.Int64
 	var wg sync.WaitGroup
 	for range 8 {
@@ -130,15 +130,15 @@ func TestCounters(t *testing.T) {
 		workers int
 	}{{"hot", 1, 4}, {"spread", 12, 1}} {
 		t.Run(tc.name, func(t *testing.T) {
-			b := newBench(t, metaetcd.Sharding{Slots: 512})
+			b := newFixture(t, metaetcd.Sharding{Slots: 512})
 			for _, p := range b.processes {
 				for i := range tc.spread {
 					p.Count(counter(i), tc.workers, 0)
 				}
 			}
-			time.Sleep(lasting(time.Second))
+			time.Sleep(loadDuration(time.Second))
 			for _, p := range b.processes {
-				p.Rest()
+				p.StopWorkers()
 			}
 			counted := map[string]int64{}
 			for i := range tc.spread {
@@ -168,7 +168,7 @@ func counter(i int) string { return fmt.Sprintf("c%d/", i) }
 // money among a few accounts on all members. It checks lists at current and
 // past revisions, and the state rebuilt from a watch.
 func TestBank(t *testing.T) {
-	b := newBench(t, metaetcd.Sharding{Slots: 512})
+	b := newFixture(t, metaetcd.Sharding{Slots: 512})
 	bank, err := b.processes[0].OpenBank(t.Context(), b.accounts(4), 100)
 	require.NoError(t, err)
 	h := b.work(workload.Load{Bank: bank, Tellers: 4, Pace: pace, Lists: true}, 3*time.Second, 80)

@@ -11,7 +11,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // loadDuration returns d, or 12 times d if METAETCD_LONG is set.
-func lasting(d time.Duration) time.Duration {
+func loadDuration(d time.Duration) time.Duration {
 	if os.Getenv("METAETCD_LONG") != "" {
 		return 12 * d
 	}

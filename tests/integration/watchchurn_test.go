@@ -19,21 +19,21 @@ import (
 )
 
 // watchRecord is what one watch received.
-type seen struct {
+type watchRecord struct {
 	key, end string
 	after    int64 // the watch covers revisions above this one
 	upTo     int64 // and is complete up to this one
 	events   []*clientv3.Event
 }
 
-func (s *seen) wants(ev *clientv3.Event) bool {
+func (s *watchRecord) wants(ev *clientv3.Event) bool {
 	key := string(ev.Kv.Key)
 	in := key == s.key || s.end != "" && key >= s.key && (s.end == "\x00" || key < s.end)
 	return in && ev.Kv.ModRevision > s.after && ev.Kv.ModRevision <= s.upTo
 }
 
 // check compares the received events with the full history.
-func (s *seen) check(all []*clientv3.Event) error {
+func (s *watchRecord) check(all []*clientv3.Event) error {
 	i := 0
 	for _, ev := range all {
 		if !s.wants(ev) {
@@ -56,10 +56,10 @@ func (s *seen) check(all []*clientv3.Event) error {
 
 // watchBriefly watches a key or range until it has received the given number of
 // responses, including progress notifications.
-func glance(ctx context.Context, cli *metaetcd.Client, key, end string, rev int64, responses int) (*seen, error) {
-	ctx, cancel := context.WithTimeout(ctx, workload.Patience)
+func watchBriefly(ctx context.Context, cli *metaetcd.Client, key, end string, rev int64, responses int) (*watchRecord, error) {
+	ctx, cancel := context.WithTimeout(ctx, workload.Timeout)
 	defer cancel()
-	s := &seen{key: key, end: end, after: rev - 1}
+	s := &watchRecord{key: key, end: end, after: rev - 1}
 	opts := []clientv3.OpOption{clientv3.WithPrevKV(), clientv3.WithCreatedNotify(), clientv3.WithProgressNotify(), clientv3.WithRev(rev)}
 	if end != "" {
 		opts = append(opts, clientv3.WithRange(end))
@@ -87,24 +87,24 @@ func glance(ctx context.Context, cli *metaetcd.Client, key, end string, rev int6
 // One process keeps opening watches on keys, ranges and the whole keyspace,
 // from current and past revisions. A second watches one key, and a third only
 // reads.
-func TestInterestsComeAndGo(t *testing.T) {
-	glances := int64(400)
+func TestWatchChurn(t *testing.T) {
+	watches := int64(400)
 	if os.Getenv("METAETCD_LONG") != "" {
-		glances = 20_000
+		watches = 20_000
 	}
-	b := newBench(t, metaetcd.Sharding{Segments: 1, Slots: 512})
+	b := newFixture(t, metaetcd.Sharding{Segments: 1, Slots: 512})
 	groups := b.groups()
 	for _, p := range b.processes {
 		p.Work(workload.Load{Groups: groups, Pace: pace, Deletes: true})
 	}
-	restless, steady, blind := b.open(b.cluster.DirectConfig()), b.open(b.cluster.DirectConfig()), b.open(b.cluster.DirectConfig())
+	churning, steady, reader := b.open(b.cluster.DirectConfig()), b.open(b.cluster.DirectConfig()), b.open(b.cluster.DirectConfig())
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()
 	var mu sync.Mutex
-	var all []*seen
-	keep := func(s *seen, err error) bool {
+	var all []*watchRecord
+	keep := func(s *watchRecord, err error) bool {
 		if ctx.Err() != nil {
 			return false
 		}
@@ -117,7 +117,7 @@ func TestInterestsComeAndGo(t *testing.T) {
 	var done atomic.Int64
 	for range 8 {
 		wg.Go(func() {
-			for done.Add(1) <= glances {
+			for done.Add(1) <= watches {
 				group := groups[rand.N(len(groups))]
 				key, end, rev := group+"counter", "", int64(0)
 				switch rand.N(8) {
@@ -127,9 +127,9 @@ func TestInterestsComeAndGo(t *testing.T) {
 					key, end = group, clientv3.GetPrefixRangeEnd(group)
 				}
 				if rand.N(3) == 0 {
-					rev = max(restless.ClosedRevision()-rand.Int64N(100), 2)
+					rev = max(churning.ClosedRevision()-rand.Int64N(100), 2)
 				}
-				if !keep(glance(ctx, restless, key, end, rev, 1+rand.N(4))) {
+				if !keep(watchBriefly(ctx, churning, key, end, rev, 1+rand.N(4))) {
 					return
 				}
 			}
@@ -138,15 +138,15 @@ func TestInterestsComeAndGo(t *testing.T) {
 	one := make(chan struct{})
 	wg.Go(func() {
 		defer close(one)
-		keep(glance(ctx, steady, groups[0]+"counter", "", 0, 100))
+		keep(watchBriefly(ctx, steady, groups[0]+"counter", "", 0, 100))
 	})
 	wg.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ { // The process without watches reads the others' writes.
 			group := groups[i%len(groups)]
-			list, err := blind.Get(ctx, group, clientv3.WithPrefix())
+			list, err := reader.Get(ctx, group, clientv3.WithPrefix())
 			if err == nil && len(list.Kvs) > 0 {
 				last := list.Kvs[len(list.Kvs)-1]
-				_, err = blind.Get(ctx, string(last.Key), clientv3.WithRev(list.Header.Revision))
+				_, err = reader.Get(ctx, string(last.Key), clientv3.WithRev(list.Header.Revision))
 			}
 			if ctx.Err() == nil {
 				require.NoError(t, err)
@@ -154,12 +154,12 @@ func TestInterestsComeAndGo(t *testing.T) {
 			time.Sleep(pace)
 		}
 	})
-	require.Eventually(t, func() bool { return done.Load() > glances }, 10*workload.Patience, pace)
+	require.Eventually(t, func() bool { return done.Load() > watches }, 10*workload.Timeout, pace)
 	<-one
 	stop()
 	wg.Wait()
 	for _, p := range b.processes {
-		p.Rest()
+		p.StopWorkers()
 	}
 	h := b.run.Finish()
 	h.Check(t)
@@ -177,5 +177,5 @@ func TestInterestsComeAndGo(t *testing.T) {
 		checked += len(s.events)
 	}
 	t.Logf("%d short watches, %d events", len(all), checked)
-	require.Greater(t, len(all), int(glances)/2)
+	require.Greater(t, len(all), int(watches)/2)
 }

@@ -25,36 +25,36 @@ func TestLearnersAmongTheEndpoints(t *testing.T) {
 		direct := n.Client(t)
 		direct.SetEndpoints(n.Endpoints()[1])
 		require.Eventually(t, func() bool {
-			_, err := direct.Get(soon(t), "k")
+			_, err := direct.Get(opContext(t), "k")
 			return err != nil && err.Error() == rpctypes.ErrorDesc(rpctypes.ErrGRPCNotSupportedForLearner)
 		}, 20*time.Second, 10*time.Millisecond)
 	}
 	cli := cluster.Client(t)
-	lease, err := cli.Grant(soon(t), 60)
+	lease, err := cli.Grant(opContext(t), 60)
 	require.NoError(t, err)
 	var revs []int64
 	for i := range rounds {
-		put, err := cli.Put(soon(t), fmt.Sprint("k", i), "v", clientv3.WithLease(lease.ID))
+		put, err := cli.Put(opContext(t), fmt.Sprint("k", i), "v", clientv3.WithLease(lease.ID))
 		require.NoError(t, err)
 		revs = append(revs, put.Header.Revision)
 	}
 	for i := range rounds {
 		fresh := cluster.Client(t)
-		_, err = fresh.KeepAliveOnce(soon(t), lease.ID)
+		_, err = fresh.KeepAliveOnce(opContext(t), lease.ID)
 		require.NoError(t, err)
-		resp := <-fresh.Watch(soon(t), "k", clientv3.WithPrefix(), clientv3.WithRev(revs[i]))
+		resp := <-fresh.Watch(opContext(t), "k", clientv3.WithPrefix(), clientv3.WithRev(revs[i]))
 		require.NoError(t, resp.Err())
 		require.NotEmpty(t, resp.Events)
 		require.Equal(t, revs[i], resp.Events[0].Kv.ModRevision)
-		list, err := fresh.Get(soon(t), "k", clientv3.WithPrefix(), clientv3.WithRev(revs[i]))
+		list, err := fresh.Get(opContext(t), "k", clientv3.WithPrefix(), clientv3.WithRev(revs[i]))
 		require.NoError(t, err)
 		require.Len(t, list.Kvs, i+1)
 		require.NoError(t, fresh.Close())
 	}
-	revoked, err := cli.Revoke(soon(t), lease.ID)
+	revoked, err := cli.Revoke(opContext(t), lease.ID)
 	require.NoError(t, err)
 	for _, rev := range []int64{revs[0], revs[1], revoked.Header.Revision} {
-		_, err = cli.Compact(soon(t), rev)
+		_, err = cli.Compact(opContext(t), rev)
 		require.NoError(t, err)
 	}
 }

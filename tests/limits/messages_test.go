@@ -20,11 +20,11 @@ import (
 
 // maxMessageBytes is the borrowed clients' receive limit. It overrides the
 // limit of individual calls.
-const most = 4 << 20
+const maxMessageBytes = 4 << 20
 
 func bounded(cfg *clientv3.Config) {
-	limit := grpc.MaxCallRecvMsgSize(most)
-	cfg.MaxCallRecvMsgSize = most
+	limit := grpc.MaxCallRecvMsgSize(maxMessageBytes)
+	cfg.MaxCallRecvMsgSize = maxMessageBytes
 	cfg.DialOptions = append(cfg.DialOptions,
 		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 			return invoke(ctx, method, req, reply, cc, append(opts, limit)...)

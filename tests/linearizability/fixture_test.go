@@ -25,12 +25,12 @@ const (
 	routines  = 3 // per process
 
 	// waitTimeout bounds ordinary requests and the linearizability check.
-	patience = 2 * time.Minute
+	waitTimeout = 2 * time.Minute
 	// One in cancelOneIn requests gets a timeout below maxShortTimeout.
-	hasty    = 80
-	hastiest = 8 * time.Millisecond
+	cancelOneIn     = 80
+	maxShortTimeout = 8 * time.Millisecond
 	// extraLatency delays one process's requests to the members.
-	far = time.Millisecond
+	extraLatency = time.Millisecond
 )
 
 // open starts the servers of a meta cluster and its processes.
@@ -38,9 +38,9 @@ func open(t *testing.T, sharding metaetcd.Sharding) (*metaetcdtest.Cluster, []*m
 	t.Helper()
 	cluster := metaetcdtest.New(t, members, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding))
 	for _, m := range cluster.Members {
-		m.Delay(far)
+		m.Delay(extraLatency)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	var clients []*metaetcd.Client
 	for i := range processes {
@@ -57,10 +57,10 @@ func open(t *testing.T, sharding metaetcd.Sharding) (*metaetcdtest.Cluster, []*m
 }
 
 // noFaults leaves all members running.
-func calm(*metaetcdtest.Cluster) (end func()) { return func() {} }
+func noFaults(*metaetcdtest.Cluster) (end func()) { return func() {} }
 
 // restartMembers keeps restarting random members until end is called.
-func comeAndGo(cluster *metaetcdtest.Cluster) (end func()) {
+func restartMembers(cluster *metaetcdtest.Cluster) (end func()) {
 	over := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -136,10 +136,10 @@ func drive(t *testing.T, clients []*metaetcd.Client, n int, join func() user) []
 }
 
 func limit(rng *rand.Rand) time.Duration {
-	if rng.IntN(hasty) == 0 {
-		return time.Duration(rng.Int64N(int64(hastiest)))
+	if rng.IntN(cancelOneIn) == 0 {
+		return time.Duration(rng.Int64N(int64(maxShortTimeout)))
 	}
-	return patience
+	return waitTimeout
 }
 
 // check fails the test and writes a visualization if the history is not
@@ -147,7 +147,7 @@ func limit(rng *rand.Rand) time.Duration {
 func check(t *testing.T, model porcupine.Model, history []porcupine.Operation) {
 	t.Helper()
 	start := time.Now()
-	result, info := porcupine.CheckOperationsVerbose(model, history, patience)
+	result, info := porcupine.CheckOperationsVerbose(model, history, waitTimeout)
 	t.Logf("%d requests: %s in %s", len(history), result, time.Since(start))
 	if result == porcupine.Ok {
 		return

@@ -9,8 +9,8 @@ import (
 )
 
 // at returns an operation with the given call and return times.
-func at(call, answer int64, input, output any) porcupine.Operation {
-	return porcupine.Operation{Call: call, Return: answer, Input: input, Output: output}
+func at(call, ret int64, input, output any) porcupine.Operation {
+	return porcupine.Operation{Call: call, Return: ret, Input: input, Output: output}
 }
 
 func TestRegisterModel(t *testing.T) {
@@ -65,12 +65,12 @@ func TestRegisterModel(t *testing.T) {
 func TestStoreModel(t *testing.T) {
 	a, b := cell{7, 2, 2, 1}, cell{8, 3, 3, 1}
 	write := func(k int, value int64) storeInput { return storeInput{changes: []change{{k, value}}} }
-	read := func(ks ...int) storeInput { return storeInput{look: ks} }
-	stale := func(ks ...int) storeInput { return storeInput{look: ks, stale: true} }
+	read := func(ks ...int) storeInput { return storeInput{reads: ks} }
+	stale := func(ks ...int) storeInput { return storeInput{reads: ks, stale: true} }
 	wrote := func(rev int64) storeOutput { return storeOutput{rev: rev, done: true} }
 	saw := func(rev int64, cells ...cell) storeOutput { return storeOutput{rev: rev, done: true, seen: cells} }
 	swap := func(pinned, key int, value int64) storeInput {
-		return storeInput{pins: []pin{{pinned, 2}}, changes: []change{{key, value}}, look: []int{key}}
+		return storeInput{pins: []pin{{pinned, 2}}, changes: []change{{key, value}}, reads: []int{key}}
 	}
 	// Two writes, one after the other: key 0 at revision 2, key 1 at 3.
 	both := []porcupine.Operation{at(0, 9, write(0, 7), wrote(2)), at(10, 19, write(1, 8), wrote(3))}
@@ -115,7 +115,7 @@ func TestStoreModel(t *testing.T) {
 		}},
 		{"a compare that fails for no reason", false, []porcupine.Operation{at(20, 29, swap(0, 0, 9), storeOutput{rev: 3, seen: []cell{a}})}},
 		{"a compare of all that fails for no reason", false, []porcupine.Operation{
-			at(20, 29, storeInput{below: 4, changes: []change{{2, 9}}, look: []int{2}}, storeOutput{rev: 3, seen: []cell{{}}}),
+			at(20, 29, storeInput{below: 4, changes: []change{{2, 9}}, reads: []int{2}}, storeOutput{rev: 3, seen: []cell{{}}}),
 		}},
 		{"a compare of all that overlooks one", false, []porcupine.Operation{
 			at(20, 29, storeInput{below: 3, changes: []change{{2, 9}}}, wrote(4)),

@@ -19,13 +19,13 @@ import (
 type method int
 
 const (
-	get       method = iota
-	put              // returns the previous value
-	blindPut         // returns nothing
-	swap             // puts value if the register holds expected, or returns its value
-	remove           // returns the previous value
-	removeIf         // deletes if the register holds expected, or returns its value
-	manyTimes        // number of methods
+	get        method = iota
+	put               // returns the previous value
+	blindPut          // returns nothing
+	swap              // puts value if the register holds expected, or returns its value
+	remove            // returns the previous value
+	removeIf          // deletes if the register holds expected, or returns its value
+	numMethods        // number of methods
 )
 
 // registerInput is a request on one key. An empty value means an absent key.
@@ -103,7 +103,7 @@ const registers = 24
 func registerKey(k int) string { return fmt.Sprintf("register/%d", k) }
 
 func (u *registerUser) request(ctx context.Context, kv clientv3.KV, rng *rand.Rand) (any, any, error) {
-	in := registerInput{method: method(rng.IntN(int(manyTimes))), key: rng.IntN(registers)}
+	in := registerInput{method: method(rng.IntN(int(numMethods))), key: rng.IntN(registers)}
 	if rng.IntN(3) == 0 {
 		in.key = 0 // Key 0 is hot.
 	}
@@ -169,14 +169,14 @@ func (in registerInput) do(ctx context.Context, kv clientv3.KV) (out registerOut
 
 // TestRegisters checks that puts, gets, swaps and deletes of single keys are
 // linearizable, even if some are canceled.
-func TestRegisters(t *testing.T) { testRegisters(t, calm, rounds(200)) }
+func TestRegisters(t *testing.T) { testRegisters(t, noFaults, rounds(200)) }
 
 // TestRegistersWhileMembersRestart is TestRegisters with member outages.
-func TestRegistersWhileMembersComeAndGo(t *testing.T) { testRegisters(t, comeAndGo, rounds(80)) }
+func TestRegistersWhileMembersRestart(t *testing.T) { testRegisters(t, restartMembers, rounds(80)) }
 
-func testRegisters(t *testing.T, trouble func(*metaetcdtest.Cluster) (end func()), n int) {
+func testRegisters(t *testing.T, fault func(*metaetcdtest.Cluster) (end func()), n int) {
 	cluster, clients := open(t, metaetcd.Sharding{Slots: 512})
-	defer trouble(cluster)()
+	defer fault(cluster)()
 	var serial atomic.Int64
 	history := drive(t, clients, n, func() user {
 		return &registerUser{serial: &serial, seen: map[int]string{}}

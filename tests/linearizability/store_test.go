@@ -43,32 +43,32 @@ func (u *storeUser) draw(rng *rand.Rand) (in storeInput) {
 	is := func(k int) pin { return pin{k, u.seen[k].mod} }
 	switch n := rng.IntN(100); {
 	case n < 15:
-		in.look = []int{k}
+		in.reads = []int{k}
 	case n < 25:
-		in.look = everything
+		in.reads = everything
 	case n < 35:
-		in.look, in.stale = everything, true
+		in.reads, in.stale = everything, true
 	case n < 40:
-		in.look, in.stale = []int{k}, true
+		in.reads, in.stale = []int{k}, true
 	case n < 55:
 		in.changes = []change{put}
 	case n < 63:
 		in.changes = []change{{k, 0}}
 	case n < 75:
-		in.pins, in.changes, in.look = []pin{is(k)}, []change{put}, []int{k}
+		in.pins, in.changes, in.reads = []pin{is(k)}, []change{put}, []int{k}
 	case n < 88: // Compare one key and write another.
-		in.pins, in.changes, in.look = []pin{is(other)}, []change{put}, []int{k, other}
+		in.pins, in.changes, in.reads = []pin{is(other)}, []change{put}, []int{k, other}
 	case n < 91:
-		in.pins, in.changes, in.look = []pin{is(k), is(other)}, []change{put, {other, 0}}, []int{k, other}
+		in.pins, in.changes, in.reads = []pin{is(k), is(other)}, []change{put, {other, 0}}, []int{k, other}
 	case n < 93:
-		in.below, in.changes, in.look = u.newest()+1, []change{put}, everything
+		in.below, in.changes, in.reads = u.newest()+1, []change{put}, everything
 	case n < 95:
 		in.all = true
 		for k := range keys {
 			in.changes = append(in.changes, change{k, 0})
 		}
 	default:
-		in.changes, in.look = []change{put, {other, u.serial.Add(1)}}, everything
+		in.changes, in.reads = []change{put, {other, u.serial.Add(1)}}, everything
 	}
 	return in
 }
@@ -83,18 +83,18 @@ func (u *storeUser) newest() int64 {
 func (u *storeUser) request(ctx context.Context, kv clientv3.KV, rng *rand.Rand) (any, any, error) {
 	in := u.draw(rng)
 	if in.all { // Never cancel a range delete: only its response shows which keys it deleted.
-		patient, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+		uncanceled, cancel := context.WithTimeout(context.WithoutCancel(ctx), waitTimeout)
 		defer cancel()
-		ctx = patient
+		ctx = uncanceled
 	}
 	out, err := u.do(ctx, kv, in)
 	if err != nil {
 		return in, nil, err
 	}
-	for i, k := range in.look {
+	for i, k := range in.reads {
 		u.seen[k] = out.seen[i]
 	}
-	if len(in.look) == 0 {
+	if len(in.reads) == 0 {
 		for i, c := range in.changes {
 			u.seen[c.key] = out.before[i].after(c, out.rev)
 		}
@@ -111,16 +111,16 @@ func (u *storeUser) do(ctx context.Context, kv clientv3.KV, in storeInput) (out 
 		opts = append(opts, clientv3.WithSerializable())
 	}
 	switch {
-	case len(in.changes) == 0 && len(in.look) == 1:
-		resp, err := kv.Get(ctx, u.names[in.look[0]], opts...)
+	case len(in.changes) == 0 && len(in.reads) == 1:
+		resp, err := kv.Get(ctx, u.names[in.reads[0]], opts...)
 		if err == nil {
-			out.rev, out.seen = resp.Header.Revision, u.cells(in.look, resp.Kvs)
+			out.rev, out.seen = resp.Header.Revision, u.cells(in.reads, resp.Kvs)
 		}
 		return out, err
 	case len(in.changes) == 0:
 		resp, err := kv.Get(ctx, "", append(opts, clientv3.WithPrefix())...)
 		if err == nil {
-			out.rev, out.seen = resp.Header.Revision, u.cells(in.look, resp.Kvs)
+			out.rev, out.seen = resp.Header.Revision, u.cells(in.reads, resp.Kvs)
 		}
 		return out, err
 	case in.all:
@@ -129,13 +129,13 @@ func (u *storeUser) do(ctx context.Context, kv clientv3.KV, in storeInput) (out 
 			out.rev, out.before = resp.Header.Revision, u.cells(everything, resp.PrevKvs)
 		}
 		return out, err
-	case len(in.look) == 0 && in.changes[0].value == 0:
+	case len(in.reads) == 0 && in.changes[0].value == 0:
 		resp, err := kv.Delete(ctx, u.names[in.changes[0].key], clientv3.WithPrevKV())
 		if err == nil {
 			out.rev, out.before = resp.Header.Revision, u.cells([]int{in.changes[0].key}, resp.PrevKvs)
 		}
 		return out, err
-	case len(in.look) == 0:
+	case len(in.reads) == 0:
 		resp, err := kv.Do(ctx, u.op(in.changes[0], clientv3.WithPrevKV()))
 		if err == nil {
 			put := resp.Put()
@@ -158,21 +158,21 @@ func (u *storeUser) commit(ctx context.Context, kv clientv3.KV, in storeInput) (
 	if in.below > 0 {
 		compares = append(compares, clientv3.Compare(clientv3.ModRevision("\x00"), "<", in.below).WithRange("\x00"))
 	}
-	var changes, looks []clientv3.Op
+	var changes, gets []clientv3.Op
 	for _, c := range in.changes {
 		changes = append(changes, u.op(c))
 	}
-	for _, k := range in.look {
-		looks = append(looks, clientv3.OpGet(u.names[k]))
+	for _, k := range in.reads {
+		gets = append(gets, clientv3.OpGet(u.names[k]))
 	}
-	resp, err := kv.Txn(ctx).If(compares...).Then(append(changes, looks...)...).Else(looks...).Commit()
+	resp, err := kv.Txn(ctx).If(compares...).Then(append(changes, gets...)...).Else(gets...).Commit()
 	if err != nil {
 		return out, err
 	}
 	out.rev, out.done = resp.Header.Revision, resp.Succeeded
-	answers := resp.Responses[len(resp.Responses)-len(looks):]
-	for i, k := range in.look {
-		out.seen = append(out.seen, u.cells([]int{k}, answers[i].GetResponseRange().Kvs)...)
+	responses := resp.Responses[len(resp.Responses)-len(gets):]
+	for i, k := range in.reads {
+		out.seen = append(out.seen, u.cells([]int{k}, responses[i].GetResponseRange().Kvs)...)
 	}
 	return out, nil
 }
@@ -217,7 +217,7 @@ func wrote(in storeInput, out storeOutput) bool {
 // resolveUnknown fills in the unknown outcomes from a watch's events, and drops
 // the requests that had no effect. Puts are identified by their unique values.
 // An unattributed delete goes to the request that started first.
-func testify(history []porcupine.Operation, events []*clientv3.Event, names []string) []porcupine.Operation {
+func resolveUnknown(history []porcupine.Operation, events []*clientv3.Event, names []string) []porcupine.Operation {
 	assigned := map[int64]bool{} // revisions whose deletes are already attributed
 	for _, op := range history {
 		if out, ok := op.Output.(storeOutput); ok && wrote(op.Input.(storeInput), out) {
@@ -278,25 +278,25 @@ func storeNames(t *testing.T, cluster *metaetcdtest.Cluster) []string {
 // TestStore checks that requests over a small store, including all returned
 // revisions, are linearizable. Serializable reads may be stale but must show a
 // state that existed.
-func TestStore(t *testing.T) { testStore(t, calm, rounds(200)) }
+func TestStore(t *testing.T) { testStore(t, noFaults, rounds(200)) }
 
 // TestStoreWhileMembersRestart is TestStore with member outages.
-func TestStoreWhileMembersComeAndGo(t *testing.T) { testStore(t, comeAndGo, rounds(80)) }
+func TestStoreWhileMembersRestart(t *testing.T) { testStore(t, restartMembers, rounds(80)) }
 
-func testStore(t *testing.T, trouble func(*metaetcdtest.Cluster) (end func()), n int) {
+func testStore(t *testing.T, fault func(*metaetcdtest.Cluster) (end func()), n int) {
 	cluster, clients := open(t, bySegment)
 	names := storeNames(t, cluster)
 	var serial atomic.Int64
 	run := workload.Start(t, clients[0])
 	run.Join("witness", clients[1])
-	end := trouble(cluster)
+	end := fault(cluster)
 	history := drive(t, clients, n, func() user {
 		return &storeUser{names: names, serial: &serial}
 	})
 	end()
 	witness := run.Finish()
 	require.Empty(t, witness.Faults)
-	known := testify(history, witness.Events(), names)
+	known := resolveUnknown(history, witness.Events(), names)
 	lost := 0
 	for _, op := range known {
 		if op.Output.(storeOutput).lost {

@@ -44,7 +44,7 @@ type storeInput struct {
 	below   int64 // if not 0, a compare that every key's ModRevision is below it
 	all     bool  // the changes are a range delete
 	changes []change
-	look    []int
+	reads   []int
 	stale   bool // serializable: it may be served from the past
 }
 
@@ -91,7 +91,7 @@ func (s store) step(in storeInput, out storeOutput) (bool, store) {
 	if wrote && out.rev == s.rev {
 		return false, s
 	}
-	for i, k := range in.look {
+	for i, k := range in.reads {
 		if !out.lost && out.seen[i] != next.cells[k] {
 			return false, s
 		}
@@ -118,11 +118,11 @@ func narrow(history []porcupine.Operation) {
 	slices.SortFunc(history, func(a, b porcupine.Operation) int {
 		return cmp.Or(cmp.Compare(revision(a), revision(b)), cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Call, b.Call))
 	})
-	var rev, before, beside int64 // latest call times: of earlier revisions, and of reads at this one
+	var rev, before, readCall int64 // latest call times: of earlier revisions, and of reads at this one
 	for i := range history {
 		op := &history[i]
 		if revision(*op) != rev {
-			rev, before = revision(*op), max(before, beside)
+			rev, before = revision(*op), max(before, readCall)
 		}
 		if op.Input.(storeInput).stale {
 			op.Call = 0
@@ -131,7 +131,7 @@ func narrow(history []porcupine.Operation) {
 		if rank(*op) == 0 {
 			before = op.Call
 		} else {
-			beside = max(beside, op.Call)
+			readCall = max(readCall, op.Call)
 		}
 	}
 	after := int64(never) // the earliest return of all later requests; only writes have lost responses

@@ -36,7 +36,7 @@ const (
 )
 
 // backend is the set of servers of a meta cluster.
-type site struct {
+type backend struct {
 	coordinator node
 	members     []node
 	simulated   bool // time is simulated, so a slow machine delays nothing
@@ -52,7 +52,7 @@ type node interface {
 }
 
 // A runner runs a scenario on a new backend.
-type stage func(t *testing.T, scenario func(w *world))
+type runner func(t *testing.T, scenario func(w *world))
 
 // everywhere runs a scenario in simulated time, and in long runs on real servers as well.
 func everywhere(t *testing.T, name string, scenario func(w *world)) {
@@ -70,7 +70,7 @@ func embedded(t *testing.T, scenario func(w *world)) {
 				cfg.DialOptions = append(cfg.DialOptions, through(next))
 			}
 		})))
-	s := site{coordinator: c.Coordinator}
+	s := backend{coordinator: c.Coordinator}
 	for _, m := range c.Members {
 		s.members = append(s.members, m)
 	}
@@ -78,13 +78,13 @@ func embedded(t *testing.T, scenario func(w *world)) {
 		next = via
 		cfg := c.Config()
 		next, cfg.Metrics, cfg.Canary = nil, metrics, canary()
-		ctx, cancel := context.WithTimeout(t.Context(), workload.Patience)
+		ctx, cancel := context.WithTimeout(t.Context(), workload.Timeout)
 		defer cancel()
 		cli, err := metaetcd.New(ctx, cfg)
 		require.NoError(t, err)
 		return cli, func() { _ = cli.Close() }
 	}
-	play(t, s, scenario)
+	runScenario(t, s, scenario)
 }
 
 func through(via etcdfake.Interceptor) grpc.DialOption {
@@ -99,7 +99,7 @@ func through(via etcdfake.Interceptor) grpc.DialOption {
 func simulated(t *testing.T, scenario func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := fakemeta.New(t, members)
-		s := site{coordinator: fakeNode{c.Coordinator, "coordinator"}, simulated: true}
+		s := backend{coordinator: fakeNode{c.Coordinator, "coordinator"}, simulated: true}
 		for i, m := range c.Members {
 			s.members = append(s.members, fakeNode{m, fakemeta.Name(i)})
 		}
@@ -113,7 +113,7 @@ func simulated(t *testing.T, scenario func(w *world)) {
 			e := c.OpenWithMetrics(g, metrics)
 			return storeOf(e), e.Close
 		}
-		play(t, s, scenario)
+		runScenario(t, s, scenario)
 	})
 }
 

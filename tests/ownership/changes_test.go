@@ -15,9 +15,9 @@ import (
 
 // The kinds of ownership change.
 const (
-	taken     = "acquired"
-	givenBack = "released"
-	ended     = "revoked"
+	acquired = "acquired"
+	released = "released"
+	revoked  = "revoked"
 )
 
 // tally summarizes the changes of one kind.
@@ -30,18 +30,18 @@ type tally struct {
 // random, while holders freeze or crash. Every guarantee holds, and no caller
 // sees an error. A long run covers an hour of simulated time and ten minutes of
 // real time.
-func TestChangesOfHands(t *testing.T) {
+func TestOwnershipChanges(t *testing.T) {
 	for name, tt := range map[string]struct {
-		on    stage
+		on    runner
 		lasts time.Duration
 	}{"simulated": {simulated, time.Hour}, "real": {embedded, 10 * time.Minute}} {
 		t.Run(name, func(t *testing.T) {
-			sum, lasted := map[string]*tally{taken: {}, givenBack: {}, ended: {}}, time.Duration(0)
+			sum, lasted := map[string]*tally{acquired: {}, released: {}, revoked: {}}, time.Duration(0)
 			for more := true; more; more = long() && lasted < tt.lasts && !t.Failed() {
-				t.Run("", func(t *testing.T) { tt.on(t, func(w *world) { lasted += w.changeHands(sum) }) })
+				t.Run("", func(t *testing.T) { tt.on(t, func(w *world) { lasted += w.changeOwners(sum) }) })
 			}
 			t.Logf("%s of traffic", lasted.Round(time.Second))
-			for _, kind := range []string{taken, givenBack, ended} {
+			for _, kind := range []string{acquired, released, revoked} {
 				t.Logf("%s %d times; the longest put took %s", kind, sum[kind].n, sum[kind].longest.Round(time.Millisecond))
 				if long() {
 					require.GreaterOrEqual(t, sum[kind].n, 200)
@@ -60,18 +60,18 @@ type change struct {
 
 // changeOwners runs several ownership changes, adds them to sum, and returns
 // the elapsed time.
-func (w *world) changeHands(sum map[string]*tally) time.Duration {
+func (w *world) changeOwners(sum map[string]*tally) time.Duration {
 	const turns = 8
 	var changes []change
 	writers, begin := 2+rand.N(4), time.Now()
 	for turn := range turns {
-		for len(w.living) <= writers {
+		for len(w.live) <= writers {
 			w.open()
 		}
-		ps := slices.Clone(w.living[1:])
+		ps := slices.Clone(w.live[1:])
 		rand.Shuffle(len(ps), func(i, j int) { ps[i], ps[j] = ps[j], ps[i] })
 		holder, others := ps[0], ps[1:2+rand.N(len(ps)-1)]
-		changes = append(changes, w.take(holder), w.contest(holder, others, turn%2 == 1))
+		changes = append(changes, w.acquire(holder), w.contest(holder, others, turn%2 == 1))
 		if holder.count("clock_holds", "left") > 1 && !holder.dead.Load() {
 			// Replace it, because its cooldown before acquiring the clock keeps
 			// growing.
@@ -92,7 +92,7 @@ func (w *world) changeHands(sum map[string]*tally) time.Duration {
 }
 
 // acquire has a process write until it holds the clock.
-func (w *world) take(p *process) change {
+func (w *world) acquire(p *process) change {
 	begin := time.Now()
 	w.write(p)
 	w.await("the clock is acquired", p.holds)
@@ -101,13 +101,13 @@ func (w *world) take(p *process) change {
 		require.NoError(w.t, p.DeleteGroup(w.t.Context(), w.load.Groups[0]+"k"))
 	}
 	p.pause() // Pause so that each put belongs to one change.
-	return change{Span: workload.Span{Begin: begin, End: time.Now()}, kind: taken}
+	return change{Span: workload.Span{Begin: begin, End: time.Now()}, kind: acquired}
 }
 
 // contest has other processes write while the holder does, and then stops all
 // writers. If fails is set, the holder first freezes or crashes.
 func (w *world) contest(holder *process, others []*process, fails bool) change {
-	c := change{Span: workload.Span{Begin: time.Now()}, kind: givenBack}
+	c := change{Span: workload.Span{Begin: time.Now()}, kind: released}
 	w.write(holder)
 	time.Sleep(rand.N(2 * pace)) // Let it get some writes in flight.
 	if fails {
@@ -116,29 +116,29 @@ func (w *world) contest(holder *process, others []*process, fails bool) change {
 			w.kill(holder)
 		}
 	}
-	before := w.endings()
+	before := w.revocations()
 	for _, p := range others {
 		w.write(p)
 	}
-	w.serves(others[0])
+	w.requireServes(others[0])
 	holder.thaw()
 	time.Sleep(rand.N(100 * time.Millisecond))
-	for _, p := range w.living {
+	for _, p := range w.live {
 		p.pause()
 	}
-	if c.End = time.Now(); w.endings() > before {
-		c.kind = ended
+	if c.End = time.Now(); w.revocations() > before {
+		c.kind = revoked
 	}
 	if w.simulated {
-		require.Equal(w.t, fails, c.kind == ended, "a hold is revoked if and only if its holder fails")
+		require.Equal(w.t, fails, c.kind == revoked, "a hold is revoked if and only if its holder fails")
 	}
 	w.await("the holder knows that it has lost the clock", func() bool { return holder.dead.Load() || !holder.holds() })
 	return c
 }
 
 // revocations returns how many holds the live processes have revoked.
-func (w *world) endings() (n int) {
-	for _, p := range w.living {
+func (w *world) revocations() (n int) {
+	for _, p := range w.live {
 		n += p.count("clock_holds", "ended")
 	}
 	return n
@@ -146,27 +146,27 @@ func (w *world) endings() (n int) {
 
 // TestReleaseKeepsInFlightWrites checks that a write that is in flight while
 // the clock is released commits with its original stamp.
-func TestGivingBackKillsNoFlight(t *testing.T) {
+func TestReleaseKeepsInFlightWrites(t *testing.T) {
 	// A slower write would be fenced, whichever process owns the clock.
 	const slow = feed.MinGrace * 3 / 4
 	simulated(t, func(w *world) {
-		w.living[0].Rest()
+		w.live[0].StopWorkers()
 		holder, other := w.open(), w.open()
-		w.await("the clock is acquired", func() bool { w.serves(holder); return holder.holds() })
+		w.await("the clock is acquired", func() bool { w.requireServes(holder); return holder.holds() })
 		time.Sleep(time.Second) // Wait until nothing else is in flight.
-		refused := holder.count("conflicts")
-		late, there := make(chan int64, 3), make(chan struct{})
-		holder.trap.Store(&trap{step{is: phase.Flight.Is}, func() { close(there); time.Sleep(slow) }})
+		conflicts := holder.count("conflicts")
+		late, reached := make(chan int64, 3), make(chan struct{})
+		holder.trap.Store(&trap{step{is: phase.Batch.Is}, func() { close(reached); time.Sleep(slow) }})
 		go func() {
 			for range cap(late) {
 				rev, _ := holder.Put(w.t.Context(), w.spare[0]) // The history records any error.
 				late <- rev
 			}
 		}()
-		<-there
+		<-reached
 		rev, err := other.Put(w.t.Context(), w.spare[1])
 		require.NoError(w.t, err)
 		require.Less(w.t, min(<-late, <-late, <-late), rev)
-		require.Equal(w.t, refused, holder.count("conflicts"))
+		require.Equal(w.t, conflicts, holder.count("conflicts"))
 	})
 }

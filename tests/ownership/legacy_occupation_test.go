@@ -179,9 +179,9 @@ func (c *mixedCluster) requireClearedAndUsable(cli *metaetcd.Client) {
 	require.Equal(c.t, "later", string(resp.Kvs[0].Value))
 }
 
-func (c *mixedCluster) await(what string, so func() bool) {
+func (c *mixedCluster) await(what string, cond func() bool) {
 	c.t.Helper()
-	for ; !so(); time.Sleep(pace) {
+	for ; !cond(); time.Sleep(pace) {
 		require.NoError(c.t, c.ctx.Err(), what)
 	}
 }

@@ -36,7 +36,7 @@ type step struct {
 // trap is an action that runs once when a process reaches a step.
 type trap struct {
 	step
-	spring func()
+	fire func()
 }
 
 // intercept is an etcdfake.Interceptor.
@@ -53,7 +53,7 @@ func (p *process) intercept(ctx context.Context, req proto.Message, do func() (p
 
 func (p *process) pass(ctx context.Context, req proto.Message, after bool) error {
 	if t := p.trap.Load(); t != nil && t.after == after && t.is(req) && p.trap.CompareAndSwap(t, nil) {
-		t.spring()
+		t.fire()
 	}
 	if thawed := p.frozen.Load(); thawed != nil {
 		<-*thawed // The request continues even if its deadline has passed.
@@ -67,13 +67,13 @@ func (p *process) pass(ctx context.Context, req proto.Message, after bool) error
 
 // freezeAt freezes the process when it reaches s. The returned function reports
 // whether it has.
-func (p *process) freezeAt(s step) (there func() bool) {
-	var sprung atomic.Bool
+func (p *process) freezeAt(s step) (reached func() bool) {
+	var fired atomic.Bool
 	p.trap.Store(&trap{s, func() {
 		p.freeze()
-		sprung.Store(true)
+		fired.Store(true)
 	}})
-	return sprung.Load
+	return fired.Load
 }
 
 // freeze blocks all requests and responses of the process. Its timers and

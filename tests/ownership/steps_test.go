@@ -14,16 +14,16 @@ import (
 // holder is killed or frozen with a request in flight.
 func TestTheHolderFailsAtEveryStep(t *testing.T) {
 	for name, is := range map[string]func(req any) bool{
-		"locking": phase.Lock.Is, "a read": phase.Get.Is, "a write": phase.Flight.Is,
+		"locking": phase.Lock.Is, "a read": phase.Get.Is, "a write": phase.Batch.Is,
 		"a decision": phase.Decide.Is, "a part": phase.Part.Is, "cleanup": phase.Tidy.Is,
 	} {
 		around(name, is, func(name string, s step) {
-			for _, still := range some(0, 100*time.Millisecond, time.Second, 10*time.Second) {
-				fate := fmt.Sprint("frozen for ", still)
-				if still == 0 {
+			for _, frozenFor := range some(0, 100*time.Millisecond, time.Second, 10*time.Second) {
+				fate := fmt.Sprint("frozen for ", frozenFor)
+				if frozenFor == 0 {
 					fate = "killed"
 				}
-				everywhere(t, name+"/"+fate, func(w *world) { w.failAt(s, still) })
+				everywhere(t, name+"/"+fate, func(w *world) { w.failAt(s, frozenFor) })
 			}
 		})
 	}
@@ -39,42 +39,42 @@ func some[T any](cases ...T) []T {
 
 // failAt freezes a holder at a step for the given time, or kills it if that is
 // 0.
-func (w *world) failAt(s step, still time.Duration) {
+func (w *world) failAt(s step, frozenFor time.Duration) {
 	holder, other := w.open(), w.open()
 	w.write(holder)
 	w.await("the clock is acquired", holder.holds)
 	w.await("the step is reached", holder.freezeAt(s))
 	w.write(other)
-	if still == 0 {
+	if frozenFor == 0 {
 		w.kill(holder)
 	}
-	time.Sleep(still)
-	if still >= time.Second {
-		w.serves(other)
+	time.Sleep(frozenFor)
+	if frozenFor >= time.Second {
+		w.requireServes(other)
 		holder.Count(w.load.Groups[0], 1, pace) // Queue requests before it thaws.
 		holder.Work(workload.Load{Lists: true, Pace: pace})
 		time.Sleep(pace)
 	}
-	w.goOn()
+	w.resumeAll()
 }
 
 // resumeAll thaws all processes and waits until each serves requests.
-func (w *world) goOn() {
-	for _, p := range w.living {
+func (w *world) resumeAll() {
+	for _, p := range w.live {
 		p.thaw()
 	}
-	for _, p := range w.living {
-		w.serves(p)
+	for _, p := range w.live {
+		w.requireServes(p)
 	}
 }
 
 // A setup drives a hold to a step and returns the process that is frozen there.
-type moment func(w *world, holder, other *process, s step) *process
+type setup func(w *world, holder, other *process, s step) *process
 
-func taking(w *world, holder, _ *process, s step) *process {
-	there := holder.freezeAt(s)
+func acquiring(w *world, holder, _ *process, s step) *process {
+	reached := holder.freezeAt(s)
 	w.write(holder)
-	w.await("the step is reached", there)
+	w.await("the step is reached", reached)
 	return holder
 }
 
@@ -85,24 +85,24 @@ func holding(w *world, holder, _ *process, s step) *process {
 	return holder
 }
 
-func wanting(w *world, holder, other *process, s step) *process {
-	w.take(holder)
+func requesting(w *world, holder, other *process, s step) *process {
+	w.acquire(holder)
 	w.write(holder)
-	return taking(w, other, nil, s)
+	return acquiring(w, other, nil, s)
 }
 
-func givingBack(w *world, holder, other *process, s step) *process {
+func releasing(w *world, holder, other *process, s step) *process {
 	w.write(holder)
 	w.await("the clock is acquired", holder.holds)
-	there := holder.freezeAt(s)
+	reached := holder.freezeAt(s)
 	w.write(other)
-	w.await("the step is reached", there)
+	w.await("the step is reached", reached)
 	return holder
 }
 
-func ending(w *world, holder, other *process, s step) *process {
+func revoking(w *world, holder, other *process, s step) *process {
 	holding(w, holder, nil, step{phase.Decide.Is, true})
-	return taking(w, other, nil, s)
+	return acquiring(w, other, nil, s)
 }
 
 // outage is how long a server is down. It is long enough for every process to
@@ -111,31 +111,31 @@ const outage = 2 * time.Second
 
 // A fault starts while a process is frozen at a step, thaws the process, and
 // ends.
-type trouble struct {
+type fault struct {
 	name   string
-	strike func(w *world, holder, other, frozen *process)
+	inject func(w *world, holder, other, frozen *process)
 }
 
-var troubles = []trouble{
+var faults = []fault{
 	{"the coordinator restarts", func(w *world, _, _, frozen *process) {
-		away(w.coordinator, frozen.thaw, func() {})
+		withOutage(w.coordinator, frozen.thaw, func() {})
 	}},
 	{"the coordinator is wiped", func(w *world, _, _, frozen *process) {
-		away(w.coordinator, frozen.thaw, w.coordinator.Wipe)
+		withOutage(w.coordinator, frozen.thaw, w.coordinator.Wipe)
 	}},
 	{"a member is unavailable", func(w *world, _, _, frozen *process) {
-		away(w.members[rand.N(members)], frozen.thaw, func() {})
+		withOutage(w.members[rand.N(members)], frozen.thaw, func() {})
 	}},
 	{"a member is unavailable and the holder is killed at once", func(w *world, holder, _, frozen *process) {
-		away(w.members[rand.N(members)], func() { w.kill(holder); frozen.thaw() }, func() {})
+		withOutage(w.members[rand.N(members)], func() { w.kill(holder); frozen.thaw() }, func() {})
 	}},
 	{"a member is unavailable and the holder is killed later", func(w *world, holder, other, frozen *process) {
 		m := rand.N(members)
-		away(w.members[m], frozen.thaw, func() {
+		withOutage(w.members[m], frozen.thaw, func() {
 			awake := holder.frozen.Load() == nil
 			w.await("the clock is released", func() bool { return !awake || !holder.holds() })
-			if w.kill(holder); awake && w.endings() == 0 { // A new epoch would need every member.
-				w.serves(other, m)
+			if w.kill(holder); awake && w.revocations() == 0 { // A new epoch would need every member.
+				w.requireServes(other, m)
 			}
 		})
 	}},
@@ -143,7 +143,7 @@ var troubles = []trouble{
 
 // withOutage stops a server for an outage. It calls first at the start and last
 // at the end.
-func away(n node, first, last func()) {
+func withOutage(n node, first, last func()) {
 	n.Stop()
 	defer n.Start()
 	first()
@@ -155,25 +155,25 @@ func away(n node, first, last func()) {
 // requested, released and revoked.
 func TestServersFailAtEveryStep(t *testing.T) {
 	for name, tt := range map[string]struct {
-		moment moment
+		moment setup
 		is     func(req any) bool
 	}{
-		"acquiring":   {taking, puts("/hand", `"held":true`)},
+		"acquiring":   {acquiring, puts("/hand", `"held":true`)},
 		"a decision":  {holding, phase.Decide.Is},
 		"a part":      {holding, phase.Part.Is},
-		"requesting":  {wanting, puts("/wanted", "")},
-		"releasing":   {givingBack, puts("/hand", `"held":false`)},
-		"revoking":    {ending, puts("/ended", "")},
-		"claiming":    {ending, puts("/claim", "")},
-		"a new clock": {ending, puts("/epoch", "")},
+		"requesting":  {requesting, puts("/wanted", "")},
+		"releasing":   {releasing, puts("/hand", `"held":false`)},
+		"revoking":    {revoking, puts("/ended", "")},
+		"claiming":    {revoking, puts("/claim", "")},
+		"a new clock": {revoking, puts("/epoch", "")},
 	} {
 		around(name, tt.is, func(name string, s step) {
-			for _, trouble := range some(troubles...) {
+			for _, trouble := range some(faults...) {
 				everywhere(t, name+"/"+trouble.name, func(w *world) {
 					holder, other := w.open(), w.open()
-					trouble.strike(w, holder, other, tt.moment(w, holder, other, s))
-					w.serves(other)
-					w.goOn()
+					trouble.inject(w, holder, other, tt.moment(w, holder, other, s))
+					w.requireServes(other)
+					w.resumeAll()
 				})
 			}
 		})

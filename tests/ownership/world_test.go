@@ -23,12 +23,12 @@ const pace = 30 * time.Millisecond
 
 // world is a meta cluster, its processes, and the history of their requests.
 type world struct {
-	site
+	backend
 	t       *testing.T
 	run     *workload.Run
 	load    workload.Load
 	spare   []string // by member, a key in a slot that the load does not use
-	living  []*process
+	live    []*process
 	opened  int
 	closing sync.WaitGroup
 	history *workload.History // nil until finish
@@ -36,11 +36,11 @@ type world struct {
 
 // runScenario runs a scenario and checks its history. It adds one process that
 // only reads and watches.
-func play(t *testing.T, s site, scenario func(w *world)) {
-	w := &world{site: s, t: t, load: workload.Load{Pace: pace, Tellers: 2, Pairs: map[string][2]string{}}}
+func runScenario(t *testing.T, s backend, scenario func(w *world)) {
+	w := &world{backend: s, t: t, load: workload.Load{Pace: pace, Tellers: 2, Pairs: map[string][2]string{}}}
 	defer func() {
-		for len(w.living) > 0 {
-			w.remove(w.living[0])
+		for len(w.live) > 0 {
+			w.remove(w.live[0])
 		}
 		w.closing.Wait()
 	}()
@@ -72,12 +72,12 @@ func (w *world) groups() (groups [members][]string) {
 func (w *world) open() *process {
 	p := &process{metrics: prometheus.NewRegistry(), pause: func() {}}
 	var s workload.Store
-	s, p.end = w.site.open(p.intercept, p.metrics)
+	s, p.end = w.backend.open(p.intercept, p.metrics)
 	if w.run == nil {
 		w.run = workload.Start(w.t, s)
 	}
 	p.Client = w.run.Join(fmt.Sprint("p", w.opened), s)
-	w.living, w.opened = append(w.living, p), w.opened+1
+	w.live, w.opened = append(w.live, p), w.opened+1
 	return p
 }
 
@@ -96,25 +96,25 @@ func (w *world) remove(p *process) {
 	if n := p.count("canary_refusals"); n > 0 {
 		w.t.Errorf("%s was wrong about %d keys", p.Name, n)
 	}
-	w.living = slices.DeleteFunc(w.living, func(x *process) bool { return x == p })
+	w.live = slices.DeleteFunc(w.live, func(x *process) bool { return x == p })
 	p.trap.Store(nil)
 	p.thaw()
 	p.Lose()
 	w.closing.Go(p.end)
 }
 
-func (w *world) await(what string, so func() bool) {
+func (w *world) await(what string, cond func() bool) {
 	w.t.Helper()
-	for begin := time.Now(); !so(); time.Sleep(pace) {
-		require.Less(w.t, time.Since(begin), workload.Patience, what)
+	for begin := time.Now(); !cond(); time.Sleep(pace) {
+		require.Less(w.t, time.Since(begin), workload.Timeout, what)
 	}
 }
 
 // requireServes writes and reads through p on every member except those listed.
-func (w *world) serves(p *process, but ...int) {
+func (w *world) requireServes(p *process, except ...int) {
 	w.t.Helper()
 	for m, key := range w.spare {
-		if slices.Contains(but, m) {
+		if slices.Contains(except, m) {
 			continue
 		}
 		_, err := p.Put(w.t.Context(), key)
@@ -132,7 +132,7 @@ func (w *world) finish() *workload.History {
 		h.Check(w.t)
 		w.load.Bank.Check(w.t, h)
 		for key, ops := range accessesOf(h) {
-			require.Equal(w.t, porcupine.Ok, porcupine.CheckOperationsTimeout(register, ops, workload.Patience), "key %s", key)
+			require.Equal(w.t, porcupine.Ok, porcupine.CheckOperationsTimeout(register, ops, workload.Timeout), "key %s", key)
 		}
 		w.history = h
 	}

@@ -42,7 +42,7 @@ func TestMutex(t *testing.T) {
 		require.Eventually(t, func() bool {
 			resp, err := ps[0].Get(t.Context(), "lock/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 			return err == nil && resp.Count == int64(2+i)
-		}, patience, time.Millisecond)
+		}, waitTimeout, time.Millisecond)
 	}
 	require.NoError(t, ma.Unlock(ctx(t)))
 	for i := range 3 {
@@ -74,7 +74,7 @@ func TestElection(t *testing.T) {
 		case resp := <-seen:
 			require.NotNil(t, resp)
 			return string(resp.Kvs[0].Value)
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			require.FailNow(t, "the observer sees nothing")
 			return ""
 		}
@@ -107,7 +107,7 @@ func TestElection(t *testing.T) {
 // that guarantees it.
 func TestSTM(t *testing.T) {
 	t.Parallel()
-	for name, sharding := range map[string]metaetcd.Sharding{"one member": together, "members": {}} {
+	for name, sharding := range map[string]metaetcd.Sharding{"one member": bySegment, "members": {}} {
 		for _, iso := range []concurrency.Isolation{concurrency.SerializableSnapshot, concurrency.Serializable, concurrency.RepeatableReads} {
 			t.Run(fmt.Sprintf("%s/%d", name, iso), func(t *testing.T) {
 				t.Parallel()

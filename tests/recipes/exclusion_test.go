@@ -59,8 +59,8 @@ func (x *exclusion) leave(withIt bool) {
 // released.
 func TestMutualExclusion(t *testing.T) {
 	t.Parallel()
-	cluster := newCluster(t, together)
-	ps, servers := startOn(t, cluster, 3), serversOf(cluster, together)
+	cluster := newCluster(t, bySegment)
+	ps, servers := startOn(t, cluster, 3), serversOf(cluster, bySegment)
 	var x exclusion
 	end, cancel := context.WithTimeout(t.Context(), 4*ttl*time.Second)
 	defer cancel()
@@ -131,7 +131,7 @@ func (x *exclusion) oneSession(end context.Context, cli *clientv3.Client) error 
 
 // oneProcess lets a process take the lock, and kills it.
 func (x *exclusion) oneProcess(servers rig.Target) error {
-	p, err := rig.Spawn(holderRole, holding{Servers: servers, Lock: exclusive})
+	p, err := rig.Spawn(holderRole, holderConfig{Servers: servers, Lock: exclusive})
 	if err != nil {
 		return err
 	}

@@ -31,14 +31,14 @@ func TestMain(m *testing.M) {
 const (
 	// waitTimeout bounds waits that must succeed. Only a failing test reaches
 	// it.
-	patience = 2 * time.Minute
+	waitTimeout = 2 * time.Minute
 	// ttl is the sessions' TTL in seconds. It is long enough for a busy machine
 	// to renew them.
 	ttl = 5
 )
 
 // bySegment keeps keys with the same first path segment on one member.
-var together = metaetcd.Sharding{Segments: 1}
+var bySegment = metaetcd.Sharding{Segments: 1}
 
 // process simulates one process of a meta cluster. It has an ordinary client
 // and shares only the servers with other processes.
@@ -75,7 +75,7 @@ func startOn(t *testing.T, cluster *metaetcdtest.Cluster, n int) []*process {
 	return ps
 }
 
-func ctx(t *testing.T) context.Context { return clienttest.Within(t, patience) }
+func ctx(t *testing.T) context.Context { return clienttest.Within(t, waitTimeout) }
 
 // session opens a session that is left to expire when the test ends.
 func session(t *testing.T, p *process) *concurrency.Session {
@@ -94,7 +94,7 @@ func within(t *testing.T, what string, f func() error) {
 	select {
 	case err := <-done:
 		require.NoError(t, err, what)
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		require.FailNow(t, "timed out", what)
 	}
 }

@@ -23,19 +23,19 @@ import (
 const holderRole = "holder"
 
 // holderConfig says what a holder acquires.
-type holding struct {
+type holderConfig struct {
 	Servers    rig.Target
 	Lock       string
 	Leadership string // empty for no election
 }
 
 // hold is the holder's main function. It returns its lease ID.
-func hold(ctx context.Context, config []byte) (answer string, cleanup func() error, err error) {
-	var h holding
+func hold(ctx context.Context, config []byte) (result string, cleanup func() error, err error) {
+	var h holderConfig
 	if err := json.Unmarshal(config, &h); err != nil {
 		return "", nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	side, err := h.Servers.Open(ctx)
 	if err != nil {
@@ -77,7 +77,7 @@ func TestProcessKilled(t *testing.T) {
 	sharding := metaetcd.Sharding{}
 	cluster := newCluster(t, sharding)
 	ps := startOn(t, cluster, 2)
-	holder, err := rig.Spawn(holderRole, holding{serversOf(cluster, sharding), lock, leadership})
+	holder, err := rig.Spawn(holderRole, holderConfig{serversOf(cluster, sharding), lock, leadership})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = holder.Kill() })
 	id, err := strconv.ParseInt(holder.Answer, 10, 64)
@@ -100,7 +100,7 @@ func TestProcessKilled(t *testing.T) {
 		require.Eventually(t, func() bool {
 			resp, err := ps[0].Get(ctx(t), prefix+"/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 			return err == nil && resp.Count == 2
-		}, patience, time.Millisecond, "no waiter for the %s", prefix)
+		}, waitTimeout, time.Millisecond, "no waiter for the %s", prefix)
 	}
 	renewed := time.Now() // The lease lasts a full TTL from here.
 	_, err = ps[1].KeepAliveOnce(ctx(t), clientv3.LeaseID(id))

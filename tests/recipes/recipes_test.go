@@ -185,7 +185,7 @@ func TestLeasing(t *testing.T) {
 		sharding    metaetcd.Sharding
 		prefix, key string
 	}{
-		"one member": {together, "a/leasing/", "a/"},
+		"one member": {bySegment, "a/leasing/", "a/"},
 		"members":    {metaetcd.Sharding{}, "leasing/", "k"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -252,7 +252,7 @@ func TestMirror(t *testing.T) {
 	}
 	select {
 	case <-halfway:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		require.FailNow(t, "the writers made no progress")
 	}
 	copied := map[string]string{}

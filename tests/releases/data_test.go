@@ -29,7 +29,7 @@ func TestData(t *testing.T) {
 	}
 	t.Run("ReadBack", b.testReadBack)
 	t.Run("UpgradeKilledAtEveryStep", b.testUpgradeKilledAtEveryStep)
-	t.Run("UpgradeBesideRunningProcess", b.testUpgradeBesideRunningProcess)
+	t.Run("UpgradeBesideRunningProcess", b.testUpgradeWithRunningProcess)
 	t.Run("UpgradeRejectsBadInput", b.testUpgradeRejectsBadInput)
 	t.Run("UpgradeAfterForeignWrite", b.testUpgradeAfterForeignWrite)
 	t.Run("UpgradeLargeHistory", b.testUpgradeLargeHistory)

@@ -126,7 +126,7 @@ func (s *site) expireTimers() {
 
 // A process that writes is detected. One that begins to write just before the
 // members are frozen is stopped, and its acknowledged writes are kept.
-func (b binaries) testUpgradeBesideRunningProcess(t *testing.T) {
+func (b binaries) testUpgradeWithRunningProcess(t *testing.T) {
 	s := newSite(t, 0)
 	w := s.newWriter(b.proxies[release.First])
 	w.round("first")

@@ -32,8 +32,8 @@ var futureRev = mvcc.ErrFutureRev.Error()
 // TestRobustness injects faults into processes and clusters while a process
 // holds the clock. A single etcd must be able to produce all responses.
 func TestRobustness(t *testing.T) {
-	onOne := []phase.Phase{phase.Get, phase.Flight}
-	across := []phase.Phase{phase.Get, phase.Flight, phase.Lock, phase.Decide, phase.Part, phase.Tidy}
+	onOne := []phase.Phase{phase.Get, phase.Batch}
+	across := []phase.Phase{phase.Get, phase.Batch, phase.Lock, phase.Decide, phase.Part, phase.Tidy}
 	for name, tt := range map[string]struct {
 		traffic traffic.Traffic
 		prefix  string        // of its keys

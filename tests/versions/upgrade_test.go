@@ -25,7 +25,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // timeout detects hangs. A passing test never reaches it.
-const patience = 2 * time.Minute
+const timeout = 2 * time.Minute
 
 // snapshotCount is the number of log entries between etcd's snapshots. etcd 3.7
 // cannot read entries that 3.5 logged after the last snapshot, even after a run
@@ -74,7 +74,7 @@ func requireVersions(t *testing.T, cluster *metaetcdtest.Cluster, minor string) 
 		require.Eventually(t, func() bool {
 			require.NoError(t, getJSON(t.Context(), "http://"+node.Endpoint()+"/version", &version))
 			return strings.HasPrefix(version.EtcdCluster, minor+".")
-		}, patience, patience/1000)
+		}, timeout, timeout/1000)
 		require.True(t, strings.HasPrefix(version.EtcdServer, minor+"."), "%s is etcd %s", node.Name(), version.EtcdServer)
 	}
 }
@@ -111,9 +111,9 @@ func newUser(t *testing.T, cli *metaetcd.Client) *user {
 	etcd := clientv3.NewCtxClient(t.Context())
 	cli.Install(etcd)
 	t.Cleanup(func() { _ = etcd.Close() })
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
-	session, err := concurrency.NewSession(etcd, concurrency.WithTTL(int(patience.Seconds())))
+	session, err := concurrency.NewSession(etcd, concurrency.WithTTL(int(timeout.Seconds())))
 	require.NoError(t, err)
 	t.Cleanup(func() { session.Orphan() })
 	u := &user{cli: cli, prefix: fmt.Sprintf("user-%x/", session.Lease()), session: session, keys: userKeys}
@@ -127,7 +127,7 @@ func newUser(t *testing.T, cli *metaetcd.Client) *user {
 // watch and the lease.
 func (u *user) step(t *testing.T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	u.steps++
 	value := fmt.Sprint(u.steps)

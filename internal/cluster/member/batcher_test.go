@@ -18,20 +18,20 @@ import (
 
 // gatedServer responds to one request per token sent on gate. A read returns
 // its own key.
-type slow struct {
-	answer chan struct{}
+type gatedServer struct {
+	gate chan struct{}
 
 	mu      sync.Mutex
-	lone    []string   // keys of single reads, in arrival order
+	singles []string   // keys of single reads, in arrival order
 	batches [][]string // keys of batched reads
 	bad     string     // reads of this key fail
 	lags    bool       // fail serializable reads with ErrFutureRev
 	bytes   int        // value size
 }
 
-func (s *slow) get(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (s *gatedServer) get(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	s.mu.Lock()
-	s.lone = append(s.lone, string(req.Key))
+	s.singles = append(s.singles, string(req.Key))
 	s.mu.Unlock()
 	if err := s.wait(ctx); err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func (s *slow) get(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse
 	return s.read(req)
 }
 
-func (s *slow) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+func (s *gatedServer) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	var keys []string
 	for _, op := range req.Success {
 		keys = append(keys, string(op.GetRequestRange().Key))
@@ -62,16 +62,16 @@ func (s *slow) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, er
 	return resp, nil
 }
 
-func (s *slow) wait(ctx context.Context) error {
+func (s *gatedServer) wait(ctx context.Context) error {
 	select {
-	case <-s.answer:
+	case <-s.gate:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
-func (s *slow) read(req *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (s *gatedServer) read(req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	switch {
 	case string(req.Key) == s.bad:
 		return nil, rpctypes.ErrGRPCCompacted
@@ -84,7 +84,7 @@ func (s *slow) read(req *pb.RangeRequest) (*pb.RangeResponse, error) {
 // reads starts a read of each key, in order, and returns the map that receives
 // their errors. It needs a synctest bubble, so that each request arrives before
 // the next is sent.
-func (s *slow) reads(t *testing.T, ctx context.Context, m *Member, keys ...string) map[string]error {
+func (s *gatedServer) reads(t *testing.T, ctx context.Context, m *Member, keys ...string) map[string]error {
 	errs := map[string]error{}
 	for i, key := range keys {
 		go func() {
@@ -104,19 +104,19 @@ func (s *slow) reads(t *testing.T, ctx context.Context, m *Member, keys ...strin
 }
 
 // release lets the server respond to n requests, one at a time.
-func (s *slow) let(n int) {
+func (s *gatedServer) release(n int) {
 	for range n {
-		s.answer <- struct{}{}
+		s.gate <- struct{}{}
 		synctest.Wait()
 	}
 }
 
 // withGatedServer runs a test in a synctest bubble, with a member backed by a
 // gatedServer.
-func slowly(t *testing.T, test func(t *testing.T, s *slow, m *Member)) {
+func withGatedServer(t *testing.T, test func(t *testing.T, s *gatedServer, m *Member)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &slow{answer: make(chan struct{})}
-		m := open(t, funcs{get: s.get, txn: s.txn})
+		s := &gatedServer{gate: make(chan struct{})}
+		m := open(t, fakeKV{get: s.get, txn: s.txn})
 		test(t, s, m)
 		m.Stopper.Stop(syncutil.ErrClosed)
 		m.Stopper.Wait()
@@ -125,39 +125,39 @@ func slowly(t *testing.T, test func(t *testing.T, s *slow, m *Member)) {
 
 // While two requests are in flight, further reads are batched, up to
 // maxBatchReads.
-func TestReadsShareRequests(t *testing.T) {
-	slowly(t, func(t *testing.T, s *slow, m *Member) {
+func TestReadsAreBatched(t *testing.T) {
+	withGatedServer(t, func(t *testing.T, s *gatedServer, m *Member) {
 		var keys []string
 		for i := range 2 + maxBatchReads + 2 {
 			keys = append(keys, fmt.Sprint(i))
 		}
 		errs := s.reads(t, t.Context(), m, keys...)
-		require.Equal(t, keys[:2], s.lone)
+		require.Equal(t, keys[:2], s.singles)
 		require.Empty(t, s.batches)
-		s.let(1)
+		s.release(1)
 		require.Equal(t, [][]string{keys[2 : 2+maxBatchReads]}, s.batches)
 		require.Len(t, errs, 1)
-		s.let(3)
+		s.release(3)
 		require.Equal(t, keys[2+maxBatchReads:], s.batches[1])
 		require.Len(t, errs, len(keys))
 		for key, err := range errs {
 			require.NoError(t, err, key)
 		}
 		s.reads(t, t.Context(), m, "late", "later")
-		require.Equal(t, []string{"late", "later"}, s.lone[2:], "no request is in flight")
-		s.let(2)
+		require.Equal(t, []string{"late", "later"}, s.singles[2:], "no request is in flight")
+		s.release(2)
 	})
 }
 
 // MaxTxnOps limits the batch size. A single read is sent without a transaction.
-func TestSharesFitTheMember(t *testing.T) {
+func TestReadBatchesRespectMaxTxnOps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &slow{answer: make(chan struct{})}
-		m := open(t, funcs{get: s.get, txn: s.txn}, func(c *Config) { c.MaxTxnOps = 3 })
+		s := &gatedServer{gate: make(chan struct{})}
+		m := open(t, fakeKV{get: s.get, txn: s.txn}, func(c *Config) { c.MaxTxnOps = 3 })
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "b", "c", "d")
-		s.let(4)
+		s.release(4)
 		require.Equal(t, [][]string{{"a", "b", "c"}}, s.batches)
-		require.Equal(t, []string{"1", "2", "d"}, s.lone)
+		require.Equal(t, []string{"1", "2", "d"}, s.singles)
 		require.Len(t, errs, 6)
 		m.Stopper.Stop(syncutil.ErrClosed)
 		m.Stopper.Wait()
@@ -165,21 +165,21 @@ func TestSharesFitTheMember(t *testing.T) {
 }
 
 // Batches shrink for large values and grow again for small ones.
-func TestSharesFollowWhatTheyBring(t *testing.T) {
-	slowly(t, func(t *testing.T, s *slow, m *Member) {
+func TestReadBatchSizeAdaptsToValueSize(t *testing.T) {
+	withGatedServer(t, func(t *testing.T, s *gatedServer, m *Member) {
 		s.bytes = targetBatchBytes / 4
 		keys := make([]string, 2+maxBatchReads+100)
 		for i := range keys {
 			keys[i] = fmt.Sprint(i)
 		}
 		errs := s.reads(t, t.Context(), m, keys...)
-		s.let(2 + 2)
+		s.release(2 + 2)
 		require.Len(t, s.batches, 4)
 		require.Len(t, s.batches[1], maxBatchReads)
 		require.Len(t, s.batches[2], 3)
 		require.Len(t, s.batches[3], 3)
 		s.bytes = 0
-		close(s.answer)
+		close(s.gate)
 		synctest.Wait()
 		require.Len(t, errs, len(keys))
 		limit := 0
@@ -191,12 +191,12 @@ func TestSharesFollowWhatTheyBring(t *testing.T) {
 }
 
 // A failing read does not fail the other reads in its batch.
-func TestAShareThatFailsIsReadOneByOne(t *testing.T) {
-	slowly(t, func(t *testing.T, s *slow, m *Member) {
+func TestFailedReadBatchIsRetriedIndividually(t *testing.T) {
+	withGatedServer(t, func(t *testing.T, s *gatedServer, m *Member) {
 		s.bad = "bad"
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "bad", "b")
-		s.let(2 + 1 + 3)
-		require.Equal(t, []string{"1", "2", "a", "bad", "b"}, s.lone)
+		s.release(2 + 1 + 3)
+		require.Equal(t, []string{"1", "2", "a", "bad", "b"}, s.singles)
 		require.Len(t, errs, 5)
 		for key, err := range errs {
 			if key == s.bad {
@@ -210,15 +210,15 @@ func TestAShareThatFailsIsReadOneByOne(t *testing.T) {
 }
 
 // If the server lags, a batch is retried linearizably as a batch.
-func TestAShareIsReadBehindAServerThatLags(t *testing.T) {
-	slowly(t, func(t *testing.T, s *slow, m *Member) {
+func TestReadBatchIsRetriedOnLaggingServer(t *testing.T) {
+	withGatedServer(t, func(t *testing.T, s *gatedServer, m *Member) {
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "b", "c")
-		s.let(1)
+		s.release(1)
 		s.lags = true
-		s.let(3)
+		s.release(3)
 		require.Equal(t, [][]string{{"a", "b", "c"}, {"a", "b", "c"}}, s.batches)
-		require.Equal(t, []string{"1", "2", "2"}, s.lone)
-		s.let(1)
+		require.Equal(t, []string{"1", "2", "2"}, s.singles)
+		s.release(1)
 		require.Len(t, errs, 5)
 		for key, err := range errs {
 			require.NoError(t, err, key)
@@ -227,8 +227,8 @@ func TestAShareIsReadBehindAServerThatLags(t *testing.T) {
 }
 
 // A canceled caller returns at once. The other reads in its batch complete.
-func TestAReaderMayLeave(t *testing.T) {
-	slowly(t, func(t *testing.T, s *slow, m *Member) {
+func TestCanceledReadDoesNotAffectItsBatch(t *testing.T) {
+	withGatedServer(t, func(t *testing.T, s *gatedServer, m *Member) {
 		ctx, leave := context.WithCancel(t.Context())
 		errs := s.reads(t, t.Context(), m, "1", "2", "stays")
 		left := s.reads(t, ctx, m, "leaves")
@@ -236,15 +236,15 @@ func TestAReaderMayLeave(t *testing.T) {
 		synctest.Wait()
 		require.ErrorIs(t, left["leaves"], context.Canceled)
 		require.Empty(t, errs)
-		s.let(3)
+		s.release(3)
 		require.Len(t, errs, 3)
 		require.NoError(t, errs["stays"])
 	})
 }
 
 // Stopping the process fails both in-flight and queued reads.
-func TestTheEndAnswersAllReads(t *testing.T) {
-	slowly(t, func(t *testing.T, s *slow, m *Member) {
+func TestStopFailsAllReads(t *testing.T) {
+	withGatedServer(t, func(t *testing.T, s *gatedServer, m *Member) {
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "b", "c")
 		m.Stopper.Stop(syncutil.ErrClosed)
 		synctest.Wait()
@@ -256,24 +256,24 @@ func TestTheEndAnswersAllReads(t *testing.T) {
 }
 
 // A batch that hangs times out, so it cannot block later reads forever.
-func TestASharedRequestIsBounded(t *testing.T) {
-	slowly(t, func(t *testing.T, s *slow, m *Member) {
+func TestReadBatchTimesOut(t *testing.T) {
+	withGatedServer(t, func(t *testing.T, s *gatedServer, m *Member) {
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "b")
-		s.let(1)
+		s.release(1)
 		require.Len(t, s.batches, 1)
 		<-timeAfter(timeout)
 		synctest.Wait()
 		require.ErrorIs(t, errs["a"], context.DeadlineExceeded)
 		require.ErrorIs(t, errs["b"], context.DeadlineExceeded)
-		s.let(1)
+		s.release(1)
 	})
 }
 
 func TestReadKeys(t *testing.T) {
-	s := created(t)
+	s := newSeededServer(t)
 	var sent []bool // whether each request is linearizable
 	server := s.Client(nil)
-	m := open(t, funcs{
+	m := open(t, fakeKV{
 		get: func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 			sent = append(sent, !req.Serializable)
 			return server.Range(ctx, req)
@@ -309,7 +309,7 @@ func TestReadKeys(t *testing.T) {
 
 // However many keys were read, each is found.
 func TestStatesOfManyKeys(t *testing.T) {
-	s := created(t)
+	s := newSeededServer(t)
 	m := open(t, s.Client(nil))
 	for _, n := range []int{manyKeys, manyKeys + 1, 3 * manyKeys} {
 		var keys [][]byte
@@ -333,8 +333,8 @@ func TestStatesOfManyKeys(t *testing.T) {
 
 // Only a linearizable response proves a rollback. Any other may come from a
 // lagging server.
-func TestReadKeysNoticesAMemberThatWentBack(t *testing.T) {
-	s := created(t)
+func TestReadKeysDetectsRollback(t *testing.T) {
+	s := newSeededServer(t)
 	m := open(t, s.Client(nil))
 	m.RecordStreamRevision(s.Revision() + 1)
 	for _, linearizable := range []bool{false, true} {

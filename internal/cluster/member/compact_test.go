@@ -21,7 +21,7 @@ import (
 // may have raised it.
 func TestRaiseCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := created(t)
+		s := newSeededServer(t)
 		var lost error
 		m := open(t, s.Client(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			resp, err := do()
@@ -57,7 +57,7 @@ func TestRaiseCompacted(t *testing.T) {
 // requested. It succeeds if the member is already compacted further.
 func TestCompact(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := created(t)
+		s := newSeededServer(t)
 		s.KeepHistory()
 		etcdfake.Seed(t, s, "a", header(20).Value(nil))
 		etcdfake.Seed(t, s, "b", header(21).Value(nil))

@@ -36,7 +36,7 @@ func open(t *testing.T, kv pb.KVClient, adjust ...func(*Config)) *Member {
 
 // newSeededServer returns a server with a member's records: epoch 3, fence 10,
 // clock 12, nothing compacted.
-func created(t *testing.T) *etcdfake.Server {
+func newSeededServer(t *testing.T) *etcdfake.Server {
 	s := etcdfake.New(1)
 	etcdfake.SeedMember(t, s, 3, 10, 12)
 	return s
@@ -49,17 +49,17 @@ func observed() (*zap.Logger, *observer.ObservedLogs) {
 }
 
 // fakeKV is a KV client backed by functions.
-type funcs struct {
+type fakeKV struct {
 	pb.KVClient
 	get func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error)
 	txn func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error)
 }
 
-func (f funcs) Range(ctx context.Context, req *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
+func (f fakeKV) Range(ctx context.Context, req *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
 	return f.get(ctx, req)
 }
 
-func (f funcs) Txn(ctx context.Context, req *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
+func (f fakeKV) Txn(ctx context.Context, req *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
 	return f.txn(ctx, req)
 }
 

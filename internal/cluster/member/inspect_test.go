@@ -18,10 +18,10 @@ import (
 )
 
 // Batched Inspect calls stay within the member's MaxTxnOps.
-func TestGlancesFitTheMember(t *testing.T) {
+func TestInspectBatchesRespectMaxTxnOps(t *testing.T) {
 	for _, limit := range []int{20, 21, 64, 128} {
 		synctest.Test(t, func(t *testing.T) {
-			s, requests := created(t), atomic.Int32{}
+			s, requests := newSeededServer(t), atomic.Int32{}
 			etcdfake.Seed(t, s, format.SlotKey(1), format.Number(1<<40))
 			m := open(t, s.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				requests.Add(1)

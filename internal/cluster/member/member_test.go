@@ -26,7 +26,7 @@ var write = kvtest.PutTxn("k", "")
 
 // A stopped process sends no transaction, and returns the cause.
 func TestAStoppedProcessSendsNothing(t *testing.T) {
-	s, why := created(t), errors.New("stopped")
+	s, why := newSeededServer(t), errors.New("stopped")
 	m := open(t, s.Client(nil), func(c *Config) { c.Stopped = func() error { return why } })
 	rev := s.Revision()
 	for _, send := range []func(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error){m.Send, m.Txn} {
@@ -40,7 +40,7 @@ func TestAStoppedProcessSendsNothing(t *testing.T) {
 // in-flight writes.
 func TestSendOutlivesTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, hold := created(t), make(chan struct{})
+		s, hold := newSeededServer(t), make(chan struct{})
 		m := open(t, s.Client(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			select {
 			case <-hold:
@@ -64,8 +64,8 @@ func TestSendOutlivesTheProcess(t *testing.T) {
 
 // OnRequest sees every request and its error, which names the member.
 // OnRevision sees the revision of every response.
-func TestRequestsAreSeen(t *testing.T) {
-	s := created(t)
+func TestRequestsAreReported(t *testing.T) {
+	s := newSeededServer(t)
 	var methods []string
 	var reached int64
 	m := open(t, s.Client(nil), func(c *Config) {
@@ -99,7 +99,7 @@ func TestRequestsAreSeen(t *testing.T) {
 // If a server lags behind a revision that the process has seen, the read is
 // repeated linearizably, for one range or several.
 func TestServersThatLag(t *testing.T) {
-	s := created(t)
+	s := newSeededServer(t)
 	var serializable []bool
 	future := func(r *pb.RangeRequest) error {
 		serializable = append(serializable, r.Serializable)
@@ -109,7 +109,7 @@ func TestServersThatLag(t *testing.T) {
 		return nil
 	}
 	server := s.Client(nil)
-	m := open(t, funcs{
+	m := open(t, fakeKV{
 		get: func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 			if err := future(req); err != nil {
 				return nil, err
@@ -140,9 +140,9 @@ func TestServersThatLag(t *testing.T) {
 
 // WaitAvailable polls a suspect member until it responds, with a timeout for
 // each attempt. It does not poll a healthy member.
-func TestAwaitBack(t *testing.T) {
+func TestWaitAvailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, asked := created(t), 0
+		s, asked := newSeededServer(t), 0
 		m := open(t, s.Client(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			asked++
 			if asked < 3 { // it hangs
@@ -170,7 +170,7 @@ func TestAwaitBack(t *testing.T) {
 }
 
 // RetryTransient retries only transient errors.
-func TestPersist(t *testing.T) {
+func TestRetryTransient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for name, tt := range map[string]struct {
 			err   error
@@ -206,7 +206,7 @@ func TestPersist(t *testing.T) {
 
 // If the context ends the retries, the member's error is returned, not the
 // context's.
-func TestPersistTellsWhatTheMemberSaid(t *testing.T) {
+func TestRetryTransientReturnsMemberError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -223,7 +223,7 @@ func TestPersistTellsWhatTheMemberSaid(t *testing.T) {
 }
 
 // RetryRead retries until the caller's context ends or the process stops.
-func TestWhenBack(t *testing.T) {
+func TestRetryRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stopper, calls := syncutil.NewStopper(t.Context()), 0
 		down := func(until int, err error) func() (int, error) {
@@ -265,8 +265,8 @@ func TestWhenBack(t *testing.T) {
 // A rollback is logged once and reported permanently, because catching up in
 // revisions does not restore the lost data. A response that may be stale proves
 // nothing.
-func TestOldDataAreNoticedOnce(t *testing.T) {
-	s := created(t)
+func TestRollbackIsLoggedOnce(t *testing.T) {
+	s := newSeededServer(t)
 	before := s.Save()
 	log, logs := observed()
 	m := open(t, s.Client(nil), func(c *Config) { c.Logger = log })
@@ -302,7 +302,7 @@ func TestOldDataAreNoticedOnce(t *testing.T) {
 	require.True(t, m.RolledBack(), "its stream had delivered a later revision")
 }
 
-func TestOutagesOfTheStreamAreToldOnce(t *testing.T) {
+func TestStreamOutageIsReportedOnce(t *testing.T) {
 	m := open(t, etcdfake.New(1).Client(nil))
 	require.False(t, m.MarkUp())
 	require.True(t, m.MarkDown())

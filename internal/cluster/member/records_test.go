@@ -29,7 +29,7 @@ func TestRaise(t *testing.T) {
 		"far":               {3, 1 << 40, Raised{Epoch: 3, Fence: 1 << 40, Changed: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := created(t)
+			s := newSeededServer(t)
 			m := open(t, s.Client(nil))
 			before := s.Revision()
 			got, err := m.Raise(t.Context(), tt.epoch, tt.stamp)
@@ -46,7 +46,7 @@ func TestRaise(t *testing.T) {
 }
 
 func TestALostFenceIsAnError(t *testing.T) {
-	m := open(t, created(t).Client(nil))
+	m := open(t, newSeededServer(t).Client(nil))
 	_, err := m.KV.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte(format.KeyFence)})
 	require.NoError(t, err)
 	_, err = m.Raise(t.Context(), 3, 11)
@@ -58,7 +58,7 @@ func TestALostFenceIsAnError(t *testing.T) {
 }
 
 func TestRecords(t *testing.T) {
-	s := created(t)
+	s := newSeededServer(t)
 	m := open(t, s.Client(nil), func(c *Config) { c.Index = 2 })
 	etcdfake.Seed(t, s, format.KeyCompacted, format.Number(5))
 	h := format.Holder{ID: format.NewTxnID()}
@@ -83,7 +83,7 @@ func TestRecords(t *testing.T) {
 }
 
 func TestDecisions(t *testing.T) {
-	s := created(t)
+	s := newSeededServer(t)
 	m := open(t, s.Client(nil))
 	got, err := m.ReadDecided(t.Context())
 	require.NoError(t, err)
@@ -96,7 +96,7 @@ func TestDecisions(t *testing.T) {
 }
 
 // fakeHistory is a member that serves manifests and events at old revisions.
-type past struct {
+type fakeHistory struct {
 	pb.UnimplementedKVServer
 	pb.UnimplementedWatchServer
 	marks     map[int64]format.MarkKind // manifest kind, by revision
@@ -104,7 +104,7 @@ type past struct {
 	compacted int64
 }
 
-func (p *past) Range(_ context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (p *fakeHistory) Range(_ context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if req.Revision < p.compacted {
 		return nil, rpctypes.ErrGRPCCompacted
 	}
@@ -122,7 +122,7 @@ func (p *past) Range(_ context.Context, req *pb.RangeRequest) (*pb.RangeResponse
 	return resp, nil
 }
 
-func (p *past) Watch(stream pb.Watch_WatchServer) error {
+func (p *fakeHistory) Watch(stream pb.Watch_WatchServer) error {
 	req, err := stream.Recv()
 	if err != nil {
 		return err
@@ -150,7 +150,7 @@ func at(rev int64, kind mvccpb.Event_EventType, key string) *mvccpb.Event {
 }
 
 // A member is not compacted at a revision that deletes a key and puts it again.
-func TestHarmless(t *testing.T) {
+func TestSafeCompactRevision(t *testing.T) {
 	recreates := func(rev int64) []*mvccpb.Event {
 		return []*mvccpb.Event{at(rev, mvccpb.DELETE, "k"), at(rev, mvccpb.PUT, "l"), at(rev, mvccpb.PUT, "k")}
 	}
@@ -158,20 +158,20 @@ func TestHarmless(t *testing.T) {
 		return []*mvccpb.Event{at(rev, mvccpb.PUT, "k"), at(rev, mvccpb.DELETE, "k"), at(rev, mvccpb.PUT, "l")}
 	}
 	for name, tt := range map[string]struct {
-		past past
+		past fakeHistory
 		want int64
 	}{
-		"no such revision":                {past{}, 10},
-		"exclusive, recreates nothing":    {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: other(10)}}, 10},
-		"recreates":                       {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 9},
-		"a part that recreates":           {past{marks: map[int64]format.MarkKind{10: format.MarkPart}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 9},
-		"an earlier one":                  {past{marks: map[int64]format.MarkKind{9: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 11: recreates(11)}}, 10},
-		"several in a row":                {past{marks: map[int64]format.MarkKind{9: format.MarkExclusive, 10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 10: recreates(10)}}, 8},
-		"a batch never recreates":         {past{marks: map[int64]format.MarkKind{10: format.MarkCommitted}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 10},
-		"compacted already":               {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, compacted: 11}, 10},
-		"compacted below that":            {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: recreates(10)}, compacted: 10}, 9},
-		"the events are not there":        {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{11: recreates(11)}}, 10},
-		"no uncompacted revision is safe": {past{marks: map[int64]format.MarkKind{10: format.MarkExclusive, 9: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 10: recreates(10)}, compacted: 9}, 8},
+		"no such revision":                {fakeHistory{}, 10},
+		"exclusive, recreates nothing":    {fakeHistory{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: other(10)}}, 10},
+		"recreates":                       {fakeHistory{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 9},
+		"a part that recreates":           {fakeHistory{marks: map[int64]format.MarkKind{10: format.MarkPart}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 9},
+		"an earlier one":                  {fakeHistory{marks: map[int64]format.MarkKind{9: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 11: recreates(11)}}, 10},
+		"several in a row":                {fakeHistory{marks: map[int64]format.MarkKind{9: format.MarkExclusive, 10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 10: recreates(10)}}, 8},
+		"a batch never recreates":         {fakeHistory{marks: map[int64]format.MarkKind{10: format.MarkCommitted}, events: map[int64][]*mvccpb.Event{10: recreates(10)}}, 10},
+		"compacted already":               {fakeHistory{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, compacted: 11}, 10},
+		"compacted below that":            {fakeHistory{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{10: recreates(10)}, compacted: 10}, 9},
+		"the events are not there":        {fakeHistory{marks: map[int64]format.MarkKind{10: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{11: recreates(11)}}, 10},
+		"no uncompacted revision is safe": {fakeHistory{marks: map[int64]format.MarkKind{10: format.MarkExclusive, 9: format.MarkExclusive}, events: map[int64][]*mvccpb.Event{9: recreates(9), 10: recreates(10)}, compacted: 9}, 8},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := open(t, bridge.KVClient(&tt.past), func(c *Config) {
@@ -184,10 +184,10 @@ func TestHarmless(t *testing.T) {
 	}
 }
 
-func TestHarmlessEndsWithItsCaller(t *testing.T) {
+func TestSafeCompactRevisionIsCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	m := open(t, created(t).Client(nil))
+	m := open(t, newSeededServer(t).Client(nil))
 	_, err := m.safeCompactRevision(ctx, 10)
 	require.Error(t, err)
 }
@@ -195,7 +195,7 @@ func TestHarmlessEndsWithItsCaller(t *testing.T) {
 // A read that finds a foreign key names it, and the next scan starts at that
 // key.
 func TestForeignKeys(t *testing.T) {
-	s := created(t)
+	s := newSeededServer(t)
 	m := open(t, s.Client(nil))
 	all := func([]byte) bool { return true }
 	for _, k := range []string{"a", "b", "c"} {

@@ -17,17 +17,17 @@ type entry struct {
 }
 
 // naiveCache is a cache kept as a list, least recently used key first.
-type naive struct {
+type naiveCache struct {
 	max     int
 	entries []entry
 }
 
-func (n *naive) find(key string) int {
+func (n *naiveCache) find(key string) int {
 	return slices.IndexFunc(n.entries, func(e entry) bool { return e.key == key })
 }
 
 // use moves a key to the end and returns its state.
-func (n *naive) use(key string) *KeyState {
+func (n *naiveCache) use(key string) *KeyState {
 	i := n.find(key)
 	if i < 0 {
 		return nil
@@ -37,7 +37,7 @@ func (n *naive) use(key string) *KeyState {
 	return &n.entries[len(n.entries)-1].state
 }
 
-func (n *naive) learn(key string, s KeyState) {
+func (n *naiveCache) learn(key string, s KeyState) {
 	if n.find(key) >= 0 {
 		n.refresh(key, s)
 		return
@@ -48,13 +48,13 @@ func (n *naive) learn(key string, s KeyState) {
 	}
 }
 
-func (n *naive) refresh(key string, s KeyState) {
+func (n *naiveCache) refresh(key string, s KeyState) {
 	if i := n.find(key); i >= 0 && s.MemberMod >= n.entries[i].state.MemberMod {
 		n.entries[i].state = s
 	}
 }
 
-func (n *naive) overwrite(key string, stamp, rev int64) {
+func (n *naiveCache) overwrite(key string, stamp, rev int64) {
 	i := n.find(key)
 	switch {
 	case i < 0 || n.entries[i].state.MemberMod >= rev:
@@ -66,10 +66,10 @@ func (n *naive) overwrite(key string, stamp, rev int64) {
 	}
 }
 
-func TestModel(t *testing.T) {
+func TestStateCacheModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		size := rapid.IntRange(1, 4).Draw(t, "size")
-		c, model := NewStateCache(size), &naive{max: size}
+		c, model := NewStateCache(size), &naiveCache{max: size}
 		keys := rapid.SampledFrom([]string{"", "a", "b", "c", "d", "e", "f"})
 		buf := make([]byte, 0, 8)
 		rev := int64(0)
@@ -133,9 +133,11 @@ func TestSize(t *testing.T) {
 	}
 }
 
-func TestThereIsALargest(t *testing.T) { require.Equal(t, maxCacheEntries, capacity(math.MaxInt)) }
+func TestCacheCapacityIsCapped(t *testing.T) {
+	require.Equal(t, maxCacheEntries, capacity(math.MaxInt))
+}
 
-func TestColdKeysDoNotComeBack(t *testing.T) {
+func TestRefreshNeitherPromotesNorInserts(t *testing.T) {
 	c := NewStateCache(2)
 	c.Learn([]byte("a"), KeyState{MemberMod: 1})
 	c.Learn([]byte("b"), KeyState{MemberMod: 2})

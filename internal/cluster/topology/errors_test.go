@@ -33,55 +33,55 @@ func TestErrors(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		created bool // create the meta cluster before breaking it
-		spoil   func(s *setup)
+		damage  func(s *setup)
 		kind    error
 		member  string
 		text    []string
 	}{
 		"no members": {
-			spoil: func(s *setup) { s.ms = nil }, kind: topology.ErrConfig, text: []string{"no members"},
+			damage: func(s *setup) { s.ms = nil }, kind: topology.ErrConfig, text: []string{"no members"},
 		},
 		"no name": {
-			spoil: func(s *setup) { s.ms[1].Name = "" }, kind: topology.ErrConfig, text: []string{"without a name"},
+			damage: func(s *setup) { s.ms[1].Name = "" }, kind: topology.ErrConfig, text: []string{"without a name"},
 		},
 		"one name for two": {
-			spoil: func(s *setup) { s.ms[1].Name = "a" }, kind: topology.ErrConfig, text: []string{`"a"`},
+			damage: func(s *setup) { s.ms[1].Name = "a" }, kind: topology.ErrConfig, text: []string{`"a"`},
 		},
 		"too many slots": {
-			spoil: func(s *setup) { s.spec.Slots = keyspace.MaxSlots + 1 }, kind: topology.ErrConfig, text: []string{"65537 slots"},
+			damage: func(s *setup) { s.spec.Slots = keyspace.MaxSlots + 1 }, kind: topology.ErrConfig, text: []string{"65537 slots"},
 		},
 		"one etcd for two members": {
-			spoil: func(s *setup) { s.ms[1].KV = s.ms[0].KV },
-			kind:  topology.ErrSameCluster, member: "b", text: []string{"as member a", "61", "--initial-cluster-token"},
+			damage: func(s *setup) { s.ms[1].KV = s.ms[0].KV },
+			kind:   topology.ErrSameCluster, member: "b", text: []string{"as member a", "61", "--initial-cluster-token"},
 		},
 		"the coordinator as a member": {
-			spoil: func(s *setup) { s.ms[2].KV = s.coordinator.Client(nil) },
-			kind:  topology.ErrSameCluster, member: "c", text: []string{"as the coordinator", "c0"},
+			damage: func(s *setup) { s.ms[2].KV = s.coordinator.Client(nil) },
+			kind:   topology.ErrSameCluster, member: "c", text: []string{"as the coordinator", "c0"},
 		},
 		"a new member that is in use": {
-			spoil: func(s *setup) { etcdfake.Seed(s.t, s.etcds["b"], "theirs", nil) },
-			kind:  topology.ErrNotEmpty, member: "b", text: []string{`"theirs"`},
+			damage: func(s *setup) { etcdfake.Seed(s.t, s.etcds["b"], "theirs", nil) },
+			kind:   topology.ErrNotEmpty, member: "b", text: []string{`"theirs"`},
 		},
 		"a new member with unknown reserved keys": {
-			spoil: func(s *setup) { etcdfake.Seed(s.t, s.etcds["b"], "\x00", nil) },
-			kind:  topology.ErrNotEmpty, member: "b", text: []string{`"\x00"`},
+			damage: func(s *setup) { etcdfake.Seed(s.t, s.etcds["b"], "\x00", nil) },
+			kind:   topology.ErrNotEmpty, member: "b", text: []string{`"\x00"`},
 		},
 		"a new member with records that creation does not leave": {
-			spoil: func(s *setup) { etcdfake.Seed(s.t, s.etcds["b"], format.KeyFence, format.Pair(3, 7)) },
-			kind:  topology.ErrNotEmpty, member: "b", text: []string{`"\x00fence"`},
+			damage: func(s *setup) { etcdfake.Seed(s.t, s.etcds["b"], format.KeyFence, format.Pair(3, 7)) },
+			kind:   topology.ErrNotEmpty, member: "b", text: []string{`"\x00fence"`},
 		},
 		"a new coordinator that is in use": {
-			spoil: func(s *setup) { etcdfake.Seed(s.t, s.coordinator, "theirs", nil) },
-			kind:  topology.ErrNotEmpty, text: []string{"the coordinator", `"theirs"`},
+			damage: func(s *setup) { etcdfake.Seed(s.t, s.coordinator, "theirs", nil) },
+			kind:   topology.ErrNotEmpty, text: []string{"the coordinator", `"theirs"`},
 		},
 		"a coordinator that is in use": {
 			created: true,
-			spoil:   func(s *setup) { etcdfake.Seed(s.t, s.coordinator, "\xff", nil) },
+			damage:  func(s *setup) { etcdfake.Seed(s.t, s.coordinator, "\xff", nil) },
 			kind:    topology.ErrNotEmpty, text: []string{"the coordinator", `"\xff"`},
 		},
 		"new members with a foreign coordinator": {
 			created: true,
-			spoil: func(s *setup) {
+			damage: func(s *setup) {
 				for _, e := range s.etcds {
 					e.Wipe()
 				}
@@ -90,7 +90,7 @@ func TestErrors(t *testing.T) {
 		},
 		"members with a foreign coordinator": {
 			created: true,
-			spoil: func(s *setup) {
+			damage: func(s *setup) {
 				w := other(s)
 				info, err := w.open(s.t.Context(), w.members(nil, "a", "b", "c"), s.spec)
 				require.NoError(s.t, err)
@@ -101,33 +101,33 @@ func TestErrors(t *testing.T) {
 		},
 		"another etcd as the coordinator": {
 			created: true,
-			spoil:   func(s *setup) { s.coordinator = etcdfake.New(0xbad) },
+			damage:  func(s *setup) { s.coordinator = etcdfake.New(0xbad) },
 			kind:    topology.ErrWrongCoordinator, member: "a", text: []string{"want c0", "got bad"},
 		},
 		"a member that is too old": {
-			spoil: func(s *setup) { s.ms[1].Version = version("3.4.30") },
-			kind:  topology.ErrVersion, member: "b", text: []string{"want 3.5 or later", "got 3.4.30"},
+			damage: func(s *setup) { s.ms[1].Version = version("3.4.30") },
+			kind:   topology.ErrVersion, member: "b", text: []string{"want 3.5 or later", "got 3.4.30"},
 		},
 		"a coordinator that is too old": {
 			created: true,
-			spoil:   func(s *setup) { s.spec.CoordinatorVersion = version("2.3.8") },
+			damage:  func(s *setup) { s.spec.CoordinatorVersion = version("2.3.8") },
 			kind:    topology.ErrVersion, text: []string{"want 3.5 or later", "got 2.3.8"},
 		},
 		"a member is missing": {
 			created: true,
-			spoil:   func(s *setup) { s.ms = s.ms[:2] },
+			damage:  func(s *setup) { s.ms = s.ms[:2] },
 			kind:    topology.ErrMissingMember, member: "c", text: []string{"want [a b c]", "got [a b]"},
 		},
 		"an extra new member": {
 			created: true,
-			spoil: func(s *setup) {
+			damage: func(s *setup) {
 				s.ms = append(s.ms, topology.Member{Name: "d", KV: etcdfake.New(4).Client(nil)})
 			},
 			kind: topology.ErrUnknownMember, member: "d", text: []string{"want [a b c]", "got [a b c d]"},
 		},
 		"an extra foreign member": {
 			created: true,
-			spoil: func(s *setup) {
+			damage: func(s *setup) {
 				w := newEtcdSet("x")
 				_, err := w.open(s.t.Context(), w.members(nil, "x"), s.spec)
 				require.NoError(s.t, err)
@@ -137,47 +137,47 @@ func TestErrors(t *testing.T) {
 		},
 		"a foreign member in place of the first": {
 			created: true,
-			spoil:   func(s *setup) { s.ms[0].KV = other(s).etcds["a"].Client(nil) },
+			damage:  func(s *setup) { s.ms[0].KV = other(s).etcds["a"].Client(nil) },
 			kind:    topology.ErrForeignMember, member: "a",
 		},
 		"swapped members": {
 			created: true,
-			spoil:   func(s *setup) { s.ms[0].KV, s.ms[1].KV = s.ms[1].KV, s.ms[0].KV },
+			damage:  func(s *setup) { s.ms[0].KV, s.ms[1].KV = s.ms[1].KV, s.ms[0].KV },
 			kind:    topology.ErrSwappedMember, member: "a", text: []string{"want a", "got b"},
 		},
 		"a renamed member": {
 			created: true,
-			spoil:   func(s *setup) { s.ms[2].Name = "z" },
+			damage:  func(s *setup) { s.ms[2].Name = "z" },
 			kind:    topology.ErrRenamedMember, member: "z", text: []string{"want c", "got z"},
 		},
 		"a member that lost its data": {
 			created: true,
-			spoil:   func(s *setup) { s.etcds["b"].Wipe() },
+			damage:  func(s *setup) { s.etcds["b"].Wipe() },
 			kind:    topology.ErrLostMember, member: "b",
 		},
 		"a member and the coordinator that lost their data": {
 			created: true,
-			spoil:   func(s *setup) { s.etcds["b"].Wipe(); s.coordinator.Wipe() },
+			damage:  func(s *setup) { s.etcds["b"].Wipe(); s.coordinator.Wipe() },
 			kind:    topology.ErrLostMember, member: "b",
 		},
 		"a member replaced by one in use": {
 			created: true,
-			spoil:   func(s *setup) { s.etcds["b"].Wipe(); etcdfake.Seed(s.t, s.etcds["b"], "theirs", nil) },
+			damage:  func(s *setup) { s.etcds["b"].Wipe(); etcdfake.Seed(s.t, s.etcds["b"], "theirs", nil) },
 			kind:    topology.ErrNotEmpty, member: "b",
 		},
 		"other slots": {
 			created: true,
-			spoil:   func(s *setup) { s.spec.Slots = 301 },
+			damage:  func(s *setup) { s.spec.Slots = 301 },
 			kind:    topology.ErrSlots, member: "a", text: []string{"want 300", "got 301"},
 		},
 		"another policy": {
 			created: true,
-			spoil:   func(s *setup) { s.spec.Policy = keyspace.Policy{Segments: 2} },
+			damage:  func(s *setup) { s.spec.Policy = keyspace.Policy{Segments: 2} },
 			kind:    topology.ErrPolicy, member: "a", text: []string{"want the whole key", "got the first 2 segments, ended by '/'"},
 		},
 		"members numbered differently": {
 			created: true,
-			spoil: func(s *setup) {
+			damage: func(s *setup) {
 				topo := string(s.etcds["b"].Get(format.KeyTopology))
 				etcdfake.Seed(s.t, s.etcds["b"], format.KeyTopology, []byte(strings.Replace(topo, `"number":3`, `"number":4`, 1)))
 			},
@@ -185,7 +185,7 @@ func TestErrors(t *testing.T) {
 		},
 		"the compacted revision on two members": {
 			created: true,
-			spoil: func(s *setup) {
+			damage: func(s *setup) {
 				topo := string(s.etcds["c"].Get(format.KeyTopology))
 				etcdfake.Seed(s.t, s.etcds["c"], format.KeyTopology, []byte(strings.Replace(topo, `"compacted":1`, `"compacted":2`, 1)))
 			},
@@ -193,7 +193,7 @@ func TestErrors(t *testing.T) {
 		},
 		"the format of an older version": {
 			created: true,
-			spoil: func(s *setup) {
+			damage: func(s *setup) {
 				topo := string(s.etcds["a"].Get(format.KeyTopology))
 				etcdfake.Seed(s.t, s.etcds["a"], format.KeyTopology, []byte(strings.Replace(topo, `"format":2`, `"format":1`, 1)))
 			},
@@ -201,12 +201,12 @@ func TestErrors(t *testing.T) {
 		},
 		"the format of a newer version": {
 			created: true,
-			spoil:   func(s *setup) { s.setFormat(s.t, format.KeyTopology, 4, "c") },
+			damage:  func(s *setup) { s.setFormat(s.t, format.KeyTopology, 4, "c") },
 			kind:    topology.ErrFormat, member: "c", text: []string{"want 2 or 3", "got 4"},
 		},
 		"members of two formats": {
 			created: true,
-			spoil:   func(s *setup) { s.setFormat(s.t, format.KeyTopology, 3, "b") },
+			damage:  func(s *setup) { s.setFormat(s.t, format.KeyTopology, 3, "b") },
 			kind:    topology.ErrPolicy, member: "b", text: []string{"want records of format 2", "got 3"},
 		},
 	} {
@@ -219,7 +219,7 @@ func TestErrors(t *testing.T) {
 				s.info = info
 				s.startClock(t, info, s.ms)
 			}
-			tc.spoil(s)
+			tc.damage(s)
 			before := s.revisions()
 			_, err := s.open(t.Context(), s.ms, s.spec)
 			require.ErrorIs(t, err, tc.kind)
@@ -235,7 +235,7 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-func TestAMalformedTopologyIsRefused(t *testing.T) {
+func TestMalformedTopologyIsRejected(t *testing.T) {
 	w := newEtcdSet("a", "b")
 	etcdfake.Seed(t, w.etcds["b"], format.KeyTopology, []byte("theirs"))
 	_, err := w.open(t.Context(), w.members(nil, "a", "b"), topology.Spec{})
@@ -244,7 +244,7 @@ func TestAMalformedTopologyIsRefused(t *testing.T) {
 	require.EqualValues(t, 1, w.etcds["a"].Revision(), "something was written")
 }
 
-func TestAMemberIsNoCoordinator(t *testing.T) {
+func TestMemberIsRejectedAsCoordinator(t *testing.T) {
 	w := newEtcdSet("a", "b")
 	_, err := w.open(t.Context(), w.members(nil, "a"), topology.Spec{Slots: 10})
 	require.NoError(t, err)

@@ -35,7 +35,7 @@ func (w *etcdSet) setFormat(t *testing.T, key string, version int, members ...st
 
 // movedKey returns a key that formats 2 and 3 place on different members, and
 // those members.
-func moved(t *testing.T, info topology.Info) (key, apart, named string) {
+func movedKey(t *testing.T, info topology.Info) (key, format2Member, named string) {
 	r, err := keyspace.NewRing(info.Names, info.Slots, keyspace.Policy{Segments: 1})
 	require.NoError(t, err)
 	old := r.WithPolicy(keyspace.Policy{Segments: 1, SeparatePrefixKey: true})
@@ -78,7 +78,7 @@ func TestTheFormatIsKept(t *testing.T) {
 				require.Equal(t, created.ClusterID, topo.ClusterID)
 			}
 
-			key, home, foreign := moved(t, info)
+			key, home, foreign := movedKey(t, info)
 			if version == 3 {
 				home, foreign = foreign, home
 			}
@@ -117,9 +117,9 @@ func TestAnImportKeepsItsFormat(t *testing.T) {
 		f, err := topology.BeginImport(t.Context(), w.coordinator.Client(nil), ms, spec, "old")
 		require.NoError(t, err)
 		require.True(t, f.Begun)
-		key, apart, named := moved(t, f.Info)
-		require.Equal(t, map[int]string{2: apart, 3: named}[version], f.Names[f.Ring.MemberOf([]byte(key))])
-		require.True(t, bring(t, w, f, key, 70))
+		key, format2Member, named := movedKey(t, f.Info)
+		require.Equal(t, map[int]string{2: format2Member, 3: named}[version], f.Names[f.Ring.MemberOf([]byte(key))])
+		require.True(t, importKey(t, w, f, key, 70))
 		require.NoError(t, f.Complete(t.Context(), 71))
 		info, err := w.open(t.Context(), ms, spec)
 		require.NoError(t, err)

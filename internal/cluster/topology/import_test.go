@@ -15,12 +15,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-func (w *etcdSet) fill(ctx context.Context, via etcdfake.Interceptor, source string) (*topology.Import, error) {
+func (w *etcdSet) beginImport(ctx context.Context, via etcdfake.Interceptor, source string) (*topology.Import, error) {
 	return topology.BeginImport(ctx, w.coordinator.Client(nil), w.members(via, w.names()...), topology.Spec{Slots: 60}, source)
 }
 
 // importKey writes a key to its member, as an importer does.
-func bring(t *testing.T, w *etcdSet, f *topology.Import, key string, stamp int64) (landed bool) {
+func importKey(t *testing.T, w *etcdSet, f *topology.Import, key string, stamp int64) (committed bool) {
 	resp, err := w.etcds[f.Names[f.Ring.MemberOf([]byte(key))]].Client(nil).Txn(t.Context(), &pb.TxnRequest{
 		Compare: f.Guard(),
 		Success: []*pb.RequestOp{kvtest.Put(key, format.Header{Stamp: stamp, Create: stamp}.Value(nil))},
@@ -43,12 +43,12 @@ func (w *etcdSet) revision(t *testing.T, info topology.Info, ms []topology.Membe
 	return now
 }
 
-func TestAFilledMetaClusterBeginsAtItsRevision(t *testing.T) {
+func TestImportedMetaClusterStartsAtImportRevision(t *testing.T) {
 	w := newEtcdSet("a", "b", "c")
-	f, err := w.fill(t.Context(), nil, "old")
+	f, err := w.beginImport(t.Context(), nil, "old")
 	require.NoError(t, err)
 	require.False(t, f.Begun)
-	require.True(t, bring(t, w, f, "k", 70))
+	require.True(t, importKey(t, w, f, "k", 70))
 
 	_, err = w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 60})
 	require.ErrorIs(t, err, topology.ErrNotEmpty)
@@ -62,17 +62,17 @@ func TestAFilledMetaClusterBeginsAtItsRevision(t *testing.T) {
 		require.Equal(t, format.Number(71), w.etcds[name].Get(format.KeyCompacted))
 	}
 	require.EqualValues(t, 71, w.revision(t, info, w.members(nil, "a", "b", "c")))
-	require.False(t, bring(t, w, f, "k", 70), "an importer wrote to a completed meta cluster")
+	require.False(t, importKey(t, w, f, "k", 70), "an importer wrote to a completed meta cluster")
 	require.ErrorIs(t, f.Complete(t.Context(), 80), topology.ErrTakenOver, "completed at another revision")
 
-	done, err := w.fill(t.Context(), nil, "old")
+	done, err := w.beginImport(t.Context(), nil, "old")
 	require.NoError(t, err)
 	require.True(t, done.Done)
 }
 
 // An import is interrupted after each of its writes in turn, and the next
 // import completes it.
-func TestInterruptedFillingsComplete(t *testing.T) {
+func TestInterruptedImportsComplete(t *testing.T) {
 	for left := 0; ; left++ {
 		w := newEtcdSet("a", "b", "c")
 		ctx, cancel := context.WithCancel(t.Context())
@@ -87,7 +87,7 @@ func TestInterruptedFillingsComplete(t *testing.T) {
 			}
 			return do()
 		}
-		f, err := w.fill(ctx, via, "old")
+		f, err := w.beginImport(ctx, via, "old")
 		if err == nil {
 			err = f.Complete(ctx, 71)
 		}
@@ -98,7 +98,7 @@ func TestInterruptedFillingsComplete(t *testing.T) {
 		}
 		before := f
 		requests = 1 << 30 // the previous importer was only slow
-		f, err = w.fill(t.Context(), nil, "old")
+		f, err = w.beginImport(t.Context(), nil, "old")
 		require.NoError(t, err, "after %d writes", left)
 		require.False(t, f.Done)
 		require.Equal(t, left > 0, f.Begun)
@@ -107,7 +107,7 @@ func TestInterruptedFillingsComplete(t *testing.T) {
 		}
 		if f.Sealed != 0 {
 			require.EqualValues(t, 71, f.Sealed)
-			require.False(t, before != nil && bring(t, w, before, "k", 7), "a key changed after the import was sealed")
+			require.False(t, before != nil && importKey(t, w, before, "k", 7), "a key changed after the import was sealed")
 		}
 		require.NoError(t, f.Complete(t.Context(), 71))
 		info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 60})
@@ -116,10 +116,10 @@ func TestInterruptedFillingsComplete(t *testing.T) {
 	}
 }
 
-func TestFillRefusesWhatIsNotNew(t *testing.T) {
+func TestImportRejectsUsedMembers(t *testing.T) {
 	for name, c := range map[string]struct {
-		before func(w *etcdSet)
-		says   string
+		before   func(w *etcdSet)
+		wantText string
 	}{
 		"a key": {func(w *etcdSet) { etcdfake.Seed(t, w.etcds["b"], "k", nil) }, `member b: holds data that is not metaetcd's: got the key "k"`},
 		"a meta cluster": {func(w *etcdSet) {
@@ -127,7 +127,7 @@ func TestFillRefusesWhatIsNotNew(t *testing.T) {
 			require.NoError(t, err)
 		}, "a member of a meta cluster"},
 		"another source": {func(w *etcdSet) {
-			_, err := w.fill(t.Context(), nil, "another")
+			_, err := w.beginImport(t.Context(), nil, "another")
 			require.NoError(t, err)
 		}, "an import from another: resume it"},
 		"another sharding": {func(w *etcdSet) {
@@ -139,9 +139,9 @@ func TestFillRefusesWhatIsNotNew(t *testing.T) {
 			w := newEtcdSet("a", "b")
 			c.before(w)
 			before := w.revisions()
-			_, err := w.fill(t.Context(), nil, "old")
+			_, err := w.beginImport(t.Context(), nil, "old")
 			require.ErrorIs(t, err, topology.ErrNotEmpty)
-			require.ErrorContains(t, err, c.says)
+			require.ErrorContains(t, err, c.wantText)
 			require.Equal(t, before, w.revisions(), "something was written")
 		})
 	}

@@ -18,12 +18,12 @@ import (
 
 // A member is unreachable, and the caller's context interrupts a request to the
 // coordinator. The error must name the member.
-func TestTheRightClusterIsBlamed(t *testing.T) {
+func TestErrorNamesUnreachableMember(t *testing.T) {
 	w := newEtcdSet("a", "b")
 	ctx, cancel := context.WithCancel(t.Context())
-	var looks atomic.Int64
+	var requestCount atomic.Int64
 	coordinator := w.coordinator.Client(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-		if looks.Add(1) == 3 {
+		if requestCount.Add(1) == 3 {
 			cancel()
 			<-ctx.Done()
 			return nil, status.FromContextError(ctx.Err()).Err()
@@ -45,7 +45,7 @@ func TestTheRightClusterIsBlamed(t *testing.T) {
 
 // FindForeignKey finds a key written by another client wherever it is, and
 // wraps around at the end of the key space.
-func TestStray(t *testing.T) {
+func TestFindForeignKey(t *testing.T) {
 	w := newEtcdSet("a")
 	kv := w.etcds["a"].Client(nil)
 	write := func(key string, value []byte) {

@@ -165,7 +165,7 @@ func TestCreationFitsTheBudget(t *testing.T) {
 
 // Member numbers, and the member that keeps the compacted revision, come from
 // the records and not from the order of names.
-func TestNumbersAreThoseOfTheRecords(t *testing.T) {
+func TestMemberNumbersComeFromRecords(t *testing.T) {
 	w := newEtcdSet("a", "b", "c")
 	info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 64})
 	require.NoError(t, err)
@@ -230,7 +230,7 @@ func TestInterruptedCreationsComplete(t *testing.T) {
 	}
 }
 
-func TestLostRequestsAndRepliesAreRepeated(t *testing.T) {
+func TestLostRequestsAndRepliesAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newEtcdSet("a", "b")
 		bad := etcdfake.Faults{MaxDelay: time.Millisecond, LoseRequest: 0.2, LoseReply: 0.2}.Interceptor()
@@ -243,7 +243,7 @@ func TestLostRequestsAndRepliesAreRepeated(t *testing.T) {
 
 // Several processes create the same meta cluster under random interleavings,
 // and each starts the clock as soon as it has finished.
-func TestCreatorsAtOnceAgree(t *testing.T) {
+func TestConcurrentCreatorsAgree(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		creators := rapid.IntRange(2, 4).Draw(rt, "creators")
 		delays := rapid.SliceOfN(rapid.IntRange(0, 50), 16, 64).Draw(rt, "delays")
@@ -290,7 +290,7 @@ func TestCreatorsAtOnceAgree(t *testing.T) {
 // A process reads b before another process creates the meta cluster and starts
 // using it, and reads a afterwards. That must not be mistaken for data loss on
 // b.
-func TestACreationSeenHalfIsNoLoss(t *testing.T) {
+func TestConcurrentCreationIsNotDataLoss(t *testing.T) {
 	w := newEtcdSet("a", "b")
 	seen := make(chan struct{}, 2) // responses of b
 	b := w.members(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -359,7 +359,7 @@ func TestSlowMembersAreNotMissing(t *testing.T) {
 	})
 }
 
-func TestRefusedRequestsAreNotRepeated(t *testing.T) {
+func TestRejectedRequestsAreNotRetried(t *testing.T) {
 	w := newEtcdSet("a")
 	denied := status.Error(codes.PermissionDenied, "etcdserver: permission denied")
 	ms := w.members(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {

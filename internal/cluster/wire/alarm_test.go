@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-func TestFull(t *testing.T) {
+func TestIsFull(t *testing.T) {
 	for _, alarm := range []error{rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCCorrupt} {
 		for _, err := range []error{
 			alarm, rpctypes.Error(alarm), WithMember("m", alarm), fmt.Errorf("again: %w", WithMember("m", alarm)),

@@ -23,7 +23,7 @@ import (
 
 // A response above the client's message size limit is read in chunks, with the
 // same result.
-func TestAnswersThatDoNotFitComeInPieces(t *testing.T) {
+func TestOversizedResponsesAreChunked(t *testing.T) {
 	s := etcdfake.New(1)
 	s.KeepHistory()
 	const value = 1 << 10
@@ -88,7 +88,7 @@ func TestAnswersThatDoNotFitComeInPieces(t *testing.T) {
 
 // dialTo returns a client that receives at most maxBytes per message, whatever
 // the call options say.
-func dialTo(t *testing.T, s *etcdfake.Server, most int, via ...etcdfake.Interceptor) *clientv3.Client {
+func dialTo(t *testing.T, s *etcdfake.Server, maxBytes int, via ...etcdfake.Interceptor) *clientv3.Client {
 	t.Helper()
 	var front etcdfake.Interceptor
 	if len(via) > 0 {
@@ -97,7 +97,7 @@ func dialTo(t *testing.T, s *etcdfake.Server, most int, via ...etcdfake.Intercep
 	cli, stop, err := s.Dial(front, grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
-		return invoke(ctx, method, req, reply, cc, append(opts, grpc.MaxCallRecvMsgSize(most))...)
+		return invoke(ctx, method, req, reply, cc, append(opts, grpc.MaxCallRecvMsgSize(maxBytes))...)
 	}))
 	require.NoError(t, err)
 	t.Cleanup(stop)

@@ -15,9 +15,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-var errPassing, errFinal = errors.New("transient"), errors.New("final")
+var errTransient, errFinal = errors.New("transient"), errors.New("final")
 
-func passing(err error) bool { return errors.Is(err, errPassing) }
+func isTransient(err error) bool { return errors.Is(err, errTransient) }
 
 // hang imitates a server that does not respond.
 func hang(ctx context.Context) (int, error) {
@@ -25,7 +25,7 @@ func hang(ctx context.Context) (int, error) {
 	return 0, ctx.Err()
 }
 
-func TestALateRequestIsSentBeside(t *testing.T) {
+func TestSlowRequestIsHedged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p wire.HedgeTimer
 		for range 50 {
@@ -34,7 +34,7 @@ func TestALateRequestIsSentBeside(t *testing.T) {
 		require.Equal(t, 50*time.Millisecond, p.Delay())
 		var n atomic.Int32
 		began := time.Now()
-		got, err := wire.HedgedRequest[int]{Timer: &p, IsTransient: passing, Send: func(ctx context.Context) (int, error) {
+		got, err := wire.HedgedRequest[int]{Timer: &p, IsTransient: isTransient, Send: func(ctx context.Context) (int, error) {
 			if n.Add(1) < 3 {
 				return hang(ctx)
 			}
@@ -49,11 +49,11 @@ func TestALateRequestIsSentBeside(t *testing.T) {
 }
 
 // A slow server gets only a few hedged requests, and the caller waits for it.
-func TestASlowServerIsNotOverrun(t *testing.T) {
+func TestHedgesToSlowServerAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p wire.HedgeTimer
 		var sent atomic.Int32
-		slow := wire.HedgedRequest[int]{Timer: &p, IsTransient: passing, Send: func(ctx context.Context) (int, error) {
+		slow := wire.HedgedRequest[int]{Timer: &p, IsTransient: isTransient, Send: func(ctx context.Context) (int, error) {
 			sent.Add(1)
 			time.Sleep(time.Minute)
 			return 1, ctx.Err()
@@ -66,7 +66,7 @@ func TestASlowServerIsNotOverrun(t *testing.T) {
 }
 
 // The hedge delay stays above the usual latency, whatever that is.
-func TestLateFollowsThePace(t *testing.T) {
+func TestHedgeDelayFollowsLatency(t *testing.T) {
 	for _, took := range []time.Duration{0, time.Millisecond, 40 * time.Millisecond, 900 * time.Millisecond} {
 		var p wire.HedgeTimer
 		for range 200 {
@@ -80,22 +80,22 @@ func TestLateFollowsThePace(t *testing.T) {
 	require.Equal(t, 2*time.Second, p.Delay())
 }
 
-func TestErrors(t *testing.T) {
+func TestHedgedRequestErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, c := range []struct {
 			errs []error // one per attempt; nil hangs
 			want error
 			sent int32
 		}{
-			{[]error{errPassing}, errPassing, 1},
+			{[]error{errTransient}, errTransient, 1},
 			{[]error{errFinal}, errFinal, 1},
 			{[]error{nil, errFinal}, errFinal, 2},
 			// A transient error does not cancel attempts in flight.
-			{[]error{nil, errPassing, errFinal}, errFinal, 3},
+			{[]error{nil, errTransient, errFinal}, errFinal, 3},
 		} {
 			var p wire.HedgeTimer
 			var sent atomic.Int32
-			_, err := wire.HedgedRequest[int]{Timer: &p, IsTransient: passing, Send: func(ctx context.Context) (int, error) {
+			_, err := wire.HedgedRequest[int]{Timer: &p, IsTransient: isTransient, Send: func(ctx context.Context) (int, error) {
 				if err := c.errs[sent.Add(1)-1]; err != nil {
 					return 0, err
 				}
@@ -106,7 +106,7 @@ func TestErrors(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := wire.HedgedRequest[int]{Timer: new(wire.HedgeTimer), IsTransient: passing, Send: hang, Late: new(wire.LateResponses)}.Do(ctx)
+		_, err := wire.HedgedRequest[int]{Timer: new(wire.HedgeTimer), IsTransient: isTransient, Send: hang, Late: new(wire.LateResponses)}.Do(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		synctest.Wait()
 	})
@@ -114,11 +114,11 @@ func TestErrors(t *testing.T) {
 
 // Every response is delivered once, to the caller or to OnLate, and the number
 // of attempts in flight is bounded.
-func TestStrays(t *testing.T) {
+func TestLateResponsesAreDeliveredOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p wire.HedgeTimer
-		var strays wire.LateResponses
-		var out, most atomic.Int32
+		var lateResponses wire.LateResponses
+		var out, maxBytes atomic.Int32
 		var mu sync.Mutex
 		results, next, lost := map[int]int{}, 0, 0
 		note := func(n int) {
@@ -127,8 +127,8 @@ func TestStrays(t *testing.T) {
 			results[n]++
 		}
 		for range 300 {
-			got, err := wire.HedgedRequest[int]{Timer: &p, IsTransient: passing, Late: &strays, OnLate: note, Send: func(ctx context.Context) (int, error) {
-				most.Store(max(most.Load(), out.Add(1)))
+			got, err := wire.HedgedRequest[int]{Timer: &p, IsTransient: isTransient, Late: &lateResponses, OnLate: note, Send: func(ctx context.Context) (int, error) {
+				maxBytes.Store(max(maxBytes.Load(), out.Add(1)))
 				defer out.Add(-1)
 				wait := time.Millisecond
 				if rand.IntN(4) == 0 {
@@ -156,7 +156,7 @@ func TestStrays(t *testing.T) {
 		for n, times := range results {
 			require.Equal(t, 1, times, "response %d", n)
 		}
-		require.LessOrEqual(t, most.Load(), int32(16))
+		require.LessOrEqual(t, maxBytes.Load(), int32(16))
 		require.Positive(t, lost)
 		require.Greater(t, next, 300)
 	})

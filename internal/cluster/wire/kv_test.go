@@ -19,20 +19,20 @@ import (
 )
 
 func (s *server) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
-	return &pb.RangeResponse{Count: 1}, s.answer(ctx, s.reads.Add(1))
+	return &pb.RangeResponse{Count: 1}, s.respond(ctx, s.reads.Add(1))
 }
 
 var readTxn = kvtest.Txn(kvtest.Get("k", ""))
 
 // One of two servers hangs. The other serves reads long before their deadline.
-func TestReadsAskAnotherServer(t *testing.T) {
-	hung, well := startServer(t), startServer(t)
-	hung.answer = func(ctx context.Context, _ int32) error {
+func TestReadsAreHedgedToAnotherServer(t *testing.T) {
+	hung, healthy := startServer(t), startServer(t)
+	hung.respond = func(ctx context.Context, _ int32) error {
 		<-ctx.Done()
 		return ctx.Err()
 	}
 	cli, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{hung.addr, well.addr}, Logger: zap.NewNop(),
+		Endpoints: []string{hung.addr, healthy.addr}, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
 	})
 	require.NoError(t, err)
@@ -53,7 +53,7 @@ func TestReadsAskAnotherServer(t *testing.T) {
 
 	// If all servers hang, the read fails at the caller's deadline with gRPC's
 	// status.
-	well.answer = hung.answer
+	healthy.respond = hung.respond
 	short, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	_, err = kv.Range(short, &pb.RangeRequest{Key: []byte("k")})

@@ -106,7 +106,7 @@ func TestSilenceTimeoutDoubles(t *testing.T) {
 // fragmenting has revisions 1 to 4. Revisions 2 and 3 fit only as fragments.
 type fragmenting struct {
 	pb.UnimplementedWatchServer
-	asked chan string
+	requests chan string
 }
 
 func (s *fragmenting) Watch(stream pb.Watch_WatchServer) error {
@@ -115,7 +115,7 @@ func (s *fragmenting) Watch(stream pb.Watch_WatchServer) error {
 		return err
 	}
 	create := req.GetCreateRequest()
-	s.asked <- fmt.Sprintf("from %d, fragments %t", create.StartRevision, create.Fragment)
+	s.requests <- fmt.Sprintf("from %d, fragments %t", create.StartRevision, create.Fragment)
 	responses := []*pb.WatchResponse{{Created: true}}
 	switch {
 	case create.Fragment:
@@ -135,7 +135,7 @@ func (s *fragmenting) Watch(stream pb.Watch_WatchServer) error {
 }
 
 func TestFragmentsAreUsedOnlyWhileResponsesDoNotFit(t *testing.T) {
-	s := &fragmenting{asked: make(chan string, 10)}
+	s := &fragmenting{requests: make(chan string, 10)}
 	addr := serve(t, func(g *grpc.Server) { pb.RegisterWatchServer(g, s) })
 	watches := watchesOf(t, (&server{addr: addr}).dial(t, clientv3.Config{}, grpc.WithChainStreamInterceptor(func(
 		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
@@ -155,7 +155,7 @@ func TestFragmentsAreUsedOnlyWhileResponsesDoNotFit(t *testing.T) {
 	require.Equal(t, errEnough, err)
 	require.Equal(t, []int64{1, 2, 3, 4}, revs)
 	for _, want := range []string{"from 1, fragments false", "from 2, fragments true", "from 4, fragments false"} {
-		require.Equal(t, want, <-s.asked)
+		require.Equal(t, want, <-s.requests)
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 // rejecting rejects its first streams as a learner does.
 type rejecting struct {
 	pb.UnimplementedLeaseServer
-	watched
+	watchServer
 	left atomic.Int32
 }
 
@@ -27,7 +27,7 @@ func (s *rejecting) Watch(stream pb.Watch_WatchServer) error {
 	if s.left.Add(-1) >= 0 {
 		return rpctypes.ErrGRPCNotSupportedForLearner
 	}
-	return s.watched.Watch(stream)
+	return s.watchServer.Watch(stream)
 }
 
 func (s *rejecting) LeaseKeepAlive(pb.Lease_LeaseKeepAliveServer) error {
@@ -35,12 +35,12 @@ func (s *rejecting) LeaseKeepAlive(pb.Lease_LeaseKeepAliveServer) error {
 }
 
 func TestStreamsMoveOnFromALearner(t *testing.T) {
-	s := &rejecting{watched: watched{responses: []*pb.WatchResponse{response(false, 1, 5)}}}
+	s := &rejecting{watchServer: watchServer{responses: []*pb.WatchResponse{response(false, 1, 5)}}}
 	cli := (&server{addr: serve(t, func(g *grpc.Server) {
 		pb.RegisterWatchServer(g, s)
 		pb.RegisterLeaseServer(g, s)
 	})}).dial(t, clientv3.Config{})
-	servers := serversBehind(t, cli)
+	servers := serversOfClient(t, cli)
 
 	s.left.Store(1000)
 	require.True(t, wire.IsStreamBroken(wire.Watch(t.Context(), servers.Watches(), 5, false, untilAnEvent)), "only the learner is reachable")
@@ -55,7 +55,7 @@ func TestStreamsMoveOnFromALearner(t *testing.T) {
 }
 
 func TestWatcherMovesOnFromALearner(t *testing.T) {
-	s := &rejecting{watched: watched{responses: []*pb.WatchResponse{response(false, 1, 5)}}}
+	s := &rejecting{watchServer: watchServer{responses: []*pb.WatchResponse{response(false, 1, 5)}}}
 	s.left.Store(3)
 	watcher := wire.Watcher((&server{addr: serve(t, func(g *grpc.Server) { pb.RegisterWatchServer(g, s) })}).dial(t, clientv3.Config{}))
 	defer func() { _ = watcher.Close() }()
@@ -68,7 +68,7 @@ func TestUnaryCallsMoveOnFromARejectingServer(t *testing.T) {
 	for _, rejection := range []error{rpctypes.ErrGRPCNotSupportedForLearner, rpctypes.ErrGRPCNotCapable} {
 		var left atomic.Int32
 		s := startServer(t)
-		s.answer = func(context.Context, int32) error {
+		s.respond = func(context.Context, int32) error {
 			if left.Add(-1) >= 0 {
 				return rejection
 			}
@@ -83,7 +83,7 @@ func TestUnaryCallsMoveOnFromARejectingServer(t *testing.T) {
 				want       codes.Code
 			}{
 				{wire.KV(two), 3, codes.OK},
-				{serversBehind(t, two).KV(), 3, codes.OK},
+				{serversOfClient(t, two).KV(), 3, codes.OK},
 				{wire.KV(two), 1000, codes.Unavailable},
 				{wire.KV(one), 1000, codes.FailedPrecondition},
 			} {

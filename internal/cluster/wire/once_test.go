@@ -37,13 +37,13 @@ type server struct {
 	arrived  atomic.Int32 // requests that write
 	reads    atomic.Int32
 	logins   atomic.Int32
-	answer   func(ctx context.Context, n int32) error // result of the nth request; nil means success
+	respond  func(ctx context.Context, n int32) error // result of the nth request; nil means success
 	withAuth bool
 }
 
 func startServer(t *testing.T) *server {
 	t.Helper()
-	s := &server{answer: func(context.Context, int32) error { return nil }}
+	s := &server{respond: func(context.Context, int32) error { return nil }}
 	s.addr = serve(t, func(g *grpc.Server) {
 		pb.RegisterKVServer(g, s)
 		pb.RegisterLeaseServer(g, s)
@@ -73,7 +73,7 @@ func serve(t *testing.T, register func(g *grpc.Server)) string {
 
 func (s *server) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if len(r.Success) > 0 && r.Success[0].GetRequestRange() != nil {
-		return &pb.TxnResponse{}, s.answer(ctx, s.reads.Add(1))
+		return &pb.TxnResponse{}, s.respond(ctx, s.reads.Add(1))
 	}
 	return &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: 7}}, s.arrive(ctx)
 }
@@ -90,7 +90,7 @@ func (s *server) arrive(ctx context.Context) error {
 	if md, _ := metadata.FromIncomingContext(ctx); s.withAuth && len(md.Get(rpctypes.TokenFieldNameGRPC)) == 0 {
 		return rpctypes.ErrGRPCUserEmpty
 	}
-	return s.answer(ctx, s.arrived.Add(1))
+	return s.respond(ctx, s.arrived.Add(1))
 }
 
 func (s *server) Authenticate(context.Context, *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
@@ -122,7 +122,7 @@ func perTry(ctx context.Context, method string, req, reply any, cc *grpc.ClientC
 }
 
 // retryAll retries every failure.
-func insistent(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) (err error) {
+func retryAll(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) (err error) {
 	for range 5 {
 		if err = invoke(ctx, method, req, reply, cc, opts...); err == nil {
 			break
@@ -132,12 +132,12 @@ func insistent(ctx context.Context, method string, req, reply any, cc *grpc.Clie
 }
 
 // retryDetached retries every failure, even after the caller has canceled.
-func detached(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	return insistent(context.WithoutCancel(ctx), method, req, reply, cc, invoke, opts...)
+func retryDetached(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	return retryAll(context.WithoutCancel(ctx), method, req, reply, cc, invoke, opts...)
 }
 
 // replaceError replaces the result with an unrelated error.
-func lying(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func replaceError(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	_ = invoke(ctx, method, req, reply, cc, opts...)
 	return status.Error(codes.InvalidArgument, "lying")
 }
@@ -156,7 +156,7 @@ func TestTransactionsThatWriteAreSentOnce(t *testing.T) {
 	}
 	// The first attempt is applied and later ones are rejected. The outcome of
 	// the first must be reported.
-	thenRefuse := func(_ context.Context, n int32) error {
+	thenReject := func(_ context.Context, n int32) error {
 		if n == 1 {
 			return unavailable
 		}
@@ -172,17 +172,17 @@ func TestTransactionsThatWriteAreSentOnce(t *testing.T) {
 		"deadline":               {always(context.DeadlineExceeded), nil, codes.DeadlineExceeded},
 		"unavailable":            {always(unavailable), nil, codes.Unavailable},
 		"a timeout for each try": {hang, []grpc.UnaryClientInterceptor{perTry}, codes.DeadlineExceeded},
-		"a retry middleware":     {thenRefuse, []grpc.UnaryClientInterceptor{insistent}, codes.Unavailable},
-		"both":                   {hang, []grpc.UnaryClientInterceptor{insistent, perTry}, codes.DeadlineExceeded},
-		"a detached middleware":  {thenRefuse, []grpc.UnaryClientInterceptor{detached}, codes.Unavailable},
-		"a lying middleware":     {always(unavailable), []grpc.UnaryClientInterceptor{lying}, codes.Unavailable},
-		"lying about a success":  {always(nil), []grpc.UnaryClientInterceptor{lying}, codes.Unknown},
-		"rejected and retried":   {always(rpctypes.ErrGRPCNoSpace), []grpc.UnaryClientInterceptor{insistent}, codes.ResourceExhausted},
-		"invalid request":        {always(rpctypes.ErrGRPCTooManyOps), []grpc.UnaryClientInterceptor{insistent}, codes.InvalidArgument},
+		"a retry middleware":     {thenReject, []grpc.UnaryClientInterceptor{retryAll}, codes.Unavailable},
+		"both":                   {hang, []grpc.UnaryClientInterceptor{retryAll, perTry}, codes.DeadlineExceeded},
+		"a detached middleware":  {thenReject, []grpc.UnaryClientInterceptor{retryDetached}, codes.Unavailable},
+		"a lying middleware":     {always(unavailable), []grpc.UnaryClientInterceptor{replaceError}, codes.Unavailable},
+		"lying about a success":  {always(nil), []grpc.UnaryClientInterceptor{replaceError}, codes.Unknown},
+		"rejected and retried":   {always(rpctypes.ErrGRPCNoSpace), []grpc.UnaryClientInterceptor{retryAll}, codes.ResourceExhausted},
+		"invalid request":        {always(rpctypes.ErrGRPCTooManyOps), []grpc.UnaryClientInterceptor{retryAll}, codes.InvalidArgument},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startServer(t)
-			s.answer = c.answer
+			s.respond = c.answer
 			kv := wire.KV(s.dial(t, clientv3.Config{}, grpc.WithChainUnaryInterceptor(c.via...)))
 			_, err := kv.Txn(t.Context(), put)
 			require.Equal(t, c.want, status.Code(err), "%v", err)
@@ -194,7 +194,7 @@ func TestTransactionsThatWriteAreSentOnce(t *testing.T) {
 // gRPC's own retry policy must not resend a write either.
 func TestRetryPoliciesDoNotRepeatWrites(t *testing.T) {
 	s := startServer(t)
-	s.answer = always(status.Error(codes.Unavailable, "the response was lost"))
+	s.respond = always(status.Error(codes.Unavailable, "the response was lost"))
 	conn, err := grpc.NewClient(s.addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultServiceConfig(retryPolicy))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, conn.Close()) }()
@@ -235,7 +235,7 @@ func TestMessagesThatDoNotFit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startServer(t)
-			s.answer = always(c.answer)
+			s.respond = always(c.answer)
 			_, err := wire.KV(s.dial(t, clientv3.Config{}, grpc.WithChainUnaryInterceptor(small(c.limit)))).Txn(t.Context(), put)
 			require.Equal(t, c.want, status.Code(err), "%v", err)
 			require.Equal(t, c.arrived, s.arrived.Load())
@@ -244,10 +244,10 @@ func TestMessagesThatDoNotFit(t *testing.T) {
 }
 
 // A concurrent second attempt is not sent, and the first continues.
-func TestSecondRequestsBesideTheFirst(t *testing.T) {
+func TestConcurrentSecondAttemptIsNotSent(t *testing.T) {
 	s := startServer(t)
 	first, second := make(chan struct{}), make(chan struct{})
-	s.answer = func(context.Context, int32) error {
+	s.respond = func(context.Context, int32) error {
 		close(first)
 		<-second
 		return nil
@@ -276,16 +276,16 @@ func TestSecondRequestsBesideTheFirst(t *testing.T) {
 }
 
 // A request that was never sent may be retried, and keeps its own error.
-func TestRequestsThatDidNotLeave(t *testing.T) {
+func TestUnsentRequestsMayBeRetried(t *testing.T) {
 	s := startServer(t)
 	tries := 0
-	refusing := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	rejectFirst := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		if tries++; tries == 1 {
 			return status.Error(codes.Canceled, "not yet")
 		}
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
-	resp, err := wire.KV(s.dial(t, clientv3.Config{}, grpc.WithChainUnaryInterceptor(refusing))).Txn(t.Context(), put)
+	resp, err := wire.KV(s.dial(t, clientv3.Config{}, grpc.WithChainUnaryInterceptor(rejectFirst))).Txn(t.Context(), put)
 	require.NoError(t, err)
 	require.EqualValues(t, 7, resp.Header.Revision)
 	require.EqualValues(t, 1, s.arrived.Load())
@@ -300,15 +300,15 @@ func TestRequestsThatDidNotLeave(t *testing.T) {
 // A request with an expired token was not applied, so it is resent with a new
 // token.
 func TestTokensAreRefreshed(t *testing.T) {
-	for name, refused := range map[string]error{
+	for name, rejection := range map[string]error{
 		"expired": rpctypes.ErrGRPCInvalidAuthToken, "changed": rpctypes.ErrGRPCAuthOldRevision, "lost": rpctypes.ErrGRPCUserEmpty,
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startServer(t)
 			s.withAuth = true
-			s.answer = func(_ context.Context, n int32) error {
+			s.respond = func(_ context.Context, n int32) error {
 				if n == 1 {
-					return refused
+					return rejection
 				}
 				return nil
 			}
@@ -326,8 +326,8 @@ func TestTokensAreRefreshed(t *testing.T) {
 // A resent revocation would fail with "lease not found".
 func TestLeasesAreRevokedOnce(t *testing.T) {
 	s := startServer(t)
-	s.answer = always(status.Error(codes.Canceled, "a hop has cancelled"))
-	leases := serversBehind(t, s.dial(t, clientv3.Config{})).Lease()
+	s.respond = always(status.Error(codes.Canceled, "a hop has cancelled"))
+	leases := serversOfClient(t, s.dial(t, clientv3.Config{})).Lease()
 	_, err := leases.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: 1})
 	require.Equal(t, codes.Canceled, status.Code(err))
 	require.EqualValues(t, 1, s.arrived.Load())
@@ -337,9 +337,9 @@ func TestLeasesAreRevokedOnce(t *testing.T) {
 }
 
 // Reads are retried as in clientv3.
-func TestReadsAreRepeated(t *testing.T) {
+func TestReadsAreRetried(t *testing.T) {
 	s := startServer(t)
-	s.answer = func(_ context.Context, n int32) error {
+	s.respond = func(_ context.Context, n int32) error {
 		if n < 3 {
 			return status.Error(codes.Canceled, "a hop has cancelled")
 		}

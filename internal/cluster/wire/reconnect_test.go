@@ -20,7 +20,7 @@ import (
 
 // A client with a one-hour reconnect backoff reconnects soon after the server
 // recovers, for every kind of request.
-func TestClientsConnectSoonAgain(t *testing.T) {
+func TestClientsReconnectPromptly(t *testing.T) {
 	for name, ask := range map[string]func(cli *clientv3.Client) func(ctx context.Context) error{
 		"a read": func(cli *clientv3.Client) func(context.Context) error {
 			kv := wire.KV(cli)
@@ -37,7 +37,7 @@ func TestClientsConnectSoonAgain(t *testing.T) {
 			}
 		},
 		"a timer": func(cli *clientv3.Client) func(context.Context) error {
-			leases := serversBehind(t, cli).Lease()
+			leases := serversOfClient(t, cli).Lease()
 			return func(ctx context.Context) error {
 				_, err := leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: 1})
 				return err

@@ -33,10 +33,10 @@ func serversOf(t *testing.T, servers ...*server) *wire.Servers {
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, cli.Close()) })
-	return serversBehind(t, cli)
+	return serversOfClient(t, cli)
 }
 
-func serversBehind(t *testing.T, cli *clientv3.Client) *wire.Servers {
+func serversOfClient(t *testing.T, cli *clientv3.Client) *wire.Servers {
 	stopper := syncutil.NewStopper(context.Background())
 	all := wire.NewServers(stopper, cli)
 	t.Cleanup(func() {
@@ -48,11 +48,11 @@ func serversBehind(t *testing.T, cli *clientv3.Client) *wire.Servers {
 }
 
 func watchesOf(t *testing.T, cli *clientv3.Client) pb.WatchClient {
-	return serversBehind(t, cli).Watches()
+	return serversOfClient(t, cli).Watches()
 }
 
 // blockUntilDone never responds.
-func untilItsEnd(ctx context.Context, _ int32) error {
+func blockUntilDone(ctx context.Context, _ int32) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
@@ -60,10 +60,10 @@ func untilItsEnd(ctx context.Context, _ int32) error {
 // One of two servers hangs. A write to it is abandoned before its deadline: it
 // is not resent, and its outcome is unknown. Later writes go to the healthy
 // server.
-func TestWritesAreGivenUpOnAServerThatHangs(t *testing.T) {
-	hung, well := startServer(t), startServer(t)
-	hung.answer = untilItsEnd
-	kv := serversOf(t, hung, well).KV()
+func TestWritesToHungServerAreAbandoned(t *testing.T) {
+	hung, healthy := startServer(t), startServer(t)
+	hung.respond = blockUntilDone
+	kv := serversOf(t, hung, healthy).KV()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	lost := 0
@@ -74,7 +74,7 @@ func TestWritesAreGivenUpOnAServerThatHangs(t *testing.T) {
 			require.NoError(t, ctx.Err())
 			lost++
 		}
-		require.Equal(t, n, hung.arrived.Load()+well.arrived.Load(), "each is sent once")
+		require.Equal(t, n, hung.arrived.Load()+healthy.arrived.Load(), "each is sent once")
 	}
 	require.EqualValues(t, lost, hung.arrived.Load())
 	require.NotZero(t, lost)
@@ -83,9 +83,9 @@ func TestWritesAreGivenUpOnAServerThatHangs(t *testing.T) {
 
 // If no server responds, either the cluster is unavailable or this process is
 // slow. The write then waits until its deadline.
-func TestWritesWaitForAClusterThatIsAway(t *testing.T) {
+func TestWritesWaitForUnavailableCluster(t *testing.T) {
 	one, other := startServer(t), startServer(t)
-	one.answer, other.answer = untilItsEnd, untilItsEnd
+	one.respond, other.respond = blockUntilDone, blockUntilDone
 	kv := serversOf(t, one, other).KV()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
@@ -97,14 +97,14 @@ func TestWritesWaitForAClusterThatIsAway(t *testing.T) {
 
 // A slow server does not count as hung, because the timeout grows with its
 // latency.
-func TestSlowServersDoNotHang(t *testing.T) {
+func TestSlowServersDoNotCountAsHung(t *testing.T) {
 	one, other := startServer(t), startServer(t)
 	var slow atomic.Int64
 	answer := func(context.Context, int32) error {
 		time.Sleep(time.Duration(slow.Load()))
 		return nil
 	}
-	one.answer, other.answer = answer, answer
+	one.respond, other.respond = answer, answer
 	kv := serversOf(t, one, other).KV()
 	for took := time.Millisecond; took < 1500*time.Millisecond; took *= 2 {
 		slow.Store(int64(took))

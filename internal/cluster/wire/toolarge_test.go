@@ -80,7 +80,7 @@ func TestSizeErrorsOfOtherServers(t *testing.T) {
 		"quota of 500 used up": codes.Unknown,
 	} {
 		s := startServer(t)
-		s.answer = always(status.Error(codes.ResourceExhausted, message))
+		s.respond = always(status.Error(codes.ResourceExhausted, message))
 		_, err := wire.KV(s.dial(t, clientv3.Config{})).Txn(t.Context(), kvtest.PutTxn("k", make([]byte, 1000)))
 		require.Equal(t, want, status.Code(err), "%v", err)
 	}

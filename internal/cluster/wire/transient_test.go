@@ -14,7 +14,7 @@ import (
 
 // Transient errors are retried. Invalid requests and permanent failures of the
 // cluster are returned to the caller.
-func TestPassing(t *testing.T) {
+func TestIsTransient(t *testing.T) {
 	for err, want := range map[error]bool{
 		status.Error(codes.Unavailable, "gone"):                                      true,
 		status.Error(codes.DeadlineExceeded, "late"):                                 true,

@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-func TestTellsProgress(t *testing.T) {
+func TestHasReliableProgress(t *testing.T) {
 	for version, want := range map[string]bool{
 		"": false, "3.4.40": false, "3.5.0": false, "3.5.21": false, "3.5.22": true, "3.5.35": true,
 		"3.6.0": false, "3.6.1": false, "3.6.2": true, "3.7.0": true, "3.7.0-rc.1": true, "4.0.0": true, "2.9.9": false, "unknown": false,
@@ -36,7 +36,7 @@ func (v versioned) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusR
 
 // A watch may run on any server, so an old server determines the version,
 // whichever one the client would ask. A hung server does not block the call.
-func TestTheOldServerCounts(t *testing.T) {
+func TestVersionReportsOldServer(t *testing.T) {
 	for _, c := range []struct {
 		servers []string
 		want    string

@@ -18,19 +18,19 @@ import (
 )
 
 // watchServer sends the same responses to every watch.
-type watched struct {
+type watchServer struct {
 	pb.UnimplementedWatchServer
 	responses []*pb.WatchResponse
 	end       error
-	asked     *pb.WatchCreateRequest
+	created   *pb.WatchCreateRequest
 }
 
-func (s *watched) Watch(stream pb.Watch_WatchServer) error {
+func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
 	req, err := stream.Recv()
 	if err != nil {
 		return err
 	}
-	s.asked = req.GetCreateRequest()
+	s.created = req.GetCreateRequest()
 	for _, resp := range append([]*pb.WatchResponse{{Created: true}}, s.responses...) {
 		if err := stream.Send(resp); err != nil {
 			return err
@@ -42,7 +42,7 @@ func (s *watched) Watch(stream pb.Watch_WatchServer) error {
 	return s.end
 }
 
-func (s *watched) dial(t *testing.T, opts ...grpc.DialOption) pb.WatchClient {
+func (s *watchServer) dial(t *testing.T, opts ...grpc.DialOption) pb.WatchClient {
 	t.Helper()
 	addr := serve(t, func(g *grpc.Server) { pb.RegisterWatchServer(g, s) })
 	return watchesOf(t, (&server{addr: addr}).dial(t, clientv3.Config{}, opts...))
@@ -60,7 +60,7 @@ func response(fragment bool, size int, revs ...int64) *pb.WatchResponse {
 // Revisions are delivered whole however they are fragmented, and regardless of
 // the client's own message size limit.
 func TestFragments(t *testing.T) {
-	s := &watched{responses: []*pb.WatchResponse{
+	s := &watchServer{responses: []*pb.WatchResponse{
 		response(false, 1, 5, 5, 6),
 		response(true, 1<<10, 7, 7), response(true, 1<<10, 7), response(true, 1<<10, 7, 8), response(false, 1<<10, 8, 9),
 		{}, // progress
@@ -84,27 +84,27 @@ func TestFragments(t *testing.T) {
 	})
 	require.Equal(t, enough, err)
 	require.Equal(t, [][]int64{{5, 5, 6}, {7, 7, 7, 7}, {8, 8, 9}, {10, 11}}, got)
-	require.True(t, s.asked.PrevKv)
-	require.EqualValues(t, 5, s.asked.StartRevision)
+	require.True(t, s.created.PrevKv)
+	require.EqualValues(t, 5, s.created.StartRevision)
 }
 
 func TestWatchesEnd(t *testing.T) {
 	none := func([]*mvccpb.Event) error { return nil }
-	err := wire.Watch(t.Context(), (&watched{responses: []*pb.WatchResponse{{Canceled: true, CompactRevision: 8}}}).dial(t), 1, false, none)
+	err := wire.Watch(t.Context(), (&watchServer{responses: []*pb.WatchResponse{{Canceled: true, CompactRevision: 8}}}).dial(t), 1, false, none)
 	require.Equal(t, &wire.CompactedError{Rev: 8}, err)
 	require.False(t, wire.IsStreamBroken(err))
 
-	err = wire.Watch(t.Context(), (&watched{responses: []*pb.WatchResponse{{Canceled: true, CancelReason: "no"}}}).dial(t), 1, false, none)
+	err = wire.Watch(t.Context(), (&watchServer{responses: []*pb.WatchResponse{{Canceled: true, CancelReason: "no"}}}).dial(t), 1, false, none)
 	require.Equal(t, codes.FailedPrecondition, status.Code(err))
 	require.False(t, wire.IsStreamBroken(err))
 
-	err = wire.Watch(t.Context(), (&watched{end: status.Error(codes.Unavailable, "gone")}).dial(t), 1, false, none)
+	err = wire.Watch(t.Context(), (&watchServer{end: status.Error(codes.Unavailable, "gone")}).dial(t), 1, false, none)
 	require.True(t, wire.IsStreamBroken(err))
-	err = wire.Watch(t.Context(), (&watched{end: rpctypes.ErrGRPCNoLeader}).dial(t), 1, false, none)
+	err = wire.Watch(t.Context(), (&watchServer{end: rpctypes.ErrGRPCNoLeader}).dial(t), 1, false, none)
 	require.True(t, wire.IsStreamBroken(err), "during an election")
 
 	ctx, cancel := context.WithCancel(t.Context())
-	s := &watched{responses: []*pb.WatchResponse{response(false, 1, 1)}}
+	s := &watchServer{responses: []*pb.WatchResponse{response(false, 1, 1)}}
 	err = wire.Watch(ctx, s.dial(t), 1, false, func([]*mvccpb.Event) error {
 		cancel()
 		return nil
@@ -114,7 +114,7 @@ func TestWatchesEnd(t *testing.T) {
 
 // A watch fails if its server sends nothing, not even progress.
 func TestSilentServers(t *testing.T) {
-	err := wire.Watch(t.Context(), (&watched{}).dial(t), 1, false, func([]*mvccpb.Event) error { return nil })
+	err := wire.Watch(t.Context(), (&watchServer{}).dial(t), 1, false, func([]*mvccpb.Event) error { return nil })
 	require.ErrorContains(t, err, "silent")
 	require.True(t, wire.IsStreamBroken(err))
 }

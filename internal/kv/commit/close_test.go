@@ -19,24 +19,24 @@ func TestClose(t *testing.T) {
 		release := c.members[0].hang()
 		first, second := p.later(ctx, kvtest.PutTxn(keys[0], "")), p.later(ctx, kvtest.PutTxn(keys[1], ""))
 		stamped, queued := p.later(ctx, kvtest.PutTxn(keys[2], "")), p.later(ctx, kvtest.PutTxn(keys[3], ""))
-		unready := p.unknown(ctx, kvtest.PutTxn(keys[4], ""))
+		unready := p.laterWithLookup(ctx, kvtest.PutTxn(keys[4], ""))
 		closed := make(chan struct{})
 		go func() {
 			p.Close()
 			close(closed)
 		}()
 		for _, x := range []*pending{stamped, queued, unready} {
-			require.True(t, x.over())
+			require.True(t, x.finished())
 			require.ErrorIs(t, x.err, commit.ErrClosed)
 		}
-		require.False(t, first.over(), "Close waits for batches in flight")
-		require.False(t, second.over(), "Close waits for batches in flight")
+		require.False(t, first.finished(), "Close waits for batches in flight")
+		require.False(t, second.finished(), "Close waits for batches in flight")
 		time.Sleep(time.Second / 2)
 		release()
-		first.landed(c)
-		second.landed(c)
+		first.committed(c)
+		second.committed(c)
 		<-closed
-		c.settled(p)
+		c.requireResolved(p)
 		require.Len(t, c.clock.taken, 3)
 		_, err := p.try(ctx, kvtest.PutTxn(keys[5], ""))
 		require.ErrorIs(t, err, commit.ErrClosed)
@@ -49,7 +49,7 @@ func TestClose(t *testing.T) {
 func TestCloseWhileStampsAreTaken(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		open := c.clock.shut()
+		open := c.clock.block()
 		taking, queued := p.later(ctx, kvtest.PutTxn(c.keysOn(0, 2)[0], "")), p.later(ctx, kvtest.PutTxn(c.keysOn(0, 2)[1], ""))
 		exclusive := func() *pending {
 			_, op := c.op(kvtest.DeleteTxn("a", "z"))
@@ -60,30 +60,30 @@ func TestCloseWhileStampsAreTaken(t *testing.T) {
 			p.Close()
 			close(closed)
 		}()
-		require.True(t, queued.over())
+		require.True(t, queued.finished())
 		require.ErrorIs(t, queued.err, commit.ErrClosed)
 		time.Sleep(time.Second / 2)
-		require.False(t, taking.over())
+		require.False(t, taking.finished())
 		open()
 		for _, x := range []*pending{taking, exclusive} {
-			require.True(t, x.over())
+			require.True(t, x.finished())
 			require.ErrorIs(t, x.err, commit.ErrClosed)
 		}
 		<-closed
-		c.settled(p)
+		c.requireResolved(p)
 		require.Len(t, c.clock.taken, 2)
 	})
 }
 
 // An operation that has not joined a batch when the pipeline closes is not
 // sent.
-func TestCloseWhileALaneBuilds(t *testing.T) {
+func TestCloseWhileAQueueBuilds(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 2)
 		release := c.members[0].hang()
-		out := p.later(ctx, beside("key", kvtest.PutTxn(keys[0], "")))
-		member, op := c.op(beside("key", kvtest.PutTxn(keys[1], "")))
+		out := p.later(ctx, withCompare("key", kvtest.PutTxn(keys[0], "")))
+		member, op := c.op(withCompare("key", kvtest.PutTxn(keys[1], "")))
 		op.Keys = [][]byte{[]byte(keys[1])} // it must wait for the slot clock of "key"
 		build := op.Build
 		op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
@@ -92,31 +92,31 @@ func TestCloseWhileALaneBuilds(t *testing.T) {
 		}
 		waits := p.doLater(ctx, member, op)
 		release()
-		out.landed(c)
-		require.True(t, waits.over())
+		out.committed(c)
+		require.True(t, waits.finished())
 		require.ErrorIs(t, waits.err, commit.ErrClosed)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
-func TestCloseWithoutAnAnswer(t *testing.T) {
+func TestCloseWithoutAResponse(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 3)
 		defer c.members[0].hang()()
 		out := p.later(ctx, kvtest.PutTxn(keys[0], ""))
-		defer c.members[0].blind()()
-		slow := p.unknown(ctx, kvtest.PutTxn(keys[2], ""))
+		defer c.members[0].blockLookups()()
+		slow := p.laterWithLookup(ctx, kvtest.PutTxn(keys[2], ""))
 		began := time.Now()
 		time.Sleep(1100 * time.Millisecond) // it is parked
 		p.Close()
 		require.Less(t, time.Since(began), 3*time.Second)
-		require.True(t, out.over())
+		require.True(t, out.finished())
 		require.ErrorIs(t, out.err, commit.ErrUnknown)
 		unsure, _ := p.Quiet([]byte(keys[0]))
 		require.Equal(t, out.Stamp, unsure)
-		require.True(t, slow.over())
+		require.True(t, slow.finished())
 		require.ErrorIs(t, slow.err, commit.ErrClosed)
 		require.False(t, p.Holds(2))
 	})
@@ -131,9 +131,9 @@ func TestLogEnds(t *testing.T) {
 		out := p.later(ctx, kvtest.PutTxn("a", ""))
 		p.log.Fail(errors.New("gone"))
 		time.Sleep(time.Minute)
-		require.False(t, out.over())
+		require.False(t, out.finished())
 		p.Close()
-		require.True(t, out.over())
+		require.True(t, out.finished())
 		require.ErrorIs(t, out.err, commit.ErrUnknown)
 		require.NotErrorIs(t, out.err, commit.ErrClosed)
 	})
@@ -146,12 +146,12 @@ func TestStop(t *testing.T) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 5)
 		open := c.members[0].hang()
-		defer c.members[0].blind()()
+		defer c.members[0].blockLookups()()
 		flying := []*pending{p.later(ctx, kvtest.PutTxn(keys[0], ""))}
 		// The queue must stall before the slow operation is parked, so that no
 		// other is sent in its place.
 		time.Sleep(50 * time.Millisecond)
-		slow := p.unknown(ctx, kvtest.PutTxn(keys[3], ""))
+		slow := p.laterWithLookup(ctx, kvtest.PutTxn(keys[3], ""))
 		queued := []*pending{p.later(ctx, kvtest.PutTxn(keys[1], "")), p.later(ctx, kvtest.PutTxn(keys[2], ""))}
 		given, err := p.Take(ctx, 1)
 		require.NoError(t, err)
@@ -159,17 +159,17 @@ func TestStop(t *testing.T) {
 		reason := errors.New("the reason")
 		p.Stop(reason)
 		for _, op := range append(queued, slow) {
-			require.True(t, op.over())
+			require.True(t, op.finished())
 			require.ErrorIs(t, op.err, reason)
 		}
 		_, err = p.try(ctx, kvtest.PutTxn(keys[4], ""))
 		require.ErrorIs(t, err, reason)
-		require.False(t, flying[0].over())
+		require.False(t, flying[0].finished())
 		open()
-		require.True(t, flying[0].over())
+		require.True(t, flying[0].finished())
 		require.NoError(t, flying[0].err, "the write committed")
 		p.Abandon(given...)
 		p.Close()
-		require.Empty(t, c.fates(given[0].Rev), "nothing is sent any more")
+		require.Empty(t, c.markKinds(given[0].Rev), "nothing is sent any more")
 	})
 }

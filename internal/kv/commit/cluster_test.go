@@ -123,7 +123,7 @@ func (c *clock) Epoch() int64 {
 }
 
 // block makes allocations wait until the returned function is called.
-func (c *clock) shut() (open func()) {
+func (c *clock) block() (open func()) {
 	gate := make(chan struct{})
 	c.mu.Lock()
 	c.gate = gate
@@ -144,22 +144,22 @@ type member struct {
 	kv     pb.KVClient // without faults
 	rev    int64       // when it was initialised
 
-	mu        sync.Mutex
-	fault     fault // nil: none
-	looks     fault // injected into lookups, which pass it no request; may be nil
-	inAir     map[*process][]map[string]bool
-	mostInAir int
-	requests  int
-	marks     []landing
-	puts      []landing
-	deletes   []landing
-	streams   []chan mergedlog.MemberRevision
-	lastFence []byte
+	mu          sync.Mutex
+	fault       fault // nil: none
+	lookupFault fault // injected into lookups, which pass it no request; may be nil
+	inAir       map[*process][]map[string]bool
+	mostInAir   int
+	requests    int
+	marks       []logEntry
+	puts        []logEntry
+	deletes     []logEntry
+	streams     []chan mergedlog.MemberRevision
+	lastFence   []byte
 }
 
 // logEntry is a stamp in a member's log: either its mark, or a put or delete of
 // a user key.
-type landing struct {
+type logEntry struct {
 	epoch, stamp int64
 	member       string
 	rev          int64
@@ -180,7 +180,7 @@ func newMember(c *cluster, name string) *member {
 		m.put(string(format.SlotKey(s)), format.Number(0))
 	}
 	m.rev = m.server.Revision()
-	m.server.Watch(m.saw)
+	m.server.Watch(m.onRevision)
 	return m
 }
 
@@ -262,7 +262,7 @@ func written(req *pb.TxnRequest) map[string]bool {
 // states serves a lookup.
 func (m *member) states(ctx context.Context, keys [][]byte) (rev int64, states []translate.State, err error) {
 	m.mu.Lock()
-	looks := m.looks
+	looks := m.lookupFault
 	m.mu.Unlock()
 	if looks != nil {
 		if _, err := looks(ctx, nil, func() (*pb.TxnResponse, error) { return nil, nil }); err != nil {
@@ -276,10 +276,10 @@ func (m *member) states(ctx context.Context, keys [][]byte) (rev int64, states [
 	return v.rev, states, nil
 }
 
-func (m *member) setLooks(f fault) {
+func (m *member) setLookupFault(f fault) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.looks = f
+	m.lookupFault = f
 }
 
 func (m *member) setFault(f fault) {
@@ -316,10 +316,10 @@ func (m *member) raise(p *process, index int) func(ctx context.Context, epoch, s
 
 // onRevision records the marks of a member revision and forwards it to the
 // streams.
-func (m *member) saw(rev int64, events []*mvccpb.Event) {
+func (m *member) onRevision(rev int64, events []*mvccpb.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	epoch, _, err := format.ParsePair(m.presentFence(events))
+	epoch, _, err := format.ParsePair(m.fenceAfter(events))
 	require.NoError(m.c.t, err)
 	var entries format.ManifestDecoder
 	for _, ev := range events {
@@ -328,13 +328,13 @@ func (m *member) saw(rev int64, events []*mvccpb.Event) {
 		}
 	}
 	for _, e := range entries.Entries {
-		m.marks = append(m.marks, landing{epoch: epoch, stamp: e.Stamp, member: m.name, rev: rev, kind: e.Kind})
+		m.marks = append(m.marks, logEntry{epoch: epoch, stamp: e.Stamp, member: m.name, rev: rev, kind: e.Kind})
 	}
 	for _, ev := range events {
 		if format.KindOf(ev.Kv.Key) != format.KindUser {
 			continue
 		}
-		q := landing{epoch: epoch, rev: rev, key: string(ev.Kv.Key)}
+		q := logEntry{epoch: epoch, rev: rev, key: string(ev.Kv.Key)}
 		if ev.Type == mvccpb.DELETE {
 			q.stamp = stampOf(entries.Entries, ev.Kv.Key)
 			m.deletes = append(m.deletes, q)
@@ -363,7 +363,7 @@ func stampOf(entries []format.Mark, key []byte) int64 {
 }
 
 // fenceAfter returns the fence in force after events.
-func (m *member) presentFence(events []*mvccpb.Event) []byte {
+func (m *member) fenceAfter(events []*mvccpb.Event) []byte {
 	for _, ev := range events {
 		if format.KindOf(ev.Kv.Key) == format.KindFence {
 			m.lastFence = ev.Kv.Value
@@ -381,7 +381,7 @@ func cloneEvents(events []*mvccpb.Event) []*mvccpb.Event {
 }
 
 // marksOf returns the entries for a stamp on all members.
-func (c *cluster) marksOf(epoch, stamp int64) (out []landing) {
+func (c *cluster) marksOf(epoch, stamp int64) (out []logEntry) {
 	for _, m := range c.members {
 		m.mu.Lock()
 		for _, q := range m.marks {

@@ -14,7 +14,7 @@ func (p *Pipeline) Stalled(member int) bool { return p.queues[member].overdue() 
 
 // SetSingleWriterLimits sets the number of commits after which a process acts
 // as the single writer, and its cooldown in batches.
-func (p *Pipeline) Trust(after, rest int) {
+func (p *Pipeline) SetSingleWriterLimits(after, rest int) {
 	for _, q := range p.queues {
 		q.mu.Lock()
 		q.singleWriter = newSingleWriterState(after, rest)

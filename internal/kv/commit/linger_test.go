@@ -17,7 +17,7 @@ import (
 )
 
 // setLatency delays the member's requests.
-func (m *member) takes(each func() time.Duration) {
+func (m *member) setLatency(each func() time.Duration) {
 	m.setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 		time.Sleep(each())
 		return do()
@@ -41,8 +41,8 @@ func TestOperationsLinger(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, 2, func(t *testing.T, c *cluster) {
 				p, keys := c.start(nil), c.keysOn(0, 2*usual)
-				c.members[0].takes(func() time.Duration { return took })
-				c.members[1].takes(func() time.Duration { return tt.other })
+				c.members[0].setLatency(func() time.Duration { return took })
+				c.members[1].setLatency(func() time.Duration { return tt.other })
 				send := func(keys []string) (last *pending) {
 					for _, key := range keys {
 						last = p.later(ctx, kvtest.PutTxn(key, ""))
@@ -52,18 +52,18 @@ func TestOperationsLinger(t *testing.T) {
 				flying := send(keys[usual:][:1])
 				for i := range 20 { // each group waits for the one before it
 					next := send(keys[i%2*usual:][:usual])
-					flying.landed(c)
+					flying.committed(c)
 					synctest.Wait()
 					flying = next
 				}
-				flying.landed(c)
+				flying.committed(c)
 				synctest.Wait()
 				if tt.other > 0 {
-					defer send(c.keysOn(1, 1)).landed(c)
+					defer send(c.keysOn(1, 1)).committed(c)
 				}
 				began := time.Now()
 				last := send(keys[:tt.ops])
-				last.landed(c)
+				last.committed(c)
 				require.Equal(t, tt.waits+took, time.Since(began))
 			})
 		})
@@ -81,7 +81,7 @@ func TestLingeringSavesRequests(t *testing.T) {
 		var flights, waited atomic.Int64
 		for i, m := range c.members {
 			keys[i] = c.keysOn(i, writers)
-			m.takes(func() time.Duration {
+			m.setLatency(func() time.Duration {
 				flights.Add(1)
 				return time.Duration(float64(flight) * (0.7 + 0.3*rand.ExpFloat64()))
 			})

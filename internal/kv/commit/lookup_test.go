@@ -21,39 +21,39 @@ func TestSlowReadsHoldNoStamps(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 4)
-		see := c.members[0].blind()
+		see := c.members[0].blockLookups()
 		leaving, leave := context.WithCancel(ctx)
-		stays, leaves := p.unknown(ctx, kvtest.PutTxn(keys[0], keys[0])), p.unknown(leaving, kvtest.PutTxn(keys[1], keys[1]))
+		stays, leaves := p.laterWithLookup(ctx, kvtest.PutTxn(keys[0], keys[0])), p.laterWithLookup(leaving, kvtest.PutTxn(keys[1], keys[1]))
 		quick := p.later(ctx, kvtest.PutTxn(keys[2], "quick"))
-		require.True(t, quick.over())
+		require.True(t, quick.finished())
 		require.True(t, p.Holds(2))
-		require.Empty(t, c.fates(2))
+		require.Empty(t, c.markKinds(2))
 		time.Sleep(1100 * time.Millisecond)
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(2))
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(2))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(3))
 		require.False(t, p.Holds(2))
 		again := p.later(ctx, kvtest.PutTxn(keys[0], "before"))
-		require.True(t, again.over(), "nor does it hold its key")
+		require.True(t, again.finished(), "nor does it hold its key")
 		leave()
-		require.True(t, leaves.over())
-		require.False(t, stays.over())
+		require.True(t, leaves.finished())
+		require.False(t, stays.finished())
 		see()
-		require.Greater(t, stays.landed(c).Stamp, again.Stamp)
+		require.Greater(t, stays.committed(c).Stamp, again.Stamp)
 		require.Equal(t, []string{"before", keys[0], "quick"}, []string{c.members[0].puts[1].value, c.members[0].puts[2].value, c.members[0].puts[0].value})
 
 		// An operation that is canceled before then does not block others
 		// either.
-		see = c.members[0].blind()
+		see = c.members[0].blockLookups()
 		leaving, leave = context.WithCancel(ctx)
-		gone := p.unknown(leaving, kvtest.PutTxn(keys[3], ""))
+		gone := p.laterWithLookup(leaving, kvtest.PutTxn(keys[3], ""))
 		held := c.clock.next - 1
 		require.True(t, p.Holds(held))
 		leave()
-		require.True(t, gone.over())
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(held))
+		require.True(t, gone.finished())
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(held))
 		see()
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -78,25 +78,25 @@ func TestABatchIsLookedUpAtOnce(t *testing.T) {
 		for i := range 58 { // less than a batch
 			req := kvtest.PutTxn(string(rune('A'+i)), "")
 			for j := range 1 + i%4 {
-				req = beside(string(rune('A'+i))+string(rune('0'+j)), req)
+				req = withCompare(string(rune('A'+i))+string(rune('0'+j)), req)
 			}
 			if i%2 == 0 {
-				all = append(all, p.unknown(ctx, req))
+				all = append(all, p.laterWithLookup(ctx, req))
 			} else {
 				all = append(all, p.later(ctx, req))
 			}
 		}
 		require.Empty(t, asked, "waiting operations are not looked up")
-		open := c.clock.shut()
+		open := c.clock.block()
 		release()
-		head.landed(c)
+		head.committed(c)
 		synctest.Wait()
 		require.Equal(t, []int{86}, asked, "concurrently with the allocation")
 		open()
 		for _, x := range all {
-			x.landed(c)
+			x.committed(c)
 		}
-		require.Zero(t, p.refused)
+		require.Zero(t, p.rejected)
 
 		asked, all = nil, nil
 		release = c.members[0].hang()
@@ -104,18 +104,18 @@ func TestABatchIsLookedUpAtOnce(t *testing.T) {
 		for i := range 58 {
 			req := kvtest.PutTxn(string(rune('A'+i)), "")
 			for j := range 4 {
-				req = beside(string(rune('A'+i))+string(rune('0'+j)), req)
+				req = withCompare(string(rune('A'+i))+string(rune('0'+j)), req)
 			}
-			all = append(all, p.unknown(ctx, req))
+			all = append(all, p.laterWithLookup(ctx, req))
 		}
 		release()
-		head.landed(c)
+		head.committed(c)
 		for _, x := range all {
-			x.landed(c)
+			x.committed(c)
 		}
 		require.ElementsMatch(t, []int{125, 125, 40}, asked)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -124,15 +124,15 @@ func TestABatchIsLookedUpAtOnce(t *testing.T) {
 func TestALookupFails(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		c.members[0].setLooks(loseReply)
+		c.members[0].setLookupFault(loseReply)
 		known := false
-		member, op := c.lacks(kvtest.PutTxn("a", ""))
+		member, op := c.opWithLookup(kvtest.PutTxn("a", ""))
 		op.SetStates = func(int64, []translate.State) { known = true }
 		r, err := p.Do(ctx, member, op)
 		require.NoError(t, err)
 		require.True(t, r.Outcome.Committed)
 		require.False(t, known)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }

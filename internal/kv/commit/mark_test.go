@@ -27,18 +27,18 @@ func (m *member) overtake(change func(), second fault) {
 }
 
 // failSlotGuard makes the guard of a key's slot fail.
-func (m *member) passSlot(key string) func() {
+func (m *member) failSlotGuard(key string) func() {
 	return func() { m.put(string(format.SlotKey(m.c.ring.Slot([]byte(key)))), format.Number(1000)) }
 }
 
 // A rejected flat batch leaves nothing on the member. The next request marks
 // its stamp and reads the states of its keys.
-func TestRefusedFlightsAreMarked(t *testing.T) {
+func TestRejectedBatchesAreMarked(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(m *member)
 		want   format.MarkKind
 	}{
-		"by a guard": {func(m *member) { m.passSlot("a")() }, format.MarkPinned},
+		"by a guard": {func(m *member) { m.failSlotGuard("a")() }, format.MarkPinned},
 		"by a fence": {func(m *member) { m.put(format.KeyFence, format.Pair(1, 50)) }, format.MarkFenced},
 		"by a lock": {func(m *member) {
 			m.put(format.KeyLock, format.Holder{ID: format.TxnID{1}, Primary: 1}.Value())
@@ -54,7 +54,7 @@ func TestRefusedFlightsAreMarked(t *testing.T) {
 				r, err := p.try(ctx, kvtest.PutTxn("a", "new"))
 				require.NoError(t, err)
 				require.False(t, r.Outcome.Committed)
-				require.Equal(t, []format.MarkKind{tt.want}, c.fates(r.Stamp))
+				require.Equal(t, []format.MarkKind{tt.want}, c.markKinds(r.Stamp))
 				require.Equal(t, before+2, c.requests())
 				require.Equal(t, tt.want == format.MarkFenced, r.Outcome.Fenced)
 				require.Equal(t, tt.want == format.MarkPinned, r.Outcome.WithBatch)
@@ -69,19 +69,19 @@ func TestRefusedFlightsAreMarked(t *testing.T) {
 }
 
 // If a mark gets no response, it is sent to another member.
-func TestAMarkThatIsLostGoesElsewhere(t *testing.T) {
+func TestLostMarkIsSentToAnotherMember(t *testing.T) {
 	for name, second := range map[string]fault{"on its way": loseRequest, "on its way back": loseReply} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, 2, func(t *testing.T, c *cluster) {
 				p, m := c.start(nil), c.members[0]
 				key := c.keysOn(0, 1)[0]
-				m.overtake(m.passSlot(key), second)
+				m.overtake(m.failSlotGuard(key), second)
 				r, err := p.try(ctx, kvtest.PutTxn(key, "v"))
 				require.NoError(t, err)
 				require.False(t, r.Outcome.Committed)
-				require.Contains(t, c.fates(r.Stamp), format.MarkAbandoned)
+				require.Contains(t, c.markKinds(r.Stamp), format.MarkAbandoned)
 				p.stop()
-				c.settled(p)
+				c.requireResolved(p)
 			})
 		})
 	}
@@ -89,12 +89,12 @@ func TestAMarkThatIsLostGoesElsewhere(t *testing.T) {
 
 // A batch whose response was lost may have been rejected. It is not marked,
 // because it may also still be in flight.
-func TestALostRefusalIsNotMarked(t *testing.T) {
+func TestLostRejectionIsNotMarked(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p, m := c.start(nil), c.members[0]
 		key := c.keysOn(0, 1)[0]
 		m.setFault(once(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
-			m.passSlot(key)()
+			m.failSlotGuard(key)()
 			_, err := do()
 			require.NoError(t, err)
 			return nil, errFault
@@ -103,10 +103,10 @@ func TestALostRefusalIsNotMarked(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, r.Resolved)
 		require.False(t, r.Outcome.Committed)
-		require.Empty(t, c.fates(r.Stamp))
+		require.Empty(t, c.markKinds(r.Stamp))
 		p.stop()
-		c.settled(p)
-		require.Empty(t, c.fates(r.Stamp))
+		c.requireResolved(p)
+		require.Empty(t, c.markKinds(r.Stamp))
 	})
 }
 
@@ -116,23 +116,23 @@ func TestAStampIsHeldUntilItIsMarked(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, m := c.start(nil), c.members[0]
 		release := make(chan struct{})
-		m.overtake(m.passSlot("a"), func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+		m.overtake(m.failSlotGuard("a"), func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			<-release
 			return do()
 		})
 		x := p.later(ctx, kvtest.PutTxn("a", "v"))
-		require.False(t, x.over())
+		require.False(t, x.finished())
 		require.True(t, p.Holds(2))
 		closed := make(chan struct{})
 		go func() {
 			p.Close()
 			close(closed)
 		}()
-		require.False(t, x.over())
+		require.False(t, x.finished())
 		close(release)
 		<-closed
-		require.True(t, x.over())
-		require.Equal(t, []format.MarkKind{format.MarkPinned}, c.fates(2))
+		require.True(t, x.finished())
+		require.Equal(t, []format.MarkKind{format.MarkPinned}, c.markKinds(2))
 	})
 }
 
@@ -140,7 +140,7 @@ func TestAStampIsHeldUntilItIsMarked(t *testing.T) {
 func TestNothingIsMarkedInAnotherEpoch(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, m := c.start(nil), c.members[0]
-		m.overtake(m.passSlot("a"), func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+		m.overtake(m.failSlotGuard("a"), func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			c.rebuild()
 			return do()
 		})
@@ -157,19 +157,19 @@ func TestTheMarkDoesNotHoldUpItsCaller(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, m := c.start(nil), c.members[0]
 		release := make(chan struct{})
-		m.overtake(m.passSlot("a"), func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+		m.overtake(m.failSlotGuard("a"), func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			<-release
 			return do()
 		})
 		cctx, cancel := context.WithCancel(ctx)
 		x := p.later(cctx, kvtest.PutTxn("a", "v"))
-		require.False(t, x.over())
+		require.False(t, x.finished())
 		cancel()
-		require.True(t, x.over())
+		require.True(t, x.finished())
 		require.ErrorIs(t, x.err, context.Canceled)
 		require.True(t, p.Holds(2))
 		close(release)
-		require.Equal(t, []format.MarkKind{format.MarkPinned}, c.fates(2))
+		require.Equal(t, []format.MarkKind{format.MarkPinned}, c.markKinds(2))
 		require.False(t, p.Holds(2))
 	})
 }

@@ -19,7 +19,7 @@ import (
 var ctx = context.Background()
 
 // withCompare adds a compare on another key that always succeeds.
-func beside(key string, req *pb.TxnRequest) *pb.TxnRequest {
+func withCompare(key string, req *pb.TxnRequest) *pb.TxnRequest {
 	c := &pb.Compare{Key: []byte(key), Target: pb.Compare_MOD, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_ModRevision{ModRevision: -1}}
 	req.Compare = append(req.Compare, c)
 	return req
@@ -34,7 +34,7 @@ type view struct {
 }
 
 func (v *view) state(key []byte) translate.State {
-	if s, ok := v.p.knows(key); ok {
+	if s, ok := v.p.ownState(key); ok {
 		return s
 	}
 	return v.read(key)
@@ -75,7 +75,7 @@ func (c *cluster) opOf(p *process, req *pb.TxnRequest) (member int, op *commit.O
 	member = plan.Members[0]
 	op = &commit.Op{Keys: plan.Keys, Size: plan.Size()}
 	v := &view{m: c.members[member], p: p}
-	op.OnOutcome = func(_ int64, o translate.Outcome) { p.learn(v, plan.Keys, o) }
+	op.OnOutcome = func(_ int64, o translate.Outcome) { p.recordOutcome(v, plan.Keys, o) }
 	evaluate := func() (*translate.Run, error) {
 		run, err := plan.Evaluate(v)
 		if err == nil && !run.Writes(v) {
@@ -150,7 +150,7 @@ func (p *process) later(ctx context.Context, req *pb.TxnRequest) *pending {
 	return p.doLater(ctx, member, op)
 }
 
-func (x *pending) over() bool {
+func (x *pending) finished() bool {
 	synctest.Wait()
 	select {
 	case <-x.done:
@@ -161,7 +161,7 @@ func (x *pending) over() bool {
 }
 
 // committed waits for an operation and requires that it commits.
-func (x *pending) landed(c *cluster) commit.Result {
+func (x *pending) committed(c *cluster) commit.Result {
 	c.t.Helper()
 	<-x.done
 	require.NoError(c.t, x.err)
@@ -175,7 +175,7 @@ func (c *cluster) keysOn(member, n int) []string {
 }
 
 // markKinds returns the kinds of a stamp's marks in the first epoch.
-func (c *cluster) fates(stamp int64) (out []format.MarkKind) {
+func (c *cluster) markKinds(stamp int64) (out []format.MarkKind) {
 	synctest.Wait()
 	for _, q := range c.marksOf(1, stamp) {
 		out = append(out, q.kind)
@@ -212,7 +212,7 @@ func (m *member) hang() (release func()) {
 }
 
 // opWithLookup returns an operation that must look up the states of its keys.
-func (c *cluster) lacks(req *pb.TxnRequest) (member int, op *commit.Op) {
+func (c *cluster) opWithLookup(req *pb.TxnRequest) (member int, op *commit.Op) {
 	member, op = c.op(req)
 	op.Missing = op.Keys
 	op.SetStates = func(rev int64, states []translate.State) {
@@ -225,16 +225,16 @@ func (c *cluster) lacks(req *pb.TxnRequest) (member int, op *commit.Op) {
 
 // laterWithLookup starts an operation in the background that must look up the
 // states of its keys.
-func (p *process) unknown(ctx context.Context, req *pb.TxnRequest) *pending {
-	member, op := p.c.lacks(req)
+func (p *process) laterWithLookup(ctx context.Context, req *pb.TxnRequest) *pending {
+	member, op := p.c.opWithLookup(req)
 	return p.doLater(ctx, member, op)
 }
 
 // blockLookups blocks the member's lookups until the returned function is
 // called.
-func (m *member) blind() (see func()) {
+func (m *member) blockLookups() (see func()) {
 	gate := make(chan struct{})
-	m.setLooks(func(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+	m.setLookupFault(func(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 		select {
 		case <-gate:
 			return do()
@@ -243,7 +243,7 @@ func (m *member) blind() (see func()) {
 		}
 	})
 	return func() {
-		m.setLooks(nil)
+		m.setLookupFault(nil)
 		close(gate)
 	}
 }
@@ -269,7 +269,7 @@ func loseReply(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, 
 	return nil, errFault
 }
 
-func values(ls []landing) (out []string) {
+func values(ls []logEntry) (out []string) {
 	for _, q := range ls {
 		out = append(out, q.value)
 	}

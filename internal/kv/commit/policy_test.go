@@ -15,10 +15,10 @@ import (
 
 // While a marks-only batch is in flight, a single writer keeps its guards. It
 // must therefore limit a batch to the operations that fit with their guards.
-func TestFlightsBesideMarksStayTogether(t *testing.T) {
+func TestBatchesConcurrentWithMarksStayFlat(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		p.Trust(1, 0)
+		p.SetSingleWriterLimits(1, 0)
 		keys := c.keysOn(0, 118)
 		p.putSome(keys[0], 4)
 		c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
@@ -45,9 +45,9 @@ func TestFlightsBesideMarksStayTogether(t *testing.T) {
 			puts = append(puts, p.later(ctx, kvtest.PutTxn(k, "")))
 		}
 		for _, x := range puts {
-			x.landed(c)
+			x.committed(c)
 		}
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }

@@ -16,18 +16,18 @@ import (
 // process is one process of the meta cluster.
 type process struct {
 	*commit.Pipeline
-	c       *cluster
-	log     *tracker
-	streams sync.WaitGroup
-	refused int
-	batches []int
-	own     map[string]translate.State // the process's last known put of each key
-	mu      sync.Mutex
+	c        *cluster
+	log      *tracker
+	streams  sync.WaitGroup
+	rejected int
+	batches  []int
+	own      map[string]translate.State // the process's last known put of each key
+	mu       sync.Mutex
 }
 
 // ownState returns the state of a key if, as far as the process knows, it wrote
 // the key last.
-func (p *process) knows(key []byte) (translate.State, bool) {
+func (p *process) ownState(key []byte) (translate.State, bool) {
 	if p == nil {
 		return translate.State{}, false
 	}
@@ -38,7 +38,7 @@ func (p *process) knows(key []byte) (translate.State, bool) {
 }
 
 // recordOutcome records the outcome of the process's own puts.
-func (p *process) learn(v *view, keys [][]byte, o translate.Outcome) {
+func (p *process) recordOutcome(v *view, keys [][]byte, o translate.Outcome) {
 	if p == nil {
 		return
 	}
@@ -56,10 +56,10 @@ func (p *process) learn(v *view, keys [][]byte, o translate.Outcome) {
 // tracker is a merged log that remembers which stamps were sent where.
 type tracker struct {
 	*mergedlog.Log
-	doubts *mergedlog.InDoubtWrites
-	mu     sync.Mutex
-	sent   map[taken]map[int]bool // by member; false once untracked
-	open   int                    // stamps still tracked
+	inDoubt *mergedlog.InDoubtWrites
+	mu      sync.Mutex
+	sent    map[taken]map[int]bool // by member; false once untracked
+	open    int                    // stamps still tracked
 }
 
 func (q *tracker) Untrack(member int, epoch int64, stamps ...int64) {
@@ -71,7 +71,7 @@ func (q *tracker) Untrack(member int, epoch int64, stamps ...int64) {
 		}
 	}
 	q.mu.Unlock()
-	q.doubts.Untrack(member, epoch, stamps...)
+	q.inDoubt.Untrack(member, epoch, stamps...)
 }
 
 func (q *tracker) Track(member int, epoch int64, sent ...mergedlog.Sent) {
@@ -87,22 +87,22 @@ func (q *tracker) Track(member int, epoch int64, sent ...mergedlog.Sent) {
 		}
 	}
 	q.mu.Unlock()
-	q.doubts.Track(member, epoch, sent...)
+	q.inDoubt.Track(member, epoch, sent...)
 }
 
 func (q *tracker) Outcome(ctx context.Context, member int, epoch, stamp int64) (mergedlog.Outcome, error) {
-	return q.doubts.Outcome(ctx, member, epoch, stamp)
+	return q.inDoubt.Outcome(ctx, member, epoch, stamp)
 }
 
 func (q *tracker) Seen(ctx context.Context, member int, epoch, stamp, rev int64) (mergedlog.Outcome, error) {
-	return q.doubts.Seen(ctx, member, epoch, stamp, rev)
+	return q.inDoubt.Seen(ctx, member, epoch, stamp, rev)
 }
 
 // start starts a process. If lag is not nil, it delays the process's streams.
 func (c *cluster) start(lag func() time.Duration, with ...func(*commit.Config)) *process {
 	doubts := mergedlog.NewInDoubtWrites(len(c.members), c.ring.Slot)
 	log := mergedlog.New(mergedlog.Config{Members: len(c.members), SlotOf: c.ring.Slot, InDoubt: doubts})
-	p := &process{c: c, log: &tracker{Log: log, doubts: doubts, sent: map[taken]map[int]bool{}}, own: map[string]translate.State{}}
+	p := &process{c: c, log: &tracker{Log: log, inDoubt: doubts, sent: map[taken]map[int]bool{}}, own: map[string]translate.State{}}
 	cfg := commit.Config{
 		Clock: c.clock, InDoubt: p.log, Grace: func() time.Duration { return 20 * time.Millisecond },
 		OnBatch: func(_, ops int) {
@@ -113,7 +113,7 @@ func (c *cluster) start(lag func() time.Duration, with ...func(*commit.Config)) 
 		OnRejection: func(int, bool) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			p.refused++
+			p.rejected++
 		},
 	}
 	for i, m := range c.members {
@@ -163,7 +163,7 @@ func (p *process) stop() {
 
 // requireResolved checks that no stamp can block a reader: each has a mark,
 // belongs to an old epoch, or was sent to a member that now rejects it.
-func (c *cluster) settled(ps ...*process) {
+func (c *cluster) requireResolved(ps ...*process) {
 	c.t.Helper()
 	for _, p := range ps {
 		p.log.mu.Lock()

@@ -20,7 +20,7 @@ func oneByOne(cfg *commit.Config) { cfg.MaxTxnOps = 11 }
 
 // No stamps are allocated for an unresponsive member, and the stamps of its
 // waiting operations are marked on another member.
-func TestStalledLaneHoldsNoStamps(t *testing.T) {
+func TestStalledQueueHoldsNoStamps(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
 		keys, other := c.keysOn(0, 4), c.keysOn(1, 1)[0]
@@ -35,23 +35,23 @@ func TestStalledLaneHoldsNoStamps(t *testing.T) {
 		require.True(t, p.Holds(2), "sent, outcome unknown")
 		require.True(t, p.Holds(3), "sent, outcome unknown")
 		require.False(t, p.Holds(4))
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(4))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(4))
 		require.Equal(t, int64(1), int64(len(c.marksOf(1, 4))))
 		late := p.later(ctx, kvtest.PutTxn(keys[3], ""))
 		time.Sleep(3 * time.Second)
 		require.Equal(t, int64(5), c.clock.next, "no stamps for a stalled queue")
-		require.Equal(t, int64(5), p.later(ctx, kvtest.PutTxn(other, "")).landed(c).Stamp)
+		require.Equal(t, int64(5), p.later(ctx, kvtest.PutTxn(other, "")).committed(c).Stamp)
 		release()
-		require.Equal(t, []int64{2, 3}, sorted(first.landed(c).Stamp, second.landed(c).Stamp))
-		require.Equal(t, []int64{6, 7}, sorted(waits.landed(c).Stamp, late.landed(c).Stamp))
+		require.Equal(t, []int64{2, 3}, sorted(first.committed(c).Stamp, second.committed(c).Stamp))
+		require.Equal(t, []int64{6, 7}, sorted(waits.committed(c).Stamp, late.committed(c).Stamp))
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // If no member can mark abandoned stamps, they wait for the first member to
 // recover.
-func TestAllLanesStall(t *testing.T) {
+func TestAllQueuesStall(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		bubble(t, 2, func(t *testing.T, c *cluster) {
 			p := c.start(nil)
@@ -84,13 +84,13 @@ func TestAllLanesStall(t *testing.T) {
 				require.NoError(t, x.err)
 			}
 			time.Sleep(time.Second)
-			c.settled(p)
+			c.requireResolved(p)
 		})
 	}
 }
 
 // A canceled operation returns at any stage, and another batch marks its stamp.
-func TestCallersThatLeave(t *testing.T) {
+func TestCanceledCallers(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 5)
@@ -103,50 +103,50 @@ func TestCallersThatLeave(t *testing.T) {
 		require.Equal(t, 1, p.Queued(0))
 		leave()
 		for _, x := range []*pending{flying, stamped, queued} {
-			require.True(t, x.over())
+			require.True(t, x.finished())
 			require.ErrorIs(t, x.err, context.Canceled)
 		}
 		release()
-		head.landed(c)
-		last := p.later(ctx, kvtest.PutTxn(keys[4], "last")).landed(c)
+		head.committed(c)
+		last := p.later(ctx, kvtest.PutTxn(keys[4], "last")).committed(c)
 		require.Equal(t, []string{"sent", "head", "last"}, values(c.members[0].puts))
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(4))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(4))
 		require.Equal(t, int64(5), last.Stamp, "canceled operations took no stamp")
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // An operation can be canceled while it waits for its stamp.
-func TestCallersThatLeaveTheClock(t *testing.T) {
+func TestCancelWhileWaitingForAStamp(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 4)
 		release := c.members[0].hang()
 		head := p.later(ctx, kvtest.PutTxn(keys[0], "head"))
-		open := c.clock.shut()
+		open := c.clock.block()
 		leaving, leave := context.WithCancel(ctx)
 		taking := p.later(leaving, kvtest.PutTxn(keys[1], "never"))
 		queued := p.later(leaving, kvtest.PutTxn(keys[2], "never"))
 		require.Equal(t, 1, p.Queued(0))
 		leave()
 		for _, x := range []*pending{taking, queued} {
-			require.True(t, x.over())
+			require.True(t, x.finished())
 			require.ErrorIs(t, x.err, context.Canceled)
 		}
 		open()
 		release()
-		head.landed(c)
-		last := p.later(ctx, kvtest.PutTxn(keys[3], "last")).landed(c)
+		head.committed(c)
+		last := p.later(ctx, kvtest.PutTxn(keys[3], "last")).committed(c)
 		require.Equal(t, []string{"head", "last"}, values(c.members[0].puts))
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(3))
 		require.Equal(t, int64(4), last.Stamp)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
-func TestCallersThatLeaveAQueue(t *testing.T) {
+func TestCancelWhileQueued(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		c.members[0].setFault(loseRequest)
@@ -172,6 +172,6 @@ func TestCallersThatLeaveAQueue(t *testing.T) {
 		require.NoError(t, err)
 		require.Less(t, len(c.clock.taken), 10, "canceled operations need no stamp")
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }

@@ -17,7 +17,7 @@ import (
 
 // Resolve reads the outcome of a stamp from the member's log, or ensures that
 // the stamp never commits.
-func TestSettle(t *testing.T) {
+func TestResolve(t *testing.T) {
 	noSpace := func(do func() (*pb.TxnResponse, error), lands bool) (*pb.TxnResponse, error) {
 		if lands {
 			_, _ = do()
@@ -32,7 +32,7 @@ func TestSettle(t *testing.T) {
 		err   error
 	}{
 		"committed": {req: setClock, fault: loseReply, kind: mergedlog.Committed, why: format.MarkCommitted},
-		"rejected":  {req: refuse, fault: loseReply, kind: mergedlog.Rejected, why: format.MarkPinned},
+		"rejected":  {req: reject, fault: loseReply, kind: mergedlog.Rejected, why: format.MarkPinned},
 		"dead":      {req: setClock, fault: loseRequest, kind: mergedlog.Dead},
 		"rejected by the server": {
 			req: setClock, err: rpctypes.ErrGRPCPermissionDenied,
@@ -57,7 +57,7 @@ func TestSettle(t *testing.T) {
 			bubble(t, 1, func(t *testing.T, c *cluster) {
 				p := c.start(func() time.Duration { return 5 * time.Millisecond })
 				c.members[0].setFault(tc.fault)
-				s, err := p.loose(tc.req)
+				s, err := p.sendUnqueued(tc.req)
 				c.members[0].setFault(nil)
 				require.Error(t, err)
 				out, err := p.Resolve(0, s, err)
@@ -68,26 +68,26 @@ func TestSettle(t *testing.T) {
 				require.Equal(t, tc.kind == mergedlog.Dead, fence >= s.Rev, "a fence is raised only as a last resort")
 				if err != nil {
 					p.Abandon(s)
-					require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(s.Rev))
+					require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(s.Rev))
 				} else {
 					p.Release(s)
 				}
 				p.log.Untrack(0, s.Epoch, s.Rev)
 				p.stop()
-				c.settled(p)
+				c.requireResolved(p)
 			})
 		})
 	}
 }
 
 // Without a log, the outcome stays unknown.
-func TestSettleGivesUp(t *testing.T) {
+func TestResolveFailsWithoutALog(t *testing.T) {
 	for name, cause := range map[string]error{"lost": errFault, "no space": rpctypes.ErrGRPCNoSpace} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, 1, func(t *testing.T, c *cluster) {
 				p := c.start(nil)
 				c.members[0].setFault(loseRequest)
-				s, err := p.loose(setClock)
+				s, err := p.sendUnqueued(setClock)
 				require.Error(t, err)
 				time.AfterFunc(time.Minute, p.Close)
 				began := time.Now()
@@ -104,7 +104,7 @@ func TestSettleGivesUp(t *testing.T) {
 	}
 }
 
-func TestLostReplyIsSettled(t *testing.T) {
+func TestLostReplyIsResolved(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(func() time.Duration { return 5 * time.Millisecond })
 		for i, req := range []*pb.TxnRequest{kvtest.PutTxn("a", "v"), kvtest.DeleteTxn("a", ""), kvtest.PutTxn("b", ""), kvtest.DeleteTxn("b", "z")} {
@@ -120,13 +120,13 @@ func TestLostReplyIsSettled(t *testing.T) {
 		_, f := c.members[0].fence()
 		require.Equal(t, int64(5), f, "the exclusive one's: what the log shows in time is not fenced")
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // If the response to a guard's rejection is lost, the outcome still blames the
 // guard and not a fence: the operation was built on stale state.
-func TestLostRefusalSaysWhose(t *testing.T) {
+func TestLostRejectionReportsItsReason(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, q := c.start(nil), c.start(nil)
 		c.members[0].setFault(once(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
@@ -141,7 +141,7 @@ func TestLostRefusalSaysWhose(t *testing.T) {
 		require.False(t, r.Outcome.Fenced)
 		p.stop()
 		q.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -156,18 +156,18 @@ func TestLostRequestIsDead(t *testing.T) {
 			require.False(t, r.Outcome.Committed)
 			_, f := c.members[0].fence()
 			require.Equal(t, r.Stamp, f, "only the fence decides the outcome")
-			require.Empty(t, c.fates(r.Stamp))
+			require.Empty(t, c.markKinds(r.Stamp))
 			r, err = p.try(ctx, req)
 			require.NoError(t, err)
 			require.True(t, r.Outcome.Committed)
 		}
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // A request may arrive long after its sender timed out.
-func TestLateRequestIsRefused(t *testing.T) {
+func TestLateRequestIsRejected(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		c.members[0].setFault(once(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
@@ -179,15 +179,15 @@ func TestLateRequestIsRefused(t *testing.T) {
 		require.Equal(t, int64(3), r.Stamp)
 		time.Sleep(time.Minute)
 		require.Equal(t, []string{"v"}, values(c.members[0].puts))
-		require.Empty(t, c.fates(2), "no process saw the rejection")
+		require.Empty(t, c.markKinds(2), "no process saw the rejection")
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // etcd applies the first request that exceeds its quota, but still returns a
 // no-space error.
-func TestOutOfSpaceMayHaveLanded(t *testing.T) {
+func TestOutOfSpaceMayHaveCommitted(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(func() time.Duration { return 50 * time.Millisecond })
 		c.members[0].setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
@@ -200,10 +200,10 @@ func TestOutOfSpaceMayHaveLanded(t *testing.T) {
 		require.True(t, r.Outcome.Committed)
 		require.True(t, r.Resolved)
 		time.Sleep(time.Second)
-		require.Equal(t, []format.MarkKind{format.MarkCommitted}, c.fates(r.Stamp), "the stamp committed and was not also abandoned")
+		require.Equal(t, []format.MarkKind{format.MarkCommitted}, c.markKinds(r.Stamp), "the stamp committed and was not also abandoned")
 		c.members[0].setFault(nil)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -218,7 +218,7 @@ func TestOutOfSpaceAndNoLog(t *testing.T) {
 		require.ErrorIs(t, err, commit.ErrUnknown)
 		require.ErrorIs(t, err, mergedlog.ErrForgotten)
 		require.False(t, p.Holds(2))
-		require.Empty(t, c.fates(2), "it may have committed: it is not marked elsewhere")
+		require.Empty(t, c.markKinds(2), "it may have committed: it is not marked elsewhere")
 	})
 }
 

@@ -23,13 +23,13 @@ import (
 
 // An operation that was about to be sent when the queue stalled abandons its
 // stamp too.
-func TestLaneStallsWhileItBuilds(t *testing.T) {
+func TestQueueStallsWhileItBuilds(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 11 }) // one operation per batch
 		keys := c.keysOn(0, 2)
 		release := c.members[0].hang()
-		out := p.later(ctx, beside("key", kvtest.PutTxn(keys[0], "")))
-		member, op := c.op(beside("key", kvtest.PutTxn(keys[1], "")))
+		out := p.later(ctx, withCompare("key", kvtest.PutTxn(keys[0], "")))
+		member, op := c.op(withCompare("key", kvtest.PutTxn(keys[1], "")))
 		op.Keys = [][]byte{[]byte(keys[1])} // it must wait for the slot clock of "key"
 		build := op.Build
 		op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
@@ -40,18 +40,18 @@ func TestLaneStallsWhileItBuilds(t *testing.T) {
 		}
 		waits := p.doLater(ctx, member, op)
 		time.Sleep(3 * time.Second)
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(3))
 		release()
-		out.landed(c)
-		require.Equal(t, int64(4), waits.landed(c).Stamp)
+		out.committed(c)
+		require.Equal(t, int64(4), waits.committed(c).Stamp)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // Operations accumulate while a batch is in flight, and a second batch is sent
 // once it is full. enter checks that the two do not overlap.
-func TestTwoFlightsAtMost(t *testing.T) {
+func TestAtMostTwoBatchesInFlight(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		m := c.members[0]
@@ -65,7 +65,7 @@ func TestTwoFlightsAtMost(t *testing.T) {
 				for i := range 5 {
 					req := kvtest.PutTxn(fmt.Sprintf("key-%d", (7*w+i)%90), "")
 					if i == 3 {
-						req = beside(fmt.Sprintf("key-%d", w%20), req)
+						req = withCompare(fmt.Sprintf("key-%d", w%20), req)
 					}
 					_, err := p.write(ctx, req)
 					require.NoError(t, err)
@@ -74,14 +74,14 @@ func TestTwoFlightsAtMost(t *testing.T) {
 		}
 		wg.Wait()
 		require.Equal(t, 2, m.mostInAir)
-		require.Zero(t, p.refused, "a process never conflicts with itself")
+		require.Zero(t, p.rejected, "a process never conflicts with itself")
 		require.Less(t, len(p.batches), 200, "operations share batches")
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
-func TestOneKeyLandsInTheOrderOfStamps(t *testing.T) {
+func TestWritesToOneKeyCommitInStampOrder(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		key := c.keysOn(0, 1)[0]
@@ -90,14 +90,14 @@ func TestOneKeyLandsInTheOrderOfStamps(t *testing.T) {
 			all = append(all, p.later(ctx, kvtest.PutTxn(key, "")))
 		}
 		for _, x := range all {
-			x.landed(c)
+			x.committed(c)
 		}
-		require.Zero(t, p.refused)
+		require.Zero(t, p.rejected)
 		puts := c.members[0].puts
 		require.Len(t, puts, 40)
-		require.True(t, slices.IsSortedFunc(puts, func(a, b landing) int { return int(a.stamp - b.stamp) }))
+		require.True(t, slices.IsSortedFunc(puts, func(a, b logEntry) int { return int(a.stamp - b.stamp) }))
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -121,22 +121,22 @@ func TestErrorsOfBuild(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, r.Outcome.Committed)
 		require.Equal(t, []int64{2, 3, 4}, stamps, "an outdated stamp is replaced")
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(2))
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(2))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(3))
 
 		stamps = nil
 		_, err = p.Do(ctx, 0, build(errNothing))
 		require.ErrorIs(t, err, errNothing)
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(stamps[0]))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(stamps[0]))
 
 		big := kvtest.PutTxn("a", "")
 		for i := range 125 {
-			big = beside(fmt.Sprint(i), big)
+			big = withCompare(fmt.Sprint(i), big)
 		}
 		_, err = p.try(ctx, big)
 		require.ErrorIs(t, err, rpctypes.ErrGRPCTooManyOps)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -155,23 +155,23 @@ func TestKeysAreGivenInTurn(t *testing.T) {
 		both := p.later(ctx, second)
 		last := p.later(ctx, kvtest.PutTxn(keys[1], "last"))
 		leave()
-		require.True(t, gone.over())
+		require.True(t, gone.finished())
 		var others []*pending
 		for i := range 100 { // a full second batch must not overtake them
 			others = append(others, p.later(ctx, kvtest.PutTxn(fmt.Sprint(i), "")))
 		}
 		require.Equal(t, 2, c.members[0].mostInAir)
-		require.False(t, last.over())
+		require.False(t, last.finished())
 		release()
-		flying.landed(c)
-		require.Less(t, both.landed(c).Stamp, last.landed(c).Stamp)
+		flying.committed(c)
+		require.Less(t, both.committed(c).Stamp, last.committed(c).Stamp)
 		for _, x := range others {
-			x.landed(c)
+			x.committed(c)
 		}
 		p.stop()
-		require.Zero(t, p.refused)
+		require.Zero(t, p.rejected)
 		require.Len(t, c.clock.taken, 103, "no operation needed a second stamp, and the canceled one took none")
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -204,19 +204,19 @@ func TestSlotClocksAreGivenInTurn(t *testing.T) {
 		require.NoError(t, err)
 		for range 20 {
 			began := time.Now()
-			_, err := p.write(ctx, beside(keys[0], kvtest.PutTxn("key-1", "")))
+			_, err := p.write(ctx, withCompare(keys[0], kvtest.PutTxn("key-1", "")))
 			require.NoError(t, err)
 			require.Less(t, time.Since(began), 200*time.Millisecond)
 		}
 		stop()
 		wg.Wait()
-		require.Zero(t, p.refused)
+		require.Zero(t, p.rejected)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
-func TestExclusiveTravelsAlone(t *testing.T) {
+func TestExclusiveIsSentAlone(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 8)
@@ -230,11 +230,11 @@ func TestExclusiveTravelsAlone(t *testing.T) {
 		}
 		release()
 		for _, x := range all {
-			x.landed(c)
+			x.committed(c)
 		}
 		require.Equal(t, int64(4), all[4].Outcome.Results[0].Deleted, "what was written before it")
 		require.Zero(t, all[5].Outcome.Results[0].Deleted)
-		require.Zero(t, p.refused)
+		require.Zero(t, p.rejected)
 		m := c.members[0]
 		require.Len(t, m.deletes, 4)
 		for _, d := range m.deletes {
@@ -242,15 +242,15 @@ func TestExclusiveTravelsAlone(t *testing.T) {
 		}
 		require.Len(t, m.puts, 8)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // An exclusive operation that ends before it is sent unblocks the next one.
-func TestExclusiveThatNeverFlies(t *testing.T) {
+func TestExclusiveThatIsNeverSent(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		open := c.clock.shut()
+		open := c.clock.block()
 		leaving, leave := context.WithCancel(ctx)
 		var wg sync.WaitGroup
 		for i := range 3000 {
@@ -269,10 +269,10 @@ func TestExclusiveThatNeverFlies(t *testing.T) {
 		leave()
 		last := p.later(ctx, kvtest.PutTxn("a", ""))
 		open()
-		last.landed(c)
+		last.committed(c)
 		wg.Wait()
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -285,20 +285,20 @@ func TestSmallBudgets(t *testing.T) {
 				all = append(all, p.later(ctx, kvtest.PutTxn(fmt.Sprint(i), "")))
 			}
 			for _, x := range all {
-				x.landed(c)
+				x.committed(c)
 			}
 			p.stop()
-			c.settled(p)
+			c.requireResolved(p)
 		})
 	}
 }
 
 // A full batch needs a slot clock, and the batch that holds the clock commits
 // while the first is being built. The queue looks empty at that moment.
-func TestALandingWakesWhatIsBeingBuilt(t *testing.T) {
+func TestCommitWakesTheBatchBeingBuilt(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 20 })
-		p.Trust(1, 1<<30)
+		p.SetSingleWriterLimits(1, 1<<30)
 		var keys []string
 		for i := 0; len(keys) < 6; i++ {
 			if key := strconv.Itoa(i); c.ring.Slot([]byte(key)) == 0 {
@@ -326,9 +326,9 @@ func TestALandingWakesWhatIsBeingBuilt(t *testing.T) {
 			batch = append(batch, p.doLater(ctx, m, op))
 		}
 		time.Sleep(time.Minute)
-		require.True(t, head.over())
+		require.True(t, head.finished())
 		for _, x := range batch {
-			require.True(t, x.over())
+			require.True(t, x.finished())
 		}
 	})
 }

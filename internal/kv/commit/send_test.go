@@ -13,7 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-func TestBusyServersAreAskedAgain(t *testing.T) {
+func TestBusyServersAreRetried(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		refusals := 0
@@ -31,7 +31,7 @@ func TestBusyServersAreAskedAgain(t *testing.T) {
 
 // The response to the first half of a split batch is lost. The second half does
 // not hold its stamps while it waits.
-func TestPartsOfARefusedFlightGoBack(t *testing.T) {
+func TestUnsentChunksAreRequeued(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 9)
@@ -57,7 +57,7 @@ func TestPartsOfARefusedFlightGoBack(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		})
-		head.landed(c)
+		head.committed(c)
 		time.Sleep(10500 * time.Millisecond) // the first half times out
 		landed := 0
 		for i, x := range all {
@@ -70,19 +70,19 @@ func TestPartsOfARefusedFlightGoBack(t *testing.T) {
 				require.True(t, x.Resolved)
 				require.False(t, x.Outcome.Committed)
 			default:
-				require.Greater(t, x.landed(c).Stamp, int64(10))
+				require.Greater(t, x.committed(c).Stamp, int64(10))
 				landed++
 			}
 		}
 		require.Equal(t, 3, landed)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // An error does not say which operation caused it, so the batch is halved until
 // that operation is isolated.
-func TestOnlyTheGuiltyFail(t *testing.T) {
+func TestOnlyTheInvalidOperationFails(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 60)
@@ -100,24 +100,24 @@ func TestOnlyTheGuiltyFail(t *testing.T) {
 			}
 		}
 		release()
-		head.landed(c)
+		head.committed(c)
 		stamps := map[int64]bool{}
 		for _, x := range good {
-			stamps[x.landed(c).Stamp] = true
+			stamps[x.committed(c).Stamp] = true
 		}
 		for _, x := range bad {
 			<-x.done
 			require.ErrorIs(t, x.err, rpctypes.ErrGRPCLeaseNotFound)
-			require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(x.Stamp))
+			require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(x.Stamp))
 			stamps[x.Stamp] = true
 		}
 		require.Len(t, stamps, 59)
 		require.Len(t, c.clock.taken, 61, "no operation needed a second stamp")
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(given.Stamp), "by the batch that was halved")
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(given.Stamp), "by the batch that was halved")
 		require.Equal(t, "a", c.marksOf(1, given.Stamp)[0].member)
-		require.Zero(t, p.refused)
+		require.Zero(t, p.rejected)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -135,6 +135,6 @@ func TestCallersContextValuesDoNotReachTheMember(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []any{nil}, seen)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }

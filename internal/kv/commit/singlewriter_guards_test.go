@@ -21,17 +21,17 @@ import (
 
 // requiresSingleWriter reports whether a request requires that no other process
 // has written.
-func relies(req *pb.TxnRequest) bool {
+func requiresSingleWriter(req *pb.TxnRequest) bool {
 	return slices.ContainsFunc(req.Compare, func(c *pb.Compare) bool { return string(c.Key) == format.KeyManifest })
 }
 
 // recordSingleWriter records, for each request that writes a key, whether it is
 // a single-writer batch.
-func (m *member) relying() (relied *[]bool) {
+func (m *member) recordSingleWriter() (relied *[]bool) {
 	relied = &[]bool{}
 	m.setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 		if len(written(req)) > 0 {
-			*relied = append(*relied, relies(req))
+			*relied = append(*relied, requiresSingleWriter(req))
 		}
 		time.Sleep(time.Millisecond)
 		return do()
@@ -51,17 +51,17 @@ func (p *process) putSome(key string, n int) {
 
 // A process that detects no other writer drops its guards. Once another process
 // writes, it restores them and checks less often.
-func TestALaneThatIsAlone(t *testing.T) {
+func TestSingleWriterDropsGuards(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, other := c.start(nil), c.start(nil)
-		p.Trust(2, 3)
-		relied := c.members[0].relying()
+		p.SetSingleWriterLimits(2, 3)
+		relied := c.members[0].recordSingleWriter()
 		keys := c.keysOn(0, 2)
 		p.putSome(keys[0], 8)
 		// Three batches do not check, one starts checking, two find no other
 		// writer, and the remaining ones are single-writer batches.
 		require.Equal(t, []bool{false, false, false, false, false, false, true, true}, *relied)
-		require.Zero(t, p.refused)
+		require.Zero(t, p.rejected)
 
 		_, err := other.write(ctx, kvtest.PutTxn(keys[0], "theirs"))
 		require.NoError(t, err)
@@ -72,29 +72,29 @@ func TestALaneThatIsAlone(t *testing.T) {
 		require.True(t, r.Outcome.WithBatch)
 		p.putSome(keys[0], 7)
 		require.Equal(t, []bool{true, false, false, false, false, false, false, true}, *relied)
-		require.Equal(t, 1, p.refused)
+		require.Equal(t, 1, p.rejected)
 
 		_, err = other.write(ctx, kvtest.PutTxn(keys[1], "theirs"))
 		require.NoError(t, err)
 		p.putSome(keys[0], 1)
-		require.Equal(t, 2, p.refused, "whatever they write")
+		require.Equal(t, 2, p.rejected, "whatever they write")
 		p.stop()
 		other.stop()
-		c.settled(p, other)
+		c.requireResolved(p, other)
 	})
 }
 
 // A queue that is about to become the single writer does not overlook another
 // process's put between two of its commits.
-func TestALaneThatWasNotAlone(t *testing.T) {
+func TestSingleWriterNoticesAnEarlierWrite(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, other := c.start(nil), c.start(nil)
-		p.Trust(3, 0)
+		p.SetSingleWriterLimits(3, 0)
 		keys := c.keysOn(0, 2)
 		p.putSome(keys[0], 3)
 		_, err := other.write(ctx, kvtest.PutTxn(keys[0], "theirs"))
 		require.NoError(t, err)
-		relied := c.members[0].relying()
+		relied := c.members[0].recordSingleWriter()
 		p.putSome(keys[1], 6)
 		require.Contains(t, *relied, true)
 		r, err := p.try(ctx, kvtest.PutTxn(keys[0], "mine"))
@@ -103,7 +103,7 @@ func TestALaneThatWasNotAlone(t *testing.T) {
 		synctest.Wait()
 		p.stop()
 		other.stop()
-		c.settled(p, other)
+		c.requireResolved(p, other)
 	})
 }
 
@@ -118,7 +118,7 @@ func TestSlotsWithoutGuards(t *testing.T) {
 					cfg.Canary = func(_ int, key []byte) { t.Errorf("the canary has found %q", key) }
 				}
 			})
-			p.Trust(1, 0)
+			p.SetSingleWriterLimits(1, 0)
 			keys := c.keysOn(0, 2)
 			slot := c.ring.Slot([]byte(keys[0]))
 			var last *pb.TxnRequest
@@ -132,7 +132,7 @@ func TestSlotsWithoutGuards(t *testing.T) {
 					n++
 				}
 				p.putSome(fmt.Sprint(n), 1)
-				require.True(t, relies(last))
+				require.True(t, requiresSingleWriter(last))
 				return slices.ContainsFunc(last.Compare, func(c *pb.Compare) bool { return bytes.Equal(c.Key, format.SlotKey(slot)) })
 			}
 			for range 2 {
@@ -143,43 +143,43 @@ func TestSlotsWithoutGuards(t *testing.T) {
 			}
 			p.stop()
 			other.stop()
-			c.settled(p, other)
+			c.requireResolved(p, other)
 		})
 	}
 }
 
 // An operation commits even if it has one compare too many for the planned form
 // of its batch.
-func TestALaneThatIsAloneTakesLargeOperations(t *testing.T) {
+func TestSingleWriterTakesLargeOperations(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 10 })
-		p.Trust(1, 1)
-		relied := c.members[0].relying()
+		p.SetSingleWriterLimits(1, 1)
+		relied := c.members[0].recordSingleWriter()
 		keys := c.keysOn(0, 4)
 		p.putSome(keys[0], 5)
 		large := kvtest.PutTxn(keys[0], "")
 		for _, key := range keys[1:] {
-			large = beside(key, large)
+			large = withCompare(key, large)
 		}
 		*relied = nil
 		a, b := p.later(ctx, large), p.later(ctx, kvtest.PutTxn(keys[1], ""))
-		a.landed(c)
-		b.landed(c)
+		a.committed(c)
+		b.committed(c)
 		require.Equal(t, []bool{true, true}, *relied)
-		require.Zero(t, p.refused)
+		require.Zero(t, p.rejected)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // The queue does not mistake its own concurrent marks for another process's
 // writes.
-func TestALaneThatIsAloneMarksStamps(t *testing.T) {
+func TestSingleWriterMarksStamps(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 2)
 		p.putSome(keys[0], 1)
-		p.Trust(1, 0)
+		p.SetSingleWriterLimits(1, 0)
 		c.members[0].setFault(func(_ context.Context, req *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 			resp, err := do()
 			if len(written(req)) == 0 {
@@ -195,19 +195,19 @@ func TestALaneThatIsAloneMarksStamps(t *testing.T) {
 		synctest.Wait()
 		p.putSome(keys[1], 1)
 		time.Sleep(2 * time.Millisecond)
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
-		relied := c.members[0].relying()
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(3))
+		relied := c.members[0].recordSingleWriter()
 		p.putSome(keys[1], 4)
 		require.Equal(t, []bool{false, true, true, true}, *relied)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // If only round trips count, a single writer is not much slower for any kind of
 // transaction: it has one batch in flight instead of two, but that batch is
 // twice as large.
-func TestALaneThatIsAloneIsNotSlow(t *testing.T) {
+func TestSingleWriterIsNotSlow(t *testing.T) {
 	const callers = 150
 	for _, x := range []struct{ puts, size int }{{1, 1}, {20, 1}, {1, 20 << 10}} {
 		t.Run(fmt.Sprint(x), func(t *testing.T) {
@@ -220,7 +220,7 @@ func TestALaneThatIsAloneIsNotSlow(t *testing.T) {
 					})
 					p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 128 })
 					if !alone {
-						p.Trust(1, 1<<30)
+						p.SetSingleWriterLimits(1, 1<<30)
 					}
 					keys, began := c.keysOn(0, callers*x.puts), time.Now()
 					var all sync.WaitGroup

@@ -10,16 +10,16 @@ import (
 
 // sent is a batch in TestSingleWriterModel.
 type sent struct {
-	looks            writerCheck
-	arrived, refused bool // on the member
-	answered         bool
-	rev, before      int64
+	looks             writerCheck
+	arrived, rejected bool // on the member
+	answered          bool
+	rev, before       int64
 }
 
 // A process that assumes it was the single writer is right, in whatever order
 // two batches commit and return. It also never mistakes its own writes for
 // another process's.
-func TestSolitude(t *testing.T) {
+func TestSingleWriterModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSingleWriterState(rapid.IntRange(1, 3).Draw(t, "after"), rapid.IntRange(0, 2).Draw(t, "rest"))
 		others, faults := rapid.Bool().Draw(t, "others"), rapid.Bool().Draw(t, "faults")
@@ -59,7 +59,7 @@ func TestSolitude(t *testing.T) {
 					return
 				}
 				f.arrived = true
-				if f.refused = f.looks.require != nil && f.looks.require.Last != int64(len(own)); f.refused {
+				if f.rejected = f.looks.require != nil && f.looks.require.Last != int64(len(own)); f.rejected {
 					require.True(t, others, "rejected for its own writes")
 					return
 				}
@@ -77,7 +77,7 @@ func TestSolitude(t *testing.T) {
 				switch {
 				case faults && rapid.IntRange(0, 9).Draw(t, "lost") == 0:
 					s.reset()
-				case f.refused:
+				case f.rejected:
 					s.otherWriterSeen()
 				default:
 					s.committed(f.looks, f.rev, f.before, len(air) == 1)

@@ -16,15 +16,15 @@ import (
 )
 
 // startSingleWriter starts a process whose next batch is a single-writer batch.
-func alone(c *cluster, key string, configure ...func(*commit.Config)) *process {
+func startSingleWriter(c *cluster, key string, configure ...func(*commit.Config)) *process {
 	p := c.start(nil, configure...)
-	p.Trust(1, 0)
+	p.SetSingleWriterLimits(1, 0)
 	p.putSome(key, 4)
 	return p
 }
 
 // Locks, fences and epochs reject a single-writer batch like any other.
-func TestALaneThatIsAloneIsRefused(t *testing.T) {
+func TestSingleWriterBatchIsRejected(t *testing.T) {
 	holder := format.Holder{ID: format.NewTxnID(), Primary: 1}
 	whole := func(c *cluster) *translate.Participant {
 		return &translate.NewPlan(kvtest.DeleteTxn("a", "z"), c.ring).Participants(c.ring, 128)[0]
@@ -40,7 +40,7 @@ func TestALaneThatIsAloneIsRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, 1, func(t *testing.T, c *cluster) {
 				key := c.keysOn(0, 1)[0]
-				p := alone(c, key)
+				p := startSingleWriter(c, key)
 				resp, err := c.members[0].txn(ctx, nil, upset(c))
 				require.NoError(t, err)
 				require.True(t, resp.Succeeded)
@@ -57,7 +57,7 @@ func TestALaneThatIsAloneIsRefused(t *testing.T) {
 func TestBatchTimesOut(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		key := c.keysOn(0, 1)[0]
-		p := alone(c, key, func(cfg *commit.Config) { cfg.Timeout = 3 * time.Second })
+		p := startSingleWriter(c, key, func(cfg *commit.Config) { cfg.Timeout = 3 * time.Second })
 		var first sync.Once
 		var took time.Duration
 		c.members[0].setFault(func(sent context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {

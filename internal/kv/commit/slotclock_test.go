@@ -34,9 +34,9 @@ func (p *process) queueUp(reqs []*pb.TxnRequest) (results []commit.Result) {
 		all = append(all, p.later(ctx, req))
 	}
 	release()
-	head.landed(p.c)
+	head.committed(p.c)
 	for _, x := range all {
-		results = append(results, x.landed(p.c))
+		results = append(results, x.committed(p.c))
 	}
 	return results
 }
@@ -53,9 +53,9 @@ func TestDeletesInOneSlotShareABatch(t *testing.T) {
 		first, last := results[0], results[len(results)-1]
 		require.Equal(t, first.Outcome.MemberRev, last.Outcome.MemberRev)
 		require.Equal(t, format.Number(last.Stamp), c.members[0].server.Get(string(format.SlotKey(0))))
-		require.Zero(t, p.refused)
+		require.Zero(t, p.rejected)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -74,7 +74,7 @@ func (s *sentStamps) Track(member int, epoch int64, sent ...mergedlog.Sent) {
 // These operations are too large for a flat batch, and every two of them share
 // four clocks. The raises count against max-txn-ops, and the in-doubt tracker
 // must know that these clocks prove no commit.
-func TestIndependentOperationsShareSlotClocks(t *testing.T) {
+func TestNestedOperationsShareSlotClocks(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		const maxTxnOps, pairs, width = 40, 7, 4
 		doubts := &sentStamps{}
@@ -85,7 +85,7 @@ func TestIndependentOperationsShareSlotClocks(t *testing.T) {
 		for i := range 2 * pairs {
 			req := kvtest.PutTxn(c.keysInSlot(numSlots-1, 2*pairs)[i], "")
 			for j := range width {
-				req = beside(c.keysInSlot(i/2*width+j, 2)[i%2], req)
+				req = withCompare(c.keysInSlot(i/2*width+j, 2)[i%2], req)
 			}
 			reqs = append(reqs, req)
 		}
@@ -96,6 +96,6 @@ func TestIndependentOperationsShareSlotClocks(t *testing.T) {
 			require.Equal(t, want, doubts.sent[at].SharesClock, "operation %d", i)
 		}
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }

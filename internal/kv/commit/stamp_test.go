@@ -19,7 +19,7 @@ import (
 
 // sendUnqueued allocates a stamp and writes it to a slot clock on member 0,
 // bypassing the queue.
-func (p *process) loose(req func(stamp int64) *pb.TxnRequest) (commit.Stamp, error) {
+func (p *process) sendUnqueued(req func(stamp int64) *pb.TxnRequest) (commit.Stamp, error) {
 	taken, err := p.Take(ctx, 1)
 	require.NoError(p.c.t, err)
 	s := taken[0]
@@ -33,7 +33,7 @@ func setClock(stamp int64) *pb.TxnRequest {
 	return records(stamp, format.MarkCommitted, &pb.PutRequest{Key: format.SlotKey(3), Value: format.Number(stamp)})
 }
 
-func refuse(stamp int64) *pb.TxnRequest {
+func reject(stamp int64) *pb.TxnRequest {
 	return records(stamp, format.MarkPinned)
 }
 
@@ -45,10 +45,10 @@ func records(stamp int64, kind format.MarkKind, puts ...*pb.PutRequest) *pb.TxnR
 	return req
 }
 
-func TestLooseStampsAreHeld(t *testing.T) {
+func TestUnqueuedStampsAreHeld(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		landed, err := p.loose(setClock)
+		landed, err := p.sendUnqueued(setClock)
 		require.NoError(t, err)
 		given, err := p.Take(ctx, 1)
 		require.NoError(t, err)
@@ -59,30 +59,30 @@ func TestLooseStampsAreHeld(t *testing.T) {
 		require.False(t, p.Holds(2))
 		require.True(t, p.Holds(3))
 		p.Abandon(given...)
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3), "some queue marks it")
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(3), "some queue marks it")
 		require.False(t, p.Holds(3))
 		p.log.Untrack(0, 1, 2)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 func TestTakeFailsWithItsContext(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		open := c.clock.shut()
+		open := c.clock.block()
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		_, err := p.Take(short, 1)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		open()
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // A member that rejects all writes cannot mark stamps either.
-func TestSurrenderedStampsDoNotSpin(t *testing.T) {
+func TestAbandonedStampsDoNotSpin(t *testing.T) {
 	for _, cause := range []error{rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCPermissionDenied, errFault} {
 		bubble(t, 2, func(t *testing.T, c *cluster) {
 			p := c.start(nil)
@@ -109,7 +109,7 @@ func TestSurrenderedStampsDoNotSpin(t *testing.T) {
 				m.setFault(nil)
 			}
 			time.Sleep(time.Second)
-			c.settled(p)
+			c.requireResolved(p)
 		})
 	}
 }
@@ -131,9 +131,9 @@ func TestNewEpoch(t *testing.T) {
 		require.True(t, out.Outcome.Fenced)
 		require.Equal(t, int64(1), out.Epoch)
 		require.Positive(t, c.clock.syncs)
-		r := waits.landed(c)
+		r := waits.committed(c)
 		require.Equal(t, int64(2), r.Epoch)
-		exclusive.landed(c)
+		exclusive.committed(c)
 		p.stop()
 		for _, m := range c.members {
 			for _, q := range m.marks {
@@ -141,13 +141,13 @@ func TestNewEpoch(t *testing.T) {
 				require.True(t, c.clock.taken[taken{2, q.stamp}], "stamp %d is of the old epoch", q.stamp)
 			}
 		}
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // An uncommitted stamp is allocated again in the new epoch. Releasing the old
 // stamp does not affect the new one.
-func TestNumbersComeAgain(t *testing.T) {
+func TestStampsAreReusedInANewEpoch(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		releaseOld, releaseNew := c.members[0].hang(), c.members[1].hang()
@@ -159,10 +159,10 @@ func TestNumbersComeAgain(t *testing.T) {
 		require.False(t, old.Outcome.Committed)
 		require.True(t, p.Holds(old.Stamp))
 		releaseNew()
-		require.Equal(t, old.Stamp, again.landed(c).Stamp)
+		require.Equal(t, old.Stamp, again.committed(c).Stamp)
 		require.False(t, p.Holds(old.Stamp))
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -173,14 +173,14 @@ func TestSlotClocksOfAnOlderEpoch(t *testing.T) {
 		keys := c.keysOn(0, 2)
 		c.clock.next = 100
 		release := c.members[0].hang()
-		old := p.later(ctx, beside("key", kvtest.PutTxn(keys[0], "")))
+		old := p.later(ctx, withCompare("key", kvtest.PutTxn(keys[0], "")))
 		c.rebuild()
 		release()
 		<-old.done
 		require.False(t, old.Outcome.Committed)
-		require.Equal(t, int64(2), p.later(ctx, beside("key", kvtest.PutTxn(keys[1], ""))).landed(c).Stamp)
+		require.Equal(t, int64(2), p.later(ctx, withCompare("key", kvtest.PutTxn(keys[1], ""))).committed(c).Stamp)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 

@@ -21,39 +21,39 @@ import (
 
 // Stamps that were requested before the queue stalled are abandoned when they
 // arrive.
-func TestLaneStallsWhileItTakes(t *testing.T) {
+func TestQueueStallsDuringAllocation(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil, oneByOne)
 		keys := c.keysOn(0, 3)
 		release := c.members[0].hang()
 		out := p.later(ctx, kvtest.PutTxn(keys[0], ""))
-		open := c.clock.shut()
+		open := c.clock.block()
 		waits := p.later(ctx, kvtest.PutTxn(keys[1], ""))
 		time.Sleep(1100 * time.Millisecond)
 		open()
-		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.fates(3))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(3))
 		require.Equal(t, int64(4), c.clock.next)
 		release()
-		out.landed(c)
-		require.Equal(t, int64(4), waits.landed(c).Stamp)
+		out.committed(c)
+		require.Equal(t, int64(4), waits.committed(c).Stamp)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 func TestStampsAreTakenAfterArrival(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		open := c.clock.shut()
+		open := c.clock.block()
 		keys := c.keysOn(0, 3)
 		first := p.later(ctx, kvtest.PutTxn(keys[0], ""))
 		second, third := p.later(ctx, kvtest.PutTxn(keys[1], "")), p.later(ctx, kvtest.PutTxn(keys[2], ""))
 		open()
-		require.Equal(t, int64(2), first.landed(c).Stamp)
-		require.Equal(t, []int64{3, 4}, sorted(second.landed(c).Stamp, third.landed(c).Stamp))
+		require.Equal(t, int64(2), first.committed(c).Stamp)
+		require.Equal(t, []int64{3, 4}, sorted(second.committed(c).Stamp, third.committed(c).Stamp))
 		require.Equal(t, []int64{1, 2}, c.clock.takes, "the allocation in flight is not joined, the next one is shared")
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -72,7 +72,7 @@ func TestNoStampsAhead(t *testing.T) {
 		require.Equal(t, []int64{1}, c.clock.takes)
 		release()
 		for _, x := range all {
-			x.landed(c)
+			x.committed(c)
 		}
 		require.Equal(t, []int64{1, batch - 1}, c.clock.takes)
 		require.Equal(t, []int{1, batch - 1}, p.batches)
@@ -86,17 +86,17 @@ func TestNoStampsAhead(t *testing.T) {
 		require.Equal(t, []int{1, batch}, p.batches)
 		release()
 		for _, x := range all {
-			x.landed(c)
+			x.committed(c)
 		}
 		require.Len(t, p.batches, 4)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // Sixteen writers on three members can form batches of five. If stamps were
 // allocated ahead, two half-size batches would alternate.
-func TestFlightsAreFull(t *testing.T) {
+func TestBatchesAreFull(t *testing.T) {
 	bubble(t, 3, func(t *testing.T, c *cluster) {
 		c.clock.delay = func() time.Duration { return 100 * time.Microsecond }
 		p := c.start(nil)
@@ -119,12 +119,12 @@ func TestFlightsAreFull(t *testing.T) {
 		wg.Wait()
 		require.Less(t, len(p.batches), writers*each/3)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
 // Marks of abandoned stamps delay no write.
-func TestMarksTravelBeside(t *testing.T) {
+func TestMarksAreSentConcurrently(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		given, err := p.Take(ctx, 1)
@@ -132,14 +132,14 @@ func TestMarksTravelBeside(t *testing.T) {
 		release := c.members[0].hang()
 		p.Abandon(given...)
 		synctest.Wait()
-		a, b := p.unknown(ctx, kvtest.PutTxn("a", "")), p.later(ctx, kvtest.PutTxn("b", ""))
+		a, b := p.laterWithLookup(ctx, kvtest.PutTxn("a", "")), p.later(ctx, kvtest.PutTxn("b", ""))
 		require.Equal(t, 2, c.members[0].mostInAir)
 		require.Equal(t, []int{0, 1}, p.batches)
 		release()
-		a.landed(c)
-		b.landed(c)
+		a.committed(c)
+		b.committed(c)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 
@@ -160,7 +160,7 @@ func TestClockFails(t *testing.T) {
 		_, err = p.try(ctx, kvtest.PutTxn("a", ""))
 		require.NoError(t, err)
 		p.stop()
-		c.settled(p)
+		c.requireResolved(p)
 	})
 }
 

@@ -59,7 +59,7 @@ func newStorm(c *cluster, seed uint64) *storm {
 	s := &storm{cluster: c, calm: make(chan struct{}), epoch: 1}
 	short := func() time.Duration { return time.Duration(rand.ExpFloat64() * float64(2*time.Millisecond)) }
 	c.clock.delay = short
-	weather := weather{
+	weather := faultRates{
 		lose:  []float64{0, 0, 0.02, 0.2}[rnd.IntN(4)],
 		late:  []float64{0, 0.5}[rnd.IntN(2)],
 		busy:  []float64{0, 0.05}[rnd.IntN(2)],
@@ -70,7 +70,7 @@ func newStorm(c *cluster, seed uint64) *storm {
 	for _, m := range c.members {
 		m.server.Grant(7)
 		m.setFault(weather.fault)
-		m.setLooks(slowLooks)
+		m.setLookupFault(slowLookups)
 	}
 	for i := range 1 + rnd.IntN(2) {
 		s.processes = append(s.processes, c.start(short, func(cfg *commit.Config) {
@@ -78,14 +78,14 @@ func newStorm(c *cluster, seed uint64) *storm {
 			cfg.MaxTxnOps = []int{11, 16, 32, 128}[rnd.IntN(4)]
 		}))
 		if trust := rnd.IntN(3); trust > 0 {
-			s.processes[i].Trust(trust, 1)
+			s.processes[i].SetSingleWriterLimits(trust, 1)
 		}
 	}
 	return s
 }
 
 // faultRates holds the probability of each fault.
-type weather struct {
+type faultRates struct {
 	lose  float64 // a request or a reply is lost
 	late  float64 // a lost request arrives after its sender has timed out
 	busy  float64 // the server rejects a request without evaluating it
@@ -94,7 +94,7 @@ type weather struct {
 	calm  chan struct{}
 }
 
-func (w weather) fault(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+func (w faultRates) fault(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 	time.Sleep(w.delay())
 	select {
 	case <-w.calm:
@@ -130,7 +130,7 @@ func (w weather) fault(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.Txn
 
 // slowLookups delays lookups, some for so long that their operations are
 // parked, and fails others.
-func slowLooks(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+func slowLookups(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 	delay := rand.ExpFloat64() * float64(5*time.Millisecond)
 	if rand.IntN(30) == 0 {
 		delay *= 300
@@ -161,13 +161,13 @@ func (s *storm) run() {
 	callers.Wait()
 	close(s.calm)
 	time.Sleep(time.Minute) // late requests arrive, queues recover
-	s.settled(s.processes...)
+	s.requireResolved(s.processes...)
 	s.check()
 	for _, p := range s.processes {
 		require.NoError(s.t, p.log.Err())
 		p.Close()
 	}
-	s.settled(s.processes...)
+	s.requireResolved(s.processes...)
 	s.everythingCloses()
 }
 
@@ -186,7 +186,7 @@ func (s *storm) call(p *process, name string) {
 		if rand.IntN(4) == 0 {
 			ctx, cancel = context.WithTimeout(ctx, time.Duration(rand.ExpFloat64()*float64(50*time.Millisecond)))
 		}
-		s.one(ctx, p, fmt.Sprintf("%s.%d", name, i))
+		s.writeOnce(ctx, p, fmt.Sprintf("%s.%d", name, i))
 		cancel()
 		if rand.IntN(5) == 0 {
 			time.Sleep(time.Duration(rand.IntN(30)) * time.Millisecond)
@@ -195,7 +195,7 @@ func (s *storm) call(p *process, name string) {
 }
 
 // writeOnce makes one write and records its result.
-func (s *storm) one(ctx context.Context, p *process, value string) {
+func (s *storm) writeOnce(ctx context.Context, p *process, value string) {
 	key := fmt.Sprintf("key-%d", rand.IntN(12))
 	w := write{value: value, key: key}
 	req := kvtest.PutTxn(key, value)
@@ -210,7 +210,7 @@ func (s *storm) one(ctx context.Context, p *process, value string) {
 		req = kvtest.LeasedPutTxn(key, value, 99)
 	case 4, 5:
 		if other := fmt.Sprintf("key-%d", rand.IntN(12)); s.ring.MemberOf([]byte(other)) == s.ring.MemberOf([]byte(key)) {
-			req = beside(other, req)
+			req = withCompare(other, req)
 		}
 	}
 	s.mu.Lock()
@@ -223,7 +223,7 @@ func (s *storm) one(ctx context.Context, p *process, value string) {
 			member = s.ring.MemberOf([]byte(key))
 		}
 		if rand.IntN(3) == 0 && op.Build != nil {
-			_, op = s.lacks(req)
+			_, op = s.opWithLookup(req)
 		}
 		r, w.err = p.Do(ctx, member, op)
 		if w.err != nil || r.Outcome.Committed {
@@ -248,7 +248,7 @@ func (s *storm) one(ctx context.Context, p *process, value string) {
 
 // check compares the callers' results with the members' logs.
 func (s *storm) check() {
-	puts, deletes := map[string][]landing{}, map[string][]landing{}
+	puts, deletes := map[string][]logEntry{}, map[string][]logEntry{}
 	for _, m := range s.members {
 		last := map[string]int64{}
 		for _, q := range m.puts {

@@ -30,14 +30,14 @@ func TestQuiet(t *testing.T) {
 		op := p.later(ctx, kvtest.PutTxn(keys[1], ""))
 		quiet(true, false, true)
 		release()
-		op.landed(c)
+		op.committed(c)
 		quiet(true, true, true)
 
 		release = c.members[0].hang()
 		op = p.later(ctx, kvtest.DeleteTxn("a", "z"))
 		quiet(false, false, false)
 		release()
-		op.landed(c)
+		op.committed(c)
 		quiet(true, true, true)
 
 		for _, end := range []func(...commit.Stamp){p.Release, p.Abandon} {
@@ -49,7 +49,7 @@ func TestQuiet(t *testing.T) {
 		}
 
 		c.members[0].setFault(loseRequest)
-		lost, err := p.loose(setClock)
+		lost, err := p.sendUnqueued(setClock)
 		require.Error(t, err)
 		p.log.Untrack(0, lost.Epoch, lost.Rev)
 		_, err = p.Resolve(0, lost, err)
@@ -63,10 +63,10 @@ func TestQuiet(t *testing.T) {
 }
 
 // A stamp that may have parts counts before its outcome is known.
-func TestCrossed(t *testing.T) {
+func TestMaxCrossStamp(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p, key := c.start(nil), c.keysOn(0, 1)[0]
-		p.later(ctx, kvtest.PutTxn(key, "")).landed(c)
+		p.later(ctx, kvtest.PutTxn(key, "")).committed(c)
 		require.Zero(t, p.MaxCrossStamp())
 
 		stamps, err := p.Take(ctx, 2)

@@ -39,7 +39,7 @@ func nameOf(req *pb.TxnRequest) byte {
 	return req.Success[0].GetRequestPut().Key[len(format.TxnKey(format.TxnID{}))-16]
 }
 
-func TestPartsAreAppliedInTheirOrderUntilTheyAreTaken(t *testing.T) {
+func TestPartsAreRetriedInOrder(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		w.setFault(etcdfake.Faults{MaxDelay: 100 * time.Millisecond, LoseRequest: 0.4, LoseReply: 0.4}.Interceptor())
@@ -64,7 +64,7 @@ func TestPartsAreAppliedInTheirOrderUntilTheyAreTaken(t *testing.T) {
 
 // A member that does not accept its parts does not block callers that wait for
 // latches on another member.
-func TestEachMemberIsToldToBeOverByItself(t *testing.T) {
+func TestEachMemberIsReportedDoneSeparately(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		w.servers[1].SetDown(true)
@@ -72,7 +72,7 @@ func TestEachMemberIsToldToBeOverByItself(t *testing.T) {
 		var mu sync.Mutex
 		ctx, cancel := context.WithCancel(t.Context())
 		applied := make(chan error, 1)
-		p.life.Spawn(func() {
+		p.stopper.Spawn(func() {
 			applied <- p.applyAll(ctx, format.Decided{Parts: []format.DecidedPart{part(t, 0, 'a'), part(t, 0, 'b'), part(t, 1, 'c')}}, func(member int) {
 				mu.Lock()
 				defer mu.Unlock()
@@ -90,7 +90,7 @@ func TestEachMemberIsToldToBeOverByItself(t *testing.T) {
 	})
 }
 
-func TestDecisionsAreRemovedManyAtATimeAfterTheirRest(t *testing.T) {
+func TestDecisionsAreRemovedInBatchesAfterADelay(t *testing.T) {
 	const each = 100
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
@@ -147,7 +147,7 @@ func TestTheNextSweepTakesWhatCameDuringTheLast(t *testing.T) {
 
 // A primary that is out of space gets one request at a time, with growing
 // backoff.
-func TestAFullPrimaryIsLeftAlone(t *testing.T) {
+func TestCleanerBacksOffFromAFullPrimary(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		w.setFault(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
@@ -168,15 +168,15 @@ func TestTheCleanerEndsWithTheProcess(t *testing.T) {
 		p.cleaner.add(0, format.TxnID{1})
 		w.servers[0].SetDown(true)
 		begin := time.Now()
-		p.life.Stop(syncutil.ErrClosed)
-		p.life.Wait()
+		p.stopper.Stop(syncutil.ErrClosed)
+		p.stopper.Wait()
 		require.Zero(t, time.Since(begin))
 		require.Len(t, w.tried(), 1)
 		p.cleaner.add(0, format.TxnID{2}) // starts nothing
 	})
 }
 
-func TestLocksAreGivenBackAsTheyWereFound(t *testing.T) {
+func TestUnlockRestoresSlotClocks(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		resp, err := w.start().Run(t.Context(), w.plan("old")) // slots have clocks
 		require.NoError(t, err)
@@ -195,7 +195,7 @@ func TestLocksAreGivenBackAsTheyWereFound(t *testing.T) {
 		x := p.newTwoPhaseTxn(w.plan("second"), false)
 		x.begin(w.feed)
 		ended := make(chan error, 1)
-		p.life.Spawn(func() { ended <- x.lock(t.Context(), w.feed) })
+		p.stopper.Spawn(func() { ended <- x.lock(t.Context(), w.feed) })
 		synctest.Wait()
 		require.EqualValues(t, 1, p.waits.Load())
 		require.Equal(t, []int{1}, w.locks(), "a waiting transaction holds no locks")
@@ -209,7 +209,7 @@ func TestLocksAreGivenBackAsTheyWereFound(t *testing.T) {
 
 // Locks that cannot be released are left to the resolvers, and the caller does
 // not wait for them.
-func TestGivingBackDoesNotInsist(t *testing.T) {
+func TestUnlockDoesNotRetry(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		x := p.locked(w.plan("never"), 0, 1)
@@ -263,7 +263,7 @@ func TestRun(t *testing.T) {
 	})
 }
 
-func TestPatienceIsBounded(t *testing.T) {
+func TestLockTTLIsBounded(t *testing.T) {
 	x := &twoPhaseTxn{lockTTL: feed.MinLockTTL}
 	for range 20 {
 		x.locksLost()

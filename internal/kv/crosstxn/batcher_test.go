@@ -35,7 +35,7 @@ func (w *txnHarness) pair(n int, value string) (plan *translate.Plan, keys [2]st
 func (w *txnHarness) slotOf(key string) int { return w.ring.Slot([]byte(key)) }
 
 // runPairs runs n pair transactions concurrently and returns their revisions.
-func (w *txnHarness) crossAll(p *process, n int) map[int64]bool {
+func (w *txnHarness) runPairs(p *process, n int) map[int64]bool {
 	landed := make(chan int64, n)
 	for i := range n {
 		plan, _ := w.pair(i, "v")
@@ -63,12 +63,12 @@ func slow(_ context.Context, _ proto.Message, do func() (proto.Message, error)) 
 
 // Transactions that arrive while others are in flight share requests, and each
 // gets its own revision.
-func TestManyCrossTogether(t *testing.T) {
+func TestConcurrentTransactionsAreBatched(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
 		p := w.start()
 		const n = 16
-		require.Len(t, w.crossAll(p, n), n)
+		require.Len(t, w.runPairs(p, n), n)
 		require.EqualValues(t, n, p.decided.Load())
 		decided := 0
 		for _, wr := range w.tried() {
@@ -81,7 +81,7 @@ func TestManyCrossTogether(t *testing.T) {
 }
 
 // Canceled callers do not hold up other transactions.
-func TestCallersThatGoTakeNoTurn(t *testing.T) {
+func TestCanceledCallersDoNotBlockTheBatcher(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
 		p := w.start()
@@ -95,13 +95,13 @@ func TestCallersThatGoTakeNoTurn(t *testing.T) {
 			}
 			g.Wait()
 		}
-		require.Len(t, w.crossAll(p, 16), 16)
+		require.Len(t, w.runPairs(p, 16), 16)
 	})
 }
 
 // Large transactions on the same keys run one at a time, concurrently with
 // small ones.
-func TestLargeTransactionsBesideSmallOnes(t *testing.T) {
+func TestLargeAndSmallTransactionsRunConcurrently(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
 		p := w.start()
@@ -115,14 +115,14 @@ func TestLargeTransactionsBesideSmallOnes(t *testing.T) {
 				p.revision(translate.NewPlan(large, w.ring))
 			})
 		}
-		require.Len(t, w.crossAll(p, 16), 16)
+		require.Len(t, w.runPairs(p, 16), 16)
 		g.Wait()
 	})
 }
 
 // If part of a batch conflicts with a lock, each transaction continues alone,
 // so the others need not wait.
-func TestWhoMeetsALockHoldsUpNoOthers(t *testing.T) {
+func TestLockConflictDoesNotBlockTheBatch(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(slow)
 		plan, theirs := w.pair(3, "theirs")
@@ -135,7 +135,7 @@ func TestWhoMeetsALockHoldsUpNoOthers(t *testing.T) {
 		}
 		p := w.start()
 		revs := make(chan map[int64]bool)
-		p.life.Spawn(func() { revs <- w.crossAll(p, 16) })
+		p.stopper.Spawn(func() { revs <- w.runPairs(p, 16) })
 		time.Sleep(60 * time.Millisecond)
 		require.Positive(t, free)
 		// some are queued behind blocked transactions
@@ -146,19 +146,19 @@ func TestWhoMeetsALockHoldsUpNoOthers(t *testing.T) {
 }
 
 // Each transaction takes effect once, even if the network loses requests.
-func TestCrossingTogetherOverABadNetwork(t *testing.T) {
+func TestBatchesOverALossyNetwork(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.setFault(etcdfake.Faults{MaxDelay: 20 * time.Millisecond, LoseRequest: 0.05}.Interceptor())
-		w.stamps.settle = func(commit.Stamp) (mergedlog.Outcome, error) { return mergedlog.Outcome{Kind: mergedlog.Dead}, nil }
+		w.stamps.resolve = func(commit.Stamp) (mergedlog.Outcome, error) { return mergedlog.Outcome{Kind: mergedlog.Dead}, nil }
 		p := w.start()
 		p.resolve()
-		p.life.Spawn(func() {
-			for syncutil.Pause(p.life.Context(), lockPollInterval) == nil {
+		p.stopper.Spawn(func() {
+			for syncutil.Pause(p.stopper.Context(), lockPollInterval) == nil {
 				p.resolver.Kick() // as its streams would
 			}
 		})
 		const n = 40
-		require.Len(t, w.crossAll(p, n), n)
+		require.Len(t, w.runPairs(p, n), n)
 		for i := range n {
 			_, keys := w.pair(i, "")
 			for m, s := range w.servers {

@@ -23,7 +23,7 @@ import (
 // The lock response carries the states that the transaction is evaluated on. If
 // they do not fit in a message, the locks are still taken, and later attempts
 // read the states separately under their locks.
-func TestStatesThatDoNotFitAreReadApart(t *testing.T) {
+func TestOversizedStatesAreReadInChunks(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		for _, s := range w.servers {
 			s.KeepHistory()
@@ -67,7 +67,7 @@ func TestStatesThatDoNotFitAreReadApart(t *testing.T) {
 
 // A transaction whose read outlasts its lock TTL resumes the read. If it
 // started over, it would never finish.
-func TestLargeStatesAreReadInTheEnd(t *testing.T) {
+func TestChunkedReadResumes(t *testing.T) {
 	const each, perSecond = 1 << 20, 2 << 20
 	within(t, func(t *testing.T, w *txnHarness) {
 		for _, s := range w.servers {

@@ -31,12 +31,12 @@ func decides(req proto.Message) bool {
 	return false
 }
 
-var errUnsettled = errors.New("it cannot be resolved now")
+var errUnresolved = errors.New("it cannot be resolved now")
 
 // If the response to a decision is lost, the resolved outcome determines
 // whether the writer continues normally, retries with a new stamp, starts over
 // or fails.
-func TestADecisionWhoseAnswerIsLostIsSettled(t *testing.T) {
+func TestInDoubtDecisionIsResolved(t *testing.T) {
 	for name, tt := range map[string]struct {
 		arrives bool
 		out     mergedlog.Outcome
@@ -50,13 +50,13 @@ func TestADecisionWhoseAnswerIsLostIsSettled(t *testing.T) {
 		"dead":                {false, mergedlog.Outcome{Kind: mergedlog.Dead}, nil, nil, map[string]int{"released": 2}, 2, 0},
 		"fenced":              {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkFenced}, nil, nil, map[string]int{"released": 2}, 2, 0},
 		"locks broken":        {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkPinned}, nil, nil, map[string]int{"released": 2}, 2, 1},
-		"definitely rejected": {false, mergedlog.Outcome{}, errUnsettled, errUnsettled, map[string]int{"abandoned": 1}, 1, 0},
+		"definitely rejected": {false, mergedlog.Outcome{}, errUnresolved, errUnresolved, map[string]int{"abandoned": 1}, 1, 0},
 		"unknown":             {true, mergedlog.Outcome{}, commit.ErrUnknown, commit.ErrUnknown, map[string]int{"released": 1}, 1, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			within(t, func(t *testing.T, w *txnHarness) {
 				lost := atomic.Int64{}
-				w.stamps.settle = func(st commit.Stamp) (mergedlog.Outcome, error) {
+				w.stamps.resolve = func(st commit.Stamp) (mergedlog.Outcome, error) {
 					require.Equal(t, lost.Load(), st.Rev)
 					return tt.out, tt.err
 				}
@@ -107,7 +107,7 @@ func TestADecisionWhoseAnswerIsLostIsSettled(t *testing.T) {
 
 // A lock that a lagging stream has not shown yet is broken once the stream
 // shows it.
-func TestLocksThatAreShownLaterAreTakenLater(t *testing.T) {
+func TestLocksAreBrokenOnceTheStreamShowsThem(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		thaw := w.hold(0)
 		writer := w.start().locked(w.plan("never"), 0, 1)

@@ -67,9 +67,9 @@ type write struct {
 type process struct {
 	*Runner
 	w        *txnHarness
-	life     *syncutil.Stopper
+	stopper  *syncutil.Stopper
 	resolver *resolver
-	far      map[int]time.Duration // request latency by member
+	latency  map[int]time.Duration // request latency by member
 
 	decided, waits, rolled, aborted atomic.Int64
 }
@@ -132,9 +132,9 @@ func (w *txnHarness) hold(member int) (thaw func()) {
 
 // start starts a process. It ends with the test.
 func (w *txnHarness) start(grace ...time.Duration) *process {
-	p := &process{w: w, life: syncutil.NewStopper(context.Background())}
+	p := &process{w: w, stopper: syncutil.NewStopper(context.Background())}
 	cfg := Config{
-		Stopper: p.life, Feeds: feed.NewCurrent(p.life, feed.Identity{}), Reads: noReads{w}, Ring: w.ring, Clock: inEpoch(1), Commit: w.stamps,
+		Stopper: p.stopper, Feeds: feed.NewCurrent(p.stopper, feed.Identity{}), Reads: noReads{w}, Ring: w.ring, Clock: inEpoch(1), Commit: w.stamps,
 		InDoubt: mergedlog.NewInDoubtWrites(len(w.servers), w.ring.Slot), Cache: member.NewStateCache(8), MaxTxnOps: 128, Timeout: 10 * time.Second, Logger: zap.NewNop(),
 		OnRangeDelete: func(int64) {}, OnDecided: func() { p.decided.Add(1) }, OnLockWait: func() { p.waits.Add(1) },
 		OnRollForward: func() { p.rolled.Add(1) }, OnAbort: func() { p.aborted.Add(1) },
@@ -142,10 +142,10 @@ func (w *txnHarness) start(grace ...time.Duration) *process {
 	cfg.Feeds.Set(w.feed)
 	for i, s := range w.servers {
 		cfg.Members = append(cfg.Members, member.New(member.Config{
-			Index: i, Name: w.ring.Names()[i], Stopper: p.life, Timeout: cfg.Timeout, MaxTxnOps: cfg.MaxTxnOps, Logger: zap.NewNop(),
+			Index: i, Name: w.ring.Names()[i], Stopper: p.stopper, Timeout: cfg.Timeout, MaxTxnOps: cfg.MaxTxnOps, Logger: zap.NewNop(),
 			Stopped: func() error { return nil }, OnRevision: func(int, int64) {}, OnRequest: func(int, string, error) {},
 			KV: s.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-				time.Sleep(p.far[i])
+				time.Sleep(p.latency[i])
 				return w.via(ctx, i, req, do)
 			}),
 		}))
@@ -156,7 +156,7 @@ func (w *txnHarness) start(grace ...time.Duration) *process {
 		present = grace[0]
 	}
 	p.resolver = newResolver(p.Runner, w.feed.Log, func() time.Duration { return present }, func(fn func(ctx context.Context)) {
-		p.life.Spawn(func() { fn(p.life.Context()) })
+		p.stopper.Spawn(func() { fn(p.stopper.Context()) })
 	})
 	w.t.Cleanup(p.stop)
 	return p
@@ -164,13 +164,13 @@ func (w *txnHarness) start(grace ...time.Duration) *process {
 
 // stop stops the process if it is running, and waits for its goroutines.
 func (p *process) stop() {
-	p.life.Stop(syncutil.ErrClosed)
-	p.life.Wait()
+	p.stopper.Stop(syncutil.ErrClosed)
+	p.stopper.Wait()
 }
 
 // resolve starts the process's resolver, as opening a feed does.
 func (p *process) resolve() {
-	p.life.Spawn(func() { p.resolver.Run(p.life.Context()) })
+	p.stopper.Spawn(func() { p.resolver.Run(p.stopper.Context()) })
 	p.resolver.Kick()
 }
 
@@ -311,7 +311,7 @@ func (x *twoPhaseTxn) decideNow(t *testing.T) (*translate.Decided, error) {
 
 // stamps allocates stamps and records their final states.
 type stamps struct {
-	settle func(s commit.Stamp) (mergedlog.Outcome, error) // nil if outcomes cannot be resolved
+	resolve func(s commit.Stamp) (mergedlog.Outcome, error) // nil if outcomes cannot be resolved
 
 	mu   sync.Mutex
 	next int64
@@ -346,10 +346,10 @@ func (s *stamps) give(stamps []commit.Stamp, what string) {
 }
 
 func (s *stamps) Resolve(_ int, st commit.Stamp, _ error) (mergedlog.Outcome, error) {
-	if s.settle == nil {
+	if s.resolve == nil {
 		return mergedlog.Outcome{}, commit.ErrUnknown
 	}
-	return s.settle(st)
+	return s.resolve(st)
 }
 
 // count returns the number of stamps in the given state.

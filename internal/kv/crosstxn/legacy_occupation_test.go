@@ -177,7 +177,7 @@ func TestInDoubtTransactionOfAnOccupier(t *testing.T) {
 					return
 				}
 				o.requireApplied()
-				require.Zero(t, w.notes())
+				require.Zero(t, w.abortRecords())
 			})
 		})
 	}

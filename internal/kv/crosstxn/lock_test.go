@@ -31,7 +31,7 @@ func (p *process) begin(plan *translate.Plan) (x *twoPhaseTxn, ended <-chan erro
 	x = p.newTwoPhaseTxn(plan, false)
 	x.begin(p.w.feed)
 	done := make(chan error, 1)
-	p.life.Spawn(func() { done <- x.lock(p.life.Context(), p.w.feed) })
+	p.stopper.Spawn(func() { done <- x.lock(p.stopper.Context(), p.w.feed) })
 	synctest.Wait()
 	return x, done
 }
@@ -47,8 +47,8 @@ func TestAMemberIsReserved(t *testing.T) {
 		other := w.start().locked(w.plan("other"), 1)
 		p := w.start()
 		ended := make(chan error, 1)
-		p.life.Spawn(func() {
-			_, err := p.Run(p.life.Context(), w.removal())
+		p.stopper.Spawn(func() {
+			_, err := p.Run(p.stopper.Context(), w.removal())
 			ended <- err
 		})
 		synctest.Wait()
@@ -82,8 +82,8 @@ func TestAMemberIsReservedInTurn(t *testing.T) {
 		first, _ := w.start().begin(w.removal())
 		p := w.start()
 		ended := make(chan error, 1)
-		p.life.Spawn(func() {
-			_, err := p.Run(p.life.Context(), w.removal())
+		p.stopper.Spawn(func() {
+			_, err := p.Run(p.stopper.Context(), w.removal())
 			ended <- err
 		})
 		synctest.Wait()
@@ -117,7 +117,7 @@ func TestAMemberIsReservedAgain(t *testing.T) {
 
 // Canceling a read of the primary does not mark the primary unavailable, which
 // would make other transactions wait for it.
-func TestACallerThatLeavesIsNoOutage(t *testing.T) {
+func TestCanceledCallerIsNotAnOutage(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		x := p.newTwoPhaseTxn(w.plan("never"), true)
@@ -132,14 +132,14 @@ func TestACallerThatLeavesIsNoOutage(t *testing.T) {
 
 // Two processes may each lock what the other needs next. They do not keep
 // retrying in lockstep.
-func TestTransactionsThatMeetDoNotRepeatInStep(t *testing.T) {
+func TestConflictingTransactionsDoNotLivelock(t *testing.T) {
 	for name, first := range map[string]int{"over the same members": 0, "with primaries of their own": 1} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newTxnHarness(t, "a", "b", "c", "d")
 				w.setFault(slow)
 				p, q := w.start(), w.start()
-				p.far, q.far = map[int]time.Duration{2: 10 * time.Millisecond}, map[int]time.Duration{3: 10 * time.Millisecond}
+				p.latency, q.latency = map[int]time.Duration{2: 10 * time.Millisecond}, map[int]time.Duration{3: 10 * time.Millisecond}
 				begin := time.Now()
 				ended := make(chan struct{})
 				go func() {
@@ -159,7 +159,7 @@ func TestTransactionsThatMeetDoNotRepeatInStep(t *testing.T) {
 
 // A reserved member is read only under the reservation. A transaction that
 // loses it starts over with a longer lock TTL.
-func TestAReservationThatWasTakenIsLost(t *testing.T) {
+func TestBrokenReservationRestartsTheTransaction(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		other := w.start().locked(w.plan("other"), 1)
 		x, ended := w.start().begin(w.removal())
@@ -305,7 +305,7 @@ func lockedBy(req *pb.TxnRequest) (locks, holds bool) {
 
 // No key is attached to a lease that has ended. The transaction releases its
 // locks before it determines its result.
-func TestALeaseThatHasEndedTakesNoKeys(t *testing.T) {
+func TestEndedLeaseTakesNoKeys(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60, Dead: true})
 		w.unstamped = rpctypes.ErrGRPCLeaseNotFound

@@ -50,7 +50,7 @@ func writable(t *testing.T, e *engine.Engine, keys ...string) {
 
 // A transaction may read at a revision that cannot close while another member
 // is unavailable. It waits without holding locks.
-func TestReadsOfAMemberThatIsAwayHoldNoLocks(t *testing.T) {
+func TestReadsOfAnUnavailableMemberHoldNoLocks(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
 		a, b, c := w.Key(0, 0), w.Key(1, 0), w.Key(2, 0)
 		// The key is now cached, so the next write allocates a stamp before it
@@ -78,7 +78,7 @@ func TestReadsOfAMemberThatIsAwayHoldNoLocks(t *testing.T) {
 
 // A member may become unavailable between the lock response and the reads under
 // that lock.
-func TestAMemberThatGoesAwayUnderLocksFreesTheOthers(t *testing.T) {
+func TestMemberFailureUnderLocksFreesTheOthers(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		a, b := w.Key(0, 0), w.Key(1, 0)
 		writable(t, w.Engine, a, b)

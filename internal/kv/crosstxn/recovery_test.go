@@ -43,7 +43,7 @@ func TestADecisionIsRolledForward(t *testing.T) {
 	})
 }
 
-func TestTransactionsAreGivenUpBeforeTheirLocksAreTaken(t *testing.T) {
+func TestTransactionsAreAbortedBeforeTheirLocksAreBroken(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		writer := w.start().locked(w.plan("never"), 0, 1)
 		w.forget()
@@ -90,7 +90,7 @@ func TestAMemberThatHangsKeepsOnlyItsOwnLocks(t *testing.T) {
 }
 
 // A writer that pins the primary leaves no locks there.
-func TestWithoutLocksOnThePrimaryTheOthersAreTaken(t *testing.T) {
+func TestLocksAreBrokenWithoutLocksOnThePrimary(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("never"), 1)
 		w.forget()
@@ -170,7 +170,7 @@ func TestAnOutageOfTheResolverIsLoggedOnce(t *testing.T) {
 
 // While a primary is unavailable, the resolver checks the other members for the
 // transaction's locks less and less often.
-func TestResolversRestWhileAPrimaryIsAway(t *testing.T) {
+func TestResolversBackOffWhileAPrimaryIsUnavailable(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.start().locked(w.plan("never"), 0, 1)
 		w.servers[0].SetDown(true)
@@ -187,7 +187,7 @@ func TestResolversRestWhileAPrimaryIsAway(t *testing.T) {
 	})
 }
 
-func TestResolversWaitForPatienceAndGrace(t *testing.T) {
+func TestResolversWaitForLockTTLAndGracePeriod(t *testing.T) {
 	for name, tc := range map[string]struct{ patience, grace, want time.Duration }{
 		"lock TTL": {patience: time.Second, grace: 20 * time.Millisecond, want: time.Second},
 		"grace":    {patience: feed.MinLockTTL, grace: 3 * time.Second, want: 3 * time.Second},
@@ -214,7 +214,7 @@ func TestResolversWaitForPatienceAndGrace(t *testing.T) {
 
 // Several processes find the same locks over a lossy network. Each lock is
 // broken once, and each part takes effect once.
-func TestSeveralResolversEndItOnce(t *testing.T) {
+func TestSeveralResolversResolveOnce(t *testing.T) {
 	for name, decided := range map[string]bool{"undecided": false, "decided": true} {
 		t.Run(name, func(t *testing.T) {
 			within(t, func(t *testing.T, w *txnHarness) {
@@ -263,7 +263,7 @@ func TestFinishDecided(t *testing.T) {
 }
 
 // The resolver cannot repair a lock whose primary is not a member.
-func TestALockThatNamesNoMemberIsRefused(t *testing.T) {
+func TestLockWithUnknownPrimaryIsRejected(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		err := w.start().resolver.resolve(t.Context(), format.Holder{Primary: 1})
 		require.ErrorContains(t, err, "no member has the number 1, the members have [7 3]")
@@ -271,7 +271,7 @@ func TestALockThatNamesNoMemberIsRefused(t *testing.T) {
 }
 
 // abortRecords returns the number of abort records.
-func (w *txnHarness) notes() (n int) {
+func (w *txnHarness) abortRecords() (n int) {
 	for _, s := range w.servers {
 		for _, k := range s.Keys() {
 			if format.KindOf([]byte(k)) == format.KindTxn {
@@ -284,7 +284,7 @@ func (w *txnHarness) notes() (n int) {
 
 // A live writer that has sent no decision removes the abort record that another
 // process wrote for its transaction.
-func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
+func TestWriterRemovesAbortRecords(t *testing.T) {
 	for name, tt := range map[string]struct {
 		give  func(w *txnHarness, x *twoPhaseTxn, others func())
 		notes int
@@ -333,7 +333,7 @@ func TestNotesOfTransactionsThatNeverWillBeDecidedGo(t *testing.T) {
 					require.Empty(t, w.locks())
 				})
 				time.Sleep(enough)
-				require.Equal(t, tt.notes, w.notes())
+				require.Equal(t, tt.notes, w.abortRecords())
 			})
 		})
 	}

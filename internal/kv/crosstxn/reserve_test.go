@@ -24,7 +24,7 @@ func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
 		stuck := w.start().locked(w.plan("stuck"), 0, 1)
 		p := w.start()
 		answered := make(chan error, 1)
-		p.life.Spawn(func() {
+		p.stopper.Spawn(func() {
 			_, err := p.Run(t.Context(), translate.NewPlan(&pb.TxnRequest{Success: []*pb.RequestOp{
 				request.Delete(&pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}),
 				kvtest.Put("z", "written"),

@@ -84,7 +84,7 @@ func TestPagesReadEachKeyOnce(t *testing.T) {
 
 // A page equals the Range response, even if the keyspace or the request changed
 // since the previous page.
-func TestAPageIsWhatRangeAnswers(t *testing.T) {
+func TestPageMatchesRange(t *testing.T) {
 	for name, change := range map[string]func(req *pb.RangeRequest, now int64){
 		"nothing":  func(*pb.RangeRequest, int64) {},
 		"revision": func(req *pb.RangeRequest, now int64) { req.Revision = now },
@@ -110,7 +110,7 @@ func TestAPageIsWhatRangeAnswers(t *testing.T) {
 	}
 }
 
-func TestAPageThatWasReadAheadIsCompactedAllTheSame(t *testing.T) {
+func TestPrefetchedPageRespectsCompaction(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		req := w.fill()
 		for range 2 {

@@ -27,7 +27,7 @@ func writes(value string) func(proto.Message) bool {
 	}
 }
 
-func glances(key string) func(proto.Message) bool {
+func fastGets(key string) func(proto.Message) bool {
 	return func(req proto.Message) bool {
 		txn, ok := req.(*pb.TxnRequest)
 		if !ok || len(txn.Success) < 3 || string(txn.Success[0].GetRequestRange().GetKey()) != format.KeyFence {
@@ -55,18 +55,18 @@ func once(choose func(proto.Message) bool, before, after func()) func(context.Co
 func nothing() {}
 
 // A get waits for writes in flight to its own key, but not to other keys.
-func TestReadsBesideWrites(t *testing.T) {
+func TestFastGetWaitsOnlyForItsKey(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		thaw := w.Gates[0].Freeze(writes("slow"))
-		slow := w.begin(w.Key(0, 1), "slow")
+		slow := w.startPut(w.Key(0, 1), "slow")
 		rev := w.Put(w.Key(1, 0), "fast")
 		for key, want := range map[string]string{w.Key(0, 0): "held", w.Key(1, 0): "fast"} {
-			got := <-w.ask(get(key))
+			got := <-w.startRange(get(key))
 			require.Equal(t, []string{want}, got.values(t))
 			require.Equal(t, rev, got.Header.Revision)
 		}
-		own := w.ask(get(w.Key(0, 1)))
+		own := w.startRange(get(w.Key(0, 1)))
 		require.Empty(t, own)
 		thaw()
 		slow()
@@ -76,22 +76,22 @@ func TestReadsBesideWrites(t *testing.T) {
 
 // A fast get reads the slot clock only if the key is not known to exist. It
 // does not wait in either case.
-func TestReadsBesideWritesSpareTheSlot(t *testing.T) {
+func TestFastGetSkipsSlotOfExistingKey(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		thaw := w.Gates[0].Freeze(writes("slow"))
-		slow := w.begin(w.Key(0, 1), "slow")
+		slow := w.startPut(w.Key(0, 1), "slow")
 		w.Put(w.Key(1, 0), "there")
 		for key, want := range map[string]format.KeyKind{w.Key(1, 0): format.KindUser, w.Key(1, 1): format.KindSlot} {
 			var last []byte
 			w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-				if glances(key)(req) {
+				if fastGets(key)(req) {
 					reads := req.(*pb.TxnRequest).Success
 					last = reads[len(reads)-1].GetRequestRange().Key
 				}
 				return do()
 			})
-			asked := w.ask(get(key))
+			asked := w.startRange(get(key))
 			require.Len(t, asked, 1)
 			require.Equal(t, want == format.KindUser, len((<-asked).values(t)) == 1)
 			require.NotNil(t, last)
@@ -104,9 +104,9 @@ func TestReadsBesideWritesSpareTheSlot(t *testing.T) {
 
 // A get never returns an uncommitted revision, which could be allocated again
 // after a crash. It proves the hold only once, however long it waits.
-func TestReadsBesideWritesAnswerWhatHasLanded(t *testing.T) {
+func TestFastGetReturnsCommittedRevision(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		var proofs atomic.Int32
 		proof := func(req proto.Message) {
 			if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == format.KeyFence {
@@ -121,8 +121,8 @@ func TestReadsBesideWritesAnswerWhatHasLanded(t *testing.T) {
 			proof(req)
 			return do()
 		})
-		slow := w.begin(w.Key(0, 1), "slow")
-		asked := w.ask(get(w.Key(1, 0)))
+		slow := w.startPut(w.Key(0, 1), "slow")
+		asked := w.startRange(get(w.Key(1, 0)))
 		time.Sleep(140 * time.Millisecond) // outlasts the fast get's wait
 		require.Empty(t, asked)
 		require.Zero(t, proofs.Load())
@@ -133,15 +133,15 @@ func TestReadsBesideWritesAnswerWhatHasLanded(t *testing.T) {
 
 // Writes that other processes sent before this one acquired the clock may still
 // commit.
-func TestReadsBesideWritesKnowOthers(t *testing.T) {
+func TestFastGetWaitsForOtherProcesses(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, gate := w.Key(1, 0), &fakemeta.Gate{}
 		other := w.OpenWithGate(gate)
 		thaw := gate.Freeze(writes("others"))
-		landed := make(chan error, 1)
+		committed := make(chan error, 1)
 		go func() {
 			_, err := other.Writes.Do(t.Context(), kvtest.PutTxn(key, "others"))
-			landed <- err
+			committed <- err
 		}()
 		synctest.Wait()
 		raise := w.Gates[1].Freeze(func(req proto.Message) bool { // the fence would reject the write
@@ -149,12 +149,12 @@ func TestReadsBesideWritesKnowOthers(t *testing.T) {
 			put := txn.GetSuccess()
 			return ok && len(put) == 1 && string(put[0].GetRequestPut().GetKey()) == format.KeyFence && len(put[0].GetRequestPut().Value) == len(format.Pair(1, 1))
 		})
-		w.hold()
-		asked := w.ask(get(key))
+		w.acquireClock()
+		asked := w.startRange(get(key))
 		require.Empty(t, asked)
 		thaw()
 		raise()
-		require.NoError(t, <-landed)
+		require.NoError(t, <-committed)
 		require.Equal(t, []string{"others"}, (<-asked).values(t))
 	})
 }
@@ -162,9 +162,9 @@ func TestReadsBesideWritesKnowOthers(t *testing.T) {
 // A get must see a transaction that is decided on another member but not yet
 // applied on the key's, and one that is about to be decided on the key's
 // member.
-func TestReadsBesideWritesSeeTransactions(t *testing.T) {
+func TestFastGetSeesCrossMemberTxns(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		first, second := w.Key(0, 1), w.Key(1, 1)
 		w.Put(second, "known") // a get may skip the slot of a cached key
 		txn := func(value string) <-chan int64 {
@@ -177,27 +177,27 @@ func TestReadsBesideWritesSeeTransactions(t *testing.T) {
 			return done
 		}
 		for member, key := range []string{first, second} {
-			w.hold()
+			w.acquireClock()
 			value := "of " + key
 			thaw := w.Gates[member].Freeze(writes(value))
 			done := txn(value)
 			time.Sleep(time.Millisecond)
 			w.Put(w.Key(1-member, 2), "later") // so that the transaction's stamp is not the last
-			asked := w.ask(get(key))
+			asked := w.startRange(get(key))
 			require.Empty(t, asked)
 			thaw()
 			require.GreaterOrEqual(t, (<-asked).Header.Revision, <-done)
-			require.Equal(t, []string{value}, (<-w.ask(get(key))).values(t))
+			require.Equal(t, []string{value}, (<-w.startRange(get(key))).values(t))
 		}
 	})
 }
 
 // A get must see a range delete that is decided but not yet applied.
-func TestReadsBesideWritesSeeRanges(t *testing.T) {
+func TestFastGetSeesRangeDeletes(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(1, 0)
 		w.Put(key, "there")
-		w.hold()
+		w.acquireClock()
 		thaw := w.Gates[1].Freeze(func(req proto.Message) bool {
 			txn, ok := req.(*pb.TxnRequest)
 			return ok && slices.ContainsFunc(txn.Success, func(op *pb.RequestOp) bool { return op.GetRequestDeleteRange() != nil })
@@ -205,7 +205,7 @@ func TestReadsBesideWritesSeeRanges(t *testing.T) {
 		all := everything()
 		resp, err := w.Writes.Do(t.Context(), kvtest.Txn(request.Delete(&pb.DeleteRangeRequest{Key: all.Key, RangeEnd: all.RangeEnd})))
 		require.NoError(t, err)
-		asked := w.ask(get(key))
+		asked := w.startRange(get(key))
 		require.Empty(t, asked)
 		thaw()
 		got := <-asked
@@ -215,7 +215,7 @@ func TestReadsBesideWritesSeeRanges(t *testing.T) {
 }
 
 // A response contains no write above its header revision.
-func TestReadsBesideWritesAreOfOneMoment(t *testing.T) {
+func TestFastGetIsConsistentWithItsRevision(t *testing.T) {
 	key := func(w *world) string { return w.Key(1, 0) }
 	for name, tt := range map[string]struct {
 		write func(key string) *pb.RequestOp
@@ -226,18 +226,18 @@ func TestReadsBesideWritesAreOfOneMoment(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(t *testing.T, w *world) {
-				w.hold()
+				w.acquireClock()
 				w.Put(key(w), "there")
 				thaw := w.Gates[0].Freeze(writes("slow"))
-				slow := w.begin(w.Key(0, 1), "slow")
+				slow := w.startPut(w.Key(0, 1), "slow")
 				w.Put(w.Key(1, 1), "shown")
 				written := int64(0)
-				w.Gates[1].Set(once(glances(key(w)), func() {
+				w.Gates[1].Set(once(fastGets(key(w)), func() {
 					resp, err := w.Writes.Do(t.Context(), kvtest.Txn(tt.write(key(w))))
 					require.NoError(t, err)
 					written = resp.Header.Revision
 				}, nothing))
-				asked := w.ask(get(key(w)))
+				asked := w.startRange(get(key(w)))
 				require.NotZero(t, written)
 				require.Empty(t, asked)
 				thaw()
@@ -252,16 +252,16 @@ func TestReadsBesideWritesAreOfOneMoment(t *testing.T) {
 
 // Another process revokes the hold during the read and allocates the same
 // stamps again.
-func TestReadsBesideWritesEndWithTheHold(t *testing.T) {
+func TestFastGetDuringRevocation(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, other := w.Key(1, 0), w.Open()
 		w.Put(key, "older")
-		w.hold()
+		w.acquireClock()
 		thaw := w.Gates[0].Freeze(writes("slow"))
-		slow := w.begin(w.Key(0, 1), "slow")
+		slow := w.startPut(w.Key(0, 1), "slow")
 		newer := int64(0)
-		w.Gates[1].Set(once(glances(key), nothing, func() { newer = w.endHold(other, key) }))
-		got := <-w.ask(get(key))
+		w.Gates[1].Set(once(fastGets(key), nothing, func() { newer = w.revokeHold(other, key) }))
+		got := <-w.startRange(get(key))
 		require.NotZero(t, newer)
 		if got.Header.Revision >= newer {
 			require.Equal(t, []string{"newer"}, got.values(t))
@@ -273,18 +273,18 @@ func TestReadsBesideWritesEndWithTheHold(t *testing.T) {
 
 // A get covers writes acknowledged before it, even if no stream has shown yet
 // that the hold was revoked.
-func TestReadsBesideWritesKnowThatTheHoldHasEnded(t *testing.T) {
+func TestFastGetAfterRevocation(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		other := w.Open()
-		w.hold()
+		w.acquireClock()
 		thaw := w.Gates[0].Freeze(writes("slow"))
-		slow := w.begin(w.Key(0, 1), "slow")
+		slow := w.startPut(w.Key(0, 1), "slow")
 		w.Put(w.Key(1, 1), "shown")
 		for _, m := range w.Cluster.Members {
 			m.ShowUntil(m.Revision())
 		}
-		newer := w.endHold(other, w.Key(1, 2))
-		asked := w.ask(get(w.Key(1, 0)))
+		newer := w.revokeHold(other, w.Key(1, 2))
+		asked := w.startRange(get(w.Key(1, 0)))
 		for _, m := range w.Cluster.Members {
 			m.ShowUntil(0)
 		}
@@ -295,7 +295,7 @@ func TestReadsBesideWritesKnowThatTheHoldHasEnded(t *testing.T) {
 }
 
 // revokeHold has another process revoke this one's hold and write key.
-func (w *world) endHold(other *engine.Engine, key string) (rev int64) {
+func (w *world) revokeHold(other *engine.Engine, key string) (rev int64) {
 	w.t.Helper()
 	w.Coordinator.Wipe()
 	resp, err := other.Writes.Do(w.t.Context(), kvtest.PutTxn(key, "newer"))

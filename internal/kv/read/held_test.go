@@ -24,7 +24,7 @@ import (
 )
 
 // acquireClock writes until the process holds the clock.
-func (w *world) hold() {
+func (w *world) acquireClock() {
 	w.t.Helper()
 	for range 1000 {
 		w.Put(w.Key(0, 0), "held")
@@ -42,7 +42,7 @@ func (w *world) hold() {
 func TestReadsWhileTheClockIsHeld(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.Put(w.Key(1, 0), "other")
-		w.hold()
+		w.acquireClock()
 		var reads, proofs atomic.Int32
 		count := func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable {
@@ -64,7 +64,7 @@ func TestReadsWhileTheClockIsHeld(t *testing.T) {
 		}{{get(w.Key(0, 0)), 1, []string{"held"}}, {everything(), 3, []string{"held", "other"}}, {page, 3, []string{"held", "other"}}} {
 			reads.Store(0)
 			proofs.Store(0)
-			require.ElementsMatch(t, tt.want, (<-w.ask(tt.req)).values(t))
+			require.ElementsMatch(t, tt.want, (<-w.startRange(tt.req)).values(t))
 			require.Equal(t, tt.reads, reads.Load())
 			require.EqualValues(t, 1, proofs.Load())
 		}
@@ -73,17 +73,17 @@ func TestReadsWhileTheClockIsHeld(t *testing.T) {
 
 // Another process revokes the hold and writes. This process's streams show that
 // only while the list waits for its proof, or later.
-func TestAListOfOneWhoHasLostTheClock(t *testing.T) {
+func TestListAfterRevokedHold(t *testing.T) {
 	for _, lag := range []time.Duration{5 * time.Millisecond, time.Second} {
 		t.Run(lag.String(), func(t *testing.T) {
-			run(t, func(t *testing.T, w *world) { listOfOneWhoHasLostTheClock(t, w, lag) })
+			run(t, func(t *testing.T, w *world) { testListAfterRevokedHold(t, w, lag) })
 		})
 	}
 }
 
-func listOfOneWhoHasLostTheClock(t *testing.T, w *world, lag time.Duration) {
+func testListAfterRevokedHold(t *testing.T, w *world, lag time.Duration) {
 	w.Put(w.Key(1, 0), "other")
-	w.hold()
+	w.acquireClock()
 	page := everything()
 	page.Revision = w.Put(w.Key(0, 0), "held")
 	other := w.Open()
@@ -95,7 +95,7 @@ func listOfOneWhoHasLostTheClock(t *testing.T, w *world, lag time.Duration) {
 	require.NoError(t, err)
 	_, held := w.Engine.Clock.Counted()
 	require.True(t, held, "the process noticed the revocation too early")
-	present, past := w.ask(everything()), w.ask(page)
+	present, past := w.startRange(everything()), w.startRange(page)
 	time.Sleep(lag)
 	require.Empty(t, present)
 	require.Empty(t, past)
@@ -111,11 +111,11 @@ func listOfOneWhoHasLostTheClock(t *testing.T, w *world, lag time.Duration) {
 // Stamps that the holder allocated but never committed lie above the next
 // epoch's clock. They must not be returned or fenced in that epoch, however
 // slow the coordinator is.
-func TestAListAfterALostHoldIsNotOfItsCount(t *testing.T) {
+func TestListIgnoresStampsOfRevokedHold(t *testing.T) {
 	for _, slow := range []time.Duration{0, 60 * time.Millisecond, 120 * time.Millisecond, 300 * time.Millisecond} {
 		t.Run(slow.String(), func(t *testing.T) {
 			run(t, func(t *testing.T, w *world) {
-				w.hold()
+				w.acquireClock()
 				_, _, err := w.Engine.Clock.Take(t.Context(), 50) // never committed
 				require.NoError(t, err)
 				other := w.Open()
@@ -130,7 +130,7 @@ func TestAListAfterALostHoldIsNotOfItsCount(t *testing.T) {
 					return do()
 				})
 				began := time.Now()
-				got := <-w.ask(everything())
+				got := <-w.startRange(everything())
 				require.Less(t, time.Since(began), 5*time.Second)
 				require.ElementsMatch(t, []string{"held", "newer"}, got.values(t))
 				require.Equal(t, resp.Header.Revision, got.Header.Revision)
@@ -146,7 +146,7 @@ func TestAListAfterALostHoldIsNotOfItsCount(t *testing.T) {
 // is being proved.
 func TestAListWhoseProofIsLateIsReadOnce(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		var lists, proofs atomic.Int32
 		for _, g := range w.Gates {
 			g.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -160,16 +160,16 @@ func TestAListWhoseProofIsLateIsReadOnce(t *testing.T) {
 				return do()
 			})
 		}
-		require.Equal(t, []string{"held"}, (<-w.ask(everything())).values(t))
+		require.Equal(t, []string{"held"}, (<-w.startRange(everything())).values(t))
 		require.EqualValues(t, 2, lists.Load())
 		require.EqualValues(t, 1, proofs.Load())
 	})
 }
 
 // A slow list is neither cancelled nor repeated.
-func TestAListThatTakesLong(t *testing.T) {
+func TestSlowListIsNotRetried(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		for _, g := range w.Gates {
 			g.Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				if r, ok := req.(*pb.RangeRequest); !ok || string(r.Key) != "k" {
@@ -184,16 +184,16 @@ func TestAListThatTakesLong(t *testing.T) {
 			})
 		}
 		began := time.Now()
-		require.Equal(t, []string{"held"}, (<-w.ask(everything())).values(t))
+		require.Equal(t, []string{"held"}, (<-w.startRange(everything())).values(t))
 		require.Equal(t, 1500*time.Millisecond, time.Since(began))
 	})
 }
 
 // A member without a leader can return its part of a list but cannot prove the
 // held clock. Another member proves it, and later lists ask that member first.
-func TestAListOfAMemberWithoutALeader(t *testing.T) {
+func TestListWithLeaderlessMember(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		var asked atomic.Int32
 		w.Gates[0].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable {
@@ -204,7 +204,7 @@ func TestAListOfAMemberWithoutALeader(t *testing.T) {
 			return do()
 		})
 		for range 3 {
-			require.Equal(t, []string{"held"}, (<-w.ask(everything())).values(t))
+			require.Equal(t, []string{"held"}, (<-w.startRange(everything())).values(t))
 		}
 		require.EqualValues(t, 1, asked.Load())
 	})
@@ -212,9 +212,9 @@ func TestAListOfAMemberWithoutALeader(t *testing.T) {
 
 // The member returns its current state, which may be newer than the response's
 // revision.
-func TestWhatChangesWhileAKeyIsReadIsNotOfBefore(t *testing.T) {
+func TestGetIsConsistentWithConcurrentWrite(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		key := w.Key(0, 0)
 		reads := func(req proto.Message) bool {
 			r, ok := req.(*pb.RangeRequest)
@@ -230,7 +230,7 @@ func TestWhatChangesWhileAKeyIsReadIsNotOfBefore(t *testing.T) {
 				require.NoError(t, err)
 				rev = resp.Header.Revision
 			}, nothing))
-			got := <-w.ask(get(key))
+			got := <-w.startRange(get(key))
 			require.NotZero(t, rev)
 			if put := change.GetRequestPut(); got.Header.Revision >= rev && put == nil {
 				require.Empty(t, got.Kvs)
@@ -246,9 +246,9 @@ func TestWhatChangesWhileAKeyIsReadIsNotOfBefore(t *testing.T) {
 
 // To learn whether an absent key existed before a concurrent write, the get
 // reads again at the revision that it has already proved.
-func TestAGetThatMeetsAWriteAsksOnceMore(t *testing.T) {
+func TestGetRereadsOnceAfterConcurrentWrite(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		var asked atomic.Int32
 		w.Gates[0].Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if asked.Add(1) == 1 {
@@ -256,7 +256,7 @@ func TestAGetThatMeetsAWriteAsksOnceMore(t *testing.T) {
 			}
 			return do()
 		})
-		require.Empty(t, (<-w.ask(get(w.Key(0, 1)))).Kvs)
+		require.Empty(t, (<-w.startRange(get(w.Key(0, 1)))).Kvs)
 		require.EqualValues(t, 2, asked.Load())
 	})
 }
@@ -264,9 +264,9 @@ func TestAGetThatMeetsAWriteAsksOnceMore(t *testing.T) {
 // While this process stalls, another one revokes its hold, allocates the same
 // stamps and commits writes. This process's counter does not cover those
 // writes, so a failed compare must not rely on it.
-func TestARefusalThatNoMemberAnsweredProvesNothing(t *testing.T) {
+func TestLostResponseDoesNotProveTheHold(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
-		w.hold()
+		w.acquireClock()
 		key, other, met := w.Key(0, 0), w.Open(), false
 		write := func(value string) int64 {
 			resp, err := other.Writes.Do(t.Context(), kvtest.PutTxn(key, value))
@@ -304,7 +304,7 @@ func TestARefusalThatNoMemberAnsweredProvesNothing(t *testing.T) {
 }
 
 // A header from the cache has the right version, even for an imported key.
-func TestAKnownHeadHasTheVersion(t *testing.T) {
+func TestCachedHeaderIncludesVersionBase(t *testing.T) {
 	key, cache := []byte("imported"), member.NewStateCache(10)
 	cache.Learn(key, member.KeyState{MemberMod: 9, MemberCreate: 7, Stamp: 90, Create: 70, Version: 6, VersionBase: 4, Lease: 5})
 	kv := &mvccpb.KeyValue{Key: key, ModRevision: 9, CreateRevision: 7, Version: 2}

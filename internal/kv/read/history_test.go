@@ -13,7 +13,7 @@ import (
 
 // Revisions older than a process's log are read from the members' histories,
 // with the same results.
-func TestWhatTheLogDoesNotHaveIsReadFromTheMembers(t *testing.T) {
+func TestRevisionsBeforeTheLogAreReadFromMembers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		now := map[string]string{}
 		var revs []int64
@@ -36,10 +36,10 @@ func TestWhatTheLogDoesNotHaveIsReadFromTheMembers(t *testing.T) {
 		_, err := log.Snapshot(revs[0], []int{0, 1}, []byte("k"), []byte("l"))
 		require.ErrorIs(t, err, mergedlog.ErrEvicted)
 
-		read := func(rev int64) answer {
+		read := func(rev int64) rangeResult {
 			r := everything()
 			r.Revision = rev
-			return <-late.ask(r)
+			return <-late.startRange(r)
 		}
 		for i, rev := range revs {
 			got := read(rev)

@@ -24,7 +24,7 @@ import (
 )
 
 // Each read in a transaction sees the writes before it and none after it.
-func TestAReplayKeepsTheOrderOfATransaction(t *testing.T) {
+func TestReplayPreservesOperationOrder(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		a, b := w.Key(0, 0)+"a", w.Key(0, 0)+"b"
 		w.Put(a, "1")
@@ -37,7 +37,9 @@ func TestAReplayKeepsTheOrderOfATransaction(t *testing.T) {
 			request.Range(everything()),
 		}})
 		require.NoError(t, err)
-		texts := func(i int) []string { return answer{RangeResponse: resp.Responses[i].GetResponseRange()}.values(t) }
+		texts := func(i int) []string {
+			return rangeResult{RangeResponse: resp.Responses[i].GetResponseRange()}.values(t)
+		}
 		require.Equal(t, []string{"1"}, texts(0))
 		require.Equal(t, "1", string(resp.Responses[1].GetResponsePut().PrevKv.Value))
 		require.Equal(t, []string{"2", "1"}, texts(2))
@@ -49,7 +51,7 @@ func TestAReplayKeepsTheOrderOfATransaction(t *testing.T) {
 
 // If a write's response is lost, the write is found in the log and its response
 // is reconstructed.
-func TestALostAnswerIsReplayed(t *testing.T) {
+func TestLostResponseIsReplayed(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		w.Put(key, "1")
@@ -68,7 +70,7 @@ func TestALostAnswerIsReplayed(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, lost)
 		require.Equal(t, "1", string(resp.Responses[0].GetResponsePut().PrevKv.Value))
-		got := <-w.ask(get(key))
+		got := <-w.startRange(get(key))
 		require.Equal(t, []string{"2"}, got.values(t))
 		require.EqualValues(t, 2, got.Kvs[0].Version, "it was written once")
 		require.Equal(t, resp.Header.Revision, got.Kvs[0].ModRevision)
@@ -77,7 +79,7 @@ func TestALostAnswerIsReplayed(t *testing.T) {
 
 // A transaction reads its compared keys in several requests. A compaction
 // between them must not fail it.
-func TestACompactionBetweenTheReadsOfATransaction(t *testing.T) {
+func TestTxnSurvivesCompactionBetweenReads(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, m := w.Key(0, 0), w.Cluster.Members[0]
 		other := world{fakemeta.World{Cluster: w.Cluster, Engine: w.Open()}, t}
@@ -103,7 +105,7 @@ func TestACompactionBetweenTheReadsOfATransaction(t *testing.T) {
 
 // A cross-member transaction holds locks while it reads its compared ranges, so
 // it must not read the keys between them.
-func TestWhatLiesBetweenComparedRangesIsNotRead(t *testing.T) {
+func TestKeysBetweenComparedRangesAreNotRead(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		first, between, last := w.Key(0, 0)+"a", w.Key(0, 0)+"b", w.Key(0, 0)+"c"
 		other := world{fakemeta.World{Cluster: w.Cluster, Engine: w.Open()}, t}
@@ -131,7 +133,7 @@ func TestWhatLiesBetweenComparedRangesIsNotRead(t *testing.T) {
 
 // A cross-member transaction does not read a compared range key by key while it
 // holds locks.
-func TestAComparedRangeIsReadAtOnce(t *testing.T) {
+func TestComparedRangeIsReadInOneRequest(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		prefix := w.Key(0, 0)
 		var puts []*pb.RequestOp
@@ -158,7 +160,7 @@ func TestAComparedRangeIsReadAtOnce(t *testing.T) {
 
 // etcd serves a transaction of many reads in one round trip, so the reads must
 // not run one after another.
-func TestTheReadsOfATransactionDoNotQueue(t *testing.T) {
+func TestTxnReadsRunConcurrently(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		const keys, trip = 60, 100 * time.Millisecond
 		var gets, puts []*pb.RequestOp
@@ -188,7 +190,7 @@ func TestTheReadsOfATransactionDoNotQueue(t *testing.T) {
 
 // A stream starts with a small chunk, then grows, and returns one snapshot in
 // key order.
-func TestStreamsGrow(t *testing.T) {
+func TestStreamChunksGrow(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		var want []string
 		for member := range w.Cluster.Members {
@@ -232,14 +234,14 @@ func TestStreamsGrow(t *testing.T) {
 
 // Compaction overtakes the feed while the last chunk waits for its header. The
 // chunk is sent once the feed is replaced.
-func TestAStreamLosesNothingWithItsFeed(t *testing.T) {
+func TestStreamSurvivesFeedReplacement(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		req := everything()
 		req.Revision = w.Put(key, "v")
 		before := w.Feeds.Now()
 		thaw := w.Gates[1].Freeze(etcdfake.Writes)
-		put := w.begin(w.Key(1, 0), "stamped")
+		put := w.startPut(w.Key(1, 0), "stamped")
 		var got []string
 		done := make(chan error, 1)
 		go func() {

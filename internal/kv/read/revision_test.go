@@ -28,8 +28,8 @@ func TestALinearizableReadWaitsForTheClosedRevision(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.Put(w.Key(0, 0), "old")
 		thaw := w.Gates[1].Freeze(etcdfake.Writes)
-		put := w.begin(w.Key(1, 0), "new")
-		done := w.ask(everything())
+		put := w.startPut(w.Key(1, 0), "new")
+		done := w.startRange(everything())
 		require.Empty(t, done)
 		thaw()
 		got := <-done
@@ -40,19 +40,19 @@ func TestALinearizableReadWaitsForTheClosedRevision(t *testing.T) {
 
 // A serializable read covers the writes that this process has acknowledged,
 // even if they are not closed and the coordinator is unavailable.
-func TestASerializableReadCoversWhatWasTold(t *testing.T) {
+func TestSerializableReadCoversReturnedRevision(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		thaw := w.Gates[1].Freeze(nil)
-		put := w.begin(w.Key(1, 0), "held")
-		told := w.Put(w.Key(0, 0), "returned")
-		require.Less(t, w.Feeds.Closed(), told, "the other member holds up the closed revision")
+		put := w.startPut(w.Key(1, 0), "held")
+		returned := w.Put(w.Key(0, 0), "returned")
+		require.Less(t, w.Feeds.Closed(), returned, "the other member holds up the closed revision")
 		clock := w.Cluster.Clock.Freeze(nil)
 		r := get(w.Key(0, 0))
 		r.Serializable = true
-		got := <-w.ask(r)
+		got := <-w.startRange(r)
 		require.Equal(t, []string{"returned"}, got.values(t))
-		require.GreaterOrEqual(t, got.Header.Revision, told)
-		require.Empty(t, w.ask(get(w.Key(0, 0))), "a linearizable one needs the coordinator")
+		require.GreaterOrEqual(t, got.Header.Revision, returned)
+		require.Empty(t, w.startRange(get(w.Key(0, 0))), "a linearizable one needs the coordinator")
 		clock()
 		thaw()
 		put()
@@ -63,10 +63,10 @@ func TestAReadAtARevision(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		first, second := w.Put(key, "1"), w.Put(key, "2")
-		at := func(rev int64, serializable bool) answer {
+		at := func(rev int64, serializable bool) rangeResult {
 			r := get(key)
 			r.Revision, r.Serializable = rev, serializable
-			return <-w.ask(r)
+			return <-w.startRange(r)
 		}
 		for _, serializable := range []bool{false, true} {
 			got := at(first, serializable)
@@ -87,7 +87,7 @@ func TestAReadAtARevision(t *testing.T) {
 
 // If compaction overtakes a read that did not request a revision, the process
 // catches up and reads again.
-func TestBeingBehindIsNoError(t *testing.T) {
+func TestOvertakenReadIsRetried(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		calls := 0
 		err := w.Reads.Serve(t.Context(), func(*feed.Feed) error {
@@ -110,11 +110,11 @@ func TestBeingBehindIsNoError(t *testing.T) {
 
 // Another process, which can reach all members, has compacted above this one's
 // closed revision.
-func TestBeingBehindWaitsForNoOtherMember(t *testing.T) {
+func TestOvertakenReadIgnoresOtherMembers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		thaw := w.Gates[1].Freeze(nil)
-		put := w.begin(w.Key(1, 0), "held")
+		put := w.startPut(w.Key(1, 0), "held")
 		w.Put(key, "old")
 		overtaken, rev := false, int64(0)
 		w.Gates[0].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -126,7 +126,7 @@ func TestBeingBehindWaitsForNoOtherMember(t *testing.T) {
 			}
 			return do()
 		})
-		done := w.ask(&pb.RangeRequest{Key: []byte(key), RangeEnd: keyspace.PrefixEnd([]byte(key))})
+		done := w.startRange(&pb.RangeRequest{Key: []byte(key), RangeEnd: keyspace.PrefixEnd([]byte(key))})
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		require.Len(t, done, 1, "it must not wait for the other member")
@@ -140,7 +140,7 @@ func TestBeingBehindWaitsForNoOtherMember(t *testing.T) {
 
 // One member stores the compacted revision. Reads of other members do not wait
 // for it while it is unavailable.
-func TestBeingBehindWhileTheRecordIsAway(t *testing.T) {
+func TestOvertakenReadWithoutCompactionRecord(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(1, 0)
 		w.Put(key, "v")
@@ -153,7 +153,7 @@ func TestBeingBehindWhileTheRecordIsAway(t *testing.T) {
 			}
 			return do()
 		})
-		done := w.ask(&pb.RangeRequest{Key: []byte(key), RangeEnd: keyspace.PrefixEnd([]byte(key))})
+		done := w.startRange(&pb.RangeRequest{Key: []byte(key), RangeEnd: keyspace.PrefixEnd([]byte(key))})
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		require.Len(t, done, 1, "it must not wait for the record")
@@ -164,44 +164,44 @@ func TestBeingBehindWhileTheRecordIsAway(t *testing.T) {
 
 // One member rejects a list as compacted while another member that the list
 // needs is unavailable.
-func TestBeingBehindWaitsForItsMembers(t *testing.T) {
+func TestOvertakenReadWaitsForItsMembers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.Put(w.Key(0, 0), "v")
 		rev := w.Put(w.Key(1, 0), "v")
 		w.Put(w.Key(1, 0), "later")
-		var overtaken, away atomic.Bool
+		var overtaken, unavailable atomic.Bool
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if r, ok := req.(*pb.RangeRequest); ok && len(r.RangeEnd) > 0 && !overtaken.Swap(true) {
-				away.Store(true)
+				unavailable.Store(true)
 				return nil, rpctypes.ErrGRPCCompacted
 			}
 			return do()
 		})
 		w.Gates[1].Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			if away.Load() {
+			if unavailable.Load() {
 				return nil, status.Error(codes.Unavailable, "unavailable")
 			}
 			return do()
 		})
-		done := w.ask(&pb.RangeRequest{Key: []byte{1}, RangeEnd: []byte{0}, Revision: rev})
+		done := w.startRange(&pb.RangeRequest{Key: []byte{1}, RangeEnd: []byte{0}, Revision: rev})
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		require.True(t, overtaken.Load())
 		require.Empty(t, done, "the other member is unavailable")
-		away.Store(false)
+		unavailable.Store(false)
 		require.Equal(t, []string{"v", "v"}, (<-done).values(t))
 	})
 }
 
 // After a delay, a get proceeds with only the key's member. It still waits for
 // the clock, whose revision makes it linearizable.
-func TestAMemberThatIsAwayDoesNotStopReadsOfOthers(t *testing.T) {
+func TestUnavailableMemberDoesNotBlockOtherReads(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.Put(w.Key(0, 0), "v")
 		thaw := w.Gates[1].Freeze(nil)
-		put := w.begin(w.Key(1, 0), "held")
+		put := w.startPut(w.Key(1, 0), "held")
 		clock := w.Cluster.Clock.Freeze(nil)
-		done := w.ask(get(w.Key(0, 0)))
+		done := w.startRange(get(w.Key(0, 0)))
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		require.Empty(t, done, "the clock has not responded")
@@ -218,7 +218,7 @@ func TestAMemberThatIsAwayDoesNotStopReadsOfOthers(t *testing.T) {
 
 // A rebuilt clock may never reach a revision that was read from the old one, so
 // a read must not wait for that revision.
-func TestAReadingOfAClockThatWasRebuilt(t *testing.T) {
+func TestReadSurvivesClockRebuild(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		w.Put(key, "v")
@@ -232,7 +232,7 @@ func TestAReadingOfAClockThatWasRebuilt(t *testing.T) {
 				return do()
 			})
 		}
-		done := w.ask(everything())
+		done := w.startRange(everything())
 		require.Empty(t, done)
 		w.Coordinator.Wipe()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -261,12 +261,12 @@ func raises(req proto.Message, epoch int64) bool {
 
 // The revision is closed only for the key, because another member is
 // unavailable. Reading at it raises the returned revision.
-func TestASerializableReadAtARevisionIsNotTakenBack(t *testing.T) {
+func TestSerializableReadsDoNotGoBack(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, other := w.Key(0, 0), w.Open()
 		w.Put(key, "old")
 		thaw := w.Gates[1].Freeze(nil)
-		put := w.begin(w.Key(1, 0), "held")
+		put := w.startPut(w.Key(1, 0), "held")
 		resp, err := other.Writes.Do(t.Context(), kvtest.PutTxn(key, "new"))
 		require.NoError(t, err)
 		rev := resp.Header.Revision
@@ -278,7 +278,7 @@ func TestASerializableReadAtARevisionIsNotTakenBack(t *testing.T) {
 		r := get(key)
 		r.Serializable = true
 		for _, r.Revision = range []int64{rev, 0} {
-			got := <-w.ask(r)
+			got := <-w.startRange(r)
 			require.Equal(t, []string{"new"}, got.values(t))
 			require.GreaterOrEqual(t, got.Header.Revision, rev)
 		}

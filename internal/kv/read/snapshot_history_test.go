@@ -34,8 +34,8 @@ func drawHistory(t *rapid.T) *history {
 		h.owner[k] = uniform(len(h.members)).Draw(t, "owner")
 	}
 	h.stamps = 1 + oneOf[int64](3, 30, 60, 120).Draw(t, "stamps")
-	for _, stamp := range drawLandings(t, h.stamps) {
-		h.land(t, stamp)
+	for _, stamp := range drawCommitOrder(t, h.stamps) {
+		h.commit(t, stamp)
 	}
 	return h
 }
@@ -62,13 +62,13 @@ func oneOf[E any](choices ...E) *rapid.Generator[E] {
 
 // drawCommitOrder returns the stamps from 2 to highest in a random commit
 // order.
-func drawLandings(t *rapid.T, highest int64) []int64 {
-	type landing struct{ stamp, at int64 }
-	var ls []landing
+func drawCommitOrder(t *rapid.T, highest int64) []int64 {
+	type commit struct{ stamp, at int64 }
+	var ls []commit
 	for s := int64(2); s <= highest; s++ {
-		ls = append(ls, landing{s, s + oneOf[int64](0, 0, 1, 3, 8, 20).Draw(t, "delay")})
+		ls = append(ls, commit{s, s + oneOf[int64](0, 0, 1, 3, 8, 20).Draw(t, "delay")})
 	}
-	slices.SortStableFunc(ls, func(a, b landing) int { return int(a.at - b.at) })
+	slices.SortStableFunc(ls, func(a, b commit) int { return int(a.at - b.at) })
 	stamps := make([]int64, len(ls))
 	for i, l := range ls {
 		stamps[i] = l.stamp
@@ -77,7 +77,7 @@ func drawLandings(t *rapid.T, highest int64) []int64 {
 }
 
 // commit commits a transaction of one or a few keys on one member.
-func (h *history) land(t *rapid.T, stamp int64) {
+func (h *history) commit(t *rapid.T, stamp int64) {
 	member := -1
 	written := map[string]bool{}
 	for range oneOf(1, 1, 1, 2, 3).Draw(t, "ops") {
@@ -171,7 +171,7 @@ func (h *history) at(stamp int64) map[string]*mvccpb.KeyValue {
 }
 
 // memberState returns a member's keyspace at a member revision.
-func (h *history) memberReq(member int, rev int64) map[string]*mvccpb.KeyValue {
+func (h *history) memberState(member int, rev int64) map[string]*mvccpb.KeyValue {
 	state := map[string]*mvccpb.KeyValue{}
 	for _, e := range h.members[member] {
 		if e.MemberRev > rev {

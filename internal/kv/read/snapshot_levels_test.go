@@ -14,7 +14,7 @@ import (
 
 // The test reads bases with only the detail that details requires, completes
 // the result of selectPairs, and compares it with etcd's response.
-func TestSelectAnswersAsEtcd(t *testing.T) {
+func TestSelectMatchesEtcd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := drawHistory(t)
 		before := clones(h.members...)
@@ -37,7 +37,7 @@ func TestSelectAnswersAsEtcd(t *testing.T) {
 				}
 				require.NotEqual(t, detailValues, baseDetail)
 				m := h.owner[string(kv.Key)]
-				stored := h.memberReq(m, los[m])[string(kv.Key)]
+				stored := h.memberState(m, los[m])[string(kv.Key)]
 				require.NotNil(t, stored, "only what is in a base is unread")
 				if resultDetail > baseDetail {
 					kv.ModRevision, kv.CreateRevision, kv.Version, kv.Lease = stored.ModRevision, stored.CreateRevision, stored.Version, stored.Lease
@@ -57,7 +57,7 @@ func TestSelectAnswersAsEtcd(t *testing.T) {
 
 // withDetail reduces pairs to a detail level. At detailKeys, their revisions
 // are meaningless.
-func shownAt(level detail, kvs []*mvccpb.KeyValue) []*mvccpb.KeyValue {
+func withDetail(level detail, kvs []*mvccpb.KeyValue) []*mvccpb.KeyValue {
 	if level == detailValues {
 		return kvs
 	}
@@ -73,7 +73,7 @@ func shownAt(level detail, kvs []*mvccpb.KeyValue) []*mvccpb.KeyValue {
 	return reduced
 }
 
-func TestLevels(t *testing.T) {
+func TestDetailLevels(t *testing.T) {
 	for name, tc := range map[string]struct {
 		req                      *pb.RangeRequest
 		baseDetail, resultDetail detail

@@ -14,7 +14,7 @@ import (
 
 // A list read in pages of random sizes equals etcd's list of the merged
 // keyspace, even if members return fewer pairs than requested.
-func TestPiecesAreTheList(t *testing.T) {
+func TestPagerMatchesEtcd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := drawHistory(t)
 		before := clones(h.members...)
@@ -44,7 +44,7 @@ func TestPiecesAreTheList(t *testing.T) {
 				if rapid.Bool().Draw(t, "smaller share") {
 					memberReq.Limit = min(memberReq.Limit, 1+int64(uniform(3).Draw(t, "share")))
 				}
-				p.Add(m, etcdRange(memberReq, h.memberReq(m, los[m])))
+				p.Add(m, etcdRange(memberReq, h.memberState(m, los[m])))
 			}
 			piece, err := p.Take(n)
 			require.NoError(t, err)
@@ -62,7 +62,7 @@ func TestPiecesAreTheList(t *testing.T) {
 
 // If keys are spread evenly, the pager reads few more pairs than it returns and
 // needs one round of requests per page.
-func TestPiecesReadKeysOnce(t *testing.T) {
+func TestPagerReadsKeysOnce(t *testing.T) {
 	const members, each, piece = 3, 1000, 120
 	states := make([]map[string]*mvccpb.KeyValue, members)
 	for i := range states {
@@ -91,7 +91,7 @@ func TestPiecesReadKeysOnce(t *testing.T) {
 	require.EqualValues(t, members*each, p.Total())
 }
 
-func TestPiecesRefuseOverlap(t *testing.T) {
+func TestPagerRejectsOverlap(t *testing.T) {
 	resp := &pb.RangeResponse{Kvs: []*mvccpb.KeyValue{put("a", 2, 2, 1, nil).Kv}, Count: 1}
 	p := newPager([]byte("a"), []byte("z"), make([][]*mergedlog.Event, 2))
 	p.Add(0, resp)

@@ -17,7 +17,7 @@ import (
 
 // Snapshots of random histories, read with the requests of planMembers, equal
 // etcd's response on the merged keyspace.
-func TestMergeAnswersAsEtcd(t *testing.T) {
+func TestMergeMatchesEtcd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := drawHistory(t)
 		before := clones(h.members...)
@@ -55,15 +55,15 @@ func readParts(t *rapid.T, h *history, req *pb.RangeRequest, r int64, own []*mer
 		if len(h.members) > 1 && memberReq.Limit > 1 && rapid.Bool().Draw(t, "smaller share") {
 			memberReq.Limit = 1 + int64(uniform(int(min(memberReq.Limit, 12))).Draw(t, "share"))
 		}
-		base := etcdRange(memberReq, h.memberReq(m, lo))
-		parts[m] = snapshotPart{Kvs: shownAt(level, base.Kvs), Count: base.Count, More: base.More, Tail: tail}
+		base := etcdRange(memberReq, h.memberState(m, lo))
+		parts[m] = snapshotPart{Kvs: withDetail(level, base.Kvs), Count: base.Count, More: base.More, Tail: tail}
 		los[m] = lo
 	}
 	rest, err := restOfRange(req, parts)
 	require.NoError(t, err)
 	for m, memberReq := range rest {
 		if memberReq != nil {
-			parts[m].Kvs = append(parts[m].Kvs, shownAt(level, etcdRange(memberReq, h.memberReq(m, los[m])).Kvs)...)
+			parts[m].Kvs = append(parts[m].Kvs, withDetail(level, etcdRange(memberReq, h.memberState(m, los[m])).Kvs)...)
 		}
 	}
 	return parts, los
@@ -196,7 +196,7 @@ func TestPlanLimit(t *testing.T) {
 
 // Each member is asked for its share of a large limit, and asked again if it
 // holds more of the result.
-func TestShares(t *testing.T) {
+func TestLimitIsSplitAmongMembers(t *testing.T) {
 	const limit, members = 500, 3
 	req := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), Limit: limit}
 	for name, tc := range map[string]struct {
@@ -275,7 +275,7 @@ func TestCutBeforeSort(t *testing.T) {
 	}
 }
 
-func TestMergeRefusesOverlap(t *testing.T) {
+func TestMergeRejectsOverlap(t *testing.T) {
 	base := func(keys ...string) (p snapshotPart) {
 		for _, k := range keys {
 			p.Kvs = append(p.Kvs, put(k, 2, 2, 1, nil).Kv)
@@ -309,7 +309,7 @@ func TestMergeOfNothing(t *testing.T) {
 }
 
 // The response does not retain the pairs beyond its limit.
-func TestMergeLimitedKeepsNoMore(t *testing.T) {
+func TestMergeReleasesPairsBeyondLimit(t *testing.T) {
 	kvs := []*mvccpb.KeyValue{put("a", 2, 2, 1, nil).Kv, put("b", 3, 3, 1, nil).Kv, put("c", 4, 4, 1, nil).Kv}
 	resp, err := mergeParts(&pb.RangeRequest{Limit: 1, SortOrder: pb.RangeRequest_DESCEND, SortTarget: pb.RangeRequest_MOD},
 		[]snapshotPart{{Kvs: kvs, Count: 3}})

@@ -28,7 +28,7 @@ func TestSpeculationPausesAfterAStaleRead(t *testing.T) {
 			synctest.Wait()
 			reads.Store(0)
 			thaw := w.Cluster.Clock.Freeze(func(proto.Message) bool { return true })
-			asked := w.ask(get(key))
+			asked := w.startRange(get(key))
 			early := reads.Load() > 0
 			thaw()
 			require.Equal(t, []string{"value"}, (<-asked).values(t))

@@ -40,7 +40,7 @@ func TestSizes(t *testing.T) {
 	require.EqualValues(t, 1, s.first(pods))
 }
 
-func TestTheOldestBookmarkMakesRoom(t *testing.T) {
+func TestOldestBookmarkIsEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var bs bookmarks
 		for at := range int64(maxBookmarks + 1) {

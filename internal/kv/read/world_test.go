@@ -32,7 +32,7 @@ func everything() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("k"), R
 
 // startPut starts a put that a gate must block. The returned function waits for
 // its revision.
-func (w *world) begin(key, value string) (rev func() int64) {
+func (w *world) startPut(key, value string) (rev func() int64) {
 	done := make(chan int64, 1)
 	go func() { done <- w.Put(key, value) }()
 	synctest.Wait()
@@ -58,23 +58,23 @@ func (w *world) overtake(member int) {
 	w.compact(member)
 }
 
-type answer struct {
+type rangeResult struct {
 	*pb.RangeResponse
 	err error
 }
 
 // startRange starts a read and waits until it finishes or blocks.
-func (w *world) ask(r *pb.RangeRequest) <-chan answer {
-	done := make(chan answer, 1)
+func (w *world) startRange(r *pb.RangeRequest) <-chan rangeResult {
+	done := make(chan rangeResult, 1)
 	go func() {
 		resp, err := w.Reads.Range(w.t.Context(), r)
-		done <- answer{resp, err}
+		done <- rangeResult{resp, err}
 	}()
 	synctest.Wait()
 	return done
 }
 
-func (a answer) values(t *testing.T) (out []string) {
+func (a rangeResult) values(t *testing.T) (out []string) {
 	t.Helper()
 	require.NoError(t, a.err)
 	for _, kv := range a.Kvs {

@@ -11,7 +11,7 @@ import (
 )
 
 // batchOp is one operation of a batch.
-type passenger struct {
+type batchOp struct {
 	guarded *translate.Guarded
 	attempt *attempt
 }
@@ -23,40 +23,40 @@ func (w *writeModel) batch() {
 	if w.rarely("other epoch") {
 		epoch += rapid.SampledFrom([]int64{-1, 1}).Draw(w.t, "epoch")
 	}
-	var ops []passenger
+	var ops []batchOp
 	var by *process
 	if rapid.Bool().Draw(w.t, "own") {
 		by = &w.one
 	}
-	writer := by.relies(w.t)
+	writer := by.drawSingleWriter(w.t)
 	keys := map[string]bool{}
 	for range rapid.IntRange(0, 6).Draw(w.t, "operations") {
-		p, ok := w.passenger(keys, len(ops), by, writer)
-		if !ok || by.passed(p.guarded) {
+		p, ok := w.drawOp(keys, len(ops), by, writer)
+		if !ok || by.overtaken(p.guarded) {
 			continue
 		}
 		if ops = append(ops, p); by != nil {
-			by.sets(p.guarded)
+			by.recordSlots(p.guarded)
 		}
 	}
-	var surrender []int64
+	var abandoned []int64
 	for range rapid.IntRange(0, 2).Draw(w.t, "abandoned") {
-		surrender = append(surrender, w.stamp())
+		abandoned = append(abandoned, w.stamp())
 	}
 	if len(ops) > 1 && w.rarely("split") {
-		w.send(epoch, ops[:len(ops)/2], surrender, by, writer)
-		ops, surrender = ops[len(ops)/2:], nil
+		w.send(epoch, ops[:len(ops)/2], abandoned, by, writer)
+		ops, abandoned = ops[len(ops)/2:], nil
 	}
-	if len(ops)+len(surrender) > 0 {
-		w.send(epoch, ops, surrender, by, writer)
+	if len(ops)+len(abandoned) > 0 {
+		w.send(epoch, ops, abandoned, by, writer)
 	}
 }
 
 // drawOp draws an operation that shares no key with the rest of the batch.
-func (w *writeModel) passenger(keys map[string]bool, index int, by *process, writer *translate.SingleWriter) (passenger, bool) {
+func (w *writeModel) drawOp(keys map[string]bool, index int, by *process, writer *translate.SingleWriter) (batchOp, bool) {
 	a := w.attempt(false, by)
 	if a == nil || slices.ContainsFunc(a.plan.Keys, func(k []byte) bool { return keys[string(k)] }) {
-		return passenger{}, false
+		return batchOp{}, false
 	}
 	for _, k := range a.plan.Keys {
 		keys[string(k)] = true
@@ -67,35 +67,35 @@ func (w *writeModel) passenger(keys map[string]bool, index int, by *process, wri
 	switch {
 	case a.mixed():
 		require.ErrorIs(w.t, err, translate.ErrRounds)
-		return passenger{}, false
+		return batchOp{}, false
 	case a.stale(stamp):
 		require.ErrorIs(w.t, err, translate.ErrStale)
-		return passenger{}, false
+		return batchOp{}, false
 	}
 	require.NoError(w.t, err)
-	return passenger{guarded: g, attempt: a}, true
+	return batchOp{guarded: g, attempt: a}, true
 }
 
 // send sends one batch and checks all its effects.
-func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *process, writer *translate.SingleWriter) {
+func (w *writeModel) send(epoch int64, ops []batchOp, abandoned []int64, by *process, writer *translate.SingleWriter) {
 	before := w.get("\x00", "").Header.Revision
-	b := translate.Batch{Epoch: epoch, Closed: known, Abandoned: surrender, ReadsManifest: by != nil && writer == nil}
+	b := translate.Batch{Epoch: epoch, Closed: knownClosed, Abandoned: abandoned, ReadsManifest: by != nil && writer == nil}
 	if len(ops) > 0 {
 		b.SingleWriter = writer
 	}
-	alone := w.alone(b.SingleWriter)
+	alone := w.singleWriterHolds(b.SingleWriter)
 	low, high := int64(locked), int64(0)
 	for _, p := range ops {
 		b.Ops = append(b.Ops, p.guarded)
 		low, high = min(low, p.stamp()), max(high, p.stamp())
 	}
-	for _, s := range surrender {
+	for _, s := range abandoned {
 		high = max(high, s)
 	}
 	b.Flat = len(ops) > 0 && b.CanFlatten(128) && rapid.Bool().Draw(w.t, "flat")
 	resp := w.member.send(b.Request())
 	if by != nil {
-		if by.landed(&b, resp); writer != nil {
+		if by.recordResponse(&b, resp); writer != nil {
 			writer.Last = by.writer.Last
 		}
 	}
@@ -113,16 +113,16 @@ func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *p
 		require.Equal(w.t, before, resp.Header.Revision, "a batch that is rejected as a whole must write nothing")
 		w.mark(&b, outs)
 	} else if by != nil {
-		by.passes.Record(&b, outs)
+		by.checkedSlots.Record(&b, outs)
 	}
 	require.Equal(w.t, before+1, w.get("\x00", "").Header.Revision)
 	entries, clocks := w.marks(before + 1)
-	require.Len(w.t, entries, len(ops)+len(surrender))
-	for _, s := range surrender {
+	require.Len(w.t, entries, len(ops)+len(abandoned))
+	for _, s := range abandoned {
 		require.Equal(w.t, format.Mark{Stamp: s, Kind: format.MarkAbandoned}, entries[s])
 	}
 	w.clock = max(w.clock, high)
-	w.outcomes(ops, outs, entries, b.Flat || !alone, alone, fenced)
+	w.checkOutcomes(ops, outs, entries, b.Flat || !alone, alone, fenced)
 	if by != nil {
 		for i, p := range ops {
 			if outs[i].Committed {
@@ -130,7 +130,7 @@ func (w *writeModel) send(epoch int64, ops []passenger, surrender []int64, by *p
 			}
 		}
 	}
-	w.slotClocksAre(ops, outs, !marks, clocks)
+	w.checkSlotClocks(ops, outs, !marks, clocks)
 	if len(clocks) > 0 {
 		w.slotRev = before + 1
 	}
@@ -151,44 +151,44 @@ func (w *writeModel) mark(b *translate.Batch, outs []translate.Outcome) {
 
 // checkOutcomes checks the outcome of each operation. All guards are evaluated
 // on the state before the batch.
-func (w *writeModel) outcomes(ops []passenger, outs []translate.Outcome, entries map[int64]format.Mark, together, alone, fenced bool) {
+func (w *writeModel) checkOutcomes(ops []batchOp, outs []translate.Outcome, entries map[int64]format.Mark, flat, alone, fenced bool) {
 	require.Len(w.t, outs, len(ops))
-	lands := make([]bool, len(ops))
+	commits := make([]bool, len(ops))
 	for i, p := range ops {
-		lands[i] = alone && w.guardsHold(p)
+		commits[i] = alone && w.guardsHold(p)
 	}
-	all := !slices.Contains(lands, false)
+	all := !slices.Contains(commits, false)
 	rev := w.get("\x00", "").Header.Revision
 	for i, p := range ops {
-		out, e, refusal := outs[i], entries[p.stamp()], format.MarkPinned
+		out, e, rejection := outs[i], entries[p.stamp()], format.MarkPinned
 		if fenced {
-			refusal = format.MarkFenced
+			rejection = format.MarkFenced
 		}
-		require.Equal(w.t, !fenced && lands[i] && (all || !together), out.Committed, "stamp %d: %v", p.stamp(), p.guarded.Txn)
+		require.Equal(w.t, !fenced && commits[i] && (all || !flat), out.Committed, "stamp %d: %v", p.stamp(), p.guarded.Txn)
 		if !fenced {
 			require.Equal(w.t, rev, out.MemberRev)
 		}
 		require.Equal(w.t, fenced, out.Fenced)
-		require.Equal(w.t, together && !all && !fenced, out.WithBatch)
+		require.Equal(w.t, flat && !all && !fenced, out.WithBatch)
 		if out.Committed {
 			require.Equal(w.t, format.Mark{Stamp: p.stamp(), Kind: format.MarkCommitted, Names: p.guarded.Names}, e)
 			require.Len(w.t, e.Names, len(p.touched()))
 			for _, n := range e.Names {
 				require.Contains(w.t, p.touched(), string(n.Key))
 			}
-			w.land(p.attempt, p.stamp(), out)
+			w.commit(p.attempt, p.stamp(), out)
 			continue
 		}
-		require.Equal(w.t, format.Mark{Stamp: p.stamp(), Kind: refusal}, e)
+		require.Equal(w.t, format.Mark{Stamp: p.stamp(), Kind: rejection}, e)
 		if fenced {
 			require.Empty(w.t, out.Keys)
 		} else {
-			w.rejected(p.attempt, out)
+			w.requireRejected(p.attempt, out)
 		}
 	}
 }
 
-func (w *writeModel) guardsHold(p passenger) bool {
+func (w *writeModel) guardsHold(p batchOp) bool {
 	return w.slotsBelow(p.touched(), p.stamp()) && w.pinned(p.attempt, p.stamp())
 }
 
@@ -204,7 +204,7 @@ func (w *writeModel) slotsBelow(keys map[string]bool, stamp int64) bool {
 // checkSlotClocks checks that the batch set exactly the slot clocks of the keys
 // that it protects without writing a header. An applied batch raises a shared
 // clock regardless of its operations' outcomes.
-func (w *writeModel) slotClocksAre(ops []passenger, outs []translate.Outcome, applied bool, got map[int]int64) {
+func (w *writeModel) checkSlotClocks(ops []batchOp, outs []translate.Outcome, applied bool, got map[int]int64) {
 	want, setters := map[int]int64{}, map[int][]int64{}
 	for i, p := range ops {
 		for key, headed := range p.touched() {

@@ -38,7 +38,7 @@ func lowest(ok func(maxTxnOps int) bool) int {
 }
 
 // drawWideOp draws an operation of random size on keys unique to index.
-func wide(t *rapid.T, r *keyspace.Ring, index int) *translate.Guarded {
+func drawWideOp(t *rapid.T, r *keyspace.Ring, index int) *translate.Guarded {
 	key := func(i int) string { return fmt.Sprintf("%d/%d", index, i) }
 	stamp := int64(100 + index)
 	req := &pb.TxnRequest{}
@@ -73,7 +73,7 @@ func TestBatchesFitTheBudget(t *testing.T) {
 		b := &translate.Batch{Epoch: 1}
 		costliest := 0
 		for i := range rapid.IntRange(0, 8).Draw(t, "operations") {
-			g := wide(t, r, i)
+			g := drawWideOp(t, r, i)
 			b.Ops = append(b.Ops, g)
 			costliest = max(costliest, g.Cost())
 		}
@@ -112,7 +112,7 @@ func TestExclusiveCostIsExact(t *testing.T) {
 		if err != nil || !plan.Exclusive() {
 			return
 		}
-		x, err := plan.BuildExclusive(run, v.state, 1, 100, 1, known, r.Slot)
+		x, err := plan.BuildExclusive(run, v.state, 1, 100, 1, knownClosed, r.Slot)
 		require.Equal(t, run.NeedsRounds(), err != nil)
 		if err != nil {
 			return
@@ -123,7 +123,7 @@ func TestExclusiveCostIsExact(t *testing.T) {
 
 // etcd accepts a participant's request of Capacity operations, for any
 // max-txn-ops.
-func TestRoom(t *testing.T) {
+func TestCapacityFitsMaxTxnOps(t *testing.T) {
 	for _, ops := range []int{20, 21, 24, 29, 32, 128} {
 		limit := translate.Capacity(ops)
 		t.Logf("%d operations with max-txn-ops %d", limit, ops)

@@ -11,13 +11,13 @@ import (
 
 // abandoner abandons stamps, each in a single-writer batch that follows its
 // last commit.
-type lane struct {
+type abandoner struct {
 	*member
 	writer *translate.SingleWriter
 }
 
-func (l *lane) surrender(stamp int64) error {
-	b := &translate.Batch{Epoch: 1, Closed: known, Abandoned: []int64{stamp}, SingleWriter: l.writer}
+func (l *abandoner) abandon(stamp int64) error {
+	b := &translate.Batch{Epoch: 1, Closed: knownClosed, Abandoned: []int64{stamp}, SingleWriter: l.writer}
 	resp := l.send(b.Request())
 	if resp.Succeeded {
 		l.writer = &translate.SingleWriter{Last: resp.Header.Revision}
@@ -27,22 +27,22 @@ func (l *lane) surrender(stamp int64) error {
 }
 
 func TestSingleWriterBatchDoesNotLowerTheClock(t *testing.T) {
-	l := &lane{member: newMember(t)}
+	l := &abandoner{member: newMember(t)}
 	for _, stamp := range []int64{30, 10, 20} {
-		require.NoError(t, l.surrender(stamp))
+		require.NoError(t, l.abandon(stamp))
 		require.EqualValues(t, 30, l.clock())
 	}
-	require.NoError(t, l.surrender(40))
+	require.NoError(t, l.abandon(40))
 	require.EqualValues(t, 40, l.clock())
 }
 
 // Raising the epoch writes no manifest, so a single-writer batch must check the
 // epoch itself, even if it changes no key.
 func TestSingleWriterBatchIsRejectedInALaterEpoch(t *testing.T) {
-	l := &lane{member: newMember(t)}
-	require.NoError(t, l.surrender(10))
+	l := &abandoner{member: newMember(t)}
+	require.NoError(t, l.abandon(10))
 	rev := l.put(format.KeyFence, format.Pair(2, 0))
-	epoch, wrong := wrongEpoch(l.surrender(11))
+	epoch, wrong := wrongEpoch(l.abandon(11))
 	require.True(t, wrong)
 	require.EqualValues(t, 2, epoch)
 	require.Equal(t, rev, l.get(format.KeyClock, "").Header.Revision)

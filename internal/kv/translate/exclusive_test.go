@@ -27,7 +27,7 @@ func (w *writeModel) exclusive() {
 	if w.rarely("other epoch") {
 		epoch += rapid.SampledFrom([]int64{-1, 1}).Draw(w.t, "epoch")
 	}
-	x, err := a.plan.BuildExclusive(a.run, a.view.state, a.view.rev, stamp, epoch, known, w.ring.Slot)
+	x, err := a.plan.BuildExclusive(a.run, a.view.state, a.view.rev, stamp, epoch, knownClosed, w.ring.Slot)
 	switch {
 	case a.mixed():
 		require.ErrorIs(w.t, err, translate.ErrRounds)
@@ -49,24 +49,24 @@ func (w *writeModel) exclusive() {
 	}
 	require.NoError(w.t, err)
 	require.Equal(w.t, before+1, out.MemberRev)
-	lands := w.lock == 0 && w.fence < stamp && w.clock < stamp && !slices.Contains(w.slotClocks[:], locked) &&
+	commits := w.lock == 0 && w.fence < stamp && w.clock < stamp && !slices.Contains(w.slotClocks[:], locked) &&
 		w.pinned(a, stamp) && w.rangesPinned(a)
-	require.Equal(w.t, lands, out.Committed)
+	require.Equal(w.t, commits, out.Committed)
 	marks, clocks := w.marks(out.MemberRev)
 	require.Empty(w.t, clocks)
 	require.Len(w.t, marks, 1)
 	w.clock = max(w.clock, stamp)
 	if !out.Committed {
 		require.Equal(w.t, format.Mark{Stamp: stamp, Kind: format.MarkPinned}, marks[stamp])
-		w.rejected(a, out)
+		w.requireRejected(a, out)
 		return
 	}
 	require.Equal(w.t, format.MarkExclusive, marks[stamp].Kind)
 	w.fence, w.fenceRev = stamp, out.MemberRev
 	gotEpoch, gotFence := w.pair(format.KeyFence)
 	require.Equal(w.t, []int64{w.epoch, stamp}, []int64{gotEpoch, gotFence})
-	w.settleRanges(a, stamp)
-	w.land(a, stamp, out)
+	w.recordRangeAccess(a, stamp)
+	w.commit(a, stamp, out)
 }
 
 // rangesPinned reports whether the compared ranges have had no put, and cannot
@@ -77,7 +77,7 @@ func (w *writeModel) rangesPinned(a *attempt) bool {
 	}
 	for _, r := range a.plan.Compared {
 		for _, key := range w.truth.keys(r.Key, r.End) {
-			if w.native[key].changed > a.view.rev {
+			if w.memberState[key].changed > a.view.rev {
 				return false
 			}
 		}
@@ -87,14 +87,14 @@ func (w *writeModel) rangesPinned(a *attempt) bool {
 
 // recordRangeAccess checks and updates lastAccess for the keys in compared and
 // deleted ranges.
-func (w *writeModel) settleRanges(a *attempt, stamp int64) {
+func (w *writeModel) recordRangeAccess(a *attempt, stamp int64) {
 	touched := a.touched()
 	for _, key := range alphabet {
 		_, single := touched[key]
 		in := func(r translate.Range) bool { return r.Contains([]byte(key)) }
 		if !single && slices.ContainsFunc(slices.Concat(a.plan.Compared, a.plan.Deleted), in) {
-			require.Greater(w.t, stamp, w.settled[key], "%q was written, deleted, compared or read above the stamp", key)
-			w.settled[key] = stamp
+			require.Greater(w.t, stamp, w.lastAccess[key], "%q was written, deleted, compared or read above the stamp", key)
+			w.lastAccess[key] = stamp
 		}
 	}
 }
@@ -111,13 +111,13 @@ func compared() *pb.TxnRequest {
 }
 
 // commitExclusive evaluates an exclusive transaction on v and sends it.
-func (m *member) exclude(req *pb.TxnRequest, v *view, stamp int64) translate.Outcome {
+func (m *member) commitExclusive(req *pb.TxnRequest, v *view, stamp int64) translate.Outcome {
 	m.t.Helper()
 	plan := translate.NewPlan(req, m.ring)
 	require.True(m.t, plan.Exclusive())
 	run, err := v.evaluate(plan)
 	require.NoError(m.t, err)
-	x, err := plan.BuildExclusive(run, v.state, v.rev, stamp, 1, known, m.ring.Slot)
+	x, err := plan.BuildExclusive(run, v.state, v.rev, stamp, 1, knownClosed, m.ring.Slot)
 	require.NoError(m.t, err)
 	out, err := x.Decode(m.send(x.Txn))
 	require.NoError(m.t, err)
@@ -127,26 +127,26 @@ func (m *member) exclude(req *pb.TxnRequest, v *view, stamp int64) translate.Out
 // A compared range is pinned, including its absent keys.
 func TestComparedRangesArePinned(t *testing.T) {
 	for name, tt := range map[string]struct {
-		change func(m *member)
-		lands  bool
+		change  func(m *member)
+		commits bool
 	}{
 		"nothing":                  {func(*member) {}, true},
-		"a put outside it":         {func(m *member) { m.land(kvtest.PutTxn("e", ""), m.look(), 20) }, true},
-		"a put of a key in it":     {func(m *member) { m.land(kvtest.PutTxn("a", "new"), m.look(), 20) }, false},
-		"a put of a new key in it": {func(m *member) { m.land(kvtest.PutTxn("b", ""), m.look(), 20) }, false},
-		"a delete":                 {func(m *member) { m.land(remove("a", ""), m.look(), 20) }, false},
-		"an exclusive delete":      {func(m *member) { m.exclude(remove("a", "b"), m.look(), 20) }, false},
+		"a put outside it":         {func(m *member) { m.commit(kvtest.PutTxn("e", ""), m.readView(), 20) }, true},
+		"a put of a key in it":     {func(m *member) { m.commit(kvtest.PutTxn("a", "new"), m.readView(), 20) }, false},
+		"a put of a new key in it": {func(m *member) { m.commit(kvtest.PutTxn("b", ""), m.readView(), 20) }, false},
+		"a delete":                 {func(m *member) { m.commit(remove("a", ""), m.readView(), 20) }, false},
+		"an exclusive delete":      {func(m *member) { m.commitExclusive(remove("a", "b"), m.readView(), 20) }, false},
 		"a fence above":            {func(m *member) { m.put(format.KeyFence, format.Pair(1, 30)) }, false},
-		"a commit above":           {func(m *member) { m.land(kvtest.PutTxn("e", ""), m.look(), 40) }, false},
+		"a commit above":           {func(m *member) { m.commit(kvtest.PutTxn("e", ""), m.readView(), 40) }, false},
 		"a locked slot": {func(m *member) {
 			m.put(string(format.SlotKey(0)), infinity)
 		}, false},
 	} {
 		m := newMember(t)
-		require.True(t, m.land(kvtest.PutTxn("a", "old"), m.look(), 10).Committed)
-		v := m.look()
+		require.True(t, m.commit(kvtest.PutTxn("a", "old"), m.readView(), 10).Committed)
+		v := m.readView()
 		tt.change(m)
-		require.Equal(t, tt.lands, m.exclude(compared(), v, 30).Committed, name)
+		require.Equal(t, tt.commits, m.commitExclusive(compared(), v, 30).Committed, name)
 	}
 }
 
@@ -154,14 +154,14 @@ func TestComparedRangesArePinned(t *testing.T) {
 // is locked.
 func TestDeletedRangesAreNotPinned(t *testing.T) {
 	m := newMember(t)
-	v := m.look()
-	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 10).Committed)
-	require.True(t, m.land(kvtest.PutTxn("b", ""), v, 11).Committed)
-	require.True(t, m.land(remove("b", ""), m.look(), 12).Committed)
-	out := m.exclude(remove("a", "c"), v, 20)
+	v := m.readView()
+	require.True(t, m.commit(kvtest.PutTxn("a", ""), v, 10).Committed)
+	require.True(t, m.commit(kvtest.PutTxn("b", ""), v, 11).Committed)
+	require.True(t, m.commit(remove("b", ""), m.readView(), 12).Committed)
+	out := m.commitExclusive(remove("a", "c"), v, 20)
 	require.True(t, out.Committed)
 	require.Equal(t, int64(1), out.Results[0].Deleted)
-	require.False(t, m.land(kvtest.PutTxn("c", ""), v, 15).Committed, "its fence must reject lower stamps")
+	require.False(t, m.commit(kvtest.PutTxn("c", ""), v, 15).Committed, "its fence must reject lower stamps")
 	m.put(string(format.SlotKey(0)), infinity)
-	require.False(t, m.exclude(remove("a", "c"), v, 30).Committed)
+	require.False(t, m.commitExclusive(remove("a", "c"), v, 30).Committed)
 }

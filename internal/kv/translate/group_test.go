@@ -18,23 +18,23 @@ import (
 // Transactions that share a decision yield the same state, responses and events
 // as a single etcd that runs them in order, whether their primary is locked or
 // pinned.
-func TestTogetherIsOneEtcd(t *testing.T) {
+func TestPlanGroupsMatchEtcd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8, "b", "e")
 		for range rapid.IntRange(1, 6).Draw(t, "decisions") {
-			crowd, whole := translate.NewPlanGroup(w.ring, w.ops), w.flag("whole members")
+			group, whole := translate.NewPlanGroup(w.ring, w.ops), w.flag("whole members")
 			if whole {
-				crowd = translate.NewLargePlanGroup(w.ring, w.ops)
+				group = translate.NewLargePlanGroup(w.ring, w.ops)
 			}
 			for range rapid.IntRange(1, 6).Draw(t, "transactions") {
 				if req := w.draw(); req != nil {
 					if p := translate.NewPlan(req, w.ring); p.Simple() {
-						crowd.Add(p)
+						group.Add(p)
 					}
 				}
 			}
-			if len(crowd.Plans) > 0 {
-				w.runTogether(crowd, whole)
+			if len(group.Plans) > 0 {
+				w.runGroup(group, whole)
 				w.check()
 			}
 		}
@@ -43,8 +43,8 @@ func TestTogetherIsOneEtcd(t *testing.T) {
 
 // beginGroup locks a group's participants. It sometimes pins the primary
 // instead of locking it.
-func (w *crossWorld) beginTogether(crowd *translate.PlanGroup, whole bool) *crossed {
-	x := &crossed{w: w, plan: crowd.Plan()}
+func (w *crossWorld) beginGroup(group *translate.PlanGroup, whole bool) *lockedTxn {
+	x := &lockedTxn{w: w, plan: group.Plan()}
 	x.participants = x.plan.Participants(w.ring, w.ops)
 	x.participants[0].Pinned = !whole && w.flag("pinned")
 	x.holder = format.Holder{ID: format.NewTxnID(), Primary: w.ring.Number(x.participants[0].Member)}
@@ -67,12 +67,12 @@ func (w *crossWorld) beginTogether(crowd *translate.PlanGroup, whole bool) *cros
 	return x
 }
 
-func (w *crossWorld) runTogether(crowd *translate.PlanGroup, whole bool) {
-	x := w.beginTogether(crowd, whole)
+func (w *crossWorld) runGroup(group *translate.PlanGroup, whole bool) {
+	x := w.beginGroup(group, whole)
 	cross := x.plan.NewCross(w.ring, x.participants, x.locked)
 	var plans []*translate.Plan
 	var runs []*translate.Run
-	for _, p := range crowd.Plans {
+	for _, p := range group.Plans {
 		run, err := p.Evaluate(cross)
 		require.NoError(w.t, err, "a simple transaction cannot fail")
 		require.False(w.t, run.NeedsRounds())
@@ -82,14 +82,14 @@ func (w *crossWorld) runTogether(crowd *translate.PlanGroup, whole bool) {
 	}
 	defer w.closeGaps()
 	if len(runs) == 0 {
-		x.giveBack()
+		x.unlockUnpinned()
 		return
 	}
 	if x.participants[0].Pinned && w.rarely("changed") {
-		x.change(cross, runs)
+		x.changePinnedSlot(cross, runs)
 	}
 	first := w.stamp()
-	d, err := cross.Decide(runs, x.holder, first, w.epoch, known)
+	d, err := cross.Decide(runs, x.holder, first, w.epoch, knownClosed)
 	require.NoError(w.t, err)
 	require.NoError(w.t, d.Decode(w.send(x.participants[0].Member, d.Txn)))
 	w.deliver()
@@ -104,7 +104,7 @@ func (w *crossWorld) runTogether(crowd *translate.PlanGroup, whole bool) {
 		want := w.plainRun(p.Req)
 		stamp := first + int64(i)
 		require.Equal(w.t, stamp, w.plain.Revision())
-		w.compareAnswers(&crossed{w: w, plan: p}, runs[i], &translate.Decided{Stamp: stamp, Results: d.Results[i : i+1]}, want)
+		w.compareResponses(&lockedTxn{w: w, plan: p}, runs[i], &translate.Decided{Stamp: stamp, Results: d.Results[i : i+1]}, want)
 		evs, _, err := w.log.Since(stamp, 1)
 		require.NoError(w.t, err)
 		require.Equal(w.t, plainEvents(w.events), logEvents(evs), "%v", p.Req)
@@ -114,19 +114,19 @@ func (w *crossWorld) runTogether(crowd *translate.PlanGroup, whole bool) {
 
 // changePinnedSlot changes a slot on the pinned primary and checks that the
 // decision fails.
-func (x *crossed) change(cross *translate.Cross, runs []*translate.Run) {
+func (x *lockedTxn) changePinnedSlot(cross *translate.Cross, runs []*translate.Run) {
 	w, s := x.w, x.participants[0]
 	m, slot := w.members[s.Member], string(format.SlotKey(s.Slots[0]))
 	clock := slices.Clone(m.get(slot, "").Kvs[0].Value)
 	m.put(slot, format.Number(math.MaxInt64-1))
-	d, err := cross.Decide(runs[:1], x.holder, w.skip(), w.epoch, known)
+	d, err := cross.Decide(runs[:1], x.holder, w.skip(), w.epoch, knownClosed)
 	require.NoError(w.t, err)
 	require.ErrorIs(w.t, d.Decode(w.send(s.Member, d.Txn)), translate.ErrLost)
 	m.put(slot, clock)
 }
 
 // unlockUnpinned unlocks all participants that are not pinned.
-func (x *crossed) giveBack() {
+func (x *lockedTxn) unlockUnpinned() {
 	for i := range x.participants {
 		if s := &x.participants[i]; !s.Pinned {
 			require.True(x.w.t, x.w.send(s.Member, s.Unlock(x.holder, x.locked[i])).Succeeded)
@@ -136,7 +136,7 @@ func (x *crossed) giveBack() {
 
 // A group rejects a plan that shares a key with it or exceeds the limits of a
 // member or a request.
-func TestCrowdHasRoom(t *testing.T) {
+func TestPlanGroupLimits(t *testing.T) {
 	r, err := keyspace.NewRing([]string{"a", "b"}, 64, keyspace.Policy{})
 	require.NoError(t, err)
 	plan := func(keys ...string) *translate.Plan {

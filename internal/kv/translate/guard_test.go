@@ -31,7 +31,7 @@ func absent(key string, req *pb.TxnRequest) *pb.TxnRequest {
 }
 
 // commit evaluates a transaction on v and sends it in its own batch.
-func (m *member) land(req *pb.TxnRequest, v *view, stamp int64) translate.Outcome {
+func (m *member) commit(req *pb.TxnRequest, v *view, stamp int64) translate.Outcome {
 	m.t.Helper()
 	plan := translate.NewPlan(req, m.ring)
 	run, err := v.evaluate(plan)
@@ -50,36 +50,36 @@ func (m *member) sendOne(g *translate.Guarded) translate.Outcome {
 	return outs[0]
 }
 
-func TestBlindPutsGoOverOlderPutsOnly(t *testing.T) {
+func TestBlindPutsOverwriteOnlyOlderPuts(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(kvtest.PutTxn("a", "1"), m.look(), 10).Committed)
-	v := m.look().over([]byte("a"))
-	require.True(t, m.land(kvtest.PutTxn("a", "2"), m.look(), 30).Committed)
+	require.True(t, m.commit(kvtest.PutTxn("a", "1"), m.readView(), 10).Committed)
+	v := m.readView().withBlindPut([]byte("a"))
+	require.True(t, m.commit(kvtest.PutTxn("a", "2"), m.readView(), 30).Committed)
 
-	out := m.land(kvtest.PutTxn("a", "3"), v, 20)
+	out := m.commit(kvtest.PutTxn("a", "3"), v, 20)
 	require.False(t, out.Committed, "a put above the stamp was committed")
 	require.Equal(t, int64(30), out.States[0].KV.ModRevision)
-	require.True(t, m.land(kvtest.PutTxn("a", "4"), v, 40).Committed)
+	require.True(t, m.commit(kvtest.PutTxn("a", "4"), v, 40).Committed)
 
-	require.True(t, m.land(remove("a", ""), m.look(), 50).Committed)
-	require.True(t, m.land(kvtest.PutTxn("a", "5"), m.look(), 60).Committed)
-	require.False(t, m.land(kvtest.PutTxn("a", "6"), v, 70).Committed, "the key was recreated, so the header would be wrong")
+	require.True(t, m.commit(remove("a", ""), m.readView(), 50).Committed)
+	require.True(t, m.commit(kvtest.PutTxn("a", "5"), m.readView(), 60).Committed)
+	require.False(t, m.commit(kvtest.PutTxn("a", "6"), v, 70).Committed, "the key was recreated, so the header would be wrong")
 	require.Equal(t, int64(60), m.users()["a"].CreateRevision)
 }
 
 // A slot guard that passed for one stamp proves nothing about lower stamps.
-func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
+func TestCheckedSlotCoversOnlyHigherStamps(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(kvtest.PutTxn("a", "theirs"), m.look(), 10).Committed)
-	require.True(t, m.land(remove("a", ""), m.look(), 30).Committed)
+	require.True(t, m.commit(kvtest.PutTxn("a", "theirs"), m.readView(), 10).Committed)
+	require.True(t, m.commit(remove("a", ""), m.readView(), 30).Committed)
 	neighbour := "b"
 	for m.ring.Slot([]byte(neighbour)) != m.ring.Slot([]byte("a")) {
 		neighbour += "b"
 	}
-	rev := m.look().rev
+	rev := m.readView().rev
 	writer := &translate.SingleWriter{Since: rev, Last: rev, CheckedSlots: &translate.CheckedSlots{}}
-	create := func(key string, stamp int64) (landed bool, guards int) {
-		plan, v := translate.NewPlan(kvtest.PutTxn(key, "mine"), m.ring), m.look()
+	create := func(key string, stamp int64) (committed bool, guards int) {
+		plan, v := translate.NewPlan(kvtest.PutTxn(key, "mine"), m.ring), m.readView()
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)
 		run.SingleWriter = writer
@@ -89,22 +89,22 @@ func TestASlotIsKnownForHigherStampsOnly(t *testing.T) {
 		writer.CheckedSlots.Record(&translate.Batch{Ops: []*translate.Guarded{g}}, []translate.Outcome{out})
 		return out.Committed, len(g.Txn.Compare)
 	}
-	landed, guards := create(neighbour, 40)
-	require.True(t, landed)
+	committed, guards := create(neighbour, 40)
+	require.True(t, committed)
 	require.Equal(t, 2, guards)
-	landed, _ = create("a", 20)
-	require.False(t, landed, "the key was deleted above the stamp")
-	landed, guards = create("a", 50)
-	require.True(t, landed)
+	committed, _ = create("a", 20)
+	require.False(t, committed, "the key was deleted above the stamp")
+	committed, guards = create("a", 50)
+	require.True(t, committed)
 	require.Equal(t, 1, guards)
 }
 
 // Each case checks whether an earlier outcome lets a create at stamp 50 skip
 // its slot guard. A canary keeps the guard, and suspects it exactly when it
 // could have been skipped.
-func TestPasses(t *testing.T) {
+func TestCheckedSlotsSkipGuard(t *testing.T) {
 	m := newMember(t)
-	plan, v := translate.NewPlan(kvtest.PutTxn("a", ""), m.ring), m.look()
+	plan, v := translate.NewPlan(kvtest.PutTxn("a", ""), m.ring), m.readView()
 	create := func(stamp int64, writer *translate.SingleWriter) *translate.Guarded {
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)
@@ -114,20 +114,20 @@ func TestPasses(t *testing.T) {
 		return g
 	}
 	const since = 7
-	checked, landed := create(40, nil), translate.Outcome{Committed: true, MemberRev: since}
+	checked, committed := create(40, nil), translate.Outcome{Committed: true, MemberRev: since}
 	for name, tt := range map[string]struct {
 		op     *translate.Guarded
 		out    translate.Outcome
 		before int64 // stamp of an earlier committed batch
 		spared int
 	}{
-		"committed":                    {op: checked, out: landed, before: 49, spared: 1},
+		"committed":                    {op: checked, out: committed, before: 49, spared: 1},
 		"rejected":                     {op: checked, out: translate.Outcome{MemberRev: since}},
 		"before another process wrote": {op: checked, out: translate.Outcome{Committed: true, MemberRev: since - 1}},
-		"a higher stamp is committed":  {op: checked, out: landed, before: 51},
+		"a higher stamp is committed":  {op: checked, out: committed, before: 51},
 	} {
 		writer := &translate.SingleWriter{Since: since, Last: since, CheckedSlots: &translate.CheckedSlots{}}
-		writer.CheckedSlots.Record(&translate.Batch{Ops: []*translate.Guarded{{Stamp: tt.before}}}, []translate.Outcome{landed})
+		writer.CheckedSlots.Record(&translate.Batch{Ops: []*translate.Guarded{{Stamp: tt.before}}}, []translate.Outcome{committed})
 		writer.CheckedSlots.Record(&translate.Batch{Ops: []*translate.Guarded{tt.op}}, []translate.Outcome{tt.out})
 		require.Len(t, create(50, writer).Txn.Compare, 2-tt.spared, name)
 		writer.Canary = true
@@ -139,10 +139,10 @@ func TestPasses(t *testing.T) {
 
 func TestComparedKeysAreProtected(t *testing.T) {
 	m := newMember(t)
-	v := m.look()
-	require.True(t, m.land(absent("a", kvtest.PutTxn("b", "")), v, 20).Committed)
-	require.False(t, m.land(kvtest.PutTxn("a", ""), v, 10).Committed, "a was seen absent at 20")
-	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 30).Committed)
+	v := m.readView()
+	require.True(t, m.commit(absent("a", kvtest.PutTxn("b", "")), v, 20).Committed)
+	require.False(t, m.commit(kvtest.PutTxn("a", ""), v, 10).Committed, "a was seen absent at 20")
+	require.True(t, m.commit(kvtest.PutTxn("a", ""), v, 30).Committed)
 }
 
 // The write queue uses Slots and Below to keep a process's operations from
@@ -151,7 +151,7 @@ func TestSlotsOfAnOperation(t *testing.T) {
 	m := newMember(t)
 	req := absent("a", kvtest.PutTxn("b", ""))
 	req.Success = append(req.Success, remove("c", "").Success...)
-	plan, v := translate.NewPlan(req, m.ring), m.look()
+	plan, v := translate.NewPlan(req, m.ring), m.readView()
 	run, err := v.evaluate(plan)
 	require.NoError(t, err)
 	g, err := plan.Guard(run, v.state, 10, 0, m.ring.Slot)
@@ -165,11 +165,11 @@ func TestSlotsOfAnOperation(t *testing.T) {
 
 func TestDeletedKeysAreProtected(t *testing.T) {
 	m := newMember(t)
-	v := m.look()
-	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 10).Committed)
-	require.True(t, m.land(remove("a", ""), m.look(), 30).Committed)
-	require.False(t, m.land(kvtest.PutTxn("a", ""), v, 20).Committed)
-	require.True(t, m.land(kvtest.PutTxn("a", ""), v, 40).Committed)
+	v := m.readView()
+	require.True(t, m.commit(kvtest.PutTxn("a", ""), v, 10).Committed)
+	require.True(t, m.commit(remove("a", ""), m.readView(), 30).Committed)
+	require.False(t, m.commit(kvtest.PutTxn("a", ""), v, 20).Committed)
+	require.True(t, m.commit(kvtest.PutTxn("a", ""), v, 40).Committed)
 }
 
 // A range delete may cover reserved keys but must not delete them.
@@ -181,14 +181,14 @@ func TestReservedNamesAreNotDeleted(t *testing.T) {
 		if end == "\x00" { // one revision cannot put and delete a key
 			req = remove("\x00", end)
 		}
-		plan, v := translate.NewPlan(req, m.ring), m.look()
+		plan, v := translate.NewPlan(req, m.ring), m.readView()
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)
 		require.Equal(t, end != "\x01", plan.Exclusive())
 		if !plan.Exclusive() {
-			require.True(t, m.land(req, v, stamp).Committed)
+			require.True(t, m.commit(req, v, stamp).Committed)
 		} else {
-			x, err := plan.BuildExclusive(run, v.state, v.rev, stamp, 1, known, m.ring.Slot)
+			x, err := plan.BuildExclusive(run, v.state, v.rev, stamp, 1, knownClosed, m.ring.Slot)
 			require.NoError(t, err)
 			out, err := x.Decode(m.send(x.Txn))
 			require.NoError(t, err)
@@ -209,13 +209,13 @@ func marksOf(m *member) (n int) {
 }
 
 // This request makes an etcd server panic, so it must not reach a member.
-func TestKeepingTheValueOfADeletedKey(t *testing.T) {
+func TestIgnoreValueOnDeletedKeyFails(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(kvtest.PutTxn("b", "v"), m.look(), 10).Committed)
+	require.True(t, m.commit(kvtest.PutTxn("b", "v"), m.readView(), 10).Committed)
 	for _, keep := range []*pb.PutRequest{{Key: []byte("b"), IgnoreValue: true}, {Key: []byte("b"), IgnoreLease: true}} {
 		req := remove("a", "\x00")
 		req.Success = append(req.Success, request.Put(keep))
-		_, err := translate.NewPlan(req, m.ring).Evaluate(m.look())
+		_, err := translate.NewPlan(req, m.ring).Evaluate(m.readView())
 		require.Equal(t, rpctypes.ErrGRPCKeyNotFound, err)
 	}
 }

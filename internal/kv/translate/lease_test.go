@@ -29,11 +29,11 @@ func TestNothingIsAttachedToALeaseThatChanged(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMember(t)
-			v := m.look()
+			v := m.readView()
 			change(m, string(format.LeaseKey(7)))
-			require.False(t, m.land(leased(7), v, 10).Committed)
-			require.True(t, m.land(leased(8), v, 20).Committed)
-			require.True(t, m.land(kvtest.PutTxn("a", ""), m.look(), 30).Committed)
+			require.False(t, m.commit(leased(7), v, 10).Committed)
+			require.True(t, m.commit(leased(8), v, 20).Committed)
+			require.True(t, m.commit(kvtest.PutTxn("a", ""), m.readView(), 30).Committed)
 			require.Empty(t, m.attached(7))
 		})
 	}
@@ -41,19 +41,19 @@ func TestNothingIsAttachedToALeaseThatChanged(t *testing.T) {
 
 // A put with IgnoreLease is rejected if the lease has died, because its keys
 // are about to be deleted.
-func TestALeaseThatIsKeptIsPinned(t *testing.T) {
+func TestIgnoreLeasePinsTheLease(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(leased(7), m.look(), 10).Committed)
+	require.True(t, m.commit(leased(7), m.readView(), 10).Committed)
 	keep := kvtest.PutTxn("a", "kept")
 	keep.Success[0].GetRequestPut().IgnoreLease = true
-	require.True(t, m.land(keep, m.look(), 20).Committed)
-	v := m.look()
+	require.True(t, m.commit(keep, m.readView(), 20).Committed)
+	v := m.readView()
 	m.put(string(format.LeaseKey(7)), format.LeaseRecord{Grant: 1, Dead: true}.Encode())
-	require.False(t, m.land(keep, v, 30).Committed)
+	require.False(t, m.commit(keep, v, 30).Committed)
 }
 
 // A lease's attachment entries track its keys, and each is written only once.
-func TestEntries(t *testing.T) {
+func TestAttachmentEntriesFollowKeys(t *testing.T) {
 	m := newMember(t)
 	keep := kvtest.PutTxn("a", "kept")
 	keep.Success[0].GetRequestPut().IgnoreLease = true
@@ -61,7 +61,7 @@ func TestEntries(t *testing.T) {
 	step := func(req *pb.TxnRequest, seven, eight []string) int64 {
 		t.Helper()
 		stamp += 10
-		out := m.land(req, m.look(), stamp)
+		out := m.commit(req, m.readView(), stamp)
 		require.True(t, out.Committed)
 		require.Equal(t, seven, m.attached(7))
 		require.Equal(t, eight, m.attached(8))
@@ -81,7 +81,7 @@ func TestEntries(t *testing.T) {
 
 // A transaction that deletes a key and puts it again leaves the key absent
 // between rounds, when its entry may be dropped.
-func TestEntriesOfRounds(t *testing.T) {
+func TestAttachmentEntrySurvivesRounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8)
 		w.run(leased(7))
@@ -91,12 +91,12 @@ func TestEntriesOfRounds(t *testing.T) {
 }
 
 // A blind put knows only the lease that the key had before other writers' puts.
-func TestEntriesOfUnknownStates(t *testing.T) {
+func TestBlindPutLeavesStaleAttachmentEntry(t *testing.T) {
 	m := newMember(t)
-	require.True(t, m.land(leased(7), m.look(), 10).Committed)
-	v := m.look().over([]byte("a"))
-	require.True(t, m.land(leased(8), m.look(), 20).Committed)
-	require.True(t, m.land(leased(7), v, 30).Committed)
+	require.True(t, m.commit(leased(7), m.readView(), 10).Committed)
+	v := m.readView().withBlindPut([]byte("a"))
+	require.True(t, m.commit(leased(8), m.readView(), 20).Committed)
+	require.True(t, m.commit(leased(7), v, 30).Committed)
 	require.Equal(t, []string{"a"}, m.attached(7))
 	require.Equal(t, []string{"a"}, m.attached(8), "the entry remains, and the header shows that it is stale")
 	require.Equal(t, int64(7), m.users()["a"].Lease)

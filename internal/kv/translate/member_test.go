@@ -34,18 +34,18 @@ type member struct {
 }
 
 // newMember creates a member with the given imported pairs.
-func newMember(t tester, brought ...*mvccpb.KeyValue) *member {
+func newMember(t tester, imported ...*mvccpb.KeyValue) *member {
 	server := etcdfake.New(1)
 	r, err := keyspace.NewRing([]string{"m"}, slots, keyspace.Policy{})
 	require.NoError(t, err)
 	m := &member{t: t, kv: server.Client(nil), ring: r}
 	m.put(format.KeyClock, format.ClockRecord{Epoch: 1}.Value())
-	for _, kv := range brought {
-		m.bring(kv)
+	for _, kv := range imported {
+		m.importKV(kv)
 	}
 	parser := mergedlog.NewParser(0)
 	server.Watch(func(rev int64, evs []*mvccpb.Event) {
-		requireOneFate(t, evs)
+		requireNoPutAndDelete(t, evs)
 		requireParsed(t, parser, rev, evs)
 	})
 	m.put(format.KeyFence, format.Pair(1, 0))
@@ -60,7 +60,7 @@ func newMember(t tester, brought ...*mvccpb.KeyValue) *member {
 }
 
 // importKV stores a pair from another etcd, preserving its metadata.
-func (m *member) bring(kv *mvccpb.KeyValue) {
+func (m *member) importKV(kv *mvccpb.KeyValue) {
 	m.t.Helper()
 	h := format.Header{Stamp: kv.ModRevision, Create: kv.CreateRevision, VersionBase: kv.Version - 1, Lease: kv.Lease}
 	m.put(string(kv.Key), h.Value(kv.Value))
@@ -68,7 +68,7 @@ func (m *member) bring(kv *mvccpb.KeyValue) {
 
 // requireNoPutAndDelete checks that a member revision does not both put and
 // delete a key.
-func requireOneFate(t require.TestingT, evs []*mvccpb.Event) {
+func requireNoPutAndDelete(t require.TestingT, evs []*mvccpb.Event) {
 	fate := map[string]mvccpb.Event_EventType{}
 	for _, e := range evs {
 		was, again := fate[string(e.Kv.Key)]
@@ -170,7 +170,7 @@ func (m *member) marks(rev int64) (marks map[int64]format.Mark, clocks map[int]i
 }
 
 // knownClosed is the closed revision that the tests' requests carry.
-const known = 7
+const knownClosed = 7
 
 // clock returns the highest stamp in the clock record. It checks that the
 // request that raised it also stored the closed revision.
@@ -179,7 +179,7 @@ func (m *member) clock() int64 {
 	c, err := format.ParseClock(m.get(format.KeyClock, "").Kvs[0].Value)
 	require.NoError(m.t, err)
 	if c.Highest > 1 { // not the initial record
-		require.EqualValues(m.t, known, c.Closed)
+		require.EqualValues(m.t, knownClosed, c.Closed)
 	}
 	return c.Highest
 }
@@ -210,7 +210,7 @@ type view struct {
 	leases map[int64][]byte
 }
 
-func (m *member) look() *view {
+func (m *member) readView() *view {
 	m.t.Helper()
 	v := &view{states: map[string]translate.State{}, user: m.users(), leases: m.records()}
 	for _, key := range alphabet {
@@ -246,7 +246,7 @@ func (v *view) forget(key []byte) *view {
 
 // withBlindPut returns a copy of v that lets a blind put of key overwrite other
 // writers' puts.
-func (v *view) over(key []byte) *view {
+func (v *view) withBlindPut(key []byte) *view {
 	more := &view{rev: v.rev, states: maps.Clone(v.states), user: v.user, leases: v.leases}
 	s := v.states[string(key)]
 	s.MemberMod = 0

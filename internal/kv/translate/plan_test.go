@@ -153,9 +153,9 @@ func TestPlanSerializable(t *testing.T) {
 }
 
 // A response whose shape does not match the request is an error.
-func TestDecodeRefusesOtherShapes(t *testing.T) {
+func TestDecodeRejectsMismatchedResponses(t *testing.T) {
 	m := newMember(t)
-	v := m.look()
+	v := m.readView()
 	plan := translate.NewPlan(absent("b", kvtest.PutTxn("a", "")), m.ring)
 	run, err := plan.Evaluate(v)
 	require.NoError(t, err)
@@ -177,13 +177,13 @@ func TestDecodeRefusesOtherShapes(t *testing.T) {
 			Responses: []*pb.ResponseOp{{Response: &pb.ResponseOp_ResponseRange{ResponseRange: &pb.RangeResponse{}}}},
 		}}}}},
 	} {
-		for _, together := range []bool{false, true} {
-			b := translate.Batch{Epoch: 1, Ops: []*translate.Guarded{g}, Flat: together}
+		for _, flat := range []bool{false, true} {
+			b := translate.Batch{Epoch: 1, Ops: []*translate.Guarded{g}, Flat: flat}
 			_, _, err := b.Decode(resp)
-			if name == "a put" && together {
+			if name == "a put" && flat {
 				continue // matches the operation's two effects
 			}
-			require.Error(t, err, "%s, flat %v", name, together)
+			require.Error(t, err, "%s, flat %v", name, flat)
 		}
 		if name != "a put" {
 			_, err := x.Decode(resp)

@@ -44,8 +44,8 @@ func TestPutAndDeleteOfAKeyTakeRounds(t *testing.T) {
 		"reserved names":                {in(k, remove("\x00", "\x01")), false},
 	} {
 		m := newMember(t)
-		require.True(t, m.land(kvtest.PutTxn("z", ""), m.look(), 10).Committed)
-		plan, v := translate.NewPlan(x.req, m.ring), m.look()
+		require.True(t, m.commit(kvtest.PutTxn("z", ""), m.readView(), 10).Committed)
+		plan, v := translate.NewPlan(x.req, m.ring), m.readView()
 		run, err := v.evaluate(plan)
 		require.NoError(t, err)
 		require.Equal(t, x.rounds, run.NeedsRounds(), name)

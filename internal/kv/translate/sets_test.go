@@ -27,7 +27,7 @@ func drawRange(t *rapid.T) Range {
 }
 
 // A rangeUnion contains exactly the keys of its ranges.
-func TestCoverIsTheUnionOfItsRanges(t *testing.T) {
+func TestRangeUnion(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var c rangeUnion
 		var ranges []Range
@@ -46,7 +46,7 @@ func TestCoverIsTheUnionOfItsRanges(t *testing.T) {
 }
 
 // An element keeps its first index as the set grows.
-func TestFinder(t *testing.T) {
+func TestOrderedSet(t *testing.T) {
 	var f orderedSet[int]
 	for i := range 3 * maxLinearScan {
 		place, added := f.add(-i)

@@ -14,20 +14,20 @@ import (
 // process models a writer that caches its own changes and may know that it is
 // the single writer.
 type process struct {
-	writer translate.SingleWriter // Last is 0 if unknown
-	known  map[string]change
-	passes translate.CheckedSlots
-	slots  [slots]int64 // highest stamp it has sent for each slot clock
+	writer       translate.SingleWriter // Last is 0 if unknown
+	known        map[string]change
+	checkedSlots translate.CheckedSlots
+	slots        [slots]int64 // highest stamp it has sent for each slot clock
 }
 
 // overtaken reports whether the process has itself raised a slot clock that g
 // needs below its stamp. The write queue would not send such an operation.
-func (p *process) passed(g *translate.Guarded) bool {
+func (p *process) overtaken(g *translate.Guarded) bool {
 	return p != nil && slices.ContainsFunc(g.Below, func(s int) bool { return p.slots[s] >= g.Stamp })
 }
 
 // recordSlots records the slot clocks that g sets.
-func (p *process) sets(g *translate.Guarded) {
+func (p *process) recordSlots(g *translate.Guarded) {
 	for _, s := range g.Slots {
 		p.slots[s] = max(p.slots[s], g.Stamp)
 	}
@@ -41,7 +41,7 @@ type change struct {
 
 // withOwnWrites returns v plus the process's later changes that are still
 // cached.
-func (p *process) own(t *rapid.T, v *view) *view {
+func (p *process) withOwnWrites(t *rapid.T, v *view) *view {
 	more := &view{rev: v.rev, states: maps.Clone(v.states), user: maps.Clone(v.user), leases: v.leases}
 	for _, key := range alphabet {
 		c, ok := p.known[key]
@@ -62,23 +62,23 @@ func (p *process) own(t *rapid.T, v *view) *view {
 
 // drawSingleWriter randomly returns the state for a single-writer batch, or nil
 // for an ordinary one.
-func (p *process) relies(t *rapid.T) *translate.SingleWriter {
+func (p *process) drawSingleWriter(t *rapid.T) *translate.SingleWriter {
 	if p == nil || p.writer.Last == 0 || !rapid.Bool().Draw(t, "single writer") {
 		return nil
 	}
 	writer := p.writer
-	writer.CheckedSlots = &p.passes
+	writer.CheckedSlots = &p.checkedSlots
 	return &writer
 }
 
 // singleWriterHolds reports whether s is nil or no other process has written
 // since s.Last.
-func (w *writeModel) alone(s *translate.SingleWriter) bool {
+func (w *writeModel) singleWriterHolds(s *translate.SingleWriter) bool {
 	return s == nil || w.get(format.KeyManifest, "").Kvs[0].ModRevision == s.Last
 }
 
 // recordResponse updates the single-writer state from a batch's response.
-func (p *process) landed(b *translate.Batch, resp *pb.TxnResponse) {
+func (p *process) recordResponse(b *translate.Batch, resp *pb.TxnResponse) {
 	switch rev := resp.Header.Revision; {
 	case !resp.Succeeded:
 		p.writer = translate.SingleWriter{}

@@ -16,14 +16,14 @@ import (
 func TestDeletesShareSlotClock(t *testing.T) {
 	slotKey := string(format.SlotKey(0))
 	for name, tt := range map[string]struct {
-		together  bool
+		flat      bool
 		before    []byte // the slot's clock
 		changed   bool   // another writer has changed the key with the highest stamp
 		committed []bool
 		after     []byte
 	}{
-		"all or none":                 {together: true, before: format.Number(0), committed: []bool{true, true, true}, after: format.Number(22)},
-		"all or none, rejected":       {together: true, before: format.Number(20), committed: []bool{false, false, false}, after: format.Number(20)},
+		"all or none":                 {flat: true, before: format.Number(0), committed: []bool{true, true, true}, after: format.Number(22)},
+		"all or none, rejected":       {flat: true, before: format.Number(20), committed: []bool{false, false, false}, after: format.Number(20)},
 		"independent":                 {before: format.Number(0), committed: []bool{true, true, true}, after: format.Number(22)},
 		"highest stamp is rejected":   {before: format.Number(0), changed: true, committed: []bool{true, false, true}, after: format.Number(22)},
 		"each delete keeps its guard": {before: format.Number(20), committed: []bool{false, true, true}, after: format.Number(22)},
@@ -35,11 +35,11 @@ func TestDeletesShareSlotClock(t *testing.T) {
 			var keys []string
 			for i := 0; len(keys) < 3; i++ {
 				if key := fmt.Sprint("key-", i); m.ring.Slot([]byte(key)) == 0 {
-					require.True(t, m.land(kvtest.PutTxn(key, ""), &view{}, int64(10+len(keys))).Committed)
+					require.True(t, m.commit(kvtest.PutTxn(key, ""), &view{}, int64(10+len(keys))).Committed)
 					keys = append(keys, key)
 				}
 			}
-			b := translate.Batch{Epoch: 1, Flat: tt.together}
+			b := translate.Batch{Epoch: 1, Flat: tt.flat}
 			v := &view{states: map[string]translate.State{}}
 			for i, stamp := range []int64{20, 22, 21} {
 				v.states[keys[i]] = m.state(keys[i])
@@ -51,7 +51,7 @@ func TestDeletesShareSlotClock(t *testing.T) {
 				b.Ops = append(b.Ops, g)
 			}
 			if tt.changed {
-				require.True(t, m.land(kvtest.PutTxn(keys[1], "changed"), v, 15).Committed)
+				require.True(t, m.commit(kvtest.PutTxn(keys[1], "changed"), v, 15).Committed)
 			}
 			m.put(slotKey, tt.before)
 

@@ -25,7 +25,7 @@ import (
 
 // Locking, deciding and applying on several members yields the same state,
 // responses and events as a single etcd.
-func TestCrossIsOneEtcd(t *testing.T) {
+func TestCrossMemberTxnsMatchEtcd(t *testing.T) {
 	for i := range 4 {
 		t.Run(strconv.Itoa(i), func(t *testing.T) {
 			t.Parallel()
@@ -95,7 +95,7 @@ func (w *crossWorld) run(req *pb.TxnRequest) {
 		x.abort()
 		x.tryDecide(run, cross, w.skip(), w.epoch, translate.ErrLost)
 	default:
-		w.land(x, run, cross)
+		w.commit(x, run, cross)
 	}
 	w.closeGaps()
 }
@@ -103,7 +103,7 @@ func (w *crossWorld) run(req *pb.TxnRequest) {
 // closeGaps abandons all skipped stamps.
 func (w *crossWorld) closeGaps() {
 	for s := w.log.Closed() + 1; s <= w.plain.Revision(); s++ {
-		w.surrender(s)
+		w.abandon(s)
 	}
 	w.deliver()
 	require.Equal(w.t, w.plain.Revision(), w.log.Closed())
@@ -117,17 +117,17 @@ func (w *crossWorld) plainRun(req *pb.TxnRequest) *pb.TxnResponse {
 	return resp
 }
 
-func (w *crossWorld) land(x *crossed, run *translate.Run, cross *translate.Cross) {
+func (w *crossWorld) commit(x *lockedTxn, run *translate.Run, cross *translate.Cross) {
 	d := x.decide(run, cross)
 	require.GreaterOrEqual(w.t, len(d.Parts), len(x.participants)-1)
 	for s := w.log.Closed() + 1; s < d.Stamp; s++ {
-		w.surrender(s)
+		w.abandon(s)
 	}
 	w.deliver()
 	x.apply(d)
 	want := w.plainRun(x.plan.Req)
 	require.Equal(w.t, d.Stamp, w.plain.Revision())
-	w.compareAnswers(x, run, d, want)
+	w.compareResponses(x, run, d, want)
 	require.Equal(w.t, d.Stamp, w.log.Closed())
 	evs, _, err := w.log.Since(d.Stamp, 0)
 	require.NoError(w.t, err)
@@ -136,7 +136,7 @@ func (w *crossWorld) land(x *crossed, run *translate.Run, cross *translate.Cross
 
 // compareResponses compares the response with etcd's. It ignores reads and
 // previous values, which come from snapshots.
-func (w *crossWorld) compareAnswers(x *crossed, run *translate.Run, d *translate.Decided, want *pb.TxnResponse) {
+func (w *crossWorld) compareResponses(x *lockedTxn, run *translate.Run, d *translate.Decided, want *pb.TxnResponse) {
 	reads := ranges(want)
 	for i, s := range run.Steps {
 		if s.Range != nil {
@@ -290,7 +290,7 @@ func TestLockIsGuarded(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8)
 		w.ops = 128
-		x := &crossed{w: w, plan: translate.NewPlan(both(kvtest.PutTxn("a", "v"), kvtest.PutTxn("b", "v")), w.ring)}
+		x := &lockedTxn{w: w, plan: translate.NewPlan(both(kvtest.PutTxn("a", "v"), kvtest.PutTxn("b", "v")), w.ring)}
 		if w.flag("whole") {
 			x.plan = translate.NewPlan(remove("a", "z"), w.ring)
 		}
@@ -309,15 +309,15 @@ func TestLockIsGuarded(t *testing.T) {
 
 // A part that deletes a range in a later epoch does not raise the fence. A
 // range compare that was evaluated before the part must still be rejected.
-func TestExclusiveSeesALatePart(t *testing.T) {
+func TestExclusiveDetectsLatePart(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newCrossWorld(t, 8)
 		all := remove("a", "z")
-		landed := w.begin(both(kvtest.PutTxn("a", "v"), kvtest.PutTxn("b", "v"))) // put keys on some members
-		cross := landed.plan.NewCross(w.ring, landed.participants, landed.locked)
+		committed := w.begin(both(kvtest.PutTxn("a", "v"), kvtest.PutTxn("b", "v"))) // put keys on some members
+		cross := committed.plan.NewCross(w.ring, committed.participants, committed.locked)
 		run, _, err := cross.Run()
 		require.NoError(t, err)
-		w.land(landed, run, cross)
+		w.commit(committed, run, cross)
 
 		x := w.begin(all)
 		cross = x.plan.NewCross(w.ring, x.participants, x.locked)
@@ -327,7 +327,7 @@ func TestExclusiveSeesALatePart(t *testing.T) {
 		w.nextEpoch(d.Stamp)
 		for _, p := range d.Parts {
 			m := w.members[w.at(p)]
-			view := m.look()
+			view := m.readView()
 			require.True(t, w.send(w.at(p), decidedTxn(t, p)).Succeeded)
 
 			compare := &pb.TxnRequest{Compare: []*pb.Compare{{Key: []byte("a"), RangeEnd: []byte("z"), Target: pb.Compare_VERSION, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_Version{}}}}
@@ -336,7 +336,7 @@ func TestExclusiveSeesALatePart(t *testing.T) {
 			run, err := plan.Evaluate(view)
 			require.NoError(t, err)
 			state := func(key []byte) translate.State { return m.state(string(key)) }
-			e, err := plan.BuildExclusive(run, state, view.rev, d.Stamp+1, w.epoch, known, w.ring.Slot)
+			e, err := plan.BuildExclusive(run, state, view.rev, d.Stamp+1, w.epoch, knownClosed, w.ring.Slot)
 			require.NoError(t, err)
 			out, err := e.Decode(m.send(e.Txn))
 			require.NoError(t, err)

@@ -39,7 +39,7 @@ type crossWorld struct {
 
 // newCrossWorld creates the members and imports the given keys, each with
 // several earlier versions.
-func newCrossWorld(t *rapid.T, slots int, brought ...string) *crossWorld {
+func newCrossWorld(t *rapid.T, slots int, imported ...string) *crossWorld {
 	r, err := keyspace.NewRing([]string{"m0", "m1", "m2"}, slots, keyspace.Policy{})
 	require.NoError(t, err)
 	r = r.Numbered([]int{7, 1, 4}) // differ from the indexes
@@ -50,7 +50,7 @@ func newCrossWorld(t *rapid.T, slots int, brought ...string) *crossWorld {
 	}
 	w.kv = w.plain.Client(nil)
 	w.plain.Grant(append(manyLeases(), leases[2:]...)...)
-	for i, key := range brought {
+	for i, key := range imported {
 		for range i + 2 {
 			w.plainRun(kvtest.PutTxn(key, "v"))
 		}
@@ -65,16 +65,16 @@ func newCrossWorld(t *rapid.T, slots int, brought ...string) *crossWorld {
 			m.put(string(format.SlotKey(s)), format.Number(0))
 		}
 		m.put(format.KeyLock, nil)
-		for _, key := range brought {
+		for _, key := range imported {
 			if r.MemberOf([]byte(key)) == i {
-				m.bring(w.truth()[key])
+				m.importKV(w.truth()[key])
 			}
 		}
 		m.put(format.KeyFence, format.Pair(1, began))
 		m.put(format.KeyClock, format.ClockRecord{Epoch: 1, Highest: began}.Value())
 		w.log.Open(i, mergedlog.MemberState{Rev: server.Revision(), Epoch: 1, Fence: began, Clock: began})
 		server.Watch(func(rev int64, evs []*mvccpb.Event) {
-			requireOneFate(t, evs)
+			requireNoPutAndDelete(t, evs)
 			w.streams[i] = append(w.streams[i], mergedlog.MemberRevision{Rev: rev, Events: evs})
 		})
 		w.members = append(w.members, m)
@@ -121,7 +121,7 @@ func (w *crossWorld) skip() (stamp int64) {
 }
 
 // abandon marks an unused stamp as abandoned.
-func (w *crossWorld) surrender(stamp int64) {
+func (w *crossWorld) abandon(stamp int64) {
 	w.members[0].put(format.KeyManifest, format.EncodeManifest(format.MarksOf(format.MarkAbandoned, stamp)...))
 }
 
@@ -203,7 +203,7 @@ func (w *crossWorld) send(member int, req *pb.TxnRequest) *pb.TxnResponse {
 }
 
 // lockedTxn is a cross-member transaction that holds its locks.
-type crossed struct {
+type lockedTxn struct {
 	w            *crossWorld
 	plan         *translate.Plan
 	participants []translate.Participant
@@ -212,8 +212,8 @@ type crossed struct {
 }
 
 // begin locks all participants of a transaction.
-func (w *crossWorld) begin(req *pb.TxnRequest) *crossed {
-	x := &crossed{w: w, plan: translate.NewPlan(req, w.ring)}
+func (w *crossWorld) begin(req *pb.TxnRequest) *lockedTxn {
+	x := &lockedTxn{w: w, plan: translate.NewPlan(req, w.ring)}
 	x.participants = x.plan.Participants(w.ring, w.ops)
 	x.holder = format.Holder{ID: format.NewTxnID(), Primary: w.ring.Number(x.participants[0].Member)}
 	for i := range x.participants {
@@ -222,13 +222,13 @@ func (w *crossWorld) begin(req *pb.TxnRequest) *crossed {
 		} else {
 			x.locked = append(x.locked, x.lock(s))
 		}
-		x.show(&x.participants[i], x.locked[i].KeysOnly)
+		x.fillHeaders(&x.participants[i], x.locked[i].KeysOnly)
 	}
 	return x
 }
 
 // fillHeaders fills in the headers of pairs that were read without values.
-func (x *crossed) show(s *translate.Participant, bare []*mvccpb.KeyValue) {
+func (x *lockedTxn) fillHeaders(s *translate.Participant, bare []*mvccpb.KeyValue) {
 	users := x.w.members[s.Member].users()
 	for _, kv := range bare {
 		require.Empty(x.w.t, kv.Value)
@@ -238,7 +238,7 @@ func (x *crossed) show(s *translate.Participant, bare []*mvccpb.KeyValue) {
 }
 
 // lock locks a participant and checks that no other transaction can lock it.
-func (x *crossed) lock(s *translate.Participant) *translate.Locked {
+func (x *lockedTxn) lock(s *translate.Participant) *translate.Locked {
 	w := x.w
 	l, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, x.holder)))
 	require.NoError(w.t, err)
@@ -268,7 +268,7 @@ func (m *member) dropStale() {
 
 // claim locks a whole member while another transaction holds one of its slots,
 // and reads the member once the slot is free.
-func (x *crossed) claim(s *translate.Participant) *translate.Locked {
+func (x *lockedTxn) claim(s *translate.Participant) *translate.Locked {
 	w, m := x.w, x.w.members[s.Member]
 	slot := string(format.SlotKey(w.ring.SlotsOf(s.Member)[0]))
 	clock := m.get(slot, "").Kvs[0].Value
@@ -298,7 +298,7 @@ func (x *crossed) claim(s *translate.Participant) *translate.Locked {
 }
 
 // unlock releases the locks as the writer does, restoring the previous state.
-func (x *crossed) unlock() {
+func (x *lockedTxn) unlock() {
 	for i := range x.participants {
 		s := &x.participants[i]
 		require.True(x.w.t, x.w.send(s.Member, s.Unlock(x.holder, x.locked[i])).Succeeded)
@@ -307,16 +307,16 @@ func (x *crossed) unlock() {
 }
 
 // abort aborts the transaction and releases its locks as the resolver does.
-func (x *crossed) abort() {
+func (x *lockedTxn) abort() {
 	w := x.w
-	x.giveUp()
+	x.writeAbortRecord()
 	for _, s := range x.participants {
 		hold := translate.Hold{Holder: x.holder, Whole: s.Whole, Leases: s.Leases}
 		for hold.Slots = range slices.Chunk(slices.Clone(s.Slots), translate.MaxCompares(w.ops)-1) {
 			stamp := w.skip()
-			require.False(w.t, w.send(s.Member, hold.Release(w.epoch+1, stamp, known, w.ops)).Succeeded, "in another epoch")
-			require.True(w.t, w.send(s.Member, hold.Release(w.epoch, stamp, known, w.ops)).Succeeded)
-			require.False(w.t, w.send(s.Member, hold.Release(w.epoch, stamp, known, w.ops)).Succeeded, "twice")
+			require.False(w.t, w.send(s.Member, hold.Release(w.epoch+1, stamp, knownClosed, w.ops)).Succeeded, "in another epoch")
+			require.True(w.t, w.send(s.Member, hold.Release(w.epoch, stamp, knownClosed, w.ops)).Succeeded)
+			require.False(w.t, w.send(s.Member, hold.Release(w.epoch, stamp, knownClosed, w.ops)).Succeeded, "twice")
 			clock := w.members[s.Member].clock()
 			require.GreaterOrEqual(w.t, clock, stamp)
 			for _, slot := range hold.Slots {
@@ -333,7 +333,7 @@ func (x *crossed) abort() {
 
 // writeAbortRecord checks that an abort has no effect after a decision, and
 // that no decision is possible after an abort.
-func (x *crossed) giveUp() {
+func (x *lockedTxn) writeAbortRecord() {
 	w, primary, key := x.w, x.participants[0].Member, format.TxnKey(x.holder.ID)
 	w.send(primary, kvtest.Txn(kvtest.Put(key, format.Decision{Stamp: 9}.Value()), translate.PutManifest()))
 	d, err := translate.DecodeAbort(w.send(primary, translate.AbortRequest(x.holder.ID, w.epoch)))
@@ -355,7 +355,7 @@ func (x *crossed) giveUp() {
 
 // decide commits the transaction on its primary, sometimes after a fence or a
 // new epoch has rejected a first attempt.
-func (x *crossed) decide(run *translate.Run, cross *translate.Cross) *translate.Decided {
+func (x *lockedTxn) decide(run *translate.Run, cross *translate.Cross) *translate.Decided {
 	w := x.w
 	if w.rarely("fence") {
 		stamp := w.skip()
@@ -368,12 +368,12 @@ func (x *crossed) decide(run *translate.Run, cross *translate.Cross) *translate.
 		stamp := w.skip()
 		w.nextEpoch(stamp)
 		var wrong *translate.WrongEpochError
-		before := w.nativeRevs()
-		d, err := cross.Decide([]*translate.Run{run}, x.holder, stamp, w.epoch-1, known)
+		before := w.memberRevs()
+		d, err := cross.Decide([]*translate.Run{run}, x.holder, stamp, w.epoch-1, knownClosed)
 		require.NoError(w.t, err)
 		require.ErrorAs(w.t, d.Decode(w.send(x.participants[0].Member, d.Txn)), &wrong)
 		require.Equal(w.t, w.epoch, wrong.Epoch)
-		require.Equal(w.t, before, w.nativeRevs(), "a stamp of an old epoch must write nothing")
+		require.Equal(w.t, before, w.memberRevs(), "a stamp of an old epoch must write nothing")
 	}
 	return x.tryDecide(run, cross, w.stamp(), w.epoch, nil)
 }
@@ -391,21 +391,21 @@ func (w *crossWorld) nextEpoch(fence int64) {
 	}
 }
 
-func (w *crossWorld) nativeRevs() []string {
+func (w *crossWorld) memberRevs() []string {
 	return w.all(func(m *member) string { return fmt.Sprint(m.get("\x00", "").Header.Revision) })
 }
 
-func (x *crossed) tryDecide(run *translate.Run, cross *translate.Cross, stamp, epoch int64, want error) *translate.Decided {
+func (x *lockedTxn) tryDecide(run *translate.Run, cross *translate.Cross, stamp, epoch int64, want error) *translate.Decided {
 	w := x.w
-	d, err := cross.Decide([]*translate.Run{run}, x.holder, stamp, epoch, known)
+	d, err := cross.Decide([]*translate.Run{run}, x.holder, stamp, epoch, knownClosed)
 	require.NoError(w.t, err)
 	primary := w.members[x.participants[0].Member]
 	require.ErrorIs(w.t, d.Decode(w.send(x.participants[0].Member, d.Txn)), want)
 	if want == nil {
 		if d.Parts == nil || w.at(d.Parts[0]) != x.participants[0].Member {
-			x.landed(&x.participants[0], stamp, epoch)
+			x.requireApplied(&x.participants[0], stamp, epoch)
 		} else {
-			x.stillHeld(&x.participants[0])
+			x.requireLocked(&x.participants[0])
 		}
 		var kept []format.DecidedPart
 		for _, kv := range primary.get(string(format.TxnKey(x.holder.ID)), "").Kvs {
@@ -426,7 +426,7 @@ func (x *crossed) tryDecide(run *translate.Run, cross *translate.Cross, stamp, e
 
 // requireApplied checks a participant's clock, fence and locks after its last
 // part. decided is the epoch of the decision.
-func (x *crossed) landed(s *translate.Participant, stamp, decided int64) {
+func (x *lockedTxn) requireApplied(s *translate.Participant, stamp, decided int64) {
 	w, m := x.w, x.w.members[s.Member]
 	clock := m.clock()
 	require.GreaterOrEqual(w.t, clock, stamp)
@@ -443,7 +443,7 @@ func (x *crossed) landed(s *translate.Participant, stamp, decided int64) {
 
 // requireLocked checks that no other transaction can lock a member between two
 // parts. It also drops stale attachment entries, which may happen at any time.
-func (x *crossed) stillHeld(s *translate.Participant) {
+func (x *lockedTxn) requireLocked(s *translate.Participant) {
 	w := x.w
 	w.members[s.Member].dropStale()
 	l, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, format.Holder{ID: format.NewTxnID()})))
@@ -453,7 +453,7 @@ func (x *crossed) stillHeld(s *translate.Participant) {
 
 // apply applies the remaining parts in random member order. It also sends parts
 // twice and out of order.
-func (x *crossed) apply(d *translate.Decided) {
+func (x *lockedTxn) apply(d *translate.Decided) {
 	w, epoch := x.w, x.w.epoch
 	rest := slices.Clone(d.Parts)
 	for len(rest) > 0 {
@@ -464,17 +464,17 @@ func (x *crossed) apply(d *translate.Decided) {
 			w.nextEpoch(d.Stamp)
 		}
 		if first := slices.IndexFunc(rest, func(p format.DecidedPart) bool { return w.at(p) == m }); first < i {
-			x.rejected(rest[i])
+			x.requireRejected(rest[i])
 			continue
 		}
 		require.True(w.t, w.send(m, decidedTxn(w.t, rest[i])).Succeeded)
 		s := &x.participants[slices.IndexFunc(x.participants, func(s translate.Participant) bool { return s.Member == m })]
 		if slices.ContainsFunc(rest[i+1:], func(p format.DecidedPart) bool { return w.at(p) == m }) {
-			x.stillHeld(s)
+			x.requireLocked(s)
 		} else {
-			x.landed(s, d.Stamp, epoch)
+			x.requireApplied(s, d.Stamp, epoch)
 		}
-		x.rejected(rest[i])
+		x.requireRejected(rest[i])
 		rest = slices.Delete(rest, i, i+1)
 		w.deliver()
 	}
@@ -487,7 +487,7 @@ func decidedTxn(t require.TestingT, p format.DecidedPart) *pb.TxnRequest {
 }
 
 // requireRejected checks that a member rejects a part that is not its next.
-func (x *crossed) rejected(p format.DecidedPart) {
+func (x *lockedTxn) requireRejected(p format.DecidedPart) {
 	w := x.w
 	rev := w.members[w.at(p)].get("\x00", "").Header.Revision
 	require.False(w.t, w.send(w.at(p), decidedTxn(w.t, p)).Succeeded, "applied twice, or too early")

@@ -89,23 +89,23 @@ func TestCompareAndSwapDoesNotAllocate(t *testing.T) {
 // An effect is a put or a delete with its path: the operation index and branch
 // at each level.
 type effect struct {
-	way      []step
+	path     []step
 	put      bool
 	key, end string
 }
 
 type step struct{ op, branch int }
 
-func effects(list []*pb.RequestOp, way []step) []effect {
+func effects(list []*pb.RequestOp, path []step) []effect {
 	var all []effect
 	for i, op := range list {
-		here := func(branch int) []step { return append(slices.Clone(way), step{i, branch}) }
+		here := func(branch int) []step { return append(slices.Clone(path), step{i, branch}) }
 		switch o := op.Request.(type) {
 		case *pb.RequestOp_RequestPut:
-			all = append(all, effect{way: here(0), put: true, key: string(o.RequestPut.Key)})
+			all = append(all, effect{path: here(0), put: true, key: string(o.RequestPut.Key)})
 		case *pb.RequestOp_RequestDeleteRange:
 			d := o.RequestDeleteRange
-			all = append(all, effect{way: here(0), key: string(d.Key), end: string(d.RangeEnd)})
+			all = append(all, effect{path: here(0), key: string(d.Key), end: string(d.RangeEnd)})
 		case *pb.RequestOp_RequestTxn:
 			all = append(all, effects(o.RequestTxn.Success, here(0))...)
 			all = append(all, effects(o.RequestTxn.Failure, here(1))...)
@@ -117,10 +117,10 @@ func effects(list []*pb.RequestOp, way []step) []effect {
 // collide reports whether etcd considers a put and another effect to overlap.
 func collide(put, other effect) bool {
 	depth := 0
-	for put.way[depth] == other.way[depth] {
+	for put.path[depth] == other.path[depth] {
 		depth++
 	}
-	p, o := put.way[depth], other.way[depth]
+	p, o := put.path[depth], other.path[depth]
 	if p.op == o.op {
 		return false // two branches of one transaction
 	}
@@ -130,7 +130,7 @@ func collide(put, other effect) bool {
 	if other.end == "" && put.key != other.key || other.end != "" && (put.key < other.key || put.key >= other.end) {
 		return false
 	}
-	bothNested := len(put.way) > depth+1 && len(other.way) > depth+1
+	bothNested := len(put.path) > depth+1 && len(other.path) > depth+1
 	return !bothNested || o.op < p.op
 }
 

@@ -26,7 +26,7 @@ type writeModel struct {
 
 	epoch, fence, clock, lock int64
 	slotClocks                [slots]int64
-	native                    map[string]history
+	memberState               map[string]history
 	slotRev, fenceRev         int64 // member revisions of the last slot clock and fence writes
 	lockRev                   int64 // member revision of the last lock write
 
@@ -36,7 +36,7 @@ type writeModel struct {
 	// lastAccess is the highest stamp that wrote, deleted, compared or read
 	// each key. No lower stamp may commit on that key. Slots, fences and pins
 	// exist to enforce this invariant.
-	settled map[string]int64
+	lastAccess map[string]int64
 }
 
 // history holds the member revisions at which a key was last changed and
@@ -44,7 +44,7 @@ type writeModel struct {
 type history struct{ changed, created int64 }
 
 // imported is the member's content before its first epoch.
-var brought = []*mvccpb.KeyValue{
+var imported = []*mvccpb.KeyValue{
 	{Key: []byte("a"), Value: []byte("v"), CreateRevision: 3, ModRevision: 8, Version: 5},
 	{Key: []byte("d"), CreateRevision: 9, ModRevision: 9, Version: 1},
 	{Key: []byte("e"), Value: []byte("w"), CreateRevision: 2, ModRevision: 4, Version: 3},
@@ -52,19 +52,19 @@ var brought = []*mvccpb.KeyValue{
 
 func newWriteModel(t *rapid.T) *writeModel {
 	w := &writeModel{
-		t: t, truth: etcd{}, epoch: 1, native: map[string]history{}, used: map[int64]bool{}, settled: map[string]int64{}, base: 9, highest: 9,
+		t: t, truth: etcd{}, epoch: 1, memberState: map[string]history{}, used: map[int64]bool{}, lastAccess: map[string]int64{}, base: 9, highest: 9,
 	}
 	w.one.known = map[string]change{}
-	w.member = newMember(t, brought...)
-	for _, kv := range brought {
+	w.member = newMember(t, imported...)
+	for _, kv := range imported {
 		rev := w.get(string(kv.Key), "").Kvs[0].ModRevision
-		w.truth[string(kv.Key)], w.native[string(kv.Key)] = kv, history{rev, rev}
+		w.truth[string(kv.Key)], w.memberState[string(kv.Key)] = kv, history{rev, rev}
 	}
-	w.look()
+	w.addView()
 	return w
 }
 
-func TestTransactionsLandAsOnOneEtcd(t *testing.T) {
+func TestTransactionsMatchEtcd(t *testing.T) {
 	for i := range 6 {
 		t.Run(strconv.Itoa(i), func(t *testing.T) {
 			t.Parallel()
@@ -78,7 +78,7 @@ func testTransactions(t *testing.T) {
 		w := newWriteModel(t)
 		t.Repeat(map[string]func(*rapid.T){
 			"":          func(*rapid.T) { w.check() },
-			"read":      w.do((*writeModel).look),
+			"read":      w.do((*writeModel).addView),
 			"batch 1":   w.do((*writeModel).batch),
 			"batch 2":   w.do((*writeModel).batch),
 			"batch 3":   w.do((*writeModel).batch),
@@ -101,8 +101,8 @@ func (w *writeModel) do(action func(*writeModel)) func(*rapid.T) {
 
 func (w *writeModel) rarely(what string) bool { return rapid.IntRange(0, 9).Draw(w.t, what) == 0 }
 
-func (w *writeModel) look() {
-	w.views = append(w.views, w.member.look())
+func (w *writeModel) addView() {
+	w.views = append(w.views, w.member.readView())
 	if len(w.views) > 3 {
 		w.views = w.views[1:]
 	}
@@ -190,11 +190,11 @@ func (w *writeModel) attempt(ranged bool, p *process) *attempt {
 		return nil
 	}
 	if rapid.IntRange(0, 2).Draw(w.t, "read") > 0 {
-		w.look()
+		w.addView()
 	}
 	a.view = w.views[max(0, len(w.views)-1-rapid.SampledFrom([]int{0, 0, 1, 2}).Draw(w.t, "views ago"))]
 	if p != nil {
-		a.view = p.own(w.t, a.view)
+		a.view = p.withOwnWrites(w.t, a.view)
 	}
 	for _, key := range a.plan.Keys {
 		if a.plan.RequiresAbsent(key) && w.rarely("guess") {
@@ -211,7 +211,7 @@ func (w *writeModel) attempt(ranged bool, p *process) *attempt {
 		return nil
 	}
 	if a.plan.Blind() && rapid.Bool().Draw(w.t, "over other puts") {
-		a.view = a.view.over(a.plan.Keys[0])
+		a.view = a.view.withBlindPut(a.plan.Keys[0])
 	}
 	return a
 }
@@ -263,7 +263,7 @@ func (w *writeModel) pinned(a *attempt, stamp int64) bool {
 		}
 	}
 	for key := range a.touched() {
-		known, now := a.view.states[key], w.native[key]
+		known, now := a.view.states[key], w.memberState[key]
 		switch {
 		case known.KV == nil:
 			if now.created != 0 {
@@ -281,10 +281,10 @@ func (w *writeModel) pinned(a *attempt, stamp int64) bool {
 }
 
 // commit applies a transaction to the model and checks the member's response.
-func (w *writeModel) land(a *attempt, stamp int64, out translate.Outcome) {
+func (w *writeModel) commit(a *attempt, stamp int64, out translate.Outcome) {
 	for key := range a.touched() {
-		require.Greater(w.t, stamp, w.settled[key], "%q was written, deleted, compared or read above the stamp", key)
-		w.settled[key] = stamp
+		require.Greater(w.t, stamp, w.lastAccess[key], "%q was written, deleted, compared or read above the stamp", key)
+		w.lastAccess[key] = stamp
 	}
 	after, want, err := w.truth.run(a.plan.Req, stamp)
 	require.NoError(w.t, err)
@@ -302,13 +302,13 @@ func (w *writeModel) land(a *attempt, stamp int64, out translate.Outcome) {
 	require.True(w.t, proto.Equal(want, got), "%v\nanswered  %v\nwant      %v", a.plan.Req, got, want)
 	for _, key := range alphabet {
 		before, now := w.truth[key], after[key]
-		switch h := w.native[key]; {
+		switch h := w.memberState[key]; {
 		case now == nil:
-			w.native[key] = history{}
+			w.memberState[key] = history{}
 		case now != before && (before == nil || now.CreateRevision != before.CreateRevision):
-			w.native[key] = history{out.MemberRev, out.MemberRev}
+			w.memberState[key] = history{out.MemberRev, out.MemberRev}
 		case now != before:
-			w.native[key] = history{out.MemberRev, h.created}
+			w.memberState[key] = history{out.MemberRev, h.created}
 		}
 	}
 	w.truth = after
@@ -316,12 +316,12 @@ func (w *writeModel) land(a *attempt, stamp int64, out translate.Outcome) {
 
 // requireRejected checks that a rejection returns the current states of the
 // pinned keys.
-func (w *writeModel) rejected(a *attempt, out translate.Outcome) {
+func (w *writeModel) requireRejected(a *attempt, out translate.Outcome) {
 	require.Empty(w.t, out.Results)
 	require.Len(w.t, out.States, len(out.Keys))
 	require.ElementsMatch(w.t, slices.Collect(mapKeys(a.touched())), strings(out.Keys))
 	for i, key := range out.Keys {
-		h, kv := w.native[string(key)], w.truth[string(key)]
+		h, kv := w.memberState[string(key)], w.truth[string(key)]
 		require.Equal(w.t, h.changed, out.States[i].MemberMod)
 		require.Equal(w.t, h.created, out.States[i].MemberCreate)
 		require.Equal(w.t, kv != nil, out.States[i].HasValue)
@@ -350,6 +350,6 @@ func strings(keys [][]byte) (out []string) {
 	return out
 }
 
-func (p passenger) stamp() int64 { return p.guarded.Stamp }
+func (p batchOp) stamp() int64 { return p.guarded.Stamp }
 
-func (p passenger) touched() map[string]bool { return p.attempt.touched() }
+func (p batchOp) touched() map[string]bool { return p.attempt.touched() }

@@ -11,7 +11,7 @@ import (
 
 // The backoff grows with each conflict, up to a bound. It does not apply after
 // a quick commit, or where there was no conflict.
-func TestRivals(t *testing.T) {
+func TestContentionBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &contentionBackoff{slots: map[int]int{}}
 		longest := func(slots ...int) (most time.Duration) {

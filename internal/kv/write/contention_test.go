@@ -20,7 +20,7 @@ import (
 
 // Ten processes that repeatedly swap one key send few more requests than
 // commit. Without backoff, nine in ten swaps would be rejected.
-func TestWhoHasLostLooksAgain(t *testing.T) {
+func TestContendedSwapsRarelyConflict(t *testing.T) {
 	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
 		const each = 20
 		key := []byte(w.Key(0, 0))

@@ -18,7 +18,7 @@ import (
 
 // A put that returns no previous value succeeds when its response is lost, even
 // if that value has been compacted.
-func TestALostAnswerIsNotReadForAPut(t *testing.T) {
+func TestPutWithLostResponseNeedsNoHistory(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
@@ -44,7 +44,7 @@ func TestALostAnswerIsNotReadForAPut(t *testing.T) {
 
 // If a write's request is lost while the process closes, the caller learns that
 // it did not commit.
-func TestAProcessThatEndsSettlesWhatWasLost(t *testing.T) {
+func TestCloseResolvesLostWrites(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))

@@ -50,7 +50,7 @@ func nothing() {}
 
 // The process puts the key between each read of its value and the write that
 // depends on that read.
-func TestPutsDoNotStarveWhoNeedsTheValue(t *testing.T) {
+func TestPutsDoNotStarveWritesThatNeedTheValue(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		keep := kvtest.Txn(request.Put(&pb.PutRequest{Key: []byte(key), IgnoreValue: true}))
@@ -73,7 +73,7 @@ func TestPutsDoNotStarveWhoNeedsTheValue(t *testing.T) {
 }
 
 // The transaction commits while another member is unavailable.
-func TestAReadOfARevisionNeedsItsMemberAlone(t *testing.T) {
+func TestReadAtARevisionNeedsOnlyItsMember(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		thaw := w.Gates[1].Freeze(nil)
@@ -110,7 +110,7 @@ func TestASmallCacheIsEnough(t *testing.T) {
 }
 
 // The key is briefly deleted whenever the transaction reads it.
-func TestLookingInVainLeadsToLocks(t *testing.T) {
+func TestRepeatedMissesLeadToLocks(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))

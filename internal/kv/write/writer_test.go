@@ -60,7 +60,7 @@ func (w *world) stamps(fn func()) int64 {
 
 // A transaction that changes nothing takes no stamp, just as it would not
 // advance etcd's revision.
-func TestWhatChangesNothingTakesNoStamp(t *testing.T) {
+func TestNoOpTakesNoStamp(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		rev := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
@@ -105,7 +105,7 @@ func TestABlindPutReadsWhatItDoesNotKnow(t *testing.T) {
 
 // A blind put depends only on state that other puts leave unchanged, so it
 // commits at once without a read.
-func TestABlindPutGoesOverOthersPuts(t *testing.T) {
+func TestBlindPutOverwritesOtherPuts(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		me, other := w.Open(), w.Open()
 		key := w.Key(0, 0)
@@ -194,7 +194,7 @@ func locks(req proto.Message) bool {
 
 // injectConflicts makes another process put key just before each of the next
 // writes that contain "mine".
-func (w *world) meet(other *engine.Engine, key string, times int) (locked *atomic.Bool) {
+func (w *world) injectConflicts(other *engine.Engine, key string, times int) (locked *atomic.Bool) {
 	locked = &atomic.Bool{}
 	w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if locks(req) {
@@ -212,11 +212,11 @@ func (w *world) meet(other *engine.Engine, key string, times int) (locked *atomi
 
 // After a conflict, a write is rebuilt on the state that it found, and commits
 // after the other write.
-func TestARefusedPinLearns(t *testing.T) {
+func TestRejectedPinRebuildsTheWrite(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
-		locked := w.meet(w.Open(), key, 1)
+		locked := w.injectConflicts(w.Open(), key, 1)
 		rev := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "mine"))
 		kv := w.get(key)
 		require.Equal(t, "mine", string(kv.Value))
@@ -227,11 +227,11 @@ func TestARefusedPinLearns(t *testing.T) {
 }
 
 // A write that keeps conflicting locks its keys and commits.
-func TestLossesLeadToLocks(t *testing.T) {
+func TestRepeatedConflictsLeadToLocks(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
-		locked := w.meet(w.Open(), key, 100)
+		locked := w.injectConflicts(w.Open(), key, 100)
 		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "mine"))
 		kv := w.get(key)
 		require.Equal(t, "mine", string(kv.Value))
@@ -242,7 +242,7 @@ func TestLossesLeadToLocks(t *testing.T) {
 
 // A put with a lease that was never granted or has ended attaches nothing and
 // takes no stamp.
-func TestLeasesThatDoNotLive(t *testing.T) {
+func TestMissingOrEndedLeases(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		refused := func() {
@@ -295,7 +295,7 @@ func TestDeleteAttachedInChunks(t *testing.T) {
 
 // If a rejected attempt shows that the compare fails, the response uses a
 // revision that covers the attempt's stamp, without reading the clock again.
-func TestARefusedSwapIsAnsweredByItsStamp(t *testing.T) {
+func TestRejectedSwapRespondsAtItsStamp(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		rev := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
@@ -377,7 +377,7 @@ func TestValuesAreReadTogether(t *testing.T) {
 
 // While a revision cannot close, later range deletes leave no goroutine waiting
 // for it.
-func TestNobodyWaitsLongForEntries(t *testing.T) {
+func TestLeaseEntryCleanupDoesNotWaitLong(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
 		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))

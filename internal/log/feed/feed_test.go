@@ -22,7 +22,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // newIdleFeed returns a feed without streams, whose process stops with the
 // test.
-func still(t *testing.T) *Feed {
+func newIdleFeed(t *testing.T) *Feed {
 	return &Feed{
 		cfg:     &Config{Stopper: syncutil.NewStopper(t.Context()), Logger: zap.NewNop(), Cache: member.NewStateCache(100)},
 		Log:     mergedlog.New(mergedlog.Config{Members: 1}),
@@ -41,7 +41,7 @@ func TestWaitForAFeed(t *testing.T) {
 			require.NoError(t, err)
 			got <- f
 		}
-		first, second := still(t), still(t)
+		first, second := newIdleFeed(t), newIdleFeed(t)
 		require.Nil(t, c.Now())
 		go wait()
 		synctest.Wait()
@@ -67,8 +67,8 @@ func TestWaitForAFeed(t *testing.T) {
 // Wait returns when its context ends, or with the cause when the process stops.
 func TestWaitEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		life := syncutil.NewStopper(t.Context())
-		c := NewCurrent(life, Identity{})
+		stopper := syncutil.NewStopper(t.Context())
+		c := NewCurrent(stopper, Identity{})
 		ctx, leave := context.WithCancel(t.Context())
 		errs := make(chan error)
 		wait := func(ctx context.Context) { _, err := c.Wait(ctx); errs <- err }
@@ -79,9 +79,9 @@ func TestWaitEnds(t *testing.T) {
 		why := errors.New("over")
 		go wait(t.Context())
 		synctest.Wait()
-		life.Stop(why)
+		stopper.Stop(why)
 		require.Equal(t, why, <-errs)
-		c.Set(still(t))
+		c.Set(newIdleFeed(t))
 		_, err := c.Wait(t.Context())
 		require.Equal(t, why, err)
 	})
@@ -90,7 +90,7 @@ func TestWaitEnds(t *testing.T) {
 // A feed ends once, with the first cause, after its log has failed. Its
 // goroutines then exit, and no new ones start.
 func TestEnd(t *testing.T) {
-	f, why := still(t), fmt.Errorf("%w: %w", errLog, mergedlog.ErrOverrun)
+	f, why := newIdleFeed(t), fmt.Errorf("%w: %w", errLog, mergedlog.ErrOverrun)
 	ran := make(chan error, 1)
 	f.Go(func(ctx context.Context) { <-ctx.Done(); ran <- f.Log.Err() })
 	require.NoError(t, f.Err())
@@ -151,7 +151,7 @@ func unreadDelete(rev int64, key string) mergedlog.Event {
 // hold, and an unread delete drops the entry. Older events and uncached keys
 // are ignored.
 func TestRefreshCache(t *testing.T) {
-	f := still(t)
+	f := newIdleFeed(t)
 	cache := f.cfg.Cache
 	for _, key := range []string{"put", "deleted", "again", "newer", "unread", "removed", "ranged"} {
 		cache.Learn([]byte(key), member.KeyState{MemberMod: 4, MemberCreate: 4, Stamp: 40})

@@ -13,29 +13,29 @@ import (
 )
 
 // fencerHarness is a set of fake members and the processes that follow them.
-type fencerWorld struct {
+type fencerHarness struct {
 	mu        sync.Mutex
-	members   []*cluster
+	members   []*fakeMember
 	processes []*process
 	rtt       time.Duration
 	raises    int
-	looks     int
+	reads     int
 }
 
 // fakeMember is a member whose revisions are the effects in its log.
-type cluster struct {
-	log   []effect
-	fence int64
-	away  bool
-	full  bool // rejects fences
+type fakeMember struct {
+	log         []effect
+	fence       int64
+	unavailable bool
+	full        bool // rejects fences
 }
 
 // effect is a committed stamp, a rejected stamp or a fence.
-type effect struct{ landed, rejected, fence int64 }
+type effect struct{ committed, rejected, fence int64 }
 
 // process is one process's view of the members, delayed by lag.
 type process struct {
-	w        *fencerWorld
+	w        *fencerHarness
 	f        *gapFencer
 	lag      time.Duration
 	pos      []int // by member
@@ -52,10 +52,10 @@ type process struct {
 	reaching *sync.Cond
 }
 
-func newFencerWorld(t *testing.T, members, processes int) *fencerWorld {
-	w := &fencerWorld{rtt: 2 * time.Millisecond}
+func newFencerHarness(t *testing.T, members, processes int) *fencerHarness {
+	w := &fencerHarness{rtt: 2 * time.Millisecond}
 	for range members {
-		w.members = append(w.members, &cluster{})
+		w.members = append(w.members, &fakeMember{})
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -68,7 +68,7 @@ func newFencerWorld(t *testing.T, members, processes int) *fencerWorld {
 		}
 		for m := range members {
 			cfg.Members = append(cfg.Members, fencerMember{
-				Read:  func(ctx context.Context) (member.Fence, error) { return w.look(ctx, m) },
+				Read:  func(ctx context.Context) (member.Fence, error) { return w.readFence(ctx, m) },
 				Raise: func(ctx context.Context, _, rev int64) (member.Fence, error) { return w.raise(ctx, m, rev) },
 				WaitReached: func(ctx context.Context, rev int64) error {
 					return p.waitReached(ctx, m, int(rev))
@@ -91,10 +91,10 @@ func newFencerWorld(t *testing.T, members, processes int) *fencerWorld {
 	return w
 }
 
-func (w *fencerWorld) request(ctx context.Context, m int, do func(c *cluster) member.Fence) (member.Fence, error) {
+func (w *fencerHarness) request(ctx context.Context, m int, do func(c *fakeMember) member.Fence) (member.Fence, error) {
 	time.Sleep(w.rtt / 2)
 	w.mu.Lock()
-	away := w.members[m].away
+	away := w.members[m].unavailable
 	var f member.Fence
 	if !away {
 		f = do(w.members[m])
@@ -108,16 +108,16 @@ func (w *fencerWorld) request(ctx context.Context, m int, do func(c *cluster) me
 	return f, nil
 }
 
-func (w *fencerWorld) look(ctx context.Context, m int) (member.Fence, error) {
-	return w.request(ctx, m, func(c *cluster) member.Fence {
-		w.looks++
+func (w *fencerHarness) readFence(ctx context.Context, m int) (member.Fence, error) {
+	return w.request(ctx, m, func(c *fakeMember) member.Fence {
+		w.reads++
 		return member.Fence{Epoch: 1, Fence: c.fence, Rev: int64(len(c.log))}
 	})
 }
 
-func (w *fencerWorld) raise(ctx context.Context, m int, rev int64) (member.Fence, error) {
+func (w *fencerHarness) raise(ctx context.Context, m int, rev int64) (member.Fence, error) {
 	full := false
-	f, err := w.request(ctx, m, func(c *cluster) member.Fence {
+	f, err := w.request(ctx, m, func(c *fakeMember) member.Fence {
 		w.raises++
 		if full = c.full; full {
 			return member.Fence{}
@@ -136,31 +136,31 @@ func (w *fencerWorld) raise(ctx context.Context, m int, rev int64) (member.Fence
 }
 
 // commit commits a stamp on a member, or marks it rejected if it is fenced.
-func (w *fencerWorld) land(m int, stamp int64) {
+func (w *fencerHarness) commit(m int, stamp int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	e := effect{landed: stamp}
+	e := effect{committed: stamp}
 	if w.members[m].fence >= stamp {
 		e = effect{rejected: stamp}
 	}
 	w.appendLocked(m, e)
 }
 
-func (w *fencerWorld) appendLocked(m int, e effect) {
+func (w *fencerHarness) appendLocked(m int, e effect) {
 	c := w.members[m]
 	c.log = append(c.log, e)
 	n := len(c.log)
 	for _, p := range w.processes {
-		time.AfterFunc(p.lag, func() { p.take(m, n) })
+		time.AfterFunc(p.lag, func() { p.deliver(m, n) })
 	}
 }
 
 // deliver advances the process's view of member m to revision n.
-func (p *process) take(m, n int) {
+func (p *process) deliver(m, n int) {
 	p.w.mu.Lock()
 	for ; p.pos[m] < n; p.pos[m]++ {
 		e := p.w.members[m].log[p.pos[m]]
-		p.highest = max(p.highest, e.landed, e.rejected)
+		p.highest = max(p.highest, e.committed, e.rejected)
 		switch {
 		case e.fence > 0:
 			p.fences[m] = e.fence
@@ -168,7 +168,7 @@ func (p *process) take(m, n int) {
 			p.marks++
 			p.seen[e.rejected] = true
 		default:
-			p.seen[e.landed] = true
+			p.seen[e.committed] = true
 		}
 	}
 	for !p.held && (p.seen[p.closed+1] || p.fencedLocked() > p.closed) {
@@ -251,7 +251,7 @@ func (p *process) FencedMarks() uint64 {
 
 // untilClosed waits until all processes have closed a stamp, and returns how
 // long that took.
-func (w *fencerWorld) untilClosed(t *testing.T, stamp int64) time.Duration {
+func (w *fencerHarness) untilClosed(t *testing.T, stamp int64) time.Duration {
 	begun := time.Now()
 	for _, p := range w.processes {
 		for p.Closed() < stamp {
@@ -266,8 +266,8 @@ func (w *fencerWorld) untilClosed(t *testing.T, stamp int64) time.Duration {
 // raise per member.
 func TestADeadStampIsFencedOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newFencerWorld(t, 3, 1)
-		w.land(1, 2)
+		w := newFencerHarness(t, 3, 1)
+		w.commit(1, 2)
 		require.Less(t, w.untilClosed(t, 2), MinGrace+5*minJitter)
 		require.Equal(t, 3, w.raises)
 	})
@@ -275,14 +275,14 @@ func TestADeadStampIsFencedOff(t *testing.T) {
 
 // However many processes see a gap, few of them raise fences. A single process
 // does not wait for others.
-func TestOfManyProcessesFewRaise(t *testing.T) {
+func TestFewProcessesRaiseEachFence(t *testing.T) {
 	for _, n := range []int{1, 5, 50} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newFencerWorld(t, 3, n)
+			w := newFencerHarness(t, 3, n)
 			stamp := int64(0)
 			gap := func() time.Duration {
 				stamp += 2
-				w.land(int(stamp)%3, stamp)
+				w.commit(int(stamp)%3, stamp)
 				took := w.untilClosed(t, stamp)
 				time.Sleep(quietPeriod)
 				return took
@@ -291,16 +291,16 @@ func TestOfManyProcessesFewRaise(t *testing.T) {
 				gap()
 			}
 			w.mu.Lock()
-			w.raises, w.looks = 0, 0
+			w.raises, w.reads = 0, 0
 			w.mu.Unlock()
 			const gaps = 100
 			var all time.Duration
 			for range gaps {
 				all += gap()
 			}
-			t.Logf("%d processes: %.1f raises, %.1f reads per gap, %v", n, float64(w.raises)/gaps, float64(w.looks)/gaps, all/gaps)
+			t.Logf("%d processes: %.1f raises, %.1f reads per gap, %v", n, float64(w.raises)/gaps, float64(w.reads)/gaps, all/gaps)
 			require.LessOrEqual(t, w.raises, 2*3*gaps, "of %d processes", n)
-			require.LessOrEqual(t, w.looks, 4*3*gaps, "of %d processes", n)
+			require.LessOrEqual(t, w.reads, 4*3*gaps, "of %d processes", n)
 			require.Less(t, all/gaps, MinGrace+maxJitter)
 			if n == 1 {
 				require.Less(t, all/gaps, MinGrace+5*minJitter)
@@ -311,17 +311,17 @@ func TestOfManyProcessesFewRaise(t *testing.T) {
 
 // If commits slow down gradually, the grace period stays ahead of them and none
 // is fenced.
-func TestTheGraceGrowsBeforeAFenceKills(t *testing.T) {
+func TestGracePeriodGrowsWithCommitLatency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newFencerWorld(t, 2, 3)
+		w := newFencerHarness(t, 2, 3)
 		stamp := int64(0)
 		longest := time.Duration(0)
 		for delay := 2 * time.Millisecond; delay < time.Second; delay = delay * 5 / 4 {
 			for range 3 {
 				stamp += 2
-				w.land(0, stamp) // reveals the gap at stamp-1
+				w.commit(0, stamp) // reveals the gap at stamp-1
 				time.Sleep(delay)
-				w.land(1, stamp-1)
+				w.commit(1, stamp-1)
 				w.untilClosed(t, stamp)
 			}
 			longest = delay
@@ -339,9 +339,9 @@ func TestTheGraceGrowsBeforeAFenceKills(t *testing.T) {
 // period.
 func TestDeadStampsDoNotMakeTheGraceGrow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newFencerWorld(t, 2, 2)
+		w := newFencerHarness(t, 2, 2)
 		for stamp := int64(2); stamp < 100; stamp += 2 {
-			w.land(0, stamp)
+			w.commit(0, stamp)
 			w.untilClosed(t, stamp)
 		}
 		require.Equal(t, MinGrace, w.processes[0].f.Grace())
@@ -350,16 +350,16 @@ func TestDeadStampsDoNotMakeTheGraceGrow(t *testing.T) {
 
 // When a fence rejects a write, every process doubles its grace period. It
 // halves again in quiet periods.
-func TestKillsDoubleTheGrace(t *testing.T) {
+func TestFencedWritesDoubleGracePeriod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newFencerWorld(t, 2, 2)
+		w := newFencerHarness(t, 2, 2)
 		stamp := int64(0)
 		for want := 2 * MinGrace; want < maxGrace; want *= 2 {
 			stamp += 2
-			w.land(0, stamp)
+			w.commit(0, stamp)
 			w.untilClosed(t, stamp)
 			time.Sleep(w.processes[0].f.Grace())
-			w.land(1, stamp-1) // too late
+			w.commit(1, stamp-1) // too late
 			time.Sleep(2 * w.processes[0].lag)
 			synctest.Wait()
 			for _, p := range w.processes {
@@ -377,29 +377,29 @@ func TestKillsDoubleTheGrace(t *testing.T) {
 // fence, and does not consider any member unavailable.
 func TestASlowProcessFencesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newFencerWorld(t, 2, 1)
+		w := newFencerHarness(t, 2, 1)
 		p := w.processes[0]
 		p.lag = 700 * time.Millisecond
-		w.land(0, 1)
+		w.commit(0, 1)
 		p.f.Await(1, 1)
 		w.untilClosed(t, 1)
 		require.Zero(t, w.raises)
-		require.NotZero(t, w.looks)
+		require.NotZero(t, w.reads)
 	})
 }
 
 // If a member responds but the log does not show its new fence, the fencer does
 // not repeat the raise in a tight loop.
-func TestARaiseThatDoesNotShowIsNotRepeatedAtOnce(t *testing.T) {
+func TestUnobservedRaiseIsRateLimited(t *testing.T) {
 	for name, late := range map[string]bool{"its stream is stalled": false, "it has not begun": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newFencerWorld(t, 2, 1)
+				w := newFencerHarness(t, 2, 1)
 				p := w.processes[0]
 				if p.late = late; !late {
 					p.lag = time.Hour
 				}
-				w.members[1].away = true
+				w.members[1].unavailable = true
 				p.f.Await(1, 1)
 				time.Sleep(5 * time.Second)
 				require.True(t, p.f.Stuck())
@@ -414,11 +414,11 @@ func TestARaiseThatDoesNotShowIsNotRepeatedAtOnce(t *testing.T) {
 
 // If no caller in this process waits for a gap, the fencer leaves it to other
 // processes for a while.
-func TestWhatNobodyWantsIsFencedLate(t *testing.T) {
+func TestGapWithoutWaitersIsFencedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newFencerWorld(t, 2, 1)
+		w := newFencerHarness(t, 2, 1)
 		w.processes[0].wanted = false
-		w.land(0, 2)
+		w.commit(0, 2)
 		took := w.untilClosed(t, 2)
 		require.Greater(t, took, unwantedDelay)
 		require.Less(t, took, unwantedDelay+MinGrace+recheckInterval+5*minJitter)

@@ -48,17 +48,17 @@ type feedHarness struct {
 
 func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 	w := &feedHarness{t: t}
-	life := syncutil.NewStopper(t.Context())
+	stopper := syncutil.NewStopper(t.Context())
 	r, err := keyspace.NewRing(append([]string{"a", "b"}, more...), 16, keyspace.Policy{})
 	require.NoError(t, err)
 	w.cfg = &Config{
-		Stopper: life, Ring: r, Cache: member.NewStateCache(100), InDoubt: mergedlog.NewInDoubtWrites(len(r.Names()), r.Slot),
+		Stopper: stopper, Ring: r, Cache: member.NewStateCache(100), InDoubt: mergedlog.NewInDoubtWrites(len(r.Names()), r.Slot),
 		MaxTxnOps: 128, Timeout: time.Second, Logger: zap.NewNop(),
 		Holds: func(int64) bool { return false }, OnFence: func() {},
 		FinishDecided: func(context.Context, *Feed, int64) error { return w.step("finish decided") },
-		Resolver:      func(*Feed) Resolver { return idle{} },
+		Resolver:      func(*Feed) Resolver { return idleResolver{} },
 	}
-	w.cfg.Feeds = NewCurrent(life, Identity{Epoch: func() int64 { return w.cfg.Clock.Epoch() }})
+	w.cfg.Feeds = NewCurrent(stopper, Identity{Epoch: func() int64 { return w.cfg.Clock.Epoch() }})
 	clocks := clock.Config{Coordinator: etcdfake.New(100).Client(nil), ClusterID: 7, CoordinatorID: 100, Highest: w.cfg.Feeds.Highest}
 	leases := lease.Config{MaxTxnOps: 128, Logger: zap.NewNop(), Watch: func() clientv3.Watcher { return nil }}
 	for i, name := range r.Names() {
@@ -67,8 +67,8 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 		w.members, w.streams = append(w.members, s), append(w.streams, st)
 		etcdfake.SeedMember(t, s, 0, 0, 1)
 		m := member.New(member.Config{
-			Index: i, Name: name, KV: s.Client(w.note(name)), Watches: func() pb.WatchClient { return bridge.WatchClient(st) },
-			Stopper: life, Timeout: time.Second, MaxTxnOps: 128, Logger: zap.NewNop(),
+			Index: i, Name: name, KV: s.Client(w.interceptor(name)), Watches: func() pb.WatchClient { return bridge.WatchClient(st) },
+			Stopper: stopper, Timeout: time.Second, MaxTxnOps: 128, Logger: zap.NewNop(),
 			Stopped: func() error { return nil }, OnRevision: w.cfg.InDoubt.Reached, OnRequest: func(int, string, error) {},
 		})
 		w.cfg.Members = append(w.cfg.Members, m)
@@ -119,7 +119,7 @@ func (w *feedHarness) deny(member string) {
 
 // interceptor records a member's requests as steps, and injects errors and
 // delays.
-func (w *feedHarness) note(name string) etcdfake.Interceptor {
+func (w *feedHarness) interceptor(name string) etcdfake.Interceptor {
 	return func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if w.denied() == name {
 			return nil, rpctypes.ErrGRPCPermissionDenied
@@ -156,21 +156,21 @@ func (w *feedHarness) txn(member int, ops ...*pb.RequestOp) {
 
 // write commits a new key at a new stamp on a member, and returns the stamp.
 func (w *feedHarness) write(member int, key string) int64 {
-	stamp, land := w.take(member, key)
-	land()
+	stamp, commit := w.allocate(member, key)
+	commit()
 	return stamp
 }
 
 // allocate is write in two steps: it allocates the stamp, and commit writes the
 // key.
-func (w *feedHarness) take(member int, key string) (stamp int64, land func()) {
+func (w *feedHarness) allocate(member int, key string) (stamp int64, commit func()) {
 	stamp, epoch, err := w.cfg.Clock.Take(w.t.Context(), 1)
 	require.NoError(w.t, err)
-	return stamp, func() { w.txn(member, landing(key, epoch, stamp)...) }
+	return stamp, func() { w.txn(member, putOps(key, epoch, stamp)...) }
 }
 
 // putOps returns the operations that commit a new key.
-func landing(key string, epoch, stamp int64) []*pb.RequestOp {
+func putOps(key string, epoch, stamp int64) []*pb.RequestOp {
 	h := format.Header{Stamp: stamp, Create: stamp}
 	e := format.Mark{Stamp: stamp, Kind: format.MarkCommitted, Names: []format.Name{{Touch: format.TouchPut, Key: []byte(key)}}}
 	clock := format.ClockRecord{Epoch: epoch, Highest: stamp}
@@ -182,10 +182,10 @@ func landing(key string, epoch, stamp int64) []*pb.RequestOp {
 }
 
 // idleResolver is a Resolver for feeds without locks.
-type idle struct{}
+type idleResolver struct{}
 
-func (idle) Run(ctx context.Context) { <-ctx.Done() }
-func (idle) Kick()                   {}
+func (idleResolver) Run(ctx context.Context) { <-ctx.Done() }
+func (idleResolver) Kick()                   {}
 
 // streams is a member's Watch service, with injectable failures.
 type streams struct {
@@ -197,14 +197,14 @@ type streams struct {
 	broken    chan struct{} // closed to break the open streams
 	compacted int64
 	noLeader  bool    // fail the next history watch
-	asked     []int64 // start revisions of all watchers
+	startRevs []int64 // start revisions of all watchers
 	denied    string  // watches of this key are denied
 	progress  int     // number of progress requests
 }
 
 // disconnect breaks all streams. New streams find the history compacted at the
 // given revision, unless it is 0.
-func (s *streams) breakOff(compacted int64) {
+func (s *streams) disconnect(compacted int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.compacted = compacted
@@ -225,11 +225,11 @@ func (s *streams) Watch(stream pb.Watch_WatchServer) error {
 		case <-ctx.Done():
 		}
 	}()
-	return s.member.Watch(&watched{Watch_WatchServer: stream, s: s, ctx: ctx})
+	return s.member.Watch(&interceptedStream{Watch_WatchServer: stream, s: s, ctx: ctx})
 }
 
 // interceptedStream is the server side of a stream.
-type watched struct {
+type interceptedStream struct {
 	pb.Watch_WatchServer
 	s    *streams
 	ctx  context.Context
@@ -238,9 +238,9 @@ type watched struct {
 	denied []int64 // IDs of denied watchers
 }
 
-func (w *watched) Context() context.Context { return w.ctx }
+func (w *interceptedStream) Context() context.Context { return w.ctx }
 
-func (w *watched) Send(r *pb.WatchResponse) error {
+func (w *interceptedStream) Send(r *pb.WatchResponse) error {
 	w.s.mu.Lock()
 	denied := slices.Contains(w.denied, r.WatchId)
 	w.s.mu.Unlock()
@@ -253,7 +253,7 @@ func (w *watched) Send(r *pb.WatchResponse) error {
 	return w.Watch_WatchServer.Send(r)
 }
 
-func (w *watched) Recv() (*pb.WatchRequest, error) {
+func (w *interceptedStream) Recv() (*pb.WatchRequest, error) {
 	r, err := w.Watch_WatchServer.Recv()
 	if r.GetProgressRequest() != nil {
 		w.s.mu.Lock()
@@ -266,7 +266,7 @@ func (w *watched) Recv() (*pb.WatchRequest, error) {
 			w.denied = append(w.denied, create.WatchId)
 		}
 		compacted := w.s.compacted
-		w.s.asked = append(w.s.asked, create.StartRevision)
+		w.s.startRevs = append(w.s.startRevs, create.StartRevision)
 		ends := w.s.noLeader && create.WatchId == 0 // only history watches have ID 0
 		w.s.noLeader = w.s.noLeader && !ends
 		w.s.mu.Unlock()

@@ -39,7 +39,7 @@ func TestAwaitUnlocked(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := still(t)
+				f := newIdleFeed(t)
 				f.Log = mergedlog.New(mergedlog.Config{Members: 1, SlotOf: r.Slot})
 				var held []mergedlog.Lock
 				for _, slot := range tt.lock {
@@ -80,7 +80,7 @@ func TestAwaitUnlockedEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, err := keyspace.NewRing([]string{"a"}, 16, keyspace.Policy{})
 		require.NoError(t, err)
-		f := still(t)
+		f := newIdleFeed(t)
 		f.Log.Open(0, mergedlog.MemberState{Rev: 9, Epoch: 1}, mergedlog.Lock{Slot: mergedlog.WholeMember, Held: true, Holder: format.Holder{Primary: 1}})
 		c := NewCurrent(f.cfg.Stopper, Identity{})
 		c.Set(f)

@@ -22,7 +22,7 @@ import (
 
 // Open reads each member's records before it starts that stream. It starts all
 // streams before it raises fences and finishes decided transactions.
-func TestOrderOfOpening(t *testing.T) {
+func TestOpenOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		stamp := w.write(0, "k")
@@ -49,14 +49,14 @@ func TestOrderOfOpening(t *testing.T) {
 // If requests are slow, commits are too, so Open grants in-flight writes more
 // than the minimum grace period. Otherwise the write would be rejected or, as
 // it has no guard here, commit behind the fence.
-func TestAnOpeningGrantsAGrace(t *testing.T) {
+func TestOpenWaitsForSlowWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		w.slow = 300 * time.Millisecond
-		stamp, land := w.take(0, "k")
+		stamp, commit := w.allocate(0, "k")
 		w.onStep = func(what string) {
 			if what == "leases b" { // the last request before the clock is read
-				time.AfterFunc(3*w.slow, land)
+				time.AfterFunc(3*w.slow, commit)
 			}
 		}
 		f := w.open()
@@ -76,12 +76,12 @@ func TestStreamsAreReopened(t *testing.T) {
 		synctest.Wait()
 		seen := f.Log.Position(1).Rev
 		require.Equal(t, w.members[1].Revision(), seen)
-		w.streams[1].breakOff(0)
+		w.streams[1].disconnect(0)
 		synctest.Wait()
 		stamp := w.write(1, "l")
 		time.Sleep(2 * streamRetry)
 		synctest.Wait()
-		asked := w.streams[1].asked
+		asked := w.streams[1].startRevs
 		require.Equal(t, seen+1, asked[len(asked)-1])
 		require.Equal(t, w.members[1].Revision(), f.Log.Position(1).Rev)
 		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
@@ -97,14 +97,14 @@ func TestCompactionEndsTheFeed(t *testing.T) {
 		f := w.open()
 		stamp := w.write(0, "k")
 		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
-		w.streams[0].breakOff(w.members[0].Revision() + 2)
+		w.streams[0].disconnect(w.members[0].Revision() + 2)
 		synctest.Wait()
 		w.write(0, "missed")
 		<-f.Done()
 		require.ErrorIs(t, f.Err(), mergedlog.ErrOverrun)
 		require.NotErrorIs(t, f.Err(), ErrFatal)
 		f.Close()
-		w.streams[0].breakOff(0)
+		w.streams[0].disconnect(0)
 		known := w.cfg.Feeds.Known()
 		next := w.open()
 		require.GreaterOrEqual(t, w.cfg.Feeds.Known(), known)
@@ -114,7 +114,7 @@ func TestCompactionEndsTheFeed(t *testing.T) {
 }
 
 // Close waits for the feed's goroutines, even if members do not respond.
-func TestCloseLeavesNothing(t *testing.T) {
+func TestCloseWaitsForGoroutines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		f := w.open()
@@ -133,7 +133,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 }
 
 // An Open that times out leaks no goroutines.
-func TestAnOpeningIsGivenUp(t *testing.T) {
+func TestOpenTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		w.members[0].SetDown(true)
@@ -148,7 +148,7 @@ func TestAnOpeningIsGivenUp(t *testing.T) {
 
 // Open begins with the members that respond. Known covers all earlier
 // acknowledged writes, and the other members join when they recover.
-func TestAnOpeningWithoutAMember(t *testing.T) {
+func TestOpenWithUnavailableMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		key := w.keyOn(0)
@@ -161,7 +161,7 @@ func TestAnOpeningWithoutAMember(t *testing.T) {
 		watch := watchOn(t, f, key)
 		later := w.write(0, key)
 		require.NoError(t, f.Log.WaitClosedFor(t.Context(), []int{0}, []byte(key), nil, later))
-		requireTold(t, watch, later)
+		requireEvent(t, watch, later)
 
 		w.members[1].SetDown(false)
 		require.NoError(t, f.Log.WaitClosed(t.Context(), later))
@@ -171,14 +171,14 @@ func TestAnOpeningWithoutAMember(t *testing.T) {
 
 // Transient errors while a recovered member joins do not end the feed. Examples
 // are an election while its history is read, and a lost response.
-func TestALateMemberMeetsErrors(t *testing.T) {
+func TestLateMemberSurvivesTransientErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		w.open().Close()
 		key := w.keyOn(1)
 		stamp, epoch, err := w.cfg.Clock.Take(t.Context(), 1)
 		require.NoError(t, err)
-		ops := landing(key, epoch, stamp)
+		ops := putOps(key, epoch, stamp)
 		w.cfg.InDoubt.Track(1, epoch, mergedlog.Sent{Stamp: stamp, Txn: &pb.TxnRequest{Success: ops}})
 		defer w.cfg.InDoubt.Untrack(1, epoch, stamp)
 		w.txn(1, ops...)
@@ -200,7 +200,7 @@ func TestALateMemberMeetsErrors(t *testing.T) {
 
 // A member that recovers but rejects every request still counts as unavailable.
 // It neither ends the feed nor blocks other members.
-func TestALateMemberRefuses(t *testing.T) {
+func TestLateMemberRejectsRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t, "c")
 		key := w.keyOn(2)
@@ -222,17 +222,17 @@ func TestALateMemberRefuses(t *testing.T) {
 
 // A watch receives its member's events while a write is in flight to another,
 // unavailable member.
-func TestAWatchWhileAMemberIsAway(t *testing.T) {
+func TestWatchWhileMemberIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		f := w.open()
 		key := w.keyOn(0)
 		watch := watchOn(t, f, key)
-		w.take(1, w.keyOn(1))
+		w.allocate(1, w.keyOn(1))
 		w.members[1].SetDown(true)
-		requireTold(t, watch, w.write(0, key))
+		requireEvent(t, watch, w.write(0, key))
 		w.members[1].SetDown(false)
-		requireTold(t, watch, w.write(0, key))
+		requireEvent(t, watch, w.write(0, key))
 	})
 }
 
@@ -250,7 +250,7 @@ func watchOn(t *testing.T, f *Feed, key string) pb.Watch_WatchClient {
 	return watch
 }
 
-func requireTold(t *testing.T, watch pb.Watch_WatchClient, rev int64) {
+func requireEvent(t *testing.T, watch pb.Watch_WatchClient, rev int64) {
 	t.Helper()
 	resp, err := watch.Recv()
 	require.NoError(t, err)
@@ -260,7 +260,7 @@ func requireTold(t *testing.T, watch pb.Watch_WatchClient, rev int64) {
 
 // A member that is out of space rejects fences. Open treats it as unavailable,
 // and the other members proceed without it.
-func TestAnOpeningWithAFullMember(t *testing.T) {
+func TestOpenWithFullMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		key := w.keyOn(0)
@@ -276,7 +276,7 @@ func TestAnOpeningWithAFullMember(t *testing.T) {
 		full.Store(true)
 		f := w.open()
 		require.NoError(t, f.Log.WaitClosedFor(t.Context(), []int{0}, []byte(key), nil, stamp))
-		_, _ = w.take(0, key) // never commits
+		_, _ = w.allocate(0, key) // never commits
 		stamp = w.write(0, key)
 		f.Fencer.Await(w.cfg.Clock.Epoch(), stamp)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

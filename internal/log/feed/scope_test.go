@@ -20,19 +20,19 @@ import (
 // only if no watcher lags or starts in the future, and may precede a watcher's
 // creation response. That response may overtake earlier ones.
 type server struct {
-	t       *rapid.T
-	revs    [][]*mvccpb.Event // revision i+1 at i
-	keys    map[string]bool
-	stamp   int64
-	watches []*native
-	asked   bool
-	out     []response
+	t                 *rapid.T
+	revs              [][]*mvccpb.Event // revision i+1 at i
+	keys              map[string]bool
+	stamp             int64
+	watches           []*fakeWatcher
+	progressRequested bool
+	out               []response
 }
 
-type native struct {
+type fakeWatcher struct {
 	watchSpec
 	announced bool
-	born      int64 // server revision at creation
+	createdAt int64 // server revision at creation
 	sent      int64
 }
 
@@ -95,26 +95,26 @@ func (s *server) write() {
 }
 
 // apply performs the actions that the scope requests.
-func (s *server) obey(o streamActions) {
+func (s *server) apply(o streamActions) {
 	for _, w := range o.Open {
-		n := &native{watchSpec: w, born: s.rev(), sent: w.From - 1}
+		n := &fakeWatcher{watchSpec: w, createdAt: s.rev(), sent: w.From - 1}
 		if w.From == 0 {
 			n.sent = s.rev()
 		}
 		s.watches = append(s.watches, n)
 	}
 	for _, id := range o.Close {
-		s.watches = slices.DeleteFunc(s.watches, func(n *native) bool { return n.ID == id })
+		s.watches = slices.DeleteFunc(s.watches, func(n *fakeWatcher) bool { return n.ID == id })
 	}
-	s.asked = s.asked || o.RequestProgress
+	s.progressRequested = s.progressRequested || o.RequestProgress
 }
 
 // serve may send one pending response.
 func (s *server) serve() {
-	s.asked = s.asked || s.draw(10) == 0 // the stream's liveness check
-	if s.asked && s.draw(3) == 0 {
-		s.asked = false
-		if !slices.ContainsFunc(s.watches, func(n *native) bool { return n.sent < s.rev() || n.From > s.rev() }) {
+	s.progressRequested = s.progressRequested || s.draw(10) == 0 // the stream's liveness check
+	if s.progressRequested && s.draw(3) == 0 {
+		s.progressRequested = false
+		if !slices.ContainsFunc(s.watches, func(n *fakeWatcher) bool { return n.sent < s.rev() || n.From > s.rev() }) {
 			s.out = append(s.out, response{rev: s.rev()})
 		}
 		return
@@ -130,26 +130,26 @@ func (s *server) serve() {
 	s.send(n)
 }
 
-func (s *server) announce(n *native) {
+func (s *server) announce(n *fakeWatcher) {
 	n.announced = true
 	at := len(s.out)
 	for at > 0 && !s.out[at-1].created && !s.out[at-1].compacts && s.draw(2) == 0 {
 		at--
 	}
-	s.out = slices.Insert(s.out, at, response{watcher: n.ID, created: true, rev: n.born})
+	s.out = slices.Insert(s.out, at, response{watcher: n.ID, created: true, rev: n.createdAt})
 }
 
-func (s *server) send(n *native) {
+func (s *server) send(n *fakeWatcher) {
 	for n.sent < s.rev() {
 		n.sent++
-		if evs := chosen(s.revs[n.sent-1], n.Keys.Contains); len(evs) > 0 {
+		if evs := filterEvents(s.revs[n.sent-1], n.Keys.Contains); len(evs) > 0 {
 			s.out = append(s.out, response{watcher: n.ID, rev: s.rev(), events: evs})
 			return
 		}
 	}
 }
 
-func chosen(evs []*mvccpb.Event, in func([]byte) bool) (out []*mvccpb.Event) {
+func filterEvents(evs []*mvccpb.Event, in func([]byte) bool) (out []*mvccpb.Event) {
 	for _, ev := range evs {
 		if in(ev.Kv.Key) {
 			out = append(out, ev)
@@ -168,8 +168,8 @@ type scopeProcess struct {
 }
 
 func (p *scopeProcess) begin() {
-	p.watches, p.server.out, p.asked = nil, nil, false
-	p.obey(p.scope.Begin(p.out, true))
+	p.watches, p.server.out, p.progressRequested = nil, nil, false
+	p.apply(p.scope.Begin(p.out, true))
 }
 
 // arrive delivers the next response to the scope.
@@ -183,7 +183,7 @@ func (p *scopeProcess) arrive() {
 	var err error
 	switch {
 	case r.watcher == 0:
-		if slices.ContainsFunc(p.watches, func(n *native) bool { return n.From > 0 && r.rev <= n.born }) ||
+		if slices.ContainsFunc(p.watches, func(n *fakeWatcher) bool { return n.From > 0 && r.rev <= n.createdAt }) ||
 			slices.ContainsFunc(p.server.out, func(r response) bool { return r.compacts }) {
 			p.covered = map[string]keyspace.Range{} // may predate the watcher
 		}
@@ -202,8 +202,8 @@ func (p *scopeProcess) arrive() {
 		return
 	}
 	require.NoError(p.t, err)
-	p.take(revs)
-	p.obey(p.scope.Actions())
+	p.checkReleased(revs)
+	p.apply(p.scope.Actions())
 	for _, keys := range p.wants {
 		if rev, ok := p.scope.Covered(keys); ok && rev <= p.out {
 			p.covered[keys.String()] = keys
@@ -212,11 +212,11 @@ func (p *scopeProcess) arrive() {
 }
 
 // checkReleased checks the revisions that the scope releases.
-func (p *scopeProcess) take(revs []mergedlog.MemberRevision) {
+func (p *scopeProcess) checkReleased(revs []mergedlog.MemberRevision) {
 	for _, r := range revs {
 		p.out++
 		require.Equal(p.t, p.out, r.Rev, "revisions come in order, without a gap")
-		want := chosen(p.revs[r.Rev-1], func(key []byte) bool { return !r.Scoped || format.Followed(key) || r.Covered.Contains(key) })
+		want := filterEvents(p.revs[r.Rev-1], func(key []byte) bool { return !r.Scoped || format.Followed(key) || r.Covered.Contains(key) })
 		require.ElementsMatch(p.t, namesOf(want), namesOf(r.Events), "revision %d, whole %v", r.Rev, r.Covered.Ranges())
 		for _, keys := range p.covered {
 			require.True(p.t, !r.Scoped || len(r.Covered.Outside(keys.Above([]byte{1}))) == 0, "revision %d lacks %v, which was covered", r.Rev, keys)
@@ -235,7 +235,7 @@ func namesOf(evs []*mvccpb.Event) (out []string) {
 }
 
 // changeInterest adds or removes a watched range.
-func (p *scopeProcess) interest() {
+func (p *scopeProcess) changeInterest() {
 	if n := len(p.wants); n > 0 && p.draw(2) == 0 {
 		keys := p.wants[p.draw(n)]
 		p.wants = slices.DeleteFunc(p.wants, func(r keyspace.Range) bool { return r.String() == keys.String() })
@@ -255,12 +255,12 @@ func (p *scopeProcess) interest() {
 		p.wants = append(p.wants, keys)
 		p.scope.Want(keys)
 	}
-	p.obey(p.scope.Actions())
+	p.apply(p.scope.Actions())
 }
 
 // TestScopeModel adds and removes ranges while watchers lag, disconnect and are
 // compacted.
-func TestModel(t *testing.T) {
+func TestScopeModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := &scopeProcess{server: &server{t: t, keys: map[string]bool{}}, scope: newScope(), covered: map[string]keyspace.Range{}}
 		for range p.draw(5) {
@@ -277,14 +277,14 @@ func TestModel(t *testing.T) {
 			case x < 35:
 				p.arrive()
 			case x < 38:
-				p.interest()
+				p.changeInterest()
 			case x < 39:
 				p.begin() // the stream broke; ranges stay covered
 			default:
 				if n := len(p.watches); n > 1 { // compaction ends a range's watcher
 					if w := p.watches[1+p.draw(n-1)]; w.announced {
 						p.server.out = append(p.server.out, response{watcher: w.ID, compacts: true})
-						p.watches = slices.DeleteFunc(p.watches, func(o *native) bool { return o == w })
+						p.watches = slices.DeleteFunc(p.watches, func(o *fakeWatcher) bool { return o == w })
 					}
 				}
 			}
@@ -304,7 +304,7 @@ func (p *scopeProcess) quiesce() {
 				p.send(n)
 			}
 		}
-		require.False(p.t, slices.ContainsFunc(p.watches, func(n *native) bool { return n.From > p.rev() }), "an idle server must be able to report progress")
+		require.False(p.t, slices.ContainsFunc(p.watches, func(n *fakeWatcher) bool { return n.From > p.rev() }), "an idle server must be able to report progress")
 		p.server.out = append(p.server.out, response{rev: p.rev()})
 		for len(p.server.out) > 0 {
 			p.arrive()

@@ -22,7 +22,7 @@ import (
 // A foreign write touches no followed record. The stream detects it by the
 // skipped revision, or by progress if it is the last one, and the error names
 // its key.
-func TestForeignWritesAreFoundByWhatIsSkipped(t *testing.T) {
+func TestSkippedRevisionRevealsForeignWrite(t *testing.T) {
 	for name, more := range map[string]bool{"last": false, "skipped": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -73,7 +73,7 @@ func unreadOf(t *testing.T, f *Feed) (keys []string) {
 
 // The log holds values only for watched keys. Other events are read on demand
 // for lists and for watches that start in the past.
-func TestWhatIsWatchedIsRead(t *testing.T) {
+func TestOnlyWatchedKeysAreStreamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		f := w.open()
@@ -114,9 +114,9 @@ func TestAListEndsWithTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		f := w.open()
-		first, land := w.take(0, "a")
+		first, commit := w.allocate(0, "a")
 		second := w.write(0, "b")
-		land()
+		commit()
 		require.NoError(t, f.Log.WaitClosed(t.Context(), second))
 		w.members[0].SetDown(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -149,7 +149,7 @@ func TestASnapshotInMemory(t *testing.T) {
 
 // A watch from the current revision waits until its keys are followed, but not
 // for an unavailable member.
-func TestCoveredGivesUp(t *testing.T) {
+func TestCoveredDoesNotWaitForUnavailableMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		f := w.open()
@@ -158,7 +158,7 @@ func TestCoveredGivesUp(t *testing.T) {
 		defer s.Leave(keys)
 		require.Positive(t, s.Covered(t.Context(), keys))
 		w.members[1].SetDown(true)
-		w.streams[1].breakOff(0)
+		w.streams[1].disconnect(0)
 		synctest.Wait()
 		s.Follow(others)
 		defer s.Leave(others)
@@ -169,15 +169,15 @@ func TestCoveredGivesUp(t *testing.T) {
 
 // A member rejects new ranges on a stream whose token has expired. A new stream
 // gets a new token, which does not help if permission is denied.
-func TestARefusedRangeRenewsTheStream(t *testing.T) {
+func TestRejectedRangeRenewsStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		s := w.open().streams[0]
-		refused := wire.WatchResponse{Watcher: clientv3.InvalidWatchID, Created: true, Canceled: true, Reason: "etcdserver: invalid auth token"}
-		_, err := s.handle(refused)
+		rejected := wire.WatchResponse{Watcher: clientv3.InvalidWatchID, Created: true, Canceled: true, Reason: "etcdserver: invalid auth token"}
+		_, err := s.handle(rejected)
 		require.ErrorContains(t, err, "invalid auth token")
 		s.rejection = nil // as the end of the stream does
-		_, err = s.handle(refused)
+		_, err = s.handle(rejected)
 		require.NoError(t, err)
 		time.Sleep(renewAfter)
 		_, err = s.handle(wire.WatchResponse{Watcher: clientv3.InvalidWatchID})

@@ -16,20 +16,20 @@ import (
 
 // The outcome of a write that was in flight between two feeds is found in the
 // member's history or, after compaction, in its remaining state.
-func TestRecall(t *testing.T) {
+func TestInDoubtWriteIsResolvedAcrossFeeds(t *testing.T) {
 	const key = "k"
 	for name, tt := range map[string]struct {
-		lands, again bool // the write commits; a later one overwrites it
-		compact      bool // compact the member afterwards
-		want         mergedlog.OutcomeKind
-		err          error
+		commits, again bool // the write commits; a later one overwrites it
+		compact        bool // compact the member afterwards
+		want           mergedlog.OutcomeKind
+		err            error
 	}{
-		"it commits":                            {lands: true, want: mergedlog.Committed},
-		"it commits, and the key was put again": {lands: true, again: true, want: mergedlog.Committed},
+		"it commits":                            {commits: true, want: mergedlog.Committed},
+		"it commits, and the key was put again": {commits: true, again: true, want: mergedlog.Committed},
 		"it never commits":                      {want: mergedlog.Dead},
 		"only another write of the key commits": {again: true, want: mergedlog.Dead},
-		"compacted: the key still shows it":     {lands: true, compact: true, want: mergedlog.Committed},
-		"compacted: the key was overwritten":    {lands: true, again: true, compact: true, err: mergedlog.ErrForgotten},
+		"compacted: the key still shows it":     {commits: true, compact: true, want: mergedlog.Committed},
+		"compacted: the key was overwritten":    {commits: true, again: true, compact: true, err: mergedlog.ErrForgotten},
 		"compacted: it cannot have committed":   {compact: true, want: mergedlog.Dead},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -40,12 +40,12 @@ func TestRecall(t *testing.T) {
 				f := w.open()
 				stamp, epoch, err := w.cfg.Clock.Take(t.Context(), 1)
 				require.NoError(t, err)
-				ops := landing(key, epoch, stamp)
+				ops := putOps(key, epoch, stamp)
 				w.cfg.InDoubt.Track(0, epoch, mergedlog.Sent{Stamp: stamp, Txn: &pb.TxnRequest{Success: ops}})
 				defer w.cfg.InDoubt.Untrack(0, epoch, stamp)
 				f.Close()
 
-				if tt.lands {
+				if tt.commits {
 					w.txn(0, ops...)
 				}
 				if tt.again {
@@ -55,7 +55,7 @@ func TestRecall(t *testing.T) {
 					w.txn(0, kvtest.Put(format.KeyLock, "")) // a revision without a stamp
 					_, err := s.Client(nil).Compact(t.Context(), &pb.CompactionRequest{Revision: s.Revision()})
 					require.NoError(t, err)
-					w.streams[0].breakOff(s.Revision())
+					w.streams[0].disconnect(s.Revision())
 				}
 				w.open()
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

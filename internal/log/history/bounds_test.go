@@ -14,22 +14,22 @@ import (
 )
 
 // countingMember counts a member's clock reads, manifest reads and watches.
-type counted struct {
+type countingMember struct {
 	*member
 	clocks, manifests, watches int
 }
 
-func (c *counted) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
+func (c *countingMember) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
 	c.watches++
 	return c.member.Watch(ctx, from, prevKV, fn)
 }
 
-func (c *counted) Clock(ctx context.Context, rev int64) (format.ClockRecord, error) {
+func (c *countingMember) Clock(ctx context.Context, rev int64) (format.ClockRecord, error) {
 	c.clocks++
 	return c.member.Clock(ctx, rev)
 }
 
-func (c *counted) Manifests(ctx context.Context, from, to int64) ([]mergedlog.MemberRevision, error) {
+func (c *countingMember) Manifests(ctx context.Context, from, to int64) ([]mergedlog.MemberRevision, error) {
 	c.manifests++
 	return c.member.Manifests(ctx, from, to)
 }
@@ -39,7 +39,7 @@ func (c *counted) Manifests(ctx context.Context, from, to int64) ([]mergedlog.Me
 // make the member read all that history and block writes meanwhile.
 func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
 	p := directed(t, 1, puts(2000), puts(50))
-	m := &counted{member: p.members[0]}
+	m := &countingMember{member: p.members[0]}
 	cfg := Config{Log: p.log, Members: []Member{m}, SlotOf: testSlot, Compacted: p.Compacted}
 	p.h = New(cfg)
 	probes := 2 * bits.Len(uint(m.rev()))
@@ -47,18 +47,18 @@ func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
 	_, err := p.log.Snapshot(began+21, []int{0}, []byte{0}, []byte{0})
 	require.ErrorIs(t, err, mergedlog.ErrEvicted)
 	for _, r := range []int64{1000, 1001, 2, 3999, began + 20, began + 21} {
-		for _, most := range []int{probes, 0} { // cached the second time, as for a list's next page
+		for _, limit := range []int{probes, 0} { // cached the second time, as for a list's next page
 			m.clocks, m.manifests = 0, 0
-			require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: r, member: 1}))
-			require.LessOrEqual(t, m.clocks, most, "at %d", r)
-			require.LessOrEqual(t, m.manifests, 1+min(most, 1), "the tail, and once the revision after the base, at %d", r)
+			require.NoError(t, p.checkQuery(t.Context(), query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: r, member: 1}))
+			require.LessOrEqual(t, m.clocks, limit, "at %d", r)
+			require.LessOrEqual(t, m.manifests, 1+min(limit, 1), "the tail, and once the revision after the base, at %d", r)
 			require.Zero(t, m.watches, "at %d", r)
 		}
 	}
 	p.compact(compaction{rev: 1002, silent: true})
 	_, err = p.h.Snapshot(t.Context(), 999, []int{0}, []byte{0}, []byte{0})
 	require.Equal(t, rpctypes.ErrGRPCCompacted, err, "cached bounds do not survive compaction")
-	require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 1002, member: 1}))
+	require.NoError(t, p.checkQuery(t.Context(), query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: 1002, member: 1}))
 	_, err = New(cfg).Snapshot(t.Context(), 999, []int{0}, []byte{0}, []byte{0})
 	require.Equal(t, rpctypes.ErrGRPCCompacted, err)
 	require.Zero(t, m.watches, "compaction is detected without a watch")
@@ -69,8 +69,8 @@ func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
 	p := directed(t, 1, func(w *historyModel) {
 		for i, change := range []func(c *change){
 			func(c *change) { c.put(keyName(0, 0), 2); c.put(keyName(0, 1), 2) },
-			func(c *change) { c.put(keyName(0, 2), 4); w.flying = []int64{3} },
-			func(c *change) { c.delRange(0, 1, 3); w.flying = nil },
+			func(c *change) { c.put(keyName(0, 2), 4); w.inFlight = []int64{3} },
+			func(c *change) { c.delRange(0, 1, 3); w.inFlight = nil },
 		} {
 			w.clock = int64(i + 2)
 			c := w.members[0].begin()
@@ -78,27 +78,27 @@ func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
 			c.commit()
 		}
 	}, puts(5))
-	m := &counted{member: p.members[0]}
+	m := &countingMember{member: p.members[0]}
 	p.h.members[0].Member = m
-	require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 3, member: 1}))
+	require.NoError(t, p.checkQuery(t.Context(), query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: 3, member: 1}))
 	require.Positive(t, m.manifests)
 	require.Zero(t, m.watches)
 }
 
 // While a member is unavailable, writers record no newer closed revision.
 // Finding the end of a tail then scans all later revisions, but only once.
-func TestTheEndOfATailIsRemembered(t *testing.T) {
-	read := func(bound int64) (first, second *counted) {
+func TestTailEndIsCached(t *testing.T) {
+	read := func(bound int64) (first, second *countingMember) {
 		p := directed(t, 1, func(w *historyModel) {
-			w.flying = []int64{1}
+			w.inFlight = []int64{1}
 			puts(500)(w)
-			w.flying = nil
+			w.inFlight = nil
 		}, puts(5))
 		p.h.manifestBound = bound
-		for _, m := range []**counted{&first, &second} {
-			*m = &counted{member: p.members[0]}
+		for _, m := range []**countingMember{&first, &second} {
+			*m = &countingMember{member: p.members[0]}
 			p.h.members[0].Member = *m
-			require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 101, member: 1}))
+			require.NoError(t, p.checkQuery(t.Context(), query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: 101, member: 1}))
 		}
 		return first, second
 	}
@@ -113,7 +113,7 @@ func TestTheEndOfATailIsRemembered(t *testing.T) {
 
 // The end of a tail for some keys does not apply to keys that a cross-member
 // transaction has locked.
-func TestLockedKeysMayHaveMoreToCome(t *testing.T) {
+func TestCachedTailEndExcludesLockedKeys(t *testing.T) {
 	p := directed(t, 2, func(*historyModel) {}, puts(5))
 	m, ctx := p.members[0], t.Context()
 	commit := func(c *change) {
@@ -122,7 +122,7 @@ func TestLockedKeysMayHaveMoreToCome(t *testing.T) {
 	}
 	locked, free := keyName(0, 0), keyName(0, 2)
 	part := p.clock + 1
-	p.flying, p.clock = []int64{part}, part+2
+	p.inFlight, p.clock = []int64{part}, part+2
 
 	c := m.begin()
 	c.hold(testSlot([]byte(locked)), format.Holder{ID: format.NewTxnID(), Primary: 2})
@@ -133,15 +133,15 @@ func TestLockedKeysMayHaveMoreToCome(t *testing.T) {
 	c = m.begin()
 	c.raise(part + 2)
 	commit(c)
-	q := query{kind: askSnapshot, key: []byte(free), end: []byte(free + "\x00"), from: part + 1, member: 1}
-	require.NoError(t, p.ask(ctx, q))
+	q := query{kind: querySnapshot, key: []byte(free), end: []byte(free + "\x00"), from: part + 1, member: 1}
+	require.NoError(t, p.checkQuery(ctx, q))
 
 	c = m.begin()
 	c.put(locked, part)
 	c.slot(testSlot([]byte(locked)), part)
 	commit(c)
 	q.key, q.end = []byte{0}, []byte{0}
-	require.NoError(t, p.ask(ctx, q))
+	require.NoError(t, p.checkQuery(ctx, q))
 }
 
 // Samples narrow a bisection without excluding its result.

@@ -56,7 +56,7 @@ func (m *member) Clock(ctx context.Context, rev int64) (format.ClockRecord, erro
 // changesOf returns the revision of each slot's last change, up to rev, whose
 // events are evs.
 func (m *member) changesOf(rev int64, evs []*mvccpb.Event) map[int]int64 {
-	changed := maps.Clone(m.shown[rev-1].changed)
+	changed := maps.Clone(m.keyStates[rev-1].changed)
 	if changed == nil {
 		changed = map[int]int64{}
 	}
@@ -85,7 +85,7 @@ func (m *member) Range(ctx context.Context, rev int64, keys keyspace.Range) (kvs
 	if c := m.serve(); rev < c {
 		return nil, &MemberCompactedError{}
 	}
-	for key, kv := range m.shown[rev].keys {
+	for key, kv := range m.keyStates[rev].keys {
 		if keys.Contains([]byte(key)) {
 			kvs = append(kvs, proto.CloneOf(kv))
 		}
@@ -101,7 +101,7 @@ func (m *member) State(ctx context.Context, rev int64, key []byte, slot int) (Ke
 	if c := m.serve(); rev < c {
 		return KeyState{}, &MemberCompactedError{}
 	}
-	at := m.shown[rev]
+	at := m.keyStates[rev]
 	clock := at.slots[slot]
 	return KeyState{Kv: at.keys[string(key)], Slot: clock, Fence: at.fence, Clock: m.clocks[rev].Highest, Locked: at.whole || clock == math.MaxInt64, Changed: max(at.changed[slot], at.changed[mergedlog.WholeMember])}, nil
 }

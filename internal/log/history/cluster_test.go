@@ -23,12 +23,12 @@ const keysPerMember = 4 // two keys to a slot
 // and members with their own histories. Only the goroutine that builds it may
 // call the methods that take no lock. If t is nil, nothing is random.
 type historyModel struct {
-	t       *rapid.T
-	members []*member
-	clock   int64
-	flying  []int64     // stamps
-	crosses []*crossing // in progress
-	landed  []landing
+	t         *rapid.T
+	members   []*member
+	clock     int64
+	inFlight  []int64     // stamps
+	crossTxns []*crossTxn // in progress
+	committed []committedEvent
 
 	mu        sync.Mutex
 	compacted int64 // the revision that the user requested
@@ -45,21 +45,21 @@ type compaction struct {
 	forget bool // the log learns of it
 }
 
-type landing struct {
+type committedEvent struct {
 	stamp  int64
 	member int
 	key    string
 	text   string
 	value  string // kvString; empty for a delete
 
-	parted bool // cross-member events are ordered
-	order  int  // by operation index, then by key
+	crossMember bool // cross-member events are ordered
+	order       int  // by operation index, then by key
 }
 
 // byStamp orders events as a replay does. Events of a single-member stamp keep
 // their commit order.
-func byStamp(a, b landing) int {
-	if a.stamp == b.stamp && a.parted {
+func byStamp(a, b committedEvent) int {
+	if a.stamp == b.stamp && a.crossMember {
 		return cmp.Or(a.order-b.order, strings.Compare(a.key, b.key))
 	}
 	return cmp.Compare(a.stamp, b.stamp)
@@ -73,17 +73,17 @@ type member struct {
 	compacted int64 // a member revision; guarded by w.mu
 	onCompact func(rev int64)
 
-	slots  map[int]int64     // math.MaxInt64: locked
-	locked map[int]*crossing // by slot
-	keys   map[string]*mvccpb.KeyValue
-	revs   [][]*mvccpb.Event    // by member revision; there is nothing at 0 and 1
-	clocks []format.ClockRecord // by member revision
-	states []map[string]string  // by member revision: user's view
-	shown  []shown              // by member revision
+	slots     map[int]int64     // math.MaxInt64: locked
+	locked    map[int]*crossTxn // by slot
+	keys      map[string]*mvccpb.KeyValue
+	revs      [][]*mvccpb.Event    // by member revision; there is nothing at 0 and 1
+	clocks    []format.ClockRecord // by member revision
+	states    []map[string]string  // by member revision: user's view
+	keyStates []keyStates          // by member revision
 }
 
 // keyStates holds what point reads see at a member revision.
-type shown struct {
+type keyStates struct {
 	changed map[int]int64 // last change by slot; the fence and the member lock count as WholeMember
 	fence   int64
 	slots   map[int]int64
@@ -95,8 +95,8 @@ func newHistoryModel(t *rapid.T, members int) *historyModel {
 	w := &historyModel{t: t, clock: 1}
 	for i := range members {
 		m := &member{
-			w: w, id: i, slots: map[int]int64{}, locked: map[int]*crossing{}, keys: map[string]*mvccpb.KeyValue{},
-			revs: make([][]*mvccpb.Event, 2), clocks: make([]format.ClockRecord, 2), states: make([]map[string]string, 2), shown: make([]shown, 2),
+			w: w, id: i, slots: map[int]int64{}, locked: map[int]*crossTxn{}, keys: map[string]*mvccpb.KeyValue{},
+			revs: make([][]*mvccpb.Event, 2), clocks: make([]format.ClockRecord, 2), states: make([]map[string]string, 2), keyStates: make([]keyStates, 2),
 		}
 		m.create(t != nil && w.draw(2) == 0)
 		w.members = append(w.members, m)
@@ -111,7 +111,7 @@ func (m *member) create(used bool) {
 		for _, ev := range evs {
 			ev.Kv.ModRevision = int64(len(m.revs))
 		}
-		m.revs, m.clocks, m.states, m.shown = append(m.revs, evs), append(m.clocks, format.ClockRecord{Highest: clock}), append(m.states, nil), append(m.shown, shown{})
+		m.revs, m.clocks, m.states, m.keyStates = append(m.revs, evs), append(m.clocks, format.ClockRecord{Highest: clock}), append(m.states, nil), append(m.keyStates, keyStates{})
 	}
 	if used {
 		next(0, &mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte("foreign"), Value: []byte("x")}})
@@ -150,7 +150,7 @@ func (w *historyModel) step() {
 	case x < 7:
 		for range 1 + w.draw(4) {
 			w.clock++
-			w.flying = append(w.flying, w.clock)
+			w.inFlight = append(w.inFlight, w.clock)
 		}
 	case x < 15:
 		t := m.begin()
@@ -175,9 +175,9 @@ func (w *historyModel) step() {
 	case x < 19:
 		w.pick() // its writer crashes
 	case x < 20:
-		w.cross()
+		w.beginCrossTxn()
 	case x < 23:
-		w.proceed()
+		w.stepCrossTxn()
 	default:
 		m.raise(1 + int64(w.draw(int(w.clock))))
 	}
@@ -185,12 +185,12 @@ func (w *historyModel) step() {
 
 // pick removes an in-flight stamp and returns it, preferring older ones.
 func (w *historyModel) pick() (int64, bool) {
-	if len(w.flying) == 0 {
+	if len(w.inFlight) == 0 {
 		return 0, false
 	}
-	i := min(w.draw(len(w.flying)), w.draw(len(w.flying)))
-	stamp := w.flying[i]
-	w.flying = slices.Delete(w.flying, i, i+1)
+	i := min(w.draw(len(w.inFlight)), w.draw(len(w.inFlight)))
+	stamp := w.inFlight[i]
+	w.inFlight = slices.Delete(w.inFlight, i, i+1)
 	return stamp, true
 }
 
@@ -207,14 +207,14 @@ func (m *member) raise(fence int64) int64 {
 // change builds one member revision.
 type change struct {
 	*member
-	rev     int64
-	evs     []*mvccpb.Event
-	clock   int64
-	entries []format.Mark
-	part    *format.Part // set for a cross-member transaction
-	op      int          // the part's current operation
-	landed  []landing
-	fenceAt int64
+	rev       int64
+	evs       []*mvccpb.Event
+	clock     int64
+	entries   []format.Mark
+	part      *format.Part // set for a cross-member transaction
+	op        int          // the part's current operation
+	committed []committedEvent
+	fenceAt   int64
 }
 
 func (m *member) begin() *change {
@@ -256,10 +256,10 @@ func (c *change) name(stamp int64, touch format.Touch, key string) {
 // at or below it can still commit.
 func (w *historyModel) knownClosed() int64 {
 	closed := w.clock
-	for _, stamp := range w.flying {
+	for _, stamp := range w.inFlight {
 		closed = min(closed, stamp-1)
 	}
-	for _, x := range w.crosses {
+	for _, x := range w.crossTxns {
 		if x.stamp > 0 {
 			closed = min(closed, x.stamp-1)
 		}
@@ -368,7 +368,7 @@ func (c *change) put(key string, stamp int64) {
 	c.keys[key] = kv
 	c.evs = append(c.evs, &mvccpb.Event{Kv: kv, PrevKv: prev})
 	after := userView(kv)
-	c.landed = append(c.landed, landing{stamp: stamp, member: c.id, key: key, text: eventText(false, after, before), value: kvString(after)})
+	c.committed = append(c.committed, committedEvent{stamp: stamp, member: c.id, key: key, text: eventText(false, after, before), value: kvString(after)})
 }
 
 func (c *change) del(key string, stamp int64) {
@@ -393,7 +393,7 @@ func (c *change) remove(key string, stamp int64) {
 	delete(c.keys, key)
 	c.evs = append(c.evs, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: []byte(key), ModRevision: c.rev}, PrevKv: prev})
 	text := eventText(true, &mvccpb.KeyValue{Key: []byte(key), ModRevision: stamp}, userView(prev))
-	c.landed = append(c.landed, landing{stamp: stamp, member: c.id, key: key, text: text})
+	c.committed = append(c.committed, committedEvent{stamp: stamp, member: c.id, key: key, text: text})
 }
 
 // commit appends the revision to the member's history.
@@ -419,8 +419,8 @@ func (c *change) commit() {
 	m := c.member
 	m.fence = c.fenceAt
 	m.revs, m.clocks, m.states = append(m.revs, c.evs), append(m.clocks, clock), append(m.states, state)
-	m.shown = append(m.shown, shown{m.changesOf(c.rev, c.evs), m.fence, maps.Clone(m.slots), m.locked[mergedlog.WholeMember] != nil, maps.Clone(m.keys)})
-	m.w.landed = append(m.w.landed, c.landed...)
+	m.keyStates = append(m.keyStates, keyStates{m.changesOf(c.rev, c.evs), m.fence, maps.Clone(m.slots), m.locked[mergedlog.WholeMember] != nil, maps.Clone(m.keys)})
+	m.w.committed = append(m.w.committed, c.committed...)
 }
 
 // deliverable returns a copy of a member revision that the reader may modify.

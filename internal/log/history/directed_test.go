@@ -45,7 +45,7 @@ func directed(t *testing.T, members int, past, present func(w *historyModel)) *p
 	}
 	deliver()
 	p.h = newHistory(cfg, 1, 1<<10)
-	slices.SortStableFunc(p.landed, func(a, b landing) int { return cmp.Compare(a.stamp, b.stamp) })
+	slices.SortStableFunc(p.committed, func(a, b committedEvent) int { return cmp.Compare(a.stamp, b.stamp) })
 	return p
 }
 
@@ -126,13 +126,13 @@ func TestCompactedByRecord(t *testing.T) {
 func TestQuietMember(t *testing.T) {
 	p := directed(t, 1, func(w *historyModel) { puts(3)(w); w.clock += 10 }, func(*historyModel) {})
 	ctx, m := context.Background(), p.members[0]
-	q := query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: p.log.Began(0) - 2, member: 1}
-	require.NoError(t, p.ask(ctx, q))
+	q := query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: p.log.Began(0) - 2, member: 1}
+	require.NoError(t, p.checkQuery(ctx, q))
 	rev := m.raise(p.clock + 5)
 	require.NoError(t, p.log.Append(0, []mergedlog.MemberRevision{m.deliverable(rev, true)}))
 	p.compact(compaction{rev: q.from + 1, silent: true})
 	require.Equal(t, rev, m.compacted)
-	require.NoError(t, p.ask(ctx, q))
+	require.NoError(t, p.checkQuery(ctx, q))
 }
 
 // Another process may compact an idle member beyond this process's stream
@@ -143,7 +143,7 @@ func TestCompactedAheadOfTheStream(t *testing.T) {
 	p.members[0].raise(p.clock + 5)
 	p.compact(compaction{rev: began - 2, silent: true})
 	require.Greater(t, p.members[0].compacted, p.log.Position(0).Rev)
-	require.NoError(t, p.ask(t.Context(), query{kind: askReplay, key: []byte{0}, end: []byte{0}, from: began - 1, to: began}))
+	require.NoError(t, p.checkQuery(t.Context(), query{kind: queryReplay, key: []byte{0}, end: []byte{0}, from: began - 1, to: began}))
 }
 
 // coarseLog is a log whose index was thinned.
@@ -163,14 +163,14 @@ func TestCoarseLog(t *testing.T) {
 		const r = 20
 		p.plan = []compaction{{tick: tick, rev: r + 1, silent: true}}
 		ctx := context.Background()
-		require.NoError(t, p.ask(ctx, query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: r, member: 1}))
+		require.NoError(t, p.checkQuery(ctx, query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: r, member: 1}))
 		require.Positive(t, p.members[0].compacted)
 
 		p = directed(t, 1, puts(5), puts(10))
 		p.h.log = coarseLog{p.log}
 		p.plan = []compaction{{tick: tick, rev: r + 1, silent: true}}
-		q := query{kind: askReplay, key: []byte{0}, end: []byte{0}, from: r + 1, to: p.log.Closed()}
-		require.NoError(t, p.ask(ctx, q))
+		q := query{kind: queryReplay, key: []byte{0}, end: []byte{0}, from: r + 1, to: p.log.Closed()}
+		require.NoError(t, p.checkQuery(ctx, q))
 		require.Positive(t, p.members[0].compacted)
 	}
 }
@@ -188,7 +188,7 @@ func TestCanceled(t *testing.T) {
 	cancel()
 	require.ErrorIs(t, <-errs, context.Canceled)
 	<-p.h.members[0].extending
-	require.NoError(t, p.ask(context.Background(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 4, member: 1}))
+	require.NoError(t, p.checkQuery(context.Background(), query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: 4, member: 1}))
 }
 
 // Member errors reach the caller and do not affect later calls.
@@ -197,32 +197,32 @@ func TestFailures(t *testing.T) {
 	boom := errors.New("boom")
 	for calls := range 40 {
 		p.h = New(Config{
-			Log: p.log, Members: []Member{&failing{p.members[0], calls, boom}}, SlotOf: testSlot, Compacted: p.Compacted,
+			Log: p.log, Members: []Member{&failingMember{p.members[0], calls, boom}}, SlotOf: testSlot, Compacted: p.Compacted,
 		})
 		q := query{kind: calls % 3, key: []byte{0}, end: []byte{0}, from: 5, to: p.log.Closed(), member: 1}
-		if q.kind == askLo {
+		if q.kind == queryLo {
 			q.member = 0
 		}
-		if err := p.ask(context.Background(), q); err != nil {
+		if err := p.checkQuery(context.Background(), q); err != nil {
 			require.ErrorIs(t, err, boom)
-			require.NoError(t, p.ask(context.Background(), q))
+			require.NoError(t, p.checkQuery(context.Background(), q))
 		}
 	}
 }
 
 // failingMember fails once, after a number of calls.
-type failing struct {
+type failingMember struct {
 	*member
 	after int
 	err   error
 }
 
-func (f *failing) fails() bool {
+func (f *failingMember) fails() bool {
 	f.after--
 	return f.after == -1
 }
 
-func (f *failing) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
+func (f *failingMember) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
 	return f.member.Watch(ctx, from, prevKV, func(r mergedlog.MemberRevision) (bool, error) {
 		if f.fails() {
 			return false, f.err
@@ -231,7 +231,7 @@ func (f *failing) Watch(ctx context.Context, from int64, prevKV bool, fn func(r 
 	})
 }
 
-func (f *failing) Clock(ctx context.Context, rev int64) (format.ClockRecord, error) {
+func (f *failingMember) Clock(ctx context.Context, rev int64) (format.ClockRecord, error) {
 	if f.fails() {
 		return format.ClockRecord{}, f.err
 	}
@@ -239,22 +239,22 @@ func (f *failing) Clock(ctx context.Context, rev int64) (format.ClockRecord, err
 }
 
 // pointReadCounter counts a member's point reads and watches.
-type asked struct {
+type pointReadCounter struct {
 	*member
 	states, changes, watches int
 }
 
-func (a *asked) State(ctx context.Context, rev int64, key []byte, slot int) (KeyState, error) {
+func (a *pointReadCounter) State(ctx context.Context, rev int64, key []byte, slot int) (KeyState, error) {
 	a.states++
 	return a.member.State(ctx, rev, key, slot)
 }
 
-func (a *asked) Change(ctx context.Context, rev int64, key []byte) (mergedlog.MemberRevision, error) {
+func (a *pointReadCounter) Change(ctx context.Context, rev int64, key []byte) (mergedlog.MemberRevision, error) {
 	a.changes++
 	return a.member.Change(ctx, rev, key)
 }
 
-func (a *asked) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
+func (a *pointReadCounter) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
 	a.watches++
 	return a.member.Watch(ctx, from, prevKV, fn)
 }
@@ -282,9 +282,9 @@ func TestOneKeyIsFoundByPointReads(t *testing.T) {
 	}, func(*historyModel) {})
 	for _, key := range []string{hot, cold, keyName(0, 3)} {
 		for r := int64(2); r < revisions; r += 97 {
-			a := &asked{member: p.members[0]}
+			a := &pointReadCounter{member: p.members[0]}
 			p.h.members[0].Member = a
-			require.NoError(t, p.askSnapshot(context.Background(), query{from: r, key: []byte(key)}), "%s at %d", key, r)
+			require.NoError(t, p.checkSnapshot(context.Background(), query{from: r, key: []byte(key)}), "%s at %d", key, r)
 			require.Zero(t, a.watches)
 			require.LessOrEqual(t, a.states, 16)
 			require.LessOrEqual(t, a.changes, 1)
@@ -326,7 +326,7 @@ func TestLocksHideAKey(t *testing.T) {
 				c.hold(slot, holder.At(1))
 				c.mark(deleted, format.MarkPart)
 				c.part = &format.Part{Counts: []format.PartCount{{Member: 1, Parts: 2}}}
-				w.flying = []int64{deleted} // the other part
+				w.inFlight = []int64{deleted} // the other part
 				c.commit()
 				write(2, held)
 				after = w.clock
@@ -335,12 +335,12 @@ func TestLocksHideAKey(t *testing.T) {
 				c.slot(slot, deleted)
 				c.mark(deleted, format.MarkPart)
 				c.part = &format.Part{Index: 1, Counts: []format.PartCount{{Member: 1, Parts: 2}}}
-				w.flying = nil
+				w.inFlight = nil
 				c.commit()
 				write(2, held)
 			}, func(*historyModel) {})
 			for _, r := range []int64{before, before + 1, deleted - 1, deleted, deleted + 1, after, after + 1} {
-				require.NoError(t, p.askSnapshot(context.Background(), query{from: r, key: []byte(key)}), "at %d", r)
+				require.NoError(t, p.checkSnapshot(context.Background(), query{from: r, key: []byte(key)}), "at %d", r)
 			}
 		})
 	}

@@ -66,10 +66,10 @@ func textsOf(t *rapid.T, m *member, r mergedlog.MemberRevision, keys keyspace.Se
 
 // A key's tail may hold another key, whose name was shortened to their common
 // prefix.
-func TestCompleteTellsKeysWithOneBeginningApart(t *testing.T) {
+func TestCompleteDistinguishesKeysWithCommonPrefix(t *testing.T) {
 	long := []byte(strings.Repeat("k", 2*format.MaxName))
-	for _, most := range []int{format.MaxName, 0} {
-		name := format.Name{Touch: format.TouchPut, Key: long}.Shorten(most, func([]byte) int { return 0 })
+	for _, limit := range []int{format.MaxName, 0} {
+		name := format.Name{Touch: format.TouchPut, Key: long}.Shorten(limit, func([]byte) int { return 0 })
 		require.True(t, name.Cut)
 		for key, lo := range map[string]int64{string(long[:40]): 9, string(long): 11} {
 			e := &mergedlog.Event{Rev: 5, MemberRev: 11, Kv: &mvccpb.KeyValue{Key: name.Key}, Unread: &name}

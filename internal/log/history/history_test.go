@@ -98,7 +98,7 @@ func newProcess(t *rapid.T, full bool) *process {
 	if rapid.Bool().Draw(t, "outages") {
 		p.h.manifestBound = 3
 	}
-	slices.SortStableFunc(p.landed, byStamp)
+	slices.SortStableFunc(p.committed, byStamp)
 	return p
 }
 
@@ -111,10 +111,10 @@ type query struct {
 }
 
 const (
-	askReplay = iota
-	askSnapshot
-	askLo
-	askReplayKey
+	queryReplay = iota
+	querySnapshot
+	queryLo
+	queryReplayKey
 )
 
 func (p *process) randomQuery() query {
@@ -128,7 +128,7 @@ func (p *process) randomQuery() query {
 	case 2:
 		q.end = at()
 	}
-	if q.kind == askReplayKey {
+	if q.kind == queryReplayKey {
 		q.key, q.end = at(), nil
 	}
 	closed := int(p.log.Closed())
@@ -139,17 +139,17 @@ func (p *process) randomQuery() query {
 
 // checkQuery compares a query's result with the model. It is safe for
 // concurrent use.
-func (p *process) ask(ctx context.Context, q query) error {
+func (p *process) checkQuery(ctx context.Context, q query) error {
 	var err error
 	switch q.kind {
-	case askReplay:
-		err = p.askReplay(ctx, q)
-	case askReplayKey:
-		err = p.askReplay(ctx, q)
-	case askSnapshot:
-		err = p.askSnapshot(ctx, q)
+	case queryReplay:
+		err = p.checkReplay(ctx, q)
+	case queryReplayKey:
+		err = p.checkReplay(ctx, q)
+	case querySnapshot:
+		err = p.checkSnapshot(ctx, q)
 	default:
-		err = p.askLo(ctx, q)
+		err = p.checkLo(ctx, q)
 	}
 	if err != nil {
 		return fmt.Errorf("%+v: %w", q, err)
@@ -163,9 +163,9 @@ func (p *process) userCompacted() int64 {
 	return p.compacted
 }
 
-func (p *process) askReplay(ctx context.Context, q query) error {
-	var want []landing
-	for _, l := range p.landed {
+func (p *process) checkReplay(ctx context.Context, q query) error {
+	var want []committedEvent
+	for _, l := range p.committed {
 		if l.stamp >= q.from && l.stamp <= q.to && keyspace.RangeOf(q.key, q.end).Contains([]byte(l.key)) {
 			want = append(want, l)
 		}
@@ -176,7 +176,7 @@ func (p *process) askReplay(ctx context.Context, q query) error {
 	}
 	whole := replay
 	called := false
-	if q.kind == askReplayKey {
+	if q.kind == queryReplayKey {
 		replay = func(ctx context.Context, key, _ []byte, from, to int64, fn func([]*mergedlog.Event) error) error {
 			if ok, err := p.h.ReplayKey(ctx, key, from, to, fn); ok || err != nil {
 				return err
@@ -224,7 +224,7 @@ func (p *process) askReplay(ctx context.Context, q query) error {
 	return nil
 }
 
-func (p *process) askSnapshot(ctx context.Context, q query) error {
+func (p *process) checkSnapshot(ctx context.Context, q query) error {
 	var ids []int
 	for id := range p.members {
 		if q.member != id || len(p.members) == 1 {
@@ -258,7 +258,7 @@ func (p *process) askSnapshot(ctx context.Context, q query) error {
 			}
 		}
 		want := map[string]string{}
-		for _, l := range p.landed {
+		for _, l := range p.committed {
 			switch {
 			case l.stamp > r || l.member != id || outside(l.key, ""):
 			case l.value == "":
@@ -274,7 +274,7 @@ func (p *process) askSnapshot(ctx context.Context, q query) error {
 	return nil
 }
 
-func (p *process) askLo(ctx context.Context, q query) error {
+func (p *process) checkLo(ctx context.Context, q query) error {
 	lo, err := p.h.Lo(ctx, q.member, q.from)
 	if err != nil {
 		return p.mayBeCompacted(err, q.from)
@@ -315,20 +315,20 @@ func TestModel(t *testing.T) {
 		p := newProcess(t, rapid.Bool().Draw(t, "full"))
 		ctx := context.Background()
 		for range 8 {
-			require.NoError(t, p.ask(ctx, p.randomQuery()))
+			require.NoError(t, p.checkQuery(ctx, p.randomQuery()))
 		}
 		for r := range p.log.Closed() + 1 {
 			q := p.randomQuery()
 			q.from = r
-			q.kind = askSnapshot
-			require.NoError(t, p.ask(ctx, q))
-			q.kind = askLo
-			require.NoError(t, p.ask(ctx, q))
+			q.kind = querySnapshot
+			require.NoError(t, p.checkQuery(ctx, q))
+			q.kind = queryLo
+			require.NoError(t, p.checkQuery(ctx, q))
 		}
 		q := query{key: []byte{0}, end: []byte{0}, to: p.log.Closed()}
-		require.NoError(t, p.ask(ctx, q))
+		require.NoError(t, p.checkQuery(ctx, q))
 		q.to = p.log.MissingOn(0)
-		require.ErrorIs(t, p.ask(ctx, q), mergedlog.ErrNotClosed)
+		require.ErrorIs(t, p.checkQuery(ctx, q), mergedlog.ErrNotClosed)
 		_, err := p.h.Lo(ctx, 0, q.to)
 		require.ErrorIs(t, err, mergedlog.ErrNotClosed)
 	})
@@ -356,7 +356,7 @@ func TestCompaction(t *testing.T) {
 				q.from = max(p.userCompacted()-1+int64(p.draw(2)), 0)
 				q.to = max(q.to, q.from)
 			}
-			require.NoError(t, p.ask(context.Background(), q))
+			require.NoError(t, p.checkQuery(context.Background(), q))
 		}
 	})
 }
@@ -375,7 +375,7 @@ func TestConcurrency(t *testing.T) {
 		errs := make([]error, len(queries))
 		var wg sync.WaitGroup
 		for i, q := range queries {
-			wg.Go(func() { errs[i] = p.ask(context.Background(), q) })
+			wg.Go(func() { errs[i] = p.checkQuery(context.Background(), q) })
 		}
 		wg.Wait()
 		require.NoError(t, errors.Join(errs...))

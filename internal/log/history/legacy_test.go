@@ -100,7 +100,7 @@ func TestARebuiltClockStartsAboveEveryStampOfADamagedMember(t *testing.T) {
 	}
 }
 
-func TestADamagedMemberReadsRightAroundCompaction(t *testing.T) {
+func TestDamagedMemberIsReadCorrectlyAroundCompaction(t *testing.T) {
 	compactions := map[string]func(l *legacy, rev int64){
 		"by a new process": func(l *legacy, rev int64) {
 			_, err := l.Open().Compact(l.t.Context(), &pb.CompactionRequest{Revision: rev})

@@ -24,7 +24,7 @@ type server struct {
 	pb.UnimplementedKVServer
 	responses []*pb.WatchResponse
 	end       error // ends the stream after the responses
-	asked     *pb.WatchCreateRequest
+	created   *pb.WatchCreateRequest
 	compacted int64
 }
 
@@ -33,7 +33,7 @@ func (s *server) Watch(stream pb.Watch_WatchServer) error {
 	if err != nil {
 		return err
 	}
-	s.asked = req.GetCreateRequest()
+	s.created = req.GetCreateRequest()
 	responses := append([]*pb.WatchResponse{{Created: true}}, s.responses...)
 	for _, resp := range responses {
 		resp = proto.Clone(resp).(*pb.WatchResponse)
@@ -103,15 +103,15 @@ func TestWatch(t *testing.T) {
 	revs, err := watchMember(context.Background(), s.member())
 	require.NoError(t, err)
 	require.Equal(t, [][2]int64{{5, 2}, {6, 1}, {7, 1}}, revs)
-	require.Equal(t, int64(5), s.asked.StartRevision)
-	require.Equal(t, []byte{0}, s.asked.Key)
-	require.Equal(t, []byte{0}, s.asked.RangeEnd)
-	require.True(t, s.asked.PrevKv)
+	require.Equal(t, int64(5), s.created.StartRevision)
+	require.Equal(t, []byte{0}, s.created.Key)
+	require.Equal(t, []byte{0}, s.created.RangeEnd)
+	require.True(t, s.created.PrevKv)
 
 	boom := errors.New("boom")
 	err = s.member().Watch(context.Background(), 5, false, func(mergedlog.MemberRevision) (bool, error) { return true, boom })
 	require.Equal(t, boom, err)
-	require.False(t, s.asked.PrevKv)
+	require.False(t, s.created.PrevKv)
 
 	ctx, cancel := context.WithCancel(context.Background())
 	err = s.member().Watch(ctx, 5, false, func(r mergedlog.MemberRevision) (bool, error) {
@@ -140,7 +140,7 @@ func TestWatchesOutliveElections(t *testing.T) {
 	s := &server{responses: []*pb.WatchResponse{eventsAt(5, 6)}, end: rpctypes.ErrGRPCNoLeader}
 	again := errors.New("again")
 	err := s.member().Watch(t.Context(), 5, false, func(r mergedlog.MemberRevision) (bool, error) {
-		if s.asked.StartRevision == 7 {
+		if s.created.StartRevision == 7 {
 			return false, again
 		}
 		return true, nil

@@ -22,14 +22,14 @@ func TestTheIndexWaitsForLockedKeys(t *testing.T) {
 		p.log = mergedlog.New(mergedlog.Config{Members: 2, SlotOf: testSlot})
 		m, key, slot := p.members[0], keyName(0, 0), testSlot([]byte(keyName(0, 0)))
 		p.log.Open(0, m.state())
-		land := func(do func(c *change)) {
+		commit := func(do func(c *change)) {
 			c := m.begin()
 			do(c)
 			c.commit()
 			require.NoError(t, p.log.Append(0, []mergedlog.MemberRevision{m.deliverable(c.rev, true)}))
 		}
 		part := func(i int, do func(c *change)) {
-			land(func(c *change) {
+			commit(func(c *change) {
 				c.part = &format.Part{Index: i, Counts: []format.PartCount{{Member: 1, Parts: 2}}}
 				do(c)
 				c.mark(4, format.MarkPart)
@@ -39,8 +39,8 @@ func TestTheIndexWaitsForLockedKeys(t *testing.T) {
 			c.put(key, 4)
 			c.hold(slot, format.Holder{ID: format.NewTxnID(), Primary: 1, Round: 1})
 		})
-		land(func(c *change) { c.put(keyName(0, 2), 5) })
-		land(func(c *change) { c.raise(5) })
+		commit(func(c *change) { c.put(keyName(0, 2), 5) })
+		commit(func(c *change) { c.raise(5) })
 		require.NoError(t, p.log.Begin(0, 5))
 		p.h = New(Config{
 			Log: p.log, Members: []Member{m, p.members[1]}, SlotOf: testSlot, Compacted: p.Compacted, MembersOf: func(_, _ []byte) []int { return []int{0} },
@@ -55,17 +55,17 @@ func TestTheIndexWaitsForLockedKeys(t *testing.T) {
 			c.slot(slot, 4)
 		})
 		require.NoError(t, <-replayed)
-		require.NoError(t, p.ask(t.Context(), query{kind: askSnapshot, key: []byte{0}, end: []byte{0}, from: 4, member: 1}))
+		require.NoError(t, p.checkQuery(t.Context(), query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: 4, member: 1}))
 	})
 }
 
 // TestModelWithOngoingWrites queries while members commit, starting before all
 // of them are open. State cached for one query must be correct for the next.
-func TestModelThatGoesOn(t *testing.T) {
+func TestModelWithOngoingWrites(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := &process{historyModel: newHistoryModel(t, rapid.IntRange(1, 3).Draw(t, "members"))}
-		steps := func(most int) {
-			for range p.draw(most + 1) {
+		steps := func(limit int) {
+			for range p.draw(limit + 1) {
 				p.step()
 			}
 		}
@@ -129,7 +129,7 @@ func TestModelThatGoesOn(t *testing.T) {
 				if compacts && p.draw(8) == 0 {
 					p.plan = []compaction{{tick: p.tick + p.draw(30), rev: p.knownClosed(), silent: p.draw(2) == 0, forget: p.draw(2) == 0}}
 				}
-				p.askThere(t, exists, deliver)
+				p.checkOpenMembers(t, exists, deliver)
 			}
 		}
 		begin(1 + p.draw(len(p.members)))
@@ -143,23 +143,23 @@ func TestModelThatGoesOn(t *testing.T) {
 
 // checkOpenMembers checks a random query at a revision that is closed on the
 // open members.
-func (p *process) askThere(t *rapid.T, exists []*member, deliver func(m *member, upTo int64)) {
-	all := p.landed
-	defer func() { p.landed = all }()
-	p.landed = nil
+func (p *process) checkOpenMembers(t *rapid.T, exists []*member, deliver func(m *member, upTo int64)) {
+	all := p.committed
+	defer func() { p.committed = all }()
+	p.committed = nil
 	for _, l := range all {
 		if l.member < len(exists) {
-			p.landed = append(p.landed, l)
+			p.committed = append(p.committed, l)
 		}
 	}
-	slices.SortStableFunc(p.landed, byStamp)
-	everybody := p.members
-	defer func() { p.members = everybody }()
+	slices.SortStableFunc(p.committed, byStamp)
+	allMembers := p.members
+	defer func() { p.members = allMembers }()
 	p.members = exists
 
 	q := p.randomQuery()
 	q.member = len(exists)
-	if q.kind == askLo {
+	if q.kind == queryLo {
 		q.member = 0
 	}
 	var ids []int
@@ -167,24 +167,24 @@ func (p *process) askThere(t *rapid.T, exists []*member, deliver func(m *member,
 		ids = append(ids, m.id)
 	}
 	key, end := []byte{0}, []byte{0}
-	if q.kind == askSnapshot {
+	if q.kind == querySnapshot {
 		key, end = q.key, q.end
 	}
 	for _, id := range ids {
-		if (q.kind == askReplay || q.kind == askReplayKey) && p.log.ClosedFor([]int{id}, key, end) < p.log.Began(id) {
+		if (q.kind == queryReplay || q.kind == queryReplayKey) && p.log.ClosedFor([]int{id}, key, end) < p.log.Began(id) {
 			return // it would block
 		}
 	}
 	closed := p.log.ClosedFor(ids, key, end)
 	q.from = int64(p.draw(int(closed) + 1))
 	q.to = q.from + int64(p.draw(int(closed-q.from)+1))
-	err := p.ask(t.Context(), q)
-	if q.kind == askSnapshot && errors.Is(err, rpctypes.ErrGRPCCompacted) {
+	err := p.checkQuery(t.Context(), q)
+	if q.kind == querySnapshot && errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		// the streams lag, so wait for them and retry as a reader does
 		for _, m := range exists {
 			deliver(m, m.rev())
 		}
-		err = p.ask(t.Context(), q)
+		err = p.checkQuery(t.Context(), q)
 	}
 	require.NoError(t, err)
 }

@@ -13,25 +13,25 @@ import (
 
 // scopedReader reads ranges of single members at revisions that are closed for
 // those ranges but above W, and records the results.
-type claimant struct {
+type scopedReader struct {
 	*model
-	claims []claim
-	told   map[string]int64 // last result of ClosedFor, by key
+	reads      []scopedRead
+	lastClosed map[string]int64 // last result of ClosedFor, by key
 }
 
 // checkMonotonic checks that no key's closed revision decreases.
-func (c *claimant) goesOn() {
+func (c *scopedReader) checkMonotonic() {
 	for i := range c.w.members {
 		for k := range keysPerMember {
 			key := c.w.key(i, k)
 			closed := c.log.ClosedFor([]int{i}, []byte(key), nil)
-			require.GreaterOrEqual(c.t, closed, c.told[key], "%q was closed", key)
-			c.told[key] = closed
+			require.GreaterOrEqual(c.t, closed, c.lastClosed[key], "%q was closed", key)
+			c.lastClosed[key] = closed
 		}
 	}
 }
 
-type claim struct {
+type scopedRead struct {
 	member   int
 	rev      int64
 	key, end []byte
@@ -40,7 +40,7 @@ type claim struct {
 
 // read reads each member, and one of its keys, at every revision above W that
 // is closed for that range.
-func (c *claimant) read() {
+func (c *scopedReader) read() {
 	for i := range c.w.members {
 		key := []byte(c.w.key(i, c.w.draw(keysPerMember)))
 		for _, end := range [][]byte{nil, {0}} {
@@ -58,7 +58,7 @@ func (c *claimant) read() {
 					continue
 				}
 				require.NoError(c.t, err)
-				c.claims = append(c.claims, claim{i, r, key, end, c.state(i, snaps[0], key, end)})
+				c.reads = append(c.reads, scopedRead{i, r, key, end, c.state(i, snaps[0], key, end)})
 			}
 			_, err := c.log.Snapshot(closed+1, []int{i}, key, end)
 			require.ErrorIs(c.t, err, ErrNotClosed)
@@ -66,7 +66,7 @@ func (c *claimant) read() {
 	}
 }
 
-func (c *claimant) state(member int, s MemberSnapshot, key, end []byte) map[string]string {
+func (c *scopedReader) state(member int, s MemberSnapshot, key, end []byte) map[string]string {
 	state := c.base(member, s.Lo)
 	maps.DeleteFunc(state, func(k, _ string) bool { return !inRange([]byte(k), key, end) })
 	for _, e := range c.fill(s.Tail, key, end) {
@@ -80,13 +80,13 @@ func (c *claimant) state(member int, s MemberSnapshot, key, end []byte) map[stri
 }
 
 // begin calls Log.Begin for some members and reads them before the log starts.
-func (c *claimant) begin() {
+func (c *scopedReader) begin() {
 	for i, wm := range c.w.members {
 		if c.w.claimed >= 0 || c.w.draw(2) == 0 {
 			continue
 		}
 		now := c.w.clock
-		c.answerRaise(i, now)
+		c.raiseFence(i, now)
 		c.deliver(i, 1<<30)
 		require.Equal(c.t, wm.state.Rev, c.at[i].Rev)
 		if c.at[i].Fence < now {
@@ -106,7 +106,7 @@ func (c *claimant) begin() {
 
 // follow fetches the follower's events that are closed for its range but above
 // W.
-func (c *claimant) follow(f *follower) {
+func (c *scopedReader) follow(f *follower) {
 	if f.next <= c.closed {
 		f.next = c.closed + 1 // Since covers up to W
 		f.from = f.next
@@ -135,10 +135,10 @@ type follower struct {
 }
 
 // checkFollower compares a follower's events with the committed ones.
-func (c *claimant) checkFollower(f *follower) {
+func (c *scopedReader) checkFollower(f *follower) {
 	var want []string
 	for _, e := range c.released() {
-		if e.stamp >= f.from && e.stamp < f.next && inRange(e.kv.Key, f.key, f.end) && slices.Contains(f.members, worldSlot(e.kv.Key)/100) {
+		if e.stamp >= f.from && e.stamp < f.next && inRange(e.kv.Key, f.key, f.end) && slices.Contains(f.members, modelSlot(e.kv.Key)/100) {
 			want = append(want, e.String())
 		}
 	}
@@ -147,23 +147,23 @@ func (c *claimant) checkFollower(f *follower) {
 
 // check compares the recorded reads with the committed events. Call it once no
 // more writes can commit.
-func (c *claimant) check() {
-	for _, x := range c.claims {
+func (c *scopedReader) check() {
+	for _, x := range c.reads {
 		want := c.stateAt(x.rev)
 		maps.DeleteFunc(want, func(k, _ string) bool {
-			return worldSlot([]byte(k))/100 != x.member || !inRange([]byte(k), x.key, x.end)
+			return modelSlot([]byte(k))/100 != x.member || !inRange([]byte(k), x.key, x.end)
 		})
 		require.Equal(c.t, want, x.state, "member %d alone at %d, [%q, %q)", x.member, x.rev, x.key, x.end)
 	}
 }
 
 // finish closes all stamps.
-func (c *claimant) finish() {
+func (c *scopedReader) finish() {
 	for c.w.claimed >= 0 {
 		c.w.rebuild()
 	}
 	for i := range c.w.members {
-		c.answerRaise(i, c.w.clock)
+		c.raiseFence(i, c.w.clock)
 	}
 	for i := range c.w.members {
 		c.deliver(i, 1<<30)
@@ -178,7 +178,7 @@ func (c *claimant) finish() {
 // The state of a range never changes at a revision that is closed for it.
 func TestClosedForModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		c := &claimant{model: newModel(t), told: map[string]int64{}}
+		c := &scopedReader{model: newModel(t), lastClosed: map[string]int64{}}
 		for i := range c.w.members {
 			c.open(i)
 			for range c.w.draw(4) {
@@ -197,7 +197,7 @@ func TestClosedForModel(t *testing.T) {
 		}
 		for range rapid.SampledFrom([]int{20, 80, 300}).Draw(t, "steps") {
 			c.step()
-			c.goesOn()
+			c.checkMonotonic()
 			if c.w.draw(4) == 0 {
 				c.read()
 			}

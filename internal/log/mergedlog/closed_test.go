@@ -13,7 +13,7 @@ import (
 // Marks and a member's own fence close that member, regardless of the other
 // members. Keys locked by a transaction with another primary do not advance.
 func TestClosedFor(t *testing.T) {
-	ctx, cancel := bounded()
+	ctx, cancel := testContext()
 	defer cancel()
 	l := testLog(t, 2)
 	everything := func() ([]byte, []byte) { return []byte{0}, []byte{0} }

@@ -15,16 +15,16 @@ const infinite = int64(math.MaxInt64) // the clock of a locked slot
 
 // crossTxn is a cross-member transaction in the model: its locks and, once it
 // is decided, the parts to apply.
-type crossing struct {
-	holder format.Holder
-	shares []*worldShare
-	stamp  int64 // 0 until decided
-	epoch  int64
-	ops    int // last operation index used
+type crossTxn struct {
+	holder       format.Holder
+	participants []*participant
+	stamp        int64 // 0 until decided
+	epoch        int64
+	ops          int // last operation index used
 }
 
-type worldShare struct {
-	m      *worldMember
+type participant struct {
+	m      *modelMember
 	whole  bool
 	slots  []int // each slot's first key: 0 or 2
 	clocks []int64
@@ -33,28 +33,28 @@ type worldShare struct {
 	put    map[string]bool
 }
 
-func (s *worldShare) landed() bool { return s.at == s.rounds }
+func (s *participant) applied() bool { return s.at == s.rounds }
 
 // stepCrossTxn starts a cross-member transaction or advances one by a step.
-func (w *logModel) cross() {
-	if len(w.crossings) == 0 || w.draw(4) == 0 {
+func (w *logModel) stepCrossTxn() {
+	if len(w.crossTxns) == 0 || w.draw(4) == 0 {
 		w.lock()
 		return
 	}
-	i := w.draw(len(w.crossings))
-	x := w.crossings[i]
+	i := w.draw(len(w.crossTxns))
+	x := w.crossTxns[i]
 	switch {
 	case x.stamp > 0:
-		w.landPart(x, x.shares[w.draw(len(x.shares))])
+		w.applyPart(x, x.participants[w.draw(len(x.participants))])
 	case w.draw(5) == 0:
-		for _, s := range x.shares {
+		for _, s := range x.participants {
 			if s.whole || w.draw(2) == 0 {
 				w.unlock(s)
 			} else {
 				w.abort(s)
 			}
 		}
-		w.crossings = slices.Delete(w.crossings, i, i+1)
+		w.crossTxns = slices.Delete(w.crossTxns, i, i+1)
 	default:
 		w.decide(x)
 	}
@@ -62,9 +62,9 @@ func (w *logModel) cross() {
 
 // lock starts a transaction on slots and members that are unlocked.
 func (w *logModel) lock() {
-	x := &crossing{holder: format.Holder{ID: format.NewTxnID()}}
+	x := &crossTxn{holder: format.Holder{ID: format.NewTxnID()}}
 	for _, m := range w.members {
-		s := &worldShare{m: m, whole: w.draw(3) == 0, rounds: 1 + w.draw(4)/2, put: map[string]bool{}}
+		s := &participant{m: m, whole: w.draw(3) == 0, rounds: 1 + w.draw(4)/2, put: map[string]bool{}}
 		for _, i := range []int{0, 2} {
 			if !s.whole && w.draw(2) == 0 {
 				s.slots = append(s.slots, i)
@@ -75,7 +75,7 @@ func (w *logModel) lock() {
 		if !free || !s.whole && len(s.slots) == 0 {
 			continue
 		}
-		if len(x.shares) == 0 {
+		if len(x.participants) == 0 {
 			x.holder.Primary = m.id + 1
 		}
 		t := m.begin()
@@ -89,16 +89,16 @@ func (w *logModel) lock() {
 			t.rev.locks[slot] = x.holder
 		}
 		t.commit(w)
-		x.shares = append(x.shares, s)
+		x.participants = append(x.participants, s)
 	}
-	if len(x.shares) > 0 {
-		w.crossings = append(w.crossings, x)
+	if len(x.participants) > 0 {
+		w.crossTxns = append(w.crossTxns, x)
 	}
 }
 
-func (w *logModel) slotAt(m *worldMember, i int) int { return worldSlot([]byte(w.key(m.id, i))) }
+func (w *logModel) slotAt(m *modelMember, i int) int { return modelSlot([]byte(w.key(m.id, i))) }
 
-func (m *worldMember) slotLocked() bool {
+func (m *modelMember) slotLocked() bool {
 	for _, clock := range m.slots {
 		if clock == infinite {
 			return true
@@ -108,7 +108,7 @@ func (m *worldMember) slotLocked() bool {
 }
 
 // unlock releases the locks and restores the slot clocks, as the writer does.
-func (w *logModel) unlock(s *worldShare) {
+func (w *logModel) unlock(s *participant) {
 	t := s.m.begin()
 	if s.whole {
 		t.lockMember(nil)
@@ -122,7 +122,7 @@ func (w *logModel) unlock(s *worldShare) {
 }
 
 // abort releases the slots of a crashed writer's transaction at a new stamp.
-func (w *logModel) abort(s *worldShare) {
+func (w *logModel) abort(s *participant) {
 	if w.claimed >= 0 {
 		w.unlock(s)
 		return
@@ -140,13 +140,13 @@ func (w *logModel) abort(s *worldShare) {
 
 // decide allocates a stamp and applies the primary's part, unless the
 // coordinator is unavailable.
-func (w *logModel) decide(x *crossing) {
+func (w *logModel) decide(x *crossTxn) {
 	if w.claimed >= 0 {
 		return
 	}
 	w.clock++
-	f := flight{w.epoch, w.clock}
-	primary := x.shares[0]
+	f := allocatedStamp{w.epoch, w.clock}
+	primary := x.participants[0]
 	if w.onSend != nil {
 		w.onSend(primary.m.id, f, nil)
 	}
@@ -158,22 +158,22 @@ func (w *logModel) decide(x *crossing) {
 		return
 	}
 	x.stamp, x.epoch = f.stamp, f.epoch
-	w.landPart(x, primary)
+	w.applyPart(x, primary)
 }
 
 // applyPart applies a participant's next part, regardless of the epoch and the
 // fence. The last part releases the locks.
-func (w *logModel) landPart(x *crossing, s *worldShare) {
-	if s.landed() {
+func (w *logModel) applyPart(x *crossTxn, s *participant) {
+	if s.applied() {
 		return
 	}
 	t := s.m.begin()
-	t.parted = &worldPart{stamp: x.stamp, ops: map[string]int{}}
-	for _, o := range x.shares {
+	t.part = &modelPart{stamp: x.stamp, ops: map[string]int{}}
+	for _, o := range x.participants {
 		if o == s {
-			t.parted.Index = t.parted.Total() + o.at
+			t.part.Index = t.part.Total() + o.at
 		}
-		t.parted.Counts = append(t.parted.Counts, format.PartCount{Member: o.m.id + 1, Parts: o.rounds})
+		t.part.Counts = append(t.part.Counts, format.PartCount{Member: o.m.id + 1, Parts: o.rounds})
 	}
 	s.at++
 	firsts := s.slots
@@ -184,17 +184,17 @@ func (w *logModel) landPart(x *crossing, s *worldShare) {
 	w.passLocks(x, s, t)
 	t.mark(x.stamp, format.MarkPart)
 	t.commit(w)
-	if !slices.ContainsFunc(x.shares, func(s *worldShare) bool { return !s.landed() }) {
-		w.crossings = slices.DeleteFunc(w.crossings, func(o *crossing) bool { return o == x })
+	if !slices.ContainsFunc(x.participants, func(s *participant) bool { return !s.applied() }) {
+		w.crossTxns = slices.DeleteFunc(w.crossTxns, func(o *crossTxn) bool { return o == x })
 	}
 }
 
 // passLocks releases the locks or passes them to the next part.
-func (w *logModel) passLocks(x *crossing, s *worldShare, t *worldTxn) {
+func (w *logModel) passLocks(x *crossTxn, s *participant, t *modelTxn) {
 	next := x.holder.At(s.at)
 	switch {
 	case !s.whole:
-	case !s.landed():
+	case !s.applied():
 		t.lockMember(&next)
 	default:
 		t.lockMember(nil)
@@ -204,7 +204,7 @@ func (w *logModel) passLocks(x *crossing, s *worldShare, t *worldTxn) {
 	}
 	for _, i := range s.slots {
 		slot := w.slotAt(s.m, i)
-		if s.landed() {
+		if s.applied() {
 			t.slot(slot, x.stamp)
 			delete(t.rev.locks, slot)
 		} else {
@@ -217,7 +217,7 @@ func (w *logModel) passLocks(x *crossing, s *worldShare, t *worldTxn) {
 // partOps writes to the keys of some slots. Each operation belongs to one part,
 // except a range delete that the last parts of all members share. A key is put
 // at most once, and no part both puts and deletes it.
-func (w *logModel) partOps(x *crossing, s *worldShare, t *worldTxn, firsts []int) {
+func (w *logModel) partOps(x *crossTxn, s *participant, t *modelTxn, firsts []int) {
 	all := 1000 // index of the final range delete
 	for _, i := range firsts {
 		a, b := w.key(t.m.id, i), w.key(t.m.id, i+1)
@@ -230,10 +230,10 @@ func (w *logModel) partOps(x *crossing, s *worldShare, t *worldTxn, firsts []int
 			w.partPut(x, s, t, a)
 		}
 	}
-	if !s.landed() || w.draw(2) > 0 {
+	if !s.applied() || w.draw(2) > 0 {
 		return
 	}
-	if t.parted.op = all; len(firsts) == keysPerMember/2 {
+	if t.part.op = all; len(firsts) == keysPerMember/2 {
 		t.delRange(w, x.stamp)
 		return
 	}
@@ -245,7 +245,7 @@ func (w *logModel) partOps(x *crossing, s *worldShare, t *worldTxn, firsts []int
 }
 
 // partPut puts a key, or deletes it if the transaction has already put it.
-func (w *logModel) partPut(x *crossing, s *worldShare, t *worldTxn, key string) {
+func (w *logModel) partPut(x *crossTxn, s *participant, t *modelTxn, key string) {
 	w.partOp(x, t, func() {
 		if s.put[key] {
 			t.del(key, x.stamp)
@@ -256,22 +256,22 @@ func (w *logModel) partPut(x *crossing, s *worldShare, t *worldTxn, key string) 
 	})
 }
 
-func (w *logModel) partOp(x *crossing, t *worldTxn, do func()) {
+func (w *logModel) partOp(x *crossTxn, t *modelTxn, do func()) {
 	x.ops += 1 + w.draw(3) // leave gaps for other members
-	t.parted.op = x.ops
+	t.part.op = x.ops
 	do()
 }
 
-func (t *worldTxn) touched(key string) bool {
+func (t *modelTxn) touched(key string) bool {
 	return slices.ContainsFunc(t.rev.events, func(e *mvccpb.Event) bool { return string(e.Kv.Key) == key })
 }
 
-func (t *worldTxn) lockSlot(slot int, clock int64, value []byte) {
+func (t *modelTxn) lockSlot(slot int, clock int64, value []byte) {
 	t.m.slots[slot] = clock
 	t.record(format.SlotKey(slot), value)
 }
 
-func (t *worldTxn) lockMember(h *format.Holder) {
+func (t *modelTxn) lockMember(h *format.Holder) {
 	t.m.holder = h
 	if h == nil {
 		t.record([]byte(format.KeyLock), nil)
@@ -283,21 +283,21 @@ func (t *worldTxn) lockMember(h *format.Holder) {
 }
 
 // assignOrder sets each event's order to the index of its operation.
-func (t *worldTxn) orders() {
+func (t *modelTxn) assignOrder() {
 	for i := range t.rev.evs {
 		e := &t.rev.evs[i]
-		e.order, e.parted = t.parted.ops[string(e.kv.Key)], true
+		e.order, e.crossMember = t.part.ops[string(e.kv.Key)], true
 	}
 }
 
 // finishDecided applies the missing parts of transactions decided at or below
 // c, as a starting process does.
 func (w *logModel) finishDecided(c int64) {
-	for _, x := range slices.Clone(w.crossings) {
+	for _, x := range slices.Clone(w.crossTxns) {
 		if x.stamp > 0 && x.stamp <= c {
-			for _, s := range x.shares {
-				for !s.landed() {
-					w.landPart(x, s)
+			for _, s := range x.participants {
+				for !s.applied() {
+					w.applyPart(x, s)
 				}
 			}
 		}
@@ -305,14 +305,14 @@ func (w *logModel) finishDecided(c int64) {
 }
 
 // heldAt returns a member's locks at a member revision.
-func (m *worldMember) heldAt(rev int64) map[int]format.Holder {
+func (m *modelMember) heldAt(rev int64) map[int]format.Holder {
 	if rev == 0 {
 		return nil
 	}
 	return m.history[rev-1].locks
 }
 
-func (m *worldMember) held() (out []Lock) {
+func (m *modelMember) held() (out []Lock) {
 	for slot, h := range m.heldAt(m.state.Rev) {
 		out = append(out, Lock{Member: m.id, Slot: slot, Held: true, Holder: h})
 	}
@@ -344,7 +344,7 @@ func (m *model) partial(stamp int64) bool {
 }
 
 // notePart records that a part was delivered.
-func (m *model) notePart(p *worldPart) {
+func (m *model) notePart(p *modelPart) {
 	if p == nil {
 		return
 	}
@@ -354,7 +354,7 @@ func (m *model) notePart(p *worldPart) {
 	m.parts[p.stamp][p.Index] = true
 }
 
-func cloneLocks(m *worldMember) map[int]format.Holder {
+func cloneLocks(m *modelMember) map[int]format.Holder {
 	if ls := m.heldAt(m.state.Rev); ls != nil {
 		return maps.Clone(ls)
 	}
@@ -363,7 +363,7 @@ func cloneLocks(m *worldMember) map[int]format.Holder {
 
 // shuffle may move records ahead of user events. User events stay in operation
 // order.
-func (t *worldTxn) shuffle(w *logModel) {
+func (t *modelTxn) shuffle(w *logModel) {
 	if w.draw(2) > 0 {
 		return
 	}

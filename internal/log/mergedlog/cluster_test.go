@@ -21,62 +21,62 @@ const keysPerMember = 4 // two keys to a slot
 // their own histories.
 type logModel struct {
 	t         *rapid.T
-	members   []*worldMember
+	members   []*modelMember
 	epoch     int64
 	clock     int64
 	claimed   int // members that the current rebuild has moved to the next epoch, or -1
-	flying    []flight
-	landed    []worldEvent
-	crossings []*crossing
-	onSend    func(member int, f flight, txn *pb.TxnRequest)
+	inFlight  []allocatedStamp
+	committed []modelEvent
+	crossTxns []*crossTxn
+	onSend    func(member int, f allocatedStamp, txn *pb.TxnRequest)
 	nextValue int
 }
 
-type flight struct{ epoch, stamp int64 }
+type allocatedStamp struct{ epoch, stamp int64 }
 
-type worldEvent struct {
+type modelEvent struct {
 	stamp int64
 	del   bool
 	kv    *mvccpb.KeyValue // user's view
 	rev   int64
 
-	parted bool // cross-member events are released
-	order  int  // by operation index, then by key
+	crossMember bool // cross-member events are released
+	order       int  // by operation index, then by key
 }
 
-type worldMember struct {
+type modelMember struct {
 	id      int
 	state   MemberState
 	slots   map[int]int64
 	holder  *format.Holder // holder of the member lock
 	keys    map[string]*mvccpb.KeyValue
-	history []worldRev                    // revision i+1 at i
+	history []modelRev                    // revision i+1 at i
 	states  []map[string]*mvccpb.KeyValue // stored form, by revision
 
-	underway []pendingRequest // sent but not yet received
+	pending []pendingRequest // sent but not yet received
 }
 
 // pendingRequest is a stamp and the operation that it will apply, unless
 // rejected, to keys i and i+1, which share a slot.
 type pendingRequest struct {
-	flight
+	allocatedStamp
 	i, kind int
 }
 
-type worldRev struct {
+type modelRev struct {
 	events []*mvccpb.Event
-	marks  []worldMark
-	evs    []worldEvent // in the order of events
+	marks  []modelMark
+	evs    []modelEvent // in the order of events
 	before MemberState
 	after  MemberState
 	locks  map[int]format.Holder // after this revision
-	part   *worldPart
+	part   *modelPart
 }
 
 func newLogModel(t *rapid.T, members int) *logModel {
 	w := &logModel{t: t, epoch: 1, clock: 1, claimed: -1}
 	for i := range members {
-		w.members = append(w.members, &worldMember{
+		w.members = append(w.members, &modelMember{
 			id: i, state: MemberState{Epoch: 1}, slots: map[int]int64{},
 			keys: map[string]*mvccpb.KeyValue{}, states: []map[string]*mvccpb.KeyValue{{}},
 		})
@@ -88,7 +88,7 @@ func (w *logModel) draw(n int) int { return rapid.IntRange(0, n-1).Draw(w.t, "n"
 
 func (w *logModel) key(member, i int) string { return fmt.Sprintf("k%d/%d", i, member) }
 
-func worldSlot(key []byte) int {
+func modelSlot(key []byte) int {
 	var i, member int
 	if _, err := fmt.Sscanf(string(key), "k%d/%d", &i, &member); err != nil {
 		panic(err)
@@ -101,19 +101,19 @@ func (w *logModel) step() {
 	m := w.members[w.draw(len(w.members))]
 	switch x := w.draw(28); {
 	case x < 6:
-		w.take(1 + w.draw(5))
+		w.allocate(1 + w.draw(5))
 	case x < 13:
 		w.batch(m)
 	case x < 14:
 		w.exclusive(m)
 	case x < 16:
-		w.surrender(m)
-	case x < 17 && len(w.flying) > 0:
+		w.abandon(m)
+	case x < 17 && len(w.inFlight) > 0:
 		w.pick() // its writer crashes
 	case x < 18:
 		w.raise(m, w.epoch, 1+int64(w.draw(int(w.clock))))
 	case x < 24:
-		w.cross()
+		w.stepCrossTxn()
 	case x < 25:
 		w.rebuild()
 	case x < 26:
@@ -123,21 +123,21 @@ func (w *logModel) step() {
 	}
 }
 
-func (w *logModel) take(n int) {
+func (w *logModel) allocate(n int) {
 	if w.claimed >= 0 {
 		return
 	}
 	for range n {
 		w.clock++
-		w.flying = append(w.flying, flight{w.epoch, w.clock})
+		w.inFlight = append(w.inFlight, allocatedStamp{w.epoch, w.clock})
 	}
 }
 
 // pick removes an in-flight stamp and returns it, preferring older ones.
-func (w *logModel) pick() flight {
-	i := min(w.draw(len(w.flying)), w.draw(len(w.flying)))
-	f := w.flying[i]
-	w.flying = slices.Delete(w.flying, i, i+1)
+func (w *logModel) pick() allocatedStamp {
+	i := min(w.draw(len(w.inFlight)), w.draw(len(w.inFlight)))
+	f := w.inFlight[i]
+	w.inFlight = slices.Delete(w.inFlight, i, i+1)
 	return f
 }
 
@@ -171,7 +171,7 @@ type raiseReply struct {
 }
 
 // raise raises the member's fence. ok is false if the epoch differs.
-func (w *logModel) raise(m *worldMember, epoch, fence int64) (r raiseReply, ok bool) {
+func (w *logModel) raise(m *modelMember, epoch, fence int64) (r raiseReply, ok bool) {
 	if m.state.Epoch != epoch {
 		return r, false
 	}
@@ -183,8 +183,8 @@ func (w *logModel) raise(m *worldMember, epoch, fence int64) (r raiseReply, ok b
 	return raiseReply{m.id, epoch, fence, m.state.Rev}, true
 }
 
-func (w *logModel) surrender(m *worldMember) {
-	if len(w.flying) == 0 {
+func (w *logModel) abandon(m *modelMember) {
+	if len(w.inFlight) == 0 {
 		return
 	}
 	if f := w.pick(); f.epoch == m.state.Epoch {
@@ -195,9 +195,9 @@ func (w *logModel) surrender(m *worldMember) {
 }
 
 // rejectBatch rejects a whole batch. One manifest marks all its stamps.
-func (w *logModel) refuse(m *worldMember) {
+func (w *logModel) rejectBatch(m *modelMember) {
 	var stamps []int64
-	for len(stamps) < 3 && len(w.flying) > 0 {
+	for len(stamps) < 3 && len(w.inFlight) > 0 {
 		f := w.pick()
 		if w.onSend != nil {
 			w.onSend(m.id, f, nil)
@@ -218,14 +218,14 @@ func (w *logModel) refuse(m *worldMember) {
 
 // batch commits some stamps on the member, one operation each, on disjoint
 // slots.
-func (w *logModel) batch(m *worldMember) {
+func (w *logModel) batch(m *modelMember) {
 	if w.draw(6) == 0 {
-		w.refuse(m)
+		w.rejectBatch(m)
 		return
 	}
 	t := m.begin()
 	free := []int{0, 2}
-	for len(free) > 0 && len(w.flying) > 0 {
+	for len(free) > 0 && len(w.inFlight) > 0 {
 		i := free[0]
 		free = free[1:]
 		f := w.pick()
@@ -241,25 +241,25 @@ func (w *logModel) batch(m *worldMember) {
 }
 
 // send sends the member a request that arrives later.
-func (w *logModel) send(m *worldMember) {
-	if len(w.flying) == 0 {
+func (w *logModel) send(m *modelMember) {
+	if len(w.inFlight) == 0 {
 		return
 	}
 	r := pendingRequest{w.pick(), 2 * w.draw(2), w.draw(kinds)}
 	if w.onSend != nil {
-		w.onSend(m.id, r.flight, w.wouldPut(m, r))
+		w.onSend(m.id, r.allocatedStamp, w.wouldPut(m, r))
 	}
-	m.underway = append(m.underway, r)
+	m.pending = append(m.pending, r)
 }
 
 // arrive delivers a pending request to the member, or loses it.
-func (w *logModel) arrive(m *worldMember) {
-	if len(m.underway) == 0 {
+func (w *logModel) arrive(m *modelMember) {
+	if len(m.pending) == 0 {
 		return
 	}
-	i := w.draw(len(m.underway))
-	r := m.underway[i]
-	m.underway = slices.Delete(m.underway, i, i+1)
+	i := w.draw(len(m.pending))
+	r := m.pending[i]
+	m.pending = slices.Delete(m.pending, i, i+1)
 	if w.draw(4) == 0 || r.epoch != m.state.Epoch {
 		return
 	}
@@ -269,9 +269,9 @@ func (w *logModel) arrive(m *worldMember) {
 }
 
 // wouldPut returns the puts that an operation makes if it commits.
-func (w *logModel) wouldPut(m *worldMember, r pendingRequest) *pb.TxnRequest {
+func (w *logModel) wouldPut(m *modelMember, r pendingRequest) *pb.TxnRequest {
 	a, b := []byte(w.key(m.id, r.i)), []byte(w.key(m.id, r.i+1))
-	slot := format.SlotKey(worldSlot(a))
+	slot := format.SlotKey(modelSlot(a))
 	keys := [kinds][][]byte{{a}, {a}, {a}, {a, b}, {slot}, {a, slot}, {}}[r.kind]
 	txn := &pb.TxnRequest{}
 	for i, key := range keys {
@@ -288,10 +288,10 @@ func (w *logModel) wouldPut(m *worldMember, r pendingRequest) *pb.TxnRequest {
 const kinds = 7
 
 // operation applies one operation to keys i and i+1, which share a slot.
-func (w *logModel) operation(t *worldTxn, stamp int64, i, kind int) {
+func (w *logModel) operation(t *modelTxn, stamp int64, i, kind int) {
 	m := t.m
 	a, b := w.key(m.id, i), w.key(m.id, i+1)
-	slot := worldSlot([]byte(a))
+	slot := modelSlot([]byte(a))
 	switch {
 	case m.state.Fence >= stamp, m.holder != nil:
 		t.mark(stamp, format.MarkFenced)
@@ -320,8 +320,8 @@ func (w *logModel) operation(t *worldTxn, stamp int64, i, kind int) {
 }
 
 // exclusive sends the member an exclusive transaction.
-func (w *logModel) exclusive(m *worldMember) {
-	if len(w.flying) == 0 {
+func (w *logModel) exclusive(m *modelMember) {
+	if len(w.inFlight) == 0 {
 		return
 	}
 	f := w.pick()
@@ -368,34 +368,34 @@ func userView(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 }
 
 // modelTxn builds one member revision.
-type worldTxn struct {
-	m      *worldMember
-	rev    worldRev
-	clock  int64
-	parted *worldPart
+type modelTxn struct {
+	m     *modelMember
+	rev   modelRev
+	clock int64
+	part  *modelPart
 }
 
-func (m *worldMember) begin() *worldTxn {
-	return &worldTxn{m: m, rev: worldRev{before: m.state, after: m.state, locks: cloneLocks(m)}}
+func (m *modelMember) begin() *modelTxn {
+	return &modelTxn{m: m, rev: modelRev{before: m.state, after: m.state, locks: cloneLocks(m)}}
 }
 
-func (t *worldTxn) record(key, value []byte) {
+func (t *modelTxn) record(key, value []byte) {
 	kv := &mvccpb.KeyValue{Key: key, Value: value, ModRevision: t.m.state.Rev + 1, CreateRevision: 1, Version: 2}
 	t.rev.events = append(t.rev.events, &mvccpb.Event{Kv: kv})
 }
 
-func (t *worldTxn) fence(epoch, fence int64) {
+func (t *modelTxn) fence(epoch, fence int64) {
 	t.rev.after.Epoch, t.rev.after.Fence = epoch, fence
 	t.record([]byte(format.KeyFence), format.Pair(epoch, fence))
 }
 
-func (t *worldTxn) slot(slot int, stamp int64) {
+func (t *modelTxn) slot(slot int, stamp int64) {
 	t.m.slots[slot] = stamp
 	t.mark(stamp, format.MarkCommitted)
 	t.record(format.SlotKey(slot), format.Number(stamp))
 }
 
-func (t *worldTxn) put(w *logModel, key string, stamp int64) {
+func (t *modelTxn) put(w *logModel, key string, stamp int64) {
 	rev := t.m.state.Rev + 1
 	h := format.Header{Stamp: stamp, Create: stamp, VersionBase: int64(w.draw(2)) * 3, Lease: int64(w.draw(2)) * 77}
 	kv := &mvccpb.KeyValue{Key: []byte(key), CreateRevision: rev, ModRevision: rev, Version: 1}
@@ -410,14 +410,14 @@ func (t *worldTxn) put(w *logModel, key string, stamp int64) {
 }
 
 // del deletes a key, which need not exist.
-func (t *worldTxn) del(key string, stamp int64) {
+func (t *modelTxn) del(key string, stamp int64) {
 	t.name(stamp, format.Name{Touch: format.TouchDelete, Key: []byte(key)})
 	t.remove(key, stamp)
 }
 
 // delRange deletes, in one operation, the keys that the revision has not
 // touched.
-func (t *worldTxn) delRange(w *logModel, stamp int64) {
+func (t *modelTxn) delRange(w *logModel, stamp int64) {
 	t.name(stamp, format.Name{Touch: format.TouchDelete, Key: []byte("k"), End: []byte("l")})
 	for i := range keysPerMember {
 		if key := w.key(t.m.id, i); !t.touched(key) {
@@ -426,23 +426,23 @@ func (t *worldTxn) delRange(w *logModel, stamp int64) {
 	}
 }
 
-func (t *worldTxn) remove(key string, stamp int64) {
+func (t *modelTxn) remove(key string, stamp int64) {
 	prev := t.m.keys[key]
 	if prev == nil {
 		return
 	}
-	if t.parted != nil {
-		t.parted.ops[key] = t.parted.op
+	if t.part != nil {
+		t.part.ops[key] = t.part.op
 	}
 	kv := &mvccpb.KeyValue{Key: []byte(key), ModRevision: t.m.state.Rev + 1}
-	t.rev.evs = append(t.rev.evs, worldEvent{stamp: stamp, del: true, kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: stamp}})
+	t.rev.evs = append(t.rev.evs, modelEvent{stamp: stamp, del: true, kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: stamp}})
 	t.rev.events = append(t.rev.events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: kv, PrevKv: prev})
 }
 
 // commit appends the revision to the member's history.
-func (t *worldTxn) commit(w *logModel) {
+func (t *modelTxn) commit(w *logModel) {
 	m := t.m
-	t.note(w)
+	t.writeManifests(w)
 	if len(t.rev.events) == 0 {
 		return
 	}
@@ -460,7 +460,7 @@ func (t *worldTxn) commit(w *logModel) {
 	keys := maps.Clone(m.keys)
 	for _, ev := range t.rev.events {
 		key := string(ev.Kv.Key)
-		e := worldEvent{rev: t.rev.after.Rev}
+		e := modelEvent{rev: t.rev.after.Rev}
 		switch {
 		case ev.Kv.Key[0] == format.Reserved:
 			continue
@@ -475,17 +475,17 @@ func (t *worldTxn) commit(w *logModel) {
 		}
 		t.rev.evs = append(t.rev.evs, e)
 	}
-	if t.rev.part = t.parted; t.parted != nil {
-		t.orders()
+	if t.rev.part = t.part; t.part != nil {
+		t.assignOrder()
 	}
-	w.landed = append(w.landed, t.rev.evs...)
+	w.committed = append(w.committed, t.rev.evs...)
 	m.keys, m.state = keys, t.rev.after
 	m.states = append(m.states, keys)
 	m.history = append(m.history, t.rev)
 }
 
 // deliverable returns a copy of a member revision that a log may modify.
-func (m *worldMember) deliverable(rev int64) MemberRevision {
+func (m *modelMember) deliverable(rev int64) MemberRevision {
 	r := MemberRevision{Rev: rev}
 	for _, ev := range m.history[rev-1].events {
 		r.Events = append(r.Events, proto.Clone(ev).(*mvccpb.Event))

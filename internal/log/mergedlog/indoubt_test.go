@@ -18,36 +18,36 @@ import (
 // sender is a process that sends writes and resolves their outcomes while
 // compaction repeatedly overtakes its log.
 type sender struct {
-	t      *rapid.T
-	w      *logModel
-	doubts *InDoubtWrites
-	log    *Log
-	open   []bool
-	at     []int64 // the log's position, by member
+	t       *rapid.T
+	w       *logModel
+	inDoubt *InDoubtWrites
+	log     *Log
+	open    []bool
+	at      []int64 // the log's position, by member
 
-	compacted []int64
-	everGone  []bool // catchUp found its history compacted
-	sent      []sentStamp
+	compacted   []int64
+	historyLost []bool // catchUp found its history compacted
+	sent        []sentStamp
 }
 
 type sentStamp struct {
 	member int
-	flight
-	claim Outcome // first outcome reported
+	allocatedStamp
+	reported Outcome // first outcome reported
 }
 
 func newSender(t *rapid.T) *sender {
 	n := rapid.IntRange(1, 3).Draw(t, "members")
 	s := &sender{
-		t: t, w: newLogModel(t, n), doubts: NewInDoubtWrites(n, worldSlot),
-		compacted: make([]int64, n), everGone: make([]bool, n),
+		t: t, w: newLogModel(t, n), inDoubt: NewInDoubtWrites(n, modelSlot),
+		compacted: make([]int64, n), historyLost: make([]bool, n),
 	}
-	s.w.onSend = func(member int, f flight, txn *pb.TxnRequest) {
+	s.w.onSend = func(member int, f allocatedStamp, txn *pb.TxnRequest) {
 		if s.w.draw(4) == 0 { // sent by another process
 			return
 		}
-		s.doubts.Track(member, f.epoch, Sent{Stamp: f.stamp, Txn: txn})
-		s.sent = append(s.sent, sentStamp{member: member, flight: f})
+		s.inDoubt.Track(member, f.epoch, Sent{Stamp: f.stamp, Txn: txn})
+		s.sent = append(s.sent, sentStamp{member: member, allocatedStamp: f})
 	}
 	s.reopen()
 	return s
@@ -55,7 +55,7 @@ func newSender(t *rapid.T) *sender {
 
 // reopen starts a new log, whose members open one at a time.
 func (s *sender) reopen() {
-	s.log = New(Config{Members: len(s.w.members), SlotOf: worldSlot, InDoubt: s.doubts})
+	s.log = New(Config{Members: len(s.w.members), SlotOf: modelSlot, InDoubt: s.inDoubt})
 	s.open, s.at = make([]bool, len(s.w.members)), make([]int64, len(s.w.members))
 	s.openNext()
 }
@@ -83,20 +83,20 @@ func (s *sender) deliver(i, n int) {
 }
 
 // catchUp shows the in-doubt writes up to n of the revisions that they missed.
-func (s *sender) recall(i, n int) {
-	u, missing := s.doubts.Unseen(i)
+func (s *sender) catchUp(i, n int) {
+	u, missing := s.inDoubt.Unseen(i)
 	if !missing {
 		return
 	}
 	require.Less(s.t, u.After, u.UpTo)
 	at := u.After
 	if at < s.compacted[i] {
-		at, s.everGone[i] = s.compacted[i], true
+		at, s.historyLost[i] = s.compacted[i], true
 	}
-	s.doubts.ObserveState(i, at, s.heldAt(i, at, u.Keys))
+	s.inDoubt.ObserveState(i, at, s.heldAt(i, at, u.Keys))
 	for more := true; more && n > 0 && at < s.w.members[i].state.Rev; n-- {
 		at++
-		more = s.doubts.ObserveRevision(i, s.w.members[i].deliverable(at))
+		more = s.inDoubt.ObserveRevision(i, s.w.members[i].deliverable(at))
 	}
 }
 
@@ -145,36 +145,36 @@ func (s *sender) check() {
 	cancel()
 	for i := range s.sent {
 		d := &s.sent[i]
-		out, err := s.doubts.Outcome(ctx, d.member, d.epoch, d.stamp)
+		out, err := s.inDoubt.Outcome(ctx, d.member, d.epoch, d.stamp)
 		switch {
 		case errors.Is(err, ErrForgotten):
-			require.True(s.t, s.everGone[d.member], "no history was compacted: stamp %d of member %d", d.stamp, d.member)
+			require.True(s.t, s.historyLost[d.member], "no history was compacted: stamp %d of member %d", d.stamp, d.member)
 		case err != nil:
 			require.ErrorIs(s.t, err, context.Canceled)
-		case d.claim.Kind == 0:
-			d.claim = out
+		case d.reported.Kind == 0:
+			d.reported = out
 		}
-		s.checkClaim(*d)
+		s.checkReported(*d)
 		rev := 1 + int64(s.w.draw(int(s.w.members[d.member].state.Rev)+1))
-		if out, err := s.doubts.Seen(ctx, d.member, d.epoch, d.stamp, rev); err == nil && out.Kind == 0 {
+		if out, err := s.inDoubt.Seen(ctx, d.member, d.epoch, d.stamp, rev); err == nil && out.Kind == 0 {
 			require.NotEqual(s.t, Committed, s.truth(*d, rev).Kind, "stamp %d of member %d was not seen, up to %d", d.stamp, d.member, rev)
 		}
 	}
 }
 
-func (s *sender) checkClaim(d sentStamp) {
-	if d.claim.Kind == 0 {
+func (s *sender) checkReported(d sentStamp) {
+	if d.reported.Kind == 0 {
 		return
 	}
 	truth := s.truth(d, forever)
-	require.Equal(s.t, truth.Kind == Committed, d.claim.Kind == Committed, "stamp %d of epoch %d on member %d: %v, in truth %v", d.stamp, d.epoch, d.member, d.claim, truth)
-	if by := s.truth(d, d.claim.Rev); !s.everGone[d.member] && by.Kind != 0 { // a late rejection may follow
-		require.Equal(s.t, by.Kind, d.claim.Kind, "stamp %d of member %d", d.stamp, d.member)
-		require.True(s.t, by.Kind == Committed || by.Reason == d.claim.Reason, "stamp %d of member %d", d.stamp, d.member)
+	require.Equal(s.t, truth.Kind == Committed, d.reported.Kind == Committed, "stamp %d of epoch %d on member %d: %v, in truth %v", d.stamp, d.epoch, d.member, d.reported, truth)
+	if by := s.truth(d, d.reported.Rev); !s.historyLost[d.member] && by.Kind != 0 { // a late rejection may follow
+		require.Equal(s.t, by.Kind, d.reported.Kind, "stamp %d of member %d", d.stamp, d.member)
+		require.True(s.t, by.Kind == Committed || by.Reason == d.reported.Reason, "stamp %d of member %d", d.stamp, d.member)
 	}
-	if truth.Kind == Committed && truth.Rev != d.claim.Rev { // a restored slot or another part
-		for _, e := range s.w.members[d.member].history[d.claim.Rev-1].evs {
-			require.Equal(s.t, d.stamp, e.stamp, "stamp %d of member %d committed at %d, not at %d", d.stamp, d.member, truth.Rev, d.claim.Rev)
+	if truth.Kind == Committed && truth.Rev != d.reported.Rev { // a restored slot or another part
+		for _, e := range s.w.members[d.member].history[d.reported.Rev-1].evs {
+			require.Equal(s.t, d.stamp, e.stamp, "stamp %d of member %d committed at %d, not at %d", d.stamp, d.member, truth.Rev, d.reported.Rev)
 		}
 	}
 }
@@ -191,9 +191,9 @@ func (s *sender) step() {
 	case x < 18:
 		s.openNext()
 	case x < 20:
-		s.recall(i, s.w.draw(6))
+		s.catchUp(i, s.w.draw(6))
 	case x < 21:
-		s.doubts.Reached(i, int64(s.w.draw(int(s.w.members[i].state.Rev)+1)))
+		s.inDoubt.Reached(i, int64(s.w.draw(int(s.w.members[i].state.Rev)+1)))
 	case x < 22 && s.open[i]:
 		if r, ok := s.w.raise(s.w.members[i], s.w.epoch, 1+int64(s.w.draw(int(s.w.clock)))); ok {
 			s.log.FenceHolds(r.member, r.epoch, r.fence, r.rev)
@@ -206,7 +206,7 @@ func (s *sender) step() {
 // Reported outcomes are correct and stable, whatever is compacted and whenever
 // logs reopen. Every write is eventually resolved unless compaction removed its
 // evidence.
-func TestDoubts(t *testing.T) {
+func TestInDoubtWritesModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSender(t)
 		for i := range rapid.SampledFrom([]int{30, 100, 300}).Draw(t, "steps") {
@@ -219,7 +219,7 @@ func TestDoubts(t *testing.T) {
 			s.w.rebuild()
 		}
 		for i, m := range s.w.members {
-			for len(m.underway) > 0 {
+			for len(m.pending) > 0 {
 				s.w.arrive(m)
 			}
 			s.w.raise(m, s.w.epoch, s.w.clock)
@@ -235,15 +235,15 @@ func TestDoubts(t *testing.T) {
 				}
 			}
 			for {
-				if _, missing := s.doubts.Unseen(i); !missing {
+				if _, missing := s.inDoubt.Unseen(i); !missing {
 					break
 				}
-				s.recall(i, 1<<30)
+				s.catchUp(i, 1<<30)
 			}
 		}
 		s.check()
 		for _, d := range s.sent {
-			_, err := s.doubts.Outcome(t.Context(), d.member, d.epoch, d.stamp)
+			_, err := s.inDoubt.Outcome(t.Context(), d.member, d.epoch, d.stamp)
 			require.True(t, err == nil || errors.Is(err, ErrForgotten), "%v", err)
 		}
 	})

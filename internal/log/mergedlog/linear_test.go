@@ -31,7 +31,7 @@ func deletion(puts, n int, exclusive bool) MemberRevision {
 	if exclusive {
 		e.Names = append(e.Names, format.Name{Touch: format.TouchDelete, Key: []byte("b"), End: []byte("c")})
 	}
-	return raw(11, append(evs, noteRec(0, e))...)[0]
+	return raw(11, append(evs, manifestRec(0, e))...)[0]
 }
 
 // A revision may delete any number of keys, so the cost of one delete must not
@@ -59,7 +59,7 @@ func TestDeletesOfARevisionAreParsedInLinearTime(t *testing.T) {
 
 // While a member is unavailable, the other members' events queue above W. The
 // cost of reading one page must not grow with that backlog.
-func TestPiecesOfABacklogDoNotGrowWithIt(t *testing.T) {
+func TestPagingCostIsIndependentOfBacklog(t *testing.T) {
 	const n, piece = 1 << 14, 16
 	l := testLog(t, 2)
 	for i := range int64(n) { // stamp 6 never arrives

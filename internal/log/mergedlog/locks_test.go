@@ -12,7 +12,7 @@ import (
 // A member lock without a primary belongs to no transaction, so writers do not
 // wait for it. A slot that is still locked when it is released may have been
 // decided at any time since the member lock was taken.
-func TestOccupied(t *testing.T) {
+func TestMemberLockWithoutPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := New(Config{Members: 2, SlotOf: func(key []byte) int { return int(key[0] - 'a') }})
 		l.Open(0, begin)

@@ -46,10 +46,10 @@ func rec(key, value []byte) *mvccpb.Event {
 
 // markRec returns a manifest with one stamp's outcome.
 func markRec(i int, stamp int64, kind format.MarkKind) *mvccpb.Event {
-	return noteRec(i, format.Mark{Stamp: stamp, Kind: kind})
+	return manifestRec(i, format.Mark{Stamp: stamp, Kind: kind})
 }
 
-func noteRec(i int, entries ...format.Mark) *mvccpb.Event {
+func manifestRec(i int, entries ...format.Mark) *mvccpb.Event {
 	return rec(format.NestedKey(i), format.EncodeManifest(entries...))
 }
 
@@ -62,14 +62,14 @@ func fenceRec(epoch, f int64) *mvccpb.Event {
 // at returns a member revision with a manifest that names its events. Deletes
 // take the stamp of the slot clock.
 func at(rev int64, evs ...*mvccpb.Event) []MemberRevision {
-	return raw(rev, noted(evs)...)
+	return raw(rev, withManifest(evs)...)
 }
 
 func raw(rev int64, evs ...*mvccpb.Event) []MemberRevision {
 	return []MemberRevision{{Rev: rev, Events: evs}}
 }
 
-func noted(evs []*mvccpb.Event) []*mvccpb.Event {
+func withManifest(evs []*mvccpb.Event) []*mvccpb.Event {
 	var entries []format.Mark
 	var alone *mvccpb.Event // an exclusive or part manifest
 	var slot int64
@@ -160,15 +160,15 @@ func TestAppendErrors(t *testing.T) {
 		{"unknown kind", at(11, markRec(0, 6, format.MarkAbandoned+1)), ErrForeignWrite},
 		{"mark of stamp 0", at(11, markRec(0, 0, format.MarkCommitted)), ErrForeignWrite},
 		{"put without a manifest", raw(11, put("a", 11, 11, 6)), ErrForeignWrite},
-		{"put that no manifest names", raw(11, put("a", 11, 11, 6), noteRec(0, named(6, putOf("b")))), ErrForeignWrite},
-		{"extra put that the manifest omits", raw(11, put("a", 11, 11, 6), put("b", 11, 11, 6), noteRec(0, named(6, putOf("a")))), ErrForeignWrite},
-		{"missing named put", raw(11, put("a", 11, 11, 6), noteRec(0, named(6, putOf("a"), putOf("b")))), ErrOverrun},
-		{"missing named put, before another", raw(11, put("b", 11, 11, 6), noteRec(0, named(6, putOf("a"), putOf("b")))), ErrOverrun},
-		{"put in another order", raw(11, put("b", 11, 11, 6), put("a", 11, 11, 6), noteRec(0, named(6, putOf("a"), putOf("b")))), ErrForeignWrite},
-		{"put with another stamp", raw(11, put("a", 11, 11, 6), noteRec(0, named(7, putOf("a")))), ErrForeignWrite},
-		{"delete of a put key", raw(11, with(del("a", 11), put("a", 3, 3, 3)), noteRec(0, named(6, putOf("a")))), ErrForeignWrite},
-		{"put of a deleted key", raw(11, put("a", 11, 11, 6), noteRec(0, named(6, format.Name{Touch: format.TouchDelete, Key: []byte("a")}))), ErrForeignWrite},
-		{"put of a compared key", raw(11, put("a", 11, 11, 6), noteRec(0, named(6, format.Name{Touch: format.TouchCompare, Key: []byte("a")}))), ErrForeignWrite},
+		{"put that no manifest names", raw(11, put("a", 11, 11, 6), manifestRec(0, named(6, putOf("b")))), ErrForeignWrite},
+		{"extra put that the manifest omits", raw(11, put("a", 11, 11, 6), put("b", 11, 11, 6), manifestRec(0, named(6, putOf("a")))), ErrForeignWrite},
+		{"missing named put", raw(11, put("a", 11, 11, 6), manifestRec(0, named(6, putOf("a"), putOf("b")))), ErrOverrun},
+		{"missing named put, before another", raw(11, put("b", 11, 11, 6), manifestRec(0, named(6, putOf("a"), putOf("b")))), ErrOverrun},
+		{"put in another order", raw(11, put("b", 11, 11, 6), put("a", 11, 11, 6), manifestRec(0, named(6, putOf("a"), putOf("b")))), ErrForeignWrite},
+		{"put with another stamp", raw(11, put("a", 11, 11, 6), manifestRec(0, named(7, putOf("a")))), ErrForeignWrite},
+		{"delete of a put key", raw(11, with(del("a", 11), put("a", 3, 3, 3)), manifestRec(0, named(6, putOf("a")))), ErrForeignWrite},
+		{"put of a deleted key", raw(11, put("a", 11, 11, 6), manifestRec(0, named(6, format.Name{Touch: format.TouchDelete, Key: []byte("a")}))), ErrForeignWrite},
+		{"put of a compared key", raw(11, put("a", 11, 11, 6), manifestRec(0, named(6, format.Name{Touch: format.TouchCompare, Key: []byte("a")}))), ErrForeignWrite},
 		{"second stamp in an exclusive revision", at(11, markRec(0, 6, format.MarkExclusive), markRec(1, 7, format.MarkAbandoned)), ErrForeignWrite},
 		{"no followed record", at(11, rec(format.TxnKey(format.TxnID{1}), format.Number(3))), ErrForeignWrite},
 		{"deleted slot clock", at(11, del(string(format.SlotKey(0)), 11)), ErrForeignWrite},
@@ -185,7 +185,7 @@ func TestAppendErrors(t *testing.T) {
 		{"late rejection", at(11, markRec(0, 4, format.MarkFenced)), nil},
 		{"late abandonment", at(11, markRec(0, 4, format.MarkAbandoned)), nil},
 		{"locked slot", at(11, rec(format.SlotKey(0), format.Holder{}.Value())), nil},
-		{"empty manifest", at(11, rec(format.TxnKey(format.TxnID{1}), format.Number(3)), noteRec(0)), nil},
+		{"empty manifest", at(11, rec(format.TxnKey(format.TxnID{1}), format.Number(3)), manifestRec(0)), nil},
 		{"progress, twice", append(at(12), at(12)...), nil},
 		{"progress from the past", at(9), nil},
 		{"unknown record", at(11, rec([]byte("\x00news"), nil)), nil},
@@ -349,7 +349,7 @@ func TestLoNeedsNoEvents(t *testing.T) {
 
 // A member may hold old revisions that both put and delete a key, although
 // writers no longer produce them.
-func TestDeleteBehindAPutOfTheSameRevision(t *testing.T) {
+func TestDeleteAfterPutInSameRevision(t *testing.T) {
 	rev := func() MemberRevision {
 		h := format.Header{Stamp: 5, Create: 5}
 		return at(11,

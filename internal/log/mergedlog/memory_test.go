@@ -48,66 +48,66 @@ func (o *outage) write(t require.TestingT, n int) {
 }
 
 // A backlog that is released at once is not evicted before watchers read it.
-func TestWhatHasWaitedStaysForWatchers(t *testing.T) {
-	const most = 100
-	o := newOutage(t, most)
+func TestReleasedBacklogIsKeptForWatchers(t *testing.T) {
+	const maxEvents = 100
+	o := newOutage(t, maxEvents)
 	o.Needs(6)
-	o.write(t, most)
+	o.write(t, maxEvents)
 	o.Needs(o.Closed() + 1)
 	o.begin()
 	from := o.missing
-	o.write(t, 2*most)
-	require.EqualValues(t, 2*most*eventBytes, o.Stats().Waiting)
+	o.write(t, 2*maxEvents)
+	require.EqualValues(t, 2*maxEvents*eventBytes, o.Stats().Waiting)
 	o.end(t)
 	require.Zero(t, o.Stats().Waiting)
 	require.LessOrEqual(t, o.Floor(), from, "the watchers have not read the backlog")
 	evs, _, err := o.Since(from, 0)
 	require.NoError(t, err)
-	require.Len(t, evs, 2*most+1)
+	require.Len(t, evs, 2*maxEvents+1)
 
 	o.Needs(from + 50)
 	require.Equal(t, from+50, o.Floor())
 	o.write(t, 1)
 	require.Equal(t, from+50, o.Floor(), "events that watchers need are kept")
 	o.Needs(o.Closed() + 1)
-	require.Equal(t, most, o.Stats().Released, "the log shrinks to MaxBytes")
+	require.Equal(t, maxEvents, o.Stats().Released, "the log shrinks to MaxBytes")
 }
 
 // A stalled watcher retains at most the released backlog, and only temporarily.
-func TestNothingStaysForEver(t *testing.T) {
-	const most = 100
-	o := newOutage(t, most)
+func TestStalledWatcherCannotPinMemory(t *testing.T) {
+	const maxEvents = 100
+	o := newOutage(t, maxEvents)
 	o.Needs(6)
-	o.write(t, 3*most)
-	require.Equal(t, most, o.Stats().Released, "without a backlog, eviction is as usual")
+	o.write(t, 3*maxEvents)
+	require.Equal(t, maxEvents, o.Stats().Released, "without a backlog, eviction is as usual")
 	o.begin()
-	o.write(t, 2*most)
+	o.write(t, 2*maxEvents)
 	o.end(t)
-	for range 4 * most {
+	for range 4 * maxEvents {
 		o.write(t, 1)
-		require.LessOrEqual(t, o.Stats().Bytes, int64(hardLimitFactor*most*eventBytes))
+		require.LessOrEqual(t, o.Stats().Bytes, int64(hardLimitFactor*maxEvents*eventBytes))
 	}
-	require.Equal(t, most, o.Stats().Released)
+	require.Equal(t, maxEvents, o.Stats().Released)
 }
 
 // Without watchers, the log keeps no more than MaxBytes.
-func TestNobodyNeedsAnything(t *testing.T) {
-	const most = 100
-	o := newOutage(t, most)
+func TestBacklogIsEvictedWithoutWatchers(t *testing.T) {
+	const maxEvents = 100
+	o := newOutage(t, maxEvents)
 	o.begin()
-	o.write(t, 2*most)
+	o.write(t, 2*maxEvents)
 	o.end(t)
-	require.Equal(t, most, o.Stats().Released)
+	require.Equal(t, maxEvents, o.Stats().Released)
 }
 
 // Memory stays bounded while a member is unavailable. Once W advances, reads of
 // evicted events fail and the other events are available. Reads at W work
 // throughout.
-func TestWhatDoesNotFitIsLetGo(t *testing.T) {
-	const most = 100
-	o := newOutage(t, most)
+func TestBacklogOverLimitIsEvicted(t *testing.T) {
+	const maxEvents = 100
+	o := newOutage(t, maxEvents)
 	o.Needs(6)
-	o.write(t, most)
+	o.write(t, maxEvents)
 	// W stops within a member revision, so reads at W have a tail.
 	o.rev, o.stamp = o.rev+1, o.stamp+1
 	o.begin()
@@ -115,11 +115,11 @@ func TestWhatDoesNotFitIsLetGo(t *testing.T) {
 	o.stamp++
 	require.NoError(t, o.Append(0, at(o.rev, put("b", o.rev, o.rev, w), put("a", o.rev, o.rev, o.stamp))))
 	require.Equal(t, w, o.Closed())
-	for i := range 20 * most {
+	for i := range 20 * maxEvents {
 		o.write(t, 1)
 		s := o.Stats()
-		require.LessOrEqual(t, s.Waiting, int64((hardLimitFactor-1)*most*eventBytes))
-		require.LessOrEqual(t, s.Bytes, int64(most*eventBytes))
+		require.LessOrEqual(t, s.Waiting, int64((hardLimitFactor-1)*maxEvents*eventBytes))
+		require.LessOrEqual(t, s.Bytes, int64(maxEvents*eventBytes))
 		require.Equal(t, i+2, s.Pending)
 		snaps, err := o.Snapshot(w, []int{0}, []byte("b"), nil)
 		require.NoError(t, err)
@@ -140,33 +140,33 @@ func TestWhatDoesNotFitIsLetGo(t *testing.T) {
 	evs, _, err := o.Since(floor, 0)
 	require.NoError(t, err)
 	require.Len(t, evs, int(o.stamp-floor+1))
-	require.Greater(t, len(evs), most, "extra events are kept for watchers")
+	require.Greater(t, len(evs), maxEvents, "extra events are kept for watchers")
 	require.Equal(t, floor-1, o.ReplayTo())
 	_, err = o.Snapshot(w, []int{0}, []byte("b"), nil)
 	require.ErrorIs(t, err, ErrEvicted, "the tail is as old as the evicted events")
 	_, err = o.Snapshot(o.stamp, []int{0, 1}, []byte("b"), nil)
 	require.NoError(t, err)
 	o.Needs(o.Closed() + 1)
-	require.Equal(t, most, o.Stats().Released)
+	require.Equal(t, maxEvents, o.Stats().Released)
 	require.Equal(t, o.Closed(), o.ReplayTo())
 }
 
 // Events that arrive before the log starts are bounded too.
-func TestAnOpeningIsBounded(t *testing.T) {
-	const most = 10
-	l := New(Config{Members: 2, SlotOf: func([]byte) int { return 0 }, MaxBytes: most * eventBytes})
+func TestMemoryIsBoundedBeforeStart(t *testing.T) {
+	const maxEvents = 10
+	l := New(Config{Members: 2, SlotOf: func([]byte) int { return 0 }, MaxBytes: maxEvents * eventBytes})
 	l.Open(0, begin)
-	for i := range int64(10 * most) {
+	for i := range int64(10 * maxEvents) {
 		require.NoError(t, l.Append(0, at(11+i, put("a", 11+i, 11+i, 6+i))))
-		require.LessOrEqual(t, l.Stats().Waiting, int64((hardLimitFactor-1)*most*eventBytes))
+		require.LessOrEqual(t, l.Stats().Waiting, int64((hardLimitFactor-1)*maxEvents*eventBytes))
 	}
 	l.Open(1, begin)
-	const c = 6 + 5*most
+	const c = 6 + 5*maxEvents
 	for i := range 2 {
 		l.FenceHolds(i, 1, c, 10)
 	}
 	require.NoError(t, l.Start(c))
-	require.EqualValues(t, 6+10*most-1, l.Closed())
+	require.EqualValues(t, 6+10*maxEvents-1, l.Closed())
 	evs, _, err := l.Since(l.Floor(), 0)
 	require.NoError(t, err)
 	require.Len(t, evs, int(l.Closed()-l.Floor()+1))
@@ -199,8 +199,8 @@ func TestRuns(t *testing.T) {
 // hard limit. Within that limit, it keeps every event that watchers still need.
 func TestMemoryModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		most := rapid.Int64Range(8, 64).Draw(t, "max")
-		o := newOutage(t, most)
+		maxEvents := rapid.Int64Range(8, 64).Draw(t, "max")
+		o := newOutage(t, maxEvents)
 		needed := int64(0)
 		for range rapid.IntRange(1, 200).Draw(t, "steps") {
 			switch rapid.IntRange(0, 5).Draw(t, "step") {
@@ -218,12 +218,12 @@ func TestMemoryModel(t *testing.T) {
 			default:
 				o.write(t, rapid.IntRange(1, 30).Draw(t, "writes"))
 			}
-			o.check(t, most, needed)
+			o.check(t, maxEvents, needed)
 		}
 	})
 }
 
-func (o *outage) check(t *rapid.T, most, needed int64) {
+func (o *outage) check(t *rapid.T, maxEvents, needed int64) {
 	s := o.Stats()
 	evs, _, err := o.Since(o.Floor(), 0)
 	require.NoError(t, err)
@@ -232,17 +232,17 @@ func (o *outage) check(t *rapid.T, most, needed int64) {
 	for i, e := range evs {
 		require.Equal(t, o.Closed()-int64(len(evs)-1-i), e.Rev, "stamps are dense, and the last one is W")
 	}
-	if released := o.Closed() - 5; int64(s.Released) < min(most, released) && o.stamp-5 <= (hardLimitFactor-1)*most {
-		t.Fatalf("%d events in memory of %d, %d are to be kept", s.Released, released, most)
+	if released := o.Closed() - 5; int64(s.Released) < min(maxEvents, released) && o.stamp-5 <= (hardLimitFactor-1)*maxEvents {
+		t.Fatalf("%d events in memory of %d, %d are to be kept", s.Released, released, maxEvents)
 	}
-	if s.Waiting > (hardLimitFactor-1)*most*eventBytes {
-		t.Fatalf("%d bytes wait, and %d are to be kept", s.Waiting, most*eventBytes)
+	if s.Waiting > (hardLimitFactor-1)*maxEvents*eventBytes {
+		t.Fatalf("%d bytes wait, and %d are to be kept", s.Waiting, maxEvents*eventBytes)
 	}
 	switch {
-	case int64(s.Released) <= most:
+	case int64(s.Released) <= maxEvents:
 	case needed == 0 || o.Floor() < needed:
 		t.Fatalf("%d events in memory, from %d on, and nothing is needed below %d", s.Released, o.Floor(), needed)
-	case s.Bytes+s.Waiting > hardLimitFactor*most*eventBytes:
-		t.Fatalf("%d bytes in memory, %d wait, and %d are to be kept", s.Bytes, s.Waiting, most*eventBytes)
+	case s.Bytes+s.Waiting > hardLimitFactor*maxEvents*eventBytes:
+		t.Fatalf("%d bytes in memory, %d wait, and %d are to be kept", s.Bytes, s.Waiting, maxEvents*eventBytes)
 	}
 }

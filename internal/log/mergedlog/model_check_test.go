@@ -111,7 +111,7 @@ func (m *model) checkLo(r int64) {
 func (m *model) checkOutcomes() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	for _, d := range m.doubts {
+	for _, d := range m.inDoubt {
 		got, err := m.log.cfg.InDoubt.Outcome(ctx, d.member, d.epoch, d.stamp)
 		want, ok := m.outcome(d)
 		if !ok {
@@ -182,7 +182,7 @@ func (m *model) checkState() {
 	require.Equal(m.t, len(m.locksSeen()), m.log.Locked())
 }
 
-func (e worldEvent) String() string {
+func (e modelEvent) String() string {
 	return fmt.Sprintf("del=%v rev=%d native=%d %s", e.del, e.stamp, e.rev, kvString(e.kv))
 }
 

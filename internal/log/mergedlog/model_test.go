@@ -28,12 +28,12 @@ type model struct {
 	start     int64
 	closed    int64
 	compacted int64
-	doubts    []modelDoubt
+	inDoubt   []inDoubtStamp
 }
 
-type modelDoubt struct {
+type inDoubtStamp struct {
 	member int
-	flight
+	allocatedStamp
 }
 
 func newModel(t *rapid.T) *model {
@@ -42,16 +42,16 @@ func newModel(t *rapid.T) *model {
 	n := rapid.IntRange(1, 4).Draw(t, "members")
 	m := &model{
 		t: t, w: newLogModel(t, n), tight: maxBytes > 0, scoped: rapid.Bool().Draw(t, "scoped"), seen: map[int64]bool{}, parts: map[int64][]bool{},
-		log: newLog(Config{Members: n, SlotOf: worldSlot, MaxBytes: maxBytes}, bound),
+		log: newLog(Config{Members: n, SlotOf: modelSlot, MaxBytes: maxBytes}, bound),
 		at:  make([]MemberState, n), opened: make([]int64, n),
 	}
 	for i := range n {
 		m.opened[i] = -1
 	}
-	m.w.onSend = func(member int, f flight, _ *pb.TxnRequest) {
+	m.w.onSend = func(member int, f allocatedStamp, _ *pb.TxnRequest) {
 		if m.opened[member] >= 0 && m.w.draw(3) == 0 {
 			m.log.cfg.InDoubt.Track(member, f.epoch, Sent{Stamp: f.stamp})
-			m.doubts = append(m.doubts, modelDoubt{member, f})
+			m.inDoubt = append(m.inDoubt, inDoubtStamp{member, f})
 		}
 	}
 	return m
@@ -96,7 +96,7 @@ func (m *model) noteRaises() {
 	})
 }
 
-func (m *model) answerRaise(i int, fence int64) {
+func (m *model) raiseFence(i int, fence int64) {
 	if r, ok := m.w.raise(m.w.members[i], m.w.epoch, fence); ok {
 		m.raises = append(m.raises, r)
 		m.noteRaises()
@@ -132,7 +132,7 @@ func (m *model) startUp() {
 		}
 		c := m.w.clock
 		for i := range m.w.members {
-			m.answerRaise(i, c)
+			m.raiseFence(i, c)
 			for range m.w.draw(3) {
 				m.w.step()
 			}
@@ -165,14 +165,14 @@ func (m *model) startUp() {
 
 // released returns the events that Since must return: those in (start, closed],
 // ordered by stamp and then by commit order.
-func (m *model) released() (evs []worldEvent) {
-	for _, e := range m.w.landed {
+func (m *model) released() (evs []modelEvent) {
+	for _, e := range m.w.committed {
 		if e.stamp > m.start && e.stamp <= m.closed {
 			evs = append(evs, e)
 		}
 	}
-	slices.SortStableFunc(evs, func(a, b worldEvent) int {
-		if a.stamp == b.stamp && a.parted {
+	slices.SortStableFunc(evs, func(a, b modelEvent) int {
+		if a.stamp == b.stamp && a.crossMember {
 			return cmp.Or(a.order-b.order, bytes.Compare(a.kv.Key, b.kv.Key))
 		}
 		return int(a.stamp - b.stamp)
@@ -182,8 +182,8 @@ func (m *model) released() (evs []worldEvent) {
 
 // stateAt replays all committed events up to r.
 func (m *model) stateAt(r int64) map[string]string {
-	evs := slices.Clone(m.w.landed)
-	slices.SortStableFunc(evs, func(a, b worldEvent) int { return int(a.stamp - b.stamp) })
+	evs := slices.Clone(m.w.committed)
+	slices.SortStableFunc(evs, func(a, b modelEvent) int { return int(a.stamp - b.stamp) })
 	state := map[string]string{}
 	for _, e := range evs {
 		switch {
@@ -228,7 +228,7 @@ func inRange(k, key, end []byte) bool {
 	return bytes.Compare(key, k) <= 0 && bytes.Compare(k, end) < 0
 }
 
-func (m *model) outcome(d modelDoubt) (Outcome, bool) {
+func (m *model) outcome(d inDoubtStamp) (Outcome, bool) {
 	at := m.at[d.member]
 	for _, r := range m.w.members[d.member].history[m.opened[d.member]:at.Rev] {
 		for _, mk := range r.marks {
@@ -253,10 +253,10 @@ func (m *model) step() {
 	case x < 17:
 		m.deliver(i, 1+m.w.draw(4))
 	case x < 18:
-		m.answerRaise(i, 1+int64(m.w.draw(int(m.w.clock))))
+		m.raiseFence(i, 1+int64(m.w.draw(int(m.w.clock))))
 	case x < 19:
 		for i := range m.w.members {
-			m.answerRaise(i, m.w.clock)
+			m.raiseFence(i, m.w.clock)
 		}
 	case m.w.draw(5) == 0:
 		r := m.start + int64(m.w.draw(int(m.closed-m.start+1)))
@@ -299,7 +299,7 @@ func TestModel(t *testing.T) {
 			m.w.rebuild()
 		}
 		for i := range m.w.members {
-			m.answerRaise(i, m.w.clock)
+			m.raiseFence(i, m.w.clock)
 		}
 		for i := range m.w.members {
 			m.deliver(i, 1<<30)

@@ -64,7 +64,7 @@ func TestPartsAreReleasedTogether(t *testing.T) {
 }
 
 // A partially delivered transaction blocks later stamps but not earlier ones.
-func TestAPartialStampHoldsUpWhatIsAbove(t *testing.T) {
+func TestPartialStampBlocksOnlyLaterStamps(t *testing.T) {
 	l := testLog(t, 2)
 	require.NoError(t, l.Append(0, at(11, put("a", 11, 11, 8), partRec(8, 2, 0, 0))))
 	require.NoError(t, l.Append(0, at(12, put("b", 12, 12, 9), fenceRec(1, 30))))

@@ -17,17 +17,17 @@ func TestSharedSlotClockDoesNotProveCommit(t *testing.T) {
 	slot := format.SlotKey(0)
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: slot}}}}}
 	outcome := func(slotClock int64) (Outcome, error) {
-		d := NewInDoubtWrites(1, worldSlot)
+		d := NewInDoubtWrites(1, modelSlot)
 		d.Reached(0, 5)
 		d.Track(0, epoch, Sent{Stamp: stamp, Txn: txn, SharesClock: true})
-		log := New(Config{Members: 1, SlotOf: worldSlot, InDoubt: d})
+		log := New(Config{Members: 1, SlotOf: modelSlot, InDoubt: d})
 		log.Open(0, MemberState{Rev: compacted, Epoch: epoch, Fence: 100})
 		d.ObserveState(0, compacted, []*mvccpb.KeyValue{
 			{Key: []byte(format.KeyFence), Value: format.Pair(epoch, 5)},
 			{Key: []byte(format.KeyClock), Value: format.ClockRecord{Epoch: epoch, Highest: stamp + 1}.Value()},
 			{Key: slot, Value: format.Number(slotClock), ModRevision: 7},
 		})
-		ctx, cancel := bounded()
+		ctx, cancel := testContext()
 		defer cancel()
 		return d.Outcome(ctx, 0, epoch, stamp)
 	}

@@ -16,13 +16,13 @@ import (
 )
 
 // testContext returns a context whose timeout turns a hang into a failure.
-func bounded() (context.Context, context.CancelFunc) {
+func testContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), time.Minute)
 }
 
 func TestWaitClosed(t *testing.T) {
 	l := testLog(t, 1)
-	ctx, cancel := bounded()
+	ctx, cancel := testContext()
 	require.NoError(t, l.WaitClosed(ctx, 5))
 
 	results := make(chan error)
@@ -63,7 +63,7 @@ func (l *Log) awaitWaiters(n int) {
 
 func TestWaitReached(t *testing.T) {
 	l := testLog(t, 2)
-	ctx, cancel := bounded()
+	ctx, cancel := testContext()
 	require.NoError(t, l.WaitReached(ctx, 0, 10))
 	results := make(chan error)
 	go func() { results <- l.WaitReached(ctx, 0, 12) }()
@@ -111,13 +111,13 @@ func TestFail(t *testing.T) {
 
 func TestOutcome(t *testing.T) {
 	const epoch, stamp = 1, 8
-	landing := at(11, put("a", 11, 11, stamp))
+	committedPut := at(11, put("a", 11, 11, stamp))
 	for _, c := range []struct {
 		name string
 		revs []MemberRevision
 		want Outcome
 	}{
-		{"put", landing, Outcome{Committed, format.MarkCommitted, 11}},
+		{"put", committedPut, Outcome{Committed, format.MarkCommitted, 11}},
 		{"delete", at(11, slotRec(stamp), with(del("a", 11), put("a", 3, 3, 3))), Outcome{Committed, format.MarkCommitted, 11}},
 		{"compare", at(11, markRec(0, stamp, format.MarkCommitted)), Outcome{Committed, format.MarkCommitted, 11}},
 		{
@@ -130,7 +130,7 @@ func TestOutcome(t *testing.T) {
 		{"abandoned", at(11, markRec(0, stamp, format.MarkAbandoned)), Outcome{Rejected, format.MarkAbandoned, 11}},
 		{"behind a fence", at(11, fenceRec(epoch, stamp)), Outcome{Kind: Dead, Rev: 11}},
 		{"behind an epoch", at(11, fenceRec(epoch+1, 5)), Outcome{Kind: Dead, Rev: 11}},
-		{"committed, then fenced", append(landing, at(12, fenceRec(epoch+1, stamp))...), Outcome{Committed, format.MarkCommitted, 11}},
+		{"committed, then fenced", append(committedPut, at(12, fenceRec(epoch+1, stamp))...), Outcome{Committed, format.MarkCommitted, 11}},
 		{
 			"the number of a later epoch",
 			append(at(11, fenceRec(epoch+1, 5)), at(12, put("a", 12, 12, stamp))...),
@@ -142,7 +142,7 @@ func TestOutcome(t *testing.T) {
 			l := testLog(t, 2)
 			l.cfg.InDoubt.Track(0, epoch, Sent{Stamp: stamp})
 			l.cfg.InDoubt.Track(1, epoch, Sent{Stamp: stamp}) // never reaches member 1
-			ctx, cancel := bounded()
+			ctx, cancel := testContext()
 			defer cancel()
 			type result struct {
 				Outcome
@@ -203,7 +203,7 @@ func TestOutcomeOfRaise(t *testing.T) {
 	l := testLog(t, 2)
 	l.cfg.InDoubt.Track(0, 1, Sent{Stamp: 8})
 	results := make(chan Outcome)
-	ctx, cancel := bounded()
+	ctx, cancel := testContext()
 	defer cancel()
 	go func() {
 		o, _ := l.cfg.InDoubt.Outcome(ctx, 0, 1, 8)
@@ -221,7 +221,7 @@ func TestConcurrency(t *testing.T) {
 	const members, revs, perRev = 3, 400, 4
 	l := testLog(t, members)
 	last := int64(5 + members*revs*perRev)
-	ctx, cancel := bounded()
+	ctx, cancel := testContext()
 	defer cancel()
 	var writers, readers sync.WaitGroup
 	for m := range members {

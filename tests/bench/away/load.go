@@ -24,7 +24,7 @@ const (
 	// counts as the first stall.
 	grace = time.Second
 	// outageTimeout limits a request to an unavailable member.
-	patience = 5 * time.Second
+	outageTimeout = 5 * time.Second
 )
 
 // phase is a stage of the run, relative to the outage.
@@ -40,12 +40,12 @@ const (
 
 // generator sends requests of several kinds.
 type generator struct {
-	side   *rig.Side
-	here   []string // key prefixes on the healthy members
-	there  []string // key prefixes on the members that are frozen
-	phase  atomic.Int32
-	change atomic.Int64 // start of the phase, in Unix nanoseconds
-	kinds  []*kind
+	side    *rig.Side
+	healthy []string // key prefixes on the healthy members
+	frozen  []string // key prefixes on the members that are frozen
+	phase   atomic.Int32
+	change  atomic.Int64 // start of the phase, in Unix nanoseconds
+	kinds   []*kind
 }
 
 // kind is one kind of request.
@@ -71,16 +71,16 @@ func newLoad(ctx context.Context, side *rig.Side, stay, members int) (*generator
 	if err != nil {
 		return nil, err
 	}
-	for i := 0; len(g.here) < groups || len(g.there) < groups; i++ {
+	for i := 0; len(g.healthy) < groups || len(g.frozen) < groups; i++ {
 		group := fmt.Sprintf("group-%d/", i)
 		if r.MemberOf([]byte(group)) < stay {
-			g.here = append(g.here, group)
+			g.healthy = append(g.healthy, group)
 		} else {
-			g.there = append(g.there, group)
+			g.frozen = append(g.frozen, group)
 		}
 	}
-	g.here, g.there = g.here[:groups], g.there[:groups]
-	for _, group := range append(g.here, g.there...) {
+	g.healthy, g.frozen = g.healthy[:groups], g.frozen[:groups]
+	for _, group := range append(g.healthy, g.frozen...) {
 		for i := range keys {
 			if _, err := side.Put(ctx, key(group, i), "0"); err != nil {
 				return nil, err
@@ -115,7 +115,7 @@ func newLoad(ctx context.Context, side *rig.Side, stay, members int) (*generator
 
 func key(group string, i int) string { return fmt.Sprintf("%s%04d", group, i%keys) }
 
-func (g *generator) group(i int) string { return g.here[i/keys%len(g.here)] }
+func (g *generator) group(i int) string { return g.healthy[i/keys%len(g.healthy)] }
 
 // swap reads a key and updates it by compare-and-swap. If behind is not zero,
 // it compares with an older revision, so the compare fails.
@@ -163,7 +163,7 @@ func (g *generator) start(ctx context.Context) (stop func() error) {
 					err := k.do(ctx, i)
 					fail(err)
 					if err == nil {
-						g.note(k, begun)
+						g.record(k, begun)
 					}
 				}
 			})
@@ -171,14 +171,14 @@ func (g *generator) start(ctx context.Context) (stop func() error) {
 	}
 	events := &kind{name: "event"}
 	g.kinds = append(g.kinds, events)
-	for _, group := range g.here {
+	for _, group := range g.healthy {
 		all.Go(func() { fail(g.watch(ctx, events, group)) })
 	}
 	for w := range workers { // background writes to the frozen members
 		all.Go(func() {
 			for i := w; ctx.Err() == nil; i++ {
-				some, cancel := context.WithTimeout(ctx, patience)
-				_, _ = g.side.Put(some, key(g.there[i%len(g.there)], i), fmt.Sprint(i))
+				some, cancel := context.WithTimeout(ctx, outageTimeout)
+				_, _ = g.side.Put(some, key(g.frozen[i%len(g.frozen)], i), fmt.Sprint(i))
 				cancel()
 			}
 		})
@@ -191,7 +191,7 @@ func (g *generator) start(ctx context.Context) (stop func() error) {
 }
 
 // record adds a completed request to the current phase.
-func (g *generator) note(k *kind, begun time.Time) {
+func (g *generator) record(k *kind, begun time.Time) {
 	took, since := time.Since(begun), time.Duration(begun.UnixNano()-g.change.Load())
 	p := g.phase.Load()
 	if since < 0 { // it began in the previous phase
@@ -230,7 +230,7 @@ func (g *generator) watch(ctx context.Context, k *kind, group string) error {
 			if string(ev.Kv.Key) != own {
 				continue
 			}
-			g.note(k, next)
+			g.record(k, next)
 			next = time.Now()
 			if _, err := g.side.Put(ctx, own, next.Format(time.RFC3339Nano)); err != nil {
 				return err

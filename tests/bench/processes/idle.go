@@ -33,7 +33,7 @@ type idleConfig struct {
 
 // observed holds what a process measured after the first event of the watched
 // key.
-type seen struct {
+type observed struct {
 	Events, Gets []time.Duration
 	Received     float64 // bytes per second
 	counts
@@ -56,7 +56,7 @@ type idle struct {
 	began    time.Time // zero until the first event
 	before   counts
 	bytes    int64
-	seen     seen
+	observed observed
 	problems []error
 }
 
@@ -93,7 +93,7 @@ func (p *idle) watch(events clientv3.WatchChan) {
 				p.before, _ = countsOf(p.reg)
 				continue
 			}
-			p.seen.Events = append(p.seen.Events, now.Sub(time.Unix(0, int64(binary.BigEndian.Uint64(ev.Kv.Value)))))
+			p.observed.Events = append(p.observed.Events, now.Sub(time.Unix(0, int64(binary.BigEndian.Uint64(ev.Kv.Value)))))
 		}
 		p.mu.Unlock()
 	}
@@ -115,7 +115,7 @@ func (p *idle) read(ctx context.Context) {
 		case err != nil:
 			p.problems = append(p.problems, err)
 		default:
-			p.seen.Gets = append(p.seen.Gets, time.Since(begun))
+			p.observed.Gets = append(p.observed.Gets, time.Since(begun))
 		}
 		p.mu.Unlock()
 	}
@@ -134,9 +134,9 @@ func (p *idle) result(file string) error {
 	if err != nil {
 		return err
 	}
-	p.seen.counts = now.minus(p.before)
-	p.seen.Received = float64(p.received.Load()-p.bytes) / time.Since(p.began).Seconds()
-	b, err := json.Marshal(p.seen)
+	p.observed.counts = now.minus(p.before)
+	p.observed.Received = float64(p.received.Load()-p.bytes) / time.Since(p.began).Seconds()
+	b, err := json.Marshal(p.observed)
 	if err != nil {
 		return err
 	}

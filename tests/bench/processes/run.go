@@ -213,7 +213,7 @@ func (r *result) collect(dir string, n int) error {
 		if err != nil {
 			return err
 		}
-		var s seen
+		var s observed
 		if err := json.Unmarshal(b, &s); err != nil {
 			return err
 		}

@@ -13,7 +13,7 @@ import (
 type heap struct {
 	done chan struct{}
 	wg   sync.WaitGroup
-	most uint64
+	peak uint64
 }
 
 func startHeap() *heap {
@@ -24,7 +24,7 @@ func startHeap() *heap {
 		for {
 			var s runtime.MemStats
 			runtime.ReadMemStats(&s)
-			h.most = max(h.most, s.HeapAlloc)
+			h.peak = max(h.peak, s.HeapAlloc)
 			select {
 			case <-tick.C:
 			case <-h.done:
@@ -39,7 +39,7 @@ func startHeap() *heap {
 func (h *heap) stop() uint64 {
 	close(h.done)
 	h.wg.Wait()
-	return h.most
+	return h.peak
 }
 
 // resident returns this process's peak resident memory in bytes, or 0 if the

@@ -97,12 +97,12 @@ func compare(ctx context.Context, args []string) (err error) {
 	if err != nil {
 		return err
 	}
-	ways, stop, err := o.open(ctx)
+	setups, stop, err := o.open(ctx)
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
 		return err
 	}
-	for _, w := range ways {
+	for _, w := range setups {
 		if err := load.Each(ctx, 64, keyCount, func(ctx context.Context, i int) error {
 			_, err := w.kv.Put(ctx, key(i), strings.Repeat("v", valueSize))
 			return err
@@ -116,12 +116,12 @@ func compare(ctx context.Context, args []string) (err error) {
 		if !o.run.MatchString(row.name) {
 			continue
 		}
-		results, err := o.measure(ctx, ways, row.workers, row.op)
+		results, err := o.measure(ctx, setups, row.workers, row.op)
 		if err != nil {
 			return fmt.Errorf("%s: %w", row.name, err)
 		}
 		name := row.name
-		for i, w := range ways {
+		for i, w := range setups {
 			fmt.Printf(format, name, w.name, fmt.Sprintf("%.0f", median(results[i], (*load.Result).Rate)),
 				latency(results[i], 0.5), latency(results[i], 0.99), ratio(results[i], results[0]), ratio(results[i], results[1]))
 			name = ""
@@ -131,14 +131,14 @@ func compare(ctx context.Context, args []string) (err error) {
 }
 
 // measure runs the setups in turn, after one warm-up round each.
-func (o *options) measure(ctx context.Context, ways []way, workers int, op func(context.Context, clientv3.KV) error) ([][]*load.Result, error) {
-	results := make([][]*load.Result, len(ways))
+func (o *options) measure(ctx context.Context, setups []setup, workers int, op func(context.Context, clientv3.KV) error) ([][]*load.Result, error) {
+	results := make([][]*load.Result, len(setups))
 	for round := range o.rounds + 1 {
-		for i := range ways {
-			at := (round + i) % len(ways)
-			r, err := load.Run(ctx, workers, o.round, func(ctx context.Context, _ int) error { return op(ctx, ways[at].kv) })
+		for i := range setups {
+			at := (round + i) % len(setups)
+			r, err := load.Run(ctx, workers, o.round, func(ctx context.Context, _ int) error { return op(ctx, setups[at].kv) })
 			if err != nil {
-				return nil, fmt.Errorf("%s: %w", ways[at].name, err)
+				return nil, fmt.Errorf("%s: %w", setups[at].name, err)
 			}
 			if round > 0 {
 				results[at] = append(results[at], r)

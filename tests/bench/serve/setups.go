@@ -19,14 +19,14 @@ import (
 )
 
 // setup is one of the compared configurations.
-type way struct {
+type setup struct {
 	name string
 	kv   clientv3.KV
 }
 
 // open starts all servers and returns the setups in the order plain etcd,
 // library, `metaetcd serve`. The caller must call stop even after an error.
-func (o *options) open(ctx context.Context) (ways []way, stop func() error, err error) {
+func (o *options) open(ctx context.Context) (setups []setup, stop func() error, err error) {
 	var ends []func() error
 	stop = func() error {
 		var errs []error
@@ -55,7 +55,7 @@ func (o *options) open(ctx context.Context) (ways []way, stop func() error, err 
 			return nil, stop, err
 		}
 		ends = append(ends, side.Close)
-		ways = append(ways, way{name, side.KV})
+		setups = append(setups, setup{name, side.KV})
 	}
 	behind, err := start(o.layout.Meta(o.members))
 	if err != nil {
@@ -71,7 +71,7 @@ func (o *options) open(ctx context.Context) (ways []way, stop func() error, err 
 		return nil, stop, err
 	}
 	ends = append(ends, cli.Close)
-	return append(ways, way{"metaetcd serve", cli}), stop, nil
+	return append(setups, setup{"metaetcd serve", cli}), stop, nil
 }
 
 // serve builds the metaetcd command, starts it in front of a meta cluster and

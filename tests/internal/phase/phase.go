@@ -15,17 +15,17 @@ type Phase int
 
 // The phases.
 const (
-	Other   Phase = iota
-	Add           // allocates stamps
-	Flight        // commits a batch of writes
-	Rebuild       // creates a clock record
-	Lock          // locks slots or a member for a cross-member transaction
-	Decide        // commits the transaction's decision
-	Part          // applies one of its other parts
-	Unlock        // releases locks
-	Tidy          // removes a decision
-	Note          // writes an abort record
-	Read          // reads keys
+	Other    Phase = iota
+	Allocate       // allocates stamps
+	Batch          // commits a batch of writes
+	Rebuild        // creates a clock record
+	Lock           // locks slots or a member for a cross-member transaction
+	Decide         // commits the transaction's decision
+	Part           // applies one of its other parts
+	Unlock         // releases locks
+	Tidy           // removes a decision
+	Abort          // writes an abort record
+	Read           // reads keys
 
 	// Of never returns the following phase; only Is recognizes it.
 	Get // reads user keys
@@ -61,25 +61,25 @@ func Of(req any) Phase {
 	}
 	for _, op := range txn.Success {
 		if op.GetRequestTxn() != nil || string(op.GetRequestPut().GetKey()) == format.KeyClock {
-			return Flight
+			return Batch
 		}
 	}
 	if txn.Success[0].GetRequestPut().GetIgnoreValue() && len(txn.Success) > 1 {
 		// a holder's heartbeat has no read
-		return Add
+		return Allocate
 	}
 	return Other
 }
 
 // ofTxn classifies the requests of cross-member transactions.
 func ofTxn(txn *pb.TxnRequest) Phase {
-	decided, locks, parted, tidied, givenUp := false, false, false, false, false
+	decided, locks, parted, tidied, aborted := false, false, false, false, false
 	for _, op := range Operations(txn.Success) {
 		put, del := op.GetRequestPut(), op.GetRequestDeleteRange()
 		switch format.KindOf(put.GetKey()) {
 		case format.KindTxn:
 			d, err := format.ParseDecision(put.GetValue())
-			decided, givenUp = err == nil && !d.Aborted, d.Aborted
+			decided, aborted = err == nil && !d.Aborted, d.Aborted
 		case format.KindLock, format.KindSlot:
 			locks = locks || IsLocked(put.GetValue())
 		case format.KindManifest:
@@ -90,8 +90,8 @@ func ofTxn(txn *pb.TxnRequest) Phase {
 	}
 	held := slices.ContainsFunc(txn.Compare, IsHeld)
 	switch {
-	case givenUp:
-		return Note
+	case aborted:
+		return Abort
 	case decided:
 		return Decide
 	case parted && held: // it may keep the locks for the member's next part

@@ -24,7 +24,7 @@ import (
 type bare struct {
 	pb.KVClient // nil: benchmarks use nothing else
 
-	life          *syncutil.Stopper
+	stopper       *syncutil.Stopper
 	ring          *keyspace.Ring
 	reads, writes []chan *bareCall // by member
 }
@@ -42,25 +42,25 @@ var errBare = errors.New("-bare supports only single-key gets and swaps, and put
 
 // openBare opens the members without the library.
 func (s *Side) openBare(ctx context.Context, t Target) (err error) {
-	b := &bare{life: syncutil.NewStopper(context.WithoutCancel(ctx))}
+	b := &bare{stopper: syncutil.NewStopper(context.WithoutCancel(ctx))}
 	s.close = append(s.close, func() error {
-		b.life.Stop(nil)
-		b.life.Wait()
+		b.stopper.Stop(nil)
+		b.stopper.Wait()
 		return nil
 	})
 	if b.ring, err = keyspace.NewRing(MemberNames(len(t.Members)), topology.DefaultSlots, keyspace.Policy{Separator: '/'}); err != nil {
 		return err
 	}
-	most := cmp.Or(int(t.MaxTxnOps), translate.MaxTxnOps)
+	maxBatch := cmp.Or(int(t.MaxTxnOps), translate.MaxTxnOps)
 	for _, m := range t.Members {
 		cli, err := s.dial(ctx, t, m.Endpoint)
 		if err != nil {
 			return err
 		}
-		for _, lanes := range []*[]chan *bareCall{&b.reads, &b.writes} {
-			lane := make(chan *bareCall, most)
-			*lanes = append(*lanes, lane)
-			b.life.Spawn(func() { serveBare(b.life.Context(), clientv3.RetryKVClient(cli), lane) }) //nolint:contextcheck // until Close
+		for _, queues := range []*[]chan *bareCall{&b.reads, &b.writes} {
+			queue := make(chan *bareCall, maxBatch)
+			*queues = append(*queues, queue)
+			b.stopper.Spawn(func() { serveBare(b.stopper.Context(), clientv3.RetryKVClient(cli), queue) }) //nolint:contextcheck // until Close
 		}
 	}
 	s.KV = clientv3.NewKVFromKVClient(b, nil)
@@ -68,12 +68,12 @@ func (s *Side) openBare(ctx context.Context, t Target) (err error) {
 }
 
 // serveBare sends the calls in a queue in batches, one request at a time.
-func serveBare(ctx context.Context, kv pb.KVClient, lane chan *bareCall) {
+func serveBare(ctx context.Context, kv pb.KVClient, queue chan *bareCall) {
 	var waiting []*bareCall
 	for keys := map[string]bool{}; ; clear(keys) {
 		if len(waiting) == 0 {
 			select {
-			case c := <-lane:
+			case c := <-queue:
 				waiting = append(waiting, c)
 			case <-ctx.Done():
 				return
@@ -81,8 +81,8 @@ func serveBare(ctx context.Context, kv pb.KVClient, lane chan *bareCall) {
 		}
 		runtime.Gosched() // like the library's write queues, yield to the callers just woken
 		runtime.Gosched()
-		for len(lane) > 0 && len(waiting) < cap(lane) {
-			waiting = append(waiting, <-lane)
+		for len(queue) > 0 && len(waiting) < cap(queue) {
+			waiting = append(waiting, <-queue)
 		}
 		var batch []*bareCall
 		waiting = slices.DeleteFunc(waiting, func(c *bareCall) bool {
@@ -116,9 +116,9 @@ func sendBare(ctx context.Context, kv pb.KVClient, batch []*bareCall) {
 	}
 }
 
-func (b *bare) start(lanes []chan *bareCall, key []byte, req *pb.TxnRequest) *bareCall {
+func (b *bare) start(queues []chan *bareCall, key []byte, req *pb.TxnRequest) *bareCall {
 	c := &bareCall{key: string(key), req: req, done: make(chan error, 1)}
-	lanes[b.ring.MemberOf(key)] <- c
+	queues[b.ring.MemberOf(key)] <- c
 	return c
 }
 

@@ -86,11 +86,11 @@ func ParseArgs(fs *flag.FlagSet, args []string) error {
 
 // Numbers parses a flag's comma-separated list of numbers, each of which must
 // be at least minimum.
-func Numbers(name, list string, least int) (numbers []int, err error) {
+func Numbers(name, list string, minimum int) (numbers []int, err error) {
 	for s := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(s)
-		if err != nil || n < least {
-			return nil, fmt.Errorf("-%s: %q is not a number of at least %d", name, s, least)
+		if err != nil || n < minimum {
+			return nil, fmt.Errorf("-%s: %q is not a number of at least %d", name, s, minimum)
 		}
 		numbers = append(numbers, n)
 	}

@@ -26,7 +26,7 @@ const stopTimeout = 30 * time.Second
 // A Role is the job of a child process. It receives its configuration and a
 // context that ends when the parent stops the child. The one-line response goes
 // to the parent, and cleanup runs after the context ends.
-type Role func(ctx context.Context, config []byte) (answer string, cleanup func() error, err error)
+type Role func(ctx context.Context, config []byte) (response string, cleanup func() error, err error)
 
 // RunRole must be the first call of main. In a child process it does not return.
 func RunRole(roles map[string]Role) {
@@ -59,11 +59,11 @@ func runRole(role Role) error {
 		_, _ = io.Copy(io.Discard, in)
 		cancel()
 	}()
-	answer, cleanup, err := role(ctx, config)
+	response, cleanup, err := role(ctx, config)
 	if err != nil {
 		return err
 	}
-	fmt.Println(answer)
+	fmt.Println(response)
 	<-ctx.Done()
 	return cleanup()
 }
@@ -122,11 +122,11 @@ func Spawn(role string, config any) (*Child, error) {
 	if _, err := stdin.Write(append(line, '\n')); err != nil {
 		return nil, errors.Join(err, c.Stop())
 	}
-	answer, err := bufio.NewReader(stdout).ReadString('\n')
+	response, err := bufio.NewReader(stdout).ReadString('\n')
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("process %s exited without a response", role), c.Stop())
 	}
-	c.Answer = strings.TrimSpace(answer)
+	c.Answer = strings.TrimSpace(response)
 	return c, nil
 }
 

@@ -86,7 +86,7 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 func (s *Side) dial(ctx context.Context, t Target, endpoint string) (*clientv3.Client, error) {
 	opts := slices.Clone(t.Options)
 	if t.Received != nil {
-		opts = append(opts, grpc.WithStatsHandler(receipts{t.Received}))
+		opts = append(opts, grpc.WithStatsHandler(receivedBytes{t.Received}))
 	}
 	cli, err := Dial(ctx, endpoint, opts...)
 	if err == nil {
@@ -121,19 +121,19 @@ func Dial(ctx context.Context, endpoint string, opts ...grpc.DialOption) (*clien
 }
 
 // receivedBytes counts the bytes of incoming messages.
-type receipts struct{ bytes *atomic.Int64 }
+type receivedBytes struct{ bytes *atomic.Int64 }
 
 // TagRPC implements stats.Handler.
-func (receipts) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
+func (receivedBytes) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
 
 // TagConn implements stats.Handler.
-func (receipts) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
+func (receivedBytes) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
 
 // HandleConn implements stats.Handler.
-func (receipts) HandleConn(context.Context, stats.ConnStats) {}
+func (receivedBytes) HandleConn(context.Context, stats.ConnStats) {}
 
 // HandleRPC implements stats.Handler.
-func (r receipts) HandleRPC(_ context.Context, s stats.RPCStats) {
+func (r receivedBytes) HandleRPC(_ context.Context, s stats.RPCStats) {
 	if in, ok := s.(*stats.InPayload); ok {
 		r.bytes.Add(int64(in.WireLength))
 	}

@@ -31,7 +31,7 @@ func (c *Client) OpenBank(ctx context.Context, accounts []string, balance int64)
 		balances[i] = balance
 	}
 	effects, puts := c.balances(accounts, balances)
-	a, err := c.call(ctx, "opening of accounts", effects, func(ctx context.Context) (a answer, err error) {
+	a, err := c.call(ctx, "opening of accounts", effects, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Txn(ctx).Then(puts...).Commit()
 		if err == nil {
 			a.rev, a.wrote = resp.Header.Revision, true
@@ -66,14 +66,14 @@ func (c *Client) TransferIf(ctx context.Context, conditions []clientv3.Cmp, acco
 		}
 	}
 	effects, puts := c.balances(accounts, balances)
-	a, err := c.call(ctx, "transfer", effects, func(ctx context.Context) (a answer, err error) {
+	a, err := c.call(ctx, "transfer", effects, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Txn(ctx).If(same...).Then(puts...).Else(gets(accounts)...).Commit()
 		if err != nil {
 			return a, err
 		}
 		a.rev, a.wrote = resp.Header.Revision, resp.Succeeded
 		if !resp.Succeeded {
-			a.toldAll(accounts, resp)
+			a.addReads(accounts, resp)
 		}
 		return a, nil
 	})
@@ -93,11 +93,11 @@ func (c *Client) balances(accounts []string, balances []int64) (effects []Effect
 
 // getAll reads keys in one transaction. An absent key yields nil.
 func (c *Client) getAll(ctx context.Context, keys []string) (kvs []*mvccpb.KeyValue, err error) {
-	_, err = c.call(ctx, "get of several keys", nil, func(ctx context.Context) (a answer, err error) {
+	_, err = c.call(ctx, "get of several keys", nil, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Txn(ctx).Then(gets(keys)...).Commit()
 		if err == nil {
 			a.rev = resp.Header.Revision
-			kvs = a.toldAll(keys, resp)
+			kvs = a.addReads(keys, resp)
 		}
 		return a, err
 	})
@@ -105,11 +105,11 @@ func (c *Client) getAll(ctx context.Context, keys []string) (kvs []*mvccpb.KeyVa
 }
 
 // addReads records the results of a transaction that only reads the given keys.
-func (a *answer) toldAll(keys []string, resp *clientv3.TxnResponse) []*mvccpb.KeyValue {
+func (a *result) addReads(keys []string, resp *clientv3.TxnResponse) []*mvccpb.KeyValue {
 	kvs := make([]*mvccpb.KeyValue, len(keys))
 	for i, key := range keys {
 		found := resp.Responses[i].GetResponseRange().Kvs
-		a.told(a.rev, key, "", found...).Present = true
+		a.addRead(a.rev, key, "", found...).Present = true
 		if len(found) > 0 {
 			kvs[i] = found[0]
 		}
@@ -140,7 +140,7 @@ func (b *Bank) Check(t testing.TB, h *History) {
 	t.Helper()
 	states, lists, errs := b.violations(h)
 	if n := len(errs); n > 0 {
-		t.Fatalf("%d wrong totals from %d to %d: %v", n, b.opened, h.Last, errors.Join(errs[:min(n, most)]...))
+		t.Fatalf("%d wrong totals from %d to %d: %v", n, b.opened, h.Last, errors.Join(errs[:min(n, maxShown)]...))
 	}
 	if lists == 0 {
 		t.Fatalf("no client listed all accounts, so no list was checked")
@@ -175,7 +175,7 @@ func (b *Bank) violations(h *History) (states, lists int, errs []error) {
 // follow replays the events in before and then those in log, checking the total
 // at each revision of log. It returns the number of correct states and the
 // first error.
-func (b *Bank) follow(first []*mvccpb.KeyValue, before, log []moment) (right int, err error) {
+func (b *Bank) follow(first []*mvccpb.KeyValue, before, log []revisionEvents) (right int, err error) {
 	now := map[string]int64{}
 	for _, account := range b.Accounts {
 		now[account] = 0

@@ -29,7 +29,7 @@ var (
 )
 
 // maxShown limits how many violations are printed.
-const most = 10
+const maxShown = 10
 
 // Check stops the test unless a single etcd could have produced the history.
 func (h *History) Check(t testing.TB) {
@@ -39,7 +39,7 @@ func (h *History) Check(t testing.TB) {
 		return
 	}
 	n := len(errs)
-	t.Fatalf("%d violations of the history from %d to %d: %v", n, h.Base, h.Last, errors.Join(errs[:min(n, most)]...))
+	t.Fatalf("%d violations of the history from %d to %d: %v", n, h.Base, h.Last, errors.Join(errs[:min(n, maxShown)]...))
 }
 
 // Violations returns everything in the history that a single etcd could not
@@ -146,18 +146,18 @@ func sameLog(s *Stream, log []*clientv3.Event, last int64) error {
 }
 
 // revisionEvents holds the events of one revision.
-type moment struct {
+type revisionEvents struct {
 	rev    int64
 	events []*clientv3.Event
 }
 
-func byRevision(events []*clientv3.Event) []moment {
-	var log []moment
+func byRevision(events []*clientv3.Event) []revisionEvents {
+	var log []revisionEvents
 	for _, ev := range events {
 		if n := len(log); n > 0 && log[n-1].rev == ev.Kv.ModRevision {
 			log[n-1].events = append(log[n-1].events, ev)
 		} else {
-			log = append(log, moment{ev.Kv.ModRevision, []*clientv3.Event{ev}})
+			log = append(log, revisionEvents{ev.Kv.ModRevision, []*clientv3.Event{ev}})
 		}
 	}
 	return log
@@ -166,7 +166,7 @@ func byRevision(events []*clientv3.Event) []moment {
 // checkWrites matches each revision of the log with one write, and each write
 // with at most one revision. An acknowledged write must have its returned
 // revision.
-func checkWrites(writes []*Write, log []moment) []error {
+func checkWrites(writes []*Write, log []revisionEvents) []error {
 	var errs []error
 	byRev, byValue, unknownDeletes := map[int64]*Write{}, map[string]*Write{}, map[string]int{}
 	for _, w := range writes {
@@ -208,7 +208,7 @@ func checkWrites(writes []*Write, log []moment) []error {
 		errs = append(errs, w.compare(m)...)
 	}
 	for _, w := range writes {
-		if _, landed := done[w]; !landed && w.Rev > 0 {
+		if _, committed := done[w]; !committed && w.Rev > 0 {
 			errs = append(errs, fmt.Errorf("%w: %s is lost", ErrWrite, w))
 		}
 	}
@@ -225,7 +225,7 @@ func (s *Stream) String() string {
 
 // compare compares a write with the events of its revision, which must be in
 // operation order, as in etcd.
-func (w *Write) compare(m moment) []error {
+func (w *Write) compare(m revisionEvents) []error {
 	var errs []error
 	if w.Rev > 0 && w.Rev != m.rev {
 		errs = append(errs, fmt.Errorf("%w: %s took effect at %d", ErrWrite, w, m.rev))

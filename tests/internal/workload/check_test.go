@@ -111,7 +111,7 @@ func (s *Stream) at(rev int64) int {
 
 func without[T any](s []T, i int) []T { return slices.Delete(slices.Clone(s), i, i+1) }
 
-func TestNothingIsWrong(t *testing.T) {
+func TestValidHistoryPasses(t *testing.T) {
 	require.Empty(t, newScene().h.Violations())
 }
 
@@ -135,7 +135,7 @@ func TestEndedEarly(t *testing.T) {
 
 // Each violation in an otherwise valid history is detected and reported with
 // the right error.
-func TestEveryPromiseCanBreak(t *testing.T) {
+func TestEveryViolationIsDetected(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
 		want    error

@@ -24,10 +24,10 @@ type Client struct {
 	mu        sync.Mutex
 	listeners []*watching // additional streams that last until the end of the run
 
-	ctx     context.Context // ends when the process is lost
-	cancel  context.CancelFunc
-	resting context.Context // canceled to stop the workers
-	rest    context.CancelFunc
+	ctx      context.Context // ends when the process is lost
+	cancel   context.CancelFunc
+	workCtx  context.Context // canceled to stop the workers
+	stopWork context.CancelFunc
 }
 
 // Lose simulates the loss of the client's process: its in-flight requests have
@@ -41,8 +41,8 @@ func (c *Client) Lose() {
 }
 
 // StopWorkers stops the client's workers and waits for them.
-func (c *Client) Rest() {
-	c.rest()
+func (c *Client) StopWorkers() {
+	c.stopWork()
 	c.workers.Wait()
 }
 
@@ -62,7 +62,7 @@ func (c *Client) watches() []*watching {
 }
 
 // result is what a request returned.
-type answer struct {
+type result struct {
 	rev     int64
 	wrote   bool
 	effects []Effect // set if the effects are known only from the response
@@ -70,7 +70,7 @@ type answer struct {
 }
 
 // addRead records that the response showed a range's state at a revision.
-func (a *answer) told(rev int64, key, end string, kvs ...*mvccpb.KeyValue) *Read {
+func (a *result) addRead(rev int64, key, end string, kvs ...*mvccpb.KeyValue) *Read {
 	r := &Read{Key: key, RangeEnd: end, Rev: rev, KVs: kvs}
 	a.reads = append(a.reads, r)
 	return r
@@ -78,16 +78,16 @@ func (a *answer) told(rev int64, key, end string, kvs ...*mvccpb.KeyValue) *Read
 
 // call makes a request and records it. effects are the request's changes if it
 // writes.
-func (c *Client) call(ctx context.Context, what string, effects []Effect, request func(ctx context.Context) (answer, error)) (answer, error) {
-	ctx, cancel := context.WithTimeout(ctx, Patience)
+func (c *Client) call(ctx context.Context, what string, effects []Effect, request func(ctx context.Context) (result, error)) (result, error) {
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	defer context.AfterFunc(c.ctx, cancel)() //nolint:contextcheck // the client's end ends the call as well
-	floor := c.run.told.Load()
+	floor := c.run.returned.Load()
 	span := Span{Begin: time.Now()}
 	a, err := request(ctx)
 	span.End = time.Now()
 	switch {
-	case err != nil && (!hasEnded(ctx, err) || span.Took() >= Patience):
+	case err != nil && (!hasEnded(ctx, err) || span.Took() >= Timeout):
 		c.run.fault(ErrCall, "%s: %s: %v (after %s)", c.Name, what, err, span.Took())
 	case err == nil && (a.rev < floor || a.wrote && a.rev == floor):
 		c.run.fault(ErrRealTime, "%s: %s returned revision %d, but %d was known when it began", c.Name, what, a.rev, floor)
@@ -98,7 +98,7 @@ func (c *Client) call(ctx context.Context, what string, effects []Effect, reques
 	if len(effects) > 0 && (err != nil || a.wrote) {
 		c.run.Record(&Write{Client: c.Name, Effects: effects, Rev: a.rev, Span: span})
 	}
-	c.run.tell(a.rev)
+	c.run.recordReturned(a.rev)
 	for _, r := range a.reads {
 		r.Client = c.Name
 		if r.Present {
@@ -123,7 +123,7 @@ func hasEnded(ctx context.Context, err error) bool {
 // Put writes a unique value and returns its revision.
 func (c *Client) Put(ctx context.Context, key string) (int64, error) {
 	value := c.run.Value(c.Name)
-	a, err := c.call(ctx, "put", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a answer, err error) {
+	a, err := c.call(ctx, "put", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Put(ctx, key, value)
 		if err == nil {
 			a.rev, a.wrote = resp.Header.Revision, true
@@ -136,11 +136,11 @@ func (c *Client) Put(ctx context.Context, key string) (int64, error) {
 // Swap is like Put, and also records the previous value.
 func (c *Client) Swap(ctx context.Context, key string) error {
 	value := c.run.Value(c.Name)
-	_, err := c.call(ctx, "put with the previous value", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a answer, err error) {
+	_, err := c.call(ctx, "put with the previous value", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Put(ctx, key, value, clientv3.WithPrevKV())
 		if err == nil {
 			a.rev, a.wrote = resp.Header.Revision, true
-			a.told(a.rev-1, key, "", list(resp.PrevKv)...)
+			a.addRead(a.rev-1, key, "", list(resp.PrevKv)...)
 		}
 		return a, err
 	})
@@ -149,7 +149,7 @@ func (c *Client) Swap(ctx context.Context, key string) error {
 
 // Delete deletes a key if it exists and records the previous value.
 func (c *Client) Delete(ctx context.Context, key string) error {
-	_, err := c.call(ctx, "delete", []Effect{{Key: key, Delete: true}}, func(ctx context.Context) (a answer, err error) {
+	_, err := c.call(ctx, "delete", []Effect{{Key: key, Delete: true}}, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Delete(ctx, key, clientv3.WithPrevKV())
 		if err == nil {
 			a.rev, a.wrote = resp.Header.Revision, resp.Deleted > 0
@@ -157,7 +157,7 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 			if a.wrote {
 				before--
 			}
-			a.told(before, key, "", resp.PrevKvs...)
+			a.addRead(before, key, "", resp.PrevKvs...)
 		}
 		return a, err
 	})
@@ -168,7 +168,7 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 func (c *Client) PutBoth(ctx context.Context, left, right string) error {
 	value := c.run.Value(c.Name)
 	effects := []Effect{{Key: left, Value: value + "l"}, {Key: right, Value: value + "r"}}
-	_, err := c.call(ctx, "put of two keys", effects, func(ctx context.Context) (a answer, err error) {
+	_, err := c.call(ctx, "put of two keys", effects, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Txn(ctx).Then(clientv3.OpPut(left, value+"l"), clientv3.OpPut(right, value+"r")).Commit()
 		if err == nil {
 			a.rev, a.wrote = resp.Header.Revision, true
@@ -188,7 +188,7 @@ func (c *Client) Increment(ctx context.Context, key string) error {
 	if kv != nil {
 		value, mod = counted(Number(kv.Value)+1, c.run.Value(c.Name)), kv.ModRevision
 	}
-	_, err = c.call(ctx, "increment", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a answer, err error) {
+	_, err = c.call(ctx, "increment", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", mod)).
 			Then(clientv3.OpPut(key, value)).Else(clientv3.OpGet(key)).Commit()
 		if err != nil {
@@ -196,7 +196,7 @@ func (c *Client) Increment(ctx context.Context, key string) error {
 		}
 		a.rev, a.wrote = resp.Header.Revision, resp.Succeeded
 		if !resp.Succeeded {
-			a.told(a.rev, key, "", resp.Responses[0].GetResponseRange().Kvs...)
+			a.addRead(a.rev, key, "", resp.Responses[0].GetResponseRange().Kvs...)
 		}
 		return a, nil
 	})
@@ -205,11 +205,11 @@ func (c *Client) Increment(ctx context.Context, key string) error {
 
 // Get reads a key. It returns nil if the key is absent.
 func (c *Client) Get(ctx context.Context, key string) (kv *mvccpb.KeyValue, err error) {
-	_, err = c.call(ctx, "get", nil, func(ctx context.Context) (a answer, err error) {
+	_, err = c.call(ctx, "get", nil, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Get(ctx, key)
 		if err == nil {
 			a.rev = resp.Header.Revision
-			a.told(a.rev, key, "", resp.Kvs...).Present = true
+			a.addRead(a.rev, key, "", resp.Kvs...).Present = true
 			if len(resp.Kvs) > 0 {
 				kv = resp.Kvs[0]
 			}
@@ -235,7 +235,7 @@ func (c *Client) ListSome(ctx context.Context, prefix string, rev int64, shape S
 		opts = append(opts, clientv3.WithCountOnly())
 	}
 	var r *Read
-	_, err := c.call(ctx, "list", nil, func(ctx context.Context) (a answer, err error) {
+	_, err := c.call(ctx, "list", nil, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Get(ctx, prefix, opts...)
 		if err != nil {
 			return a, err
@@ -245,7 +245,7 @@ func (c *Client) ListSome(ctx context.Context, prefix string, rev int64, shape S
 		if rev == 0 {
 			at = a.rev
 		}
-		r = a.told(at, from(prefix), clientv3.GetPrefixRangeEnd(prefix), resp.Kvs...)
+		r = a.addRead(at, from(prefix), clientv3.GetPrefixRangeEnd(prefix), resp.Kvs...)
 		r.Present = rev == 0
 		r.Shape, r.Counted, r.Count, r.More = shape, true, resp.Count, resp.More
 		return a, nil
@@ -257,7 +257,7 @@ func (c *Client) ListSome(ctx context.Context, prefix string, rev int64, shape S
 // Its effects are known only from the response, so its context and its client
 // must not end before it returns.
 func (c *Client) DeleteGroup(ctx context.Context, prefix string) error {
-	_, err := c.call(ctx, "range delete", nil, func(ctx context.Context) (a answer, err error) {
+	_, err := c.call(ctx, "range delete", nil, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Delete(ctx, prefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
 		if err != nil {
 			return a, err
@@ -270,7 +270,7 @@ func (c *Client) DeleteGroup(ctx context.Context, prefix string) error {
 		for _, kv := range resp.PrevKvs {
 			a.effects = append(a.effects, Effect{Key: string(kv.Key), Delete: true})
 		}
-		r := a.told(before, from(prefix), clientv3.GetPrefixRangeEnd(prefix), resp.PrevKvs...)
+		r := a.addRead(before, from(prefix), clientv3.GetPrefixRangeEnd(prefix), resp.PrevKvs...)
 		r.Counted, r.Count = true, resp.Deleted
 		return a, nil
 	})
@@ -282,12 +282,12 @@ func (c *Client) DeleteGroup(ctx context.Context, prefix string) error {
 func (c *Client) PutBetweenLists(ctx context.Context, key string) error {
 	value := c.run.Value(c.Name)
 	list := clientv3.OpGet("", clientv3.WithPrefix())
-	_, err := c.call(ctx, "put between lists", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a answer, err error) {
+	_, err := c.call(ctx, "put between lists", []Effect{{Key: key, Value: value}}, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Txn(ctx).Then(list, clientv3.OpPut(key, value), list).Commit()
 		if err == nil {
 			a.rev, a.wrote = resp.Header.Revision, true
-			a.told(a.rev-1, "\x00", "\x00", resp.Responses[0].GetResponseRange().Kvs...)
-			a.told(a.rev, "\x00", "\x00", resp.Responses[2].GetResponseRange().Kvs...)
+			a.addRead(a.rev-1, "\x00", "\x00", resp.Responses[0].GetResponseRange().Kvs...)
+			a.addRead(a.rev, "\x00", "\x00", resp.Responses[2].GetResponseRange().Kvs...)
 		}
 		return a, err
 	})
@@ -303,12 +303,12 @@ func from(prefix string) string {
 }
 
 // ListSerializable reads all keys with a serializable read, which may be stale.
-func (c *Client) ListKnown(ctx context.Context) error {
-	_, err := c.call(ctx, "serializable list", nil, func(ctx context.Context) (a answer, err error) {
+func (c *Client) ListSerializable(ctx context.Context) error {
+	_, err := c.call(ctx, "serializable list", nil, func(ctx context.Context) (a result, err error) {
 		resp, err := c.store.Get(ctx, "", clientv3.WithPrefix(), clientv3.WithSerializable())
 		if err == nil {
-			a.told(resp.Header.Revision, "\x00", "\x00", resp.Kvs...)
-			a.rev = max(resp.Header.Revision, c.run.told.Load())
+			a.addRead(resp.Header.Revision, "\x00", "\x00", resp.Kvs...)
+			a.rev = max(resp.Header.Revision, c.run.returned.Load())
 		}
 		return a, err
 	})

@@ -16,7 +16,7 @@ type state map[string]*mvccpb.KeyValue
 // replay rebuilds every state up to last from the first state and the log. It
 // checks the events and the reads against these states. The reads must be
 // sorted by revision.
-func replay(first []*mvccpb.KeyValue, log []moment, reads []*Read, last int64) []error {
+func replay(first []*mvccpb.KeyValue, log []revisionEvents, reads []*Read, last int64) []error {
 	var errs []error
 	now := state{}
 	for _, kv := range first {
@@ -43,7 +43,7 @@ func replay(first []*mvccpb.KeyValue, log []moment, reads []*Read, last int64) [
 }
 
 // maxRebuilt limits how many reads rebuild checks.
-const mostRebuilt = 64
+const maxRebuilt = 64
 
 // rebuild checks later reads against the states that result from a list and the
 // watch that follows it.
@@ -54,11 +54,11 @@ func (h *History) rebuild(s *Stream, reads []*Read) []error {
 			later = append(later, r)
 		}
 	}
-	if n := len(later); n > mostRebuilt {
-		for i := range mostRebuilt {
-			later[i] = later[i*(n-1)/(mostRebuilt-1)]
+	if n := len(later); n > maxRebuilt {
+		for i := range maxRebuilt {
+			later[i] = later[i*(n-1)/(maxRebuilt-1)]
 		}
-		later = later[:mostRebuilt]
+		later = later[:maxRebuilt]
 	}
 	last := min(s.reached(), h.Last)
 	errs := replay(s.First, byRevision(s.Log(last)), later, last)

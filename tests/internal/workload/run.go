@@ -15,7 +15,7 @@ import (
 // Timeout is the time after which a request counts as hung. It is longer than
 // any injected fault and allows for a heavily loaded machine. Tests bound the
 // delay that a fault may cause separately.
-const Patience = 3 * time.Minute
+const Timeout = 3 * time.Minute
 
 // Store is the system under test.
 type Store interface {
@@ -27,9 +27,9 @@ type Store interface {
 // concurrent use, except that those that use the testing.TB must run in the
 // test's goroutine.
 type Run struct {
-	t      testing.TB
-	serial atomic.Int64 // makes values unique
-	told   atomic.Int64 // the highest revision returned to any client
+	t        testing.TB
+	serial   atomic.Int64 // makes values unique
+	returned atomic.Int64 // the highest revision returned to any client
 
 	mu      sync.Mutex
 	h       History
@@ -39,14 +39,14 @@ type Run struct {
 // Start begins a history with the store's current state.
 func Start(t testing.TB, s Store) *Run {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), Timeout)
 	defer cancel()
 	resp, err := s.Get(ctx, "", clientv3.WithPrefix())
 	if err != nil {
 		t.Fatalf("workload: the first list: %v", err)
 	}
 	r := &Run{t: t, h: History{Base: resp.Header.Revision, First: resp.Kvs}}
-	r.tell(resp.Header.Revision)
+	r.recordReturned(resp.Header.Revision)
 	return r
 }
 
@@ -54,8 +54,8 @@ func Start(t testing.TB, s Store) *Run {
 func (r *Run) Join(name string, s Store) *Client {
 	c := &Client{Name: name, run: r, store: s}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.resting, c.rest = context.WithCancel(c.ctx)
-	c.stream = c.watch(&Stream{Client: name, From: r.told.Load() + 1})
+	c.workCtx, c.stopWork = context.WithCancel(c.ctx)
+	c.stream = c.watch(&Stream{Client: name, From: r.returned.Load() + 1})
 	r.mu.Lock()
 	r.clients = append(r.clients, c)
 	r.mu.Unlock()
@@ -68,7 +68,7 @@ func (r *Run) Record(w *Write) {
 	r.mu.Lock()
 	r.h.Writes = append(r.h.Writes, w)
 	r.mu.Unlock()
-	r.tell(w.Rev)
+	r.recordReturned(w.Rev)
 }
 
 // Value returns a unique value.
@@ -80,13 +80,13 @@ func (r *Run) Finish() *History {
 	r.t.Helper()
 	clients := r.present()
 	for _, c := range clients {
-		c.rest()
+		c.stopWork()
 	}
 	for _, c := range clients {
 		c.workers.Wait()
 	}
 	live := slices.DeleteFunc(slices.Clone(clients), func(c *Client) bool { return c.stream.s.Lost })
-	ctx, cancel := context.WithTimeout(r.t.Context(), Patience)
+	ctx, cancel := context.WithTimeout(r.t.Context(), Timeout)
 	defer cancel()
 	rev, err := live[0].Put(ctx, "the/end")
 	if err != nil {
@@ -121,11 +121,11 @@ func (r *Run) present() []*Client {
 func (r *Run) Base() int64 { return r.h.Base }
 
 // Returned is the highest revision returned to any client.
-func (r *Run) Told() int64 { return r.told.Load() }
+func (r *Run) Returned() int64 { return r.returned.Load() }
 
 // recordReturned records that a revision was returned to a client.
-func (r *Run) tell(rev int64) {
-	for old := r.told.Load(); rev > old && !r.told.CompareAndSwap(old, rev); old = r.told.Load() {
+func (r *Run) recordReturned(rev int64) {
+	for old := r.returned.Load(); rev > old && !r.returned.CompareAndSwap(old, rev); old = r.returned.Load() {
 	}
 }
 

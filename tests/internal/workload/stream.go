@@ -49,7 +49,7 @@ func (w *watching) record(ctx context.Context, responses clientv3.WatchChan) {
 		}
 		r := Response{Rev: resp.Header.Revision, At: time.Now(), Events: resp.Events}
 		w.s.Responses = append(w.s.Responses, r)
-		w.c.run.tell(r.last())
+		w.c.run.recordReturned(r.last())
 		w.mu.Lock()
 		if r.last() > w.reached {
 			w.reached = r.last()
@@ -100,7 +100,7 @@ func (w *watching) await(ctx context.Context, rev int64) {
 
 // abandon ends the stream before the end of the run and returns the revision
 // that it reached.
-func (w *watching) giveUp() int64 {
+func (w *watching) abandon() int64 {
 	w.s.Lost = true
 	w.stop()
 	return w.s.reached()

@@ -12,10 +12,10 @@ import (
 
 // Load describes the work of a client's workers.
 type Load struct {
-	Groups []string      // one worker each; its requests stay in the group, except for Pairs
-	Pace   time.Duration // a worker's mean pause between requests
-	Hasty  int           // one in this many requests gets a very short timeout; 0: none
-	Lists  bool          // adds a worker that lists all keys at current and past revisions
+	Groups        []string      // one worker each; its requests stay in the group, except for Pairs
+	Pace          time.Duration // a worker's mean pause between requests
+	ShortTimeouts int           // one in this many requests gets a very short timeout; 0: none
+	Lists         bool          // adds a worker that lists all keys at current and past revisions
 
 	// two keys per group that are written together; default: "left" and "right"
 	// in the group
@@ -33,7 +33,7 @@ const counterKey = "/counter"
 
 // shortTimeout returns a timeout between 1 and 256 ms, so that on any machine
 // some requests expire before they are sent and some after.
-func patienceOfHasty() time.Duration { return time.Millisecond << rand.N(9) }
+func shortTimeout() time.Duration { return time.Millisecond << rand.N(9) }
 
 // Work starts workers, which end with the run or the client.
 func (c *Client) Work(l Load) { c.Burst(l) }
@@ -41,7 +41,7 @@ func (c *Client) Work(l Load) { c.Burst(l) }
 // Burst is like Work, but the workers also stop when pause is called. pause
 // waits for requests in flight.
 func (c *Client) Burst(l Load) (pause func()) {
-	working, stop := context.WithCancel(c.resting)
+	working, stop := context.WithCancel(c.workCtx)
 	var these sync.WaitGroup
 	start := func(pace time.Duration, request func(ctx context.Context)) {
 		these.Go(func() { c.loop(working, pace, request) })
@@ -80,8 +80,8 @@ func (c *Client) loop(working context.Context, pace time.Duration, request func(
 
 // one makes a random request in a group. Errors are recorded in the history.
 func (c *Client) one(ctx context.Context, l Load, group string) {
-	if l.Hasty > 0 && rand.N(l.Hasty) == 0 {
-		hasty, cancel := context.WithTimeout(ctx, patienceOfHasty())
+	if l.ShortTimeouts > 0 && rand.N(l.ShortTimeouts) == 0 {
+		hasty, cancel := context.WithTimeout(ctx, shortTimeout())
 		defer cancel()
 		ctx = hasty
 	}
@@ -113,7 +113,7 @@ func (c *Client) list(ctx context.Context) {
 	case 0:
 		_ = c.List(ctx, 0)
 	case 1:
-		_ = c.ListKnown(ctx)
+		_ = c.ListSerializable(ctx)
 	default:
 		_ = c.List(ctx, c.past())
 	}
@@ -122,7 +122,7 @@ func (c *Client) list(ctx context.Context) {
 // past returns a random revision of the run.
 func (c *Client) past() int64 {
 	base := c.run.Base()
-	return base + rand.N(c.run.told.Load()-base+1)
+	return base + rand.N(c.run.returned.Load()-base+1)
 }
 
 // listShape makes a list with a random prefix, revision and shape.
@@ -145,7 +145,7 @@ func (c *Client) listShape(ctx context.Context, l Load) {
 }
 
 // maxListen limits the lifetime of a watch that is abandoned.
-const longestListened = time.Second
+const maxListen = time.Second
 
 // listen lists and then watches from the list's revision. It abandons and
 // resumes the watch a random number of times, and keeps the last one until the
@@ -166,10 +166,10 @@ func (c *Client) listen(ctx context.Context, l Load) {
 	w := c.watch(&Stream{Client: c.Name, Prefix: prefix, From: list.Rev + 1, Listed: true, First: list.KVs}) //nolint:contextcheck // it outlives the call
 	for rand.N(4) > 0 {
 		select {
-		case <-time.After(rand.N(longestListened)):
-		case <-c.resting.Done():
+		case <-time.After(rand.N(maxListen)):
+		case <-c.workCtx.Done():
 		}
-		w = c.watch(&Stream{Client: c.Name, Prefix: prefix, From: w.giveUp() + 1, Resumed: true}) //nolint:contextcheck // it outlives the call
+		w = c.watch(&Stream{Client: c.Name, Prefix: prefix, From: w.abandon() + 1, Resumed: true}) //nolint:contextcheck // it outlives the call
 	}
 	c.mu.Lock()
 	c.listeners = append(c.listeners, w)
@@ -180,7 +180,7 @@ func (c *Client) listen(ctx context.Context, l Load) {
 func (c *Client) Count(group string, workers int, pace time.Duration) {
 	for range workers {
 		c.workers.Go(func() {
-			c.loop(c.resting, pace, func(ctx context.Context) { _ = c.Increment(ctx, strings.TrimSuffix(group, "/")+counterKey) })
+			c.loop(c.workCtx, pace, func(ctx context.Context) { _ = c.Increment(ctx, strings.TrimSuffix(group, "/")+counterKey) })
 		})
 	}
 }
@@ -201,7 +201,7 @@ func Number(value []byte) int64 {
 // Probe starts a worker that only puts and reads one key, in turn.
 func (c *Client) Probe(key string, pace time.Duration) {
 	c.workers.Go(func() {
-		c.loop(c.resting, pace, func(ctx context.Context) {
+		c.loop(c.workCtx, pace, func(ctx context.Context) {
 			_, _ = c.Put(ctx, key)
 			_, _ = c.Get(ctx, key)
 		})

@@ -22,7 +22,7 @@ func TestPlainEtcdPasses(t *testing.T) {
 	require.NoError(t, err)
 
 	run := workload.Start(t, first)
-	load := workload.Load{Groups: []string{"g0/", "g1/"}, Pace: time.Millisecond, Hasty: 10, Lists: true}
+	load := workload.Load{Groups: []string{"g0/", "g1/"}, Pace: time.Millisecond, ShortTimeouts: 10, Lists: true}
 	full := load
 	full.Shapes, full.Listens, full.Deletes = true, true, true
 	full.Pairs, full.Tellers = map[string][2]string{"g0/": {"g0/left", "g1/left"}}, 2
@@ -37,9 +37,9 @@ func TestPlainEtcdPasses(t *testing.T) {
 	}
 	goOn := func() {
 		t.Helper()
-		from := run.Told()
+		from := run.Returned()
 		time.Sleep(300 * time.Millisecond)
-		require.Eventually(t, func() bool { return run.Told() >= from+200 }, workload.Patience, time.Millisecond)
+		require.Eventually(t, func() bool { return run.Returned() >= from+200 }, workload.Timeout, time.Millisecond)
 	}
 	goOn()
 	clients[1].Lose()
