@@ -46,6 +46,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -55,9 +56,9 @@ type Member struct {
 	KV   pb.KVClient
 
 	// Highest returns the highest stamp that the member had received by a
-	// member revision. It is correct even if release 087d858 has lowered the
-	// member's clock record. It may be nil.
-	Highest func(ctx context.Context, rev int64) (int64, error)
+	// member revision, given its clock record there. It is correct even if
+	// release 087d858 has lowered that record. It may be nil.
+	Highest func(ctx context.Context, rev int64, clock format.ClockRecord) (int64, error)
 }
 
 // Hooks are called from the clock's own goroutines. They must be fast and must

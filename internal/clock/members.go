@@ -154,7 +154,7 @@ func (c *Clock) base(ctx context.Context, epoch int64) (int64, error) {
 		}
 		clock, err := format.ParseClock(kvs[0].Value)
 		if err == nil && m.Highest != nil {
-			clock.Highest, err = m.Highest(ctx, resp.Header.GetRevision())
+			clock.Highest, err = m.Highest(ctx, resp.Header.GetRevision(), clock)
 		}
 		highest[i] = max(now.f, clock.Highest)
 		return err

@@ -25,6 +25,7 @@ type Member struct {
 	inspections *inspectBatcher
 
 	availability *availability
+	highest      *history.HighestReader
 
 	newest     syncutil.Watermark // the highest member revision seen
 	rolledBack atomic.Bool        // see RolledBack
@@ -65,7 +66,7 @@ type Config struct {
 
 // New returns a Member. It sends no request and starts no goroutine.
 func New(cfg Config) *Member {
-	m := &Member{Config: cfg, availability: newAvailability()}
+	m := &Member{Config: cfg, availability: newAvailability(), highest: history.NewHighestReader(history.NewMember(cfg.KV, nil, nil))}
 	m.points, m.linearizable, m.states, m.inspections = m.newPointReads(), m.newLinearizableReads(), m.newLinearizableReads(), m.newInspectBatcher()
 	return m
 }
