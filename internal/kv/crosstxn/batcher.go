@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
@@ -269,26 +270,37 @@ func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, large 
 }
 
 // lockBatch locks the batch's participants. On a conflict it fails, or, if wait
-// is set, waits and retries. On error it holds no locks.
+// is set, waits and retries. It always fails if a reservation times out,
+// because its transactions may not need the slots that stayed locked. On error
+// it holds no locks.
 func (x *twoPhaseTxn) lockBatch(ctx context.Context, wait bool) error {
-	lock := x.lockParticipants
-	if wait {
-		lock = x.lock
-	}
 	for {
 		f, err := x.runner.cfg.Feeds.Wait(ctx)
 		if err != nil {
 			return err
 		}
 		x.begin(f)
-		if err = lock(ctx, f); err == nil {
+		if err = x.lockParticipants(ctx, f); err == nil {
 			return nil
+		}
+		if held, ok := errors.AsType[*lockConflictError](err); ok && wait && !held.timedOut {
+			err = x.releaseAndWait(ctx, f, held)
 		}
 		x.abandon() //nolint:contextcheck // locks are released even if ctx has ended
 		if !wait || !errors.Is(err, errRetry) || errors.Is(err, errUnavailable) {
 			return err
 		}
 	}
+}
+
+// mayBatch reports whether the members that a batch depends on are available.
+// A large batch depends on all members: it needs every slot of its participants
+// unlocked, and a lock stays for as long as its primary is down.
+func (r *Runner) mayBatch(plan *translate.Plan, large bool) bool {
+	if large && slices.ContainsFunc(r.cfg.Members, func(m *member.Member) bool { return !m.Up() }) {
+		return false
+	}
+	return r.allAvailable(plan.Members)
 }
 
 // allAvailable reports whether none of the members is known to be unavailable.

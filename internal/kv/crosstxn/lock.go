@@ -22,10 +22,15 @@ import (
 // then waits for the conflicting ones.
 func (x *twoPhaseTxn) lock(ctx context.Context, f *feed.Feed) error {
 	err := x.lockParticipants(ctx, f)
-	held, ok := errors.AsType[*lockConflictError](err)
-	if !ok {
-		return err
+	if held, ok := errors.AsType[*lockConflictError](err); ok {
+		return x.releaseAndWait(ctx, f, held)
 	}
+	return err
+}
+
+// releaseAndWait releases the attempt's locks and waits for the conflicting
+// ones. It never returns nil.
+func (x *twoPhaseTxn) releaseAndWait(ctx context.Context, f *feed.Feed, held *lockConflictError) error {
 	x.conflicted = x.conflicted || len(x.participants) > 2 // With two participants, only one is locked.
 	x.unlock()                                             //nolint:contextcheck // locks are released even if ctx has ended
 	x.unblockBatcher()
@@ -87,6 +92,7 @@ type lockConflictError struct {
 	member   int
 	rev      int64
 	slots    []int
+	timedOut bool // the slots stayed locked throughout a reservation
 	occupied bool // see legacy_occupation.go
 }
 
@@ -132,7 +138,7 @@ func (x *twoPhaseTxn) lockParticipant(ctx context.Context, f *feed.Feed, i int) 
 	if l.Rejected {
 		// For a whole member, the list of slots is empty: the member can be
 		// reserved while some are locked.
-		return &lockConflictError{s.Member, l.MemberRev, s.Slots, l.Held && l.Holder.Occupies()}
+		return &lockConflictError{member: s.Member, rev: l.MemberRev, slots: s.Slots, occupied: l.Held && l.Holder.Occupies()}
 	}
 	x.locked[i] = l
 	if s.Chunked {
@@ -171,7 +177,7 @@ func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*
 			case f.Ended():
 				err = errRetry
 			case ctx.Err() == nil && waiting.Err() != nil:
-				err = &lockConflictError{member: s.Member, rev: l.MemberRev, slots: lockedSlots(f, s.Member)}
+				err = &lockConflictError{member: s.Member, rev: l.MemberRev, slots: lockedSlots(f, s.Member), timedOut: true}
 			}
 			return nil, err
 		}

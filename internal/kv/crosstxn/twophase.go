@@ -27,7 +27,7 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps)}
 	simple := plan.Simple() && r.newBatch(batch.large).Fits(plan)
 	x := r.newTwoPhaseTxn(plan, simple)
-	if simple && r.allAvailable(plan.Members) {
+	if simple && r.mayBatch(plan, batch.large) {
 		var a txnResult
 		if a, x.notifyBatcher = r.batcherFor(batch).submit(ctx, plan); x.notifyBatcher == nil {
 			return a.resp, a.err
@@ -45,6 +45,7 @@ func (r *Runner) runTwoPhase(ctx context.Context, x *twoPhaseTxn) (*pb.TxnRespon
 		resp, err := x.run(ctx)
 		result <- txnResult{resp, err}
 	}) {
+		x.unblockBatcher()
 		return nil, r.cfg.Stopper.Cause()
 	}
 	select {
@@ -108,7 +109,7 @@ func (x *twoPhaseTxn) run(ctx context.Context) (*pb.TxnResponse, error) {
 	defer cancel()
 	defer x.unblockBatcher()
 	if x.predictsNoWrite() {
-		if resp, err := x.runner.respondFromSnapshot(ctx, x.plan); !errors.Is(err, errRetry) {
+		if resp, err := x.respondFromSnapshot(ctx); !errors.Is(err, errRetry) {
 			return resp, err
 		}
 	}
@@ -277,15 +278,17 @@ func (x *twoPhaseTxn) addLeases(leases []int64) {
 func (x *twoPhaseTxn) releaseAndRespond(ctx context.Context) (*pb.TxnResponse, bool, error) {
 	x.abandon() //nolint:contextcheck // locks are released even if ctx has ended
 	x.unlatch()
-	resp, err := x.runner.respondFromSnapshot(ctx, x.plan)
+	resp, err := x.respondFromSnapshot(ctx)
 	return resp, false, err
 }
 
 // respondFromSnapshot evaluates a transaction that should write nothing on a
 // snapshot, and returns etcd's response or error. It returns errRetry if the
-// transaction does write there.
-func (r *Runner) respondFromSnapshot(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
-	resp, writes, err := r.cfg.Reads.EvaluateUnstamped(ctx, plan, false)
+// transaction does write there. The snapshot may wait for a member that the
+// queued transactions do not need, so they proceed first.
+func (x *twoPhaseTxn) respondFromSnapshot(ctx context.Context) (*pb.TxnResponse, error) {
+	x.unblockBatcher()
+	resp, writes, err := x.runner.cfg.Reads.EvaluateUnstamped(ctx, x.plan, false)
 	if err == nil && writes {
 		err = errRetry // The state has changed since.
 	}
