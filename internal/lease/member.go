@@ -46,17 +46,21 @@ func (l *Lessor) ReadRecord(ctx context.Context, member int, id int64) (rec form
 	if err != nil {
 		return rec, false, err
 	}
-	return l.learn(member, resp.Header.Revision, id, resp.Responses[0].GetResponseRange())
+	if rec, exists, err = parseRecord(resp.Responses[0].GetResponseRange()); err == nil {
+		l.cache.Learn(member, resp.Header.Revision, id, rec, exists)
+	}
+	return rec, exists, err
 }
 
-func (l *Lessor) learn(member int, rev, id int64, r *pb.RangeResponse) (rec format.LeaseRecord, exists bool, err error) {
-	if exists = len(r.GetKvs()) == 1; exists {
-		if rec, err = format.ParseLease(r.Kvs[0].Value); err != nil {
-			return rec, false, err
-		}
+// parseRecord parses the result of reading a lease's record. A record that a
+// failed write has read must not be cached: a later transaction of the same
+// batch may have changed it at the same revision.
+func parseRecord(r *pb.RangeResponse) (rec format.LeaseRecord, exists bool, err error) {
+	if len(r.GetKvs()) != 1 {
+		return rec, false, nil
 	}
-	l.cache.Learn(member, rev, id, rec, exists)
-	return rec, exists, nil
+	rec, err = format.ParseLease(r.Kvs[0].Value)
+	return rec, err == nil, err
 }
 
 // readRecords reads a lease's record from every member. An element is nil if
@@ -100,7 +104,7 @@ func (l *Lessor) putRecords(ctx context.Context, epoch, id int64, rec format.Lea
 		if err != nil {
 			return err
 		}
-		found, _, err := l.learn(i, resp.Header.Revision, id, t.Responses[0].GetResponseRange())
+		found, _, err := parseRecord(t.Responses[0].GetResponseRange())
 		switch {
 		case err != nil:
 			return err
@@ -151,7 +155,7 @@ func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.L
 		if err != nil {
 			return err
 		}
-		found, exists, err := l.learn(i, resp.Header.Revision, id, t.Responses[0].GetResponseRange())
+		found, exists, err := parseRecord(t.Responses[0].GetResponseRange())
 		switch {
 		case err != nil:
 			return err
@@ -185,7 +189,7 @@ func (l *Lessor) removeRecords(ctx context.Context, id int64, dead format.LeaseR
 			l.cache.Learn(i, resp.Header.Revision, id, format.LeaseRecord{}, false)
 			return nil
 		}
-		found, exists, err := l.learn(i, resp.Header.Revision, id, resp.Responses[0].GetResponseRange())
+		found, exists, err := parseRecord(resp.Responses[0].GetResponseRange())
 		if err == nil && exists && found == dead {
 			err = errMoved
 		}
