@@ -2,6 +2,8 @@ package metaetcd
 
 import (
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 )
 
 // Member is one etcd cluster that stores part of the keyspace.
@@ -33,11 +35,9 @@ type Sharding struct {
 	Slots int
 }
 
-const defaultSlots = 4096
-
 func (s Sharding) withDefaults() Sharding {
 	if s.Slots == 0 {
-		s.Slots = defaultSlots
+		s.Slots = topology.DefaultSlots
 	}
 	if s.Segments > 0 && s.Separator == 0 {
 		s.Separator = '/'

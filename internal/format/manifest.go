@@ -40,7 +40,7 @@ func (k MarkKind) String() string {
 	return "unknown"
 }
 
-var kindNames = [...]string{"unknown", "landed", "exclusive", "parted", "taken", "fenced", "pin", "surrendered"}
+var kindNames = [...]string{"unknown", "committed", "exclusive", "part", "taken", "fenced", "pinned", "abandoned"}
 
 // Mark is a manifest's entry for one stamp.
 type Mark struct {

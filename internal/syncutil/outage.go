@@ -12,6 +12,3 @@ func (o *Outage) Begin() bool { return !o.failing.Swap(true) }
 
 // End records a success and reports whether it ends an outage.
 func (o *Outage) End() bool { return o.failing.Load() && o.failing.Swap(false) }
-
-// Active reports whether an outage is in progress.
-func (o *Outage) Active() bool { return o.failing.Load() }

@@ -94,7 +94,7 @@ func (p *replay) readBefore(ctx context.Context, steps []translate.Step) error {
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxConcurrentReads)
 	for i, s := range steps {
-		if key := writtenKey(s); key != nil {
+		if key := s.WrittenKey(); key != nil {
 			g.Go(func() error {
 				resp, err := p.reader.rangeAt(gctx, p.f, &pb.RangeRequest{Key: key}, readPoint{at: p.stamp - 1})
 				found[i] = resp.GetKvs()
@@ -105,23 +105,11 @@ func (p *replay) readBefore(ctx context.Context, steps []translate.Step) error {
 	err := g.Wait()
 	p.before = make(map[string][]*mvccpb.KeyValue, len(steps))
 	for i, s := range steps {
-		if key := writtenKey(s); key != nil {
+		if key := s.WrittenKey(); key != nil {
 			p.before[string(key)] = found[i]
 		}
 	}
 	return err
-}
-
-// writtenKey returns the key that a step writes, or nil if the step is a read
-// or a range delete.
-func writtenKey(s translate.Step) []byte {
-	switch {
-	case s.Put != nil:
-		return s.Put.Key
-	case s.Delete != nil && len(s.Delete.RangeEnd) == 0:
-		return s.Delete.Key
-	}
-	return nil
 }
 
 // read serves one of the transaction's reads. own holds the writes that precede

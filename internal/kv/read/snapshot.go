@@ -118,27 +118,16 @@ func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest
 	return rest, nil
 }
 
-// mergeParts serves req from the parts of all its members, after restOfRange.
+// selectPairs serves req from the parts of all its members, after restOfRange.
 // It fills in Kvs, More and Count as etcd would on the merged keyspace, but not
 // the header. Pairs with equal sort values, whose order etcd leaves open, come
-// in key order.
+// in key order. The bases need only the level that details requires. It returns
+// the pairs unchanged, including unread ones, and does not apply KeysOnly.
 //
-// mergeParts takes ownership of the bases. It may reorder their slices and, for
-// KeysOnly, strip their values. Pairs from a tail are copies that share the
-// bytes of key and value.
+// selectPairs takes ownership of the bases and may reorder their slices. Pairs
+// from a tail are copies that share the bytes of key and value.
 //
 // The only possible error is errOverlap.
-func mergeParts(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse, error) {
-	resp, err := selectPairs(req, parts)
-	if err == nil && req.KeysOnly {
-		stripPairs(resp.Kvs, req.SortTarget)
-	}
-	return resp, err
-}
-
-// selectPairs is like mergeParts, but the bases need only the level that
-// details requires. It returns the pairs unchanged, including unread ones, and
-// does not apply KeysOnly.
 func selectPairs(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse, error) {
 	if req.CountOnly {
 		return &pb.RangeResponse{Count: count(parts)}, nil

@@ -29,16 +29,12 @@ func (p *Plan) BuildExclusive(run *Run, state func(key []byte) State, readRev, s
 	}
 	x := &Exclusive{Epoch: epoch, Stamp: stamp}
 	be := format.Number(stamp)
-	cs := append(guardMember(epoch, stamp), request.ValueBelow([]byte(format.KeyClock), format.Pair(epoch, stamp)))
-	slots := Range{}
-	slots.Key, slots.End = format.SlotRange()
-	unlocked := request.ValueBelow(slots.Key, format.Infinity())
-	unlocked.RangeEnd = slots.End
-	cs = append(cs, unlocked)
+	cs := append(guardMember(epoch, stamp), request.ValueBelow([]byte(format.KeyClock), format.Pair(epoch, stamp)), slotsFree())
 	if len(p.Compared) > 0 {
 		// A delete updates a slot clock. A range delete updates the fence or
 		// the member's lock.
-		cs = append(cs, request.ModBelow(slots.Key, slots.End, readRev+1))
+		slots, slotsEnd := format.SlotRange()
+		cs = append(cs, request.ModBelow(slots, slotsEnd, readRev+1))
 		for _, k := range []string{format.KeyFence, format.KeyLock} {
 			cs = append(cs, request.ModBelow([]byte(k), nil, readRev+1))
 		}
