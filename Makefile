@@ -51,6 +51,7 @@ test-releases: ## API, flags, metrics and data of the released commits (needs th
 .PHONY: vet
 vet: ## type-check all modules with go vet
 	go vet $(patsubst %,./%/...,$(MODULES))
+	go vet -tags metaetcd_eager ./internal/clock
 
 .PHONY: lint
 lint: ## run the linters of .golangci.yml, and check that go.mod files are tidy

@@ -46,11 +46,11 @@ func (w *World) entry(o *Guarded) Entry {
 
 // Batch is one member transaction of a write queue.
 type Batch struct {
-	ops         []*Guarded
-	W           int64 // the sender's closed revision
-	surrendered []int64
-	atomic      bool // all operations commit, or none
-	last        int  // required Member.lastManifest; 0: any
+	ops             []*Guarded
+	W               int64 // the sender's closed revision
+	abandonedStamps []int64
+	atomic          bool // all operations commit, or none
+	last            int  // required Member.lastManifest; 0: any
 }
 
 // BatchResponse is a member's response to a batch.
@@ -84,7 +84,7 @@ func (w *World) applyAtomically(m *Member, epoch int64, b *Batch) BatchResponse 
 	if slices.ContainsFunc(b.ops, func(o *Guarded) bool { return !w.guardHolds(&before, o) }) {
 		return rejectAll(epoch, b)
 	}
-	rv, mf := m.revision(), Manifest{epoch: epoch, W: b.W, entries: surrendered(b.surrendered)}
+	rv, mf := m.revision(), Manifest{epoch: epoch, W: b.W, entries: abandonedStamps(b.abandonedStamps)}
 	for _, o := range b.ops {
 		resp.outs = append(resp.outs, w.applyOp(m, &before, o, &rv, epoch))
 		mf.entries = append(mf.entries, w.entry(o))
@@ -107,7 +107,7 @@ func rejectAll(epoch int64, b *Batch) (resp BatchResponse) {
 // outcome in a nested manifest.
 func (w *World) applyEach(m *Member, epoch int64, b *Batch) BatchResponse {
 	rv, before, resp := m.revision(), *m, BatchResponse{before: m.lastManifest}
-	outer := Manifest{epoch: epoch, W: b.W, entries: surrendered(b.surrendered)}
+	outer := Manifest{epoch: epoch, W: b.W, entries: abandonedStamps(b.abandonedStamps)}
 	for i, o := range b.ops {
 		e, out := Entry{T: o.T}, Outcome{T: o.T, epoch: epoch, status: rejected}
 		ok := w.guardHolds(&before, o)
@@ -130,7 +130,7 @@ func (w *World) applyEach(m *Member, epoch int64, b *Batch) BatchResponse {
 	return resp
 }
 
-func surrendered(stamps []int64) (es []Entry) {
+func abandonedStamps(stamps []int64) (es []Entry) {
 	for _, T := range stamps {
 		es = append(es, Entry{T: T})
 	}

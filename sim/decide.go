@@ -69,7 +69,7 @@ func (w *World) decide(m *Member, epoch int64, d *Decision) any {
 
 func (w *World) rejectDecision(m *Member, d *Decision, held bool) any {
 	rv := m.revision()
-	w.putManifest(m, &rv, Manifest{epoch: d.epoch, W: d.W, entries: surrendered(d.stamps)}, w.enabled(rejectionsRaiseClock))
+	w.putManifest(m, &rv, Manifest{epoch: d.epoch, W: d.W, entries: abandonedStamps(d.stamps)}, w.enabled(rejectionsRaiseClock))
 	m.commit(rv)
 	if held {
 		return LockResponse{status: rejected}

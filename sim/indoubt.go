@@ -43,7 +43,7 @@ func (t *Task) closed(keys Keys, T int64, thisEpoch bool) bool {
 
 var (
 	inDoubtUsesOwnMark = newRule("awSettle", "an in-doubt write is resolved by its mark in its own epoch on its own member, not by the closed revision")
-	marksTellOutcome   = newRule("awRefused", "a mark says whether the stamp committed or was rejected")
+	marksGiveOutcome   = newRule("awRefused", "a mark says whether the stamp committed or was rejected")
 	waitsUseStampEpoch = newRule("awRead", "a wait for a stamp raises fences in the stamp's epoch, and a reader reads the clock again after an epoch change")
 )
 
@@ -66,7 +66,7 @@ func (t *Task) resolveInDoubt(member int, T, epoch int64) bool {
 	for {
 		switch {
 		case marked():
-			return p.marks[T].committed || !w.enabled(marksTellOutcome)
+			return p.marks[T].committed || !w.enabled(marksGiveOutcome)
 		case dead():
 			return false
 		}

@@ -25,7 +25,7 @@ func (t *Task) recordResults(b *Batch, resp BatchResponse, epoch int64) {
 
 // markRejected marks all stamps of a batch as not committed.
 func (t *Task) markRejected(b *Batch, epoch int64) {
-	es := surrendered(b.surrendered)
+	es := abandonedStamps(b.abandonedStamps)
 	for _, o := range b.ops {
 		es = append(es, Entry{T: o.T})
 	}

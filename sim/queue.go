@@ -101,7 +101,7 @@ func (t *Task) sendBatch(member int, batch []*Queued) {
 	for i, q := range batch {
 		o := q.build(stamps[i], sw)
 		if o == nil {
-			b.surrendered = append(b.surrendered, stamps[i])
+			b.abandonedStamps = append(b.abandonedStamps, stamps[i])
 			continue
 		}
 		b.ops = append(b.ops, o)
@@ -156,7 +156,7 @@ func (t *Task) stampsFor(batch []*Queued) (stamps []int64, epoch int64, ok bool)
 			between = append(between, T+1+i)
 		}
 	}
-	t.markLater(surrendered(between), epoch)
+	t.markLater(abandonedStamps(between), epoch)
 	return stamps, epoch, true
 }
 

@@ -8,7 +8,7 @@ import "time"
 // opportunity, so that short tests and tests with several writers also run
 // under holds.
 const (
-	restFirst = time.Microsecond
-	restMost  = restFirst
-	addsFirst = 2
+	minCooldown = time.Microsecond
+	maxCooldown = minCooldown
+	minStreak   = 2
 )

@@ -190,19 +190,19 @@ func TestHolderStopsAllocatingBeforeRelease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
 		var a holdCounts
-		answer := newResponseGate(func(req proto.Message) bool { return setsOwnership(req, `"held":false`) })
+		reply := newResponseGate(func(req proto.Message) bool { return setsOwnership(req, `"held":false`) })
 		cfg := w.holder(nil, &a)
-		cfg.Coordinator = w.coordinator.Client(answer.intercept)
+		cfg.Coordinator = w.coordinator.Client(reply.intercept)
 		one, two := w.openConfig(cfg), w.open(nil)
 		last := takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
-		answer.armed.Store(true)
+		reply.armed.Store(true)
 		first, _, err := two.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, last+1, first)
-		<-answer.reached
+		<-reply.reached
 		_, _, err = one.Read(testContext(t))
 		require.NoError(t, err, "members must serve the read")
-		time.AfterFunc(time.Second, answer.release)
+		time.AfterFunc(time.Second, reply.release)
 		next, _, err := one.Take(testContext(t), 1)
 		require.NoError(t, err)
 		require.Equal(t, first+1, next)
@@ -220,7 +220,7 @@ func setsOwnership(req proto.Message, field string) bool {
 // out-of-space error. The process must discover that it holds the clock, and
 // release it when it is closed or idle.
 func TestAcquisitionWithLostResponseIsReleased(t *testing.T) {
-	for _, answer := range []error{etcdfake.ErrLost, rpctypes.ErrGRPCNoSpace} {
+	for _, reply := range []error{etcdfake.ErrLost, rpctypes.ErrGRPCNoSpace} {
 		for _, end := range []func(c *clock.Clock){(*clock.Clock).Close, func(*clock.Clock) { time.Sleep(time.Minute) }} {
 			synctest.Test(t, func(t *testing.T) {
 				w := newClockHarness(t, 2)
@@ -231,7 +231,7 @@ func TestAcquisitionWithLostResponseIsReleased(t *testing.T) {
 					resp, err := do()
 					if setsOwnership(req, `"held":true`) && taken.CompareAndSwap(false, true) {
 						<-ctx.Done()
-						return nil, answer
+						return nil, reply
 					}
 					return resp, err
 				})

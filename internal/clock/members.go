@@ -52,22 +52,22 @@ func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 	var asked sync.WaitGroup
 	defer asked.Wait()
 	defer cancel()
-	type answer struct {
+	type reply struct {
 		epoch int64
 		err   error
 	}
-	answers := make(chan answer, len(c.cfg.Members))
+	replies := make(chan reply, len(c.cfg.Members))
 	for _, m := range c.cfg.Members {
 		asked.Go(func() {
 			now, err := readFence(ctx, m)
-			answers <- answer{now.epoch, wire.WithMember(m.Name, err)}
+			replies <- reply{now.epoch, wire.WithMember(m.Name, err)}
 		})
 	}
 	highest, some, failed := int64(0), false, error(nil)
 	var late <-chan time.Time
 	for range c.cfg.Members {
 		select {
-		case a := <-answers:
+		case a := <-replies:
 			if a.err != nil {
 				failed = a.err
 				continue

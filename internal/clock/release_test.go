@@ -161,22 +161,22 @@ func TestReleaseResponseFromOldEpochIsIgnored(t *testing.T) {
 		w := newClockHarness(t, 2)
 		var a holdCounts
 		core, logged := observer.New(zap.ErrorLevel)
-		answer := newResponseGate(func(req proto.Message) bool { return setsOwnership(req, `"held":false`) })
+		reply := newResponseGate(func(req proto.Message) bool { return setsOwnership(req, `"held":false`) })
 		cfg := w.holder(nil, &a)
-		cfg.Coordinator, cfg.Logger = w.coordinator.Client(answer.intercept), zap.New(core)
+		cfg.Coordinator, cfg.Logger = w.coordinator.Client(reply.intercept), zap.New(core)
 		one, two := w.openConfig(cfg), w.open(nil)
 		takeUntil(t, one, func() bool { return a.acquired.Load() == 1 })
-		answer.armed.Store(true)
+		reply.armed.Store(true)
 		_, _, err := two.Take(testContext(t), 1)
 		require.NoError(t, err)
-		<-answer.reached
+		<-reply.reached
 		w.coordinator.Wipe()
 		for _, c := range []*clock.Clock{two, one} {
 			_, epoch, err := c.Read(testContext(t))
 			require.NoError(t, err)
 			require.EqualValues(t, 2, epoch)
 		}
-		answer.release()
+		reply.release()
 		synctest.Wait()
 		require.Empty(t, logged.All())
 	})

@@ -145,9 +145,9 @@ func TestRestoreComesBeforeTheClock(t *testing.T) {
 			require.NoError(t, err)
 			require.NotZero(t, epoch)
 		}
-		there, err := clock.Inspect(ctx, coordinator, 0)
+		present, err := clock.Inspect(ctx, coordinator, 0)
 		require.NoError(t, err)
-		require.NotZero(t, there.Cluster)
+		require.NotZero(t, present.Cluster)
 		resp, err := coordinator.Range(ctx, &pb.RangeRequest{Key: []byte(clock.Prefix + "clock/epoch")})
 		require.NoError(t, err)
 		require.Empty(t, resp.Kvs, "there is a clock already")

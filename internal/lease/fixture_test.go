@@ -179,8 +179,8 @@ type timers struct {
 
 func (l *timers) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest, _ ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
 	l.mu.Lock()
-	_, there := l.ttl[r.ID]
-	if there {
+	_, present := l.ttl[r.ID]
+	if present {
 		l.mu.Unlock()
 		return nil, rpctypes.ErrGRPCLeaseExist
 	}
@@ -196,9 +196,9 @@ func (l *timers) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest, _ ...grp
 func (l *timers) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRequest, _ ...grpc.CallOption) (*pb.LeaseTimeToLiveResponse, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	ttl, there := l.ttl[r.ID]
+	ttl, present := l.ttl[r.ID]
 	switch {
-	case !there:
+	case !present:
 		return &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}, nil
 	case l.left != nil:
 		return &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: l.left(r.ID), GrantedTTL: ttl}, nil

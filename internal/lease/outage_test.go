@@ -78,18 +78,18 @@ func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zapcore.InfoLevel)
 		w := newLeaseHarness(t, 1)
-		var refused atomic.Bool
+		var rejected atomic.Bool
 		l := w.open(nil, func(cfg *Config) {
 			cfg.Logger = zap.New(core)
 			cfg.KV = w.coordinator.Client(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-				if refused.Load() {
+				if rejected.Load() {
 					return nil, rpctypes.ErrGRPCPermissionDenied
 				}
 				return do()
 			})
 		})
 		for outage := range 2 {
-			refused.Store(true)
+			rejected.Store(true)
 			var results atomic.Int64
 			for range 10 {
 				for id := range int64(5) {
@@ -102,7 +102,7 @@ func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 			}
 			require.EqualValues(t, 50, results.Load())
 			require.Equal(t, outage+1, logs.FilterMessageSnippet("failed to renew a lease").Len())
-			refused.Store(false)
+			rejected.Store(false)
 			responded := int64(-1)
 			l.Renew(t.Context(), 7, func(ttl int64, _ error) { responded = ttl })
 			synctest.Wait()

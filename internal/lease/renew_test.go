@@ -272,14 +272,14 @@ func TestSilentStream(t *testing.T) {
 		time.Sleep(10 * renewTimeout)
 		require.Equal(t, 1, c.count())
 		c.setResponding(false)
-		answer := make(chan int64, 1)
-		rn.add(t.Context(), 6, func(ttl int64, _ error) { answer <- ttl })
+		reply := make(chan int64, 1)
+		rn.add(t.Context(), 6, func(ttl int64, _ error) { reply <- ttl })
 		time.Sleep(renewTimeout / 2)
 		require.Equal(t, 1, c.count())
 		c.setResponding(true)
 		time.Sleep(renewTimeout)
 		require.Equal(t, 3, c.count(), "want a new shared stream and a dedicated one")
-		require.EqualValues(t, 6, <-answer)
+		require.EqualValues(t, 6, <-reply)
 	})
 }
 

@@ -14,12 +14,12 @@ import (
 func TestWaitDoublesUpToABound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b syncutil.Backoff
-		for _, most := range []time.Duration{5, 10, 20, 40, 80, 160, 320, 320, 320} {
-			most *= time.Millisecond
+		for _, limit := range []time.Duration{5, 10, 20, 40, 80, 160, 320, 320, 320} {
+			limit *= time.Millisecond
 			start := time.Now()
 			require.True(t, b.Wait(t.Context()))
-			require.GreaterOrEqual(t, time.Since(start), most/2)
-			require.Less(t, time.Since(start), most)
+			require.GreaterOrEqual(t, time.Since(start), limit/2)
+			require.Less(t, time.Since(start), limit)
 		}
 		b.Reset()
 		start := time.Now()

@@ -18,17 +18,17 @@ var errBad = errors.New("bad")
 
 // server doubles numbers when the test allows it, and fails on bad ones.
 type server struct {
-	calls  *Batcher[int, int]
-	life   *Stopper
-	answer chan struct{}
-	asked  [][]int
+	calls   *Batcher[int, int]
+	stopper *Stopper
+	reply   chan struct{}
+	asked   [][]int
 }
 
 func serve(t *testing.T, test func(t *testing.T, s *server)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &server{life: NewStopper(context.Background()), answer: make(chan struct{})}
+		s := &server{stopper: NewStopper(context.Background()), reply: make(chan struct{})}
 		s.calls = NewBatcher(BatcherConfig[int, int]{
-			Stopper: s.life, Timeout: time.Second, MaxInFlight: 1, MaxCalls: 3,
+			Stopper: s.stopper, Timeout: time.Second, MaxInFlight: 1, MaxCalls: 3,
 			SendOne: func(ctx context.Context, q int) (int, error) {
 				as, err := s.ask(ctx, []int{q})
 				return as[0], err
@@ -36,8 +36,8 @@ func serve(t *testing.T, test func(t *testing.T, s *server)) {
 			SendBatch: s.ask,
 		})
 		test(t, s)
-		s.life.Stop(ErrClosed)
-		s.life.Wait()
+		s.stopper.Stop(ErrClosed)
+		s.stopper.Wait()
 		s.calls.mu.Lock()
 		defer s.calls.mu.Unlock()
 		require.Zero(t, s.calls.inFlight)
@@ -49,7 +49,7 @@ func (s *server) ask(ctx context.Context, qs []int) ([]int, error) {
 	s.asked = append(s.asked, qs)
 	as := make([]int, len(qs))
 	select {
-	case <-s.answer:
+	case <-s.reply:
 	case <-ctx.Done():
 		return as, ctx.Err()
 	}
@@ -78,7 +78,7 @@ func (s *server) call(ctx context.Context, q int) <-chan result {
 
 func (s *server) let(n int) {
 	for range n {
-		s.answer <- struct{}{}
+		s.reply <- struct{}{}
 		synctest.Wait()
 	}
 }
@@ -151,7 +151,7 @@ func TestCanceledCallsAreNotSent(t *testing.T) {
 func TestStopFailsAllCalls(t *testing.T) {
 	serve(t, func(t *testing.T, s *server) {
 		first, waits := s.call(t.Context(), 1), s.call(t.Context(), 2)
-		s.life.Stop(ErrClosed)
+		s.stopper.Stop(ErrClosed)
 		s.let(1)
 		require.Equal(t, result{a: 2}, <-first)
 		require.ErrorIs(t, (<-waits).err, ErrClosed)
@@ -173,9 +173,9 @@ func TestASharedRequestIsBounded(t *testing.T) {
 // requests are sent concurrently.
 func TestManyWaitForOneRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		life := NewStopper(context.Background())
+		stopper := NewStopper(context.Background())
 		free := map[int]chan struct{}{0: make(chan struct{}), 1: make(chan struct{})}
-		var asked, answered atomic.Int32
+		var asked, responded atomic.Int32
 		together := func(ctx context.Context, qs []int) ([]int, error) {
 			asked.Add(1)
 			if wait := free[qs[0]]; wait != nil {
@@ -185,7 +185,7 @@ func TestManyWaitForOneRequest(t *testing.T) {
 			return qs, ctx.Err()
 		}
 		c := NewBatcher(BatcherConfig[int, int]{
-			Stopper: life, Timeout: time.Second, MaxInFlight: 2, MaxCalls: 64, SendBatch: together,
+			Stopper: stopper, Timeout: time.Second, MaxInFlight: 2, MaxCalls: 64, SendBatch: together,
 			SendOne: func(ctx context.Context, q int) (int, error) {
 				_, err := together(ctx, []int{q})
 				return q, err
@@ -196,7 +196,7 @@ func TestManyWaitForOneRequest(t *testing.T) {
 				go func() {
 					_, err := c.Do(t.Context(), q)
 					require.NoError(t, err)
-					answered.Add(1)
+					responded.Add(1)
 				}()
 				synctest.Wait()
 			}
@@ -205,22 +205,22 @@ func TestManyWaitForOneRequest(t *testing.T) {
 		close(free[1])
 		time.Sleep(stallAfter / 2)
 		require.EqualValues(t, 2, asked.Load())
-		require.EqualValues(t, 1, answered.Load())
+		require.EqualValues(t, 1, responded.Load())
 		time.Sleep(stallAfter)
 		require.EqualValues(t, 3, asked.Load())
-		require.EqualValues(t, 5, answered.Load())
+		require.EqualValues(t, 5, responded.Load())
 		for i := range 10 {
 			call(10*i+10, 10*i+11, 10*i+12, 10*i+13)
 			time.Sleep(3 * time.Millisecond)
-			require.EqualValues(t, 5+4*(i+1), answered.Load(), "as soon as without the one that hangs")
+			require.EqualValues(t, 5+4*(i+1), responded.Load(), "as soon as without the one that hangs")
 		}
 		close(free[0])
 		time.Sleep(time.Second)
-		require.EqualValues(t, 46, answered.Load())
+		require.EqualValues(t, 46, responded.Load())
 		require.Zero(t, c.stalled)
 		require.Zero(t, c.inFlight)
-		life.Stop(ErrClosed)
-		life.Wait()
+		stopper.Stop(ErrClosed)
+		stopper.Wait()
 	})
 }
 
@@ -230,9 +230,9 @@ func TestBurstsShareOneRequest(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that yielding runs all other goroutines
 	synctest.Test(t, func(t *testing.T) {
 		const bursts, each = 100, 8
-		life := NewStopper(context.Background())
-		defer life.Wait()
-		defer life.Stop(ErrClosed)
+		stopper := NewStopper(context.Background())
+		defer stopper.Wait()
+		defer stopper.Stop(ErrClosed)
 		var requests atomic.Int32
 		var direct atomic.Bool
 		ask := func(ctx context.Context, qs []int) ([]int, error) {
@@ -241,7 +241,7 @@ func TestBurstsShareOneRequest(t *testing.T) {
 			time.Sleep(time.Millisecond)
 			return qs, ctx.Err()
 		}
-		calls := NewBatcher(BatcherConfig[int, int]{Stopper: life, Timeout: time.Second, MaxInFlight: 2, MaxCalls: each, SendBatch: ask, SendOne: func(ctx context.Context, q int) (int, error) {
+		calls := NewBatcher(BatcherConfig[int, int]{Stopper: stopper, Timeout: time.Second, MaxInFlight: 2, MaxCalls: each, SendBatch: ask, SendOne: func(ctx context.Context, q int) (int, error) {
 			_, err := ask(ctx, nil)
 			return q, err
 		}})

@@ -17,7 +17,7 @@ import (
 // whichever method is called first, and whenever.
 func TestJoin(t *testing.T) {
 	errOwn, errOther := errors.New("own"), errors.New("other")
-	looks := map[string]func(ctx context.Context) error{
+	polls := map[string]func(ctx context.Context) error{
 		"Done":  func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
 		"Await": func(ctx context.Context) error { return syncutil.Await(ctx, nil) },
 		"child": func(ctx context.Context) error {
@@ -31,7 +31,7 @@ func TestJoin(t *testing.T) {
 		"own": {context.Canceled, errOwn}, "other": {context.Canceled, errOther}, "freed": {context.Canceled, context.Canceled},
 		"deadline": {context.DeadlineExceeded, context.DeadlineExceeded},
 	} {
-		for name, look := range looks {
+		for name, poll := range polls {
 			for _, before := range []bool{false, true} {
 				synctest.Test(t, func(t *testing.T) {
 					timed, stop := context.WithTimeout(context.WithValue(t.Context(), errOwn, "value"), time.Minute)
@@ -43,7 +43,7 @@ func TestJoin(t *testing.T) {
 					require.NoError(t, ctx.Err())
 					require.Equal(t, "value", ctx.Value(errOwn))
 					seen := make(chan error, 1)
-					begin := sync.OnceFunc(func() { go func() { seen <- look(ctx) }() })
+					begin := sync.OnceFunc(func() { go func() { seen <- poll(ctx) }() })
 					if before {
 						begin()
 						synctest.Wait()

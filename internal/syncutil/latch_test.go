@@ -57,8 +57,8 @@ func TestLatchesOfSlots(t *testing.T) {
 		set := NewLatches(2)
 		a := take(set, claim(0, 1, 3), claim(1, 2))
 		require.True(t, a.done)
-		apart := take(set, claim(0, 2), claim(1, 1, 3))
-		require.True(t, apart.done, "other slots")
+		separate := take(set, claim(0, 2), claim(1, 1, 3))
+		require.True(t, separate.done, "other slots")
 		first, second := take(set, claim(1, 2)), take(set, claim(0, 7), claim(1, 2))
 		require.False(t, first.done || second.done)
 		a.release()
@@ -162,12 +162,12 @@ func TestClaimsNeverOverlapOrDeadlock(t *testing.T) {
 		type person struct {
 			claims    []LatchClaim
 			at, holds time.Duration // in milliseconds, like the timeout
-			patience  time.Duration
+			deadline  time.Duration
 		}
 		people := rapid.SliceOfN(rapid.Custom(func(r *rapid.T) person {
 			p := person{
 				at: time.Duration(rapid.IntRange(0, 20).Draw(r, "at")), holds: time.Duration(rapid.IntRange(0, 20).Draw(r, "holds")),
-				patience: time.Duration(rapid.SampledFrom([]int{1, 10, forever, forever}).Draw(r, "patience")),
+				deadline: time.Duration(rapid.SampledFrom([]int{1, 10, forever, forever}).Draw(r, "patience")),
 			}
 			for m := range members {
 				switch rapid.IntRange(0, 3).Draw(r, "kind") {
@@ -190,11 +190,11 @@ func TestClaimsNeverOverlapOrDeadlock(t *testing.T) {
 				all.Go(func() {
 					time.Sleep(p.at * time.Millisecond)
 					ctx := t.Context()
-					if p.patience < forever {
+					if p.deadline < forever {
 						// An unbounded wait must have no timer, or the bubble
 						// would wait for it.
 						var cancel context.CancelFunc
-						ctx, cancel = context.WithTimeout(ctx, p.patience*time.Millisecond)
+						ctx, cancel = context.WithTimeout(ctx, p.deadline*time.Millisecond)
 						defer cancel()
 					}
 					held, err := set.Acquire(ctx, p.claims)

@@ -43,13 +43,13 @@ func TestOutages(t *testing.T) {
 // context.
 func TestLastError(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	refused, late := errors.New("refused"), status.Error(codes.DeadlineExceeded, "late")
-	require.Equal(t, late, syncutil.LastError(ctx, refused, late), "the attempt's own deadline")
+	rejected, late := errors.New("refused"), status.Error(codes.DeadlineExceeded, "late")
+	require.Equal(t, late, syncutil.LastError(ctx, rejected, late), "the attempt's own deadline")
 	cancel()
 	for _, cut := range []error{late, status.Error(codes.Canceled, "cut"), context.Canceled, context.DeadlineExceeded} {
-		require.Equal(t, refused, syncutil.LastError(ctx, refused, cut))
+		require.Equal(t, rejected, syncutil.LastError(ctx, rejected, cut))
 		require.Equal(t, cut, syncutil.LastError(ctx, nil, cut), "nothing else is known")
 	}
 	other := status.Error(codes.Unavailable, "away")
-	require.Equal(t, other, syncutil.LastError(ctx, refused, other))
+	require.Equal(t, other, syncutil.LastError(ctx, rejected, other))
 }

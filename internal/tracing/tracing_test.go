@@ -128,7 +128,7 @@ func TestNoTracingIsFree(t *testing.T) {
 	require.Nil(t, tracer)
 	require.Same(t, kv, tracer.KV(kv, "ash"))
 	type key struct{}
-	caller, life := context.WithValue(t.Context(), key{}, 1), t.Context()
+	caller, process := context.WithValue(t.Context(), key{}, 1), t.Context()
 	err := errors.New("refused")
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		ctx, span := tracer.Request(caller, "Put")
@@ -137,7 +137,7 @@ func TestNoTracingIsFree(t *testing.T) {
 			all.Add(ctx)
 		}
 		more.AddAll(all)
-		if more.In(life) != life || Follow(life, ctx) != life {
+		if more.In(process) != process || Follow(process, ctx) != process {
 			panic("a context was created without callers")
 		}
 		span.End(err)

@@ -82,10 +82,10 @@ func TestLogsAreQuiet(t *testing.T) {
 	require.NoError(t, cli.Close())
 	loud := logs.Filter(func(e observer.LoggedEntry) bool { return e.Level > zapcore.InfoLevel })
 	require.Empty(t, logText(t, loud))
-	told := logs.Filter(func(e observer.LoggedEntry) bool {
+	reported := logs.Filter(func(e observer.LoggedEntry) bool {
 		return e.Level >= zapcore.InfoLevel && !strings.HasSuffix(e.Message, "holds the clock")
 	})
-	require.LessOrEqual(t, told.Len(), 3, logText(t, told))
+	require.LessOrEqual(t, reported.Len(), 3, logText(t, reported))
 	require.NotContains(t, logText(t, logs), secret)
 }
 

@@ -30,11 +30,11 @@ type revisionTracker struct {
 
 func newRevisionTracker(t *testing.T, cluster *metaetcdtest.Cluster) *revisionTracker {
 	t.Helper()
-	told := &revisionTracker{cli: cluster.Client(t)}
-	lease, err := told.cli.Grant(within(t, waitTimeout), 3600)
+	reported := &revisionTracker{cli: cluster.Client(t)}
+	lease, err := reported.cli.Grant(within(t, waitTimeout), 3600)
 	require.NoError(t, err)
-	told.lease = lease.ID
-	return told
+	reported.lease = lease.ID
+	return reported
 }
 
 // errRegressed reports a revision below one returned earlier.
@@ -167,7 +167,7 @@ func (t *revisionTracker) watch(ctx context.Context, k *trackedKey) (int64, erro
 func TestReturnedRevisionsNeverDecrease(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
-	told := newRevisionTracker(t, cluster)
+	reported := newRevisionTracker(t, cluster)
 	fast := open(t, cluster.DirectConfig())
 
 	ctx, stop := context.WithCancel(within(t, waitTimeout))
@@ -178,8 +178,8 @@ func TestReturnedRevisionsNeverDecrease(t *testing.T) {
 		k := &trackedKey{name: fmt.Sprint("key", worker)}
 		g.Go(func() error {
 			for gctx.Err() == nil {
-				for what, request := range told.requests(ctx, k) {
-					switch err := told.do(what, request); {
+				for what, request := range reported.requests(ctx, k) {
+					switch err := reported.do(what, request); {
 					case errors.Is(err, errRegressed):
 						return err
 					case err == nil:
@@ -193,7 +193,7 @@ func TestReturnedRevisionsNeverDecrease(t *testing.T) {
 	var closed sync.WaitGroup
 	closed.Go(func() {
 		for last := int64(0); gctx.Err() == nil; time.Sleep(time.Millisecond) {
-			now := told.cli.ClosedRevision()
+			now := reported.cli.ClosedRevision()
 			if now < last {
 				t.Errorf("the closed revision went from %d to %d", last, now)
 			}
@@ -231,36 +231,36 @@ func reopen(t *testing.T, cut, heal func(), fast *metaetcd.Client, key string) {
 func TestReadsWhileMemberHangs(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 3)
-	told := newRevisionTracker(t, cluster)
+	reported := newRevisionTracker(t, cluster)
 	other := open(t, cluster.DirectConfig())
 	healthy, dead := keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 2, "k")
-	base := put(t, told.cli, dead, "before")
+	base := put(t, reported.cli, dead, "before")
 
 	cluster.Members[2].Cut()
 	ctx := within(t, waitTimeout)
 	var hanging errgroup.Group
-	hanging.Go(func() error { _, err := told.cli.Put(ctx, dead, "during"); return err })
+	hanging.Go(func() error { _, err := reported.cli.Put(ctx, dead, "during"); return err })
 	missing := base + 1 // The write has its stamp once the other writes skip a revision.
 	for put(t, other, healthy, "meanwhile") == missing {
 		missing++
 	}
 	k := &trackedKey{name: healthy}
-	requests := told.requests(ctx, k)
+	requests := reported.requests(ctx, k)
 	for range 3 {
 		for _, what := range []string{
 			"put", "serializable get", "transaction without branches", "serializable transaction", "time to live", "leases", "keep-alive", "watch",
 			"get", "serializable get", "serializable transaction",
 		} {
-			require.NoError(t, told.do(what, requests[what]))
+			require.NoError(t, reported.do(what, requests[what]))
 		}
-		require.Less(t, told.cli.ClosedRevision(), missing)
-		at, err := told.cli.Get(ctx, healthy, clientv3.WithSerializable(), clientv3.WithRev(k.rev))
+		require.Less(t, reported.cli.ClosedRevision(), missing)
+		at, err := reported.cli.Get(ctx, healthy, clientv3.WithSerializable(), clientv3.WithRev(k.rev))
 		require.NoError(t, err)
 		require.Equal(t, k.rev, at.Kvs[0].ModRevision)
 	}
-	_, err := told.cli.Get(within(t, 500*time.Millisecond), "", clientv3.WithPrefix(), clientv3.WithSerializable())
+	_, err := reported.cli.Get(within(t, 500*time.Millisecond), "", clientv3.WithPrefix(), clientv3.WithSerializable())
 	require.ErrorIs(t, err, context.DeadlineExceeded, "the member that hangs may hold what is missing")
 	cluster.Members[2].Heal()
 	require.NoError(t, hanging.Wait())
-	require.ElementsMatch(t, []string{healthy + "=v", dead + "=during"}, list(t, told.cli, clientv3.WithSerializable()))
+	require.ElementsMatch(t, []string{healthy + "=v", dead + "=during"}, list(t, reported.cli, clientv3.WithSerializable()))
 }

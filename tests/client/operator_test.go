@@ -129,18 +129,18 @@ func TestForeignKeys(t *testing.T) {
 	_, err = etcd.Put(within(t, waitTimeout), "z", "") // beyond the keys that New checks
 	require.NoError(t, err)
 	cli := open(t, cluster.Config())
-	var told *metaetcd.ForeignKeyError
+	var reported *metaetcd.ForeignKeyError
 	for range 3 { // Health checks a thousand keys per call.
 		if err = cli.Health(within(t, waitTimeout)); err != nil {
 			break
 		}
 	}
-	require.ErrorAs(t, err, &told)
-	require.Equal(t, name, told.Member)
-	require.Equal(t, "z", string(told.Key))
+	require.ErrorAs(t, err, &reported)
+	require.Equal(t, name, reported.Member)
+	require.Equal(t, "z", string(reported.Key))
 	_, err = cli.Get(within(t, waitTimeout), "k", clientv3.WithFromKey())
-	require.ErrorAs(t, err, &told)
-	require.Equal(t, name, told.Member)
+	require.ErrorAs(t, err, &reported)
+	require.Equal(t, name, reported.Member)
 }
 
 // TestWipedMember checks that a member that restarts without its data is logged

@@ -161,12 +161,12 @@ func requireSingleMemberWatches(t *testing.T, cli *metaetcd.Client, key string) 
 	}
 	require.Equal(t, want, describe(take(t, now, len(want))))
 	require.Equal(t, want, describe(take(t, past, len(want)+1))[1:])
-	told := put(t, cli, prefix+"other", "")
+	reported := put(t, cli, prefix+"other", "")
 	take(t, now, 1)
 	require.NoError(t, cli.RequestProgress(ctx))
 	for {
 		if resp := takeResponse(t, now); resp.IsProgressNotify() {
-			require.GreaterOrEqual(t, resp.Header.Revision, told)
+			require.GreaterOrEqual(t, resp.Header.Revision, reported)
 			break
 		}
 	}

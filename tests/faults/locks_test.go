@@ -120,9 +120,9 @@ func (w *lockWatcher) change(where, value string, now time.Time) {
 
 // exclude runs a fault that prevents unlocking, and excludes its duration from
 // the ages of locks.
-func (w *lockWatcher) exclude(away func()) {
+func (w *lockWatcher) exclude(unavailable func()) {
 	s := workload.Span{Begin: time.Now()}
-	away()
+	unavailable()
 	s.End = time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -57,7 +57,7 @@ func TestFindForeignKey(t *testing.T) {
 		write(k, format.Header{Stamp: 1 << 40, Create: 1}.Value([]byte("v")))
 	}
 	owned := func(key []byte) bool { return string(key) != "elsewhere" }
-	look := func(from string, n int64) (string, string) {
+	inspectOnce := func(from string, n int64) (string, string) {
 		t.Helper()
 		foreign, next, err := topology.FindForeignKey(t.Context(), kv, owned, []byte(from), n)
 		require.NoError(t, err)
@@ -66,7 +66,7 @@ func TestFindForeignKey(t *testing.T) {
 	next := format.FirstUserKey
 	for _, want := range []string{"d\x00", "g\x00", format.FirstUserKey} {
 		var foreign string
-		foreign, next = look(next, 3)
+		foreign, next = inspectOnce(next, 3)
 		require.Empty(t, foreign)
 		require.Equal(t, want, next)
 	}
@@ -75,7 +75,7 @@ func TestFindForeignKey(t *testing.T) {
 			before, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte(key)})
 			require.NoError(t, err)
 			write(key, []byte(value))
-			foreign, _ := look(format.FirstUserKey, 100)
+			foreign, _ := inspectOnce(format.FirstUserKey, 100)
 			require.Equal(t, key, foreign, "value %q", value)
 			if len(before.Kvs) > 0 {
 				write(key, before.Kvs[0].Value)
@@ -86,6 +86,6 @@ func TestFindForeignKey(t *testing.T) {
 		}
 	}
 	write("elsewhere", format.Header{Stamp: 5, Create: 5}.Value(nil))
-	foreign, _ := look(format.FirstUserKey, 100)
+	foreign, _ := inspectOnce(format.FirstUserKey, 100)
 	require.Equal(t, "elsewhere", foreign)
 }

@@ -60,7 +60,7 @@ type HedgedRequest[T any] struct {
 	// Late keeps the remaining attempts running once the call has returned, and
 	// OnLate receives their responses. If Late is nil, they are canceled.
 	Late   *LateResponses
-	OnLate func(answer T)
+	OnLate func(reply T)
 	Go     func(f func()) // runs an attempt; nil starts a goroutine
 }
 

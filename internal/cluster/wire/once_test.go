@@ -163,9 +163,9 @@ func TestTransactionsThatWriteAreSentOnce(t *testing.T) {
 		return rpctypes.ErrGRPCInvalidAuthToken
 	}
 	for name, c := range map[string]struct {
-		answer func(context.Context, int32) error
-		via    []grpc.UnaryClientInterceptor
-		want   codes.Code
+		reply func(context.Context, int32) error
+		via   []grpc.UnaryClientInterceptor
+		want  codes.Code
 	}{
 		"success":                {always(nil), nil, codes.OK},
 		"cancelled":              {always(canceled), nil, codes.Canceled},
@@ -182,7 +182,7 @@ func TestTransactionsThatWriteAreSentOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startServer(t)
-			s.respond = c.answer
+			s.respond = c.reply
 			kv := wire.KV(s.dial(t, clientv3.Config{}, grpc.WithChainUnaryInterceptor(c.via...)))
 			_, err := kv.Txn(t.Context(), put)
 			require.Equal(t, c.want, status.Code(err), "%v", err)
@@ -220,7 +220,7 @@ func TestMessagesThatDoNotFit(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]struct {
-		answer  error
+		reply   error
 		limit   grpc.CallOption
 		arrived int32
 		want    codes.Code
@@ -235,7 +235,7 @@ func TestMessagesThatDoNotFit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startServer(t)
-			s.respond = always(c.answer)
+			s.respond = always(c.reply)
 			_, err := wire.KV(s.dial(t, clientv3.Config{}, grpc.WithChainUnaryInterceptor(small(c.limit)))).Txn(t.Context(), put)
 			require.Equal(t, c.want, status.Code(err), "%v", err)
 			require.Equal(t, c.arrived, s.arrived.Load())
@@ -254,14 +254,14 @@ func TestConcurrentSecondAttemptIsNotSent(t *testing.T) {
 	}
 	kv := pb.NewKVClient(s.dial(t, clientv3.Config{}).ActiveConnection())
 	resp, err := wire.Once(t.Context(), func(ctx context.Context, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-		type answer struct {
+		type reply struct {
 			resp *pb.TxnResponse
 			err  error
 		}
-		results := make(chan answer)
+		results := make(chan reply)
 		go func() {
 			resp, err := kv.Txn(ctx, put, slices.Clone(opts)...)
-			results <- answer{resp, err}
+			results <- reply{resp, err}
 		}()
 		<-first
 		_, err := kv.Txn(ctx, put, slices.Clone(opts)...)

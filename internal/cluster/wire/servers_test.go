@@ -100,11 +100,11 @@ func TestWritesWaitForUnavailableCluster(t *testing.T) {
 func TestSlowServersDoNotCountAsHung(t *testing.T) {
 	one, other := startServer(t), startServer(t)
 	var slow atomic.Int64
-	answer := func(context.Context, int32) error {
+	reply := func(context.Context, int32) error {
 		time.Sleep(time.Duration(slow.Load()))
 		return nil
 	}
-	one.respond, other.respond = answer, answer
+	one.respond, other.respond = reply, reply
 	kv := serversOf(t, one, other).KV()
 	for took := time.Millisecond; took < 1500*time.Millisecond; took *= 2 {
 		slow.Store(int64(took))

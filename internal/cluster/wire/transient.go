@@ -17,9 +17,9 @@ func IsTransient(err error) bool {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
 		return true
 	}
-	var answer interface{ GRPCStatus() *status.Status }
-	if errors.As(err, &answer) {
-		switch answer.GRPCStatus().Message() { // etcd sends both with the code Unknown
+	var reply interface{ GRPCStatus() *status.Status }
+	if errors.As(err, &reply) {
+		switch reply.GRPCStatus().Message() { // etcd sends both with the code Unknown
 		case rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), "raft proposal dropped":
 			// the latter during a leadership transfer
 			return true

@@ -86,9 +86,9 @@ func TestCloseWhileAQueueBuilds(t *testing.T) {
 		member, op := c.op(withCompare("key", kvtest.PutTxn(keys[1], "")))
 		op.Keys = [][]byte{[]byte(keys[1])} // it must wait for the slot clock of "key"
 		build := op.Build
-		op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
+		op.Build = func(stamp int64, mark int, single *translate.SingleWriter) (*translate.Guarded, error) {
 			p.Shutdown()
-			return build(stamp, mark, sole)
+			return build(stamp, mark, single)
 		}
 		waits := p.doLater(ctx, member, op)
 		release()
@@ -147,7 +147,7 @@ func TestStop(t *testing.T) {
 		keys := c.keysOn(0, 5)
 		open := c.members[0].hang()
 		defer c.members[0].blockLookups()()
-		flying := []*pending{p.later(ctx, kvtest.PutTxn(keys[0], ""))}
+		inFlight := []*pending{p.later(ctx, kvtest.PutTxn(keys[0], ""))}
 		// The queue must stall before the slow operation is parked, so that no
 		// other is sent in its place.
 		time.Sleep(50 * time.Millisecond)
@@ -164,10 +164,10 @@ func TestStop(t *testing.T) {
 		}
 		_, err = p.try(ctx, kvtest.PutTxn(keys[4], ""))
 		require.ErrorIs(t, err, reason)
-		require.False(t, flying[0].finished())
+		require.False(t, inFlight[0].finished())
 		open()
-		require.True(t, flying[0].finished())
-		require.NoError(t, flying[0].err, "the write committed")
+		require.True(t, inFlight[0].finished())
+		require.NoError(t, inFlight[0].err, "the write committed")
 		p.Abandon(given...)
 		p.Close()
 		require.Empty(t, c.markKinds(given[0].Rev), "nothing is sent any more")

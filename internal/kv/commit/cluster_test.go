@@ -148,7 +148,7 @@ type member struct {
 	fault       fault // nil: none
 	lookupFault fault // injected into lookups, which pass it no request; may be nil
 	inAir       map[*process][]map[string]bool
-	mostInAir   int
+	maxInFlight int
 	requests    int
 	marks       []logEntry
 	puts        []logEntry
@@ -226,7 +226,7 @@ func (m *member) enter(p *process, req *pb.TxnRequest) (leave func()) {
 		}
 	}
 	m.inAir[p] = append(m.inAir[p], keys)
-	m.mostInAir = max(m.mostInAir, len(m.inAir[p]))
+	m.maxInFlight = max(m.maxInFlight, len(m.inAir[p]))
 	return func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -262,10 +262,10 @@ func written(req *pb.TxnRequest) map[string]bool {
 // states serves a lookup.
 func (m *member) states(ctx context.Context, keys [][]byte) (rev int64, states []translate.State, err error) {
 	m.mu.Lock()
-	looks := m.lookupFault
+	probe := m.lookupFault
 	m.mu.Unlock()
-	if looks != nil {
-		if _, err := looks(ctx, nil, func() (*pb.TxnResponse, error) { return nil, nil }); err != nil {
+	if probe != nil {
+		if _, err := probe(ctx, nil, func() (*pb.TxnResponse, error) { return nil, nil }); err != nil {
 			return 0, nil, err
 		}
 	}

@@ -49,14 +49,14 @@ func TestOperationsLinger(t *testing.T) {
 					}
 					return last
 				}
-				flying := send(keys[usual:][:1])
+				inFlight := send(keys[usual:][:1])
 				for i := range 20 { // each group waits for the one before it
 					next := send(keys[i%2*usual:][:usual])
-					flying.committed(c)
+					inFlight.committed(c)
 					synctest.Wait()
-					flying = next
+					inFlight = next
 				}
-				flying.committed(c)
+				inFlight.committed(c)
 				synctest.Wait()
 				if tt.other > 0 {
 					defer send(c.keysOn(1, 1)).committed(c)
@@ -74,16 +74,16 @@ func TestOperationsLinger(t *testing.T) {
 // requests and adds almost no latency, because later writes catch the batch.
 // Without lingering, a batch has 3.9 writes and a write takes 1.4 round trips.
 func TestLingeringSavesRequests(t *testing.T) {
-	const members, writers, each, flight = 3, 16, 300, time.Millisecond
+	const members, writers, each, roundTrip = 3, 16, 300, time.Millisecond
 	bubble(t, members, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
 		var keys [members][]string
-		var flights, waited atomic.Int64
+		var batchCount, waited atomic.Int64
 		for i, m := range c.members {
 			keys[i] = c.keysOn(i, writers)
 			m.setLatency(func() time.Duration {
-				flights.Add(1)
-				return time.Duration(float64(flight) * (0.7 + 0.3*rand.ExpFloat64()))
+				batchCount.Add(1)
+				return time.Duration(float64(roundTrip) * (0.7 + 0.3*rand.ExpFloat64()))
 			})
 		}
 		var all sync.WaitGroup
@@ -98,7 +98,7 @@ func TestLingeringSavesRequests(t *testing.T) {
 			})
 		}
 		all.Wait()
-		shared, took := writers*each/float64(flights.Load()), float64(waited.Load())/float64(writers*each*flight)
+		shared, took := writers*each/float64(batchCount.Load()), float64(waited.Load())/float64(writers*each*roundTrip)
 		t.Logf("%.2f writes per batch, %.2f round trips per write", shared, took)
 		require.Greater(t, shared, 4.1)
 		require.Less(t, took, 1.55)

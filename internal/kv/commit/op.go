@@ -25,7 +25,7 @@ type Op struct {
 	// batch. The last argument is nil unless the batch is a single-writer
 	// batch. Returning translate.ErrStale requests a new stamp, and any other
 	// error fails the operation. In both cases the stamp is abandoned.
-	Build func(stamp int64, index int, sole *translate.SingleWriter) (*translate.Guarded, error)
+	Build func(stamp int64, index int, single *translate.SingleWriter) (*translate.Guarded, error)
 	// BuildExclusive replaces Build for an exclusive transaction. Exactly one
 	// of the two must be set.
 	BuildExclusive func(stamp, epoch int64) (*translate.Exclusive, error)

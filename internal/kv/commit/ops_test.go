@@ -97,12 +97,12 @@ func (c *cluster) opOf(p *process, req *pb.TxnRequest) (member int, op *commit.O
 	if lease != 0 {
 		req.Success[0].GetRequestPut().Lease = 0
 	}
-	op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
+	op.Build = func(stamp int64, mark int, single *translate.SingleWriter) (*translate.Guarded, error) {
 		run, err := evaluate()
 		if err != nil {
 			return nil, err
 		}
-		run.SingleWriter = sole
+		run.SingleWriter = single
 		g, err := plan.Guard(run, v.state, stamp, mark, c.ring.Slot)
 		if err == nil && lease != 0 {
 			g.Txn.Success[0].GetRequestPut().Lease = lease

@@ -97,12 +97,12 @@ func TestCanceledCallers(t *testing.T) {
 		release := c.members[0].hang()
 		head := p.later(ctx, kvtest.PutTxn(keys[0], "head"))
 		leaving, leave := context.WithCancel(ctx)
-		flying := p.later(leaving, kvtest.PutTxn(keys[1], "sent"))
+		inFlight := p.later(leaving, kvtest.PutTxn(keys[1], "sent"))
 		stamped := p.later(leaving, kvtest.PutTxn(keys[2], "never"))
 		queued := p.later(leaving, kvtest.PutTxn(keys[3], "never"))
 		require.Equal(t, 1, p.Queued(0))
 		leave()
-		for _, x := range []*pending{flying, stamped, queued} {
+		for _, x := range []*pending{inFlight, stamped, queued} {
 			require.True(t, x.finished())
 			require.ErrorIs(t, x.err, context.Canceled)
 		}

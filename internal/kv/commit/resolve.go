@@ -149,12 +149,12 @@ func (b *batch) resolvedResult(out mergedlog.Outcome, err error) Result {
 	if err != nil {
 		return Result{Err: b.q.p.unknownOutcome(err)}
 	}
-	landed := out.Kind == mergedlog.Committed
+	applied := out.Kind == mergedlog.Committed
 	return Result{Resolved: true, Outcome: translate.Outcome{
-		Committed: landed, MemberRev: out.Rev,
+		Committed: applied, MemberRev: out.Rev,
 		// Without a mark, the operation may have failed a guard rather than the
 		// fence, so the states it was built on may be stale.
-		Fenced: !landed && out.Reason == format.MarkFenced,
+		Fenced: !applied && out.Reason == format.MarkFenced,
 	}}
 }
 

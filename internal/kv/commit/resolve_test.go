@@ -18,8 +18,8 @@ import (
 // Resolve reads the outcome of a stamp from the member's log, or ensures that
 // the stamp never commits.
 func TestResolve(t *testing.T) {
-	noSpace := func(do func() (*pb.TxnResponse, error), lands bool) (*pb.TxnResponse, error) {
-		if lands {
+	noSpace := func(do func() (*pb.TxnResponse, error), commits bool) (*pb.TxnResponse, error) {
+		if commits {
 			_, _ = do()
 		}
 		return nil, rpctypes.ErrGRPCNoSpace

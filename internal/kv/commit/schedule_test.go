@@ -32,11 +32,11 @@ func TestQueueStallsWhileItBuilds(t *testing.T) {
 		member, op := c.op(withCompare("key", kvtest.PutTxn(keys[1], "")))
 		op.Keys = [][]byte{[]byte(keys[1])} // it must wait for the slot clock of "key"
 		build := op.Build
-		op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
+		op.Build = func(stamp int64, mark int, single *translate.SingleWriter) (*translate.Guarded, error) {
 			if stamp == 3 {
 				time.Sleep(2 * time.Second)
 			}
-			return build(stamp, mark, sole)
+			return build(stamp, mark, single)
 		}
 		waits := p.doLater(ctx, member, op)
 		time.Sleep(3 * time.Second)
@@ -73,7 +73,7 @@ func TestAtMostTwoBatchesInFlight(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		require.Equal(t, 2, m.mostInAir)
+		require.Equal(t, 2, m.maxInFlight)
 		require.Zero(t, p.rejected, "a process never conflicts with itself")
 		require.Less(t, len(p.batches), 200, "operations share batches")
 		p.stop()
@@ -108,12 +108,12 @@ func TestErrorsOfBuild(t *testing.T) {
 		build := func(err error) *commit.Op {
 			_, op := c.op(kvtest.PutTxn("a", ""))
 			real := op.Build
-			op.Build = func(stamp int64, mark int, sole *translate.SingleWriter) (*translate.Guarded, error) {
+			op.Build = func(stamp int64, mark int, single *translate.SingleWriter) (*translate.Guarded, error) {
 				stamps = append(stamps, stamp)
 				if len(stamps) < 3 {
 					return nil, err
 				}
-				return real(stamp, mark, sole)
+				return real(stamp, mark, single)
 			}
 			return op
 		}
@@ -147,7 +147,7 @@ func TestKeysAreGivenInTurn(t *testing.T) {
 		p := c.start(nil)
 		keys := c.keysOn(0, 2)
 		release := c.members[0].hang()
-		flying := p.later(ctx, kvtest.PutTxn(keys[0], "first"))
+		inFlight := p.later(ctx, kvtest.PutTxn(keys[0], "first"))
 		leaving, leave := context.WithCancel(ctx)
 		gone := p.later(leaving, kvtest.PutTxn(keys[0], "never"))
 		second := kvtest.PutTxn(keys[0], "second")
@@ -160,10 +160,10 @@ func TestKeysAreGivenInTurn(t *testing.T) {
 		for i := range 100 { // a full second batch must not overtake them
 			others = append(others, p.later(ctx, kvtest.PutTxn(fmt.Sprint(i), "")))
 		}
-		require.Equal(t, 2, c.members[0].mostInAir)
+		require.Equal(t, 2, c.members[0].maxInFlight)
 		require.False(t, last.finished())
 		release()
-		flying.committed(c)
+		inFlight.committed(c)
 		require.Less(t, both.committed(c).Stamp, last.committed(c).Stamp)
 		for _, x := range others {
 			x.committed(c)
@@ -308,7 +308,7 @@ func TestCommitWakesTheBatchBeingBuilt(t *testing.T) {
 		}
 		release := c.members[0].hang()
 		head := p.later(ctx, kvtest.DeleteTxn(keys[0], ""))
-		land := sync.OnceFunc(func() {
+		letCommit := sync.OnceFunc(func() {
 			release()
 			<-head.done
 			time.Sleep(time.Microsecond)
@@ -317,11 +317,11 @@ func TestCommitWakesTheBatchBeingBuilt(t *testing.T) {
 		for _, key := range keys[1:] {
 			m, op := c.op(kvtest.DeleteTxn(key, ""))
 			build := op.Build
-			op.Build = func(stamp int64, index int, sole *translate.SingleWriter) (*translate.Guarded, error) {
+			op.Build = func(stamp int64, index int, single *translate.SingleWriter) (*translate.Guarded, error) {
 				if index == len(keys)-2 {
-					land()
+					letCommit()
 				}
-				return build(stamp, index, sole)
+				return build(stamp, index, single)
 			}
 			batch = append(batch, p.doLater(ctx, m, op))
 		}

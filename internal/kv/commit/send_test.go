@@ -16,9 +16,9 @@ import (
 func TestBusyServersAreRetried(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		refusals := 0
+		rejectionCount := 0
 		c.members[0].setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
-			if refusals++; refusals < 20 {
+			if rejectionCount++; rejectionCount < 20 {
 				return nil, rpctypes.ErrGRPCRequestTooManyRequests
 			}
 			return do()
@@ -59,7 +59,7 @@ func TestUnsentChunksAreRequeued(t *testing.T) {
 		})
 		head.committed(c)
 		time.Sleep(10500 * time.Millisecond) // the first half times out
-		landed := 0
+		applied := 0
 		for i, x := range all {
 			<-x.done
 			switch {
@@ -71,10 +71,10 @@ func TestUnsentChunksAreRequeued(t *testing.T) {
 				require.False(t, x.Outcome.Committed)
 			default:
 				require.Greater(t, x.committed(c).Stamp, int64(10))
-				landed++
+				applied++
 			}
 		}
-		require.Equal(t, 3, landed)
+		require.Equal(t, 3, applied)
 		p.stop()
 		c.requireResolved(p)
 	})

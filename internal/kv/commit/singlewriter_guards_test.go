@@ -211,7 +211,7 @@ func TestSingleWriterIsNotSlow(t *testing.T) {
 	const callers = 150
 	for _, x := range []struct{ puts, size int }{{1, 1}, {20, 1}, {1, 20 << 10}} {
 		t.Run(fmt.Sprint(x), func(t *testing.T) {
-			landed := map[bool]int{}
+			applied := map[bool]int{}
 			for _, alone := range []bool{false, true} {
 				bubble(t, 1, func(t *testing.T, c *cluster) {
 					c.members[0].setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
@@ -234,7 +234,7 @@ func TestSingleWriterIsNotSlow(t *testing.T) {
 								}
 								_, err := p.write(ctx, req)
 								mu.Lock()
-								landed[alone]++
+								applied[alone]++
 								mu.Unlock()
 								if err != nil {
 									t.Error(err)
@@ -247,7 +247,7 @@ func TestSingleWriterIsNotSlow(t *testing.T) {
 					p.stop()
 				})
 			}
-			require.Greater(t, landed[true], landed[false]/2)
+			require.Greater(t, applied[true], applied[false]/2)
 		})
 	}
 }

@@ -10,9 +10,9 @@ import (
 
 // sent is a batch in TestSingleWriterModel.
 type sent struct {
-	looks             writerCheck
+	probe             writerCheck
 	arrived, rejected bool // on the member
-	answered          bool
+	responded         bool
 	rev, before       int64
 }
 
@@ -44,13 +44,13 @@ func TestSingleWriterModel(t *testing.T) {
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"send": func(t *rapid.T) {
-				if len(air) == maxBatchesInFlight || slices.ContainsFunc(air, func(f *sent) bool { return f.looks.require != nil }) {
+				if len(air) == maxBatchesInFlight || slices.ContainsFunc(air, func(f *sent) bool { return f.probe.require != nil }) {
 					return
 				}
-				f := &sent{looks: s.nextCheck(len(air) == 0)}
+				f := &sent{probe: s.nextCheck(len(air) == 0)}
 				air = append(air, f)
-				if sole := f.looks.require; sole != nil {
-					require.NotContains(t, own[sole.Since-1:sole.Last], false, "another process has written")
+				if single := f.probe.require; single != nil {
+					require.NotContains(t, own[single.Since-1:single.Last], false, "another process has written")
 				}
 			},
 			"arrive": func(t *rapid.T) {
@@ -59,20 +59,20 @@ func TestSingleWriterModel(t *testing.T) {
 					return
 				}
 				f.arrived = true
-				if f.rejected = f.looks.require != nil && f.looks.require.Last != int64(len(own)); f.rejected {
+				if f.rejected = f.probe.require != nil && f.probe.require.Last != int64(len(own)); f.rejected {
 					require.True(t, others, "rejected for its own writes")
 					return
 				}
-				if f.rev, f.before = put(true); !f.looks.detect {
+				if f.rev, f.before = put(true); !f.probe.detect {
 					f.before = 0
 				}
 			},
 			"respond": func(t *rapid.T) {
-				f := pick(t, func(f *sent) bool { return f.arrived && !f.answered })
+				f := pick(t, func(f *sent) bool { return f.arrived && !f.responded })
 				if f == nil {
 					return
 				}
-				f.answered = true
+				f.responded = true
 				rest := s.cooldown.Remaining()
 				switch {
 				case faults && rapid.IntRange(0, 9).Draw(t, "lost") == 0:
@@ -80,12 +80,12 @@ func TestSingleWriterModel(t *testing.T) {
 				case f.rejected:
 					s.otherWriterSeen()
 				default:
-					s.committed(f.looks, f.rev, f.before, len(air) == 1)
+					s.committed(f.probe, f.rev, f.before, len(air) == 1)
 					require.False(t, !others && !faults && s.cooldown.Remaining() > rest, "cooldown without another writer")
 				}
 			},
 			"commit": func(t *rapid.T) {
-				f := pick(t, func(f *sent) bool { return f.answered })
+				f := pick(t, func(f *sent) bool { return f.responded })
 				air = slices.DeleteFunc(air, func(x *sent) bool { return x == f })
 			},
 			"others write": func(t *rapid.T) {

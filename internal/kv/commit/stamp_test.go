@@ -48,14 +48,14 @@ func records(stamp int64, kind format.MarkKind, puts ...*pb.PutRequest) *pb.TxnR
 func TestUnqueuedStampsAreHeld(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		landed, err := p.sendUnqueued(setClock)
+		applied, err := p.sendUnqueued(setClock)
 		require.NoError(t, err)
 		given, err := p.Take(ctx, 1)
 		require.NoError(t, err)
-		require.Equal(t, []commit.Stamp{{Rev: 2, Epoch: 1}, {Rev: 3, Epoch: 1}}, append([]commit.Stamp{landed}, given...))
+		require.Equal(t, []commit.Stamp{{Rev: 2, Epoch: 1}, {Rev: 3, Epoch: 1}}, append([]commit.Stamp{applied}, given...))
 		require.True(t, p.Holds(2))
 		require.True(t, p.Holds(3))
-		p.Release(landed)
+		p.Release(applied)
 		require.False(t, p.Holds(2))
 		require.True(t, p.Holds(3))
 		p.Abandon(given...)

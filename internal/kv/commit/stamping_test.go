@@ -133,7 +133,7 @@ func TestMarksAreSentConcurrently(t *testing.T) {
 		p.Abandon(given...)
 		synctest.Wait()
 		a, b := p.laterWithLookup(ctx, kvtest.PutTxn("a", "")), p.later(ctx, kvtest.PutTxn("b", ""))
-		require.Equal(t, 2, c.members[0].mostInAir)
+		require.Equal(t, 2, c.members[0].maxInFlight)
 		require.Equal(t, []int{0, 1}, p.batches)
 		release()
 		a.committed(c)

@@ -286,7 +286,7 @@ func (s *storm) checkMarks() {
 		member int
 		rev    int64
 	}
-	places, landed := map[taken]map[place]bool{}, map[taken]bool{}
+	places, applied := map[taken]map[place]bool{}, map[taken]bool{}
 	for i, m := range s.members {
 		for _, q := range m.marks {
 			k := taken{q.epoch, q.stamp}
@@ -297,11 +297,11 @@ func (s *storm) checkMarks() {
 				places[k] = map[place]bool{}
 			}
 			places[k][place{i, q.rev}] = true
-			landed[k] = landed[k] || q.kind.Committed()
+			applied[k] = applied[k] || q.kind.Committed()
 		}
 	}
 	for k, at := range places {
-		if landed[k] && len(at) > 1 {
+		if applied[k] && len(at) > 1 {
 			s.t.Errorf("stamp %d of epoch %d has left marks at %v", k.stamp, k.epoch, at)
 		}
 	}

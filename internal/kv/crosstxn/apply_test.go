@@ -68,7 +68,7 @@ func TestEachMemberIsReportedDoneSeparately(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
 		w.servers[1].SetDown(true)
-		var told []int
+		var reported []int
 		var mu sync.Mutex
 		ctx, cancel := context.WithCancel(t.Context())
 		applied := make(chan error, 1)
@@ -76,12 +76,12 @@ func TestEachMemberIsReportedDoneSeparately(t *testing.T) {
 			applied <- p.applyAll(ctx, format.Decided{Parts: []format.DecidedPart{part(t, 0, 'a'), part(t, 0, 'b'), part(t, 1, 'c')}}, func(member int) {
 				mu.Lock()
 				defer mu.Unlock()
-				told = append(told, member)
+				reported = append(reported, member)
 			})
 		})
 		synctest.Wait()
 		mu.Lock()
-		require.ElementsMatch(t, []int{0, 1}, told, "when it is done, or does not respond")
+		require.ElementsMatch(t, []int{0, 1}, reported, "when it is done, or does not respond")
 		mu.Unlock()
 		require.Len(t, w.decisions(), 2)
 		cancel()

@@ -36,14 +36,14 @@ func (w *txnHarness) slotOf(key string) int { return w.ring.Slot([]byte(key)) }
 
 // runPairs runs n pair transactions concurrently and returns their revisions.
 func (w *txnHarness) runPairs(p *process, n int) map[int64]bool {
-	landed := make(chan int64, n)
+	committed := make(chan int64, n)
 	for i := range n {
 		plan, _ := w.pair(i, "v")
-		go func() { landed <- p.revision(plan) }()
+		go func() { committed <- p.revision(plan) }()
 	}
 	revs := map[int64]bool{}
 	for range n {
-		revs[<-landed] = true
+		revs[<-committed] = true
 	}
 	time.Sleep(enough)
 	synctest.Wait()

@@ -188,14 +188,14 @@ func TestResolversBackOffWhileAPrimaryIsUnavailable(t *testing.T) {
 }
 
 func TestResolversWaitForLockTTLAndGracePeriod(t *testing.T) {
-	for name, tc := range map[string]struct{ patience, grace, want time.Duration }{
-		"lock TTL": {patience: time.Second, grace: 20 * time.Millisecond, want: time.Second},
-		"grace":    {patience: feed.MinLockTTL, grace: 3 * time.Second, want: 3 * time.Second},
+	for name, tc := range map[string]struct{ lockTTL, grace, want time.Duration }{
+		"lock TTL": {lockTTL: time.Second, grace: 20 * time.Millisecond, want: time.Second},
+		"grace":    {lockTTL: feed.MinLockTTL, grace: 3 * time.Second, want: 3 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			within(t, func(t *testing.T, w *txnHarness) {
 				x := w.start().newTwoPhaseTxn(w.plan("never"), false)
-				x.lockTTL = tc.patience
+				x.lockTTL = tc.lockTTL
 				x.begin(w.feed)
 				begin := time.Now()
 				require.NoError(t, x.lockParticipant(t.Context(), w.feed, 0))

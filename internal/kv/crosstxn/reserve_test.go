@@ -23,17 +23,17 @@ func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		stuck := w.start().locked(w.plan("stuck"), 0, 1)
 		p := w.start()
-		answered := make(chan error, 1)
+		responded := make(chan error, 1)
 		p.stopper.Spawn(func() {
 			_, err := p.Run(t.Context(), translate.NewPlan(&pb.TxnRequest{Success: []*pb.RequestOp{
 				request.Delete(&pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}),
 				kvtest.Put("z", "written"),
 			}}, w.ring))
-			answered <- err
+			responded <- err
 		})
-		const looks, every = 1000, 20 * time.Millisecond
+		const polls, every = 1000, 20 * time.Millisecond
 		held, row, longest := 0, 0, 0
-		for range looks {
+		for range polls {
 			time.Sleep(every)
 			row++
 			if !w.reserved() {
@@ -44,11 +44,11 @@ func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
 		}
 		require.NotZero(t, held, "it tries")
 		require.LessOrEqual(t, time.Duration(longest)*every, 2*minReserveTime, "on one member, and then perhaps on the next")
-		require.Less(t, held, looks/4)
+		require.Less(t, held, polls/4)
 
 		stuck.unlock()
 		synctest.Wait()
-		require.NoError(t, <-answered)
+		require.NoError(t, <-responded)
 		require.Empty(t, w.locks())
 	})
 }

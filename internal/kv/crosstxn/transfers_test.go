@@ -105,9 +105,9 @@ func (b *bank) transfer(ctx context.Context, e *engine.Engine, rng *rand.Rand) e
 	if err != nil || !resp.Succeeded {
 		return err
 	}
-	landed, err := e.Reads.Range(ctx, &pb.RangeRequest{Key: []byte(to), Revision: resp.Header.Revision})
-	if err == nil && (len(landed.Kvs) != 1 || landed.Kvs[0].ModRevision != resp.Header.Revision) {
-		b.t.Errorf("a transfer to %s was acknowledged at %d, and there is %v", to, resp.Header.Revision, landed.Kvs)
+	committed, err := e.Reads.Range(ctx, &pb.RangeRequest{Key: []byte(to), Revision: resp.Header.Revision})
+	if err == nil && (len(committed.Kvs) != 1 || committed.Kvs[0].ModRevision != resp.Header.Revision) {
+		b.t.Errorf("a transfer to %s was acknowledged at %d, and there is %v", to, resp.Header.Revision, committed.Kvs)
 	}
 	return err
 }
@@ -179,21 +179,21 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 	for i, g := range gates { // Disconnect processes in mid-work, and reconnect some.
 		at := time.Duration(3*i)*time.Second + time.Duration(500+rng.Intn(2500))*time.Millisecond
 		stays := rng.Intn(2) == 0
-		away := time.Duration(rng.Intn(2000)) * time.Millisecond
+		unavailable := time.Duration(rng.Intn(2000)) * time.Millisecond
 		working.Go(func() {
 			time.Sleep(at)
 			thaw := g.Freeze(nil)
-			if time.Sleep(away); !stays {
+			if time.Sleep(unavailable); !stays {
 				thaw()
 			}
 		})
 	}
 	for range rng.Intn(3) { // Disconnect members from all processes.
-		m, at, away := c.Members[rng.Intn(len(c.Members))], rng.Intn(8000), rng.Intn(1500)
+		m, at, unavailable := c.Members[rng.Intn(len(c.Members))], rng.Intn(8000), rng.Intn(1500)
 		working.Go(func() {
 			time.Sleep(time.Duration(at) * time.Millisecond)
 			m.SetDown(true)
-			time.Sleep(time.Duration(away) * time.Millisecond)
+			time.Sleep(time.Duration(unavailable) * time.Millisecond)
 			m.SetDown(false)
 		})
 	}

@@ -53,7 +53,7 @@ func (r *Reader) evaluateUnstamped(
 	ctx context.Context, plan *translate.Plan, pin func(f *feed.Feed, ns readSet) (int64, error),
 ) (resp *pb.TxnResponse, writes bool, err error) {
 	ns := r.readSetOfPlan(plan)
-	answer := func(leases *leases) error {
+	reply := func(leases *leases) error {
 		return r.Serve(ctx, func(f *feed.Feed) error {
 			at, err := pin(f, ns)
 			if err != nil {
@@ -65,13 +65,13 @@ func (r *Reader) evaluateUnstamped(
 	}
 	// A transaction that writes nothing attaches no key, so first try without
 	// the lease check, which can involve all members.
-	if err = answer(nil); err != nil || !writes {
+	if err = reply(nil); err != nil || !writes {
 		return resp, writes, err
 	}
 	// A lease that does not exist now does not exist in any later state.
 	dead, err := r.deadLeases(ctx, plan)
 	if err == nil {
-		err = answer(&leases{dead})
+		err = reply(&leases{dead})
 	}
 	return resp, writes, err
 }

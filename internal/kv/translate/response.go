@@ -62,12 +62,12 @@ func (a *responseBuilder) op(op *pb.RequestOp) *pb.ResponseOp {
 		a.written = true
 		x := &struct { // one allocation instead of four
 			op     pb.ResponseOp
-			answer pb.ResponseOp_ResponsePut
+			reply  pb.ResponseOp_ResponsePut
 			put    pb.PutResponse
 			header pb.ResponseHeader
 		}{}
 		x.header.Revision, x.put.Header = a.revision(), &x.header
-		x.answer.ResponsePut, x.op.Response = &x.put, &x.answer
+		x.reply.ResponsePut, x.op.Response = &x.put, &x.reply
 		if o.RequestPut.PrevKv && len(r.Prev) > 0 {
 			x.put.PrevKv = r.Prev[0]
 		}

@@ -14,13 +14,13 @@ import (
 func TestContentionBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &contentionBackoff{slots: map[int]int{}}
-		longest := func(slots ...int) (most time.Duration) {
+		longest := func(slots ...int) (limit time.Duration) {
 			for range 1000 {
 				began := time.Now()
 				require.NoError(t, r.wait(t.Context(), slots))
-				most = max(most, time.Since(began))
+				limit = max(limit, time.Since(began))
 			}
-			return most
+			return limit
 		}
 		for range 100 {
 			r.recordCommit(nil, time.Millisecond)

@@ -39,7 +39,7 @@ func TestContendedSwapsRarelyConflict(t *testing.T) {
 		var wg sync.WaitGroup
 		for _, e := range engines {
 			wg.Go(func() {
-				for landed := 0; landed < each; {
+				for committed := 0; committed < each; {
 					resp, err := e.Reads.Range(t.Context(), &pb.RangeRequest{Key: key})
 					require.NoError(t, err)
 					swap := kvtest.PutTxn(string(key), "v")
@@ -47,10 +47,10 @@ func TestContendedSwapsRarelyConflict(t *testing.T) {
 					if len(resp.Kvs) > 0 {
 						swap.Compare[0] = request.ModIs(key, resp.Kvs[0].ModRevision)
 					}
-					answer, err := e.Writes.Do(t.Context(), swap)
+					reply, err := e.Writes.Do(t.Context(), swap)
 					require.NoError(t, err)
-					if answer.Succeeded {
-						landed++
+					if reply.Succeeded {
+						committed++
 					} else {
 						lost.Add(1)
 					}

@@ -20,7 +20,7 @@ import (
 // soon runs a transaction on the first member and limits how often it may read
 // key. Until the transaction takes locks, before and after run around each
 // read.
-func (w *world) soon(most int32, key string, r *pb.TxnRequest, before, after func()) (*pb.TxnResponse, error) {
+func (w *world) soon(limit int32, key string, r *pb.TxnRequest, before, after func()) (*pb.TxnResponse, error) {
 	w.t.Helper()
 	ctx, cancel := context.WithCancel(w.t.Context())
 	defer cancel()
@@ -32,7 +32,7 @@ func (w *world) soon(most int32, key string, r *pb.TxnRequest, before, after fun
 		if etcdfake.Writes(req) || !mentions(req, key) || locked.Load() {
 			return do()
 		}
-		if reads.Add(1) > most {
+		if reads.Add(1) > limit {
 			cancel()
 			return do()
 		}
@@ -42,7 +42,7 @@ func (w *world) soon(most int32, key string, r *pb.TxnRequest, before, after fun
 	})
 	defer w.Gates[0].Set(nil)
 	resp, err := w.Writes.Do(ctx, r)
-	require.LessOrEqual(w.t, reads.Load(), most, "it reads again and again")
+	require.LessOrEqual(w.t, reads.Load(), limit, "it reads again and again")
 	return resp, err
 }
 

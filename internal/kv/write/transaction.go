@@ -202,11 +202,11 @@ func (t *transaction) wouldWrite() bool {
 	return true
 }
 
-func (t *transaction) build(stamp int64, index int, sole *translate.SingleWriter) (*translate.Guarded, error) {
+func (t *transaction) build(stamp int64, index int, single *translate.SingleWriter) (*translate.Guarded, error) {
 	if !t.wouldWrite() {
 		return nil, errNoWrite
 	}
-	t.run.SingleWriter = sole
+	t.run.SingleWriter = single
 	return t.plan.Guard(t.run, t.state, stamp, index, t.writer.cfg.Ring.Slot)
 }
 

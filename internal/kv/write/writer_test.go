@@ -245,11 +245,11 @@ func TestRepeatedConflictsLeadToLocks(t *testing.T) {
 func TestMissingOrEndedLeases(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key := w.Key(0, 0)
-		refused := func() {
+		rejected := func() {
 			_, err := w.Writes.Do(t.Context(), kvtest.LeasedPutTxn(key, "v", 7))
 			require.ErrorIs(t, err, rpctypes.ErrGRPCLeaseNotFound)
 		}
-		require.Zero(t, w.stamps(refused))
+		require.Zero(t, w.stamps(rejected))
 		_, _, err := w.Leases.Grant(t.Context(), 7, 100)
 		require.NoError(t, err)
 		fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(key, "v", 7))
@@ -257,7 +257,7 @@ func TestMissingOrEndedLeases(t *testing.T) {
 		_, err = w.Leases.Revoke(t.Context(), 7)
 		require.NoError(t, err)
 		require.Nil(t, w.get(key))
-		require.Zero(t, w.stamps(refused))
+		require.Zero(t, w.stamps(rejected))
 	})
 }
 
@@ -385,9 +385,9 @@ func TestLeaseEntryCleanupDoesNotWaitLong(t *testing.T) {
 		_, _, err := w.Leases.Grant(t.Context(), 7, 100)
 		require.NoError(t, err)
 		defer w.Gates[1].Freeze(nil)()
-		away, leave := context.WithCancel(t.Context())
+		unavailable, leave := context.WithCancel(t.Context())
 		defer leave()
-		go func() { _, _ = w.Writes.Do(away, kvtest.PutTxn(w.Key(1, 0), "v")) }()
+		go func() { _, _ = w.Writes.Do(unavailable, kvtest.PutTxn(w.Key(1, 0), "v")) }()
 		synctest.Wait() // its stamp is in flight to an unavailable member
 		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, key+"\xff"))
 		synctest.Wait()

@@ -94,13 +94,13 @@ func newFencerHarness(t *testing.T, members, processes int) *fencerHarness {
 func (w *fencerHarness) request(ctx context.Context, m int, do func(c *fakeMember) member.Fence) (member.Fence, error) {
 	time.Sleep(w.rtt / 2)
 	w.mu.Lock()
-	away := w.members[m].unavailable
+	unavailable := w.members[m].unavailable
 	var f member.Fence
-	if !away {
+	if !unavailable {
 		f = do(w.members[m])
 	}
 	w.mu.Unlock()
-	if away {
+	if unavailable {
 		<-ctx.Done()
 		return f, ctx.Err()
 	}

@@ -42,7 +42,7 @@ var (
 	ErrUntracked = errors.New("metaetcd: stamp is not tracked")
 	// ErrForgotten reports that compaction removed the outcome of a write
 	// before this process could read it.
-	ErrForgotten = errors.New("metaetcd: the member was compacted before its log showed what became of a write")
+	ErrForgotten = errors.New("metaetcd: the member was compacted before its log showed the outcome of a write")
 )
 
 // MemberRevision holds the events that a member committed at one of its
