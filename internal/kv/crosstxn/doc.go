@@ -15,8 +15,9 @@
 //	others    lock, read ─────────────────────────── parts
 //
 // The primary is normally not locked, because the decision pins its keys. It is
-// locked, and first, after a conflict or if more than single keys are involved.
-// After a conflict, the writer locks all participants in member order.
+// locked, and first, if more than single keys are involved. After its pins
+// fail, or a lock conflict with more than two participants, the writer locks
+// all participants in member order.
 // Concurrent simple transactions share their requests (batcher.go).
 //
 // The writer may die at any point. Other processes then see its locks in the

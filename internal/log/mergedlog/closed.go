@@ -48,7 +48,9 @@ func (l *Log) noteLimitLocked(m *member, c Lock) {
 		switch {
 		case s.began == 0: // The lock may be older than everything seen.
 			at = 0
-		case m.locks.occupied(): // A transaction decided under the occupation may also be older.
+		case m.locks.occupied():
+			// A process of release 087d858 has locked the member for many
+			// transactions, which may be older than the lock's arrival suggests.
 			at = max(s.limits[WholeMember].at, l.closed.Load())
 		}
 		s.limits[c.Slot] = limit{c.ID, at}
