@@ -62,7 +62,7 @@ func errorOf[T any](_ T, err error) error { return err }
 
 // drained waits until a channel is closed, and reports that as ErrClosed.
 func drained[T any](c <-chan T) error {
-	for range c { //nolint:revive // only the end matters
+	for range c {
 	}
 	return ErrClosed
 }

@@ -17,9 +17,9 @@ const (
 	TopologyFormatNamed = 3 // it is placed with the keys below the prefix
 )
 
-// FormatFor returns the format for a new meta cluster. With whole-key sharding
+// TopologyFormatFor returns the format for a new meta cluster. With whole-key sharding
 // the formats are equivalent, so it picks the one that older releases can open.
-func FormatFor(segments int) int {
+func TopologyFormatFor(segments int) int {
 	if segments > 0 {
 		return TopologyFormatNamed
 	}
@@ -37,7 +37,7 @@ var ErrTopologyFormat = errors.New("metaetcd: unknown topology format")
 // JSON so that operators can read it. IDs are encoded as strings, because many
 // JSON parsers keep only 53 bits of a number.
 type TopologyRecord struct {
-	Format    int              `json:"format"`            // see FormatFor
+	Format    int              `json:"format"`            // see TopologyFormatFor
 	ClusterID uint64           `json:"cluster_id,string"` // ID of the meta cluster
 	Member    string           `json:"member"`            // name of this member
 	Members   []TopologyMember `json:"members"`           // all members

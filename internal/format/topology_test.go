@@ -57,7 +57,7 @@ func TestTopologyGolden(t *testing.T) {
 // only if that release would place its keys differently.
 func TestFormatOfNewMetaClusters(t *testing.T) {
 	for segments, want := range []int{2, 3, 3, 3} {
-		require.Equal(t, want, FormatFor(segments))
+		require.Equal(t, want, TopologyFormatFor(segments))
 	}
 }
 

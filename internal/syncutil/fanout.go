@@ -23,5 +23,12 @@ func FanOut(ctx context.Context, n int, f func(ctx context.Context, i int) error
 // FanOutAll is FanOut without cancellation: a failed call does not affect the
 // others. Use it for writes, whose outcome a cancellation would leave unknown.
 func FanOutAll(n int, f func(i int) error) error {
-	return FanOut(context.Background(), n, func(_ context.Context, i int) error { return f(i) })
+	if n == 1 {
+		return f(0)
+	}
+	var g errgroup.Group
+	for i := range n {
+		g.Go(func() error { return f(i) })
+	}
+	return g.Wait()
 }

@@ -81,7 +81,7 @@ func ReadCompacted(ctx context.Context, members []*Member, found func(rev int64)
 		case err == nil:
 			found(r.Compacted)
 		case ctx.Err() != nil, errors.Is(err, wire.ErrUnavailable), wire.IsTransient(err):
-			return nil
+			return nil //nolint:nilerr // an unavailable member is skipped
 		}
 		return err
 	})

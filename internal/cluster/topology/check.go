@@ -58,7 +58,7 @@ func (o *opener) checkDistinct(v *view) error {
 // checkFormats adopts the format of the existing records, or of an import in
 // progress, because the format determines where keys live.
 func (o *opener) checkFormats(v *view) error {
-	o.want.Format = format.FormatFor(o.want.Segments)
+	o.want.Format = format.TopologyFormatFor(o.want.Segments)
 	for i, m := range v.members {
 		switch {
 		case m.topo != nil && !format.KnowsFormat(m.topo.Format):

@@ -109,7 +109,7 @@ func TestCanceledCallers(t *testing.T) {
 		release()
 		head.committed(c)
 		last := p.later(ctx, kvtest.PutTxn(keys[4], "last")).committed(c)
-		require.Equal(t, []string{"sent", "head", "last"}, values(c.members[0].puts))
+		require.Equal(t, []string{"head", "last", "sent"}, values(c.members[0].puts))
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(4))
 		require.Equal(t, int64(5), last.Stamp, "canceled operations took no stamp")
 		p.stop()

@@ -144,7 +144,7 @@ func (s *decisionCleaner) addClosed(ctx context.Context, m *member.Member, close
 		case slices.ContainsFunc(d.All(id), func(t format.Decided) bool { return t.Stamp > closed }):
 			complete = false
 		default:
-			s.add(m.Index, id)
+			s.add(m.Index, id) //nolint:contextcheck // the removal outlives this read
 		}
 	}
 	return complete

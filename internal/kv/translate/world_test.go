@@ -102,7 +102,7 @@ func (w *writeModel) do(action func(*writeModel)) func(*rapid.T) {
 func (w *writeModel) rarely(what string) bool { return rapid.IntRange(0, 9).Draw(w.t, what) == 0 }
 
 func (w *writeModel) addView() {
-	w.views = append(w.views, w.member.readView())
+	w.views = append(w.views, w.readView())
 	if len(w.views) > 3 {
 		w.views = w.views[1:]
 	}

@@ -42,7 +42,6 @@ type Feed struct {
 
 	stopper *syncutil.Stopper // stops with the feed's cause
 	once    sync.Once         // guards end
-
 }
 
 // end stops the feed. Its readers get err.

@@ -2,11 +2,11 @@ package feed
 
 import (
 	"context"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 

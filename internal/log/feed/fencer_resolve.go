@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"sync/atomic"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 

@@ -3,12 +3,12 @@ package feed
 import (
 	"context"
 	"errors"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/stretchr/testify/require"
 )
 
@@ -127,7 +127,7 @@ func (w *fencerHarness) raise(ctx context.Context, m int, rev int64) (member.Fen
 			c.fence = rev
 			w.appendLocked(m, effect{fence: rev})
 		}
-		return member.Fence{1, c.fence, int64(len(c.log)), raised}
+		return member.Fence{Epoch: 1, Fence: c.fence, Rev: int64(len(c.log)), Raised: raised}
 	})
 	if full {
 		return f, errors.New("no space")

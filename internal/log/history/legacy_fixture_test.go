@@ -94,10 +94,11 @@ func (l *legacy) remove(member, n int, stamp int64) {
 	l.changes = append(l.changes, change{stamp: stamp, key: key, deleted: true})
 }
 
-// idle adds revisions without a stamp, so that a bisection probes among them.
-func (l *legacy) idle(member, revisions int) {
+// idle adds revisions without a stamp to member 1, so that a bisection probes
+// among them.
+func (l *legacy) idle(revisions int) {
 	for range revisions {
-		l.send(member, kvtest.Put(format.KeyManifest, format.EncodeManifest()))
+		l.send(1, kvtest.Put(format.KeyManifest, format.EncodeManifest()))
 	}
 }
 

@@ -40,7 +40,7 @@ var damages = map[string]struct {
 		l.put(1, 4, 13)
 		l.nextEpoch()
 		l.part(1, 1, 11, 2)
-		l.idle(1, 3)
+		l.idle(3)
 		l.nextEpoch()
 		l.part(1, 0, 10, 3)
 	}},
@@ -52,7 +52,7 @@ var damages = map[string]struct {
 		l.nextEpoch()
 		l.part(1, 0, 11, 2)
 		l.part(1, 1, 12, 1)
-		l.idle(1, 20)
+		l.idle(20)
 		l.part(1, 2, 13, 1)
 	}},
 	"a rejected batch raises it": {format.ErrClockUnnamed, raiseEarly},
@@ -61,10 +61,10 @@ var damages = map[string]struct {
 func raiseEarly(l *legacy) {
 	l.part(0, 0, 13, 1)
 	l.commit(1, 1, 13, format.Mark{Stamp: 10, Kind: format.MarkPinned})
-	l.idle(1, 2)
+	l.idle(2)
 	l.put(1, 1, 11)
 	l.remove(1, 2, 12)
-	l.idle(1, 2)
+	l.idle(2)
 	l.part(1, 0, 13, 1)
 }
 
@@ -75,7 +75,7 @@ func damaged(t *testing.T, fault error, write func(l *legacy)) *legacy {
 		l.put(i%2, i/2, int64(2+i))
 	}
 	write(l)
-	l.idle(1, 30)
+	l.idle(30)
 	require.ErrorIs(t, errors.Join(l.TakeClockFaults()...), fault)
 	l.Coordinator.Wipe()
 	return l

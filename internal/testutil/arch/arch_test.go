@@ -52,7 +52,7 @@ var layers = []layer{
 
 	{name: "cluster/member", imports: "cluster/topology cluster/wire kv/translate log/history log/mergedlog"},
 	{name: "log/feed", imports: "clock cluster/member cluster/wire lease log/history log/mergedlog watch"},
-	{name: "kv/read", imports: "clock cluster/member cluster/wire kv/commit kv/translate lease log/feed log/mergedlog"},
+	{name: "kv/read", imports: "clock cluster/member kv/commit kv/translate lease log/feed log/mergedlog"},
 	{name: "kv/crosstxn", imports: "cluster/member cluster/wire kv/commit kv/translate log/feed log/mergedlog"},
 	{name: "kv/write", imports: "cluster/member kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
 	{name: "engine", imports: "bridge clock cluster/member cluster/topology cluster/wire " +

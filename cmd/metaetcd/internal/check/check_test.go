@@ -99,11 +99,11 @@ func (w *fixture) check() []string {
 	return all
 }
 
-// on returns a key that belongs on member if owned is set, and on another
+// newKey returns a key that belongs on member 1 if owned is set, and on another
 // member otherwise.
-func (w *fixture) on(member int, owned bool) string {
+func (w *fixture) newKey(owned bool) string {
 	for i := 0; ; i++ {
-		if key := fmt.Sprintf("/new/%d", i); (w.ring.MemberOf([]byte(key)) == member) == owned {
+		if key := fmt.Sprintf("/new/%d", i); (w.ring.MemberOf([]byte(key)) == 1) == owned {
 			return key
 		}
 	}
@@ -142,9 +142,9 @@ func TestEachCorruptionIsFound(t *testing.T) {
 		{"another's slot", m, other, format.Number(1), "member-1 has clocks of other members' slots"},
 		{"an unknown record", m, "\x00mine", []byte("v"), "member-1 has reserved keys that metaetcd does not write"},
 		{"another topology", m, format.KeyTopology, topology.Encode(), "member-1 its `topology` record differs"},
-		{"a bare key", m, w.on(1, true), []byte("bare"), "member-1 has keys that metaetcd did not write"},
-		{"a stray key", m, w.on(1, false), stored(format.Header{Stamp: 5, Create: 5}), "member-1 has keys that belong on other members"},
-		{"a key from the future", m, w.on(1, true), stored(format.Header{Stamp: 1 << 40, Create: 5}), "member-1 has keys above every revision"},
+		{"a bare key", m, w.newKey(true), []byte("bare"), "member-1 has keys that metaetcd did not write"},
+		{"a stray key", m, w.newKey(false), stored(format.Header{Stamp: 5, Create: 5}), "member-1 has keys that belong on other members"},
+		{"a key from the future", m, w.newKey(true), stored(format.Header{Stamp: 1 << 40, Create: 5}), "member-1 has keys above every revision"},
 		{"no entry", m, string(format.AttachedKey(w.lease, []byte(leased))), nil, "member-1 has leased keys without an attachment entry"},
 		{"an entry of no lease", m, string(format.AttachedKey(foreignLease, []byte("/x"))), []byte{}, "member-1 has attachment entries of unknown leases"},
 		{"a lock", m, format.KeyLock, holder.Value(), "member-1 is locked by transaction"},

@@ -26,7 +26,7 @@ func TestCorruptClockRecordIsFound(t *testing.T) {
 		defer func() { require.NoError(t, cli.Close()) }()
 		var rev int64
 		for _, owned := range []bool{false, false, true, false} {
-			resp, err := cli.Put(t.Context(), w.on(1, owned), "v")
+			resp, err := cli.Put(t.Context(), w.newKey(owned), "v")
 			require.NoError(t, err)
 			rev = resp.Header.Revision
 		}

@@ -57,7 +57,7 @@ func TestInterruptedImport(t *testing.T) {
 			continue
 		}
 		require.ErrorIs(t, err, metaetcd.ErrNotEmpty)
-		require.ErrorContains(t, err, "call `metaetcd import` again")
+		require.ErrorContains(t, err, "run `metaetcd import` again")
 		fillSource(t, source, 300)
 	}
 	require.Greater(t, interrupted, 10)
