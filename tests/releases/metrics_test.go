@@ -68,7 +68,7 @@ func (s *site) servedMetrics(binary string) (types []string) {
 	require.NoError(t, err)
 	resp, err := http.DefaultClient.Do(req)
 	require.NoError(t, err)
-	defer resp.Body.Close()
+	defer func() { _ = resp.Body.Close() }()
 	own := regexp.MustCompile(`^# TYPE (metaetcd|etcd|grpc)_`)
 	lines := bufio.NewScanner(resp.Body)
 	for lines.Scan() {

@@ -3,9 +3,10 @@ package feed
 import (
 	"context"
 	"errors"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"sync"
 	"time"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 )
 
 // degradedState is the fencer's state in degraded mode. While W is stuck, the

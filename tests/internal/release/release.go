@@ -117,7 +117,7 @@ func extract(tb testing.TB, archive *tar.Reader, dir string) {
 	tb.Helper()
 	root, err := os.OpenRoot(dir)
 	require.NoError(tb, err)
-	defer root.Close()
+	defer func() { _ = root.Close() }()
 	for {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
