@@ -6,14 +6,15 @@
 // Every etcd is a process in a control group that throttles its disk writes.
 // The coordinator is on a tmpfs and is not throttled. Three processes, each of
 // which watches every key, saturate one plain etcd, then meta clusters of
-// several sizes, then the plain etcd again. The table also shows the bytes that
-// an update costs the disks, as the control groups count them.
+// several sizes, then the plain etcd again. The number of writers grows with the
+// members, so that every disk gets the same load. The table also shows the bytes
+// that an update costs the disks, as the control groups count them.
 //
 // It needs Linux, root and cgroup v1's blkio controller, and reports when they
 // are missing.
 //
 //	make bench-scale
-//	make bench-scale SCALE='-members 4 -iops 200 -bps 0 -writers 512'
+//	make bench-scale SCALE='-members 4 -iops 200 -bps 0 -writers 64'
 package main
 
 import (
@@ -30,7 +31,7 @@ import (
 type options struct {
 	members   []int
 	processes int
-	writers   int // per process
+	writers   int // per process and disk
 	limits    limits
 	warmup    time.Duration
 	duration  time.Duration
@@ -45,7 +46,7 @@ func parse(args []string) (*options, error) {
 	fs := flag.NewFlagSet("scale", flag.ContinueOnError)
 	members := fs.String("members", "1,2,4,8", "sizes of the meta clusters")
 	fs.IntVar(&o.processes, "processes", 3, "writing processes")
-	fs.IntVar(&o.writers, "writers", 128, "concurrent writers in each process")
+	fs.IntVar(&o.writers, "writers", 128, "concurrent writers in each process, for each member")
 	fs.Int64Var(&o.limits.bytes, "bps", 1<<20, "bytes per second that each etcd may write; 0: any")
 	fs.Int64Var(&o.limits.operations, "iops", 0, "write operations per second of each etcd; 0: any")
 	fs.UintVar(&o.layout.MaxTxnOps, "max-txn-ops", 0, "the etcds' --max-txn-ops, which limits the size of a batch; 0: etcd's default")

@@ -46,7 +46,7 @@ func (o *options) run(ctx context.Context, t *throttle, members int) (_ *run, er
 	g, ctx := errgroup.WithContext(ctx)
 	for i := range reports {
 		g.Go(func() error {
-			a := assignment{Target: cluster.Target, Process: i, Writers: o.writers, From: from, Duration: o.duration}
+			a := assignment{Target: cluster.Target, Process: i, Writers: o.writers * max(members, 1), From: from, Duration: o.duration}
 			child, err := rig.Spawn(roleWriter, a)
 			if err != nil {
 				return err
@@ -103,7 +103,7 @@ func (o *options) start(members int) (*rig.Cluster, error) {
 
 func (o *options) title(t *throttle) {
 	fmt.Printf("%d processors; each etcd is a process whose writes to device %s are limited to %s\n", runtime.NumCPU(), t.device, o.limits)
-	fmt.Printf("%d processes, each with a watch of all keys and %d writers that compare-and-swap %d-byte values for %s\n\n",
+	fmt.Printf("%d processes, each with a watch of all keys and %d writers per disk that compare-and-swap %d-byte values for %s\n\n",
 		o.processes, o.writers, valueSize, o.duration)
 	fmt.Printf("%-12s %13s %9s %9s %5s  %17s  %16s  %s\n",
 		"", "updates per s", "p50", "p99", "cpu", "events per update", "bytes per update", "written per s, by etcd")
