@@ -18,7 +18,7 @@ import (
 )
 
 // The examples run on in-memory etcd servers. In a real program, dial would
-// call clientv3.New, as in README.md. The examples of errors also use the type
+// call clientv3.New instead. The examples of errors also use the type
 // etcd to inject faults.
 
 var ctx = context.Background()
