@@ -17,8 +17,10 @@ LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/..
 QUICK := ./tests/faults ./tests/conformance ./cmd/metaetcd/... ./metaetcdtest/... ./... \
 	./examples/quickstart ./examples/controller ./examples/election
 SUITES := $(addprefix ./tests/,client ownership linearizability recipes integration limits)
-KUBERNETES_TESTS := ./tests/kubernetes/... ./examples/apiserver/...
-TOOLING := $(addprefix ./tests/,versions etcdsuite/... deploy bench/... internal/...)
+# A package in QUICK or SUITES that uses testing.Short must be in LONG too.
+LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance versions ownership) \
+	./examples/apiserver/... ./cmd/metaetcd ./internal/... ./sim/...
+TOOLING := $(addprefix ./tests/,deploy bench/... internal/...)
 
 .PHONY: help
 help: ## list the targets
@@ -41,8 +43,8 @@ test-race: ## the short tests with the race detector
 	$(TEST) -race -short ./tests/client $(QUICK) $(SUITES)
 
 .PHONY: test-integration
-test-integration: ## every suite at full length, Kubernetes' storage tests included
-	$(TEST) ./tests/faults $(KUBERNETES_TESTS) $(SUITES) $(QUICK) ./sim/... $(TOOLING)
+test-integration: ## the full length of what -short cuts, and Kubernetes' and etcd's own tests
+	$(TEST) $(LONG) $(TOOLING)
 
 .PHONY: test-releases
 test-releases: ## API, flags, metrics and data of the released commits (needs the git history)
