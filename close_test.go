@@ -162,3 +162,14 @@ func TestCloseEndsEveryMethod(t *testing.T) {
 		})
 	}
 }
+
+// After Close, the keep-alive stream may end before or after clientv3 sends its
+// request. Both orders must give ErrClosed.
+func TestKeepAliveOnceAfterCloseReturnsErrClosed(t *testing.T) {
+	c := newOnFakes(t)
+	require.NoError(t, c.Close())
+	for range 5000 {
+		_, err := c.KeepAliveOnce(t.Context(), 1)
+		require.ErrorIs(t, err, ErrClosed)
+	}
+}

@@ -72,7 +72,13 @@ func (c *Client) KeepAlive(ctx context.Context, id clientv3.LeaseID) (<-chan *cl
 // the lease has ended, and with a cluster's error if that cluster rejects the
 // renewal. It waits while a cluster that it needs is unavailable.
 func (c *Client) KeepAliveOnce(ctx context.Context, id clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
-	return c.lessor.KeepAliveOnce(ctx, id)
+	resp, err := c.lessor.KeepAliveOnce(ctx, id)
+	// If the client stops before clientv3 has sent the request, clientv3 returns
+	// the bare end of the stream and never reads the reason.
+	if errors.Is(err, io.EOF) && c.engine.Stopper.Stopped() {
+		err = grpcError(c.engine.Stopper.Cause())
+	}
+	return resp, err
 }
 
 // leaseServer implements etcd's Lease service on the meta cluster.
