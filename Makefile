@@ -16,9 +16,9 @@ LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/..
 # end. go.work lets one command cover several modules.
 QUICK := ./tests/faults ./tests/conformance ./cmd/metaetcd/... ./metaetcdtest/... ./... \
 	./examples/quickstart ./examples/controller ./examples/election
-SUITES := $(addprefix ./tests/,client ownership linearizability recipes integration limits)
+SUITES := $(addprefix ./tests/,client recipes ownership integration)
 # A package in QUICK or SUITES that uses testing.Short must be in LONG too.
-LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance versions ownership) \
+LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance versions ownership linearizability limits) \
 	./examples/apiserver/... ./cmd/metaetcd ./internal/... ./sim/...
 TOOLING := $(addprefix ./tests/,deploy bench/... internal/...)
 

@@ -3,6 +3,7 @@ package limits
 import (
 	"crypto/rand"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
@@ -12,6 +13,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -21,7 +23,13 @@ func TestOversizedPutWithGzipIsRejectedOnce(t *testing.T) {
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.DialOptions = append(cfg.DialOptions, grpc.WithDefaultCallOptions(grpc.UseCompressor(gzip.Name)))
 	}))
-	cli := cluster.Client(t)
+	// On a slow machine, compressing can outlast the default timeout, and each
+	// timeout would cost a revision.
+	cfg := cluster.Config()
+	cfg.MemberTimeout = time.Minute
+	cli, err := metaetcd.New(opContext(t), cfg)
+	require.NoError(t, err)
+	defer cli.Close()
 	zeros, random := make([]byte, 3<<20), make([]byte, 3<<20)
 	_, _ = rand.Read(random)
 	for _, value := range [][]byte{zeros, random} {

@@ -31,6 +31,9 @@ type tally struct {
 // sees an error. A long run covers an hour of simulated time and ten minutes of
 // real time.
 func TestOwnershipChanges(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	for name, tt := range map[string]struct {
 		on    runner
 		lasts time.Duration

@@ -208,6 +208,9 @@ func TestSingleWriterMarksStamps(t *testing.T) {
 // transaction: it has one batch in flight instead of two, but that batch is
 // twice as large.
 func TestSingleWriterIsNotSlow(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	const callers = 150
 	for _, x := range []struct{ puts, size int }{{1, 1}, {20, 1}, {1, 20 << 10}} {
 		t.Run(fmt.Sprint(x), func(t *testing.T) {

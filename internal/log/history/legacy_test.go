@@ -101,6 +101,9 @@ func TestARebuiltClockStartsAboveEveryStampOfADamagedMember(t *testing.T) {
 }
 
 func TestDamagedMemberIsReadCorrectlyAroundCompaction(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	compactions := map[string]func(l *legacy, rev int64){
 		"by a new process": func(l *legacy, rev int64) {
 			_, err := l.Open().Compact(l.t.Context(), &pb.CompactionRequest{Revision: rev})
