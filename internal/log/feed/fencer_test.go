@@ -8,8 +8,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 )
 
 // fencerHarness is a set of fake members and the processes that follow them.

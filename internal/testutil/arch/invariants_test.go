@@ -31,7 +31,7 @@ func TestInvariantsCiteExistingTests(t *testing.T) {
 			continue
 		}
 		cells := strings.Split(strings.Trim(line, "| "), "|")
-		for _, group := range strings.Split(cells[len(cells)-1], ";") {
+		for group := range strings.SplitSeq(cells[len(cells)-1], ";") {
 			spans := codeSpan.FindAllStringSubmatch(group, -1)
 			if len(spans) < 2 {
 				t.Errorf("%s:%d: want a directory and its tests, got %q", page, i+1, group)
