@@ -195,9 +195,12 @@ func (c *cluster) requests() (n int) {
 }
 
 // hang blocks the member's requests until the returned function is called.
-func (m *member) hang() (release func()) {
+func (m *member) hang() (release func()) { return block(m.setFault) }
+
+// block installs a fault that holds requests until release is called.
+func block(setFault func(fault)) (release func()) {
 	gate := make(chan struct{})
-	m.setFault(func(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+	setFault(func(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
 		select {
 		case <-gate:
 			return do()
@@ -206,7 +209,7 @@ func (m *member) hang() (release func()) {
 		}
 	})
 	return func() {
-		m.setFault(nil)
+		setFault(nil)
 		close(gate)
 	}
 }
@@ -232,21 +235,7 @@ func (p *process) laterWithLookup(ctx context.Context, req *pb.TxnRequest) *pend
 
 // blockLookups blocks the member's lookups until the returned function is
 // called.
-func (m *member) blockLookups() (see func()) {
-	gate := make(chan struct{})
-	m.setLookupFault(func(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
-		select {
-		case <-gate:
-			return do()
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	})
-	return func() {
-		m.setLookupFault(nil)
-		close(gate)
-	}
-}
+func (m *member) blockLookups() (release func()) { return block(m.setLookupFault) }
 
 // once injects a fault into one request that writes a user key.
 func once(fail fault) fault {
