@@ -1,0 +1,31 @@
+# A Kubernetes control plane on three members, for --config and for
+# kube-apiserver's --metaetcd-config. The rules assume the default
+# --etcd-prefix, /registry. See docs/operations/placement.md.
+coordinator:
+  endpoints: [https://coordinator-0:2379, https://coordinator-1:2379, https://coordinator-2:2379]
+members:
+  - name: ash
+    endpoints: [https://ash-0:2379, https://ash-1:2379, https://ash-2:2379]
+  - name: birch
+    endpoints: [https://birch-0:2379, https://birch-1:2379, https://birch-2:2379]
+  - name: cedar
+    endpoints: [https://cedar-0:2379, https://cedar-1:2379, https://cedar-2:2379]
+cacert: /etc/metaetcd/pki/metaetcd/clusters/ca.crt
+cert: /etc/metaetcd/pki/metaetcd/clusters/tls.crt
+key: /etc/metaetcd/pki/metaetcd/clusters/tls.key
+
+placement:
+  # Nodes (minions), the API servers' addresses (masterleases) and every other
+  # resource without a rule below. The key that records compactions is the only
+  # one outside /registry/.
+  - {prefix: /registry/, members: [ash]}
+  - {prefix: compact_rev_key, members: [ash]}
+  # Node heartbeats and leader elections. They share no disk with events or
+  # pods, so a burst of those cannot delay them.
+  - {prefix: /registry/leases/, members: [ash]}
+  # Events of both API groups, core and events.k8s.io.
+  - {prefix: /registry/events/, members: [birch]}
+  # Pods by namespace: a list of one namespace reads one member.
+  - {prefix: /registry/pods/, members: [birch, cedar], segments: 4}
+  # Replace this with your busiest custom resource: /registry/GROUP/PLURAL/.
+  - {prefix: /registry/example.com/widgets/, members: [cedar]}
