@@ -34,6 +34,10 @@ func TestConfigIsChecked(t *testing.T) {
 		"Config.MemberTxnOps is 19, but the minimum is 20": func(cfg *Config) { cfg.MemberTxnOps = 19 },
 		"Config.MemberTxnOps is 1, but the minimum is 20":  func(cfg *Config) { cfg.MemberTxnOps = 1 },
 		"Config.MemberTxnOps is negative: -1":              func(cfg *Config) { cfg.MemberTxnOps = -1 },
+		"Config.MaxTxnOps is negative: -1":                 func(cfg *Config) { cfg.MaxTxnOps = -1 },
+		"Config.AutoCompaction.Period is negative: -1ns":   func(cfg *Config) { cfg.AutoCompaction.Period = -1 },
+		"Config.AutoCompaction.Revisions is negative: -1":  func(cfg *Config) { cfg.AutoCompaction.Revisions = -1 },
+		"Config.AutoCompaction has both":                   func(cfg *Config) { cfg.AutoCompaction = AutoCompaction{Period: 1, Revisions: 1} },
 		"Config.MemberTimeout is negative: -1s":            func(cfg *Config) { cfg.MemberTimeout = -time.Second },
 		"Config.CacheEntries is negative: -1":              func(cfg *Config) { cfg.CacheEntries = -1 },
 		"Config.LogBytes is negative: -1":                  func(cfg *Config) { cfg.LogBytes = -1 },
@@ -54,6 +58,7 @@ func TestConfigDefaults(t *testing.T) {
 	cfg := Config{Coordinator: &clientv3.Client{}}
 	require.NoError(t, cfg.withDefaults())
 	require.Equal(t, 128, cfg.MemberTxnOps)
+	require.Equal(t, 128, cfg.MaxTxnOps)
 	require.Equal(t, 2*time.Second, cfg.MemberTimeout)
 	require.Equal(t, 65_536, cfg.CacheEntries)
 	require.EqualValues(t, 64<<20, cfg.LogBytes)

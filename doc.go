@@ -114,8 +114,8 @@
 //     credentials there too.
 //  4. Give requests a deadline. A request that needs an unavailable cluster
 //     waits until its context ends or the Client is closed.
-//  5. Call [Client.Compact] regularly, from any process. There is no automatic
-//     compaction.
+//  5. Set Config.AutoCompaction, or call [Client.Compact] regularly from any
+//     process.
 //  6. Drain the channels of watches and keep-alives, as with clientv3.
 //  7. Never restore the coordinator from a backup; start it empty. Restore
 //     members only all together.

@@ -60,8 +60,8 @@ func (c *Client) Delete(ctx context.Context, key string, opts ...clientv3.OpOpti
 }
 
 // Txn begins a transaction. Its compares, reads and writes may involve any
-// members, and it takes effect atomically, at one revision. As in etcd, it may
-// have at most 128 operations.
+// members, and it takes effect atomically, at one revision. Config.MaxTxnOps
+// limits its operations, by default to 128 as in etcd.
 //
 // If all compares and writes are on one member, the transaction costs the same
 // as a Put. Otherwise it locks the slots of its keys; see
@@ -78,8 +78,8 @@ func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, e
 // Compact discards the history before rev on all members. Afterwards, reads and
 // watches at older revisions fail with rpctypes.ErrCompacted in every process.
 // Compact itself fails with ErrCompacted if rev is already compacted, and with
-// ErrFutureRev if rev is in the future. There is no automatic compaction, so
-// some process must call Compact regularly.
+// ErrFutureRev if rev is in the future. Some process must call Compact
+// regularly, or set Config.AutoCompaction.
 //
 // Compact waits for all members. If ctx ends before a member responds, the next
 // compaction discards that member's history. With
@@ -91,7 +91,8 @@ func (c *Client) Compact(ctx context.Context, rev int64, opts ...clientv3.Compac
 // kvServer implements etcd's KV service on the meta cluster.
 type kvServer struct {
 	pb.UnsafeKVServer
-	e *engine.Engine
+	e         *engine.Engine
+	maxTxnOps int // Config.MaxTxnOps
 	// nameClusters makes errors name the cluster that they come from. It is
 	// false for callers that expect etcd's exact errors.
 	nameClusters bool
@@ -151,7 +152,7 @@ func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_
 func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (_ *pb.TxnResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "Txn")
 	defer func() { request.End(err) }()
-	if err := translate.ValidateTxn(r, translate.MaxTxnOps); err != nil {
+	if err := translate.ValidateTxn(r, s.maxTxnOps); err != nil {
 		return nil, err
 	}
 	resp, err := s.e.Writes.Do(ctx, r)

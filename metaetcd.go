@@ -56,6 +56,16 @@ type Config struct {
 	// spans.
 	Tracing trace.TracerProvider
 
+	// AutoCompaction makes the client compact old history. The default is not
+	// to, as in etcd.
+	AutoCompaction AutoCompaction
+	// MaxTxnOps limits the compares of a caller's transaction, and the
+	// operations in each of its branches, like etcd's --max-txn-ops. It may
+	// exceed MemberTxnOps, and may differ between processes. A transaction that
+	// does not fit into a plain request to a member takes locks. The default is
+	// 128, as in etcd.
+	MaxTxnOps int
+
 	// MemberTxnOps limits the operations in one request to a member. It must
 	// not exceed the members' --max-txn-ops, and should be the same in all
 	// processes. The default is 128, as in etcd, and the minimum is 20.
@@ -148,6 +158,8 @@ func (cfg *Config) withDefaults() error {
 		return invalid("Config.MemberTxnOps is %d, but the minimum is %d", ops, minTxnOps)
 	}
 	return errors.Join(
+		cfg.AutoCompaction.validate(),
+		orDefault("MaxTxnOps", &cfg.MaxTxnOps, translate.MaxTxnOps),
 		orDefault("MemberTxnOps", &cfg.MemberTxnOps, translate.MaxTxnOps),
 		orDefault("MemberTimeout", &cfg.MemberTimeout, 2*time.Second),
 		orDefault("AwayTimeout", &cfg.AwayTimeout, 0),
@@ -235,10 +247,11 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 		return nil, err
 	}
 	state.e.Store(e)
-	cli := &Client{engine: e, kvs: &kvServer{e: e}, watches: &watchServer{e: e}, leases: &leaseServer{e: e}}
+	cfg.AutoCompaction.start(e) //nolint:contextcheck // it outlives the call
+	cli := &Client{engine: e, kvs: &kvServer{e: e, maxTxnOps: cfg.MaxTxnOps}, watches: &watchServer{e: e}, leases: &leaseServer{e: e}}
 	// clientv3's watcher and lessor log through their client.
 	carrier := clientv3.NewCtxClient(context.Background(), clientv3.WithZapLogger(cfg.Logger)) //nolint:contextcheck // it outlives the call
-	cli.KV = clientv3.NewKVFromKVClient(bridge.KVClient(&kvServer{e: e, nameClusters: true}), carrier)
+	cli.KV = clientv3.NewKVFromKVClient(bridge.KVClient(&kvServer{e: e, maxTxnOps: cfg.MaxTxnOps, nameClusters: true}), carrier)
 	cli.watcher = newWatcher(e, true, func(s pb.WatchServer) clientv3.Watcher {
 		return clientv3.NewWatchFromWatchClient(bridge.WatchClient(s), carrier)
 	})

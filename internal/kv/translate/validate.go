@@ -9,7 +9,7 @@ import (
 )
 
 // MaxTxnOps is etcd's default limit on the operations in one list of a
-// transaction. It applies to users regardless of the members' own limit.
+// transaction.
 const MaxTxnOps = 128
 
 // etcd returns these errors for streams that it cannot serve. rpctypes does not
