@@ -1,22 +1,19 @@
 package connect
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"time"
 
 	"go.uber.org/zap"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -25,90 +22,36 @@ type Clusters struct {
 	Coordinator *clientv3.Client
 	Members     []metaetcd.Member // sorted by name
 
-	spec    *spec
+	dialed  *configfile.Clusters
+	file    *configfile.File
 	timeout time.Duration
-	logger  *zap.Logger
-	options []grpc.DialOption
 }
+
+// loginTimeout is how long Dial waits for the clusters to check the password.
+const loginTimeout = 3 * time.Second
 
 // Dial creates an etcd client for each cluster. It fails if the flags or the
 // password are wrong, but not if a cluster is unavailable.
-func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (_ *Clusters, err error) {
-	s, err := f.spec()
+func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
+	file, err := f.merged()
 	if err != nil {
 		return nil, err
 	}
-	if f.timeout <= 0 {
-		return nil, cli.Usagef("--dial-timeout must be more than 0")
+	dialer := configfile.Dialer{Logger: lg, Options: f.DialOptions, LoginTimeout: min(loginTimeout, f.timeout)}
+	dialed, err := dialer.Connect(ctx, file)
+	if err != nil {
+		return nil, err
 	}
-	c := &Clusters{spec: s, timeout: f.timeout, logger: lg, options: f.DialOptions}
-	defer func() {
-		if err != nil {
-			_ = c.Close()
-		}
-	}()
-	if c.Coordinator, err = c.dial(ctx, &s.coordinator); err != nil {
-		return nil, fmt.Errorf("coordinator: %w", err)
-	}
-	slices.SortFunc(s.members, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
-	for i := range s.members {
-		m := &s.members[i]
-		cli, err := c.dial(ctx, &m.Cluster)
-		if err != nil {
-			return nil, fmt.Errorf("member %s: %w", m.Name, err)
-		}
-		c.Members = append(c.Members, metaetcd.Member{Name: m.Name, Client: cli})
-	}
+	c := &Clusters{Coordinator: dialed.Config.Coordinator, Members: dialed.Config.Members, dialed: dialed, file: file, timeout: f.timeout}
+	slices.SortFunc(c.Members, func(a, b metaetcd.Member) int { return strings.Compare(a.Name, b.Name) })
 	return c, nil
-}
-
-// window is the largest flow control window that gRPC would grow to. A fixed
-// size avoids the pings that gRPC sends to estimate bandwidth.
-const window = 16 << 20
-
-func (c *Clusters) dial(ctx context.Context, to *Cluster) (*clientv3.Client, error) {
-	tls, err := to.tlsConfig()
-	if err != nil {
-		return nil, err
-	}
-	first := &login{}
-	options := append([]grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
-		Backoff: backoff.DefaultConfig, MinConnectTimeout: 5 * time.Second,
-	}), grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window), grpc.WithChainUnaryInterceptor(first.unary)}, c.options...)
-	plain := func(endpoint string) bool { return strings.HasPrefix(endpoint, "http://") }
-	if to.CACert != "" && !slices.ContainsFunc(to.Endpoints, plain) {
-		// the option applies to all endpoints
-		options = append(options, grpc.WithTransportCredentials(newReloadingTLS(tls, to.CACert)))
-	}
-	user, password, _ := strings.Cut(to.User, ":")
-	cli, err := clientv3.New(clientv3.Config{
-		Endpoints: to.Endpoints, TLS: tls, Username: user, Password: password, DialTimeout: c.timeout,
-		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
-		MaxCallSendMsgSize: math.MaxInt32, // the servers enforce their own limits
-		DialOptions:        options,
-		// clientv3 warns of every failed attempt
-		Logger: c.logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)),
-		// the client must outlive its users
-		Context: context.WithoutCancel(ctx),
-	})
-	first.opened.Store(true)
-	return cli, err
 }
 
 // Timeout returns the value of --dial-timeout.
 func (c *Clusters) Timeout() time.Duration { return c.timeout }
 
 // Close closes the clients. Close any metaetcd.Client that uses them first.
-func (c *Clusters) Close() error {
-	var errs []error
-	for _, m := range c.Members {
-		errs = append(errs, m.Client.Close())
-	}
-	if c.Coordinator != nil {
-		errs = append(errs, c.Coordinator.Close())
-	}
-	return errors.Join(errs...)
-}
+func (c *Clusters) Close() error { return c.dialed.Close() }
 
 // ErrNoMetaCluster means that no meta cluster has been created on the members.
 var ErrNoMetaCluster = errors.New("there is no meta cluster on these members yet; `metaetcd serve` creates one")
@@ -117,7 +60,7 @@ var ErrNoMetaCluster = errors.New("there is no meta cluster on these members yet
 // user omitted come from the recorded topology. fresh reports that there is
 // none, so New would create the meta cluster.
 func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool, err error) {
-	cfg = metaetcd.Config{Coordinator: c.Coordinator, Members: c.Members, Logger: c.logger}
+	cfg = c.dialed.Config
 	recorded, err := c.Topology(ctx)
 	switch {
 	case errors.Is(err, ErrNoMetaCluster):
@@ -126,16 +69,11 @@ func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool,
 	case err != nil:
 		return cfg, false, err
 	}
-	cfg.Sharding = metaetcd.Sharding{Segments: recorded.Segments, Separator: recorded.Separator, Slots: recorded.Slots}
-	if c.spec.segments != nil {
-		cfg.Sharding.Segments = *c.spec.segments
+	if !c.file.Has("segments") {
+		cfg.Sharding.Segments = recorded.Segments
 	}
-	if c.spec.separator != "" {
-		cfg.Sharding.Separator = c.spec.separator[0]
-	}
-	if c.spec.slots != 0 {
-		cfg.Sharding.Slots = c.spec.slots
-	}
+	cfg.Sharding.Separator = cmp.Or(cfg.Sharding.Separator, recorded.Separator)
+	cfg.Sharding.Slots = cmp.Or(cfg.Sharding.Slots, recorded.Slots)
 	return cfg, fresh, nil
 }
 

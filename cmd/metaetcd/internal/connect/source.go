@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"regexp"
 	"strings"
 	"time"
 
@@ -12,48 +14,57 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Source names the plain etcd or the snapshot file to import.
-type Source struct{ cluster Cluster }
+type Source struct {
+	from    []string
+	cluster configfile.Cluster // Check sets the endpoints
+}
 
 // AddSourceFlags adds --from and the related flags.
 func AddSourceFlags(fs *pflag.FlagSet) *Source {
 	s := &Source{}
-	fs.StringSliceVar(&s.cluster.Endpoints, "from", nil, "`URLs` of the etcd to import, comma-separated, or the path of a snapshot")
-	fs.StringVar(&s.cluster.CACert, "from-cacert", "", "`file` with the CA certificates to verify the source (default: the system's)")
-	fs.StringVar(&s.cluster.Cert, "from-cert", "", "`file` with the client certificate for the source")
-	fs.StringVar(&s.cluster.Key, "from-key", "", "`file` with the key of --from-cert")
+	fs.StringArrayVar(&s.from, "from", nil, "`URLs` of the etcd to import, comma-separated, or the path of a snapshot")
+	fs.Var((*path)(&s.cluster.CACert), "from-cacert", "`file` with the CA certificates to verify the source (default: the system's)")
+	fs.Var((*path)(&s.cluster.Cert), "from-cert", "`file` with the client certificate for the source")
+	fs.Var((*path)(&s.cluster.Key), "from-key", "`file` with the key of --from-cert")
 	fs.StringVar(&s.cluster.User, "from-user", "", "`NAME:PASSWORD` for the source; prefer the environment")
 	return s
 }
 
-// File returns the path of the snapshot, or "" if the source is an etcd.
+// address matches a URL, and a list that has a HOST:PORT.
+var address = regexp.MustCompile(`://|^unixs?:|^[^/]*:\d+/?\s*(,|$)|^[^/]*:.*@`)
+
+// File returns the path of the snapshot, or "" if the source is an etcd. A name
+// like HOST:PORT is a snapshot only if there is such a file.
 func (s *Source) File() string {
-	if from := s.cluster.Endpoints; len(from) == 1 && !strings.Contains(from[0], "://") {
-		return from[0]
+	if len(s.from) != 1 {
+		return ""
 	}
-	return ""
+	file := configfile.ExpandHome(s.from[0])
+	if _, err := os.Stat(file); err != nil && address.MatchString(file) {
+		return ""
+	}
+	return file
 }
 
-// Check validates the flags.
+// Check validates the flags. Call it before Dial.
 func (s *Source) Check() error {
-	if len(s.cluster.Endpoints) == 0 {
+	if len(configfile.SplitList(s.from...)) == 0 {
 		return cli.Usagef("nothing to import: name an etcd or a snapshot with --from")
 	}
 	if s.File() != "" {
-		if s.cluster.files() || s.cluster.User != "" {
+		if s.cluster.HasFiles() || s.cluster.User != "" {
 			return cli.Usagef("--from-cacert, --from-cert, --from-key and --from-user are for an etcd, and %s is a file", s.File())
 		}
 		return nil
 	}
-	secure, err := s.cluster.check()
-	if err != nil {
+	s.cluster.Endpoints = s.from
+	if err := s.cluster.Resolve(configfile.Credentials{}); err != nil {
 		return cli.Usagef("--from: %w", err)
-	}
-	if s.cluster.files() && !secure {
-		return cli.Usagef("--from: certificates are set, but no URL begins with https://")
 	}
 	return nil
 }
@@ -61,7 +72,7 @@ func (s *Source) Check() error {
 // Dial connects to the etcd, which must respond within timeout. id identifies
 // its cluster.
 func (s *Source) Dial(ctx context.Context, timeout time.Duration, lg *zap.Logger) (client *clientv3.Client, id string, err error) {
-	client, err = (&Clusters{timeout: timeout, logger: lg}).dial(ctx, &s.cluster)
+	client, err = configfile.Dialer{Logger: lg, LoginTimeout: min(loginTimeout, timeout)}.Dial(ctx, s.cluster)
 	if err != nil {
 		return nil, "", fmt.Errorf("--from: %w", err)
 	}
@@ -76,6 +87,3 @@ func (s *Source) Dial(ctx context.Context, timeout time.Duration, lg *zap.Logger
 	}
 	return client, fmt.Sprintf("etcd cluster %x", resp.Header.ClusterId), nil
 }
-
-// Timeout returns the value of --dial-timeout.
-func (f *Flags) Timeout() time.Duration { return f.timeout }

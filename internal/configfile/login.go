@@ -1,4 +1,4 @@
-package connect
+package configfile
 
 import (
 	"context"
@@ -16,16 +16,19 @@ import (
 // unavailable. clientv3 authenticates at once and fails if there is no
 // response. login then reports that authentication is disabled, so clientv3
 // authenticates later, when a server requires it.
-type login struct{ opened atomic.Bool }
-
-// loginTimeout limits the first attempt.
-const loginTimeout = 3 * time.Second
+type login struct {
+	timeout time.Duration // limits the first attempt; 0 skips it
+	opened  atomic.Bool
+}
 
 func (l *login) unary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if l.opened.Load() {
 		return invoker(ctx, method, req, reply, cc, opts...)
 	}
-	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
+	if l.timeout == 0 {
+		return rpctypes.ErrGRPCAuthNotEnabled
+	}
+	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
 	err := invoker(ctx, method, req, reply, cc, opts...)
 	if wire.IsTransient(err) {

@@ -1,0 +1,96 @@
+package configfile
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Check reports whether f is complete and consistent, and whether its
+// certificates can be loaded. It contacts no cluster.
+func (f *File) Check() error {
+	if _, err := f.clusters(); err != nil {
+		return err
+	}
+	_, err := f.Config()
+	return err
+}
+
+// target is a cluster that is ready to be dialed.
+type target struct {
+	label string // names it in errors
+	Cluster
+}
+
+// clusters returns the coordinator and then the members, with the default
+// credentials filled in.
+func (f *File) clusters() ([]target, error) {
+	if len(f.Coordinator.Endpoints) == 0 {
+		return nil, errors.New("no coordinator: name one with --coordinator URL, or under `coordinator:` in the configuration file")
+	}
+	if len(f.Members) == 0 {
+		return nil, errors.New("no members: name each with --member NAME=URL, or under `members:` in the configuration file")
+	}
+	all := []target{{"coordinator", f.Coordinator}}
+	for i, m := range f.Members {
+		all = append(all, target{"member " + cmp.Or(m.Name, fmt.Sprint(i+1, " of the list")), m.Cluster})
+	}
+	encrypted := false
+	for i := range all {
+		t := &all[i]
+		if err := t.Resolve(f.Credentials); err != nil {
+			return nil, fmt.Errorf("%s: %w", t.label, err)
+		}
+		encrypted = encrypted || slices.ContainsFunc(t.Endpoints, isSecure)
+	}
+	if f.HasFiles() && !encrypted {
+		return nil, errors.New("cacert, cert and key need URLs that begin with https://")
+	}
+	return all, nil
+}
+
+// Resolve fills in the default credentials, turns the endpoints into URLs, and
+// checks the result.
+func (c *Cluster) Resolve(defaults Credentials) (err error) {
+	own := c.HasFiles()
+	c.Credentials = c.Or(defaults)
+	if c.Endpoints, err = parseEndpoints(SplitList(c.Endpoints...), c.HasFiles()); err != nil {
+		return err
+	}
+	secure := slices.ContainsFunc(c.Endpoints, isSecure)
+	switch {
+	case len(c.Endpoints) == 0:
+		return errors.New("it has no endpoints")
+	case own && !secure:
+		return errors.New("certificates are set, but none of its URLs begins with https://")
+	case (c.Cert == "") != (c.Key == ""):
+		return errors.New("a certificate requires its key: give both cert and key")
+	case secure:
+		if _, err := c.tlsConfig(); err != nil {
+			return err
+		}
+	}
+	return checkUser(c.User)
+}
+
+func checkUser(user string) error {
+	if name, password, _ := strings.Cut(user, ":"); user != "" && (name == "" || password == "") {
+		return errors.New("the user is not given as NAME:PASSWORD")
+	}
+	return nil
+}
+
+// Or fills the empty fields of c from defaults. It treats the certificate and
+// its key as a pair.
+func (c Credentials) Or(defaults Credentials) Credentials {
+	c.CACert, c.User = cmp.Or(c.CACert, defaults.CACert), cmp.Or(c.User, defaults.User)
+	if c.Cert == "" && c.Key == "" {
+		c.Cert, c.Key = defaults.Cert, defaults.Key
+	}
+	return c
+}
+
+// HasFiles reports whether c names a certificate or a key.
+func (c Credentials) HasFiles() bool { return c.CACert != "" || c.Cert != "" || c.Key != "" }

@@ -1,0 +1,122 @@
+package configfile
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+// Clusters holds an etcd client for each cluster of a meta cluster.
+type Clusters struct {
+	// Config is ready for metaetcd.New. Its members are in the file's order.
+	Config metaetcd.Config
+}
+
+// Close closes the etcd clients. Close any metaetcd.Client that uses them
+// first.
+func (c *Clusters) Close() error {
+	errs := []error{c.Config.Coordinator.Close()}
+	for _, m := range c.Config.Members {
+		errs = append(errs, m.Client.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// Connect checks f and creates its etcd clients, which outlive ctx. It waits
+// for no cluster, so a wrong password shows only in metaetcd.New. lg may be nil.
+func (f *File) Connect(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
+	return Dialer{Logger: lg}.Connect(ctx, f)
+}
+
+// Dialer creates etcd clients.
+type Dialer struct {
+	Logger  *zap.Logger // may be nil
+	Options []grpc.DialOption
+	// LoginTimeout is how long to wait for a cluster to check the password. If
+	// it does not respond, the client logs in when it is first used.
+	LoginTimeout time.Duration
+}
+
+// Connect is like [File.Connect].
+func (d Dialer) Connect(ctx context.Context, f *File) (*Clusters, error) {
+	targets, err := f.clusters()
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := f.Config()
+	if err != nil {
+		return nil, err
+	}
+	clients := make([]*clientv3.Client, len(targets))
+	var group errgroup.Group
+	for i, t := range targets {
+		group.Go(func() (err error) {
+			if clients[i], err = d.Dial(ctx, t.Cluster); err != nil {
+				return fmt.Errorf("%s: %w", t.label, err)
+			}
+			return nil
+		})
+	}
+	if err := group.Wait(); err != nil {
+		for _, client := range clients {
+			if client != nil {
+				_ = client.Close()
+			}
+		}
+		return nil, err
+	}
+	cfg.Logger, cfg.Coordinator = d.Logger, clients[0]
+	for i, m := range f.Members {
+		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name, Client: clients[i+1]})
+	}
+	return &Clusters{cfg}, nil
+}
+
+// window is the largest flow control window that gRPC would grow to. A fixed
+// size avoids the pings that gRPC sends to estimate bandwidth.
+const window = 16 << 20
+
+// Dial creates a client for a cluster that has passed [Cluster.Resolve].
+func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) {
+	tls, err := to.tlsConfig()
+	if err != nil {
+		return nil, err
+	}
+	first := &login{timeout: d.LoginTimeout}
+	defer first.opened.Store(true)
+	options := append([]grpc.DialOption{
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: 5 * time.Second}),
+		grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window), grpc.WithChainUnaryInterceptor(first.unary),
+	}, d.Options...)
+	plain := func(endpoint string) bool { return strings.HasPrefix(endpoint, "http://") }
+	if to.CACert != "" && !slices.ContainsFunc(to.Endpoints, plain) {
+		// the option applies to all endpoints
+		options = append(options, grpc.WithTransportCredentials(newReloadingTLS(tls, to.CACert)))
+	}
+	lg := zap.NewNop()
+	if d.Logger != nil && d.Logger.Core().Enabled(zap.ErrorLevel) {
+		// clientv3 warns of every failed attempt
+		lg = d.Logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel))
+	}
+	user, password, _ := strings.Cut(to.User, ":")
+	return clientv3.New(clientv3.Config{
+		Endpoints: to.Endpoints, TLS: tls, Username: user, Password: password,
+		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
+		MaxCallSendMsgSize: math.MaxInt32, // the servers enforce their own limits
+		DialOptions:        options,
+		Logger:             lg,
+		Context:            context.WithoutCancel(ctx), // the client must outlive its users
+	})
+}

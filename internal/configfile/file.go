@@ -1,0 +1,108 @@
+// Package configfile reads the configuration file that the metaetcd command and
+// the linked kube-apiserver share, and connects to the clusters that it names.
+//
+// Any part of the input may be a piece of a password: in {user: root:a,b}, YAML
+// takes b for a key. Errors therefore give positions and expected forms, and
+// never repeat an unknown key or a rejected value.
+package configfile
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// File is the content of a configuration file. The zero value is an empty file.
+type File struct {
+	Credentials // defaults for all clusters
+	Coordinator Cluster
+	Members     []Member
+
+	// Serve holds flags of `metaetcd serve`. Only the command knows their names
+	// and types, so Read checks no more than their shape.
+	Serve []Flag
+
+	settings map[string]string // valid values, by Setting.Name
+	dir      string            // the directory of the file
+}
+
+// Credentials authenticate a client and a cluster to each other.
+type Credentials struct {
+	CACert, Cert, Key string // paths
+	User              string // NAME:PASSWORD
+}
+
+// Cluster says how to connect to an etcd cluster.
+type Cluster struct {
+	Endpoints   []string
+	Credentials // override the defaults
+}
+
+// Member is a member's name and cluster.
+type Member struct {
+	Name string
+	Cluster
+}
+
+// Flag is an entry of the serve section.
+type Flag struct {
+	Name   string
+	Values []string // exactly one, unless List is set
+	List   bool
+	Position
+}
+
+// Position is a place in the file.
+type Position struct{ Line, Column int }
+
+// Errorf returns an error that begins with the position.
+func (p Position) Errorf(format string, args ...any) error {
+	return fmt.Errorf("line %d, column %d: %w", p.Line, p.Column, fmt.Errorf(format, args...))
+}
+
+// Read parses a configuration file. It rejects every key of the wrong name or
+// shape, with its line. It does not require the file to be complete, because
+// flags may add to it; see [File.Check].
+func Read(path string) (*File, error) {
+	path = ExpandHome(path)
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	f := &File{dir: filepath.Dir(path)}
+	if err := f.parse(text); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return f, nil
+}
+
+// Path resolves a path that the file contains. A relative path starts at the
+// file's directory, or at the working directory if it exists only there.
+func (f *File) Path(path string) string {
+	path = ExpandHome(path)
+	if path == "" || filepath.IsAbs(path) {
+		return path
+	}
+	beside := filepath.Join(f.dir, path)
+	if _, err := os.Stat(beside); errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Stat(path); err == nil {
+			return path
+		}
+	}
+	return beside
+}
+
+// ExpandHome replaces a leading ~ with the home directory. Shells do not do
+// that in --flag=~/path.
+func ExpandHome(path string) string {
+	if path != "~" && !strings.HasPrefix(path, "~/") {
+		return path
+	}
+	home, err := os.UserHomeDir()
+	if err != nil {
+		return path // opening it fails, and names it
+	}
+	return filepath.Join(home, path[1:])
+}

@@ -1,0 +1,113 @@
+package configfile
+
+import (
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+func (f *File) parse(text []byte) error {
+	root, err := document(text)
+	if root == nil {
+		return err
+	}
+	known := f.credentialFields(&f.Credentials)
+	known["coordinator"] = optional(func(e entry) error { return e.decode(f.clusterFields(&f.Coordinator)) })
+	known["members"] = each(f.parseMember)
+	known["serve"] = optional(f.parseServe)
+	for _, s := range Settings() {
+		known[s.Name] = optional(f.parseSetting)
+	}
+	return entry{"top level", root, root}.decode(known)
+}
+
+func (f *File) credentialFields(c *Credentials) fields {
+	path := func(to *string) func(entry) error {
+		return optional(func(e entry) error {
+			text, err := e.text()
+			if strings.Contains(text, "-----BEGIN") {
+				return e.errorf("want the path of a file, not its content")
+			}
+			*to = f.Path(text)
+			return err
+		})
+	}
+	return fields{
+		"cacert": path(&c.CACert), "cert": path(&c.Cert), "key": path(&c.Key),
+		"user": optional(func(e entry) (err error) {
+			if c.User, err = e.text(); err != nil {
+				return err
+			}
+			if err := checkUser(c.User); err != nil {
+				return e.errorf("%w", err)
+			}
+			return nil
+		}),
+	}
+}
+
+func (f *File) clusterFields(c *Cluster) fields {
+	known := f.credentialFields(&c.Credentials)
+	known["endpoints"] = endpointsTo(&c.Endpoints)
+	return known
+}
+
+// endpointsTo returns a decoder that checks endpoints, but stores them without
+// a default scheme. That depends on certificates, which flags may add.
+func endpointsTo(to *[]string) func(entry) error {
+	return optional(func(e entry) error {
+		texts, err := e.texts()
+		if err != nil {
+			return err
+		}
+		*to = SplitList(texts...)
+		if _, err := parseEndpoints(*to, false); err != nil {
+			return e.errorf("%w", err)
+		}
+		return nil
+	})
+}
+
+func (f *File) parseMember(e entry) error {
+	var m Member
+	known := f.clusterFields(&m.Cluster)
+	known["name"] = textTo(&m.Name)
+	if err := e.decode(known); err != nil {
+		return err
+	}
+	if m.Name == "" {
+		return e.errorf("member %d in the file has no name", len(f.Members)+1)
+	}
+	if i := slices.IndexFunc(f.Members, func(other Member) bool { return other.Name == m.Name }); i >= 0 {
+		return e.errorf("members %d and %d have the same name", i+1, len(f.Members)+1)
+	}
+	f.Members = append(f.Members, m)
+	return nil
+}
+
+func (f *File) parseSetting(e entry) error {
+	text, err := e.text()
+	if err != nil {
+		return err
+	}
+	if err := f.Set(e.name, text); err != nil {
+		return e.errorf("%w", err)
+	}
+	return nil
+}
+
+func (f *File) parseServe(e entry) error {
+	all, err := e.entries()
+	if err != nil {
+		return err
+	}
+	for _, one := range all {
+		values, err := one.texts()
+		if err != nil {
+			return err
+		}
+		f.Serve = append(f.Serve, Flag{Name: one.key.Value, Values: values, List: one.value.Kind == yaml.SequenceNode, Position: at(one.key)})
+	}
+	return nil
+}

@@ -1,0 +1,148 @@
+package configfile
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+// Setting is a field of metaetcd.Config as users set it: by a key at the top
+// level of the file, or by the flag of the same name.
+type Setting struct {
+	Name  string
+	Type  string // as in a flag's help: int, bool, duration or string
+	Usage string
+	// Common is set if every command needs the setting. The others matter only
+	// to a process that serves requests.
+	Common bool
+
+	set func(cfg *metaetcd.Config, text string) error
+}
+
+// Settings returns all settings.
+func Settings() []Setting {
+	type config = metaetcd.Config
+	common := func(s Setting) Setting {
+		s.Common = true
+		return s
+	}
+	return []Setting{
+		common(number("segments", 0, func(c *config) *int { return &c.Sharding.Segments },
+			"number of leading path segments that determine a key's member; 0 means the whole key (default: as recorded)")),
+		common(setting("separator", "string", parseSeparator, func(c *config) *byte { return &c.Sharding.Separator },
+			"`character` that ends a path segment (default: as recorded, or /)")),
+		common(number("slots", 0, func(c *config) *int { return &c.Sharding.Slots },
+			"number of hash slots (default: as recorded, or 4096)")),
+		common(number("member-max-txn-ops", 20, func(c *config) *int { return &c.MemberTxnOps },
+			"the --max-txn-ops of the members (default 128)")),
+		duration("member-timeout", func(c *config) *time.Duration { return &c.MemberTimeout },
+			"how long to wait for a member's response to a write before reading the outcome from its log (default 2s)"),
+		duration("away-timeout", func(c *config) *time.Duration { return &c.AwayTimeout },
+			"how long reads wait for an unavailable member before they fail (default: until their deadline)"),
+		number("cache-entries", 0, func(c *config) *int { return &c.CacheEntries },
+			"number of keys whose metadata is cached, so that writing them needs no read (default 65536)"),
+		number("log-bytes", 0, func(c *config) *int64 { return &c.LogBytes },
+			"memory for recent events, in `bytes` (default 67108864)"),
+		duration("watch-progress-notify-interval", func(c *config) *time.Duration { return &c.ProgressInterval },
+			"how long a watch that asks for progress notifications is idle before it gets one (default 5s)"),
+		setting("canary", "bool", parseBool, func(c *config) *bool { return &c.Canary },
+			"make the members verify all cached key state, which is slower; for trying out a new version"),
+	}
+}
+
+func setting[T any](name, kind string, parse func(string) (T, error), field func(*metaetcd.Config) *T, usage string) Setting {
+	return Setting{Name: name, Type: kind, Usage: usage, set: func(cfg *metaetcd.Config, text string) (err error) {
+		*field(cfg), err = parse(text)
+		return err
+	}}
+}
+
+// number returns a setting that is at least minimum, or 0 for its default.
+func number[N int | int64](name string, minimum N, field func(*metaetcd.Config) *N, usage string) Setting {
+	return setting(name, "int", func(text string) (N, error) { return parseNumber(text, minimum) }, field, usage)
+}
+
+func parseNumber[N int | int64](text string, minimum N) (N, error) {
+	n, err := strconv.ParseInt(text, 0, 64)
+	if err != nil || int64(N(n)) != n || n != 0 && N(n) < minimum {
+		return 0, fmt.Errorf("want a whole number of at least %d", minimum)
+	}
+	return N(n), nil
+}
+
+func duration(name string, field func(*metaetcd.Config) *time.Duration, usage string) Setting {
+	return setting(name, "duration", func(text string) (time.Duration, error) {
+		d, err := time.ParseDuration(text)
+		if err != nil || d < 0 {
+			return 0, errors.New("want a duration like 500ms, 5s or 10m")
+		}
+		return d, nil
+	}, field, usage)
+}
+
+func parseBool(text string) (bool, error) {
+	b, err := strconv.ParseBool(text)
+	if err != nil {
+		return false, errors.New("want true or false")
+	}
+	return b, nil
+}
+
+func parseSeparator(text string) (byte, error) {
+	switch len(text) {
+	case 0:
+		return 0, nil
+	case 1:
+		return text[0], nil
+	}
+	return 0, errors.New("want a single byte, like /")
+}
+
+// Set checks the value of a setting, and replaces the file's with it.
+func (f *File) Set(name, text string) error {
+	for _, s := range Settings() {
+		if s.Name != name {
+			continue
+		}
+		if err := s.set(&metaetcd.Config{}, text); err != nil {
+			return err
+		}
+		if f.settings == nil {
+			f.settings = map[string]string{}
+		}
+		f.settings[name] = text
+		return nil
+	}
+	return errors.New("unknown setting")
+}
+
+// Has reports whether a setting is given, even if as 0.
+func (f *File) Has(name string) bool {
+	_, ok := f.settings[name]
+	return ok
+}
+
+// progressInterval is the default for Config.ProgressInterval. A kube-apiserver
+// resumes a watch at the last revision that it has heard of, and compacts what
+// is older than five minutes. With etcd's default of ten minutes, every quiet
+// watch would be compacted when its server restarts.
+const progressInterval = 5 * time.Second
+
+// Config returns the settings, without any clients.
+func (f *File) Config() (metaetcd.Config, error) {
+	var cfg metaetcd.Config
+	for _, s := range Settings() {
+		if text, ok := f.settings[s.Name]; ok {
+			if err := s.set(&cfg, text); err != nil {
+				return cfg, fmt.Errorf("%s: %w", s.Name, err)
+			}
+		}
+	}
+	if cfg.ProgressInterval == 0 {
+		cfg.ProgressInterval = progressInterval
+	}
+	return cfg, nil
+}
