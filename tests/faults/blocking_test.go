@@ -2,6 +2,7 @@ package faults
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -42,14 +43,27 @@ func TestRangeDeleteWhileMemberUnavailable(t *testing.T) {
 		}
 	}()
 
-	lost.Refuse()
+	// The member fails only once the delete takes its locks. A process that
+	// knows of the failure earlier waits without locking anything.
+	fail := sync.OnceFunc(lost.Refuse)
+	atLock := func(p phase.Phase) func() {
+		if p == phase.Lock {
+			fail()
+		}
+		return func() {}
+	}
+	b.processes[0].faults.around.Store(&atLock)
 	var deleting errgroup.Group
 	ctx := requestContext(t)
 	deleting.Go(func() error {
 		_, err := b.processes[0].meta.Delete(ctx, "g", clientv3.WithPrefix())
 		return err
 	})
-	<-locked
+	select {
+	case <-locked:
+	case <-ctx.Done():
+		require.Fail(t, "the delete did not lock the first member")
+	}
 	for range 10 {
 		for _, p := range b.processes {
 			_, err := p.meta.Put(requestContext(t), healthy, "meanwhile")
