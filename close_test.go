@@ -119,6 +119,7 @@ var waitingMethods = map[string]func(ctx context.Context, c *Client, lease clien
 var localMethods = map[string]func(ctx context.Context, c *Client){
 	"ClosedRevision":  func(_ context.Context, c *Client) { c.ClosedRevision() },
 	"RequestProgress": func(ctx context.Context, c *Client) { _ = c.RequestProgress(ctx) },
+	"Topology":        func(ctx context.Context, c *Client) { _, _ = c.Topology(ctx) },
 	"Close":           func(_ context.Context, c *Client) { _ = c.Close() },
 }
 

@@ -63,7 +63,7 @@ func TestConfigDefaults(t *testing.T) {
 	require.Equal(t, 65_536, cfg.CacheEntries)
 	require.EqualValues(t, 64<<20, cfg.LogBytes)
 	require.Equal(t, 10*time.Minute, cfg.ProgressInterval)
-	require.Equal(t, Sharding{Slots: 4096}, cfg.Sharding)
+	require.Zero(t, cfg.Sharding, "an unset sharding adopts the recorded one")
 	set := Config{Coordinator: cfg.Coordinator, MemberTxnOps: 20, MemberTimeout: 1, CacheEntries: 1, LogBytes: 1, ProgressInterval: 1}
 	require.NoError(t, set.withDefaults())
 	require.Equal(t, 20, set.MemberTxnOps)

@@ -101,8 +101,8 @@ var (
 	ErrNotEmpty error = topology.ErrNotEmpty
 	// ErrSlots means that Sharding.Slots differs from the recorded value.
 	ErrSlots error = topology.ErrSlots
-	// ErrSharding means that Sharding.Segments or Sharding.Separator differs
-	// from the recorded value.
+	// ErrSharding means that Placement, Sharding.Segments or
+	// Sharding.Separator differs from the recorded value.
 	ErrSharding error = topology.ErrPolicy
 	// ErrWrongCoordinator means that the coordinator is not the recorded etcd
 	// cluster. See [WrongCoordinatorError].

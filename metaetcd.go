@@ -30,9 +30,14 @@ type Config struct {
 	// Members lists all clusters that store keys. They are identified by name;
 	// their order does not matter.
 	Members []Member
-	// Sharding decides which member a key lives on. It is recorded when the
-	// meta cluster is created, and must be the same from then on. By default,
-	// each key is placed by its whole name.
+	// Placement puts parts of the keyspace on chosen members. Rules may nest,
+	// and the innermost one places a key. Their order does not matter.
+	Placement []Rule
+	// Sharding places the keys that no rule covers. By default, each key is
+	// placed by its whole name.
+	//
+	// Placement and Sharding are recorded when the meta cluster is created. A
+	// client that sets neither adopts what is recorded; any other must match.
 	Sharding Sharding
 
 	// Logger receives the start and end of each outage, changes in ownership of
@@ -125,7 +130,7 @@ type Config struct {
 func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 	e := engine.Config{
 		Coordinator: cfg.Coordinator,
-		Slots:       cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
+		Slots:       cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator}, Rules: rules(cfg.Placement),
 		MaxTxnOps: cfg.MemberTxnOps, Timeout: cfg.MemberTimeout, AwayTimeout: cfg.AwayTimeout, CacheEntries: cfg.CacheEntries, LogBytes: cfg.LogBytes,
 		ProgressInterval: cfg.ProgressInterval, Canary: cfg.Canary, Logger: cfg.Logger, Metrics: counters, Tracer: tracing.New(cfg.Tracing),
 	}
@@ -140,7 +145,7 @@ func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 const minTxnOps = 20
 
 // withDefaults fills in unset fields and rejects invalid ones. topology.Open
-// validates the members' names and Sharding.
+// validates the members' names, Placement and Sharding.
 func (cfg *Config) withDefaults() error {
 	if cfg.Coordinator == nil {
 		return invalid("Config.Coordinator is missing")
@@ -153,7 +158,6 @@ func (cfg *Config) withDefaults() error {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
-	cfg.Sharding = cfg.Sharding.withDefaults()
 	if ops := cfg.MemberTxnOps; 0 < ops && ops < minTxnOps {
 		return invalid("Config.MemberTxnOps is %d, but the minimum is %d", ops, minTxnOps)
 	}

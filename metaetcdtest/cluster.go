@@ -93,6 +93,7 @@ func (c *Cluster) config(t testing.TB, client func(*Node, testing.TB) *clientv3.
 	cfg := metaetcd.Config{
 		Coordinator: client(c.Coordinator, t),
 		Sharding:    c.opts.sharding,
+		Placement:   c.opts.placement,
 		Logger:      c.logs.logger(c.opts.logger),
 		Canary:      c.logs.canary(),
 	}

@@ -56,6 +56,14 @@ func ExampleWithSharding() {
 	// Output: 2
 }
 
+func ExampleWithPlacement() {
+	t := newExample()
+	defer t.end()
+	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithPlacement(metaetcd.Rule{Prefix: "/events/", Members: []string{"member-1"}}))
+	fmt.Println(cluster.Config().Placement)
+	// Output: [prefix "/events/"]
+}
+
 func ExampleWithServers() {
 	t := newExample()
 	defer t.end()

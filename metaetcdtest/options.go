@@ -17,6 +17,7 @@ type Option func(*options)
 
 type options struct {
 	sharding     metaetcd.Sharding
+	placement    []metaetcd.Rule
 	servers      int
 	coordinators int
 	noFsync      bool
@@ -39,6 +40,12 @@ func newOptions(opts []Option) *options {
 // determines its member.
 func WithSharding(s metaetcd.Sharding) Option {
 	return func(o *options) { o.sharding = s }
+}
+
+// WithPlacement sets the placement rules of the meta cluster. They refer to the
+// members by the names that [New] gives them.
+func WithPlacement(rules ...metaetcd.Rule) Option {
+	return func(o *options) { o.placement = rules }
 }
 
 // WithServers makes every member, and the etcd of [Plain], a cluster of n

@@ -78,6 +78,7 @@ type Config struct {
 	Members     []Member
 	Slots       int // in the whole meta cluster
 	Policy      keyspace.Policy
+	Rules       []keyspace.Rule
 
 	MaxTxnOps        int           // the members' --max-txn-ops
 	Timeout          time.Duration // for one request to a member
@@ -219,7 +220,7 @@ func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
 	}
 	coordinator := e.servers[coordinatorName]
 	return topology.Open(ctx, coordinator.PlainKV(), ms, topology.Spec{
-		Slots: e.cfg.Slots, Policy: e.cfg.Policy, MaxTxnOps: e.maxTxnOps, CoordinatorVersion: coordinator.Version, AllowMissing: true,
+		Slots: e.cfg.Slots, Policy: e.cfg.Policy, Rules: e.cfg.Rules, MaxTxnOps: e.maxTxnOps, CoordinatorVersion: coordinator.Version, AllowMissing: true,
 	})
 }
 
@@ -233,10 +234,7 @@ func (e *Engine) openTopology(ctx context.Context) error {
 	if e.id, err = e.topology(ctx); err != nil {
 		return err
 	}
-	if e.ring, err = keyspace.NewRing(e.id.Names, e.id.Slots, e.id.Policy); err != nil {
-		return err
-	}
-	e.ring = e.ring.Numbered(e.id.Numbers)
+	e.ring = e.id.Ring
 	e.Metrics.Names = e.ring.Names()
 	for _, i := range e.id.Missing {
 		e.unchecked[i] = make(chan struct{})
@@ -254,6 +252,12 @@ func (e *Engine) openTopology(ctx context.Context) error {
 	}
 	return nil
 }
+
+// Topology returns the topology that the process was opened with.
+func (e *Engine) Topology() topology.Info { return e.id }
+
+// Endpoints returns the endpoints of a member's client.
+func (e *Engine) Endpoints(member string) []string { return e.clients[member].Endpoints() }
 
 // compactionMember returns the member that keeps the authoritative record of
 // the compacted revision.

@@ -5,29 +5,39 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strconv"
 )
 
 // The versions of the storage format, which covers the header and all reserved
-// records. A meta cluster keeps the format with which it was created. The two
-// differ only in where they place a key that equals a sharding prefix without
-// its last separator (see keyspace.Policy). A release that knows only the first
-// must not open a meta cluster that uses the second.
+// records. They differ only in where they place keys, so a release must not
+// open a meta cluster whose format it does not know.
 const (
-	TopologyFormat      = 2 // such a key is placed independently
-	TopologyFormatNamed = 3 // it is placed with the keys below the prefix
+	// TopologyFormat places a key that equals a sharding prefix without its
+	// last separator independently (see keyspace.Policy).
+	TopologyFormat = 2
+	// TopologyFormatNamed places that key with the keys below the prefix.
+	TopologyFormatNamed = 3
+	// TopologyFormatRules adds placement rules to TopologyFormatNamed.
+	TopologyFormatRules = 4
 )
 
-// TopologyFormatFor returns the format for a new meta cluster. With whole-key sharding
-// the formats are equivalent, so it picks the one that older releases can open.
-func TopologyFormatFor(segments int) int {
-	if segments > 0 {
+// TopologyFormatFor returns the format for a new meta cluster: the oldest that
+// can express its placement, so that as many releases as possible can open it.
+func TopologyFormatFor(segments, rules int) int {
+	switch {
+	case rules > 0:
+		return TopologyFormatRules
+	case segments > 0:
 		return TopologyFormatNamed
 	}
 	return TopologyFormat
 }
 
+// KnownFormats names the formats that this version can read.
+const KnownFormats = "2 to 4"
+
 // KnowsFormat reports whether this version can read a format.
-func KnowsFormat(format int) bool { return format == TopologyFormat || format == TopologyFormatNamed }
+func KnowsFormat(format int) bool { return TopologyFormat <= format && format <= TopologyFormatRules }
 
 // ErrTopologyFormat reports a member that another version of metaetcd has
 // initialized.
@@ -48,6 +58,34 @@ type TopologyRecord struct {
 	Segments      int    `json:"segments"`
 	Separator     byte   `json:"separator"`             // the byte that ends a segment
 	CoordinatorID uint64 `json:"coordinator_id,string"` // cluster ID of the coordinator
+
+	Placement []TopologyRule `json:"placement,omitempty"` // in canonical order
+}
+
+// TopologyRule is a placement rule; see keyspace.Rule.
+type TopologyRule struct {
+	Prefix   QuotedKey `json:"prefix,omitempty"`
+	Start    QuotedKey `json:"start,omitempty"`
+	End      QuotedKey `json:"end,omitempty"`
+	Members  []string  `json:"members,omitempty"`
+	Segments int       `json:"segments,omitempty"`
+}
+
+// QuotedKey is a key in a JSON record. It is stored with the escapes of a Go
+// string literal, because JSON strings cannot hold arbitrary bytes.
+type QuotedKey string
+
+// MarshalText implements encoding.TextMarshaler.
+func (k QuotedKey) MarshalText() ([]byte, error) {
+	quoted := strconv.QuoteToASCII(string(k))
+	return []byte(quoted[1 : len(quoted)-1]), nil
+}
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (k *QuotedKey) UnmarshalText(text []byte) error {
+	key, err := strconv.Unquote(`"` + string(text) + `"`)
+	*k = QuotedKey(key)
+	return err
 }
 
 // TopologyMember is a member's number and name. Stored data refers to members
@@ -81,7 +119,7 @@ func ParseTopology(b []byte) (TopologyRecord, error) {
 	case probe.Format < 1:
 		return TopologyRecord{}, fmt.Errorf("%w: topology without a format", ErrMalformed)
 	case !KnowsFormat(probe.Format):
-		return TopologyRecord{Format: probe.Format}, fmt.Errorf("%w: %d, this version knows %d and %d", ErrTopologyFormat, probe.Format, TopologyFormat, TopologyFormatNamed)
+		return TopologyRecord{Format: probe.Format}, fmt.Errorf("%w: %d, this version knows %s", ErrTopologyFormat, probe.Format, KnownFormats)
 	}
 	var t TopologyRecord
 	d := json.NewDecoder(bytes.NewReader(b))
@@ -91,6 +129,9 @@ func ParseTopology(b []byte) (TopologyRecord, error) {
 	}
 	if t.Slots < 1 || t.Segments < 0 || len(t.Members) == 0 {
 		return TopologyRecord{}, fmt.Errorf("%w: topology with %d slots, %d segments, %d members", ErrMalformed, t.Slots, t.Segments, len(t.Members))
+	}
+	if (t.Format == TopologyFormatRules) != (len(t.Placement) > 0) {
+		return TopologyRecord{}, fmt.Errorf("%w: topology of format %d with %d placement rules", ErrMalformed, t.Format, len(t.Placement))
 	}
 	if err := t.checkNumbers(); err != nil {
 		return TopologyRecord{}, err

@@ -57,7 +57,8 @@ func TestTopologyGolden(t *testing.T) {
 // only if that release would place its keys differently.
 func TestFormatOfNewMetaClusters(t *testing.T) {
 	for segments, want := range []int{2, 3, 3, 3} {
-		require.Equal(t, want, TopologyFormatFor(segments))
+		require.Equal(t, want, TopologyFormatFor(segments, 0))
+		require.Equal(t, 4, TopologyFormatFor(segments, 1))
 	}
 }
 
@@ -94,7 +95,7 @@ func TestParseTopologyOfAnotherVersion(t *testing.T) {
 	got, err := ParseTopology([]byte(`{"format":1,"slots":"many","members":["a"]}`))
 	require.ErrorIs(t, err, ErrTopologyFormat)
 	require.NotErrorIs(t, err, ErrMalformed)
-	require.EqualError(t, err, "metaetcd: unknown topology format: 1, this version knows 2 and 3")
+	require.EqualError(t, err, "metaetcd: unknown topology format: 1, this version knows "+KnownFormats)
 	require.Equal(t, TopologyRecord{Format: 1}, got)
 }
 

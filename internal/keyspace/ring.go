@@ -23,7 +23,13 @@ type Ring struct {
 	numbers []int    // member numbers, parallel to names
 	policy  Policy   // canonical
 	owner   []int    // slot -> member
-	holders []int    // the members that own a slot, ascending
+	hashed  int      // the slots below this are for keys that no rule covers
+	holders []int    // the members that own such a slot, ascending
+
+	rules     []Rule       // canonical
+	placed    []placedRule // parallel to rules
+	regions   []region     // nil without rules
+	separator byte         // of the rules
 }
 
 // NewRing assigns slots to the named members. The names may be in any order.
@@ -41,7 +47,7 @@ func NewRing(names []string, slots int, p Policy) (*Ring, error) {
 	if p.Segments < 0 {
 		return nil, fmt.Errorf("metaetcd: sharding by %d segments", p.Segments)
 	}
-	r := &Ring{names: slices.Sorted(slices.Values(names)), policy: p.canonical(), owner: make([]int, slots)}
+	r := &Ring{names: slices.Sorted(slices.Values(names)), policy: p.canonical(), owner: make([]int, slots), hashed: slots}
 	for i := range r.names {
 		r.numbers = append(r.numbers, i+1)
 	}
@@ -102,14 +108,6 @@ func (r *Ring) Numbered(numbers []int) *Ring {
 	return &x
 }
 
-// WithPolicy returns a copy of the ring with another policy. Members keep their
-// slots.
-func (r *Ring) WithPolicy(p Policy) *Ring {
-	x := *r
-	x.policy = p.canonical()
-	return &x
-}
-
 // Number returns the number of a member.
 func (r *Ring) Number(member int) int { return r.numbers[member] }
 
@@ -138,21 +136,21 @@ func (r *Ring) Names() []string { return slices.Clone(r.names) }
 // equal.
 func (r *Ring) Policy() Policy { return r.policy }
 
-// Slots returns the number of slots.
+// Slots returns the number of slots, including those of the rules.
 func (r *Ring) Slots() int { return len(r.owner) }
 
 // Slot returns the slot of a key.
 func (r *Ring) Slot(key []byte) int {
-	n, shared := r.policy.route(key)
-	if !shared && r.policy.isPrefixKey(key) {
-		var d xxhash.Digest // avoids appending to the caller's key
-		d.Reset()
-		_, _ = d.Write(key)
-		_, _ = d.Write([]byte{r.policy.Separator})
-		return int(d.Sum64() % uint64(len(r.owner)))
+	if r.regions != nil {
+		if in := r.regions[r.regionAt(key)]; in.rule != NoRule {
+			return r.ruledSlot(in, key)
+		}
 	}
-	return int(xxhash.Sum64(key[:n]) % uint64(len(r.owner)))
+	return r.hashedSlot(key)
 }
+
+// hashedSlot returns the slot that a key has if no rule covers it.
+func (r *Ring) hashedSlot(key []byte) int { return int(r.policy.hash(key) % uint64(r.hashed)) }
 
 // Owner returns the member that owns a slot.
 func (r *Ring) Owner(slot int) int { return r.owner[slot] }

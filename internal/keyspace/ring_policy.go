@@ -1,6 +1,10 @@
 package keyspace
 
-import "bytes"
+import (
+	"bytes"
+
+	"github.com/cespare/xxhash/v2"
+)
 
 // DefaultSeparator ends a segment of a key unless the Policy names another
 // byte.
@@ -56,4 +60,17 @@ func (p Policy) route(key []byte) (n int, shared bool) {
 		n += i + 1
 	}
 	return n, true
+}
+
+// hash returns the hash of a key's routing part.
+func (p Policy) hash(key []byte) uint64 {
+	n, shared := p.route(key)
+	if shared || !p.isPrefixKey(key) {
+		return xxhash.Sum64(key[:n])
+	}
+	var d xxhash.Digest // avoids appending to the caller's key
+	d.Reset()
+	_, _ = d.Write(key)
+	_, _ = d.Write([]byte{p.Separator})
+	return d.Sum64()
 }

@@ -50,7 +50,7 @@ func TestCanonicalPolicy(t *testing.T) {
 
 func TestPrefixSharesASlot(t *testing.T) {
 	r := mustNew(t, memberNames(3), slots, Policy{Segments: 2})
-	separate, whole := r.WithPolicy(Policy{Segments: 2, SeparatePrefixKey: true}), r.WithPolicy(Policy{})
+	separate, whole := mustNew(t, memberNames(3), slots, Policy{Segments: 2, SeparatePrefixKey: true}), mustNew(t, memberNames(3), slots, Policy{})
 	rapid.Check(t, func(t *rapid.T) {
 		segment := rapid.StringMatching(`[a-z]{0,4}`)
 		prefix := segment.Draw(t, "first") + "/" + segment.Draw(t, "second") + "/"

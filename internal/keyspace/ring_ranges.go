@@ -12,15 +12,42 @@ import (
 // range.
 func (r *Ring) MembersOf(key, end []byte) []int {
 	whole := RangeOf(key, end)
-	if whole.Single() {
+	switch {
+	case whole.Single():
 		return []int{r.MemberOf(key)}
-	}
-	if whole.Empty() {
+	case whole.Empty():
 		return nil
+	case r.regions == nil:
+		return r.membersIn(whole, NoRule)
 	}
 	var members []int
+	for i := r.regionAt(key); ; i++ {
+		part, last := whole, i == len(r.regions)-1 || !whole.Contains(r.regions[i+1].from)
+		if !last {
+			part.End = r.regions[i+1].from
+		}
+		if bytes.Equal(part.End, noEnd) && !last { // the region holds only the empty key
+			whole.Key = part.End
+			continue
+		}
+		for _, m := range r.membersIn(part, r.regions[i].rule) {
+			members = insert(members, m)
+		}
+		if last {
+			return members
+		}
+		whole.Key = part.End
+	}
+}
+
+// membersIn is MembersOf for a non-empty range whose keys have the same rule.
+func (r *Ring) membersIn(whole Range, rule int) (members []int) {
+	policy, holders, key, end := r.policy, r.holders, whole.Key, whole.End
+	if rule != NoRule {
+		policy, holders = r.placed[rule].policy, r.placed[rule].members
+	}
 	// If the separator is 0xff, the end of a prefix may begin another prefix.
-	for n, shared := r.policy.route(key); shared; n, shared = r.policy.route(key) {
+	for n, shared := policy.route(key); shared; n, shared = policy.route(key) {
 		members = insert(members, r.MemberOf(key))
 		behind := Prefix(key[:n]).End
 		if !whole.Contains(behind) { // also if the prefix has no end, as {0} is below key
@@ -32,9 +59,9 @@ func (r *Ring) MembersOf(key, end []byte) []int {
 	// so do the keys formed by appending zeros to it. If the range contains all
 	// of those, it covers every slot.
 	if whole.Unbounded() || !isZeros(key, end) {
-		return slices.Clone(r.holders)
+		return slices.Clone(holders)
 	}
-	for n := len(key); n < len(end) && len(members) < len(r.holders); n++ {
+	for n := len(key); n < len(end) && len(members) < len(holders); n++ {
 		members = insert(members, r.MemberOf(end[:n]))
 	}
 	return members
@@ -46,6 +73,12 @@ func (r *Ring) OneSlot(key, end []byte) (slot int, shared bool) {
 	whole := RangeOf(key, end)
 	if whole.Single() {
 		return r.Slot(key), true
+	}
+	if r.regions != nil {
+		i := r.regionAt(key)
+		if r.regions[i].rule != NoRule || i+1 < len(r.regions) && whole.Contains(r.regions[i+1].from) {
+			return 0, false
+		}
 	}
 	if n, shared := r.policy.route(key); shared && !whole.Empty() && !whole.Contains(Prefix(key[:n]).End) {
 		return r.Slot(key), true

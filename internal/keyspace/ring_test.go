@@ -89,7 +89,7 @@ func TestGolden(t *testing.T) {
 	require.Equal(t, 2319, byPrefix.Slot([]byte("/registry/pods")))
 	require.Equal(t, 3399, byPrefix.Slot([]byte("/registry")))
 
-	separate := byPrefix.WithPolicy(Policy{Segments: 3, SeparatePrefixKey: true}) // topology format 2
+	separate := mustNew(t, []string{"a", "b", "c"}, slots, Policy{Segments: 3, SeparatePrefixKey: true}) // topology format 2
 	require.Equal(t, 2319, separate.Slot([]byte("/registry/pods/default/nginx")))
 	require.Equal(t, 3882, separate.Slot([]byte("/registry/pods")))
 	require.Equal(t, 3399, separate.Slot([]byte("/registry")))

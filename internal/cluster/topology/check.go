@@ -21,6 +21,10 @@ func (o *opener) check(v *view) error {
 			return err
 		}
 	}
+	var err error
+	if o.ring, err = RingOf(o.want); err != nil {
+		return fmt.Errorf("%w: topology: %w", format.ErrMalformed, err)
+	}
 	return nil
 }
 
@@ -56,9 +60,10 @@ func (o *opener) checkDistinct(v *view) error {
 }
 
 // checkFormats adopts the format of the existing records, or of an import in
-// progress, because the format determines where keys live.
+// progress, because the format determines where keys live. It also adopts
+// their placement if the Spec has none.
 func (o *opener) checkFormats(v *view) error {
-	o.want.Format = format.TopologyFormatFor(o.want.Segments)
+	o.want.Format = format.TopologyFormatFor(o.want.Segments, len(o.want.Placement))
 	for i, m := range v.members {
 		switch {
 		case m.topo != nil && !format.KnowsFormat(m.topo.Format):
@@ -66,15 +71,21 @@ func (o *opener) checkFormats(v *view) error {
 			if m.topo.Format < format.TopologyFormat {
 				got += ": stop all processes and run `metaetcd upgrade`"
 			}
-			return o.mismatch(ErrFormat, i, fmt.Sprintf("%d or %d", format.TopologyFormat, format.TopologyFormatNamed), got)
+			return o.mismatch(ErrFormat, i, format.KnownFormats, got)
 		case m.topo != nil:
-			o.want.Format = m.topo.Format
+			o.adoptFrom(*m.topo)
 		case m.importing != nil:
-			o.want.Format = m.importing.Topology.Format
+			o.adoptFrom(m.importing.Topology)
 		}
 	}
-	o.ring = o.ring.WithPolicy(PolicyOf(o.want))
 	return nil
+}
+
+func (o *opener) adoptFrom(t format.TopologyRecord) {
+	o.want.Format = t.Format
+	if o.adopt {
+		o.want.Slots, o.want.Segments, o.want.Separator, o.want.Placement = t.Slots, t.Segments, t.Separator, t.Placement
+	}
 }
 
 // checkIdentities rejects members of other meta clusters, and clients that lead
@@ -144,8 +155,12 @@ func (o *opener) checkNumbers(v *view) error {
 
 func (o *opener) checkRecords(v *view) error {
 	for i, m := range v.members {
-		switch {
-		case m.topo == nil:
+		if m.topo == nil {
+			continue
+		}
+		switch want, got := firstDifference(RulesOf(*m.topo), RulesOf(o.want)); {
+		case want != got:
+			return o.mismatch(ErrPolicy, i, want, got)
 		case m.topo.Slots != o.want.Slots:
 			return o.mismatch(ErrSlots, i, strconv.Itoa(m.topo.Slots), strconv.Itoa(o.want.Slots))
 		case m.topo.Segments != o.want.Segments || m.topo.Separator != o.want.Separator:
@@ -204,8 +219,12 @@ func numbers(r format.TopologyRecord) string {
 }
 
 func policy(r format.TopologyRecord) string {
-	if r.Segments == 0 {
-		return "the whole key"
+	text := "the whole key"
+	if r.Segments > 0 {
+		text = fmt.Sprintf("the first %d segments, ended by %q", r.Segments, r.Separator)
 	}
-	return fmt.Sprintf("the first %d segments, ended by %q", r.Segments, r.Separator)
+	if len(r.Placement) > 0 {
+		text = fmt.Sprintf("%d rules with the separator %q, and otherwise %s", len(r.Placement), r.Separator, text)
+	}
+	return text
 }

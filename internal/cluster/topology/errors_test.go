@@ -197,12 +197,12 @@ func TestErrors(t *testing.T) {
 				topo := string(s.etcds["a"].Get(format.KeyTopology))
 				etcdfake.Seed(s.t, s.etcds["a"], format.KeyTopology, []byte(strings.Replace(topo, `"format":2`, `"format":1`, 1)))
 			},
-			kind: topology.ErrFormat, member: "a", text: []string{"another version of metaetcd", "want 2 or 3", "got 1", "metaetcd upgrade"},
+			kind: topology.ErrFormat, member: "a", text: []string{"another version of metaetcd", "want " + format.KnownFormats, "got 1", "metaetcd upgrade"},
 		},
 		"the format of a newer version": {
 			created: true,
-			damage:  func(s *setup) { s.setFormat(s.t, format.KeyTopology, 4, "c") },
-			kind:    topology.ErrFormat, member: "c", text: []string{"want 2 or 3", "got 4"},
+			damage:  func(s *setup) { s.setFormat(s.t, format.KeyTopology, 99, "c") },
+			kind:    topology.ErrFormat, member: "c", text: []string{"want " + format.KnownFormats, "got 99"},
 		},
 		"members of two formats": {
 			created: true,

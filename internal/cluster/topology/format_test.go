@@ -38,7 +38,8 @@ func (w *etcdSet) setFormat(t *testing.T, key string, version int, members ...st
 func movedKey(t *testing.T, info topology.Info) (key, format2Member, named string) {
 	r, err := keyspace.NewRing(info.Names, info.Slots, keyspace.Policy{Segments: 1})
 	require.NoError(t, err)
-	old := r.WithPolicy(keyspace.Policy{Segments: 1, SeparatePrefixKey: true})
+	old, err := keyspace.NewRing(info.Names, info.Slots, keyspace.Policy{Segments: 1, SeparatePrefixKey: true})
+	require.NoError(t, err)
 	for i := 0; ; i++ {
 		key = fmt.Sprintf("k%d", i)
 		if a, n := old.MemberOf([]byte(key)), r.MemberOf([]byte(key)); a != n {

@@ -12,7 +12,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // Import is a meta cluster under construction, which receives the keys of
@@ -26,7 +25,6 @@ import (
 // count as compacted.
 type Import struct {
 	Info
-	Ring *keyspace.Ring // indexes members as Info.Names does
 
 	// Begun is true if an earlier run has left keys on the members.
 	Begun bool
@@ -80,7 +78,7 @@ func prepareImport(
 	if err != nil {
 		return nil, err
 	}
-	f.Info, f.Ring = o.info(), o.ring
+	f.Info = o.info()
 	return f, nil
 }
 

@@ -43,11 +43,13 @@ import (
 // DefaultSlots is the slot count if Spec sets none.
 const DefaultSlots = 4096
 
-// Spec holds the settings that a meta cluster is created with. Slots and Policy
-// must match each time it is opened.
+// Spec holds the settings that a meta cluster is created with. Slots, Policy
+// and Rules must match each time it is opened, unless all three are unset: then
+// the recorded ones are adopted.
 type Spec struct {
 	Slots  int             // 0 means DefaultSlots
 	Policy keyspace.Policy // Only Segments and Separator count. The records' format decides the rest.
+	Rules  []keyspace.Rule
 
 	MaxTxnOps int // the members' --max-txn-ops; 0 means etcd's default
 
@@ -76,8 +78,10 @@ type Info struct {
 	Compacted     int      // index of the member that keeps the compacted revision
 	Slots         int
 	Policy        keyspace.Policy
-	Fresh         bool  // this call created some of the records
-	Missing       []int // indexes of unchecked members; see Spec.AllowMissing
+	Ring          *keyspace.Ring        // indexes members as Names does
+	Record        format.TopologyRecord // without Member
+	Fresh         bool                  // this call created some of the records
+	Missing       []int                 // indexes of unchecked members; see Spec.AllowMissing
 }
 
 // Open creates the records of a new meta cluster, or checks those of an
@@ -119,7 +123,8 @@ type opener struct {
 	version     Version  // the coordinator's
 	members     []Member // sorted by name
 	names       []string
-	ring        *keyspace.Ring // uses the policy of want, once its format is known
+	ring        *keyspace.Ring // of want, once the records have been checked
+	adopt       bool           // Spec sets no placement
 	chunk       int            // records created per transaction
 
 	// want is the record expected on every member, except for the member's own
@@ -136,9 +141,6 @@ type opener struct {
 }
 
 func newOpener(coordinator pb.KVClient, members []Member, spec Spec) (*opener, error) {
-	if spec.Slots == 0 {
-		spec.Slots = DefaultSlots
-	}
 	o := &opener{coordinator: coordinator, version: spec.CoordinatorVersion, members: slices.Clone(members), chunk: maxChunk, guard: unclaimed, begin: 1, allowMissing: spec.AllowMissing, begun: time.Now()}
 	if spec.MaxTxnOps > 0 {
 		o.chunk = max(min(maxChunk, spec.MaxTxnOps-1), 1)
@@ -147,13 +149,10 @@ func newOpener(coordinator pb.KVClient, members []Member, spec Spec) (*opener, e
 	for _, m := range o.members {
 		o.names = append(o.names, m.Name)
 	}
-	r, err := keyspace.NewRing(o.names, spec.Slots, spec.Policy)
-	if err != nil {
-		return nil, &Error{Kind: ErrConfig, Got: strings.TrimPrefix(err.Error(), "metaetcd: ")}
-	}
-	o.ring = r
-	o.want = format.TopologyRecord{
-		Slots: spec.Slots, Segments: r.Policy().Segments, Separator: r.Policy().Separator,
+	o.adopt = spec.Slots == 0 && spec.Policy == keyspace.Policy{} && len(spec.Rules) == 0
+	var err error
+	if o.want, err = spec.record(o.names); err != nil {
+		return nil, err
 	}
 	return o, nil
 }
@@ -209,15 +208,10 @@ func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
 	})
 }
 
-// PolicyOf returns the placement policy of a meta cluster.
-func PolicyOf(t format.TopologyRecord) keyspace.Policy {
-	return keyspace.Policy{Segments: t.Segments, Separator: t.Separator, SeparatePrefixKey: t.Format == format.TopologyFormat}
-}
-
 func (o *opener) info() Info {
 	in := Info{
 		ClusterID: o.want.ClusterID, CoordinatorID: o.want.CoordinatorID,
-		Names: o.names, Numbers: make([]int, len(o.names)), Slots: o.want.Slots, Policy: o.ring.Policy(), Fresh: o.fresh, Missing: o.missing,
+		Names: o.names, Numbers: make([]int, len(o.names)), Slots: o.want.Slots, Policy: o.ring.Policy(), Ring: o.ring, Record: o.want, Fresh: o.fresh, Missing: o.missing,
 	}
 	for _, m := range o.want.Members {
 		i := slices.Index(o.names, m.Name)

@@ -100,7 +100,7 @@ func (w *etcdSet) checkRecords(t require.TestingT, info topology.Info) {
 		topo, err := format.ParseTopology(e.Get(format.KeyTopology))
 		require.NoError(t, err)
 		require.Equal(t, format.TopologyRecord{
-			Format: format.TopologyFormatFor(info.Policy.Segments), ClusterID: info.ClusterID, Member: name, Members: numbered(info.Names), Compacted: 1, Slots: info.Slots,
+			Format: format.TopologyFormatFor(info.Policy.Segments, 0), ClusterID: info.ClusterID, Member: name, Members: numbered(info.Names), Compacted: 1, Slots: info.Slots,
 			Segments: info.Policy.Segments, Separator: info.Policy.Separator, CoordinatorID: coordinatorID,
 		}, topo)
 		want := []string{format.KeyTopology, format.KeyFence, format.KeyLock, format.KeyClock, format.KeyCompacted}

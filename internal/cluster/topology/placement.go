@@ -1,0 +1,88 @@
+package topology
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+)
+
+// record checks the placement of a Spec for the named members, and returns it
+// as a topology record has it.
+func (s Spec) record(names []string) (format.TopologyRecord, error) {
+	t := format.TopologyRecord{Slots: cmp.Or(s.Slots, DefaultSlots)}
+	r, err := keyspace.NewRing(names, t.Slots, s.Policy)
+	if err == nil {
+		r, err = r.WithRules(s.Rules, s.Policy.Separator)
+	}
+	if err != nil {
+		return t, &Error{Kind: ErrConfig, Got: strings.TrimPrefix(err.Error(), "metaetcd: ")}
+	}
+	t.Segments, t.Separator = r.Policy().Segments, r.Policy().Separator
+	for _, rule := range r.Rules() {
+		t.Separator = cmp.Or(s.Policy.Separator, keyspace.DefaultSeparator)
+		t.Placement = append(t.Placement, format.TopologyRule{
+			Prefix: format.QuotedKey(rule.Prefix), Start: format.QuotedKey(rule.Start), End: format.QuotedKey(rule.End), Members: rule.Members, Segments: rule.Segments,
+		})
+	}
+	return t, nil
+}
+
+// PolicyOf returns the policy for the keys that no rule covers.
+func PolicyOf(t format.TopologyRecord) keyspace.Policy {
+	return keyspace.Policy{Segments: t.Segments, Separator: t.Separator, SeparatePrefixKey: t.Format == format.TopologyFormat}
+}
+
+// RulesOf returns the placement rules of a meta cluster.
+func RulesOf(t format.TopologyRecord) []keyspace.Rule {
+	var rules []keyspace.Rule
+	for _, r := range t.Placement {
+		rules = append(rules, keyspace.Rule{Prefix: string(r.Prefix), Start: string(r.Start), End: string(r.End), Members: slices.Clone(r.Members), Segments: r.Segments})
+	}
+	return rules
+}
+
+// RingOf returns the ring of a meta cluster, with its rules and its members'
+// numbers.
+func RingOf(t format.TopologyRecord) (*keyspace.Ring, error) {
+	var (
+		names   []string
+		numbers []int
+	)
+	for _, m := range slices.SortedFunc(slices.Values(t.Members), func(a, b format.TopologyMember) int { return strings.Compare(a.Name, b.Name) }) {
+		names, numbers = append(names, m.Name), append(numbers, m.Number)
+	}
+	r, err := keyspace.NewRing(names, t.Slots, PolicyOf(t))
+	if err != nil {
+		return nil, err
+	}
+	return r.Numbered(numbers).WithRules(RulesOf(t), t.Separator)
+}
+
+// firstDifference describes the first rule in which two canonical lists differ.
+// Both results are empty if the lists are equal.
+func firstDifference(recorded, given []keyspace.Rule) (want, got string) {
+	for i := range max(len(recorded), len(given)) {
+		if i >= len(recorded) || i >= len(given) || !recorded[i].Equal(given[i]) {
+			return describeRule(recorded, i), describeRule(given, i)
+		}
+	}
+	return "", ""
+}
+
+func describeRule(rules []keyspace.Rule, i int) string {
+	switch {
+	case len(rules) == 0:
+		return "no placement rules"
+	case i >= len(rules):
+		return "no further rule"
+	}
+	members := "all members"
+	if len(rules[i].Members) > 0 {
+		members = list(rules[i].Members)
+	}
+	return fmt.Sprintf("the rule for %s on %s with segments %d", rules[i], members, rules[i].Segments)
+}
