@@ -26,13 +26,14 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
+	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 )
 
 type options struct {
 	members   []int
 	processes int
 	writers   int // per process and disk
-	limits    limits
+	limits    throttle.Limits
 	warmup    time.Duration
 	duration  time.Duration
 	layout    rig.Layout
@@ -47,8 +48,8 @@ func parse(args []string) (*options, error) {
 	members := fs.String("members", "1,2,4,8", "sizes of the meta clusters")
 	fs.IntVar(&o.processes, "processes", 3, "writing processes")
 	fs.IntVar(&o.writers, "writers", 128, "concurrent writers in each process, for each member")
-	fs.Int64Var(&o.limits.bytes, "bps", 1<<20, "bytes per second that each etcd may write; 0: any")
-	fs.Int64Var(&o.limits.operations, "iops", 0, "write operations per second of each etcd; 0: any")
+	fs.Int64Var(&o.limits.Bytes, "bps", 1<<20, "bytes per second that each etcd may write; 0: any")
+	fs.Int64Var(&o.limits.Operations, "iops", 0, "write operations per second of each etcd; 0: any")
 	fs.UintVar(&o.layout.MaxTxnOps, "max-txn-ops", 0, "the etcds' --max-txn-ops, which limits the size of a batch; 0: etcd's default")
 	fs.DurationVar(&o.warmup, "warmup", 10*time.Second, "time for connecting and writing before the measurement")
 	fs.DurationVar(&o.duration, "duration", 20*time.Second, "time of each measurement")
@@ -62,7 +63,7 @@ func parse(args []string) (*options, error) {
 	if o.members, err = rig.Numbers("members", *members, 1); err != nil {
 		return nil, err
 	}
-	if o.processes < 1 || o.writers < 1 || o.warmup <= 0 || o.duration <= 0 || o.limits.bytes < 0 || o.limits.operations < 0 {
+	if o.processes < 1 || o.writers < 1 || o.warmup <= 0 || o.duration <= 0 || o.limits.Bytes < 0 || o.limits.Operations < 0 {
 		return nil, errors.New("-processes, -writers, -warmup and -duration must be positive, and limits must not be negative")
 	}
 	return o, nil
@@ -73,15 +74,15 @@ func scale(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	t, err := newThrottle(o.layout.Dir, o.limits)
-	if errors.Is(err, errUnavailable) {
+	t, err := throttle.New(o.layout.Dir, o.limits)
+	if errors.Is(err, throttle.ErrUnavailable) {
 		fmt.Println("skipped:", err)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	o.layout.Cgroup = t.group
+	o.layout.Cgroup = t.Group
 	o.title(t)
 
 	sizes := append(append([]int{0}, o.members...), 0)

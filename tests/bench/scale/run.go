@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/chart"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
+	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 )
 
 // run is one measurement.
@@ -32,13 +33,13 @@ type run struct {
 func (r *run) rate() float64 { return float64(r.total.Updates) / r.elapsed.Seconds() }
 
 // run measures a plain etcd, if members is 0, or a meta cluster.
-func (o *options) run(ctx context.Context, t *throttle, members int) (_ *run, err error) {
-	defer func() { err = errors.Join(err, t.remove()) }()
+func (o *options) run(ctx context.Context, t *throttle.Disks, members int) (_ *run, err error) {
+	defer func() { err = errors.Join(err, t.Remove()) }()
 	cluster, err := o.start(members)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, t.lift(), cluster.Stop()) }()
+	defer func() { err = errors.Join(err, t.Lift(), cluster.Stop()) }()
 
 	r := &run{members: members, elapsed: o.duration}
 	from := time.Now().Add(o.warmup)
@@ -70,11 +71,11 @@ func (o *options) run(ctx context.Context, t *throttle, members int) (_ *run, er
 }
 
 // observe records the use of disks and processors during the measured time.
-func (r *run) observe(ctx context.Context, t *throttle, from time.Time) error {
+func (r *run) observe(ctx context.Context, t *throttle.Disks, from time.Time) error {
 	writtenAt := func(at time.Time) (map[string]int64, error) {
 		select {
 		case <-time.After(time.Until(at)):
-			return t.written()
+			return t.Written()
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -101,26 +102,12 @@ func (o *options) start(members int) (*rig.Cluster, error) {
 	return o.layout.Meta(members)
 }
 
-func (o *options) title(t *throttle) {
-	fmt.Printf("%d processors; each etcd is a process whose writes to device %s are limited to %s\n", runtime.NumCPU(), t.device, o.limits)
+func (o *options) title(t *throttle.Disks) {
+	fmt.Printf("%d processors; each etcd is a process whose writes to device %s are limited to %s\n", runtime.NumCPU(), t.Device, o.limits)
 	fmt.Printf("%d processes, each with a watch of all keys and %d writers per disk that compare-and-swap %d-byte values for %s\n\n",
 		o.processes, o.writers, valueSize, o.duration)
 	fmt.Printf("%-12s %13s %9s %9s %5s  %17s  %16s  %s\n",
 		"", "updates per s", "p50", "p99", "cpu", "events per update", "bytes per update", "written per s, by etcd")
-}
-
-func (l limits) String() string {
-	var of []string
-	if l.bytes > 0 {
-		of = append(of, mega(l.bytes)+"/s")
-	}
-	if l.operations > 0 {
-		of = append(of, fmt.Sprintf("%d operations/s", l.operations))
-	}
-	if len(of) == 0 {
-		return "nothing"
-	}
-	return strings.Join(of, " and ")
 }
 
 func (r *run) name() string {

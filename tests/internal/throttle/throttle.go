@@ -1,6 +1,6 @@
 //go:build linux
 
-package main
+package throttle
 
 import (
 	"errors"
@@ -25,24 +25,39 @@ const (
 	groupPrefix = "metaetcd-bench-"
 )
 
-// errUnavailable says why disks cannot be throttled here.
-var errUnavailable = errors.New("disks cannot be throttled here")
+// ErrUnavailable says why disks cannot be throttled here.
+var ErrUnavailable = errors.New("disks cannot be throttled here")
 
-// limits are what each etcd's disk may write per second; 0: without limit.
-type limits struct{ bytes, operations int64 }
+// Limits are what each etcd's disk may write per second; 0: without limit.
+type Limits struct{ Bytes, Operations int64 }
 
-// throttle makes control groups that limit writes to one device.
-type throttle struct {
-	device string // major:minor
-	limits limits
+func (l Limits) String() string {
+	var of []string
+	if l.Bytes > 0 {
+		of = append(of, fmt.Sprintf("%.2f MB/s", float64(l.Bytes)/1e6))
+	}
+	if l.Operations > 0 {
+		of = append(of, fmt.Sprintf("%d operations/s", l.Operations))
+	}
+	if len(of) == 0 {
+		return "nothing"
+	}
+	return strings.Join(of, " and ")
+}
+
+// Disks makes control groups that limit writes to one device.
+type Disks struct {
+	Device string // major:minor
+	limits Limits
 	groups map[string]string // directories by etcd
 }
 
-// newThrottle prepares control groups for etcds that write below dir. It fails with errUnavailable where there are none.
-func newThrottle(dir string, l limits) (*throttle, error) {
+// New prepares control groups for etcds that write below dir. It fails with
+// ErrUnavailable where there are none.
+func New(dir string, l Limits) (*Disks, error) {
 	for _, file := range []string{bpsFile, iopsFile, servedFile} {
 		if _, err := os.Stat(filepath.Join(blkio, file)); err != nil {
-			return nil, fmt.Errorf("%w: no cgroup v1 blkio controller: %w", errUnavailable, err)
+			return nil, fmt.Errorf("%w: no cgroup v1 blkio controller: %w", ErrUnavailable, err)
 		}
 	}
 	sweep()
@@ -50,11 +65,11 @@ func newThrottle(dir string, l limits) (*throttle, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &throttle{device: device, limits: l, groups: map[string]string{}}
-	if _, err := t.group("probe"); err != nil {
-		return nil, errors.Join(fmt.Errorf("%w: %w", errUnavailable, err), t.remove())
+	t := &Disks{Device: device, limits: l, groups: map[string]string{}}
+	if _, err := t.Group("probe"); err != nil {
+		return nil, errors.Join(fmt.Errorf("%w: %w", ErrUnavailable, err), t.Remove())
 	}
-	return t, t.remove()
+	return t, t.Remove()
 }
 
 // deviceOf is the disk that dir is on: limits belong to whole disks, not to partitions.
@@ -66,7 +81,7 @@ func deviceOf(dir string) (string, error) {
 	device := fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
 	path, err := filepath.EvalSymlinks(filepath.Join("/sys/dev/block", device))
 	if err != nil {
-		return "", fmt.Errorf("%w: %s is not on a disk: %w", errUnavailable, dir, err)
+		return "", fmt.Errorf("%w: %s is not on a disk: %w", ErrUnavailable, dir, err)
 	}
 	if _, err := os.Stat(filepath.Join(path, "partition")); errors.Is(err, fs.ErrNotExist) {
 		return device, nil
@@ -83,8 +98,8 @@ func sweep() {
 	}
 }
 
-// group makes the control group of one etcd and returns its directory.
-func (t *throttle) group(name string) (string, error) {
+// Group makes the control group of one etcd and returns its directory.
+func (t *Disks) Group(name string) (string, error) {
 	dir := filepath.Join(blkio, fmt.Sprintf("%s%d-%s", groupPrefix, os.Getpid(), name))
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return "", err
@@ -93,9 +108,9 @@ func (t *throttle) group(name string) (string, error) {
 	return dir, t.set(dir, t.limits)
 }
 
-func (t *throttle) set(dir string, l limits) error {
-	for file, limit := range map[string]int64{bpsFile: l.bytes, iopsFile: l.operations} {
-		line := fmt.Sprintf("%s %d", t.device, limit)
+func (t *Disks) set(dir string, l Limits) error {
+	for file, limit := range map[string]int64{bpsFile: l.Bytes, iopsFile: l.Operations} {
+		line := fmt.Sprintf("%s %d", t.Device, limit)
 		if err := os.WriteFile(filepath.Join(dir, file), []byte(line), 0); err != nil {
 			return err
 		}
@@ -103,8 +118,8 @@ func (t *throttle) set(dir string, l limits) error {
 	return nil
 }
 
-// written is how many bytes each etcd has written to the device so far.
-func (t *throttle) written() (map[string]int64, error) {
+// Written is how many bytes each etcd has written to the device so far.
+func (t *Disks) Written() (map[string]int64, error) {
 	bytes := map[string]int64{}
 	for name, dir := range t.groups {
 		stat, err := os.ReadFile(filepath.Join(dir, servedFile))
@@ -112,7 +127,7 @@ func (t *throttle) written() (map[string]int64, error) {
 			return nil, err
 		}
 		for line := range strings.Lines(string(stat)) {
-			count, ok := strings.CutPrefix(strings.TrimSpace(line), t.device+" Write ")
+			count, ok := strings.CutPrefix(strings.TrimSpace(line), t.Device+" Write ")
 			if !ok {
 				continue
 			}
@@ -124,17 +139,21 @@ func (t *throttle) written() (map[string]int64, error) {
 	return bytes, nil
 }
 
-// lift ends the limits, so that etcds stop quickly.
-func (t *throttle) lift() error {
+// Lift ends the limits, so that etcds stop quickly.
+func (t *Disks) Lift() error { return t.Limit(Limits{}) }
+
+// Limit changes the limits of the existing groups.
+func (t *Disks) Limit(l Limits) error {
 	var errs []error
 	for _, dir := range t.groups {
-		errs = append(errs, t.set(dir, limits{}))
+		errs = append(errs, t.set(dir, l))
 	}
 	return errors.Join(errs...)
 }
 
-// remove removes the groups, whose processes have ended; the kernel may need a moment to see that.
-func (t *throttle) remove() error {
+// Remove removes the groups, whose processes have ended. The kernel may need a
+// moment to see that.
+func (t *Disks) Remove() error {
 	var errs []error
 	for name, dir := range t.groups {
 		err := os.Remove(dir)
