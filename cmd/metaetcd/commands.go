@@ -3,6 +3,7 @@ package main
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/check"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/dev"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
@@ -24,5 +25,6 @@ func commands() []*cobra.Command {
 		snapshot.Command(),
 		check.Command(),
 		upgrade.Command(),
+		buildinfo.Command(),
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"net/http"
-	"runtime/debug"
 	"strings"
 	"sync"
 	"time"
@@ -26,6 +25,7 @@ import (
 	lockgw "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb/gw"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 )
 
 // gateway returns etcd's JSON gateway for the gRPC server behind conn.
@@ -109,13 +109,7 @@ func serveVersion(w http.ResponseWriter, _ *http.Request) {
 }
 
 // Version returns the version of this binary.
-func Version() string {
-	info, ok := debug.ReadBuildInfo()
-	if !ok || info.Main.Version == "" {
-		return "(devel)"
-	}
-	return info.Main.Version
-}
+func Version() string { return buildinfo.Version() }
 
 // clusterHealth checks all clusters, and caches the result for a second.
 type clusterHealth struct {
