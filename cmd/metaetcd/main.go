@@ -34,10 +34,10 @@ func main() {
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	running := false
 	root := newRoot(func() { running = true }) //nolint:contextcheck // cobra passes it to the commands
-	root.SetArgs(args)
+	root.SetContext(ctx)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	err := root.ExecuteContext(ctx)
+	err := cli.Execute(root, args)
 	if err == nil {
 		return 0
 	}

@@ -1,5 +1,5 @@
-// Package cli provides what the commands share: usage errors, logging flags,
-// output formats and progress reports.
+// Package cli provides what the commands share: argument checks, usage errors,
+// logging flags, output formats and progress reports.
 package cli
 
 import (
