@@ -4,22 +4,28 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"text/tabwriter"
+	"unicode/utf8"
 
+	"github.com/mattn/go-isatty"
 	"github.com/spf13/pflag"
 )
 
 // Output prints results in the format selected by -w.
-type Output struct{ form string }
+type Output struct {
+	form string // empty if -w is not given
+}
 
 var forms = []string{"simple", "table", "json"}
 
 // AddOutputFlag adds etcdctl's -w, --write-out.
 func AddOutputFlag(fs *pflag.FlagSet) *Output {
-	o := &Output{form: forms[0]}
-	fs.VarP((*form)(&o.form), "write-out", "w", "output format: "+strings.Join(forms, ", "))
+	o := &Output{}
+	fs.VarP((*form)(&o.form), "write-out", "w", "output format: "+strings.Join(forms, ", ")+" (default: table on a terminal, otherwise simple)")
 	return o
 }
 
@@ -31,13 +37,21 @@ type Table struct {
 
 // Print writes result as one line of JSON, or writes the tables. The table
 // format has headers and aligned columns; the simple format has comma-separated
-// rows.
+// rows. Without -w, a terminal gets the table format, and a pipe or a file the
+// simple one.
 func (o *Output) Print(w io.Writer, result any, tables ...Table) error {
-	if o.form == "json" {
+	form := o.form
+	if form == "" {
+		form = "simple"
+		if isTerminal(w) {
+			form = "table"
+		}
+	}
+	if form == "json" {
 		return json.NewEncoder(w).Encode(result)
 	}
 	for i, t := range tables {
-		if o.form == "simple" {
+		if form == "simple" {
 			for _, row := range t.Rows {
 				fmt.Fprintln(w, strings.Join(row, ", "))
 			}
@@ -48,13 +62,29 @@ func (o *Output) Print(w io.Writer, result any, tables ...Table) error {
 		}
 		tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 		for _, row := range append([][]string{t.Header}, t.Rows...) {
-			fmt.Fprintln(tw, strings.Join(row, "\t"))
+			fmt.Fprintln(tw, strings.Join(printable(row), "\t"))
 		}
 		if err := tw.Flush(); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// printable quotes the cells that would break a column or control the terminal.
+func printable(row []string) []string {
+	row = slices.Clone(row)
+	for i, cell := range row {
+		if !utf8.ValidString(cell) || strings.ContainsFunc(cell, func(r rune) bool { return !strconv.IsPrint(r) }) {
+			row[i] = strconv.Quote(cell)
+		}
+	}
+	return row
+}
+
+func isTerminal(w io.Writer) bool {
+	f, ok := w.(*os.File)
+	return ok && isatty.IsTerminal(f.Fd())
 }
 
 type form string

@@ -3,12 +3,10 @@ package cli
 import (
 	"fmt"
 	"io"
-	"os"
 	"sync/atomic"
 	"time"
 
 	"github.com/cheggaaa/pb/v3"
-	"github.com/mattn/go-isatty"
 )
 
 // Progress reports the progress of a long operation, as a bar on a terminal and
@@ -25,12 +23,22 @@ type Progress struct {
 
 const lineInterval = 10 * time.Second
 
+// The layouts on a terminal. Without a total there is no percentage to show.
+const (
+	counter pb.ProgressBarTemplate = `{{string . "what"}}: {{counters .}} in {{etime .}}`
+	bar     pb.ProgressBarTemplate = `{{string . "what"}}: {{counters .}} {{bar .}} {{percent .}} in {{etime .}}`
+)
+
 // NewProgress starts reporting until Done is called. what names the units, and
 // total is their number, or 0 if unknown.
 func NewProgress(out io.Writer, what string, total int64) *Progress {
 	p := &Progress{out: out, what: what, total: total, quit: make(chan struct{}), ended: make(chan struct{})}
-	if f, ok := out.(*os.File); ok && isatty.IsTerminal(f.Fd()) {
-		p.bar = pb.New64(total).SetWriter(out).Set("prefix", what+" ").Start()
+	if isTerminal(out) {
+		layout := counter
+		if total > 0 {
+			layout = bar
+		}
+		p.bar = pb.New64(total).SetTemplate(layout).SetWriter(out).Set("what", what).Start()
 		close(p.ended)
 		return p
 	}
@@ -40,10 +48,14 @@ func NewProgress(out io.Writer, what string, total int64) *Progress {
 
 // Add records that n more units are done.
 func (p *Progress) Add(n int64) {
-	p.n.Add(n)
-	if p.bar != nil {
-		p.bar.Add64(n)
+	done := p.n.Add(n)
+	if p.bar == nil {
+		return
 	}
+	if p.total > 0 && done > p.total { // keys were added after they were counted
+		p.bar.AddTotal(min(n, done-p.total))
+	}
+	p.bar.Add64(n)
 }
 
 // Done prints the final count and stops reporting.
