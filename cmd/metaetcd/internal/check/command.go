@@ -12,6 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
 // Command returns `metaetcd check`.
@@ -46,7 +47,7 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, recheckD
 		return err
 	}
 	defer func() { err = errors.Join(err, clusters.Close()) }()
-	topology, err := clusters.Topology(ctx)
+	topology, err := survey.Topology(ctx, clusters)
 	if err != nil {
 		return err
 	}
@@ -57,7 +58,7 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, recheckD
 	})
 	progress.Done()
 	if err != nil {
-		return err
+		return survey.Explain(ctx, survey.Clusters(clusters.Coordinator, clusters.Members), err)
 	}
 	t := cli.Table{Header: []string{"CLUSTER", "WHAT IS WRONG", "WHAT TO DO"}}
 	for _, f := range report.Findings {

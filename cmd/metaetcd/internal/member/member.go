@@ -3,6 +3,7 @@ package member
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"strconv"
 	"strings"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
 // Command returns `metaetcd member` and its subcommands.
@@ -27,12 +29,13 @@ func listCommand() *cobra.Command {
 		Short: "List the members: number, name, slots, endpoints",
 		Long: `List the recorded members with their configured endpoints.
 
-Only one member needs to be available.`,
+The exit code is 1 if an endpoint belongs to another cluster than the configuration says. Only one member needs to be available;
+the endpoints that cannot be verified get a warning.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return list(cmd.Context(), flags, output, cmd.OutOrStdout())
+		return list(cmd.Context(), flags, output, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
@@ -45,15 +48,22 @@ type Member struct {
 	Endpoints []string `json:"endpoints"`
 }
 
-func list(ctx context.Context, flags *connect.Flags, output *cli.Output, w io.Writer) error {
+func list(ctx context.Context, flags *connect.Flags, output *cli.Output, w, side io.Writer) error {
 	clusters, err := flags.Dial(ctx, zap.NewNop())
 	if err != nil {
 		return err
 	}
 	defer func() { _ = clusters.Close() }()
-	recorded, err := clusters.Topology(ctx)
+	recorded, err := survey.Topology(ctx, clusters)
 	if err != nil {
 		return err
+	}
+	unverified, err := survey.Verify(ctx, clusters, recorded)
+	if err != nil {
+		return err
+	}
+	for _, s := range unverified {
+		fmt.Fprintf(side, "warning: %s: %s was not verified: %v\n", s.Cluster, s.Endpoint, s.Err)
 	}
 	slots, err := connect.Slots(recorded)
 	if err != nil {

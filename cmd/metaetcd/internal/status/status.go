@@ -58,6 +58,10 @@ type Server struct {
 	// Restricted is set if only root may ask this server for its version, its
 	// leader and its sizes. Those fields are empty then.
 	Restricted bool `json:"restricted,omitempty"`
+
+	// Denied is set if the server is up, but the credentials or the TLS
+	// settings are wrong. It has then reported nothing about itself.
+	Denied survey.Denial `json:"denied,omitempty"`
 }
 
 // Command returns `metaetcd status`.
@@ -69,7 +73,9 @@ func Command() *cobra.Command {
 database, slots of its member, alarms. Some versions of etcd show version,
 leader and sizes only to the role root; other users see ? in their place.
 
-The exit code is 1 if a server does not respond or has an alarm, or if the meta cluster cannot be opened.`,
+A server's state is up, down, unauthenticated (it needs another --user) or tls-error (check the certificates and the URL's scheme).
+
+The exit code is 1 if a server is in another state than up or has an alarm, or if the meta cluster cannot be opened.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
@@ -100,8 +106,8 @@ func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error 
 	var problems []error
 	coordinatorUp := false
 	for _, server := range survey.Servers(asking, survey.Clusters(clusters.Coordinator, clusters.Members)) {
-		one := Server{Cluster: server.Name(), Endpoint: server.Endpoint, Up: server.Err == nil}
-		if one.Up {
+		one := Server{Cluster: server.Name(), Endpoint: server.Endpoint, Up: server.Err == nil || server.Denied != "", Denied: server.Denied}
+		if server.Err == nil {
 			coordinatorUp = coordinatorUp || server.Member == ""
 			one.Version, one.Errors, one.Restricted = server.Status.Version, server.Status.Errors, server.Restricted
 			one.Leader = !server.Restricted && server.Status.Leader == server.Status.Header.MemberId
@@ -117,7 +123,7 @@ func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error 
 	if !coordinatorUp { // opening needs the coordinator, but not every member
 		return errors.Join(problems...)
 	}
-	return errors.Join(append(problems, s.open(ctx, clusters))...)
+	return errors.Join(append(problems, survey.Advise(s.open(ctx, clusters)))...)
 }
 
 // open opens the meta cluster and fills in s.Meta.
@@ -193,11 +199,14 @@ func (s *Status) tables() []cli.Table {
 	servers := cli.Table{Header: []string{"CLUSTER", "ENDPOINT", "STATE", "VERSION", "LEADER", "DB SIZE", "IN USE", "SLOTS", "BEHIND", "ERRORS"}}
 	for _, server := range s.Servers {
 		state := "up"
-		if !server.Up {
+		switch {
+		case server.Denied != "":
+			state = string(server.Denied)
+		case !server.Up:
 			state = "down"
 		}
 		reported := []string{server.Version, strconv.FormatBool(server.Leader), humanize.Bytes(uint64(server.DBSize)), humanize.Bytes(uint64(server.InUse))}
-		if server.Restricted {
+		if server.Restricted || server.Denied != "" {
 			reported = slices.Repeat([]string{"?"}, len(reported))
 		}
 		servers.Rows = append(servers.Rows, slices.Concat(

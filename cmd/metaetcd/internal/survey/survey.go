@@ -1,5 +1,5 @@
-// Package survey queries the status of each etcd server of a meta cluster
-// individually, which a load-balancing client would hide.
+// Package survey queries each etcd server of a meta cluster individually, and
+// so finds what a load-balancing client would hide.
 package survey
 
 import (
@@ -7,6 +7,7 @@ import (
 	"errors"
 	"sync"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -52,6 +53,10 @@ type Server struct {
 	Status   *clientv3.StatusResponse // nil if Err is set
 	Err      error
 
+	// Denied is set if the server runs, but it and the client do not accept
+	// each other. Err then says what to change.
+	Denied Denial
+
 	// Restricted is set if the server responded, but permits Status only to
 	// root. Status then has nothing but the cluster's alarms, in Errors.
 	Restricted bool
@@ -60,12 +65,7 @@ type Server struct {
 // Servers queries all configured endpoints concurrently. The results are in the
 // order of the clusters and their endpoints.
 func Servers(ctx context.Context, clusters []Cluster) []Server {
-	var all []Server
-	for _, c := range clusters {
-		for _, endpoint := range c.Client.Endpoints() {
-			all = append(all, Server{Cluster: c, Endpoint: endpoint})
-		}
-	}
+	all := serversOf(clusters)
 	var wg sync.WaitGroup
 	for i := range all {
 		s := &all[i]
@@ -75,9 +75,25 @@ func Servers(ctx context.Context, clusters []Cluster) []Server {
 	return all
 }
 
+func serversOf(clusters []Cluster) []Server {
+	var all []Server
+	for _, c := range clusters {
+		for _, endpoint := range c.Client.Endpoints() {
+			all = append(all, Server{Cluster: c, Endpoint: endpoint})
+		}
+	}
+	return all
+}
+
 func (s *Server) ask(ctx context.Context) {
-	s.Status, s.Err = s.Client.Status(ctx, s.Endpoint)
-	if !errors.Is(s.Err, rpctypes.ErrPermissionDenied) {
+	s.Status, s.Err = s.statusNow(ctx)
+	if s.Denied, s.Err = diagnose(ctx, s.Endpoint, s.Err); s.Denied != "" {
+		return
+	}
+	if wire.IsTransient(s.Err) { // the server may be starting
+		s.Status, s.Err = s.Client.Status(ctx, s.Endpoint)
+	}
+	if s.Err = rpctypes.Error(s.Err); !errors.Is(s.Err, rpctypes.ErrPermissionDenied) {
 		return
 	}
 	alarms, err := wire.ListAlarms(ctx, s.Client)
@@ -85,4 +101,23 @@ func (s *Server) ask(ctx context.Context) {
 		alarms = []string{"listing alarms: " + rpctypes.Error(err).Error()}
 	}
 	s.Status, s.Err, s.Restricted = &clientv3.StatusResponse{Errors: alarms}, nil, true
+}
+
+// statusNow asks for the status without waiting for the server to come up. If
+// it cannot connect, the error says why, where clientv3 reports only a timeout.
+func (s *Server) statusNow(ctx context.Context) (*clientv3.StatusResponse, error) {
+	// A server that rejects a certificate closes the connection, and the reset
+	// can overtake the TLS alert that gives the reason.
+	const attempts = 5
+	for i := 1; ; i++ {
+		conn, err := s.Client.Dial(s.Endpoint)
+		if err != nil {
+			return nil, err
+		}
+		resp, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+		_ = conn.Close()
+		if i == attempts || !mentions(err, "broken pipe", "reset by peer") {
+			return (*clientv3.StatusResponse)(resp), err
+		}
+	}
 }

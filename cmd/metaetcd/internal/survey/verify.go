@@ -1,0 +1,94 @@
+package survey
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// probeTimeout limits how long a command waits for a server whose response it
+// can do without.
+const probeTimeout = 2 * time.Second
+
+// Topology is clusters.Topology with the errors of Explain.
+func Topology(ctx context.Context, clusters *connect.Clusters) (format.TopologyRecord, error) {
+	recorded, err := clusters.Topology(ctx)
+	if err != nil {
+		return recorded, Explain(ctx, Clusters(clusters.Coordinator, clusters.Members), err)
+	}
+	return recorded, nil
+}
+
+// Verify checks that each endpoint belongs to the cluster that it is configured
+// for, and returns an error that names all that do not. Servers that cannot be
+// read are no error; it returns them, each with its reason in Err.
+func Verify(ctx context.Context, clusters *connect.Clusters, recorded format.TopologyRecord) (unverified []Server, err error) {
+	ctx, cancel := context.WithTimeout(ctx, min(clusters.Timeout(), probeTimeout))
+	defer cancel()
+	all := serversOf(Clusters(clusters.Coordinator, clusters.Members))
+	wrong := make([]error, len(all))
+	var wg sync.WaitGroup
+	for i := range all {
+		s := &all[i]
+		wg.Go(func() {
+			resp, err := s.readTopology(ctx)
+			if err != nil {
+				s.Denied, s.Err = diagnose(ctx, s.Endpoint, err)
+				s.Err = rpctypes.Error(s.Err)
+			} else if problem := s.mismatch(resp, recorded); problem != "" {
+				wrong[i] = fmt.Errorf("%s: %s %s", s.Cluster, s.Endpoint, problem)
+			}
+		})
+	}
+	wg.Wait()
+	for _, s := range all {
+		if s.Err != nil {
+			unverified = append(unverified, s)
+		}
+	}
+	return unverified, errors.Join(wrong...)
+}
+
+func (s *Server) readTopology(ctx context.Context) (*pb.RangeResponse, error) {
+	conn, err := s.Client.Dial(s.Endpoint)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = conn.Close() }()
+	return pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
+}
+
+// mismatch says what a server with this topology record is, or returns "" if it
+// is what the configuration says.
+func (s *Server) mismatch(resp *pb.RangeResponse, recorded format.TopologyRecord) string {
+	isCoordinator := resp.Header.ClusterId == recorded.CoordinatorID
+	if len(resp.Kvs) == 0 {
+		switch {
+		case s.Member == "" && isCoordinator:
+			return ""
+		case s.Member == "":
+			return fmt.Sprintf("is the etcd cluster %x, and the recorded coordinator is %x", resp.Header.ClusterId, recorded.CoordinatorID)
+		case isCoordinator:
+			return "is the coordinator"
+		}
+		return "has no topology record: it is not a member, or has lost its data"
+	}
+	own, err := format.ParseTopology(resp.Kvs[0].Value)
+	switch {
+	case err != nil:
+		return "has a topology record that cannot be read: " + err.Error()
+	case own.ClusterID != recorded.ClusterID:
+		return fmt.Sprintf("belongs to the meta cluster %x, and member %q to %x", own.ClusterID, recorded.Member, recorded.ClusterID)
+	case own.Member != s.Member:
+		return fmt.Sprintf("is member %q", own.Member)
+	}
+	return ""
+}
