@@ -149,7 +149,7 @@ func (c *checker) match() (missing []Finding) {
 	if len(missing) > 0 {
 		return missing
 	}
-	r, err := keyspace.NewRing(names, c.Topology.Slots, topology.PolicyOf(c.Topology))
+	r, err := topology.RingOf(c.Topology)
 	if err != nil {
 		return []Finding{{c.Topology.Member, "its `topology` record is invalid: " + err.Error(), "restore the member"}}
 	}

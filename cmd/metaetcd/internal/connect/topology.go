@@ -12,7 +12,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // Topology returns the topology record from the first member that responds with
@@ -68,13 +67,9 @@ func topologyOf(ctx context.Context, m metaetcd.Member) (format.TopologyRecord, 
 	return topology, nil
 }
 
-// Slots returns the number of slots of each member.
+// Slots returns the number of slots of each member, including those of rules.
 func Slots(t format.TopologyRecord) (map[string]int, error) {
-	names := make([]string, len(t.Members))
-	for i, m := range t.Members {
-		names[i] = m.Name
-	}
-	places, err := keyspace.NewRing(names, t.Slots, topology.PolicyOf(t))
+	places, err := topology.RingOf(t)
 	if err != nil {
 		return nil, err
 	}

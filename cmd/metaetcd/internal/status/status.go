@@ -157,7 +157,10 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters) error {
 	closed := meta.ClosedRevision()
 	s.Meta = &Meta{
 		ID: strconv.FormatUint(topology.ClusterID, 16), Revision: closed, Behind: max(0, values["metaetcd_highest_stamp"]-closed),
-		Epoch: values["metaetcd_epoch"], Clock: mode, Leases: values["metaetcd_leases"], Segments: topology.Segments, Slots: topology.Slots,
+		Epoch: values["metaetcd_epoch"], Clock: mode, Leases: values["metaetcd_leases"], Segments: topology.Segments,
+	}
+	for _, n := range slots { // the record does not count the slots of rules
+		s.Meta.Slots += n
 	}
 	for i := range s.Servers {
 		server := &s.Servers[i]
