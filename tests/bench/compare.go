@@ -31,6 +31,7 @@ type pair[T any] [2]T
 type group struct {
 	processes int                                          // client processes per side; 0 means one
 	sharding  metaetcd.Sharding                            // of the meta cluster
+	placement []metaetcd.Rule                              // of the meta cluster
 	load      func(ctx context.Context, s *rig.Side) error // writes the initial keys; may be nil
 	tests     []test
 }
@@ -140,6 +141,9 @@ var groups = []group{
 	{processes: 3, sharding: metaetcd.Sharding{Segments: 3}, tests: []test{
 		{"create, delete in one slot, 3 processes", by(96, createAndDelete), ofRate},
 	}},
+	{processes: 3, placement: []metaetcd.Rule{{Prefix: "/registry/pods/", Segments: 4}}, tests: []test{
+		{"create, delete in one rule, 3 processes", by(96, createAndDelete), ofRate},
+	}},
 	{processes: 2, tests: []test{{"txn of 100 new keys, 2 processes", by(32, putNewKeys(100)), ofRate}}},
 	{processes: 2, tests: []test{{"txn of 2 new keys, 2 processes", by(32, putNewKeys(2)), ofRate}}},
 	{processes: 2, tests: []test{{"grant, put, revoke, 2 processes", by(32, grantPutRevoke), ofRate}}},
@@ -198,7 +202,7 @@ func (o *options) sidesRun() []side {
 func runGroup(ctx context.Context, o *options, g group, out results) (err error) {
 	var opened pair[*rig.Side]
 	layout := o.Layout
-	layout.Sharding = g.sharding
+	layout.Sharding, layout.Placement = g.sharding, g.placement
 	for _, s := range o.sidesRun() {
 		cluster, side, err := o.open(ctx, s, layout)
 		if err != nil {

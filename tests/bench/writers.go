@@ -25,7 +25,8 @@ func newKeys(prefix string) func() string {
 
 // createAndDelete makes each writer create a key and then delete it, both by
 // compare-and-swap as in Kubernetes. Each of the two counts as an operation.
-// With three routing segments, all keys share one slot.
+// With three routing segments, all keys share one slot. Under a rule that
+// places pods by namespace, they share one member.
 func createAndDelete(_ context.Context, s *rig.Side, workers int) (load.Op, error) {
 	type object struct {
 		key string

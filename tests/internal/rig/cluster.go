@@ -22,6 +22,7 @@ type Layout struct {
 	// --max-txn-ops of members and plain etcds; 0: etcd's default
 	MaxTxnOps uint
 	Sharding  metaetcd.Sharding // of the meta cluster
+	Placement []metaetcd.Rule   // of the meta cluster
 	Bare      bool              // see Target
 }
 
@@ -50,7 +51,7 @@ func MemberNames(members int) []string {
 }
 
 func (l Layout) run(coordinator string, names ...string) (_ *Cluster, err error) {
-	c := &Cluster{Target: Target{MaxTxnOps: l.MaxTxnOps, Sharding: l.Sharding, Bare: l.Bare}}
+	c := &Cluster{Target: Target{MaxTxnOps: l.MaxTxnOps, Sharding: l.Sharding, Placement: l.Placement, Bare: l.Bare}}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, c.Stop())

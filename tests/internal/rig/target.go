@@ -24,6 +24,7 @@ type Target struct {
 	Coordinator string // its endpoint; empty: the only member is a plain etcd
 	MaxTxnOps   uint   // of the members; 0: etcd's default
 	Sharding    metaetcd.Sharding
+	Placement   []metaetcd.Rule
 	Bare        bool // a meta cluster is opened without the library; see bare
 
 	Metrics  prometheus.Registerer `json:"-"` // of the meta cluster's client; nil: none
@@ -63,7 +64,7 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 	if t.Bare {
 		return s, s.openBare(ctx, t)
 	}
-	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Metrics: t.Metrics}
+	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Placement: t.Placement, Metrics: t.Metrics}
 	if cfg.Coordinator, err = s.dial(ctx, t, t.Coordinator); err != nil {
 		return nil, err
 	}
