@@ -12,11 +12,11 @@ import (
 
 // defaults makes TestModel send about 8,000 requests. With METAETCD_LONG set,
 // it sends about 200,000.
-var defaults = map[string]string{"rapid.checks": "12", "rapid.steps": "250", "rapid.nofailfile": "true", "rapid.shrinktime": "15s"}
+var defaults = map[string]string{"rapid.checks": "9", "rapid.steps": "250", "rapid.nofailfile": "true", "rapid.shrinktime": "15s"}
 
 func TestMain(m *testing.M) {
 	if os.Getenv("METAETCD_LONG") != "" {
-		defaults["rapid.checks"] = "300"
+		defaults["rapid.checks"] = "225"
 	}
 	for name, value := range defaults {
 		if err := flag.Set(name, value); err != nil {

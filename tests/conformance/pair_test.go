@@ -41,7 +41,7 @@ type pair struct {
 func newPair(t *testing.T, l layout) *pair {
 	t.Helper()
 	p := &pair{layout: l, plain: plainStore(t), ids: make([]*pb.ResponseHeader, 2)}
-	cluster := metaetcdtest.New(t, l.members, metaetcdtest.WithSharding(l.sharding), metaetcdtest.WithUnsafeNoFsync())
+	cluster := metaetcdtest.New(t, l.members, metaetcdtest.WithSharding(l.sharding), metaetcdtest.WithPlacement(l.rules...), metaetcdtest.WithUnsafeNoFsync())
 	for range p.ids {
 		cli := cluster.Client(t)
 		p.clients = append(p.clients, cli)

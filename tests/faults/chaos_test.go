@@ -8,12 +8,24 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd"
 )
+
+// nestedRules places the first three groups, one on each member, and splits two
+// of them. Sharding places the other groups, so one run covers both.
+var nestedRules = []metaetcd.Rule{
+	{Start: "g0", End: "g3", Members: []string{"member-0"}},
+	{Prefix: "g1/", Members: []string{"member-1"}},
+	{Start: "g1/k2", End: "g1/l", Members: []string{"member-0", "member-2"}},
+	{Prefix: "g2/", Members: []string{"member-2"}},
+	{Prefix: "g2/k3"},
+}
 
 // TestRandomFaults injects faults of all kinds in random order, up to two at a
 // time.
 func TestRandomFaults(t *testing.T) {
-	b := newFixture(t, 3)
+	b := newFixtureWithRules(t, 3, nestedRules)
 	for _, p := range b.processes {
 		p.Work(b.load())
 	}

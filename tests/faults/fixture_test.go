@@ -43,6 +43,7 @@ const pace = 10 * time.Millisecond
 type fixture struct {
 	t       *testing.T
 	cluster *metaetcdtest.Cluster
+	rules   []metaetcd.Rule
 	groups  [][]string // key prefixes, by member
 	run     *workload.Run
 	steps   chan struct{} // see interceptor
@@ -65,8 +66,15 @@ type process struct {
 // newFixture starts the servers and n processes, without load.
 func newFixture(t *testing.T, n int, opts ...metaetcdtest.Option) *fixture {
 	t.Helper()
-	opts = append(opts, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding))
-	b := &fixture{t: t, cluster: clockaudit.Follow(t, metaetcdtest.New(t, members, opts...)), groups: make([][]string, members), steps: make(chan struct{}, 64)}
+	return newFixtureWithRules(t, n, nil, opts...)
+}
+
+// newFixtureWithRules is newFixture with placement rules. A group that they
+// split counts for the member of its first key.
+func newFixtureWithRules(t *testing.T, n int, rules []metaetcd.Rule, opts ...metaetcdtest.Option) *fixture {
+	t.Helper()
+	opts = append(opts, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(sharding), metaetcdtest.WithPlacement(rules...))
+	b := &fixture{t: t, rules: rules, cluster: clockaudit.Follow(t, metaetcdtest.New(t, members, opts...)), groups: make([][]string, members), steps: make(chan struct{}, 64)}
 	first := b.open()
 	b.findGroups(first.meta)
 	b.run = workload.Start(t, first.meta)
@@ -124,7 +132,9 @@ func (b *fixture) open() *process {
 func (b *fixture) start(ctx context.Context) (*process, error) {
 	core, logs := observer.New(zap.InfoLevel)
 	p := &process{faults: &interceptor{steps: b.steps, canary: b.opened.Add(1)%2 == 0 || os.Getenv("METAETCDTEST_CANARY") != ""}, logs: logs, metrics: prometheus.NewRegistry()}
-	meta, err := p.faults.open(ctx, serversOf(b.cluster), zap.New(core), p.metrics)
+	s := serversOf(b.cluster)
+	s.Placement = b.rules
+	meta, err := p.faults.open(ctx, s, zap.New(core), p.metrics)
 	if err != nil {
 		p.faults.close()
 		return nil, err
@@ -161,7 +171,7 @@ func (p *process) metric(name string) float64 {
 	return 0
 }
 
-// ring returns the cluster's key placement.
+// ring returns the key placement of a cluster without rules.
 func (b *fixture) ring() *keyspace.Ring {
 	b.t.Helper()
 	var names []string

@@ -122,10 +122,11 @@ func hang(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// servers holds the endpoints of a meta cluster.
+// servers holds the endpoints and the placement rules of a meta cluster.
 type servers struct {
 	Coordinator []string
 	Members     map[string][]string
+	Placement   []metaetcd.Rule
 }
 
 func serversOf(c *metaetcdtest.Cluster) servers {
@@ -140,7 +141,7 @@ func serversOf(c *metaetcdtest.Cluster) servers {
 func (w *interceptor) open(ctx context.Context, s servers, lg *zap.Logger, metrics prometheus.Registerer) (*metaetcd.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	cfg := metaetcd.Config{Sharding: sharding, Logger: lg, Metrics: metrics, Canary: w.canary}
+	cfg := metaetcd.Config{Sharding: sharding, Placement: s.Placement, Logger: lg, Metrics: metrics, Canary: w.canary}
 	var err error
 	if cfg.Coordinator, err = w.dial(s.Coordinator); err != nil {
 		return nil, err
