@@ -8,6 +8,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/dev"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
@@ -21,6 +22,7 @@ func commands() []*cobra.Command {
 		serve.Command(),
 		status.Command(),
 		member.Command(),
+		placement.Command(),
 		importer.Command(),
 		snapshot.Command(),
 		check.Command(),

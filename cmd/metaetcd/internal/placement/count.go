@@ -1,0 +1,172 @@
+package placement
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+)
+
+// tally counts the keys of one member.
+type tally struct {
+	ring  *keyspace.Ring
+	index int // of the member
+
+	owned, strays Size
+	byRule        map[int]Size // by the result of ring.RuleOf
+	prefixes      ranking
+	err           error // if set, the counts are partial and are not reported
+}
+
+func (t *tally) add(kv *mvccpb.KeyValue) {
+	value := kv.Value
+	if _, user, err := format.ParseHeader(value); err == nil { // `metaetcd check` reports the others
+		value = user
+	}
+	size := Size{Keys: 1, Bytes: int64(len(kv.Key) + len(value))}
+	if t.ring.MemberOf(kv.Key) != t.index {
+		t.strays.add(size)
+		return
+	}
+	rule := t.ring.RuleOf(kv.Key)
+	sum := t.byRule[rule]
+	sum.add(size)
+	t.byRule[rule] = sum
+	t.owned.add(size)
+	t.prefixes.add(kv.Key, size)
+}
+
+// count reads all members concurrently. The error names those that it could not
+// read; the report is valid for the others.
+func (c *command) count(ctx context.Context, clusters *connect.Clusters, ring *keyspace.Ring, separator byte, side io.Writer) (*Report, error) {
+	progress := cli.NewProgress(side, "keys read", 0)
+	names := ring.Names()
+	tallies := make([]tally, len(names))
+	var wg sync.WaitGroup
+	for i, name := range names {
+		t := &tallies[i]
+		*t = tally{ring: ring, index: i, byRule: map[int]Size{}, prefixes: ranking{separator: cmp.Or(separator, keyspace.DefaultSeparator), depth: c.depth, top: c.top}}
+		at := slices.IndexFunc(clusters.Members, func(m metaetcd.Member) bool { return m.Name == name })
+		if at < 0 {
+			t.err = errors.New("it is not configured: name it with --member, or in the file")
+			continue
+		}
+		wg.Go(func() {
+			client := clusters.Members[at].Client
+			t.err = eachKey(ctx, clientv3.RetryKVClient(client), clusters.Timeout(), func(kv *mvccpb.KeyValue) {
+				t.add(kv)
+				progress.Add(1)
+			})
+			if t.err != nil {
+				t.err = survey.Explain(ctx, []survey.Cluster{{Member: name, Client: client}}, t.err)
+			}
+		})
+	}
+	wg.Wait()
+	progress.Done()
+	return summarize(ring, tallies)
+}
+
+func summarize(ring *keyspace.Ring, tallies []tally) (*Report, error) {
+	names := ring.Names()
+	usage := func(index int, rule keyspace.Rule) RuleUsage {
+		u := RuleUsage{Rule: describe(ring, rule)}
+		for i, t := range tallies {
+			if t.err == nil {
+				u.add(t.byRule[index])
+			} else if slices.Contains(u.Members, names[i]) {
+				u.Incomplete = true
+			}
+		}
+		return u
+	}
+	r := &Report{Rules: []RuleUsage{}, NoRule: usage(keyspace.NoRule, keyspace.Rule{Segments: ring.Policy().Segments})}
+	for i, rule := range ring.Rules() {
+		r.Rules = append(r.Rules, usage(i, rule))
+	}
+	var unread []error
+	for i, t := range tallies {
+		m := Member{Name: names[i], Size: t.owned, Strays: t.strays, Prefixes: t.prefixes.result()}
+		if t.err != nil {
+			m = Member{Name: names[i], Prefixes: []Prefix{}, Error: t.err.Error()}
+			unread = append(unread, fmt.Errorf("member %s is unavailable: %w", m.Name, t.err))
+		}
+		r.Members = append(r.Members, m)
+	}
+	return r, errors.Join(unread...)
+}
+
+// etcd limits a page by keys, not bytes, and counts the rest of the range for
+// each page. Pages therefore grow while they are small, and one that turns out
+// too large is dropped unread and requested again with fewer keys.
+const (
+	firstPageKeys = 16
+	maxPageKeys   = 4096
+	pageBytes     = 4 << 20
+	maxPageBytes  = 4 * pageBytes
+)
+
+// eachKey calls f with a member's user keys in ascending order. Each page is
+// read at the latest revision, so a compaction cannot end the scan.
+func eachKey(ctx context.Context, kv pb.KVClient, timeout time.Duration, f func(*mvccpb.KeyValue)) error {
+	from, limit := []byte(format.FirstUserKey), int64(firstPageKeys)
+	for {
+		page, err := readPage(ctx, kv, timeout, &pb.RangeRequest{Key: from, RangeEnd: []byte{0}, Limit: limit})
+		if status.Code(err) == codes.ResourceExhausted && limit > 1 {
+			limit = max(1, limit/16)
+			continue
+		}
+		if err != nil {
+			return rpctypes.Error(err)
+		}
+		for _, one := range page.Kvs {
+			f(one)
+		}
+		if !page.More {
+			return nil
+		}
+		from = append(bytes.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
+		if proto.Size(page) < pageBytes {
+			limit = min(2*limit, maxPageKeys)
+		}
+	}
+}
+
+func readPage(ctx context.Context, kv pb.KVClient, timeout time.Duration, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+	maxBytes := maxPageBytes
+	if req.Limit == 1 {
+		maxBytes = math.MaxInt32
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	page, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
+		return kv.Range(ctx, req, grpc.MaxCallRecvMsgSize(maxBytes))
+	})
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return nil, fmt.Errorf("no response within %s: %w", timeout, ctx.Err())
+	}
+	return page, err
+}

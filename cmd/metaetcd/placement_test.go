@@ -1,0 +1,99 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
+)
+
+// printed runs a command line with -w=json, and decodes its output.
+func printed[T any](t *testing.T, code int, args ...string) (result T) {
+	t.Helper()
+	o := call(t, append(args, "-w=json")...)
+	require.Equal(t, code, o.code, o.stderr)
+	require.NoError(t, json.Unmarshal([]byte(o.stdout), &result))
+	return result
+}
+
+func TestCommandsUnderRules(t *testing.T) {
+	t.Parallel()
+	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithPlacement(
+		metaetcd.Rule{Prefix: "/r/", Members: []string{"member-0"}},
+		metaetcd.Rule{Prefix: "/r/pods/", Members: []string{"member-1", "member-2"}, Segments: 4},
+		metaetcd.Rule{Start: "x\xff", End: "y", Members: []string{"member-2"}},
+	))
+	puts := []clientv3.Op{
+		clientv3.OpPut("/r/nodes/a", "1234567890"), clientv3.OpPut("/r/nodes/b", ""), clientv3.OpPut("/r/\x1b\xff/a", "1"),
+		clientv3.OpPut("x\xff", "123"), clientv3.OpPut("free", "12"),
+	}
+	for i := range 60 { // more than a page on each member
+		puts = append(puts, clientv3.OpPut(fmt.Sprintf("/r/pods/%02d/p", i), "12345678"))
+	}
+	meta := cluster.Client(t)
+	_, err := meta.Txn(t.Context()).Then(puts...).Commit()
+	require.NoError(t, err)
+	require.NoError(t, meta.Close())
+	with := func(args ...string) []string { return slices.Concat(args, flagsOf(cluster)) }
+	report := printed[placement.Report](t, 0, with("placement")...)
+
+	t.Run("rules", func(t *testing.T) {
+		require.Equal(t, []placement.RuleUsage{
+			{Rule: placement.Rule{Prefix: "/r/", Members: []string{"member-0"}}, Size: placement.Size{Keys: 3, Bytes: 38}},
+			{Rule: placement.Rule{Prefix: "/r/pods/", Members: []string{"member-1", "member-2"}, Segments: 4}, Size: placement.Size{Keys: 60, Bytes: 1200}},
+			{Rule: placement.Rule{Start: "x\xff", End: "y", Members: []string{"member-2"}}, Size: placement.Size{Keys: 1, Bytes: 5}},
+		}, report.Rules)
+		require.Equal(t, placement.Size{Keys: 1, Bytes: 6}, report.NoRule.Size)
+		require.Equal(t, placement.Prefix{Prefix: "/r/nodes/", Size: placement.Size{Keys: 2, Bytes: 30}}, report.Members[0].Prefixes[0])
+		table := succeed(t, with("placement", "-w=table")...)
+		require.Regexp(t, `(?m)^prefix "/r/pods/" +member-1 member-2 +4 +60 +1.2 kB$`, table)
+		require.Regexp(t, `(?m)^member-0 +"/r/\\x1b\\xff/" +1 +8 B$`, table)
+	})
+	t.Run("keys are where it says", func(t *testing.T) {
+		for i, m := range cluster.Members {
+			held, err := m.Client(t).Get(t.Context(), format.FirstUserKey, clientv3.WithFromKey())
+			require.NoError(t, err)
+			require.Equal(t, held.Count, report.Members[i].Keys)
+			for _, kv := range []int{0, len(held.Kvs) - 1} {
+				require.Equal(t, m.Name(), printed[placement.Location](t, 0, with("placement", string(held.Kvs[kv].Key))...).Member)
+			}
+		}
+		require.Regexp(t, `^member-0, "/r/absent", prefix "/r/", \d+, http://`, succeed(t, with("placement", "/r/absent")...))
+		require.Contains(t, succeed(t, with("placement", "free")...), `, "free", no rule, `)
+		for _, args := range [][]string{{""}, {"\x00topology"}, {"--depth=0"}, {"--top=-1"}} {
+			rejected(t, append(with("placement"), args...)...)
+		}
+	})
+	t.Run("a key on another member than its rule's", func(t *testing.T) {
+		require.Equal(t, "65, 0, everything is right\n", succeed(t, with("check")...))
+		stored, err := cluster.Members[0].Client(t).Get(t.Context(), "/r/nodes/a")
+		require.NoError(t, err)
+		_, err = cluster.Members[1].Client(t).Put(t.Context(), "/r/nodes/a", string(stored.Kvs[0].Value))
+		require.NoError(t, err)
+		require.Regexp(t, `^member-1, has keys that belong on other members: "/r/nodes/a", .*\n$`, fails(t, with("check")...).stdout)
+		report.Members[1].Strays = placement.Size{Keys: 1, Bytes: 20}
+		require.Equal(t, report, printed[placement.Report](t, 0, with("placement")...))
+	})
+	t.Run("unavailable member", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("waits for a timeout")
+		}
+		cluster.Members[1].Stop()
+		cluster.Coordinator.Stop()
+		o := fails(t, with("placement", "--dial-timeout=2s")...)
+		require.Contains(t, o.stderr, "member member-1 is unavailable")
+		require.Contains(t, o.stdout, "prefix \"/r/\", member-0, 0, 3, 38 B\n")
+		require.Contains(t, o.stdout, `prefix "/r/pods/", member-1 member-2, 4, at least `)
+		require.Contains(t, o.stdout, "\nmember-1, unavailable, ")
+		require.True(t, strings.HasPrefix(succeed(t, with("placement", "/r/a")...), "member-0, "))
+	})
+}
