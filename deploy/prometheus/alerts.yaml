@@ -85,7 +85,9 @@ groups:
             say which.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
       - alert: MetaetcdMemberRefuses
-        expr: sum by (job, member) (rate(metaetcd_member_requests_total{code="ResourceExhausted"}[5m])) > 0
+        # etcd rejects a request just above its size limit with InvalidArgument.
+        # gRPC rejects a much larger one with ResourceExhausted.
+        expr: sum by (job, member) (rate(metaetcd_member_requests_total{code=~"ResourceExhausted|InvalidArgument"}[5m])) > 0
         for: 1m
         labels:
           severity: critical
@@ -93,7 +95,7 @@ groups:
           summary: Member {{ $labels.member }} of {{ $labels.job }} rejects requests for space or size
           description: >-
             If the member has a NOSPACE alarm, compact, defragment and disarm. Otherwise its
-            --max-request-bytes is smaller than what users write.
+            --max-request-bytes or --max-txn-ops is smaller than what users write.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/full-database.md
       - alert: MetaetcdWritesFenced
         expr: sum by (job, member) (rate(metaetcd_conflicts_total{reason="fenced"}[5m])) > 1

@@ -1,10 +1,15 @@
 package deploy
 
 import (
+	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/rulefmt"
@@ -13,6 +18,10 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/server/v3/embed"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // healthy describes a healthy meta cluster in promtool's notation, with one
@@ -71,37 +80,85 @@ var symptoms = map[string][]string{
 
 // Each symptom fires exactly its own alert, and a healthy cluster fires none.
 func TestAlertsFire(t *testing.T) {
+	require.Empty(t, firing(t, nil))
+	require.Len(t, symptoms, len(rules(t)))
+	for alert, symptom := range symptoms {
+		require.Equal(t, []string{alert}, firing(t, symptom))
+	}
+}
+
+// A member rejects a request with one of two codes, depending on how far it
+// exceeds --max-request-bytes. Both must fire the alert.
+func TestAlertForRequestsAboveAMembersLimit(t *testing.T) {
+	const limit = 64 << 10
+	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(),
+		metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { cfg.MaxRequestBytes = limit }))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for size, want := range map[int][]string{
+		limit / 2:  nil,
+		limit + 1:  {"MetaetcdMemberRefuses"},
+		limit * 16: {"MetaetcdMemberRefuses"},
+	} {
+		cfg, reg := cluster.Config(), prometheus.NewRegistry()
+		cfg.Metrics = reg
+		cli, err := metaetcd.New(ctx, cfg)
+		require.NoError(t, err)
+		defer cli.Close()
+		_, err = cli.Put(ctx, "k", strings.Repeat("v", size))
+		require.Equal(t, size > limit, err != nil, "%d bytes: %v", size, err)
+		require.Equal(t, want, firing(t, memberRequests(t, reg)), "%d bytes", size)
+	}
+}
+
+// memberRequests returns series that repeat a process's requests to members
+// every minute.
+func memberRequests(t *testing.T, reg prometheus.Gatherer) (all []string) {
+	t.Helper()
+	const name = "metaetcd_member_requests_total"
+	families, err := reg.Gather()
+	require.NoError(t, err)
+	i := slices.IndexFunc(families, func(f *dto.MetricFamily) bool { return f.GetName() == name })
+	require.NotEqual(t, -1, i)
+	for _, m := range families[i].Metric {
+		desc := name + `{job="m",instance="p"`
+		for _, l := range m.Label {
+			desc += fmt.Sprintf(",%s=%q", l.GetName(), l.GetValue())
+		}
+		all = append(all, fmt.Sprintf("%s} 0+%gx20", desc, m.GetCounter().GetValue()))
+	}
+	return all
+}
+
+func rules(t *testing.T) (all []rulefmt.Rule) {
+	t.Helper()
 	groups, errs := rulefmt.ParseFile(alerts, false, model.LegacyValidation)
 	require.Empty(t, errs)
+	for _, group := range groups.Groups {
+		all = append(all, group.Rules...)
+	}
+	return all
+}
+
+// firing returns the alerts whose conditions hold after 20 minutes of a symptom.
+func firing(t *testing.T, symptom []string) (names []string) {
+	t.Helper()
 	engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1e6, Timeout: time.Minute})
 	defer func() { require.NoError(t, engine.Close()) }()
-	firing := func(symptom []string) (names []string) {
-		data := recorded(t, symptom)
-		for _, group := range groups.Groups {
-			for _, rule := range group.Rules {
-				q, err := engine.NewInstantQuery(t.Context(), data, nil, rule.Expr, time.UnixMilli(0).Add(20*time.Minute))
-				require.NoError(t, err)
-				result := q.Exec(t.Context())
-				require.NoError(t, result.Err, rule.Alert)
-				vector, err := result.Vector()
-				require.NoError(t, err, rule.Alert)
-				if len(vector) > 0 {
-					names = append(names, rule.Alert)
-				}
-				q.Close()
-			}
+	data := recorded(t, symptom)
+	for _, rule := range rules(t) {
+		q, err := engine.NewInstantQuery(t.Context(), data, nil, rule.Expr, time.UnixMilli(0).Add(20*time.Minute))
+		require.NoError(t, err)
+		result := q.Exec(t.Context())
+		require.NoError(t, result.Err, rule.Alert)
+		vector, err := result.Vector()
+		require.NoError(t, err, rule.Alert)
+		if len(vector) > 0 {
+			names = append(names, rule.Alert)
 		}
-		return names
+		q.Close()
 	}
-	require.Empty(t, firing(nil))
-	rules := 0
-	for _, group := range groups.Groups {
-		rules += len(group.Rules)
-	}
-	require.Len(t, symptoms, rules)
-	for alert, symptom := range symptoms {
-		require.Equal(t, []string{alert}, firing(symptom))
-	}
+	return names
 }
 
 // recorded returns a Prometheus storage with the healthy series, overridden by
