@@ -35,7 +35,7 @@ test: ## unit and model tests, and short runs on real etcd servers
 	$(TEST) -short $(QUICK) ./sim/...
 
 .PHONY: test-all
-test-all: test-race test-integration test-releases ## the three targets below
+test-all: test-race test-integration test-releases test-install ## the four targets below
 
 # The simulator has one thread, so the race detector would find nothing there.
 .PHONY: test-race
@@ -50,6 +50,10 @@ test-integration: ## the full length of what -short cuts, and Kubernetes' and et
 test-releases: ## API, flags, metrics and data of the released commits (needs the git history)
 	CI=1 $(TEST) ./tests/releases
 
+.PHONY: test-install
+test-install: ## go install and go get of HEAD, the pins, and make dist (needs the git history)
+	CI=1 $(TEST) ./tests/install
+
 .PHONY: vet
 vet: ## type-check all modules with go vet
 	go vet $(patsubst %,./%/...,$(MODULES))
@@ -57,10 +61,23 @@ vet: ## type-check all modules with go vet
 
 .PHONY: lint
 lint: ## run the linters of .golangci.yml, and check that go.mod files are tidy
+	@scripts/modules.sh tidy -diff
 	@set -e; for m in $(MODULES); do \
 		echo "== lint $$m"; \
-		(cd $$m && go mod tidy -diff && $(GOLANGCI_LINT) run --allow-parallel-runners ./...); \
+		(cd $$m && $(GOLANGCI_LINT) run --allow-parallel-runners ./...); \
 	done
+
+.PHONY: tidy
+tidy: ## go mod tidy in all modules of go.work, against the working tree
+	@scripts/modules.sh tidy
+
+.PHONY: pin
+pin: ## make the published modules require each other at HEAD, in new commits
+	@scripts/modules.sh pin
+
+.PHONY: dist
+dist: ## archives, Debian packages and checksums in dist/ (PLATFORMS=linux/amd64 VERSION=v0.1.0)
+	@scripts/dist.sh
 
 .PHONY: fmt
 fmt: ## format the code

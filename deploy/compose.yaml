@@ -71,16 +71,8 @@ services:
     volumes: ["cedar:/data", "./pki/cedar:/pki:ro"]
 
   metaetcd: # stateless, so you can run several
-    build:
-      context: ..
-      dockerfile_inline: |
-        FROM golang:1.26 AS build
-        WORKDIR /src
-        COPY . .
-        RUN cd cmd/metaetcd && CGO_ENABLED=0 go build -o /metaetcd .
-        FROM gcr.io/distroless/static
-        COPY --from=build /metaetcd /usr/local/bin/metaetcd
-        ENTRYPOINT ["metaetcd"]
+    build: ..
+    user: "0" # certificates.sh makes the keys readable only by you
     command:
       - serve
       - --coordinator=https://coordinator:2379

@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call: # before a release
 
 permissions:
   contents: read
@@ -19,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # tests build the released commits
+          fetch-depth: 0 # tests build the released and the pinned commits
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod

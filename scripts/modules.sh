@@ -1,0 +1,226 @@
+#!/usr/bin/env bash
+# Maintains the requirements between the modules of this repository.
+#
+#   modules.sh tidy [-diff]  run go mod tidy in every module of go.work
+#   modules.sh pin           move the pins to HEAD, in new commits
+#   modules.sh check         fail unless the pins of HEAD are current
+#
+# Other modules ignore a module's replace directives, and go install rejects
+# them. A published module therefore requires the others at a commit: its pins.
+# In a checkout, go.work substitutes the directories for those commits.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+readonly repository=github.com/metaetcd/metaetcd
+# Every other module of go.work is published.
+readonly unpublished='^(tests|examples|sim)(/|$)'
+
+export GOWORK=off
+temp=$(mktemp -d)
+trap 'rm -rf "$temp"' EXIT
+
+die() {
+	echo "$*" >&2
+	exit 1
+}
+
+# Modules are named by their directories, and the library by ".".
+path_of() { echo "$repository/$1" | sed 's|/\.$||'; }
+
+workspace() { go work edit -json go.work | sed -n 's|.*"DiskPath": "\(.*\)".*|\1|p' | sed 's|^\./||'; }
+
+# modules_below DIR prints the committed modules in DIR, in go.work or not.
+modules_below() { git ls-files ":(glob)$1/**/go.mod" | sed 's|/\{0,1\}go\.mod$||; s|^$|.|'; }
+
+# pins DIR prints "DIR VERSION" for each module of the repository that DIR
+# requires.
+pins() {
+	awk -v root="$repository" '
+		$1 == "require" { $1 = ""; $0 = $0 }
+		!/=>/ && index($1 "/", root "/") == 1 { print ($1 == root ? "." : substr($1, length(root) + 2)), $2 }' "$1/go.mod"
+}
+
+# published prints the published modules, each after those that it requires.
+published() {
+	local dir dep
+	for dir in $(workspace | grep -Ev "$unpublished"); do
+		echo "$dir $dir"
+		for dep in $(pins "$dir" | cut -d' ' -f1); do
+			[[ ! $dep =~ $unpublished ]] || die "$dir is published, so it cannot require $dep"
+			echo "$dep $dir"
+		done
+	done >"$temp/edges"
+	tsort "$temp/edges" || die "published modules cannot require each other in a cycle"
+}
+
+own_sums() { grep -E "^${repository}[ /]" "$@" || [[ $? == 1 ]]; }
+
+# write_sums DIR adds standard input to DIR/go.sum, which it sorts by module as
+# the go command does. The lines of one module keep their order.
+write_sums() {
+	LC_ALL=C sort -s -k1,1 -o "$1/go.sum" "$1/go.sum" -
+	[[ -s $1/go.sum ]] || rm "$1/go.sum"
+}
+
+# tidy DIR [-diff] tidies against the working tree rather than the pins, which
+# may lack a new package or not be pushed yet. It works on copies of go.mod and
+# go.sum that replace the pins with directories.
+tidy() {
+	local dir=$1 dep replace=() restore=()
+	shift
+	for dep in $published; do
+		if [[ $dep != "$dir" ]] && ! grep -qF "$(path_of "$dep") => " "$dir/go.mod"; then
+			replace+=("-replace=$(path_of "$dep")=$PWD/$dep")
+			restore+=("-dropreplace=$(path_of "$dep")")
+		fi
+	done
+	if [[ $dir =~ $unpublished || ${#replace[@]} == 0 ]]; then
+		go -C "$dir" mod tidy "$@"
+		return
+	fi
+	cp "$dir/go.mod" "$temp/go.mod"
+	: >"$temp/go.sum"
+	[[ ! -e $dir/go.sum ]] || cp "$dir/go.sum" "$temp/go.sum"
+	own_sums "$temp/go.sum" >"$temp/own"
+	own_sums -v "$temp/go.sum" >"$temp/others"
+	mv "$temp/others" "$temp/go.sum"
+	go mod edit "${replace[@]}" "$temp/go.mod"
+	go -C "$dir" mod tidy -modfile="$temp/go.mod" "$@"
+	[[ $# == 0 ]] || return 0
+	go mod edit "${restore[@]}" "$temp/go.mod"
+	cp "$temp/go.mod" "$temp/go.sum" "$dir"
+	write_sums "$dir" <"$temp/own"
+}
+
+tidy_all() {
+	local dir
+	for dir in $published $(workspace | grep -E "$unpublished"); do
+		echo "== tidy $dir"
+		tidy "$dir" "$@"
+	done
+}
+
+# code DIR prints the pathspecs of what a program that imports DIR compiles.
+code() {
+	local nested
+	echo ":(glob)$1/go.mod" ":(glob)$1/**/*.go" ":(glob,exclude)**/*_test.go" ":(glob,exclude)**/testdata/**"
+	for nested in $(modules_below "$1"); do
+		[[ $nested == "$1" ]] || echo ":(exclude)$nested/"
+	done
+	GOWORK='' go list -e -f "{{range .EmbedFiles}}{{\$.ImportPath}}/{{.}} {{end}}" "./$1/..." | sed "s|$repository/||g"
+}
+
+# stale DIR VERSION prints why that version cannot stand for DIR at HEAD, or
+# nothing if it can.
+stale() {
+	local dir=$1 version=$2 commit specs
+	if [[ $version =~ [0-9]{14}-([0-9a-f]{12})$ ]]; then
+		commit=${BASH_REMATCH[1]}
+	else
+		commit=$dir/$version
+		commit=refs/tags/${commit#./}
+	fi
+	read -ra specs <<<"$(code "$dir" | tr '\n' ' ')"
+	if ! git merge-base --is-ancestor "$commit" HEAD 2>/dev/null; then
+		echo "which is not an ancestor of HEAD"
+	elif ! git diff --quiet "$commit" HEAD -- "${specs[@]}"; then
+		echo "whose code differs from HEAD's"
+	fi
+}
+
+# faults DIR prints what is wrong with the published modules' pins of DIR.
+faults() {
+	local dep=$1 path dir version why
+	path=$(path_of "$dep")
+	for dir in $published; do
+		version=$(pins "$dir" | awk -v dep="$dep" '$1 == dep { print $2 }')
+		[[ -n $version ]] || continue
+		why=$(stale "$dep" "$version")
+		if grep -qF "$path => " "$dir/go.mod"; then
+			echo "$dir/go.mod replaces $path"
+		elif [[ -n $why ]]; then
+			echo "$dir/go.mod requires $path $version, $why"
+		elif ! grep -qsF "$path $version h1:" "$dir/go.sum"; then
+			echo "$dir/go.sum lacks $path $version"
+		fi
+	done
+}
+
+check() {
+	local dir found
+	[[ $(git rev-parse --is-shallow-repository) == false ]] || die "the pins need the git history: run git fetch --unshallow"
+	found=$(for dir in $published; do faults "$dir"; done)
+	[[ -z $found ]] || die "$found"$'\n'"run make pin"
+	for dir in $published; do
+		if grep -qE '^(replace|exclude)[[:space:]]' "$dir/go.mod"; then
+			die "$dir is published, so its go.mod cannot have replace or exclude directives"
+		fi
+	done
+}
+
+# download DIR prints what the go command reports of the module at HEAD. It
+# reads this repository instead of the public one, through a temporary module
+# cache, because the commit may never be pushed.
+download() {
+	GOMODCACHE=$temp/cache GOFLAGS=-modcacherw GOPRIVATE=$repository GONOPROXY=$repository GONOSUMDB=$repository \
+		GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0="url.file://$PWD.insteadOf" GIT_CONFIG_VALUE_0="https://$repository" \
+		go -C "$temp" mod download -json "$(path_of "$1")@$(git rev-parse HEAD)"
+}
+
+field() { sed -n "s|^[[:space:]]*\"$1\": \"\(.*\)\".*|\1|p" "$temp/download.json"; }
+
+# move DIR makes every module require DIR at HEAD. Unpublished modules keep
+# their replace directives, but the go command demands the same version of them.
+move() {
+	local dep=$1 path dir version old
+	path=$(path_of "$dep")
+	download "$dep" >"$temp/download.json" || die "cannot download $path from this repository: $(field Error)"
+	version=$(field Version)
+	for dir in $(modules_below .); do
+		old=$(pins "$dir" | awk -v dep="$dep" '$1 == dep { print $2 }')
+		[[ -n $old ]] || continue
+		go mod edit -require="$path@$version" "$dir/go.mod"
+		grep -qxF "$dir" <<<"$published" || continue
+		go mod edit -dropreplace="$path" "$dir/go.mod"
+		# The go command reads the go.mod of a required version even if the
+		# workspace has the module. Without this line it would download it.
+		go work edit -dropreplace="$path@$old" -replace="$path@$version=./${dep#.}" go.work
+		touch "$dir/go.sum"
+		awk -v path="$path" '$1 != path' "$dir/go.sum" >"$temp/others"
+		cp "$temp/others" "$dir/go.sum"
+		printf '%s\n' "$path $version $(field Sum)" "$path $version/go.mod $(field GoModSum)" | write_sums "$dir"
+		git add "$dir/go.sum"
+	done
+}
+
+commit() {
+	git diff --quiet HEAD || git commit --all --quiet --message "all: update the pins between modules" \
+		--message "go install and go get build a published module against the commits that it requires."
+}
+
+# A module's commit must contain its own new pins before another module can
+# require it, so each level of the dependency order takes a commit.
+pin() {
+	local dir before
+	[[ -z $(git status --porcelain) ]] || die "commit your changes first: a pin names a commit"
+	before=$(git rev-parse HEAD)
+	for dir in $published; do tidy "$dir"; done
+	for dir in $published; do
+		if [[ -n $(for user in $published; do pins "$user"; done | awk -v dep="$dir" '$1 == dep') ]]; then
+			git diff --quiet HEAD -- "$dir/go.mod" || commit
+			[[ -z $(faults "$dir") ]] || move "$dir"
+		fi
+	done
+	commit
+	check
+	git --no-pager log --oneline "$before..HEAD"
+}
+
+published=$(published)
+case $* in
+tidy) tidy_all ;;
+"tidy -diff") tidy_all -diff ;;
+pin) pin ;;
+check) check ;;
+*) die "usage: $0 tidy [-diff] | pin | check" ;;
+esac

@@ -1,0 +1,99 @@
+package install
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestDist builds only the host's platform, with the flags that the build cache
+// already has.
+func TestDist(t *testing.T) {
+	here := checkout(t)
+	t.Parallel()
+	const version = "v1.2.3-rc.1"
+	dist := here.in(t.TempDir())
+	here.run("make", "dist", "DIST="+dist.dir, "VERSION="+version, "PLATFORMS="+runtime.GOOS+"/"+runtime.GOARCH,
+		"BUILD_FLAGS=", "CGO_ENABLED="+here.run("go", "env", "CGO_ENABLED"))
+	name := "metaetcd_" + version[1:] + "_" + runtime.GOOS + "_" + runtime.GOARCH
+
+	files := []string{name + ".tar.gz"}
+	if runtime.GOOS == "linux" {
+		files = append(files, name+".deb")
+	}
+	var sums strings.Builder
+	for _, file := range files {
+		fmt.Fprintf(&sums, "%x  %s\n", sha256.Sum256([]byte(dist.read(file))), file)
+	}
+	require.Equal(t, sums.String(), dist.read("SHA256SUMS"))
+
+	elsewhere := t.TempDir()
+	dist.run("tar", "-xzf", files[0], "-C", elsewhere)
+	archive := here.in(filepath.Join(elsewhere, name))
+	requireWorks(t, filepath.Join(archive.dir, "metaetcd"), regexp.QuoteMeta(version))
+	for _, file := range []string{"LICENSE", "deploy/certificates.sh", "deploy/systemd/metaetcd.service", "deploy/prometheus/alerts.yaml"} {
+		require.Equal(t, here.read(file), archive.read(file), file)
+	}
+
+	t.Run("Debian", func(t *testing.T) {
+		if _, err := exec.LookPath("dpkg-deb"); err != nil || runtime.GOOS != "linux" {
+			t.Skip("needs Linux and dpkg-deb")
+		}
+		inspectPackage(t, filepath.Join(dist.dir, files[1]))
+	})
+}
+
+func inspectPackage(t *testing.T, deb string) {
+	here := checkout(t)
+	root := here.in(t.TempDir())
+	// The tilde sorts a release candidate before its release.
+	require.Equal(t, "metaetcd 1.2.3~rc.1 "+runtime.GOARCH,
+		root.run("dpkg-deb", "--show", "--showformat=${Package} ${Version} ${Architecture}", deb))
+	for entry := range strings.Lines(root.run("dpkg-deb", "--contents", deb)) {
+		require.Regexp(t, `^[d-]rw.r-.r-. root/root `, entry)
+	}
+	root.run("dpkg-deb", "--raw-extract", deb, ".")
+	require.Contains(t, root.run("usr/bin/metaetcd", "version"), "v1.2.3-rc.1")
+	root.run("test", "-x", "usr/share/metaetcd/certificates.sh")
+
+	for _, unit := range []string{"metaetcd.service", "metaetcd-coordinator.service", "metaetcd-member@.service"} {
+		text := root.read("usr/lib/systemd/system/" + unit)
+		require.Equal(t, here.read("deploy/systemd/"+unit), text)
+		require.Regexp(t, `(?m)^ExecStart=\w+( |$)`, text, "systemd must search for the program, which may be in /usr/bin or /usr/local/bin")
+		require.Contains(t, text, "\nUser=metaetcd\n")
+	}
+	require.Regexp(t, `useradd .* metaetcd\n`, root.read("DEBIAN/postinst"))
+	require.Equal(t, "/etc/metaetcd/metaetcd.yaml", strings.TrimSpace(root.read("DEBIAN/conffiles")))
+	for name, file := range map[string]string{
+		"bash": "bash-completion/completions/metaetcd",
+		"zsh":  "zsh/vendor-completions/_metaetcd",
+		"fish": "fish/vendor_completions.d/metaetcd.fish",
+	} {
+		require.Equal(t, root.run("usr/bin/metaetcd", "completion", name), strings.TrimSpace(root.read("usr/share/"+file)))
+	}
+}
+
+func TestDistRejectsBadInput(t *testing.T) {
+	here := checkout(t).with("DIST="+t.TempDir(), "VERSION=v0.1.0")
+	here.fails("want one like v0.1.0", "make", "dist", "VERSION=latest")
+	here.fails(`PLATFORMS has "linux"`, "make", "dist", "PLATFORMS=linux")
+}
+
+// The linker ignores an unknown variable, so the Dockerfile must set the one
+// that TestDist proves. Its Go must be able to build the modules.
+func TestDockerfile(t *testing.T) {
+	here := shell{t: t, dir: top}
+	dockerfile := here.read("Dockerfile")
+	variable := regexp.MustCompile(`-X \S+=`).FindString(here.read("scripts/dist.sh"))
+	require.NotEmpty(t, variable)
+	require.Contains(t, dockerfile, variable+"$VERSION")
+	minor := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(here.read("go.work"))[1]
+	require.Contains(t, dockerfile, " golang:"+minor+" ")
+}
