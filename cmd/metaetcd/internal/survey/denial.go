@@ -41,7 +41,8 @@ func diagnose(ctx context.Context, endpoint string, err error) (Denial, error) {
 	if _, reason, ok := strings.Cut(status.Convert(err).Message(), "x509: "); ok {
 		return TLSError, fmt.Errorf("the server's certificate is not trusted (%s): check --cacert and the URL's host", strings.Trim(reason, `"`))
 	}
-	if !mentions(err, "Error while dialing") {
+	// The scheme may be wrong if the port is open but etcd has not responded.
+	if !mentions(err, "Error while dialing", "etcdserver: ") {
 		if scheme := otherScheme(ctx, endpoint); scheme != "" {
 			return TLSError, fmt.Errorf("the server needs a URL that begins with %s://", scheme)
 		}
