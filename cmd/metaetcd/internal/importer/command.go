@@ -25,6 +25,9 @@ type command struct {
 	dryRun   bool
 	bump     int64
 	tempDir  string
+
+	skipHashCheck bool
+	skipReserved  bool
 }
 
 // maxBump leaves enough revisions for any realistic workload.
@@ -42,7 +45,7 @@ Every key keeps its revisions, its version and its lease, and the meta cluster c
 there. Users and roles are not copied. To resume an interrupted import, run it again.
 
 With --follow, the source may take writes until you cut over with Enter or SIGUSR1. Then stop its writers. Once it has been idle for a second,
-the meta cluster is opened. Until then, do not compact the source past what has been copied. If a resumed import finds that the
+all keys are compared once more, and only then is the meta cluster opened. If a resumed import finds that the
 source was written to after the cutover, it fails; run it without --follow to ignore those writes.`,
 		Example: `  metaetcd import --from http://old:2379 --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379
   metaetcd import --from backup.db --config cluster.yaml`,
@@ -52,6 +55,9 @@ source was written to after the cutover, it fails; run it without --follow to ig
 	cmd.Flags().BoolVar(&c.follow, "follow", false, "keep copying new writes until you cut over")
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "report what would be done, without writing")
 	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0, "number of revisions to skip, so that clients of the snapshot's source never see revisions go back")
+	cmd.Flags().Bool("mark-compacted", false, "has no effect, because older revisions always count as compacted; accepted as in etcdutl")
+	cmd.Flags().BoolVar(&c.skipHashCheck, "skip-hash-check", false, "accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
+	cmd.Flags().BoolVar(&c.skipReserved, "skip-reserved-keys", false, "omit keys that begin with byte 0, which a meta cluster cannot hold, instead of failing")
 	cmd.Flags().StringVar(&c.tempDir, "temp-dir", "", "`directory` for temporary files, which are as large as the source (default: the system's)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.run(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
@@ -74,6 +80,9 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	if c.follow && c.from.File() != "" {
 		return cli.Usagef("--follow needs an etcd, but %s is a file", c.from.File())
 	}
+	if c.skipHashCheck && c.from.File() == "" {
+		return cli.Usagef("--skip-hash-check is for a file, but --from names an etcd")
+	}
 	if c.bump < 0 || c.bump > maxBump {
 		return cli.Usagef("--bump-revision must be between 0 and %d", int64(maxBump))
 	}
@@ -82,26 +91,29 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		return err
 	}
 	defer func() { err = errors.Join(err, clusters.Close()) }()
-	cfg := Config{Bump: c.bump, DryRun: c.dryRun, Out: out, TempDir: c.tempDir, Timeout: c.clusters.Timeout()}
+	cfg := Config{Bump: c.bump, SkipReserved: c.skipReserved, DryRun: c.dryRun, Out: out, TempDir: c.tempDir, Timeout: c.clusters.Timeout()}
 	if cfg.Target, _, err = clusters.Config(ctx); err != nil {
 		return err
 	}
 	if file := c.from.File(); file != "" {
-		restored, err := snapshot.Restore(ctx, file, c.tempDir)
+		restored, err := snapshot.Restore(file, snapshot.RestoreOptions{TempDir: c.tempDir, SkipHashCheck: c.skipHashCheck})
 		if err != nil {
 			return err
 		}
 		defer func() { _ = restored.Close() }()
-		if err := restored.HoldLeases(); err != nil {
-			return err
-		}
-		cfg.Source, cfg.Name = restored.Client, "snapshot "+restored.Sum
+		warnAbout(out, restored)
+		cfg.Source, cfg.Name = restored, "snapshot "+restored.Sum
 		return Run(ctx, cfg)
 	}
-	if cfg.Source, cfg.Name, err = c.from.Dial(ctx, cfg.Timeout, zap.NewNop()); err != nil {
+	etcd, name, err := c.from.Dial(ctx, cfg.Timeout, zap.NewNop())
+	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, cfg.Source.Close()) }()
+	defer func() { err = errors.Join(err, etcd.Close()) }()
+	cfg.Source, cfg.Name = etcd, name
+	if etcd.Username != "" {
+		fmt.Fprintln(out, "warning: the source's users and roles are not imported")
+	}
 	if c.bump != 0 { // a resumed import derives the cutover revision from the bump
 		cfg.Name += fmt.Sprintf(" with --bump-revision=%d", c.bump)
 	}
@@ -111,6 +123,19 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		cfg.CutOver = cut
 	}
 	return Run(ctx, cfg)
+}
+
+// warnAbout prints what an import does not carry over from a snapshot as it is.
+func warnAbout(out io.Writer, r *snapshot.Restored) {
+	if r.AuthEnabled || r.Users+r.Roles > 0 {
+		fmt.Fprintf(out, "warning: the snapshot's %d users and %d roles are not imported, and the meta cluster will not ask for their passwords\n", r.Users, r.Roles)
+	}
+	for _, a := range r.Alarms {
+		fmt.Fprintf(out, "warning: the snapshot has the alarm %s of server %x, which is not imported\n", a.Alarm, a.MemberID)
+	}
+	if r.Orphans > 0 {
+		fmt.Fprintf(out, "warning: %d keys have a lease that is missing from the snapshot; as in etcd, they will not expire\n", r.Orphans)
+	}
 }
 
 // cutOver returns a channel that is closed when in yields a line or the cutover

@@ -35,7 +35,7 @@ func (j *job) differences(ctx context.Context, revision int64) iter.Seq2[change,
 			}
 			return c.err == nil || yield(change{}, c.err)
 		}
-		for kv, err := range snapshot.Pairs(ctx, j.source, revision) {
+		for kv, err := range snapshot.Pairs(ctx, j.Source, revision) {
 			if err != nil {
 				yield(change{}, err)
 				return

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -19,77 +19,81 @@ const (
 	maxPendingChanges = 10_000
 )
 
-// errBehind means that the source compacted revisions before the importer saw
-// them.
-var errBehind = errors.New("the source has compacted revisions that were not copied yet")
-
 // follow applies the source's changes after revision at to the members, until
-// the user cuts over and the source is idle. It returns the last revision.
+// the user has cut over and the source is idle. It returns the source's
+// revision, but does not prove that the members match it: a watch can lag or
+// omit events, and some versions of etcd report progress ahead of events.
 func (j *job) follow(ctx context.Context, at int64) (int64, error) {
-	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
-	defer cancel()
-	watcher := wire.Watcher(j.source)
-	defer func() { _ = watcher.Close() }()
-	watch := watchSince(ctx, watcher, at)
+	watch, stop := j.watchSince(ctx, at)
+	defer stop()
+	j.progress = cli.NewProgress(j.Out, "changes followed", 0)
+	defer j.progress.Done()
 	poll := time.NewTicker(pollInterval)
 	defer poll.Stop()
-	var seen int64
-	var since time.Time
 	cut := j.CutOver
+	if j.cutting {
+		cut = nil
+	}
+	var seen int64                // the source's revision
+	var written, active time.Time // when it last changed, and when the last event was applied
 	for {
 		select {
 		case resp, open := <-watch:
 			if !open {
-				return at, errors.Join(errors.New("the source's watch has ended"), ctx.Err())
+				return 0, errors.Join(errors.New("the source's watch has ended"), ctx.Err())
 			}
 			reached, err := j.applyResponses(ctx, resp, watch)
 			if err != nil {
-				return at, err
+				return 0, err
 			}
-			at = max(at, reached)
+			if reached > at {
+				at, active = reached, time.Now()
+			}
 		case <-cut:
-			cut = nil
+			cut, j.cutting = nil, true
 			j.printf("cutting over: stop writing to the source; waiting until it is idle")
 		case <-poll.C:
-			if cut != nil {
+			if !j.cutting {
 				continue
 			}
-			now, err := revisionOf(ctx, j.source)
+			now, err := j.revision(ctx)
 			if err != nil {
-				return at, err
+				return 0, err
 			}
 			if now != seen {
-				seen, since = now, time.Now()
+				seen, written = now, time.Now()
 			}
-			if at >= now && time.Since(since) >= idleTime {
-				return at, nil
-			}
-			if err := watcher.RequestProgress(ctx); err != nil {
-				return at, fmt.Errorf("asking the source's watch for its progress: %w", err)
+			// If the source is a meta cluster, its last revision may have no event.
+			if time.Since(written) >= idleTime && (at >= now || time.Since(active) >= idleTime) {
+				return now, nil
 			}
 		}
 	}
 }
 
-// watchSince watches all of the source's changes after since.
-func watchSince(ctx context.Context, source clientv3.Watcher, since int64) clientv3.WatchChan {
-	return source.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1), clientv3.WithPrevKV(), clientv3.WithProgressNotify())
+// watchSince watches all of the source's changes after since, until the caller
+// calls stop.
+func (j *job) watchSince(ctx context.Context, since int64) (watch clientv3.WatchChan, stop func()) {
+	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
+	watcher := wire.Watcher(j.etcd)
+	watch = watcher.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1), clientv3.WithPrevKV())
+	return watch, func() {
+		cancel()
+		_ = watcher.Close()
+	}
 }
 
 // applyResponses applies resp and any responses queued behind it. It returns
-// the revision up to which the members are complete.
+// the revision of the last event, or 0.
 func (j *job) applyResponses(ctx context.Context, resp clientv3.WatchResponse, watch clientv3.WatchChan) (reached int64, err error) {
 	todo := map[string]change{}
 	for {
-		if err := watchError(resp); err != nil {
-			return 0, err
+		if err := resp.Err(); err != nil {
+			return 0, fmt.Errorf("following the source: %w", err)
 		}
 		for _, e := range resp.Events {
 			reached = e.Kv.ModRevision
 			collect(todo, e)
-		}
-		if resp.IsProgressNotify() {
-			reached = max(reached, resp.Header.Revision)
 		}
 		if len(todo) < maxPendingChanges {
 			select {
@@ -113,17 +117,6 @@ func (j *job) applyResponses(ctx context.Context, resp clientv3.WatchResponse, w
 	return reached, j.target.apply(ctx, changes)
 }
 
-// watchError returns the error that ended a watch, if any.
-func watchError(resp clientv3.WatchResponse) error {
-	switch err := resp.Err(); {
-	case errors.Is(err, rpctypes.ErrCompacted):
-		return errBehind
-	case err != nil:
-		return fmt.Errorf("following the source: %w", err)
-	}
-	return nil
-}
-
 // collect records the change that e makes to its key, replacing any earlier
 // one.
 func collect(todo map[string]change, e *clientv3.Event) {
@@ -135,13 +128,4 @@ func collect(todo map[string]change, e *clientv3.Event) {
 		c.now = nil
 	}
 	todo[string(e.Kv.Key)] = c
-}
-
-// revisionOf returns the current revision of an etcd.
-func revisionOf(ctx context.Context, cli *clientv3.Client) (int64, error) {
-	resp, err := cli.Get(ctx, format.FirstUserKey, clientv3.WithKeysOnly())
-	if err != nil {
-		return 0, fmt.Errorf("reading the source's revision: %w", err)
-	}
-	return resp.Header.Revision, nil
 }

@@ -15,6 +15,7 @@ import (
 	"io"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
@@ -28,7 +29,7 @@ import (
 
 // Config configures an import.
 type Config struct {
-	Source *clientv3.Client
+	Source snapshot.Source // a *clientv3.Client if CutOver is set
 	Name   string          // identifies the source; must match to resume
 	Target metaetcd.Config // the meta cluster to create
 
@@ -41,6 +42,10 @@ type Config struct {
 	// back. An import that follows must resume with the same value.
 	Bump int64
 
+	// SkipReserved omits keys that begin with byte 0. Otherwise they fail the
+	// import.
+	SkipReserved bool
+
 	DryRun  bool
 	Out     io.Writer // receives progress messages
 	TempDir string    // for temporary files; empty means the system default
@@ -51,24 +56,41 @@ type Config struct {
 // job holds the state of one import.
 type job struct {
 	Config
-	source   *clientv3.Client
+	etcd     *clientv3.Client // Source, if it can be watched
 	filling  *topology.Import
 	target   *target
 	progress *cli.Progress
+	cutting  bool // the user has asked to cut over
 }
 
 func (j *job) printf(format string, args ...any) { fmt.Fprintf(j.Out, format+"\n", args...) }
 
 // Run imports the source. On success, the meta cluster has the same keys, and
-// its revision is the source's plus 1 plus Bump.
+// its revision is the source's plus 1 plus Bump. No process can open the meta
+// cluster before the members have been compared with the source.
 func Run(ctx context.Context, cfg Config) error {
-	j := &job{Config: cfg, source: cfg.Source}
-	revision, err := j.survey(ctx)
-	if err != nil {
+	j := &job{Config: cfg}
+	if j.etcd, _ = cfg.Source.(*clientv3.Client); j.etcd == nil && cfg.CutOver != nil {
+		return errors.New("only a running etcd can be followed")
+	}
+	if err := j.survey(ctx); err != nil {
 		return err
 	}
-	if err := j.claim(ctx); err != nil || cfg.DryRun {
+	if err := j.prepare(ctx, topology.CheckImport); err != nil {
 		return err
+	}
+	if !j.filling.Done && j.filling.Sealed == 0 {
+		if err := j.checkSizes(ctx); err != nil {
+			return err
+		}
+	}
+	if !cfg.DryRun {
+		if err := j.prepare(ctx, topology.BeginImport); err != nil {
+			return err
+		}
+	}
+	if j.describeTarget(); cfg.DryRun {
+		return nil
 	}
 	begin := j.filling.Sealed
 	if begin != 0 {
@@ -81,10 +103,16 @@ func Run(ctx context.Context, cfg Config) error {
 		return nil
 	}
 	if begin == 0 {
-		if revision, err = j.sync(ctx, revision); err != nil {
+		revision, err := j.sync(ctx)
+		if err != nil {
 			return err
 		}
 		begin = revision + 1 + j.Bump
+	} else if j.CutOver != nil {
+		// The earlier run may be of a version that cut over before it compared.
+		if err := j.compare(ctx, j.cutAt(begin)); err != nil {
+			return fmt.Errorf("checking the interrupted cutover: %w; wipe the members and the coordinator, and import again", err)
+		}
 	}
 	if err := j.filling.Complete(ctx, begin); err != nil {
 		return err
@@ -93,36 +121,50 @@ func Run(ctx context.Context, cfg Config) error {
 }
 
 // survey prints the size of the source and rejects reserved keys.
-func (j *job) survey(ctx context.Context) (revision int64, err error) {
-	count, err := j.source.Get(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
-	if err != nil {
-		return 0, fmt.Errorf("the source does not respond: %w", err)
-	}
-	if err := j.rejectReserved(ctx); err != nil {
-		return 0, err
-	}
-	leases, err := j.source.Leases(ctx)
-	if err != nil {
-		return 0, fmt.Errorf("listing the source's leases: %w", err)
-	}
-	j.printf("source: %s, %d keys and %d leases at revision %d", j.Name, count.Count, len(leases.Leases), count.Header.Revision)
-	return count.Header.Revision, nil
-}
-
-func (j *job) rejectReserved(ctx context.Context) error {
-	reserved, err := j.source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithLimit(1), clientv3.WithKeysOnly())
+func (j *job) survey(ctx context.Context) error {
+	count, err := j.Source.Get(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	if err != nil {
 		return fmt.Errorf("the source does not respond: %w", err)
 	}
-	if len(reserved.Kvs) > 0 {
-		return fmt.Errorf("the source has the key %q: keys that begin with byte 0 are reserved in a meta cluster; delete it there", reserved.Kvs[0].Key)
+	leases, err := j.Source.Leases(ctx)
+	if err != nil {
+		return fmt.Errorf("listing the source's leases: %w", err)
 	}
-	return nil
+	j.printf("source: %s, %d keys and %d leases at revision %d", j.Name, count.Count, len(leases.Leases), count.Header.Revision)
+	member, err := j.Source.Get(ctx, format.KeyTopology, clientv3.WithCountOnly())
+	if err != nil {
+		return fmt.Errorf("the source does not respond: %w", err)
+	}
+	if member.Count > 0 {
+		return errors.New("the source is one member of a meta cluster: import from `metaetcd serve`, or from a file of `metaetcd snapshot save`")
+	}
+	skipped, err := j.checkReserved(ctx)
+	if skipped > 0 {
+		j.printf("skipping %d keys that begin with byte 0", skipped)
+	}
+	return err
 }
 
-// claim reserves the members for this import. In a dry run, it only checks that
-// it could.
-func (j *job) claim(ctx context.Context) (err error) {
+// checkReserved fails if the source has keys that a meta cluster cannot hold.
+// With SkipReserved, it returns their number instead.
+func (j *job) checkReserved(ctx context.Context) (skipped int64, err error) {
+	reserved, err := j.Source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithLimit(1), clientv3.WithKeysOnly())
+	if err != nil {
+		return 0, fmt.Errorf("the source does not respond: %w", err)
+	}
+	if len(reserved.Kvs) > 0 && !j.SkipReserved {
+		return 0, fmt.Errorf("the source has the key %.200q: keys that begin with byte 0 are reserved in a meta cluster; "+
+			"delete them there, or omit them with --skip-reserved-keys", reserved.Kvs[0].Key)
+	}
+	return reserved.Count, nil
+}
+
+// opener is topology.BeginImport, which reserves the members for an import, or
+// topology.CheckImport, which only checks that it could.
+type opener func(context.Context, pb.KVClient, []topology.Member, topology.Spec, string) (*topology.Import, error)
+
+// prepare sets j.filling and j.target.
+func (j *job) prepare(ctx context.Context, fill opener) (err error) {
 	if j.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, j.Timeout)
@@ -139,10 +181,6 @@ func (j *job) claim(ctx context.Context) (err error) {
 		members = append(members, topology.Member{Name: m.Name, KV: wire.KV(m.Client), Version: wire.Version(m.Client)})
 		clients[m.Name] = m.Client
 	}
-	fill := topology.BeginImport
-	if j.DryRun {
-		fill = topology.CheckImport
-	}
 	if j.filling, err = fill(ctx, wire.KV(cfg.Coordinator), members, spec, j.Name); err != nil {
 		return err
 	}
@@ -151,6 +189,10 @@ func (j *job) claim(ctx context.Context) (err error) {
 		j.target.clients = append(j.target.clients, clients[name])
 		j.target.members = append(j.target.members, wire.KV(clients[name]))
 	}
+	return nil
+}
+
+func (j *job) describeTarget() {
 	how := "will be filled"
 	switch {
 	case j.filling.Done:
@@ -159,84 +201,9 @@ func (j *job) claim(ctx context.Context) (err error) {
 		how = "is partly filled; resuming"
 	}
 	j.printf("target: the meta cluster of %v %s", j.filling.Names, how)
-	return nil
 }
 
-// sync copies the source to the members, and returns the revision that they
-// match.
-func (j *job) sync(ctx context.Context, revision int64) (int64, error) {
-	for {
-		if err := j.copy(ctx, revision); err != nil {
-			return 0, err
-		}
-		if err := j.compare(ctx, revision); err != nil {
-			return 0, err
-		}
-		if j.CutOver == nil {
-			break
-		}
-		j.printf("following the source; press Enter, or send SIGUSR1, to cut over")
-		j.progress = cli.NewProgress(j.Out, "changes followed", 0)
-		at, err := j.follow(ctx, revision)
-		j.progress.Done()
-		if err == nil {
-			revision = at
-			break
-		}
-		if !errors.Is(err, errBehind) {
-			return 0, err
-		}
-		j.printf("%v: comparing everything again", err)
-		if revision, err = revisionOf(ctx, j.source); err != nil {
-			return 0, err
-		}
-	}
-	if err := j.rejectReserved(ctx); err != nil {
-		return 0, err
-	}
-	n, err := j.importLeases(ctx)
-	if err == nil && n > 0 {
-		j.printf("%d leases imported", n)
-	}
-	return revision, err
-}
-
-// copy makes the members match the source at revision.
-func (j *job) copy(ctx context.Context, revision int64) error {
-	count, err := j.source.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly(), clientv3.WithRev(revision))
-	if err != nil {
-		return fmt.Errorf("reading the source at revision %d: %w", revision, err)
-	}
-	j.progress = cli.NewProgress(j.Out, "keys copied", count.Count)
-	defer j.progress.Done()
-	err = j.target.apply(ctx, j.differences(ctx, revision))
-	j.filling.Begun = true
-	return err
-}
-
-// compare checks that the source and the members have the same hash.
-func (j *job) compare(ctx context.Context, revision int64) error {
-	want, err := snapshot.Hash(ctx, j.source, revision, j.TempDir)
-	if err != nil {
-		return err
-	}
-	got, err := snapshot.HashPairs(j.target.all(ctx), j.TempDir)
-	if err != nil {
-		return err
-	}
-	return j.same(want, got, revision)
-}
-
-func (j *job) same(want, got uint32, revision int64) error {
-	if want != got {
-		return fmt.Errorf("the members have the hash %08x, and the source %08x at revision %d: run the import again to compare every key", got, want, revision)
-	}
-	j.printf("verified: both sides have the hash %08x at revision %d", want, revision)
-	return nil
-}
-
-// open starts the meta cluster's first epoch. It verifies followed changes only
-// afterwards, so that clients need not wait for that.
+// open starts the meta cluster's first epoch, and announces it.
 func (j *job) open(ctx context.Context, begin int64) (err error) {
 	client, err := metaetcd.New(ctx, j.Target)
 	if err != nil {
@@ -248,20 +215,5 @@ func (j *job) open(ctx context.Context, begin int64) (err error) {
 		return err
 	}
 	j.printf("the meta cluster is at revision %d: clients can switch to it", begin)
-	if j.CutOver == nil { // nothing has changed since compare
-		return nil
-	}
-	revision := j.cutAt(begin)
-	want, err := snapshot.Hash(ctx, j.source, revision, j.TempDir)
-	if err != nil {
-		return err
-	}
-	got, err := snapshot.Hash(ctx, client, begin, j.TempDir)
-	if err != nil {
-		return err
-	}
-	if want != got {
-		return fmt.Errorf("the meta cluster has the hash %08x at revision %d, and the source %08x: do not use it; wipe it and import again", got, begin, want)
-	}
-	return j.same(want, got, revision)
+	return nil
 }

@@ -25,7 +25,7 @@ func (j *job) importLeases(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	leases, err := snapshot.Leases(ctx, j.source, attached)
+	leases, err := snapshot.Leases(ctx, j.Source, attached)
 	if err != nil {
 		return 0, err
 	}
@@ -65,13 +65,19 @@ func (j *job) owns(ctx context.Context) error {
 	})
 }
 
-// repeat retries an idempotent transaction until the member responds.
+// repeat retries idempotent operations until the member responds. It splits
+// them if they exceed the member's limits.
 func (t *target) repeat(ctx context.Context, member int, ops []*pb.RequestOp) error {
 	for retry := (syncutil.Backoff{}); ; {
 		err := t.send(ctx, member, ops)
 		switch {
 		case err == nil, errors.Is(err, topology.ErrTakenOver):
 			return err
+		case len(ops) > 1 && exceedsLimits(err):
+			if err := t.repeat(ctx, member, ops[:len(ops)/2]); err != nil {
+				return err
+			}
+			return t.repeat(ctx, member, ops[len(ops)/2:])
 		case !errors.Is(err, errRejected) && !wire.IsTransient(err), !retry.Wait(ctx):
 			return fmt.Errorf("member %s: %w", t.filling.Names[member], errors.Join(err, ctx.Err()))
 		}

@@ -1,14 +1,17 @@
 package importer
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
 // cutAt returns the source's revision at cutover, given the meta cluster's
@@ -24,7 +27,7 @@ func (j *job) checkNothingMissed(ctx context.Context, begin int64) error {
 	}
 	cut := j.cutAt(begin)
 	missed, err := j.missed(ctx, cut)
-	if errors.Is(err, errBehind) {
+	if errors.Is(err, rpctypes.ErrCompacted) {
 		missed, err = "the changes have been compacted", nil
 	}
 	if err != nil || missed == "" {
@@ -34,63 +37,107 @@ func (j *job) checkNothingMissed(ctx context.Context, begin int64) error {
 		"If no client has switched yet, wipe the members and the coordinator, and import again. To ignore the later writes, run it without --follow", cut, missed)
 }
 
-// missed describes the source's first write after since, or returns "" if there
-// is none.
+// missed describes a write to the source after since, or returns "" if there is
+// none. A deletion by the end of a lease does not count, because the lease also
+// expires in the meta cluster.
 func (j *job) missed(ctx context.Context, since int64) (string, error) {
-	now, err := revisionOf(ctx, j.source)
-	if err != nil {
+	now, err := j.revision(ctx)
+	switch {
+	case err != nil || now == since:
+		return "", err
+	case now < since:
+		return "", fmt.Errorf("the source has gone back from revision %d to %d", since, now)
+	}
+	if _, err := j.checkReserved(ctx); err != nil {
 		return "", err
 	}
-	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
-	defer cancel()
-	watcher := wire.Watcher(j.source)
-	defer func() { _ = watcher.Close() }()
-	watch, ended := watchSince(ctx, watcher, since), map[int64]bool{}
-	poll := time.NewTicker(pollInterval)
-	defer poll.Stop()
+	missed, complete, err := j.missedInEvents(ctx, since, now)
+	if err != nil || complete {
+		return missed, err
+	}
+	return j.missedInKeys(ctx, since, now)
+}
+
+// missedInEvents is the fast way to find a missed write, as it reads only the
+// changes. Its result is complete if it has found a write, or has seen events
+// of every revision up to now. It trusts nothing else that the watch says.
+func (j *job) missedInEvents(ctx context.Context, since, now int64) (missed string, complete bool, err error) {
+	watch, stop := j.watchSince(ctx, since)
+	defer stop()
+	ended := endedLeases{}
+	silence := time.NewTimer(idleTime)
+	defer silence.Stop()
 	for since < now {
 		select {
 		case resp, open := <-watch:
-			if !open {
-				return "", errors.Join(errors.New("the source's watch has ended"), ctx.Err())
-			}
-			if err := watchError(resp); err != nil {
-				return "", err
+			if !open || resp.Err() != nil {
+				return "", false, nil //nolint:nilerr // the caller reads the keys instead
 			}
 			for _, e := range resp.Events {
-				if with, err := j.deletedByLease(ctx, e, ended); err != nil {
-					return "", err
-				} else if !with {
-					return fmt.Sprintf("%s of the key %q at revision %d", e.Type, e.Kv.Key, e.Kv.ModRevision), nil
+				if e.Kv.ModRevision > since+1 {
+					return "", false, nil
+				}
+				expired := false
+				if e.Type == clientv3.EventTypeDelete {
+					if expired, err = ended.has(ctx, j.Source, e.PrevKv.GetLease()); err != nil {
+						return "", false, err
+					}
+				}
+				if !expired {
+					return fmt.Sprintf("%s of the key %.200q at revision %d", e.Type, e.Kv.Key, e.Kv.ModRevision), true, nil
 				}
 				since = e.Kv.ModRevision
+				silence.Reset(idleTime)
 			}
-			if resp.IsProgressNotify() {
-				since = max(since, resp.Header.Revision)
+		case <-silence.C:
+			return "", false, nil
+		}
+	}
+	return "", true, nil
+}
+
+// missedInKeys finds a missed write by comparing the source's keys at since
+// with those at now.
+func (j *job) missedInKeys(ctx context.Context, since, now int64) (string, error) {
+	// These need their values, because a key-only read omits the leases.
+	before, stopBefore := newCursor(snapshot.Pairs(ctx, j.Source, since))
+	defer stopBefore()
+	after, stopAfter := newCursor(snapshot.Pairs(ctx, j.Source, now, clientv3.WithKeysOnly()))
+	defer stopAfter()
+	ended := endedLeases{}
+	for ; ; before.next() {
+		switch err := errors.Join(before.err, after.err); {
+		case err != nil:
+			return "", err
+		case after.kv.GetModRevision() > since:
+			return fmt.Sprintf("%s of the key %.200q at revision %d", mvccpb.Event_PUT, after.kv.Key, after.kv.ModRevision), nil
+		case before.kv == nil:
+			return "", nil
+		case bytes.Equal(before.kv.Key, after.kv.GetKey()):
+			after.next()
+		default:
+			expired, err := ended.has(ctx, j.Source, before.kv.Lease)
+			if err != nil {
+				return "", err
 			}
-		case <-poll.C:
-			if err := watcher.RequestProgress(ctx); err != nil {
-				return "", fmt.Errorf("asking the source's watch for its progress: %w", err)
+			if !expired {
+				return fmt.Sprintf("%s of the key %.200q", mvccpb.Event_DELETE, before.kv.Key), nil
 			}
 		}
 	}
-	return "", nil
 }
 
-// deletedByLease reports whether e is a deletion caused by the end of a lease.
-// That is not a missed write, because the lease also expires in the meta
-// cluster. ended caches the result by lease.
-func (j *job) deletedByLease(ctx context.Context, e *clientv3.Event, ended map[int64]bool) (bool, error) {
-	id := e.PrevKv.GetLease()
-	if e.Type != clientv3.EventTypeDelete || id == 0 {
-		return false, nil
-	}
-	if _, known := ended[id]; !known {
-		left, err := j.source.TimeToLive(ctx, clientv3.LeaseID(id))
+// endedLeases caches whether leases of the source have ended.
+type endedLeases map[int64]bool
+
+// has reports whether id names a lease that has ended.
+func (e endedLeases) has(ctx context.Context, source snapshot.Source, id int64) (bool, error) {
+	if _, known := e[id]; !known && id != 0 {
+		left, err := source.TimeToLive(ctx, clientv3.LeaseID(id))
 		if err != nil {
 			return false, fmt.Errorf("reading the source's lease %x: %w", id, err)
 		}
-		ended[id] = left.TTL < 0
+		e[id] = left.TTL < 0
 	}
-	return ended[id], nil
+	return e[id], nil
 }

@@ -143,18 +143,19 @@ func (t *target) write(ctx context.Context, member int, changes []change, again 
 	var last error
 	for retry := (syncutil.Backoff{}); ; again = true {
 		err := t.try(ctx, member, changes, again)
-		tooMuch := errors.Is(err, rpctypes.ErrGRPCTooManyOps) || errors.Is(err, rpctypes.ErrGRPCRequestTooLarge)
 		switch name := t.filling.Names[member]; {
 		case err == nil, errors.Is(err, topology.ErrTakenOver):
 			return err
-		case tooMuch && len(changes) > 1:
+		case exceedsLimits(err) && len(changes) > 1:
 			half := len(changes) / 2
 			if err := t.write(ctx, member, changes[:half], true); err != nil {
 				return err
 			}
 			return t.write(ctx, member, changes[half:], true)
-		case errors.Is(err, rpctypes.ErrGRPCRequestTooLarge):
-			return fmt.Errorf("member %s rejects the %d-byte value of the key %q: start it with a larger --max-request-bytes", name, len(changes[0].now.GetValue()), changes[0].key)
+		case tooLarge(err):
+			return t.tooLargeError(member, changes[0])
+		case errors.Is(err, rpctypes.ErrGRPCNoSpace):
+			return fmt.Errorf("member %s is full: restart it with a larger --quota-backend-bytes, run `etcdctl alarm disarm` on it, and run the import again", name)
 		case !errors.Is(err, errRejected) && !wire.IsTransient(err):
 			return fmt.Errorf("member %s: %w", name, err)
 		}
@@ -176,14 +177,8 @@ func (t *target) try(ctx context.Context, member int, changes []change, again bo
 				remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: format.AttachedKey(c.lease, c.key)}))
 			}
 		}
-		if c.now == nil {
-			continue
-		}
-		h := format.Header{Stamp: c.now.ModRevision, Create: c.now.CreateRevision, VersionBase: c.now.Version - 1, Lease: c.now.Lease}
-		absent = append(absent, request.Absent(c.key, nil))
-		puts = append(puts, request.Put(&pb.PutRequest{Key: c.key, Value: h.Value(c.now.Value)}))
-		if c.now.Lease != 0 {
-			puts = append(puts, request.Put(&pb.PutRequest{Key: format.AttachedKey(c.now.Lease, c.key)}))
+		if c.now != nil {
+			absent, puts = append(absent, request.Absent(c.key, nil)), append(puts, putsOf(c.now)...)
 		}
 	}
 	if len(remove) > 0 {
@@ -195,6 +190,16 @@ func (t *target) try(ctx context.Context, member int, changes []change, again bo
 		return t.send(ctx, member, puts, absent...)
 	}
 	return nil
+}
+
+// putsOf returns the operations that store a pair of the source.
+func putsOf(kv *mvccpb.KeyValue) []*pb.RequestOp {
+	h := format.Header{Stamp: kv.ModRevision, Create: kv.CreateRevision, VersionBase: kv.Version - 1, Lease: kv.Lease}
+	puts := []*pb.RequestOp{request.Put(&pb.PutRequest{Key: kv.Key, Value: h.Value(kv.Value)})}
+	if kv.Lease != 0 {
+		puts = append(puts, request.Put(&pb.PutRequest{Key: format.AttachedKey(kv.Lease, kv.Key)}))
+	}
+	return puts
 }
 
 // pairs yields a member's key-value pairs as users see them.

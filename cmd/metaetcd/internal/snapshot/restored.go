@@ -1,132 +1,179 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 
 	bolt "go.etcd.io/bbolt"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/etcdutl/v3/snapshot"
-	"go.etcd.io/etcd/server/v3/embed"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
-	"go.etcd.io/etcd/server/v3/lease/leasepb"
+	"go.etcd.io/etcd/server/v3/etcdserver/txn"
+	"go.etcd.io/etcd/server/v3/lease"
+	"go.etcd.io/etcd/server/v3/storage/backend"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.uber.org/zap"
-	"google.golang.org/protobuf/proto"
+	"go.uber.org/zap/zapcore"
+	"google.golang.org/grpc"
 )
 
-// Restored is an embedded etcd restored from a snapshot. It listens on no port.
-type Restored struct {
-	*clientv3.Client
-	Sum string // prefix of the snapshot's checksum
-
-	etcd *embed.Etcd
-	dir  string
-	path string // of the snapshot
+// RestoreOptions configures Restore.
+type RestoreOptions struct {
+	TempDir       string // empty means the system's temporary directory
+	SkipHashCheck bool   // accept a file whose checksum is missing or wrong
 }
 
-// Restore starts an etcd from a snapshot. Its data takes as much space as the
-// snapshot, under dir or, if dir is empty, the system's temporary directory.
-func Restore(ctx context.Context, path, dir string) (_ *Restored, err error) {
-	sum, err := verify(path)
+// Restored is a Source that reads a private copy of a snapshot through etcd's
+// storage layer. No server runs, so the snapshot's authentication, alarms and
+// cluster version restrict nothing, and its leases do not count down.
+type Restored struct {
+	Sum     string          // prefix of the database's checksum
+	Backend backend.Backend // has all of etcd's buckets; valid until Close
+
+	AuthEnabled  bool
+	Users, Roles int
+	Alarms       []*pb.AlarmMember
+
+	// Orphans counts the keys whose lease is missing from the snapshot. etcd
+	// keeps such keys for ever, so their leases get the longest possible TTL.
+	Orphans int
+
+	path   string // of the copy
+	store  mvcc.KV
+	kv     clientv3.KV
+	leases map[clientv3.LeaseID]Lease
+}
+
+// Restore opens a snapshot, or with SkipHashCheck a server's snap/db. It does
+// not lock or change that file. The copy takes as much space as the file.
+func Restore(path string, opts RestoreOptions) (_ *Restored, err error) {
+	f, err := os.CreateTemp(opts.TempDir, "metaetcd-restored-*")
 	if err != nil {
 		return nil, err
 	}
-	r := &Restored{Sum: hex.EncodeToString(sum[:8]), path: path}
-	if r.dir, err = os.MkdirTemp(dir, "metaetcd-restored-*"); err != nil {
-		return nil, err
-	}
+	r := &Restored{path: f.Name(), leases: map[clientv3.LeaseID]Lease{}}
 	defer func() {
 		if err != nil {
 			_ = r.Close()
 		}
 	}()
-	cfg := embed.NewConfig()
-	cfg.Dir = filepath.Join(r.dir, "data")
-	err = snapshot.NewV3(zap.NewNop()).Restore(snapshot.RestoreConfig{
-		SnapshotPath: path, Name: cfg.Name, OutputDataDir: cfg.Dir, PeerURLs: []string{embed.DefaultInitialAdvertisePeerURLs},
-		InitialCluster: cfg.InitialCluster, InitialClusterToken: cfg.InitialClusterToken,
-	})
-	if err != nil {
-		return nil, fmt.Errorf("restoring %s: %w", path, err)
+	sum, err := extract(f, path, opts.SkipHashCheck)
+	if err = cmp.Or(err, f.Close()); err != nil {
+		return nil, err
 	}
-	cfg.ListenClientUrls, cfg.ListenPeerUrls = nil, nil
-	cfg.QuotaBackendBytes = -1 // no quota
-	cfg.UnsafeNoFsync = true
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
-	if r.etcd, err = embed.StartEtcd(cfg); err != nil {
-		return nil, fmt.Errorf("starting an etcd from %s: %w", path, err)
+	r.Sum = hex.EncodeToString(sum[:8])
+	if err := verifyDatabase(r.path, path); err != nil {
+		return nil, err
 	}
-	select {
-	case <-r.etcd.Server.ReadyNotify():
-	case err := <-r.etcd.Err():
-		return nil, fmt.Errorf("starting an etcd from %s: %w", path, err)
-	case <-ctx.Done():
-		r.etcd.Server.Stop()
-		return nil, ctx.Err()
+	if err := r.open(path); err != nil {
+		return nil, err
 	}
-	r.Client = v3client.New(r.etcd.Server)
 	return r, nil
 }
 
-// Close stops the etcd and removes its data.
-func (r *Restored) Close() error {
-	if r.Client != nil {
-		_ = r.Client.Close()
-	}
-	if r.etcd != nil {
-		r.etcd.Close()
-	}
-	return os.RemoveAll(r.dir)
-}
+// open loads the copy. Errors call the file name.
+func (r *Restored) open(name string) (err error) {
+	defer recoverDamage(name, &err)
+	lg := zap.NewNop().WithOptions(zap.WithFatalHook(zapcore.WriteThenPanic))
+	cfg := backend.DefaultBackendConfig(lg)
+	cfg.Path, cfg.UnsafeNoFsync, cfg.BackendFreelistType = r.path, true, bolt.FreelistMapType
+	be := backend.New(cfg)
+	_ = os.Remove(r.path) // so that a killed process leaves nothing
 
-// HoldLeases makes the client report each of the snapshot's leases with its
-// full TTL, however long reading takes.
-func (r *Restored) HoldLeases() error {
-	db, err := bolt.Open(r.path, 0o400, &bolt.Options{ReadOnly: true})
-	if err != nil {
-		return err
+	tx := be.BatchTx()
+	tx.LockOutsideApply()
+	for _, bucket := range schema.AllBuckets { // older versions lack some
+		tx.UnsafeCreateBucket(bucket)
 	}
-	defer func() { _ = db.Close() }()
-	held := heldLeases{r.Lease, map[clientv3.LeaseID]int64{}}
-	r.Lease = held
-	return db.View(func(tx *bolt.Tx) error {
-		leases := tx.Bucket(schema.Lease.Name())
-		if leases == nil {
-			return nil
+	for _, l := range schema.MustUnsafeGetAllLeases(tx) {
+		ttl := max(l.TTL, 1)
+		// RemainingTTL is 0 unless etcd has checkpointed the lease.
+		r.leases[clientv3.LeaseID(l.ID)] = Lease{ID: l.ID, TTL: ttl, Remaining: cmp.Or(max(l.RemainingTTL, 0), ttl)}
+	}
+	tx.Unlock()
+	be.ForceCommit()
+
+	auth := schema.NewAuthBackend(lg, be).BatchTx()
+	auth.Lock()
+	r.AuthEnabled, r.Users, r.Roles = auth.UnsafeReadAuthEnabled(), len(auth.UnsafeGetAllUsers()), len(auth.UnsafeGetAllRoles())
+	auth.Unlock()
+
+	used := &usedLeases{keys: map[clientv3.LeaseID]int{}}
+	r.store = mvcc.NewStore(lg, be, used, mvcc.StoreConfig{})
+	r.kv = clientv3.NewKVFromKVClient(storeClient{store: r.store, lg: lg}, nil)
+	for id, keys := range used.keys {
+		if _, ok := r.leases[id]; !ok {
+			r.leases[id] = Lease{ID: int64(id), TTL: lease.MaxLeaseTTL, Remaining: lease.MaxLeaseTTL}
+			r.Orphans += keys
 		}
-		return leases.ForEach(func(_, value []byte) error {
-			var l leasepb.Lease
-			err := proto.Unmarshal(value, &l)
-			held.ttls[clientv3.LeaseID(l.ID)] = l.TTL
-			return err
-		})
-	})
+	}
+	// Close must not wait for a transaction that a panic above has left locked.
+	r.Backend = be
+	if r.Alarms, err = schema.NewAlarmBackend(lg, be).GetAllAlarms(); err != nil {
+		return fmt.Errorf("%s is damaged: reading its alarms: %w", name, err)
+	}
+	return nil
 }
 
-// heldLeases reports leases that never expire.
-type heldLeases struct {
-	clientv3.Lease
-	ttls map[clientv3.LeaseID]int64
+// Close removes the copy.
+func (r *Restored) Close() error {
+	var err error
+	if r.Backend != nil {
+		err = errors.Join(r.store.Close(), r.Backend.Close())
+	}
+	_ = os.Remove(r.path) // if open has not
+	return err
 }
 
-// Leases implements clientv3.Lease.
-func (h heldLeases) Leases(context.Context) (*clientv3.LeaseLeasesResponse, error) {
+// Get implements Source.
+func (r *Restored) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	return r.kv.Get(ctx, key, opts...)
+}
+
+// Leases implements Source.
+func (r *Restored) Leases(context.Context) (*clientv3.LeaseLeasesResponse, error) {
 	resp := &clientv3.LeaseLeasesResponse{}
-	for id := range h.ttls {
+	for id := range r.leases {
 		resp.Leases = append(resp.Leases, clientv3.LeaseStatus{ID: id})
 	}
 	return resp, nil
 }
 
-// TimeToLive implements clientv3.Lease.
-func (h heldLeases) TimeToLive(_ context.Context, id clientv3.LeaseID, _ ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
-	ttl, ok := h.ttls[id]
+// TimeToLive implements Source. It returns the time with which etcd would
+// restart the lease: its last checkpoint, or else its full TTL.
+func (r *Restored) TimeToLive(_ context.Context, id clientv3.LeaseID, _ ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
+	l, ok := r.leases[id]
 	if !ok {
 		return &clientv3.LeaseTimeToLiveResponse{ID: id, TTL: -1}, nil
 	}
-	return &clientv3.LeaseTimeToLiveResponse{ID: id, TTL: ttl, GrantedTTL: ttl}, nil
+	return &clientv3.LeaseTimeToLiveResponse{ID: id, TTL: l.Remaining, GrantedTTL: l.TTL}, nil
+}
+
+// storeClient serves Range, and no other method, from a store.
+type storeClient struct {
+	pb.KVClient
+	store mvcc.KV
+	lg    *zap.Logger
+}
+
+// Range implements pb.KVClient.
+func (c storeClient) Range(ctx context.Context, req *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
+	resp, _, err := txn.Range(ctx, c.lg, c.store, req, true)
+	return resp, err
+}
+
+// usedLeases counts the keys that a store attaches to each lease as it loads.
+type usedLeases struct {
+	lease.FakeLessor
+	keys map[clientv3.LeaseID]int
+}
+
+// Attach implements lease.Lessor.
+func (u *usedLeases) Attach(id lease.LeaseID, items []lease.LeaseItem) error {
+	u.keys[clientv3.LeaseID(id)] += len(items)
+	return nil
 }

@@ -13,6 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	etcdutl "go.etcd.io/etcd/etcdutl/v3/snapshot"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
+	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd"
@@ -58,9 +62,7 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 	file := save(t, snap)
 	require.NoError(t, snap.Close())
 
-	plain, err := snapshot.Restore(ctx, file, t.TempDir())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, plain.Close()) }()
+	plain := startEtcd(t, file)
 	want, err := cli.Get(ctx, "/", clientv3.WithPrefix(), clientv3.WithRev(snap.Revision))
 	require.NoError(t, err)
 	got, err := plain.Get(ctx, "/", clientv3.WithPrefix())
@@ -84,23 +86,27 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 	require.Equal(t, hash.Hash, ours)
 }
 
-// A lease keeps its full TTL even if the import takes longer than that.
-func TestSnapshotLeasesDoNotExpire(t *testing.T) {
-	cli := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()).Client(t)
-	lease, err := cli.Grant(t.Context(), 1000)
+// startEtcd restores a snapshot with etcdutl, and starts an etcd on the result.
+func startEtcd(t *testing.T, file string) *clientv3.Client {
+	cfg := embed.NewConfig()
+	cfg.Dir = t.TempDir()
+	require.NoError(t, etcdutl.NewV3(zap.NewNop()).Restore(etcdutl.RestoreConfig{
+		SnapshotPath: file, Name: cfg.Name, OutputDataDir: cfg.Dir, PeerURLs: []string{embed.DefaultInitialAdvertisePeerURLs},
+		InitialCluster: cfg.InitialCluster, InitialClusterToken: cfg.InitialClusterToken,
+	}))
+	cfg.ListenClientUrls, cfg.ListenPeerUrls, cfg.UnsafeNoFsync = nil, nil, true
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	etcd, err := embed.StartEtcd(cfg)
 	require.NoError(t, err)
-	snap, err := snapshot.Take(t.Context(), cli, t.TempDir())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, snap.Close()) }()
-	plain, err := snapshot.Restore(t.Context(), save(t, snap), t.TempDir())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, plain.Close()) }()
-	require.NoError(t, plain.HoldLeases())
-	_, err = plain.Revoke(t.Context(), lease.ID) // as if it had expired
-	require.NoError(t, err)
-	left, err := snapshot.Leases(t.Context(), plain, nil)
-	require.NoError(t, err)
-	require.Equal(t, []snapshot.Lease{{ID: int64(lease.ID), TTL: 1000, Remaining: 1000}}, left)
+	t.Cleanup(etcd.Close)
+	select {
+	case <-etcd.Server.ReadyNotify():
+	case <-time.After(time.Minute):
+		t.Fatal("the restored etcd does not start")
+	}
+	cli := v3client.New(etcd.Server)
+	t.Cleanup(func() { _ = cli.Close() })
+	return cli
 }
 
 // expiring is a meta cluster whose leases have two seconds left.

@@ -2,12 +2,10 @@ package snapshot
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -33,12 +31,13 @@ const (
 )
 
 // Pairs yields all user keys at revision, in key order. If revision is 0, each
-// page is read at the current revision.
-func Pairs(ctx context.Context, from Getter, revision int64) iter.Seq2[*mvccpb.KeyValue, error] {
+// page is read at the current revision. opts apply to every page.
+func Pairs(ctx context.Context, from Getter, revision int64, opts ...clientv3.OpOption) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		key, limit := format.FirstUserKey, int64(firstPage)
 		for {
-			resp, err := from.Get(ctx, key, clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(limit))
+			page := []clientv3.OpOption{clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(limit)}
+			resp, err := from.Get(ctx, key, append(page, opts...)...)
 			if err != nil {
 				yield(nil, readingError(revision, err))
 				return
@@ -60,13 +59,14 @@ func Pairs(ctx context.Context, from Getter, revision int64) iter.Seq2[*mvccpb.K
 }
 
 func readingError(revision int64, err error) error {
-	if errors.Is(err, rpctypes.ErrCompacted) {
-		return fmt.Errorf("revision %d was compacted while it was read: try again, and do not compact meanwhile", revision)
+	if revision == 0 {
+		return fmt.Errorf("reading the keys: %w", err)
 	}
 	return fmt.Errorf("reading the keys at revision %d: %w", revision, err)
 }
 
-func currentRevision(ctx context.Context, from Getter) (int64, error) {
+// CurrentRevision returns a revision that covers all acknowledged writes.
+func CurrentRevision(ctx context.Context, from Getter) (int64, error) {
 	resp, err := from.Get(ctx, format.FirstUserKey, clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, fmt.Errorf("reading the current revision: %w", err)

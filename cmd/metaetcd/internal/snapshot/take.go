@@ -31,7 +31,7 @@ type Snapshot struct {
 // including the snapshot itself, which Close removes.
 func Take(ctx context.Context, from Source, dir string) (_ *Snapshot, err error) {
 	s := &Snapshot{}
-	if s.Revision, err = currentRevision(ctx, from); err != nil {
+	if s.Revision, err = CurrentRevision(ctx, from); err != nil {
 		return nil, err
 	}
 	f, err := os.CreateTemp(dir, "metaetcd-snapshot-*")

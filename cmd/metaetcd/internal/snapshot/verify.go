@@ -3,12 +3,17 @@ package snapshot
 import (
 	"bytes"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"os"
+	"runtime/debug"
 
 	bolt "go.etcd.io/bbolt"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
+	"google.golang.org/protobuf/proto"
 )
 
 // sector divides the size of every database, so the size of a file shows
@@ -17,12 +22,15 @@ const sector = 512
 
 // Verify checks that path is a complete snapshot, taken by etcd or metaetcd.
 func Verify(path string) error {
-	_, err := verify(path)
-	return err
+	if _, err := extract(io.Discard, path, false); err != nil {
+		return err
+	}
+	return verifyDatabase(path, path)
 }
 
-// verify is like Verify, and also returns the checksum.
-func verify(path string) (sha []byte, err error) {
+// extract copies the database in the file at path to w, and returns its
+// SHA-256. Unless skipHashCheck is set, the file must end with that checksum.
+func extract(w io.Writer, path string, skipHashCheck bool) (sha []byte, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -33,35 +41,84 @@ func verify(path string) (sha []byte, err error) {
 		return nil, err
 	}
 	if info.IsDir() {
-		return nil, fmt.Errorf("%s is a directory, not a snapshot", path)
+		return nil, fmt.Errorf("%s is a directory, not a snapshot; a data directory has its database in member/snap/db", path)
 	}
-	size := info.Size() - sha256.Size
-	if size <= 0 || size%sector != 0 {
-		return nil, fmt.Errorf("%s is not a complete snapshot: it has no checksum at its end; take one with `etcdctl snapshot save` or `metaetcd snapshot save`", path)
+	size := info.Size()
+	if size > sha256.Size && size%sector == sha256.Size {
+		size -= sha256.Size
+	} else if !skipHashCheck {
+		return nil, fmt.Errorf("%s is not a complete snapshot: it has no checksum at its end; take one with `etcdctl snapshot save` or `metaetcd snapshot save`, "+
+			"or import a data directory's snap/db with --skip-hash-check", path)
 	}
 	sum, want := sha256.New(), make([]byte, sha256.Size)
-	if _, err := io.Copy(sum, io.NewSectionReader(f, 0, size)); err != nil {
-		return nil, err
+	if _, err := io.CopyN(io.MultiWriter(w, sum), f, size); err != nil {
+		return nil, fmt.Errorf("copying %s: %w", path, err)
 	}
-	if _, err := f.ReadAt(want, size); err != nil {
-		return nil, err
+	if skipHashCheck {
+		return sum.Sum(nil), nil
+	}
+	if _, err := io.ReadFull(f, want); err != nil {
+		return nil, fmt.Errorf("reading the checksum of %s: %w", path, err)
 	}
 	if !bytes.Equal(sum.Sum(nil), want) {
 		return nil, fmt.Errorf("%s is damaged: checksum mismatch; copy it again, or take a new snapshot", path)
 	}
-	return want, verifyDatabase(path)
+	return want, nil
 }
 
-func verifyDatabase(path string) error {
+// verifyDatabase reads the whole database at path, because etcd's packages end
+// the process when they meet damage. Errors call the file name.
+func verifyDatabase(path, name string) (err error) {
+	defer recoverDamage(name, &err)
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a damaged page can point outside the mapping
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	if info.Size() == 0 {
+		return fmt.Errorf("%s is not a snapshot of an etcd: it is empty", name)
+	}
 	db, err := bolt.Open(path, 0o400, &bolt.Options{ReadOnly: true})
 	if err != nil {
-		return fmt.Errorf("%s is not a snapshot of an etcd: %w", path, err)
+		return fmt.Errorf("%s is not a snapshot of an etcd: %w", name, err)
 	}
 	defer func() { _ = db.Close() }()
 	return db.View(func(tx *bolt.Tx) error {
+		if tx.Size() > info.Size() {
+			return fmt.Errorf("%s is damaged: it has only %d of %d bytes; copy it again", name, info.Size(), tx.Size())
+		}
 		if tx.Bucket(schema.Key.Name()) == nil || tx.Bucket(schema.Meta.Name()) == nil {
-			return fmt.Errorf("%s is not a snapshot of an etcd: it is a database without keys", path)
+			return fmt.Errorf("%s is not a snapshot of an etcd: it is a database without keys", name)
+		}
+		if err := tx.ForEach(verifyBucket); err != nil {
+			return fmt.Errorf("%s is damaged: %w", name, err)
 		}
 		return nil
 	})
+}
+
+func verifyBucket(name []byte, b *bolt.Bucket) error {
+	var previous []byte
+	return b.ForEach(func(key, value []byte) error {
+		if bytes.Compare(previous, key) >= 0 {
+			return errors.New("its records are out of order")
+		}
+		previous = key
+		if !bytes.Equal(name, schema.Key.Name()) {
+			return nil
+		}
+		revision := mvcc.BytesToRev(key)
+		if err := proto.Unmarshal(value, &mvccpb.KeyValue{}); err != nil {
+			return fmt.Errorf("revision %d: %w", revision.Main, err)
+		}
+		return nil
+	})
+}
+
+// recoverDamage turns a panic, which is how bbolt and etcd report a damaged
+// database, into an error. The caller must defer it.
+func recoverDamage(name string, err *error) {
+	if cause := recover(); cause != nil {
+		*err = fmt.Errorf("%s is damaged: %.200q", name, fmt.Sprint(cause))
+	}
 }

@@ -1,0 +1,84 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// checkSizes fails if a member would reject the largest pair that it is to get.
+// etcd does not report its limit, so each member is sent that pair in a
+// transaction that changes nothing.
+func (j *job) checkSizes(ctx context.Context) error {
+	largest, sizes := make([]change, len(j.target.members)), make([]int, len(j.target.members))
+	for kv, err := range snapshot.Pairs(ctx, j.Source, 0) {
+		if err != nil {
+			return fmt.Errorf("the source: %w", err)
+		}
+		size := 2*len(kv.Key) + len(kv.Value) // the guard repeats the key
+		if kv.Lease != 0 {
+			size += len(kv.Key) // and so does the lease's entry
+		}
+		if i := j.filling.Ring.MemberOf(kv.Key); size > sizes[i] {
+			largest[i], sizes[i] = change{key: kv.Key, now: kv}, size
+		}
+	}
+	if j.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, j.Timeout)
+		defer cancel()
+	}
+	var rejections []string
+	for i, c := range largest {
+		if c.now == nil {
+			continue
+		}
+		// Other errors say nothing about the size. The copy retries or reports them.
+		if _, err := j.target.members[i].Txn(ctx, j.target.probe(c)); tooLarge(err) {
+			rejections = append(rejections, j.target.tooLargeError(i, c).Error())
+		}
+	}
+	if len(rejections) > 0 {
+		return errors.New(strings.Join(rejections, "; "))
+	}
+	return nil
+}
+
+// probe returns a transaction of the size that c takes, whose guard never
+// holds: etcd modifies no key at revision 1.
+func (t *target) probe(c change) *pb.TxnRequest {
+	req := &pb.TxnRequest{Compare: append(t.filling.Guard(), request.ModIs([]byte(format.KeyImport), 1), request.Absent(c.key, nil))}
+	if c.now != nil {
+		req.Success = putsOf(c.now)
+	}
+	return req
+}
+
+// tooLargeError says how to make a member accept c.
+func (t *target) tooLargeError(member int, c change) error {
+	const margin = 64 << 10 // for etcd's own header, and the guards of later writes
+	return fmt.Errorf("member %s rejects the key %.200q with its %d-byte value: restart it with --max-request-bytes=%d or more",
+		t.filling.Names[member], c.key, len(c.now.GetValue()), proto.Size(t.probe(c))+margin)
+}
+
+// tooLarge reports whether a member rejected a request for its size. etcd's own
+// error comes just above --max-request-bytes, and gRPC's far above it.
+func tooLarge(err error) bool {
+	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && strings.Contains(strings.ToLower(err.Error()), " large")
+}
+
+// exceedsLimits reports whether a member might accept a request in parts.
+func exceedsLimits(err error) bool {
+	return tooLarge(err) || errors.Is(err, rpctypes.ErrGRPCTooManyOps)
+}
