@@ -2,10 +2,12 @@ package server
 
 import (
 	"context"
+	"errors"
 
 	"google.golang.org/grpc"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/api/v3/version"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
@@ -15,15 +17,20 @@ import (
 // compacted at that revision would. The hash is the same on all servers, and on
 // an etcd restored from a snapshot of the revision.
 func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
+	var hash uint32
+	var err error
 	revision := r.Revision
 	if revision == 0 {
-		var err error
-		if revision, err = s.meta.Revision(ctx); err != nil {
-			return nil, err
-		}
+		hash, revision, err = snapshot.HashCurrent(ctx, s.own, "")
+	} else {
+		hash, err = snapshot.Hash(ctx, s.own, revision, "")
 	}
-	hash, err := snapshot.Hash(ctx, s.own, revision, "")
-	if err != nil {
+	switch {
+	case errors.Is(err, rpctypes.ErrCompacted):
+		return nil, rpctypes.ErrGRPCCompacted
+	case errors.Is(err, rpctypes.ErrFutureRev):
+		return nil, rpctypes.ErrGRPCFutureRev
+	case err != nil:
 		return nil, err
 	}
 	return &pb.HashKVResponse{Header: s.headers.now(ctx), Hash: hash, HashRevision: revision, CompactRevision: revision}, nil

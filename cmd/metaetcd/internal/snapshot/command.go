@@ -32,11 +32,11 @@ func Command() *cobra.Command {
 func saveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "save FILE",
-		Short: "Save all data at the current revision to a file",
-		Long: `Save all data at the current revision to a file, without blocking writes.
+		Short: "Save all data at one revision to a file",
+		Long: `Save all data at one revision to a file, while clients write and compact.
 
 The file is an etcd snapshot: "etcdutl snapshot restore" turns it into a plain etcd, and "metaetcd import --from FILE" into a meta cluster.
-Temporary files in the same directory take up to twice its size. Do not compact past the revision until the command finishes.`,
+Temporary files in the same directory take up to twice its size, plus the writes made meanwhile.`,
 		Example: "  metaetcd snapshot save backup.db --config cluster.yaml",
 		Args:    cobra.ExactArgs(1),
 	}
@@ -79,9 +79,9 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 	return nil
 }
 
-// timeoutSource applies a timeout to each request.
+// timeoutSource applies a timeout to each read.
 type timeoutSource struct {
-	Source
+	Cluster
 	timeout time.Duration
 }
 
@@ -89,32 +89,32 @@ type timeoutSource struct {
 func (p timeoutSource) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	return p.Source.Get(ctx, key, opts...)
+	return p.Cluster.Get(ctx, key, opts...)
 }
 
 // Leases implements Source.
 func (p timeoutSource) Leases(ctx context.Context) (*clientv3.LeaseLeasesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	return p.Source.Leases(ctx)
+	return p.Cluster.Leases(ctx)
 }
 
 // TimeToLive implements Source.
 func (p timeoutSource) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	return p.Source.TimeToLive(ctx, id, opts...)
+	return p.Cluster.TimeToLive(ctx, id, opts...)
 }
 
 // countingSource reports the number of keys read.
 type countingSource struct {
-	Source
+	Cluster
 	progress *cli.Progress
 }
 
 // Get implements Source.
 func (c countingSource) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	resp, err := c.Source.Get(ctx, key, opts...)
+	resp, err := c.Cluster.Get(ctx, key, opts...)
 	if err == nil {
 		c.progress.Add(int64(len(resp.Kvs)))
 	}

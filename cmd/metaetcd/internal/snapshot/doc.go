@@ -1,6 +1,6 @@
 // Package snapshot writes a meta cluster at one revision to a file in etcd's
-// snapshot format, without blocking writes. `etcdutl snapshot restore` turns
-// the file into a plain etcd, and `metaetcd import` into a meta cluster.
+// snapshot format, while clients write and compact. `etcdutl snapshot restore`
+// turns the file into a plain etcd. `metaetcd import` reads it with Restore.
 //
 //	snap, err := snapshot.Take(ctx, client, dir) // reads everything
 //	defer snap.Close()
@@ -13,6 +13,6 @@
 //
 // Keys are read in pages and sorted by revision on disk, so memory use does not
 // grow with the store. The temporary files take about twice the size of the
-// store. They go in dir, or in the system's temporary directory if dir is
-// empty.
+// store, plus the writes made meanwhile. They go in dir, or in the system's
+// temporary directory if dir is empty.
 package snapshot

@@ -36,7 +36,11 @@ func Leases(ctx context.Context, from Source, attached map[int64]bool) ([]Lease,
 		ids = append(ids, id)
 	}
 	slices.Sort(ids)
-	ids = slices.Compact(ids)
+	return describeLeases(ctx, from, slices.Compact(ids), attached)
+}
+
+// describeLeases is like Leases, but reads only the given leases.
+func describeLeases(ctx context.Context, from Source, ids []int64, attached map[int64]bool) ([]Lease, error) {
 	all := make([]Lease, len(ids))
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxLeaseRequests)

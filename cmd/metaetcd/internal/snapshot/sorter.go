@@ -68,7 +68,8 @@ func (s *sorter) spill() error {
 	return w.Flush()
 }
 
-// each calls f with every record in order. Only close may be called afterwards.
+// each calls f with every record in order. f may retain the record. Only close
+// may be called afterwards.
 func (s *sorter) each(f func(key, value []byte) error) error {
 	s.sort()
 	all := runs{{memory: s.recs}}
@@ -110,6 +111,7 @@ func (s *sorter) close() {
 		_ = f.Close()
 		_ = os.Remove(f.Name())
 	}
+	s.recs, s.runs = nil, nil
 }
 
 // run is a cursor over a sorted run in memory or in a file.

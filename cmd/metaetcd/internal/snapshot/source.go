@@ -24,6 +24,14 @@ type Source interface {
 	TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error)
 }
 
+// Cluster is a meta cluster. A plain etcd does not qualify, because some
+// versions notify a watch of progress before they have sent its events.
+type Cluster interface {
+	Source
+	Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan
+	RequestProgress(ctx context.Context) error
+}
+
 const (
 	firstPage = 16      // keys; grows once their size is known
 	maxPage   = 5_000   // keys

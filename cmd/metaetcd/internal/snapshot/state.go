@@ -47,6 +47,18 @@ func Hash(ctx context.Context, from Getter, revision int64, dir string) (uint32,
 	return HashPairs(Pairs(ctx, from, revision), dir)
 }
 
+// HashCurrent is like Hash, but chooses the revision as Take does, so that
+// compaction cannot make it fail.
+func HashCurrent(ctx context.Context, from Cluster, dir string) (hash uint32, revision int64, err error) {
+	c, err := newCapture(ctx, from, dir)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer c.close()
+	hash, err = HashPairs(c.pairs(ctx), dir)
+	return hash, c.revision, err
+}
+
 // HashPairs is like Hash, but takes the pairs, in any order.
 func HashPairs(pairs iter.Seq2[*mvccpb.KeyValue, error], dir string) (uint32, error) {
 	h := crc32.New(crc32.MakeTable(crc32.Castagnoli))

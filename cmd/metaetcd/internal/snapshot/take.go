@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"slices"
 
@@ -26,14 +27,11 @@ type Snapshot struct {
 	size int64
 }
 
-// Take reads everything at the current revision. Clients may write meanwhile,
-// but must not compact past that revision. dir is for temporary files,
-// including the snapshot itself, which Close removes.
-func Take(ctx context.Context, from Source, dir string) (_ *Snapshot, err error) {
+// Take reads everything at one revision, which was current at some time during
+// the call. Clients may write and compact meanwhile. dir is for temporary
+// files, including the snapshot itself, which Close removes.
+func Take(ctx context.Context, from Cluster, dir string) (_ *Snapshot, err error) {
 	s := &Snapshot{}
-	if s.Revision, err = CurrentRevision(ctx, from); err != nil {
-		return nil, err
-	}
 	f, err := os.CreateTemp(dir, "metaetcd-snapshot-*")
 	if err != nil {
 		return nil, err
@@ -78,7 +76,19 @@ func (s *Snapshot) Close() error {
 }
 
 // fill writes the database.
-func (s *Snapshot) fill(ctx context.Context, from Source, path, dir string) error {
+func (s *Snapshot) fill(ctx context.Context, from Cluster, path, dir string) error {
+	keys, err := newCapture(ctx, from, dir)
+	if err != nil {
+		return err
+	}
+	defer keys.close()
+	s.Revision = keys.revision
+	// Leases have no revisions, so they are read as soon after the keys as
+	// possible, before the sorting.
+	leases, err := Leases(ctx, from, nil)
+	if err != nil {
+		return err
+	}
 	// No sync is needed, because an incomplete file is never read or kept.
 	db, err := bolt.Open(path, 0o600, &bolt.Options{NoSync: true, NoGrowSync: true, NoFreelistSync: true, FreelistType: bolt.FreelistMapType})
 	if err != nil {
@@ -89,7 +99,7 @@ func (s *Snapshot) fill(ctx context.Context, from Source, path, dir string) erro
 	defer w.rollback()
 	attached := map[int64]bool{}
 	pairs := func(yield func(*mvccpb.KeyValue, error) bool) {
-		for kv, err := range Pairs(ctx, from, s.Revision) {
+		for kv, err := range keys.pairs(ctx) {
 			if err == nil {
 				s.Keys++
 				if kv.Lease != 0 {
@@ -115,11 +125,14 @@ func (s *Snapshot) fill(ctx context.Context, from Source, path, dir string) erro
 	if err := w.revision(s.Revision); err != nil {
 		return err
 	}
-	leases, err := Leases(ctx, from, attached)
+	for _, l := range leases {
+		delete(attached, l.ID)
+	}
+	ended, err := describeLeases(ctx, from, slices.Sorted(maps.Keys(attached)), attached)
 	if err != nil {
 		return err
 	}
-	for _, l := range leases {
+	for _, l := range append(leases, ended...) {
 		if err := w.lease(l); err != nil {
 			return err
 		}
