@@ -175,6 +175,9 @@ func (j *job) prepare(ctx context.Context, fill opener) (err error) {
 		Slots: cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
 		MaxTxnOps: cfg.MemberTxnOps, CoordinatorVersion: wire.Version(cfg.Coordinator),
 	}
+	for _, r := range cfg.Placement {
+		spec.Rules = append(spec.Rules, keyspace.Rule(r))
+	}
 	clients := map[string]*clientv3.Client{}
 	var members []topology.Member
 	for _, m := range cfg.Members {
