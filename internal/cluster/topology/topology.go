@@ -31,6 +31,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -228,7 +229,11 @@ func transient(err error) bool {
 	if _, permanent := errors.AsType[*Error](err); permanent || errors.Is(err, format.ErrMalformed) || errors.Is(err, ErrTakenOver) {
 		return false
 	}
-	switch status.Code(err) {
+	code := status.Code(err)
+	if login, ok := errors.AsType[rpctypes.EtcdError](err); ok { // clientv3 returns a failed login without a gRPC status
+		code = login.Code()
+	}
+	switch code {
 	case codes.InvalidArgument, codes.PermissionDenied, codes.Unauthenticated, codes.Unimplemented:
 		return false
 	}
