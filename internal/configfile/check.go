@@ -14,8 +14,11 @@ func (f *File) Check() error {
 	if _, err := f.clusters(); err != nil {
 		return err
 	}
-	_, err := f.Config()
-	return err
+	if slices.Contains(f.Names(), "") { // the command reads the names from the members
+		_, err := f.Config()
+		return err
+	}
+	return f.CheckPlacement(f.Names())
 }
 
 // target is a cluster that is ready to be dialed.

@@ -51,6 +51,9 @@ type Dialer struct {
 
 // Connect is like [File.Connect].
 func (d Dialer) Connect(ctx context.Context, f *File) (*Clusters, error) {
+	if err := f.Check(); err != nil {
+		return nil, err
+	}
 	targets, err := f.clusters()
 	if err != nil {
 		return nil, err

@@ -60,9 +60,9 @@ func parseEndpoint(endpoint string, certificates bool) (string, error) {
 	}
 	u, err := url.Parse(endpoint)
 	switch {
-	case err != nil || u.Host == "" && (u.Path == "" || !isSocket(endpoint)):
+	case err != nil || u.Host == "" && (u.Path+u.Opaque == "" || !isSocket(endpoint)):
 		return "", errors.New("is not a URL like http://10.0.0.1:2379")
-	case isSocket(endpoint) && u.User.String() != "":
+	case isSocket(endpoint) && (u.User != nil || strings.Index(u.Opaque, "@") > 0):
 		return "", errors.New("is a socket, and cannot have a user")
 	case isSocket(endpoint):
 		return endpoint, nil

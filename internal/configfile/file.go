@@ -19,13 +19,14 @@ type File struct {
 	Credentials // defaults for all clusters
 	Coordinator Cluster
 	Members     []Member
+	Placement   []Rule
 
 	// Serve holds flags of `metaetcd serve`. Only the command knows their names
 	// and types, so Read checks no more than their shape.
 	Serve []Flag
 
 	settings map[string]string // valid values, by Setting.Name
-	dir      string            // the directory of the file
+	path     string
 }
 
 // Credentials authenticate a client and a cluster to each other.
@@ -71,11 +72,20 @@ func Read(path string) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := &File{dir: filepath.Dir(path)}
+	f := &File{path: path}
 	if err := f.parse(text); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return f, nil
+}
+
+// Names returns the names of the members.
+func (f *File) Names() []string {
+	var names []string
+	for _, m := range f.Members {
+		names = append(names, m.Name)
+	}
+	return names
 }
 
 // Path resolves a path that the file contains. A relative path starts at the
@@ -85,7 +95,7 @@ func (f *File) Path(path string) string {
 	if path == "" || filepath.IsAbs(path) {
 		return path
 	}
-	beside := filepath.Join(f.dir, path)
+	beside := filepath.Join(filepath.Dir(f.path), path)
 	if _, err := os.Stat(beside); errors.Is(err, os.ErrNotExist) {
 		if _, err := os.Stat(path); err == nil {
 			return path

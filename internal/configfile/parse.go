@@ -14,7 +14,18 @@ func (f *File) parse(text []byte) error {
 	}
 	known := f.credentialFields(&f.Credentials)
 	known["coordinator"] = optional(func(e entry) error { return e.decode(f.clusterFields(&f.Coordinator)) })
-	known["members"] = each(f.parseMember)
+	var sawShards, sawOwn bool
+	exclusive := func(saw *bool, decode func(entry) error) func(entry) error {
+		return optional(func(e entry) error {
+			if *saw = true; sawShards && sawOwn {
+				return e.errorf("shards stands for members and placement, and cannot be combined with them")
+			}
+			return decode(e)
+		})
+	}
+	known["members"] = exclusive(&sawOwn, each(f.parseMember))
+	known["placement"] = exclusive(&sawOwn, each(f.parseRule))
+	known["shards"] = exclusive(&sawShards, f.parseShards)
 	known["serve"] = optional(f.parseServe)
 	for _, s := range Settings() {
 		known[s.Name] = optional(f.parseSetting)

@@ -1,6 +1,7 @@
 package configfile
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strconv"
@@ -19,12 +20,19 @@ type Setting struct {
 	// to a process that serves requests.
 	Common bool
 
-	set func(cfg *metaetcd.Config, text string) error
+	set func(cfg *config, text string) error
+}
+
+// config is what the settings are stored in.
+type config struct {
+	metaetcd.Config
+	// These two together make Config.AutoCompaction.
+	mode      string
+	retention retention
 }
 
 // Settings returns all settings.
 func Settings() []Setting {
-	type config = metaetcd.Config
 	common := func(s Setting) Setting {
 		s.Common = true
 		return s
@@ -38,6 +46,12 @@ func Settings() []Setting {
 			"number of hash slots (default: as recorded, or 4096)")),
 		common(number("member-max-txn-ops", 20, func(c *config) *int { return &c.MemberTxnOps },
 			"the --max-txn-ops of the members (default 128)")),
+		number("max-txn-ops", 0, func(c *config) *int { return &c.MaxTxnOps },
+			"maximum number of operations in a client's transaction (default 128)"),
+		setting("auto-compaction-mode", "string", parseMode, func(c *config) *string { return &c.mode },
+			"`mode` of --auto-compaction-retention: periodic or revision (default periodic)"),
+		setting("auto-compaction-retention", "string", parseRetention, func(c *config) *retention { return &c.retention },
+			"`history` to keep: a duration or a number of hours, or in revision mode a number of revisions (default 0: no automatic compaction)"),
 		duration("member-timeout", func(c *config) *time.Duration { return &c.MemberTimeout },
 			"how long to wait for a member's response to a write before reading the outcome from its log (default 2s)"),
 		duration("away-timeout", func(c *config) *time.Duration { return &c.AwayTimeout },
@@ -53,15 +67,15 @@ func Settings() []Setting {
 	}
 }
 
-func setting[T any](name, kind string, parse func(string) (T, error), field func(*metaetcd.Config) *T, usage string) Setting {
-	return Setting{Name: name, Type: kind, Usage: usage, set: func(cfg *metaetcd.Config, text string) (err error) {
+func setting[T any](name, kind string, parse func(string) (T, error), field func(*config) *T, usage string) Setting {
+	return Setting{Name: name, Type: kind, Usage: usage, set: func(cfg *config, text string) (err error) {
 		*field(cfg), err = parse(text)
 		return err
 	}}
 }
 
 // number returns a setting that is at least minimum, or 0 for its default.
-func number[N int | int64](name string, minimum N, field func(*metaetcd.Config) *N, usage string) Setting {
+func number[N int | int64](name string, minimum N, field func(*config) *N, usage string) Setting {
 	return setting(name, "int", func(text string) (N, error) { return parseNumber(text, minimum) }, field, usage)
 }
 
@@ -73,7 +87,7 @@ func parseNumber[N int | int64](text string, minimum N) (N, error) {
 	return N(n), nil
 }
 
-func duration(name string, field func(*metaetcd.Config) *time.Duration, usage string) Setting {
+func duration(name string, field func(*config) *time.Duration, usage string) Setting {
 	return setting(name, "duration", func(text string) (time.Duration, error) {
 		d, err := time.ParseDuration(text)
 		if err != nil || d < 0 {
@@ -107,7 +121,7 @@ func (f *File) Set(name, text string) error {
 		if s.Name != name {
 			continue
 		}
-		if err := s.set(&metaetcd.Config{}, text); err != nil {
+		if err := s.set(&config{}, text); err != nil {
 			return err
 		}
 		if f.settings == nil {
@@ -125,24 +139,37 @@ func (f *File) Has(name string) bool {
 	return ok
 }
 
+// KeepCommonSettings removes the settings that are only for a process that
+// serves requests. A backup must not compact, for example.
+func (f *File) KeepCommonSettings() {
+	for _, s := range Settings() {
+		if !s.Common {
+			delete(f.settings, s.Name)
+		}
+	}
+}
+
 // progressInterval is the default for Config.ProgressInterval. A kube-apiserver
 // resumes a watch at the last revision that it has heard of, and compacts what
 // is older than five minutes. With etcd's default of ten minutes, every quiet
 // watch would be compacted when its server restarts.
 const progressInterval = 5 * time.Second
 
-// Config returns the settings, without any clients.
+// Config returns the settings and the rules, without any clients.
 func (f *File) Config() (metaetcd.Config, error) {
-	var cfg metaetcd.Config
+	var cfg config
 	for _, s := range Settings() {
 		if text, ok := f.settings[s.Name]; ok {
 			if err := s.set(&cfg, text); err != nil {
-				return cfg, fmt.Errorf("%s: %w", s.Name, err)
+				return metaetcd.Config{}, fmt.Errorf("%s: %w", s.Name, err)
 			}
 		}
 	}
-	if cfg.ProgressInterval == 0 {
-		cfg.ProgressInterval = progressInterval
+	for _, r := range f.Placement {
+		cfg.Placement = append(cfg.Placement, r.Rule)
 	}
-	return cfg, nil
+	cfg.ProgressInterval = cmp.Or(cfg.ProgressInterval, progressInterval)
+	var err error
+	cfg.AutoCompaction, err = cfg.retention.in(cfg.mode)
+	return cfg.Config, err
 }

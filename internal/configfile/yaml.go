@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"sort"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -17,31 +18,49 @@ import (
 
 // document returns the only document of text, or nil if there is none.
 func document(text []byte) (*yaml.Node, error) {
-	var only *yaml.Node
+	all, err := documents(text)
+	switch {
+	case err != nil:
+		return nil, syntaxError(err, text)
+	case len(all) == 0:
+		return nil, nil
+	case len(all) > 1:
+		return nil, at(all[1]).Errorf("a second document begins, but the file may have only one")
+	}
+	return all[0].Content[0], nil
+}
+
+// documents returns the documents of text that are not empty.
+func documents(text []byte) (all []*yaml.Node, err error) {
 	for dec := yaml.NewDecoder(bytes.NewReader(text)); ; {
 		var doc yaml.Node
 		switch err := dec.Decode(&doc); {
 		case errors.Is(err, io.EOF):
-			return only, nil
+			return all, nil
 		case err != nil:
-			return nil, syntaxError(err, text)
-		case isNull(doc.Content[0]):
-		case only != nil:
-			return nil, at(&doc).Errorf("a second document begins, but the file may have only one")
-		default:
-			only = doc.Content[0]
+			return nil, err
+		case !isNull(doc.Content[0]):
+			all = append(all, &doc)
 		}
 	}
 }
 
-// syntaxError rewords an error of yaml's parser. Only the one about an unknown
-// anchor quotes the input.
+// syntaxError rewords an error of yaml's parser. Some lack a line, and the one
+// about an unknown anchor quotes the input.
 func syntaxError(err error, text []byte) error {
 	message := strings.TrimPrefix(err.Error(), "yaml: ")
-	if _, rest, ok := strings.Cut(message, "unknown anchor '"); ok {
-		anchor, _, _ := strings.Cut(rest, "'")
-		before, _, _ := bytes.Cut(text, []byte("*"+anchor))
-		return fmt.Errorf("line %d: an alias has no anchor; put a value that begins with * in quotes", 1+bytes.Count(before, []byte("\n")))
+	if strings.Contains(message, "unknown anchor") {
+		message = "an alias has no anchor; put a value that begins with * in quotes"
+	} else if strings.Contains(message, "cannot start any token") {
+		message += "; indent with spaces, and put a value that begins with a symbol in quotes"
+	}
+	if !strings.HasPrefix(message, "line ") {
+		lines := bytes.SplitAfter(text, []byte("\n"))
+		first := sort.Search(len(lines), func(i int) bool {
+			_, early := documents(bytes.Join(lines[:i+1], nil))
+			return early != nil && early.Error() == err.Error()
+		})
+		message = fmt.Sprintf("line %d: %s", first+1, message)
 	}
 	return fmt.Errorf("not valid YAML: %s", message)
 }

@@ -58,7 +58,7 @@ var layers = []layer{
 	{name: "engine", imports: "bridge clock cluster/member cluster/topology cluster/wire " +
 		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/mergedlog"},
 	{name: "", imports: "bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/translate"},
-	{name: "configfile", imports: "cluster/wire"},
+	{name: "configfile", imports: "cluster/topology cluster/wire"},
 
 	{name: "testutil/arch"},
 	{name: "testutil/kvtest", pure: true},
