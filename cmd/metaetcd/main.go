@@ -21,6 +21,7 @@ import (
 	"go.etcd.io/etcd/pkg/v3/flags"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
 )
 
@@ -40,6 +41,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	err := cli.Execute(root, args)
 	if err == nil {
 		return 0
+	}
+	if !running {
+		err = connect.Redact(err, args)
 	}
 	fmt.Fprintln(stderr, "metaetcd: "+oneLine(err))
 	if !running || cli.IsUsage(err) {
@@ -70,6 +74,9 @@ Flags override the environment, which overrides the --config file.`,
 		SilenceErrors: true,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
 			if err := flags.SetPflagsFromEnv(nil, "METAETCD", cmd.Flags()); err != nil {
+				return err
+			}
+			if err := connect.Clean(cmd.Flags()); err != nil {
 				return err
 			}
 			called()

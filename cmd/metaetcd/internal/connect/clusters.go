@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -31,7 +32,8 @@ type Clusters struct {
 const loginTimeout = 3 * time.Second
 
 // Dial creates an etcd client for each cluster. It fails if the flags or the
-// password are wrong, but not if a cluster is unavailable.
+// password are wrong. An unavailable cluster makes it fail only if that keeps it
+// from naming the members of --members.
 func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
 	file, err := f.merged()
 	if err != nil {
@@ -43,6 +45,11 @@ func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
 		return nil, err
 	}
 	c := &Clusters{Coordinator: dialed.Config.Coordinator, Members: dialed.Config.Members, dialed: dialed, file: file, timeout: f.timeout}
+	if c.Members[0].Name == "" {
+		if err := c.readNames(ctx); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
 	slices.SortFunc(c.Members, func(a, b metaetcd.Member) int { return strings.Compare(a.Name, b.Name) })
 	return c, nil
 }
@@ -56,9 +63,9 @@ func (c *Clusters) Close() error { return c.dialed.Close() }
 // ErrNoMetaCluster means that no meta cluster has been created on the members.
 var ErrNoMetaCluster = errors.New("there is no meta cluster on these members yet; `metaetcd serve` creates one")
 
-// Config returns the configuration for metaetcd.New. Sharding options that the
-// user omitted come from the recorded topology. fresh reports that there is
-// none, so New would create the meta cluster.
+// Config returns the configuration for metaetcd.New. Sharding options and rules
+// that the user omitted come from the recorded topology. fresh reports that
+// there is none, so New would create the meta cluster.
 func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool, err error) {
 	cfg = c.dialed.Config
 	recorded, err := c.Topology(ctx)
@@ -74,6 +81,11 @@ func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool,
 	}
 	cfg.Sharding.Separator = cmp.Or(cfg.Sharding.Separator, recorded.Separator)
 	cfg.Sharding.Slots = cmp.Or(cfg.Sharding.Slots, recorded.Slots)
+	if len(cfg.Placement) == 0 {
+		for _, r := range topology.RulesOf(recorded) {
+			cfg.Placement = append(cfg.Placement, metaetcd.Rule(r))
+		}
+	}
 	return cfg, fresh, nil
 }
 

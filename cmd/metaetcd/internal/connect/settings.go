@@ -1,9 +1,6 @@
 package connect
 
 import (
-	"slices"
-	"strings"
-
 	"github.com/spf13/pflag"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
@@ -67,53 +64,8 @@ func (s *Settings) File() (*configfile.File, error) {
 			return nil, cli.Usagef("--%s: %w", value.Name, err)
 		}
 	}
+	if !s.serving {
+		s.file.KeepCommonSettings()
+	}
 	return s.file, nil
 }
-
-// ServeSection applies the serve section of the file to the flags that neither
-// the command line nor the environment has set.
-func (s *Settings) ServeSection() error {
-	file, err := s.File()
-	if err != nil {
-		return err
-	}
-	for _, entry := range file.Serve {
-		if err := s.apply(file, entry); err != nil {
-			return cli.Usagef("--config: %s: %w", s.path, err)
-		}
-	}
-	return nil
-}
-
-func (s *Settings) apply(file *configfile.File, entry configfile.Flag) error {
-	flag := s.fs.Lookup(entry.Name)
-	if flag == nil || !inServeSection(flag) {
-		var known []string
-		s.fs.VisitAll(func(flag *pflag.Flag) {
-			if inServeSection(flag) && !flag.Hidden {
-				known = append(known, flag.Name)
-			}
-		})
-		return entry.Errorf("serve: unknown key; %s", configfile.Suggest(entry.Name, known))
-	}
-	_, isSlice := flag.Value.(pflag.SliceValue)
-	isList := isSlice || slices.Contains([]string{urlListType, memberListType}, flag.Value.Type())
-	if entry.List && !isList {
-		return entry.Errorf("%s: want a single value, but found a list", flag.Name)
-	}
-	if flag.Changed {
-		return nil
-	}
-	value := strings.Join(entry.Values, ",")
-	if kind, _ := pflag.UnquoteUsage(flag); kind == "file" || kind == "directory" {
-		value = file.Path(value)
-	} else if isSlice {
-		value = strings.Join(configfile.SplitList(value), ",")
-	}
-	if err := s.fs.Set(flag.Name, value); err != nil {
-		return entry.Errorf("%s: %s", flag.Name, rejection(flag, value, err))
-	}
-	return nil
-}
-
-func inServeSection(flag *pflag.Flag) bool { return flag.Name != "config" && flag.Name != "help" }

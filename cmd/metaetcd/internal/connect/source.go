@@ -28,9 +28,9 @@ type Source struct {
 func AddSourceFlags(fs *pflag.FlagSet) *Source {
 	s := &Source{}
 	fs.StringArrayVar(&s.from, "from", nil, "`URLs` of the etcd to import, comma-separated, or the path of a snapshot")
-	fs.Var((*path)(&s.cluster.CACert), "from-cacert", "`file` with the CA certificates to verify the source (default: the system's)")
-	fs.Var((*path)(&s.cluster.Cert), "from-cert", "`file` with the client certificate for the source")
-	fs.Var((*path)(&s.cluster.Key), "from-key", "`file` with the key of --from-cert")
+	fs.StringVar(&s.cluster.CACert, "from-cacert", "", "`file` with the CA certificates to verify the source (default: the system's)")
+	fs.StringVar(&s.cluster.Cert, "from-cert", "", "`file` with the client certificate for the source")
+	fs.StringVar(&s.cluster.Key, "from-key", "", "`file` with the key of --from-cert")
 	fs.StringVar(&s.cluster.User, "from-user", "", "`NAME:PASSWORD` for the source; prefer the environment")
 	return s
 }

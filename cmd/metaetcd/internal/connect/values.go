@@ -5,16 +5,13 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/spf13/pflag"
+
 	"github.com/metaetcd/metaetcd/internal/configfile"
 )
 
 // The types in this file implement pflag.Value. Their Set methods never fail,
 // because pflag would repeat the value, which may hold a password.
-
-const (
-	urlListType    = "urls"
-	memberListType = "member"
-)
 
 // setting is the value of a flag for a field of metaetcd.Config.
 type setting struct {
@@ -30,21 +27,26 @@ func (s *setting) Set(text string) error {
 	return nil
 }
 
-// path is the path of a file, which may begin with ~.
-type path string
+// alias is the value of a flag that is another name for target.
+type alias struct {
+	fs     *pflag.FlagSet
+	target string
+}
 
-func (p *path) Type() string   { return "string" }
-func (p *path) String() string { return string(*p) }
+func (a alias) Type() string   { return "alias" }
+func (a alias) String() string { return "" }
 
-func (p *path) Set(text string) error {
-	*p = path(configfile.ExpandHome(text))
-	return nil
+func (a alias) Set(text string) error {
+	if a.fs.Changed(a.target) { // the environment must not override the command line
+		return nil
+	}
+	return a.fs.Set(a.target, text)
 }
 
 // urlList is a comma-separated list of endpoints. The flag may be repeated.
 type urlList []string
 
-func (l *urlList) Type() string   { return urlListType }
+func (l *urlList) Type() string   { return "urls" }
 func (l *urlList) String() string { return strings.Join(*l, ",") }
 
 func (l *urlList) Set(text string) error {
@@ -56,7 +58,7 @@ func (l *urlList) Set(text string) error {
 // members, separated by spaces.
 type memberList []string
 
-func (l *memberList) Type() string   { return memberListType }
+func (l *memberList) Type() string   { return "member" }
 func (l *memberList) String() string { return strings.Join(*l, " ") }
 
 func (l *memberList) Set(text string) error {

@@ -19,16 +19,18 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
 type command struct {
-	members int
-	dir     string
-	server  *server.Options
-	log     *cli.Log
+	members  int
+	settings *connect.Settings
+	dir      string
+	server   *server.Options
+	log      *cli.Log
 }
 
 // Command returns `metaetcd dev`.
@@ -38,7 +40,10 @@ func Command() *cobra.Command {
 		Short: "Run a whole meta cluster in one process, for development",
 		Long: `Start a coordinator and members, each an embedded etcd, and serve etcd's API for the meta cluster.
 
-This is for development and tests. All clusters stop with the process.`,
+This is for development and tests. All clusters stop with the process.
+
+With --config, it takes the file's placement rules, member names, settings and serve section. It ignores the clusters' endpoints and
+credentials.`,
 		Example: `  metaetcd dev
   etcdctl put /greeting hello`,
 		Args: cobra.NoArgs,
@@ -46,17 +51,42 @@ This is for development and tests. All clusters stop with the process.`,
 	c := &command{}
 	cmd.Flags().IntVar(&c.members, "members", 3, "number of members")
 	cmd.Flags().StringVar(&c.dir, "data-dir", "", "`directory` to keep the data in between runs (default: a temporary one)")
+	c.settings = connect.AddSettings(cmd.Flags())
+	c.settings.AddServingFlags()
 	c.server, c.log = server.AddFlags(cmd.Flags()), cli.AddLogFlags(cmd.Flags(), zap.WarnLevel, "console")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return c.run(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
+		cfg, names, err := c.config(cmd.Flags().Changed("members"))
+		if err != nil {
+			return err
+		}
+		return c.run(cmd.Context(), cfg, names, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
 
-func (c *command) run(ctx context.Context, stdout, stderr io.Writer) (err error) {
+// config returns the checked settings and rules, and the members' names.
+func (c *command) config(exactCount bool) (cfg metaetcd.Config, names []string, err error) {
 	if c.members < 1 {
-		return cli.Usagef("--members is %d, but a meta cluster needs at least one", c.members)
+		return cfg, nil, cli.Usagef("--members is %d, but a meta cluster needs at least one", c.members)
 	}
+	if err := c.settings.ApplyServeSection(serve.Command().Flags()); err != nil {
+		return cfg, nil, err
+	}
+	file, err := c.settings.File()
+	if err != nil {
+		return cfg, nil, err
+	}
+	if names, err = memberNames(file, c.members, exactCount); err != nil {
+		return cfg, nil, err
+	}
+	if err := file.CheckPlacement(names); err != nil {
+		return cfg, nil, cli.Usagef("%w", err)
+	}
+	cfg, err = file.Config()
+	return cfg, names, err
+}
+
+func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, stdout, stderr io.Writer) (err error) {
 	lg, err := c.log.Logger(stderr)
 	if err != nil {
 		return err
@@ -76,19 +106,20 @@ func (c *command) run(ctx context.Context, stdout, stderr io.Writer) (err error)
 		return err
 	}
 	defer func() { err = errors.Join(err, release()) }()
-	etcds, err := startAll(ctx, dir, c.members, c.dir == "", lg)
+	etcds, err := startAll(ctx, dir, names, cfg.MemberTxnOps, c.dir == "", lg)
 	defer func() { etcds.stop() }()
 	if err != nil {
 		return err
 	}
 	registry := serve.Registry()
-	meta, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: etcds.coordinator, Members: etcds.members, Logger: lg, Metrics: registry})
+	cfg.Coordinator, cfg.Members, cfg.Logger, cfg.Metrics = etcds.coordinator, etcds.members, lg, registry
+	meta, err := metaetcd.New(ctx, cfg)
 	if err != nil {
 		return c.explain(err)
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	fmt.Fprintf(stdout, "A meta cluster of %d members is served at %s. Try\n\n  etcdctl put /greeting hello\n  etcdctl get --prefix /\n\nPress Ctrl-C to stop.\n",
-		c.members, strings.Join(ports.URLs(), ", "))
+		len(names), strings.Join(ports.URLs(), ", "))
 	served = true
 	return serve.Serve(ctx, c.server, ports, server.Config{
 		Meta: meta, Clusters: survey.Clusters(etcds.coordinator, etcds.members), Metrics: registry, Logger: lg,
@@ -115,11 +146,10 @@ func (c *command) directory() (dir string, release func() error, err error) {
 	return c.dir, lock.Close, nil
 }
 
-// explain adds advice to err if the directory holds a different number of
-// members.
+// explain adds advice to err if the directory holds other members.
 func (c *command) explain(err error) error {
 	if errors.Is(err, metaetcd.ErrMissingMember) || errors.Is(err, metaetcd.ErrUnknownMember) {
-		return fmt.Errorf("%s holds a meta cluster with a different number of members: give that number with --members, or another --data-dir (%w)", c.dir, err)
+		return fmt.Errorf("%s holds a meta cluster with a different number of members, or other names: give the --members or --config that created it, or another --data-dir (%w)", c.dir, err)
 	}
 	return err
 }
@@ -131,10 +161,10 @@ type etcds struct {
 	all         []*etcd
 }
 
-func startAll(ctx context.Context, dir string, members int, temporary bool, lg *zap.Logger) (*etcds, error) {
+func startAll(ctx context.Context, dir string, members []string, maxTxnOps int, temporary bool, lg *zap.Logger) (*etcds, error) {
 	all := &etcds{}
-	start := func(name string) (*clientv3.Client, error) {
-		e, err := startEtcd(ctx, name, filepath.Join(dir, name), temporary, lg)
+	start := func(name string, maxTxnOps int) (*clientv3.Client, error) {
+		e, err := startEtcd(ctx, name, filepath.Join(dir, name), maxTxnOps, temporary, lg)
 		if err != nil {
 			return nil, fmt.Errorf("the etcd of %s: %w", name, err)
 		}
@@ -142,12 +172,11 @@ func startAll(ctx context.Context, dir string, members int, temporary bool, lg *
 		return e.client, nil
 	}
 	var err error
-	if all.coordinator, err = start("coordinator"); err != nil {
+	if all.coordinator, err = start("coordinator", 0); err != nil {
 		return all, err
 	}
-	for i := range members {
-		name := fmt.Sprintf("member-%d", i+1)
-		cli, err := start(name)
+	for _, name := range members {
+		cli, err := start(serverName(name), maxTxnOps)
 		if err != nil {
 			return all, err
 		}

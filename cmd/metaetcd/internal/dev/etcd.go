@@ -19,7 +19,7 @@ type etcd struct {
 }
 
 // startEtcd starts a server and waits until it is ready.
-func startEtcd(ctx context.Context, name, dir string, temporary bool, lg *zap.Logger) (_ *etcd, err error) {
+func startEtcd(ctx context.Context, name, dir string, maxTxnOps int, temporary bool, lg *zap.Logger) (_ *etcd, err error) {
 	loopback := url.URL{Scheme: "http", Host: "127.0.0.1:0"} // any free port, for clients and peers
 	cfg := embed.NewConfig()
 	cfg.Name, cfg.Dir = name, dir
@@ -27,6 +27,7 @@ func startEtcd(ctx context.Context, name, dir string, temporary bool, lg *zap.Lo
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = []url.URL{loopback}, []url.URL{loopback}
 	cfg.InitialCluster = name + "=" + loopback.String()
 	cfg.InitialClusterToken = name // gives each cluster its own ID
+	cfg.MaxTxnOps = max(cfg.MaxTxnOps, uint(maxTxnOps))
 	cfg.UnsafeNoFsync = temporary
 	cfg.EnableGRPCGateway = false
 	// etcd logs errors during a normal shutdown
