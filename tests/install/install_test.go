@@ -26,7 +26,7 @@ func TestPut(t *testing.T) {
 `
 
 // TestInstall does what a user does outside any checkout, with a repository
-// that has no tags and HEAD as its branch main.
+// that has HEAD as its branch main.
 func TestInstall(t *testing.T) {
 	here := checkout(t)
 	if _, err := os.Stat(filepath.Join(here.dir, ".git")); err != nil && os.Getenv("CI") == "" {
@@ -34,16 +34,20 @@ func TestInstall(t *testing.T) {
 	}
 	t.Parallel()
 	here.run("scripts/modules.sh", "check")
-	head := here.run("git", "rev-parse", "HEAD")
+	version := `v\S+-` + here.run("git", "rev-parse", "HEAD")[:12]
+	if tag := here.run("git", "tag", "--points-at=HEAD", "cmd/metaetcd/v*"); tag != "" {
+		version = strings.NewReplacer("cmd/metaetcd/", "", "\n", "|").Replace("(" + tag + ")")
+	}
 	clone := t.TempDir()
 	here.run("git", "init", "--quiet", "--bare", "--initial-branch=main", clone)
-	here.run("git", "--git-dir="+clone, "fetch", "--quiet", "--no-tags", here.dir, "HEAD:main")
+	// After a release, a pin is valid only with the tag that it follows.
+	here.run("git", "--git-dir="+clone, "fetch", "--quiet", "--tags", here.dir, "HEAD:main")
 
 	bin := t.TempDir()
 	user := withPrivateModuleCache(shell{t: t, dir: t.TempDir()}).from(clone).with("GOBIN=" + bin)
 
 	user.run("go", "install", "-ldflags=-s -w", repository+"/cmd/metaetcd@main")
-	requireWorks(t, filepath.Join(bin, "metaetcd"), `v0\.0\.0-\d{14}-`+head[:12])
+	requireWorks(t, filepath.Join(bin, "metaetcd"), version)
 
 	user.run("go", "mod", "init", "example.com/user")
 	user.run("go", "get", repository+"/metaetcdtest@main")
