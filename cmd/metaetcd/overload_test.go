@@ -26,7 +26,8 @@ func TestLimits(t *testing.T) {
 	const maxRequests = 4
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
 	server := startServing(t, append([]string{
-		"serve", "--listen-client-urls=http://127.0.0.1:0", "--max-request-bytes=4096", "--max-concurrent-requests=4", "--max-concurrent-streams=6",
+		"serve", "--listen-client-urls=http://127.0.0.1:0", "--max-request-bytes=4096", "--max-concurrent-requests=4", "--max-queued-requests=0",
+		"--max-concurrent-streams=6",
 	}, flagsOf(cluster)...)...)
 	cli := dial(t, server.url)
 	_, err := cli.Put(t.Context(), "/large", strings.Repeat("x", 5000))
@@ -56,6 +57,7 @@ func TestLimits(t *testing.T) {
 	status, err := cli.Status(t.Context(), server.url) // Status still works
 	require.NoError(t, err)
 	require.Contains(t, strings.Join(status.Errors, ""), "member member-0")
+	require.Positive(t, status.DbSize, "etcdctl divides by it")
 	code, body := get(t, server.url+"/readyz") // another server would do no better
 	require.Equal(t, 200, code, body)
 	code, body = get(t, server.url+"/health")

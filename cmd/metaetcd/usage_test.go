@@ -59,7 +59,7 @@ func TestUsageErrors(t *testing.T) {
 		{"serve " + clock + " " + ash + " --listen-client-urls=http://127.0.0.1:0 --advertise-client-urls=here", "--advertise-client-urls"},
 		{"serve " + clock + " " + ash + " --log-format=xml", "want json or console"},
 		{"serve --listen-client-urls=http://127.0.0.1:0", "no coordinator"},
-		{"serve --config " + file("serve.yaml", "serve:\n  name: proxy\n  listen: here\n"), "line 3, column 3: serve: unknown key; did you mean listen-client-urls"},
+		{"serve --config " + file("serve.yaml", "serve:\n  name: proxy\n  listen: here\n"), "line 3, column 3: serve: unknown key; did you mean listen-client-"},
 		{"serve --config " + file("value.yaml", "serve:\n  max-request-bytes: much\n"), "line 2, column 3: max-request-bytes: want a whole number"},
 		{"dev --members=0", "a meta cluster needs at least one"},
 	} {

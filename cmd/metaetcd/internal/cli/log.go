@@ -1,29 +1,42 @@
 package cli
 
 import (
+	"encoding/json"
 	"io"
+	"os"
+	"strings"
 
 	"github.com/spf13/pflag"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+	"gopkg.in/natefinch/lumberjack.v2"
 )
 
 // Log holds the logging flags of long-running commands.
 type Log struct {
-	level  zapcore.Level
-	format string
+	level    zapcore.Level
+	format   string
+	outputs  []string
+	rotate   bool
+	rotation string
+
+	files []io.Closer
 }
 
-// AddLogFlags adds etcd's --log-level and --log-format.
+// AddLogFlags adds etcd's logging flags.
 func AddLogFlags(fs *pflag.FlagSet, level zapcore.Level, format string) *Log {
 	l := &Log{level: level}
 	fs.Var((*logLevel)(&l.level), "log-level", "debug, info, warn or error")
 	fs.StringVar(&l.format, "log-format", format, "json or console")
+	fs.StringSliceVar(&l.outputs, "log-outputs", []string{"default"}, "`targets` of the log, comma-separated: stderr, stdout or files; default and systemd/journal mean stderr")
+	fs.BoolVar(&l.rotate, "enable-log-rotation", false, "rotate the files of --log-outputs")
+	fs.StringVar(&l.rotation, "log-rotation-config-json", `{"maxsize": 100}`, "`JSON` with maxsize (MB), maxage (days), maxbackups, localtime and compress")
 	return l
 }
 
-// Logger returns a logger that writes to w.
-func (l *Log) Logger(w io.Writer) (*zap.Logger, error) {
+// Logger returns a logger that writes to --log-outputs. Call Close after its
+// last use.
+func (l *Log) Logger(stderr io.Writer) (*zap.Logger, error) {
 	layout := zap.NewProductionEncoderConfig()
 	layout.EncodeTime = zapcore.ISO8601TimeEncoder
 	var encoder zapcore.Encoder
@@ -35,7 +48,55 @@ func (l *Log) Logger(w io.Writer) (*zap.Logger, error) {
 	default:
 		return nil, Usagef("--log-format %q: want json or console", l.format)
 	}
-	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(zapcore.AddSync(w)), l.level), zap.AddCaller()), nil
+	var outputs []zapcore.WriteSyncer
+	for _, target := range l.outputs {
+		w, err := l.open(strings.TrimSpace(target), stderr)
+		if err != nil {
+			l.Close()
+			return nil, err
+		}
+		outputs = append(outputs, zapcore.AddSync(w))
+	}
+	if len(outputs) == 0 {
+		outputs = append(outputs, zapcore.AddSync(stderr))
+	}
+	if l.rotate && len(l.files) == 0 {
+		return nil, Usagef("--enable-log-rotation needs a file in --log-outputs")
+	}
+	return zap.New(zapcore.NewCore(encoder, zap.CombineWriteSyncers(outputs...), l.level), zap.AddCaller()), nil
+}
+
+func (l *Log) open(target string, stderr io.Writer) (io.Writer, error) {
+	switch target {
+	case "default", "stderr", "systemd/journal": // systemd connects stderr to the journal
+		return stderr, nil
+	case "stdout":
+		return os.Stdout, nil
+	}
+	file, err := os.OpenFile(target, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o640)
+	if err != nil {
+		return nil, Usagef("--log-outputs: %w", err)
+	}
+	if !l.rotate {
+		l.files = append(l.files, file)
+		return file, nil
+	}
+	_ = file.Close() // lumberjack would report a wrong path only at the first write
+	rotating := &lumberjack.Logger{}
+	if err := json.Unmarshal([]byte(l.rotation), rotating); err != nil {
+		return nil, Usagef("--log-rotation-config-json: %w", err)
+	}
+	rotating.Filename = target
+	l.files = append(l.files, rotating)
+	return rotating, nil
+}
+
+// Close closes the log files.
+func (l *Log) Close() {
+	for _, file := range l.files {
+		_ = file.Close()
+	}
+	l.files = nil
 }
 
 type logLevel zapcore.Level

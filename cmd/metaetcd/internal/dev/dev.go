@@ -91,6 +91,7 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 	if err != nil {
 		return err
 	}
+	defer c.log.Close()
 	ports, err := c.server.Listen()
 	if err != nil {
 		return err

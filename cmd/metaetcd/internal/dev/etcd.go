@@ -7,9 +7,12 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
 )
 
 // etcd is an embedded single-node etcd and its client.
@@ -52,6 +55,7 @@ func startEtcd(ctx context.Context, name, dir string, maxTxnOps int, temporary b
 	e.client, err = clientv3.New(clientv3.Config{
 		Endpoints: []string{e.server.Clients[0].Addr().String()}, Logger: lg.Named("etcd"), Context: context.WithoutCancel(ctx),
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
+		DialOptions: []grpc.DialOption{server.LimitedClient()},
 	})
 	return e, err
 }

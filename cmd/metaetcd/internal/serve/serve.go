@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"go.opentelemetry.io/otel"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.uber.org/zap"
@@ -28,6 +29,7 @@ type command struct {
 	server   *server.Options
 	log      *cli.Log
 	tracing  *server.Tracing
+	etcd     *etcdFlags
 }
 
 // Command returns `metaetcd serve`.
@@ -42,19 +44,42 @@ members only to create the meta cluster. Servers are stateless: you can run any 
 		Example: `  metaetcd serve --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379`,
 		Args:    cobra.NoArgs,
 	}
-	c := &command{connect.AddFlags(cmd.Flags()), server.AddFlags(cmd.Flags()), cli.AddLogFlags(cmd.Flags(), zap.InfoLevel, "json"), server.AddTracingFlags(cmd.Flags())}
+	c := newCommand(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return c.run(cmd.Context(), cmd.ErrOrStderr()) }
 	return cmd
 }
 
+func newCommand(fs *pflag.FlagSet) *command {
+	c := &command{clusters: connect.AddFlags(fs), server: server.AddFlags(fs), log: cli.AddLogFlags(fs, zap.InfoLevel, "json"), tracing: server.AddTracingFlags(fs)}
+	c.etcd = addEtcdFlags(fs)
+	return c
+}
+
+// configure completes the flags from the file, and then from etcd's variables.
+func (c *command) configure() (warnings []string, err error) {
+	if err := c.clusters.ApplyServeSection(c.etcd.fs); err != nil {
+		return nil, err
+	}
+	if warnings, err = c.etcd.apply(); err != nil {
+		return nil, err
+	}
+	return warnings, c.clusters.ServeSection() // what flags imply, wherever they came from
+}
+
 func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
-	if err := c.clusters.ServeSection(); err != nil {
+	warnings, err := c.configure()
+	if err != nil {
 		return err
 	}
 	lg, err := c.log.Logger(stderr)
 	if err != nil {
 		return err
 	}
+	defer c.log.Close()
+	for _, warning := range warnings {
+		lg.Warn(warning)
+	}
+	c.clusters.DialOptions = append(c.clusters.DialOptions, server.LimitedClient())
 	spans, err := c.tracing.Provider(ctx)
 	if err != nil {
 		return err

@@ -1,102 +1,88 @@
 package server
 
 import (
-	"context"
 	"encoding/json"
-	"errors"
+	"expvar"
 	"fmt"
 	"math"
 	"net/http"
 	"strings"
-	"sync"
-	"time"
 
-	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-	"github.com/tmc/grpc-websocket-proxy/wsproxy"
-	"google.golang.org/grpc"
-	"google.golang.org/protobuf/encoding/protojson"
+	"go.uber.org/zap"
 
-	etcdgw "go.etcd.io/etcd/api/v3/etcdserverpb/gw"
 	"go.etcd.io/etcd/api/v3/version"
 	"go.etcd.io/etcd/pkg/v3/debugutil"
-	electiongw "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb/gw"
-	lockgw "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb/gw"
+	"go.etcd.io/etcd/pkg/v3/httputil"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver"
 
-	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 )
 
-// gateway returns etcd's JSON gateway for the gRPC server behind conn.
-func gateway(ctx context.Context, conn *grpc.ClientConn) (http.Handler, error) {
-	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, &runtime.HTTPBodyMarshaler{Marshaler: &runtime.JSONPb{
-		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
-		UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
-	}}))
-	for _, register := range []func(context.Context, *runtime.ServeMux, *grpc.ClientConn) error{
-		etcdgw.RegisterKVHandler, etcdgw.RegisterWatchHandler, etcdgw.RegisterLeaseHandler, etcdgw.RegisterClusterHandler,
-		etcdgw.RegisterMaintenanceHandler, etcdgw.RegisterAuthHandler, lockgw.RegisterLockHandler, electiongw.RegisterElectionHandler,
-	} {
-		if err := register(ctx, mux, conn); err != nil {
-			return nil, err
-		}
+func (o *Options) httpServer(handler http.Handler, lg *zap.Logger) *http.Server {
+	return &http.Server{
+		Handler: handler, ReadHeaderTimeout: handshakeTimeout, MaxHeaderBytes: maxHeaderBytes,
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: int(min(o.maxStreams, math.MaxInt32)),
+			SendPingTimeout:      o.pingInterval, PingTimeout: o.pingTimeout,
+			// All streams share the connection's window. It must be far larger
+			// than theirs, or one stream that is paused would stop the others.
+			MaxReceiveBufferPerStream: 256 << 10, MaxReceiveBufferPerConnection: 4<<20 - 1,
+		},
+		ErrorLog: zap.NewStdLog(lg.Named("http").WithOptions(zap.IncreaseLevel(zap.ErrorLevel))),
 	}
-	post := func(_, outgoing *http.Request) *http.Request { // websockets begin with a GET
-		outgoing.Method = http.MethodPost
-		return outgoing
-	}
-	return wsproxy.WebsocketProxy(mux, wsproxy.WithRequestMutator(post), wsproxy.WithMaxRespBodyBufferSize(math.MaxInt32)), nil
 }
 
-// httpHandlers returns the HTTP endpoints other than the gateway.
-func httpHandlers(meta *metaetcd.Client, metrics prometheus.Gatherer, pprof bool) *http.ServeMux {
+// endpoints returns the handler of all HTTP requests to a client URL.
+func (o *Options) endpoints(gateway, monitoring http.Handler) http.Handler {
 	mux := http.NewServeMux()
-	all := &clusterHealth{meta: meta}
-	alive := func(ctx context.Context) error {
-		// ignores unavailable clusters, which affect all servers alike
-		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
-		defer cancel()
-		_, err := probe(ctx, meta)
-		return err
-	}
-	mux.HandleFunc("GET /health", func(w http.ResponseWriter, r *http.Request) {
-		check := all.check
-		if r.URL.Query().Get("serializable") == "true" {
-			check = alive
-		}
-		serveHealth(w, check(r.Context()))
-	})
-	for _, path := range []string{"GET /livez", "GET /readyz"} {
-		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
-			if err := alive(r.Context()); err != nil {
-				http.Error(w, oneLine(err), http.StatusServiceUnavailable)
-				return
-			}
-			fmt.Fprintln(w, "ok")
+	mux.Handle("/", monitoring)
+	mux.HandleFunc("GET /version", serveVersion)
+	mux.HandleFunc("GET /debug/vars", serveVars)
+	if o.gateway {
+		mux.Handle("/v3/", gateway)
+		mux.HandleFunc("/v3beta/", func(w http.ResponseWriter, r *http.Request) {
+			r = r.Clone(r.Context())
+			r.URL.Path = strings.Replace(r.URL.Path, "/v3beta/", "/v3/", 1)
+			gateway.ServeHTTP(w, r)
 		})
 	}
-	mux.HandleFunc("GET /version", serveVersion)
-	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
-	if pprof {
+	if o.pprof {
 		for path, handler := range debugutil.PProfHandlers() {
 			mux.Handle(path, handler)
 		}
 	}
-	return mux
+	access := &etcdserver.AccessController{HostWhitelist: setOf(o.hosts)}
+	withCORS := embed.WrapCORS(setOf(o.cors), mux)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// A web page can point its own name at this server's address.
+		if host := httputil.GetHostname(r); r.TLS == nil && !access.IsHostWhitelisted(host) {
+			http.Error(w, fmt.Sprintf("the host %q is not in --host-whitelist", host), http.StatusMisdirectedRequest)
+			return
+		}
+		withCORS.ServeHTTP(w, r)
+	})
 }
 
-func serveHealth(w http.ResponseWriter, err error) {
-	body := struct {
-		Health string `json:"health"`
-		Reason string `json:"reason"`
-	}{Health: "true"}
-	w.Header().Set("Content-Type", "application/json")
-	if err != nil {
-		body.Health, body.Reason = "false", oneLine(err)
-		w.WriteHeader(http.StatusServiceUnavailable)
+func setOf(list []string) map[string]struct{} {
+	set := map[string]struct{}{}
+	for _, item := range trimmed(list) {
+		set[item] = struct{}{}
 	}
-	_ = json.NewEncoder(w).Encode(body)
+	return set
+}
+
+// serveVars serves the expvar variables, except for the command line, which may
+// have a password.
+func serveVars(w http.ResponseWriter, _ *http.Request) {
+	vars := map[string]json.RawMessage{}
+	expvar.Do(func(v expvar.KeyValue) {
+		if v.Key != "cmdline" {
+			vars[v.Key] = json.RawMessage(v.Value.String())
+		}
+	})
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(vars)
 }
 
 func serveVersion(w http.ResponseWriter, _ *http.Request) {
@@ -110,29 +96,3 @@ func serveVersion(w http.ResponseWriter, _ *http.Request) {
 
 // Version returns the version of this binary.
 func Version() string { return buildinfo.Version() }
-
-// clusterHealth checks all clusters, and caches the result for a second.
-type clusterHealth struct {
-	meta *metaetcd.Client
-
-	mu   sync.Mutex
-	at   time.Time
-	last error
-}
-
-func (h *clusterHealth) check(ctx context.Context) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if time.Since(h.at) < time.Second {
-		return h.last
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), surveyTimeout) // other callers share the result
-	defer cancel()
-	if h.last = h.meta.Health(ctx); errors.Is(h.last, metaetcd.ErrOutdatedServer) {
-		h.last = nil // only a warning, which is logged
-	}
-	h.at = time.Now()
-	return h.last
-}
-
-func oneLine(err error) string { return strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; ") }

@@ -3,33 +3,87 @@ package server
 import (
 	"context"
 	"strings"
-	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// limits rejects oversized and excess requests with etcd's errors. It covers
-// only the KV and Lease services, so an overloaded server still reports its
-// status, and calls that wait for a lock do not count.
+// limits queues the requests beyond --max-concurrent-requests in the order of
+// their arrival. It rejects requests beyond the other limits with etcd's errors.
 type limits struct {
-	bytes    int
-	requests int64
-	inFlight atomic.Int64
+	maxBytes int
+	running  *semaphore.Weighted // requests of the KV and Lease services
+	admitted *semaphore.Weighted // those, and the queued ones
+	streams  *semaphore.Weighted // long-running calls
+	others   *semaphore.Weighted // such as Status, which must work under overload
+	bytes    *semaphore.Weighted // of all unary requests
+}
+
+func newLimits(o *Options) *limits {
+	admitted := int64(o.maxRequests) + int64(o.maxQueued)
+	return &limits{
+		maxBytes: o.maxRequestBytes,
+		running:  semaphore.NewWeighted(int64(o.maxRequests)),
+		admitted: semaphore.NewWeighted(admitted),
+		streams:  semaphore.NewWeighted(int64(o.maxOpenStreams)),
+		others:   semaphore.NewWeighted(admitted),
+		bytes:    semaphore.NewWeighted(max(o.requestBudget, int64(o.maxRequestBytes))),
+	}
+}
+
+// admit waits until a call may run. If it succeeds, the caller must call done.
+func (l *limits) admit(ctx context.Context, method string) (done func(), err error) {
+	class := l.others
+	switch {
+	case longRunning[method], method == pb.KV_RangeStream_FullMethodName: // its client sets the pace
+		class = l.streams
+	case strings.HasPrefix(method, "/etcdserverpb.KV/"), strings.HasPrefix(method, "/etcdserverpb.Lease/"):
+		class = l.admitted
+	}
+	if !class.TryAcquire(1) {
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	if class != l.admitted {
+		return func() { class.Release(1) }, nil
+	}
+	if err := l.running.Acquire(ctx, 1); err != nil {
+		class.Release(1)
+		return nil, status.FromContextError(err).Err()
+	}
+	return func() {
+		l.running.Release(1)
+		class.Release(1)
+	}, nil
 }
 
 func (l *limits) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if !strings.HasPrefix(info.FullMethod, "/etcdserverpb.KV/") && !strings.HasPrefix(info.FullMethod, "/etcdserverpb.Lease/") {
-		return handler(ctx, req)
-	}
-	if m, ok := req.(proto.Message); ok && proto.Size(m) > l.bytes {
+	m, _ := req.(proto.Message)
+	size := proto.Size(m)
+	if size > l.maxBytes {
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
-	defer l.inFlight.Add(-1)
-	if l.inFlight.Add(1) > l.requests {
+	if !l.bytes.TryAcquire(int64(size)) {
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
+	defer l.bytes.Release(int64(size))
+	done, err := l.admit(ctx, info.FullMethod)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	return handler(ctx, req)
+}
+
+func (l *limits) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	done, err := l.admit(ss.Context(), info.FullMethod)
+	if err != nil {
+		return err
+	}
+	defer done()
+	return handler(srv, ss)
 }

@@ -69,6 +69,8 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 			resp.DbSizeQuota += largest.DbSizeQuota
 		}
 	}
+	// etcdctl divides by the size, which is unknown if no member has responded.
+	resp.DbSize = max(resp.DbSize, 1)
 	return resp, nil
 }
 

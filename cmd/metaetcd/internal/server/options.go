@@ -1,14 +1,8 @@
 package server
 
 import (
-	"crypto/tls"
-	"errors"
-	"fmt"
 	"math"
-	"net"
-	"net/url"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -23,18 +17,36 @@ import (
 // Options holds the server's flags. Names and defaults follow etcd where it has
 // the same flag.
 type Options struct {
-	name      string
-	listen    []string
-	advertise []string
-	tls       transport.TLSInfo
+	name          string
+	listen        []string
+	listenHTTP    []string
+	listenMetrics []string
+	advertise     []string
+	socket        transport.SocketOpts
+
+	tls          transport.TLSInfo
+	minTLS       string
+	maxTLS       string
+	cipherSuites []string
 
 	maxRequestBytes int
 	maxStreams      uint32
 	maxRequests     int
-	pingMinTime     time.Duration
-	pingInterval    time.Duration
-	pingTimeout     time.Duration
-	pprof           bool
+	maxQueued       int
+	maxOpenStreams  int
+	maxConnections  int
+	requestBudget   int64
+	responseBudget  int64
+
+	pingMinTime  time.Duration
+	pingInterval time.Duration
+	pingTimeout  time.Duration
+
+	cors    []string
+	hosts   []string
+	gateway bool
+	pprof   bool
+	metrics string
 }
 
 // AddFlags adds the server's flags.
@@ -42,158 +54,97 @@ func AddFlags(fs *pflag.FlagSet) *Options {
 	o := &Options{}
 	host, _ := os.Hostname()
 	fs.StringVar(&o.name, "name", host, "name of this server in the list of members")
-	fs.StringSliceVar(&o.listen, "listen-client-urls", []string{"http://127.0.0.1:2379"}, "`URLs` to listen on for clients, comma-separated")
+	fs.StringSliceVar(&o.listen, "listen-client-urls", []string{"http://127.0.0.1:2379"}, "`URLs` to listen on for clients, comma-separated: http, https, unix or unixs")
+	fs.StringSliceVar(&o.listenHTTP, "listen-client-http-urls", nil, "`URLs` to listen on for HTTP; --listen-client-urls then serve only gRPC")
+	fs.StringSliceVar(&o.listenMetrics, "listen-metrics-urls", nil, "additional `URLs` that serve only /metrics and the health endpoints")
 	fs.StringSliceVar(&o.advertise, "advertise-client-urls", nil,
 		"`URLs` to advertise to clients, which may include other servers of the meta cluster (default: the listen URLs)")
-	fs.StringVar(&o.tls.CertFile, "cert-file", "", "`file` with the server's certificate, for https://; reloaded when it changes")
+	fs.BoolVar(&o.socket.ReusePort, "socket-reuse-port", false, "set SO_REUSEPORT on the listeners")
+	fs.BoolVar(&o.socket.ReuseAddress, "socket-reuse-address", false, "set SO_REUSEADDR on the listeners")
+
+	fs.StringVar(&o.tls.CertFile, "cert-file", "", "`file` with the server's certificate, for https:// and unixs://; reloaded when it changes")
 	fs.StringVar(&o.tls.KeyFile, "key-file", "", "`file` with the key of --cert-file")
 	fs.BoolVar(&o.tls.ClientCertAuth, "client-cert-auth", false, "require client certificates, verified with --trusted-ca-file")
 	fs.StringVar(&o.tls.TrustedCAFile, "trusted-ca-file", "", "`file` with the CA certificates to verify clients; implies --client-cert-auth")
+	fs.StringVar(&o.tls.CRLFile, "client-crl-file", "", "`file` with the revoked client certificates")
+	fs.StringSliceVar(&o.tls.AllowedHostnames, "client-cert-allowed-hostname", nil, "host `names` of which a client's certificate must have one")
+	fs.StringVar(&o.minTLS, "tls-min-version", "TLS1.2", "oldest TLS `version` for clients: TLS1.2 or TLS1.3")
+	fs.StringVar(&o.maxTLS, "tls-max-version", "", "newest TLS `version` for clients: TLS1.2 or TLS1.3")
+	fs.StringSliceVar(&o.cipherSuites, "cipher-suites", nil, "`names` of the TLS 1.2 cipher suites for clients (default: Go's)")
+
 	fs.IntVar(&o.maxRequestBytes, "max-request-bytes", 1.5*1024*1024, "largest request of a client in `bytes`; the members have limits of their own")
 	fs.Uint32Var(&o.maxStreams, "max-concurrent-streams", math.MaxUint32, "`number` of requests that one connection may have open; others wait in the client")
-	fs.IntVar(&o.maxRequests, "max-concurrent-requests", 5000, "`number` of requests to serve at once; others are rejected with \"too many requests\"")
+	fs.IntVar(&o.maxRequests, "max-concurrent-requests", 5000, "`number` of requests to serve at once; others wait in a queue")
+	fs.IntVar(&o.maxQueued, "max-queued-requests", 100_000, "`number` of requests that may wait; others are rejected with \"too many requests\"")
+	fs.IntVar(&o.maxOpenStreams, "max-open-streams", 200_000, "`number` of watch streams, keepalive streams and lock waits of all clients; others are rejected")
+	fs.IntVar(&o.maxConnections, "max-connections", 50_000, "`number` of connections to each listen URL; others wait")
+	fs.Int64Var(&o.requestBudget, "max-inflight-request-bytes", 1<<30, "`bytes` of all running and queued requests; further ones are rejected")
+	fs.Int64Var(&o.responseBudget, "max-inflight-response-bytes", 512<<20, "`bytes` of all lists being read or sent; further ones wait, and larger ones take turns")
+
 	fs.DurationVar(&o.pingMinTime, "grpc-keepalive-min-time", 5*time.Second, "minimum interval between a client's pings; faster clients are disconnected")
 	fs.DurationVar(&o.pingInterval, "grpc-keepalive-interval", 2*time.Hour, "interval of the server's pings on an idle connection; 0 disables them")
 	fs.DurationVar(&o.pingTimeout, "grpc-keepalive-timeout", 20*time.Second, "how long to wait for a ping response before closing the connection")
+
+	fs.StringSliceVar(&o.cors, "cors", []string{"*"}, "`origins` of the web pages that may read HTTP responses")
+	fs.StringSliceVar(&o.hosts, "host-whitelist", []string{"*"}, "host `names` that HTTP requests without TLS may be addressed to")
+	fs.BoolVar(&o.gateway, "enable-grpc-gateway", true, "serve the API as JSON at /v3/")
 	fs.BoolVar(&o.pprof, "enable-pprof", false, "serve profiles at /debug/pprof/")
+	fs.StringVar(&o.metrics, "metrics", "basic", "basic, or extensive to add histograms of gRPC calls")
 	return o
 }
 
-// check validates the flags.
+// check validates the flags that are not about listeners.
 func (o *Options) check() error {
-	if (o.tls.CertFile == "") != (o.tls.KeyFile == "") {
-		return cli.Usagef("a certificate requires its key: give --cert-file and --key-file")
+	for _, limit := range []struct {
+		flag  string
+		value int64
+	}{
+		{"max-request-bytes", int64(o.maxRequestBytes)},
+		{"max-concurrent-streams", int64(o.maxStreams)},
+		{"max-concurrent-requests", int64(o.maxRequests)},
+		{"max-open-streams", int64(o.maxOpenStreams)},
+		{"max-connections", int64(o.maxConnections)},
+		{"max-inflight-request-bytes", o.requestBudget},
+		{"max-inflight-response-bytes", o.responseBudget},
+	} {
+		if limit.value < 1 {
+			return cli.Usagef("--%s must be more than 0", limit.flag)
+		}
 	}
-	if o.tls.ClientCertAuth && o.tls.TrustedCAFile == "" {
-		return cli.Usagef("--client-cert-auth needs --trusted-ca-file to verify the certificates")
-	}
-	if o.maxRequestBytes < 1 || o.maxRequests < 1 || o.maxStreams < 1 {
-		return cli.Usagef("--max-request-bytes, --max-concurrent-streams and --max-concurrent-requests must be more than 0")
-	}
-	if o.maxRequestBytes > math.MaxInt32-overhead {
+	switch {
+	case o.maxQueued < 0:
+		return cli.Usagef("--max-queued-requests must not be negative")
+	case o.maxRequestBytes > math.MaxInt32-overhead:
 		return cli.Usagef("--max-request-bytes is %d, but gRPC allows at most %d", o.maxRequestBytes, math.MaxInt32-overhead)
+	case o.metrics != "basic" && o.metrics != "extensive":
+		return cli.Usagef("--metrics %q: want basic or extensive", o.metrics)
 	}
 	return nil
 }
 
-// overhead is how far gRPC's message limit exceeds --max-request-bytes, so that
-// a slightly oversized request gets etcd's error instead of gRPC's.
-const overhead = 512 * 1024
+const (
+	// overhead is how far gRPC's message limit exceeds --max-request-bytes, so
+	// that a slightly oversized request gets etcd's error instead of gRPC's.
+	overhead = 512 << 10
+	// maxHeaderBytes limits the headers of a request. Tokens and trace contexts
+	// take a few kilobytes.
+	maxHeaderBytes = 128 << 10
+)
+
+// maxMessageBytes is the limit of a gRPC message from a client.
+func (o *Options) maxMessageBytes() int { return o.maxRequestBytes + overhead }
+
+// maxJSONBytes is the limit of a request in JSON. It allows for base64.
+func (o *Options) maxJSONBytes() int64 { return 2*int64(o.maxRequestBytes) + overhead }
 
 func (o *Options) grpc() []grpc.ServerOption {
 	opts := []grpc.ServerOption{
-		grpc.MaxRecvMsgSize(o.maxRequestBytes + overhead), grpc.MaxSendMsgSize(math.MaxInt32), grpc.MaxConcurrentStreams(o.maxStreams),
+		grpc.MaxRecvMsgSize(o.maxMessageBytes()), grpc.MaxSendMsgSize(math.MaxInt32), grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: o.pingMinTime}),
-		grpc.WaitForHandlers(true),
+		grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
 	}
 	if o.pingInterval > 0 {
 		opts = append(opts, grpc.KeepaliveParams(keepalive.ServerParameters{Time: o.pingInterval, Timeout: o.pingTimeout}))
 	}
 	return opts
-}
-
-// Ports holds listeners that are bound but not yet served.
-type Ports struct {
-	ports []port
-	urls  []string // advertised to clients
-}
-
-// Listen validates the flags and binds the ports. Call it before opening the
-// meta cluster, so that a mistake has no side effects.
-func (o *Options) Listen() (_ *Ports, err error) {
-	if err := o.check(); err != nil {
-		return nil, err
-	}
-	p := &Ports{}
-	defer func() {
-		if err != nil {
-			_ = p.Close()
-		}
-	}()
-	encrypted := false
-	for _, text := range o.listen {
-		u, err := listenURL(text)
-		if err != nil {
-			return nil, cli.Usagef("--listen-client-urls: %w", err)
-		}
-		var cfg *tls.Config
-		if u.Scheme == "https" {
-			encrypted = true
-			if cfg, err = o.tlsConfig(); err != nil {
-				return nil, err
-			}
-		}
-		l, err := net.Listen("tcp", u.Host)
-		if err != nil {
-			return nil, fmt.Errorf("--listen-client-urls: %w", err)
-		}
-		p.ports = append(p.ports, port{l, cfg})
-		p.urls = append(p.urls, u.Scheme+"://"+reachable(l.Addr().(*net.TCPAddr)))
-	}
-	if len(p.ports) == 0 {
-		return nil, cli.Usagef("--listen-client-urls is empty")
-	}
-	if o.tls.CertFile+o.tls.TrustedCAFile != "" && !encrypted {
-		return nil, cli.Usagef("certificates are set, but none of --listen-client-urls begins with https://")
-	}
-	if len(o.advertise) > 0 {
-		p.urls = o.advertise
-	}
-	for _, text := range o.advertise {
-		if _, err := listenURL(text); err != nil {
-			return nil, cli.Usagef("--advertise-client-urls: %w", err)
-		}
-	}
-	return p, nil
-}
-
-func listenURL(text string) (*url.URL, error) {
-	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "" || strings.Trim(u.Path, "/") != "" {
-		return nil, fmt.Errorf("%q is not a URL like http://127.0.0.1:2379", text)
-	}
-	return u, nil
-}
-
-// reachable returns an address that clients can connect to. It substitutes the
-// host name for a wildcard address.
-func reachable(a *net.TCPAddr) string {
-	if host, err := os.Hostname(); err == nil && a.IP.IsUnspecified() {
-		return net.JoinHostPort(host, fmt.Sprint(a.Port))
-	}
-	return a.String()
-}
-
-// tlsConfig loads the certificates, and reloads them for every connection.
-func (o *Options) tlsConfig() (*tls.Config, error) {
-	if o.tls.CertFile == "" {
-		return nil, cli.Usagef("https:// needs a certificate: give --cert-file and --key-file")
-	}
-	first, err := o.tls.ServerConfig()
-	if err != nil {
-		return nil, cli.Usagef("the certificates in --cert-file, --key-file or --trusted-ca-file: %w", err)
-	}
-	first.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		cfg, err := o.tls.ServerConfig()
-		if err != nil {
-			return nil, err
-		}
-		cfg.NextProtos = offer(hello)
-		// a client that is no longer trusted must not resume a session
-		cfg.SessionTicketsDisabled = true
-		return cfg, nil
-	}
-	return first, nil
-}
-
-// URLs returns the advertised URLs.
-func (p *Ports) URLs() []string { return p.urls }
-
-// Close releases ports that no server has taken over.
-func (p *Ports) Close() error {
-	var errs []error
-	for _, one := range p.ports {
-		errs = append(errs, one.Close())
-	}
-	return errors.Join(errs...)
 }

@@ -6,24 +6,18 @@ package server
 import (
 	"context"
 	"errors"
-	"math"
-	"net"
-	"net/http"
+	"fmt"
 	"sync"
 	"time"
 
-	grpcprom "github.com/grpc-ecosystem/go-grpc-middleware/providers/prometheus"
 	"github.com/prometheus/client_golang/prometheus"
-	"go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
-	"google.golang.org/grpc/test/bufconn"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -38,8 +32,10 @@ import (
 
 // Config holds the dependencies of a Server.
 type Config struct {
-	Meta     *metaetcd.Client
-	Clusters []survey.Cluster     // the clusters that Meta uses
+	Meta *metaetcd.Client
+	// Clusters are those that Meta uses, the coordinator first. Dial them with
+	// LimitedClient.
+	Clusters []survey.Cluster
 	Metrics  *prometheus.Registry // for /metrics; the server adds its own
 	Logger   *zap.Logger
 	Tracing  *sdktrace.TracerProvider // nil disables tracing
@@ -47,14 +43,11 @@ type Config struct {
 
 // Server serves gRPC and HTTP. Call Stop exactly once.
 type Server struct {
-	end     context.CancelFunc // ends long-running calls
-	health  *health.Server
-	grpc    *grpc.Server
-	http    *http.Server
-	own     *clientv3.Client // the meta cluster, for the lock and election services
-	conn    *grpc.ClientConn // from the gateway to this server
-	serving sync.WaitGroup
-	failed  chan error
+	frontend   *frontend
+	health     *health.Server
+	own        *clientv3.Client // the meta cluster, for the lock and election services
+	monitoring sync.WaitGroup
+	failed     chan error
 }
 
 // New starts a server. It takes ownership of the ports, even if it fails.
@@ -75,30 +68,18 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		return nil, err
 	}
 	cfg.Meta.Install(s.own) //nolint:contextcheck // what is installed lives as long as the server
-	ending, end := context.WithCancel(context.WithoutCancel(ctx))
-	s.end = end
-	limiter, endings := &limits{bytes: o.maxRequestBytes, requests: int64(o.maxRequests)}, drainer{ending}
-	web, inside := newHandover(), bufconn.Listen(1<<20)
-	metrics := grpcprom.NewServerMetrics()
-	opts := o.grpc()
-	if cfg.Tracing != nil {
-		opts = append(opts, grpc.StatsHandler(otelgrpc.NewServerHandler(traceOptions(cfg.Tracing)...)))
-	}
-	s.grpc = grpc.NewServer(append(opts, grpc.Creds(splitter{web}),
-		grpc.ChainUnaryInterceptor(metrics.UnaryServerInterceptor(), limiter.unary, endings.unary),
-		grpc.ChainStreamInterceptor(metrics.StreamServerInterceptor(), endings.stream))...)
-	s.register(cfg, headers, o.name, ports.urls)
-	metrics.InitializeMetrics(s.grpc)
-	cfg.Metrics.MustRegister(metrics)
-	if err := s.openGateway(ctx, o, cfg, inside); err != nil {
+	s.frontend, err = o.serve(ctx, ports, cfg, services{
+		register:   s.registrar(cfg, headers, o.name, ports.URLs()),
+		monitoring: monitoring(s.checks(cfg), cfg.Metrics, cfg.Logger),
+	})
+	if err != nil {
 		return nil, err
 	}
-	for _, p := range ports.ports {
-		s.serve(func() error { return s.grpc.Serve(p) })
-	}
-	s.serve(func() error { return s.grpc.Serve(inside) })
-	s.serve(func() error { return s.http.Serve(web) })
-	s.serve(func() error { return monitor(s.own.Ctx(), cfg.Meta) }) //nolint:contextcheck // it lives as long as the server
+	s.monitoring.Go(func() { //nolint:contextcheck // it lives as long as the server
+		if err := monitor(s.own.Ctx(), cfg.Meta); err != nil {
+			s.failed <- err
+		}
+	})
 	return s, nil
 }
 
@@ -122,50 +103,40 @@ func monitor(ctx context.Context, meta *metaetcd.Client) error {
 	}
 }
 
-func (s *Server) register(cfg Config, headers *headers, name string, urls []string) {
-	cfg.Meta.Register(s.grpc)
-	pb.RegisterClusterServer(s.grpc, &clusterServer{headers: headers, name: name, urls: urls})
-	pb.RegisterMaintenanceServer(s.grpc, &maintenanceServer{
+// registrar returns a function that registers the services. All gRPC servers
+// that it is called with share their state.
+func (s *Server) registrar(cfg Config, headers *headers, name string, urls []string) func(grpc.ServiceRegistrar) {
+	maintenance := &maintenanceServer{
 		meta: cfg.Meta, own: s.own, clusters: cfg.Clusters, headers: headers, logger: cfg.Logger, defragmenting: make(chan struct{}, 1),
-	})
-	pb.RegisterAuthServer(s.grpc, &authServer{headers: headers})
-	v3lockpb.RegisterLockServer(s.grpc, v3lock.NewLockServer(s.own))
-	v3electionpb.RegisterElectionServer(s.grpc, v3election.NewElectionServer(s.own))
-	grpc_health_v1.RegisterHealthServer(s.grpc, s.health)
+	}
+	return func(r grpc.ServiceRegistrar) {
+		cfg.Meta.Register(r)
+		pb.RegisterClusterServer(r, &clusterServer{headers: headers, name: name, urls: urls})
+		pb.RegisterMaintenanceServer(r, maintenance)
+		pb.RegisterAuthServer(r, &authServer{headers: headers})
+		v3lockpb.RegisterLockServer(r, v3lock.NewLockServer(s.own))
+		v3electionpb.RegisterElectionServer(r, v3election.NewElectionServer(s.own))
+		grpc_health_v1.RegisterHealthServer(r, s.health)
+	}
 }
 
-// openGateway creates the HTTP server, which forwards API requests to the gRPC
-// server over an in-memory connection.
-func (s *Server) openGateway(ctx context.Context, o *Options, cfg Config, inside *bufconn.Listener) (err error) {
-	s.conn, err = grpc.NewClient("passthrough:///gateway", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return inside.DialContext(ctx) }),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32)))
-	if err != nil {
-		return err
-	}
-	api, err := gateway(context.WithoutCancel(ctx), s.conn)
-	if err != nil {
-		return errors.Join(err, s.conn.Close())
-	}
-	mux := httpHandlers(cfg.Meta, cfg.Metrics, o.pprof)
-	mux.Handle("/v3/", http.MaxBytesHandler(api, 2*int64(o.maxRequestBytes)+overhead)) // allows for base64 and JSON
-	s.http = &http.Server{Handler: mux, ReadHeaderTimeout: time.Minute, ErrorLog: zap.NewStdLog(cfg.Logger.Named("http").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))}
-	return nil
-}
-
-func (s *Server) serve(f func() error) {
-	s.serving.Go(func() {
-		if err := f(); err != nil && !errors.Is(err, grpc.ErrServerStopped) && !errors.Is(err, http.ErrServerClosed) {
-			select {
-			case s.failed <- err:
-			default:
+func (s *Server) checks(cfg Config) *checks {
+	return &checks{
+		ctx: s.own.Ctx(), clusters: cfg.Meta.Health,
+		alive: func(ctx context.Context) error {
+			_, err := probe(ctx, cfg.Meta)
+			return err
+		},
+		coordinator: func(ctx context.Context) error {
+			if _, err := cfg.Clusters[0].Client.Get(ctx, "health", clientv3.WithCountOnly()); err != nil {
+				return fmt.Errorf("coordinator: %w", err)
 			}
-		}
-	})
+			return nil
+		},
+	}
 }
 
-// Failed receives an error if a listener fails or the metaetcd.Client shuts
-// down.
+// Failed receives an error if the metaetcd.Client shuts down.
 func (s *Server) Failed() <-chan error { return s.failed }
 
 // Stop waits for requests in flight until ctx ends. It ends watches and other
@@ -173,22 +144,7 @@ func (s *Server) Failed() <-chan error { return s.failed }
 // it returns, all of the server's resources are released.
 func (s *Server) Stop(ctx context.Context) {
 	s.health.Shutdown() // sends health-checking clients elsewhere
-	s.end()
-	graceful := make(chan struct{})
-	go func() {
-		defer close(graceful)
-		s.grpc.GracefulStop()
-	}()
-	select {
-	case <-graceful:
-	case <-ctx.Done():
-		s.grpc.Stop()
-		<-graceful
-	}
-	if err := s.http.Shutdown(ctx); err != nil {
-		_ = s.http.Close()
-	}
-	_ = s.conn.Close()
+	s.frontend.stop(ctx)
 	_ = s.own.Close()
-	s.serving.Wait()
+	s.monitoring.Wait()
 }

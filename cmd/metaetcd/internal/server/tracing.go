@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/pflag"
 	"go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
+	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracegrpc"
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/sdk/resource"
@@ -21,10 +22,11 @@ const perMillion = 1_000_000
 
 // Tracing holds the tracing flags.
 type Tracing struct {
-	enabled bool
-	address string
-	service string
-	rate    int
+	enabled  bool
+	address  string
+	service  string
+	instance string
+	rate     int
 }
 
 // AddTracingFlags adds etcd's tracing flags.
@@ -33,6 +35,7 @@ func AddTracingFlags(fs *pflag.FlagSet) *Tracing {
 	fs.BoolVar(&t.enabled, "enable-distributed-tracing", false, "send OpenTelemetry spans of requests to a collector")
 	fs.StringVar(&t.address, "distributed-tracing-address", "localhost:4317", "`host:port` of the collector, which must accept OTLP over gRPC without TLS")
 	fs.StringVar(&t.service, "distributed-tracing-service-name", "metaetcd", "name of the service in the spans")
+	fs.StringVar(&t.instance, "distributed-tracing-instance-id", "", "`ID` of this server in the spans")
 	fs.IntVar(&t.rate, "distributed-tracing-sampling-rate", 0, "traces to sample per million; traces sampled by callers are always continued")
 	return t
 }
@@ -50,7 +53,11 @@ func (t *Tracing) Provider(ctx context.Context) (*sdktrace.TracerProvider, error
 	if err != nil {
 		return nil, fmt.Errorf("--distributed-tracing-address: %w", err)
 	}
-	service, err := resource.New(ctx, resource.WithAttributes(semconv.ServiceName(t.service)))
+	attributes := []attribute.KeyValue{semconv.ServiceName(t.service)}
+	if t.instance != "" {
+		attributes = append(attributes, semconv.ServiceInstanceID(t.instance))
+	}
+	service, err := resource.New(ctx, resource.WithAttributes(attributes...))
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,96 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+
+	"github.com/gorilla/websocket"
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+
+	etcdgw "go.etcd.io/etcd/api/v3/etcdserverpb/gw"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	electiongw "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb/gw"
+	lockgw "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb/gw"
+)
+
+// newGateway returns etcd's JSON gateway for the gRPC server behind conn. It
+// limits each request, and each message of a stream, to maxBytes.
+func newGateway(ctx context.Context, conn *grpc.ClientConn, maxBytes int64, lists *listBudget) (http.Handler, error) {
+	marshaler := &runtime.HTTPBodyMarshaler{Marshaler: limitedJSON{maxBytes: maxBytes, Marshaler: &runtime.JSONPb{
+		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
+		UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
+	}}}
+	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, marshaler),
+		runtime.WithErrorHandler(func(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
+			runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, explain(ctx, err))
+		}),
+		runtime.WithStreamErrorHandler(func(ctx context.Context, err error) *status.Status { return status.Convert(explain(ctx, err)) }))
+	for _, register := range []func(context.Context, *runtime.ServeMux, *grpc.ClientConn) error{
+		etcdgw.RegisterKVHandler, etcdgw.RegisterWatchHandler, etcdgw.RegisterLeaseHandler, etcdgw.RegisterClusterHandler,
+		etcdgw.RegisterMaintenanceHandler, etcdgw.RegisterAuthHandler, lockgw.RegisterLockHandler, electiongw.RegisterElectionHandler,
+	} {
+		if err := register(ctx, mux, conn); err != nil {
+			return nil, err
+		}
+	}
+	post := func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithCancelCause(r.Context())
+		defer cancel(nil)
+		r = r.Clone(ctx)
+		r.Body = requestBody{r.Body, cancel}
+		defer lists.announce(r)()
+		mux.ServeHTTP(w, r)
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if websocket.IsWebSocketUpgrade(r) {
+			serveWebsocket(w, r, post)
+		} else {
+			post(w, r)
+		}
+	}), nil
+}
+
+// requestBody lets a decoder end its request. The gateway would keep a stream
+// open and silent after an error in its body.
+type requestBody struct {
+	io.ReadCloser
+	abort context.CancelCauseFunc
+}
+
+// explain returns the error for a request that failed with err.
+func explain(ctx context.Context, err error) error {
+	if cause := context.Cause(ctx); errors.Is(cause, rpctypes.ErrGRPCRequestTooLarge) {
+		return cause
+	}
+	return err
+}
+
+// limitedJSON limits the size of each value that it decodes. A limit on the
+// body would end long streams, and one on websocket messages would miss a value
+// that spans many.
+type limitedJSON struct {
+	runtime.Marshaler
+	maxBytes int64
+}
+
+// NewDecoder implements runtime.Marshaler.
+func (m limitedJSON) NewDecoder(r io.Reader) runtime.Decoder {
+	limited := &io.LimitedReader{R: r}
+	decoder := m.Marshaler.NewDecoder(limited)
+	return runtime.DecoderFunc(func(v any) error {
+		limited.N = m.maxBytes
+		err := decoder.Decode(v)
+		if err == nil || limited.N > 0 {
+			return err
+		}
+		if body, ok := r.(requestBody); ok {
+			body.abort(rpctypes.ErrGRPCRequestTooLarge)
+		}
+		return rpctypes.ErrGRPCRequestTooLarge
+	})
+}

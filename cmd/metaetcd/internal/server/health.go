@@ -1,0 +1,176 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/status"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/server/v3/auth"
+	"go.etcd.io/etcd/server/v3/config"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+// checks backs etcd's health endpoints. Only /health depends on the members
+// being available: an unavailable member affects all servers alike, and must
+// not empty a load balancer.
+type checks struct {
+	ctx         context.Context // ends when the server stops
+	alive       func(context.Context) error
+	coordinator func(context.Context) error
+	clusters    func(context.Context) error
+
+	mu      sync.Mutex
+	running chan struct{} // closed when the latest check of the clusters ends
+	at      time.Time     // when it ended; zero until then
+	last    error
+}
+
+// monitoring returns the handler of /metrics and the health endpoints.
+func monitoring(c *checks, metrics prometheus.Gatherer, lg *zap.Logger) http.Handler {
+	probes := http.NewServeMux()
+	etcdhttp.HandleHealth(lg, probes, c)
+	// etcd's /health could not say which cluster has a problem.
+	health := etcdhttp.NewHealthHandler(lg, c.health)
+	mux := http.NewServeMux()
+	mux.Handle("GET "+etcdhttp.PathMetrics, promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodHead {
+			r = r.Clone(r.Context())
+			r.Method = http.MethodGet
+		}
+		if r.URL.Path == etcdhttp.PathHealth {
+			w.Header().Set("Content-Type", "application/json")
+			health(w, r)
+		} else {
+			probes.ServeHTTP(w, r)
+		}
+	})
+	return mux
+}
+
+var alarmErrors = map[pb.AlarmType]error{pb.AlarmType_NOSPACE: rpctypes.ErrNoSpace, pb.AlarmType_CORRUPT: rpctypes.ErrCorrupt}
+
+func (c *checks) health(ctx context.Context, excluded etcdhttp.StringSet, serializable bool) etcdhttp.Health {
+	var err error
+	if serializable {
+		_, err = c.Range(ctx, &pb.RangeRequest{Serializable: true})
+	} else {
+		err = c.checkClusters(ctx)
+	}
+	for alarm, alarmErr := range alarmErrors {
+		if _, ok := excluded[alarm.String()]; ok {
+			err = without(err, alarmErr)
+		}
+	}
+	if err != nil {
+		return etcdhttp.Health{Health: "false", Reason: strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; ")}
+	}
+	return etcdhttp.Health{Health: "true"}
+}
+
+// without removes the problems that wrap target from the joined errors in err.
+func without(err, target error) error {
+	if !errors.Is(err, target) {
+		return err
+	}
+	var rest []error
+	switch e := err.(type) { //nolint:errorlint // it walks the tree itself
+	case interface{ GRPCStatus() *status.Status }: // one problem, which may unwrap to several forms
+	case interface{ Unwrap() error }:
+		return without(e.Unwrap(), target)
+	case interface{ Unwrap() []error }:
+		for _, one := range e.Unwrap() {
+			rest = append(rest, without(one, target))
+		}
+	}
+	return errors.Join(rest...)
+}
+
+// checkClusters checks all clusters, at most once a second. If ctx ends first,
+// it returns the previous result.
+func (c *checks) checkClusters(ctx context.Context) error {
+	c.mu.Lock()
+	if c.running == nil || !c.at.IsZero() && time.Since(c.at) >= time.Second {
+		c.running, c.at = make(chan struct{}), time.Time{}
+		go c.refresh()
+	}
+	running := c.running
+	c.mu.Unlock()
+	select {
+	case <-running:
+	case <-ctx.Done():
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.last
+}
+
+func (c *checks) refresh() {
+	ctx, cancel := context.WithTimeout(c.ctx, surveyTimeout)
+	defer cancel()
+	err := without(c.clusters(ctx), metaetcd.ErrOutdatedServer) // only a warning, which is logged
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.at, c.last = time.Now(), err
+	close(c.running)
+}
+
+// alarmTimeout keeps /readyz within a kubelet's default timeout of a second
+// while a member is unavailable.
+const alarmTimeout = 300 * time.Millisecond
+
+// Alarms implements etcdhttp.ServerHealth.
+func (c *checks) Alarms() []*pb.AlarmMember {
+	ctx, cancel := context.WithTimeout(c.ctx, alarmTimeout)
+	defer cancel()
+	problems := c.checkClusters(ctx)
+	var alarms []*pb.AlarmMember
+	for alarm, err := range alarmErrors {
+		if errors.Is(problems, err) {
+			alarms = append(alarms, &pb.AlarmMember{Alarm: alarm})
+		}
+	}
+	return alarms
+}
+
+// Range implements etcdhttp.ServerHealth. It checks what every read of that
+// consistency needs, whichever member it goes to.
+func (c *checks) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	if r.Serializable {
+		return &pb.RangeResponse{}, c.alive(ctx)
+	}
+	return &pb.RangeResponse{}, c.coordinator(ctx)
+}
+
+// Leader implements etcdhttp.ServerHealth. A server is its own leader.
+func (*checks) Leader() types.ID { return 1 }
+
+// IsLearner implements etcdhttp.ServerHealth.
+func (*checks) IsLearner() bool { return false }
+
+// Config implements etcdhttp.ServerHealth.
+func (*checks) Config() config.ServerConfig { return config.ServerConfig{} }
+
+// AuthStore implements etcdhttp.ServerHealth.
+func (*checks) AuthStore() auth.AuthStore { return noCredentials{} }
+
+// noCredentials has the one method that etcd's health checks call.
+type noCredentials struct{ auth.AuthStore }
+
+// WithRoot implements auth.AuthStore.
+func (noCredentials) WithRoot(ctx context.Context) context.Context { return ctx }
