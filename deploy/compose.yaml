@@ -84,6 +84,7 @@ services:
       - --key=/pki/clusters/tls.key
       - --listen-client-urls=https://0.0.0.0:2379
       - --advertise-client-urls=https://localhost:2379
+      - --listen-metrics-urls=http://0.0.0.0:2381
       - --client-cert-auth
       - --trusted-ca-file=/pki/users/ca.crt
       - --cert-file=/pki/users/tls.crt

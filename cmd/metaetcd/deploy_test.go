@@ -3,6 +3,7 @@ package main
 import (
 	"flag"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"net"
@@ -89,8 +90,8 @@ func TestUnits(t *testing.T) {
 			continue
 		}
 		etcdConfig(t, environment)
-		others := func(key, value string) bool {
-			return strings.HasPrefix(value, "/") || key == "ETCD_LISTEN_METRICS_URLS"
+		others := func(_, value string) bool {
+			return strings.HasPrefix(value, "/")
 		}
 		want := maps.Clone(of[cluster].Environment)
 		maps.DeleteFunc(want, others)
@@ -139,7 +140,8 @@ func TestDeployment(t *testing.T) {
 			require.FailNow(t, "an etcd does not start")
 		}
 	}
-	here := at(addresses["metaetcd"], "/pki", filepath.Join(pki, "metaetcd"))
+	composedMetrics, installedMetrics := freeAddr(t), freeAddr(t)
+	here := at(addresses["metaetcd"], "/pki", filepath.Join(pki, "metaetcd"), "0.0.0.0:2381", composedMetrics)
 	args := of["metaetcd"].Command
 	for i, arg := range args {
 		args[i] = here.Replace(arg)
@@ -149,7 +151,7 @@ func TestDeployment(t *testing.T) {
 	file, err := os.ReadFile(filepath.Join(deployment, "systemd", "metaetcd.yaml"))
 	require.NoError(t, err)
 	config := filepath.Join(t.TempDir(), "metaetcd.yaml")
-	require.NoError(t, os.WriteFile(config, []byte(at(freeAddr(t), "/etc/metaetcd/pki", pki).Replace(string(file))), 0o600))
+	require.NoError(t, os.WriteFile(config, []byte(at(freeAddr(t), "/etc/metaetcd/pki", pki, "0.0.0.0:2381", installedMetrics).Replace(string(file))), 0o600))
 	installed := startServing(t, "serve", "--config="+config)
 
 	secrets := func(of, as string) transport.TLSInfo {
@@ -166,6 +168,17 @@ func TestDeployment(t *testing.T) {
 	resp, err := cli.Get(t.Context(), "/greeting")
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 1)
+
+	// Prometheus needs no certificate.
+	for _, address := range []string{composedMetrics, installedMetrics} {
+		client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
+		resp, err := client.Get("http://" + address + "/metrics")
+		require.NoError(t, err)
+		text, err := io.ReadAll(resp.Body)
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+		require.Contains(t, string(text), "\nmetaetcd_up 1\n")
+	}
 
 	for _, c := range []struct {
 		url, of, as string

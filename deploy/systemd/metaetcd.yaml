@@ -14,6 +14,7 @@ key: /etc/metaetcd/pki/metaetcd/clusters/tls.key
 
 serve:
   listen-client-urls: [https://0.0.0.0:2379]
+  listen-metrics-urls: [http://0.0.0.0:2381]
   client-cert-auth: true
   trusted-ca-file: /etc/metaetcd/pki/metaetcd/users/ca.crt
   cert-file: /etc/metaetcd/pki/metaetcd/users/tls.crt
