@@ -20,9 +20,9 @@ import (
 
 	"go.etcd.io/etcd/pkg/v3/flags"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
 )
 
 func main() {
@@ -69,7 +69,7 @@ func newRoot(called func()) *cobra.Command {
 
 Every flag can be given as an environment variable too: --listen-client-urls is METAETCD_LISTEN_CLIENT_URLS.
 Flags override the environment, which overrides the --config file.`,
-		Version:       server.Version(),
+		Version:       buildinfo.Version(),
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {

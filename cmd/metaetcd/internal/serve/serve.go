@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
@@ -142,7 +143,7 @@ func Serve(ctx context.Context, o *server.Options, ports *server.Ports, cfg serv
 		defer cancel()
 		s.Stop(stopping)
 	}()
-	cfg.Logger.Info("serving", zap.Strings("urls", ports.URLs()), zap.String("version", server.Version()))
+	cfg.Logger.Info("serving", zap.Strings("urls", ports.URLs()), zap.String("version", buildinfo.Version()))
 	select {
 	case <-ctx.Done():
 		cfg.Logger.Info("stopping")

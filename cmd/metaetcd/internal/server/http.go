@@ -91,8 +91,6 @@ func serveVersion(w http.ResponseWriter, _ *http.Request) {
 	_ = json.NewEncoder(w).Encode(struct {
 		version.Versions
 		MetaEtcd string `json:"metaetcd"`
-	}{version.Versions{Server: version.Version, Cluster: minor, Storage: minor}, Version()})
+	}{version.Versions{Server: version.Version, Cluster: minor, Storage: minor}, buildinfo.Version()})
 }
 
-// Version returns the version of this binary.
-func Version() string { return buildinfo.Version() }
