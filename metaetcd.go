@@ -71,9 +71,9 @@ type Config struct {
 	// 128, as in etcd.
 	MaxTxnOps int
 
-	// MemberTxnOps limits the operations in one request to a member. It must
-	// not exceed the members' --max-txn-ops, and should be the same in all
-	// processes. The default is 128, as in etcd, and the minimum is 20.
+	// MemberTxnOps limits the operations in one request to a member. If a
+	// member's --max-txn-ops is lower, New finds that limit and uses it instead.
+	// The default is 128, as in etcd, and the minimum is 20.
 	//
 	// With 20, a transaction may need about 250 operations on one member,
 	// counting those on leases and locks, and a lease with more than 85 keys is
@@ -140,10 +140,6 @@ func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 	return e
 }
 
-// minTxnOps is the minimum of MemberTxnOps. A single put needs 9 operations,
-// and a transaction under locks needs more.
-const minTxnOps = 20
-
 // withDefaults fills in unset fields and rejects invalid ones. topology.Open
 // validates the members' names, Placement and Sharding.
 func (cfg *Config) withDefaults() error {
@@ -158,8 +154,8 @@ func (cfg *Config) withDefaults() error {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
-	if ops := cfg.MemberTxnOps; 0 < ops && ops < minTxnOps {
-		return invalid("Config.MemberTxnOps is %d, but the minimum is %d", ops, minTxnOps)
+	if ops := cfg.MemberTxnOps; 0 < ops && ops < engine.MinTxnOps {
+		return invalid("Config.MemberTxnOps is %d, but the minimum is %d", ops, engine.MinTxnOps)
 	}
 	return errors.Join(
 		cfg.AutoCompaction.validate(),

@@ -98,6 +98,9 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		if err == nil {
 			id, err = e.topology(ctx)
 		}
+		if err == nil && !slices.Contains(id.Missing, i) {
+			err = e.checkTxnOps(ctx, name)
+		}
 		switch {
 		case ctx.Err() != nil:
 			return false

@@ -80,7 +80,7 @@ type Config struct {
 	Policy      keyspace.Policy
 	Rules       []keyspace.Rule
 
-	MaxTxnOps        int           // the members' --max-txn-ops
+	MaxTxnOps        int           // upper bound; see topologyWithTxnOps
 	Timeout          time.Duration // for one request to a member
 	AwayTimeout      time.Duration // see WithRangeTimeout; 0 means none
 	CacheEntries     int           // size of the state cache, in keys
@@ -231,7 +231,7 @@ func (e *Engine) openTopology(ctx context.Context) error {
 	}
 	e.servers[coordinatorName] = wire.NewServers(e.Stopper, e.cfg.Coordinator)
 	var err error
-	if e.id, err = e.topology(ctx); err != nil {
+	if e.id, err = e.topologyWithTxnOps(ctx); err != nil {
 		return err
 	}
 	e.ring = e.id.Ring

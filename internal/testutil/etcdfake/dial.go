@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"net"
 	"slices"
 	"sync"
@@ -109,6 +110,9 @@ type watcher struct {
 }
 
 func (w *watchServer) Watch(stream pb.Watch_WatchServer) error {
+	if _, err := w.s.since(math.MaxInt64); err != nil {
+		return err // the server is down
+	}
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	requests := make(chan *pb.WatchRequest)
