@@ -104,9 +104,12 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.Rang
 	if err := translate.ValidateRange(r); err != nil {
 		return nil, err
 	}
-	within, done := s.e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
-	resp, err = s.e.Reads.Range(within, r)
-	return resp, s.serviceError(ctx, done(err))
+	err = s.e.WithLeader(ctx, r, func(ctx context.Context) (err error) {
+		within, done := s.e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
+		resp, err = s.e.Reads.Range(within, r)
+		return done(err)
+	})
+	return resp, s.serviceError(ctx, err)
 }
 
 // RangeStream sends a range in chunks, all read at one revision. The last chunk
@@ -117,20 +120,25 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) 
 	if err := translate.ValidateRangeStream(r); err != nil {
 		return err
 	}
-	within, done := s.e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
-	err = s.e.Reads.Stream(within, r, func(resp *pb.RangeResponse) error {
-		return out.Send(&pb.RangeStreamResponse{RangeResponse: resp})
+	err = s.e.WithLeader(ctx, r, func(ctx context.Context) error {
+		within, done := s.e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
+		return done(s.e.Reads.Stream(within, r, func(resp *pb.RangeResponse) error {
+			return out.Send(&pb.RangeStreamResponse{RangeResponse: resp})
+		}))
 	})
-	return s.serviceError(ctx, done(err))
+	return s.serviceError(ctx, err)
 }
 
-func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (_ *pb.PutResponse, err error) {
+func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (resp *pb.PutResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "Put")
 	defer func() { request.End(err) }()
 	if err := translate.ValidatePut(r); err != nil {
 		return nil, err
 	}
-	resp, err := s.e.Writes.Put(ctx, r)
+	err = s.e.WithLeader(ctx, r, func(ctx context.Context) (err error) {
+		resp, err = s.e.Writes.Put(ctx, r)
+		return err
+	})
 	return resp, s.serviceError(ctx, err)
 }
 
@@ -140,9 +148,9 @@ func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_
 	if err := translate.ValidateDeleteRange(r); err != nil {
 		return nil, err
 	}
-	resp, err := s.e.Writes.Do(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}}})
+	resp, err := s.txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}}})
 	if err != nil {
-		return nil, s.serviceError(ctx, err)
+		return nil, err
 	}
 	del := resp.Responses[0].GetResponseDeleteRange()
 	del.Header = resp.Header
@@ -155,7 +163,15 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (_ *pb.TxnResponse
 	if err := translate.ValidateTxn(r, s.maxTxnOps); err != nil {
 		return nil, err
 	}
-	resp, err := s.e.Writes.Do(ctx, r)
+	return s.txn(ctx, r)
+}
+
+// txn runs a validated transaction.
+func (s *kvServer) txn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResponse, err error) {
+	err = s.e.WithLeader(ctx, r, func(ctx context.Context) (err error) {
+		resp, err = s.e.Writes.Do(ctx, r)
+		return err
+	})
 	return resp, s.serviceError(ctx, err)
 }
 
@@ -163,7 +179,11 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (_ *pb.TxnResponse
 func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (_ *pb.CompactionResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "Compact")
 	defer func() { request.End(err) }()
-	h, err := s.e.Compact(ctx, r)
+	var h *pb.ResponseHeader
+	err = s.e.WithLeader(ctx, r, func(ctx context.Context) (err error) {
+		h, err = s.e.Compact(ctx, r)
+		return err
+	})
 	if err != nil {
 		return nil, s.serviceError(ctx, err)
 	}

@@ -88,51 +88,65 @@ type leaseServer struct {
 	nameClusters bool // see kvServer
 }
 
-func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (_ *pb.LeaseGrantResponse, err error) {
+func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (resp *pb.LeaseGrantResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "LeaseGrant")
 	defer func() { request.End(err) }()
-	header := s.e.Reads.StartHeader(ctx)
-	id, ttl, err := s.e.Leases.Grant(ctx, r.ID, r.TTL)
-	if err != nil {
-		return nil, s.serviceError(ctx, err)
-	}
-	return &pb.LeaseGrantResponse{Header: header(ctx), ID: id, TTL: ttl}, nil
+	err = s.e.WithLeader(ctx, r, func(ctx context.Context) error {
+		header := s.e.Reads.StartHeader(ctx)
+		id, ttl, err := s.e.Leases.Grant(ctx, r.ID, r.TTL)
+		if err == nil {
+			resp = &pb.LeaseGrantResponse{Header: header(ctx), ID: id, TTL: ttl}
+		}
+		return err
+	})
+	return resp, s.serviceError(ctx, err)
 }
 
-func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (_ *pb.LeaseRevokeResponse, err error) {
+func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (resp *pb.LeaseRevokeResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "LeaseRevoke")
 	defer func() { request.End(err) }()
-	rev, err := s.e.Leases.Revoke(ctx, r.ID)
-	if err != nil {
-		return nil, s.serviceError(ctx, err)
-	}
-	if rev == 0 { // the lease had no keys
-		return &pb.LeaseRevokeResponse{Header: s.e.Reads.StartHeader(ctx)(ctx)}, nil
-	}
-	h := s.e.Feeds.Header()
-	h.Revision = rev
-	return &pb.LeaseRevokeResponse{Header: h}, nil
+	err = s.e.WithLeader(ctx, r, func(ctx context.Context) error {
+		rev, err := s.e.Leases.Revoke(ctx, r.ID)
+		switch {
+		case err != nil:
+			return err
+		case rev == 0: // the lease had no keys
+			resp = &pb.LeaseRevokeResponse{Header: s.e.Reads.StartHeader(ctx)(ctx)}
+		default:
+			resp = &pb.LeaseRevokeResponse{Header: s.e.Feeds.Header()}
+			resp.Header.Revision = rev
+		}
+		return nil
+	})
+	return resp, s.serviceError(ctx, err)
 }
 
-func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (_ *pb.LeaseTimeToLiveResponse, err error) {
+func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (resp *pb.LeaseTimeToLiveResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "LeaseTimeToLive")
 	defer func() { request.End(err) }()
-	if r.Keys { // A cross-member transaction is acknowledged before all of its keys are attached.
-		if err := s.e.Reads.WaitAllClosed(ctx); err != nil {
-			return nil, s.serviceError(ctx, err)
+	err = s.e.WithLeader(ctx, r, func(ctx context.Context) error {
+		if r.Keys { // A cross-member transaction is acknowledged before all of its keys are attached.
+			if err := s.e.Reads.WaitAllClosed(ctx); err != nil {
+				return err
+			}
 		}
-	}
-	left, ttl, keys, err := s.e.Leases.TimeToLive(ctx, r.ID, r.Keys)
-	if err != nil {
-		return nil, s.serviceError(ctx, err)
-	}
-	return &pb.LeaseTimeToLiveResponse{Header: s.e.Feeds.KnownHeader(), ID: r.ID, TTL: left, GrantedTTL: ttl, Keys: keys}, nil
+		left, ttl, keys, err := s.e.Leases.TimeToLive(ctx, r.ID, r.Keys)
+		if err == nil {
+			resp = &pb.LeaseTimeToLiveResponse{Header: s.e.Feeds.KnownHeader(), ID: r.ID, TTL: left, GrantedTTL: ttl, Keys: keys}
+		}
+		return err
+	})
+	return resp, s.serviceError(ctx, err)
 }
 
-func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (_ *pb.LeaseLeasesResponse, err error) {
+func (s *leaseServer) LeaseLeases(ctx context.Context, r *pb.LeaseLeasesRequest) (_ *pb.LeaseLeasesResponse, err error) {
 	ctx, request := s.e.Begin(ctx, "LeaseLeases")
 	defer func() { request.End(err) }()
-	ids, err := s.e.Leases.Leases(ctx)
+	var ids []int64
+	err = s.e.WithLeader(ctx, r, func(ctx context.Context) (err error) {
+		ids, err = s.e.Leases.Leases(ctx)
+		return err
+	})
 	if err != nil {
 		return nil, s.serviceError(ctx, err)
 	}
@@ -151,19 +165,23 @@ func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error
 	received, sent := make(chan error, 1), make(chan error, 1)
 	go func() { received <- s.renew(stream, out) }()
 	go func() { sent <- out.send(stream) }()
-	for {
-		select {
-		case err := <-received:
-			if err != nil {
+	return s.e.StreamWithLeader(stream.Context(), &pb.LeaseKeepAliveRequest{}, func(ctx context.Context) error {
+		for {
+			select {
+			case err := <-received:
+				if err != nil {
+					return err
+				}
+				received = nil // send the remaining responses first
+			case err := <-sent:
 				return err
+			case <-ctx.Done():
+				return grpcError(ctx.Err())
+			case <-s.e.Stopper.Context().Done():
+				return grpcError(s.e.Stopper.Cause())
 			}
-			received = nil // send the remaining responses first
-		case err := <-sent:
-			return err
-		case <-s.e.Stopper.Context().Done():
-			return grpcError(s.e.Stopper.Cause())
 		}
-	}
+	})
 }
 
 // renew starts renewals for the stream's requests until the client stops

@@ -21,6 +21,9 @@ import (
 // occurs if a compaction overtakes this process, list again and watch from
 // there.
 //
+// With [clientv3.WithRequireLeader], the watch ends with rpctypes.ErrNoLeader
+// once a member of its range has been unavailable for five seconds.
+//
 // Options are as in etcd. Config.ProgressInterval sets the interval of progress
 // notifications.
 func (c *Client) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
@@ -42,6 +45,15 @@ type watchServer struct {
 
 // Watch implements pb.WatchServer.
 func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
+	if s.e.Feeds.Now() == nil {
+		// Opening the next feed may have to wait for any cluster.
+		if err := s.e.StreamWithLeader(stream.Context(), &pb.WatchRequest{}, func(ctx context.Context) error {
+			_, err := s.e.Feeds.Wait(ctx)
+			return err
+		}); err != nil {
+			return grpcError(err)
+		}
+	}
 	return grpcError(s.e.Watch(stream))
 }
 

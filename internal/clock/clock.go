@@ -153,6 +153,8 @@ type Clock struct {
 
 	wakeAlloc, wakeRead, wakeOwnership chan struct{}
 
+	silence silence // of the coordinator
+
 	hedgeTimer wire.HedgeTimer    // for allocations
 	lateAllocs wire.LateResponses // hedged allocations that lost
 
@@ -271,7 +273,9 @@ func (c *Clock) await(ctx context.Context, b *batch, wanted span) error {
 func (c *Clock) exchange(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
+	c.silence.begin()
 	resp, err := c.cfg.Coordinator.Txn(ctx, req)
+	c.silence.end(err)
 	if err != nil {
 		return nil, wire.WithMember("", err)
 	}

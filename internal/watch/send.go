@@ -25,6 +25,10 @@ var always = func() chan struct{} {
 func (s *stream) send(broken <-chan error) error {
 	ticker := time.NewTicker(s.hub.opts.progressInterval())
 	defer ticker.Stop()
+	var leaderPoll <-chan time.Time
+	if s.leader != nil {
+		leaderPoll = time.Tick(leaderPollInterval)
+	}
 	for {
 		busy, err := s.turn()
 		if err != nil {
@@ -47,6 +51,8 @@ func (s *stream) send(broken <-chan error) error {
 		case <-ticker.C:
 			s.tick, s.tickRev = true, s.hub.src.Returned()
 			s.ticks++
+		case <-leaderPoll:
+			err = s.checkLeaders()
 		case <-s.ctx.Done():
 			err = s.ctx.Err()
 		case err = <-broken:

@@ -108,6 +108,9 @@ type Options struct {
 	// with progress_notify. Jitter adds up to a tenth. The default is 10
 	// minutes.
 	ProgressInterval time.Duration
+	// Leaders implements clientv3.WithRequireLeader. If it is nil, that option
+	// has no effect.
+	Leaders Leaders
 	// Logger logs failures to read history. The default discards them.
 	Logger *zap.Logger
 }

@@ -13,6 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // These are etcd's reasons for rejecting the creation of a watcher.
@@ -35,6 +37,7 @@ type stream struct {
 	grpc          pb.Watch_WatchServer
 	ctx           context.Context // the handler's
 	responseSlots chan struct{}   // semaphore for pending responses
+	leader        *leaderCheck    // nil unless the stream requires a leader
 
 	// Guarded by Hub.mu.
 	ended        bool // no more watchers can be registered
@@ -87,6 +90,7 @@ func (h *Hub) Watch(g pb.Watch_WatchServer) error {
 		grpc:          g,
 		ctx:           ctx,
 		responseSlots: make(chan struct{}, maxPendingResponses),
+		leader:        h.newLeaderCheck(ctx),
 		watchers:      map[int64]*watcher{},
 		lagging:       newIndex(),
 		queuedBehind:  behindItems{lowest: noRevision},
@@ -156,6 +160,9 @@ func (s *stream) create(req *pb.WatchCreateRequest) bool {
 		return true
 	case emptyRange(req):
 		s.reject(reasonEmptyRange)
+		return true
+	case s.rejectsForLeader(keyspace.RangeOf(watchKey(req), req.RangeEnd)):
+		s.reject(rpctypes.ErrNoLeader.Error())
 		return true
 	}
 	w, ok := s.add(req)

@@ -30,6 +30,7 @@ const (
 type availability struct {
 	mu       sync.Mutex
 	health   health
+	downAt   time.Time       // when it last went down
 	up       context.Context // ends when the member goes down
 	cancelUp context.CancelCauseFunc
 	timeout  context.Context // ends when it has been down for AwayTimeout
@@ -60,6 +61,7 @@ func (m *Member) transition(next health, from ...health) bool {
 			a.timeout, a.expire = context.WithCancelCause(context.Background())
 		}
 	case next == down:
+		a.downAt = time.Now()
 		a.cancelUp(wire.Unavailable(m.Name))
 		if expire := a.expire; m.AwayTimeout > 0 {
 			a.timer = time.AfterFunc(m.AwayTimeout, func() { expire(wire.WithMember(m.Name, rpctypes.ErrGRPCNoLeader)) })
@@ -86,6 +88,14 @@ func (m *Member) Unavailable() bool {
 	m.availability.mu.Lock()
 	defer m.availability.mu.Unlock()
 	return m.availability.health != healthy
+}
+
+// NoLeader reports whether the member has been down for wire.NoLeaderAfter.
+func (m *Member) NoLeader() bool {
+	a := m.availability
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.health == down && time.Since(a.downAt) >= wire.NoLeaderAfter
 }
 
 // WaitAvailable polls an unavailable member until it responds, with the given

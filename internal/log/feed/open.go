@@ -46,7 +46,7 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 		}
 		return nil, err
 	}
-	f.hub = watch.New(source{f}, watch.Options{ProgressInterval: cfg.ProgressInterval, Logger: cfg.Logger})
+	f.hub = watch.New(source{f}, watch.Options{ProgressInterval: cfg.ProgressInterval, Leaders: leaders{cfg}, Logger: cfg.Logger})
 	for _, run := range []func(context.Context){f.Fencer.Run, f.locks.Run} {
 		f.Go(run) //nolint:contextcheck // bound to the feed, not to the call
 	}

@@ -1,0 +1,207 @@
+package engine_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+)
+
+// requiringLeader returns the context of a handler whose caller requires a
+// leader. It ends after a minute.
+func requiringLeader(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	t.Cleanup(cancel)
+	return metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
+}
+
+func TestRequireLeaderRejectsWhatNeedsTheCluster(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		a, b := w.Key(0, 0), w.Key(1, 0)
+		requests := []struct {
+			req                 proto.Message
+			member, coordinator bool // needs member 1, and the coordinator
+		}{
+			{&pb.RangeRequest{Key: []byte(a)}, false, true},
+			{&pb.RangeRequest{Key: []byte(a), Serializable: true}, false, false},
+			{&pb.RangeRequest{Key: []byte(b), Serializable: true}, true, false},
+			{&pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")}, true, true},
+			{&pb.PutRequest{Key: []byte(a)}, false, true},
+			{&pb.PutRequest{Key: []byte(b)}, true, true},
+			{kvtest.DeleteTxn(a, ""), false, true},
+			{kvtest.Txn(kvtest.Put(a, "v"), kvtest.Get(b, "")), true, true},
+			{&pb.CompactionRequest{}, true, true},
+			{&pb.LeaseGrantRequest{}, false, true},
+			{&pb.LeaseRevokeRequest{}, true, true},
+			{&pb.LeaseTimeToLiveRequest{}, false, true},
+			{&pb.LeaseTimeToLiveRequest{Keys: true}, true, true},
+			{&pb.LeaseLeasesRequest{}, false, true},
+		}
+		check := func(memberLost, coordinatorLost bool) {
+			t.Helper()
+			for _, r := range requests {
+				require.NoError(t, w.WithLeader(t.Context(), r.req, func(context.Context) error { return nil }), "no leader is required")
+				served := false
+				err := w.WithLeader(requiringLeader(t), r.req, func(context.Context) error { served = true; return nil })
+				rejected := r.member && memberLost || r.coordinator && coordinatorLost
+				require.Equal(t, !rejected, served, "%T %v", r.req, r.req)
+				if rejected {
+					require.ErrorIs(t, err, rpctypes.ErrNoLeader)
+				}
+			}
+		}
+		for i, setDown := range []func(bool){w.Cluster.Members[1].SetDown, w.Coordinator.SetDown} {
+			setDown(true)
+			time.Sleep(wire.NoLeaderAfter - time.Millisecond)
+			check(false, false)
+			time.Sleep(2 * time.Second)
+			check(i == 0, i == 1)
+			setDown(false)
+			time.Sleep(3 * time.Second)
+			check(false, false)
+		}
+	})
+}
+
+// The member applies a write and fails before it responds.
+func TestRequireLeaderNeverDeniesAnAppliedWrite(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		key, m := w.Key(1, 0), w.Cluster.Members[1]
+		w.Put(key, "old")
+		m.ShowUntil(m.Revision())
+		w.Gates[1].Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			_, _ = do()
+			m.SetDown(true)
+			return nil, status.Error(codes.Unavailable, "the response was lost")
+		})
+		put := &pb.PutRequest{Key: []byte(key), Value: []byte("new")}
+		err := w.WithLeader(requiringLeader(t), put, func(ctx context.Context) error {
+			_, err := w.Writes.Put(ctx, put)
+			return err
+		})
+		require.Contains(t, string(m.Get(key)), "new")
+		require.ErrorIs(t, err, rpctypes.ErrTimeout)
+		require.NotErrorIs(t, err, rpctypes.ErrNoLeader)
+	})
+}
+
+func TestRequireLeaderEndsWaitingReadsAndKeepAlives(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		w.Coordinator.SetDown(true)
+		get := &pb.RangeRequest{Key: []byte(w.Key(1, 0))}
+		err := w.WithLeader(requiringLeader(t), get, func(ctx context.Context) error {
+			_, err := w.Reads.Range(ctx, get)
+			return err
+		})
+		require.ErrorIs(t, err, rpctypes.ErrNoLeader)
+		err = w.StreamWithLeader(requiringLeader(t), &pb.LeaseKeepAliveRequest{}, func(ctx context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		require.ErrorIs(t, err, rpctypes.ErrNoLeader)
+	})
+}
+
+type watchService struct {
+	pb.UnsafeWatchServer
+	e *engine.Engine
+}
+
+func (s watchService) Watch(stream pb.Watch_WatchServer) error { return s.e.Watch(stream) }
+
+// leaderStream is a watch stream that requires a leader.
+type leaderStream struct {
+	t *testing.T
+	pb.Watch_WatchClient
+}
+
+func openLeaderStream(t *testing.T, e *engine.Engine, keys ...string) leaderStream {
+	t.Helper()
+	stream, err := bridge.WatchClient(watchService{e: e}).Watch(clientv3.WithRequireLeader(requiringLeader(t)))
+	require.NoError(t, err)
+	s := leaderStream{t, stream}
+	for _, key := range keys {
+		require.False(t, s.create(key).Canceled)
+	}
+	return s
+}
+
+func (s leaderStream) create(key string) *pb.WatchResponse {
+	s.t.Helper()
+	require.NoError(s.t, s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}}))
+	return s.next()
+}
+
+func (s leaderStream) next() *pb.WatchResponse {
+	s.t.Helper()
+	resp, err := s.Recv()
+	require.NoError(s.t, err)
+	return resp
+}
+
+// requireReconnect expects the position of watcher 0, and an error after which
+// clientv3 resumes.
+func (s leaderStream) requireReconnect(position int64) {
+	s.t.Helper()
+	progress := s.next()
+	require.Zero(s.t, progress.WatchId)
+	require.Empty(s.t, progress.Events)
+	require.GreaterOrEqual(s.t, progress.Header.Revision, position)
+	_, err := s.Recv()
+	require.Equal(s.t, codes.Unavailable, status.Code(err))
+	require.NotErrorIs(s.t, err, rpctypes.ErrGRPCNoLeader)
+}
+
+func TestRequireLeaderWatches(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		a, b, m := w.Key(0, 0), w.Key(1, 0), w.Cluster.Members[1]
+		healthy, lost, mixed := openLeaderStream(t, w.Engine, a), openLeaderStream(t, w.Engine, b), openLeaderStream(t, w.Engine, a, b)
+
+		// Short outages do not add up, and the coordinator does not matter.
+		for _, setDown := range []func(bool){m.SetDown, m.SetDown, w.Coordinator.SetDown, w.Coordinator.SetDown} {
+			setDown(true)
+			time.Sleep(4 * time.Second)
+			setDown(false)
+			time.Sleep(time.Second)
+		}
+		w.Put(b, "v")
+		require.Len(t, lost.next().Events, 1)
+		require.Len(t, mixed.next().Events, 1)
+
+		rev := w.Put(w.Key(0, 1), "v")
+		synctest.Wait()
+		m.SetDown(true)
+		began := time.Now()
+		_, err := lost.Recv()
+		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
+		require.WithinRange(t, time.Now(), began.Add(wire.NoLeaderAfter), began.Add(wire.NoLeaderAfter+time.Second))
+		mixed.requireReconnect(rev)
+
+		resumed := openLeaderStream(t, w.Engine)
+		require.Equal(t, rpctypes.ErrNoLeader.Error(), resumed.create(b).CancelReason)
+		require.False(t, resumed.create(a).Canceled)
+		time.Sleep(10 * time.Second)
+		rev = w.Put(a, "v")
+		require.Len(t, resumed.next().Events, 1)
+		require.Len(t, healthy.next().Events, 1)
+
+		// A client that tries again on an old stream is sent to another server.
+		require.True(t, healthy.create(b).Canceled)
+		healthy.requireReconnect(rev)
+	})
+}

@@ -1,0 +1,106 @@
+package client
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+// TestRequireLeader cuts off a member, and checks what clientv3 makes of it
+// through the Client, Install and Register. The watches of each share a stream.
+func TestRequireLeader(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits until a member counts as having no leader")
+	}
+	t.Parallel()
+	cluster := newCluster(t, 2)
+	meta := cluster.Client(t)
+	healthy, lost := keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 1, "k")
+	ctx := clientv3.WithRequireLeader(within(t, waitTimeout))
+	type client interface {
+		clientv3.KV
+		clientv3.Watcher
+	}
+	clients := []client{meta, installed(t, cluster, meta), serve(t, meta)}
+	var ending, continuing, waiting []clientv3.WatchChan
+	for _, c := range clients {
+		ending = append(ending, c.Watch(ctx, lost), c.Watch(ctx, "", clientv3.WithPrefix()))
+		continuing = append(continuing, c.Watch(ctx, healthy))
+		waiting = append(waiting, c.Watch(within(t, waitTimeout), lost))
+	}
+
+	cluster.Members[1].Cut()
+	for _, w := range ending {
+		resp := takeResponse(t, w)
+		require.Equal(t, rpctypes.ErrNoLeader, resp.Err())
+	}
+	for i, c := range clients {
+		resp := takeResponse(t, c.Watch(ctx, lost))
+		require.Equal(t, rpctypes.ErrNoLeader, resp.Err())
+		_, err := c.Put(ctx, lost, "rejected")
+		require.ErrorIs(t, err, rpctypes.ErrNoLeader)
+		if i > 0 {
+			require.Equal(t, rpctypes.ErrNoLeader, err)
+		}
+		_, err = c.Delete(ctx, lost)
+		require.ErrorIs(t, err, rpctypes.ErrNoLeader)
+		_, err = c.Put(ctx, healthy, "v")
+		require.NoError(t, err)
+	}
+	for _, w := range continuing {
+		require.EqualValues(t, len(clients), take(t, w, len(clients))[len(clients)-1].Kv.Version)
+	}
+	_, err := meta.Get(ctx, lost)
+	require.ErrorIs(t, err, rpctypes.ErrNoLeader)
+	var named *metaetcd.MemberError
+	require.ErrorAs(t, err, &named)
+	require.Equal(t, cluster.Members[1].Name(), named.Member)
+
+	cluster.Members[1].Heal()
+	put(t, meta, lost, "accepted")
+	for _, w := range waiting {
+		require.Equal(t, "accepted", string(take(t, w, 1)[0].Kv.Value))
+	}
+}
+
+// TestRequireLeaderKeepAlive checks that only the keep-alives that require a
+// leader end while the coordinator is unavailable.
+func TestRequireLeaderKeepAlive(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits until the coordinator counts as having no leader")
+	}
+	t.Parallel()
+	cluster := newCluster(t, 1)
+	meta := cluster.Client(t)
+	ctx := within(t, waitTimeout)
+	var ending, continuing []<-chan *clientv3.LeaseKeepAliveResponse
+	for _, l := range []clientv3.Lease{meta, installed(t, cluster, meta), serve(t, meta)} {
+		required, err := l.KeepAlive(clientv3.WithRequireLeader(ctx), grant(t, l, 3600))
+		require.NoError(t, err)
+		plain, err := l.KeepAlive(ctx, grant(t, l, 3600))
+		require.NoError(t, err)
+		require.NotNil(t, <-required)
+		require.NotNil(t, <-plain)
+		ending, continuing = append(ending, required), append(continuing, plain)
+	}
+
+	cluster.Coordinator.Cut()
+	defer cluster.Coordinator.Heal()
+	for _, c := range ending {
+		require.Nil(t, <-c)
+	}
+	require.NoError(t, ctx.Err())
+	for _, c := range continuing {
+		select {
+		case <-c:
+			t.Error("a keep-alive ended that requires no leader")
+		default:
+		}
+	}
+	_, err := meta.Grant(clientv3.WithRequireLeader(ctx), 60)
+	require.ErrorIs(t, err, rpctypes.ErrNoLeader)
+}
