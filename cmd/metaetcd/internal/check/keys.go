@@ -50,7 +50,7 @@ func (l *sample) String() string {
 
 const (
 	pageSize      = 500
-	lookupsPerTxn = 100 // etcd's default for --max-txn-ops is 128
+	lookupsPerTxn = 20 // the lowest --max-txn-ops that a member may have
 )
 
 // readKeys checks all user keys, and then all lease attachment entries.
