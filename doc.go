@@ -113,7 +113,8 @@
 //     that they detect a silent network partition. Configure TLS and
 //     credentials there too.
 //  4. Give requests a deadline. A request that needs an unavailable cluster
-//     waits until its context ends or the Client is closed.
+//     waits until its context ends or the Client is closed, unless it uses
+//     [clientv3.WithRequireLeader].
 //  5. Set Config.AutoCompaction, or call [Client.Compact] regularly from any
 //     process.
 //  6. Drain the channels of watches and keep-alives, as with clientv3.

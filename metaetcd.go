@@ -95,7 +95,8 @@ type Config struct {
 	// [Client.Register], because gRPC clients could not tell why one of several
 	// watches on a stream has ended.
 	//
-	// The default is 0: requests wait until their context ends.
+	// The default is 0: requests wait until their context ends. Those with
+	// [clientv3.WithRequireLeader] fail after five seconds in any case.
 	AwayTimeout time.Duration
 	// CacheEntries is the number of keys whose metadata is cached, so that
 	// writing them needs no prior read. The default is 65,536. Larger values
