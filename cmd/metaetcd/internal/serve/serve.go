@@ -52,6 +52,7 @@ members only to create the meta cluster. Servers are stateless: you can run any 
 
 func newCommand(fs *pflag.FlagSet) *command {
 	c := &command{clusters: connect.AddFlags(fs), server: server.AddFlags(fs), log: cli.AddLogFlags(fs, zap.InfoLevel, "json"), tracing: server.AddTracingFlags(fs)}
+	c.clusters.AddServingFlags()
 	c.etcd = addEtcdFlags(fs)
 	return c
 }
