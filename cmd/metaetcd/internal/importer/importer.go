@@ -131,7 +131,8 @@ func (j *job) survey(ctx context.Context) error {
 		return fmt.Errorf("listing the source's leases: %w", err)
 	}
 	j.printf("source: %s, %d keys and %d leases at revision %d", j.Name, count.Count, len(leases.Leases), count.Header.Revision)
-	member, err := j.Source.Get(ctx, format.KeyTopology, clientv3.WithCountOnly())
+	// a range, because `metaetcd serve` rejects a request for one reserved key
+	member, err := j.Source.Get(ctx, format.KeyTopology, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err != nil {
 		return fmt.Errorf("the source does not respond: %w", err)
 	}
