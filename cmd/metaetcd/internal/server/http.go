@@ -93,4 +93,3 @@ func serveVersion(w http.ResponseWriter, _ *http.Request) {
 		MetaEtcd string `json:"metaetcd"`
 	}{version.Versions{Server: version.Version, Cluster: minor, Storage: minor}, buildinfo.Version()})
 }
-
