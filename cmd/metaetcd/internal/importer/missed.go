@@ -70,8 +70,8 @@ func (j *job) missedInEvents(ctx context.Context, since, now int64) (missed stri
 	for since < now {
 		select {
 		case resp, open := <-watch:
-			if !open || resp.Err() != nil {
-				return "", false, nil //nolint:nilerr // the caller reads the keys instead
+			if !open { // also after an error
+				return "", false, nil
 			}
 			for _, e := range resp.Events {
 				if e.Kv.ModRevision > since+1 {
@@ -99,7 +99,7 @@ func (j *job) missedInEvents(ctx context.Context, since, now int64) (missed stri
 // missedInKeys finds a missed write by comparing the source's keys at since
 // with those at now.
 func (j *job) missedInKeys(ctx context.Context, since, now int64) (string, error) {
-	// These need their values, because a key-only read omits the leases.
+	// The older keys are read whole, because a key-only read omits the leases.
 	before, stopBefore := newCursor(snapshot.Pairs(ctx, j.Source, since))
 	defer stopBefore()
 	after, stopAfter := newCursor(snapshot.Pairs(ctx, j.Source, now, clientv3.WithKeysOnly()))
