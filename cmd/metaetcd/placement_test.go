@@ -12,6 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -72,6 +73,11 @@ func TestCommandsUnderRules(t *testing.T) {
 		for _, args := range [][]string{{""}, {"\x00topology"}, {"--depth=0"}, {"--top=-1"}} {
 			rejected(t, append(with("placement"), args...)...)
 		}
+	})
+	t.Run("status counts the slots of rules", func(t *testing.T) {
+		s := printed[status.Status](t, 0, with("status")...)
+		require.Equal(t, 4096+4*128, s.Meta.Slots)
+		require.Equal(t, s.Meta.Slots, s.Servers[1].Slots+s.Servers[2].Slots+s.Servers[3].Slots)
 	})
 	t.Run("a key on another member than its rule's", func(t *testing.T) {
 		require.Equal(t, "65, 0, everything is right\n", succeed(t, with("check")...))
