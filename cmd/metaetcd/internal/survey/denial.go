@@ -103,7 +103,7 @@ func Explain(ctx context.Context, clusters []Cluster, err error) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var denials []error
-	for _, s := range Servers(ctx, clusters) {
+	for _, s := range each(clusters, func(s *Server) { s.probe(ctx) }) {
 		if s.Denied != "" {
 			denials = append(denials, fmt.Errorf("%s: %s: %w", s.Cluster, s.Endpoint, s.Err))
 		}

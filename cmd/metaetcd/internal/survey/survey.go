@@ -65,29 +65,33 @@ type Server struct {
 // Servers queries all configured endpoints concurrently. The results are in the
 // order of the clusters and their endpoints.
 func Servers(ctx context.Context, clusters []Cluster) []Server {
-	all := serversOf(clusters)
-	var wg sync.WaitGroup
-	for i := range all {
-		s := &all[i]
-		wg.Go(func() { s.ask(ctx) })
-	}
-	wg.Wait()
-	return all
+	return each(clusters, func(s *Server) { s.ask(ctx) })
 }
 
-func serversOf(clusters []Cluster) []Server {
+// each calls f concurrently with a Server for each endpoint, and returns them.
+func each(clusters []Cluster, f func(*Server)) []Server {
 	var all []Server
 	for _, c := range clusters {
 		for _, endpoint := range c.Client.Endpoints() {
 			all = append(all, Server{Cluster: c, Endpoint: endpoint})
 		}
 	}
+	var wg sync.WaitGroup
+	for i := range all {
+		wg.Go(func() { f(&all[i]) })
+	}
+	wg.Wait()
 	return all
 }
 
-func (s *Server) ask(ctx context.Context) {
+// probe is ask without waiting for a server that is down.
+func (s *Server) probe(ctx context.Context) {
 	s.Status, s.Err = s.statusNow(ctx)
-	if s.Denied, s.Err = diagnose(ctx, s.Endpoint, s.Err); s.Denied != "" {
+	s.Denied, s.Err = diagnose(ctx, s.Endpoint, s.Err)
+}
+
+func (s *Server) ask(ctx context.Context) {
+	if s.probe(ctx); s.Denied != "" {
 		return
 	}
 	if wire.IsTransient(s.Err) { // the server may be starting

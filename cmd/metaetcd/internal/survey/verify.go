@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -33,29 +32,31 @@ func Topology(ctx context.Context, clusters *connect.Clusters) (format.TopologyR
 func Verify(ctx context.Context, clusters *connect.Clusters, recorded format.TopologyRecord) (unverified []Server, err error) {
 	ctx, cancel := context.WithTimeout(ctx, min(clusters.Timeout(), probeTimeout))
 	defer cancel()
-	all := serversOf(Clusters(clusters.Coordinator, clusters.Members))
-	wrong := make([]error, len(all))
-	var wg sync.WaitGroup
-	for i := range all {
-		s := &all[i]
-		wg.Go(func() {
-			resp, err := s.readTopology(ctx)
-			if err != nil {
-				s.Denied, s.Err = diagnose(ctx, s.Endpoint, err)
-				s.Err = rpctypes.Error(s.Err)
-			} else if problem := s.mismatch(resp, recorded); problem != "" {
-				wrong[i] = fmt.Errorf("%s: %s %s", s.Cluster, s.Endpoint, problem)
-			}
-		})
-	}
-	wg.Wait()
+	all := each(Clusters(clusters.Coordinator, clusters.Members), func(s *Server) {
+		resp, err := s.readTopology(ctx)
+		if err != nil {
+			s.Denied, err = diagnose(ctx, s.Endpoint, err)
+			s.Err = rpctypes.Error(err)
+		} else if problem := s.mismatch(resp, recorded); problem != "" {
+			s.Err = mismatchError(fmt.Sprintf("%s: %s %s", s.Cluster, s.Endpoint, problem))
+		}
+	})
+	var wrong []error
 	for _, s := range all {
-		if s.Err != nil {
+		if _, ok := errors.AsType[mismatchError](s.Err); ok {
+			wrong = append(wrong, s.Err)
+		} else if s.Err != nil {
 			unverified = append(unverified, s)
 		}
 	}
 	return unverified, errors.Join(wrong...)
 }
+
+// mismatchError reports an endpoint of another cluster than the configured one.
+type mismatchError string
+
+// Error implements error.
+func (e mismatchError) Error() string { return string(e) }
 
 func (s *Server) readTopology(ctx context.Context) (*pb.RangeResponse, error) {
 	conn, err := s.Client.Dial(s.Endpoint)
