@@ -1,12 +1,12 @@
 package server
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
 	"io"
 	"net"
+	"net/http"
 	"sync"
 	"time"
 
@@ -43,15 +43,11 @@ func (f *frontend) accept(p port, web *handover) {
 	}
 }
 
-// dispatch passes a connection to the server for its protocol, as etcd does.
-// If TLS has negotiated HTTP/2, any request may follow, so the HTTP server
-// takes the connection and routes each request. Without that negotiation,
-// HTTP/2 is gRPC.
+// dispatch passes a connection to the server that should take it.
 func (f *frontend) dispatch(raw *clientConn, p port, web *handover) {
 	// A silent client must not delay Stop.
 	keep := context.AfterFunc(f.running, func() { _ = raw.Close() })
-	conn, protocol, err := handshake(raw, p.tls)
-	_, negotiated := conn.(*tls.Conn)
+	conn, onlyGRPC, err := f.handshake(raw, p)
 	switch {
 	case !keep():
 	case err != nil:
@@ -59,82 +55,38 @@ func (f *frontend) dispatch(raw *clientConn, p port, web *handover) {
 			f.logger.Warn("rejected a connection", zap.Stringer("client", raw.RemoteAddr()), zap.Error(err))
 		}
 		_ = raw.Close()
-	case p.role == grpcOnly, p.role == grpcAndHTTP && protocol == http2 && !negotiated:
+	case onlyGRPC:
 		f.grpcConns.give(conn)
 	default:
 		web.give(conn)
 	}
 }
 
-// The protocols, by their names in ALPN.
-const (
-	http1 = "http/1.1"
-	http2 = "h2"
-)
-
-// handshake completes TLS if cfg is set, and finds the client's protocol. The
-// result is a *tls.Conn only if TLS has negotiated HTTP/2.
-func handshake(conn net.Conn, cfg *tls.Config) (_ net.Conn, protocol string, err error) {
-	if err := conn.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
-		return nil, "", err
+// handshake completes TLS, and reports whether the connection carries only
+// gRPC. As in etcd, that holds for HTTP/2 in plain text. With TLS, any request
+// may follow any other, so the HTTP server routes each one.
+func (f *frontend) handshake(raw *clientConn, p port) (_ net.Conn, onlyGRPC bool, err error) {
+	if err := raw.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
+		return nil, false, err
 	}
-	defer func() { _ = conn.SetDeadline(time.Time{}) }()
-	if cfg == nil {
-		return sniff(conn)
-	}
-	secure := tls.Server(conn, cfg)
-	if err := secure.Handshake(); err != nil {
-		return nil, "", err
-	}
-	if secure.ConnectionState().NegotiatedProtocol == http2 {
-		return secure, http2, nil
-	}
-	replay, protocol, err := sniff(secure)
-	return secureConn{replay, secure}, protocol, err
-}
-
-// preface starts every HTTP/2 connection and no HTTP/1 request.
-var preface = []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-
-// sniff detects the protocol from the first bytes, and returns a connection
-// that replays them.
-func sniff(conn net.Conn) (net.Conn, string, error) {
-	read := make([]byte, 0, len(preface))
-	for len(read) < len(preface) {
-		n, err := conn.Read(read[len(read):cap(read)])
-		if err != nil {
-			return nil, "", err
+	defer func() { _ = raw.SetDeadline(time.Time{}) }()
+	conn := &sniffer{Conn: raw}
+	if p.tls != nil {
+		secure := tls.Server(raw, p.tls)
+		if err := secure.Handshake(); err != nil {
+			return nil, false, err
 		}
-		read = read[:len(read)+n]
-		if !bytes.HasPrefix(preface, read) {
-			return &replayConn{conn, read}, http1, nil
-		}
+		conn.Conn, raw.tls = secure, new(secure.ConnectionState())
 	}
-	return &replayConn{conn, read}, http2, nil
-}
-
-// replayConn returns bytes that were already read before it reads from Conn.
-type replayConn struct {
-	net.Conn
-	first []byte
-}
-
-func (u *replayConn) Read(p []byte) (int, error) {
-	if len(u.first) == 0 {
-		return u.Conn.Read(p)
+	isHTTP2, err := conn.isHTTP2()
+	switch {
+	case err != nil || p.role != grpcAndHTTP:
+		return conn, p.role == grpcOnly, err
+	case !isHTTP2 || p.tls == nil:
+		return conn, isHTTP2, nil
 	}
-	n := copy(p, u.first)
-	u.first = u.first[n:]
-	return n, nil
-}
-
-// tlsStater is how net/http and handshaken recognize a connection with TLS.
-type tlsStater interface{ ConnectionState() tls.ConnectionState }
-
-// secureConn is a connection that wraps a *tls.Conn.
-type secureConn struct {
-	net.Conn
-	tlsStater
+	onlyGRPC, err = conn.isGRPCLibrary(f.maxStreams)
+	return conn, onlyGRPC, err
 }
 
 // handshaken is the credentials of a gRPC server whose connections have
@@ -145,17 +97,29 @@ type handshaken struct {
 
 // ServerHandshake implements credentials.TransportCredentials.
 func (h handshaken) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	secure, ok := conn.(tlsStater)
-	if !ok {
+	addr, ok := conn.LocalAddr().(localAddr)
+	if !ok || addr.conn.tls == nil {
 		return h.TransportCredentials.ServerHandshake(conn)
 	}
-	return conn, credentials.TLSInfo{State: secure.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}, nil
+	return conn, credentials.TLSInfo{State: *addr.conn.tls, CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}, nil
+}
+
+// withTLSState does the same for an HTTP handler.
+func withTLSState(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if addr, ok := r.Context().Value(http.LocalAddrContextKey).(localAddr); ok {
+			r = r.WithContext(r.Context())
+			r.TLS = addr.conn.tls
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 // clientConn is an accepted connection.
 type clientConn struct {
 	net.Conn
-	open   context.Context // ends when the connection is closed
+	tls    *tls.ConnectionState // nil for plain text
+	open   context.Context      // ends when the connection is closed
 	closed context.CancelFunc
 }
 

@@ -136,8 +136,15 @@ func clientTLS(protocols ...string) *tls.Config {
 	return &tls.Config{InsecureSkipVerify: true, NextProtos: protocols}
 }
 
-// dial connects to a URL with gRPC. protocols are offered in addition to h2.
+// dial connects to a URL with gRPC. Like a proxy, it changes a setting of
+// HTTP/2, so with TLS its requests go through the HTTP server.
 func dial(t *testing.T, url string, protocols ...string) *grpc.ClientConn {
+	t.Helper()
+	return dialWith(t, url, protocols, grpc.WithStaticStreamWindowSize(1<<16))
+}
+
+// dialWith connects to a URL with gRPC, and offers protocols in addition to h2.
+func dialWith(t *testing.T, url string, protocols []string, opts ...grpc.DialOption) *grpc.ClientConn {
 	t.Helper()
 	scheme, target, _ := strings.Cut(url, "://")
 	creds := insecure.NewCredentials()
@@ -147,7 +154,7 @@ func dial(t *testing.T, url string, protocols ...string) *grpc.ClientConn {
 	if strings.HasPrefix(scheme, "unix") {
 		target = "unix:" + target
 	}
-	conn, err := grpc.NewClient(target, grpc.WithTransportCredentials(creds), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+	conn, err := grpc.NewClient(target, append(opts, grpc.WithTransportCredentials(creds), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))...)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn

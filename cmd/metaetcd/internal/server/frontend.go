@@ -19,8 +19,9 @@ import (
 // frontend accepts connections, enforces the limits, and routes requests to
 // gRPC services and HTTP endpoints.
 type frontend struct {
-	logger *zap.Logger
-	ports  *Ports
+	logger     *zap.Logger
+	ports      *Ports
+	maxStreams uint32 // of one connection
 
 	running context.Context // ends when stop begins
 	drain   context.CancelFunc
@@ -45,7 +46,7 @@ type services struct {
 // serve starts a frontend. If it succeeds, the frontend owns the ports.
 func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what services) (_ *frontend, err error) {
 	ctx = context.WithoutCancel(ctx)
-	f := &frontend{logger: cfg.Logger, ports: ports, grpcConns: newHandover()}
+	f := &frontend{logger: cfg.Logger, ports: ports, maxStreams: o.maxStreams, grpcConns: newHandover()}
 	inside := bufconn.Listen(1 << 20)
 	f.gateway, err = grpc.NewClient("passthrough:///gateway", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return inside.DialContext(ctx) }),

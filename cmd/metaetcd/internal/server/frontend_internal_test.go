@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -9,9 +10,14 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
@@ -21,14 +27,76 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
+// The protocols, by their names in ALPN.
+const h1, h2 = "http/1.1", "h2"
+
+// Whatever a gRPC library offers, it bypasses the HTTP server unless it may be
+// a proxy. Either way, the handler knows of TLS.
+func TestServesGRPCLibrariesDirectly(t *testing.T) {
+	calls := make(chan context.Context, 1)
+	url := start(t, &stub{put: func(ctx context.Context) { calls <- ctx }}, plainAndTLS(t)...).URLs()[1]
+	for conn, direct := range map[*grpc.ClientConn]bool{
+		dialWith(t, url, nil): true, dialWith(t, url, []string{h1}): true, dial(t, url): false, dial(t, url, h1): false,
+	} {
+		require.NoError(t, put(bounded(t), conn))
+		ctx := receive(t, calls)
+		require.Equal(t, direct, ctx.Value(pacedBodyKey{}) == nil)
+		p, _ := peer.FromContext(ctx)
+		require.IsType(t, credentials.TLSInfo{}, p.AuthInfo)
+	}
+}
+
+// An HTTP/2 client that keeps the default settings, as Node's does, is served
+// whether its request comes before or after its acknowledgments.
+func TestHTTP2WithDefaultSettings(t *testing.T) {
+	addr := strings.TrimPrefix(start(t, &stub{}, plainAndTLS(t)...).URLs()[1], "https://")
+	var headers bytes.Buffer
+	encoder := hpack.NewEncoder(&headers)
+	for name, value := range map[string]string{":method": "GET", ":scheme": "https", ":authority": addr, ":path": "/livez"} {
+		require.NoError(t, encoder.WriteField(hpack.HeaderField{Name: name, Value: value}))
+	}
+	for _, eager := range []bool{true, false} {
+		conn, err := tls.Dial("tcp", addr, clientTLS(h2))
+		require.NoError(t, err)
+		require.NoError(t, conn.SetDeadline(time.Now().Add(waitTimeout)))
+		_, err = conn.Write([]byte(http2.ClientPreface))
+		require.NoError(t, err)
+		frames := http2.NewFramer(conn, conn)
+		require.NoError(t, frames.WriteSettings())
+		get := sync.OnceFunc(func() {
+			require.NoError(t, frames.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: headers.Bytes(), EndHeaders: true, EndStream: true}))
+		})
+		if eager {
+			get()
+		}
+		for alive := false; !alive; {
+			frame, err := frames.ReadFrame()
+			require.NoError(t, err)
+			switch f := frame.(type) {
+			case *http2.SettingsFrame:
+				if !f.IsAck() {
+					require.NoError(t, frames.WriteSettingsAck())
+					get()
+				}
+			case *http2.DataFrame:
+				require.Equal(t, "ok\n", string(f.Data()))
+				require.NoError(t, frames.WritePing(false, [8]byte{}))
+			case *http2.GoAwayFrame:
+				require.FailNow(t, "the server ends the connection", f.ErrCode)
+			case *http2.PingFrame:
+				alive = true
+			}
+		}
+		require.NoError(t, conn.Close())
+	}
+}
+
 func TestRoutesByRequest(t *testing.T) {
 	url := start(t, &stub{}, plainAndTLS(t)...).URLs()[1]
-	require.NoError(t, put(bounded(t), dial(t, url)))
-	require.NoError(t, put(bounded(t), dial(t, url, http1)))
 	for _, c := range []struct {
 		offered []string
 		major   int
-	}{{nil, 1}, {[]string{http1}, 1}, {[]string{http2}, 2}, {[]string{http1, http2}, 2}} {
+	}{{nil, 1}, {[]string{h1}, 1}, {[]string{h2}, 2}, {[]string{h1, h2}, 2}} {
 		dials := 0
 		via := &http.Transport{ForceAttemptHTTP2: true, DialTLSContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			dials++
@@ -66,7 +134,7 @@ func TestSeparatePorts(t *testing.T) {
 		secure <- ok
 	}}, append(certificate(t), "--listen-client-urls=https://127.0.0.1:0", "--listen-client-http-urls=https://127.0.0.1:0", "--listen-metrics-urls=http://127.0.0.1:0")...)
 	require.Len(t, r.URLs(), 1)
-	require.NoError(t, put(bounded(t), dial(t, r.URLs()[0], http1)))
+	require.NoError(t, put(bounded(t), dial(t, r.URLs()[0], h1)))
 	require.True(t, <-secure)
 	web, metrics := r.urlsOf(httpOnly)[0], r.urlsOf(metricsOnly)[0]
 	require.Equal(t, http.StatusOK, request(t, nil, http.MethodPost, web+"/v3/kv/put", "{}").code)
@@ -205,7 +273,7 @@ func TestStopAtDeadline(t *testing.T) {
 		entered <- struct{}{}
 		<-ctx.Done()
 	}}, plainAndTLS(t)...)
-	for _, unfinished := range []string{string(preface), "GET /health HTTP/1.1\r\n"} {
+	for _, unfinished := range []string{http2.ClientPreface, "GET /health HTTP/1.1\r\n"} {
 		conn, err := net.Dial("tcp", strings.TrimPrefix(r.URLs()[0], "http://"))
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = conn.Close() })

@@ -20,8 +20,11 @@ import (
 )
 
 func (o *Options) httpServer(handler http.Handler, lg *zap.Logger) *http.Server {
+	var protocols http.Protocols
+	protocols.SetHTTP1(true)
+	protocols.SetUnencryptedHTTP2(true) // the frontend has terminated TLS
 	return &http.Server{
-		Handler: handler, ReadHeaderTimeout: handshakeTimeout, MaxHeaderBytes: maxHeaderBytes,
+		Handler: withTLSState(handler), Protocols: &protocols, ReadHeaderTimeout: handshakeTimeout, MaxHeaderBytes: maxHeaderBytes,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(min(o.maxStreams, math.MaxInt32)),
 			SendPingTimeout:      o.pingInterval, PingTimeout: o.pingTimeout,

@@ -141,7 +141,7 @@ func TestSizeLimits(t *testing.T) {
 func TestPacedBody(t *testing.T) {
 	frame := append(binary.BigEndian.AppendUint32([]byte{0}, 3), "abc"...)
 	synctest.Test(t, func(t *testing.T) {
-		body := newPacedBody(io.NopCloser(bytes.NewReader(bytes.Repeat(frame, 10))), 100)
+		body := newPacedBody(t.Context(), io.NopCloser(bytes.NewReader(bytes.Repeat(frame, 10))), 100)
 		var read bytes.Buffer
 		go func() { _, _ = io.Copy(struct{ io.Writer }{&read}, body) }()
 		for handled := range 3 {

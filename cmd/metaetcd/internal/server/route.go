@@ -18,7 +18,7 @@ func routeGRPC(server *grpc.Server, maxMessageBytes int, other http.Handler) htt
 			other.ServeHTTP(w, r)
 			return
 		}
-		body := newPacedBody(r.Body, maxMessageBytes)
+		body := newPacedBody(r.Context(), r.Body, maxMessageBytes)
 		r = r.WithContext(context.WithValue(r.Context(), pacedBodyKey{}, body))
 		r.Body = body
 		server.ServeHTTP(w, r)
@@ -42,9 +42,9 @@ type pacedBodyKey struct{}
 // maxUnreadMessages lets gRPC check that a unary request has only one message.
 const maxUnreadMessages = 2
 
-func newPacedBody(body io.ReadCloser, maxBytes int) *pacedBody {
+func newPacedBody(ctx context.Context, body io.ReadCloser, maxBytes int) *pacedBody {
 	b := &pacedBody{body: body, maxBytes: int64(maxBytes), message: http.NoBody, unread: make(chan struct{}, maxUnreadMessages)}
-	b.open, b.close = context.WithCancel(context.Background())
+	b.open, b.close = context.WithCancel(ctx)
 	return b
 }
 

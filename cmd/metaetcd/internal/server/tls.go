@@ -63,7 +63,7 @@ func tlsConfig(info transport.TLSInfo) (*tls.Config, error) {
 			return nil, err
 		}
 		info.ConfigureCRLVerification(cfg)
-		cfg.NextProtos = []string{http2, http1}
+		cfg.NextProtos = []string{"h2", "http/1.1"}
 		// a client that is no longer trusted must not resume a session
 		cfg.SessionTicketsDisabled = true
 		return cfg, nil

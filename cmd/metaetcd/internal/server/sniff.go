@@ -1,0 +1,105 @@
+package server
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+)
+
+// sniffer reads the start of a connection, and keeps it for the server that
+// takes the connection.
+type sniffer struct {
+	net.Conn
+	read bytes.Buffer
+}
+
+// Read implements net.Conn. It first returns what the sniffer has read.
+func (s *sniffer) Read(p []byte) (int, error) {
+	if s.read.Len() > 0 {
+		return s.read.Read(p)
+	}
+	return s.Conn.Read(p)
+}
+
+// maxSniffBytes covers a request's headers and a flow control window of data.
+const maxSniffBytes = 2 * maxHeaderBytes
+
+func (s *sniffer) recording() io.Reader {
+	return io.TeeReader(io.LimitReader(s.Conn, maxSniffBytes), &s.read)
+}
+
+// isHTTP2 reports whether the connection begins with the preface of HTTP/2.
+func (s *sniffer) isHTTP2() (bool, error) {
+	from, buf := s.recording(), make([]byte, len(http2.ClientPreface))
+	for s.read.Len() < len(buf) {
+		if _, err := from.Read(buf[s.read.Len():]); err != nil {
+			return false, err
+		}
+		if !strings.HasPrefix(http2.ClientPreface, s.read.String()) {
+			return false, nil
+		}
+	}
+	return true, nil
+}
+
+// isGRPCLibrary reports whether the client of an HTTP/2 connection is a gRPC
+// library, such as that of etcd's Go client, and so sends nothing but gRPC.
+// Serving it directly rather than through net/http halves the processor time of
+// a put. A false result is always safe.
+//
+// The user agent of the first request decides, but a proxy would forward that
+// too. Proxies and HTTP libraries differ in that they change HTTP/2's settings,
+// at least to disable push.
+func (s *sniffer) isGRPCLibrary(maxStreams uint32) (bool, error) {
+	frames := http2.NewFramer(s.Conn, s.recording())
+	frames.SetMaxReadFrameSize(16 << 10) // the protocol's defaults
+	frames.ReadMetaHeaders = hpack.NewDecoder(4<<10, nil)
+	frames.MaxHeaderListSize = maxHeaderBytes
+	first, err := frames.ReadFrame()
+	if err != nil {
+		return false, err
+	}
+	if settings, ok := first.(*http2.SettingsFrame); !ok || settings.ForeachSetting(isDefault) != nil {
+		return false, nil
+	}
+	// gRPC sends no request before it has the server's settings.
+	if err := frames.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: maxStreams}); err != nil {
+		return false, err
+	}
+	var acknowledged, decided, library bool
+	for !acknowledged || !decided {
+		before := s.read.Len()
+		frame, err := frames.ReadFrame()
+		if err != nil {
+			return false, err
+		}
+		if settings, ok := frame.(*http2.SettingsFrame); ok && settings.IsAck() && !acknowledged {
+			s.read.Truncate(before) // the next server has not sent those settings
+			acknowledged = true
+			_ = s.SetDeadline(time.Time{}) // a client may be idle for any time
+		} else if !decided {
+			// Any other frame, such as a ping, may need a server's response.
+			request, ok := frame.(*http2.MetaHeadersFrame)
+			decided, library = true, ok && slices.ContainsFunc(request.Fields, namesGRPC)
+		}
+	}
+	return library, nil
+}
+
+func isDefault(s http2.Setting) error {
+	if s.ID != http2.SettingMaxHeaderListSize {
+		return errors.New("not a default of gRPC")
+	}
+	return nil
+}
+
+func namesGRPC(f hpack.HeaderField) bool {
+	return f.Name == "user-agent" && strings.Contains(f.Value, "grpc-")
+}
