@@ -45,7 +45,7 @@ func Settings() []Setting {
 		common(number("slots", 0, func(c *config) *int { return &c.Sharding.Slots },
 			"number of hash slots (default: as recorded, or 4096)")),
 		common(number("member-max-txn-ops", 20, func(c *config) *int { return &c.MemberTxnOps },
-			"the --max-txn-ops of the members (default 128)")),
+			"the --max-txn-ops of the members (default 128, or their limit if it is lower)")),
 		number("max-txn-ops", 0, func(c *config) *int { return &c.MaxTxnOps },
 			"maximum number of operations in a client's transaction (default 128)"),
 		setting("auto-compaction-mode", "string", parseMode, func(c *config) *string { return &c.mode },

@@ -79,6 +79,7 @@ serve: {log-bytes: 2, max-txn-ops: 2, cert-file: pki/cert, urls: 'a, b'}
 	require.NoError(t, fs.Parse([]string{"--config=~/f.yaml", "--max-txn-ops=3", "--canary", "--more=c, d", "--ca-cert=~/ca", "--client-cert=c", "--client-cert-key=k"}))
 	require.NoError(t, Clean(fs))
 	require.NoError(t, flags.ServeSection())
+	require.NoError(t, flags.TrustCACert())
 
 	file, err := flags.File()
 	require.NoError(t, err)

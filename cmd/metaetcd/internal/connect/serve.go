@@ -12,12 +12,13 @@ import (
 
 // ServeSection applies the serve section of the file to the flags that neither
 // the command line nor the environment has set.
-func (f *Flags) ServeSection() error {
-	if err := f.ApplyServeSection(f.fs); err != nil {
-		return err
-	}
-	// In Azure/metaetcd, --ca-cert verifies the server's clients too. Its users
-	// would otherwise start a server that accepts any client.
+func (f *Flags) ServeSection() error { return f.ApplyServeSection(f.fs) }
+
+// TrustCACert makes --ca-cert the default for --trusted-ca-file. In
+// Azure/metaetcd it verifies the server's clients too, so its users would
+// otherwise start a server that accepts any client. Call it once all other
+// flags are set.
+func (f *Flags) TrustCACert() error {
 	if f.fs.Changed("ca-cert") && f.fs.Changed("cert-file") && !f.fs.Changed("trusted-ca-file") {
 		return f.fs.Set("trusted-ca-file", f.credentials.CACert)
 	}
@@ -63,7 +64,7 @@ func (s *Settings) apply(file *configfile.File, entry configfile.Flag, flag *pfl
 		}
 	}
 	own := s.fs.Lookup(flag.Name)
-	if own == nil || own.Changed || own.Value.Type() != flag.Value.Type() {
+	if own == nil || own.Changed || own.Usage != flag.Usage { // dev's --members is not serve's
 		return nil
 	}
 	value := strings.Join(entry.Values, ",")

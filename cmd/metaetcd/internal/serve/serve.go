@@ -73,6 +73,9 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := c.clusters.TrustCACert(); err != nil {
+		return err
+	}
 	lg, err := c.log.Logger(stderr)
 	if err != nil {
 		return err
