@@ -120,6 +120,7 @@ var localMethods = map[string]func(ctx context.Context, c *Client){
 	"ClosedRevision":  func(_ context.Context, c *Client) { c.ClosedRevision() },
 	"RequestProgress": func(ctx context.Context, c *Client) { _ = c.RequestProgress(ctx) },
 	"Topology":        func(ctx context.Context, c *Client) { _, _ = c.Topology(ctx) },
+	"MemberClients":   func(_ context.Context, c *Client) { c.MemberClients() },
 	"Close":           func(_ context.Context, c *Client) { _ = c.Close() },
 }
 
