@@ -47,6 +47,7 @@ linters:
             - "!${config-path}/tests/**"
             - "!${config-path}/cmd/**"
             - "!${config-path}/examples/**"
+            - "!${config-path}/kube/**"
           deny:
             - pkg: go.etcd.io/etcd/server/v3
               desc: an embedded server is for the nested modules; the library's users must not pay for it

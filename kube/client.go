@@ -1,0 +1,126 @@
+package kube
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/api/v3/version"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/kubernetes"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+// newClient returns an etcd client that the meta cluster serves. The server
+// creates one for each resource, and closes it.
+func (s *Store) newClient() (*kubernetes.Client, error) {
+	// The server skips its version check for a client without endpoints, and
+	// only New can set them. Its connection stays idle.
+	cli, err := kubernetes.New(clientv3.Config{
+		Endpoints: []string{s.endpoint},
+		Logger:    zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
+			return nil, errors.ErrUnsupported
+		})},
+	})
+	if err != nil {
+		return nil, err
+	}
+	// Install gives the client a watch stream of its own, so that a progress
+	// request reaches only the watches of one resource. Its errors do not name
+	// the cluster, so requests use the metaetcd client's own methods.
+	s.meta.Install(cli.Client)
+	cli.KV = kv{s.meta.KV, s}
+	cli.Lease = lease{cli.Lease, s}
+	cli.Maintenance = maintenance{cli.Maintenance}
+	return cli, nil
+}
+
+// kv is the KV interface of the server's clients.
+type kv struct {
+	clientv3.KV
+	store *Store
+}
+
+// Get reports the readiness of all clusters for the health key, which the
+// server's checks read. Otherwise they would follow the key's member alone.
+func (k kv) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	if key == k.store.healthKey && len(opts) == 0 {
+		if err := k.store.readiness.check(ctx); err != nil {
+			return nil, err
+		}
+		return &clientv3.GetResponse{Header: &pb.ResponseHeader{Revision: k.store.meta.ClosedRevision()}}, nil
+	}
+	resp, err := k.KV.Get(ctx, key, opts...)
+	if errors.Is(err, rpctypes.ErrCompacted) {
+		return nil, rpctypes.ErrCompacted // the server compares it with ==
+	}
+	return resp, k.store.explain(ctx, err)
+}
+
+// Txn implements clientv3.KV. The server writes only through transactions.
+func (k kv) Txn(ctx context.Context) clientv3.Txn { return txn{ctx, k.KV.Txn(ctx), k.store} }
+
+// txn is a transaction of the server.
+type txn struct {
+	ctx   context.Context
+	next  clientv3.Txn
+	store *Store
+}
+
+// If implements clientv3.Txn.
+func (t txn) If(cs ...clientv3.Cmp) clientv3.Txn { return txn{t.ctx, t.next.If(cs...), t.store} }
+
+// Then implements clientv3.Txn.
+func (t txn) Then(ops ...clientv3.Op) clientv3.Txn { return txn{t.ctx, t.next.Then(ops...), t.store} }
+
+// Else implements clientv3.Txn.
+func (t txn) Else(ops ...clientv3.Op) clientv3.Txn { return txn{t.ctx, t.next.Else(ops...), t.store} }
+
+// Commit implements clientv3.Txn.
+func (t txn) Commit() (*clientv3.TxnResponse, error) {
+	resp, err := t.next.Commit()
+	return resp, t.store.explain(t.ctx, err)
+}
+
+// explain adds the problems of the clusters to a timeout that names none, as
+// that of a queued write. The server has already responded to its client by
+// then, so the check delays only the log entry.
+func (s *Store) explain(ctx context.Context, err error) error {
+	if !errors.Is(err, context.DeadlineExceeded) || errors.As(err, new(*metaetcd.MemberError)) {
+		return err
+	}
+	if problems := s.readiness.check(ctx); problems != nil {
+		return fmt.Errorf("%w (%s)", err, problems.Error())
+	}
+	return err
+}
+
+// lease is the Lease interface of the server's clients.
+type lease struct {
+	clientv3.Lease
+	store *Store
+}
+
+// Grant is the only method that the server calls.
+func (l lease) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
+	resp, err := l.store.meta.Grant(ctx, ttl)
+	return resp, l.store.explain(ctx, err)
+}
+
+// maintenance is the Maintenance interface of the server's clients.
+type maintenance struct{ clientv3.Maintenance }
+
+// Status reports the version of etcd that the library behaves like. The server
+// serves consistent lists from its watch cache only after it has seen a version
+// whose progress notifications are reliable. The library sends those itself, so
+// the members' versions and availability do not matter.
+func (maintenance) Status(context.Context, string) (*clientv3.StatusResponse, error) {
+	return &clientv3.StatusResponse{Version: version.Version}, nil
+}

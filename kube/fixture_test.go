@@ -1,0 +1,185 @@
+package kube_test
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apiserver/pkg/server"
+	"k8s.io/apiserver/pkg/server/options"
+	"k8s.io/apiserver/pkg/storage"
+	"k8s.io/apiserver/pkg/storage/storagebackend"
+	"k8s.io/apiserver/pkg/util/compatibility"
+	"k8s.io/client-go/kubernetes/scheme"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/util/cert"
+	"k8s.io/klog/v2"
+
+	"github.com/metaetcd/metaetcd/kube"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
+)
+
+const (
+	waitTimeout = 30 * time.Second
+	pause       = 20 * time.Millisecond
+)
+
+func newEtcdOptions() *options.EtcdOptions {
+	codec := runtime.NewCodec(scheme.Codecs.LegacyCodec(corev1.SchemeGroupVersion), scheme.Codecs.UniversalDeserializer())
+	etcd := options.NewEtcdOptions(storagebackend.NewDefaultConfig("/registry", codec))
+	etcd.StorageConfig.ReadycheckTimeout = 400 * time.Millisecond
+	return etcd
+}
+
+// writeConfig writes a configuration file that reaches the clusters only
+// through TLS, with a client certificate.
+func writeConfig(t *testing.T, cluster *metaetcdtest.Cluster) string {
+	t.Helper()
+	certPEM, keyPEM, err := cert.GenerateSelfSignedCertKey("127.0.0.1", nil, nil)
+	require.NoError(t, err)
+	pair, err := tls.X509KeyPair(certPEM, keyPEM)
+	require.NoError(t, err)
+	secure := &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert, NextProtos: []string{"h2"}}
+	var text strings.Builder
+	fmt.Fprintf(&text, "cacert: tls.crt\ncert: tls.crt\nkey: tls.key\ncoordinator: {endpoints: [%q]}\nmembers:\n", terminateTLS(t, secure, cluster.Coordinator))
+	for _, m := range cluster.Members {
+		fmt.Fprintf(&text, "- {name: %s, endpoints: [%q]}\n", m.Name(), terminateTLS(t, secure, m))
+	}
+	dir := t.TempDir()
+	for name, content := range map[string][]byte{"tls.crt": certPEM, "tls.key": keyPEM, "cluster.yaml": []byte(text.String())} {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
+	}
+	return filepath.Join(dir, "cluster.yaml")
+}
+
+// terminateTLS returns the URL of a TLS proxy for a node.
+func terminateTLS(t *testing.T, config *tls.Config, node *metaetcdtest.Node) string {
+	t.Helper()
+	listener, err := tls.Listen("tcp", "127.0.0.1:0", config)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = listener.Close() })
+	forward := func(to, from net.Conn) {
+		_, _ = io.Copy(to, from)
+		_, _ = to.Close(), from.Close()
+	}
+	go func() {
+		for {
+			in, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			out, err := net.Dial("tcp", node.Endpoint())
+			if err != nil {
+				_ = in.Close()
+				continue
+			}
+			go forward(in, out)
+			go forward(out, in)
+		}
+	}()
+	return "https://" + listener.Addr().String()
+}
+
+// apiServer is a generic API server without a listener.
+type apiServer struct {
+	*server.GenericAPIServer
+	config *server.Config
+}
+
+func newAPIServer(t *testing.T, store *kube.Store, etcd *options.EtcdOptions) apiServer {
+	t.Helper()
+	config := server.NewConfig(scheme.Codecs)
+	config.ExternalAddress, config.LoopbackClientConfig = "127.0.0.1:443", &rest.Config{}
+	config.EffectiveVersion = compatibility.DefaultBuildEffectiveVersion()
+	require.Empty(t, etcd.Validate())
+	require.NoError(t, etcd.ApplyTo(config))
+	store.ApplyTo(config)
+	srv, err := config.Complete(nil).New("test", server.NewEmptyDelegate())
+	require.NoError(t, err)
+	return apiServer{srv, config}
+}
+
+func (s apiServer) get(path string) (code int, body string) {
+	w := httptest.NewRecorder()
+	s.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+	return w.Code, w.Body.String()
+}
+
+// await waits until path responds with code and a body that contains text.
+func (s apiServer) await(t *testing.T, path string, code int, text string) {
+	t.Helper()
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		got, body := s.get(path)
+		assert.Equal(t, code, got, body)
+		assert.Contains(t, body, text)
+	}, waitTimeout, pause, path)
+}
+
+func (s apiServer) requireLive(t *testing.T) {
+	t.Helper()
+	for _, path := range []string{"/livez", "/healthz"} {
+		code, body := s.get(path)
+		require.Equal(t, http.StatusOK, code, body)
+	}
+}
+
+// resource creates the cached storage of a resource below /registry/name/. Its
+// objects are ConfigMaps.
+func (s apiServer) resource(t *testing.T, name string) storage.Interface {
+	t.Helper()
+	opts, err := s.config.RESTOptionsGetter.GetRESTOptions(schema.GroupResource{Resource: name}, nil)
+	require.NoError(t, err)
+	store, destroy, err := opts.Decorator(opts.StorageConfig, "/"+name,
+		func(obj runtime.Object) (string, error) { return storage.NoNamespaceKeyFunc("/"+name+"/", obj) },
+		func() runtime.Object { return &corev1.ConfigMap{} }, func() runtime.Object { return &corev1.ConfigMapList{} },
+		storage.DefaultClusterScopedAttr, nil, nil)
+	require.NoError(t, err)
+	t.Cleanup(destroy)
+	return store
+}
+
+func create(ctx context.Context, store storage.Interface, resource, name string, ttl uint64) error {
+	return store.Create(ctx, "/"+resource+"/"+name, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: name}}, nil, ttl)
+}
+
+// logBuffer collects klog's output.
+type logBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func captureLog(t *testing.T) *logBuffer {
+	t.Cleanup(klog.CaptureState().Restore)
+	b := &logBuffer{}
+	klog.LogToStderr(false)
+	klog.SetOutput(b)
+	return b
+}
+
+func (b *logBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
+}
+
+func (b *logBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.String()
+}

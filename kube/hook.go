@@ -1,0 +1,110 @@
+package kube
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	_ "unsafe" // for go:linkname
+
+	"go.etcd.io/etcd/client/v3/kubernetes"
+	"k8s.io/apiserver/pkg/storage/storagebackend"
+	"k8s.io/apiserver/pkg/storage/storagebackend/factory"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+//go:linkname newETCD3Client k8s.io/apiserver/pkg/storage/storagebackend/factory.newETCD3Client
+var newETCD3Client func(storagebackend.TransportConfig) (*kubernetes.Client, error)
+
+// Hook points to the function with which k8s.io/apiserver creates its etcd
+// clients. That variable is not exported, so the default reaches it through
+// go:linkname. A fork that exports it sets Hook before it opens a store.
+var Hook = &newETCD3Client
+
+// ErrNoHook is returned if k8s.io/apiserver does not use the function that
+// [Hook] points to. Its version is then not supported.
+var ErrNoHook = errors.New("metaetcd: k8s.io/apiserver does not create its etcd clients through kube.Hook; this version of Kubernetes is not supported")
+
+// endpointPrefix begins the endpoints that stand for a route. No host has such
+// a name, because the top-level domain is reserved.
+const endpointPrefix = "metaetcd.invalid/"
+
+var (
+	lastEndpoint atomic.Int64
+
+	routesMu sync.Mutex
+	routes   = map[string]func() (*kubernetes.Client, error){} // by endpoint
+
+	installMu sync.Mutex
+)
+
+// Route makes k8s.io/apiserver call dial for each etcd client that it needs for
+// the returned endpoint, until remove is called. Clients for other endpoints
+// are created as before. Most programs need only [Open], which calls Route.
+//
+// The first call in a process must not be concurrent with a running API server.
+func Route(dial func() (*kubernetes.Client, error)) (endpoint string, remove func(), err error) {
+	if err := install(); err != nil {
+		return "", nil, err
+	}
+	endpoint = newEndpoint()
+	return endpoint, addRoute(endpoint, dial), nil
+}
+
+func newEndpoint() string { return fmt.Sprint(endpointPrefix, lastEndpoint.Add(1)) }
+
+func addRoute(endpoint string, dial func() (*kubernetes.Client, error)) (remove func()) {
+	routesMu.Lock()
+	defer routesMu.Unlock()
+	routes[endpoint] = dial
+	return func() {
+		routesMu.Lock()
+		defer routesMu.Unlock()
+		delete(routes, endpoint)
+	}
+}
+
+// install replaces the function that Hook points to, unless an earlier call
+// did.
+func install() error {
+	installMu.Lock()
+	defer installMu.Unlock()
+	if installed() {
+		return nil
+	}
+	upstream := *Hook
+	*Hook = func(c storagebackend.TransportConfig) (*kubernetes.Client, error) {
+		if len(c.ServerList) == 0 {
+			return nil, errNoServers
+		}
+		if !strings.HasPrefix(c.ServerList[0], endpointPrefix) {
+			return upstream(c)
+		}
+		routesMu.Lock()
+		dial := routes[c.ServerList[0]]
+		routesMu.Unlock()
+		if dial == nil {
+			return nil, metaetcd.ErrClosed
+		}
+		return dial()
+	}
+	if !installed() {
+		*Hook = upstream
+		return ErrNoHook
+	}
+	return nil
+}
+
+// errNoServers is the replacement's error for an empty list of servers.
+var errNoServers = errors.New("no etcd servers are configured")
+
+// installed reports whether k8s.io/apiserver calls the replacement. The linker
+// accepts a go:linkname whose target does not exist, so only a call can tell.
+// Without servers, upstream's function also fails at once, but with another
+// error.
+func installed() bool {
+	_, err := factory.CreateProber(storagebackend.Config{})
+	return errors.Is(err, errNoServers)
+}

@@ -1,0 +1,91 @@
+package kube
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/pflag"
+	"k8s.io/apiserver/pkg/server/options"
+	"k8s.io/apiserver/pkg/storage/storagebackend"
+
+	"github.com/metaetcd/metaetcd/internal/configfile"
+)
+
+// Options holds the flag --metaetcd-config. Without the flag, its methods and
+// those of the resulting [Store] do nothing, and the server uses
+// --etcd-servers.
+type Options struct {
+	// ConfigFile names the clusters, in the format of the metaetcd command.
+	ConfigFile string
+
+	file    *configfile.File
+	storage storagebackend.Config
+}
+
+// AddFlags adds --metaetcd-config to fs.
+func (o *Options) AddFlags(fs *pflag.FlagSet) {
+	fs.StringVar(&o.ConfigFile, "metaetcd-config", o.ConfigFile,
+		"File that names the coordinator and the members of a meta cluster, as for the metaetcd command. "+
+			"If set, all resources are stored there. It replaces --etcd-servers, --etcd-servers-overrides and the etcd certificate flags.")
+}
+
+// Complete reads the file and points etcd to the meta cluster. It contacts no
+// cluster. Call it before etcd is validated, copied or applied.
+func (o *Options) Complete(etcd *options.EtcdOptions) error {
+	if o.ConfigFile == "" {
+		return nil
+	}
+	file, err := configfile.Read(o.ConfigFile)
+	if err != nil {
+		return fmt.Errorf("--metaetcd-config: %w", err)
+	}
+	if o.storage, err = redirect(etcd); err != nil {
+		return err
+	}
+	o.file = file
+	return nil
+}
+
+// Open connects to the clusters of the file, and then works like the function
+// [Open]. The store is nil if the flag is not set.
+func (o *Options) Open(ctx context.Context) (*Store, error) {
+	if o.ConfigFile == "" {
+		return nil, nil
+	}
+	if o.file == nil {
+		return nil, errors.New("metaetcd: Options.Complete must succeed before Open")
+	}
+	clusters, err := o.file.Connect(ctx, newLogger())
+	if err != nil {
+		return nil, fmt.Errorf("--metaetcd-config: %w", err)
+	}
+	s, err := open(ctx, clusters.Config, o.storage)
+	if err != nil {
+		return nil, errors.Join(err, clusters.Close())
+	}
+	s.clusters = clusters
+	return s, nil
+}
+
+// redirect gives etcd a new endpoint, and returns the resulting configuration.
+// It rejects options that would be ignored or would bypass the meta cluster.
+func redirect(etcd *options.EtcdOptions) (storagebackend.Config, error) {
+	transport := &etcd.StorageConfig.Transport
+	var errs []error
+	reject := func(set bool, flag, advice string) {
+		if set {
+			errs = append(errs, fmt.Errorf("%s cannot be used with a meta cluster: %s", flag, advice))
+		}
+	}
+	const certificates = "set the certificates in its configuration"
+	reject(len(transport.ServerList) > 0, "--etcd-servers", "its configuration names the servers")
+	reject(len(etcd.EtcdServersOverrides) > 0, "--etcd-servers-overrides", "use placement rules")
+	reject(transport.TrustedCAFile != "", "--etcd-cafile", certificates)
+	reject(transport.CertFile != "", "--etcd-certfile", certificates)
+	reject(transport.KeyFile != "", "--etcd-keyfile", certificates)
+	if len(errs) == 0 {
+		transport.ServerList = []string{newEndpoint()}
+	}
+	return etcd.StorageConfig, errors.Join(errs...)
+}

@@ -1,0 +1,152 @@
+package kube
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"path"
+	"slices"
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"k8s.io/apiserver/pkg/server"
+	"k8s.io/apiserver/pkg/server/healthz"
+	"k8s.io/apiserver/pkg/server/options"
+	"k8s.io/apiserver/pkg/storage/storagebackend"
+	"k8s.io/component-base/metrics/legacyregistry"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+const (
+	// openTimeout is how long Open waits for the clusters that it needs.
+	openTimeout = time.Minute
+	// awayTimeout is the default of Config.AwayTimeout. Without it, lists of an
+	// unavailable member would use up the server's request slots.
+	awayTimeout = 10 * time.Second
+	// forever is a grace period that does not end.
+	forever = 100 * 365 * 24 * time.Hour
+)
+
+// Store is the meta cluster behind an API server. It is safe for concurrent
+// use. The methods of a nil Store do nothing.
+type Store struct {
+	meta        *metaetcd.Client
+	coordinator *clientv3.Client
+	clusters    io.Closer // nil if the caller owns the etcd clients
+	endpoint    string
+	healthKey   string // the key that the server's checks read
+	readiness   *readiness
+	removeRoute func()
+	// startedDegraded reports whether there was a problem while the server was
+	// being built. It is checked once, so that all parts of the server agree.
+	startedDegraded func() bool
+	close           func() error
+}
+
+// Open opens or creates a meta cluster, as [metaetcd.New] does, and points etcd
+// to it. Call it before etcd is validated, copied or applied. etcd must name no
+// servers or certificates. Open waits at most a minute.
+//
+// Three defaults of cfg differ from the library's: Logger is klog, Metrics is
+// the registry that the server exposes, and AwayTimeout is 10 seconds.
+func Open(ctx context.Context, cfg metaetcd.Config, etcd *options.EtcdOptions) (*Store, error) {
+	storage, err := redirect(etcd)
+	if err != nil {
+		return nil, err
+	}
+	s, err := open(ctx, cfg, storage)
+	if err != nil {
+		etcd.StorageConfig.Transport.ServerList = nil // the caller may try again
+	}
+	return s, err
+}
+
+func open(ctx context.Context, cfg metaetcd.Config, storage storagebackend.Config) (*Store, error) {
+	if err := install(); err != nil {
+		return nil, err
+	}
+	if cfg.Logger == nil {
+		cfg.Logger = newLogger()
+	}
+	if cfg.Metrics == nil {
+		cfg.Metrics = legacyregistry.Registerer()
+	}
+	cfg.AwayTimeout = cmp.Or(cfg.AwayTimeout, awayTimeout)
+	opening, cancel := context.WithTimeout(ctx, openTimeout)
+	defer cancel()
+	meta, err := metaetcd.New(opening, cfg)
+	if err != nil {
+		return nil, fmt.Errorf("open the meta cluster: %w", err)
+	}
+	if t, err := meta.Topology(opening); err == nil && len(t.Members) > 1 && len(t.Placement) == 0 && t.Sharding.Segments == 0 {
+		cfg.Logger.Warn("without placement rules or segments, each resource is spread over all members, and one unavailable member stalls all watches")
+	}
+	s := &Store{
+		meta: meta, coordinator: cfg.Coordinator, endpoint: storage.Transport.ServerList[0], healthKey: path.Join("/", storage.Prefix, "health"),
+		readiness: &readiness{health: meta.Health, timeout: cmp.Or(storage.ReadycheckTimeout, storagebackend.DefaultReadinessTimeout), logger: cfg.Logger},
+	}
+	s.removeRoute = addRoute(s.endpoint, s.newClient)
+	s.startedDegraded = sync.OnceValue(func() bool { return s.readiness.check(ctx) != nil })
+	s.close = sync.OnceValue(s.shutDown)
+	return s, nil
+}
+
+// ApplyTo makes a server's liveness independent of the clusters, and reports
+// the size of each one in apiserver_storage_size_bytes. Call it after the last
+// ApplyTo of the EtcdOptions, with the configuration of every server in the
+// delegation chain.
+func (s *Store) ApplyTo(configs ...*server.Config) {
+	if s == nil {
+		return
+	}
+	live := healthz.NamedGroupedCheck("etcd", "etcd", func(r *http.Request) error { return s.stopped(r.Context()) })
+	for _, c := range configs {
+		for _, checks := range []*[]healthz.HealthChecker{&c.LivezChecks, &c.HealthzChecks, &c.ReadyzChecks} {
+			if i := slices.IndexFunc(*checks, func(check healthz.HealthChecker) bool { return check.Name() == live.Name() }); i >= 0 {
+				*checks = slices.Clone(*checks) // copies of a configuration share the slice
+				(*checks)[i] = live
+			}
+		}
+		if s.startedDegraded() {
+			// The boot sequence may take as long as the outage.
+			c.LivezGracePeriod = forever
+		}
+	}
+	reportSizes(s)
+}
+
+// stopped returns the error that has stopped the metaetcd client, or nil.
+// Topology reports that error even if its context has ended, so nothing waits.
+func (s *Store) stopped(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	cancel()
+	if _, err := s.meta.Topology(ctx); !errors.Is(err, context.Canceled) {
+		return err
+	}
+	return nil
+}
+
+// Close closes the metaetcd client, which releases the clock if this process
+// holds it. Call it after the server has stopped. Close may be called more than
+// once.
+func (s *Store) Close() error {
+	if s == nil {
+		return nil
+	}
+	return s.close()
+}
+
+func (s *Store) shutDown() error {
+	s.removeRoute()
+	sized.CompareAndSwap(s, nil)
+	err := s.meta.Close()
+	if s.clusters != nil {
+		err = errors.Join(err, s.clusters.Close())
+	}
+	return err
+}

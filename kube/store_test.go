@@ -1,0 +1,176 @@
+package kube_test
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apiserver/pkg/server"
+	"k8s.io/apiserver/pkg/storage"
+	"k8s.io/apiserver/pkg/storage/feature"
+	"k8s.io/apiserver/pkg/storage/storagebackend/factory"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/kube"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
+)
+
+// TestServer follows a server from a start without its first member, which
+// holds the key of upstream's health checks, to its shutdown.
+func TestServer(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for outages")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithPlacement(
+		metaetcd.Rule{Members: []string{"member-0"}},
+		metaetcd.Rule{Prefix: "/registry/pods/", Members: []string{"member-1"}},
+	))
+	other := cluster.Client(t) // another process
+	log := captureLog(t)
+	feature.DefaultFeatureSupportChecker = feature.NewDefaultFeatureSupportChecker()
+
+	var meta kube.Options
+	flags := pflag.NewFlagSet("test", pflag.ContinueOnError)
+	meta.AddFlags(flags)
+	require.NoError(t, flags.Parse([]string{"--metaetcd-config", writeConfig(t, cluster)}))
+	etcd := newEtcdOptions()
+	require.NoError(t, meta.Complete(etcd))
+	cluster.Members[0].Refuse()
+	store, err := meta.Open(ctx)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, store.Close()) })
+
+	srv := newAPIServer(t, store, etcd)
+	roles, pods := srv.resource(t, "roles"), srv.resource(t, "pods")
+	srv.AddPostStartHookOrDie("with-timeout", func(hook server.PostStartHookContext) error {
+		ctx, cancel := context.WithTimeout(hook, time.Second)
+		defer cancel()
+		if _, err := other.Get(ctx, "/registry/roles/"); err != nil {
+			t.Errorf("the hook began during the outage: %v", err)
+		}
+		return nil
+	})
+	srv.AddPostStartHookOrDie("without-timeout", func(hook server.PostStartHookContext) error {
+		return create(hook, roles, "roles", "admin", 0)
+	})
+	require.NoError(t, store.DeferPostStartHooks(srv.GenericAPIServer, "with-timeout"))
+	srv.PrepareRun()
+	srv.RunPostStartHooks(ctx)
+
+	t.Run("it is live, but not ready", func(t *testing.T) {
+		srv.await(t, "/healthz", http.StatusOK, "")
+		srv.requireLive(t)
+		srv.await(t, "/readyz", http.StatusInternalServerError, "[-]etcd-readiness")
+		srv.await(t, "/readyz/etcd-readiness", http.StatusInternalServerError, "member member-0")
+		srv.await(t, "/readyz/metaetcd-bootstrap", http.StatusInternalServerError, `["with-timeout" "without-timeout"]`)
+		require.Regexp(t, `readiness\.go:\d+\] "the meta cluster is not ready".*member member-0`, log.String())
+	})
+	t.Run("consistent lists come from the cache", func(t *testing.T) {
+		require.Eventually(t, func() bool {
+			return pods.ReadinessCheck() == nil && feature.DefaultFeatureSupportChecker.Supports(storage.RequestWatchProgress)
+		}, waitTimeout, pause)
+		for i := range 3 {
+			require.NoError(t, create(ctx, pods, "pods", fmt.Sprint("pod-", i), 0))
+			// Only a progress notification brings the cache to this revision.
+			put, err := other.Put(ctx, "/registry/pods", "outside the watched range")
+			require.NoError(t, err)
+			var list corev1.ConfigMapList
+			require.NoError(t, pods.GetList(ctx, "/pods/", storage.ListOptions{Recursive: true, Predicate: storage.Everything}, &list))
+			require.Len(t, list.Items, i+1)
+			revision, err := pods.Versioner().ParseResourceVersion(list.ResourceVersion)
+			require.NoError(t, err)
+			require.GreaterOrEqual(t, int64(revision), put.Header.Revision)
+		}
+		_, metrics := srv.get("/metrics")
+		reads := regexp.MustCompile(`(?m)^apiserver_watch_cache_consistent_read_total.*$`).FindAllString(metrics, -1)
+		require.Len(t, reads, 1)
+		require.Contains(t, reads[0], `{fallback="false",group="",resource="pods",success="true"}`)
+	})
+	t.Run("it becomes ready when the member recovers", func(t *testing.T) {
+		cluster.Members[0].Heal()
+		srv.await(t, "/readyz", http.StatusOK, "")
+		require.NoError(t, roles.Get(ctx, "/roles/admin", storage.GetOptions{}, &corev1.ConfigMap{}))
+		_, metrics := srv.get("/metrics")
+		require.Contains(t, metrics, "\nmetaetcd_up 1\n")
+		require.NotContains(t, metrics, `storage_cluster_id="etcd-0"`)
+		for _, node := range cluster.Nodes() {
+			require.Regexp(t, `apiserver_storage_size_bytes{storage_cluster_id="`+node.Name()+`"} [1-9]`, metrics)
+		}
+	})
+
+	// kube-apiserver's endpoint reconciler creates its storage like this.
+	direct, destroy, err := factory.Create(*etcd.StorageConfig.ForResource(schema.GroupResource{Resource: "masterleases"}),
+		func() runtime.Object { return &corev1.ConfigMap{} }, func() runtime.Object { return &corev1.ConfigMapList{} }, "/masterleases")
+	require.NoError(t, err)
+	defer destroy()
+	t.Run("storage without a RESTOptionsGetter uses the meta cluster", func(t *testing.T) {
+		require.NoError(t, create(ctx, direct, "masterleases", "self", 60))
+		got, err := other.Get(ctx, "/registry/masterleases/self")
+		require.NoError(t, err)
+		require.Len(t, got.Kvs, 1)
+		require.NotZero(t, got.Kvs[0].Lease)
+	})
+	t.Run("a compacted revision has expired", func(t *testing.T) {
+		revision, err := other.Revision(ctx)
+		require.NoError(t, err)
+		_, err = other.Compact(ctx, revision)
+		require.NoError(t, err)
+		for _, limit := range []int64{0, 1} { // a stream, and a page
+			predicate := storage.Everything
+			predicate.Limit = limit
+			old := storage.ListOptions{Recursive: true, Predicate: predicate, ResourceVersion: "2", ResourceVersionMatch: "Exact"}
+			err = direct.GetList(ctx, "/masterleases/", old, &corev1.ConfigMapList{})
+			require.True(t, apierrors.IsResourceExpired(err), "%v", err)
+		}
+	})
+	t.Run("errors name the unavailable member", func(t *testing.T) {
+		cluster.Members[1].Refuse()
+		defer cluster.Members[1].Heal()
+		srv.await(t, "/readyz/etcd-readiness", http.StatusInternalServerError, "member member-1")
+		srv.requireLive(t)
+		for name, request := range map[string]func(context.Context) error{
+			"create": func(ctx context.Context) error { return create(ctx, pods, "pods", "late", 0) },
+			"get": func(ctx context.Context) error {
+				return pods.Get(ctx, "/pods/unknown", storage.GetOptions{}, &corev1.ConfigMap{})
+			},
+			"list": func(ctx context.Context) error {
+				page := storage.Everything
+				page.Limit = 1 // a cache that is not ready rejects other lists itself
+				return pods.GetList(ctx, "/pods/", storage.ListOptions{Recursive: true, Predicate: page}, &corev1.ConfigMapList{})
+			},
+		} {
+			soon, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
+			err := request(soon)
+			cancel()
+			require.ErrorContains(t, err, "member member-1", name)
+		}
+		_, metrics := srv.get("/metrics")
+		require.Contains(t, metrics, `storage_cluster_id="member-0"`)
+		require.NotContains(t, metrics, `storage_cluster_id="member-1"`)
+	})
+	t.Run("it stays live without the coordinator", func(t *testing.T) {
+		cluster.Coordinator.Refuse()
+		defer cluster.Coordinator.Heal()
+		srv.await(t, "/readyz/etcd-readiness", http.StatusInternalServerError, "coordinator")
+		srv.requireLive(t)
+	})
+	t.Run("it is not live once the client has stopped", func(t *testing.T) {
+		require.NoError(t, store.Close())
+		srv.await(t, "/livez", http.StatusInternalServerError, "[-]etcd ")
+		_, metrics := srv.get("/metrics")
+		require.NotContains(t, metrics, "metaetcd_up")
+		_, err := factory.CreateProber(etcd.StorageConfig)
+		require.ErrorIs(t, err, metaetcd.ErrClosed)
+	})
+}
