@@ -5,32 +5,27 @@
 //	backend, err := storage.New(storage.Meta(meta, clientv3.Config{Endpoints: endpoints, TLS: tls}), 5*time.Minute)
 //	defer backend.Close()
 //	config.RESTOptionsGetter = backend.RESTOptions(config.RESTOptionsGetter)
+//
+// It lets a program choose the etcd client of each getter. A server that keeps
+// everything in one meta cluster needs only package [kube], which this one is
+// built on.
 package storage
 
 import (
 	"context"
-	"errors"
-	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apiserver/pkg/features"
 	"k8s.io/apiserver/pkg/registry/generic"
-	"k8s.io/apiserver/pkg/storage"
-	"k8s.io/apiserver/pkg/storage/cacher"
-	"k8s.io/apiserver/pkg/storage/etcd3"
+	"k8s.io/apiserver/pkg/registry/generic/registry"
 	"k8s.io/apiserver/pkg/storage/etcd3/metrics"
 	"k8s.io/apiserver/pkg/storage/storagebackend"
-	"k8s.io/apiserver/pkg/storage/storagebackend/factory"
-	"k8s.io/apiserver/pkg/storage/value/encrypt/identity"
-	utilfeature "k8s.io/apiserver/pkg/util/feature"
-	"k8s.io/client-go/tools/cache"
-	"k8s.io/utils/clock"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/kube"
 )
 
 // Dial returns a new client of the store, which the caller closes.
@@ -53,30 +48,33 @@ func Meta(meta *metaetcd.Client, real clientv3.Config) Dial {
 // Backend creates the storage for an API server's resources. It is safe for
 // concurrent use.
 type Backend struct {
-	dial      Dial
-	client    *kubernetes.Client // used by the compactor
-	compactor interface {
-		etcd3.Compactor
-		Stop()
-	}
+	endpoint   string // leads k8s.io/apiserver to the Dial
+	remove     func()
+	compaction time.Duration
 }
 
 // New returns a backend that compacts at the given interval, or never if it
 // is 0. kube-apiserver uses five minutes. Several processes may compact,
-// because they coordinate their turns.
+// because they coordinate their turns. In one process, backends whose clients
+// have the same endpoints share a compactor.
 func New(dial Dial, compaction time.Duration) (*Backend, error) {
-	cli, err := dial()
+	cli, err := dial() // report a bad configuration now
 	if err != nil {
 		return nil, err
 	}
-	return &Backend{dial: dial, client: cli, compactor: etcd3.NewCompactor(cli.Client, compaction, clock.RealClock{}, nil)}, nil
+	_ = cli.Close()
+	endpoint, remove, err := kube.Route(dial)
+	if err != nil {
+		return nil, err
+	}
+	return &Backend{endpoint: endpoint, remove: remove, compaction: compaction}, nil
 }
 
-// Close stops compaction. Call it after the server has stopped, which closes
-// each resource's storage.
+// Close releases the backend. Call it after the server has stopped, which
+// closes each resource's storage and stops compaction.
 func (b *Backend) Close() error {
-	b.compactor.Stop()
-	return b.client.Close()
+	b.remove()
+	return nil
 }
 
 // RESTOptions returns a getter that stores resources in this backend, each with
@@ -93,83 +91,14 @@ type restOptions struct {
 
 func (r restOptions) GetRESTOptions(resource schema.GroupResource, example runtime.Object) (generic.RESTOptions, error) {
 	opts, err := r.RESTOptionsGetter.GetRESTOptions(resource, example)
-	opts.Decorator = r.backend.cached
-	return opts, err
-}
-
-// cached is a generic.StorageDecorator. Like StorageWithCacher, it puts a watch
-// cache in front of the store.
-func (b *Backend) cached(
-	config *storagebackend.ConfigForResource,
-	resourcePrefix string,
-	keyFunc func(runtime.Object) (string, error),
-	newFunc, newListFunc func() runtime.Object,
-	attributes storage.AttrFunc,
-	triggers storage.IndexerFuncs,
-	indexers *cache.Indexers,
-) (storage.Interface, factory.DestroyFunc, error) {
-	raw, closeRaw, err := b.raw(config, newFunc, newListFunc, resourcePrefix)
 	if err != nil {
-		return nil, nil, err
+		return opts, err
 	}
-	c, err := cacher.NewCacherFromConfig(cacher.Config{
-		Storage:             raw,
-		Versioner:           storage.APIObjectVersioner{},
-		GroupResource:       config.GroupResource,
-		EventsHistoryWindow: config.EventsHistoryWindow,
-		ResourcePrefix:      resourcePrefix,
-		KeyFunc:             keyFunc,
-		NewFunc:             newFunc,
-		NewListFunc:         newListFunc,
-		GetAttrsFunc:        attributes,
-		IndexerFuncs:        triggers,
-		Indexers:            indexers,
-		Codec:               config.Codec,
-	})
-	if err != nil {
-		closeRaw()
-		return nil, nil, err
-	}
-	delegator := cacher.NewCacheDelegator(c, raw)
-	// Resources and their subresources share a storage, and each destroys it.
-	return delegator, sync.OnceFunc(func() {
-		delegator.Stop()
-		c.Stop()
-		closeRaw()
-	}), nil
-}
-
-// raw creates the uncached store, as the factory of k8s.io/apiserver does.
-func (b *Backend) raw(config *storagebackend.ConfigForResource, newFunc, newListFunc func() runtime.Object, resourcePrefix string) (storage.Interface, factory.DestroyFunc, error) {
-	cli, err := b.dial()
-	if err != nil {
-		return nil, nil, err
-	}
-	cli.KV = etcd3.NewETCDLatencyTracker(cli.KV)
-	transformer := config.Transformer
-	if transformer == nil {
-		transformer = identity.NewEncryptCheckTransformer()
-	}
-	versioner := storage.APIObjectVersioner{}
-	decoder := etcd3.NewDefaultDecoder(config.Codec, versioner)
-	unsafeDeletion := utilfeature.DefaultFeatureGate.Enabled(features.AllowUnsafeMalformedObjectDeletion)
-	if unsafeDeletion {
-		transformer = etcd3.WithCorruptObjErrorHandlingTransformer(transformer)
-		decoder = etcd3.WithCorruptObjErrorHandlingDecoder(decoder)
-	}
-	store, err := etcd3.New(cli, b.compactor, config.Codec, newFunc, newListFunc, config.Prefix, resourcePrefix,
-		config.GroupResource, transformer, config.LeaseManagerConfig, decoder, versioner)
-	if err != nil {
-		return nil, nil, errors.Join(err, cli.Close())
-	}
-	destroy := func() {
-		store.Close()
-		_ = cli.Close()
-	}
-	if unsafeDeletion {
-		return etcd3.NewStoreWithUnsafeCorruptObjectDeletion(store, config.GroupResource), destroy, nil
-	}
-	return store, destroy, nil
+	config := *opts.StorageConfig
+	config.Transport = storagebackend.TransportConfig{ServerList: []string{r.backend.endpoint}}
+	config.CompactionInterval = r.backend.compaction
+	opts.StorageConfig, opts.Decorator = &config, registry.StorageWithCacher()
+	return opts, nil
 }
 
 // Sizes makes the server report the size of each given etcd's database, as
