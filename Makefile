@@ -1,6 +1,10 @@
 # Everything here needs only Go. The race detector also needs a C compiler.
 
-MODULES := . metaetcdtest cmd/metaetcd tests tests/kubernetes tests/etcdsuite tests/robustness examples examples/apiserver sim
+MODULES := . metaetcdtest cmd/metaetcd tests tests/kubernetes tests/etcdsuite tests/robustness examples examples/apiserver kube sim
+
+# cmd/kube-apiserver is not in go.work: its replacements would apply to every
+# module, and its first build takes minutes.
+IN_KUBE_APISERVER := cd cmd/kube-apiserver && GOWORK=off
 
 GOLANGCI_LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 
@@ -19,7 +23,7 @@ QUICK := ./tests/faults ./tests/conformance ./cmd/metaetcd/... ./metaetcdtest/..
 SUITES := $(addprefix ./tests/,client recipes ownership integration)
 # A package in QUICK or SUITES that uses testing.Short must be in LONG too.
 LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance versions ownership linearizability limits) \
-	./examples/apiserver/... ./cmd/metaetcd ./internal/... ./sim/...
+	./examples/apiserver/... ./kube ./cmd/metaetcd ./internal/... ./sim/...
 TOOLING := $(addprefix ./tests/,deploy bench/... internal/...)
 
 .PHONY: help
@@ -54,10 +58,19 @@ test-releases: ## API, flags, metrics and data of the released commits (needs th
 test-install: ## go install and go get of HEAD, the pins, and make dist (needs the git history)
 	CI=1 $(TEST) ./tests/install
 
+.PHONY: kube-apiserver
+kube-apiserver: ## bin/kube-apiserver: Kubernetes' API server with --metaetcd-config
+	@cmd/kube-apiserver/build.sh bin/kube-apiserver
+
+.PHONY: test-kube-apiserver
+test-kube-apiserver: ## that server starts without a member and stops in order; the patch for forks compiles
+	$(IN_KUBE_APISERVER) $(TEST) -parallel $(P) ./...
+
 .PHONY: vet
 vet: ## type-check all modules with go vet
 	go vet $(patsubst %,./%/...,$(MODULES))
 	go vet -tags metaetcd_eager ./internal/clock
+	$(IN_KUBE_APISERVER) go vet ./...
 
 .PHONY: lint
 lint: ## run the linters of .golangci.yml, and check that go.mod files are tidy
@@ -66,10 +79,13 @@ lint: ## run the linters of .golangci.yml, and check that go.mod files are tidy
 		echo "== lint $$m"; \
 		(cd $$m && $(GOLANGCI_LINT) run --allow-parallel-runners ./...); \
 	done
+	$(IN_KUBE_APISERVER) go mod tidy -diff
+	$(IN_KUBE_APISERVER) $(GOLANGCI_LINT) run --allow-parallel-runners ./...
 
 .PHONY: tidy
-tidy: ## go mod tidy in all modules of go.work, against the working tree
+tidy: ## go mod tidy in all modules, against the working tree
 	@scripts/modules.sh tidy
+	@$(IN_KUBE_APISERVER) go mod tidy
 
 .PHONY: pin
 pin: ## make the published modules require each other at HEAD, in new commits
@@ -82,6 +98,7 @@ dist: ## archives, Debian packages and checksums in dist/ (PLATFORMS=linux/amd64
 .PHONY: fmt
 fmt: ## format the code
 	@set -e; for m in $(MODULES); do (cd $$m && $(GOLANGCI_LINT) fmt ./...); done
+	@$(IN_KUBE_APISERVER) $(GOLANGCI_LINT) fmt ./...
 
 .PHONY: cover
 cover: ## statement coverage of the library
