@@ -23,6 +23,6 @@ contents:
   - { expand: true, src: "${STAGE}/completions/metaetcd.bash", dst: /usr/share/bash-completion/completions/metaetcd }
   - { expand: true, src: "${STAGE}/completions/metaetcd.zsh", dst: /usr/share/zsh/vendor-completions/_metaetcd }
   - { expand: true, src: "${STAGE}/completions/metaetcd.fish", dst: /usr/share/fish/vendor_completions.d/metaetcd.fish }
-  - { expand: true, src: "${STAGE}/deploy", dst: /usr/share/metaetcd/ }
+  - { expand: true, src: "${STAGE}/deploy", dst: /usr/share/metaetcd, type: tree }
   - { expand: true, src: "${STAGE}/LICENSE", dst: /usr/share/doc/metaetcd/copyright }
   - { expand: true, src: "${STAGE}/*.md", dst: /usr/share/doc/metaetcd/ }

@@ -62,6 +62,7 @@ func inspectPackage(t *testing.T, deb string) {
 	root.run("dpkg-deb", "--raw-extract", deb, ".")
 	require.Contains(t, root.run("usr/bin/metaetcd", "version"), "v1.2.3-rc.1")
 	root.run("test", "-x", "usr/share/metaetcd/certificates.sh")
+	require.Equal(t, here.read("deploy/prometheus/alerts.yaml"), root.read("usr/share/metaetcd/prometheus/alerts.yaml"))
 
 	for _, unit := range []string{"metaetcd.service", "metaetcd-coordinator.service", "metaetcd-member@.service"} {
 		text := root.read("usr/lib/systemd/system/" + unit)
