@@ -15,39 +15,17 @@ import (
 // version is set through the linker by `make dist` and the Dockerfile.
 var version string
 
-// develVersion is the go command's version of a module built from a directory.
-const develVersion = "(devel)"
-
-// Version returns the version of this binary: that of its release, the module
-// version that `go install` resolved, or the commit of the checkout.
+// Version returns the version of this binary. Unless the linker has set one, it
+// is the module's version, which the go command derives from the commit.
 func Version() string {
 	if version != "" {
 		return version
 	}
 	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return develVersion
+	if !ok || info.Main.Version == "" {
+		return "(devel)"
 	}
-	return versionOf(info)
-}
-
-func versionOf(info *debug.BuildInfo) string {
-	if v := info.Main.Version; v != "" && v != develVersion {
-		return v
-	}
-	var commit, dirty string
-	for _, s := range info.Settings {
-		switch {
-		case s.Key == "vcs.revision":
-			commit = s.Value
-		case s.Key == "vcs.modified" && s.Value == "true":
-			dirty = ".dirty"
-		}
-	}
-	if commit == "" {
-		return develVersion
-	}
-	return fmt.Sprintf("devel+%.12s%s", commit, dirty)
+	return info.Main.Version
 }
 
 // Command returns `metaetcd version`.
