@@ -66,6 +66,22 @@ kube-apiserver: ## bin/kube-apiserver: Kubernetes' API server with --metaetcd-co
 test-kube-apiserver: ## that server starts without a member and stops in order; the patch for forks compiles
 	$(IN_KUBE_APISERVER) $(TEST) -parallel $(P) ./...
 
+# KUBE_BIN is the directory of Kubernetes' own binaries; by default they are in
+# PATH. The check comes before the build of the linked server, which is long.
+STOCK_DIR = $(if $(KUBE_BIN),$(abspath $(KUBE_BIN))/)
+need-stock = for name in $(1); do command -v "$(STOCK_DIR)$$name" >/dev/null || { \
+	echo "$$name is not in $(or $(KUBE_BIN),PATH). Install Kubernetes' binaries, and name their directory:"; \
+	echo "  micromamba create -p DIR -c conda-forge kubernetes-server"; \
+	echo "  make $@ KUBE_BIN=DIR/bin"; exit 1; } >&2; done
+KUBE_FLAGS = -metaetcd "$(CURDIR)/bin/metaetcd" -linked "$(CURDIR)/bin/kube-apiserver" -kube-bin "$(STOCK_DIR)"
+
+.PHONY: test-kube
+test-kube: ## docs/kubernetes.md on real control planes, under faults (KUBE_BIN=dir KUBE='-run Stock')
+	@$(call need-stock,kube-apiserver kube-controller-manager kube-scheduler)
+	@$(MAKE) --no-print-directory kube-apiserver $(if $(KUBE),,test-kube-apiserver)
+	go build -o bin/metaetcd ./cmd/metaetcd
+	$(TEST) -v ./tests/kubernetes/controlplane $(KUBE) $(KUBE_FLAGS)
+
 .PHONY: vet
 vet: ## type-check all modules with go vet
 	go vet $(patsubst %,./%/...,$(MODULES))
@@ -160,6 +176,12 @@ bench-scale: ## 1 to 8 members on throttled disks, three writing processes (Linu
 .PHONY: bench-kubernetes
 bench-kubernetes: ## an API server's storage layer (BENCH=-help)
 	@cd tests/kubernetes && go run ./bench $(BENCH)
+
+.PHONY: bench-kube
+bench-kube: ## three kube-apiservers on one etcd, overrides and four members (as bench-scale; BENCH=-help)
+	@$(if $(filter -stock,$(BENCH)),$(call need-stock,kube-apiserver),$(MAKE) --no-print-directory kube-apiserver)
+	@go build -o bin/metaetcd ./cmd/metaetcd
+	@go run ./tests/kubernetes/controlplane/bench $(KUBE_FLAGS) $(BENCH)
 
 .PHONY: bench-processes
 bench-processes: ## one writer and up to 50 nearly idle processes (PROCESSES=-help)

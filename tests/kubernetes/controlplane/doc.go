@@ -1,0 +1,11 @@
+// Package controlplane runs a Kubernetes control plane on loopback: API
+// servers, kube-controller-manager and kube-scheduler, and a load of node
+// leases, pods and events.
+//
+// Its tests follow the procedures of docs/kubernetes.md, and its bench command
+// compares stores. Both need binaries that take long to build, so the tests
+// skip unless make gives them their paths:
+//
+//	make test-kube KUBE_BIN=DIR
+//	make bench-kube
+package controlplane

@@ -1,0 +1,48 @@
+package controlplane
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+func pod(name, version, request string) *metav1.PartialObjectMetadata {
+	return &metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{
+		Name: name, ResourceVersion: version, Annotations: map[string]string{requestAnnotation: request},
+	}}
+}
+
+func TestLedgerAllowsOnlyWhatRequestsExplain(t *testing.T) {
+	failed := errors.New("failed")
+	states := map[string][]metav1.PartialObjectMetadata{
+		"absent":    nil,
+		"created":   {*pod("a", "1", "create")},
+		"updated":   {*pod("a", "2", "update")},
+		"rewritten": {*pod("a", "3", "create")},
+	}
+	a := pod("a", "", "")
+	for name, c := range map[string]struct {
+		then    func(*Ledger)
+		allowed []string
+	}{
+		"nothing":       {func(*Ledger) {}, []string{"created"}},
+		"update":        {func(l *Ledger) { l.wrote(Pods, a, pod("a", "2", ""), "update", nil) }, []string{"updated"}},
+		"failed update": {func(l *Ledger) { l.wrote(Pods, a, nil, "update", failed) }, []string{"created", "updated"}},
+		"delete":        {func(l *Ledger) { l.deleted(Pods, a, nil) }, []string{"absent"}},
+		"failed delete": {func(l *Ledger) { l.deleted(Pods, a, failed) }, []string{"absent", "created", "rewritten"}},
+		"reused":        {func(l *Ledger) { l.wrote(Leases, a, pod("a", "1", ""), "create", nil) }, nil},
+	} {
+		var l Ledger
+		l.wrote(Pods, a, pod("a", "1", ""), "create", nil)
+		c.then(&l)
+		var allowed []string
+		for state, list := range states {
+			if l.Verify(Pods, list) == nil {
+				allowed = append(allowed, state)
+			}
+		}
+		require.ElementsMatch(t, c.allowed, allowed, name)
+	}
+}
