@@ -1,0 +1,152 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/metaetcd/metaetcd/tests/internal/load"
+	"github.com/metaetcd/metaetcd/tests/internal/throttle"
+	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
+)
+
+// lightPause is the time between the requests of a writer at light load. Each
+// API server then has one writer.
+const lightPause = 20 * time.Millisecond
+
+// A request of the second load writes twice the bytes. With all writers, those
+// that wait for a single etcd would run into its request timeout.
+var loads = []struct {
+	name    string
+	mix     controlplane.Mix
+	divisor int // of the number of writers
+}{{"mixed", controlplane.Mixed, 1}, {"mostly pods", controlplane.MostlyPods, 2}}
+
+// result holds the measurements of one store.
+type result struct {
+	store string
+	light *sample
+	heavy []*sample // by index in loads
+}
+
+// sample is what happened during one measurement.
+type sample struct {
+	*controlplane.Stats
+	elapsed time.Duration
+	cpu     float64          // busy processors, on average
+	written map[string]int64 // bytes, by etcd
+}
+
+func (s *sample) rate() float64 { return float64(s.All().Count()) / s.elapsed.Seconds() }
+
+// run holds the processes of one store.
+type run struct {
+	*options
+	dir, logs string
+	disks     *throttle.Disks
+	load      *controlplane.Load
+	cleanups  []func() error
+}
+
+func (r *run) atEnd(cleanup func() error) { r.cleanups = append(r.cleanups, cleanup) }
+
+func (o *options) measure(ctx context.Context, s store, disks *throttle.Disks) (_ *result, err error) {
+	r := &run{options: o, disks: disks}
+	defer func() {
+		for _, cleanup := range slices.Backward(r.cleanups) {
+			err = errors.Join(err, cleanup())
+		}
+	}()
+	if err := r.start(ctx, s); err != nil {
+		return nil, err
+	}
+	res := &result{store: s.name}
+	if res.light, err = r.apply(ctx, controlplane.Mixed, servers, lightPause, throttle.Limits{}, o.light/4, o.light); err != nil {
+		return nil, err
+	}
+	for _, l := range loads {
+		heavy, err := r.apply(ctx, l.mix, o.writers/l.divisor, 0, o.limits, o.warmup, o.duration)
+		if err != nil {
+			return nil, err
+		}
+		res.heavy = append(res.heavy, heavy)
+	}
+	return res, nil
+}
+
+// start starts the store and the API servers, and prepares the load. The disks
+// have no limits yet.
+func (r *run) start(ctx context.Context, s store) (err error) {
+	r.atEnd(r.disks.Remove)
+	if r.dir, err = os.MkdirTemp("", "metaetcd-bench-"); err != nil {
+		return err
+	}
+	r.atEnd(func() error { return os.RemoveAll(r.dir) })
+	if r.logs = r.dir; r.options.logs != "" {
+		r.logs = filepath.Join(r.options.logs, s.name)
+	}
+	if err := os.MkdirAll(r.logs, 0o700); err != nil {
+		return err
+	}
+	flags, err := s.start(r, ctx)
+	if err != nil {
+		return err
+	}
+	plane, err := controlplane.New(r.dir, r.logs, servers)
+	if err != nil {
+		return err
+	}
+	r.atEnd(func() error { plane.Kill(); return nil })
+	if err := plane.Start(ctx, func(i int) []string { return append([]string{r.apiserver}, flags(i)...) }); err != nil {
+		return err
+	}
+	r.load, err = plane.NewLoad(ctx, r.writers, r.namespaces)
+	return err
+}
+
+// apply runs a load under limits, and measures it after the warmup.
+func (r *run) apply(ctx context.Context, mix controlplane.Mix, writers int, pause time.Duration, limits throttle.Limits, warmup, d time.Duration) (_ *sample, err error) {
+	stop := r.load.Start(ctx, mix, writers, pause)
+	defer func() {
+		err = errors.Join(err, r.disks.Lift())
+		stop()
+	}()
+	if err := errors.Join(r.disks.Limit(limits), sleep(ctx, warmup)); err != nil {
+		return nil, err
+	}
+	before, err := r.disks.Written()
+	if err != nil {
+		return nil, err
+	}
+	r.load.Reset()
+	began, cpu := time.Now(), load.StartCPU()
+	if err := sleep(ctx, d); err != nil {
+		return nil, err
+	}
+	s := &sample{Stats: r.load.Stats(), elapsed: time.Since(began), cpu: cpu.Busy()}
+	if s.written, err = r.disks.Written(); err != nil {
+		return nil, err
+	}
+	for name := range s.written {
+		s.written[name] -= before[name]
+	}
+	if s.All().Count() == 0 {
+		return nil, errors.Join(fmt.Errorf("no request succeeded in %s", d), s.FirstError)
+	}
+	return s, nil
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
