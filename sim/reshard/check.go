@@ -1,0 +1,139 @@
+package main
+
+import "fmt"
+
+// History is what the checks know and no process does.
+type History struct {
+	current   *Topology         // the last one that has committed
+	clocks    map[int]*Topology // by epoch
+	lastEpoch int               // of the last clock
+	committed map[int]bool      // by stamp
+	returned  int               // the highest revision that a caller may have seen
+	expected  [keys]int         // the keys' values on a single store
+
+	violation string // the first one
+	Counts
+}
+
+// Counts shows what runs have covered.
+type Counts struct {
+	writes, rebuilds, switches, aborts, homeMoves int
+}
+
+func (c *Counts) add(o Counts) {
+	c.writes += o.writes
+	c.rebuilds += o.rebuilds
+	c.switches += o.switches
+	c.aborts += o.aborts
+	c.homeMoves += o.homeMoves
+}
+
+func (h *History) fail(format string, args ...any) {
+	if h.violation == "" {
+		h.violation = fmt.Sprintf(format, args...)
+	}
+}
+
+// checkCommit is called when a write commits. Its caller may learn that at any
+// time, so it counts as acknowledged.
+func (h *History) checkCommit(s Stamp) {
+	switch {
+	case h.committed[s.n]:
+		h.fail("stamp: %d commits twice", s.n)
+	case s.topology != h.clocks[s.epoch], s.topology != h.current:
+		h.fail("layout: stamp %d of epoch %d commits with version %d in the period of version %d", s.n, s.epoch, s.topology.version, h.current.version)
+	case s.n <= h.current.first:
+		h.fail("revision: stamp %d commits in a period that begins at %d", s.n, h.current.first)
+	}
+	h.committed[s.n], h.returned = true, max(h.returned, s.n)
+	h.writes++
+}
+
+// checkClock is called when a clock is created.
+func (h *History) checkClock(epoch, base int, t *Topology) {
+	switch {
+	case h.clocks[epoch] != nil:
+		h.fail("epoch: %d has two clocks", epoch)
+	case epoch < h.lastEpoch:
+		h.fail("epoch: %d has a clock after %d", epoch, h.lastEpoch)
+	case t != h.current:
+		h.fail("layout: epoch %d has version %d after version %d has committed", epoch, t.version, h.current.version)
+	case base < h.returned:
+		h.fail("revision: the clock goes back from %d to %d", h.returned, base)
+	}
+	h.clocks[epoch], h.lastEpoch = t, epoch
+	h.rebuilds++
+}
+
+// checkRaise is called when a rebuild writes a member's epoch. A released
+// process omits the top bit, and no process could parse the result.
+func (p *Process) checkRaise(m *Member, epoch int) {
+	if p.released && epoch > reshardedEpochs && p.enabled(setsTopBit) {
+		p.fail("malformed: a released process stores epoch %d on %v without the top bit", epoch, m)
+	}
+}
+
+// checkTopology is called when a topology commits.
+func (h *History) checkTopology(t *Topology) {
+	switch {
+	case t.version != h.current.version+1:
+		h.fail("layout: version %d commits after version %d", t.version, h.current.version)
+	case t.first <= h.returned:
+		h.fail("revision: a period begins at %d after %d was returned", t.first, h.returned)
+	case t.stage == purging:
+		h.switches++
+	case t.stage == aborting:
+		h.aborts++
+	}
+	if t.home != h.current.home {
+		h.homeMoves++
+	}
+	h.current = t
+}
+
+// checkKeys is called after every request. Each key must be right on its owner,
+// unless a decided part is still to be applied there. Without a move, no
+// other member of the layout has it.
+func (w *World) checkKeys() {
+	t := w.current
+	for key, m := range t.layout {
+		if m.values[key] != w.expected[key] && (m.lock == nil || m.lock.stamp == 0) {
+			w.fail("data: key %d is %d on its owner %v, want %d", key, m.values[key], m, w.expected[key])
+		}
+		if t.stage != settled {
+			continue
+		}
+		for _, other := range t.layout {
+			if other != m && other.values[key] != 0 {
+				w.fail("stray: key %d is on %v after the move", key, other)
+			}
+		}
+	}
+}
+
+// checkRecovery runs once faults have stopped. A process that knows only the
+// first topology must get a clock, finish the move, and write every key.
+func (w *World) checkRecovery() {
+	p := w.newProcess("last", w.original)
+	for range 3*w.current.version + 20 {
+		p.attempt(func() {
+			for _, m := range p.members() {
+				p.resolve(m)
+			}
+			p.move()
+		})
+		if p.topology != w.current || p.topology.stage != settled {
+			continue
+		}
+		before := w.writes
+		p.attempt(func() {
+			for key := range keys {
+				p.put(key)
+			}
+		})
+		if w.writes == before+keys {
+			return
+		}
+	}
+	w.fail("liveness: no writes in version %d (%s), with the clock in epoch %d", w.current.version, w.current.stage, w.coord.epoch)
+}

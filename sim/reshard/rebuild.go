@@ -1,0 +1,172 @@
+package main
+
+var (
+	epochNamesLayout = newRule("epochLayout", "a process adopts an epoch only together with its layout")
+	checksBefore     = newRule("checkBefore", "a rebuild reads the members' topology records before it claims an epoch")
+	checksAfter      = newRule("checkAfter", "a rebuild reads them again after it has raised the members")
+	skipsFreezes     = newRule("evenEpochs", "a rebuild never claims the epoch of a freeze")
+	dropsLowClaim    = newRule("dropClaim", "a rebuild removes a claim that the first freeze has overtaken")
+	fencesFirst      = newRule("firstFence", "a rebuild raises the fences to the first revision of the period")
+	neverDowngrades  = newRule("noDowngrade", "a member's topology record is replaced only by a later version")
+
+	setsTopBit = newRule("topBit", "a released process cannot parse a member's epoch from the first freeze on")
+	marksClock = newRule("markClock", "a released process cannot parse the coordinator's record of such an epoch")
+	marksClaim = newRule("markClaim", "a released process cannot parse the claim of such an epoch")
+)
+
+// parse abandons the attempt if the process is a released one, and the rule
+// hides the epoch from it.
+func (p *Process) parse(epoch int, hiddenBy *Rule) { require(!p.malformed(epoch, hiddenBy)) }
+
+func (p *Process) malformed(epoch int, hiddenBy *Rule) bool {
+	return p.released && epoch > reshardedEpochs && p.enabled(hiddenBy)
+}
+
+// sync adopts the coordinator's epoch, after a rebuild if there is no clock.
+func (p *Process) sync() {
+	var c Coordinator
+	p.call(coordinator, "read clock", func() { c = p.coord })
+	if c.epoch == 0 {
+		c = p.rebuild()
+	}
+	p.parse(c.epoch, marksClock)
+	if p.enabled(epochNamesLayout) {
+		p.follow(c.topology)
+	}
+	p.epoch = c.epoch
+}
+
+// follow abandons the attempt if t is later than the process's topology, and
+// moves the process to t.
+func (p *Process) follow(t *Topology) {
+	if !p.released && t != nil && t.version > p.topology.version {
+		p.topology = t
+		panic(abandoned{})
+	}
+}
+
+// rebuild creates a clock, and returns the coordinator's data with it or with
+// the clock of another process.
+func (p *Process) rebuild() (c Coordinator) {
+	p.nonces++
+	nonce := p.nonces
+	p.call(coordinator, "name incarnation", func() {
+		if p.coord.incarnation == 0 {
+			p.coord.incarnation = nonce
+		}
+		c = p.coord
+	})
+	if c.epoch != 0 {
+		return c
+	}
+	incarnation, t := c.incarnation, p.topology
+	p.awaitThaw()
+	if p.enabled(checksBefore) {
+		p.prepare()
+	}
+	epoch := p.claim(incarnation)
+	for _, m := range p.members() {
+		p.try(m, "raise epoch", func() bool {
+			if m.epoch > epoch || p.malformed(m.epoch, setsTopBit) {
+				return false
+			}
+			p.checkRaise(m, epoch)
+			m.epoch = epoch
+			return true
+		})
+	}
+	if p.enabled(checksAfter) {
+		p.prepare()
+	}
+	base := p.base(epoch)
+	p.try(coordinator, "create clock", func() bool {
+		if p.coord.incarnation == incarnation && p.coord.epoch == 0 {
+			p.checkClock(epoch, base, t)
+			p.coord.epoch, p.coord.clock, p.coord.topology = epoch, base, t
+		}
+		c = p.coord
+		return c.epoch != 0
+	})
+	return c
+}
+
+// awaitThaw waits for the freezer's note to go, and removes it after a while.
+func (p *Process) awaitThaw() {
+	if p.released {
+		return
+	}
+	for polls, note := 0, true; note; polls++ {
+		p.call(coordinator, "read note", func() {
+			p.coord.note = p.coord.note && polls < p.maxPolls
+			note = p.coord.note
+		})
+	}
+}
+
+// prepare follows a later topology if a member has one. Otherwise it completes
+// the process's version on all members.
+func (p *Process) prepare() {
+	if p.released {
+		return
+	}
+	t := p.topology
+	var incomplete []*Member
+	for _, m := range p.members() {
+		now := p.read(m, "read topology")
+		p.follow(now.topology)
+		if now.topology != t || now.fence < t.first {
+			incomplete = append(incomplete, m)
+		}
+	}
+	for _, m := range incomplete {
+		p.call(m, "put topology", func() {
+			if m.topology == nil || m.topology.version < t.version || !p.enabled(neverDowngrades) {
+				m.topology = t
+			}
+			if p.enabled(fencesFirst) {
+				m.fence = max(m.fence, t.first)
+			}
+		})
+	}
+}
+
+// claim returns the epoch claimed in an incarnation, and claims one if there is
+// none.
+func (p *Process) claim(incarnation int) (epoch int) {
+	highest := 0
+	for _, m := range p.members() {
+		highest = max(highest, p.read(m, "read epoch").epoch)
+		p.parse(highest, setsTopBit)
+	}
+	next := highest + 1
+	if isFreeze(next) && !p.released && p.enabled(skipsFreezes) {
+		next++
+	}
+	p.try(coordinator, "claim", func() bool {
+		if p.coord.incarnation == incarnation && p.coord.claim == 0 {
+			p.coord.claim = next
+		}
+		epoch = p.coord.claim
+		return p.coord.incarnation == incarnation
+	})
+	p.parse(epoch, marksClaim)
+	if epoch < highest && p.enabled(dropsLowClaim) {
+		p.call(coordinator, "drop claim", func() {
+			if p.coord.incarnation == incarnation && p.coord.epoch == 0 {
+				p.coord.incarnation, p.coord.claim = 0, 0
+			}
+		})
+	}
+	require(epoch >= highest)
+	return epoch
+}
+
+// base returns the highest stamp or fence. All members must be in the epoch.
+func (p *Process) base(epoch int) (base int) {
+	for _, m := range p.members() {
+		now := p.read(m, "read base")
+		require(now.epoch == epoch)
+		base = max(base, now.fence, now.highest)
+	}
+	return base
+}
