@@ -139,6 +139,7 @@ held: canary ## the same with processes that acquire the clock at every opportun
 .PHONY: sim
 sim: ## simulate the protocol (SIM='-n 20000 -x 30 -f xNote' removes a rule)
 	@cd sim && go run . $(or $(SIM),-n 2000 -x 30 -maxloss 2)
+	@$(if $(SIM),,cd sim && go run ./reshard)
 
 .PHONY: kubernetes
 kubernetes: ## Kubernetes' own storage tests, on a plain etcd and on a meta cluster
