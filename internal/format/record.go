@@ -63,6 +63,7 @@ const (
 	KindHeld
 	KindTxn
 	KindImport
+	KindMove
 	KindUnknown
 )
 
@@ -90,6 +91,8 @@ func KindOf(key []byte) KeyKind {
 		return KindTopology
 	case s == KeyImport:
 		return KindImport
+	case s == KeyMove:
+		return KindMove
 	case len(s) > len(attachedPrefix)+8 && s[:len(attachedPrefix)] == attachedPrefix:
 		return KindAttached
 	case len(s) == len(leasePrefix)+8 && s[:len(leasePrefix)] == leasePrefix:
@@ -155,9 +158,7 @@ func Infinity() []byte { return binary.BigEndian.AppendUint64(make([]byte, 0, 8)
 // Pair encodes an epoch and a number as 16 bytes that sort by epoch, then by
 // number. It is the value of the fence and the prefix of the clock record.
 func Pair(epoch, n int64) []byte {
-	b := make([]byte, 0, 16)
-	b = binary.BigEndian.AppendUint64(b, uint64(epoch))
-	return binary.BigEndian.AppendUint64(b, uint64(n))
+	return binary.BigEndian.AppendUint64(appendEpoch(make([]byte, 0, 16), epoch), uint64(n))
 }
 
 // ParsePair decodes Pair.
@@ -165,8 +166,8 @@ func ParsePair(b []byte) (epoch, n int64, err error) {
 	if len(b) != 16 {
 		return 0, 0, fmt.Errorf("%w: pair of %d bytes", ErrMalformed, len(b))
 	}
-	epoch, n = int64(binary.BigEndian.Uint64(b)), int64(binary.BigEndian.Uint64(b[8:]))
-	if epoch < 0 || n < 0 {
+	epoch, ok := parseEpoch(b)
+	if n = int64(binary.BigEndian.Uint64(b[8:])); !ok || n < 0 {
 		return 0, 0, fmt.Errorf("%w: pair of %#x", ErrMalformed, b)
 	}
 	return epoch, n, nil
@@ -183,8 +184,7 @@ type ClockRecord struct {
 
 // Value encodes the record: 24 bytes, ordered by epoch, then by the highest stamp.
 func (c ClockRecord) Value() []byte {
-	b := make([]byte, 0, 24)
-	b = binary.BigEndian.AppendUint64(b, uint64(c.Epoch))
+	b := appendEpoch(make([]byte, 0, 24), c.Epoch)
 	b = binary.BigEndian.AppendUint64(b, uint64(c.Highest))
 	return binary.BigEndian.AppendUint64(b, uint64(c.Closed))
 }

@@ -194,6 +194,7 @@ func TestParsersRejectMalformed(t *testing.T) {
 		"a pair":             Pair(1, 2),
 		"a byte more":        append(ClockRecord{1, 2, 3}.Value(), 0),
 		"an infinite epoch":  append(Infinity(), Pair(1, 2)...),
+		"a marked low epoch": append(append([]byte{0x80}, Number(1)[1:]...), Pair(1, 2)...),
 		"an infinite stamp":  append(append(Number(1), Infinity()...), Number(1)...),
 		"an infinite closed": append(Pair(1, 2), Infinity()...),
 	} {

@@ -9,7 +9,7 @@ import (
 )
 
 // The versions of the storage format, which covers the header and all reserved
-// records. They differ only in where they place keys, so a release must not
+// records. They differ in where they place keys, so a release must not
 // open a meta cluster whose format it does not know.
 const (
 	// TopologyFormat places a key that equals a sharding prefix without its
@@ -19,6 +19,8 @@ const (
 	TopologyFormatNamed = 3
 	// TopologyFormatRules adds placement rules to TopologyFormatNamed.
 	TopologyFormatRules = 4
+	// TopologyFormatResharded adds versions of the layout; see Resharding.
+	TopologyFormatResharded = 5
 )
 
 // TopologyFormatFor returns the format for a new meta cluster: the oldest that
@@ -34,10 +36,12 @@ func TopologyFormatFor(segments, rules int) int {
 }
 
 // KnownFormats names the formats that this version can read.
-const KnownFormats = "2 to 4"
+const KnownFormats = "2 to 5"
 
 // KnowsFormat reports whether this version can read a format.
-func KnowsFormat(format int) bool { return TopologyFormat <= format && format <= TopologyFormatRules }
+func KnowsFormat(format int) bool {
+	return TopologyFormat <= format && format <= TopologyFormatResharded
+}
 
 // ErrTopologyFormat reports a member that another version of metaetcd has
 // initialized.
@@ -60,6 +64,8 @@ type TopologyRecord struct {
 	CoordinatorID uint64 `json:"coordinator_id,string"` // cluster ID of the coordinator
 
 	Placement []TopologyRule `json:"placement,omitempty"` // in canonical order
+
+	Resharding *Resharding `json:"resharding,omitempty"`
 }
 
 // TopologyRule is a placement rule; see keyspace.Rule.
@@ -130,8 +136,8 @@ func ParseTopology(b []byte) (TopologyRecord, error) {
 	if t.Slots < 1 || t.Segments < 0 || len(t.Members) == 0 {
 		return TopologyRecord{}, fmt.Errorf("%w: topology with %d slots, %d segments, %d members", ErrMalformed, t.Slots, t.Segments, len(t.Members))
 	}
-	if (t.Format == TopologyFormatRules) != (len(t.Placement) > 0) {
-		return TopologyRecord{}, fmt.Errorf("%w: topology of format %d with %d placement rules", ErrMalformed, t.Format, len(t.Placement))
+	if err := t.checkResharding(); err != nil {
+		return TopologyRecord{}, err
 	}
 	if err := t.checkNumbers(); err != nil {
 		return TopologyRecord{}, err

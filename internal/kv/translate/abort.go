@@ -24,7 +24,7 @@ type Hold struct {
 func AbortRequest(id format.TxnID, epoch int64) *pb.TxnRequest {
 	key := format.TxnKey(id)
 	return &pb.TxnRequest{
-		Compare: append(inEpoch(epoch), request.CreateIs(key, 0)),
+		Compare: append(request.InEpoch(epoch), request.CreateIs(key, 0)),
 		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: format.Decision{Aborted: true, Epoch: epoch}.Value()}), PutManifest()},
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: key}), request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})},
 	}
@@ -55,7 +55,7 @@ func DecodeAbort(resp *pb.TxnResponse) (*format.Decision, error) {
 // send it. closed is a revision that the sender knows to be closed. The hold
 // must have at most MaxCompares slots.
 func (hold Hold) Release(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnRequest {
-	cs := append(heldBy(hold.Holder, hold.Whole, hold.Slots), inEpoch(epoch)...)
+	cs := append(heldBy(hold.Holder, hold.Whole, hold.Slots), request.InEpoch(epoch)...)
 	ops := releaseLeases(hold.Holder, hold.Leases)
 	if hold.Whole {
 		ops = append(ops, freeMember())

@@ -106,7 +106,7 @@ func (b *Batch) bounds() (low, high int64) {
 // raises the clock record to the highest of them.
 func (b *Batch) Request() *pb.TxnRequest {
 	low, high := b.bounds()
-	guards := inEpoch(b.Epoch) // abandoned stamps ignore the fence and lock
+	guards := request.InEpoch(b.Epoch) // abandoned stamps ignore the fence and lock
 	if len(b.Ops) > 0 {
 		guards = guardMember(b.Epoch, low)
 	}
@@ -147,7 +147,7 @@ func (b *Batch) flatten(req *pb.TxnRequest, entries []format.Mark, shared Shared
 // fence below low and is not locked.
 func guardMember(epoch, low int64) []*pb.Compare {
 	return []*pb.Compare{
-		request.ValueAbove([]byte(format.KeyFence), format.Number(epoch)),
+		request.ValueAbove([]byte(format.KeyFence), format.EpochPrefix(epoch)),
 		request.ValueBelow([]byte(format.KeyFence), format.Pair(epoch, low)),
 		request.ValueIs([]byte(format.KeyLock), nil),
 	}
@@ -157,7 +157,7 @@ func guardMember(epoch, low int64) []*pb.Compare {
 // and reads the fence, which holds the member's epoch.
 func ifEpoch(epoch int64, ops []*pb.RequestOp) *pb.RequestOp {
 	return request.Txn(&pb.TxnRequest{
-		Compare: inEpoch(epoch),
+		Compare: request.InEpoch(epoch),
 		Success: ops,
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})},
 	})
@@ -259,7 +259,7 @@ func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
 	entries = append(entries, format.MarksOf(format.MarkAbandoned, b.Abandoned...)...)
 	_, high := b.bounds()
 	req := &pb.TxnRequest{
-		Compare: inEpoch(b.Epoch),
+		Compare: request.InEpoch(b.Epoch),
 		Success: []*pb.RequestOp{PutManifest(entries...), raiseClock(b.Epoch, high, b.Closed)},
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})},
 	}

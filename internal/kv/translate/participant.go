@@ -83,7 +83,7 @@ func heldBy(h format.Holder, whole bool, slots []int) []*pb.Compare {
 // Lock builds the request that locks the participant for h, provided that none
 // of it is locked, and reads the state needed to evaluate the transaction.
 func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
-	cs := append(inEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil))
+	cs := append(request.InEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil))
 	then := s.lockFor(h)
 	if s.Whole {
 		cs = append(cs, slotsFree())
@@ -145,7 +145,7 @@ func (s *Participant) release(h format.Holder, stamp, epoch int64) []*pb.Request
 		fence := format.Pair(epoch, stamp)
 		ops = append(ops, freeMember(), request.Txn(&pb.TxnRequest{
 			// In a later epoch, nothing below the stamp can commit anyway.
-			Compare: []*pb.Compare{request.ValueAbove([]byte(format.KeyFence), format.Number(epoch)), request.ValueBelow([]byte(format.KeyFence), fence)},
+			Compare: []*pb.Compare{request.ValueAbove([]byte(format.KeyFence), format.EpochPrefix(epoch)), request.ValueBelow([]byte(format.KeyFence), fence)},
 			Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(format.KeyFence), Value: fence})},
 		}))
 	}
@@ -161,7 +161,7 @@ func (s *Participant) release(h format.Holder, stamp, epoch int64) []*pb.Request
 // member could starve.
 func (s *Participant) Claim(epoch int64, h format.Holder) *pb.TxnRequest {
 	return &pb.TxnRequest{
-		Compare: append(inEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil)),
+		Compare: append(request.InEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil)),
 		Success: grouped(s.claims(h), s.maxOps),
 		Failure: readFenceAndLock(),
 	}
@@ -178,7 +178,7 @@ func (s *Participant) claims(h format.Holder) []*pb.RequestOp {
 // Read builds the request that reads a claimed participant, provided that no
 // slot is still locked.
 func (s *Participant) Read(epoch int64, h format.Holder) *pb.TxnRequest {
-	req := &pb.TxnRequest{Compare: append(append(inEpoch(epoch), slotsFree()), s.held(h)...), Failure: readFenceAndLock()}
+	req := &pb.TxnRequest{Compare: append(append(request.InEpoch(epoch), slotsFree()), s.held(h)...), Failure: readFenceAndLock()}
 	if !s.Chunked {
 		req.Success = grouped(s.reads(), s.maxOps)
 	}
@@ -243,14 +243,6 @@ func (s *Participant) reads() []*pb.RequestOp {
 // its own guards.
 func readFenceAndLock() []*pb.RequestOp {
 	return []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}), request.Range(&pb.RangeRequest{Key: []byte(format.KeyLock)})}
-}
-
-// inEpoch returns compares that hold while the member is in epoch.
-func inEpoch(epoch int64) []*pb.Compare {
-	return []*pb.Compare{
-		request.ValueAbove([]byte(format.KeyFence), format.Number(epoch)),
-		request.ValueBelow([]byte(format.KeyFence), format.Number(epoch+1)),
-	}
 }
 
 // Locked is the result of an attempt to lock a participant, including the state

@@ -367,7 +367,7 @@ func (p *part) decide(h format.Holder, at commitInfo, l *Locked, others []format
 	if p.participant.Pinned {
 		held = p.participant.pins(l, at.first)
 	}
-	cs := append([]*pb.Compare{request.ValueAbove(fence, format.Number(at.epoch)), below, request.CreateIs(key, 0)}, held...)
+	cs := append([]*pb.Compare{request.ValueAbove(fence, format.EpochPrefix(at.epoch)), below, request.CreateIs(key, 0)}, held...)
 	ops := append(p.ops, p.trailer(h, at, 0)...)
 	if len(others) > 0 {
 		d := format.Decision{Stamp: at.first, Parts: others}
