@@ -29,6 +29,8 @@
 //   - The first stamp of an epoch is above every stamp that committed, and
 //     every fence that was raised, before that epoch. Stamps of older epochs
 //     can no longer commit.
+//   - Every epoch belongs to one version of the topology, and a Clock adopts
+//     only those of its own (freeze.go).
 //
 // See docs/architecture/clock.md and held-clock.md.
 package clock
@@ -111,6 +113,8 @@ type Config struct {
 	// learns of requests for the clock. If it is nil, this process neither
 	// holds the clock nor monitors other holders.
 	Watches pb.WatchClient
+
+	Layout Layout
 
 	ClusterID     uint64 // the meta cluster's id
 	CoordinatorID uint64 // the coordinator's etcd cluster id

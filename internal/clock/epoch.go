@@ -156,6 +156,8 @@ func (c *Clock) reconcile(ctx context.Context, found *records, highest int64) er
 	switch {
 	case found.epochRaw == nil:
 		return c.rebuild(ctx)
+	case found.epoch.Layout > max(c.cfg.Layout.Version, 1):
+		return c.superseded()
 	case found.damaged:
 		if err := c.destroy(ctx, valueIs(keyEpoch, found.epochRaw), "the coordinator has lost a part of the clock"+restoredHint); err != nil {
 			return err
@@ -168,7 +170,7 @@ func (c *Clock) reconcile(ctx context.Context, found *records, highest int64) er
 	} else {
 		highest = max(highest, c.Epoch()+1)
 	}
-	if found.epoch.Epoch < highest {
+	if found.epoch.Epoch < highest || max(found.epoch.Layout, 1) < c.cfg.Layout.Version {
 		err := c.destroy(ctx, valueIs(keyEpoch, found.epochRaw), "the coordinator went back to an older epoch"+restoredHint,
 			zap.Int64("epoch", found.epoch.Epoch), zap.Int64("at_least", highest))
 		if err != nil {

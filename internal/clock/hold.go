@@ -315,9 +315,7 @@ func (c *Clock) revoke(ctx context.Context, in *epochState) error {
 		return err
 	}
 	return c.transition(ctx, in, func() error {
-		resp, err := c.exchangeHedged(ctx, &pb.TxnRequest{Compare: in.sameOwner, Success: []*pb.RequestOp{
-			deleteRecords(clockPrefix, keyRevoked), put(keyRevoked, encodeClaim(in.rec.Epoch)), deleteRecords(keyRevoked+"\x00", clockEnd),
-		}})
+		resp, err := c.exchangeHedged(ctx, &pb.TxnRequest{Compare: in.sameOwner, Success: endClock(in.rec.Epoch)})
 		if err != nil {
 			return err
 		}

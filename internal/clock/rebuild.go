@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // rebuild creates the clock of a new epoch from the members' records, or adopts
@@ -44,11 +45,23 @@ func (c *Clock) rebuild(ctx context.Context) error {
 		return err
 	}
 	incarnation := found.incarnationRaw
+	if err := c.awaitThaw(ctx); err != nil {
+		return err
+	}
+	// A process with an outdated layout does not know all members, so it must
+	// not claim an epoch.
+	if err := c.prepareLayout(ctx); err != nil {
+		return err
+	}
 	claim, err := c.claim(ctx, incarnation)
 	if err != nil {
 		return err
 	}
 	if err := c.raiseEpochs(ctx, claim); err != nil {
+		return err
+	}
+	// A freezer may have committed meanwhile. From here on it cannot.
+	if err := c.prepareLayout(ctx); err != nil {
 		return err
 	}
 	base, err := c.base(ctx, claim)
@@ -67,6 +80,9 @@ func (c *Clock) rebuild(ctx context.Context) error {
 		}
 	}
 	rec := epochRecord{Epoch: claim, Base: base, Nonce: found.incarnation.Nonce, Cluster: c.cfg.ClusterID}
+	if c.cfg.Layout.Version > 1 {
+		rec.Layout = c.cfg.Layout.Version
+	}
 	found, created, err := c.create(ctx, incarnation, rec)
 	if err != nil {
 		return err
@@ -99,12 +115,20 @@ func (c *Clock) claim(ctx context.Context, incarnation []byte) (int64, error) {
 		return 0, err
 	}
 	found, _, err := c.createOnly(ctx, keyClaim, []*pb.Compare{valueIs(keyIncarnation, incarnation)},
-		put(keyClaim, encodeClaim(highest+1)))
+		put(keyClaim, encodeClaim(format.NextEpoch(highest))))
 	if err != nil {
 		return 0, err
 	}
 	if !bytes.Equal(found.incarnationRaw, incarnation) || found.claimRaw == nil {
 		return 0, errStartOver
+	}
+	if found.claim < highest && format.IsFreeze(highest) {
+		// The first freeze of a meta cluster has overtaken the claim.
+		_, err := c.exchange(ctx, &pb.TxnRequest{
+			Compare: []*pb.Compare{valueIs(keyIncarnation, incarnation), absent(keyEpoch)},
+			Success: []*pb.RequestOp{deleteRecords(keyIncarnation, ""), deleteRecords(keyClaim, "")},
+		})
+		return 0, errors.Join(errStartOver, err)
 	}
 	if found.claim < highest {
 		// Claims grow with each incarnation, and no member is above the latest.
@@ -120,6 +144,9 @@ func (c *Clock) claim(ctx context.Context, incarnation []byte) (int64, error) {
 // records of the clock that now exists.
 func (c *Clock) create(ctx context.Context, incarnation []byte, rec epochRecord) (found *records, created bool, err error) {
 	ops := []*pb.RequestOp{put(keyEpoch, rec.encode()), put(keyOwnership, ownershipRecord{Nonce: rand.Text()}.encode()), deleteRecords(keyRevoked, keyRevoked+"\x00")}
+	if c.cfg.Layout.Record != nil {
+		ops = append(ops, put(keyLayout, c.cfg.Layout.Record))
+	}
 	for _, key := range digitKeys {
 		ops = append(ops, request.Put(&pb.PutRequest{Key: key}))
 	}

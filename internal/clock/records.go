@@ -23,11 +23,16 @@ const (
 	clockPrefix = Prefix + "clock/"
 	clockEnd    = Prefix + "clock0"
 
+	// keyFrozen exists while a freezer asks the other processes to wait.
+	keyFrozen = Prefix + "frozen"
+	// keyLayout holds Layout.Record.
+	keyLayout = Prefix + "topology"
+
 	keyIncarnation = clockPrefix + "incarnation"
 	keyClaim       = clockPrefix + "claim"
 	keyEpoch       = clockPrefix + "epoch"
 	keyOwnership   = clockPrefix + "hand"
-	// keyRevoked names the epoch whose hold was revoked, until the next clock
+	// keyRevoked names the epoch that a revocation or a freeze ended, until the next clock
 	// exists.
 	keyRevoked = clockPrefix + "ended"
 	// keyWanted holds the nonce of a hold whose end a process has requested.
@@ -66,7 +71,13 @@ type epochRecord struct {
 	Base    int64  `json:"base"`
 	Nonce   string `json:"nonce"`
 	Cluster uint64 `json:"cluster,string"`
+	Layout  int64  `json:"layout,omitempty"` // see Layout.Version
 }
+
+// reshardedMark precedes the epoch record and the claim of a meta cluster that has
+// changed its layout. Releases that cannot follow such a change fail to parse
+// them, and stop.
+const reshardedMark = "resharded "
 
 // ownershipRecord says whether a process holds the clock. A shared clock's
 // value is the epoch's Base, plus Ahead, plus the digits. A holder counts on
@@ -83,7 +94,12 @@ func (r ownershipRecord) encode() []byte { return mustMarshal(r) }
 
 func (r incarnationRecord) encode() []byte { return mustMarshal(r) }
 
-func (r epochRecord) encode() []byte { return mustMarshal(r) }
+func (r epochRecord) encode() []byte {
+	if r.Epoch > format.ReshardedEpochs {
+		return append([]byte(reshardedMark), mustMarshal(r)...)
+	}
+	return mustMarshal(r)
+}
 
 // mustMarshal cannot fail, because the records hold only numbers, strings and
 // booleans.
@@ -95,7 +111,18 @@ func mustMarshal(v any) []byte {
 	return b
 }
 
-func encodeClaim(epoch int64) []byte { return strconv.AppendInt(nil, epoch, 10) }
+// encodeClaim marks a high epoch, or an earlier release would adopt the claim and
+// store it on the members in a form that no process can parse.
+func encodeClaim(epoch int64) []byte {
+	if epoch > format.ReshardedEpochs {
+		return strconv.AppendInt([]byte(reshardedMark), epoch, 10)
+	}
+	return strconv.AppendInt(nil, epoch, 10)
+}
+
+func parseClaim(b []byte) (int64, error) {
+	return strconv.ParseInt(string(bytes.TrimPrefix(b, []byte(reshardedMark))), 10, 64)
+}
 
 // records is the clock's state on the coordinator. Missing records have zero
 // values.
@@ -120,12 +147,16 @@ type records struct {
 // clock was acquired.
 func (r *records) clock() int64 { return r.epoch.Base + r.ownership.Ahead + r.sum }
 
-// intact reports whether the coordinator still has all data of the epoch
-// before claim, and lacks a clock only because a hold was revoked. A wipe
-// removes the record of the revocation, and in a restored snapshot that record
-// names an older epoch. Earlier releases leave the record's value empty.
+// intact reports whether the coordinator still has all data of the clock before
+// claim, and lacks a clock only because a hold was revoked or a freeze began. A
+// wipe removes the record of that, and in a restored snapshot the record names
+// an older epoch. Earlier releases leave the record's value empty.
 func (r *records) intact(claim int64) bool {
-	return r.revoked && (len(r.revokedRaw) == 0 || bytes.Equal(r.revokedRaw, encodeClaim(claim-1)))
+	ended, err := parseClaim(r.revokedRaw)
+	if err != nil {
+		return r.revoked && len(r.revokedRaw) == 0
+	}
+	return claim == format.NextEpoch(ended) || claim == format.NextEpoch(format.FreezeEpoch(ended))
 }
 
 // cluster returns the meta cluster that owns the records, or 0 if there are
@@ -153,7 +184,7 @@ func parseRecords(kvs []*mvccpb.KeyValue) (*records, error) {
 		case keyIncarnation:
 			r.incarnationRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.incarnation)
 		case keyEpoch:
-			r.epochRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.epoch)
+			r.epochRaw, err = kv.Value, json.Unmarshal(bytes.TrimPrefix(kv.Value, []byte(reshardedMark)), &r.epoch)
 		case keyOwnership:
 			r.ownershipRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.ownership)
 			r.ownershipRevision = kv.ModRevision
@@ -163,7 +194,7 @@ func parseRecords(kvs []*mvccpb.KeyValue) (*records, error) {
 			r.wanted = string(kv.Value)
 		case keyClaim:
 			r.claimRaw = kv.Value
-			r.claim, err = strconv.ParseInt(string(kv.Value), 10, 64)
+			r.claim, err = parseClaim(kv.Value)
 		default:
 			digitKVs = append(digitKVs, kv)
 		}
