@@ -23,6 +23,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
+// ErrFrozen means that the topology may have changed since the clock's epoch.
+// Another member may keep the compacted revision now.
+var ErrFrozen = errors.New("metaetcd: a member is in a later epoch than the clock")
+
 // RaiseCompacted raises this member's record of the meta cluster's compacted
 // revision. It returns ErrCompacted if the record is already at or above rev.
 // It retries while the member is unavailable, until ctx ends.
@@ -36,6 +40,9 @@ func (m *Member) RaiseCompacted(ctx context.Context, rev int64) error {
 		Compare: []*pb.Compare{request.ValueBelow(key, want)},
 		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: want})},
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: key})},
+	}
+	if m.Epoch != nil {
+		req.Compare = append(req.Compare, request.Unfrozen(m.Epoch()))
 	}
 	raise := func(ctx context.Context) (*pb.TxnResponse, error) {
 		attempts++
@@ -54,6 +61,8 @@ func (m *Member) RaiseCompacted(ctx context.Context, rev int64) error {
 			return nil
 		case order >= 0:
 			return rpctypes.ErrGRPCCompacted
+		case m.Epoch != nil:
+			return ErrFrozen
 		}
 	}
 	return fmt.Errorf("metaetcd: member %s has lost its record of the compacted revision", m.Name)

@@ -18,6 +18,8 @@ import (
 type Member struct {
 	Config
 
+	stored pb.KVClient // the member's KV service, with its strays
+
 	points, linearizable *readBatcher
 	// states batches the linearizable reads that writes need. Writes may hold
 	// locks, so they must not queue behind users' gets.
@@ -56,6 +58,11 @@ type Config struct {
 
 	AwayTimeout time.Duration // see TimeoutContext; 0 means none
 
+	// Strays is set while keys are moving.
+	Strays *Strays
+	// Epoch returns the clock's epoch, for RaiseCompacted. It may be nil.
+	Epoch func() int64
+
 	// Stopped returns an error once nothing may be sent any more. OnRevision
 	// receives the member revisions in responses, and OnRequest the result of
 	// every request. All three must be fast and safe for concurrent use.
@@ -67,12 +74,21 @@ type Config struct {
 // New returns a Member. It sends no request and starts no goroutine.
 func New(cfg Config) *Member {
 	m := &Member{Config: cfg, availability: newAvailability(), highest: history.NewHighestReader(history.NewMember(cfg.KV, nil, nil))}
+	if m.stored = cfg.KV; cfg.Strays != nil {
+		m.KV = newOwnKV(cfg.KV, cfg.Strays)
+	}
 	m.points, m.linearizable, m.states, m.inspections = m.newPointReads(), m.newLinearizableReads(), m.newLinearizableReads(), m.newInspectBatcher()
 	return m
 }
 
 // History returns a reader for the member's history.
-func (m *Member) History() history.Member { return history.NewMember(m.KV, m.Watches(), m.ReadPoint) }
+func (m *Member) History() history.Member {
+	h := history.NewMember(m.KV, m.Watches(), m.ReadPoint)
+	if m.Strays != nil {
+		return ownHistory{h, m.Strays}
+	}
+	return h
+}
 
 // CloseTimeout is how long a closing process waits for requests in flight. It
 // waits twice as long for the outcomes of writes.

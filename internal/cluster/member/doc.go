@@ -17,6 +17,7 @@
 //     [Member.RolledBack] reports it from then on.
 //   - [Member.Raise] raises a fence only in the caller's epoch, and never
 //     lowers it.
+//   - No read, count or event shows a stray; see [Strays].
 //   - Once Config.Stopped returns an error, no transaction is sent.
 //   - Every error from a member names the member.
 //

@@ -24,7 +24,8 @@ func (m *Member) ScanForeignKeys(ctx context.Context, owned func(key []byte) boo
 	if from == nil {
 		from = []byte(format.FirstUserKey)
 	}
-	foreign, next, err := topology.FindForeignKey(ctx, m.KV, owned, from, limit)
+	expected := func(key []byte) bool { return owned(key) || m.Strays.Is(key) }
+	foreign, next, err := topology.FindForeignKey(ctx, m.stored, expected, from, limit)
 	m.setScanStart(next)
 	if foreign != nil {
 		return &ForeignKeyError{Member: m.Name, Key: foreign}

@@ -82,7 +82,7 @@ func (m *Member) Raise(ctx context.Context, epoch, stamp int64) (Raised, error) 
 	resp, err := m.Send(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{
 			// every fence of the epoch has this prefix
-			request.ValueAbove(fence, format.Number(epoch)),
+			request.ValueAbove(fence, format.EpochPrefix(epoch)),
 			request.ValueBelow(fence, format.Pair(epoch, stamp)),
 		},
 		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: fence, Value: format.Pair(epoch, stamp)})},

@@ -12,11 +12,15 @@ import (
 // check compares the clusters' state with the configuration. On success, o.want
 // has the coordinator's ID and, if the meta cluster exists, its ID.
 func (o *opener) check(v *view) error {
-	o.want.CoordinatorID = v.coordinator.EtcdID
-	o.want.ClusterID = prevailingID(v)
-	for _, check := range []func(*view) error{
-		o.checkDistinct, o.checkFormats, o.checkIdentities, o.checkNames, o.checkNumbers, o.checkRecords, o.checkCoordinator, o.checkEmpty,
-	} {
+	checks := []func(*view) error{o.checkAgainstRecord}
+	if o.record == nil {
+		o.want.CoordinatorID = v.coordinator.EtcdID
+		o.want.ClusterID = prevailingID(v)
+		checks = []func(*view) error{
+			o.checkDistinct, o.checkFormats, o.checkIdentities, o.checkNames, o.checkNumbers, o.checkRecords, o.checkCoordinator, o.checkEmpty,
+		}
+	}
+	for _, check := range checks {
 		if err := check(v); err != nil {
 			return err
 		}

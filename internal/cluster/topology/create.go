@@ -66,11 +66,15 @@ func (o *opener) create(ctx context.Context, v *view) (again bool, err error) {
 	return false, nil
 }
 
+// memberRecords returns the keys of the records that every member has, apart from
+// its topology and its slots.
+func memberRecords() [][]byte {
+	return [][]byte{[]byte(format.KeyFence), []byte(format.KeyLock), []byte(format.KeyClock), []byte(format.KeyCompacted)}
+}
+
 // createMember writes a member's records, the topology record last.
 func (o *opener) createMember(ctx context.Context, i int) (again bool, err error) {
-	keys := [][]byte{
-		[]byte(format.KeyFence), []byte(format.KeyLock), []byte(format.KeyClock), []byte(format.KeyCompacted),
-	}
+	keys := memberRecords()
 	for _, slot := range o.ring.SlotsOf(i) {
 		keys = append(keys, format.SlotKey(slot))
 	}

@@ -60,6 +60,9 @@ func (o *opener) inspect(ctx context.Context) (*view, error) {
 		}
 		return nil, err
 	}
+	if err := o.checkCoordinatorCopy(ctx, v); err != nil {
+		return nil, err
+	}
 	return v, o.inspectMembers(ctx, v)
 }
 
@@ -102,6 +105,9 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 		case a := <-results:
 			if a.err != nil && !transient(a.err) {
 				return a.err
+			}
+			if err := o.later(a.view.topo, v.coordinator.Cluster); err != nil {
+				return err
 			}
 			v.members[a.member] = a.view
 			v.members[a.member].missing = a.err

@@ -31,13 +31,35 @@ func (s Spec) record(names []string) (format.TopologyRecord, error) {
 	return t, nil
 }
 
+// adopts reports whether s sets no placement.
+func (s Spec) adopts() bool {
+	return s.Slots == 0 && s.Policy == keyspace.Policy{} && len(s.Rules) == 0
+}
+
+// Layout checks the placement of s for the named members, and returns it as a
+// layout without members.
+func (s Spec) Layout(names []string) (format.Layout, error) {
+	t, err := s.record(names)
+	t.Format = format.TopologyFormatFor(t.Segments, len(t.Placement))
+	return t.Layout(), err
+}
+
+// SpecOf returns the placement of a layout.
+func SpecOf(l format.Layout) Spec {
+	return Spec{Slots: l.Slots, Policy: keyspace.Policy{Segments: l.Segments, Separator: l.Separator}, Rules: rulesOf(l)}
+}
+
 // PolicyOf returns the policy for the keys that no rule covers.
-func PolicyOf(t format.TopologyRecord) keyspace.Policy {
+func PolicyOf(t format.TopologyRecord) keyspace.Policy { return policyOf(t.Layout()) }
+
+func policyOf(t format.Layout) keyspace.Policy {
 	return keyspace.Policy{Segments: t.Segments, Separator: t.Separator, SeparatePrefixKey: t.Format == format.TopologyFormat}
 }
 
 // RulesOf returns the placement rules of a meta cluster.
-func RulesOf(t format.TopologyRecord) []keyspace.Rule {
+func RulesOf(t format.TopologyRecord) []keyspace.Rule { return rulesOf(t.Layout()) }
+
+func rulesOf(t format.Layout) []keyspace.Rule {
 	var rules []keyspace.Rule
 	for _, r := range t.Placement {
 		rules = append(rules, keyspace.Rule{Prefix: string(r.Prefix), Start: string(r.Start), End: string(r.End), Members: slices.Clone(r.Members), Segments: r.Segments})
@@ -47,7 +69,10 @@ func RulesOf(t format.TopologyRecord) []keyspace.Rule {
 
 // RingOf returns the ring of a meta cluster, with its rules and its members'
 // numbers.
-func RingOf(t format.TopologyRecord) (*keyspace.Ring, error) {
+func RingOf(t format.TopologyRecord) (*keyspace.Ring, error) { return LayoutRing(t.Layout()) }
+
+// LayoutRing is RingOf for any layout.
+func LayoutRing(t format.Layout) (*keyspace.Ring, error) {
 	var (
 		names   []string
 		numbers []int
@@ -55,11 +80,11 @@ func RingOf(t format.TopologyRecord) (*keyspace.Ring, error) {
 	for _, m := range slices.SortedFunc(slices.Values(t.Members), func(a, b format.TopologyMember) int { return strings.Compare(a.Name, b.Name) }) {
 		names, numbers = append(names, m.Name), append(numbers, m.Number)
 	}
-	r, err := keyspace.NewRing(names, t.Slots, PolicyOf(t))
+	r, err := keyspace.NewRing(names, t.Slots, policyOf(t))
 	if err != nil {
 		return nil, err
 	}
-	return r.Numbered(numbers).WithRules(RulesOf(t), t.Separator)
+	return r.Numbered(numbers).WithRules(rulesOf(t), t.Separator)
 }
 
 // firstDifference describes the first rule in which two canonical lists differ.

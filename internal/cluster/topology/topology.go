@@ -23,6 +23,7 @@
 package topology
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -44,6 +46,10 @@ import (
 // DefaultSlots is the slot count if Spec sets none.
 const DefaultSlots = 4096
 
+// MinTxnOps is the lowest --max-txn-ops that a member may have. A single put
+// needs 9 operations, and a transaction under locks needs more.
+const MinTxnOps = 20
+
 // Spec holds the settings that a meta cluster is created with. Slots, Policy
 // and Rules must match each time it is opened, unless all three are unset: then
 // the recorded ones are adopted.
@@ -51,6 +57,13 @@ type Spec struct {
 	Slots  int             // 0 means DefaultSlots
 	Policy keyspace.Policy // Only Segments and Separator count. The records' format decides the rest.
 	Rules  []keyspace.Rule
+
+	// Record, if set, is the version of the topology to open, and the members
+	// must be those of its layout. The placement above is then ignored; see
+	// CheckConfig.
+	Record *format.TopologyRecord
+	// SkipScan omits the search for foreign keys.
+	SkipScan bool
 
 	MaxTxnOps int // the members' --max-txn-ops; 0 means etcd's default
 
@@ -88,7 +101,8 @@ type Info struct {
 // Open creates the records of a new meta cluster, or checks those of an
 // existing one. It retries unavailable clusters until ctx ends, except as
 // Spec.AllowMissing permits. If the configuration does not match, it returns an
-// *Error at once.
+// *Error at once. If it finds a later version of the topology, it returns a
+// *LaterVersionError.
 func Open(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec) (Info, error) {
 	o, err := newOpener(coordinator, members, spec)
 	if err != nil {
@@ -124,9 +138,11 @@ type opener struct {
 	version     Version  // the coordinator's
 	members     []Member // sorted by name
 	names       []string
-	ring        *keyspace.Ring // of want, once the records have been checked
-	adopt       bool           // Spec sets no placement
-	chunk       int            // records created per transaction
+	ring        *keyspace.Ring         // of want, once the records have been checked
+	adopt       bool                   // Spec sets no placement
+	record      *format.TopologyRecord // see Spec.Record
+	skipScan    bool
+	chunk       int // records created per transaction
 
 	// want is the record expected on every member, except for the member's own
 	// name. The IDs come from the clusters.
@@ -150,7 +166,10 @@ func newOpener(coordinator pb.KVClient, members []Member, spec Spec) (*opener, e
 	for _, m := range o.members {
 		o.names = append(o.names, m.Name)
 	}
-	o.adopt = spec.Slots == 0 && spec.Policy == keyspace.Policy{} && len(spec.Rules) == 0
+	if o.record, o.skipScan = spec.Record, spec.SkipScan; o.record != nil {
+		return o, nil
+	}
+	o.adopt = spec.adopts()
 	var err error
 	if o.want, err = spec.record(o.names); err != nil {
 		return nil, err
@@ -196,13 +215,31 @@ const foreignScanKeys = 1000
 // checkForeignKeys rejects a member that has a foreign key among its first
 // keys.
 func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
+	var other *keyspace.Ring // the layout that strays belong to
+	if l := o.want.State().Other; l != nil {
+		var err error
+		if other, err = LayoutRing(*l); err != nil {
+			return err
+		}
+	}
 	return syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error {
-		if v.members[i].topo == nil {
+		if v.members[i].topo == nil || o.skipScan {
 			return nil
 		}
-		owned := func(key []byte) bool { return o.ring.MemberOf(key) == i }
+		inOther := -1
+		if other != nil {
+			inOther = slices.Index(other.Names(), o.names[i])
+		}
+		owned := func(key []byte) bool {
+			return o.ring.MemberOf(key) == i || inOther >= 0 && other.MemberOf(key) == inOther
+		}
 		foreign, _, err := FindForeignKey(ctx, o.members[i].KV, owned, []byte(format.FirstUserKey), foreignScanKeys)
 		if foreign != nil {
+			// The key may be the stray of a move that has begun since.
+			now, err := Read(ctx, o.members[i], o.want, 0)
+			if err = cmp.Or(err, o.later(&now, o.want.ClusterID)); err != nil {
+				return err
+			}
 			return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q: delete it there, and allow only metaetcd to write to members", foreign))
 		}
 		return wire.WithMember(o.names[i], err)
@@ -226,7 +263,7 @@ func (o *opener) info() Info {
 
 // transient reports whether a failed request may succeed on retry.
 func transient(err error) bool {
-	if _, permanent := errors.AsType[*Error](err); permanent || errors.Is(err, format.ErrMalformed) || errors.Is(err, ErrTakenOver) {
+	if _, permanent := errors.AsType[*Error](err); permanent || errors.Is(err, format.ErrMalformed) || errors.Is(err, ErrTakenOver) || errors.Is(err, clock.ErrSuperseded) {
 		return false
 	}
 	code := status.Code(err)

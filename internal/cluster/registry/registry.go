@@ -1,0 +1,196 @@
+// Package registry lists the running processes of a meta cluster. Each keeps a
+// record on the coordinator, under a lease.
+//
+// The list serves operators, and lets a move wait for processes that cannot reach
+// a new member. No guarantee depends on it: it lacks processes of earlier
+// releases, and those that are suspended or cut off from the coordinator.
+package registry
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+const (
+	prefix = clock.Prefix + "process/"
+
+	// TTL is how long the record of a dead process stays.
+	TTL = 10 * time.Second
+	// renewInterval is the time between two keep-alives, and limits each request.
+	renewInterval = TTL / 4
+	// leaveTimeout limits how long a closing process tries to remove its record.
+	leaveTimeout = 200 * time.Millisecond
+)
+
+// Process is the record of one process.
+type Process struct {
+	Host    string `json:"host"`
+	PID     int    `json:"pid"`
+	Release string `json:"release"` // the version of the library
+	// Version is that of the topology which it uses.
+	Version int64 `json:"version"`
+	// Unreached names the members of that version that it has not reached yet.
+	Unreached []string `json:"unreached,omitempty"`
+}
+
+func (p Process) String() string { return fmt.Sprintf("process %d on %q", p.PID, p.Host) }
+
+// List returns the registered processes.
+func List(ctx context.Context, coordinator pb.KVClient) ([]Process, error) {
+	keys := keyspace.Prefix([]byte(prefix))
+	resp, err := coordinator.Range(ctx, &pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End})
+	if err != nil {
+		return nil, wire.WithMember("", err)
+	}
+	all := make([]Process, len(resp.Kvs))
+	for i, kv := range resp.Kvs {
+		if err := json.Unmarshal(kv.Value, &all[i]); err != nil {
+			return nil, wire.WithMember("", fmt.Errorf("the record of a process: %w", err))
+		}
+	}
+	return all, nil
+}
+
+// Config configures a Registration.
+type Config struct {
+	KV    pb.KVClient
+	Lease pb.LeaseClient
+	// Guard returns compares that hold if the coordinator is this meta cluster's.
+	Guard func() []*pb.Compare
+}
+
+// Registration is this process's record. It is safe for concurrent use.
+type Registration struct {
+	cfg   Config
+	key   []byte
+	woken chan struct{}
+
+	mu     sync.Mutex
+	record Process
+	lostAt time.Time // when the lease was last found missing
+
+	// Only Run uses these.
+	lease  int64
+	stored string // the value that the coordinator has
+}
+
+// New returns a Registration that has not been stored yet.
+func New(cfg Config) *Registration {
+	host, _ := os.Hostname() // empty if unknown
+	return &Registration{
+		cfg: cfg, key: []byte(prefix + rand.Text()), woken: make(chan struct{}, 1),
+		record: Process{Host: host, PID: os.Getpid(), Release: release()},
+	}
+}
+
+// Set updates the record in the background, unless it has a later version.
+func (r *Registration) Set(version int64, unreached []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if version >= r.record.Version {
+		r.record.Version, r.record.Unreached = version, unreached
+		syncutil.Wake(r.woken)
+	}
+}
+
+// Settled reports whether the coordinator has kept this process's record for the
+// last TTL. If not, it may have lost those of the others too.
+func (r *Registration) Settled() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.lostAt.IsZero() || time.Since(r.lostAt) > TTL
+}
+
+// Run keeps the record on the coordinator until ctx ends, and then removes it.
+func (r *Registration) Run(ctx context.Context) {
+	tick := time.NewTicker(renewInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-r.woken:
+		case <-tick.C:
+		case <-ctx.Done():
+			r.leave(ctx)
+			return
+		}
+		_ = r.refresh(ctx) // the next tick retries, and the clock reports an outage
+	}
+}
+
+// refresh renews or grants the lease, and stores the record if it has changed.
+func (r *Registration) refresh(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, renewInterval)
+	defer cancel()
+	if err := r.renew(ctx); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	value, _ := json.Marshal(r.record) // strings and integers can always be encoded
+	r.mu.Unlock()
+	if string(value) == r.stored {
+		return nil
+	}
+	r.stored = "" // unknown until the response arrives
+	resp, err := r.cfg.KV.Txn(ctx, &pb.TxnRequest{Compare: r.cfg.Guard(), Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: r.key, Value: value, Lease: r.lease})}})
+	if resp.GetSucceeded() {
+		r.stored = string(value)
+	}
+	return err
+}
+
+func (r *Registration) renew(ctx context.Context) error {
+	if r.lease != 0 {
+		stream, err := r.cfg.Lease.LeaseKeepAlive(ctx)
+		if err != nil {
+			return err
+		}
+		sendErr := stream.Send(&pb.LeaseKeepAliveRequest{ID: r.lease})
+		resp, err := stream.Recv()
+		if err := errors.Join(sendErr, err); err != nil || resp.TTL > 0 {
+			return err
+		}
+		r.mu.Lock()
+		r.lease, r.stored, r.lostAt = 0, "", time.Now()
+		r.mu.Unlock()
+	}
+	resp, err := r.cfg.Lease.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(TTL / time.Second)})
+	r.lease = resp.GetID()
+	return err
+}
+
+// leave revokes the lease. If that fails, the record expires.
+func (r *Registration) leave(ctx context.Context) {
+	if r.lease == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
+	defer cancel()
+	_, _ = r.cfg.Lease.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: r.lease})
+}
+
+// release returns the version of this module in the running program.
+func release() string {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, m := range append(info.Deps, &info.Main) {
+			if m.Path == "github.com/metaetcd/metaetcd" && m.Version != "" {
+				return m.Version
+			}
+		}
+	}
+	return "(unknown)"
+}

@@ -1,0 +1,132 @@
+package topology
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// anyKey, as both key and end, is the range of all keys.
+var anyKey = []byte{0}
+
+// candidate is what an etcd that is to join holds.
+type candidate struct {
+	first    []byte // its lowest key, or nil if it is empty
+	stored   *mvccpb.KeyValue
+	topology format.TopologyRecord // parsed from stored, if that is not nil
+}
+
+func inspectCandidate(ctx context.Context, m Member) (c candidate, err error) {
+	resp, err := read(ctx, m.KV, &pb.RangeRequest{Key: anyKey, RangeEnd: anyKey, KeysOnly: true, Limit: 1}, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
+	if err != nil {
+		return c, wire.WithMember(m.Name, err)
+	}
+	for _, kv := range resp.Responses[0].GetResponseRange().Kvs {
+		c.first = kv.Key
+	}
+	for _, kv := range resp.Responses[1].GetResponseRange().Kvs {
+		if t, err := format.ParseTopology(kv.Value); err == nil {
+			c.stored, c.topology = kv, t
+		}
+	}
+	return c, nil
+}
+
+// abandoned reports whether the etcd was joining t's meta cluster in a move that
+// has been aborted, so that nothing on it is needed.
+func (c candidate) abandoned(t format.TopologyRecord) bool {
+	name, state := c.topology.Member, t.State()
+	number := c.topology.NumberOf(name)
+	return c.stored != nil && c.topology.ClusterID == t.ClusterID && c.topology.Version() < state.Version && slices.Contains(c.topology.Joining(), name) &&
+		t.Layout().Number(name) != number && !slices.Contains(state.Removed, name) && (state.Stage == format.StageAborting || t.NumberOf(name) != number)
+}
+
+// notEmpty returns the error for an etcd that cannot join as the named member.
+func (c candidate) notEmpty(name string, t format.TopologyRecord) error {
+	got := fmt.Sprintf("the key %q", c.first)
+	switch {
+	case c.stored != nil && c.topology.ClusterID == t.ClusterID:
+		got = fmt.Sprintf("the data of the member %q", c.topology.Member)
+	case c.stored != nil:
+		got = fmt.Sprintf("the member %q of the meta cluster %s", c.topology.Member, hex(c.topology.ClusterID))
+	}
+	return &Error{Kind: ErrNotEmpty, Member: name, Got: got + ": a new member must be an empty etcd"}
+}
+
+// CheckJoining returns an *Error if an etcd is too old or not empty, and so
+// cannot join the meta cluster. It writes nothing.
+func CheckJoining(ctx context.Context, m Member, t format.TopologyRecord) error {
+	if err := requireVersion(ctx, m.Name, m.Version); err != nil {
+		return err
+	}
+	c, err := inspectCandidate(ctx, m)
+	if err != nil || c.first == nil || c.abandoned(t) {
+		return err
+	}
+	return c.notEmpty(m.Name, t)
+}
+
+// Join gives a member of t.Joining its records, except those of slots. It writes
+// nothing if the member has them, and returns an *Error if it is not empty.
+func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
+	t.Member = m.Name
+	create := &pb.TxnRequest{Compare: []*pb.Compare{request.Absent(anyKey, anyKey)}, Success: []*pb.RequestOp{put([]byte(format.KeyTopology), t.Encode())}}
+	for _, key := range memberRecords() {
+		value, _ := initialValue(format.KindOf(key), 1)
+		create.Success = append(create.Success, put(key, value))
+	}
+	for {
+		c, err := inspectCandidate(ctx, m)
+		switch {
+		case err != nil:
+			return err
+		case c.first == nil:
+			err = write(ctx, m, create)
+		case c.abandoned(t):
+			err = c.wipe(ctx, m)
+		case c.stored == nil || c.topology.ClusterID != t.ClusterID:
+			return c.notEmpty(m.Name, t)
+		case c.topology.Version() > t.Version():
+			return &LaterVersionError{c.topology}
+		case c.topology.Member == m.Name && c.topology.Version() == t.Version():
+			return nil
+		default:
+			return c.notEmpty(m.Name, t)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// Dismiss empties a member that was joining in a move that t has aborted. It
+// leaves any other etcd alone.
+func Dismiss(ctx context.Context, m Member, t format.TopologyRecord) error {
+	c, err := inspectCandidate(ctx, m)
+	if err != nil || !c.abandoned(t) {
+		return err
+	}
+	return c.wipe(ctx, m)
+}
+
+// wipe deletes all keys, unless the etcd has got another topology record.
+func (c candidate) wipe(ctx context.Context, m Member) error {
+	return write(ctx, m, &pb.TxnRequest{
+		Compare: []*pb.Compare{request.ValueIs(c.stored.Key, c.stored.Value)},
+		Success: []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: anyKey, RangeEnd: anyKey})},
+	})
+}
+
+func write(ctx context.Context, m Member, req *pb.TxnRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+	defer cancel()
+	_, err := m.KV.Txn(ctx, req)
+	return wire.WithMember(m.Name, err)
+}

@@ -1,0 +1,203 @@
+package topology
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// LaterVersionError reports that a cluster has a later version of the topology
+// than the caller. Open that version instead; see Spec.Record.
+type LaterVersionError struct{ Record format.TopologyRecord }
+
+func (e *LaterVersionError) Error() string {
+	return fmt.Sprintf("metaetcd: the topology has version %d now", e.Record.Version())
+}
+
+// Unwrap returns clock.ErrSuperseded.
+func (e *LaterVersionError) Unwrap() error { return clock.ErrSuperseded }
+
+// later returns a *LaterVersionError if a record that a cluster has is a later
+// version of the topology that is being opened. cluster is the ID of the meta
+// cluster that the coordinator serves, or 0.
+func (o *opener) later(t *format.TopologyRecord, cluster uint64) error {
+	version := int64(1)
+	if o.record != nil {
+		version, cluster = o.record.Version(), o.record.ClusterID
+	}
+	if o.importing || t == nil || t.Version() <= version || cluster != 0 && t.ClusterID != cluster {
+		return nil
+	}
+	return &LaterVersionError{*t}
+}
+
+// checkCoordinatorCopy returns a *LaterVersionError if the coordinator has a
+// later version. All configured members may have left and been switched off.
+func (o *opener) checkCoordinatorCopy(ctx context.Context, v *view) error {
+	if v.coordinator.Epoch < format.ReshardedEpochs {
+		return nil
+	}
+	stored, err := clock.ReadLayout(ctx, o.coordinator)
+	if stored == nil {
+		return wire.WithMember("", err)
+	}
+	t, err := format.ParseTopology(stored)
+	if err != nil {
+		return nil //nolint:nilerr // the members report an unknown format
+	}
+	return o.later(&t, v.coordinator.Cluster)
+}
+
+// checkAgainstRecord is check for a topology that is known. A member may still
+// have an earlier version, which the next rebuild of the clock replaces.
+func (o *opener) checkAgainstRecord(v *view) error {
+	o.want = *o.record
+	o.want.Member = ""
+	if err := o.checkDistinct(v); err != nil {
+		return err
+	}
+	for i, m := range v.members {
+		switch {
+		case m.missing != nil:
+		case m.topo == nil:
+			return o.mismatch(ErrLostMember, i, "", "")
+		case !format.KnowsFormat(m.topo.Format):
+			return o.mismatch(ErrFormat, i, format.KnownFormats, strconv.Itoa(m.topo.Format))
+		}
+	}
+	if err := o.checkIdentities(v); err != nil {
+		return err
+	}
+	for i, m := range v.members {
+		if m.topo != nil && m.topo.NumberOf(o.names[i]) != o.want.NumberOf(o.names[i]) {
+			return o.mismatch(ErrNumbers, i, numbers(o.want), numbers(*m.topo))
+		}
+	}
+	if got := v.coordinator.EtcdID; got != o.want.CoordinatorID {
+		return &Error{Kind: ErrWrongCoordinator, Want: hex(o.want.CoordinatorID), Got: hex(got)}
+	}
+	return o.checkCoordinator(v)
+}
+
+// CheckConfig checks the members and the placement of a configuration against a
+// meta cluster that has changed its layout. They may be those of any version, so
+// that a process can restart with an unchanged configuration. outdated is true
+// if they are not those of the current one.
+func CheckConfig(t format.TopologyRecord, names []string, spec Spec) (outdated bool, err error) {
+	state, current := t.State(), t.Layout()
+	for _, name := range names {
+		if t.NumberOf(name) == 0 && !slices.Contains(state.Removed, name) {
+			return false, &Error{Kind: ErrUnknownMember, Member: name, Want: list(current.Names()), Got: list(names)}
+		}
+	}
+	outdated = !slices.Equal(slices.Sorted(slices.Values(names)), current.Names())
+	if spec.adopts() {
+		return outdated, nil
+	}
+	given, err := spec.record(names)
+	if err != nil {
+		return false, err
+	}
+	switch digest := given.Layout().Digest(); {
+	case digest == current.Digest():
+		return outdated, nil
+	case slices.Contains(state.Digests, digest), state.Other != nil && digest == state.Other.Digest():
+		return true, nil
+	case given.Slots != t.Slots:
+		return false, &Error{Kind: ErrSlots, Want: strconv.Itoa(t.Slots), Got: strconv.Itoa(given.Slots)}
+	}
+	want, got := firstDifference(RulesOf(t), RulesOf(given))
+	if want == got {
+		want, got = policy(t), policy(given)
+	}
+	return false, &Error{Kind: ErrPolicy, Want: want, Got: got}
+}
+
+// Install completes a version of the topology on the members: each gets the
+// record, the compacted revision, and a fence at the version's first revision. It
+// returns a *LaterVersionError if a member has a later version. Any process may
+// call it at any time, and it writes nothing if the members are complete.
+func Install(ctx context.Context, members []Member, t format.TopologyRecord) error {
+	return syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) error {
+		for {
+			if done, err := install(ctx, members[i], t); done || err != nil {
+				return wire.WithMember(members[i].Name, err)
+			}
+		}
+	})
+}
+
+// install returns false if the member's records have changed meanwhile.
+func install(ctx context.Context, m Member, t format.TopologyRecord) (done bool, err error) {
+	resp, err := read(ctx, m.KV, &pb.RangeRequest{Key: []byte(format.KeyTopology)}, &pb.RangeRequest{Key: []byte(format.KeyFence)})
+	if err != nil {
+		return false, err
+	}
+	stored, fences := resp.Responses[0].GetResponseRange().Kvs, resp.Responses[1].GetResponseRange().Kvs
+	if len(stored) == 0 || len(fences) == 0 {
+		return false, fmt.Errorf("%w: a record of the member is missing", format.ErrMalformed)
+	}
+	has, err := format.ParseTopology(stored[0].Value)
+	if err != nil {
+		return false, err
+	}
+	epoch, fence, err := format.ParsePair(fences[0].Value)
+	state := t.State()
+	switch {
+	case err != nil:
+		return false, err
+	case has.Version() > state.Version:
+		return false, &LaterVersionError{has}
+	case has.Version() == state.Version && fence >= state.First:
+		return true, nil
+	}
+	t.Member = m.Name
+	compacted := format.Number(state.CompactedRevision)
+	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+	defer cancel()
+	resp, err = m.KV.Txn(ctx, &pb.TxnRequest{
+		Compare: []*pb.Compare{request.ModIs(stored[0].Key, stored[0].ModRevision), request.ValueIs(fences[0].Key, fences[0].Value)},
+		Success: []*pb.RequestOp{
+			put(stored[0].Key, t.Encode()),
+			put(fences[0].Key, format.Pair(epoch, max(fence, state.First))),
+			request.Txn(&pb.TxnRequest{
+				Compare: []*pb.Compare{request.ValueBelow([]byte(format.KeyCompacted), compacted)},
+				Success: []*pb.RequestOp{put([]byte(format.KeyCompacted), compacted)},
+			}),
+		},
+	})
+	return resp.GetSucceeded(), err
+}
+
+// Read returns a member's topology record at one of its revisions, or at the
+// current one if rev is 0. It returns an *Error unless the member is the one
+// that t has under its name.
+func Read(ctx context.Context, m Member, t format.TopologyRecord, rev int64) (format.TopologyRecord, error) {
+	resp, err := read(ctx, m.KV, &pb.RangeRequest{Key: []byte(format.KeyTopology), Revision: rev})
+	if err != nil {
+		return format.TopologyRecord{}, wire.WithMember(m.Name, err)
+	}
+	kvs := resp.Responses[0].GetResponseRange().Kvs
+	if len(kvs) == 0 {
+		return format.TopologyRecord{}, &Error{Kind: ErrLostMember, Member: m.Name}
+	}
+	has, err := format.ParseTopology(kvs[0].Value)
+	switch {
+	case err != nil:
+		return has, wire.WithMember(m.Name, err)
+	case has.ClusterID != t.ClusterID:
+		return has, &Error{Kind: ErrForeignMember, Member: m.Name, Want: hex(t.ClusterID), Got: hex(has.ClusterID)}
+	case has.Member != m.Name:
+		return has, &Error{Kind: ErrSwappedMember, Member: m.Name, Want: m.Name, Got: has.Member}
+	}
+	return has, nil
+}
