@@ -32,12 +32,12 @@ func (a AutoCompaction) validate() error {
 	return errors.Join(orDefault("AutoCompaction.Period", &a.Period, 0), orDefault("AutoCompaction.Revisions", &a.Revisions, 0))
 }
 
-// start compacts in the background until e stops.
-func (a AutoCompaction) start(e *engine.Engine) {
+// start compacts in the background until p stops.
+func (a AutoCompaction) start(p *engine.Process) {
 	switch {
 	case a.Period > 0:
-		e.CompactByAge(a.Period)
+		p.CompactByAge(a.Period)
 	case a.Revisions > 0:
-		e.CompactByCount(a.Revisions)
+		p.CompactByCount(a.Revisions)
 	}
 }

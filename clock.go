@@ -4,14 +4,18 @@ import (
 	"context"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
 // Revision returns the current revision. It covers every write that any process
 // acknowledged before the call, and can be read at once. Like a linearizable
 // Get, Revision reads the clock and waits for that revision to close.
 func (c *Client) Revision(ctx context.Context) (rev int64, err error) {
-	rev, err = c.engine.Reads.Revision(ctx)
-	return rev, publicError(c.engine.RequestError(ctx, err))
+	err = c.process.Route(ctx, func(ctx context.Context, e *engine.Engine) (err error) {
+		rev, err = e.Reads.Revision(ctx)
+		return err
+	})
+	return rev, publicError(err)
 }
 
 // ClosedRevision returns the revision up to which this process knows the
@@ -20,7 +24,7 @@ func (c *Client) Revision(ctx context.Context) (rev int64, err error) {
 // The result may be below a revision that the client has already returned, such
 // as that of a write it has just acknowledged. Serializable reads are served at
 // or above the higher of the two.
-func (c *Client) ClosedRevision() int64 { return c.engine.Feeds.Closed() }
+func (c *Client) ClosedRevision() int64 { return c.process.Closed() }
 
 // WrongCoordinatorError reports that the coordinator's endpoints now lead to a
 // different etcd cluster than the recorded one. Requests that need the

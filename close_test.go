@@ -101,7 +101,21 @@ var waitingMethods = map[string]func(ctx context.Context, c *Client, lease clien
 		responses, _ := c.KeepAlive(ctx, id) // the channel is closed after an error too
 		return drained(responses)
 	},
-	"Watch": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error { return drained(c.Watch(ctx, "k")) },
+	"Watch":    func(ctx context.Context, c *Client, _ clientv3.LeaseID) error { return drained(c.Watch(ctx, "k")) },
+	"Topology": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error { return errorOf(c.Topology(ctx)) },
+	"Reshard": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
+		return c.Reshard(ctx, Layout{}, Rebalance{})
+	},
+	"PlanReshard": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
+		return errorOf(c.PlanReshard(ctx, Layout{}))
+	},
+	"AbortReshard": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error { return c.AbortReshard(ctx) },
+	"AddMember": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
+		return c.AddMember(ctx, Member{Name: "new"}, Rebalance{})
+	},
+	"RemoveMember": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
+		return c.RemoveMember(ctx, "old", Rebalance{})
+	},
 	"Install": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
 		cli := clientv3.NewCtxClient(ctx)
 		defer func() { _ = cli.Close() }()
@@ -119,7 +133,6 @@ var waitingMethods = map[string]func(ctx context.Context, c *Client, lease clien
 var localMethods = map[string]func(ctx context.Context, c *Client){
 	"ClosedRevision":  func(_ context.Context, c *Client) { c.ClosedRevision() },
 	"RequestProgress": func(ctx context.Context, c *Client) { _ = c.RequestProgress(ctx) },
-	"Topology":        func(ctx context.Context, c *Client) { _, _ = c.Topology(ctx) },
 	"MemberClients":   func(_ context.Context, c *Client) { c.MemberClients() },
 	"Close":           func(_ context.Context, c *Client) { _ = c.Close() },
 }

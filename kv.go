@@ -7,6 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/kv/read"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
@@ -91,7 +92,7 @@ func (c *Client) Compact(ctx context.Context, rev int64, opts ...clientv3.Compac
 // kvServer implements etcd's KV service on the meta cluster.
 type kvServer struct {
 	pb.UnsafeKVServer
-	e         *engine.Engine
+	p         *engine.Process
 	maxTxnOps int // Config.MaxTxnOps
 	// nameClusters makes errors name the cluster that they come from. It is
 	// false for callers that expect etcd's exact errors.
@@ -99,14 +100,14 @@ type kvServer struct {
 }
 
 func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
-	ctx, request := s.e.Begin(ctx, "Range")
+	ctx, request := s.p.Begin(ctx, "Range")
 	defer func() { request.End(err) }()
 	if err := translate.ValidateRange(r); err != nil {
 		return nil, err
 	}
-	err = s.e.WithLeader(ctx, r, func(ctx context.Context) (err error) {
-		within, done := s.e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
-		resp, err = s.e.Reads.Range(within, r)
+	err = s.p.Serve(ctx, r, func(ctx context.Context, e *engine.Engine) (err error) {
+		within, done := e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
+		resp, err = e.Reads.Range(within, r)
 		return done(err)
 	})
 	return resp, s.serviceError(ctx, err)
@@ -115,35 +116,34 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.Rang
 // RangeStream sends a range in chunks, all read at one revision. The last chunk
 // carries the header, More and Count.
 func (s *kvServer) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) (err error) {
-	ctx, request := s.e.Begin(out.Context(), "RangeStream")
+	ctx, request := s.p.Begin(out.Context(), "RangeStream")
 	defer func() { request.End(err) }()
 	if err := translate.ValidateRangeStream(r); err != nil {
 		return err
 	}
-	err = s.e.WithLeader(ctx, r, func(ctx context.Context) error {
-		within, done := s.e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
-		return done(s.e.Reads.Stream(within, r, func(resp *pb.RangeResponse) error {
-			return out.Send(&pb.RangeStreamResponse{RangeResponse: resp})
-		}))
+	stream := read.NewStream(r, func(resp *pb.RangeResponse) error { return out.Send(&pb.RangeStreamResponse{RangeResponse: resp}) })
+	err = s.p.Serve(ctx, r, func(ctx context.Context, e *engine.Engine) error {
+		within, done := e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
+		return done(stream(within, e.Reads))
 	})
 	return s.serviceError(ctx, err)
 }
 
 func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (resp *pb.PutResponse, err error) {
-	ctx, request := s.e.Begin(ctx, "Put")
+	ctx, request := s.p.Begin(ctx, "Put")
 	defer func() { request.End(err) }()
 	if err := translate.ValidatePut(r); err != nil {
 		return nil, err
 	}
-	err = s.e.WithLeader(ctx, r, func(ctx context.Context) (err error) {
-		resp, err = s.e.Writes.Put(ctx, r)
+	err = s.p.Serve(ctx, r, func(ctx context.Context, e *engine.Engine) (err error) {
+		resp, err = e.Writes.Put(ctx, r)
 		return err
 	})
 	return resp, s.serviceError(ctx, err)
 }
 
 func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_ *pb.DeleteRangeResponse, err error) {
-	ctx, request := s.e.Begin(ctx, "DeleteRange")
+	ctx, request := s.p.Begin(ctx, "DeleteRange")
 	defer func() { request.End(err) }()
 	if err := translate.ValidateDeleteRange(r); err != nil {
 		return nil, err
@@ -158,7 +158,7 @@ func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_
 }
 
 func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (_ *pb.TxnResponse, err error) {
-	ctx, request := s.e.Begin(ctx, "Txn")
+	ctx, request := s.p.Begin(ctx, "Txn")
 	defer func() { request.End(err) }()
 	if err := translate.ValidateTxn(r, s.maxTxnOps); err != nil {
 		return nil, err
@@ -168,8 +168,8 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (_ *pb.TxnResponse
 
 // txn runs a validated transaction.
 func (s *kvServer) txn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResponse, err error) {
-	err = s.e.WithLeader(ctx, r, func(ctx context.Context) (err error) {
-		resp, err = s.e.Writes.Do(ctx, r)
+	err = s.p.Serve(ctx, r, func(ctx context.Context, e *engine.Engine) (err error) {
+		resp, err = e.Writes.Do(ctx, r)
 		return err
 	})
 	return resp, s.serviceError(ctx, err)
@@ -177,13 +177,9 @@ func (s *kvServer) txn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnRespo
 
 // Compact implements pb.KVServer. See [engine.Engine.Compact].
 func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (_ *pb.CompactionResponse, err error) {
-	ctx, request := s.e.Begin(ctx, "Compact")
+	ctx, request := s.p.Begin(ctx, "Compact")
 	defer func() { request.End(err) }()
-	var h *pb.ResponseHeader
-	err = s.e.WithLeader(ctx, r, func(ctx context.Context) (err error) {
-		h, err = s.e.Compact(ctx, r)
-		return err
-	})
+	h, err := s.p.ServeCompact(ctx, r)
 	if err != nil {
 		return nil, s.serviceError(ctx, err)
 	}
@@ -193,7 +189,7 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (_ *pb.
 // serviceError converts the error of a request to the one that the service
 // returns.
 func (s *kvServer) serviceError(ctx context.Context, err error) error {
-	return nameCluster(ctx, s.nameClusters, grpcError(s.e.RequestError(ctx, err)))
+	return nameCluster(ctx, s.nameClusters, grpcError(err))
 }
 
 var _ pb.KVServer = (*kvServer)(nil)

@@ -34,7 +34,7 @@ func TestGrantSucceedsWithoutClock(t *testing.T) {
 		defer g.Freeze(func(proto.Message) bool { return true })()
 		w.Cluster.Members[1].SetDown(true)
 		begin := time.Now()
-		resp, err := (&leaseServer{e: w.Engine}).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 3600})
+		resp, err := (&leaseServer{p: w.Process}).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 3600})
 		require.NoError(t, err)
 		require.GreaterOrEqual(t, resp.Header.Revision, w.Feeds.Closed())
 		require.Less(t, time.Since(begin), 2*time.Second)
@@ -52,7 +52,7 @@ func TestGrantDoesNotWaitForWritesInFlight(t *testing.T) {
 		go func() { _, _ = w.Writes.Do(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(put)}}) }()
 		synctest.Wait() // the put has a stamp but cannot commit
 		w.Cluster.Members[1].SetDown(true)
-		resp, err := (&leaseServer{e: w.Engine}).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 3600})
+		resp, err := (&leaseServer{p: w.Process}).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 3600})
 		require.NoError(t, err)
 		require.GreaterOrEqual(t, resp.Header.Revision, w.Feeds.Closed())
 	})
@@ -62,7 +62,7 @@ func TestGrantDoesNotWaitForWritesInFlight(t *testing.T) {
 // that this one has not seen yet.
 func TestLeaseHeadersCoverAcknowledgedWrites(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		s, other := &leaseServer{e: w.Engine}, w.Open()
+		s, other := &leaseServer{p: w.Process}, w.Open()
 		acknowledged := func(i int) int64 {
 			resp, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(w.Key(i%2, 0))})}})
 			require.NoError(t, err)
@@ -85,7 +85,7 @@ func TestLeaseHeadersCoverAcknowledgedWrites(t *testing.T) {
 // its parts are applied after it is acknowledged.
 func TestTimeToLiveListsKeysOfCrossMemberTxn(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		s := &leaseServer{e: w.Engine}
+		s := &leaseServer{p: w.Process}
 		_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 3600})
 		require.NoError(t, err)
 		txn, keys := &pb.TxnRequest{}, [][]byte{[]byte(w.Key(0, 0)), []byte(w.Key(1, 0))}
@@ -105,7 +105,7 @@ func TestTimeToLiveListsKeysOfCrossMemberTxn(t *testing.T) {
 // As in etcd, a rejected keep-alive fails with the reason.
 func TestRejectedKeepAliveReturnsReason(t *testing.T) {
 	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
-		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{e: w.Engine, nameClusters: true}), nil, time.Second)
+		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{p: w.Process, nameClusters: true}), nil, time.Second)
 		defer func() { _ = leases.Close() }()
 		w.Cluster.Clock.Set(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
 			return nil, rpctypes.ErrGRPCPermissionDenied
@@ -140,7 +140,7 @@ func TestRepeatedKeepAlives(t *testing.T) {
 // not exist.
 func TestKeepAliveForNewGrantSupersedesEarlierOne(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		s := &leaseServer{e: w.Engine}
+		s := &leaseServer{p: w.Process}
 		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(s), nil, time.Second)
 		defer func() { _ = leases.Close() }()
 		w.Cluster.Members[1].SetDown(true)

@@ -5,7 +5,7 @@ package metaetcd
 // them, and do not write through them.
 func (c *Client) MemberClients() []Member {
 	var members []Member
-	for _, m := range c.engine.MemberClients() {
+	for _, m := range c.process.Now().MemberClients() {
 		members = append(members, Member{Name: m.Name, Client: m.Client})
 	}
 	return members

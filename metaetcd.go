@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
@@ -38,7 +40,14 @@ type Config struct {
 	//
 	// Placement and Sharding are recorded when the meta cluster is created. A
 	// client that sets neither adopts what is recorded; any other must match.
+	// After [Client.Reshard], the members and placement of any earlier layout are
+	// accepted too, and the client uses the current ones.
 	Sharding Sharding
+	// Dial returns a client for a member that Members lacks because it has been
+	// added since. Without it, a move that adds members waits for this process,
+	// and New fails with [ErrMissingMember] afterwards. Dial is called again after
+	// an error, and should not wait for the member. metaetcd closes the clients.
+	Dial func(ctx context.Context, m MemberInfo) (*clientv3.Client, error)
 
 	// Logger receives the start and end of each outage, changes in ownership of
 	// the clock, and the error that stops the client. Values are never logged,
@@ -130,10 +139,16 @@ type Config struct {
 // engine converts cfg to the engine's configuration.
 func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 	e := engine.Config{
-		Coordinator: cfg.Coordinator,
-		Slots:       cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator}, Rules: rules(cfg.Placement),
+		Coordinator: cfg.Coordinator, Register: true,
+		Slots: cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator}, Rules: rules(cfg.Placement),
 		MaxTxnOps: cfg.MemberTxnOps, Timeout: cfg.MemberTimeout, AwayTimeout: cfg.AwayTimeout, CacheEntries: cfg.CacheEntries, LogBytes: cfg.LogBytes,
 		ProgressInterval: cfg.ProgressInterval, Canary: cfg.Canary, Logger: cfg.Logger, Metrics: counters, Tracer: tracing.New(cfg.Tracing),
+	}
+	if cfg.Dial != nil {
+		dial := cfg.Dial
+		e.Dial = func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error) {
+			return dial(ctx, MemberInfo{Name: name, Endpoints: slices.Clone(endpoints)})
+		}
 	}
 	for _, m := range cfg.Members {
 		e.Members = append(e.Members, engine.Member{Name: m.Name, Client: m.Client})
@@ -155,8 +170,8 @@ func (cfg *Config) withDefaults() error {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
-	if ops := cfg.MemberTxnOps; 0 < ops && ops < engine.MinTxnOps {
-		return invalid("Config.MemberTxnOps is %d, but the minimum is %d", ops, engine.MinTxnOps)
+	if ops := cfg.MemberTxnOps; 0 < ops && ops < topology.MinTxnOps {
+		return invalid("Config.MemberTxnOps is %d, but the minimum is %d", ops, topology.MinTxnOps)
 	}
 	return errors.Join(
 		cfg.AutoCompaction.validate(),
@@ -198,7 +213,7 @@ type Client struct {
 	// before the client is used applies to them too.
 	clientv3.KV
 
-	engine *engine.Engine
+	process *engine.Process
 
 	// The gRPC services, and the clientv3 adapters for them.
 	kvs     *kvServer
@@ -238,7 +253,7 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	e, err := engine.Open(ctx, cfg.engine(counters))
+	p, err := engine.Open(ctx, cfg.engine(counters))
 	if err != nil {
 		err = publicError(err)
 		if ended := ctx.Err(); ended != nil && !errors.Is(err, ended) {
@@ -247,17 +262,22 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 		}
 		return nil, err
 	}
-	state.e.Store(e)
-	cfg.AutoCompaction.start(e) //nolint:contextcheck // it outlives the call
-	cli := &Client{engine: e, kvs: &kvServer{e: e, maxTxnOps: cfg.MaxTxnOps}, watches: &watchServer{e: e}, leases: &leaseServer{e: e}}
+	state.p.Store(p)
+	cfg.AutoCompaction.start(p)    //nolint:contextcheck // it outlives the call
+	return newClient(p, &cfg), nil //nolint:contextcheck // its adapters outlive the call
+}
+
+// newClient wraps a running process in etcd's interfaces.
+func newClient(p *engine.Process, cfg *Config) *Client {
+	cli := &Client{process: p, kvs: &kvServer{p: p, maxTxnOps: cfg.MaxTxnOps}, watches: &watchServer{p: p}, leases: &leaseServer{p: p}}
 	// clientv3's watcher and lessor log through their client.
-	carrier := clientv3.NewCtxClient(context.Background(), clientv3.WithZapLogger(cfg.Logger)) //nolint:contextcheck // it outlives the call
-	cli.KV = clientv3.NewKVFromKVClient(bridge.KVClient(&kvServer{e: e, maxTxnOps: cfg.MaxTxnOps, nameClusters: true}), carrier)
-	cli.watcher = newWatcher(e, true, func(s pb.WatchServer) clientv3.Watcher {
+	carrier := clientv3.NewCtxClient(context.Background(), clientv3.WithZapLogger(cfg.Logger))
+	cli.KV = clientv3.NewKVFromKVClient(bridge.KVClient(&kvServer{p: p, maxTxnOps: cfg.MaxTxnOps, nameClusters: true}), carrier)
+	cli.watcher = newWatcher(p, true, func(s pb.WatchServer) clientv3.Watcher {
 		return clientv3.NewWatchFromWatchClient(bridge.WatchClient(s), carrier)
 	})
-	cli.lessor = clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{e: e, nameClusters: true}), carrier, firstKeepAliveTimeout)
-	return cli, nil
+	cli.lessor = clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{p: p, nameClusters: true}), carrier, firstKeepAliveTimeout)
+	return cli
 }
 
 // Install replaces the KV, Watcher and Lease of cli with those of the meta
@@ -270,9 +290,9 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 // neither c nor other clients. Errors are etcd's own and do not name a cluster,
 // because code written for etcd compares them with ==.
 func (c *Client) Install(cli *clientv3.Client) {
-	lifecycle := c.engine.LifecycleOf(cli)
+	lifecycle := c.process.LifecycleOf(cli)
 	cli.KV = clientv3.NewKVFromKVClient(lifecycle.KVClient(c.kvs), cli)
-	cli.Watcher = newWatcher(c.engine, false, func(s pb.WatchServer) clientv3.Watcher {
+	cli.Watcher = newWatcher(c.process, false, func(s pb.WatchServer) clientv3.Watcher {
 		return clientv3.NewWatchFromWatchClient(lifecycle.WatchClient(s), cli)
 	})
 	cli.Lease = clientv3.NewLeaseFromLeaseClient(lifecycle.LeaseClient(c.leases), cli, firstKeepAliveTimeout)
@@ -303,7 +323,9 @@ func (c *Client) Register(s grpc.ServiceRegistrar) {
 //     there is no other problem.
 //
 // Call it at most every few seconds.
-func (c *Client) Health(ctx context.Context) error { return publicError(c.engine.Health(ctx)) }
+func (c *Client) Health(ctx context.Context) error {
+	return publicError(c.process.Route(ctx, func(ctx context.Context, e *engine.Engine) error { return e.Health(ctx) }))
+}
 
 // Close stops the client. It cancels watches, stops renewing leases, and fails
 // waiting requests with [ErrClosed]. It waits about a second for writes in
@@ -315,7 +337,7 @@ func (c *Client) Health(ctx context.Context) error { return publicError(c.engine
 // more than once.
 func (c *Client) Close() error {
 	err := errors.Join(c.watcher.Close(), c.lessor.Close())
-	c.engine.Close()
+	c.process.Close()
 	return err
 }
 

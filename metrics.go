@@ -6,13 +6,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // stateCollector reports the engine's current state at each scrape.
 type stateCollector struct {
-	e atomic.Pointer[engine.Engine] // nil until the engine is open
+	p atomic.Pointer[engine.Process] // nil until the process is open
 
-	up, coordinatorUp, memberUp, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases *prometheus.Desc
+	up, coordinatorUp, memberUp, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases, version, stage *prometheus.Desc
 }
 
 func newStateCollector() *stateCollector {
@@ -37,33 +38,41 @@ func newStateCollector() *stateCollector {
 		held:          desc("clock_held", "1 while this process holds the clock and allocates stamps in memory."),
 		counted:       desc("stamps_counted_total", "Stamps that this process allocated in memory rather than on the coordinator."),
 		leases:        desc("leases", "Leases recorded on at least one member."),
+		version:       desc("topology_version", "Version of the topology that this process uses. A move raises it three times."),
+		stage:         desc("reshard_stage", "1 for the stage of the move under way, otherwise 0.", "stage"),
 		fencedMarks:   desc("fenced_marks_total", "Stamps of any process that were rejected by a fence raised for a missing stamp."),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (s *stateCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{s.up, s.coordinatorUp, s.memberUp, s.closed, s.highest, s.lag, s.watchers, s.lagging, s.events, s.logBytes, s.waiting, s.pending, s.grace, s.epoch, s.held, s.counted, s.fencedMarks, s.leases} {
+	for _, d := range []*prometheus.Desc{s.up, s.coordinatorUp, s.memberUp, s.closed, s.highest, s.lag, s.watchers, s.lagging, s.events, s.logBytes, s.waiting, s.pending, s.grace, s.epoch, s.held, s.counted, s.fencedMarks, s.leases, s.version, s.stage} {
 		ch <- d
 	}
 }
 
 // Collect implements prometheus.Collector.
 func (s *stateCollector) Collect(ch chan<- prometheus.Metric) {
-	e := s.e.Load()
-	if e == nil {
+	p := s.p.Load()
+	if p == nil {
 		return
 	}
+	e := p.Now()
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 	boolGauge := func(d *prometheus.Desc, is bool, labels ...string) {
 		gauge(d, map[bool]float64{true: 1}[is], labels...)
 	}
-	stopped := e.Stopper.Stopped()
+	stopped := p.Err() != nil
 	boolGauge(s.up, !stopped)
 	if stopped {
 		return // the other values would be stale
+	}
+	state := e.Record().State()
+	gauge(s.version, float64(state.Version))
+	for _, stage := range []format.Stage{format.StageCopying, format.StagePurging, format.StageAborting} {
+		boolGauge(s.stage, state.Stage == stage, string(stage))
 	}
 	boolGauge(s.coordinatorUp, e.Clock.Available())
 	for _, m := range e.Members {

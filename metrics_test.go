@@ -15,7 +15,7 @@ import (
 func TestStoppedClientReportsOnlyUp(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		state, reg := newStateCollector(), prometheus.NewRegistry()
-		state.e.Store(w.Engine)
+		state.p.Store(w.Process)
 		require.NoError(t, reg.Register(state))
 		shown := func() map[string]float64 {
 			all, err := reg.Gather()

@@ -2,46 +2,143 @@ package metaetcd
 
 import (
 	"context"
+	"slices"
+	"strings"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Topology describes a meta cluster: its members, and where its keys live.
+// Topology describes a meta cluster: its members, where its keys live, and who
+// uses it.
 type Topology struct {
 	ClusterID uint64
-	// Version numbers the layouts of the meta cluster, from 1.
+	// Version begins at 1. A move raises it when it begins, when it switches or is
+	// aborted, and when it finishes.
 	Version   uint64
 	Members   []MemberInfo // sorted by name
 	Sharding  Sharding
 	Placement []Rule // in key order, each before the rules within it
+	Move      *Move  // nil unless a move is under way
+	// Processes lists the running processes, except those of releases that cannot
+	// follow a move. One that has died stays for up to ten seconds.
+	Processes []ProcessInfo
 }
 
 // MemberInfo describes a member.
 type MemberInfo struct {
 	Name      string
 	Endpoints []string
-	State     MemberState
-	Slots     int // how many slots it owns, including those of rules
+	State     MemberState // empty in a call of Config.Dial
+	Slots     int         // how many slots it owns now, including those of rules
 }
 
 // MemberState is a member's role in the meta cluster.
 type MemberState string
 
-// MemberActive is the state of a member that serves its share of the keys.
-const MemberActive MemberState = "active"
+const (
+	// MemberJoining receives copies of keys, and serves none until the switch.
+	MemberJoining MemberState = "joining"
+	// MemberActive serves its share of the keys.
+	MemberActive MemberState = "active"
+	// MemberLeaving serves its share of the keys until the switch.
+	MemberLeaving MemberState = "leaving"
+	// MemberRetired serves only revisions from before it left. Once those are
+	// compacted it is no longer listed, and may be switched off.
+	MemberRetired MemberState = "retired"
+)
 
-// Topology returns the current topology.
+// Move describes a move that is under way, whether or not a process is carrying
+// it out at the moment.
+type Move struct {
+	// To is the layout that the move leads to. Its members have no clients.
+	To Layout
+	// Switched is true once To is in force. Aborted is true if it never will be.
+	// In both cases only keys that are no longer needed remain to be deleted.
+	Switched, Aborted bool
+	// Progress is the phase and the keys that the mover has last recorded.
+	Progress Progress
+}
+
+// ProcessInfo describes a running process.
+type ProcessInfo struct {
+	Host    string
+	PID     int
+	Release string // the version of this library
+	Version uint64 // of the topology that it uses
+	// Unreached names the joining members that it has not reached yet.
+	Unreached []string
+}
+
+// Topology returns the topology that is in force. It needs the coordinator.
 func (c *Client) Topology(ctx context.Context) (Topology, error) {
-	if _, err := c.engine.Feeds.Wait(ctx); err != nil {
+	d, err := c.process.Describe(ctx)
+	if err != nil {
 		return Topology{}, publicError(err)
 	}
-	in := c.engine.Topology()
-	t := Topology{ClusterID: in.ClusterID, Version: 1, Sharding: Sharding{Segments: in.Record.Segments, Separator: in.Record.Separator, Slots: in.Slots}}
-	for i, name := range in.Names {
-		t.Members = append(t.Members, MemberInfo{Name: name, Endpoints: c.engine.Endpoints(name), State: MemberActive, Slots: len(in.Ring.SlotsOf(i))})
+	current := layoutOf(d.Layout())
+	t := Topology{ClusterID: d.ClusterID, Version: uint64(d.Version()), Sharding: current.Sharding, Placement: current.Placement, Move: moveOf(d)}
+	for _, p := range d.Processes {
+		t.Processes = append(t.Processes, ProcessInfo{Host: p.Host, PID: p.PID, Release: p.Release, Version: uint64(p.Version), Unreached: p.Unreached})
 	}
-	for _, r := range topology.RulesOf(in.Record) {
-		t.Placement = append(t.Placement, Rule(r))
+	t.Members, err = membersOf(d)
+	return t, err
+}
+
+func membersOf(d engine.Description) (members []MemberInfo, err error) {
+	ring, err := topology.RingOf(d.TopologyRecord)
+	if err != nil {
+		return nil, err
 	}
-	return t, nil
+	add := func(name string, state MemberState, slots int) {
+		members = append(members, MemberInfo{Name: name, Endpoints: d.Endpoints[name], State: state, Slots: slots})
+	}
+	for i, name := range ring.Names() {
+		state := MemberActive
+		if s := d.State(); s.Stage == format.StageCopying && s.Other.Number(name) == 0 {
+			state = MemberLeaving
+		}
+		add(name, state, len(ring.SlotsOf(i)))
+	}
+	for _, name := range d.Joining() {
+		add(name, MemberJoining, 0)
+	}
+	for _, name := range d.Retired {
+		add(name, MemberRetired, 0)
+	}
+	slices.SortFunc(members, func(a, b MemberInfo) int { return strings.Compare(a.Name, b.Name) })
+	return members, nil
+}
+
+func moveOf(d engine.Description) *Move {
+	state := d.State()
+	if state.Stage == "" {
+		return nil
+	}
+	m := &Move{
+		To: layoutOf(*state.Other), Switched: state.Stage == format.StagePurging, Aborted: state.Stage == format.StageAborting,
+		Progress: Progress{Phase: Phase(d.Move.Phase), Keys: d.Move.Keys, TotalKeys: d.Move.TotalKeys},
+	}
+	if m.Switched {
+		m.To = layoutOf(d.Layout())
+	}
+	switch {
+	case state.Stage != format.StageCopying:
+		m.Progress.Phase = PhasePurging
+	case m.Progress.Phase == "":
+		m.Progress.Phase = PhaseCopying
+	}
+	return m
+}
+
+func layoutOf(l format.Layout) Layout {
+	out := Layout{Sharding: Sharding{Segments: l.Segments, Separator: l.Separator, Slots: l.Slots}}
+	for _, name := range l.Names() {
+		out.Members = append(out.Members, Member{Name: name})
+	}
+	for _, r := range topology.SpecOf(l).Rules {
+		out.Placement = append(out.Placement, Rule(r))
+	}
+	return out
 }

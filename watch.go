@@ -36,25 +36,13 @@ func (c *Client) Watch(ctx context.Context, key string, opts ...clientv3.OpOptio
 // the revision in its header have been delivered.
 func (c *Client) RequestProgress(ctx context.Context) error { return c.watcher.RequestProgress(ctx) }
 
-// watchServer implements etcd's Watch service. Each stream is served by the
-// feed that is current when the stream starts.
+// watchServer implements etcd's Watch service.
 type watchServer struct {
 	pb.UnsafeWatchServer
-	e *engine.Engine
+	p *engine.Process
 }
 
 // Watch implements pb.WatchServer.
-func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
-	if s.e.Feeds.Now() == nil {
-		// Opening the next feed may have to wait for any cluster.
-		if err := s.e.StreamWithLeader(stream.Context(), &pb.WatchRequest{}, func(ctx context.Context) error {
-			_, err := s.e.Feeds.Wait(ctx)
-			return err
-		}); err != nil {
-			return grpcError(err)
-		}
-	}
-	return grpcError(s.e.Watch(stream))
-}
+func (s *watchServer) Watch(stream pb.Watch_WatchServer) error { return grpcError(s.p.Watch(stream)) }
 
 var _ pb.WatchServer = (*watchServer)(nil)

@@ -18,36 +18,37 @@ import (
 // only for a whole stream, so watcher keeps separate streams for each set of
 // members.
 type watcher struct {
-	e            *engine.Engine
+	p            *engine.Process
 	nameClusters bool // see kvServer
 	dial         func(s pb.WatchServer) clientv3.Watcher
 
 	mu        sync.Mutex
-	byMembers map[string]clientv3.Watcher // by set of members
+	byMembers map[string]clientv3.Watcher // by version of the topology and set of members
 	closed    bool
 }
 
 // newWatcher returns a Watcher that uses dial to connect to a Watch service.
 // Without an AwayTimeout, one such connection serves all watches.
-func newWatcher(e *engine.Engine, nameClusters bool, dial func(s pb.WatchServer) clientv3.Watcher) clientv3.Watcher {
-	if e.WaitsForever() {
-		return dial(&watchServer{e: e})
+func newWatcher(p *engine.Process, nameClusters bool, dial func(s pb.WatchServer) clientv3.Watcher) clientv3.Watcher {
+	if p.WaitsForever() {
+		return dial(&watchServer{p: p})
 	}
-	return &watcher{e: e, nameClusters: nameClusters, dial: dial, byMembers: map[string]clientv3.Watcher{}}
+	return &watcher{p: p, nameClusters: nameClusters, dial: dial, byMembers: map[string]clientv3.Watcher{}}
 }
 
 // Watch implements clientv3.Watcher.
 func (w *watcher) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
 	op := clientv3.OpGet(key, opts...)
-	return w.forMembers(w.e.Reads.MembersOf(op.KeyBytes(), op.RangeBytes())).Watch(ctx, key, opts...)
+	e := w.p.Now()
+	return w.forMembers(e.Record().Version(), e.Reads.MembersOf(op.KeyBytes(), op.RangeBytes())).Watch(ctx, key, opts...)
 }
 
-func (w *watcher) forMembers(members []int) clientv3.Watcher {
-	name := fmt.Sprint(members)
+func (w *watcher) forMembers(version int64, members []int) clientv3.Watcher {
+	name := fmt.Sprint(version, members)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byMembers[name] == nil {
-		w.byMembers[name] = w.dial(&timeoutWatchServer{watchServer{e: w.e}, members, w.nameClusters})
+		w.byMembers[name] = w.dial(&timeoutWatchServer{watchServer{p: w.p}, version, members, w.nameClusters})
 		if w.closed {
 			_ = w.byMembers[name].Close() // it has no watches yet
 		}
@@ -91,21 +92,12 @@ func (w *watcher) Close() error {
 // members has been unavailable for Config.AwayTimeout.
 type timeoutWatchServer struct {
 	watchServer
+	version      int64
 	members      []int
 	nameClusters bool
 }
 
 // Watch implements pb.WatchServer.
 func (s *timeoutWatchServer) Watch(stream pb.Watch_WatchServer) error {
-	ctx, done := s.e.WithMembersTimeout(stream.Context(), s.members)
-	return nameCluster(stream.Context(), s.nameClusters, grpcError(done(s.e.Watch(streamWithContext{stream, ctx}))))
+	return nameCluster(stream.Context(), s.nameClusters, grpcError(s.p.WatchWithTimeout(stream, s.version, s.members)))
 }
-
-// streamWithContext overrides the context of a stream.
-type streamWithContext struct {
-	pb.Watch_WatchServer
-	ctx context.Context
-}
-
-// Context implements grpc.ServerStream.
-func (s streamWithContext) Context() context.Context { return s.ctx }

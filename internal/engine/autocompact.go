@@ -33,17 +33,17 @@ const (
 // The process notes which revision it knew of at what time, and compacts only
 // to one that it noted at least period ago. So it relies on no other clock, and
 // a restart or a lagging log can only make it keep more.
-func (e *Engine) CompactByAge(period time.Duration) {
+func (p *Process) CompactByAge(period time.Duration) {
 	interval := min(period, maxPeriodicInterval)
 	var noted samples
 	var next time.Time // of the next compaction
-	e.Stopper.Spawn(func() {
+	p.stopper.Spawn(func() {
 		for {
-			noted.add(e.Feeds.Known())
-			if rev := noted.olderThan(period); rev > 0 && !time.Now().Before(next) && e.autoCompact(rev) {
+			noted.add(p.Now().Feeds.Known())
+			if rev := noted.olderThan(period); rev > 0 && !time.Now().Before(next) && p.autoCompact(rev) {
 				next = time.Now().Add(interval)
 			}
-			if syncutil.Pause(e.Stopper.Context(), max(interval/samplesPerInterval, minSampleInterval)) != nil {
+			if syncutil.Pause(p.stopper.Context(), max(interval/samplesPerInterval, minSampleInterval)) != nil {
 				return
 			}
 		}
@@ -52,30 +52,30 @@ func (e *Engine) CompactByAge(period time.Duration) {
 
 // CompactByCount compacts all but the last n revisions every five minutes,
 // until the process stops.
-func (e *Engine) CompactByCount(n int64) {
-	e.Stopper.Spawn(func() {
-		for syncutil.Pause(e.Stopper.Context(), revisionInterval) == nil {
-			e.autoCompact(e.Feeds.Known() - n)
+func (p *Process) CompactByCount(n int64) {
+	p.stopper.Spawn(func() {
+		for syncutil.Pause(p.stopper.Context(), revisionInterval) == nil {
+			p.autoCompact(p.Now().Feeds.Known() - n)
 		}
 	})
 }
 
 // autoCompact compacts to rev, and reports whether the history below rev is
 // gone. It is no failure if another process has compacted further.
-func (e *Engine) autoCompact(rev int64) bool {
-	if rev <= e.Feeds.Compacted.Load() {
+func (p *Process) autoCompact(rev int64) bool {
+	if rev <= p.Now().Feeds.Compacted.Load() {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(e.Stopper.Context(), autoCompactTimeout)
+	ctx, cancel := context.WithTimeout(p.stopper.Context(), autoCompactTimeout)
 	defer cancel()
-	_, err := e.Compact(ctx, &pb.CompactionRequest{Revision: rev})
+	_, err := p.ServeCompact(ctx, &pb.CompactionRequest{Revision: rev})
 	switch {
 	case err == nil:
-		e.logger.Info("compacted automatically", zap.Int64("revision", rev))
+		p.logger.Info("compacted automatically", zap.Int64("revision", rev))
 	case errors.Is(err, rpctypes.ErrGRPCCompacted):
 	default:
-		if !e.Stopper.Stopped() {
-			e.logger.Warn("failed to compact automatically; trying again later", zap.Int64("revision", rev), zap.Error(err))
+		if !p.stopper.Stopped() {
+			p.logger.Warn("failed to compact automatically; trying again later", zap.Int64("revision", rev), zap.Error(err))
 		}
 		return false
 	}

@@ -4,7 +4,7 @@ package engine
 func (e *Engine) MemberClients() []Member {
 	members := make([]Member, len(e.Members))
 	for i, m := range e.Members {
-		members[i] = Member{Name: m.Name, Client: e.clients[m.Name]}
+		members[i] = Member{Name: m.Name, Client: e.clusters[m.Name].client}
 	}
 	return members
 }

@@ -1,8 +1,10 @@
 package engine
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
@@ -16,28 +18,52 @@ import (
 // lessor explicitly; everything else follows the Stopper. Close must still be
 // called.
 func (e *Engine) fail(err error) {
-	e.logger.Error("stopping the client", zap.Error(err))
-	e.Stopper.Stop(fmt.Errorf("metaetcd: client stopped: %w", err))
+	if e.superseded() { // Its view of the members no longer counts.
+		return
+	}
+	e.stop(err)
 	e.commit.Stop(wire.FinalError{Err: e.Stopper.Cause(), Code: codes.FailedPrecondition})
 	e.Leases.Stop()
+}
+
+// stop stops the process, and with it the engine, because of err.
+func (p *Process) stop(err error) {
+	p.logger.Error("stopping the client", zap.Error(err))
+	p.stopper.Stop(fmt.Errorf("metaetcd: client stopped: %w", err))
 }
 
 // failure returns the error that the process failed with, after which nothing
 // may be sent to members. It returns nil for a closed process, which finishes
 // the work that it began.
 func (e *Engine) failure() error {
-	if !e.Stopper.Stopped() {
+	if !e.stopper.Stopped() {
 		return nil
 	}
-	if err := e.Stopper.Cause(); !errors.Is(err, syncutil.ErrClosed) {
+	if err := e.stopper.Cause(); !errors.Is(err, syncutil.ErrClosed) {
 		return wire.FinalError{Err: err, Code: codes.FailedPrecondition}
 	}
 	return nil
 }
 
 // Close stops the process and waits until its goroutines have exited. It is
-// idempotent, and also works on an engine that has failed or is partly open. It
-// waits at most a second or two for unavailable clusters. The order is:
+// idempotent, and also works on a process that has failed or is partly open. It
+// waits at most a second or two for unavailable clusters.
+func (p *Process) Close() {
+	p.closing.Do(func() {
+		p.stopper.Stop(syncutil.ErrClosed)
+		p.following.Wait()
+		if e := p.Now(); e != nil {
+			e.shutDown()
+		}
+		p.shared.EndWatches(p.stopper.Cause())
+		p.stopper.Wait()
+		p.conns.close()
+		p.Metrics.Unregister()
+	})
+}
+
+// shutDown stops an engine and waits until its goroutines have exited. It is
+// idempotent. The order is:
 //
 //  1. The Stopper stops. Waiting requests fail with its cause, and no new work
 //     starts.
@@ -51,20 +77,34 @@ func (e *Engine) failure() error {
 //     member's response or from the feed.
 //  6. The feed stops, with its watchers, resolvers and streams.
 //  7. The clock stops. Until now, any step might have needed the epoch.
-//  8. Connections to individual servers are closed, and the metrics are
-//     unregistered.
-func (e *Engine) Close() { e.closing.Do(e.shutDown) }
+//
+// A superseded engine has no further use for stamps, so its clock stops first.
+// It gives its writes in flight all the time that they need, because callers
+// must not notice the change.
+func (e *Engine) shutDown() { e.stopping.Do(e.stopInOrder) }
 
-func (e *Engine) shutDown() {
+func (e *Engine) stopInOrder() {
 	e.Stopper.Stop(syncutil.ErrClosed)
+	if e.detach != nil {
+		defer e.detach()
+	}
+	if e.superseded() && e.Clock != nil {
+		e.Clock.Close()
+	}
 	if e.commit != nil {
 		e.commit.Shutdown() // Not Close yet: tasks that resolve in-doubt writes still need the pipeline.
+		if e.superseded() {
+			defer e.limitWaits()()
+		}
 	}
 	if e.Leases != nil {
 		e.Leases.Close()
 	}
 	e.Stopper.Wait()
 	if e.commit != nil {
+		if e.superseded() {
+			e.commit.Wait()
+		}
 		e.commit.Close()
 	}
 	if e.Feeds != nil {
@@ -75,8 +115,26 @@ func (e *Engine) shutDown() {
 	if e.Clock != nil {
 		e.Clock.Close()
 	}
-	for _, s := range e.servers {
-		s.Close()
+}
+
+// supersededWait limits how long a superseded engine waits for the outcome of a
+// write. Its member may have left and been switched off.
+const supersededWait = time.Minute
+
+// limitWaits ends the waits for the outcomes of a superseded engine's writes after
+// supersededWait, or once no feed can show them. The caller must call stop.
+func (e *Engine) limitWaits() (stop func()) {
+	s := syncutil.NewStopper(context.Background())
+	s.Spawn(func() {
+		ctx, cancel := context.WithTimeout(s.Context(), supersededWait)
+		defer cancel()
+		if f := e.Feeds.Now(); f != nil {
+			_ = syncutil.Await(ctx, f.Done())
+		}
+		e.commit.CancelWaits()
+	})
+	return func() {
+		s.Stop(nil)
+		s.Wait()
 	}
-	e.Metrics.Unregister()
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
 
@@ -23,7 +24,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func halfOpen(t *testing.T, reg prometheus.Registerer) *Engine {
 	set, err := NewMetrics(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
 	require.NoError(t, err)
-	return &Engine{Stopper: syncutil.NewStopper(context.Background()), Metrics: set, logger: zap.NewNop()}
+	p := newProcess(Config{Coordinator: clientv3.NewCtxClient(t.Context()), Metrics: set, Logger: zap.NewNop()})
+	e := &Engine{Process: p, Stopper: syncutil.NewStopper(p.stopper.Context())}
+	p.engine.Store(e)
+	return e
 }
 
 // silentClock is a clock whose coordinator does not respond.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/read"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -31,23 +32,41 @@ func (e *Engine) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Resp
 	ctx, cancel := e.Stopper.WithContext(ctx)
 	defer cancel()
 	err := e.Reads.Serve(ctx, func(f *feed.Feed) error {
-		current, err := e.currentUnlessFull(ctx, f, r.Revision)
-		var c compaction
-		switch {
-		case errors.Is(err, errMemberFull):
-			c, err = e.planFromMembers(ctx, r.Revision)
-		case err == nil:
-			c, err = e.planFromLog(ctx, f, r.Revision, current)
-		default:
-			return err
+		for {
+			err := e.planAndCompact(ctx, f, r, h)
+			if !errors.Is(err, member.ErrFrozen) {
+				return err
+			}
+			if _, err := e.Clock.Sync(ctx); err != nil {
+				return err
+			}
 		}
-		if err == nil {
-			h.Revision = max(h.Revision, current, c.rev)
-			err = e.compact(ctx, f, c, r)
-		}
-		return read.WrapIfRequested(err, true)
 	})
 	return h, err
+}
+
+// planAndCompact makes one attempt of Compact, and raises the revision in h.
+func (e *Engine) planAndCompact(ctx context.Context, f *feed.Feed, r *pb.CompactionRequest, h *pb.ResponseHeader) error {
+	current, err := e.currentUnlessFull(ctx, f, r.Revision)
+	var c compaction
+	switch {
+	case errors.Is(err, errMemberFull):
+		c, err = e.planFromMembers(ctx, r.Revision)
+	case err == nil:
+		c, err = e.planFromLog(ctx, f, r.Revision, current)
+	default:
+		return err
+	}
+	if err == nil && max(c.epoch, f.Log.Epoch()) >= format.FreezeEpoch(e.Clock.Epoch()) {
+		// The plan may reach beyond the end of this period.
+		return member.ErrFrozen
+	}
+	if err == nil {
+		h.Revision = max(h.Revision, current, c.rev)
+		e.keepPast(c)
+		err = e.compact(ctx, f, c, r)
+	}
+	return read.WrapIfRequested(err, true)
 }
 
 // compaction is a compaction that has been planned.
@@ -56,6 +75,7 @@ type compaction struct {
 	// memberRevs has each member's last revision before any stamp at or above
 	// rev. A watch may start at rev, so later member revisions must stay.
 	memberRevs []int64
+	epoch      int64 // the highest that was read from a member directly
 }
 
 // planFromLog plans a compaction at rev, given the current revision, which must
@@ -67,7 +87,7 @@ func (e *Engine) planFromLog(ctx context.Context, f *feed.Feed, rev, current int
 	if rev > current {
 		return c, rpctypes.ErrGRPCFutureRev
 	}
-	c = compaction{rev, make([]int64, len(e.Members))}
+	c = compaction{rev: rev, memberRevs: make([]int64, len(e.Members))}
 	for i := range e.Members {
 		c.memberRevs[i], err = member.RetryTransient(ctx, func(ctx context.Context) (int64, error) { return f.Lo(ctx, i, rev-1) })
 		if err != nil {

@@ -26,8 +26,8 @@ func (e *Engine) commitConfig() commit.Config {
 		Clock: e.Clock, InDoubt: e.inDoubt, MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, Logger: e.logger,
 		Grace:       e.grace,
 		Closed:      e.Feeds.Closed,
-		OnBatch:     e.Metrics.Batch,
-		OnRejection: e.Metrics.Rejection,
+		OnBatch:     func(member, ops int) { e.Metrics.Batch(e.id.Names[member], ops) },
+		OnRejection: func(member int, fenced bool) { e.Metrics.Rejection(e.id.Names[member], fenced) },
 		Canary:      e.canary(),
 	}
 	for _, m := range e.Members {
@@ -45,7 +45,7 @@ func (e *Engine) commitConfig() commit.Config {
 func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 	cfg := clock.Config{
 		Coordinator: coordinator, ClusterID: e.id.ClusterID, CoordinatorID: e.id.CoordinatorID,
-		Highest: e.Feeds.Highest, Logger: e.logger,
+		Layout: e.clockLayout(), Highest: e.Feeds.Highest, Logger: e.logger,
 		SingleServer: len(e.cfg.Coordinator.Endpoints()) < 2,
 		Watches:      pb.NewWatchClient(e.cfg.Coordinator.ActiveConnection()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
@@ -60,7 +60,7 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 
 func (e *Engine) leaseConfig() lease.Config {
 	cli := e.cfg.Coordinator
-	servers := e.servers[coordinatorName]
+	servers := e.clusters[coordinatorName]
 	cfg := lease.Config{
 		Clock: e.Clock, KV: e.Tracer.KV(servers.KV(), tracing.Coordinator), Lease: e.Tracer.Lease(servers.Lease(), tracing.Coordinator),
 		Watch: e.cfg.SentinelWatcher,
@@ -77,7 +77,11 @@ func (e *Engine) leaseConfig() lease.Config {
 		cfg.Watch = func() clientv3.Watcher { return wire.Watcher(cli) }
 	}
 	for _, m := range e.Members {
-		cfg.Members = append(cfg.Members, lease.Member{Name: m.Name, Txn: m.Txn, UpContext: m.UpContext})
+		lm := lease.Member{Name: m.Name, Txn: m.Txn, UpContext: m.UpContext}
+		if m.Strays != nil {
+			lm.IsStray = m.Strays.Is
+		}
+		cfg.Members = append(cfg.Members, lm)
 	}
 	return cfg
 }
@@ -97,6 +101,9 @@ func (e *Engine) supervise(f *feed.Feed) {
 		select {
 		case <-f.Done():
 		case <-e.Stopper.Context().Done():
+			return
+		}
+		if e.superseded() {
 			return
 		}
 		if err := f.Err(); !errors.Is(err, mergedlog.ErrOverrun) {

@@ -34,16 +34,19 @@ func (e *Engine) Health(ctx context.Context) error {
 	for i, m := range e.Members {
 		wg.Go(func() { errs[i] = e.memberHealth(within, m) })
 	}
-	for _, servers := range e.servers {
+	for _, servers := range e.clusters {
 		wg.Go(func() { _, _ = servers.Version(within) }) // the other checks report an outage
 	}
 	errs[len(e.Members)] = e.coordinatorHealth(within)
 	wg.Wait()
+	if errors.As(errors.Join(errs...), new(*member.ForeignKeyError)) {
+		_ = e.confirm(ctx) // The key may be a stray of a later version; then e stops.
+	}
 	if e.Stopper.Stopped() {
 		return e.Stopper.Cause()
 	}
 	var warnings []error
-	for _, name := range slices.Sorted(maps.Keys(e.servers)) {
+	for _, name := range slices.Sorted(maps.Keys(e.clusters)) {
 		outdated, _ := e.outdatedServers(name)
 		warnings = append(warnings, outdated...)
 	}
@@ -66,7 +69,7 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 	var records, alarm, foreign error
 	var wg sync.WaitGroup
 	wg.Go(func() { _, records = m.ReadRecords(ctx) })
-	wg.Go(func() { alarm = alarms(ctx, m.Name, e.clients[m.Name]) })
+	wg.Go(func() { alarm = alarms(ctx, m.Name, e.clusters[m.Name].client) })
 	wg.Go(func() {
 		foreign = m.ScanForeignKeys(ctx, func(key []byte) bool { return e.ring.MemberOf(key) == m.Index }, foreignScanKeys)
 	})

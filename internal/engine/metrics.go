@@ -15,14 +15,8 @@ import (
 // also work without a registry, so callers need no checks. Labels are bounded,
 // and never contain keys or other user data.
 //
-// Metrics is safe for concurrent use, except for Unregister and for setting
-// Names.
+// Metrics is safe for concurrent use, except for Unregister.
 type Metrics struct {
-	// Names holds the members' names by index, for use as labels. The engine
-	// sets it once, after reading the topology. MemberRequest, Batch and
-	// Rejection panic before that.
-	Names []string
-
 	// Other packages increment these counters. See NewMetrics for their
 	// meaning.
 	Fences, Reaps, ReapedKeys                        prometheus.Counter
@@ -42,6 +36,8 @@ type Metrics struct {
 	rejections *prometheus.CounterVec   // by member and reason
 	rebuilds   prometheus.Counter
 	holds      *prometheus.CounterVec // by event
+	copied     prometheus.Counter
+	freezes    prometheus.Histogram
 }
 
 // MetricsNamespace is the prefix of all metric names.
@@ -86,7 +82,13 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	m.Aborts = counter("lock_aborts_total", "Times that this process removed a member's locks of an undecided transaction whose writer was gone.")
 	m.Reaps = counter("leases_reaped_total", "Expired or revoked leases that this process reaped.")
 	m.ReapedKeys = counter("lease_keys_deleted_total", "Keys that this process deleted because their lease had expired or been revoked.")
+	m.copied = counter("reshard_copied_bytes_total", "Bytes of keys and values that this process copied to other members.")
+	m.freezes = prometheus.NewHistogram(prometheus.HistogramOpts{
+		Namespace: MetricsNamespace, Name: "reshard_freeze_seconds", Help: "Duration of the freezes in which this process changed the topology, or tried to.",
+		Buckets: prometheus.ExponentialBuckets(0.01, 2, 10),
+	})
 	all := []prometheus.Collector{
+		m.copied, m.freezes,
 		m.requests, m.memberReqs, m.stamps, m.ops, m.rejections, m.Fences, m.rebuilds, m.holds, m.CrossMemberTxns, m.Canary,
 		// Released names stay registered, so that existing queries keep working.
 		counter("occupations_total", "Deprecated: always 0."), counter("unlocked_transactions_total", "Deprecated: always 0."),
@@ -133,8 +135,8 @@ func (m *Metrics) durations(method string, err error) prometheus.Observer {
 }
 
 // MemberRequest records a request to a member that ended with err.
-func (m *Metrics) MemberRequest(member int, method string, err error) {
-	m.memberReqs.WithLabelValues(m.Names[member], method, code(err)).Inc()
+func (m *Metrics) MemberRequest(member, method string, err error) {
+	m.memberReqs.WithLabelValues(member, method, code(err)).Inc()
 }
 
 // code returns the name of err's gRPC code, with a fast path for nil.
@@ -146,19 +148,25 @@ func code(err error) string {
 }
 
 // Batch records a batch of ops writes to a member.
-func (m *Metrics) Batch(member, ops int) {
-	m.ops.WithLabelValues(m.Names[member]).Observe(float64(ops))
+func (m *Metrics) Batch(member string, ops int) {
+	m.ops.WithLabelValues(member).Observe(float64(ops))
 }
 
 // Rejection records that a member rejected a stamp of this process, because of
 // a fence or another writer, and that the write is retried.
-func (m *Metrics) Rejection(member int, fenced bool) {
+func (m *Metrics) Rejection(member string, fenced bool) {
 	reason := "pin"
 	if fenced {
 		reason = "fenced"
 	}
-	m.rejections.WithLabelValues(m.Names[member], reason).Inc()
+	m.rejections.WithLabelValues(member, reason).Inc()
 }
+
+// Copied records that a move has written keys of that size to a receiver.
+func (m *Metrics) Copied(bytes int) { m.copied.Add(float64(bytes)) }
+
+// Freeze records one freeze.
+func (m *Metrics) Freeze(took time.Duration) { m.freezes.Observe(took.Seconds()) }
 
 // ClockHooks returns hooks that record the clock's activity.
 func (m *Metrics) ClockHooks() clock.Hooks {

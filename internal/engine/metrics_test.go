@@ -43,17 +43,16 @@ func TestMetricsAreRecorded(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	m, err := engine.NewMetrics(reg, state())
 	require.NoError(t, err)
-	m.Names = []string{"ash", "birch"}
 
 	m.Request("Put", time.Now(), nil)
 	m.Request("Put", time.Now(), rpctypes.ErrGRPCNoSpace)
 	m.Request("Range", time.Now(), errors.New("no status"))
-	m.MemberRequest(1, "txn", nil)
-	m.MemberRequest(1, "txn", nil)
-	m.MemberRequest(0, "range", rpctypes.ErrGRPCCompacted)
-	m.Batch(0, 3)
-	m.Rejection(0, true)
-	m.Rejection(1, false)
+	m.MemberRequest("birch", "txn", nil)
+	m.MemberRequest("birch", "txn", nil)
+	m.MemberRequest("ash", "range", rpctypes.ErrGRPCCompacted)
+	m.Batch("ash", 3)
+	m.Rejection("ash", true)
+	m.Rejection("birch", false)
 	hooks := m.ClockHooks()
 	hooks.Allocated(5, time.Second)
 	hooks.Rebuilt(1, 0)
@@ -106,9 +105,8 @@ func TestAllAreRegisteredOrNone(t *testing.T) {
 func TestWithoutARegistry(t *testing.T) {
 	m, err := engine.NewMetrics(nil, nil)
 	require.NoError(t, err)
-	m.Names = []string{"ash"}
 	m.Request("Put", time.Now(), context.Canceled)
-	m.MemberRequest(0, "txn", nil)
+	m.MemberRequest("ash", "txn", nil)
 	m.CrossMemberTxns.Inc()
 	m.Unregister()
 }

@@ -21,16 +21,7 @@ import (
 // because its client may lead to another cluster.
 type gatedKV struct {
 	pb.KVClient
-	done <-chan struct{}
-}
-
-func (c gatedKV) await(ctx context.Context) error {
-	select {
-	case <-c.done:
-		return nil
-	case <-ctx.Done():
-		return status.FromContextError(ctx.Err()).Err()
-	}
+	await func(ctx context.Context) error
 }
 
 // Range implements pb.KVClient.
@@ -61,7 +52,9 @@ func (c gatedKV) Compact(ctx context.Context, r *pb.CompactionRequest, opts ...g
 // Open.
 func (e *Engine) gateUntilChecked(member int, kv pb.KVClient) pb.KVClient {
 	if done := e.unchecked[member]; done != nil {
-		return gatedKV{kv, done}
+		return gatedKV{kv, func(ctx context.Context) error {
+			return status.FromContextError(syncutil.Await(ctx, done)).Err()
+		}}
 	}
 	return kv
 }
@@ -87,7 +80,7 @@ const recheckDelay = time.Second
 // other members. It returns false if the process has stopped.
 func (e *Engine) check(ctx context.Context, i int) bool {
 	name := e.id.Names[i]
-	kv := wire.KV(e.clients[name])
+	kv := wire.KV(e.clusters[name].client)
 	for {
 		_, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
 			ctx, cancel := context.WithTimeout(ctx, e.timeout)
@@ -101,8 +94,11 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		if err == nil && !slices.Contains(id.Missing, i) {
 			err = e.checkTxnOps(ctx, name)
 		}
-		switch {
+		switch later, superseded := errors.AsType[*topology.LaterVersionError](err); {
 		case ctx.Err() != nil:
+			return false
+		case superseded:
+			e.supersede(&later.Record)
 			return false
 		case errors.As(err, new(*topology.Error)):
 			e.fail(err)

@@ -62,7 +62,7 @@ func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, 
 		if err != nil {
 			return c, err
 		}
-		highest, c.memberRevs[i] = max(highest, r.Clock, r.Fence), r.Rev
+		highest, c.memberRevs[i], c.epoch = max(highest, r.Clock, r.Fence), r.Rev, max(c.epoch, r.Epoch)
 		e.Feeds.Compacted.Raise(r.Compacted)
 	}
 	if rev > max(highest, e.Feeds.Known()) {

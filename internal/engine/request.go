@@ -9,7 +9,7 @@ import (
 
 // Request tracks a user request for metrics and tracing.
 type Request struct {
-	e      *Engine
+	p      *Process
 	method string
 	start  time.Time
 	span   tracing.Span
@@ -17,14 +17,14 @@ type Request struct {
 
 // Begin starts tracking a user request. method is etcd's name for it. The
 // caller must serve the request with the returned context, and then call End.
-func (e *Engine) Begin(ctx context.Context, method string) (context.Context, Request) {
+func (p *Process) Begin(ctx context.Context, method string) (context.Context, Request) {
 	start := time.Now()
-	ctx, span := e.Tracer.Request(ctx, method)
-	return ctx, Request{e, method, start, span}
+	ctx, span := p.Tracer.Request(ctx, method)
+	return ctx, Request{p, method, start, span}
 }
 
 // End records that the request has ended with err.
 func (r Request) End(err error) {
-	r.e.Metrics.Request(r.method, r.start, err)
+	r.p.Metrics.Request(r.method, r.start, err)
 	r.span.End(err)
 }

@@ -16,10 +16,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// MinTxnOps is the lowest --max-txn-ops that a member may have. A single put
-// needs 9 operations, and a transaction under locks needs more.
-const MinTxnOps = 20
-
 // topologyWithTxnOps opens the topology, and lowers maxTxnOps to what all
 // available members allow. A member with a lower limit than the process assumes
 // would reject its part of a transaction after the decision.
@@ -44,10 +40,11 @@ func (e *Engine) topologyWithTxnOps(ctx context.Context) (topology.Info, error) 
 
 // lowerTxnOps lowers maxTxnOps to the limit of each member that is not in skip.
 func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
-	limits := slices.Repeat([]int{e.maxTxnOps}, len(e.cfg.Members))
+	members := e.topologyMembers()
+	limits := slices.Repeat([]int{e.maxTxnOps}, len(members))
 	_ = syncutil.FanOutAll(len(limits), func(i int) error {
-		if name := e.cfg.Members[i].Name; !slices.Contains(skip, name) {
-			limits[i] = e.txnOpsOf(ctx, name)
+		if name := members[i].Name; !slices.Contains(skip, name) {
+			limits[i], _ = e.txnOpsOf(ctx, e.clusters[name], e.maxTxnOps)
 		}
 		return nil
 	})
@@ -55,9 +52,9 @@ func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 	if limit == e.maxTxnOps {
 		return nil
 	}
-	name := e.cfg.Members[slices.Index(limits, limit)].Name
-	if limit < MinTxnOps {
-		return tooFewTxnOps(name, limit, MinTxnOps)
+	name := members[slices.Index(limits, limit)].Name
+	if limit < topology.MinTxnOps {
+		return tooFewTxnOps(name, limit, topology.MinTxnOps)
 	}
 	e.logger.Info("adopting a member's lower --max-txn-ops", zap.String("member", name), zap.Int("operations", limit))
 	e.maxTxnOps = limit
@@ -67,7 +64,7 @@ func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 // checkTxnOps checks the limit of a member that was unavailable during Open,
 // when it is too late to adopt it.
 func (e *Engine) checkTxnOps(ctx context.Context, name string) error {
-	if limit := e.txnOpsOf(ctx, name); limit < e.maxTxnOps {
+	if limit, _ := e.txnOpsOf(ctx, e.clusters[name], e.maxTxnOps); limit < e.maxTxnOps {
 		return tooFewTxnOps(name, limit, e.maxTxnOps)
 	}
 	return nil
@@ -75,25 +72,26 @@ func (e *Engine) checkTxnOps(ctx context.Context, name string) error {
 
 func tooFewTxnOps(name string, limit, want int) error {
 	problem := fmt.Sprintf("its etcd runs with --max-txn-ops %d; raise that to at least %d", limit, want)
-	if limit >= MinTxnOps {
+	if limit >= topology.MinTxnOps {
 		problem += ", or restart this process, which then adopts the limit"
 	}
 	return &topology.Error{Kind: topology.ErrConfig, Member: name, Got: problem}
 }
 
-// txnOpsOf returns a member's --max-txn-ops, or maxTxnOps if that is lower or
-// the member does not respond. etcd does not report its limit, so txnOpsOf
-// tries transactions that only compare. Usually one is enough.
-func (e *Engine) txnOpsOf(ctx context.Context, name string) int {
-	kv := e.servers[name].PlainKV()
-	rejects := func(ops int) bool {
-		ctx, cancel := context.WithTimeout(ctx, e.timeout)
+// txnOpsOf returns a member's --max-txn-ops, or bound if that is lower. known is
+// false, and the result is bound, if the member does not respond. etcd does not
+// report its limit, so txnOpsOf tries transactions that only compare. Usually one
+// is enough.
+func (p *Process) txnOpsOf(ctx context.Context, conn *connection, bound int) (limit int, known bool) {
+	kv := conn.PlainKV()
+	try := func(ops int) error {
+		ctx, cancel := context.WithTimeout(ctx, p.timeout)
 		defer cancel()
 		_, err := kv.Txn(ctx, &pb.TxnRequest{Compare: slices.Repeat([]*pb.Compare{request.Absent([]byte{0}, nil)}, ops)})
-		return errors.Is(err, rpctypes.ErrGRPCTooManyOps)
+		return err
 	}
-	if !rejects(e.maxTxnOps) {
-		return e.maxTxnOps
+	if err := try(bound); !errors.Is(err, rpctypes.ErrGRPCTooManyOps) {
+		return bound, err == nil
 	}
-	return sort.Search(e.maxTxnOps-1, func(n int) bool { return rejects(n + 1) })
+	return sort.Search(bound-1, func(n int) bool { return errors.Is(try(n+1), rpctypes.ErrGRPCTooManyOps) }), true
 }

@@ -29,7 +29,7 @@ type outdatedServer struct{ member, endpoint, version string }
 // those that have not responded yet: they must be known soon after they start,
 // because some versions crash on what newer ones accept.
 func (e *Engine) checkVersions() {
-	for name, servers := range e.servers {
+	for name, servers := range e.clusters {
 		if _, complete := e.outdatedServers(name); complete {
 			continue
 		}
@@ -48,7 +48,7 @@ func (e *Engine) checkVersions() {
 // outdatedServers returns a warning for each outdated server of a cluster, and
 // logs the new ones. complete is true if every server has reported its version.
 func (e *Engine) outdatedServers(member string) (warnings []error, complete bool) {
-	versions, complete := e.servers[member].Versions()
+	versions, complete := e.clusters[member].Versions()
 	for _, endpoint := range slices.Sorted(maps.Keys(versions)) {
 		version := versions[endpoint]
 		if !wire.Outdated(version) {

@@ -46,7 +46,7 @@ func TestFailedWriteDoesNotCacheARemovedRecord(t *testing.T) {
 				resp.Header = batch.Header
 				return resp, nil
 			}
-			l = New(Config{MaxTxnOps: 128, Logger: zap.NewNop(), Members: []Member{{Name: "a", Txn: batchWithRemoval}}})
+			l = New(Config{Clock: &leaseHarness{}, MaxTxnOps: 128, Logger: zap.NewNop(), Members: []Member{{Name: "a", Txn: batchWithRemoval}}})
 			defer l.Close()
 			require.NoError(t, write(l))
 			require.Nil(t, s.Get(string(key)))

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -27,32 +28,49 @@ const maxTTL = 9_000_000_000
 // waits for a member that may have a record of an earlier grant of the id,
 // which could be mistaken for this one's.
 func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error) {
+	return new(Call).Grant(ctx, l, id, ttl)
+}
+
+// Call is one caller's Grant or Revoke. It remembers the grant that it has acted
+// on, so that another Lessor can finish the work after a change of the topology.
+// That one would otherwise report that the lease exists, or does not.
+type Call struct {
+	id, grant int64
+	began     time.Time
+}
+
+// Grant is Lessor.Grant.
+func (c *Call) Grant(ctx context.Context, l *Lessor, id, ttl int64) (int64, int64, error) {
 	if ttl > maxTTL {
 		return 0, 0, rpctypes.ErrGRPCLeaseTTLTooLarge
 	}
 	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
 	for {
-		granted, needed := id, l.cache.mayHave(id)
-		if id == 0 {
-			granted, needed = 1+rand.Int64N(1<<62), nil
+		if c.grant == 0 {
+			*c = Call{id: cmp.Or(id, 1+rand.Int64N(1<<62)), grant: newGrant(), began: time.Now()}
 		}
-		actual, err := l.grant(ctx, granted, ttl, needed)
+		var needed []int
+		if id != 0 {
+			needed = l.cache.mayHave(id)
+		}
+		actual, err := l.grant(ctx, *c, ttl, needed)
 		switch {
 		case errors.Is(err, errGone), errors.Is(err, errExists) && id == 0:
+			c.grant = 0
 			continue
 		case errors.Is(err, errExists):
 			err = rpctypes.ErrGRPCLeaseExist
 		}
-		return granted, actual, err
+		return c.id, actual, err
 	}
 }
 
 // grant makes one attempt to grant a lease. It returns errGone if the timer
 // expired before the grant was complete. The grant is then reaped, except for
 // records on unavailable members and the dead records that prove its end.
-func (l *Lessor) grant(ctx context.Context, id, ttl int64, needed []int) (int64, error) {
-	began, g := time.Now(), newGrant()
+func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, needed []int) (int64, error) {
+	id, g, began := c.id, c.grant, c.began
 	ttl, err := l.startTimer(ctx, g, ttl)
 	if err != nil {
 		return 0, err
@@ -181,8 +199,16 @@ func (l *Lessor) currentGrant(ctx context.Context, id int64) (format.LeaseRecord
 // revision of the last delete, or 0 if this process deleted nothing. It returns
 // rpctypes.ErrGRPCLeaseNotFound if there is no such lease.
 func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
+	return new(Call).Revoke(ctx, l, id)
+}
+
+// Revoke is Lessor.Revoke.
+func (c *Call) Revoke(ctx context.Context, l *Lessor, id int64) (rev int64, err error) {
 	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
+	if c.grant != 0 { // Its timer may have been stopped.
+		return l.finishRevoke(ctx, grant{id, c.grant})
+	}
 	// Read the sentinel, not the cache, which may be stale. stopTimer counts a
 	// timer that is missing on a retry as revoked, so the timer must have been
 	// running before.
@@ -190,6 +216,7 @@ func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
 	for err == nil && alive {
 		var stopped bool
 		if err = l.adoptSentinel(ctx, id, rec); err == nil {
+			c.grant = rec.Grant
 			stopped, err = l.stopTimer(ctx, rec.Grant)
 		}
 		if err != nil && !errors.Is(err, errGone) {
@@ -198,6 +225,7 @@ func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
 		if stopped {
 			return l.finishRevoke(ctx, grant{id, rec.Grant})
 		}
+		c.grant = 0
 		rec, alive, err = l.sentinel(ctx, id)
 	}
 	if err == nil {
@@ -263,6 +291,12 @@ func (l *Lessor) keys(ctx context.Context, id int64) ([][]byte, error) {
 		parts[i], _, err = l.attached(ctx, i, id, nil)
 		return err
 	})
+	if errors.Is(err, errMoved) { // a member is in a later epoch
+		if err := l.sync(ctx); err != nil {
+			return nil, err
+		}
+		return l.keys(ctx, id)
+	}
 	var keys [][]byte
 	for _, a := range slices.Concat(parts...) {
 		keys = append(keys, a.Key)

@@ -32,6 +32,9 @@ type Member struct {
 	// UpContext returns a context that ends when the member becomes
 	// unavailable. If it is nil, the member always counts as available.
 	UpContext func() context.Context
+	// IsStray reports whether the member has a key only because of a move. It
+	// is nil unless keys are moving.
+	IsStray func(key []byte) bool
 }
 
 // Attached is a key that was seen attached to a lease, with its mod revision at

@@ -21,7 +21,7 @@ func TestEntriesFitTheBudget(t *testing.T) {
 	const id = 7
 	for _, ops := range []int{-1, 0, 1, 2, 3, 20, 128} {
 		kv := etcdfake.New(1).Client(nil)
-		l := New(Config{MaxTxnOps: ops, Members: []Member{{Name: "m", Txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+		l := New(Config{Clock: &leaseHarness{}, MaxTxnOps: ops, Members: []Member{{Name: "m", Txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 			require.LessOrEqual(t, max(len(req.Compare), len(req.Success)), max(ops, 2))
 			requireFollowed(t, req.Success)
 			return kv.Txn(ctx, req)

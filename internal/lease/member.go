@@ -85,7 +85,7 @@ func (l *Lessor) readRecords(ctx context.Context, id, g int64, needed []int) ([]
 // epoch, and errGone if the grant is dead on some member.
 func (l *Lessor) putRecords(ctx context.Context, epoch, id int64, rec format.LeaseRecord, needed []int) (old *format.LeaseRecord, err error) {
 	var mu sync.Mutex
-	key, guard := format.LeaseKey(id), epochIs(epoch)
+	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
 	req := &pb.TxnRequest{
 		Compare: append([]*pb.Compare{request.Absent(key, nil)}, guard...),
 		Success: []*pb.RequestOp{putOp(key, rec.Encode(), 0)},
@@ -128,7 +128,7 @@ func (l *Lessor) putRecords(ctx context.Context, epoch, id int64, rec format.Lea
 // skips members without a record, and full members, whose element of recs it
 // sets to nil.
 func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) error {
-	key, guard := format.LeaseKey(id), epochIs(epoch)
+	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
 	held, heldEnd := format.HeldRange(id)
 	return l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil || recs[i].Dead {
@@ -175,10 +175,21 @@ func (l *Lessor) removeRecords(ctx context.Context, id int64, dead format.LeaseR
 	var removed atomic.Bool
 	key := format.LeaseKey(id)
 	entries, entriesEnd := format.AttachedRange(id)
+	guard, remove := []*pb.Compare{request.ValueIs(key, dead.Encode()), l.unfrozen()}, []*pb.RequestOp{deleteOp(key)}
+	if l.moving() {
+		// The entries of strays go with the record. They are needed for as long
+		// as their keys are attached on any member.
+		if err := l.checkDetached(ctx, id); err != nil {
+			return false, err
+		}
+		remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: entries, RangeEnd: entriesEnd}))
+	} else {
+		guard = append(guard, request.Absent(entries, entriesEnd))
+	}
 	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		resp, err := l.sendBatched(ctx, l.memberWrites[i], &pb.TxnRequest{
-			Compare: []*pb.Compare{request.ValueIs(key, dead.Encode()), request.Absent(entries, entriesEnd)},
-			Success: []*pb.RequestOp{deleteOp(key)},
+			Compare: guard,
+			Success: remove,
 			Failure: []*pb.RequestOp{getOp(key, nil)},
 		})
 		if err != nil {
@@ -210,9 +221,9 @@ func tooLarge(err error) bool { return status.Code(err) == codes.ResourceExhaust
 // the member must have been seen with that record; every request compares it,
 // and attached returns errMoved if it has changed.
 func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format.LeaseRecord) (keys []Attached, stale [][]byte, err error) {
-	var guard []*pb.Compare
+	guard := []*pb.Compare{l.unfrozen()}
 	if rec != nil {
-		guard = []*pb.Compare{request.ValueIs(format.LeaseKey(id), rec.Encode())}
+		guard = append(guard, request.ValueIs(format.LeaseKey(id), rec.Encode()))
 	}
 	key, end := format.AttachedRange(id)
 	limit := int64(entryPageSize)
@@ -231,7 +242,7 @@ func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format
 			return nil, nil, errMoved
 		}
 		page := resp.Responses[0].GetResponseRange()
-		for kvs := range slices.Chunk(page.Kvs, l.cfg.MaxTxnOps-1) {
+		for kvs := range slices.Chunk(l.ownEntries(member, page.Kvs), l.cfg.MaxTxnOps-1) {
 			if keys, stale, err = l.classify(ctx, member, id, guard, kvs, keys, stale); err != nil {
 				return nil, nil, err
 			}

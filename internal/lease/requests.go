@@ -4,14 +4,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
-	"github.com/metaetcd/metaetcd/internal/format"
 )
-
-// epochIs returns compares that hold while a member is in the given epoch.
-func epochIs(epoch int64) []*pb.Compare {
-	fence := []byte(format.KeyFence)
-	return []*pb.Compare{request.ValueAbove(fence, format.Number(epoch)), request.ValueBelow(fence, format.Number(epoch+1))}
-}
 
 func getOp(key, end []byte) *pb.RequestOp {
 	return request.Range(&pb.RangeRequest{Key: key, RangeEnd: end})

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"encoding/binary"
 	"errors"
 	"slices"
 
@@ -22,9 +23,25 @@ type group struct {
 func groupKeyOf(members []int) string {
 	name := make([]byte, 0, 2*len(members))
 	for _, m := range members {
-		name = append(name, byte(m>>8), byte(m))
+		name = binary.AppendUvarint(name, uint64(m))
 	}
 	return string(name)
+}
+
+// Reroute tells the hub that Source.MembersOf has changed. Each watcher learns
+// its new members when it next becomes synced. Until then the source must treat
+// its old ones as all members.
+func (h *Hub) Reroute() {
+	h.routing.Add(1)
+	h.Wake()
+}
+
+// route finds a watcher's members. Only the goroutine that creates the watcher
+// may call it, or later its sender, with Hub.mu held and while it is not synced.
+func (h *Hub) route(w *watcher) {
+	w.routing = h.routing.Load()
+	w.members = h.src.MembersOf(w.keys())
+	w.groupKey = groupKeyOf(w.members)
 }
 
 // indexOf and positionOf return the index and position of a group, or those of

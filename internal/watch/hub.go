@@ -35,6 +35,7 @@ type Hub struct {
 
 	position      atomic.Int64 // events up to it are queued for the synced watchers
 	hasGroups     atomic.Bool  // groups is not empty
+	routing       atomic.Int64 // counts the calls of Reroute
 	groupsCreated atomic.Int64
 	events        atomic.Uint64
 	outage        syncutil.Outages[*replay] // failures to read history
@@ -318,8 +319,7 @@ func (h *Hub) await(s *stream, rev int64) {
 // if the stream has ended. A start of 0 means the current revision.
 func (h *Hub) create(w *watcher, start int64) bool {
 	keys := w.keys()
-	w.members = h.src.MembersOf(keys)
-	w.groupKey = groupKeyOf(w.members)
+	h.route(w)
 	h.src.Follow(keys)
 	var covered int64
 	if start == 0 {
@@ -390,6 +390,9 @@ func (h *Hub) join(s *stream, behind []*watcher) []*watcher {
 	defer h.mu.Unlock()
 	left := behind[:0]
 	for _, w := range behind {
+		if w.routing != h.routing.Load() {
+			h.route(w)
+		}
 		switch {
 		case w.canceled.Load():
 			s.caughtUp(w)

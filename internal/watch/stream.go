@@ -98,6 +98,9 @@ func (h *Hub) Watch(g pb.Watch_WatchServer) error {
 		replays:       map[*replay]struct{}{},
 		chunks:        make(chan chunk),
 	}
+	if o, ok := g.(Observer); ok {
+		o.Observe(s.ranges)
+	}
 	defer s.reading.Wait()
 	defer cancel()
 	defer h.leave(s)
@@ -233,4 +236,18 @@ func (s *stream) snapshot(ws []*watcher) []*watcher {
 // streams that started together.
 func (o Options) progressInterval() time.Duration {
 	return o.ProgressInterval + rand.N(o.ProgressInterval/10+1)
+}
+
+// Observer is a gRPC stream whose owner needs to know what it watches.
+type Observer interface {
+	// Observe receives a function that returns the ranges of the stream's
+	// watchers. It is safe for concurrent use.
+	Observe(ranges func() []keyspace.Range)
+}
+
+func (s *stream) ranges() (ranges []keyspace.Range) {
+	for _, w := range s.snapshot(nil) {
+		ranges = append(ranges, w.keys())
+	}
+	return ranges
 }

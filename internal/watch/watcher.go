@@ -25,6 +25,7 @@ type watcher struct {
 	noDelete bool
 	members  []int  // members that may hold its keys; nil for all
 	groupKey string // identifies that set of members
+	routing  int64  // Hub.routing when those two were set; see Hub.route
 	// floor is the revision at which the watcher was created. No lower progress
 	// is announced. It is set before Created is queued.
 	floor int64

@@ -140,6 +140,9 @@ func (p *Pipeline) shutdown(reason error) {
 // with ErrUnknown. Call it after Shutdown or Stop.
 func (p *Pipeline) CancelWaits() { p.cancel() }
 
+// Wait waits until every operation has its outcome. Call it after Shutdown.
+func (p *Pipeline) Wait() { p.wg.Wait() }
+
 // Close calls Shutdown and waits for the pipeline's goroutines. Batches in
 // flight get stallAfter to finish. After that, their operations fail with
 // ErrUnknown, and other processes must fence off unmarked stamps, as after a

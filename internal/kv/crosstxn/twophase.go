@@ -82,7 +82,10 @@ type twoPhaseTxn struct {
 	simple       bool // the plan is simple and fits into a batch
 	conflicted   bool // an attempt conflicted with another writer
 	callers      tracing.Callers
-	values       []values // by participant
+	// caller is the context of run's caller. Unlike that of the attempts, it
+	// lasts through a change of the topology, as a decided transaction must.
+	caller context.Context
+	values []values // by participant
 
 	notifyBatcher func() // lets the next batch start; may be nil
 
@@ -105,6 +108,7 @@ var (
 )
 
 func (x *twoPhaseTxn) run(ctx context.Context) (*pb.TxnResponse, error) {
+	x.caller = ctx
 	ctx, cancel := x.runner.cfg.Stopper.WithContext(ctx)
 	defer cancel()
 	defer x.unblockBatcher()
@@ -232,8 +236,8 @@ func (x *twoPhaseTxn) attempt(ctx context.Context) (resp *pb.TxnResponse, decide
 	if len(x.plan.Deleted) > 0 {
 		x.runner.cfg.OnRangeDelete(d.Stamp)
 	}
-	x.unblockBatcher() // Building the response may block.
-	resp, err = x.runner.respond(ctx, x.plan, run, d.Stamp, d.Results[0])
+	x.unblockBatcher()                                                         // Building the response may block.
+	resp, err = x.runner.respond(x.caller, x.plan, run, d.Stamp, d.Results[0]) //nolint:contextcheck // see caller
 	return resp, true, err
 }
 

@@ -35,6 +35,13 @@ func (r *Reader) rangeAt(ctx context.Context, f *feed.Feed, req *pb.RangeRequest
 func (r *Reader) pairsAt(
 	ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when readPoint, baseDetail, resultDetail detail,
 ) (*pb.RangeResponse, error) {
+	if when.at < r.cfg.First {
+		past, sealed, err := r.at(f, when.at)
+		if err != nil {
+			return nil, err
+		}
+		return past.pairsAt(ctx, sealed, req, readPoint{when.at, past.placed(when.own)}, baseDetail, resultDetail)
+	}
 	key, end, empty := req.Key, req.RangeEnd, false
 	if len(end) > 0 {
 		key, end, empty = translate.ClipReserved(key, end)
@@ -79,7 +86,7 @@ func (r *Reader) retryAfterCompaction(ctx context.Context, f *feed.Feed, members
 	if err := member.ReadCompacted(ctx, keeper, func(rev int64) { r.cfg.Feeds.Compacted.Raise(rev) }); err != nil {
 		return false, err
 	}
-	if at < r.cfg.Feeds.Compacted.Load() {
+	if at < r.cfg.Feeds.Compacted.Load() || f.IsSealed() {
 		return false, err
 	}
 	for _, i := range members {

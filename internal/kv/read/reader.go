@@ -28,6 +28,14 @@ type Config struct {
 
 	CacheEntries int // capacity of Cache
 	MaxTxnOps    int // the members' --max-txn-ops
+
+	// First is the first revision of the topology's version. Past returns the
+	// reader and sealed feed for an earlier one, or etcd's ErrCompacted.
+	First int64
+	Past  func(rev int64) (*Reader, *feed.Feed, error)
+	// Successor waits for the Reader of a later version, once Stopper has
+	// stopped with clock.ErrSuperseded.
+	Successor func(ctx context.Context) (*Reader, error)
 }
 
 // Reader serves the reads of one process from snapshots. It is safe for
@@ -56,15 +64,26 @@ func (r *Reader) Range(ctx context.Context, req *pb.RangeRequest) (resp *pb.Rang
 // Stream sends the result of a validated range request in chunks, all at one
 // revision. The last chunk carries the header, More and Count.
 func (r *Reader) Stream(ctx context.Context, req *pb.RangeRequest, send func(*pb.RangeResponse) error) error {
-	st := &stream{reader: r, req: req, send: send}
-	return r.Serve(ctx, func(f *feed.Feed) error {
-		if err := st.pin(ctx, f); err != nil {
-			return err
-		}
-		err := st.run(ctx, f)
-		// Once a chunk is sent, the stream cannot move to a newer revision.
-		return WrapIfRequested(err, req.Revision > 0 || st.sent > 0)
-	})
+	return NewStream(req, send)(ctx, r)
+}
+
+// NewStream returns a function that is Reader.Stream for one request. After a
+// failure it may be called with another Reader, and sends the remaining chunks.
+func NewStream(req *pb.RangeRequest, send func(*pb.RangeResponse) error) func(context.Context, *Reader) error {
+	st := &stream{req: req, send: send}
+	return func(ctx context.Context, r *Reader) error {
+		return r.Serve(ctx, func(f *feed.Feed) (err error) {
+			st.reader = r
+			if err := st.pin(ctx, f); err != nil {
+				return err
+			}
+			if st.reader, f, err = r.at(f, st.at); err == nil {
+				err = st.run(ctx, f)
+			}
+			// Once a chunk is sent, the stream cannot move to a newer revision.
+			return WrapIfRequested(err, req.Revision > 0 || st.sent > 0)
+		})
+	}
 }
 
 // Revision returns a revision that covers everything acknowledged before the

@@ -2,12 +2,14 @@ package read
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
@@ -28,16 +30,21 @@ func (r *Reader) RespondCommitted(plan *translate.Plan, run *translate.Run, stam
 // reports it as commit.ErrUnknown.
 func (r *Reader) Replay(ctx context.Context, run *translate.Run, stamp int64) ([]translate.Result, error) {
 	for {
+		var out []translate.Result
 		f, err := r.cfg.Feeds.Wait(ctx)
-		if err != nil {
-			return nil, err
+		if err == nil {
+			out, err = r.replayOn(ctx, f, run, stamp)
 		}
-		out, err := r.replayOn(ctx, f, run, stamp)
 		switch {
 		case err == nil:
 			return out, nil
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
+		case errors.Is(r.cfg.Stopper.Cause(), clock.ErrSuperseded):
+			// The transaction has committed, so it must not be routed again.
+			if r, err = r.cfg.Successor(ctx); err == nil {
+				continue
+			}
 		case r.cfg.Stopper.Stopped():
 			return nil, r.cfg.Stopper.Cause()
 		case f.Ended(): // compaction overtook the log; wait for the next feed
@@ -48,6 +55,8 @@ func (r *Reader) Replay(ctx context.Context, run *translate.Run, stamp int64) ([
 }
 
 func (r *Reader) replayOn(ctx context.Context, f *feed.Feed, run *translate.Run, stamp int64) ([]translate.Result, error) {
+	ctx, cancel := r.cfg.Stopper.WithContext(ctx)
+	defer cancel()
 	if err := r.readSetOfRun(run).wait(ctx, f, stamp, r.cfg.Clock.Epoch()); err != nil {
 		return nil, err
 	}

@@ -8,13 +8,14 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Config holds the dependencies that a process's feeds share. They outlive
+// Config holds the dependencies that the feeds of one topology version share. They outlive
 // every feed.
 type Config struct {
 	Stopper     *syncutil.Stopper // of the process
@@ -32,6 +33,14 @@ type Config struct {
 	LogBytes         int64         // see mergedlog.Config.MaxBytes
 	ProgressInterval time.Duration // see watch.Options
 	Logger           *zap.Logger
+
+	// Period is that of the topology's version. Past returns the sealed feed for
+	// a revision before it, or etcd's ErrCompacted.
+	Period format.Period
+	Past   func(rev int64) (*Feed, error)
+	// OnSuperseded receives a later version of the topology. It must stop
+	// Stopper with the cause clock.ErrSuperseded.
+	OnSuperseded func(next format.TopologyRecord)
 
 	// Holds reports whether this process holds a stamp, which it will soon
 	// commit or abandon.

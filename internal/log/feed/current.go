@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // Current holds the feed in use, and the revisions that the process has
@@ -24,12 +25,9 @@ import (
 // It keeps one for the whole process, because it cannot know which callers talk
 // to each other.
 type Current struct {
+	*Shared
 	stopper *syncutil.Stopper
 	id      Identity
-
-	Compacted    syncutil.Watermark // highest known compacted revision
-	returned     syncutil.Watermark // see RecordReturned
-	closedBefore syncutil.Watermark // closed revision of earlier feeds
 
 	log atomic.Pointer[mergedlog.Log] // log is the newest feed's log, even while that feed is opening.
 
@@ -39,6 +37,47 @@ type Current struct {
 	ready *notify.Notifier // notified whenever a feed is set
 }
 
+// Shared is the part of Current that outlives a version of the topology. The
+// zero value is ready to use.
+type Shared struct {
+	Compacted    syncutil.Watermark // highest known compacted revision
+	returned     syncutil.Watermark // see RecordReturned
+	closedBefore syncutil.Watermark // closed revision of earlier feeds
+
+	relay atomic.Pointer[relay] // nil until a feed has opened
+}
+
+// hubFor returns the watch hub for a feed that has opened: that of the previous
+// version if it is still running, or else a new one.
+func (s *Shared) hubFor(f *Feed) *watch.Hub {
+	r := s.relay.Load()
+	if r != nil && r.Err() == nil && r.leg.Load().f.superseded() {
+		r.attach(f)
+	} else {
+		r = newRelay(f)
+		s.relay.Store(r)
+	}
+	if f.Ended() { // It may have ended before the relay knew of it.
+		<-f.Done()
+		r.feedEnded(f)
+	}
+	return r.hub
+}
+
+func (s *Shared) feedEnded(f *Feed) {
+	if r := s.relay.Load(); r != nil {
+		r.feedEnded(f)
+	}
+}
+
+// EndWatches ends the watch hub with err, unless it has ended with its feed.
+func (s *Shared) EndWatches(err error) {
+	if r := s.relay.Load(); r != nil {
+		r.end(err)
+		r.hub.Close()
+	}
+}
+
 // Identity holds the fields that all response headers of one client share.
 type Identity struct {
 	ClusterID uint64
@@ -46,10 +85,13 @@ type Identity struct {
 	Epoch     func() int64 // the clock's epoch, reported as the raft term
 }
 
-// NewCurrent returns a Current without a feed, so Wait blocks until Set. l is
-// the process's stopper.
-func NewCurrent(l *syncutil.Stopper, id Identity) *Current {
-	return &Current{stopper: l, id: id, ready: notify.NewNotifier()}
+// NewCurrent returns a Current without a feed, so Wait blocks until Set.
+func NewCurrent(l *syncutil.Stopper, id Identity) *Current { return new(Shared).NewCurrent(l, id) }
+
+// NewCurrent returns the Current for the version of the topology that l belongs
+// to.
+func (s *Shared) NewCurrent(l *syncutil.Stopper, id Identity) *Current {
+	return &Current{Shared: s, stopper: l, id: id, ready: notify.NewNotifier()}
 }
 
 // Set makes f the feed in use. Call it with nil between two feeds.

@@ -11,7 +11,7 @@ import (
 // Known is the highest of the acknowledged writes, the compacted revision, and
 // the closed revisions of this and earlier logs.
 func TestKnown(t *testing.T) {
-	c := &Current{}
+	c := &Current{Shared: &Shared{}}
 	require.Zero(t, c.Known())
 	c.RecordReturned(3)
 	c.RecordReturned(2)

@@ -17,6 +17,8 @@
 //     feed reads the clock, fences every member at that reading and starts the
 //     log there. So the first closed revision covers every write that was
 //     acknowledged before Open began.
+//   - A feed serves one version of the topology. Each stream stops before the
+//     revision that records the next, and the watch hub continues (relay.go).
 //   - A feed ends once, with a cause. Before anything observes the end, the log
 //     has failed with that cause or an error that it wraps.
 //   - When Close returns, the feed's goroutines have exited. Its log remains

@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/history"
@@ -28,6 +29,7 @@ type Feed struct {
 	Log    *mergedlog.Log
 	Fencer *gapFencer
 
+	sealed  bool
 	cfg     *Config
 	hub     *watch.Hub // nil until Open succeeds
 	locks   Resolver
@@ -49,6 +51,9 @@ func (f *Feed) end(err error) {
 	f.once.Do(func() {
 		f.Log.Fail(err)
 		f.stopper.Stop(err)
+		if f.cfg.Feeds != nil {
+			f.cfg.Feeds.feedEnded(f)
+		}
 		if !f.cfg.Stopper.Stopped() {
 			f.cfg.Logger.Warn("the merged log ended", zap.Error(err))
 		}
@@ -60,11 +65,15 @@ func (f *Feed) end(err error) {
 // call it.
 func (f *Feed) Close() {
 	f.end(syncutil.ErrClosed)
-	if f.hub != nil {
+	if f.hub != nil && !f.superseded() {
 		f.hub.Close()
 	}
 	f.stopper.Wait()
 }
+
+// superseded reports whether the topology has changed. The feed's watchers then
+// continue on a feed of the next version.
+func (f *Feed) superseded() bool { return errors.Is(f.cfg.Stopper.Cause(), clock.ErrSuperseded) }
 
 // Done returns a channel that is closed when the feed ends.
 func (f *Feed) Done() <-chan struct{} { return f.stopper.Context().Done() }

@@ -15,7 +15,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // Open starts the streams and closes every stamp up to the clock's current
@@ -46,7 +45,7 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 		}
 		return nil, err
 	}
-	f.hub = watch.New(source{f}, watch.Options{ProgressInterval: cfg.ProgressInterval, Leaders: leaders{cfg}, Logger: cfg.Logger})
+	f.hub = cfg.Feeds.hubFor(f)
 	for _, run := range []func(context.Context){f.Fencer.Run, f.locks.Run} {
 		f.Go(run) //nolint:contextcheck // bound to the feed, not to the call
 	}
@@ -55,12 +54,15 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 }
 
 func (f *Feed) historyConfig() history.Config {
-	cfg := history.Config{Log: f.Log, SlotOf: f.cfg.Ring.Slot, Compacted: f.cfg.Feeds.Compacted.Load, MembersOf: f.cfg.Ring.MembersOf}
+	cfg := history.Config{Log: f.Log, SlotOf: f.cfg.Ring.Slot, Compacted: f.cfg.Feeds.Compacted.Load, MembersOf: f.cfg.Ring.MembersOf, Version: f.cfg.Period.Version}
 	cfg.ReadCompacted = func(ctx context.Context) (int64, error) {
 		return member.CompactedBound(ctx, f.cfg.CompactedOn, f.cfg.Members)
 	}
 	for _, m := range f.cfg.Members {
 		cfg.Members = append(cfg.Members, m.History())
+		if start := f.cfg.Period.Start; start != nil {
+			cfg.Start = append(cfg.Start, start[f.cfg.Ring.Number(m.Index)])
+		}
 	}
 	return cfg
 }

@@ -5,45 +5,44 @@ import (
 	"errors"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
-// source adapts a Feed to watch.Source.
+// source serves the parts of watch.Source that need a feed's members; see relay.
 type source struct{ f *Feed }
 
-func (s source) Closed() int64 { return s.f.Log.Closed() }
-
-func (s source) Moved() <-chan struct{} { return s.f.Log.Moved() }
+// versionShift separates a member's index from the version of the topology in
+// the numbers that the hub gets. They may outlive the version.
+const versionShift = 16
 
 func (s source) MembersOf(keys keyspace.Range) []int {
-	if members := s.f.cfg.Ring.MembersOf(keys.Key, keys.End); len(members) < len(s.f.cfg.Members) {
-		return members
+	members := s.f.cfg.Ring.MembersOf(keys.Key, keys.End)
+	if len(members) == len(s.f.cfg.Members) {
+		return nil
 	}
-	return nil
+	for i := range members {
+		members[i] |= int(s.f.cfg.Period.Version) << versionShift
+	}
+	return members
 }
 
-// Stuck also returns true while there is no W, because the feed was opened in
-// degraded mode.
-func (s source) Stuck() bool { return s.Closed() == 0 || s.f.Fencer.Stuck() }
+// indexes undoes MembersOf. It returns false for those of another version.
+func (s source) indexes(members []int) (indexes []int, ok bool) {
+	for _, m := range members {
+		if int64(m>>versionShift) != s.f.cfg.Period.Version {
+			return nil, false
+		}
+		indexes = append(indexes, m&(1<<versionShift-1))
+	}
+	return indexes, true
+}
 
 // anyKey, as both key and end, is the range of all keys.
 var anyKey = []byte{0}
-
-func (s source) ClosedOn(members []int) int64 { return s.f.Log.ClosedFor(members, anyKey, anyKey) }
-
-func (s source) SinceOn(members []int, from int64, maxEvents int) ([]*mergedlog.Event, int64, error) {
-	return s.f.Log.SinceFor(members, anyKey, anyKey, from, maxEvents)
-}
-
-func (s source) Done() <-chan struct{} { return s.f.Done() }
-
-func (s source) Since(from int64, maxEvents int) ([]*mergedlog.Event, int64, error) {
-	return s.f.Log.Since(from, maxEvents)
-}
 
 func (s source) Follow(keys keyspace.Range) {
 	for _, m := range s.f.cfg.Ring.MembersOf(keys.Key, keys.End) {
@@ -88,6 +87,10 @@ const (
 func (s source) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error) error {
 	ctx, cancel := s.f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
+	from, err := s.replayPast(ctx, keys, from, to, fn)
+	if err != nil {
+		return err
+	}
 	for from <= to {
 		evs, next, err := s.f.Log.Since(from, replayBatch)
 		unread := 0
@@ -116,6 +119,9 @@ func (s source) Replay(ctx context.Context, keys keyspace.Set, from, to int64, f
 }
 
 func (s source) ReplayKey(ctx context.Context, key []byte, from, to int64, fn func(evs []*mergedlog.Event) error) (bool, error) {
+	if from <= s.f.cfg.Period.First { // The key may have moved.
+		return false, nil
+	}
 	if from >= s.f.Log.Floor() { // The log knows the events, though they may be unread.
 		return true, s.Replay(ctx, keyspace.SetOf(keyspace.Range{Key: key}), from, to, fn)
 	}
@@ -124,37 +130,24 @@ func (s source) ReplayKey(ctx context.Context, key []byte, from, to int64, fn fu
 	return s.f.history.ReplayKey(ctx, key, from, to, fn)
 }
 
-func (s source) Compacted() int64 { return s.f.cfg.Feeds.Compacted.Load() }
-
-func (s source) Returned() int64 { return s.f.cfg.Feeds.Known() }
-
-func (s source) RecordReturned(rev int64) { s.f.cfg.Feeds.RecordReturned(rev) }
-
-func (s source) Await(rev int64) { s.f.Fencer.Await(s.f.cfg.Clock.Epoch(), min(rev, s.Returned())) }
-
-func (s source) Header() *pb.ResponseHeader { return s.f.cfg.Feeds.Header() }
-
-func (s source) Passed(rev int64) {
-	s.f.passed.Raise(rev)
-	s.f.Forget()
-}
-
-func (s source) Floor() int64 { return s.f.Log.Floor() }
-
-func (s source) ReplayTo() int64 { return s.f.Log.ReplayTo() }
-
-func (s source) Needs(rev int64) { s.f.Log.Needs(rev) }
-
-// Err returns why the feed ended. It reports an overrun as a compaction, as
-// etcd would.
-func (s source) Err() error {
-	if !s.f.Ended() {
-		return nil
+// replayPast replays the revisions of earlier periods, and returns the revision
+// to continue from.
+func (s source) replayPast(ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error) (int64, error) {
+	for from <= to && from < s.f.cfg.Period.First {
+		past, err := s.f.cfg.Past(from)
+		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			err = &watch.CompactedError{Rev: max(s.f.cfg.Feeds.Compacted.Load(), from+1)}
+		}
+		if err == nil {
+			err = past.history.Replay(ctx, keys, from, min(to, past.Log.Closed()), fn)
+		}
+		if err != nil {
+			return 0, err
+		}
+		from = past.Log.Closed() + 1
 	}
-	<-s.Done()
-	err := s.f.Err()
-	if errors.Is(err, mergedlog.ErrOverrun) {
-		return &watch.CompactedError{Rev: s.Compacted()}
+	if from == s.f.cfg.Period.First { // It has no event, and may not be closed while a member is unavailable.
+		from++
 	}
-	return err
+	return from, nil
 }

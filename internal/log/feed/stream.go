@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -70,7 +71,7 @@ func (s *stream) run() {
 			f.end(fmt.Errorf("member %s: %w", m.Name, err))
 			return
 		}
-		if ctx.Err() != nil {
+		if ctx.Err() != nil || errors.Is(err, clock.ErrSuperseded) {
 			return
 		}
 		if errors.Is(err, errRevisionSkipped) {
@@ -97,13 +98,36 @@ func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
 			return err
 		}
 		s.m.RecordStreamRevision(revs[len(revs)-1].Rev)
+		revs, next := s.untilNextVersion(revs)
 		if err := s.f.Log.Append(s.m.Index, revs); err != nil {
 			return logError(err)
+		}
+		if next != nil {
+			s.f.cfg.OnSuperseded(*next)
+			return clock.ErrSuperseded
 		}
 		s.f.Fencer.Kick()
 		s.f.locks.Kick()
 		return nil
 	})
+}
+
+// untilNextVersion returns the revisions before the one that gives the member a
+// later topology, and that topology. The stream ends there: its fences would
+// close revisions that other members may have committed, and keys come and go
+// that this version cannot tell from its own.
+func (s *stream) untilNextVersion(revs []mergedlog.MemberRevision) ([]mergedlog.MemberRevision, *format.TopologyRecord) {
+	for i, r := range revs {
+		for _, ev := range r.Events {
+			if string(ev.Kv.Key) != format.KeyTopology {
+				continue
+			}
+			if t, err := format.ParseTopology(ev.Kv.Value); err == nil && t.Version() > max(s.f.cfg.Period.Version, 1) {
+				return revs[:i], &t
+			}
+		}
+	}
+	return revs, nil
 }
 
 func (s *stream) begin(w *wire.Stream, reliable bool) {
@@ -140,7 +164,7 @@ func (s *stream) handle(a wire.WatchResponse) (revs []mergedlog.MemberRevision, 
 	case a.Watcher == clientv3.InvalidWatchID:
 		revs, err = s.scope.Progress(a.Rev)
 	case len(a.Events) > 0:
-		revs, err = s.scope.Events(a.Watcher, a.Events)
+		revs, err = s.scope.Events(a.Watcher, s.m.Strays.DropEvents(a.Events))
 	}
 	if errors.Is(err, errWatcherLost) {
 		err = status.Error(codes.FailedPrecondition, a.Reason)

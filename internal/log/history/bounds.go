@@ -317,7 +317,7 @@ func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (ok bool, err 
 	case err != nil:
 		return false, err
 	case clock.Highest <= r:
-		return true, nil
+		return p.inVersion(ctx, rev, r)
 	}
 	switch ok, err = p.raisedEarly(ctx, rev, clock.Highest, r); {
 	case isCompacted(err):
@@ -326,6 +326,26 @@ func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (ok bool, err 
 		err = p.h.overtaken(r)
 	}
 	return ok, err
+}
+
+// inVersion is rebase for a revision without stamps above r. Keys come and go
+// without stamps in later versions of the topology, so the reader is overtaken
+// if rev belongs to one.
+func (p *memberHistory) inVersion(ctx context.Context, rev, r int64) (bool, error) {
+	if p.h.cfg.Version == 0 {
+		return true, nil
+	}
+	kv, err := p.Point(ctx, rev, []byte(format.KeyTopology))
+	switch {
+	case isCompacted(err):
+		return false, nil
+	case err != nil || kv == nil:
+		return err == nil, err
+	}
+	if t, err := format.ParseTopology(kv.Value); err != nil || t.Version() > p.h.cfg.Version {
+		return false, p.h.overtaken(r)
+	}
+	return true, nil
 }
 
 // firstClock is the clock of a new cluster. All stamps are above it, so the

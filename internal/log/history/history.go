@@ -14,13 +14,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
-// Config configures a History. All fields but MembersOf and ReadCompacted are
+// Config configures a History. Log, Members, SlotOf and Compacted are
 // required.
 type Config struct {
 	Log       *mergedlog.Log       // not used before it has started
 	Members   []Member             // by index
 	SlotOf    func(key []byte) int // slot of a user key
 	Compacted func() int64         // highest known compacted revision, or 0
+	// Version is that of the topology whose revisions are read, or 0 to skip
+	// checks. Start has each member's revision when that version began, by
+	// index. It is nil for the first.
+	Version int64
+	Start   []int64
+
 	// MembersOf returns the members that may hold keys of a range. The default
 	// is all members.
 	MembersOf func(key, end []byte) []int

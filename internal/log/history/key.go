@@ -65,6 +65,9 @@ func (p *memberHistory) atKey(ctx context.Context, r int64, key []byte) (rev int
 		return 0, false, err
 	}
 	s := search{memberHistory: p, r: r, key: key, slot: p.h.cfg.SlotOf(key), from: 1}
+	if p.h.cfg.Start != nil { // The key may have lived elsewhere before.
+		s.from = max(s.from, p.h.cfg.Start[p.id])
+	}
 	if r >= p.h.log.Began(p.id) {
 		s.from, s.to, err = p.logBounds(r)
 	} else {

@@ -46,6 +46,7 @@ var layers = []layer{
 	{name: "clock", imports: "cluster/wire"},
 	{name: "watch", imports: "log/mergedlog"},
 	{name: "cluster/topology", imports: "clock cluster/wire"},
+	{name: "cluster/registry", imports: "clock cluster/wire"},
 	{name: "lease", imports: "clock cluster/wire kv/translate"},
 	{name: "kv/commit", imports: "cluster/wire kv/translate log/mergedlog"},
 	{name: "log/history", imports: "cluster/wire log/mergedlog watch"},
@@ -55,9 +56,10 @@ var layers = []layer{
 	{name: "kv/read", imports: "clock cluster/member kv/commit kv/translate lease log/feed log/mergedlog"},
 	{name: "kv/crosstxn", imports: "cluster/member cluster/wire kv/commit kv/translate log/feed log/mergedlog"},
 	{name: "kv/write", imports: "cluster/member kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
-	{name: "engine", imports: "bridge clock cluster/member cluster/topology cluster/wire " +
-		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/mergedlog"},
-	{name: "", imports: "bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/translate"},
+	{name: "reshard", imports: "clock cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
+	{name: "engine", imports: "bridge clock cluster/member cluster/registry cluster/topology cluster/wire " +
+		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/history log/mergedlog reshard"},
+	{name: "", imports: "bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/read kv/translate lease reshard"},
 	{name: "configfile", imports: "cluster/topology cluster/wire"},
 
 	{name: "testutil/arch"},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"math"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -247,6 +248,9 @@ type leaseServer struct {
 }
 
 func (l *leaseServer) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
+	if r.ID == 0 {
+		r.ID = rand.Int64N(math.MaxInt64) + 1
+	}
 	if _, exists := l.ttl.LoadOrStore(r.ID, r.TTL); exists {
 		return nil, rpctypes.ErrGRPCLeaseExist
 	}

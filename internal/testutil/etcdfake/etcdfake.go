@@ -99,6 +99,13 @@ func (s *Server) Grant(ids ...int64) {
 	}
 }
 
+// LeaseOf returns the lease of a key, or 0.
+func (s *Server) LeaseOf(key string) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.kvs[key].GetLease()
+}
+
 // Expire removes a lease and deletes its keys in one revision, as expiry or
 // revocation does in etcd. It reports whether the lease existed.
 func (s *Server) Expire(id int64) bool {

@@ -54,7 +54,7 @@ func New(t testing.TB, members int) *Cluster {
 	c.cfg = engine.Config{
 		Coordinator: c.dial(c.Coordinator, c.Clock), Policy: keyspace.Policy{Segments: 1},
 		Timeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute, Logger: zap.NewNop(),
-		SentinelWatcher: func() clientv3.Watcher { return silentWatcher{} },
+		SentinelWatcher: SilentWatcher,
 	}
 	t.Cleanup(func() { require.NoError(t, errors.Join(c.TakeClockFaults()...)) })
 	for i := range members {
@@ -77,8 +77,10 @@ func (c *Cluster) dial(s *etcdfake.Server, g *Gate) *clientv3.Client {
 	return cli
 }
 
-// silentWatcher never delivers an event, so the process sees no lease expire.
+// SilentWatcher never delivers an event, so the process sees no lease expire.
 // It replaces clientv3's watcher, which cannot run in a synctest bubble.
+func SilentWatcher() clientv3.Watcher { return silentWatcher{} }
+
 type silentWatcher struct{ clientv3.Watcher }
 
 func (silentWatcher) Watch(context.Context, string, ...clientv3.OpOption) clientv3.WatchChan {
@@ -127,11 +129,12 @@ func (c *Cluster) TryOpen(ctx context.Context, reg prometheus.Registerer) (*engi
 	var err error
 	cfg.Metrics, err = engine.NewMetrics(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
 	require.NoError(c.t, err)
-	e, err := engine.Open(ctx, cfg)
-	if err == nil {
-		c.t.Cleanup(e.Close)
+	p, err := engine.Open(ctx, cfg)
+	if err != nil {
+		return nil, err
 	}
-	return e, err
+	c.t.Cleanup(p.Close)
+	return p.Now(), nil
 }
 
 // World is a cluster with one process.

@@ -1,0 +1,51 @@
+package engine
+
+import (
+	"context"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/tracing"
+)
+
+// Config is the validated configuration of a process, with defaults filled in.
+// The engine closes only the clients that it dials.
+type Config struct {
+	Coordinator *clientv3.Client
+	Members     []Member
+	Slots       int // in the whole meta cluster
+	Policy      keyspace.Policy
+	Rules       []keyspace.Rule
+
+	// Dial returns a client for a member that Members lacks. It may be nil.
+	Dial func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
+	// Register lists the process on the coordinator; see package registry.
+	Register bool
+
+	MaxTxnOps        int           // upper bound; see topologyWithTxnOps
+	Timeout          time.Duration // for one request to a member
+	AwayTimeout      time.Duration // see WithRangeTimeout; 0 means none
+	CacheEntries     int           // size of the state cache, in keys
+	LogBytes         int64         // approximate memory for recent events
+	ProgressInterval time.Duration // between a watch's progress notifications
+	Canary           bool          // see Engine.canary
+	Logger           *zap.Logger
+	// Metrics is already registered. The engine unregisters it on Close, or if
+	// Open fails.
+	Metrics *Metrics
+	Tracer  *tracing.Tracer
+
+	// SentinelWatcher opens the watcher for the lease sentinels on the
+	// coordinator; see lease.Config.Watch. If it is nil, the coordinator's
+	// client is used.
+	SentinelWatcher func() clientv3.Watcher
+}
+
+// Member is a member's name and client.
+type Member struct {
+	Name   string
+	Client *clientv3.Client
+}

@@ -1,0 +1,128 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"sync"
+	"sync/atomic"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// connection is a process's client for one cluster.
+type connection struct {
+	*wire.Servers
+	client *clientv3.Client
+	dialed bool         // the process closes the client
+	txnOps atomic.Int64 // the cluster's --max-txn-ops, or 0 if not known yet
+}
+
+// endpoints returns the client's endpoints, without any user and password.
+func (c *connection) endpoints() []string {
+	endpoints := c.client.Endpoints() // a copy
+	for i, endpoint := range endpoints {
+		if u, err := url.Parse(endpoint); err == nil && u.User != nil {
+			u.User = nil
+			endpoints[i] = u.String()
+		}
+	}
+	return endpoints
+}
+
+// connections holds a process's connections for as long as it runs. It is safe
+// for concurrent use.
+type connections struct {
+	stopper     *syncutil.Stopper
+	dial        func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
+	coordinator *connection
+	configured  map[string]*connection // by member name
+
+	dialing sync.Mutex // serializes dial, so that it is called once for a member
+
+	mu       sync.Mutex
+	byNumber map[int]*connection // dialed or adopted; they take precedence
+	all      []*connection
+}
+
+func newConnections(stopper *syncutil.Stopper, cfg Config) *connections {
+	c := &connections{stopper: stopper, dial: cfg.Dial, configured: map[string]*connection{}, byNumber: map[int]*connection{}}
+	c.coordinator = c.of(cfg.Coordinator)
+	for _, m := range cfg.Members {
+		c.configured[m.Name] = c.of(m.Client)
+	}
+	return c
+}
+
+// of returns the connection for a client.
+func (c *connections) of(cli *clientv3.Client) *connection {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, conn := range c.all {
+		if conn.client == cli {
+			return conn
+		}
+	}
+	conn := &connection{Servers: wire.NewServers(c.stopper, cli), client: cli}
+	c.all = append(c.all, conn)
+	return conn
+}
+
+// adopt uses a client for the member with a number.
+func (c *connections) adopt(number int, cli *clientv3.Client, dialed bool) *connection {
+	conn := c.of(cli)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	conn.dialed, c.byNumber[number] = conn.dialed || dialed, conn
+	return conn
+}
+
+// known returns the connection for a member, or nil if it would have to dial.
+func (c *connections) known(m format.TopologyMember) *connection {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if conn := c.byNumber[m.Number]; conn != nil {
+		return conn
+	}
+	return c.configured[m.Name]
+}
+
+// member returns the connection for a member that t names, and dials it if there
+// is none. Failing that, it returns an error of the kind ErrMissingMember.
+func (c *connections) member(ctx context.Context, t format.TopologyRecord, m format.TopologyMember) (*connection, error) {
+	if conn := c.known(m); conn != nil {
+		return conn, nil
+	}
+	c.dialing.Lock()
+	defer c.dialing.Unlock()
+	if conn := c.known(m); conn != nil {
+		return conn, nil
+	}
+	endpoints, err := t.State().Endpoints[m.Name], errors.New("no client for it, and no Config.Dial")
+	if c.dial != nil {
+		var cli *clientv3.Client
+		if cli, err = c.dial(ctx, m.Name, endpoints); err == nil && cli != nil {
+			return c.adopt(m.Number, cli, true), nil
+		}
+		err = errors.Join(errors.New("no client from Config.Dial"), err)
+	}
+	return nil, &topology.Error{Kind: topology.ErrMissingMember, Member: m.Name, Want: fmt.Sprintf("a client for %q", endpoints), Got: err.Error()}
+}
+
+// close closes what the process has dialed. Nothing may be sent afterwards.
+func (c *connections) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, conn := range c.all {
+		conn.Close()
+		if conn.dialed {
+			_ = conn.client.Close()
+		}
+	}
+}

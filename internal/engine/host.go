@@ -1,0 +1,132 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/registry"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/reshard"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// NewMover returns a mover for one call, which runs in this process.
+func (p *Process) NewMover() *reshard.Mover {
+	return &reshard.Mover{Host: host{p}, Logger: p.logger, OnWritten: p.Metrics.Copied, OnFreeze: p.Metrics.Freeze}
+}
+
+// host implements reshard.Host.
+type host struct{ *Process }
+
+func (h host) View(ctx context.Context) (v *reshard.View, err error) {
+	err = h.Route(ctx, func(ctx context.Context, e *Engine) error {
+		v = &reshard.View{TopologyRecord: e.record, Clock: e.Clock, Drain: e.cross.Drain, Context: e.Stopper.Context()}
+		return e.confirm(ctx)
+	})
+	return v, err
+}
+
+// confirm fails unless e's version is in force at some time during the call.
+func (e *Engine) confirm(ctx context.Context) error {
+	ctx, cancel := e.Stopper.WithContext(ctx)
+	defer cancel()
+	_, _, err := e.Clock.Read(ctx)
+	return err
+}
+
+func (h host) Connect(ctx context.Context, t format.TopologyRecord, name string) (*reshard.Member, error) {
+	conn, err := h.conns.member(ctx, t, format.TopologyMember{Number: t.NumberOf(name), Name: name})
+	if err != nil {
+		return nil, err
+	}
+	return h.member(ctx, name, conn), nil
+}
+
+func (h host) Wrap(ctx context.Context, name string, cli *clientv3.Client) *reshard.Member {
+	return h.member(ctx, name, h.conns.of(cli))
+}
+
+func (h host) member(ctx context.Context, name string, conn *connection) *reshard.Member {
+	if conn.txnOps.Load() == 0 {
+		if limit, known := h.txnOpsOf(ctx, conn, h.cfg.MaxTxnOps); known {
+			conn.txnOps.Store(int64(limit))
+		}
+	}
+	m := &reshard.Member{
+		Member:  topology.Member{Name: name, KV: conn.KV(), Version: conn.Version},
+		History: history.NewMember(conn.KV(), conn.Watches(), nil), Endpoints: conn.endpoints(), MaxTxnOps: int(conn.txnOps.Load()),
+		Status: wire.Status(conn.client),
+		Alarms: func(ctx context.Context) error { return alarms(ctx, name, conn.client) },
+	}
+	if m.MaxTxnOps == 0 { // it does not respond
+		m.MaxTxnOps = topology.MinTxnOps
+	}
+	return m
+}
+
+func (h host) Adopt(number int, cli *clientv3.Client) { h.conns.adopt(number, cli, false) }
+
+func (h host) Unready(ctx context.Context, version int64) (unready []string, err error) {
+	if h.registration != nil && !h.registration.Settled() {
+		return []string{"processes to register again, as the coordinator has lost their records"}, nil
+	}
+	all, err := registry.List(ctx, h.conns.coordinator.PlainKV())
+	for _, p := range all {
+		switch {
+		case p.Version < version:
+			unready = append(unready, fmt.Sprintf("%s to notice the move", p))
+		case len(p.Unreached) > 0:
+			unready = append(unready, fmt.Sprintf("%s to reach %q", p, p.Unreached))
+		}
+	}
+	return unready, err
+}
+
+func (p *Process) newRegistration() *registry.Registration {
+	return registry.New(registry.Config{KV: p.conns.coordinator.KV(), Lease: p.conns.coordinator.Lease(), Guard: func() []*pb.Compare {
+		_, guard := p.Now().Clock.EpochGuard()
+		return guard
+	}})
+}
+
+// announce registers the engine's version, and reaches out to joining members in
+// the background, so that a switch finds the process connected.
+func (e *Engine) announce() {
+	if e.registration == nil {
+		return
+	}
+	joining := e.record.Joining()
+	e.registration.Set(e.record.Version(), joining)
+	if len(joining) == 0 {
+		return
+	}
+	e.Stopper.Spawn(func() {
+		ctx := e.Stopper.Context()
+		for retry := (syncutil.Backoff{}); len(joining) > 0 && retry.Wait(ctx); {
+			joining = slices.DeleteFunc(slices.Clone(joining), func(name string) bool { return e.reach(ctx, name) == nil })
+			e.registration.Set(e.record.Version(), joining)
+		}
+	})
+}
+
+// reach checks that the process has a working client for a joining member.
+func (e *Engine) reach(ctx context.Context, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, e.timeout)
+	defer cancel()
+	conn, err := e.conns.member(ctx, e.record, format.TopologyMember{Number: e.record.NumberOf(name), Name: name})
+	if err != nil {
+		return err
+	}
+	t, err := topology.Read(ctx, topology.Member{Name: name, KV: conn.PlainKV()}, e.record, 0)
+	if err == nil && t.Version() < e.record.Version() {
+		return fmt.Errorf("metaetcd: member %s has the records of an earlier move", name)
+	}
+	return err
+}

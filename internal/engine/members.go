@@ -1,0 +1,144 @@
+package engine
+
+import (
+	"context"
+	"errors"
+
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// openTopology connects to the members of t, or to the configured ones if t is
+// nil. It creates or checks the topology, and then creates the Members.
+func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (err error) {
+	if err := e.connect(ctx, t); err != nil {
+		return err
+	}
+	if e.id, err = e.topologyWithTxnOps(ctx); err != nil {
+		return err
+	}
+	if e.record = e.id.Record; t != nil && e.Now() == nil {
+		if err := e.checkConfig(); err != nil {
+			return err
+		}
+	}
+	ring, other, err := ringsOf(e.record.Layout(), e.record.State().Other)
+	if err != nil {
+		return err
+	}
+	e.ring, e.unchecked, e.past.byVersion = ring, map[int]chan struct{}{}, map[int64]pastReader{}
+	for _, i := range e.id.Missing {
+		e.unchecked[i] = make(chan struct{})
+	}
+	e.inDoubt = mergedlog.NewInDoubtWrites(len(e.id.Names), ring.Slot)
+	for i, name := range e.id.Names {
+		cfg := e.memberConfig(e.clusters[name], name, i, member.NewStrays(ring, other, i))
+		cfg.KV, cfg.OnRevision, cfg.Epoch = e.gateUntilChecked(i, cfg.KV), e.inDoubt.Reached, func() int64 { return e.Clock.Epoch() }
+		e.Members = append(e.Members, member.New(cfg))
+	}
+	for _, i := range e.id.Missing {
+		e.Members[i].MarkDown()
+	}
+	return nil
+}
+
+// connect sets e.clusters, and e.record if t is not nil.
+func (e *Engine) connect(ctx context.Context, t *format.TopologyRecord) (err error) {
+	e.clusters = map[string]*connection{}
+	if t == nil {
+		for name, conn := range e.conns.configured {
+			e.clusters[name] = conn
+		}
+	} else {
+		e.record = *t
+		for _, m := range t.Members {
+			if e.clusters[m.Name], err = e.conns.member(ctx, *t, m); err != nil {
+				return err
+			}
+		}
+	}
+	e.clusters[coordinatorName] = e.conns.coordinator
+	return nil
+}
+
+// spec returns the configured placement.
+func (p *Process) spec() topology.Spec {
+	return topology.Spec{Slots: p.cfg.Slots, Policy: p.cfg.Policy, Rules: p.cfg.Rules}
+}
+
+// topologyMembers returns the members that the engine is connected to. A
+// configuration keeps its duplicates, which topology.Open reports.
+func (e *Engine) topologyMembers() (members []topology.Member) {
+	add := func(name string, conn *connection) {
+		members = append(members, topology.Member{Name: name, KV: conn.PlainKV(), Version: conn.Version})
+	}
+	if e.record.Resharding == nil {
+		for _, m := range e.cfg.Members {
+			add(m.Name, e.conns.configured[m.Name])
+		}
+		return members
+	}
+	for _, m := range e.record.Members {
+		add(m.Name, e.clusters[m.Name])
+	}
+	return members
+}
+
+// topology creates or checks the topology.
+func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
+	spec, coordinator := e.spec(), e.conns.coordinator
+	spec.MaxTxnOps, spec.CoordinatorVersion, spec.AllowMissing = e.maxTxnOps, coordinator.Version, true
+	if e.record.Resharding != nil {
+		// Requests wait while the engine is replaced, and Health scans anyway.
+		spec.Record, spec.SkipScan = &e.record, e.Now() != nil
+	}
+	return topology.Open(ctx, coordinator.PlainKV(), e.topologyMembers(), spec)
+}
+
+// checkConfig checks the configuration against a topology that has changed since
+// it was created.
+func (e *Engine) checkConfig() error {
+	var names []string
+	for _, m := range e.cfg.Members {
+		names = append(names, m.Name)
+	}
+	outdated, err := topology.CheckConfig(e.record, names, e.spec())
+	if outdated {
+		e.logger.Info("the configuration is not that of the current layout; using the recorded one", zap.Int64("version", e.record.Version()), zap.Strings("members", e.id.Names))
+	}
+	return err
+}
+
+// clockLayout ties the clock to the engine's version of the topology.
+func (e *Engine) clockLayout() clock.Layout {
+	l := clock.Layout{Version: e.record.Version(), OnSuperseded: func() { e.supersede(nil) }}
+	if e.record.Resharding != nil {
+		l.Record = e.record.Encode()
+	}
+	var members []topology.Member
+	for _, m := range e.Members {
+		members = append(members, topology.Member{Name: m.Name, KV: m.KV})
+	}
+	l.Prepare = func(ctx context.Context) error {
+		err := topology.Install(ctx, members, e.record)
+		if later, ok := errors.AsType[*topology.LaterVersionError](err); ok {
+			e.supersede(&later.Record)
+		}
+		return err
+	}
+	return l
+}
+
+// memberConfig returns the configuration of a member that is only read.
+func (e *Engine) memberConfig(conn *connection, name string, index int, strays *member.Strays) member.Config {
+	return member.Config{
+		Index: index, Name: name, KV: e.Tracer.KV(conn.KV(), name), Watches: conn.Watches, Version: conn.Version, Strays: strays,
+		Stopper: e.Stopper, Timeout: e.timeout, AwayTimeout: e.cfg.AwayTimeout, MaxTxnOps: e.maxTxnOps, Logger: e.logger,
+		Stopped: e.failure, OnRevision: func(int, int64) {}, OnRequest: func(_ int, method string, err error) { e.Metrics.MemberRequest(name, method, err) },
+	}
+}

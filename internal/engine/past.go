@@ -1,0 +1,117 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/kv/read"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+)
+
+// pastCacheEntries is the size of the state cache for one past period.
+const pastCacheEntries = 1 << 10
+
+// pastReader serves the revisions of one period that has ended.
+type pastReader struct {
+	reads *read.Reader
+	feed  *feed.Feed
+}
+
+// pastReaders holds an engine's readers by version. They are created on demand.
+type pastReaders struct {
+	mu        sync.Mutex
+	byVersion map[int64]pastReader
+}
+
+// readPast implements read.Config.Past.
+func (e *Engine) readPast(rev int64) (*read.Reader, *feed.Feed, error) {
+	for _, period := range e.record.State().Past {
+		if rev < period.First || rev > period.Last || period.Last < e.Feeds.Compacted.Load() {
+			continue
+		}
+		e.past.mu.Lock()
+		defer e.past.mu.Unlock()
+		r, ok := e.past.byVersion[period.Version]
+		if !ok {
+			var err error
+			if r, err = e.newPastReader(period); err != nil {
+				return nil, nil, err
+			}
+			e.past.byVersion[period.Version] = r
+		}
+		return r.reads, r.feed, nil
+	}
+	return nil, nil, rpctypes.ErrGRPCCompacted
+}
+
+func (e *Engine) newPastReader(period format.PastPeriod) (pastReader, error) {
+	ring, other, err := ringsOf(period.Layout, period.Other)
+	if err != nil {
+		return pastReader{}, err
+	}
+	ctx, cancel := context.WithTimeout(e.Stopper.Context(), e.timeout)
+	defer cancel()
+	var members []*member.Member
+	for i, name := range ring.Names() {
+		conn, err := e.conns.member(ctx, e.record, format.TopologyMember{Number: ring.Number(i), Name: name})
+		if err != nil {
+			return pastReader{}, err
+		}
+		cfg := e.memberConfig(conn, name, i, member.NewStrays(ring, other, i))
+		cfg.KV = e.checkedOnUse(name, cfg.KV)
+		members = append(members, member.New(cfg))
+	}
+	f, err := feed.Sealed(&feed.Config{
+		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, CompactedOn: e.compactionMember(), Ring: ring, Period: period.Period,
+	}, period.Last, period.End)
+	return pastReader{read.New(read.Config{
+		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, CompactedOn: e.compactionMember(), Ring: ring,
+		Cache: member.NewStateCache(pastCacheEntries), CacheEntries: pastCacheEntries, MaxTxnOps: e.maxTxnOps,
+	}), f}, err
+}
+
+// checkedOnUse makes the first request to a member check its identity. Open does
+// not check retired members, whose etcds may have been put to another use.
+func (e *Engine) checkedOnUse(name string, kv pb.KVClient) pb.KVClient {
+	var checked atomic.Bool
+	return gatedKV{kv, func(ctx context.Context) error {
+		if checked.Load() {
+			return nil
+		}
+		_, err := topology.Read(ctx, topology.Member{Name: name, KV: kv}, e.record, 0)
+		checked.Store(err == nil)
+		return err
+	}}
+}
+
+// ringsOf returns the rings of a period. other is nil unless keys are moving.
+func ringsOf(layout format.Layout, otherLayout *format.Layout) (ring, other *keyspace.Ring, err error) {
+	ring, err = topology.LayoutRing(layout)
+	if otherLayout != nil {
+		var otherErr error
+		other, otherErr = topology.LayoutRing(*otherLayout)
+		err = errors.Join(err, otherErr)
+	}
+	return ring, other, err
+}
+
+// keepPast lowers the member revisions of a compaction to the ends of the periods
+// that remain readable. Later member revisions may lack their keys.
+func (e *Engine) keepPast(c compaction) {
+	for _, period := range e.record.State().Past {
+		for i := range c.memberRevs {
+			if end, ok := period.End[e.ring.Number(i)]; ok && period.Last >= c.rev {
+				c.memberRevs[i] = min(c.memberRevs[i], end)
+			}
+		}
+	}
+}

@@ -1,0 +1,222 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/pkg/v3/notify"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/registry"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/tracing"
+)
+
+// Process is one process of a meta cluster. It has one Engine at a time, and
+// replaces it when the topology changes. It is safe for concurrent use.
+type Process struct {
+	Metrics *Metrics
+	Tracer  *tracing.Tracer // nil without tracing
+
+	cfg      Config
+	timeout  time.Duration
+	logger   *zap.Logger
+	memberID uint64 // for response headers
+
+	stopper      *syncutil.Stopper
+	conns        *connections
+	shared       feed.Shared
+	closed       syncutil.Watermark     // see Closed
+	registration *registry.Registration // nil if the process does not register
+
+	engine    atomic.Pointer[Engine]
+	blocked   atomic.Pointer[error] // why the next engine cannot open, or nil
+	replaced  *notify.Notifier      // fires when engine or blocked changes
+	following sync.WaitGroup        // the goroutine that replaces the engine
+
+	closing        sync.Once
+	outdatedLogged sync.Map // set of outdatedServer
+}
+
+// Open starts a process, and creates the meta cluster if it is new. It returns
+// once the process can serve. After an error, nothing is left running.
+func Open(ctx context.Context, cfg Config) (*Process, error) {
+	p := newProcess(cfg) //nolint:contextcheck // the process outlives the call
+	e, err := p.openNewest(ctx, nil)
+	if err != nil {
+		p.Close()
+		return nil, err
+	}
+	p.publish(e)                                //nolint:contextcheck // its tasks outlive the call
+	p.following.Go(func() { p.followLayout() }) //nolint:contextcheck // the process outlives the call
+	if p.registration != nil {
+		p.stopper.Spawn(func() { p.registration.Run(p.stopper.Context()) })
+	}
+	return p, nil
+}
+
+func newProcess(cfg Config) *Process {
+	p := &Process{
+		Metrics: cfg.Metrics, Tracer: cfg.Tracer, cfg: cfg, timeout: cfg.Timeout, logger: cfg.Logger, memberID: rand.Uint64() | 1,
+		stopper: syncutil.NewStopper(context.Background()), replaced: notify.NewNotifier(),
+	}
+	p.conns = newConnections(p.stopper, cfg)
+	if cfg.Register {
+		p.registration = p.newRegistration()
+	}
+	return p
+}
+
+// openNewest opens an engine for the newest version of the topology. It starts
+// from t, or from the configuration if t is nil.
+func (p *Process) openNewest(ctx context.Context, t *format.TopologyRecord) (*Engine, error) {
+	for {
+		e := &Engine{Process: p, Stopper: syncutil.NewStopper(p.stopper.Context()), maxTxnOps: p.cfg.MaxTxnOps} //nolint:contextcheck // it outlives the call
+		err := e.open(ctx, t)
+		if err == nil {
+			return e, nil
+		}
+		if later, ok := errors.AsType[*topology.LaterVersionError](err); ok {
+			e.supersede(&later.Record)
+		}
+		again := e.superseded() && ctx.Err() == nil
+		e.shutDown()
+		if !again {
+			return nil, err
+		}
+		if next := e.next.Load(); next != nil {
+			t = next
+		}
+	}
+}
+
+// followLayout replaces the engine whenever the topology changes, until the
+// process stops.
+func (p *Process) followLayout() {
+	for {
+		old := p.engine.Load()
+		<-old.Stopper.Context().Done()
+		if !old.superseded() || !p.stopper.Spawn(old.shutDown) {
+			return
+		}
+		t := old.next.Load()
+		if t == nil && old.record.Resharding != nil {
+			t = &old.record
+		}
+		e := p.reopenNewest(t)
+		if e == nil {
+			return
+		}
+		p.logger.Info("the topology has changed", zap.Int64("version", e.record.Version()), zap.Strings("members", e.id.Names))
+		p.publish(e)
+	}
+}
+
+// reopenNewest is openNewest with retries. It returns nil if the process stops.
+func (p *Process) reopenNewest(t *format.TopologyRecord) *Engine {
+	ctx := p.stopper.Context()
+	for first := true; ; first = false {
+		e, err := p.openNewest(ctx, t)
+		switch {
+		case err == nil:
+			return e
+		case p.stopper.Stopped():
+			return nil
+		case errors.Is(err, topology.ErrMissingMember): // Dial may succeed later.
+			p.blocked.Store(&err)
+			p.replaced.Notify()
+		case errors.As(err, new(*topology.Error)), errors.Is(err, feed.ErrFatal), errors.Is(err, format.ErrTopologyFormat):
+			p.stop(err)
+			p.shared.EndWatches(p.stopper.Cause())
+			return nil
+		}
+		if first {
+			p.logger.Warn("could not follow a change of the topology; trying again", zap.Error(err))
+		}
+		if syncutil.Pause(ctx, reopenDelay) != nil {
+			return nil
+		}
+	}
+}
+
+// publish makes e serve the requests.
+func (p *Process) publish(e *Engine) {
+	p.engine.Store(e)
+	p.blocked.Store(nil)
+	p.replaced.Notify()
+	e.announce()
+}
+
+// Now returns the newest engine, which may have stopped.
+func (p *Process) Now() *Engine { return p.engine.Load() }
+
+// Current returns the engine to send a request to, and waits while it is being
+// replaced. The engine of a process that has stopped reports the cause itself.
+func (p *Process) Current(ctx context.Context) (*Engine, error) {
+	if e := p.engine.Load(); !e.superseded() {
+		return e, nil
+	}
+	for {
+		replaced := p.replaced.Receive()
+		if e := p.engine.Load(); !e.superseded() {
+			return e, nil
+		}
+		if err := p.blocked.Load(); err != nil && !p.stopper.Stopped() {
+			return nil, *err
+		}
+		select {
+		case <-replaced:
+		case <-p.stopper.Context().Done():
+			return nil, p.stopper.Cause()
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// superseded reports whether e has stopped because the topology has changed.
+func (e *Engine) superseded() bool {
+	return e.Stopper.Stopped() && errors.Is(e.Stopper.Cause(), clock.ErrSuperseded)
+}
+
+// supersede stops e because the topology has changed. next may be nil if the new
+// version is not known.
+func (e *Engine) supersede(next *format.TopologyRecord) {
+	if next != nil {
+		e.next.Store(next)
+	}
+	e.Stopper.Stop(clock.ErrSuperseded)
+}
+
+// Err returns why the process has stopped, or nil.
+func (p *Process) Err() error { return p.stopper.Cause() }
+
+// Closed returns the highest revision that the process has closed. It never
+// decreases.
+func (p *Process) Closed() int64 {
+	p.closed.Raise(p.Now().Feeds.Closed())
+	return p.closed.Load()
+}
+
+// LifecycleOf returns the lifecycle of a client that the meta cluster is
+// installed in. It follows the client's connection until the process stops, or
+// the client's context if there is no connection.
+func (p *Process) LifecycleOf(cli *clientv3.Client) *bridge.Lifecycle {
+	conn := cli.ActiveConnection()
+	if conn == nil {
+		return bridge.ContextLifecycle(cli.Ctx())
+	}
+	lifecycle := bridge.ConnLifecycle(conn)
+	p.stopper.Spawn(func() { lifecycle.Follow(p.stopper.Context()) })
+	return lifecycle
+}

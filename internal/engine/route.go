@@ -1,0 +1,98 @@
+package engine
+
+import (
+	"context"
+	"errors"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+)
+
+// Route calls serve with the current engine, and again with the next one if the
+// topology changes before it has had an effect.
+func (p *Process) Route(ctx context.Context, serve func(ctx context.Context, e *Engine) error) error {
+	return p.again(ctx, func(e *Engine) error { return e.RequestError(ctx, serve(ctx, e)) })
+}
+
+// Serve is Route for a validated request; see Engine.WithLeader.
+func (p *Process) Serve(ctx context.Context, req proto.Message, serve func(ctx context.Context, e *Engine) error) error {
+	// The errors of WithLeader itself are final: its write may have been applied.
+	return p.again(ctx, func(e *Engine) error {
+		return e.WithLeader(ctx, req, func(ctx context.Context) error { return e.RequestError(ctx, serve(ctx, e)) })
+	})
+}
+
+func (p *Process) again(ctx context.Context, attempt func(e *Engine) error) error {
+	for {
+		e, err := p.Current(ctx)
+		if err == nil {
+			err = attempt(e)
+		}
+		if err == nil || !errors.Is(err, clock.ErrSuperseded) || errors.Is(err, commit.ErrUnknown) {
+			return err
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+}
+
+// RequestError returns the reason that the engine stopped if that caused err, and
+// otherwise err.
+func (e *Engine) RequestError(ctx context.Context, err error) error {
+	if err == nil || ctx.Err() != nil || !e.Stopper.Stopped() || errors.Is(err, commit.ErrUnknown) {
+		return err
+	}
+	switch status.Code(err) {
+	case codes.Canceled, codes.Unavailable, codes.Unknown, codes.DeadlineExceeded:
+		return e.Stopper.Cause()
+	}
+	if errors.Is(err, context.Canceled) {
+		return e.Stopper.Cause()
+	}
+	return err
+}
+
+// Watch serves one stream of the Watch service, waiting for a feed if necessary.
+// It returns when the stream or the watch hub ends.
+func (p *Process) Watch(stream pb.Watch_WatchServer) error {
+	var f *feed.Feed
+	ctx := stream.Context()
+	err := p.again(ctx, func(e *Engine) error {
+		wait := func(ctx context.Context) (err error) {
+			f, err = e.Feeds.Wait(ctx)
+			return err
+		}
+		if e.Feeds.Now() != nil {
+			return wait(ctx)
+		}
+		// Opening the next feed may have to wait for any cluster.
+		return e.StreamWithLeader(ctx, &pb.WatchRequest{}, wait)
+	})
+	if err != nil {
+		return err
+	}
+	return f.Watch(stream)
+}
+
+// ServeCompact is Engine.Compact through Serve.
+func (p *Process) ServeCompact(ctx context.Context, r *pb.CompactionRequest) (h *pb.ResponseHeader, err error) {
+	var begun bool // an earlier engine may have recorded the compaction
+	err = p.Serve(ctx, r, func(ctx context.Context, e *Engine) (err error) {
+		before := e.Feeds.Compacted.Load()
+		h, err = e.Compact(ctx, r)
+		if begun && errors.Is(err, rpctypes.ErrGRPCCompacted) && e.Feeds.Compacted.Load() == r.Revision {
+			return nil // Compact has repeated its steps.
+		}
+		begun = begun || before < r.Revision
+		return err
+	})
+	return h, err
+}

@@ -1,0 +1,47 @@
+package lease
+
+import (
+	"context"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// While keys are moving, a copy of a key brings its entry along. Such an entry
+// counts only once its member owns the key.
+
+// moving reports whether any member may have entries of strays.
+func (l *Lessor) moving() bool {
+	return slices.ContainsFunc(l.cfg.Members, func(m Member) bool { return m.IsStray != nil })
+}
+
+// ownEntries returns the entries that are not those of strays.
+func (l *Lessor) ownEntries(member int, entries []*mvccpb.KeyValue) []*mvccpb.KeyValue {
+	isStray := l.cfg.Members[member].IsStray
+	if isStray == nil {
+		return entries
+	}
+	return slices.DeleteFunc(slices.Clone(entries), func(e *mvccpb.KeyValue) bool { return isStray(format.AttachedTo(e.Key)) })
+}
+
+// checkDetached returns errMoved if a key is attached to the lease on any member.
+func (l *Lessor) checkDetached(ctx context.Context, id int64) error {
+	return l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
+		keys, _, err := l.attached(ctx, i, id, nil)
+		if err == nil && len(keys) > 0 {
+			err = errMoved
+		}
+		return err
+	})
+}
+
+// unfrozen returns a guard that fails once the topology may have changed. The
+// lease's keys may then be on members that this Lessor does not know.
+func (l *Lessor) unfrozen() *pb.Compare {
+	epoch, _ := l.cfg.Clock.EpochGuard()
+	return request.Unfrozen(epoch)
+}

@@ -1,0 +1,137 @@
+package reshard
+
+import (
+	"context"
+	"sync"
+
+	"go.etcd.io/etcd/pkg/v3/notify"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// maxChanged bounds the changed keys in memory. Beyond it, the watches wait.
+const maxChanged = 100_000
+
+// follower collects the moving keys that change on the givers. It follows each by
+// its own revisions, because the merged log stands still in a freeze. It is safe
+// for concurrent use.
+type follower struct {
+	givers  []*Member
+	stopper *syncutil.Stopper // stops when a watch fails
+	moved   *notify.Notifier  // fires when changed or reached does
+
+	mu      sync.Mutex
+	changed map[string]struct{}
+	reached []int64 // by giver
+}
+
+// follow starts to follow the givers from their current revisions. The caller
+// must call stop.
+func follow(ctx context.Context, givers []*Member, routes router) (*follower, error) {
+	from, err := revisions(ctx, givers)
+	if err != nil {
+		return nil, err
+	}
+	f := &follower{givers: givers, stopper: syncutil.NewStopper(ctx), moved: notify.NewNotifier(), changed: map[string]struct{}{}, reached: from}
+	for i, giver := range givers {
+		next := from[i] + 1
+		f.stopper.Spawn(func() {
+			err := giver.History.Watch(f.stopper.Context(), next, false, func(r mergedlog.MemberRevision) (bool, error) { //nolint:contextcheck // it derives from ctx
+				return true, f.record(i, r, routes)
+			})
+			f.stopper.Stop(wire.WithMember(giver.Name, err))
+		})
+	}
+	return f, nil
+}
+
+func (f *follower) stop() {
+	f.stopper.Stop(context.Canceled)
+	f.stopper.Wait()
+}
+
+// revisions returns the members' current revisions.
+func revisions(ctx context.Context, members []*Member) ([]int64, error) {
+	revs := make([]int64, len(members))
+	return revs, syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) (err error) {
+		revs[i], err = members[i].revision(ctx)
+		return err
+	})
+}
+
+// record notes one revision of the i-th giver.
+func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) error {
+	defer f.moved.Notify()
+	for {
+		taken := f.moved.Receive()
+		f.mu.Lock()
+		if len(f.changed) < maxChanged {
+			break
+		}
+		f.mu.Unlock()
+		if err := syncutil.Await(f.stopper.Context(), taken); err != nil {
+			return err
+		}
+	}
+	defer f.mu.Unlock()
+	for _, ev := range r.Events {
+		if key := ev.Kv.Key; format.KindOf(key) == format.KindUser {
+			if way := routes.of(key); way.from == f.givers[i].Name && way.to != way.from {
+				f.changed[string(key)] = struct{}{}
+			}
+		}
+	}
+	f.reached[i] = r.Rev
+	return nil
+}
+
+// take waits until the watches have reached the givers' revisions, if any are
+// given, and returns the keys that have changed since the last call. It returns
+// early, with complete false, if too many have.
+func (f *follower) take(ctx context.Context, revs []int64) (keys [][]byte, complete bool, err error) {
+	for {
+		moved := f.moved.Receive()
+		if f.stopper.Stopped() {
+			return nil, false, f.stopper.Cause()
+		}
+		if keys, complete, ok := f.tryTake(revs); ok {
+			f.moved.Notify()
+			return keys, complete, nil
+		}
+		select {
+		case <-moved:
+		case <-f.stopper.Context().Done():
+		case <-ctx.Done():
+			return nil, false, ctx.Err()
+		}
+	}
+}
+
+func (f *follower) tryTake(revs []int64) (keys [][]byte, complete, ok bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	complete = true
+	for i, rev := range revs {
+		complete = complete && f.reached[i] >= rev
+	}
+	if !complete && len(f.changed) < maxChanged {
+		return nil, false, false
+	}
+	for key := range f.changed {
+		keys = append(keys, []byte(key))
+	}
+	clear(f.changed)
+	return keys, complete, true
+}
+
+// putBack returns keys from take that may not have been copied.
+func (f *follower) putBack(keys [][]byte) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, key := range keys {
+		f.changed[string(key)] = struct{}{}
+	}
+}

@@ -1,0 +1,96 @@
+package reshard
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// The functions of this file derive the next version of a topology. They do not
+// modify their arguments.
+
+// boundary is the state of the members in a freeze, between two periods.
+type boundary struct {
+	base      int64         // the last revision of the period that ends
+	compacted int64         // the compacted revision
+	revisions map[int]int64 // each member's own revision, by number
+}
+
+// of returns the revisions of a layout's members.
+func (b boundary) of(l format.Layout) map[int]int64 {
+	revisions := map[int]int64{}
+	for _, m := range l.Members {
+		revisions[m.Number] = b.revisions[m.Number]
+	}
+	return revisions
+}
+
+// staged returns a copy of t in another stage.
+func staged(t format.TopologyRecord, stage format.Stage, other *format.Layout) format.TopologyRecord {
+	state := t.State()
+	state.Stage, state.Other = stage, other
+	t.Format, t.Resharding = format.TopologyFormatResharded, &state
+	return t
+}
+
+// copying begins a move. It records the endpoints of the new members, and of
+// others that have none yet.
+func copying(t format.TopologyRecord, to format.Layout, endpoints map[string][]string) format.TopologyRecord {
+	next := staged(t, format.StageCopying, &to)
+	next.Resharding.Endpoints = maps.Clone(endpoints)
+	for name, recorded := range t.State().Endpoints {
+		if to.Number(name) == t.Layout().Number(name) || to.Number(name) == 0 {
+			next.Resharding.Endpoints[name] = recorded
+		}
+	}
+	for _, m := range to.Members {
+		next.Resharding.LastNumber = max(next.Resharding.LastNumber, m.Number)
+	}
+	return next
+}
+
+// switched puts the next layout in force.
+func switched(t format.TopologyRecord) format.TopologyRecord {
+	from, to := t.Layout(), *t.State().Other
+	next := staged(t, format.StagePurging, &from)
+	next.Members, next.Slots, next.Segments, next.Separator, next.Placement = to.Members, to.Slots, to.Segments, to.Separator, to.Placement
+	if to.Number(t.Home()) == 0 {
+		next.Compacted = to.Members[0].Number
+	}
+	state := next.Resharding
+	state.LayoutFormat = to.Format
+	if !slices.Contains(state.Digests, from.Digest()) {
+		state.Digests = append(slices.Clip(state.Digests), from.Digest())
+	}
+	state.Removed = slices.Concat(state.Removed, leaving(from, to))
+	return next
+}
+
+// leaving returns the names of the members of from that to lacks.
+func leaving(from, to format.Layout) []string {
+	return slices.DeleteFunc(from.Names(), func(name string) bool { return to.Number(name) != 0 })
+}
+
+// aborting gives up the next layout.
+func aborting(t format.TopologyRecord) format.TopologyRecord {
+	return staged(t, format.StageAborting, t.State().Other)
+}
+
+// finished records that no stray is left.
+func finished(t format.TopologyRecord) format.TopologyRecord { return staged(t, "", nil) }
+
+// advanced makes next the version after t, which ends at a boundary. It drops
+// the periods that are compacted, and the endpoints that only those needed.
+func advanced(t, next format.TopologyRecord, b boundary) format.TopologyRecord {
+	old, state := t.State(), next.State()
+	past := append(slices.Clone(old.Past), format.PastPeriod{Period: old.Period, Layout: t.Layout(), Last: b.base, End: b.of(t.Layout())})
+	state.Past = slices.DeleteFunc(past, func(p format.PastPeriod) bool { return p.Last < b.compacted })
+	state.Version, state.First, state.Start, state.CompactedRevision = old.Version+1, b.base+1, b.of(next.Layout()), b.compacted
+	state.Endpoints = maps.Clone(state.Endpoints)
+	maps.DeleteFunc(state.Endpoints, func(name string, _ []string) bool {
+		return next.NumberOf(name) == 0 && !slices.ContainsFunc(state.Past, func(p format.PastPeriod) bool { return p.Layout.Number(name) != 0 })
+	})
+	next.Resharding = &state
+	return next
+}
