@@ -84,7 +84,20 @@ func (d Dialer) Connect(ctx context.Context, f *File) (*Clusters, error) {
 	for i, m := range f.Members {
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name, Client: clients[i+1]})
 	}
+	cfg.Dial = d.addedMembers(f.Credentials)
 	return &Clusters{cfg}, nil
+}
+
+// addedMembers returns a Config.Dial, which connects to members that a file does
+// not list with the file's default credentials.
+func (d Dialer) addedMembers(defaults Credentials) func(context.Context, metaetcd.MemberInfo) (*clientv3.Client, error) {
+	return func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
+		to := Cluster{Endpoints: m.Endpoints}
+		if err := to.Resolve(defaults); err != nil {
+			return nil, err
+		}
+		return d.Dial(ctx, to)
+	}
 }
 
 // window is the largest flow control window that gRPC would grow to. A fixed

@@ -35,6 +35,8 @@ canary: true
 	require.NoError(t, err)
 	defer func() { require.NoError(t, connected.Close()) }()
 	cfg := connected.Config
+	require.NotNil(t, cfg.Dial)
+	cfg.Dial = nil // functions cannot be compared
 	require.Equal(t, metaetcd.Config{
 		Coordinator: cfg.Coordinator, Members: cfg.Members,
 		Placement: []metaetcd.Rule{{Prefix: "/a/"}}, Sharding: metaetcd.Sharding{Segments: 1, Separator: ':', Slots: 3},
@@ -43,7 +45,7 @@ canary: true
 	}, cfg)
 
 	cfg.AutoCompaction.Revisions = 1 // it excludes Period; see TestAutoCompaction
-	fromTheProgram := []string{"Logger", "Metrics", "Tracing"}
+	fromTheProgram := []string{"Logger", "Metrics", "Tracing", "Dial"}
 	var check func(v reflect.Value)
 	check = func(v reflect.Value) {
 		for field, value := range v.Fields() {
