@@ -3,11 +3,14 @@ package metaetcdtest
 import (
 	"context"
 	"fmt"
+	"os"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
 )
@@ -22,12 +25,17 @@ const openTimeout = 3 * time.Minute
 type Cluster struct {
 	// Coordinator is named "coordinator".
 	Coordinator *Node
-	// Members are named "member-0", "member-1" and so on. They do not change.
+	// Members are named "member-0", "member-1" and so on. They are those that the
+	// meta cluster begins with, and do not change; see [Cluster.Spare].
 	Members []*Node
 
 	t    testing.TB
 	opts *options
+	dir  string // for the data of spares
 	logs logCounter
+
+	mu     sync.Mutex
+	spares []*Node
 }
 
 // New starts a coordinator and the given number of members, at least one, and
@@ -40,14 +48,13 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 		t.Fatalf("metaetcdtest: need at least one member, got %d", members)
 	}
 	o := newOptions(append([]Option{binariesFromEnv}, opts...))
-	c := &Cluster{t: t, opts: o, Coordinator: newNode(t, "coordinator", o.coordinators, memoryDir(t), true, o)}
+	c := &Cluster{t: t, opts: o, dir: t.TempDir(), Coordinator: newNode(t, "coordinator", o.coordinators, memoryDir(t), true, o)}
 	for i := range members {
 		c.Members = append(c.Members, newNode(t, fmt.Sprintf("member-%d", i), o.servers, t.TempDir(), o.noFsync, o))
 	}
-	nodes := c.Nodes()
 	t.Cleanup(func() { c.logs.report(t) })
-	t.Cleanup(func() { closeNodes(nodes) })
-	startNodes(t, nodes)
+	t.Cleanup(func() { closeNodes(c.Nodes()) })
+	startNodes(t, c.Nodes())
 	return c
 }
 
@@ -63,9 +70,34 @@ func Plain(t testing.TB, opts ...Option) *Node {
 	return n
 }
 
-// Nodes returns a new slice with the coordinator and then the members.
+// Spare starts an empty etcd like the members, for [metaetcd.Client.AddMember]. It
+// has the next name after theirs. Every Config can dial it, also an earlier one.
+func (c *Cluster) Spare() *Node {
+	c.t.Helper()
+	n := newNode(c.t, fmt.Sprintf("member-%d", len(c.Nodes())-1), c.opts.servers, c.spareDir(), c.opts.noFsync, c.opts)
+	c.mu.Lock()
+	c.spares = append(c.spares, n)
+	c.mu.Unlock()
+	startNodes(c.t, []*Node{n})
+	return n
+}
+
+// spareDir returns a new directory that is removed only after all nodes have
+// stopped.
+func (c *Cluster) spareDir() string {
+	c.t.Helper()
+	dir, err := os.MkdirTemp(c.dir, "spare")
+	if err != nil {
+		c.t.Fatalf("metaetcdtest: %v", err)
+	}
+	return dir
+}
+
+// Nodes returns a new slice with the coordinator, the members and the spares.
 func (c *Cluster) Nodes() []*Node {
-	return append([]*Node{c.Coordinator}, c.Members...)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Concat([]*Node{c.Coordinator}, c.Members, c.spares)
 }
 
 // Config returns a configuration of the meta cluster with new etcd clients,
@@ -77,7 +109,7 @@ func (c *Cluster) Nodes() []*Node {
 // unless the caller has replaced the Logger.
 func (c *Cluster) Config() metaetcd.Config {
 	c.t.Helper()
-	return c.config(c.t, (*Node).Client)
+	return c.config(c.t, proxied)
 }
 
 // DirectConfig is like Config, but its clients bypass the proxies, so only Stop
@@ -85,20 +117,30 @@ func (c *Cluster) Config() metaetcd.Config {
 // injected faults should not reach.
 func (c *Cluster) DirectConfig() metaetcd.Config {
 	c.t.Helper()
-	return c.config(c.t, (*Node).DirectClient)
+	return c.config(c.t, (*Node).direct)
 }
 
-func (c *Cluster) config(t testing.TB, client func(*Node, testing.TB) *clientv3.Client) metaetcd.Config {
+func proxied(*Node) []grpc.DialOption { return nil }
+
+func (c *Cluster) config(t testing.TB, via func(*Node) []grpc.DialOption) metaetcd.Config {
 	t.Helper()
 	cfg := metaetcd.Config{
-		Coordinator: client(c.Coordinator, t),
+		Coordinator: c.Coordinator.dial(t, via(c.Coordinator)...),
 		Sharding:    c.opts.sharding,
 		Placement:   c.opts.placement,
 		Logger:      c.logs.logger(c.opts.logger),
 		Canary:      c.logs.canary(),
+		Dial: func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
+			for _, n := range c.Nodes() {
+				if slices.Equal(n.Endpoints(), m.Endpoints) {
+					return n.newClient(via(n)...)
+				}
+			}
+			return nil, fmt.Errorf("metaetcdtest: no node has the endpoints %q", m.Endpoints)
+		},
 	}
 	for _, m := range c.Members {
-		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name(), Client: client(m, t)})
+		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name(), Client: m.dial(t, via(m)...)})
 	}
 	return cfg
 }
@@ -111,7 +153,7 @@ func (c *Cluster) Client(t testing.TB) *metaetcd.Client {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), openTimeout)
 	defer cancel()
-	cli, err := metaetcd.New(ctx, c.config(t, (*Node).Client))
+	cli, err := metaetcd.New(ctx, c.config(t, proxied))
 	if err != nil {
 		t.Fatalf("metaetcdtest: open the meta cluster: %v", err)
 	}

@@ -89,22 +89,38 @@ func (n *Node) Client(t testing.TB) *clientv3.Client {
 // StopServer affect it.
 func (n *Node) DirectClient(t testing.TB) *clientv3.Client {
 	t.Helper()
+	return n.dial(t, n.direct()...)
+}
+
+// direct returns the options of a client that bypasses the proxies.
+func (n *Node) direct() []grpc.DialOption {
 	byAddr := map[string]*tracker{}
 	for _, s := range n.servers {
 		byAddr[s.client.Addr()] = s.direct
 	}
-	return n.dial(t, grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+	return []grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		tr, ok := byAddr[addr]
 		if !ok {
 			return nil, fmt.Errorf("metaetcdtest: %s has no server %s", n.name, addr)
 		}
 		return tr.dial(ctx, addr)
-	}))
+	})}
 }
 
-// dial opens a client that reconnects quickly, unless an option says otherwise.
+// dial opens a client that is closed when t ends.
 func (n *Node) dial(t testing.TB, opts ...grpc.DialOption) *clientv3.Client {
 	t.Helper()
+	cli, err := n.newClient(opts...)
+	if err != nil {
+		t.Fatalf("metaetcdtest: client of %s: %v", n.name, err)
+	}
+	t.Cleanup(func() { _ = cli.Close() })
+	return cli
+}
+
+// newClient opens a client that reconnects quickly, unless an option says
+// otherwise.
+func (n *Node) newClient(opts ...grpc.DialOption) (*clientv3.Client, error) {
 	retry := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 500 * time.Millisecond}
 	cfg := clientv3.Config{
 		Endpoints:   n.Endpoints(),
@@ -115,12 +131,7 @@ func (n *Node) dial(t testing.TB, opts ...grpc.DialOption) *clientv3.Client {
 		adjust(&cfg)
 	}
 	cfg.DialOptions = append(append(cfg.DialOptions, grpc.WithTransportCredentials(insecure.NewCredentials())), opts...)
-	cli, err := clientv3.New(cfg)
-	if err != nil {
-		t.Fatalf("metaetcdtest: client of %s: %v", n.name, err)
-	}
-	t.Cleanup(func() { _ = cli.Close() })
-	return cli
+	return clientv3.New(cfg)
 }
 
 // Start starts the stopped servers with their existing data, and waits up to a
