@@ -1,0 +1,182 @@
+package metaetcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+)
+
+// interruption is a move under load whose mover has stopped at one of its writes.
+// None of its requests arrives until wake is called, even those that it gives up.
+type interruption struct {
+	*fleet
+	to     Layout
+	other  *node // a process that writes
+	mover  *node
+	wake   func()
+	cancel func()
+	result chan error // of the mover's call
+}
+
+// interrupt returns nil if the move has fewer writes than step.
+func interrupt(f *fleet, other *node, to Layout, step int64) *interruption {
+	var left atomic.Int64
+	left.Store(-1 << 62)
+	reached, awake := make(chan struct{}), make(chan struct{})
+	var asleep atomic.Bool
+	mover := f.openVia(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		if etcdfake.Writes(req) && left.Add(-1) == 0 {
+			asleep.Store(true)
+			close(reached)
+		}
+		if asleep.Load() {
+			select {
+			case <-awake:
+				return do()
+			case <-f.t.Context().Done():
+				return nil, etcdfake.ErrLost
+			}
+		}
+		return network(ctx, req, do)
+	})
+	ctx, cancel := context.WithCancel(f.bounded())
+	i := &interruption{fleet: f, to: to, other: other, mover: mover, cancel: cancel, result: make(chan error, 1)}
+	i.wake = func() {
+		asleep.Store(false)
+		close(awake)
+	}
+	left.Store(step)
+	go func() { i.result <- mover.Reshard(ctx, mover.connect(to), Rebalance{}) }()
+	select {
+	case <-reached:
+		return i
+	case err := <-i.result:
+		left.Store(-1)
+		require.NoError(f.t, err)
+		return nil
+	}
+}
+
+// kill ends the mover. Its registration stays, as that of a dead process does.
+func (i *interruption) kill() {
+	i.cancel()
+	assert.NoError(i.t, i.mover.Close())
+	i.expireRegistrations()
+}
+
+// expireRegistrations ends the leases of all registrations, which never expire on
+// a fake etcd.
+func (i *interruption) expireRegistrations() {
+	for _, key := range i.coordinator.Keys() {
+		if strings.HasPrefix(key, clock.Prefix+"process/") {
+			i.coordinator.Expire(i.coordinator.LeaseOf(key))
+		}
+	}
+}
+
+// wakeAndWait lets the mover go on, and accepts the errors of a move that another
+// process has dealt with.
+func (i *interruption) wakeAndWait() {
+	i.wake()
+	if err := <-i.result; !errors.Is(err, ErrMoveTakenOver) && !errors.Is(err, ErrMoveAborted) {
+		require.NoError(i.t, err)
+	}
+}
+
+// moveFaults are the things that happen while the mover has stopped. Each leaves
+// the meta cluster without a move.
+var moveFaults = map[string]func(i *interruption){
+	"mover killed": func(i *interruption) {
+		i.kill()
+		require.NoError(i.t, i.other.reshard(i.to))
+		i.wake() // its last requests arrive only now
+	},
+	"mover frozen": func(i *interruption) {
+		time.Sleep(3 * time.Second)
+		i.wake()
+		require.NoError(i.t, <-i.result)
+	},
+	"mover frozen while another finishes": func(i *interruption) {
+		i.expireRegistrations()
+		require.NoError(i.t, i.other.reshard(i.to))
+		time.Sleep(100 * time.Millisecond)
+		i.wakeAndWait()
+	},
+	"two movers": func(i *interruption) {
+		second := make(chan error, 1)
+		go func() { second <- i.other.reshard(i.to) }()
+		time.Sleep(rand.N(200 * time.Millisecond))
+		i.wakeAndWait()
+		if err := <-second; !errors.Is(err, ErrMoveTakenOver) {
+			require.NoError(i.t, err)
+		}
+		require.NoError(i.t, i.other.reshard(i.to))
+	},
+	"coordinator wiped": func(i *interruption) {
+		i.coordinator.Wipe()
+		time.Sleep(rand.N(50 * time.Millisecond))
+		i.wake()
+		require.NoError(i.t, <-i.result)
+	},
+	"member restarted": func(i *interruption) {
+		member := i.etcd([]string{"ash", "birch", "cedar"}[rand.N(3)])
+		member.SetDown(true)
+		i.wake()
+		time.Sleep(time.Second)
+		member.SetDown(false)
+		require.NoError(i.t, <-i.result)
+	},
+	"aborted": func(i *interruption) {
+		err := i.other.AbortReshard(i.bounded())
+		if !errors.Is(err, ErrMoveSwitched) && !errors.Is(err, ErrNoMove) {
+			require.NoError(i.t, err)
+			require.Equal(i.t, map[string]MemberState{"ash": MemberActive, "birch": MemberActive}, i.other.states())
+		}
+		i.wakeAndWait()
+	},
+}
+
+// The move takes keys from the home member, which leaves, to one that stays and
+// one that joins. By default, each run tries a few steps at random.
+func TestFaultAtEveryStepOfAMove(t *testing.T) {
+	stride := int64(24)
+	if os.Getenv("METAETCD_LONG") != "" {
+		stride = 1
+	}
+	for name, fault := range moveFaults {
+		t.Run(name, func(t *testing.T) {
+			for step, more := 1+rand.N(stride), true; more && !t.Failed(); step += stride {
+				t.Run(fmt.Sprint(step), func(t *testing.T) {
+					more = false
+					synctest.Test(t, func(t *testing.T) {
+						f := newFleet(t, layout("ash", "birch"))
+						a, b := f.open(), f.open()
+						l := f.startLoad(a, b)
+						if i := interrupt(f, a, layout("birch", "cedar"), step); i != nil {
+							more = true
+							fault(i)
+						}
+						time.Sleep(50 * time.Millisecond)
+						l.check()
+						require.Nil(t, a.topology().Move)
+						b.requireNoStrays()
+					})
+				})
+			}
+		})
+	}
+}

@@ -1,0 +1,175 @@
+package metaetcd
+
+import (
+	"context"
+	"os"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest"
+
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+)
+
+// network delays every request a little, so that requests overtake each other.
+var network = etcdfake.Faults{MaxDelay: 2 * time.Millisecond}.Interceptor()
+
+// fleet is a coordinator and any number of fake etcds, in a synctest bubble.
+type fleet struct {
+	t           *testing.T
+	coordinator *etcdfake.Server
+	initial     Layout // every process is configured with it
+
+	mu    sync.Mutex
+	etcds map[string]*etcdfake.Server
+}
+
+func newFleet(t *testing.T, initial Layout) *fleet {
+	return &fleet{t: t, coordinator: etcdfake.New(100), initial: initial, etcds: map[string]*etcdfake.Server{}}
+}
+
+// layout returns a layout with few slots, which keeps tests quick.
+func layout(names ...string) Layout {
+	l := Layout{Sharding: Sharding{Slots: 16}}
+	for _, name := range names {
+		l.Members = append(l.Members, Member{Name: name})
+	}
+	return l
+}
+
+// etcd returns the etcd of a name, and starts it on first use. Every one of its
+// revisions must keep the invariant of the clock record.
+func (f *fleet) etcd(name string) *etcdfake.Server {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.etcds[name] == nil {
+		s := etcdfake.New(uint64(len(f.etcds) + 1))
+		s.SetVersion("3.7.0")
+		var audit format.ClockAudit
+		s.Watch(func(rev int64, events []*mvccpb.Event) {
+			if slices.ContainsFunc(events, func(e *mvccpb.Event) bool {
+				return e.Type == mvccpb.Event_DELETE && string(e.Kv.Key) == format.KeyTopology
+			}) {
+				audit = format.ClockAudit{} // it has been dismissed
+				return
+			}
+			assert.NoError(f.t, audit.NextEvents(rev, events), name)
+		})
+		f.etcds[name] = s
+	}
+	return f.etcds[name]
+}
+
+// node is one process.
+type node struct {
+	*Client
+	f   *fleet
+	via etcdfake.Interceptor // for all of its KV requests
+}
+
+func (n *node) dial(s *etcdfake.Server) *clientv3.Client {
+	cli, stop, err := s.Dial(n.via)
+	assert.NoError(n.f.t, err)
+	n.f.t.Cleanup(stop)
+	return cli
+}
+
+// member returns a member with a client of this process.
+func (n *node) member(name string) Member { return Member{Name: name, Client: n.dial(n.f.etcd(name))} }
+
+// connect gives all members of a layout a client of this process.
+func (n *node) connect(l Layout) Layout {
+	l.Members = slices.Clone(l.Members)
+	for i, m := range l.Members {
+		l.Members[i] = n.member(m.Name)
+	}
+	return l
+}
+
+func (f *fleet) open() *node { return f.openVia(network) }
+
+func (f *fleet) openVia(via etcdfake.Interceptor) *node {
+	f.t.Helper()
+	n, err := f.tryOpen(via, func(*Config) {})
+	require.NoError(f.t, err)
+	return n
+}
+
+func (f *fleet) tryOpen(via etcdfake.Interceptor, edit func(*Config)) (*node, error) {
+	n := &node{f: f, via: via}
+	cfg := Config{
+		Coordinator: n.dial(f.coordinator), Members: n.connect(f.initial).Members, Sharding: f.initial.Sharding, Placement: f.initial.Placement,
+		Dial: func(_ context.Context, m MemberInfo) (*clientv3.Client, error) { return n.member(m.Name).Client, nil },
+	}
+	if os.Getenv("METAETCD_LOG") != "" {
+		cfg.Logger = zaptest.NewLogger(f.t, zaptest.Level(zap.DebugLevel))
+	}
+	edit(&cfg)
+	require.NoError(f.t, cfg.withDefaults())
+	counters, err := engine.NewMetrics(nil, newStateCollector())
+	require.NoError(f.t, err)
+	inner := cfg.engine(counters)
+	inner.SentinelWatcher = fakemeta.SilentWatcher
+	p, err := engine.Open(f.bounded(), inner)
+	if err != nil {
+		return nil, publicError(err)
+	}
+	n.Client = newClient(p, &cfg)
+	f.t.Cleanup(func() { assert.NoError(f.t, n.Close()) })
+	return n, nil
+}
+
+// bounded returns a context for one step, so that a fault fails the test rather
+// than hangs it.
+func (f *fleet) bounded() context.Context {
+	ctx, cancel := context.WithTimeout(f.t.Context(), time.Minute)
+	f.t.Cleanup(cancel)
+	return ctx
+}
+
+func (n *node) reshard(to Layout) error { return n.Reshard(n.f.bounded(), n.connect(to), Rebalance{}) }
+
+func (n *node) topology() Topology {
+	n.f.t.Helper()
+	top, err := n.Topology(n.f.bounded())
+	require.NoError(n.f.t, err)
+	return top
+}
+
+// states returns the state of each member.
+func (n *node) states() map[string]MemberState {
+	states := map[string]MemberState{}
+	for _, m := range n.topology().Members {
+		states[m.Name] = m.State
+	}
+	return states
+}
+
+// requireNoStrays checks that the active members together hold each key once.
+func (n *node) requireNoStrays() {
+	t := n.f.t
+	t.Helper()
+	var stored, listed []string
+	for name, state := range n.states() {
+		if state == MemberActive {
+			stored = append(stored, slices.DeleteFunc(n.f.etcd(name).Keys(), func(key string) bool { return key[0] == 0 })...)
+		}
+	}
+	resp, err := n.Get(n.f.bounded(), "", clientv3.WithPrefix())
+	require.NoError(t, err)
+	for _, kv := range resp.Kvs {
+		listed = append(listed, string(kv.Key))
+	}
+	slices.Sort(stored)
+	require.Equal(t, listed, stored)
+}

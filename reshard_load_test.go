@@ -1,0 +1,286 @@
+package metaetcd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+)
+
+// load sends random requests through some processes, and watches all keys in
+// each. No request may fail. check then replays them on a single etcd.
+type load struct {
+	f       *fleet
+	nodes   []*node
+	watches []pb.Watch_WatchClient
+	stop    context.CancelFunc
+	workers sync.WaitGroup
+
+	mu     sync.Mutex
+	calls  []call
+	leases []int64
+}
+
+// call is a transaction with its response, or the revocation of a lease.
+type call struct {
+	revision int64
+	req      *pb.TxnRequest
+	resp     *pb.TxnResponse
+	revoked  int64
+}
+
+// rank orders the calls of one revision: its write comes first.
+func (c call) rank() int {
+	switch {
+	case c.revoked != 0:
+		return 1
+	case slices.ContainsFunc(c.resp.Responses, func(r *pb.ResponseOp) bool {
+		return r.GetResponsePut() != nil || r.GetResponseDeleteRange().GetDeleted() > 0
+	}):
+		return 0
+	}
+	return 2
+}
+
+func loadKey(i int) string { return fmt.Sprintf("/%c/%c/%d", 'a'+i/16, 'a'+i/4%4, i%4) }
+
+const loadKeys, lastKey = 48, "/z"
+
+// startLoad writes every key, and then starts the workers. The meta cluster must
+// be new.
+func (f *fleet) startLoad(nodes ...*node) *load {
+	ctx, stop := context.WithCancel(f.t.Context())
+	l := &load{f: f, nodes: nodes, stop: stop}
+	f.t.Cleanup(l.workers.Wait)
+	for _, n := range nodes {
+		l.watches = append(l.watches, n.watchAll(0))
+	}
+	for i := 0; i < loadKeys; i += 8 {
+		req := kvtest.Txn()
+		for j := range 8 {
+			req.Success = append(req.Success, kvtest.Put(loadKey(i+j), "first"))
+		}
+		l.do(nodes[0], req)
+	}
+	for _, n := range nodes {
+		l.workers.Go(func() {
+			for ctx.Err() == nil && !f.t.Failed() {
+				l.step(n)
+				time.Sleep(rand.N(20 * time.Millisecond))
+			}
+		})
+	}
+	return l
+}
+
+func (n *node) watchAll(from int64) pb.Watch_WatchClient {
+	t := n.f.t
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	t.Cleanup(cancel)
+	w, err := bridge.WatchClient(n.watches).Watch(ctx)
+	require.NoError(t, err)
+	create := &pb.WatchCreateRequest{Key: []byte("/"), RangeEnd: []byte("0"), PrevKv: true, StartRevision: from}
+	require.NoError(t, w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
+	resp, err := w.Recv()
+	require.NoError(t, err)
+	require.True(t, resp.Created)
+	return w
+}
+
+func (l *load) step(n *node) {
+	i := rand.N(loadKeys)
+	key, other, value := loadKey(i), loadKey((i+1+rand.N(loadKeys-1))%loadKeys), fmt.Sprint(rand.Int32())
+	even := []*pb.Compare{{Key: []byte(key), Target: pb.Compare_VERSION, Result: pb.Compare_LESS, TargetUnion: &pb.Compare_Version{Version: 2}}}
+	switch rand.N(10) {
+	case 0, 1:
+		l.do(n, kvtest.PutTxn(key, value))
+	case 2:
+		l.do(n, kvtest.DeleteTxn(key, ""))
+	case 3:
+		l.do(n, &pb.TxnRequest{Compare: even, Success: []*pb.RequestOp{kvtest.Put(key, value)}, Failure: []*pb.RequestOp{kvtest.Get(key, "")}})
+	case 4:
+		l.do(n, &pb.TxnRequest{Compare: even, Success: []*pb.RequestOp{kvtest.Put(other, value)}, Failure: []*pb.RequestOp{kvtest.Delete(key, ""), kvtest.Put(other, value)}})
+	case 5:
+		l.do(n, kvtest.Txn(kvtest.Put(key, value), kvtest.Put(other, value), kvtest.Get("/", "0")))
+	case 6:
+		l.do(n, kvtest.DeleteTxn(key[:4]+"/", key[:4]+"0"))
+	case 7:
+		l.lease(n, key, other)
+	default:
+		page := kvtest.Get(key, "0")
+		page.GetRequestRange().Limit = rand.Int64N(10)
+		l.do(n, kvtest.Txn(page))
+	}
+}
+
+// lease attaches keys to a new lease, and revokes it a little later.
+func (l *load) lease(n *node, keys ...string) {
+	granted, err := n.leases.LeaseGrant(l.f.bounded(), &pb.LeaseGrantRequest{TTL: 3600})
+	if !assert.NoError(l.f.t, err) {
+		return
+	}
+	l.mu.Lock()
+	l.leases = append(l.leases, granted.ID)
+	l.mu.Unlock()
+	for _, key := range keys {
+		l.do(n, kvtest.LeasedPutTxn(key, "leased", granted.ID))
+	}
+	l.workers.Go(func() {
+		time.Sleep(rand.N(300 * time.Millisecond))
+		resp, err := n.leases.LeaseRevoke(l.f.bounded(), &pb.LeaseRevokeRequest{ID: granted.ID})
+		if l.f.t.Context().Err() == nil && assert.NoError(l.f.t, err) {
+			l.record(call{revision: resp.Header.Revision, revoked: granted.ID})
+		}
+	})
+}
+
+func (l *load) do(n *node, req *pb.TxnRequest) {
+	if resp, err := n.kvs.Txn(l.f.bounded(), req); assert.NoError(l.f.t, err, "%v", req) {
+		l.record(call{revision: resp.Header.Revision, req: req, resp: resp})
+	}
+}
+
+func (l *load) record(c call) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.calls = append(l.calls, c)
+}
+
+// reference is a single etcd that has seen the same calls.
+type reference struct {
+	kv        pb.KVClient
+	revisions map[int64]int64 // of the meta cluster, by its own
+	events    []string
+}
+
+func (r *reference) revision(own int64) int64 { return r.revisions[own] }
+
+func same(rev int64) int64 { return rev }
+
+func showKey(kv *mvccpb.KeyValue, rev func(int64) int64) string {
+	if kv == nil {
+		return "none"
+	}
+	return fmt.Sprintf("%s=%s v%d c%d m%d l%d", kv.Key, kv.Value, kv.Version, rev(kv.CreateRevision), rev(kv.ModRevision), kv.Lease)
+}
+
+func showEvents(events []*mvccpb.Event, rev func(int64) int64) (shown []string) {
+	for _, e := range events {
+		shown = append(shown, fmt.Sprintf("%s %s, before: %s", e.Type, showKey(e.Kv, rev), showKey(e.PrevKv, rev)))
+	}
+	return shown
+}
+
+func showRange(r *pb.RangeResponse, rev func(int64) int64) string {
+	lines := []string{fmt.Sprint("count ", r.GetCount(), " more ", r.GetMore())}
+	for _, kv := range r.GetKvs() {
+		lines = append(lines, showKey(kv, rev))
+	}
+	return strings.Join(lines, "\n")
+}
+
+func showTxn(resp *pb.TxnResponse, rev func(int64) int64) string {
+	text := fmt.Sprintln("succeeded", resp.Succeeded)
+	for _, r := range resp.Responses {
+		text += fmt.Sprintln("deleted", r.GetResponseDeleteRange().GetDeleted(), showRange(r.GetResponseRange(), rev))
+	}
+	return text
+}
+
+// check stops the load. Every response and every event must be a single etcd's,
+// and so must the past, also in a process that starts now.
+func (l *load) check() {
+	t := l.f.t
+	t.Helper()
+	l.stop()
+	l.workers.Wait()
+	require.False(t, t.Failed())
+	l.do(l.nodes[0], kvtest.PutTxn(lastKey, ""))
+	events := l.receive(l.watches[0])
+	ref := l.replay(events)
+	require.Equal(t, ref.events, showEvents(events, same))
+	late := l.f.open()
+	for _, w := range append(l.watches[1:], late.watchAll(ref.revisions[2])) {
+		require.Equal(t, ref.events, showEvents(l.receive(w), same))
+	}
+	for own := int64(2); ref.revisions[own] != 0; own += 1 + rand.Int64N(int64(len(ref.revisions)/10+1)) {
+		page := &pb.RangeRequest{Key: []byte(loadKey(rand.N(8))), RangeEnd: []byte("0"), Limit: rand.Int64N(loadKeys), Revision: own}
+		want, err := ref.kv.Range(t.Context(), page)
+		require.NoError(t, err)
+		page.Revision = ref.revisions[own]
+		for _, n := range []*node{l.nodes[0], late} {
+			got, err := n.kvs.Range(l.f.bounded(), page)
+			require.NoError(t, err)
+			require.Equal(t, showRange(want, ref.revision), showRange(got, same), "at revision %d", page.Revision)
+		}
+	}
+	leases, err := late.Leases(l.f.bounded())
+	require.NoError(t, err)
+	require.Empty(t, leases.Leases)
+}
+
+// receive returns the events of a watch up to that of lastKey.
+func (l *load) receive(w pb.Watch_WatchClient) (events []*mvccpb.Event) {
+	for len(events) == 0 || string(events[len(events)-1].Kv.Key) != lastKey {
+		resp, err := w.Recv()
+		require.NoError(l.f.t, err)
+		require.False(l.f.t, resp.Canceled, resp.CancelReason)
+		events = append(events, resp.Events...)
+	}
+	return events
+}
+
+// dateRevocations gives each revocation the revision that deleted the lease's keys.
+// Its response may have a later one.
+func (l *load) dateRevocations(events []*mvccpb.Event) {
+	for _, e := range events {
+		at := e.Kv.ModRevision
+		if slices.ContainsFunc(l.calls, func(c call) bool { return c.revision == at && c.rank() == 0 }) {
+			continue
+		}
+		i := slices.IndexFunc(l.calls, func(c call) bool { return c.revoked != 0 && c.revoked == e.PrevKv.GetLease() })
+		require.GreaterOrEqual(l.f.t, i, 0, "no call explains %v", e)
+		require.GreaterOrEqual(l.f.t, l.calls[i].revision, at)
+		l.calls[i].revision = at
+	}
+}
+
+// replay sends the calls to a single etcd in the order of their revisions, and
+// compares the responses.
+func (l *load) replay(events []*mvccpb.Event) *reference {
+	l.dateRevocations(events)
+	t, single := l.f.t, etcdfake.New(1)
+	single.KeepHistory()
+	single.Grant(l.leases...)
+	ref := &reference{kv: single.Client(nil), revisions: map[int64]int64{}}
+	var now int64
+	single.Watch(func(own int64, events []*mvccpb.Event) {
+		assert.Greater(t, now, ref.revisions[own-1], "two writes have one revision")
+		ref.revisions[own] = now
+		ref.events = append(ref.events, showEvents(events, ref.revision)...)
+	})
+	slices.SortFunc(l.calls, func(a, b call) int { return cmp.Or(cmp.Compare(a.revision, b.revision), a.rank()-b.rank()) })
+	for _, c := range l.calls {
+		if now = c.revision; c.revoked != 0 {
+			single.Expire(c.revoked)
+			continue
+		}
+		want, err := ref.kv.Txn(t.Context(), c.req)
+		require.NoError(t, err)
+		require.Equal(t, showTxn(want, ref.revision), showTxn(c.resp, same), "%v at revision %d", c.req, c.revision)
+	}
+	return ref
+}
