@@ -31,6 +31,7 @@ func TestEntriesFitTheBudget(t *testing.T) {
 			_, err := kv.Put(t.Context(), &pb.PutRequest{Key: key, Value: value})
 			require.NoError(t, err)
 		}
+		put([]byte(format.KeyFence), format.Pair(epoch, 0))
 		put(format.LeaseKey(id), dead.Encode())
 		var entries []Entry
 		for i := range byte(200) {
