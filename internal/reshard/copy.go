@@ -166,6 +166,9 @@ func (mv *move) equalizeAll(ctx context.Context, groups map[route][][]byte, done
 // dropOrphans deletes the strays on a receiver that their givers do not have. On a
 // joining member it also deletes keys that are not to move there.
 func (mv *move) dropOrphans(ctx context.Context, w *writer) error {
+	if err := w.ready(ctx); err != nil { // A late copy could follow the scan.
+		return err
+	}
 	joining := mv.view.Layout().Number(w.Name) == 0
 	return w.scan(ctx, firstKey, func(keys [][]byte) error {
 		for way, keys := range mv.routes.group(keys, func(r route) bool { return joining || r.from != w.Name && r.to == w.Name }) {
