@@ -196,6 +196,10 @@ bench-resume: ## watches after an outage and from the past, old revisions, large
 bench-away: ## healthy members while others are unavailable (AWAY=-help)
 	@cd tests && go run ./bench/away $(AWAY)
 
+.PHONY: bench-reshard
+bench-reshard: ## adding members under load: pauses, throughput, bytes and memory (RESHARD=-help)
+	@cd tests && go run ./bench/reshard $(RESHARD)
+
 .PHONY: bench-serve
 bench-serve: ## `metaetcd serve` against the library and one etcd (SERVE=-help)
 	@cd tests && go run ./bench/serve $(SERVE)

@@ -25,7 +25,8 @@ type Target struct {
 	MaxTxnOps   uint   // of the members; 0: etcd's default
 	Sharding    metaetcd.Sharding
 	Placement   []metaetcd.Rule
-	Bare        bool // a meta cluster is opened without the library; see bare
+	Bare        bool  // a meta cluster is opened without the library; see bare
+	LogBytes    int64 // of the meta cluster's client; 0: the default
 
 	Metrics  prometheus.Registerer `json:"-"` // of the meta cluster's client; nil: none
 	Received *atomic.Int64         `json:"-"` // if set, counts the bytes received from the servers
@@ -64,7 +65,10 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 	if t.Bare {
 		return s, s.openBare(ctx, t)
 	}
-	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Placement: t.Placement, Metrics: t.Metrics}
+	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Placement: t.Placement, Metrics: t.Metrics, LogBytes: t.LogBytes}
+	cfg.Dial = func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
+		return Dial(ctx, m.Endpoints[0], slices.Clone(t.Options)...)
+	}
 	if cfg.Coordinator, err = s.dial(ctx, t, t.Coordinator); err != nil {
 		return nil, err
 	}
