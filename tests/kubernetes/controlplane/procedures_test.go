@@ -2,7 +2,6 @@ package controlplane_test
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"time"
 
@@ -88,14 +87,12 @@ func (w *world) stopMemberOfPods(t *testing.T) {
 	member := w.memberOf(t, pods.prefix)
 	member.Stop()
 	// The watch cache stays current until a write may have reached the member.
-	eventually(t, "consistent lists of pods fail", func() error {
+	require.Eventually(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), blockedFor)
 		defer cancel()
-		if _, _, err := w.list(ctx, pods, 0, 0); err == nil {
-			return errors.New("a list succeeded")
-		}
-		return nil
-	})
+		_, _, err := w.list(ctx, pods, 0, 0)
+		return err != nil
+	}, hangTimeout, pollInterval, "consistent lists of pods still succeed")
 	w.serveOthers(t)
 	_, ready := probes(t, w.probes)
 	for _, s := range w.plane.Servers {

@@ -46,7 +46,7 @@ type options struct {
 	warmup     time.Duration
 	duration   time.Duration
 	layout     rig.Layout
-	logs       string // empty: discarded
+	keepLogs   string // a directory; empty: none
 }
 
 func main() { rig.Main(nil, bench) }
@@ -66,7 +66,7 @@ func parse(args []string) (o *options, err error) {
 	fs.DurationVar(&o.duration, "duration", 20*time.Second, "time of each measurement")
 	fs.StringVar(&o.layout.Dir, "dir", os.TempDir(), "where the etcds keep their data: a disk")
 	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
-	fs.StringVar(&o.logs, "logs", "", "keep the servers' output in this `directory`")
+	fs.StringVar(&o.keepLogs, "logs", "", "keep the servers' output in this `directory`")
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}

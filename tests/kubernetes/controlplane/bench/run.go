@@ -88,8 +88,8 @@ func (r *run) start(ctx context.Context, s store) (err error) {
 		return err
 	}
 	r.atEnd(func() error { return os.RemoveAll(r.dir) })
-	if r.logs = r.dir; r.options.logs != "" {
-		r.logs = filepath.Join(r.options.logs, s.name)
+	if r.logs = r.dir; r.keepLogs != "" {
+		r.logs = filepath.Join(r.keepLogs, s.name)
 	}
 	if err := os.MkdirAll(r.logs, 0o700); err != nil {
 		return err
