@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
+	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/engine"
@@ -213,6 +214,8 @@ type Client struct {
 	// before the client is used applies to them too.
 	clientv3.KV
 
+	authHandle
+
 	process *engine.Process
 
 	// The gRPC services, and the clientv3 adapters for them.
@@ -222,6 +225,10 @@ type Client struct {
 	watcher clientv3.Watcher
 	lessor  clientv3.Lease
 }
+
+// authHandle lets the command reach the users and roles. The alias keeps the
+// embedded field unexported.
+type authHandle = authstore.Handle
 
 // New opens a meta cluster, or creates it if its clusters are empty, and
 // returns once the client is ready. Several processes may create the same meta
@@ -270,6 +277,7 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 // newClient wraps a running process in etcd's interfaces.
 func newClient(p *engine.Process, cfg *Config) *Client {
 	cli := &Client{process: p, kvs: &kvServer{p: p, maxTxnOps: cfg.MaxTxnOps}, watches: &watchServer{p: p}, leases: &leaseServer{p: p}}
+	cli.authHandle = authstore.NewHandle(p.NewAuthStore())
 	// clientv3's watcher and lessor log through their client.
 	carrier := clientv3.NewCtxClient(context.Background(), clientv3.WithZapLogger(cfg.Logger))
 	cli.KV = clientv3.NewKVFromKVClient(bridge.KVClient(&kvServer{p: p, maxTxnOps: cfg.MaxTxnOps, nameClusters: true}), carrier)

@@ -64,6 +64,8 @@ const (
 	KindTxn
 	KindImport
 	KindMove
+	KindAuth
+	KindAuthState
 	KindUnknown
 )
 
@@ -93,6 +95,10 @@ func KindOf(key []byte) KeyKind {
 		return KindImport
 	case s == KeyMove:
 		return KindMove
+	case s == KeyAuth:
+		return KindAuth
+	case s == KeyAuthState:
+		return KindAuthState
 	case len(s) > len(attachedPrefix)+8 && s[:len(attachedPrefix)] == attachedPrefix:
 		return KindAttached
 	case len(s) == len(leasePrefix)+8 && s[:len(leasePrefix)] == leasePrefix:

@@ -271,6 +271,9 @@ func (mv *move) prepareSwitch(ctx context.Context) error {
 			return fmt.Errorf("metaetcd: the switch waits for %s: %w", strings.Join(unready, "; "), err)
 		}
 	}
+	if err := mv.copyAuth(ctx); err != nil {
+		return err
+	}
 	if err := mv.copyLeases(ctx, false); err != nil {
 		return err
 	}
@@ -295,6 +298,9 @@ func (mv *move) finish(ctx context.Context, epoch int64) error {
 		}
 	}()
 	if _, err := mv.catchUp(ctx); err != nil {
+		return err
+	}
+	if err := mv.copyAuth(ctx); err != nil {
 		return err
 	}
 	if err := mv.copyLeases(ctx, true); err != nil {
