@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -16,16 +17,21 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // Clusters holds a plain etcd client for each cluster of a meta cluster.
 type Clusters struct {
 	Coordinator *clientv3.Client
-	Members     []metaetcd.Member // sorted by name
+	Members     []metaetcd.Member // sorted by name; as configured until Follow
 
+	listed  []metaetcd.Member // the configured members, sorted by name
 	dialed  *configfile.Clusters
 	file    *configfile.File
 	timeout time.Duration
+
+	mu    sync.Mutex
+	added map[string]*clientv3.Client // of members that are not listed
 }
 
 // loginTimeout is how long Dial waits for the clusters to check the password.
@@ -44,13 +50,15 @@ func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Clusters{Coordinator: dialed.Config.Coordinator, Members: dialed.Config.Members, dialed: dialed, file: file, timeout: f.timeout}
+	c := &Clusters{Coordinator: dialed.Config.Coordinator, Members: slices.Clone(dialed.Config.Members), dialed: dialed, file: file, timeout: f.timeout}
+	c.added = map[string]*clientv3.Client{}
 	if c.Members[0].Name == "" {
 		if err := c.readNames(ctx); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
 	slices.SortFunc(c.Members, func(a, b metaetcd.Member) int { return strings.Compare(a.Name, b.Name) })
+	c.listed = c.Members
 	return c, nil
 }
 
@@ -58,7 +66,15 @@ func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
 func (c *Clusters) Timeout() time.Duration { return c.timeout }
 
 // Close closes the clients. Close any metaetcd.Client that uses them first.
-func (c *Clusters) Close() error { return c.dialed.Close() }
+func (c *Clusters) Close() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	errs := []error{c.dialed.Close()}
+	for _, client := range c.added {
+		errs = append(errs, client.Close())
+	}
+	return errors.Join(errs...)
+}
 
 // ErrNoMetaCluster means that no meta cluster has been created on the members.
 var ErrNoMetaCluster = errors.New("there is no meta cluster on these members yet; `metaetcd serve` creates one")
@@ -68,6 +84,7 @@ var ErrNoMetaCluster = errors.New("there is no meta cluster on these members yet
 // there is none, so New would create the meta cluster.
 func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool, err error) {
 	cfg = c.dialed.Config
+	cfg.Members = c.listed
 	recorded, err := c.Topology(ctx)
 	switch {
 	case errors.Is(err, ErrNoMetaCluster):
@@ -76,6 +93,29 @@ func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool,
 	case err != nil:
 		return cfg, false, err
 	}
+	adopted := c.adopt(cfg, recorded)
+	if recorded.Resharding == nil || fits(adopted, recorded) {
+		return adopted, fresh, nil
+	}
+	// The file describes an earlier layout, and must not be mixed with this one.
+	if !fits(cfg, recorded) {
+		cfg.Sharding.Slots = adopted.Sharding.Slots
+	}
+	return cfg, false, nil
+}
+
+// fits reports whether cfg has the placement of any version of t.
+func fits(cfg metaetcd.Config, t format.TopologyRecord) bool {
+	spec := topology.Spec{Slots: cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator}}
+	for _, r := range cfg.Placement {
+		spec.Rules = append(spec.Rules, keyspace.Rule(r))
+	}
+	_, err := topology.CheckConfig(t, names(cfg.Members), spec)
+	return err == nil
+}
+
+// adopt fills in the sharding options and rules that the user omitted.
+func (c *Clusters) adopt(cfg metaetcd.Config, recorded format.TopologyRecord) metaetcd.Config {
 	if !c.file.Has("segments") {
 		cfg.Sharding.Segments = recorded.Segments
 	}
@@ -86,7 +126,7 @@ func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool,
 			cfg.Placement = append(cfg.Placement, metaetcd.Rule(r))
 		}
 	}
-	return cfg, fresh, nil
+	return cfg
 }
 
 // Meta is an open meta cluster and its etcd clients.
@@ -152,8 +192,8 @@ func (c *Clusters) open(ctx context.Context, create bool, adjust func(*metaetcd.
 // Close closes the meta cluster, and then the etcd clients.
 func (m *Meta) Close() error { return errors.Join(m.Client.Close(), m.Clusters.Close()) }
 
-// Endpoints returns the configured endpoints of a member, or nil if the member
-// is not configured.
+// Endpoints returns the endpoints of one of c.Members, or nil if there is none of
+// that name.
 func (c *Clusters) Endpoints(member string) []string {
 	for _, m := range c.Members {
 		if m.Name == member {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -17,8 +18,9 @@ func DefaultName(position int) string { return fmt.Sprint("member-", position) }
 
 // readNames names the members of --members after their topology records. It
 // does not wait for the last member, which can only have the remaining name.
-func (c *Clusters) readNames(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+// Once the layout has changed, it drops those that do not tell their names soon.
+func (c *Clusters) readNames(parent context.Context) error {
+	ctx, cancel := context.WithTimeout(parent, c.timeout)
 	defer cancel()
 	type result struct {
 		index    int
@@ -32,21 +34,40 @@ func (c *Clusters) readNames(ctx context.Context) error {
 			results <- result{i, t, err}
 		}()
 	}
-	var recorded []string
-	for waiting := len(c.Members); waiting > 1 || waiting == 1 && len(recorded) != len(c.Members); waiting-- {
-		switch r := <-results; {
-		case errors.Is(r.err, ErrNoMetaCluster):
-		case r.err != nil:
-			return fmt.Errorf("--members: cannot read the members' names, which --member NAME=URL would give: %w", r.err)
-		default:
-			c.Members[r.index].Name, recorded = r.topology.Member, nil
-			for _, m := range r.topology.Members {
-				recorded = append(recorded, m.Name)
+	var recorded format.TopologyRecord
+	var enough <-chan time.Time
+	fallback := c.fallback(ctx)
+	for waiting := len(c.Members); waiting > 1 || waiting == 1 && (len(recorded.Members) != len(c.Members) || recorded.Resharding != nil); waiting-- {
+		select {
+		case r := <-results:
+			if r.err == nil {
+				c.Members[r.index].Name, recorded = r.topology.Member, r.topology
+			} else if !errors.Is(r.err, ErrNoMetaCluster) && recorded.Resharding == nil {
+				return fmt.Errorf("--members: cannot read the members' names, which --member NAME=URL would give: %w", r.err)
 			}
+			if recorded.Resharding != nil && enough == nil {
+				enough = time.After(grace)
+			}
+		case t := <-fallback:
+			return c.keepNamed(parent, t)
+		case <-enough:
+			return c.keepNamed(parent, recorded)
 		}
 	}
-	nameTheRest(c.Members, recorded)
+	if recorded.Resharding != nil {
+		return c.keepNamed(parent, recorded)
+	}
+	nameTheRest(c.Members, recorded.Layout().Names())
 	return nil
+}
+
+// keepNamed drops the members without a name. Those that are still needed have
+// their endpoints in t. If no member is left, it uses t's.
+func (c *Clusters) keepNamed(ctx context.Context, t format.TopologyRecord) (err error) {
+	if c.Members = slices.DeleteFunc(c.Members, func(m metaetcd.Member) bool { return m.Name == "" }); len(c.Members) == 0 {
+		c.Members, err = c.MembersOf(ctx, t, t.Layout().Names())
+	}
+	return err
 }
 
 // nameTheRest gives each member without a name one that is still free: a

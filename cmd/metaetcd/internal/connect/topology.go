@@ -14,27 +14,41 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Topology returns the topology record from the first member that responds with
-// one within the timeout. It returns ErrNoMetaCluster if all members respond
-// and none has a record.
+// Topology returns the topology record that is in force, even if the
+// configuration is that of an earlier layout. One member is enough. It returns
+// ErrNoMetaCluster if all configured members respond and none has a record.
 func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
+	t, err := c.anyTopology(ctx)
+	if err != nil {
+		return t, err
+	}
+	return c.latest(ctx, t), nil
+}
+
+// anyTopology returns the record of the first configured member that responds
+// with one or, if they are slow to, the coordinator's copy.
+func (c *Clusters) anyTopology(ctx context.Context) (format.TopologyRecord, error) {
 	type result struct {
 		topology format.TopologyRecord
 		err      error
 	}
-	results := make(chan result, len(c.Members))
-	for _, m := range c.Members {
+	results := make(chan result, len(c.listed))
+	for _, m := range c.listed {
 		go func() {
 			var a result
 			a.topology, a.err = topologyOf(ctx, m)
 			results <- a
 		}()
 	}
-	none := ErrNoMetaCluster
-	for range c.Members {
-		a := <-results
+	none, fallback := ErrNoMetaCluster, c.fallback(ctx)
+	for range c.listed {
+		var a result
+		select {
+		case a = <-results:
+		case a.topology = <-fallback:
+		}
 		if a.err == nil || errors.Is(a.err, format.ErrTopologyFormat) {
 			// all members have the same format
 			return a.topology, a.err

@@ -21,7 +21,7 @@ func TestTopologyWaitsForMembers(t *testing.T) {
 	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{"http://127.0.0.1:1"}, MaxUnaryRetries: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	defer func() { _ = cli.Close() }()
-	c := &Clusters{Members: []metaetcd.Member{{Name: "ash", Client: cli}}, timeout: 500 * time.Millisecond}
+	c := &Clusters{Coordinator: cli, listed: []metaetcd.Member{{Name: "ash", Client: cli}}, timeout: 500 * time.Millisecond}
 	_, err = c.Topology(t.Context())
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.ErrorContains(t, err, "member ash does not respond")
@@ -33,7 +33,7 @@ func TestTopologyWaitsForMembers(t *testing.T) {
 	known, stop, err := newer.Dial(nil)
 	require.NoError(t, err)
 	defer stop()
-	c.Members, c.timeout = append(c.Members, metaetcd.Member{Name: "birch", Client: known}), time.Minute
+	c.listed, c.timeout = append(c.listed, metaetcd.Member{Name: "birch", Client: known}), time.Minute
 	_, err = c.Topology(t.Context())
 	require.ErrorIs(t, err, format.ErrTopologyFormat, "one responding member is enough")
 }
