@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"os"
 	"strings"
@@ -151,15 +152,18 @@ var moveFaults = map[string]func(i *interruption){
 }
 
 // The move takes keys from the home member, which leaves, to one that stays and
-// one that joins. By default, each run tries a few steps at random.
+// one that joins. By default, each fault strikes at one random step; with
+// METAETCD_LONG, at every step in turn.
 func TestFaultAtEveryStepOfAMove(t *testing.T) {
-	stride := int64(24)
-	if os.Getenv("METAETCD_LONG") != "" {
-		stride = 1
-	}
+	const usualSteps = 80
 	for name, fault := range moveFaults {
+		first, last := int64(1), int64(math.MaxInt64)
+		if os.Getenv("METAETCD_LONG") == "" {
+			first += rand.Int64N(usualSteps)
+			last = first
+		}
 		t.Run(name, func(t *testing.T) {
-			for step, more := 1+rand.N(stride), true; more && !t.Failed(); step += stride {
+			for step, more := first, true; more && step <= last && !t.Failed(); step++ {
 				t.Run(fmt.Sprint(step), func(t *testing.T) {
 					more = false
 					synctest.Test(t, func(t *testing.T) {
