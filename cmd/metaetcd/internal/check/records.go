@@ -42,6 +42,7 @@ type records struct {
 	decisions map[string]format.Decided // by transaction
 	held      []string                  // leases held by transactions
 	leases    map[int64]format.LeaseRecord
+	auth      authRecords
 	broken    []string // keys of malformed records
 	unknown   []string
 	missing   []string
@@ -122,6 +123,10 @@ func (r *records) add(kind format.KeyKind, kv *mvccpb.KeyValue) (err error) {
 		}
 	case format.KindImport:
 		_, err = format.ParseImport(kv.Value)
+	case format.KindAuth:
+		r.auth.version, err = format.ParseAuthVersion(kv.Value)
+	case format.KindAuthState:
+		err = r.auth.addState(kv.Value)
 	case format.KindUnknown:
 		r.unknown = append(r.unknown, fmt.Sprintf("%q", kv.Key))
 	}
@@ -174,7 +179,7 @@ func (c *checker) permanent(s *view) (found []Finding) {
 			add("wipe the coordinator; any process then rebuilds the clock", "has seen revision %d, and the coordinator's clock is at %d", r.highest, s.clock.Now)
 		}
 	}
-	return append(found, c.checkCoordinator(s)...)
+	return slices.Concat(found, c.authConflicts(s), c.checkCoordinator(s))
 }
 
 // undecidable returns the transactions whose decisions name an unknown member,

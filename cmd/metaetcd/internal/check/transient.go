@@ -11,6 +11,7 @@ import (
 type transient struct {
 	cluster, what string
 	all           []string // sorted
+	todo          string
 }
 
 const anyProcess = "start a process such as `metaetcd serve` to clean this up; if one is running, check its log"
@@ -28,7 +29,7 @@ func persisting(earlier, later []transient) (found []Finding) {
 			return !exists
 		})
 		if len(left) > 0 {
-			found = append(found, Finding{p.cluster, summarize(p.what, left), anyProcess})
+			found = append(found, Finding{p.cluster, summarize(p.what, left), p.todo})
 		}
 	}
 	return found
@@ -37,10 +38,11 @@ func persisting(earlier, later []transient) (found []Finding) {
 // transient returns the work in progress that s shows. It persists if no
 // process finishes it.
 func (c *checker) transient(s *view) (found []transient) {
+	found = c.authBehind(s)
 	add := func(cluster, what string, all ...string) {
 		if len(all) > 0 {
 			slices.Sort(all)
-			found = append(found, transient{cluster, what, all})
+			found = append(found, transient{cluster, what, all, anyProcess})
 		}
 	}
 	for i, r := range s.members {
