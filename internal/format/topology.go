@@ -66,6 +66,11 @@ type TopologyRecord struct {
 	Placement []TopologyRule `json:"placement,omitempty"` // in canonical order
 
 	Resharding *Resharding `json:"resharding,omitempty"`
+
+	// NeedsAuth is set by an import with authentication enabled. Releases that
+	// check no users reject the unknown field. The next version of the topology
+	// drops it, because its format keeps them out.
+	NeedsAuth bool `json:"needs_auth_support,omitempty"`
 }
 
 // TopologyRule is a placement rule; see keyspace.Rule.

@@ -34,6 +34,9 @@ type Import struct {
 	// Done is true if an earlier run with the same source has completed the
 	// meta cluster.
 	Done bool
+	// NeedsAuth is for the caller to set before Complete; see
+	// format.TopologyRecord.
+	NeedsAuth bool
 
 	o   *opener
 	rec format.ImportRecord
@@ -105,7 +108,7 @@ func (f *Import) adopt(v *view) error {
 	f.Begun, f.Sealed, f.Done = false, 0, true
 	for i, m := range v.members {
 		f.Done = f.Done && m.topo != nil
-		if m.importing == nil {
+		if m.importing == nil || m.topo != nil && m.topo.Resharding != nil {
 			if m.topo != nil {
 				return f.o.mismatch(ErrNotEmpty, i, "", "a member of a meta cluster: an import needs new etcds")
 			}
@@ -175,7 +178,7 @@ func (f *Import) Complete(ctx context.Context, revision int64) error {
 				return false, takenOver(f.o.names[i], rejected, err)
 			}
 		}
-		f.o.begin = revision
+		f.o.begin, f.o.want.NeedsAuth = revision, f.NeedsAuth
 		f.o.guard = []*pb.Compare{request.Absent([]byte(format.KeyTopology), nil), request.ValueIs([]byte(format.KeyImport), sealed.Encode())}
 		for i, m := range v.members {
 			if m.topo != nil {

@@ -28,6 +28,8 @@ type command struct {
 
 	skipHashCheck bool
 	skipReserved  bool
+	skipPasswords bool
+	skipAuth      bool
 }
 
 // maxBump leaves enough revisions for any realistic workload.
@@ -42,7 +44,10 @@ func Command() *cobra.Command {
 		Long: `Copy an etcd, or a snapshot of one, into an empty coordinator and empty members, and make them a meta cluster.
 
 Every key keeps its revisions, its version and its lease, and the meta cluster continues after the source's revision. Older revisions are compacted
-there. Users and roles are not copied. To resume an interrupted import, run it again.
+there. To resume an interrupted import, run it again.
+
+Users and roles are copied, and authentication stays enabled. Only a snapshot has their password hashes: a running etcd with users needs
+--skip-passwords or --skip-auth.
 
 With --follow, the source may take writes until you cut over with Enter or SIGUSR1. Then stop its writers. Once it has been idle for a second,
 all keys are compared once more, and only then is the meta cluster opened. If a resumed import finds that the
@@ -58,6 +63,8 @@ source was written to after the cutover, it fails; run it without --follow to ig
 	cmd.Flags().Bool("mark-compacted", false, "has no effect, because older revisions always count as compacted; accepted as in etcdutl")
 	cmd.Flags().BoolVar(&c.skipHashCheck, "skip-hash-check", false, "accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
 	cmd.Flags().BoolVar(&c.skipReserved, "skip-reserved-keys", false, "omit keys that begin with byte 0, which a meta cluster cannot hold, instead of failing")
+	cmd.Flags().BoolVar(&c.skipPasswords, "skip-passwords", false, "import the users of a running etcd without their passwords, except that of --from-user")
+	cmd.Flags().BoolVar(&c.skipAuth, "skip-auth", false, "import no users and roles, so that the meta cluster asks for no login")
 	cmd.Flags().StringVar(&c.tempDir, "temp-dir", "", "`directory` for temporary files, which are as large as the source (default: the system's)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.run(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
@@ -83,6 +90,12 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	if c.skipHashCheck && c.from.File() == "" {
 		return cli.Usagef("--skip-hash-check is for a file, but --from names an etcd")
 	}
+	if c.skipPasswords && c.from.File() != "" {
+		return cli.Usagef("--skip-passwords is for an etcd, but %s is a file, which has the password hashes", c.from.File())
+	}
+	if c.skipPasswords && c.skipAuth {
+		return cli.Usagef("--skip-passwords imports the users and --skip-auth does not: choose one")
+	}
 	if c.bump < 0 || c.bump > maxBump {
 		return cli.Usagef("--bump-revision must be between 0 and %d", int64(maxBump))
 	}
@@ -91,7 +104,10 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		return err
 	}
 	defer func() { err = errors.Join(err, clusters.Close()) }()
-	cfg := Config{Bump: c.bump, SkipReserved: c.skipReserved, DryRun: c.dryRun, Out: out, TempDir: c.tempDir, Timeout: c.clusters.Timeout()}
+	cfg := Config{
+		Bump: c.bump, SkipReserved: c.skipReserved, SkipPasswords: c.skipPasswords, SkipAuth: c.skipAuth,
+		DryRun: c.dryRun, Out: out, TempDir: c.tempDir, Timeout: c.clusters.Timeout(),
+	}
 	if cfg.Target, _, err = clusters.Config(ctx); err != nil {
 		return err
 	}
@@ -111,9 +127,6 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	}
 	defer func() { err = errors.Join(err, etcd.Close()) }()
 	cfg.Source, cfg.Name = etcd, name
-	if etcd.Username != "" {
-		fmt.Fprintln(out, "warning: the source's users and roles are not imported")
-	}
 	if c.bump != 0 { // a resumed import derives the cutover revision from the bump
 		cfg.Name += fmt.Sprintf(" with --bump-revision=%d", c.bump)
 	}
@@ -127,9 +140,6 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 
 // warnAbout prints what an import does not carry over from a snapshot as it is.
 func warnAbout(out io.Writer, r *snapshot.Restored) {
-	if r.AuthEnabled || r.Users+r.Roles > 0 {
-		fmt.Fprintf(out, "warning: the snapshot's %d users and %d roles are not imported, and the meta cluster will not ask for their passwords\n", r.Users, r.Roles)
-	}
 	for _, a := range r.Alarms {
 		fmt.Fprintf(out, "warning: the snapshot has the alarm %s of server %x, which is not imported\n", a.Alarm, a.MemberID)
 	}

@@ -113,7 +113,7 @@ func TestImportOfARawDatabase(t *testing.T) {
 
 	out, err := importFile(t, cluster, file, "--skip-hash-check", "--skip-reserved-keys", "--bump-revision=100", "--mark-compacted")
 	require.NoError(t, err, out)
-	for _, want := range []string{"1 users and 0 roles are not imported", "alarm NOSPACE of server abc", "1 keys have a lease that is missing", "skipping 1 keys"} {
+	for _, want := range []string{"1 users and 0 roles; authentication is enabled", "alarm NOSPACE of server abc", "1 keys have a lease that is missing", "skipping 1 keys"} {
 		require.Contains(t, out, want)
 	}
 	cli := cluster.Client(t)

@@ -46,6 +46,12 @@ type Config struct {
 	// import.
 	SkipReserved bool
 
+	// SkipPasswords imports the users of a running etcd without their passwords.
+	// Otherwise they fail the import.
+	SkipPasswords bool
+	// SkipAuth omits all users and roles, and leaves authentication disabled.
+	SkipAuth bool
+
 	DryRun  bool
 	Out     io.Writer // receives progress messages
 	TempDir string    // for temporary files; empty means the system default
@@ -61,6 +67,8 @@ type job struct {
 	target   *target
 	progress *cli.Progress
 	cutting  bool // the user has asked to cut over
+
+	authEnabled bool // the meta cluster is to begin with authentication enabled
 }
 
 func (j *job) printf(format string, args ...any) { fmt.Fprintf(j.Out, format+"\n", args...) }
@@ -74,6 +82,9 @@ func Run(ctx context.Context, cfg Config) error {
 		return errors.New("only a running etcd can be followed")
 	}
 	if err := j.survey(ctx); err != nil {
+		return err
+	}
+	if err := j.surveyAuth(ctx); err != nil {
 		return err
 	}
 	if err := j.prepare(ctx, topology.CheckImport); err != nil {
@@ -188,6 +199,7 @@ func (j *job) prepare(ctx context.Context, fill opener) (err error) {
 	if j.filling, err = fill(ctx, wire.KV(cfg.Coordinator), members, spec, j.Name); err != nil {
 		return err
 	}
+	j.filling.NeedsAuth = j.authEnabled
 	j.target = &target{filling: j.filling, renewed: make([]int64, len(j.filling.Names))}
 	for _, name := range j.filling.Names {
 		j.target.clients = append(j.target.clients, clients[name])

@@ -17,7 +17,7 @@ import (
 // errDiffers means that the members and the source have different keys.
 var errDiffers = errors.New("the members differ from the source")
 
-// sync copies the source's keys and leases to the members. It returns a
+// sync copies the source's keys, users and leases to the members. It returns a
 // revision of the source at which it has compared all keys.
 func (j *job) sync(ctx context.Context) (int64, error) {
 	revision, err := j.syncKeys(ctx)
@@ -30,6 +30,9 @@ func (j *job) sync(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	if _, err := j.checkReserved(ctx); err != nil {
+		return 0, err
+	}
+	if err := j.importAuth(ctx); err != nil {
 		return 0, err
 	}
 	n, err := j.importLeases(ctx)

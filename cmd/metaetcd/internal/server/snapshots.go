@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/authstore"
 )
 
 // HashKV implements pb.MaintenanceServer. It hashes the merged state as an etcd
@@ -49,7 +50,7 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 // Snapshot implements pb.MaintenanceServer. It streams the whole meta cluster
 // at one revision, as the snapshot of a single etcd.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, out grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
-	snap, err := snapshot.Take(out.Context(), s.own, "")
+	snap, err := snapshot.Take(out.Context(), s.own, authstore.Of(s.meta), "")
 	if err != nil {
 		return err
 	}

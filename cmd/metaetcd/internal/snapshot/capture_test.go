@@ -17,6 +17,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -121,7 +122,7 @@ func TestTakeOutlastsCompactions(t *testing.T) {
 		require.NoError(t, w.write(ctx))
 	}
 	take := func(t *testing.T, from snapshot.Cluster) *snapshot.Snapshot {
-		snap, err := snapshot.Take(ctx, from, t.TempDir())
+		snap, err := snapshot.Take(ctx, from, authstore.Of(cli), t.TempDir())
 		require.NoError(t, err)
 		return snap
 	}

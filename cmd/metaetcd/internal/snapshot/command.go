@@ -19,6 +19,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -36,7 +37,7 @@ func saveCommand() *cobra.Command {
 		Long: `Save all data at one revision to a file, while clients write and compact.
 
 The file is an etcd snapshot: "etcdutl snapshot restore" turns it into a plain etcd, and "metaetcd import --from FILE" into a meta cluster.
-Temporary files in the same directory take up to twice its size, plus the writes made meanwhile.`,
+It includes the users and roles with their password hashes. Temporary files in the same directory take up to twice its size, plus the writes made meanwhile.`,
 		Example: "  metaetcd snapshot save backup.db --config cluster.yaml",
 		Args:    cobra.ExactArgs(1),
 	}
@@ -66,7 +67,7 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 		return err
 	}
 	progress := cli.NewProgress(out, "keys read", count.Count)
-	snap, err := Take(ctx, countingSource{from, progress}, dir)
+	snap, err := Take(ctx, countingSource{from, progress}, timeoutAuth{authstore.Of(meta), from.timeout}, dir)
 	progress.Done()
 	if err != nil {
 		return err
@@ -104,6 +105,19 @@ func (p timeoutSource) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	return p.Cluster.TimeToLive(ctx, id, opts...)
+}
+
+// timeoutAuth applies a timeout to each read.
+type timeoutAuth struct {
+	AuthStore
+	timeout time.Duration
+}
+
+// Load implements AuthStore.
+func (p timeoutAuth) Load(ctx context.Context, known int64) (int64, []byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	return p.AuthStore.Load(ctx, known)
 }
 
 // countingSource reports the number of keys read.

@@ -19,6 +19,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
 )
 
 // RestoreOptions configures Restore.
@@ -34,9 +36,8 @@ type Restored struct {
 	Sum     string          // prefix of the database's checksum
 	Backend backend.Backend // has all of etcd's buckets; valid until Close
 
-	AuthEnabled  bool
-	Users, Roles int
-	Alarms       []*pb.AlarmMember
+	Auth   authstate.State // with password hashes, and without a key for tokens
+	Alarms []*pb.AlarmMember
 
 	// Orphans counts the keys whose lease is missing from the snapshot. etcd
 	// keeps such keys for ever, so their leases get the longest possible TTL.
@@ -97,10 +98,7 @@ func (r *Restored) open(name string) (err error) {
 	tx.Unlock()
 	be.ForceCommit()
 
-	auth := schema.NewAuthBackend(lg, be).BatchTx()
-	auth.Lock()
-	r.AuthEnabled, r.Users, r.Roles = auth.UnsafeReadAuthEnabled(), len(auth.UnsafeGetAllUsers()), len(auth.UnsafeGetAllRoles())
-	auth.Unlock()
+	r.Auth = readAuth(lg, be)
 
 	used := &usedLeases{keys: map[clientv3.LeaseID]int{}}
 	r.store = mvcc.NewStore(lg, be, used, mvcc.StoreConfig{})

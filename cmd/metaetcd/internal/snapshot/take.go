@@ -28,9 +28,9 @@ type Snapshot struct {
 }
 
 // Take reads everything at one revision, which was current at some time during
-// the call. Clients may write and compact meanwhile. dir is for temporary
-// files, including the snapshot itself, which Close removes.
-func Take(ctx context.Context, from Cluster, dir string) (_ *Snapshot, err error) {
+// the call, and the users and roles. Clients may write and compact meanwhile. dir
+// is for temporary files, including the snapshot itself, which Close removes.
+func Take(ctx context.Context, from Cluster, users AuthStore, dir string) (_ *Snapshot, err error) {
 	s := &Snapshot{}
 	f, err := os.CreateTemp(dir, "metaetcd-snapshot-*")
 	if err != nil {
@@ -40,7 +40,7 @@ func Take(ctx context.Context, from Cluster, dir string) (_ *Snapshot, err error
 	if err := f.Close(); err != nil {
 		return nil, err
 	}
-	if err := s.fill(ctx, from, f.Name(), dir); err != nil {
+	if err := s.fill(ctx, from, users, f.Name(), dir); err != nil {
 		return nil, err
 	}
 	if s.file, err = os.Open(f.Name()); err != nil {
@@ -76,7 +76,7 @@ func (s *Snapshot) Close() error {
 }
 
 // fill writes the database.
-func (s *Snapshot) fill(ctx context.Context, from Cluster, path, dir string) error {
+func (s *Snapshot) fill(ctx context.Context, from Cluster, users AuthStore, path, dir string) error {
 	keys, err := newCapture(ctx, from, dir)
 	if err != nil {
 		return err
@@ -86,6 +86,12 @@ func (s *Snapshot) fill(ctx context.Context, from Cluster, path, dir string) err
 	// Leases have no revisions, so they are read as soon after the keys as
 	// possible, before the sorting.
 	leases, err := Leases(ctx, from, nil)
+	if err != nil {
+		return err
+	}
+	// Users have none either. Reading them last keeps every revocation that
+	// preceded a saved key.
+	auth, err := loadAuth(ctx, users)
 	if err != nil {
 		return err
 	}
@@ -136,6 +142,9 @@ func (s *Snapshot) fill(ctx context.Context, from Cluster, path, dir string) err
 		if err := w.lease(l); err != nil {
 			return err
 		}
+	}
+	if err := w.auth(auth); err != nil {
+		return err
 	}
 	if err := w.tx.Commit(); err != nil {
 		return err
