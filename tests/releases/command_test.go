@@ -23,6 +23,8 @@ func TestCommand(t *testing.T) {
 		require.Subset(t, want, []string{"snapshot save --coordinator", "check -w"}, "the help was not parsed")
 		requireAll(t, want, commandLines(t, today))
 	})
+	t.Run("Auth", func(t *testing.T) { testAuthExcludesTheRelease(t, released) })
+	t.Run("ImportWithAuth", func(t *testing.T) { testImportWithAuthExcludesTheRelease(t, today, released) })
 	t.Run("Metrics", func(t *testing.T) {
 		want := newSite(t, 0).servedMetrics(released)
 		require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
