@@ -3,6 +3,7 @@ package reshard
 import (
 	"bytes"
 	"context"
+	"fmt"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -18,7 +19,7 @@ type edit struct {
 	pin   *pb.Compare // holds while the receiver's key is as it was read
 	ops   []*pb.RequestOp
 	bytes int  // of the key that it puts
-	again bool // it only deletes a copy that must be put anew
+	again bool // the key must be read again afterwards
 }
 
 // editOf returns the edit that makes a stray equal to the original, either of
@@ -107,8 +108,7 @@ func (w *writer) edits(ctx context.Context, giver *Member, keys [][]byte) (edits
 // must be read again, and the bytes that it has put.
 func (w *writer) apply(ctx context.Context, edits []edit) (again [][]byte, written int, err error) {
 	for limit := len(edits); len(edits) > 0; {
-		// A range delete that is under way must not hit a later copy.
-		compares := []*pb.Compare{request.ValueIs([]byte(format.KeyLock), nil)}
+		compares := []*pb.Compare{unlocked()}
 		var ops []*pb.RequestOp
 		n, bytes := 0, 0
 		for ; n < min(limit, len(edits)) && len(ops)+len(edits[n].ops) <= w.MaxTxnOps-writerOps && (n == 0 || bytes+edits[n].bytes <= chunkBytes); n++ {
@@ -118,6 +118,10 @@ func (w *writer) apply(ctx context.Context, edits []edit) (again [][]byte, writt
 		if tooLarge(err) && n > 1 {
 			limit = n / 2
 			continue
+		}
+		if tooLarge(err) {
+			edits[0].again = true
+			ok, err = w.applyLarge(ctx, edits[0])
 		}
 		if err != nil {
 			return nil, written, err
@@ -132,6 +136,20 @@ func (w *writer) apply(ctx context.Context, edits []edit) (again [][]byte, writt
 		}
 	}
 	return again, written, nil
+}
+
+// unlocked keeps a range delete that is under way from hitting a later copy.
+func unlocked() *pb.Compare { return request.ValueIs([]byte(format.KeyLock), nil) }
+
+// applyLarge commits an edit in a request that is smaller than the one which wrote
+// the original. It leaves out the pin, so the caller must read the key again: if a
+// range delete has removed the stray meanwhile, the copy has a wrong version.
+func (w *writer) applyLarge(ctx context.Context, e edit) (bool, error) {
+	ok, err := w.commitTerse(ctx, []*pb.Compare{unlocked()}, e.ops)
+	if tooLarge(err) {
+		err = fmt.Errorf("%w: the key %.100q has %d bytes with its value: raise the member's --max-request-bytes and the client's limit, or abort the move", err, e.pin.Key, e.bytes)
+	}
+	return ok, err
 }
 
 // equalize makes strays on w's member equal to the keys that their giver has at

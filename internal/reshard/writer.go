@@ -32,8 +32,9 @@ type writer struct {
 	view   *View
 	record format.MoveRecord // for the next transaction, except for its sequence
 	// stored is the member's record, or nil if a transaction may still be on its
-	// way there.
-	stored []byte
+	// way there. storedAt is its mod revision.
+	stored   []byte
+	storedAt int64
 	// freeze is the epoch of the mover's own freeze while it lasts, or else 0.
 	freeze int64
 	chunks chunker
@@ -141,9 +142,12 @@ func (w *writer) send(ctx context.Context, compares []*pb.Compare, ops []*pb.Req
 	})
 	switch {
 	case err != nil:
+		if tooLarge(err) { // It was rejected, because no response here is large.
+			w.stored = before
+		}
 		return nil, wire.WithMember(w.Name, err)
 	case resp.Succeeded:
-		w.stored = next
+		w.stored, w.storedAt = next, resp.Header.GetRevision()
 	case bytes.Equal(valueAt(resp, 0), before):
 		w.stored = before
 	}
@@ -169,7 +173,7 @@ func (w *writer) commit(ctx context.Context, compares []*pb.Compare, ops []*pb.R
 	if w.freeze != 0 {
 		limit = w.freeze + 1
 	}
-	resp, err := w.send(ctx, append(slices.Clip(compares), request.ValueIs([]byte(format.KeyMove), w.stored), request.EpochBelow(limit)), ops)
+	resp, err := w.send(ctx, append(slices.Clip(compares), request.ModIs([]byte(format.KeyMove), w.storedAt), request.EpochBelow(limit)), ops)
 	switch {
 	case err != nil && !wire.IsTransient(err):
 		return false, err
@@ -186,6 +190,17 @@ func (w *writer) commit(ctx context.Context, compares []*pb.Compare, ops []*pb.R
 	}
 	_, err = w.view.Clock.Sync(ctx)
 	return false, err
+}
+
+// commitTerse is commit with a record that lacks the hint and the progress, which
+// makes the request smaller.
+func (w *writer) commitTerse(ctx context.Context, compares []*pb.Compare, ops []*pb.RequestOp) (bool, error) {
+	full := w.record
+	w.record = format.MoveRecord{Version: full.Version, Run: full.Run, Nonce: full.Nonce, Sequence: full.Sequence}
+	ok, err := w.commit(ctx, compares, ops)
+	full.Sequence = w.record.Sequence
+	w.record = full
+	return ok, err
 }
 
 // persist commits operations that need no compares and are safe to repeat.
