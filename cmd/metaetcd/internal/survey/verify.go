@@ -1,6 +1,7 @@
 package survey
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,9 +18,9 @@ import (
 // can do without.
 const probeTimeout = 2 * time.Second
 
-// Topology is clusters.Topology with the errors of Explain.
+// Topology is clusters.Follow with the errors of Explain.
 func Topology(ctx context.Context, clusters *connect.Clusters) (format.TopologyRecord, error) {
-	recorded, err := clusters.Topology(ctx)
+	recorded, err := clusters.Follow(ctx)
 	if err != nil {
 		return recorded, Explain(ctx, Clusters(clusters.Coordinator, clusters.Members), err)
 	}
@@ -87,7 +88,7 @@ func (s *Server) mismatch(resp *pb.RangeResponse, recorded format.TopologyRecord
 	case err != nil:
 		return "has a topology record that cannot be read: " + err.Error()
 	case own.ClusterID != recorded.ClusterID:
-		return fmt.Sprintf("belongs to the meta cluster %x, and member %q to %x", own.ClusterID, recorded.Member, recorded.ClusterID)
+		return fmt.Sprintf("belongs to the meta cluster %x, and member %q to %x", own.ClusterID, cmp.Or(recorded.Member, recorded.Home()), recorded.ClusterID)
 	case own.Member != s.Member:
 		return fmt.Sprintf("is member %q", own.Member)
 	}
