@@ -6,6 +6,9 @@
 // checked against, so concurrent writes cause no false findings. Transient
 // state (locks, decisions, leases being granted or revoked) is read twice, and
 // is reported only if it has not changed.
+//
+// A check is valid for one version of the topology, which may be any stage of a
+// move. RunCurrent starts over if the version has changed by the end.
 package check
 
 import (
@@ -21,8 +24,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -42,6 +45,7 @@ const coordinator = "coordinator"
 // Report is the result of a check.
 type Report struct {
 	Keys     int64     `json:"keys"`
+	Strays   int64     `json:"strays,omitempty"` // of the move under way; not in Keys
 	Leases   int       `json:"leases"`
 	Findings []Finding `json:"findings"`
 }
@@ -50,7 +54,7 @@ type Report struct {
 type Config struct {
 	Coordinator *clientv3.Client
 	Members     []metaetcd.Member
-	Topology    format.TopologyRecord // as recorded on any member
+	Topology    format.TopologyRecord // the current version
 
 	Timeout      time.Duration // for each request
 	RecheckDelay time.Duration // between the two reads of transient state
@@ -83,11 +87,12 @@ type checker struct {
 	Config
 	coordinator pb.KVClient
 	ring        *keyspace.Ring
-	members     []*member
+	members     []*member // of the layout in force, in the order of ring
+	joining     []*member
 }
 
 // Run checks the meta cluster. It returns an error only if it cannot read the
-// data.
+// data. The report is void if the topology changes meanwhile; see RunCurrent.
 func Run(ctx context.Context, cfg Config) (*Report, error) {
 	c := &checker{Config: cfg, coordinator: timeoutKV{wire.KV(cfg.Coordinator), cfg.Timeout}}
 	if missing := c.match(); len(missing) > 0 {
@@ -100,16 +105,24 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	}
 	r.Leases = len(seen.sentinels)
 	r.Findings = c.permanent(seen)
-	transient := c.transient(seen)
-	pages := make([]keyScan, len(c.members))
-	audits := make([][]Finding, len(c.members))
+	transient := append(c.transient(seen), c.topologyBehind(seen)...)
+	pages := make([]keyScan, len(c.members)+len(c.joining))
+	audits := make([][]Finding, len(pages))
 	g, gctx := errgroup.WithContext(ctx)
 	for i, m := range c.members {
 		g.Go(func() (err error) {
-			rev := seen.members[i].rev
-			if audits[i], err = m.auditClock(gctx, max(1, rev-c.History+1), rev); err == nil {
+			// The etcd may have had another use before it became this member.
+			rev, since := seen.members[i].rev, seen.members[i].created
+			if audits[i], err = m.auditClock(gctx, max(1, since, rev-c.History+1), rev); err == nil {
 				pages[i], err = m.readKeys(gctx, c.Read)
 			}
+			return wire.WithMember(m.name, err)
+		})
+	}
+	for i, m := range c.joining {
+		at := len(c.members) + i
+		g.Go(func() (err error) {
+			pages[at], audits[at], err = c.checkJoining(gctx, m)
 			return wire.WithMember(m.name, err)
 		})
 	}
@@ -117,46 +130,65 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		return nil, err
 	}
 	for i := range pages {
-		r.Keys += pages[i].keys
+		r.Keys, r.Strays = r.Keys+pages[i].keys, r.Strays+pages[i].strays
 		r.Findings = slices.Concat(r.Findings, audits[i], pages[i].findings())
 	}
 	if len(transient) > 0 {
-		if err := syncutil.Pause(ctx, c.RecheckDelay); err != nil {
+		stalled, err := c.recheck(ctx, seen, transient)
+		if err != nil {
 			return nil, err
 		}
-		if seen, err = c.readView(ctx); err != nil {
-			return nil, err
-		}
-		r.Findings = append(r.Findings, persisting(transient, c.transient(seen))...)
+		r.Findings = append(r.Findings, stalled...)
 	}
 	return r, nil
 }
 
-// match pairs the configured members with the recorded ones.
+// recheck reports the transient state of an earlier view that has not changed
+// after RecheckDelay.
+func (c *checker) recheck(ctx context.Context, earlier *view, found []transient) ([]Finding, error) {
+	if err := syncutil.Pause(ctx, c.RecheckDelay); err != nil {
+		return nil, err
+	}
+	later, err := c.readView(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if later.epoch() != earlier.epoch() { // each freeze deletes the clock anew
+		found = slices.DeleteFunc(found, func(t transient) bool { return t.cluster == coordinator })
+	}
+	return persisting(found, append(c.transient(later), c.topologyBehind(later)...)), nil
+}
+
+// match pairs the configured members with the recorded ones. Members that have
+// left may still be configured, and are not read.
 func (c *checker) match() (missing []Finding) {
-	var names []string
-	for _, m := range c.Topology.Members {
-		names = append(names, m.Name)
-		if !slices.ContainsFunc(c.Members, func(given metaetcd.Member) bool { return given.Name == m.Name }) {
-			missing = append(missing, Finding{m.Name, "is a member but is not configured", "name it with --member, or in the file"})
+	names := survey.InUse(c.Topology)
+	for _, name := range names {
+		if !slices.ContainsFunc(c.Members, func(given metaetcd.Member) bool { return given.Name == name }) {
+			missing = append(missing, Finding{name, "is a member but is not configured", "name it with --member, or in the file"})
 		}
 	}
 	for _, m := range c.Members {
-		if !slices.Contains(names, m.Name) {
+		if c.Topology.NumberOf(m.Name) == 0 && !slices.Contains(c.Topology.State().Removed, m.Name) {
 			missing = append(missing, Finding{m.Name, "is not a member of the meta cluster", "its members are " + strings.Join(names, ", ")})
 		}
 	}
 	if len(missing) > 0 {
 		return missing
 	}
-	r, err := topology.RingOf(c.Topology)
+	owners, err := survey.OwnersOf(c.Topology)
 	if err != nil {
 		return []Finding{{c.Topology.Member, "its `topology` record is invalid: " + err.Error(), "restore the member"}}
 	}
-	c.ring = r
-	for i, name := range r.Names() {
+	c.ring = owners.Ring
+	for _, name := range names {
 		at := slices.IndexFunc(c.Members, func(m metaetcd.Member) bool { return m.Name == name })
-		c.members = append(c.members, &member{name: name, index: i, kv: timeoutKV{wire.KV(c.Members[at].Client), c.Timeout}, ring: r})
+		m := &member{name: name, kv: timeoutKV{wire.KV(c.Members[at].Client), c.Timeout}, owners: owners, first: c.Topology.State().First}
+		if c.Topology.Layout().Number(name) == 0 {
+			c.joining = append(c.joining, m)
+		} else {
+			c.members = append(c.members, m)
+		}
 	}
 	return nil
 }
@@ -167,6 +199,15 @@ type view struct {
 	foreign   error // set if the coordinator is not this meta cluster's
 	sentinels map[int64]format.LeaseRecord
 	members   []*records
+	base      int64 // see readBase
+}
+
+// epoch returns the highest epoch of any member.
+func (s *view) epoch() (highest int64) {
+	for _, r := range s.members {
+		highest = max(highest, r.epoch)
+	}
+	return highest
 }
 
 // readView reads the members before the coordinator, so that the clock covers
@@ -183,7 +224,13 @@ func (c *checker) readView(ctx context.Context) (*view, error) {
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	var err error
+	err := c.superseded(s)
+	if err != nil {
+		return nil, err
+	}
+	if s.base, err = c.readBase(ctx, s); err != nil {
+		return nil, err
+	}
 	if s.clock, err = clock.Inspect(ctx, c.coordinator, c.Topology.ClusterID); err != nil {
 		if !isForeign(err) {
 			return nil, err

@@ -10,9 +10,11 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Command returns `metaetcd check`.
@@ -23,7 +25,7 @@ func Command() *cobra.Command {
 		Long: `Read every key and every record of all clusters, and verify that they are consistent: values, slots, owners, leases, locks and decisions.
 In each member's recent history, verify that its clock record equals the highest revision that has arrived there.
 
-Nothing is written, and the meta cluster may be in use. The exit code is 1 if something is wrong.`,
+Nothing is written, and the meta cluster may be in use or in any stage of a move. The exit code is 1 if something is wrong.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
@@ -33,6 +35,18 @@ Nothing is written, and the meta cluster may be in use. The exit code is 1 if so
 		return run(cmd.Context(), flags, output, *recheckDelay, *history, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
+}
+
+// RunCurrent is Run with the clusters, the topology and the timeout of clusters.
+// It starts over if the topology changes.
+func RunCurrent(ctx context.Context, clusters *connect.Clusters, cfg Config) (report *Report, err error) {
+	cfg.Coordinator, cfg.Timeout = clusters.Coordinator, clusters.Timeout()
+	err = survey.AtOneVersion(ctx, clusters, func(t format.TopologyRecord, members []metaetcd.Member) (err error) {
+		cfg.Topology, cfg.Members = t, members
+		report, err = Run(ctx, cfg)
+		return survey.Explain(ctx, survey.Clusters(cfg.Coordinator, members), err)
+	})
+	return report, err
 }
 
 func run(ctx context.Context, flags *connect.Flags, output *cli.Output, recheckDelay time.Duration, history int64, out, side io.Writer) (err error) {
@@ -47,18 +61,11 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, recheckD
 		return err
 	}
 	defer func() { err = errors.Join(err, clusters.Close()) }()
-	topology, err := survey.Topology(ctx, clusters)
-	if err != nil {
-		return err
-	}
 	progress := cli.NewProgress(side, "keys read", 0)
-	report, err := Run(ctx, Config{
-		Coordinator: clusters.Coordinator, Members: clusters.Members, Topology: topology, Timeout: clusters.Timeout(), RecheckDelay: recheckDelay, History: history,
-		Read: func(keys int) { progress.Add(int64(keys)) },
-	})
+	report, err := RunCurrent(ctx, clusters, Config{RecheckDelay: recheckDelay, History: history, Read: func(keys int) { progress.Add(int64(keys)) }})
 	progress.Done()
 	if err != nil {
-		return survey.Explain(ctx, survey.Clusters(clusters.Coordinator, clusters.Members), err)
+		return err
 	}
 	t := cli.Table{Header: []string{"CLUSTER", "WHAT IS WRONG", "WHAT TO DO"}}
 	for _, f := range report.Findings {

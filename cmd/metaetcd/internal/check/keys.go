@@ -17,15 +17,16 @@ import (
 
 // keyScan is the result of scanning a member's keys.
 type keyScan struct {
-	name string
-	keys int64
+	name   string
+	keys   int64 // without strays
+	strays int64
 
-	bare     sample // keys whose values have no header
-	stray    sample // keys that belong on other members
-	high     sample // keys above the member's highest stamp
-	entries  sample // leased keys without an attachment entry
-	orphaned sample // keys whose lease has no record
-	dangling sample // attachment entries whose lease has no record
+	bare      sample // keys whose values have no header
+	misplaced sample // keys that belong on other members, and are no strays
+	high      sample // keys above the member's highest stamp
+	entries   sample // leased keys without an attachment entry
+	orphaned  sample // keys whose lease has no record
+	dangling  sample // attachment entries whose lease has no record
 }
 
 // sample counts items and keeps the names of the first few.
@@ -58,11 +59,15 @@ func (m *member) readKeys(ctx context.Context, read func(int)) (keyScan, error) 
 	p := keyScan{name: m.name}
 	from, end := []byte(format.FirstUserKey), []byte{0}
 	err := m.eachPage(ctx, from, end, false, func(kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
-		p.keys += int64(len(kvs))
 		if read != nil {
 			read(len(kvs))
 		}
-		return m.keys(ctx, &p, kvs, clock, rev)
+		before := p
+		err := m.keys(ctx, &p, kvs, clock, rev)
+		if err != nil {
+			p = before // the page may be read again
+		}
+		return err
 	})
 	if err != nil {
 		return p, err
@@ -73,7 +78,7 @@ func (m *member) readKeys(ctx context.Context, read func(int)) (keyScan, error) 
 		var ids []int64
 		var records [][]byte
 		for _, kv := range kvs { // sorted by lease
-			if id := format.LeaseOf(kv.Key); id != last {
+			if id := format.LeaseOf(kv.Key); id != last && !m.isStray(format.AttachedTo(kv.Key)) {
 				last, ids, records = id, append(ids, id), append(records, format.LeaseKey(id))
 			}
 		}
@@ -113,18 +118,24 @@ func (m *member) eachPage(
 }
 
 // keys checks a page of user keys. A leased key must have its attachment entry
-// and the lease record at the same revision.
+// and the lease record at the same revision. A stray need not: it may be outdated,
+// and its lease may have ended.
 func (m *member) keys(ctx context.Context, p *keyScan, kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
 	var leased, entries, records [][]byte
 	for _, kv := range kvs {
 		h, _, err := format.ParseHeader(kv.Value)
-		switch {
+		if err == nil && m.isStray(kv.Key) {
+			p.strays++
+			continue
+		}
+		p.keys++
+		switch owner, _ := m.owners.Of(kv.Key); {
 		case err != nil:
 			p.bare.add("%q", kv.Key)
 			continue
-		case m.ring.MemberOf(kv.Key) != m.index:
-			p.stray.add("%q", kv.Key)
-		case h.Stamp > max(clock.Highest, m.floor):
+		case owner != m.name:
+			p.misplaced.add("%q", kv.Key)
+		case h.Stamp > max(clock.Highest, m.floor, m.first):
 			p.high.add("%q", kv.Key)
 		}
 		if h.Lease != 0 {
@@ -136,6 +147,12 @@ func (m *member) keys(ctx context.Context, p *keyScan, kvs []*mvccpb.KeyValue, c
 		return err
 	}
 	return m.absent(ctx, records, rev, func(i int) { p.orphaned.add("%q", leased[i]) })
+}
+
+// isStray reports whether the member owns a key only in the other layout of a move.
+func (m *member) isStray(key []byte) bool {
+	owner, other := m.owners.Of(key)
+	return owner != m.name && other == m.name
 }
 
 // absent calls f for each key that the member did not have at rev.
@@ -166,7 +183,7 @@ func (p *keyScan) findings() (found []Finding) {
 		what, todo string
 	}{
 		{&p.bare, "has keys that metaetcd did not write:", foreign},
-		{&p.stray, "has keys that belong on other members:", foreign},
+		{&p.misplaced, "has keys that belong on other members:", foreign},
 		{&p.high, "has keys above every revision that it has seen:", restore},
 		{&p.entries, "has leased keys without an attachment entry:", "put or delete them"},
 		{&p.orphaned, "has keys attached to unknown leases:", "put them with a live lease or without one, or delete them"},

@@ -1,7 +1,6 @@
 package check
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -12,25 +11,26 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // member reads one member.
 type member struct {
-	name  string
-	index int
-	kv    pb.KVClient
-	ring  *keyspace.Ring
-	floor int64 // a stamp known to have reached the member
+	name   string
+	kv     pb.KVClient
+	owners *survey.Owners
+	first  int64 // the period's first revision; keys that moved here are below it
+	floor  int64 // a stamp known to have reached the member
 }
 
 // records holds a member's reserved records at one revision, except the lease
 // attachment entries.
 type records struct {
 	topology     *format.TopologyRecord
+	created      int64 // member revision that first wrote topology
 	epoch, fence int64
 	clock        format.ClockRecord
 	rev          int64         // member revision
@@ -87,7 +87,7 @@ func (r *records) add(kind format.KeyKind, kv *mvccpb.KeyValue) (err error) {
 	switch kind {
 	case format.KindTopology:
 		t, err := format.ParseTopology(kv.Value)
-		r.topology = &t
+		r.topology, r.created = &t, kv.CreateRevision
 		return err
 	case format.KindFence:
 		r.epoch, r.fence, err = format.ParsePair(kv.Value)
@@ -121,6 +121,8 @@ func (r *records) add(kind format.KeyKind, kv *mvccpb.KeyValue) (err error) {
 		for _, t := range d.All(id) {
 			r.decisions[fmt.Sprintf("%x", t.ID)] = t
 		}
+	case format.KindMove:
+		_, err = format.ParseMove(kv.Value)
 	case format.KindImport:
 		_, err = format.ParseImport(kv.Value)
 	case format.KindAuth:
@@ -149,37 +151,37 @@ const (
 	foreign = "delete it there, and allow only metaetcd to write to a member"
 )
 
+// damage reports missing, malformed and unknown records. repair is the remedy for
+// the first two.
+func (r *records) damage(member, repair string) (found []Finding) {
+	if len(r.missing) > 0 {
+		found = append(found, Finding{member, summarize("has no record", r.missing) + ": it has lost data", repair})
+	}
+	if len(r.broken) > 0 {
+		found = append(found, Finding{member, summarize("has records that cannot be read:", r.broken), repair})
+	}
+	if len(r.unknown) > 0 {
+		found = append(found, Finding{member, summarize("has reserved keys that metaetcd does not write:", r.unknown), foreign})
+	}
+	return found
+}
+
 // permanent returns the findings that work in progress cannot explain.
 func (c *checker) permanent(s *view) (found []Finding) {
 	for i, r := range s.members {
 		add := func(todo, format string, args ...any) {
 			found = append(found, Finding{c.members[i].name, fmt.Sprintf(format, args...), todo})
 		}
-		if len(r.missing) > 0 {
-			add(restore, "%s: it has lost data", summarize("has no record", r.missing))
-		}
-		if len(r.broken) > 0 {
-			add(restore, "%s", summarize("has records that cannot be read:", r.broken))
-		}
-		if len(r.unknown) > 0 {
-			add(foreign, "%s", summarize("has reserved keys that metaetcd does not write:", r.unknown))
-		}
-		if t := r.topology; t != nil {
-			want := c.Topology
-			want.Member = c.members[i].name
-			if !bytes.Equal(t.Encode(), want.Encode()) {
-				add("check that the endpoints point to the right cluster; otherwise restore the member", "its `topology` record differs from that of member %s", c.Topology.Member)
-			}
-		}
+		found = append(found, r.damage(c.members[i].name, restore)...)
 		if wrong := c.undecidable(r); len(wrong) > 0 {
 			add(restore, "%s", summarize("has decisions that cannot be applied, for the transactions", wrong))
 		}
-		found = slices.Concat(found, c.slots(i, r), r.lowClock(c.members[i].name))
+		found = slices.Concat(found, c.slots(i, r, s.base), r.lowClock(c.members[i].name))
 		if s.foreign == nil && s.clock.Epoch > 0 && !s.clock.Held && r.epoch == s.clock.Epoch && r.highest > s.clock.Now {
 			add("wipe the coordinator; any process then rebuilds the clock", "has seen revision %d, and the coordinator's clock is at %d", r.highest, s.clock.Now)
 		}
 	}
-	return slices.Concat(found, c.authConflicts(s), c.checkCoordinator(s))
+	return slices.Concat(found, c.topologyConflicts(s), c.authConflicts(s), c.checkCoordinator(s))
 }
 
 // undecidable returns the transactions whose decisions name an unknown member,
@@ -199,8 +201,9 @@ func (c *checker) undecidable(r *records) (ids []string) {
 }
 
 // slots checks that the member has a slot clock for exactly its own slots, and
-// that none is above its highest stamp.
-func (c *checker) slots(i int, r *records) (found []Finding) {
+// that none is above both its highest stamp and base. A move neither removes the
+// clocks of slots that the member gives away, nor those that it was to receive.
+func (c *checker) slots(i int, r *records, base int64) (found []Finding) {
 	var none, high, others []string
 	mine := map[int]bool{}
 	for _, slot := range c.ring.SlotsOf(i) {
@@ -209,12 +212,12 @@ func (c *checker) slots(i int, r *records) (found []Finding) {
 		switch {
 		case !exists:
 			none = append(none, fmt.Sprint(slot))
-		case at > r.highest && at != math.MaxInt64:
+		case at > max(r.highest, base) && at != math.MaxInt64:
 			high = append(high, fmt.Sprint(slot))
 		}
 	}
 	for slot := range r.slots {
-		if !mine[slot] {
+		if !mine[slot] && c.Topology.Resharding == nil {
 			others = append(others, fmt.Sprint(slot))
 		}
 	}
