@@ -4,7 +4,6 @@
 package placement
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -15,10 +14,10 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
-	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -36,6 +35,7 @@ func Command() *cobra.Command {
 		Short: "Show the keys and bytes of each placement rule and member, or where one key lives",
 		Long: `Without KEY, read all keys. Show each recorded rule with its members, keys and bytes, the same for the keys that no rule covers,
 and the largest prefixes on each member. Bytes are those of the current keys and values, without history.
+During a move, each key counts once, on its owner, and a last table shows the move.
 If a member cannot be read, the others are still shown, and the exit code is 1.
 
 With KEY, show the member and the rule of that key, whether or not it exists. Only one member needs to be available.`,
@@ -66,56 +66,56 @@ func (c *command) run(ctx context.Context, args []string, out, side io.Writer) e
 		return err
 	}
 	defer func() { _ = clusters.Close() }()
-	recorded, err := survey.Topology(ctx, clusters)
+	var (
+		result any
+		tables []cli.Table
+		unread error
+	)
+	err = survey.AtOneVersion(ctx, clusters, func(recorded format.TopologyRecord, members []metaetcd.Member) error {
+		// With swapped endpoints, all keys would look like strays.
+		if _, err := survey.Verify(ctx, clusters, recorded); err != nil {
+			return err
+		}
+		owners, err := survey.OwnersOf(recorded)
+		if err != nil {
+			return err
+		}
+		if len(args) == 1 {
+			l := locate(owners, recorded.State().Stage, args[0])
+			l.Endpoints = clusters.Endpoints(l.Member)
+			result, tables = l, []cli.Table{l.table()}
+			return nil
+		}
+		var report *Report
+		report, unread = c.count(ctx, members, recorded, owners, side)
+		result, tables = report, report.tables()
+		return nil
+	})
 	if err != nil {
 		return err
 	}
-	// With swapped endpoints, all keys would look like strays.
-	if _, err := survey.Verify(ctx, clusters, recorded); err != nil {
-		return err
-	}
-	ring, err := topology.RingOf(recorded)
-	if err != nil {
-		return err
-	}
-	if len(args) == 1 {
-		l := locate(ring, args[0])
-		l.Endpoints = clusters.Endpoints(l.Member)
-		return c.output.Print(out, l, l.table())
-	}
-	report, unread := c.count(ctx, clusters, ring, recorded.Separator, side)
-	if err := requireSameLayout(ctx, clusters, recorded); err != nil {
-		return err
-	}
-	return errors.Join(c.output.Print(out, report, report.tables()...), unread)
-}
-
-// requireSameLayout fails if keys have changed owners since the topology was
-// read, because they may then have been counted twice or not at all.
-func requireSameLayout(ctx context.Context, clusters *connect.Clusters, before format.TopologyRecord) error {
-	now, err := clusters.Topology(ctx)
-	if err != nil {
-		return err
-	}
-	now.Member = before.Member
-	if !bytes.Equal(now.Encode(), before.Encode()) {
-		return errors.New("the topology changed while the keys were counted: run the command again")
-	}
-	return nil
+	return errors.Join(c.output.Print(out, result, tables...), unread)
 }
 
 // Location is the output of `metaetcd placement KEY`.
 type Location struct {
 	Key       format.QuotedKey `json:"key"`
 	Member    string           `json:"member"`
-	Endpoints []string         `json:"endpoints"` // as configured
+	Endpoints []string         `json:"endpoints"` // as configured, or else as recorded
 	Slot      int              `json:"slot"`
 	Rule      *Rule            `json:"rule"` // nil if no rule covers the key
+	// MovesTo is the member that will own the key once the move under way has
+	// switched, if that is another.
+	MovesTo string `json:"moves_to,omitempty"`
 }
 
-func locate(ring *keyspace.Ring, key string) Location {
-	k := []byte(key)
-	l := Location{Key: format.QuotedKey(key), Member: ring.Names()[ring.MemberOf(k)], Slot: ring.Slot(k)}
+func locate(owners *survey.Owners, stage format.Stage, key string) Location {
+	ring, k := owners.Ring, []byte(key)
+	owner, other := owners.Of(k)
+	l := Location{Key: format.QuotedKey(key), Member: owner, Slot: ring.Slot(k)}
+	if stage == format.StageCopying && other != owner {
+		l.MovesTo = other
+	}
 	if i := ring.RuleOf(k); i != keyspace.NoRule {
 		l.Rule = new(describe(ring, ring.Rules()[i]))
 	}
@@ -127,8 +127,12 @@ func (l Location) table() cli.Table {
 	if l.Rule != nil {
 		rule = l.Rule.name()
 	}
-	return cli.Table{
+	t := cli.Table{
 		Header: []string{"MEMBER", "KEY", "RULE", "SLOT", "ENDPOINTS"},
 		Rows:   [][]string{{l.Member, strconv.Quote(string(l.Key)), rule, fmt.Sprint(l.Slot), strings.Join(l.Endpoints, " ")}},
 	}
+	if l.MovesTo != "" {
+		t.Header, t.Rows[0] = append(t.Header, "MOVES TO"), append(t.Rows[0], l.MovesTo)
+	}
+	return t
 }

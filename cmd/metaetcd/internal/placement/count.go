@@ -23,7 +23,6 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -32,10 +31,12 @@ import (
 
 // tally counts the keys of one member.
 type tally struct {
-	ring  *keyspace.Ring
-	index int // of the member
+	owners *survey.Owners
+	name   string // of the member
 
 	owned, strays Size
+	moving        Size         // the part of owned that has another member in the other layout
+	explained     Size         // the part of strays that the move has put or left here
 	byRule        map[int]Size // by the result of ring.RuleOf
 	prefixes      ranking
 	err           error // if set, the counts are partial and are not reported
@@ -47,11 +48,17 @@ func (t *tally) add(kv *mvccpb.KeyValue) {
 		value = user
 	}
 	size := Size{Keys: 1, Bytes: int64(len(kv.Key) + len(value))}
-	if t.ring.MemberOf(kv.Key) != t.index {
-		t.strays.add(size)
+	owner, other := t.owners.Of(kv.Key)
+	if owner != t.name {
+		if t.strays.add(size); other == t.name {
+			t.explained.add(size)
+		}
 		return
 	}
-	rule := t.ring.RuleOf(kv.Key)
+	if other != owner {
+		t.moving.add(size)
+	}
+	rule := t.owners.Ring.RuleOf(kv.Key)
 	sum := t.byRule[rule]
 	sum.add(size)
 	t.byRule[rule] = sum
@@ -61,22 +68,22 @@ func (t *tally) add(kv *mvccpb.KeyValue) {
 
 // count reads all members concurrently. The error names those that it could not
 // read; the report is valid for the others.
-func (c *command) count(ctx context.Context, clusters *connect.Clusters, ring *keyspace.Ring, separator byte, side io.Writer) (*Report, error) {
+func (c *command) count(ctx context.Context, members []metaetcd.Member, recorded format.TopologyRecord, owners *survey.Owners, side io.Writer) (*Report, error) {
 	progress := cli.NewProgress(side, "keys read", 0)
-	names := ring.Names()
+	names, separator := survey.InUse(recorded), cmp.Or(recorded.Separator, keyspace.DefaultSeparator)
 	tallies := make([]tally, len(names))
 	var wg sync.WaitGroup
 	for i, name := range names {
 		t := &tallies[i]
-		*t = tally{ring: ring, index: i, byRule: map[int]Size{}, prefixes: ranking{separator: cmp.Or(separator, keyspace.DefaultSeparator), depth: c.depth, top: c.top}}
-		at := slices.IndexFunc(clusters.Members, func(m metaetcd.Member) bool { return m.Name == name })
+		*t = tally{owners: owners, name: name, byRule: map[int]Size{}, prefixes: ranking{separator: separator, depth: c.depth, top: c.top}}
+		at := slices.IndexFunc(members, func(m metaetcd.Member) bool { return m.Name == name })
 		if at < 0 {
 			t.err = errors.New("it is not configured: name it with --member, or in the file")
 			continue
 		}
 		wg.Go(func() {
-			client := clusters.Members[at].Client
-			t.err = eachKey(ctx, clientv3.RetryKVClient(client), clusters.Timeout(), func(kv *mvccpb.KeyValue) {
+			client := members[at].Client
+			t.err = eachKey(ctx, clientv3.RetryKVClient(client), c.flags.Timeout(), func(kv *mvccpb.KeyValue) {
 				t.add(kv)
 				progress.Add(1)
 			})
@@ -87,34 +94,41 @@ func (c *command) count(ctx context.Context, clusters *connect.Clusters, ring *k
 	}
 	wg.Wait()
 	progress.Done()
-	return summarize(ring, tallies)
+	return summarize(owners.Ring, moveOf(recorded), tallies)
 }
 
-func summarize(ring *keyspace.Ring, tallies []tally) (*Report, error) {
-	names := ring.Names()
+func summarize(ring *keyspace.Ring, move *Move, tallies []tally) (*Report, error) {
 	usage := func(index int, rule keyspace.Rule) RuleUsage {
 		u := RuleUsage{Rule: describe(ring, rule)}
-		for i, t := range tallies {
+		for _, t := range tallies {
 			if t.err == nil {
 				u.add(t.byRule[index])
-			} else if slices.Contains(u.Members, names[i]) {
+			} else if slices.Contains(u.Members, t.name) {
 				u.Incomplete = true
 			}
 		}
 		return u
 	}
-	r := &Report{Rules: []RuleUsage{}, NoRule: usage(keyspace.NoRule, keyspace.Rule{Segments: ring.Policy().Segments})}
+	r := &Report{Move: move, Rules: []RuleUsage{}, NoRule: usage(keyspace.NoRule, keyspace.Rule{Segments: ring.Policy().Segments})}
 	for i, rule := range ring.Rules() {
 		r.Rules = append(r.Rules, usage(i, rule))
 	}
 	var unread []error
-	for i, t := range tallies {
-		m := Member{Name: names[i], Size: t.owned, Strays: t.strays, Prefixes: t.prefixes.result()}
+	for _, t := range tallies {
+		m := Member{Name: t.name, Size: t.owned, Strays: t.strays, Prefixes: t.prefixes.result()}
 		if t.err != nil {
-			m = Member{Name: names[i], Prefixes: []Prefix{}, Error: t.err.Error()}
+			m = Member{Name: t.name, Prefixes: []Prefix{}, Error: t.err.Error()}
 			unread = append(unread, fmt.Errorf("member %s is unavailable: %w", m.Name, t.err))
 		}
 		r.Members = append(r.Members, m)
+		switch {
+		case move == nil:
+		case t.err != nil:
+			move.Incomplete = true
+		default:
+			move.add(t.moving)
+			move.Strays.add(t.explained)
+		}
 	}
 	return r, errors.Join(unread...)
 }

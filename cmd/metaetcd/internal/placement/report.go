@@ -17,6 +17,53 @@ type Report struct {
 	Rules   []RuleUsage `json:"rules"`   // in key order
 	NoRule  RuleUsage   `json:"no_rule"` // the keys that Sharding places
 	Members []Member    `json:"members"` // sorted by name
+	Move    *Move       `json:"move,omitempty"`
+}
+
+// Move is a move under way.
+type Move struct {
+	Stage format.Stage `json:"stage"`
+	// From and To are the members of the layout that it began with, and of the one
+	// that it was to reach.
+	From []string `json:"from"`
+	To   []string `json:"to"`
+	// Size is that of the keys whose members differ in the two layouts.
+	Size
+	// Strays are the copies or leftovers of these keys.
+	Strays Size `json:"strays"`
+	// Incomplete is set if a member could not be read.
+	Incomplete bool `json:"incomplete,omitempty"`
+}
+
+// moveOf returns the move under way without its sizes, or nil.
+func moveOf(t format.TopologyRecord) *Move {
+	state := t.State()
+	if state.Other == nil {
+		return nil
+	}
+	m := &Move{Stage: state.Stage, From: t.Layout().Names(), To: state.Other.Names()}
+	if state.Stage == format.StagePurging {
+		m.From, m.To = m.To, m.From
+	}
+	return m
+}
+
+func (m *Move) table() cli.Table {
+	size := append(m.cells(), fmt.Sprint(m.Strays.Keys))
+	if m.Incomplete {
+		size = atLeast(size)
+	}
+	return cli.Table{
+		Header: []string{"MOVE", "FROM", "TO", "KEYS", "BYTES", "STRAYS"},
+		Rows:   [][]string{append([]string{string(m.Stage), strings.Join(m.From, " "), strings.Join(m.To, " ")}, size...)},
+	}
+}
+
+func atLeast(cells []string) (partial []string) {
+	for _, c := range cells {
+		partial = append(partial, "at least "+c)
+	}
+	return partial
 }
 
 // Size is a number of keys, and the bytes of their names and values.
@@ -64,7 +111,7 @@ type RuleUsage struct {
 func (u RuleUsage) row(name string) []string {
 	size := u.cells()
 	if u.Incomplete {
-		size = []string{"at least " + size[0], "at least " + size[1]}
+		size = atLeast(size)
 	}
 	return append([]string{name, strings.Join(u.Members, " "), fmt.Sprint(u.Segments)}, size...)
 }
@@ -110,8 +157,12 @@ func (r *Report) tables() []cli.Table {
 			prefixes.Rows = append(prefixes.Rows, append([]string{m.Name, strconv.Quote(string(p.Prefix))}, p.cells()...))
 		}
 	}
-	if len(prefixes.Rows) == 0 {
-		return []cli.Table{rules, members}
+	tables := []cli.Table{rules, members}
+	if len(prefixes.Rows) > 0 {
+		tables = append(tables, prefixes)
 	}
-	return []cli.Table{rules, members, prefixes}
+	if r.Move != nil {
+		tables = append(tables, r.Move.table())
+	}
+	return tables
 }
