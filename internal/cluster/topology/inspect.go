@@ -106,6 +106,11 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 			if a.err != nil && !transient(a.err) {
 				return a.err
 			}
+			// Later checks would complain about the members, or advise resuming the
+			// import that once created this meta cluster.
+			if t := a.view.topo; o.importing && t != nil && t.Resharding != nil {
+				return o.mismatch(ErrNotEmpty, a.member, "", "a member of a meta cluster that has been resharded: an import needs new etcds")
+			}
 			if err := o.later(a.view.topo, v.coordinator.Cluster); err != nil {
 				return err
 			}

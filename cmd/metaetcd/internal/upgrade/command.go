@@ -57,11 +57,19 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, path str
 		return err
 	}
 	defer func() { err = errors.Join(err, clusters.Close()) }()
+	// Only current releases can reshard. The configured members may have left
+	// since, so inspect must not be asked about them.
+	if t, err := clusters.Follow(ctx); t.Resharding != nil {
+		if err != nil {
+			return err
+		}
+		return result{Format: t.Format}.print(output, out)
+	}
 	u, err := inspect(ctx, clusters)
 	if err != nil {
 		return err
 	}
-	res, text := result{Format: u.topology.Format}, "already current: nothing was changed"
+	res := result{Format: u.topology.Format}
 	if u.count(current) == len(u.members) {
 		removeLeftover(path, u.topology.ClusterID)
 	} else {
@@ -71,7 +79,15 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, path str
 		if err := openOnce(ctx, clusters, u.topology); err != nil {
 			return fmt.Errorf("the upgrade is complete, but opening the meta cluster failed: %w", err)
 		}
-		res.Upgraded, text = true, "upgraded"
+		res.Upgraded = true
+	}
+	return res.print(output, out)
+}
+
+func (res result) print(output *cli.Output, out io.Writer) error {
+	text := "already current: nothing was changed"
+	if res.Upgraded {
+		text = "upgraded"
 	}
 	return output.Print(out, res, cli.Table{
 		Header: []string{"FORMAT", "RESULT"},
