@@ -27,19 +27,25 @@ const (
 // before its watch has delivered them.
 func Follow(t testing.TB, c *metaetcdtest.Cluster) *metaetcdtest.Cluster {
 	for _, node := range c.Members {
-		f := &follower{t: t, name: node.Name(), cli: node.DirectClient(t), target: make(chan int64, 1)}
-		ctx, cancel := context.WithCancel(context.Background())
-		var running sync.WaitGroup
-		running.Go(func() { f.run(ctx) })
-		t.Cleanup(func() {
-			defer cancel()
-			f.target <- f.lastManifest(ctx)
-			late := time.AfterFunc(catchUpTimeout, cancel)
-			defer late.Stop()
-			running.Wait()
-		})
+		FollowNode(t, node)
 	}
 	return c
+}
+
+// FollowNode is Follow for one node, such as a spare that is yet to join.
+func FollowNode(t testing.TB, node *metaetcdtest.Node) *metaetcdtest.Node {
+	f := &follower{t: t, name: node.Name(), cli: node.DirectClient(t), target: make(chan int64, 1)}
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { f.run(ctx) })
+	t.Cleanup(func() {
+		defer cancel()
+		f.target <- f.lastManifest(ctx)
+		late := time.AfterFunc(catchUpTimeout, cancel)
+		defer late.Stop()
+		running.Wait()
+	})
+	return node
 }
 
 // follower audits one member.
