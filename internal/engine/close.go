@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -80,7 +81,8 @@ func (p *Process) Close() {
 //
 // A superseded engine has no further use for stamps, so its clock stops first.
 // It gives its writes in flight all the time that they need, because callers
-// must not notice the change.
+// must not notice the change. For the same reason its lessor keeps renewing
+// leases until the next engine has opened, which may wait for a member.
 func (e *Engine) shutDown() { e.stopping.Do(e.stopInOrder) }
 
 func (e *Engine) stopInOrder() {
@@ -97,7 +99,14 @@ func (e *Engine) stopInOrder() {
 			defer e.limitWaits()()
 		}
 	}
-	if e.Leases != nil {
+	if e.superseded() && e == e.Now() {
+		var renewing sync.WaitGroup
+		defer renewing.Wait()
+		renewing.Go(func() {
+			_, _ = e.Current(context.Background()) // also returns if the process stops
+			e.Leases.Close()
+		})
+	} else if e.Leases != nil {
 		e.Leases.Close()
 	}
 	e.Stopper.Wait()

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -58,11 +59,21 @@ func (e *Engine) connect(ctx context.Context, t *format.TopologyRecord) (err err
 		e.record = *t
 		for _, m := range t.Members {
 			if e.clusters[m.Name], err = e.conns.member(ctx, *t, m); err != nil {
-				return err
+				return cmp.Or(e.laterOnCoordinator(ctx), err) // The member may have left since.
 			}
 		}
 	}
 	e.clusters[coordinatorName] = e.conns.coordinator
+	return nil
+}
+
+// laterOnCoordinator returns a *topology.LaterVersionError if the coordinator
+// responds with a later version than the engine's, and otherwise nil.
+func (e *Engine) laterOnCoordinator(ctx context.Context) error {
+	stored, _ := clock.ReadLayout(ctx, e.conns.coordinator.PlainKV())
+	if t, err := format.ParseTopology(stored); err == nil && t.ClusterID == e.record.ClusterID && t.Version() > e.record.Version() {
+		return &topology.LaterVersionError{Record: t}
+	}
 	return nil
 }
 

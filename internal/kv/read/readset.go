@@ -10,6 +10,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // readSet lists the ranges that a response depends on. A read waits only until
@@ -111,6 +112,17 @@ func (ns readSet) wait(ctx context.Context, f *feed.Feed, rev, epoch int64) erro
 		}
 	}
 	return nil
+}
+
+// waitKnown waits until rev, which the process knows of, is closed for ns. It
+// gives up if the engine stops: after a change of the topology, the log stays open
+// for writes in flight, but may never close rev.
+func (r *Reader) waitKnown(ctx context.Context, f *feed.Feed, ns readSet, rev int64) error {
+	if ns.closed(f) >= rev { // avoid Until, which takes a shared lock
+		return nil
+	}
+	ctx, done := syncutil.Until(ctx, r.cfg.Stopper.Context())
+	return done(ns.wait(ctx, f, rev, r.cfg.Clock.Epoch()))
 }
 
 // await waits until rev, a reading of the clock in epoch, is closed for ns. If

@@ -35,18 +35,18 @@ func (r *Reader) Replay(ctx context.Context, run *translate.Run, stamp int64) ([
 		if err == nil {
 			out, err = r.replayOn(ctx, f, run, stamp)
 		}
-		switch {
+		switch stopped := r.cfg.Stopper.Cause(); {
 		case err == nil:
 			return out, nil
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case errors.Is(r.cfg.Stopper.Cause(), clock.ErrSuperseded):
+		case errors.Is(stopped, clock.ErrSuperseded):
 			// The transaction has committed, so it must not be routed again.
 			if r, err = r.cfg.Successor(ctx); err == nil {
 				continue
 			}
-		case r.cfg.Stopper.Stopped():
-			return nil, r.cfg.Stopper.Cause()
+		case stopped != nil:
+			return nil, stopped
 		case f.Ended(): // compaction overtook the log; wait for the next feed
 			continue
 		}

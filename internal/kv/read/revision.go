@@ -103,6 +103,9 @@ func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, ns readSet, targe
 		if !timedOut(ctx, err) {
 			return 0, err
 		}
+		if r.cfg.Stopper.Stopped() { // see waitKnown
+			return 0, r.cfg.Stopper.Cause()
+		}
 		// A rebuilt clock may never reach a value from the previous epoch.
 		within := minClockRecheck
 		if r.cfg.Clock.Epoch() != epoch {

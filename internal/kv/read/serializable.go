@@ -29,7 +29,7 @@ func (r *Reader) serializableRevision(ctx context.Context, f *feed.Feed, req *pb
 	if req.Revision < r.cfg.Feeds.Compacted.Load() {
 		return 0, nil, WrapIfRequested(rpctypes.ErrGRPCCompacted, true)
 	}
-	return req.Revision, constant(known), ns.wait(ctx, f, req.Revision, r.cfg.Clock.Epoch())
+	return req.Revision, constant(known), r.waitKnown(ctx, f, ns, req.Revision)
 }
 
 func constant(rev int64) headerRevision {
@@ -40,7 +40,7 @@ func constant(rev int64) headerRevision {
 // call and is closed for ns.
 func (r *Reader) serialize(ctx context.Context, f *feed.Feed, ns readSet) (int64, error) {
 	at := r.cfg.Feeds.Known()
-	if err := ns.wait(ctx, f, at, r.cfg.Clock.Epoch()); err != nil {
+	if err := r.waitKnown(ctx, f, ns, at); err != nil {
 		return 0, err
 	}
 	return max(at, f.Log.Closed()), nil

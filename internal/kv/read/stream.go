@@ -89,7 +89,7 @@ func (s *stream) pin(ctx context.Context, f *feed.Feed) (err error) {
 	if s.req.Revision > 0 {
 		s.header = s.reader.startHeaderRevision(ctx, f, ns, s.req)
 	}
-	return ns.wait(ctx, f, s.at, s.reader.cfg.Clock.Epoch())
+	return s.reader.waitKnown(ctx, f, ns, s.at)
 }
 
 // run sends what has not been sent yet.
