@@ -46,13 +46,25 @@ type connections struct {
 
 	dialing sync.Mutex // serializes dial, so that it is called once for a member
 
-	mu       sync.Mutex
-	byNumber map[int]*connection // dialed or adopted; they take precedence
-	all      []*connection
+	mu    sync.Mutex
+	added map[memberID]*connection // dialed or adopted; they take precedence
+	all   []*connection
+}
+
+// memberID identifies a member. The number and the name are not enough: a move
+// that failed to begin has proposed them, and the next may give them to another
+// etcd.
+type memberID struct {
+	format.TopologyMember
+	etcd string // empty for the first members
+}
+
+func idOf(t format.TopologyRecord, m format.TopologyMember) memberID {
+	return memberID{m, t.State().EtcdIDs[m.Name]}
 }
 
 func newConnections(stopper *syncutil.Stopper, cfg Config) *connections {
-	c := &connections{stopper: stopper, dial: cfg.Dial, configured: map[string]*connection{}, byNumber: map[int]*connection{}}
+	c := &connections{stopper: stopper, dial: cfg.Dial, configured: map[string]*connection{}, added: map[memberID]*connection{}}
 	c.coordinator = c.of(cfg.Coordinator)
 	for _, m := range cfg.Members {
 		c.configured[m.Name] = c.of(m.Client)
@@ -74,20 +86,21 @@ func (c *connections) of(cli *clientv3.Client) *connection {
 	return conn
 }
 
-// adopt uses a client for the member with a number.
-func (c *connections) adopt(number int, cli *clientv3.Client, dialed bool) *connection {
+// adopt uses a client for a member.
+func (c *connections) adopt(id memberID, cli *clientv3.Client, dialed bool) *connection {
 	conn := c.of(cli)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	conn.dialed, c.byNumber[number] = conn.dialed || dialed, conn
+	conn.dialed, c.added[id] = conn.dialed || dialed, conn
 	return conn
 }
 
-// known returns the connection for a member, or nil if it would have to dial.
-func (c *connections) known(m format.TopologyMember) *connection {
+// known returns the connection for a member that t names, or nil if it would have
+// to dial.
+func (c *connections) known(t format.TopologyRecord, m format.TopologyMember) *connection {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if conn := c.byNumber[m.Number]; conn != nil {
+	if conn := c.added[idOf(t, m)]; conn != nil {
 		return conn
 	}
 	return c.configured[m.Name]
@@ -96,19 +109,19 @@ func (c *connections) known(m format.TopologyMember) *connection {
 // member returns the connection for a member that t names, and dials it if there
 // is none. Failing that, it returns an error of the kind ErrMissingMember.
 func (c *connections) member(ctx context.Context, t format.TopologyRecord, m format.TopologyMember) (*connection, error) {
-	if conn := c.known(m); conn != nil {
+	if conn := c.known(t, m); conn != nil {
 		return conn, nil
 	}
 	c.dialing.Lock()
 	defer c.dialing.Unlock()
-	if conn := c.known(m); conn != nil {
+	if conn := c.known(t, m); conn != nil {
 		return conn, nil
 	}
 	endpoints, err := t.State().Endpoints[m.Name], errors.New("no client for it, and no Config.Dial")
 	if c.dial != nil {
 		var cli *clientv3.Client
 		if cli, err = c.dial(ctx, m.Name, endpoints); err == nil && cli != nil {
-			return c.adopt(m.Number, cli, true), nil
+			return c.adopt(idOf(t, m), cli, true), nil
 		}
 		err = errors.Join(errors.New("no client from Config.Dial"), err)
 	}

@@ -62,7 +62,7 @@ func (e *Engine) describe() Description {
 	}
 	for _, m := range members {
 		d.Endpoints[m.Name] = slices.Clone(state.Endpoints[m.Name])
-		if conn := e.conns.known(m); conn != nil {
+		if conn := e.conns.known(e.record, m); conn != nil {
 			d.Endpoints[m.Name] = conn.endpoints()
 		}
 	}

@@ -71,7 +71,9 @@ func (h host) member(ctx context.Context, name string, conn *connection) *reshar
 	return m
 }
 
-func (h host) Adopt(number int, cli *clientv3.Client) { h.conns.adopt(number, cli, false) }
+func (h host) Adopt(t format.TopologyRecord, name string, cli *clientv3.Client) {
+	h.conns.adopt(idOf(t, format.TopologyMember{Number: t.NumberOf(name), Name: name}), cli, false)
+}
 
 func (h host) Unready(ctx context.Context, version int64) (unready []string, err error) {
 	if h.registration != nil && !h.registration.Settled() {

@@ -99,6 +99,8 @@ type Resharding struct {
 
 	// Endpoints has the endpoints of every member that the record names.
 	Endpoints map[string][]string `json:"endpoints"`
+	// EtcdIDs has the etcd cluster ID, in hex, of each of those that a move has added.
+	EtcdIDs map[string]string `json:"etcd_ids,omitempty"`
 	// Removed has the names of all members that have left. They are not reused.
 	Removed []string `json:"removed,omitempty"`
 	// Digests has the digests of all earlier layouts.

@@ -119,18 +119,11 @@ func finishPeriod(ctx context.Context, v *View, freeze *clock.Freeze, s step, me
 	all := slices.Collect(maps.Values(members))
 	b.revisions = map[int]int64{}
 	err = syncutil.FanOut(ctx, len(all), func(ctx context.Context, i int) error {
-		resp, err := all[i].read(ctx, &pb.RangeRequest{Key: []byte(format.KeyCompacted)})
-		if err != nil {
-			return err
-		}
-		if len(resp.Kvs) == 0 {
-			return &topology.Error{Kind: topology.ErrLostMember, Member: all[i].Name}
-		}
-		compacted, err := format.ParseNumber(resp.Kvs[0].Value)
+		compacted, rev, err := all[i].compacted(ctx)
 		mu.Lock()
 		defer mu.Unlock()
-		b.revisions[v.NumberOf(all[i].Name)], b.compacted = resp.Header.GetRevision(), max(b.compacted, compacted)
-		return wire.WithMember(all[i].Name, err)
+		b.revisions[v.NumberOf(all[i].Name)], b.compacted = rev, max(b.compacted, compacted)
+		return err
 	})
 	return b, err
 }

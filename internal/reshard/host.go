@@ -32,8 +32,9 @@ type Host interface {
 	Connect(ctx context.Context, t format.TopologyRecord, name string) (*Member, error)
 	// Wrap returns the member behind a client that the process does not use yet.
 	Wrap(ctx context.Context, name string, cli *clientv3.Client) *Member
-	// Adopt makes the process use that client for a member's number from now on.
-	Adopt(number int, cli *clientv3.Client)
+	// Adopt makes the process use that client for a member that t adds. It has no
+	// effect if t is never committed.
+	Adopt(t format.TopologyRecord, name string, cli *clientv3.Client)
 	// Unready describes the processes that have not reached all members of a
 	// version yet.
 	Unready(ctx context.Context, version int64) ([]string, error)
@@ -59,6 +60,8 @@ type Member struct {
 	Status    func(ctx context.Context) (*pb.StatusResponse, error)
 	// Alarms returns the member's alarms as errors.
 	Alarms func(ctx context.Context) error
+
+	etcdID uint64 // its etcd cluster ID; only preflight sets it
 }
 
 // Target is the layout that a caller asks for.

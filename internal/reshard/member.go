@@ -56,6 +56,20 @@ func (m *Member) revision(ctx context.Context) (int64, error) {
 	return resp.GetHeader().GetRevision(), err
 }
 
+// compacted returns the member's record of the compacted revision, and its own
+// current revision.
+func (m *Member) compacted(ctx context.Context) (compacted, rev int64, err error) {
+	resp, err := m.read(ctx, &pb.RangeRequest{Key: []byte(format.KeyCompacted)})
+	if err != nil {
+		return 0, 0, err
+	}
+	if len(resp.Kvs) == 0 {
+		return 0, 0, &topology.Error{Kind: topology.ErrLostMember, Member: m.Name}
+	}
+	compacted, err = format.ParseNumber(resp.Kvs[0].Value)
+	return compacted, resp.Header.GetRevision(), wire.WithMember(m.Name, err)
+}
+
 // get reads keys linearizably. An element is nil if its key is absent.
 func (m *Member) get(ctx context.Context, keys [][]byte, keysOnly bool) ([]*mvccpb.KeyValue, error) {
 	if len(keys) <= m.MaxTxnOps {

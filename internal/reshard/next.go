@@ -3,6 +3,7 @@ package reshard
 import (
 	"maps"
 	"slices"
+	"strconv"
 
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -34,11 +35,18 @@ func staged(t format.TopologyRecord, stage format.Stage, other *format.Layout) f
 	return t
 }
 
-// copying begins a move. It records the endpoints of the new members, and of
-// others that have none yet.
-func copying(t format.TopologyRecord, to format.Layout, endpoints map[string][]string) format.TopologyRecord {
+// copying begins a move. It records the endpoints and the etcd cluster IDs of the
+// new members, and the endpoints of others that have none yet.
+func copying(t format.TopologyRecord, to format.Layout, members map[string]*Member) format.TopologyRecord {
 	next := staged(t, format.StageCopying, &to)
-	next.Resharding.Endpoints = maps.Clone(endpoints)
+	next.Resharding.Endpoints, next.Resharding.EtcdIDs = map[string][]string{}, map[string]string{}
+	maps.Copy(next.Resharding.EtcdIDs, t.State().EtcdIDs)
+	for name, m := range members {
+		next.Resharding.Endpoints[name] = m.Endpoints
+		if t.Layout().Number(name) == 0 {
+			next.Resharding.EtcdIDs[name] = strconv.FormatUint(m.etcdID, 16)
+		}
+	}
 	for name, recorded := range t.State().Endpoints {
 		if to.Number(name) == t.Layout().Number(name) || to.Number(name) == 0 {
 			next.Resharding.Endpoints[name] = recorded
@@ -81,16 +89,19 @@ func aborting(t format.TopologyRecord) format.TopologyRecord {
 func finished(t format.TopologyRecord) format.TopologyRecord { return staged(t, "", nil) }
 
 // advanced makes next the version after t, which ends at a boundary. It drops
-// the periods that are compacted, and the endpoints that only those needed.
+// the periods that are compacted, and the members that only those name.
 func advanced(t, next format.TopologyRecord, b boundary) format.TopologyRecord {
 	old, state := t.State(), next.State()
 	past := append(slices.Clone(old.Past), format.PastPeriod{Period: old.Period, Layout: t.Layout(), Last: b.base, End: b.of(t.Layout())})
 	state.Past = slices.DeleteFunc(past, func(p format.PastPeriod) bool { return p.Last < b.compacted })
 	state.Version, state.First, state.Start, state.CompactedRevision = old.Version+1, b.base+1, b.of(next.Layout()), b.compacted
-	state.Endpoints = maps.Clone(state.Endpoints)
-	maps.DeleteFunc(state.Endpoints, func(name string, _ []string) bool {
-		return next.NumberOf(name) == 0 && !slices.ContainsFunc(state.Past, func(p format.PastPeriod) bool { return p.Layout.Number(name) != 0 })
-	})
+	state.Endpoints, state.EtcdIDs = maps.Clone(state.Endpoints), maps.Clone(state.EtcdIDs)
+	for name := range state.Endpoints {
+		if next.NumberOf(name) == 0 && !slices.ContainsFunc(state.Past, func(p format.PastPeriod) bool { return p.Layout.Number(name) != 0 }) {
+			delete(state.Endpoints, name)
+			delete(state.EtcdIDs, name)
+		}
+	}
 	next.Resharding = &state
 	return next
 }

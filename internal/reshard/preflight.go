@@ -24,6 +24,9 @@ const (
 	// spaceFactor is the space that a copy takes in a member's database, as a
 	// multiple of its size. bbolt fills its pages only partly.
 	spaceFactor = 2
+	// maxFirstRecord limits the topology record with which a move begins. The
+	// later ones are at most three times as large, and etcd accepts 1.5 MiB.
+	maxFirstRecord = 256 << 10
 )
 
 // proposal is a Target that is valid in itself.
@@ -90,13 +93,13 @@ func (m *Mover) rejoin(ctx context.Context, v *View, p proposal) error {
 		if err := persist.Do(ctx, func(ctx context.Context) error { return checkJoined(ctx, v, given) }); err != nil {
 			return err
 		}
-		m.Host.Adopt(v.NumberOf(name), cli)
+		m.Host.Adopt(v.TopologyRecord, name, cli)
 	}
 	return nil
 }
 
-// checkJoined accepts an etcd as a joining member if it is one already, or is
-// still empty.
+// checkJoined accepts an etcd as a joining member if it is one already, or is the
+// one with which the move began and still empty.
 func checkJoined(ctx context.Context, v *View, given *Member) error {
 	if t, err := topology.Read(ctx, given.Member, v.TopologyRecord, 0); err == nil && t.Version() >= v.Version() {
 		return nil
@@ -123,6 +126,10 @@ func (m *Mover) begin(ctx context.Context, v *View, p proposal) error {
 	if err != nil {
 		return err
 	}
+	next := copying(v.TopologyRecord, p.layout, members)
+	if err := checkSize(ctx, v, next, members[v.Home()]); err != nil {
+		return err
+	}
 	// Reading a sample is enough for the progress, but not to reject the move.
 	flows, err := m.survey(ctx, v, members, p.layout, sampled)
 	if err == nil && checkSpace(ctx, members, flows) != nil {
@@ -134,14 +141,24 @@ func (m *Mover) begin(ctx context.Context, v *View, p proposal) error {
 		return err
 	}
 	m.progress.expect(flows.moving())
-	endpoints := map[string][]string{}
-	for name, member := range members {
-		endpoints[name] = member.Endpoints
-		if v.Layout().Number(name) == 0 {
-			m.Host.Adopt(p.layout.Number(name), p.clients[name])
-		}
+	for _, name := range next.Joining() {
+		m.Host.Adopt(next, name, p.clients[name])
 	}
-	return m.commit(ctx, v, step{next: func(t format.TopologyRecord) format.TopologyRecord { return copying(t, p.layout, endpoints) }})
+	return m.commit(ctx, v, step{next: func(format.TopologyRecord) format.TopologyRecord { return next }})
+}
+
+// checkSize rejects a move whose topology records could outgrow a request. If the
+// home member accepted one and another cluster did not, no process could create
+// the next clock.
+func checkSize(ctx context.Context, v *View, next format.TopologyRecord, home *Member) error {
+	compacted, _, err := home.compacted(ctx)
+	if err != nil {
+		return err
+	}
+	if n := len(advanced(v.TopologyRecord, next, boundary{base: compacted, compacted: compacted}).Encode()); n > maxFirstRecord {
+		return invalid("", "the topology would take %d bytes, and the limit is %d: compact past the earlier moves, or use fewer or shorter rules", n, maxFirstRecord)
+	}
+	return nil
 }
 
 // preflight checks the members of the current layout and of the proposal, and
@@ -177,7 +194,7 @@ func (m *Mover) preflight(ctx context.Context, v *View, p proposal) (map[string]
 		if other, ok := clusters[id]; ok {
 			return nil, &topology.Error{Kind: topology.ErrSameCluster, Member: name, Got: fmt.Sprintf("%x, as %s: a new member must be an etcd of its own", id, other)}
 		}
-		clusters[id] = "member " + name
+		clusters[id], members[name].etcdID = "member "+name, id
 		if err := persist.Do(ctx, func(ctx context.Context) error { return checkMember(ctx, v, members[name]) }); err != nil {
 			return nil, err
 		}

@@ -1,12 +1,15 @@
 package topology
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -18,6 +21,7 @@ var anyKey = []byte{0}
 
 // candidate is what an etcd that is to join holds.
 type candidate struct {
+	etcdID   uint64
 	first    []byte // its lowest key, or nil if it is empty
 	stored   *mvccpb.KeyValue
 	topology format.TopologyRecord // parsed from stored, if that is not nil
@@ -28,6 +32,7 @@ func inspectCandidate(ctx context.Context, m Member) (c candidate, err error) {
 	if err != nil {
 		return c, wire.WithMember(m.Name, err)
 	}
+	c.etcdID = resp.Header.GetClusterId()
 	for _, kv := range resp.Responses[0].GetResponseRange().Kvs {
 		c.first = kv.Key
 	}
@@ -46,6 +51,16 @@ func (c candidate) abandoned(t format.TopologyRecord) bool {
 	number := c.topology.NumberOf(name)
 	return c.stored != nil && c.topology.ClusterID == t.ClusterID && c.topology.Version() < state.Version && slices.Contains(c.topology.Joining(), name) &&
 		t.Layout().Number(name) != number && !slices.Contains(state.Removed, name) && (state.Stage == format.StageAborting || t.NumberOf(name) != number)
+}
+
+// checkID rejects another etcd than the one with which t's move began. Processes
+// may have reached that one already, and would keep using it after the switch.
+func (c candidate) checkID(name string, t format.TopologyRecord) error {
+	if want := t.State().EtcdIDs[name]; slices.Contains(t.Joining(), name) && want != hex(c.etcdID) {
+		return &Error{Kind: ErrConfig, Member: name, Got: fmt.Sprintf(
+			"the move began with the etcd cluster %s, and this is %s: continue with that one, or abort the move first", want, hex(c.etcdID))}
+	}
+	return nil
 }
 
 // notEmpty returns the error for an etcd that cannot join as the named member.
@@ -67,14 +82,15 @@ func CheckJoining(ctx context.Context, m Member, t format.TopologyRecord) error 
 		return err
 	}
 	c, err := inspectCandidate(ctx, m)
-	if err != nil || c.first == nil || c.abandoned(t) {
+	if err = cmp.Or(err, c.checkID(m.Name, t)); err != nil || c.first == nil || c.abandoned(t) {
 		return err
 	}
 	return c.notEmpty(m.Name, t)
 }
 
-// Join gives a member of t.Joining its records, except those of slots. It writes
-// nothing if the member has them, and returns an *Error if it is not empty.
+// Join gives a member of t.Joining its records, except those of slots, and drops
+// its earlier history. It is idempotent, and returns an *Error if the etcd is not
+// empty, or not the one with which the move began.
 func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 	t.Member = m.Name
 	create := &pb.TxnRequest{Compare: []*pb.Compare{request.Absent(anyKey, anyKey)}, Success: []*pb.RequestOp{put([]byte(format.KeyTopology), t.Encode())}}
@@ -84,7 +100,7 @@ func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 	}
 	for {
 		c, err := inspectCandidate(ctx, m)
-		switch {
+		switch err = cmp.Or(err, c.checkID(m.Name, t)); {
 		case err != nil:
 			return err
 		case c.first == nil:
@@ -96,7 +112,7 @@ func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 		case c.topology.Version() > t.Version():
 			return &LaterVersionError{c.topology}
 		case c.topology.Member == m.Name && c.topology.Version() == t.Version():
-			return nil
+			return c.dropHistory(ctx, m)
 		default:
 			return c.notEmpty(m.Name, t)
 		}
@@ -104,6 +120,23 @@ func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 			return err
 		}
 	}
+}
+
+// dropHistory compacts what a member has held before it joined. Reads of the past
+// search all its revisions, and would take the stamps and keys of another meta
+// cluster for their own.
+func (c candidate) dropHistory(ctx context.Context, m Member) error {
+	const firstWrite = 2
+	if c.stored.CreateRevision == firstWrite {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+	defer cancel()
+	_, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: c.stored.CreateRevision})
+	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		return nil
+	}
+	return wire.WithMember(m.Name, err)
 }
 
 // Dismiss empties a member that was joining in a move that t has aborted. It
