@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 
 	"go.uber.org/zap"
 
@@ -52,9 +53,7 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 func (e *Engine) connect(ctx context.Context, t *format.TopologyRecord) (err error) {
 	e.clusters = map[string]*connection{}
 	if t == nil {
-		for name, conn := range e.conns.configured {
-			e.clusters[name] = conn
-		}
+		maps.Copy(e.clusters, e.conns.configured)
 	} else {
 		e.record = *t
 		for _, m := range t.Members {

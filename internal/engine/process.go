@@ -60,7 +60,7 @@ func Open(ctx context.Context, cfg Config) (*Process, error) {
 	p.publish(e)                                //nolint:contextcheck // its tasks outlive the call
 	p.following.Go(func() { p.followLayout() }) //nolint:contextcheck // the process outlives the call
 	if p.registration != nil {
-		p.stopper.Spawn(func() { p.registration.Run(p.stopper.Context()) })
+		p.stopper.Spawn(func() { p.registration.Run(p.stopper.Context()) }) //nolint:contextcheck // the process outlives the call
 	}
 	return p, nil
 }

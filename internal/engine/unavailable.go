@@ -58,7 +58,7 @@ func (p *Process) WatchWithTimeout(stream pb.Watch_WatchServer, version int64, m
 			}
 		}
 		for syncutil.Pause(ctx, timeoutPollInterval) == nil {
-			if err := p.Now().timedOut(s.ranges); err != nil {
+			if err := p.Now().timedOut(s.ranges); err != nil { //nolint:contextcheck // it does not wait
 				cancel(err)
 			}
 		}

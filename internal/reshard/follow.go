@@ -38,8 +38,8 @@ func follow(ctx context.Context, givers []*Member, routes router) (*follower, er
 	f := &follower{givers: givers, stopper: syncutil.NewStopper(ctx), moved: notify.NewNotifier(), changed: map[string]struct{}{}, reached: from}
 	for i, giver := range givers {
 		next := from[i] + 1
-		f.stopper.Spawn(func() {
-			err := giver.History.Watch(f.stopper.Context(), next, false, func(r mergedlog.MemberRevision) (bool, error) { //nolint:contextcheck // it derives from ctx
+		f.stopper.Spawn(func() { //nolint:contextcheck // the stopper's context derives from ctx
+			err := giver.History.Watch(f.stopper.Context(), next, false, func(r mergedlog.MemberRevision) (bool, error) {
 				return true, f.record(i, r, routes)
 			})
 			f.stopper.Stop(wire.WithMember(giver.Name, err))

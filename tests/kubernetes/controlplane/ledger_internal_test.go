@@ -8,9 +8,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-func pod(name, version, request string) *metav1.PartialObjectMetadata {
+func pod(version, request string) *metav1.PartialObjectMetadata {
 	return &metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{
-		Name: name, ResourceVersion: version, Annotations: map[string]string{requestAnnotation: request},
+		Name: "a", ResourceVersion: version, Annotations: map[string]string{requestAnnotation: request},
 	}}
 }
 
@@ -18,24 +18,24 @@ func TestLedgerAllowsOnlyWhatRequestsExplain(t *testing.T) {
 	failed := errors.New("failed")
 	states := map[string][]metav1.PartialObjectMetadata{
 		"absent":    nil,
-		"created":   {*pod("a", "1", "create")},
-		"updated":   {*pod("a", "2", "update")},
-		"rewritten": {*pod("a", "3", "create")},
+		"created":   {*pod("1", "create")},
+		"updated":   {*pod("2", "update")},
+		"rewritten": {*pod("3", "create")},
 	}
-	a := pod("a", "", "")
+	a := pod("", "")
 	for name, c := range map[string]struct {
 		then    func(*Ledger)
 		allowed []string
 	}{
 		"nothing":       {func(*Ledger) {}, []string{"created"}},
-		"update":        {func(l *Ledger) { l.wrote(Pods, a, pod("a", "2", ""), "update", nil) }, []string{"updated"}},
+		"update":        {func(l *Ledger) { l.wrote(Pods, a, pod("2", ""), "update", nil) }, []string{"updated"}},
 		"failed update": {func(l *Ledger) { l.wrote(Pods, a, nil, "update", failed) }, []string{"created", "updated"}},
 		"delete":        {func(l *Ledger) { l.deleted(Pods, a, nil) }, []string{"absent"}},
 		"failed delete": {func(l *Ledger) { l.deleted(Pods, a, failed) }, []string{"absent", "created", "rewritten"}},
-		"reused":        {func(l *Ledger) { l.wrote(Leases, a, pod("a", "1", ""), "create", nil) }, nil},
+		"reused":        {func(l *Ledger) { l.wrote(Leases, a, pod("1", ""), "create", nil) }, nil},
 	} {
 		var l Ledger
-		l.wrote(Pods, a, pod("a", "1", ""), "create", nil)
+		l.wrote(Pods, a, pod("1", ""), "create", nil)
 		c.then(&l)
 		var allowed []string
 		for state, list := range states {

@@ -128,7 +128,7 @@ type clientConn struct {
 func newClientConn(ctx context.Context, raw net.Conn) *clientConn {
 	c := &clientConn{Conn: raw}
 	c.open, c.closed = context.WithCancel(ctx)
-	context.AfterFunc(c.open, func() { _ = raw.Close() })
+	context.AfterFunc(c.open, func() { _ = raw.Close() }) //nolint:contextcheck // it derives from ctx
 	return c
 }
 

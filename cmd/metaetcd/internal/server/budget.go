@@ -133,7 +133,7 @@ type allowanceKey struct{}
 func (a *allowance) run(ctx context.Context, req any, handler grpc.UnaryHandler) (any, error) {
 	a.attempt, a.abort = context.WithCancel(context.WithValue(ctx, allowanceKey{}, a))
 	defer a.abort()
-	return handler(a.attempt, req)
+	return handler(a.attempt, req) //nolint:contextcheck // it derives from ctx
 }
 
 // LimitedClient returns the dial option with which the clients of the members

@@ -66,7 +66,7 @@ func (b *listBudget) recipientOf(ctx context.Context) (to recipient) {
 
 // hold takes over a list's share of the budget. It keeps as much as resp needs
 // until the client has received it, and returns the message for gRPC to send.
-func (b *listBudget) hold(ctx context.Context, resp proto.Message, share int64) proto.Message {
+func (b *listBudget) hold(ctx context.Context, resp proto.Message, share int64) proto.Message { //nolint:contextcheck // the delivery outlives the call
 	size, to := int64(proto.Size(resp)), b.recipientOf(ctx)
 	if size <= smallList || to.conn == nil {
 		b.release(share)

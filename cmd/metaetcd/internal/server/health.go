@@ -105,7 +105,7 @@ func (c *checks) checkClusters(ctx context.Context) error {
 	c.mu.Lock()
 	if c.running == nil || !c.at.IsZero() && time.Since(c.at) >= time.Second {
 		c.running, c.at = make(chan struct{}), time.Time{}
-		go c.refresh()
+		go c.refresh() //nolint:contextcheck // several callers share the check
 	}
 	running := c.running
 	c.mu.Unlock()

@@ -67,7 +67,7 @@ func (s *sniffer) isGRPCLibrary(maxStreams uint32) (bool, error) {
 		return false, err
 	}
 	if settings, ok := first.(*http2.SettingsFrame); !ok || settings.ForeachSetting(isDefault) != nil {
-		return false, nil
+		return false, nil //nolint:nilerr // other settings mean another client
 	}
 	// gRPC sends no request before it has the server's settings.
 	if err := frames.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: maxStreams}); err != nil {
