@@ -85,10 +85,10 @@ func (b *bootstrap) check(*http.Request) error {
 	return nil
 }
 
-// KubeAPIServerHooks returns the names of kube-apiserver's post-start hooks
+// APIServerHooks returns the names of kube-apiserver's post-start hooks
 // that end the process if they cannot reach their resources in time. Pass them
 // to [Store.DeferPostStartHooks].
-func KubeAPIServerHooks() []string {
+func APIServerHooks() []string {
 	return []string{
 		"rbac/bootstrap-roles",
 		"scheduling/bootstrap-system-priority-classes",

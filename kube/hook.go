@@ -19,8 +19,9 @@ import (
 var newETCD3Client func(storagebackend.TransportConfig) (*kubernetes.Client, error)
 
 // Hook points to the function with which k8s.io/apiserver creates its etcd
-// clients. That variable is not exported, so the default reaches it through
-// go:linkname. A fork that exports it sets Hook before it opens a store.
+// clients. That variable is not exported, so the default reaches it through a
+// linkname directive. A fork that exports it sets Hook before it opens a
+// store.
 var Hook = &newETCD3Client
 
 // ErrNoHook is returned if k8s.io/apiserver does not use the function that

@@ -102,7 +102,7 @@ func serve(ctx context.Context, opts options.CompletedOptions, store *kube.Store
 	if opts.InformerName, err = cache.NewInformerName("kube-apiserver"); err != nil {
 		return err
 	}
-	config, err := app.NewConfig(opts) //nolint:contextcheck // it takes no context
+	config, err := app.NewConfig(opts)
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func serve(ctx context.Context, opts options.CompletedOptions, store *kube.Store
 	if err != nil {
 		return err
 	}
-	if err := store.DeferPostStartHooks(chain.GenericAPIServer, kube.KubeAPIServerHooks()...); err != nil {
+	if err := store.DeferPostStartHooks(chain.GenericAPIServer, kube.APIServerHooks()...); err != nil { //nolint:contextcheck // hooks get their own
 		return err
 	}
 	prepared, err := chain.PrepareRun()

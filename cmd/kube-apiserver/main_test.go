@@ -33,7 +33,7 @@ func TestServesAndReleasesTheClock(t *testing.T) {
 	cluster := newCluster(t)
 	p := launch(t, configFlag(t, cluster))
 	p.await(t, "/readyz")
-	for _, hook := range kube.KubeAPIServerHooks() {
+	for _, hook := range kube.APIServerHooks() {
 		p.await(t, "/readyz/poststarthook/"+hook) // it still has this name
 	}
 
