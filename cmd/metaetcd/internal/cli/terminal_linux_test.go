@@ -85,3 +85,14 @@ func TestProgressEndsWithItsCount(t *testing.T) {
 		require.Equal(t, c.file, inFile(t, report))
 	}
 }
+
+func TestStepsHaveABarEachOnATerminal(t *testing.T) {
+	shown := onTerminal(t, func(w io.Writer) {
+		steps := cli.NewSteps(w, "keys")
+		steps.Update("copying", 0, 4)
+		steps.Update("copying", 1, 4)
+		steps.Update("purging", 0, 4)
+		steps.Complete()
+	})
+	require.Regexp(t, `\rcopying: 1 of 4 keys, \w+ left \[.*\] 25.00% *\n.*\rpurging: 4 of 4 keys \[.*\] 100.00% *\n$`, shown)
+}

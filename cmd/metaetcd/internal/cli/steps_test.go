@@ -1,0 +1,44 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+)
+
+// The time left counts only the work of this run.
+func TestStepsPrintTheTimeLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		steps := cli.NewSteps(&out, "keys")
+		for done := int64(500); done <= 620; done += 10 {
+			steps.Update("copying", done, 1000)
+			time.Sleep(time.Second)
+		}
+		steps.Update("purging", 0, 7)
+		steps.Complete()
+		steps.End()
+		require.Equal(t, `copying: 500 of 1000 keys
+copying: 600 of 1000 keys, 40s left
+copying: 620 of 1000 keys, 41s left
+purging: 0 of 7 keys
+purging: 7 of 7 keys
+`, out.String())
+	})
+}
+
+func TestRate(t *testing.T) {
+	for text, want := range map[string]cli.Rate{"0": 0, "4096": 4096, "500k": 500e3, "20MB": 20e6, "20 mb/s": 20e6, "1.5MiB": 3 << 19, "1Gi": 1 << 30} {
+		var r cli.Rate
+		require.NoError(t, r.Set(text), text)
+		require.Equal(t, want, r, text)
+	}
+	for _, text := range []string{"", "fast", "-1MB", "20", "0.5", "1,5MB", "20Mbit", "20MB/min", "10EB", "1e400"} {
+		require.Error(t, new(cli.Rate).Set(text), text)
+	}
+}
