@@ -26,6 +26,7 @@ type Clusters struct {
 	Members     []metaetcd.Member // sorted by name; as configured until Follow
 
 	listed  []metaetcd.Member // the configured members, sorted by name
+	dialer  configfile.Dialer
 	dialed  *configfile.Clusters
 	file    *configfile.File
 	timeout time.Duration
@@ -51,7 +52,7 @@ func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
 		return nil, err
 	}
 	c := &Clusters{Coordinator: dialed.Config.Coordinator, Members: slices.Clone(dialed.Config.Members), dialed: dialed, file: file, timeout: f.timeout}
-	c.added = map[string]*clientv3.Client{}
+	c.dialer, c.added = dialer, map[string]*clientv3.Client{}
 	if c.Members[0].Name == "" {
 		if err := c.readNames(ctx); err != nil {
 			return nil, errors.Join(err, c.Close())

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -18,9 +19,15 @@ import (
 // configuration is that of an earlier layout. One member is enough. It returns
 // ErrNoMetaCluster if all configured members respond and none has a record.
 func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) {
+	return c.topology(ctx, 0)
+}
+
+// topology is Topology. Unless coordinator is 0, it ignores members whose record
+// has another cluster ID for the coordinator.
+func (c *Clusters) topology(ctx context.Context, coordinator uint64) (format.TopologyRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	t, err := c.anyTopology(ctx)
+	t, err := c.anyTopology(ctx, coordinator)
 	if err != nil {
 		return t, err
 	}
@@ -29,7 +36,7 @@ func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) 
 
 // anyTopology returns the record of the first configured member that responds
 // with one or, if they are slow to, the coordinator's copy.
-func (c *Clusters) anyTopology(ctx context.Context) (format.TopologyRecord, error) {
+func (c *Clusters) anyTopology(ctx context.Context, coordinator uint64) (format.TopologyRecord, error) {
 	type result struct {
 		topology format.TopologyRecord
 		err      error
@@ -39,6 +46,9 @@ func (c *Clusters) anyTopology(ctx context.Context) (format.TopologyRecord, erro
 		go func() {
 			var a result
 			a.topology, a.err = topologyOf(ctx, m)
+			if a.err == nil && coordinator != 0 && a.topology.CoordinatorID != coordinator {
+				a.err = ErrNoMetaCluster
+			}
 			results <- a
 		}()
 	}
@@ -58,7 +68,22 @@ func (c *Clusters) anyTopology(ctx context.Context) (format.TopologyRecord, erro
 			none = a.err
 		}
 	}
+	if errors.Is(none, ErrNoMetaCluster) {
+		return c.afterAllLeft(ctx)
+	}
 	return format.TopologyRecord{}, none
+}
+
+// afterAllLeft returns the coordinator's copy if it shows that the configured
+// members are empty because they have left. Otherwise it returns ErrNoMetaCluster.
+func (c *Clusters) afterAllLeft(ctx context.Context) (format.TopologyRecord, error) {
+	ctx, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	t, err := c.coordinatorCopy(ctx)
+	if err != nil || slices.ContainsFunc(c.listed, func(m metaetcd.Member) bool { return !slices.Contains(t.State().Removed, m.Name) }) {
+		return format.TopologyRecord{}, ErrNoMetaCluster
+	}
+	return t, nil
 }
 
 func topologyOf(ctx context.Context, m metaetcd.Member) (format.TopologyRecord, error) {

@@ -2,6 +2,7 @@ package connect
 
 import (
 	"context"
+	"net"
 	"testing"
 	"time"
 
@@ -18,7 +19,10 @@ import (
 // Topology waits for members that refuse connections, however soon their client
 // gives up, so that a server can start before its members.
 func TestTopologyWaitsForMembers(t *testing.T) {
-	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{"http://127.0.0.1:1"}, MaxUnaryRetries: 1, Logger: zap.NewNop()})
+	port, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	require.NoError(t, port.Close())
+	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{"http://" + port.Addr().String()}, MaxUnaryRetries: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	defer func() { _ = cli.Close() }()
 	c := &Clusters{Coordinator: cli, listed: []metaetcd.Member{{Name: "ash", Client: cli}}, timeout: 500 * time.Millisecond}

@@ -68,6 +68,7 @@ func (l *memberList) Set(text string) error {
 
 var (
 	spacedEquals = regexp.MustCompile(`\s*=\s*`)
+	plainName    = regexp.MustCompile(`^[^=:/@,\s]+$`)
 	// userinfo matches a URL with a password, which may contain any separator.
 	userinfo = regexp.MustCompile(`(?s)(^|[=,\s])(https?://|[^=,\s/:]*:[^/]).*@`)
 )

@@ -1,0 +1,106 @@
+package connect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// This file serves the commands that change the members. Their configuration may
+// list candidates: etcd clusters that are not members yet.
+
+// ParseMember parses NAME=URL[,URL…], or a NAME without endpoints.
+func ParseMember(text string) (configfile.Member, error) {
+	if plainName.MatchString(text) {
+		return configfile.Member{Name: text}, nil
+	}
+	members, err := (&memberList{text}).parse()
+	switch {
+	case errors.Is(err, configfile.ErrCredentialsInURL):
+		return configfile.Member{}, cli.Usagef("%w", err)
+	case err != nil || len(members) == 0:
+		return configfile.Member{}, cli.Usagef("want NAME=URL[,URL…], as in cedar=http://10.0.0.3:2379")
+	case len(members) > 1:
+		return configfile.Member{}, cli.Usagef("want one member; `metaetcd reshard --to FILE` adds several in one move")
+	}
+	return members[0], nil
+}
+
+// DefaultTo makes file the configuration, unless the flags name one or the
+// members.
+func (f *Flags) DefaultTo(file *configfile.File) {
+	if f.path == "" && len(f.members) == 0 && len(f.unnamed) == 0 {
+		f.file = file
+	}
+}
+
+// Listed returns the configuration's entry for a member, or one without endpoints.
+func (c *Clusters) Listed(name string) configfile.Member {
+	if i := slices.Index(c.file.Names(), name); i >= 0 {
+		return c.file.Members[i]
+	}
+	return configfile.Member{Name: name}
+}
+
+// DialCluster creates a client that Close closes. Credentials that to lacks come
+// from defaults, and then from the configuration.
+func (c *Clusters) DialCluster(ctx context.Context, to configfile.Cluster, defaults configfile.Credentials) (*clientv3.Client, error) {
+	if err := to.Resolve(defaults.Or(c.file.Credentials)); err != nil {
+		return nil, cli.Usagef("%w", err)
+	}
+	client, err := c.dialer.Dial(ctx, to)
+	if err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.added[fmt.Sprint(len(c.added))] = client // Client's keys have an =
+	return client, nil
+}
+
+// ClusterID returns the ID of the etcd cluster that client leads to.
+func (c *Clusters) ClusterID(ctx context.Context, client *clientv3.Client) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	kv := wire.KV(client)
+	resp, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
+		return kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
+	})
+	return resp.GetHeader().GetClusterId(), err
+}
+
+// OmitCandidates drops the members from the configuration that the meta cluster
+// has never had, so that Open accepts it. It needs the coordinator, because a
+// candidate may belong to another meta cluster.
+func (c *Clusters) OmitCandidates(ctx context.Context) error {
+	id, err := c.ClusterID(ctx, c.Coordinator)
+	if err != nil {
+		return wire.WithMember("", err)
+	}
+	t, err := c.topology(ctx, id)
+	if errors.Is(err, ErrNoMetaCluster) {
+		return nil // Open tells empty members from a wrong coordinator.
+	}
+	if err != nil {
+		return err
+	}
+	c.listed = slices.DeleteFunc(slices.Clone(c.listed), func(m metaetcd.Member) bool {
+		return t.NumberOf(m.Name) == 0 && !slices.Contains(t.State().Removed, m.Name)
+	})
+	if len(c.listed) == 0 {
+		c.listed, err = c.MembersOf(ctx, t, t.Layout().Names())
+	}
+	c.Members = c.listed
+	return err
+}
