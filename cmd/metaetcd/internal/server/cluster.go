@@ -26,7 +26,7 @@ func (s *clusterServer) MemberList(ctx context.Context, _ *pb.MemberListRequest)
 }
 
 var errMembers = status.Error(codes.Unimplemented,
-	"metaetcd: this is a meta cluster: its members are fixed, and servers like this one need not be added; each member's own servers are managed on that member")
+	"metaetcd: this is a meta cluster: change its members with `metaetcd member`; servers like this one need not be added, and each member's own servers are managed on that member")
 
 // MemberAdd implements pb.ClusterServer.
 func (*clusterServer) MemberAdd(context.Context, *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {

@@ -31,6 +31,11 @@ type maintenanceServer struct {
 	defragmenting chan struct{} // semaphore that allows one Defragment at a time
 }
 
+// current returns the coordinator and the members of the layout in force.
+func (s *maintenanceServer) current() []survey.Cluster {
+	return survey.Clusters(s.clusters[0].Client, s.meta.MemberClients())
+}
+
 // surveyTimeout limits each status request, so that an unavailable cluster does
 // not block the report on the others.
 const surveyTimeout = 3 * time.Second
@@ -40,14 +45,15 @@ const surveyTimeout = 3 * time.Second
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	asking, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	servers := survey.Servers(asking, s.clusters)
+	clusters := s.current()
+	servers := survey.Servers(asking, clusters)
 	h := s.headers.now(ctx)
 	resp := &pb.StatusResponse{
 		Header: h, Version: version.Version, StorageVersion: version.Cluster(version.Version) + ".0",
 		Leader: h.MemberId, RaftTerm: h.RaftTerm, RaftIndex: uint64(h.Revision), RaftAppliedIndex: uint64(h.Revision),
 		DowngradeInfo: &pb.DowngradeInfo{},
 	}
-	for _, c := range s.clusters {
+	for _, c := range clusters {
 		var largest pb.StatusResponse
 		for _, server := range servers {
 			switch {
@@ -81,7 +87,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	if r.Action == pb.AlarmRequest_ACTIVATE {
 		return nil, status.Error(codes.Unimplemented, "metaetcd: alarms are raised by the members themselves")
 	}
-	for _, c := range s.clusters {
+	for _, c := range s.current() {
 		alarms, err := c.Client.AlarmList(ctx)
 		if err != nil {
 			return nil, clusterError(c, err)
@@ -112,7 +118,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	case <-ctx.Done():
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
-	for _, c := range s.clusters {
+	for _, c := range s.current() {
 		for _, endpoint := range c.Client.Endpoints() {
 			begin := time.Now()
 			_, err := c.Client.Defragment(ctx, endpoint)
