@@ -9,6 +9,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
@@ -22,6 +23,7 @@ func commands() []*cobra.Command {
 		serve.Command(),
 		status.Command(),
 		member.Command(),
+		reshard.Command(),
 		placement.Command(),
 		importer.Command(),
 		snapshot.Command(),

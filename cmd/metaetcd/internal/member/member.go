@@ -13,13 +13,14 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
 // Command returns `metaetcd member` and its subcommands.
 func Command() *cobra.Command {
-	cmd := &cobra.Command{Use: "member", Short: "Inspect the members of a meta cluster"}
-	cmd.AddCommand(listCommand())
+	cmd := &cobra.Command{Use: "member", Short: "List, add and remove the members of a meta cluster"}
+	cmd.AddCommand(listCommand(), reshard.AddCommand(), reshard.RemoveCommand())
 	return cmd
 }
 
@@ -27,7 +28,7 @@ func listCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List the members: number, name, slots, endpoints",
-		Long: `List the recorded members with their configured endpoints.
+		Long: `List the members of the current layout with their endpoints. ` + "`metaetcd reshard status`" + ` also shows joining and retired ones.
 
 The exit code is 1 if an endpoint belongs to another cluster than the configuration says. Only one member needs to be available;
 the endpoints that cannot be verified get a warning.`,

@@ -19,15 +19,19 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Status is the command's output.
 type Status struct {
 	Meta    *Meta    `json:"meta,omitempty"` // nil if it cannot be opened
 	Servers []Server `json:"servers"`
+
+	Topology *reshard.Topology `json:"topology,omitempty"` // nil like Meta
 }
 
 // Meta describes the meta cluster as a new process sees it.
@@ -35,7 +39,7 @@ type Meta struct {
 	ID       string `json:"id"`
 	Revision int64  `json:"revision"` // the closed revision
 	Behind   int64  `json:"behind"`   // highest stamp seen, minus Revision
-	Epoch    int64  `json:"epoch"`    // 1 plus the number of clock rebuilds
+	Epoch    int64  `json:"epoch"`    // rises with each clock rebuild, and in moves
 	Clock    string `json:"clock"`    // "held" or "shared"
 	Leases   int64  `json:"leases"`
 	Segments int    `json:"segments"`
@@ -73,6 +77,8 @@ func Command() *cobra.Command {
 database, slots of its member, alarms. Some versions of etcd show version,
 leader and sizes only to the role root; other users see ? in their place.
 
+Then come the running processes and, if the layout has ever changed, the members' states and the move under way.
+
 A server's state is up, down, unauthenticated (it needs another --user) or tls-error (check the certificates and the URL's scheme).
 
 The exit code is 1 if a server is in another state than up or has an alarm, or if the meta cluster cannot be opened.`,
@@ -101,11 +107,10 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w io.Wr
 
 // collect fills in as much of s as it can, and returns the problems it finds.
 func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error {
-	asking, cancel := context.WithTimeout(ctx, clusters.Timeout())
-	defer cancel()
+	servers, topology, err := ask(ctx, clusters)
 	var problems []error
 	coordinatorUp := false
-	for _, server := range survey.Servers(asking, survey.Clusters(clusters.Coordinator, clusters.Members)) {
+	for _, server := range servers {
 		one := Server{Cluster: server.Name(), Endpoint: server.Endpoint, Up: server.Err == nil || server.Denied != "", Denied: server.Denied}
 		if server.Err == nil {
 			coordinatorUp = coordinatorUp || server.Member == ""
@@ -123,12 +128,49 @@ func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error 
 	if !coordinatorUp { // opening needs the coordinator, but not every member
 		return errors.Join(problems...)
 	}
-	return errors.Join(append(problems, survey.Advise(s.open(ctx, clusters)))...)
+	if err == nil {
+		err = s.open(ctx, clusters, topology)
+	}
+	return errors.Join(append(problems, survey.Advise(err))...)
 }
 
-// open opens the meta cluster and fills in s.Meta.
-func (s *Status) open(ctx context.Context, clusters *connect.Clusters) error {
-	topology, err := clusters.Topology(ctx)
+// ask queries the servers of the coordinator, and of the current and joining
+// members. If it cannot read the topology, it returns the configured servers
+// along with the error.
+func ask(ctx context.Context, clusters *connect.Clusters) ([]survey.Server, format.TopologyRecord, error) {
+	serversOf := func(ctx context.Context, members []metaetcd.Member) []survey.Server {
+		ctx, cancel := context.WithTimeout(ctx, clusters.Timeout())
+		defer cancel()
+		return survey.Servers(ctx, survey.Clusters(clusters.Coordinator, members))
+	}
+	// The two queries run together, because each can make the other pointless:
+	// the configured members may have left, or all servers may deny access.
+	both, cancel := context.WithCancel(ctx)
+	defer cancel()
+	configured := make(chan []survey.Server, 1)
+	go func() {
+		servers := serversOf(both, clusters.Members)
+		if !slices.ContainsFunc(servers, func(s survey.Server) bool { return s.Err == nil }) {
+			cancel()
+		}
+		configured <- servers
+	}()
+	t, err := clusters.Topology(both)
+	if err != nil || t.Resharding == nil {
+		return <-configured, t, err
+	}
+	members, err := clusters.MembersOf(ctx, t, append(t.Layout().Names(), t.Joining()...))
+	if err != nil {
+		return <-configured, t, err
+	}
+	cancel()
+	<-configured
+	return serversOf(ctx, members), t, nil
+}
+
+// open opens the meta cluster and fills in s.Meta and s.Topology.
+func (s *Status) open(ctx context.Context, clusters *connect.Clusters, topology format.TopologyRecord) error {
+	processes, err := reshard.Processes(ctx, clusters)
 	if err != nil {
 		return err
 	}
@@ -166,7 +208,13 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters) error {
 		server := &s.Servers[i]
 		server.Slots, server.Behind = slots[server.Cluster], values["metaetcd_member_behind_stamps "+server.Cluster]
 	}
-	return nil
+	ctx, cancel := context.WithTimeout(ctx, clusters.Timeout())
+	defer cancel()
+	t, err := meta.Topology(ctx)
+	if err == nil {
+		s.Topology = reshard.Describe(t, processes)
+	}
+	return err
 }
 
 // gather returns a client's gauges, keyed by metric name followed by any label
@@ -217,5 +265,11 @@ func (s *Status) tables() []cli.Table {
 			[]string{fmt.Sprint(server.Slots), fmt.Sprint(server.Behind), strings.Join(server.Errors, "; ")},
 		))
 	}
-	return append(all, servers)
+	all = append(all, servers)
+	if t := s.Topology; t != nil && t.Version > 1 {
+		all = append(all, t.Tables()...)
+	} else if t != nil {
+		all = append(all, t.ProcessTables()...)
+	}
+	return all
 }

@@ -1,0 +1,34 @@
+package reshard
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+func TestWaitingIsReportedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		p := newProgress(&out)
+		p.update(metaetcd.Progress{Phase: metaetcd.PhaseVerifying, Keys: 3, TotalKeys: 9})
+		for range 60 {
+			p.update(metaetcd.Progress{Phase: metaetcd.PhaseSwitching, WaitingFor: []string{"process 7"}})
+			time.Sleep(time.Second)
+		}
+		require.Regexp(t, `^2/3 verifying: 3 of 9 keys\n2/3 verifying: 9 of 9 keys\nthe switch waits for process 7\nA process .* restart it.*\n$`, out.String())
+	})
+}
+
+func TestIsLocal(t *testing.T) {
+	for _, endpoint := range []string{"http://127.0.0.2:2379", "https://LocalHost:2379", "http://[::1]:2379", "http://0.0.0.0:2379", "unix:///run/ash", "unixs:ash:1"} {
+		require.True(t, isLocal(endpoint), endpoint)
+	}
+	for _, endpoint := range []string{"http://10.0.0.1:2379", "https://ash:2379", "http://unix:2379"} {
+		require.False(t, isLocal(endpoint), endpoint)
+	}
+}
