@@ -9,7 +9,7 @@ import (
 // Member is one etcd cluster that stores part of the keyspace.
 type Member struct {
 	// Name identifies the member, also in errors and metrics. It is recorded
-	// when the meta cluster is created, and checked each time it is opened.
+	// when the member joins, and checked each time the meta cluster is opened.
 	Name string
 	// Client is an etcd client for the cluster. metaetcd never closes it.
 	Client *clientv3.Client

@@ -22,7 +22,7 @@ type Rule struct {
 }
 
 // parseRule requires a value for every key, because a rule that loses its
-// prefix or its members is still valid, and cannot be changed once recorded.
+// prefix or its members is still valid, and only a move can correct it.
 func (f *File) parseRule(e entry) error {
 	r := Rule{Position: at(e.key)}
 	err := e.decode(fields{
