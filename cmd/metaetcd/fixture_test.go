@@ -46,7 +46,7 @@ type outcome struct {
 func call(t *testing.T, args ...string) outcome {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
-	code := run(t.Context(), args, &stdout, &stderr)
+	code := run(bounded(t), args, &stdout, &stderr)
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
