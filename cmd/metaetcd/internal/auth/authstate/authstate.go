@@ -25,6 +25,9 @@ type State struct {
 	// TokenKey signs simple tokens. It comes from NewTokenKey, and is required
 	// if Enabled is set.
 	TokenKey []byte
+	// MinTokenRevision is the auth revision of the last password change or
+	// deletion of a user. Older JWTs are rejected. It may be 0.
+	MinTokenRevision uint64
 }
 
 const tokenKeyBytes = 32
@@ -46,6 +49,7 @@ const (
 	fieldTokenKey
 	fieldUser
 	fieldRole
+	fieldMinTokenRevision
 )
 
 var errDamaged = errors.New("the stored users and roles are damaged")
@@ -61,6 +65,9 @@ func (s *State) Encode() ([]byte, error) {
 	b = protowire.AppendVarint(protowire.AppendTag(b, fieldEnabled, protowire.VarintType), protowire.EncodeBool(s.Enabled))
 	b = protowire.AppendVarint(protowire.AppendTag(b, fieldRevision, protowire.VarintType), s.Revision)
 	b = protowire.AppendBytes(protowire.AppendTag(b, fieldTokenKey, protowire.BytesType), s.TokenKey)
+	if s.MinTokenRevision > 0 {
+		b = protowire.AppendVarint(protowire.AppendTag(b, fieldMinTokenRevision, protowire.VarintType), s.MinTokenRevision)
+	}
 	b, err := appendMessages(b, fieldUser, sorted.Users)
 	if err != nil {
 		return nil, err
@@ -111,6 +118,8 @@ func (s *State) setField(field protowire.Number, kind protowire.Type, value []by
 		s.Enabled = protowire.DecodeBool(number)
 	case field == fieldRevision && kind == protowire.VarintType:
 		s.Revision = number
+	case field == fieldMinTokenRevision && kind == protowire.VarintType:
+		s.MinTokenRevision = number
 	case field == fieldTokenKey && kind == protowire.BytesType:
 		s.TokenKey = append([]byte(nil), content...)
 	case field == fieldUser && kind == protowire.BytesType:

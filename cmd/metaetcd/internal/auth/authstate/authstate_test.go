@@ -14,7 +14,7 @@ import (
 
 var (
 	tokenKey = strings.Repeat("k", 32)
-	golden   = "\x01\x08\x01\x10\x07\x1a\x20" + tokenKey +
+	golden   = "\x01\x08\x01\x10\x07\x1a\x20" + tokenKey + "\x30\x05" +
 		"\x22\x09\x0a\x03ann\x22\x02\x08\x01" +
 		"\x22\x12\x0a\x04root\x12\x04hash\x1a\x04root" +
 		"\x2a\x0d\x0a\x01r\x12\x08\x08\x02\x12\x01a\x1a\x01b"
@@ -22,7 +22,7 @@ var (
 
 func TestTheStoredFormatIsFixed(t *testing.T) {
 	encoded, err := (&authstate.State{
-		Enabled: true, Revision: 7, TokenKey: []byte(tokenKey),
+		Enabled: true, Revision: 7, TokenKey: []byte(tokenKey), MinTokenRevision: 5,
 		Users: []*authpb.User{
 			{Name: []byte("root"), Password: []byte("hash"), Roles: []string{"root"}},
 			{Name: []byte("ann"), Options: &authpb.UserAddOptions{NoPassword: true}},
@@ -46,7 +46,7 @@ func TestDecodeRejectsWhatItDoesNotUnderstand(t *testing.T) {
 		"empty":          {"", "damaged"},
 		"newer version":  {"\x02" + golden[1:], "format 2"},
 		"truncated":      {golden[:len(golden)-1], "damaged"},
-		"unknown field":  {golden + "\x30\x01", "damaged"},
+		"unknown field":  {golden + "\x38\x01", "damaged"},
 		"wrong type":     {golden + "\x0a\x00", "damaged"},
 		"invalid user":   {golden + "\x22\x01\x0a", "damaged"},
 		"duplicate user": {golden + "\x22\x05\x0a\x03ann", `"ann" exists twice`},
