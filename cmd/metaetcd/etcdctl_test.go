@@ -169,7 +169,6 @@ func unsupported(t *testing.T, ctl etcdctl) {
 		"move-leader 1":                               "a meta cluster has no leader",
 		"downgrade validate 3.6":                      "a meta cluster cannot be downgraded as a whole",
 		"member add x --peer-urls=http://127.0.0.1:1": "change its members with",
-		"auth enable":                                 "a meta cluster has no users",
 	} {
 		out, err := ctl.try("", strings.Fields(args)...)
 		require.Error(t, err, args)

@@ -18,7 +18,7 @@ var sharedFlags = strings.Fields(`
 	name listen-client-urls listen-client-http-urls listen-metrics-urls advertise-client-urls socket-reuse-port socket-reuse-address
 	cert-file key-file client-cert-auth trusted-ca-file client-crl-file client-cert-allowed-hostname tls-min-version tls-max-version cipher-suites
 	max-request-bytes max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout
-	cors host-whitelist enable-grpc-gateway enable-pprof metrics
+	auth-token auth-token-ttl bcrypt-cost cors host-whitelist enable-grpc-gateway enable-pprof metrics
 	log-level log-format log-outputs enable-log-rotation log-rotation-config-json
 	enable-distributed-tracing distributed-tracing-address distributed-tracing-service-name distributed-tracing-instance-id
 	distributed-tracing-sampling-rate`)
@@ -49,7 +49,7 @@ var otherFlags = []struct{ names, switches, reason string }{
 		reason: "belongs on the etcd servers of the members and the coordinator: metaetcd serve has no peers, and finds its clusters by --coordinator and --member",
 	},
 	{
-		names:  "auth-token auth-token-ttl bcrypt-cost max-txn-ops watch-progress-notify-interval auto-compaction-mode auto-compaction-retention",
+		names:  "max-txn-ops watch-progress-notify-interval auto-compaction-mode auto-compaction-retention",
 		reason: "belongs on the etcd servers of the members and the coordinator",
 	},
 	{switches: "auto-tls", reason: "is not supported: give --cert-file and --key-file"},

@@ -87,6 +87,14 @@ func (s *stub) register(r grpc.ServiceRegistrar) {
 	pb.RegisterWatchServer(r, s)
 }
 
+func uncheckedUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	return handler(ctx, req)
+}
+
+func uncheckedStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	return handler(srv, ss)
+}
+
 func parse(t *testing.T, args ...string) *Options {
 	t.Helper()
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
@@ -111,7 +119,7 @@ func start(t *testing.T, s *stub, args ...string) running {
 	require.NoError(t, err)
 	cfg := Config{Metrics: prometheus.NewRegistry(), Logger: zap.NewNop()}
 	c := &checks{ctx: t.Context(), alive: healthy, coordinator: healthy, clusters: healthy}
-	f, err := o.serve(t.Context(), ports, cfg, services{s.register, monitoring(c, cfg.Metrics, cfg.Logger)})
+	f, err := o.serve(t.Context(), ports, cfg, services{s.register, uncheckedUnary, uncheckedStream, monitoring(c, cfg.Metrics, cfg.Logger)})
 	require.NoError(t, err)
 	var once sync.Once
 	r := running{ports, func(ctx context.Context) { once.Do(func() { f.stop(ctx) }) }}

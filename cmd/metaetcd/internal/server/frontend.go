@@ -40,7 +40,9 @@ type frontend struct {
 // services is what a frontend serves.
 type services struct {
 	register   func(grpc.ServiceRegistrar)
-	monitoring http.Handler // /metrics and the health endpoints
+	unary      grpc.UnaryServerInterceptor  // checks permissions
+	stream     grpc.StreamServerInterceptor // checks permissions
+	monitoring http.Handler                 // /metrics and the health endpoints
 }
 
 // serve starts a frontend. If it succeeds, the frontend owns the ports.
@@ -61,7 +63,7 @@ func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what serv
 	}
 	f.running, f.drain = context.WithCancel(ctx)
 	f.open, f.close = context.WithCancel(ctx)
-	f.newGRPCServers(o, cfg, lists, what.register)
+	f.newGRPCServers(o, cfg, lists, what)
 	// Serve returns only when stop has closed these listeners.
 	f.serving.Go(func() { _ = f.direct.Serve(f.grpcConns) })
 	f.serving.Go(func() { _ = f.behindHTTP.Serve(inside) })
@@ -84,22 +86,22 @@ func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what serv
 	return f, nil
 }
 
-func (f *frontend) newGRPCServers(o *Options, cfg Config, lists *listBudget, register func(grpc.ServiceRegistrar)) {
+func (f *frontend) newGRPCServers(o *Options, cfg Config, lists *listBudget, what services) {
 	var detail []grpcprom.ServerMetricsOption
 	if o.metrics == "extensive" {
 		detail = append(detail, grpcprom.WithServerHandlingTimeHistogram())
 	}
 	metrics, limiter, endings := grpcprom.NewServerMetrics(detail...), newLimits(o), drainer{f.running}
 	opts := append(o.grpc(), grpc.ForceServerCodecV2(newCodec()),
-		grpc.ChainUnaryInterceptor(metrics.UnaryServerInterceptor(), limiter.unary, endings.unary, lists.unary),
-		grpc.ChainStreamInterceptor(metrics.StreamServerInterceptor(), limiter.stream, paceStream, endings.stream))
+		grpc.ChainUnaryInterceptor(metrics.UnaryServerInterceptor(), limiter.unary, endings.unary, what.unary, lists.unary),
+		grpc.ChainStreamInterceptor(metrics.StreamServerInterceptor(), limiter.stream, paceStream, endings.stream, what.stream))
 	if cfg.Tracing != nil {
 		opts = append(opts, grpc.StatsHandler(otelgrpc.NewServerHandler(traceOptions(cfg.Tracing)...)))
 	}
 	f.behindHTTP = grpc.NewServer(opts...)
 	f.direct = grpc.NewServer(append(opts, grpc.MaxConcurrentStreams(o.maxStreams), grpc.Creds(handshaken{insecure.NewCredentials()}))...)
-	register(f.direct)
-	register(f.behindHTTP)
+	what.register(f.direct)
+	what.register(f.behindHTTP)
 	metrics.InitializeMetrics(f.direct)
 	cfg.Metrics.MustRegister(metrics)
 }

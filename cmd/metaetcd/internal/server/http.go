@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"expvar"
 	"fmt"
+	"maps"
 	"math"
 	"net/http"
 	"strings"
@@ -36,24 +37,29 @@ func (o *Options) httpServer(handler http.Handler, lg *zap.Logger) *http.Server 
 	}
 }
 
-// endpoints returns the handler of all HTTP requests to a client URL.
-func (o *Options) endpoints(gateway, monitoring http.Handler) http.Handler {
-	mux := http.NewServeMux()
-	mux.Handle("/", monitoring)
-	mux.HandleFunc("GET /version", serveVersion)
-	mux.HandleFunc("GET /debug/vars", serveVars)
+// routes returns the handlers of a client URL by their patterns. As in etcd, only
+// the gateway's calls need a login.
+func (o *Options) routes(gateway, monitoring http.Handler) map[string]http.Handler {
+	routes := map[string]http.Handler{"/": monitoring, "GET /version": http.HandlerFunc(serveVersion), "GET /debug/vars": http.HandlerFunc(serveVars)}
 	if o.gateway {
-		mux.Handle("/v3/", gateway)
-		mux.HandleFunc("/v3beta/", func(w http.ResponseWriter, r *http.Request) {
+		routes["/v3/"] = gateway
+		routes["/v3beta/"] = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			r = r.Clone(r.Context())
 			r.URL.Path = strings.Replace(r.URL.Path, "/v3beta/", "/v3/", 1)
 			gateway.ServeHTTP(w, r)
 		})
 	}
 	if o.pprof {
-		for path, handler := range debugutil.PProfHandlers() {
-			mux.Handle(path, handler)
-		}
+		maps.Copy(routes, debugutil.PProfHandlers())
+	}
+	return routes
+}
+
+// endpoints returns the handler of all HTTP requests to a client URL.
+func (o *Options) endpoints(gateway, monitoring http.Handler) http.Handler {
+	mux := http.NewServeMux()
+	for pattern, handler := range o.routes(gateway, monitoring) {
+		mux.Handle(pattern, handler)
 	}
 	access := &etcdserver.AccessController{HostWhitelist: setOf(o.hosts)}
 	withCORS := embed.WrapCORS(setOf(o.cors), mux)

@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
@@ -23,6 +24,8 @@ type Options struct {
 	listenMetrics []string
 	advertise     []string
 	socket        transport.SocketOpts
+
+	auth *auth.Options
 
 	tls          transport.TLSInfo
 	minTLS       string
@@ -51,7 +54,7 @@ type Options struct {
 
 // AddFlags adds the server's flags.
 func AddFlags(fs *pflag.FlagSet) *Options {
-	o := &Options{}
+	o := &Options{auth: auth.AddFlags(fs)}
 	host, _ := os.Hostname()
 	fs.StringVar(&o.name, "name", host, "name of this server in the list of members")
 	fs.StringSliceVar(&o.listen, "listen-client-urls", []string{"http://127.0.0.1:2379"}, "`URLs` to listen on for clients, comma-separated: http, https, unix or unixs")
@@ -64,8 +67,8 @@ func AddFlags(fs *pflag.FlagSet) *Options {
 
 	fs.StringVar(&o.tls.CertFile, "cert-file", "", "`file` with the server's certificate, for https:// and unixs://; reloaded when it changes")
 	fs.StringVar(&o.tls.KeyFile, "key-file", "", "`file` with the key of --cert-file")
-	fs.BoolVar(&o.tls.ClientCertAuth, "client-cert-auth", false, "require client certificates, verified with --trusted-ca-file")
-	fs.StringVar(&o.tls.TrustedCAFile, "trusted-ca-file", "", "`file` with the CA certificates to verify clients; implies --client-cert-auth")
+	fs.BoolVar(&o.tls.ClientCertAuth, "client-cert-auth", false, "require client certificates, verified with --trusted-ca-file, and take their common names as users")
+	fs.StringVar(&o.tls.TrustedCAFile, "trusted-ca-file", "", "`file` with the CA certificates to verify clients, which then need a certificate")
 	fs.StringVar(&o.tls.CRLFile, "client-crl-file", "", "`file` with the revoked client certificates")
 	fs.StringSliceVar(&o.tls.AllowedHostnames, "client-cert-allowed-hostname", nil, "host `names` of which a client's certificate must have one")
 	fs.StringVar(&o.minTLS, "tls-min-version", "TLS1.2", "oldest TLS `version` for clients: TLS1.2 or TLS1.3")
@@ -119,7 +122,7 @@ func (o *Options) check() error {
 	case o.metrics != "basic" && o.metrics != "extensive":
 		return cli.Usagef("--metrics %q: want basic or extensive", o.metrics)
 	}
-	return nil
+	return o.auth.Check()
 }
 
 const (

@@ -27,7 +27,9 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/authstore"
 )
 
 // Config holds the dependencies of a Server.
@@ -45,6 +47,7 @@ type Config struct {
 type Server struct {
 	frontend   *frontend
 	health     *health.Server
+	auth       *auth.Service
 	own        *clientv3.Client // the meta cluster, for the lock and election services
 	monitoring sync.WaitGroup
 	failed     chan error
@@ -68,11 +71,20 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		return nil, err
 	}
 	cfg.Meta.Install(s.own) //nolint:contextcheck // what is installed lives as long as the server
+	s.auth, err = o.auth.New(ctx, auth.Config{
+		Storage: authstore.Of(cfg.Meta), LeaseKeys: s.leaseKeys, Header: headers.now, CertificateLogin: o.tls.ClientCertAuth, Logger: cfg.Logger,
+	})
+	if err != nil {
+		return nil, err
+	}
 	s.frontend, err = o.serve(ctx, ports, cfg, services{
 		register:   s.registrar(cfg, headers, o.name, ports.URLs()),
+		unary:      s.auth.Unary,
+		stream:     s.auth.Stream,
 		monitoring: monitoring(s.checks(cfg), cfg.Metrics, cfg.Logger),
 	})
 	if err != nil {
+		s.auth.Close()
 		return nil, err
 	}
 	s.monitoring.Go(func() { //nolint:contextcheck // it lives as long as the server
@@ -81,6 +93,14 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		}
 	})
 	return s, nil
+}
+
+func (s *Server) leaseKeys(ctx context.Context, id int64) ([][]byte, error) {
+	resp, err := s.own.TimeToLive(ctx, clientv3.LeaseID(id), clientv3.WithAttachedKeys())
+	if err != nil {
+		return nil, err
+	}
+	return resp.Keys, nil
 }
 
 const monitorInterval = 2 * time.Second
@@ -113,7 +133,7 @@ func (s *Server) registrar(cfg Config, headers *headers, name string, urls []str
 		cfg.Meta.Register(r)
 		pb.RegisterClusterServer(r, &clusterServer{headers: headers, name: name, urls: urls})
 		pb.RegisterMaintenanceServer(r, maintenance)
-		pb.RegisterAuthServer(r, &authServer{headers: headers})
+		pb.RegisterAuthServer(r, s.auth)
 		v3lockpb.RegisterLockServer(r, v3lock.NewLockServer(s.own))
 		v3electionpb.RegisterElectionServer(r, v3election.NewElectionServer(s.own))
 		grpc_health_v1.RegisterHealthServer(r, s.health)
@@ -145,6 +165,7 @@ func (s *Server) Failed() <-chan error { return s.failed }
 func (s *Server) Stop(ctx context.Context) {
 	s.health.Shutdown() // sends health-checking clients elsewhere
 	s.frontend.stop(ctx)
+	s.auth.Close()
 	_ = s.own.Close()
 	s.monitoring.Wait()
 }
