@@ -1,6 +1,6 @@
-// Command etcdsuite runs etcd's integration tests of KV, Watch, Lease and the
-// recipes on a plain etcd and on a meta cluster, and prints how many pass on
-// each. It fails if a result differs from suite/expectations.txt.
+// Command etcdsuite runs etcd's integration tests of KV, Watch, Lease, Auth and
+// the recipes on a plain etcd and on a meta cluster, and prints how many pass
+// on each. It fails if a result differs from suite/expectations.txt.
 //
 //	make etcdsuite
 //	go run . -side meta -run 'TestLease' integration/clientv3/lease

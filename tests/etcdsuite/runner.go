@@ -37,7 +37,10 @@ func (r *runner) run(ctx context.Context, meta bool) error {
 	}
 	name := "plain etcd"
 	if meta {
-		name = "meta cluster of 3 members"
+		name = "meta cluster"
+		if err := side.Serve(ctx, r.served(tests)); err != nil {
+			return err
+		}
 	}
 	counts, wrong := map[string]int{}, 0
 	for pending, attempt := tests, 1; len(pending) > 0; attempt++ {
@@ -93,6 +96,17 @@ func (r *runner) chosen(side *suite.Side) ([]suite.Test, error) {
 		return nil, errors.New("no test has such a name")
 	}
 	return chosen, nil
+}
+
+// served returns those of the tests that need `metaetcd serve`.
+func (r *runner) served(tests []suite.Test) map[suite.Test]bool {
+	served := map[suite.Test]bool{}
+	for _, test := range tests {
+		if len(r.expected.Of(suite.Served, test)) > 0 {
+			served[test] = true
+		}
+	}
+	return served
 }
 
 // judge returns a test's unexpected results. A plain etcd must pass every test.

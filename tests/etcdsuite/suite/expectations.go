@@ -13,6 +13,9 @@ const (
 	// Out excludes tests that do not apply to a meta cluster. The name is a
 	// regular expression that must match the whole test name.
 	Out = "out"
+	// Served marks tests that run against `metaetcd serve` instead of the
+	// library. The name is a regular expression, as for Out.
+	Served = "served"
 	// Differs is a test, or a subtest, that fails on a meta cluster.
 	Differs = "differs"
 	// Flaky is a test that sometimes fails on a plain etcd too. It is retried.
@@ -25,7 +28,7 @@ var expectationsText string
 // Expectation is the expected result of a test, with its reason.
 type Expectation struct {
 	Kind   string
-	Test   Test // for Out, the name is a regular expression
+	Test   Test // for Out and Served, the name is a regular expression
 	Reason string
 }
 
@@ -50,7 +53,7 @@ func parse(text string) (Expectations, error) {
 			return nil, fmt.Errorf("expectations: want a kind, a package and a test, a colon and a reason: %q", line)
 		}
 		switch fields[0] {
-		case Out:
+		case Out, Served:
 			if _, err := regexp.Compile(fields[2]); err != nil {
 				return nil, fmt.Errorf("expectations: %q: %w", line, err)
 			}
@@ -90,7 +93,7 @@ func (es Expectations) Concerned(packages []string, tests []Test) ([]Test, error
 // matches reports whether the expectation applies to the named test function or
 // one of its subtests.
 func (e Expectation) matches(function string) bool {
-	if e.Kind == Out {
+	if e.Kind == Out || e.Kind == Served {
 		return regexp.MustCompile("^(" + e.Test.Name + ")$").MatchString(function)
 	}
 	return topLevel(e.Test.Name) == function

@@ -16,7 +16,9 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/metaetcd/metaetcd/tests/etcdsuite/harness"
 	"github.com/metaetcd/metaetcd/tests/etcdsuite/tree"
+	"github.com/metaetcd/metaetcd/tests/internal/served"
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
@@ -50,6 +52,9 @@ type Side struct {
 	binaries string
 	toJSON   string // path of the test2json tool
 	Tests    []Test // including the excluded tests
+
+	served   map[Test]bool // the tests that run against `metaetcd serve`
+	metaetcd string        // path of that command
 }
 
 // Build makes the packages' test binaries. Close removes them.
@@ -87,6 +92,14 @@ func Build(ctx context.Context, packages []string, meta, race bool) (_ *Side, er
 	return s, nil
 }
 
+// Serve makes tests run against `metaetcd serve`, which it builds.
+func (s *Side) Serve(ctx context.Context, tests map[Test]bool) (err error) {
+	if s.served = tests; len(tests) > 0 {
+		s.metaetcd, err = served.Build(ctx, s.binaries)
+	}
+	return err
+}
+
 // Close removes the files that Build created.
 func (s *Side) Close() {
 	_ = os.RemoveAll(s.binaries)
@@ -119,6 +132,9 @@ func (s *Side) command(ctx context.Context, pkg string, args ...string) *exec.Cm
 // leak or a crash, even if the test function passed.
 func (s *Side) Run(ctx context.Context, test Test) (*upstream.Outcomes, error) {
 	cmd := s.command(ctx, test.Package, "-test.v=test2json", "-test.run=^"+test.Name+"$", "-test.timeout="+testTimeout)
+	if s.served[test] {
+		cmd.Env = append(cmd.Environ(), harness.BinaryVariable+"="+s.metaetcd)
+	}
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	failed := cmd.Run()

@@ -35,6 +35,7 @@ var edits = []edit{
 	{framework + "cluster.go", "\t\t\tMetrics:                     c.Cfg.Metrics,\n\t\t})\n\treturn m\n", "\t\t\tMetrics:                     c.Cfg.Metrics,\n\t\t})\n\tregister(m, c.front)\n\treturn m\n"},
 	{framework + "cluster.go", "m.ServerClient = v3client.New(m.Server)\n", "m.ServerClient = v3client.New(m.Server)\n\t\tinstallAt(m.ServerClient, m.GRPCURL)\n"},
 	{framework + "cluster.go", "\tvar wg sync.WaitGroup\n\twg.Add(len(c.Members))\n", "\tc.stopMeta(t)\n\tvar wg sync.WaitGroup\n\twg.Add(len(c.Members))\n"},
+	{framework + "cluster.go", "func (m *Member) Restart(t testutil.TB) error {\n", "func (m *Member) Restart(t testutil.TB) error {\n\tif s := serverOf(m); s != nil {\n\t\treturn s.Restart()\n\t}\n"},
 	{framework + "testing.go", "return clientv3.New(cfg)\n", "return newClientV3(cfg)\n"},
 }
 
