@@ -1,7 +1,7 @@
-// Command serve compares three setups: a plain etcd, a meta cluster through the
-// library, and a meta cluster through `metaetcd serve`. Each setup has its own
-// servers, each server runs in its own process, and the setups are measured in
-// turn.
+// Command serve compares a plain etcd, a meta cluster through the library, and a
+// meta cluster through `metaetcd serve` without and with authentication. Each
+// setup has its own servers, each server runs in its own process, and the
+// setups are measured in turn.
 //
 //	make bench-serve
 //	make bench-serve SERVE='-run "put|get" -rounds 9 -round 2s'
@@ -31,6 +31,8 @@ type options struct {
 	rounds  int
 	round   time.Duration
 	layout  rig.Layout
+
+	authToken, other string
 }
 
 func main() { rig.Main(nil, compare) }
@@ -44,6 +46,8 @@ func parse(args []string) (o *options, err error) {
 	fs.DurationVar(&o.round, "round", time.Second, "length of a round")
 	fs.StringVar(&o.layout.Dir, "dir", "", "where members and the plain etcd keep their data (default: the system's temporary directory)")
 	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinators keep their data")
+	fs.StringVar(&o.authToken, "auth-token", "simple", "--auth-token of the server with authentication")
+	fs.StringVar(&o.other, "other", "", "another metaetcd binary to compare, such as an earlier release")
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
@@ -55,12 +59,13 @@ func parse(args []string) (o *options, err error) {
 }
 
 const (
+	prefix    = "/bench/"
 	keyCount  = 10_000
 	listSize  = 1_000
 	valueSize = 256
 )
 
-func key(i int) string { return fmt.Sprintf("/bench/%06d", i) }
+func key(i int) string { return fmt.Sprintf("%s%06d", prefix, i) }
 
 var rows = []struct {
 	name    string
@@ -90,7 +95,7 @@ func list(ctx context.Context, kv clientv3.KV) error {
 	return err
 }
 
-const format = "%-26s  %-14s %8s %9s %9s %9s %11s\n"
+const format = "%-26s  %-14s %8s %9s %9s %9s %11s %9s\n"
 
 func compare(ctx context.Context, args []string) (err error) {
 	o, err := parse(args)
@@ -111,7 +116,7 @@ func compare(ctx context.Context, args []string) (err error) {
 		}
 	}
 	fmt.Printf("%d processors, %s, %d members, %d-byte values, %d rounds of %s\n\n", runtime.NumCPU(), runtime.Version(), o.members, valueSize, o.rounds, o.round)
-	fmt.Printf(format, "", "", "per s", "p50", "p99", "to plain", "to library")
+	fmt.Printf(format, "", "", "per s", "p50", "p99", "to plain", "to library", "to serve")
 	for _, row := range rows {
 		if !o.run.MatchString(row.name) {
 			continue
@@ -123,7 +128,7 @@ func compare(ctx context.Context, args []string) (err error) {
 		name := row.name
 		for i, w := range setups {
 			fmt.Printf(format, name, w.name, fmt.Sprintf("%.0f", median(results[i], (*load.Result).Rate)),
-				latency(results[i], 0.5), latency(results[i], 0.99), ratio(results[i], results[0]), ratio(results[i], results[1]))
+				latency(results[i], 0.5), latency(results[i], 0.99), ratio(results[i], results[0]), ratio(results[i], results[1]), ratio(results[i], results[2]))
 			name = ""
 		}
 	}

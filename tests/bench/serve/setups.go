@@ -1,21 +1,15 @@
 package main
 
 import (
-	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
-	"syscall"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
-	"github.com/metaetcd/metaetcd/tests/internal/upstream"
+	"github.com/metaetcd/metaetcd/tests/internal/served"
 )
 
 // setup is one of the compared configurations.
@@ -25,7 +19,8 @@ type setup struct {
 }
 
 // open starts all servers and returns the setups in the order plain etcd,
-// library, `metaetcd serve`. The caller must call stop even after an error.
+// library, `metaetcd serve`, and its variants. The caller must call stop even
+// after an error.
 func (o *options) open(ctx context.Context) (setups []setup, stop func() error, err error) {
 	var ends []func() error
 	stop = func() error {
@@ -57,70 +52,76 @@ func (o *options) open(ctx context.Context) (setups []setup, stop func() error, 
 		ends = append(ends, side.Close)
 		setups = append(setups, setup{name, side.KV})
 	}
-	behind, err := start(o.layout.Meta(o.members))
-	if err != nil {
-		return nil, stop, err
-	}
-	url, end, err := serve(ctx, behind.Target)
-	if err != nil {
-		return nil, stop, err
-	}
-	ends = append(ends, end)
-	cli, err := rig.Dial(ctx, url)
-	if err != nil {
-		return nil, stop, err
-	}
-	ends = append(ends, cli.Close)
-	return append(setups, setup{"metaetcd serve", cli}), stop, nil
-}
-
-// serve builds the metaetcd command, starts it in front of a meta cluster and
-// waits until it is serving.
-func serve(ctx context.Context, behind rig.Target) (url string, stop func() error, err error) {
 	dir, err := os.MkdirTemp("", "metaetcd-serve-")
 	if err != nil {
-		return "", nil, err
+		return nil, stop, err
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.RemoveAll(dir))
-		}
-	}()
-	binary := filepath.Join(dir, "metaetcd")
-	if _, err := upstream.Go(ctx, "", nil, "build", "-o", binary, "github.com/metaetcd/metaetcd/cmd/metaetcd"); err != nil {
-		return "", nil, err
-	}
-	args := []string{"serve", "--listen-client-urls=http://127.0.0.1:0", "--coordinator=http://" + behind.Coordinator}
-	for _, m := range behind.Members {
-		args = append(args, "--member="+m.Name+"=http://"+m.Endpoint)
-	}
-	cmd := exec.CommandContext(ctx, binary, args...)
-	logs, err := cmd.StderrPipe()
+	ends = append(ends, func() error { return os.RemoveAll(dir) })
+	binary, err := served.Build(ctx, dir)
 	if err != nil {
-		return "", nil, err
+		return nil, stop, err
 	}
-	if err := cmd.Start(); err != nil {
-		return "", nil, err
+	servers := []server{{"metaetcd serve", binary, false}, {"serve, auth on", binary, true}}
+	if o.other != "" {
+		servers = append(servers, server{"other binary", o.other, false})
 	}
-	lines := bufio.NewScanner(logs)
-	for lines.Scan() {
-		var line struct {
-			Msg  string
-			URLs []string
+	for _, s := range servers {
+		behind, err := start(o.layout.Meta(o.members))
+		if err != nil {
+			return nil, stop, err
 		}
-		if json.Unmarshal(lines.Bytes(), &line) == nil && line.Msg == "serving" {
-			read := make(chan struct{})
-			go func() {
-				defer close(read)
-				for lines.Scan() {
-				}
-			}()
-			return line.URLs[0], func() error {
-				stopped := cmd.Process.Signal(syscall.SIGTERM)
-				<-read
-				return errors.Join(stopped, cmd.Wait(), os.RemoveAll(dir))
-			}, nil
+		process, err := served.Start(ctx, s.binary, o.flags(s, behind.Target)...)
+		if err != nil {
+			return nil, stop, err
 		}
+		ends = append(ends, process.Stop)
+		cli, err := s.dial(ctx, process.URL)
+		if err != nil {
+			return nil, stop, err
+		}
+		ends = append(ends, cli.Close)
+		setups = append(setups, setup{s.name, cli})
 	}
-	return "", nil, fmt.Errorf("metaetcd serve ended: %w: %s", cmd.Wait(), lines.Text())
+	return setups, stop, nil
 }
+
+// server is a setup with `metaetcd serve`.
+type server struct {
+	name, binary string
+	auth         bool
+}
+
+func (o *options) flags(s server, behind rig.Target) []string {
+	flags := []string{"--listen-client-urls=http://127.0.0.1:0", "--coordinator=http://" + behind.Coordinator}
+	for _, m := range behind.Members {
+		flags = append(flags, "--member="+m.Name+"=http://"+m.Endpoint)
+	}
+	if s.auth {
+		flags = append(flags, "--auth-token="+o.authToken)
+	}
+	return flags
+}
+
+// dial returns a client of the server. With auth, it enables authentication and
+// logs in as a user who may use only the benchmark's keys.
+func (s server) dial(ctx context.Context, url string) (*clientv3.Client, error) {
+	cli, err := rig.Dial(ctx, url)
+	if err != nil || !s.auth {
+		return cli, err
+	}
+	defer cli.Close()
+	const user, password = "bench", "secret"
+	if err := errors.Join(
+		errOf(cli.UserAdd(ctx, "root", password)), errOf(cli.UserGrantRole(ctx, "root", "root")),
+		errOf(cli.UserAdd(ctx, user, password)), errOf(cli.RoleAdd(ctx, user)), errOf(cli.UserGrantRole(ctx, user, user)),
+		errOf(cli.RoleGrantPermission(ctx, user, prefix, clientv3.GetPrefixRangeEnd(prefix), clientv3.PermissionType(clientv3.PermReadWrite))),
+		errOf(cli.AuthEnable(ctx)),
+	); err != nil {
+		return nil, err
+	}
+	cfg := rig.ClientConfig(url)
+	cfg.Username, cfg.Password = user, password
+	return clientv3.New(cfg)
+}
+
+func errOf[R any](_ R, err error) error { return err }
