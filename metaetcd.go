@@ -309,7 +309,7 @@ func (c *Client) Install(cli *clientv3.Client) {
 // Register registers the meta cluster's KV, Watch and Lease services with a
 // gRPC server, for clients in other processes and languages. Errors are etcd's
 // own, as with [Client.Install]. Call Register before the server starts, and
-// close c after it has stopped.
+// close c after it has stopped. The services check no users or roles.
 func (c *Client) Register(s grpc.ServiceRegistrar) {
 	pb.RegisterKVServer(s, c.kvs)
 	pb.RegisterWatchServer(s, c.watches)
