@@ -16,15 +16,14 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// TestLimits overloads a server by cutting off its member, so that requests
-// pile up.
+// TestLimits overloads a server by cutting off a member, so that lists pile up.
 func TestLimits(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")
 	}
 	t.Parallel()
 	const maxRequests = 4
-	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
+	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	server := startServing(t, append([]string{
 		"serve", "--listen-client-urls=http://127.0.0.1:0", "--max-request-bytes=4096", "--max-concurrent-requests=4", "--max-queued-requests=0",
 		"--max-concurrent-streams=6",
@@ -39,9 +38,9 @@ func TestLimits(t *testing.T) {
 	var waiting sync.WaitGroup
 	for range maxRequests {
 		waiting.Go(func() {
-			_, err := cli.Put(t.Context(), "/waits", "")
+			_, err := cli.Get(t.Context(), "/", clientv3.WithPrefix())
 			for err == rpctypes.ErrTooManyRequests { //nolint:errorlint // as users compare it
-				_, err = cli.Put(t.Context(), "/waits", "")
+				_, err = cli.Get(t.Context(), "/", clientv3.WithPrefix())
 			}
 			require.NoError(t, err)
 		})
