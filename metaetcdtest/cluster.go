@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -132,7 +133,7 @@ func (c *Cluster) config(t testing.TB, via func(*Node) []grpc.DialOption) metaet
 		Canary:      c.logs.canary(),
 		Dial: func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 			for _, n := range c.Nodes() {
-				if slices.Equal(n.Endpoints(), m.Endpoints) {
+				if slices.EqualFunc(n.Endpoints(), m.Endpoints, func(own, given string) bool { return own == strings.TrimPrefix(given, "http://") }) {
 					return n.newClient(via(n)...)
 				}
 			}

@@ -100,6 +100,7 @@ func TestMoveWithTheCommands(t *testing.T) {
 
 	// The switch waits for a process that cannot reach the new member. The same
 	// command continues the move.
+	cluster.Client(t) // this one follows
 	cfg := cluster.Config()
 	cfg.Dial = nil
 	lagging, err := metaetcd.New(bounded(t), cfg)
