@@ -22,7 +22,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
 type command struct {
@@ -123,7 +122,7 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 		len(names), strings.Join(ports.URLs(), ", "))
 	served = true
 	return serve.Serve(ctx, c.server, ports, server.Config{
-		Meta: meta, Clusters: survey.Clusters(etcds.coordinator, etcds.members), Metrics: registry, Logger: lg,
+		Meta: meta, Clusters: serve.Clusters(etcds.coordinator, meta), Metrics: registry, Logger: lg,
 	})
 }
 

@@ -49,7 +49,7 @@ func TestAuth(t *testing.T) {
 	require.NoError(t, err)
 	clusters := cluster.Config()
 	s, err := o.New(t.Context(), ports, Config{
-		Meta: cluster.Client(t), Clusters: survey.Clusters(clusters.Coordinator, clusters.Members), Metrics: prometheus.NewRegistry(), Logger: zap.NewNop(),
+		Meta: cluster.Client(t), Clusters: func() []survey.Cluster { return survey.Clusters(clusters.Coordinator, clusters.Members) }, Metrics: prometheus.NewRegistry(), Logger: zap.NewNop(),
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { s.Stop(t.Context()) })

@@ -31,7 +31,7 @@ import (
 // size. Two such lists take turns, and smaller ones can run beside either.
 type listBudget struct {
 	total   int64
-	members int64
+	members func() int // a move changes their number
 	logger  *zap.Logger
 
 	bytes    *semaphore.Weighted
@@ -44,8 +44,8 @@ type listBudget struct {
 // --max-concurrent-requests limits the number of such lists.
 const smallList = 256 << 10
 
-func newListBudget(total int64, members int, lg *zap.Logger) *listBudget {
-	return &listBudget{total: total, members: int64(max(members, 1)), logger: lg, bytes: semaphore.NewWeighted(total)}
+func newListBudget(total int64, members func() int, lg *zap.Logger) *listBudget {
+	return &listBudget{total: total, members: members, logger: lg, bytes: semaphore.NewWeighted(total)}
 }
 
 func (b *listBudget) maxShare() int64 { return b.total - b.total/4 }
@@ -156,7 +156,8 @@ func limitRead(ctx context.Context, method string, req, reply any, cc *grpc.Clie
 		}
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
-	err := within(a.bytes / a.budget.members)
+	members := int64(max(a.budget.members(), 1))
+	err := within(a.bytes / members)
 	if m, ok := reply.(proto.Message); ok && err == nil {
 		if read := a.read.Add(int64(proto.Size(m))); read > a.bytes {
 			a.exceeded(read)
@@ -167,8 +168,8 @@ func limitRead(ctx context.Context, method string, req, reply any, cc *grpc.Clie
 	if !discarded {
 		return err
 	}
-	a.exceeded((size + size/8) * a.budget.members) // the other members hold about as much
-	if ctx.Err() == nil {                          // the call belongs to work that outlives the list
+	a.exceeded((size + size/8) * members) // the other members hold about as much
+	if ctx.Err() == nil {                 // the call belongs to work that outlives the list
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
 	return status.FromContextError(ctx.Err()).Err()

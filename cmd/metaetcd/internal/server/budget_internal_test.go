@@ -118,7 +118,7 @@ func TestOnlyReadsAreRepeated(t *testing.T) {
 
 func TestStalledClientIsDisconnectedOnlyIfOthersWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newListBudget(100, 1, zap.NewNop())
+		b := newListBudget(100, func() int { return 1 }, zap.NewNop())
 		raw, _ := net.Pipe()
 		conn := newClientConn(t.Context(), raw)
 		require.NoError(t, b.take(t.Context(), 75))

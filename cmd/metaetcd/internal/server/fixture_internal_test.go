@@ -24,6 +24,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -117,7 +119,7 @@ func start(t *testing.T, s *stub, args ...string) running {
 	o := parse(t, args...)
 	ports, err := o.Listen()
 	require.NoError(t, err)
-	cfg := Config{Metrics: prometheus.NewRegistry(), Logger: zap.NewNop()}
+	cfg := Config{Clusters: func() []survey.Cluster { return nil }, Metrics: prometheus.NewRegistry(), Logger: zap.NewNop()}
 	c := &checks{ctx: t.Context(), alive: healthy, coordinator: healthy, clusters: healthy}
 	f, err := o.serve(t.Context(), ports, cfg, services{s.register, uncheckedUnary, uncheckedStream, monitoring(c, cfg.Metrics, cfg.Logger)})
 	require.NoError(t, err)

@@ -56,7 +56,7 @@ func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what serv
 	if err != nil {
 		return nil, err
 	}
-	lists := newListBudget(o.responseBudget, len(cfg.Clusters)-1, cfg.Logger)
+	lists := newListBudget(o.responseBudget, func() int { return len(cfg.Clusters()) - 1 }, cfg.Logger)
 	api, err := newGateway(ctx, f.gateway, o.maxJSONBytes(), lists)
 	if err != nil {
 		return nil, errors.Join(err, f.gateway.Close())

@@ -24,16 +24,11 @@ type maintenanceServer struct {
 	pb.UnsafeMaintenanceServer
 	meta     *metaetcd.Client
 	own      *clientv3.Client // meta, but returning etcd's errors
-	clusters []survey.Cluster
+	clusters func() []survey.Cluster
 	headers  *headers
 	logger   *zap.Logger
 
 	defragmenting chan struct{} // semaphore that allows one Defragment at a time
-}
-
-// current returns the coordinator and the members of the layout in force.
-func (s *maintenanceServer) current() []survey.Cluster {
-	return survey.Clusters(s.clusters[0].Client, s.meta.MemberClients())
 }
 
 // surveyTimeout limits each status request, so that an unavailable cluster does
@@ -45,7 +40,7 @@ const surveyTimeout = 3 * time.Second
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	asking, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	clusters := s.current()
+	clusters := s.clusters()
 	servers := survey.Servers(asking, clusters)
 	h := s.headers.now(ctx)
 	resp := &pb.StatusResponse{
@@ -87,7 +82,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	if r.Action == pb.AlarmRequest_ACTIVATE {
 		return nil, status.Error(codes.Unimplemented, "metaetcd: alarms are raised by the members themselves")
 	}
-	for _, c := range s.current() {
+	for _, c := range s.clusters() {
 		alarms, err := c.Client.AlarmList(ctx)
 		if err != nil {
 			return nil, clusterError(c, err)
@@ -118,7 +113,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	case <-ctx.Done():
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
-	for _, c := range s.current() {
+	for _, c := range s.clusters() {
 		for _, endpoint := range c.Client.Endpoints() {
 			begin := time.Now()
 			_, err := c.Client.Defragment(ctx, endpoint)

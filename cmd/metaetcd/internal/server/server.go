@@ -35,9 +35,9 @@ import (
 // Config holds the dependencies of a Server.
 type Config struct {
 	Meta *metaetcd.Client
-	// Clusters are those that Meta uses, the coordinator first. Dial them with
-	// LimitedClient.
-	Clusters []survey.Cluster
+	// Clusters returns those that Meta uses now, the coordinator first. Dial them
+	// with LimitedClient.
+	Clusters func() []survey.Cluster
 	Metrics  *prometheus.Registry // for /metrics; the server adds its own
 	Logger   *zap.Logger
 	Tracing  *sdktrace.TracerProvider // nil disables tracing
@@ -148,7 +148,7 @@ func (s *Server) checks(cfg Config) *checks {
 			return err
 		},
 		coordinator: func(ctx context.Context) error {
-			if _, err := cfg.Clusters[0].Client.Get(ctx, "health", clientv3.WithCountOnly()); err != nil {
+			if _, err := cfg.Clusters()[0].Client.Get(ctx, "health", clientv3.WithCountOnly()); err != nil {
 				return fmt.Errorf("coordinator: %w", err)
 			}
 			return nil
