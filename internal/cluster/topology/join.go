@@ -75,17 +75,20 @@ func (c candidate) notEmpty(name string, t format.TopologyRecord) error {
 	return &Error{Kind: ErrNotEmpty, Member: name, Got: got + ": a new member must be an empty etcd"}
 }
 
-// CheckJoining returns an *Error if an etcd is too old or not empty, and so
-// cannot join the meta cluster. It writes nothing.
+// CheckJoining returns an *Error if an etcd cannot join the meta cluster: it is
+// too old, not empty, or not the one with which t's move began. It writes nothing.
 func CheckJoining(ctx context.Context, m Member, t format.TopologyRecord) error {
 	if err := requireVersion(ctx, m.Name, m.Version); err != nil {
 		return err
 	}
 	c, err := inspectCandidate(ctx, m)
-	if err = cmp.Or(err, c.checkID(m.Name, t)); err != nil || c.first == nil || c.abandoned(t) {
+	if err != nil {
 		return err
 	}
-	return c.notEmpty(m.Name, t)
+	if c.first != nil && !c.abandoned(t) {
+		return c.notEmpty(m.Name, t)
+	}
+	return c.checkID(m.Name, t)
 }
 
 // Join gives a member of t.Joining its records, except those of slots, and drops
