@@ -3,12 +3,15 @@ package metaetcd
 import (
 	"bytes"
 	"context"
+	"math/rand/v2"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -16,6 +19,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // within returns a context for a step that must not wait for an outage.
@@ -111,5 +115,41 @@ func TestProcessRecoversOnceAMemberThatItCannotDialHasLeft(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		_, err = n.Put(f.bounded(), "/key", "value")
 		require.NoError(t, err)
+	})
+}
+
+// The bubble fails the test if a goroutine of either engine is left.
+func TestCloseWhileTheEngineIsReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, layout("ash", "birch"))
+		mover := f.open()
+		var wg sync.WaitGroup
+		for i, after := range []time.Duration{1, 10 * time.Millisecond, 30 * time.Millisecond, 70 * time.Millisecond} {
+			n := f.open()
+			watch, first := n.watchAll(0), n.process.Now()
+			wg.Go(func() {
+				var err error
+				for err == nil {
+					_, err = watch.Recv()
+				}
+				assert.ErrorContains(t, err, "closed")
+			})
+			wg.Go(func() {
+				var err error
+				for ; err == nil; time.Sleep(10 * time.Millisecond) {
+					_, err = n.kvs.Txn(f.bounded(), kvtest.Txn(kvtest.Put(loadKey(i), "v"), kvtest.Put(loadKey(i+20), "v"), kvtest.Get("/", "0")))
+				}
+				assert.ErrorContains(t, err, "closed")
+			})
+			wg.Go(func() {
+				<-first.Stopper.Context().Done()
+				time.Sleep(rand.N(after))
+				began := time.Now()
+				assert.NoError(t, n.Close())
+				assert.Less(t, time.Since(began), 3*time.Second)
+			})
+		}
+		require.NoError(t, mover.reshard(layout("birch", "cedar")))
+		wg.Wait()
 	})
 }

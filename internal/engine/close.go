@@ -57,14 +57,14 @@ func (p *Process) Close() {
 			e.shutDown()
 		}
 		p.shared.EndWatches(p.stopper.Cause())
-		p.stopper.Wait()
+		p.stopper.Wait() // also for superseded engines, which shut down there
 		p.conns.close()
 		p.Metrics.Unregister()
 	})
 }
 
-// shutDown stops an engine and waits until its goroutines have exited. It is
-// idempotent. The order is:
+// shutDown stops an engine and waits until its goroutines have exited. Any
+// call but the first returns at once. The order is:
 //
 //  1. The Stopper stops. Waiting requests fail with its cause, and no new work
 //     starts.
@@ -83,9 +83,10 @@ func (p *Process) Close() {
 // It gives its writes in flight all the time that they need, because callers
 // must not notice the change. For the same reason its lessor keeps renewing
 // leases until the next engine has opened, which may wait for a member.
-func (e *Engine) shutDown() { e.stopping.Do(e.stopInOrder) }
-
-func (e *Engine) stopInOrder() {
+func (e *Engine) shutDown() {
+	if e.stopping.Swap(true) {
+		return
+	}
 	e.Stopper.Stop(syncutil.ErrClosed)
 	if e.detach != nil {
 		defer e.detach()

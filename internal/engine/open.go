@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -53,7 +52,7 @@ type Engine struct {
 	feedCfg feed.Config
 	past    pastReaders
 
-	stopping         sync.Once
+	stopping         atomic.Bool
 	detach           func() bool  // keeps the process from retaining a stopped engine
 	pendingCompacted atomic.Int64 // see raiseKeeperLater
 }
