@@ -7,7 +7,9 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -15,9 +17,11 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
@@ -146,6 +150,9 @@ var moveFaults = map[string]func(i *interruption){
 		if !errors.Is(err, ErrMoveSwitched) && !errors.Is(err, ErrNoMove) {
 			require.NoError(i.t, err)
 			require.Equal(i.t, map[string]MemberState{"ash": MemberActive, "birch": MemberActive}, i.other.states())
+			i.wake()
+			require.ErrorIs(i.t, <-i.result, ErrMoveAborted)
+			return
 		}
 		i.wakeAndWait()
 	},
@@ -181,6 +188,77 @@ func TestFaultAtEveryStepOfAMove(t *testing.T) {
 					})
 				})
 			}
+		})
+	}
+}
+
+func putsKey(req proto.Message, key string) bool {
+	txn, _ := req.(*pb.TxnRequest)
+	return slices.ContainsFunc(txn.GetSuccess(), func(op *pb.RequestOp) bool { return string(op.GetRequestPut().GetKey()) == key })
+}
+
+// The mover stops right after it has begun the move, and sees the topology again
+// only after the abort.
+func TestAMoverDoesNotUndoAnAbort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, layout("ash"))
+		other := f.open()
+		var once sync.Once
+		var asleep atomic.Bool
+		awake := make(chan struct{})
+		mover := f.openVia(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if asleep.Load() {
+				<-awake
+			}
+			if putsKey(req, format.KeyTopology) {
+				defer once.Do(func() { asleep.Store(true) })
+			}
+			return do()
+		})
+		result := make(chan error, 1)
+		go func() { result <- mover.reshard(layout("birch")) }()
+		time.Sleep(time.Second)
+		err := other.AbortReshard(f.bounded())
+		close(awake)
+		require.NoError(t, err)
+		require.ErrorIs(t, <-result, ErrMoveAborted)
+		require.Equal(t, map[string]MemberState{"ash": MemberActive}, other.states())
+	})
+}
+
+// The first mover makes the member join after one of the second's requests to it.
+func TestAMemberJoinsWhileASecondMoverChecksIt(t *testing.T) {
+	for request := range int64(5) {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFleet(t, layout("ash"))
+			join, finish := make(chan struct{}), make(chan struct{})
+			second, result := f.open(), make(chan error, 1)
+			first := f.openVia(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				if putsKey(req, format.KeyMove) {
+					<-finish
+				} else if putsKey(req, format.KeyTopology) && putsKey(req, format.KeyLock) {
+					<-join
+				}
+				return do()
+			})
+			go func() { result <- first.AddMember(f.bounded(), first.member("birch"), Rebalance{}) }()
+			time.Sleep(time.Second)
+			var sent atomic.Int64
+			birch := (&node{f: f, via: func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				resp, err := do()
+				if sent.Add(1) == request+1 {
+					close(join)
+					time.Sleep(100 * time.Millisecond)
+				}
+				return resp, err
+			}}).member("birch")
+			assert.Empty(t, f.etcd("birch").Keys())
+			assert.NoError(t, second.AddMember(f.bounded(), birch, Rebalance{}))
+			if sent.Load() <= request {
+				close(join)
+			}
+			close(finish)
+			<-result
 		})
 	}
 }

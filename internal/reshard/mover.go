@@ -15,13 +15,18 @@ import (
 // It waits for unavailable clusters until ctx ends.
 func (m *Mover) Reshard(ctx context.Context, change Change) error {
 	var goal *format.Layout // set once the topology is on its way there
+	var begun format.Period // the version that this call has tried to commit first
 	return m.run(ctx, func(ctx context.Context, v *View) (done bool, err error) {
+		if goal == nil && begun.Other != nil && hasEnded(v.TopologyRecord, begun) {
+			goal = begun.Other // Beginning again would undo an abort.
+		}
 		if goal == nil {
 			p, err := resolve(v, change)
 			if err != nil {
 				return false, err
 			}
 			if v.State().Stage == "" && !p.layout.SameAs(v.Layout()) {
+				begun = format.Period{Version: v.Version() + 1, Other: &p.layout}
 				return false, m.begin(ctx, v, p)
 			}
 			if err := m.rejoin(ctx, v, p); err != nil {
@@ -39,6 +44,17 @@ func (m *Mover) Reshard(ctx context.Context, change Change) error {
 		}
 		return false, ErrAborted
 	})
+}
+
+// hasEnded reports whether a period of copying to a layout was in force and is
+// over. Once its version is compacted, it assumes so.
+func hasEnded(t format.TopologyRecord, copying format.Period) bool {
+	for _, p := range t.State().Past {
+		if p.Version == copying.Version {
+			return p.Other != nil && p.Other.SameAs(*copying.Other)
+		}
+	}
+	return t.Version() > copying.Version
 }
 
 // Abort gives up a move that has not switched yet, and removes its copies. It

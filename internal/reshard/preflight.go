@@ -101,10 +101,16 @@ func (m *Mover) rejoin(ctx context.Context, v *View, p proposal) error {
 // checkJoined accepts an etcd as a joining member if it is one already, or is the
 // one with which the move began and still empty.
 func checkJoined(ctx context.Context, v *View, given *Member) error {
-	if t, err := topology.Read(ctx, given.Member, v.TopologyRecord, 0); err == nil && t.Version() >= v.Version() {
-		return nil
+	// In this order, because another mover may make it join in between.
+	rejection := topology.CheckJoining(ctx, given.Member, v.TopologyRecord)
+	if !isMismatch(rejection) {
+		return rejection
 	}
-	return topology.CheckJoining(ctx, given.Member, v.TopologyRecord)
+	t, err := topology.Read(ctx, given.Member, v.TopologyRecord, 0)
+	if wire.IsTransient(err) || err == nil && t.Version() >= v.Version() {
+		return err
+	}
+	return rejection
 }
 
 // checkSameMember rejects a client that is given for a member's name, but leads
