@@ -22,7 +22,7 @@ QUICK := ./tests/faults ./tests/conformance ./cmd/metaetcd/... ./metaetcdtest/..
 	./examples/quickstart ./examples/controller ./examples/election
 SUITES := $(addprefix ./tests/,client recipes ownership integration)
 # A package in QUICK or SUITES that uses testing.Short must be in LONG too.
-LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance versions ownership linearizability limits) \
+LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance reshard versions ownership linearizability limits) \
 	./examples/apiserver/... ./kube ./cmd/metaetcd ./internal/... ./sim/...
 TOOLING := $(addprefix ./tests/,deploy bench/... internal/...)
 

@@ -1,0 +1,183 @@
+package reshard
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/workload"
+)
+
+// interruption is a move whose mover has stopped at one of its steps.
+type interruption struct {
+	*fixture
+	from, to []*metaetcdtest.Node
+	mover    *mover
+	result   chan error // of the mover's call
+}
+
+// continueElsewhere asks another process for the same move.
+func (i *interruption) continueElsewhere() error {
+	return i.processes[rand.N(len(i.processes))].Reshard(i.bounded(), i.layout(i.to...), metaetcd.Rebalance{})
+}
+
+// wakeAndWait lets the mover go on. Its call must succeed, or fail with one of
+// the given errors.
+func (i *interruption) wakeAndWait(accepted ...error) {
+	i.mover.wake()
+	if err := <-i.result; !slices.ContainsFunc(accepted, func(e error) bool { return errors.Is(err, e) }) {
+		require.NoError(i.t, err)
+	}
+}
+
+// fault happens while the mover has stopped. It returns the members that are
+// active afterwards.
+type fault struct {
+	name   string
+	inject func(i *interruption) []*metaetcdtest.Node
+}
+
+var faults = []fault{
+	{"mover killed", func(i *interruption) []*metaetcdtest.Node {
+		require.NoError(i.t, i.mover.Close())
+		require.Error(i.t, <-i.result)
+		i.mover.expire()
+		require.NoError(i.t, i.continueElsewhere())
+		i.mover.wake()
+		return i.to
+	}},
+	{"mover frozen", func(i *interruption) []*metaetcdtest.Node {
+		i.moreWrites()
+		i.wakeAndWait()
+		return i.to
+	}},
+	{"mover frozen while another finishes", func(i *interruption) []*metaetcdtest.Node {
+		i.mover.expire()
+		require.NoError(i.t, i.continueElsewhere())
+		i.moreWrites()
+		i.wakeAndWait(metaetcd.ErrMoveTakenOver)
+		return i.to
+	}},
+	{"two movers", func(i *interruption) []*metaetcdtest.Node {
+		to, second := i.layout(i.to...), make(chan error, 1)
+		go func() { second <- i.processes[0].Reshard(i.bounded(), to, metaetcd.Rebalance{}) }()
+		i.moreWrites()
+		i.wakeAndWait(metaetcd.ErrMoveTakenOver)
+		if err := <-second; !errors.Is(err, metaetcd.ErrMoveTakenOver) {
+			require.NoError(i.t, err)
+		}
+		return i.to
+	}},
+	{"member restarted", func(i *interruption) []*metaetcdtest.Node {
+		member := []*metaetcdtest.Node{i.from[0], i.to[0], i.to[1]}[rand.N(3)]
+		stopped := time.Now()
+		member.Stop()
+		i.mover.wake()
+		member.Start()
+		require.NoError(i.t, <-i.result)
+		i.moreWrites()
+		i.leases.outages = append(i.leases.outages, workload.Span{Begin: stopped, End: time.Now()})
+		return i.to
+	}},
+	{"aborted", func(i *interruption) []*metaetcdtest.Node {
+		err := i.processes[0].AbortReshard(i.bounded())
+		if errors.Is(err, metaetcd.ErrNoMove) || errors.Is(err, metaetcd.ErrMoveSwitched) {
+			i.wakeAndWait()
+			return i.to
+		}
+		require.NoError(i.t, err)
+		require.Empty(i.t, i.keys(i.to[1].DirectClient(i.t), ""))
+		i.mover.wake()
+		require.ErrorIs(i.t, <-i.result, metaetcd.ErrMoveAborted)
+		return i.from
+	}},
+	{"coordinator wiped", func(i *interruption) []*metaetcdtest.Node {
+		i.leases.restarted = true
+		i.Coordinator.Stop()
+		i.Coordinator.Wipe()
+		i.Coordinator.Start()
+		i.wakeAndWait()
+		return i.to
+	}},
+}
+
+// move replaces the older of two members, which is the home, with a spare. If the
+// mover reaches the step, the fault is injected. Otherwise move returns how many
+// steps it took.
+func (f *fixture) move(at fault, step int) (steps int) {
+	f.t.Helper()
+	i := &interruption{fixture: f, from: f.inState(metaetcd.MemberActive), result: make(chan error, 1)}
+	spare := f.Nodes()[len(f.Nodes())-1] // An aborted move has left it unused.
+	if spare == i.from[1] {
+		spare = f.Spare()
+	}
+	i.to, i.mover = []*metaetcdtest.Node{i.from[1], spare}, f.newMover(i.from)
+	defer i.mover.close()
+	to, want := i.mover.layout(i.to...), i.to
+	i.mover.countFromNow(step)
+	go func() { i.result <- i.mover.Reshard(f.bounded(), to, metaetcd.Rebalance{}) }()
+	select {
+	case <-i.mover.stopped:
+		f.t.Logf("%s at step %d", at.name, step)
+		want = at.inject(i)
+	case err := <-i.result:
+		steps = i.mover.countFromNow(0)
+		f.t.Logf("a move of %d steps without a fault", steps)
+		require.NoError(f.t, err)
+	}
+	f.moreWrites()
+	require.Equal(f.t, want, f.inState(metaetcd.MemberActive))
+	f.requireNoStrays(dataPrefix)
+	return steps
+}
+
+// underLoad runs moves on a new meta cluster, and checks its load.
+func underLoad(t *testing.T, moves func(f *fixture)) {
+	f := newFixture(t, 2, 0)
+	data := f.fill(30, 10<<10)
+	f.startLoad(30)
+	moves(f)
+	f.checkLoad()
+	listPages(f.bounded(), t, f.processes[0], data, func() {})
+}
+
+// A move takes about usualSteps, and never maxSteps.
+const usualSteps, maxSteps = 80, 500
+
+// The load changes the number of steps. If a move ends before the chosen one, the
+// next tries an earlier step.
+func TestFaultsAtRandomSteps(t *testing.T) {
+	t.Parallel()
+	underLoad(t, func(f *fixture) {
+		for _, i := range rand.Perm(len(faults))[:3] {
+			for step := 1 + rand.N(usualSteps); f.move(faults[i], step) != 0; {
+				step = 1 + rand.N(step)
+			}
+		}
+	})
+}
+
+// Each subtest injects all faults at one step. The last is the first one in which
+// no move gets that far.
+func TestFaultsAtEveryStep(t *testing.T) {
+	if !long() {
+		t.Skip("set METAETCD_LONG=1")
+	}
+	for step, more := 1, true; more && !t.Failed() && step < maxSteps; step++ {
+		t.Run(fmt.Sprint(step), func(t *testing.T) {
+			more = false
+			underLoad(t, func(f *fixture) {
+				for _, at := range faults {
+					more = f.move(at, step) == 0 || more
+				}
+			})
+		})
+	}
+}

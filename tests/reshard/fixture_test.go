@@ -1,0 +1,180 @@
+package reshard
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/namespace"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
+	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
+	"github.com/metaetcd/metaetcd/tests/internal/workload"
+)
+
+const (
+	// timeout limits any wait, allowing for a slow machine.
+	timeout = time.Minute
+	slots   = 32
+	// pace is a worker's mean pause. Shorter ones starve the mover on two cores.
+	pace = 120 * time.Millisecond
+	// workPrefix holds the keys of package workload, which knows no leases.
+	workPrefix = "/work/"
+)
+
+var groups = []string{"g0/", "g1/", "g2/"}
+
+// fixture is a meta cluster and three of its processes.
+type fixture struct {
+	*metaetcdtest.Cluster
+	t         *testing.T
+	processes []*metaetcd.Client
+
+	// startLoad sets these.
+	run     *workload.Run
+	workers []*workload.Client
+	bank    *workload.Bank
+	leases  *leaseLoad
+}
+
+func newFixture(t *testing.T, members, segments int, opts ...metaetcdtest.Option) *fixture {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("moves keys between real servers")
+	}
+	opts = append(opts, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: segments, Slots: slots}))
+	f := &fixture{t: t, Cluster: clockaudit.Follow(t, metaetcdtest.New(t, members, opts...))}
+	for range 3 {
+		f.processes = append(f.processes, f.Client(t))
+	}
+	return f
+}
+
+func (f *fixture) bounded() context.Context { return clienttest.Within(f.t, timeout) }
+
+func (f *fixture) member(n *metaetcdtest.Node) metaetcd.Member {
+	return metaetcd.Member{Name: n.Name(), Client: n.Client(f.t)}
+}
+
+// layout places whole keys on the nodes.
+func (f *fixture) layout(nodes ...*metaetcdtest.Node) (l metaetcd.Layout) {
+	for _, n := range nodes {
+		l.Members = append(l.Members, f.member(n))
+	}
+	return l
+}
+
+// inState returns the members that are in a state, oldest first.
+func (f *fixture) inState(state metaetcd.MemberState) []*metaetcdtest.Node {
+	f.t.Helper()
+	top, err := f.processes[0].Topology(f.bounded())
+	require.NoError(f.t, err)
+	require.Nil(f.t, top.Move)
+	return slices.DeleteFunc(f.Nodes(), func(n *metaetcdtest.Node) bool {
+		return !slices.ContainsFunc(top.Members, func(m metaetcd.MemberInfo) bool { return m.Name == n.Name() && m.State == state })
+	})
+}
+
+func workStore(c *metaetcd.Client) workload.Store {
+	return struct {
+		clientv3.KV
+		clientv3.Watcher
+	}{namespace.NewKV(c, workPrefix), namespace.NewWatcher(c, workPrefix)}
+}
+
+// startLoad makes every process write, read, watch and hold leases. No request
+// may fail. Leases that are kept alive have the given TTL.
+func (f *fixture) startLoad(keptTTL int64) {
+	f.t.Helper()
+	f.run, f.workers = workload.Start(f.t, workStore(f.processes[0])), nil
+	for i, p := range f.processes {
+		f.workers = append(f.workers, f.run.Join(fmt.Sprint("p", i), workStore(p)))
+	}
+	var accounts []string
+	for i := range 8 {
+		accounts = append(accounts, fmt.Sprintf("account%d/balance", i))
+	}
+	var err error
+	f.bank, err = f.workers[0].OpenBank(f.bounded(), accounts, 100)
+	require.NoError(f.t, err)
+	for i, w := range f.workers {
+		w.Work(workload.Load{Groups: groups, Pace: pace, Bank: f.bank, Tellers: 1, Deletes: true, Lists: i == 0, Shapes: i == 1, Listens: i == 2})
+	}
+	f.leases = startLeases(f.t, f.processes, keptTTL)
+	f.moreWrites()
+}
+
+// moreWrites waits until every process has written again.
+func (f *fixture) moreWrites() {
+	f.t.Helper()
+	for _, w := range f.workers {
+		require.NoError(f.t, w.PutBoth(f.bounded(), groups[0]+"probe", groups[1]+"probe"))
+	}
+}
+
+// checkLoad stops the load. A single etcd must be able to produce its history,
+// and the past must read the same in a process that starts now.
+func (f *fixture) checkLoad() {
+	f.t.Helper()
+	for _, w := range f.workers {
+		w.StopWorkers()
+	}
+	f.leases.stop()
+	late := f.run.Join("late", workStore(f.Client(f.t)))
+	for i, rev := range f.pastRevisions() {
+		require.NoError(f.t, late.List(f.bounded(), rev))
+		_, err := f.workers[i%len(f.workers)].ListSome(f.bounded(), "", rev, workload.Shape{Limit: 1 + rev%20})
+		require.NoError(f.t, err)
+	}
+	f.leases.check()
+	h := f.run.Finish()
+	h.Check(f.t)
+	f.bank.Check(f.t, h)
+	f.requireNoStrays("/")
+}
+
+// pastRevisions returns all revisions of the load in a long run. Otherwise it
+// returns a sample, and those around each change of the topology.
+func (f *fixture) pastRevisions() (revs []int64) {
+	resp, err := f.inState(metaetcd.MemberActive)[0].DirectClient(f.t).Get(f.bounded(), format.KeyTopology)
+	require.NoError(f.t, err)
+	top, err := format.ParseTopology(resp.Kvs[0].Value)
+	require.NoError(f.t, err)
+	first, last := f.run.Base(), f.run.Returned()
+	for rev := first; rev <= last; rev++ {
+		nearChange := slices.ContainsFunc(top.State().Past, func(p format.PastPeriod) bool { return p.Last-1 <= rev && rev <= p.Last+2 })
+		if long() || nearChange || rev%((last-first)/30+1) == 0 {
+			revs = append(revs, rev)
+		}
+	}
+	return revs
+}
+
+// requireNoStrays checks that the active members together have each key with a
+// prefix once. Those keys must not change meanwhile.
+func (f *fixture) requireNoStrays(prefix string) {
+	f.t.Helper()
+	var stored []string
+	for _, n := range f.inState(metaetcd.MemberActive) {
+		stored = append(stored, f.keys(n.DirectClient(f.t), prefix)...)
+	}
+	slices.Sort(stored)
+	require.Equal(f.t, f.keys(f.processes[0], prefix), stored)
+}
+
+func (f *fixture) keys(kv clientv3.KV, prefix string) (keys []string) {
+	f.t.Helper()
+	resp, err := kv.Get(f.bounded(), prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	require.NoError(f.t, err)
+	for _, kv := range resp.Kvs {
+		keys = append(keys, string(kv.Key))
+	}
+	return keys
+}
