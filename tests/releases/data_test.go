@@ -33,6 +33,8 @@ func TestData(t *testing.T) {
 	t.Run("UpgradeRejectsBadInput", b.testUpgradeRejectsBadInput)
 	t.Run("UpgradeAfterForeignWrite", b.testUpgradeAfterForeignWrite)
 	t.Run("UpgradeLargeHistory", b.testUpgradeLargeHistory)
+	t.Run("ReshardKeepsHistory", b.testReshardKeepsHistory)
+	t.Run("FrozenThroughAMove", b.testFrozenThroughAMove)
 	t.Run("LibraryMetrics", b.testLibraryMetrics)
 }
 
@@ -92,9 +94,15 @@ func (s *site) decidedRevision(m *model) int64 {
 	return found[0].Mod
 }
 
-// verifyAndContinue reads the whole history, then writes to every old key,
-// revokes every old lease and compacts, and reads the history again.
+// verifyAndContinue is continueHistory, followed by the command's check.
 func (s *site) verifyAndContinue(b binaries, m *model) {
+	s.continueHistory(m)
+	succeeds(s.t, s.command(b.today, "check"))
+}
+
+// continueHistory reads the whole history, then writes to every old key,
+// revokes every old lease and compacts, and reads the history again.
+func (s *site) continueHistory(m *model) {
 	t := s.t
 	s.verify(m)
 
@@ -134,5 +142,4 @@ func (s *site) verifyAndContinue(b binaries, m *model) {
 	require.NoError(t, c.Close())
 
 	s.verify(m)
-	succeeds(t, s.command(b.today, "check"))
 }

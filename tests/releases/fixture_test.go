@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -120,6 +121,7 @@ type process struct {
 	*clientv3.Client
 	metrics []string // descriptions of its collectors
 	kill    func()
+	os      *os.Process
 }
 
 func (s *site) proxyCommand(binary string) *exec.Cmd {
@@ -139,6 +141,7 @@ func (s *site) startProxy(binary string) *process {
 	stdout, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	p := &process{kill: start(t, cmd)}
+	p.os = cmd.Process
 	var ready struct {
 		Endpoint string
 		Metrics  []string
