@@ -84,21 +84,25 @@ type world struct {
 	params    traffic.RunTrafficLoopParam
 }
 
-func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step, stall time.Duration) {
+func newWorld(t *testing.T, tf traffic.Traffic, prefix string) *world {
 	w := &world{t: t, traffic: tf, prefix: prefix, cluster: metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())}
 	w.witness = startWitness(t, w.cluster.Client(t))
 	for range 3 {
 		w.processes = append(w.processes, startProcess(t, w.cluster))
 	}
 	w.clients = client.NewSet(identity.NewIDProvider(), time.Now())
-	defer w.clients.Close()
+	t.Cleanup(w.clients.Close)
 	w.params = traffic.RunTrafficLoopParam{
 		QPSLimiter: rate.NewLimiter(300, 100), IDs: w.clients.IdentityProvider(), LeaseIDStorage: identity.NewLeaseIDStorage(),
 		NonUniqueRequestConcurrencyLimiter: traffic.NewConcurrencyLimiter(3),
 		KeyStore:                           traffic.NewKeyStore(10, "key"), Storage: traffic.NewKubernetesStorage(),
 	}
 	require.NoError(t, traffic.CheckEmptyDatabaseAtStart(t.Context(), zap.NewNop(), w.endpoints(w.processes), w.clients))
+	return w
+}
 
+func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step, stall time.Duration) {
+	w := newWorld(t, tf, prefix)
 	all := slices.Clone(faults)
 	for _, s := range steps {
 		all = append(all, freezeAt(s, stall))
@@ -107,7 +111,9 @@ func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step, stall ti
 	for _, fault := range all {
 		w.inject(fault)
 	}
-	w.judge(len(all))
+	clock := w.judge()
+	require.GreaterOrEqual(t, clock.Taken, len(all))
+	require.Positive(t, clock.Ended)
 }
 
 func (w *world) endpoints(ps []*process) (all []string) {
@@ -251,8 +257,9 @@ var faults = []fault{
 // second, but some histories would take years.
 const modelTimeout = time.Minute
 
-// judge validates the responses that clients received.
-func (w *world) judge(holds int) {
+// judge validates the responses that clients received, and returns the totals of
+// clock ownership.
+func (w *world) judge() clock {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), timeout)
 	defer cancel()
@@ -286,6 +293,5 @@ func (w *world) judge(holds int) {
 	stats := traffic.CalculateStats(reports, 0, time.Hour)
 	w.t.Logf("%d revisions; %d requests, and %d that failed; the clock was acquired %d times, released %d times, and revoked %d times",
 		len(revisions), stats.Successes, stats.Failures, clock.Taken, clock.Left, clock.Ended)
-	require.GreaterOrEqual(w.t, clock.Taken, holds)
-	require.Positive(w.t, clock.Ended)
+	return clock
 }

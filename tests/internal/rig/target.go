@@ -69,6 +69,9 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 	cfg.Dial = func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 		return Dial(ctx, m.Endpoints[0], slices.Clone(t.Options)...)
 	}
+	cfg.Dial = func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
+		return clientv3.New(ClientConfig(m.Endpoints[0], slices.Clone(t.Options)...))
+	}
 	if cfg.Coordinator, err = s.dial(ctx, t, t.Coordinator); err != nil {
 		return nil, err
 	}
