@@ -10,8 +10,8 @@
 // A meta cluster has three parts:
 //
 //   - Members are etcd clusters that store the keys. Each key lives on exactly
-//     one member, which [Sharding] derives from the key. A write is as durable
-//     as its member.
+//     one member, which a [Rule] or [Sharding] derives from the key. A write is
+//     as durable as its member.
 //   - The coordinator is one more etcd cluster. It allocates revisions and
 //     keeps the timers of leases. It needs no backup, because any process can
 //     rebuild it from the members.
@@ -81,6 +81,14 @@
 // that code asks the endpoints which features they support. To serve clients in
 // other languages, use [Client.Register] with a gRPC server.
 //
+// Package github.com/metaetcd/metaetcd/kube does all this for a Kubernetes API
+// server. The command `metaetcd serve` is a complete server, and adds etcd's
+// users and roles. The library checks no users.
+//
+// [Client.AddMember], [Client.RemoveMember] and [Client.Reshard] change the
+// members and the placement while all processes run. Set Config.Dial, so that a
+// process can reach members that are added after it was configured.
+//
 // Set Logger, Metrics and Tracing in [Config] to observe a Client.
 // docs/operations/monitor.md explains what to monitor.
 //
@@ -88,9 +96,9 @@
 //
 // Besides etcd's errors, [errors.Is] and [errors.As] find these:
 //
-//   - [*TopologyError]: [New] rejected the configuration or the state of the
-//     clusters. Its Kind gives the reason, such as [ErrSameCluster],
-//     [ErrVersion] or [ErrNotEmpty].
+//   - [*TopologyError]: [New] or [Client.Reshard] rejected the configuration or
+//     the state of the clusters. Its Kind gives the reason, such as
+//     [ErrSameCluster], [ErrVersion] or [ErrNotEmpty].
 //   - [*MemberError]: one cluster is out of space, denies permission or does
 //     not respond. The error names the cluster and wraps etcd's error. Callers
 //     that use [Client.Install] or [Client.Register] get only etcd's error.

@@ -55,7 +55,8 @@ var ErrOutdatedServer error = engine.ErrOutdatedServer
 // TopologyError is returned by [New] for a configuration that is invalid or
 // does not match the existing meta cluster. Nothing has been written, unless
 // another process was creating a meta cluster on the same etcd clusters at the
-// same time.
+// same time. [Client.Reshard] returns it for a layout or a new member that it
+// rejects.
 //
 // [errors.Is] matches the error against its Kind.
 type TopologyError struct {
@@ -83,6 +84,8 @@ var (
 	// the same token and peer URLs.
 	ErrSameCluster error = topology.ErrSameCluster
 	// ErrMissingMember means that the configuration omits a recorded member.
+	// Requests fail with it too, while Config.Dial cannot provide a client for
+	// a member that was added.
 	ErrMissingMember error = topology.ErrMissingMember
 	// ErrUnknownMember means that the configuration has a member that is not
 	// recorded.
@@ -241,7 +244,7 @@ func finalError(err error) error {
 	return wire.FinalError{Err: err, Code: code}
 }
 
-// exportedError wraps err so that errors.As finds the errors of internal packages
+// publicError wraps err so that errors.As finds the errors of internal packages
 // under this package's types.
 func publicError(err error) error {
 	if topologyErr, ok := errors.AsType[*topology.Error](err); ok {

@@ -15,7 +15,7 @@ import (
 type Topology struct {
 	ClusterID uint64
 	// Version begins at 1. A move raises it when it begins, when it switches or is
-	// aborted, and when it finishes.
+	// aborted, and when it finishes. Enabling authentication raises it if it is 1.
 	Version   uint64
 	Members   []MemberInfo // sorted by name
 	Sharding  Sharding
