@@ -86,11 +86,20 @@ func (m limitedJSON) NewDecoder(r io.Reader) runtime.Decoder {
 		limited.N = m.maxBytes
 		err := decoder.Decode(v)
 		if err == nil || limited.N > 0 {
-			return err
+			return withoutPassword(v, err)
 		}
 		if body, ok := r.(requestBody); ok {
 			body.abort(rpctypes.ErrGRPCRequestTooLarge)
 		}
 		return rpctypes.ErrGRPCRequestTooLarge
 	})
+}
+
+// withoutPassword replaces an error in decoding a request that has a password.
+// The decoder quotes what it rejects, such as a password written as a number.
+func withoutPassword(request any, err error) error {
+	if _, secret := request.(interface{ GetPassword() string }); secret && err != nil && !errors.Is(err, io.EOF) {
+		return errors.New(`metaetcd: the request must be a JSON object with strings for "name" and "password"`)
+	}
+	return err
 }

@@ -4,9 +4,11 @@ import (
 	"encoding/json"
 	"expvar"
 	"fmt"
+	"io"
 	"maps"
 	"math"
 	"net/http"
+	"os"
 	"strings"
 
 	"go.uber.org/zap"
@@ -51,6 +53,7 @@ func (o *Options) routes(gateway, monitoring http.Handler) map[string]http.Handl
 	}
 	if o.pprof {
 		maps.Copy(routes, debugutil.PProfHandlers())
+		routes[debugutil.HTTPPrefixPProf+"/cmdline"] = http.HandlerFunc(serveProgram)
 	}
 	return routes
 }
@@ -92,6 +95,13 @@ func serveVars(w http.ResponseWriter, _ *http.Request) {
 	})
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(vars)
+}
+
+// serveProgram serves the command line without its arguments, which may have a
+// password.
+func serveProgram(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	_, _ = io.WriteString(w, os.Args[0])
 }
 
 func serveVersion(w http.ResponseWriter, _ *http.Request) {
