@@ -19,17 +19,17 @@ const (
 
 // Authenticate implements pb.AuthServer.
 func (s *Service) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	size := int64(max(proto.Size(r), minLoginBytes))
+	if !s.logins.TryAcquire(size) {
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	defer s.logins.Release(size)
 	// Clients that have a password log in even if authentication is disabled.
 	if v, err := s.views.current(ctx); err != nil {
 		return nil, err
 	} else if !v.data.enabled {
 		return nil, rpctypes.ErrGRPCAuthNotEnabled
 	}
-	size := int64(max(proto.Size(r), minLoginBytes))
-	if !s.logins.TryAcquire(size) {
-		return nil, rpctypes.ErrGRPCRequestTooManyRequests
-	}
-	defer s.logins.Release(size)
 	token, err := s.login(ctx, r)
 	if err != nil {
 		return nil, grpcError(err)

@@ -21,7 +21,7 @@ type limits struct {
 	admitted *semaphore.Weighted // those, and the queued ones
 	streams  *semaphore.Weighted // long-running calls
 	others   *semaphore.Weighted // such as Status, which must work under overload
-	bytes    *semaphore.Weighted // of all unary requests
+	bytes    *semaphore.Weighted // of all unary requests except logins
 }
 
 func newLimits(o *Options) *limits {
@@ -66,6 +66,11 @@ func (l *limits) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	size := proto.Size(m)
 	if size > l.maxBytes {
 		return nil, rpctypes.ErrGRPCRequestTooLarge
+	}
+	if info.FullMethod == pb.Auth_Authenticate_FullMethodName {
+		// Logins have limits of their own. If they counted here, anyone could
+		// use up those of the other requests.
+		return handler(ctx, req)
 	}
 	if !l.bytes.TryAcquire(int64(size)) {
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
