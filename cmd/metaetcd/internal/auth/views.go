@@ -71,6 +71,9 @@ type reading struct {
 // age returns the time from at to now. It also consults the wall clock, because
 // the monotonic one stops while a machine is suspended.
 func age(at, now time.Time) time.Duration {
+	if at.After(now) { // even if the wall clock has been set back in between
+		return 0
+	}
 	return max(now.Sub(at), now.Round(0).Sub(at.Round(0)))
 }
 
