@@ -342,7 +342,8 @@ func (p *memberHistory) inVersion(ctx context.Context, rev, r int64) (bool, erro
 	case err != nil || kv == nil:
 		return err == nil, err
 	}
-	if t, err := format.ParseTopology(kv.Value); err != nil || t.Version() > p.h.cfg.Version {
+	// A record that does not parse is from before an upgrade of the format.
+	if t, err := format.ParseTopology(kv.Value); err == nil && t.Version() > p.h.cfg.Version {
 		return false, p.h.overtaken(r)
 	}
 	return true, nil
