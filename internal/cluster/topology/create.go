@@ -4,10 +4,12 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -88,9 +90,28 @@ func (o *opener) createMember(ctx context.Context, i int) (again bool, err error
 			return again, err
 		}
 	}
+	if err := o.dropEarlierHistory(ctx, i); err != nil {
+		return false, err
+	}
 	topo := o.want
 	topo.Member = o.names[i]
 	return o.createRecords(ctx, i, put([]byte(format.KeyTopology), topo.Encode()))
+}
+
+// dropEarlierHistory is dropHistory for a member that has its clock record. An
+// etcd user that may not compact can still create a meta cluster.
+func (o *opener) dropEarlierHistory(ctx context.Context, i int) error {
+	resp, err := read(ctx, o.members[i].KV, &pb.RangeRequest{Key: []byte(format.KeyClock)})
+	if err != nil {
+		return err
+	}
+	for _, clock := range resp.Responses[0].GetResponseRange().Kvs {
+		err = dropHistory(ctx, o.members[i], clock)
+	}
+	if errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
+		return nil
+	}
+	return err
 }
 
 // createRecords applies ops on member i. It returns again if o.guard failed.

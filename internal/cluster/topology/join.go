@@ -115,7 +115,7 @@ func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 		case c.topology.Version() > t.Version():
 			return &LaterVersionError{c.topology}
 		case c.topology.Member == m.Name && c.topology.Version() == t.Version():
-			return c.dropHistory(ctx, m)
+			return dropHistory(ctx, m, c.stored)
 		default:
 			return c.notEmpty(m.Name, t)
 		}
@@ -125,17 +125,17 @@ func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 	}
 }
 
-// dropHistory compacts what a member has held before it joined. Reads of the past
-// search all its revisions, and would take the stamps and keys of another meta
-// cluster for their own.
-func (c candidate) dropHistory(ctx context.Context, m Member) error {
+// dropHistory compacts what a member has held before one of its first records.
+// Reads of the past search all its revisions, and would take the stamps and keys
+// of another meta cluster for their own.
+func dropHistory(ctx context.Context, m Member, record *mvccpb.KeyValue) error {
 	const firstWrite = 2
-	if c.stored.CreateRevision == firstWrite {
+	if record.CreateRevision == firstWrite {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	_, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: c.stored.CreateRevision})
+	_, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: record.CreateRevision})
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		return nil
 	}
