@@ -95,7 +95,7 @@ func aborted(t format.TopologyRecord, version int64) bool {
 func (m *Mover) run(ctx context.Context, stage func(ctx context.Context, v *View) (done bool, err error)) error {
 	m.pace.bytesPerSecond = m.BytesPerSecond
 	m.progress.begin(PhaseChecking, 0)
-	defer m.progress.report(m.OnProgress)()
+	defer m.progress.report(m.OnProgress)() //nolint:contextcheck // it ends with this call
 	for {
 		v, err := m.Host.View(ctx)
 		if err != nil {
@@ -122,7 +122,7 @@ func (v *View) superseded(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*clock.FreezeTimeout)
 	defer cancel()
 	_, _, _ = v.Clock.Read(ctx) // it stops v.Context if it finds a later version
-	return errors.Is(context.Cause(v.Context), clock.ErrSuperseded)
+	return errors.Is(context.Cause(v.Context), clock.ErrSuperseded) //nolint:contextcheck // it only asks for the cause
 }
 
 // inProgress returns the error for a move that cannot begin because of another.
