@@ -1,2 +1,3 @@
 module github.com/metaetcd/metaetcd/sim
+
 go 1.26
