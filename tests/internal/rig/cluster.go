@@ -1,6 +1,7 @@
 package rig
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -24,6 +25,7 @@ type Layout struct {
 	Sharding  metaetcd.Sharding // of the meta cluster
 	Placement []metaetcd.Rule   // of the meta cluster
 	Bare      bool              // see Target
+	Moved     bool              // the meta cluster begins with one more member, which is removed
 }
 
 // Cluster is the set of running servers behind a target.
@@ -37,8 +39,34 @@ type Cluster struct {
 func (l Layout) Plain() (*Cluster, error) { return l.run("", "plain") }
 
 // Meta starts a coordinator and the given number of members.
+//
+//nolint:contextcheck // starting servers takes no context
 func (l Layout) Meta(members int) (*Cluster, error) {
-	return l.run("coordinator", MemberNames(members)...)
+	if !l.Moved {
+		return l.run("coordinator", MemberNames(members)...)
+	}
+	c, err := l.run("coordinator", MemberNames(members+1)...)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.removeLastMember(); err != nil {
+		return nil, errors.Join(err, c.Stop())
+	}
+	return c, nil
+}
+
+// removeLastMember creates the meta cluster, and moves it to one member less.
+func (c *Cluster) removeLastMember() error {
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	side, err := c.Open(ctx)
+	if err != nil {
+		return err
+	}
+	last := len(c.Members) - 1
+	err = side.Meta.RemoveMember(ctx, c.Members[last].Name, metaetcd.Rebalance{})
+	c.Members = c.Members[:last]
+	return errors.Join(err, side.Close())
 }
 
 // MemberNames returns the names of the given number of members.
