@@ -68,7 +68,7 @@ func TestCompactSurvivesLeaderChanges(t *testing.T) {
 
 func raisesCompacted(req any) bool {
 	txn, ok := req.(*pb.TxnRequest)
-	return ok && len(txn.Compare) == 1 && bytes.Equal(txn.Compare[0].Key, []byte(format.KeyCompacted))
+	return ok && len(txn.Compare) > 0 && bytes.Equal(txn.Compare[0].Key, []byte(format.KeyCompacted))
 }
 
 func compacts(req any) bool {
