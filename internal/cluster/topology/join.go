@@ -135,7 +135,8 @@ func dropHistory(ctx context.Context, m Member, record *mvccpb.KeyValue) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	_, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: record.CreateRevision})
+	// A watch from an import's revision starts just before the clock record.
+	_, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: record.CreateRevision - 1})
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		return nil
 	}
