@@ -8,22 +8,23 @@ IN_KUBE_APISERVER := cd cmd/kube-apiserver && GOWORK=off
 
 GOLANGCI_LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 
+# make vet runs go vet, so the tests do not.
 # P is how many packages are tested at once. Tests on real servers spend much
 # of their time waiting, so it is above the number of cores that CI has.
 P ?= 4
 TIMEOUT ?= 30m
 RACE ?= $(if $(shell command -v $$(go env CC) 2>/dev/null),-race)
-TEST = go test -count=1 -p $(P) -timeout $(TIMEOUT)
+TEST = go test -vet=off -count=1 -p $(P) -timeout $(TIMEOUT)
 LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/...
 
 # In each list the slowest packages come first, so that no core idles at the
 # end. go.work lets one command cover several modules.
 QUICK := ./tests/faults ./tests/conformance ./cmd/metaetcd/... ./metaetcdtest/... ./... \
 	./examples/quickstart ./examples/controller ./examples/election
-SUITES := $(addprefix ./tests/,client recipes ownership integration)
-# A package in QUICK or SUITES that uses testing.Short must be in LONG too.
-LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance reshard versions ownership linearizability limits) \
-	./examples/apiserver/... ./kube ./cmd/metaetcd ./internal/... ./sim/...
+RACED ?= $(addprefix ./tests/,faults integration ownership) ./... $(addprefix ./cmd/metaetcd/internal/,server auth)
+# A package in QUICK or RACED that uses testing.Short must be in LONG too.
+LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance reshard versions ownership linearizability limits recipes) \
+	./examples/apiserver/... ./kube ./cmd/metaetcd ./sim/... $(addprefix ./internal/,kv/commit kv/crosstxn log/history)
 TOOLING := $(addprefix ./tests/,deploy bench/... internal/...)
 
 .PHONY: help
@@ -41,10 +42,9 @@ test: ## unit and model tests, and short runs on real etcd servers
 .PHONY: test-all
 test-all: test-race test-integration test-releases test-install ## the four targets below
 
-# The simulator has one thread, so the race detector would find nothing there.
 .PHONY: test-race
-test-race: ## the short tests with the race detector
-	$(TEST) -race -short ./tests/client $(QUICK) $(SUITES)
+test-race: ## the short tests of the library, the server and three suites, with the race detector (RACED=./tests/client)
+	$(TEST) -race -short $(RACED)
 
 .PHONY: test-integration
 test-integration: ## the full length of what -short cuts, and Kubernetes' and etcd's own tests
