@@ -16,6 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
@@ -110,9 +111,34 @@ func (b binaries) testFrozenThroughAMove(t *testing.T) {
 			}
 			require.NoError(t, s.ctx.Err(), "the watch has not ended")
 			fails(t, s.proxyCommand(b.proxies[release.Second]), "resharded")
-			require.Equal(t, before, s.revisions()[1:])
+			s.requireOnlyCleanUp(before)
 			s.verify(w.model)
 		})
+	}
+}
+
+// requireOnlyCleanUp checks what the members have stored after some revisions.
+// The released process deletes the decisions of its finished transactions without
+// a guard, together with an empty manifest. It must write nothing else.
+func (s *site) requireOnlyCleanUp(before []int64) {
+	ctx, cancel := context.WithCancel(s.ctx)
+	defer cancel()
+	now := s.revisions()[1:]
+	for i, n := range s.Nodes()[1:] {
+		watch := n.DirectClient(s.t).Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(before[i]+1))
+		for rev := before[i]; rev < now[i]; {
+			for _, e := range receive(s.t, watch) {
+				if kind := format.KindOf(e.Kv.Key); kind == format.KindManifest {
+					marks, err := format.DecodeManifest(e.Kv.Value)
+					require.NoError(s.t, err)
+					require.Empty(s.t, marks, n.Name())
+				} else {
+					require.True(s.t, kind == format.KindTxn && e.Type == clientv3.EventTypeDelete, "%s: %v", n.Name(), e)
+				}
+				s.t.Logf("%s: %s %q", n.Name(), e.Type, e.Kv.Key)
+				rev = e.Kv.ModRevision
+			}
+		}
 	}
 }
 
