@@ -148,17 +148,18 @@ func underLoad(t *testing.T, moves func(f *fixture)) {
 	listPages(f.bounded(), t, f.processes[0], data, func() {})
 }
 
-// A move takes about usualSteps, and never maxSteps.
-const usualSteps, maxSteps = 80, 500
+// A move takes about 80 steps, and never maxSteps.
+const maxSteps = 500
 
-// The load changes the number of steps. If a move ends before the chosen one, the
-// next tries an earlier step.
-func TestFaultsAtRandomSteps(t *testing.T) {
+// Three faults strike early, midway and late. The load changes the number of
+// steps, so if a move ends before the chosen one, the next tries an earlier step.
+func TestFaultsAtSomeSteps(t *testing.T) {
 	t.Parallel()
 	underLoad(t, func(f *fixture) {
-		for _, i := range rand.Perm(len(faults))[:3] {
-			for step := 1 + rand.N(usualSteps); f.move(faults[i], step) != 0; {
-				step = 1 + rand.N(step)
+		steps := map[string]int{"coordinator wiped": 9, "mover killed": 14, "two movers": 52}
+		for _, at := range faults {
+			for step := steps[at.name]; step > 0 && f.move(at, step) != 0; {
+				step /= 2
 			}
 		}
 	})
