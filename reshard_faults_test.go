@@ -258,7 +258,9 @@ func TestAMemberJoinsWhileASecondMoverChecksIt(t *testing.T) {
 				close(join)
 			}
 			close(finish)
-			<-result
+			if err := <-result; !errors.Is(err, ErrMoveTakenOver) {
+				assert.NoError(t, err)
+			}
 		})
 	}
 }

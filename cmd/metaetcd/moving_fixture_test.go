@@ -97,7 +97,7 @@ func (w *moving) hold(t *testing.T, cli *metaetcd.Client, matches func([]*pb.Req
 	}
 	return func() {
 		open()
-		<-done
+		t.Logf("the canceled move has ended with: %v", <-done)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if _, err := cli.Put(ctx, "/k/0", "again"); err != nil {

@@ -119,22 +119,22 @@ func TestMovesRefuseBadInput(t *testing.T) {
 		// The case's own --config comes later, and wins.
 		require.Regexp(t, c.want, fails(t, slices.Insert(strings.Fields(c.args), 1, config)...).stderr, c.args)
 	}
-	for args, want := range map[string]string{
-		"member add " + urls(spare): "want NAME=URL",
-		"member add oak":            "give it as NAME=URL",
-		"member add oak=nowhere":    "has no port",
-		"member add oak=http://root:secret@" + spare.Endpoint():          "contains credentials",
-		"member add oak=" + urls(spare) + ",elm=" + urls(used):           "want one member",
-		"member remove member-1=" + urls(one):                            "want a member's name",
-		"member remove member-1 --rate=fast":                             "like 500kB",
-		"reshard":                                                        "--to FILE",
-		"reshard --to=" + t.TempDir() + "/none":                          "no such file",
-		"reshard --to=" + fileOf(t, cluster, ""):                         "has no members",
-		"reshard --segments=2 --to=" + fileOf(t, cluster, "", zero, one): "into the file of --to",
-		"reshard --to=" + fileOf(t, cluster, "placement: [{prefix: /a/, members: [oak]}]", zero, one): "line 5",
+	for _, c := range []struct{ args, want string }{
+		{"member add " + urls(spare), "want NAME=URL"},
+		{"member add oak", "give it as NAME=URL"},
+		{"member add oak=nowhere", "has no port"},
+		{"member add oak=http://root:secret@" + spare.Endpoint(), "contains credentials"},
+		{"member add oak=" + urls(spare) + ",elm=" + urls(used), "want one member"},
+		{"member remove member-1=" + urls(one), "want a member's name"},
+		{"member remove member-1 --rate=fast", "like 500kB"},
+		{"reshard", "--to FILE"},
+		{"reshard --to=" + t.TempDir() + "/none", "no such file"},
+		{"reshard --to=" + fileOf(t, cluster, ""), "has no members"},
+		{"reshard --segments=2 --to=" + fileOf(t, cluster, "", zero, one), "into the file of --to"},
+		{"reshard --to=" + fileOf(t, cluster, "placement: [{prefix: /a/, members: [oak]}]", zero, one), "line 5"},
 	} {
-		message := rejected(t, append(strings.Fields(args), config)...)
-		require.Contains(t, message, want)
+		message := rejected(t, append(strings.Fields(c.args), config)...)
+		require.Contains(t, message, c.want)
 		require.NotContains(t, message, "secret")
 	}
 	for _, command := range []string{"abort", "continue"} {

@@ -83,6 +83,8 @@ func (p *Process) Close() {
 // It gives its writes in flight all the time that they need, because callers
 // must not notice the change. For the same reason its lessor keeps renewing
 // leases until the next engine has opened, which may wait for a member.
+//
+//nolint:contextcheck,nolintlint // no caller's context may cut it short; this hides it from their checks
 func (e *Engine) shutDown() {
 	if e.stopping.Swap(true) {
 		return

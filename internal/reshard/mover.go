@@ -121,7 +121,8 @@ func (m *Mover) run(ctx context.Context, stage func(ctx context.Context, v *View
 func (v *View) superseded(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*clock.FreezeTimeout)
 	defer cancel()
-	_, _, _ = v.Clock.Read(ctx) // it stops v.Context if it finds a later version
+	// Read stops v.Context if it finds a later version.
+	_, _, _ = v.Clock.Read(ctx)
 	return errors.Is(context.Cause(v.Context), clock.ErrSuperseded) //nolint:contextcheck // it only asks for the cause
 }
 

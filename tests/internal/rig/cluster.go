@@ -40,7 +40,7 @@ func (l Layout) Plain() (*Cluster, error) { return l.run("", "plain") }
 
 // Meta starts a coordinator and the given number of members.
 //
-//nolint:contextcheck // starting servers takes no context
+//nolint:contextcheck,nolintlint // starting servers takes no context; this hides it from the callers' checks
 func (l Layout) Meta(members int) (*Cluster, error) {
 	if !l.Moved {
 		return l.run("coordinator", MemberNames(members)...)

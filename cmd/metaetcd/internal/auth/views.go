@@ -134,6 +134,8 @@ func (v *views) current(ctx context.Context) (*view, error) {
 
 // refresh returns the refresh in flight, and starts one if there is none. It
 // returns nil after close.
+//
+//nolint:contextcheck,nolintlint // several callers share it; this hides it from their checks
 func (v *views) refresh() *refresh {
 	v.mu.Lock()
 	defer v.mu.Unlock()
