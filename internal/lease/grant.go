@@ -196,7 +196,7 @@ func (l *Lessor) currentGrant(ctx context.Context, id int64) (format.LeaseRecord
 }
 
 // Revoke ends a lease and waits until its keys are deleted. It returns the
-// revision of the last delete, or 0 if this process deleted nothing. It returns
+// revision of the last delete, or 0 if this process did not make it. It returns
 // rpctypes.ErrGRPCLeaseNotFound if there is no such lease.
 func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
 	return new(Call).Revoke(ctx, l, id)

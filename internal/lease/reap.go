@@ -27,7 +27,8 @@ type reapResult struct {
 func (l *Lessor) reapAndWait(ctx context.Context, g grant) (all reapResult, err error) {
 	for retry := (syncutil.Backoff{}); ; {
 		r, err := l.reap(ctx, g)
-		all.rev, all.removedAny = max(all.rev, r.rev), all.removedAny || r.removedAny
+		// Another process may have deleted later keys since an earlier attempt.
+		all.rev, all.removedAny = r.rev, all.removedAny || r.removedAny
 		if fullErr, ok := errors.AsType[fullError](err); ok {
 			return all, fullErr.error
 		}

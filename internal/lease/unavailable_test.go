@@ -7,8 +7,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -214,6 +216,34 @@ func TestReapWhileMemberIsUnavailable(t *testing.T) {
 		require.NoError(t, <-revoked)
 		require.Nil(t, w.members[1].Get("b"))
 		require.Zero(t, w.records(7))
+	})
+}
+
+// The revision of its own delete would be below that of the other process's.
+func TestRevokeThatAnotherProcessFinishesHasNoRevision(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLeaseHarness(t, 2)
+		members, adjust := flakyMembers(2)
+		l := w.open(nil, adjust)
+		_, _, err := l.Grant(t.Context(), 7, 60)
+		require.NoError(t, err)
+		w.attach(0, "a", 7)
+		w.attach(1, "b", 7)
+		members[1].hang()
+		members[1].markUnavailable()
+		revision := make(chan int64, 1)
+		go func() {
+			rev, err := l.Revoke(t.Context(), 7)
+			assert.NoError(t, err)
+			revision <- rev
+		}()
+		time.Sleep(5 * time.Second)
+		_, err = w.open(nil).Revoke(t.Context(), 7)
+		require.ErrorIs(t, err, rpctypes.ErrGRPCLeaseNotFound)
+		require.Nil(t, w.members[1].Get("b"))
+
+		members[1].heal()
+		require.Zero(t, <-revision)
 	})
 }
 
