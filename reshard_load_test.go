@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -243,25 +244,32 @@ func (l *load) receive(w pb.Watch_WatchClient) (events []*mvccpb.Event) {
 	return events
 }
 
-// dateRevocations gives each revocation the revision that deleted the lease's keys.
-// Its response may have a later one.
-func (l *load) dateRevocations(events []*mvccpb.Event) {
+// addReaps adds a delete for each event that no transaction explains. A revocation
+// must explain it instead. That may take two revisions while a member is down, and
+// its response may have a later one.
+func (l *load) addReaps(events []*mvccpb.Event) {
+	reaps := map[int64]call{}
 	for _, e := range events {
 		at := e.Kv.ModRevision
 		if slices.ContainsFunc(l.calls, func(c call) bool { return c.revision == at && c.rank() == 0 }) {
 			continue
 		}
-		i := slices.IndexFunc(l.calls, func(c call) bool { return c.revoked != 0 && c.revoked == e.PrevKv.GetLease() })
-		require.GreaterOrEqual(l.f.t, i, 0, "no call explains %v", e)
-		require.GreaterOrEqual(l.f.t, l.calls[i].revision, at)
-		l.calls[i].revision = at
+		revoked := func(c call) bool { return c.revoked != 0 && c.revoked == e.PrevKv.GetLease() && c.revision >= at }
+		require.True(l.f.t, slices.ContainsFunc(l.calls, revoked), "no call explains %v", e)
+		if reaps[at].req == nil {
+			reaps[at] = call{revision: at, req: kvtest.Txn(), resp: &pb.TxnResponse{Succeeded: true}}
+		}
+		c, deleted := reaps[at], &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: &pb.DeleteRangeResponse{Deleted: 1}}
+		c.req.Success = append(c.req.Success, kvtest.Delete(string(e.Kv.Key), ""))
+		c.resp.Responses = append(c.resp.Responses, &pb.ResponseOp{Response: deleted})
 	}
+	l.calls = slices.AppendSeq(l.calls, maps.Values(reaps))
 }
 
 // replay sends the calls to a single etcd in the order of their revisions, and
 // compares the responses.
 func (l *load) replay(events []*mvccpb.Event) *reference {
-	l.dateRevocations(events)
+	l.addReaps(events)
 	t, single := l.f.t, etcdfake.New(1)
 	single.KeepHistory()
 	single.Grant(l.leases...)
