@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/cheggaaa/pb/v3 v3.1.7
 	github.com/mattn/go-isatty v0.0.24
-	github.com/metaetcd/metaetcd v0.0.0-00010101000000-000000000000
+	github.com/metaetcd/metaetcd v0.0.0-20261226131615-d62f4efa118d
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-00010101000000-000000000000
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10
@@ -94,9 +94,6 @@ require (
 	sigs.k8s.io/yaml v1.6.0 // indirect
 )
 
-replace (
-	github.com/metaetcd/metaetcd => ../../
-	github.com/metaetcd/metaetcd/metaetcdtest => ../../metaetcdtest
-)
+replace github.com/metaetcd/metaetcd/metaetcdtest => ../../metaetcdtest
 
 tool go.etcd.io/etcd/etcdctl/v3
