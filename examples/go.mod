@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261226131615-d62f4efa118d
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-00010101000000-000000000000
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226131947-deca3b562aef
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/api/v3 v3.7.3

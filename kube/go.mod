@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261226131615-d62f4efa118d
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-00010101000000-000000000000
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226131947-deca3b562aef
 	github.com/prometheus/client_golang v1.25.0
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.12.1
@@ -123,5 +123,3 @@ require (
 	sigs.k8s.io/structured-merge-diff/v6 v6.4.2 // indirect
 	sigs.k8s.io/yaml v1.6.0 // indirect
 )
-
-replace github.com/metaetcd/metaetcd/metaetcdtest => ../metaetcdtest

@@ -6,7 +6,7 @@ require (
 	github.com/cheggaaa/pb/v3 v3.1.7
 	github.com/mattn/go-isatty v0.0.24
 	github.com/metaetcd/metaetcd v0.0.0-20261226131615-d62f4efa118d
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-00010101000000-000000000000
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226131947-deca3b562aef
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.12.1
@@ -93,7 +93,5 @@ require (
 	k8s.io/utils v0.0.0-20260108192941-914a6e750570 // indirect
 	sigs.k8s.io/yaml v1.6.0 // indirect
 )
-
-replace github.com/metaetcd/metaetcd/metaetcdtest => ../../metaetcdtest
 
 tool go.etcd.io/etcd/etcdctl/v3
