@@ -88,7 +88,7 @@ func TestSwapAndLoad(t *testing.T) {
 		rev := w.Put("key", "")
 		require.True(t, swap(t, s, 0, "one"))
 		require.Equal(t, []string{"one", "one", "one"}, states(w.Cluster))
-		require.False(t, swap(t, other, 0, "rival"))
+		require.False(t, swap(t, other, 0, "other"))
 		requireLoads(t, other, 1, "one")
 		generation, value, err := other.Load(t.Context(), 1)
 		require.NoError(t, err)
@@ -219,21 +219,21 @@ func TestSwapChangesNothingUnlessAllMembersTakeIt(t *testing.T) {
 
 func TestLostCommit(t *testing.T) {
 	for name, c := range map[string]struct {
-		applied bool
-		rivals  int64 // changes by another process before the error arrives
-		ok      bool
-		err     error
-		state   string
+		applied      bool
+		otherChanges int64 // changes by another process before the error arrives
+		ok           bool
+		err          error
+		state        string
 	}{
-		"request":                  {ok: true, state: "mine"},
-		"response":                 {applied: true, ok: true, state: "mine"},
-		"request, then a rival":    {rivals: 1, state: "rival"},
-		"request, then two rivals": {rivals: 2, err: authstore.ErrUnknownOutcome, state: "rival"},
-		"response, then a rival":   {applied: true, rivals: 1, err: authstore.ErrUnknownOutcome, state: "rival"},
+		"request":                         {ok: true, state: "mine"},
+		"response":                        {applied: true, ok: true, state: "mine"},
+		"request, then another change":    {otherChanges: 1, state: "other"},
+		"request, then two other changes": {otherChanges: 2, err: authstore.ErrUnknownOutcome, state: "other"},
+		"response, then another change":   {applied: true, otherChanges: 1, err: authstore.ErrUnknownOutcome, state: "other"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-				rival := w.NewAuthStore()
+				otherWriter := w.NewAuthStore()
 				var late do
 				onFirstRaise(w.Gates[home], func(do do) (proto.Message, error) {
 					var old int64
@@ -241,8 +241,8 @@ func TestLostCommit(t *testing.T) {
 						_, _ = do()
 						old++
 					}
-					for i := range c.rivals {
-						ok, err := rival.Swap(t.Context(), old+i, []byte("rival"))
+					for i := range c.otherChanges {
+						ok, err := otherWriter.Swap(t.Context(), old+i, []byte("other"))
 						assert.True(t, ok, err)
 					}
 					return nil, etcdfake.ErrLost
@@ -288,18 +288,18 @@ func TestInterruptedChangeIsCompleted(t *testing.T) {
 
 // Each process appends its tokens to the value. A token is there exactly once if
 // its Swap succeeded, and never if it returned false.
-func TestRivalsOnALossyNetwork(t *testing.T) {
+func TestConcurrentWritersOnALossyNetwork(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
 		stores := []*authstore.Store{w.NewAuthStore(), w.Open().NewAuthStore(), w.Open().NewAuthStore()}
 		for _, g := range w.Gates {
 			g.Set(etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.03, LoseReply: 0.03}.Interceptor())
 		}
 		ctx := within(t, 10*time.Minute)
-		var rivals sync.WaitGroup
+		var writing sync.WaitGroup
 		outcomes := make([]map[string]bool, len(stores))
 		for i, s := range stores {
 			outcomes[i] = map[string]bool{}
-			rivals.Go(func() {
+			writing.Go(func() {
 				for n := range 20 {
 					token := "<" + strconv.Itoa(100*i+n) + ">"
 					old, value, err := s.Load(ctx, 0)
@@ -315,7 +315,7 @@ func TestRivalsOnALossyNetwork(t *testing.T) {
 				}
 			})
 		}
-		rivals.Wait()
+		writing.Wait()
 		require.NoError(t, stores[0].Settle(ctx))
 		generation, value, err := stores[0].Load(ctx, 0)
 		require.NoError(t, err)
