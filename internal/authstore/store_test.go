@@ -83,7 +83,7 @@ func onFirstRaise(g *fakemeta.Gate, f func(do do) (proto.Message, error)) {
 
 func TestSwapAndLoad(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
-		s, other := w.NewAuthStore(), w.Open().NewAuthStore()
+		s, other := w.Process.NewAuthStore(), w.Open().Process.NewAuthStore()
 		requireLoads(t, s, 0, "")
 		rev := w.Put("key", "")
 		require.True(t, swap(t, s, 0, "one"))
@@ -104,7 +104,7 @@ func TestSwapAndLoad(t *testing.T) {
 
 		w.Coordinator.Wipe()
 		require.True(t, swap(t, s, 2, "three"))
-		requireLoads(t, w.Open().NewAuthStore(), 3, "three")
+		requireLoads(t, w.Open().Process.NewAuthStore(), 3, "three")
 		require.True(t, swap(t, s, 3, "four"))
 		requireLoads(t, other, 4, "four")
 
@@ -118,10 +118,10 @@ func TestSwapAndLoad(t *testing.T) {
 
 func TestLoadNeedsAnyOneMember(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
-		require.True(t, swap(t, w.NewAuthStore(), 0, "one"))
+		require.True(t, swap(t, w.Process.NewAuthStore(), 0, "one"))
 		w.Coordinator.SetDown(true)
 		for left := range w.Cluster.Members {
-			s, hung, down := w.NewAuthStore(), w.Gates[(left+1)%3], w.Cluster.Members[(left+2)%3]
+			s, hung, down := w.Process.NewAuthStore(), w.Gates[(left+1)%3], w.Cluster.Members[(left+2)%3]
 			thaw := hung.Freeze(nil)
 			down.SetDown(true)
 			_, value, err := s.Load(within(t, 3*time.Second), 0)
@@ -144,7 +144,7 @@ func TestLoadNeedsAnyOneMember(t *testing.T) {
 
 func TestLostRecordsAreNotAnEmptyState(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		require.True(t, swap(t, w.NewAuthStore(), 0, "one"))
+		require.True(t, swap(t, w.Process.NewAuthStore(), 0, "one"))
 		// Only reads see the loss, or the process would stop for its streams' sake.
 		wiped := etcdfake.New(1).Client(nil)
 		lose := func(ctx context.Context, req proto.Message, do do) (proto.Message, error) {
@@ -154,16 +154,16 @@ func TestLostRecordsAreNotAnEmptyState(t *testing.T) {
 			return do()
 		}
 		w.Gates[0].Set(lose)
-		requireLoads(t, w.NewAuthStore(), 1, "one")
+		requireLoads(t, w.Process.NewAuthStore(), 1, "one")
 		w.Gates[1].Set(lose)
-		_, _, err := w.NewAuthStore().Load(within(t, time.Second), 0)
+		_, _, err := w.Process.NewAuthStore().Load(within(t, time.Second), 0)
 		require.ErrorContains(t, err, "has lost its data")
 	})
 }
 
 func TestLoadsShareReadsButNoEarlierOne(t *testing.T) {
 	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
-		s, writer := w.NewAuthStore(), w.OpenWithGate(&fakemeta.Gate{}).NewAuthStore()
+		s, writer := w.Process.NewAuthStore(), w.OpenWithGate(&fakemeta.Gate{}).Process.NewAuthStore()
 		var reads atomic.Int64
 		w.Gates[0].Set(func(_ context.Context, _ proto.Message, do do) (proto.Message, error) {
 			reads.Add(1)
@@ -190,7 +190,7 @@ func TestLoadsShareReadsButNoEarlierOne(t *testing.T) {
 
 func TestSwapChangesNothingUnlessAllMembersTakeIt(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
-		s := w.NewAuthStore()
+		s := w.Process.NewAuthStore()
 		require.True(t, swap(t, s, 0, "one"))
 		fails := func(want error) {
 			t.Helper()
@@ -233,7 +233,7 @@ func TestLostCommit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-				otherWriter := w.NewAuthStore()
+				otherWriter := w.Process.NewAuthStore()
 				var late do
 				onFirstRaise(w.Gates[home], func(do do) (proto.Message, error) {
 					var old int64
@@ -247,7 +247,7 @@ func TestLostCommit(t *testing.T) {
 					}
 					return nil, etcdfake.ErrLost
 				})
-				ok, err := w.NewAuthStore().Swap(within(t, time.Minute), 0, []byte("mine"))
+				ok, err := w.Process.NewAuthStore().Swap(within(t, time.Minute), 0, []byte("mine"))
 				require.ErrorIs(t, err, c.err)
 				require.Equal(t, c.ok, ok)
 				_, _ = late()
@@ -267,18 +267,18 @@ func TestInterruptedChangeIsCompleted(t *testing.T) {
 			fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 				writer := w.Open()
 				thaw := w.Gates[1].Freeze(raises)
-				_, err := writer.NewAuthStore().Swap(within(t, time.Minute), 0, []byte("one"))
+				_, err := writer.Process.NewAuthStore().Swap(within(t, time.Minute), 0, []byte("one"))
 				require.ErrorIs(t, err, context.DeadlineExceeded)
-				require.ErrorIs(t, w.NewAuthStore().Settle(within(t, time.Minute)), context.DeadlineExceeded)
+				require.ErrorIs(t, w.Process.NewAuthStore().Settle(within(t, time.Minute)), context.DeadlineExceeded)
 				require.Equal(t, []string{"one", ""}, states(w.Cluster))
 				if complete == nil {
 					w.Gates[1].Set(nil)
 					time.Sleep(10 * time.Second)
 				} else {
-					writer.Close()
+					writer.Process.Close()
 					synctest.Wait()
 					thaw()
-					complete(t, w.NewAuthStore())
+					complete(t, w.Process.NewAuthStore())
 				}
 				require.Equal(t, []string{"one", "one"}, states(w.Cluster))
 			})
@@ -290,7 +290,7 @@ func TestInterruptedChangeIsCompleted(t *testing.T) {
 // its Swap succeeded, and never if it returned false.
 func TestConcurrentWritersOnALossyNetwork(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
-		stores := []*authstore.Store{w.NewAuthStore(), w.Open().NewAuthStore(), w.Open().NewAuthStore()}
+		stores := []*authstore.Store{w.Process.NewAuthStore(), w.Open().Process.NewAuthStore(), w.Open().Process.NewAuthStore()}
 		for _, g := range w.Gates {
 			g.Set(etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.03, LoseReply: 0.03}.Interceptor())
 		}

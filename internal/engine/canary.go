@@ -9,11 +9,11 @@ const CanaryMessage = "canary: a key differed from its cached state although no 
 // canary returns the callback for a key whose cached state was wrong in a
 // single-writer batch. It returns nil if the canary is off.
 func (e *Engine) canary() func(member int, key []byte) {
-	if !e.cfg.Canary {
+	if !e.Process.cfg.Canary {
 		return nil
 	}
 	return func(member int, key []byte) {
-		e.Metrics.Canary.Inc()
-		e.logger.Error(CanaryMessage, zap.String("member", e.Members[member].Name), zap.ByteString("key", key))
+		e.Process.Metrics.Canary.Inc()
+		e.Process.logger.Error(CanaryMessage, zap.String("member", e.Members[member].Name), zap.ByteString("key", key))
 	}
 }

@@ -22,7 +22,7 @@ func (e *Engine) fail(err error) {
 	if e.superseded() { // Its view of the members no longer counts.
 		return
 	}
-	e.stop(err)
+	e.Process.stop(err)
 	e.commit.Stop(wire.FinalError{Err: e.Stopper.Cause(), Code: codes.FailedPrecondition})
 	e.Leases.Stop()
 }
@@ -37,10 +37,10 @@ func (p *Process) stop(err error) {
 // may be sent to members. It returns nil for a closed process, which finishes
 // the work that it began.
 func (e *Engine) failure() error {
-	if !e.stopper.Stopped() {
+	if !e.Process.stopper.Stopped() {
 		return nil
 	}
-	if err := e.stopper.Cause(); !errors.Is(err, syncutil.ErrClosed) {
+	if err := e.Process.stopper.Cause(); !errors.Is(err, syncutil.ErrClosed) {
 		return wire.FinalError{Err: err, Code: codes.FailedPrecondition}
 	}
 	return nil
@@ -102,11 +102,11 @@ func (e *Engine) shutDown() {
 			defer e.limitWaits()()
 		}
 	}
-	if e.superseded() && e == e.Now() {
+	if e.superseded() && e == e.Process.Now() {
 		var renewing sync.WaitGroup
 		defer renewing.Wait()
 		renewing.Go(func() {
-			_, _ = e.Current(context.Background()) // also returns if the process stops
+			_, _ = e.Process.Current(context.Background()) // also returns if the process stops
 			e.Leases.Close()
 		})
 	} else if e.Leases != nil {

@@ -52,7 +52,7 @@ func running(t *testing.T) *Engine {
 	e.Feeds = feed.NewCurrent(e.Stopper, feed.Identity{})
 	e.commit = commit.New(commit.Config{Members: []commit.Member{{Name: "a"}}, Clock: silentClock{}})
 	e.Leases = lease.New(lease.Config{Logger: zap.NewNop()})
-	t.Cleanup(e.Close)
+	t.Cleanup(e.Process.Close)
 	return e
 }
 
@@ -73,8 +73,8 @@ func TestFailureIsReportedToAllCallers(t *testing.T) {
 	require.ErrorIs(t, err, mergedlog.ErrForeignWrite)
 	require.ErrorIs(t, e.RequestError(t.Context(), context.Canceled), mergedlog.ErrForeignWrite)
 
-	e.Close()
-	e.Close()
+	e.Process.Close()
+	e.Process.Close()
 	require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrForeignWrite, "the first cause counts")
 }
 
@@ -83,7 +83,7 @@ func TestFailureIsReportedToAllCallers(t *testing.T) {
 func TestAClosedProcessMayStillSend(t *testing.T) {
 	e := running(t)
 	require.NoError(t, e.failure())
-	e.Close()
+	e.Process.Close()
 	require.NoError(t, e.failure())
 	_, err := e.commit.Do(t.Context(), 0, &commit.Op{})
 	require.ErrorIs(t, err, commit.ErrClosed)
@@ -104,7 +104,7 @@ func TestCloseStopsWriteQueuesBeforeWaiting(t *testing.T) {
 			_, err = e.commit.Do(ctx, 0, &commit.Op{})
 		}
 	}))
-	e.Close()
+	e.Process.Close()
 	require.ErrorIs(t, err, commit.ErrClosed)
 }
 
@@ -112,7 +112,7 @@ func TestCloseStopsWriteQueuesBeforeWaiting(t *testing.T) {
 func TestCloseOfPartlyOpenedEngine(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	for range 2 {
-		halfOpen(t, reg).Close()
+		halfOpen(t, reg).Process.Close()
 	}
 	all, err := reg.Gather()
 	require.NoError(t, err)

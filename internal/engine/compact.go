@@ -141,7 +141,7 @@ func (e *Engine) repeatCompaction(ctx context.Context, c compaction, compacted i
 	defer finished()
 	e.Stopper.Spawn(func() { //nolint:contextcheck // it may outlive the request
 		defer finished()
-		ctx, cancel := context.WithTimeout(e.Stopper.Context(), e.timeout)
+		ctx, cancel := context.WithTimeout(e.Stopper.Context(), e.Process.timeout)
 		defer cancel()
 		err := syncutil.FanOutAll(len(e.Members)+1, func(i int) (err error) {
 			if i == len(e.Members) {
@@ -159,7 +159,7 @@ func (e *Engine) repeatCompaction(ctx context.Context, c compaction, compacted i
 			return errors.Join(err, m.Compact(ctx, c.memberRevs[i], physical))
 		})
 		if err != nil && !e.Stopper.Stopped() {
-			e.logger.Warn("failed to repeat a compaction", zap.Int64("revision", compacted), zap.Error(err))
+			e.Process.logger.Warn("failed to repeat a compaction", zap.Int64("revision", compacted), zap.Error(err))
 		}
 	})
 	<-waiting.Done()

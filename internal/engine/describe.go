@@ -39,7 +39,7 @@ func (p *Process) Describe(ctx context.Context) (d Description, err error) {
 			d.Move = e.latestMove(ctx)
 		}
 		d.Processes, err = member.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) {
-			return registry.List(ctx, e.conns.coordinator.PlainKV())
+			return registry.List(ctx, e.Process.conns.coordinator.PlainKV())
 		})
 		return err
 	})
@@ -62,7 +62,7 @@ func (e *Engine) describe() Description {
 	}
 	for _, m := range members {
 		d.Endpoints[m.Name] = slices.Clone(state.Endpoints[m.Name])
-		if conn := e.conns.known(e.record, m); conn != nil {
+		if conn := e.Process.conns.known(e.record, m); conn != nil {
 			d.Endpoints[m.Name] = conn.endpoints()
 		}
 	}
@@ -81,7 +81,7 @@ func (e *Engine) latestMove(ctx context.Context) (latest format.MoveRecord) {
 	phase := func(r format.MoveRecord) int { return slices.Index(reshard.Phases, reshard.Phase(r.Phase)) }
 	names := append(e.record.Layout().Names(), e.record.Joining()...)
 	_ = syncutil.FanOutAll(len(names), func(i int) error {
-		conn, err := e.conns.member(ctx, e.record, format.TopologyMember{Number: e.record.NumberOf(names[i]), Name: names[i]})
+		conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{Number: e.record.NumberOf(names[i]), Name: names[i]})
 		if err != nil {
 			return err
 		}

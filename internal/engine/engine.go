@@ -23,11 +23,11 @@ import (
 
 func (e *Engine) commitConfig() commit.Config {
 	cfg := commit.Config{
-		Clock: e.Clock, InDoubt: e.inDoubt, MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, Logger: e.logger,
+		Clock: e.Clock, InDoubt: e.inDoubt, MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, Logger: e.Process.logger,
 		Grace:       e.grace,
 		Closed:      e.Feeds.Closed,
-		OnBatch:     func(member, ops int) { e.Metrics.Batch(e.id.Names[member], ops) },
-		OnRejection: func(member int, fenced bool) { e.Metrics.Rejection(e.id.Names[member], fenced) },
+		OnBatch:     func(member, ops int) { e.Process.Metrics.Batch(e.id.Names[member], ops) },
+		OnRejection: func(member int, fenced bool) { e.Process.Metrics.Rejection(e.id.Names[member], fenced) },
 		Canary:      e.canary(),
 	}
 	for _, m := range e.Members {
@@ -45,29 +45,29 @@ func (e *Engine) commitConfig() commit.Config {
 func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 	cfg := clock.Config{
 		Coordinator: coordinator, ClusterID: e.id.ClusterID, CoordinatorID: e.id.CoordinatorID,
-		Layout: e.clockLayout(), Highest: e.Feeds.Highest, Logger: e.logger,
-		SingleServer: len(e.cfg.Coordinator.Endpoints()) < 2,
-		Watches:      pb.NewWatchClient(e.cfg.Coordinator.ActiveConnection()),
+		Layout: e.clockLayout(), Highest: e.Feeds.Highest, Logger: e.Process.logger,
+		SingleServer: len(e.Process.cfg.Coordinator.Endpoints()) < 2,
+		Watches:      pb.NewWatchClient(e.Process.cfg.Coordinator.ActiveConnection()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
 		Restore:      func(ctx context.Context, lifecycle []*pb.Compare) error { return e.Leases.Restore(ctx, lifecycle) },
 	}
 	for _, m := range e.Members {
 		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV, Highest: m.HighestStamp})
 	}
-	cfg.Hooks = e.Metrics.ClockHooks()
+	cfg.Hooks = e.Process.Metrics.ClockHooks()
 	return cfg
 }
 
 func (e *Engine) leaseConfig() lease.Config {
-	cli := e.cfg.Coordinator
+	cli := e.Process.cfg.Coordinator
 	servers := e.clusters[coordinatorName]
 	cfg := lease.Config{
-		Clock: e.Clock, KV: e.Tracer.KV(servers.KV(), tracing.Coordinator), Lease: e.Tracer.Lease(servers.Lease(), tracing.Coordinator),
-		Watch: e.cfg.SentinelWatcher,
+		Clock: e.Clock, KV: e.Process.Tracer.KV(servers.KV(), tracing.Coordinator), Lease: e.Process.Tracer.Lease(servers.Lease(), tracing.Coordinator),
+		Watch: e.Process.cfg.SentinelWatcher,
 		Delete: func(ctx context.Context, keys []lease.Attached) (int64, error) {
 			return e.Writes.DeleteAttached(ctx, keys)
-		}, MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps), Logger: e.logger,
-		OnReaped: e.Metrics.Reaps.Inc,
+		}, MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps), Logger: e.Process.logger,
+		OnReaped: e.Process.Metrics.Reaps.Inc,
 		Known: func(kv *mvccpb.KeyValue) (rev, lease int64, ok bool) {
 			ok = e.Reads.FillHeaderFromCache(kv)
 			return kv.ModRevision, kv.Lease, ok
@@ -136,7 +136,7 @@ func (e *Engine) reopen() (*feed.Feed, error) {
 			return nil, err
 		}
 		if first {
-			e.logger.Warn("could not reopen the merged log; trying again", zap.Error(err))
+			e.Process.logger.Warn("could not reopen the merged log; trying again", zap.Error(err))
 		}
 		if overrun := errors.Is(err, mergedlog.ErrOverrun); overrun && !e.Stopper.Stopped() {
 			continue
@@ -154,6 +154,6 @@ func (e *Engine) openFirst(ctx context.Context) (*feed.Feed, error) {
 		if err == nil || !errors.Is(err, mergedlog.ErrOverrun) || ctx.Err() != nil {
 			return f, err
 		}
-		e.logger.Info("compaction overtook the merged log while it was opening; trying again", zap.Error(err))
+		e.Process.logger.Info("compaction overtook the merged log while it was opening; trying again", zap.Error(err))
 	}
 }

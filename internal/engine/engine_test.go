@@ -75,7 +75,7 @@ func TestForeignWriteStopsTheProcess(t *testing.T) {
 		require.ErrorIs(t, err, mergedlog.ErrForeignWrite)
 		time.Sleep(time.Minute)
 		require.Equal(t, sent, m0Revision(c), "nothing is sent any more")
-		e.Close()
+		e.Process.Close()
 		require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrForeignWrite)
 	})
 }
@@ -92,7 +92,7 @@ func TestFailedOpenLeaksNothing(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := fakemeta.New(t, 2)
 				if created {
-					c.Open().Close()
+					c.Open().Process.Close()
 				}
 				passed := make(chan struct{}, allowed)
 				gate := func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -112,7 +112,7 @@ func TestFailedOpenLeaksNothing(t *testing.T) {
 				e, err := c.TryOpen(ctx, reg)
 				if err == nil {
 					opened = true
-					e.Close()
+					e.Process.Close()
 				} else {
 					failures++
 					require.Nil(t, e)
@@ -132,7 +132,7 @@ func TestFailedOpenLeaksNothing(t *testing.T) {
 func TestOpenFailsIfMissingMemberLostData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := fakemeta.New(t, 2)
-		c.Open().Close()
+		c.Open().Process.Close()
 		thaw := c.Gates[1].Freeze(nil)
 		time.AfterFunc(3050*time.Millisecond, func() { // Open proceeds without the member after 3s
 			c.Coordinator.Wipe()

@@ -22,7 +22,7 @@ func TestPlacementFollowsTopologyFormat(t *testing.T) {
 	for _, version := range []int{2, 3} {
 		synctest.Test(t, func(t *testing.T) {
 			c := fakemeta.New(t, 3)
-			c.Open().Close()
+			c.Open().Process.Close()
 			names := make([]string, len(c.Members))
 			for i, m := range c.Members {
 				topo, err := format.ParseTopology(m.Get(format.KeyTopology))
@@ -40,7 +40,7 @@ func TestPlacementFollowsTopologyFormat(t *testing.T) {
 				require.NoError(t, err)
 				require.NotNil(t, c.Members[r.MemberOf([]byte(key))].Get(key))
 			}
-			writer.Close()
+			writer.Process.Close()
 			reader := c.Open()
 			for i := range 20 {
 				key := fmt.Sprintf("k%d", i)

@@ -56,7 +56,7 @@ func (e *Engine) Health(ctx context.Context) error {
 func (e *Engine) coordinatorHealth(ctx context.Context) error {
 	var alarm error
 	var wg sync.WaitGroup
-	wg.Go(func() { alarm = alarms(ctx, "", e.cfg.Coordinator) })
+	wg.Go(func() { alarm = alarms(ctx, "", e.Process.cfg.Coordinator) })
 	err := e.Clock.Ping(ctx)
 	wg.Wait()
 	if err != nil {

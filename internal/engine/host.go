@@ -101,11 +101,11 @@ func (p *Process) newRegistration() *registry.Registration {
 // announce registers the engine's version, and reaches out to joining members in
 // the background, so that a switch finds the process connected.
 func (e *Engine) announce() {
-	if e.registration == nil {
+	if e.Process.registration == nil {
 		return
 	}
 	joining := e.record.Joining()
-	e.registration.Set(e.record.Version(), joining)
+	e.Process.registration.Set(e.record.Version(), joining)
 	if len(joining) == 0 {
 		return
 	}
@@ -113,16 +113,16 @@ func (e *Engine) announce() {
 		ctx := e.Stopper.Context()
 		for retry := (syncutil.Backoff{}); len(joining) > 0 && retry.Wait(ctx); {
 			joining = slices.DeleteFunc(slices.Clone(joining), func(name string) bool { return e.reach(ctx, name) == nil })
-			e.registration.Set(e.record.Version(), joining)
+			e.Process.registration.Set(e.record.Version(), joining)
 		}
 	})
 }
 
 // reach checks that the process has a working client for a joining member.
 func (e *Engine) reach(ctx context.Context, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, e.timeout)
+	ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 	defer cancel()
-	conn, err := e.conns.member(ctx, e.record, format.TopologyMember{Number: e.record.NumberOf(name), Name: name})
+	conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{Number: e.record.NumberOf(name), Name: name})
 	if err != nil {
 		return err
 	}

@@ -122,7 +122,7 @@ type watchService struct {
 	e *engine.Engine
 }
 
-func (s watchService) Watch(stream pb.Watch_WatchServer) error { return s.e.Watch(stream) }
+func (s watchService) Watch(stream pb.Watch_WatchServer) error { return s.e.Process.Watch(stream) }
 
 // leaderStream is a watch stream that requires a leader.
 type leaderStream struct {

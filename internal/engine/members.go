@@ -24,7 +24,7 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 	if e.id, err = e.topologyWithTxnOps(ctx); err != nil {
 		return err
 	}
-	if e.record = e.id.Record; t != nil && e.Now() == nil {
+	if e.record = e.id.Record; t != nil && e.Process.Now() == nil {
 		if err := e.checkConfig(); err != nil {
 			return err
 		}
@@ -53,23 +53,23 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 func (e *Engine) connect(ctx context.Context, t *format.TopologyRecord) (err error) {
 	e.clusters = map[string]*connection{}
 	if t == nil {
-		maps.Copy(e.clusters, e.conns.configured)
+		maps.Copy(e.clusters, e.Process.conns.configured)
 	} else {
 		e.record = *t
 		for _, m := range t.Members {
-			if e.clusters[m.Name], err = e.conns.member(ctx, *t, m); err != nil {
+			if e.clusters[m.Name], err = e.Process.conns.member(ctx, *t, m); err != nil {
 				return cmp.Or(e.laterOnCoordinator(ctx), err) // The member may have left since.
 			}
 		}
 	}
-	e.clusters[coordinatorName] = e.conns.coordinator
+	e.clusters[coordinatorName] = e.Process.conns.coordinator
 	return nil
 }
 
 // laterOnCoordinator returns a *topology.LaterVersionError if the coordinator
 // responds with a later version than the engine's, and otherwise nil.
 func (e *Engine) laterOnCoordinator(ctx context.Context) error {
-	stored, _ := clock.ReadLayout(ctx, e.conns.coordinator.PlainKV())
+	stored, _ := clock.ReadLayout(ctx, e.Process.conns.coordinator.PlainKV())
 	if t, err := format.ParseTopology(stored); err == nil && t.ClusterID == e.record.ClusterID && t.Version() > e.record.Version() {
 		return &topology.LaterVersionError{Record: t}
 	}
@@ -88,8 +88,8 @@ func (e *Engine) topologyMembers() (members []topology.Member) {
 		members = append(members, topology.Member{Name: name, KV: conn.PlainKV(), Version: conn.Version})
 	}
 	if e.record.Resharding == nil {
-		for _, m := range e.cfg.Members {
-			add(m.Name, e.conns.configured[m.Name])
+		for _, m := range e.Process.cfg.Members {
+			add(m.Name, e.Process.conns.configured[m.Name])
 		}
 		return members
 	}
@@ -101,11 +101,11 @@ func (e *Engine) topologyMembers() (members []topology.Member) {
 
 // topology creates or checks the topology.
 func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
-	spec, coordinator := e.spec(), e.conns.coordinator
+	spec, coordinator := e.Process.spec(), e.Process.conns.coordinator
 	spec.MaxTxnOps, spec.CoordinatorVersion, spec.AllowMissing = e.maxTxnOps, coordinator.Version, true
 	if e.record.Resharding != nil {
 		// Requests wait while the engine is replaced, and Health scans anyway.
-		spec.Record, spec.SkipScan = &e.record, e.Now() != nil
+		spec.Record, spec.SkipScan = &e.record, e.Process.Now() != nil
 	}
 	return topology.Open(ctx, coordinator.PlainKV(), e.topologyMembers(), spec)
 }
@@ -114,12 +114,12 @@ func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
 // it was created.
 func (e *Engine) checkConfig() error {
 	var names []string
-	for _, m := range e.cfg.Members {
+	for _, m := range e.Process.cfg.Members {
 		names = append(names, m.Name)
 	}
-	outdated, err := topology.CheckConfig(e.record, names, e.spec())
+	outdated, err := topology.CheckConfig(e.record, names, e.Process.spec())
 	if outdated {
-		e.logger.Info("the configuration is not that of the current layout; using the recorded one", zap.Int64("version", e.record.Version()), zap.Strings("members", e.id.Names))
+		e.Process.logger.Info("the configuration is not that of the current layout; using the recorded one", zap.Int64("version", e.record.Version()), zap.Strings("members", e.id.Names))
 	}
 	return err
 }
@@ -147,8 +147,8 @@ func (e *Engine) clockLayout() clock.Layout {
 // memberConfig returns the configuration of a member that is only read.
 func (e *Engine) memberConfig(conn *connection, name string, index int, strays *member.Strays) member.Config {
 	return member.Config{
-		Index: index, Name: name, KV: e.Tracer.KV(conn.KV(), name), Watches: conn.Watches, Version: conn.Version, Strays: strays,
-		Stopper: e.Stopper, Timeout: e.timeout, AwayTimeout: e.cfg.AwayTimeout, MaxTxnOps: e.maxTxnOps, Logger: e.logger,
-		Stopped: e.failure, OnRevision: func(int, int64) {}, OnRequest: func(_ int, method string, err error) { e.Metrics.MemberRequest(name, method, err) },
+		Index: index, Name: name, KV: e.Process.Tracer.KV(conn.KV(), name), Watches: conn.Watches, Version: conn.Version, Strays: strays,
+		Stopper: e.Stopper, Timeout: e.Process.timeout, AwayTimeout: e.Process.cfg.AwayTimeout, MaxTxnOps: e.maxTxnOps, Logger: e.Process.logger,
+		Stopped: e.failure, OnRevision: func(int, int64) {}, OnRequest: func(_ int, method string, err error) { e.Process.Metrics.MemberRequest(name, method, err) },
 	}
 }

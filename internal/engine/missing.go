@@ -64,7 +64,7 @@ func (e *Engine) gateUntilChecked(member int, kv pb.KVClient) pb.KVClient {
 // waiting for that member.
 func (e *Engine) checkMissing() {
 	for _, i := range e.id.Missing {
-		e.logger.Warn("a member is unavailable; requests that need it will wait", zap.String("member", e.id.Names[i]))
+		e.Process.logger.Warn("a member is unavailable; requests that need it will wait", zap.String("member", e.id.Names[i]))
 		e.Stopper.Spawn(func() {
 			if e.check(e.Stopper.Context(), i) {
 				close(e.unchecked[i])
@@ -83,7 +83,7 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 	kv := wire.KV(e.clusters[name].client)
 	for {
 		_, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
-			ctx, cancel := context.WithTimeout(ctx, e.timeout)
+			ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 			defer cancel()
 			return kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}}) // any key will do
 		})
@@ -106,7 +106,7 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		case err == nil && !slices.Contains(id.Missing, i):
 			return true
 		case err != nil:
-			e.logger.Warn("could not check a member that was missing; trying again", zap.String("member", name), zap.Error(err))
+			e.Process.logger.Warn("could not check a member that was missing; trying again", zap.String("member", name), zap.Error(err))
 		}
 		_ = syncutil.Pause(ctx, recheckDelay)
 	}

@@ -126,12 +126,12 @@ func (e *Engine) raiseKeeperLater(rev int64) {
 // NOSPACE. The clock compacts it only as it advances, which it cannot do then.
 // A coordinator that is unavailable does not fail the compaction.
 func (e *Engine) compactFullCoordinator(ctx context.Context, physical bool) error {
-	reqCtx, cancel := context.WithTimeout(ctx, e.timeout)
+	reqCtx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 	defer cancel()
-	if !errors.Is(alarms(reqCtx, "", e.cfg.Coordinator), rpctypes.ErrGRPCNoSpace) {
+	if !errors.Is(alarms(reqCtx, "", e.Process.cfg.Coordinator), rpctypes.ErrGRPCNoSpace) {
 		return nil
 	}
-	kv := wire.KV(e.cfg.Coordinator)
+	kv := wire.KV(e.Process.cfg.Coordinator)
 	now, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
 	if err == nil {
 		_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: now.Header.Revision, Physical: physical})

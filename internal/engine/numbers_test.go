@@ -20,7 +20,7 @@ import (
 // and whose second member stores the compacted revision.
 func renumbered(t *testing.T) *fakemeta.Cluster {
 	c := fakemeta.New(t, 3)
-	c.Open().Close()
+	c.Open().Process.Close()
 	for _, m := range c.Members {
 		topo, err := format.ParseTopology(m.Get(format.KeyTopology))
 		require.NoError(t, err)

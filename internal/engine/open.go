@@ -24,7 +24,7 @@ import (
 // Engine holds the components of a process for one version of the topology. It is
 // safe for concurrent use. Its exported fields do not change once it is open.
 type Engine struct {
-	*Process
+	Process *Process
 
 	// Stopper stops with the process, or with clock.ErrSuperseded.
 	Stopper *syncutil.Stopper
@@ -98,22 +98,22 @@ func (e *Engine) open(ctx context.Context, t *format.TopologyRecord) (err error)
 // wire creates the components. Some refer to later ones, but use them only once
 // the clock is open.
 func (e *Engine) wire() {
-	e.Feeds = e.shared.NewCurrent(e.Stopper, feed.Identity{
-		ClusterID: e.id.ClusterID, MemberID: e.memberID, Epoch: func() int64 { return e.Clock.Epoch() },
+	e.Feeds = e.Process.shared.NewCurrent(e.Stopper, feed.Identity{
+		ClusterID: e.id.ClusterID, MemberID: e.Process.memberID, Epoch: func() int64 { return e.Clock.Epoch() },
 	})
-	e.cache = member.NewStateCache(e.cfg.CacheEntries)
+	e.cache = member.NewStateCache(e.Process.cfg.CacheEntries)
 	// The clock hedges slow allocations itself, so it does not need hung-server
 	// detection.
-	e.Clock = clock.New(e.clockConfig(e.Tracer.KV(e.clusters[coordinatorName].PlainKV(), tracing.Coordinator)))
+	e.Clock = clock.New(e.clockConfig(e.Process.Tracer.KV(e.clusters[coordinatorName].PlainKV(), tracing.Coordinator)))
 	e.Leases = lease.New(e.leaseConfig())
 	e.commit = commit.New(e.commitConfig())
 	// Once the process has stopped, limit the wait for the outcomes of writes.
-	e.detach = context.AfterFunc(e.stopper.Context(), func() { time.AfterFunc(2*member.CloseTimeout, e.commit.CancelWaits) })
+	e.detach = context.AfterFunc(e.Process.stopper.Context(), func() { time.AfterFunc(2*member.CloseTimeout, e.commit.CancelWaits) })
 	e.Reads = read.New(read.Config{
 		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactionMember(), Ring: e.ring, Clock: e.Clock, Commit: e.commit, Leases: e.Leases, Cache: e.cache,
-		CacheEntries: e.cfg.CacheEntries, MaxTxnOps: e.maxTxnOps, First: e.record.State().First, Past: e.readPast,
+		CacheEntries: e.Process.cfg.CacheEntries, MaxTxnOps: e.maxTxnOps, First: e.record.State().First, Past: e.readPast,
 		Successor: func(ctx context.Context) (*read.Reader, error) {
-			next, err := e.Current(ctx)
+			next, err := e.Process.Current(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -122,20 +122,20 @@ func (e *Engine) wire() {
 	})
 	e.cross = crosstxn.New(crosstxn.Config{
 		Stopper: e.Stopper, Feeds: e.Feeds, Reads: e.Reads, Members: e.Members, Ring: e.ring, Clock: e.Clock, Commit: e.commit, InDoubt: e.inDoubt, Cache: e.cache,
-		MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, Logger: e.logger,
+		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, Logger: e.Process.logger,
 		OnRangeDelete: func(stamp int64) { e.Writes.DropLeaseEntriesAsync(stamp) },
-		OnDecided:     e.Metrics.CrossMemberTxns.Inc, OnLockWait: e.Metrics.LockWaits.Inc,
-		OnRollForward: e.Metrics.RollForwards.Inc, OnAbort: e.Metrics.Aborts.Inc,
+		OnDecided:     e.Process.Metrics.CrossMemberTxns.Inc, OnLockWait: e.Process.Metrics.LockWaits.Inc,
+		OnRollForward: e.Process.Metrics.RollForwards.Inc, OnAbort: e.Process.Metrics.Aborts.Inc,
 	})
 	e.Writes = write.New(write.Config{
 		Stopper: e.Stopper, Feeds: e.Feeds, Reads: e.Reads, Cross: e.cross, Members: e.Members, Ring: e.ring, Commit: e.commit, Cache: e.cache, Leases: e.Leases,
-		MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, Logger: e.logger,
-		OnReapedKeys: func(n int64) { e.Metrics.ReapedKeys.Add(float64(n)) },
+		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, Logger: e.Process.logger,
+		OnReapedKeys: func(n int64) { e.Process.Metrics.ReapedKeys.Add(float64(n)) },
 	})
 	e.feedCfg = feed.Config{
 		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactionMember(), Ring: e.ring, Clock: e.Clock, Leases: e.Leases, Cache: e.cache, InDoubt: e.inDoubt,
-		MaxTxnOps: e.maxTxnOps, Timeout: e.timeout, LogBytes: e.cfg.LogBytes, ProgressInterval: e.cfg.ProgressInterval, Logger: e.logger,
-		Holds: e.commit.Holds, OnFence: e.Metrics.Fences.Inc, FinishDecided: e.cross.FinishDecided, Resolver: e.cross.NewResolver,
+		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, LogBytes: e.Process.cfg.LogBytes, ProgressInterval: e.Process.cfg.ProgressInterval, Logger: e.Process.logger,
+		Holds: e.commit.Holds, OnFence: e.Process.Metrics.Fences.Inc, FinishDecided: e.cross.FinishDecided, Resolver: e.cross.NewResolver,
 		Period: e.record.State().Period, OnSuperseded: func(next format.TopologyRecord) { e.supersede(&next) },
 		Past: func(rev int64) (*feed.Feed, error) {
 			_, f, err := e.readPast(rev)

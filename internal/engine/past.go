@@ -58,11 +58,11 @@ func (e *Engine) newPastReader(period format.PastPeriod) (pastReader, error) {
 	if err != nil {
 		return pastReader{}, err
 	}
-	ctx, cancel := context.WithTimeout(e.Stopper.Context(), e.timeout)
+	ctx, cancel := context.WithTimeout(e.Stopper.Context(), e.Process.timeout)
 	defer cancel()
 	var members []*member.Member
 	for i, name := range ring.Names() {
-		conn, err := e.conns.member(ctx, e.record, format.TopologyMember{Number: ring.Number(i), Name: name})
+		conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{Number: ring.Number(i), Name: name})
 		if err != nil {
 			return pastReader{}, err
 		}

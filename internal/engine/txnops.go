@@ -44,7 +44,7 @@ func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 	limits := slices.Repeat([]int{e.maxTxnOps}, len(members))
 	_ = syncutil.FanOutAll(len(limits), func(i int) error {
 		if name := members[i].Name; !slices.Contains(skip, name) {
-			limits[i], _ = e.txnOpsOf(ctx, e.clusters[name], e.maxTxnOps)
+			limits[i], _ = e.Process.txnOpsOf(ctx, e.clusters[name], e.maxTxnOps)
 		}
 		return nil
 	})
@@ -56,7 +56,7 @@ func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 	if limit < topology.MinTxnOps {
 		return tooFewTxnOps(name, limit, topology.MinTxnOps)
 	}
-	e.logger.Info("adopting a member's lower --max-txn-ops", zap.String("member", name), zap.Int("operations", limit))
+	e.Process.logger.Info("adopting a member's lower --max-txn-ops", zap.String("member", name), zap.Int("operations", limit))
 	e.maxTxnOps = limit
 	return nil
 }
@@ -64,7 +64,7 @@ func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 // checkTxnOps checks the limit of a member that was unavailable during Open,
 // when it is too late to adopt it.
 func (e *Engine) checkTxnOps(ctx context.Context, name string) error {
-	if limit, _ := e.txnOpsOf(ctx, e.clusters[name], e.maxTxnOps); limit < e.maxTxnOps {
+	if limit, _ := e.Process.txnOpsOf(ctx, e.clusters[name], e.maxTxnOps); limit < e.maxTxnOps {
 		return tooFewTxnOps(name, limit, e.maxTxnOps)
 	}
 	return nil

@@ -21,7 +21,7 @@ func (p *Process) WaitsForever() bool { return p.cfg.AwayTimeout == 0 }
 // been unavailable for AwayTimeout. The caller must pass the request's error to
 // done, which replaces it if that timeout ended the request.
 func (e *Engine) WithRangeTimeout(ctx context.Context, key, end []byte) (_ context.Context, done func(error) error) {
-	if e.WaitsForever() {
+	if e.Process.WaitsForever() {
 		return ctx, func(err error) error { return err }
 	}
 	return e.WithMembersTimeout(ctx, e.Reads.MembersOf(key, end))

@@ -36,7 +36,7 @@ func (e *Engine) checkVersions() {
 		e.Stopper.Spawn(func() {
 			ctx := e.Stopper.Context()
 			for complete := false; !complete && syncutil.Pause(ctx, versionCheckInterval) == nil; {
-				reqCtx, cancel := context.WithTimeout(ctx, e.timeout)
+				reqCtx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 				_, _ = servers.Version(reqCtx) // an outage is reported elsewhere
 				cancel()
 				_, complete = e.outdatedServers(name)
@@ -56,8 +56,8 @@ func (e *Engine) outdatedServers(member string) (warnings []error, complete bool
 		}
 		err := wire.WithMember(member, fmt.Errorf("%s runs %s: %w", endpoint, version, ErrOutdatedServer))
 		warnings = append(warnings, err)
-		if _, logged := e.outdatedLogged.LoadOrStore(outdatedServer{member, endpoint, version}, true); !logged {
-			e.logger.Warn("an etcd server is outdated; upgrade it", zap.Error(err))
+		if _, logged := e.Process.outdatedLogged.LoadOrStore(outdatedServer{member, endpoint, version}, true); !logged {
+			e.Process.logger.Warn("an etcd server is outdated; upgrade it", zap.Error(err))
 		}
 	}
 	return warnings, complete

@@ -111,7 +111,7 @@ func simulated(t *testing.T, scenario func(w *world)) {
 			})
 			c.Canary = canary()
 			e := c.OpenWithMetrics(g, metrics)
-			return storeOf(e), e.Close
+			return storeOf(e), e.Process.Close
 		}
 		runScenario(t, s, scenario)
 	})

@@ -66,7 +66,7 @@ type service struct {
 	e *engine.Engine
 }
 
-func (s service) Watch(stream pb.Watch_WatchServer) error { return s.e.Watch(stream) }
+func (s service) Watch(stream pb.Watch_WatchServer) error { return s.e.Process.Watch(stream) }
 
 func (s service) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return s.e.Reads.Range(ctx, r)

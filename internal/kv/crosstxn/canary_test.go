@@ -42,7 +42,7 @@ func TestCanary(t *testing.T) {
 				putAll(t, w.Engine, "after", key)
 				synctest.Wait()
 				require.Contains(t, string(m.Get(key)), "after")
-				require.InDelta(t, tt.found, testutil.ToFloat64(w.Metrics.Canary), 0)
+				require.InDelta(t, tt.found, testutil.ToFloat64(w.Process.Metrics.Canary), 0)
 			})
 		})
 	}

@@ -41,7 +41,7 @@ func TestADeadWritersLeftoversAreClearedWithoutDemand(t *testing.T) {
 						begin(t, writer, req)
 						time.Sleep(50 * time.Millisecond)
 						require.NotEmpty(t, leftovers(t, w))
-						writer.Close()
+						writer.Process.Close()
 
 						time.Sleep(15 * time.Second)
 						require.Empty(t, leftovers(t, w))

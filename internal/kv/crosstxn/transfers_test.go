@@ -201,7 +201,7 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 		e, at := engines[1+rng.Intn(2)], 500+rng.Intn(5000)
 		working.Go(func() {
 			time.Sleep(time.Duration(at) * time.Millisecond)
-			e.Close()
+			e.Process.Close()
 		})
 	}
 	working.Wait()
@@ -209,7 +209,7 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 		if e.Stopper.Stopped() {
 			require.ErrorIs(t, e.Stopper.Cause(), syncutil.ErrClosed)
 		}
-		crossed, aborted = crossed+testutil.ToFloat64(e.Metrics.CrossMemberTxns), aborted+testutil.ToFloat64(e.Metrics.Aborts)
+		crossed, aborted = crossed+testutil.ToFloat64(e.Process.Metrics.CrossMemberTxns), aborted+testutil.ToFloat64(e.Process.Metrics.Aborts)
 	}
 	last, stop := context.WithTimeout(t.Context(), 30*time.Second)
 	defer stop()

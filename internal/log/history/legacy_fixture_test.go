@@ -40,7 +40,7 @@ func (c change) String() string { return fmt.Sprintf("%s@%d deleted=%t", c.key, 
 
 func newLegacy(t *testing.T) *legacy {
 	l := &legacy{Cluster: fakemeta.New(t, 2), t: t, epoch: 1, created: map[string]int64{}, named: [2]map[int64]int64{{}, {}}}
-	l.Open().Close()
+	l.Open().Process.Close()
 	var err error
 	l.ring, err = keyspace.NewRing([]string{fakemeta.Name(0), fakemeta.Name(1)}, l.Slots, keyspace.Policy{Segments: 1})
 	require.NoError(t, err)

@@ -203,7 +203,7 @@ type watchService struct {
 	e *engine.Engine
 }
 
-func (s watchService) Watch(stream pb.Watch_WatchServer) error { return s.e.Watch(stream) }
+func (s watchService) Watch(stream pb.Watch_WatchServer) error { return s.e.Process.Watch(stream) }
 
 // watch returns the first n events of a watch, or those that come in a minute.
 func (l *legacy) watch(e *engine.Engine, req *pb.WatchCreateRequest, n int) (got []change) {

@@ -143,6 +143,9 @@ type World struct {
 	*engine.Engine
 }
 
+// Close closes w's process.
+func (w World) Close() { w.Process.Close() }
+
 // Run runs test in a synctest bubble, with a new cluster and process.
 func Run(t *testing.T, members int, test func(t *testing.T, w World)) {
 	t.Helper()
