@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -48,7 +47,7 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 	if members < 1 {
 		t.Fatalf("metaetcdtest: need at least one member, got %d", members)
 	}
-	o := newOptions(append([]Option{binariesFromEnv}, opts...))
+	o := newOptions(append([]Option{binariesFromEnv, securityFromEnv}, opts...))
 	c := &Cluster{t: t, opts: o, dir: t.TempDir(), Coordinator: newNode(t, "coordinator", o.coordinators, memoryDir(t), true, o)}
 	for i := range members {
 		c.Members = append(c.Members, newNode(t, fmt.Sprintf("member-%d", i), o.servers, t.TempDir(), o.noFsync, o))
@@ -61,7 +60,8 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 
 // Plain starts an ordinary etcd for tests and benchmarks to compare against. It
 // is stopped and removed when the test ends. Plain ignores options for meta
-// clusters, and the environment variable described at [WithEtcdBinaries].
+// clusters, and the environment variables described at [WithEtcdBinaries] and
+// [WithSecurity].
 func Plain(t testing.TB, opts ...Option) *Node {
 	t.Helper()
 	o := newOptions(opts)
@@ -126,24 +126,28 @@ func proxied(*Node) []grpc.DialOption { return nil }
 func (c *Cluster) config(t testing.TB, via func(*Node) []grpc.DialOption) metaetcd.Config {
 	t.Helper()
 	cfg := metaetcd.Config{
-		Coordinator: c.Coordinator.dial(t, via(c.Coordinator)...),
+		Coordinator: c.Coordinator.dial(t, processUser, via(c.Coordinator)...),
 		Sharding:    c.opts.sharding,
 		Placement:   c.opts.placement,
 		Logger:      c.logs.logger(c.opts.logger),
 		Canary:      c.logs.canary(),
 		Dial: func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 			for _, n := range c.Nodes() {
-				if slices.EqualFunc(n.Endpoints(), m.Endpoints, func(own, given string) bool { return own == strings.TrimPrefix(given, "http://") }) {
-					return n.newClient(via(n)...)
+				if slices.EqualFunc(n.Endpoints(), m.Endpoints, sameEndpoint) {
+					return n.newClient(processUser, via(n)...)
 				}
 			}
 			return nil, fmt.Errorf("metaetcdtest: no node has the endpoints %q", m.Endpoints)
 		},
 	}
 	for _, m := range c.Members {
-		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name(), Client: m.dial(t, via(m)...)})
+		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name(), Client: m.dial(t, processUser, via(m)...)})
 	}
 	return cfg
+}
+
+func sameEndpoint(own, given string) bool {
+	return given == own || given == "http://"+own || given == "https://"+own
 }
 
 // Client opens the meta cluster as a new process would, with its own etcd

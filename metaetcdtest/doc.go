@@ -25,5 +25,5 @@
 // was wiped.
 //
 // To run other versions of etcd, see [WithEtcdBinaries]. To kill or freeze
-// servers, see [WithProcesses].
+// servers, see [WithProcesses]. For TLS and etcd's auth, see [WithSecurity].
 package metaetcdtest

@@ -2,6 +2,7 @@ package metaetcdtest
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -21,21 +23,32 @@ import (
 // usually has a single server. Servers are numbered from 0, in the order of
 // Endpoints.
 //
-// Methods that can fail the test (Start, StartServer, Wipe and those that
-// return clients) must be called from the test's goroutine. The others may be
-// called from any goroutine. A fault injected into a stopped server takes
-// effect when it restarts.
+// Methods that can fail the test (Start, StartServer, Wipe, Certificate and
+// those that return clients) must be called from the test's goroutine. The
+// others may be called from any goroutine. A fault injected into a stopped
+// server takes effect when it restarts.
 type Node struct {
 	t       testing.TB
 	name    string
+	dir     string
 	servers []*server
 	noFsync bool
 	opts    *options
+
+	// Only for WithSecurity:
+	serverFiles transport.TLSInfo
+	logins      map[string]*tls.Config // by user
+	hasUsers    bool
 }
 
 func newNode(t testing.TB, name string, servers int, dir string, noFsync bool, o *options) *Node {
 	t.Helper()
-	n := &Node{t: t, name: name, noFsync: noFsync, opts: o}
+	n := &Node{t: t, name: name, dir: dir, noFsync: noFsync, opts: o}
+	if o.secure {
+		if err := n.issueCertificates(); err != nil {
+			t.Fatalf("metaetcdtest: %s: %v", name, err)
+		}
+	}
 	binary := o.nextBinary()
 	for i := range servers {
 		s, err := newServer(fmt.Sprintf("%s-%d", name, i), dir)
@@ -82,14 +95,14 @@ func (n *Node) Endpoints() []string {
 // Client returns a new etcd client for this node, which is closed when t ends.
 func (n *Node) Client(t testing.TB) *clientv3.Client {
 	t.Helper()
-	return n.dial(t)
+	return n.dial(t, rootUser)
 }
 
 // DirectClient is like Client, but bypasses the proxies, so only Stop and
 // StopServer affect it.
 func (n *Node) DirectClient(t testing.TB) *clientv3.Client {
 	t.Helper()
-	return n.dial(t, n.direct()...)
+	return n.dial(t, rootUser, n.direct()...)
 }
 
 // direct returns the options of a client that bypasses the proxies.
@@ -108,9 +121,9 @@ func (n *Node) direct() []grpc.DialOption {
 }
 
 // dial opens a client that is closed when t ends.
-func (n *Node) dial(t testing.TB, opts ...grpc.DialOption) *clientv3.Client {
+func (n *Node) dial(t testing.TB, user string, opts ...grpc.DialOption) *clientv3.Client {
 	t.Helper()
-	cli, err := n.newClient(opts...)
+	cli, err := n.newClient(user, opts...)
 	if err != nil {
 		t.Fatalf("metaetcdtest: client of %s: %v", n.name, err)
 	}
@@ -119,18 +132,24 @@ func (n *Node) dial(t testing.TB, opts ...grpc.DialOption) *clientv3.Client {
 }
 
 // newClient opens a client that reconnects quickly, unless an option says
-// otherwise.
-func (n *Node) newClient(opts ...grpc.DialOption) (*clientv3.Client, error) {
+// otherwise. The user matters only with WithSecurity.
+func (n *Node) newClient(user string, opts ...grpc.DialOption) (*clientv3.Client, error) {
 	retry := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 500 * time.Millisecond}
 	cfg := clientv3.Config{
 		Endpoints:   n.Endpoints(),
+		TLS:         n.logins[user],
 		Logger:      n.opts.logger,
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: 5 * time.Second})},
 	}
 	for _, adjust := range n.opts.clients {
 		adjust(&cfg)
 	}
-	cfg.DialOptions = append(append(cfg.DialOptions, grpc.WithTransportCredentials(insecure.NewCredentials())), opts...)
+	if n.opts.secure {
+		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(compactAsRoot))
+	} else {
+		cfg.DialOptions = append(cfg.DialOptions, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	}
+	cfg.DialOptions = append(cfg.DialOptions, opts...)
 	return clientv3.New(cfg)
 }
 
@@ -160,10 +179,13 @@ func (n *Node) startServers(servers []*server) error {
 	for i, s := range servers {
 		wg.Go(func() {
 			cfg := s.config(n.servers, n.noFsync, n.opts.logger)
+			if n.opts.secure {
+				n.requireTLS(cfg)
+			}
 			for _, adjust := range n.opts.adjust {
 				adjust(cfg)
 			}
-			errs[i] = s.start(cfg, s.binary)
+			errs[i] = s.start(cfg, n.logins[rootUser])
 		})
 	}
 	wg.Wait()
@@ -173,7 +195,11 @@ func (n *Node) startServers(servers []*server) error {
 	for i, s := range servers {
 		errs[i] = s.ready()
 	}
-	return errors.Join(errs...)
+	if err := errors.Join(errs...); err != nil || !n.opts.secure || n.hasUsers {
+		return err
+	}
+	n.hasUsers = true
+	return n.enableAuth()
 }
 
 // Stop shuts down all servers and waits for them to exit. It resets
@@ -239,6 +265,7 @@ func (n *Node) Wipe() {
 			n.t.Fatalf("metaetcdtest: wipe %s: %v", s.name, err)
 		}
 	}
+	n.hasUsers = false
 }
 
 // Leader returns the index of the node's current leader, or -1 if no running

@@ -21,6 +21,7 @@ type options struct {
 	servers      int
 	coordinators int
 	noFsync      bool
+	secure       bool
 	adjust       []func(*embed.Config)
 	clients      []func(*clientv3.Config)
 	logger       *zap.Logger

@@ -2,6 +2,7 @@ package metaetcdtest
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -14,8 +15,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -42,7 +41,7 @@ type process struct {
 	cli          *clientv3.Client
 }
 
-func startProcess(binary string, cfg *embed.Config) (instance, error) {
+func startProcess(binary string, cfg *embed.Config, clientTLS *tls.Config) (instance, error) {
 	client, err := freeAddr()
 	if err != nil {
 		return nil, err
@@ -51,10 +50,7 @@ func startProcess(binary string, cfg *embed.Config) (instance, error) {
 	if err != nil {
 		return nil, err
 	}
-	cli, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{client}, Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
-	})
+	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{client}, TLS: clientTLS, Logger: zap.NewNop()})
 	if err != nil {
 		return nil, err
 	}
@@ -112,7 +108,7 @@ func flags(cfg *embed.Config, client, peer string) []string {
 	args := []string{
 		"--name=" + cfg.Name,
 		"--data-dir=" + cfg.Dir,
-		"--listen-client-urls=http://" + client,
+		"--listen-client-urls=" + cfg.ListenClientUrls[0].Scheme + "://" + client,
 		"--listen-peer-urls=http://" + peer,
 		"--advertise-client-urls=" + join(cfg.AdvertiseClientUrls),
 		"--initial-advertise-peer-urls=" + join(cfg.AdvertisePeerUrls),
@@ -128,6 +124,12 @@ func flags(cfg *embed.Config, client, peer string) []string {
 		"--max-request-bytes=" + strconv.FormatUint(uint64(cfg.MaxRequestBytes), 10),
 		"--snapshot-count=" + strconv.FormatUint(cfg.SnapshotCount, 10),
 		"--log-level=error",
+	}
+	if files := cfg.ClientTLSInfo; files.ClientCertAuth {
+		args = append(
+			args, "--client-cert-auth", "--trusted-ca-file="+files.TrustedCAFile, "--cert-file="+files.CertFile,
+			"--key-file="+files.KeyFile, "--bcrypt-cost="+strconv.FormatUint(uint64(cfg.BcryptCost), 10),
+		)
 	}
 	if cfg.AutoCompactionRetention != "" {
 		args = append(args, "--auto-compaction-mode="+cfg.AutoCompactionMode, "--auto-compaction-retention="+cfg.AutoCompactionRetention)

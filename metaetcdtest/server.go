@@ -2,6 +2,7 @@ package metaetcdtest
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -91,19 +92,19 @@ func (s *server) config(cluster []*server, noFsync bool, lg *zap.Logger) *embed.
 	return cfg
 }
 
-// start launches the server, embedded or, given a binary, as a separate
-// process. Call ready to wait for it.
-func (s *server) start(cfg *embed.Config, binary string) error {
+// start launches the server, embedded or, if it has a binary, as a separate
+// process, which it monitors with clientTLS. Call ready to wait for it.
+func (s *server) start(cfg *embed.Config, clientTLS *tls.Config) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.etcd != nil {
 		return nil
 	}
 	var err error
-	if binary == "" {
+	if s.binary == "" {
 		s.etcd, err = startEmbedded(cfg)
 	} else {
-		s.etcd, err = startProcess(binary, cfg)
+		s.etcd, err = startProcess(s.binary, cfg, clientTLS)
 	}
 	if err != nil {
 		s.etcd = nil
