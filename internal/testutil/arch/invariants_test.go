@@ -11,42 +11,36 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+const invariantIndex = "testdata/invariants.txt"
+
 var (
-	codeSpan = regexp.MustCompile("`([^`]+)`")
+	citation = regexp.MustCompile(`(?m)^\t(.*)$`)
 	testFunc = regexp.MustCompile(`(?m)^func (Test\w+)\(`)
 	simRule  = regexp.MustCompile(`newRule\(\s*"(\w+)"`)
 )
 
-// The last cell of each row on the invariants page holds groups separated by
-// semicolons. A group is a directory followed by tests that it must declare, or
-// by rules if the directory is the simulator's.
-func TestInvariantsCiteExistingTests(t *testing.T) {
-	const page = "docs/architecture/invariants.md"
-	text, err := os.ReadFile(filepath.Join(top, page))
+// Each entry of the index must cite tests that exist.
+func TestInvariantsHaveTests(t *testing.T) {
+	text, err := os.ReadFile(invariantIndex)
 	require.NoError(t, err)
 
 	declared := map[string]map[string]bool{} // by directory
-	for i, line := range strings.Split(string(text), "\n") {
-		if !strings.HasPrefix(line, "|") || line == "| Invariant | Tests |" || line == "| --- | --- |" {
-			continue
+	for entry := range strings.SplitSeq(strings.TrimSpace(string(text)), "\n\n") {
+		citations := citation.FindAllStringSubmatch(entry, -1)
+		if !strings.HasPrefix(entry, "#") {
+			assert.NotEmpty(t, citations, "%s: no test for %q", invariantIndex, entry)
 		}
-		cells := strings.Split(strings.Trim(line, "| "), "|")
-		for group := range strings.SplitSeq(cells[len(cells)-1], ";") {
-			spans := codeSpan.FindAllStringSubmatch(group, -1)
-			if len(spans) < 2 {
-				t.Errorf("%s:%d: want a directory and its tests, got %q", page, i+1, group)
-				continue
-			}
-			dir := spans[0][1]
+		for _, c := range citations {
+			dir, names, _ := strings.Cut(c[1], ": ")
+			assert.NotEmpty(t, names, "%s: want DIRECTORY: TESTS, got %q", invariantIndex, c[1])
 			if declared[dir] == nil {
 				declared[dir] = citableNames(t, dir)
 			}
-			for _, span := range spans[1:] {
-				assert.True(t, declared[dir][span[1]], "%s:%d: %s has no %s", page, i+1, dir, span[1])
+			for name := range strings.FieldsSeq(names) {
+				assert.True(t, declared[dir][name], "%s: %s has no %s", invariantIndex, dir, name)
 			}
 		}
 	}
-	require.NotEmpty(t, declared, "%s cites no tests", page)
 }
 
 // citableNames returns the tests and simulator rules that a directory declares.
