@@ -155,7 +155,7 @@ func (c *Client) RemoveMember(ctx context.Context, name string, r Rebalance) err
 // before and after the move. It writes nothing, but reads every key and value. If
 // a member lacks space, it returns the plan as well as the error.
 func (c *Client) PlanReshard(ctx context.Context, to Layout) (Plan, error) {
-	members, err := c.process.NewMover().Plan(ctx, targetOf(func(format.TopologyRecord) (Layout, error) { return to, nil }))
+	members, err := c.process.NewMover().Plan(ctx, goalOf(func(format.TopologyRecord) (Layout, error) { return to, nil }))
 	var plan Plan
 	for _, m := range members {
 		plan.Members = append(plan.Members, MemberPlan{Name: m.Name, Before: Amount(m.Before), After: Amount(m.After), In: Amount(m.In), Out: Amount(m.Out)})
@@ -180,25 +180,25 @@ func (c *Client) reshard(ctx context.Context, r Rebalance, to func(format.Topolo
 			r.OnProgress(Progress{Phase: Phase(p.Phase), Keys: p.Keys, TotalKeys: p.TotalKeys, Bytes: p.Bytes, TotalBytes: p.TotalBytes, WaitingFor: slices.Clone(p.WaitingFor)})
 		}
 	}
-	return publicError(m.Reshard(ctx, targetOf(to)))
+	return publicError(m.Reshard(ctx, goalOf(to)))
 }
 
-// targetOf converts a function that returns a Layout to the mover's form.
-func targetOf(layout func(format.TopologyRecord) (Layout, error)) reshard.Change {
-	return func(t format.TopologyRecord) (reshard.Target, error) {
+// goalOf converts a function that returns a Layout to the mover's form.
+func goalOf(layout func(format.TopologyRecord) (Layout, error)) reshard.Change {
+	return func(t format.TopologyRecord) (reshard.Goal, error) {
 		to, err := layout(t)
 		if err != nil {
-			return reshard.Target{}, err
+			return reshard.Goal{}, err
 		}
-		target := reshard.Target{Members: map[string]*clientv3.Client{}, Spec: topology.Spec{
+		goal := reshard.Goal{Members: map[string]*clientv3.Client{}, Spec: topology.Spec{
 			Slots: cmp.Or(to.Sharding.Slots, t.Slots), Policy: keyspace.Policy{Segments: to.Sharding.Segments, Separator: to.Sharding.Separator}, Rules: rules(to.Placement),
 		}}
 		for _, m := range to.Members {
-			if _, twice := target.Members[m.Name]; twice {
-				return target, &topology.Error{Kind: topology.ErrConfig, Got: fmt.Sprintf("two members with the name %q", m.Name)}
+			if _, twice := goal.Members[m.Name]; twice {
+				return goal, &topology.Error{Kind: topology.ErrConfig, Got: fmt.Sprintf("two members with the name %q", m.Name)}
 			}
-			target.Members[m.Name] = m.Client
+			goal.Members[m.Name] = m.Client
 		}
-		return target, nil
+		return goal, nil
 	}
 }

@@ -24,13 +24,13 @@ func (t *Task) rebuild() {
 	if !ok {
 		return
 	}
-	base, ok := t.readBase()
+	start, ok := t.readStart()
 	if !ok {
 		return
 	}
 	r, ok := t.callCoordinator("createClock", func() any {
 		if !w.coord.has && w.coord.nonce == nonce {
-			w.coord.has, w.coord.epoch, w.coord.clock = true, epoch, base
+			w.coord.has, w.coord.epoch, w.coord.clock = true, epoch, start
 		}
 		return w.coord
 	})
@@ -106,15 +106,15 @@ again:
 	return epoch, true
 }
 
-// readBase returns the highest fence or stamp on any member.
-func (t *Task) readBase() (int64, bool) {
-	base := int64(1)
+// readStart returns the highest fence or stamp on any member.
+func (t *Task) readStart() (int64, bool) {
+	start := int64(1)
 	for _, m := range t.w.members {
-		r, ok := t.callMember(m, "read base", func() any { return max(m.F, m.clock.max) })
+		r, ok := t.callMember(m, "read start", func() any { return max(m.F, m.clock.max) })
 		if !ok {
 			return 0, false
 		}
-		base = max(base, r.(int64))
+		start = max(start, r.(int64))
 	}
-	return base, true
+	return start, true
 }

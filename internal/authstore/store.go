@@ -3,7 +3,7 @@
 //
 // A change commits on the home member, is then copied to the others, and is
 // acknowledged once all have it. So any one member can serve a read. A move
-// copies the newest generation to its receivers in the freeze.
+// copies the newest generation to its targets in the freeze.
 //
 // # Invariants
 //

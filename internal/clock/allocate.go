@@ -144,7 +144,7 @@ func (c *Clock) sendAllocation(ctx context.Context, in *epochState, k int64) (cl
 	if !ok {
 		return 0, nil, errDamaged
 	}
-	return in.rec.Base + in.ownership.Ahead + sum, nil, nil
+	return in.rec.Start + in.ownership.Ahead + sum, nil, nil
 }
 
 func (c *Clock) observe(k int64, took time.Duration) {

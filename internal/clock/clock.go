@@ -6,9 +6,9 @@
 // w_00 to w_11 are digits with the weights 2^i. To allocate k stamps, one
 // transaction puts the digits of k's set bits and reads all of them:
 //
-//	clock = base + ahead + Σ 2^i·(version(w_i) − 1)
+//	clock = start + ahead + Σ 2^i·(version(w_i) − 1)
 //
-// Here base is where the epoch began, and ahead is the number of stamps that
+// Here start is where the epoch began, and ahead is the number of stamps that
 // holders have counted in memory. The transaction never conflicts and allocates
 // up to [MaxTake] stamps, so concurrent callers share one (batch.go,
 // allocate.go).
@@ -70,7 +70,7 @@ type Hooks struct {
 	Read      func(took time.Duration)               // a read succeeded
 	// Rebuilt is called when this process has created a clock on a coordinator
 	// that was new or had lost its data.
-	Rebuilt func(epoch, base int64)
+	Rebuilt func(epoch, start int64)
 	// Held is called when this process starts or stops holding the clock.
 	Held func(held bool)
 	// Revoked is called when this process has revoked the hold of an

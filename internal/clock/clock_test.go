@@ -261,7 +261,7 @@ func TestHooks(t *testing.T) {
 	cfg.Hooks = clock.Hooks{
 		Allocated: func(k int64, _ time.Duration) { added = append(added, k) },
 		Read:      func(time.Duration) { reads++ },
-		Rebuilt:   func(epoch, base int64) { epochs = append(epochs, epoch, base) },
+		Rebuilt:   func(epoch, start int64) { epochs = append(epochs, epoch, start) },
 	}
 	c := w.openConfig(cfg)
 	_, _, err := c.Take(t.Context(), 7)

@@ -92,14 +92,14 @@ func (c *Clock) Freeze(ctx context.Context) (*Freeze, error) {
 	return f, nil
 }
 
-// Base returns the highest stamp or fence on any member. No process has returned
+// Start returns the highest stamp or fence on any member. No process has returned
 // a higher revision.
-func (f *Freeze) Base(ctx context.Context) (int64, error) {
-	base, err := f.c.base(ctx, f.Epoch)
+func (f *Freeze) Start(ctx context.Context) (int64, error) {
+	start, err := f.c.readStart(ctx, f.Epoch)
 	if errors.Is(err, errStartOver) {
 		err = ErrOvertaken
 	}
-	return base, err
+	return start, err
 }
 
 // Thaw lets the other processes rebuild the clock, even if ctx has ended. If it

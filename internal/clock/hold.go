@@ -239,7 +239,7 @@ func (c *Clock) prove(ctx context.Context, in *epochState, epoch int64) (done bo
 func (c *Clock) allocateHeld(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
 	if k == 0 {
 		reading, cancel := context.WithTimeout(ctx, proofTimeout)
-		clock, err := c.base(reading, in.rec.Epoch)
+		clock, err := c.readStart(reading, in.rec.Epoch)
 		cancel()
 		switch {
 		case err == nil:

@@ -131,10 +131,10 @@ func (c *Clock) raise(ctx context.Context, next func(fence) (fence, error)) erro
 	})
 }
 
-// base returns the highest stamp or fence on any member. It returns
+// readStart returns the highest stamp or fence on any member. It returns
 // errStartOver unless all members are in the given epoch, which ensures that
 // only stamps of that epoch's clock can still commit above the result.
-func (c *Clock) base(ctx context.Context, epoch int64) (int64, error) {
+func (c *Clock) readStart(ctx context.Context, epoch int64) (int64, error) {
 	highest := make([]int64, len(c.cfg.Members))
 	err := c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {
 		resp, err := m.KV.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readFenceOp, readClockOp}})

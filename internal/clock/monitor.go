@@ -84,7 +84,7 @@ func (c *Clock) poll(ctx context.Context, last *holderActivity) error {
 	}
 	// A holder of an earlier release sends no heartbeats, and neither does one
 	// that cannot reach the coordinator. Their writes show on the members.
-	highest, err := c.base(ctx, in.rec.Epoch)
+	highest, err := c.readStart(ctx, in.rec.Epoch)
 	switch {
 	case errors.Is(err, errStartOver):
 		return c.verify(ctx, in)

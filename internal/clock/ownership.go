@@ -119,7 +119,7 @@ func (c *Clock) acquire() error {
 		return nil
 	}
 	reqCtx, cancel := context.WithTimeout(c.stopper.Context(), checkTimeout)
-	highest, err := c.base(reqCtx, in.rec.Epoch)
+	highest, err := c.readStart(reqCtx, in.rec.Epoch)
 	if err == nil {
 		err = c.checkWritable(reqCtx)
 	}
@@ -276,7 +276,7 @@ func (c *Clock) watchRequests(ctx context.Context, nonce string, wanted chan<- s
 func (c *Clock) check(ctx context.Context, nonce string, epoch int64, space bool) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	if _, err := c.base(ctx, epoch); err != nil {
+	if _, err := c.readStart(ctx, epoch); err != nil {
 		return err
 	}
 	found, err := c.probe(ctx, false)

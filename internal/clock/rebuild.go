@@ -27,10 +27,10 @@ import (
 //     show it.
 //  3. Raise every member to the claimed epoch. From now on, no write of an
 //     older epoch commits.
-//  4. Read the members' highest stamps and fences. Their maximum is the base;
+//  4. Read the members' highest stamps and fences. Their maximum is the start;
 //     no higher revision was ever returned. If the coordinator has lost its
 //     data, call Config.Restore.
-//  5. Create the clock at the base, guarded by the nonce and the claim.
+//  5. Create the clock at the start, guarded by the nonce and the claim.
 //
 // A process that fails a step starts over. The caller must hold c.recovery.
 func (c *Clock) rebuild(ctx context.Context) error {
@@ -64,7 +64,7 @@ func (c *Clock) rebuild(ctx context.Context) error {
 	if err := c.prepareLayout(ctx); err != nil {
 		return err
 	}
-	base, err := c.base(ctx, claim)
+	start, err := c.readStart(ctx, claim)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (c *Clock) rebuild(ctx context.Context) error {
 			return err
 		}
 	}
-	rec := epochRecord{Epoch: claim, Base: base, Nonce: found.incarnation.Nonce, Cluster: c.cfg.ClusterID}
+	rec := epochRecord{Epoch: claim, Start: start, Nonce: found.incarnation.Nonce, Cluster: c.cfg.ClusterID}
 	if c.cfg.Layout.Version > 1 {
 		rec.Layout = c.cfg.Layout.Version
 	}
@@ -88,11 +88,11 @@ func (c *Clock) rebuild(ctx context.Context) error {
 		return err
 	}
 	if created {
-		c.log.Info("the coordinator has a new clock", zap.Int64("epoch", claim), zap.Int64("revision", base))
+		c.log.Info("the coordinator has a new clock", zap.Int64("epoch", claim), zap.Int64("revision", start))
 		if lost && c.cfg.Hooks.Rebuilt != nil {
-			c.cfg.Hooks.Rebuilt(claim, base)
+			c.cfg.Hooks.Rebuilt(claim, start)
 		}
-		c.raiseFencesAsync(claim, base) //nolint:contextcheck // it outlives the call
+		c.raiseFencesAsync(claim, start) //nolint:contextcheck // it outlives the call
 	}
 	return c.reconcile(ctx, found, 0)
 }
@@ -176,13 +176,13 @@ func (c *Clock) createOnly(ctx context.Context, key string, guard []*pb.Compare,
 	return found, resp.Succeeded, nil
 }
 
-// raiseFencesAsync raises every member's fence to the base of a new epoch, in
+// raiseFencesAsync raises every member's fence to the start of a new epoch, in
 // the background. That closes the uncommitted stamps of older epochs, for which
 // readers would otherwise wait. Safety does not depend on it.
-func (c *Clock) raiseFencesAsync(epoch, base int64) {
+func (c *Clock) raiseFencesAsync(epoch, start int64) {
 	c.stopper.Spawn(func() {
-		if err := c.raiseFences(c.stopper.Context(), epoch, base); err != nil {
-			c.log.Debug("failed to raise the fences to the new epoch's base", zap.Error(err))
+		if err := c.raiseFences(c.stopper.Context(), epoch, start); err != nil {
+			c.log.Debug("failed to raise the fences to the new epoch's start", zap.Error(err))
 		}
 	})
 }

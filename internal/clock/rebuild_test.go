@@ -236,7 +236,7 @@ func claims(req proto.Message) bool {
 }
 
 // A write during a rebuild is either rejected or below the new clock.
-func TestOldEpochCannotCommitAboveBase(t *testing.T) {
+func TestOldEpochCannotCommitAboveStart(t *testing.T) {
 	w := newClockHarness(t, 2)
 	h := newResponseGate(readsClock)
 	c := w.open(h.intercept)
@@ -271,7 +271,7 @@ func TestTheBaseIsAboveEveryFence(t *testing.T) {
 	require.EqualValues(t, 2, epoch)
 	require.Eventually(t, func() bool {
 		return string(w.members[0].Get(format.KeyFence)) == string(format.Pair(2, 500))
-	}, time.Minute, time.Millisecond, "the members' fences are not raised to the base")
+	}, time.Minute, time.Millisecond, "the members' fences are not raised to the start")
 }
 
 func TestAllocationsCompareEpoch(t *testing.T) {

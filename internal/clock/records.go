@@ -68,7 +68,7 @@ type incarnationRecord struct {
 // the epoch.
 type epochRecord struct {
 	Epoch   int64  `json:"epoch"`
-	Base    int64  `json:"base"`
+	Start   int64  `json:"base"`
 	Nonce   string `json:"nonce"`
 	Cluster uint64 `json:"cluster,string"`
 	Layout  int64  `json:"layout,omitempty"` // see Layout.Version
@@ -80,7 +80,7 @@ type epochRecord struct {
 const reshardedMark = "resharded "
 
 // ownershipRecord says whether a process holds the clock. A shared clock's
-// value is the epoch's Base, plus Ahead, plus the digits. A holder counts on
+// value is the epoch's Start, plus Ahead, plus the digits. A holder counts on
 // from there in memory, and no process allocates on the coordinator. Every
 // allocation compares the record's bytes, and each change of ownership has a
 // new nonce.
@@ -145,7 +145,7 @@ type records struct {
 
 // clock returns the clock's value. During a hold, it is the value at which the
 // clock was acquired.
-func (r *records) clock() int64 { return r.epoch.Base + r.ownership.Ahead + r.sum }
+func (r *records) clock() int64 { return r.epoch.Start + r.ownership.Ahead + r.sum }
 
 // intact reports whether the coordinator still has all data of the clock before
 // claim, and lacks a clock only because a hold was revoked or a freeze began. A

@@ -19,10 +19,10 @@ type MoveRecord struct {
 	Nonce    string `json:"nonce"`
 	Sequence int64  `json:"sequence"`
 
-	// The keys of the members before Giver, by name, and those of Giver below
+	// The keys of the members before Source, by name, and those of Source below
 	// Key have been copied once. This only saves the next mover work.
-	Giver string    `json:"giver,omitempty"`
-	Key   QuotedKey `json:"key,omitempty"`
+	Source string    `json:"giver,omitempty"`
+	Key    QuotedKey `json:"key,omitempty"`
 
 	// Phase, Keys and TotalKeys are the mover's progress, for operators.
 	Phase     string `json:"phase,omitempty"`

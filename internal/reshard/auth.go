@@ -47,7 +47,7 @@ func (m *Member) auth(ctx context.Context, state bool) (format.Auth, error) {
 	})
 }
 
-// copyAuth gives all receivers the newest users and roles that a giver has. A call
+// copyAuth gives all targets the newest users and roles that a source has. A call
 // before the freeze leaves that within it only the changes made since.
 func (mv *move) copyAuth(ctx context.Context) error {
 	names := append(mv.view.Layout().Names(), mv.view.Joining()...)
@@ -60,16 +60,16 @@ func (mv *move) copyAuth(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	highest := slices.Max(has[:len(mv.givers)])
+	highest := slices.Max(has[:len(mv.sources)])
 	behind := func(w *writer) bool { return has[slices.Index(names, w.Name)] < highest }
-	if !slices.ContainsFunc(mv.receivers, behind) {
+	if !slices.ContainsFunc(mv.targets, behind) {
 		return nil
 	}
 	newest, err := mv.members[names[slices.Index(has, highest)]].auth(ctx, true)
 	if err != nil {
 		return err
 	}
-	return mv.eachReceiver(ctx, func(ctx context.Context, w *writer) error {
+	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error {
 		if !behind(w) {
 			return nil
 		}

@@ -102,10 +102,10 @@ func (m *Mover) freezeAndCommit(ctx context.Context, v *View, s step, next forma
 // the state in which it ends.
 func finishPeriod(ctx context.Context, v *View, freeze *clock.Freeze, s step, members map[string]*Member) (b boundary, err error) {
 	// A decided transaction has its stamp on its primary, so this is final.
-	if b.base, err = freeze.Base(ctx); err != nil {
+	if b.last, err = freeze.Start(ctx); err != nil {
 		return b, err
 	}
-	if drained, err := v.Drain(ctx, freeze.Epoch, b.base); err != nil {
+	if drained, err := v.Drain(ctx, freeze.Epoch, b.last); err != nil {
 		return b, err
 	} else if !drained {
 		return b, clock.ErrOvertaken

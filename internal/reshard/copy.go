@@ -36,15 +36,15 @@ const (
 // move is the work of one mover in the stage of copying.
 type move struct {
 	*Mover
-	view      *View
-	routes    router
-	members   map[string]*Member // of both layouts
-	givers    []*Member          // all members of the current layout
-	receivers []*writer          // all members of the next, by name
-	follower  *follower
+	view     *View
+	routes   router
+	members  map[string]*Member // of both layouts
+	sources  []*Member          // all members of the current layout
+	targets  []*writer          // all members of the next, by name
+	follower *follower
 }
 
-// copyAndSwitch brings the keys to their receivers, and commits the switch.
+// copyAndSwitch brings the keys to their targets, and commits the switch.
 func (m *Mover) copyAndSwitch(ctx context.Context, v *View) error {
 	mv := &move{Mover: m, view: v}
 	from, err := mv.open(ctx)
@@ -64,7 +64,7 @@ func (m *Mover) copyAndSwitch(ctx context.Context, v *View) error {
 	}
 }
 
-// open gives the receivers their records and takes over from earlier movers. It
+// open gives the targets their records and takes over from earlier movers. It
 // returns how far they have come.
 func (mv *move) open(ctx context.Context) (from format.MoveRecord, err error) {
 	v, next := mv.view, *mv.view.State().Other
@@ -75,14 +75,14 @@ func (mv *move) open(ctx context.Context) (from format.MoveRecord, err error) {
 		return from, err
 	}
 	for _, name := range v.Layout().Names() {
-		mv.givers = append(mv.givers, mv.members[name])
+		mv.sources = append(mv.sources, mv.members[name])
 	}
 	for _, name := range v.Joining() {
 		if err := persist.Do(ctx, func(ctx context.Context) error { return topology.Join(ctx, mv.members[name].Member, v.TopologyRecord) }); err != nil {
 			return from, err
 		}
 	}
-	if mv.receivers, from, err = claim(ctx, v, mv.members, next.Names()); err != nil {
+	if mv.targets, from, err = claim(ctx, v, mv.members, next.Names()); err != nil {
 		return from, err
 	}
 	if !mv.progress.expected() {
@@ -92,14 +92,14 @@ func (mv *move) open(ctx context.Context) (from format.MoveRecord, err error) {
 		}
 		mv.progress.expect(flows.moving())
 	}
-	return from, mv.eachReceiver(ctx, mv.createSlots)
+	return from, mv.eachTarget(ctx, mv.createSlots)
 }
 
-func (mv *move) eachReceiver(ctx context.Context, f func(ctx context.Context, w *writer) error) error {
-	return syncutil.FanOut(ctx, len(mv.receivers), func(ctx context.Context, i int) error { return f(ctx, mv.receivers[i]) })
+func (mv *move) eachTarget(ctx context.Context, f func(ctx context.Context, w *writer) error) error {
+	return syncutil.FanOut(ctx, len(mv.targets), func(ctx context.Context, i int) error { return f(ctx, mv.targets[i]) })
 }
 
-// createSlots creates the slot records that a receiver lacks for the next layout.
+// createSlots creates the slot records that a target lacks for the next layout.
 // Those that it has stay: a slot clock that is too high does no harm, since the
 // next period's stamps are above it.
 func (mv *move) createSlots(ctx context.Context, w *writer) error {
@@ -121,24 +121,24 @@ func (mv *move) createSlots(ctx context.Context, w *writer) error {
 	return w.persistAll(ctx, ops)
 }
 
-// pass copies every moving key that differs on its receiver, from a position on.
-// While the givers are followed, it keeps up with their changes.
+// pass copies every moving key that differs on its target, from a position on.
+// While the sources are followed, it keeps up with their changes.
 func (mv *move) pass(ctx context.Context, from format.MoveRecord) error {
-	for _, giver := range mv.givers {
+	for _, source := range mv.sources {
 		start := firstKey
 		switch {
-		case giver.Name < from.Giver:
+		case source.Name < from.Source:
 			continue
-		case giver.Name == from.Giver && from.Key != "":
+		case source.Name == from.Source && from.Key != "":
 			start = []byte(from.Key)
 		}
-		err := giver.scan(ctx, start, func(keys [][]byte) error {
-			for _, w := range mv.receivers {
+		err := source.scan(ctx, start, func(keys [][]byte) error {
+			for _, w := range mv.targets {
 				if mv.follower == nil {
-					w.record.Giver, w.record.Key = giver.Name, format.QuotedKey(keys[0][:min(len(keys[0]), maxHintKey)])
+					w.record.Source, w.record.Key = source.Name, format.QuotedKey(keys[0][:min(len(keys[0]), maxHintKey)])
 				}
 			}
-			groups := mv.routes.group(keys, func(r route) bool { return r.from == giver.Name && r.to != r.from })
+			groups := mv.routes.group(keys, func(r route) bool { return r.from == source.Name && r.to != r.from })
 			if err := mv.equalizeAll(ctx, groups, mv.paced); err != nil {
 				return err
 			}
@@ -151,11 +151,11 @@ func (mv *move) pass(ctx context.Context, from format.MoveRecord) error {
 	return nil
 }
 
-// equalizeAll copies keys along their routes, to all receivers at once.
+// equalizeAll copies keys along their routes, to all targets at once.
 func (mv *move) equalizeAll(ctx context.Context, groups map[route][][]byte, done func(*writer) func(context.Context, Amount) error) error {
-	return mv.eachReceiver(ctx, func(ctx context.Context, w *writer) error {
-		for _, giver := range mv.givers {
-			if err := mv.equalize(ctx, giver, w, groups[route{giver.Name, w.Name}], done(w)); err != nil {
+	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error {
+		for _, source := range mv.sources {
+			if err := mv.equalize(ctx, source, w, groups[route{source.Name, w.Name}], done(w)); err != nil {
 				return err
 			}
 		}
@@ -163,7 +163,7 @@ func (mv *move) equalizeAll(ctx context.Context, groups map[route][][]byte, done
 	})
 }
 
-// dropOrphans deletes the strays on a receiver that their givers do not have. On a
+// dropOrphans deletes the strays on a target that their sources do not have. On a
 // joining member it also deletes keys that are not to move there.
 func (mv *move) dropOrphans(ctx context.Context, w *writer) error {
 	if err := w.ready(ctx); err != nil { // A late copy could follow the scan.
@@ -172,10 +172,10 @@ func (mv *move) dropOrphans(ctx context.Context, w *writer) error {
 	joining := mv.view.Layout().Number(w.Name) == 0
 	return w.scan(ctx, firstKey, func(keys [][]byte) error {
 		for way, keys := range mv.routes.group(keys, func(r route) bool { return joining || r.from != w.Name && r.to == w.Name }) {
-			var giver *Member
+			var source *Member
 			if way.to == w.Name {
-				giver = mv.members[way.from]
-				originals, err := giver.get(ctx, keys, true)
+				source = mv.members[way.from]
+				originals, err := source.get(ctx, keys, true)
 				if err != nil {
 					return err
 				}
@@ -187,7 +187,7 @@ func (mv *move) dropOrphans(ctx context.Context, w *writer) error {
 				}
 				keys = orphans
 			}
-			if err := mv.equalize(ctx, giver, w, keys, unpaced); err != nil {
+			if err := mv.equalize(ctx, source, w, keys, unpaced); err != nil {
 				return err
 			}
 		}
@@ -195,10 +195,10 @@ func (mv *move) dropOrphans(ctx context.Context, w *writer) error {
 	})
 }
 
-// verifyAndSwitch compares both sides while it follows the givers, and commits
+// verifyAndSwitch compares both sides while it follows the sources, and commits
 // the switch. A key that changes after its comparison is copied again.
 func (mv *move) verifyAndSwitch(ctx context.Context) (err error) {
-	if mv.follower, err = follow(ctx, mv.givers, mv.routes); err != nil {
+	if mv.follower, err = follow(ctx, mv.sources, mv.routes); err != nil {
 		return err
 	}
 	defer mv.follower.stop()
@@ -206,7 +206,7 @@ func (mv *move) verifyAndSwitch(ctx context.Context) (err error) {
 	if err := mv.pass(ctx, format.MoveRecord{}); err != nil {
 		return err
 	}
-	for _, w := range mv.receivers {
+	for _, w := range mv.targets {
 		if err := mv.dropOrphans(ctx, w); err != nil {
 			return err
 		}
@@ -214,7 +214,7 @@ func (mv *move) verifyAndSwitch(ctx context.Context) (err error) {
 	return mv.commit(ctx, mv.view, step{next: switched, prepare: mv.prepareSwitch, frozen: mv.finish})
 }
 
-// keepUp copies the keys that are known to have changed, if the givers are
+// keepUp copies the keys that are known to have changed, if the sources are
 // followed. It then stores the progress, for operators.
 func (mv *move) keepUp(ctx context.Context) error {
 	if mv.follower == nil {
@@ -223,14 +223,14 @@ func (mv *move) keepUp(ctx context.Context) error {
 	if _, err := mv.copyChanges(ctx, nil); err != nil {
 		return err
 	}
-	mv.receivers[0].note(mv.progress.add(0))
-	return mv.receivers[0].persist(ctx)
+	mv.targets[0].note(mv.progress.add(0))
+	return mv.targets[0].persist(ctx)
 }
 
 // catchUp copies every key that has changed before the call, and returns their
 // number.
 func (mv *move) catchUp(ctx context.Context) (int, error) {
-	revs, err := revisions(ctx, mv.givers)
+	revs, err := revisions(ctx, mv.sources)
 	if err != nil {
 		return 0, err
 	}
@@ -287,13 +287,13 @@ func (mv *move) prepareSwitch(ctx context.Context) error {
 	}
 }
 
-// finish makes the receivers complete in the freeze.
+// finish makes the targets complete in the freeze.
 func (mv *move) finish(ctx context.Context, epoch int64) error {
-	for _, w := range mv.receivers {
+	for _, w := range mv.targets {
 		w.freeze = epoch
 	}
 	defer func() {
-		for _, w := range mv.receivers {
+		for _, w := range mv.targets {
 			w.freeze = 0
 		}
 	}()
@@ -306,8 +306,8 @@ func (mv *move) finish(ctx context.Context, epoch int64) error {
 	if err := mv.copyLeases(ctx, true); err != nil {
 		return err
 	}
-	// This also proves that no other mover has written to a receiver.
-	return mv.eachReceiver(ctx, func(ctx context.Context, w *writer) error {
+	// This also proves that no other mover has written to a target.
+	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error {
 		if mv.view.Layout().Number(w.Name) != 0 {
 			return w.persist(ctx)
 		}

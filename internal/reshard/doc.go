@@ -8,7 +8,7 @@
 //	                        └────── abort ───> aborting ─ finish ──> no move
 //
 // preflight.go and survey.go run before the first commit. copy.go brings the keys
-// to their receivers with the help of follow.go, equalize.go and leases.go, and
+// to their targets with the help of follow.go, equalize.go and leases.go, and
 // purge.go removes strays. writer.go guards every write to a member, and
 // commit.go and next.go change the topology.
 //
@@ -19,7 +19,7 @@
 //     no freeze has begun since its epoch, or in its own freeze.
 //   - Each write to a member commits at most once, and never after a later one of
 //     any mover.
-//   - At the switch, every receiver has exactly the givers' keys that it is about
+//   - At the switch, every target has exactly the sources' keys that it is about
 //     to own, with their headers, versions, lease entries and lease records.
 //   - All state is on the members, so any process can continue a move.
 package reshard

@@ -14,9 +14,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// edit is what one key of a receiver needs.
+// edit is what one key of a target needs.
 type edit struct {
-	pin   *pb.Compare // holds while the receiver's key is as it was read
+	pin   *pb.Compare // holds while the target's key is as it was read
 	ops   []*pb.RequestOp
 	bytes int  // of the key that it puts
 	again bool // the key must be read again afterwards
@@ -40,7 +40,7 @@ func editOf(key []byte, original *format.Header, version int64, value []byte, st
 			return e, true
 		}
 	}
-	// The version base cannot be negative, so the receiver's count must start
+	// The version base cannot be negative, so the target's count must start
 	// over if it has outrun that of a key that was deleted and created again.
 	e.again = original != nil && stray.GetVersion() >= version
 	var lease int64
@@ -61,16 +61,16 @@ func editOf(key []byte, original *format.Header, version int64, value []byte, st
 	return e, true
 }
 
-// edits reads keys on their giver and then on w's member, and returns the edits
-// that are needed. Without a giver, the keys count as absent there. read is the
+// edits reads keys on their source and then on w's member, and returns the edits
+// that are needed. Without a source, the keys count as absent there. read is the
 // size of the larger side.
-func (w *writer) edits(ctx context.Context, giver *Member, keys [][]byte) (edits []edit, read int, err error) {
+func (w *writer) edits(ctx context.Context, source *Member, keys [][]byte) (edits []edit, read int, err error) {
 	if err := w.ready(ctx); err != nil {
 		return nil, 0, err
 	}
 	originals := make([]*mvccpb.KeyValue, len(keys))
-	if giver != nil {
-		if originals, err = giver.get(ctx, keys, false); err != nil {
+	if source != nil {
+		if originals, err = source.get(ctx, keys, false); err != nil {
 			return nil, 0, err
 		}
 	}
@@ -88,7 +88,7 @@ func (w *writer) edits(ctx context.Context, giver *Member, keys [][]byte) (edits
 		if kv := originals[i]; kv != nil {
 			h, user, err := format.ParseHeader(kv.Value)
 			if err != nil {
-				return nil, 0, &member.ForeignKeyError{Member: giver.Name, Key: key}
+				return nil, 0, &member.ForeignKeyError{Member: source.Name, Key: key}
 			}
 			version, h.VersionBase = kv.Version+h.VersionBase, 0
 			original, value = &h, user
@@ -152,10 +152,10 @@ func (w *writer) applyLarge(ctx context.Context, e edit) (bool, error) {
 	return ok, err
 }
 
-// equalize makes strays on w's member equal to the keys that their giver has at
-// some time during the call. Without a giver, it deletes them. After each chunk
+// equalize makes strays on w's member equal to the keys that their source has at
+// some time during the call. Without a source, it deletes them. After each chunk
 // it calls done with the keys and bytes that it has compared.
-func (m *Mover) equalize(ctx context.Context, giver *Member, w *writer, keys [][]byte, done func(ctx context.Context, a Amount) error) error {
+func (m *Mover) equalize(ctx context.Context, source *Member, w *writer, keys [][]byte, done func(ctx context.Context, a Amount) error) error {
 	w.chunks.bytes = m.pace.chunk()
 	for len(keys) > 0 {
 		var chunk [][]byte
@@ -165,7 +165,7 @@ func (m *Mover) equalize(ctx context.Context, giver *Member, w *writer, keys [][
 			if try > 1 && !retry.Wait(ctx) {
 				return ctx.Err()
 			}
-			edits, read, err := w.edits(ctx, giver, chunk)
+			edits, read, err := w.edits(ctx, source, chunk)
 			if err != nil {
 				return err
 			}

@@ -15,34 +15,34 @@ import (
 // maxChanged bounds the changed keys in memory. Beyond it, the watches wait.
 const maxChanged = 100_000
 
-// follower collects the moving keys that change on the givers. It follows each by
+// follower collects the moving keys that change on the sources. It follows each by
 // its own revisions, because the merged log stands still in a freeze. It is safe
 // for concurrent use.
 type follower struct {
-	givers  []*Member
+	sources []*Member
 	stopper *syncutil.Stopper // stops when a watch fails
 	moved   *notify.Notifier  // fires when changed or reached does
 
 	mu      sync.Mutex
 	changed map[string]struct{}
-	reached []int64 // by giver
+	reached []int64 // by source
 }
 
-// follow starts to follow the givers from their current revisions. The caller
+// follow starts to follow the sources from their current revisions. The caller
 // must call stop.
-func follow(ctx context.Context, givers []*Member, routes router) (*follower, error) {
-	from, err := revisions(ctx, givers)
+func follow(ctx context.Context, sources []*Member, routes router) (*follower, error) {
+	from, err := revisions(ctx, sources)
 	if err != nil {
 		return nil, err
 	}
-	f := &follower{givers: givers, stopper: syncutil.NewStopper(ctx), moved: notify.NewNotifier(), changed: map[string]struct{}{}, reached: from}
-	for i, giver := range givers {
+	f := &follower{sources: sources, stopper: syncutil.NewStopper(ctx), moved: notify.NewNotifier(), changed: map[string]struct{}{}, reached: from}
+	for i, source := range sources {
 		next := from[i] + 1
 		f.stopper.Spawn(func() { //nolint:contextcheck // the stopper's context derives from ctx
-			err := giver.History.Watch(f.stopper.Context(), next, false, func(r mergedlog.MemberRevision) (bool, error) {
+			err := source.History.Watch(f.stopper.Context(), next, false, func(r mergedlog.MemberRevision) (bool, error) {
 				return true, f.record(i, r, routes)
 			})
-			f.stopper.Stop(wire.WithMember(giver.Name, err))
+			f.stopper.Stop(wire.WithMember(source.Name, err))
 		})
 	}
 	return f, nil
@@ -62,7 +62,7 @@ func revisions(ctx context.Context, members []*Member) ([]int64, error) {
 	})
 }
 
-// record notes one revision of the i-th giver.
+// record notes one revision of the i-th source.
 func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) error {
 	defer f.moved.Notify()
 	for {
@@ -79,7 +79,7 @@ func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) erro
 	defer f.mu.Unlock()
 	for _, ev := range r.Events {
 		if key := ev.Kv.Key; format.KindOf(key) == format.KindUser {
-			if way := routes.of(key); way.from == f.givers[i].Name && way.to != way.from {
+			if way := routes.of(key); way.from == f.sources[i].Name && way.to != way.from {
 				f.changed[string(key)] = struct{}{}
 			}
 		}
@@ -88,7 +88,7 @@ func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) erro
 	return nil
 }
 
-// take waits until the watches have reached the givers' revisions, if any are
+// take waits until the watches have reached the sources' revisions, if any are
 // given, and returns the keys that have changed since the last call. It returns
 // early, with complete false, if too many have.
 func (f *follower) take(ctx context.Context, revs []int64) (keys [][]byte, complete bool, err error) {

@@ -45,7 +45,7 @@ type View struct {
 	format.TopologyRecord
 	Clock *clock.Clock
 	// Drain is crosstxn.Runner.Drain.
-	Drain func(ctx context.Context, epoch, base int64) (bool, error)
+	Drain func(ctx context.Context, epoch, start int64) (bool, error)
 	// Context ends when the host has left the version. Its cause is
 	// clock.ErrSuperseded, unless the host has stopped.
 	Context context.Context
@@ -64,15 +64,15 @@ type Member struct {
 	etcdID uint64 // its etcd cluster ID; only preflight sets it
 }
 
-// Target is the layout that a caller asks for.
-type Target struct {
+// Goal is the layout that a caller asks for.
+type Goal struct {
 	// Members has a client for each member that is new. For others it may be nil.
 	Members map[string]*clientv3.Client
 	Spec    topology.Spec // only its placement counts
 }
 
-// Change returns the Target, given the layout in force.
-type Change func(t format.TopologyRecord) (Target, error)
+// Change returns the Goal, given the layout in force.
+type Change func(t format.TopologyRecord) (Goal, error)
 
 // Mover carries out one call of Reshard, Plan or Abort.
 type Mover struct {

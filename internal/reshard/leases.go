@@ -35,14 +35,14 @@ func (m *Member) leases(ctx context.Context) (leaseRecords, error) {
 	return records, nil
 }
 
-// copyLeases gives receivers a record of every lease that a giver has: dead if any
+// copyLeases gives targets a record of every lease that a source has: dead if any
 // is. A reaper looks for keys only where it finds a record.
 //
 // Before the freeze it writes only to joining members, which no process uses yet,
 // so that less is left to do. A record that arrived late elsewhere could revive
 // its lease.
 func (mv *move) copyLeases(ctx context.Context, frozen bool) error {
-	if err := mv.eachReceiver(ctx, func(ctx context.Context, w *writer) error { return w.ready(ctx) }); err != nil {
+	if err := mv.eachTarget(ctx, func(ctx context.Context, w *writer) error { return w.ready(ctx) }); err != nil {
 		return err
 	}
 	var mu sync.Mutex
@@ -58,8 +58,8 @@ func (mv *move) copyLeases(ctx context.Context, frozen bool) error {
 		return err
 	}
 	want := leaseRecords{}
-	for _, giver := range mv.givers {
-		for id, rec := range has[giver.Name] {
+	for _, source := range mv.sources {
+		for id, rec := range has[source.Name] {
 			other, ok := want[id]
 			if ok && other.Grant != rec.Grant && frozen {
 				return errLeasesDiffer
@@ -68,7 +68,7 @@ func (mv *move) copyLeases(ctx context.Context, frozen bool) error {
 			want[id] = rec
 		}
 	}
-	return mv.eachReceiver(ctx, func(ctx context.Context, w *writer) error {
+	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error {
 		if !frozen && mv.view.Layout().Number(w.Name) != 0 {
 			return nil
 		}

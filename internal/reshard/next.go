@@ -13,7 +13,7 @@ import (
 
 // boundary is the state of the members in a freeze, between two periods.
 type boundary struct {
-	base      int64         // the last revision of the period that ends
+	last      int64         // the last revision of the period that ends
 	compacted int64         // the compacted revision
 	revisions map[int]int64 // each member's own revision, by number
 }
@@ -92,9 +92,9 @@ func finished(t format.TopologyRecord) format.TopologyRecord { return staged(t, 
 // the periods that are compacted, and the members that only those name.
 func advanced(t, next format.TopologyRecord, b boundary) format.TopologyRecord {
 	old, state := t.State(), next.State()
-	past := append(slices.Clone(old.Past), format.PastPeriod{Period: old.Period, Layout: t.Layout(), Last: b.base, End: b.of(t.Layout())})
+	past := append(slices.Clone(old.Past), format.PastPeriod{Period: old.Period, Layout: t.Layout(), Last: b.last, End: b.of(t.Layout())})
 	state.Past = slices.DeleteFunc(past, func(p format.PastPeriod) bool { return p.Last < b.compacted })
-	state.Version, state.First, state.Start, state.CompactedRevision = old.Version+1, b.base+1, b.of(next.Layout()), b.compacted
+	state.Version, state.First, state.Start, state.CompactedRevision = old.Version+1, b.last+1, b.of(next.Layout()), b.compacted
 	state.Endpoints, state.EtcdIDs = maps.Clone(state.Endpoints), maps.Clone(state.EtcdIDs)
 	for name := range state.Endpoints {
 		if next.NumberOf(name) == 0 && !slices.ContainsFunc(state.Past, func(p format.PastPeriod) bool { return p.Layout.Number(name) != 0 }) {

@@ -29,7 +29,7 @@ const (
 	maxFirstRecord = 256 << 10
 )
 
-// proposal is a Target that is valid in itself.
+// proposal is a Goal that is valid in itself.
 type proposal struct {
 	layout  format.Layout // new members have the next numbers
 	clients map[string]*clientv3.Client
@@ -41,13 +41,13 @@ func invalid(member, problem string, args ...any) error {
 
 // resolve checks what change asks for, without contacting a cluster.
 func resolve(v *View, change Change) (proposal, error) {
-	target, err := change(v.TopologyRecord)
+	goal, err := change(v.TopologyRecord)
 	if err != nil {
 		return proposal{}, err
 	}
-	names := slices.Sorted(maps.Keys(target.Members))
-	p := proposal{clients: target.Members}
-	if p.layout, err = target.Spec.Layout(names); err != nil {
+	names := slices.Sorted(maps.Keys(goal.Members))
+	p := proposal{clients: goal.Members}
+	if p.layout, err = goal.Spec.Layout(names); err != nil {
 		return p, err
 	}
 	state := v.State()
@@ -161,7 +161,7 @@ func checkSize(ctx context.Context, v *View, next format.TopologyRecord, home *M
 	if err != nil {
 		return err
 	}
-	if n := len(advanced(v.TopologyRecord, next, boundary{base: compacted, compacted: compacted}).Encode()); n > maxFirstRecord {
+	if n := len(advanced(v.TopologyRecord, next, boundary{last: compacted, compacted: compacted}).Encode()); n > maxFirstRecord {
 		return invalid("", "the topology would take %d bytes, and the limit is %d: compact past the earlier moves, or use fewer or shorter rules", n, maxFirstRecord)
 	}
 	return nil
@@ -225,7 +225,7 @@ func checkMember(ctx context.Context, v *View, m *Member) error {
 	return err
 }
 
-// checkSpace rejects a move whose copies would exceed a receiver's quota. Servers
+// checkSpace rejects a move whose copies would exceed a target's quota. Servers
 // before etcd 3.6 do not report their quota.
 func checkSpace(ctx context.Context, members map[string]*Member, flows flows) error {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)

@@ -28,7 +28,7 @@ var Phases = []Phase{PhaseChecking, PhaseCopying, PhaseVerifying, PhaseSwitching
 type Progress struct {
 	Phase             Phase
 	Keys, TotalKeys   int64 // of this phase
-	Bytes, TotalBytes int64 // written to receivers, and the estimated size of the moving keys
+	Bytes, TotalBytes int64 // written to targets, and the estimated size of the moving keys
 	WaitingFor        []string
 }
 

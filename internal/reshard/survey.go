@@ -117,14 +117,14 @@ func (m *Mover) survey(ctx context.Context, v *View, members map[string]*Member,
 	}
 	found := flows{}
 	for _, name := range v.Layout().Names() {
-		giver, chunks := members[name], chunker{bytes: chunkBytes}
-		err := giver.scan(ctx, firstKey, func(keys [][]byte) error {
+		source, chunks := members[name], chunker{bytes: chunkBytes}
+		err := source.scan(ctx, firstKey, func(keys [][]byte) error {
 			for way, keys := range routes.group(keys, func(r route) bool { return r.from == name && (n == exact || r.to != name) }) {
 				var sample [][]byte
 				for part := range slices.Chunk(keys, n) {
 					sample = append(sample, part[0])
 				}
-				bytes, err := sizeOf(ctx, giver, &chunks, sample)
+				bytes, err := sizeOf(ctx, source, &chunks, sample)
 				if err != nil {
 					return err
 				}

@@ -53,13 +53,13 @@ func claim(ctx context.Context, v *View, members map[string]*Member, names []str
 		}
 		if found.Version == mine.Version {
 			mine.Run = max(mine.Run, found.Run+1)
-			if found.Giver > furthest.Giver || found.Giver == furthest.Giver && found.Key > furthest.Key {
+			if found.Source > furthest.Source || found.Source == furthest.Source && found.Key > furthest.Key {
 				furthest = found
 			}
 		}
 		ws = append(ws, w)
 	}
-	mine.Giver, mine.Key, mine.Keys = furthest.Giver, furthest.Key, furthest.Keys
+	mine.Source, mine.Key, mine.Keys = furthest.Source, furthest.Key, furthest.Keys
 	return ws, furthest, syncutil.FanOut(ctx, len(ws), func(ctx context.Context, i int) error {
 		ws[i].record = mine
 		return ws[i].settle(ctx, true)

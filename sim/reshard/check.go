@@ -50,7 +50,7 @@ func (h *History) checkCommit(s Stamp) {
 }
 
 // checkClock is called when a clock is created.
-func (h *History) checkClock(epoch, base int, t *Topology) {
+func (h *History) checkClock(epoch, start int, t *Topology) {
 	switch {
 	case h.clocks[epoch] != nil:
 		h.fail("epoch: %d has two clocks", epoch)
@@ -58,8 +58,8 @@ func (h *History) checkClock(epoch, base int, t *Topology) {
 		h.fail("epoch: %d has a clock after %d", epoch, h.lastEpoch)
 	case t != h.current:
 		h.fail("layout: epoch %d has version %d after version %d has committed", epoch, t.version, h.current.version)
-	case base < h.returned:
-		h.fail("revision: the clock goes back from %d to %d", h.returned, base)
+	case start < h.returned:
+		h.fail("revision: the clock goes back from %d to %d", h.returned, start)
 	}
 	h.clocks[epoch], h.lastEpoch = t, epoch
 	h.rebuilds++

@@ -29,13 +29,13 @@ func (p *Process) change(stage Stage, layout, other Layout, frozen func(epoch in
 			return m.epoch == epoch
 		})
 	}
-	base := p.base(epoch)
+	start := p.readStart(epoch)
 	p.drain(epoch)
 	if frozen != nil {
 		frozen(epoch)
 	}
 
-	next := &Topology{version: from.version + 1, stage: stage, layout: layout, other: other, home: from.home, first: base + 1}
+	next := &Topology{version: from.version + 1, stage: stage, layout: layout, other: other, home: from.home, first: start + 1}
 	if !layout.has(next.home) {
 		next.home = layout[0]
 	}

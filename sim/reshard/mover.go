@@ -5,9 +5,9 @@ import "slices"
 var (
 	comparesSequence = newRule("sequence", "each copy and purge compares and advances the member's move record")
 	settlesFirst     = newRule("settle", "after a lost response, a mover advances the move record before it reads again")
-	sealsReceivers   = newRule("seal", "a switch compares every receiver's move record in the freeze")
+	sealsTargets     = newRule("seal", "a switch compares every target's move record in the freeze")
 	guardsEpoch      = newRule("copyEpoch", "each copy and purge demands that no freeze has begun since the mover's epoch")
-	guardsLock       = newRule("copyLock", "a copy demands that the receiver is unlocked")
+	guardsLock       = newRule("copyLock", "a copy demands that the target is unlocked")
 	copiesLast       = newRule("lastCopy", "a switch copies the last changes in the freeze")
 	raisesJoining    = newRule("raiseJoining", "a switch raises the joining members to the epoch of its freeze")
 	guardsDismissal  = newRule("dismiss", "a member whose joining was aborted is emptied only while it has that move's topology")
@@ -47,7 +47,7 @@ type Mover struct {
 	record MoveRecord // the last one that it has sent
 	// stored has each member's record, unless a request may be on its way there.
 	stored map[*Member]MoveRecord
-	// copied has Member.changes of each key's giver as of its last copy, plus 1.
+	// copied has Member.changes of each key's source as of its last copy, plus 1.
 	copied [keys]int
 }
 
@@ -124,33 +124,33 @@ func (p *Process) copyAndSwitch() {
 	for i := 0; i < 3 && p.topology == t; i++ {
 		p.attempt(func() {
 			mv.copyChanges(p.epoch)
-			p.change(purging, t.other, t.layout, mv.completeReceivers)
+			p.change(purging, t.other, t.layout, mv.completeTargets)
 		})
 		p.attempt(p.sync)
 	}
 }
 
-// copyChanges makes each moving key equal on its receiver, unless the watch on
-// its giver has had no event since the last time.
+// copyChanges makes each moving key equal on its target, unless the watch on
+// its source has had no event since the last time.
 func (mv *Mover) copyChanges(epoch int) {
-	for key, giver := range mv.topology.layout {
-		receiver := mv.topology.other[key]
-		if receiver == giver {
+	for key, source := range mv.topology.layout {
+		target := mv.topology.other[key]
+		if target == source {
 			continue
 		}
 		if mv.enabled(settlesFirst) {
-			mv.settle(receiver)
+			mv.settle(target)
 		}
-		now := mv.read(giver, "read giver")
+		now := mv.read(source, "read source")
 		if mv.copied[key] == now.changes[key]+1 {
 			continue
 		}
-		if value := now.values[key]; mv.read(receiver, "read receiver").values[key] != value {
-			mv.write(receiver, "copy", epoch, comparesSequence, func() bool {
-				if receiver.lock != nil && mv.enabled(guardsLock) {
+		if value := now.values[key]; mv.read(target, "read target").values[key] != value {
+			mv.write(target, "copy", epoch, comparesSequence, func() bool {
+				if target.lock != nil && mv.enabled(guardsLock) {
 					return false
 				}
-				receiver.set(key, value)
+				target.set(key, value)
 				return true
 			})
 		}
@@ -158,13 +158,13 @@ func (mv *Mover) copyChanges(epoch int) {
 	}
 }
 
-// completeReceivers is the part of a switch that runs in the freeze.
-func (mv *Mover) completeReceivers(epoch int) {
+// completeTargets is the part of a switch that runs in the freeze.
+func (mv *Mover) completeTargets(epoch int) {
 	if mv.enabled(copiesLast) {
 		mv.copyChanges(epoch)
 	}
 	for _, m := range mv.topology.strayHolders() {
-		mv.write(m, "seal", epoch, sealsReceivers, func() bool {
+		mv.write(m, "seal", epoch, sealsTargets, func() bool {
 			if mv.enabled(raisesJoining) {
 				m.epoch = max(m.epoch, epoch)
 			}

@@ -38,11 +38,11 @@ var races = map[*Rule]struct {
 
 	// A mover has nothing to copy, so it does not notice that another has taken
 	// over and copied a key that is deleted by now.
-	sealsReceivers: {"data", func(s script) {
+	sealsTargets: {"data", func(s script) {
 		s.do(s.begin)
 		first, second := s.spawn("first", (*Process).move), s.spawn("second", (*Process).move)
-		s.runTo(first, "read giver")
-		s.runTo(second, "read giver")
+		s.runTo(first, "read source")
+		s.runTo(second, "read source")
 		s.do(putFirstKey)
 		s.runTo(second, "copy")
 		s.do(deleteAll)

@@ -78,11 +78,11 @@ func (p *Process) rebuild() (c Coordinator) {
 	if p.enabled(checksAfter) {
 		p.prepare()
 	}
-	base := p.base(epoch)
+	start := p.readStart(epoch)
 	p.try(coordinator, "create clock", func() bool {
 		if p.coord.incarnation == incarnation && p.coord.epoch == 0 {
-			p.checkClock(epoch, base, t)
-			p.coord.epoch, p.coord.clock, p.coord.topology = epoch, base, t
+			p.checkClock(epoch, start, t)
+			p.coord.epoch, p.coord.clock, p.coord.topology = epoch, start, t
 		}
 		c = p.coord
 		return c.epoch != 0
@@ -161,12 +161,12 @@ func (p *Process) claim(incarnation int) (epoch int) {
 	return epoch
 }
 
-// base returns the highest stamp or fence. All members must be in the epoch.
-func (p *Process) base(epoch int) (base int) {
+// readStart returns the highest stamp or fence. All members must be in the epoch.
+func (p *Process) readStart(epoch int) (start int) {
 	for _, m := range p.members() {
-		now := p.read(m, "read base")
+		now := p.read(m, "read start")
 		require(now.epoch == epoch)
-		base = max(base, now.fence, now.highest)
+		start = max(start, now.fence, now.highest)
 	}
-	return base
+	return start
 }

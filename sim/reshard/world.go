@@ -198,7 +198,7 @@ func (w *World) chance(odds float64) bool { return !w.quiet && w.rng.Float64() <
 func (w *World) delay() func() bool {
 	deadline := w.step + w.rng.IntN(pick(w, 20, 200, 2000, 2000))
 	kind := pick(w, "put", "decide", "claim", "create clock", "end clock", "freeze", "unlock",
-		"commit", "advance", "read giver", "copy", "read receiver", "seal")
+		"commit", "advance", "read source", "copy", "read target", "seal")
 	count := w.executed[kind] + pick(w, 1, 1, 1, 2, 3, 5)
 	return func() bool { return w.step >= deadline || w.executed[kind] >= count }
 }

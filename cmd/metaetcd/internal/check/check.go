@@ -199,7 +199,7 @@ type view struct {
 	foreign   error // set if the coordinator is not this meta cluster's
 	sentinels map[int64]format.LeaseRecord
 	members   []*records
-	base      int64 // see readBase
+	start     int64 // see readStart
 }
 
 // epoch returns the highest epoch of any member.
@@ -228,7 +228,7 @@ func (c *checker) readView(ctx context.Context) (*view, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.base, err = c.readBase(ctx, s); err != nil {
+	if s.start, err = c.readStart(ctx, s); err != nil {
 		return nil, err
 	}
 	if s.clock, err = clock.Inspect(ctx, c.coordinator, c.Topology.ClusterID); err != nil {

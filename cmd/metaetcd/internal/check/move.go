@@ -102,11 +102,11 @@ func (c *checker) topologyBehind(s *view) (found []transient) {
 	return found
 }
 
-// readBase returns an upper bound for the base of every freeze before the call, or
-// 0 if the view shows that there was none. A freeze gives its base to the slots
+// readStart returns an upper bound for the start of every freeze before the call, or
+// 0 if the view shows that there was none. A freeze gives its start to the slots
 // that it unlocks, even if it then fails, and their member may never see a stamp
 // that high.
-func (c *checker) readBase(ctx context.Context, s *view) (int64, error) {
+func (c *checker) readStart(ctx context.Context, s *view) (int64, error) {
 	if s.epoch() < format.ReshardedEpochs {
 		return 0, nil
 	}
@@ -124,9 +124,9 @@ func (c *checker) readBase(ctx context.Context, s *view) (int64, error) {
 		highest[i] = max(now.clock.Highest, now.fence, s.members[i].highest)
 		return wire.WithMember(c.members[i].name, err)
 	})
-	base := c.Topology.State().First
+	start := c.Topology.State().First
 	for _, h := range highest {
-		base = max(base, h)
+		start = max(start, h)
 	}
-	return base, err
+	return start, err
 }

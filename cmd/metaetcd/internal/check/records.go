@@ -176,7 +176,7 @@ func (c *checker) permanent(s *view) (found []Finding) {
 		if wrong := c.undecidable(r); len(wrong) > 0 {
 			add(restore, "%s", summarize("has decisions that cannot be applied, for the transactions", wrong))
 		}
-		found = slices.Concat(found, c.slots(i, r, s.base), r.lowClock(c.members[i].name))
+		found = slices.Concat(found, c.slots(i, r, s.start), r.lowClock(c.members[i].name))
 		if s.foreign == nil && s.clock.Epoch > 0 && !s.clock.Held && r.epoch == s.clock.Epoch && r.highest > s.clock.Now {
 			add("wipe the coordinator; any process then rebuilds the clock", "has seen revision %d, and the coordinator's clock is at %d", r.highest, s.clock.Now)
 		}
@@ -201,9 +201,9 @@ func (c *checker) undecidable(r *records) (ids []string) {
 }
 
 // slots checks that the member has a slot clock for exactly its own slots, and
-// that none is above both its highest stamp and base. A move neither removes the
+// that none is above both its highest stamp and start. A move neither removes the
 // clocks of slots that the member gives away, nor those that it was to receive.
-func (c *checker) slots(i int, r *records, base int64) (found []Finding) {
+func (c *checker) slots(i int, r *records, start int64) (found []Finding) {
 	var none, high, others []string
 	mine := map[int]bool{}
 	for _, slot := range c.ring.SlotsOf(i) {
@@ -212,7 +212,7 @@ func (c *checker) slots(i int, r *records, base int64) (found []Finding) {
 		switch {
 		case !exists:
 			none = append(none, fmt.Sprint(slot))
-		case at > max(r.highest, base) && at != math.MaxInt64:
+		case at > max(r.highest, start) && at != math.MaxInt64:
 			high = append(high, fmt.Sprint(slot))
 		}
 	}
