@@ -15,7 +15,7 @@ func (p *Process) NewAuthStore() *authstore.Store {
 			return p.Route(ctx, func(ctx context.Context, e *Engine) error {
 				ctx, cancel := e.Stopper.WithContext(ctx)
 				defer cancel()
-				return serve(ctx, authstore.View{Members: e.Members, Home: e.id.Compacted, Clock: e.Clock})
+				return serve(ctx, authstore.View{Members: e.Members, Home: e.id.Home, Clock: e.Clock})
 			})
 		},
 		ExcludeOldReleases: func(ctx context.Context) error { return p.NewMover().ExcludeOldReleases(ctx) },

@@ -23,7 +23,7 @@ func (e *Engine) fail(err error) {
 		return
 	}
 	e.Process.stop(err)
-	e.commit.Stop(wire.FinalError{Err: e.Stopper.Cause(), Code: codes.FailedPrecondition})
+	e.commit.Abort(wire.FinalError{Err: e.Stopper.Cause(), Code: codes.FailedPrecondition})
 	e.Leases.Stop()
 }
 
@@ -97,7 +97,7 @@ func (e *Engine) shutDown() {
 		e.Clock.Close()
 	}
 	if e.commit != nil {
-		e.commit.Shutdown() // Not Close yet: tasks that resolve in-doubt writes still need the pipeline.
+		e.commit.CloseQueues() // Not Close yet: tasks that resolve in-doubt writes still need the pipeline.
 		if e.superseded() {
 			defer e.limitWaits()()
 		}
@@ -143,7 +143,7 @@ func (e *Engine) limitWaits() (stop func()) {
 		if f := e.Feeds.Now(); f != nil {
 			_ = syncutil.Await(ctx, f.Done())
 		}
-		e.commit.CancelWaits()
+		e.commit.FailInFlight()
 	})
 	return func() {
 		s.Stop(nil)

@@ -121,7 +121,7 @@ func (e *Engine) compact(ctx context.Context, f *feed.Feed, c compaction, r *pb.
 // recordCompacted stores the compacted revision. It returns ErrCompacted if the
 // record is already at or above rev.
 func (e *Engine) recordCompacted(ctx context.Context, rev int64) error {
-	err := e.compactionMember().RaiseCompacted(ctx, rev)
+	err := e.home().RaiseCompacted(ctx, rev)
 	if wire.IsFull(err) {
 		return e.recordCompactedElsewhere(ctx, rev)
 	}
@@ -151,7 +151,7 @@ func (e *Engine) repeatCompaction(ctx context.Context, c compaction, compacted i
 			if !m.Up() {
 				return nil
 			}
-			if m == e.compactionMember() {
+			if m == e.home() {
 				if err = e.recordCompacted(ctx, compacted); errors.Is(err, rpctypes.ErrGRPCCompacted) {
 					err = nil
 				}

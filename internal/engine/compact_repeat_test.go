@@ -56,22 +56,22 @@ func TestRepeatedCompactFinishesAnInterruptedOne(t *testing.T) {
 	})
 }
 
-// The process that compacted while the keeper was full has exited. The repeat
-// comes before or after the keeper has space again.
-func TestRepeatedCompactRaisesTheKeepersRecord(t *testing.T) {
+// The process that compacted while the home member was full has exited. The repeat
+// comes before or after the home member has space again.
+func TestRepeatedCompactRaisesTheHomeMembersRecord(t *testing.T) {
 	for _, stillFull := range []bool{false, true} {
 		fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
-			last, keeper, other := overwriteOnEachMember(w), w.Cluster.Members[0], w.Open()
-			keeper.SetFull(true)
+			last, home, other := overwriteOnEachMember(w), w.Cluster.Members[0], w.Open()
+			home.SetFull(true)
 			require.NoError(t, compactWithinAMinute(t, w.Engine, last))
 			w.Close()
 			synctest.Wait()
 
-			keeper.SetFull(stillFull)
+			home.SetFull(stillFull)
 			require.ErrorIs(t, compactWithinAMinute(t, other, last), rpctypes.ErrGRPCCompacted)
-			keeper.SetFull(false)
+			home.SetFull(false)
 			time.Sleep(time.Second)
-			require.Equal(t, format.Number(last), keeper.Get(format.KeyCompacted))
+			require.Equal(t, format.Number(last), home.Get(format.KeyCompacted))
 		})
 	}
 }
@@ -87,7 +87,7 @@ func TestRepeatedCompactDoesNotWaitForUnavailableClusters(t *testing.T) {
 		}
 		defer w.Gates[0].Freeze(nil)()
 		w.Engine.Members[0].MarkDown()
-		require.Less(t, repeat(), 500*time.Millisecond, "the keeper is known to be down")
+		require.Less(t, repeat(), 500*time.Millisecond, "the home member is known to be down")
 		defer w.Gates[1].Freeze(nil)()
 		defer w.Cluster.Clock.Freeze(nil)()
 		require.Less(t, repeat(), 2*time.Second, "other clusters hang")

@@ -162,7 +162,7 @@ func (m *Metrics) Rejection(member string, fenced bool) {
 	m.rejections.WithLabelValues(member, reason).Inc()
 }
 
-// Copied records that a move has written keys of that size to a receiver.
+// Copied records that a move has written keys of that size to a target.
 func (m *Metrics) Copied(bytes int) { m.copied.Add(float64(bytes)) }
 
 // Freeze records one freeze.

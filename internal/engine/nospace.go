@@ -86,10 +86,10 @@ func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, 
 // follow the highest record of all members. If all are full, other processes
 // learn of the compaction only when a member rejects their reads.
 //
-// Either way the keeper's record is raised in the background once it has space.
+// Either way the home member's record is raised in the background once it has space.
 func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error {
 	for _, m := range e.Members {
-		if m == e.compactionMember() || !m.Up() {
+		if m == e.home() || !m.Up() {
 			continue
 		}
 		err := m.RaiseCompacted(ctx, rev)
@@ -97,17 +97,17 @@ func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error 
 			continue
 		}
 		if err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			e.raiseKeeperLater(rev) //nolint:contextcheck // it outlives the request
+			e.raiseHomeLater(rev) //nolint:contextcheck // it outlives the request
 		}
 		return err
 	}
-	e.raiseKeeperLater(rev) //nolint:contextcheck // it outlives the request
+	e.raiseHomeLater(rev) //nolint:contextcheck // it outlives the request
 	return nil
 }
 
-// raiseKeeperLater raises the keeper's record to rev once the keeper has space,
+// raiseHomeLater raises the home member's record to rev once the home member has space,
 // unless a later compaction comes first. Repeated calls share one goroutine.
-func (e *Engine) raiseKeeperLater(rev int64) {
+func (e *Engine) raiseHomeLater(rev int64) {
 	if e.pendingCompacted.Swap(rev) == rev {
 		return
 	}
@@ -115,7 +115,7 @@ func (e *Engine) raiseKeeperLater(rev int64) {
 		defer e.pendingCompacted.CompareAndSwap(rev, 0)
 		ctx := e.Stopper.Context()
 		for syncutil.Pause(ctx, spaceCheckInterval) == nil && e.Feeds.Compacted.Load() <= rev {
-			if !wire.IsFull(e.compactionMember().RaiseCompacted(ctx, rev)) {
+			if !wire.IsFull(e.home().RaiseCompacted(ctx, rev)) {
 				return
 			}
 		}

@@ -78,8 +78,8 @@ func (s *spaceTest) requireCompactedAt(e *engine.Engine, rev int64, want ...stri
 // also from a process that was opened while they were.
 func TestCompactNeedsNoSpace(t *testing.T) {
 	for name, full := range map[string][]int{
-		"keeper": {0}, "another member": {1}, "keeper and next": {0, 1}, "all members": {0, 1, 2},
-		"coordinator": {3}, "keeper and coordinator": {0, 3}, "everything": {0, 1, 2, 3},
+		"home": {0}, "another member": {1}, "home and next": {0, 1}, "all members": {0, 1, 2},
+		"coordinator": {3}, "home and coordinator": {0, 3}, "everything": {0, 1, 2, 3},
 	} {
 		for _, process := range []string{"running", "starting"} {
 			t.Run(name+"/"+process, func(t *testing.T) {

@@ -54,7 +54,7 @@ type Engine struct {
 
 	stopping         atomic.Bool
 	detach           func() bool  // keeps the process from retaining a stopped engine
-	pendingCompacted atomic.Int64 // see raiseKeeperLater
+	pendingCompacted atomic.Int64 // see raiseHomeLater
 }
 
 // coordinatorName is the coordinator's key in maps by member name.
@@ -108,9 +108,9 @@ func (e *Engine) wire() {
 	e.Leases = lease.New(e.leaseConfig())
 	e.commit = commit.New(e.commitConfig())
 	// Once the process has stopped, limit the wait for the outcomes of writes.
-	e.detach = context.AfterFunc(e.Process.stopper.Context(), func() { time.AfterFunc(2*member.CloseTimeout, e.commit.CancelWaits) })
+	e.detach = context.AfterFunc(e.Process.stopper.Context(), func() { time.AfterFunc(2*member.CloseTimeout, e.commit.FailInFlight) })
 	e.Reads = read.New(read.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactionMember(), Ring: e.ring, Clock: e.Clock, Commit: e.commit, Leases: e.Leases, Cache: e.cache,
+		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, Home: e.home(), Ring: e.ring, Clock: e.Clock, Commit: e.commit, Leases: e.Leases, Cache: e.cache,
 		CacheEntries: e.Process.cfg.CacheEntries, MaxTxnOps: e.maxTxnOps, First: e.record.State().First, Past: e.readPast,
 		Successor: func(ctx context.Context) (*read.Reader, error) {
 			next, err := e.Process.Current(ctx)
@@ -133,7 +133,7 @@ func (e *Engine) wire() {
 		OnReapedKeys: func(n int64) { e.Process.Metrics.ReapedKeys.Add(float64(n)) },
 	})
 	e.feedCfg = feed.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, CompactedOn: e.compactionMember(), Ring: e.ring, Clock: e.Clock, Leases: e.Leases, Cache: e.cache, InDoubt: e.inDoubt,
+		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, Home: e.home(), Ring: e.ring, Clock: e.Clock, Leases: e.Leases, Cache: e.cache, InDoubt: e.inDoubt,
 		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, LogBytes: e.Process.cfg.LogBytes, ProgressInterval: e.Process.cfg.ProgressInterval, Logger: e.Process.logger,
 		Holds: e.commit.Holds, OnFence: e.Process.Metrics.Fences.Inc, FinishDecided: e.cross.FinishDecided, Resolver: e.cross.NewResolver,
 		Period: e.record.State().Period, OnSuperseded: func(next format.TopologyRecord) { e.supersede(&next) },
@@ -144,6 +144,6 @@ func (e *Engine) wire() {
 	}
 }
 
-// compactionMember returns the member that keeps the authoritative record of
+// home returns the member that keeps the authoritative record of
 // the compacted revision.
-func (e *Engine) compactionMember() *member.Member { return e.Members[e.id.Compacted] }
+func (e *Engine) home() *member.Member { return e.Members[e.id.Home] }

@@ -71,10 +71,10 @@ func (e *Engine) newPastReader(period format.PastPeriod) (pastReader, error) {
 		members = append(members, member.New(cfg))
 	}
 	f, err := feed.Sealed(&feed.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, CompactedOn: e.compactionMember(), Ring: ring, Period: period.Period,
+		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, Home: e.home(), Ring: ring, Period: period.Period,
 	}, period.Last, period.End)
 	return pastReader{read.New(read.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, CompactedOn: e.compactionMember(), Ring: ring,
+		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, Home: e.home(), Ring: ring,
 		Cache: member.NewStateCache(pastCacheEntries), CacheEntries: pastCacheEntries, MaxTxnOps: e.maxTxnOps,
 	}), f}, err
 }

@@ -74,7 +74,7 @@ const compactedTimeout = time.Second
 
 // ReadCompacted reads each member's record of the compacted revision and passes
 // it to found, concurrently. The highest one counts, because another member
-// stores the revision while its keeper is full. ReadCompacted skips members
+// stores the revision while the home member is full. ReadCompacted skips members
 // that are unavailable, and returns only errors that a retry would not cure.
 func ReadCompacted(ctx context.Context, members []*Member, found func(rev int64)) error {
 	ctx, cancel := context.WithTimeout(ctx, compactedTimeout)
@@ -97,15 +97,15 @@ func ReadCompacted(ctx context.Context, members []*Member, found func(rev int64)
 }
 
 // CompactedBound returns an upper bound of the compacted revision: the highest
-// record of the keeper, which it waits for, and of the available members. While
-// the keeper is full, a compaction may be recorded nowhere, so the bound is
+// record of the home member, which it waits for, and of the available members. While
+// the home member is full, a compaction may be recorded nowhere, so the bound is
 // math.MaxInt64.
-func CompactedBound(ctx context.Context, keeper *Member, members []*Member) (int64, error) {
-	r, err := RetryTransient(ctx, keeper.ReadRecords)
+func CompactedBound(ctx context.Context, home *Member, members []*Member) (int64, error) {
+	r, err := RetryTransient(ctx, home.ReadRecords)
 	if err != nil {
 		return 0, err
 	}
-	if keeper.Full(ctx) {
+	if home.Full(ctx) {
 		return math.MaxInt64, nil
 	}
 	var highest syncutil.Watermark

@@ -89,7 +89,7 @@ type Info struct {
 	CoordinatorID uint64   // the coordinator's etcd cluster ID
 	Names         []string // the members' names, sorted
 	Numbers       []int    // the members' numbers, parallel to Names
-	Compacted     int      // index of the member that keeps the compacted revision
+	Home          int      // index of the member that keeps the compacted revision
 	Slots         int
 	Policy        keyspace.Policy
 	Ring          *keyspace.Ring        // indexes members as Names does
@@ -255,7 +255,7 @@ func (o *opener) info() Info {
 		i := slices.Index(o.names, m.Name)
 		in.Numbers[i] = m.Number
 		if m.Number == o.want.Compacted {
-			in.Compacted = i
+			in.Home = i
 		}
 	}
 	return in

@@ -170,7 +170,7 @@ func TestMemberNumbersComeFromRecords(t *testing.T) {
 	info, err := w.open(t.Context(), w.members(nil, "a", "b", "c"), topology.Spec{Slots: 64})
 	require.NoError(t, err)
 	require.Equal(t, []int{1, 2, 3}, info.Numbers)
-	require.Zero(t, info.Compacted)
+	require.Zero(t, info.Home)
 	for _, e := range w.etcds {
 		topo, err := format.ParseTopology(e.Get(format.KeyTopology))
 		require.NoError(t, err)
@@ -182,7 +182,7 @@ func TestMemberNumbersComeFromRecords(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"a", "b", "c"}, info.Names)
 	require.Equal(t, []int{9, 5, 2}, info.Numbers)
-	require.Equal(t, 1, info.Compacted)
+	require.Equal(t, 1, info.Home)
 }
 
 func TestDefaultSlots(t *testing.T) {

@@ -87,7 +87,7 @@ func TestCloseWhileAQueueBuilds(t *testing.T) {
 		op.Keys = [][]byte{[]byte(keys[1])} // it must wait for the slot clock of "key"
 		build := op.Build
 		op.Build = func(stamp int64, mark int, single *translate.SingleWriter) (*translate.Guarded, error) {
-			p.Shutdown()
+			p.CloseQueues()
 			return build(stamp, mark, single)
 		}
 		waits := p.doLater(ctx, member, op)
@@ -157,7 +157,7 @@ func TestStop(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(1100 * time.Millisecond) // One operation is parked, and the queue has stalled.
 		reason := errors.New("the reason")
-		p.Stop(reason)
+		p.Abort(reason)
 		for _, op := range append(queued, slow) {
 			require.True(t, op.finished())
 			require.ErrorIs(t, op.err, reason)

@@ -117,16 +117,16 @@ func New(cfg Config) *Pipeline {
 	return p
 }
 
-// Shutdown closes the write queues without waiting. Queued operations fail with
+// CloseQueues closes the write queues without waiting. Queued operations fail with
 // ErrClosed, and their stamps are abandoned. It is idempotent.
-func (p *Pipeline) Shutdown() { p.shutdown(ErrClosed) }
+func (p *Pipeline) CloseQueues() { p.closeQueues(ErrClosed) }
 
-// Stop is like Shutdown, but sends nothing more. Queued operations fail with
+// Abort is like CloseQueues, but sends nothing more. Queued operations fail with
 // reason, and other processes must fence off their stamps, as after a crash.
 // Operations in flight may still commit, and then report success.
-func (p *Pipeline) Stop(reason error) { p.shutdown(reason) }
+func (p *Pipeline) Abort(reason error) { p.closeQueues(reason) }
 
-func (p *Pipeline) shutdown(reason error) {
+func (p *Pipeline) closeQueues(reason error) {
 	p.once.Do(func() {
 		p.reason = reason
 		close(p.closing)
@@ -136,19 +136,19 @@ func (p *Pipeline) shutdown(reason error) {
 	})
 }
 
-// CancelWaits stops waiting for outcomes, so that operations in flight fail
-// with ErrUnknown. Call it after Shutdown or Stop.
-func (p *Pipeline) CancelWaits() { p.cancel() }
+// FailInFlight stops waiting for outcomes, so that operations in flight fail
+// with ErrUnknown. Call it after CloseQueues or Abort.
+func (p *Pipeline) FailInFlight() { p.cancel() }
 
-// Wait waits until every operation has its outcome. Call it after Shutdown.
+// Wait waits until every operation has its outcome. Call it after CloseQueues.
 func (p *Pipeline) Wait() { p.wg.Wait() }
 
-// Close calls Shutdown and waits for the pipeline's goroutines. Batches in
+// Close calls CloseQueues and waits for the pipeline's goroutines. Batches in
 // flight get stallAfter to finish. After that, their operations fail with
 // ErrUnknown, and other processes must fence off unmarked stamps, as after a
 // crash. Close is idempotent.
 func (p *Pipeline) Close() {
-	p.Shutdown()
+	p.CloseQueues()
 	timer := time.AfterFunc(stallAfter, p.cancel)
 	p.wg.Wait()
 	timer.Stop()
@@ -165,7 +165,7 @@ func (p *Pipeline) closeReason() error {
 	}
 }
 
-// stopped reports whether Stop has forbidden further requests.
+// stopped reports whether Abort has forbidden further requests.
 func (p *Pipeline) stopped() bool {
 	err := p.closeReason()
 	return err != nil && !errors.Is(err, ErrClosed)

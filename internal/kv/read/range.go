@@ -82,8 +82,8 @@ func (r *Reader) retryAfterCompaction(ctx context.Context, f *feed.Feed, members
 	defer cancel()
 	// A stale record costs only futile attempts here, so the read does not wait
 	// for the other members' records.
-	keeper := []*member.Member{r.cfg.CompactedOn}
-	if err := member.ReadCompacted(ctx, keeper, func(rev int64) { r.cfg.Feeds.Compacted.Raise(rev) }); err != nil {
+	home := []*member.Member{r.cfg.Home}
+	if err := member.ReadCompacted(ctx, home, func(rev int64) { r.cfg.Feeds.Compacted.Raise(rev) }); err != nil {
 		return false, err
 	}
 	if at < r.cfg.Feeds.Compacted.Load() || f.IsSealed() {

@@ -16,15 +16,15 @@ import (
 
 // Config holds the dependencies of a Reader. It must not change.
 type Config struct {
-	Stopper     *syncutil.Stopper
-	Feeds       *feed.Current
-	Members     []*member.Member
-	CompactedOn *member.Member // the member that keeps the compacted record
-	Ring        *keyspace.Ring
-	Clock       *clock.Clock
-	Commit      *commit.Pipeline
-	Leases      *lease.Lessor
-	Cache       *member.StateCache
+	Stopper *syncutil.Stopper
+	Feeds   *feed.Current
+	Members []*member.Member
+	Home    *member.Member // the member that keeps the compacted record
+	Ring    *keyspace.Ring
+	Clock   *clock.Clock
+	Commit  *commit.Pipeline
+	Leases  *lease.Lessor
+	Cache   *member.StateCache
 
 	CacheEntries int // capacity of Cache
 	MaxTxnOps    int // the members' --max-txn-ops

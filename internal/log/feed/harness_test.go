@@ -75,7 +75,7 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 		clocks.Members = append(clocks.Members, clock.Member{Name: name, KV: s.Client(nil)})
 		leases.Members = append(leases.Members, lease.Member{Name: name, Txn: m.Txn})
 	}
-	w.cfg.CompactedOn = w.cfg.Members[0]
+	w.cfg.Home = w.cfg.Members[0]
 	w.cfg.Clock = clock.New(clocks)
 	t.Cleanup(w.cfg.Clock.Close)
 	require.NoError(t, w.cfg.Clock.Open(t.Context()))

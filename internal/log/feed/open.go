@@ -56,7 +56,7 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 func (f *Feed) historyConfig() history.Config {
 	cfg := history.Config{Log: f.Log, SlotOf: f.cfg.Ring.Slot, Compacted: f.cfg.Feeds.Compacted.Load, MembersOf: f.cfg.Ring.MembersOf, Version: f.cfg.Period.Version}
 	cfg.ReadCompacted = func(ctx context.Context) (int64, error) {
-		return member.CompactedBound(ctx, f.cfg.CompactedOn, f.cfg.Members)
+		return member.CompactedBound(ctx, f.cfg.Home, f.cfg.Members)
 	}
 	for _, m := range f.cfg.Members {
 		cfg.Members = append(cfg.Members, m.History())

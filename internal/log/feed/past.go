@@ -13,7 +13,7 @@ import (
 // members' histories. end has each member's own revision at the end of the
 // period, by member number. The feed needs no Close.
 //
-// Only these fields of cfg are used: Stopper, Feeds, Members, CompactedOn, Ring
+// Only these fields of cfg are used: Stopper, Feeds, Members, Home, Ring
 // and Period.
 func Sealed(cfg *Config, last int64, end map[int]int64) (*Feed, error) {
 	f := &Feed{cfg: cfg, stopper: syncutil.NewStopper(context.Background()), sealed: true}
