@@ -24,14 +24,26 @@ import (
 // If an attempt was sent, Once returns its error, never that of a later
 // attempt.
 func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grpc.CallOption) (T, error)) (T, error) {
-	ctx, cancel := context.WithCancel(ctx)
+	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g := &onceCodec{cancel: cancel}
 	// Without a retry buffer, gRPC never resends a request that it has handed
 	// to a connection.
-	resp, err := call(ctx, grpc.ForceCodecV2(g), grpc.Header(&g.header), grpc.OnFinish(g.finished), grpc.MaxRetryRPCBufferSize(0))
-	if err != nil {
-		err = g.callError(err)
+	resp, err := call(
+		attempts, grpc.ForceCodecV2(g), grpc.Header(&g.header), grpc.OnFinish(g.finished), grpc.MaxRetryRPCBufferSize(0),
+	)
+	if err == nil {
+		return resp, nil
+	}
+	sent, err := g.callError(err)
+	if sent == nil || status.Code(err) != codes.ResourceExhausted {
+		return resp, err
+	}
+	if !sent.rejected(err, func(probe grpc.CallOption) error {
+		_, err := call(ctx, probe)
+		return err
+	}) {
+		return resp, ResponseTooLarge(err)
 	}
 	return resp, err
 }
@@ -91,21 +103,19 @@ func (g *onceCodec) finished(err error) {
 }
 
 // callError replaces the call's error with that of the attempt that was sent,
-// if any.
-func (g *onceCodec) callError(err error) error {
+// if any. It returns that attempt if the error is gRPC's or the server's own.
+func (g *onceCodec) callError(err error) (*attempt, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
 	case !g.sent:
-		return err
-	case status.Code(g.err) == codes.ResourceExhausted && !g.attempt.rejected(g.err):
-		return ResponseTooLarge(g.err)
+		return nil, err
 	case strings.Contains(status.Convert(g.err).Message(), httpTooLarge):
-		return status.Error(codes.ResourceExhausted, status.Convert(g.err).Message())
+		return nil, status.Error(codes.ResourceExhausted, status.Convert(g.err).Message())
 	case g.err != nil:
-		return g.err
+		return &g.attempt, g.err
 	}
-	return status.Errorf(codes.Unknown, "the request was sent, and its response was lost: %v", err)
+	return nil, status.Errorf(codes.Unknown, "the request was sent, and its response was lost: %v", err)
 }
 
 const responseTooLargeText = "the request was sent, and its response was too large"

@@ -7,7 +7,9 @@ import (
 	"strconv"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 )
 
@@ -18,22 +20,49 @@ const httpTooLarge = "413 (Request Entity Too Large)"
 // attempt is a write that was handed to gRPC.
 type attempt struct {
 	request   []byte // encoded, before compression
-	responded bool   // the server began to send a response
+	responded bool   // the server sent headers
 }
 
 var numbers = regexp.MustCompile(`\d+`)
 
 // rejected reports whether a ResourceExhausted error proves that the request
-// was not applied. Etcd's own errors do. gRPC uses the same words for a request
-// and for a response that is too large, and they vary with its version and with
-// compression. So the decision rests on the error's numbers: an optional size,
-// then the limit.
-func (a attempt) rejected(err error) bool {
+// was not applied. Etcd's own errors do. gRPC's may be about the request or
+// about its response. call repeats the call with an additional option.
+func (a *attempt) rejected(err error, call func(grpc.CallOption) error) bool {
 	if errors.As(rpctypes.Error(err), new(rpctypes.EtcdError)) {
 		return true
 	}
+	if !messageTooLarge(err) || !a.hasSizeIn(err) {
+		return false
+	}
+	// Headers may have come before a response of a similar size. But etcd's TLS
+	// port also sends them before it rejects a request, so a probe decides.
+	return !a.responded || messageTooLarge(call(grpc.ForceCodecV2(probeCodec{a.request})))
+}
+
+// probeCodec sends a copy of a request that no server can decode. It has the
+// request's size, but neither an effect nor a response.
+type probeCodec struct{ request []byte }
+
+// Marshal implements encoding.CodecV2.
+func (c probeCodec) Marshal(any) (mem.BufferSlice, error) {
+	const invalidTag = 0 // protobuf has no field 0
+	return mem.BufferSlice{mem.SliceBuffer{invalidTag}, mem.SliceBuffer(c.request[min(1, len(c.request)):])}, nil
+}
+
+// Unmarshal implements encoding.CodecV2.
+func (probeCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
+
+// Name returns an empty string, which keeps the default content type.
+func (probeCodec) Name() string { return "" }
+
+// hasSizeIn reports whether a size error fits the request. gRPC uses the same
+// words for a request and for a response, and they vary with its version and
+// with compression. So the decision rests on the error's numbers: an optional
+// size, then the limit.
+func (a *attempt) hasSizeIn(err error) bool {
 	found := numbers.FindAllString(status.Convert(err).Message(), -1)
-	if a.responded || !messageTooLarge(err) || len(found) == 0 {
+	if len(found) == 0 {
 		return false
 	}
 	limit, _ := strconv.Atoi(found[len(found)-1])
