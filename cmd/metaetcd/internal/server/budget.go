@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"fmt"
 	"math"
 	"slices"
 	"sync"
@@ -11,11 +10,12 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
 // listBudget limits the bytes of all lists that the server is reading or
@@ -164,7 +164,7 @@ func limitRead(ctx context.Context, method string, req, reply any, cc *grpc.Clie
 		}
 		return nil
 	}
-	size, discarded := discardedSize(err)
+	size, discarded := wire.DiscardedSize(err)
 	if !discarded {
 		return err
 	}
@@ -178,14 +178,4 @@ func limitRead(ctx context.Context, method string, req, reply any, cc *grpc.Clie
 func (a *allowance) exceeded(needed int64) {
 	a.needed.CompareAndSwap(0, needed)
 	a.abort()
-}
-
-// discardedSize returns the size of a response that gRPC has discarded as too
-// large.
-func discardedSize(err error) (size int64, ok bool) {
-	if status.Code(err) != codes.ResourceExhausted {
-		return 0, false
-	}
-	_, err = fmt.Sscanf(status.Convert(err).Message(), "grpc: received message larger than max (%d", &size)
-	return size, err == nil
 }
