@@ -116,6 +116,10 @@ fmt: ## format the code
 	@set -e; for m in $(MODULES); do (cd $$m && $(GOLANGCI_LINT) fmt ./...); done
 	@$(IN_KUBE_APISERVER) $(GOLANGCI_LINT) fmt ./...
 
+.PHONY: flags
+flags: ## rewrite docs/operations/flags.md from the command's flags
+	@cd cmd/metaetcd && go test -vet=off -count=1 -run '^TestFlagReference$$' . -rewrite
+
 .PHONY: cover
 cover: ## statement coverage of the library
 	@set -e; dir=$$(mktemp -d); trap 'rm -rf "$$dir"' EXIT; for m in . tests; do \
