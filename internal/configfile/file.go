@@ -50,7 +50,7 @@ type Member struct {
 // Flag is an entry of the serve section.
 type Flag struct {
 	Name   string
-	Values []string // exactly one, unless List is set
+	Values []string // at most one, unless List is set
 	List   bool
 	Position
 }

@@ -50,7 +50,7 @@ func TestMistakesAreRejectedWithTheirLine(t *testing.T) {
 		"member-max-txn-ops: 19\n":               "want a whole number of at least 20",
 		"serve:\n- trusted-ca-file: a\n":         "line 1, column 1: serve: want lines of `key: value`, but found a list",
 		"serve: trusted-ca-file=a\n":             "line 1, column 1: serve: want lines",
-		"serve:\n  trusted-ca-file:\n":           "line 2, column 3: serve: want a value or a list of values, but found nothing",
+		"serve:\n  a: 1\n  b: 2\n c: 3\n":        "line 4: did not find expected key",
 		"serve:\n  trusted-ca-file: {a: b}\n":    "line 2, column 3: serve: want a value",
 		"serve:\n  cors:\n  - [a]\n":             "line 3, column 5: serve: want a single value",
 		"serve:\n  name: a\n  name: b\n":         "line 3, column 3: serve: line 2 has this key already",
@@ -99,6 +99,8 @@ func TestLenientFormsMeanTheSame(t *testing.T) {
 		"coordinator:\n  endpoints: a:1, b:2,\n",
 		"coordinator:\n  endpoints: ' HTTP://a:1/ ,http://b:2'\n",
 		"\ufeff---\r\ncoordinator:\r\n  endpoints:\r\n  - a:1\r\n  - b:2\r\nuser:\r\nserve:\r\n---\r\n",
+		"coordinator:\u00a0\r\n\u00a0\u00a0endpoints:\u00a0# both\n \u00a0-\u00a0a:1\u200b\n\u2003 - 'b:2'\u00a0\n\u00a0\n",
+		"\u200bcoordinator:\u202f{endpoints:\u00a0[\u00a0'a:1',\u00a0'b:2'\u00a0]\u00a0}\n",
 		"members: [{name: m, endpoints: &both [a:1, b:2]}]\ncoordinator: {endpoints: *both}\n",
 		"coordinator: {<<: [{endpoints: [a:1, b:2]}, {endpoints: c:3}]}\n",
 		"coordinator: {<<: {endpoints: c:3}, endpoints: [a:1, b:2]}\n",
@@ -106,6 +108,18 @@ func TestLenientFormsMeanTheSame(t *testing.T) {
 		f := mustRead(t, text)
 		require.NoError(t, f.Coordinator.Resolve(f.Credentials), text)
 		require.Equal(t, []string{"http://a:1", "http://b:2"}, f.Coordinator.Endpoints, text)
+	}
+}
+
+func TestNoBreakSpacesWithinValuesStay(t *testing.T) {
+	for text, want := range map[string]string{
+		"root:a\u00a0b":               "root:a\u00a0b",
+		"root:\u00a0b":                "root:\u00a0b",
+		"root:a,\u00a0b":              "root:a,\u00a0b",
+		"'root:\u00a0it''s,\u00a0'":   "root:\u00a0it's,\u00a0",
+		"\"root:\\\":\u00a0#\u00a0\"": "root:\":\u00a0#\u00a0",
+	} {
+		require.Equal(t, want, mustRead(t, "user:\u00a0"+text+"\n").User)
 	}
 }
 

@@ -1,7 +1,9 @@
 package configfile
 
 import (
+	"math"
 	"slices"
+	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -28,7 +30,7 @@ func (f *File) parse(text []byte) error {
 	known["shards"] = exclusive(&sawShards, f.parseShards)
 	known["serve"] = optional(f.parseServe)
 	for _, s := range Settings() {
-		known[s.Name] = optional(f.parseSetting)
+		known[s.Name] = optional(func(e entry) error { return f.parseSetting(s, e) })
 	}
 	return entry{"top level", root, root}.decode(known)
 }
@@ -97,12 +99,12 @@ func (f *File) parseMember(e entry) error {
 	return nil
 }
 
-func (f *File) parseSetting(e entry) error {
+func (f *File) parseSetting(s Setting, e entry) error {
 	text, err := e.text()
 	if err != nil {
 		return err
 	}
-	if err := f.Set(e.name, text); err != nil {
+	if err := f.Set(s.Name, FlagValue(s.Type, text)); err != nil {
 		return e.errorf("%w", err)
 	}
 	return nil
@@ -114,11 +116,33 @@ func (f *File) parseServe(e entry) error {
 		return err
 	}
 	for _, one := range all {
-		values, err := one.texts()
-		if err != nil {
-			return err
+		flag := Flag{Name: one.key.Value, List: one.value.Kind == yaml.SequenceNode, Position: at(one.key)}
+		if !isNull(one.value) {
+			if flag.Values, err = one.texts(); err != nil {
+				return err
+			}
 		}
-		f.Serve = append(f.Serve, Flag{Name: one.key.Value, Values: values, List: one.value.Kind == yaml.SequenceNode, Position: at(one.key)})
+		f.Serve = append(f.Serve, flag)
 	}
 	return nil
+}
+
+// FlagValue converts a value of the file to what a flag of that type takes.
+// etcd's file may have yes for true, and 1.048576e+07 for a whole number, which
+// is how Helm writes it.
+func FlagValue(flagType, text string) string {
+	if flagType == "bool" {
+		switch strings.ToLower(text) {
+		case "y", "yes", "on":
+			return "true"
+		case "n", "no", "off":
+			return "false"
+		}
+	}
+	if strings.Contains(flagType, "int") && strings.ContainsAny(text, ".eE") {
+		if n, err := strconv.ParseFloat(text, 64); err == nil && n == math.Trunc(n) {
+			return strconv.FormatFloat(n, 'f', 0, 64)
+		}
+	}
+	return text
 }

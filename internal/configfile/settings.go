@@ -106,20 +106,22 @@ func parseBool(text string) (bool, error) {
 }
 
 func parseSeparator(text string) (byte, error) {
-	switch len(text) {
-	case 0:
-		return 0, nil
-	case 1:
-		return text[0], nil
+	if len(text) != 1 {
+		return 0, errors.New("want a single byte, like /")
 	}
-	return 0, errors.New("want a single byte, like /")
+	return text[0], nil
 }
 
-// Set checks the value of a setting, and replaces the file's with it.
+// Set checks the value of a setting, and replaces the file's with it. An
+// empty value restores the default.
 func (f *File) Set(name, text string) error {
 	for _, s := range Settings() {
 		if s.Name != name {
 			continue
+		}
+		if text == "" {
+			delete(f.settings, name)
+			return nil
 		}
 		if err := s.set(&config{}, text); err != nil {
 			return err

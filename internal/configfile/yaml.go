@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"regexp"
 	"slices"
 	"sort"
 	"strings"
@@ -18,6 +19,7 @@ import (
 
 // document returns the only document of text, or nil if there is none.
 func document(text []byte) (*yaml.Node, error) {
+	text = withPlainSpaces(text)
 	all, err := documents(text)
 	switch {
 	case err != nil:
@@ -45,24 +47,24 @@ func documents(text []byte) (all []*yaml.Node, err error) {
 	}
 }
 
-// syntaxError rewords an error of yaml's parser. Some lack a line, and the one
-// about an unknown anchor quotes the input.
+var errorPrefix = regexp.MustCompile(`^yaml: (line \d+: )?`)
+
+// syntaxError rewords an error of yaml's parser. Its line is missing, or is
+// where the enclosing block begins, and the error about an unknown anchor quotes
+// the input.
 func syntaxError(err error, text []byte) error {
-	message := strings.TrimPrefix(err.Error(), "yaml: ")
+	message := errorPrefix.ReplaceAllString(err.Error(), "")
 	if strings.Contains(message, "unknown anchor") {
 		message = "an alias has no anchor; put a value that begins with * in quotes"
 	} else if strings.Contains(message, "cannot start any token") {
 		message += "; indent with spaces, and put a value that begins with a symbol in quotes"
 	}
-	if !strings.HasPrefix(message, "line ") {
-		lines := bytes.SplitAfter(text, []byte("\n"))
-		first := sort.Search(len(lines), func(i int) bool {
-			_, early := documents(bytes.Join(lines[:i+1], nil))
-			return early != nil && early.Error() == err.Error()
-		})
-		message = fmt.Sprintf("line %d: %s", first+1, message)
-	}
-	return fmt.Errorf("not valid YAML: %s", message)
+	lines := bytes.SplitAfter(text, []byte("\n"))
+	first := sort.Search(len(lines), func(i int) bool {
+		_, early := documents(bytes.Join(lines[:i+1], nil))
+		return early != nil && early.Error() == err.Error()
+	})
+	return fmt.Errorf("not valid YAML: line %d: %s", first+1, message)
 }
 
 func at(n *yaml.Node) Position { return Position{n.Line, n.Column} }

@@ -21,6 +21,7 @@ func Execute(root *cobra.Command, args []string) error {
 	flagError := root.FlagErrorFunc()
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return suggestFlag(cmd, flagError(cmd, err)) })
 	checkArgs(root)
+	args = withTwoDashes(root, args)
 	if err := checkPath(root, args); err != nil {
 		return err
 	}

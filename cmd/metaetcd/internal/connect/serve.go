@@ -67,7 +67,10 @@ func (s *Settings) apply(file *configfile.File, entry configfile.Flag, flag *pfl
 	if own == nil || own.Changed || own.Usage != flag.Usage { // dev's --members is not serve's
 		return nil
 	}
-	value := strings.Join(entry.Values, ",")
+	value := configfile.FlagValue(own.Value.Type(), strings.Join(entry.Values, ","))
+	if value == "" && !entry.List { // etcd's sample file has many such keys
+		return nil
+	}
 	if err := checkForPassword(own, value); err != nil {
 		return err
 	}

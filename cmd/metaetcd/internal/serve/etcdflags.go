@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -11,6 +12,7 @@ import (
 	"go.etcd.io/etcd/pkg/v3/flags"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/configfile"
 )
 
 // sharedFlags are etcd's flags that serve has too.
@@ -77,7 +79,10 @@ func (*otherFlag) String() string { return "" }
 func (*otherFlag) Type() string   { return "string" }
 
 func (f *otherFlag) Set(value string) error {
-	f.set = !f.isSwitch || value != "false"
+	f.set = value != ""
+	if on, err := strconv.ParseBool(configfile.FlagValue("bool", value)); f.isSwitch && err == nil {
+		f.set = on
+	}
 	return nil
 }
 
