@@ -18,7 +18,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
-	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
 // network delays every request a little, so that requests overtake each other.
@@ -119,7 +118,6 @@ func (f *fleet) tryOpen(via etcdfake.Interceptor, edit func(*Config)) (*node, er
 	counters, err := engine.NewMetrics(nil, newStateCollector())
 	require.NoError(f.t, err)
 	inner := cfg.engine(counters)
-	inner.SentinelWatcher = fakemeta.SilentWatcher
 	p, err := engine.Open(f.bounded(), inner)
 	if err != nil {
 		return nil, publicError(err)

@@ -37,11 +37,6 @@ type Config struct {
 	// Open fails.
 	Metrics *Metrics
 	Tracer  *tracing.Tracer
-
-	// SentinelWatcher opens the watcher for the lease sentinels on the
-	// coordinator; see lease.Config.Watch. If it is nil, the coordinator's
-	// client is used.
-	SentinelWatcher func() clientv3.Watcher
 }
 
 // Member is a member's name and client.

@@ -7,11 +7,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/lease"
@@ -59,11 +57,10 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 }
 
 func (e *Engine) leaseConfig() lease.Config {
-	cli := e.Process.cfg.Coordinator
 	servers := e.clusters[coordinatorName]
 	cfg := lease.Config{
 		Clock: e.Clock, KV: e.Process.Tracer.KV(servers.KV(), tracing.Coordinator), Lease: e.Process.Tracer.Lease(servers.Lease(), tracing.Coordinator),
-		Watch: e.Process.cfg.SentinelWatcher,
+		Watch: servers.Watches(),
 		Delete: func(ctx context.Context, keys []lease.Attached) (int64, error) {
 			return e.Writes.DeleteAttached(ctx, keys)
 		}, MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps), Logger: e.Process.logger,
@@ -72,9 +69,6 @@ func (e *Engine) leaseConfig() lease.Config {
 			ok = e.Reads.FillHeaderFromCache(kv)
 			return kv.ModRevision, kv.Lease, ok
 		},
-	}
-	if cfg.Watch == nil {
-		cfg.Watch = func() clientv3.Watcher { return wire.Watcher(cli) }
 	}
 	for _, m := range e.Members {
 		lm := lease.Member{Name: m.Name, Txn: m.Txn, UpContext: m.UpContext}

@@ -11,7 +11,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
@@ -52,7 +51,7 @@ func (w *leaseHarness) open(via etcdfake.Interceptor, adjust ...func(*Config)) *
 		Delete: func(_ context.Context, keys []Attached) (int64, error) {
 			return 1, w.remove(keys)
 		},
-		Watch: func() clientv3.Watcher { return silentWatcher{} },
+		Watch: silentWatch{},
 	}
 	for i, m := range w.members {
 		kv := m.Client(via)
@@ -157,14 +156,13 @@ func (w *leaseHarness) sentinels() (n int) {
 	return n
 }
 
-// silentWatcher never delivers an event.
-type silentWatcher struct{ clientv3.Watcher }
+// silentWatch never opens a stream, so the lessor sees no sentinel expire.
+type silentWatch struct{}
 
-func (silentWatcher) Watch(context.Context, string, ...clientv3.OpOption) clientv3.WatchChan {
-	return make(chan clientv3.WatchResponse)
+func (silentWatch) Watch(ctx context.Context, _ ...grpc.CallOption) (pb.Watch_WatchClient, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
 }
-
-func (silentWatcher) Close() error { return nil }
 
 // timers fakes the coordinator's own etcd leases.
 type timers struct {

@@ -9,7 +9,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"golang.org/x/sync/singleflight"
 
@@ -51,7 +50,7 @@ type Config struct {
 	// writes; see package wire.
 	KV    pb.KVClient
 	Lease pb.LeaseClient
-	Watch func() clientv3.Watcher // opens a watcher, which the lessor closes
+	Watch pb.WatchClient
 
 	Members []Member
 	// Known returns the revision and lease of a key that was read from a member

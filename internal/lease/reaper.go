@@ -1,10 +1,13 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -35,12 +38,18 @@ const (
 	newRecordDelay = 200 * time.Millisecond
 	// reapRetryDelay is the pause after a failed reap or watch.
 	reapRetryDelay = time.Second
+	// reconnectDelay is the pause before a broken watch is opened again.
+	reconnectDelay = 100 * time.Millisecond
 )
 
 // runReaper watches the sentinels and reaps the leases whose sentinel is gone.
 func (l *Lessor) runReaper() {
 	for !l.stopper.Stopped() {
-		if err := l.watchSentinels(l.stopper.Context()); err != nil && !l.stopper.Stopped() {
+		switch err := l.watchSentinels(l.stopper.Context()); {
+		case err == nil, l.stopper.Stopped():
+		case wire.IsStreamBroken(err):
+			_ = syncutil.Pause(l.stopper.Context(), reconnectDelay)
+		default:
 			if l.watchOutage.Begin() {
 				l.cfg.Logger.Warn("failed to watch the coordinator's leases; retrying", zap.Error(err))
 			}
@@ -52,12 +61,12 @@ func (l *Lessor) runReaper() {
 // watchSentinels follows one watch on the coordinator until the watch or the
 // epoch ends. A new incarnation of the coordinator has different revisions.
 func (l *Lessor) watchSentinels(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	changed := l.cfg.Clock.EpochChanged()
-	w := l.cfg.Watch()
-	defer func() { _ = w.Close() }()
-	events := w.Watch(clientv3.WithRequireLeader(ctx), sentinelPrefix, clientv3.WithRange(sentinelEnd), clientv3.WithFilterPut(), clientv3.WithCreatedNotify())
+	ctx, cancel := context.WithCancelCause(ctx)
+	changed, responses := l.cfg.Clock.EpochChanged(), make(chan *pb.WatchResponse)
+	var receiving sync.WaitGroup
+	defer receiving.Wait()
+	defer cancel(nil)
+	receiving.Go(func() { cancel(l.receiveDeletes(ctx, responses)) })
 	again := time.NewTimer(reconcileInterval)
 	defer again.Stop()
 	soon, news := time.NewTimer(newRecordDelay), l.cache.appearedSignal
@@ -65,13 +74,7 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 	defer soon.Stop()
 	for {
 		select {
-		case resp, ok := <-events:
-			if !ok {
-				return nil
-			}
-			if err := resp.Err(); err != nil {
-				return err
-			}
+		case resp := <-responses:
 			if resp.Created {
 				again.Reset(0) // catch up on earlier deletes
 				if l.watchOutage.End() {
@@ -85,7 +88,7 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 			}
 		case <-again.C:
 			if err := l.reconcile(ctx); err != nil {
-				return err
+				return cmp.Or(context.Cause(ctx), err)
 			}
 			l.renew.prune()
 			again.Reset(reconcileInterval)
@@ -95,12 +98,42 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 		case <-soon.C:
 			news = l.cache.appearedSignal
 			if err := l.checkGrants(ctx, l.cache.takeAppeared()); err != nil {
-				return err
+				return cmp.Or(context.Cause(ctx), err)
 			}
 		case <-changed:
 			return nil
 		case <-ctx.Done():
-			return nil
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// receiveDeletes watches the deletes of sentinels, and passes the responses on
+// until the stream fails.
+func (l *Lessor) receiveDeletes(ctx context.Context, responses chan<- *pb.WatchResponse) error {
+	stream, err := l.cfg.Watch.Watch(clientv3.WithRequireLeader(ctx))
+	if err != nil {
+		return err
+	}
+	create := &pb.WatchCreateRequest{
+		Key:      []byte(sentinelPrefix),
+		RangeEnd: []byte(sentinelEnd),
+		Filters:  []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT},
+	}
+	// If Send fails, Recv returns the reason.
+	_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
+	for {
+		resp, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		if resp.Canceled {
+			return fmt.Errorf("the watch was canceled: %s", cmp.Or(resp.CancelReason, "compacted"))
+		}
+		select {
+		case responses <- resp:
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 	}
 }

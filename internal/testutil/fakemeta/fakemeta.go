@@ -54,7 +54,6 @@ func New(t testing.TB, members int) *Cluster {
 	c.cfg = engine.Config{
 		Coordinator: c.dial(c.Coordinator, c.Clock), Policy: keyspace.Policy{Segments: 1},
 		Timeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute, Logger: zap.NewNop(),
-		SentinelWatcher: SilentWatcher,
 	}
 	t.Cleanup(func() { require.NoError(t, errors.Join(c.TakeClockFaults()...)) })
 	for i := range members {
@@ -76,18 +75,6 @@ func (c *Cluster) dial(s *etcdfake.Server, g *Gate) *clientv3.Client {
 	c.t.Cleanup(stop)
 	return cli
 }
-
-// SilentWatcher never delivers an event, so the process sees no lease expire.
-// It replaces clientv3's watcher, which cannot run in a synctest bubble.
-func SilentWatcher() clientv3.Watcher { return silentWatcher{} }
-
-type silentWatcher struct{ clientv3.Watcher }
-
-func (silentWatcher) Watch(context.Context, string, ...clientv3.OpOption) clientv3.WatchChan {
-	return make(chan clientv3.WatchResponse)
-}
-
-func (silentWatcher) Close() error { return nil }
 
 // Open starts a process, which is closed when the test ends.
 func (c *Cluster) Open() *engine.Engine {
