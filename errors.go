@@ -191,6 +191,34 @@ type ForeignKeyError struct {
 
 func (e *ForeignKeyError) Error() string { return (*member.ForeignKeyError)(e).Error() }
 
+// WrongCoordinatorError reports that the coordinator's endpoints now lead to a
+// different etcd cluster than the recorded one. Requests that need the
+// coordinator fail with it for as long as that is so. A coordinator that has
+// lost its data must therefore come back with the same etcd cluster ID.
+//
+// [New] reports the same condition as a [*TopologyError] of kind
+// [ErrWrongCoordinator].
+type WrongCoordinatorError struct {
+	// Want is the recorded etcd cluster ID. Got is the ID of the cluster that
+	// responded.
+	Want, Got uint64
+}
+
+func (e *WrongCoordinatorError) Error() string { return (*clock.WrongCoordinatorError)(e).Error() }
+
+// ForeignCoordinatorError reports that the coordinator has lost its data and
+// now serves another meta cluster or another application. Requests that need
+// the coordinator fail with it.
+//
+// [New] reports the same condition as a [*TopologyError] of kind
+// [ErrForeignCoordinator], or [ErrNotEmpty] if the keys are not metaetcd's.
+type ForeignCoordinatorError struct {
+	Key     []byte // the first foreign key, or nil
+	Cluster uint64 // ID of the meta cluster that owns the clock, or 0 if unknown
+}
+
+func (e *ForeignCoordinatorError) Error() string { return (*clock.ForeignCoordinatorError)(e).Error() }
+
 // namedError is a MemberError as the methods of Client return it. Its gRPC
 // status has a different text than etcd's. Otherwise clientv3 would replace it
 // with etcd's error, and the cluster's name would be lost.
@@ -207,6 +235,19 @@ func (e namedError) Is(target error) bool { return e.ended != nil && target == e
 // GRPCStatus implements the interface that package status looks for.
 func (e namedError) GRPCStatus() *status.Status {
 	return status.New(status.Code(e.MemberError), e.Error())
+}
+
+// serviceErrors implements service.Errors.
+type serviceErrors struct {
+	// nameClusters makes errors name the cluster that they come from. It is
+	// false for callers that expect etcd's exact errors.
+	nameClusters bool
+}
+
+func (serviceErrors) Status(err error) error { return grpcError(err) }
+
+func (s serviceErrors) OfRequest(ctx context.Context, err error) error {
+	return nameCluster(ctx, s.nameClusters, grpcError(err))
 }
 
 // nameCluster wraps a cluster's error in a namedError if nameClusters is set.

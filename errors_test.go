@@ -5,19 +5,24 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
 // ErrUnknownOutcome is preserved even if closing the client caused it.
@@ -117,4 +122,21 @@ func TestCanceledWaitReturnsContextError(t *testing.T) {
 	require.ErrorIs(t, returned(true, unavailable), context.Canceled)
 	require.ErrorContains(t, returned(true, unavailable), "ash")
 	require.Equal(t, rpctypes.ErrNoSpace, returned(false, wire.WithMember("ash", rpctypes.ErrGRPCNoSpace)), "a cluster's response must take precedence")
+}
+
+// As in etcd, a rejected keep-alive fails with the reason.
+func TestRejectedKeepAliveReturnsReason(t *testing.T) {
+	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
+		s := &service.Lease{Process: w.Process, Errors: serviceErrors{nameClusters: true}}
+		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(s), nil, time.Second)
+		defer func() { _ = leases.Close() }()
+		w.Cluster.Clock.Set(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
+			return nil, rpctypes.ErrGRPCPermissionDenied
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_, err := leases.KeepAliveOnce(ctx, 7)
+		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
+		require.ErrorAs(t, err, new(*MemberError))
+	})
 }

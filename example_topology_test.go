@@ -1,7 +1,11 @@
 package metaetcd_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
 )
@@ -48,4 +52,155 @@ func ExampleClient_Topology() {
 func ExampleRule_String() {
 	fmt.Println(metaetcd.Rule{Start: "a", End: "m"})
 	// Output: range ["a", "m")
+}
+
+func ExampleClient_MemberClients() {
+	ash, birch := dial("127.0.0.1:3379"), dial("127.0.0.1:4379")
+	c, err := metaetcd.New(ctx, metaetcd.Config{
+		Coordinator: dial("127.0.0.1:2379"),
+		Members:     []metaetcd.Member{{Name: "birch", Client: birch}, {Name: "ash", Client: ash}},
+	})
+	check(err)
+	defer c.Close()
+	for _, m := range c.MemberClients() {
+		fmt.Println(m.Name, m.Client == ash)
+	}
+	// Output:
+	// ash true
+	// birch false
+}
+
+func printMembers(c *metaetcd.Client) {
+	topology, err := c.Topology(ctx)
+	check(err)
+	for _, m := range topology.Members {
+		fmt.Println(m.Name, m.State)
+	}
+}
+
+// putPods writes 100 keys of 20 bytes each, with their values.
+func putPods(c *metaetcd.Client) {
+	var ops []clientv3.Op
+	for i := range 100 {
+		ops = append(ops, clientv3.OpPut(fmt.Sprintf("/pods/%04d", i), "is running"))
+	}
+	_, err := c.Txn(ctx).Then(ops...).Commit()
+	check(err)
+}
+
+// podsOnCedar returns a layout that gives the pods a new member of their own.
+func podsOnCedar() metaetcd.Layout {
+	return metaetcd.Layout{
+		Members:   []metaetcd.Member{{Name: "ash"}, {Name: "birch"}, {Name: "cedar", Client: dial("127.0.0.1:5379")}},
+		Placement: []metaetcd.Rule{{Prefix: "/pods/", Members: []string{"cedar"}}},
+	}
+}
+
+func ExampleClient_Reshard() {
+	c := open()
+	defer c.Close()
+	putPods(c)
+
+	var last metaetcd.Progress
+	check(c.Reshard(ctx, podsOnCedar(), metaetcd.Rebalance{
+		BytesPerSecond: 10 << 20,
+		OnProgress:     func(p metaetcd.Progress) { last = p },
+	}))
+	fmt.Println(last.Phase, last.Bytes)
+	// Output: done 2000
+}
+
+func ExampleClient_PlanReshard() {
+	c := open()
+	defer c.Close()
+	putPods(c)
+
+	plan, err := c.PlanReshard(ctx, podsOnCedar())
+	check(err)
+	for _, m := range plan.Members {
+		fmt.Printf("%s %+v\n", m.Name, m.After)
+	}
+	// Output:
+	// ash {Keys:0 Bytes:0}
+	// birch {Keys:0 Bytes:0}
+	// cedar {Keys:100 Bytes:2000}
+}
+
+func ExampleClient_AddMember() {
+	c := open()
+	defer c.Close()
+
+	check(c.AddMember(ctx, metaetcd.Member{Name: "cedar", Client: dial("127.0.0.1:5379")}, metaetcd.Rebalance{}))
+	printMembers(c)
+	// Output:
+	// ash active
+	// birch active
+	// cedar active
+}
+
+// A removed member serves reads of the past until that is compacted.
+func ExampleClient_RemoveMember() {
+	c := open()
+	defer c.Close()
+
+	check(c.RemoveMember(ctx, "ash", metaetcd.Rebalance{}))
+	printMembers(c)
+
+	put, err := c.Put(ctx, "/key", "value")
+	check(err)
+	_, err = c.Compact(ctx, put.Header.Revision)
+	check(err)
+	fmt.Println("compacted")
+	printMembers(c)
+	// Output:
+	// ash retired
+	// birch active
+	// compacted
+	// birch active
+}
+
+// A move outlives the call that began it, until it is continued or aborted.
+func ExampleClient_AbortReshard() {
+	c := open()
+	defer c.Close()
+	putPods(c)
+
+	slow, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	err := c.Reshard(slow, podsOnCedar(), metaetcd.Rebalance{BytesPerSecond: 1, OnProgress: func(p metaetcd.Progress) {
+		if p.Phase == metaetcd.PhaseCopying {
+			giveUp()
+		}
+	}})
+	fmt.Println(errors.Is(err, context.Canceled))
+
+	check(c.AbortReshard(ctx))
+	printMembers(c)
+	// Output:
+	// true
+	// ash active
+	// birch active
+}
+
+// A process follows a move to a member that its configuration does not list.
+func ExampleConfig_dial() {
+	cedar := dial("127.0.0.1:5379")
+	cfg := metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}}}
+	mover, err := metaetcd.New(ctx, cfg)
+	check(err)
+	check(mover.AddMember(ctx, metaetcd.Member{Name: "cedar", Client: cedar}, metaetcd.Rebalance{}))
+	check(mover.Close())
+
+	cfg.Dial = func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
+		fmt.Println("dialing", m.Name)
+		return cedar, nil // a real program calls clientv3.New with m.Endpoints
+	}
+	c, err := metaetcd.New(ctx, cfg)
+	check(err)
+	defer c.Close()
+	printMembers(c)
+	// Output:
+	// dialing cedar
+	// ash active
+	// cedar active
 }

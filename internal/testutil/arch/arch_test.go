@@ -60,7 +60,8 @@ var layers = []layer{
 	{name: "reshard", imports: "clock cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
 	{name: "engine", imports: "authstore bridge clock cluster/member cluster/registry cluster/topology cluster/wire " +
 		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/history log/mergedlog reshard"},
-	{name: "", imports: "authstore bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/read kv/translate lease reshard"},
+	{name: "service", imports: "clock engine kv/read kv/translate lease"},
+	{name: "", imports: "authstore bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/translate reshard service"},
 	{name: "configfile", imports: "cluster/topology cluster/wire"},
 
 	{name: "testutil/arch"},

@@ -1,4 +1,4 @@
-package metaetcd
+package service
 
 import (
 	"context"
@@ -16,16 +16,16 @@ import (
 
 // LeaseKeepAlive renews leases concurrently. The response for an expired lease
 // waits until its keys are deleted, which must not delay the other leases.
-func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
+func (s *Lease) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	out := &outbox{woken: make(chan struct{}, 1), pending: map[int64]*pendingRenewals{}}
 	// Both goroutines end with the stream, when this method returns.
 	received, sent := make(chan error, 1), make(chan error, 1)
 	go func() { received <- s.renew(stream, out) }()
 	go func() { sent <- out.send(stream) }()
 	for {
-		e, err := s.p.Current(stream.Context())
+		e, err := s.Process.Current(stream.Context())
 		if err != nil {
-			return grpcError(err)
+			return s.Errors.Status(err)
 		}
 		for id, a := range out.restart() {
 			s.renewFor(stream.Context(), out, id, a)
@@ -42,10 +42,10 @@ func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error
 				case err := <-sent:
 					return err
 				case <-ctx.Done():
-					return grpcError(ctx.Err())
+					return s.Errors.Status(ctx.Err())
 				case <-e.Stopper.Context().Done():
 					superseded = errors.Is(e.Stopper.Cause(), clock.ErrSuperseded)
-					return grpcError(e.Stopper.Cause())
+					return s.Errors.Status(e.Stopper.Cause())
 				}
 			}
 		})
@@ -57,7 +57,7 @@ func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error
 
 // renew starts renewals for the stream's requests until the client stops
 // sending.
-func (s *leaseServer) renew(stream pb.Lease_LeaseKeepAliveServer, out *outbox) error {
+func (s *Lease) renew(stream pb.Lease_LeaseKeepAliveServer, out *outbox) error {
 	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -67,7 +67,7 @@ func (s *leaseServer) renew(stream pb.Lease_LeaseKeepAliveServer, out *outbox) e
 		if err != nil {
 			return err
 		}
-		known, _ := s.p.Now().Leases.Cache().Live(r.ID)
+		known, _ := s.Process.Now().Leases.Cache().Live(r.ID)
 		if a := out.expect(r.ID, known.Grant); a != nil {
 			s.renewFor(stream.Context(), out, r.ID, a)
 		}
@@ -76,16 +76,16 @@ func (s *leaseServer) renew(stream pb.Lease_LeaseKeepAliveServer, out *outbox) e
 
 // renewFor renews a lease for the pending requests of a stream. It renews again
 // if more requests have arrived meanwhile.
-func (s *leaseServer) renewFor(ctx context.Context, out *outbox, id int64, a *pendingRenewals) {
+func (s *Lease) renewFor(ctx context.Context, out *outbox, id int64, a *pendingRenewals) {
 	// As in etcd, the header is taken before the renewal. A successful response
 	// then never has a later revision than the lease's revocation.
-	e := s.p.Now()
+	e := s.Process.Now()
 	h := e.Feeds.KnownHeader()
 	e.Leases.Renew(ctx, id, func(ttl int64, err error) {
 		if err = e.RequestError(ctx, err); errors.Is(err, clock.ErrSuperseded) {
 			return // see outbox.restart
 		}
-		if out.add(a, &pb.LeaseKeepAliveResponse{Header: h, ID: id, TTL: ttl}, s.serviceError(ctx, err)) {
+		if out.add(a, &pb.LeaseKeepAliveResponse{Header: h, ID: id, TTL: ttl}, s.Errors.OfRequest(ctx, err)) {
 			s.renewFor(ctx, out, id, a)
 		}
 	})

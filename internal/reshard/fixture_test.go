@@ -1,4 +1,4 @@
-package metaetcd
+package reshard_test
 
 import (
 	"context"
@@ -14,9 +14,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
+	"google.golang.org/grpc"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
@@ -27,21 +30,21 @@ var network = etcdfake.Faults{MaxDelay: 2 * time.Millisecond}.Interceptor()
 type fleet struct {
 	t           *testing.T
 	coordinator *etcdfake.Server
-	initial     Layout // every process is configured with it
+	initial     metaetcd.Layout // every process is configured with it
 
 	mu    sync.Mutex
 	etcds map[string]*etcdfake.Server
 }
 
-func newFleet(t *testing.T, initial Layout) *fleet {
+func newFleet(t *testing.T, initial metaetcd.Layout) *fleet {
 	return &fleet{t: t, coordinator: etcdfake.New(100), initial: initial, etcds: map[string]*etcdfake.Server{}}
 }
 
 // layout returns a layout with few slots, which keeps tests quick.
-func layout(names ...string) Layout {
-	l := Layout{Sharding: Sharding{Slots: 16}}
+func layout(names ...string) metaetcd.Layout {
+	l := metaetcd.Layout{Sharding: metaetcd.Sharding{Slots: 16}}
 	for _, name := range names {
-		l.Members = append(l.Members, Member{Name: name})
+		l.Members = append(l.Members, metaetcd.Member{Name: name})
 	}
 	return l
 }
@@ -71,9 +74,26 @@ func (f *fleet) etcd(name string) *etcdfake.Server {
 
 // node is one process.
 type node struct {
-	*Client
+	*metaetcd.Client
 	f   *fleet
 	via etcdfake.Interceptor // for all of its KV requests
+
+	kvs     *service.KV
+	watches *service.Watch
+	leases  *service.Lease
+	process *engine.Process
+}
+
+// RegisterService keeps the client's services, for tests that call them directly.
+func (n *node) RegisterService(_ *grpc.ServiceDesc, impl any) {
+	switch s := impl.(type) {
+	case *service.KV:
+		n.kvs, n.process = s, s.Process
+	case *service.Watch:
+		n.watches = s
+	case *service.Lease:
+		n.leases = s
+	}
 }
 
 func (n *node) dial(s *etcdfake.Server) *clientv3.Client {
@@ -84,10 +104,12 @@ func (n *node) dial(s *etcdfake.Server) *clientv3.Client {
 }
 
 // member returns a member with a client of this process.
-func (n *node) member(name string) Member { return Member{Name: name, Client: n.dial(n.f.etcd(name))} }
+func (n *node) member(name string) metaetcd.Member {
+	return metaetcd.Member{Name: name, Client: n.dial(n.f.etcd(name))}
+}
 
 // connect gives all members of a layout a client of this process.
-func (n *node) connect(l Layout) Layout {
+func (n *node) connect(l metaetcd.Layout) metaetcd.Layout {
 	l.Members = slices.Clone(l.Members)
 	for i, m := range l.Members {
 		l.Members[i] = n.member(m.Name)
@@ -99,30 +121,28 @@ func (f *fleet) open() *node { return f.openVia(network) }
 
 func (f *fleet) openVia(via etcdfake.Interceptor) *node {
 	f.t.Helper()
-	n, err := f.tryOpen(via, func(*Config) {})
+	n, err := f.tryOpen(via, func(*metaetcd.Config) {})
 	require.NoError(f.t, err)
 	return n
 }
 
-func (f *fleet) tryOpen(via etcdfake.Interceptor, edit func(*Config)) (*node, error) {
+func (f *fleet) tryOpen(via etcdfake.Interceptor, edit func(*metaetcd.Config)) (*node, error) {
 	n := &node{f: f, via: via}
-	cfg := Config{
+	cfg := metaetcd.Config{
 		Coordinator: n.dial(f.coordinator), Members: n.connect(f.initial).Members, Sharding: f.initial.Sharding, Placement: f.initial.Placement,
-		Dial: func(_ context.Context, m MemberInfo) (*clientv3.Client, error) { return n.member(m.Name).Client, nil },
+		Dial: func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
+			return n.member(m.Name).Client, nil
+		},
 	}
 	if os.Getenv("METAETCD_LOG") != "" {
 		cfg.Logger = zaptest.NewLogger(f.t, zaptest.Level(zap.DebugLevel))
 	}
 	edit(&cfg)
-	require.NoError(f.t, cfg.withDefaults())
-	counters, err := engine.NewMetrics(nil, newStateCollector())
-	require.NoError(f.t, err)
-	inner := cfg.engine(counters)
-	p, err := engine.Open(f.bounded(), inner)
-	if err != nil {
-		return nil, publicError(err)
+	var err error
+	if n.Client, err = metaetcd.New(f.bounded(), cfg); err != nil {
+		return nil, err
 	}
-	n.Client = newClient(p, &cfg)
+	n.Register(n)
 	f.t.Cleanup(func() { assert.NoError(f.t, n.Close()) })
 	return n, nil
 }
@@ -135,9 +155,11 @@ func (f *fleet) bounded() context.Context {
 	return ctx
 }
 
-func (n *node) reshard(to Layout) error { return n.Reshard(n.f.bounded(), n.connect(to), Rebalance{}) }
+func (n *node) reshard(to metaetcd.Layout) error {
+	return n.Reshard(n.f.bounded(), n.connect(to), metaetcd.Rebalance{})
+}
 
-func (n *node) topology() Topology {
+func (n *node) topology() metaetcd.Topology {
 	n.f.t.Helper()
 	top, err := n.Topology(n.f.bounded())
 	require.NoError(n.f.t, err)
@@ -145,8 +167,8 @@ func (n *node) topology() Topology {
 }
 
 // states returns the state of each member.
-func (n *node) states() map[string]MemberState {
-	states := map[string]MemberState{}
+func (n *node) states() map[string]metaetcd.MemberState {
+	states := map[string]metaetcd.MemberState{}
 	for _, m := range n.topology().Members {
 		states[m.Name] = m.State
 	}
@@ -159,7 +181,7 @@ func (n *node) requireNoStrays() {
 	t.Helper()
 	var stored, listed []string
 	for name, state := range n.states() {
-		if state == MemberActive {
+		if state == metaetcd.MemberActive {
 			stored = append(stored, slices.DeleteFunc(n.f.etcd(name).Keys(), func(key string) bool { return key[0] == 0 })...)
 		}
 	}

@@ -1,4 +1,4 @@
-package metaetcd
+package service
 
 import (
 	"context"
@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
@@ -19,6 +18,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
+
+// unchanged is an Errors that converts nothing.
+type unchanged struct{}
+
+func (unchanged) Status(err error) error { return err }
+
+func (unchanged) OfRequest(_ context.Context, err error) error { return err }
+
+func leasesOf(w fakemeta.World) *Lease { return &Lease{Process: w.Process, Errors: unchanged{}} }
 
 // A grant succeeds even if the clock cannot be read for its header.
 func TestGrantSucceedsWithoutClock(t *testing.T) {
@@ -34,7 +42,7 @@ func TestGrantSucceedsWithoutClock(t *testing.T) {
 		defer g.Freeze(func(proto.Message) bool { return true })()
 		w.Cluster.Members[1].SetDown(true)
 		begin := time.Now()
-		resp, err := (&leaseServer{p: w.Process}).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 3600})
+		resp, err := leasesOf(w).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 3600})
 		require.NoError(t, err)
 		require.GreaterOrEqual(t, resp.Header.Revision, w.Feeds.Closed())
 		require.Less(t, time.Since(begin), 2*time.Second)
@@ -52,7 +60,7 @@ func TestGrantDoesNotWaitForWritesInFlight(t *testing.T) {
 		go func() { _, _ = w.Writes.Do(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(put)}}) }()
 		synctest.Wait() // the put has a stamp but cannot commit
 		w.Cluster.Members[1].SetDown(true)
-		resp, err := (&leaseServer{p: w.Process}).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 3600})
+		resp, err := leasesOf(w).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 3600})
 		require.NoError(t, err)
 		require.GreaterOrEqual(t, resp.Header.Revision, w.Feeds.Closed())
 	})
@@ -62,7 +70,7 @@ func TestGrantDoesNotWaitForWritesInFlight(t *testing.T) {
 // that this one has not seen yet.
 func TestLeaseHeadersCoverAcknowledgedWrites(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		s, other := &leaseServer{p: w.Process}, w.Open()
+		s, other := leasesOf(w), w.Open()
 		acknowledged := func(i int) int64 {
 			resp, err := other.Writes.Do(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(w.Key(i%2, 0))})}})
 			require.NoError(t, err)
@@ -85,7 +93,7 @@ func TestLeaseHeadersCoverAcknowledgedWrites(t *testing.T) {
 // its parts are applied after it is acknowledged.
 func TestTimeToLiveListsKeysOfCrossMemberTxn(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		s := &leaseServer{p: w.Process}
+		s := leasesOf(w)
 		_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 3600})
 		require.NoError(t, err)
 		txn, keys := &pb.TxnRequest{}, [][]byte{[]byte(w.Key(0, 0)), []byte(w.Key(1, 0))}
@@ -99,22 +107,6 @@ func TestTimeToLiveListsKeysOfCrossMemberTxn(t *testing.T) {
 		resp, err := s.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true})
 		require.NoError(t, err)
 		require.ElementsMatch(t, keys, resp.Keys)
-	})
-}
-
-// As in etcd, a rejected keep-alive fails with the reason.
-func TestRejectedKeepAliveReturnsReason(t *testing.T) {
-	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
-		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(&leaseServer{p: w.Process, nameClusters: true}), nil, time.Second)
-		defer func() { _ = leases.Close() }()
-		w.Cluster.Clock.Set(func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
-			return nil, rpctypes.ErrGRPCPermissionDenied
-		})
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		_, err := leases.KeepAliveOnce(ctx, 7)
-		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
-		require.ErrorAs(t, err, new(*MemberError))
 	})
 }
 
@@ -140,7 +132,7 @@ func TestRepeatedKeepAlives(t *testing.T) {
 // not exist.
 func TestKeepAliveForNewGrantSupersedesEarlierOne(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		s := &leaseServer{p: w.Process}
+		s := leasesOf(w)
 		leases := clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(s), nil, time.Second)
 		defer func() { _ = leases.Close() }()
 		w.Cluster.Members[1].SetDown(true)

@@ -1,4 +1,4 @@
-package metaetcd
+package service
 
 import (
 	"context"
@@ -13,33 +13,46 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
+// Watch implements etcd's Watch service.
+type Watch struct {
+	pb.UnsafeWatchServer
+	Process *engine.Process
+	Errors  Errors
+}
+
+// Watch implements pb.WatchServer.
+func (s *Watch) Watch(stream pb.Watch_WatchServer) error {
+	return s.Errors.Status(s.Process.Watch(stream))
+}
+
+var _ pb.WatchServer = (*Watch)(nil)
+
 // watcher is a clientv3.Watcher whose watches fail once a member that they need
 // has been unavailable for Config.AwayTimeout. clientv3 reports such an error
 // only for a whole stream, so watcher keeps separate streams for each set of
 // members.
 type watcher struct {
-	p            *engine.Process
-	nameClusters bool // see kvServer
-	dial         func(s pb.WatchServer) clientv3.Watcher
+	service *Watch
+	dial    func(s pb.WatchServer) clientv3.Watcher
 
 	mu        sync.Mutex
 	byMembers map[string]clientv3.Watcher // by version of the topology and set of members
 	closed    bool
 }
 
-// newWatcher returns a Watcher that uses dial to connect to a Watch service.
+// NewWatcher returns a Watcher that uses dial to connect to the service.
 // Without an AwayTimeout, one such connection serves all watches.
-func newWatcher(p *engine.Process, nameClusters bool, dial func(s pb.WatchServer) clientv3.Watcher) clientv3.Watcher {
-	if p.WaitsForever() {
-		return dial(&watchServer{p: p})
+func (s *Watch) NewWatcher(dial func(pb.WatchServer) clientv3.Watcher) clientv3.Watcher {
+	if s.Process.WaitsForever() {
+		return dial(s)
 	}
-	return &watcher{p: p, nameClusters: nameClusters, dial: dial, byMembers: map[string]clientv3.Watcher{}}
+	return &watcher{service: s, dial: dial, byMembers: map[string]clientv3.Watcher{}}
 }
 
 // Watch implements clientv3.Watcher.
 func (w *watcher) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
 	op := clientv3.OpGet(key, opts...)
-	e := w.p.Now()
+	e := w.service.Process.Now()
 	return w.forMembers(e.Record().Version(), e.Reads.MembersOf(op.KeyBytes(), op.RangeBytes())).Watch(ctx, key, opts...)
 }
 
@@ -48,7 +61,7 @@ func (w *watcher) forMembers(version int64, members []int) clientv3.Watcher {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byMembers[name] == nil {
-		w.byMembers[name] = w.dial(&timeoutWatchServer{watchServer{p: w.p}, version, members, w.nameClusters})
+		w.byMembers[name] = w.dial(&timeoutWatchServer{service: w.service, version: version, members: members})
 		if w.closed {
 			_ = w.byMembers[name].Close() // it has no watches yet
 		}
@@ -91,13 +104,14 @@ func (w *watcher) Close() error {
 // timeoutWatchServer is a Watch service whose streams fail once one of the
 // members has been unavailable for Config.AwayTimeout.
 type timeoutWatchServer struct {
-	watchServer
-	version      int64
-	members      []int
-	nameClusters bool
+	pb.UnsafeWatchServer
+	service *Watch
+	version int64
+	members []int
 }
 
 // Watch implements pb.WatchServer.
 func (s *timeoutWatchServer) Watch(stream pb.Watch_WatchServer) error {
-	return nameCluster(stream.Context(), s.nameClusters, grpcError(s.p.WatchWithTimeout(stream, s.version, s.members)))
+	err := s.service.Process.WatchWithTimeout(stream, s.version, s.members)
+	return s.service.Errors.OfRequest(stream.Context(), err)
 }

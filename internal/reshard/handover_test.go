@@ -1,4 +1,4 @@
-package metaetcd
+package reshard_test
 
 import (
 	"bytes"
@@ -17,6 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
@@ -68,7 +69,7 @@ func TestReadsLeaveAnEngineThatWaitsForAWrite(t *testing.T) {
 				return nil, ctx.Err()
 			}
 			return network(ctx, req, do)
-		}, func(cfg *Config) { cfg.MemberTimeout = 30 * time.Second })
+		}, func(cfg *metaetcd.Config) { cfg.MemberTimeout = 30 * time.Second })
 		require.NoError(t, err)
 		written, read := make(chan error, 1), make(chan error, 2)
 		go func() {
@@ -103,13 +104,13 @@ func TestProcessRecoversOnceAMemberThatItCannotDialHasLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, layout("ash"))
 		mover := f.open()
-		n, err := f.tryOpen(network, func(cfg *Config) { cfg.Dial = nil })
+		n, err := f.tryOpen(network, func(cfg *metaetcd.Config) { cfg.Dial = nil })
 		require.NoError(t, err)
 		time.Sleep(time.Second)
 		(&interruption{fleet: f}).expireRegistrations() // or the switch would wait for it
 		require.NoError(t, mover.reshard(layout("ash", "birch")))
 		_, err = n.Put(f.bounded(), "/key", "value")
-		require.ErrorIs(t, err, ErrMissingMember)
+		require.ErrorIs(t, err, metaetcd.ErrMissingMember)
 
 		require.NoError(t, mover.reshard(layout("ash")))
 		time.Sleep(2 * time.Second)

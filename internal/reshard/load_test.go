@@ -1,4 +1,4 @@
-package metaetcd
+package reshard_test
 
 import (
 	"cmp"

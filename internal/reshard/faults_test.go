@@ -1,4 +1,4 @@
-package metaetcd
+package reshard_test
 
 import (
 	"context"
@@ -20,6 +20,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
@@ -29,7 +30,7 @@ import (
 // None of its requests arrives until wake is called, even those that it gives up.
 type interruption struct {
 	*fleet
-	to     Layout
+	to     metaetcd.Layout
 	other  *node // a process that writes
 	mover  *node
 	wake   func()
@@ -38,7 +39,7 @@ type interruption struct {
 }
 
 // interrupt returns nil if the move has fewer writes than step.
-func interrupt(f *fleet, other *node, to Layout, step int64) *interruption {
+func interrupt(f *fleet, other *node, to metaetcd.Layout, step int64) *interruption {
 	var left atomic.Int64
 	left.Store(-1 << 62)
 	reached, awake := make(chan struct{}), make(chan struct{})
@@ -65,7 +66,7 @@ func interrupt(f *fleet, other *node, to Layout, step int64) *interruption {
 		close(awake)
 	}
 	left.Store(step)
-	go func() { i.result <- mover.Reshard(ctx, mover.connect(to), Rebalance{}) }()
+	go func() { i.result <- mover.Reshard(ctx, mover.connect(to), metaetcd.Rebalance{}) }()
 	select {
 	case <-reached:
 		return i
@@ -97,7 +98,7 @@ func (i *interruption) expireRegistrations() {
 // process has dealt with.
 func (i *interruption) wakeAndWait() {
 	i.wake()
-	if err := <-i.result; !errors.Is(err, ErrMoveTakenOver) && !errors.Is(err, ErrMoveAborted) {
+	if err := <-i.result; !errors.Is(err, metaetcd.ErrMoveTakenOver) && !errors.Is(err, metaetcd.ErrMoveAborted) {
 		require.NoError(i.t, err)
 	}
 }
@@ -126,7 +127,7 @@ var moveFaults = map[string]func(i *interruption){
 		go func() { second <- i.other.reshard(i.to) }()
 		time.Sleep(rand.N(200 * time.Millisecond))
 		i.wakeAndWait()
-		if err := <-second; !errors.Is(err, ErrMoveTakenOver) {
+		if err := <-second; !errors.Is(err, metaetcd.ErrMoveTakenOver) {
 			require.NoError(i.t, err)
 		}
 		require.NoError(i.t, i.other.reshard(i.to))
@@ -147,11 +148,11 @@ var moveFaults = map[string]func(i *interruption){
 	},
 	"aborted": func(i *interruption) {
 		err := i.other.AbortReshard(i.bounded())
-		if !errors.Is(err, ErrMoveSwitched) && !errors.Is(err, ErrNoMove) {
+		if !errors.Is(err, metaetcd.ErrMoveSwitched) && !errors.Is(err, metaetcd.ErrNoMove) {
 			require.NoError(i.t, err)
-			require.Equal(i.t, map[string]MemberState{"ash": MemberActive, "birch": MemberActive}, i.other.states())
+			require.Equal(i.t, map[string]metaetcd.MemberState{"ash": metaetcd.MemberActive, "birch": metaetcd.MemberActive}, i.other.states())
 			i.wake()
-			require.ErrorIs(i.t, <-i.result, ErrMoveAborted)
+			require.ErrorIs(i.t, <-i.result, metaetcd.ErrMoveAborted)
 			return
 		}
 		i.wakeAndWait()
@@ -221,8 +222,8 @@ func TestAMoverDoesNotUndoAnAbort(t *testing.T) {
 		err := other.AbortReshard(f.bounded())
 		close(awake)
 		require.NoError(t, err)
-		require.ErrorIs(t, <-result, ErrMoveAborted)
-		require.Equal(t, map[string]MemberState{"ash": MemberActive}, other.states())
+		require.ErrorIs(t, <-result, metaetcd.ErrMoveAborted)
+		require.Equal(t, map[string]metaetcd.MemberState{"ash": metaetcd.MemberActive}, other.states())
 	})
 }
 
@@ -241,7 +242,7 @@ func TestAMemberJoinsWhileASecondMoverChecksIt(t *testing.T) {
 				}
 				return do()
 			})
-			go func() { result <- first.AddMember(f.bounded(), first.member("birch"), Rebalance{}) }()
+			go func() { result <- first.AddMember(f.bounded(), first.member("birch"), metaetcd.Rebalance{}) }()
 			time.Sleep(time.Second)
 			var sent atomic.Int64
 			birch := (&node{f: f, via: func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -253,12 +254,12 @@ func TestAMemberJoinsWhileASecondMoverChecksIt(t *testing.T) {
 				return resp, err
 			}}).member("birch")
 			assert.Empty(t, f.etcd("birch").Keys())
-			assert.NoError(t, second.AddMember(f.bounded(), birch, Rebalance{}))
+			assert.NoError(t, second.AddMember(f.bounded(), birch, metaetcd.Rebalance{}))
 			if sent.Load() <= request {
 				close(join)
 			}
 			close(finish)
-			if err := <-result; !errors.Is(err, ErrMoveTakenOver) {
+			if err := <-result; !errors.Is(err, metaetcd.ErrMoveTakenOver) {
 				assert.NoError(t, err)
 			}
 		})

@@ -1,4 +1,4 @@
-package metaetcd
+package engine_test
 
 import (
 	"testing"
@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
@@ -14,8 +15,8 @@ import (
 // and hide an unavailable member from alerts.
 func TestStoppedClientReportsOnlyUp(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		state, reg := newStateCollector(), prometheus.NewRegistry()
-		state.p.Store(w.Process)
+		state, reg := engine.NewGauges(), prometheus.NewRegistry()
+		state.Observe(w.Process)
 		require.NoError(t, reg.Register(state))
 		shown := func() map[string]float64 {
 			all, err := reg.Gather()

@@ -1,4 +1,4 @@
-package metaetcd
+package reshard_test
 
 import (
 	"fmt"
@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -21,9 +22,9 @@ func TestAMoveCannotContinueOnAnotherEtcd(t *testing.T) {
 		f := newFleet(t, layout("ash"))
 		a, b := f.open(), f.open()
 		a.fill(100)
-		a.leaveIn(PhaseCopying, layout("ash", "birch"))
-		err := a.AddMember(f.bounded(), Member{Name: "birch", Client: a.dial(f.etcd("spare"))}, Rebalance{})
-		require.ErrorIs(t, err, ErrConfig)
+		a.leaveIn(metaetcd.PhaseCopying, layout("ash", "birch"))
+		err := a.AddMember(f.bounded(), metaetcd.Member{Name: "birch", Client: a.dial(f.etcd("spare"))}, metaetcd.Rebalance{})
+		require.ErrorIs(t, err, metaetcd.ErrConfig)
 		require.ErrorContains(t, err, "abort")
 		require.Empty(t, f.etcd("spare").Keys())
 
@@ -44,10 +45,10 @@ func TestClientOfAMoveThatNeverBeganIsNotUsed(t *testing.T) {
 				f := newFleet(t, layout("ash"))
 				a, b := f.open(), f.open()
 				f.coordinator.SetFull(true)
-				require.Error(t, a.AddMember(f.within(5*time.Second), Member{Name: name, Client: a.dial(f.etcd("spare"))}, Rebalance{}))
+				require.Error(t, a.AddMember(f.within(5*time.Second), metaetcd.Member{Name: name, Client: a.dial(f.etcd("spare"))}, metaetcd.Rebalance{}))
 				f.coordinator.SetFull(false)
 
-				require.NoError(t, b.AddMember(f.bounded(), b.member("birch"), Rebalance{}))
+				require.NoError(t, b.AddMember(f.bounded(), b.member("birch"), metaetcd.Rebalance{}))
 				a.fill(10)
 				require.Empty(t, f.etcd("spare").Keys())
 			})
@@ -100,9 +101,9 @@ func TestMovesWaitForACompactionOnceTheTopologyIsLarge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, layout("ash"))
 		n := f.open()
-		to := func(i int) Layout {
+		to := func(i int) metaetcd.Layout {
 			l := layout("ash")
-			l.Placement = []Rule{{Prefix: fmt.Sprint("/", i, strings.Repeat("x", 40_000), "/")}}
+			l.Placement = []metaetcd.Rule{{Prefix: fmt.Sprint("/", i, strings.Repeat("x", 40_000), "/")}}
 			return l
 		}
 		var err error
@@ -111,7 +112,7 @@ func TestMovesWaitForACompactionOnceTheTopologyIsLarge(t *testing.T) {
 			require.Less(t, len(f.etcd("ash").Get(format.KeyTopology)), 1<<20)
 			err = n.reshard(to(moves))
 		}
-		require.ErrorIs(t, err, ErrConfig)
+		require.ErrorIs(t, err, metaetcd.ErrConfig)
 		require.ErrorContains(t, err, "compact")
 		require.Nil(t, n.topology().Move)
 
@@ -120,5 +121,32 @@ func TestMovesWaitForACompactionOnceTheTopologyIsLarge(t *testing.T) {
 		_, err = n.Compact(f.bounded(), put.Header.Revision)
 		require.NoError(t, err)
 		require.NoError(t, n.reshard(to(moves)))
+	})
+}
+
+// Deleting the keys of an etcd leaves their history, with the stamps of another
+// meta cluster.
+func TestHistoryFromBeforeTheCreationIsIgnored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, layout("used"))
+		earlier := f.open()
+		for i := range 100 {
+			_, err := earlier.Put(f.bounded(), "/earlier", fmt.Sprint(i))
+			require.NoError(t, err)
+		}
+		require.NoError(t, earlier.Close())
+		_, err := f.etcd("used").Client(nil).DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
+		require.NoError(t, err)
+		f.coordinator.Wipe()
+
+		n := f.open()
+		put, err := n.Put(f.bounded(), "/first", "value")
+		require.NoError(t, err)
+		_, err = n.Put(f.bounded(), "/second", "value")
+		require.NoError(t, err)
+		got, err := f.open().Get(f.bounded(), "/", clientv3.WithPrefix(), clientv3.WithRev(put.Header.Revision))
+		require.NoError(t, err)
+		require.Len(t, got.Kvs, 1)
+		require.Equal(t, "/first", string(got.Kvs[0].Key))
 	})
 }

@@ -1,26 +1,26 @@
-package metaetcd
+package engine
 
 import (
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// stateCollector reports the engine's current state at each scrape.
-type stateCollector struct {
-	p atomic.Pointer[engine.Process] // nil until the process is open
+// Gauges reports the engine's current state at each scrape.
+type Gauges struct {
+	p atomic.Pointer[Process] // nil until the process is open
 
 	up, coordinatorUp, memberUp, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases, version, stage *prometheus.Desc
 }
 
-func newStateCollector() *stateCollector {
+// NewGauges returns gauges that report nothing until Observe is called.
+func NewGauges() *Gauges {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
-		return prometheus.NewDesc(prometheus.BuildFQName(engine.MetricsNamespace, "", name), help, labels, nil)
+		return prometheus.NewDesc(prometheus.BuildFQName(MetricsNamespace, "", name), help, labels, nil)
 	}
-	return &stateCollector{
+	return &Gauges{
 		up:            desc("up", "1 while the client is running, 0 after it has stopped because of an error."),
 		coordinatorUp: desc("coordinator_up", "1 if the coordinator responded to this process's last request, otherwise 0."),
 		memberUp:      desc("member_up", "1 while this process's watch stream to the member is up, otherwise 0.", "member"),
@@ -44,15 +44,18 @@ func newStateCollector() *stateCollector {
 	}
 }
 
+// Observe makes the gauges report the state of p.
+func (s *Gauges) Observe(p *Process) { s.p.Store(p) }
+
 // Describe implements prometheus.Collector.
-func (s *stateCollector) Describe(ch chan<- *prometheus.Desc) {
+func (s *Gauges) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{s.up, s.coordinatorUp, s.memberUp, s.closed, s.highest, s.lag, s.watchers, s.lagging, s.events, s.logBytes, s.waiting, s.pending, s.grace, s.epoch, s.held, s.counted, s.fencedMarks, s.leases, s.version, s.stage} {
 		ch <- d
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (s *stateCollector) Collect(ch chan<- prometheus.Metric) {
+func (s *Gauges) Collect(ch chan<- prometheus.Metric) {
 	p := s.p.Load()
 	if p == nil {
 		return

@@ -1,4 +1,4 @@
-package metaetcd
+package reshard_test
 
 import (
 	"testing"
@@ -8,6 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
 )
 
 func TestGrowAndShrinkUnderLoad(t *testing.T) {
@@ -15,20 +17,20 @@ func TestGrowAndShrinkUnderLoad(t *testing.T) {
 		f := newFleet(t, layout("ash"))
 		a, b, c := f.open(), f.open(), f.open()
 		l := f.startLoad(a, b, c)
-		require.NoError(t, a.AddMember(f.bounded(), a.member("birch"), Rebalance{}))
+		require.NoError(t, a.AddMember(f.bounded(), a.member("birch"), metaetcd.Rebalance{}))
 		require.NoError(t, b.reshard(layout("ash", "birch", "cedar", "elm")))
-		require.NoError(t, c.RemoveMember(f.bounded(), "ash", Rebalance{}))
-		require.NoError(t, a.RemoveMember(f.bounded(), "cedar", Rebalance{}))
+		require.NoError(t, c.RemoveMember(f.bounded(), "ash", metaetcd.Rebalance{}))
+		require.NoError(t, a.RemoveMember(f.bounded(), "cedar", metaetcd.Rebalance{}))
 		l.check()
 		a.requireNoStrays()
-		require.Equal(t, map[string]MemberState{"ash": MemberRetired, "birch": MemberActive, "cedar": MemberRetired, "elm": MemberActive}, b.states())
+		require.Equal(t, map[string]metaetcd.MemberState{"ash": metaetcd.MemberRetired, "birch": metaetcd.MemberActive, "cedar": metaetcd.MemberRetired, "elm": metaetcd.MemberActive}, b.states())
 
 		// After a compaction, nothing needs the retired members.
 		put, err := a.Put(f.bounded(), "/last", "value")
 		require.NoError(t, err)
 		_, err = b.Compact(f.bounded(), put.Header.Revision)
 		require.NoError(t, err)
-		require.Equal(t, map[string]MemberState{"birch": MemberActive, "elm": MemberActive}, c.states())
+		require.Equal(t, map[string]metaetcd.MemberState{"birch": metaetcd.MemberActive, "elm": metaetcd.MemberActive}, c.states())
 		f.etcd("ash").SetDown(true)
 		f.etcd("cedar").SetDown(true)
 		late := f.open() // configured with ash alone
@@ -46,7 +48,7 @@ func TestChangePlacementUnderLoad(t *testing.T) {
 		bySegments, byRules := layout("ash", "birch", "cedar"), layout("ash", "birch", "cedar")
 		bySegments.Sharding.Segments = 3
 		byRules.Sharding.Slots = 24
-		byRules.Placement = []Rule{{Prefix: "/a/", Members: []string{"ash"}}, {Prefix: "/b/", Members: []string{"birch", "cedar"}}}
+		byRules.Placement = []metaetcd.Rule{{Prefix: "/a/", Members: []string{"ash"}}, {Prefix: "/b/", Members: []string{"birch", "cedar"}}}
 		f := newFleet(t, bySegments)
 		a, b := f.open(), f.open()
 		l := f.startLoad(a, b)
@@ -66,7 +68,7 @@ func TestMoveBesideALoneWriter(t *testing.T) {
 		l := f.startLoad(writer)
 		for i, mover := range []*node{writer, other} {
 			time.Sleep(2 * time.Second)
-			require.NoError(t, mover.reshard([]Layout{layout("birch", "cedar"), layout("elm")}[i]))
+			require.NoError(t, mover.reshard([]metaetcd.Layout{layout("birch", "cedar"), layout("elm")}[i]))
 		}
 		l.check()
 		writer.requireNoStrays()

@@ -1,4 +1,4 @@
-package metaetcd
+package reshard_test
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
@@ -40,10 +41,10 @@ func (n *node) fill(keys int) {
 }
 
 // leaveIn begins a slow move, and gives up waiting once it is in a phase.
-func (n *node) leaveIn(phase Phase, to Layout) {
+func (n *node) leaveIn(phase metaetcd.Phase, to metaetcd.Layout) {
 	ctx, cancel := context.WithCancel(n.f.bounded())
 	defer cancel()
-	err := n.Reshard(ctx, n.connect(to), Rebalance{BytesPerSecond: 10_000, OnProgress: func(p Progress) {
+	err := n.Reshard(ctx, n.connect(to), metaetcd.Rebalance{BytesPerSecond: 10_000, OnProgress: func(p metaetcd.Progress) {
 		if p.Phase == phase && 2*p.Keys > p.TotalKeys {
 			cancel()
 		}
@@ -54,7 +55,7 @@ func (n *node) leaveIn(phase Phase, to Layout) {
 func TestBadMovesAreRefusedBeforeAnyWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		initial := layout("ash", "birch")
-		initial.Placement = []Rule{{Prefix: "/pods/", Members: []string{"ash"}}}
+		initial.Placement = []metaetcd.Rule{{Prefix: "/pods/", Members: []string{"ash"}}}
 		f := newFleet(t, initial)
 		n := f.open()
 		n.fill(50)
@@ -63,13 +64,15 @@ func TestBadMovesAreRefusedBeforeAnyWrite(t *testing.T) {
 		f.etcd("away").SetDown(true)
 		f.etcd("spare")
 		add := func(name string, s *etcdfake.Server) func() error {
-			return func() error { return n.AddMember(f.bounded(), Member{Name: name, Client: n.dial(s)}, Rebalance{}) }
+			return func() error {
+				return n.AddMember(f.bounded(), metaetcd.Member{Name: name, Client: n.dial(s)}, metaetcd.Rebalance{})
+			}
 		}
 		remove := func(name string) func() error {
-			return func() error { return n.RemoveMember(f.bounded(), name, Rebalance{}) }
+			return func() error { return n.RemoveMember(f.bounded(), name, metaetcd.Rebalance{}) }
 		}
 		unknownInRule := layout("ash", "birch")
-		unknownInRule.Placement = []Rule{{Prefix: "/pods/", Members: []string{"cedar"}}}
+		unknownInRule.Placement = []metaetcd.Rule{{Prefix: "/pods/", Members: []string{"cedar"}}}
 		time.Sleep(10 * time.Second) // until the process has released the clock
 		before := f.revisions()
 		for _, c := range []struct {
@@ -77,21 +80,21 @@ func TestBadMovesAreRefusedBeforeAnyWrite(t *testing.T) {
 			kind error
 			text string
 		}{
-			{add("cedar", f.etcd("used")), ErrNotEmpty, `"/other"`},
-			{add("cedar", f.coordinator), ErrSameCluster, "the coordinator"},
-			{add("cedar", f.etcd("ash")), ErrSameCluster, "member ash"},
-			{add("ash", f.etcd("spare")), ErrConfig, "choose another name"},
-			{add("cedar", f.etcd("old")), ErrVersion, "3.4.30"},
+			{add("cedar", f.etcd("used")), metaetcd.ErrNotEmpty, `"/other"`},
+			{add("cedar", f.coordinator), metaetcd.ErrSameCluster, "the coordinator"},
+			{add("cedar", f.etcd("ash")), metaetcd.ErrSameCluster, "member ash"},
+			{add("ash", f.etcd("spare")), metaetcd.ErrConfig, "choose another name"},
+			{add("cedar", f.etcd("old")), metaetcd.ErrVersion, "3.4.30"},
 			{add("cedar", f.etcd("away")), context.DeadlineExceeded, "cedar"},
-			{add("", f.etcd("spare")), ErrConfig, "name"},
-			{remove("ash"), ErrConfig, "/pods/"},
-			{remove("cedar"), ErrUnknownMember, "cedar"},
-			{func() error { return n.Reshard(f.bounded(), layout("ash", "cedar"), Rebalance{}) }, ErrConfig, "needs a client"},
-			{func() error { return n.reshard(layout()) }, ErrConfig, "member"},
-			{func() error { return n.reshard(layout("ash", "ash")) }, ErrConfig, "two members"},
-			{func() error { return n.reshard(unknownInRule) }, ErrConfig, "cedar"},
-			{func() error { return n.Reshard(f.bounded(), layout("ash"), Rebalance{BytesPerSecond: -1}) }, ErrConfig, "negative"},
-			{func() error { return n.AbortReshard(f.bounded()) }, ErrNoMove, "no move"},
+			{add("", f.etcd("spare")), metaetcd.ErrConfig, "name"},
+			{remove("ash"), metaetcd.ErrConfig, "/pods/"},
+			{remove("cedar"), metaetcd.ErrUnknownMember, "cedar"},
+			{func() error { return n.Reshard(f.bounded(), layout("ash", "cedar"), metaetcd.Rebalance{}) }, metaetcd.ErrConfig, "needs a client"},
+			{func() error { return n.reshard(layout()) }, metaetcd.ErrConfig, "member"},
+			{func() error { return n.reshard(layout("ash", "ash")) }, metaetcd.ErrConfig, "two members"},
+			{func() error { return n.reshard(unknownInRule) }, metaetcd.ErrConfig, "cedar"},
+			{func() error { return n.Reshard(f.bounded(), layout("ash"), metaetcd.Rebalance{BytesPerSecond: -1}) }, metaetcd.ErrConfig, "negative"},
+			{func() error { return n.AbortReshard(f.bounded()) }, metaetcd.ErrNoMove, "no move"},
 			{func() error {
 				f.etcd("birch").SetFull(true)
 				defer f.etcd("birch").SetFull(false)
@@ -108,8 +111,8 @@ func TestBadMovesAreRefusedBeforeAnyWrite(t *testing.T) {
 		require.NoError(t, n.reshard(initial), "the layout in force needs no move")
 		require.Equal(t, before, f.revisions())
 
-		require.NoError(t, n.RemoveMember(f.bounded(), "birch", Rebalance{}))
-		require.NoError(t, n.RemoveMember(f.bounded(), "birch", Rebalance{}), "a repeated call has nothing left to do")
+		require.NoError(t, n.RemoveMember(f.bounded(), "birch", metaetcd.Rebalance{}))
+		require.NoError(t, n.RemoveMember(f.bounded(), "birch", metaetcd.Rebalance{}), "a repeated call has nothing left to do")
 		require.ErrorContains(t, remove("ash")(), "last member")
 		require.ErrorContains(t, add("birch", f.etcd("spare"))(), "not reused")
 	})
@@ -123,29 +126,29 @@ func TestAMoveStaysUntilItIsContinuedOrAborted(t *testing.T) {
 		plan, err := a.PlanReshard(f.bounded(), a.connect(to))
 		require.NoError(t, err)
 		moving := plan.Members[1].In
-		require.Equal(t, []MemberPlan{
-			{Name: "ash", Before: Amount{100, 100_000}, After: Amount{100 - moving.Keys, 100_000 - moving.Bytes}, Out: moving},
+		require.Equal(t, []metaetcd.MemberPlan{
+			{Name: "ash", Before: metaetcd.Amount{Keys: 100, Bytes: 100_000}, After: metaetcd.Amount{Keys: 100 - moving.Keys, Bytes: 100_000 - moving.Bytes}, Out: moving},
 			{Name: "birch", After: moving, In: moving},
 		}, plan.Members)
 
-		a.leaveIn(PhaseCopying, to)
-		require.Equal(t, map[string]MemberState{"ash": MemberActive, "birch": MemberJoining}, b.states())
+		a.leaveIn(metaetcd.PhaseCopying, to)
+		require.Equal(t, map[string]metaetcd.MemberState{"ash": metaetcd.MemberActive, "birch": metaetcd.MemberJoining}, b.states())
 		require.Positive(t, b.topology().Move.Progress.Keys)
-		require.ErrorIs(t, b.reshard(layout("ash", "cedar")), ErrMoveInProgress)
+		require.ErrorIs(t, b.reshard(layout("ash", "cedar")), metaetcd.ErrMoveInProgress)
 		require.NoError(t, b.AbortReshard(f.bounded()))
 		require.Empty(t, f.etcd("birch").Keys())
 
-		a.leaveIn(PhaseCopying, to)
-		var last Progress
-		require.NoError(t, b.Reshard(f.bounded(), to, Rebalance{OnProgress: func(p Progress) { last = p }}))
+		a.leaveIn(metaetcd.PhaseCopying, to)
+		var last metaetcd.Progress
+		require.NoError(t, b.Reshard(f.bounded(), to, metaetcd.Rebalance{OnProgress: func(p metaetcd.Progress) { last = p }}))
 		require.Less(t, last.Bytes, moving.Bytes/2, "what was copied is not copied again")
 		b.requireNoStrays()
 		require.Len(t, f.etcd("birch").Keys(), int(moving.Keys)+records(f.etcd("birch")))
 
-		a.leaveIn(PhasePurging, layout("ash", "birch", "cedar"))
+		a.leaveIn(metaetcd.PhasePurging, layout("ash", "birch", "cedar"))
 		require.True(t, b.topology().Move.Switched)
-		require.ErrorIs(t, b.AbortReshard(f.bounded()), ErrMoveSwitched)
-		require.ErrorIs(t, b.reshard(to), ErrMoveInProgress)
+		require.ErrorIs(t, b.AbortReshard(f.bounded()), metaetcd.ErrMoveSwitched)
+		require.ErrorIs(t, b.reshard(to), metaetcd.ErrMoveInProgress)
 		require.NoError(t, b.reshard(layout("ash", "birch", "cedar")))
 		b.requireNoStrays()
 	})
@@ -166,7 +169,7 @@ func TestRateLimitsEachPass(t *testing.T) {
 		n := f.open()
 		n.fill(100)
 		began := time.Now()
-		require.NoError(t, n.Reshard(f.bounded(), n.connect(layout("birch")), Rebalance{BytesPerSecond: 10_000}))
+		require.NoError(t, n.Reshard(f.bounded(), n.connect(layout("birch")), metaetcd.Rebalance{BytesPerSecond: 10_000}))
 		require.InDelta(t, 20, time.Since(began).Seconds(), 2, "10 s to copy, 10 s to verify, and nothing to purge")
 	})
 }
@@ -174,13 +177,13 @@ func TestRateLimitsEachPass(t *testing.T) {
 func TestSwitchWaitsForAProcessThatCannotDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, layout("ash"))
-		noDial := func(cfg *Config) { cfg.Dial = nil }
+		noDial := func(cfg *metaetcd.Config) { cfg.Dial = nil }
 		mover := f.open()
 		stuck, err := f.tryOpen(network, noDial)
 		require.NoError(t, err)
 		waiting, done := make(chan string, 1), make(chan error, 1)
 		go func() {
-			done <- mover.AddMember(f.bounded(), mover.member("birch"), Rebalance{OnProgress: func(p Progress) {
+			done <- mover.AddMember(f.bounded(), mover.member("birch"), metaetcd.Rebalance{OnProgress: func(p metaetcd.Progress) {
 				if len(p.WaitingFor) == 1 && len(waiting) == 0 {
 					waiting <- p.WaitingFor[0]
 				}
@@ -196,6 +199,6 @@ func TestSwitchWaitsForAProcessThatCannotDial(t *testing.T) {
 		require.NoError(t, errors.Join(stuck.Close(), <-done))
 		require.Len(t, mover.topology().Processes, 1)
 		_, err = f.tryOpen(network, noDial)
-		require.ErrorIs(t, err, ErrMissingMember)
+		require.ErrorIs(t, err, metaetcd.ErrMissingMember)
 	})
 }
