@@ -310,8 +310,9 @@ func (c *Client) Revoke(ctx context.Context, id clientv3.LeaseID) (*clientv3.Lea
 }
 
 // TimeToLive returns the remaining and the granted TTL of a lease, in seconds.
-// The remaining TTL is -1 if the lease does not exist. This needs only the
-// coordinator.
+// For a live lease, this needs only the coordinator. If the lease does not
+// exist, the remaining TTL is -1. That answer needs every member, because a
+// lease has ended only once its keys are gone.
 //
 // With [clientv3.WithAttachedKeys], the response also lists the lease's keys in
 // sorted order. That needs every member.

@@ -48,7 +48,8 @@ type Config struct {
 
 	// Logger receives the start and end of each outage, changes in ownership of
 	// the clock, and the error that stops the client. Values are never logged,
-	// and keys only with Canary. The default is no logging.
+	// and keys only for a foreign write or with Canary. The default is no
+	// logging.
 	Logger *zap.Logger
 	// Metrics is where the client registers its collectors until it is closed.
 	// All clients use the same names, prefixed with metaetcd_, so two clients
