@@ -2,6 +2,7 @@ package arch_test
 
 import (
 	"os"
+	"path"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -14,12 +15,14 @@ import (
 const invariantIndex = "testdata/invariants.txt"
 
 var (
-	citation = regexp.MustCompile(`(?m)^\t(.*)$`)
-	testFunc = regexp.MustCompile(`(?m)^func (Test\w+)\(`)
-	simRule  = regexp.MustCompile(`newRule\(\s*"(\w+)"`)
+	citation        = regexp.MustCompile(`(?m)^\t(.*)$`)
+	statesInvariant = regexp.MustCompile(`(?im)^//.*\binvariants?\b`)
+	testFunc        = regexp.MustCompile(`(?m)^func (Test\w+)\(`)
+	simRule         = regexp.MustCompile(`newRule\(\s*"(\w+)"`)
 )
 
-// Each entry of the index must cite tests that exist.
+// Each entry of the index must cite tests that exist, and each package whose
+// doc.go states invariants must have a test in the index.
 func TestInvariantsHaveTests(t *testing.T) {
 	text, err := os.ReadFile(invariantIndex)
 	require.NoError(t, err)
@@ -39,6 +42,18 @@ func TestInvariantsHaveTests(t *testing.T) {
 			for name := range strings.FieldsSeq(names) {
 				assert.True(t, declared[dir][name], "%s: %s has no %s", invariantIndex, dir, name)
 			}
+		}
+	}
+
+	for _, l := range layers {
+		dir := path.Join("internal", l.name)
+		doc, err := os.ReadFile(filepath.Join(top, dir, "doc.go"))
+		if os.IsNotExist(err) {
+			continue
+		}
+		require.NoError(t, err)
+		if statesInvariant.Match(doc) {
+			assert.NotNil(t, declared[dir], "%s/doc.go states invariants, but %s has no test of it", dir, invariantIndex)
 		}
 	}
 }
