@@ -43,9 +43,15 @@ func rawDatabase(t *testing.T, fill func(mvcc.KV, backend.Backend)) string {
 
 // importFile runs the command, and returns its output.
 func importFile(t *testing.T, into *metaetcdtest.Cluster, file string, args ...string) (string, error) {
-	args = append(args, "--from", file, "--temp-dir", t.TempDir(), "--coordinator=http://"+into.Coordinator.Endpoint())
+	scheme := "http://"
+	if into.Coordinator.TLS() != nil {
+		files := into.Coordinator.Certificate("metaetcd")
+		scheme = "https://"
+		args = append(args, "--cacert", files.TrustedCAFile, "--cert", files.CertFile, "--key", files.KeyFile)
+	}
+	args = append(args, "--from", file, "--temp-dir", t.TempDir(), "--coordinator="+scheme+into.Coordinator.Endpoint())
 	for _, m := range into.Members {
-		args = append(args, "--member="+m.Name()+"=http://"+m.Endpoint())
+		args = append(args, "--member="+m.Name()+"="+scheme+m.Endpoint())
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -134,7 +140,7 @@ func TestImportOfARawDatabase(t *testing.T) {
 // written. The error names the key, and a limit that is high enough.
 func TestPairsTooLargeForTheMembers(t *testing.T) {
 	t.Parallel()
-	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
+	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSecurity())
 	var file string
 	var limit int
 	for _, c := range []struct {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -14,7 +15,9 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // checkSizes fails if a member would reject the largest pair that it is to get.
@@ -34,25 +37,42 @@ func (j *job) checkSizes(ctx context.Context) error {
 			largest[i], sizes[i] = change{key: kv.Key, now: kv}, size
 		}
 	}
-	if j.Timeout > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, j.Timeout)
-		defer cancel()
-	}
 	var rejections []string
 	for i, c := range largest {
 		if c.now == nil {
 			continue
 		}
-		// Other errors say nothing about the size. The copy retries or reports them.
-		if _, err := j.target.members[i].Txn(ctx, j.target.probe(c)); tooLarge(err) {
-			rejections = append(rejections, j.target.tooLargeError(i, c).Error())
+		if err := j.target.checkSize(ctx, i, c, j.Timeout); err != nil {
+			rejections = append(rejections, err.Error())
 		}
 	}
 	if len(rejections) > 0 {
 		return errors.New(strings.Join(rejections, "; "))
 	}
 	return nil
+}
+
+// checkSize returns nil only once the member has accepted a request of c's size.
+// A timeout of 0 means none.
+func (t *target) checkSize(ctx context.Context, member int, c change, timeout time.Duration) error {
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	for retry := (syncutil.Backoff{}); ; {
+		_, err := t.members[member].Txn(ctx, t.probe(c))
+		switch {
+		case err == nil:
+			return nil
+		case tooLarge(err):
+			return t.tooLargeError(member, c)
+		case wire.IsFull(err):
+			return t.fullError(member)
+		case !wire.IsTransient(err) || !retry.Wait(ctx):
+			return fmt.Errorf("member %s: check that it accepts the key %.200q: %w", t.filling.Names[member], c.key, err)
+		}
+	}
 }
 
 // probe returns a transaction of the size that c takes, whose guard never
@@ -70,6 +90,12 @@ func (t *target) tooLargeError(member int, c change) error {
 	const margin = 64 << 10 // for etcd's own header, and the guards of later writes
 	return fmt.Errorf("member %s rejects the key %.200q with its %d-byte value: restart it with --max-request-bytes=%d or more",
 		t.filling.Names[member], c.key, len(c.now.GetValue()), proto.Size(t.probe(c))+margin)
+}
+
+// fullError says how to make room on a member.
+func (t *target) fullError(member int) error {
+	return fmt.Errorf("member %s is full: restart it with a larger --quota-backend-bytes, "+
+		"run `etcdctl alarm disarm` on it, and run the import again", t.filling.Names[member])
 }
 
 // tooLarge reports whether a member rejected a request for its size. etcd's own

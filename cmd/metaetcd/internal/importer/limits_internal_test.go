@@ -3,6 +3,7 @@ package importer
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -55,5 +56,12 @@ func TestLimitsOfAMember(t *testing.T) {
 	} {
 		rejection = err
 		require.ErrorContains(t, to.write(t.Context(), 0, put, false), want)
+		require.ErrorContains(t, to.checkSize(t.Context(), 0, put[0], 0), want)
 	}
+
+	// A dry run does not pass a pair that the member has not accepted.
+	rejection = rpctypes.ErrGRPCPermissionDenied
+	require.ErrorIs(t, to.checkSize(t.Context(), 0, put[0], 0), rejection)
+	rejection = rpctypes.ErrGRPCNoLeader
+	require.ErrorContains(t, to.checkSize(t.Context(), 0, put[0], time.Millisecond), "member ash: check that it accepts")
 }

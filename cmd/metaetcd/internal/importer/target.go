@@ -155,7 +155,7 @@ func (t *target) write(ctx context.Context, member int, changes []change, again 
 		case tooLarge(err):
 			return t.tooLargeError(member, changes[0])
 		case errors.Is(err, rpctypes.ErrGRPCNoSpace):
-			return fmt.Errorf("member %s is full: restart it with a larger --quota-backend-bytes, run `etcdctl alarm disarm` on it, and run the import again", name)
+			return t.fullError(member)
 		case !errors.Is(err, errRejected) && !wire.IsTransient(err):
 			return fmt.Errorf("member %s: %w", name, err)
 		}
