@@ -127,6 +127,9 @@ func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) 
 		lg = d.Logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel))
 	}
 	user, password, _ := strings.Cut(to.User, ":")
+	if password != "" && to.Cert != "" {
+		options = append(options, grpc.WithChainUnaryInterceptor(new(preferPassword).unary))
+	}
 	return clientv3.New(clientv3.Config{
 		Endpoints: to.Endpoints, TLS: tls, Username: user, Password: password,
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,

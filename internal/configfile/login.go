@@ -2,11 +2,14 @@ package configfile
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -33,6 +36,43 @@ func (l *login) unary(ctx context.Context, method string, req, reply any, cc *gr
 	err := invoker(ctx, method, req, reply, cc, opts...)
 	if wire.IsTransient(err) {
 		return rpctypes.ErrGRPCAuthNotEnabled
+	}
+	return err
+}
+
+// preferPassword keeps a client with a password from acting as the common name
+// of its certificate. etcd takes a request without a token for that name's, and
+// so never asks for the login that was deferred, or that came before auth was
+// enabled.
+//
+// Each request therefore ends with an invalid token. etcd reads only the first,
+// which is clientv3's if it has one. Otherwise etcd rejects the request, and
+// clientv3 logs in and repeats it. Streams need nothing, because clientv3 logs
+// in before each.
+type preferPassword struct {
+	rejected atomic.Bool // a server has rejected a token since the last login
+	// omit is set for etcd before 3.5.10, which checks tokens even while auth is
+	// disabled.
+	omit atomic.Bool
+}
+
+func (p *preferPassword) unary(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
+	isLogin := method == pb.Auth_Authenticate_FullMethodName
+	if !isLogin && !p.omit.Load() {
+		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, "none")
+	}
+	err := invoker(ctx, method, req, reply, cc, opts...)
+	switch cause := rpctypes.Error(err); {
+	case errors.Is(cause, rpctypes.ErrInvalidAuthToken):
+		p.rejected.Store(true)
+	case isLogin && errors.Is(cause, rpctypes.ErrAuthNotEnabled):
+		p.omit.Store(p.rejected.Load())
+	case isLogin && err == nil:
+		p.rejected.Store(false)
+		p.omit.Store(false)
 	}
 	return err
 }
