@@ -33,6 +33,7 @@ type Metrics struct {
 	memberReqs *prometheus.CounterVec   // by member, method and code
 	stamps     prometheus.Histogram     // per allocation
 	ops        *prometheus.HistogramVec // per batch, by member
+	lateness   *prometheus.HistogramVec // by member
 	rejections *prometheus.CounterVec   // by member and reason
 	rebuilds   prometheus.Counter
 	holds      *prometheus.CounterVec // by event
@@ -61,6 +62,12 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	m.ops = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Namespace: MetricsNamespace, Name: "operations_per_batch", Help: "Writes per batch, by member.", Buckets: prometheus.ExponentialBuckets(1, 2, 8),
 	}, []string{"member"})
+	m.lateness = prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		Namespace: MetricsNamespace,
+		Name:      "member_lateness_seconds",
+		Help:      "Time from when this process first knew of a stamp until the member's stream delivered its write.",
+		Buckets:   prometheus.ExponentialBuckets(0.001, 2, 13),
+	}, []string{"member"})
 	m.rejections = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: MetricsNamespace, Name: "conflicts_total", Help: "Writes of this process that were retried with a new stamp because of a fence or another writer of the same keys.",
 	}, []string{"member", "reason"})
@@ -88,7 +95,7 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 		Buckets: prometheus.ExponentialBuckets(0.01, 2, 10),
 	})
 	all := []prometheus.Collector{
-		m.copied, m.freezes,
+		m.copied, m.freezes, m.lateness,
 		m.requests, m.memberReqs, m.stamps, m.ops, m.rejections, m.Fences, m.rebuilds, m.holds, m.CrossMemberTxns, m.Canary,
 		// Released names stay registered, so that existing queries keep working.
 		counter("occupations_total", "Deprecated: always 0."), counter("unlocked_transactions_total", "Deprecated: always 0."),
@@ -150,6 +157,12 @@ func code(err error) string {
 // Batch records a batch of ops writes to a member.
 func (m *Metrics) Batch(member string, ops int) {
 	m.ops.WithLabelValues(member).Observe(float64(ops))
+}
+
+// Lateness records how long a stamp had been missing when a member's stream
+// delivered its write.
+func (m *Metrics) Lateness(member string, late time.Duration) {
+	m.lateness.WithLabelValues(member).Observe(late.Seconds())
 }
 
 // Rejection records that a member rejected a stamp of this process, because of

@@ -135,7 +135,9 @@ func (e *Engine) wire() {
 	e.feedCfg = feed.Config{
 		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, Home: e.home(), Ring: e.ring, Clock: e.Clock, Leases: e.Leases, Cache: e.cache, InDoubt: e.inDoubt,
 		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, LogBytes: e.Process.cfg.LogBytes, ProgressInterval: e.Process.cfg.ProgressInterval, Logger: e.Process.logger,
-		Holds: e.commit.Holds, OnFence: e.Process.Metrics.Fences.Inc, FinishDecided: e.cross.FinishDecided, Resolver: e.cross.NewResolver,
+		LowestHeld: e.commit.LowestHeld, OnFence: e.Process.Metrics.Fences.Inc,
+		OnMarks:       func(member int, late time.Duration) { e.Process.Metrics.Lateness(e.id.Names[member], late) },
+		FinishDecided: e.cross.FinishDecided, Resolver: e.cross.NewResolver,
 		Period: e.record.State().Period, OnSuperseded: func(next format.TopologyRecord) { e.supersede(&next) },
 		Past: func(rev int64) (*feed.Feed, error) {
 			_, f, err := e.readPast(rev)

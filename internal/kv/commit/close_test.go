@@ -118,7 +118,7 @@ func TestCloseWithoutAResponse(t *testing.T) {
 		require.Equal(t, out.Stamp, unsure)
 		require.True(t, slow.finished())
 		require.ErrorIs(t, slow.err, commit.ErrClosed)
-		require.False(t, p.Holds(2))
+		require.False(t, p.holds(2))
 	})
 }
 
@@ -153,7 +153,7 @@ func TestStop(t *testing.T) {
 		time.Sleep(50 * time.Millisecond)
 		slow := p.laterWithLookup(ctx, kvtest.PutTxn(keys[3], ""))
 		queued := []*pending{p.later(ctx, kvtest.PutTxn(keys[1], "")), p.later(ctx, kvtest.PutTxn(keys[2], ""))}
-		given, err := p.Take(ctx, 1)
+		given, err := p.Take(ctx, 0, 1)
 		require.NoError(t, err)
 		time.Sleep(1100 * time.Millisecond) // One operation is parked, and the queue has stalled.
 		reason := errors.New("the reason")

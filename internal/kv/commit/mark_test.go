@@ -62,7 +62,7 @@ func TestRejectedBatchesAreMarked(t *testing.T) {
 					require.Equal(t, [][]byte{[]byte("a")}, r.Outcome.Keys)
 					require.Equal(t, "old", string(r.Outcome.States[0].KV.Value))
 				}
-				require.False(t, p.Holds(r.Stamp))
+				require.False(t, p.holds(r.Stamp))
 			})
 		})
 	}
@@ -122,7 +122,7 @@ func TestAStampIsHeldUntilItIsMarked(t *testing.T) {
 		})
 		x := p.later(ctx, kvtest.PutTxn("a", "v"))
 		require.False(t, x.finished())
-		require.True(t, p.Holds(2))
+		require.True(t, p.holds(2))
 		closed := make(chan struct{})
 		go func() {
 			p.Close()
@@ -167,9 +167,9 @@ func TestTheMarkDoesNotHoldUpItsCaller(t *testing.T) {
 		cancel()
 		require.True(t, x.finished())
 		require.ErrorIs(t, x.err, context.Canceled)
-		require.True(t, p.Holds(2))
+		require.True(t, p.holds(2))
 		close(release)
 		require.Equal(t, []format.MarkKind{format.MarkPinned}, c.markKinds(2))
-		require.False(t, p.Holds(2))
+		require.False(t, p.holds(2))
 	})
 }

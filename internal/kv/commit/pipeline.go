@@ -83,8 +83,8 @@ type Pipeline struct {
 	reason   error // set before closing is closed
 
 	mu       sync.Mutex
-	held     map[int64]int64 // stamps without an outcome yet, and their epochs
-	unmarked []Stamp         // abandoned stamps that no queue could accept
+	held     map[int64]heldStamp // stamps without an outcome yet
+	unmarked []Stamp             // abandoned stamps that no queue could accept
 }
 
 // New returns a Pipeline and starts a write queue for each member.
@@ -104,7 +104,7 @@ func New(cfg Config) *Pipeline {
 	if cfg.Closed == nil {
 		cfg.Closed = func() int64 { return 0 }
 	}
-	p := &Pipeline{cfg: cfg, closing: make(chan struct{}), held: map[int64]int64{}}
+	p := &Pipeline{cfg: cfg, closing: make(chan struct{}), held: map[int64]heldStamp{}}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	for i, m := range cfg.Members {
 		p.queues = append(p.queues, newWriteQueue(p, i, m))

@@ -177,7 +177,7 @@ func (c *cluster) requireResolved(ps ...*process) {
 			continue
 		}
 		for _, p := range ps {
-			require.False(c.t, p.Holds(k.stamp), "stamp %d is held", k.stamp)
+			require.False(c.t, p.holds(k.stamp), "stamp %d is held", k.stamp)
 		}
 		if len(c.marksOf(k.epoch, k.stamp)) > 0 || c.fenced(k, ps) {
 			continue

@@ -217,7 +217,7 @@ func TestOutOfSpaceAndNoLog(t *testing.T) {
 		_, err := p.try(ctx, kvtest.PutTxn("a", ""))
 		require.ErrorIs(t, err, commit.ErrUnknown)
 		require.ErrorIs(t, err, mergedlog.ErrForgotten)
-		require.False(t, p.Holds(2))
+		require.False(t, p.holds(2))
 		require.Empty(t, c.markKinds(2), "it may have committed: it is not marked elsewhere")
 	})
 }

@@ -2,6 +2,7 @@ package commit
 
 import (
 	"context"
+	"math"
 	"slices"
 )
 
@@ -9,16 +10,16 @@ import (
 // reuse numbers that did not commit in older ones.
 type Stamp struct{ Rev, Epoch int64 }
 
-// Take allocates n consecutive stamps for a request that bypasses the write
-// queues. The caller must pass each of them to Release or Abandon.
-func (p *Pipeline) Take(ctx context.Context, n int) ([]Stamp, error) {
+// Take allocates n consecutive stamps for a request to a member that bypasses
+// the write queues. The caller must pass each of them to Release or Abandon.
+func (p *Pipeline) Take(ctx context.Context, member, n int) ([]Stamp, error) {
 	p.traffic.any.Add(int64(n))
 	first, epoch, err := p.cfg.Clock.Take(ctx, int64(n))
 	if err != nil {
 		p.traffic.any.Add(int64(-n))
 		return nil, err
 	}
-	p.hold(first, epoch, n)
+	p.hold(member, first, epoch, n)
 	p.traffic.maxCross.Raise(first + int64(n) - 1)
 	return stampRange(first, int64(n), epoch), nil
 }
@@ -48,19 +49,31 @@ func (p *Pipeline) Abandon(stamps ...Stamp) {
 // AbandonRange abandons the k unused stamps that start at first.
 func (p *Pipeline) AbandonRange(first, k, epoch int64) { p.abandon(0, stampRange(first, k, epoch)...) }
 
-// Holds reports whether this process has taken a stamp and is about to commit
-// or abandon it.
-func (p *Pipeline) Holds(stamp int64) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	_, ok := p.held[stamp]
-	return ok
+// heldStamp describes a stamp that this process has taken, and is about to
+// commit or abandon.
+type heldStamp struct {
+	epoch  int64
+	member int // where it is bound
 }
 
-func (p *Pipeline) hold(first, epoch int64, n int) {
+// LowestHeld returns the lowest stamp of an epoch, from the given one on, that
+// this process is about to commit on a member, or math.MaxInt64.
+func (p *Pipeline) LowestHeld(member int, epoch, from int64) int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	lowest := int64(math.MaxInt64)
+	for stamp, h := range p.held {
+		if stamp >= from && h == (heldStamp{epoch, member}) {
+			lowest = min(lowest, stamp)
+		}
+	}
+	return lowest
+}
+
+func (p *Pipeline) hold(member int, first, epoch int64, n int) {
 	p.mu.Lock()
 	for i := range n {
-		p.held[first+int64(i)] = epoch
+		p.held[first+int64(i)] = heldStamp{epoch, member}
 	}
 	p.mu.Unlock()
 }
@@ -68,7 +81,7 @@ func (p *Pipeline) hold(first, epoch int64, n int) {
 func (p *Pipeline) release(stamps ...Stamp) {
 	p.mu.Lock()
 	for _, s := range stamps {
-		if p.held[s.Rev] == s.Epoch { // The same number may be held in a newer epoch.
+		if p.held[s.Rev].epoch == s.Epoch { // The same number may be held in a newer epoch.
 			delete(p.held, s.Rev)
 		}
 	}

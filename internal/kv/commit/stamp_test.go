@@ -2,6 +2,7 @@ package commit_test
 
 import (
 	"context"
+	"math"
 	"testing"
 	"time"
 
@@ -20,10 +21,10 @@ import (
 // sendUnqueued allocates a stamp and writes it to a slot clock on member 0,
 // bypassing the queue.
 func (p *process) sendUnqueued(req func(stamp int64) *pb.TxnRequest) (commit.Stamp, error) {
-	taken, err := p.Take(ctx, 1)
+	taken, err := p.Take(ctx, 0, 1)
 	require.NoError(p.c.t, err)
 	s := taken[0]
-	require.True(p.c.t, p.Holds(s.Rev))
+	require.True(p.c.t, p.holds(s.Rev))
 	p.log.Track(0, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: req(s.Rev)})
 	_, err = p.c.members[0].txn(ctx, p, req(s.Rev))
 	return s, err
@@ -50,17 +51,17 @@ func TestUnqueuedStampsAreHeld(t *testing.T) {
 		p := c.start(nil)
 		applied, err := p.sendUnqueued(setClock)
 		require.NoError(t, err)
-		given, err := p.Take(ctx, 1)
+		given, err := p.Take(ctx, 0, 1)
 		require.NoError(t, err)
 		require.Equal(t, []commit.Stamp{{Rev: 2, Epoch: 1}, {Rev: 3, Epoch: 1}}, append([]commit.Stamp{applied}, given...))
-		require.True(t, p.Holds(2))
-		require.True(t, p.Holds(3))
+		require.True(t, p.holds(2))
+		require.True(t, p.holds(3))
 		p.Release(applied)
-		require.False(t, p.Holds(2))
-		require.True(t, p.Holds(3))
+		require.False(t, p.holds(2))
+		require.True(t, p.holds(3))
 		p.Abandon(given...)
 		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(3), "some queue marks it")
-		require.False(t, p.Holds(3))
+		require.False(t, p.holds(3))
 		p.log.Untrack(0, 1, 2)
 		p.stop()
 		c.requireResolved(p)
@@ -73,7 +74,7 @@ func TestTakeFailsWithItsContext(t *testing.T) {
 		open := c.clock.block()
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		_, err := p.Take(short, 1)
+		_, err := p.Take(short, 0, 1)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		open()
 		p.stop()
@@ -157,10 +158,10 @@ func TestStampsAreReusedInANewEpoch(t *testing.T) {
 		releaseOld()
 		<-old.done
 		require.False(t, old.Outcome.Committed)
-		require.True(t, p.Holds(old.Stamp))
+		require.True(t, p.holds(old.Stamp))
 		releaseNew()
 		require.Equal(t, old.Stamp, again.committed(c).Stamp)
-		require.False(t, p.Holds(old.Stamp))
+		require.False(t, p.holds(old.Stamp))
 		p.stop()
 		c.requireResolved(p)
 	})
@@ -198,4 +199,34 @@ func (c *cluster) rebuild() {
 	}
 	c.clock.epoch++
 	c.clock.next = base + 1 // uncommitted stamps are allocated again
+}
+
+// holds reports whether the process has taken a stamp and is about to commit or
+// abandon it.
+func (p *process) holds(stamp int64) bool {
+	for member := range p.c.members {
+		for epoch := range int64(4) {
+			if p.LowestHeld(member, epoch, stamp) == stamp {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// The fencer stays below the stamps that are bound for its member, and only
+// below those.
+func TestLowestHeld(t *testing.T) {
+	bubble(t, 2, func(t *testing.T, c *cluster) {
+		p := c.start(nil)
+		first, err := p.Take(ctx, 1, 2)
+		require.NoError(t, err)
+		second, err := p.Take(ctx, 0, 1)
+		require.NoError(t, err)
+		require.Equal(t, second[0].Rev, p.LowestHeld(0, 1, 1))
+		require.Equal(t, first[1].Rev, p.LowestHeld(1, 1, first[1].Rev))
+		require.Equal(t, int64(math.MaxInt64), p.LowestHeld(1, 2, 1), "in another epoch")
+		p.Abandon(append(first, second...)...)
+		require.Equal(t, int64(math.MaxInt64), p.LowestHeld(1, 1, 1))
+	})
 }

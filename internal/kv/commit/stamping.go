@@ -37,7 +37,7 @@ func (q *writeQueue) stampLoop() {
 // assignStamps gives ops consecutive stamps. If the queue has stalled or closed
 // in the meantime, it requeues ops and abandons the stamps.
 func (q *writeQueue) assignStamps(ops []*Op, first, epoch int64) {
-	q.p.hold(first, epoch, len(ops))
+	q.p.hold(q.index, first, epoch, len(ops))
 	for i, op := range ops {
 		op.stamp, op.epoch = first+int64(i), epoch
 	}

@@ -127,7 +127,7 @@ func TestBatchesAreFull(t *testing.T) {
 func TestMarksAreSentConcurrently(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil)
-		given, err := p.Take(ctx, 1)
+		given, err := p.Take(ctx, 0, 1)
 		require.NoError(t, err)
 		release := c.members[0].hang()
 		p.Abandon(given...)

@@ -41,7 +41,7 @@ func TestQuiet(t *testing.T) {
 		quiet(true, true, true)
 
 		for _, end := range []func(...commit.Stamp){p.Release, p.Abandon} {
-			stamps, err := p.Take(ctx, 2)
+			stamps, err := p.Take(ctx, 0, 2)
 			require.NoError(t, err)
 			quiet(false, false, false)
 			end(stamps...)
@@ -69,7 +69,7 @@ func TestMaxCrossStamp(t *testing.T) {
 		p.later(ctx, kvtest.PutTxn(key, "")).committed(c)
 		require.Zero(t, p.MaxCrossStamp())
 
-		stamps, err := p.Take(ctx, 2)
+		stamps, err := p.Take(ctx, 0, 2)
 		require.NoError(t, err)
 		require.Equal(t, stamps[1].Rev, p.MaxCrossStamp())
 		p.Abandon(stamps...)

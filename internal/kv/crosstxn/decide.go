@@ -19,7 +19,7 @@ import (
 // its own stamp.
 func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*translate.Decided, error) {
 	for {
-		stamps, err := x.runner.cfg.Commit.Take(x.callers.In(x.runner.cfg.Stopper.Context()), len(runs))
+		stamps, err := x.runner.cfg.Commit.Take(x.callers.In(x.runner.cfg.Stopper.Context()), x.primary(), len(runs))
 		if err != nil {
 			return nil, err
 		}

@@ -319,7 +319,7 @@ type stamps struct {
 	out  map[int64]string
 }
 
-func (s *stamps) Take(ctx context.Context, n int) (taken []commit.Stamp, err error) {
+func (s *stamps) Take(ctx context.Context, _, n int) (taken []commit.Stamp, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for range n {

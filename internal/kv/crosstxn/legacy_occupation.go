@@ -30,7 +30,7 @@ import (
 // longer occupied. It asks for a stamp first: a living occupier then releases
 // the members and the clock, and a dead one loses the clock.
 func (x *twoPhaseTxn) awaitOccupation(ctx context.Context, f *feed.Feed, held *lockConflictError) error {
-	stamps, err := x.runner.cfg.Commit.Take(ctx, 1)
+	stamps, err := x.runner.cfg.Commit.Take(ctx, held.member, 1)
 	if err != nil {
 		return err
 	}

@@ -149,7 +149,7 @@ func (r *Runner) tryBreakLocks(ctx context.Context, m *member.Member, h format.H
 		return err == nil && resp.Succeeded, err
 	}
 	slots := st.slots[:min(len(st.slots), translate.MaxCompares(r.cfg.MaxTxnOps)-1)]
-	taken, err := r.cfg.Commit.Take(ctx, 1)
+	taken, err := r.cfg.Commit.Take(ctx, m.Index, 1)
 	if err != nil {
 		return false, err
 	}

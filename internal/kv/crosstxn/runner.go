@@ -70,7 +70,7 @@ type Clock interface {
 // in-doubt decisions; see internal/kv/commit. Each stamp from Take must be
 // passed exactly once to Release or Abandon.
 type Stamps interface {
-	Take(ctx context.Context, n int) ([]commit.Stamp, error)
+	Take(ctx context.Context, member, n int) ([]commit.Stamp, error)
 	Release(stamps ...commit.Stamp)
 	Abandon(stamps ...commit.Stamp)
 	Resolve(member int, s commit.Stamp, err error) (mergedlog.Outcome, error)

@@ -102,15 +102,15 @@ func TestFastGetSkipsSlotOfExistingKey(t *testing.T) {
 	})
 }
 
-// A get never returns an uncommitted revision, which could be allocated again
-// after a crash. It proves the hold only once, however long it waits.
+// A get never returns a revision that no member has recorded, which could be
+// allocated again after a crash. It proves the hold only once.
 func TestFastGetReturnsCommittedRevision(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		w.acquireClock()
-		var proofs atomic.Int32
+		var fenceReads atomic.Int32
 		proof := func(req proto.Message) {
 			if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == format.KeyFence {
-				proofs.Add(1)
+				fenceReads.Add(1)
 			}
 		}
 		thaw := w.Gates[0].Freeze(func(req proto.Message) bool {
@@ -122,12 +122,13 @@ func TestFastGetReturnsCommittedRevision(t *testing.T) {
 			return do()
 		})
 		slow := w.startPut(w.Key(0, 1), "slow")
-		asked := w.startRange(get(w.Key(1, 0)))
-		time.Sleep(140 * time.Millisecond) // outlasts the fast get's wait
-		require.Empty(t, asked)
-		require.Zero(t, proofs.Load())
+		rev := (<-w.startRange(get(w.Key(1, 0)))).Header.Revision
+		f := w.Feeds.Now()
+		require.Less(t, f.Log.Highest(), rev)
+		require.Equal(t, rev, f.Log.Position(1).Fence, "the key's member has recorded it")
+		require.Equal(t, int32(1), fenceReads.Load(), "only the fencer's")
 		thaw()
-		require.Equal(t, slow(), (<-asked).Header.Revision)
+		require.Equal(t, slow(), rev)
 	})
 }
 

@@ -105,7 +105,9 @@ func (ns readSet) wait(ctx context.Context, f *feed.Feed, rev, epoch int64) erro
 	if ns.closed(f) >= rev {
 		return nil
 	}
-	f.Fencer.Await(epoch, rev)
+	for _, n := range ns { // Let all members work on their gaps at once.
+		f.Fencer.Await(epoch, rev, n.members)
+	}
 	for _, n := range ns {
 		if err := f.Log.WaitClosedFor(ctx, n.members, n.keys.Key, n.keys.End, rev); err != nil {
 			return err
@@ -133,7 +135,7 @@ func (r *Reader) await(ctx context.Context, f *feed.Feed, ns readSet, rev, epoch
 	if len(ns) > 0 || f.Log.Closed() >= rev {
 		return ns.wait(ctx, f, rev, epoch)
 	}
-	f.Fencer.Await(epoch, rev)
+	f.Fencer.Await(epoch, rev, nil)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	some := make(chan error, len(r.cfg.Members))

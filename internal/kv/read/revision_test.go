@@ -193,7 +193,7 @@ func TestOvertakenReadWaitsForItsMembers(t *testing.T) {
 	})
 }
 
-// After a delay, a get proceeds with only the key's member. It still waits for
+// A get proceeds with only the key's member. It still waits for
 // the clock, whose revision makes it linearizable.
 func TestUnavailableMemberDoesNotBlockOtherReads(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
@@ -209,7 +209,7 @@ func TestUnavailableMemberDoesNotBlockOtherReads(t *testing.T) {
 		began := time.Now()
 		got := <-done
 		require.Equal(t, []string{"v"}, got.values(t))
-		require.GreaterOrEqual(t, time.Since(began), 250*time.Millisecond)
+		require.Less(t, time.Since(began), 10*time.Millisecond)
 		require.Less(t, w.Feeds.Closed(), got.Header.Revision, "it did not wait for the other member")
 		thaw()
 		put()

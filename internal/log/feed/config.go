@@ -42,9 +42,12 @@ type Config struct {
 	// Stopper with the cause clock.ErrSuperseded.
 	OnSuperseded func(next format.TopologyRecord)
 
-	// Holds reports whether this process holds a stamp, which it will soon
-	// commit or abandon.
-	Holds func(stamp int64) bool
+	// LowestHeld returns the lowest stamp of an epoch, from the given one on, that
+	// this process is about to commit on a member, or math.MaxInt64.
+	LowestHeld func(member int, epoch, from int64) int64
+	// OnMarks is called when a member's stream delivers marks, with the time for
+	// which the oldest stamp had been missing.
+	OnMarks func(member int, late time.Duration)
 	// OnFence is called for each fence raised for a gap.
 	OnFence func()
 	// FinishDecided applies the cross-member transactions decided up to now,

@@ -2,188 +2,190 @@ package feed
 
 import (
 	"context"
-	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
 	// unwantedDelay is added to the grace period for a gap that nothing in this
-	// process waits for, so that another process can close it.
+	// process waits for. The fencer closes such a gap only to bound memory.
 	unwantedDelay = time.Second
-	// probeAfter is how long W may block a caller before the fencer probes for
-	// an unavailable member.
-	probeAfter = 50 * time.Millisecond
-	// minMemberTimeout and maxMemberTimeout bound the time after which a silent
-	// member counts as unavailable. It grows when requests and commits are
-	// slow.
-	minMemberTimeout = 250 * time.Millisecond
-	maxMemberTimeout = time.Second
+	// maxRecheck limits the interval at which the fencer looks again at an
+	// overdue gap that it has left alone.
+	maxRecheck = 50 * time.Millisecond
+	// unevenFor is how long Uneven outlasts its cause, because the watch hub
+	// visits every watcher when the result changes.
+	unevenFor = time.Second
 )
 
 // fencerLog is the part of mergedlog.Log that the fencer uses.
 type fencerLog interface {
-	Gap() (missing, known int64, blocked bool)
 	Closed() int64
+	Highest() int64
+	Blocked() bool
+	Began(member int) int64
 	MissingOn(member int) int64
-	FencedUpTo() int64
-	FencedMarks() uint64
+	Position(member int) mergedlog.MemberState
+	WaitReached(ctx context.Context, member int, rev int64) error
 }
 
-// fencerMember is the fencer's access to one member. Its functions may be
-// called concurrently.
-type fencerMember struct {
-	// Read reads the member's fence linearizably.
-	Read func(ctx context.Context) (member.Fence, error)
-	// Raise raises the fence to rev, unless it is higher or in another epoch.
-	// It reports the resulting fence to the log and returns it.
-	Raise func(ctx context.Context, epoch, rev int64) (member.Fence, error)
-	// WaitReached waits until the member's stream reaches a member revision.
-	// Position returns the stream's current one.
-	WaitReached func(ctx context.Context, rev int64) error
-	Position    func() int64
+// fencerHost is what the fencer needs from its process. Only the methods that
+// take a context may block.
+type fencerHost interface {
+	// epoch returns the clock's epoch, and syncEpoch refreshes it.
+	epoch() int64
+	syncEpoch(ctx context.Context)
+	// lowestHeld returns the lowest stamp, from the given one on, that this
+	// process is about to commit on a member, or math.MaxInt64.
+	lowestHeld(member int, epoch, from int64) int64
+	// wanted reports whether a caller or watcher needs a member to close the
+	// missing stamp.
+	wanted(member int, missing int64) bool
+	// readFence reads a member's fence linearizably. raiseFence raises it to
+	// rev, unless it is higher or in another epoch.
+	readFence(ctx context.Context, member int) (member.Fence, error)
+	raiseFence(ctx context.Context, member int, epoch, rev int64) (member.Fence, error)
+	// becameUneven is called when Uneven becomes true.
+	becameUneven()
 }
 
-// fencerConfig configures a gapFencer. Only Sync and the members' functions may
-// block.
-type fencerConfig struct {
-	Log     fencerLog
-	Members []fencerMember
-	// Epoch returns the clock's epoch, and Sync refreshes it.
-	Epoch func() int64
-	Sync  func(ctx context.Context)
-	// Holds reports whether this process holds a stamp, which it will soon
-	// commit or abandon.
-	Holds func(stamp int64) bool
-	// Wanted reports whether a caller or watcher in this process waits for
-	// something above W.
-	Wanted func() bool
-	// OnRaise is called for each raised fence, OnStuck when W becomes stuck,
-	// and OnError for each failed request. All may be nil.
-	OnRaise func()
-	OnStuck func()
-	OnError func(member int, err error)
-}
-
-// gapFencer closes gaps by raising the fence on every member. The fence is
-// ordered in each member's log, so a missing write either appears before it or
-// never commits. A fence is therefore always safe. But an early one rejects a
-// write that was only slow, and each costs a raft proposal on every member. So
-// the fencer follows these rules:
+// gapFencer closes gaps, on each member separately. A missing stamp that was
+// bound for a member arrives within that member's grace period. After that, the
+// fencer raises that member's fence, which closes the stamp for its keys however
+// slow or unavailable the other members are. W moves once the stamp has a mark
+// or every member has such a fence.
 //
-//   - It fences only stamps that it has known of for a grace period, which
-//     adapts to commit latency (see grace).
-//   - It first waits for a random time, so that usually only one process raises
-//     the fence (see jitter).
-//   - It reads the fences linearizably and lets the streams catch up before
-//     raising. A gap that disappears by then was only this process's own lag.
-//   - If no caller or watcher in this process waits for the gap, it gives other
-//     processes more time, and then raises only to bound memory.
+// The fence is ordered in the member's log, so a missing write either appears
+// before it or never commits. A fence is therefore always safe, and all that
+// the fencer decides is when. An early fence rejects a write that was only
+// slow, and each costs the member a raft proposal.
 //
 // Its methods are safe for concurrent use. Run is called once.
 type gapFencer struct {
-	cfg   fencerConfig
+	log   fencerLog
+	host  fencerHost
+	least time.Duration // lower bound of the grace periods
 	woken chan struct{}
-	grace grace
 
-	mu      sync.Mutex
-	awaited reading // highest clock reading that a caller waits for
-	stuck   bool
+	raisers     []*raiser // by member
+	uneven      atomic.Bool
+	unevenUntil time.Time // only Run uses it
 
-	// Only the Run goroutine uses the remaining fields.
-	epoch         int64 // epoch of known
-	known         []sighting
-	missing       int64            // gap at the last check; 0 if none, or if parts block W
-	closed        int64            // W at the last check
-	since         time.Time        // when W was first seen blocked there
-	awaits        bool             // a caller waits for a clock reading above W
-	blocked       bool             // an event or a caller waits in the log
-	busy          chan outcome     // result of the running attempt, or nil
-	cooldownUntil time.Time        // no attempt starts before this time
-	probed        chan probeResult // result of the running probe, or nil
-
-	suspected bool // the last probe found a member unavailable
-	degraded  degradedState
-	jitter    jitter
+	mu sync.Mutex
+	// epoch is that of sighted and awaited. A rebuilt clock may be lower than
+	// an earlier reading, and a fence there would close revisions that are not
+	// allocated yet.
+	epoch   int64
+	sighted sightings
+	awaited []int64 // by member, the highest stamp that a caller has waited for
+	graces  []grace // by member
 }
 
-// reading is a clock reading. It is valid only in its epoch: a rebuilt clock
-// may be lower, and a fence at the old reading would close revisions that are
-// not allocated yet.
-type reading struct{ epoch, rev int64 }
-
-// sighting records that the stamps up to rev were allocated by time t.
-type sighting struct {
-	t   time.Time
-	rev int64
-}
-
-// newFencer returns a fencer that is idle until Run.
-func newFencer(cfg fencerConfig) *gapFencer {
-	f := &gapFencer{cfg: cfg, woken: make(chan struct{}, 1), jitter: jitter{limit: minJitter}, degraded: newDegradedState(len(cfg.Members))}
-	f.grace.set(MinGrace)
+// newFencer returns a fencer that raises no fence until Run.
+func newFencer(log fencerLog, host fencerHost, members int, least time.Duration) *gapFencer {
+	f := &gapFencer{
+		log:     log,
+		host:    host,
+		least:   least,
+		woken:   make(chan struct{}, 1),
+		awaited: make([]int64, members),
+		graces:  make([]grace, members),
+	}
+	for i := range members {
+		f.raisers = append(f.raisers, &raiser{f: f, member: i, jitter: minJitter})
+	}
 	return f
 }
 
 // Kick makes the fencer check for gaps. It never blocks.
 func (f *gapFencer) Kick() { syncutil.Wake(f.woken) }
 
-// Await records that a caller waits for rev, a clock reading in epoch.
-func (f *gapFencer) Await(epoch, rev int64) {
+// Await records that a caller waits for rev, a clock reading in epoch, to close
+// on some members. nil stands for all members.
+func (f *gapFencer) Await(epoch, rev int64, members []int) {
 	f.mu.Lock()
-	if epoch > f.awaited.epoch || epoch == f.awaited.epoch && rev > f.awaited.rev {
-		f.awaited = reading{epoch, rev}
+	if f.sightLocked(time.Now(), epoch, rev) {
+		for _, i := range members {
+			f.awaited[i] = max(f.awaited[i], rev)
+		}
+		for i := 0; members == nil && i < len(f.awaited); i++ {
+			f.awaited[i] = max(f.awaited[i], rev)
+		}
 	}
 	f.mu.Unlock()
 	f.Kick()
 }
 
-// awaitedIn returns the highest clock reading in epoch that a caller waits for,
-// or 0.
-func (f *gapFencer) awaitedIn(epoch int64) int64 {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.awaited.epoch != epoch {
-		return 0
+// sightLocked records that the stamps up to rev are allocated in an epoch. It
+// returns false if that epoch has ended.
+func (f *gapFencer) sightLocked(now time.Time, epoch, rev int64) bool {
+	if epoch > f.epoch {
+		f.epoch, f.sighted = epoch, nil
+		clear(f.awaited)
 	}
-	return f.awaited.rev
+	if epoch == f.epoch {
+		f.sighted.add(now, rev)
+	}
+	return epoch == f.epoch
 }
 
-// Grace returns how long a stamp may be missing before it is fenced off.
-func (f *gapFencer) Grace() time.Duration { return f.grace.current() }
+// arrived adapts a member's grace period to marks that its stream has just
+// delivered, and returns the lateness of the oldest. A stamp that a fence has
+// rejected counts double, so that the writer's next attempt gets through.
+func (f *gapFencer) arrived(member int, marks mergedlog.Marks) time.Duration {
+	epoch, highest := f.host.epoch(), f.log.Highest()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	now := time.Now()
+	f.sightLocked(now, epoch, highest)
+	late, _ := f.sighted.age(now, marks.Lowest)
+	fenced, _ := f.sighted.age(now, marks.LowestFenced)
+	f.graces[member].observe(now, max(late, 2*fenced))
+	return late
+}
+
+// MinGrace is the least time that a writer gets for a transaction. Most take
+// less.
+const MinGrace = 20 * time.Millisecond
+
+// Grace returns how long a live writer may take to commit on any member.
+func (f *gapFencer) Grace() time.Duration {
+	longest := MinGrace
+	for i := range f.raisers {
+		longest = max(longest, f.graceOf(i))
+	}
+	return longest
+}
+
+func (f *gapFencer) graceOf(member int) time.Duration {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.graces[member].period(time.Now(), f.least)
+}
+
+// Uneven reports whether W is overdue for a member whose own closed revision is
+// ahead of it, or was so recently.
+func (f *gapFencer) Uneven() bool { return f.uneven.Load() }
 
 // Run closes gaps until ctx is done.
 func (f *gapFencer) Run(ctx context.Context) {
-	again := time.NewTimer(unwantedDelay)
-	again.Stop()
+	var raising sync.WaitGroup
+	defer raising.Wait()
+	again := time.NewTimer(0)
 	defer again.Stop()
 	for {
 		select {
 		case <-f.woken:
 		case <-again.C:
-		case o := <-f.busy:
-			f.busy = nil
-			f.noteAttempt(time.Now(), o)
-		case p := <-f.probed:
-			f.probed = nil
-			f.noteProbe(p)
-		case i := <-f.degraded.done:
-			f.degraded.busy[i] = false
 		case <-ctx.Done():
-			if f.busy != nil {
-				<-f.busy
-			}
-			if f.probed != nil {
-				<-f.probed
-			}
-			f.degraded.running.Wait()
 			return
 		}
-		now := time.Now()
-		if wait := soonest(f.check(ctx, now), f.probe(ctx, now), f.closeDegraded(ctx, now)); wait > 0 {
+		if wait := f.check(ctx, &raising); wait > 0 {
 			again.Reset(wait)
 		} else {
 			again.Stop()
@@ -191,148 +193,72 @@ func (f *gapFencer) Run(ctx context.Context) {
 	}
 }
 
-// check records the allocated stamps, adapts the grace period, and starts an
-// attempt on an overdue gap. It returns the delay until the next check, or 0 if
-// only an event calls for one. With many processes there is always some gap, so
-// it avoids needless checks.
-func (f *gapFencer) check(ctx context.Context, now time.Time) time.Duration {
-	f.grace.adapt(now, f.cfg.Log.FencedMarks())
-	if epoch := f.cfg.Epoch(); epoch != f.epoch {
-		f.epoch, f.known, f.missing = epoch, nil, 0
-	}
-	awaited := f.awaitedIn(f.epoch)
-	missing, known, blocked := f.cfg.Log.Gap()
-	known = max(known, awaited)
-	f.noteCommitted(now, missing)
-	if missing > known {
-		f.known, f.since, f.awaits, f.blocked = f.known[:0], time.Time{}, false, false
-		f.setStuck(false)
-		return 0
-	}
-	f.noteMoved(now)
-	f.noteKnown(now, known)
-	f.awaits, f.blocked = awaited > f.closed, blocked
-	if missing == 0 { // this case is for the Resolver
-		return 0
-	}
-	f.missing = missing
-	switch {
-	case f.busy != nil:
-		return 0 // Run checks again when the attempt ends
-	case f.cfg.Holds(missing): // This process will soon commit or abandon the stamp.
-		return 0
-	case now.Before(f.cooldownUntil):
-		return f.cooldownUntil.Sub(now)
-	}
-	overdue, wait := f.due(now, missing, awaited >= missing, blocked)
-	if overdue.rev > 0 {
-		f.resolve(ctx, gap{f.epoch, missing, overdue.rev}, overdue.t.Add(f.Grace()))
-	}
-	return wait
+// gap describes a missing stamp as one member sees it.
+type gap struct {
+	epoch      int64
+	age, grace time.Duration
+	overdue    int64 // highest stamp that has been known for the grace period
+	awaited    bool  // a caller has waited for the stamp on that member
 }
 
-// noteKnown records that the stamps up to known were allocated. It merges
-// sightings that are older than every timeout.
-func (f *gapFencer) noteKnown(now time.Time, known int64) {
-	old := 0
-	for old+1 < len(f.known) && now.Sub(f.known[old+1].t) > maxGrace+unwantedDelay {
-		old++
-	}
-	f.known = slices.Delete(f.known, 0, old)
-	if n := len(f.known); n == 0 || f.known[n-1].rev < known {
-		f.known = append(f.known, sighting{now, known})
-	}
-}
-
-// noteMoved clears the stuck state once W has moved.
-func (f *gapFencer) noteMoved(now time.Time) {
-	if closed := f.cfg.Log.Closed(); closed != f.closed || f.since.IsZero() {
-		f.closed, f.since = closed, now
-		f.setStuck(false)
-	}
-}
-
-// noteCommitted reports to the grace period how long the previous gap lasted,
-// unless a fence may have closed it or an outage prolonged it.
-func (f *gapFencer) noteCommitted(now time.Time, missing int64) {
-	if f.missing == 0 || missing == f.missing {
-		return
-	}
-	if f.cfg.Log.FencedUpTo() < f.missing && !f.Stuck() {
-		for _, s := range f.known {
-			if s.rev >= f.missing {
-				f.grace.committed(s.t, now)
-				break
-			}
-		}
-	}
-	f.missing = 0
-	n := 0
-	for n < len(f.known) && f.known[n].rev < missing {
-		n++
-	}
-	f.known = append(f.known[:0], f.known[n:]...)
-}
-
-// due returns the latest sighting that will be older than the grace period once
-// an attempt has read the fences. It returns none if the missing stamp is newer
-// than that or nothing waits for it. wait, if not 0, is when to check again.
-func (f *gapFencer) due(now time.Time, missing int64, awaited, blocked bool) (overdue sighting, wait time.Duration) {
-	if !awaited && !blocked {
-		return overdue, 0
-	}
-	late := f.Grace() - min(f.Grace()/2, f.jitter.roundTrip)
-	if wait := f.overdueIn(now, missing, late); wait > 0 {
-		return overdue, wait
-	}
-	if !awaited && !f.cfg.Wanted() {
-		late += unwantedDelay
-		if f.overdueIn(now, missing, late) > 0 {
-			return overdue, recheckInterval
-		}
-	}
-	for _, s := range f.known {
-		if now.Sub(s.t) < late {
-			break
-		}
-		overdue = s
-	}
-	return overdue, 0
-}
-
-// recheckInterval is how often the fencer checks whether a gap has become
-// wanted.
-const recheckInterval = 50 * time.Millisecond
-
-// overdueIn returns the time until the missing stamp has been known for late.
-func (f *gapFencer) overdueIn(now time.Time, missing int64, late time.Duration) time.Duration {
-	for _, s := range f.known {
-		if s.rev >= missing {
-			return max(late-now.Sub(s.t), 0)
-		}
-	}
-	return late
-}
-
-// wanted reports whether a caller or watcher in this process waits for
-// something above W.
-func (f *gapFencer) wanted() bool { return f.awaits || f.blocked && f.cfg.Wanted() }
-
-// setStuck records whether W is stuck.
-func (f *gapFencer) setStuck(stuck bool) {
-	f.mu.Lock()
-	found := stuck && !f.stuck
-	f.stuck = stuck
-	f.mu.Unlock()
-	if found && f.cfg.OnStuck != nil {
-		f.cfg.OnStuck()
-	}
-}
-
-// Stuck reports whether W is blocked by a member that is unavailable or out of
-// space.
-func (f *gapFencer) Stuck() bool {
+// gapAt describes a stamp that is missing on a member. ok is false if the stamp
+// is not known to be allocated.
+func (f *gapFencer) gapAt(member int, stamp int64) (g gap, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.stuck
+	now := time.Now()
+	if g.age, ok = f.sighted.age(now, stamp); ok {
+		g.epoch, g.grace, g.awaited = f.epoch, f.graces[member].period(now, f.least), f.awaited[member] >= stamp
+		g.overdue = f.sighted.knownBy(now.Add(-g.grace))
+	}
+	return g, ok
+}
+
+// check starts the raisers of members that have an overdue gap. It returns the
+// delay until the next check, or 0 if only an event calls for one.
+func (f *gapFencer) check(ctx context.Context, raising *sync.WaitGroup) (wait time.Duration) {
+	epoch, highest, closed := f.host.epoch(), f.log.Highest(), f.log.Closed()
+	f.mu.Lock()
+	f.sightLocked(time.Now(), epoch, highest)
+	f.mu.Unlock()
+	ahead := false
+	for i, r := range f.raisers {
+		// No member's gap is older than that of W. With many processes there is
+		// always a young one, and the check ends here without locking the log.
+		g, ok := f.gapAt(i, closed+1)
+		if !ok {
+			break
+		}
+		if g.age < g.grace {
+			wait = soonest(wait, g.grace-g.age)
+			continue
+		}
+		if f.log.Began(i) == 0 { // Open fences the member when it joins.
+			continue
+		}
+		missing := f.log.MissingOn(i)
+		ahead = ahead || missing > closed+1 && f.log.Closed() == closed
+		wait = soonest(wait, r.check(ctx, raising, missing))
+	}
+	return soonest(wait, f.noteUneven(ahead))
+}
+
+// noteUneven updates Uneven, and returns the time until it may end, or 0.
+func (f *gapFencer) noteUneven(ahead bool) time.Duration {
+	if ahead {
+		f.unevenUntil = time.Now().Add(unevenFor)
+	}
+	left := max(time.Until(f.unevenUntil), 0)
+	if was := f.uneven.Swap(left > 0); left > 0 && !was {
+		f.host.becameUneven()
+	}
+	return left
+}
+
+// soonest returns the shorter of two delays, of which 0 means never.
+func soonest(a, b time.Duration) time.Duration {
+	if a == 0 || b == 0 {
+		return a + b
+	}
+	return min(a, b)
 }

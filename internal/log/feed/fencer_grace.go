@@ -1,65 +1,80 @@
 package feed
 
 import (
-	"sync/atomic"
+	"math"
+	"sort"
 	"time"
 )
 
 const (
-	// MinGrace is the grace period in quiet times. Most commits take less.
-	MinGrace = 20 * time.Millisecond
-	// maxGrace limits the grace period.
-	maxGrace = 2 * time.Second
-	// quietPeriod is how long the grace period must have been ample before it
-	// is halved.
-	quietPeriod = time.Second
+	// leastGrace and maxGrace bound a member's grace period.
+	leastGrace = 3 * time.Millisecond
+	maxGrace   = 2 * time.Second
+	// minHalfLife lets a quick member's peak last from one write to the next.
+	minHalfLife = 100 * time.Millisecond
 )
 
-// grace is how long a stamp may be missing before it is fenced off. It doubles
-// when a write used most of it or was rejected by a fence, and halves after
-// each quiet period. Only current may be called outside the fencer's goroutine.
+// grace is one member's grace period: the time after which a stamp that was
+// bound for that member would have arrived. It is a quarter above the peak
+// lateness of the member's marks. The peak decays, and a high one more slowly,
+// so that it lasts through a few commits of a slow member.
 type grace struct {
-	published atomic.Int64
-
-	doubledAt  time.Time
-	quietSince time.Time
-	rejected   uint64 // stamps that fences had rejected at the last call of adapt
+	peak time.Duration
+	at   time.Time // when peak was set
 }
 
-func (g *grace) current() time.Duration { return time.Duration(g.published.Load()) }
-
-func (g *grace) set(d time.Duration) { g.published.Store(int64(min(max(d, MinGrace), maxGrace))) }
-
-// double doubles the grace period because of a write that was pending from
-// since until now. Writes that were pending together count once.
-func (g *grace) double(since, now time.Time) {
-	if !since.Before(g.doubledAt) {
-		g.set(2 * g.current())
-		g.doubledAt = now
-	}
-	g.quietSince = now
+// observe records a mark that arrived late after its stamp was sighted.
+func (g *grace) observe(now time.Time, late time.Duration) {
+	g.peak, g.at = max(g.decayed(now), min(late, maxGrace)), now
 }
 
-// committed records the commit of a stamp that was missing since the given
-// time.
-func (g *grace) committed(since, now time.Time) {
-	switch took := now.Sub(since); {
-	case took > g.current()*2/3:
-		g.double(since, now)
-	case took > g.current()/3: // Half the grace period would not be ample.
-		g.quietSince = now
-	}
+func (g *grace) decayed(now time.Time) time.Duration {
+	halfLife := max(4*g.peak, minHalfLife)
+	return time.Duration(float64(g.peak) * math.Exp2(-float64(now.Sub(g.at))/float64(halfLife)))
 }
 
-// adapt takes the number of stamps that the fences of all processes have
-// rejected so far.
-func (g *grace) adapt(now time.Time, rejected uint64) {
-	if rejected != g.rejected {
-		g.rejected = rejected
-		g.double(now.Add(-g.current()), now)
+// period returns the grace period. least is its lower bound.
+func (g *grace) period(now time.Time, least time.Duration) time.Duration {
+	return min(max(g.decayed(now)*5/4, least), maxGrace)
+}
+
+// sightings records when the stamps of one epoch were first known to be
+// allocated. Both fields ascend.
+type sightings []sighting
+
+// sighting records that the stamps up to rev were allocated by a time.
+type sighting struct {
+	at  time.Time
+	rev int64
+}
+
+// add records that the stamps up to rev are allocated. It merges the sightings
+// that are older than every timeout.
+func (ss *sightings) add(now time.Time, rev int64) {
+	s := *ss
+	if n := len(s); n > 0 && s[n-1].rev >= rev {
+		return
 	}
-	for g.current() > MinGrace && now.Sub(g.quietSince) >= quietPeriod {
-		g.set(g.current() / 2)
-		g.quietSince = g.quietSince.Add(quietPeriod)
+	for len(s) > 1 && now.Sub(s[1].at) > maxGrace+unwantedDelay {
+		s = s[1:]
 	}
+	*ss = append(s, sighting{now, rev})
+}
+
+// age returns how long a stamp has been known. ok is false if it is not known.
+func (ss sightings) age(now time.Time, stamp int64) (age time.Duration, ok bool) {
+	i := sort.Search(len(ss), func(i int) bool { return ss[i].rev >= stamp })
+	if i == len(ss) {
+		return 0, false
+	}
+	return now.Sub(ss[i].at), true
+}
+
+// knownBy returns the highest stamp that was known at a time, or 0.
+func (ss sightings) knownBy(t time.Time) int64 {
+	i := sort.Search(len(ss), func(i int) bool { return ss[i].at.After(t) })
+	if i == 0 {
+		return 0
+	}
+	return ss[i-1].rev
 }

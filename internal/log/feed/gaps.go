@@ -6,37 +6,52 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// manyWaiting is the number of events above W at which the fencer stops
+// manyWaiting is the number of events behind a gap at which the fencer stops
 // checking them and assumes that a watcher wants one.
 const manyWaiting = 1024
 
-// newFeedFencer returns the fencer for f's log.
-func newFeedFencer(f *Feed) *gapFencer {
-	cfg := fencerConfig{
-		Log: f.Log, Epoch: f.cfg.Clock.Epoch, Holds: func(stamp int64) bool { return f.cfg.Holds(stamp) },
-		Sync: func(ctx context.Context) { _, _ = f.cfg.Clock.Sync(ctx) },
-		Wanted: func() bool {
-			callers, evs := f.Log.Waiting(manyWaiting)
-			return callers || len(evs) == manyWaiting || f.hub.Wants(evs)
-		},
-		OnRaise: f.cfg.OnFence, OnStuck: func() { f.hub.Wake() },
-		OnError: func(i int, err error) {
-			f.cfg.Logger.Debug("failed to read or raise a member's fence", zap.String("member", f.cfg.Members[i].Name), zap.Error(err))
-		},
+// onMarks reports the marks of a member's stream to the fencer.
+func (f *Feed) onMarks(member int, marks mergedlog.Marks) {
+	f.cfg.OnMarks(member, f.Fencer.arrived(member, marks))
+}
+
+// The following methods implement fencerHost.
+
+func (f *Feed) epoch() int64 { return f.cfg.Clock.Epoch() }
+
+func (f *Feed) syncEpoch(ctx context.Context) { _, _ = f.cfg.Clock.Sync(ctx) }
+
+func (f *Feed) lowestHeld(member int, epoch, from int64) int64 {
+	return f.cfg.LowestHeld(member, epoch, from)
+}
+
+func (f *Feed) wanted(member int, missing int64) bool {
+	sure, evs := f.Log.Waiting(member, missing, manyWaiting)
+	return sure || len(evs) > 0 && f.hub.Wants(evs)
+}
+
+func (f *Feed) becameUneven() { f.hub.Wake() }
+
+func (f *Feed) readFence(ctx context.Context, i int) (member.Fence, error) {
+	fence, err := f.cfg.Members[i].ReadFence(ctx)
+	if err != nil {
+		f.cfg.Logger.Debug("failed to read a member's fence", zap.Error(err))
 	}
-	for _, m := range f.cfg.Members {
-		cfg.Members = append(cfg.Members, fencerMember{
-			Read: m.ReadFence,
-			Raise: func(ctx context.Context, epoch, rev int64) (member.Fence, error) {
-				return f.RaiseFence(ctx, m, epoch, rev)
-			},
-			WaitReached: func(ctx context.Context, rev int64) error { return f.Log.WaitReached(ctx, m.Index, rev) },
-			Position:    func() int64 { return f.Log.Position(m.Index).Rev },
-		})
+	return fence, err
+}
+
+func (f *Feed) raiseFence(ctx context.Context, i int, epoch, rev int64) (member.Fence, error) {
+	fence, err := f.RaiseFence(ctx, f.cfg.Members[i], epoch, rev)
+	switch {
+	case err != nil:
+		f.cfg.Logger.Debug("failed to raise a member's fence", zap.String("member", f.cfg.Members[i].Name), zap.Error(err))
+	case fence.Raised:
+		f.cfg.OnFence()
 	}
-	return newFencer(cfg)
+	return fence, err
 }
 
 // RaiseFence raises a member's fence to rev in an epoch, and reports the

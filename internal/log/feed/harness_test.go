@@ -3,6 +3,7 @@ package feed
 import (
 	"bytes"
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"testing"
@@ -54,13 +55,15 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 	w.cfg = &Config{
 		Stopper: stopper, Ring: r, Cache: member.NewStateCache(100), InDoubt: mergedlog.NewInDoubtWrites(len(r.Names()), r.Slot),
 		MaxTxnOps: 128, Timeout: time.Second, Logger: zap.NewNop(),
-		Holds: func(int64) bool { return false }, OnFence: func() {},
+		LowestHeld:    func(int, int64, int64) int64 { return math.MaxInt64 },
+		OnMarks:       func(int, time.Duration) {},
+		OnFence:       func() {},
 		FinishDecided: func(context.Context, *Feed, int64) error { return w.step("finish decided") },
 		Resolver:      func(*Feed) Resolver { return idleResolver{} },
 	}
 	w.cfg.Feeds = NewCurrent(stopper, Identity{Epoch: func() int64 { return w.cfg.Clock.Epoch() }})
 	clocks := clock.Config{Coordinator: etcdfake.New(100).Client(nil), ClusterID: 7, CoordinatorID: 100, Highest: w.cfg.Feeds.Highest}
-	leases := lease.Config{MaxTxnOps: 128, Logger: zap.NewNop(), Watch: func() clientv3.Watcher { return nil }}
+	leases := lease.Config{MaxTxnOps: 128, Logger: zap.NewNop()}
 	for i, name := range r.Names() {
 		s := etcdfake.New(uint64(i + 1))
 		st := &streams{member: s.WatchServer(), broken: make(chan struct{}), opened: func() { _ = w.step("stream " + name) }}

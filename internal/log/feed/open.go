@@ -29,10 +29,10 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	}
 	f.Log = mergedlog.New(mergedlog.Config{
 		Members: len(cfg.Members), Numbers: numbers, SlotOf: cfg.Ring.Slot, OneSlot: cfg.Ring.OneSlot,
-		MaxBytes: cfg.LogBytes, InDoubt: cfg.InDoubt, OnRecord: f.onRecord, OnEvents: f.refreshCache,
+		MaxBytes: cfg.LogBytes, InDoubt: cfg.InDoubt, OnRecord: f.onRecord, OnEvents: f.refreshCache, OnMarks: f.onMarks,
 	})
 	cfg.Feeds.follow(f.Log)
-	f.Fencer = newFeedFencer(f)
+	f.Fencer = newFencer(f.Log, f, len(cfg.Members), leastGrace)
 	f.locks = cfg.Resolver(f)
 	f.history = history.New(f.historyConfig())
 	for _, m := range cfg.Members {

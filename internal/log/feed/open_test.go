@@ -278,7 +278,7 @@ func TestOpenWithFullMember(t *testing.T) {
 		require.NoError(t, f.Log.WaitClosedFor(t.Context(), []int{0}, []byte(key), nil, stamp))
 		_, _ = w.allocate(0, key) // never commits
 		stamp = w.write(0, key)
-		f.Fencer.Await(w.cfg.Clock.Epoch(), stamp)
+		f.Fencer.Await(w.cfg.Clock.Epoch(), stamp, []int{0})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		require.NoError(t, f.Log.WaitClosedFor(ctx, []int{0}, []byte(key), nil, stamp))

@@ -225,7 +225,7 @@ func (r *relay) Covered(ctx context.Context, keys keyspace.Range) int64 {
 // degraded mode.
 func (r *relay) Stuck() bool {
 	f := r.leg.Load().f
-	return f.Log.Closed() == 0 || f.Fencer.Stuck()
+	return f.Log.Closed() == 0 || f.Fencer.Uneven()
 }
 
 func (r *relay) feeds() *Current { return r.leg.Load().f.cfg.Feeds }
@@ -240,7 +240,7 @@ func (r *relay) Header() *pb.ResponseHeader { return r.feeds().Header() }
 
 func (r *relay) Await(rev int64) {
 	f := r.leg.Load().f
-	f.Fencer.Await(f.cfg.Clock.Epoch(), min(rev, f.cfg.Feeds.Known()))
+	f.Fencer.Await(f.cfg.Clock.Epoch(), min(rev, f.cfg.Feeds.Known()), nil)
 }
 
 func (r *relay) Passed(rev int64) {

@@ -12,6 +12,7 @@ func (l *Log) Append(member int, revs []MemberRevision) error {
 	m := l.members[member]
 	m.append.Lock()
 	defer m.append.Unlock()
+	m.marks = Marks{forever, forever}
 	for i := range revs {
 		err := m.parser.parse(&revs[i])
 		if err == nil && l.cfg.OnEvents != nil && len(m.parser.evs) > 0 {
@@ -30,6 +31,9 @@ func (l *Log) Append(member int, revs []MemberRevision) error {
 			return err
 		}
 		l.mu.Unlock()
+	}
+	if l.cfg.OnMarks != nil && m.marks.Lowest != forever {
+		l.cfg.OnMarks(member, m.marks)
 	}
 	return nil
 }
@@ -85,6 +89,10 @@ func (l *Log) noteMarksLocked(m *member) error {
 		evs = evs[n:]
 		if mk.kind == format.MarkFenced && !m.locks.whole() && mk.stamp > m.ordered {
 			l.fenced.Add(1)
+			m.marks.LowestFenced = min(m.marks.LowestFenced, mk.stamp)
+		}
+		if mk.kind != format.MarkAbandoned && (mk.kind != format.MarkPart || p.parts[mk.stamp].Index == 0) {
+			m.marks.Lowest = min(m.marks.Lowest, mk.stamp)
 		}
 		if w := l.closed.Load(); l.started && mk.stamp <= w {
 			if n > 0 {

@@ -97,6 +97,14 @@ func (e *Event) Keys() keyspace.Range {
 	return keyspace.Range{Key: e.Kv.Key}
 }
 
+// Marks tells how far back the writes of one Append reach. It leaves out
+// abandoned stamps and the parts that follow a decision, whose delay may be that
+// of another member. A field is math.MaxInt64 if there is no such stamp.
+type Marks struct {
+	Lowest       int64 // lowest stamp
+	LowestFenced int64 // lowest one that counts for Log.FencedMarks
+}
+
 // Config configures a Log.
 type Config struct {
 	Members int                  // Members is the number of members. The log identifies them by index.
@@ -119,6 +127,10 @@ type Config struct {
 	// OnEvents, if set, receives the events of each member revision before any
 	// of them is visible. It must not modify them.
 	OnEvents func(evs []Event)
+
+	// OnMarks, if set, is called at the end of an Append that delivered the
+	// marks of writes. The log is not locked then.
+	OnMarks func(member int, marks Marks)
 
 	// InDoubt receives the marks and fences that the streams deliver.
 	// Successive logs share it. By default the log creates its own.
@@ -177,6 +189,7 @@ type member struct {
 	id     int
 	append sync.Mutex // serializes Append; locked before Log.mu
 	parser parser
+	marks  Marks // of the running Append
 
 	MemberState
 	generation int // result of InDoubtWrites.open
@@ -327,25 +340,6 @@ func (l *Log) HighestAt(member int, rev int64) int64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.members[member].index.highestAt(rev)
-}
-
-// Gap returns the stamp that W waits for, W+1, and the highest stamp seen. That
-// stamp is a gap only if it was allocated, for example if it is at or below
-// known. blocked reports whether an event or a caller of WaitClosed waits above
-// W.
-//
-// missing is 0 before Start, and if only some parts of W+1 were seen. No fence
-// closes such a stamp; its transaction must be finished (see Locks).
-func (l *Log) Gap() (missing, known int64, blocked bool) {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	known = l.highest.Load()
-	w := l.closed.Load()
-	blocked = l.window.count() > 0 || len(l.waiters) > 0
-	if !l.started || l.partials.lowest() == w+1 {
-		return 0, known, blocked
-	}
-	return w + 1, known, blocked
 }
 
 // Stats describes the contents of a log.

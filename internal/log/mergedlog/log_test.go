@@ -219,8 +219,7 @@ func TestStart(t *testing.T) {
 
 	require.NoError(t, l.Append(0, at(11, put("a", 11, 11, 7), put("b", 11, 11, 9))))
 	require.Zero(t, l.Closed())
-	_, _, blocked := l.Gap()
-	require.True(t, blocked, "nothing is closed before Start")
+	require.True(t, l.Blocked(), "nothing is closed before Start")
 	_, err := l.Snapshot(5, []int{0}, []byte("a"), nil)
 	require.ErrorIs(t, err, ErrNotClosed)
 

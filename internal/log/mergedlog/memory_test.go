@@ -1,6 +1,7 @@
 package mergedlog
 
 import (
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -126,7 +127,7 @@ func TestBacklogOverLimitIsEvicted(t *testing.T) {
 		require.Len(t, snaps[0].Tail, 1)
 	}
 	require.Len(t, o.window.evicted, 1, "runs of stamps, not stamps")
-	callers, _ := o.Waiting(1)
+	callers, _ := o.Waiting(0, w+1, math.MaxInt)
 	require.True(t, callers, "a caller may need the evicted events")
 	_, err := o.Snapshot(w+1, []int{0}, []byte("b"), nil)
 	require.ErrorIs(t, err, ErrNotClosed)

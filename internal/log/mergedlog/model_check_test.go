@@ -135,7 +135,7 @@ func (m *model) checkState() {
 	require.Equal(m.t, known, m.log.Highest())
 	require.Equal(m.t, epoch, m.log.Epoch())
 
-	missing, gotKnown, blocked := m.log.Gap()
+	blocked := m.log.Blocked()
 	wantBlocked := false
 	var fenced uint64
 	pending := 0
@@ -171,11 +171,7 @@ func (m *model) checkState() {
 	if !m.tight && !m.scoped && m.compacted == 0 {
 		require.Len(m.t, m.released(), stats.Released)
 	}
-	require.Equal(m.t, known, gotKnown)
-	if m.partial(m.closed + 1) {
-		require.Zero(m.t, missing, "parts are not missing")
-	} else {
-		require.Equal(m.t, m.closed+1, missing)
+	if !m.partial(m.closed + 1) {
 		require.True(m.t, blocked == wantBlocked || blocked && (m.tight || m.scoped), "only evicted or unread stamps may be reported as blocked without events")
 	}
 	require.Equal(m.t, lockStrings(m.locksSeen()), lockStrings(m.log.Locks()))

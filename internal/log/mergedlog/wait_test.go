@@ -34,8 +34,7 @@ func TestWaitClosed(t *testing.T) {
 	wait(9)
 	wait(7)
 	wait(6)
-	_, _, blocked := l.Gap()
-	require.True(t, blocked, "by the waiters")
+	require.True(t, l.Blocked(), "by the waiters")
 	require.NoError(t, l.Append(0, at(11, put("a", 11, 11, 6), put("b", 11, 11, 7))))
 	require.NoError(t, <-results)
 	require.NoError(t, <-results)
@@ -45,8 +44,7 @@ func TestWaitClosed(t *testing.T) {
 	require.ErrorIs(t, <-results, context.Canceled)
 	require.ErrorIs(t, <-results, context.Canceled)
 	require.Zero(t, l.waiting(), "canceled waiters are removed")
-	_, _, blocked = l.Gap()
-	require.False(t, blocked)
+	require.False(t, l.Blocked())
 }
 
 func (l *Log) waiting() int {
@@ -276,7 +274,7 @@ func TestConcurrency(t *testing.T) {
 					t.Error(err)
 				}
 				l.Lo(m, r)
-				l.Gap()
+				l.Waiting(m, r, 8)
 				l.Stats()
 				l.Position(m)
 			}

@@ -1,30 +1,34 @@
 package mergedlog
 
-// FencedUpTo returns the lowest fence of all members. Stamps up to it have
-// committed or never will.
-func (l *Log) FencedUpTo() int64 {
+// Blocked reports whether an event or a caller of WaitClosed waits above W.
+func (l *Log) Blocked() bool {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.minFence
+	return l.window.count() > 0 || len(l.waiters) > 0
 }
 
-// Waiting returns up to maxEvents of the events above W. callers reports
-// whether a caller waits for a revision to close, or whether evicted events,
-// whose keys are unknown, wait above W.
-func (l *Log) Waiting(maxEvents int) (callers bool, evs []*Event) {
+// Waiting returns what may wait for a member to close a missing stamp: the
+// events of all members from that stamp on. It returns sure instead if a caller
+// waits for the member, if there are more than maxEvents, or if some were
+// evicted, so that their keys are unknown.
+func (l *Log) Waiting(member int, missing int64, maxEvents int) (sure bool, evs []*Event) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	callers = len(l.waiters) > 0 || len(l.window.evicted) > 0
-	for _, m := range l.members {
-		callers = callers || len(m.closing.waiters) > 0
+	evicted := l.window.evicted
+	if len(l.waiters)+len(l.members[member].closing.waiters) > 0 || len(evicted) > 0 && evicted[len(evicted)-1].to >= missing {
+		return true, nil
 	}
-	for _, p := range l.window.heap {
-		for i := range p.evs {
-			if len(evs) == maxEvents {
-				return callers, evs
+	for _, m := range l.members {
+		lo, _, _ := m.index.bounds(missing-1, m.Rev)
+		for _, e := range m.tail.after(lo) {
+			if e.stamp < missing {
+				continue
 			}
-			evs = append(evs, &p.evs[i])
+			if len(evs) == maxEvents {
+				return true, nil
+			}
+			evs = append(evs, e.ev)
 		}
 	}
-	return callers, evs
+	return false, evs
 }

@@ -1,0 +1,156 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+const (
+	// minJitter limits the random wait of the process that raised the last
+	// fence. maxJitter and jitterRoundTrips limit that of the other processes.
+	minJitter        = time.Millisecond
+	maxJitter        = 250 * time.Millisecond
+	jitterRoundTrips = 8
+	// minMemberTimeout and maxMemberTimeout bound the time for one request,
+	// after which another server may do better. It grows when requests and
+	// commits are slow.
+	minMemberTimeout = 250 * time.Millisecond
+	maxMemberTimeout = time.Second
+	// streamTimeout limits how long the stream may take to reach the revision
+	// in a response. It is longer, because this process may be slow.
+	streamTimeout = 2 * time.Second
+	// retryInterval is the least time between failed attempts, because a member
+	// that is out of space fails them at once.
+	retryInterval = 250 * time.Millisecond
+)
+
+// raiser raises one member's fence for the fencer. To spare the member, it
+// follows these rules:
+//
+//   - It acts at once only if something in this process waits for the gap on
+//     this member.
+//   - It stays below the stamps that this process is sending to the member.
+//   - It first waits for a random time. The limit doubles each time that
+//     another process was first, and is reset when this one was. One process
+//     therefore keeps raising, and the others see its fence in time.
+//   - It reads the fence linearizably and lets the stream catch up. A gap that
+//     disappears by then was only this process's own lag.
+type raiser struct {
+	f      *gapFencer
+	member int
+	busy   atomic.Bool // an attempt is running
+
+	// Only the running attempt uses these fields.
+	jitter    time.Duration // limit of the next random wait
+	roundTrip time.Duration // moving average over reads of the fence
+}
+
+// check starts an attempt if the member's lowest missing stamp calls for one. It
+// returns the delay until the next check, or 0 if only an event calls for one.
+func (r *raiser) check(ctx context.Context, raising *sync.WaitGroup, missing int64) time.Duration {
+	f := r.f
+	g, ok := f.gapAt(r.member, missing)
+	if !ok || r.busy.Load() {
+		return 0
+	}
+	if g.age < g.grace {
+		return g.grace - g.age
+	}
+	needed := g.awaited || g.age >= g.grace+unwantedDelay && f.log.Blocked() || f.host.wanted(r.member, missing)
+	target := int64(0)
+	if needed {
+		target = r.target(g, missing)
+	}
+	if target < missing {
+		return min(max(g.age, leastGrace), maxRecheck)
+	}
+	r.busy.Store(true)
+	raising.Go(func() {
+		defer f.Kick()
+		defer r.busy.Store(false)
+		retryAt := time.Now().Add(retryInterval)
+		if err := r.attempt(ctx, g.epoch, target); err != nil && f.host.epoch() == g.epoch {
+			_ = syncutil.Pause(ctx, time.Until(retryAt))
+		}
+	})
+	return 0
+}
+
+// target returns the stamp that the fence may be raised to.
+func (r *raiser) target(g gap, missing int64) int64 {
+	return min(g.overdue, r.f.host.lowestHeld(r.member, g.epoch, missing)-1)
+}
+
+// attempt closes the stamps up to target on the member.
+func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
+	f := r.f
+	if err := syncutil.Pause(ctx, r.jitter/2+rand.N(r.jitter/2)); err != nil || r.closed(target) {
+		return err
+	}
+	_, err := r.ask(ctx, epoch, func(ctx context.Context) (member.Fence, error) {
+		began := time.Now()
+		defer func() { r.roundTrip += (time.Since(began) - r.roundTrip) / 4 }()
+		return f.host.readFence(ctx, r.member)
+	})
+	if err != nil || r.closed(target) {
+		return err
+	}
+	// Include the stamps that have become overdue meanwhile.
+	missing := f.log.MissingOn(r.member)
+	if g, ok := f.gapAt(r.member, missing); ok && g.epoch == epoch {
+		target = max(target, r.target(g, missing))
+	}
+	fence, err := r.ask(ctx, epoch, func(ctx context.Context) (member.Fence, error) {
+		return f.host.raiseFence(ctx, r.member, epoch, target)
+	})
+	switch {
+	case fence.Raised:
+		r.jitter = minJitter
+	case err == nil:
+		r.yield()
+	}
+	return err
+}
+
+// closed reports whether the stamps up to target have been closed on the member
+// since the attempt began.
+func (r *raiser) closed(target int64) bool {
+	if r.f.log.Position(r.member).Fence >= target {
+		r.yield()
+	}
+	return r.f.log.MissingOn(r.member) > target
+}
+
+// yield records that another process has raised the fence first.
+func (r *raiser) yield() {
+	r.jitter = min(2*r.jitter, jitterRoundTrips*max(r.roundTrip, minJitter), maxJitter)
+}
+
+// errEpoch reports that a member is in another epoch.
+var errEpoch = errors.New("the member is in another epoch")
+
+// ask sends a request for the fence, and waits until the member's stream has
+// delivered everything that had committed by then.
+func (r *raiser) ask(ctx context.Context, epoch int64, send func(ctx context.Context) (member.Fence, error)) (member.Fence, error) {
+	timeout := min(max(minMemberTimeout, 4*r.roundTrip, 2*r.f.graceOf(r.member)), maxMemberTimeout)
+	sending, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	fence, err := send(sending)
+	if err != nil {
+		return fence, err
+	}
+	if fence.Epoch != epoch {
+		r.f.host.syncEpoch(sending)
+		return fence, errEpoch
+	}
+	ctx, cancel = context.WithTimeout(ctx, streamTimeout)
+	defer cancel()
+	return fence, r.f.log.WaitReached(ctx, r.member, fence.Rev)
+}
