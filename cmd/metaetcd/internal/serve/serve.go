@@ -100,6 +100,7 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 		return err
 	}
 	registry := Registry()
+	c.server.AnswerProbes(ctx, ports, registry, lg)
 	meta, err := c.clusters.OpenOrCreate(ctx, lg, func(cfg *metaetcd.Config) {
 		cfg.Metrics = registry
 		if spans != nil {

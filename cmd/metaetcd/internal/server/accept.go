@@ -7,11 +7,15 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
 )
 
 const (
@@ -28,6 +32,7 @@ func (f *frontend) accept(p port, web *handover) {
 		raw, err := p.Accept()
 		if err == nil {
 			conn := newClientConn(f.open, raw)
+			conn.arriving = semaphore.NewWeighted(f.intake.connTurnBytes())
 			f.serving.Go(func() { f.dispatch(conn, p, web) })
 			continue
 		}
@@ -48,10 +53,13 @@ func (f *frontend) dispatch(raw *clientConn, p port, web *handover) {
 	// A silent client must not delay Stop.
 	keep := context.AfterFunc(f.running, func() { _ = raw.Close() })
 	conn, onlyGRPC, err := f.handshake(raw, p)
+	if err == nil && onlyGRPC {
+		err = f.awaitStart()
+	}
 	switch {
 	case !keep():
 	case err != nil:
-		if !errors.Is(err, io.EOF) { // a TCP health check sends nothing
+		if !errors.Is(err, io.EOF) && !errors.Is(err, errStarting) { // a TCP health check sends nothing
 			f.logger.Warn("rejected a connection", zap.Stringer("client", raw.RemoteAddr()), zap.Error(err))
 		}
 		_ = raw.Close()
@@ -85,7 +93,7 @@ func (f *frontend) handshake(raw *clientConn, p port) (_ net.Conn, onlyGRPC bool
 	case !isHTTP2 || p.tls == nil:
 		return conn, isHTTP2, nil
 	}
-	onlyGRPC, err = conn.isGRPCLibrary(f.maxStreams)
+	onlyGRPC, err = conn.isGRPCLibrary(f.maxStreams, f.awaitStart)
 	return conn, onlyGRPC, err
 }
 
@@ -121,6 +129,9 @@ type clientConn struct {
 	tls    *tls.ConnectionState // nil for plain text
 	open   context.Context      // ends when the connection is closed
 	closed context.CancelFunc
+
+	arriving       *semaphore.Weighted // its share of the turns of large requests
+	received, sent atomic.Int64        // bytes
 }
 
 // newClientConn returns a connection that is closed at the latest when ctx
@@ -130,6 +141,42 @@ func newClientConn(ctx context.Context, raw net.Conn) *clientConn {
 	c.open, c.closed = context.WithCancel(ctx)
 	context.AfterFunc(c.open, func() { _ = raw.Close() }) //nolint:contextcheck // it derives from ctx
 	return c
+}
+
+// connOf returns the connection of a gRPC call, or nil for one of the gateway.
+func connOf(ctx context.Context) *clientConn {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return nil
+	}
+	addr, _ := p.LocalAddr.(localAddr)
+	return addr.conn
+}
+
+// connOfRequest returns the connection of an HTTP request.
+func connOfRequest(r *http.Request) *clientConn {
+	addr, _ := r.Context().Value(http.LocalAddrContextKey).(localAddr)
+	return addr.conn
+}
+
+// Read implements net.Conn.
+func (c *clientConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.received.Add(int64(n))
+	return n, err
+}
+
+// Write implements net.Conn. It writes in pieces, so that sent shows the progress
+// of a slow client.
+func (c *clientConn) Write(p []byte) (written int, err error) {
+	for piece := range slices.Chunk(p, window) {
+		n, err := c.Conn.Write(piece)
+		c.sent.Add(int64(n))
+		if written += n; err != nil {
+			return written, err
+		}
+	}
+	return written, nil
 }
 
 // Close implements net.Conn.

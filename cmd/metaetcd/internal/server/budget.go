@@ -4,11 +4,9 @@ import (
 	"context"
 	"math"
 	"slices"
-	"sync"
 	"sync/atomic"
 
 	"go.uber.org/zap"
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -30,22 +28,17 @@ import (
 // A list takes at most three quarters of the budget, and may then have any
 // size. Two such lists take turns, and smaller ones can run beside either.
 type listBudget struct {
+	*sendBudget
 	total   int64
 	members func() int // a move changes their number
-	logger  *zap.Logger
-
-	bytes    *semaphore.Weighted
-	taken    atomic.Int64
-	waiting  atomic.Int64 // lists that wait for bytes
-	gateways sync.Map     // the *recipient of each gateway call, by its ID
 }
 
 // smallList is the size up to which a list never waits for the budget.
 // --max-concurrent-requests limits the number of such lists.
 const smallList = 256 << 10
 
-func newListBudget(total int64, members func() int, lg *zap.Logger) *listBudget {
-	return &listBudget{total: total, members: members, logger: lg, bytes: semaphore.NewWeighted(total)}
+func newListBudget(total int64, members func() int, to *recipients, lg *zap.Logger) *listBudget {
+	return &listBudget{sendBudget: newSendBudget(total, 0, to, lg), total: total, members: members}
 }
 
 func (b *listBudget) maxShare() int64 { return b.total - b.total/4 }
@@ -58,21 +51,6 @@ func (b *listBudget) takeFree() int64 {
 	}
 	b.taken.Add(n)
 	return n
-}
-
-func (b *listBudget) take(ctx context.Context, n int64) error {
-	b.waiting.Add(1)
-	defer b.waiting.Add(-1)
-	if err := b.bytes.Acquire(ctx, n); err != nil {
-		return status.FromContextError(err).Err()
-	}
-	b.taken.Add(n)
-	return nil
-}
-
-func (b *listBudget) release(n int64) {
-	b.taken.Add(-n)
-	b.bytes.Release(n)
 }
 
 func (b *listBudget) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {

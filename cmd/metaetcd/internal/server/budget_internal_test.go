@@ -118,12 +118,12 @@ func TestOnlyReadsAreRepeated(t *testing.T) {
 
 func TestStalledClientIsDisconnectedOnlyIfOthersWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newListBudget(100, func() int { return 1 }, zap.NewNop())
+		b := newListBudget(100, func() int { return 1 }, nil, zap.NewNop())
 		raw, _ := net.Pipe()
 		conn := newClientConn(t.Context(), raw)
 		require.NoError(t, b.take(t.Context(), 75))
 		go func() {
-			b.awaitDelivery(conn.open, conn, deliveryTimeout)
+			b.awaitDelivery(conn.open, nil, conn, 75)
 			b.release(75)
 		}()
 		time.Sleep(10 * deliveryTimeout)

@@ -5,59 +5,126 @@ import (
 	"crypto/rand"
 	"net/http"
 	"runtime"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	gwruntime "github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/encoding"
 	grpcproto "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
-// A client that other lists wait for has deliveryTimeout to receive a response,
-// plus a second for every deliveryRate bytes. Then it is disconnected.
+// A client that others wait for has deliveryTimeout to receive a response, plus a
+// second for every deliveryRate bytes. Then it is disconnected.
 const (
 	deliveryTimeout = 30 * time.Second
 	deliveryRate    = 10 << 20
 )
 
+// sendBudget limits the bytes of responses that clients have yet to receive.
+type sendBudget struct {
+	recipients *recipients
+	logger     *zap.Logger
+	// stallTimeout, unless 0, replaces deliveryTimeout for a stalled connection.
+	stallTimeout time.Duration
+
+	bytes   *semaphore.Weighted
+	taken   atomic.Int64
+	waiting atomic.Int64 // responses that wait for bytes
+}
+
+func newSendBudget(total int64, stallTimeout time.Duration, to *recipients, lg *zap.Logger) *sendBudget {
+	return &sendBudget{recipients: to, logger: lg, stallTimeout: stallTimeout, bytes: semaphore.NewWeighted(total)}
+}
+
+func (b *sendBudget) take(ctx context.Context, n int64) error {
+	if !b.bytes.TryAcquire(n) {
+		b.waiting.Add(1)
+		defer b.waiting.Add(-1)
+		if err := b.bytes.Acquire(ctx, n); err != nil {
+			return status.FromContextError(err).Err()
+		}
+	}
+	b.taken.Add(n)
+	return nil
+}
+
+func (b *sendBudget) release(n int64) {
+	b.taken.Add(-n)
+	b.bytes.Release(n)
+}
+
+// awaitDelivery returns when ctx ends or flushed is ready. It closes conn if that
+// takes too long for a response of that size, and others are waiting.
+func (b *sendBudget) awaitDelivery(ctx context.Context, flushed <-chan struct{}, conn *clientConn, size int64) {
+	// Counting ticks keeps a pause of this process from looking like a stall.
+	idle, sent := time.Duration(0), conn.sent.Load()
+	deadline := time.Now().Add(deliveryTimeout + time.Duration(size/deliveryRate)*time.Second)
+	for tick := time.Tick(time.Second); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-flushed:
+			return
+		case <-tick:
+		}
+		idle += time.Second
+		if now := conn.sent.Load(); now-sent >= window {
+			idle, sent = 0, now
+		}
+		stalled := b.stallTimeout > 0 && idle >= b.stallTimeout
+		if b.waiting.Load() > 0 && (stalled || time.Now().After(deadline)) {
+			b.logger.Warn("disconnecting a client that does not read its response", zap.Stringer("client", conn.RemoteAddr()))
+			_ = conn.Close()
+			return
+		}
+	}
+}
+
 // recipient is the client of a call.
 type recipient struct {
 	conn *clientConn
-	// served is set for a call of the gateway, which still has to send the JSON
-	// after it has received the response. It ends with the HTTP request.
-	served context.Context
+	// These are set for a call of the gateway, which still has to send the JSON
+	// after it has received a response.
+	served  context.Context // ends with the HTTP request
+	flushed <-chan struct{} // ready when it has sent a stream's large message
+}
+
+// recipients finds the clients of calls.
+type recipients struct {
+	gateways sync.Map // the recipient of each gateway call, by its ID
 }
 
 // gatewayCallKey is the metadata that carries the ID of a gateway call.
 const gatewayCallKey = "metaetcd-gateway-call"
 
 // announce makes the client of an HTTP request known as the recipient of the
-// gateway's call, until the caller calls done.
-func (b *listBudget) announce(r *http.Request) (done func()) {
-	addr, _ := r.Context().Value(http.LocalAddrContextKey).(localAddr)
+// gateway's call, until the caller calls done. The gateway must respond to the
+// writer that it returns.
+func (all *recipients) announce(w http.ResponseWriter, r *http.Request) (_ http.ResponseWriter, done func()) {
 	served, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
-	id := rand.Text()
+	id, flushed := rand.Text(), make(chan struct{}, 1)
 	r.Header.Set(gwruntime.MetadataHeaderPrefix+gatewayCallKey, id)
-	b.gateways.Store(id, recipient{addr.conn, served})
-	return func() {
-		b.gateways.Delete(id)
+	all.gateways.Store(id, recipient{connOfRequest(r), served, flushed})
+	return &flushReporter{ResponseWriter: w, flushed: flushed}, func() {
+		all.gateways.Delete(id)
 		cancel()
 	}
 }
 
-// recipientOf returns the client of a call. conn is nil if it has left.
-func (b *listBudget) recipientOf(ctx context.Context) (to recipient) {
-	if p, ok := peer.FromContext(ctx); ok {
-		if addr, ok := p.LocalAddr.(localAddr); ok {
-			return recipient{conn: addr.conn}
-		}
+// of returns the client of a call. conn is nil if it has left.
+func (all *recipients) of(ctx context.Context) (to recipient) {
+	if conn := connOf(ctx); conn != nil {
+		return recipient{conn: conn}
 	}
 	for _, id := range metadata.ValueFromIncomingContext(ctx, gatewayCallKey) {
-		if found, ok := b.gateways.Load(id); ok {
+		if found, ok := all.gateways.Load(id); ok {
 			to, _ = found.(recipient)
 		}
 	}
@@ -67,7 +134,7 @@ func (b *listBudget) recipientOf(ctx context.Context) (to recipient) {
 // hold takes over a list's share of the budget. It keeps as much as resp needs
 // until the client has received it, and returns the message for gRPC to send.
 func (b *listBudget) hold(ctx context.Context, resp proto.Message, share int64) proto.Message { //nolint:contextcheck // the delivery outlives the call
-	size, to := int64(proto.Size(resp)), b.recipientOf(ctx)
+	size, to := int64(proto.Size(resp)), b.recipients.of(ctx)
 	if size <= smallList || to.conn == nil {
 		b.release(share)
 		return resp
@@ -80,7 +147,7 @@ func (b *listBudget) hold(ctx context.Context, resp proto.Message, share int64) 
 		delivered = to.served
 	}
 	go func() {
-		b.awaitDelivery(delivered, to.conn, deliveryTimeout+time.Duration(size/deliveryRate)*time.Second)
+		b.awaitDelivery(delivered, nil, to.conn, size)
 		if kept == b.maxShare() {
 			// The collector has paced itself by this list, and would let the
 			// next one pile up on its garbage.
@@ -89,23 +156,6 @@ func (b *listBudget) hold(ctx context.Context, resp proto.Message, share int64) 
 		b.release(kept)
 	}()
 	return &heldResponse{resp, sent}
-}
-
-// awaitDelivery returns when ctx ends. It closes conn if other lists are
-// waiting after the timeout.
-func (b *listBudget) awaitDelivery(ctx context.Context, conn *clientConn, timeout time.Duration) {
-	for wait := timeout; ; wait = time.Second {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(wait):
-		}
-		if b.waiting.Load() > 0 {
-			b.logger.Warn("disconnecting a client that does not read its response", zap.Stringer("client", conn.RemoteAddr()))
-			_ = conn.Close()
-			return
-		}
-	}
 }
 
 // heldResponse is a response that reports when it has been sent. gRPC only

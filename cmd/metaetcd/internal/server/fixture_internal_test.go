@@ -45,8 +45,10 @@ func bounded(t *testing.T) context.Context {
 type stub struct {
 	pb.UnimplementedKVServer
 	pb.UnimplementedWatchServer
-	put  func(context.Context)                                              // optional
-	list func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) // optional
+	put   func(context.Context)                                              // optional
+	list  func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) // optional
+	watch func(pb.Watch_WatchServer)                                         // runs after a request for the key "large"
+	auth  pb.AuthServer                                                      // optional
 }
 
 func requiresLeader(ctx context.Context) bool {
@@ -68,7 +70,7 @@ func (s *stub) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse
 }
 
 // Watch confirms each request. After one for the key "stall" it stops reading.
-func (*stub) Watch(stream pb.Watch_WatchServer) error {
+func (s *stub) Watch(stream pb.Watch_WatchServer) error {
 	if requiresLeader(stream.Context()) {
 		return rpctypes.ErrGRPCNoLeader
 	}
@@ -76,6 +78,9 @@ func (*stub) Watch(stream pb.Watch_WatchServer) error {
 		r, err := stream.Recv()
 		if err == nil {
 			err = stream.Send(&pb.WatchResponse{Created: true})
+		}
+		if string(r.GetCreateRequest().GetKey()) == "large" {
+			s.watch(stream)
 		}
 		if err != nil || string(r.GetCreateRequest().GetKey()) == "stall" {
 			<-stream.Context().Done()
@@ -87,6 +92,9 @@ func (*stub) Watch(stream pb.Watch_WatchServer) error {
 func (s *stub) register(r grpc.ServiceRegistrar) {
 	pb.RegisterKVServer(r, s)
 	pb.RegisterWatchServer(r, s)
+	if s.auth != nil {
+		pb.RegisterAuthServer(r, s.auth)
+	}
 }
 
 func uncheckedUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
@@ -119,6 +127,11 @@ func start(t *testing.T, s *stub, args ...string) running {
 	o := parse(t, args...)
 	ports, err := o.Listen()
 	require.NoError(t, err)
+	return serveOn(t, o, ports, s)
+}
+
+func serveOn(t *testing.T, o *Options, ports *Ports, s *stub) running {
+	t.Helper()
 	cfg := Config{Clusters: func() []survey.Cluster { return nil }, Metrics: prometheus.NewRegistry(), Logger: zap.NewNop()}
 	c := &checks{ctx: t.Context(), alive: healthy, coordinator: healthy, clusters: healthy}
 	f, err := o.serve(t.Context(), ports, cfg, services{s.register, uncheckedUnary, uncheckedStream, monitoring(c, cfg.Metrics, cfg.Logger)})

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	grpcprom "github.com/grpc-ecosystem/go-grpc-middleware/providers/prometheus"
+	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -22,19 +23,23 @@ type frontend struct {
 	logger     *zap.Logger
 	ports      *Ports
 	maxStreams uint32 // of one connection
+	intake     *intake
+	grpcConns  *handover
+	http       []*http.Server
+	serving    sync.WaitGroup
 
 	running context.Context // ends when stop begins
 	drain   context.CancelFunc
 	open    context.Context // its end closes all connections
 	close   context.CancelFunc
 
+	// started is closed when serve has set the remaining fields.
+	started  chan struct{}
+	handlers map[role]http.Handler
 	// direct has its own connections. behindHTTP gets its requests from the
 	// HTTP servers, and must outlive them: GracefulStop would abort those.
 	direct, behindHTTP *grpc.Server
-	grpcConns          *handover
-	http               []*http.Server
 	gateway            *grpc.ClientConn // to behindHTTP
-	serving            sync.WaitGroup
 }
 
 // services is what a frontend serves.
@@ -45,63 +50,88 @@ type services struct {
 	monitoring http.Handler                 // /metrics and the health endpoints
 }
 
-// serve starts a frontend. If it succeeds, the frontend owns the ports.
-func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what services) (_ *frontend, err error) {
+// newFrontend accepts connections, but has no services yet.
+func (o *Options) newFrontend(
+	ctx context.Context, ports *Ports, metrics prometheus.Gatherer, lg *zap.Logger,
+) *frontend {
+	f := &frontend{
+		logger:     lg,
+		ports:      ports,
+		maxStreams: o.maxStreams,
+		intake:     newIntake(o),
+		grpcConns:  newHandover(),
+		started:    make(chan struct{}),
+	}
 	ctx = context.WithoutCancel(ctx)
-	f := &frontend{logger: cfg.Logger, ports: ports, maxStreams: o.maxStreams, grpcConns: newHandover()}
-	inside := bufconn.Listen(1 << 20)
-	f.gateway, err = grpc.NewClient("passthrough:///gateway", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return inside.DialContext(ctx) }),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32)))
-	if err != nil {
-		return nil, err
-	}
-	lists := newListBudget(o.responseBudget, func() int { return len(cfg.Clusters()) - 1 }, cfg.Logger)
-	api, err := newGateway(ctx, f.gateway, o.maxJSONBytes(), lists)
-	if err != nil {
-		return nil, errors.Join(err, f.gateway.Close())
-	}
 	f.running, f.drain = context.WithCancel(ctx)
 	f.open, f.close = context.WithCancel(ctx)
-	f.newGRPCServers(o, cfg, lists, what)
-	// Serve returns only when stop has closed these listeners.
-	f.serving.Go(func() { _ = f.direct.Serve(f.grpcConns) })
-	f.serving.Go(func() { _ = f.behindHTTP.Serve(inside) })
-
-	endpoints := o.endpoints(api, what.monitoring)
-	handlers := map[role]http.Handler{
-		grpcAndHTTP: routeGRPC(f.behindHTTP, o.maxMessageBytes(), endpoints),
-		httpOnly:    endpoints,
-		metricsOnly: what.monitoring,
-	}
+	probes := startingProbes(ctx, metrics, lg)
 	for _, p := range ports.ports {
 		web := newHandover()
 		if p.role != grpcOnly {
-			server := o.httpServer(handlers[p.role], cfg.Logger)
+			server := o.httpServer(f.handlerOf(o, p.role, probes), lg)
 			f.http = append(f.http, server)
 			f.serving.Go(func() { _ = server.Serve(web) })
 		}
 		f.serving.Go(func() { f.accept(p, web) })
 	}
+	return f
+}
+
+// serve starts the services. If it succeeds, the frontend owns the ports.
+func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what services) (*frontend, error) {
+	if ports.frontend == nil {
+		o.AnswerProbes(ctx, ports, cfg.Metrics, cfg.Logger)
+	}
+	f, inside, clients := ports.frontend, bufconn.Listen(1<<20), &recipients{}
+	gateway, err := grpc.NewClient("passthrough:///gateway", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return inside.DialContext(ctx) }),
+		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(maxTurnBytes),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32)))
+	if err != nil {
+		return nil, err
+	}
+	api, err := newGateway(context.WithoutCancel(ctx), gateway, o.maxJSONBytes(), f.intake, clients)
+	if err != nil {
+		return nil, errors.Join(err, gateway.Close())
+	}
+	f.gateway = gateway
+	f.newGRPCServers(o, cfg, clients, what)
+	// Serve returns only when stop has closed these listeners.
+	f.serving.Go(func() { _ = f.direct.Serve(f.grpcConns) })
+	f.serving.Go(func() { _ = f.behindHTTP.Serve(inside) })
+
+	endpoints := o.endpoints(api, what.monitoring)
+	f.handlers = map[role]http.Handler{
+		grpcAndHTTP: routeGRPC(f.behindHTTP, endpoints),
+		httpOnly:    endpoints,
+		metricsOnly: what.monitoring,
+	}
+	close(f.started)
 	return f, nil
 }
 
-func (f *frontend) newGRPCServers(o *Options, cfg Config, lists *listBudget, what services) {
+func (f *frontend) newGRPCServers(o *Options, cfg Config, clients *recipients, what services) {
 	var detail []grpcprom.ServerMetricsOption
 	if o.metrics == "extensive" {
 		detail = append(detail, grpcprom.WithServerHandlingTimeHistogram())
 	}
 	metrics, limiter, endings := grpcprom.NewServerMetrics(detail...), newLimits(o), drainer{f.running}
+	requests := &receiver{intake: f.intake, maxBytes: o.maxMessageBytes(), codec: newCodec()}
+	lists := newListBudget(o.responseBudget, func() int { return len(cfg.Clusters()) - 1 }, clients, cfg.Logger)
+	streams := newStreamBudget(max(o.responseBudget/4, 1), clients, cfg.Logger)
 	opts := append(o.grpc(), grpc.ForceServerCodecV2(newCodec()),
-		grpc.ChainUnaryInterceptor(metrics.UnaryServerInterceptor(), limiter.unary, endings.unary, what.unary, lists.unary),
-		grpc.ChainStreamInterceptor(metrics.StreamServerInterceptor(), limiter.stream, paceStream, endings.stream, what.stream))
+		grpc.ChainUnaryInterceptor(
+			metrics.UnaryServerInterceptor(), requests.unary, limiter.unary, endings.unary, what.unary, lists.unary),
+		grpc.ChainStreamInterceptor(
+			requests.stream, metrics.StreamServerInterceptor(), limiter.stream, endings.stream, streams.stream, what.stream))
 	if cfg.Tracing != nil {
 		opts = append(opts, grpc.StatsHandler(otelgrpc.NewServerHandler(traceOptions(cfg.Tracing)...)))
 	}
 	f.behindHTTP = grpc.NewServer(opts...)
 	f.direct = grpc.NewServer(append(opts, grpc.MaxConcurrentStreams(o.maxStreams), grpc.Creds(handshaken{insecure.NewCredentials()}))...)
-	what.register(f.direct)
-	what.register(f.behindHTTP)
+	what.register(unreadRequests{f.direct})
+	what.register(unreadRequests{f.behindHTTP})
 	metrics.InitializeMetrics(f.direct)
 	cfg.Metrics.MustRegister(metrics)
 }
@@ -109,17 +139,21 @@ func (f *frontend) newGRPCServers(o *Options, cfg Config, lists *listBudget, wha
 // stop ends long-running calls at once, and waits for other requests until ctx
 // ends. Then it closes all connections, whatever their clients do.
 func (f *frontend) stop(ctx context.Context) {
-	_ = f.ports.Close()
+	_ = f.ports.closeListeners()
 	defer context.AfterFunc(ctx, f.close)()
 	var graceful sync.WaitGroup
-	graceful.Go(f.direct.GracefulStop)
+	if f.isStarted() {
+		graceful.Go(f.direct.GracefulStop)
+	}
 	for _, server := range f.http {
 		graceful.Go(func() { _ = server.Shutdown(ctx) })
 	}
 	f.drain()
 	graceful.Wait()
 	f.close()
-	_ = f.gateway.Close()
-	f.behindHTTP.Stop()
+	if f.isStarted() {
+		_ = f.gateway.Close()
+		f.behindHTTP.Stop()
+	}
 	f.serving.Wait()
 }

@@ -20,8 +20,10 @@ import (
 
 // newGateway returns etcd's JSON gateway for the gRPC server behind conn. It
 // limits each request, and each message of a stream, to maxBytes.
-func newGateway(ctx context.Context, conn *grpc.ClientConn, maxBytes int64, lists *listBudget) (http.Handler, error) {
-	marshaler := &runtime.HTTPBodyMarshaler{Marshaler: limitedJSON{maxBytes: maxBytes, Marshaler: &runtime.JSONPb{
+func newGateway(
+	ctx context.Context, conn *grpc.ClientConn, maxBytes int64, in *intake, clients *recipients,
+) (http.Handler, error) {
+	marshaler := &runtime.HTTPBodyMarshaler{Marshaler: limitedJSON{Marshaler: &runtime.JSONPb{
 		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 		UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 	}}}
@@ -42,8 +44,11 @@ func newGateway(ctx context.Context, conn *grpc.ClientConn, maxBytes int64, list
 		ctx, cancel := context.WithCancelCause(r.Context())
 		defer cancel(nil)
 		r = r.Clone(ctx)
-		r.Body = requestBody{r.Body, cancel}
-		defer lists.announce(r)()
+		body := &jsonBody{request: r, body: r.Body, response: w, intake: in, maxBytes: maxBytes, abort: cancel}
+		defer body.end()
+		r.Body = body
+		w, done := clients.announce(w, r)
+		defer done()
 		mux.ServeHTTP(w, r)
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -55,43 +60,27 @@ func newGateway(ctx context.Context, conn *grpc.ClientConn, maxBytes int64, list
 	}), nil
 }
 
-// requestBody lets a decoder end its request. The gateway would keep a stream
-// open and silent after an error in its body.
-type requestBody struct {
-	io.ReadCloser
-	abort context.CancelCauseFunc
-}
-
 // explain returns the error for a request that failed with err.
 func explain(ctx context.Context, err error) error {
-	if cause := context.Cause(ctx); errors.Is(cause, rpctypes.ErrGRPCRequestTooLarge) {
+	cause := context.Cause(ctx)
+	if errors.Is(cause, rpctypes.ErrGRPCRequestTooLarge) || errors.Is(cause, rpctypes.ErrGRPCRequestTooManyRequests) {
 		return cause
 	}
 	return err
 }
 
-// limitedJSON limits the size of each value that it decodes. A limit on the
-// body would end long streams, and one on websocket messages would miss a value
-// that spans many.
-type limitedJSON struct {
-	runtime.Marshaler
-	maxBytes int64
-}
+// limitedJSON tells a jsonBody where each value begins and ends.
+type limitedJSON struct{ runtime.Marshaler }
 
 // NewDecoder implements runtime.Marshaler.
 func (m limitedJSON) NewDecoder(r io.Reader) runtime.Decoder {
-	limited := &io.LimitedReader{R: r}
-	decoder := m.Marshaler.NewDecoder(limited)
+	decoder := m.Marshaler.NewDecoder(r)
+	body, ok := r.(*jsonBody)
+	if !ok {
+		return runtime.DecoderFunc(func(any) error { return errors.New("metaetcd: the request has no size limit") })
+	}
 	return runtime.DecoderFunc(func(v any) error {
-		limited.N = m.maxBytes
-		err := decoder.Decode(v)
-		if err == nil || limited.N > 0 {
-			return withoutPassword(v, err)
-		}
-		if body, ok := r.(requestBody); ok {
-			body.abort(rpctypes.ErrGRPCRequestTooLarge)
-		}
-		return rpctypes.ErrGRPCRequestTooLarge
+		return body.value(func() error { return withoutPassword(v, decoder.Decode(v)) })
 	})
 }
 

@@ -31,9 +31,9 @@ func (o *Options) httpServer(handler http.Handler, lg *zap.Logger) *http.Server 
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(min(o.maxStreams, math.MaxInt32)),
 			SendPingTimeout:      o.pingInterval, PingTimeout: o.pingTimeout,
-			// All streams share the connection's window. It must be far larger
-			// than theirs, or one stream that is paused would stop the others.
-			MaxReceiveBufferPerStream: 256 << 10, MaxReceiveBufferPerConnection: 4<<20 - 1,
+			// All streams share the connection's window, so those that are
+			// paused would stop the others if it had a limit.
+			MaxReceiveBufferPerStream: window, MaxReceiveBufferPerConnection: math.MaxInt32,
 		},
 		ErrorLog: zap.NewStdLog(lg.Named("http").WithOptions(zap.IncreaseLevel(zap.ErrorLevel))),
 	}

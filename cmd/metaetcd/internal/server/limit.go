@@ -21,7 +21,6 @@ type limits struct {
 	admitted *semaphore.Weighted // those, and the queued ones
 	streams  *semaphore.Weighted // long-running calls
 	others   *semaphore.Weighted // such as Status, which must work under overload
-	bytes    *semaphore.Weighted // of all unary requests except logins
 }
 
 func newLimits(o *Options) *limits {
@@ -32,7 +31,6 @@ func newLimits(o *Options) *limits {
 		admitted: semaphore.NewWeighted(admitted),
 		streams:  semaphore.NewWeighted(int64(o.maxOpenStreams)),
 		others:   semaphore.NewWeighted(admitted),
-		bytes:    semaphore.NewWeighted(max(o.requestBudget, int64(o.maxRequestBytes))),
 	}
 }
 
@@ -63,8 +61,7 @@ func (l *limits) admit(ctx context.Context, method string) (done func(), err err
 
 func (l *limits) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	m, _ := req.(proto.Message)
-	size := proto.Size(m)
-	if size > l.maxBytes {
+	if proto.Size(m) > l.maxBytes {
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
 	if info.FullMethod == pb.Auth_Authenticate_FullMethodName {
@@ -72,10 +69,6 @@ func (l *limits) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		// use up those of the other requests.
 		return handler(ctx, req)
 	}
-	if !l.bytes.TryAcquire(int64(size)) {
-		return nil, rpctypes.ErrGRPCRequestTooManyRequests
-	}
-	defer l.bytes.Release(int64(size))
 	done, err := l.admit(ctx, info.FullMethod)
 	if err != nil {
 		return nil, err

@@ -3,7 +3,6 @@ package server
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"io"
 	"net"
 	"net/http"
@@ -31,7 +30,6 @@ func TestRequestQueue(t *testing.T) {
 	}{
 		{"", 6000, 5000, 0},
 		{"--max-concurrent-requests=2 --max-queued-requests=3", 9, 2, 4},
-		{"--max-concurrent-requests=2 --max-request-bytes=200 --max-inflight-request-bytes=350", 9, 2, 6},
 	} {
 		o := parse(t, strings.Fields(c.flags)...)
 		synctest.Test(t, func(t *testing.T) {
@@ -139,15 +137,14 @@ func TestSizeLimits(t *testing.T) {
 }
 
 func TestPacedBody(t *testing.T) {
-	frame := append(binary.BigEndian.AppendUint32([]byte{0}, 3), "abc"...)
 	synctest.Test(t, func(t *testing.T) {
-		body := newPacedBody(t.Context(), io.NopCloser(bytes.NewReader(bytes.Repeat(frame, 10))), 100)
+		body := newPacedBody(t.Context(), io.NopCloser(strings.NewReader("abcdefgh")))
 		var read bytes.Buffer
 		go func() { _, _ = io.Copy(struct{ io.Writer }{&read}, body) }()
-		for handled := range 3 {
+		for _, want := range []string{"", "abc", "abcd"} {
+			body.allow(len(want) - read.Len())
 			synctest.Wait()
-			require.Equal(t, bytes.Repeat(frame, handled+maxUnreadMessages), read.Bytes())
-			<-body.unread
+			require.Equal(t, want, read.String())
 		}
 		require.NoError(t, body.Close())
 	})

@@ -81,8 +81,9 @@ func AddFlags(fs *pflag.FlagSet) *Options {
 	fs.IntVar(&o.maxQueued, "max-queued-requests", 100_000, "`number` of requests that may wait; others are rejected with \"too many requests\"")
 	fs.IntVar(&o.maxOpenStreams, "max-open-streams", 200_000, "`number` of watch streams, keepalive streams and lock waits of all clients; others are rejected")
 	fs.IntVar(&o.maxConnections, "max-connections", 50_000, "`number` of connections to each listen URL; others wait")
-	fs.Int64Var(&o.requestBudget, "max-inflight-request-bytes", 1<<30, "`bytes` of all running and queued requests; further ones are rejected")
-	fs.Int64Var(&o.responseBudget, "max-inflight-response-bytes", 512<<20, "`bytes` of all lists being read or sent; further ones wait, and larger ones take turns")
+	fs.Int64Var(&o.requestBudget, "max-inflight-request-bytes", 1<<30, "`bytes` of all arriving, queued and running requests; further ones are rejected")
+	fs.Int64Var(&o.responseBudget, "max-inflight-response-bytes", 512<<20,
+		"`bytes` of all lists being read or sent; further ones wait. Watch responses have another quarter of it")
 
 	fs.DurationVar(&o.pingMinTime, "grpc-keepalive-min-time", 5*time.Second, "minimum interval between a client's pings; faster clients are disconnected")
 	fs.DurationVar(&o.pingInterval, "grpc-keepalive-interval", 2*time.Hour, "interval of the server's pings on an idle connection; 0 disables them")
@@ -145,6 +146,9 @@ func (o *Options) grpc() []grpc.ServerOption {
 		grpc.MaxRecvMsgSize(o.maxMessageBytes()), grpc.MaxSendMsgSize(math.MaxInt32), grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: o.pingMinTime}),
 		grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
+		// gRPC would grow the window of unread streams to 16 MiB. It widens that
+		// of a message that is being read, and the connection's holds no memory.
+		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(maxTurnBytes),
 	}
 	if o.pingInterval > 0 {
 		opts = append(opts, grpc.KeepaliveParams(keepalive.ServerParameters{Time: o.pingInterval, Timeout: o.pingTimeout}))

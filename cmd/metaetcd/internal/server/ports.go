@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -41,6 +42,7 @@ type port struct {
 type Ports struct {
 	ports     []port
 	advertise []string
+	frontend  *frontend // nil until it accepts connections
 }
 
 // Listen validates the flags and binds the ports. Call it before opening the
@@ -193,6 +195,16 @@ func (p *Ports) urlsOf(r role) []string {
 
 // Close releases ports that no server has taken over.
 func (p *Ports) Close() error {
+	err := p.closeListeners()
+	if p.frontend != nil {
+		now, cancel := context.WithCancel(context.Background())
+		cancel()
+		p.frontend.stop(now)
+	}
+	return err
+}
+
+func (p *Ports) closeListeners() error {
 	var errs []error
 	for _, one := range p.ports {
 		errs = append(errs, one.Close())

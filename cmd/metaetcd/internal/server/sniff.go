@@ -57,7 +57,7 @@ func (s *sniffer) isHTTP2() (bool, error) {
 // The user agent of the first request decides, but a proxy would forward that
 // too. Proxies and HTTP libraries differ in that they change HTTP/2's settings,
 // at least to disable push.
-func (s *sniffer) isGRPCLibrary(maxStreams uint32) (bool, error) {
+func (s *sniffer) isGRPCLibrary(maxStreams uint32, awaitStart func() error) (bool, error) {
 	frames := http2.NewFramer(s.Conn, s.recording())
 	frames.SetMaxReadFrameSize(16 << 10) // the protocol's defaults
 	frames.ReadMetaHeaders = hpack.NewDecoder(4<<10, nil)
@@ -69,7 +69,11 @@ func (s *sniffer) isGRPCLibrary(maxStreams uint32) (bool, error) {
 	if settings, ok := first.(*http2.SettingsFrame); !ok || settings.ForeachSetting(isDefault) != nil {
 		return false, nil //nolint:nilerr // other settings mean another client
 	}
-	// gRPC sends no request before it has the server's settings.
+	// gRPC sends no request before it has the server's settings, and until then
+	// prefers its other servers.
+	if err := awaitStart(); err != nil {
+		return false, err
+	}
 	if err := frames.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: maxStreams}); err != nil {
 		return false, err
 	}

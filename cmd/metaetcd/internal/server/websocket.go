@@ -100,6 +100,11 @@ func (m *messageWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// SetReadDeadline implements the method that http.ResponseController looks for.
+func (m *messageWriter) SetReadDeadline(t time.Time) error {
+	return m.conn.NetConn().SetReadDeadline(t)
+}
+
 // Flush implements http.Flusher.
 func (m *messageWriter) Flush() {
 	if line := bytes.TrimSpace(m.line); len(line) > 0 && m.err == nil {
