@@ -28,6 +28,10 @@ type Cache struct {
 type memberRecords struct {
 	rev     int64 // of the last change from the stream
 	entries map[int64]entry
+	// While loads are under way, deleted has the revisions at which records were
+	// seen missing.
+	loads   int
+	deleted map[int64]int64
 }
 
 type entry struct {
@@ -44,19 +48,44 @@ func NewCache(members int) *Cache {
 	return b
 }
 
-// Load replaces a member's records with those that it had at a member revision.
+// beginLoad prepares for a Load that the member's stream may overtake.
+func (b *Cache) beginLoad(member int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	p := &b.members[member]
+	if p.loads++; p.deleted == nil {
+		p.deleted = map[int64]int64{}
+	}
+}
+
+// Load replaces a member's records with those that it had at a member revision,
+// except for those that have been seen at a later one.
 func (b *Cache) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
-	p := memberRecords{rev: rev, entries: make(map[int64]entry, len(kvs))}
+	entries := make(map[int64]entry, len(kvs))
 	for _, kv := range kvs {
 		rec, err := format.ParseLease(kv.Value)
 		if err != nil {
 			return err
 		}
-		p.entries[format.LeaseOf(kv.Key)] = entry{rec, rev}
+		entries[format.LeaseOf(kv.Key)] = entry{rec, rev}
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.members[member] = p
+	p := &b.members[member]
+	for id, at := range p.deleted {
+		if at > rev {
+			delete(entries, id)
+		}
+	}
+	for id, e := range p.entries {
+		if e.rev > rev {
+			entries[id] = e
+		}
+	}
+	p.rev, p.entries = max(p.rev, rev), entries
+	if p.loads = max(p.loads-1, 0); p.loads == 0 {
+		p.deleted = nil
+	}
 	return nil
 }
 
@@ -107,6 +136,9 @@ func (b *Cache) setLocked(p *memberRecords, id, rev int64, rec format.LeaseRecor
 		p.entries[id] = entry{rec, rev}
 	} else {
 		delete(p.entries, id)
+		if p.deleted != nil {
+			p.deleted[id] = max(p.deleted[id], rev)
+		}
 	}
 }
 
@@ -136,7 +168,7 @@ func (b *Cache) mayHave(id int64) (members []int) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	for i, p := range b.members {
-		if _, ok := p.entries[id]; ok || p.rev == 0 {
+		if _, ok := p.entries[id]; ok || p.rev == 0 || p.loads > 0 {
 			members = append(members, i)
 		}
 	}
@@ -172,11 +204,11 @@ func (b *Cache) state(g grant) (present, dead bool) {
 	return present, dead
 }
 
-// Empty reports whether the cache holds no records. It is cheap.
+// Empty reports whether the cache holds no records, and expects none. It is cheap.
 func (b *Cache) Empty() bool {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	return !slices.ContainsFunc(b.members, func(p memberRecords) bool { return len(p.entries) > 0 })
+	return !slices.ContainsFunc(b.members, func(p memberRecords) bool { return len(p.entries) > 0 || p.loads > 0 })
 }
 
 // Count returns the number of leases with a record on any member. It consults

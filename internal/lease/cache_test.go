@@ -69,3 +69,20 @@ func TestCacheAcceptsAllRecordsOfRevision(t *testing.T) {
 	require.ElementsMatch(t, []grant{{7, 7}, {8, 8}, {9, 9}}, b.all())
 	require.Len(t, b.takeAppeared(), 2)
 }
+
+func TestALoadKeepsWhatTheStreamHasShownSince(t *testing.T) {
+	record := func(id, grant int64) *mvccpb.KeyValue {
+		return &mvccpb.KeyValue{Key: format.LeaseKey(id), Value: liveRecord(grant, 60).Encode()}
+	}
+	b := NewCache(1)
+	b.beginLoad(0)
+	b.Follow(0, 8, record(1, 10))
+	b.Follow(0, 9, &mvccpb.KeyValue{Key: format.LeaseKey(1)})
+	b.Follow(0, 11, &mvccpb.KeyValue{Key: format.LeaseKey(2)})
+	require.False(t, b.Empty())
+	b.Follow(0, 12, record(3, 31))
+	require.Equal(t, []int{0}, b.mayHave(9))
+	require.NoError(t, b.Load(0, 10, []*mvccpb.KeyValue{record(1, 11), record(2, 20), record(3, 30), record(4, 40)}))
+	require.ElementsMatch(t, []grant{{1, 11}, {3, 31}, {4, 40}}, b.all())
+	require.Empty(t, b.mayHave(9))
+}

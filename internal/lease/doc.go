@@ -23,7 +23,8 @@
 //     late request cannot affect a later grant of the same id.
 //   - A record is written after its sentinel, and only in the epoch in which
 //     the sentinel was seen. A rebuild raises the members to a new epoch before
-//     it reads the records, so it restores every timer that is needed.
+//     it reads the records, so it restores every sentinel that is needed.
+//     Their timers follow once the clock exists (restore.go).
 //   - A record is marked dead only in an epoch in which the grant had no
 //     sentinel, or if another of its records is already dead. No record is
 //     removed until all are dead, so one dead record proves that the lease has

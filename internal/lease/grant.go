@@ -226,6 +226,9 @@ func (c *Call) Revoke(ctx context.Context, l *Lessor, id int64) (rev int64, err 
 			return l.finishRevoke(ctx, grant{id, rec.Grant})
 		}
 		c.grant = 0
+		if err := l.restoreTimer(ctx, id); err != nil {
+			return 0, err
+		}
 		rec, alive, err = l.sentinel(ctx, id)
 	}
 	if err == nil {
@@ -245,7 +248,10 @@ func (l *Lessor) finishRevoke(ctx context.Context, g grant) (int64, error) {
 			return r.rev, err
 		}
 		// Either a shared reap saw the sentinel before the revocation, or a
-		// rebuild has restored the timer since.
+		// rebuild has restored the sentinel since.
+		if err := l.restoreTimer(ctx, g.id); err != nil {
+			return 0, err
+		}
 		if _, err := l.stopTimer(ctx, g.grant); err != nil {
 			return 0, err
 		}
@@ -269,6 +275,9 @@ func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left,
 				keys, err = l.keys(ctx, id)
 			}
 			return resp.TTL, rec.TTL, keys, err
+		}
+		if err := l.restoreTimer(ctx, id); err != nil {
+			return 0, 0, nil, err
 		}
 		if rec, alive, err = l.sentinel(ctx, id); err != nil {
 			return 0, 0, nil, err
@@ -318,8 +327,8 @@ func (l *Lessor) Leases(ctx context.Context) ([]int64, error) {
 		return nil, err
 	}
 	ids := make(map[int64]int64, len(grants))
-	for id, g := range grants {
-		ids[g] = id
+	for id, s := range grants {
+		ids[s.Grant] = id
 	}
 	var list []int64
 	for _, t := range resp.Leases { // in order of expiry

@@ -29,6 +29,10 @@ type Imported struct {
 // be restored with its full TTL.
 const minRemaining = 30
 
+// importBatchSize is the number of sentinels that Import puts in one transaction.
+// maxConcurrentGrants limits the timers that it starts concurrently.
+const importBatchSize, maxConcurrentGrants = 50, 32
+
 // keyImporter names the call of Import that may write to the coordinator. It is
 // never deleted.
 const keyImporter = clock.Prefix + "bringer"
@@ -63,7 +67,7 @@ func Import(
 		return resp, wire.WithMember("", err)
 	}
 	mine, err := beginImport(ctx, send, owns)
-	for part := range slices.Chunk(leases, restoreBatchSize) {
+	for part := range slices.Chunk(leases, importBatchSize) {
 		if err != nil {
 			break
 		}
@@ -129,6 +133,22 @@ func startTempTimers(ctx context.Context, timers pb.LeaseClient, part []Imported
 		})
 	}
 	return req, g.Wait()
+}
+
+// startOwnTimers starts the own timers of leases whose sentinels are attached to
+// temporary ones.
+func (l *Lessor) startOwnTimers(ctx context.Context, recs []format.LeaseRecord) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(maxConcurrentGrants)
+	for _, rec := range recs {
+		g.Go(func() error {
+			return retryExpired.Do(ctx, func(ctx context.Context) error {
+				_, err := l.startTimer(ctx, rec.Grant, rec.TTL)
+				return err
+			})
+		})
+	}
+	return g.Wait()
 }
 
 // adoptSentinel moves an imported lease's sentinel to the lease's own timer, so

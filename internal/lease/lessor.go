@@ -66,6 +66,9 @@ type Config struct {
 	// OnReaped is called when an ended lease is gone and this process removed
 	// at least one of its records. It may be nil.
 	OnReaped func()
+	// Predecessor is the process's Lessor for the previous version of the
+	// topology, or nil.
+	Predecessor *Lessor
 }
 
 // Lessor serves one process's lease requests and reaps ended leases. It is safe
@@ -89,6 +92,13 @@ type Lessor struct {
 
 	reaps     singleflight.Group // reaps in progress, by grant
 	reapSlots chan struct{}      // semaphore for background reaps
+	ended     *endedGrants       // shared with the predecessor
+
+	// succeeds is set if there was a predecessor. Requests then wait for this
+	// Lessor, so it loads its cache in the background.
+	succeeds  bool
+	loaded    chan struct{} // signaled after such a load
+	timerless chan struct{} // signaled when a sentinel has no timer
 
 	watchOutage, reapOutage, renewOutage syncutil.Outage
 
@@ -121,6 +131,11 @@ func New(cfg Config) *Lessor {
 		cfg: cfg, cache: NewCache(len(cfg.Members)), reapSlots: make(chan struct{}, maxConcurrentReaps),
 		scheduled: map[grant]struct{}{}, unknown: map[int64][]waiter{},
 	}
+	l.ended, l.loaded, l.timerless = &endedGrants{}, make(chan struct{}, 1), make(chan struct{}, 1)
+	if cfg.Predecessor != nil {
+		l.ended, l.succeeds = cfg.Predecessor.ended, true
+		l.cfg.Predecessor = nil // or the process would retain every Lessor
+	}
 	l.stopper = syncutil.NewStopper(context.Background())
 	l.renew = newRenewer(l.stopper, cfg)
 	l.coordinatorTxns = l.newTxnBatcher("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) { return cfg.KV.Txn(ctx, req) })
@@ -132,8 +147,11 @@ func New(cfg Config) *Lessor {
 	return l
 }
 
-// Run starts reaping in the background.
-func (l *Lessor) Run() { l.stopper.Spawn(l.runReaper) }
+// Run starts to reap leases and to restore their timers, in the background.
+func (l *Lessor) Run() {
+	l.stopper.Spawn(l.runReaper)
+	l.stopper.Spawn(l.runRestorer)
+}
 
 // Stop stops the lessor without waiting. Pending calls return context.Canceled.
 // It is idempotent.

@@ -10,6 +10,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // records reads all lease records of a member.
@@ -30,8 +32,33 @@ func (l *Lessor) records(ctx context.Context, member int) ([]*mvccpb.KeyValue, e
 }
 
 // Load fills the cache with all records of a member, at a revision no older
-// than any earlier read. The member's stream supplies later changes.
+// than any earlier read. The member's stream supplies later changes. A Lessor
+// with a predecessor returns at once, and reads single records until it has all.
 func (l *Lessor) Load(ctx context.Context, member int) error {
+	if !l.succeeds {
+		return l.load(ctx, member)
+	}
+	l.cache.beginLoad(member)
+	l.stopper.Spawn(func() { //nolint:contextcheck // the load outlives the call
+		ctx := l.stopper.Context()
+		for outage := new(syncutil.Outage); ; {
+			err := l.load(ctx, member)
+			if err == nil {
+				syncutil.Wake(l.loaded)
+				return
+			}
+			if !l.stopper.Stopped() && outage.Begin() {
+				l.cfg.Logger.Warn("failed to read a member's leases; retrying", zap.Error(err))
+			}
+			if syncutil.Pause(ctx, reapRetryDelay) != nil {
+				return
+			}
+		}
+	})
+	return nil
+}
+
+func (l *Lessor) load(ctx context.Context, member int) error {
 	key, end := format.LeaseRange()
 	resp, err := l.member(ctx, member, &pb.TxnRequest{Success: []*pb.RequestOp{getOp(key, end)}})
 	if err != nil {

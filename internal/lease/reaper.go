@@ -91,7 +91,10 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 				return cmp.Or(context.Cause(ctx), err)
 			}
 			l.renew.prune()
+			l.ended.prune()
 			again.Reset(reconcileInterval)
+		case <-l.loaded:
+			again.Reset(0)
 		case <-news:
 			news = nil // ignore further signals until the timer fires
 			soon.Reset(newRecordDelay)
@@ -157,17 +160,23 @@ func (l *Lessor) checkGrants(ctx context.Context, grants []grant) error {
 	return nil
 }
 
-// scheduleEnded schedules a reap for each of the grants that has no sentinel.
-// The sentinels must be read after the records were seen, because a grant
-// writes its sentinel first.
+// scheduleEnded schedules a reap for each of the grants that has no sentinel,
+// and has missing timers restored. The sentinels must be read after the records
+// were seen, because a grant writes its sentinel first.
 func (l *Lessor) scheduleEnded(ctx context.Context, grants []grant, reads ...*pb.RequestOp) error {
 	sentinels, err := l.sentinels(ctx, reads...)
 	if err != nil {
 		return err
 	}
 	for _, g := range grants {
-		if sentinels[g.id] != g.grant {
+		if sentinels[g.id].Grant != g.grant {
 			l.schedule(g) //nolint:contextcheck // the reap outlives the call
+		}
+	}
+	for _, s := range sentinels {
+		if s.timer == 0 {
+			syncutil.Wake(l.timerless)
+			break
 		}
 	}
 	return nil
@@ -196,14 +205,16 @@ func (l *Lessor) schedule(g grant) {
 // the grant after giving other processes a chance. A dead record acts as the
 // election: it shows that another process has begun.
 func (l *Lessor) ensureReaped(g grant) {
-	yielded, held := false, syncutil.Backoff{}
-	for wait := reapDelay + rand.N(reapDelay); syncutil.Pause(l.stopper.Context(), wait) == nil; {
+	end := l.ended.note(g)
+	yielded, held := end.reaping.Load(), syncutil.Backoff{}
+	for wait := time.Until(end.reapAt); syncutil.Pause(l.stopper.Context(), wait) == nil; {
 		present, dead := l.cache.state(g)
 		if !present {
+			l.ended.forget(g)
 			return
 		}
 		if dead && !yielded {
-			yielded, wait = true, yieldDelay+rand.N(yieldDelay)
+			yielded, wait = true, time.Until(end.takeOverAt)
 			continue
 		}
 		select {
@@ -211,9 +222,11 @@ func (l *Lessor) ensureReaped(g grant) {
 		case <-l.stopper.Context().Done():
 			return
 		}
+		end.reaping.Store(true)
 		_, err := l.reap(l.stopper.Context(), g)
 		<-l.reapSlots
 		if err == nil || errors.Is(err, errAlive) {
+			l.ended.forget(g)
 			if l.reapOutage.End() {
 				l.cfg.Logger.Info("leases are reaped again")
 			}

@@ -108,6 +108,9 @@ func (l *Lessor) renewByID(ctx context.Context, id int64) (int64, error) {
 		if ttl > 0 || err != nil && !errors.Is(err, errGone) {
 			return ttl, err
 		}
+		if err := l.restoreTimer(ctx, id); err != nil {
+			return 0, err
+		}
 	}
 }
 

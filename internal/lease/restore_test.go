@@ -3,6 +3,8 @@ package lease
 import (
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -12,48 +14,84 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// There are more leases than timers can be started within the shortest TTL.
-// Here a timer expires once a fixed number of others have started. All
-// sentinels must still be written.
-func TestRestoreOutlivesTimers(t *testing.T) {
-	const leases, lifetime = 10 * restoreBatchSize, 2 * restoreBatchSize
-	w := newLeaseHarness(t, 2)
-	for id := range int64(leases) {
-		for _, m := range w.members {
-			etcdfake.Seed(t, m, format.LeaseKey(id), liveRecord(1000+id, 60).Encode())
-		}
+// restored returns a process that has restored the sentinels of the leases 0 to
+// n-1, whose grants are 1000 higher.
+func (w *leaseHarness) restored(n int64) *Lessor {
+	for id := range n {
+		etcdfake.Seed(w.t, w.members[int(id)%len(w.members)], format.LeaseKey(id), liveRecord(1000+id, 60).Encode())
 	}
-	var started atomic.Int64
-	order := make([]atomic.Int64, 100*leases)
-	w.timers.granted = func(g int64) {
-		n := started.Add(1)
-		order[n].Store(g)
-		if n > lifetime {
-			if old := order[n-lifetime].Load(); w.coordinator.Get(string(sentinelKey(old-1000))) == nil {
-				w.timers.expire(old)
-			}
-		}
-	}
-	require.NoError(t, w.open(nil).Restore(t.Context(), nil))
-	require.Equal(t, leases, w.sentinels())
-	require.EqualValues(t, leases, started.Load())
+	l := w.open(nil)
+	require.NoError(w.t, l.Restore(w.t.Context(), nil))
+	return l
 }
 
-// A timer that expires before its sentinel is written does not fail the
-// restore.
+func (w *leaseHarness) timerOf(id int64) int64 { return w.coordinator.LeaseOf(string(sentinelKey(id))) }
+
+// Every release reaps a lease that lacks its sentinel once the clock exists. The
+// process that has restored them may die, so any other adds the timers.
+func TestSentinelsAreRestoredBeforeTimers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const leases = 1500
+		w := newLeaseHarness(t, 2)
+		w.restored(leases).Close()
+		require.Equal(t, leases, w.sentinels())
+		require.EqualValues(t, 2+2, w.coordinator.Revision(), "two transactions")
+		require.Empty(t, w.timers.ttl)
+
+		w.open(nil).Run()
+		time.Sleep(reconcileInterval)
+		synctest.Wait()
+		for id := range int64(leases) {
+			require.Equal(t, 1000+id, w.timerOf(id))
+			require.EqualValues(t, 60, w.timers.ttl[1000+id])
+		}
+	})
+}
+
+func TestRequestsRestoreTheTimerOfTheirLease(t *testing.T) {
+	w := newLeaseHarness(t, 2)
+	l := w.restored(3)
+	left, _, _, err := l.TimeToLive(t.Context(), 0, false)
+	require.NoError(t, err)
+	require.EqualValues(t, 60, left)
+	require.EqualValues(t, 1000, w.timerOf(0))
+
+	_, err = w.timers.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 1002, TTL: 60}) // not attached yet
+	require.NoError(t, err)
+	for _, id := range []int64{1, 2} {
+		_, err = new(Call).Revoke(t.Context(), l, id)
+		require.NoError(t, err)
+		require.Zero(t, w.records(id))
+	}
+	require.Equal(t, 1, w.sentinels())
+}
+
+// A timer that expires before its sentinel is attached does not end the lease.
 func TestRestoreStartsTimersAgain(t *testing.T) {
 	w := newLeaseHarness(t, 2)
-	for id := range int64(3) {
-		etcdfake.Seed(t, w.members[id%2], format.LeaseKey(id), liveRecord(1000+id, 60).Encode())
-	}
+	l := w.restored(3)
 	var ended atomic.Int64
 	w.timers.granted = func(g int64) {
 		if ended.Add(1) <= 2 {
 			w.timers.expire(g)
 		}
 	}
-	require.NoError(t, w.open(nil).Restore(t.Context(), nil))
-	require.Equal(t, 3, w.sentinels())
+	require.NoError(t, l.restoreTimers(t.Context()))
+	for id := range int64(3) {
+		require.Equal(t, 1000+id, w.timerOf(id))
+	}
+}
+
+func TestALateRestoreLeavesNoTimerOfAnEndedLease(t *testing.T) {
+	w := newLeaseHarness(t, 1)
+	l := w.restored(1)
+	w.timers.granted = func(int64) {
+		_, err := w.coordinator.Client(nil).DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: sentinelKey(0)})
+		require.NoError(t, err)
+	}
+	require.NoError(t, l.restoreTimer(t.Context(), 0))
+	require.Zero(t, w.sentinels())
+	require.Empty(t, w.timers.ttl)
 }
 
 // No sentinel is written if the incarnation guard fails.

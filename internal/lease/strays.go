@@ -45,3 +45,10 @@ func (l *Lessor) unfrozen() *pb.Compare {
 	epoch, _ := l.cfg.Clock.EpochGuard()
 	return request.Unfrozen(epoch)
 }
+
+// Complete makes the members' records of a lease agree: it puts those that a live
+// lease lacks, and reaps what is left of one that has ended.
+func (l *Lessor) Complete(ctx context.Context, id int64) error {
+	_, err := l.Dead(ctx, []int64{id}, l.allMembers)
+	return err
+}

@@ -5,12 +5,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
@@ -173,35 +170,47 @@ func Sentinels(ctx context.Context, coordinator pb.KVClient) (map[int64]format.L
 // allSentinels returns an operation that reads every sentinel.
 func allSentinels() *pb.RequestOp { return getOp([]byte(sentinelPrefix), []byte(sentinelEnd)) }
 
-// sentinels runs reads of sentinels and returns the live grants, by lease id.
-func (l *Lessor) sentinels(ctx context.Context, reads ...*pb.RequestOp) (grants map[int64]int64, err error) {
+// sentinel is a sentinel as the coordinator has it.
+type sentinel struct {
+	format.LeaseRecord
+	timer int64 // the etcd lease that it is attached to; 0 after Restore
+}
+
+// sentinels runs reads of sentinels and returns them by lease id.
+func (l *Lessor) sentinels(ctx context.Context, reads ...*pb.RequestOp) (found map[int64]sentinel, err error) {
 	err = l.inEpoch(ctx, func(_ int64, guard []*pb.Compare) error {
-		grants, err = l.sentinelsIn(ctx, guard, reads...)
+		found, err = l.sentinelsIn(ctx, guard, reads...)
 		return err
 	})
-	return grants, err
+	return found, err
 }
 
 // sentinelsIn is like sentinels, but returns errEpoch if the guard fails.
-func (l *Lessor) sentinelsIn(ctx context.Context, guard []*pb.Compare, reads ...*pb.RequestOp) (map[int64]int64, error) {
+func (l *Lessor) sentinelsIn(ctx context.Context, guard []*pb.Compare, reads ...*pb.RequestOp) (map[int64]sentinel, error) {
 	resp, err := l.coordinator(ctx, &pb.TxnRequest{Compare: guard, Success: reads})
 	if err != nil {
 		return nil, err
 	}
+	return parseSentinels(resp)
+}
+
+// parseSentinels returns the sentinels that a transaction has read, or errEpoch if
+// its guard has failed.
+func parseSentinels(resp *pb.TxnResponse) (map[int64]sentinel, error) {
 	if !resp.Succeeded {
 		return nil, errEpoch
 	}
-	grants := map[int64]int64{}
+	found := map[int64]sentinel{}
 	for _, r := range resp.Responses {
 		for _, kv := range r.GetResponseRange().GetKvs() {
 			rec, err := format.ParseLease(kv.Value)
 			if err != nil {
 				return nil, err
 			}
-			grants[sentinelOf(kv.Key)] = rec.Grant
+			found[sentinelOf(kv.Key)] = sentinel{rec, kv.Lease}
 		}
 	}
-	return grants, nil
+	return found, nil
 }
 
 // inEpoch runs f in the current epoch, and again in the next one whenever f
@@ -216,112 +225,4 @@ func (l *Lessor) inEpoch(ctx context.Context, f func(epoch int64, guard []*pb.Co
 			return err
 		}
 	}
-}
-
-// restoreBatchSize is the number of sentinels that Restore puts in one
-// transaction. maxConcurrentGrants limits the timers that it starts
-// concurrently.
-const (
-	restoreBatchSize    = 50
-	maxConcurrentGrants = 32
-)
-
-// retryExpired repeats a step whose timers expired before their sentinels were
-// attached.
-var retryExpired = syncutil.RetryPolicy{Retryable: func(err error) bool { return errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) || errors.Is(err, errGone) }}
-
-// Restore recreates the timers of all live leases, with their full TTL, on a
-// coordinator that has lost its data; see clock.Config. The timers start before
-// the new clock exists, which is safe because keep-alives reach them.
-func (l *Lessor) Restore(ctx context.Context, guard []*pb.Compare) error {
-	live, err := l.liveRecords(ctx)
-	if err != nil {
-		return err
-	}
-	runs, err := l.sentinelsIn(ctx, guard, allSentinels())
-	if err != nil {
-		return err
-	}
-	var todo []grant
-	for id, rec := range live {
-		// A coordinator that has lost only its clock still has the timers. But
-		// an imported lease's sentinel may be on a temporary timer, so its own
-		// must be started.
-		if g, ok := runs[id]; !ok || g != rec.Grant || rec.Imported {
-			todo = append(todo, grant{id, rec.Grant})
-		}
-	}
-	for part := range slices.Chunk(todo, restoreBatchSize) {
-		// If a timer expires before its sentinel is attached, retry only this
-		// chunk: restoring all leases may take longer than the shortest TTL.
-		err := retryExpired.Do(ctx, func(ctx context.Context) error { return l.restore(ctx, guard, part, live) })
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// restore starts the missing timers of some grants and creates their sentinels.
-// It returns errGone if a timer has expired meanwhile, and errEpoch if the
-// incarnation's guard fails.
-func (l *Lessor) restore(ctx context.Context, guard []*pb.Compare, part []grant, recs map[int64]format.LeaseRecord) error {
-	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(maxConcurrentGrants)
-	req := &pb.TxnRequest{Compare: guard}
-	for _, t := range part {
-		g.Go(func() error {
-			_, err := l.startTimer(gctx, t.grant, recs[t.id].TTL)
-			return err
-		})
-		key := sentinelKey(t.id)
-		req.Success = append(req.Success, ifHolds([]*pb.Compare{request.Absent(key, nil)}, putOp(key, recs[t.id].Encode(), t.grant))...)
-	}
-	if err := g.Wait(); err != nil {
-		return err
-	}
-	resp, err := l.coordinator(ctx, req)
-	switch {
-	case errors.Is(err, rpctypes.ErrGRPCLeaseNotFound):
-		return errGone
-	case err == nil && !resp.Succeeded:
-		return errEpoch
-	}
-	return err
-}
-
-// liveRecords reads the records of all members and returns those that no member
-// has marked dead. If members have different grants of one id, none of them was
-// acknowledged, so any will do.
-func (l *Lessor) liveRecords(ctx context.Context) (map[int64]format.LeaseRecord, error) {
-	pages := make([][]*mvccpb.KeyValue, len(l.cfg.Members))
-	err := syncutil.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
-		pages[i], err = l.records(ctx, i)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	live, dead := map[int64]format.LeaseRecord{}, map[int64]bool{}
-	for _, kvs := range pages {
-		for _, kv := range kvs {
-			rec, err := format.ParseLease(kv.Value)
-			if err != nil {
-				return nil, err
-			}
-			if rec.Dead {
-				dead[rec.Grant] = true
-				continue
-			}
-			if _, ok := live[format.LeaseOf(kv.Key)]; !ok {
-				live[format.LeaseOf(kv.Key)] = rec
-			}
-		}
-	}
-	for id, rec := range live {
-		if dead[rec.Grant] {
-			delete(live, id)
-		}
-	}
-	return live, nil
 }
