@@ -85,7 +85,6 @@ test-kube: ## docs/kubernetes.md on real control planes, under faults (KUBE_BIN=
 .PHONY: vet
 vet: ## type-check all modules with go vet
 	go vet $(patsubst %,./%/...,$(MODULES))
-	go vet -tags metaetcd_eager ./internal/clock
 	$(IN_KUBE_APISERVER) go vet ./...
 
 .PHONY: lint
@@ -137,7 +136,8 @@ canary: ## eight suites with Config.Canary in every process; counts the holds of
 # The skipped tests need a shared clock: they expect reads to reach the
 # coordinator, or advance the clock by hand.
 .PHONY: held
-held: CANARY = -tags metaetcd_eager -skip '^Test(Metrics|MetricsOfFailures|Tracing)$$'
+held: export METAETCDTEST_EAGER = 1
+held: CANARY = -skip '^Test(Metrics|MetricsOfFailures|Tracing)$$'
 held: canary ## the same with processes that acquire the clock at every opportunity
 
 .PHONY: sim

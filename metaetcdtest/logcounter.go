@@ -13,6 +13,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
+// `make held` sets the variable, and counts the holds with a logCounter.
+func init() {
+	if os.Getenv("METAETCDTEST_EAGER") != "" {
+		clock.AcquireEagerly()
+	}
+}
+
 // logCounter counts the clock holds and canary failures that a Cluster's
 // processes log. It is safe for concurrent use.
 type logCounter struct{ processes, holds, canaryFailures atomic.Int64 }

@@ -63,7 +63,7 @@ func (s *singleWriterDetector) observe(clock, k int64, wake chan<- struct{}) {
 		run.n, run.since = 0, time.Now()
 	}
 	run.clock, run.n = clock, run.n+1
-	if run.n >= minStreak && time.Since(run.since) >= max(s.cooldown, minCooldown) {
+	if run.n >= acquireAfter.minStreak && time.Since(run.since) >= max(s.cooldown, acquireAfter.minCooldown) {
 		s.reset()
 		syncutil.Wake(wake)
 	}
@@ -81,10 +81,10 @@ func (s *singleWriterDetector) reset() {
 func (s *singleWriterDetector) lost(held time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.cooldown = max(s.cooldown, minCooldown); held > 10*s.cooldown {
-		s.cooldown = minCooldown
+	if s.cooldown = max(s.cooldown, acquireAfter.minCooldown); held > 10*s.cooldown {
+		s.cooldown = acquireAfter.minCooldown
 	} else {
-		s.cooldown = min(2*s.cooldown, maxCooldown)
+		s.cooldown = min(2*s.cooldown, acquireAfter.maxCooldown)
 	}
 	s.reset()
 }
