@@ -1,5 +1,5 @@
-// Package request builds the operations and compares of etcd transactions. The
-// results share memory with the arguments.
+// Package request builds the operations and compares of etcd transactions, and
+// pages through ranges. The results share memory with the arguments.
 package request
 
 import (

@@ -1,7 +1,6 @@
 package check
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -91,30 +90,33 @@ func (m *member) readKeys(ctx context.Context, read func(int)) (keyScan, error) 
 func (m *member) eachPage(
 	ctx context.Context, from, end []byte, keysOnly bool, f func(kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error,
 ) error {
-	for {
+	var clock format.ClockRecord
+	var rev int64
+	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 		resp, err := m.kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
-			request.Range(&pb.RangeRequest{Key: from, RangeEnd: end, Limit: pageSize, KeysOnly: keysOnly}),
-			request.Range(&pb.RangeRequest{Key: []byte(format.KeyClock)}),
+			request.Range(r), request.Range(&pb.RangeRequest{Key: []byte(format.KeyClock)}),
 		}})
 		if err != nil {
-			return err
+			return nil, err
 		}
-		page, clock := resp.Responses[0].GetResponseRange(), format.ClockRecord{}
+		clock, rev = format.ClockRecord{}, resp.Header.Revision
 		for _, kv := range resp.Responses[1].GetResponseRange().Kvs {
 			clock, _ = format.ParseClock(kv.Value) // readRecords reports a malformed clock
 		}
-		if len(page.Kvs) == 0 {
-			return nil
-		}
-		err = f(page.Kvs, clock, resp.Header.Revision)
-		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			continue // compacted meanwhile; retry at a later revision
-		}
-		if err != nil || !page.More {
+		return resp.Responses[0].GetResponseRange(), nil
+	}
+	for page, err := range request.Pages(&pb.RangeRequest{Key: from, RangeEnd: end, Limit: pageSize, KeysOnly: keysOnly}, read) {
+		if err != nil {
 			return err
 		}
-		from = append(bytes.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
+		switch err := f(page.Kvs, clock, rev); {
+		case errors.Is(err, rpctypes.ErrGRPCCompacted): // continue at a later revision
+			return m.eachPage(ctx, page.Kvs[0].Key, end, keysOnly, f)
+		case err != nil:
+			return err
+		}
 	}
+	return nil
 }
 
 // keys checks a page of user keys. A leased key must have its attachment entry

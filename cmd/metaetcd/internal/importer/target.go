@@ -1,7 +1,6 @@
 package importer
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -235,19 +234,16 @@ func (t *target) all(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
 // attached returns the leases that keys are attached to.
 func (t *target) attached(ctx context.Context) (map[int64]bool, error) {
 	ids := map[int64]bool{}
-	for i, cli := range t.clients {
-		from, end := format.AllAttachedRange()
-		for more := true; more; {
-			const page = 10_000
-			resp, err := cli.Get(ctx, string(from), clientv3.WithRange(string(end)), clientv3.WithKeysOnly(), clientv3.WithLimit(page))
+	from, end := format.AllAttachedRange()
+	for i, m := range t.members {
+		read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return m.Range(ctx, r) }
+		for page, err := range request.Pages(&pb.RangeRequest{Key: from, RangeEnd: end, KeysOnly: true, Limit: 10_000}, read) {
 			if err != nil {
 				return nil, fmt.Errorf("member %s: %w", t.filling.Names[i], err)
 			}
-			for _, kv := range resp.Kvs {
+			for _, kv := range page.Kvs {
 				ids[format.LeaseOf(kv.Key)] = true
-				from = append(bytes.Clone(kv.Key), 0)
 			}
-			more = resp.More
 		}
 	}
 	return ids, nil

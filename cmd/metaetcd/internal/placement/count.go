@@ -1,7 +1,6 @@
 package placement
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -17,14 +16,12 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -133,40 +130,27 @@ func summarize(ring *keyspace.Ring, move *Move, tallies []tally) (*Report, error
 	return r, errors.Join(unread...)
 }
 
-// etcd limits a page by keys, not bytes, and counts the rest of the range for
-// each page. Pages therefore grow while they are small, and one that turns out
-// too large is dropped unread and requested again with fewer keys.
 const (
-	firstPageKeys = 16
-	maxPageKeys   = 4096
-	pageBytes     = 4 << 20
-	maxPageBytes  = 4 * pageBytes
+	maxPageKeys = 4096
+	// maxPageBytes bounds memory: a larger page is dropped unread, and requested
+	// again with fewer keys.
+	maxPageBytes = 4 * request.PageBytes
 )
 
 // eachKey calls f with a member's user keys in ascending order. Each page is
 // read at the latest revision, so a compaction cannot end the scan.
 func eachKey(ctx context.Context, kv pb.KVClient, timeout time.Duration, f func(*mvccpb.KeyValue)) error {
-	from, limit := []byte(format.FirstUserKey), int64(firstPageKeys)
-	for {
-		page, err := readPage(ctx, kv, timeout, &pb.RangeRequest{Key: from, RangeEnd: []byte{0}, Limit: limit})
-		if status.Code(err) == codes.ResourceExhausted && limit > 1 {
-			limit = max(1, limit/16)
-			continue
-		}
+	all := &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}, Limit: maxPageKeys}
+	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return readPage(ctx, kv, timeout, r) }
+	for page, err := range request.Pages(all, read) {
 		if err != nil {
 			return rpctypes.Error(err)
 		}
 		for _, one := range page.Kvs {
 			f(one)
 		}
-		if !page.More {
-			return nil
-		}
-		from = append(bytes.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
-		if proto.Size(page) < pageBytes {
-			limit = min(2*limit, maxPageKeys)
-		}
 	}
+	return nil
 }
 
 func readPage(ctx context.Context, kv pb.KVClient, timeout time.Duration, req *pb.RangeRequest) (*pb.RangeResponse, error) {

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"iter"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -32,36 +34,27 @@ type Cluster interface {
 	RequestProgress(ctx context.Context) error
 }
 
-const (
-	firstPage = 16      // keys; grows once their size is known
-	maxPage   = 5_000   // keys
-	pageBytes = 4 << 20 // approximate
-)
+const maxPageKeys = 5_000
 
 // Pairs yields all user keys at revision, in key order. If revision is 0, each
 // page is read at the current revision. opts apply to every page.
 func Pairs(ctx context.Context, from Getter, revision int64, opts ...clientv3.OpOption) iter.Seq2[*mvccpb.KeyValue, error] {
+	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) {
+		page := []clientv3.OpOption{clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(r.Limit)}
+		resp, err := from.Get(ctx, string(r.Key), append(page, opts...)...)
+		return (*pb.RangeResponse)(resp), err
+	}
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		key, limit := format.FirstUserKey, int64(firstPage)
-		for {
-			page := []clientv3.OpOption{clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(limit)}
-			resp, err := from.Get(ctx, key, append(page, opts...)...)
+		for page, err := range request.Pages(&pb.RangeRequest{Key: []byte(format.FirstUserKey), Limit: maxPageKeys}, read) {
 			if err != nil {
 				yield(nil, readingError(revision, err))
 				return
 			}
-			bytes := 0
-			for _, kv := range resp.Kvs {
-				bytes += len(kv.Key) + len(kv.Value)
+			for _, kv := range page.Kvs {
 				if !yield(kv, nil) {
 					return
 				}
 			}
-			if !resp.More || len(resp.Kvs) == 0 {
-				return
-			}
-			key = string(resp.Kvs[len(resp.Kvs)-1].Key) + "\x00"
-			limit = min(4*limit, maxPage, max(1, pageBytes*int64(len(resp.Kvs))/int64(max(bytes, 1))))
 		}
 	}
 }

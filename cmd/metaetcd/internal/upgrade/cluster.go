@@ -1,7 +1,6 @@
 package upgrade
 
 import (
-	"bytes"
 	"context"
 	"time"
 
@@ -13,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// scanPage is how many records one request of a scan reads.
+// scanPage limits the records that one request of a scan reads.
 const scanPage = 1000
 
 // retryTransient repeats requests across leader elections and reconnects. Every
@@ -62,8 +61,9 @@ func (c cluster) get(ctx context.Context, keys ...string) (values [][]byte, rev 
 
 // scan calls f for each key with a prefix.
 func (c cluster) scan(ctx context.Context, prefix string, f func(key, value []byte) error) error {
-	for from := []byte(prefix); ; {
-		page, err := c.read(ctx, &pb.RangeRequest{Key: from, RangeEnd: prefixEnd(prefix), Limit: scanPage})
+	all := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: prefixEnd(prefix), Limit: scanPage}
+	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return c.read(ctx, r) }
+	for page, err := range request.Pages(all, read) {
 		if err != nil {
 			return err
 		}
@@ -72,11 +72,8 @@ func (c cluster) scan(ctx context.Context, prefix string, f func(key, value []by
 				return err
 			}
 		}
-		if !page.More {
-			return nil
-		}
-		from = append(bytes.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
 	}
+	return nil
 }
 
 func prefixEnd(prefix string) []byte { return keyspace.PrefixEnd([]byte(prefix)) }
