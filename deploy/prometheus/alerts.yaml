@@ -5,6 +5,21 @@
 groups:
   - name: metaetcd
     rules:
+      - alert: MetaetcdProcessDown
+        # A dead process has no metrics, so the rule knows its job from the past.
+        # The second part covers a job that has lost all its targets.
+        expr: >-
+          (up and on (job) present_over_time(metaetcd_up[1d]) unless on (job, instance) metaetcd_up)
+          or (max by (job) (present_over_time(metaetcd_up[1d])) unless on (job) up)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.instance \"Every process\" }} of {{ $labels.job }} is down"
+          description: >-
+            The process is dead, cannot be scraped, or is still waiting for its clusters. Its log
+            has the cause. A server exits after a foreign write, and may be killed for its memory.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#processes
       - alert: MetaetcdClientStopped
         expr: metaetcd_up == 0
         labels:

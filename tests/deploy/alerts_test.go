@@ -27,6 +27,9 @@ import (
 // healthy describes a healthy meta cluster in promtool's notation, with one
 // sample per minute.
 var healthy = []string{
+	`up{job="m",instance="p"} 1x20`,
+	`up{job="m",instance="q"} 1x20`,
+	`up{job="unrelated",instance="p"} 0x20`,
 	`metaetcd_up{job="m",instance="p"} 1x20`,
 	`metaetcd_up{job="m",instance="q"} 1x20`,
 	`metaetcd_member_up{job="m",instance="p",member="ash"} 1x20`,
@@ -59,6 +62,7 @@ var healthy = []string{
 // symptoms lists the series that trigger each alert. They replace the healthy
 // series with the same labels, or are added.
 var symptoms = map[string][]string{
+	"MetaetcdProcessDown":         {`up{job="m",instance="p"} 1x10 0x9`, `metaetcd_up{job="m",instance="p"} 1x10`},
 	"MetaetcdClientStopped":       {`metaetcd_up{job="m",instance="p"} 1x19 0`},
 	"MetaetcdCanaryRefused":       {`metaetcd_canary_refusals_total{job="m",instance="p"} 0x19 1`},
 	"MetaetcdMemberAway":          {`metaetcd_member_up{job="m",instance="p",member="ash"} 0x20`, `metaetcd_member_up{job="m",instance="q",member="ash"} 0x20`},
@@ -84,6 +88,18 @@ func TestAlertsFire(t *testing.T) {
 	require.Len(t, symptoms, len(rules(t)))
 	for alert, symptom := range symptoms {
 		require.Equal(t, []string{alert}, firing(t, symptom))
+	}
+}
+
+func TestAlertForProcessesThatAreDown(t *testing.T) {
+	const down = "MetaetcdProcessDown"
+	for name, c := range map[string]struct{ series, want []string }{
+		"all dead":     {[]string{`up{job="n",instance="r"} 1x10 0x9`, `metaetcd_up{job="n",instance="r"} 1x10`}, []string{down}},
+		"all gone":     {[]string{`up{job="n",instance="r"} 1x10`, `metaetcd_up{job="n",instance="r"} 1x10`}, []string{down}},
+		"never opened": {[]string{`up{job="m",instance="r"} 1x20`}, []string{down}},
+		"scaled down":  {[]string{`up{job="m",instance="r"} 1x10`, `metaetcd_up{job="m",instance="r"} 1x10`}, nil},
+	} {
+		require.Equal(t, c.want, firing(t, c.series), name)
 	}
 }
 

@@ -71,7 +71,7 @@ func exported(t *testing.T) (all series, ours []string) {
 	require.NoError(t, err)
 	conflict(ctx, t, cli, cluster.Client(t), reg)
 
-	all = series{}
+	all = series{"up": {"job": true, "instance": true}} // Prometheus' own
 	families, err := reg.Gather()
 	require.NoError(t, err)
 	for _, f := range families {
