@@ -52,7 +52,7 @@ func TestMemoryCap(t *testing.T) {
 		})
 	}
 	require.NoError(t, group.Wait())
-	url, peak := startChild(ctx, t, append(flagsOf(cluster), fmt.Sprint("--max-inflight-response-bytes=", size/2)))
+	url, peak := startChild(ctx, t, append(flagsOf(cluster), anyPort, fmt.Sprint("--max-inflight-response-bytes=", size/2)))
 	idle := peak()
 
 	socket, _, err := websocket.DefaultDialer.DialContext(ctx, "ws"+strings.TrimPrefix(url, "http")+"/v3/watch", nil)
@@ -85,7 +85,7 @@ func TestMemoryCap(t *testing.T) {
 func startChild(ctx context.Context, t *testing.T, args []string) (url string, peak func() int) {
 	t.Helper()
 	child := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestMemoryCap$")
-	child.Env = append(os.Environ(), childArgs+"=serve --listen-client-urls=http://127.0.0.1:0 "+strings.Join(args, " "), "TMPDIR="+t.TempDir())
+	child.Env = append(os.Environ(), childArgs+"=serve "+strings.Join(args, " "), "TMPDIR="+t.TempDir())
 	child.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	logs, err := child.StderrPipe()
 	require.NoError(t, err)

@@ -2,6 +2,10 @@ package main
 
 import (
 	"context"
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -89,6 +93,38 @@ func TestServeWaitsForClusters(t *testing.T) {
 	}, append([]string{"serve", "--listen-client-urls=http://127.0.0.1:0", "--dial-timeout=1s"}, flagsOf(cluster)...)...)
 	_, err := dial(t, server.url).Put(t.Context(), "/late", "")
 	require.NoError(t, err)
+}
+
+// Without its coordinator a server is alive, but not ready.
+func TestProbesWithoutACoordinator(t *testing.T) {
+	t.Parallel()
+	socket := filepath.Join(t.TempDir(), "s")
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	code := make(chan int, 1)
+	go func() {
+		missing := "unix://" + socket + ".none"
+		args := []string{"serve", "--listen-client-urls=unix://" + socket, "--coordinator=" + missing, "--member=ash=" + missing + "2"}
+		code <- run(ctx, args, io.Discard, io.Discard)
+	}()
+	client := &http.Client{Timeout: waitTimeout, Transport: &http.Transport{
+		DisableKeepAlives: true,
+		DialContext:       func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", socket) },
+	}}
+	statusOf := func(path string) int {
+		resp, err := client.Get("http://localhost" + path)
+		if err != nil {
+			return 0
+		}
+		_ = resp.Body.Close()
+		return resp.StatusCode
+	}
+	require.Eventually(t, func() bool { return statusOf("/livez") == 200 }, waitTimeout, 10*time.Millisecond)
+	for path, want := range map[string]int{"/metrics": 200, "/readyz": 503, "/health": 503} {
+		require.Equal(t, want, statusOf(path), path)
+	}
+	stop()
+	require.Zero(t, <-code)
 }
 
 // A foreign write on a member makes the server exit with an error.
