@@ -1,12 +1,16 @@
 package releases_test
 
 import (
+	"bytes"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
@@ -43,29 +47,49 @@ var (
 func TestAPI(t *testing.T) {
 	skipIfShort(t)
 	dir := t.TempDir()
-	install := exec.CommandContext(t.Context(), "go", "install", apidiffModule)
+	install := exec.CommandContext(t.Context(), "go", "install", "-ldflags=-s -w", apidiffModule)
 	install.Env = append(install.Environ(), "GOBIN="+dir)
 	succeeds(t, install)
-	apidiff := func(root string, args ...string) string {
-		cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "apidiff"), args...)
-		cmd.Dir = root
-		return succeeds(t, cmd)
-	}
 
-	roots := map[release.Commit]string{}
-	for _, commit := range []release.Commit{release.First, release.Second} {
-		roots[commit] = release.Export(t, commit).Dir
-	}
-	today, released := filepath.Join(dir, "today"), filepath.Join(dir, "released")
-	for _, pkg := range []string{"github.com/metaetcd/metaetcd", "github.com/metaetcd/metaetcd/metaetcdtest"} {
-		apidiff("../..", "-w", today, pkg)
-		for commit, root := range roots {
-			apidiff(root, "-w", released, pkg)
-			for change := range strings.Lines(apidiff(dir, "-incompatible", released, today)) {
+	// The module of the command has no package that can be imported.
+	const library = "github.com/metaetcd/metaetcd"
+	public := []string{library, library + "/metaetcdtest", library + "/kube"}
+	list := []string{"-export", "-f={{.ImportPath}} {{.Export}}"}
+	today := exportData(t, exec.CommandContext(t.Context(), "go", slices.Concat([]string{"list"}, list, public)...))
+	for commit, packages := range map[release.Commit][]string{
+		release.First:  public[:2],
+		release.Second: public[:2],
+		release.Third:  public,
+	} {
+		released := exportData(t, release.Export(t, commit).Go(t, "list", slices.Concat(list, packages)...))
+		for _, pkg := range packages {
+			apidiff := exec.CommandContext(t.Context(), filepath.Join(dir, "apidiff"), "-incompatible", released[pkg], today[pkg])
+			for change := range strings.Lines(succeeds(t, apidiff)) {
 				if commit != release.First || !acceptedSinceFirst.MatchString(strings.TrimSpace(change)) {
 					t.Errorf("%s since %s: %s", pkg, commit, change)
 				}
 			}
 		}
 	}
+}
+
+// exportData runs `go list -export`, and returns a file for apidiff for each
+// package. It takes the types from the build cache, whereas `apidiff -w` would
+// check all dependencies from source.
+func exportData(t *testing.T, list *exec.Cmd) (files map[string]string) {
+	list.Stderr = t.Output()
+	out, err := list.Output()
+	require.NoError(t, err)
+	files = map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		pkg, path, _ := strings.Cut(strings.TrimSpace(line), " ")
+		archive, err := os.ReadFile(path)
+		require.NoError(t, err)
+		_, data, _ := bytes.Cut(archive, []byte("\n$$B\n"))
+		data, _, found := bytes.Cut(data, []byte("\n$$\n"))
+		require.True(t, found, "%s has no export data", pkg)
+		files[pkg] = filepath.Join(t.TempDir(), "types")
+		require.NoError(t, os.WriteFile(files[pkg], append([]byte(pkg+"\n"), data...), 0o600))
+	}
+	return files
 }

@@ -13,25 +13,36 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
-// TestCommand compares today's command with that of the first release that has
-// one.
+// TestCommand compares today's command with those of the releases.
 func TestCommand(t *testing.T) {
 	skipIfShort(t)
-	today, released := buildCommand(t), release.Export(t, release.Second).Command(t)
+	today := buildCommand(t)
+	second, third := release.Export(t, release.Second).Command(t), release.Export(t, release.Third).Command(t)
 	t.Run("Flags", func(t *testing.T) {
-		want := commandLines(t, released)
-		require.Subset(t, want, []string{"snapshot save --coordinator", "check -w"}, "the help was not parsed")
-		requireAll(t, want, commandLines(t, today))
+		got := commandLines(t, today)
+		for _, released := range []string{second, third} {
+			want := commandLines(t, released)
+			require.Subset(t, want, []string{"snapshot save --coordinator", "check -w"}, "the help was not parsed")
+			requireAll(t, want, got)
+		}
 	})
-	t.Run("Auth", func(t *testing.T) { testAuthExcludesTheRelease(t, released) })
-	t.Run("ImportWithAuth", func(t *testing.T) { testImportWithAuthExcludesTheRelease(t, today, released) })
+	t.Run("Auth", func(t *testing.T) { testAuthExcludesTheRelease(t, second) })
+	t.Run("ImportWithAuth", func(t *testing.T) { testImportWithAuthExcludesTheRelease(t, today, second) })
 	t.Run("Metrics", func(t *testing.T) {
-		want := newSite(t, 0).servedMetrics(released)
-		require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
-		// This one has a sample only if a write happened to be retried.
-		want = slices.DeleteFunc(want, func(line string) bool { return strings.Contains(line, " metaetcd_conflicts_total ") })
-		requireAll(t, want, newSite(t, 0).servedMetrics(today))
+		got := newSite(t, 0).servedMetrics(today)
+		for _, released := range []string{second, third} {
+			want := newSite(t, 0).servedMetrics(released)
+			require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
+			// This one has a sample only if a write happened to be retried.
+			want = slices.DeleteFunc(want, func(line string) bool { return strings.Contains(line, " metaetcd_conflicts_total ") })
+			requireAll(t, want, got)
+		}
 	})
+	both := commands{today: today, third: third}
+	t.Run("ReadBackRules", both.testReadBackRules)
+	t.Run("ReadBackAMove", both.testReadBackAMove)
+	t.Run("SideBySide", both.testSideBySide)
+	t.Run("UsersSideBySide", both.testUsersSideBySide)
 }
 
 func requireAll(t *testing.T, released, today []string) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -35,9 +36,22 @@ func skipIfShort(t *testing.T) {
 	}
 }
 
-// buildCommand builds today's metaetcd command.
+// binDir holds the programs that several tests share.
+var binDir string
+
+func TestMain(m *testing.M) {
+	var err error
+	if binDir, err = os.MkdirTemp("", "metaetcd-releases-"); err != nil {
+		panic(err)
+	}
+	defer func() { _ = os.RemoveAll(binDir) }()
+	m.Run()
+}
+
+// buildCommand builds today's metaetcd command. A second call finds it up to
+// date.
 func buildCommand(t *testing.T) string {
-	binary := filepath.Join(t.TempDir(), "metaetcd")
+	binary := filepath.Join(binDir, "metaetcd")
 	cmd := exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, ".")
 	cmd.Dir = "../../cmd/metaetcd"
 	out, err := cmd.CombinedOutput()
@@ -56,7 +70,7 @@ type site struct {
 	intercept atomic.Pointer[grpc.UnaryServerInterceptor]
 }
 
-func newSite(t *testing.T, segments int) *site {
+func newSite(t *testing.T, segments int, rules ...metaetcd.Rule) *site {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	s := &site{t: t, ctx: ctx, segments: segments}
@@ -69,6 +83,7 @@ func newSite(t *testing.T, segments int) *site {
 	s.Cluster = metaetcdtest.New(t, 3,
 		metaetcdtest.WithUnsafeNoFsync(),
 		metaetcdtest.WithSharding(metaetcd.Sharding{Segments: segments, Slots: slots}),
+		metaetcdtest.WithPlacement(rules...),
 		metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{hook} }))
 	return s
 }
@@ -116,10 +131,10 @@ func (s *site) revisions() (revs []int64) {
 	return revs
 }
 
-// process is a running testdata/proxy and a client of it.
+// process is a running testdata/proxy or `metaetcd serve`, and a client of it.
 type process struct {
 	*clientv3.Client
-	metrics []string // descriptions of its collectors
+	metrics []string // descriptions of a proxy's collectors
 	kill    func()
 	os      *os.Process
 }
@@ -151,6 +166,23 @@ func (s *site) startProxy(binary string) *process {
 		t.Fatalf("the proxy did not start: %v\n%s", err, &stderr)
 	}
 	p.Client, p.metrics = dial(t, ready.Endpoint), ready.Metrics
+	return p
+}
+
+// serve starts a `metaetcd serve` command on any port.
+func (s *site) serve(cmd *exec.Cmd) *process {
+	cmd.Args = append(cmd.Args, anyPort)
+	stderr, err := cmd.StderrPipe()
+	require.NoError(s.t, err)
+	p := &process{kill: start(s.t, cmd)}
+	p.os = cmd.Process
+	var line struct{ URLs []string }
+	var seen bytes.Buffer
+	for log := json.NewDecoder(io.TeeReader(stderr, &seen)); len(line.URLs) == 0; {
+		require.NoError(s.t, log.Decode(&line), "%s", &seen)
+	}
+	go func() { _, _ = io.Copy(io.Discard, stderr) }()
+	p.Client = dial(s.t, line.URLs[0])
 	return p
 }
 

@@ -2,7 +2,6 @@ package releases_test
 
 import (
 	"bufio"
-	"encoding/json"
 	"net/http"
 	"regexp"
 	"testing"
@@ -53,18 +52,12 @@ func (b binaries) testLibraryMetrics(t *testing.T) {
 // servedMetrics returns the "# TYPE" lines of `metaetcd serve` after a write.
 // Those of the Go runtime are left out: they change with the toolchain.
 func (s *site) servedMetrics(binary string) (types []string) {
-	t, cmd := s.t, s.command(binary, "serve", "--listen-client-urls=http://127.0.0.1:0")
-	stderr, err := cmd.StderrPipe()
-	require.NoError(t, err)
-	defer start(t, cmd)()
-	var line struct{ URLs []string }
-	for log := json.NewDecoder(stderr); len(line.URLs) == 0; {
-		require.NoError(t, log.Decode(&line))
-	}
-	_, err = dial(t, line.URLs[0]).Put(s.ctx, "key", "value")
+	t, server := s.t, s.serve(s.command(binary, "serve"))
+	defer server.kill()
+	_, err := server.Put(s.ctx, "key", "value")
 	require.NoError(t, err)
 
-	req, err := http.NewRequestWithContext(s.ctx, http.MethodGet, line.URLs[0]+"/metrics", nil)
+	req, err := http.NewRequestWithContext(s.ctx, http.MethodGet, server.Endpoints()[0]+"/metrics", nil)
 	require.NoError(t, err)
 	resp, err := http.DefaultClient.Do(req)
 	require.NoError(t, err)

@@ -31,8 +31,10 @@ type writer struct {
 	watch   clientv3.WatchChan
 }
 
-func (s *site) newWriter(binary string) *writer {
-	w := &writer{site: s, process: s.startProxy(binary), model: newModel()}
+func (s *site) newWriter(binary string) *writer { return s.writerOf(s.startProxy(binary)) }
+
+func (s *site) writerOf(p *process) *writer {
+	w := &writer{site: s, process: p, model: newModel()}
 	w.watch = w.process.Watch(s.ctx, "", clientv3.WithPrefix(), clientv3.WithRev(2))
 	return w
 }
