@@ -1,40 +1,86 @@
 #!/bin/sh
-# Creates the certificates of a meta cluster: certificates.sh [FOLDER [NAME…]]
+# Creates the certificates of a meta cluster:
 #
-# FOLDER defaults to pki. The NAMEs are those of the etcd clusters, by default
-# coordinator, ash, birch and cedar. One CA signs for the etcd clusters, whose
-# only client is metaetcd. A second signs for metaetcd's server and its users.
-# Existing files are kept, so you can add a name later. Keep FOLDER/authorities
+#   certificates.sh [FOLDER [NAME[=HOST,…]…]]
+#   certificates.sh pki ash-0 10.0.0.2 ash-2=10.0.0.3,ash.example.com metaetcd=10.0.0.9
+#
+# FOLDER defaults to pki. Each NAME is the host name or IP address of an etcd
+# server, by default coordinator, ash, birch and cedar. Its certificate is also
+# valid for the HOSTs and for localhost, and serves both clients and peers. The
+# NAME metaetcd gives the HOSTs of `metaetcd serve`.
+#
+# One CA signs for the etcd servers and for metaetcd as their client. A second
+# signs for metaetcd's server and its users. Existing certificates are kept, so
+# you can add a name later; delete one to replace it. Keep FOLDER/authorities
 # offline.
-set -eu
+set -euf
 umask 077
 folder=${1:-pki}
 [ $# -eq 0 ] || shift
 [ $# -gt 0 ] || set -- coordinator ash birch cedar
-mkdir -p "$folder/authorities"
+
+die() {
+	echo "certificates.sh: $*" >&2
+	exit 2
+}
+
+# quietly runs a command, and shows its output only if it fails.
+quietly() { output=$("$@" 2>&1) || die "$output"; }
+
+# alt_names NAME[=HOST,…] prints a subjectAltName.
+alt_names() {
+	for host in $(printf '%s' "$1" | tr '=,' '  '); do
+		case $host in
+		*[!A-Za-z0-9_.:*-]* | [.-]*) die "\"$host\" is neither a host name nor an IP address" ;;
+		*:*:*) printf 'IP:%s,' "$host" ;;
+		*:*) die "give \"$host\" without a port" ;;
+		*[!0-9.]*) printf 'DNS:%s,' "$host" ;;
+		*) printf 'IP:%s,' "$host" ;;
+		esac
+	done
+	echo DNS:localhost,IP:127.0.0.1
+}
 
 authority() { # NAME
-	[ -e "$folder/authorities/$1.crt" ] || openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 -sha256 \
-		-subj "/CN=metaetcd $1" -addext "keyUsage=critical,keyCertSign,cRLSign" \
-		-keyout "$folder/authorities/$1.key" -out "$folder/authorities/$1.crt" 2>/dev/null
+	[ -e "$folder/authorities/$1.crt" ] || quietly openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+		-days 3650 -sha256 -subj "/CN=metaetcd $1" -addext "keyUsage=critical,keyCertSign,cRLSign" \
+		-keyout "$folder/authorities/$1.key" -out "$folder/authorities/$1.crt"
 }
 
-certificate() { # FOLDER AUTHORITY NAME USAGE
-	[ ! -e "$folder/$1/tls.crt" ] || return 0
-	mkdir -p "$folder/$1"
-	openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$3" -keyout "$folder/$1/tls.key" -out "$folder/$1/tls.csr" 2>/dev/null
-	printf 'basicConstraints=CA:FALSE\nkeyUsage=critical,digitalSignature\nextendedKeyUsage=%s\nsubjectAltName=DNS:%s,DNS:localhost,IP:127.0.0.1\n' "$4" "$3" >"$folder/$1/tls.ext"
-	openssl x509 -req -days 365 -sha256 -in "$folder/$1/tls.csr" -extfile "$folder/$1/tls.ext" \
-		-CA "$folder/authorities/$2.crt" -CAkey "$folder/authorities/$2.key" -CAcreateserial -out "$folder/$1/tls.crt" 2>/dev/null
-	cp "$folder/authorities/$2.crt" "$folder/$1/ca.crt"
-	rm "$folder/$1/tls.csr" "$folder/$1/tls.ext"
+certificate() { # FOLDER AUTHORITY NAME[=HOST,…] USAGES
+	to=$folder/$1 ca=$folder/authorities/$2
+	if [ -s "$to/tls.crt" ]; then
+		case $3 in *=*) echo "certificates.sh: $to/tls.crt exists, and keeps its hosts" >&2 ;; esac
+		return
+	fi
+	mkdir -p "$to"
+	# A common name has at most 64 characters.
+	quietly openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "$(printf '/CN=%.64s' "${3%%=*}")" \
+		-keyout "$to/tls.key" -out "$to/tls.csr"
+	printf '%s\n' basicConstraints=CA:FALSE keyUsage=critical,digitalSignature "extendedKeyUsage=$4" \
+		"subjectAltName=$(alt_names "$3")" >"$to/tls.ext"
+	quietly openssl x509 -req -days 365 -sha256 -in "$to/tls.csr" -extfile "$to/tls.ext" \
+		-CA "$ca.crt" -CAkey "$ca.key" -CAcreateserial -out "$to/tls.crt"
+	cp "$ca.crt" "$to/ca.crt"
+	rm "$to/tls.csr" "$to/tls.ext"
 }
 
+serve=metaetcd
+for name; do
+	case ${name%%=*} in
+	'' | *[,[:space:]]* | user | authorities) die "an etcd server cannot be named \"${name%%=*}\"" ;;
+	metaetcd) serve=$name ;;
+	esac
+	alt_names "$name" >/dev/null
+done
+
+mkdir -p "$folder/authorities"
 authority clusters
 authority users
 for name; do
-	certificate "$name" clusters "$name" serverAuth
+	# An etcd server is a client of its peers.
+	[ "${name%%=*}" = metaetcd ] || certificate "${name%%=*}" clusters "$name" serverAuth,clientAuth
 done
 certificate metaetcd/clusters clusters metaetcd clientAuth # metaetcd as a client of etcd
-certificate metaetcd/users users metaetcd serverAuth       # metaetcd as a server
+certificate metaetcd/users users "$serve" serverAuth       # metaetcd as a server
 certificate user users user clientAuth                     # a client of metaetcd

@@ -1,0 +1,141 @@
+package deploy
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// certificatesScript runs deploy/certificates.sh.
+func certificatesScript(t *testing.T, args ...string) (output string, err error) {
+	if _, err := exec.LookPath("openssl"); err != nil {
+		t.Skip("needs openssl")
+	}
+	args = append([]string{"../../deploy/certificates.sh"}, args...)
+	out, err := exec.CommandContext(t.Context(), "sh", args...).CombinedOutput()
+	return string(out), err
+}
+
+func certificateIn(dir string) transport.TLSInfo {
+	return transport.TLSInfo{
+		TrustedCAFile: filepath.Join(dir, "ca.crt"),
+		CertFile:      filepath.Join(dir, "tls.crt"),
+		KeyFile:       filepath.Join(dir, "tls.key"),
+	}
+}
+
+func TestCertificatesAreValidForTheirHosts(t *testing.T) {
+	t.Parallel()
+	pki, long := t.TempDir(), strings.Repeat("long.", 15)+"example"
+	out, err := certificatesScript(t, pki, "10.0.0.1", "fd00::1", "ash=10.0.0.2,*.ash.example", long, "metaetcd=10.0.0.9")
+	require.NoError(t, err, out)
+	for folder, hosts := range map[string][]string{
+		"10.0.0.1":       {"10.0.0.1", "localhost", "127.0.0.1"},
+		"fd00::1":        {"fd00::1"},
+		"ash":            {"ash", "10.0.0.2", "a.ash.example"},
+		long:             {long},
+		"metaetcd/users": {"metaetcd", "10.0.0.9"},
+	} {
+		files := certificateIn(filepath.Join(pki, folder))
+		cert, err := tls.LoadX509KeyPair(files.CertFile, files.KeyFile)
+		require.NoError(t, err)
+		for _, host := range hosts {
+			require.NoError(t, cert.Leaf.VerifyHostname(host))
+		}
+	}
+}
+
+func TestCertificatesRejectBadNames(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]string{
+		"ash:2379":          "without a port",
+		"https://ash":       "neither a host name nor an IP address",
+		"../ash":            "neither a host name nor an IP address",
+		"ash,birch":         "cannot be named",
+		"user":              "cannot be named",
+		"ash=10.0.0.1:2379": "without a port",
+	} {
+		pki := filepath.Join(t.TempDir(), "pki")
+		out, err := certificatesScript(t, pki, "cedar", name)
+		require.Error(t, err, name)
+		require.Contains(t, out, want, name)
+		require.NoDirExists(t, pki, name)
+	}
+	out, err := certificatesScript(t, t.TempDir(), "10.0.0.256")
+	require.Error(t, err)
+	require.Contains(t, out, "10.0.0.256")
+}
+
+// Three servers form a cluster whose peers require certificates.
+func TestCertificatesWorkBetweenPeers(t *testing.T) {
+	t.Parallel()
+	pki, names := t.TempDir(), []string{"ash-0", "ash-1", "ash-2"}
+	out, err := certificatesScript(t, append([]string{pki}, names...)...)
+	require.NoError(t, err, out)
+	var peers, initial, endpoints []string
+	for i, name := range names {
+		peers, endpoints = append(peers, freeURL(t)), append(endpoints, freeURL(t))
+		initial = append(initial, name+"="+peers[i])
+	}
+	for i, name := range names {
+		files := certificateIn(filepath.Join(pki, name))
+		args := []string{
+			"--name=" + name, "--data-dir=" + t.TempDir(), "--initial-cluster=" + strings.Join(initial, ","),
+			"--listen-peer-urls=" + peers[i], "--initial-advertise-peer-urls=" + peers[i],
+			"--listen-client-urls=" + endpoints[i], "--advertise-client-urls=" + endpoints[i], "--unsafe-no-fsync",
+		}
+		for _, prefix := range []string{"--", "--peer-"} {
+			args = append(args, prefix+"client-cert-auth", prefix+"trusted-ca-file="+files.TrustedCAFile,
+				prefix+"cert-file="+files.CertFile, prefix+"key-file="+files.KeyFile)
+		}
+		startEtcd(t, args)
+	}
+
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	clientTLS, err := certificateIn(filepath.Join(pki, "metaetcd", "clusters")).ClientConfig()
+	require.NoError(t, err)
+	for _, endpoint := range endpoints {
+		cli, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, TLS: clientTLS, Logger: zap.NewNop()})
+		require.NoError(t, err)
+		_, err = cli.Get(ctx, "k") // needs a quorum
+		require.NoError(t, err)
+		require.NoError(t, cli.Close())
+	}
+}
+
+// startEtcd runs this binary as an etcd until the test ends; see
+// metaetcdtest.ServeProcess.
+func startEtcd(t *testing.T, flags []string) {
+	self, err := os.Executable()
+	require.NoError(t, err)
+	cmd := exec.CommandContext(t.Context(), self, flags...)
+	cmd.Env, cmd.Stderr = append(cmd.Environ(), "METAETCDTEST_SERVE=1"), t.Output()
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() })
+}
+
+// freeURL returns an unused URL. Its port is below the ephemeral range, so the
+// system does not assign it meanwhile.
+func freeURL(t *testing.T) string {
+	for {
+		if ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", 10_000+rand.IntN(20_000))); err == nil {
+			require.NoError(t, ln.Close())
+			return "https://" + ln.Addr().String()
+		}
+	}
+}
