@@ -28,6 +28,10 @@ x-environment: &environment
   ETCD_KEY_FILE: /pki/tls.key
   ETCD_ENABLE_GRPC_GATEWAY: "false"
 
+x-member-environment: &member-environment
+  <<: *environment
+  ETCD_MAX_REQUEST_BYTES: "2097152" # above the 1.5 MiB that users may write, for headers and guards
+
 services:
   coordinator:
     <<: *etcd
@@ -43,7 +47,7 @@ services:
   ash:
     <<: *etcd
     environment:
-      <<: *environment
+      <<: *member-environment
       ETCD_NAME: ash
       ETCD_INITIAL_CLUSTER: ash=http://127.0.0.1:2380
       ETCD_INITIAL_CLUSTER_TOKEN: ash
@@ -53,7 +57,7 @@ services:
   birch:
     <<: *etcd
     environment:
-      <<: *environment
+      <<: *member-environment
       ETCD_NAME: birch
       ETCD_INITIAL_CLUSTER: birch=http://127.0.0.1:2380
       ETCD_INITIAL_CLUSTER_TOKEN: birch
@@ -63,7 +67,7 @@ services:
   cedar:
     <<: *etcd
     environment:
-      <<: *environment
+      <<: *member-environment
       ETCD_NAME: cedar
       ETCD_INITIAL_CLUSTER: cedar=http://127.0.0.1:2380
       ETCD_INITIAL_CLUSTER_TOKEN: cedar

@@ -113,6 +113,11 @@ func TestDeployment(t *testing.T) {
 	require.NoError(t, err, string(out))
 
 	of := services(t)
+	for name, s := range of {
+		if name != "metaetcd" && name != "coordinator" {
+			require.Equal(t, of["ash"].Environment["ETCD_MAX_REQUEST_BYTES"], s.Environment["ETCD_MAX_REQUEST_BYTES"], name)
+		}
+	}
 	addresses := map[string]string{}
 	var hosts []string
 	for name := range of {
@@ -164,6 +169,8 @@ func TestDeployment(t *testing.T) {
 	defer func() { require.NoError(t, cli.Close()) }()
 	_, err = cli.Put(t.Context(), "/greeting", "hello")
 	require.NoError(t, err)
+	_, err = cli.Put(t.Context(), "/largest", strings.Repeat("v", embed.DefaultMaxRequestBytes-32))
+	require.NoError(t, err, "the members must accept what metaetcd does")
 	cli.SetEndpoints(installed.url)
 	resp, err := cli.Get(t.Context(), "/greeting")
 	require.NoError(t, err)
