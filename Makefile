@@ -140,6 +140,10 @@ held: export METAETCDTEST_EAGER = 1
 held: CANARY = -skip '^Test(Metrics|MetricsOfFailures|Tracing)$$'
 held: canary ## the same with processes that acquire the clock at every opportunity
 
+.PHONY: test-secure
+test-secure: ## three suites over TLS, as a user who is not root (SECURE=./tests/recipes)
+	METAETCDTEST_SECURE=1 $(TEST) $(or $(SECURE),$(addprefix ./tests/,reshard conformance limits))
+
 .PHONY: sim
 sim: ## simulate the protocol (SIM='-n 20000 -x 30 -f xNote' removes a rule)
 	@cd sim && go run . $(or $(SIM),-n 2000 -x 30 -maxloss 2)

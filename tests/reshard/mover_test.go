@@ -53,9 +53,14 @@ func (f *fixture) newMover(members []*metaetcdtest.Node) *mover {
 }
 
 func (m *mover) config(endpoints []string) clientv3.Config {
-	return clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{
-		grpc.WithChainUnaryInterceptor(m.unary), grpc.WithChainStreamInterceptor(m.stream),
-	}}
+	return clientv3.Config{
+		Endpoints: endpoints,
+		TLS:       m.f.Coordinator.TLS(), // valid for every node
+		Logger:    zap.NewNop(),
+		DialOptions: []grpc.DialOption{
+			grpc.WithChainUnaryInterceptor(m.unary), grpc.WithChainStreamInterceptor(m.stream),
+		},
+	}
 }
 
 func (m *mover) dial(n *metaetcdtest.Node) *clientv3.Client {
