@@ -60,14 +60,17 @@ type authHandle = authstore.Handle
 //
 // New checks everything before it writes anything. It fails at once with a
 // [*TopologyError] for an invalid Config, a missing, swapped, renamed or
-// foreign member, a different sharding or coordinator, or a server that is too
-// old. It also fails if the metrics cannot be registered. After an error there
-// is nothing to close.
+// foreign member, a different sharding or coordinator, a server that is too
+// old, or a member behind `etcd grpc-proxy`. It also fails if the metrics cannot
+// be registered. After an error there is nothing to close.
 //
-// A member that was unavailable is checked as soon as it responds. If it does
-// not match, the client stops with a [*TopologyError]. If the coordinator is
-// replaced later, requests fail with a [*WrongCoordinatorError] or a
-// [*ForeignCoordinatorError].
+// Afterwards the client checks each new connection before it sends a request
+// there. A member whose endpoints all lead to other etcds is unavailable until
+// one is right again; its [*MemberError] wraps [ErrForeignMember],
+// [ErrSwappedMember] or [ErrLostMember]. If the coordinator is replaced,
+// requests fail with a [*WrongCoordinatorError] or a [*ForeignCoordinatorError].
+// A member that was unavailable during New stops the client with a
+// [*TopologyError] if it turns out not to match in any other way.
 func New(ctx context.Context, cfg Config) (*Client, error) {
 	if err := cfg.withDefaults(); err != nil {
 		return nil, err
@@ -147,11 +150,13 @@ func (c *Client) Register(s grpc.ServiceRegistrar) {
 //     deadline.
 //   - A cluster has an alarm: a [*MemberError] that wraps rpctypes.ErrNoSpace
 //     or rpctypes.ErrCorrupt. The etcd user needs permission to read alarms.
-//   - A member has lost data or has been rolled back since New. This is
-//     reported until the client is closed.
+//   - A member's address leads to another etcd, or to an empty one: a
+//     [*MemberError] that names the endpoint and what is there.
+//   - A member has been rolled back since New. This is reported until the
+//     client is closed.
 //   - A member holds a key that metaetcd did not write: a [*ForeignKeyError].
 //     Each call checks the next 1,000 keys of each member.
-//   - A server runs an outdated etcd: [ErrOutdatedServer], reported only if
+//   - The warnings [ErrOutdatedServer] and [ErrWrongEndpoint], reported only if
 //     there is no other problem.
 //
 // Call it at most every few seconds.

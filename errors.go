@@ -52,6 +52,13 @@ var ErrReservedKey error = translate.ErrReservedKey
 // it.
 var ErrOutdatedServer error = engine.ErrOutdatedServer
 
+// ErrWrongEndpoint warns that an endpoint of a member or of the coordinator
+// leads to another etcd. The client sends no requests there, and uses the
+// cluster's other endpoints. The error names the endpoint and what is there.
+//
+// Like [ErrOutdatedServer], Health returns it only if it finds no other problem.
+var ErrWrongEndpoint error = engine.ErrWrongEndpoint
+
 // TopologyError is returned by [New] for a configuration that is invalid or
 // does not match the existing meta cluster. Nothing has been written, unless
 // another process was creating a meta cluster on the same etcd clusters at the
@@ -228,6 +235,9 @@ type namedError struct {
 }
 
 func (e namedError) Unwrap() error { return e.MemberError }
+
+// As implements the interface that errors.As looks for.
+func (e namedError) As(target any) bool { return exportedError{e.Err}.As(target) }
 
 // Is implements the interface that errors.Is looks for.
 func (e namedError) Is(target error) bool { return e.ended != nil && target == e.ended }

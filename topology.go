@@ -16,9 +16,12 @@ import (
 // Member is one etcd cluster that stores part of the keyspace.
 type Member struct {
 	// Name identifies the member, also in errors and metrics. It is recorded
-	// when the member joins, and checked each time the meta cluster is opened.
+	// when the member joins, and checked on each new connection to it.
 	Name string
-	// Client is an etcd client for the cluster. metaetcd never closes it.
+	// Client is an etcd client for the cluster. metaetcd never closes it, but
+	// makes it reconnect to an endpoint that leads to another etcd. Give it
+	// credentials as dial options: metaetcd sets the call option
+	// grpc.PerRPCCredentials itself.
 	Client *clientv3.Client
 }
 

@@ -37,7 +37,7 @@ func (r *readiness) check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.timeout)
 	defer cancel()
 	err := r.health(ctx)
-	if errors.Is(err, metaetcd.ErrOutdatedServer) {
+	if errors.Is(err, metaetcd.ErrOutdatedServer) || errors.Is(err, metaetcd.ErrWrongEndpoint) {
 		err = nil // the library has logged a warning
 	}
 	switch {

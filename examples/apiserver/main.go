@@ -125,9 +125,10 @@ func serveMeta(ctx context.Context, etcds etcdFlags, cfg serverConfig) (err erro
 	}
 	defer func() { err = errors.Join(err, cfg.backend.Close()) }()
 	cfg.health = func(ctx context.Context) error {
-		// An outdated etcd server deserves a warning, which the library logs,
-		// but must not take the API server out of service.
-		if err := meta.Health(ctx); !errors.Is(err, metaetcd.ErrOutdatedServer) {
+		// An outdated etcd server or one wrong endpoint deserves a warning, which
+		// the library logs, but must not take the API server out of service.
+		err := meta.Health(ctx)
+		if !errors.Is(err, metaetcd.ErrOutdatedServer) && !errors.Is(err, metaetcd.ErrWrongEndpoint) {
 			return err
 		}
 		return nil

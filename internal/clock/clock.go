@@ -281,7 +281,7 @@ func (c *Clock) exchange(ctx context.Context, req *pb.TxnRequest) (*pb.TxnRespon
 	resp, err := c.cfg.Coordinator.Txn(ctx, req)
 	c.silence.end(err)
 	if err != nil {
-		return nil, wire.WithMember("", err)
+		return nil, coordinatorError(err)
 	}
 	if got := resp.Header.ClusterId; got != c.cfg.CoordinatorID {
 		return nil, &WrongCoordinatorError{Want: c.cfg.CoordinatorID, Got: got}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
@@ -29,10 +30,14 @@ func TestAlarmsWithoutPermissionForStatus(t *testing.T) {
 			}))
 		require.NoError(t, err)
 		defer stop()
-		require.NoError(t, alarms(t.Context(), "ash", cli))
+		require.NoError(t, alarms(t.Context(), "ash", connectionOf(cli)))
 		raised = []*pb.AlarmMember{{MemberID: 1, Alarm: pb.AlarmType_NOSPACE}}
-		require.ErrorIs(t, alarms(t.Context(), "ash", cli), rpctypes.ErrNoSpace)
+		require.ErrorIs(t, alarms(t.Context(), "ash", connectionOf(cli)), rpctypes.ErrNoSpace)
 		denied = rpctypes.ErrGRPCPermissionDenied
-		require.NoError(t, alarms(t.Context(), "ash", cli))
+		require.NoError(t, alarms(t.Context(), "ash", connectionOf(cli)))
 	})
+}
+
+func connectionOf(cli *clientv3.Client) *connection {
+	return newConnections(nil, Config{Coordinator: cli}).coordinator
 }

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"sync"
 	"sync/atomic"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -19,27 +19,24 @@ import (
 // connection is a process's client for one cluster.
 type connection struct {
 	*wire.Servers
+	*clientState
+}
+
+// clientState is what the connections of one client share; see only.
+type clientState struct {
 	client *clientv3.Client
 	dialed bool         // the process closes the client
 	txnOps atomic.Int64 // the cluster's --max-txn-ops, or 0 if not known yet
 }
 
 // endpoints returns the client's endpoints, without any user and password.
-func (c *connection) endpoints() []string {
-	endpoints := c.client.Endpoints() // a copy
-	for i, endpoint := range endpoints {
-		if u, err := url.Parse(endpoint); err == nil && u.User != nil {
-			u.User = nil
-			endpoints[i] = u.String()
-		}
-	}
-	return endpoints
-}
+func (c *connection) endpoints() []string { return wire.Endpoints(c.client) }
 
 // connections holds a process's connections for as long as it runs. It is safe
 // for concurrent use.
 type connections struct {
 	stopper     *syncutil.Stopper
+	logger      *zap.Logger
 	dial        func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
 	coordinator *connection
 	configured  map[string]*connection // by member name
@@ -64,7 +61,13 @@ func idOf(t format.TopologyRecord, m format.TopologyMember) memberID {
 }
 
 func newConnections(stopper *syncutil.Stopper, cfg Config) *connections {
-	c := &connections{stopper: stopper, dial: cfg.Dial, configured: map[string]*connection{}, added: map[memberID]*connection{}}
+	c := &connections{
+		stopper:    stopper,
+		logger:     cfg.Logger,
+		dial:       cfg.Dial,
+		configured: map[string]*connection{},
+		added:      map[memberID]*connection{},
+	}
 	c.coordinator = c.of(cfg.Coordinator)
 	for _, m := range cfg.Members {
 		c.configured[m.Name] = c.of(m.Client)
@@ -81,9 +84,14 @@ func (c *connections) of(cli *clientv3.Client) *connection {
 			return conn
 		}
 	}
-	conn := &connection{Servers: wire.NewServers(c.stopper, cli), client: cli}
+	conn := &connection{wire.NewServers(c.stopper, cli, c.logRefusal), &clientState{client: cli}}
 	c.all = append(c.all, conn)
 	return conn
+}
+
+func (c *connections) logRefusal(r *wire.RefusedError) {
+	c.logger.Error("an endpoint leads to the wrong etcd, and gets no requests",
+		zap.String("endpoint", r.Endpoint), zap.String("found", r.Finding))
 }
 
 // adopt uses a client for a member.
@@ -107,8 +115,17 @@ func (c *connections) known(t format.TopologyRecord, m format.TopologyMember) *c
 }
 
 // member returns the connection for a member that t names, and dials it if there
-// is none. Failing that, it returns an error of the kind ErrMissingMember.
+// is none. Failing that, it returns an error of the kind ErrMissingMember. The
+// connection reaches only that member's servers.
 func (c *connections) member(ctx context.Context, t format.TopologyRecord, m format.TopologyMember) (*connection, error) {
+	conn, err := c.knownOrDialed(ctx, t, m)
+	if err != nil {
+		return nil, err
+	}
+	return conn.only(topology.IdentityOf(t, m)), nil
+}
+
+func (c *connections) knownOrDialed(ctx context.Context, t format.TopologyRecord, m format.TopologyMember) (*connection, error) {
 	if conn := c.known(t, m); conn != nil {
 		return conn, nil
 	}

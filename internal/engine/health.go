@@ -12,7 +12,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -22,7 +21,7 @@ import (
 
 // Health reads the clock and each member's records, and checks for alarms and
 // foreign keys. It joins the problems that it finds, each naming its cluster.
-// If there are none, it warns of outdated servers.
+// If there are none, it warns of wrong endpoints and outdated servers.
 func (e *Engine) Health(ctx context.Context) error {
 	if _, err := e.Feeds.Wait(ctx); err != nil {
 		return err
@@ -36,16 +35,22 @@ func (e *Engine) Health(ctx context.Context) error {
 	}
 	for _, servers := range e.clusters {
 		wg.Go(func() { _, _ = servers.Version(within) }) // the other checks report an outage
+		wg.Go(func() { servers.Recheck(within) })
 	}
 	errs[len(e.Members)] = e.coordinatorHealth(within)
 	wg.Wait()
+	for i, m := range e.Members {
+		if wire.IsTransient(errs[i]) {
+			errs[i] = cmp.Or(e.refusals(m.Name), errs[i])
+		}
+	}
 	if errors.As(errors.Join(errs...), new(*member.ForeignKeyError)) {
 		_ = e.confirm(ctx) // The key may be a stray of a later version; then e stops.
 	}
 	if e.Stopper.Stopped() {
 		return e.Stopper.Cause()
 	}
-	var warnings []error
+	warnings := e.wrongEndpoints()
 	for _, name := range slices.Sorted(maps.Keys(e.clusters)) {
 		outdated, _ := e.outdatedServers(name)
 		warnings = append(warnings, outdated...)
@@ -56,7 +61,7 @@ func (e *Engine) Health(ctx context.Context) error {
 func (e *Engine) coordinatorHealth(ctx context.Context) error {
 	var alarm error
 	var wg sync.WaitGroup
-	wg.Go(func() { alarm = alarms(ctx, "", e.Process.cfg.Coordinator) })
+	wg.Go(func() { alarm = alarms(ctx, "", e.clusters[coordinatorName]) })
 	err := e.Clock.Ping(ctx)
 	wg.Wait()
 	if err != nil {
@@ -69,13 +74,16 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 	var records, alarm, foreign error
 	var wg sync.WaitGroup
 	wg.Go(func() { _, records = m.ReadRecords(ctx) })
-	wg.Go(func() { alarm = alarms(ctx, m.Name, e.clusters[m.Name].client) })
+	wg.Go(func() { alarm = alarms(ctx, m.Name, e.clusters[m.Name]) })
 	wg.Go(func() {
 		foreign = m.ScanForeignKeys(ctx, func(key []byte) bool { return e.ring.MemberOf(key) == m.Index }, foreignScanKeys)
 	})
 	wg.Wait()
 	if m.RolledBack() {
 		return fmt.Errorf("metaetcd: member %s has lost data or was rolled back: stop all processes and restore its data", m.Name)
+	}
+	if records == nil && !m.Up() && e.clusters[m.Name].Proxied() {
+		return wire.WithMember(m.Name, wire.ErrProxy)
 	}
 	if records != nil { // the other checks would add nothing
 		return records
@@ -85,12 +93,12 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 
 // alarms returns a cluster's alarms as errors. It returns nil if the etcd user
 // may not read them.
-func alarms(ctx context.Context, member string, cli *clientv3.Client) error {
-	st, err := wire.Status(cli)(ctx)
+func alarms(ctx context.Context, member string, conn *connection) error {
+	st, err := conn.Status(ctx)
 	reported := st.GetErrors()
 	switch status.Code(err) {
 	case codes.PermissionDenied:
-		reported, err = wire.ListAlarms(ctx, cli)
+		reported, err = conn.ListAlarms(ctx)
 	case codes.Unauthenticated, codes.Unimplemented:
 		return nil
 	}

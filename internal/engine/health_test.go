@@ -30,7 +30,7 @@ func TestAlarmsSkipUnresponsiveServer(t *testing.T) {
 		cli.SetEndpoints("http://hangs", "http://responds")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		require.NoError(t, alarms(ctx, "ash", cli))
+		require.NoError(t, alarms(ctx, "ash", connectionOf(cli)))
 		require.EqualValues(t, 2, asked.Load())
 	})
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/reshard"
@@ -46,6 +45,11 @@ func (h host) Connect(ctx context.Context, t format.TopologyRecord, name string)
 	if err != nil {
 		return nil, err
 	}
+	if slices.Contains(t.Joining(), name) {
+		id := topology.IdentityByName(t, name)
+		id.Joining = t.State().EtcdIDs[name]
+		conn = conn.only(id)
+	}
 	return h.member(ctx, name, conn), nil
 }
 
@@ -55,16 +59,17 @@ func (h host) Wrap(ctx context.Context, name string, cli *clientv3.Client) *resh
 
 func (h host) member(ctx context.Context, name string, conn *connection) *reshard.Member {
 	if conn.txnOps.Load() == 0 {
-		if limit, known := h.txnOpsOf(ctx, conn, h.cfg.MaxTxnOps); known {
+		if limit, known := h.txnOpsOf(ctx, conn.only(nil), h.cfg.MaxTxnOps); known {
 			conn.txnOps.Store(int64(limit))
 		}
 	}
 	m := &reshard.Member{
-		Member:  topology.Member{Name: name, KV: conn.KV(), Version: conn.Version},
+		Member:  conn.topologyMember(name),
 		History: history.NewMember(conn.KV(), conn.Watches(), nil), Endpoints: conn.endpoints(), MaxTxnOps: int(conn.txnOps.Load()),
-		Status: wire.Status(conn.client),
-		Alarms: func(ctx context.Context) error { return alarms(ctx, name, conn.client) },
+		Status: conn.Status,
+		Alarms: func(ctx context.Context) error { return alarms(ctx, name, conn) },
 	}
+	m.KV = conn.KV()
 	if m.MaxTxnOps == 0 { // it does not respond
 		m.MaxTxnOps = topology.MinTxnOps
 	}
@@ -126,7 +131,8 @@ func (e *Engine) reach(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	t, err := topology.Read(ctx, topology.Member{Name: name, KV: conn.PlainKV()}, e.record, 0)
+	// It has no identity until the mover has made it join.
+	t, err := topology.Read(ctx, conn.only(nil).topologyMember(name), e.record, 0)
 	if err == nil && t.Version() < e.record.Version() {
 		return fmt.Errorf("metaetcd: member %s has the records of an earlier move", name)
 	}

@@ -26,7 +26,8 @@ const leaderPollInterval = time.Second
 // If that happens later, it cancels serve. A read then fails with ErrNoLeader
 // too. Any other request may have been applied, and fails with ErrTimeout, as
 // in etcd: callers take ErrNoLeader to mean that nothing was done.
-func (e *Engine) WithLeader(ctx context.Context, req proto.Message, serve func(context.Context) error) error {
+func (e *Engine) WithLeader(ctx context.Context, req proto.Message, serve func(context.Context) error) (err error) {
+	defer func() { err = e.explain(ctx, req, err) }()
 	if !wire.RequiresLeader(ctx) {
 		return serve(ctx)
 	}

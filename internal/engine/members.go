@@ -85,7 +85,7 @@ func (p *Process) spec() topology.Spec {
 // configuration keeps its duplicates, which topology.Open reports.
 func (e *Engine) topologyMembers() (members []topology.Member) {
 	add := func(name string, conn *connection) {
-		members = append(members, topology.Member{Name: name, KV: conn.PlainKV(), Version: conn.Version})
+		members = append(members, conn.topologyMember(name))
 	}
 	if e.record.Resharding == nil {
 		for _, m := range e.Process.cfg.Members {
@@ -103,6 +103,9 @@ func (e *Engine) topologyMembers() (members []topology.Member) {
 func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
 	spec, coordinator := e.Process.spec(), e.Process.conns.coordinator
 	spec.MaxTxnOps, spec.CoordinatorVersion, spec.AllowMissing = e.maxTxnOps, coordinator.Version, true
+	if serving := e.Process.Now(); serving != nil {
+		spec.Serving = serving.id.ClusterID
+	}
 	if e.record.Resharding != nil {
 		// Requests wait while the engine is replaced, and Health scans anyway.
 		spec.Record, spec.SkipScan = &e.record, e.Process.Now() != nil

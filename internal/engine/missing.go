@@ -13,12 +13,11 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// gatedKV blocks requests to a member until its identity has been checked,
-// because its client may lead to another cluster.
+// gatedKV blocks requests to a member until its records and its limits have been
+// checked.
 type gatedKV struct {
 	pb.KVClient
 	await func(ctx context.Context) error
@@ -60,8 +59,8 @@ func (e *Engine) gateUntilChecked(member int, kv pb.KVClient) pb.KVClient {
 }
 
 // checkMissing checks each member that was unavailable during Open as soon as
-// it responds. A mismatch stops the process, even during Open, which may be
-// waiting for that member.
+// it responds. A mismatch stops the process. Another etcd at the member's address
+// is one only during Open, which may be waiting for that member.
 func (e *Engine) checkMissing() {
 	for _, i := range e.id.Missing {
 		e.Process.logger.Warn("a member is unavailable; requests that need it will wait", zap.String("member", e.id.Names[i]))
@@ -80,11 +79,16 @@ const recheckDelay = time.Second
 // other members. It returns false if the process has stopped.
 func (e *Engine) check(ctx context.Context, i int) bool {
 	name := e.id.Names[i]
-	kv := wire.KV(e.clusters[name].client)
+	conn := e.clusters[name]
+	own, whichever := conn.PlainKV(), conn.Only(nil).PlainKV()
 	for {
 		_, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
 			ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 			defer cancel()
+			kv := own
+			if e.Process.Now() == nil {
+				kv = whichever
+			}
 			return kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}}) // any key will do
 		})
 		var id topology.Info

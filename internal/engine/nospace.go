@@ -128,10 +128,10 @@ func (e *Engine) raiseHomeLater(rev int64) {
 func (e *Engine) compactFullCoordinator(ctx context.Context, physical bool) error {
 	reqCtx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 	defer cancel()
-	if !errors.Is(alarms(reqCtx, "", e.Process.cfg.Coordinator), rpctypes.ErrGRPCNoSpace) {
+	if !errors.Is(alarms(reqCtx, "", e.clusters[coordinatorName]), rpctypes.ErrGRPCNoSpace) {
 		return nil
 	}
-	kv := wire.KV(e.Process.cfg.Coordinator)
+	kv := e.clusters[coordinatorName].PlainKV()
 	now, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
 	if err == nil {
 		_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: now.Header.Revision, Physical: physical})

@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
@@ -66,9 +64,7 @@ func (e *Engine) newPastReader(period format.PastPeriod) (pastReader, error) {
 		if err != nil {
 			return pastReader{}, err
 		}
-		cfg := e.memberConfig(conn, name, i, member.NewStrays(ring, other, i))
-		cfg.KV = e.checkedOnUse(name, cfg.KV)
-		members = append(members, member.New(cfg))
+		members = append(members, member.New(e.memberConfig(conn, name, i, member.NewStrays(ring, other, i))))
 	}
 	f, err := feed.Sealed(&feed.Config{
 		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, Home: e.home(), Ring: ring, Period: period.Period,
@@ -77,20 +73,6 @@ func (e *Engine) newPastReader(period format.PastPeriod) (pastReader, error) {
 		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, Home: e.home(), Ring: ring,
 		Cache: member.NewStateCache(pastCacheEntries), CacheEntries: pastCacheEntries, MaxTxnOps: e.maxTxnOps,
 	}), f}, err
-}
-
-// checkedOnUse makes the first request to a member check its identity. Open does
-// not check retired members, whose etcds may have been put to another use.
-func (e *Engine) checkedOnUse(name string, kv pb.KVClient) pb.KVClient {
-	var checked atomic.Bool
-	return gatedKV{kv, func(ctx context.Context) error {
-		if checked.Load() {
-			return nil
-		}
-		_, err := topology.Read(ctx, topology.Member{Name: name, KV: kv}, e.record, 0)
-		checked.Store(err == nil)
-		return err
-	}}
 }
 
 // ringsOf returns the rings of a period. other is nil unless keys are moving.

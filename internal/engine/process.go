@@ -57,6 +57,9 @@ func Open(ctx context.Context, cfg Config) (*Process, error) {
 		p.Close()
 		return nil, err
 	}
+	if cfg.Register { // only now is the coordinator's identity known
+		p.registration = p.newRegistration()
+	}
 	p.publish(e)                                //nolint:contextcheck // its tasks outlive the call
 	p.following.Go(func() { p.followLayout() }) //nolint:contextcheck // the process outlives the call
 	if p.registration != nil {
@@ -71,9 +74,6 @@ func newProcess(cfg Config) *Process {
 		stopper: syncutil.NewStopper(context.Background()), replaced: notify.NewNotifier(),
 	}
 	p.conns = newConnections(p.stopper, cfg)
-	if cfg.Register {
-		p.registration = p.newRegistration()
-	}
 	return p
 }
 

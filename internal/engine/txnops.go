@@ -26,11 +26,12 @@ func (e *Engine) topologyWithTxnOps(ctx context.Context) (topology.Info, error) 
 		if err := e.lowerTxnOps(ctx, nil); err != nil {
 			return id, err
 		}
-		return e.topology(ctx)
+		id, err = e.topology(ctx)
 	}
 	if err != nil {
 		return id, err
 	}
+	e.identify(id.Record)
 	var missing []string
 	for _, i := range id.Missing {
 		missing = append(missing, id.Names[i])

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -153,11 +154,11 @@ func TestNewWithoutAMember(t *testing.T) {
 	unavailable.Wipe()
 	unavailable.Start()
 	require.Eventually(t, func() bool {
-		_, err = cli.Get(t.Context(), keys[0])
-		return err != nil
+		err = cli.Health(within(t, time.Second))
+		return errors.Is(err, topology.ErrLostMember)
 	}, waitTimeout, tick)
-	require.ErrorIs(t, err, topology.ErrLostMember)
 	require.ErrorContains(t, err, unavailable.Name())
+	requireSingleKeyReads(t, []clientv3.KV{cli}, keys, "during")
 }
 
 // TestMembersRecoverOneByOne checks that a process serves each member as soon

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -159,10 +160,10 @@ func TestWipedMember(t *testing.T) {
 	for range 3 {
 		require.Eventually(t, func() bool {
 			err := cli.Health(within(t, slack))
-			return err != nil && strings.Contains(err.Error(), "member "+cluster.Members[1].Name()+" has lost data")
+			return errors.Is(err, metaetcd.ErrLostMember) && strings.Contains(err.Error(), "member "+cluster.Members[1].Name())
 		}, waitTimeout, tick)
 	}
-	require.Equal(t, 1, logs.FilterMessageSnippet("a member has lost data").Len())
+	require.Equal(t, 1, logs.FilterMessageSnippet("leads to the wrong etcd").Len())
 }
 
 // TestAuth checks that, with etcd's authentication enabled, metaetcd needs a

@@ -139,6 +139,10 @@ func describe(t format.TopologyRecord) string {
 	return fmt.Sprintf("the members %s, %d slots, keys placed by %s, and the coordinator %s", list(names), t.Slots, policy(t), hex(t.CoordinatorID))
 }
 
+// KV returns the KV service of the member at an index of Names. It reaches only
+// the etcd that the run has claimed.
+func (f *Import) KV(member int) pb.KVClient { return f.o.members[member].KV }
+
 // Guard returns the compares that every write to a member must include. They
 // fail once another run has taken over.
 func (f *Import) Guard() []*pb.Compare {

@@ -2,6 +2,7 @@ package topology
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -82,14 +83,8 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 	for i, m := range o.members {
 		v.members[i].missing = fmt.Errorf("metaetcd: member %s: %w", m.Name, context.DeadlineExceeded)
 		asked.Go(func() {
-			err := requireVersion(ctx, m.Name, m.Version)
-			a := result{member: i}
-			if err == nil {
-				a.view, err = inspectMember(ctx, m.KV)
-				err = wire.WithMember(m.Name, err)
-			}
-			a.err = err
-			results <- a
+			view, err := o.identifyMember(ctx, m, v.coordinator.Cluster)
+			results <- result{i, view, err}
 		})
 	}
 	// Each inspection gets the full wait. One member may have failed the
@@ -121,6 +116,36 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 		}
 	}
 	return o.recordMissing(v)
+}
+
+// identifyMember inspects one of a member's own servers. If the member has none
+// and the process is starting, it inspects whatever is there, for check to
+// report. served is the meta cluster whose clock the coordinator has, or 0.
+func (o *opener) identifyMember(ctx context.Context, m Member, served uint64) (view memberView, err error) {
+	id := Identity{ClusterID: cmp.Or(o.serving, served), Name: m.Name}
+	if o.record != nil {
+		id = IdentityByName(*o.record, m.Name)
+	}
+	if o.serving == 0 {
+		if err := requireSupported(ctx, m); err != nil {
+			return view, err
+		}
+	}
+	switch {
+	case o.importing: // examine has restricted m.KV, or will
+		view, err = inspectMember(ctx, m.KV)
+	case id.ClusterID == 0:
+		view, err = inspectMember(ctx, m.only(nil).KV)
+	default:
+		view, err = inspectMember(ctx, m.only(id).KV)
+		if errors.As(err, new(*wire.RefusedError)) && o.serving == 0 {
+			view, err = inspectMember(ctx, m.only(nil).KV)
+		}
+	}
+	if err == nil && o.serving != 0 {
+		return view, requireVersion(ctx, m.Name, m.Version)
+	}
+	return view, wire.WithMember(m.Name, err)
 }
 
 // known reports whether the members that responded determine the topology. That

@@ -76,9 +76,10 @@ func (c candidate) notEmpty(name string, t format.TopologyRecord) error {
 }
 
 // CheckJoining returns an *Error if an etcd cannot join the meta cluster: it is
-// too old, not empty, or not the one with which t's move began. It writes nothing.
+// unsupported, not empty, or not the one with which t's move began. It writes
+// nothing.
 func CheckJoining(ctx context.Context, m Member, t format.TopologyRecord) error {
-	if err := requireVersion(ctx, m.Name, m.Version); err != nil {
+	if err := requireSupported(ctx, m); err != nil {
 		return err
 	}
 	c, err := inspectCandidate(ctx, m)
@@ -96,6 +97,7 @@ func CheckJoining(ctx context.Context, m Member, t format.TopologyRecord) error 
 // empty, or not the one with which the move began.
 func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 	t.Member = m.Name
+	joined, m := m.only(IdentityByName(t, m.Name)), m.only(etcdIdentity(t.State().EtcdIDs[m.Name]))
 	create := &pb.TxnRequest{Compare: []*pb.Compare{request.Absent(anyKey, anyKey)}, Success: []*pb.RequestOp{put([]byte(format.KeyTopology), t.Encode())}}
 	for _, key := range memberRecords() {
 		value, _ := initialValue(format.KindOf(key), 1)
@@ -115,7 +117,7 @@ func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 		case c.topology.Version() > t.Version():
 			return &LaterVersionError{c.topology}
 		case c.topology.Member == m.Name && c.topology.Version() == t.Version():
-			return dropHistory(ctx, m, c.stored)
+			return dropHistory(ctx, joined, c.stored)
 		default:
 			return c.notEmpty(m.Name, t)
 		}
@@ -146,6 +148,7 @@ func dropHistory(ctx context.Context, m Member, record *mvccpb.KeyValue) error {
 // Dismiss empties a member that was joining in a move that t has aborted. It
 // leaves any other etcd alone.
 func Dismiss(ctx context.Context, m Member, t format.TopologyRecord) error {
+	m = m.only(nil) // wipe has its own guard
 	c, err := inspectCandidate(ctx, m)
 	if err != nil || !c.abandoned(t) {
 		return err

@@ -62,6 +62,9 @@ type Spec struct {
 	// must be those of its layout. The placement above is then ignored; see
 	// CheckConfig.
 	Record *format.TopologyRecord
+	// Serving is the meta cluster's ID if the process has opened it before. A
+	// member whose address leads elsewhere is then missing, and no mismatch.
+	Serving uint64
 	// SkipScan omits the search for foreign keys.
 	SkipScan bool
 
@@ -80,7 +83,12 @@ type Member struct {
 	Name string
 	KV   pb.KVClient
 
-	Version Version // nil skips the check
+	// Only returns a KV that reaches only the servers with an identity, or any
+	// server for nil. If Only is nil, KV takes its place.
+	Only func(wire.Identity) pb.KVClient
+
+	Version     Version                     // nil skips the check
+	CheckDirect func(context.Context) error // see wire.CheckDirect; nil skips it
 }
 
 // Info describes an opened meta cluster.
@@ -142,7 +150,8 @@ type opener struct {
 	adopt       bool                   // Spec sets no placement
 	record      *format.TopologyRecord // see Spec.Record
 	skipScan    bool
-	chunk       int // records created per transaction
+	serving     uint64 // see Spec.Serving
+	chunk       int    // records created per transaction
 
 	// want is the record expected on every member, except for the member's own
 	// name. The IDs come from the clusters.
@@ -166,7 +175,8 @@ func newOpener(coordinator pb.KVClient, members []Member, spec Spec) (*opener, e
 	for _, m := range o.members {
 		o.names = append(o.names, m.Name)
 	}
-	if o.record, o.skipScan = spec.Record, spec.SkipScan; o.record != nil {
+	o.record, o.skipScan, o.serving = spec.Record, spec.SkipScan, spec.Serving
+	if o.record != nil {
 		return o, nil
 	}
 	o.adopt = spec.adopts()
@@ -206,6 +216,15 @@ func (o *opener) examine(ctx context.Context) (v *view, again bool, err error) {
 		return nil, false, err
 	}
 	o.lastMismatch = nil
+	// From here on, each member is the etcd that was inspected.
+	for i, m := range v.members {
+		switch {
+		case m.topo != nil:
+			o.members[i] = o.members[i].only(IdentityByName(o.want, o.names[i]))
+		case m.missing == nil:
+			o.members[i] = o.members[i].only(etcdIdentity(hex(m.etcdID)))
+		}
+	}
 	return v, false, nil
 }
 

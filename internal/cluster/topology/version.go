@@ -2,7 +2,9 @@ package topology
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
@@ -14,6 +16,23 @@ type Version func(context.Context) (string, error)
 // minVersion is the oldest supported version of etcd. Older ones were never
 // tested.
 var minVersion = struct{ major, minor int }{3, 5}
+
+// directTimeout limits the search for a proxy. One that escapes it shows in the
+// member's stream.
+const directTimeout = time.Second
+
+// requireSupported rejects a member that is too old, or behind etcd's gRPC proxy.
+func requireSupported(ctx context.Context, m Member) error {
+	if err := requireVersion(ctx, m.Name, m.Version); err != nil || m.CheckDirect == nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, directTimeout)
+	defer cancel()
+	if err := m.CheckDirect(ctx); errors.Is(err, wire.ErrProxy) {
+		return &Error{Kind: ErrConfig, Member: m.Name, Got: err.Error()}
+	}
+	return nil
+}
 
 // requireVersion rejects an etcd cluster that is too old. member is empty for
 // the coordinator.

@@ -27,9 +27,18 @@ func IsFull(err error) bool {
 // its errors. It is for users that may not call Status, which some versions of
 // etcd permit only to root. The list is empty if they may not ask for it either.
 func ListAlarms(ctx context.Context, cli *clientv3.Client) ([]string, error) {
+	return listAlarms(ctx, cli, nil)
+}
+
+// ListAlarms is the function ListAlarms.
+func (s *Servers) ListAlarms(ctx context.Context) ([]string, error) {
+	return listAlarms(ctx, s.cli, s.gate)
+}
+
+func listAlarms(ctx context.Context, cli *clientv3.Client, g *gate) ([]string, error) {
 	maintenance := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection())
 	resp, err := read(ctx, cli, &HedgeTimer{}, &pb.AlarmRequest{Action: pb.AlarmRequest_GET}, func(ctx context.Context, in *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-		return maintenance.Alarm(ctx, in, reconnectOnFailure(cli))
+		return unary(ctx, g, maintenance.Alarm, in, reconnectOnFailure(cli))
 	})
 	if code := status.Code(err); code == codes.PermissionDenied || code == codes.Unimplemented {
 		return nil, nil

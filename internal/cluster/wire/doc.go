@@ -5,9 +5,14 @@
 //
 // The package sends writes at most once (once.go), hedges slow reads
 // (hedge.go), splits reads whose responses are too large (chunked.go), avoids
-// hung servers (servers.go), and receives watch streams (stream.go).
+// hung servers (servers.go) and wrong ones (gate.go), and receives watch streams
+// (stream.go).
 //
-// Invariant: a transaction that writes reaches the cluster at most once per
-// call. If the call fails, its error is that of the attempt that may have
-// reached the cluster, not that of a later retry.
+// # Invariants
+//
+//   - A transaction that writes reaches the cluster at most once per call. If
+//     the call fails, its error is that of the attempt that may have reached
+//     the cluster, not that of a later retry.
+//   - With an [Identity], a call is sent only over a connection whose server has
+//     shown that identity over the same connection.
 package wire

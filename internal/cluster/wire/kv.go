@@ -23,11 +23,15 @@ import (
 // client's default of 2 MiB does not apply.
 func KV(cli *clientv3.Client) pb.KVClient {
 	known := &knownVersions{}
-	return newKV(cli, known, askOnDemand(cli, known))
+	return newKV(cli, nil, known, askOnDemand(cli, known))
 }
 
-func newKV(cli *clientv3.Client, known *knownVersions, ask func(context.Context) (string, error)) *kv {
-	return &kv{KVClient: oldServerGuard{clientv3.RetryKVClient(cli), known, ask}, cli: cli, opts: slices.Clip(append(callOptions(), reconnectOnFailure(cli)))}
+func newKV(cli *clientv3.Client, g *gate, known *knownVersions, ask func(context.Context) (string, error)) *kv {
+	return &kv{
+		KVClient: oldServerGuard{g.kv(cli), known, ask},
+		cli:      cli,
+		opts:     slices.Clip(append(callOptions(), reconnectOnFailure(cli))),
+	}
 }
 
 type kv struct {

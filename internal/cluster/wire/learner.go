@@ -66,5 +66,5 @@ func (s anyServerStream) RecvMsg(m any) error { return asUnavailable(s.ClientStr
 // Watcher is clientv3.NewWatcher, except that its watches move on to the next
 // server when a learner rejects them. The caller must close it.
 func Watcher(cli *clientv3.Client) clientv3.Watcher {
-	return clientv3.NewWatchFromWatchClient(pb.NewWatchClient(connOf(cli)), cli)
+	return clientv3.NewWatchFromWatchClient(pb.NewWatchClient(connOf(cli, nil)), cli)
 }

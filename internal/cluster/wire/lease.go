@@ -12,7 +12,7 @@ import (
 // once. If their server hangs, they fail with Unavailable, but may have been
 // applied. LeaseTimeToLive is hedged.
 func (s *Servers) Lease() pb.LeaseClient {
-	return &lease{LeaseClient: newLease(connOf(s.cli)), servers: s}
+	return &lease{LeaseClient: newLease(connOf(s.cli, s.gate)), servers: s}
 }
 
 type lease struct {

@@ -35,7 +35,7 @@ const recheckInterval = time.Second
 // until all have reported.
 func askOnDemand(cli *clientv3.Client, known *knownVersions) func(context.Context) (string, error) {
 	return func(ctx context.Context) (string, error) {
-		s := &Servers{cli: cli}
+		s := &Servers{cluster: &cluster{cli: cli}}
 		defer s.Close()
 		least, err := s.version(ctx, known)
 		if _, complete := known.of(cli.Endpoints()); !complete {

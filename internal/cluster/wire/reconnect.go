@@ -39,7 +39,10 @@ type conn struct {
 	reconnect grpc.CallOption
 }
 
-func connOf(cli *clientv3.Client) conn { return conn{cli.ActiveConnection(), reconnectOnFailure(cli)} }
+// connOf returns cli's connection behind a gate, which may be nil.
+func connOf(cli *clientv3.Client, g *gate) conn {
+	return conn{g.around(cli.ActiveConnection()), reconnectOnFailure(cli)}
+}
 
 func (c conn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	return c.ClientConnInterface.Invoke(ctx, method, args, reply, append(opts, c.reconnect)...)

@@ -50,12 +50,20 @@ var errHung = errors.New("metaetcd: a server hangs")
 //
 // It is safe for concurrent use.
 type Servers struct {
-	cli     *clientv3.Client
-	stopper *syncutil.Stopper
-	kv      *kv
-	latency HedgeTimer // latency of writes
+	*cluster
+	gate *gate // nil admits any server; see Only
+	kv   *kv
+}
+
+// cluster is the state that the Servers of one client share.
+type cluster struct {
+	cli       *clientv3.Client
+	stopper   *syncutil.Stopper
+	onRefused func(*RefusedError)
+	latency   HedgeTimer // latency of writes
 
 	versions knownVersions
+	proxied  atomic.Bool // see Proxied
 
 	// hungWrites counts consecutive canceled writes. Each one lengthens the
 	// delay, in case the server was only slow.
@@ -67,13 +75,27 @@ type Servers struct {
 	detourUntil time.Time                    // when the detour expires
 	searching   chan struct{}                // closed when the search ends; nil without one
 	watches     map[chan<- struct{}]struct{} // notified when a server hangs
+	only        map[Identity]*Servers
 }
 
 // NewServers returns the Servers for cli's cluster. Its goroutines end with
-// stopper, and Close releases its connections.
-func NewServers(stopper *syncutil.Stopper, cli *clientv3.Client) *Servers {
-	s := &Servers{cli: cli, stopper: stopper, watches: map[chan<- struct{}]struct{}{}}
-	s.kv = newKV(cli, &s.versions, s.Version)
+// stopper, and Close releases its connections. It calls onRefused when an
+// endpoint turns out to be wrong; see Only.
+func NewServers(stopper *syncutil.Stopper, cli *clientv3.Client, onRefused func(*RefusedError)) *Servers {
+	c := &cluster{
+		cli:       cli,
+		stopper:   stopper,
+		onRefused: onRefused,
+		watches:   map[chan<- struct{}]struct{}{},
+		only:      map[Identity]*Servers{},
+	}
+	return c.behind(nil)
+}
+
+// behind returns the Servers whose requests pass a gate, which may be nil.
+func (c *cluster) behind(g *gate) *Servers {
+	s := &Servers{cluster: c, gate: g}
+	s.kv = newKV(c.cli, g, &c.versions, s.Version)
 	s.kv.servers = s
 	return s
 }
@@ -95,7 +117,7 @@ func (s *Servers) Close() {
 func (s *Servers) KV() pb.KVClient { return s.kv }
 
 // PlainKV is the function KV, with the server versions that s knows.
-func (s *Servers) PlainKV() pb.KVClient { return newKV(s.cli, &s.versions, s.Version) }
+func (s *Servers) PlainKV() pb.KVClient { return newKV(s.cli, s.gate, &s.versions, s.Version) }
 
 func (s *Servers) several() bool { return len(s.cli.Endpoints()) > 1 }
 
@@ -106,7 +128,7 @@ func write[C, T any](ctx context.Context, s *Servers, via C, around func(grpc.Cl
 		return send(ctx, via)
 	}
 	if c := s.detour(); c != nil {
-		via = around(c)
+		via = around(s.gate.around(c))
 	}
 	sending, end := context.WithCancelCause(ctx)
 	begun, over := time.Now(), make(chan struct{})
@@ -209,7 +231,7 @@ func (s *Servers) firstResponsive(ctx context.Context) *grpc.ClientConn {
 	results := make(chan *grpc.ClientConn, len(conns))
 	for _, c := range conns {
 		asking.Go(func() {
-			if _, err := pb.NewKVClient(c).Range(ctx, pingRequest(), callOptions()...); err != nil {
+			if _, err := pb.NewKVClient(s.gate.around(c)).Range(ctx, pingRequest(), callOptions()...); err != nil {
 				c = nil
 			}
 			results <- c
@@ -237,7 +259,9 @@ func (s *Servers) dial() []*grpc.ClientConn {
 	}
 	for _, ep := range slices.Compact(slices.Sorted(slices.Values(s.cli.Endpoints()))) {
 		if s.conns[ep] == nil {
+			endpointsMu.Lock()
 			c, err := s.cli.Dial(ep)
+			endpointsMu.Unlock()
 			if err != nil {
 				continue // the other servers may suffice
 			}

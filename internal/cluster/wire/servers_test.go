@@ -38,7 +38,7 @@ func serversOf(t *testing.T, servers ...*server) *wire.Servers {
 
 func serversOfClient(t *testing.T, cli *clientv3.Client) *wire.Servers {
 	stopper := syncutil.NewStopper(context.Background())
-	all := wire.NewServers(stopper, cli)
+	all := wire.NewServers(stopper, cli, func(*wire.RefusedError) {})
 	t.Cleanup(func() {
 		stopper.Stop(syncutil.ErrClosed)
 		stopper.Wait()

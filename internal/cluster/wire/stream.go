@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -29,7 +30,8 @@ type WatchResponse struct {
 // Stream is one call of the Watch service, on which watchers are opened and
 // closed. Its methods do not block, and are safe for concurrent use.
 type Stream struct {
-	fragments bool // its watchers request fragments
+	fragments bool        // its watchers request fragments
+	numbered  atomic.Bool // the caller chooses its watchers' IDs
 
 	mu    sync.Mutex
 	queue []*pb.WatchRequest
@@ -40,6 +42,7 @@ type Stream struct {
 // positive ID that has never been used on the stream.
 func (s *Stream) Open(w *pb.WatchCreateRequest) {
 	w.Fragment = s.fragments
+	s.numbered.Store(w.WatchId > 0)
 	s.enqueue(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: w}})
 }
 
@@ -154,6 +157,11 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 			return errNeedFragments
 		case err != nil:
 			return err
+		case resp.Created && s.numbered.Load():
+			server.recordProxy(fromProxy(resp))
+			if fromProxy(resp) {
+				return ErrProxy
+			}
 		}
 		wait = server.scaleTimeout(silenceTimeout)
 		a := WatchResponse{

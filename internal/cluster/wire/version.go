@@ -21,10 +21,19 @@ import (
 // Status returns a function that reads the status of one of cli's servers, with
 // hedging.
 func Status(cli *clientv3.Client) func(context.Context) (*pb.StatusResponse, error) {
+	return statusOf(cli, nil)
+}
+
+// Status reads the status of one of the servers, with hedging.
+func (s *Servers) Status(ctx context.Context) (*pb.StatusResponse, error) {
+	return statusOf(s.cli, s.gate)(ctx)
+}
+
+func statusOf(cli *clientv3.Client, g *gate) func(context.Context) (*pb.StatusResponse, error) {
 	maintenance, wake, latency := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection()), reconnectOnFailure(cli), &HedgeTimer{}
 	return func(ctx context.Context) (*pb.StatusResponse, error) {
 		return read(ctx, cli, latency, &pb.StatusRequest{}, func(ctx context.Context, in *pb.StatusRequest) (*pb.StatusResponse, error) {
-			return maintenance.Status(ctx, in, wake)
+			return unary(ctx, g, maintenance.Status, in, wake)
 		})
 	}
 }
@@ -32,7 +41,7 @@ func Status(cli *clientv3.Client) func(context.Context) (*pb.StatusResponse, err
 // Version is Servers.Version for a caller that has no Servers.
 func Version(cli *clientv3.Client) func(context.Context) (string, error) {
 	return func(ctx context.Context) (string, error) {
-		s := &Servers{cli: cli}
+		s := &Servers{cluster: &cluster{cli: cli}}
 		defer s.Close()
 		return s.Version(ctx)
 	}

@@ -56,7 +56,7 @@ const (
 // Watches returns a client of the cluster's Watch service. The client lengthens
 // its timeouts while its streams keep timing out.
 func (s *Servers) Watches() pb.WatchClient {
-	return &watches{conn: connOf(s.cli), servers: s}
+	return &watches{conn: connOf(s.cli, s.gate), servers: s}
 }
 
 type watches struct {
@@ -76,7 +76,7 @@ func (w *watches) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.Watch_
 func (w *watches) connect() (pb.WatchClient, serverProbe) {
 	var via grpc.ClientConnInterface = w.conn
 	if c := w.servers.detour(); c != nil {
-		via = c
+		via = w.servers.gate.around(c)
 	}
 	return pb.NewWatchClient(via), func(ctx context.Context, server uint64, timeout time.Duration) bool {
 		return responds(ctx, pb.NewKVClient(via), len(w.servers.cli.Endpoints()), server, timeout)
@@ -97,6 +97,13 @@ func (w *watches) subscribe() (suspected <-chan struct{}, leave func()) {
 		return nil, func() {}
 	}
 	return w.servers.subscribe()
+}
+
+// recordProxy records whether a stream has reached the proxy.
+func (w *watches) recordProxy(reached bool) {
+	if w != nil {
+		w.servers.proxied.Store(reached)
+	}
 }
 
 // recordResult records whether a stream's server responded. If it did not, it

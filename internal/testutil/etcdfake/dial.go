@@ -29,26 +29,10 @@ import (
 // Dial turns on KeepHistory. If via is not nil, it intercepts KV requests on
 // the server's side.
 func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Client, func(), error) {
-	s.KeepHistory()
-	pipe := bufconn.Listen(1 << 20)
-	server := grpc.NewServer()
-	pb.RegisterKVServer(server, &kvServer{kv: client{s: s, via: via}})
-	pb.RegisterWatchServer(server, s.WatchServer())
-	pb.RegisterLeaseServer(server, &leaseServer{s: s})
-	pb.RegisterMaintenanceServer(server, &maintenanceServer{s: s})
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(pipe) })
-	stop := func() {
-		server.Stop()
-		serving.Wait()
-	}
+	dial, stop := s.listen(via)
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"http://fake"}, Logger: zap.NewNop(),
-		DialOptions: append(opts, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			dialMu.Lock()
-			defer dialMu.Unlock()
-			return pipe.DialContext(ctx)
-		})),
+		DialOptions: append(opts, grpc.WithContextDialer(dial)),
 	})
 	if err != nil {
 		stop()
@@ -59,6 +43,37 @@ func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Clien
 		stop()
 	}, nil
 }
+
+// listen serves s on an in-memory pipe until stop is called.
+func (s *Server) listen(via Interceptor) (dial func(context.Context, string) (net.Conn, error), stop func()) {
+	s.KeepHistory()
+	pipe := bufconn.Listen(1 << 20)
+	server := grpc.NewServer()
+	pb.RegisterKVServer(server, &kvServer{kv: client{s: s, via: via}})
+	pb.RegisterWatchServer(server, s.WatchServer())
+	pb.RegisterLeaseServer(server, &leaseServer{s: s})
+	pb.RegisterMaintenanceServer(server, &maintenanceServer{s: s})
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = server.Serve(pipe) })
+	stop = func() {
+		server.Stop()
+		serving.Wait()
+	}
+	return func(ctx context.Context, _ string) (net.Conn, error) {
+		dialMu.Lock()
+		defer dialMu.Unlock()
+		conn, err := pipe.DialContext(ctx)
+		return addressedConn{conn, &net.TCPAddr{}}, err
+	}, stop
+}
+
+// addressedConn has a local address of its own, like a real connection.
+type addressedConn struct {
+	net.Conn
+	local net.Addr
+}
+
+func (c addressedConn) LocalAddr() net.Addr { return c.local }
 
 // dialMu serializes dialing. A new pipe has timers that fire immediately, and
 // the race detector may crash if two goroutines of a synctest bubble create

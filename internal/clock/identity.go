@@ -1,0 +1,69 @@
+package clock
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+)
+
+// Identity is the wire.Identity of the coordinator. It may have lost its data,
+// so any etcd with the recorded cluster ID passes unless it has another user.
+type Identity struct {
+	ClusterID     uint64 // the meta cluster's id
+	CoordinatorID uint64 // the coordinator's etcd cluster id
+}
+
+// Probe implements wire.Identity. The clock's records are the first keys of a
+// coordinator.
+func (Identity) Probe() *pb.RangeRequest {
+	return &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Limit: 2 * digits}
+}
+
+// Check implements wire.Identity.
+func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
+	if got := resp.Header.GetClusterId(); got != id.CoordinatorID {
+		return &wire.RefusedError{
+			Cause:   &WrongCoordinatorError{Want: id.CoordinatorID, Got: got},
+			Finding: fmt.Sprintf("is the etcd cluster %x, and the recorded coordinator is %x", got, id.CoordinatorID),
+		}
+	}
+	var own []*mvccpb.KeyValue
+	var foreign []byte
+	for _, kv := range resp.Kvs {
+		switch {
+		case bytes.HasPrefix(kv.Key, []byte(clockPrefix)):
+			own = append(own, kv)
+		case foreign == nil && !bytes.HasPrefix(kv.Key, []byte(Prefix)):
+			foreign = kv.Key
+		}
+	}
+	switch found, err := parseRecords(own); {
+	case err != nil: // the clock reports it
+	case found.check(id.ClusterID) != nil:
+		return &wire.RefusedError{
+			Cause:   found.check(id.ClusterID),
+			Finding: fmt.Sprintf("is the coordinator of another meta cluster, %x", found.cluster()),
+		}
+	case len(own) == 0 && foreign != nil:
+		return &wire.RefusedError{
+			Cause:   &ForeignCoordinatorError{Key: foreign},
+			Finding: "has no clock, and holds keys that are not the coordinator's",
+		}
+	}
+	return nil
+}
+
+// coordinatorError names the coordinator in the error of a request. If no
+// endpoint leads to the coordinator, the result has no gRPC code that a client
+// would retry.
+func coordinatorError(err error) error {
+	if refused, ok := errors.AsType[*wire.RefusedError](err); ok {
+		return fmt.Errorf("%w, at %s", refused.Cause, refused.Endpoint)
+	}
+	return wire.WithMember("", err)
+}

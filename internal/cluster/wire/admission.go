@@ -1,0 +1,182 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// admission takes one call through a gate. It poses as the call's credentials,
+// because gRPC asks for those after it has picked a connection and before it
+// sends anything. A borrowed client offers no other hook at that point.
+type admission struct {
+	gate *gate
+	via  *grpc.ClientConn // nil admits the call unchecked, as for a probe
+
+	// These describe the call's latest attempt.
+	link      atomic.Pointer[link]
+	clusterID atomic.Uint64
+	refusal   atomic.Pointer[error]
+}
+
+// errNotSent ends an attempt on a refused connection. gRPC would rewrite most
+// codes of the actual refusal, and clientv3 would pause and retry Unavailable.
+var errNotSent = status.Error(codes.Internal, "metaetcd: not sent, because the server has not passed the check of its identity")
+
+// GetRequestMetadata implements credentials.PerRPCCredentials.
+func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
+	g := a.gate
+	l, err := g.linkOf(ctx, uri)
+	a.link.Store(l)
+	a.refusal.Store(nil)
+	if err != nil || a.via == nil {
+		return nil, err
+	}
+	v, err := g.verdictOn(ctx, a.via, l)
+	switch {
+	case err == nil && v.err == nil:
+		a.clusterID.Store(v.clusterID)
+		return nil, nil
+	case err == nil:
+		err = v.err
+		g.refuse(l, err)
+	case ctx.Err() != nil:
+		return nil, status.FromContextError(ctx.Err()).Err()
+	case IsTransient(err): // the call would have failed in the same way
+		return nil, err
+	case len(g.cli.Endpoints()) > 1: // use the other servers for a while
+		g.refuse(l, err)
+	}
+	refusal := err // only this path allocates
+	if errors.Is(err, errUnchecked) {
+		refusal = status.Error(codes.Unavailable, err.Error())
+	}
+	a.refusal.Store(&refusal)
+	return nil, errNotSent
+}
+
+// RequireTransportSecurity implements credentials.PerRPCCredentials.
+func (*admission) RequireTransportSecurity() bool { return false }
+
+// admit makes a call through a gate, and again while gRPC picks connections
+// that are refused and may have others.
+func (g *gate) admit(via *grpc.ClientConn, opts []grpc.CallOption, call func(opts ...grpc.CallOption) error) (*admission, error) {
+	a := &admission{gate: g, via: via}
+	opts = append(slices.Clip(opts), grpc.PerRPCCredentials(a))
+	for try := 1; ; try++ {
+		err := call(opts...)
+		refusal := a.refusal.Swap(nil)
+		switch {
+		case err == nil || refusal == nil:
+			return a, err
+		case try == maxPicks || via != g.cli.ActiveConnection() || len(g.cli.Endpoints()) < 2:
+			return a, *refusal
+		}
+	}
+}
+
+// maxPicks limits the attempts of admit, which cost no round trip. If two of
+// three servers are wrong, it misses the third once in 400,000 calls.
+const maxPicks = 32
+
+// unary makes a unary call through a gate, which may be nil.
+func unary[Req, Resp any](
+	ctx context.Context, g *gate, method func(context.Context, Req, ...grpc.CallOption) (*Resp, error), in Req, opts ...grpc.CallOption,
+) (resp *Resp, err error) {
+	if g == nil {
+		return method(ctx, in, opts...)
+	}
+	a, err := g.admit(g.cli.ActiveConnection(), opts, func(opts ...grpc.CallOption) (err error) {
+		resp, err = method(ctx, in, opts...)
+		return err
+	})
+	if err == nil {
+		err = a.confirm(resp)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return resp, nil
+}
+
+func (a *admission) confirm(resp any) error {
+	return a.gate.confirm(a.link.Load(), a.clusterID.Load(), resp)
+}
+
+// around returns a connection whose calls pass the gate, which may be nil.
+func (g *gate) around(via *grpc.ClientConn) grpc.ClientConnInterface {
+	if g == nil {
+		return via
+	}
+	return gatedConn{g, via}
+}
+
+type gatedConn struct {
+	gate *gate
+	via  *grpc.ClientConn
+}
+
+func (c gatedConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	a, err := c.gate.admit(c.via, opts, func(opts ...grpc.CallOption) error {
+		return c.via.Invoke(ctx, method, args, reply, opts...)
+	})
+	if err != nil {
+		return err
+	}
+	return a.confirm(reply)
+}
+
+func (c gatedConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	var stream grpc.ClientStream
+	a, err := c.gate.admit(c.via, opts, func(opts ...grpc.CallOption) (err error) {
+		stream, err = c.via.NewStream(ctx, desc, method, opts...)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return gatedStream{stream, a}, nil
+}
+
+type gatedStream struct {
+	grpc.ClientStream
+	admission *admission
+}
+
+func (s gatedStream) RecvMsg(m any) error {
+	a := s.admission
+	err := s.ClientStream.RecvMsg(m)
+	if err == nil {
+		return a.confirm(m)
+	}
+	if refusal := a.refusal.Load(); refusal != nil { // gRPC has moved the unused stream to another connection
+		return *refusal
+	}
+	if l := a.link.Load(); l != nil && status.Code(err) != codes.Canceled {
+		l.forget()
+	}
+	return err
+}
+
+// kv returns clientv3's KV service, which retries reads, behind the gate, which
+// may be nil.
+func (g *gate) kv(cli *clientv3.Client) pb.KVClient {
+	return gatedKV{pb.NewKVClient(g.around(cli.ActiveConnection())), g, clientv3.RetryKVClient(cli)}
+}
+
+type gatedKV struct {
+	pb.KVClient
+	gate     *gate
+	retrying pb.KVClient // differs only in Range
+}
+
+func (k gatedKV) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
+	return unary(ctx, k.gate, k.retrying.Range, in, opts...)
+}

@@ -1,0 +1,235 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"net"
+	"reflect"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+)
+
+// gate keeps calls from servers that lack an identity. It is safe for
+// concurrent use.
+//
+// A network connection leads to one server for as long as it lasts. So the gate
+// checks each connection once, with a read over that connection, and calls wait
+// for the result before they are sent (admission.go). Unlike a compare in each
+// transaction, that also covers compactions, leases and streams, and adds
+// nothing to a request.
+//
+// A proxy that speaks gRPC can change its server within a connection. The gate
+// therefore checks a connection again when a stream on it breaks or a response
+// has another cluster ID, and in Servers.Recheck.
+type gate struct {
+	cli       *clientv3.Client
+	id        Identity
+	onRefused func(*RefusedError)   // called when an endpoint becomes wrong
+	hangUp    func(endpoint string) // closes the owner's direct connections
+	links     *lru.Cache[linkID, *link]
+	latency   HedgeTimer // of probes
+
+	mu      sync.Mutex
+	refused map[string]refusal // by authority, until the right server responds
+}
+
+type refusal struct {
+	err *RefusedError
+	at  time.Time
+}
+
+const (
+	// maxLinks limits the connections that a gate remembers. gRPC does not say
+	// when one closes. A forgotten one is checked again.
+	maxLinks = 64
+	// refusalTime is how long a connection is refused before it is replaced.
+	refusalTime = time.Second
+)
+
+// newGate returns a gate, or nil if id is nil.
+func newGate(cli *clientv3.Client, id Identity, onRefused func(*RefusedError), hangUp func(string)) *gate {
+	if id == nil {
+		return nil
+	}
+	links, _ := lru.New[linkID, *link](maxLinks) // the size is valid
+	return &gate{cli: cli, id: id, onRefused: onRefused, hangUp: hangUp, links: links, refused: map[string]refusal{}}
+}
+
+// linkID identifies a network connection. The addresses of package net are
+// pointers, so they differ even if a later connection has the same ports.
+type linkID struct {
+	authority     string // the endpoint's host and port
+	local, remote net.Addr
+}
+
+// link is a network connection.
+type link struct {
+	authority string
+	verdict   atomic.Pointer[verdict] // nil while unchecked
+	checking  chan struct{}           // a semaphore for the caller that checks it
+}
+
+// verdict is the result of checking a connection.
+type verdict struct {
+	err       error // nil if it leads to the right server
+	clusterID uint64
+	at        time.Time
+}
+
+// linkOf returns the connection that gRPC has picked for a call. It takes the
+// arguments of credentials.PerRPCCredentials.
+func (g *gate) linkOf(ctx context.Context, uri []string) (*link, error) {
+	p, ok := peer.FromContext(ctx)
+	if !ok || len(uri) == 0 {
+		return nil, status.Error(codes.Internal, "metaetcd: this version of gRPC does not name the connection of a call")
+	}
+	authority, _, _ := strings.Cut(strings.TrimPrefix(uri[0], "https://"), "/")
+	id := linkID{authority, asKey(p.LocalAddr), asKey(p.Addr)}
+	if l, ok := g.links.Get(id); ok {
+		return l, nil
+	}
+	l := &link{authority: authority, checking: make(chan struct{}, 1)}
+	if earlier, ok, _ := g.links.PeekOrAdd(id, l); ok {
+		return earlier, nil
+	}
+	return l, nil
+}
+
+// asKey returns an address that can be part of a map's key. The application's
+// dialer chooses the type.
+func asKey(a net.Addr) net.Addr {
+	if a == nil || reflect.ValueOf(a).Comparable() {
+		return a
+	}
+	return textAddr(a.String())
+}
+
+type textAddr string
+
+func (textAddr) Network() string  { return "" }
+func (a textAddr) String() string { return string(a) }
+
+// forget has a connection that passed the check checked again.
+func (l *link) forget() {
+	if v := l.verdict.Load(); v != nil && v.err == nil {
+		l.verdict.CompareAndSwap(v, nil)
+	}
+}
+
+// verdictOn returns the verdict on one of via's connections, and checks it if
+// there is none. It fails if the server cannot be asked.
+func (g *gate) verdictOn(ctx context.Context, via *grpc.ClientConn, l *link) (*verdict, error) {
+	if v := l.verdict.Load(); v != nil {
+		return v, nil
+	}
+	select {
+	case l.checking <- struct{}{}:
+		defer func() { <-l.checking }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	// gRPC picks the connection of a probe too, and may pick a hung server.
+	return HedgedRequest[*verdict]{Timer: &g.latency, IsTransient: IsTransient, Send: func(ctx context.Context) (*verdict, error) {
+		return g.check(ctx, via, l)
+	}}.Do(ctx)
+}
+
+// errUnchecked means that no probe has got a response over a connection. It may
+// have closed, or its server may not accept the client's token.
+var errUnchecked = errors.New("metaetcd: a server could not be identified")
+
+// check probes until gRPC has picked the connection. The first probe there is
+// serializable, because the right server may have no leader.
+func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdict, error) {
+	serializable := true
+	for range maxServerTries {
+		if v := l.verdict.Load(); v != nil {
+			return v, nil
+		}
+		switch asked, err := g.probe(ctx, via, serializable); {
+		case err != nil && (asked == l || asked == nil || ctx.Err() != nil):
+			return nil, err
+		case asked == l:
+			serializable = false
+		}
+	}
+	if v := l.verdict.Load(); v != nil {
+		return v, nil
+	}
+	return nil, errUnchecked
+}
+
+// probe asks a server for its identity, and records the verdict on the
+// connection, which it returns. A serializable probe refuses no server, because
+// the right one may lag.
+func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, serializable bool) (*link, error) {
+	req, a := g.id.Probe(), &admission{gate: g}
+	req.Serializable = serializable
+	resp, err := pb.NewKVClient(via).Range(ctx, req, append(callOptions(), grpc.PerRPCCredentials(a))...)
+	l := a.link.Load()
+	if err != nil || l == nil {
+		return l, err
+	}
+	switch wrong := g.id.Check(resp); {
+	case wrong == nil:
+		g.accept(l, resp.Header.GetClusterId())
+	case !serializable:
+		wrong.Endpoint = endpointAt(g.cli, l.authority)
+		g.refuse(l, wrong)
+	}
+	return l, nil
+}
+
+func (g *gate) accept(l *link, clusterID uint64) {
+	l.verdict.Store(&verdict{clusterID: clusterID})
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.refused, l.authority)
+}
+
+// refuse closes a connection to calls. Once it has been closed for refusalTime,
+// refuse has the client connect anew: the address may be right again, and gRPC
+// would keep the connection to the wrong server.
+func (g *gate) refuse(l *link, err error) {
+	switch v := l.verdict.Load(); {
+	case v == nil || v.err == nil:
+		l.verdict.Store(&verdict{err: err, at: time.Now()})
+	case time.Since(v.at) >= refusalTime && l.verdict.CompareAndSwap(v, nil):
+		endpoint := endpointAt(g.cli, l.authority)
+		g.hangUp(endpoint)
+		redial(g.cli, endpoint)
+	}
+	if wrong, ok := errors.AsType[*RefusedError](err); ok {
+		g.mu.Lock()
+		before := g.refused[l.authority].err
+		g.refused[l.authority] = refusal{wrong, time.Now()}
+		g.mu.Unlock()
+		if before == nil || before.Finding != wrong.Finding {
+			g.onRefused(wrong)
+		}
+	}
+}
+
+// confirm rejects a response with another cluster ID than its connection had
+// when it was checked. A write may have been applied.
+func (g *gate) confirm(l *link, clusterID uint64, resp any) error {
+	r, ok := resp.(interface{ GetHeader() *pb.ResponseHeader })
+	if !ok || l == nil {
+		return nil
+	}
+	if got := r.GetHeader().GetClusterId(); got != clusterID && got != 0 {
+		l.forget()
+		return status.Errorf(codes.Unavailable, "%s has become the etcd cluster %x", endpointAt(g.cli, l.authority), got)
+	}
+	return nil
+}

@@ -1,0 +1,107 @@
+package wire
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Identity tells the servers of one cluster from all others. An address does
+// not: it may lead to another etcd at any time. Implementations must be
+// comparable.
+type Identity interface {
+	// Probe returns a new request for the keys that identify a server.
+	Probe() *pb.RangeRequest
+	// Check returns why the server of a response must not be used, or nil. It
+	// leaves Endpoint empty.
+	Check(resp *pb.RangeResponse) *RefusedError
+}
+
+// RefusedError reports that a request was not sent, because its cluster's
+// address leads to a server that must not be used. Its gRPC code is
+// Unavailable, so callers treat the cluster as one that is down.
+type RefusedError struct {
+	Endpoint string
+	Finding  string // what is there, as in `is the member "ash"`
+	Cause    error  // for errors.Is and errors.As
+	// Final makes the code FailedPrecondition, because waiting cannot help.
+	Final bool
+}
+
+func (e *RefusedError) Error() string { return e.Endpoint + " " + e.Finding }
+
+// Unwrap returns the cause.
+func (e *RefusedError) Unwrap() error { return e.Cause }
+
+// GRPCStatus implements the interface that package status looks for.
+func (e *RefusedError) GRPCStatus() *status.Status {
+	if e.Final {
+		return status.New(codes.FailedPrecondition, e.Error())
+	}
+	return status.New(codes.Unavailable, e.Error())
+}
+
+// Only returns the same cluster, but its requests and streams reach only
+// servers with the identity. They fail with a *RefusedError if there is none.
+// Equal identities share what they know, and nil admits any server.
+func (s *Servers) Only(id Identity) *Servers {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.only[id] == nil {
+		s.only[id] = s.behind(newGate(s.cli, id, s.onRefused, s.hangUp))
+	}
+	return s.only[id]
+}
+
+// KVOf is the function KV, for the servers with an identity; see Servers.Only.
+func KVOf(cli *clientv3.Client, id Identity) pb.KVClient {
+	known := &knownVersions{}
+	return newKV(cli, newGate(cli, id, func(*RefusedError) {}, func(string) {}), known, askOnDemand(cli, known))
+}
+
+// LeaseOf returns the Lease service of cli's servers with an identity.
+func LeaseOf(cli *clientv3.Client, id Identity) pb.LeaseClient {
+	return newLease(connOf(cli, newGate(cli, id, func(*RefusedError) {}, func(string) {})))
+}
+
+// Conn returns the cluster's connection, for calls that need no hedging.
+func (s *Servers) Conn() grpc.ClientConnInterface { return connOf(s.cli, s.gate) }
+
+// Recheck checks the identity of the servers again. It waits only briefly for a
+// server that does not respond. s must come from Only.
+func (s *Servers) Recheck(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, s.suspectDelay())
+	defer cancel()
+	var asking sync.WaitGroup
+	for range s.cli.Endpoints() {
+		asking.Go(func() { _, _ = s.gate.probe(ctx, s.cli.ActiveConnection(), false) })
+	}
+	asking.Wait()
+}
+
+// Refusals returns the refusal of each endpoint that is wrong. It sends nothing.
+// s must come from Only.
+func (s *Servers) Refusals() []*RefusedError {
+	g := s.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	var all []*RefusedError
+	for _, authority := range slices.Sorted(maps.Keys(g.refused)) {
+		if r := g.refused[authority]; time.Since(r.at) < refusalMemory {
+			all = append(all, r.err)
+		}
+	}
+	return all
+}
+
+// refusalMemory is how long an endpoint counts as wrong after the last refusal,
+// unless the right server responds there. The wrong one may have gone.
+const refusalMemory = 5 * time.Second

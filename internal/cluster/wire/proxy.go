@@ -1,0 +1,45 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// ErrProxy reports that an endpoint leads to etcd's gRPC proxy. That ignores
+// the progress requests of a watch, without which no revision can be closed.
+var ErrProxy = errors.New("an endpoint leads to `etcd grpc-proxy`, which does not pass on the progress " +
+	"of watches: use the endpoints of the etcd servers themselves")
+
+// fromProxy reports whether a response to a watcher with an ID of the client's
+// choice shows the proxy, which numbers the watchers itself, from 0.
+func fromProxy(resp *pb.WatchResponse) bool {
+	return resp.Created && !resp.Canceled && resp.WatchId == 0
+}
+
+// CheckDirect returns ErrProxy if a stream of cli reaches the proxy.
+func CheckDirect(ctx context.Context, cli *clientv3.Client) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := pb.NewWatchClient(cli.ActiveConnection()).Watch(ctx)
+	if err != nil {
+		return err
+	}
+	create := &pb.WatchCreateRequest{Key: []byte(neverWritten), WatchId: 1}
+	err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
+	if err != nil && !errors.Is(err, io.EOF) { // after EOF, Recv returns the cause
+		return err
+	}
+	resp, err := stream.Recv()
+	if err == nil && fromProxy(resp) {
+		return ErrProxy
+	}
+	return err
+}
+
+// Proxied reports whether the latest stream that chose IDs for its watchers has
+// reached the proxy.
+func (s *Servers) Proxied() bool { return s.proxied.Load() }

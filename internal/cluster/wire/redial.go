@@ -1,0 +1,94 @@
+package wire
+
+import (
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// endpointsMu serializes redial with itself and with clientv3's Dial, which
+// reads the endpoints without their lock. Several processes may share a client.
+var endpointsMu sync.Mutex
+
+// redial makes cli replace its connection to an endpoint, and so resolve the
+// name again. Calls in flight finish on the old one.
+//
+// gRPC has no method for that, but it drops the connection of an address that
+// leaves the list. The list must not become empty, so the endpoint gives way,
+// for a moment, to another spelling of itself. A Unix socket has none, and
+// keeps its connection.
+func redial(cli *clientv3.Client, endpoint string) {
+	endpointsMu.Lock()
+	defer endpointsMu.Unlock()
+	endpoints := cli.Endpoints()
+	respelled := slices.Clone(endpoints)
+	for i, e := range endpoints {
+		if _, port, err := net.SplitHostPort(hostOf(e)); err == nil && withoutUser(e) == endpoint && !strings.HasPrefix(e, "unix") {
+			at := strings.LastIndex(e, ":"+port) + 1
+			respelled[i] = e[:at] + "0" + e[at:]
+		}
+	}
+	if slices.Equal(respelled, endpoints) {
+		return
+	}
+	cli.SetEndpoints(respelled...)
+	if slices.Equal(cli.Endpoints(), respelled) { // unless the application has set others
+		cli.SetEndpoints(endpoints...)
+	}
+}
+
+// endpointAt returns the endpoint of cli that gRPC calls by an authority, or
+// else the authority.
+func endpointAt(cli *clientv3.Client, authority string) string {
+	for _, e := range Endpoints(cli) {
+		if strings.TrimSuffix(hostOf(e), ":443") == authority {
+			return e
+		}
+	}
+	return authority
+}
+
+// hostOf returns the host and port of an endpoint.
+func hostOf(endpoint string) string {
+	if u, err := url.Parse(endpoint); err == nil && u.Host != "" {
+		return u.Host
+	}
+	return endpoint
+}
+
+// Endpoints returns a client's endpoints, without any user and password.
+func Endpoints(cli *clientv3.Client) []string {
+	endpoints := cli.Endpoints() // a copy
+	for i, e := range endpoints {
+		endpoints[i] = withoutUser(e)
+	}
+	return endpoints
+}
+
+func withoutUser(endpoint string) string {
+	if u, err := url.Parse(endpoint); err == nil && u.User != nil {
+		u.User = nil
+		return u.String()
+	}
+	return endpoint
+}
+
+// hangUp closes the direct connection to an endpoint, if there is one.
+func (c *cluster) hangUp(endpoint string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for e, conn := range c.conns {
+		if withoutUser(e) != endpoint {
+			continue
+		}
+		if conn == c.detourConn {
+			c.detourConn = nil
+		}
+		delete(c.conns, e)
+		_ = conn.Close()
+	}
+}

@@ -1,0 +1,91 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+)
+
+// This file keeps the requests of a process on the right servers, and reports
+// the wrong ones. The mechanism is wire.Servers.Only.
+
+// ErrWrongEndpoint is Health's warning about an endpoint that leads to another
+// etcd, while the cluster's other servers are in use.
+var ErrWrongEndpoint = errors.New("the cluster's other endpoints are used")
+
+// only returns the same connection, but it reaches only servers with the
+// identity.
+func (c *connection) only(id wire.Identity) *connection {
+	return &connection{Servers: c.Only(id), clientState: c.clientState}
+}
+
+// topologyMember returns the connection as a member for package topology.
+func (c *connection) topologyMember(name string) topology.Member {
+	return topology.Member{
+		Name:        name,
+		KV:          c.PlainKV(),
+		Only:        func(id wire.Identity) pb.KVClient { return c.Only(id).PlainKV() },
+		Version:     c.Version,
+		CheckDirect: func(ctx context.Context) error { return wire.CheckDirect(ctx, c.client) },
+	}
+}
+
+// identify restricts the engine's connections to the clusters that t records.
+// The first engine learns them only by opening the topology.
+func (e *Engine) identify(t format.TopologyRecord) {
+	for _, m := range t.Members {
+		e.clusters[m.Name] = e.clusters[m.Name].only(topology.IdentityOf(t, m))
+	}
+	if conns := e.Process.conns; e.Process.Now() == nil { // nothing else is running yet
+		conns.coordinator = conns.coordinator.only(clock.Identity{ClusterID: t.ClusterID, CoordinatorID: t.CoordinatorID})
+		e.clusters[coordinatorName] = conns.coordinator
+	}
+}
+
+// refusals returns an error for each endpoint of a cluster that is known to be
+// wrong, joined.
+func (e *Engine) refusals(name string) error {
+	var errs []error
+	for _, r := range e.clusters[name].Refusals() {
+		errs = append(errs, wire.WithMember(name, r))
+	}
+	return errors.Join(errs...)
+}
+
+// wrongEndpoints returns Health's warnings about wrong endpoints.
+func (e *Engine) wrongEndpoints() (warnings []error) {
+	for _, name := range slices.Sorted(maps.Keys(e.clusters)) {
+		for _, r := range e.clusters[name].Refusals() {
+			warnings = append(warnings, fmt.Errorf("%w; %w", wire.WithMember(name, r), ErrWrongEndpoint))
+		}
+	}
+	return warnings
+}
+
+// explain replaces the error of a request that has waited in vain for a member
+// whose address is wrong.
+func (e *Engine) explain(ctx context.Context, req proto.Message, err error) error {
+	if err == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()) && !wire.IsTransient(err) || errors.Is(err, commit.ErrUnknown) {
+		return err
+	}
+	members, _ := e.needs(req)
+	for _, i := range members {
+		if m := e.Members[i]; !m.Up() {
+			for _, r := range e.clusters[m.Name].Refusals() {
+				return wire.WithMember(m.Name, r)
+			}
+		}
+	}
+	return err
+}
