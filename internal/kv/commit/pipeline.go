@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -71,16 +70,15 @@ type Config struct {
 
 // Pipeline is the group commit of one process. It is safe for concurrent use.
 type Pipeline struct {
-	cfg      Config
-	traffic  traffic
-	inFlight atomic.Int32  // batches in flight, over all queues
-	closing  chan struct{} // closed by Close
-	ctx      context.Context
-	cancel   context.CancelFunc
-	wg       sync.WaitGroup
-	queues   []*writeQueue
-	once     sync.Once
-	reason   error // set before closing is closed
+	cfg     Config
+	traffic traffic
+	closing chan struct{} // closed by Close
+	ctx     context.Context
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup
+	queues  []*writeQueue
+	once    sync.Once
+	reason  error // set before closing is closed
 
 	mu       sync.Mutex
 	held     map[int64]heldStamp // stamps without an outcome yet

@@ -3,7 +3,6 @@ package commit
 import (
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -31,7 +30,6 @@ type writeQueue struct {
 
 	wakeStamp, wakeSend chan struct{}
 	passes              translate.CheckedSlots
-	lingering           atomic.Bool // see lingerLocked
 
 	mu       sync.Mutex
 	closed   bool // accepts no operations and takes no stamps
@@ -55,13 +53,12 @@ type writeQueue struct {
 }
 
 func newWriteQueue(p *Pipeline, index int, m Member) *writeQueue {
-	q := &writeQueue{
+	return &writeQueue{
 		p: p, index: index, member: m, stamping: true, nextPrune: pruneAt,
 		wakeStamp: make(chan struct{}, 1), wakeSend: make(chan struct{}, 1),
 		order: newOrder(), singleWriter: newSingleWriterState(singleWriterAfter, minSingleWriterCooldown),
+		policy: policy{nested: syncutil.NewCooldown(minNested, maxNested)},
 	}
-	q.policy = newPolicy(func() { syncutil.Wake(q.wakeStamp) })
-	return q
 }
 
 func (q *writeQueue) enqueue(op *Op) error {

@@ -25,7 +25,6 @@ type batch struct {
 	// entries after the server rejected a request and the batch was split.
 	chunks [][]builtOp
 
-	sentAt       time.Time
 	marksOnly    bool          // has only abandoned stamps; no caller waits
 	stallTimer   *time.Timer   // see startStallTimer
 	stallHandled chan struct{} // closed once stallTimer has stalled the queue
@@ -101,8 +100,6 @@ func (q *writeQueue) launch(b *batch) bool {
 	case b.marksOnly:
 		q.writeBatches--
 	}
-	b.sentAt = time.Now()
-	q.p.inFlight.Add(1)
 	return true
 }
 

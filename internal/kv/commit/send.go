@@ -95,7 +95,6 @@ func (b *batch) complete() {
 	q.batches--
 	if !b.marksOnly {
 		q.writeBatches--
-		q.policy.batchDone(len(b.ops), time.Since(b.sentAt))
 	}
 	q.order.freeSlots(b)
 	if b.exclusiveOp != nil {
@@ -107,7 +106,6 @@ func (b *batch) complete() {
 		recovered = q.stalled == 0
 	}
 	q.mu.Unlock()
-	q.p.batchDone()
 	if recovered {
 		q.p.abandon(q.index, q.p.takeUnmarked()...)
 	}
