@@ -66,7 +66,6 @@ type streamActions struct {
 //     synced.
 type streamScope struct {
 	interests interests
-	weights   weights
 
 	begun      bool
 	unreliable bool  // the server may report progress too early
@@ -387,7 +386,6 @@ func (s *streamScope) release() (out []mergedlog.MemberRevision) {
 	n := 0
 	for ; n < len(s.queue) && (s.queue[n].all || !s.waits(&s.queue[n])); n++ {
 		r := &s.queue[n]
-		s.weigh(r)
 		m := mergedlog.MemberRevision{Rev: r.rev, Events: r.events}
 		if !r.all {
 			m.Scoped, m.Covered = true, s.coverageAt(r.rev)

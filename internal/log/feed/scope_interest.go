@@ -134,6 +134,19 @@ func (s *streamScope) follow() {
 	}
 }
 
+// prefersAll reports whether the leading watcher should deliver everything.
+func (s *streamScope) prefersAll() bool {
+	if s.unreliable || len(s.interests.list) > maxRangeWatchers {
+		return true
+	}
+	for _, i := range s.interests.ranged {
+		if i.keys.Unbounded() && string(i.keys.Key) <= string(firstUserKey) {
+			return true
+		}
+	}
+	return false
+}
+
 // reconsider starts replacing the leading watcher if the other mode is now
 // better.
 func (s *streamScope) reconsider() {
