@@ -8,10 +8,10 @@ ARG VERSION
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/go/pkg/mod --mount=type=cache,target=/root/.cache/go-build \
-    CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH go build -trimpath -o /metaetcd \
-    -ldflags "-s -w -X github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo.version=$VERSION" ./cmd/metaetcd
+    GOOS=$TARGETOS GOARCH=$TARGETARCH VERSION=$VERSION scripts/build.sh /out
 
 FROM gcr.io/distroless/static:nonroot
-COPY --from=build /metaetcd /usr/local/bin/metaetcd
+COPY --from=build /out/metaetcd /usr/local/bin/metaetcd
+COPY --from=build /src/LICENSE /out/THIRD_PARTY_LICENSES /usr/share/doc/metaetcd/
 EXPOSE 2379
 ENTRYPOINT ["metaetcd"]

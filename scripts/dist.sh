@@ -13,7 +13,6 @@ umask 022
 readonly nfpm=github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.46.3
 platforms=${PLATFORMS:-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64}
 version=${VERSION:-$(scripts/version.sh)}
-export CGO_ENABLED=${CGO_ENABLED:-0}
 
 die() {
 	echo "$*" >&2
@@ -29,12 +28,8 @@ dist=$(cd "$DIST" && pwd)
 temp=$(mktemp -d)
 trap 'rm -rf "$temp"' EXIT
 
-# build OS/ARCH compiles the command into $temp/OS/ARCH.
-build() {
-	# shellcheck disable=SC2086 # BUILD_FLAGS is a list
-	GOOS=${1%/*} GOARCH=${1#*/} go build ${BUILD_FLAGS--trimpath} -o "$temp/$1/metaetcd" \
-		-ldflags "-s -w -X github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo.version=$version" ./cmd/metaetcd
-}
+# build OS/ARCH writes the command and its licenses to $temp/OS/ARCH.
+build() { GOOS=${1%/*} GOARCH=${1#*/} VERSION=$version scripts/build.sh "$temp/$1"; }
 
 # All platforms ship these files. Certificates that certificates.sh left in
 # deploy must not be among them, so deploy is not copied as a whole.
@@ -63,7 +58,7 @@ for platform in $platforms; do
 	echo "== $name"
 	[[ $platform == "$host" ]] || build "$platform"
 	cp -R "$temp/common" "$temp/$name"
-	cp "$temp/$platform/metaetcd" "$temp/$name"
+	cp "$temp/$platform"/* "$temp/$name"
 	COPYFILE_DISABLE=1 tar -C "$temp" "${owner[@]}" --numeric-owner -czf "$dist/$name.tar.gz" "$name"
 	files+=("$name.tar.gz")
 	if [[ $platform == linux/* ]]; then

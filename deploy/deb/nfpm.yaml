@@ -25,4 +25,5 @@ contents:
   - { expand: true, src: "${STAGE}/completions/metaetcd.fish", dst: /usr/share/fish/vendor_completions.d/metaetcd.fish }
   - { expand: true, src: "${STAGE}/deploy", dst: /usr/share/metaetcd, type: tree }
   - { expand: true, src: "${STAGE}/LICENSE", dst: /usr/share/doc/metaetcd/copyright }
+  - { expand: true, src: "${STAGE}/THIRD_PARTY_LICENSES", dst: /usr/share/doc/metaetcd/THIRD_PARTY_LICENSES }
   - { expand: true, src: "${STAGE}/*.md", dst: /usr/share/doc/metaetcd/ }

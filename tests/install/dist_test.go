@@ -2,6 +2,7 @@ package install
 
 import (
 	"crypto/sha256"
+	"debug/buildinfo"
 	"fmt"
 	"os/exec"
 	"path/filepath"
@@ -41,16 +42,35 @@ func TestDist(t *testing.T) {
 	for _, file := range []string{"LICENSE", "deploy/certificates.sh", "deploy/systemd/metaetcd.service", "deploy/prometheus/alerts.yaml"} {
 		require.Equal(t, here.read(file), archive.read(file), file)
 	}
+	requireDependencies(t, archive)
 
 	t.Run("Debian", func(t *testing.T) {
 		if _, err := exec.LookPath("dpkg-deb"); err != nil || runtime.GOOS != "linux" {
 			t.Skip("needs Linux and dpkg-deb")
 		}
-		inspectPackage(t, filepath.Join(dist.dir, files[1]))
+		inspectPackage(t, filepath.Join(dist.dir, files[1]), archive)
 	})
 }
 
-func inspectPackage(t *testing.T, deb string) {
+// requireDependencies checks that each module in the archive's command has the
+// version that go.mod names, and that its license is in the archive.
+func requireDependencies(t *testing.T, archive shell) {
+	info, err := buildinfo.ReadFile(filepath.Join(archive.dir, "metaetcd"))
+	require.NoError(t, err)
+	require.NotEmpty(t, info.Deps)
+	required, licenses := checkout(t).read("cmd/metaetcd/go.mod"), archive.read("THIRD_PARTY_LICENSES")
+	for _, dep := range info.Deps {
+		if dep.Path != repository {
+			module := regexp.QuoteMeta(dep.Path + " " + dep.Version)
+			require.Regexp(t, `\s`+module+`\s`, required)
+			listed := regexp.MustCompile(`==== ` + module + `: (?i:licen[cs]e|copying)\S* ====\s+[^\s=]`)
+			require.True(t, listed.MatchString(licenses), "%s has no license", dep.Path)
+		}
+	}
+	require.True(t, strings.Contains(licenses, "==== Go "+info.GoVersion), "Go has no license")
+}
+
+func inspectPackage(t *testing.T, deb string, archive shell) {
 	here := checkout(t)
 	root := here.in(t.TempDir())
 	// The tilde sorts a release candidate before its release.
@@ -61,6 +81,7 @@ func inspectPackage(t *testing.T, deb string) {
 	}
 	root.run("dpkg-deb", "--raw-extract", deb, ".")
 	require.Contains(t, root.run("usr/bin/metaetcd", "version"), "v1.2.3-rc.1")
+	root.run("cmp", "usr/share/doc/metaetcd/THIRD_PARTY_LICENSES", filepath.Join(archive.dir, "THIRD_PARTY_LICENSES"))
 	root.run("test", "-x", "usr/share/metaetcd/certificates.sh")
 	require.Equal(t, here.read("deploy/prometheus/alerts.yaml"), root.read("usr/share/metaetcd/prometheus/alerts.yaml"))
 
@@ -87,14 +108,13 @@ func TestDistRejectsBadInput(t *testing.T) {
 	here.fails(`PLATFORMS has "linux"`, "make", "dist", "PLATFORMS=linux")
 }
 
-// The linker ignores an unknown variable, so the Dockerfile must set the one
-// that TestDist proves. Its Go must be able to build the modules.
+// The image gets what TestDist proves for the archives. Its Go must be able to
+// build the modules.
 func TestDockerfile(t *testing.T) {
 	here := shell{t: t, dir: top}
 	dockerfile := here.read("Dockerfile")
-	variable := regexp.MustCompile(`-X \S+=`).FindString(here.read("scripts/dist.sh"))
-	require.NotEmpty(t, variable)
-	require.Contains(t, dockerfile, variable+"$VERSION")
+	require.Contains(t, dockerfile, " VERSION=$VERSION scripts/build.sh /out\n")
+	require.Regexp(t, `(?m)^COPY --from=build /src/LICENSE /out/THIRD_PARTY_LICENSES `, dockerfile)
 	minor := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(here.read("go.work"))[1]
 	require.Contains(t, dockerfile, " golang:"+minor+" ")
 }
