@@ -3,14 +3,12 @@ package clock
 import (
 	"bytes"
 	"context"
-	"errors"
 	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -201,62 +199,27 @@ func (c *Clock) startHold(found *records) {
 	syncutil.Wake(c.wakeOwnership)
 }
 
-// proofTimeout is how long a member may take to prove a hold before the next
-// member is asked.
-const proofTimeout = 250 * time.Millisecond
-
-// prove checks that the epoch in which this process holds the clock has not
-// ended. One member that is still in it is proof, because all members are
-// raised before the next epoch allocates a stamp. If prove returns neither done
-// nor an error, the epoch has ended.
-func (c *Clock) prove(ctx context.Context, in *epochState, epoch int64) (done bool, err error) {
-	first := c.prover.Load()
-	for i := range c.cfg.Members {
-		asked := first + uint32(i)
-		m := c.cfg.Members[int(asked)%len(c.cfg.Members)]
-		var now fence
-		reqCtx, cancel := context.WithTimeout(ctx, proofTimeout)
-		now, err = readFence(reqCtx, m)
-		cancel()
-		switch {
-		case err != nil:
-			err = wire.WithMember(m.Name, err)
-			c.prover.Store(asked + 1)
-			continue
-		case now.epoch == epoch:
-			return true, nil
-		}
-		c.hold.end(epoch)
-		return false, c.verify(ctx, in)
-	}
-	return false, err
-}
-
 // allocateHeld handles a clock that another process holds, or that this one is
-// releasing. A read does not need the clock back, because the members have
-// recorded every revision that any process has returned. An allocation waits
-// for the release, or requests it.
+// releasing. An allocation waits for the release, or requests it.
 func (c *Clock) allocateHeld(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
 	if k == 0 {
-		reading, cancel := context.WithTimeout(ctx, proofTimeout)
-		clock, err := c.readStart(reading, in.rec.Epoch)
-		cancel()
-		switch {
-		case err == nil:
-			return clock, true, nil
-		case errors.Is(err, errStartOver):
-			return 0, false, c.verify(ctx, in)
-		}
+		return c.readHeld(ctx, in)
 	}
-	if released := c.hold.awaitRelease(in.ownership.Nonce); released != nil {
-		select {
-		case <-released:
-			return 0, false, nil
-		case <-ctx.Done():
-			return 0, false, ctx.Err()
-		}
+	return 0, false, c.awaitShared(ctx, in)
+}
+
+// awaitShared returns when the clock's ownership has changed.
+func (c *Clock) awaitShared(ctx context.Context, in *epochState) error {
+	released := c.hold.awaitRelease(in.ownership.Nonce)
+	if released == nil {
+		return c.requestClock(ctx, in)
 	}
-	return 0, false, c.requestClock(ctx, in)
+	select {
+	case <-released:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 const (

@@ -186,26 +186,27 @@ func TestReleaseResponseFromOldEpochIsIgnored(t *testing.T) {
 // affect the process's hold in the next epoch.
 func TestLateConfirmationDoesNotAffectNextHold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newClockHarness(t, 8)
+		w := newClockHarness(t, 1)
 		var a holdCounts
-		var proofs atomic.Int64
-		c := w.openConfig(w.holder(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			end, _ := ctx.Deadline()
-			if readsFence(req) && time.Until(end) <= 250*time.Millisecond && proofs.Add(1) < 8 {
-				<-ctx.Done()
-				return nil, ctx.Err()
+		var armed atomic.Bool
+		confirm := make(chan struct{})
+		c := w.openConfig(w.holder(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if readsFence(req) && armed.CompareAndSwap(true, false) {
+				<-confirm
 			}
 			return do()
 		}, &a))
 		takeUntil(t, c, func() bool { return a.acquired.Load() == 1 })
+		armed.Store(true)
 		reading := c.StartRead(t.Context())
 		synctest.Wait()
+		require.False(t, armed.Load())
 		w.coordinator.Wipe()
 		for ; a.acquired.Load() < 2; time.Sleep(5 * time.Millisecond) {
 			_, _, err := c.Take(testContext(t), 1)
 			require.NoError(t, err)
 		}
-		require.Less(t, proofs.Load(), int64(8))
+		close(confirm)
 		_, epoch, err := reading.Wait(testContext(t))
 		require.NoError(t, err)
 		require.EqualValues(t, 2, epoch)

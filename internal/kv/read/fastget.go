@@ -8,6 +8,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // fastGet serves a linearizable get while this process holds the clock and has
@@ -67,7 +68,7 @@ func responseFromRead(g *member.Inspection, req *pb.RangeRequest, rev int64) *pb
 // lower revision, and the next epoch would allocate the stamp again.
 func (r *Reader) waitStampSeen(ctx context.Context, f *feed.Feed, n clock.Count) bool {
 	if f.Log.Highest() < n.Now { // avoid the timer if possible
-		waiting, cancel := context.WithTimeout(ctx, minClockRecheck)
+		waiting, cancel := context.WithTimeout(ctx, syncutil.MinStraggle) // The stamp may be bound for a slow member.
 		defer cancel()
 		if f.Log.WaitHighest(waiting, n.Now) != nil {
 			return false

@@ -1,0 +1,102 @@
+package clock
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// heldReadTimeout limits a member's part in a read of a held clock.
+const heldReadTimeout = 250 * time.Millisecond
+
+// prove checks that the epoch in which this process holds the clock has not
+// ended. One member that is still in it is proof, because all members are
+// raised before the next epoch allocates a stamp. If prove returns neither done
+// nor an error, the epoch has ended.
+func (c *Clock) prove(ctx context.Context, in *epochState, epoch int64) (done bool, err error) {
+	found, err := c.quickestEpoch(ctx)
+	if err != nil || found == epoch {
+		return err == nil, err
+	}
+	c.hold.end(epoch)
+	return false, c.verify(ctx, in)
+}
+
+// quickestEpoch returns the epoch of one member. It asks the one that responded
+// last time, and one more whenever a request fails or is late.
+func (c *Clock) quickestEpoch(ctx context.Context) (epoch int64, err error) {
+	type reply struct {
+		member int
+		epoch  int64
+		err    error
+	}
+	members, first := len(c.cfg.Members), int(c.prover.Load())
+	replies := make(chan reply, members)
+	ctx, cancel := context.WithCancel(ctx)
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	defer cancel()
+	for asked, failed := 0, 0; failed < members; {
+		var late <-chan time.Time
+		if asked < members {
+			i := (first + asked) % members
+			asked, late = asked+1, time.After(syncutil.MinStraggle)
+			asking.Go(func() {
+				ctx, cancel := context.WithTimeout(ctx, heldReadTimeout)
+				defer cancel()
+				now, err := readFence(ctx, c.cfg.Members[i])
+				replies <- reply{i, now.epoch, wire.WithMember(c.cfg.Members[i].Name, err)}
+			})
+		}
+		select {
+		case <-late:
+		case r := <-replies:
+			if r.err == nil {
+				c.prover.Store(uint32(r.member))
+				return r.epoch, nil
+			}
+			failed, err = failed+1, r.err
+		}
+	}
+	return 0, err
+}
+
+// readHeld reads a clock that this process does not count on. It need not get
+// the clock back, because the members have recorded every revision that any
+// process has returned. But that needs every member, so if one is late, readHeld
+// also requests the clock. It keeps waiting for the member meanwhile, because
+// the holder may be dead or the coordinator unavailable.
+func (c *Clock) readHeld(ctx context.Context, in *epochState) (clock int64, done bool, err error) {
+	reading, stopReading := context.WithTimeout(ctx, heldReadTimeout)
+	defer stopReading()
+	requesting, stopRequesting := context.WithCancel(ctx)
+	defer stopRequesting()
+	members, read := syncutil.NewStragglers(), make(chan struct{})
+	var readErr error
+	go func() {
+		defer close(read)
+		if clock, readErr = c.readHighest(reading, in.rec.Epoch, members.Responded); readErr == nil {
+			stopRequesting()
+		}
+	}()
+	select {
+	case <-read:
+		if errors.Is(readErr, errStartOver) {
+			return 0, false, c.verify(ctx, in)
+		}
+	case <-members.Late():
+	}
+	if err = requesting.Err(); err == nil {
+		if err = c.awaitShared(requesting, in); err == nil {
+			stopReading()
+		}
+	}
+	if <-read; readErr == nil {
+		return clock, true, nil
+	}
+	return 0, false, err
+}
