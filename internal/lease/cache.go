@@ -37,6 +37,8 @@ type memberRecords struct {
 type entry struct {
 	rec format.LeaseRecord
 	rev int64 // member revision at which rec was seen
+	// confirmed means that the sentinel was seen after rec; see Lessor.Confirm.
+	confirmed bool
 }
 
 // NewCache returns an empty cache.
@@ -67,7 +69,7 @@ func (b *Cache) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
 		if err != nil {
 			return err
 		}
-		entries[format.LeaseOf(kv.Key)] = entry{rec, rev}
+		entries[format.LeaseOf(kv.Key)] = entry{rec: rec, rev: rev}
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -133,7 +135,7 @@ func (b *Cache) setLocked(p *memberRecords, id, rev int64, rec format.LeaseRecor
 		return
 	}
 	if present {
-		p.entries[id] = entry{rec, rev}
+		p.entries[id] = entry{rec: rec, rev: rev, confirmed: p.entries[id].confirmed && p.entries[id].rec == rec}
 	} else {
 		delete(p.entries, id)
 		if p.deleted != nil {
@@ -148,6 +150,24 @@ func (b *Cache) Get(member int, id int64) (format.LeaseRecord, bool) {
 	defer b.mu.RUnlock()
 	e, ok := b.members[member].entries[id]
 	return e.rec, ok
+}
+
+// Confirmed returns a member's record of a lease if keys may be attached under it.
+func (b *Cache) Confirmed(member int, id int64) (format.LeaseRecord, bool) {
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	e := b.members[member].entries[id]
+	return e.rec, e.confirmed
+}
+
+// confirm records that the sentinel was seen after a member's live record.
+func (b *Cache) confirm(member int, id int64, rec format.LeaseRecord) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if e, ok := b.members[member].entries[id]; ok && e.rec == rec {
+		e.confirmed = true
+		b.members[member].entries[id] = e
+	}
 }
 
 // Live returns a lease's record if some member has one that is not dead.

@@ -31,6 +31,9 @@
 //     ended.
 //   - A record is removed only when its member has no entries of the lease. A
 //     dead record gains no entries.
+//   - A key is attached under a record only if the process has seen the
+//     sentinel after that record, because a late write may put a record after
+//     its lease was reaped.
 //   - An unavailable member may lack a grant's record, or keep an ended lease's
 //     keys, until it recovers. One record anywhere proves the grant.
 //   - A key is deleted only if it is unchanged since it was seen attached under

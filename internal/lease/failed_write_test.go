@@ -22,7 +22,7 @@ func TestFailedWriteDoesNotCacheARemovedRecord(t *testing.T) {
 	live, dead := format.LeaseRecord{Grant: 3, TTL: 10}, format.LeaseRecord{Grant: 3, TTL: 10, Dead: true}
 	for name, write := range map[string]func(l *Lessor) error{
 		"put": func(l *Lessor) error {
-			_, err := l.putRecords(t.Context(), inEpoch, id, format.LeaseRecord{Grant: 4, TTL: 10}, nil)
+			_, err := l.putRecords(t.Context(), inEpoch, id, format.LeaseRecord{Grant: 4, TTL: 10}, required{})
 			return err
 		},
 		"mark dead": func(l *Lessor) error { return l.markDead(t.Context(), inEpoch, id, []*format.LeaseRecord{&live}) },

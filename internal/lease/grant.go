@@ -24,9 +24,9 @@ const maxTTL = 9_000_000_000
 // TTL that the coordinator chose, or etcd's ErrGRPCLeaseTTLTooLarge or
 // ErrGRPCLeaseExist.
 //
-// An unavailable member gets its record later, when it is needed. But Grant
-// waits for a member that may have a record of an earlier grant of the id,
-// which could be mistaken for this one's.
+// An unavailable or slow member gets its record later. But Grant waits for a
+// member that may have a record of an earlier grant of the id, which could be
+// mistaken for this one's.
 func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error) {
 	return new(Call).Grant(ctx, l, id, ttl)
 }
@@ -50,11 +50,11 @@ func (c *Call) Grant(ctx context.Context, l *Lessor, id, ttl int64) (int64, int6
 		if c.grant == 0 {
 			*c = Call{id: cmp.Or(id, 1+rand.Int64N(1<<62)), grant: newGrant(), began: time.Now()}
 		}
-		var needed []int
+		var need required
 		if id != 0 {
-			needed = l.cache.mayHave(id)
+			need = required{members: l.cache.mayHave(id), late: true}
 		}
-		actual, err := l.grant(ctx, *c, ttl, needed)
+		actual, err := l.grant(ctx, *c, ttl, need)
 		switch {
 		case errors.Is(err, errGone), errors.Is(err, errExists) && id == 0:
 			c.grant = 0
@@ -69,14 +69,14 @@ func (c *Call) Grant(ctx context.Context, l *Lessor, id, ttl int64) (int64, int6
 // grant makes one attempt to grant a lease. It returns errGone if the timer
 // expired before the grant was complete. The grant is then reaped, except for
 // records on unavailable members and the dead records that prove its end.
-func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, needed []int) (int64, error) {
+func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (int64, error) {
 	id, g, began := c.id, c.grant, c.began
 	ttl, err := l.startTimer(ctx, g, ttl)
 	if err != nil {
 		return 0, err
 	}
 	l.renew.started(g, began, ttl)
-	err = l.establish(ctx, id, liveRecord(g, ttl), l.putSentinel, needed)
+	err = l.establish(ctx, id, liveRecord(g, ttl), l.putSentinel, need)
 	if err == nil && time.Since(began) > time.Duration(ttl)*time.Second/2 {
 		err = l.restart(ctx, g)
 	}
@@ -105,13 +105,13 @@ func (l *Lessor) restart(ctx context.Context, g int64) error {
 // calls begin, which is putSentinel or checkSentinel, to ensure that the
 // sentinel exists. Any process may call it, repeatedly.
 //
-// Unavailable members are skipped unless they are in needed: one record is
-// enough for a rebuild, and a process that needs another writes it then.
+// Members may be skipped, because one record is enough for a rebuild, and a
+// process that needs another writes it then.
 // establish returns errExists if the lease has another grant, and errGone if
 // this grant has ended, in which case it may have left records.
 func (l *Lessor) establish(
 	ctx context.Context, id int64, rec format.LeaseRecord,
-	begin func(ctx context.Context, guard []*pb.Compare, id int64, rec format.LeaseRecord) error, needed []int,
+	begin func(ctx context.Context, guard []*pb.Compare, id int64, rec format.LeaseRecord) error, need required,
 ) error {
 	for {
 		var old *format.LeaseRecord
@@ -120,12 +120,33 @@ func (l *Lessor) establish(
 			if err != nil {
 				return err
 			}
-			if old, err = l.putRecords(ctx, epoch, id, rec, needed); err != nil || old != nil {
+			found, err := l.putRecords(ctx, epoch, id, rec, need)
+			if err != nil {
 				return err
+			}
+			for _, r := range found {
+				switch {
+				case r == nil:
+				case r.Grant != rec.Grant:
+					old = r
+				case r.Dead:
+					return errGone
+				}
+			}
+			if old != nil {
+				return nil
 			}
 			// The grant may have ended meanwhile, and these records may have
 			// arrived after it was reaped.
-			return l.checkSentinel(ctx, guard, id, rec)
+			if err := l.checkSentinel(ctx, guard, id, rec); err != nil {
+				return err
+			}
+			for member, r := range found {
+				if r != nil {
+					l.cache.confirm(member, id, *r)
+				}
+			}
+			return nil
 		})
 		if err != nil || old == nil {
 			return err
@@ -150,7 +171,7 @@ func (l *Lessor) Dead(ctx context.Context, ids []int64, members []int) ([]int64,
 			return nil, err
 		}
 		if alive {
-			err = l.establish(ctx, id, rec, l.checkSentinel, members)
+			err = l.establish(ctx, id, rec, l.checkSentinel, required{members: members})
 			if alive = err == nil || errors.Is(err, errExists); alive {
 				continue
 			}

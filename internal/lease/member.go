@@ -3,9 +3,7 @@ package lease
 import (
 	"bytes"
 	"context"
-	"errors"
 	"slices"
-	"sync"
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -104,50 +102,6 @@ func (l *Lessor) readRecords(ctx context.Context, id, g int64, needed []int) ([]
 		return err
 	})
 	return recs, err
-}
-
-// putRecords puts a grant's record on every member that has none for the lease.
-// It skips unavailable members that are not in needed. It returns the record of
-// an older grant if one is in the way, errEpoch if a member is in another
-// epoch, and errGone if the grant is dead on some member.
-func (l *Lessor) putRecords(ctx context.Context, epoch, id int64, rec format.LeaseRecord, needed []int) (old *format.LeaseRecord, err error) {
-	var mu sync.Mutex
-	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
-	req := &pb.TxnRequest{
-		Compare: append([]*pb.Compare{request.Absent(key, nil)}, guard...),
-		Success: []*pb.RequestOp{putOp(key, rec.Encode(), 0)},
-		Failure: ifHolds(guard, getOp(key, nil)),
-	}
-	err = l.forAvailable(ctx, needed, func(ctx context.Context, i int) error {
-		resp, err := l.sendBatched(ctx, l.memberWrites[i], req)
-		if err != nil {
-			return err
-		}
-		if resp.Succeeded {
-			l.cache.Learn(i, resp.Header.Revision, id, rec, true)
-			return nil
-		}
-		t, err := nestedResponse(resp)
-		if err != nil {
-			return err
-		}
-		found, _, err := parseRecord(t.Responses[0].GetResponseRange())
-		switch {
-		case err != nil:
-			return err
-		case found.Grant != rec.Grant:
-			mu.Lock()
-			defer mu.Unlock()
-			old = &found
-		case found.Dead:
-			return errGone
-		}
-		return nil
-	})
-	if errors.Is(err, wire.ErrUnavailable) {
-		err = nil
-	}
-	return old, err
 }
 
 // markDead marks the records of a grant dead. It returns errEpoch if a member

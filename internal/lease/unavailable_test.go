@@ -14,6 +14,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // flakyMember is a member that can become unavailable.
@@ -93,12 +94,13 @@ func TestGrantWhileMemberIsUnavailable(t *testing.T) {
 		members, adjust := flakyMembers(3)
 		l := w.open(nil, adjust)
 		members[2].hang()
-		time.AfterFunc(time.Second, members[2].markUnavailable) // while the request is in flight
+		time.AfterFunc(time.Second, members[2].markUnavailable)
 		begun := time.Now()
 		id, ttl, err := l.Grant(t.Context(), 0, 60)
 		require.NoError(t, err)
 		require.EqualValues(t, 60, ttl)
-		require.Equal(t, time.Second, time.Since(begun))
+		require.Equal(t, syncutil.MinStraggle, time.Since(begun))
+		time.Sleep(2 * requestTimeout)
 		require.Equal(t, 2, w.records(id))
 		require.Nil(t, w.members[2].Get(string(format.LeaseKey(id))))
 
@@ -111,6 +113,31 @@ func TestGrantWhileMemberIsUnavailable(t *testing.T) {
 		require.Empty(t, dead)
 		require.Equal(t, 3, w.records(id))
 	})
+}
+
+// A slow member gets its record after the grant has returned, unless the caller
+// chose the ID.
+func TestGrantWithASlowMember(t *testing.T) {
+	for id, wait := range map[int64]time.Duration{0: syncutil.MinStraggle, 7: time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newLeaseHarness(t, 2)
+			members, adjust := flakyMembers(2)
+			l := w.open(nil, adjust)
+			for i := range w.members {
+				require.NoError(t, l.Load(t.Context(), i))
+			}
+			members[1].hang()
+			time.AfterFunc(time.Second, members[1].heal)
+			begun := time.Now()
+			id, _, err := l.Grant(t.Context(), id, 60)
+			require.NoError(t, err)
+			require.Equal(t, wait, time.Since(begun))
+			_, confirmed := l.cache.Confirmed(0, id)
+			require.True(t, confirmed, "the first put needs no request to the coordinator")
+			time.Sleep(2 * time.Second)
+			require.Equal(t, 2, w.records(id))
+		})
+	}
 }
 
 // A record that an earlier grant of the ID left on an unavailable member is not

@@ -378,6 +378,8 @@ func (noReads) FillHeaders(context.Context, *member.Member, []*mvccpb.KeyValue, 
 }
 func (noReads) CheckReads(context.Context, *feed.Feed, *translate.Run) error { return nil }
 
+func (noReads) ConfirmLease(context.Context, translate.Attachment) (bool, error) { return true, nil }
+
 func (r noReads) EvaluateUnstamped(context.Context, *translate.Plan, bool) (*pb.TxnResponse, bool, error) {
 	if r.w.unstamped != nil {
 		return nil, false, r.w.unstamped

@@ -80,3 +80,14 @@ func (x *twoPhaseTxn) checkReads(ctx context.Context, f *feed.Feed, run *transla
 	}
 	return err
 }
+
+// leasesLive reports whether the run may attach keys to its leases.
+func (x *twoPhaseTxn) leasesLive(ctx context.Context, locked *translate.Cross, run *translate.Run) (bool, error) {
+	attachments, live := locked.Attachments(run)
+	for _, a := range attachments {
+		if ok, err := x.runner.cfg.Reads.ConfirmLease(ctx, a); !ok {
+			return false, err
+		}
+	}
+	return live, nil
+}

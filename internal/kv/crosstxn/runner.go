@@ -81,6 +81,7 @@ type Stamps interface {
 type Reads interface {
 	FillHeaders(ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, together bool) error
 	CheckReads(ctx context.Context, f *feed.Feed, run *translate.Run) error
+	ConfirmLease(ctx context.Context, a translate.Attachment) (bool, error)
 	EvaluateUnstamped(ctx context.Context, plan *translate.Plan, serializable bool) (resp *pb.TxnResponse, writes bool, err error)
 	Replay(ctx context.Context, run *translate.Run, stamp int64) ([]translate.Result, error)
 	RespondCommitted(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse

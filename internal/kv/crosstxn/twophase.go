@@ -224,7 +224,11 @@ func (x *twoPhaseTxn) attempt(ctx context.Context) (resp *pb.TxnResponse, decide
 		x.addLeases(kept)
 		return nil, false, errRetry
 	}
-	if locked.CheckLeases(run) != nil { // The remains of an ended lease must be reaped first.
+	live, err := x.leasesLive(ctx, locked, run)
+	if err != nil {
+		return nil, false, err
+	}
+	if !live { // The remains of an ended lease must be reaped first.
 		return x.releaseAndRespond(ctx)
 	}
 	d, err := x.decide(locked, run) //nolint:contextcheck // the outcome is needed even if ctx has ended

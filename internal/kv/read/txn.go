@@ -256,6 +256,12 @@ func (r *Reader) deadLeases(ctx context.Context, plan *translate.Plan) ([]int64,
 	return r.cfg.Leases.Dead(ctx, plan.Leases, plan.Members)
 }
 
+// ConfirmLease reports whether keys may be attached under a lease's record; see
+// lease.Lessor.Confirm.
+func (r *Reader) ConfirmLease(ctx context.Context, a translate.Attachment) (bool, error) {
+	return r.cfg.Leases.Confirm(ctx, a.Member, a.Lease, a.Record)
+}
+
 // attachesTo returns etcd's error if the run attaches a key to one of the dead
 // leases.
 func attachesTo(run *translate.Run, dead []int64) error {

@@ -95,9 +95,16 @@ func (x *Cross) UnheldLeases(run *Run) []int64 {
 	return slices.DeleteFunc(slices.Clone(run.Kept), func(id int64) bool { return held[id] })
 }
 
-// CheckLeases returns etcd's error if the run attaches a key to a lease that no
-// longer exists, or a put keeps such a lease.
-func (x *Cross) CheckLeases(run *Run) error {
+// Attachment is a lease's record on a member where a run attaches keys to it.
+type Attachment struct {
+	Member int
+	Lease  int64
+	Record format.LeaseRecord
+}
+
+// Attachments returns the records under which the run attaches keys or keeps
+// their leases. live is false if one is missing or dead.
+func (x *Cross) Attachments(run *Run) (all []Attachment, live bool) {
 	for _, s := range run.Steps {
 		if s.Put == nil {
 			continue
@@ -106,11 +113,19 @@ func (x *Cross) CheckLeases(run *Run) error {
 		if s.Put.IgnoreLease {
 			lease = x.Get(s.Put.Key).GetLease()
 		}
-		if i := x.participantOf(s.Put.Key); lease != 0 && !x.locked[i].liveLeases[lease] {
-			return rpctypes.ErrGRPCLeaseNotFound
+		if lease == 0 {
+			continue
+		}
+		i := x.participantOf(s.Put.Key)
+		rec, ok := x.locked[i].liveLeases[lease]
+		if !ok {
+			return nil, false
+		}
+		if a := (Attachment{x.participants[i].Member, lease, rec}); !slices.Contains(all, a) {
+			all = append(all, a)
 		}
 	}
-	return nil
+	return all, true
 }
 
 // participantOf returns the index of a key's participant.

@@ -34,8 +34,7 @@ func (t *transaction) setLeaseRecords(run *translate.Run) bool {
 // liveLease returns the cached record of a lease on the transaction's member.
 // It returns false if the lease is dead or unknown.
 func (t *transaction) liveLease(id int64) (format.LeaseRecord, bool) {
-	rec, ok := t.writer.cfg.Leases.Cache().Get(t.member.Index, id)
-	return rec, ok && !rec.Dead
+	return t.writer.cfg.Leases.Cache().Confirmed(t.member.Index, id)
 }
 
 // leasesLive reports whether all leases that the transaction names are known to
@@ -49,19 +48,25 @@ func (t *transaction) leasesLive() bool {
 	return true
 }
 
-// readLeases reads the lease records that are unknown or may be stale. It
-// covers the leases that the transaction names, and those that its keys kept in
-// the last attempt.
+// readLeases reads the lease records that are unknown or may be stale, and
+// confirms the live ones. It covers the leases that the transaction names, and
+// those that its keys kept in the last attempt.
 func (t *transaction) readLeases(ctx context.Context) error {
 	ids := t.plan.Leases
 	if t.run != nil {
 		ids = append(slices.Clip(ids), t.run.Kept...)
 	}
 	for _, id := range ids {
-		if _, ok := t.writer.cfg.Leases.Cache().Get(t.member.Index, id); ok && !t.stale {
-			continue
+		leases := t.writer.cfg.Leases
+		rec, exists := leases.Cache().Get(t.member.Index, id)
+		var err error
+		if !exists || t.stale {
+			rec, exists, err = leases.ReadRecord(ctx, t.member.Index, id)
 		}
-		if _, _, err := t.writer.cfg.Leases.ReadRecord(ctx, t.member.Index, id); err != nil {
+		if err == nil && exists && !rec.Dead {
+			_, err = leases.Confirm(ctx, t.member.Index, id, rec)
+		}
+		if err != nil {
 			return err
 		}
 	}
