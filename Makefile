@@ -204,6 +204,10 @@ bench-resume: ## watches after an outage and from the past, old revisions, large
 bench-away: ## healthy members while others are unavailable (AWAY=-help)
 	@cd tests && go run ./bench/away $(AWAY)
 
+.PHONY: bench-neighbour
+bench-neighbour: ## requests to one member while another is slow, against two etcds (as bench-scale; NEIGHBOUR=-help)
+	@cd tests && go run ./bench/neighbour $(NEIGHBOUR)
+
 .PHONY: bench-reshard
 bench-reshard: ## adding members under load: pauses, throughput, bytes and memory (RESHARD=-help)
 	@cd tests && go run ./bench/reshard $(RESHARD)

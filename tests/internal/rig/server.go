@@ -3,14 +3,17 @@
 package rig
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"time"
 
-	"go.uber.org/zap"
-
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 const (
@@ -26,6 +29,8 @@ type ServerConfig struct {
 	// Cgroup is the directory of an optional control group that the server
 	// joins before it uses the disk. It requires a separate process.
 	Cgroup string `json:",omitempty"`
+	// CommitDelay is added to each write, as by a slower disk.
+	CommitDelay time.Duration `json:",omitempty"`
 }
 
 // Server is a running single-node etcd with default settings: it syncs every
@@ -59,6 +64,9 @@ func Embed(cfg ServerConfig) (*Server, error) {
 	if cfg.MaxTxnOps > 0 {
 		ec.MaxTxnOps = cfg.MaxTxnOps
 	}
+	if cfg.CommitDelay > 0 {
+		ec.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainUnaryInterceptor(delayWrites(cfg.CommitDelay))}
+	}
 	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 
 	etcd, err := embed.StartEtcd(ec)
@@ -78,4 +86,26 @@ func Embed(cfg ServerConfig) (*Server, error) {
 		Endpoint: etcd.Clients[0].Addr().String(),
 		stop:     func() error { etcd.Close(); return nil },
 	}, nil
+}
+
+// delayWrites returns an interceptor that holds back the requests that write.
+func delayWrites(d time.Duration) grpc.UnaryServerInterceptor {
+	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+		switch r := req.(type) {
+		case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest:
+			time.Sleep(d)
+		case *pb.TxnRequest:
+			if writes(r) {
+				time.Sleep(d)
+			}
+		}
+		return handle(ctx, req)
+	}
+}
+
+// writes reports whether any branch of a transaction writes.
+func writes(txn *pb.TxnRequest) bool {
+	return slices.ContainsFunc(slices.Concat(txn.GetSuccess(), txn.GetFailure()), func(op *pb.RequestOp) bool {
+		return op.GetRequestPut() != nil || op.GetRequestDeleteRange() != nil || writes(op.GetRequestTxn())
+	})
 }
