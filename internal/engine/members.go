@@ -155,3 +155,12 @@ func (e *Engine) memberConfig(conn *connection, name string, index int, strays *
 		Stopped: e.failure, OnRevision: func(int, int64) {}, OnRequest: func(_ int, method string, err error) { e.Process.Metrics.MemberRequest(name, method, err) },
 	}
 }
+
+// MemberClients returns the members' names and clients, sorted by name.
+func (e *Engine) MemberClients() []Member {
+	members := make([]Member, len(e.Members))
+	for i, m := range e.Members {
+		members[i] = Member{Name: m.Name, Client: e.clusters[m.Name].client}
+	}
+	return members
+}

@@ -1,9 +1,15 @@
 package syncutil
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"math/rand/v2"
 	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // RetryPolicy says which failures Retry repeats. Each package declares its
@@ -48,4 +54,46 @@ func attemptWithin[T any](ctx context.Context, timeout time.Duration, attempt fu
 		defer cancel()
 	}
 	return attempt(ctx)
+}
+
+const (
+	minBackoff = 5 * time.Millisecond
+	maxBackoff = 320 * time.Millisecond
+)
+
+// Backoff spaces out consecutive failed attempts. The delay doubles from 5 to
+// 320 milliseconds, less a random jitter of up to half. The zero value is ready
+// to use. It is not safe for concurrent use.
+type Backoff struct {
+	failures int
+	maxDelay time.Duration // overrides maxBackoff if not zero
+}
+
+// Reset returns to the shortest delay.
+func (b *Backoff) Reset() { b.failures = 0 }
+
+// Wait records a failure and sleeps. It returns false if ctx ends first.
+func (b *Backoff) Wait(ctx context.Context) bool {
+	d := min(cmp.Or(b.maxDelay, maxBackoff), minBackoff<<min(b.failures, 10))
+	b.failures++
+	return Pause(ctx, d/2+rand.N(d/2)) == nil
+}
+
+// LastError chooses the error to report for a series of attempts under ctx. err
+// is the latest failure, and last is the previous result of LastError. It
+// returns err unless the end of ctx caused it, because such an error says
+// nothing about the server.
+func LastError(ctx context.Context, last, err error) error {
+	if last == nil || ctx.Err() == nil || !isContextError(err) {
+		return err
+	}
+	return last
+}
+
+func isContextError(err error) bool {
+	switch status.Code(err) {
+	case codes.Canceled, codes.DeadlineExceeded:
+		return true
+	}
+	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }

@@ -4,6 +4,8 @@ package request
 
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Range wraps a range request in an operation.
@@ -93,3 +95,17 @@ func compareMod(key, end []byte, result pb.Compare_CompareResult, rev int64) *pb
 		Key: key, RangeEnd: end, Target: pb.Compare_MOD, Result: result, TargetUnion: &pb.Compare_ModRevision{ModRevision: rev},
 	}
 }
+
+// EpochBelow holds while a member's epoch is below the given one.
+func EpochBelow(epoch int64) *pb.Compare {
+	return ValueBelow([]byte(format.KeyFence), format.EpochPrefix(epoch))
+}
+
+// InEpoch returns compares that hold while a member is in the given epoch.
+func InEpoch(epoch int64) []*pb.Compare {
+	return []*pb.Compare{ValueAbove([]byte(format.KeyFence), format.EpochPrefix(epoch)), EpochBelow(epoch + 1)}
+}
+
+// Unfrozen holds on a member unless the layout may have changed since the clock
+// had the given epoch.
+func Unfrozen(epoch int64) *pb.Compare { return EpochBelow(format.FreezeEpoch(epoch)) }

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -66,3 +67,37 @@ func (e *Error) Unwrap() []error {
 
 // GRPCStatus implements the interface that package status looks for.
 func (e *Error) GRPCStatus() *status.Status { return status.Convert(e.Err) }
+
+// FinalError is an error of the process itself, with a code that gRPC clients
+// do not retry.
+type FinalError struct {
+	Err  error
+	Code codes.Code
+}
+
+func (e FinalError) Error() string { return e.Err.Error() }
+
+// Unwrap returns the error.
+func (e FinalError) Unwrap() error { return e.Err }
+
+// GRPCStatus implements the interface that package status looks for.
+func (e FinalError) GRPCStatus() *status.Status { return status.New(e.Code, e.Error()) }
+
+// IsTransient reports whether err is a timeout, a cancellation, an overload or
+// an unavailable server. The same request may succeed later or on another
+// server. A write may already have been applied.
+func IsTransient(err error) bool {
+	switch status.Code(err) {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
+		return true
+	}
+	var reply interface{ GRPCStatus() *status.Status }
+	if errors.As(err, &reply) {
+		switch reply.GRPCStatus().Message() { // etcd sends both with the code Unknown
+		case rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), "raft proposal dropped":
+			// the latter during a leadership transfer
+			return true
+		}
+	}
+	return errors.Is(err, context.DeadlineExceeded)
+}

@@ -156,3 +156,12 @@ func (r *Reader) await(ctx context.Context, f *feed.Feed, ns readSet, rev, epoch
 func timedOut(ctx context.Context, err error) bool {
 	return ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded)
 }
+
+// MembersOfPlan returns the members that may hold a key that any branch of a
+// transaction names. A member may be listed several times.
+func (r *Reader) MembersOfPlan(plan *translate.Plan) (members []int) {
+	for _, n := range r.readSetOfPlan(plan) {
+		members = append(members, n.members...)
+	}
+	return members
+}
