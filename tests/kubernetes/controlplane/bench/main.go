@@ -8,6 +8,9 @@
 // without the throttle, for its latency. Then the writers saturate it with a
 // mix of node leases, pods and events, and again with mostly pods.
 //
+// With -flood it instead saturates only the etcd that has the events, and measures
+// lease renewals beside that.
+//
 // It needs Linux, root and cgroup v1's blkio controller, and reports when they
 // are missing.
 //
@@ -37,6 +40,7 @@ const servers = 3
 type options struct {
 	binaries   controlplane.Binaries
 	stock      bool
+	floods     bool
 	apiserver  string // the binary
 	stores     *regexp.Regexp
 	writers    int
@@ -56,6 +60,7 @@ func parse(args []string) (o *options, err error) {
 	fs := flag.NewFlagSet("bench", flag.ContinueOnError)
 	o.binaries.Flags(fs)
 	fs.BoolVar(&o.stock, "stock", false, "use Kubernetes' own kube-apiserver, and metaetcd serve for the meta cluster")
+	fs.BoolVar(&o.floods, "flood", false, "measure lease renewals while events saturate their disk")
 	run := fs.String("run", ".", "only stores whose name this regular expression matches")
 	fs.IntVar(&o.writers, "writers", 512, "concurrent writers over all API servers; half as many with mostly pods")
 	fs.IntVar(&o.namespaces, "namespaces", 128, "namespaces of pods and events")
@@ -99,7 +104,12 @@ func bench(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	o.layout.Cgroup = disks.Group
+	o.layout.Cgroup = func(etcd string) (string, error) {
+		if o.floods && !holdsEvents(etcd) {
+			return "", nil
+		}
+		return disks.Group(etcd)
+	}
 	o.printTitle()
 	var results []*result
 	for _, s := range stores {
@@ -110,13 +120,17 @@ func bench(ctx context.Context, args []string) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
-		r.print()
+		if !o.floods {
+			r.print()
+		}
 		results = append(results, r)
 	}
 	if len(results) == 0 {
 		return errors.New("-run matches no store")
 	}
-	printLatencies(results)
-	printRatios(results)
+	if !o.floods {
+		printLatencies(results)
+		printRatios(results)
+	}
 	return nil
 }

@@ -15,6 +15,10 @@ import (
 
 func (o *options) printTitle() {
 	fmt.Printf("%d processors; %d API servers; each etcd is a process whose writes are limited to %s\n", runtime.NumCPU(), servers, o.limits)
+	if o.floods {
+		fmt.Printf("only the events' etcd is limited; %d writers of events, for %s\n\n", o.writers, o.duration)
+		return
+	}
 	fmt.Printf("%d writers, half as many with mostly pods, in %d namespaces, for %s\n\n", o.writers, o.namespaces, o.duration)
 	fmt.Printf("%-13s %-12s %12s %8s %8s %7s %5s  %s\n", "", "", "writes per s", "p50", "p99", "failed", "cpu", "kB written per s, by etcd")
 }

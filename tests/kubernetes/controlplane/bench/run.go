@@ -50,6 +50,7 @@ type run struct {
 	*options
 	dir, logs string
 	disks     *throttle.Disks
+	plane     *controlplane.Plane
 	load      *controlplane.Load
 	cleanups  []func() error
 }
@@ -67,6 +68,9 @@ func (o *options) measure(ctx context.Context, s store, disks *throttle.Disks) (
 		return nil, err
 	}
 	res := &result{store: s.name}
+	if o.floods {
+		return res, r.flood(ctx, s.name)
+	}
 	if res.light, err = r.apply(ctx, controlplane.Mixed, servers, lightPause, throttle.Limits{}, o.light/4, o.light); err != nil {
 		return nil, err
 	}
@@ -106,6 +110,7 @@ func (r *run) start(ctx context.Context, s store) (err error) {
 	if err := plane.Start(ctx, func(i int) []string { return append([]string{r.apiserver}, flags(i)...) }); err != nil {
 		return err
 	}
+	r.plane = plane
 	r.load, err = plane.NewLoad(ctx, r.writers, r.namespaces)
 	return err
 }

@@ -82,7 +82,11 @@ func (r *run) startMembers(ctx context.Context) (func(int) []string, error) {
 		text = fmt.Appendf(text, "  - {name: %s, endpoints: [%q]}\n", m.Name, "http://"+m.Endpoint)
 	}
 	file := filepath.Join(r.dir, "metaetcd.yaml")
-	if err := os.WriteFile(file, append(text, placement...), 0o600); err != nil {
+	rules := placement
+	if r.floods {
+		rules = floodPlacement
+	}
+	if err := os.WriteFile(file, append(text, rules...), 0o600); err != nil {
 		return nil, err
 	}
 	if !r.stock {
