@@ -140,6 +140,10 @@ held: export METAETCDTEST_EAGER = 1
 held: CANARY = -skip '^Test(Metrics|MetricsOfFailures|Tracing)$$'
 held: canary ## the same with processes that acquire the clock at every opportunity
 
+.PHONY: slow
+slow: ## the fault suites and etcd's robustness model beside a slow member, with fences as early as possible
+	METAETCDTEST_SLOW=1 $(TEST) $(SLOW) $(addprefix ./tests/,faults integration linearizability robustness)
+
 .PHONY: test-secure
 test-secure: ## three suites over TLS, as a user who is not root (SECURE=./tests/recipes)
 	METAETCDTEST_SECURE=1 $(TEST) $(or $(SECURE),$(addprefix ./tests/,reshard conformance limits))

@@ -55,6 +55,7 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 	t.Cleanup(func() { c.logs.report(t) })
 	t.Cleanup(func() { closeNodes(c.Nodes()) })
 	startNodes(t, c.Nodes())
+	c.Members[0].Delay(slowMember)
 	return c
 }
 

@@ -7,12 +7,18 @@ import (
 )
 
 const (
-	// leastGrace and maxGrace bound a member's grace period.
-	leastGrace = 3 * time.Millisecond
-	maxGrace   = 2 * time.Second
+	// maxGrace limits a member's grace period.
+	maxGrace = 2 * time.Second
 	// minHalfLife lets a quick member's peak last from one write to the next.
 	minHalfLife = 100 * time.Millisecond
 )
+
+// leastGrace is the grace period of a quick member.
+var leastGrace = 3 * time.Millisecond
+
+// FenceEagerly removes the least grace period for all feeds of the program, so
+// that fences race with the writes of tests. Call it before any feed is opened.
+func FenceEagerly() { leastGrace = 0 }
 
 // grace is one member's grace period: the time after which a stamp that was
 // bound for that member would have arrived. It is a quarter above the peak

@@ -69,7 +69,7 @@ func (r *raiser) check(ctx context.Context, raising *sync.WaitGroup, missing int
 		target = r.target(g, missing)
 	}
 	if target < missing {
-		return min(max(g.age, leastGrace), maxRecheck)
+		return min(max(g.age, minJitter), maxRecheck)
 	}
 	r.busy.Store(true)
 	raising.Go(func() {

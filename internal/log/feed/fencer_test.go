@@ -10,7 +10,7 @@ import (
 
 // oneFence is the most that a lone process needs to fence a quick member in the
 // harness: the grace period, the jitter, a read, a raise, and the stream's lag.
-const oneFence = leastGrace + minJitter + 8*time.Millisecond
+var oneFence = leastGrace + minJitter + 8*time.Millisecond
 
 // A stamp that never commits is fenced soon after the grace period, with one
 // raise per member.
