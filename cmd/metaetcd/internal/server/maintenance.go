@@ -17,6 +17,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
 // maintenanceServer implements etcd's Maintenance service over all clusters.
@@ -48,6 +49,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 		Leader: h.MemberId, RaftTerm: h.RaftTerm, RaftIndex: uint64(h.Revision), RaftAppliedIndex: uint64(h.Revision),
 		DowngradeInfo: &pb.DowngradeInfo{},
 	}
+	noQuota := false // a member has none, or does not report it
 	for _, c := range clusters {
 		var largest pb.StatusResponse
 		for _, server := range servers {
@@ -58,7 +60,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 			default:
 				largest.DbSize = max(largest.DbSize, server.Status.DbSize)
 				largest.DbSizeInUse = max(largest.DbSizeInUse, server.Status.DbSizeInUse)
-				largest.DbSizeQuota = max(largest.DbSizeQuota, server.Status.DbSizeQuota)
+				largest.DbSizeQuota = max(largest.DbSizeQuota, wire.Quota((*pb.StatusResponse)(server.Status)))
 				for _, e := range server.Status.Errors {
 					resp.Errors = append(resp.Errors, fmt.Sprintf("%s: %s", c, e))
 				}
@@ -68,7 +70,11 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 			resp.DbSize += largest.DbSize
 			resp.DbSizeInUse += largest.DbSizeInUse
 			resp.DbSizeQuota += largest.DbSizeQuota
+			noQuota = noQuota || largest.DbSizeQuota == 0
 		}
+	}
+	if noQuota { // The sum of the others could be below the size.
+		resp.DbSizeQuota = 0
 	}
 	// etcdctl divides by the size, which is unknown if no member has responded.
 	resp.DbSize = max(resp.DbSize, 1)
