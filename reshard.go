@@ -92,6 +92,9 @@ var (
 	// ErrMoveSwitched means that it is too late to abort the move. Finish it, and
 	// move back.
 	ErrMoveSwitched error = reshard.ErrSwitched
+	// ErrMoveTooSlow means that the move would pause writes for too long, because
+	// the etcds are far away or the moving keys change too fast. It stays as it is.
+	ErrMoveTooSlow error = reshard.ErrTooSlow
 )
 
 // Reshard moves the meta cluster to another layout while all processes keep
@@ -102,7 +105,8 @@ var (
 // Reshard checks everything before it writes anything. It fails with a
 // [*TopologyError] for an invalid layout, or a new member that is not empty, is
 // too old or is already in use. It fails with rpctypes.ErrNoSpace if a member has
-// that alarm or too little space, and with [ErrMoveInProgress].
+// that alarm or too little space, with [ErrMoveTooSlow], and with
+// [ErrMoveInProgress].
 //
 // Afterwards it waits for unavailable clusters, and for processes that cannot
 // reach a new member; see Config.Dial. If ctx ends or the process dies, the move

@@ -59,6 +59,12 @@ type Freeze struct {
 	note []byte // the value of keyFrozen
 }
 
+// PrepareFreeze makes Freeze.Start quick. The first call of Member.Highest may
+// search a member's history, and later ones remember the result.
+func (c *Clock) PrepareFreeze(ctx context.Context) {
+	_, _ = c.readStart(ctx, c.Epoch()) // Freeze reports any failure
+}
+
 // Freeze ends the current epoch. Afterwards no stamp commits, except in parts
 // of transactions that are already decided. It needs all members to be
 // writable, and fails with ErrOvertaken if it meets another epoch. The caller
@@ -68,7 +74,8 @@ func (c *Clock) Freeze(ctx context.Context) (*Freeze, error) {
 		return nil, err
 	}
 	in := c.epoch.Load()
-	if err := c.checkWritable(ctx); err != nil {
+	fences, err := c.readFencesIfWritable(ctx)
+	if err != nil {
 		return nil, err
 	}
 	f := &Freeze{Epoch: format.FreezeEpoch(in.rec.Epoch), c: c, note: []byte(rand.Text())}
@@ -78,11 +85,8 @@ func (c *Clock) Freeze(ctx context.Context) (*Freeze, error) {
 		return nil, ErrOvertaken
 	}
 	if err == nil {
-		err = c.raise(ctx, func(now fence) (fence, error) {
-			if now.epoch != in.rec.Epoch && now.epoch != f.Epoch {
-				return now, ErrOvertaken
-			}
-			return fence{epoch: f.Epoch, f: now.f}, nil
+		err = c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {
+			return f.raise(ctx, m, in.rec.Epoch, fences[i])
 		})
 	}
 	if err != nil {
@@ -90,6 +94,33 @@ func (c *Clock) Freeze(ctx context.Context) (*Freeze, error) {
 		return nil, err
 	}
 	return f, nil
+}
+
+// readFencesIfWritable reads the members' fences, and fails if one has no space to
+// record another epoch.
+func (c *Clock) readFencesIfWritable(ctx context.Context) ([]fence, error) {
+	fences := make([]fence, len(c.cfg.Members))
+	return fences, c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {
+		resp, err := m.KV.Txn(ctx, readIfWritable(format.KeyFence, readFenceOp))
+		if err == nil {
+			fences[i], err = parseFence(resp.Responses[0].GetResponseRange())
+		}
+		return err
+	})
+}
+
+// raise raises a member from the epoch that has ended to that of the freeze. It
+// starts from a fence that was read earlier, which usually saves a round trip.
+func (f *Freeze) raise(ctx context.Context, m Member, ended int64, now fence) (err error) {
+	for now.epoch != f.Epoch {
+		if now.epoch != ended {
+			return ErrOvertaken
+		}
+		if now, err = swapFence(ctx, m, now, fence{epoch: f.Epoch, f: now.f}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Start returns the highest stamp or fence on any member. No process has returned

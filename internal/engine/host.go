@@ -26,7 +26,13 @@ type host struct{ *Process }
 
 func (h host) View(ctx context.Context) (v *reshard.View, err error) {
 	err = h.Route(ctx, func(ctx context.Context, e *Engine) error {
-		v = &reshard.View{TopologyRecord: e.record, Clock: e.Clock, Drain: e.cross.Drain, Context: e.Stopper.Context()}
+		v = &reshard.View{
+			TopologyRecord: e.record,
+			Clock:          e.Clock,
+			Drain:          e.cross.Drain,
+			CompleteLease:  e.Leases.Complete,
+			Context:        e.Stopper.Context(),
+		}
 		return e.confirm(ctx)
 	})
 	return v, err

@@ -47,9 +47,9 @@ func (m *Member) auth(ctx context.Context, state bool) (format.Auth, error) {
 	})
 }
 
-// copyAuth gives all targets the newest users and roles that a source has. A call
-// before the freeze leaves that within it only the changes made since.
-func (mv *move) copyAuth(ctx context.Context) error {
+// authEdits returns the operations that give the targets the newest users and
+// roles that a source has, by name.
+func (mv *move) authEdits(ctx context.Context) (map[string][]*pb.RequestOp, error) {
 	names := append(mv.view.Layout().Names(), mv.view.Joining()...)
 	has := make([]int64, len(names))
 	err := syncutil.FanOut(ctx, len(names), func(ctx context.Context, i int) error {
@@ -58,21 +58,22 @@ func (mv *move) copyAuth(ctx context.Context) error {
 		return err
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	highest := slices.Max(has[:len(mv.sources)])
 	behind := func(w *writer) bool { return has[slices.Index(names, w.Name)] < highest }
 	if !slices.ContainsFunc(mv.targets, behind) {
-		return nil
+		return nil, nil
 	}
 	newest, err := mv.members[names[slices.Index(has, highest)]].auth(ctx, true)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error {
-		if !behind(w) {
-			return nil
+	ops := map[string][]*pb.RequestOp{}
+	for _, w := range mv.targets {
+		if behind(w) {
+			ops[w.Name] = []*pb.RequestOp{request.RaiseAuth(newest)}
 		}
-		return w.persist(ctx, request.RaiseAuth(newest))
-	})
+	}
+	return ops, nil
 }

@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
@@ -21,16 +22,18 @@ import (
 )
 
 // maxFailedFreezes is how many freezes of one commit may fail. Each has paused
-// all writes.
-const maxFailedFreezes = 10
+// all writes. At most maxOverruns of them may do so for clock.FreezeTimeout.
+const maxFailedFreezes, maxOverruns = 10, 3
 
 // step is one change of the topology.
 type step struct {
 	next func(format.TopologyRecord) format.TopologyRecord
 	// prepare runs before each freeze, and frozen within it, once no key changes
-	// any more. Both may be nil.
+	// any more. A rehearsal calls frozen with the epoch 0. Both may be nil.
 	prepare func(ctx context.Context) error
 	frozen  func(ctx context.Context, epoch int64) error
+	// spareTrips is how many round trips more than its own must fit into a freeze.
+	spareTrips int
 }
 
 // errInterrupted marks the failure of a freeze that a later one may avoid.
@@ -44,16 +47,26 @@ func (m *Mover) commit(ctx context.Context, v *View, s step) error {
 	if err != nil {
 		return err
 	}
-	for failed, retry := 0, (syncutil.Backoff{}); ; {
+	for failed, overruns, retry := 0, 0, (syncutil.Backoff{}); ; {
 		if s.prepare != nil {
 			if err := s.prepare(ctx); err != nil {
 				return err
 			}
 		}
+		if err := rehearse(ctx, v, s, members); err != nil {
+			return err
+		}
+		began := time.Now()
 		err := m.freezeAndCommit(ctx, v, s, next, members)
 		switch {
 		case err == nil:
 		case errors.Is(err, errInterrupted):
+			if time.Since(began) >= clock.FreezeTimeout {
+				overruns++
+			}
+			if overruns == maxOverruns {
+				return fmt.Errorf("%w: %d attempts have each paused all writes for %v: %w", ErrTooSlow, overruns, clock.FreezeTimeout, err)
+			}
 			if failed++; failed == maxFailedFreezes {
 				return fmt.Errorf("metaetcd: %d attempts to change the topology have failed, and the move is left as it is: %w", failed, err)
 			}
@@ -101,11 +114,19 @@ func (m *Mover) freezeAndCommit(ctx context.Context, v *View, s step, next forma
 // finishPeriod completes all work of the current period in a freeze, and returns
 // the state in which it ends.
 func finishPeriod(ctx context.Context, v *View, freeze *clock.Freeze, s step, members map[string]*Member) (b boundary, err error) {
-	// A decided transaction has its stamp on its primary, so this is final.
-	if b.last, err = freeze.Start(ctx); err != nil {
-		return b, err
+	// A decided transaction has its stamp on its primary, so this is final already.
+	var last int64
+	var reading errgroup.Group
+	reading.Go(func() (err error) {
+		last, err = freeze.Start(ctx)
+		return err
+	})
+	defer func() { _ = reading.Wait() }()
+	start := func() (int64, error) {
+		err := reading.Wait()
+		return last, err
 	}
-	if drained, err := v.Drain(ctx, freeze.Epoch, b.last); err != nil {
+	if drained, err := v.Drain(ctx, freeze.Epoch, start); err != nil {
 		return b, err
 	} else if !drained {
 		return b, clock.ErrOvertaken
@@ -114,6 +135,9 @@ func finishPeriod(ctx context.Context, v *View, freeze *clock.Freeze, s step, me
 		if err := s.frozen(ctx, freeze.Epoch); err != nil {
 			return b, err
 		}
+	}
+	if b.last, err = start(); err != nil {
+		return b, err
 	}
 	var mu sync.Mutex
 	all := slices.Collect(maps.Values(members))

@@ -3,15 +3,11 @@ package reshard
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -19,19 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-const (
-	// fewChanges is the number of changed keys that a freeze can always take on:
-	// about one transaction.
-	fewChanges = 100
-	// maxFinalRound is the longest that catching up may take before a freeze, if
-	// further rounds would not get shorter.
-	maxFinalRound = clock.FreezeTimeout / 8
-	// readyPollInterval is how often the mover asks whether all processes have
-	// reached the new members.
-	readyPollInterval = 100 * time.Millisecond
-	// maxHintKey limits the key in a move record. A prefix of it serves as well.
-	maxHintKey = 256
-)
+// maxHintKey limits the key in a move record. A prefix of it serves as well.
+const maxHintKey = 256
 
 // move is the work of one mover in the stage of copying.
 type move struct {
@@ -99,6 +84,11 @@ func (mv *move) eachTarget(ctx context.Context, f func(ctx context.Context, w *w
 	return syncutil.FanOut(ctx, len(mv.targets), func(ctx context.Context, i int) error { return f(ctx, mv.targets[i]) })
 }
 
+// ready is writer.ready for all targets.
+func (mv *move) ready(ctx context.Context) error {
+	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error { return w.ready(ctx) })
+}
+
 // createSlots creates the slot records that a target lacks for the next layout.
 // Those that it has stay: a slot clock that is too high does no harm, since the
 // next period's stamps are above it.
@@ -139,7 +129,7 @@ func (mv *move) pass(ctx context.Context, from format.MoveRecord) error {
 				}
 			}
 			groups := mv.routes.group(keys, func(r route) bool { return r.from == source.Name && r.to != r.from })
-			if err := mv.equalizeAll(ctx, groups, mv.paced); err != nil {
+			if err := mv.equalizeAll(ctx, groups, paced); err != nil {
 				return err
 			}
 			return mv.keepUp(ctx)
@@ -152,14 +142,13 @@ func (mv *move) pass(ctx context.Context, from format.MoveRecord) error {
 }
 
 // equalizeAll copies keys along their routes, to all targets at once.
-func (mv *move) equalizeAll(ctx context.Context, groups map[route][][]byte, done func(*writer) func(context.Context, Amount) error) error {
+func (mv *move) equalizeAll(ctx context.Context, groups map[route][][]byte, t tempo) error {
 	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error {
+		var strays []stray
 		for _, source := range mv.sources {
-			if err := mv.equalize(ctx, source, w, groups[route{source.Name, w.Name}], done(w)); err != nil {
-				return err
-			}
+			strays = append(strays, straysOf(groups[route{source.Name, w.Name}], source)...)
 		}
-		return nil
+		return mv.equalize(ctx, w, strays, t)
 	})
 }
 
@@ -169,7 +158,7 @@ func (mv *move) dropOrphans(ctx context.Context, w *writer) error {
 	if err := w.ready(ctx); err != nil { // A late copy could follow the scan.
 		return err
 	}
-	joining := mv.view.Layout().Number(w.Name) == 0
+	joining := w.joining()
 	return w.scan(ctx, firstKey, func(keys [][]byte) error {
 		for way, keys := range mv.routes.group(keys, func(r route) bool { return joining || r.from != w.Name && r.to == w.Name }) {
 			var source *Member
@@ -187,7 +176,7 @@ func (mv *move) dropOrphans(ctx context.Context, w *writer) error {
 				}
 				keys = orphans
 			}
-			if err := mv.equalize(ctx, source, w, keys, unpaced); err != nil {
+			if err := mv.equalize(ctx, w, straysOf(keys, source), unpaced); err != nil {
 				return err
 			}
 		}
@@ -202,6 +191,11 @@ func (mv *move) verifyAndSwitch(ctx context.Context) (err error) {
 		return err
 	}
 	defer mv.follower.stop()
+	for _, w := range mv.targets {
+		if w.joining() {
+			w.compactor = newCompactor(mv.follower.stopper, w.Member, mv.Logger) //nolint:contextcheck // the stopper's context derives from ctx
+		}
+	}
 	mv.progress.begin(PhaseVerifying, 0)
 	if err := mv.pass(ctx, format.MoveRecord{}); err != nil {
 		return err
@@ -211,106 +205,8 @@ func (mv *move) verifyAndSwitch(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	return mv.commit(ctx, mv.view, step{next: switched, prepare: mv.prepareSwitch, frozen: mv.finish})
-}
-
-// keepUp copies the keys that are known to have changed, if the sources are
-// followed. It then stores the progress, for operators.
-func (mv *move) keepUp(ctx context.Context) error {
-	if mv.follower == nil {
-		return nil
-	}
-	if _, err := mv.copyChanges(ctx, nil); err != nil {
+	if err := mv.copyAllLeases(ctx); err != nil {
 		return err
 	}
-	mv.targets[0].note(mv.progress.add(0))
-	return mv.targets[0].persist(ctx)
-}
-
-// catchUp copies every key that has changed before the call, and returns their
-// number.
-func (mv *move) catchUp(ctx context.Context) (int, error) {
-	revs, err := revisions(ctx, mv.sources)
-	if err != nil {
-		return 0, err
-	}
-	return mv.copyChanges(ctx, revs)
-}
-
-func (mv *move) copyChanges(ctx context.Context, revs []int64) (n int, err error) {
-	for complete := false; !complete; {
-		var keys [][]byte
-		if keys, complete, err = mv.follower.take(ctx, revs); err != nil {
-			return n, err
-		}
-		groups := mv.routes.group(keys, func(route) bool { return true })
-		if err := mv.equalizeAll(ctx, groups, func(*writer) func(context.Context, Amount) error { return unpaced }); err != nil {
-			mv.follower.putBack(keys)
-			return n, err
-		}
-		n += len(keys)
-	}
-	return n, nil
-}
-
-// prepareSwitch waits until all processes have reached the new members, and until
-// little is left to do in the freeze.
-func (mv *move) prepareSwitch(ctx context.Context) error {
-	for {
-		unready, err := syncutil.Retry(ctx, persist, func(ctx context.Context) ([]string, error) { return mv.Host.Unready(ctx, mv.view.Version()) })
-		if err != nil {
-			return err
-		}
-		if mv.progress.waitFor(unready); len(unready) == 0 {
-			break
-		}
-		if _, err = mv.copyChanges(ctx, nil); err == nil {
-			err = syncutil.Pause(ctx, readyPollInterval)
-		}
-		if err != nil {
-			return fmt.Errorf("metaetcd: the switch waits for %s: %w", strings.Join(unready, "; "), err)
-		}
-	}
-	if err := mv.copyAuth(ctx); err != nil {
-		return err
-	}
-	if err := mv.copyLeases(ctx, false); err != nil {
-		return err
-	}
-	for before := -1; ; {
-		began := time.Now()
-		n, err := mv.catchUp(ctx)
-		if err != nil || n <= fewChanges || 0 <= before && before <= n && time.Since(began) <= maxFinalRound {
-			return err
-		}
-		before = n
-	}
-}
-
-// finish makes the targets complete in the freeze.
-func (mv *move) finish(ctx context.Context, epoch int64) error {
-	for _, w := range mv.targets {
-		w.freeze = epoch
-	}
-	defer func() {
-		for _, w := range mv.targets {
-			w.freeze = 0
-		}
-	}()
-	if _, err := mv.catchUp(ctx); err != nil {
-		return err
-	}
-	if err := mv.copyAuth(ctx); err != nil {
-		return err
-	}
-	if err := mv.copyLeases(ctx, true); err != nil {
-		return err
-	}
-	// This also proves that no other mover has written to a target.
-	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error {
-		if mv.view.Layout().Number(w.Name) != 0 {
-			return w.persist(ctx)
-		}
-		return w.persist(ctx, request.Put(&pb.PutRequest{Key: []byte(format.KeyFence), Value: format.Pair(epoch, 0)}))
-	})
+	return mv.commit(ctx, mv.view, step{next: switched, prepare: mv.awaitProcesses, frozen: mv.catchUp})
 }

@@ -8,9 +8,11 @@
 //	                        └────── abort ───> aborting ─ finish ──> no move
 //
 // preflight.go and survey.go run before the first commit. copy.go brings the keys
-// to their targets with the help of follow.go, equalize.go and leases.go, and
-// purge.go removes strays. writer.go guards every write to a member, and
-// commit.go and next.go change the topology.
+// to their targets with the help of equalize.go, and catchup.go keeps them and the
+// records of leases.go equal while follow.go reports changes. purge.go removes
+// strays. writer.go guards every write to a member, and compact.go frees the space
+// of joining ones. commit.go and next.go change the topology, once rehearse.go has
+// shown that the freeze is short enough.
 //
 // # Invariants
 //
@@ -21,5 +23,6 @@
 //     any mover.
 //   - At the switch, every target has exactly the sources' keys that it is about
 //     to own, with their headers, versions, lease entries and lease records.
+//   - A freeze reads and writes only what has changed since its rehearsal.
 //   - All state is on the members, so any process can continue a move.
 package reshard

@@ -2,6 +2,8 @@ package reshard
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 
 	"go.etcd.io/etcd/pkg/v3/notify"
@@ -15,9 +17,15 @@ import (
 // maxChanged bounds the changed keys in memory. Beyond it, the watches wait.
 const maxChanged = 100_000
 
-// follower collects the moving keys that change on the sources. It follows each by
-// its own revisions, because the merged log stands still in a freeze. It is safe
-// for concurrent use.
+// changes names what may differ between the sources and the targets.
+type changes struct {
+	keys   [][]byte
+	leases []int64
+}
+
+// follower collects the moving keys and the lease records that change on the
+// sources. It follows each by its own revisions, because the merged log stands
+// still in a freeze. It is safe for concurrent use.
 type follower struct {
 	sources []*Member
 	stopper *syncutil.Stopper // stops when a watch fails
@@ -25,6 +33,7 @@ type follower struct {
 
 	mu      sync.Mutex
 	changed map[string]struct{}
+	leases  map[int64]struct{}
 	reached []int64 // by source
 }
 
@@ -35,7 +44,14 @@ func follow(ctx context.Context, sources []*Member, routes router) (*follower, e
 	if err != nil {
 		return nil, err
 	}
-	f := &follower{sources: sources, stopper: syncutil.NewStopper(ctx), moved: notify.NewNotifier(), changed: map[string]struct{}{}, reached: from}
+	f := &follower{
+		sources: sources,
+		stopper: syncutil.NewStopper(ctx),
+		moved:   notify.NewNotifier(),
+		changed: map[string]struct{}{},
+		leases:  map[int64]struct{}{},
+		reached: from,
+	}
 	for i, source := range sources {
 		next := from[i] + 1
 		f.stopper.Spawn(func() { //nolint:contextcheck // the stopper's context derives from ctx
@@ -78,10 +94,13 @@ func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) erro
 	}
 	defer f.mu.Unlock()
 	for _, ev := range r.Events {
-		if key := ev.Kv.Key; format.KindOf(key) == format.KindUser {
+		switch key := ev.Kv.Key; format.KindOf(key) {
+		case format.KindUser:
 			if way := routes.of(key); way.from == f.sources[i].Name && way.to != way.from {
 				f.changed[string(key)] = struct{}{}
 			}
+		case format.KindLease:
+			f.leases[format.LeaseOf(key)] = struct{}{}
 		}
 	}
 	f.reached[i] = r.Rev
@@ -89,28 +108,28 @@ func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) erro
 }
 
 // take waits until the watches have reached the sources' revisions, if any are
-// given, and returns the keys that have changed since the last call. It returns
-// early, with complete false, if too many have.
-func (f *follower) take(ctx context.Context, revs []int64) (keys [][]byte, complete bool, err error) {
+// given, and returns what has changed since the last call. It returns early, with
+// complete false, if too many keys have.
+func (f *follower) take(ctx context.Context, revs []int64) (c changes, complete bool, err error) {
 	for {
 		moved := f.moved.Receive()
 		if f.stopper.Stopped() {
-			return nil, false, f.stopper.Cause()
+			return c, false, f.stopper.Cause()
 		}
-		if keys, complete, ok := f.tryTake(revs); ok {
+		if c, complete, ok := f.tryTake(revs); ok {
 			f.moved.Notify()
-			return keys, complete, nil
+			return c, complete, nil
 		}
 		select {
 		case <-moved:
 		case <-f.stopper.Context().Done():
 		case <-ctx.Done():
-			return nil, false, ctx.Err()
+			return c, false, ctx.Err()
 		}
 	}
 }
 
-func (f *follower) tryTake(revs []int64) (keys [][]byte, complete, ok bool) {
+func (f *follower) tryTake(revs []int64) (c changes, complete, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	complete = true
@@ -118,20 +137,25 @@ func (f *follower) tryTake(revs []int64) (keys [][]byte, complete, ok bool) {
 		complete = complete && f.reached[i] >= rev
 	}
 	if !complete && len(f.changed) < maxChanged {
-		return nil, false, false
+		return c, false, false
 	}
 	for key := range f.changed {
-		keys = append(keys, []byte(key))
+		c.keys = append(c.keys, []byte(key))
 	}
+	c.leases = slices.Collect(maps.Keys(f.leases))
 	clear(f.changed)
-	return keys, complete, true
+	clear(f.leases)
+	return c, complete, true
 }
 
-// putBack returns keys from take that may not have been copied.
-func (f *follower) putBack(keys [][]byte) {
+// putBack adds changes that may not have been copied.
+func (f *follower) putBack(c changes) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, key := range keys {
+	for _, key := range c.keys {
 		f.changed[string(key)] = struct{}{}
+	}
+	for _, id := range c.leases {
+		f.leases[id] = struct{}{}
 	}
 }

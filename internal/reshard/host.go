@@ -22,6 +22,7 @@ var (
 	ErrTakenOver  = errors.New("metaetcd: another process has taken over the move")
 	ErrNoMove     = errors.New("metaetcd: no move is under way")
 	ErrSwitched   = errors.New("metaetcd: the move has switched to the new layout and cannot be aborted")
+	ErrTooSlow    = errors.New("metaetcd: changing the topology takes too long")
 )
 
 // Host is the process in which a Mover runs.
@@ -45,7 +46,9 @@ type View struct {
 	format.TopologyRecord
 	Clock *clock.Clock
 	// Drain is crosstxn.Runner.Drain.
-	Drain func(ctx context.Context, epoch, start int64) (bool, error)
+	Drain func(ctx context.Context, epoch int64, start func() (int64, error)) (bool, error)
+	// CompleteLease is lease.Lessor.Complete.
+	CompleteLease func(ctx context.Context, id int64) error
 	// Context ends when the host has left the version. Its cause is
 	// clock.ErrSuperseded, unless the host has stopped.
 	Context context.Context

@@ -8,6 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
@@ -22,6 +23,8 @@ const (
 	// scanPage is the number of keys that a scan reads at once, without values.
 	// etcd counts the rest of the range for each request, so it must not be small.
 	scanPage = 10_000
+	// maxReads limits the concurrent requests with which get reads one member.
+	maxReads = 64
 )
 
 // persist repeats an idempotent step while a member is unavailable.
@@ -70,40 +73,53 @@ func (m *Member) compacted(ctx context.Context) (compacted, rev int64, err error
 	return compacted, resp.Header.GetRevision(), wire.WithMember(m.Name, err)
 }
 
-// get reads keys linearizably. An element is nil if its key is absent.
+// get reads keys linearizably, in concurrent requests. An element is nil if its
+// key is absent.
 func (m *Member) get(ctx context.Context, keys [][]byte, keysOnly bool) ([]*mvccpb.KeyValue, error) {
-	if len(keys) <= m.MaxTxnOps {
-		req := &pb.TxnRequest{}
-		for _, key := range keys {
-			req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: key, KeysOnly: keysOnly}))
+	kvs := make([]*mvccpb.KeyValue, len(keys))
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(maxReads)
+	for from := 0; from < len(keys); from += m.MaxTxnOps {
+		to := min(from+m.MaxTxnOps, len(keys))
+		g.Go(func() error { return m.getInto(ctx, kvs[from:to], keys[from:to], keysOnly) })
+	}
+	return kvs, g.Wait()
+}
+
+// getInto reads keys in one request, or in several if that is too large.
+func (m *Member) getInto(ctx context.Context, kvs []*mvccpb.KeyValue, keys [][]byte, keysOnly bool) error {
+	req := &pb.TxnRequest{}
+	for _, key := range keys {
+		req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: key, KeysOnly: keysOnly}))
+	}
+	resp, err := syncutil.Retry(ctx, persist, func(ctx context.Context) (*pb.TxnResponse, error) {
+		resp, err := m.KV.Txn(ctx, req)
+		return resp, wire.WithMember(m.Name, err)
+	})
+	if half := len(keys) / 2; tooLarge(err) && half > 0 {
+		if err := m.getInto(ctx, kvs[:half], keys[:half], keysOnly); err != nil {
+			return err
 		}
-		resp, err := syncutil.Retry(ctx, persist, func(ctx context.Context) (*pb.TxnResponse, error) {
-			resp, err := m.KV.Txn(ctx, req)
-			return resp, wire.WithMember(m.Name, err)
-		})
-		if !tooLarge(err) || len(keys) == 1 {
-			kvs := make([]*mvccpb.KeyValue, len(keys))
-			for i, r := range resp.GetResponses() {
-				for _, kv := range r.GetResponseRange().GetKvs() {
-					kvs[i] = kv
-				}
-			}
-			return kvs, err
+		return m.getInto(ctx, kvs[half:], keys[half:], keysOnly)
+	}
+	for i, r := range resp.GetResponses() {
+		for _, kv := range r.GetResponseRange().GetKvs() {
+			kvs[i] = kv
 		}
 	}
-	kvs, err := m.get(ctx, keys[:len(keys)/2], keysOnly)
-	if err != nil {
-		return nil, err
-	}
-	rest, err := m.get(ctx, keys[len(keys)/2:], keysOnly)
-	return append(kvs, rest...), err
+	return err
 }
 
 // scan passes the member's user keys from a key on to fn, a page at a time. Each
 // page is read at the current revision, so a compaction does not disturb it.
 func (m *Member) scan(ctx context.Context, from []byte, fn func(keys [][]byte) error) error {
+	return m.scanRange(ctx, from, []byte{0}, fn)
+}
+
+// scanRange is scan for any range.
+func (m *Member) scanRange(ctx context.Context, from, end []byte, fn func(keys [][]byte) error) error {
 	for limit := int64(scanPage); ; {
-		resp, err := m.read(ctx, &pb.RangeRequest{Key: from, RangeEnd: []byte{0}, KeysOnly: true, Limit: limit})
+		resp, err := m.read(ctx, &pb.RangeRequest{Key: from, RangeEnd: end, KeysOnly: true, Limit: limit})
 		if tooLarge(err) && limit > 1 {
 			limit /= 2
 			continue
@@ -136,27 +152,23 @@ func size(kv *mvccpb.KeyValue) int {
 // chunker sizes the reads of values so that each returns about a number of bytes.
 // Sizes are not known in advance, so it goes by the previous read.
 type chunker struct {
-	bytes int
-	next  int
+	bytesPerKey int
+	limit       int // of keys; it grows as the estimate proves itself
 }
 
 const (
-	// chunkBytes is the size of a read or write without a rate limit.
+	// chunkBytes is the size of a read in a pass without a rate limit.
 	chunkBytes = 512 << 10
 	// firstChunk and maxChunk are the keys of the first read, and of the largest.
 	firstChunk, maxChunk = 4, 1024
 )
 
-// take returns the keys for the next read, and the others.
-func (c *chunker) take(keys [][]byte) (chunk, rest [][]byte) {
-	if c.next == 0 {
-		c.next = firstChunk
-	}
-	n := min(c.next, len(keys))
-	return keys[:n:n], keys[n:]
+// next returns how many keys to read for about so many bytes.
+func (c *chunker) next(bytes int) int {
+	return max(min(bytes/max(c.bytesPerKey, 1), max(c.limit, firstChunk)), 1)
 }
 
 // observe records that a read of n keys has returned so many bytes.
 func (c *chunker) observe(n, bytes int) {
-	c.next = max(min(n*c.bytes/max(bytes, 1), 4*c.next, maxChunk), 1)
+	c.bytesPerKey, c.limit = bytes/n, min(4*max(c.limit, firstChunk), maxChunk)
 }

@@ -93,7 +93,7 @@ func aborted(t format.TopologyRecord, version int64) bool {
 // run calls stage with each version of the topology until it is done or fails.
 // Its context ends with the version.
 func (m *Mover) run(ctx context.Context, stage func(ctx context.Context, v *View) (done bool, err error)) error {
-	m.pace.bytesPerSecond = m.BytesPerSecond
+	m.pace = newPacer(m.BytesPerSecond)
 	m.progress.begin(PhaseChecking, 0)
 	defer m.progress.report(m.OnProgress)() //nolint:contextcheck // it ends with this call
 	for {

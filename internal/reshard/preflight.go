@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -138,19 +140,25 @@ func (m *Mover) begin(ctx context.Context, v *View, p proposal) error {
 	}
 	// Reading a sample is enough for the progress, but not to reject the move.
 	flows, err := m.survey(ctx, v, members, p.layout, sampled)
-	if err == nil && checkSpace(ctx, members, flows) != nil {
-		if flows, err = m.survey(ctx, v, members, p.layout, exact); err == nil {
-			err = checkSpace(ctx, members, flows)
-		}
-	}
 	if err != nil {
 		return err
+	}
+	if free := m.freeSpace(ctx, members, flows); free.check(flows) != nil {
+		if flows, err = m.survey(ctx, v, members, p.layout, exact); err != nil {
+			return err
+		}
+		if err := free.check(flows); err != nil {
+			return err
+		}
 	}
 	m.progress.expect(flows.moving())
 	for _, name := range next.Joining() {
 		m.Host.Adopt(next, name, p.clients[name])
 	}
-	return m.commit(ctx, v, step{next: func(format.TopologyRecord) format.TopologyRecord { return next }})
+	return m.commit(ctx, v, step{
+		next:       func(format.TopologyRecord) format.TopologyRecord { return next },
+		spareTrips: catchUpTrips, // A move must not begin if its switch cannot fit.
+	})
 }
 
 // checkSize rejects a move whose topology records could outgrow a request. If the
@@ -225,19 +233,49 @@ func checkMember(ctx context.Context, v *View, m *Member) error {
 	return err
 }
 
-// checkSpace rejects a move whose copies would exceed a target's quota. Servers
-// before etcd 3.6 do not report their quota.
-func checkSpace(ctx context.Context, members map[string]*Member, flows flows) error {
+// space has the bytes that members have left below their quotas, by name. It lacks
+// the members that have no quota, or do not report it.
+type space map[string]int64
+
+// freeSpace asks the members that receive keys for their space, and warns of
+// those that do not tell.
+func (m *Mover) freeSpace(ctx context.Context, members map[string]*Member, flows flows) space {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	all := slices.Collect(maps.Values(members))
-	return syncutil.FanOut(ctx, len(all), func(ctx context.Context, i int) error {
-		needs := spaceFactor * flows.sum(func(r route) bool { return r.to == all[i].Name && r.from != r.to }).Bytes
-		st, _ := all[i].Status(ctx) // the etcd user may lack the permission
-		if free := st.GetDbSizeQuota() - st.GetDbSizeInUse(); st.GetDbSizeQuota() > 0 && needs > free {
-			return fmt.Errorf("%w: its copies need about %d bytes, and %d are free: raise its --quota-backend-bytes, or give it fewer keys",
-				wire.WithMember(all[i].Name, rpctypes.ErrGRPCNoSpace), needs, max(free, 0))
+	var mu sync.Mutex
+	free, names := space{}, slices.Collect(maps.Keys(members))
+	_ = syncutil.FanOutAll(len(names), func(i int) error {
+		needs := flows.spaceOn(names[i])
+		if needs == 0 {
+			return nil
+		}
+		st, err := members[names[i]].Status(ctx) // the etcd user may lack the permission
+		switch quota := wire.Quota(st); {
+		case quota == 0:
+			m.Logger.Warn("a member does not report its quota; make sure that it has space for its copies",
+				zap.String("member", names[i]), zap.Int64("bytes", needs), zap.Error(err))
+		case quota > 0:
+			mu.Lock()
+			defer mu.Unlock()
+			free[names[i]] = quota - st.DbSizeInUse
 		}
 		return nil
 	})
+	return free
+}
+
+// spaceOn returns the space that a member's copies take.
+func (f flows) spaceOn(name string) int64 {
+	return spaceFactor * f.sum(func(r route) bool { return r.to == name && r.from != name }).Bytes
+}
+
+// check rejects a move whose copies would exceed a target's quota.
+func (s space) check(flows flows) error {
+	for _, name := range slices.Sorted(maps.Keys(s)) {
+		if needs := flows.spaceOn(name); needs > s[name] {
+			return fmt.Errorf("%w: its copies need about %d bytes, and %d are free: raise its --quota-backend-bytes, or give it fewer keys",
+				wire.WithMember(name, rpctypes.ErrGRPCNoSpace), needs, max(s[name], 0))
+		}
+	}
+	return nil
 }

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -107,36 +109,28 @@ func (p *progress) report(fn func(Progress)) (stop func()) {
 }
 
 // pacer limits the bytes that a mover goes through. It is safe for concurrent use.
-type pacer struct {
-	bytesPerSecond int64 // 0 means no limit
-
-	mu   sync.Mutex
-	next time.Time // when the bytes so far have been paid for
-}
+type pacer struct{ *rate.Limiter }
 
 // chunksPerSecond keeps the bursts of a limited move short.
 const chunksPerSecond = 20
 
-// chunk returns how many bytes to go through at once.
-func (p *pacer) chunk() int {
-	if p.bytesPerSecond == 0 {
-		return chunkBytes
+// newPacer returns a pacer, without a limit if bytesPerSecond is 0.
+func newPacer(bytesPerSecond int64) pacer {
+	if bytesPerSecond == 0 {
+		return pacer{rate.NewLimiter(rate.Inf, chunkBytes)}
 	}
-	return int(min(p.bytesPerSecond/chunksPerSecond, chunkBytes))
+	return pacer{rate.NewLimiter(rate.Limit(bytesPerSecond), int(max(min(bytesPerSecond/chunksPerSecond, chunkBytes), 1)))}
 }
 
-// wait pays for bytes that have just been gone through.
-func (p *pacer) wait(ctx context.Context, bytes int64) error {
-	if p.bytesPerSecond == 0 {
-		return nil
+// chunk returns how many bytes to go through at once.
+func (p pacer) chunk() int { return p.Burst() }
+
+// wait pays for bytes that have just been gone through. WaitN would reject more
+// than one chunk, and would fail before the deadline of ctx.
+func (p pacer) wait(ctx context.Context, bytes int) error {
+	now, delay := time.Now(), time.Duration(0)
+	for ; bytes > 0; bytes -= p.chunk() {
+		delay = p.ReserveN(now, min(bytes, p.chunk())).DelayFrom(now)
 	}
-	cost := time.Duration(float64(bytes) / float64(p.bytesPerSecond) * float64(time.Second))
-	p.mu.Lock()
-	if earliest := time.Now().Add(-cost); p.next.Before(earliest) { // The work itself counts, but no idle time.
-		p.next = earliest
-	}
-	p.next = p.next.Add(cost)
-	wait := time.Until(p.next)
-	p.mu.Unlock()
-	return syncutil.Pause(ctx, wait)
+	return syncutil.Pause(ctx, delay)
 }

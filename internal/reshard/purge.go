@@ -22,13 +22,15 @@ func (m *Mover) purge(ctx context.Context, v *View) error {
 	if err != nil {
 		return err
 	}
-	holders := slices.DeleteFunc(v.Layout().Names(), func(name string) bool { return other.Number(name) == 0 })
-	ws, _, err := claim(ctx, v, members, holders)
+	ws, _, err := claim(ctx, v, members, v.Layout().Names())
 	if err != nil {
 		return err
 	}
 	eachPage := func(f func(w *writer, strays [][]byte) error) error {
 		for _, w := range ws {
+			if other.Number(w.Name) == 0 {
+				continue // It has no strays.
+			}
 			err := w.scan(ctx, firstKey, func(keys [][]byte) error {
 				return f(w, slices.DeleteFunc(keys, func(key []byte) bool {
 					way := routes.of(key)
@@ -46,7 +48,12 @@ func (m *Mover) purge(ctx context.Context, v *View) error {
 		return err
 	}
 	m.progress.beginPurge(total)
-	if err := eachPage(func(w *writer, strays [][]byte) error { return m.equalize(ctx, nil, w, strays, m.paced(w)) }); err != nil {
+	err = eachPage(func(w *writer, strays [][]byte) error { return m.equalize(ctx, w, straysOf(strays, nil), paced) })
+	if err != nil {
+		return err
+	}
+	err = syncutil.FanOut(ctx, len(ws), func(ctx context.Context, i int) error { return ws[i].dropDanglingEntries(ctx) })
+	if err != nil {
 		return err
 	}
 	return m.commit(ctx, v, step{next: finished})

@@ -38,7 +38,7 @@ func (m *Mover) Plan(ctx context.Context, change Change) (plans []MemberPlan, er
 			return false, err
 		}
 		plans = flows.plans(append(v.Layout().Names(), p.layout.Names()...))
-		err = checkSpace(ctx, members, flows)
+		err = m.freeSpace(ctx, members, flows).check(flows)
 		return err == nil, err
 	})
 	return plans, err
@@ -117,7 +117,7 @@ func (m *Mover) survey(ctx context.Context, v *View, members map[string]*Member,
 	}
 	found := flows{}
 	for _, name := range v.Layout().Names() {
-		source, chunks := members[name], chunker{bytes: chunkBytes}
+		source, chunks := members[name], chunker{}
 		err := source.scan(ctx, firstKey, func(keys [][]byte) error {
 			for way, keys := range routes.group(keys, func(r route) bool { return r.from == name && (n == exact || r.to != name) }) {
 				var sample [][]byte
@@ -143,8 +143,8 @@ func (m *Mover) survey(ctx context.Context, v *View, members map[string]*Member,
 // sizeOf reads keys and returns their total size.
 func sizeOf(ctx context.Context, m *Member, chunks *chunker, keys [][]byte) (total int64, err error) {
 	for len(keys) > 0 {
-		var chunk [][]byte
-		chunk, keys = chunks.take(keys)
+		chunk := keys[:min(chunks.next(chunkBytes), len(keys))]
+		keys = keys[len(chunk):]
 		kvs, err := m.get(ctx, chunk, false)
 		if err != nil {
 			return 0, err

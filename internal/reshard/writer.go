@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
@@ -21,9 +22,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// writerOps is how much of a member's max-txn-ops a writer uses itself, with one
-// compare for the member's lock.
-const writerOps = 3
+// maxRecords limits the operations on records in one transaction.
+const maxRecords = 1024
 
 // writer sends a mover's transactions to one member, one at a time. It is not
 // safe for concurrent use.
@@ -38,7 +38,18 @@ type writer struct {
 	// freeze is the epoch of the mover's own freeze while it lasts, or else 0.
 	freeze int64
 	chunks chunker
+
+	compactor *compactor // nil unless the member is joining and keys are copied again
 }
+
+// joining reports whether no process uses the member yet.
+func (w *writer) joining() bool { return w.view.Layout().Number(w.Name) == 0 }
+
+// nesting returns how many nested transactions fit into one of the writer's, and
+// how many operations into each. etcd limits the sum of the lengths of nested
+// lists. This leaves room for three more operations at the top, and for a third
+// level.
+func (w *writer) nesting() (groups, ops int) { return w.MaxTxnOps/2 - 3, w.MaxTxnOps/2 - 1 }
 
 // claim takes over the members from earlier movers, whose transactions are
 // rejected from then on. It returns writers in the order of names, and the record
@@ -162,51 +173,55 @@ func valueAt(resp *pb.TxnResponse, i int) []byte {
 }
 
 // commit applies operations if the compares hold, no other mover has taken over,
-// and no freeze but the mover's own has begun. If it returns neither true nor an
-// error, they may have been applied or not, but will not be later: the caller
-// must read again.
-func (w *writer) commit(ctx context.Context, compares []*pb.Compare, ops []*pb.RequestOp) (bool, error) {
+// and no freeze but the mover's own has begun. If it returns neither a response
+// nor an error, they may have been applied or not, but will not be later: the
+// caller must read again.
+func (w *writer) commit(ctx context.Context, compares []*pb.Compare, ops []*pb.RequestOp) (*pb.TxnResponse, error) {
 	if w.stored == nil { // The caller's reads may predate a late transaction.
-		return false, w.settle(ctx, false)
+		return nil, w.settle(ctx, false)
 	}
 	limit := format.FreezeEpoch(w.view.Clock.Epoch())
 	if w.freeze != 0 {
 		limit = w.freeze + 1
 	}
-	resp, err := w.send(ctx, append(slices.Clip(compares), request.ModIs([]byte(format.KeyMove), w.storedAt), request.EpochBelow(limit)), ops)
+	compares = append(slices.Clip(compares), request.ModIs([]byte(format.KeyMove), w.storedAt), request.EpochBelow(limit))
+	resp, err := w.send(ctx, compares, ops)
 	switch {
 	case err != nil && !wire.IsTransient(err):
-		return false, err
+		return nil, err
 	case w.stored == nil:
-		return false, w.settle(ctx, false)
+		return nil, w.settle(ctx, false)
 	case resp.Succeeded:
-		return true, nil
+		if w.compactor != nil && w.freeze == 0 {
+			w.compactor.wrote(proto.Size(&pb.TxnRequest{Success: ops})+len(w.stored), w.storedAt)
+		}
+		return resp, nil
 	}
 	switch epoch, _, err := format.ParsePair(valueAt(resp, 1)); {
 	case err != nil || epoch < limit:
-		return false, wire.WithMember(w.Name, err)
+		return nil, wire.WithMember(w.Name, err)
 	case w.freeze != 0:
-		return false, clock.ErrOvertaken
+		return nil, clock.ErrOvertaken
 	}
 	_, err = w.view.Clock.Sync(ctx)
-	return false, err
+	return nil, err
 }
 
 // commitTerse is commit with a record that lacks the hint and the progress, which
 // makes the request smaller.
-func (w *writer) commitTerse(ctx context.Context, compares []*pb.Compare, ops []*pb.RequestOp) (bool, error) {
+func (w *writer) commitTerse(ctx context.Context, compares []*pb.Compare, op *pb.RequestOp) (*pb.TxnResponse, error) {
 	full := w.record
 	w.record = format.MoveRecord{Version: full.Version, Run: full.Run, Nonce: full.Nonce, Sequence: full.Sequence}
-	ok, err := w.commit(ctx, compares, ops)
+	resp, err := w.commit(ctx, compares, []*pb.RequestOp{op})
 	full.Sequence = w.record.Sequence
 	w.record = full
-	return ok, err
+	return resp, err
 }
 
 // persist commits operations that need no compares and are safe to repeat.
 func (w *writer) persist(ctx context.Context, ops ...*pb.RequestOp) error {
 	for retry := (syncutil.Backoff{}); ; {
-		if ok, err := w.commit(ctx, nil, ops); ok || err != nil {
+		if resp, err := w.commit(ctx, nil, ops); resp != nil || err != nil {
 			return err
 		}
 		if !retry.Wait(ctx) {
@@ -215,10 +230,20 @@ func (w *writer) persist(ctx context.Context, ops ...*pb.RequestOp) error {
 	}
 }
 
-// persistAll is persist for any number of operations.
-func (w *writer) persistAll(ctx context.Context, ops []*pb.RequestOp) error {
-	for some := range slices.Chunk(ops, w.MaxTxnOps-writerOps) {
-		if err := w.persist(ctx, some...); err != nil {
+// persistAll is persist for any number of operations on records. Its last
+// transaction also has up to two further ones. Without any, it sends nothing.
+func (w *writer) persistAll(ctx context.Context, ops []*pb.RequestOp, last ...*pb.RequestOp) error {
+	maxGroups, maxOps := w.nesting()
+	for more := len(ops)+len(last) > 0; more; {
+		n := min(maxGroups*maxOps, maxRecords, len(ops))
+		var txn []*pb.RequestOp
+		for group := range slices.Chunk(ops[:n], maxOps) {
+			txn = append(txn, request.Txn(&pb.TxnRequest{Success: group}))
+		}
+		if ops, more = ops[n:], n < len(ops); !more {
+			txn = append(txn, last...)
+		}
+		if err := w.persist(ctx, txn...); err != nil {
 			return err
 		}
 	}

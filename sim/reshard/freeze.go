@@ -53,6 +53,13 @@ func (p *Process) change(stage Stage, layout, other Layout, frozen func(epoch in
 
 // drain finishes all transactions while the members are frozen.
 func (p *Process) drain(epoch int) {
+	// No lock is taken any more, so they may be read before the decisions.
+	var locked []*Member
+	for _, m := range p.members() {
+		if p.read(m, "read lock").lock != nil {
+			locked = append(locked, m)
+		}
+	}
 	if p.enabled(appliesDecided) {
 		for _, m := range p.members() {
 			for _, t := range p.read(m, "read decisions").decisions {
@@ -61,7 +68,7 @@ func (p *Process) drain(epoch int) {
 		}
 	}
 	if p.enabled(freesLocks) {
-		for _, m := range p.members() {
+		for _, m := range locked {
 			p.try(m, "unlock", func() bool {
 				if m.epoch != epoch && p.enabled(guardsUnlock) {
 					return false

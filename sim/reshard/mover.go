@@ -141,11 +141,20 @@ func (mv *Mover) copyChanges(epoch int) {
 		if mv.enabled(settlesFirst) {
 			mv.settle(target)
 		}
+		// Both sides are read at once, so either may be first.
+		var copied Member
+		early := mv.chance(0.5)
+		if early {
+			copied = mv.read(target, "read target")
+		}
 		now := mv.read(source, "read source")
 		if mv.copied[key] == now.changes[key]+1 {
 			continue
 		}
-		if value := now.values[key]; mv.read(target, "read target").values[key] != value {
+		if !early {
+			copied = mv.read(target, "read target")
+		}
+		if value := now.values[key]; copied.values[key] != value {
 			mv.write(target, "copy", epoch, comparesSequence, func() bool {
 				if target.lock != nil && mv.enabled(guardsLock) {
 					return false

@@ -82,7 +82,9 @@ func (c *corrected) State(ctx context.Context, rev int64, key []byte, slot int) 
 // floor returns the highest stamp of older epochs that the record, which has
 // the given epoch at rev, may fail to cover there.
 func (c *corrected) floor(ctx context.Context, epoch, rev int64) (int64, error) {
-	if epoch <= 1 { // no stamp is older than the first epoch
+	// No stamp is older than the first epoch, and that release cannot write in
+	// those that follow a change of the topology.
+	if epoch <= 1 || epoch > format.ReshardedEpochs {
 		return 0, nil
 	}
 	c.mu.Lock()
