@@ -67,6 +67,14 @@ func openCallers(ctx context.Context, target rig.Target, keys int) (*callers, er
 	return c, nil
 }
 
+// grant grants leases that outlast the benchmark.
+func (c *callers) grant(ctx context.Context, leases int) error {
+	return load.Each(ctx, 4*writers, leases, func(ctx context.Context, _ int) error {
+		_, err := c.sides[0].Grant(ctx, 24*60*60)
+		return err
+	})
+}
+
 // close returns the first error of the steady load, among others.
 func (c *callers) close() error {
 	c.stop()

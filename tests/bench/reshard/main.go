@@ -8,6 +8,8 @@
 //
 //	make bench-reshard
 //	make bench-reshard RESHARD='-keys 1000000 -rate 32'
+//	make bench-reshard RESHARD='-keys 20000 -once -distance 150ms'
+//	make bench-reshard RESHARD='-keys 20000 -once -leases 100000'
 package main
 
 import (
@@ -31,7 +33,11 @@ type options struct {
 	keys   []int
 	writes int
 	rate   int64 // bytes per second
-	layout rig.Layout
+	leases int
+	once   bool
+	// distance is the round trip of the mover's requests.
+	distance time.Duration
+	layout   rig.Layout
 }
 
 func main() { rig.Main(map[string]rig.Role{roleMover: moverRole}, measure) }
@@ -42,6 +48,9 @@ func parse(args []string) (*options, error) {
 	keys := fs.String("keys", "20000,200000", "numbers of keys")
 	fs.IntVar(&o.writes, "writes", 1000, "puts per second of the steady load")
 	fs.Int64Var(&o.rate, "rate", 8, "the moves' limit, in MiB per second")
+	fs.IntVar(&o.leases, "leases", 0, "leases to grant before the moves")
+	fs.DurationVar(&o.distance, "distance", 0, "delay that is added to each request of the mover")
+	fs.BoolVar(&o.once, "once", false, "leave out the second move")
 	fs.StringVar(&o.layout.Dir, "dir", "", "where members keep their data (default: the system's temporary directory)")
 	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
 	if err := rig.ParseArgs(fs, args); err != nil {
@@ -49,6 +58,9 @@ func parse(args []string) (*options, error) {
 	}
 	if o.writes <= 0 || o.rate <= 0 {
 		return nil, errors.New("-writes and -rate must be positive")
+	}
+	if o.leases < 0 || o.distance < 0 {
+		return nil, errors.New("-leases and -distance must not be negative")
 	}
 	o.rate <<= 20
 	var err error
@@ -62,7 +74,7 @@ func measure(ctx context.Context, args []string) error {
 		return err
 	}
 	for i, keys := range o.keys {
-		if err := o.round(ctx, keys, i == len(o.keys)-1); err != nil {
+		if err := o.round(ctx, keys, i == len(o.keys)-1 && !o.once); err != nil {
 			return fmt.Errorf("%d keys: %w", keys, err)
 		}
 	}
@@ -83,11 +95,16 @@ func (o *options) round(ctx context.Context, keys int, twice bool) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.close()) }()
-	c.startSteady(ctx, o.writes)
-	if err := o.pauses(ctx, c, moverConfig{Target: target, Spare: spares[0], Rate: o.rate}); err != nil || !twice {
+	if err := c.grant(ctx, o.leases); err != nil {
 		return err
 	}
-	return o.slowdown(ctx, c, moverConfig{Target: target, Spare: spares[1], Rate: o.rate})
+	c.startSteady(ctx, o.writes)
+	cfg := moverConfig{Target: target, Spare: spares[0], Rate: o.rate, Distance: o.distance}
+	if err := o.pauses(ctx, c, cfg); err != nil || !twice {
+		return err
+	}
+	cfg.Spare = spares[1]
+	return o.slowdown(ctx, c, cfg)
 }
 
 // pauses measures a move under the steady load alone.
@@ -105,6 +122,7 @@ func (o *options) pauses(ctx context.Context, c *callers, cfg moverConfig) error
 	ideal := float64(c.keys*(len(key(0))+valueBytes)) / (members + 1)
 	fmt.Printf("%d keys, %d to %d members in %.1f s, under %.0f puts per second\n", c.keys, members, members+1, took.Seconds(), float64(during.puts)/took.Seconds())
 	fmt.Printf("  longest put        %6d ms  (%d ms before)\n", during.longest.Milliseconds(), before.longest.Milliseconds())
+	fmt.Printf("  freezes            %6d, together %d ms\n", moved.Freezes, moved.Frozen.Milliseconds())
 	fmt.Printf("  its keys           %6.2f × the ideal share\n", float64(moved.Planned)/ideal)
 	fmt.Printf("  copied             %6.2f × the ideal share, with the keys that changed meanwhile\n", float64(moved.Copied)/ideal)
 	fmt.Printf("  mover's live heap  %6.1f MiB at most\n", float64(moved.Heap)/(1<<20))

@@ -6,6 +6,10 @@ import (
 	"errors"
 	"runtime/metrics"
 	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
@@ -20,8 +24,9 @@ const moverLogBytes = 1 << 20
 // moverConfig describes the addition of one member.
 type moverConfig struct {
 	rig.Target
-	Spare rig.Address
-	Rate  int64
+	Spare    rig.Address
+	Rate     int64
+	Distance time.Duration
 }
 
 // moved is what a mover has measured, in bytes.
@@ -29,11 +34,24 @@ type moved struct {
 	Planned int64  // of the keys that the new member is to own
 	Copied  int64  // including keys that were copied again
 	Heap    uint64 // the most that was live after a garbage collection
+
+	Freezes uint64
+	Frozen  time.Duration // in all of them, with the checks before each
+}
+
+// delayed delays each request and its response by half a round trip.
+func delayed(trip time.Duration) grpc.DialOption {
+	return grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		time.Sleep(trip / 2)
+		defer time.Sleep(trip / 2)
+		return invoke(ctx, method, req, reply, cc, opts...)
+	})
 }
 
 // addMember opens the meta cluster as another process, and adds the spare.
 func (cfg moverConfig) addMember(ctx context.Context, onProgress func(metaetcd.Progress)) (err error) {
-	spare, err := rig.Dial(ctx, cfg.Spare.Endpoint)
+	cfg.Options = []grpc.DialOption{delayed(cfg.Distance)}
+	spare, err := rig.Dial(ctx, cfg.Spare.Endpoint, delayed(cfg.Distance))
 	if err != nil {
 		return err
 	}
@@ -53,13 +71,30 @@ func moverRole(ctx context.Context, config []byte) (string, func() error, error)
 		return "", nil, err
 	}
 	var m moved
+	registry := prometheus.NewRegistry()
+	cfg.Metrics = registry
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	err := cfg.addMember(ctx, func(p metaetcd.Progress) {
 		metrics.Read(live)
 		m = moved{Planned: p.TotalBytes, Copied: p.Bytes, Heap: max(m.Heap, live[0].Value.Uint64())}
+		if p.Phase == metaetcd.PhaseDone {
+			m.Freezes, m.Frozen = freezes(registry)
+		}
 	})
 	response, _ := json.Marshal(m) // integers can always be encoded
 	return string(response), func() error { return nil }, err
+}
+
+// freezes returns the number and the total duration of a mover's freezes.
+func freezes(registry prometheus.Gatherer) (uint64, time.Duration) {
+	families, _ := registry.Gather() // without the metric, the report shows none
+	for _, f := range families {
+		if f.GetName() == "metaetcd_reshard_freeze_seconds" {
+			h := f.GetMetric()[0].GetHistogram()
+			return h.GetSampleCount(), time.Duration(h.GetSampleSum() * float64(time.Second))
+		}
+	}
+	return 0, 0
 }
 
 // moveInChild runs a mover in a process of its own, until it is done.
