@@ -1,0 +1,93 @@
+package lease
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// Holder is what the servers have recorded about a user's right to a lease.
+// The record is attached to the lease's timer on the coordinator. So it ends
+// with the lease, needs no member, and is lost if the coordinator is wiped.
+type Holder struct {
+	Lease int64
+	User  string
+	Grant int64  // 0 if the lease does not exist
+	Value []byte // empty if there is no record; the library does not interpret it
+}
+
+const holderPrefix = clock.Prefix + "holder/"
+
+func (h Holder) key() []byte {
+	user := sha256.Sum256([]byte(h.User)) // a name may have any length
+	return append(binary.BigEndian.AppendUint64([]byte(holderPrefix), uint64(h.Lease)), user[:16]...)
+}
+
+// holdersPerRead keeps a request of ReadHolders within etcd's default limit of
+// operations.
+const holdersPerRead = 60
+
+// ReadHolders sets the Grant and the Value of each holder.
+func (l *Lessor) ReadHolders(ctx context.Context, holders []Holder) error {
+	return l.inEpoch(ctx, func(_ int64, guard []*pb.Compare) error {
+		return inParts(ctx, len(holders), holdersPerRead, func(ctx context.Context, from, to int) error {
+			return l.readHolders(ctx, guard, holders[from:to])
+		})
+	})
+}
+
+func (l *Lessor) readHolders(ctx context.Context, guard []*pb.Compare, holders []Holder) error {
+	req := &pb.TxnRequest{Compare: guard}
+	for _, h := range holders {
+		req.Success = append(req.Success, getOp(sentinelKey(h.Lease), nil), getOp(h.key(), nil))
+	}
+	resp, err := l.coordinator(ctx, req)
+	if err != nil {
+		return err
+	}
+	if !resp.Succeeded {
+		return errEpoch
+	}
+	for i := range holders {
+		rec, _, err := sentinelFrom(resp.Responses[2*i].GetResponseRange())
+		if err != nil {
+			return err
+		}
+		holders[i].Grant, holders[i].Value = rec.Grant, nil
+		for _, kv := range resp.Responses[2*i+1].GetResponseRange().GetKvs() {
+			if kv.Lease == rec.Grant { // the timer of an imported lease may outlive it
+				holders[i].Value = kv.Value
+			}
+		}
+	}
+	return nil
+}
+
+// WriteHolder stores a holder's record, or deletes it if the Value is empty.
+// It does nothing if the grant has ended.
+func (l *Lessor) WriteHolder(ctx context.Context, h Holder) error {
+	write := putOp(h.key(), h.Value, h.Grant)
+	if len(h.Value) == 0 {
+		write = deleteOp(h.key())
+	}
+	sentinel := sentinelKey(h.Lease) // its value begins with the grant
+	_, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+		Compare: []*pb.Compare{
+			request.ValueAbove(sentinel, format.Number(h.Grant)),
+			request.ValueBelow(sentinel, format.Number(h.Grant+1)),
+		},
+		Success: []*pb.RequestOp{write},
+	})
+	if errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+		return nil
+	}
+	return err
+}
