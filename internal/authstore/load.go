@@ -3,9 +3,11 @@ package authstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -18,8 +20,8 @@ import (
 // nil unless its generation is above known, and must not be modified. Generation
 // 0 means that nothing was ever stored.
 //
-// Load needs any one member, and waits for one until ctx ends. Concurrent calls
-// share their reads.
+// Load needs any one member, and the coordinator too if that member is full. It
+// waits for them until ctx ends. Concurrent calls share their reads.
 func (s *Store) Load(ctx context.Context, known int64) (generation int64, value []byte, err error) {
 	// A shared read has its own timeout, which must not fail its callers.
 	again := syncutil.RetryPolicy{Retryable: func(err error) bool { return !s.cfg.Stopper.Stopped() && wire.IsTransient(err) }}
@@ -36,11 +38,17 @@ func (s *Store) Load(ctx context.Context, known int64) (generation int64, value 
 	if err != nil {
 		return 0, nil, err
 	}
+	generation, value = s.newerThan(known)
+	return generation, value, nil
+}
+
+// newerThan returns the newest generation, and its value if it is above known.
+func (s *Store) newerThan(known int64) (generation int64, value []byte) {
 	a := s.newest.Load()
 	if a.Generation <= known {
-		return a.Generation, nil, nil
+		return a.Generation, nil
 	}
-	return a.Generation, a.State, nil
+	return a.Generation, a.State
 }
 
 // newLoads returns a Batcher whose requests refresh s.newest. Their failure is
@@ -55,32 +63,87 @@ func (s *Store) newLoads() *syncutil.Batcher[struct{}, error] {
 	})
 }
 
-// refresh raises s.newest to the state of any one member. It asks the next member
-// when one fails or is slow.
-func (s *Store) refresh(ctx context.Context, v View) (err error) {
+// copyPatience is how long a read that has a member's state waits for the copy,
+// before it asks whether the member is full.
+const copyPatience = 40 * time.Millisecond
+
+// refresh raises s.newest to the state of any one member, and to the copy unless
+// that member has space. A full member may lack acknowledged changes.
+func (s *Store) refresh(ctx context.Context, v View) error {
+	copied, succeed := context.WithCancel(context.WithoutCancel(ctx))
+	defer succeed()
+	s.cfg.Stopper.Spawn(func() { //nolint:contextcheck // a late response still counts for later calls
+		ctx, cancel := context.WithTimeout(s.cfg.Stopper.Context(), attemptTimeout)
+		defer cancel()
+		if s.refreshFromCopy(ctx) == nil {
+			succeed()
+		}
+	})
+	from, err := s.refreshFromAny(ctx, v)
+	if err != nil {
+		return err
+	}
+	if err := v.awaitCopy(ctx, copied, from.member); err != nil {
+		return err
+	}
+	s.informed.Store(true)
+	if s.newest.Load().Generation > from.generation {
+		s.settleLater() //nolint:contextcheck // it outlives the call
+	}
+	return nil
+}
+
+// awaitCopy waits until copied ends, or member i is known to have space.
+func (v View) awaitCopy(ctx, copied context.Context, i int) error {
+	ctx, cancel := syncutil.Join(ctx, copied)
+	defer cancel()
+	err := syncutil.Pause(ctx, copyPatience)
+	if err == nil {
+		err = v.probeMember(ctx, i, format.Auth{})
+	}
+	if wire.IsFull(err) {
+		<-ctx.Done()
+		err = fmt.Errorf("metaetcd: member %s is full, and the coordinator does not respond: %w", v.Members[i].Name, ctx.Err())
+	}
+	select {
+	case <-copied.Done():
+		return nil
+	default:
+		return err
+	}
+}
+
+// origin is the member that has served a read, and the generation that it has.
+type origin struct {
+	member     int
+	generation int64
+}
+
+// refreshFromAny raises s.newest to the state of any one member. It asks the next
+// member when one fails or is slow.
+func (s *Store) refreshFromAny(ctx context.Context, v View) (_ origin, err error) {
 	order := v.byAvailability(int(s.fastest.Load()))
 	var asked atomic.Int64
-	read := wire.HedgedRequest[int]{
+	read := wire.HedgedRequest[origin]{
 		Timer:       &s.latency,
 		IsTransient: func(err error) bool { return !errors.Is(err, member.ErrFrozen) },
-		Send: func(ctx context.Context) (int, error) {
-			i := order[int(asked.Add(1)-1)%len(order)]
-			return i, s.refreshFrom(ctx, v, i)
+		Send: func(ctx context.Context) (origin, error) {
+			return s.refreshFrom(ctx, v, order[int(asked.Add(1)-1)%len(order)])
 		},
 	}
 	for {
-		i, failed := read.Do(ctx)
+		from, failed := read.Do(ctx)
 		switch {
 		case failed == nil:
-			s.fastest.Store(int64(i))
-			return nil
+			s.fastest.Store(int64(from.member))
+			return from, nil
 		case errors.Is(failed, member.ErrFrozen):
-			return failed
+			return from, failed
 		case err == nil || !wire.IsTransient(err): // It is worth waiting if any member may recover.
 			err = failed
 		}
 		if ctx.Err() != nil || int(asked.Load()) >= len(order) {
-			return err
+			return from, err
 		}
 	}
 }
@@ -101,15 +164,14 @@ func (v View) byAvailability(first int) []int {
 
 // refreshFrom raises s.newest to a member's state. It transfers the value only if
 // that is newer.
-func (s *Store) refreshFrom(ctx context.Context, v View, i int) error {
+func (s *Store) refreshFrom(ctx context.Context, v View, i int) (origin, error) {
 	a, err := v.read(ctx, i, false)
-	if err != nil || a.Generation <= s.newest.Load().Generation {
-		return err
+	if err == nil && a.Generation > s.newest.Load().Generation {
+		if a, err = v.read(ctx, i, true); err == nil {
+			s.remember(a)
+		}
 	}
-	if a, err = v.read(ctx, i, true); err == nil {
-		s.remember(a)
-	}
-	return err
+	return origin{i, a.Generation}, err
 }
 
 func (s *Store) remember(a format.Auth) {

@@ -1,17 +1,21 @@
 // Package authstore keeps the users and roles of a meta cluster, as one opaque
-// value with a generation. Every member has a copy.
+// value with a generation. Every member has it, and the coordinator has a copy.
+// The package also gives the servers what they need to check the use of leases.
 //
-// A change commits on the home member, is then copied to the others, and is
-// acknowledged once all have it. So any one member can serve a read. A move
-// copies the newest generation to its targets in the freeze.
+// A change commits on the home member, is then spread, and is acknowledged once
+// all have it. So any one member can serve a read. A full member takes no
+// change, so the copy stands in for it, also as the place to commit (copy.go). A
+// move copies the newest generation to its targets in the freeze.
 //
 // # Invariants
 //
-//   - A member's generation never decreases. Only the home member is given a
-//     generation that no member has yet, so each generation has one value.
-//   - Every request, even a read, demands that no freeze has begun since the
-//     clock's epoch. A member that has left can therefore neither take a change
-//     nor serve the state that it left with.
+//   - A member's generation never decreases. Only the home member or, while that
+//     is full, the copy is given a generation that none has yet, so each
+//     generation has one value.
+//   - A read uses a member without the copy only if the member has space.
+//   - Every request to a member, even a read, demands that no freeze has begun
+//     since the clock's epoch. A member that has left can therefore neither take
+//     a change nor serve the state that it left with.
 //   - A member that has lost its records is never taken for one without users.
 //   - No error contains a value.
 package authstore
@@ -30,6 +34,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -42,6 +47,8 @@ type Config struct {
 	// Route calls serve with the topology in force, and again with the next if
 	// that changes. The context of serve ends with its version.
 	Route func(ctx context.Context, serve func(ctx context.Context, v View) error) error
+	// Now returns the newest view, which may have been superseded.
+	Now func() View
 	// ExcludeOldReleases implements the Store's method.
 	ExcludeOldReleases func(ctx context.Context) error
 }
@@ -51,6 +58,12 @@ type View struct {
 	Members []*member.Member
 	Home    int // an index of Members
 	Clock   *clock.Clock
+
+	Coordinator pb.KVClient
+	ClusterID   uint64 // of the meta cluster
+	Leases      *lease.Lessor
+	Keys        lease.KeyReader
+	Unprotected bool // authentication cannot be enabled in this version
 }
 
 // Store reads and changes the users and roles. It is safe for concurrent use.
@@ -61,6 +74,10 @@ type Store struct {
 	latency wire.HedgeTimer
 	fastest atomic.Int64                // index of the member that served the last load
 	newest  atomic.Pointer[format.Auth] // the highest generation that was loaded
+
+	informed   atomic.Bool        // newest has been current, or authentication disabled, at some time
+	endedEpoch syncutil.Watermark // the last epoch that the coordinator was seen to have left
+	unsettled  atomic.Int64       // calls of settleLater that have not been served
 }
 
 // New returns a Store. It starts nothing.

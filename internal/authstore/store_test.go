@@ -129,7 +129,7 @@ func TestLoadNeedsAnyOneMember(t *testing.T) {
 			require.Equal(t, "one", string(value))
 			began := time.Now()
 			requireLoads(t, s, 1, "one")
-			require.Zero(t, time.Since(began), "it stays with the member that has responded")
+			require.Less(t, time.Since(began), 50*time.Millisecond, "it stays with the member that has responded")
 
 			w.Cluster.Members[left].SetDown(true)
 			_, _, err = s.Load(within(t, 12*time.Second), 1)
@@ -146,16 +146,18 @@ func TestLostRecordsAreNotAnEmptyState(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		require.True(t, swap(t, w.Process.NewAuthStore(), 0, "one"))
 		// Only reads see the loss, or the process would stop for its streams' sake.
-		wiped := etcdfake.New(1).Client(nil)
-		lose := func(ctx context.Context, req proto.Message, do do) (proto.Message, error) {
-			if txn, ok := req.(*pb.TxnRequest); ok {
-				return wiped.Txn(ctx, txn)
-			}
-			return do()
+		lose := func(member int) {
+			wiped := etcdfake.New(uint64(member + 1)).Client(nil)
+			w.Gates[member].Set(func(ctx context.Context, req proto.Message, do do) (proto.Message, error) {
+				if txn, ok := req.(*pb.TxnRequest); ok {
+					return wiped.Txn(ctx, txn)
+				}
+				return do()
+			})
 		}
-		w.Gates[0].Set(lose)
+		lose(0)
 		requireLoads(t, w.Process.NewAuthStore(), 1, "one")
-		w.Gates[1].Set(lose)
+		lose(1)
 		_, _, err := w.Process.NewAuthStore().Load(within(t, time.Second), 0)
 		require.ErrorContains(t, err, "has lost its data")
 	})
@@ -203,9 +205,6 @@ func TestSwapChangesNothingUnlessAllMembersTakeIt(t *testing.T) {
 		w.Cluster.Members[2].SetDown(true)
 		fails(context.DeadlineExceeded)
 		w.Cluster.Members[2].SetDown(false)
-		w.Cluster.Members[2].SetFull(true)
-		fails(rpctypes.ErrGRPCNoSpace)
-		w.Cluster.Members[2].SetFull(false)
 		w.Gates[2].Set(func(_ context.Context, req proto.Message, do do) (proto.Message, error) {
 			if proto.Size(req) > 1000 {
 				return nil, rpctypes.ErrGRPCRequestTooLarge

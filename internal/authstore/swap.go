@@ -1,6 +1,7 @@
 package authstore
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -33,40 +35,32 @@ func CheckSize(value []byte) error {
 }
 
 // Swap stores value as generation old+1 if old is the current one, and returns
-// true once every member has it. Otherwise it returns false once every member has
-// the current one.
+// true once every later Load sees it. Otherwise it returns false once every later
+// Load sees the current one.
 //
-// Swap needs all members, and waits for them until ctx ends. It changes nothing
-// unless each has just accepted a request of that size. After an error the change
-// may still have committed; the process then completes it in the background.
+// Swap needs all clusters, and waits for them until ctx ends. It changes nothing
+// unless each member has just accepted a request of that size, or is full. After
+// an error the change may still have committed; the process then completes it in
+// the background.
 func (s *Store) Swap(ctx context.Context, old int64, value []byte) (ok bool, err error) {
 	if err := CheckSize(value); err != nil {
 		return false, err
 	}
-	c := &change{Auth: format.Auth{AuthVersion: format.AuthVersion{Generation: old + 1, Nonce: rand.Text()}, State: value}}
+	version := format.AuthVersion{Generation: old + 1, Nonce: rand.Text()}
+	c := &change{store: s, Auth: format.Auth{AuthVersion: version, State: value}}
 	if err := s.run(ctx, c.attempt); err != nil {
 		if c.committed || c.inDoubt {
-			// If this fails too, the next change completes it.
-			s.cfg.Stopper.Spawn(func() { _ = s.Settle(s.cfg.Stopper.Context()) }) //nolint:contextcheck // it outlives the call
+			s.settleLater() //nolint:contextcheck // it outlives the call
 		}
 		return false, err
 	}
 	return c.committed, nil
 }
 
-// Settle completes a change that was interrupted: it returns once every member has
-// a state at least as new as any that a Load has returned. Call it before telling
-// a user that a change is not needed. It waits for all members until ctx ends.
-func (s *Store) Settle(ctx context.Context) error {
-	return s.run(ctx, func(ctx context.Context, v View) error {
-		_, err := v.settle(ctx)
-		return err
-	})
-}
-
 // change is one call of Swap.
 type change struct {
 	format.Auth
+	store     *Store
 	inDoubt   bool // a request that would commit it has got no response
 	committed bool
 }
@@ -75,72 +69,103 @@ type change struct {
 // It may be repeated after any error, with any later view.
 func (c *change) attempt(ctx context.Context, v View) error {
 	for {
-		newest, err := v.settle(ctx)
+		now, err := c.store.settle(ctx, v)
 		switch old := c.Generation - 1; {
 		case err != nil:
 			return err
-		case c.committed || newest == c.AuthVersion:
+		case c.committed || now.newest == c.AuthVersion:
 			c.committed = true
 			return nil
-		case newest.Generation > c.Generation && c.inDoubt:
+		case now.newest.Generation > c.Generation && c.inDoubt:
 			return ErrUnknownOutcome
-		case newest.Generation > old:
+		case now.newest.Generation > old:
 			return nil
-		case newest.Generation < old:
-			return fmt.Errorf("metaetcd: the members have generation %d of the users and roles, not %d: they have lost data", newest.Generation, old)
+		case now.newest.Generation < old:
+			return fmt.Errorf("metaetcd: the members have generation %d of the users and roles, not %d: they have lost data",
+				now.newest.Generation, old)
 		}
-		if err := v.probe(ctx, c.Auth); err != nil {
-			return err
+		homeFull, err := v.probe(ctx, c.Auth)
+		switch {
+		case err != nil:
+		case homeFull:
+			err = c.commitOnCopy(ctx, v, now.turn)
+		default:
+			err = c.commitOnHome(ctx, v)
 		}
-		// The home member has the old generation or a later one, so raising it is
-		// a compare-and-swap.
-		responses, err := v.txn(ctx, v.Home, request.RaiseAuth(c.Auth))
 		if err != nil {
-			c.inDoubt = c.inDoubt || !errors.Is(err, member.ErrFrozen)
 			return err
 		}
-		c.committed = !responses[0].GetResponseTxn().GetSucceeded()
 	}
 }
 
-// settle gives all members the newest state that any has, and returns its version.
-func (v View) settle(ctx context.Context) (format.AuthVersion, error) {
-	has := make([]format.Auth, len(v.Members))
-	err := syncutil.FanOut(ctx, len(has), func(ctx context.Context, i int) (err error) {
-		has[i], err = v.read(ctx, i, false)
+// commitOnHome makes one attempt to commit on the home member. It first touches
+// copyTurn, which stops the writers that found the member full earlier.
+func (c *change) commitOnHome(ctx context.Context, v View) error {
+	touch := request.Put(&pb.PutRequest{Key: v.copyKey(copyTurn)})
+	resp, err := v.onCoordinator(ctx, v.unlessCopyHas(c.Generation, touch))
+	if resp.GetSucceeded() || err != nil && !wire.IsFull(err) { // nothing commits on a full coordinator
 		return err
-	})
+	}
+	// The home member has the old generation or a later one, so raising it is a
+	// compare-and-swap.
+	responses, err := v.txn(ctx, v.Home, request.RaiseAuth(c.Auth))
 	if err != nil {
-		return format.AuthVersion{}, err
-	}
-	source, equal := v.Home, true
-	for i := range has {
-		equal = equal && has[i].Generation == has[source].Generation
-		if has[i].Generation > has[source].Generation {
-			source = i
-		}
-	}
-	if equal {
-		return has[source].AuthVersion, nil
-	}
-	newest, err := v.read(ctx, source, true)
-	if err != nil {
-		return format.AuthVersion{}, err
-	}
-	return newest.AuthVersion, syncutil.FanOutAll(len(has), func(i int) (err error) {
-		if has[i].Generation < newest.Generation {
-			_, err = v.txn(ctx, i, request.RaiseAuth(newest))
-		}
+		c.inDoubt = c.inDoubt || !errors.Is(err, member.ErrFrozen)
 		return err
-	})
+	}
+	c.committed = !responses[0].GetResponseTxn().GetSucceeded()
+	return nil
 }
 
-// probe fails if a member would reject a state, for example for its size. Such a
-// state could be committed but never acknowledged. probe changes nothing.
-func (v View) probe(ctx context.Context, a format.Auth) error {
-	never := request.ModIs([]byte(format.KeyAuth), 1) // etcd modifies no key at revision 1
-	return syncutil.FanOut(ctx, len(v.Members), func(ctx context.Context, i int) error {
-		_, err := v.txn(ctx, i, request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{never}, Success: []*pb.RequestOp{request.RaiseAuth(a)}}))
+// commitOnCopy makes one attempt to commit on the coordinator, after the home
+// member was found full. A rival on the home member has either committed before
+// that, or finds space afterwards and changes the turn, which was read before.
+func (c *change) commitOnCopy(ctx context.Context, v View, turn int64) error {
+	home, err := v.read(ctx, v.Home, false)
+	if err != nil || home.Generation >= c.Generation {
+		return err
+	}
+	resp, err := v.onCoordinator(ctx, &pb.TxnRequest{
+		Compare: []*pb.Compare{request.ModIs(v.copyKey(copyTurn), turn)},
+		Success: []*pb.RequestOp{request.Txn(v.raiseCopy(c.Auth))},
+	})
+	if err != nil {
+		c.inDoubt = true
+		return err
+	}
+	c.committed = resp.Succeeded && !resp.Responses[0].GetResponseTxn().GetSucceeded()
+	return nil
+}
+
+// probe fails if a state could be committed but never acknowledged: a member
+// would reject it, for example for its size, or is full and the copy cannot stand
+// in. probe changes nothing.
+func (v View) probe(ctx context.Context, a format.Auth) (homeFull bool, err error) {
+	full := make([]error, len(v.Members))
+	err = syncutil.FanOut(ctx, len(full), func(ctx context.Context, i int) error {
+		err := v.probeMember(ctx, i, a)
+		if wire.IsFull(err) {
+			full[i], err = err, nil
+		}
 		return err
 	})
+	if rejection := cmp.Or(full...); err == nil && rejection != nil {
+		if _, err := v.onCoordinator(ctx, never(v.copyKey(copyVersion), request.Txn(v.raiseCopy(a)))); err != nil {
+			return false, err
+		}
+		err = v.checkReaders(ctx, rejection)
+	}
+	return full[v.Home] != nil, err
+}
+
+// probeMember fails if member i would reject a state.
+func (v View) probeMember(ctx context.Context, i int, a format.Auth) error {
+	_, err := v.txn(ctx, i, request.Txn(never([]byte(format.KeyAuth), request.RaiseAuth(a))))
+	return err
+}
+
+// never returns a transaction that etcd checks like op, but that does nothing.
+func never(key []byte, op *pb.RequestOp) *pb.TxnRequest {
+	impossible := request.ModIs(key, 1) // etcd modifies no key at revision 1
+	return &pb.TxnRequest{Compare: []*pb.Compare{impossible}, Success: []*pb.RequestOp{op}}
 }

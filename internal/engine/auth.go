@@ -15,9 +15,27 @@ func (p *Process) NewAuthStore() *authstore.Store {
 			return p.Route(ctx, func(ctx context.Context, e *Engine) error {
 				ctx, cancel := e.Stopper.WithContext(ctx)
 				defer cancel()
-				return serve(ctx, authstore.View{Members: e.Members, Home: e.id.Home, Clock: e.Clock})
+				return serve(ctx, e.authView())
 			})
 		},
+		Now:                func() authstore.View { return p.Now().authView() },
 		ExcludeOldReleases: func(ctx context.Context) error { return p.NewMover().ExcludeOldReleases(ctx) },
 	})
 }
+
+func (e *Engine) authView() authstore.View {
+	return authstore.View{
+		Members:     e.Members,
+		Home:        e.id.Home,
+		Clock:       e.Clock,
+		Coordinator: e.clusters[coordinatorName].KV(),
+		ClusterID:   e.id.ClusterID,
+		Leases:      e.Leases,
+		Keys:        e.Reads,
+		Unprotected: e.unprotected() && !e.Stopper.Stopped(),
+	}
+}
+
+// unprotected reports whether enabling authentication takes a later version of
+// the topology than the engine's.
+func (e *Engine) unprotected() bool { return e.record.Resharding == nil && !e.record.NeedsAuth }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
@@ -32,6 +33,9 @@ func (p *Process) Serve(ctx context.Context, req proto.Message, serve func(ctx c
 func (p *Process) again(ctx context.Context, attempt func(e *Engine) error) error {
 	for {
 		e, err := p.Current(ctx)
+		if err == nil && !e.unprotected() {
+			err = authstore.Check(ctx)
+		}
 		if err == nil {
 			err = attempt(e)
 		}

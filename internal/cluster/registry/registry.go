@@ -46,6 +46,9 @@ type Process struct {
 	Version int64 `json:"version"`
 	// Unreached names the members of that version that it has not reached yet.
 	Unreached []string `json:"unreached,omitempty"`
+	// ReadsAuthCopy is set unless its release looks for the users and roles on the
+	// members alone.
+	ReadsAuthCopy bool `json:"reads_auth_copy,omitempty"`
 }
 
 func (p Process) String() string { return fmt.Sprintf("process %d on %q", p.PID, p.Host) }
@@ -94,7 +97,7 @@ func New(cfg Config) *Registration {
 	host, _ := os.Hostname() // empty if unknown
 	return &Registration{
 		cfg: cfg, key: []byte(prefix + rand.Text()), woken: make(chan struct{}, 1),
-		record: Process{Host: host, PID: os.Getpid(), Release: release()},
+		record: Process{Host: host, PID: os.Getpid(), Release: release(), ReadsAuthCopy: true},
 	}
 }
 

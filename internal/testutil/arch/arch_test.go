@@ -56,7 +56,7 @@ var layers = []layer{
 	{name: "kv/read", imports: "clock cluster/member kv/commit kv/translate lease log/feed log/mergedlog"},
 	{name: "kv/crosstxn", imports: "cluster/member cluster/wire kv/commit kv/translate log/feed log/mergedlog"},
 	{name: "kv/write", imports: "cluster/member kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
-	{name: "authstore", imports: "clock cluster/member cluster/wire"},
+	{name: "authstore", imports: "clock cluster/member cluster/registry cluster/wire lease"},
 	{name: "reshard", imports: "clock cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
 	{name: "engine", imports: "authstore bridge clock cluster/member cluster/registry cluster/topology cluster/wire " +
 		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/history log/mergedlog reshard"},
