@@ -19,6 +19,13 @@ type Storage interface {
 	// acknowledged before the call. It returns no value unless the generation
 	// is above known. Generation 0 means that nothing was ever stored.
 	Load(ctx context.Context, known int64) (generation int64, value []byte, err error)
+	// LoadCopy is like Load, but needs only the coordinator, and may miss
+	// changes. It brings Unprotected up to date.
+	LoadCopy(ctx context.Context, known int64) (generation int64, value []byte, err error)
+	// Unprotected reports whether authentication has never been enabled, as far
+	// as this process knows. If it has, a request with a context from
+	// authstore.WithCheck finds out.
+	Unprotected() bool
 	// Swap stores value as generation old+1 if old is current. It returns once
 	// every later Load is sure to see it.
 	Swap(ctx context.Context, old int64, value []byte) (ok bool, err error)
@@ -33,9 +40,7 @@ type Storage interface {
 // Config holds the dependencies of a Service.
 type Config struct {
 	Storage Storage
-	// LeaseKeys lists the keys that are attached to a lease. An unknown lease
-	// has none.
-	LeaseKeys func(ctx context.Context, id int64) ([][]byte, error)
+	Leases  Leases
 	// Header returns the header for a response.
 	Header func(context.Context) *pb.ResponseHeader
 	// CertificateLogin makes the common name of a verified client certificate
@@ -52,7 +57,8 @@ type Service struct {
 	bcryptCost int
 	tokens     *tokens
 	views      *views
-	renewals   *renewals
+	copies     *views // from Storage.LoadCopy
+	holders    *holders
 
 	changing *semaphore.Weighted // allows one change at a time
 	logins   *semaphore.Weighted // bytes of the waiting and running logins
@@ -67,8 +73,10 @@ func (o *Options) New(ctx context.Context, cfg Config) (*Service, error) {
 		return nil, err
 	}
 	return &Service{
-		cfg: cfg, bcryptCost: o.bcryptCost, tokens: tokens, renewals: newRenewals(),
-		views:    newViews(ctx, cfg.Storage, tokens.provider, cfg.Logger),
+		cfg: cfg, bcryptCost: o.bcryptCost, tokens: tokens,
+		views:    newViews(ctx, cfg.Storage.Load, tokens.provider, cfg.Logger),
+		copies:   newViews(ctx, cfg.Storage.LoadCopy, tokens.provider, zap.NewNop()),
+		holders:  newHolders(ctx, cfg.Leases),
 		changing: semaphore.NewWeighted(1),
 		logins:   semaphore.NewWeighted(maxLogins * minLoginBytes),
 		hashing:  semaphore.NewWeighted(int64(max(runtime.GOMAXPROCS(0)/2, 1))),
@@ -76,4 +84,8 @@ func (o *Options) New(ctx context.Context, cfg Config) (*Service, error) {
 }
 
 // Close waits for the background work to end.
-func (s *Service) Close() { s.views.close() }
+func (s *Service) Close() {
+	s.holders.close()
+	s.copies.close()
+	s.views.close()
+}

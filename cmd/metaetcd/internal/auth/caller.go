@@ -13,27 +13,22 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/apply"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // caller is a client that has logged in, with the view that decides its request.
 type caller struct {
-	view      *view
-	info      *etcdauth.AuthInfo
-	leaseKeys func(ctx context.Context, id int64) ([][]byte, error)
+	view    *view
+	info    *etcdauth.AuthInfo
+	holders *holders
+	// attaches has the leases that the checked request may attach keys to.
+	attaches []int64
 }
 
-// caller identifies the client of a call by the current view. It returns nil if
-// authentication is disabled.
-func (s *Service) caller(ctx context.Context) (*caller, error) {
-	v, err := s.views.current(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return s.identify(ctx, v)
-}
-
-// identify is like caller, for a given view. As in etcd, a token takes
-// precedence over a certificate.
+// identify identifies the client of a call by a view. It returns nil if
+// authentication is disabled. As in etcd, a token takes precedence over a
+// certificate.
 func (s *Service) identify(ctx context.Context, v *view) (*caller, error) {
 	if !v.data.enabled {
 		return nil, nil
@@ -50,7 +45,7 @@ func (s *Service) identify(ctx context.Context, v *view) (*caller, error) {
 	if info == nil || info.Username == "" {
 		return nil, etcdauth.ErrUserEmpty
 	}
-	return &caller{v, info, s.cfg.LeaseKeys}, nil
+	return &caller{view: v, info: info, holders: s.holders}, nil
 }
 
 // checkRequest returns an error unless the caller may send req. A request that
@@ -71,7 +66,7 @@ func (c *caller) checkRequest(ctx context.Context, req any) error {
 		}
 		return c.view.IsRangePermitted(c.info, r.Key, r.RangeEnd)
 	case *pb.LeaseRevokeRequest:
-		return c.checkLeaseWrite(ctx, r.ID)
+		return c.checkRevoke(ctx, r.ID)
 	case *pb.LeaseGrantRequest, *pb.StatusRequest, *pb.MemberListRequest:
 		return nil
 	case *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest:
@@ -108,10 +103,17 @@ func (c *caller) checkRequest(ctx context.Context, req any) error {
 	return c.view.IsAdminPermitted(c.info)
 }
 
-// checkResponse returns an error if resp tells of keys that the caller may not
-// read.
-func (c *caller) checkResponse(ctx context.Context, resp any) error {
+// complete is called when a request has succeeded. It notes what that means for
+// leases, and returns an error if resp tells of keys that the caller may not read.
+func (c *caller) complete(ctx context.Context, resp any) error {
+	for _, id := range c.attaches {
+		c.holders.doubtOthers(c, id)
+	}
 	switch r := resp.(type) {
+	case *pb.LeaseGrantResponse:
+		if !c.writesAllKeys() {
+			c.holders.granted(ctx, c, r.ID)
+		}
 	case *pb.LeaseTimeToLiveResponse:
 		return c.checkReads(r.Keys)
 	case *pb.LeaseLeasesResponse:
@@ -123,11 +125,15 @@ func (c *caller) checkResponse(ctx context.Context, resp any) error {
 // checkOps checks operations as etcd checks a transaction: both branches, at
 // any depth, and the leases that puts name.
 func (c *caller) checkOps(ctx context.Context, ops ...*pb.RequestOp) error {
-	leases := &lessor{ctx: ctx, caller: c}
-	if err := apply.CheckTxnAuth(c.view.AuthStore, c.info, leases, &pb.TxnRequest{Success: ops}); err != nil {
+	named := &namedLeases{}
+	if err := apply.CheckTxnAuth(c.view.AuthStore, c.info, named, &pb.TxnRequest{Success: ops}); err != nil {
 		return err
 	}
-	return leases.err
+	c.attaches = named.ids
+	if len(named.ids) == 0 || c.writesAllKeys() {
+		return nil
+	}
+	return syncutil.FanOut(ctx, len(named.ids), func(ctx context.Context, i int) error { return c.checkUse(ctx, named.ids[i]) })
 }
 
 // waiters returns the range of the keys of a lock or an election.

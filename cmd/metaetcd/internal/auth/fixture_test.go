@@ -23,7 +23,8 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
 )
 
-// world is a meta cluster in memory, as far as the package sees it.
+// world is a meta cluster in memory, as far as the package sees it. It has no
+// leases; see site.
 type world struct {
 	t      *testing.T
 	logger *zap.Logger
@@ -36,15 +37,13 @@ type world struct {
 	loadDelay  time.Duration // between reading the state and returning it
 	down       bool
 	excluded   bool // ExcludeOldReleases was called
-	leases     map[int64][][]byte
-	leasesDown bool
 }
 
 // inWorld runs a test with a fake clock.
 func inWorld(t *testing.T, test func(*testing.T, *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.DebugLevel)
-		test(t, &world{t: t, logger: zap.New(core), logs: logs, leases: map[int64][][]byte{}})
+		test(t, &world{t: t, logger: zap.New(core), logs: logs})
 	})
 }
 
@@ -80,21 +79,17 @@ func (w *world) Swap(_ context.Context, old int64, value []byte) (ok bool, err e
 	return ok, nil
 }
 
+func (*world) LoadCopy(context.Context, int64) (int64, []byte, error) {
+	return 0, nil, errors.New("the coordinator is unavailable")
+}
+
+func (*world) Unprotected() bool { return false }
+
 func (*world) Settle(context.Context) error { return nil }
 
 func (w *world) ExcludeOldReleases(context.Context) error {
 	w.locked(func() { w.excluded = true })
 	return nil
-}
-
-func (w *world) leaseKeys(ctx context.Context, id int64) (keys [][]byte, err error) {
-	var down bool
-	w.locked(func() { keys, down = w.leases[id], w.leasesDown })
-	if down {
-		<-ctx.Done()
-		return nil, ctx.Err()
-	}
-	return keys, nil
 }
 
 func options(t *testing.T, args ...string) *auth.Options {
@@ -114,7 +109,7 @@ type server struct {
 func (w *world) server(args ...string) server {
 	w.t.Helper()
 	s, err := options(w.t, args...).New(w.t.Context(), auth.Config{
-		Storage: w, LeaseKeys: w.leaseKeys, Logger: w.logger, Header: func(context.Context) *pb.ResponseHeader { return &pb.ResponseHeader{} },
+		Storage: w, Logger: w.logger, Header: func(context.Context) *pb.ResponseHeader { return &pb.ResponseHeader{} },
 	})
 	require.NoError(w.t, err)
 	w.t.Cleanup(s.Close)

@@ -2,9 +2,10 @@ package auth
 
 import (
 	"context"
-	"time"
+	"errors"
+	"io"
+	"slices"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -13,86 +14,134 @@ import (
 )
 
 const (
-	// recheckTimeout limits how long the check of one lease may delay a renewal
-	// that could go ahead without it.
-	recheckTimeout = 500 * time.Millisecond
-	// recheckCooldown is how long a stream reads no keys after a failed read.
-	recheckCooldown = 2 * time.Second
-	// maxRenewals limits the renewals that a server remembers.
-	maxRenewals = 200_000
+	// readAhead limits the requests of a stream that wait for a view.
+	readAhead = 1024
+	// maxChecks limits the leases of a stream that wait for their checks.
+	maxChecks = 16_384
 )
 
-// renewal is a user's right to renew a lease, by one generation of the state.
-type renewal struct {
-	user              string
-	lease, generation int64
-}
-
-// renewals holds the renewals whose last check passed.
-type renewals = lru.Cache[renewal, struct{}]
-
-func newRenewals() *renewals {
-	r, _ := lru.New[renewal, struct{}](maxRenewals) // the size is valid
-	return r
-}
-
-// keepAliveStream checks each renewal by the keys of its lease. Reading them
-// takes all members, but one unavailable member must not make leases expire.
-// So while the keys cannot be read, the result of the last check stands.
+// keepAliveStream checks renewals so that none waits for another: it reads ahead,
+// lets the requests that have arrived share a view, and checks their leases
+// concurrently.
 type keepAliveStream struct {
 	grpc.ServerStream
 	service *Service
 
-	renewing bool      // a request has passed
-	retryAt  time.Time // the end of the cooldown
+	arrived chan int64 // closed after ended is set
+	ended   error      // why no more requests arrive
+	checked chan verdict
+
+	// Only RecvMsg uses these.
+	ready    []int64       // permitted requests
+	checking map[int64]int // how many requests wait for the check of each lease
+	renewing bool          // a request has been permitted
 }
 
-// RecvMsg implements grpc.ServerStream.
+// verdict is the result of the check of a lease.
+type verdict struct {
+	lease int64
+	err   error
+}
+
+// RecvMsg implements grpc.ServerStream. It returns the next request that is
+// permitted. As in etcd, one that is denied ends the stream.
 func (s *keepAliveStream) RecvMsg(m any) error {
-	for {
-		if err := s.ServerStream.RecvMsg(m); err != nil {
+	ctx := s.Context()
+	if s.checking == nil {
+		s.arrived, s.checked, s.checking = make(chan int64, readAhead), make(chan verdict), map[int64]int{}
+		go s.read(ctx, s.arrived) // it ends with the stream
+	}
+	for len(s.ready) == 0 {
+		if err := s.advance(ctx); err != nil {
 			return err
 		}
-		req, _ := m.(*pb.LeaseKeepAliveRequest)
-		pass, err := s.check(s.Context(), req.GetID())
-		if pass || err != nil {
-			s.renewing = true
-			return grpcError(err)
+	}
+	m.(*pb.LeaseKeepAliveRequest).ID = s.ready[0]
+	s.ready, s.renewing = s.ready[1:], true
+	return nil
+}
+
+func (s *keepAliveStream) read(ctx context.Context, arrived chan<- int64) {
+	defer close(arrived)
+	for s.ended == nil {
+		req := &pb.LeaseKeepAliveRequest{}
+		if s.ended = s.ServerStream.RecvMsg(req); s.ended != nil {
+			return
+		}
+		select {
+		case arrived <- req.ID:
+		case <-ctx.Done():
+			s.ended = status.FromContextError(ctx.Err()).Err()
 		}
 	}
 }
 
-// check reports whether a renewal may go ahead. It returns neither true nor an
-// error if it cannot decide, and the stream has other leases to renew. The
-// request is then dropped, and the client repeats it.
-func (s *keepAliveStream) check(ctx context.Context, id int64) (pass bool, err error) {
-	c, err := s.service.caller(ctx)
+// advance waits for new requests or the end of a check.
+func (s *keepAliveStream) advance(ctx context.Context) error {
+	arrived := s.arrived
+	switch {
+	case arrived == nil && (len(s.checking) == 0 || !errors.Is(s.ended, io.EOF)):
+		return s.ended
+	case len(s.checking) >= maxChecks:
+		arrived = nil
+	}
+	select {
+	case id, open := <-arrived:
+		if !open {
+			s.arrived = nil
+			return nil
+		}
+		ids := []int64{id}
+		for range len(arrived) {
+			ids = append(ids, <-arrived)
+		}
+		return grpcError(s.admit(ctx, ids))
+	case v := <-s.checked:
+		return grpcError(s.conclude(v))
+	case <-ctx.Done():
+		return grpcError(ctx.Err())
+	}
+}
+
+// admit permits the requests that need no check, and starts the others' checks.
+func (s *keepAliveStream) admit(ctx context.Context, ids []int64) error {
+	v, err := s.service.viewWithoutMembers(ctx)
 	if err != nil {
-		return false, err
+		return err
 	}
-	if c == nil || c.writesAllKeys() {
-		return true, nil
+	c, err := s.service.identify(ctx, v)
+	if err != nil {
+		return err
 	}
-	this := renewal{c.info.Username, id, c.view.generation}
-	_, passed := s.service.renewals.Get(this)
-	if time.Now().Before(s.retryAt) {
-		return passed, nil
+	all := c == nil || c.writesAllKeys()
+	for _, id := range ids {
+		if all || c.holders.trusts(c, id) {
+			s.ready = append(s.ready, id)
+			continue
+		}
+		if s.checking[id]++; s.checking[id] > 1 {
+			continue
+		}
+		go func() {
+			select {
+			case s.checked <- verdict{id, c.checkUse(ctx, id)}:
+			case <-ctx.Done():
+			}
+		}()
 	}
-	urgent := passed || s.renewing
-	if urgent {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, recheckTimeout)
-		defer cancel()
+	return nil
+}
+
+// conclude handles the end of a check. If that could not decide, and the stream
+// has other leases to renew, the requests are dropped and the client repeats them.
+func (s *keepAliveStream) conclude(v verdict) error {
+	requests := s.checking[v.lease]
+	delete(s.checking, v.lease)
+	switch {
+	case v.err == nil:
+		s.ready = append(s.ready, slices.Repeat([]int64{v.lease}, requests)...)
+	case status.Code(v.err) != codes.Unavailable, !s.renewing && len(s.checking) == 0:
+		return v.err
 	}
-	switch err = c.checkLeaseWrite(ctx, id); {
-	case err == nil:
-		s.service.renewals.Add(this, struct{}{})
-		return true, nil
-	case status.Code(err) != codes.Unavailable:
-		s.service.renewals.Remove(this)
-	case urgent:
-		s.retryAt = time.Now().Add(recheckCooldown)
-		return passed, nil
-	}
-	return false, err
+	return nil
 }

@@ -1,15 +1,9 @@
 package auth_test
 
 import (
-	"io"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -23,10 +17,6 @@ const ownLease, sharedLease, foreignLease = 1, 2, 3
 
 var own, shared, inbox, foreign = []byte("/ann/1"), []byte("/shared/1"), []byte("/inbox/1"), []byte("/bob/1")
 
-func (w *world) addLeases() {
-	w.leases = map[int64][][]byte{ownLease: {own}, sharedLease: {own, shared}, foreignLease: {foreign}}
-}
-
 func nestedPut(r *pb.PutRequest) *pb.TxnRequest {
 	inner := &pb.TxnRequest{Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: r}}}}
 	return &pb.TxnRequest{Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: inner}}}}
@@ -37,10 +27,12 @@ func leader(key []byte, lease int64) *v3electionpb.LeaderKey {
 }
 
 func TestPermissionsOfRequests(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		w.addLeases()
-		s := w.server().enable()
-		root, ann := s.login("root"), s.login("ann")
+	onSite(t, func(t *testing.T, site *site) {
+		s := site.start()
+		root, ann, _ := s.protect()
+		s.grant(root, ownLease, "/ann/own")
+		s.grant(root, sharedLease, "/ann/shared", string(shared))
+		s.grant(root, foreignLease, string(foreign))
 		for _, c := range []struct{ allowed, denied proto.Message }{
 			{&pb.RangeRequest{Key: shared}, &pb.RangeRequest{Key: inbox}},
 			{&pb.RangeRequest{Key: own, RangeEnd: []byte("/ann0")}, &pb.RangeRequest{Key: own, RangeEnd: []byte{0}}},
@@ -84,56 +76,5 @@ func TestPermissionsOfRequests(t *testing.T) {
 			assert.ErrorIs(t, s.call(ann, c.req, c.denied), rpctypes.ErrGRPCPermissionDenied)
 			assert.NoError(t, s.call(root, c.req, c.denied))
 		}
-
-		w.locked(func() { w.leasesDown = true })
-		for _, req := range []proto.Message{&pb.PutRequest{Key: own, Lease: ownLease}, &pb.LeaseRevokeRequest{ID: ownLease}} {
-			assert.Equal(t, codes.Unavailable, status.Code(s.call(ann, req, nil)))
-			assert.NoError(t, s.call(root, req, nil))
-		}
-	})
-}
-
-func renewals(ids ...int64) (requests []proto.Message) {
-	for _, id := range ids {
-		requests = append(requests, &pb.LeaseKeepAliveRequest{ID: id})
-	}
-	return requests
-}
-
-// renewed returns the leases that a handler gets to renew.
-func renewed(stream grpc.ServerStream) (ids []int64, err error) {
-	for {
-		req := &pb.LeaseKeepAliveRequest{}
-		if err := stream.RecvMsg(req); err != nil {
-			return ids, err
-		}
-		ids = append(ids, req.ID)
-	}
-}
-
-func TestRenewalsSurviveAnUnavailableMember(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		w.addLeases()
-		s := w.server().enable()
-		ann := s.login("ann")
-		renew := func(ids ...int64) ([]int64, error) {
-			return renewed(s.open(pb.Lease_LeaseKeepAlive_FullMethodName, &client{ctx: ann, requests: renewals(ids...)}))
-		}
-		ids, err := renew(ownLease, 8, 9, sharedLease)
-		require.ErrorIs(t, err, rpctypes.ErrGRPCPermissionDenied)
-		require.Equal(t, []int64{ownLease, 8, 9}, ids)
-		w.locked(func() { w.leases[9] = [][]byte{foreign} })
-		require.ErrorIs(t, errOf(renew(9)), rpctypes.ErrGRPCPermissionDenied)
-
-		w.locked(func() { w.leasesDown = true })
-		begin := time.Now()
-		ids, err = renew(ownLease, sharedLease, 9, 8, ownLease)
-		require.ErrorIs(t, err, io.EOF)
-		require.Equal(t, []int64{ownLease, 8, ownLease}, ids, "only those whose last check passed")
-		require.Less(t, time.Since(begin), time.Second)
-		require.Equal(t, codes.Unavailable, status.Code(errOf(renew(9))))
-
-		require.NoError(t, errOf(s.UserRevokeRole(s.login("root"), &pb.AuthUserRevokeRoleRequest{Name: "ann", Role: "ann"})))
-		require.Equal(t, codes.Unavailable, status.Code(errOf(renew(ownLease))), "no check has passed since the change")
 	})
 }

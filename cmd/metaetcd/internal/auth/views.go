@@ -46,6 +46,7 @@ type view struct {
 	data       *backend
 	generation int64
 	encoded    []byte
+	rights     sync.Map // of *rights, by user name
 }
 
 func newView(generation int64, encoded []byte, provider etcdauth.TokenProvider) (*view, error) {
@@ -59,7 +60,8 @@ func newView(generation int64, encoded []byte, provider etcdauth.TokenProvider) 
 	data := newBackend(state)
 	// The store gets no logger, because it would report changes that are not
 	// stored yet, and every request with a bad token. It hashes no passwords.
-	return &view{etcdauth.NewAuthStore(zap.NewNop(), data, provider, bcrypt.DefaultCost), data, generation, encoded}, nil
+	store := etcdauth.NewAuthStore(zap.NewNop(), data, provider, bcrypt.DefaultCost)
+	return &view{AuthStore: store, data: data, generation: generation, encoded: encoded}, nil
 }
 
 // reading is a view with all changes that were stored before a point in time.
@@ -87,7 +89,7 @@ type refresh struct {
 // views supplies requests with a view that is recent enough. It reads the
 // storage only while there are requests.
 type views struct {
-	storage  Storage
+	read     loadFunc
 	provider etcdauth.TokenProvider
 	logger   *zap.Logger
 	ctx      context.Context
@@ -101,15 +103,22 @@ type views struct {
 	failing    bool // the last refresh failed, and has been logged
 }
 
-func newViews(ctx context.Context, storage Storage, provider etcdauth.TokenProvider, lg *zap.Logger) *views {
-	v := &views{storage: storage, provider: provider, logger: lg}
+// loadFunc is Storage.Load or Storage.LoadCopy.
+type loadFunc func(ctx context.Context, known int64) (generation int64, value []byte, err error)
+
+func newViews(ctx context.Context, read loadFunc, provider etcdauth.TokenProvider, lg *zap.Logger) *views {
+	v := &views{read: read, provider: provider, logger: lg}
 	v.ctx, v.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	return v
 }
 
 // current returns a view with every change that any server has acknowledged
 // before the call, or a gRPC error.
-func (v *views) current(ctx context.Context) (*view, error) {
+func (v *views) current(ctx context.Context) (*view, error) { return v.currentUnlessLate(ctx, 0) }
+
+// currentUnlessLate is like current. But unless patience is 0, it fails once the
+// read that it waits for has taken that long, which may be at once.
+func (v *views) currentUnlessLate(ctx context.Context, patience time.Duration) (*view, error) {
 	for now := time.Now(); ; {
 		if r := v.latest.Load(); r != nil && age(r.at, now) < trustPeriod {
 			if age(r.at, now) > trustPeriod/2 {
@@ -121,8 +130,14 @@ func (v *views) current(ctx context.Context) (*view, error) {
 		if r == nil {
 			return nil, unknownState(ctx)
 		}
+		var late <-chan time.Time
+		if patience > 0 {
+			late = time.After(patience - time.Since(r.began))
+		}
 		select {
 		case <-r.done:
+		case <-late:
+			return nil, unknownState(ctx)
 		case <-ctx.Done():
 			return nil, status.FromContextError(ctx.Err()).Err()
 		}
@@ -130,6 +145,16 @@ func (v *views) current(ctx context.Context) (*view, error) {
 			return nil, unknownState(ctx)
 		}
 	}
+}
+
+// last returns the newest view that this server has read, or nil, and whether it
+// is still trusted.
+func (v *views) last() (_ *view, trusted bool) {
+	r := v.latest.Load()
+	if r == nil {
+		return nil, false
+	}
+	return r.view, age(r.at, time.Now()) < trustPeriod
 }
 
 // refresh returns the refresh in flight, and starts one if there is none. It
@@ -170,7 +195,7 @@ func (v *views) load(ctx context.Context) (*view, error) {
 	if r := v.latest.Load(); r != nil {
 		next.view, known = r.view, r.view.generation
 	}
-	generation, encoded, err := v.storage.Load(ctx, known)
+	generation, encoded, err := v.read(ctx, known)
 	if err == nil && (next.view == nil || generation > known) {
 		next.view, err = newView(generation, encoded, v.provider)
 	}

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -43,8 +44,9 @@ var (
 
 // TestAuth runs a server in which the user ann may read the key "a".
 func TestAuth(t *testing.T) {
+	const maxOpenStreams = 100
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
-	o := parse(t, plainAndTLS(t, "--bcrypt-cost=4")...)
+	o := parse(t, plainAndTLS(t, "--bcrypt-cost=4", "--max-open-streams="+strconv.Itoa(maxOpenStreams))...)
 	ports, err := o.Listen()
 	require.NoError(t, err)
 	clusters := cluster.Config()
@@ -113,6 +115,27 @@ func TestAuth(t *testing.T) {
 			require.True(t, resp.Created)
 			require.Equal(t, reason, resp.CancelReason)
 		}
+	})
+	t.Run("anonymous streams leave the limit to users", func(t *testing.T) {
+		watches := pb.NewWatchClient(dial(t, url))
+		watch := func(ctx context.Context) (*pb.WatchResponse, error) {
+			stream, err := watches.Watch(ctx)
+			require.NoError(t, err)
+			_ = stream.Send(create("a")) // Recv returns the error
+			return stream.Recv()
+		}
+		for open := 0; ; open++ {
+			resp, err := watch(bounded(t))
+			if err != nil {
+				require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
+				break
+			}
+			require.True(t, resp.Canceled)
+			require.Less(t, open, maxOpenStreams)
+		}
+		resp, err := watch(metadata.AppendToOutgoingContext(bounded(t), "token", token))
+		require.NoError(t, err)
+		require.False(t, resp.Canceled)
 	})
 }
 

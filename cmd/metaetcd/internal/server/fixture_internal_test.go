@@ -134,7 +134,7 @@ func serveOn(t *testing.T, o *Options, ports *Ports, s *stub) running {
 	t.Helper()
 	cfg := Config{Clusters: func() []survey.Cluster { return nil }, Metrics: prometheus.NewRegistry(), Logger: zap.NewNop()}
 	c := &checks{ctx: t.Context(), alive: healthy, coordinator: healthy, clusters: healthy}
-	f, err := o.serve(t.Context(), ports, cfg, services{s.register, uncheckedUnary, uncheckedStream, monitoring(c, cfg.Metrics, cfg.Logger)})
+	f, err := o.serve(t.Context(), ports, cfg, services{s.register, uncheckedUnary, uncheckedStream, nil, monitoring(c, cfg.Metrics, cfg.Logger)})
 	require.NoError(t, err)
 	var once sync.Once
 	r := running{ports, func(ctx context.Context) { once.Do(func() { f.stop(ctx) }) }}

@@ -47,6 +47,7 @@ type services struct {
 	register   func(grpc.ServiceRegistrar)
 	unary      grpc.UnaryServerInterceptor  // checks permissions
 	stream     grpc.StreamServerInterceptor // checks permissions
+	anonymous  func(context.Context) bool   // reports a client that lacks a login
 	monitoring http.Handler                 // /metrics and the health endpoints
 }
 
@@ -116,7 +117,7 @@ func (f *frontend) newGRPCServers(o *Options, cfg Config, clients *recipients, w
 	if o.metrics == "extensive" {
 		detail = append(detail, grpcprom.WithServerHandlingTimeHistogram())
 	}
-	metrics, limiter, endings := grpcprom.NewServerMetrics(detail...), newLimits(o), drainer{f.running}
+	metrics, limiter, endings := grpcprom.NewServerMetrics(detail...), newLimits(o, what.anonymous), drainer{f.running}
 	requests := &receiver{intake: f.intake, maxBytes: o.maxMessageBytes(), codec: newCodec()}
 	lists := newListBudget(o.responseBudget, func() int { return len(cfg.Clusters()) - 1 }, clients, cfg.Logger)
 	streams := newStreamBudget(max(o.responseBudget/4, 1), clients, cfg.Logger)

@@ -21,9 +21,17 @@ type limits struct {
 	admitted *semaphore.Weighted // those, and the queued ones
 	streams  *semaphore.Weighted // long-running calls
 	others   *semaphore.Weighted // such as Status, which must work under overload
+
+	// The streams of clients that are anonymous have a limit of their own, or
+	// anyone could use up that of the others.
+	anonymous        func(context.Context) bool // may be nil
+	anonymousStreams *semaphore.Weighted
 }
 
-func newLimits(o *Options) *limits {
+// maxAnonymousStreams limits the streams of clients without a login.
+const maxAnonymousStreams = 10_000
+
+func newLimits(o *Options, anonymous func(context.Context) bool) *limits {
 	admitted := int64(o.maxRequests) + int64(o.maxQueued)
 	return &limits{
 		maxBytes: o.maxRequestBytes,
@@ -31,6 +39,9 @@ func newLimits(o *Options) *limits {
 		admitted: semaphore.NewWeighted(admitted),
 		streams:  semaphore.NewWeighted(int64(o.maxOpenStreams)),
 		others:   semaphore.NewWeighted(admitted),
+
+		anonymous:        anonymous,
+		anonymousStreams: semaphore.NewWeighted(int64(min(o.maxOpenStreams, maxAnonymousStreams))),
 	}
 }
 
@@ -40,6 +51,9 @@ func (l *limits) admit(ctx context.Context, method string) (done func(), err err
 	switch {
 	case longRunning[method], method == pb.KV_RangeStream_FullMethodName: // its client sets the pace
 		class = l.streams
+		if l.anonymous != nil && l.anonymous(ctx) {
+			class = l.anonymousStreams
+		}
 	case strings.HasPrefix(method, "/etcdserverpb.KV/"), strings.HasPrefix(method, "/etcdserverpb.Lease/"):
 		class = l.admitted
 	}

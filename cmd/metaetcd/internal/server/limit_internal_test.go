@@ -33,7 +33,7 @@ func TestRequestQueue(t *testing.T) {
 	} {
 		o := parse(t, strings.Fields(c.flags)...)
 		synctest.Test(t, func(t *testing.T) {
-			l := newLimits(o)
+			l := newLimits(o, nil)
 			for range 2 { // the first round leaves nothing behind
 				var running atomic.Int64
 				proceed, results := make(chan struct{}), make(chan error, c.sent)
@@ -69,7 +69,7 @@ func TestRequestQueue(t *testing.T) {
 func TestQueuedRequestExpires(t *testing.T) {
 	o := parse(t, "--max-concurrent-requests=1", "--max-queued-requests=1")
 	synctest.Test(t, func(t *testing.T) {
-		l := newLimits(o)
+		l := newLimits(o, nil)
 		_, err := l.admit(t.Context(), pb.KV_Put_FullMethodName)
 		require.NoError(t, err)
 		for range 2 {

@@ -72,7 +72,11 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 	}
 	cfg.Meta.Install(s.own) //nolint:contextcheck // what is installed lives as long as the server
 	s.auth, err = o.auth.New(ctx, auth.Config{
-		Storage: authstore.Of(cfg.Meta), LeaseKeys: s.leaseKeys, Header: headers.now, CertificateLogin: o.tls.ClientCertAuth, Logger: cfg.Logger,
+		Storage:          authstore.Of(cfg.Meta),
+		Leases:           authstore.Of(cfg.Meta),
+		Header:           headers.now,
+		CertificateLogin: o.tls.ClientCertAuth,
+		Logger:           cfg.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -81,6 +85,7 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		register:   s.registrar(cfg, headers, o.name, ports.URLs()),
 		unary:      s.auth.Unary,
 		stream:     s.auth.Stream,
+		anonymous:  s.auth.Anonymous,
 		monitoring: monitoring(s.checks(cfg), cfg.Metrics, cfg.Logger),
 	})
 	if err != nil {
@@ -93,14 +98,6 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		}
 	})
 	return s, nil
-}
-
-func (s *Server) leaseKeys(ctx context.Context, id int64) ([][]byte, error) {
-	resp, err := s.own.TimeToLive(ctx, clientv3.LeaseID(id), clientv3.WithAttachedKeys())
-	if err != nil {
-		return nil, err
-	}
-	return resp.Keys, nil
 }
 
 const monitorInterval = 2 * time.Second
