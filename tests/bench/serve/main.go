@@ -1,7 +1,8 @@
 // Command serve compares a plain etcd, a meta cluster through the library, and a
 // meta cluster through `metaetcd serve` without and with authentication. Each
 // setup has its own servers, each server runs in its own process, and the
-// setups are measured in turn.
+// setups are measured in turn. Further rows compare the leases of a user who is
+// not root with root's.
 //
 //	make bench-serve
 //	make bench-serve SERVE='-run "put|get" -rounds 9 -round 2s'
@@ -107,7 +108,9 @@ func compare(ctx context.Context, args []string) (err error) {
 	if err != nil {
 		return err
 	}
+	var names []string
 	for _, w := range setups {
+		names = append(names, w.name)
 		if err := load.Each(ctx, 64, keyCount, func(ctx context.Context, i int) error {
 			_, err := w.kv.Put(ctx, key(i), strings.Repeat("v", valueSize))
 			return err
@@ -121,7 +124,7 @@ func compare(ctx context.Context, args []string) (err error) {
 		if !o.run.MatchString(row.name) {
 			continue
 		}
-		results, err := o.measure(ctx, setups, row.workers, row.op)
+		results, err := o.measure(ctx, names, row.workers, func(ctx context.Context, i int) error { return row.op(ctx, setups[i].kv) })
 		if err != nil {
 			return fmt.Errorf("%s: %w", row.name, err)
 		}
@@ -132,18 +135,19 @@ func compare(ctx context.Context, args []string) (err error) {
 			name = ""
 		}
 	}
-	return nil
+	return o.compareLeases(ctx, setups[slices.IndexFunc(setups, func(s setup) bool { return s.auth != nil })].auth)
 }
 
-// measure runs the setups in turn, after one warm-up round each.
-func (o *options) measure(ctx context.Context, setups []setup, workers int, op func(context.Context, clientv3.KV) error) ([][]*load.Result, error) {
+// measure runs the named setups in turn, after one warm-up round each. op gets
+// the index of the setup.
+func (o *options) measure(ctx context.Context, setups []string, workers int, op load.Op) ([][]*load.Result, error) {
 	results := make([][]*load.Result, len(setups))
 	for round := range o.rounds + 1 {
 		for i := range setups {
 			at := (round + i) % len(setups)
-			r, err := load.Run(ctx, workers, o.round, func(ctx context.Context, _ int) error { return op(ctx, setups[at].kv) })
+			r, err := load.Run(ctx, workers, o.round, func(ctx context.Context, _ int) error { return op(ctx, at) })
 			if err != nil {
-				return nil, fmt.Errorf("%s: %w", setups[at].name, err)
+				return nil, fmt.Errorf("%s: %w", setups[at], err)
 			}
 			if round > 0 {
 				results[at] = append(results[at], r)

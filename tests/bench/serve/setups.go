@@ -16,6 +16,14 @@ import (
 type setup struct {
 	name string
 	kv   clientv3.KV
+	auth *protected // nil without authentication
+}
+
+// protected is a server with authentication, and what it takes to start another.
+type protected struct {
+	url, binary string
+	flags       []string
+	behind      *rig.Cluster
 }
 
 // open starts all servers and returns the setups in the order plain etcd,
@@ -50,7 +58,7 @@ func (o *options) open(ctx context.Context) (setups []setup, stop func() error, 
 			return nil, stop, err
 		}
 		ends = append(ends, side.Close)
-		setups = append(setups, setup{name, side.KV})
+		setups = append(setups, setup{name: name, kv: side.KV})
 	}
 	dir, err := os.MkdirTemp("", "metaetcd-serve-")
 	if err != nil {
@@ -70,7 +78,8 @@ func (o *options) open(ctx context.Context) (setups []setup, stop func() error, 
 		if err != nil {
 			return nil, stop, err
 		}
-		process, err := served.Start(ctx, s.binary, o.flags(s, behind.Target)...)
+		flags := o.flags(s, behind.Target)
+		process, err := served.Start(ctx, s.binary, flags...)
 		if err != nil {
 			return nil, stop, err
 		}
@@ -80,7 +89,11 @@ func (o *options) open(ctx context.Context) (setups []setup, stop func() error, 
 			return nil, stop, err
 		}
 		ends = append(ends, cli.Close)
-		setups = append(setups, setup{s.name, cli})
+		next := setup{name: s.name, kv: cli}
+		if s.auth {
+			next.auth = &protected{process.URL, s.binary, flags, behind}
+		}
+		setups = append(setups, next)
 	}
 	return setups, stop, nil
 }
@@ -110,7 +123,7 @@ func (s server) dial(ctx context.Context, url string) (*clientv3.Client, error) 
 		return cli, err
 	}
 	defer cli.Close()
-	const user, password = "bench", "secret"
+	const user = benchUser
 	if err := errors.Join(
 		errOf(cli.UserAdd(ctx, "root", password)), errOf(cli.UserGrantRole(ctx, "root", "root")),
 		errOf(cli.UserAdd(ctx, user, password)), errOf(cli.RoleAdd(ctx, user)), errOf(cli.UserGrantRole(ctx, user, user)),
@@ -119,6 +132,12 @@ func (s server) dial(ctx context.Context, url string) (*clientv3.Client, error) 
 	); err != nil {
 		return nil, err
 	}
+	return login(url, user)
+}
+
+const benchUser, password = "bench", "secret"
+
+func login(url, user string) (*clientv3.Client, error) {
 	cfg := rig.ClientConfig(url)
 	cfg.Username, cfg.Password = user, password
 	return clientv3.New(cfg)
