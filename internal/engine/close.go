@@ -56,7 +56,6 @@ func (p *Process) Close() {
 		if e := p.Now(); e != nil {
 			e.shutDown()
 		}
-		p.shared.EndWatches(p.stopper.Cause())
 		p.stopper.Wait() // also for superseded engines, which shut down there
 		p.conns.close()
 		p.Metrics.Unregister()
@@ -76,7 +75,7 @@ func (p *Process) Close() {
 //     the write queues.
 //  5. The write queues stop once every batch in flight has an outcome, from the
 //     member's response or from the feed.
-//  6. The feed stops, with its watchers, resolvers and streams.
+//  6. The feed stops, with its resolvers and streams.
 //  7. The clock stops. Until now, any step might have needed the epoch.
 //
 // A superseded engine has no further use for stamps, so its clock stops first.

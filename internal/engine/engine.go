@@ -111,7 +111,7 @@ func (e *Engine) supervise(f *feed.Feed) {
 			return
 		}
 		f = next
-		e.Feeds.Set(f)
+		e.useFeed(f)
 	}
 }
 

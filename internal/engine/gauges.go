@@ -91,7 +91,7 @@ func (s *Gauges) Collect(ch chan<- prometheus.Metric) {
 	for _, m := range e.Members {
 		gauge(s.lag, float64(highest-f.Log.Position(m.Index).Clock), m.Name)
 	}
-	watchers, lagging, events := f.Watchers()
+	watchers, lagging, events := p.hub.Stats()
 	gauge(s.watchers, float64(watchers))
 	gauge(s.lagging, float64(lagging))
 	ch <- prometheus.MustNewConstMetric(s.events, prometheus.CounterValue, float64(events))

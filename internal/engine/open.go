@@ -89,7 +89,7 @@ func (e *Engine) open(ctx context.Context, t *format.TopologyRecord) (err error)
 	if err != nil {
 		return err
 	}
-	e.Feeds.Set(f)
+	e.useFeed(f) //nolint:contextcheck // the feed outlives the call
 	e.Leases.Run()
 	e.Stopper.Spawn(func() { e.supervise(f) }) //nolint:contextcheck // the engine outlives the call
 	return nil
@@ -134,7 +134,7 @@ func (e *Engine) wire() {
 	})
 	e.feedCfg = feed.Config{
 		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, Home: e.home(), Ring: e.ring, Clock: e.Clock, Leases: e.Leases, Cache: e.cache, InDoubt: e.inDoubt,
-		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, LogBytes: e.Process.cfg.LogBytes, ProgressInterval: e.Process.cfg.ProgressInterval, Logger: e.Process.logger,
+		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, LogBytes: e.Process.cfg.LogBytes, Watchers: e.Process.hub, Logger: e.Process.logger,
 		LowestHeld: e.commit.LowestHeld, OnFence: e.Process.Metrics.Fences.Inc,
 		OnMarks:       func(member int, late time.Duration) { e.Process.Metrics.Lateness(e.id.Names[member], late) },
 		FinishDecided: e.cross.FinishDecided, Resolver: e.cross.NewResolver,

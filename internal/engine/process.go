@@ -20,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/tracing"
+	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // Process is one process of a meta cluster. It has one Engine at a time, and
@@ -35,6 +36,7 @@ type Process struct {
 
 	stopper      *syncutil.Stopper
 	conns        *connections
+	hub          *watch.Hub
 	shared       feed.Shared
 	closed       syncutil.Watermark     // see Closed
 	registration *registry.Registration // nil if the process does not register
@@ -74,6 +76,11 @@ func newProcess(cfg Config) *Process {
 		stopper: syncutil.NewStopper(context.Background()), replaced: notify.NewNotifier(),
 	}
 	p.conns = newConnections(p.stopper, cfg)
+	p.hub = watch.New(p.stopper, watch.Options{
+		ProgressInterval: cfg.ProgressInterval,
+		Leaders:          watchLeaders{p},
+		Logger:           cfg.Logger,
+	})
 	return p
 }
 
@@ -137,7 +144,6 @@ func (p *Process) reopenNewest(t *format.TopologyRecord) *Engine {
 			p.replaced.Notify()
 		case errors.As(err, new(*topology.Error)), errors.Is(err, feed.ErrFatal), errors.Is(err, format.ErrTopologyFormat):
 			p.stop(err)
-			p.shared.EndWatches(p.stopper.Cause())
 			return nil
 		}
 		if first {

@@ -13,7 +13,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
-	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
 // Route calls serve with the current engine, and again with the next one if the
@@ -62,28 +61,6 @@ func (e *Engine) RequestError(ctx context.Context, err error) error {
 		return e.Stopper.Cause()
 	}
 	return err
-}
-
-// Watch serves one stream of the Watch service, waiting for a feed if necessary.
-// It returns when the stream or the watch hub ends.
-func (p *Process) Watch(stream pb.Watch_WatchServer) error {
-	var f *feed.Feed
-	ctx := stream.Context()
-	err := p.again(ctx, func(e *Engine) error {
-		wait := func(ctx context.Context) (err error) {
-			f, err = e.Feeds.Wait(ctx)
-			return err
-		}
-		if e.Feeds.Now() != nil {
-			return wait(ctx)
-		}
-		// Opening the next feed may have to wait for any cluster.
-		return e.StreamWithLeader(ctx, &pb.WatchRequest{}, wait)
-	})
-	if err != nil {
-		return err
-	}
-	return f.Watch(stream)
 }
 
 // ServeCompact is Engine.Compact through Serve.

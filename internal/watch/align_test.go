@@ -1,10 +1,13 @@
 package watch
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // recorder is a server stream that records responses without blocking.
@@ -25,7 +28,9 @@ func frozenStream(position, closed int64) (*stream, *recorder) {
 	for src.highest < closed {
 		src.commit(put("k", "v"))
 	}
-	h := &Hub{src: src, opts: Options{}.withDefaults(), synced: newIndex(), waiting: map[*stream]int64{}}
+	h := New(syncutil.NewStopper(context.Background()), Options{})
+	h.stop()
+	h.Attach(context.Background(), src.source())
 	h.position.Store(position)
 	client := &recorder{}
 	return &stream{

@@ -1,7 +1,6 @@
 package watch
 
 import (
-	"errors"
 	"math"
 	"slices"
 
@@ -61,21 +60,17 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 		return false, nil
 	}
 	from := w.sender.cursor
-	if compacted := s.hub.src.Compacted(); from < compacted {
+	if compacted := s.hub.source().CompactedRevision(); from < compacted {
 		s.setAside(w)
 		return true, s.cancelCompacted(w, compacted)
 	}
-	if w.groupKey != "" && s.hub.hasGroups.Load() && from > s.hub.src.Closed() {
+	if w.groupKey != "" && s.hub.hasGroups.Load() && from > s.hub.source().Closed() {
 		return s.catchUpGroup(w, limit)
 	}
-	evs, next, err := s.hub.src.Since(from, chunkEvents)
-	switch {
-	case errors.Is(err, mergedlog.ErrEvicted):
-		s.awaitReplay(s.hub.src.Floor())
+	evs, next, evicted := s.hub.source().Since(from, chunkEvents)
+	if evicted {
+		s.awaitReplay(s.hub.source().Floor())
 		return true, nil
-	case err != nil:
-		s.hub.end(s.hub.terminalError(err))
-		return false, s.finish()
 	}
 	if next > limit+1 {
 		next = limit + 1

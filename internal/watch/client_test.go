@@ -122,7 +122,7 @@ func TestClientCompactedAndFailed(t *testing.T) {
 	require.Equal(t, rpctypes.ErrCompacted, r.Err())
 
 	a, b := w.Watch(t.Context(), "a"), w.Watch(t.Context(), "b")
-	f.src.fail(errBoom)
+	f.hub.stopper.Stop(errBoom)
 	for _, ch := range []clientv3.WatchChan{a, b} {
 		r := next(t, ch)
 		require.True(t, r.Canceled)

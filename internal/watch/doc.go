@@ -13,8 +13,8 @@
 // watchers watch (index.go), and appends the matches to their streams' queues.
 // Queued events are shared with the log. Each stream has one sender, which
 // turns them into responses (send.go). Every watcher gets its own structs
-// around the shared bytes, because clients modify events in place. Nothing
-// polls.
+// around the shared bytes, because clients modify events in place. Only a stream
+// that requires a leader polls, once a second, as in etcd (leader.go).
 //
 // A watcher is in one of three states:
 //
@@ -37,6 +37,10 @@
 // While a member is unavailable, watchers that do not need it advance in groups
 // (group.go).
 //
+// A log ends when the topology changes or compaction overtakes it. The hub then
+// continues on the next one, and its watchers replay the revisions in between
+// (source.go).
+//
 // # Invariants
 //
 //   - Hub.position only grows, and never passes the closed revision. Every
@@ -47,7 +51,7 @@
 //     duplicated.
 //   - One goroutine sends all responses of a stream, in queue order. The events
 //     of one revision are in one response, or in consecutive fragments.
-//   - The revision passed to Source.Needs is at or below every event that the
+//   - The revision passed to Log.Needs is at or below every event that the
 //     watchers existing at that time still need from the log.
 //   - A progress notification at r is sent only when every watcher that it
 //     speaks for has been sent everything up to r. Clients resume above r, so r

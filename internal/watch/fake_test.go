@@ -3,28 +3,18 @@ package watch
 import (
 	"bytes"
 	"context"
-	"errors"
 	"sort"
 	"sync"
-	"testing"
-	"time"
 
-	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.uber.org/goleak"
 
-	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-// waitTimeout bounds waits that must succeed.
-const waitTimeout = time.Minute
 
 // fakeSource is an in-memory log that can evict, compact, stall and fail.
 type fakeSource struct {
@@ -35,7 +25,7 @@ type fakeSource struct {
 	closed     int64
 	compacted  int64
 	returned   int64
-	recorded   syncutil.Watermark // RecordReturned raises this. It must not wait for a commit.
+	recorded   syncutil.Watermark // HeaderAt raises this. It must not wait for a commit.
 	awaited    int64
 	passed     int64
 	needed     int64
@@ -44,7 +34,6 @@ type fakeSource struct {
 	stalled    bool  // commits do not advance the closed revision
 	silent     bool  // advancing wakes no waiter
 	advanced   chan struct{}
-	done       chan struct{}
 	err        error
 	replay     func(from int64) error // called before each replayed stamp
 	replays    int
@@ -54,16 +43,18 @@ type fakeSource struct {
 	covered    int64                          // the log is complete above it
 	sinceCalls int
 	ahead      map[int]int64 // closed revisions by member in degraded mode, or nil
-	groupFloor int64         // SinceOn fails below it
+	groupFloor int64         // SinceFor fails below it
 	pause      chan struct{} // If set, the dispatcher blocks on pause after each read.
 }
 
 func newSource() *fakeSource {
 	return &fakeSource{
 		state: map[string]*mvccpb.KeyValue{}, highest: 1, closed: 1,
-		advanced: make(chan struct{}), done: make(chan struct{}),
+		advanced: make(chan struct{}),
 	}
 }
+
+func (f *fakeSource) source() Source { return Source{Log: f, History: f, Members: f, Revisions: f} }
 
 type op struct {
 	key, value string
@@ -131,8 +122,9 @@ func (f *fakeSource) release() {
 	f.set(func(f *fakeSource) { f.stalled, f.silent, f.ahead = false, false, nil; f.advanceLocked() })
 }
 
+// fail ends the log.
 func (f *fakeSource) fail(err error) {
-	f.set(func(f *fakeSource) { f.err = err; close(f.done) })
+	f.set(func(f *fakeSource) { f.err = err; f.advanceLocked() })
 }
 
 func (f *fakeSource) count(of func(*fakeSource) int) int {
@@ -147,13 +139,11 @@ func (f *fakeSource) Closed() int64 {
 	return f.closed
 }
 
-func (f *fakeSource) Returned() int64 {
+func (f *fakeSource) Known() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return max(f.returned, f.recorded.Load(), f.closed, f.compacted)
 }
-
-func (f *fakeSource) RecordReturned(rev int64) { f.recorded.Raise(rev) }
 
 func (f *fakeSource) Passed(rev int64) {
 	f.mu.Lock()
@@ -188,7 +178,7 @@ func (f *fakeSource) Await(rev int64) {
 	f.awaited = max(f.awaited, rev)
 }
 
-func (f *fakeSource) Compacted() int64 {
+func (f *fakeSource) CompactedRevision() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.compacted
@@ -227,7 +217,7 @@ func (f *fakeSource) closedOnLocked(members []int) int64 {
 	return f.closed
 }
 
-func (f *fakeSource) ClosedOn(members []int) int64 {
+func (f *fakeSource) ClosedFor(members []int, _, _ []byte) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.closedOnLocked(members)
@@ -245,11 +235,10 @@ func (f *fakeSource) closeOn(member int) {
 	f.advanced = make(chan struct{})
 }
 
-func (f *fakeSource) Header() *pb.ResponseHeader {
-	return &pb.ResponseHeader{ClusterId: 11, MemberId: 12, RaftTerm: 13}
+func (f *fakeSource) HeaderAt(rev int64) *pb.ResponseHeader {
+	f.recorded.Raise(rev)
+	return &pb.ResponseHeader{Revision: rev, ClusterId: 11, MemberId: 12, RaftTerm: 13}
 }
-
-func (f *fakeSource) Done() <-chan struct{} { return f.done }
 
 func (f *fakeSource) Err() error {
 	f.mu.Lock()
@@ -358,7 +347,7 @@ func (f *fakeSource) replayOf(ctx context.Context, keys keyspace.Set, from, to i
 		}
 		f.mu.Unlock()
 		if from < compacted {
-			return &CompactedError{Rev: compacted}
+			return &history.CompactedError{Rev: compacted}
 		}
 		if hook != nil {
 			if err := hook(from); err != nil {
@@ -385,113 +374,4 @@ func (f *fakeSource) ReplayKey(ctx context.Context, key []byte, from, to int64, 
 	}
 	f.set(func(f *fakeSource) { f.replays++ })
 	return true, f.replayOf(ctx, keyspace.SetOf(keyspace.RangeOf(key, nil)), from, to, fn)
-}
-
-// fixture is a hub over a fake source.
-type fixture struct {
-	t   testing.TB
-	src *fakeSource
-	hub *Hub
-}
-
-func setup(t testing.TB, opts Options) *fixture {
-	src := newSource()
-	hub := New(src, opts)
-	t.Cleanup(hub.Close)
-	return &fixture{t, src, hub}
-}
-
-// client is one watch stream.
-type client struct {
-	t      testing.TB
-	cs     pb.Watch_WatchClient
-	cancel context.CancelFunc
-}
-
-func (f *fixture) open() *client { return f.openFor(waitTimeout) }
-
-func (f *fixture) openFor(d time.Duration) *client {
-	ctx, cancel := context.WithTimeout(f.t.Context(), d)
-	f.t.Cleanup(cancel)
-	cs, err := bridge.WatchClient(f.hub).Watch(ctx)
-	require.NoError(f.t, err)
-	return &client{f.t, cs, cancel}
-}
-
-func createReq(r *pb.WatchCreateRequest) *pb.WatchRequest {
-	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}
-}
-
-func cancelReq(id int64) *pb.WatchRequest {
-	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}}
-}
-
-func progressReq() *pb.WatchRequest {
-	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
-}
-
-func (c *client) send(r *pb.WatchRequest) { require.NoError(c.t, c.cs.Send(r)) }
-
-func (c *client) recv() *pb.WatchResponse {
-	r, err := c.cs.Recv()
-	require.NoError(c.t, err)
-	return r
-}
-
-// watch creates a watcher and returns the creation response.
-func (c *client) watch(r *pb.WatchCreateRequest) *pb.WatchResponse {
-	c.send(createReq(r))
-	resp := c.recv()
-	require.True(c.t, resp.Created)
-	return resp
-}
-
-// events receives n events and formats them as etcdctl does.
-func (c *client) events(n int) []string {
-	var got []string
-	for len(got) < n {
-		r := c.recv()
-		require.NotEmpty(c.t, r.Events, "%v", r)
-		require.GreaterOrEqual(c.t, r.Header.Revision, r.Events[len(r.Events)-1].Kv.ModRevision)
-		got = append(got, show(r)...)
-	}
-	require.Len(c.t, got, n)
-	return got
-}
-
-// progress requests progress and returns the revision of the response, which
-// must come next.
-func (c *client) progress() int64 {
-	c.send(progressReq())
-	return c.recvProgress()
-}
-
-func (c *client) recvProgress() int64 {
-	r := c.recv()
-	require.True(c.t, isProgress(r) && r.WatchId == -1, "%v", r)
-	return r.Header.Revision
-}
-
-func isProgress(r *pb.WatchResponse) bool {
-	return len(r.Events) == 0 && !r.Created && !r.Canceled && r.CompactRevision == 0
-}
-
-func show(r *pb.WatchResponse) (s []string) {
-	for _, ev := range r.Events {
-		text := ev.Type.String() + " " + string(ev.Kv.Key)
-		if ev.Type == mvccpb.Event_PUT {
-			text += "=" + string(ev.Kv.Value)
-		}
-		if ev.PrevKv != nil {
-			text += " was " + string(ev.PrevKv.Value)
-		}
-		s = append(s, text)
-	}
-	return s
-}
-
-var errBoom = errors.New("boom")
-
-func eventually(t testing.TB, cond func() bool, msg string) {
-	require.Eventually(t, cond, waitTimeout, time.Millisecond, msg)
 }

@@ -2,7 +2,6 @@ package watch
 
 import (
 	"encoding/binary"
-	"errors"
 	"slices"
 
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
@@ -13,34 +12,28 @@ import (
 // dispatcher advances the group to the closed revision of its own members. The
 // group ends when the hub's position catches up with it.
 type group struct {
-	members  []int
+	members  memberSet
 	position int64 // like Hub.position, and at or above it
 	synced   *index
 }
 
 // groupKeyOf returns the key for a set of members. It is empty for a watcher
 // that needs all members, which never joins a group.
-func groupKeyOf(members []int) string {
-	name := make([]byte, 0, 2*len(members))
-	for _, m := range members {
+func groupKeyOf(members memberSet) string {
+	if members.indexes == nil {
+		return ""
+	}
+	name := binary.AppendUvarint(nil, uint64(members.version))
+	for _, m := range members.indexes {
 		name = binary.AppendUvarint(name, uint64(m))
 	}
 	return string(name)
 }
 
-// Reroute tells the hub that Source.MembersOf has changed. Each watcher learns
-// its new members when it next becomes synced. Until then the source must treat
-// its old ones as all members.
-func (h *Hub) Reroute() {
-	h.routing.Add(1)
-	h.Wake()
-}
-
 // route finds a watcher's members. Only the goroutine that creates the watcher
 // may call it, or later its sender, with Hub.mu held and while it is not synced.
 func (h *Hub) route(w *watcher) {
-	w.routing = h.routing.Load()
-	w.members = h.src.MembersOf(w.keys())
+	w.members = memberSet{h.source().Version, h.source().MembersOf(w.keys())}
 	w.groupKey = groupKeyOf(w.members)
 }
 
@@ -64,15 +57,15 @@ func (h *Hub) positionOf(l *group) int64 {
 // exist, and the overall closed revision otherwise.
 func (h *Hub) closedFor(w *watcher) int64 {
 	if w.groupKey == "" || !h.hasGroups.Load() {
-		return h.src.Closed()
+		return h.source().Closed()
 	}
-	return max(h.src.Closed(), h.src.ClosedOn(w.members))
+	return max(h.source().Closed(), h.source().ClosedOn(w.members))
 }
 
 // formGroups moves the synced watchers that do not need all members into
 // groups, if the source is stuck.
 func (h *Hub) formGroups() {
-	if !h.src.Stuck() {
+	if !h.source().Stuck() {
 		return
 	}
 	h.mu.Lock()
@@ -115,9 +108,9 @@ func (h *Hub) mergeGroupsLocked(rev int64) {
 
 // stepGroups advances every group by one step and reports whether more events
 // are ready.
-func (h *Hub) stepGroups() (more bool, err error) {
+func (h *Hub) stepGroups() (more bool) {
 	if !h.hasGroups.Load() {
-		return false, nil
+		return false
 	}
 	h.mu.Lock()
 	groups := make([]*group, 0, len(h.groups))
@@ -126,32 +119,26 @@ func (h *Hub) stepGroups() (more bool, err error) {
 	}
 	h.mu.Unlock()
 	for _, l := range groups { // only the dispatcher advances groups
-		further, err := h.stepGroup(l)
-		if err != nil {
-			return false, err
-		}
-		more = more || further
+		more = h.stepGroup(l) || more
 	}
-	return more, nil
+	return more
 }
 
-func (h *Hub) stepGroup(l *group) (more bool, err error) {
+func (h *Hub) stepGroup(l *group) (more bool) {
 	from := l.position + 1
-	evs, next, err := h.src.SinceOn(l.members, from, dispatchEvents)
+	evs, next, evicted := h.source().SinceOn(l.members, from, dispatchEvents)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
-	case errors.Is(err, mergedlog.ErrEvicted):
-		next = h.src.ClosedOn(l.members) + 1
+	case evicted:
+		next = h.source().ClosedOn(l.members) + 1
 		for _, w := range l.synced.all() {
 			if w.next < next {
 				h.fallBehindLocked(w, max(w.next, from))
 			}
 		}
-	case err != nil:
-		return false, err
 	case next <= from:
-		return false, nil
+		return false
 	default:
 		h.deliverLocked(l.synced, evs, next-1)
 	}
@@ -160,7 +147,7 @@ func (h *Hub) stepGroup(l *group) (more bool, err error) {
 		delete(h.waiting, s)
 		s.wakeSender()
 	}
-	return next <= h.src.ClosedOn(l.members), nil
+	return next <= h.source().ClosedOn(l.members)
 }
 
 // positions records the revisions up to which events are queued for a stream's
@@ -239,17 +226,13 @@ func (h *Hub) movedLocked(r positions) bool {
 // watchers of the same members.
 func (s *stream) catchUpGroup(w *watcher, limit int64) (worked bool, err error) {
 	from := w.sender.cursor
-	evs, next, err := s.hub.src.SinceOn(w.members, from, chunkEvents)
-	switch {
-	case errors.Is(err, mergedlog.ErrEvicted):
+	evs, next, evicted := s.hub.source().SinceOn(w.members, from, chunkEvents)
+	if evicted {
 		s.setAsideForReplay(func(o *watcher) bool {
 			return o.groupKey == w.groupKey && o.sender.cursor >= from && o.sender.cursor <= s.hub.closedFor(w)
 		})
 		s.replaySoon()
 		return true, nil
-	case err != nil:
-		s.hub.end(s.hub.terminalError(err))
-		return false, s.finish()
 	}
 	next = min(next, limit+1)
 	if next <= from {

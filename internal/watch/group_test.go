@@ -165,7 +165,7 @@ func (c *client) ownProgress(rev int64) {
 	require.Equal(c.t, []int64{0, rev}, []int64{r.WatchId, r.Header.Revision})
 }
 
-func (f *fakeSource) SinceOn(members []int, from int64, maxEvents int) ([]*mergedlog.Event, int64, error) {
+func (f *fakeSource) SinceFor(members []int, _, _ []byte, from int64, maxEvents int) ([]*mergedlog.Event, int64, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	to := f.closedOnLocked(members)

@@ -1,87 +1,65 @@
 package watch
 
 import (
-	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// ErrClosed ends the streams of a closed hub.
-var ErrClosed = status.Error(codes.Canceled, "metaetcd: the watch service is closed")
-
 // dispatchEvents limits the events in one step of the dispatcher, and so how
 // long it holds Hub.mu.
 const dispatchEvents = 1024
 
-// Hub serves watches. It implements pb.WatchServer and is safe for concurrent
-// use.
+// Hub serves the watches of a process, from one Source after another. It
+// implements pb.WatchServer and is safe for concurrent use.
 //
 // Hub.mu guards the index of synced watchers and every move of a watcher into
-// or out of it. Acquire it before a stream's locks. position is written under
-// Hub.mu and may be read without it.
+// or out of it. Acquire it before a stream's locks. attached and position are
+// written under Hub.mu and may be read without it.
 type Hub struct {
 	pb.UnsafeWatchServer
 
-	src  Source
-	opts Options
+	stopper *syncutil.Stopper
+	opts    Options
+	wake    chan struct{} // wakes the dispatcher although the log has not moved
 
+	attached      atomic.Pointer[source]
 	position      atomic.Int64 // events up to it are queued for the synced watchers
 	hasGroups     atomic.Bool  // groups is not empty
-	routing       atomic.Int64 // counts the calls of Reroute
 	groupsCreated atomic.Int64
 	events        atomic.Uint64
 	outage        syncutil.Outages[*replay] // failures to read history
 
 	mu        sync.Mutex
 	synced    *index
-	groupable int               // watchers in synced that do not need all members
-	groups    map[string]*group // watchers ahead of position, by groupKey
-	watchers  int
-	waiting   map[*stream]int64 // streams to wake when position reaches a revision
-	behind    map[*stream]int64 // lowest revision that each stream's lagging watchers need
-
-	stop    sync.Once
-	err     error         // why done was closed
-	done    chan struct{} // closed when the hub ends
-	stopped chan struct{} // closed when the dispatcher has returned
-	wake    chan struct{} // wakes the dispatcher although the log has not moved
+	groupable int                   // watchers in synced that do not need all members
+	groups    map[string]*group     // watchers ahead of position, by groupKey
+	watchers  map[*watcher]struct{} // all of them; the source follows their keys
+	waiting   map[*stream]int64     // streams to wake when position reaches a revision
+	behind    map[*stream]int64     // lowest revision that each stream's lagging watchers need
 }
 
 var _ pb.WatchServer = (*Hub)(nil)
 
-// New starts a hub. It runs until the source ends or Close is called.
-func New(src Source, opts Options) *Hub {
-	h := &Hub{
-		src:     src,
-		opts:    opts.withDefaults(),
-		synced:  newIndex(),
-		groups:  map[string]*group{},
-		waiting: map[*stream]int64{},
-		behind:  map[*stream]int64{},
-		done:    make(chan struct{}),
-		stopped: make(chan struct{}),
-		wake:    make(chan struct{}, 1),
+// New returns a hub that serves from the first call of Attach until stopper
+// stops. Its streams then end with the cause, except that a stream whose client
+// does not read ends only with the client's context.
+func New(stopper *syncutil.Stopper, opts Options) *Hub {
+	return &Hub{
+		stopper:  stopper,
+		opts:     opts.withDefaults(),
+		wake:     make(chan struct{}, 1),
+		synced:   newIndex(),
+		groups:   map[string]*group{},
+		watchers: map[*watcher]struct{}{},
+		waiting:  map[*stream]int64{},
+		behind:   map[*stream]int64{},
 	}
-	h.position.Store(src.Closed())
-	h.reportNeeds()
-	go h.dispatch()
-	return h
-}
-
-// Close ends every stream with ErrClosed and waits for the dispatcher. A stream
-// whose client does not read ends only with the client's context. Close is
-// idempotent.
-func (h *Hub) Close() {
-	h.end(h.terminalError(ErrClosed)) // the source may just have ended with its own error
-	<-h.stopped
 }
 
 // Stats returns the number of watchers, how many of them are not synced, and
@@ -93,7 +71,7 @@ func (h *Hub) Stats() (watchers, lagging int, events uint64) {
 	for _, l := range h.groups {
 		synced += l.synced.len()
 	}
-	return h.watchers, h.watchers - synced, h.events.Load()
+	return len(h.watchers), len(h.watchers) - synced, h.events.Load()
 }
 
 // Wants reports whether a synced watcher watches any of the events.
@@ -108,82 +86,45 @@ func (h *Hub) Wants(evs []*mergedlog.Event) bool {
 	return slices.ContainsFunc(evs, h.synced.wants)
 }
 
-func (h *Hub) end(err error) {
-	h.stop.Do(func() {
-		h.err = err
-		close(h.done)
-	})
-}
-
 // header returns a response header for rev, and records rev as returned.
-func (h *Hub) header(rev int64) *pb.ResponseHeader {
-	h.src.RecordReturned(rev)
-	hd := h.src.Header()
-	hd.Revision = rev
-	return hd
-}
+func (h *Hub) header(rev int64) *pb.ResponseHeader { return h.source().HeaderAt(rev) }
 
 // Wake makes the dispatcher check its source again. Call it when the source
 // becomes stuck.
 func (h *Hub) Wake() { syncutil.Wake(h.wake) }
 
-// dispatch follows the source until the hub ends.
+// dispatch follows the sources until the hub stops.
 func (h *Hub) dispatch() {
-	defer close(h.stopped)
-	for {
-		moved := h.src.Moved()
-		for more := true; more; {
-			select {
-			case <-h.done:
-				return
-			default:
-			}
-			var err error
-			more, err = h.step()
-			if err == nil && !more {
-				h.formGroups()
-				more, err = h.stepGroups()
-			}
-			if err != nil {
-				h.end(h.terminalError(err))
-				return
-			}
-			h.src.Passed(h.position.Load())
-			h.reportNeeds()
+	for !h.stopper.Stopped() {
+		moved := h.source().Moved()
+		more := h.step()
+		if !more {
+			h.formGroups()
+			more = h.stepGroups()
+		}
+		h.source().Passed(h.position.Load())
+		h.reportNeeds()
+		if more {
+			continue
 		}
 		select {
 		case <-moved:
 		case <-h.wake:
-		case <-h.src.Done():
-			h.end(h.terminalError(h.src.Err()))
-			return
-		case <-h.done:
-			return
+		case <-h.stopper.Context().Done():
 		}
 	}
 }
 
-// terminalError returns the source's error if it has ended, and err otherwise.
-func (h *Hub) terminalError(err error) error {
-	if own := h.src.Err(); own != nil {
-		return own
-	}
-	return err
-}
-
 // step dispatches one batch of events and reports whether more are ready.
-func (h *Hub) step() (more bool, err error) {
+func (h *Hub) step() (more bool) {
 	from := h.position.Load() + 1
 	if h.skip() {
-		return false, nil
+		return false
 	}
-	evs, next, err := h.src.Since(from, dispatchEvents)
-	if errors.Is(err, mergedlog.ErrEvicted) {
+	evs, next, evicted := h.source().Since(from, dispatchEvents)
+	if evicted {
 		h.overrun(from)
-		return true, nil
-	}
-	if err != nil {
-		return false, err
+		return true
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -192,7 +133,7 @@ func (h *Hub) step() (more bool, err error) {
 	}
 	h.deliverLocked(h.synced, evs, next-1)
 	h.advanceLocked(next - 1)
-	return next <= h.src.Closed(), nil
+	return next <= h.source().Closed()
 }
 
 // skip moves the position to the closed revision if there are no synced
@@ -203,7 +144,7 @@ func (h *Hub) skip() bool {
 	if h.synced.len() > 0 || len(h.groups) > 0 {
 		return false
 	}
-	h.advanceLocked(h.src.Closed())
+	h.advanceLocked(h.source().Closed())
 	return true
 }
 
@@ -229,7 +170,7 @@ func (h *Hub) deliverLocked(synced *index, evs []*mergedlog.Event, rev int64) {
 func (h *Hub) overrun(from int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	to := h.src.Closed()
+	to := h.source().Closed()
 	h.mergeGroupsLocked(to)
 	for _, w := range h.synced.all() {
 		if w.next <= to {
@@ -282,7 +223,7 @@ func (h *Hub) reportNeeds() {
 		lowest = min(lowest, low)
 	}
 	h.mu.Unlock()
-	h.src.Needs(lowest)
+	h.source().Needs(lowest)
 }
 
 // advanceLocked publishes a new position. The events up to it must already be
@@ -303,7 +244,7 @@ func (h *Hub) advanceLocked(rev int64) {
 // await wakes a stream when the position reaches rev. If the stream waits for
 // several revisions, the lowest applies.
 func (h *Hub) await(s *stream, rev int64) {
-	h.src.Await(rev)
+	h.source().Await(rev)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.position.Load() >= rev || h.movedLocked(s.positions) {
@@ -318,33 +259,41 @@ func (h *Hub) await(s *stream, rev int64) {
 // create registers a watcher and queues its Created response. It returns false
 // if the stream has ended. A start of 0 means the current revision.
 func (h *Hub) create(w *watcher, start int64) bool {
-	keys := w.keys()
-	h.route(w)
-	h.src.Follow(keys)
+	if !h.follow(w) {
+		return false
+	}
 	var covered int64
 	if start == 0 {
-		covered = h.src.Covered(w.stream.ctx, keys)
+		covered = h.source().Covered(w.stream.ctx, w.keys())
 	}
-	if h.register(w, start, covered) {
-		return true
+	return h.register(w, start, covered)
+}
+
+// follow makes the source follow a new watcher's keys, unless its stream has
+// ended.
+func (h *Hub) follow(w *watcher) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if w.stream.ended {
+		return false
 	}
-	h.src.Leave(keys)
-	return false
+	h.watchers[w] = struct{}{}
+	h.route(w)
+	h.source().Follow(w.keys())
+	return true
 }
 
 // register does the work of create once the watcher's keys are followed.
-// covered is the result of Source.Covered, or 0.
+// covered is the result of Members.Covered, or 0.
 func (h *Hub) register(w *watcher, start, covered int64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if w.stream.ended {
 		return false
 	}
-	w.floor, w.compacted = start, h.src.Compacted()
-	returned := max(h.src.Returned(), covered) // at least w.compacted
+	w.floor, w.compacted = start, h.source().CompactedRevision()
+	returned := max(h.source().Returned(), covered) // at least w.compacted
 	created := item{kind: itemCreated, w: w, resp: &pb.WatchResponse{Header: h.header(returned), WatchId: w.id, Created: true}}
-	w.registered = true
-	h.watchers++
 	if start == 0 { // deliver everything above the header's revision
 		w.floor, start = returned, returned+1
 	}
@@ -368,7 +317,7 @@ func (h *Hub) syncLocked(w *watcher, next int64) {
 	w.group = h.groups[w.groupKey]
 	h.indexOf(w.group).add(w)
 	if w.group == nil && w.groupKey != "" {
-		if h.groupable++; h.src.Stuck() {
+		if h.groupable++; h.source().Stuck() {
 			syncutil.Wake(h.wake)
 		}
 	}
@@ -390,7 +339,7 @@ func (h *Hub) join(s *stream, behind []*watcher) []*watcher {
 	defer h.mu.Unlock()
 	left := behind[:0]
 	for _, w := range behind {
-		if w.routing != h.routing.Load() {
+		if w.members.version != h.source().Version {
 			h.route(w)
 		}
 		switch {
@@ -420,10 +369,9 @@ func (h *Hub) removeLocked(w *watcher) {
 	if w.synced {
 		h.dropLocked(w)
 	}
-	if w.registered {
-		w.registered = false
-		h.watchers--
-		h.src.Leave(w.keys())
+	if _, ok := h.watchers[w]; ok {
+		delete(h.watchers, w)
+		h.source().Leave(w.keys())
 	}
 }
 

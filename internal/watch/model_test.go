@@ -219,12 +219,12 @@ func TestModel(t *testing.T) {
 		if n := rapid.SampledFrom([]int64{0, 1, 2, 7}).Draw(t, "unread"); n > 0 { // 1 of n events
 			src.isUnread = func(ev *mergedlog.Event) bool { return (ev.Rev+int64(ev.Kv.Key[0]))%n == 0 }
 		}
-		hub := New(src, Options{
+		hub := startHub(src, Options{
 			QueueBytes:       rapid.SampledFrom([]int{1, 600, 4000, 1 << 20}).Draw(t, "queue"),
 			MaxRequestBytes:  rapid.SampledFrom([]int{1, 300, 1 << 20}).Draw(t, "response"),
 			ProgressInterval: time.Millisecond,
 		})
-		defer hub.Close()
+		defer hub.stop()
 		streams := make([]*modelStream, rapid.IntRange(1, 3).Draw(t, "streams"))
 		var readers sync.WaitGroup
 		errs := make(chan error, len(streams))

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
@@ -35,7 +36,7 @@ const (
 // except those that stream.read uses.
 type replay struct {
 	keys      []keyspace.Range // the watchers' ranges
-	singleKey bool             // it uses Source.ReplayKey
+	singleKey bool             // it uses History.ReplayKey
 	from, to  int64
 	stop      context.CancelFunc
 
@@ -52,7 +53,7 @@ type chunk struct {
 	next     int64
 	done     bool
 	fallback bool // with done: the key must be replayed as a range
-	err      *CompactedError
+	err      *history.CompactedError
 }
 
 // awaitReplay sets aside the watchers below the log's floor and schedules a
@@ -160,7 +161,7 @@ func (s *stream) planKeyReplays() {
 // replayTo returns the revision up to which a watcher is replayed. Events in
 // memory are left to the log, unless the watcher is waiting for unread ones.
 func (s *stream) replayTo(w *watcher) int64 {
-	if to := s.hub.src.ReplayTo(); to >= w.sender.cursor {
+	if to := s.hub.source().ReplayTo(); to >= w.sender.cursor {
 		return to
 	}
 	return s.hub.closedFor(w)
@@ -181,7 +182,7 @@ func (s *stream) nextReplay() *replay {
 	}
 	from := first.sender.cursor
 	r := &replay{from: from, to: s.replayTo(first), index: newIndex()}
-	aboveClosed := r.to > s.hub.src.Closed() // revisions above Closed are closed only for first's group
+	aboveClosed := r.to > s.hub.source().Closed() // revisions above Closed are closed only for first's group
 	near := from + max((r.to-from)/nearDivisor, chunkEvents)
 	left := s.rangeWaiters[:0]
 	for _, w := range s.rangeWaiters {
@@ -235,8 +236,8 @@ func (s *stream) read(ctx context.Context, r *replay) {
 	}
 	defer outage.End(r)
 	for pause := minReplayPause; ; {
-		fallback := false
-		err := s.replay(ctx, r, from, &fallback, func(more []*mergedlog.Event) error {
+		src, fallback := s.hub.source(), false
+		err := r.run(ctx, src, from, &fallback, func(more []*mergedlog.Event) error {
 			if len(more) == 0 {
 				return nil
 			}
@@ -250,7 +251,7 @@ func (s *stream) read(ctx context.Context, r *replay) {
 		if flush() != nil {
 			return // the stream has ended
 		}
-		compacted, overtaken := errors.AsType[*CompactedError](err)
+		compacted, overtaken := errors.AsType[*history.CompactedError](err)
 		if err == nil || ctx.Err() != nil || overtaken {
 			if err == nil {
 				recovered()
@@ -260,24 +261,25 @@ func (s *stream) read(ctx context.Context, r *replay) {
 			_ = s.sendChunk(chunk{replay: r, next: r.to + 1, done: true, fallback: fallback, err: compacted})
 			return
 		}
-		if outage.Begin(r) {
+		if src.ctx.Err() == nil && outage.Begin(r) {
 			s.hub.opts.Logger.Warn("reading history for a watch failed; retrying", zap.Int64("revision", from), zap.Error(err))
 		}
 		select {
 		case <-time.After(pause):
 			pause = min(2*pause, maxReplayPause)
+		case <-src.replaced:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// replay reads from the source. It sets fallback if a single key must be
+// run reads from the source. It sets fallback if a single key must be
 // replayed as a range.
-func (s *stream) replay(ctx context.Context, r *replay, from int64, fallback *bool, fn func(evs []*mergedlog.Event) error) error {
+func (r *replay) run(ctx context.Context, src History, from int64, fallback *bool, fn func([]*mergedlog.Event) error) error {
 	if !r.singleKey {
-		return s.hub.src.Replay(ctx, keyspace.SetOf(r.keys...), from, r.to, fn)
+		return src.Replay(ctx, keyspace.SetOf(r.keys...), from, r.to, fn)
 	}
-	ok, err := s.hub.src.ReplayKey(ctx, r.keys[0].Key, from, r.to, fn)
+	ok, err := src.ReplayKey(ctx, r.keys[0].Key, from, r.to, fn)
 	*fallback = !ok && err == nil
 	return err
 }
@@ -313,8 +315,8 @@ func (s *stream) handleChunk(p chunk) error {
 			continue
 		case p.err == nil:
 			w.sender.cursor = max(w.sender.cursor, p.next)
-		case w.sender.cursor < max(p.err.Rev, s.hub.src.Compacted()):
-			if err := s.cancelCompacted(w, max(p.err.Rev, s.hub.src.Compacted())); err != nil {
+		case w.sender.cursor < max(p.err.Rev, s.hub.source().CompactedRevision()):
+			if err := s.cancelCompacted(w, max(p.err.Rev, s.hub.source().CompactedRevision())); err != nil {
 				return err
 			}
 			continue

@@ -49,15 +49,15 @@ func (s *stream) send(broken <-chan error) error {
 		case p := <-s.chunks:
 			err = s.handleChunk(p)
 		case <-ticker.C:
-			s.tick, s.tickRev = true, s.hub.src.Returned()
+			s.tick, s.tickRev = true, s.hub.source().Returned()
 			s.ticks++
 		case <-leaderPoll:
 			err = s.checkLeaders()
 		case <-s.ctx.Done():
 			err = s.ctx.Err()
 		case err = <-broken:
-		case <-s.hub.done:
-			err = s.finish()
+		case <-s.hub.stopper.Context().Done():
+			err = s.hub.stopError()
 		}
 		if err != nil {
 			return s.streamError(err)
@@ -74,28 +74,11 @@ func (s *stream) streamError(err error) error {
 	return err
 }
 
-// errOvertaken ends the streams of a log that compaction has overtaken. The log
-// is reopened, and clients reconnect and resume each watcher.
-var errOvertaken = status.Error(codes.Unavailable, "metaetcd: compaction overtook the log, which is being reopened")
-
-// finish ends the stream because the hub has ended. It fails the stream instead
-// of canceling each watcher, because clientv3 shows a stream's error to all
-// watchers but hides the reason of a single cancellation. After a compaction,
-// it first cancels the watchers that were overtaken; the others can resume.
-func (s *stream) finish() error {
-	err := s.hub.err
-	if compacted, ok := errors.AsType[*CompactedError](err); ok {
-		var failed error
-		s.eachLive(func(w *watcher) {
-			if failed == nil && max(w.floor, w.sender.resumeAfter+1) < compacted.Rev {
-				failed = s.cancelCompacted(w, compacted.Rev)
-			}
-		})
-		if failed != nil {
-			return failed
-		}
-		return errOvertaken
-	}
+// stopError returns the status of the streams of a hub that has stopped. It
+// fails them instead of canceling each watcher, because clientv3 shows a
+// stream's error to all watchers but hides the reason of a single cancellation.
+func (h *Hub) stopError() error {
+	err := h.stopper.Cause()
 	if _, ok := status.FromError(err); ok {
 		return err
 	}

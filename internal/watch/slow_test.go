@@ -283,48 +283,29 @@ func TestFragmentsOfOneRevision(t *testing.T) {
 	require.False(t, r.Fragment)
 }
 
-func TestSourceFails(t *testing.T) {
-	for name, tc := range map[string]struct {
-		err  error
-		want error
-		code codes.Code
-	}{
-		"text":      {err: errBoom, code: codes.FailedPrecondition},
-		"status":    {err: rpctypes.ErrGRPCStopped, want: rpctypes.ErrGRPCStopped, code: codes.Unavailable},
-		"compacted": {err: fmt.Errorf("restart: %w", &CompactedError{Rev: 7}), want: errOvertaken, code: codes.Unavailable},
+func TestStreamsEndWithTheCause(t *testing.T) {
+	for cause, want := range map[error]error{
+		errBoom:                 status.Error(codes.FailedPrecondition, errBoom.Error()),
+		rpctypes.ErrGRPCStopped: rpctypes.ErrGRPCStopped,
 	} {
-		t.Run(name, func(t *testing.T) {
-			f := setup(t, Options{})
-			c := f.open()
-			c.watch(&pb.WatchCreateRequest{Key: []byte("k")})
-			c.watch(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 7}) // needs no compacted revision
-			f.src.fail(tc.err)
-			if name == "compacted" {
-				r := c.recv()
-				require.True(t, r.Canceled)
-				require.Zero(t, r.WatchId)
-				require.EqualValues(t, 7, r.CompactRevision)
-			}
-			for _, c := range []*client{c, f.open()} {
-				_, err := c.cs.Recv()
-				require.Equal(t, tc.code, status.Code(err))
-				if tc.want != nil {
-					require.Equal(t, tc.want, err)
-				} else {
-					require.ErrorContains(t, err, tc.err.Error())
-				}
-			}
-		})
+		f := setup(t, Options{})
+		c := f.open()
+		c.watch(&pb.WatchCreateRequest{Key: []byte("k")})
+		f.hub.stopper.Stop(cause)
+		for _, c := range []*client{c, f.open()} {
+			_, err := c.cs.Recv()
+			require.ErrorIs(t, err, want)
+		}
 	}
 }
 
-// The hub must not access a watcher that is still being created when the source
-// fails. This test relies on the race detector.
-func TestSourceFailsWhileWatchersAreCreated(t *testing.T) {
+// The hub must not access a watcher that is still being created when it stops,
+// and must leave its keys. This test relies on the race detector.
+func TestHubStopsWhileWatchersAreCreated(t *testing.T) {
 	for range 50 {
 		f := setup(t, Options{})
 		c := f.open()
-		go f.src.fail(&CompactedError{Rev: 7})
+		go f.hub.stopper.Stop(rpctypes.ErrGRPCStopped)
 		for i := range int64(20) {
 			if c.cs.Send(createReq(&pb.WatchCreateRequest{Key: []byte("k"), WatchId: i, StartRevision: 7})) != nil {
 				break
@@ -335,18 +316,9 @@ func TestSourceFailsWhileWatchersAreCreated(t *testing.T) {
 			if r, err = c.cs.Recv(); err == nil {
 				require.True(t, r.Created)
 			} else {
-				require.Equal(t, errOvertaken, err)
+				require.Equal(t, rpctypes.ErrGRPCStopped, err)
 			}
 		}
+		require.Zero(t, f.src.count(func(f *fakeSource) int { return len(f.follows) }))
 	}
-}
-
-func TestClose(t *testing.T) {
-	f := setup(t, Options{})
-	c := f.open()
-	c.watch(&pb.WatchCreateRequest{Key: []byte("k")})
-	f.hub.Close()
-	f.hub.Close()
-	_, err := c.cs.Recv()
-	require.Equal(t, ErrClosed, err)
 }

@@ -2,131 +2,182 @@ package watch
 
 import (
 	"context"
-	"fmt"
-	"time"
+	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// Source is the log that a hub serves. All methods are safe for concurrent use.
-// Only Covered, Replay and ReplayKey may block.
-type Source interface {
-	// Closed returns the closed revision. It never decreases.
+// Source is one log, with what a hub needs around it. All methods are safe for
+// concurrent use. Only those that take a context may block.
+type Source struct {
+	Log
+	History
+	Members
+	Revisions
+
+	// Version is that of the topology. First is its first revision, which has
+	// no event.
+	Version, First int64
+}
+
+// Log has the recent events. See mergedlog.Log for the methods.
+type Log interface {
 	Closed() int64
-	// Returned returns the highest revision that this process may have returned
-	// to a client, whether closed or not. It is at least Closed and Compacted.
-	// A watch without a start revision begins above it.
-	Returned() int64
-	// RecordReturned records that a revision is about to be returned to a
-	// client. It may be above Closed while a member is unavailable.
-	RecordReturned(rev int64)
-	// Await signals that a stream is waiting for a revision to close.
-	Await(rev int64)
-	// Compacted returns the compacted revision, or 0. Watches that start below
-	// it are canceled.
-	Compacted() int64
+	Since(from int64, maxEvents int) (evs []*mergedlog.Event, next int64, err error)
+	ClosedFor(members []int, key, end []byte) int64
+	SinceFor(members []int, key, end []byte, from int64, maxEvents int) (evs []*mergedlog.Event, next int64, err error)
+	Floor() int64
+	ReplayTo() int64
+	Needs(rev int64)
+	Moved() <-chan struct{}
+	Err() error
+}
+
+// History has the events that the log has evicted or not read, and those from
+// before it began.
+type History interface {
+	// Replay reads the events of the keys with stamps in [from, to], in order.
+	// All events of a stamp arrive in one call of fn, which may keep the events
+	// but not the slice. Replay returns a *history.CompactedError if compaction
+	// overtakes it, and fn's error if fn fails. The hub retries after any other
+	// error.
+	Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) error
+	// ReplayKey is like Replay for a single key, and reads little besides that
+	// key's changes. It returns false, without calling fn, if the key cannot be
+	// replayed this way.
+	ReplayKey(ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error) (bool, error)
+}
+
+// Members fills the log, and learns from the hub what the watchers need.
+type Members interface {
+	// MembersOf returns the members that may hold keys of a range, or nil for
+	// all members.
+	MembersOf(keys keyspace.Range) []int
 	// Follow adds a reference to a range of watched keys, and Leave removes
 	// one. The log should hold the events of followed keys in full, not as
-	// unread events. Both are fast.
+	// unread events.
 	Follow(keys keyspace.Range)
 	Leave(keys keyspace.Range)
 	// Covered waits briefly until the log receives all writes to the followed
 	// keys, and returns a revision above which it has them. It returns 0 if
 	// that does not happen in time.
 	Covered(ctx context.Context, keys keyspace.Range) int64
-	// Since returns the events with stamps in [from, Closed()], in order, in a
-	// slice that the caller owns. It stops at maxEvents but never splits a
-	// stamp. next is the revision to continue from, which is Closed()+1 if no
-	// events remain. It returns mergedlog.ErrEvicted if from is no longer in
-	// memory. Any other error is final.
-	Since(from int64, maxEvents int) (evs []*mergedlog.Event, next int64, err error)
-	// Floor returns the revision below which Since fails.
-	Floor() int64
-	// ReplayTo returns the revision up to which a watcher below the floor needs
-	// Replay. It is at least Floor()-1.
-	ReplayTo() int64
-	// Moved returns a channel that is closed when Closed, or ClosedOn for some
-	// members, next grows. Call it before reading either.
-	Moved() <-chan struct{}
-	// MembersOf returns the members that may hold keys of a range, or nil for
-	// all members.
-	MembersOf(keys keyspace.Range) []int
-	// Stuck reports whether an unavailable member holds up Closed. ClosedOn
-	// returns the closed revision of the given members alone, and SinceOn is
-	// like Since for their events above Closed.
+	// Stuck reports whether some members hold up the closed revision, so that
+	// the others may be ahead of it.
 	Stuck() bool
-	ClosedOn(members []int) int64
-	SinceOn(members []int, from int64, maxEvents int) (evs []*mergedlog.Event, next int64, err error)
+	// Await signals that a stream is waiting for a revision to close.
+	Await(rev int64)
 	// Passed reports that the dispatcher no longer needs events up to rev.
 	// Compaction must not evict later events, because it never cancels a synced
 	// watcher.
 	Passed(rev int64)
-	// Needs reports that no current watcher needs events below rev from memory.
-	// Until then the source keeps a burst of newly released events, within its
-	// limits.
-	Needs(rev int64)
-	// Replay reads events that were evicted or are unread: those of the keys
-	// with stamps in [from, to], in order. All events of a stamp arrive in one
-	// call of fn, which may keep the events but not the slice. Replay returns a
-	// *CompactedError if compaction overtakes it, and fn's error if fn fails.
-	// The hub retries after any other error.
-	Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error) error
-	// ReplayKey is like Replay for a single key, and reads little besides that
-	// key's changes. It returns false, without calling fn, if the key cannot be
-	// replayed this way.
-	ReplayKey(ctx context.Context, key []byte, from, to int64, fn func(evs []*mergedlog.Event) error) (bool, error)
-	// Header returns a new header with every field set but the revision.
-	Header() *pb.ResponseHeader
-	// Done is closed when the log has ended. Err then returns the reason.
-	Done() <-chan struct{}
-	Err() error
 }
 
-// CompactedError means that the requested history has been compacted.
-type CompactedError struct {
-	Rev int64 // the compacted revision
+// Revisions knows what the process has told its clients.
+type Revisions interface {
+	// Known returns the highest revision that a client may have seen, whether
+	// closed or not. It is at least CompactedRevision.
+	Known() int64
+	// HeaderAt returns a new response header, and raises Known to its revision.
+	HeaderAt(rev int64) *pb.ResponseHeader
+	// CompactedRevision returns the revision below which no watch may start.
+	CompactedRevision() int64
 }
 
-func (e *CompactedError) Error() string {
-	return fmt.Sprintf("metaetcd: history below revision %d is compacted", e.Rev)
+// Attach makes the hub continue on a new log, so that no watch ends when the
+// previous one does. The revisions between the two count as evicted, and the
+// watchers replay them.
+//
+// ctx ends before the source of a later version is attached. Attach then
+// ignores src, unless it is the first.
+func (h *Hub) Attach(ctx context.Context, src Source) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	previous := h.source()
+	next := &source{Source: src, ctx: ctx, before: src.First, replaced: make(chan struct{})}
+	if previous == nil {
+		h.attached.Store(next)
+		h.position.Store(next.Closed())
+		h.stopper.Spawn(h.dispatch)
+		return
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	// The previous log may still advance, but not into the new version.
+	next.before = max(next.before, previous.Closed())
+	for w := range h.watchers {
+		next.Follow(w.keys())
+	}
+	h.attached.Store(next)
+	close(previous.replaced)
+	h.Wake()
 }
 
-// Options configures a hub. The zero value gives etcd's defaults.
-type Options struct {
-	// MaxRequestBytes is the size at which responses are split: between
-	// revisions for all watchers, and into fragments for those that request it.
-	// The default is 1.5 MiB.
-	MaxRequestBytes int
-	// QueueBytes limits the size of the events in one stream's queue. The
-	// default is 4 MiB.
-	QueueBytes int
-	// ProgressInterval is the time between notifications to an idle watcher
-	// with progress_notify. Jitter adds up to a tenth. The default is 10
-	// minutes.
-	ProgressInterval time.Duration
-	// Leaders implements clientv3.WithRequireLeader. If it is nil, that option
-	// has no effect.
-	Leaders Leaders
-	// Logger logs failures to read history. The default discards them.
-	Logger *zap.Logger
+func (h *Hub) source() *source { return h.attached.Load() }
+
+// source is an attached Source. Its methods extend the log back to the start of
+// time: the revisions up to before are closed and evicted. They ignore the end
+// of the log, because another one follows unless the hub stops.
+type source struct {
+	Source
+	ctx      context.Context
+	before   int64
+	replaced chan struct{} // closed when the next source is attached
 }
 
-func (o Options) withDefaults() Options {
-	if o.MaxRequestBytes <= 0 {
-		o.MaxRequestBytes = 3 << 19
+// Closed returns the closed revision. It never decreases from one source to the
+// next.
+func (s *source) Closed() int64 { return max(s.Log.Closed(), s.before) }
+
+// Returned returns the revision above which a watch begins by default.
+func (s *source) Returned() int64 { return max(s.Known(), s.Closed()) }
+
+func (s *source) Floor() int64 { return max(s.Log.Floor(), s.before+1) }
+
+func (s *source) ReplayTo() int64 { return max(s.Log.ReplayTo(), s.before) }
+
+func (s *source) Moved() <-chan struct{} {
+	if s.Err() != nil {
+		return nil
 	}
-	if o.QueueBytes <= 0 {
-		o.QueueBytes = 4 << 20
+	return s.Log.Moved()
+}
+
+func (s *source) Since(from int64, maxEvents int) (evs []*mergedlog.Event, next int64, evicted bool) {
+	if from <= s.before {
+		return nil, from, true
 	}
-	if o.ProgressInterval <= 0 {
-		o.ProgressInterval = 10 * time.Minute
+	evs, next, err := s.Log.Since(from, maxEvents)
+	return evs, next, errors.Is(err, mergedlog.ErrEvicted)
+}
+
+// memberSet names the members that may hold a watcher's keys. In another version
+// of the topology, it stands for all members.
+type memberSet struct {
+	version int64
+	indexes []int // nil for all members
+}
+
+// anyKey, as both key and end, is the range of all keys.
+var anyKey = []byte{0}
+
+// ClosedOn returns the closed revision of some members alone.
+func (s *source) ClosedOn(members memberSet) int64 {
+	if members.version != s.Version {
+		return s.Closed()
 	}
-	if o.Logger == nil {
-		o.Logger = zap.NewNop()
+	return max(s.ClosedFor(members.indexes, anyKey, anyKey), s.before)
+}
+
+// SinceOn is like Since for the events of some members above Closed.
+func (s *source) SinceOn(members memberSet, from int64, maxEvents int) ([]*mergedlog.Event, int64, bool) {
+	if from <= s.before || members.version != s.Version {
+		return nil, from, from <= s.before
 	}
-	return o
+	evs, next, err := s.SinceFor(members.indexes, anyKey, anyKey, from, maxEvents)
+	return evs, next, errors.Is(err, mergedlog.ErrEvicted)
 }

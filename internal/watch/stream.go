@@ -149,7 +149,7 @@ func (s *stream) handle(req *pb.WatchRequest) bool {
 		if u.ProgressRequest == nil {
 			return false
 		}
-		s.enqueue(item{kind: itemProgress, rev: s.hub.src.Returned()})
+		s.enqueue(item{kind: itemProgress, rev: s.hub.source().Returned()})
 		return true
 	default:
 		return false
@@ -179,7 +179,7 @@ func (s *stream) create(req *pb.WatchCreateRequest) bool {
 // reject responds to a create request that creates no watcher.
 func (s *stream) reject(reason string) {
 	s.enqueue(item{kind: itemResponse, resp: &pb.WatchResponse{
-		Header:       s.hub.header(s.hub.src.Returned()),
+		Header:       s.hub.header(s.hub.source().Returned()),
 		WatchId:      clientv3.InvalidWatchID,
 		Created:      true,
 		Canceled:     true,
@@ -218,7 +218,7 @@ func (s *stream) cancel(id int64) bool {
 	}
 	s.hub.cancel(w)
 	s.enqueue(item{kind: itemCanceled, w: w, resp: &pb.WatchResponse{
-		Header:   s.hub.header(s.hub.src.Returned()),
+		Header:   s.hub.header(s.hub.source().Returned()),
 		WatchId:  id,
 		Canceled: true,
 	}})

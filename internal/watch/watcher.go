@@ -23,9 +23,9 @@ type watcher struct {
 	notify   bool // progress_notify
 	noPut    bool
 	noDelete bool
-	members  []int  // members that may hold its keys; nil for all
-	groupKey string // identifies that set of members
-	routing  int64  // Hub.routing when those two were set; see Hub.route
+	// members and groupKey, which identifies them, are set by Hub.route.
+	members  memberSet
+	groupKey string
 	// floor is the revision at which the watcher was created. No lower progress
 	// is announced. It is set before Created is queued.
 	floor int64
@@ -40,10 +40,9 @@ type watcher struct {
 	place  int
 
 	// Guarded by Hub.mu.
-	registered bool   // counted in Hub.watchers
-	synced     bool   // in the index of the hub or of a group
-	group      *group // while synced: its group, or nil for the hub's index
-	next       int64  // while synced: the first revision to deliver
+	synced bool   // in the index of the hub or of a group
+	group  *group // while synced: its group, or nil for the hub's index
+	next   int64  // while synced: the first revision to deliver
 
 	sender senderState
 }

@@ -18,21 +18,21 @@ import (
 // Config holds the dependencies that the feeds of one topology version share. They outlive
 // every feed.
 type Config struct {
-	Stopper *syncutil.Stopper // of the process
-	Feeds   *Current
-	Members []*member.Member // sorted by name
-	Home    *member.Member   // has the authoritative `compacted` record
-	Ring    *keyspace.Ring
-	Clock   *clock.Clock // must be open
-	Leases  *lease.Lessor
-	Cache   *member.StateCache
-	InDoubt *mergedlog.InDoubtWrites
+	Stopper  *syncutil.Stopper // of the process
+	Feeds    *Current
+	Members  []*member.Member // sorted by name
+	Home     *member.Member   // has the authoritative `compacted` record
+	Ring     *keyspace.Ring
+	Clock    *clock.Clock // must be open
+	Leases   *lease.Lessor
+	Cache    *member.StateCache
+	InDoubt  *mergedlog.InDoubtWrites
+	Watchers Watchers
 
-	MaxTxnOps        int           // the members' --max-txn-ops
-	Timeout          time.Duration // for each attempt to raise a fence in Open
-	LogBytes         int64         // see mergedlog.Config.MaxBytes
-	ProgressInterval time.Duration // see watch.Options
-	Logger           *zap.Logger
+	MaxTxnOps int           // the members' --max-txn-ops
+	Timeout   time.Duration // for each attempt to raise a fence in Open
+	LogBytes  int64         // see mergedlog.Config.MaxBytes
+	Logger    *zap.Logger
 
 	// Period is that of the topology's version. Past returns the sealed feed for
 	// a revision before it, or etcd's ErrCompacted.

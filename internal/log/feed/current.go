@@ -12,7 +12,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // Current holds the feed in use, and the revisions that the process has
@@ -43,39 +42,6 @@ type Shared struct {
 	Compacted    syncutil.Watermark // highest known compacted revision
 	returned     syncutil.Watermark // see RecordReturned
 	closedBefore syncutil.Watermark // closed revision of earlier feeds
-
-	relay atomic.Pointer[relay] // nil until a feed has opened
-}
-
-// hubFor returns the watch hub for a feed that has opened: that of the previous
-// version if it is still running, or else a new one.
-func (s *Shared) hubFor(f *Feed) *watch.Hub {
-	r := s.relay.Load()
-	if r != nil && r.Err() == nil && r.leg.Load().f.superseded() {
-		r.attach(f)
-	} else {
-		r = newRelay(f)
-		s.relay.Store(r)
-	}
-	if f.Ended() { // It may have ended before the relay knew of it.
-		<-f.Done()
-		r.feedEnded(f)
-	}
-	return r.hub
-}
-
-func (s *Shared) feedEnded(f *Feed) {
-	if r := s.relay.Load(); r != nil {
-		r.feedEnded(f)
-	}
-}
-
-// EndWatches ends the watch hub with err, unless it has ended with its feed.
-func (s *Shared) EndWatches(err error) {
-	if r := s.relay.Load(); r != nil {
-		r.end(err)
-		r.hub.Close()
-	}
 }
 
 // Identity holds the fields that all response headers of one client share.
@@ -162,6 +128,9 @@ func (c *Current) Returned() int64 { return c.returned.Load() }
 // Later responses must cover it. It may not be closed yet, but it was allocated
 // and so will close.
 func (c *Current) Known() int64 { return max(c.Closed(), c.returned.Load(), c.Compacted.Load()) }
+
+// CompactedRevision returns the highest known compacted revision.
+func (c *Current) CompactedRevision() int64 { return c.Compacted.Load() }
 
 // Closed returns the highest revision that any log of this process has closed.
 func (c *Current) Closed() int64 {

@@ -5,6 +5,7 @@
 //
 // open.go opens a feed, stream.go runs one member's stream, the scope files
 // choose the watchers on that stream, and the fencer files close gaps.
+// watched.go and replay.go serve the watch hub.
 //
 // # Invariants
 //
@@ -18,7 +19,7 @@
 //     log there. So the first closed revision covers every write that was
 //     acknowledged before Open began.
 //   - A feed serves one version of the topology. Each stream stops before the
-//     revision that records the next, and the watch hub continues (relay.go).
+//     revision that records the next, and the next engine opens its own feed.
 //   - A feed ends once, with a cause. Before anything observes the end, the log
 //     has failed with that cause or an error that it wraps.
 //   - When Close returns, the feed's goroutines have exited. Its log remains

@@ -8,22 +8,19 @@ import (
 	"sync/atomic"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // Feed is one unbroken run of the members' streams, with the merged log that
-// they fill and the watchers on it. If compaction overtakes a stream, the
-// process has lost events, so the feed ends and the engine opens a new one. A
-// Feed is safe for concurrent use.
+// they fill. If compaction overtakes a stream, the process has lost events, so
+// the feed ends and the engine opens a new one. A Feed is safe for concurrent
+// use.
 type Feed struct {
 	// Log and Fencer are set by Open and never change.
 	Log    *mergedlog.Log
@@ -31,7 +28,6 @@ type Feed struct {
 
 	sealed  bool
 	cfg     *Config
-	hub     *watch.Hub // nil until Open succeeds
 	locks   Resolver
 	history *history.History
 	streams []*stream // by member
@@ -51,9 +47,6 @@ func (f *Feed) end(err error) {
 	f.once.Do(func() {
 		f.Log.Fail(err)
 		f.stopper.Stop(err)
-		if f.cfg.Feeds != nil {
-			f.cfg.Feeds.feedEnded(f)
-		}
 		if !f.cfg.Stopper.Stopped() {
 			f.cfg.Logger.Warn("the merged log ended", zap.Error(err))
 		}
@@ -65,15 +58,8 @@ func (f *Feed) end(err error) {
 // call it.
 func (f *Feed) Close() {
 	f.end(syncutil.ErrClosed)
-	if f.hub != nil && !f.superseded() {
-		f.hub.Close()
-	}
 	f.stopper.Wait()
 }
-
-// superseded reports whether the topology has changed. The feed's watchers then
-// continue on a feed of the next version.
-func (f *Feed) superseded() bool { return errors.Is(f.cfg.Stopper.Cause(), clock.ErrSuperseded) }
 
 // Done returns a channel that is closed when the feed ends.
 func (f *Feed) Done() <-chan struct{} { return f.stopper.Context().Done() }
@@ -107,13 +93,6 @@ func (f *Feed) OrEnd(err error) error {
 func (f *Feed) Go(fn func(ctx context.Context)) {
 	f.stopper.Spawn(func() { fn(f.stopper.Context()) })
 }
-
-// Watch serves a stream of the Watch service until the stream or the feed ends.
-func (f *Feed) Watch(stream pb.Watch_WatchServer) error { return f.hub.Watch(stream) }
-
-// Watchers returns the number of watchers, of watchers that lag behind the log,
-// and of events sent.
-func (f *Feed) Watchers() (all, lagging int, events uint64) { return f.hub.Stats() }
 
 // Snapshot returns each member's base and tail at revision r, from memory or
 // from the members' histories. r must be closed for the range. members must be

@@ -30,10 +30,10 @@ func (f *Feed) lowestHeld(member int, epoch, from int64) int64 {
 
 func (f *Feed) wanted(member int, missing int64) bool {
 	sure, evs := f.Log.Waiting(member, missing, manyWaiting)
-	return sure || len(evs) > 0 && f.hub.Wants(evs)
+	return sure || len(evs) > 0 && f.cfg.Watchers.Wants(evs)
 }
 
-func (f *Feed) becameUneven() { f.hub.Wake() }
+func (f *Feed) becameUneven() { f.cfg.Watchers.Wake() }
 
 func (f *Feed) readFence(ctx context.Context, i int) (member.Fence, error) {
 	fence, err := f.cfg.Members[i].ReadFence(ctx)

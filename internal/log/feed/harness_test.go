@@ -28,6 +28,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // feedHarness is a meta cluster of two or more members. It needs a synctest
@@ -37,6 +38,7 @@ type feedHarness struct {
 	members []*etcdfake.Server
 	streams []*streams
 	cfg     *Config
+	hub     *watch.Hub
 
 	slow   time.Duration     // latency of Open's member reads
 	onStep func(what string) // may be nil
@@ -62,6 +64,8 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 		Resolver:      func(*Feed) Resolver { return idleResolver{} },
 	}
 	w.cfg.Feeds = NewCurrent(stopper, Identity{Epoch: func() int64 { return w.cfg.Clock.Epoch() }})
+	w.hub = watch.New(stopper, watch.Options{})
+	w.cfg.Watchers = w.hub
 	clocks := clock.Config{Coordinator: etcdfake.New(100).Client(nil), ClusterID: 7, CoordinatorID: 100, Highest: w.cfg.Feeds.Highest}
 	leases := lease.Config{MaxTxnOps: 128, Logger: zap.NewNop()}
 	for i, name := range r.Names() {
@@ -93,6 +97,7 @@ func (w *feedHarness) open() *Feed {
 	f, err := Open(w.t.Context(), w.cfg)
 	require.NoError(w.t, err)
 	w.t.Cleanup(f.Close)
+	w.hub.Attach(w.t.Context(), watch.Source{Log: f.Log, History: f, Members: f, Revisions: w.cfg.Feeds})
 	return f
 }
 

@@ -45,7 +45,6 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 		}
 		return nil, err
 	}
-	f.hub = cfg.Feeds.hubFor(f)
 	for _, run := range []func(context.Context){f.Fencer.Run, f.locks.Run} {
 		f.Go(run) //nolint:contextcheck // bound to the feed, not to the call
 	}

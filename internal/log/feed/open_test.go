@@ -158,7 +158,7 @@ func TestOpenWithUnavailableMember(t *testing.T) {
 		require.Zero(t, f.Log.Closed())
 		require.GreaterOrEqual(t, w.cfg.Feeds.Known(), stamp)
 		require.GreaterOrEqual(t, f.Log.ClosedFor([]int{0}, []byte(key), nil), stamp)
-		watch := watchOn(t, f, key)
+		watch := watchOn(t, w, key)
 		later := w.write(0, key)
 		require.NoError(t, f.Log.WaitClosedFor(t.Context(), []int{0}, []byte(key), nil, later))
 		requireEvent(t, watch, later)
@@ -225,9 +225,9 @@ func TestLateMemberRejectsRequests(t *testing.T) {
 func TestWatchWhileMemberIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
-		f := w.open()
+		w.open()
 		key := w.keyOn(0)
-		watch := watchOn(t, f, key)
+		watch := watchOn(t, w, key)
 		w.allocate(1, w.keyOn(1))
 		w.members[1].SetDown(true)
 		requireEvent(t, watch, w.write(0, key))
@@ -239,9 +239,9 @@ func TestWatchWhileMemberIsUnavailable(t *testing.T) {
 // keyOn returns a key that belongs on a member.
 func (w *feedHarness) keyOn(member int) string { return kvtest.KeyOn(w.cfg.Ring, member, "k%d") }
 
-func watchOn(t *testing.T, f *Feed, key string) pb.Watch_WatchClient {
+func watchOn(t *testing.T, w *feedHarness, key string) pb.Watch_WatchClient {
 	t.Helper()
-	watch, err := bridge.WatchClient(f.hub).Watch(t.Context())
+	watch, err := bridge.WatchClient(w.hub).Watch(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}}))
 	created, err := watch.Recv()

@@ -44,10 +44,10 @@ func TestSkippedRevisionRevealsForeignWrite(t *testing.T) {
 	}
 }
 
-// openWatch opens a watch on a feed. next returns its next response.
-func openWatch(t *testing.T, f *Feed, create *pb.WatchCreateRequest) (next func() *pb.WatchResponse, end func()) {
+// openWatch opens a watch on the open feed. next returns its next response.
+func openWatch(t *testing.T, w *feedHarness, create *pb.WatchCreateRequest) (next func() *pb.WatchResponse, end func()) {
 	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := bridge.WatchClient(f.hub).Watch(ctx)
+	stream, err := bridge.WatchClient(w.hub).Watch(ctx)
 	require.NoError(t, err)
 	require.NoError(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
 	next = func() *pb.WatchResponse {
@@ -79,13 +79,13 @@ func TestOnlyWatchedKeysAreStreamed(t *testing.T) {
 		f := w.open()
 		put := func(key string) int64 { return w.write(w.cfg.Ring.MemberOf([]byte(key)), key) }
 		first := put("a")
-		next, end := openWatch(t, f, &pb.WatchCreateRequest{Key: []byte("b")})
+		next, end := openWatch(t, w, &pb.WatchCreateRequest{Key: []byte("b")})
 		put("a2")
 		put("b")
 		require.Equal(t, "v", string(next().Events[0].Kv.Value))
 		require.Equal(t, []string{"a", "a2"}, unreadOf(t, f))
 
-		past, endPast := openWatch(t, f, &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b"), StartRevision: first})
+		past, endPast := openWatch(t, w, &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b"), StartRevision: first})
 		var got []string
 		for len(got) < 2 {
 			for _, ev := range past().Events {
@@ -153,17 +153,17 @@ func TestCoveredDoesNotWaitForUnavailableMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		f := w.open()
-		s, keys, others := source{f}, keyspace.From([]byte("k")), keyspace.From([]byte("l"))
-		s.Follow(keys)
-		defer s.Leave(keys)
-		require.Positive(t, s.Covered(t.Context(), keys))
+		keys, others := keyspace.From([]byte("k")), keyspace.From([]byte("l"))
+		f.Follow(keys)
+		defer f.Leave(keys)
+		require.Positive(t, f.Covered(t.Context(), keys))
 		w.members[1].SetDown(true)
 		w.streams[1].disconnect(0)
 		synctest.Wait()
-		s.Follow(others)
-		defer s.Leave(others)
-		require.Zero(t, s.Covered(t.Context(), others))
-		require.Positive(t, s.Covered(t.Context(), keys), "the range stays covered because the next stream resumes here")
+		f.Follow(others)
+		defer f.Leave(others)
+		require.Zero(t, f.Covered(t.Context(), others))
+		require.Positive(t, f.Covered(t.Context(), keys), "the range stays covered because the next stream resumes here")
 	})
 }
 

@@ -13,7 +13,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // directed returns a process whose history the caller scripts. The log starts
@@ -116,7 +115,7 @@ func TestCompactedByRecord(t *testing.T) {
 	replay := func(from int64) error {
 		return p.h.Replay(ctx, everything, from, 20, func([]*mergedlog.Event) error { return nil })
 	}
-	require.Equal(t, &watch.CompactedError{Rev: 9}, replay(8))
+	require.Equal(t, &CompactedError{Rev: 9}, replay(8))
 	require.NoError(t, replay(9))
 	require.NoError(t, replay(21), "an empty interval")
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // TestFill parses partially streamed revisions and checks that Fill reads the
@@ -95,6 +94,6 @@ func TestFillIsOvertakenByCompaction(t *testing.T) {
 			Unread: &format.Name{Touch: format.TouchDelete, Key: key},
 		}
 		_, err := p.h.Fill(t.Context(), []*mergedlog.Event{e}, keyspace.SetOf(keyspace.From([]byte{0})))
-		require.ErrorAs(t, err, new(*watch.CompactedError))
+		require.ErrorAs(t, err, new(*CompactedError))
 	})
 }

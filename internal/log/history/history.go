@@ -3,6 +3,7 @@ package history
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 
@@ -11,7 +12,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // Config configures a History. Log, Members, SlotOf and Compacted are
@@ -210,16 +210,25 @@ func (h *History) closed(r int64, members ...int) bool {
 	return !slices.ContainsFunc(members, func(m int) bool { return h.log.MissingOn(m) <= r })
 }
 
+// CompactedError means that the requested history has been compacted.
+type CompactedError struct {
+	Rev int64 // the compacted revision
+}
+
+func (e *CompactedError) Error() string {
+	return fmt.Sprintf("metaetcd: history below revision %d is compacted", e.Rev)
+}
+
 // overtaken returns the error for a reader that needs events after stamp r that
 // are compacted. The user must have compacted at r+2 or later, even if this
 // process has not learned of it yet.
 func (h *History) overtaken(r int64) error {
-	return &watch.CompactedError{Rev: max(h.cfg.Compacted(), r+2)}
+	return &CompactedError{Rev: max(h.cfg.Compacted(), r+2)}
 }
 
 // toEtcdError converts a compaction error to etcd's.
 func toEtcdError(err error) error {
-	if errors.As(err, new(*watch.CompactedError)) {
+	if errors.As(err, new(*CompactedError)) {
 		return rpctypes.ErrGRPCCompacted
 	}
 	return err

@@ -18,7 +18,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -208,7 +207,7 @@ func (p *process) checkReplay(ctx context.Context, q query) error {
 		return nil
 	})
 	compacted := p.userCompacted()
-	var c *watch.CompactedError
+	var c *CompactedError
 	switch {
 	case wrong != nil:
 		return wrong

@@ -14,7 +14,7 @@ import (
 // Replay calls fn once for each stamp in [from, to] that has events for keys,
 // in order. fn may block, and may keep the events but not the slice. Replay
 // fails with fn's error, with mergedlog.ErrNotClosed if to is not closed, or
-// with a *watch.CompactedError if compaction overtakes it. Events delivered
+// with a *CompactedError if compaction overtakes it. Events delivered
 // before an error are valid.
 func (h *History) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error) error {
 	from = max(from, 1)

@@ -1,0 +1,53 @@
+package engine
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/watch"
+)
+
+// Watch serves one stream of the Watch service, until it ends or the process
+// stops.
+func (p *Process) Watch(stream pb.Watch_WatchServer) error {
+	if _, err := p.Current(stream.Context()); err != nil {
+		return err
+	}
+	if err := p.Err(); err != nil {
+		return err
+	}
+	return p.hub.Watch(stream)
+}
+
+// useFeed makes an open feed serve e's requests and the process's watches.
+func (e *Engine) useFeed(f *feed.Feed) {
+	e.Feeds.Set(f)
+	e.Process.hub.Attach(e.Stopper.Context(), watch.Source{
+		Log:       f.Log,
+		History:   f,
+		Members:   f,
+		Revisions: e.Feeds,
+		Version:   e.record.Version(),
+		First:     e.record.State().First,
+	})
+}
+
+// watchLeaders implements watch.Leaders.
+type watchLeaders struct{ p *Process }
+
+func (watchLeaders) Required(ctx context.Context) bool { return wire.RequiresLeader(ctx) }
+
+// Lost holds a watch to the clusters of a serializable read. Between two feeds
+// it needs every cluster, because opening the next may wait for any.
+func (l watchLeaders) Lost(keys keyspace.Range) (lost bool) {
+	if e := l.p.Now(); e.Feeds.Now() == nil {
+		_, lost = e.lostLeader(&pb.WatchRequest{})
+	} else {
+		_, lost = e.lostLeader(&pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End, Serializable: true})
+	}
+	return lost
+}

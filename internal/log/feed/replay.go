@@ -1,0 +1,91 @@
+package feed
+
+import (
+	"context"
+	"errors"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+const (
+	// replayBatch is the number of log events that Replay handles at a time.
+	replayBatch = 512
+	// maxUnread limits the unread events of a batch that are read one by one.
+	// Above it, replaying the members' histories is faster.
+	maxUnread = 128
+)
+
+// Replay serves events from the log where it can, and reads the rest from the
+// members.
+func (f *Feed) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) error {
+	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
+	defer cancel()
+	from, err := f.replayPast(ctx, keys, from, to, fn)
+	if err != nil {
+		return err
+	}
+	for from <= to {
+		evs, next, err := f.Log.Since(from, replayBatch)
+		unread := 0
+		for _, e := range evs {
+			if e.Unread != nil && keys.Overlaps(e.Keys()) {
+				unread++
+			}
+		}
+		if err != nil || next == from || unread > maxUnread {
+			return f.history.Replay(ctx, keys, from, to, fn)
+		}
+		if evs, err = f.history.Fill(ctx, evs, keys); err != nil {
+			return err
+		}
+		if err := mergedlog.EachStamp(evs, func(stamp []*mergedlog.Event) error {
+			if stamp[0].Rev > to {
+				return nil
+			}
+			return fn(stamp)
+		}); err != nil {
+			return err
+		}
+		from = next
+	}
+	return nil
+}
+
+// ReplayKey is like Replay for a single key; see history.History.ReplayKey.
+func (f *Feed) ReplayKey(ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error) (bool, error) {
+	if from <= f.cfg.Period.First { // The key may have moved.
+		return false, nil
+	}
+	if from >= f.Log.Floor() { // The log knows the events, though they may be unread.
+		return true, f.Replay(ctx, keyspace.SetOf(keyspace.Range{Key: key}), from, to, fn)
+	}
+	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
+	defer cancel()
+	return f.history.ReplayKey(ctx, key, from, to, fn)
+}
+
+// replayPast replays the revisions of earlier periods, and returns the revision
+// to continue from.
+func (f *Feed) replayPast(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) (int64, error) {
+	for from <= to && from < f.cfg.Period.First {
+		past, err := f.cfg.Past(from)
+		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			err = &history.CompactedError{Rev: max(f.cfg.Feeds.Compacted.Load(), from+1)}
+		}
+		if err == nil {
+			err = past.history.Replay(ctx, keys, from, min(to, past.Log.Closed()), fn)
+		}
+		if err != nil {
+			return 0, err
+		}
+		from = past.Log.Closed() + 1
+	}
+	if from == f.cfg.Period.First { // It has no event, and may not be closed while a member is unavailable.
+		from++
+	}
+	return from, nil
+}

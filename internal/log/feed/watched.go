@@ -1,0 +1,75 @@
+package feed
+
+import (
+	"context"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// Watchers is what a feed knows of the process's watchers. They call the methods
+// in this file, which watch.Members describes.
+type Watchers interface {
+	// Wants reports whether a watcher waits for any of the events.
+	Wants(evs []*mergedlog.Event) bool
+	// Wake reports that Feed.Stuck has become true.
+	Wake()
+}
+
+// MembersOf returns the members that may hold keys of a range, or nil for all.
+func (f *Feed) MembersOf(keys keyspace.Range) []int {
+	if members := f.cfg.Ring.MembersOf(keys.Key, keys.End); len(members) < len(f.cfg.Members) {
+		return members
+	}
+	return nil
+}
+
+// Follow makes the streams deliver the values of a range, until Leave.
+func (f *Feed) Follow(keys keyspace.Range) {
+	for _, m := range f.cfg.Ring.MembersOf(keys.Key, keys.End) {
+		f.streams[m].want(keys)
+	}
+}
+
+// Leave undoes one call of Follow.
+func (f *Feed) Leave(keys keyspace.Range) {
+	for _, m := range f.cfg.Ring.MembersOf(keys.Key, keys.End) {
+		f.streams[m].leave(keys)
+	}
+}
+
+// coverTimeout limits how long a watch from the current revision waits for its
+// keys to be covered, because a member may be unavailable.
+const coverTimeout = time.Second
+
+// Covered returns a revision above which the log has the values of a followed
+// range, or 0.
+func (f *Feed) Covered(ctx context.Context, keys keyspace.Range) (above int64) {
+	ctx, cancel := context.WithTimeout(ctx, coverTimeout)
+	defer cancel()
+	for _, m := range f.cfg.Ring.MembersOf(keys.Key, keys.End) {
+		highest, ok := f.streams[m].covered(ctx, keys)
+		if !ok {
+			return 0
+		}
+		above = max(above, highest)
+	}
+	f.cfg.Feeds.RecordReturned(above)
+	return above
+}
+
+// Stuck reports whether some members may have closed more than W. There is no W
+// while the feed is in degraded mode.
+func (f *Feed) Stuck() bool { return f.Log.Closed() == 0 || f.Fencer.Uneven() }
+
+// Await makes the fencer close a revision, as far as it is known to exist.
+func (f *Feed) Await(rev int64) {
+	f.Fencer.Await(f.cfg.Clock.Epoch(), min(rev, f.cfg.Feeds.Known()), nil)
+}
+
+// Passed lets the log drop compacted events up to rev.
+func (f *Feed) Passed(rev int64) {
+	f.passed.Raise(rev)
+	f.Forget()
+}
