@@ -33,10 +33,9 @@ func frozenStream(position, closed int64) (*stream, *recorder) {
 	h.Attach(context.Background(), src.source())
 	h.position.Store(position)
 	client := &recorder{}
-	return &stream{
-		queue: newQueue(1 << 20), hub: h, grpc: client, watchers: map[int64]*watcher{}, lagging: newIndex(),
-		positions: positions{position: position},
-	}, client
+	s := h.newStream(context.Background(), client)
+	s.positions.position = position
+	return s, client
 }
 
 // addAt adds a watcher that has received everything below cursor. It is synced
@@ -48,7 +47,7 @@ func (s *stream) addAt(id, cursor int64) *watcher {
 	if cursor > s.hub.position.Load() {
 		s.hub.syncLocked(w, cursor)
 	} else {
-		s.fallBehind(w, cursor)
+		s.behind.add(w, cursor)
 	}
 	return w
 }
@@ -62,7 +61,7 @@ func TestProgressAlignsWatchersAtOneRevision(t *testing.T) {
 	s.addAt(1, 2)
 	s.addAt(2, 1000)
 	s.addAt(3, sent+1)
-	s.progressWanted, s.progressRev = true, sent-100
+	s.progress.wanted, s.progress.rev = true, sent-100
 	require.True(t, s.progressDue(sent))
 	require.NoError(t, s.alignAndNotify(sent))
 	next := map[int64]int64{1: 2, 2: 1000}
@@ -77,8 +76,8 @@ func TestProgressAlignsWatchersAtOneRevision(t *testing.T) {
 	require.True(t, isProgress(last))
 	require.EqualValues(t, -1, last.WatchId)
 	require.EqualValues(t, sent, last.Header.Revision)
-	require.False(t, s.progressWanted)
-	require.Empty(t, s.behind)
+	require.False(t, s.progress.wanted)
+	require.Empty(t, s.behind.watchers)
 	require.Equal(t, 3, s.hub.synced.len())
 }
 
@@ -88,17 +87,17 @@ func TestProgressNeverGoesBack(t *testing.T) {
 	const sent, ahead = 10, 15
 	s, client := frozenStream(sent, ahead)
 	w := s.addAt(1, ahead+1)
-	s.progressWanted, s.progressRev = true, sent
+	s.progress.wanted, s.progress.rev = true, sent
 	require.True(t, s.progressDue(sent))
 	require.NoError(t, s.alignAndNotify(sent))
 	notify := func(at int64) {
 		s.positions = positions{position: at}
-		s.ticks++
+		s.progress.ticks++
 		require.NoError(t, s.notify())
 	}
 	notify(sent)
 	require.Empty(t, client.got)
-	require.True(t, s.progressWanted)
+	require.True(t, s.progress.wanted)
 	require.Equal(t, map[*stream]int64{s: ahead}, s.hub.waiting)
 
 	s.hub.advanceLocked(ahead)

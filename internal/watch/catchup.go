@@ -19,34 +19,58 @@ const (
 	noRevision = math.MaxInt64
 )
 
-// fallBehind makes the sender serve a watcher that has been sent everything
-// below cursor.
-func (s *stream) fallBehind(w *watcher, cursor int64) {
+// laggards holds the watchers of a stream that catch up from the log.
+type laggards struct {
+	watchers []*watcher
+	index    *index // of watchers
+	turn     int    // round-robin position in watchers
+
+	reported  int64 // the lowest needed revision that the hub was last told
+	processed int   // items of stream.queuedBehind processed since then
+}
+
+// add takes a watcher that has been sent everything below cursor.
+func (l *laggards) add(w *watcher, cursor int64) {
 	if w.canceled.Load() {
 		return
 	}
-	w.sender.behind, w.sender.cursor, w.sender.place = true, cursor, len(s.behind)
-	s.behind = append(s.behind, w)
-	s.lagging.add(w)
+	w.sender.behind, w.sender.cursor, w.sender.place = true, cursor, len(l.watchers)
+	l.watchers = append(l.watchers, w)
+	l.index.add(w)
 }
 
-// caughtUp removes a watcher from s.lagging. The caller removes it from
-// s.behind.
-func (s *stream) caughtUp(w *watcher) {
-	s.lagging.remove(w)
-	w.sender.behind = false
+// remove swaps in the last watcher to take constant time, since very many may
+// be removed at once. So a loop that removes must run backward.
+func (l *laggards) remove(w *watcher) {
+	l.index.remove(w)
+	i, last := w.sender.place, len(l.watchers)-1
+	l.watchers[i] = l.watchers[last]
+	l.watchers[i].sender.place = i
+	l.watchers[last] = nil
+	l.watchers = l.watchers[:last]
 }
 
-// setAside removes a watcher from s.lagging and s.behind, although it is still
-// behind. It swaps in the last watcher to take constant time, since very many
-// may be set aside at once.
-func (s *stream) setAside(w *watcher) {
-	s.lagging.remove(w)
-	i, last := w.sender.place, len(s.behind)-1
-	s.behind[i] = s.behind[last]
-	s.behind[i].sender.place = i
-	s.behind[last] = nil
-	s.behind = s.behind[:last]
+// next picks the next watcher, round-robin, that lacks revisions up to limit.
+func (l *laggards) next(limit int64) *watcher {
+	for range l.watchers {
+		l.turn = (l.turn + 1) % len(l.watchers)
+		if w := l.watchers[l.turn]; w.sender.cursor <= limit {
+			return w
+		}
+	}
+	return nil
+}
+
+// firstUnread returns the revision of the first unread event that a watcher
+// with a cursor at or above from still needs, or 0.
+func (l *laggards) firstUnread(evs []*mergedlog.Event, from int64) int64 {
+	for _, ev := range evs {
+		lacks := func(w *watcher) bool { return w.lacks(ev, from) }
+		if ev.Unread != nil && l.index.wants(ev) && slices.ContainsFunc(l.watchers, lacks) {
+			return ev.Rev
+		}
+	}
+	return 0
 }
 
 // catchUp reads one chunk of the log, up to limit, from the cursor of a watcher
@@ -54,14 +78,14 @@ func (s *stream) setAside(w *watcher) {
 // watchers take turns, so that one far behind does not delay the others.
 // catchUp reports whether any watcher needed it.
 func (s *stream) catchUp(limit int64) (worked bool, err error) {
-	w := s.nextBehind(limit)
+	w := s.behind.next(limit)
 	if w == nil {
 		s.rejoin()
 		return false, nil
 	}
 	from := w.sender.cursor
 	if compacted := s.hub.source().CompactedRevision(); from < compacted {
-		s.setAside(w)
+		s.behind.remove(w)
 		return true, s.cancelCompacted(w, compacted)
 	}
 	if w.groupKey != "" && s.hub.hasGroups.Load() && from > s.hub.source().Closed() {
@@ -69,13 +93,15 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	}
 	evs, next, evicted := s.hub.source().Since(from, chunkEvents)
 	if evicted {
-		s.awaitReplay(s.hub.source().Floor())
+		floor := s.hub.source().Floor()
+		s.setAsideForReplay(func(w *watcher) bool { return w.sender.cursor < floor })
+		s.replays.planSoon()
 		return true, nil
 	}
 	if next > limit+1 {
 		next = limit + 1
 	}
-	switch at := s.firstUnread(evs, from); {
+	switch at := s.behind.firstUnread(evs, from); {
 	case at == from:
 		s.replayUnread(evs, from)
 		return true, nil
@@ -83,7 +109,7 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 		next = min(next, at)
 	}
 	evs = evs[:len(evs)-len(since(evs, next))]
-	if err := s.deliver(s.lagging, s.behind, evs, from, next); err != nil {
+	if err := s.deliver(s.behind.index, s.behind.watchers, evs, from, next); err != nil {
 		return false, err
 	}
 	if next > s.hub.position.Load() {
@@ -92,15 +118,24 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	return true, nil
 }
 
-// firstUnread returns the revision of the first unread event that a watcher
-// with a cursor at or above from still needs, or 0.
-func (s *stream) firstUnread(evs []*mergedlog.Event, from int64) int64 {
-	for _, ev := range evs {
-		if ev.Unread != nil && s.lagging.wants(ev) && slices.ContainsFunc(s.behind, func(w *watcher) bool { return w.lacks(ev, from) }) {
-			return ev.Rev
+// setAsideForReplay moves the matching watchers from s.behind to s.replays.
+func (s *stream) setAsideForReplay(which func(w *watcher) bool) {
+	for _, w := range slices.Backward(s.behind.watchers) {
+		if which(w) {
+			s.behind.remove(w)
+			s.replays.add(w)
 		}
 	}
-	return 0
+}
+
+// replayUnread replays the watchers that need an unread event at revision from.
+func (s *stream) replayUnread(evs []*mergedlog.Event, from int64) {
+	for _, ev := range evs {
+		if ev.Rev == from && ev.Unread != nil {
+			s.setAsideForReplay(func(w *watcher) bool { return w.lacks(ev, from) })
+		}
+	}
+	s.replays.planNow() // the replay is short, and later watchers would need other revisions
 }
 
 // lacks reports whether a watcher that is behind still needs an event and has
@@ -109,22 +144,10 @@ func (w *watcher) lacks(ev *mergedlog.Event, from int64) bool {
 	return w.sender.cursor >= from && w.sender.cursor <= ev.Rev && w.keys().Overlaps(ev.Keys())
 }
 
-// nextBehind picks the next watcher, round-robin, that lacks revisions up to
-// limit.
-func (s *stream) nextBehind(limit int64) *watcher {
-	for range s.behind {
-		s.behindTurn = (s.behindTurn + 1) % len(s.behind)
-		if w := s.behind[s.behindTurn]; w.sender.cursor <= limit {
-			return w
-		}
-	}
-	return nil
-}
-
 // rejoin syncs the watchers that have caught up with the dispatcher.
 func (s *stream) rejoin() {
-	if len(s.behind) > 0 {
-		s.behind = s.hub.join(s, s.behind)
+	if len(s.behind.watchers) > 0 {
+		s.hub.join(s)
 	}
 }
 
@@ -153,26 +176,13 @@ func (s *stream) deliver(x *index, watchers []*watcher, evs []*mergedlog.Event, 
 // report passes the lowest revision that the stream's watchers need to the hub,
 // so that the log retains it.
 func (s *stream) report() {
-	lowest := int64(noRevision)
-	for _, w := range s.behind {
+	l, lowest := &s.behind, s.replays.needs()
+	for _, w := range l.watchers {
 		lowest = min(lowest, w.sender.cursor)
 	}
-	for _, waiting := range [][]*watcher{s.rangeWaiters, s.keyWaiters} {
-		for _, w := range waiting {
-			if !w.canceled.Load() {
-				lowest = min(lowest, w.sender.cursor)
-			}
-		}
-	}
-	for r := range s.replays {
-		lowest = min(lowest, r.to+1)
-	}
-	for _, r := range s.keyReplays {
-		lowest = min(lowest, r.to+1)
-	}
-	if s.behindProcessed > 0 || lowest != s.reported {
-		s.hub.reportBehind(s, lowest, s.behindProcessed)
-		s.behindProcessed, s.reported = 0, lowest
+	if l.processed > 0 || lowest != l.reported {
+		s.hub.reportBehind(s, lowest, l.processed)
+		l.processed, l.reported = 0, lowest
 	}
 }
 

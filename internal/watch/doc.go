@@ -12,9 +12,9 @@
 // (hub.go). It matches each event against an index of the ranges that synced
 // watchers watch (index.go), and appends the matches to their streams' queues.
 // Queued events are shared with the log. Each stream has one sender, which
-// turns them into responses (send.go). Every watcher gets its own structs
-// around the shared bytes, because clients modify events in place. Only a stream
-// that requires a leader polls, once a second, as in etcd (leader.go).
+// turns them into responses (send.go, progress.go). Every watcher gets its own
+// structs around the shared bytes, because clients modify events in place. Only
+// a stream that requires a leader polls, once a second, as in etcd (leader.go).
 //
 // A watcher is in one of three states:
 //

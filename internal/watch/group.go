@@ -231,7 +231,7 @@ func (s *stream) catchUpGroup(w *watcher, limit int64) (worked bool, err error) 
 		s.setAsideForReplay(func(o *watcher) bool {
 			return o.groupKey == w.groupKey && o.sender.cursor >= from && o.sender.cursor <= s.hub.closedFor(w)
 		})
-		s.replaySoon()
+		s.replays.planSoon()
 		return true, nil
 	}
 	next = min(next, limit+1)
@@ -240,7 +240,7 @@ func (s *stream) catchUpGroup(w *watcher, limit int64) (worked bool, err error) 
 		return false, nil
 	}
 	var peers []*watcher
-	for _, o := range s.behind {
+	for _, o := range s.behind.watchers {
 		if o.groupKey == w.groupKey && o.sender.cursor >= from {
 			peers = append(peers, o)
 		}
@@ -249,7 +249,7 @@ func (s *stream) catchUpGroup(w *watcher, limit int64) (worked bool, err error) 
 		own := slices.DeleteFunc(slices.Clone(since(evs, o.sender.cursor)), func(ev *mergedlog.Event) bool { return !o.keys().Overlaps(ev.Keys()) })
 		if n := slices.IndexFunc(own, func(ev *mergedlog.Event) bool { return ev.Unread != nil }); n >= 0 {
 			s.setAsideForReplay(func(b *watcher) bool { return b == o })
-			s.replayTimer = immediately
+			s.replays.planNow()
 			continue
 		}
 		own = own[:len(own)-len(since(own, next))]

@@ -332,30 +332,25 @@ func (h *Hub) dropLocked(w *watcher) {
 	w.synced, w.group = false, nil
 }
 
-// join syncs the watchers in behind that have caught up with the dispatcher,
-// and returns the others.
-func (h *Hub) join(s *stream, behind []*watcher) []*watcher {
+// join syncs the watchers in s.behind that have caught up with the dispatcher,
+// and drops the canceled ones.
+func (h *Hub) join(s *stream) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	left := behind[:0]
-	for _, w := range behind {
+	for _, w := range slices.Backward(s.behind.watchers) {
 		if w.members.version != h.source().Version {
 			h.route(w)
 		}
 		switch {
 		case w.canceled.Load():
-			s.caughtUp(w)
+			s.behind.remove(w)
 		case w.sender.cursor > h.positionOf(h.groups[w.groupKey]):
-			s.caughtUp(w)
+			s.behind.remove(w)
+			w.sender.behind = false
 			s.positions.joined(w)
 			h.syncLocked(w, w.sender.cursor)
-		default:
-			w.sender.place = len(left)
-			left = append(left, w)
 		}
 	}
-	clear(behind[len(left):])
-	return left
 }
 
 // remove unregisters a watcher that the server has canceled.

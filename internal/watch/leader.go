@@ -92,7 +92,7 @@ func (s *stream) checkLeaders() error {
 	}
 	for _, w := range others {
 		if st, at := &w.sender, s.positions.of(w); st.created && !st.dead && !st.behind && !w.canceled.Load() && at >= max(w.floor, st.returned) {
-			if err := s.grpc.Send(s.progress(w.id, at)); err != nil {
+			if err := s.sendProgress(w.id, at); err != nil {
 				return err
 			}
 		}

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"math/rand/v2"
 	"time"
 
 	"go.uber.org/zap"
@@ -40,4 +41,10 @@ func (o Options) withDefaults() Options {
 		o.Logger = zap.NewNop()
 	}
 	return o
+}
+
+// progressInterval returns a stream's interval, with jitter to spread out
+// streams that started together.
+func (o Options) progressInterval() time.Duration {
+	return o.ProgressInterval + rand.N(o.ProgressInterval/10+1)
 }

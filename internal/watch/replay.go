@@ -3,7 +3,7 @@ package watch
 import (
 	"context"
 	"errors"
-	"slices"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -33,7 +33,7 @@ const (
 
 // replay is one read of history, for the watchers of a stream that lack about
 // the same revisions or watch the same single key. The sender owns all fields
-// except those that stream.read uses.
+// except those that replays.read uses.
 type replay struct {
 	keys      []keyspace.Range // the watchers' ranges
 	singleKey bool             // it uses History.ReplayKey
@@ -56,136 +56,157 @@ type chunk struct {
 	err      *history.CompactedError
 }
 
-// awaitReplay sets aside the watchers below the log's floor and schedules a
-// replay for them.
-func (s *stream) awaitReplay(floor int64) {
-	s.setAsideForReplay(func(w *watcher) bool { return w.sender.cursor < floor })
-	s.replaySoon()
+// replays holds the watchers of a stream that need history. It groups them into
+// replays, and runs a limited number of those.
+type replays struct {
+	hub *Hub
+	ctx context.Context // the stream's
+
+	rangeWaiters []*watcher // watchers that wait for a range replay
+	keyWaiters   []*watcher // watchers that wait for a single-key replay
+	keyReplays   []*replay  // single-key replays that have not started
+	// due tells the sender to call plan. It is nil if no watchers are waiting,
+	// or if their replay starts when another one ends.
+	due <-chan time.Time
+
+	running     map[*replay]struct{}
+	runningKeys int // single-key replays in running
+	chunks      chan chunk
+	reading     sync.WaitGroup
 }
 
-// replayUnread sets aside the watchers that need an unread event at revision
-// from, and schedules an immediate replay.
-func (s *stream) replayUnread(evs []*mergedlog.Event, from int64) {
-	for _, ev := range evs {
-		if ev.Rev == from && ev.Unread != nil {
-			s.setAsideForReplay(func(w *watcher) bool { return w.lacks(ev, from) })
-		}
-	}
-	s.replayTimer = immediately // the replay is short, and later watchers would need other revisions
-}
-
-// immediately is a timer channel that is always ready.
-var immediately = func() <-chan time.Time {
-	c := make(chan time.Time)
-	close(c)
-	return c
-}()
-
-// setAsideForReplay queues the matching watchers in s.behind for a replay.
-func (s *stream) setAsideForReplay(which func(w *watcher) bool) {
-	for _, w := range slices.Backward(s.behind) {
-		// backward, because setAside swaps in the last watcher
-		if !which(w) {
-			continue
-		}
-		s.setAside(w)
-		if w.keys().Single() {
-			s.keyWaiters = append(s.keyWaiters, w)
-		} else {
-			s.rangeWaiters = append(s.rangeWaiters, w)
-		}
+// add makes a watcher wait for a replay. The caller then schedules plan.
+func (rs *replays) add(w *watcher) {
+	if w.keys().Single() {
+		rs.keyWaiters = append(rs.keyWaiters, w)
+	} else {
+		rs.rangeWaiters = append(rs.rangeWaiters, w)
 	}
 }
 
-// replaySoon schedules replays to start after replayDelay.
-func (s *stream) replaySoon() {
-	if s.replayTimer == nil {
-		s.replayTimer = time.After(replayDelay)
+func (rs *replays) planNow() { rs.due = time.After(0) }
+
+func (rs *replays) planSoon() {
+	if rs.due == nil {
+		rs.due = time.After(replayDelay)
 	}
 }
 
-// startKeyReplays starts waiting single-key replays, up to maxKeyReplays.
-func (s *stream) startKeyReplays() {
-	for len(s.keyReplays) > 0 && s.runningKeyReplays < maxKeyReplays {
-		r := s.keyReplays[0]
-		s.keyReplays[0], s.keyReplays = nil, s.keyReplays[1:]
-		if r.live > 0 {
-			s.runningKeyReplays++
-			s.start(r)
-		}
-	}
-}
-
-// startReplays starts waiting range replays, up to maxReplays.
-func (s *stream) startReplays() {
-	for len(s.replays)-s.runningKeyReplays < maxReplays {
-		r := s.nextReplay()
-		if r == nil {
-			return
-		}
-		s.start(r)
-	}
-}
-
-func (s *stream) start(r *replay) {
-	ctx, stop := context.WithCancel(s.ctx)
-	r.stop = stop
-	s.replays[r] = struct{}{}
-	s.reading.Go(func() {
-		defer stop()
-		s.read(ctx, r)
-	})
-}
-
-// planKeyReplays creates one replay for each key with waiting single-key
-// watchers.
-func (s *stream) planKeyReplays() {
+// plan creates one replay for each key with waiting single-key watchers, and
+// starts as many replays as it may.
+func (rs *replays) plan() {
+	rs.due = nil
 	of := map[string]*replay{}
-	for _, w := range s.keyWaiters {
+	for _, w := range rs.keyWaiters {
 		if w.canceled.Load() {
 			continue
 		}
 		r := of[string(w.key)]
 		if r == nil {
-			r = &replay{singleKey: true, from: w.sender.cursor, to: s.replayTo(w), index: newIndex()}
+			r = &replay{singleKey: true, from: w.sender.cursor, to: rs.replayTo(w), index: newIndex()}
 			of[string(w.key)] = r
-			s.keyReplays = append(s.keyReplays, r)
+			rs.keyReplays = append(rs.keyReplays, r)
 		}
 		r.from = min(r.from, w.sender.cursor)
 		r.add(w)
 	}
-	clear(s.keyWaiters)
-	s.keyWaiters = s.keyWaiters[:0]
+	rs.keyWaiters = nil
+	rs.startKeys()
+	rs.startRanges()
+}
+
+// startKeys starts waiting single-key replays, up to maxKeyReplays.
+func (rs *replays) startKeys() {
+	for len(rs.keyReplays) > 0 && rs.runningKeys < maxKeyReplays {
+		r := rs.keyReplays[0]
+		rs.keyReplays[0], rs.keyReplays = nil, rs.keyReplays[1:]
+		if r.live > 0 {
+			rs.runningKeys++
+			rs.start(r)
+		}
+	}
+}
+
+// startRanges starts waiting range replays, up to maxReplays.
+func (rs *replays) startRanges() {
+	for len(rs.running)-rs.runningKeys < maxReplays {
+		r := rs.nextRange()
+		if r == nil {
+			return
+		}
+		rs.start(r)
+	}
+}
+
+func (rs *replays) start(r *replay) {
+	ctx, stop := context.WithCancel(rs.ctx)
+	r.stop = stop
+	rs.running[r] = struct{}{}
+	rs.reading.Go(func() {
+		defer stop()
+		rs.read(ctx, r)
+	})
+}
+
+// ended starts the replays that have waited for r.
+func (rs *replays) ended(r *replay) {
+	delete(rs.running, r)
+	if r.singleKey {
+		rs.runningKeys--
+		rs.startKeys()
+	} else {
+		rs.startRanges()
+	}
+}
+
+// needs returns the lowest revision that the watchers will need from the log,
+// or noRevision.
+func (rs *replays) needs() int64 {
+	lowest := int64(noRevision)
+	for _, waiting := range [][]*watcher{rs.rangeWaiters, rs.keyWaiters} {
+		for _, w := range waiting {
+			if !w.canceled.Load() {
+				lowest = min(lowest, w.sender.cursor)
+			}
+		}
+	}
+	for r := range rs.running {
+		lowest = min(lowest, r.to+1)
+	}
+	for _, r := range rs.keyReplays {
+		lowest = min(lowest, r.to+1)
+	}
+	return lowest
 }
 
 // replayTo returns the revision up to which a watcher is replayed. Events in
 // memory are left to the log, unless the watcher is waiting for unread ones.
-func (s *stream) replayTo(w *watcher) int64 {
-	if to := s.hub.source().ReplayTo(); to >= w.sender.cursor {
+func (rs *replays) replayTo(w *watcher) int64 {
+	if to := rs.hub.source().ReplayTo(); to >= w.sender.cursor {
 		return to
 	}
-	return s.hub.closedFor(w)
+	return rs.hub.closedFor(w)
 }
 
-// nextReplay creates a replay for the waiting watcher with the lowest cursor
+// nextRange creates a replay for the waiting watcher with the lowest cursor
 // and all others near it. It returns nil if none is waiting.
-func (s *stream) nextReplay() *replay {
+func (rs *replays) nextRange() *replay {
 	var first *watcher
-	for _, w := range s.rangeWaiters {
+	for _, w := range rs.rangeWaiters {
 		if !w.canceled.Load() && (first == nil || w.sender.cursor < first.sender.cursor) {
 			first = w
 		}
 	}
 	if first == nil {
-		s.rangeWaiters = nil
+		rs.rangeWaiters = nil
 		return nil
 	}
 	from := first.sender.cursor
-	r := &replay{from: from, to: s.replayTo(first), index: newIndex()}
-	aboveClosed := r.to > s.hub.source().Closed() // revisions above Closed are closed only for first's group
+	r := &replay{from: from, to: rs.replayTo(first), index: newIndex()}
+	aboveClosed := r.to > rs.hub.source().Closed() // revisions above Closed are closed only for first's group
 	near := from + max((r.to-from)/nearDivisor, chunkEvents)
-	left := s.rangeWaiters[:0]
-	for _, w := range s.rangeWaiters {
+	left := rs.rangeWaiters[:0]
+	for _, w := range rs.rangeWaiters {
 		switch {
 		case w.canceled.Load():
 		case w.sender.cursor <= near && (!aboveClosed || w.groupKey == first.groupKey):
@@ -194,8 +215,8 @@ func (s *stream) nextReplay() *replay {
 			left = append(left, w)
 		}
 	}
-	clear(s.rangeWaiters[len(left):])
-	s.rangeWaiters = left
+	clear(rs.rangeWaiters[len(left):])
+	rs.rangeWaiters = left
 	return r
 }
 
@@ -217,7 +238,7 @@ func (r *replay) leave() {
 
 // read reads history and passes it to the sender in chunks, at the sender's
 // pace.
-func (s *stream) read(ctx context.Context, r *replay) {
+func (rs *replays) read(ctx context.Context, r *replay) {
 	var evs []*mergedlog.Event
 	bytes, from := 0, r.from
 	flush := func() error {
@@ -226,24 +247,24 @@ func (s *stream) read(ctx context.Context, r *replay) {
 		}
 		p := chunk{replay: r, events: evs, next: from}
 		evs, bytes = nil, 0
-		return s.sendChunk(p)
+		return rs.sendChunk(p)
 	}
-	outage := &s.hub.outage
+	outage := &rs.hub.outage
 	recovered := func() {
 		if outage.End(r) {
-			s.hub.opts.Logger.Info("history can be read again")
+			rs.hub.opts.Logger.Info("history can be read again")
 		}
 	}
 	defer outage.End(r)
 	for pause := minReplayPause; ; {
-		src, fallback := s.hub.source(), false
+		src, fallback := rs.hub.source(), false
 		err := r.run(ctx, src, from, &fallback, func(more []*mergedlog.Event) error {
 			if len(more) == 0 {
 				return nil
 			}
 			recovered()
 			evs, from = append(evs, more...), more[len(more)-1].Rev+1
-			if bytes += int(sizeAll(more)); len(evs) < chunkEvents && bytes < s.hub.opts.MaxRequestBytes {
+			if bytes += int(sizeAll(more)); len(evs) < chunkEvents && bytes < rs.hub.opts.MaxRequestBytes {
 				return nil
 			}
 			return flush()
@@ -258,11 +279,11 @@ func (s *stream) read(ctx context.Context, r *replay) {
 			}
 			// A stopped replay also reports its end, because the sender counts
 			// running replays.
-			_ = s.sendChunk(chunk{replay: r, next: r.to + 1, done: true, fallback: fallback, err: compacted})
+			_ = rs.sendChunk(chunk{replay: r, next: r.to + 1, done: true, fallback: fallback, err: compacted})
 			return
 		}
 		if src.ctx.Err() == nil && outage.Begin(r) {
-			s.hub.opts.Logger.Warn("reading history for a watch failed; retrying", zap.Int64("revision", from), zap.Error(err))
+			rs.hub.opts.Logger.Warn("reading history for a watch failed; retrying", zap.Int64("revision", from), zap.Error(err))
 		}
 		select {
 		case <-time.After(pause):
@@ -285,12 +306,12 @@ func (r *replay) run(ctx context.Context, src History, from int64, fallback *boo
 }
 
 // sendChunk passes a chunk to the sender, unless the stream ends first.
-func (s *stream) sendChunk(p chunk) error {
+func (rs *replays) sendChunk(p chunk) error {
 	select {
-	case s.chunks <- p:
+	case rs.chunks <- p:
 		return nil
-	case <-s.ctx.Done():
-		return s.ctx.Err()
+	case <-rs.ctx.Done():
+		return rs.ctx.Err()
 	}
 }
 
@@ -300,10 +321,6 @@ func (s *stream) handleChunk(p chunk) error {
 	if !p.done {
 		return s.deliver(r.index, r.watchers, p.events, r.from, p.next)
 	}
-	delete(s.replays, r)
-	if r.singleKey {
-		s.runningKeyReplays--
-	}
 	for _, w := range r.watchers {
 		w.sender.replay = nil
 		r.index.remove(w)
@@ -311,7 +328,8 @@ func (s *stream) handleChunk(p chunk) error {
 		case w.canceled.Load():
 			continue
 		case p.fallback: // replay it with the ranges instead
-			s.rangeWaiters = append(s.rangeWaiters, w)
+			s.replays.rangeWaiters = append(s.replays.rangeWaiters, w)
+			s.replays.planSoon()
 			continue
 		case p.err == nil:
 			w.sender.cursor = max(w.sender.cursor, p.next)
@@ -321,14 +339,8 @@ func (s *stream) handleChunk(p chunk) error {
 			}
 			continue
 		}
-		s.fallBehind(w, w.sender.cursor)
+		s.behind.add(w, w.sender.cursor)
 	}
-	switch {
-	case p.fallback:
-		s.replaySoon()
-	case !r.singleKey:
-		s.startReplays()
-	}
-	s.startKeyReplays()
+	s.replays.ended(r)
 	return nil
 }

@@ -213,18 +213,18 @@ func TestJoin(t *testing.T) {
 	f.src.set(func(f *fakeSource) { f.closed = 5 })
 	require.True(t, f.hub.skip())
 	require.EqualValues(t, 5, f.hub.position.Load())
-	s := &stream{queue: newQueue(1), hub: f.hub, lagging: newIndex(), queuedBehind: behindItems{lowest: noRevision}}
+	s := f.hub.newStream(t.Context(), nil)
 	cursors := map[int64]bool{4: false, 5: false, 6: true, 7: true, 1: false}
 	for cursor := range cursors {
-		s.fallBehind(&watcher{stream: s, key: []byte("k"), id: cursor}, cursor)
+		s.behind.add(&watcher{stream: s, key: []byte("k"), id: cursor}, cursor)
 	}
 	gone := &watcher{stream: s, key: []byte("k"), id: 8}
-	s.fallBehind(gone, 8)
+	s.behind.add(gone, 8)
 	gone.canceled.Store(true)
-	s.behind = f.hub.join(s, s.behind)
-	require.Len(t, s.behind, 3)
-	require.Equal(t, 3, s.lagging.len())
-	for _, w := range s.behind {
+	f.hub.join(s)
+	require.Len(t, s.behind.watchers, 3)
+	require.Equal(t, 3, s.behind.index.len())
+	for _, w := range s.behind.watchers {
 		require.False(t, cursors[w.id])
 		require.True(t, w.sender.behind)
 	}

@@ -5,10 +5,8 @@ import (
 	"errors"
 	"io"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -48,30 +46,11 @@ type stream struct {
 	nextID     int64              // owned by the receiver
 
 	// The sender owns the remaining fields.
-	behind            []*watcher // watchers that catch up from the log
-	lagging           *index     // index of behind
-	behindTurn        int        // round-robin position in behind
-	progressWanted    bool       // a progress request is pending
-	progressRev       int64      // lowest revision that satisfies it
-	nextProgressRev   int64      // the same for later requests; 0 if there are none
-	progressRequests  int        // number of progress requests so far
-	positions         positions  // of the synced watchers at the start of this turn
-	tick              bool       // the progress interval has passed
-	ticks             int
-	tickRev           int64 // the returned revision at that time
-	scratch           []*watcher
-	behindProcessed   int // items counted in queuedBehind and processed since the last report
-	reported          int64
-	replays           map[*replay]struct{} // running replays
-	rangeWaiters      []*watcher           // watchers that wait for a range replay
-	keyWaiters        []*watcher           // watchers that wait for a single-key replay
-	keyReplays        []*replay            // single-key replays that have not started
-	runningKeyReplays int                  // single-key replays in replays
-	// replayTimer starts the waiting replays. It is nil if none are waiting, or
-	// if they start when another one ends.
-	replayTimer <-chan time.Time
-	chunks      chan chunk
-	reading     sync.WaitGroup
+	positions positions // of the synced watchers at the start of this turn
+	progress  progress
+	behind    laggards
+	replays   replays
+	scratch   []*watcher
 }
 
 // behindItems summarizes the items in a stream's queue, or about to enter it,
@@ -81,27 +60,29 @@ type behindItems struct {
 	lowest int64
 }
 
-// Watch implements pb.WatchServer.
-func (h *Hub) Watch(g pb.Watch_WatchServer) error {
-	ctx, cancel := context.WithCancel(g.Context())
-	s := &stream{
+func (h *Hub) newStream(ctx context.Context, g pb.Watch_WatchServer) *stream {
+	return &stream{
 		queue:         newQueue(h.opts.QueueBytes),
 		hub:           h,
 		grpc:          g,
 		ctx:           ctx,
 		responseSlots: make(chan struct{}, maxPendingResponses),
 		leader:        h.newLeaderCheck(ctx),
-		watchers:      map[int64]*watcher{},
-		lagging:       newIndex(),
 		queuedBehind:  behindItems{lowest: noRevision},
-		reported:      noRevision,
-		replays:       map[*replay]struct{}{},
-		chunks:        make(chan chunk),
+		watchers:      map[int64]*watcher{},
+		behind:        laggards{index: newIndex(), reported: noRevision},
+		replays:       replays{hub: h, ctx: ctx, running: map[*replay]struct{}{}, chunks: make(chan chunk)},
 	}
+}
+
+// Watch implements pb.WatchServer.
+func (h *Hub) Watch(g pb.Watch_WatchServer) error {
+	ctx, cancel := context.WithCancel(g.Context())
+	s := h.newStream(ctx, g)
 	if o, ok := g.(Observer); ok {
 		o.Observe(s.ranges)
 	}
-	defer s.reading.Wait()
+	defer s.replays.reading.Wait()
 	defer cancel()
 	defer h.leave(s)
 
@@ -230,12 +211,6 @@ func (s *stream) snapshot(ws []*watcher) []*watcher {
 	s.watchersMu.Lock()
 	defer s.watchersMu.Unlock()
 	return slices.AppendSeq(ws, maps.Values(s.watchers))
-}
-
-// progressInterval returns a stream's interval, with jitter to spread out
-// streams that started together.
-func (o Options) progressInterval() time.Duration {
-	return o.ProgressInterval + rand.N(o.ProgressInterval/10+1)
 }
 
 // Observer is a gRPC stream whose owner needs to know what it watches.

@@ -53,7 +53,7 @@ type senderState struct {
 	dead     bool  // canceled by the server; the client may still cancel it
 	behind   bool  // not synced; everything below cursor was sent
 	cursor   int64 // while behind
-	place    int   // while behind: its index in stream.behind
+	place    int   // while behind: its index in laggards.watchers
 	returned int64 // highest header revision sent with events or progress
 	// resumeAfter is the revision of the last event or progress notification,
 	// or 0. clientv3 resumes above it.
