@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
@@ -33,7 +34,7 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 	if err != nil {
 		return err
 	}
-	e.ring, e.unchecked, e.past.byVersion = ring, map[int]chan struct{}{}, map[int64]pastReader{}
+	e.ring, e.unchecked, e.past.byVersion = ring, map[int]chan struct{}{}, map[int64]*feed.View{}
 	for _, i := range e.id.Missing {
 		e.unchecked[i] = make(chan struct{})
 	}

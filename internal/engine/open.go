@@ -50,7 +50,7 @@ type Engine struct {
 	cache   *member.StateCache
 	cross   *crosstxn.Runner
 	feedCfg feed.Config
-	past    pastReaders
+	past    pastViews
 
 	stopping         atomic.Bool
 	detach           func() bool  // keeps the process from retaining a stopped engine
@@ -111,7 +111,7 @@ func (e *Engine) wire() {
 	e.detach = context.AfterFunc(e.Process.stopper.Context(), func() { time.AfterFunc(2*member.CloseTimeout, e.commit.FailInFlight) })
 	e.Reads = read.New(read.Config{
 		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, Home: e.home(), Ring: e.ring, Clock: e.Clock, Commit: e.commit, Leases: e.Leases, Cache: e.cache,
-		CacheEntries: e.Process.cfg.CacheEntries, MaxTxnOps: e.maxTxnOps, First: e.record.State().First, Past: e.readPast,
+		CacheEntries: e.Process.cfg.CacheEntries, MaxTxnOps: e.maxTxnOps,
 		Successor: func(ctx context.Context) (*read.Reader, error) {
 			next, err := e.Process.Current(ctx)
 			if err != nil {
@@ -139,10 +139,7 @@ func (e *Engine) wire() {
 		OnMarks:       func(member int, late time.Duration) { e.Process.Metrics.Lateness(e.id.Names[member], late) },
 		FinishDecided: e.cross.FinishDecided, Resolver: e.cross.NewResolver,
 		Period: e.record.State().Period, OnSuperseded: func(next format.TopologyRecord) { e.supersede(&next) },
-		Past: func(rev int64) (*feed.Feed, error) {
-			_, f, err := e.readPast(rev)
-			return f, err
-		},
+		Past: e.pastView,
 	}
 }
 

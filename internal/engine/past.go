@@ -11,50 +11,43 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
-	"github.com/metaetcd/metaetcd/internal/kv/read"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
 // pastCacheEntries is the size of the state cache for one past period.
 const pastCacheEntries = 1 << 10
 
-// pastReader serves the revisions of one period that has ended.
-type pastReader struct {
-	reads *read.Reader
-	feed  *feed.Feed
-}
-
-// pastReaders holds an engine's readers by version. They are created on demand.
-type pastReaders struct {
+// pastViews holds an engine's views of past periods. They are created on demand.
+type pastViews struct {
 	mu        sync.Mutex
-	byVersion map[int64]pastReader
+	byVersion map[int64]*feed.View
 }
 
-// readPast implements read.Config.Past.
-func (e *Engine) readPast(rev int64) (*read.Reader, *feed.Feed, error) {
+// pastView implements feed.Config.Past.
+func (e *Engine) pastView(rev int64) (*feed.View, error) {
 	for _, period := range e.record.State().Past {
 		if rev < period.First || rev > period.Last || period.Last < e.Feeds.Compacted.Load() {
 			continue
 		}
 		e.past.mu.Lock()
 		defer e.past.mu.Unlock()
-		r, ok := e.past.byVersion[period.Version]
+		v, ok := e.past.byVersion[period.Version]
 		if !ok {
 			var err error
-			if r, err = e.newPastReader(period); err != nil {
-				return nil, nil, err
+			if v, err = e.newPastView(period); err != nil {
+				return nil, err
 			}
-			e.past.byVersion[period.Version] = r
+			e.past.byVersion[period.Version] = v
 		}
-		return r.reads, r.feed, nil
+		return v, nil
 	}
-	return nil, nil, rpctypes.ErrGRPCCompacted
+	return nil, rpctypes.ErrGRPCCompacted
 }
 
-func (e *Engine) newPastReader(period format.PastPeriod) (pastReader, error) {
+func (e *Engine) newPastView(period format.PastPeriod) (*feed.View, error) {
 	ring, other, err := ringsOf(period.Layout, period.Other)
 	if err != nil {
-		return pastReader{}, err
+		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(e.Stopper.Context(), e.Process.timeout)
 	defer cancel()
@@ -62,17 +55,12 @@ func (e *Engine) newPastReader(period format.PastPeriod) (pastReader, error) {
 	for i, name := range ring.Names() {
 		conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{Number: ring.Number(i), Name: name})
 		if err != nil {
-			return pastReader{}, err
+			return nil, err
 		}
 		members = append(members, member.New(e.memberConfig(conn, name, i, member.NewStrays(ring, other, i))))
 	}
-	f, err := feed.Sealed(&feed.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, Home: e.home(), Ring: ring, Period: period.Period,
-	}, period.Last, period.End)
-	return pastReader{read.New(read.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Members: members, Home: e.home(), Ring: ring,
-		Cache: member.NewStateCache(pastCacheEntries), CacheEntries: pastCacheEntries, MaxTxnOps: e.maxTxnOps,
-	}), f}, err
+	cache := member.NewStateCache(pastCacheEntries)
+	return e.feedCfg.PastView(period, feed.Layout{Members: members, Ring: ring, Cache: cache})
 }
 
 // ringsOf returns the rings of a period. other is nil unless keys are moving.

@@ -20,10 +20,9 @@ import (
 // baseReader reads the members' bases of a snapshot at a closed revision. It
 // omits values where the request allows. It is not safe for concurrent use.
 type baseReader struct {
-	reader  *Reader
-	f       *feed.Feed
+	feed.Layout
+	cfg     *Config
 	members []int
-	at      int64
 	fresh   bool // the snapshot is current, so it may fill the cache
 
 	baseDetail   detail // the detail with which the bases are read
@@ -32,22 +31,25 @@ type baseReader struct {
 	snaps []mergedlog.MemberSnapshot // by member
 }
 
-func (r *Reader) newBaseReader(f *feed.Feed, members []int, when readPoint, baseDetail, resultDetail detail) *baseReader {
-	return &baseReader{reader: r, f: f, members: members, at: when.at, fresh: when.at >= f.Log.Closed(), baseDetail: baseDetail, resultDetail: resultDetail}
-}
-
-// locate finds each member's base revision and tail.
-func (b *baseReader) locate(ctx context.Context, key, end []byte) (err error) {
-	b.snaps, err = b.f.Snapshot(ctx, b.at, b.members, key, end)
-	return err
+// newBaseReader returns a reader of the snapshot at a revision, which v has
+// located in snaps.
+func (r *Reader) newBaseReader(
+	v *feed.View, at int64, members []int, snaps []mergedlog.MemberSnapshot, baseDetail, resultDetail detail,
+) *baseReader {
+	return &baseReader{
+		Layout:       v.Layout,
+		cfg:          &r.cfg,
+		members:      members,
+		snaps:        snaps,
+		fresh:        at >= v.Log.Closed(),
+		baseDetail:   baseDetail,
+		resultDetail: resultDetail,
+	}
 }
 
 // read serves a range request, with the events in own applied on top of the
 // snapshot.
 func (b *baseReader) read(ctx context.Context, memberReq *pb.RangeRequest, own []*mergedlog.Event) (*pb.RangeResponse, error) {
-	if err := b.locate(ctx, memberReq.Key, memberReq.RangeEnd); err != nil {
-		return nil, err
-	}
 	parts := make([]snapshotPart, len(b.members))
 	for i := range parts {
 		parts[i].Tail = b.snaps[i].Tail
@@ -113,13 +115,13 @@ func (b *baseReader) readPart(ctx context.Context, req *pb.RangeRequest, i int, 
 // readBase sends a request to the i-th member. It converts pairs with values to
 // the user's view, and marks the others as unread.
 func (b *baseReader) readBase(ctx context.Context, memberReq *pb.RangeRequest, i int) (*pb.RangeResponse, error) {
-	m := b.reader.cfg.Members[b.members[i]]
+	m := b.Members[b.members[i]]
 	memberReq.Revision, memberReq.KeysOnly = b.snaps[i].Lo, b.baseDetail < detailValues && !memberReq.CountOnly
 	read := m.RangeAt
 	if len(memberReq.RangeEnd) == 0 {
 		read = m.ReadPoint
 	}
-	resp, err := member.RetryRead(ctx, b.reader.cfg.Stopper, func() (*pb.RangeResponse, error) { return read(ctx, memberReq) })
+	resp, err := member.RetryRead(ctx, b.cfg.Stopper, func() (*pb.RangeResponse, error) { return read(ctx, memberReq) })
 	if err != nil {
 		return nil, err
 	}
@@ -140,7 +142,7 @@ func (b *baseReader) complete(ctx context.Context, kvs []*mvccpb.KeyValue, conti
 	if b.resultDetail > b.baseDetail {
 		parts := make([][]*mvccpb.KeyValue, len(b.members))
 		for _, kv := range kvs {
-			i := slices.Index(b.members, b.reader.cfg.Ring.MemberOf(kv.Key))
+			i := slices.Index(b.members, b.Ring.MemberOf(kv.Key))
 			if i < 0 {
 				return fmt.Errorf("%w: key %q is on the wrong member", errOverlap, kv.Key)
 			}
@@ -182,7 +184,7 @@ func (b *baseReader) completeMember(ctx context.Context, i int, kvs []*mvccpb.Ke
 	var runs [][]*mvccpb.KeyValue
 	missing := 0
 	for j, joined := 0, false; j < len(kvs); j++ {
-		if !isUnread(kvs[j]) || level == detailHeaders && b.reader.FillHeaderFromCache(kvs[j]) {
+		if !isUnread(kvs[j]) || level == detailHeaders && fillHeader(b.Cache, kvs[j]) {
 			joined = false
 			continue
 		}
@@ -194,12 +196,12 @@ func (b *baseReader) completeMember(ctx context.Context, i int, kvs []*mvccpb.Ke
 		missing++
 		joined = true
 	}
-	learn := b.fresh && missing <= b.reader.cfg.CacheEntries/cacheFillDivisor
+	learn := b.fresh && missing <= b.cfg.CacheEntries/cacheFillDivisor
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxFetchesPerMember)
 	for len(runs) > 0 {
 		n, keys := 1, len(runs[0])
-		for n < min(len(runs), b.reader.cfg.MaxTxnOps) && keys+len(runs[n]) <= maxKeysPerFetch {
+		for n < min(len(runs), b.cfg.MaxTxnOps) && keys+len(runs[n]) <= maxKeysPerFetch {
 			keys += len(runs[n])
 			n++
 		}
@@ -213,8 +215,10 @@ func (b *baseReader) completeMember(ctx context.Context, i int, kvs []*mvccpb.Ke
 // FillHeaderFromCache converts a pair's revisions, version and lease to the
 // user's view if the cache has its header, and reports whether it did. kv must
 // hold the member's own revisions and version.
-func (r *Reader) FillHeaderFromCache(kv *mvccpb.KeyValue) bool {
-	s, ok := r.cfg.Cache.Get(kv.Key)
+func (r *Reader) FillHeaderFromCache(kv *mvccpb.KeyValue) bool { return fillHeader(r.cfg.Cache, kv) }
+
+func fillHeader(cache *member.StateCache, kv *mvccpb.KeyValue) bool {
+	s, ok := cache.Get(kv.Key)
 	if !ok || s.MemberMod != kv.ModRevision || s.MemberCreate != kv.CreateRevision {
 		return false
 	}
@@ -224,7 +228,7 @@ func (r *Reader) FillHeaderFromCache(kv *mvccpb.KeyValue) bool {
 
 // readPairs fetches runs of pairs at the member's base revision.
 func (b *baseReader) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyValue, level detail, learn bool) error {
-	m := b.reader.cfg.Members[b.members[i]]
+	m := b.Members[b.members[i]]
 	reqs := make([]*pb.RangeRequest, len(runs))
 	for j, run := range runs {
 		reqs[j] = &pb.RangeRequest{Key: run[0].Key, Revision: b.snaps[i].Lo}
@@ -232,7 +236,7 @@ func (b *baseReader) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyV
 			reqs[j].RangeEnd = append(slices.Clip(last), 0)
 		}
 	}
-	resps, err := member.RetryRead(ctx, b.reader.cfg.Stopper, func() ([]*pb.RangeResponse, error) { return m.RangesAt(ctx, reqs) })
+	resps, err := member.RetryRead(ctx, b.cfg.Stopper, func() ([]*pb.RangeResponse, error) { return m.RangesAt(ctx, reqs) })
 	if err != nil {
 		return err
 	}
@@ -267,7 +271,7 @@ func (b *baseReader) fill(kv, stored *mvccpb.KeyValue, level detail, learn bool)
 		}
 	}
 	if learn {
-		b.reader.cfg.Cache.Learn(kv.Key, member.KeyState{
+		b.Cache.Learn(kv.Key, member.KeyState{
 			MemberMod: stored.ModRevision, MemberCreate: stored.CreateRevision, Stamp: h.Stamp, Create: h.Create, Version: kv.Version, Lease: h.Lease,
 			VersionBase: h.VersionBase,
 		})

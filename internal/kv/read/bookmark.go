@@ -20,7 +20,7 @@ const (
 // page identifies the remainder of a list after a page. A closed revision never
 // changes, so any caller can continue the list.
 type page struct {
-	f          *feed.Feed
+	view       *feed.View
 	at         int64
 	key, end   string
 	members    int // the remainder may span fewer members than the list

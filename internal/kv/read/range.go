@@ -3,11 +3,13 @@ package read
 import (
 	"context"
 	"errors"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
@@ -34,13 +36,20 @@ func (r *Reader) rangeAt(ctx context.Context, f *feed.Feed, req *pb.RangeRequest
 // resultDetail, and KeysOnly is not applied.
 func (r *Reader) pairsAt(
 	ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when readPoint, baseDetail, resultDetail detail,
-) (*pb.RangeResponse, error) {
-	if when.at < r.cfg.First {
-		past, sealed, err := r.at(f, when.at)
-		if err != nil {
-			return nil, err
-		}
-		return past.pairsAt(ctx, sealed, req, readPoint{when.at, past.placed(when.own)}, baseDetail, resultDetail)
+) (resp *pb.RangeResponse, err error) {
+	err = f.At(ctx, when.at, func(ctx context.Context, v *feed.View) error {
+		resp, err = r.pairsIn(ctx, v, req, when, baseDetail, resultDetail)
+		return err
+	})
+	return resp, f.OrEnd(err)
+}
+
+// pairsIn is pairsAt in the view of the revision's period.
+func (r *Reader) pairsIn(
+	ctx context.Context, v *feed.View, req *pb.RangeRequest, when readPoint, baseDetail, resultDetail detail,
+) (resp *pb.RangeResponse, err error) {
+	if v.Past {
+		when.own = placed(when.own, v.Ring)
 	}
 	key, end, empty := req.Key, req.RangeEnd, false
 	if len(end) > 0 {
@@ -49,18 +58,32 @@ func (r *Reader) pairsAt(
 	if empty {
 		return selectPairs(req, nil)
 	}
-	if len(end) == 0 && !req.CountOnly && (resultDetail == detailValues || !r.cfg.Cache.Has(key)) {
+	if len(end) == 0 && !req.CountOnly && (resultDetail == detailValues || !v.Cache.Has(key)) {
 		baseDetail, resultDetail = detailValues, detailValues // cheaper than a second request
 	}
-	memberReq := rangeCopy(req, key, end)
-	b := r.newBaseReader(f, r.cfg.Ring.MembersOf(key, end), when, baseDetail, resultDetail)
+	members := v.Ring.MembersOf(key, end)
 	for try := 1; ; try++ {
-		resp, err := b.read(ctx, memberReq, when.own)
-		again, err := r.retryAfterCompaction(ctx, f, b.members, when.at, try, err)
-		if !again {
-			return resp, f.OrEnd(err)
+		snaps, err := v.Snapshot(ctx, when.at, members, key, end)
+		if err == nil {
+			b := r.newBaseReader(v, when.at, members, snaps, baseDetail, resultDetail)
+			resp, err = b.read(ctx, rangeCopy(req, key, end), when.own)
+		}
+		if again, err := r.retryAfterCompaction(ctx, v, members, when.at, try, err); !again {
+			return resp, err
 		}
 	}
+}
+
+// placed returns a transaction's own writes with the members that they had in an
+// earlier layout.
+func placed(own []*mergedlog.Event, ring *keyspace.Ring) []*mergedlog.Event {
+	own = slices.Clone(own)
+	for i, ev := range own {
+		moved := *ev
+		moved.Member = ring.MemberOf(ev.Kv.Key)
+		own[i] = &moved
+	}
+	return own
 }
 
 // maxCompactedAttempts limits the attempts of a read that keeps losing to
@@ -74,7 +97,7 @@ const maxCompactedAttempts = 3
 // before this process has seen it. The function waits for the log to catch up
 // before it returns true. Otherwise it returns err, or the error that prevented
 // the check.
-func (r *Reader) retryAfterCompaction(ctx context.Context, f *feed.Feed, members []int, at int64, try int, err error) (again bool, _ error) {
+func (r *Reader) retryAfterCompaction(ctx context.Context, v *feed.View, members []int, at int64, try int, err error) (again bool, _ error) {
 	if !errors.Is(err, rpctypes.ErrGRPCCompacted) || try == maxCompactedAttempts {
 		return false, err
 	}
@@ -86,13 +109,13 @@ func (r *Reader) retryAfterCompaction(ctx context.Context, f *feed.Feed, members
 	if err := member.ReadCompacted(ctx, home, func(rev int64) { r.cfg.Feeds.Compacted.Raise(rev) }); err != nil {
 		return false, err
 	}
-	if at < r.cfg.Feeds.Compacted.Load() || f.IsSealed() {
+	if at < r.cfg.Feeds.Compacted.Load() || v.Past {
 		return false, err
 	}
 	for _, i := range members {
-		rev, err := member.RetryRead(ctx, r.cfg.Stopper, func() (int64, error) { return r.cfg.Members[i].Revision(ctx) })
+		rev, err := member.RetryRead(ctx, r.cfg.Stopper, func() (int64, error) { return v.Members[i].Revision(ctx) })
 		if err == nil {
-			err = f.Log.WaitReached(ctx, i, rev)
+			err = v.Log.WaitReached(ctx, i, rev)
 		}
 		if err != nil {
 			return false, err

@@ -29,10 +29,6 @@ type Config struct {
 	CacheEntries int // capacity of Cache
 	MaxTxnOps    int // the members' --max-txn-ops
 
-	// First is the first revision of the topology's version. Past returns the
-	// reader and sealed feed for an earlier one, or etcd's ErrCompacted.
-	First int64
-	Past  func(rev int64) (*Reader, *feed.Feed, error)
 	// Successor waits for the Reader of a later version, once Stopper has
 	// stopped with clock.ErrSuperseded.
 	Successor func(ctx context.Context) (*Reader, error)
@@ -77,9 +73,7 @@ func NewStream(req *pb.RangeRequest, send func(*pb.RangeResponse) error) func(co
 			if err := st.pin(ctx, f); err != nil {
 				return err
 			}
-			if st.reader, f, err = r.at(f, st.at); err == nil {
-				err = st.run(ctx, f)
-			}
+			err = st.run(ctx, f)
 			// Once a chunk is sent, the stream cannot move to a newer revision.
 			return WrapIfRequested(err, req.Revision > 0 || st.sent > 0)
 		})

@@ -13,6 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
@@ -82,7 +83,13 @@ func (r *Reader) FillHeaders(ctx context.Context, m *member.Member, kvs []*mvccp
 		setUnread(kv)
 	}
 	slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Key, b.Key) })
-	b := &baseReader{reader: r, members: []int{m.Index}, fresh: true, snaps: []mergedlog.MemberSnapshot{{Lo: rev}}}
+	b := &baseReader{
+		Layout:  feed.Layout{Members: r.cfg.Members, Ring: r.cfg.Ring, Cache: r.cfg.Cache},
+		cfg:     &r.cfg,
+		members: []int{m.Index},
+		snaps:   []mergedlog.MemberSnapshot{{Lo: rev}},
+		fresh:   true,
+	}
 	err := b.completeMember(ctx, 0, kvs, detailHeaders, contiguous)
 	clearUnread(kvs)
 	return err

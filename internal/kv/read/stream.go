@@ -101,16 +101,18 @@ func (s *stream) run(ctx context.Context, f *feed.Feed) error {
 	if empty || len(end) == 0 || s.req.CountOnly || s.req.SortTarget != pb.RangeRequest_KEY {
 		return s.sendBuffered(ctx, f)
 	}
-	members := s.reader.cfg.Ring.MembersOf(key, end)
 	if s.sent == 0 {
 		s.next = key
 	}
-	for try := 1; ; try++ {
-		again, err := s.reader.retryAfterCompaction(ctx, f, members, s.at, try, s.sendIncrementally(ctx, f, end, members))
-		if !again {
-			return f.OrEnd(err)
+	return f.OrEnd(f.At(ctx, s.at, func(ctx context.Context, v *feed.View) error {
+		members := v.Ring.MembersOf(key, end)
+		for try := 1; ; try++ {
+			err := s.sendIncrementally(ctx, v, end, members)
+			if again, err := s.reader.retryAfterCompaction(ctx, v, members, s.at, try, err); !again {
+				return err
+			}
 		}
-	}
+	}))
 }
 
 // sendBuffered serves requests that must be read completely before anything is
@@ -140,13 +142,13 @@ func (s *stream) sendBuffered(ctx context.Context, f *feed.Feed) error {
 }
 
 // sendIncrementally sends a range in key order while it reads it.
-func (s *stream) sendIncrementally(ctx context.Context, f *feed.Feed, end []byte, members []int) error {
+func (s *stream) sendIncrementally(ctx context.Context, v *feed.View, end []byte, members []int) error {
 	baseDetail, resultDetail := details(s.req)
-	b := s.reader.newBaseReader(f, members, s.readPoint, baseDetail, resultDetail)
-	p, err := s.open(ctx, b, end)
+	mark, err := s.open(ctx, v, end, members, baseDetail)
 	if err != nil {
 		return err
 	}
+	p, b := mark.pager, s.reader.newBaseReader(v, s.at, members, mark.snaps, baseDetail, resultDetail)
 	before, limit := s.sent, s.req.Limit
 	if limit <= 0 {
 		limit = math.MaxInt64
@@ -181,7 +183,8 @@ func (s *stream) sendIncrementally(ctx context.Context, f *feed.Feed, end []byte
 			s.next = append(bytes.Clone(kvs[len(kvs)-1].Key), 0)
 		}
 		if resp.More && sent >= largeChunk {
-			s.reader.bookmarks.save(bookmark{next: s.nextPage(b, end), pager: p, snaps: b.snaps})
+			mark.next.key = string(s.next)
+			s.reader.bookmarks.save(mark)
 		}
 		// An in-process receiver owns resp after this call.
 		if err := s.send(resp); err != nil || last {
@@ -190,28 +193,24 @@ func (s *stream) sendIncrementally(ctx context.Context, f *feed.Feed, end []byte
 	}
 }
 
-// nextPage identifies the part of the range that has not been sent.
-func (s *stream) nextPage(b *baseReader, end []byte) page {
-	return page{f: b.f, at: s.at, key: string(s.next), end: string(end), members: len(b.members), baseDetail: b.baseDetail}
-}
-
-// open resumes the list from a bookmark if there is one. Otherwise it locates
-// the bases and starts a new list.
-func (s *stream) open(ctx context.Context, b *baseReader, end []byte) (*pager, error) {
-	if mark, found := s.reader.bookmarks.take(s.nextPage(b, end)); found {
-		b.snaps = mark.snaps
+// open returns the bookmark for the part of the range that has not been sent. If
+// there is none, it locates the bases and starts a new list.
+func (s *stream) open(ctx context.Context, v *feed.View, end []byte, members []int, base detail) (bookmark, error) {
+	next := page{view: v, at: s.at, key: string(s.next), end: string(end), members: len(members), baseDetail: base}
+	if mark, found := s.reader.bookmarks.take(next); found {
 		mark.pager.Resume()
-		return mark.pager, nil
+		return mark, nil
 	}
-	if err := b.locate(ctx, s.next, end); err != nil {
-		return nil, err
+	snaps, err := v.Snapshot(ctx, s.at, members, s.next, end)
+	if err != nil {
+		return bookmark{}, err
 	}
-	tails := make([][]*mergedlog.Event, len(b.snaps))
+	tails := make([][]*mergedlog.Event, len(snaps))
 	for i := range tails {
-		tails[i] = b.snaps[i].Tail
+		tails[i] = snaps[i].Tail
 	}
 	// the pager may outlive the request
-	return newPager(bytes.Clone(s.next), bytes.Clone(end), tails), nil
+	return bookmark{next: next, pager: newPager(bytes.Clone(s.next), bytes.Clone(end), tails), snaps: snaps}, nil
 }
 
 // take reads from the members and returns up to n further keys. It returns at

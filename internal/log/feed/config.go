@@ -34,10 +34,10 @@ type Config struct {
 	LogBytes  int64         // see mergedlog.Config.MaxBytes
 	Logger    *zap.Logger
 
-	// Period is that of the topology's version. Past returns the sealed feed for
-	// a revision before it, or etcd's ErrCompacted.
+	// Period is that of the topology's version. Past returns the view of a
+	// revision before it, or etcd's ErrCompacted.
 	Period format.Period
-	Past   func(rev int64) (*Feed, error)
+	Past   func(rev int64) (*View, error)
 	// OnSuperseded receives a later version of the topology. It must stop
 	// Stopper with the cause clock.ErrSuperseded.
 	OnSuperseded func(next format.TopologyRecord)

@@ -5,7 +5,7 @@
 //
 // open.go opens a feed, stream.go runs one member's stream, the scope files
 // choose the watchers on that stream, and the fencer files close gaps.
-// watched.go and replay.go serve the watch hub.
+// view.go serves snapshots, and watched.go and replay.go serve the watch hub.
 //
 // # Invariants
 //

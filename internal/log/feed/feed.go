@@ -12,7 +12,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
-	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -26,10 +25,9 @@ type Feed struct {
 	Log    *mergedlog.Log
 	Fencer *gapFencer
 
-	sealed  bool
 	cfg     *Config
 	locks   Resolver
-	history *history.History
+	view    *View
 	streams []*stream // by member
 
 	passed    syncutil.Watermark // synced watchers need no events up to here
@@ -94,27 +92,6 @@ func (f *Feed) Go(fn func(ctx context.Context)) {
 	f.stopper.Spawn(func() { fn(f.stopper.Context()) })
 }
 
-// Snapshot returns each member's base and tail at revision r, from memory or
-// from the members' histories. r must be closed for the range. members must be
-// ascending, and the result has the same order.
-func (f *Feed) Snapshot(ctx context.Context, r int64, members []int, key, end []byte) ([]mergedlog.MemberSnapshot, error) {
-	snaps, err := f.Log.Snapshot(r, members, key, end)
-	switch {
-	case err != nil && !errors.Is(err, mergedlog.ErrEvicted):
-		return nil, err
-	case err == nil && !slices.ContainsFunc(snaps, mergedlog.MemberSnapshot.Unread):
-		// This common case avoids WithContext, which takes a lock that all
-		// reads share.
-		return snaps, nil
-	}
-	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
-	defer cancel()
-	if err != nil {
-		return f.history.Snapshot(ctx, r, members, key, end)
-	}
-	return snaps, f.history.Complete(ctx, snaps, keyspace.RangeOf(key, end))
-}
-
 // Events returns the events of a closed revision.
 func (f *Feed) Events(ctx context.Context, rev int64) ([]*mergedlog.Event, error) {
 	evs, _, err := f.Log.Since(rev, 1)
@@ -122,7 +99,7 @@ func (f *Feed) Events(ctx context.Context, rev int64) ([]*mergedlog.Event, error
 		return nil, err
 	}
 	evs = slices.DeleteFunc(evs, func(e *mergedlog.Event) bool { return e.Rev > rev })
-	return f.history.Fill(ctx, evs, everything)
+	return f.view.history.Fill(ctx, evs, everything)
 }
 
 // everything is the set of all keys.
@@ -137,7 +114,7 @@ func (f *Feed) Lo(ctx context.Context, index int, r int64) (int64, error) {
 	}
 	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	return f.history.Lo(ctx, index, r)
+	return f.view.history.Lo(ctx, index, r)
 }
 
 // Forget drops compacted events from the log, except those that synced watchers

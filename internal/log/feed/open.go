@@ -12,7 +12,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
-	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -34,7 +33,7 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	cfg.Feeds.follow(f.Log)
 	f.Fencer = newFencer(f.Log, f, len(cfg.Members), leastGrace)
 	f.locks = cfg.Resolver(f)
-	f.history = history.New(f.historyConfig())
+	f.view = cfg.newView(cfg.Period, Layout{cfg.Members, cfg.Ring, cfg.Cache}, f.Log)
 	for _, m := range cfg.Members {
 		f.streams = append(f.streams, newStream(f, m))
 	}
@@ -50,20 +49,6 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	}
 	f.locks.Kick()
 	return f, nil
-}
-
-func (f *Feed) historyConfig() history.Config {
-	cfg := history.Config{Log: f.Log, SlotOf: f.cfg.Ring.Slot, Compacted: f.cfg.Feeds.Compacted.Load, MembersOf: f.cfg.Ring.MembersOf, Version: f.cfg.Period.Version}
-	cfg.ReadCompacted = func(ctx context.Context) (int64, error) {
-		return member.CompactedBound(ctx, f.cfg.Home, f.cfg.Members)
-	}
-	for _, m := range f.cfg.Members {
-		cfg.Members = append(cfg.Members, m.History())
-		if start := f.cfg.Period.Start; start != nil {
-			cfg.Start = append(cfg.Start, start[f.cfg.Ring.Number(m.Index)])
-		}
-	}
-	return cfg
 }
 
 // openResult is the result of opening one member.

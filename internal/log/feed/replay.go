@@ -37,9 +37,9 @@ func (f *Feed) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn
 			}
 		}
 		if err != nil || next == from || unread > maxUnread {
-			return f.history.Replay(ctx, keys, from, to, fn)
+			return f.view.history.Replay(ctx, keys, from, to, fn)
 		}
-		if evs, err = f.history.Fill(ctx, evs, keys); err != nil {
+		if evs, err = f.view.history.Fill(ctx, evs, keys); err != nil {
 			return err
 		}
 		if err := mergedlog.EachStamp(evs, func(stamp []*mergedlog.Event) error {
@@ -65,24 +65,27 @@ func (f *Feed) ReplayKey(ctx context.Context, key []byte, from, to int64, fn fun
 	}
 	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	return f.history.ReplayKey(ctx, key, from, to, fn)
+	return f.view.history.ReplayKey(ctx, key, from, to, fn)
 }
 
 // replayPast replays the revisions of earlier periods, and returns the revision
 // to continue from.
 func (f *Feed) replayPast(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) (int64, error) {
 	for from <= to && from < f.cfg.Period.First {
-		past, err := f.cfg.Past(from)
+		err := f.At(ctx, from, func(ctx context.Context, past *View) error {
+			last := past.Log.Closed()
+			err := past.history.Replay(ctx, keys, from, min(to, last), fn)
+			if err == nil {
+				from = last + 1
+			}
+			return err
+		})
 		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			err = &history.CompactedError{Rev: max(f.cfg.Feeds.Compacted.Load(), from+1)}
-		}
-		if err == nil {
-			err = past.history.Replay(ctx, keys, from, min(to, past.Log.Closed()), fn)
 		}
 		if err != nil {
 			return 0, err
 		}
-		from = past.Log.Closed() + 1
 	}
 	if from == f.cfg.Period.First { // It has no event, and may not be closed while a member is unavailable.
 		from++

@@ -94,7 +94,7 @@ func TestOnlyWatchedKeysAreStreamed(t *testing.T) {
 		}
 		require.Equal(t, []string{"a=v", "a2=v"}, got)
 		require.Equal(t, []string{"a", "a2"}, unreadOf(t, f))
-		snaps, err := f.Snapshot(t.Context(), f.Log.Closed(), []int{0, 1}, []byte("a"), []byte("z"))
+		snaps, err := f.view.Snapshot(t.Context(), f.Log.Closed(), []int{0, 1}, []byte("a"), []byte("z"))
 		require.NoError(t, err)
 		for _, e := range slices.Concat(snaps[0].Tail, snaps[1].Tail) {
 			require.Nil(t, e.Unread)
@@ -123,7 +123,7 @@ func TestAListEndsWithTheProcess(t *testing.T) {
 		defer cancel()
 		done := make(chan error, 1)
 		go func() {
-			_, err := f.Snapshot(ctx, first, []int{0}, []byte("a"), []byte("z"))
+			_, err := f.view.Snapshot(ctx, first, []int{0}, []byte("a"), []byte("z"))
 			done <- err
 		}()
 		synctest.Wait()
@@ -143,7 +143,7 @@ func TestASnapshotInMemory(t *testing.T) {
 		rev := w.write(0, "a")
 		require.NoError(t, f.Log.WaitClosed(t.Context(), rev))
 		inLog := testing.AllocsPerRun(100, func() { _, _ = f.Log.Snapshot(rev, members, key, nil) })
-		require.Equal(t, inLog, testing.AllocsPerRun(100, func() { _, _ = f.Snapshot(t.Context(), rev, members, key, nil) }))
+		require.Equal(t, inLog, testing.AllocsPerRun(100, func() { _, _ = f.view.Snapshot(t.Context(), rev, members, key, nil) }))
 	})
 }
 

@@ -1,0 +1,97 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// Layout says where the keys are during one period.
+type Layout struct {
+	Members []*member.Member // sorted by name
+	Ring    *keyspace.Ring
+	Cache   *member.StateCache // of the keys on these members
+}
+
+// View reads the closed revisions of one period, present or past. It is safe for
+// concurrent use.
+type View struct {
+	Layout
+	Log  *mergedlog.Log
+	Past bool // the period has ended, so Log has no events and does not advance
+
+	history *history.History
+	stopper *syncutil.Stopper
+}
+
+func (c *Config) newView(period format.Period, l Layout, log *mergedlog.Log) *View {
+	h := history.Config{
+		Log:       log,
+		SlotOf:    l.Ring.Slot,
+		MembersOf: l.Ring.MembersOf,
+		Version:   period.Version,
+		Compacted: c.Feeds.Compacted.Load,
+		ReadCompacted: func(ctx context.Context) (int64, error) {
+			return member.CompactedBound(ctx, c.Home, l.Members)
+		},
+	}
+	for i, m := range l.Members {
+		h.Members = append(h.Members, m.History())
+		if period.Start != nil {
+			h.Start = append(h.Start, period.Start[l.Ring.Number(i)])
+		}
+	}
+	return &View{Layout: l, Log: log, history: history.New(h), stopper: c.Stopper}
+}
+
+// PastView returns the view of a period that has ended.
+func (c *Config) PastView(p format.PastPeriod, l Layout) (*View, error) {
+	log := mergedlog.New(mergedlog.Config{Members: len(l.Members), SlotOf: l.Ring.Slot, OneSlot: l.Ring.OneSlot})
+	for i := range l.Members {
+		log.Open(i, mergedlog.MemberState{Rev: p.End[l.Ring.Number(i)], Fence: p.Last, Clock: p.Last})
+	}
+	v := c.newView(p.Period, l, log)
+	v.Past = true
+	return v, log.Start(p.Last)
+}
+
+// At calls read with the view of the period that rev belongs to. It fails with
+// etcd's ErrCompacted if that is a past period and is compacted.
+func (f *Feed) At(ctx context.Context, rev int64, read func(context.Context, *View) error) error {
+	if rev >= f.cfg.Period.First {
+		return read(ctx, f.view)
+	}
+	v, err := f.cfg.Past(rev)
+	if err != nil {
+		return err
+	}
+	return read(ctx, v)
+}
+
+// Snapshot returns each member's base and tail at revision r, from memory or
+// from the members' histories. r must be closed for the range. members must be
+// ascending, and the result has the same order.
+func (v *View) Snapshot(ctx context.Context, r int64, members []int, key, end []byte) ([]mergedlog.MemberSnapshot, error) {
+	snaps, err := v.Log.Snapshot(r, members, key, end)
+	switch {
+	case err != nil && !errors.Is(err, mergedlog.ErrEvicted):
+		return nil, err
+	case err == nil && !slices.ContainsFunc(snaps, mergedlog.MemberSnapshot.Unread):
+		// This common case avoids WithContext, which takes a lock that all
+		// reads share.
+		return snaps, nil
+	}
+	ctx, cancel := v.stopper.WithContext(ctx)
+	defer cancel()
+	if err != nil {
+		return v.history.Snapshot(ctx, r, members, key, end)
+	}
+	return snaps, v.history.Complete(ctx, snaps, keyspace.RangeOf(key, end))
+}
