@@ -28,6 +28,10 @@ func (f *Feed) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn
 	if err != nil {
 		return err
 	}
+	return f.view.history.WithEarliest(ctx, keys, f.replayPresent(ctx, keys, from, to, fn))
+}
+
+func (f *Feed) replayPresent(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) error {
 	for from <= to {
 		evs, next, err := f.Log.Since(from, replayBatch)
 		unread := 0
@@ -60,12 +64,14 @@ func (f *Feed) ReplayKey(ctx context.Context, key []byte, from, to int64, fn fun
 	if from <= f.cfg.Period.First { // The key may have moved.
 		return false, nil
 	}
+	keys := keyspace.SetOf(keyspace.Range{Key: key})
 	if from >= f.Log.Floor() { // The log knows the events, though they may be unread.
-		return true, f.Replay(ctx, keyspace.SetOf(keyspace.Range{Key: key}), from, to, fn)
+		return true, f.Replay(ctx, keys, from, to, fn)
 	}
 	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	return f.view.history.ReplayKey(ctx, key, from, to, fn)
+	ok, err := f.view.history.ReplayKey(ctx, key, from, to, fn)
+	return ok, f.view.history.WithEarliest(ctx, keys, err)
 }
 
 // replayPast replays the revisions of earlier periods, and returns the revision
@@ -78,7 +84,7 @@ func (f *Feed) replayPast(ctx context.Context, keys keyspace.Set, from, to int64
 			if err == nil {
 				from = last + 1
 			}
-			return err
+			return past.history.WithEarliest(ctx, keys, err)
 		})
 		if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			err = &history.CompactedError{Rev: max(f.cfg.Feeds.Compacted.Load(), from+1)}

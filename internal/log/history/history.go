@@ -2,12 +2,9 @@ package history
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"math"
 	"slices"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -208,28 +205,4 @@ func (p *memberHistory) check(r int64) error {
 // closed reports whether r is closed on the given members.
 func (h *History) closed(r int64, members ...int) bool {
 	return !slices.ContainsFunc(members, func(m int) bool { return h.log.MissingOn(m) <= r })
-}
-
-// CompactedError means that the requested history has been compacted.
-type CompactedError struct {
-	Rev int64 // the compacted revision
-}
-
-func (e *CompactedError) Error() string {
-	return fmt.Sprintf("metaetcd: history below revision %d is compacted", e.Rev)
-}
-
-// overtaken returns the error for a reader that needs events after stamp r that
-// are compacted. The user must have compacted at r+2 or later, even if this
-// process has not learned of it yet.
-func (h *History) overtaken(r int64) error {
-	return &CompactedError{Rev: max(h.cfg.Compacted(), r+2)}
-}
-
-// toEtcdError converts a compaction error to etcd's.
-func toEtcdError(err error) error {
-	if errors.As(err, new(*CompactedError)) {
-		return rpctypes.ErrGRPCCompacted
-	}
-	return err
 }
