@@ -17,6 +17,9 @@ const (
 	// maxReplays and maxKeyReplays limit a stream's concurrent replays of
 	// ranges and of single keys.
 	maxReplays, maxKeyReplays = 4, 64
+	// replayStall is how long a replay counts against those limits without
+	// yielding a chunk. It may be waiting for a member that never returns.
+	replayStall = time.Second
 	// replayDelay is how long a replay waits for more watchers that need
 	// similar history. They tend to arrive together, and separate replays would
 	// take longer.
@@ -39,6 +42,7 @@ type replay struct {
 	singleKey bool             // it uses History.ReplayKey
 	from, to  int64
 	stop      context.CancelFunc
+	counted   bool // against maxReplays or maxKeyReplays
 
 	watchers []*watcher
 	index    *index // of watchers
@@ -46,11 +50,12 @@ type replay struct {
 }
 
 // chunk is what a replay passes to the sender: events with revisions below
-// next, or the end of the replay.
+// next, or the end of the replay, or that it has stalled.
 type chunk struct {
 	replay   *replay
 	events   []*mergedlog.Event
 	next     int64
+	stalled  bool
 	done     bool
 	fallback bool // with done: the key must be replayed as a range
 	err      *history.CompactedError
@@ -69,10 +74,10 @@ type replays struct {
 	// or if their replay starts when another one ends.
 	due <-chan time.Time
 
-	running     map[*replay]struct{}
-	runningKeys int // single-key replays in running
-	chunks      chan chunk
-	reading     sync.WaitGroup
+	running      map[*replay]struct{}
+	ranges, keys int // the counted ones among them
+	chunks       chan chunk
+	reading      sync.WaitGroup
 }
 
 // add makes a watcher wait for a replay. The caller then schedules plan.
@@ -117,11 +122,11 @@ func (rs *replays) plan() {
 
 // startKeys starts waiting single-key replays, up to maxKeyReplays.
 func (rs *replays) startKeys() {
-	for len(rs.keyReplays) > 0 && rs.runningKeys < maxKeyReplays {
+	for len(rs.keyReplays) > 0 && rs.keys < maxKeyReplays {
 		r := rs.keyReplays[0]
 		rs.keyReplays[0], rs.keyReplays = nil, rs.keyReplays[1:]
 		if r.live > 0 {
-			rs.runningKeys++
+			rs.keys++
 			rs.start(r)
 		}
 	}
@@ -129,18 +134,19 @@ func (rs *replays) startKeys() {
 
 // startRanges starts waiting range replays, up to maxReplays.
 func (rs *replays) startRanges() {
-	for len(rs.running)-rs.runningKeys < maxReplays {
+	for rs.ranges < maxReplays {
 		r := rs.nextRange()
 		if r == nil {
 			return
 		}
+		rs.ranges++
 		rs.start(r)
 	}
 }
 
 func (rs *replays) start(r *replay) {
 	ctx, stop := context.WithCancel(rs.ctx)
-	r.stop = stop
+	r.stop, r.counted = stop, true
 	rs.running[r] = struct{}{}
 	rs.reading.Go(func() {
 		defer stop()
@@ -148,13 +154,17 @@ func (rs *replays) start(r *replay) {
 	})
 }
 
-// ended starts the replays that have waited for r.
-func (rs *replays) ended(r *replay) {
-	delete(rs.running, r)
+// release starts the replays that have waited for r to end or stall.
+func (rs *replays) release(r *replay) {
+	if !r.counted {
+		return
+	}
+	r.counted = false
 	if r.singleKey {
-		rs.runningKeys--
+		rs.keys--
 		rs.startKeys()
 	} else {
+		rs.ranges--
 		rs.startRanges()
 	}
 }
@@ -205,6 +215,9 @@ func (rs *replays) nextRange() *replay {
 	r := &replay{from: from, to: rs.replayTo(first), index: newIndex()}
 	aboveClosed := r.to > rs.hub.source().Closed() // revisions above Closed are closed only for first's group
 	near := from + max((r.to-from)/nearDivisor, chunkEvents)
+	if present := rs.hub.source().First; from < present { // Only the past needs retired members.
+		near = min(near, present-1)
+	}
 	left := rs.rangeWaiters[:0]
 	for _, w := range rs.rangeWaiters {
 		switch {
@@ -241,12 +254,16 @@ func (r *replay) leave() {
 func (rs *replays) read(ctx context.Context, r *replay) {
 	var evs []*mergedlog.Event
 	bytes, from := 0, r.from
+	stall := time.AfterFunc(replayStall, func() { _ = rs.sendChunk(chunk{replay: r, stalled: true}) })
+	defer stall.Stop()
 	flush := func() error {
 		if len(evs) == 0 {
 			return nil
 		}
 		p := chunk{replay: r, events: evs, next: from}
 		evs, bytes = nil, 0
+		stall.Stop() // A slow client is no reason to start more replays.
+		defer stall.Reset(replayStall)
 		return rs.sendChunk(p)
 	}
 	outage := &rs.hub.outage
@@ -318,6 +335,10 @@ func (rs *replays) sendChunk(p chunk) error {
 // handleChunk processes a chunk of a replay in the sender.
 func (s *stream) handleChunk(p chunk) error {
 	r := p.replay
+	if p.stalled {
+		s.replays.release(r)
+		return nil
+	}
 	if !p.done {
 		return s.deliver(r.index, r.watchers, p.events, r.from, p.next)
 	}
@@ -341,6 +362,7 @@ func (s *stream) handleChunk(p chunk) error {
 		}
 		s.behind.add(w, w.sender.cursor)
 	}
-	s.replays.ended(r)
+	delete(s.replays.running, r)
+	s.replays.release(r)
 	return nil
 }

@@ -39,7 +39,7 @@ type Current struct {
 // Shared is the part of Current that outlives a version of the topology. The
 // zero value is ready to use.
 type Shared struct {
-	Compacted    syncutil.Watermark // highest known compacted revision
+	Compacted    Compacted
 	returned     syncutil.Watermark // see RecordReturned
 	closedBefore syncutil.Watermark // closed revision of earlier feeds
 }

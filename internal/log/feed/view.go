@@ -62,8 +62,9 @@ func (c *Config) PastView(p format.PastPeriod, l Layout) (*View, error) {
 	return v, log.Start(p.Last)
 }
 
-// At calls read with the view of the period that rev belongs to. It fails with
-// etcd's ErrCompacted if that is a past period and is compacted.
+// At calls read with the view of the period that rev belongs to. In a past
+// period, it fails with etcd's ErrCompacted as soon as rev is compacted: read
+// may be waiting for a retired member, which compaction has made dispensable.
 func (f *Feed) At(ctx context.Context, rev int64, read func(context.Context, *View) error) error {
 	if rev >= f.cfg.Period.First {
 		return read(ctx, f.view)
@@ -72,7 +73,10 @@ func (f *Feed) At(ctx context.Context, rev int64, read func(context.Context, *Vi
 	if err != nil {
 		return err
 	}
-	return read(ctx, v)
+	readable, release := f.cfg.Feeds.Compacted.until(rev)
+	defer release()
+	ctx, done := syncutil.Until(ctx, readable) //nolint:contextcheck // readable only ends ctx
+	return done(read(ctx, v))
 }
 
 // Snapshot returns each member's base and tail at revision r, from memory or
