@@ -41,10 +41,11 @@ type Process struct {
 	closed       syncutil.Watermark     // see Closed
 	registration *registry.Registration // nil if the process does not register
 
-	engine    atomic.Pointer[Engine]
-	blocked   atomic.Pointer[error] // why the next engine cannot open, or nil
-	replaced  *notify.Notifier      // fires when engine or blocked changes
-	following sync.WaitGroup        // the goroutine that replaces the engine
+	engine     atomic.Pointer[Engine]
+	blocked    atomic.Pointer[error] // why the next engine cannot open, or nil
+	replaced   *notify.Notifier      // fires when engine or blocked changes
+	superseded atomic.Int32          // engines that are still shutting down
+	following  sync.WaitGroup        // the goroutine that replaces the engine
 
 	closing        sync.Once
 	outdatedLogged sync.Map // set of outdatedServer
@@ -66,6 +67,9 @@ func Open(ctx context.Context, cfg Config) (*Process, error) {
 	p.following.Go(func() { p.followLayout() }) //nolint:contextcheck // the process outlives the call
 	if p.registration != nil {
 		p.stopper.Spawn(func() { p.registration.Run(p.stopper.Context()) }) //nolint:contextcheck // the process outlives the call
+	}
+	if cfg.Dial != nil {
+		p.stopper.Spawn(p.closeDeparted)
 	}
 	return p, nil
 }
@@ -113,7 +117,14 @@ func (p *Process) followLayout() {
 	for {
 		old := p.engine.Load()
 		<-old.Stopper.Context().Done()
-		if !old.superseded() || !p.stopper.Spawn(old.shutDown) {
+		if !old.superseded() {
+			return
+		}
+		p.superseded.Add(1)
+		if !p.stopper.Spawn(func() {
+			old.shutDown()
+			p.superseded.Add(-1)
+		}) {
 			return
 		}
 		t := old.next.Load()
