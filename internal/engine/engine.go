@@ -70,6 +70,9 @@ func (e *Engine) leaseConfig() lease.Config {
 			return kv.ModRevision, kv.Lease, ok
 		},
 	}
+	if old := e.Process.Now(); old != nil {
+		cfg.Predecessor = old.Leases
+	}
 	for _, m := range e.Members {
 		lm := lease.Member{Name: m.Name, Txn: m.Txn, UpContext: m.UpContext}
 		if m.Strays != nil {
