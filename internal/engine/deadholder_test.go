@@ -34,7 +34,7 @@ func TestExpiredLeasesStayExpiredWhenAHoldIsRevoked(t *testing.T) {
 		survivor := c.Open()
 		const expired, alive = 1, 2
 		for _, id := range []int64{expired, alive} {
-			_, _, err := survivor.Leases.Grant(t.Context(), id, 15)
+			_, _, err := new(lease.Call).Grant(t.Context(), survivor.Leases, id, 15)
 			require.NoError(t, err)
 		}
 		killAsHolder(t, c)

@@ -60,7 +60,8 @@ func (e *Engine) leaseConfig() lease.Config {
 	servers := e.clusters[coordinatorName]
 	cfg := lease.Config{
 		Clock: e.Clock, KV: e.Process.Tracer.KV(servers.KV(), tracing.Coordinator), Lease: e.Process.Tracer.Lease(servers.Lease(), tracing.Coordinator),
-		Watch: servers.Watches(),
+		Watch:   servers.Watches(),
+		Members: e.Members,
 		Delete: func(ctx context.Context, keys []lease.Attached) (int64, error) {
 			return e.Writes.DeleteAttached(ctx, keys)
 		}, MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps), Logger: e.Process.logger,
@@ -72,13 +73,6 @@ func (e *Engine) leaseConfig() lease.Config {
 	}
 	if old := e.Process.Now(); old != nil {
 		cfg.Predecessor = old.Leases
-	}
-	for _, m := range e.Members {
-		lm := lease.Member{Name: m.Name, Txn: m.Txn, UpContext: m.UpContext}
-		if m.Strays != nil {
-			lm.IsStray = m.Strays.Is
-		}
-		cfg.Members = append(cfg.Members, lm)
 	}
 	return cfg
 }

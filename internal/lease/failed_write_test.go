@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
@@ -46,7 +47,7 @@ func TestFailedWriteDoesNotCacheARemovedRecord(t *testing.T) {
 				resp.Header = batch.Header
 				return resp, nil
 			}
-			l = New(Config{Clock: &leaseHarness{}, MaxTxnOps: 128, Logger: zap.NewNop(), Members: []Member{{Name: "a", Txn: batchWithRemoval}}})
+			l = New(Config{Clock: &leaseHarness{}, MaxTxnOps: 128, Logger: zap.NewNop(), Members: []*member.Member{newMember("a", batchWithRemoval)}})
 			defer l.Close()
 			require.NoError(t, write(l))
 			require.Nil(t, s.Get(string(key)))

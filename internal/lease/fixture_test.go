@@ -14,8 +14,10 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
@@ -55,11 +57,11 @@ func (w *leaseHarness) open(via etcdfake.Interceptor, adjust ...func(*Config)) *
 	}
 	for i, m := range w.members {
 		kv := m.Client(via)
-		cfg.Members = append(cfg.Members, Member{Name: fmt.Sprint("m", i), Txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+		cfg.Members = append(cfg.Members, newMember(fmt.Sprint("m", i), func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 			requireFollowed(w.t, req.Success)
 			requireFollowed(w.t, req.Failure)
 			return kv.Txn(ctx, req)
-		}})
+		}))
 	}
 	for _, a := range adjust {
 		a(&cfg)
@@ -217,4 +219,39 @@ func (l *timers) expire(id int64) bool {
 	defer l.mu.Unlock()
 	delete(l.ttl, id)
 	return l.server.Expire(id)
+}
+
+// Grant is a Call that needs no other Lessor.
+func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error) {
+	return new(Call).Grant(ctx, l, id, ttl)
+}
+
+// Revoke is a Call that needs no other Lessor.
+func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
+	return new(Call).Revoke(ctx, l, id)
+}
+
+type txnFunc func(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error)
+
+// txnKV is a KV service that serves only transactions.
+type txnKV struct {
+	pb.KVClient
+	txn txnFunc
+}
+
+func (k txnKV) Txn(ctx context.Context, req *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
+	return k.txn(ctx, req)
+}
+
+// newMember returns a member whose transactions go to txn.
+func newMember(name string, txn txnFunc) *member.Member {
+	return member.New(member.Config{
+		Name:       name,
+		KV:         txnKV{txn: txn},
+		Stopper:    syncutil.NewStopper(context.Background()),
+		Logger:     zap.NewNop(),
+		Stopped:    func() error { return nil },
+		OnRevision: func(int, int64) {},
+		OnRequest:  func(int, string, error) {},
+	})
 }

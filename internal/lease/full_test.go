@@ -21,15 +21,15 @@ import (
 func (w *leaseHarness) fullMember(full *atomic.Bool) func(*Config) {
 	last := len(w.members) - 1
 	return func(cfg *Config) {
-		txn, remove := cfg.Members[last].Txn, cfg.Delete
-		cfg.Members[last].Txn = func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+		kv, remove := cfg.Members[last].KV, cfg.Delete
+		cfg.Members[last].KV = txnKV{txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 			if full.Load() && slices.ContainsFunc(req.Success, func(op *pb.RequestOp) bool {
 				return op.GetRequestPut() != nil || op.GetRequestTxn() != nil
 			}) {
 				return nil, rpctypes.ErrGRPCNoSpace
 			}
-			return txn(ctx, req)
-		}
+			return kv.Txn(ctx, req)
+		}}
 		cfg.Delete = func(ctx context.Context, keys []Attached) (int64, error) {
 			if full.Load() && slices.ContainsFunc(keys, func(k Attached) bool { return w.members[last].Get(string(k.Key)) != nil }) {
 				return 0, rpctypes.ErrGRPCNoSpace

@@ -20,17 +20,6 @@ import (
 // maxTTL is etcd's largest TTL, in seconds.
 const maxTTL = 9_000_000_000
 
-// Grant creates a lease, with a random id if id is 0. It returns the id and the
-// TTL that the coordinator chose, or etcd's ErrGRPCLeaseTTLTooLarge or
-// ErrGRPCLeaseExist.
-//
-// An unavailable or slow member gets its record later. But Grant waits for a
-// member that may have a record of an earlier grant of the id, which could be
-// mistaken for this one's.
-func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error) {
-	return new(Call).Grant(ctx, l, id, ttl)
-}
-
 // Call is one caller's Grant or Revoke. It remembers the grant that it has acted
 // on, so that another Lessor can finish the work after a change of the topology.
 // That one would otherwise report that the lease exists, or does not.
@@ -39,7 +28,13 @@ type Call struct {
 	began     time.Time
 }
 
-// Grant is Lessor.Grant.
+// Grant creates a lease, with a random id if id is 0. It returns the id and the
+// TTL that the coordinator chose, or etcd's ErrGRPCLeaseTTLTooLarge or
+// ErrGRPCLeaseExist.
+//
+// An unavailable or slow member gets its record later. But Grant waits for a
+// member that may have a record of an earlier grant of the id, which could be
+// mistaken for this one's.
 func (c *Call) Grant(ctx context.Context, l *Lessor, id, ttl int64) (int64, int64, error) {
 	if ttl > maxTTL {
 		return 0, 0, rpctypes.ErrGRPCLeaseTTLTooLarge
@@ -219,11 +214,6 @@ func (l *Lessor) currentGrant(ctx context.Context, id int64) (format.LeaseRecord
 // Revoke ends a lease and waits until its keys are deleted. It returns the
 // revision of the last delete, or 0 if this process did not make it. It returns
 // rpctypes.ErrGRPCLeaseNotFound if there is no such lease.
-func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
-	return new(Call).Revoke(ctx, l, id)
-}
-
-// Revoke is Lessor.Revoke.
 func (c *Call) Revoke(ctx context.Context, l *Lessor, id int64) (rev int64, err error) {
 	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()

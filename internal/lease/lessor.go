@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -22,18 +23,6 @@ type Clock interface {
 	EpochGuard() (epoch int64, guard []*pb.Compare)
 	Sync(ctx context.Context) (epoch int64, err error)
 	EpochChanged() <-chan struct{}
-}
-
-// Member is a cluster that holds keys.
-type Member struct {
-	Name string
-	Txn  func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error)
-	// UpContext returns a context that ends when the member becomes
-	// unavailable. If it is nil, the member always counts as available.
-	UpContext func() context.Context
-	// IsStray reports whether the member has a key only because of a move. It
-	// is nil unless keys are moving.
-	IsStray func(key []byte) bool
 }
 
 // Attached is a key that was seen attached to a lease, with its mod revision at
@@ -52,7 +41,7 @@ type Config struct {
 	Lease pb.LeaseClient
 	Watch pb.WatchClient
 
-	Members []Member
+	Members []*member.Member
 	// Known returns the revision and lease of a key that was read from a member
 	// without its value, if the process knows them for that member revision. It
 	// may be nil.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
@@ -21,11 +22,12 @@ func TestEntriesFitTheBudget(t *testing.T) {
 	const id = 7
 	for _, ops := range []int{-1, 0, 1, 2, 3, 20, 128} {
 		kv := etcdfake.New(1).Client(nil)
-		l := New(Config{Clock: &leaseHarness{}, MaxTxnOps: ops, Members: []Member{{Name: "m", Txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+		m := newMember("m", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 			require.LessOrEqual(t, max(len(req.Compare), len(req.Success)), max(ops, 2))
 			requireFollowed(t, req.Success)
 			return kv.Txn(ctx, req)
-		}}}})
+		})
+		l := New(Config{Clock: &leaseHarness{}, MaxTxnOps: ops, Members: []*member.Member{m}})
 		dead := format.LeaseRecord{Grant: 1, Dead: true}
 		put := func(key, value []byte) {
 			_, err := kv.Put(t.Context(), &pb.PutRequest{Key: key, Value: value})
@@ -57,14 +59,14 @@ func TestSmallMessages(t *testing.T) {
 	const maxBytes = 4 << 10
 	w := newLeaseHarness(t, 1)
 	l := w.open(nil, func(cfg *Config) {
-		txn := cfg.Members[0].Txn
-		cfg.Members[0].Txn = func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-			resp, err := txn(ctx, req)
+		kv := cfg.Members[0].KV
+		cfg.Members[0].KV = txnKV{txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+			resp, err := kv.Txn(ctx, req)
 			if proto.Size(resp) > maxBytes {
 				return nil, status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", proto.Size(resp), maxBytes)
 			}
 			return resp, err
-		}
+		}}
 	})
 	_, _, err := l.Grant(t.Context(), 7, 60)
 	require.NoError(t, err)

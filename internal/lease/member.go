@@ -1,7 +1,6 @@
 package lease
 
 import (
-	"bytes"
 	"context"
 	"slices"
 	"sync/atomic"
@@ -206,30 +205,27 @@ func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format
 	if rec != nil {
 		guard = append(guard, request.ValueIs(format.LeaseKey(id), rec.Encode()))
 	}
-	key, end := format.AttachedRange(id)
-	limit := int64(entryPageSize)
-	for more := true; more; {
-		resp, err := l.sendBatched(ctx, l.memberReads[member], &pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{
-			request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true, Limit: limit}),
-		}})
-		if tooLarge(err) && limit > 1 {
-			limit /= 2
-			continue
+	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) {
+		txn := &pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{request.Range(r)}}
+		resp, err := l.sendBatched(ctx, l.memberReads[member], txn)
+		if err != nil {
+			return nil, err
 		}
+		if !resp.Succeeded {
+			return nil, errMoved
+		}
+		return resp.Responses[0].GetResponseRange(), nil
+	}
+	key, end := format.AttachedRange(id)
+	entries := &pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true, Limit: entryPageSize}
+	for page, err := range request.Pages(entries, read) {
 		if err != nil {
 			return nil, nil, err
 		}
-		if !resp.Succeeded {
-			return nil, nil, errMoved
-		}
-		page := resp.Responses[0].GetResponseRange()
 		for kvs := range slices.Chunk(l.ownEntries(member, page.Kvs), l.cfg.MaxTxnOps-1) {
 			if keys, stale, err = l.classify(ctx, member, id, guard, kvs, keys, stale); err != nil {
 				return nil, nil, err
 			}
-		}
-		if more = page.More; more {
-			key = append(bytes.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
 		}
 	}
 	return keys, stale, nil

@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -16,16 +17,18 @@ import (
 
 // moving reports whether any member may have entries of strays.
 func (l *Lessor) moving() bool {
-	return slices.ContainsFunc(l.cfg.Members, func(m Member) bool { return m.IsStray != nil })
+	return slices.ContainsFunc(l.cfg.Members, func(m *member.Member) bool { return m.Strays != nil })
 }
 
 // ownEntries returns the entries that are not those of strays.
-func (l *Lessor) ownEntries(member int, entries []*mvccpb.KeyValue) []*mvccpb.KeyValue {
-	isStray := l.cfg.Members[member].IsStray
-	if isStray == nil {
+func (l *Lessor) ownEntries(i int, entries []*mvccpb.KeyValue) []*mvccpb.KeyValue {
+	strays := l.cfg.Members[i].Strays
+	if strays == nil {
 		return entries
 	}
-	return slices.DeleteFunc(slices.Clone(entries), func(e *mvccpb.KeyValue) bool { return isStray(format.AttachedTo(e.Key)) })
+	return slices.DeleteFunc(slices.Clone(entries), func(e *mvccpb.KeyValue) bool {
+		return strays.Is(format.AttachedTo(e.Key))
+	})
 }
 
 // checkDetached returns errMoved if a key is attached to the lease on any member.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -62,7 +63,8 @@ func (l *Lessor) forAvailable(ctx context.Context, needed []int, f func(ctx cont
 // awaitAllAvailable waits until all members are available. It returns false if
 // ctx ends first.
 func (l *Lessor) awaitAllAvailable(ctx context.Context) bool {
-	for retry := (syncutil.Backoff{}); slices.ContainsFunc(l.cfg.Members, Member.unavailable); {
+	down := func(m *member.Member) bool { return !m.Up() }
+	for retry := (syncutil.Backoff{}); slices.ContainsFunc(l.cfg.Members, down); {
 		if !retry.Wait(ctx) {
 			return false
 		}
@@ -70,16 +72,12 @@ func (l *Lessor) awaitAllAvailable(ctx context.Context) bool {
 	return true
 }
 
-func (m Member) unavailable() bool { return m.UpContext != nil && m.UpContext().Err() != nil }
-
 // whileAvailable runs f. If one of the members becomes unavailable, it cancels
 // f and returns wire.ErrUnavailable.
 func (l *Lessor) whileAvailable(ctx context.Context, members []int, f func(ctx context.Context) error) error {
 	var available []context.Context
 	for _, i := range members {
-		if m := l.cfg.Members[i]; m.UpContext != nil {
-			available = append(available, m.UpContext())
-		}
+		available = append(available, l.cfg.Members[i].UpContext())
 	}
 	ctx, done := syncutil.Until(ctx, available...)
 	return done(f(ctx))

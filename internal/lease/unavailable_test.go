@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -20,8 +21,7 @@ import (
 // flakyMember is a member that can become unavailable.
 type flakyMember struct {
 	mu        sync.Mutex
-	up        context.Context
-	cancel    context.CancelCauseFunc
+	clients   []*member.Member // one for each lessor
 	recovered chan struct{}
 }
 
@@ -36,20 +36,18 @@ func (o *flakyMember) hang() {
 func (o *flakyMember) markUnavailable() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.cancel(wire.ErrUnavailable)
+	for _, m := range o.clients {
+		m.MarkDown()
+	}
 }
 
 func (o *flakyMember) heal() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.up, o.cancel = context.WithCancelCause(context.Background())
+	for _, m := range o.clients {
+		m.MarkUp()
+	}
 	close(o.recovered)
-}
-
-func (o *flakyMember) UpContext() context.Context {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.up
 }
 
 func (o *flakyMember) await(ctx context.Context) error {
@@ -72,15 +70,15 @@ func flakyMembers(members int) (all []*flakyMember, adjust func(*Config)) {
 		all = append(all, o)
 	}
 	return all, func(cfg *Config) {
-		for i := range cfg.Members {
-			m, txn := &cfg.Members[i], cfg.Members[i].Txn
-			m.UpContext = all[i].UpContext
-			m.Txn = func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+		for i, m := range cfg.Members {
+			kv := m.KV
+			all[i].clients = append(all[i].clients, m)
+			m.KV = txnKV{txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 				if err := all[i].await(ctx); err != nil {
 					return nil, err
 				}
-				return txn(ctx, req)
-			}
+				return kv.Txn(ctx, req)
+			}}
 		}
 	}
 }

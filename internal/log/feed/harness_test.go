@@ -80,7 +80,7 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 		})
 		w.cfg.Members = append(w.cfg.Members, m)
 		clocks.Members = append(clocks.Members, clock.Member{Name: name, KV: s.Client(nil)})
-		leases.Members = append(leases.Members, lease.Member{Name: name, Txn: m.Txn})
+		leases.Members = append(leases.Members, m)
 	}
 	w.cfg.Home = w.cfg.Members[0]
 	w.cfg.Clock = clock.New(clocks)

@@ -46,12 +46,12 @@ var layers = []layer{
 	{name: "clock", imports: "cluster/wire"},
 	{name: "cluster/topology", imports: "clock cluster/wire"},
 	{name: "cluster/registry", imports: "clock cluster/wire"},
-	{name: "lease", imports: "clock cluster/wire kv/translate"},
 	{name: "kv/commit", imports: "cluster/wire kv/translate log/mergedlog"},
 	{name: "log/history", imports: "cluster/wire log/mergedlog"},
 	{name: "watch", imports: "log/history log/mergedlog"},
 
 	{name: "cluster/member", imports: "cluster/topology cluster/wire kv/translate log/history log/mergedlog"},
+	{name: "lease", imports: "clock cluster/member cluster/wire kv/translate"},
 	{name: "log/feed", imports: "clock cluster/member cluster/wire lease log/history log/mergedlog"},
 	{name: "kv/read", imports: "clock cluster/member kv/commit kv/translate lease log/feed log/mergedlog"},
 	{name: "kv/crosstxn", imports: "cluster/member cluster/wire kv/commit kv/translate log/feed log/mergedlog"},
