@@ -60,7 +60,9 @@ func Processes(ctx context.Context, clusters *connect.Clusters) (all []Process, 
 	kv := wire.KV(clusters.Coordinator)
 	records, err := member.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) { return registry.List(ctx, kv) })
 	for _, p := range records {
-		all = append(all, Process(p))
+		all = append(all, Process{
+			Host: p.Host, PID: p.PID, Release: p.Release, Version: p.Version, Unreached: p.Unreached,
+		})
 	}
 	slices.SortFunc(all, func(a, b Process) int { return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.PID, b.PID)) })
 	return all, err
