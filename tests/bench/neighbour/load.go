@@ -41,6 +41,8 @@ const (
 	eventSize   = 2 << 10
 	leaseTTL    = 600 // seconds; no lease ends during a run
 	drainWithin = 10 * time.Second
+	// sampleInterval is out of step with the hangs.
+	sampleInterval = 730 * time.Millisecond
 )
 
 // result is what one side has measured. The rates are per second.
@@ -58,6 +60,7 @@ type run struct {
 	events           atomic.Int64
 
 	mu       sync.Mutex
+	renewals int // that count
 	hists    [kinds]load.Hist
 	progress map[*process]*progressRequests
 }
@@ -65,7 +68,7 @@ type run struct {
 // progressRequests tracks the progress requests of one process.
 type progressRequests struct {
 	ctx      context.Context // selects the stream that watches the leases
-	revision int64           // of the last get
+	revision int64           // highest that the process has got for a lease
 	pending  []progressRequest
 }
 
@@ -110,13 +113,18 @@ func (o *options) measure(ctx context.Context, t trouble, meta bool) (_ *result,
 
 	sleep(running, time.Until(r.from))
 	before, errBefore := s.counters()
-	sleep(running, time.Until(r.until))
-	after, errAfter := s.counters()
+	held, samples := 0.0, 0.0
+	after, errAfter := before, error(nil)
+	for errAfter == nil && time.Now().Before(r.until) && sleep(running, min(sampleInterval, time.Until(r.until))) {
+		after, errAfter = s.counters()
+		held, samples = held+after.held, samples+1
+	}
 	overdue := time.AfterFunc(drainWithin, stop)
 	requests.Wait()
-	sleep(running, 2*hangFor) // for the last events and notifications
+	for !r.drained(running) && sleep(running, 10*time.Millisecond) {
+	}
 	if !overdue.Stop() {
-		err = errors.New("requests are still waiting")
+		err = errors.New("requests, events or notifications are still missing")
 	}
 	stop()
 	if err := errors.Join(err, g.Wait(), ctx.Err(), errBefore, errAfter); err != nil {
@@ -124,7 +132,8 @@ func (o *options) measure(ctx context.Context, t trouble, meta bool) (_ *result,
 	}
 	seconds := o.length.Seconds()
 	res := &result{events: float64(r.events.Load()) / seconds}
-	res.counters = counters{(after.fences - before.fences) / seconds, (after.rejected - before.rejected) / seconds, after.holds}
+	res.fences, res.rejected = (after.fences-before.fences)/seconds, (after.rejected-before.rejected)/seconds
+	res.held = held / samples
 	for k := range kinds {
 		if r.hists[k].Count() == 0 {
 			return nil, fmt.Errorf("no %s was completed", kindNames[k])
@@ -132,6 +141,28 @@ func (o *options) measure(ctx context.Context, t trouble, meta bool) (_ *result,
 		res.p99[k] = r.hists[k].Quantile(0.99)
 	}
 	return res, nil
+}
+
+// drained reports whether all events and progress notifications have arrived. It
+// repeats progress requests, because etcd ignores some.
+func (r *run) drained(ctx context.Context) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	done := r.hists[kindEvent].Count() == r.renewals*len(r.readers)
+	for p, requests := range r.progress {
+		if len(requests.pending) > 0 {
+			done = false
+			r.spawn(ctx, func() error { return p.leases.RequestProgress(requests.ctx) })
+		}
+	}
+	return done
+}
+
+// saw records a revision that later progress notifications must cover.
+func (r *run) saw(p *process, revision int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.progress[p].revision = max(r.progress[p].revision, revision)
 }
 
 func node(n int) string { return nodePrefix + strconv.Itoa(n%nodes) }
@@ -259,9 +290,7 @@ func (r *run) request(ctx context.Context, wg *sync.WaitGroup, rate int) {
 	timed(kindGet, r.readers, func(p *process, n int) error {
 		resp, err := p.leases.Get(ctx, node(n))
 		if err == nil {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			r.progress[p].revision = max(r.progress[p].revision, resp.Header.Revision)
+			r.saw(p, resp.Header.Revision)
 		}
 		return err
 	})
@@ -286,8 +315,18 @@ func (r *run) request(ctx context.Context, wg *sync.WaitGroup, rate int) {
 		return err
 	})
 	r.schedule(ctx, wg, rate, func(n int, due time.Time) error {
-		_, err := r.writers[n%len(r.writers)].leases.Put(ctx, node(n), strconv.FormatInt(due.UnixNano(), 10))
-		return err
+		p := r.writers[n%len(r.writers)]
+		resp, err := p.leases.Put(ctx, node(n), strconv.FormatInt(due.UnixNano(), 10))
+		if err != nil {
+			return err
+		}
+		r.saw(p, resp.Header.Revision)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.counts(time.Unix(0, due.UnixNano())) { // as the watchers will see it
+			r.renewals++
+		}
+		return nil
 	})
 	r.schedule(ctx, wg, rate, func(n int, due time.Time) error {
 		p := r.readers[n%len(r.readers)]

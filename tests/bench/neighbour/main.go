@@ -9,6 +9,8 @@
 // counts for every request that it delays. Each etcd runs in its own process.
 // The "processes" are clients in this one, each with its own connections.
 //
+// The last column is the share of the time for which a process held the clock.
+//
 // The floods need root and cgroup v1's blkio controller, and are skipped without.
 //
 //	make bench-neighbour
@@ -104,7 +106,7 @@ func compare(ctx context.Context, args []string) error {
 	for _, name := range kindNames {
 		fmt.Fprint(out, name, "\t")
 	}
-	fmt.Fprintln(out, "events/s\tfences/s\trejected/s\tholds\t")
+	fmt.Fprintln(out, "events/s\tfences/s\trejected/s\theld %\t")
 	for _, t := range troubles {
 		if !o.run.MatchString(t.name) {
 			continue
@@ -139,5 +141,5 @@ func printRows(out *tabwriter.Writer, t trouble, plain, meta *result) {
 		}
 		fmt.Fprintf(out, "%.1f%s\t", p99.Seconds()*1000, mark)
 	}
-	fmt.Fprintf(out, "%.0f\t%.1f\t%.1f\t%.0f\t\n", meta.events, meta.fences, meta.rejected, meta.holds)
+	fmt.Fprintf(out, "%.0f\t%.1f\t%.1f\t%.0f\t\n", meta.events, meta.fences, meta.rejected, 100*meta.held)
 }

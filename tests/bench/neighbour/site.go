@@ -107,10 +107,10 @@ func (s *site) connect(ctx context.Context, target rig.Target, meta bool) (err e
 		p.leases = p.events
 		return err
 	}
-	if p.events, err = open(rig.Target{Members: target.Members[eventsMember:][:1]}); err != nil {
+	if p.events, err = open(rig.Target{Members: target.Members[eventsMember:][:1], Options: target.Options}); err != nil {
 		return err
 	}
-	p.leases, err = open(rig.Target{Members: target.Members[leasesMember:][:1]})
+	p.leases, err = open(rig.Target{Members: target.Members[leasesMember:][:1], Options: target.Options})
 	return err
 }
 
@@ -150,7 +150,7 @@ func (s *site) stop() error {
 }
 
 // counters are sums over the metrics of all processes.
-type counters struct{ fences, rejected, holds float64 }
+type counters struct{ fences, rejected, held float64 }
 
 func (s *site) counters() (c counters, err error) {
 	for _, p := range s.processes {
@@ -169,8 +169,8 @@ func (s *site) counters() (c counters, err error) {
 					c.fences += n
 				case "metaetcd_conflicts_total fenced":
 					c.rejected += n
-				case "metaetcd_clock_holds_total taken":
-					c.holds += n
+				case "metaetcd_clock_held":
+					c.held += m.GetGauge().GetValue()
 				}
 			}
 		}
