@@ -37,7 +37,9 @@ type memberRecords struct {
 type entry struct {
 	rec format.LeaseRecord
 	rev int64 // member revision at which rec was seen
-	// confirmed means that the sentinel was seen after rec; see Lessor.Confirm.
+	mod int64 // its mod revision
+	// confirmed means that rec is live, and that its sentinel was seen after it;
+	// see Lessor.Confirm.
 	confirmed bool
 }
 
@@ -69,7 +71,7 @@ func (b *Cache) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
 		if err != nil {
 			return err
 		}
-		entries[format.LeaseOf(kv.Key)] = entry{rec: rec, rev: rev}
+		entries[format.LeaseOf(kv.Key)] = entry{rec: rec, rev: rev, mod: kv.ModRevision}
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -80,7 +82,7 @@ func (b *Cache) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
 		}
 	}
 	for id, e := range p.entries {
-		if e.rev > rev {
+		if e.rev > rev || e.confirmed && e.mod == entries[id].mod {
 			entries[id] = e
 		}
 	}
@@ -107,7 +109,7 @@ func (b *Cache) Follow(member int, rev int64, kv *mvccpb.KeyValue) {
 		b.appeared[grant{id, rec.Grant}] = struct{}{}
 		syncutil.Wake(b.appearedSignal)
 	}
-	b.setLocked(p, id, rev, rec, err == nil)
+	b.setLocked(p, id, entry{rec: rec, rev: rev, mod: rev}, err == nil)
 }
 
 // takeAppeared returns the grants for which a stream has shown a new live
@@ -120,53 +122,74 @@ func (b *Cache) takeAppeared() []grant {
 	return gs
 }
 
-// Learn stores the state of a record that a linearizable read or a write showed
-// at a member revision.
+// Learn stores the state in which a write left a record at a member revision.
 func (b *Cache) Learn(member int, rev, id int64, rec format.LeaseRecord, present bool) {
+	b.learn(member, id, entry{rec: rec, rev: rev, mod: rev}, present)
+}
+
+// learn stores the state of a record that a linearizable read or a write showed.
+func (b *Cache) learn(member int, id int64, e entry, present bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if p := &b.members[member]; rev >= p.rev {
-		b.setLocked(p, id, rev, rec, present)
+	if p := &b.members[member]; e.rev >= p.rev {
+		b.setLocked(p, id, e, present)
 	}
 }
 
-func (b *Cache) setLocked(p *memberRecords, id, rev int64, rec format.LeaseRecord, present bool) {
-	if p.entries[id].rev > rev {
+func (b *Cache) setLocked(p *memberRecords, id int64, e entry, present bool) {
+	old := p.entries[id]
+	if old.rev > e.rev {
 		return
 	}
 	if present {
-		p.entries[id] = entry{rec: rec, rev: rev, confirmed: p.entries[id].confirmed && p.entries[id].rec == rec}
+		e.confirmed = old.confirmed && old.mod == e.mod && old.rec == e.rec
+		p.entries[id] = e
 	} else {
 		delete(p.entries, id)
 		if p.deleted != nil {
-			p.deleted[id] = max(p.deleted[id], rev)
+			p.deleted[id] = max(p.deleted[id], e.rev)
 		}
 	}
 }
 
 // Get returns a member's record of a lease.
 func (b *Cache) Get(member int, id int64) (format.LeaseRecord, bool) {
-	b.mu.RLock()
-	defer b.mu.RUnlock()
-	e, ok := b.members[member].entries[id]
+	e, ok := b.entry(member, id)
 	return e.rec, ok
 }
 
-// Confirmed returns a member's record of a lease if keys may be attached under it.
-func (b *Cache) Confirmed(member int, id int64) (format.LeaseRecord, bool) {
+func (b *Cache) entry(member int, id int64) (entry, bool) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	e := b.members[member].entries[id]
-	return e.rec, e.confirmed
+	e, ok := b.members[member].entries[id]
+	return e, ok
 }
 
-// confirm records that the sentinel was seen after a member's live record.
-func (b *Cache) confirm(member int, id int64, rec format.LeaseRecord) {
+// Confirmed returns the mod revision of a member's record of a lease, if keys may
+// be attached under it.
+func (b *Cache) Confirmed(member int, id int64) (mod int64, ok bool) {
+	e, _ := b.entry(member, id)
+	return e.mod, e.confirmed
+}
+
+// revisions returns a revision that each member has reached.
+func (b *Cache) revisions() []int64 {
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	revs := make([]int64, len(b.members))
+	for i, p := range b.members {
+		revs[i] = p.rev
+	}
+	return revs
+}
+
+// confirm records that a grant's sentinel was seen after a member had reached rev.
+func (b *Cache) confirm(member int, g grant, rev int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if e, ok := b.members[member].entries[id]; ok && e.rec == rec {
+	if e, ok := b.members[member].entries[g.id]; ok && e.rec.Grant == g.grant && !e.rec.Dead && e.mod <= rev {
 		e.confirmed = true
-		b.members[member].entries[id] = e
+		b.members[member].entries[g.id] = e
 	}
 }
 

@@ -122,9 +122,9 @@ func (l *Lessor) establish(
 			for _, r := range found {
 				switch {
 				case r == nil:
-				case r.Grant != rec.Grant:
-					old = r
-				case r.Dead:
+				case r.rec.Grant != rec.Grant:
+					old = &r.rec
+				case r.rec.Dead:
 					return errGone
 				}
 			}
@@ -138,7 +138,7 @@ func (l *Lessor) establish(
 			}
 			for member, r := range found {
 				if r != nil {
-					l.cache.confirm(member, id, *r)
+					l.cache.confirm(member, grant{id, rec.Grant}, r.rev)
 				}
 			}
 			return nil

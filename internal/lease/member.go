@@ -70,10 +70,16 @@ func (l *Lessor) ReadRecord(ctx context.Context, member int, id int64) (rec form
 	if err != nil {
 		return rec, false, err
 	}
-	if rec, exists, err = parseRecord(resp.Responses[0].GetResponseRange()); err == nil {
-		l.cache.Learn(member, resp.Header.Revision, id, rec, exists)
+	read := resp.Responses[0].GetResponseRange()
+	if rec, exists, err = parseRecord(read); err != nil {
+		return rec, false, err
 	}
-	return rec, exists, err
+	e := entry{rec: rec, rev: resp.Header.Revision}
+	if exists {
+		e.mod = read.Kvs[0].ModRevision
+	}
+	l.cache.learn(member, id, e, exists)
+	return rec, exists, nil
 }
 
 // parseRecord parses the result of reading a lease's record. A record that a

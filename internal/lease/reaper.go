@@ -161,9 +161,11 @@ func (l *Lessor) checkGrants(ctx context.Context, grants []grant) error {
 }
 
 // scheduleEnded schedules a reap for each of the grants that has no sentinel,
-// and has missing timers restored. The sentinels must be read after the records
-// were seen, because a grant writes its sentinel first.
+// confirms the records of the others, and has missing timers restored. The
+// sentinels must be read after the records were seen, because a grant writes its
+// sentinel first.
 func (l *Lessor) scheduleEnded(ctx context.Context, grants []grant, reads ...*pb.RequestOp) error {
+	reached := l.cache.revisions()
 	sentinels, err := l.sentinels(ctx, reads...)
 	if err != nil {
 		return err
@@ -171,6 +173,10 @@ func (l *Lessor) scheduleEnded(ctx context.Context, grants []grant, reads ...*pb
 	for _, g := range grants {
 		if sentinels[g.id].Grant != g.grant {
 			l.schedule(g) //nolint:contextcheck // the reap outlives the call
+			continue
+		}
+		for member, rev := range reached {
+			l.cache.confirm(member, g, rev)
 		}
 	}
 	for _, s := range sentinels {

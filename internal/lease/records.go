@@ -30,21 +30,28 @@ type required struct {
 // another epoch.
 func (l *Lessor) putRecords(
 	ctx context.Context, epoch, id int64, rec format.LeaseRecord, need required,
-) ([]*format.LeaseRecord, error) {
-	found, stragglers := make([]*format.LeaseRecord, len(l.cfg.Members)), syncutil.NewStragglers()
+) ([]*entry, error) {
+	found, stragglers := make([]*entry, len(l.cfg.Members)), syncutil.NewStragglers()
 	err := l.forAvailable(ctx, need.members, func(ctx context.Context, i int) error {
 		late := stragglers.Late()
 		if need.late || slices.Contains(need.members, i) {
 			late = nil
 		}
-		var has format.LeaseRecord
-		done := make(chan error, 1)
+		var has entry
+		done := make(chan error) // unbuffered: the write must learn whether it was late
 		putting, cancel := context.WithCancel(tracing.Follow(l.stopper.Context(), ctx))
 		l.stopper.Spawn(func() {
 			defer cancel()
 			var err error
 			has, err = l.putRecord(putting, i, epoch, id, rec)
-			done <- err
+			select {
+			case done <- err:
+			case <-putting.Done():
+			case <-late:
+				if err == nil { // Otherwise, or after an error, the first put there does this.
+					_ = l.Prepare(putting, i, id, false)
+				}
+			}
 		})
 		select {
 		case err := <-done:
@@ -69,9 +76,7 @@ func (l *Lessor) putRecords(
 
 // putRecord puts a grant's record on a member, unless it has one for the lease.
 // It returns the member's record.
-func (l *Lessor) putRecord(
-	ctx context.Context, member int, epoch, id int64, rec format.LeaseRecord,
-) (format.LeaseRecord, error) {
+func (l *Lessor) putRecord(ctx context.Context, member int, epoch, id int64, rec format.LeaseRecord) (entry, error) {
 	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
 	resp, err := l.sendBatched(ctx, l.memberWrites[member], &pb.TxnRequest{
 		Compare: append([]*pb.Compare{request.Absent(key, nil)}, guard...),
@@ -79,33 +84,45 @@ func (l *Lessor) putRecord(
 		Failure: ifHolds(guard, getOp(key, nil)),
 	})
 	if err != nil {
-		return rec, err
+		return entry{}, err
 	}
 	if resp.Succeeded {
 		l.cache.Learn(member, resp.Header.Revision, id, rec, true)
-		return rec, nil
+		return entry{rec: rec, rev: resp.Header.Revision}, nil
 	}
 	t, err := nestedResponse(resp)
 	if err != nil {
-		return rec, err
+		return entry{}, err
 	}
 	found, _, err := parseRecord(t.Responses[0].GetResponseRange())
-	return found, err
+	return entry{rec: found, rev: resp.Header.Revision}, err
 }
 
 // Confirm reports whether keys may be attached under a live record that the
 // caller has seen on a member. A late write can put a record there after its
 // lease was reaped, so the record alone does not prove that. A sentinel that is
 // seen after the record does: whoever reaps the lease later finds the record.
-// The cache remembers the answer for as long as it has the record.
-func (l *Lessor) Confirm(ctx context.Context, member int, id int64, rec format.LeaseRecord) (bool, error) {
-	if known, ok := l.cache.Confirmed(member, id); ok && known == rec {
+// The cache remembers the answer for as long as the record is unchanged.
+func (l *Lessor) Confirm(ctx context.Context, member int, id, g, mod int64) (bool, error) {
+	if known, ok := l.cache.Confirmed(member, id); ok && known == mod {
 		return true, nil
 	}
 	s, alive, err := l.sentinel(ctx, id)
-	if err != nil || !alive || s.Grant != rec.Grant {
+	if err != nil || !alive || s.Grant != g {
 		return false, err
 	}
-	l.cache.confirm(member, id, rec)
+	l.cache.confirm(member, grant{id, g}, mod)
 	return true, nil
+}
+
+// Prepare makes Cache.Confirmed report a member's record of a lease, if keys may
+// be attached under it. It reads the record if stale is set or none is cached.
+func (l *Lessor) Prepare(ctx context.Context, member int, id int64, stale bool) (err error) {
+	if _, cached := l.cache.entry(member, id); stale || !cached {
+		_, _, err = l.ReadRecord(ctx, member, id)
+	}
+	if e, cached := l.cache.entry(member, id); err == nil && cached && !e.rec.Dead {
+		_, err = l.Confirm(ctx, member, id, e.rec.Grant, e.mod)
+	}
+	return err
 }

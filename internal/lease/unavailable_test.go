@@ -134,6 +134,8 @@ func TestGrantWithASlowMember(t *testing.T) {
 			require.True(t, confirmed, "the first put needs no request to the coordinator")
 			time.Sleep(2 * time.Second)
 			require.Equal(t, 2, w.records(id))
+			_, confirmed = l.cache.Confirmed(1, id)
+			require.True(t, confirmed)
 		})
 	}
 }

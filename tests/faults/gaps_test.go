@@ -17,7 +17,7 @@ const (
 	// exceeds medianDelay.
 	window = 300 * time.Millisecond
 	// medianDelay bounds the median latency that a crash adds to the slowest
-	// request of a window. A gap costs a 20 ms grace period and raising the
+	// request of a window. A gap costs a grace period and raising the
 	// fences, which leaves slack even for two cores under the race detector.
 	medianDelay = 200 * time.Millisecond
 	// worstDelay bounds the latency that a fault adds to any request, on top of
@@ -67,7 +67,7 @@ func TestCrashDuringWrite(t *testing.T) {
 
 // allowedDelay bounds the slowest request of a window after a crash, given the
 // usual value without one. The cost of a gap scales with the commit latency: a
-// grace period of 1.5 times that, then reading and raising the fences. On a
+// grace period of 1.25 times that, then reading and raising the fences. On a
 // slow machine this exceeds medianDelay.
 func allowedDelay(usual, commitLatency time.Duration) time.Duration {
 	return usual + max(3*commitLatency, medianDelay)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -151,7 +150,7 @@ func (w *world) revocations() (n int) {
 // the clock is released commits with its original stamp.
 func TestReleaseKeepsInFlightWrites(t *testing.T) {
 	// A slower write would be fenced, whichever process owns the clock.
-	const slow = feed.MinGrace * 3 / 4
+	const slow = 2 * time.Millisecond
 	simulated(t, func(w *world) {
 		w.live[0].StopWorkers()
 		holder, other := w.open(), w.open()

@@ -259,7 +259,7 @@ func (r *Reader) deadLeases(ctx context.Context, plan *translate.Plan) ([]int64,
 // ConfirmLease reports whether keys may be attached under a lease's record; see
 // lease.Lessor.Confirm.
 func (r *Reader) ConfirmLease(ctx context.Context, a translate.Attachment) (bool, error) {
-	return r.cfg.Leases.Confirm(ctx, a.Member, a.Lease, a.Record)
+	return r.cfg.Leases.Confirm(ctx, a.Member, a.Lease, a.Grant, a.Mod)
 }
 
 // attachesTo returns etcd's error if the run attaches a key to one of the dead

@@ -47,9 +47,9 @@ type Run struct {
 	Reads    bool     // some step is a Range
 	Kept     []int64  // distinct leases that puts keep with IgnoreLease
 
-	// Records holds the value that each lease's record must have for the run to
-	// commit. The caller sets it for all of Leases.
-	Records map[int64][]byte
+	// Records holds the mod revision that each lease's record must have for the run
+	// to commit. The caller sets it for all of Leases.
+	Records map[int64]int64
 	// SingleWriter is that of the batch for which the run is guarded, or nil.
 	// The caller sets it.
 	SingleWriter *SingleWriter

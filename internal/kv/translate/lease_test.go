@@ -20,8 +20,9 @@ func leased(lease int64) *pb.TxnRequest {
 
 func TestNothingIsAttachedToALeaseThatChanged(t *testing.T) {
 	for name, change := range map[string]func(m *member, lease string){
-		"dead":    func(m *member, lease string) { m.put(lease, format.LeaseRecord{Grant: 1, Dead: true}.Encode()) },
-		"regrant": func(m *member, lease string) { m.put(lease, format.LeaseRecord{Grant: 2}.Encode()) },
+		"dead":      func(m *member, lease string) { m.put(lease, format.LeaseRecord{Grant: 1, Dead: true}.Encode()) },
+		"regrant":   func(m *member, lease string) { m.put(lease, format.LeaseRecord{Grant: 2}.Encode()) },
+		"late copy": func(m *member, lease string) { m.put(lease, m.get(lease, "").Kvs[0].Value) },
 		"gone": func(m *member, lease string) {
 			_, err := m.kv.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte(lease)})
 			require.NoError(t, err)

@@ -134,12 +134,12 @@ func (m *member) attached(lease int64) []string {
 }
 
 // records returns the lease records by ID.
-func (m *member) records() map[int64][]byte {
+func (m *member) records() map[int64]int64 {
 	m.t.Helper()
 	key, end := format.LeaseRange()
-	rs := map[int64][]byte{}
+	rs := map[int64]int64{}
 	for _, kv := range m.get(string(key), string(end)).Kvs {
-		rs[format.LeaseOf(kv.Key)] = kv.Value
+		rs[format.LeaseOf(kv.Key)] = kv.ModRevision
 	}
 	return rs
 }
@@ -207,7 +207,7 @@ type view struct {
 	rev    int64
 	states map[string]translate.State
 	user   etcd
-	leases map[int64][]byte
+	leases map[int64]int64
 }
 
 func (m *member) readView() *view {

@@ -263,7 +263,7 @@ type Locked struct {
 	// them to the user's view.
 	KeysOnly []*mvccpb.KeyValue
 
-	liveLeases map[int64]format.LeaseRecord // records that are not dead
+	liveLeases map[int64]Attachment // records that are not dead
 }
 
 // DecodeLock parses the response to Lock.
@@ -293,7 +293,7 @@ func (s *Participant) DecodeRead(epoch int64, resp *pb.TxnResponse) (*Locked, er
 // decode parses a response that holds the results of puts lock puts, then the
 // reads, then rest results to ignore. It can fail with *WrongEpochError.
 func (s *Participant) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*Locked, error) {
-	l := &Locked{Rejected: !resp.Succeeded, MemberRev: resp.Header.GetRevision(), liveLeases: map[int64]format.LeaseRecord{}}
+	l := &Locked{Rejected: !resp.Succeeded, MemberRev: resp.Header.GetRevision(), liveLeases: map[int64]Attachment{}}
 	if l.Rejected {
 		_, err := l.decodeRejection(epoch, resp)
 		return l, err
@@ -346,7 +346,7 @@ func (s *Participant) fill(l *Locked, rs []*pb.ResponseOp) error {
 				return err
 			}
 			if !rec.Dead {
-				l.liveLeases[id] = rec
+				l.liveLeases[id] = Attachment{Member: s.Member, Lease: id, Grant: rec.Grant, Mod: kv.ModRevision}
 			}
 		}
 	}

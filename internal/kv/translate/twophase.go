@@ -97,9 +97,9 @@ func (x *Cross) UnheldLeases(run *Run) []int64 {
 
 // Attachment is a lease's record on a member where a run attaches keys to it.
 type Attachment struct {
-	Member int
-	Lease  int64
-	Record format.LeaseRecord
+	Member       int
+	Lease, Grant int64
+	Mod          int64 // the record's mod revision
 }
 
 // Attachments returns the records under which the run attaches keys or keeps
@@ -116,12 +116,11 @@ func (x *Cross) Attachments(run *Run) (all []Attachment, live bool) {
 		if lease == 0 {
 			continue
 		}
-		i := x.participantOf(s.Put.Key)
-		rec, ok := x.locked[i].liveLeases[lease]
+		a, ok := x.locked[x.participantOf(s.Put.Key)].liveLeases[lease]
 		if !ok {
 			return nil, false
 		}
-		if a := (Attachment{x.participants[i].Member, lease, rec}); !slices.Contains(all, a) {
+		if !slices.Contains(all, a) {
 			all = append(all, a)
 		}
 	}

@@ -258,7 +258,7 @@ func (a *attempt) stale(stamp int64) bool {
 // pinned reports whether the state that the writer relied on is unchanged.
 func (w *writeModel) pinned(a *attempt, stamp int64) bool {
 	for _, id := range a.run.Leases() {
-		if string(a.view.leases[id]) != string(w.records()[id]) {
+		if a.view.leases[id] != w.records()[id] {
 			return false
 		}
 	}

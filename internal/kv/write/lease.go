@@ -10,7 +10,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
-	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/lease"
 )
@@ -19,21 +18,21 @@ import (
 // process knows them. It returns false if a lease is dead or unknown.
 func (t *transaction) setLeaseRecords(run *translate.Run) bool {
 	for _, id := range run.Leases() {
-		rec, ok := t.liveLease(id)
+		mod, ok := t.liveLease(id)
 		if !ok {
 			return false
 		}
 		if run.Records == nil {
-			run.Records = map[int64][]byte{}
+			run.Records = map[int64]int64{}
 		}
-		run.Records[id] = rec.Encode()
+		run.Records[id] = mod
 	}
 	return true
 }
 
-// liveLease returns the cached record of a lease on the transaction's member.
-// It returns false if the lease is dead or unknown.
-func (t *transaction) liveLease(id int64) (format.LeaseRecord, bool) {
+// liveLease returns the mod revision of a lease's record on the transaction's
+// member. It returns false if the lease is dead or unknown.
+func (t *transaction) liveLease(id int64) (mod int64, ok bool) {
 	return t.writer.cfg.Leases.Cache().Confirmed(t.member.Index, id)
 }
 
@@ -57,16 +56,7 @@ func (t *transaction) readLeases(ctx context.Context) error {
 		ids = append(slices.Clip(ids), t.run.Kept...)
 	}
 	for _, id := range ids {
-		leases := t.writer.cfg.Leases
-		rec, exists := leases.Cache().Get(t.member.Index, id)
-		var err error
-		if !exists || t.stale {
-			rec, exists, err = leases.ReadRecord(ctx, t.member.Index, id)
-		}
-		if err == nil && exists && !rec.Dead {
-			_, err = leases.Confirm(ctx, t.member.Index, id, rec)
-		}
-		if err != nil {
+		if err := t.writer.cfg.Leases.Prepare(ctx, t.member.Index, id, t.stale); err != nil {
 			return err
 		}
 	}
