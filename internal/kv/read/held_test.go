@@ -154,7 +154,7 @@ func TestAListWhoseProofIsLateIsReadOnce(t *testing.T) {
 				case ok && string(r.Key) == "k":
 					lists.Add(1)
 				case ok && string(r.Key) == format.KeyFence && proofs.Add(1) == 1:
-					time.Sleep(30 * time.Millisecond)
+					time.Sleep(syncutil.MinStraggle / 2) // Any later, another member would prove it.
 					w.Put(w.Key(0, 0), "later")
 				}
 				return do()
