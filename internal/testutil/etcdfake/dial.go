@@ -29,7 +29,7 @@ import (
 // Dial turns on KeepHistory. If via is not nil, it intercepts KV requests on
 // the server's side.
 func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Client, func(), error) {
-	dial, stop := s.listen(via)
+	dial, stop := s.listen(via, &leaseServer{s: s})
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"http://fake"}, Logger: zap.NewNop(),
 		DialOptions: append(opts, grpc.WithContextDialer(dial)),
@@ -45,13 +45,13 @@ func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Clien
 }
 
 // listen serves s on an in-memory pipe until stop is called.
-func (s *Server) listen(via Interceptor) (dial func(context.Context, string) (net.Conn, error), stop func()) {
+func (s *Server) listen(via Interceptor, leases *leaseServer) (dial func(context.Context, string) (net.Conn, error), stop func()) {
 	s.KeepHistory()
 	pipe := bufconn.Listen(1 << 20)
 	server := grpc.NewServer()
 	pb.RegisterKVServer(server, &kvServer{kv: client{s: s, via: via}})
 	pb.RegisterWatchServer(server, s.WatchServer())
-	pb.RegisterLeaseServer(server, &leaseServer{s: s})
+	pb.RegisterLeaseServer(server, leases)
 	pb.RegisterMaintenanceServer(server, &maintenanceServer{s: s})
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = server.Serve(pipe) })

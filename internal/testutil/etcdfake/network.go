@@ -17,6 +17,7 @@ type Network struct {
 	mu      sync.Mutex
 	servers map[string]*Server  // by address
 	hangUps map[string][]func() // one for each connection
+	leases  map[*Server]*leaseServer
 }
 
 // Point makes new connections to an address, such as "ash:2379", reach s. With
@@ -26,8 +27,12 @@ func (n *Network) Point(address string, s *Server) {
 	defer n.mu.Unlock()
 	if n.servers == nil {
 		n.servers, n.hangUps = map[string]*Server{}, map[string][]func(){}
+		n.leases = map[*Server]*leaseServer{}
 	}
 	n.servers[address] = s
+	if n.leases[s] == nil {
+		n.leases[s] = &leaseServer{s: s}
+	}
 }
 
 // Replace is Point, and also closes the connections to the address.
@@ -71,7 +76,7 @@ func (n *Network) dial(ctx context.Context, address string) (net.Conn, error) {
 		n.mu.Unlock()
 		return nil, fmt.Errorf("etcdfake: nothing listens at %s", address)
 	}
-	dial, stop := s.listen(nil)
+	dial, stop := s.listen(nil, n.leases[s])
 	n.hangUps[address] = append(n.hangUps[address], stop)
 	n.mu.Unlock()
 	return dial(ctx, address)
