@@ -26,6 +26,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -94,8 +95,9 @@ type checker struct {
 // Run checks the meta cluster. It returns an error only if it cannot read the
 // data. The report is void if the topology changes meanwhile; see RunCurrent.
 func Run(ctx context.Context, cfg Config) (*Report, error) {
-	c := &checker{Config: cfg, coordinator: timeoutKV{wire.KV(cfg.Coordinator), cfg.Timeout}}
-	if missing := c.match(); len(missing) > 0 {
+	coordinator := clock.Identity{ClusterID: cfg.Topology.ClusterID, CoordinatorID: cfg.Topology.CoordinatorID}
+	c := &checker{Config: cfg, coordinator: timeoutKV{survey.KV(ctx, cfg.Coordinator, coordinator), cfg.Timeout}}
+	if missing := c.match(ctx); len(missing) > 0 {
 		return &Report{Findings: missing}, nil
 	}
 	r := &Report{}
@@ -161,7 +163,7 @@ func (c *checker) recheck(ctx context.Context, earlier *view, found []transient)
 
 // match pairs the configured members with the recorded ones. Members that have
 // left may still be configured, and are not read.
-func (c *checker) match() (missing []Finding) {
+func (c *checker) match(ctx context.Context) (missing []Finding) {
 	names := survey.InUse(c.Topology)
 	for _, name := range names {
 		if !slices.ContainsFunc(c.Members, func(given metaetcd.Member) bool { return given.Name == name }) {
@@ -183,7 +185,8 @@ func (c *checker) match() (missing []Finding) {
 	c.ring = owners.Ring
 	for _, name := range names {
 		at := slices.IndexFunc(c.Members, func(m metaetcd.Member) bool { return m.Name == name })
-		m := &member{name: name, kv: timeoutKV{wire.KV(c.Members[at].Client), c.Timeout}, owners: owners, first: c.Topology.State().First}
+		kv := survey.KV(ctx, c.Members[at].Client, topology.IdentityByName(c.Topology, name))
+		m := &member{name: name, kv: timeoutKV{kv, c.Timeout}, owners: owners, first: c.Topology.State().First}
 		if c.Topology.Layout().Number(name) == 0 {
 			c.joining = append(c.joining, m)
 		} else {

@@ -43,8 +43,16 @@ func RunCurrent(ctx context.Context, clusters *connect.Clusters, cfg Config) (re
 	cfg.Coordinator, cfg.Timeout = clusters.Coordinator, clusters.Timeout()
 	err = survey.AtOneVersion(ctx, clusters, func(t format.TopologyRecord, members []metaetcd.Member) (err error) {
 		cfg.Topology, cfg.Members = t, members
-		report, err = Run(ctx, cfg)
-		return survey.Explain(ctx, survey.Clusters(cfg.Coordinator, members), err)
+		if report, err = Run(ctx, cfg); err != nil {
+			return survey.Explain(ctx, survey.Clusters(cfg.Coordinator, members), err)
+		}
+		if len(report.Findings) == 0 { // Run avoids a wrong server if the cluster has others.
+			wrong, _ := survey.Identify(ctx, clusters, members, t)
+			for _, s := range wrong {
+				report.Findings = append(report.Findings, Finding{s.Name(), s.Endpoint + " " + s.Err.Error(), "correct the endpoint"})
+			}
+		}
+		return nil
 	})
 	return report, err
 }

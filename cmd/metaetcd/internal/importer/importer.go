@@ -193,7 +193,13 @@ func (j *job) prepare(ctx context.Context, fill opener) (err error) {
 	clients := map[string]*clientv3.Client{}
 	var members []topology.Member
 	for _, m := range cfg.Members {
-		members = append(members, topology.Member{Name: m.Name, KV: wire.KV(m.Client), Version: wire.Version(m.Client)})
+		members = append(members, topology.Member{
+			Name:        m.Name,
+			KV:          wire.KV(m.Client),
+			Only:        func(id wire.Identity) pb.KVClient { return wire.KVOf(m.Client, id) },
+			Version:     wire.Version(m.Client),
+			CheckDirect: func(ctx context.Context) error { return wire.CheckDirect(ctx, m.Client) },
+		})
 		clients[m.Name] = m.Client
 	}
 	if j.filling, err = fill(ctx, wire.KV(cfg.Coordinator), members, spec, j.Name); err != nil {
@@ -201,9 +207,9 @@ func (j *job) prepare(ctx context.Context, fill opener) (err error) {
 	}
 	j.filling.NeedsAuth = j.authEnabled
 	j.target = &target{filling: j.filling, renewed: make([]int64, len(j.filling.Names))}
-	for _, name := range j.filling.Names {
-		j.target.clients = append(j.target.clients, clients[name])
-		j.target.members = append(j.target.members, wire.KV(clients[name]))
+	for i, name := range j.filling.Names {
+		j.target.members = append(j.target.members, j.filling.KV(i))
+		j.target.readers = append(j.target.readers, clientv3.NewKVFromKVClient(j.filling.KV(i), clients[name]))
 	}
 	return nil
 }

@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -33,7 +33,8 @@ func (j *job) importLeases(ctx context.Context) (int, error) {
 	for i, l := range leases {
 		todo[i] = lease.Imported(l)
 	}
-	recs, err := lease.Import(ctx, wire.KV(j.Target.Coordinator), clientv3.RetryLeaseClient(j.Target.Coordinator), j.owns, todo)
+	cli, id := j.Target.Coordinator, clock.Identity{ClusterID: j.filling.ClusterID, CoordinatorID: j.filling.CoordinatorID}
+	recs, err := lease.Import(ctx, wire.KVOf(cli, id), wire.LeaseOf(cli, id), j.owns, todo)
 	if err != nil {
 		return 0, err
 	}

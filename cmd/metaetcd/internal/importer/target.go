@@ -24,8 +24,8 @@ import (
 // is absent, so the member's own version of each key is 1.
 type target struct {
 	filling *topology.Import
-	clients []*clientv3.Client // sorted by member name
-	members []pb.KVClient
+	members []pb.KVClient // sorted by name
+	readers []clientv3.KV // the same, but they wait for a member that restarts
 	// mod revision of each member's `import` record, which guards all writes; 0
 	// means that it must be put again first
 	renewed []int64
@@ -204,7 +204,7 @@ func putsOf(kv *mvccpb.KeyValue) []*pb.RequestOp {
 // pairs yields a member's key-value pairs as users see them.
 func (t *target) pairs(ctx context.Context, member int) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		for kv, err := range snapshot.Pairs(ctx, t.clients[member], 0) {
+		for kv, err := range snapshot.Pairs(ctx, t.readers[member], 0) {
 			if err == nil {
 				err = format.ToUser(kv)
 			}

@@ -14,7 +14,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
@@ -22,6 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -80,7 +80,8 @@ func (c *command) count(ctx context.Context, members []metaetcd.Member, recorded
 		}
 		wg.Go(func() {
 			client := members[at].Client
-			t.err = eachKey(ctx, clientv3.RetryKVClient(client), c.flags.Timeout(), func(kv *mvccpb.KeyValue) {
+			kv := survey.KV(ctx, client, topology.IdentityByName(recorded, name))
+			t.err = eachKey(ctx, kv, c.flags.Timeout(), func(kv *mvccpb.KeyValue) {
 				t.add(kv)
 				progress.Add(1)
 			})

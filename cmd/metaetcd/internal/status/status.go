@@ -22,7 +22,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -81,7 +80,8 @@ Then come the running processes and, if the layout has ever changed, the members
 
 A server's state is up, down, unauthenticated (it needs another --user) or tls-error (check the certificates and the URL's scheme).
 
-The exit code is 1 if a server is in another state than up or has an alarm, or if the meta cluster cannot be opened.`,
+The exit code is 1 if a server is in another state than up or has an alarm, if an endpoint belongs to another cluster,
+or if the meta cluster cannot be opened.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
@@ -108,6 +108,9 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w io.Wr
 // collect fills in as much of s as it can, and returns the problems it finds.
 func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error {
 	servers, topology, err := ask(ctx, clusters)
+	if err == nil {
+		markWrong(ctx, clusters, servers, topology)
+	}
 	var problems []error
 	coordinatorUp := false
 	for _, server := range servers {
@@ -132,6 +135,25 @@ func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error 
 		err = s.open(ctx, clusters, topology)
 	}
 	return errors.Join(append(problems, survey.Advise(err))...)
+}
+
+// markWrong adds an error to the status of each server that belongs to another
+// cluster than it is configured for.
+func markWrong(ctx context.Context, clusters *connect.Clusters, servers []survey.Server, t format.TopologyRecord) {
+	var members []metaetcd.Member
+	for _, s := range servers {
+		if s.Member != "" && s.Err == nil {
+			members = append(members, metaetcd.Member{Name: s.Member, Client: s.Client})
+		}
+	}
+	wrong, _ := survey.Identify(ctx, clusters, slices.Compact(members), t)
+	for _, w := range wrong {
+		for _, s := range servers {
+			if s.Cluster == w.Cluster && s.Endpoint == w.Endpoint && s.Err == nil {
+				s.Status.Errors = append(s.Status.Errors, w.Err.Error())
+			}
+		}
+	}
 }
 
 // ask queries the servers of the coordinator, and of the current and joining
@@ -178,7 +200,8 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters, topology 
 	if err != nil {
 		return err
 	}
-	found, err := clock.Inspect(ctx, wire.KV(clusters.Coordinator), 0)
+	coordinator := clock.Identity{ClusterID: topology.ClusterID, CoordinatorID: topology.CoordinatorID}
+	found, err := clock.Inspect(ctx, survey.KV(ctx, clusters.Coordinator, coordinator), 0)
 	if err != nil {
 		return err
 	}

@@ -5,12 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -31,26 +35,52 @@ func Topology(ctx context.Context, clusters *connect.Clusters) (format.TopologyR
 // for, and returns an error that names all that do not. Servers that cannot be
 // read are no error; it returns them, each with its reason in Err.
 func Verify(ctx context.Context, clusters *connect.Clusters, recorded format.TopologyRecord) (unverified []Server, err error) {
+	wrong, unverified := Identify(ctx, clusters, clusters.Members, recorded)
+	for _, s := range wrong {
+		err = errors.Join(err, fmt.Errorf("%s: %s %w", s.Cluster, s.Endpoint, s.Err))
+	}
+	return unverified, err
+}
+
+// Identify asks each endpoint of the coordinator and of the members what it is.
+// It returns those that belong to another cluster than they are configured for,
+// and those that cannot be read, each with the finding in Err. It skips joining
+// members, which may have no records yet.
+func Identify(
+	ctx context.Context, clusters *connect.Clusters, members []metaetcd.Member, recorded format.TopologyRecord,
+) (wrong, unverified []Server) {
 	ctx, cancel := context.WithTimeout(ctx, min(clusters.Timeout(), probeTimeout))
 	defer cancel()
-	all := each(Clusters(clusters.Coordinator, clusters.Members), func(s *Server) {
+	members = slices.DeleteFunc(slices.Clone(members), func(m metaetcd.Member) bool { return slices.Contains(recorded.Joining(), m.Name) })
+	all := each(Clusters(clusters.Coordinator, members), func(s *Server) {
 		resp, err := s.readTopology(ctx)
 		if err != nil {
 			s.Denied, err = diagnose(ctx, s.Endpoint, err)
 			s.Err = rpctypes.Error(err)
 		} else if problem := s.mismatch(resp, recorded); problem != "" {
-			s.Err = mismatchError(fmt.Sprintf("%s: %s %s", s.Cluster, s.Endpoint, problem))
+			s.Err = mismatchError(problem)
 		}
 	})
-	var wrong []error
 	for _, s := range all {
 		if _, ok := errors.AsType[mismatchError](s.Err); ok {
-			wrong = append(wrong, s.Err)
+			wrong = append(wrong, s)
 		} else if s.Err != nil {
 			unverified = append(unverified, s)
 		}
 	}
-	return unverified, errors.Join(wrong...)
+	return wrong, unverified
+}
+
+// KV returns a KV service that reaches only cli's servers with an identity. If
+// there is none now, it reaches any, so that the caller can report what is there.
+func KV(ctx context.Context, cli *clientv3.Client, id wire.Identity) pb.KVClient {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	kv := wire.KVOf(cli, id)
+	if _, err := kv.Range(ctx, id.Probe()); errors.As(err, new(*wire.RefusedError)) {
+		return wire.KV(cli)
+	}
+	return kv
 }
 
 // mismatchError reports an endpoint of another cluster than the configured one.
