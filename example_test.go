@@ -350,6 +350,19 @@ func dial(_ string) *clientv3.Client {
 	return cli
 }
 
+// relocate returns a client that reaches the same cluster at another address.
+func relocate(old *clientv3.Client, address string) *clientv3.Client {
+	network := &etcdfake.Network{}
+	network.Point(address, etcds[old].Server)
+	cli, err := network.Client("http://" + address)
+	check(err)
+	cleanups = append(cleanups, func() {
+		_ = cli.Close()
+		network.Close()
+	})
+	return cli
+}
+
 // open creates and opens a meta cluster with two members.
 func open() *metaetcd.Client {
 	c, err := metaetcd.New(ctx, metaetcd.Config{

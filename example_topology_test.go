@@ -159,6 +159,21 @@ func ExampleClient_RemoveMember() {
 	// birch active
 }
 
+// A member that was added gets a new address. The topology's next version
+// records it for the processes that have Config.Dial.
+func ExampleClient_UpdateMembers() {
+	c := open()
+	defer c.Close()
+	cedar := dial("127.0.0.1:5379")
+	check(c.AddMember(ctx, metaetcd.Member{Name: "cedar", Client: cedar}, metaetcd.Rebalance{}))
+
+	check(c.UpdateMembers(ctx, metaetcd.Member{Name: "cedar", Client: relocate(cedar, "cedar:2379")}))
+	topology, err := c.Topology(ctx)
+	check(err)
+	fmt.Println("version", topology.Version)
+	// Output: version 5
+}
+
 // A move outlives the call that began it, until it is continued or aborted.
 func ExampleClient_AbortReshard() {
 	c := open()

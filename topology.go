@@ -219,3 +219,29 @@ func (c *Client) MemberClients() []Member {
 	}
 	return members
 }
+
+// UpdateMembers records new endpoints for members: those of the given clients,
+// which it uses only during the call. Processes that got a member's client from
+// Config.Dial then dial it again. Those that list the member in Config.Members
+// keep their own client. The old endpoints need not work, but name all members
+// whose endpoints are dead in one call. Callers notice one short pause.
+//
+// Every new endpoint must respond and lead to its member. Otherwise nothing is
+// written, and the error is a [*MemberError] that names the endpoint, or a
+// [*TopologyError]. During a move, UpdateMembers fails with [ErrMoveInProgress].
+//
+// Endpoints are recorded from the first move on, or once authentication has
+// been enabled. Until then UpdateMembers only checks the new ones.
+func (c *Client) UpdateMembers(ctx context.Context, members ...Member) error {
+	var updated []engine.Member
+	for i, m := range members {
+		switch {
+		case m.Client == nil:
+			return invalid("member %q has no client", m.Name)
+		case slices.ContainsFunc(members[:i], func(o Member) bool { return o.Name == m.Name }):
+			return invalid("two members with the name %q", m.Name)
+		}
+		updated = append(updated, engine.Member{Name: m.Name, Client: m.Client})
+	}
+	return publicError(c.process.UpdateMembers(ctx, updated))
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -44,8 +45,16 @@ type connections struct {
 	dialing sync.Mutex // serializes dial, so that it is called once for a member
 
 	mu    sync.Mutex
-	added map[memberID]*connection // dialed or adopted; they take precedence
+	added map[memberID]addedMember // dialed or adopted; they take precedence
 	all   []*connection
+}
+
+// addedMember is the connection for a member that the configuration need not list.
+type addedMember struct {
+	conn *connection
+	// The topology had this version, and these endpoints for the member.
+	version  int64
+	recorded []string
 }
 
 // memberID identifies a member. The number and the name are not enough: a move
@@ -66,7 +75,7 @@ func newConnections(stopper *syncutil.Stopper, cfg Config) *connections {
 		logger:     cfg.Logger,
 		dial:       cfg.Dial,
 		configured: map[string]*connection{},
-		added:      map[memberID]*connection{},
+		added:      map[memberID]addedMember{},
 	}
 	c.coordinator = c.of(cfg.Coordinator)
 	for _, m := range cfg.Members {
@@ -89,29 +98,41 @@ func (c *connections) of(cli *clientv3.Client) *connection {
 	return conn
 }
 
+// has reports whether the process uses a client.
+func (c *connections) has(cli *clientv3.Client) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.ContainsFunc(c.all, func(conn *connection) bool { return conn.client == cli })
+}
+
 func (c *connections) logRefusal(r *wire.RefusedError) {
 	c.logger.Error("an endpoint leads to the wrong etcd, and gets no requests",
 		zap.String("endpoint", r.Endpoint), zap.String("found", r.Finding))
 }
 
-// adopt uses a client for a member.
-func (c *connections) adopt(id memberID, cli *clientv3.Client, dialed bool) *connection {
+// adopt uses a client for a member that t names.
+func (c *connections) adopt(t format.TopologyRecord, m format.TopologyMember, cli *clientv3.Client, dialed bool) *connection {
 	conn := c.of(cli)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	conn.dialed, c.added[id] = conn.dialed || dialed, conn
+	conn.dialed = conn.dialed || dialed
+	c.added[idOf(t, m)] = addedMember{conn, t.Version(), t.State().Endpoints[m.Name]}
 	return conn
 }
 
 // known returns the connection for a member that t names, or nil if it would have
-// to dial.
+// to dial: it has none, or the member's recorded endpoints have changed.
 func (c *connections) known(t format.TopologyRecord, m format.TopologyMember) *connection {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if conn := c.added[idOf(t, m)]; conn != nil {
-		return conn
+	switch a, added := c.added[idOf(t, m)]; {
+	case !added:
+		return c.configured[m.Name]
+	case c.dial != nil && t.Version() > a.version && !slices.Equal(t.State().Endpoints[m.Name], a.recorded):
+		return nil
+	default:
+		return a.conn
 	}
-	return c.configured[m.Name]
 }
 
 // member returns the connection for a member that t names, and dials it if there
@@ -138,7 +159,7 @@ func (c *connections) knownOrDialed(ctx context.Context, t format.TopologyRecord
 	if c.dial != nil {
 		var cli *clientv3.Client
 		if cli, err = c.dial(ctx, m.Name, endpoints); err == nil && cli != nil {
-			return c.adopt(idOf(t, m), cli, true), nil
+			return c.adopt(t, m, cli, true), nil
 		}
 		err = errors.Join(errors.New("no client from Config.Dial"), err)
 	}

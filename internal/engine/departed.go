@@ -35,12 +35,16 @@ func (e *Engine) departed(m format.TopologyMember) bool {
 }
 
 // closeDialed forgets the chosen members, and closes the clients that it dialed
-// for them. Config.Dial may have returned one client for several members.
+// for them or for endpoints that have changed. Config.Dial may have returned one
+// client for several members.
 func (c *connections) closeDialed(choose func(format.TopologyMember) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.added, func(id memberID, conn *connection) bool { return conn.dialed && choose(id.TopologyMember) })
-	used := slices.Concat(slices.Collect(maps.Values(c.added)), slices.Collect(maps.Values(c.configured)))
+	maps.DeleteFunc(c.added, func(id memberID, a addedMember) bool { return a.conn.dialed && choose(id.TopologyMember) })
+	used := slices.Collect(maps.Values(c.configured))
+	for _, a := range c.added {
+		used = append(used, a.conn)
+	}
 	c.all = slices.DeleteFunc(c.all, func(conn *connection) bool {
 		if !conn.dialed || slices.Contains(used, conn) {
 			return false

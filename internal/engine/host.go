@@ -83,7 +83,7 @@ func (h host) member(ctx context.Context, name string, conn *connection) *reshar
 }
 
 func (h host) Adopt(t format.TopologyRecord, name string, cli *clientv3.Client) {
-	h.conns.adopt(idOf(t, format.TopologyMember{Number: t.NumberOf(name), Name: name}), cli, false)
+	h.conns.adopt(t, format.TopologyMember{Number: t.NumberOf(name), Name: name}, cli, false)
 }
 
 func (h host) Unready(ctx context.Context, version int64) (unready []string, err error) {

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -105,3 +106,25 @@ func (s *Servers) Refusals() []*RefusedError {
 // refusalMemory is how long an endpoint counts as wrong after the last refusal,
 // unless the right server responds there. The wrong one may have gone.
 const refusalMemory = 5 * time.Second
+
+// Identify returns the header of a response from one endpoint of cli, or a
+// *RefusedError if its server lacks the identity. Other errors name the endpoint
+// too.
+func Identify(ctx context.Context, cli *clientv3.Client, endpoint string, id Identity) (*pb.ResponseHeader, error) {
+	endpointsMu.Lock()
+	conn, err := cli.Dial(endpoint)
+	endpointsMu.Unlock()
+	var resp *pb.RangeResponse
+	if err == nil {
+		defer func() { _ = conn.Close() }()
+		resp, err = pb.NewKVClient(conn).Range(ctx, id.Probe(), callOptions()...)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", withoutUser(endpoint), err)
+	}
+	if wrong := id.Check(resp); wrong != nil {
+		wrong.Endpoint = withoutUser(endpoint)
+		return nil, wrong
+	}
+	return resp.Header, nil
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -103,4 +104,22 @@ func (c *Clusters) OmitCandidates(ctx context.Context) error {
 	}
 	c.Members = c.listed
 	return err
+}
+
+// Readdress makes the configuration list members with other endpoints, and
+// returns their clients. They keep the configuration's credentials.
+func (c *Clusters) Readdress(ctx context.Context, to []configfile.Member) (members []metaetcd.Member, err error) {
+	for _, given := range to {
+		cluster := c.Listed(given.Name).Cluster
+		cluster.Endpoints = given.Endpoints
+		m := metaetcd.Member{Name: given.Name}
+		if m.Client, err = c.DialCluster(ctx, cluster, configfile.Credentials{}); err != nil {
+			return nil, fmt.Errorf("member %s: %w", m.Name, err)
+		}
+		others := slices.DeleteFunc(slices.Clone(c.listed), func(o metaetcd.Member) bool { return o.Name == m.Name })
+		c.listed, members = append(others, m), append(members, m)
+	}
+	slices.SortFunc(c.listed, func(a, b metaetcd.Member) int { return strings.Compare(a.Name, b.Name) })
+	c.Members = c.listed
+	return members, nil
 }

@@ -1,5 +1,5 @@
-// Package reshard implements `metaetcd reshard`, `member add` and `member remove`,
-// which move keys between members while the meta cluster is in use.
+// Package reshard implements `metaetcd reshard`, `member add`, `member update` and
+// `member remove`, which change the topology while the meta cluster is in use.
 package reshard
 
 import (
@@ -134,6 +134,8 @@ type command struct {
 	// checkPlacement is set if the configuration's placement must be the meta
 	// cluster's. Otherwise it may be that of a move that has not begun.
 	checkPlacement bool
+	// beforeOpen may change the session's clusters. It may be nil.
+	beforeOpen func(context.Context, *session) error
 }
 
 func newCommand(cmd *cobra.Command) *command {
@@ -191,6 +193,11 @@ func (c *command) run(ctx context.Context, do func(context.Context, *session) er
 }
 
 func (s *session) open(ctx context.Context) (err error) {
+	if s.beforeOpen != nil {
+		if err := s.beforeOpen(ctx, s); err != nil {
+			return err
+		}
+	}
 	if err := s.clusters.OmitCandidates(ctx); err != nil {
 		return err
 	}
