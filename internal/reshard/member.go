@@ -1,7 +1,6 @@
 package reshard
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"time"
@@ -118,24 +117,20 @@ func (m *Member) scan(ctx context.Context, from []byte, fn func(keys [][]byte) e
 
 // scanRange is scan for any range.
 func (m *Member) scanRange(ctx context.Context, from, end []byte, fn func(keys [][]byte) error) error {
-	for limit := int64(scanPage); ; {
-		resp, err := m.read(ctx, &pb.RangeRequest{Key: from, RangeEnd: end, KeysOnly: true, Limit: limit})
-		if tooLarge(err) && limit > 1 {
-			limit /= 2
-			continue
-		}
-		if err != nil || len(resp.Kvs) == 0 {
+	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return m.read(ctx, r) }
+	for resp, err := range request.Pages(&pb.RangeRequest{Key: from, RangeEnd: end, KeysOnly: true, Limit: scanPage}, read) {
+		if err != nil {
 			return err
 		}
 		keys := make([][]byte, len(resp.Kvs))
 		for i, kv := range resp.Kvs {
 			keys[i] = kv.Key
 		}
-		from = append(bytes.Clone(keys[len(keys)-1]), 0)
-		if err := fn(keys); err != nil || !resp.More {
+		if err := fn(keys); err != nil {
 			return err
 		}
 	}
+	return nil
 }
 
 // firstKey is where a scan of all user keys begins.
