@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -13,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
 // Route calls serve with the current engine, and again with the next one if the
@@ -76,4 +78,26 @@ func (p *Process) ServeCompact(ctx context.Context, r *pb.CompactionRequest) (h 
 		return err
 	})
 	return h, err
+}
+
+// Request tracks a user request for metrics and tracing.
+type Request struct {
+	p      *Process
+	method string
+	start  time.Time
+	span   tracing.Span
+}
+
+// Begin starts tracking a user request. method is etcd's name for it. The
+// caller must serve the request with the returned context, and then call End.
+func (p *Process) Begin(ctx context.Context, method string) (context.Context, Request) {
+	start := time.Now()
+	ctx, span := p.Tracer.Request(ctx, method)
+	return ctx, Request{p, method, start, span}
+}
+
+// End records that the request has ended with err.
+func (r Request) End(err error) {
+	r.p.Metrics.Request(r.method, r.start, err)
+	r.span.End(err)
 }
