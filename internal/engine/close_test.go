@@ -49,7 +49,7 @@ func (silentClock) Epoch() int64 { return 0 }
 // reachable member.
 func running(t *testing.T) *Engine {
 	e := halfOpen(t, nil)
-	e.Feeds = feed.NewCurrent(e.Stopper, feed.Identity{})
+	e.Feeds = new(feed.Shared).NewCurrent(e.Stopper, feed.Identity{})
 	e.commit = commit.New(commit.Config{Members: []commit.Member{{Name: "a"}}, Clock: silentClock{}})
 	e.Leases = lease.New(lease.Config{Logger: zap.NewNop()})
 	t.Cleanup(e.Process.Close)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/kv/read"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
@@ -35,10 +36,14 @@ func (w *world) fill() *pb.RangeRequest {
 	return req
 }
 
+func (w *world) stream(req *pb.RangeRequest, send func(*pb.RangeResponse) error) error {
+	return read.NewStream(req, send)(w.t.Context(), w.Reads)
+}
+
 // page streams one page and advances req to the next.
 func (w *world) page(req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	all := &pb.RangeResponse{}
-	err := w.Reads.Stream(w.t.Context(), req, func(r *pb.RangeResponse) error {
+	err := w.stream(req, func(r *pb.RangeResponse) error {
 		proto.Merge(all, r)
 		for _, kv := range r.Kvs {
 			clear(kv.Key) // the receiver owns the pairs

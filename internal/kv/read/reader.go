@@ -57,14 +57,10 @@ func (r *Reader) Range(ctx context.Context, req *pb.RangeRequest) (resp *pb.Rang
 	return resp, err
 }
 
-// Stream sends the result of a validated range request in chunks, all at one
-// revision. The last chunk carries the header, More and Count.
-func (r *Reader) Stream(ctx context.Context, req *pb.RangeRequest, send func(*pb.RangeResponse) error) error {
-	return NewStream(req, send)(ctx, r)
-}
-
-// NewStream returns a function that is Reader.Stream for one request. After a
-// failure it may be called with another Reader, and sends the remaining chunks.
+// NewStream returns a function that sends the result of a validated range
+// request in chunks, all at one revision. The last chunk carries the header,
+// More and Count. After a failure the function may be called with another
+// Reader, and sends the remaining chunks.
 func NewStream(req *pb.RangeRequest, send func(*pb.RangeResponse) error) func(context.Context, *Reader) error {
 	st := &stream{req: req, send: send}
 	return func(ctx context.Context, r *Reader) error {

@@ -207,7 +207,7 @@ func TestStreamChunksGrow(t *testing.T) {
 		var keys []string
 		var sizes []int
 		var last *pb.RangeResponse
-		err := w.Reads.Stream(t.Context(), everything(), func(r *pb.RangeResponse) error {
+		err := w.stream(everything(), func(r *pb.RangeResponse) error {
 			require.Nil(t, last.GetHeader(), "only the last chunk has a header")
 			for _, kv := range r.Kvs {
 				keys = append(keys, string(kv.Key))
@@ -224,7 +224,7 @@ func TestStreamChunksGrow(t *testing.T) {
 		require.EqualValues(t, 200, last.Count)
 		require.False(t, last.More)
 
-		err = w.Reads.Stream(t.Context(), everything(), func(r *pb.RangeResponse) error {
+		err = w.stream(everything(), func(r *pb.RangeResponse) error {
 			require.Len(t, r.Kvs, 200, "the size of the pairs is known by now")
 			return nil
 		})
@@ -245,7 +245,7 @@ func TestStreamSurvivesFeedReplacement(t *testing.T) {
 		var got []string
 		done := make(chan error, 1)
 		go func() {
-			done <- w.Reads.Stream(t.Context(), req, func(r *pb.RangeResponse) error {
+			done <- w.stream(req, func(r *pb.RangeResponse) error {
 				for _, kv := range r.Kvs {
 					got = append(got, string(kv.Key))
 				}
@@ -278,7 +278,7 @@ func TestAStreamWaitsForItsRevision(t *testing.T) {
 		slices.Sort(want)
 		begun, done := make(chan func()), make(chan error, 1)
 		go func() {
-			done <- w.Reads.Stream(t.Context(), everything(), func(r *pb.RangeResponse) error {
+			done <- w.stream(everything(), func(r *pb.RangeResponse) error {
 				if len(got) == 0 {
 					thaw := w.Gates[1].Freeze(nil)
 					w.overtake(0)

@@ -51,11 +51,8 @@ type Identity struct {
 	Epoch     func() int64 // the clock's epoch, reported as the raft term
 }
 
-// NewCurrent returns a Current without a feed, so Wait blocks until Set.
-func NewCurrent(l *syncutil.Stopper, id Identity) *Current { return new(Shared).NewCurrent(l, id) }
-
 // NewCurrent returns the Current for the version of the topology that l belongs
-// to.
+// to. It has no feed, so Wait blocks until Set.
 func (s *Shared) NewCurrent(l *syncutil.Stopper, id Identity) *Current {
 	return &Current{Shared: s, stopper: l, id: id, ready: notify.NewNotifier()}
 }

@@ -34,7 +34,7 @@ func newIdleFeed(t *testing.T) *Feed {
 // ended.
 func TestWaitForAFeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := NewCurrent(syncutil.NewStopper(t.Context()), Identity{})
+		c := new(Shared).NewCurrent(syncutil.NewStopper(t.Context()), Identity{})
 		got := make(chan *Feed, 1)
 		wait := func() {
 			f, err := c.Wait(t.Context())
@@ -68,7 +68,7 @@ func TestWaitForAFeed(t *testing.T) {
 func TestWaitEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stopper := syncutil.NewStopper(t.Context())
-		c := NewCurrent(stopper, Identity{})
+		c := new(Shared).NewCurrent(stopper, Identity{})
 		ctx, leave := context.WithCancel(t.Context())
 		errs := make(chan error)
 		wait := func(ctx context.Context) { _, err := c.Wait(ctx); errs <- err }

@@ -63,7 +63,7 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 		FinishDecided: func(context.Context, *Feed, int64) error { return w.step("finish decided") },
 		Resolver:      func(*Feed) Resolver { return idleResolver{} },
 	}
-	w.cfg.Feeds = NewCurrent(stopper, Identity{Epoch: func() int64 { return w.cfg.Clock.Epoch() }})
+	w.cfg.Feeds = new(Shared).NewCurrent(stopper, Identity{Epoch: func() int64 { return w.cfg.Clock.Epoch() }})
 	w.hub = watch.New(stopper, watch.Options{})
 	w.cfg.Watchers = w.hub
 	clocks := clock.Config{Coordinator: etcdfake.New(100).Client(nil), ClusterID: 7, CoordinatorID: 100, Highest: w.cfg.Feeds.Highest}

@@ -47,7 +47,7 @@ func TestAwaitUnlocked(t *testing.T) {
 				}
 				f.Log.Open(0, mergedlog.MemberState{Rev: 9, Epoch: 1, Fence: 1, Clock: 1}, held...)
 				require.NoError(t, f.Log.Start(1))
-				c := NewCurrent(f.cfg.Stopper, Identity{})
+				c := new(Shared).NewCurrent(f.cfg.Stopper, Identity{})
 				c.Set(f)
 				if tt.frees > 0 {
 					end := time.AfterFunc(tt.frees, func() {
@@ -82,7 +82,7 @@ func TestAwaitUnlockedEnds(t *testing.T) {
 		require.NoError(t, err)
 		f := newIdleFeed(t)
 		f.Log.Open(0, mergedlog.MemberState{Rev: 9, Epoch: 1}, mergedlog.Lock{Slot: mergedlog.WholeMember, Held: true, Holder: format.Holder{Primary: 1}})
-		c := NewCurrent(f.cfg.Stopper, Identity{})
+		c := new(Shared).NewCurrent(f.cfg.Stopper, Identity{})
 		c.Set(f)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
