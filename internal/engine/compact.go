@@ -31,6 +31,7 @@ func (e *Engine) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Resp
 	// elects a leader.
 	ctx, cancel := e.Stopper.WithContext(ctx)
 	defer cancel()
+	e.waitAllSynced(ctx)
 	err := e.Reads.Serve(ctx, func(f *feed.Feed) error {
 		for {
 			err := e.planAndCompact(ctx, f, r, h)

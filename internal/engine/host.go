@@ -109,19 +109,20 @@ func (p *Process) newRegistration() *registry.Registration {
 	}})
 }
 
-// announce registers the engine's version, and reaches out to joining members in
-// the background, so that a switch finds the process connected.
+// announce registers the engine's version in the background, once the watchers
+// have crossed over to it. It then reaches out to joining members, so that a
+// switch finds the process connected.
 func (e *Engine) announce() {
 	if e.Process.registration == nil {
 		return
 	}
-	joining := e.record.Joining()
-	e.Process.registration.Set(e.record.Version(), joining)
-	if len(joining) == 0 {
-		return
-	}
 	e.Stopper.Spawn(func() {
-		ctx := e.Stopper.Context()
+		ctx, joining := e.Stopper.Context(), e.record.Joining()
+		e.waitSynced(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		e.Process.registration.Set(e.record.Version(), joining)
 		for retry := (syncutil.Backoff{}); len(joining) > 0 && retry.Wait(ctx); {
 			joining = slices.DeleteFunc(slices.Clone(joining), func(name string) bool { return e.reach(ctx, name) == nil })
 			e.Process.registration.Set(e.record.Version(), joining)

@@ -44,6 +44,7 @@ type Engine struct {
 	ring      *keyspace.Ring
 	clusters  map[string]*connection // by member name or coordinatorName
 	maxTxnOps int
+	opened    time.Time
 
 	inDoubt *mergedlog.InDoubtWrites
 	commit  *commit.Pipeline
@@ -90,6 +91,7 @@ func (e *Engine) open(ctx context.Context, t *format.TopologyRecord) (err error)
 		return err
 	}
 	e.useFeed(f) //nolint:contextcheck // the feed outlives the call
+	e.opened = time.Now()
 	e.Leases.Run()
 	e.Stopper.Spawn(func() { e.supervise(f) }) //nolint:contextcheck // the engine outlives the call
 	return nil

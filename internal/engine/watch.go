@@ -2,12 +2,16 @@ package engine
 
 import (
 	"context"
+	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
@@ -34,6 +38,38 @@ func (e *Engine) useFeed(f *feed.Feed) {
 		Version:   e.record.Version(),
 		First:     e.record.State().First,
 	})
+}
+
+// handoverWait limits how long after an engine has opened it waits for watchers
+// to replay the revisions that fell between two engines.
+const handoverWait = 5 * time.Second
+
+// waitSynced waits until this process's watchers have crossed over to e.
+func (e *Engine) waitSynced(ctx context.Context) {
+	ctx, cancel := context.WithDeadline(ctx, e.opened.Add(handoverWait))
+	defer cancel()
+	if ctx.Err() == nil {
+		e.Process.hub.WaitSynced(ctx)
+	}
+}
+
+// waitAllSynced is waitSynced for all processes. Each registers a version only
+// once its watchers have crossed. An earlier compaction would cancel watchers
+// that never lagged.
+func (e *Engine) waitAllSynced(ctx context.Context) {
+	if e.record.Resharding == nil {
+		return
+	}
+	ctx, cancel := context.WithDeadline(ctx, e.opened.Add(handoverWait))
+	defer cancel()
+	e.waitSynced(ctx)
+	behind := func(p registry.Process) bool { return p.Version < e.record.Version() }
+	for retry := (syncutil.Backoff{}); ctx.Err() == nil; retry.Wait(ctx) {
+		all, err := registry.List(ctx, e.Process.conns.coordinator.PlainKV())
+		if err == nil && !slices.ContainsFunc(all, behind) {
+			return
+		}
+	}
 }
 
 // watchLeaders implements watch.Leaders.

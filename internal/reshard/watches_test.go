@@ -1,15 +1,20 @@
 package reshard_test
 
 import (
+	"context"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
 )
@@ -85,6 +90,68 @@ func TestCompactionReleasesThoseWhoWaitForARetiredMember(t *testing.T) {
 		}
 		for range ranges + keys {
 			require.Equal(t, present, s.next().CompactRevision)
+		}
+	})
+}
+
+// Compaction never cancels a synced watcher, not even in a distant process
+// while that replaces its engine.
+func TestCompactionAtAPauseSparesSyncedWatchers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, layout("a"))
+		mover := f.open()
+		distant := f.openVia(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			time.Sleep(20 * time.Millisecond)
+			return do()
+		})
+		streams := []watchStream{mover.openWatchStream(), distant.openWatchStream()}
+		for _, s := range streams {
+			s.create("k", "l", 0)
+		}
+		time.Sleep(time.Second) // Both processes have registered.
+
+		ctx, stop := context.WithCancel(t.Context())
+		var load sync.WaitGroup
+		defer load.Wait()
+		defer stop()
+		var puts, newest atomic.Int64
+		every := func(d time.Duration, step func()) {
+			load.Go(func() {
+				for ; ctx.Err() == nil; time.Sleep(d) {
+					step()
+				}
+			})
+		}
+		every(10*time.Millisecond, func() {
+			resp, err := mover.Put(f.bounded(), fmt.Sprint("k", puts.Add(1)%8), "v")
+			if assert.NoError(t, err) {
+				newest.Store(resp.Header.Revision)
+			}
+		})
+		var compacted int64
+		every(30*time.Millisecond, func() {
+			if rev := newest.Load(); rev > compacted {
+				_, err := mover.Compact(f.bounded(), rev)
+				assert.NoError(t, err)
+				compacted = rev
+			}
+		})
+		seen := make([]atomic.Int64, len(streams))
+		for i, s := range streams {
+			go func() {
+				for resp, err := s.Recv(); err == nil; resp, err = s.Recv() {
+					assert.Zero(t, resp.CompactRevision, "process %d", i)
+					seen[i].Add(int64(len(resp.Events)))
+				}
+			}()
+		}
+		require.NoError(t, mover.reshard(layout("a", "b")))
+		time.Sleep(2 * time.Second)
+		stop()
+		load.Wait()
+		time.Sleep(time.Second)
+		for i := range seen {
+			require.Equal(t, puts.Load(), seen[i].Load(), "process %d", i)
 		}
 	})
 }

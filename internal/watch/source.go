@@ -3,11 +3,14 @@ package watch
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Source is one log, with what a hub needs around it. All methods are safe for
@@ -115,6 +118,30 @@ func (h *Hub) Attach(ctx context.Context, src Source) {
 	h.attached.Store(next)
 	close(previous.replaced)
 	h.Wake()
+}
+
+// WaitSynced waits until no watcher needs history any more, as all do after
+// Attach, or until ctx ends.
+func (h *Hub) WaitSynced(ctx context.Context) {
+	h.mu.Lock()
+	src, watchers := h.source(), slices.Collect(maps.Keys(h.watchers))
+	h.mu.Unlock()
+	if len(watchers) == 0 {
+		return
+	}
+	rev := src.Closed()
+	for _, w := range watchers { // Until a range is covered, its events are unread.
+		if !w.canceled.Load() {
+			rev = max(rev, src.Covered(ctx, w.keys()))
+		}
+	}
+	src.Await(rev)
+	for retry := (syncutil.Backoff{}); ; {
+		dispatched := h.position.Load() >= rev
+		if _, lagging, _ := h.Stats(); dispatched && lagging == 0 || !retry.Wait(ctx) {
+			return
+		}
+	}
 }
 
 func (h *Hub) source() *source { return h.attached.Load() }
