@@ -179,7 +179,8 @@ func (c *Client) reshard(ctx context.Context, r Rebalance, to func(format.Topolo
 		return invalid("Rebalance.BytesPerSecond is negative: %d", r.BytesPerSecond)
 	}
 	m := c.process.NewMover()
-	if m.BytesPerSecond = r.BytesPerSecond; r.OnProgress != nil {
+	m.BytesPerSecond = r.BytesPerSecond
+	if r.OnProgress != nil {
 		m.OnProgress = func(p reshard.Progress) {
 			r.OnProgress(Progress{Phase: Phase(p.Phase), Keys: p.Keys, TotalKeys: p.TotalKeys, Bytes: p.Bytes, TotalBytes: p.TotalBytes, WaitingFor: slices.Clone(p.WaitingFor)})
 		}

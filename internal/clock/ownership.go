@@ -217,7 +217,8 @@ func (c *Clock) watchHold(acquired *records) error {
 		case <-wanted:
 			return errRequested
 		case err := <-checks:
-			if checking = false; err != nil {
+			checking = false
+			if err != nil {
 				return err
 			}
 		case <-tick.C:

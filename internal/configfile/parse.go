@@ -19,7 +19,8 @@ func (f *File) parse(text []byte) error {
 	var sawShards, sawOwn bool
 	exclusive := func(saw *bool, decode func(entry) error) func(entry) error {
 		return optional(func(e entry) error {
-			if *saw = true; sawShards && sawOwn {
+			*saw = true
+			if sawShards && sawOwn {
 				return e.errorf("shards stands for members and placement, and cannot be combined with them")
 			}
 			return decode(e)

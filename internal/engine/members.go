@@ -25,7 +25,8 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 	if e.id, err = e.topologyWithTxnOps(ctx); err != nil {
 		return err
 	}
-	if e.record = e.id.Record; t != nil && e.Process.Now() == nil {
+	e.record = e.id.Record
+	if t != nil && e.Process.Now() == nil {
 		if err := e.checkConfig(); err != nil {
 			return err
 		}

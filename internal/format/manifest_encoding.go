@@ -197,7 +197,8 @@ func (r *reader) entry() (x Mark) {
 	}
 	r.b = r.b[n:]
 	x.Stamp = r.stamp + diff
-	if r.stamp = x.Stamp; x.Stamp <= 0 || x.Stamp >= StampLimit {
+	r.stamp = x.Stamp
+	if x.Stamp <= 0 || x.Stamp >= StampLimit {
 		r.fail()
 		return x
 	}

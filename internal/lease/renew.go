@@ -326,7 +326,8 @@ func (rn *renewer) serve() (responded bool, err error) {
 		if r == nil {
 			return responded, errUnexpectedResponse(resp)
 		}
-		if responded = true; rn.outage.End() {
+		responded = true
+		if rn.outage.End() {
 			rn.log.Info("the keep-alive stream has recovered")
 		}
 		for _, w := range r.waiters {

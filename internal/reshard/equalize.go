@@ -98,7 +98,8 @@ func (w *writer) readBoth(ctx context.Context, strays []stray) (originals, copie
 	}
 	places := map[*Member][]int{}
 	for i, s := range strays {
-		if places[w.Member] = append(places[w.Member], i); s.source != nil {
+		places[w.Member] = append(places[w.Member], i)
+		if s.source != nil {
 			places[s.source] = append(places[s.source], i)
 		}
 	}
@@ -150,7 +151,8 @@ func (w *writer) edits(ctx context.Context, strays []stray) (edits []edit, read 
 		if !ok {
 			return nil, 0, &member.ForeignKeyError{Member: w.Name, Key: s.key}
 		}
-		if e.stray = s; len(e.ops) > 0 {
+		e.stray = s
+		if len(e.ops) > 0 {
 			edits = append(edits, e)
 		}
 	}

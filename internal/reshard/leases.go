@@ -136,7 +136,8 @@ func (mv *move) leaseEdits(ctx context.Context, ids []int64) (map[string][]*pb.R
 				ops[w.Name] = append(ops[w.Name], setLease(id, want))
 			}
 		}
-		if conflicts = conflicts || conflict; later {
+		conflicts = conflicts || conflict
+		if later {
 			deferred = append(deferred, id)
 		}
 	}

@@ -65,7 +65,8 @@ func (p *progress) expected() bool {
 // begin starts a phase that visits all moving keys, of which some are done.
 func (p *progress) begin(phase Phase, keys int64) {
 	p.update(func(now *Progress) {
-		if now.Phase, now.Keys = phase, keys; p.moving != nil {
+		now.Phase, now.Keys = phase, keys
+		if p.moving != nil {
 			now.TotalKeys = p.moving.Keys
 		}
 	})

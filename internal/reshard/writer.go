@@ -240,7 +240,8 @@ func (w *writer) persistAll(ctx context.Context, ops []*pb.RequestOp, last ...*p
 		for group := range slices.Chunk(ops[:n], maxOps) {
 			txn = append(txn, request.Txn(&pb.TxnRequest{Success: group}))
 		}
-		if ops, more = ops[n:], n < len(ops); !more {
+		ops, more = ops[n:], n < len(ops)
+		if !more {
 			txn = append(txn, last...)
 		}
 		if err := w.persist(ctx, txn...); err != nil {

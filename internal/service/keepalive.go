@@ -163,7 +163,8 @@ func (o *outbox) add(a *pendingRenewals, resp *pb.LeaseKeepAliveResponse, err er
 	} else {
 		o.err = err
 	}
-	if a.now, a.next = a.next, 0; a.now == 0 {
+	a.now, a.next = a.next, 0
+	if a.now == 0 {
 		delete(o.pending, resp.ID)
 	}
 	return a.now > 0

@@ -152,7 +152,8 @@ func (b *Batcher[Q, A]) requestDone(generation int) {
 	if generation < b.generation {
 		b.stalled--
 	}
-	if b.limit = b.cfg.MaxInFlight; b.stalled == 0 && singleRequestThreshold <= len(b.queue) && len(b.queue) <= b.capacity {
+	b.limit = b.cfg.MaxInFlight
+	if b.stalled == 0 && singleRequestThreshold <= len(b.queue) && len(b.queue) <= b.capacity {
 		b.limit = 1
 	}
 	if len(b.queue) == 0 || b.inFlight > b.limit { // Any queued calls wait for another request to return.

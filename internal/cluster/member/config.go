@@ -74,7 +74,8 @@ type Config struct {
 // New returns a Member. It sends no request and starts no goroutine.
 func New(cfg Config) *Member {
 	m := &Member{Config: cfg, availability: newAvailability(), highest: history.NewHighestReader(history.NewMember(cfg.KV, nil, nil))}
-	if m.stored = cfg.KV; cfg.Strays != nil {
+	m.stored = cfg.KV
+	if cfg.Strays != nil {
 		m.KV = newOwnKV(cfg.KV, cfg.Strays)
 	}
 	m.points, m.linearizable, m.states, m.inspections = m.newPointReads(), m.newLinearizableReads(), m.newLinearizableReads(), m.newInspectBatcher()

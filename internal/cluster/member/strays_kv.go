@@ -219,7 +219,8 @@ func (k *ownKV) page(ctx context.Context, r *pb.RangeRequest, c *census, opts []
 		return nil, err
 	}
 	at := c.keys - resp.Count // the member counts from r.Key to the end
-	if resp.Count = c.ownFrom(at); r.CountOnly {
+	resp.Count = c.ownFrom(at)
+	if r.CountOnly {
 		return resp, nil
 	}
 	want := min(r.Limit, resp.Count)

@@ -210,7 +210,8 @@ func (o *opener) examine(ctx context.Context) (v *view, again bool, err error) {
 		// The members are not read atomically, and another process may be
 		// creating them. A member that looks empty next to one that is in use
 		// may have been completed in between. A second inspection settles that.
-		if again, o.lastMismatch = o.lastMismatch == nil, err; again {
+		again, o.lastMismatch = o.lastMismatch == nil, err
+		if again {
 			return nil, true, nil
 		}
 		return nil, false, err

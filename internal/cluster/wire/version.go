@@ -140,7 +140,8 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 				err = r.err
 				continue
 			}
-			if reported[r.endpoint] = r.version; late == nil {
+			reported[r.endpoint] = r.version
+			if late == nil {
 				late = time.After(max(minSuspectDelay, suspectFactor*time.Since(asked)))
 			}
 		case <-late:

@@ -80,7 +80,8 @@ func (rs *resolver) stillHeld(ctx context.Context, h format.Holder) (held bool, 
 			return nil
 		})
 	}
-	if err = g.Wait(); responded {
+	err = g.Wait()
+	if responded {
 		err = nil
 	}
 	return held, err

@@ -266,7 +266,8 @@ func (b *baseReader) fill(kv, stored *mvccpb.KeyValue, level detail, learn bool)
 	}
 	kv.ModRevision, kv.CreateRevision, kv.Version, kv.Lease = h.Stamp, h.Create, stored.Version+h.VersionBase, h.Lease
 	if level == detailValues {
-		if kv.Value = value; len(value) == 0 {
+		kv.Value = value
+		if len(value) == 0 {
 			kv.Value = nil
 		}
 	}

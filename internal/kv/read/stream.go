@@ -179,7 +179,8 @@ func (s *stream) sendIncrementally(ctx context.Context, v *feed.View, end []byte
 		}
 		// Advance only now, so that the next feed repeats any step that failed
 		// above.
-		if s.sent = sent; len(kvs) > 0 {
+		s.sent = sent
+		if len(kvs) > 0 {
 			s.next = append(bytes.Clone(kvs[len(kvs)-1].Key), 0)
 		}
 		if resp.More && sent >= largeChunk {

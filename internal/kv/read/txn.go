@@ -123,7 +123,8 @@ const maxConcurrentReads = 16
 func (r *Reader) rangesAt(ctx context.Context, f *feed.Feed, steps []translate.Step, at int64) ([]translate.Result, error) {
 	revs := make([]int64, len(steps))
 	for i, s := range steps {
-		if revs[i] = at; s.Range == nil || !r.NamesRevision(s.Range) {
+		revs[i] = at
+		if s.Range == nil || !r.NamesRevision(s.Range) {
 			continue
 		}
 		switch revs[i] = s.Range.Revision; {

@@ -67,7 +67,8 @@ func (r *Run) touched(buf []touch) []touch {
 			found = i >= 0
 		}
 		if !found {
-			if i, ts = len(ts), append(ts, touch{key: key}); places != nil {
+			i, ts = len(ts), append(ts, touch{key: key})
+			if places != nil {
 				places[string(key)] = i
 			}
 		}
@@ -160,7 +161,8 @@ func (g *Guarded) guardSlots(writer *SingleWriter, be []byte) {
 	}
 	for _, s := range slots {
 		guard := request.ValueBelow(format.SlotKey(s), be)
-		if g.Txn.Compare = append(g.Txn.Compare, guard); canary && !slices.Contains(g.checked, s) {
+		g.Txn.Compare = append(g.Txn.Compare, guard)
+		if canary && !slices.Contains(g.checked, s) {
 			g.redundant = append(g.redundant, guard)
 		}
 	}

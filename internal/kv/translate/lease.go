@@ -102,7 +102,8 @@ func (r *Run) leasesAfter(touched []touch, state func([]byte) State) []int64 {
 			later.add(keyspace.RangeOf(s.Delete.Key, s.Delete.RangeEnd))
 		case s.Put != nil && !s.Put.IgnoreLease:
 			if i, open := places[string(s.Put.Key)]; open {
-				if leases[i] = s.Put.Lease; later.has(s.Put.Key) {
+				leases[i] = s.Put.Lease
+				if later.has(s.Put.Key) {
 					leases[i] = 0
 				}
 				delete(places, string(s.Put.Key))

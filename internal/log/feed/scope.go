@@ -172,7 +172,8 @@ func (s *streamScope) close(w *scopeWatcher) {
 // Actions returns the actions that have accumulated since the last call.
 func (s *streamScope) Actions() streamActions {
 	o := s.actions
-	if s.actions = (streamActions{}); !s.begun {
+	s.actions = (streamActions{})
+	if !s.begun {
 		return o
 	}
 	s.synced = s.synced || s.allSynced(math.MaxInt64)
@@ -309,7 +310,8 @@ func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 			w.from = rev + 1
 			s.coverage.forget()
 		}
-		if w.complete = max(w.complete, rev); w != s.leading && w != s.next {
+		w.complete = max(w.complete, rev)
+		if w != s.leading && w != s.next {
 			s.markSynced(w)
 		}
 	}

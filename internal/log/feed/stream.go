@@ -141,7 +141,8 @@ func (s *stream) ended() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.rejection = nil
-	if s.wire = nil; s.remind != nil {
+	s.wire = nil
+	if s.remind != nil {
 		s.remind.Stop()
 		s.remind = nil
 	}

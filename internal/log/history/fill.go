@@ -104,7 +104,8 @@ func (gr *group) fill(ctx context.Context, p *memberHistory, keys keyspace.Set, 
 		if e.Unread == nil {
 			continue
 		}
-		if gr.events[i] = nil; seen[string(e.Kv.Key)] {
+		gr.events[i] = nil
+		if seen[string(e.Kv.Key)] {
 			// Two operations name the key, and the first one changed it.
 			continue
 		}
@@ -144,7 +145,8 @@ func (p *memberHistory) event(ctx context.Context, e *mergedlog.Event) (*mergedl
 	if prev == nil && e.Type == mvccpb.Event_DELETE {
 		return nil, nil
 	}
-	if full.PrevKv = prev; prev != nil {
+	full.PrevKv = prev
+	if prev != nil {
 		err = format.ToUser(prev)
 	}
 	return &full, err

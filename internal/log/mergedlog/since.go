@@ -55,7 +55,8 @@ func (t *tail) enough(lo, from, to int64, n int) int64 {
 	highest := from
 	for _, e := range t.after(lo) {
 		if from <= e.stamp && e.stamp <= to {
-			if highest = max(highest, e.stamp); n == 0 {
+			highest = max(highest, e.stamp)
+			if n == 0 {
 				return highest
 			}
 			n--

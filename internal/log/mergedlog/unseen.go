@@ -35,7 +35,8 @@ func (d *InDoubtWrites) Unseen(member int) (u Unseen, ok bool) {
 		}
 		ok = true
 		eachPut(q.txn, func(key []byte) {
-			if u.Keys = append(u.Keys, key); format.KindOf(key) == format.KindUser {
+			u.Keys = append(u.Keys, key)
+			if format.KindOf(key) == format.KindUser {
 				u.Keys = append(u.Keys, format.SlotKey(d.slotOf(key)))
 			}
 		})

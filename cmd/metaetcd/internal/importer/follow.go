@@ -98,7 +98,8 @@ func (j *job) applyResponses(ctx context.Context, resp clientv3.WatchResponse, w
 		if len(todo) < maxPendingChanges {
 			select {
 			case next, open := <-watch:
-				if resp = next; open {
+				resp = next
+				if open {
 					continue
 				}
 			default:
@@ -124,7 +125,8 @@ func collect(todo map[string]change, e *clientv3.Event) {
 	if !again {
 		c = change{key: e.Kv.Key, exists: !e.IsCreate(), lease: e.PrevKv.GetLease()}
 	}
-	if c.now = e.Kv; e.Type == clientv3.EventTypeDelete {
+	c.now = e.Kv
+	if e.Type == clientv3.EventTypeDelete {
 		c.now = nil
 	}
 	todo[string(e.Kv.Key)] = c

@@ -84,7 +84,8 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 	}
 	var failed error
 	for c, err := range changes {
-		if failed = err; err != nil || gctx.Err() != nil {
+		failed = err
+		if err != nil || gctx.Err() != nil {
 			break
 		}
 		i := t.filling.Ring.MemberOf(c.key)
@@ -158,7 +159,8 @@ func (t *target) write(ctx context.Context, member int, changes []change, again 
 		case !errors.Is(err, errRejected) && !wire.IsTransient(err):
 			return fmt.Errorf("member %s: %w", name, err)
 		}
-		if last = syncutil.LastError(ctx, last, err); !retry.Wait(ctx) {
+		last = syncutil.LastError(ctx, last, err)
+		if !retry.Wait(ctx) {
 			return fmt.Errorf("member %s: %w (last error: %w)", t.filling.Names[member], ctx.Err(), last)
 		}
 	}

@@ -104,7 +104,8 @@ func addEtcdFlags(fs *pflag.FlagSet) *etcdFlags {
 			other := &otherFlag{name: name, reason: group.reason, isSwitch: slices.Contains(switches, name)}
 			e.other = append(e.other, other)
 			flag := fs.VarPF(other, name, "", "")
-			if flag.Hidden = true; other.isSwitch {
+			flag.Hidden = true
+			if other.isSwitch {
 				flag.NoOptDefVal = "true"
 			}
 		}

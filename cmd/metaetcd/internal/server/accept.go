@@ -172,7 +172,8 @@ func (c *clientConn) Write(p []byte) (written int, err error) {
 	for piece := range slices.Chunk(p, window) {
 		n, err := c.Conn.Write(piece)
 		c.sent.Add(int64(n))
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			return written, err
 		}
 	}

@@ -92,7 +92,8 @@ func (b *jsonBody) setTicket(t *ticket) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.ticket.release()
-	if b.ticket = t; b.ended {
+	b.ticket = t
+	if b.ended {
 		t.release()
 	}
 }

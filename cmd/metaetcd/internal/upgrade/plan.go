@@ -38,7 +38,8 @@ type batch struct {
 func (b *batch) fits(ops ...*pb.RequestOp) bool {
 	size := b.bytes
 	for _, op := range ops {
-		if size += proto.Size(op); b.keys[keyOf(op)] {
+		size += proto.Size(op)
+		if b.keys[keyOf(op)] {
 			return false
 		}
 	}
@@ -224,7 +225,8 @@ func (p *planner) replay(entry format.Mark, ops []*pb.RequestOp, last bool) {
 	}
 	p.pending.add(ops...)
 	p.entries = append(p.entries, entry)
-	if p.closed = entry.Stamp; !last {
+	p.closed = entry.Stamp
+	if !last {
 		p.closed--
 		p.flush() // a revision names a stamp only once
 	}
