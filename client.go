@@ -258,7 +258,9 @@ func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, e
 // Compact waits for all members. If ctx ends before a member responds, the next
 // compaction discards that member's history. With
 // [clientv3.WithCompactPhysical], Compact also waits until the space is free.
-func (c *Client) Compact(ctx context.Context, rev int64, opts ...clientv3.CompactOption) (*clientv3.CompactResponse, error) {
+func (c *Client) Compact(
+	ctx context.Context, rev int64, opts ...clientv3.CompactOption,
+) (*clientv3.CompactResponse, error) {
 	return c.KV.Compact(ctx, rev, opts...)
 }
 
@@ -321,7 +323,9 @@ func (c *Client) Revoke(ctx context.Context, id clientv3.LeaseID) (*clientv3.Lea
 //
 // With [clientv3.WithAttachedKeys], the response also lists the lease's keys in
 // sorted order. That needs every member.
-func (c *Client) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
+func (c *Client) TimeToLive(
+	ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption,
+) (*clientv3.LeaseTimeToLiveResponse, error) {
 	return c.lessor.TimeToLive(ctx, id, opts...)
 }
 

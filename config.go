@@ -137,10 +137,21 @@ type Config struct {
 // engine converts cfg to the engine's configuration.
 func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 	e := engine.Config{
-		Coordinator: cfg.Coordinator, Register: true,
-		Slots: cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator}, Rules: rules(cfg.Placement),
-		MaxTxnOps: cfg.MemberTxnOps, Timeout: cfg.MemberTimeout, AwayTimeout: cfg.AwayTimeout, CacheEntries: cfg.CacheEntries, LogBytes: cfg.LogBytes,
-		ProgressInterval: cfg.ProgressInterval, Canary: cfg.Canary, Logger: cfg.Logger, Metrics: counters, Tracer: tracing.New(cfg.Tracing),
+		Coordinator:      cfg.Coordinator,
+		Register:         true,
+		Slots:            cfg.Sharding.Slots,
+		Policy:           keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
+		Rules:            rules(cfg.Placement),
+		MaxTxnOps:        cfg.MemberTxnOps,
+		Timeout:          cfg.MemberTimeout,
+		AwayTimeout:      cfg.AwayTimeout,
+		CacheEntries:     cfg.CacheEntries,
+		LogBytes:         cfg.LogBytes,
+		ProgressInterval: cfg.ProgressInterval,
+		Canary:           cfg.Canary,
+		Logger:           cfg.Logger,
+		Metrics:          counters,
+		Tracer:           tracing.New(cfg.Tracing),
 	}
 	if cfg.Dial != nil {
 		dial := cfg.Dial
@@ -221,7 +232,8 @@ func (a AutoCompaction) validate() error {
 	if a.Period != 0 && a.Revisions != 0 {
 		return invalid("Config.AutoCompaction has both Period and Revisions, but only one may be set")
 	}
-	return errors.Join(orDefault("AutoCompaction.Period", &a.Period, 0), orDefault("AutoCompaction.Revisions", &a.Revisions, 0))
+	return errors.Join(orDefault("AutoCompaction.Period", &a.Period, 0),
+		orDefault("AutoCompaction.Revisions", &a.Revisions, 0))
 }
 
 // start compacts in the background until p stops.

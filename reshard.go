@@ -141,11 +141,16 @@ func (c *Client) RemoveMember(ctx context.Context, name string, r Rebalance) err
 		case slices.Contains(t.Joining(), name):
 			return to, fmt.Errorf("%w, in which member %s is joining: abort it instead", ErrMoveInProgress, name)
 		case t.Layout().Number(name) == 0:
-			return to, &topology.Error{Kind: topology.ErrUnknownMember, Member: name, Want: fmt.Sprintf("one of %q", t.Layout().Names())}
+			return to, &topology.Error{
+				Kind:   topology.ErrUnknownMember,
+				Member: name,
+				Want:   fmt.Sprintf("one of %q", t.Layout().Names()),
+			}
 		case len(to.Members) == 1:
 			problem = "it is the last member: add another first"
 		case named >= 0:
-			problem = fmt.Sprintf("the placement rule for %s names it: reshard to a layout whose rules do not", to.Placement[named])
+			problem = fmt.Sprintf("the placement rule for %s names it: reshard to a layout whose rules do not",
+				to.Placement[named])
 		}
 		if problem != "" {
 			return to, &topology.Error{Kind: topology.ErrConfig, Member: name, Got: problem}
@@ -159,10 +164,18 @@ func (c *Client) RemoveMember(ctx context.Context, name string, r Rebalance) err
 // before and after the move. It writes nothing, but reads every key and value. If
 // a member lacks space, it returns the plan as well as the error.
 func (c *Client) PlanReshard(ctx context.Context, to Layout) (Plan, error) {
-	members, err := c.process.NewMover().Plan(ctx, goalOf(func(format.TopologyRecord) (Layout, error) { return to, nil }))
+	members, err := c.process.NewMover().Plan(ctx, goalOf(func(format.TopologyRecord) (Layout, error) {
+		return to, nil
+	}))
 	var plan Plan
 	for _, m := range members {
-		plan.Members = append(plan.Members, MemberPlan{Name: m.Name, Before: Amount(m.Before), After: Amount(m.After), In: Amount(m.In), Out: Amount(m.Out)})
+		plan.Members = append(plan.Members, MemberPlan{
+			Name:   m.Name,
+			Before: Amount(m.Before),
+			After:  Amount(m.After),
+			In:     Amount(m.In),
+			Out:    Amount(m.Out),
+		})
 	}
 	return plan, publicError(err)
 }
@@ -182,7 +195,14 @@ func (c *Client) reshard(ctx context.Context, r Rebalance, to func(format.Topolo
 	m.BytesPerSecond = r.BytesPerSecond
 	if r.OnProgress != nil {
 		m.OnProgress = func(p reshard.Progress) {
-			r.OnProgress(Progress{Phase: Phase(p.Phase), Keys: p.Keys, TotalKeys: p.TotalKeys, Bytes: p.Bytes, TotalBytes: p.TotalBytes, WaitingFor: slices.Clone(p.WaitingFor)})
+			r.OnProgress(Progress{
+				Phase:      Phase(p.Phase),
+				Keys:       p.Keys,
+				TotalKeys:  p.TotalKeys,
+				Bytes:      p.Bytes,
+				TotalBytes: p.TotalBytes,
+				WaitingFor: slices.Clone(p.WaitingFor),
+			})
 		}
 	}
 	return publicError(m.Reshard(ctx, goalOf(to)))
@@ -196,11 +216,16 @@ func goalOf(layout func(format.TopologyRecord) (Layout, error)) reshard.Change {
 			return reshard.Goal{}, err
 		}
 		goal := reshard.Goal{Members: map[string]*clientv3.Client{}, Spec: topology.Spec{
-			Slots: cmp.Or(to.Sharding.Slots, t.Slots), Policy: keyspace.Policy{Segments: to.Sharding.Segments, Separator: to.Sharding.Separator}, Rules: rules(to.Placement),
+			Slots:  cmp.Or(to.Sharding.Slots, t.Slots),
+			Policy: keyspace.Policy{Segments: to.Sharding.Segments, Separator: to.Sharding.Separator},
+			Rules:  rules(to.Placement),
 		}}
 		for _, m := range to.Members {
 			if _, twice := goal.Members[m.Name]; twice {
-				return goal, &topology.Error{Kind: topology.ErrConfig, Got: fmt.Sprintf("two members with the name %q", m.Name)}
+				return goal, &topology.Error{
+					Kind: topology.ErrConfig,
+					Got:  fmt.Sprintf("two members with the name %q", m.Name),
+				}
 			}
 			goal.Members[m.Name] = m.Client
 		}

@@ -144,9 +144,21 @@ func (c *Client) Topology(ctx context.Context) (Topology, error) {
 		return Topology{}, publicError(err)
 	}
 	current := layoutOf(d.Layout())
-	t := Topology{ClusterID: d.ClusterID, Version: uint64(d.Version()), Sharding: current.Sharding, Placement: current.Placement, Move: moveOf(d)}
+	t := Topology{
+		ClusterID: d.ClusterID,
+		Version:   uint64(d.Version()),
+		Sharding:  current.Sharding,
+		Placement: current.Placement,
+		Move:      moveOf(d),
+	}
 	for _, p := range d.Processes {
-		t.Processes = append(t.Processes, ProcessInfo{Host: p.Host, PID: p.PID, Release: p.Release, Version: uint64(p.Version), Unreached: p.Unreached})
+		t.Processes = append(t.Processes, ProcessInfo{
+			Host:      p.Host,
+			PID:       p.PID,
+			Release:   p.Release,
+			Version:   uint64(p.Version),
+			Unreached: p.Unreached,
+		})
 	}
 	t.Members, err = membersOf(d)
 	return t, err
@@ -183,7 +195,9 @@ func moveOf(d engine.Description) *Move {
 		return nil
 	}
 	m := &Move{
-		To: layoutOf(*state.Other), Switched: state.Stage == format.StagePurging, Aborted: state.Stage == format.StageAborting,
+		To:       layoutOf(*state.Other),
+		Switched: state.Stage == format.StagePurging,
+		Aborted:  state.Stage == format.StageAborting,
 		Progress: Progress{Phase: Phase(d.Move.Phase), Keys: d.Move.Keys, TotalKeys: d.Move.TotalKeys},
 	}
 	if m.Switched {

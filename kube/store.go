@@ -87,8 +87,15 @@ func open(ctx context.Context, cfg metaetcd.Config, storage storagebackend.Confi
 		cfg.Logger.Warn("without placement rules or segments, each resource is spread over all members, and one unavailable member stalls all watches")
 	}
 	s := &Store{
-		meta: meta, coordinator: cfg.Coordinator, endpoint: storage.Transport.ServerList[0], healthKey: path.Join("/", storage.Prefix, "health"),
-		readiness: &readiness{health: meta.Health, timeout: cmp.Or(storage.ReadycheckTimeout, storagebackend.DefaultReadinessTimeout), logger: cfg.Logger},
+		meta:        meta,
+		coordinator: cfg.Coordinator,
+		endpoint:    storage.Transport.ServerList[0],
+		healthKey:   path.Join("/", storage.Prefix, "health"),
+		readiness: &readiness{
+			health:  meta.Health,
+			timeout: cmp.Or(storage.ReadycheckTimeout, storagebackend.DefaultReadinessTimeout),
+			logger:  cfg.Logger,
+		},
 	}
 	s.removeRoute = addRoute(s.endpoint, s.newClient)
 	s.startedDegraded = sync.OnceValue(func() bool { return s.readiness.check(ctx) != nil })

@@ -48,7 +48,12 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 		t.Fatalf("metaetcdtest: need at least one member, got %d", members)
 	}
 	o := newOptions(append([]Option{binariesFromEnv, securityFromEnv}, opts...))
-	c := &Cluster{t: t, opts: o, dir: t.TempDir(), Coordinator: newNode(t, "coordinator", o.coordinators, memoryDir(t), true, o)}
+	c := &Cluster{
+		t:           t,
+		opts:        o,
+		dir:         t.TempDir(),
+		Coordinator: newNode(t, "coordinator", o.coordinators, memoryDir(t), true, o),
+	}
 	for i := range members {
 		c.Members = append(c.Members, newNode(t, fmt.Sprintf("member-%d", i), o.servers, t.TempDir(), o.noFsync, o))
 	}

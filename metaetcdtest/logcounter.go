@@ -42,7 +42,8 @@ func (c *logCounter) canary() bool {
 
 // logger returns lg with a hook that counts the messages.
 func (c *logCounter) logger(lg *zap.Logger) *zap.Logger {
-	nowhere := zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), zapcore.AddSync(io.Discard), zap.InfoLevel)
+	nowhere := zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}),
+		zapcore.AddSync(io.Discard), zap.InfoLevel)
 	counting := zapcore.RegisterHooks(nowhere, func(e zapcore.Entry) error {
 		switch e.Message {
 		case clock.HeldMessage:

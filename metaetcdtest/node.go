@@ -134,12 +134,20 @@ func (n *Node) dial(t testing.TB, user string, opts ...grpc.DialOption) *clientv
 // newClient opens a client that reconnects quickly, unless an option says
 // otherwise. The user matters only with WithSecurity.
 func (n *Node) newClient(user string, opts ...grpc.DialOption) (*clientv3.Client, error) {
-	retry := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 500 * time.Millisecond}
+	retry := backoff.Config{
+		BaseDelay:  50 * time.Millisecond,
+		Multiplier: 1.6,
+		Jitter:     0.2,
+		MaxDelay:   500 * time.Millisecond,
+	}
 	cfg := clientv3.Config{
-		Endpoints:   n.Endpoints(),
-		TLS:         n.logins[user],
-		Logger:      n.opts.logger,
-		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: 5 * time.Second})},
+		Endpoints: n.Endpoints(),
+		TLS:       n.logins[user],
+		Logger:    n.opts.logger,
+		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           retry,
+			MinConnectTimeout: 5 * time.Second,
+		})},
 	}
 	for _, adjust := range n.opts.clients {
 		adjust(&cfg)

@@ -55,8 +55,14 @@ func startProcess(binary string, cfg *embed.Config, clientTLS *tls.Config) (inst
 		return nil, err
 	}
 	p := &process{
-		cmd: exec.Command(binary, flags(cfg, client, peer)...), client: client, peer: peer, cli: cli,
-		serves: make(chan struct{}), failed: make(chan error, 1), gone: make(chan struct{}), stopping: make(chan struct{}),
+		cmd:      exec.Command(binary, flags(cfg, client, peer)...),
+		client:   client,
+		peer:     peer,
+		cli:      cli,
+		serves:   make(chan struct{}),
+		failed:   make(chan error, 1),
+		gone:     make(chan struct{}),
+		stopping: make(chan struct{}),
 	}
 	p.cmd.SysProcAttr = endWithParent()
 	p.cmd.Env = append(p.cmd.Environ(), serveEnv+"=1")
@@ -95,7 +101,8 @@ const (
 func freeAddr() (string, error) {
 	var last error
 	for range 100 {
-		ln, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(firstPort+rand.IntN(lastPort-firstPort))))
+		ln, err := net.Listen("tcp",
+			net.JoinHostPort("127.0.0.1", strconv.Itoa(firstPort+rand.IntN(lastPort-firstPort))))
 		if err == nil {
 			return ln.Addr().String(), ln.Close()
 		}
@@ -132,7 +139,8 @@ func flags(cfg *embed.Config, client, peer string) []string {
 		)
 	}
 	if cfg.AutoCompactionRetention != "" {
-		args = append(args, "--auto-compaction-mode="+cfg.AutoCompactionMode, "--auto-compaction-retention="+cfg.AutoCompactionRetention)
+		args = append(args, "--auto-compaction-mode="+cfg.AutoCompactionMode,
+			"--auto-compaction-retention="+cfg.AutoCompactionRetention)
 	}
 	if cfg.EnableDistributedTracing {
 		args = append(

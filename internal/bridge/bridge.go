@@ -51,7 +51,9 @@ func (c kvClient) Put(ctx context.Context, in *pb.PutRequest, opts ...grpc.CallO
 	return invoke(ctx, c.lifecycle, pb.KV_Put_FullMethodName, c.s, pb.KVServer.Put, in, opts)
 }
 
-func (c kvClient) DeleteRange(ctx context.Context, in *pb.DeleteRangeRequest, opts ...grpc.CallOption) (*pb.DeleteRangeResponse, error) {
+func (c kvClient) DeleteRange(
+	ctx context.Context, in *pb.DeleteRangeRequest, opts ...grpc.CallOption,
+) (*pb.DeleteRangeResponse, error) {
 	return invoke(ctx, c.lifecycle, pb.KV_DeleteRange_FullMethodName, c.s, pb.KVServer.DeleteRange, in, opts)
 }
 
@@ -59,11 +61,15 @@ func (c kvClient) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallO
 	return invoke(ctx, c.lifecycle, pb.KV_Txn_FullMethodName, c.s, pb.KVServer.Txn, in, opts)
 }
 
-func (c kvClient) Compact(ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption) (*pb.CompactionResponse, error) {
+func (c kvClient) Compact(
+	ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption,
+) (*pb.CompactionResponse, error) {
 	return invoke(ctx, c.lifecycle, pb.KV_Compact_FullMethodName, c.s, pb.KVServer.Compact, in, opts)
 }
 
-func (c kvClient) RangeStream(ctx context.Context, in *pb.RangeRequest, _ ...grpc.CallOption) (pb.KV_RangeStreamClient, error) {
+func (c kvClient) RangeStream(
+	ctx context.Context, in *pb.RangeRequest, _ ...grpc.CallOption,
+) (pb.KV_RangeStreamClient, error) {
 	cs, err := open(ctx, c.lifecycle, pb.KV_RangeStream_FullMethodName,
 		func(ss serverEnd[pb.RangeRequest, pb.RangeStreamResponse]) error { return c.s.RangeStream(in, ss) })
 	if err != nil {
@@ -91,19 +97,28 @@ type leaseClient struct {
 	lifecycle *Lifecycle
 }
 
-func (c leaseClient) LeaseGrant(ctx context.Context, in *pb.LeaseGrantRequest, opts ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
+func (c leaseClient) LeaseGrant(
+	ctx context.Context, in *pb.LeaseGrantRequest, opts ...grpc.CallOption,
+) (*pb.LeaseGrantResponse, error) {
 	return invoke(ctx, c.lifecycle, pb.Lease_LeaseGrant_FullMethodName, c.s, pb.LeaseServer.LeaseGrant, in, opts)
 }
 
-func (c leaseClient) LeaseRevoke(ctx context.Context, in *pb.LeaseRevokeRequest, opts ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
+func (c leaseClient) LeaseRevoke(
+	ctx context.Context, in *pb.LeaseRevokeRequest, opts ...grpc.CallOption,
+) (*pb.LeaseRevokeResponse, error) {
 	return invoke(ctx, c.lifecycle, pb.Lease_LeaseRevoke_FullMethodName, c.s, pb.LeaseServer.LeaseRevoke, in, opts)
 }
 
-func (c leaseClient) LeaseTimeToLive(ctx context.Context, in *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption) (*pb.LeaseTimeToLiveResponse, error) {
-	return invoke(ctx, c.lifecycle, pb.Lease_LeaseTimeToLive_FullMethodName, c.s, pb.LeaseServer.LeaseTimeToLive, in, opts)
+func (c leaseClient) LeaseTimeToLive(
+	ctx context.Context, in *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption,
+) (*pb.LeaseTimeToLiveResponse, error) {
+	return invoke(ctx, c.lifecycle, pb.Lease_LeaseTimeToLive_FullMethodName, c.s,
+		pb.LeaseServer.LeaseTimeToLive, in, opts)
 }
 
-func (c leaseClient) LeaseLeases(ctx context.Context, in *pb.LeaseLeasesRequest, opts ...grpc.CallOption) (*pb.LeaseLeasesResponse, error) {
+func (c leaseClient) LeaseLeases(
+	ctx context.Context, in *pb.LeaseLeasesRequest, opts ...grpc.CallOption,
+) (*pb.LeaseLeasesResponse, error) {
 	return invoke(ctx, c.lifecycle, pb.Lease_LeaseLeases_FullMethodName, c.s, pb.LeaseServer.LeaseLeases, in, opts)
 }
 

@@ -39,7 +39,9 @@ type pipe[Req, Resp any] struct {
 }
 
 // open starts the handler of a streaming call.
-func open[Req, Resp any](ctx context.Context, lifecycle *Lifecycle, name string, handler func(serverEnd[Req, Resp]) error) (*clientEnd[Req, Resp], error) {
+func open[Req, Resp any](
+	ctx context.Context, lifecycle *Lifecycle, name string, handler func(serverEnd[Req, Resp]) error,
+) (*clientEnd[Req, Resp], error) {
 	if err := ctx.Err(); err != nil {
 		return nil, toStatus(err)
 	}

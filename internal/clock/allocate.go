@@ -95,7 +95,10 @@ func (a allocResult) wentBack(k int64) bool { return a.clock-k < a.highest }
 // responses arrive, and otherwise become gaps. Package wire hedges reads.
 func (c *Clock) allocateHedged(ctx context.Context, in *epochState, k int64) (allocResult, error) {
 	req := wire.HedgedRequest[allocResult]{
-		Timer: &c.hedgeTimer, Late: &c.lateAllocs, IsTransient: func(err error) bool { return !permanent(err) && !errors.Is(err, errDamaged) }, Go: func(f func()) { c.stopper.Spawn(f) },
+		Timer:       &c.hedgeTimer,
+		Late:        &c.lateAllocs,
+		IsTransient: func(err error) bool { return !permanent(err) && !errors.Is(err, errDamaged) },
+		Go:          func(f func()) { c.stopper.Spawn(f) },
 		Send: func(ctx context.Context) (allocResult, error) {
 			// Read this before sending: other processes commit higher stamps
 			// while the request is in flight.

@@ -199,7 +199,10 @@ const restoredHint = "; was it restored from a snapshot? Creating a new clock"
 // another process has already done so.
 func (c *Clock) destroy(ctx context.Context, guard *pb.Compare, reason string, fields ...zap.Field) error {
 	c.log.Error(reason, fields...)
-	_, err := c.exchange(ctx, &pb.TxnRequest{Compare: []*pb.Compare{guard}, Success: []*pb.RequestOp{deleteRecords(clockPrefix, clockEnd)}})
+	_, err := c.exchange(ctx, &pb.TxnRequest{
+		Compare: []*pb.Compare{guard},
+		Success: []*pb.RequestOp{deleteRecords(clockPrefix, clockEnd)},
+	})
 	return err
 }
 
@@ -216,8 +219,12 @@ func (c *Clock) adopt(found *records) {
 
 func (r *records) state() *epochState {
 	return &epochState{
-		rec: r.epoch, raw: r.epochRaw, sameEpoch: []*pb.Compare{valueIs(keyEpoch, r.epochRaw)},
-		ownership: r.ownership, ownershipRaw: r.ownershipRaw, sameOwner: []*pb.Compare{valueIs(keyOwnership, r.ownershipRaw)},
+		rec:          r.epoch,
+		raw:          r.epochRaw,
+		sameEpoch:    []*pb.Compare{valueIs(keyEpoch, r.epochRaw)},
+		ownership:    r.ownership,
+		ownershipRaw: r.ownershipRaw,
+		sameOwner:    []*pb.Compare{valueIs(keyOwnership, r.ownershipRaw)},
 	}
 }
 

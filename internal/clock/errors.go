@@ -50,5 +50,6 @@ var retryTransient = syncutil.RetryPolicy{Retryable: func(err error) bool { retu
 func permanent(err error) bool {
 	_, wrong := errors.AsType[*WrongCoordinatorError](err)
 	_, foreign := errors.AsType[*ForeignCoordinatorError](err)
-	return wrong || foreign || errors.Is(err, format.ErrMalformed) || errors.Is(err, errNotOpen) || errors.Is(err, ErrSuperseded)
+	return wrong || foreign || errors.Is(err, format.ErrMalformed) || errors.Is(err, errNotOpen) ||
+		errors.Is(err, ErrSuperseded)
 }

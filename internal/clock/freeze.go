@@ -80,7 +80,10 @@ func (c *Clock) Freeze(ctx context.Context) (*Freeze, error) {
 	}
 	f := &Freeze{Epoch: format.FreezeEpoch(in.rec.Epoch), c: c, note: []byte(rand.Text())}
 	// Only one process can end an epoch, so a freeze has one freezer.
-	resp, err := c.exchange(ctx, &pb.TxnRequest{Compare: in.sameEpoch, Success: endClock(in.rec.Epoch, put(keyFrozen, f.note))})
+	resp, err := c.exchange(ctx, &pb.TxnRequest{
+		Compare: in.sameEpoch,
+		Success: endClock(in.rec.Epoch, put(keyFrozen, f.note)),
+	})
 	if err == nil && !resp.Succeeded {
 		return nil, ErrOvertaken
 	}
@@ -155,7 +158,8 @@ func (c *Clock) thaw(ctx context.Context, note []byte) (*records, error) {
 func endClock(epoch int64, more ...*pb.RequestOp) []*pb.RequestOp {
 	// etcd rejects a transaction that puts a key within a range that it deletes.
 	return append([]*pb.RequestOp{
-		deleteRecords(clockPrefix, keyRevoked), put(keyRevoked, encodeClaim(epoch)), deleteRecords(keyRevoked+"\x00", clockEnd),
+		deleteRecords(clockPrefix, keyRevoked), put(keyRevoked,
+			encodeClaim(epoch)), deleteRecords(keyRevoked+"\x00", clockEnd),
 	}, more...)
 }
 
@@ -168,7 +172,8 @@ func (c *Clock) awaitThaw(ctx context.Context) error {
 			first, since = note, time.Now()
 		}
 		if time.Since(since) >= FreezeTimeout {
-			c.log.Warn("a change of the topology takes too long; ending its freeze", zap.Duration("after", FreezeTimeout))
+			c.log.Warn("a change of the topology takes too long; ending its freeze",
+				zap.Duration("after", FreezeTimeout))
 			_, err = c.thaw(ctx, note)
 			return err
 		}

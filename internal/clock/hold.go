@@ -243,7 +243,9 @@ const (
 // error, and the next call waits from the start.
 func (c *Clock) requestClock(ctx context.Context, in *epochState) error {
 	found, err := recordsFrom(c.exchangeHedged(ctx, &pb.TxnRequest{
-		Compare: in.sameOwner, Success: []*pb.RequestOp{put(keyWanted, []byte(in.ownership.Nonce)), readRecords}, Failure: []*pb.RequestOp{readRecords},
+		Compare: in.sameOwner,
+		Success: []*pb.RequestOp{put(keyWanted, []byte(in.ownership.Nonce)), readRecords},
+		Failure: []*pb.RequestOp{readRecords},
 	}))
 	if err != nil {
 		return err

@@ -155,7 +155,8 @@ func (c *Clock) acquire() error {
 	case err != nil:
 		return err
 	case found.ownership.Nonce == mine.Nonce && found.clock() < highest:
-		return c.discard(ctx, in, "the coordinator's clock went backwards"+restoredHint, zap.Int64("clock", found.clock()), zap.Int64("highest_stamp_seen", highest))
+		return c.discard(ctx, in, "the coordinator's clock went backwards"+restoredHint,
+			zap.Int64("clock", found.clock()), zap.Int64("highest_stamp_seen", highest))
 	}
 	return c.follow(ctx, in, found)
 }
@@ -164,7 +165,9 @@ func (c *Clock) acquire() error {
 // process knows. It returns the coordinator's records after the transaction.
 func (c *Clock) changeOwner(ctx context.Context, in *epochState, to ownershipRecord) (*records, error) {
 	return recordsFrom(c.exchangeHedged(ctx, &pb.TxnRequest{
-		Compare: in.sameOwner, Success: []*pb.RequestOp{put(keyOwnership, to.encode()), readRecords}, Failure: []*pb.RequestOp{readRecords},
+		Compare: in.sameOwner,
+		Success: []*pb.RequestOp{put(keyOwnership, to.encode()), readRecords},
+		Failure: []*pb.RequestOp{readRecords},
 	}))
 }
 
@@ -192,7 +195,8 @@ func (c *Clock) runHold(acquired *records) {
 	if !errors.Is(why, errIdle) {
 		c.singleWriter.lost(time.Since(begin))
 	}
-	c.log.Info("this process no longer holds the clock", zap.Duration("after", time.Since(begin)), zap.NamedError("because", why), zap.Error(err))
+	c.log.Info("this process no longer holds the clock",
+		zap.Duration("after", time.Since(begin)), zap.NamedError("because", why), zap.Error(err))
 	if c.cfg.Hooks.Held != nil {
 		c.cfg.Hooks.Held(false)
 	}

@@ -142,8 +142,14 @@ func (c *Clock) claim(ctx context.Context, incarnation []byte) (int64, error) {
 
 // create creates the clock unless another process has done so, and returns the
 // records of the clock that now exists.
-func (c *Clock) create(ctx context.Context, incarnation []byte, rec epochRecord) (found *records, created bool, err error) {
-	ops := []*pb.RequestOp{put(keyEpoch, rec.encode()), put(keyOwnership, ownershipRecord{Nonce: rand.Text()}.encode()), deleteRecords(keyRevoked, keyRevoked+"\x00")}
+func (c *Clock) create(
+	ctx context.Context, incarnation []byte, rec epochRecord,
+) (found *records, created bool, err error) {
+	ops := []*pb.RequestOp{
+		put(keyEpoch, rec.encode()),
+		put(keyOwnership, ownershipRecord{Nonce: rand.Text()}.encode()),
+		deleteRecords(keyRevoked, keyRevoked+"\x00"),
+	}
 	if c.cfg.Layout.Record != nil {
 		ops = append(ops, put(keyLayout, c.cfg.Layout.Record))
 	}
@@ -160,7 +166,9 @@ func (c *Clock) create(ctx context.Context, incarnation []byte, rec epochRecord)
 
 // createOnly runs ops if key is absent and guard holds. It returns the records
 // after the transaction, and whether ops ran.
-func (c *Clock) createOnly(ctx context.Context, key string, guard []*pb.Compare, ops ...*pb.RequestOp) (*records, bool, error) {
+func (c *Clock) createOnly(
+	ctx context.Context, key string, guard []*pb.Compare, ops ...*pb.RequestOp,
+) (*records, bool, error) {
 	resp, err := c.exchange(ctx, &pb.TxnRequest{
 		Compare: append(guard, absent(key)),
 		Success: append(ops, readRecords),

@@ -90,7 +90,9 @@ func (d Dialer) Connect(ctx context.Context, f *File) (*Clusters, error) {
 
 // addedMembers returns a Config.Dial, which connects to members that a file does
 // not list with the file's default credentials.
-func (d Dialer) addedMembers(defaults Credentials) func(context.Context, metaetcd.MemberInfo) (*clientv3.Client, error) {
+func (d Dialer) addedMembers(
+	defaults Credentials,
+) func(context.Context, metaetcd.MemberInfo) (*clientv3.Client, error) {
 	return func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 		to := Cluster{Endpoints: m.Endpoints}
 		if err := to.Resolve(defaults); err != nil {

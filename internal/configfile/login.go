@@ -24,7 +24,9 @@ type login struct {
 	opened  atomic.Bool
 }
 
-func (l *login) unary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func (l *login) unary(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
 	if l.opened.Load() {
 		return invoker(ctx, method, req, reply, cc, opts...)
 	}

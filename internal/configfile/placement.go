@@ -82,7 +82,11 @@ func (f *File) parseShards(e entry) error {
 		r := Rule{Position: at(e.key)}
 		var address []string
 		err := e.decode(fields{
-			"start": boundTo(&r.Start), "startBytes": boundTo(&r.Start), "end": boundTo(&r.End), "endBytes": boundTo(&r.End), "address": endpointsTo(&address),
+			"start":      boundTo(&r.Start),
+			"startBytes": boundTo(&r.Start),
+			"end":        boundTo(&r.End),
+			"endBytes":   boundTo(&r.End),
+			"address":    endpointsTo(&address),
 		})
 		if err != nil {
 			return err

@@ -50,7 +50,9 @@ func Settings() []Setting {
 			"maximum number of operations in a client's transaction (default 128)"),
 		setting("auto-compaction-mode", "string", parseMode, func(c *config) *string { return &c.mode },
 			"`mode` of --auto-compaction-retention: periodic or revision (default periodic)"),
-		setting("auto-compaction-retention", "string", parseRetention, func(c *config) *retention { return &c.retention },
+		setting("auto-compaction-retention", "string", parseRetention, func(c *config) *retention {
+			return &c.retention
+		},
 			"`history` to keep: a duration or a number of hours, or in revision mode a number of revisions (default 0: no automatic compaction)"),
 		duration("member-timeout", func(c *config) *time.Duration { return &c.MemberTimeout },
 			"how long to wait for a member's response to a write before reading the outcome from its log (default 2s)"),

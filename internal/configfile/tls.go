@@ -22,7 +22,9 @@ func (c Credentials) tlsConfig() (*tls.Config, error) {
 	if !c.HasFiles() {
 		return nil, nil
 	}
-	paths := strings.Join(slices.DeleteFunc([]string{c.CACert, c.Cert, c.Key}, func(path string) bool { return path == "" }), ", ")
+	paths := strings.Join(slices.DeleteFunc([]string{c.CACert, c.Cert, c.Key}, func(path string) bool {
+		return path == ""
+	}), ", ")
 	if strings.Contains(paths, "-----BEGIN") {
 		return nil, errors.New("cacert, cert and key are paths of files, not their content")
 	}
@@ -49,7 +51,9 @@ func newReloadingTLS(config *tls.Config, caCert string) credentials.TransportCre
 }
 
 // ClientHandshake implements credentials.TransportCredentials.
-func (r reloadingTLS) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (r reloadingTLS) ClientHandshake(
+	ctx context.Context, authority string, conn net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	roots, err := tlsutil.NewCertPool([]string{r.caCert})
 	if err != nil {
 		return nil, nil, err

@@ -75,7 +75,8 @@ func (p *Process) autoCompact(rev int64) bool {
 	case errors.Is(err, rpctypes.ErrGRPCCompacted):
 	default:
 		if !p.stopper.Stopped() {
-			p.logger.Warn("failed to compact automatically; trying again later", zap.Int64("revision", rev), zap.Error(err))
+			p.logger.Warn("failed to compact automatically; trying again later",
+				zap.Int64("revision", rev), zap.Error(err))
 		}
 		return false
 	}

@@ -47,7 +47,9 @@ func (e *Engine) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Resp
 }
 
 // planAndCompact makes one attempt of Compact, and raises the revision in h.
-func (e *Engine) planAndCompact(ctx context.Context, f *feed.Feed, r *pb.CompactionRequest, h *pb.ResponseHeader) error {
+func (e *Engine) planAndCompact(
+	ctx context.Context, f *feed.Feed, r *pb.CompactionRequest, h *pb.ResponseHeader,
+) error {
 	current, err := e.currentUnlessFull(ctx, f, r.Revision)
 	var c compaction
 	switch {
@@ -90,7 +92,9 @@ func (e *Engine) planFromLog(ctx context.Context, f *feed.Feed, rev, current int
 	}
 	c = compaction{rev: rev, memberRevs: make([]int64, len(e.Members))}
 	for i := range e.Members {
-		c.memberRevs[i], err = member.RetryTransient(ctx, func(ctx context.Context) (int64, error) { return f.Lo(ctx, i, rev-1) })
+		c.memberRevs[i], err = member.RetryTransient(ctx, func(ctx context.Context) (int64, error) {
+			return f.Lo(ctx, i, rev-1)
+		})
 		if err != nil {
 			return c, err
 		}

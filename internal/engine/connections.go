@@ -111,7 +111,9 @@ func (c *connections) logRefusal(r *wire.RefusedError) {
 }
 
 // adopt uses a client for a member that t names.
-func (c *connections) adopt(t format.TopologyRecord, m format.TopologyMember, cli *clientv3.Client, dialed bool) *connection {
+func (c *connections) adopt(
+	t format.TopologyRecord, m format.TopologyMember, cli *clientv3.Client, dialed bool,
+) *connection {
 	conn := c.of(cli)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -138,7 +140,9 @@ func (c *connections) known(t format.TopologyRecord, m format.TopologyMember) *c
 // member returns the connection for a member that t names, and dials it if there
 // is none. Failing that, it returns an error of the kind ErrMissingMember. The
 // connection reaches only that member's servers.
-func (c *connections) member(ctx context.Context, t format.TopologyRecord, m format.TopologyMember) (*connection, error) {
+func (c *connections) member(
+	ctx context.Context, t format.TopologyRecord, m format.TopologyMember,
+) (*connection, error) {
 	conn, err := c.knownOrDialed(ctx, t, m)
 	if err != nil {
 		return nil, err
@@ -146,7 +150,9 @@ func (c *connections) member(ctx context.Context, t format.TopologyRecord, m for
 	return conn.only(topology.IdentityOf(t, m)), nil
 }
 
-func (c *connections) knownOrDialed(ctx context.Context, t format.TopologyRecord, m format.TopologyMember) (*connection, error) {
+func (c *connections) knownOrDialed(
+	ctx context.Context, t format.TopologyRecord, m format.TopologyMember,
+) (*connection, error) {
 	if conn := c.known(t, m); conn != nil {
 		return conn, nil
 	}
@@ -163,7 +169,12 @@ func (c *connections) knownOrDialed(ctx context.Context, t format.TopologyRecord
 		}
 		err = errors.Join(errors.New("no client from Config.Dial"), err)
 	}
-	return nil, &topology.Error{Kind: topology.ErrMissingMember, Member: m.Name, Want: fmt.Sprintf("a client for %q", endpoints), Got: err.Error()}
+	return nil, &topology.Error{
+		Kind:   topology.ErrMissingMember,
+		Member: m.Name,
+		Want:   fmt.Sprintf("a client for %q", endpoints),
+		Got:    err.Error(),
+	}
 }
 
 // close closes what the process has dialed. Nothing may be sent afterwards.

@@ -40,7 +40,9 @@ func (e *Engine) departed(m format.TopologyMember) bool {
 func (c *connections) closeDialed(choose func(format.TopologyMember) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.added, func(id memberID, a addedMember) bool { return a.conn.dialed && choose(id.TopologyMember) })
+	maps.DeleteFunc(c.added, func(id memberID, a addedMember) bool {
+		return a.conn.dialed && choose(id.TopologyMember)
+	})
 	used := slices.Collect(maps.Values(c.configured))
 	for _, a := range c.added {
 		used = append(used, a.conn)

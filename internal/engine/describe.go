@@ -81,7 +81,10 @@ func (e *Engine) latestMove(ctx context.Context) (latest format.MoveRecord) {
 	phase := func(r format.MoveRecord) int { return slices.Index(reshard.Phases, reshard.Phase(r.Phase)) }
 	names := append(e.record.Layout().Names(), e.record.Joining()...)
 	_ = syncutil.FanOutAll(len(names), func(i int) error {
-		conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{Number: e.record.NumberOf(names[i]), Name: names[i]})
+		conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{
+			Number: e.record.NumberOf(names[i]),
+			Name:   names[i],
+		})
 		if err != nil {
 			return err
 		}

@@ -21,7 +21,11 @@ import (
 
 func (e *Engine) commitConfig() commit.Config {
 	cfg := commit.Config{
-		Clock: e.Clock, InDoubt: e.inDoubt, MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, Logger: e.Process.logger,
+		Clock:       e.Clock,
+		InDoubt:     e.inDoubt,
+		MaxTxnOps:   e.maxTxnOps,
+		Timeout:     e.Process.timeout,
+		Logger:      e.Process.logger,
 		Grace:       e.grace,
 		Closed:      e.Feeds.Closed,
 		OnBatch:     func(member, ops int) { e.Process.Metrics.Batch(e.id.Names[member], ops) },
@@ -29,13 +33,19 @@ func (e *Engine) commitConfig() commit.Config {
 		Canary:      e.canary(),
 	}
 	for _, m := range e.Members {
-		cfg.Members = append(cfg.Members, commit.Member{Name: m.Name, Txn: m.Send, States: m.States, Revision: m.Revision, RaiseFence: func(ctx context.Context, epoch, stamp int64) error {
-			r, err := m.Raise(ctx, epoch, stamp)
-			if err == nil {
-				e.Feeds.FenceHolds(m.Index, r)
-			}
-			return err
-		}})
+		cfg.Members = append(cfg.Members, commit.Member{
+			Name:     m.Name,
+			Txn:      m.Send,
+			States:   m.States,
+			Revision: m.Revision,
+			RaiseFence: func(ctx context.Context, epoch, stamp int64) error {
+				r, err := m.Raise(ctx, epoch, stamp)
+				if err == nil {
+					e.Feeds.FenceHolds(m.Index, r)
+				}
+				return err
+			},
+		})
 	}
 	return cfg
 }
@@ -47,7 +57,9 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 		SingleServer: len(e.Process.cfg.Coordinator.Endpoints()) < 2,
 		Watches:      pb.NewWatchClient(e.clusters[coordinatorName].Conn()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
-		Restore:      func(ctx context.Context, lifecycle []*pb.Compare) error { return e.Leases.Restore(ctx, lifecycle) },
+		Restore: func(ctx context.Context, lifecycle []*pb.Compare) error {
+			return e.Leases.Restore(ctx, lifecycle)
+		},
 	}
 	for _, m := range e.Members {
 		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV, Highest: m.HighestStamp})
@@ -59,13 +71,17 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 func (e *Engine) leaseConfig() lease.Config {
 	servers := e.clusters[coordinatorName]
 	cfg := lease.Config{
-		Clock: e.Clock, KV: e.Process.Tracer.KV(servers.KV(), tracing.Coordinator), Lease: e.Process.Tracer.Lease(servers.Lease(), tracing.Coordinator),
+		Clock:   e.Clock,
+		KV:      e.Process.Tracer.KV(servers.KV(), tracing.Coordinator),
+		Lease:   e.Process.Tracer.Lease(servers.Lease(), tracing.Coordinator),
 		Watch:   servers.Watches(),
 		Members: e.Members,
 		Delete: func(ctx context.Context, keys []lease.Attached) (int64, error) {
 			return e.Writes.DeleteAttached(ctx, keys)
-		}, MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps), Logger: e.Process.logger,
-		OnReaped: e.Process.Metrics.Reaps.Inc,
+		},
+		MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps),
+		Logger:    e.Process.logger,
+		OnReaped:  e.Process.Metrics.Reaps.Inc,
 		Known: func(kv *mvccpb.KeyValue) (rev, lease int64, ok bool) {
 			ok = e.Reads.FillHeaderFromCache(kv)
 			return kv.ModRevision, kv.Lease, ok

@@ -76,7 +76,9 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 	wg.Go(func() { _, records = m.ReadRecords(ctx) })
 	wg.Go(func() { alarm = alarms(ctx, m.Name, e.clusters[m.Name]) })
 	wg.Go(func() {
-		foreign = m.ScanForeignKeys(ctx, func(key []byte) bool { return e.ring.MemberOf(key) == m.Index }, foreignScanKeys)
+		foreign = m.ScanForeignKeys(ctx, func(key []byte) bool {
+			return e.ring.MemberOf(key) == m.Index
+		}, foreignScanKeys)
 	})
 	wg.Wait()
 	if m.RolledBack() {

@@ -70,10 +70,12 @@ func (h host) member(ctx context.Context, name string, conn *connection) *reshar
 		}
 	}
 	m := &reshard.Member{
-		Member:  conn.topologyMember(name),
-		History: history.NewMember(conn.KV(), conn.Watches(), nil), Endpoints: conn.endpoints(), MaxTxnOps: int(conn.txnOps.Load()),
-		Status: conn.Status,
-		Alarms: func(ctx context.Context) error { return alarms(ctx, name, conn) },
+		Member:    conn.topologyMember(name),
+		History:   history.NewMember(conn.KV(), conn.Watches(), nil),
+		Endpoints: conn.endpoints(),
+		MaxTxnOps: int(conn.txnOps.Load()),
+		Status:    conn.Status,
+		Alarms:    func(ctx context.Context) error { return alarms(ctx, name, conn) },
 	}
 	m.KV = conn.KV()
 	if m.MaxTxnOps == 0 { // it does not respond
@@ -103,10 +105,14 @@ func (h host) Unready(ctx context.Context, version int64) (unready []string, err
 }
 
 func (p *Process) newRegistration() *registry.Registration {
-	return registry.New(registry.Config{KV: p.conns.coordinator.KV(), Lease: p.conns.coordinator.Lease(), Guard: func() []*pb.Compare {
-		_, guard := p.Now().Clock.EpochGuard()
-		return guard
-	}})
+	return registry.New(registry.Config{
+		KV:    p.conns.coordinator.KV(),
+		Lease: p.conns.coordinator.Lease(),
+		Guard: func() []*pb.Compare {
+			_, guard := p.Now().Clock.EpochGuard()
+			return guard
+		},
+	})
 }
 
 // announce registers the engine's version in the background, once the watchers
@@ -124,7 +130,9 @@ func (e *Engine) announce() {
 		}
 		e.Process.registration.Set(e.record.Version(), joining)
 		for retry := (syncutil.Backoff{}); len(joining) > 0 && retry.Wait(ctx); {
-			joining = slices.DeleteFunc(slices.Clone(joining), func(name string) bool { return e.reach(ctx, name) == nil })
+			joining = slices.DeleteFunc(slices.Clone(joining), func(name string) bool {
+				return e.reach(ctx, name) == nil
+			})
 			e.Process.registration.Set(e.record.Version(), joining)
 		}
 	})
@@ -134,7 +142,8 @@ func (e *Engine) announce() {
 func (e *Engine) reach(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 	defer cancel()
-	conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{Number: e.record.NumberOf(name), Name: name})
+	conn, err := e.Process.conns.member(ctx, e.record,
+		format.TopologyMember{Number: e.record.NumberOf(name), Name: name})
 	if err != nil {
 		return err
 	}

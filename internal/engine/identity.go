@@ -48,7 +48,10 @@ func (e *Engine) identify(t format.TopologyRecord) {
 		e.clusters[m.Name] = e.clusters[m.Name].only(topology.IdentityOf(t, m))
 	}
 	if conns := e.Process.conns; e.Process.Now() == nil { // nothing else is running yet
-		conns.coordinator = conns.coordinator.only(clock.Identity{ClusterID: t.ClusterID, CoordinatorID: t.CoordinatorID})
+		conns.coordinator = conns.coordinator.only(clock.Identity{
+			ClusterID:     t.ClusterID,
+			CoordinatorID: t.CoordinatorID,
+		})
 		e.clusters[coordinatorName] = conns.coordinator
 	}
 }

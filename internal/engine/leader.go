@@ -53,7 +53,9 @@ func (e *Engine) StreamWithLeader(ctx context.Context, req proto.Message, serve 
 
 // untilLeaderLost runs serve, and cancels it once a cluster that req needs has
 // no leader. If serve then fails, the error is reason, with the cluster's name.
-func (e *Engine) untilLeaderLost(ctx context.Context, req proto.Message, reason error, serve func(context.Context) error) error {
+func (e *Engine) untilLeaderLost(
+	ctx context.Context, req proto.Message, reason error, serve func(context.Context) error,
+) error {
 	within, cancel := context.WithCancelCause(ctx)
 	// The caller may reuse req after the return, so polling must have ended.
 	var polling sync.WaitGroup

@@ -124,7 +124,8 @@ func (e *Engine) checkConfig() error {
 	}
 	outdated, err := topology.CheckConfig(e.record, names, e.Process.spec())
 	if outdated {
-		e.Process.logger.Info("the configuration is not that of the current layout; using the recorded one", zap.Int64("version", e.record.Version()), zap.Strings("members", e.id.Names))
+		e.Process.logger.Info("the configuration is not that of the current layout; using the recorded one",
+			zap.Int64("version", e.record.Version()), zap.Strings("members", e.id.Names))
 	}
 	return err
 }
@@ -152,9 +153,20 @@ func (e *Engine) clockLayout() clock.Layout {
 // memberConfig returns the configuration of a member that is only read.
 func (e *Engine) memberConfig(conn *connection, name string, index int, strays *member.Strays) member.Config {
 	return member.Config{
-		Index: index, Name: name, KV: e.Process.Tracer.KV(conn.KV(), name), Watches: conn.Watches, Version: conn.Version, Strays: strays,
-		Stopper: e.Stopper, Timeout: e.Process.timeout, AwayTimeout: e.Process.cfg.AwayTimeout, MaxTxnOps: e.maxTxnOps, Logger: e.Process.logger,
-		Stopped: e.failure, OnRevision: func(int, int64) {}, OnRequest: func(_ int, method string, err error) { e.Process.Metrics.MemberRequest(name, method, err) },
+		Index:       index,
+		Name:        name,
+		KV:          e.Process.Tracer.KV(conn.KV(), name),
+		Watches:     conn.Watches,
+		Version:     conn.Version,
+		Strays:      strays,
+		Stopper:     e.Stopper,
+		Timeout:     e.Process.timeout,
+		AwayTimeout: e.Process.cfg.AwayTimeout,
+		MaxTxnOps:   e.maxTxnOps,
+		Logger:      e.Process.logger,
+		Stopped:     e.failure,
+		OnRevision:  func(int, int64) {},
+		OnRequest:   func(_ int, method string, err error) { e.Process.Metrics.MemberRequest(name, method, err) },
 	}
 }
 

@@ -50,17 +50,27 @@ const MetricsNamespace = "metaetcd"
 func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics, error) {
 	m := &Metrics{reg: reg}
 	m.requests = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Namespace: MetricsNamespace, Name: "request_duration_seconds", Help: "Duration of user requests, by method and gRPC code.",
-		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 16),
+		Namespace: MetricsNamespace,
+		Name:      "request_duration_seconds",
+		Help:      "Duration of user requests, by method and gRPC code.",
+		Buckets:   prometheus.ExponentialBuckets(0.0001, 2, 16),
 	}, []string{"method", "code"})
 	m.memberReqs = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Namespace: MetricsNamespace, Name: "member_requests_total", Help: "Requests to members, by member, method and gRPC code.",
+		Namespace: MetricsNamespace,
+		Name:      "member_requests_total",
+		Help:      "Requests to members, by member, method and gRPC code.",
 	}, []string{"member", "method", "code"})
 	m.stamps = prometheus.NewHistogram(prometheus.HistogramOpts{
-		Namespace: MetricsNamespace, Name: "stamps_per_add", Help: "Stamps per allocation on the coordinator.", Buckets: prometheus.ExponentialBuckets(1, 2, 13),
+		Namespace: MetricsNamespace,
+		Name:      "stamps_per_add",
+		Help:      "Stamps per allocation on the coordinator.",
+		Buckets:   prometheus.ExponentialBuckets(1, 2, 13),
 	})
 	m.ops = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Namespace: MetricsNamespace, Name: "operations_per_batch", Help: "Writes per batch, by member.", Buckets: prometheus.ExponentialBuckets(1, 2, 8),
+		Namespace: MetricsNamespace,
+		Name:      "operations_per_batch",
+		Help:      "Writes per batch, by member.",
+		Buckets:   prometheus.ExponentialBuckets(1, 2, 8),
 	}, []string{"member"})
 	m.lateness = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Namespace: MetricsNamespace,
@@ -69,7 +79,9 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 		Buckets:   prometheus.ExponentialBuckets(0.001, 2, 13),
 	}, []string{"member"})
 	m.rejections = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Namespace: MetricsNamespace, Name: "conflicts_total", Help: "Writes of this process that were retried with a new stamp because of a fence or another writer of the same keys.",
+		Namespace: MetricsNamespace,
+		Name:      "conflicts_total",
+		Help:      "Writes of this process that were retried with a new stamp because of a fence or another writer of the same keys.",
 	}, []string{"member", "reason"})
 	counter := func(name, help string) prometheus.Counter {
 		return prometheus.NewCounter(prometheus.CounterOpts{Namespace: MetricsNamespace, Name: name, Help: help})
@@ -77,7 +89,9 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	m.Fences = counter("fences_raised_total", "Fences that this process raised to resolve missing stamps.")
 	m.rebuilds = counter("clock_rebuilds_total", "Times that this process rebuilt the clock.")
 	m.holds = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Namespace: MetricsNamespace, Name: "clock_holds_total", Help: "Times that this process acquired the clock (taken), released it (left), or revoked it from an unresponsive holder (ended).",
+		Namespace: MetricsNamespace,
+		Name:      "clock_holds_total",
+		Help:      "Times that this process acquired the clock (taken), released it (left), or revoked it from an unresponsive holder (ended).",
 	}, []string{"event"})
 	for _, event := range []string{"taken", "left", "ended"} {
 		m.holds.WithLabelValues(event)
@@ -85,20 +99,27 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	m.CrossMemberTxns = counter("cross_member_transactions_total", "Transactions that this process decided across members, or under locks because they were contended or too large for one request.")
 	m.Canary = counter("canary_refusals_total", "With Config.Canary: keys that differed from their cached state while this process was the single writer. It must stay 0.")
 	m.LockWaits = counter("lock_waits_total", "Times that a transaction waited for another's locks.")
-	m.RollForwards = counter("roll_forwards_total", "Decided transactions that this process finished for a writer that was gone.")
-	m.Aborts = counter("lock_aborts_total", "Times that this process removed a member's locks of an undecided transaction whose writer was gone.")
+	m.RollForwards = counter("roll_forwards_total",
+		"Decided transactions that this process finished for a writer that was gone.")
+	m.Aborts = counter("lock_aborts_total",
+		"Times that this process removed a member's locks of an undecided transaction whose writer was gone.")
 	m.Reaps = counter("leases_reaped_total", "Expired or revoked leases that this process reaped.")
-	m.ReapedKeys = counter("lease_keys_deleted_total", "Keys that this process deleted because their lease had expired or been revoked.")
-	m.copied = counter("reshard_copied_bytes_total", "Bytes of keys and values that this process copied to other members.")
+	m.ReapedKeys = counter("lease_keys_deleted_total",
+		"Keys that this process deleted because their lease had expired or been revoked.")
+	m.copied = counter("reshard_copied_bytes_total",
+		"Bytes of keys and values that this process copied to other members.")
 	m.freezes = prometheus.NewHistogram(prometheus.HistogramOpts{
-		Namespace: MetricsNamespace, Name: "reshard_freeze_seconds", Help: "Duration of the freezes in which this process changed the topology, or tried to.",
-		Buckets: prometheus.ExponentialBuckets(0.01, 2, 10),
+		Namespace: MetricsNamespace,
+		Name:      "reshard_freeze_seconds",
+		Help:      "Duration of the freezes in which this process changed the topology, or tried to.",
+		Buckets:   prometheus.ExponentialBuckets(0.01, 2, 10),
 	})
 	all := []prometheus.Collector{
 		m.copied, m.freezes, m.lateness,
 		m.requests, m.memberReqs, m.stamps, m.ops, m.rejections, m.Fences, m.rebuilds, m.holds, m.CrossMemberTxns, m.Canary,
 		// Released names stay registered, so that existing queries keep working.
-		counter("occupations_total", "Deprecated: always 0."), counter("unlocked_transactions_total", "Deprecated: always 0."),
+		counter("occupations_total",
+			"Deprecated: always 0."), counter("unlocked_transactions_total", "Deprecated: always 0."),
 		counter("fenced_reads_total", "Deprecated: always 0."),
 		m.LockWaits, m.RollForwards, m.Aborts, m.Reaps, m.ReapedKeys, state,
 	}

@@ -40,7 +40,9 @@ func (c gatedKV) Txn(ctx context.Context, r *pb.TxnRequest, opts ...grpc.CallOpt
 }
 
 // Compact implements pb.KVClient.
-func (c gatedKV) Compact(ctx context.Context, r *pb.CompactionRequest, opts ...grpc.CallOption) (*pb.CompactionResponse, error) {
+func (c gatedKV) Compact(
+	ctx context.Context, r *pb.CompactionRequest, opts ...grpc.CallOption,
+) (*pb.CompactionResponse, error) {
 	if err := c.await(ctx); err != nil {
 		return nil, err
 	}
@@ -63,7 +65,8 @@ func (e *Engine) gateUntilChecked(member int, kv pb.KVClient) pb.KVClient {
 // is one only during Open, which may be waiting for that member.
 func (e *Engine) checkMissing() {
 	for _, i := range e.id.Missing {
-		e.Process.logger.Warn("a member is unavailable; requests that need it will wait", zap.String("member", e.id.Names[i]))
+		e.Process.logger.Warn("a member is unavailable; requests that need it will wait",
+			zap.String("member", e.id.Names[i]))
 		e.Stopper.Spawn(func() {
 			if e.check(e.Stopper.Context(), i) {
 				close(e.unchecked[i])
@@ -110,7 +113,8 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		case err == nil && !slices.Contains(id.Missing, i):
 			return true
 		case err != nil:
-			e.Process.logger.Warn("could not check a member that was missing; trying again", zap.String("member", name), zap.Error(err))
+			e.Process.logger.Warn("could not check a member that was missing; trying again",
+				zap.String("member", name), zap.Error(err))
 		}
 		_ = syncutil.Pause(ctx, recheckDelay)
 	}

@@ -110,10 +110,21 @@ func (e *Engine) wire() {
 	e.Leases = lease.New(e.leaseConfig())
 	e.commit = commit.New(e.commitConfig())
 	// Once the process has stopped, limit the wait for the outcomes of writes.
-	e.detach = context.AfterFunc(e.Process.stopper.Context(), func() { time.AfterFunc(2*member.CloseTimeout, e.commit.FailInFlight) })
+	e.detach = context.AfterFunc(e.Process.stopper.Context(), func() {
+		time.AfterFunc(2*member.CloseTimeout, e.commit.FailInFlight)
+	})
 	e.Reads = read.New(read.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, Home: e.home(), Ring: e.ring, Clock: e.Clock, Commit: e.commit, Leases: e.Leases, Cache: e.cache,
-		CacheEntries: e.Process.cfg.CacheEntries, MaxTxnOps: e.maxTxnOps,
+		Stopper:      e.Stopper,
+		Feeds:        e.Feeds,
+		Members:      e.Members,
+		Home:         e.home(),
+		Ring:         e.ring,
+		Clock:        e.Clock,
+		Commit:       e.commit,
+		Leases:       e.Leases,
+		Cache:        e.cache,
+		CacheEntries: e.Process.cfg.CacheEntries,
+		MaxTxnOps:    e.maxTxnOps,
 		Successor: func(ctx context.Context) (*read.Reader, error) {
 			next, err := e.Process.Current(ctx)
 			if err != nil {
@@ -123,25 +134,62 @@ func (e *Engine) wire() {
 		},
 	})
 	e.cross = crosstxn.New(crosstxn.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Reads: e.Reads, Members: e.Members, Ring: e.ring, Clock: e.Clock, Commit: e.commit, InDoubt: e.inDoubt, Cache: e.cache,
-		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, Logger: e.Process.logger,
+		Stopper:       e.Stopper,
+		Feeds:         e.Feeds,
+		Reads:         e.Reads,
+		Members:       e.Members,
+		Ring:          e.ring,
+		Clock:         e.Clock,
+		Commit:        e.commit,
+		InDoubt:       e.inDoubt,
+		Cache:         e.cache,
+		MaxTxnOps:     e.maxTxnOps,
+		Timeout:       e.Process.timeout,
+		Logger:        e.Process.logger,
 		OnRangeDelete: func(stamp int64) { e.Writes.DropLeaseEntriesAsync(stamp) },
-		OnDecided:     e.Process.Metrics.CrossMemberTxns.Inc, OnLockWait: e.Process.Metrics.LockWaits.Inc,
-		OnRollForward: e.Process.Metrics.RollForwards.Inc, OnAbort: e.Process.Metrics.Aborts.Inc,
+		OnDecided:     e.Process.Metrics.CrossMemberTxns.Inc,
+		OnLockWait:    e.Process.Metrics.LockWaits.Inc,
+		OnRollForward: e.Process.Metrics.RollForwards.Inc,
+		OnAbort:       e.Process.Metrics.Aborts.Inc,
 	})
 	e.Writes = write.New(write.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Reads: e.Reads, Cross: e.cross, Members: e.Members, Ring: e.ring, Commit: e.commit, Cache: e.cache, Leases: e.Leases,
-		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, Logger: e.Process.logger,
+		Stopper:      e.Stopper,
+		Feeds:        e.Feeds,
+		Reads:        e.Reads,
+		Cross:        e.cross,
+		Members:      e.Members,
+		Ring:         e.ring,
+		Commit:       e.commit,
+		Cache:        e.cache,
+		Leases:       e.Leases,
+		MaxTxnOps:    e.maxTxnOps,
+		Timeout:      e.Process.timeout,
+		Logger:       e.Process.logger,
 		OnReapedKeys: func(n int64) { e.Process.Metrics.ReapedKeys.Add(float64(n)) },
 	})
 	e.feedCfg = feed.Config{
-		Stopper: e.Stopper, Feeds: e.Feeds, Members: e.Members, Home: e.home(), Ring: e.ring, Clock: e.Clock, Leases: e.Leases, Cache: e.cache, InDoubt: e.inDoubt,
-		MaxTxnOps: e.maxTxnOps, Timeout: e.Process.timeout, LogBytes: e.Process.cfg.LogBytes, Watchers: e.Process.hub, Logger: e.Process.logger,
-		LowestHeld: e.commit.LowestHeld, OnFence: e.Process.Metrics.Fences.Inc,
+		Stopper:       e.Stopper,
+		Feeds:         e.Feeds,
+		Members:       e.Members,
+		Home:          e.home(),
+		Ring:          e.ring,
+		Clock:         e.Clock,
+		Leases:        e.Leases,
+		Cache:         e.cache,
+		InDoubt:       e.inDoubt,
+		MaxTxnOps:     e.maxTxnOps,
+		Timeout:       e.Process.timeout,
+		LogBytes:      e.Process.cfg.LogBytes,
+		Watchers:      e.Process.hub,
+		Logger:        e.Process.logger,
+		LowestHeld:    e.commit.LowestHeld,
+		OnFence:       e.Process.Metrics.Fences.Inc,
 		OnMarks:       func(member int, late time.Duration) { e.Process.Metrics.Lateness(e.id.Names[member], late) },
-		FinishDecided: e.cross.FinishDecided, Resolver: e.cross.NewResolver,
-		Period: e.record.State().Period, OnSuperseded: func(next format.TopologyRecord) { e.supersede(&next) },
-		Past: e.pastView,
+		FinishDecided: e.cross.FinishDecided,
+		Resolver:      e.cross.NewResolver,
+		Period:        e.record.State().Period,
+		OnSuperseded:  func(next format.TopologyRecord) { e.supersede(&next) },
+		Past:          e.pastView,
 	}
 }
 

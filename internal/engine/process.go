@@ -76,8 +76,14 @@ func Open(ctx context.Context, cfg Config) (*Process, error) {
 
 func newProcess(cfg Config) *Process {
 	p := &Process{
-		Metrics: cfg.Metrics, Tracer: cfg.Tracer, cfg: cfg, timeout: cfg.Timeout, logger: cfg.Logger, memberID: rand.Uint64() | 1,
-		stopper: syncutil.NewStopper(context.Background()), replaced: notify.NewNotifier(),
+		Metrics:  cfg.Metrics,
+		Tracer:   cfg.Tracer,
+		cfg:      cfg,
+		timeout:  cfg.Timeout,
+		logger:   cfg.Logger,
+		memberID: rand.Uint64() | 1,
+		stopper:  syncutil.NewStopper(context.Background()),
+		replaced: notify.NewNotifier(),
 	}
 	p.conns = newConnections(p.stopper, cfg)
 	p.hub = watch.New(p.stopper, watch.Options{
@@ -135,7 +141,8 @@ func (p *Process) followLayout() {
 		if e == nil {
 			return
 		}
-		p.logger.Info("the topology has changed", zap.Int64("version", e.record.Version()), zap.Strings("members", e.id.Names))
+		p.logger.Info("the topology has changed",
+			zap.Int64("version", e.record.Version()), zap.Strings("members", e.id.Names))
 		p.publish(e)
 	}
 }
@@ -153,7 +160,8 @@ func (p *Process) reopenNewest(t *format.TopologyRecord) *Engine {
 		case errors.Is(err, topology.ErrMissingMember): // Dial may succeed later.
 			p.blocked.Store(&err)
 			p.replaced.Notify()
-		case errors.As(err, new(*topology.Error)), errors.Is(err, feed.ErrFatal), errors.Is(err, format.ErrTopologyFormat):
+		case errors.As(err,
+			new(*topology.Error)), errors.Is(err, feed.ErrFatal), errors.Is(err, format.ErrTopologyFormat):
 			p.stop(err)
 			return nil
 		}

@@ -24,7 +24,9 @@ func (p *Process) Route(ctx context.Context, serve func(ctx context.Context, e *
 }
 
 // Serve is Route for a validated request; see Engine.WithLeader.
-func (p *Process) Serve(ctx context.Context, req proto.Message, serve func(ctx context.Context, e *Engine) error) error {
+func (p *Process) Serve(
+	ctx context.Context, req proto.Message, serve func(ctx context.Context, e *Engine) error,
+) error {
 	// The errors of WithLeader itself are final: its write may have been applied.
 	return p.again(ctx, func(e *Engine) error {
 		return e.WithLeader(ctx, req, func(ctx context.Context) error { return e.RequestError(ctx, serve(ctx, e)) })

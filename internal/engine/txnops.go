@@ -57,7 +57,8 @@ func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 	if limit < topology.MinTxnOps {
 		return tooFewTxnOps(name, limit, topology.MinTxnOps)
 	}
-	e.Process.logger.Info("adopting a member's lower --max-txn-ops", zap.String("member", name), zap.Int("operations", limit))
+	e.Process.logger.Info("adopting a member's lower --max-txn-ops",
+		zap.String("member", name), zap.Int("operations", limit))
 	e.maxTxnOps = limit
 	return nil
 }
@@ -88,7 +89,8 @@ func (p *Process) txnOpsOf(ctx context.Context, conn *connection, bound int) (li
 	try := func(ops int) error {
 		ctx, cancel := context.WithTimeout(ctx, p.timeout)
 		defer cancel()
-		_, err := kv.Txn(ctx, &pb.TxnRequest{Compare: slices.Repeat([]*pb.Compare{request.Absent([]byte{0}, nil)}, ops)})
+		_, err := kv.Txn(ctx,
+			&pb.TxnRequest{Compare: slices.Repeat([]*pb.Compare{request.Absent([]byte{0}, nil)}, ops)})
 		return err
 	}
 	if err := try(bound); !errors.Is(err, rpctypes.ErrGRPCTooManyOps) {

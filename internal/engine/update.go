@@ -63,7 +63,11 @@ func (e *Engine) checkNewAddress(ctx context.Context, m Member) error {
 		named.Number = max(named.Number, period.Layout.Number(m.Name))
 	}
 	if named.Number == 0 {
-		return &topology.Error{Kind: topology.ErrUnknownMember, Member: m.Name, Want: fmt.Sprintf("one of %q", e.id.Names)}
+		return &topology.Error{
+			Kind:   topology.ErrUnknownMember,
+			Member: m.Name,
+			Want:   fmt.Sprintf("one of %q", e.id.Names),
+		}
 	}
 	id := topology.IdentityOf(e.record, named)
 	old := e.atOldAddress(ctx, id)

@@ -56,7 +56,8 @@ func ParseHeader(stored []byte) (h Header, user []byte, err error) {
 	}
 	h.Create, h.VersionBase, h.Lease = h.Stamp-int64(f[0]), int64(f[1]), int64(f[2])
 	if h.Stamp <= 0 || h.Stamp >= StampLimit || f[0] >= uint64(h.Stamp) || h.VersionBase < 0 {
-		return Header{}, nil, fmt.Errorf("%w: value header with stamp %d, create stamp %d", ErrMalformed, h.Stamp, h.Create)
+		return Header{}, nil, fmt.Errorf("%w: value header with stamp %d, create stamp %d",
+			ErrMalformed, h.Stamp, h.Create)
 	}
 	return h, rest, nil
 }

@@ -111,7 +111,14 @@ type Resharding struct {
 
 // Layout returns the layout in force.
 func (t TopologyRecord) Layout() Layout {
-	l := Layout{Format: t.Format, Members: t.Members, Slots: t.Slots, Segments: t.Segments, Separator: t.Separator, Placement: t.Placement}
+	l := Layout{
+		Format:    t.Format,
+		Members:   t.Members,
+		Slots:     t.Slots,
+		Segments:  t.Segments,
+		Separator: t.Separator,
+		Placement: t.Placement,
+	}
 	if t.Resharding != nil {
 		l.Format = t.Resharding.LayoutFormat
 	}

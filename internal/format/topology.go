@@ -130,7 +130,8 @@ func ParseTopology(b []byte) (TopologyRecord, error) {
 	case probe.Format < 1:
 		return TopologyRecord{}, fmt.Errorf("%w: topology without a format", ErrMalformed)
 	case !KnowsFormat(probe.Format):
-		return TopologyRecord{Format: probe.Format}, fmt.Errorf("%w: %d, this version knows %s", ErrTopologyFormat, probe.Format, KnownFormats)
+		return TopologyRecord{Format: probe.Format}, fmt.Errorf("%w: %d, this version knows %s",
+			ErrTopologyFormat, probe.Format, KnownFormats)
 	}
 	var t TopologyRecord
 	d := json.NewDecoder(bytes.NewReader(b))
@@ -139,7 +140,8 @@ func ParseTopology(b []byte) (TopologyRecord, error) {
 		return TopologyRecord{}, fmt.Errorf("%w: topology: %w", ErrMalformed, err)
 	}
 	if t.Slots < 1 || t.Segments < 0 || len(t.Members) == 0 {
-		return TopologyRecord{}, fmt.Errorf("%w: topology with %d slots, %d segments, %d members", ErrMalformed, t.Slots, t.Segments, len(t.Members))
+		return TopologyRecord{}, fmt.Errorf("%w: topology with %d slots, %d segments, %d members",
+			ErrMalformed, t.Slots, t.Segments, len(t.Members))
 	}
 	if err := t.checkResharding(); err != nil {
 		return TopologyRecord{}, err
@@ -156,7 +158,8 @@ func (t TopologyRecord) checkNumbers() error {
 	seen := map[int]bool{}
 	for _, m := range t.Members {
 		if m.Number < 1 || m.Number > MaxMembers || seen[m.Number] {
-			return fmt.Errorf("%w: topology member %q has invalid or duplicate number %d", ErrMalformed, m.Name, m.Number)
+			return fmt.Errorf("%w: topology member %q has invalid or duplicate number %d",
+				ErrMalformed, m.Name, m.Number)
 		}
 		seen[m.Number] = true
 	}

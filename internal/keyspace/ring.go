@@ -47,7 +47,12 @@ func NewRing(names []string, slots int, p Policy) (*Ring, error) {
 	if p.Segments < 0 {
 		return nil, fmt.Errorf("metaetcd: sharding by %d segments", p.Segments)
 	}
-	r := &Ring{names: slices.Sorted(slices.Values(names)), policy: p.canonical(), owner: make([]int, slots), hashed: slots}
+	r := &Ring{
+		names:  slices.Sorted(slices.Values(names)),
+		policy: p.canonical(),
+		owner:  make([]int, slots),
+		hashed: slots,
+	}
 	for i := range r.names {
 		r.numbers = append(r.numbers, i+1)
 	}

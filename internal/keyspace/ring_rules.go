@@ -55,7 +55,8 @@ func (r *Ring) WithRules(rules []Rule, separator byte) (*Ring, error) {
 		for _, name := range names {
 			m, found := slices.BinarySearch(r.names, name)
 			if !found {
-				return nil, fmt.Errorf("metaetcd: placement rule for %s: there is no member %q, only %q", rule, name, r.names)
+				return nil, fmt.Errorf("metaetcd: placement rule for %s: there is no member %q, only %q",
+					rule, name, r.names)
 			}
 			p.members, p.seeds = append(p.members, m), append(p.seeds, xxhash.Sum64String(name))
 			x.owner = append(x.owner, slices.Repeat([]int{m}, BlockSlots)...)

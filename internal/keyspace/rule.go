@@ -34,7 +34,8 @@ func (r Rule) String() string {
 
 // Equal reports whether two canonical rules are the same.
 func (r Rule) Equal(o Rule) bool {
-	return r.Prefix == o.Prefix && r.Start == o.Start && r.End == o.End && r.Segments == o.Segments && slices.Equal(r.Members, o.Members)
+	return r.Prefix == o.Prefix && r.Start == o.Start && r.End == o.End && r.Segments == o.Segments &&
+		slices.Equal(r.Members, o.Members)
 }
 
 // Range returns the keys that the rule covers, including those of nested rules.

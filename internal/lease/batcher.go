@@ -28,7 +28,9 @@ const (
 	nestedTxnOps = 6
 )
 
-func (l *Lessor) newTxnBatcher(cluster string, send func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error)) *txnBatcher {
+func (l *Lessor) newTxnBatcher(
+	cluster string, send func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error),
+) *txnBatcher {
 	alone := func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 		resp, err := send(ctx, req)
 		if err != nil {
@@ -37,8 +39,11 @@ func (l *Lessor) newTxnBatcher(cluster string, send func(ctx context.Context, re
 		return resp, nil
 	}
 	return syncutil.NewBatcher(syncutil.BatcherConfig[*pb.TxnRequest, *pb.TxnResponse]{
-		Stopper: l.stopper, Timeout: requestTimeout, MaxInFlight: maxTxnsInFlight, MaxCalls: max(min(maxBatchTxns, l.cfg.MaxTxnOps-nestedTxnOps), 1),
-		SendOne: alone,
+		Stopper:     l.stopper,
+		Timeout:     requestTimeout,
+		MaxInFlight: maxTxnsInFlight,
+		MaxCalls:    max(min(maxBatchTxns, l.cfg.MaxTxnOps-nestedTxnOps), 1),
+		SendOne:     alone,
 		SendBatch: func(ctx context.Context, reqs []*pb.TxnRequest) ([]*pb.TxnResponse, error) {
 			all := &pb.TxnRequest{}
 			for _, r := range reqs {
@@ -63,5 +68,7 @@ func (l *Lessor) newTxnBatcher(cluster string, send func(ctx context.Context, re
 func (l *Lessor) sendBatched(ctx context.Context, others *txnBatcher, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
-	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return others.Do(ctx, req) })
+	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
+		return others.Do(ctx, req)
+	})
 }

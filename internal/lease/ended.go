@@ -48,5 +48,7 @@ func (e *endedGrants) forget(g grant) {
 func (e *endedGrants) prune() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	maps.DeleteFunc(e.grants, func(_ grant, end *endedGrant) bool { return time.Since(end.takeOverAt) > reconcileInterval })
+	maps.DeleteFunc(e.grants, func(_ grant, end *endedGrant) bool {
+		return time.Since(end.takeOverAt) > reconcileInterval
+	})
 }

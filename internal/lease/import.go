@@ -60,7 +60,9 @@ func Import(
 		recs[l.ID] = format.LeaseRecord{Grant: newGrant(), TTL: l.TTL, Imported: true}
 	}
 	send := func(req *pb.TxnRequest) (*pb.TxnResponse, error) {
-		resp, err := syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return kv.Txn(ctx, req) })
+		resp, err := syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
+			return kv.Txn(ctx, req)
+		})
 		if err == nil && !resp.Succeeded {
 			err = errCoordinatorTaken
 		}
@@ -95,7 +97,10 @@ func beginImport(
 ) (mine []*pb.Compare, err error) {
 	key, name := []byte(keyImporter), []byte(rand.Text())
 	for {
-		resp, err := send(&pb.TxnRequest{Compare: []*pb.Compare{clock.Absent()}, Success: []*pb.RequestOp{getOp(key, nil)}})
+		resp, err := send(&pb.TxnRequest{
+			Compare: []*pb.Compare{clock.Absent()},
+			Success: []*pb.RequestOp{getOp(key, nil)},
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -106,9 +111,15 @@ func beginImport(
 		if err := owns(ctx); err != nil {
 			return nil, err
 		}
-		_, err = send(&pb.TxnRequest{Compare: []*pb.Compare{clock.Absent(), request.ModIs(key, before)}, Success: []*pb.RequestOp{
-			putOp(key, name, 0), request.Delete(&pb.DeleteRangeRequest{Key: []byte(sentinelPrefix), RangeEnd: []byte(sentinelEnd)}),
-		}})
+		_, err = send(&pb.TxnRequest{
+			Compare: []*pb.Compare{clock.Absent(), request.ModIs(key, before)},
+			Success: []*pb.RequestOp{
+				putOp(key, name, 0), request.Delete(&pb.DeleteRangeRequest{
+					Key:      []byte(sentinelPrefix),
+					RangeEnd: []byte(sentinelEnd),
+				}),
+			},
+		})
 		if !errors.Is(err, errCoordinatorTaken) {
 			return []*pb.Compare{clock.Absent(), request.ValueIs(key, name)}, err
 		}
@@ -117,14 +128,19 @@ func beginImport(
 
 // startTempTimers starts timers for the remaining time of some leases, and
 // returns a transaction that attaches the sentinels to them.
-func startTempTimers(ctx context.Context, timers pb.LeaseClient, part []Imported, recs map[int64]format.LeaseRecord) (*pb.TxnRequest, error) {
+func startTempTimers(
+	ctx context.Context, timers pb.LeaseClient, part []Imported, recs map[int64]format.LeaseRecord,
+) (*pb.TxnRequest, error) {
 	req := &pb.TxnRequest{Success: make([]*pb.RequestOp, len(part))}
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxConcurrentGrants)
 	for i, l := range part {
 		g.Go(func() error {
 			rest, err := syncutil.Retry(gctx, retryTransient, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
-				return timers.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: newGrant(), TTL: max(l.Remaining, min(l.TTL, minRemaining))})
+				return timers.LeaseGrant(ctx, &pb.LeaseGrantRequest{
+					ID:  newGrant(),
+					TTL: max(l.Remaining, min(l.TTL, minRemaining)),
+				})
 			})
 			if err == nil {
 				req.Success[i] = putOp(sentinelKey(l.ID), recs[l.ID].Encode(), rest.ID)
@@ -191,12 +207,15 @@ func (l *Lessor) mayUseTempTimer(rec format.LeaseRecord) bool {
 
 // activeTimer reads the timer whose expiry ends the lease. The TTL is -1 if
 // there is none.
-func (l *Lessor) activeTimer(ctx context.Context, id int64, rec format.LeaseRecord) (*pb.LeaseTimeToLiveResponse, error) {
+func (l *Lessor) activeTimer(
+	ctx context.Context, id int64, rec format.LeaseRecord,
+) (*pb.LeaseTimeToLiveResponse, error) {
 	if !l.mayUseTempTimer(rec) {
 		return l.timer(ctx, rec.Grant)
 	}
 	resp, err := l.coordinator(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{request.ValueIs(sentinelKey(id), rec.Encode())}, Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)},
+		Compare: []*pb.Compare{request.ValueIs(sentinelKey(id), rec.Encode())},
+		Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)},
 	})
 	if err != nil {
 		return nil, err

@@ -53,7 +53,9 @@ func (l *Lessor) reap(ctx context.Context, g grant) (reapResult, error) {
 	}
 	done := make(chan result, 1)
 	l.stopper.Spawn(func() { // the reap continues if its callers leave
-		r, err, _ := l.reaps.Do(strconv.FormatInt(g.grant, 16), func() (any, error) { return l.reapWithRetry(tracing.Follow(l.stopper.Context(), ctx), g) })
+		r, err, _ := l.reaps.Do(strconv.FormatInt(g.grant, 16), func() (any, error) {
+			return l.reapWithRetry(tracing.Follow(l.stopper.Context(), ctx), g)
+		})
 		done <- result{r.(reapResult), err}
 	})
 	select {
@@ -135,7 +137,9 @@ func (l *Lessor) checkEnded(ctx context.Context, guard []*pb.Compare, g grant) e
 
 // deleteKeys deletes the keys attached to a lease whose records in recs are all
 // marked dead. It returns the revision of the last delete, or 0.
-func (l *Lessor) deleteKeys(ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord) (int64, error) {
+func (l *Lessor) deleteKeys(
+	ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord,
+) (int64, error) {
 	parts := make([][]Attached, len(recs))
 	unavailable := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil {

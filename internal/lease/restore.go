@@ -155,7 +155,10 @@ func (l *Lessor) restoreTimer(ctx context.Context, id int64) error {
 
 func (l *Lessor) restoreTimerIn(ctx context.Context, guard []*pb.Compare, id int64) error {
 	key := sentinelKey(id)
-	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{getOp(key, nil)}})
+	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+		Compare: guard,
+		Success: []*pb.RequestOp{getOp(key, nil)},
+	})
 	if err != nil {
 		return err
 	}

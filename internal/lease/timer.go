@@ -32,7 +32,9 @@ func sentinelOf(key []byte) int64 { return int64(binary.BigEndian.Uint64(key[len
 
 // callLease calls a method of the coordinator's Lease service and retries
 // transient errors.
-func callLease[Req, Resp any](ctx context.Context, ask func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req) (*Resp, error) {
+func callLease[Req, Resp any](
+	ctx context.Context, ask func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req,
+) (*Resp, error) {
 	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*Resp, error) {
 		resp, err := ask(ctx, req)
 		return resp, wire.WithMember("", err)
@@ -123,8 +125,13 @@ func (l *Lessor) checkSentinel(ctx context.Context, guard []*pb.Compare, id int6
 }
 
 // sentinelIn reads a lease's sentinel. It returns errEpoch if the guard fails.
-func (l *Lessor) sentinelIn(ctx context.Context, guard []*pb.Compare, id int64) (rec format.LeaseRecord, exists bool, err error) {
-	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)}})
+func (l *Lessor) sentinelIn(
+	ctx context.Context, guard []*pb.Compare, id int64,
+) (rec format.LeaseRecord, exists bool, err error) {
+	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+		Compare: guard,
+		Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)},
+	})
 	if err != nil {
 		return rec, false, err
 	}
@@ -186,7 +193,9 @@ func (l *Lessor) sentinels(ctx context.Context, reads ...*pb.RequestOp) (found m
 }
 
 // sentinelsIn is like sentinels, but returns errEpoch if the guard fails.
-func (l *Lessor) sentinelsIn(ctx context.Context, guard []*pb.Compare, reads ...*pb.RequestOp) (map[int64]sentinel, error) {
+func (l *Lessor) sentinelsIn(
+	ctx context.Context, guard []*pb.Compare, reads ...*pb.RequestOp,
+) (map[int64]sentinel, error) {
 	resp, err := l.coordinator(ctx, &pb.TxnRequest{Compare: guard, Success: reads})
 	if err != nil {
 		return nil, err

@@ -122,7 +122,10 @@ func (mv *move) copy(ctx context.Context, c changes, seal bool) error {
 	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error {
 		last := auth[w.Name]
 		if seal && w.freeze != 0 && w.joining() {
-			last = append(last, request.Put(&pb.PutRequest{Key: []byte(format.KeyFence), Value: format.Pair(w.freeze, 0)}))
+			last = append(last, request.Put(&pb.PutRequest{
+				Key:   []byte(format.KeyFence),
+				Value: format.Pair(w.freeze, 0),
+			}))
 		}
 		if seal && len(leases[w.Name])+len(last) == 0 {
 			return w.persist(ctx)

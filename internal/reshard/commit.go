@@ -65,7 +65,8 @@ func (m *Mover) commit(ctx context.Context, v *View, s step) error {
 				overruns++
 			}
 			if overruns == maxOverruns {
-				return fmt.Errorf("%w: %d attempts have each paused all writes for %v: %w", ErrTooSlow, overruns, clock.FreezeTimeout, err)
+				return fmt.Errorf("%w: %d attempts have each paused all writes for %v: %w",
+					ErrTooSlow, overruns, clock.FreezeTimeout, err)
 			}
 			if failed++; failed == maxFailedFreezes {
 				return fmt.Errorf("metaetcd: %d attempts to change the topology have failed, and the move is left as it is: %w", failed, err)
@@ -85,7 +86,9 @@ func (m *Mover) commit(ctx context.Context, v *View, s step) error {
 }
 
 // freezeAndCommit makes one attempt to commit next.
-func (m *Mover) freezeAndCommit(ctx context.Context, v *View, s step, next format.TopologyRecord, members map[string]*Member) error {
+func (m *Mover) freezeAndCommit(
+	ctx context.Context, v *View, s step, next format.TopologyRecord, members map[string]*Member,
+) error {
 	began := time.Now()
 	freeze, err := v.Clock.Freeze(ctx)
 	if err != nil {
@@ -103,9 +106,11 @@ func (m *Mover) freezeAndCommit(ctx context.Context, v *View, s step, next forma
 	m.OnFreeze(time.Since(began))
 	switch {
 	case err == nil:
-		m.Logger.Info("changed the topology", zap.Int64("version", next.Version()), zap.String("stage", string(next.State().Stage)), zap.Strings("members", next.Layout().Names()))
+		m.Logger.Info("changed the topology", zap.Int64("version", next.Version()),
+			zap.String("stage", string(next.State().Stage)), zap.Strings("members", next.Layout().Names()))
 		notifyLeaving(ctx, v, next, members)
-	case ctx.Err() == nil && (wire.IsTransient(err) || errors.Is(err, clock.ErrOvertaken) || errors.Is(err, errLeasesDiffer) || within.Err() != nil):
+	case ctx.Err() == nil && (wire.IsTransient(err) || errors.Is(err, clock.ErrOvertaken) ||
+		errors.Is(err, errLeasesDiffer) || within.Err() != nil):
 		err = fmt.Errorf("%w: %w", errInterrupted, err)
 	}
 	return err
@@ -113,7 +118,9 @@ func (m *Mover) freezeAndCommit(ctx context.Context, v *View, s step, next forma
 
 // finishPeriod completes all work of the current period in a freeze, and returns
 // the state in which it ends.
-func finishPeriod(ctx context.Context, v *View, freeze *clock.Freeze, s step, members map[string]*Member) (b boundary, err error) {
+func finishPeriod(
+	ctx context.Context, v *View, freeze *clock.Freeze, s step, members map[string]*Member,
+) (b boundary, err error) {
 	// A decided transaction has its stamp on its primary, so this is final already.
 	var last int64
 	var reading errgroup.Group

@@ -41,7 +41,8 @@ func newCompactor(s *syncutil.Stopper, m *Member, logger *zap.Logger) *compactor
 				if err := m.compact(s.Context(), rev); err == nil {
 					outage.End()
 				} else if !s.Stopped() && outage.Begin() {
-					logger.Warn("failed to compact a joining member; it may fill up", zap.String("member", m.Name), zap.Error(err))
+					logger.Warn("failed to compact a joining member; it may fill up",
+						zap.String("member", m.Name), zap.Error(err))
 				}
 			case <-s.Context().Done():
 				return

@@ -81,7 +81,9 @@ func (mv *move) open(ctx context.Context) (from format.MoveRecord, err error) {
 }
 
 func (mv *move) eachTarget(ctx context.Context, f func(ctx context.Context, w *writer) error) error {
-	return syncutil.FanOut(ctx, len(mv.targets), func(ctx context.Context, i int) error { return f(ctx, mv.targets[i]) })
+	return syncutil.FanOut(ctx, len(mv.targets), func(ctx context.Context, i int) error {
+		return f(ctx, mv.targets[i])
+	})
 }
 
 // ready is writer.ready for all targets.

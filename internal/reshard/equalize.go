@@ -52,7 +52,9 @@ func (e edit) size() int { return e.bytes + len(e.ops)*(len(e.key)+64) }
 // editOf returns the edit that makes a stray equal to the original, either of
 // which may be nil. It has no operations if they are equal. ok is false if the
 // stray has no header.
-func editOf(key []byte, original *format.Header, version int64, value []byte, copied *mvccpb.KeyValue) (e edit, ok bool) {
+func editOf(
+	key []byte, original *format.Header, version int64, value []byte, copied *mvccpb.KeyValue,
+) (e edit, ok bool) {
 	e.pin = request.ModIs(key, copied.GetModRevision())
 	var has format.Header
 	if copied != nil {

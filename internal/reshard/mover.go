@@ -131,7 +131,8 @@ func inProgress(v *View) error {
 	state := v.State()
 	switch state.Stage {
 	case format.StageCopying:
-		return fmt.Errorf("%w, to the members %q: continue it by asking for its layout again, or abort it", ErrInProgress, state.Other.Names())
+		return fmt.Errorf("%w, to the members %q: continue it by asking for its layout again, or abort it",
+			ErrInProgress, state.Other.Names())
 	case format.StagePurging:
 		return fmt.Errorf("%w, and has leftovers to purge: finish it by asking for the current layout", ErrInProgress)
 	}

@@ -92,7 +92,12 @@ func finished(t format.TopologyRecord) format.TopologyRecord { return staged(t, 
 // the periods that are compacted, and the members that only those name.
 func advanced(t, next format.TopologyRecord, b boundary) format.TopologyRecord {
 	old, state := t.State(), next.State()
-	past := append(slices.Clone(old.Past), format.PastPeriod{Period: old.Period, Layout: t.Layout(), Last: b.last, End: b.of(t.Layout())})
+	past := append(slices.Clone(old.Past), format.PastPeriod{
+		Period: old.Period,
+		Layout: t.Layout(),
+		Last:   b.last,
+		End:    b.of(t.Layout()),
+	})
 	state.Past = slices.DeleteFunc(past, func(p format.PastPeriod) bool { return p.Last < b.compacted })
 	state.Version, state.First, state.Start, state.CompactedRevision = old.Version+1, b.last+1, b.of(next.Layout()), b.compacted
 	state.Endpoints, state.EtcdIDs = maps.Clone(state.Endpoints), maps.Clone(state.EtcdIDs)

@@ -123,7 +123,8 @@ func checkSameMember(ctx context.Context, v *View, given *Member) error {
 		return err
 	})
 	if isMismatch(err) {
-		return invalid(given.Name, "the meta cluster has a member of that name, and it is another etcd: choose another name")
+		return invalid(given.Name,
+			"the meta cluster has a member of that name, and it is another etcd: choose another name")
 	}
 	return err
 }
@@ -206,7 +207,11 @@ func (m *Mover) preflight(ctx context.Context, v *View, p proposal) (map[string]
 		}
 		id := resp.Header.GetClusterId()
 		if other, ok := clusters[id]; ok {
-			return nil, &topology.Error{Kind: topology.ErrSameCluster, Member: name, Got: fmt.Sprintf("%x, as %s: a new member must be an etcd of its own", id, other)}
+			return nil, &topology.Error{
+				Kind:   topology.ErrSameCluster,
+				Member: name,
+				Got:    fmt.Sprintf("%x, as %s: a new member must be an etcd of its own", id, other),
+			}
 		}
 		clusters[id], members[name].etcdID = "member "+name, id
 		if err := persist.Do(ctx, func(ctx context.Context) error { return checkMember(ctx, v, members[name]) }); err != nil {
@@ -220,7 +225,8 @@ func (m *Mover) preflight(ctx context.Context, v *View, p proposal) (map[string]
 func checkMember(ctx context.Context, v *View, m *Member) error {
 	if v.Layout().Number(m.Name) == 0 {
 		if m.MaxTxnOps < topology.MinTxnOps {
-			return invalid(m.Name, "its etcd runs with --max-txn-ops %d; raise that to at least %d", m.MaxTxnOps, topology.MinTxnOps)
+			return invalid(m.Name, "its etcd runs with --max-txn-ops %d; raise that to at least %d",
+				m.MaxTxnOps, topology.MinTxnOps)
 		}
 		if err := topology.CheckJoining(ctx, m.Member, v.TopologyRecord); err != nil {
 			return err

@@ -120,7 +120,9 @@ func newPacer(bytesPerSecond int64) pacer {
 	if bytesPerSecond == 0 {
 		return pacer{rate.NewLimiter(rate.Inf, chunkBytes)}
 	}
-	return pacer{rate.NewLimiter(rate.Limit(bytesPerSecond), int(max(min(bytesPerSecond/chunksPerSecond, chunkBytes), 1)))}
+	return pacer{
+		rate.NewLimiter(rate.Limit(bytesPerSecond), int(max(min(bytesPerSecond/chunksPerSecond, chunkBytes), 1))),
+	}
 }
 
 // chunk returns how many bytes to go through at once.

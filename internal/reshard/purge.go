@@ -52,7 +52,9 @@ func (m *Mover) purge(ctx context.Context, v *View) error {
 	if err != nil {
 		return err
 	}
-	err = syncutil.FanOut(ctx, len(ws), func(ctx context.Context, i int) error { return ws[i].dropDanglingEntries(ctx) })
+	err = syncutil.FanOut(ctx, len(ws), func(ctx context.Context, i int) error {
+		return ws[i].dropDanglingEntries(ctx)
+	})
 	if err != nil {
 		return err
 	}
@@ -68,10 +70,13 @@ func (m *Mover) dismiss(ctx context.Context, v *View) {
 		defer cancel()
 		joined, err := m.Host.Connect(ctx, v.TopologyRecord, names[i])
 		if err == nil {
-			err = persist.Do(ctx, func(ctx context.Context) error { return topology.Dismiss(ctx, joined.Member, v.TopologyRecord) })
+			err = persist.Do(ctx, func(ctx context.Context) error {
+				return topology.Dismiss(ctx, joined.Member, v.TopologyRecord)
+			})
 		}
 		if err != nil {
-			m.Logger.Warn("could not empty a member that was joining; delete its data, or add it again", zap.String("member", names[i]), zap.Error(err))
+			m.Logger.Warn("could not empty a member that was joining; delete its data, or add it again",
+				zap.String("member", names[i]), zap.Error(err))
 		}
 		return nil
 	})

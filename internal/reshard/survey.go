@@ -110,7 +110,9 @@ const exact, sampled = 1, 64
 
 // survey counts the keys on each route to a layout, and estimates their size from
 // every n-th. Unless it is exact, it leaves out the keys that stay.
-func (m *Mover) survey(ctx context.Context, v *View, members map[string]*Member, to format.Layout, n int) (flows, error) {
+func (m *Mover) survey(
+	ctx context.Context, v *View, members map[string]*Member, to format.Layout, n int,
+) (flows, error) {
 	routes, err := newRouter(v.Layout(), to)
 	if err != nil {
 		return nil, err

@@ -54,7 +54,9 @@ func (w *writer) nesting() (groups, ops int) { return w.MaxTxnOps/2 - 3, w.MaxTx
 // claim takes over the members from earlier movers, whose transactions are
 // rejected from then on. It returns writers in the order of names, and the record
 // of this version that has come furthest.
-func claim(ctx context.Context, v *View, members map[string]*Member, names []string) (ws []*writer, furthest format.MoveRecord, err error) {
+func claim(
+	ctx context.Context, v *View, members map[string]*Member, names []string,
+) (ws []*writer, furthest format.MoveRecord, err error) {
 	mine := format.MoveRecord{Version: v.Version(), Nonce: rand.Text()}
 	for _, name := range names {
 		w := &writer{Member: members[name], view: v}
@@ -79,7 +81,9 @@ func claim(ctx context.Context, v *View, members map[string]*Member, names []str
 
 // readRecord reads the member's move record, and returns compares that hold while
 // it and the topology are unchanged.
-func (w *writer) readRecord(ctx context.Context) (found format.MoveRecord, unchanged []*pb.Compare, exists bool, err error) {
+func (w *writer) readRecord(
+	ctx context.Context,
+) (found format.MoveRecord, unchanged []*pb.Compare, exists bool, err error) {
 	keys := [][]byte{[]byte(format.KeyMove), []byte(format.KeyTopology)}
 	kvs, err := w.get(ctx, keys, false)
 	if err != nil {
@@ -92,13 +96,20 @@ func (w *writer) readRecord(ctx context.Context) (found format.MoveRecord, uncha
 	switch {
 	case err != nil:
 	case t.ClusterID != w.view.ClusterID || t.Member != w.Name:
-		return found, nil, false, &topology.Error{Kind: topology.ErrSwappedMember, Member: w.Name, Want: w.Name, Got: t.Member}
+		return found, nil, false, &topology.Error{
+			Kind:   topology.ErrSwappedMember,
+			Member: w.Name,
+			Want:   w.Name,
+			Got:    t.Member,
+		}
 	case t.Version() > w.view.Version():
 		return found, nil, false, clock.ErrSuperseded
 	case kvs[0] != nil:
 		found, err = format.ParseMove(kvs[0].Value)
 	}
-	unchanged = []*pb.Compare{request.ModIs(keys[0], kvs[0].GetModRevision()), request.ModIs(keys[1], kvs[1].ModRevision)}
+	unchanged = []*pb.Compare{
+		request.ModIs(keys[0], kvs[0].GetModRevision()), request.ModIs(keys[1], kvs[1].ModRevision),
+	}
 	return found, unchanged, kvs[0] != nil, wire.WithMember(w.Name, err)
 }
 
@@ -113,7 +124,8 @@ func (w *writer) settle(ctx context.Context, takeOver bool) error {
 		case order > 0:
 			return ErrTakenOver
 		case !takeOver && (!exists || order < 0):
-			return fmt.Errorf("metaetcd: member %s has lost data during the move: start the move again to copy it anew", w.Name)
+			return fmt.Errorf("metaetcd: member %s has lost data during the move: start the move again to copy it anew",
+				w.Name)
 		}
 		w.record.Sequence = max(w.record.Sequence, found.Sequence)
 		if resp, err := w.send(ctx, unchanged, nil); resp.GetSucceeded() || err != nil && !wire.IsTransient(err) {
@@ -149,7 +161,10 @@ func (w *writer) send(ctx context.Context, compares []*pb.Compare, ops []*pb.Req
 	resp, err := w.KV.Txn(ctx, &pb.TxnRequest{
 		Compare: compares,
 		Success: append(slices.Clip(ops), request.Put(&pb.PutRequest{Key: []byte(format.KeyMove), Value: next})),
-		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyMove)}), request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})},
+		Failure: []*pb.RequestOp{
+			request.Range(&pb.RangeRequest{Key: []byte(format.KeyMove)}),
+			request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}),
+		},
 	})
 	switch {
 	case err != nil:
@@ -184,7 +199,8 @@ func (w *writer) commit(ctx context.Context, compares []*pb.Compare, ops []*pb.R
 	if w.freeze != 0 {
 		limit = w.freeze + 1
 	}
-	compares = append(slices.Clip(compares), request.ModIs([]byte(format.KeyMove), w.storedAt), request.EpochBelow(limit))
+	compares = append(slices.Clip(compares), request.ModIs([]byte(format.KeyMove), w.storedAt),
+		request.EpochBelow(limit))
 	resp, err := w.send(ctx, compares, ops)
 	switch {
 	case err != nil && !wire.IsTransient(err):
@@ -253,5 +269,6 @@ func (w *writer) persistAll(ctx context.Context, ops []*pb.RequestOp, last ...*p
 
 // tooLarge reports whether a request or its response exceeded a size limit.
 func tooLarge(err error) bool {
-	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && !wire.IsFull(err) && !wire.IsTransient(err)
+	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) ||
+		status.Code(err) == codes.ResourceExhausted && !wire.IsFull(err) && !wire.IsTransient(err)
 }

@@ -41,7 +41,9 @@ func (s *KV) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) (err e
 	if err := translate.ValidateRangeStream(r); err != nil {
 		return err
 	}
-	stream := read.NewStream(r, func(resp *pb.RangeResponse) error { return out.Send(&pb.RangeStreamResponse{RangeResponse: resp}) })
+	stream := read.NewStream(r, func(resp *pb.RangeResponse) error {
+		return out.Send(&pb.RangeStreamResponse{RangeResponse: resp})
+	})
 	err = s.Process.Serve(ctx, r, func(ctx context.Context, e *engine.Engine) error {
 		within, done := e.WithRangeTimeout(ctx, r.Key, r.RangeEnd)
 		return done(stream(within, e.Reads))
@@ -70,7 +72,8 @@ func (s *KV) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_ *pb.D
 	if err := translate.ValidateDeleteRange(r); err != nil {
 		return nil, err
 	}
-	resp, err := s.txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}}})
+	resp, err := s.txn(ctx,
+		&pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}}})
 	if err != nil {
 		return nil, err
 	}

@@ -54,7 +54,9 @@ func (s *Lease) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (resp
 }
 
 // LeaseTimeToLive implements pb.LeaseServer.
-func (s *Lease) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (resp *pb.LeaseTimeToLiveResponse, err error) {
+func (s *Lease) LeaseTimeToLive(
+	ctx context.Context, r *pb.LeaseTimeToLiveRequest,
+) (resp *pb.LeaseTimeToLiveResponse, err error) {
 	ctx, request := s.Process.Begin(ctx, "LeaseTimeToLive")
 	defer func() { request.End(err) }()
 	err = s.Process.Serve(ctx, r, func(ctx context.Context, e *engine.Engine) error {
@@ -65,7 +67,13 @@ func (s *Lease) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReques
 		}
 		left, ttl, keys, err := e.Leases.TimeToLive(ctx, r.ID, r.Keys)
 		if err == nil {
-			resp = &pb.LeaseTimeToLiveResponse{Header: e.Feeds.KnownHeader(), ID: r.ID, TTL: left, GrantedTTL: ttl, Keys: keys}
+			resp = &pb.LeaseTimeToLiveResponse{
+				Header:     e.Feeds.KnownHeader(),
+				ID:         r.ID,
+				TTL:        left,
+				GrantedTTL: ttl,
+				Keys:       keys,
+			}
 		}
 		return err
 	})
@@ -84,7 +92,10 @@ func (s *Lease) LeaseLeases(ctx context.Context, r *pb.LeaseLeasesRequest) (_ *p
 	if err != nil {
 		return nil, s.Errors.OfRequest(ctx, err)
 	}
-	resp := &pb.LeaseLeasesResponse{Header: s.Process.Now().Feeds.KnownHeader(), Leases: make([]*pb.LeaseStatus, len(ids))}
+	resp := &pb.LeaseLeasesResponse{
+		Header: s.Process.Now().Feeds.KnownHeader(),
+		Leases: make([]*pb.LeaseStatus, len(ids)),
+	}
 	for i, id := range ids {
 		resp.Leases[i] = &pb.LeaseStatus{ID: id}
 	}

@@ -259,5 +259,6 @@ func (b *Batcher[Q, A]) adjustCapacity(as []A) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.capacity = min(max(len(as)*b.cfg.TargetBytes/max(bytes, 1), minCapacity), 2*max(len(as), b.capacity), b.cfg.MaxCalls)
+	b.capacity = min(max(len(as)*b.cfg.TargetBytes/max(bytes, 1), minCapacity),
+		2*max(len(as), b.capacity), b.cfg.MaxCalls)
 }

@@ -47,7 +47,9 @@ func (p RetryPolicy) Do(ctx context.Context, attempt func(context.Context) error
 	return err
 }
 
-func attemptWithin[T any](ctx context.Context, timeout time.Duration, attempt func(context.Context) (T, error)) (T, error) {
+func attemptWithin[T any](
+	ctx context.Context, timeout time.Duration, attempt func(context.Context) (T, error),
+) (T, error) {
 	if timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, timeout)

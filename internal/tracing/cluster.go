@@ -33,7 +33,9 @@ func (k *tracedKV) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.Call
 	return traced(ctx, k.t, k.cluster, "Txn", k.KVClient.Txn, in, opts)
 }
 
-func (k *tracedKV) Compact(ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption) (*pb.CompactionResponse, error) {
+func (k *tracedKV) Compact(
+	ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption,
+) (*pb.CompactionResponse, error) {
 	return traced(ctx, k.t, k.cluster, "Compact", k.KVClient.Compact, in, opts)
 }
 
@@ -51,19 +53,27 @@ type tracedLease struct {
 	cluster string
 }
 
-func (l *tracedLease) LeaseGrant(ctx context.Context, in *pb.LeaseGrantRequest, opts ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
+func (l *tracedLease) LeaseGrant(
+	ctx context.Context, in *pb.LeaseGrantRequest, opts ...grpc.CallOption,
+) (*pb.LeaseGrantResponse, error) {
 	return traced(ctx, l.t, l.cluster, "LeaseGrant", l.LeaseClient.LeaseGrant, in, opts)
 }
 
-func (l *tracedLease) LeaseRevoke(ctx context.Context, in *pb.LeaseRevokeRequest, opts ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
+func (l *tracedLease) LeaseRevoke(
+	ctx context.Context, in *pb.LeaseRevokeRequest, opts ...grpc.CallOption,
+) (*pb.LeaseRevokeResponse, error) {
 	return traced(ctx, l.t, l.cluster, "LeaseRevoke", l.LeaseClient.LeaseRevoke, in, opts)
 }
 
-func (l *tracedLease) LeaseTimeToLive(ctx context.Context, in *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption) (*pb.LeaseTimeToLiveResponse, error) {
+func (l *tracedLease) LeaseTimeToLive(
+	ctx context.Context, in *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption,
+) (*pb.LeaseTimeToLiveResponse, error) {
 	return traced(ctx, l.t, l.cluster, "LeaseTimeToLive", l.LeaseClient.LeaseTimeToLive, in, opts)
 }
 
-func (l *tracedLease) LeaseLeases(ctx context.Context, in *pb.LeaseLeasesRequest, opts ...grpc.CallOption) (*pb.LeaseLeasesResponse, error) {
+func (l *tracedLease) LeaseLeases(
+	ctx context.Context, in *pb.LeaseLeasesRequest, opts ...grpc.CallOption,
+) (*pb.LeaseLeasesResponse, error) {
 	return traced(ctx, l.t, l.cluster, "LeaseLeases", l.LeaseClient.LeaseLeases, in, opts)
 }
 

@@ -100,7 +100,8 @@ func (t *Tracer) startClusterSpan(ctx context.Context, cluster, method string) (
 	for i, other := range all.others {
 		links[i].SpanContext = other.SpanContext()
 	}
-	ctx, span := t.tracer.Start(ctx, method+" "+cluster, trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(attributes...), trace.WithLinks(links...))
+	ctx, span := t.tracer.Start(ctx, method+" "+cluster, trace.WithSpanKind(trace.SpanKindClient),
+		trace.WithAttributes(attributes...), trace.WithLinks(links...))
 	for _, other := range all.others {
 		other.AddLink(trace.Link{SpanContext: span.SpanContext()})
 	}

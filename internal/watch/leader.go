@@ -30,7 +30,8 @@ const (
 )
 
 // errReconnect makes a client open a new stream and resume its watchers there.
-var errReconnect = status.Error(codes.Unavailable, "metaetcd: some watchers of the stream need a member that has no leader")
+var errReconnect = status.Error(codes.Unavailable,
+	"metaetcd: some watchers of the stream need a member that has no leader")
 
 // leaderCheck is the state of a stream that requires a leader.
 type leaderCheck struct {

@@ -300,7 +300,8 @@ func (rs *replays) read(ctx context.Context, r *replay) {
 			return
 		}
 		if src.ctx.Err() == nil && outage.Begin(r) {
-			rs.hub.opts.Logger.Warn("reading history for a watch failed; retrying", zap.Int64("revision", from), zap.Error(err))
+			rs.hub.opts.Logger.Warn("reading history for a watch failed; retrying",
+				zap.Int64("revision", from), zap.Error(err))
 		}
 		select {
 		case <-time.After(pause):
@@ -313,7 +314,9 @@ func (rs *replays) read(ctx context.Context, r *replay) {
 
 // run reads from the source. It sets fallback if a single key must be
 // replayed as a range.
-func (r *replay) run(ctx context.Context, src History, from int64, fallback *bool, fn func([]*mergedlog.Event) error) error {
+func (r *replay) run(
+	ctx context.Context, src History, from int64, fallback *bool, fn func([]*mergedlog.Event) error,
+) error {
 	if !r.singleKey {
 		return src.Replay(ctx, keyspace.SetOf(r.keys...), from, r.to, fn)
 	}

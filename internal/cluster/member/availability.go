@@ -64,7 +64,9 @@ func (m *Member) transition(next health, from ...health) bool {
 		a.downAt = time.Now()
 		a.cancelUp(wire.Unavailable(m.Name))
 		if expire := a.expire; m.AwayTimeout > 0 {
-			a.timer = time.AfterFunc(m.AwayTimeout, func() { expire(wire.WithMember(m.Name, rpctypes.ErrGRPCNoLeader)) })
+			a.timer = time.AfterFunc(m.AwayTimeout, func() {
+				expire(wire.WithMember(m.Name, rpctypes.ErrGRPCNoLeader))
+			})
 		}
 	}
 	a.health = next

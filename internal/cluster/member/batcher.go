@@ -53,9 +53,14 @@ func (m *Member) newReadBatcher(
 	readOne func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error), readMany func(context.Context, []*pb.RangeRequest) ([]*pb.RangeResponse, error),
 ) *readBatcher {
 	return syncutil.NewBatcher(syncutil.BatcherConfig[*pb.RangeRequest, *pb.RangeResponse]{
-		Stopper: m.Stopper, Timeout: m.Timeout, MaxInFlight: maxUnbatchedReads, MaxCalls: min(maxBatchReads, m.MaxTxnOps),
-		Size: func(r *pb.RangeResponse) int { return proto.Size(r) }, TargetBytes: targetBatchBytes,
-		SendOne: readOne, SendBatch: readMany,
+		Stopper:     m.Stopper,
+		Timeout:     m.Timeout,
+		MaxInFlight: maxUnbatchedReads,
+		MaxCalls:    min(maxBatchReads, m.MaxTxnOps),
+		Size:        func(r *pb.RangeResponse) int { return proto.Size(r) },
+		TargetBytes: targetBatchBytes,
+		SendOne:     readOne,
+		SendBatch:   readMany,
 	})
 }
 
@@ -80,7 +85,9 @@ func (m *Member) RangeLinearizable(ctx context.Context, req *pb.RangeRequest) (*
 
 // readBatch reads several keys in one transaction. If all ranges are
 // serializable, etcd may serve them from a lagging server.
-func (m *Member) readBatch(ctx context.Context, reqs []*pb.RangeRequest, linearizable bool) ([]*pb.RangeResponse, error) {
+func (m *Member) readBatch(
+	ctx context.Context, reqs []*pb.RangeRequest, linearizable bool,
+) ([]*pb.RangeResponse, error) {
 	txn := &pb.TxnRequest{Success: make([]*pb.RequestOp, len(reqs))}
 	for i, r := range reqs {
 		r.Serializable = !linearizable

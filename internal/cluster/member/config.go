@@ -73,7 +73,11 @@ type Config struct {
 
 // New returns a Member. It sends no request and starts no goroutine.
 func New(cfg Config) *Member {
-	m := &Member{Config: cfg, availability: newAvailability(), highest: history.NewHighestReader(history.NewMember(cfg.KV, nil, nil))}
+	m := &Member{
+		Config:       cfg,
+		availability: newAvailability(),
+		highest:      history.NewHighestReader(history.NewMember(cfg.KV, nil, nil)),
+	}
 	m.stored = cfg.KV
 	if cfg.Strays != nil {
 		m.KV = newOwnKV(cfg.KV, cfg.Strays)

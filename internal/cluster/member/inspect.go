@@ -50,8 +50,12 @@ type inspectBatcher = syncutil.Batcher[inspectRequest, *Inspection]
 
 func (m *Member) newInspectBatcher() *inspectBatcher {
 	return syncutil.NewBatcher(syncutil.BatcherConfig[inspectRequest, *Inspection]{
-		Stopper: m.Stopper, Timeout: m.Timeout, MaxInFlight: maxUnbatchedReads, MaxCalls: max((min(maxBatchReads, m.MaxTxnOps)-inspectFixedOps)/inspectOpsPerKey, 1),
-		Size: func(g *Inspection) int { return proto.Size(g.Key) }, TargetBytes: targetBatchBytes,
+		Stopper:     m.Stopper,
+		Timeout:     m.Timeout,
+		MaxInFlight: maxUnbatchedReads,
+		MaxCalls:    max((min(maxBatchReads, m.MaxTxnOps)-inspectFixedOps)/inspectOpsPerKey, 1),
+		Size:        func(g *Inspection) int { return proto.Size(g.Key) },
+		TargetBytes: targetBatchBytes,
 		SendOne: func(ctx context.Context, q inspectRequest) (*Inspection, error) {
 			gs, err := m.inspect(ctx, []inspectRequest{q})
 			if err != nil {
@@ -96,7 +100,13 @@ func (m *Member) inspect(ctx context.Context, qs []inspectRequest) ([]*Inspectio
 	}
 	gs, at := make([]*Inspection, len(qs)), inspectFixedOps
 	for i, q := range qs {
-		gs[i] = &Inspection{Key: resp.Responses[at].GetResponseRange(), Epoch: epoch, Lock: value(1), fence: fence, noSlot: q.slot == NoSlot}
+		gs[i] = &Inspection{
+			Key:    resp.Responses[at].GetResponseRange(),
+			Epoch:  epoch,
+			Lock:   value(1),
+			fence:  fence,
+			noSlot: q.slot == NoSlot,
+		}
 		if at++; !gs[i].noSlot {
 			gs[i].slot = value(at)
 			at++

@@ -131,7 +131,8 @@ const MaxReadRetryDelay = 50 * time.Millisecond
 func RetryRead[T any](ctx context.Context, stopper *syncutil.Stopper, read func() (T, error)) (T, error) {
 	policy := syncutil.RetryPolicy{MaxDelay: MaxReadRetryDelay, Retryable: func(err error) bool {
 		code := status.Code(err)
-		return !stopper.Stopped() && (code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(err, context.DeadlineExceeded))
+		return !stopper.Stopped() &&
+			(code == codes.Unavailable || code == codes.DeadlineExceeded || errors.Is(err, context.DeadlineExceeded))
 	}}
 	return syncutil.Retry(ctx, policy, func(context.Context) (T, error) { return read() })
 }

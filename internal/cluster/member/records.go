@@ -34,7 +34,8 @@ func (m *Member) ReadRecords(ctx context.Context) (Records, error) {
 // the same revision.
 func (m *Member) ReadRecordsAndLocks(ctx context.Context) (Records, error) {
 	key, end := format.SlotRange()
-	r, more, err := m.readWith(ctx, request.Range(&pb.RangeRequest{Key: []byte(format.KeyLock)}), request.Range(&pb.RangeRequest{Key: key, RangeEnd: end}))
+	r, more, err := m.readWith(ctx, request.Range(&pb.RangeRequest{Key: []byte(format.KeyLock)}),
+		request.Range(&pb.RangeRequest{Key: key, RangeEnd: end}))
 	r.Held = heldLocks(m.Index, more)
 	return r, err
 }
@@ -107,7 +108,8 @@ func (m *Member) Raise(ctx context.Context, epoch, stamp int64) (Raised, error) 
 // that this member stores.
 func (m *Member) ReadDecided(ctx context.Context) (map[format.TxnID]format.Decision, error) {
 	key, end := format.TxnRange()
-	resp, err := m.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: key, RangeEnd: end})}})
+	resp, err := m.Txn(ctx,
+		&pb.TxnRequest{Success: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: key, RangeEnd: end})}})
 	if err != nil {
 		return nil, err
 	}

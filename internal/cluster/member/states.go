@@ -143,7 +143,13 @@ func FromCached(key []byte, s KeyState) translate.State {
 		s.MemberMod = 0
 	}
 	return translate.State{
-		KV:        &mvccpb.KeyValue{Key: key, ModRevision: s.Stamp, CreateRevision: s.Create, Version: s.Version, Lease: s.Lease},
+		KV: &mvccpb.KeyValue{
+			Key:            key,
+			ModRevision:    s.Stamp,
+			CreateRevision: s.Create,
+			Version:        s.Version,
+			Lease:          s.Lease,
+		},
 		MemberMod: s.MemberMod, MemberCreate: s.MemberCreate, VersionBase: s.VersionBase, Own: s.Own,
 	}
 }

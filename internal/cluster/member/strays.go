@@ -38,7 +38,8 @@ func NewStrays(ring, other *keyspace.Ring, index int) *Strays {
 
 // Is reports whether a stored key is a stray. A nil Strays has none.
 func (s *Strays) Is(key []byte) bool {
-	return s != nil && format.KindOf(key) == format.KindUser && s.ring.MemberOf(key) != s.index && s.other.MemberOf(key) == s.inOther
+	return s != nil && format.KindOf(key) == format.KindUser && s.ring.MemberOf(key) != s.index &&
+		s.other.MemberOf(key) == s.inOther
 }
 
 // mayBeIn reports whether an etcd range of several keys may hold strays.
@@ -47,7 +48,8 @@ func (s *Strays) mayBeIn(key, end []byte) bool {
 		return false
 	}
 	r := keyspace.RangeOf(key, end).Above([]byte(format.FirstUserKey))
-	return slices.Contains(s.other.MembersOf(r.Key, r.End), s.inOther) && !slices.Equal(s.ring.MembersOf(r.Key, r.End), []int{s.index})
+	return slices.Contains(s.other.MembersOf(r.Key, r.End), s.inOther) &&
+		!slices.Equal(s.ring.MembersOf(r.Key, r.End), []int{s.index})
 }
 
 // DropEvents removes the events of strays, in place. Copies and purges leave
@@ -70,7 +72,9 @@ type ownHistory struct {
 }
 
 // Watch implements history.Member.
-func (h ownHistory) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
+func (h ownHistory) Watch(
+	ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error),
+) error {
 	return h.Member.Watch(ctx, from, prevKV, func(r mergedlog.MemberRevision) (bool, error) {
 		r.Events = h.strays.DropEvents(r.Events)
 		return fn(r)

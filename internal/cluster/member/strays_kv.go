@@ -107,7 +107,14 @@ func (k *ownKV) narrow(r *pb.RangeRequest, resp *pb.RangeResponse) {
 
 // rangeFrom returns a request for the rest of r's range.
 func rangeFrom(r *pb.RangeRequest, key []byte, rev, limit int64, keysOnly bool) *pb.RangeRequest {
-	return &pb.RangeRequest{Key: key, RangeEnd: r.RangeEnd, Revision: rev, Limit: limit, KeysOnly: keysOnly, Serializable: r.Serializable}
+	return &pb.RangeRequest{
+		Key:          key,
+		RangeEnd:     r.RangeEnd,
+		Revision:     rev,
+		Limit:        limit,
+		KeysOnly:     keysOnly,
+		Serializable: r.Serializable,
+	}
 }
 
 // Range implements pb.KVClient.
@@ -124,7 +131,12 @@ func (k *ownKV) Range(ctx context.Context, r *pb.RangeRequest, opts ...grpc.Call
 	}
 	// Every write of the member's own keys puts the manifest, and no copy or
 	// purge does. So all revisions with one manifest can share a census.
-	manifest, err := k.KVClient.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyManifest), Revision: r.Revision, KeysOnly: true, Serializable: r.Serializable}, opts...)
+	manifest, err := k.KVClient.Range(ctx, &pb.RangeRequest{
+		Key:          []byte(format.KeyManifest),
+		Revision:     r.Revision,
+		KeysOnly:     true,
+		Serializable: r.Serializable,
+	}, opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -211,7 +223,9 @@ func (c *census) span(at, n int64) int64 {
 }
 
 // page serves a request with a limit, or for a count, from a census.
-func (k *ownKV) page(ctx context.Context, r *pb.RangeRequest, c *census, opts []grpc.CallOption) (*pb.RangeResponse, error) {
+func (k *ownKV) page(
+	ctx context.Context, r *pb.RangeRequest, c *census, opts []grpc.CallOption,
+) (*pb.RangeResponse, error) {
 	first := rangeFrom(r, r.Key, c.rev, r.Limit, r.KeysOnly)
 	first.CountOnly = r.CountOnly
 	resp, err := k.KVClient.Range(ctx, first, opts...)

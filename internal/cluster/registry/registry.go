@@ -149,7 +149,10 @@ func (r *Registration) refresh(ctx context.Context) error {
 		return nil
 	}
 	r.stored = "" // unknown until the response arrives
-	resp, err := r.cfg.KV.Txn(ctx, &pb.TxnRequest{Compare: r.cfg.Guard(), Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: r.key, Value: value, Lease: r.lease})}})
+	resp, err := r.cfg.KV.Txn(ctx, &pb.TxnRequest{
+		Compare: r.cfg.Guard(),
+		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: r.key, Value: value, Lease: r.lease})},
+	})
 	if resp.GetSucceeded() {
 		r.stored = string(value)
 	}

@@ -20,7 +20,10 @@ func PutAuth(a format.Auth) []*pb.RequestOp {
 // member has that generation or a later one. Its compare holds in that case.
 func RaiseAuth(a format.Auth) *pb.RequestOp {
 	// The puts are in Failure, because a compare fails for an absent record.
-	return Txn(&pb.TxnRequest{Compare: []*pb.Compare{ValueAbove([]byte(format.KeyAuth), format.Number(a.Generation))}, Failure: PutAuth(a)})
+	return Txn(&pb.TxnRequest{
+		Compare: []*pb.Compare{ValueAbove([]byte(format.KeyAuth), format.Number(a.Generation))},
+		Failure: PutAuth(a),
+	})
 }
 
 // ReadAuth returns the operations that read the version of the users and roles
@@ -40,7 +43,8 @@ func ParseAuth(responses []*pb.ResponseOp) (a format.Auth, err error) {
 	if len(responses) > 1 {
 		states := responses[1].GetResponseRange().GetKvs()
 		if len(states) != len(versions) {
-			return a, fmt.Errorf("%w: only one of %q and %q exists", format.ErrMalformed, format.KeyAuth, format.KeyAuthState)
+			return a, fmt.Errorf("%w: only one of %q and %q exists",
+				format.ErrMalformed, format.KeyAuth, format.KeyAuthState)
 		}
 		for _, kv := range states {
 			a.State = kv.Value

@@ -77,7 +77,10 @@ func Absent(key, end []byte) *pb.Compare {
 // CreateIs holds if the key was created at rev, or is absent and rev is 0.
 func CreateIs(key []byte, rev int64) *pb.Compare {
 	return &pb.Compare{
-		Key: key, Target: pb.Compare_CREATE, Result: pb.Compare_EQUAL, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: rev},
+		Key:         key,
+		Target:      pb.Compare_CREATE,
+		Result:      pb.Compare_EQUAL,
+		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: rev},
 	}
 }
 
@@ -92,7 +95,11 @@ func ModBelow(key, end []byte, rev int64) *pb.Compare {
 
 func compareMod(key, end []byte, result pb.Compare_CompareResult, rev int64) *pb.Compare {
 	return &pb.Compare{
-		Key: key, RangeEnd: end, Target: pb.Compare_MOD, Result: result, TargetUnion: &pb.Compare_ModRevision{ModRevision: rev},
+		Key:         key,
+		RangeEnd:    end,
+		Target:      pb.Compare_MOD,
+		Result:      result,
+		TargetUnion: &pb.Compare_ModRevision{ModRevision: rev},
 	}
 }
 

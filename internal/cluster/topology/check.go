@@ -170,7 +170,8 @@ func (o *opener) checkRecords(v *view) error {
 		case m.topo.Segments != o.want.Segments || m.topo.Separator != o.want.Separator:
 			return o.mismatch(ErrPolicy, i, policy(*m.topo), policy(o.want))
 		case m.topo.Format != o.want.Format:
-			return o.mismatch(ErrPolicy, i, fmt.Sprintf("records of format %d", o.want.Format), fmt.Sprintf("%d", m.topo.Format))
+			return o.mismatch(ErrPolicy, i, fmt.Sprintf("records of format %d", o.want.Format),
+				fmt.Sprintf("%d", m.topo.Format))
 		case m.topo.CoordinatorID != o.want.CoordinatorID:
 			return o.mismatch(ErrWrongCoordinator, i, hex(m.topo.CoordinatorID), hex(o.want.CoordinatorID))
 		}
@@ -194,7 +195,9 @@ func (o *opener) checkCoordinator(v *view) error {
 // checkEmpty prevents creating records on an etcd that is in use, or that has
 // lost them.
 func (o *opener) checkEmpty(v *view) error {
-	begun := v.coordinator.Cluster != 0 || slices.ContainsFunc(v.members, func(m memberView) bool { return m.epoch > 0 })
+	begun := v.coordinator.Cluster != 0 || slices.ContainsFunc(v.members, func(m memberView) bool {
+		return m.epoch > 0
+	})
 	for i, m := range v.members {
 		switch {
 		case m.topo != nil, m.missing != nil:

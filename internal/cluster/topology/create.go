@@ -23,7 +23,9 @@ const maxChunk = 50
 
 // unclaimed holds while a member has neither a topology record nor an import in
 // progress.
-var unclaimed = []*pb.Compare{request.Absent([]byte(format.KeyTopology), nil), request.Absent([]byte(format.KeyImport), nil)}
+var unclaimed = []*pb.Compare{
+	request.Absent([]byte(format.KeyTopology), nil), request.Absent([]byte(format.KeyImport), nil),
+}
 
 // initialValue returns the value that a record of the given kind is created
 // with. The clock starts at begin: 1 as in a new etcd, or the revision that an
@@ -71,7 +73,9 @@ func (o *opener) create(ctx context.Context, v *view) (again bool, err error) {
 // memberRecords returns the keys of the records that every member has, apart from
 // its topology and its slots.
 func memberRecords() [][]byte {
-	return [][]byte{[]byte(format.KeyFence), []byte(format.KeyLock), []byte(format.KeyClock), []byte(format.KeyCompacted)}
+	return [][]byte{
+		[]byte(format.KeyFence), []byte(format.KeyLock), []byte(format.KeyClock), []byte(format.KeyCompacted),
+	}
 }
 
 // createMember writes a member's records, the topology record last.

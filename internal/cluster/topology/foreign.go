@@ -18,10 +18,18 @@ import (
 // Stored values begin with a stamp, so the member can compare them without
 // sending them. A foreign value that happens to begin like a stamp is not
 // detected.
-func FindForeignKey(ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, from []byte, n int64) (foreign, next []byte, err error) {
+func FindForeignKey(
+	ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, from []byte, n int64,
+) (foreign, next []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	resp, err := kv.Range(ctx, &pb.RangeRequest{Key: from, RangeEnd: []byte{0}, KeysOnly: true, Limit: n, Serializable: true})
+	resp, err := kv.Range(ctx, &pb.RangeRequest{
+		Key:          from,
+		RangeEnd:     []byte{0},
+		KeysOnly:     true,
+		Limit:        n,
+		Serializable: true,
+	})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -47,7 +55,8 @@ func findHeaderless(ctx context.Context, kv pb.KVClient, kvs []*mvccpb.KeyValue)
 		return nil, nil
 	}
 	first, end := kvs[0].Key, after(kvs[len(kvs)-1].Key)
-	above, below := request.ValueAbove(first, format.Number(0)), request.ValueBelow(first, format.Number(format.StampLimit))
+	above, below := request.ValueAbove(first,
+		format.Number(0)), request.ValueBelow(first, format.Number(format.StampLimit))
 	above.RangeEnd, below.RangeEnd = end, end
 	resp, err := kv.Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{above, below}})
 	if err != nil || resp.Succeeded {

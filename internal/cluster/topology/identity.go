@@ -49,7 +49,8 @@ func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 		return r
 	}
 	if len(resp.Kvs) == 0 {
-		return refusal(ErrLostMember, "is the etcd cluster %s, which has no topology record: it is not a member, or has lost its data", etcd)
+		return refusal(ErrLostMember,
+			"is the etcd cluster %s, which has no topology record: it is not a member, or has lost its data", etcd)
 	}
 	// Unlike ParseTopology, this accepts later formats, so that the process can
 	// report them.

@@ -49,14 +49,20 @@ var ErrTakenOver = errors.New("metaetcd: another import has taken over the membe
 // earlier run with the same source and configuration, which then cannot write
 // any more. It retries until ctx ends. If the configuration or the members do
 // not match, it returns an *Error and writes nothing.
-func BeginImport(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string) (*Import, error) {
+func BeginImport(
+	ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string,
+) (*Import, error) {
 	return prepareImport(ctx, coordinator, members, spec, source, (*Import).claim)
 }
 
 // CheckImport is a dry run of BeginImport. Its result only describes what
 // BeginImport would find.
-func CheckImport(ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string) (*Import, error) {
-	return prepareImport(ctx, coordinator, members, spec, source, func(*Import, context.Context, *view) (bool, error) { return false, nil })
+func CheckImport(
+	ctx context.Context, coordinator pb.KVClient, members []Member, spec Spec, source string,
+) (*Import, error) {
+	return prepareImport(ctx, coordinator, members, spec, source, func(*Import, context.Context, *view) (bool, error) {
+		return false, nil
+	})
 }
 
 func prepareImport(
@@ -115,12 +121,14 @@ func (f *Import) adopt(v *view) error {
 			continue
 		}
 		if m.importing.Source != f.rec.Source {
-			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import from %s: resume it, or wipe the members", m.importing.Source))
+			return f.o.mismatch(ErrNotEmpty, i, "",
+				fmt.Sprintf("an import from %s: resume it, or wipe the members", m.importing.Source))
 		}
 		f.Begun, f.Sealed = true, max(f.Sealed, m.importing.Revision)
 		f.o.want.ClusterID = m.importing.Topology.ClusterID
 		if got := m.importing.Topology; !slices.Equal(got.Encode(), f.o.want.Encode()) {
-			return f.o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("an import that began with %s; resume it, or wipe the members", describe(got)))
+			return f.o.mismatch(ErrNotEmpty, i, "",
+				fmt.Sprintf("an import that began with %s; resume it, or wipe the members", describe(got)))
 		}
 	}
 	if f.o.want.ClusterID == 0 {
@@ -136,7 +144,8 @@ func describe(t format.TopologyRecord) string {
 	for i, m := range t.Members {
 		names[i] = m.Name
 	}
-	return fmt.Sprintf("the members %s, %d slots, keys placed by %s, and the coordinator %s", list(names), t.Slots, policy(t), hex(t.CoordinatorID))
+	return fmt.Sprintf("the members %s, %d slots, keys placed by %s, and the coordinator %s",
+		list(names), t.Slots, policy(t), hex(t.CoordinatorID))
 }
 
 // KV returns the KV service of the member at an index of Names. It reaches only
@@ -183,7 +192,9 @@ func (f *Import) Complete(ctx context.Context, revision int64) error {
 			}
 		}
 		f.o.begin, f.o.want.NeedsAuth = revision, f.NeedsAuth
-		f.o.guard = []*pb.Compare{request.Absent([]byte(format.KeyTopology), nil), request.ValueIs([]byte(format.KeyImport), sealed.Encode())}
+		f.o.guard = []*pb.Compare{
+			request.Absent([]byte(format.KeyTopology), nil), request.ValueIs([]byte(format.KeyImport), sealed.Encode()),
+		}
 		for i, m := range v.members {
 			if m.topo != nil {
 				continue

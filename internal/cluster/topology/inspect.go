@@ -104,7 +104,8 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 			// Later checks would complain about the members, or advise resuming the
 			// import that once created this meta cluster.
 			if t := a.view.topo; o.importing && t != nil && t.Resharding != nil {
-				return o.mismatch(ErrNotEmpty, a.member, "", "a member of a meta cluster that has been resharded: an import needs new etcds")
+				return o.mismatch(ErrNotEmpty, a.member, "",
+					"a member of a meta cluster that has been resharded: an import needs new etcds")
 			}
 			if err := o.later(a.view.topo, v.coordinator.Cluster); err != nil {
 				return err
@@ -151,7 +152,9 @@ func (o *opener) identifyMember(ctx context.Context, m Member, served uint64) (v
 // known reports whether the members that responded determine the topology. That
 // requires a clock, which proves that creation is complete.
 func (v *view) known() bool {
-	return v.coordinator.Cluster != 0 && slices.ContainsFunc(v.members, func(m memberView) bool { return m.topo != nil })
+	return v.coordinator.Cluster != 0 && slices.ContainsFunc(v.members, func(m memberView) bool {
+		return m.topo != nil
+	})
 }
 
 // recordMissing records the missing members. It fails if none may be missing,
@@ -172,7 +175,8 @@ func (o *opener) recordMissing(v *view) error {
 
 func inspectMember(ctx context.Context, kv pb.KVClient) (memberView, error) {
 	for {
-		resp, err := read(ctx, kv, &pb.RangeRequest{Key: []byte(format.KeyTopology)}, &pb.RangeRequest{Key: []byte(format.KeyFence)}, &pb.RangeRequest{Key: []byte(format.KeyImport)})
+		resp, err := read(ctx, kv, &pb.RangeRequest{Key: []byte(format.KeyTopology)},
+			&pb.RangeRequest{Key: []byte(format.KeyFence)}, &pb.RangeRequest{Key: []byte(format.KeyImport)})
 		if err != nil {
 			return memberView{}, err
 		}

@@ -28,7 +28,12 @@ type candidate struct {
 }
 
 func inspectCandidate(ctx context.Context, m Member) (c candidate, err error) {
-	resp, err := read(ctx, m.KV, &pb.RangeRequest{Key: anyKey, RangeEnd: anyKey, KeysOnly: true, Limit: 1}, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
+	resp, err := read(ctx, m.KV, &pb.RangeRequest{
+		Key:      anyKey,
+		RangeEnd: anyKey,
+		KeysOnly: true,
+		Limit:    1,
+	}, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
 	if err != nil {
 		return c, wire.WithMember(m.Name, err)
 	}
@@ -49,7 +54,8 @@ func inspectCandidate(ctx context.Context, m Member) (c candidate, err error) {
 func (c candidate) abandoned(t format.TopologyRecord) bool {
 	name, state := c.topology.Member, t.State()
 	number := c.topology.NumberOf(name)
-	return c.stored != nil && c.topology.ClusterID == t.ClusterID && c.topology.Version() < state.Version && slices.Contains(c.topology.Joining(), name) &&
+	return c.stored != nil && c.topology.ClusterID == t.ClusterID && c.topology.Version() < state.Version &&
+		slices.Contains(c.topology.Joining(), name) &&
 		t.Layout().Number(name) != number && !slices.Contains(state.Removed, name) && (state.Stage == format.StageAborting || t.NumberOf(name) != number)
 }
 
@@ -98,7 +104,10 @@ func CheckJoining(ctx context.Context, m Member, t format.TopologyRecord) error 
 func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 	t.Member = m.Name
 	joined, m := m.only(IdentityByName(t, m.Name)), m.only(etcdIdentity(t.State().EtcdIDs[m.Name]))
-	create := &pb.TxnRequest{Compare: []*pb.Compare{request.Absent(anyKey, anyKey)}, Success: []*pb.RequestOp{put([]byte(format.KeyTopology), t.Encode())}}
+	create := &pb.TxnRequest{
+		Compare: []*pb.Compare{request.Absent(anyKey, anyKey)},
+		Success: []*pb.RequestOp{put([]byte(format.KeyTopology), t.Encode())},
+	}
 	for _, key := range memberRecords() {
 		value, _ := initialValue(format.KindOf(key), 1)
 		create.Success = append(create.Success, put(key, value))

@@ -25,7 +25,11 @@ func (s Spec) record(names []string) (format.TopologyRecord, error) {
 	for _, rule := range r.Rules() {
 		t.Separator = cmp.Or(s.Policy.Separator, keyspace.DefaultSeparator)
 		t.Placement = append(t.Placement, format.TopologyRule{
-			Prefix: format.QuotedKey(rule.Prefix), Start: format.QuotedKey(rule.Start), End: format.QuotedKey(rule.End), Members: rule.Members, Segments: rule.Segments,
+			Prefix:   format.QuotedKey(rule.Prefix),
+			Start:    format.QuotedKey(rule.Start),
+			End:      format.QuotedKey(rule.End),
+			Members:  rule.Members,
+			Segments: rule.Segments,
 		})
 	}
 	return t, nil
@@ -46,14 +50,22 @@ func (s Spec) Layout(names []string) (format.Layout, error) {
 
 // SpecOf returns the placement of a layout.
 func SpecOf(l format.Layout) Spec {
-	return Spec{Slots: l.Slots, Policy: keyspace.Policy{Segments: l.Segments, Separator: l.Separator}, Rules: rulesOf(l)}
+	return Spec{
+		Slots:  l.Slots,
+		Policy: keyspace.Policy{Segments: l.Segments, Separator: l.Separator},
+		Rules:  rulesOf(l),
+	}
 }
 
 // PolicyOf returns the policy for the keys that no rule covers.
 func PolicyOf(t format.TopologyRecord) keyspace.Policy { return policyOf(t.Layout()) }
 
 func policyOf(t format.Layout) keyspace.Policy {
-	return keyspace.Policy{Segments: t.Segments, Separator: t.Separator, SeparatePrefixKey: t.Format == format.TopologyFormat}
+	return keyspace.Policy{
+		Segments:          t.Segments,
+		Separator:         t.Separator,
+		SeparatePrefixKey: t.Format == format.TopologyFormat,
+	}
 }
 
 // RulesOf returns the placement rules of a meta cluster.
@@ -62,7 +74,13 @@ func RulesOf(t format.TopologyRecord) []keyspace.Rule { return rulesOf(t.Layout(
 func rulesOf(t format.Layout) []keyspace.Rule {
 	var rules []keyspace.Rule
 	for _, r := range t.Placement {
-		rules = append(rules, keyspace.Rule{Prefix: string(r.Prefix), Start: string(r.Start), End: string(r.End), Members: slices.Clone(r.Members), Segments: r.Segments})
+		rules = append(rules, keyspace.Rule{
+			Prefix:   string(r.Prefix),
+			Start:    string(r.Start),
+			End:      string(r.End),
+			Members:  slices.Clone(r.Members),
+			Segments: r.Segments,
+		})
 	}
 	return rules
 }

@@ -167,7 +167,16 @@ type opener struct {
 }
 
 func newOpener(coordinator pb.KVClient, members []Member, spec Spec) (*opener, error) {
-	o := &opener{coordinator: coordinator, version: spec.CoordinatorVersion, members: slices.Clone(members), chunk: maxChunk, guard: unclaimed, begin: 1, allowMissing: spec.AllowMissing, begun: time.Now()}
+	o := &opener{
+		coordinator:  coordinator,
+		version:      spec.CoordinatorVersion,
+		members:      slices.Clone(members),
+		chunk:        maxChunk,
+		guard:        unclaimed,
+		begin:        1,
+		allowMissing: spec.AllowMissing,
+		begun:        time.Now(),
+	}
 	if spec.MaxTxnOps > 0 {
 		o.chunk = max(min(maxChunk, spec.MaxTxnOps-1), 1)
 	}
@@ -260,7 +269,8 @@ func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
 			if err = cmp.Or(err, o.later(&now, o.want.ClusterID)); err != nil {
 				return err
 			}
-			return o.mismatch(ErrNotEmpty, i, "", fmt.Sprintf("the key %q: delete it there, and allow only metaetcd to write to members", foreign))
+			return o.mismatch(ErrNotEmpty, i, "",
+				fmt.Sprintf("the key %q: delete it there, and allow only metaetcd to write to members", foreign))
 		}
 		return wire.WithMember(o.names[i], err)
 	})
@@ -268,8 +278,16 @@ func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
 
 func (o *opener) info() Info {
 	in := Info{
-		ClusterID: o.want.ClusterID, CoordinatorID: o.want.CoordinatorID,
-		Names: o.names, Numbers: make([]int, len(o.names)), Slots: o.want.Slots, Policy: o.ring.Policy(), Ring: o.ring, Record: o.want, Fresh: o.fresh, Missing: o.missing,
+		ClusterID:     o.want.ClusterID,
+		CoordinatorID: o.want.CoordinatorID,
+		Names:         o.names,
+		Numbers:       make([]int, len(o.names)),
+		Slots:         o.want.Slots,
+		Policy:        o.ring.Policy(),
+		Ring:          o.ring,
+		Record:        o.want,
+		Fresh:         o.fresh,
+		Missing:       o.missing,
 	}
 	for _, m := range o.want.Members {
 		i := slices.Index(o.names, m.Name)

@@ -54,5 +54,10 @@ func requireVersion(ctx context.Context, member string, version Version) error {
 	if major > minVersion.major || major == minVersion.major && minor >= minVersion.minor {
 		return nil
 	}
-	return &Error{Kind: ErrVersion, Member: member, Want: fmt.Sprintf("%d.%d or later", minVersion.major, minVersion.minor), Got: got}
+	return &Error{
+		Kind:   ErrVersion,
+		Member: member,
+		Want:   fmt.Sprintf("%d.%d or later", minVersion.major, minVersion.minor),
+		Got:    got,
+	}
 }

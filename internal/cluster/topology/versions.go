@@ -138,7 +138,8 @@ func Install(ctx context.Context, members []Member, t format.TopologyRecord) err
 
 // install returns false if the member's records have changed meanwhile.
 func install(ctx context.Context, m Member, t format.TopologyRecord) (done bool, err error) {
-	resp, err := read(ctx, m.KV, &pb.RangeRequest{Key: []byte(format.KeyTopology)}, &pb.RangeRequest{Key: []byte(format.KeyFence)})
+	resp, err := read(ctx, m.KV, &pb.RangeRequest{Key: []byte(format.KeyTopology)},
+		&pb.RangeRequest{Key: []byte(format.KeyFence)})
 	if err != nil {
 		return false, err
 	}
@@ -165,7 +166,9 @@ func install(ctx context.Context, m Member, t format.TopologyRecord) (done bool,
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
 	resp, err = m.KV.Txn(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{request.ModIs(stored[0].Key, stored[0].ModRevision), request.ValueIs(fences[0].Key, fences[0].Value)},
+		Compare: []*pb.Compare{
+			request.ModIs(stored[0].Key, stored[0].ModRevision), request.ValueIs(fences[0].Key, fences[0].Value),
+		},
 		Success: []*pb.RequestOp{
 			put(stored[0].Key, t.Encode()),
 			put(fences[0].Key, format.Pair(epoch, max(fence, state.First))),

@@ -28,7 +28,8 @@ type admission struct {
 
 // errNotSent ends an attempt on a refused connection. gRPC would rewrite most
 // codes of the actual refusal, and clientv3 would pause and retry Unavailable.
-var errNotSent = status.Error(codes.Internal, "metaetcd: not sent, because the server has not passed the check of its identity")
+var errNotSent = status.Error(codes.Internal,
+	"metaetcd: not sent, because the server has not passed the check of its identity")
 
 // GetRequestMetadata implements credentials.PerRPCCredentials.
 func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
@@ -67,7 +68,9 @@ func (*admission) RequireTransportSecurity() bool { return false }
 
 // admit makes a call through a gate, and again while gRPC picks connections
 // that are refused and may have others.
-func (g *gate) admit(via *grpc.ClientConn, opts []grpc.CallOption, call func(opts ...grpc.CallOption) error) (*admission, error) {
+func (g *gate) admit(
+	via *grpc.ClientConn, opts []grpc.CallOption, call func(opts ...grpc.CallOption) error,
+) (*admission, error) {
 	a := &admission{gate: g, via: via}
 	opts = append(slices.Clip(opts), grpc.PerRPCCredentials(a))
 	for try := 1; ; try++ {
@@ -133,7 +136,9 @@ func (c gatedConn) Invoke(ctx context.Context, method string, args, reply any, o
 	return a.confirm(reply)
 }
 
-func (c gatedConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c gatedConn) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	var stream grpc.ClientStream
 	a, err := c.gate.admit(c.via, opts, func(opts ...grpc.CallOption) (err error) {
 		stream, err = c.via.NewStream(ctx, desc, method, opts...)

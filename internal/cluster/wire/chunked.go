@@ -57,7 +57,8 @@ func (k *kv) rangeInChunks(ctx context.Context, in *pb.RangeRequest) (*pb.RangeR
 	}
 	values := &pb.TxnRequest{}
 	for _, kv := range resp.Kvs {
-		values.Success = append(values.Success, request.Range(&pb.RangeRequest{Key: kv.Key, Revision: at, Serializable: true}))
+		values.Success = append(values.Success,
+			request.Range(&pb.RangeRequest{Key: kv.Key, Revision: at, Serializable: true}))
 	}
 	var kvs []*mvccpb.KeyValue
 	for some := range slices.Chunk(values.Success, maxChunkKeys) {
@@ -128,7 +129,11 @@ func (k *kv) txnInChunks(ctx context.Context, in *pb.TxnRequest) (*pb.TxnRespons
 		}
 		h := r.Header
 		r.Header = nil
-		return &pb.TxnResponse{Header: h, Succeeded: true, Responses: []*pb.ResponseOp{{Response: &pb.ResponseOp_ResponseRange{ResponseRange: r}}}}, nil
+		return &pb.TxnResponse{
+			Header:    h,
+			Succeeded: true,
+			Responses: []*pb.ResponseOp{{Response: &pb.ResponseOp_ResponseRange{ResponseRange: r}}},
+		}, nil
 	}
 	half := len(in.Success) / 2
 	first, err := k.Txn(ctx, &pb.TxnRequest{Success: in.Success[:half]})

@@ -91,7 +91,8 @@ type verdict struct {
 func (g *gate) linkOf(ctx context.Context, uri []string) (*link, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok || len(uri) == 0 {
-		return nil, status.Error(codes.Internal, "metaetcd: this version of gRPC does not name the connection of a call")
+		return nil, status.Error(codes.Internal,
+			"metaetcd: this version of gRPC does not name the connection of a call")
 	}
 	authority, _, _ := strings.Cut(strings.TrimPrefix(uri[0], "https://"), "/")
 	id := linkID{authority, asKey(p.LocalAddr), asKey(p.Addr)}
@@ -139,9 +140,13 @@ func (g *gate) verdictOn(ctx context.Context, via *grpc.ClientConn, l *link) (*v
 		return nil, ctx.Err()
 	}
 	// gRPC picks the connection of a probe too, and may pick a hung server.
-	return HedgedRequest[*verdict]{Timer: &g.latency, IsTransient: IsTransient, Send: func(ctx context.Context) (*verdict, error) {
-		return g.check(ctx, via, l)
-	}}.Do(ctx)
+	return HedgedRequest[*verdict]{
+		Timer:       &g.latency,
+		IsTransient: IsTransient,
+		Send: func(ctx context.Context) (*verdict, error) {
+			return g.check(ctx, via, l)
+		},
+	}.Do(ctx)
 }
 
 // errUnchecked means that no probe has got a response over a connection. It may
@@ -229,7 +234,8 @@ func (g *gate) confirm(l *link, clusterID uint64, resp any) error {
 	}
 	if got := r.GetHeader().GetClusterId(); got != clusterID && got != 0 {
 		l.forget()
-		return status.Errorf(codes.Unavailable, "%s has become the etcd cluster %x", endpointAt(g.cli, l.authority), got)
+		return status.Errorf(codes.Unavailable, "%s has become the etcd cluster %x",
+			endpointAt(g.cli, l.authority), got)
 	}
 	return nil
 }

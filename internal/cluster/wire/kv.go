@@ -73,7 +73,9 @@ func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption
 			return k.KVClient.Txn(ctx, in, slices.Clone(opts)...)
 		})
 		if messageTooLarge(err) && divisible(in) && (len(in.Success) > 1 || len(in.Success[0].GetRequestRange().RangeEnd) > 0) {
-			fixedRev := !slices.ContainsFunc(in.Success, func(op *pb.RequestOp) bool { return op.GetRequestRange().Revision == 0 })
+			fixedRev := !slices.ContainsFunc(in.Success, func(op *pb.RequestOp) bool {
+				return op.GetRequestRange().Revision == 0
+			})
 			return retryIfCompacted(fixedRev, func() (*pb.TxnResponse, error) { return k.txnInChunks(ctx, in) })
 		}
 		return resp, err
@@ -89,7 +91,9 @@ func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption
 	return write(ctx, k.servers, k.KVClient, pb.NewKVClient, send)
 }
 
-func (k *kv) Compact(ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption) (*pb.CompactionResponse, error) {
+func (k *kv) Compact(
+	ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption,
+) (*pb.CompactionResponse, error) {
 	return skipRejecting(k.cli, func() (*pb.CompactionResponse, error) { return k.KVClient.Compact(ctx, in, opts...) })
 }
 
@@ -109,12 +113,16 @@ func read[Req proto.Message, Resp any](
 	}
 	in = proto.CloneOf(in) // attempts may outlive the call
 	var attempts atomic.Int32
-	resp, err := HedgedRequest[Resp]{Timer: latency, IsTransient: IsTransient, Send: func(ctx context.Context) (none Resp, _ error) {
-		if attempts.Add(1) > maxBlindAttempts && scans(in) && allRespond(ctx, cli) {
-			return none, errNoHungServer
-		}
-		return onAnyServer(func() (Resp, error) { return send(ctx, in) })
-	}}.Do(ctx)
+	resp, err := HedgedRequest[Resp]{
+		Timer:       latency,
+		IsTransient: IsTransient,
+		Send: func(ctx context.Context) (none Resp, _ error) {
+			if attempts.Add(1) > maxBlindAttempts && scans(in) && allRespond(ctx, cli) {
+				return none, errNoHungServer
+			}
+			return onAnyServer(func() (Resp, error) { return send(ctx, in) })
+		},
+	}.Do(ctx)
 	if err != nil && err == ctx.Err() { //nolint:errorlint // only the bare context error
 		err = status.FromContextError(err).Err()
 	}

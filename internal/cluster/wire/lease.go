@@ -23,7 +23,9 @@ type lease struct {
 
 func newLease(c grpc.ClientConnInterface) pb.LeaseClient { return pb.NewLeaseClient(c) }
 
-func (l *lease) LeaseGrant(ctx context.Context, in *pb.LeaseGrantRequest, opts ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
+func (l *lease) LeaseGrant(
+	ctx context.Context, in *pb.LeaseGrantRequest, opts ...grpc.CallOption,
+) (*pb.LeaseGrantResponse, error) {
 	return write(ctx, l.servers, l.LeaseClient, newLease, func(ctx context.Context, via pb.LeaseClient) (*pb.LeaseGrantResponse, error) {
 		return Once(ctx, func(ctx context.Context, once ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
 			return via.LeaseGrant(ctx, in, append(slices.Clip(opts), once...)...)
@@ -31,7 +33,9 @@ func (l *lease) LeaseGrant(ctx context.Context, in *pb.LeaseGrantRequest, opts .
 	})
 }
 
-func (l *lease) LeaseRevoke(ctx context.Context, in *pb.LeaseRevokeRequest, opts ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
+func (l *lease) LeaseRevoke(
+	ctx context.Context, in *pb.LeaseRevokeRequest, opts ...grpc.CallOption,
+) (*pb.LeaseRevokeResponse, error) {
 	return write(ctx, l.servers, l.LeaseClient, newLease, func(ctx context.Context, via pb.LeaseClient) (*pb.LeaseRevokeResponse, error) {
 		return Once(ctx, func(ctx context.Context, once ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
 			return via.LeaseRevoke(ctx, in, append(slices.Clip(opts), once...)...)
@@ -39,7 +43,9 @@ func (l *lease) LeaseRevoke(ctx context.Context, in *pb.LeaseRevokeRequest, opts
 	})
 }
 
-func (l *lease) LeaseTimeToLive(ctx context.Context, in *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption) (*pb.LeaseTimeToLiveResponse, error) {
+func (l *lease) LeaseTimeToLive(
+	ctx context.Context, in *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption,
+) (*pb.LeaseTimeToLiveResponse, error) {
 	return read(ctx, l.servers.cli, &l.latency, in, func(ctx context.Context, in *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
 		return l.LeaseClient.LeaseTimeToLive(ctx, in, slices.Clip(opts)...)
 	})

@@ -87,7 +87,9 @@ func (g oldServerGuard) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc
 		branch = &proposal.Success
 	}
 	*branch = append(slices.Clip(*branch), &pb.RequestOp{
-		Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte(neverWritten)}},
+		Request: &pb.RequestOp_RequestDeleteRange{
+			RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte(neverWritten)},
+		},
 	})
 	resp, err := g.KVClient.Txn(ctx, proposal, opts...)
 	if err == nil && resp.Succeeded == (branch == &proposal.Success) {

@@ -48,7 +48,9 @@ func (c conn) Invoke(ctx context.Context, method string, args, reply any, opts .
 	return c.ClientConnInterface.Invoke(ctx, method, args, reply, append(opts, c.reconnect)...)
 }
 
-func (c conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c conn) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	stream, err := c.ClientConnInterface.NewStream(ctx, desc, method, append(opts, c.reconnect)...)
 	if err != nil {
 		return nil, err

@@ -123,7 +123,9 @@ func (s *Servers) several() bool { return len(s.cli.Endpoints()) > 1 }
 
 // write sends a write through via, or through the detour if there is one. It
 // cancels the write if its server hangs.
-func write[C, T any](ctx context.Context, s *Servers, via C, around func(grpc.ClientConnInterface) C, send func(ctx context.Context, via C) (T, error)) (T, error) {
+func write[C, T any](
+	ctx context.Context, s *Servers, via C, around func(grpc.ClientConnInterface) C, send func(ctx context.Context, via C) (T, error),
+) (T, error) {
 	if !s.several() {
 		return send(ctx, via)
 	}

@@ -56,7 +56,9 @@ func (s *Stream) Close(watcher int64) {
 // while a watcher is behind.
 func (s *Stream) RequestProgress() { s.enqueue(progressRequest) }
 
-var progressRequest = &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
+var progressRequest = &pb.WatchRequest{
+	RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}},
+}
 
 func (s *Stream) enqueue(r *pb.WatchRequest) {
 	s.mu.Lock()
@@ -111,7 +113,9 @@ func Follow(ctx context.Context, c pb.WatchClient, begin func(s *Stream), fn fun
 }
 
 // followOne is Follow for a single stream.
-func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func(s *Stream), fn func(a WatchResponse) error) error {
+func followOne(
+	ctx context.Context, c pb.WatchClient, fragments bool, begin func(s *Stream), fn func(a WatchResponse) error,
+) error {
 	ctx, cancel := context.WithCancelCause(clientv3.WithRequireLeader(ctx))
 	var asking sync.WaitGroup
 	defer asking.Wait()
@@ -165,8 +169,12 @@ func followOne(ctx context.Context, c pb.WatchClient, fragments bool, begin func
 		}
 		wait = server.scaleTimeout(silenceTimeout)
 		a := WatchResponse{
-			Watcher: resp.WatchId, Created: resp.Created, Rev: resp.Header.GetRevision(),
-			Canceled: resp.Canceled || resp.CompactRevision != 0, Compacted: resp.CompactRevision, Reason: resp.CancelReason,
+			Watcher:   resp.WatchId,
+			Created:   resp.Created,
+			Rev:       resp.Header.GetRevision(),
+			Canceled:  resp.Canceled || resp.CompactRevision != 0,
+			Compacted: resp.CompactRevision,
+			Reason:    resp.CancelReason,
 		}
 		if part, ok := parts[a.Watcher]; ok {
 			a.Events = part

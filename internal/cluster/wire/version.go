@@ -30,7 +30,8 @@ func (s *Servers) Status(ctx context.Context) (*pb.StatusResponse, error) {
 }
 
 func statusOf(cli *clientv3.Client, g *gate) func(context.Context) (*pb.StatusResponse, error) {
-	maintenance, wake, latency := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection()), reconnectOnFailure(cli), &HedgeTimer{}
+	maintenance, wake, latency := clientv3.RetryMaintenanceClient(cli,
+		cli.ActiveConnection()), reconnectOnFailure(cli), &HedgeTimer{}
 	return func(ctx context.Context) (*pb.StatusResponse, error) {
 		return read(ctx, cli, latency, &pb.StatusRequest{}, func(ctx context.Context, in *pb.StatusRequest) (*pb.StatusResponse, error) {
 			return unary(ctx, g, maintenance.Status, in, wake)
@@ -123,7 +124,9 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 	s.mu.Lock()
 	conns, asked := maps.Clone(s.conns), time.Now()
 	s.mu.Unlock()
-	maps.DeleteFunc(conns, func(endpoint string, _ *grpc.ClientConn) bool { return !slices.Contains(s.cli.Endpoints(), endpoint) })
+	maps.DeleteFunc(conns, func(endpoint string, _ *grpc.ClientConn) bool {
+		return !slices.Contains(s.cli.Endpoints(), endpoint)
+	})
 	responses := make(chan response, len(conns))
 	for endpoint, c := range conns {
 		asking.Go(func() {

@@ -21,7 +21,11 @@ type order struct {
 }
 
 func newOrder() order {
-	return order{busyKeys: map[keyHash]struct{}{}, slotClocks: map[int]Stamp{}, batchSlots: map[*batch]map[int]struct{}{}}
+	return order{
+		busyKeys:   map[keyHash]struct{}{},
+		slotClocks: map[int]Stamp{},
+		batchSlots: map[*batch]map[int]struct{}{},
+	}
 }
 
 // keysFree reports whether no batch holds a key of the operation, and no

@@ -167,7 +167,8 @@ func (b *batch) resolve(ops []builtOp, cause error) {
 		return
 	}
 	p := b.q.p
-	p.cfg.Logger.Info("resolving a member transaction whose response was lost", zap.String("member", b.q.member.Name), zap.Int("operations", len(ops)), zap.Error(cause))
+	p.cfg.Logger.Info("resolving a member transaction whose response was lost",
+		zap.String("member", b.q.member.Name), zap.Int("operations", len(ops)), zap.Error(cause))
 	var high int64
 	for _, o := range ops {
 		high = max(high, o.stamp)

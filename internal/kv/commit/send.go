@@ -131,7 +131,12 @@ type reply struct {
 func (b *batch) send(ops []builtOp) reply {
 	p, abandoned := b.q.p, b.abandoned
 	b.abandoned = nil
-	tb := translate.Batch{Epoch: b.epoch, Closed: p.cfg.Closed(), Abandoned: abandoned, Ops: make([]*translate.Guarded, len(ops))}
+	tb := translate.Batch{
+		Epoch:     b.epoch,
+		Closed:    p.cfg.Closed(),
+		Abandoned: abandoned,
+		Ops:       make([]*translate.Guarded, len(ops)),
+	}
 	for i, o := range ops {
 		tb.Ops[i] = o.guarded
 	}
@@ -335,7 +340,8 @@ func Definite(err error) bool { return definite(err) && !wire.IsFull(err) }
 // TooLarge reports whether err means that the request exceeds the server's size
 // limit.
 func TooLarge(err error) bool {
-	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && !wire.IsFull(err)
+	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) ||
+		status.Code(err) == codes.ResourceExhausted && !wire.IsFull(err)
 }
 
 func definite(err error) bool {

@@ -81,7 +81,9 @@ func (r *Runner) applyAll(ctx context.Context, d format.Decided, release func(me
 
 // applyPart applies a part of the transaction that was decided at stamp. It
 // also succeeds if the part was applied before.
-func (r *Runner) applyPart(ctx context.Context, member int, part *pb.TxnRequest, id format.TxnID, stamp int64, onAttempt func(error)) error {
+func (r *Runner) applyPart(
+	ctx context.Context, member int, part *pb.TxnRequest, id format.TxnID, stamp int64, onAttempt func(error),
+) error {
 	for {
 		resp, err := r.sendWithRetry(ctx, member, part, onAttempt)
 		if err != nil || resp.Succeeded {
@@ -99,7 +101,9 @@ func (r *Runner) applyPart(ctx context.Context, member int, part *pb.TxnRequest,
 
 // sendWithRetry sends an idempotent request until the member accepts it or ctx
 // ends. It calls onAttempt with the error of each attempt.
-func (r *Runner) sendWithRetry(ctx context.Context, at int, req *pb.TxnRequest, onAttempt ...func(error)) (*pb.TxnResponse, error) {
+func (r *Runner) sendWithRetry(
+	ctx context.Context, at int, req *pb.TxnRequest, onAttempt ...func(error),
+) (*pb.TxnResponse, error) {
 	m := r.cfg.Members[at]
 	for warned := false; ; {
 		sendCtx, cancel := r.cfg.Stopper.WithGrace(r.cfg.Timeout, member.CloseTimeout)
@@ -116,7 +120,8 @@ func (r *Runner) sendWithRetry(ctx context.Context, at int, req *pb.TxnRequest, 
 			warned = true
 			r.cfg.Logger.Warn("member rejected a part of a decided transaction; the closed revision cannot advance until it is applied", zap.String("member", m.Name), zap.Error(err))
 		}
-		r.cfg.Logger.Debug("could not apply a part of a decided transaction; retrying", zap.String("member", m.Name), zap.Error(err))
+		r.cfg.Logger.Debug("could not apply a part of a decided transaction; retrying",
+			zap.String("member", m.Name), zap.Error(err))
 		if syncutil.Pause(ctx, member.MaxReadRetryDelay) != nil {
 			return nil, err
 		}
@@ -157,5 +162,7 @@ func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) err
 
 // eachMember calls f for all members with syncutil.FanOut.
 func (r *Runner) eachMember(ctx context.Context, f func(ctx context.Context, m *member.Member) error) error {
-	return syncutil.FanOut(ctx, len(r.cfg.Members), func(ctx context.Context, i int) error { return f(ctx, r.cfg.Members[i]) })
+	return syncutil.FanOut(ctx, len(r.cfg.Members), func(ctx context.Context, i int) error {
+		return f(ctx, r.cfg.Members[i])
+	})
 }

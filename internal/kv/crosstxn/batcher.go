@@ -78,7 +78,11 @@ type batchKey struct {
 func (r *Runner) batcherFor(key batchKey) *txnBatcher {
 	b, ok := r.batchers.Load(key)
 	if !ok {
-		b, _ = r.batchers.LoadOrStore(key, &txnBatcher{r: r, large: key.large, cooldown: syncutil.NewCooldown(minCooldown, maxCooldown)})
+		b, _ = r.batchers.LoadOrStore(key, &txnBatcher{
+			r:        r,
+			large:    key.large,
+			cooldown: syncutil.NewCooldown(minCooldown, maxCooldown),
+		})
 	}
 	return b.(*txnBatcher)
 }
@@ -94,7 +98,9 @@ func (r *Runner) newBatch(large bool) *translate.PlanGroup {
 // busy reports whether any of the transaction's slots is latched. It would then
 // delay the rest of its batch.
 func (t *queuedTxn) busy(r *Runner) bool {
-	return slices.ContainsFunc(t.plan.Keys, func(k []byte) bool { return r.latches.Busy(r.cfg.Ring.MemberOf(k), r.cfg.Ring.Slot(k)) })
+	return slices.ContainsFunc(t.plan.Keys, func(k []byte) bool {
+		return r.latches.Busy(r.cfg.Ring.MemberOf(k), r.cfg.Ring.Slot(k))
+	})
 }
 
 // submit runs a transaction in a batch and returns its result. If notify is not

@@ -94,7 +94,9 @@ func (x *twoPhaseTxn) readValues(ctx context.Context, i int, kvs []*mvccpb.KeyVa
 
 // readAll performs reads on a participant, in as many requests as --max-txn-ops
 // requires.
-func (x *twoPhaseTxn) readAll(ctx context.Context, s *translate.Participant, reads []*pb.RangeRequest) (all []*pb.RangeResponse, err error) {
+func (x *twoPhaseTxn) readAll(
+	ctx context.Context, s *translate.Participant, reads []*pb.RangeRequest,
+) (all []*pb.RangeResponse, err error) {
 	m := x.runner.cfg.Members[s.Member]
 	for chunk := range slices.Chunk(reads, translate.MaxCompares(x.runner.cfg.MaxTxnOps)) {
 		txn := &pb.TxnRequest{}

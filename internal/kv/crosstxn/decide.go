@@ -119,7 +119,9 @@ func (x *twoPhaseTxn) finish(d *translate.Decided) {
 }
 
 // respond builds the response of a transaction that was decided at stamp.
-func (r *Runner) respond(ctx context.Context, plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) (*pb.TxnResponse, error) {
+func (r *Runner) respond(
+	ctx context.Context, plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result,
+) (*pb.TxnResponse, error) {
 	if run.Reads || run.NeedsPrevKV() {
 		var err error
 		if results, err = r.cfg.Reads.Replay(ctx, run, stamp); err != nil {

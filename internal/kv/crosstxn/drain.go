@@ -54,7 +54,9 @@ func (r *Runner) Drain(ctx context.Context, epoch int64, start func() (int64, er
 }
 
 // unlockAll removes the locks and lease holds on a member in the given epoch.
-func (r *Runner) unlockAll(ctx context.Context, m *member.Member, records member.Records, epoch int64, start func() (int64, error)) (bool, error) {
+func (r *Runner) unlockAll(
+	ctx context.Context, m *member.Member, records member.Records, epoch int64, start func() (int64, error),
+) (bool, error) {
 	if len(records.Held) == 0 { // holds exist only together with locks
 		return records.Epoch == epoch, nil
 	}
@@ -64,7 +66,9 @@ func (r *Runner) unlockAll(ctx context.Context, m *member.Member, records member
 	}
 	holds, holdsEnd := format.AllHeldRange()
 	for locks := range slices.Chunk(records.Held, r.cfg.MaxTxnOps-2) {
-		ops := []*pb.RequestOp{translate.PutManifest(), request.Delete(&pb.DeleteRangeRequest{Key: holds, RangeEnd: holdsEnd})}
+		ops := []*pb.RequestOp{
+			translate.PutManifest(), request.Delete(&pb.DeleteRangeRequest{Key: holds, RangeEnd: holdsEnd}),
+		}
 		for _, l := range locks {
 			free := &pb.PutRequest{Key: []byte(format.KeyLock)}
 			if l.Slot != mergedlog.WholeMember {

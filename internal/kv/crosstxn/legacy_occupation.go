@@ -119,7 +119,9 @@ func (rs *resolver) finishPartial(now time.Time) {
 	rs.spawn(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, rs.runner.cfg.Timeout)
 		defer cancel()
-		_ = rs.runner.finishDecisions(ctx, rs.runner.cfg.Members[at], func(t format.Decided) bool { return t.Stamp == stamp })
+		_ = rs.runner.finishDecisions(ctx, rs.runner.cfg.Members[at], func(t format.Decided) bool {
+			return t.Stamp == stamp
+		})
 	})
 }
 
@@ -127,7 +129,9 @@ func (rs *resolver) finishPartial(now time.Time) {
 // id. The caller must have aborted id first, so that a decision cannot appear
 // later. It returns the record's ID and the decision, which is nil if there is
 // none.
-func findSharedDecision(ctx context.Context, primary *member.Member, id format.TxnID) (format.TxnID, *format.Decision, error) {
+func findSharedDecision(
+	ctx context.Context, primary *member.Member, id format.TxnID,
+) (format.TxnID, *format.Decision, error) {
 	decided, err := primary.ReadDecided(ctx)
 	for of, d := range decided {
 		if slices.ContainsFunc(d.With, func(t format.Decided) bool { return t.ID == id }) {

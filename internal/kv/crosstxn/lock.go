@@ -138,7 +138,12 @@ func (x *twoPhaseTxn) lockParticipant(ctx context.Context, f *feed.Feed, i int) 
 	if l.Rejected {
 		// For a whole member, the list of slots is empty: the member can be
 		// reserved while some are locked.
-		return &lockConflictError{member: s.Member, rev: l.MemberRev, slots: s.Slots, occupied: l.Held && l.Holder.Occupies()}
+		return &lockConflictError{
+			member:   s.Member,
+			rev:      l.MemberRev,
+			slots:    s.Slots,
+			occupied: l.Held && l.Holder.Occupies(),
+		}
 	}
 	x.locked[i] = l
 	if s.Chunked {
@@ -177,7 +182,12 @@ func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*
 			case f.Ended():
 				err = errRetry
 			case ctx.Err() == nil && waiting.Err() != nil:
-				err = &lockConflictError{member: s.Member, rev: l.MemberRev, slots: lockedSlots(f, s.Member), timedOut: true}
+				err = &lockConflictError{
+					member:   s.Member,
+					rev:      l.MemberRev,
+					slots:    lockedSlots(f, s.Member),
+					timedOut: true,
+				}
 			}
 			return nil, err
 		}
@@ -208,7 +218,9 @@ func lockedSlots(f *feed.Feed, member int) (slots []int) {
 
 // sendLockRequest sends a request for locks. If its outcome is unknown, any
 // locks that it took are left to the resolvers.
-func (x *twoPhaseTxn) sendLockRequest(s *translate.Participant, req *pb.TxnRequest, decode func(epoch int64, resp *pb.TxnResponse) (*translate.Locked, error)) (*translate.Locked, error) {
+func (x *twoPhaseTxn) sendLockRequest(
+	s *translate.Participant, req *pb.TxnRequest, decode func(epoch int64, resp *pb.TxnResponse) (*translate.Locked, error),
+) (*translate.Locked, error) {
 	ctx, cancel := x.runner.cfg.Stopper.WithGrace(x.runner.cfg.Timeout, member.CloseTimeout)
 	defer cancel()
 	m := x.runner.cfg.Members[s.Member]

@@ -98,7 +98,9 @@ func (rs *resolver) catchUp(ctx context.Context, m *member.Member) error {
 
 // abort ensures that a transaction can never be decided. If it already is,
 // abort returns the decision and the ID of the record that holds it.
-func (r *Runner) abort(ctx context.Context, primary *member.Member, id format.TxnID) (format.TxnID, *format.Decision, error) {
+func (r *Runner) abort(
+	ctx context.Context, primary *member.Member, id format.TxnID,
+) (format.TxnID, *format.Decision, error) {
 	for {
 		resp, err := primary.Txn(ctx, translate.AbortRequest(id, r.cfg.Clock.Epoch()))
 		if err != nil {
@@ -146,7 +148,8 @@ func (r *Runner) breakLocks(ctx context.Context, m *member.Member, h format.Hold
 // fresh stamp, which is higher than any that committed in those slots.
 func (r *Runner) tryBreakLocks(ctx context.Context, m *member.Member, h format.Holder, st heldState) (bool, error) {
 	if st.whole {
-		resp, err := m.Txn(ctx, translate.Hold{Holder: h, Whole: true, Leases: st.leases}.Release(st.epoch, 0, 0, r.cfg.MaxTxnOps))
+		resp, err := m.Txn(ctx,
+			translate.Hold{Holder: h, Whole: true, Leases: st.leases}.Release(st.epoch, 0, 0, r.cfg.MaxTxnOps))
 		return err == nil && resp.Succeeded, err
 	}
 	slots := st.slots[:min(len(st.slots), translate.MaxCompares(r.cfg.MaxTxnOps)-1)]

@@ -68,7 +68,9 @@ func (r *Runner) NewResolver(f *feed.Feed) feed.Resolver {
 	return newResolver(r, f.Log, f.Fencer.Grace, f.Go)
 }
 
-func newResolver(r *Runner, view lockView, grace func() time.Duration, spawn func(fn func(ctx context.Context))) *resolver {
+func newResolver(
+	r *Runner, view lockView, grace func() time.Duration, spawn func(fn func(ctx context.Context)),
+) *resolver {
 	return &resolver{
 		runner: r, view: view, grace: grace, spawn: spawn, woken: make(chan struct{}, 1), sweep: make(chan struct{}, 1),
 		busy: map[format.TxnID]struct{}{}, due: map[format.TxnID]time.Time{},

@@ -63,7 +63,12 @@ type txnResult struct {
 }
 
 func (r *Runner) newTwoPhaseTxn(plan *translate.Plan, simple bool) *twoPhaseTxn {
-	x := &twoPhaseTxn{runner: r, plan: plan, participants: plan.Participants(r.cfg.Ring, r.cfg.MaxTxnOps), lockTTL: feed.MinLockTTL}
+	x := &twoPhaseTxn{
+		runner:       r,
+		plan:         plan,
+		participants: plan.Participants(r.cfg.Ring, r.cfg.MaxTxnOps),
+		lockTTL:      feed.MinLockTTL,
+	}
 	x.values, x.simple = make([]values, len(x.participants)), simple
 	for _, s := range x.participants {
 		x.claims = append(x.claims, syncutil.LatchClaim{Member: s.Member, Slots: s.Slots})
@@ -266,7 +271,8 @@ func (x *twoPhaseTxn) begin(f *feed.Feed) {
 		x.participants[i].Chunked = x.runner.chunkedReads.Load()
 	}
 	// After a conflict, lock the primary instead of pinning it.
-	x.participants[0].Pinned = x.simple && !x.conflicted && reserved == 0 && len(x.participants) > 1 && x.participants[0].Pinnable()
+	x.participants[0].Pinned = x.simple && !x.conflicted && reserved == 0 && len(x.participants) > 1 &&
+		x.participants[0].Pinnable()
 	x.runner.active.Store(x.holder.ID, struct{}{})
 }
 

@@ -49,7 +49,9 @@ func (r *Reader) newBaseReader(
 
 // read serves a range request, with the events in own applied on top of the
 // snapshot.
-func (b *baseReader) read(ctx context.Context, memberReq *pb.RangeRequest, own []*mergedlog.Event) (*pb.RangeResponse, error) {
+func (b *baseReader) read(
+	ctx context.Context, memberReq *pb.RangeRequest, own []*mergedlog.Event,
+) (*pb.RangeResponse, error) {
 	parts := make([]snapshotPart, len(b.members))
 	for i := range parts {
 		parts[i].Tail = b.snaps[i].Tail
@@ -57,7 +59,9 @@ func (b *baseReader) read(ctx context.Context, memberReq *pb.RangeRequest, own [
 			parts[i].Tail = overlayTail(parts[i].Tail, own, b.members[i], memberReq.Key, memberReq.RangeEnd)
 		}
 	}
-	err := syncutil.FanOut(ctx, len(parts), func(ctx context.Context, i int) error { return b.readPart(ctx, memberReq, i, &parts[i]) })
+	err := syncutil.FanOut(ctx, len(parts), func(ctx context.Context, i int) error {
+		return b.readPart(ctx, memberReq, i, &parts[i])
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -180,7 +184,9 @@ const (
 // has the same member revision, since a member revision never changes. All
 // other pairs are read with their values. If contiguous is set, adjacent pairs
 // are read as ranges.
-func (b *baseReader) completeMember(ctx context.Context, i int, kvs []*mvccpb.KeyValue, level detail, contiguous bool) error {
+func (b *baseReader) completeMember(
+	ctx context.Context, i int, kvs []*mvccpb.KeyValue, level detail, contiguous bool,
+) error {
 	var runs [][]*mvccpb.KeyValue
 	missing := 0
 	for j, joined := 0, false; j < len(kvs); j++ {
@@ -236,7 +242,9 @@ func (b *baseReader) readPairs(ctx context.Context, i int, runs [][]*mvccpb.KeyV
 			reqs[j].RangeEnd = append(slices.Clip(last), 0)
 		}
 	}
-	resps, err := member.RetryRead(ctx, b.cfg.Stopper, func() ([]*pb.RangeResponse, error) { return m.RangesAt(ctx, reqs) })
+	resps, err := member.RetryRead(ctx, b.cfg.Stopper, func() ([]*pb.RangeResponse, error) {
+		return m.RangesAt(ctx, reqs)
+	})
 	if err != nil {
 		return err
 	}
@@ -273,8 +281,13 @@ func (b *baseReader) fill(kv, stored *mvccpb.KeyValue, level detail, learn bool)
 	}
 	if learn {
 		b.Cache.Learn(kv.Key, member.KeyState{
-			MemberMod: stored.ModRevision, MemberCreate: stored.CreateRevision, Stamp: h.Stamp, Create: h.Create, Version: kv.Version, Lease: h.Lease,
-			VersionBase: h.VersionBase,
+			MemberMod:    stored.ModRevision,
+			MemberCreate: stored.CreateRevision,
+			Stamp:        h.Stamp,
+			Create:       h.Create,
+			Version:      kv.Version,
+			Lease:        h.Lease,
+			VersionBase:  h.VersionBase,
 		})
 	}
 	return nil

@@ -20,7 +20,9 @@ import (
 //
 // Without this route, a get waits for every write in flight. With it, the "get
 // and update" rows of tests/bench are 20 to 30% faster.
-func (r *Reader) fastGet(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, n clock.Count, closed int64) (*pb.RangeResponse, error) {
+func (r *Reader) fastGet(
+	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, n clock.Count, closed int64,
+) (*pb.RangeResponse, error) {
 	// The clock was read first, so any write queued after this check gets a
 	// higher stamp.
 	unsure, quiet := r.cfg.Commit.Quiet(req.Key)

@@ -26,7 +26,9 @@ const speculationCooldown = 32
 // only place that chooses the route. A fast route returns (nil, nil) if it
 // cannot prove its result; the read then takes the general route, which reads
 // the clock and waits for that revision to close.
-func (r *Reader) readCurrent(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
+func (r *Reader) readCurrent(
+	ctx context.Context, f *feed.Feed, req *pb.RangeRequest,
+) (resp *pb.RangeResponse, err error) {
 	ns := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
 	count, held := r.cfg.Clock.Counted()
 	closed := ns.closed(f)
@@ -54,7 +56,9 @@ func (r *Reader) readCurrent(ctx context.Context, f *feed.Feed, req *pb.RangeReq
 // readSpeculatively reads at a closed revision while the clock is being read.
 // If the clock turns out to be higher, the result may miss an acknowledged
 // write, so it reads again at the clock's revision.
-func (r *Reader) readSpeculatively(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, closed int64) (*pb.RangeResponse, error) {
+func (r *Reader) readSpeculatively(
+	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, closed int64,
+) (*pb.RangeResponse, error) {
 	reading := r.cfg.Clock.StartRead(ctx)
 	resp, _ := r.rangeAt(ctx, f, req, readPoint{at: closed}) // readWhenClosed reports a persistent error
 	target, epoch, err := reading.Wait(ctx)
@@ -72,7 +76,9 @@ func (r *Reader) readSpeculatively(ctx context.Context, f *feed.Feed, ns readSet
 
 // readWhenClosed waits until target, a reading of the clock in epoch, is closed
 // for ns, and then serves the read.
-func (r *Reader) readWhenClosed(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, target, epoch int64) (*pb.RangeResponse, error) {
+func (r *Reader) readWhenClosed(
+	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, target, epoch int64,
+) (*pb.RangeResponse, error) {
 	at, err := r.waitClosed(ctx, f, ns, target, epoch)
 	if err != nil {
 		return nil, err
@@ -89,7 +95,9 @@ func (r *Reader) readWhenClosed(ctx context.Context, f *feed.Feed, ns readSet, r
 // every acknowledged write, and the member's response and stream prove that it
 // was not revoked. readHeld returns (nil, nil) if the proof fails, and the
 // caller then takes the general route.
-func (r *Reader) readHeld(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, epoch, at int64) (*pb.RangeResponse, error) {
+func (r *Reader) readHeld(
+	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, epoch, at int64,
+) (*pb.RangeResponse, error) {
 	m := r.cfg.Members[ns[0].members[0]]
 	found, err := m.ReadLinearizable(ctx, &pb.RangeRequest{Key: req.Key})
 	if err != nil {

@@ -23,7 +23,9 @@ type readPoint struct {
 
 // rangeAt reads the snapshot at a readPoint. It ignores the request's own
 // revision, and the response has no header.
-func (r *Reader) rangeAt(ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when readPoint) (*pb.RangeResponse, error) {
+func (r *Reader) rangeAt(
+	ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when readPoint,
+) (*pb.RangeResponse, error) {
 	baseDetail, resultDetail := details(req)
 	resp, err := r.pairsAt(ctx, f, req, when, baseDetail, resultDetail)
 	if err == nil && req.KeysOnly {
@@ -97,7 +99,9 @@ const maxCompactedAttempts = 3
 // before this process has seen it. The function waits for the log to catch up
 // before it returns true. Otherwise it returns err, or the error that prevented
 // the check.
-func (r *Reader) retryAfterCompaction(ctx context.Context, v *feed.View, members []int, at int64, try int, err error) (again bool, _ error) {
+func (r *Reader) retryAfterCompaction(
+	ctx context.Context, v *feed.View, members []int, at int64, try int, err error,
+) (again bool, _ error) {
 	if !errors.Is(err, rpctypes.ErrGRPCCompacted) || try == maxCompactedAttempts {
 		return false, err
 	}
@@ -126,7 +130,16 @@ func (r *Reader) retryAfterCompaction(ctx context.Context, v *feed.View, members
 
 func rangeCopy(req *pb.RangeRequest, key, end []byte) *pb.RangeRequest {
 	return &pb.RangeRequest{
-		Key: key, RangeEnd: end, Limit: req.Limit, SortOrder: req.SortOrder, SortTarget: req.SortTarget, KeysOnly: req.KeysOnly, CountOnly: req.CountOnly,
-		MinModRevision: req.MinModRevision, MaxModRevision: req.MaxModRevision, MinCreateRevision: req.MinCreateRevision, MaxCreateRevision: req.MaxCreateRevision,
+		Key:               key,
+		RangeEnd:          end,
+		Limit:             req.Limit,
+		SortOrder:         req.SortOrder,
+		SortTarget:        req.SortTarget,
+		KeysOnly:          req.KeysOnly,
+		CountOnly:         req.CountOnly,
+		MinModRevision:    req.MinModRevision,
+		MaxModRevision:    req.MaxModRevision,
+		MinCreateRevision: req.MinCreateRevision,
+		MaxCreateRevision: req.MaxCreateRevision,
 	}
 }

@@ -45,7 +45,11 @@ type Reader struct {
 
 // New returns a Reader. It starts no goroutines.
 func New(cfg Config) *Reader {
-	return &Reader{cfg: cfg, speculation: syncutil.NewCooldown(speculationCooldown, speculationCooldown), sizes: newSizes()}
+	return &Reader{
+		cfg:         cfg,
+		speculation: syncutil.NewCooldown(speculationCooldown, speculationCooldown),
+		sizes:       newSizes(),
+	}
 }
 
 // Range serves a validated range request.

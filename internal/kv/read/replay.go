@@ -18,7 +18,9 @@ import (
 
 // RespondCommitted builds the response of a transaction that committed at
 // stamp, and records stamp as returned.
-func (r *Reader) RespondCommitted(plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result) *pb.TxnResponse {
+func (r *Reader) RespondCommitted(
+	plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result,
+) *pb.TxnResponse {
 	resp := plan.Response(run, stamp, true, results)
 	resp.Header = r.cfg.Feeds.HeaderAt(stamp)
 	return resp
@@ -50,11 +52,14 @@ func (r *Reader) Replay(ctx context.Context, run *translate.Run, stamp int64) ([
 		case f.Ended(): // compaction overtook the log; wait for the next feed
 			continue
 		}
-		return nil, fmt.Errorf("%w: it took effect at revision %d, but its response could not be read: %s", commit.ErrUnknown, stamp, err.Error())
+		return nil, fmt.Errorf("%w: it took effect at revision %d, but its response could not be read: %s",
+			commit.ErrUnknown, stamp, err.Error())
 	}
 }
 
-func (r *Reader) replayOn(ctx context.Context, f *feed.Feed, run *translate.Run, stamp int64) ([]translate.Result, error) {
+func (r *Reader) replayOn(
+	ctx context.Context, f *feed.Feed, run *translate.Run, stamp int64,
+) ([]translate.Result, error) {
 	ctx, cancel := r.cfg.Stopper.WithContext(ctx)
 	defer cancel()
 	if err := r.readSetOfRun(run).wait(ctx, f, stamp, r.cfg.Clock.Epoch()); err != nil {
@@ -176,7 +181,14 @@ func (p *replay) write(ctx context.Context, s translate.Step) (translate.Result,
 }
 
 func (p *replay) put(put *pb.PutRequest, prev []*mvccpb.KeyValue) {
-	kv := &mvccpb.KeyValue{Key: put.Key, Value: put.Value, ModRevision: p.stamp, CreateRevision: p.stamp, Version: 1, Lease: put.Lease}
+	kv := &mvccpb.KeyValue{
+		Key:            put.Key,
+		Value:          put.Value,
+		ModRevision:    p.stamp,
+		CreateRevision: p.stamp,
+		Version:        1,
+		Lease:          put.Lease,
+	}
 	var old *mvccpb.KeyValue
 	if len(prev) > 0 {
 		old = prev[0]

@@ -127,7 +127,9 @@ type headerRevision func(ctx context.Context) (int64, error)
 
 // readRevision chooses the revision at which to serve a range request, and the
 // revision for its header.
-func (r *Reader) readRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (when readPoint, header headerRevision, err error) {
+func (r *Reader) readRevision(
+	ctx context.Context, f *feed.Feed, req *pb.RangeRequest,
+) (when readPoint, header headerRevision, err error) {
 	if req.Serializable {
 		at, header, err := r.serializableRevision(ctx, f, req)
 		return readPoint{at: at}, header, err
@@ -156,7 +158,9 @@ func (r *Reader) readRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRe
 // startHeaderRevision reads the clock concurrently with a read at a closed
 // revision. The reading only determines the header, and whether the revision
 // has been compacted meanwhile.
-func (r *Reader) startHeaderRevision(ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest) headerRevision {
+func (r *Reader) startHeaderRevision(
+	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest,
+) headerRevision {
 	reading := r.cfg.Clock.StartRead(ctx)
 	return func(ctx context.Context) (int64, error) {
 		w, err := r.linearizeFrom(ctx, f, ns, reading)

@@ -13,7 +13,9 @@ import (
 // serializableRevision chooses the revision for a serializable range request.
 // It covers every revision that this process has returned. The coordinator is
 // asked only if the request names a higher one.
-func (r *Reader) serializableRevision(ctx context.Context, f *feed.Feed, req *pb.RangeRequest) (at int64, header headerRevision, err error) {
+func (r *Reader) serializableRevision(
+	ctx context.Context, f *feed.Feed, req *pb.RangeRequest,
+) (at int64, header headerRevision, err error) {
 	ns := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
 	if req.Revision <= 0 {
 		at, err = r.serialize(ctx, f, ns)

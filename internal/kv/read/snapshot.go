@@ -103,7 +103,9 @@ func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest
 			continue
 		}
 		last := p.Kvs[len(p.Kvs)-1].Key
-		k, found := slices.BinarySearchFunc(first, last, func(kv *mvccpb.KeyValue, key []byte) int { return bytes.Compare(kv.Key, key) })
+		k, found := slices.BinarySearchFunc(first, last, func(kv *mvccpb.KeyValue, key []byte) int {
+			return bytes.Compare(kv.Key, key)
+		})
 		if found {
 			k++
 		}
@@ -113,7 +115,11 @@ func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest
 		if rest == nil {
 			rest = make([]*pb.RangeRequest, len(parts))
 		}
-		rest[i] = &pb.RangeRequest{Key: append(slices.Clip(last), 0), RangeEnd: req.RangeEnd, Limit: saturatingAdd(w-int64(k), removed(p.Tail))}
+		rest[i] = &pb.RangeRequest{
+			Key:      append(slices.Clip(last), 0),
+			RangeEnd: req.RangeEnd,
+			Limit:    saturatingAdd(w-int64(k), removed(p.Tail)),
+		}
 	}
 	return rest, nil
 }

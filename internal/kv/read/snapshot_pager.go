@@ -61,7 +61,11 @@ func (p *pager) Plan(n int64) []*pb.RangeRequest {
 	for i := range p.sources {
 		s := &p.sources[i]
 		if have := int64(len(s.base)); s.blocked || s.more && have < want/2 {
-			reqs[i] = &pb.RangeRequest{Key: s.next, RangeEnd: p.end, Limit: saturatingAdd(fill-have, removals(s.changes))}
+			reqs[i] = &pb.RangeRequest{
+				Key:      s.next,
+				RangeEnd: p.end,
+				Limit:    saturatingAdd(fill-have, removals(s.changes)),
+			}
 		}
 	}
 	return reqs

@@ -46,7 +46,12 @@ func (r *Reader) readState(ctx context.Context, m *member.Member, plan *translat
 	if err != nil {
 		return nil, err
 	}
-	rd := &member.Reading{Rev: resp.Header.Revision, Keys: plan.Keys, Ranges: map[string][]*mvccpb.KeyValue{}, EmptyRanges: map[string]bool{}}
+	rd := &member.Reading{
+		Rev:         resp.Header.Revision,
+		Keys:        plan.Keys,
+		Ranges:      map[string][]*mvccpb.KeyValue{},
+		EmptyRanges: map[string]bool{},
+	}
 	rs := resp.Responses
 	for range plan.Keys {
 		s, err := translate.StateOf(rs[0].GetResponseRange())
@@ -78,7 +83,9 @@ func (r *Reader) readState(ctx context.Context, m *member.Member, plan *translat
 // been compacted above rev, and the caller must then read them again.
 // contiguous means that the pairs are all the keys between the first and the
 // last.
-func (r *Reader) FillHeaders(ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, contiguous bool) error {
+func (r *Reader) FillHeaders(
+	ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, contiguous bool,
+) error {
 	for _, kv := range kvs {
 		setUnread(kv)
 	}

@@ -25,7 +25,9 @@ func (r *Reader) ReadTxn(ctx context.Context, plan *translate.Plan) (*pb.TxnResp
 // EvaluateUnstamped evaluates a transaction on a snapshot. If the transaction
 // writes nothing there, it returns the response, at a revision at which the
 // state it read was current. Otherwise writes is true.
-func (r *Reader) EvaluateUnstamped(ctx context.Context, plan *translate.Plan, serializable bool) (resp *pb.TxnResponse, writes bool, err error) {
+func (r *Reader) EvaluateUnstamped(
+	ctx context.Context, plan *translate.Plan, serializable bool,
+) (resp *pb.TxnResponse, writes bool, err error) {
 	return r.evaluateUnstamped(ctx, plan, func(f *feed.Feed, ns readSet) (int64, error) {
 		if serializable {
 			return r.serialize(ctx, f, ns)
@@ -39,7 +41,9 @@ func (r *Reader) EvaluateUnstamped(ctx context.Context, plan *translate.Plan, se
 // every write acknowledged before the call, so the clock need not be read
 // again. The member's response is essential, because a process that holds the
 // clock may keep allocating in an epoch that has ended.
-func (r *Reader) EvaluateRejected(ctx context.Context, plan *translate.Plan, at commit.Stamp) (resp *pb.TxnResponse, writes bool, err error) {
+func (r *Reader) EvaluateRejected(
+	ctx context.Context, plan *translate.Plan, at commit.Stamp,
+) (resp *pb.TxnResponse, writes bool, err error) {
 	return r.evaluateUnstamped(ctx, plan, func(f *feed.Feed, ns readSet) (int64, error) {
 		if at.Epoch != r.cfg.Clock.Epoch() {
 			return r.linearize(ctx, f, ns)
@@ -79,7 +83,9 @@ func (r *Reader) evaluateUnstamped(
 // leases is the result of checking a transaction's leases.
 type leases struct{ dead []int64 }
 
-func (r *Reader) evaluateAt(ctx context.Context, f *feed.Feed, plan *translate.Plan, at int64, leases *leases) (*pb.TxnResponse, bool, error) {
+func (r *Reader) evaluateAt(
+	ctx context.Context, f *feed.Feed, plan *translate.Plan, at int64, leases *leases,
+) (*pb.TxnResponse, bool, error) {
 	view, err := r.viewAt(ctx, f, plan, at)
 	if err != nil {
 		return nil, false, err
@@ -120,7 +126,9 @@ const maxConcurrentReads = 16
 
 // rangesAt serves the reads among a transaction's steps. As in etcd, it
 // validates all their revisions before it reads anything.
-func (r *Reader) rangesAt(ctx context.Context, f *feed.Feed, steps []translate.Step, at int64) ([]translate.Result, error) {
+func (r *Reader) rangesAt(
+	ctx context.Context, f *feed.Feed, steps []translate.Step, at int64,
+) ([]translate.Result, error) {
 	revs := make([]int64, len(steps))
 	for i, s := range steps {
 		revs[i] = at
@@ -206,7 +214,10 @@ func (r *Reader) viewAt(ctx context.Context, f *feed.Feed, plan *translate.Plan,
 		asks = append(asks, ask{req: &pb.RangeRequest{Key: k}, needs: compareDetail(plan.NeedValue)})
 	}
 	for _, span := range plan.Compared {
-		asks = append(asks, ask{req: &pb.RangeRequest{Key: span.Key, RangeEnd: span.End}, needs: compareDetail(plan.ComparesValues(span))})
+		asks = append(asks, ask{
+			req:   &pb.RangeRequest{Key: span.Key, RangeEnd: span.End},
+			needs: compareDetail(plan.ComparesValues(span)),
+		})
 	}
 	for _, span := range plan.Deleted {
 		asks = append(asks, ask{req: &pb.RangeRequest{Key: span.Key, RangeEnd: span.End, CountOnly: true}})
@@ -226,7 +237,11 @@ func (r *Reader) viewAt(ctx context.Context, f *feed.Feed, plan *translate.Plan,
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	v := &snapView{keys: map[string]*mvccpb.KeyValue{}, ranges: map[string][]*mvccpb.KeyValue{}, emptyRanges: map[string]bool{}}
+	v := &snapView{
+		keys:        map[string]*mvccpb.KeyValue{},
+		ranges:      map[string][]*mvccpb.KeyValue{},
+		emptyRanges: map[string]bool{},
+	}
 	for i, k := range plan.Keys {
 		if kvs := asks[i].resp.Kvs; len(kvs) == 1 {
 			v.keys[string(k)] = kvs[0]

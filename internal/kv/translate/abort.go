@@ -25,8 +25,13 @@ func AbortRequest(id format.TxnID, epoch int64) *pb.TxnRequest {
 	key := format.TxnKey(id)
 	return &pb.TxnRequest{
 		Compare: append(request.InEpoch(epoch), request.CreateIs(key, 0)),
-		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: format.Decision{Aborted: true, Epoch: epoch}.Value()}), PutManifest()},
-		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: key}), request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)})},
+		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{
+			Key:   key,
+			Value: format.Decision{Aborted: true, Epoch: epoch}.Value(),
+		}), PutManifest()},
+		Failure: []*pb.RequestOp{
+			request.Range(&pb.RangeRequest{Key: key}), request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}),
+		},
 	}
 }
 

@@ -23,13 +23,16 @@ type Exclusive struct {
 // the transaction if a key in those ranges was put since, or any key on the
 // member was deleted. closed is a revision that the sender knows to be closed.
 // After ErrRounds the caller must lock the member.
-func (p *Plan) BuildExclusive(run *Run, state func(key []byte) State, readRev, stamp, epoch, closed int64, slotOf func([]byte) int) (*Exclusive, error) {
+func (p *Plan) BuildExclusive(
+	run *Run, state func(key []byte) State, readRev, stamp, epoch, closed int64, slotOf func([]byte) int,
+) (*Exclusive, error) {
 	if run.NeedsRounds() {
 		return nil, ErrRounds
 	}
 	x := &Exclusive{Epoch: epoch, Stamp: stamp}
 	be := format.Number(stamp)
-	cs := append(guardMember(epoch, stamp), request.ValueBelow([]byte(format.KeyClock), format.Pair(epoch, stamp)), slotsFree())
+	cs := append(guardMember(epoch, stamp),
+		request.ValueBelow([]byte(format.KeyClock), format.Pair(epoch, stamp)), slotsFree())
 	if len(p.Compared) > 0 {
 		// A delete updates a slot clock. A range delete updates the fence or
 		// the member's lock.
@@ -42,7 +45,9 @@ func (p *Plan) BuildExclusive(run *Run, state func(key []byte) State, readRev, s
 			cs = append(cs, request.ModBelow(r.Key, r.End, readRev+1))
 		}
 	}
-	rejected := []*pb.RequestOp{PutManifest(format.MarksOf(format.MarkPinned, stamp)...), raiseClock(epoch, stamp, closed)}
+	rejected := []*pb.RequestOp{
+		PutManifest(format.MarksOf(format.MarkPinned, stamp)...), raiseClock(epoch, stamp, closed),
+	}
 	for _, t := range run.touched(nil) {
 		var err error
 		if cs, err = p.pin(cs, t.key, state(t.key), stamp, be); err != nil {

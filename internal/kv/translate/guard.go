@@ -95,7 +95,9 @@ func (r *Run) touched(buf []touch) []touch {
 //
 // After ErrStale the caller must take a newer stamp. After ErrRounds it must
 // lock the keys.
-func (p *Plan) Guard(run *Run, state func(key []byte) State, stamp int64, index int, slotOf func([]byte) int) (*Guarded, error) {
+func (p *Plan) Guard(
+	run *Run, state func(key []byte) State, stamp int64, index int, slotOf func([]byte) int,
+) (*Guarded, error) {
 	if run.NeedsRounds() {
 		return nil, ErrRounds
 	}

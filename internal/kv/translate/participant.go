@@ -36,7 +36,13 @@ func (p *Plan) Participants(r *keyspace.Ring, maxTxnOps int) []Participant {
 	participants := make([]Participant, len(p.Members))
 	of := make(map[int]*Participant, len(p.Members))
 	for i, m := range p.Members {
-		participants[i] = Participant{Member: m, Leases: p.Leases, readDeletedKeys: len(p.Deleted) > 1, values: p.ComparesValues, maxOps: maxTxnOps}
+		participants[i] = Participant{
+			Member:          m,
+			Leases:          p.Leases,
+			readDeletedKeys: len(p.Deleted) > 1,
+			values:          p.ComparesValues,
+			maxOps:          maxTxnOps,
+		}
 		of[m] = &participants[i]
 	}
 	for _, k := range p.Keys {
@@ -105,7 +111,8 @@ func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 // Pinnable reports whether the participant can go without locks if it is the
 // primary. That requires the pins of its keys to fit into the decision.
 func (s *Participant) Pinnable() bool {
-	return !s.Whole && !s.Chunked && len(s.Leases) == 0 && len(s.Keys)+len(s.Slots)+decisionGuards < 2*MaxCompares(s.maxOps)
+	return !s.Whole && !s.Chunked && len(s.Leases) == 0 &&
+		len(s.Keys)+len(s.Slots)+decisionGuards < 2*MaxCompares(s.maxOps)
 }
 
 // Pin returns the Locked of a Pinned participant, given the states of its keys.
@@ -145,7 +152,10 @@ func (s *Participant) release(h format.Holder, stamp, epoch int64) []*pb.Request
 		fence := format.Pair(epoch, stamp)
 		ops = append(ops, freeMember(), request.Txn(&pb.TxnRequest{
 			// In a later epoch, nothing below the stamp can commit anyway.
-			Compare: []*pb.Compare{request.ValueAbove([]byte(format.KeyFence), format.EpochPrefix(epoch)), request.ValueBelow([]byte(format.KeyFence), fence)},
+			Compare: []*pb.Compare{
+				request.ValueAbove([]byte(format.KeyFence), format.EpochPrefix(epoch)),
+				request.ValueBelow([]byte(format.KeyFence), fence),
+			},
 			Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(format.KeyFence), Value: fence})},
 		}))
 	}
@@ -178,7 +188,10 @@ func (s *Participant) claims(h format.Holder) []*pb.RequestOp {
 // Read builds the request that reads a claimed participant, provided that no
 // slot is still locked.
 func (s *Participant) Read(epoch int64, h format.Holder) *pb.TxnRequest {
-	req := &pb.TxnRequest{Compare: append(append(request.InEpoch(epoch), slotsFree()), s.held(h)...), Failure: readFenceAndLock()}
+	req := &pb.TxnRequest{
+		Compare: append(append(request.InEpoch(epoch), slotsFree()), s.held(h)...),
+		Failure: readFenceAndLock(),
+	}
 	if !s.Chunked {
 		req.Success = grouped(s.reads(), s.maxOps)
 	}
@@ -231,7 +244,12 @@ func (s *Participant) reads() []*pb.RequestOp {
 		ops = append(ops, request.Range(&pb.RangeRequest{Key: r.Key, RangeEnd: r.End, KeysOnly: !s.values(r)}))
 	}
 	for _, r := range s.Deleted {
-		ops = append(ops, request.Range(&pb.RangeRequest{Key: r.Key, RangeEnd: r.End, CountOnly: !s.readDeletedKeys, KeysOnly: s.readDeletedKeys}))
+		ops = append(ops, request.Range(&pb.RangeRequest{
+			Key:       r.Key,
+			RangeEnd:  r.End,
+			CountOnly: !s.readDeletedKeys,
+			KeysOnly:  s.readDeletedKeys,
+		}))
 	}
 	for _, id := range s.Leases {
 		ops = append(ops, request.Range(&pb.RangeRequest{Key: format.LeaseKey(id)}))
@@ -242,7 +260,10 @@ func (s *Participant) reads() []*pb.RequestOp {
 // readFenceAndLock reads the two records that can reject a request apart from
 // its own guards.
 func readFenceAndLock() []*pb.RequestOp {
-	return []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}), request.Range(&pb.RangeRequest{Key: []byte(format.KeyLock)})}
+	return []*pb.RequestOp{
+		request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}),
+		request.Range(&pb.RangeRequest{Key: []byte(format.KeyLock)}),
+	}
 }
 
 // Locked is the result of an attempt to lock a participant, including the state

@@ -75,7 +75,8 @@ func (p *Plan) Blind() bool { return p.blind }
 
 func (p *Plan) walk(req *pb.TxnRequest) {
 	for _, c := range req.Compare {
-		p.NeedValue = p.NeedValue || c.Target == pb.Compare_VALUE || c.Target == pb.Compare_VERSION && c.GetVersion() > 0
+		p.NeedValue = p.NeedValue || c.Target == pb.Compare_VALUE ||
+			c.Target == pb.Compare_VERSION && c.GetVersion() > 0
 		if len(c.RangeEnd) > 0 {
 			if k, e, empty := ClipReserved(c.Key, c.RangeEnd); !empty {
 				p.Compared = append(p.Compared, keyspace.RangeOf(k, e))
@@ -167,7 +168,8 @@ func cannotFail(req *pb.TxnRequest, deletes *rangeUnion) bool {
 // putsAny reports whether some branch puts one of the keys.
 func putsAny(req *pb.TxnRequest, keys *rangeUnion) bool {
 	return slices.ContainsFunc(slices.Concat(req.Success, req.Failure), func(op *pb.RequestOp) bool {
-		return op.GetRequestPut() != nil && keys.has(op.GetRequestPut().Key) || op.GetRequestTxn() != nil && putsAny(op.GetRequestTxn(), keys)
+		return op.GetRequestPut() != nil && keys.has(op.GetRequestPut().Key) ||
+			op.GetRequestTxn() != nil && putsAny(op.GetRequestTxn(), keys)
 	})
 }
 
@@ -178,7 +180,9 @@ func (p *Plan) RequiresAbsent(key []byte) bool {
 		_, demanded := p.absent[string(key)]
 		return demanded
 	}
-	return slices.ContainsFunc(p.Req.Compare, func(c *pb.Compare) bool { return bytes.Equal(c.Key, key) && requiresAbsent(c) })
+	return slices.ContainsFunc(p.Req.Compare, func(c *pb.Compare) bool {
+		return bytes.Equal(c.Key, key) && requiresAbsent(c)
+	})
 }
 
 func requiresAbsent(c *pb.Compare) bool {

@@ -150,7 +150,13 @@ type Decided struct {
 // decision.
 func (x *Cross) Decide(runs []*Run, h format.Holder, first, epoch, closed int64) (*Decided, error) {
 	parts, results := x.parts(runs, first)
-	at := commitInfo{first: first, last: first + int64(len(runs)) - 1, epoch: epoch, closed: closed, slotOf: x.ring.Slot}
+	at := commitInfo{
+		first:  first,
+		last:   first + int64(len(runs)) - 1,
+		epoch:  epoch,
+		closed: closed,
+		slotOf: x.ring.Slot,
+	}
 	for i := range parts {
 		at.add(x.ring.Number(parts[i].participant.Member))
 	}
@@ -237,7 +243,8 @@ func (w *memberWork) add(round int, at stepRef, n format.Name, op *pb.RequestOp)
 // remove adds a delete, unless it would produce no events.
 func (w *memberWork) remove(x Range, at stepRef, events int) {
 	if events > 0 {
-		w.add(w.rounds.remove(x), at, rangeName(format.TouchDelete, x), request.Delete(&pb.DeleteRangeRequest{Key: x.Key, RangeEnd: x.End}))
+		w.add(w.rounds.remove(x), at, rangeName(format.TouchDelete, x),
+			request.Delete(&pb.DeleteRangeRequest{Key: x.Key, RangeEnd: x.End}))
 	}
 }
 
@@ -391,7 +398,11 @@ func (p *part) decide(h format.Holder, at commitInfo, l *Locked, others []format
 	return &pb.TxnRequest{
 		Compare: cs, Success: grouped(ops, p.participant.maxOps),
 		Failure: []*pb.RequestOp{ifEpoch(at.epoch, []*pb.RequestOp{
-			request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{below}, Success: []*pb.RequestOp{PutManifest(lost...)}, Failure: []*pb.RequestOp{PutManifest(fenced...)}}),
+			request.Txn(&pb.TxnRequest{
+				Compare: []*pb.Compare{below},
+				Success: []*pb.RequestOp{PutManifest(lost...)},
+				Failure: []*pb.RequestOp{PutManifest(fenced...)},
+			}),
 			raiseClock(at.epoch, at.last, at.closed),
 		})},
 	}

@@ -15,7 +15,9 @@ import (
 // ErrReservedKey rejects a request for a single key that begins with byte 0x00.
 // A gRPC service can return it unchanged, and ClientErrorFromStatus recovers it
 // on the client.
-var ErrReservedKey error = ClientError{codes.InvalidArgument, "metaetcd: key is reserved: names that begin with byte 0x00 are metaetcd's own"}
+var ErrReservedKey error = ClientError{
+	codes.InvalidArgument, "metaetcd: key is reserved: names that begin with byte 0x00 are metaetcd's own",
+}
 
 // ClientError is a rejection that etcd does not have. Like rpctypes.EtcdError,
 // it is a comparable value with a gRPC status.

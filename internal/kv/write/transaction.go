@@ -132,7 +132,9 @@ func (t *transaction) prepare(ctx context.Context) (*commit.Op, bool, error) {
 		if err := t.readLeases(ctx); err != nil {
 			return nil, false, err
 		}
-		rd, err := member.RetryRead(ctx, t.writer.cfg.Stopper, func() (*member.Reading, error) { return t.writer.cfg.Reads.ReadState(ctx, t.member, t.plan) })
+		rd, err := member.RetryRead(ctx, t.writer.cfg.Stopper, func() (*member.Reading, error) {
+			return t.writer.cfg.Reads.ReadState(ctx, t.member, t.plan)
+		})
 		if err != nil {
 			return nil, false, err
 		}
@@ -156,7 +158,9 @@ func (t *transaction) prepare(ctx context.Context) (*commit.Op, bool, error) {
 	}
 	if t.stale || !t.plan.AlwaysWrites() || !t.leasesLive() {
 		// Read first, and take a stamp only if one is needed.
-		rd, err := member.RetryRead(ctx, t.writer.cfg.Stopper, func() (*member.Reading, error) { return t.readKeys(ctx, missing, t.stale) })
+		rd, err := member.RetryRead(ctx, t.writer.cfg.Stopper, func() (*member.Reading, error) {
+			return t.readKeys(ctx, missing, t.stale)
+		})
 		if err != nil {
 			return nil, false, err
 		}
@@ -214,7 +218,8 @@ func (t *transaction) buildExclusive(stamp, epoch int64) (*translate.Exclusive, 
 	if !t.wouldWrite() {
 		return nil, errNoWrite
 	}
-	return t.plan.BuildExclusive(t.run, t.state, t.read.Rev, stamp, epoch, t.writer.cfg.Feeds.Closed(), t.writer.cfg.Ring.Slot)
+	return t.plan.BuildExclusive(t.run, t.state, t.read.Rev, stamp, epoch, t.writer.cfg.Feeds.Closed(),
+		t.writer.cfg.Ring.Slot)
 }
 
 // respondFromSnapshot evaluates the transaction on a snapshot, and responds if

@@ -32,7 +32,9 @@ const (
 // for all locks on the member. It waits at most MaxLockTTL, or MinLockTTL if
 // whole is set. It returns false on a timeout or if ctx is done, and leaves it
 // to the write to fail. Its errors are those of Wait.
-func (c *Current) AwaitUnlocked(ctx context.Context, ring *keyspace.Ring, member int, whole bool, keys ...[]byte) (free bool, err error) {
+func (c *Current) AwaitUnlocked(
+	ctx context.Context, ring *keyspace.Ring, member int, whole bool, keys ...[]byte,
+) (free bool, err error) {
 	f, err := c.Wait(ctx)
 	if err != nil || f.Log.Locked() == 0 {
 		return true, err

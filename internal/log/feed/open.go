@@ -27,8 +27,15 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 		numbers[i] = cfg.Ring.Number(i)
 	}
 	f.Log = mergedlog.New(mergedlog.Config{
-		Members: len(cfg.Members), Numbers: numbers, SlotOf: cfg.Ring.Slot, OneSlot: cfg.Ring.OneSlot,
-		MaxBytes: cfg.LogBytes, InDoubt: cfg.InDoubt, OnRecord: f.onRecord, OnEvents: f.refreshCache, OnMarks: f.onMarks,
+		Members:  len(cfg.Members),
+		Numbers:  numbers,
+		SlotOf:   cfg.Ring.Slot,
+		OneSlot:  cfg.Ring.OneSlot,
+		MaxBytes: cfg.LogBytes,
+		InDoubt:  cfg.InDoubt,
+		OnRecord: f.onRecord,
+		OnEvents: f.refreshCache,
+		OnMarks:  f.onMarks,
 	})
 	cfg.Feeds.follow(f.Log)
 	f.Fencer = newFencer(f.Log, f, len(cfg.Members), leastGrace)
@@ -172,7 +179,8 @@ func (f *Feed) startDegraded(ctx context.Context, opened <-chan openResult, miss
 	}
 	for _, m := range f.cfg.Members {
 		if !f.opened[m.Index].Load() && m.MarkDown() {
-			f.cfg.Logger.Warn("a member is unavailable; serving requests that need only the others", zap.String("member", m.Name))
+			f.cfg.Logger.Warn("a member is unavailable; serving requests that need only the others",
+				zap.String("member", m.Name))
 		}
 	}
 	f.Go(func(ctx context.Context) { //nolint:contextcheck // bound to the feed, not to the call

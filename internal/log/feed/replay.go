@@ -31,7 +31,9 @@ func (f *Feed) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn
 	return f.view.history.WithEarliest(ctx, keys, f.replayPresent(ctx, keys, from, to, fn))
 }
 
-func (f *Feed) replayPresent(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) error {
+func (f *Feed) replayPresent(
+	ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error,
+) error {
 	for from <= to {
 		evs, next, err := f.Log.Since(from, replayBatch)
 		unread := 0
@@ -60,7 +62,9 @@ func (f *Feed) replayPresent(ctx context.Context, keys keyspace.Set, from, to in
 }
 
 // ReplayKey is like Replay for a single key; see history.History.ReplayKey.
-func (f *Feed) ReplayKey(ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error) (bool, error) {
+func (f *Feed) ReplayKey(
+	ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error,
+) (bool, error) {
 	if from <= f.cfg.Period.First { // The key may have moved.
 		return false, nil
 	}
@@ -76,7 +80,9 @@ func (f *Feed) ReplayKey(ctx context.Context, key []byte, from, to int64, fn fun
 
 // replayPast replays the revisions of earlier periods, and returns the revision
 // to continue from.
-func (f *Feed) replayPast(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) (int64, error) {
+func (f *Feed) replayPast(
+	ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error,
+) (int64, error) {
 	for from <= to && from < f.cfg.Period.First {
 		err := f.At(ctx, from, func(ctx context.Context, past *View) error {
 			last := past.Log.Closed()

@@ -48,7 +48,9 @@ func (is *interests) await(keys keyspace.Range, rev int64) bool {
 		if i := is.byName[keys.String()]; i != nil && i.awaits(rev) {
 			return true
 		}
-		return slices.ContainsFunc(is.ranged, func(i *interest) bool { return i.awaits(rev) && i.keys.Contains(keys.Key) })
+		return slices.ContainsFunc(is.ranged, func(i *interest) bool {
+			return i.awaits(rev) && i.keys.Contains(keys.Key)
+		})
 	}
 	for _, i := range is.list {
 		if i.awaits(rev) && i.keys.Overlaps(keys) {

@@ -116,7 +116,9 @@ func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
 // later topology, and that topology. The stream ends there: its fences would
 // close revisions that other members may have committed, and keys come and go
 // that this version cannot tell from its own.
-func (s *stream) untilNextVersion(revs []mergedlog.MemberRevision) ([]mergedlog.MemberRevision, *format.TopologyRecord) {
+func (s *stream) untilNextVersion(
+	revs []mergedlog.MemberRevision,
+) ([]mergedlog.MemberRevision, *format.TopologyRecord) {
 	for i, r := range revs {
 		for _, ev := range r.Events {
 			if string(ev.Kv.Key) != format.KeyTopology {
@@ -199,7 +201,13 @@ func (s *stream) perform(o streamActions) {
 		return
 	}
 	for _, w := range o.Open {
-		s.wire.Open(&pb.WatchCreateRequest{WatchId: w.ID, Key: w.Keys.Key, RangeEnd: w.Keys.End, StartRevision: w.From, PrevKv: w.PrevKV})
+		s.wire.Open(&pb.WatchCreateRequest{
+			WatchId:       w.ID,
+			Key:           w.Keys.Key,
+			RangeEnd:      w.Keys.End,
+			StartRevision: w.From,
+			PrevKv:        w.PrevKV,
+		})
 	}
 	for _, id := range o.Close {
 		s.wire.Close(id)

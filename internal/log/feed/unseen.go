@@ -57,7 +57,9 @@ func (f *Feed) observeState(ctx context.Context, m *member.Member, u mergedlog.U
 	}
 	var kvs []*mvccpb.KeyValue
 	for some := range slices.Chunk(asks, f.cfg.MaxTxnOps) {
-		resp, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.TxnResponse, error) { return m.Txn(ctx, &pb.TxnRequest{Success: some}) })
+		resp, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.TxnResponse, error) {
+			return m.Txn(ctx, &pb.TxnRequest{Success: some})
+		})
 		if err != nil {
 			return err
 		}

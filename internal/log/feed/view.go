@@ -82,7 +82,9 @@ func (f *Feed) At(ctx context.Context, rev int64, read func(context.Context, *Vi
 // Snapshot returns each member's base and tail at revision r, from memory or
 // from the members' histories. r must be closed for the range. members must be
 // ascending, and the result has the same order.
-func (v *View) Snapshot(ctx context.Context, r int64, members []int, key, end []byte) ([]mergedlog.MemberSnapshot, error) {
+func (v *View) Snapshot(
+	ctx context.Context, r int64, members []int, key, end []byte,
+) ([]mergedlog.MemberSnapshot, error) {
 	snaps, err := v.Log.Snapshot(r, members, key, end)
 	switch {
 	case err != nil && !errors.Is(err, mergedlog.ErrEvicted):

@@ -52,7 +52,9 @@ func (h *History) Complete(ctx context.Context, snaps []mergedlog.MemberSnapshot
 	for i := range snaps {
 		s := &snaps[i]
 		if keys.Single() { // A truncated name can be the prefix of many keys.
-			s.Tail = slices.DeleteFunc(s.Tail, func(e *mergedlog.Event) bool { return e.Unread != nil && !e.Unread.Matches(keys.Key) })
+			s.Tail = slices.DeleteFunc(s.Tail, func(e *mergedlog.Event) bool {
+				return e.Unread != nil && !e.Unread.Matches(keys.Key)
+			})
 		}
 		if !s.Unread() {
 			continue
@@ -128,11 +130,13 @@ func (p *memberHistory) event(ctx context.Context, e *mergedlog.Event) (*mergedl
 			return nil, p.readError(e, err)
 		}
 		if kv == nil || kv.ModRevision != e.MemberRev {
-			return nil, fmt.Errorf("%w: the put of key %q at revision %d is gone", mergedlog.ErrOverrun, e.Kv.Key, e.MemberRev)
+			return nil, fmt.Errorf("%w: the put of key %q at revision %d is gone",
+				mergedlog.ErrOverrun, e.Kv.Key, e.MemberRev)
 		}
 		full.Kv, full.NativeCreate = kv, kv.CreateRevision
 		if err := format.ToUser(kv); err != nil {
-			return nil, fmt.Errorf("%w: key %q at revision %d: %w", mergedlog.ErrForeignWrite, e.Kv.Key, e.MemberRev, err)
+			return nil, fmt.Errorf("%w: key %q at revision %d: %w",
+				mergedlog.ErrForeignWrite, e.Kv.Key, e.MemberRev, err)
 		}
 		if full.NativeCreate == e.MemberRev {
 			return &full, nil
@@ -154,7 +158,9 @@ func (p *memberHistory) event(ctx context.Context, e *mergedlog.Event) (*mergedl
 
 // revision reads the events for keys that share the stamp and member revision
 // of the given events.
-func (p *memberHistory) revision(ctx context.Context, of []*mergedlog.Event, keys keyspace.Set) (out []*mergedlog.Event, err error) {
+func (p *memberHistory) revision(
+	ctx context.Context, of []*mergedlog.Event, keys keyspace.Set,
+) (out []*mergedlog.Event, err error) {
 	r, err := p.written(ctx, of)
 	if err != nil {
 		return nil, p.readError(of[0], err)
@@ -224,7 +230,11 @@ func changes(rev int64, before, after []*mvccpb.KeyValue) (evs []*mvccpb.Event) 
 		delete(gone, string(kv.Key))
 	}
 	for _, kv := range gone {
-		evs = append(evs, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: rev}, PrevKv: kv})
+		evs = append(evs, &mvccpb.Event{
+			Type:   mvccpb.Event_DELETE,
+			Kv:     &mvccpb.KeyValue{Key: kv.Key, ModRevision: rev},
+			PrevKv: kv,
+		})
 	}
 	return evs
 }

@@ -74,7 +74,12 @@ func newHistory(cfg Config, pageBytes int64, indexBound int) *History {
 	h := &History{cfg: cfg, log: cfg.Log, pageBytes: pageBytes, indexBound: indexBound, manifestBound: manifestBound}
 	all := make([]int, len(cfg.Members))
 	for i, m := range cfg.Members {
-		h.members = append(h.members, &memberHistory{Member: correct(m), h: h, id: i, extending: make(chan struct{}, 1)})
+		h.members = append(h.members, &memberHistory{
+			Member:    correct(m),
+			h:         h,
+			id:        i,
+			extending: make(chan struct{}, 1),
+		})
 		all[i] = i
 	}
 	if cfg.MembersOf == nil {
@@ -93,7 +98,9 @@ func (h *History) Lo(ctx context.Context, member int, r int64) (int64, error) {
 // Snapshot returns each member's base and tail at revision r, like
 // mergedlog.Log.Snapshot. r must be closed for the range. It fails with etcd's
 // ErrCompacted if r is compacted.
-func (h *History) Snapshot(ctx context.Context, r int64, members []int, key, end []byte) ([]mergedlog.MemberSnapshot, error) {
+func (h *History) Snapshot(
+	ctx context.Context, r int64, members []int, key, end []byte,
+) ([]mergedlog.MemberSnapshot, error) {
 	snaps := make([]mergedlog.MemberSnapshot, len(members))
 	g, ctx := errgroup.WithContext(ctx)
 	for i, id := range members {
@@ -141,7 +148,9 @@ func (p *memberHistory) snapshot(ctx context.Context, r int64, key, end []byte) 
 }
 
 // watchTail is like tail but uses a watch, which is faster for many revisions.
-func (p *memberHistory) watchTail(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (snap mergedlog.MemberSnapshot, last int64, err error) {
+func (p *memberHistory) watchTail(
+	ctx context.Context, lo, hi, r int64, keys keyspace.Range,
+) (snap mergedlog.MemberSnapshot, last int64, err error) {
 	t := newReader(p, lo, hi, keyspace.SetOf(keys))
 	t.to, t.last = r, lo
 	for t.pos < t.target {
@@ -164,7 +173,9 @@ func (p *memberHistory) watchTail(ctx context.Context, lo, hi, r int64, keys key
 // <= r. It also returns the last revision with a stamp <= r, or lo. It reads
 // only manifests, because a watch would make the member read everything since
 // then and block writes meanwhile.
-func (p *memberHistory) tail(ctx context.Context, lo, hi, r int64, keys keyspace.Range) (snap mergedlog.MemberSnapshot, last int64, err error) {
+func (p *memberHistory) tail(
+	ctx context.Context, lo, hi, r int64, keys keyspace.Range,
+) (snap mergedlog.MemberSnapshot, last int64, err error) {
 	snap.Lo, last = lo, lo
 	for from := lo + 1; from <= hi; from += manifestBatch {
 		revs, err := p.Manifests(ctx, from, min(from+manifestBatch-1, hi))

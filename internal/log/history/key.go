@@ -198,7 +198,9 @@ func (s *search) steps(ctx context.Context) (int64, bool, error) {
 
 // changeAt returns a key's change in one member revision and its stamp. The
 // stamp is 0 if the key did not change.
-func (p *memberHistory) changeAt(ctx context.Context, rev int64, key []byte) (changed mergedlog.MemberRevision, stamp int64, err error) {
+func (p *memberHistory) changeAt(
+	ctx context.Context, rev int64, key []byte,
+) (changed mergedlog.MemberRevision, stamp int64, err error) {
 	if changed, err = p.Change(ctx, rev, key); err != nil {
 		return changed, 0, err
 	}

@@ -225,7 +225,9 @@ func (p *memberHistory) raisedEarly(ctx context.Context, rev, stamp, r int64) (b
 
 // firstNaming returns the first revision in [from, to] whose manifests have a
 // matching entry, and the entry's stamp. It returns 0 if there is none.
-func (p *memberHistory) firstNaming(ctx context.Context, from, to int64, match func(*format.Mark) bool) (rev, stamp int64, err error) {
+func (p *memberHistory) firstNaming(
+	ctx context.Context, from, to int64, match func(*format.Mark) bool,
+) (rev, stamp int64, err error) {
 	for n := int64(1); from <= to; from, n = from+n, manifestBatch {
 		revs, err := p.Manifests(ctx, from, min(from+n-1, to))
 		if err != nil {

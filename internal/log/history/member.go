@@ -71,7 +71,9 @@ type client struct {
 
 // NewMember returns a Member that uses the given services. It reads single keys
 // through point, which should expect many concurrent calls.
-func NewMember(kv pb.KVClient, watch pb.WatchClient, point func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error)) Member {
+func NewMember(
+	kv pb.KVClient, watch pb.WatchClient, point func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error),
+) Member {
 	return &client{kv, watch, point}
 }
 
@@ -80,7 +82,9 @@ var errDone = errors.New("the reader is done")
 
 // Watch implements Member. It resumes a broken stream, and closes the stream
 // before it returns.
-func (c *client) Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error)) error {
+func (c *client) Watch(
+	ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error),
+) error {
 	for retry := (syncutil.Backoff{}); ; {
 		var fnErr error // fn's error
 		err := wire.Watch(ctx, c.watch, from, prevKV, func(evs []*mvccpb.Event) error {
@@ -162,7 +166,8 @@ func (c *client) Range(ctx context.Context, rev int64, keys keyspace.Range) ([]*
 // State implements Member.
 func (c *client) State(ctx context.Context, rev int64, key []byte, slot int) (s KeyState, err error) {
 	at := func(key []byte) *pb.RangeRequest { return &pb.RangeRequest{Key: key, Revision: rev} }
-	found, err := c.read(ctx, at(key), at(format.SlotKey(slot)), at([]byte(format.KeyFence)), at([]byte(format.KeyClock)), at([]byte(format.KeyLock)))
+	found, err := c.read(ctx, at(key), at(format.SlotKey(slot)), at([]byte(format.KeyFence)),
+		at([]byte(format.KeyClock)), at([]byte(format.KeyLock)))
 	if err != nil {
 		return s, err
 	}
@@ -252,7 +257,10 @@ func (c *client) Change(ctx context.Context, rev int64, key []byte) (mergedlog.M
 	case len(now) > 0:
 		r.Events = append(r.Events, &mvccpb.Event{Kv: now[0]})
 	default:
-		r.Events = append(r.Events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: key, ModRevision: rev}})
+		r.Events = append(r.Events, &mvccpb.Event{
+			Type: mvccpb.Event_DELETE,
+			Kv:   &mvccpb.KeyValue{Key: key, ModRevision: rev},
+		})
 	}
 	r.Events = append(r.Events, putsOf(found[2])...)
 	return r, nil

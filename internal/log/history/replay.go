@@ -16,7 +16,9 @@ import (
 // fails with fn's error, with mergedlog.ErrNotClosed if to is not closed, or
 // with a *CompactedError if compaction overtakes it. Events delivered
 // before an error are valid.
-func (h *History) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error) error {
+func (h *History) Replay(
+	ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error,
+) error {
 	from = max(from, 1)
 	switch {
 	case from > to, keys.Empty():

@@ -22,7 +22,9 @@ const (
 // ReplayKey is like Replay for one key, but uses point reads of only that key's
 // changes, latest first. It returns false without calling fn if there are too
 // many changes or compaction interferes. The caller can then try Replay.
-func (h *History) ReplayKey(ctx context.Context, key []byte, from, to int64, fn func(evs []*mergedlog.Event) error) (ok bool, err error) {
+func (h *History) ReplayKey(
+	ctx context.Context, key []byte, from, to int64, fn func(evs []*mergedlog.Event) error,
+) (ok bool, err error) {
 	from = max(from, 1)
 	switch {
 	case from > to:
@@ -96,7 +98,9 @@ func (w *walk) run(ctx context.Context) (ok bool, err error) {
 		case w.bytes > maxKeyBytes:
 			return false, nil
 		case done:
-			slices.SortStableFunc(w.events, func(a, b *mergedlog.Event) int { return cmp.Compare(a.MemberRev, b.MemberRev) })
+			slices.SortStableFunc(w.events, func(a, b *mergedlog.Event) int {
+				return cmp.Compare(a.MemberRev, b.MemberRev)
+			})
 			return true, nil
 		}
 	}
@@ -181,6 +185,11 @@ func (w *walk) close(prev *mvccpb.KeyValue) error {
 // copyOf returns a shallow copy of kv that a parser may modify.
 func copyOf(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
-		Key: kv.Key, Value: kv.Value, CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version, Lease: kv.Lease,
+		Key:            kv.Key,
+		Value:          kv.Value,
+		CreateRevision: kv.CreateRevision,
+		ModRevision:    kv.ModRevision,
+		Version:        kv.Version,
+		Lease:          kv.Lease,
 	}
 }

@@ -354,7 +354,12 @@ type Stats struct {
 func (l *Log) Stats() Stats {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return Stats{Released: l.memory.events.len(), Bytes: l.memory.bytes, Pending: l.window.count(), Waiting: l.window.bytes}
+	return Stats{
+		Released: l.memory.events.len(),
+		Bytes:    l.memory.bytes,
+		Pending:  l.window.count(),
+		Waiting:  l.window.bytes,
+	}
 }
 
 // Fail ends the log: all waiters and later appends get err. Only the first

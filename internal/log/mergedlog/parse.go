@@ -59,8 +59,16 @@ func (p *parser) parse(r *MemberRevision) error {
 		p.manifest.Detach()
 	}
 	*p = parser{
-		member: p.member, onRecord: p.onRecord, allowNoPrevKV: p.allowNoPrevKV, allowMissingEvents: p.allowMissingEvents,
-		rev: r.Rev, empty: len(r.Events) == 0, manifest: p.manifest, marks: p.marks[:0], locks: p.locks[:0], parts: p.parts,
+		member:             p.member,
+		onRecord:           p.onRecord,
+		allowNoPrevKV:      p.allowNoPrevKV,
+		allowMissingEvents: p.allowMissingEvents,
+		rev:                r.Rev,
+		empty:              len(r.Events) == 0,
+		manifest:           p.manifest,
+		marks:              p.marks[:0],
+		locks:              p.locks[:0],
+		parts:              p.parts,
 	}
 	clear(p.parts)
 	p.manifest.Reset()
@@ -77,7 +85,8 @@ func (p *parser) parse(r *MemberRevision) error {
 		}
 	}
 	if !p.followed && !p.empty && !p.allowMissingEvents {
-		return p.foreign(r.Events[0], fmt.Errorf("%w: the revision has none of the records that metaetcd always writes", format.ErrMalformed))
+		return p.foreign(r.Events[0],
+			fmt.Errorf("%w: the revision has none of the records that metaetcd always writes", format.ErrMalformed))
 	}
 	if err := p.readManifests(); err != nil {
 		return err
@@ -148,7 +157,8 @@ func (p *parser) readManifests() error {
 		}
 	}
 	if alone && len(entries) != 1 {
-		return fmt.Errorf("%w: revision %d has %d stamps besides the exclusive stamp %d", ErrForeignWrite, p.rev, len(entries)-1, p.exclusive)
+		return fmt.Errorf("%w: revision %d has %d stamps besides the exclusive stamp %d",
+			ErrForeignWrite, p.rev, len(entries)-1, p.exclusive)
 	}
 	return nil
 }
@@ -237,7 +247,15 @@ func (c *cursor) next() {
 // parseEvent converts a user event in place and adds it under stamp. If stamp
 // is 0, it uses the stamp in the put's header.
 func (p *parser) parseEvent(ev *mvccpb.Event, stamp int64, order int) error {
-	e := Event{Rev: stamp, Type: ev.Type, Kv: ev.Kv, PrevKv: ev.PrevKv, Member: p.member, MemberRev: p.rev, Order: order}
+	e := Event{
+		Rev:       stamp,
+		Type:      ev.Type,
+		Kv:        ev.Kv,
+		PrevKv:    ev.PrevKv,
+		Member:    p.member,
+		MemberRev: p.rev,
+		Order:     order,
+	}
 	if ev.Type == mvccpb.Event_DELETE {
 		e.Kv.ModRevision = e.Rev
 		if ev.PrevKv == nil && p.createdHere(ev.Kv.Key) {
@@ -253,7 +271,8 @@ func (p *parser) parseEvent(ev *mvccpb.Event, stamp int64, order int) error {
 		}
 		e.VersionBase = ev.Kv.Version - version
 		if e.Rev = ev.Kv.ModRevision; stamp != 0 && stamp != e.Rev {
-			return p.foreign(ev, fmt.Errorf("%w: its header has stamp %d, its manifest %d", format.ErrMalformed, e.Rev, stamp))
+			return p.foreign(ev,
+				fmt.Errorf("%w: its header has stamp %d, its manifest %d", format.ErrMalformed, e.Rev, stamp))
 		}
 		if created {
 			e.PrevKv = nil
@@ -294,7 +313,9 @@ func (p *parser) createdHere(key []byte) bool {
 
 // sort sorts marks and events by stamp.
 func (p *parser) sort() {
-	slices.SortFunc(p.marks, func(a, b mark) int { return cmp.Or(cmp.Compare(a.stamp, b.stamp), cmp.Compare(a.kind, b.kind)) })
+	slices.SortFunc(p.marks, func(a, b mark) int {
+		return cmp.Or(cmp.Compare(a.stamp, b.stamp), cmp.Compare(a.kind, b.kind))
+	})
 	p.marks = slices.CompactFunc(p.marks, func(a, b mark) bool { return a.stamp == b.stamp })
 	if byStamp := func(a, b Event) int { return cmp.Compare(a.Rev, b.Rev) }; !slices.IsSortedFunc(p.evs, byStamp) {
 		slices.SortStableFunc(p.evs, byStamp)

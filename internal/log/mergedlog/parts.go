@@ -34,7 +34,12 @@ func (ps *partials) add(stamp int64, part format.Part, evs []Event) []Event {
 	p := ps.byStamp[stamp]
 	if p == nil {
 		of := part.Total()
-		p = &partial{of: slices.Clone(part.Counts), seen: make([]bool, of), missing: of, evs: make([]Event, 0, len(evs)+len(part.Counts)-1)}
+		p = &partial{
+			of:      slices.Clone(part.Counts),
+			seen:    make([]bool, of),
+			missing: of,
+			evs:     make([]Event, 0, len(evs)+len(part.Counts)-1),
+		}
 		if ps.byStamp == nil {
 			ps.byStamp = map[int64]*partial{}
 		}

@@ -63,7 +63,9 @@ func deliveredOf(evs []*mvccpb.Event, users int) []delivered {
 
 // from returns the events with keys >= key.
 func from(all []delivered, key []byte) []delivered {
-	i, _ := slices.BinarySearchFunc(all, key, func(s delivered, key []byte) int { return slices.Compare(s.ev.Kv.Key, key) })
+	i, _ := slices.BinarySearchFunc(all, key, func(s delivered, key []byte) int {
+		return slices.Compare(s.ev.Kv.Key, key)
+	})
 	return all[i:]
 }
 

@@ -9,7 +9,9 @@ import (
 // SinceFor is like Since for a key range on some members, above W. It returns
 // those members' events from stamp from up to the range's closed revision, and
 // the revision to continue from. from must be above W.
-func (l *Log) SinceFor(members []int, key, end []byte, from int64, maxEvents int) (evs []*Event, next int64, err error) {
+func (l *Log) SinceFor(
+	members []int, key, end []byte, from int64, maxEvents int,
+) (evs []*Event, next int64, err error) {
 	slot := l.slotOf(key, end)
 	l.mu.RLock()
 	defer l.mu.RUnlock()

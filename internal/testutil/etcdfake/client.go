@@ -59,7 +59,9 @@ func (c *client) Put(ctx context.Context, req *pb.PutRequest, _ ...grpc.CallOpti
 	return typedResponse[*pb.PutResponse](c.call(ctx, req))
 }
 
-func (c *client) DeleteRange(ctx context.Context, req *pb.DeleteRangeRequest, _ ...grpc.CallOption) (*pb.DeleteRangeResponse, error) {
+func (c *client) DeleteRange(
+	ctx context.Context, req *pb.DeleteRangeRequest, _ ...grpc.CallOption,
+) (*pb.DeleteRangeResponse, error) {
 	return typedResponse[*pb.DeleteRangeResponse](c.call(ctx, req))
 }
 
@@ -67,7 +69,9 @@ func (c *client) Txn(ctx context.Context, req *pb.TxnRequest, _ ...grpc.CallOpti
 	return typedResponse[*pb.TxnResponse](c.call(ctx, req))
 }
 
-func (c *client) Compact(ctx context.Context, req *pb.CompactionRequest, _ ...grpc.CallOption) (*pb.CompactionResponse, error) {
+func (c *client) Compact(
+	ctx context.Context, req *pb.CompactionRequest, _ ...grpc.CallOption,
+) (*pb.CompactionResponse, error) {
 	return typedResponse[*pb.CompactionResponse](c.call(ctx, req))
 }
 

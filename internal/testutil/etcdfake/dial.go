@@ -45,7 +45,9 @@ func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Clien
 }
 
 // listen serves s on an in-memory pipe until stop is called.
-func (s *Server) listen(via Interceptor, leases *leaseServer) (dial func(context.Context, string) (net.Conn, error), stop func()) {
+func (s *Server) listen(
+	via Interceptor, leases *leaseServer,
+) (dial func(context.Context, string) (net.Conn, error), stop func()) {
 	s.KeepHistory()
 	pipe := bufconn.Listen(1 << 20)
 	server := grpc.NewServer()
@@ -173,7 +175,9 @@ func (w *watchServer) Watch(stream pb.Watch_WatchServer) error {
 				}
 				watches = append(watches, o)
 			case *pb.WatchRequest_CancelRequest:
-				watches = slices.DeleteFunc(watches, func(o *watcher) bool { return o.WatchId == u.CancelRequest.WatchId })
+				watches = slices.DeleteFunc(watches, func(o *watcher) bool {
+					return o.WatchId == u.CancelRequest.WatchId
+				})
 				resp = &pb.WatchResponse{Header: w.header(), WatchId: u.CancelRequest.WatchId, Canceled: true}
 			case *pb.WatchRequest_ProgressRequest:
 				resp = &pb.WatchResponse{Header: w.header(), WatchId: clientv3.InvalidWatchID}
@@ -200,14 +204,23 @@ func (w *watchServer) catchUp(stream pb.Watch_WatchServer, o *watcher) error {
 	found, err := w.s.since(o.next)
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		o.next = 0
-		return stream.Send(&pb.WatchResponse{Header: w.header(), WatchId: o.WatchId, Canceled: true, CompactRevision: w.s.Compacted()})
+		return stream.Send(&pb.WatchResponse{
+			Header:          w.header(),
+			WatchId:         o.WatchId,
+			Canceled:        true,
+			CompactRevision: w.s.Compacted(),
+		})
 	}
 	if err != nil {
 		return err
 	}
 	for _, rev := range found {
 		o.next = rev.after.rev + 1
-		resp := &pb.WatchResponse{Header: w.header(), WatchId: o.WatchId, Events: filterEvents(o.WatchCreateRequest, rev.events)}
+		resp := &pb.WatchResponse{
+			Header:  w.header(),
+			WatchId: o.WatchId,
+			Events:  filterEvents(o.WatchCreateRequest, rev.events),
+		}
 		resp.Header.Revision = rev.after.rev
 		if len(resp.Events) == 0 {
 			continue
@@ -290,7 +303,9 @@ func (l *leaseServer) LeaseLeases(context.Context, *pb.LeaseLeasesRequest) (*pb.
 	return resp, nil
 }
 
-func (l *leaseServer) LeaseTimeToLive(_ context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
+func (l *leaseServer) LeaseTimeToLive(
+	_ context.Context, r *pb.LeaseTimeToLiveRequest,
+) (*pb.LeaseTimeToLiveResponse, error) {
 	ttl, exists := l.ttl.Load(r.ID)
 	if !exists {
 		return &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}, nil

@@ -46,7 +46,10 @@ func (p *history) add(s *Server, events []*mvccpb.Event) {
 	if p == nil {
 		return
 	}
-	p.revs = append(p.revs, revision{events: events, after: Snapshot{rev: s.rev, keys: slices.Clone(s.keys), kvs: maps.Clone(s.kvs)}})
+	p.revs = append(p.revs, revision{
+		events: events,
+		after:  Snapshot{rev: s.rev, keys: slices.Clone(s.keys), kvs: maps.Clone(s.kvs)},
+	})
 	p.notify()
 }
 

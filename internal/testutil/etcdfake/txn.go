@@ -229,7 +229,12 @@ func (x *execution) put(req *pb.PutRequest) *pb.PutResponse {
 	x.wrote = true
 	key, prev := string(req.Key), x.kvs[string(req.Key)]
 	kv := &mvccpb.KeyValue{
-		Key: []byte(key), Value: bytes.Clone(req.Value), ModRevision: x.rev, CreateRevision: x.rev, Version: 1, Lease: req.Lease,
+		Key:            []byte(key),
+		Value:          bytes.Clone(req.Value),
+		ModRevision:    x.rev,
+		CreateRevision: x.rev,
+		Version:        1,
+		Lease:          req.Lease,
 	}
 	if prev != nil {
 		kv.CreateRevision, kv.Version = prev.CreateRevision, prev.Version+1

@@ -50,7 +50,14 @@ type Cluster struct {
 // New returns a cluster that places each key by its first segment, so keys with
 // a prefix from Key share a member.
 func New(t testing.TB, members int) *Cluster {
-	c := &Cluster{t: t, Coordinator: etcdfake.New(100), Clock: &Gate{}, Slots: 8 * members, MaxTxnOps: 128, CacheEntries: 1024}
+	c := &Cluster{
+		t:            t,
+		Coordinator:  etcdfake.New(100),
+		Clock:        &Gate{},
+		Slots:        8 * members,
+		MaxTxnOps:    128,
+		CacheEntries: 1024,
+	}
 	c.cfg = engine.Config{
 		Coordinator: c.dial(c.Coordinator, c.Clock), Policy: keyspace.Policy{Segments: 1},
 		Timeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute, Logger: zap.NewNop(),

@@ -28,7 +28,8 @@ func (s *Service) change(ctx context.Context, edit func(draft *view) error, fiel
 	by, err := s.store(ctx, edit)
 	if err == nil {
 		method, _ := grpc.Method(ctx)
-		s.cfg.Logger.Info("changed the users and roles", append(fields, zap.String("method", path.Base(method)), zap.String("by", by))...)
+		s.cfg.Logger.Info("changed the users and roles",
+			append(fields, zap.String("method", path.Base(method)), zap.String("by", by))...)
 	}
 	// An error waits too: "user not found" acknowledges an earlier deletion.
 	if err := wait(ctx, acknowledgeDelay); err != nil {

@@ -25,7 +25,8 @@ type Options struct {
 // AddFlags adds the flags.
 func AddFlags(fs *pflag.FlagSet) *Options {
 	o := &Options{}
-	fs.StringVar(&o.token, "auth-token", "simple", "`kind` of the tokens that users get when they log in: simple, or "+jwtForm)
+	fs.StringVar(&o.token, "auth-token", "simple",
+		"`kind` of the tokens that users get when they log in: simple, or "+jwtForm)
 	fs.UintVar(&o.ttlSeconds, "auth-token-ttl", 300, "`seconds` after which an unused simple token expires")
 	fs.IntVar(&o.bcryptCost, "bcrypt-cost", bcrypt.DefaultCost, "`cost` of hashing new passwords, from 4 to 31")
 	return o
@@ -39,7 +40,8 @@ var jwtOptions = []string{"sign-method", "priv-key", "pub-key", "ttl"}
 func (o *Options) Check() error {
 	switch {
 	case o.bcryptCost < bcrypt.MinCost || o.bcryptCost > bcrypt.MaxCost:
-		return cli.Usagef("--bcrypt-cost is %d, but must be between %d and %d", o.bcryptCost, bcrypt.MinCost, bcrypt.MaxCost)
+		return cli.Usagef("--bcrypt-cost is %d, but must be between %d and %d",
+			o.bcryptCost, bcrypt.MinCost, bcrypt.MaxCost)
 	case o.ttlSeconds < 1 || o.ttlSeconds > math.MaxInt32:
 		return cli.Usagef("--auth-token-ttl is %d, but must be between 1 and %d", o.ttlSeconds, math.MaxInt32)
 	}

@@ -75,7 +75,9 @@ func (s *Service) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.Au
 }
 
 // UserChangePassword implements pb.AuthServer.
-func (s *Service) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
+func (s *Service) UserChangePassword(
+	ctx context.Context, r *pb.AuthUserChangePasswordRequest,
+) (*pb.AuthUserChangePasswordResponse, error) {
 	if r.Password != "" {
 		hash, err := s.hash(r.Password)
 		if err != nil {
@@ -106,7 +108,9 @@ func (s *Service) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest) (
 }
 
 // UserGrantRole implements pb.AuthServer.
-func (s *Service) UserGrantRole(ctx context.Context, r *pb.AuthUserGrantRoleRequest) (*pb.AuthUserGrantRoleResponse, error) {
+func (s *Service) UserGrantRole(
+	ctx context.Context, r *pb.AuthUserGrantRoleRequest,
+) (*pb.AuthUserGrantRoleResponse, error) {
 	if err := s.change(ctx, func(draft *view) error {
 		_, err := draft.UserGrantRole(r)
 		return err
@@ -117,7 +121,9 @@ func (s *Service) UserGrantRole(ctx context.Context, r *pb.AuthUserGrantRoleRequ
 }
 
 // UserRevokeRole implements pb.AuthServer.
-func (s *Service) UserRevokeRole(ctx context.Context, r *pb.AuthUserRevokeRoleRequest) (*pb.AuthUserRevokeRoleResponse, error) {
+func (s *Service) UserRevokeRole(
+	ctx context.Context, r *pb.AuthUserRevokeRoleRequest,
+) (*pb.AuthUserRevokeRoleResponse, error) {
 	if err := s.change(ctx, func(draft *view) error {
 		_, err := draft.UserRevokeRole(r)
 		return err
@@ -178,7 +184,9 @@ func (s *Service) RoleDelete(ctx context.Context, r *pb.AuthRoleDeleteRequest) (
 }
 
 // RoleGrantPermission implements pb.AuthServer.
-func (s *Service) RoleGrantPermission(ctx context.Context, r *pb.AuthRoleGrantPermissionRequest) (*pb.AuthRoleGrantPermissionResponse, error) {
+func (s *Service) RoleGrantPermission(
+	ctx context.Context, r *pb.AuthRoleGrantPermissionRequest,
+) (*pb.AuthRoleGrantPermissionResponse, error) {
 	if err := s.change(ctx, func(draft *view) error {
 		_, err := draft.RoleGrantPermission(r)
 		return err
@@ -189,7 +197,9 @@ func (s *Service) RoleGrantPermission(ctx context.Context, r *pb.AuthRoleGrantPe
 }
 
 // RoleRevokePermission implements pb.AuthServer.
-func (s *Service) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRevokePermissionRequest) (*pb.AuthRoleRevokePermissionResponse, error) {
+func (s *Service) RoleRevokePermission(
+	ctx context.Context, r *pb.AuthRoleRevokePermissionRequest,
+) (*pb.AuthRoleRevokePermissionResponse, error) {
 	if err := s.change(ctx, func(draft *view) error {
 		_, err := draft.RoleRevokePermission(r)
 		return err

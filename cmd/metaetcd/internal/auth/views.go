@@ -37,7 +37,8 @@ func unknownState(ctx context.Context) error {
 	if slices.Contains(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey), rpctypes.MetadataHasLeader) {
 		return rpctypes.ErrGRPCNoLeader
 	}
-	return status.Error(codes.Unavailable, "metaetcd: this server cannot read the users and roles from any member; its log has the cause")
+	return status.Error(codes.Unavailable,
+		"metaetcd: this server cannot read the users and roles from any member; its log has the cause")
 }
 
 // view is one generation of the users and roles. A shared view never changes.

@@ -32,7 +32,8 @@ func (c *checker) authConflicts(s *view) (found []Finding) {
 		other, seen := first[r.auth.version.Generation]
 		switch {
 		case (r.auth.version == format.AuthVersion{}) != (r.auth.digest == [sha256.Size]byte{}):
-			found = append(found, Finding{name, "has only one of the two records of users and roles: it has lost data", restore})
+			found = append(found,
+				Finding{name, "has only one of the two records of users and roles: it has lost data", restore})
 		case !seen:
 			first[r.auth.version.Generation] = i
 		case r.auth != s.members[other].auth:
@@ -52,7 +53,10 @@ func (c *checker) authBehind(s *view) (found []transient) {
 	for i, r := range s.members {
 		if has := r.auth.version.Generation; has < newest {
 			found = append(found, transient{
-				cluster: c.members[i].name, what: "lacks a change of the users and roles, and still has", all: []string{fmt.Sprint("generation ", has)}, todo: changeAuth,
+				cluster: c.members[i].name,
+				what:    "lacks a change of the users and roles, and still has",
+				all:     []string{fmt.Sprint("generation ", has)},
+				todo:    changeAuth,
 			})
 		}
 	}

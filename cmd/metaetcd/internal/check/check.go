@@ -70,7 +70,9 @@ type timeoutKV struct {
 }
 
 // Range implements pb.KVClient.
-func (p timeoutKV) Range(ctx context.Context, req *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
+func (p timeoutKV) Range(
+	ctx context.Context, req *pb.RangeRequest, opts ...grpc.CallOption,
+) (*pb.RangeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	return p.KVClient.Range(ctx, req, opts...)
@@ -167,12 +169,14 @@ func (c *checker) match(ctx context.Context) (missing []Finding) {
 	names := survey.InUse(c.Topology)
 	for _, name := range names {
 		if !slices.ContainsFunc(c.Members, func(given metaetcd.Member) bool { return given.Name == name }) {
-			missing = append(missing, Finding{name, "is a member but is not configured", "name it with --member, or in the file"})
+			missing = append(missing,
+				Finding{name, "is a member but is not configured", "name it with --member, or in the file"})
 		}
 	}
 	for _, m := range c.Members {
 		if c.Topology.NumberOf(m.Name) == 0 && !slices.Contains(c.Topology.State().Removed, m.Name) {
-			missing = append(missing, Finding{m.Name, "is not a member of the meta cluster", "its members are " + strings.Join(names, ", ")})
+			missing = append(missing,
+				Finding{m.Name, "is not a member of the meta cluster", "its members are " + strings.Join(names, ", ")})
 		}
 	}
 	if len(missing) > 0 {

@@ -29,7 +29,8 @@ Nothing is written, and the meta cluster may be in use or in any stage of a move
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
-	recheckDelay := cmd.Flags().Duration("patience", 5*time.Second, "how long a lock or an ending lease may stay unchanged before it is reported")
+	recheckDelay := cmd.Flags().Duration("patience", 5*time.Second,
+		"how long a lock or an ending lease may stay unchanged before it is reported")
 	history := cmd.Flags().Int64("history", 10000, "number of recent uncompacted revisions to check on each member")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return run(cmd.Context(), flags, output, *recheckDelay, *history, cmd.OutOrStdout(), cmd.ErrOrStderr())
@@ -49,7 +50,8 @@ func RunCurrent(ctx context.Context, clusters *connect.Clusters, cfg Config) (re
 		if len(report.Findings) == 0 { // Run avoids a wrong server if the cluster has others.
 			wrong, _ := survey.Identify(ctx, clusters, members, t)
 			for _, s := range wrong {
-				report.Findings = append(report.Findings, Finding{s.Name(), s.Endpoint + " " + s.Err.Error(), "correct the endpoint"})
+				report.Findings = append(report.Findings,
+					Finding{s.Name(), s.Endpoint + " " + s.Err.Error(), "correct the endpoint"})
 			}
 		}
 		return nil
@@ -57,7 +59,9 @@ func RunCurrent(ctx context.Context, clusters *connect.Clusters, cfg Config) (re
 	return report, err
 }
 
-func run(ctx context.Context, flags *connect.Flags, output *cli.Output, recheckDelay time.Duration, history int64, out, side io.Writer) (err error) {
+func run(
+	ctx context.Context, flags *connect.Flags, output *cli.Output, recheckDelay time.Duration, history int64, out, side io.Writer,
+) (err error) {
 	if recheckDelay <= 0 {
 		return cli.Usagef("--patience must be more than 0")
 	}
@@ -70,7 +74,11 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, recheckD
 	}
 	defer func() { err = errors.Join(err, clusters.Close()) }()
 	progress := cli.NewProgress(side, "keys read", 0)
-	report, err := RunCurrent(ctx, clusters, Config{RecheckDelay: recheckDelay, History: history, Read: func(keys int) { progress.Add(int64(keys)) }})
+	report, err := RunCurrent(ctx, clusters, Config{
+		RecheckDelay: recheckDelay,
+		History:      history,
+		Read:         func(keys int) { progress.Add(int64(keys)) },
+	})
 	progress.Done()
 	if err != nil {
 		return err
@@ -80,7 +88,10 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, recheckD
 		t.Rows = append(t.Rows, []string{f.Cluster, f.What, f.Todo})
 	}
 	if len(t.Rows) == 0 {
-		t = cli.Table{Header: []string{"KEYS", "LEASES", "RESULT"}, Rows: [][]string{{fmt.Sprint(report.Keys), fmt.Sprint(report.Leases), "everything is right"}}}
+		t = cli.Table{
+			Header: []string{"KEYS", "LEASES", "RESULT"},
+			Rows:   [][]string{{fmt.Sprint(report.Keys), fmt.Sprint(report.Leases), "everything is right"}},
+		}
 	}
 	if err := output.Print(out, report, t); err != nil {
 		return err

@@ -60,7 +60,8 @@ func (m *member) auditClock(ctx context.Context, from, to int64) ([]Finding, err
 		for _, puts := range revisions {
 			fault := audit.Next(from, puts)
 			if i := slices.IndexFunc(unseen, func(kind error) bool { return errors.Is(fault, kind) }); i >= 0 {
-				found, unseen = append(found, Finding{m.name, fault.Error(), legacyClock}), slices.Delete(unseen, i, i+1)
+				found, unseen = append(found,
+					Finding{m.name, fault.Error(), legacyClock}), slices.Delete(unseen, i, i+1)
 			}
 			from, begun = from+1, true
 		}
@@ -79,7 +80,12 @@ func (m *member) readRevisions(ctx context.Context, from, to int64, begin bool) 
 		if begin && rev == from {
 			clock.MinModRevision = 0
 		}
-		req.Success = append(req.Success, request.Range(clock), request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, Revision: rev, MinModRevision: rev}))
+		req.Success = append(req.Success, request.Range(clock), request.Range(&pb.RangeRequest{
+			Key:            key,
+			RangeEnd:       end,
+			Revision:       rev,
+			MinModRevision: rev,
+		}))
 	}
 	resp, err := m.kv.Txn(ctx, req)
 	if err != nil {
@@ -87,7 +93,8 @@ func (m *member) readRevisions(ctx context.Context, from, to int64, begin bool) 
 	}
 	var revisions [][]*mvccpb.KeyValue
 	for pair := range slices.Chunk(resp.Responses, 2) {
-		revisions = append(revisions, slices.Concat(pair[0].GetResponseRange().GetKvs(), pair[1].GetResponseRange().GetKvs()))
+		revisions = append(revisions,
+			slices.Concat(pair[0].GetResponseRange().GetKvs(), pair[1].GetResponseRange().GetKvs()))
 	}
 	return revisions, nil
 }
@@ -116,5 +123,11 @@ func (r *records) lowClock(member string) []Finding {
 	if r.highest <= r.clock.Highest {
 		return nil
 	}
-	return []Finding{{member, fmt.Sprintf("its `clock` record is at %d, below revision %d that it has seen", r.clock.Highest, r.highest), legacyClock}}
+	return []Finding{
+		{
+			member,
+			fmt.Sprintf("its `clock` record is at %d, below revision %d that it has seen", r.clock.Highest, r.highest),
+			legacyClock,
+		},
+	}
 }

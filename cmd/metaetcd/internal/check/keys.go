@@ -122,7 +122,9 @@ func (m *member) eachPage(
 // keys checks a page of user keys. A leased key must have its attachment entry
 // and the lease record at the same revision. A stray need not: it may be outdated,
 // and its lease may have ended.
-func (m *member) keys(ctx context.Context, p *keyScan, kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
+func (m *member) keys(
+	ctx context.Context, p *keyScan, kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64,
+) error {
 	var leased, entries, records [][]byte
 	for _, kv := range kvs {
 		h, _, err := format.ParseHeader(kv.Value)
@@ -142,7 +144,8 @@ func (m *member) keys(ctx context.Context, p *keyScan, kvs []*mvccpb.KeyValue, c
 		}
 		if h.Lease != 0 {
 			leased = append(leased, kv.Key)
-			entries, records = append(entries, format.AttachedKey(h.Lease, kv.Key)), append(records, format.LeaseKey(h.Lease))
+			entries, records = append(entries,
+				format.AttachedKey(h.Lease, kv.Key)), append(records, format.LeaseKey(h.Lease))
 		}
 	}
 	if err := m.absent(ctx, entries, rev, func(i int) { p.entries.add("%q", leased[i]) }); err != nil {

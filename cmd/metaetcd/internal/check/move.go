@@ -35,7 +35,13 @@ func (c *checker) checkJoining(ctx context.Context, m *member) (p keyScan, found
 		return p, nil, err
 	}
 	if r.topology == nil || !c.isCurrent(*r.topology, m.name) {
-		return p, []Finding{{m.name, "is joining, but holds other data than this move's", "check that the endpoints point to the right cluster; otherwise " + abortMove}}, nil
+		return p, []Finding{
+			{
+				m.name,
+				"is joining, but holds other data than this move's",
+				"check that the endpoints point to the right cluster; otherwise " + abortMove,
+			},
+		}, nil
 	}
 	p, err = m.readKeys(ctx, c.Read)
 	return p, r.damage(m.name, abortMove), err
@@ -76,7 +82,8 @@ func (c *checker) topologyConflicts(s *view) (found []Finding) {
 		if t := r.topology; t != nil && !c.isCurrent(*t, name) && !c.isPrevious(*t, name) {
 			what := "its `topology` record differs from that of member " + cmp.Or(c.Topology.Member, c.Topology.Home())
 			if t.Version() != c.Topology.Version() {
-				what = fmt.Sprintf("its `topology` record has version %d, and the meta cluster has version %d", t.Version(), c.Topology.Version())
+				what = fmt.Sprintf("its `topology` record has version %d, and the meta cluster has version %d",
+					t.Version(), c.Topology.Version())
 			}
 			found = append(found, Finding{name, what, wrongCluster})
 		}
@@ -95,7 +102,10 @@ func (c *checker) topologyBehind(s *view) (found []transient) {
 	for i, r := range s.members {
 		if name := c.members[i].name; r.topology != nil && c.isPrevious(*r.topology, name) {
 			found = append(found, transient{
-				cluster: name, what: "lacks the last change of the topology, and still has", all: []string{fmt.Sprint("version ", r.topology.Version())}, todo: todo,
+				cluster: name,
+				what:    "lacks the last change of the topology, and still has",
+				all:     []string{fmt.Sprint("version ", r.topology.Version())},
+				todo:    todo,
 			})
 		}
 	}

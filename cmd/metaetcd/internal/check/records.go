@@ -59,7 +59,12 @@ func (m *member) readRecords(ctx context.Context, timeout time.Duration) (*recor
 	if err != nil {
 		return nil, err
 	}
-	r := &records{slots: map[int]int64{}, locks: map[string]int{}, decisions: map[string]format.Decided{}, leases: map[int64]format.LeaseRecord{}}
+	r := &records{
+		slots:     map[int]int64{},
+		locks:     map[string]int{},
+		decisions: map[string]format.Decided{},
+		leases:    map[int64]format.LeaseRecord{},
+	}
 	seen := map[format.KeyKind]bool{}
 	for _, kv := range slices.Concat(resp.Responses[0].GetResponseRange().Kvs, resp.Responses[1].GetResponseRange().Kvs) {
 		kind := format.KindOf(kv.Key)
@@ -161,7 +166,8 @@ func (r *records) damage(member, repair string) (found []Finding) {
 		found = append(found, Finding{member, summarize("has records that cannot be read:", r.broken), repair})
 	}
 	if len(r.unknown) > 0 {
-		found = append(found, Finding{member, summarize("has reserved keys that metaetcd does not write:", r.unknown), foreign})
+		found = append(found,
+			Finding{member, summarize("has reserved keys that metaetcd does not write:", r.unknown), foreign})
 	}
 	return found
 }
@@ -178,7 +184,8 @@ func (c *checker) permanent(s *view) (found []Finding) {
 		}
 		found = slices.Concat(found, c.slots(i, r, s.start), r.lowClock(c.members[i].name))
 		if s.foreign == nil && s.clock.Epoch > 0 && !s.clock.Held && r.epoch == s.clock.Epoch && r.highest > s.clock.Now {
-			add("wipe the coordinator; any process then rebuilds the clock", "has seen revision %d, and the coordinator's clock is at %d", r.highest, s.clock.Now)
+			add("wipe the coordinator; any process then rebuilds the clock",
+				"has seen revision %d, and the coordinator's clock is at %d", r.highest, s.clock.Now)
 		}
 	}
 	return slices.Concat(found, c.topologyConflicts(s), c.authConflicts(s), c.checkCoordinator(s))
@@ -190,7 +197,9 @@ func (c *checker) permanent(s *view) (found []Finding) {
 func (c *checker) undecidable(r *records) (ids []string) {
 	for id, d := range r.decisions {
 		unknown := func(p format.DecidedPart) bool {
-			return !slices.ContainsFunc(c.Topology.Members, func(m format.TopologyMember) bool { return m.Number == p.Member })
+			return !slices.ContainsFunc(c.Topology.Members, func(m format.TopologyMember) bool {
+				return m.Number == p.Member
+			})
 		}
 		if d.Stamp > r.highest || slices.ContainsFunc(d.Parts, unknown) {
 			ids = append(ids, id)
@@ -224,10 +233,12 @@ func (c *checker) slots(i int, r *records, start int64) (found []Finding) {
 	slices.Sort(others)
 	name := c.members[i].name
 	if len(none) > 0 {
-		found = append(found, Finding{name, summarize("has no clock for the slots", none) + ": their keys cannot be written", restore})
+		found = append(found,
+			Finding{name, summarize("has no clock for the slots", none) + ": their keys cannot be written", restore})
 	}
 	if len(high) > 0 {
-		found = append(found, Finding{name, summarize("has clocks above every revision that it has seen, for the slots", high), restore})
+		found = append(found,
+			Finding{name, summarize("has clocks above every revision that it has seen, for the slots", high), restore})
 	}
 	if len(others) > 0 {
 		found = append(found, Finding{name, summarize("has clocks of other members' slots:", others), foreign})
@@ -239,16 +250,30 @@ func (c *checker) checkCoordinator(s *view) []Finding {
 	const wipe = "wipe it; any process then rebuilds the clock"
 	switch {
 	case s.foreign != nil:
-		return []Finding{{coordinator, s.foreign.Error(), "configure the right coordinator, or delete the keys that are not metaetcd's"}}
+		return []Finding{
+			{
+				coordinator,
+				s.foreign.Error(),
+				"configure the right coordinator, or delete the keys that are not metaetcd's",
+			},
+		}
 	case s.clock.EtcdID != c.Topology.CoordinatorID:
 		return []Finding{{
-			coordinator, fmt.Sprintf("is the etcd cluster %x, and the recorded one is %x", s.clock.EtcdID, c.Topology.CoordinatorID),
+			coordinator, fmt.Sprintf("is the etcd cluster %x, and the recorded one is %x",
+				s.clock.EtcdID, c.Topology.CoordinatorID),
 			"start it with the --initial-cluster-token and the peer URLs that it had before",
 		}}
 	}
 	for i, r := range s.members {
 		if s.clock.Epoch > 0 && r.epoch > s.clock.Epoch {
-			return []Finding{{coordinator, fmt.Sprintf("is in epoch %d, and member %s in %d: it has gone back to older data", s.clock.Epoch, c.members[i].name, r.epoch), wipe}}
+			return []Finding{
+				{
+					coordinator,
+					fmt.Sprintf("is in epoch %d, and member %s in %d: it has gone back to older data",
+						s.clock.Epoch, c.members[i].name, r.epoch),
+					wipe,
+				},
+			}
 		}
 	}
 	return nil

@@ -28,9 +28,11 @@ func AddLogFlags(fs *pflag.FlagSet, level zapcore.Level, format string) *Log {
 	l := &Log{level: level}
 	fs.Var((*logLevel)(&l.level), "log-level", "debug, info, warn or error")
 	fs.StringVar(&l.format, "log-format", format, "json or console")
-	fs.StringSliceVar(&l.outputs, "log-outputs", []string{"default"}, "`targets` of the log, comma-separated: stderr, stdout or files; default and systemd/journal mean stderr")
+	fs.StringSliceVar(&l.outputs, "log-outputs", []string{"default"},
+		"`targets` of the log, comma-separated: stderr, stdout or files; default and systemd/journal mean stderr")
 	fs.BoolVar(&l.rotate, "enable-log-rotation", false, "rotate the files of --log-outputs")
-	fs.StringVar(&l.rotation, "log-rotation-config-json", `{"maxsize": 100}`, "`JSON` with maxsize (MB), maxage (days), maxbackups, localtime and compress")
+	fs.StringVar(&l.rotation, "log-rotation-config-json",
+		`{"maxsize": 100}`, "`JSON` with maxsize (MB), maxage (days), maxbackups, localtime and compress")
 	return l
 }
 

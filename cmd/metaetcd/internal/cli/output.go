@@ -25,7 +25,8 @@ var forms = []string{"simple", "table", "json"}
 // AddOutputFlag adds etcdctl's -w, --write-out.
 func AddOutputFlag(fs *pflag.FlagSet) *Output {
 	o := &Output{}
-	fs.VarP((*form)(&o.form), "write-out", "w", "output format: "+strings.Join(forms, ", ")+" (default: table on a terminal, otherwise simple)")
+	fs.VarP((*form)(&o.form), "write-out", "w",
+		"output format: "+strings.Join(forms, ", ")+" (default: table on a terminal, otherwise simple)")
 	return o
 }
 

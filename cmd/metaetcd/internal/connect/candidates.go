@@ -56,7 +56,9 @@ func (c *Clusters) Listed(name string) configfile.Member {
 
 // DialCluster creates a client that Close closes. Credentials that to lacks come
 // from defaults, and then from the configuration.
-func (c *Clusters) DialCluster(ctx context.Context, to configfile.Cluster, defaults configfile.Credentials) (*clientv3.Client, error) {
+func (c *Clusters) DialCluster(
+	ctx context.Context, to configfile.Cluster, defaults configfile.Credentials,
+) (*clientv3.Client, error) {
 	if err := to.Resolve(defaults.Or(c.file.Credentials)); err != nil {
 		return nil, cli.Usagef("%w", err)
 	}

@@ -51,7 +51,13 @@ func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Clusters{Coordinator: dialed.Config.Coordinator, Members: slices.Clone(dialed.Config.Members), dialed: dialed, file: file, timeout: f.timeout}
+	c := &Clusters{
+		Coordinator: dialed.Config.Coordinator,
+		Members:     slices.Clone(dialed.Config.Members),
+		dialed:      dialed,
+		file:        file,
+		timeout:     f.timeout,
+	}
 	c.dialer, c.added = dialer, map[string]*clientv3.Client{}
 	if c.Members[0].Name == "" {
 		if err := c.readNames(ctx); err != nil {
@@ -107,7 +113,10 @@ func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool,
 
 // fits reports whether cfg has the placement of any version of t.
 func fits(cfg metaetcd.Config, t format.TopologyRecord) bool {
-	spec := topology.Spec{Slots: cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator}}
+	spec := topology.Spec{
+		Slots:  cfg.Sharding.Slots,
+		Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
+	}
 	for _, r := range cfg.Placement {
 		spec.Rules = append(spec.Rules, keyspace.Rule(r))
 	}

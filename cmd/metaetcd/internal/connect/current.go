@@ -89,7 +89,9 @@ func (c *Clusters) Client(ctx context.Context, m metaetcd.MemberInfo) (*clientv3
 // be outdated. It returns ErrNoMetaCluster if the layout has never changed.
 func (c *Clusters) coordinatorCopy(ctx context.Context) (format.TopologyRecord, error) {
 	kv := wire.KV(c.Coordinator)
-	stored, err := member.RetryTransient(ctx, func(ctx context.Context) ([]byte, error) { return clock.ReadLayout(ctx, kv) })
+	stored, err := member.RetryTransient(ctx, func(ctx context.Context) ([]byte, error) {
+		return clock.ReadLayout(ctx, kv)
+	})
 	switch {
 	case err != nil:
 		return format.TopologyRecord{}, err

@@ -34,11 +34,14 @@ func AddFlags(fs *pflag.FlagSet) *Flags {
 	fs.Var(&f.coordinator, "coordinator", "`URLs` of the coordinator, comma-separated")
 	fs.Var(&f.members, "member", "`NAME=URL[,URL…]` of a member; repeat for each member")
 	fs.Var(&f.unnamed, "members", "`URLs` of the members, one for each, instead of --member; their names are read from them, and new ones become member-1, member-2…")
-	fs.StringVar(&f.credentials.CACert, "cacert", "", "`file` with the CA certificates to verify the clusters (default: the system's)")
+	fs.StringVar(&f.credentials.CACert, "cacert", "",
+		"`file` with the CA certificates to verify the clusters (default: the system's)")
 	fs.StringVar(&f.credentials.Cert, "cert", "", "`file` with the client certificate for the clusters")
 	fs.StringVar(&f.credentials.Key, "key", "", "`file` with the key of --cert")
-	fs.StringVar(&f.credentials.User, "user", "", "`NAME:PASSWORD` for the clusters; prefer the environment or the configuration file")
-	fs.DurationVar(&f.timeout, "dial-timeout", 10*time.Second, "timeout for the clusters at startup, and for each request of check and snapshot save")
+	fs.StringVar(&f.credentials.User, "user", "",
+		"`NAME:PASSWORD` for the clusters; prefer the environment or the configuration file")
+	fs.DurationVar(&f.timeout, "dial-timeout", 10*time.Second,
+		"timeout for the clusters at startup, and for each request of check and snapshot save")
 	// the names that Azure/metaetcd uses
 	for name, target := range map[string]string{"ca-cert": "cacert", "client-cert": "cert", "client-cert-key": "key"} {
 		fs.VarPF(alias{fs, target}, name, "", "same as --"+target).Hidden = true
@@ -90,7 +93,8 @@ func (f *Flags) overrideMembers(file *configfile.File) (err error) {
 	case len(unnamed) > 0:
 		file.Members = nil
 		for _, url := range unnamed {
-			file.Members = append(file.Members, configfile.Member{Cluster: configfile.Cluster{Endpoints: []string{url}}})
+			file.Members = append(file.Members,
+				configfile.Member{Cluster: configfile.Cluster{Endpoints: []string{url}}})
 		}
 	}
 	return nil

@@ -30,7 +30,10 @@ func (c *Clusters) readNames(parent context.Context) error {
 	results := make(chan result, len(c.Members))
 	for i, m := range c.Members {
 		go func() {
-			t, err := topologyOf(ctx, metaetcd.Member{Name: "at " + strings.Join(m.Client.Endpoints(), ","), Client: m.Client})
+			t, err := topologyOf(ctx, metaetcd.Member{
+				Name:   "at " + strings.Join(m.Client.Endpoints(), ","),
+				Client: m.Client,
+			})
 			results <- result{i, t, err}
 		}()
 	}
@@ -43,7 +46,8 @@ func (c *Clusters) readNames(parent context.Context) error {
 			if r.err == nil {
 				c.Members[r.index].Name, recorded = r.topology.Member, r.topology
 			} else if !errors.Is(r.err, ErrNoMetaCluster) && recorded.Resharding == nil {
-				return fmt.Errorf("--members: cannot read the members' names, which --member NAME=URL would give: %w", r.err)
+				return fmt.Errorf("--members: cannot read the members' names, which --member NAME=URL would give: %w",
+					r.err)
 			}
 			if recorded.Resharding != nil && enough == nil {
 				enough = time.After(grace)

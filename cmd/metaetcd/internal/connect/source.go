@@ -28,7 +28,8 @@ type Source struct {
 func AddSourceFlags(fs *pflag.FlagSet) *Source {
 	s := &Source{}
 	fs.StringArrayVar(&s.from, "from", nil, "`URLs` of the etcd to import, comma-separated, or the path of a snapshot")
-	fs.StringVar(&s.cluster.CACert, "from-cacert", "", "`file` with the CA certificates to verify the source (default: the system's)")
+	fs.StringVar(&s.cluster.CACert, "from-cacert", "",
+		"`file` with the CA certificates to verify the source (default: the system's)")
 	fs.StringVar(&s.cluster.Cert, "from-cert", "", "`file` with the client certificate for the source")
 	fs.StringVar(&s.cluster.Key, "from-key", "", "`file` with the key of --from-cert")
 	fs.StringVar(&s.cluster.User, "from-user", "", "`NAME:PASSWORD` for the source; prefer the environment")
@@ -71,7 +72,9 @@ func (s *Source) Check() error {
 
 // Dial connects to the etcd, which must respond within timeout. id identifies
 // its cluster.
-func (s *Source) Dial(ctx context.Context, timeout time.Duration, lg *zap.Logger) (client *clientv3.Client, id string, err error) {
+func (s *Source) Dial(
+	ctx context.Context, timeout time.Duration, lg *zap.Logger,
+) (client *clientv3.Client, id string, err error) {
 	client, err = configfile.Dialer{Logger: lg, LoginTimeout: min(loginTimeout, timeout)}.Dial(ctx, s.cluster)
 	if err != nil {
 		return nil, "", fmt.Errorf("--from: %w", err)

@@ -93,7 +93,8 @@ func topologyOf(ctx context.Context, m metaetcd.Member) (format.TopologyRecord, 
 	})
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return format.TopologyRecord{}, fmt.Errorf("member %s does not respond: %w (last error: %w)", m.Name, ctx.Err(), err)
+		return format.TopologyRecord{}, fmt.Errorf("member %s does not respond: %w (last error: %w)",
+			m.Name, ctx.Err(), err)
 	case err != nil:
 		return format.TopologyRecord{}, wire.WithMember(m.Name, err)
 	case len(resp.Kvs) == 0:

@@ -49,7 +49,8 @@ credentials.`,
 	}
 	c := &command{}
 	cmd.Flags().IntVar(&c.members, "members", 3, "number of members")
-	cmd.Flags().StringVar(&c.dir, "data-dir", "", "`directory` to keep the data in between runs (default: a temporary one)")
+	cmd.Flags().StringVar(&c.dir, "data-dir", "",
+		"`directory` to keep the data in between runs (default: a temporary one)")
 	c.settings = connect.AddSettings(cmd.Flags())
 	c.settings.AddServingFlags()
 	c.server, c.log = server.AddFlags(cmd.Flags()), cli.AddLogFlags(cmd.Flags(), zap.WarnLevel, "console")
@@ -161,7 +162,9 @@ type etcds struct {
 	all         []*etcd
 }
 
-func startAll(ctx context.Context, dir string, members []string, maxTxnOps int, temporary bool, lg *zap.Logger) (*etcds, error) {
+func startAll(
+	ctx context.Context, dir string, members []string, maxTxnOps int, temporary bool, lg *zap.Logger,
+) (*etcds, error) {
 	all := &etcds{}
 	start := func(name string, maxTxnOps int) (*clientv3.Client, error) {
 		e, err := startEtcd(ctx, name, filepath.Join(dir, name), maxTxnOps, temporary, lg)

@@ -22,7 +22,9 @@ type etcd struct {
 }
 
 // startEtcd starts a server and waits until it is ready.
-func startEtcd(ctx context.Context, name, dir string, maxTxnOps int, temporary bool, lg *zap.Logger) (_ *etcd, err error) {
+func startEtcd(
+	ctx context.Context, name, dir string, maxTxnOps int, temporary bool, lg *zap.Logger,
+) (_ *etcd, err error) {
 	loopback := url.URL{Scheme: "http", Host: "127.0.0.1:0"} // any free port, for clients and peers
 	cfg := embed.NewConfig()
 	cfg.Name, cfg.Dir = name, dir
@@ -53,9 +55,12 @@ func startEtcd(ctx context.Context, name, dir string, maxTxnOps int, temporary b
 		return nil, errors.New("stopped while it was starting")
 	}
 	e.client, err = clientv3.New(clientv3.Config{
-		Endpoints: []string{e.server.Clients[0].Addr().String()}, Logger: lg.Named("etcd"), Context: context.WithoutCancel(ctx),
-		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
-		DialOptions: []grpc.DialOption{server.LimitedClient()},
+		Endpoints:            []string{e.server.Clients[0].Addr().String()},
+		Logger:               lg.Named("etcd"),
+		Context:              context.WithoutCancel(ctx),
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 5 * time.Second,
+		DialOptions:          []grpc.DialOption{server.LimitedClient()},
 	})
 	return e, err
 }

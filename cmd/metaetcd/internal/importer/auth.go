@@ -72,7 +72,10 @@ func (j *job) importAuth(ctx context.Context) error {
 		request.Delete(&pb.DeleteRangeRequest{Key: []byte(format.KeyAuth)}), request.Delete(&pb.DeleteRangeRequest{Key: []byte(format.KeyAuthState)}),
 	}
 	if s != nil {
-		ops = request.PutAuth(format.Auth{AuthVersion: format.AuthVersion{Generation: 1, Nonce: rand.Text()}, State: encoded})
+		ops = request.PutAuth(format.Auth{
+			AuthVersion: format.AuthVersion{Generation: 1, Nonce: rand.Text()},
+			State:       encoded,
+		})
 	}
 	for i := range j.target.members {
 		if err := j.target.repeat(ctx, i, ops); err != nil {

@@ -59,13 +59,20 @@ source was written to after the cutover, it fails; run it without --follow to ig
 	c.clusters, c.from = connect.AddFlags(cmd.Flags()), connect.AddSourceFlags(cmd.Flags())
 	cmd.Flags().BoolVar(&c.follow, "follow", false, "keep copying new writes until you cut over")
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "report what would be done, without writing")
-	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0, "number of revisions to skip, so that clients of the snapshot's source never see revisions go back")
-	cmd.Flags().Bool("mark-compacted", false, "has no effect, because older revisions always count as compacted; accepted as in etcdutl")
-	cmd.Flags().BoolVar(&c.skipHashCheck, "skip-hash-check", false, "accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
-	cmd.Flags().BoolVar(&c.skipReserved, "skip-reserved-keys", false, "omit keys that begin with byte 0, which a meta cluster cannot hold, instead of failing")
-	cmd.Flags().BoolVar(&c.skipPasswords, "skip-passwords", false, "import the users of a running etcd without their passwords, except that of --from-user")
-	cmd.Flags().BoolVar(&c.skipAuth, "skip-auth", false, "import no users and roles, so that the meta cluster asks for no login")
-	cmd.Flags().StringVar(&c.tempDir, "temp-dir", "", "`directory` for temporary files, which are as large as the source (default: the system's)")
+	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0,
+		"number of revisions to skip, so that clients of the snapshot's source never see revisions go back")
+	cmd.Flags().Bool("mark-compacted", false,
+		"has no effect, because older revisions always count as compacted; accepted as in etcdutl")
+	cmd.Flags().BoolVar(&c.skipHashCheck, "skip-hash-check", false,
+		"accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
+	cmd.Flags().BoolVar(&c.skipReserved, "skip-reserved-keys", false,
+		"omit keys that begin with byte 0, which a meta cluster cannot hold, instead of failing")
+	cmd.Flags().BoolVar(&c.skipPasswords, "skip-passwords", false,
+		"import the users of a running etcd without their passwords, except that of --from-user")
+	cmd.Flags().BoolVar(&c.skipAuth, "skip-auth", false,
+		"import no users and roles, so that the meta cluster asks for no login")
+	cmd.Flags().StringVar(&c.tempDir, "temp-dir", "",
+		"`directory` for temporary files, which are as large as the source (default: the system's)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.run(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
 	}
@@ -91,7 +98,8 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		return cli.Usagef("--skip-hash-check is for a file, but --from names an etcd")
 	}
 	if c.skipPasswords && c.from.File() != "" {
-		return cli.Usagef("--skip-passwords is for an etcd, but %s is a file, which has the password hashes", c.from.File())
+		return cli.Usagef("--skip-passwords is for an etcd, but %s is a file, which has the password hashes",
+			c.from.File())
 	}
 	if c.skipPasswords && c.skipAuth {
 		return cli.Usagef("--skip-passwords imports the users and --skip-auth does not: choose one")
@@ -112,7 +120,10 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		return err
 	}
 	if file := c.from.File(); file != "" {
-		restored, err := snapshot.Restore(file, snapshot.RestoreOptions{TempDir: c.tempDir, SkipHashCheck: c.skipHashCheck})
+		restored, err := snapshot.Restore(file, snapshot.RestoreOptions{
+			TempDir:       c.tempDir,
+			SkipHashCheck: c.skipHashCheck,
+		})
 		if err != nil {
 			return err
 		}
@@ -141,7 +152,8 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 // warnAbout prints what an import does not carry over from a snapshot as it is.
 func warnAbout(out io.Writer, r *snapshot.Restored) {
 	for _, a := range r.Alarms {
-		fmt.Fprintf(out, "warning: the snapshot has the alarm %s of server %x, which is not imported\n", a.Alarm, a.MemberID)
+		fmt.Fprintf(out, "warning: the snapshot has the alarm %s of server %x, which is not imported\n",
+			a.Alarm, a.MemberID)
 	}
 	if r.Orphans > 0 {
 		fmt.Fprintf(out, "warning: %d keys have a lease that is missing from the snapshot; as in etcd, they will not expire\n", r.Orphans)

@@ -76,7 +76,8 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 func (j *job) watchSince(ctx context.Context, since int64) (watch clientv3.WatchChan, stop func()) {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 	watcher := wire.Watcher(j.etcd)
-	watch = watcher.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1), clientv3.WithPrevKV())
+	watch = watcher.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1),
+		clientv3.WithPrevKV())
 	return watch, func() {
 		cancel()
 		_ = watcher.Close()
@@ -85,7 +86,9 @@ func (j *job) watchSince(ctx context.Context, since int64) (watch clientv3.Watch
 
 // applyResponses applies resp and any responses queued behind it. It returns
 // the revision of the last event, or 0.
-func (j *job) applyResponses(ctx context.Context, resp clientv3.WatchResponse, watch clientv3.WatchChan) (reached int64, err error) {
+func (j *job) applyResponses(
+	ctx context.Context, resp clientv3.WatchResponse, watch clientv3.WatchChan,
+) (reached int64, err error) {
 	todo := map[string]change{}
 	for {
 		if err := resp.Err(); err != nil {

@@ -141,7 +141,8 @@ func (j *job) survey(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("listing the source's leases: %w", err)
 	}
-	j.printf("source: %s, %d keys and %d leases at revision %d", j.Name, count.Count, len(leases.Leases), count.Header.Revision)
+	j.printf("source: %s, %d keys and %d leases at revision %d",
+		j.Name, count.Count, len(leases.Leases), count.Header.Revision)
 	// a range, because `metaetcd serve` rejects a request for one reserved key
 	member, err := j.Source.Get(ctx, format.KeyTopology, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err != nil {
@@ -160,7 +161,8 @@ func (j *job) survey(ctx context.Context) error {
 // checkReserved fails if the source has keys that a meta cluster cannot hold.
 // With SkipReserved, it returns their number instead.
 func (j *job) checkReserved(ctx context.Context) (skipped int64, err error) {
-	reserved, err := j.Source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithLimit(1), clientv3.WithKeysOnly())
+	reserved, err := j.Source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithLimit(1),
+		clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, fmt.Errorf("the source does not respond: %w", err)
 	}
@@ -184,8 +186,10 @@ func (j *job) prepare(ctx context.Context, fill opener) (err error) {
 	}
 	cfg := j.Target
 	spec := topology.Spec{
-		Slots: cfg.Sharding.Slots, Policy: keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
-		MaxTxnOps: cfg.MemberTxnOps, CoordinatorVersion: wire.Version(cfg.Coordinator),
+		Slots:              cfg.Sharding.Slots,
+		Policy:             keyspace.Policy{Segments: cfg.Sharding.Segments, Separator: cfg.Sharding.Separator},
+		MaxTxnOps:          cfg.MemberTxnOps,
+		CoordinatorVersion: wire.Version(cfg.Coordinator),
 	}
 	for _, r := range cfg.Placement {
 		spec.Rules = append(spec.Rules, keyspace.Rule(r))

@@ -33,7 +33,10 @@ func (j *job) importLeases(ctx context.Context) (int, error) {
 	for i, l := range leases {
 		todo[i] = lease.Imported(l)
 	}
-	cli, id := j.Target.Coordinator, clock.Identity{ClusterID: j.filling.ClusterID, CoordinatorID: j.filling.CoordinatorID}
+	cli, id := j.Target.Coordinator, clock.Identity{
+		ClusterID:     j.filling.ClusterID,
+		CoordinatorID: j.filling.CoordinatorID,
+	}
 	recs, err := lease.Import(ctx, wire.KVOf(cli, id), wire.LeaseOf(cli, id), j.owns, todo)
 	if err != nil {
 		return 0, err

@@ -70,7 +70,8 @@ func (t *target) checkSize(ctx context.Context, member int, c change, timeout ti
 		case wire.IsFull(err):
 			return t.fullError(member)
 		case !wire.IsTransient(err) || !retry.Wait(ctx):
-			return fmt.Errorf("member %s: check that it accepts the key %.200q: %w", t.filling.Names[member], c.key, err)
+			return fmt.Errorf("member %s: check that it accepts the key %.200q: %w",
+				t.filling.Names[member], c.key, err)
 		}
 	}
 }
@@ -78,7 +79,9 @@ func (t *target) checkSize(ctx context.Context, member int, c change, timeout ti
 // probe returns a transaction of the size that c takes, whose guard never
 // holds: etcd modifies no key at revision 1.
 func (t *target) probe(c change) *pb.TxnRequest {
-	req := &pb.TxnRequest{Compare: append(t.filling.Guard(), request.ModIs([]byte(format.KeyImport), 1), request.Absent(c.key, nil))}
+	req := &pb.TxnRequest{
+		Compare: append(t.filling.Guard(), request.ModIs([]byte(format.KeyImport), 1), request.Absent(c.key, nil)),
+	}
 	if c.now != nil {
 		req.Success = putsOf(c.now)
 	}
@@ -101,7 +104,8 @@ func (t *target) fullError(member int) error {
 // tooLarge reports whether a member rejected a request for its size. etcd's own
 // error comes just above --max-request-bytes, and gRPC's far above it.
 func tooLarge(err error) bool {
-	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || status.Code(err) == codes.ResourceExhausted && strings.Contains(strings.ToLower(err.Error()), " large")
+	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) ||
+		status.Code(err) == codes.ResourceExhausted && strings.Contains(strings.ToLower(err.Error()), " large")
 }
 
 // exceedsLimits reports whether a member might accept a request in parts.

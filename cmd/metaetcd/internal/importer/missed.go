@@ -84,7 +84,8 @@ func (j *job) missedInEvents(ctx context.Context, since, now int64) (missed stri
 					}
 				}
 				if !expired {
-					return fmt.Sprintf("%s of the key %.200q at revision %d", e.Type, e.Kv.Key, e.Kv.ModRevision), true, nil
+					return fmt.Sprintf("%s of the key %.200q at revision %d",
+						e.Type, e.Kv.Key, e.Kv.ModRevision), true, nil
 				}
 				since = e.Kv.ModRevision
 				silence.Reset(idleTime)
@@ -110,7 +111,8 @@ func (j *job) missedInKeys(ctx context.Context, since, now int64) (string, error
 		case err != nil:
 			return "", err
 		case after.kv.GetModRevision() > since:
-			return fmt.Sprintf("%s of the key %.200q at revision %d", mvccpb.Event_PUT, after.kv.Key, after.kv.ModRevision), nil
+			return fmt.Sprintf("%s of the key %.200q at revision %d",
+				mvccpb.Event_PUT, after.kv.Key, after.kv.ModRevision), nil
 		case before.kv == nil:
 			return "", nil
 		case bytes.Equal(before.kv.Key, after.kv.GetKey()):

@@ -76,7 +76,8 @@ func (j *job) syncKeys(ctx context.Context) (int64, error) {
 
 // copy makes the members match the source at revision, and verifies that.
 func (j *job) copy(ctx context.Context, revision int64) error {
-	count, err := j.Source.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly(), clientv3.WithRev(revision))
+	count, err := j.Source.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly(),
+		clientv3.WithRev(revision))
 	if err != nil {
 		return fmt.Errorf("reading the source at revision %d: %w", revision, err)
 	}

@@ -75,7 +75,8 @@ func list(ctx context.Context, flags *connect.Flags, output *cli.Output, w, side
 	for _, r := range recorded.Members {
 		m := Member{Number: r.Number, Name: r.Name, Slots: slots[r.Name], Endpoints: clusters.Endpoints(r.Name)}
 		all = append(all, m)
-		t.Rows = append(t.Rows, []string{strconv.Itoa(m.Number), m.Name, strconv.Itoa(m.Slots), strings.Join(m.Endpoints, " ")})
+		t.Rows = append(t.Rows,
+			[]string{strconv.Itoa(m.Number), m.Name, strconv.Itoa(m.Slots), strings.Join(m.Endpoints, " ")})
 	}
 	return output.Print(w, all, t)
 }

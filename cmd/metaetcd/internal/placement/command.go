@@ -44,7 +44,8 @@ With KEY, show the member and the rule of that key, whether or not it exists. On
 		Args: cobra.MaximumNArgs(1),
 	}
 	c := &command{flags: connect.AddFlags(cmd.Flags()), output: cli.AddOutputFlag(cmd.Flags())}
-	cmd.Flags().IntVar(&c.depth, "depth", 3, "number of separators in a prefix: 3 gives /registry/pods/, and 4 its namespaces")
+	cmd.Flags().IntVar(&c.depth, "depth", 3,
+		"number of separators in a prefix: 3 gives /registry/pods/, and 4 its namespaces")
 	cmd.Flags().IntVar(&c.top, "top", 5, "number of prefixes to show for each member")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return c.run(cmd.Context(), args, cmd.OutOrStdout(), cmd.ErrOrStderr())
@@ -129,7 +130,9 @@ func (l Location) table() cli.Table {
 	}
 	t := cli.Table{
 		Header: []string{"MEMBER", "KEY", "RULE", "SLOT", "ENDPOINTS"},
-		Rows:   [][]string{{l.Member, strconv.Quote(string(l.Key)), rule, fmt.Sprint(l.Slot), strings.Join(l.Endpoints, " ")}},
+		Rows: [][]string{
+			{l.Member, strconv.Quote(string(l.Key)), rule, fmt.Sprint(l.Slot), strings.Join(l.Endpoints, " ")},
+		},
 	}
 	if l.MovesTo != "" {
 		t.Header, t.Rows[0] = append(t.Header, "MOVES TO"), append(t.Rows[0], l.MovesTo)

@@ -65,14 +65,21 @@ func (t *tally) add(kv *mvccpb.KeyValue) {
 
 // count reads all members concurrently. The error names those that it could not
 // read; the report is valid for the others.
-func (c *command) count(ctx context.Context, members []metaetcd.Member, recorded format.TopologyRecord, owners *survey.Owners, side io.Writer) (*Report, error) {
+func (c *command) count(
+	ctx context.Context, members []metaetcd.Member, recorded format.TopologyRecord, owners *survey.Owners, side io.Writer,
+) (*Report, error) {
 	progress := cli.NewProgress(side, "keys read", 0)
 	names, separator := survey.InUse(recorded), cmp.Or(recorded.Separator, keyspace.DefaultSeparator)
 	tallies := make([]tally, len(names))
 	var wg sync.WaitGroup
 	for i, name := range names {
 		t := &tallies[i]
-		*t = tally{owners: owners, name: name, byRule: map[int]Size{}, prefixes: ranking{separator: separator, depth: c.depth, top: c.top}}
+		*t = tally{
+			owners:   owners,
+			name:     name,
+			byRule:   map[int]Size{},
+			prefixes: ranking{separator: separator, depth: c.depth, top: c.top},
+		}
 		at := slices.IndexFunc(members, func(m metaetcd.Member) bool { return m.Name == name })
 		if at < 0 {
 			t.err = errors.New("it is not configured: name it with --member, or in the file")
@@ -107,7 +114,11 @@ func summarize(ring *keyspace.Ring, move *Move, tallies []tally) (*Report, error
 		}
 		return u
 	}
-	r := &Report{Move: move, Rules: []RuleUsage{}, NoRule: usage(keyspace.NoRule, keyspace.Rule{Segments: ring.Policy().Segments})}
+	r := &Report{
+		Move:   move,
+		Rules:  []RuleUsage{},
+		NoRule: usage(keyspace.NoRule, keyspace.Rule{Segments: ring.Policy().Segments}),
+	}
 	for i, rule := range ring.Rules() {
 		r.Rules = append(r.Rules, usage(i, rule))
 	}
@@ -154,7 +165,9 @@ func eachKey(ctx context.Context, kv pb.KVClient, timeout time.Duration, f func(
 	return nil
 }
 
-func readPage(ctx context.Context, kv pb.KVClient, timeout time.Duration, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+func readPage(
+	ctx context.Context, kv pb.KVClient, timeout time.Duration, req *pb.RangeRequest,
+) (*pb.RangeResponse, error) {
 	maxBytes := maxPageBytes
 	if req.Limit == 1 {
 		maxBytes = math.MaxInt32

@@ -55,7 +55,9 @@ func (m *Move) table() cli.Table {
 	}
 	return cli.Table{
 		Header: []string{"MOVE", "FROM", "TO", "KEYS", "BYTES", "STRAYS"},
-		Rows:   [][]string{append([]string{string(m.Stage), strings.Join(m.From, " "), strings.Join(m.To, " ")}, size...)},
+		Rows: [][]string{
+			append([]string{string(m.Stage), strings.Join(m.From, " "), strings.Join(m.To, " ")}, size...),
+		},
 	}
 }
 
@@ -89,7 +91,13 @@ func describe(ring *keyspace.Ring, r keyspace.Rule) Rule {
 	if len(r.Members) == 0 {
 		r.Members = ring.Names()
 	}
-	return Rule{Prefix: format.QuotedKey(r.Prefix), Start: format.QuotedKey(r.Start), End: format.QuotedKey(r.End), Members: r.Members, Segments: r.Segments}
+	return Rule{
+		Prefix:   format.QuotedKey(r.Prefix),
+		Start:    format.QuotedKey(r.Start),
+		End:      format.QuotedKey(r.End),
+		Members:  r.Members,
+		Segments: r.Segments,
+	}
 }
 
 func (r Rule) name() string {
@@ -152,9 +160,11 @@ func (r *Report) tables() []cli.Table {
 			continue
 		}
 		share := fmt.Sprintf("%.0f%%", 100*float64(m.Bytes)/float64(max(total.Bytes, 1)))
-		members.Rows = append(members.Rows, append(append([]string{m.Name}, m.cells()...), share, fmt.Sprint(m.Strays.Keys)))
+		members.Rows = append(members.Rows,
+			append(append([]string{m.Name}, m.cells()...), share, fmt.Sprint(m.Strays.Keys)))
 		for _, p := range m.Prefixes {
-			prefixes.Rows = append(prefixes.Rows, append([]string{m.Name, strconv.Quote(string(p.Prefix))}, p.cells()...))
+			prefixes.Rows = append(prefixes.Rows,
+				append([]string{m.Name, strconv.Quote(string(p.Prefix))}, p.cells()...))
 		}
 	}
 	tables := []cli.Table{rules, members}

@@ -101,13 +101,21 @@ func RemoveCommand() *cobra.Command {
 }
 
 func statusCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "status", Short: "Show the move under way, the members' states and the running processes", Args: cobra.NoArgs}
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Show the move under way, the members' states and the running processes",
+		Args:  cobra.NoArgs,
+	}
 	newCommand(cmd).runs(func(_ context.Context, s *session) error { return s.status() })
 	return cmd
 }
 
 func continueCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "continue", Short: "Continue the move under way, whichever command or program began it", Args: cobra.NoArgs}
+	cmd := &cobra.Command{
+		Use:   "continue",
+		Short: "Continue the move under way, whichever command or program began it",
+		Args:  cobra.NoArgs,
+	}
 	newCommand(cmd).withRate().runs(func(ctx context.Context, s *session) error { return s.resume(ctx) })
 	return cmd
 }
@@ -140,16 +148,23 @@ type command struct {
 
 func newCommand(cmd *cobra.Command) *command {
 	fs := cmd.Flags()
-	return &command{cmd: cmd, flags: connect.AddFlags(fs), output: cli.AddOutputFlag(fs), log: cli.AddLogFlags(fs, zap.WarnLevel, "console")}
+	return &command{
+		cmd:    cmd,
+		flags:  connect.AddFlags(fs),
+		output: cli.AddOutputFlag(fs),
+		log:    cli.AddLogFlags(fs, zap.WarnLevel, "console"),
+	}
 }
 
 func (c *command) withRate() *command {
-	c.cmd.Flags().Var(&c.rate, "rate", "`size` of the keys and values to copy, verify or purge per second, such as 20MB (default: no limit)")
+	c.cmd.Flags().Var(&c.rate, "rate",
+		"`size` of the keys and values to copy, verify or purge per second, such as 20MB (default: no limit)")
 	return c
 }
 
 func (c *command) withDryRun() *command {
-	c.cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "run the checks, and show each member's keys and bytes before and after; reads every key")
+	c.cmd.Flags().BoolVar(&c.dryRun, "dry-run", false,
+		"run the checks, and show each member's keys and bytes before and after; reads every key")
 	return c
 }
 

@@ -23,7 +23,8 @@ func (s *session) move(ctx context.Context, to metaetcd.Layout, carryOut func(me
 	if err != nil {
 		return s.stopped(ctx, to, err)
 	}
-	return s.conclude(ctx, "The move is complete. Next, put the new layout into the configuration file. No process needs a restart.")
+	return s.conclude(ctx,
+		"The move is complete. Next, put the new layout into the configuration file. No process needs a restart.")
 }
 
 func (s *session) plan(ctx context.Context, to metaetcd.Layout) error {
@@ -79,7 +80,8 @@ func (s *session) status() error {
 	if m := s.before.Move; m == nil {
 		fmt.Fprintln(s.side, "No move is under way.")
 	} else {
-		fmt.Fprintf(s.side, "A move advances only while a command or program carries it out. If none does, %s.\n", ways(m))
+		fmt.Fprintf(s.side, "A move advances only while a command or program carries it out. If none does, %s.\n",
+			ways(m))
 	}
 	s.explainRetired(s.before)
 	return nil

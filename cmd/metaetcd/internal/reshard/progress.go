@@ -12,7 +12,9 @@ import (
 
 // passes names the phases that go through all keys that move.
 var passes = map[metaetcd.Phase]string{
-	metaetcd.PhaseCopying: "1/3 copying", metaetcd.PhaseVerifying: "2/3 verifying", metaetcd.PhasePurging: "3/3 purging",
+	metaetcd.PhaseCopying:   "1/3 copying",
+	metaetcd.PhaseVerifying: "2/3 verifying",
+	metaetcd.PhasePurging:   "3/3 purging",
 }
 
 // stuckAfter is how long the switch waits before the operator gets advice.

@@ -58,13 +58,17 @@ func Processes(ctx context.Context, clusters *connect.Clusters) (all []Process, 
 	ctx, cancel := context.WithTimeout(ctx, clusters.Timeout())
 	defer cancel()
 	kv := wire.KV(clusters.Coordinator)
-	records, err := member.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) { return registry.List(ctx, kv) })
+	records, err := member.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) {
+		return registry.List(ctx, kv)
+	})
 	for _, p := range records {
 		all = append(all, Process{
 			Host: p.Host, PID: p.PID, Release: p.Release, Version: p.Version, Unreached: p.Unreached,
 		})
 	}
-	slices.SortFunc(all, func(a, b Process) int { return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.PID, b.PID)) })
+	slices.SortFunc(all, func(a, b Process) int {
+		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.PID, b.PID))
+	})
 	return all, err
 }
 
@@ -75,7 +79,14 @@ func Describe(t metaetcd.Topology, processes []Process) *Topology {
 		d.Members = append(d.Members, Member{Name: m.Name, State: m.State, Slots: m.Slots, Endpoints: m.Endpoints})
 	}
 	if m := t.Move; m != nil {
-		d.Move = &Move{Members: namesOf(m.To), Phase: m.Progress.Phase, Keys: m.Progress.Keys, TotalKeys: m.Progress.TotalKeys, Switched: m.Switched, Aborted: m.Aborted}
+		d.Move = &Move{
+			Members:   namesOf(m.To),
+			Phase:     m.Progress.Phase,
+			Keys:      m.Progress.Keys,
+			TotalKeys: m.Progress.TotalKeys,
+			Switched:  m.Switched,
+			Aborted:   m.Aborted,
+		}
 	}
 	return d
 }
@@ -99,7 +110,8 @@ func (t *Topology) Tables() []cli.Table {
 func (t *Topology) memberTable() cli.Table {
 	table := cli.Table{Header: []string{"MEMBER", "STATE", "SLOTS", "ENDPOINTS"}}
 	for _, m := range t.Members {
-		table.Rows = append(table.Rows, []string{m.Name, string(m.State), fmt.Sprint(m.Slots), strings.Join(m.Endpoints, " ")})
+		table.Rows = append(table.Rows,
+			[]string{m.Name, string(m.State), fmt.Sprint(m.Slots), strings.Join(m.Endpoints, " ")})
 	}
 	return table
 }
@@ -145,13 +157,21 @@ type Amount struct {
 
 func planOf(plan metaetcd.Plan) (p Plan) {
 	for _, m := range plan.Members {
-		p.Members = append(p.Members, MemberPlan{Name: m.Name, Before: Amount(m.Before), After: Amount(m.After), In: Amount(m.In), Out: Amount(m.Out)})
+		p.Members = append(p.Members, MemberPlan{
+			Name:   m.Name,
+			Before: Amount(m.Before),
+			After:  Amount(m.After),
+			In:     Amount(m.In),
+			Out:    Amount(m.Out),
+		})
 	}
 	return p
 }
 
 func (p Plan) table() cli.Table {
-	table := cli.Table{Header: []string{"MEMBER", "KEYS BEFORE", "KEYS AFTER", "BYTES BEFORE", "BYTES AFTER", "RECEIVES", "GIVES"}}
+	table := cli.Table{
+		Header: []string{"MEMBER", "KEYS BEFORE", "KEYS AFTER", "BYTES BEFORE", "BYTES AFTER", "RECEIVES", "GIVES"},
+	}
 	size := func(a Amount) string { return humanize.Bytes(uint64(a.Bytes)) }
 	for _, m := range p.Members {
 		table.Rows = append(table.Rows, []string{m.Name, fmt.Sprint(m.Before.Keys), fmt.Sprint(m.After.Keys), size(m.Before), size(m.After), size(m.In), size(m.Out)})

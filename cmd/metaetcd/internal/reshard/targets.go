@@ -75,7 +75,9 @@ func (s *session) remove(ctx context.Context, name string) error {
 		return fmt.Errorf("the placement rule for %s names member %s: take it out of the rules and the members of a file, and run `metaetcd reshard --to FILE`",
 			layout.Placement[named], name)
 	}
-	return s.move(ctx, without(layout, name), func(r metaetcd.Rebalance) error { return s.meta.RemoveMember(ctx, name, r) })
+	return s.move(ctx, without(layout, name), func(r metaetcd.Rebalance) error {
+		return s.meta.RemoveMember(ctx, name, r)
+	})
 }
 
 // readTarget reads and checks the file of --to.

@@ -64,6 +64,7 @@ func (s *session) update(ctx context.Context, members []metaetcd.Member) error {
 	if after.Version == 1 {
 		outcome = "The endpoints are right. Nothing was written: a meta cluster records endpoints only from its first move on."
 	}
-	fmt.Fprintln(s.side, outcome, "If a configuration file lists the member, change it there too, and restart its processes.")
+	fmt.Fprintln(s.side, outcome,
+		"If a configuration file lists the member, change it there too, and restart its processes.")
 	return nil
 }

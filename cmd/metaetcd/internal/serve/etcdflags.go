@@ -29,7 +29,9 @@ var sharedFlags = strings.Fields(`
 // sections of its configuration file. Switches take no value. A flag without a
 // reason is ignored. If serve defines one of these names, it counts as shared.
 var otherFlags = []struct{ names, switches, reason string }{
-	{names: "logger client-cert-file client-key-file v2-deprecation warning-unary-request-duration self-signed-cert-validity"},
+	{
+		names: "logger client-cert-file client-key-file v2-deprecation warning-unary-request-duration self-signed-cert-validity",
+	},
 	{
 		names: `data-dir wal-dir max-snapshots max-wals snapshot-count snapshot-catchup-entries quota-backend-bytes
 			backend-bbolt-freelist-type backend-batch-interval backend-batch-limit bootstrap-defrag-threshold-megabytes
@@ -57,7 +59,10 @@ var otherFlags = []struct{ names, switches, reason string }{
 	{switches: "auto-tls", reason: "is not supported: give --cert-file and --key-file"},
 	{switches: "enable-v2", reason: "is not supported: metaetcd serve offers only version 3 of the API"},
 	{names: "config-file", reason: "names a file of etcd: give --config, and put the flags into its section `serve`"},
-	{names: "client-transport-security socket-options", reason: "is a section of etcd's file: give its settings as flags, such as cert-file"},
+	{
+		names:  "client-transport-security socket-options",
+		reason: "is a section of etcd's file: give its settings as flags, such as cert-file",
+	},
 }
 
 // etcdFlags lets serve take the command line and the environment of an etcd.

@@ -52,7 +52,12 @@ members only to create the meta cluster. Servers are stateless: you can run any 
 }
 
 func newCommand(fs *pflag.FlagSet) *command {
-	c := &command{clusters: connect.AddFlags(fs), server: server.AddFlags(fs), log: cli.AddLogFlags(fs, zap.InfoLevel, "json"), tracing: server.AddTracingFlags(fs)}
+	c := &command{
+		clusters: connect.AddFlags(fs),
+		server:   server.AddFlags(fs),
+		log:      cli.AddLogFlags(fs, zap.InfoLevel, "json"),
+		tracing:  server.AddTracingFlags(fs),
+	}
 	c.clusters.AddServingFlags()
 	c.etcd = addEtcdFlags(fs)
 	return c
@@ -93,7 +98,9 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	if spans != nil {
 		c.clusters.DialOptions = append(c.clusters.DialOptions, server.TracedClient(spans))
 		defer shutDown(ctx, spans)
-		otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { lg.Warn("failed to export spans", zap.Error(err)) }))
+		otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) {
+			lg.Warn("failed to export spans", zap.Error(err))
+		}))
 	}
 	ports, err := c.server.Listen()
 	if err != nil {
@@ -115,7 +122,11 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	return Serve(ctx, c.server, ports, server.Config{
-		Meta: meta.Client, Clusters: Clusters(meta.Coordinator, meta.Client), Metrics: registry, Logger: lg, Tracing: spans,
+		Meta:     meta.Client,
+		Clusters: Clusters(meta.Coordinator, meta.Client),
+		Metrics:  registry,
+		Logger:   lg,
+		Tracing:  spans,
 	})
 }
 

@@ -109,7 +109,10 @@ func (h handshaken) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthIn
 	if !ok || addr.conn.tls == nil {
 		return h.TransportCredentials.ServerHandshake(conn)
 	}
-	return conn, credentials.TLSInfo{State: *addr.conn.tls, CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}, nil
+	return conn, credentials.TLSInfo{
+		State:          *addr.conn.tls,
+		CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
+	}, nil
 }
 
 // withTLSState does the same for an HTTP handler.

@@ -53,7 +53,9 @@ func (b *listBudget) takeFree() int64 {
 	return n
 }
 
-func (b *listBudget) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+func (b *listBudget) unary(
+	ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+) (any, error) {
 	if !isList(req) {
 		return handler(ctx, req)
 	}
@@ -118,13 +120,16 @@ func (a *allowance) run(ctx context.Context, req any, handler grpc.UnaryHandler)
 // enforce --max-inflight-response-bytes.
 func LimitedClient() grpc.DialOption { return grpc.WithChainUnaryInterceptor(limitRead) }
 
-func limitRead(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func limitRead(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
 	a, ok := ctx.Value(allowanceKey{}).(*allowance)
 	if !ok || a.attempt.Err() != nil || !isList(req) {
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
 	within := func(limit int64) error {
-		return invoke(ctx, method, req, reply, cc, append(slices.Clip(opts), grpc.MaxCallRecvMsgSize(int(min(limit, math.MaxInt32))))...)
+		return invoke(ctx, method, req, reply, cc,
+			append(slices.Clip(opts), grpc.MaxCallRecvMsgSize(int(min(limit, math.MaxInt32))))...)
 	}
 	if a.unlimited {
 		// gRPC holds a response three times while it decodes it. If a range of

@@ -22,7 +22,10 @@ type clusterServer struct {
 // MemberList implements pb.ClusterServer.
 func (s *clusterServer) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	h := s.headers.now(ctx)
-	return &pb.MemberListResponse{Header: h, Members: []*pb.Member{{ID: h.MemberId, Name: s.name, ClientURLs: s.urls}}}, nil
+	return &pb.MemberListResponse{
+		Header:  h,
+		Members: []*pb.Member{{ID: h.MemberId, Name: s.name, ClientURLs: s.urls}},
+	}, nil
 }
 
 var errMembers = status.Error(codes.Unimplemented,

@@ -80,7 +80,8 @@ func (b *sendBudget) awaitDelivery(ctx context.Context, flushed <-chan struct{},
 		}
 		stalled := b.stallTimeout > 0 && idle >= b.stallTimeout
 		if b.waiting.Load() > 0 && (stalled || time.Now().After(deadline)) {
-			b.logger.Warn("disconnecting a client that does not read its response", zap.Stringer("client", conn.RemoteAddr()))
+			b.logger.Warn("disconnecting a client that does not read its response",
+				zap.Stringer("client", conn.RemoteAddr()))
 			_ = conn.Close()
 			return
 		}

@@ -35,7 +35,9 @@ func (e drainer) within(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-func (e drainer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+func (e drainer) unary(
+	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+) (any, error) {
 	if !longRunning[info.FullMethod] {
 		return handler(ctx, req)
 	}

@@ -86,7 +86,9 @@ func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what serv
 	}
 	f, inside, clients := ports.frontend, bufconn.Listen(1<<20), &recipients{}
 	gateway, err := grpc.NewClient("passthrough:///gateway", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return inside.DialContext(ctx) }),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return inside.DialContext(ctx)
+		}),
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(maxTurnBytes),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32)))
 	if err != nil {

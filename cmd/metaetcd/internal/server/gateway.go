@@ -31,7 +31,9 @@ func newGateway(
 		runtime.WithErrorHandler(func(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
 			runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, explain(ctx, err))
 		}),
-		runtime.WithStreamErrorHandler(func(ctx context.Context, err error) *status.Status { return status.Convert(explain(ctx, err)) }))
+		runtime.WithStreamErrorHandler(func(ctx context.Context, err error) *status.Status {
+			return status.Convert(explain(ctx, err))
+		}))
 	for _, register := range []func(context.Context, *runtime.ServeMux, *grpc.ClientConn) error{
 		etcdgw.RegisterKVHandler, etcdgw.RegisterWatchHandler, etcdgw.RegisterLeaseHandler, etcdgw.RegisterClusterHandler,
 		etcdgw.RegisterMaintenanceHandler, etcdgw.RegisterAuthHandler, lockgw.RegisterLockHandler, electiongw.RegisterElectionHandler,

@@ -61,7 +61,10 @@ func monitoring(c *checks, metrics prometheus.Gatherer, lg *zap.Logger) http.Han
 	return mux
 }
 
-var alarmErrors = map[pb.AlarmType]error{pb.AlarmType_NOSPACE: rpctypes.ErrNoSpace, pb.AlarmType_CORRUPT: rpctypes.ErrCorrupt}
+var alarmErrors = map[pb.AlarmType]error{
+	pb.AlarmType_NOSPACE: rpctypes.ErrNoSpace,
+	pb.AlarmType_CORRUPT: rpctypes.ErrCorrupt,
+}
 
 func (c *checks) health(ctx context.Context, excluded etcdhttp.StringSet, serializable bool) etcdhttp.Health {
 	var err error

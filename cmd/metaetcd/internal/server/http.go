@@ -27,7 +27,10 @@ func (o *Options) httpServer(handler http.Handler, lg *zap.Logger) *http.Server 
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true) // the frontend has terminated TLS
 	return &http.Server{
-		Handler: withTLSState(handler), Protocols: &protocols, ReadHeaderTimeout: handshakeTimeout, MaxHeaderBytes: maxHeaderBytes,
+		Handler:           withTLSState(handler),
+		Protocols:         &protocols,
+		ReadHeaderTimeout: handshakeTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(min(o.maxStreams, math.MaxInt32)),
 			SendPingTimeout:      o.pingInterval, PingTimeout: o.pingTimeout,
@@ -42,7 +45,11 @@ func (o *Options) httpServer(handler http.Handler, lg *zap.Logger) *http.Server 
 // routes returns the handlers of a client URL by their patterns. As in etcd, only
 // the gateway's calls need a login.
 func (o *Options) routes(gateway, monitoring http.Handler) map[string]http.Handler {
-	routes := map[string]http.Handler{"/": monitoring, "GET /version": http.HandlerFunc(serveVersion), "GET /debug/vars": http.HandlerFunc(serveVars)}
+	routes := map[string]http.Handler{
+		"/":               monitoring,
+		"GET /version":    http.HandlerFunc(serveVersion),
+		"GET /debug/vars": http.HandlerFunc(serveVars),
+	}
 	if o.gateway {
 		routes["/v3/"] = gateway
 		routes["/v3beta/"] = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -73,7 +73,9 @@ func (l *limits) admit(ctx context.Context, method string) (done func(), err err
 	}, nil
 }
 
-func (l *limits) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+func (l *limits) unary(
+	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+) (any, error) {
 	m, _ := req.(proto.Message)
 	if proto.Size(m) > l.maxBytes {
 		return nil, rpctypes.ErrGRPCRequestTooLarge

@@ -124,13 +124,15 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 			begin := time.Now()
 			_, err := c.Client.Defragment(ctx, endpoint)
 			if errors.Is(rpctypes.Error(err), rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner)) {
-				s.logger.Warn("etcd does not defragment a learner", zap.Stringer("cluster", c), zap.String("endpoint", endpoint))
+				s.logger.Warn("etcd does not defragment a learner",
+					zap.Stringer("cluster", c), zap.String("endpoint", endpoint))
 				continue
 			}
 			if err != nil {
 				return nil, clusterError(c, err)
 			}
-			s.logger.Info("defragmented", zap.Stringer("cluster", c), zap.String("endpoint", endpoint), zap.Duration("took", time.Since(begin)))
+			s.logger.Info("defragmented", zap.Stringer("cluster", c), zap.String("endpoint", endpoint),
+				zap.Duration("took", time.Since(begin)))
 		}
 	}
 	return &pb.DefragmentResponse{Header: s.headers.now(ctx)}, nil
@@ -138,12 +140,14 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 
 // MoveLeader implements pb.MaintenanceServer.
 func (*maintenanceServer) MoveLeader(context.Context, *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "metaetcd: a meta cluster has no leader; move a member's leader on that member's own endpoints")
+	return nil, status.Error(codes.Unimplemented,
+		"metaetcd: a meta cluster has no leader; move a member's leader on that member's own endpoints")
 }
 
 // Downgrade implements pb.MaintenanceServer.
 func (*maintenanceServer) Downgrade(context.Context, *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "metaetcd: a meta cluster cannot be downgraded as a whole; downgrade each member on its own endpoints")
+	return nil, status.Error(codes.Unimplemented,
+		"metaetcd: a meta cluster cannot be downgraded as a whole; downgrade each member on its own endpoints")
 }
 
 // clusterError prefixes err with the cluster's name and keeps its gRPC code.

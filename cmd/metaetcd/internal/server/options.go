@@ -57,40 +57,58 @@ func AddFlags(fs *pflag.FlagSet) *Options {
 	o := &Options{auth: auth.AddFlags(fs)}
 	host, _ := os.Hostname()
 	fs.StringVar(&o.name, "name", host, "name of this server in the list of members")
-	fs.StringSliceVar(&o.listen, "listen-client-urls", []string{"http://127.0.0.1:2379"}, "`URLs` to listen on for clients, comma-separated: http, https, unix or unixs")
-	fs.StringSliceVar(&o.listenHTTP, "listen-client-http-urls", nil, "`URLs` to listen on for HTTP; --listen-client-urls then serve only gRPC")
-	fs.StringSliceVar(&o.listenMetrics, "listen-metrics-urls", nil, "additional `URLs` that serve only /metrics and the health endpoints")
+	fs.StringSliceVar(&o.listen, "listen-client-urls", []string{"http://127.0.0.1:2379"},
+		"`URLs` to listen on for clients, comma-separated: http, https, unix or unixs")
+	fs.StringSliceVar(&o.listenHTTP, "listen-client-http-urls", nil,
+		"`URLs` to listen on for HTTP; --listen-client-urls then serve only gRPC")
+	fs.StringSliceVar(&o.listenMetrics, "listen-metrics-urls", nil,
+		"additional `URLs` that serve only /metrics and the health endpoints")
 	fs.StringSliceVar(&o.advertise, "advertise-client-urls", nil,
 		"`URLs` to advertise to clients, which may include other servers of the meta cluster (default: the listen URLs)")
 	fs.BoolVar(&o.socket.ReusePort, "socket-reuse-port", false, "set SO_REUSEPORT on the listeners")
 	fs.BoolVar(&o.socket.ReuseAddress, "socket-reuse-address", false, "set SO_REUSEADDR on the listeners")
 
-	fs.StringVar(&o.tls.CertFile, "cert-file", "", "`file` with the server's certificate, for https:// and unixs://; reloaded when it changes")
+	fs.StringVar(&o.tls.CertFile, "cert-file", "",
+		"`file` with the server's certificate, for https:// and unixs://; reloaded when it changes")
 	fs.StringVar(&o.tls.KeyFile, "key-file", "", "`file` with the key of --cert-file")
-	fs.BoolVar(&o.tls.ClientCertAuth, "client-cert-auth", false, "require client certificates, verified with --trusted-ca-file, and take their common names as users")
-	fs.StringVar(&o.tls.TrustedCAFile, "trusted-ca-file", "", "`file` with the CA certificates to verify clients, which then need a certificate")
+	fs.BoolVar(&o.tls.ClientCertAuth, "client-cert-auth", false,
+		"require client certificates, verified with --trusted-ca-file, and take their common names as users")
+	fs.StringVar(&o.tls.TrustedCAFile, "trusted-ca-file", "",
+		"`file` with the CA certificates to verify clients, which then need a certificate")
 	fs.StringVar(&o.tls.CRLFile, "client-crl-file", "", "`file` with the revoked client certificates")
-	fs.StringSliceVar(&o.tls.AllowedHostnames, "client-cert-allowed-hostname", nil, "host `names` of which a client's certificate must have one")
+	fs.StringSliceVar(&o.tls.AllowedHostnames, "client-cert-allowed-hostname", nil,
+		"host `names` of which a client's certificate must have one")
 	fs.StringVar(&o.minTLS, "tls-min-version", "TLS1.2", "oldest TLS `version` for clients: TLS1.2 or TLS1.3")
 	fs.StringVar(&o.maxTLS, "tls-max-version", "", "newest TLS `version` for clients: TLS1.2 or TLS1.3")
-	fs.StringSliceVar(&o.cipherSuites, "cipher-suites", nil, "`names` of the TLS 1.2 cipher suites for clients (default: Go's)")
+	fs.StringSliceVar(&o.cipherSuites, "cipher-suites", nil,
+		"`names` of the TLS 1.2 cipher suites for clients (default: Go's)")
 
-	fs.IntVar(&o.maxRequestBytes, "max-request-bytes", 1.5*1024*1024, "largest request of a client in `bytes`; the members have limits of their own")
-	fs.Uint32Var(&o.maxStreams, "max-concurrent-streams", math.MaxUint32, "`number` of requests that one connection may have open; others wait in the client")
-	fs.IntVar(&o.maxRequests, "max-concurrent-requests", 5000, "`number` of requests to serve at once; others wait in a queue")
-	fs.IntVar(&o.maxQueued, "max-queued-requests", 100_000, "`number` of requests that may wait; others are rejected with \"too many requests\"")
-	fs.IntVar(&o.maxOpenStreams, "max-open-streams", 200_000, "`number` of watch streams, keepalive streams and lock waits of all clients; others are rejected")
+	fs.IntVar(&o.maxRequestBytes, "max-request-bytes", 1.5*1024*1024,
+		"largest request of a client in `bytes`; the members have limits of their own")
+	fs.Uint32Var(&o.maxStreams, "max-concurrent-streams", math.MaxUint32,
+		"`number` of requests that one connection may have open; others wait in the client")
+	fs.IntVar(&o.maxRequests, "max-concurrent-requests", 5000,
+		"`number` of requests to serve at once; others wait in a queue")
+	fs.IntVar(&o.maxQueued, "max-queued-requests", 100_000,
+		"`number` of requests that may wait; others are rejected with \"too many requests\"")
+	fs.IntVar(&o.maxOpenStreams, "max-open-streams", 200_000,
+		"`number` of watch streams, keepalive streams and lock waits of all clients; others are rejected")
 	fs.IntVar(&o.maxConnections, "max-connections", 50_000, "`number` of connections to each listen URL; others wait")
-	fs.Int64Var(&o.requestBudget, "max-inflight-request-bytes", 1<<30, "`bytes` of all arriving, queued and running requests; further ones are rejected")
+	fs.Int64Var(&o.requestBudget, "max-inflight-request-bytes", 1<<30,
+		"`bytes` of all arriving, queued and running requests; further ones are rejected")
 	fs.Int64Var(&o.responseBudget, "max-inflight-response-bytes", 512<<20,
 		"`bytes` of all lists being read or sent; further ones wait. Watch responses have another quarter of it")
 
-	fs.DurationVar(&o.pingMinTime, "grpc-keepalive-min-time", 5*time.Second, "minimum interval between a client's pings; faster clients are disconnected")
-	fs.DurationVar(&o.pingInterval, "grpc-keepalive-interval", 2*time.Hour, "interval of the server's pings on an idle connection; 0 disables them")
-	fs.DurationVar(&o.pingTimeout, "grpc-keepalive-timeout", 20*time.Second, "how long to wait for a ping response before closing the connection")
+	fs.DurationVar(&o.pingMinTime, "grpc-keepalive-min-time", 5*time.Second,
+		"minimum interval between a client's pings; faster clients are disconnected")
+	fs.DurationVar(&o.pingInterval, "grpc-keepalive-interval", 2*time.Hour,
+		"interval of the server's pings on an idle connection; 0 disables them")
+	fs.DurationVar(&o.pingTimeout, "grpc-keepalive-timeout", 20*time.Second,
+		"how long to wait for a ping response before closing the connection")
 
 	fs.StringSliceVar(&o.cors, "cors", []string{"*"}, "`origins` of the web pages that may read HTTP responses")
-	fs.StringSliceVar(&o.hosts, "host-whitelist", []string{"*"}, "host `names` that HTTP requests without TLS may be addressed to")
+	fs.StringSliceVar(&o.hosts, "host-whitelist", []string{"*"},
+		"host `names` that HTTP requests without TLS may be addressed to")
 	fs.BoolVar(&o.gateway, "enable-grpc-gateway", true, "serve the API as JSON at /v3/")
 	fs.BoolVar(&o.pprof, "enable-pprof", false, "serve profiles at /debug/pprof/")
 	fs.StringVar(&o.metrics, "metrics", "basic", "basic, or extensive to add histograms of gRPC calls")
@@ -119,7 +137,8 @@ func (o *Options) check() error {
 	case o.maxQueued < 0:
 		return cli.Usagef("--max-queued-requests must not be negative")
 	case o.maxRequestBytes > math.MaxInt32-overhead:
-		return cli.Usagef("--max-request-bytes is %d, but gRPC allows at most %d", o.maxRequestBytes, math.MaxInt32-overhead)
+		return cli.Usagef("--max-request-bytes is %d, but gRPC allows at most %d",
+			o.maxRequestBytes, math.MaxInt32-overhead)
 	case o.metrics != "basic" && o.metrics != "extensive":
 		return cli.Usagef("--metrics %q: want basic or extensive", o.metrics)
 	}
@@ -151,7 +170,10 @@ func (o *Options) grpc() []grpc.ServerOption {
 		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(maxTurnBytes),
 	}
 	if o.pingInterval > 0 {
-		opts = append(opts, grpc.KeepaliveParams(keepalive.ServerParameters{Time: o.pingInterval, Timeout: o.pingTimeout}))
+		opts = append(opts, grpc.KeepaliveParams(keepalive.ServerParameters{
+			Time:    o.pingInterval,
+			Timeout: o.pingTimeout,
+		}))
 	}
 	return opts
 }

@@ -57,7 +57,8 @@ type Server struct {
 func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server, err error) {
 	s := &Server{
 		health: health.NewServer(),
-		own:    clientv3.NewCtxClient(context.WithoutCancel(ctx), clientv3.WithZapLogger(cfg.Logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))),
+		own: clientv3.NewCtxClient(context.WithoutCancel(ctx),
+			clientv3.WithZapLogger(cfg.Logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))),
 		failed: make(chan error, 1),
 	}
 	defer func() {
@@ -124,7 +125,12 @@ func monitor(ctx context.Context, meta *metaetcd.Client) error {
 // that it is called with share their state.
 func (s *Server) registrar(cfg Config, headers *headers, name string, urls []string) func(grpc.ServiceRegistrar) {
 	maintenance := &maintenanceServer{
-		meta: cfg.Meta, own: s.own, clusters: cfg.Clusters, headers: headers, logger: cfg.Logger, defragmenting: make(chan struct{}, 1),
+		meta:          cfg.Meta,
+		own:           s.own,
+		clusters:      cfg.Clusters,
+		headers:       headers,
+		logger:        cfg.Logger,
+		defragmenting: make(chan struct{}, 1),
 	}
 	return func(r grpc.ServiceRegistrar) {
 		cfg.Meta.Register(r)

@@ -34,7 +34,12 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	case err != nil:
 		return nil, err
 	}
-	return &pb.HashKVResponse{Header: s.headers.now(ctx), Hash: hash, HashRevision: revision, CompactRevision: revision}, nil
+	return &pb.HashKVResponse{
+		Header:          s.headers.now(ctx),
+		Hash:            hash,
+		HashRevision:    revision,
+		CompactRevision: revision,
+	}, nil
 }
 
 // Hash implements pb.MaintenanceServer. In etcd it also covers data other than

@@ -33,10 +33,12 @@ type Tracing struct {
 func AddTracingFlags(fs *pflag.FlagSet) *Tracing {
 	t := &Tracing{}
 	fs.BoolVar(&t.enabled, "enable-distributed-tracing", false, "send OpenTelemetry spans of requests to a collector")
-	fs.StringVar(&t.address, "distributed-tracing-address", "localhost:4317", "`host:port` of the collector, which must accept OTLP over gRPC without TLS")
+	fs.StringVar(&t.address, "distributed-tracing-address", "localhost:4317",
+		"`host:port` of the collector, which must accept OTLP over gRPC without TLS")
 	fs.StringVar(&t.service, "distributed-tracing-service-name", "metaetcd", "name of the service in the spans")
 	fs.StringVar(&t.instance, "distributed-tracing-instance-id", "", "`ID` of this server in the spans")
-	fs.IntVar(&t.rate, "distributed-tracing-sampling-rate", 0, "traces to sample per million; traces sampled by callers are always continued")
+	fs.IntVar(&t.rate, "distributed-tracing-sampling-rate", 0,
+		"traces to sample per million; traces sampled by callers are always continued")
 	return t
 }
 
@@ -47,7 +49,8 @@ func (t *Tracing) Provider(ctx context.Context) (*sdktrace.TracerProvider, error
 		return nil, nil
 	}
 	if t.rate < 0 || t.rate > perMillion {
-		return nil, cli.Usagef("--distributed-tracing-sampling-rate is %d, but must be between 0 and %d", t.rate, perMillion)
+		return nil, cli.Usagef("--distributed-tracing-sampling-rate is %d, but must be between 0 and %d",
+			t.rate, perMillion)
 	}
 	exporter, err := otlptracegrpc.New(ctx, otlptracegrpc.WithInsecure(), otlptracegrpc.WithEndpoint(t.address))
 	if err != nil {

@@ -19,7 +19,10 @@ const closeTimeout = 5 * time.Second
 // a message. etcd's wsproxy does the same, but reads a message of any size into
 // memory.
 func serveWebsocket(w http.ResponseWriter, r *http.Request, post http.HandlerFunc) {
-	upgrader := websocket.Upgrader{Subprotocols: []string{"Bearer"}, CheckOrigin: func(*http.Request) bool { return true }}
+	upgrader := websocket.Upgrader{
+		Subprotocols: []string{"Bearer"},
+		CheckOrigin:  func(*http.Request) bool { return true },
+	}
 	conn, err := upgrader.Upgrade(w, r, nil)
 	if err != nil {
 		return // Upgrade has responded
@@ -46,7 +49,8 @@ func serveWebsocket(w http.ResponseWriter, r *http.Request, post http.HandlerFun
 	// Closing a connection with unread data would destroy the last response.
 	_ = messages.Close()
 	deadline := time.Now().Add(closeTimeout)
-	_ = conn.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""), deadline)
+	_ = conn.WriteControl(websocket.CloseMessage,
+		websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""), deadline)
 	_ = conn.NetConn().SetReadDeadline(deadline)
 	reading.Wait()
 }

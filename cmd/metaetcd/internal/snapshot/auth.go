@@ -78,5 +78,10 @@ func readAuth(lg *zap.Logger, be backend.Backend) authstate.State {
 	tx := schema.NewAuthBackend(lg, be).BatchTx()
 	tx.Lock()
 	defer tx.Unlock()
-	return authstate.State{Enabled: tx.UnsafeReadAuthEnabled(), Revision: tx.UnsafeReadAuthRevision(), Users: tx.UnsafeGetAllUsers(), Roles: tx.UnsafeGetAllRoles()}
+	return authstate.State{
+		Enabled:  tx.UnsafeReadAuthEnabled(),
+		Revision: tx.UnsafeReadAuthRevision(),
+		Users:    tx.UnsafeGetAllUsers(),
+		Roles:    tx.UnsafeGetAllRoles(),
+	}
 }

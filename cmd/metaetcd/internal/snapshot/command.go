@@ -76,7 +76,8 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 	if err := snap.saveAs(path); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "Snapshot saved at %s: %d keys at revision %d, %s\n", path, snap.Keys, snap.Revision, humanize.Bytes(uint64(snap.Size())))
+	fmt.Fprintf(out, "Snapshot saved at %s: %d keys at revision %d, %s\n",
+		path, snap.Keys, snap.Revision, humanize.Bytes(uint64(snap.Size())))
 	return nil
 }
 
@@ -101,7 +102,9 @@ func (p timeoutSource) Leases(ctx context.Context) (*clientv3.LeaseLeasesRespons
 }
 
 // TimeToLive implements Source.
-func (p timeoutSource) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
+func (p timeoutSource) TimeToLive(
+	ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption,
+) (*clientv3.LeaseTimeToLiveResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	return p.Cluster.TimeToLive(ctx, id, opts...)

@@ -143,7 +143,9 @@ func (r *Restored) Leases(context.Context) (*clientv3.LeaseLeasesResponse, error
 
 // TimeToLive implements Source. It returns the time with which etcd would
 // restart the lease: its last checkpoint, or else its full TTL.
-func (r *Restored) TimeToLive(_ context.Context, id clientv3.LeaseID, _ ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
+func (r *Restored) TimeToLive(
+	_ context.Context, id clientv3.LeaseID, _ ...clientv3.LeaseOption,
+) (*clientv3.LeaseTimeToLiveResponse, error) {
 	l, ok := r.leases[id]
 	if !ok {
 		return &clientv3.LeaseTimeToLiveResponse{ID: id, TTL: -1}, nil

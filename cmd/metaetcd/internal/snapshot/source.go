@@ -38,7 +38,9 @@ const maxPageKeys = 5_000
 
 // Pairs yields all user keys at revision, in key order. If revision is 0, each
 // page is read at the current revision. opts apply to every page.
-func Pairs(ctx context.Context, from Getter, revision int64, opts ...clientv3.OpOption) iter.Seq2[*mvccpb.KeyValue, error] {
+func Pairs(
+	ctx context.Context, from Getter, revision int64, opts ...clientv3.OpOption,
+) iter.Seq2[*mvccpb.KeyValue, error] {
 	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 		page := []clientv3.OpOption{clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(r.Limit)}
 		resp, err := from.Get(ctx, string(r.Key), append(page, opts...)...)

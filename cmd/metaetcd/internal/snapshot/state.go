@@ -15,7 +15,9 @@ import (
 // ordered calls f with each pair as etcd's key bucket stores it, in revision
 // order. Pairs of the same revision are sorted by key, because only the
 // original etcd knows their order.
-func ordered(pairs iter.Seq2[*mvccpb.KeyValue, error], dir string, budget int, f func(revision, pair []byte) error) error {
+func ordered(
+	pairs iter.Seq2[*mvccpb.KeyValue, error], dir string, budget int, f func(revision, pair []byte) error,
+) error {
 	s := sorter{dir: dir, budget: budget}
 	defer s.close()
 	for kv, err := range pairs {

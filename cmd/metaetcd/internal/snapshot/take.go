@@ -96,7 +96,12 @@ func (s *Snapshot) fill(ctx context.Context, from Cluster, users AuthStore, path
 		return err
 	}
 	// No sync is needed, because an incomplete file is never read or kept.
-	db, err := bolt.Open(path, 0o600, &bolt.Options{NoSync: true, NoGrowSync: true, NoFreelistSync: true, FreelistType: bolt.FreelistMapType})
+	db, err := bolt.Open(path, 0o600, &bolt.Options{
+		NoSync:         true,
+		NoGrowSync:     true,
+		NoFreelistSync: true,
+		FreelistType:   bolt.FreelistMapType,
+	})
 	if err != nil {
 		return err
 	}

@@ -41,7 +41,8 @@ func extract(w io.Writer, path string, skipHashCheck bool) (sha []byte, err erro
 		return nil, err
 	}
 	if info.IsDir() {
-		return nil, fmt.Errorf("%s is a directory, not a snapshot; a data directory has its database in member/snap/db", path)
+		return nil, fmt.Errorf("%s is a directory, not a snapshot; a data directory has its database in member/snap/db",
+			path)
 	}
 	size := info.Size()
 	if size > sha256.Size && size%sector == sha256.Size {

@@ -114,7 +114,12 @@ func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error 
 	var problems []error
 	coordinatorUp := false
 	for _, server := range servers {
-		one := Server{Cluster: server.Name(), Endpoint: server.Endpoint, Up: server.Err == nil || server.Denied != "", Denied: server.Denied}
+		one := Server{
+			Cluster:  server.Name(),
+			Endpoint: server.Endpoint,
+			Up:       server.Err == nil || server.Denied != "",
+			Denied:   server.Denied,
+		}
 		if server.Err == nil {
 			coordinatorUp = coordinatorUp || server.Member == ""
 			one.Version, one.Errors, one.Restricted = server.Status.Version, server.Status.Errors, server.Restricted
@@ -221,8 +226,13 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters, topology 
 	}
 	closed := meta.ClosedRevision()
 	s.Meta = &Meta{
-		ID: strconv.FormatUint(topology.ClusterID, 16), Revision: closed, Behind: max(0, values["metaetcd_highest_stamp"]-closed),
-		Epoch: values["metaetcd_epoch"], Clock: mode, Leases: values["metaetcd_leases"], Segments: topology.Segments,
+		ID:       strconv.FormatUint(topology.ClusterID, 16),
+		Revision: closed,
+		Behind:   max(0, values["metaetcd_highest_stamp"]-closed),
+		Epoch:    values["metaetcd_epoch"],
+		Clock:    mode,
+		Leases:   values["metaetcd_leases"],
+		Segments: topology.Segments,
 	}
 	for _, n := range slots { // the record does not count the slots of rules
 		s.Meta.Slots += n
@@ -270,7 +280,11 @@ func (s *Status) tables() []cli.Table {
 			}},
 		})
 	}
-	servers := cli.Table{Header: []string{"CLUSTER", "ENDPOINT", "STATE", "VERSION", "LEADER", "DB SIZE", "IN USE", "SLOTS", "BEHIND", "ERRORS"}}
+	servers := cli.Table{
+		Header: []string{
+			"CLUSTER", "ENDPOINT", "STATE", "VERSION", "LEADER", "DB SIZE", "IN USE", "SLOTS", "BEHIND", "ERRORS",
+		},
+	}
 	for _, server := range s.Servers {
 		state := "up"
 		switch {
@@ -279,7 +293,12 @@ func (s *Status) tables() []cli.Table {
 		case !server.Up:
 			state = "down"
 		}
-		reported := []string{server.Version, strconv.FormatBool(server.Leader), humanize.Bytes(uint64(server.DBSize)), humanize.Bytes(uint64(server.InUse))}
+		reported := []string{
+			server.Version,
+			strconv.FormatBool(server.Leader),
+			humanize.Bytes(uint64(server.DBSize)),
+			humanize.Bytes(uint64(server.InUse)),
+		}
 		if server.Restricted || server.Denied != "" {
 			reported = slices.Repeat([]string{"?"}, len(reported))
 		}

@@ -36,10 +36,12 @@ func diagnose(ctx context.Context, endpoint string, err error) (Denial, error) {
 		return "", err
 	}
 	if _, reason, ok := strings.Cut(status.Convert(err).Message(), "remote error: tls: "); ok {
-		return TLSError, fmt.Errorf("the server rejects the connection (%s): check --cert and --key", strings.Trim(reason, `"`))
+		return TLSError, fmt.Errorf("the server rejects the connection (%s): check --cert and --key",
+			strings.Trim(reason, `"`))
 	}
 	if _, reason, ok := strings.Cut(status.Convert(err).Message(), "x509: "); ok {
-		return TLSError, fmt.Errorf("the server's certificate is not trusted (%s): check --cacert and the URL's host", strings.Trim(reason, `"`))
+		return TLSError, fmt.Errorf("the server's certificate is not trusted (%s): check --cacert and the URL's host",
+			strings.Trim(reason, `"`))
 	}
 	// The scheme may be wrong if the port is open but etcd has not responded.
 	if !mentions(err, "Error while dialing", "etcdserver: ") {
@@ -55,7 +57,9 @@ func needsUser(err error) bool {
 }
 
 func mentions(err error, texts ...string) bool {
-	return err != nil && slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(err.Error(), text) })
+	return err != nil && slices.ContainsFunc(texts, func(text string) bool {
+		return strings.Contains(err.Error(), text)
+	})
 }
 
 // otherScheme returns "https" if the server of an http:// endpoint speaks TLS,
@@ -65,7 +69,11 @@ func otherScheme(ctx context.Context, endpoint string) string {
 	if err != nil {
 		return ""
 	}
-	other := url.URL{Scheme: map[string]string{"http": "https", "https": "http"}[u.Scheme], Host: u.Host, Path: "/version"}
+	other := url.URL{
+		Scheme: map[string]string{"http": "https", "https": "http"}[u.Scheme],
+		Host:   u.Host,
+		Path:   "/version",
+	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, other.String(), nil)
 	if err != nil || other.Scheme == "" {
 		return ""

@@ -34,7 +34,9 @@ func Topology(ctx context.Context, clusters *connect.Clusters) (format.TopologyR
 // Verify checks that each endpoint belongs to the cluster that it is configured
 // for, and returns an error that names all that do not. Servers that cannot be
 // read are no error; it returns them, each with its reason in Err.
-func Verify(ctx context.Context, clusters *connect.Clusters, recorded format.TopologyRecord) (unverified []Server, err error) {
+func Verify(
+	ctx context.Context, clusters *connect.Clusters, recorded format.TopologyRecord,
+) (unverified []Server, err error) {
 	wrong, unverified := Identify(ctx, clusters, clusters.Members, recorded)
 	for _, s := range wrong {
 		err = errors.Join(err, fmt.Errorf("%s: %s %w", s.Cluster, s.Endpoint, s.Err))
@@ -51,7 +53,9 @@ func Identify(
 ) (wrong, unverified []Server) {
 	ctx, cancel := context.WithTimeout(ctx, min(clusters.Timeout(), probeTimeout))
 	defer cancel()
-	members = slices.DeleteFunc(slices.Clone(members), func(m metaetcd.Member) bool { return slices.Contains(recorded.Joining(), m.Name) })
+	members = slices.DeleteFunc(slices.Clone(members), func(m metaetcd.Member) bool {
+		return slices.Contains(recorded.Joining(), m.Name)
+	})
 	all := each(Clusters(clusters.Coordinator, members), func(s *Server) {
 		resp, err := s.readTopology(ctx)
 		if err != nil {
@@ -107,7 +111,8 @@ func (s *Server) mismatch(resp *pb.RangeResponse, recorded format.TopologyRecord
 		case s.Member == "" && isCoordinator:
 			return ""
 		case s.Member == "":
-			return fmt.Sprintf("is the etcd cluster %x, and the recorded coordinator is %x", resp.Header.ClusterId, recorded.CoordinatorID)
+			return fmt.Sprintf("is the etcd cluster %x, and the recorded coordinator is %x",
+				resp.Header.ClusterId, recorded.CoordinatorID)
 		case isCoordinator:
 			return "is the coordinator"
 		}
@@ -118,7 +123,8 @@ func (s *Server) mismatch(resp *pb.RangeResponse, recorded format.TopologyRecord
 	case err != nil:
 		return "has a topology record that cannot be read: " + err.Error()
 	case own.ClusterID != recorded.ClusterID:
-		return fmt.Sprintf("belongs to the meta cluster %x, and member %q to %x", own.ClusterID, cmp.Or(recorded.Member, recorded.Home()), recorded.ClusterID)
+		return fmt.Sprintf("belongs to the meta cluster %x, and member %q to %x",
+			own.ClusterID, cmp.Or(recorded.Member, recorded.Home()), recorded.ClusterID)
 	case own.Member != s.Member:
 		return fmt.Sprintf("is member %q", own.Member)
 	}

@@ -21,7 +21,9 @@ const maxVersions = 10
 // also does so if read returns a *topology.LaterVersionError.
 //
 // If the layout has never changed, the members are the configured ones.
-func AtOneVersion(ctx context.Context, clusters *connect.Clusters, read func(format.TopologyRecord, []metaetcd.Member) error) error {
+func AtOneVersion(
+	ctx context.Context, clusters *connect.Clusters, read func(format.TopologyRecord, []metaetcd.Member) error,
+) error {
 	recorded, err := Topology(ctx, clusters)
 	if err != nil {
 		return err

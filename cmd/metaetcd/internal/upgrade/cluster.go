@@ -28,7 +28,9 @@ type cluster struct {
 func (c cluster) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) { return c.kv.Txn(ctx, req) })
+	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
+		return c.kv.Txn(ctx, req)
+	})
 }
 
 func (c cluster) read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {

@@ -35,7 +35,8 @@ A meta cluster that already has a current format is left unchanged.`,
 		Args:    cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
-	path := cmd.Flags().String("spool", "metaetcd-upgrade.spool", "`file` on a durable disk that holds the history during the upgrade")
+	path := cmd.Flags().String("spool", "metaetcd-upgrade.spool",
+		"`file` on a durable disk that holds the history during the upgrade")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return run(cmd.Context(), flags, output, *path, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}

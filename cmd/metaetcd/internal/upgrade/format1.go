@@ -116,7 +116,8 @@ func parseOldRevision(events []*mvccpb.Event) (r oldRevision, user []*mvccpb.Eve
 			if stamp, _ := format.ParseNumber(value); stamp < math.MaxInt64 { // else it is a lock
 				r.slots[format.SlotOf(key)] = stamp
 			}
-		case strings.HasPrefix(string(key), oldMarkPrefix) && len(value) > 8 && (value[8] == markExclusive || value[8] == markPart):
+		case strings.HasPrefix(string(key), oldMarkPrefix) && len(value) > 8 &&
+			(value[8] == markExclusive || value[8] == markPart):
 			r.exclusive, _ = format.ParseNumber(value)
 			if value[8] == markPart {
 				part = value[9:]

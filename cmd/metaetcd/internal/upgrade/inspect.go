@@ -114,7 +114,8 @@ func (u *upgrade) checkCoordinator(ctx context.Context) error {
 	defer cancel()
 	found, err := clock.Inspect(ctx, u.coordinator.kv, u.topology.ClusterID)
 	if err == nil && found.EtcdID != u.topology.CoordinatorID {
-		err = fmt.Errorf("the coordinator is the etcd cluster %x, but the members have recorded %x", found.EtcdID, u.topology.CoordinatorID)
+		err = fmt.Errorf("the coordinator is the etcd cluster %x, but the members have recorded %x",
+			found.EtcdID, u.topology.CoordinatorID)
 	}
 	return err
 }

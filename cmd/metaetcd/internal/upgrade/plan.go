@@ -119,7 +119,9 @@ func plan(ctx context.Context, s *spool, places *keyspace.Ring, sources []source
 	for _, p := range planners {
 		p.endBase(base)
 	}
-	err = s.eachStamp(ctx, base+1, math.MaxInt64, func(events []event) error { return planStamp(planners, places, events) })
+	err = s.eachStamp(ctx, base+1, math.MaxInt64, func(events []event) error {
+		return planStamp(planners, places, events)
+	})
 	if err != nil {
 		return err
 	}

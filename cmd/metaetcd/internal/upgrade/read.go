@@ -52,7 +52,9 @@ type reader struct {
 }
 
 // newReader finds the oldest revision that the member has, by bisection.
-func newReader(ctx context.Context, m *member, places *keyspace.Ring, s *spool, progress *cli.Progress) (*reader, error) {
+func newReader(
+	ctx context.Context, m *member, places *keyspace.Ring, s *spool, progress *cli.Progress,
+) (*reader, error) {
 	r := &reader{member: m, ring: places, out: s.writer(), progress: progress, keys: map[string]keyState{}, pos: m.rev}
 	for from := int64(1); ; {
 		mid := from + (r.pos-from)/2

@@ -75,7 +75,8 @@ func (e event) op() *pb.RequestOp {
 // openSpool opens the spool of a meta cluster. It changes no other kind of file.
 func openSpool(path string, cluster uint64, create bool) (*spool, error) {
 	if _, err := os.Stat(path); !create && errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("an upgrade was interrupted, and %s does not exist: it needs its spool; %s", path, needSpool)
+		return nil, fmt.Errorf("an upgrade was interrupted, and %s does not exist: it needs its spool; %s",
+			path, needSpool)
 	}
 	db, err := bolt.Open(path, 0o600, &bolt.Options{Timeout: lockTimeout, NoFreelistSync: true})
 	if errors.Is(err, bolterrors.ErrTimeout) {

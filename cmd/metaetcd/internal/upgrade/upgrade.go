@@ -79,7 +79,9 @@ func (u *upgrade) inOrder(f func(*member) error) error {
 
 // run upgrades the meta cluster, or continues an interrupted upgrade.
 func (u *upgrade) run(ctx context.Context, path string, side io.Writer) error {
-	rewriting := slices.ContainsFunc(u.members, func(m *member) bool { return m.phase == current || m.progress.step > 0 })
+	rewriting := slices.ContainsFunc(u.members, func(m *member) bool {
+		return m.phase == current || m.progress.step > 0
+	})
 	s, err := openSpool(path, u.topology.ClusterID, !rewriting)
 	if err != nil {
 		return err

@@ -62,11 +62,13 @@ func (s *State) Encode() ([]byte, error) {
 		return nil, err
 	}
 	b := []byte{version}
-	b = protowire.AppendVarint(protowire.AppendTag(b, fieldEnabled, protowire.VarintType), protowire.EncodeBool(s.Enabled))
+	b = protowire.AppendVarint(protowire.AppendTag(b, fieldEnabled, protowire.VarintType),
+		protowire.EncodeBool(s.Enabled))
 	b = protowire.AppendVarint(protowire.AppendTag(b, fieldRevision, protowire.VarintType), s.Revision)
 	b = protowire.AppendBytes(protowire.AppendTag(b, fieldTokenKey, protowire.BytesType), s.TokenKey)
 	if s.MinTokenRevision > 0 {
-		b = protowire.AppendVarint(protowire.AppendTag(b, fieldMinTokenRevision, protowire.VarintType), s.MinTokenRevision)
+		b = protowire.AppendVarint(protowire.AppendTag(b, fieldMinTokenRevision, protowire.VarintType),
+			s.MinTokenRevision)
 	}
 	b, err := appendMessages(b, fieldUser, sorted.Users)
 	if err != nil {
