@@ -98,6 +98,7 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 		s.replays.planSoon()
 		return true, nil
 	}
+	evs, next = s.oneChunk(evs, next)
 	if next > limit+1 {
 		next = limit + 1
 	}
@@ -149,6 +150,16 @@ func (s *stream) rejoin() {
 	if len(s.behind.watchers) > 0 {
 		s.hub.join(s)
 	}
+}
+
+// oneChunk cuts the events below next to about the size of one response. A client
+// that does not read keeps them in memory after the log has evicted them.
+func (s *stream) oneChunk(evs []*mergedlog.Event, next int64) ([]*mergedlog.Event, int64) {
+	n := wholeRevisions(evs, s.hub.opts.MaxRequestBytes)
+	if n == len(evs) {
+		return evs, next
+	}
+	return slices.Clone(evs[:n]), evs[n].Rev
 }
 
 // deliver sends the events in [from, next) to the watchers of an index whose

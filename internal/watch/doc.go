@@ -29,10 +29,12 @@
 //     the stream that lack about the same revisions or watch the same single
 //     key (replay.go).
 //
-// So a slow consumer costs one bounded queue and a cursor per watcher, and
-// delays no other. The hub reports the slowest watcher's revision to the
-// source, which keeps a burst of events in memory, within its limits, until the
-// watchers have received it.
+// So a slow consumer costs one queue and a cursor per watcher, and delays no
+// other. Each queue has a limit, and so have all together (queue.go).
+//
+// The hub reports the slowest watcher's revision to the source, which keeps a
+// burst of events in memory, within its limits, until the watchers have
+// received it.
 //
 // While a member is unavailable, watchers that do not need it advance in groups
 // (group.go).

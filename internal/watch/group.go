@@ -234,6 +234,7 @@ func (s *stream) catchUpGroup(w *watcher, limit int64) (worked bool, err error) 
 		s.replays.planSoon()
 		return true, nil
 	}
+	evs, next = s.oneChunk(evs, next)
 	next = min(next, limit+1)
 	if next <= from {
 		s.rejoin()

@@ -26,6 +26,7 @@ type Hub struct {
 
 	stopper *syncutil.Stopper
 	opts    Options
+	queued  *queueTotal
 	wake    chan struct{} // wakes the dispatcher although the log has not moved
 
 	attached      atomic.Pointer[source]
@@ -50,9 +51,11 @@ var _ pb.WatchServer = (*Hub)(nil)
 // stops. Its streams then end with the cause, except that a stream whose client
 // does not read ends only with the client's context.
 func New(stopper *syncutil.Stopper, opts Options) *Hub {
+	opts = opts.withDefaults()
 	return &Hub{
 		stopper:  stopper,
-		opts:     opts.withDefaults(),
+		opts:     opts,
+		queued:   &queueTotal{limit: int64(opts.TotalQueueBytes)},
 		wake:     make(chan struct{}, 1),
 		synced:   newIndex(),
 		groups:   map[string]*group{},

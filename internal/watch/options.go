@@ -16,6 +16,9 @@ type Options struct {
 	// QueueBytes limits the size of the events in one stream's queue. The
 	// default is 4 MiB.
 	QueueBytes int
+	// TotalQueueBytes limits the size of the events in all queues. The default is
+	// 64 MiB.
+	TotalQueueBytes int
 	// ProgressInterval is the time between notifications to an idle watcher
 	// with progress_notify. Jitter adds up to a tenth. The default is 10
 	// minutes.
@@ -33,6 +36,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.QueueBytes <= 0 {
 		o.QueueBytes = 4 << 20
+	}
+	if o.TotalQueueBytes <= 0 {
+		o.TotalQueueBytes = 64 << 20
 	}
 	if o.ProgressInterval <= 0 {
 		o.ProgressInterval = 10 * time.Minute

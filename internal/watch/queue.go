@@ -25,7 +25,8 @@ const (
 // item is one entry of a stream's queue.
 type item struct {
 	kind   itemKind
-	charge int64 // bytes charged to the queue
+	charge int64  // bytes charged to the queue
+	batch  *batch // set if the item is its queue's first of that batch
 	w      *watcher
 	events []*mergedlog.Event
 	resp   *pb.WatchResponse
@@ -42,20 +43,57 @@ type batch struct {
 	rev    int64
 	events []*mergedlog.Event
 	bytes  int64
+	queues atomic.Int64 // that hold it
 }
 
 const (
 	// itemOverhead is charged for each item in addition to its events.
 	itemOverhead = 96
+	// queueReserve is what a queue may hold although the queues together are
+	// full. It keeps stalled streams from putting all others behind.
+	queueReserve = 64 << 10
 	// maxReusedItems is the largest capacity of an item slice that is reused.
 	maxReusedItems = 4096
 )
+
+// queueTotal limits the memory of all queues of a hub. It counts a batch once,
+// however many queues hold it.
+type queueTotal struct {
+	limit int64
+	bytes atomic.Int64
+}
+
+// fits reports whether there is room for an item. b is the item's batch field.
+func (t *queueTotal) fits(b *batch) bool {
+	need := int64(itemOverhead)
+	if b != nil && b.queues.Load() == 0 {
+		need += b.bytes
+	}
+	return t.bytes.Load()+need <= t.limit
+}
+
+func (t *queueTotal) charge(b *batch) {
+	n := int64(itemOverhead)
+	if b != nil && b.queues.Add(1) == 1 {
+		n += b.bytes
+	}
+	t.bytes.Add(n)
+}
+
+func (t *queueTotal) refund(b *batch) {
+	n := int64(itemOverhead)
+	if b != nil && b.queues.Add(-1) == 0 {
+		n += b.bytes
+	}
+	t.bytes.Add(-n)
+}
 
 // queue holds the items that wait for a stream's sender. It is safe for any
 // number of producers and one consumer.
 type queue struct {
 	limit int64
 	bytes atomic.Int64 // charged for unsent events; may exceed limit by one batch
+	total *queueTotal
 	wake  chan struct{}
 
 	mu    sync.Mutex
@@ -65,22 +103,27 @@ type queue struct {
 	taken []item // owned by the consumer
 }
 
-func newQueue(limit int) queue { return queue{limit: int64(limit), wake: make(chan struct{}, 1)} }
+func newQueue(limit int, total *queueTotal) queue {
+	return queue{limit: int64(limit), total: total, wake: make(chan struct{}, 1)}
+}
 
-// offer queues events of a batch for a watcher unless the queue is full.
+// offer queues events of a batch for a watcher, unless this queue is full or all
+// together are.
 func (q *queue) offer(w *watcher, b *batch, own []*mergedlog.Event) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	charge := int64(itemOverhead)
+	it := item{kind: itemEvents, w: w, events: own, rev: b.rev, charge: itemOverhead}
 	if q.last != b {
-		charge += b.bytes
+		it.batch, it.charge = b, it.charge+b.bytes
 	}
-	if has := q.bytes.Load(); has > 0 && has+charge > q.limit {
+	has := q.bytes.Load()
+	if has > 0 && has+it.charge > q.limit || has+it.charge > queueReserve && !q.total.fits(it.batch) {
 		return false
 	}
 	q.last = b
-	q.bytes.Add(charge)
-	q.pushLocked(item{kind: itemEvents, w: w, events: own, rev: b.rev, charge: charge})
+	q.bytes.Add(it.charge)
+	q.total.charge(it.batch)
+	q.pushLocked(it)
 	return true
 }
 
@@ -117,6 +160,21 @@ func (q *queue) take() []item {
 
 // sent refunds an item's charge and clears the item.
 func (q *queue) sent(it *item) {
-	q.bytes.Add(-it.charge)
+	if it.charge > 0 {
+		q.bytes.Add(-it.charge)
+		q.total.refund(it.batch)
+	}
 	*it = item{}
+}
+
+// discard refunds the items that were not sent. The consumer calls it once the
+// stream has no synced watchers.
+func (q *queue) discard() {
+	for i := range q.taken {
+		q.sent(&q.taken[i])
+	}
+	left := q.take()
+	for i := range left {
+		q.sent(&left[i])
+	}
 }

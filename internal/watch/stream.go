@@ -62,7 +62,7 @@ type behindItems struct {
 
 func (h *Hub) newStream(ctx context.Context, g pb.Watch_WatchServer) *stream {
 	return &stream{
-		queue:         newQueue(h.opts.QueueBytes),
+		queue:         newQueue(h.opts.QueueBytes, h.queued),
 		hub:           h,
 		grpc:          g,
 		ctx:           ctx,
@@ -84,6 +84,7 @@ func (h *Hub) Watch(g pb.Watch_WatchServer) error {
 	}
 	defer s.replays.reading.Wait()
 	defer cancel()
+	defer s.discard()
 	defer h.leave(s)
 
 	broken := make(chan error, 1)
