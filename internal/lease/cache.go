@@ -52,14 +52,27 @@ func NewCache(members int) *Cache {
 	return b
 }
 
-// beginLoad prepares for a Load that the member's stream may overtake.
-func (b *Cache) beginLoad(member int) {
+// inherit starts a member's records from those that another cache has for it.
+// They lack the changes between the two streams, so they do not count as loaded.
+func (b *Cache) inherit(member int, other *Cache, otherMember int) {
+	other.mu.RLock()
+	defer other.mu.RUnlock()
+	b.members[member].entries = maps.Clone(other.members[otherMember].entries)
+}
+
+// beginLoad prepares for a Load that the member's stream may overtake. It returns
+// the highest number of records that any member has.
+func (b *Cache) beginLoad(member int) (records int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	p := &b.members[member]
 	if p.loads++; p.deleted == nil {
 		p.deleted = map[int64]int64{}
 	}
+	for _, p := range b.members {
+		records = max(records, len(p.entries))
+	}
+	return records
 }
 
 // Load replaces a member's records with those that it had at a member revision,
@@ -84,6 +97,13 @@ func (b *Cache) Load(member int, rev int64, kvs []*mvccpb.KeyValue) error {
 	for id, e := range p.entries {
 		if e.rev > rev || e.confirmed && e.mod == entries[id].mod {
 			entries[id] = e
+		}
+	}
+	for id, e := range entries {
+		known := func(m memberRecords) bool { return m.entries[id].rec.Grant == e.rec.Grant }
+		if p.loads > 0 && !slices.ContainsFunc(b.members, known) { // The reaper has not checked it.
+			b.appeared[grant{id, e.rec.Grant}] = struct{}{}
+			syncutil.Wake(b.appearedSignal)
 		}
 	}
 	p.rev, p.entries = max(p.rev, rev), entries

@@ -86,3 +86,21 @@ func TestALoadKeepsWhatTheStreamHasShownSince(t *testing.T) {
 	require.ElementsMatch(t, []grant{{1, 11}, {3, 31}, {4, 40}}, b.all())
 	require.Empty(t, b.mayHave(9))
 }
+
+func TestALoadReportsTheGrantsThatAnInheritedCacheHasMissed(t *testing.T) {
+	old, b := NewCache(1), NewCache(2)
+	old.Learn(0, 5, 1, liveRecord(10, 60), true)
+	old.Learn(0, 5, 2, liveRecord(20, 60), true)
+	b.inherit(1, old, 0)
+	require.ElementsMatch(t, []grant{{1, 10}, {2, 20}}, b.all())
+	require.Equal(t, []int{0, 1}, b.mayHave(9))
+	for member := range 2 {
+		require.Equal(t, 2, b.beginLoad(member))
+		require.NoError(t, b.Load(member, 9, []*mvccpb.KeyValue{
+			{Key: format.LeaseKey(1), Value: liveRecord(10, 60).Encode()},
+			{Key: format.LeaseKey(3), Value: liveRecord(30, 60).Encode()},
+		}))
+	}
+	require.ElementsMatch(t, []grant{{1, 10}, {3, 30}}, b.all())
+	require.Equal(t, []grant{{3, 30}}, b.takeAppeared())
+}

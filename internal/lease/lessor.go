@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -86,7 +87,6 @@ type Lessor struct {
 	// succeeds is set if there was a predecessor. Requests then wait for this
 	// Lessor, so it loads its cache in the background.
 	succeeds  bool
-	loaded    chan struct{} // signaled after such a load
 	timerless chan struct{} // signaled when a sentinel has no timer
 
 	watchOutage, reapOutage, renewOutage syncutil.Outage
@@ -112,7 +112,7 @@ var (
 	errMoved  = errors.New("a record has changed")
 )
 
-// New returns a lessor with an empty cache. Call Load for each member, and then
+// New returns a lessor. Call Load for each member, and then
 // Run.
 func New(cfg Config) *Lessor {
 	cfg.MaxTxnOps = max(cfg.MaxTxnOps, 2)
@@ -120,10 +120,9 @@ func New(cfg Config) *Lessor {
 		cfg: cfg, cache: NewCache(len(cfg.Members)), reapSlots: make(chan struct{}, maxConcurrentReaps),
 		scheduled: map[grant]struct{}{}, unknown: map[int64][]waiter{},
 	}
-	l.ended, l.loaded, l.timerless = &endedGrants{}, make(chan struct{}, 1), make(chan struct{}, 1)
+	l.ended, l.timerless = &endedGrants{}, make(chan struct{}, 1)
 	if cfg.Predecessor != nil {
-		l.ended, l.succeeds = cfg.Predecessor.ended, true
-		l.cfg.Predecessor = nil // or the process would retain every Lessor
+		l.succeed(cfg.Predecessor)
 	}
 	l.stopper = syncutil.NewStopper(context.Background())
 	l.renew = newRenewer(l.stopper, cfg)
@@ -134,6 +133,17 @@ func New(cfg Config) *Lessor {
 		l.memberReads = append(l.memberReads, l.newTxnBatcher(m.Name, m.Txn))
 	}
 	return l
+}
+
+// succeed takes over what an earlier Lessor knows.
+func (l *Lessor) succeed(old *Lessor) {
+	l.ended, l.succeeds = old.ended, true
+	l.cfg.Predecessor = nil // or the process would retain every Lessor
+	for i, m := range l.cfg.Members {
+		if was := slices.IndexFunc(old.cfg.Members, func(o *member.Member) bool { return o.Name == m.Name }); was >= 0 {
+			l.cache.inherit(i, old.cache, was)
+		}
+	}
 }
 
 // Run starts to reap leases and to restore their timers, in the background.

@@ -2,8 +2,10 @@ package lease
 
 import (
 	"context"
+	"math/rand/v2"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -28,27 +30,27 @@ func (l *Lessor) records(ctx context.Context, member int) ([]*mvccpb.KeyValue, e
 	return resp.Responses[0].GetResponseRange().Kvs, nil
 }
 
+// loadSpread is the time for each record over which the loads in the background
+// are spread. All processes start theirs at once, when writes have just resumed.
+const loadSpread = 100 * time.Microsecond
+
 // Load fills the cache with all records of a member, at a revision no older
 // than any earlier read. The member's stream supplies later changes. A Lessor
-// with a predecessor returns at once, and reads single records until it has all.
+// with a predecessor returns at once, and relies on that one's records meanwhile.
 func (l *Lessor) Load(ctx context.Context, member int) error {
 	if !l.succeeds {
 		return l.load(ctx, member)
 	}
-	l.cache.beginLoad(member)
+	wait := rand.N(time.Duration(1+l.cache.beginLoad(member)) * loadSpread)
 	l.stopper.Spawn(func() { //nolint:contextcheck // the load outlives the call
 		ctx := l.stopper.Context()
-		for outage := new(syncutil.Outage); ; {
+		for outage := new(syncutil.Outage); syncutil.Pause(ctx, wait) == nil; wait = reapRetryDelay {
 			err := l.load(ctx, member)
 			if err == nil {
-				syncutil.Wake(l.loaded)
 				return
 			}
 			if !l.stopper.Stopped() && outage.Begin() {
 				l.cfg.Logger.Warn("failed to read a member's leases; retrying", zap.Error(err))
-			}
-			if syncutil.Pause(ctx, reapRetryDelay) != nil {
-				return
 			}
 		}
 	})

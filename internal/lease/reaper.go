@@ -93,8 +93,6 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 			l.renew.prune()
 			l.ended.prune()
 			again.Reset(reconcileInterval)
-		case <-l.loaded:
-			again.Reset(0)
 		case <-news:
 			news = nil // ignore further signals until the timer fires
 			soon.Reset(newRecordDelay)
