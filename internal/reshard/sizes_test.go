@@ -7,11 +7,15 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // limitedTo rejects larger requests, as etcd's --max-request-bytes does.
@@ -58,5 +62,36 @@ func TestEveryKeyThatCanBePutCanMove(t *testing.T) {
 		for i, kv := range before.Kvs {
 			require.True(t, proto.Equal(kv, after.Kvs[i]), "%.10q", kv.Key)
 		}
+	})
+}
+
+// A put that keeps a key's lease names the key once. So must each request of its
+// copy, also if that replaces one with another lease.
+func TestALeasedKeyNeedsNoLargerRequestThanAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		key, value := strings.Repeat("k", 20<<10), strings.Repeat("v", 1<<10)
+		var limit atomic.Int64
+		limit.Store(int64(len(key) + len(value) + 300))
+		f := newFleet(t, layout("ash"))
+		n, mover, moved := f.open(), f.limitedTo(&limit), make(chan error, 1)
+		stuck, err := f.tryOpen(network, func(cfg *metaetcd.Config) { cfg.Dial = nil })
+		require.NoError(t, err)
+		go func() { moved <- mover.reshard(layout("birch")) }()
+		var id clientv3.LeaseID
+		for range 2 {
+			id = n.putLeased("", 0)
+			_, err = n.Put(f.bounded(), key, value, clientv3.WithLease(id))
+			require.NoError(t, err)
+			time.Sleep(time.Second)
+		}
+		require.NoError(t, stuck.Close())
+		require.NoError(t, <-moved)
+
+		entries, _ := format.AllAttachedRange()
+		require.Equal(t, 1, countKeys(f.etcd("birch"), string(entries)))
+		require.NotNil(t, f.etcd("birch").Get(key))
+		_, err = n.Revoke(f.bounded(), id)
+		require.NoError(t, err)
+		require.Nil(t, f.etcd("birch").Get(key))
 	})
 }
