@@ -45,7 +45,11 @@ type entry struct {
 
 // NewCache returns an empty cache.
 func NewCache(members int) *Cache {
-	b := &Cache{members: make([]memberRecords, members), appeared: map[grant]struct{}{}, appearedSignal: make(chan struct{}, 1)}
+	b := &Cache{
+		members:        make([]memberRecords, members),
+		appeared:       map[grant]struct{}{},
+		appearedSignal: make(chan struct{}, 1),
+	}
 	for i := range b.members {
 		b.members[i].entries = map[int64]entry{}
 	}

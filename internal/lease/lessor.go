@@ -126,7 +126,9 @@ func New(cfg Config) *Lessor {
 	}
 	l.stopper = syncutil.NewStopper(context.Background())
 	l.renew = newRenewer(l.stopper, cfg)
-	l.coordinatorTxns = l.newTxnBatcher("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) { return cfg.KV.Txn(ctx, req) })
+	l.coordinatorTxns = l.newTxnBatcher("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+		return cfg.KV.Txn(ctx, req)
+	})
 	for i, m := range cfg.Members {
 		l.allMembers = append(l.allMembers, i)
 		l.memberWrites = append(l.memberWrites, l.newTxnBatcher(m.Name, m.Txn))

@@ -67,8 +67,11 @@ func (l *Lessor) load(ctx context.Context, member int) error {
 }
 
 // ReadRecord reads a lease's record from a member and updates the cache.
-func (l *Lessor) ReadRecord(ctx context.Context, member int, id int64) (rec format.LeaseRecord, exists bool, err error) {
-	resp, err := l.sendBatched(ctx, l.memberReads[member], &pb.TxnRequest{Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
+func (l *Lessor) ReadRecord(
+	ctx context.Context, member int, id int64,
+) (rec format.LeaseRecord, exists bool, err error) {
+	resp, err := l.sendBatched(ctx, l.memberReads[member],
+		&pb.TxnRequest{Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
 	}
@@ -208,7 +211,9 @@ func tooLarge(err error) bool { return status.Code(err) == codes.ResourceExhaust
 // still attached, and the stale entries of those that are not. If rec is set,
 // the member must have been seen with that record; every request compares it,
 // and attached returns errMoved if it has changed.
-func (l *Lessor) attached(ctx context.Context, member int, id int64, rec *format.LeaseRecord) (keys []Attached, stale [][]byte, err error) {
+func (l *Lessor) attached(
+	ctx context.Context, member int, id int64, rec *format.LeaseRecord,
+) (keys []Attached, stale [][]byte, err error) {
 	guard := []*pb.Compare{l.unfrozen()}
 	if rec != nil {
 		guard = append(guard, request.ValueIs(format.LeaseKey(id), rec.Encode()))
@@ -288,10 +293,13 @@ func (l *Lessor) classify(
 
 // keysOf reads the keys that the entries name. It returns errMoved if the guard
 // fails.
-func (l *Lessor) keysOf(ctx context.Context, member int, guard []*pb.Compare, entries []*mvccpb.KeyValue, keysOnly bool) ([]*pb.RangeResponse, error) {
+func (l *Lessor) keysOf(
+	ctx context.Context, member int, guard []*pb.Compare, entries []*mvccpb.KeyValue, keysOnly bool,
+) ([]*pb.RangeResponse, error) {
 	req := &pb.TxnRequest{Compare: guard}
 	for _, e := range entries {
-		req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: format.AttachedTo(e.Key), KeysOnly: keysOnly}))
+		req.Success = append(req.Success,
+			request.Range(&pb.RangeRequest{Key: format.AttachedTo(e.Key), KeysOnly: keysOnly}))
 	}
 	resp, err := l.member(ctx, member, req)
 	if half := len(entries) / 2; tooLarge(err) && half > 0 {
@@ -319,7 +327,8 @@ func (l *Lessor) keysOf(ctx context.Context, member int, guard []*pb.Compare, en
 func (l *Lessor) drop(ctx context.Context, member int, id int64, dead format.LeaseRecord, entries [][]byte) error {
 	for part := range slices.Chunk(entries, l.cfg.MaxTxnOps-1) {
 		req := &pb.TxnRequest{
-			Compare: []*pb.Compare{request.ValueIs(format.LeaseKey(id), dead.Encode())}, Success: []*pb.RequestOp{translate.PutManifest()},
+			Compare: []*pb.Compare{request.ValueIs(format.LeaseKey(id), dead.Encode())},
+			Success: []*pb.RequestOp{translate.PutManifest()},
 		}
 		for _, e := range part {
 			req.Success = append(req.Success, deleteOp(e))
@@ -347,7 +356,8 @@ func (l *Lessor) Drop(ctx context.Context, member int, entries []Entry) error {
 	for part := range slices.Chunk(entries, max(l.cfg.MaxTxnOps/2-1, 1)) {
 		req := &pb.TxnRequest{Success: []*pb.RequestOp{translate.PutManifest()}}
 		for _, e := range part {
-			req.Success = append(req.Success, ifHolds([]*pb.Compare{request.Absent(e.Key, nil)}, deleteOp(format.AttachedKey(e.Lease, e.Key)))...)
+			req.Success = append(req.Success,
+				ifHolds([]*pb.Compare{request.Absent(e.Key, nil)}, deleteOp(format.AttachedKey(e.Lease, e.Key)))...)
 		}
 		if _, err := l.member(ctx, member, req); err != nil {
 			return err

@@ -245,7 +245,8 @@ func (l *Lessor) ensureReaped(g grant) {
 		if !l.stopper.Stopped() && l.reapOutage.Begin() {
 			l.cfg.Logger.Warn("failed to reap a lease; retrying", zap.Int64("lease", g.id), zap.Error(err))
 		}
-		if wait = reapRetryDelay + rand.N(reapRetryDelay); errors.Is(err, wire.ErrUnavailable) {
+		wait = reapRetryDelay + rand.N(reapRetryDelay)
+		if errors.Is(err, wire.ErrUnavailable) {
 			l.awaitAllAvailable(l.stopper.Context()) // nothing more can be done until then
 		}
 	}
