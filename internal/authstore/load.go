@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
@@ -103,7 +102,8 @@ func (v View) awaitCopy(ctx, copied context.Context, i int) error {
 	}
 	if wire.IsFull(err) {
 		<-ctx.Done()
-		err = fmt.Errorf("metaetcd: member %s is full, and the coordinator does not respond: %w", v.Members[i].Name, ctx.Err())
+		err = fmt.Errorf("metaetcd: member %s is full, and the coordinator does not respond: %w",
+			v.Members[i].Name, ctx.Err())
 	}
 	select {
 	case <-copied.Done():
@@ -117,35 +117,28 @@ func (v View) awaitCopy(ctx, copied context.Context, i int) error {
 type origin struct {
 	member     int
 	generation int64
+	frozen     bool // it has refused instead, as the others would
 }
 
 // refreshFromAny raises s.newest to the state of any one member. It asks the next
 // member when one fails or is slow.
-func (s *Store) refreshFromAny(ctx context.Context, v View) (_ origin, err error) {
+func (s *Store) refreshFromAny(ctx context.Context, v View) (origin, error) {
 	order := v.byAvailability(int(s.fastest.Load()))
-	var asked atomic.Int64
-	read := wire.HedgedRequest[origin]{
-		Timer:       &s.latency,
-		IsTransient: func(err error) bool { return !errors.Is(err, member.ErrFrozen) },
-		Send: func(ctx context.Context) (origin, error) {
-			return s.refreshFrom(ctx, v, order[int(asked.Add(1)-1)%len(order)])
-		},
-	}
-	for {
-		from, failed := read.Do(ctx)
-		switch {
-		case failed == nil:
-			s.fastest.Store(int64(from.member))
-			return from, nil
-		case errors.Is(failed, member.ErrFrozen):
-			return from, failed
-		case err == nil || !wire.IsTransient(err): // It is worth waiting if any member may recover.
-			err = failed
+	from, failures := syncutil.Quickest(ctx, len(order), func(ctx context.Context, n int) (origin, error) {
+		generation, err := s.refreshFrom(ctx, v, order[n])
+		if errors.Is(err, member.ErrFrozen) {
+			return origin{frozen: true}, nil
 		}
-		if ctx.Err() != nil || int(asked.Load()) >= len(order) {
-			return from, err
-		}
+		return origin{member: order[n], generation: generation}, err
+	})
+	switch {
+	case len(failures) > 0: // It is worth waiting if any member may recover.
+		return from, failures[max(slices.IndexFunc(failures, wire.IsTransient), 0)]
+	case from.frozen:
+		return from, member.ErrFrozen
 	}
+	s.fastest.Store(int64(from.member))
+	return from, nil
 }
 
 // byAvailability returns the indexes of the members from first on, with those
@@ -162,16 +155,16 @@ func (v View) byAvailability(first int) []int {
 	return append(up, down...)
 }
 
-// refreshFrom raises s.newest to a member's state. It transfers the value only if
-// that is newer.
-func (s *Store) refreshFrom(ctx context.Context, v View, i int) (origin, error) {
+// refreshFrom raises s.newest to a member's state, and returns its generation. It
+// transfers the value only if that is newer.
+func (s *Store) refreshFrom(ctx context.Context, v View, i int) (generation int64, err error) {
 	a, err := v.read(ctx, i, false)
 	if err == nil && a.Generation > s.newest.Load().Generation {
 		if a, err = v.read(ctx, i, true); err == nil {
 			s.remember(a)
 		}
 	}
-	return origin{i, a.Generation}, err
+	return a.Generation, err
 }
 
 func (s *Store) remember(a format.Auth) {

@@ -71,7 +71,6 @@ type Store struct {
 	cfg Config
 
 	loads   *syncutil.Batcher[struct{}, error]
-	latency wire.HedgeTimer
 	fastest atomic.Int64                // index of the member that served the last load
 	newest  atomic.Pointer[format.Auth] // the highest generation that was loaded
 

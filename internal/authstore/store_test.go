@@ -142,6 +142,20 @@ func TestLoadNeedsAnyOneMember(t *testing.T) {
 	})
 }
 
+func TestLoadsAvoidASlowMember(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		w.Gates[0].Set(func(ctx context.Context, _ proto.Message, do do) (proto.Message, error) {
+			_ = syncutil.Pause(ctx, 40*time.Millisecond)
+			return do()
+		})
+		s, began := w.Process.NewAuthStore(), time.Now()
+		for range 10 {
+			requireLoads(t, s, 0, "")
+		}
+		require.Equal(t, syncutil.MinStraggle, time.Since(began))
+	})
+}
+
 func TestLostRecordsAreNotAnEmptyState(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		require.True(t, swap(t, w.Process.NewAuthStore(), 0, "one"))

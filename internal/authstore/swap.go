@@ -81,7 +81,8 @@ func (c *change) attempt(ctx context.Context, v View) error {
 		case now.newest.Generation > old:
 			return nil
 		case now.newest.Generation < old:
-			return fmt.Errorf("metaetcd: the members have generation %d of the users and roles, not %d: they have lost data",
+			return fmt.Errorf(
+				"metaetcd: the members have generation %d of the users and roles, not %d: they have lost data",
 				now.newest.Generation, old)
 		}
 		homeFull, err := v.probe(ctx, c.Auth)

@@ -3,7 +3,6 @@ package clock
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -32,37 +31,20 @@ func (c *Clock) quickestEpoch(ctx context.Context) (epoch int64, err error) {
 	type reply struct {
 		member int
 		epoch  int64
-		err    error
 	}
 	members, first := len(c.cfg.Members), int(c.prover.Load())
-	replies := make(chan reply, members)
-	ctx, cancel := context.WithCancel(ctx)
-	var asking sync.WaitGroup
-	defer asking.Wait()
-	defer cancel()
-	for asked, failed := 0, 0; failed < members; {
-		var late <-chan time.Time
-		if asked < members {
-			i := (first + asked) % members
-			asked, late = asked+1, time.After(syncutil.MinStraggle)
-			asking.Go(func() {
-				ctx, cancel := context.WithTimeout(ctx, heldReadTimeout)
-				defer cancel()
-				now, err := readFence(ctx, c.cfg.Members[i])
-				replies <- reply{i, now.epoch, wire.WithMember(c.cfg.Members[i].Name, err)}
-			})
-		}
-		select {
-		case <-late:
-		case r := <-replies:
-			if r.err == nil {
-				c.prover.Store(uint32(r.member))
-				return r.epoch, nil
-			}
-			failed, err = failed+1, r.err
-		}
+	r, failures := syncutil.Quickest(ctx, members, func(ctx context.Context, n int) (reply, error) {
+		ctx, cancel := context.WithTimeout(ctx, heldReadTimeout)
+		defer cancel()
+		i := (first + n) % members
+		now, err := readFence(ctx, c.cfg.Members[i])
+		return reply{i, now.epoch}, wire.WithMember(c.cfg.Members[i].Name, err)
+	})
+	if len(failures) > 0 {
+		return 0, failures[len(failures)-1]
 	}
-	return 0, err
+	c.prover.Store(uint32(r.member))
+	return r.epoch, nil
 }
 
 // readHeld reads a clock that this process does not count on. It need not get
