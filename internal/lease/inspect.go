@@ -96,7 +96,7 @@ func (in *inspection) scan(ctx context.Context, member, from, to int) error {
 	reads := []*pb.RequestOp{getOp(held, heldEnd)}
 	for _, q := range in.queries[from:to] {
 		key, end := q.entries()
-		reads = append(reads, request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true, Limit: firstPageSize}))
+		reads = append(reads, entryPage(key, end, firstPageSize))
 	}
 	pages, err := in.read(ctx, member, reads...)
 	if err == nil && anyHeld(in.queries[from:to], pages[0].GetResponseRange().Kvs) {
@@ -109,6 +109,10 @@ func (in *inspection) scan(ctx context.Context, member, from, to int) error {
 		err = in.follow(ctx, member, i, pages[1+i-from].GetResponseRange())
 	}
 	return err
+}
+
+func entryPage(key, end []byte, limit int64) *pb.RequestOp {
+	return request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true, Limit: limit})
 }
 
 // read returns errEpoch if the keys may have moved to other members.
@@ -133,14 +137,14 @@ func (in *inspection) follow(ctx context.Context, member, i int, page *pb.RangeR
 			return err
 		}
 		_, end := q.entries()
-		next := &pb.RangeRequest{Key: q.after(page.Kvs[len(page.Kvs)-1].Key), RangeEnd: end, KeysOnly: true, Limit: limit}
-		if bytes.Compare(next.Key, end) >= 0 {
+		next := q.after(page.Kvs[len(page.Kvs)-1].Key)
+		if bytes.Compare(next, end) >= 0 {
 			return nil
 		}
-		pages, err := in.read(ctx, member, request.Range(next))
-		for ; tooLarge(err) && limit > 1; pages, err = in.read(ctx, member, request.Range(next)) {
+		pages, err := in.read(ctx, member, entryPage(next, end, limit))
+		for tooLarge(err) && limit > 1 {
 			limit /= 2
-			next.Limit = limit
+			pages, err = in.read(ctx, member, entryPage(next, end, limit))
 		}
 		if err != nil {
 			return err

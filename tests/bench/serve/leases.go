@@ -195,7 +195,9 @@ func (o *options) measureRestarts(ctx context.Context, s *protected, ids []clien
 	return nil
 }
 
-func (s *protected) firstRenewals(ctx context.Context, user string, ids []clientv3.LeaseID) (_ time.Duration, err error) {
+func (s *protected) firstRenewals(
+	ctx context.Context, user string, ids []clientv3.LeaseID,
+) (_ time.Duration, err error) {
 	process, err := served.Start(ctx, s.binary, s.flags...)
 	if err != nil {
 		return 0, err

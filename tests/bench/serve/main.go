@@ -124,7 +124,9 @@ func compare(ctx context.Context, args []string) (err error) {
 		if !o.run.MatchString(row.name) {
 			continue
 		}
-		results, err := o.measure(ctx, names, row.workers, func(ctx context.Context, i int) error { return row.op(ctx, setups[i].kv) })
+		results, err := o.measure(ctx, names, row.workers, func(ctx context.Context, i int) error {
+			return row.op(ctx, setups[i].kv)
+		})
 		if err != nil {
 			return fmt.Errorf("%s: %w", row.name, err)
 		}

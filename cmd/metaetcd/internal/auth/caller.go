@@ -133,7 +133,9 @@ func (c *caller) checkOps(ctx context.Context, ops ...*pb.RequestOp) error {
 	if len(named.ids) == 0 || c.writesAllKeys() {
 		return nil
 	}
-	return syncutil.FanOut(ctx, len(named.ids), func(ctx context.Context, i int) error { return c.checkUse(ctx, named.ids[i]) })
+	return syncutil.FanOut(ctx, len(named.ids), func(ctx context.Context, i int) error {
+		return c.checkUse(ctx, named.ids[i])
+	})
 }
 
 // waiters returns the range of the keys of a lock or an election.

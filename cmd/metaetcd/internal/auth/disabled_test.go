@@ -42,6 +42,7 @@ func (p *process) requests(ctx context.Context) map[string]func() error {
 	txn := func(r *pb.TxnRequest) func() error {
 		return func() error { return errOf(send(ctx, p, p.kv.Txn, r)) }
 	}
+	grant := &pb.LeaseGrantRequest{TTL: 10}
 	return map[string]func() error{
 		"get":      get(&pb.RangeRequest{Key: key}),
 		"past get": get(&pb.RangeRequest{Key: key, Revision: 1}),
@@ -51,7 +52,7 @@ func (p *process) requests(ctx context.Context) map[string]func() error {
 			return errOf(send(ctx, p, p.kv.DeleteRange, &pb.DeleteRangeRequest{Key: []byte("none")}))
 		},
 		"txn":              txn(nestedPut(&pb.PutRequest{Key: key})),
-		"grant":            func() error { return errOf(send(ctx, p, p.leases.LeaseGrant, &pb.LeaseGrantRequest{TTL: 10})) },
+		"grant":            func() error { return errOf(send(ctx, p, p.leases.LeaseGrant, grant)) },
 		"leases":           func() error { return p.list(ctx) },
 		"time to live":     func() error { return p.timeToLive(ctx, 1) },
 		"keep-alive":       func() error { return p.renew(ctx, 1) },
@@ -93,7 +94,8 @@ func TestGetAfterQuietTakesNoExtraRoundTrip(t *testing.T) {
 				for _, serializable := range []bool{false, true} {
 					time.Sleep(time.Second)
 					get := &pb.RangeRequest{Key: []byte("key"), Serializable: serializable}
-					require.Less(t, takes(t, func() error { return errOf(send(t.Context(), p, p.kv.Range, get)) }), 40*time.Millisecond)
+					took := takes(t, func() error { return errOf(send(t.Context(), p, p.kv.Range, get)) })
+					require.Less(t, took, 40*time.Millisecond)
 				}
 			})
 		})
@@ -146,16 +148,20 @@ func TestEnablingReachesAServerThatHasNotNoticed(t *testing.T) {
 					heal := unaware.cut(s.coordinator, s.near, s.far)
 					require.NoError(t, errOf(enabling.AuthEnable(ctx, &pb.AuthEnableRequest{})))
 					if earlierRelease { // It leaves no copy on the coordinator.
-						copies := &pb.DeleteRangeRequest{Key: []byte(clock.Prefix + "auth/"), RangeEnd: []byte(clock.Prefix + "auth0")}
+						const prefix = clock.Prefix + "auth"
+						copies := &pb.DeleteRangeRequest{Key: []byte(prefix + "/"), RangeEnd: []byte(prefix + "0")}
 						require.NoError(t, errOf(s.coordinator.Client(nil).DeleteRange(ctx, copies)))
 					}
 
 					requests := unaware.requests(ctx)
 					requests["revoke"] = func() error { return unaware.revoke(ctx, 1) }
 					requests["serializable get"] = func() error {
-						return errOf(send(ctx, unaware, unaware.kv.Range, &pb.RangeRequest{Key: []byte("key"), Serializable: true}))
+						get := &pb.RangeRequest{Key: []byte("key"), Serializable: true}
+						return errOf(send(ctx, unaware, unaware.kv.Range, get))
 					}
-					requests["empty txn"] = func() error { return errOf(send(ctx, unaware, unaware.kv.Txn, &pb.TxnRequest{})) }
+					requests["empty txn"] = func() error {
+						return errOf(send(ctx, unaware, unaware.kv.Txn, &pb.TxnRequest{}))
+					}
 					var running sync.WaitGroup
 					for name, request := range requests {
 						running.Go(func() { assert.ErrorContains(t, request(), rpctypes.ErrUserEmpty.Error(), name) })

@@ -125,7 +125,9 @@ func newHolders(ctx context.Context, leases Leases) *holders {
 	return hs
 }
 
-func newBatcher[Q, A any](stopper *syncutil.Stopper, send func(context.Context, []Q) ([]A, error)) *syncutil.Batcher[Q, A] {
+func newBatcher[Q, A any](
+	stopper *syncutil.Stopper, send func(context.Context, []Q) ([]A, error),
+) *syncutil.Batcher[Q, A] {
 	return syncutil.NewBatcher(syncutil.BatcherConfig[Q, A]{
 		Stopper:     stopper,
 		Timeout:     loadTimeout,
@@ -265,7 +267,8 @@ func (hs *holders) load(ctx context.Context, c *caller, ids []int64) error {
 // server has its own knowledge.
 func (hs *holders) adopt(record lease.Holder, epoch int64) holder {
 	stored := decodeStanding(record.Value)
-	h := holder{holding: holding{record.Lease, record.Grant, record.User}, standing: stored, stored: stored, storedIn: epoch}
+	of := holding{record.Lease, record.Grant, record.User}
+	h := holder{holding: of, standing: stored, stored: stored, storedIn: epoch}
 	if !h.passed {
 		return h
 	}
@@ -356,7 +359,9 @@ func (hs *holders) storeAll(ctx context.Context, batch []*holder) {
 	defer cancel()
 	epoch := hs.leases.Epoch()
 	hs.mu.Lock()
-	batch = slices.DeleteFunc(slices.Clone(batch), func(h *holder) bool { return h.stored == h.standing && h.storedIn == epoch })
+	batch = slices.DeleteFunc(slices.Clone(batch), func(h *holder) bool {
+		return h.stored == h.standing && h.storedIn == epoch
+	})
 	hs.mu.Unlock()
 	var writes errgroup.Group
 	writes.SetLimit(maxWrites)
@@ -375,7 +380,8 @@ func (hs *holders) store(ctx context.Context, h *holder) {
 	now := h.standing
 	hs.mu.Unlock()
 	epoch := hs.leases.Epoch()
-	if hs.leases.WriteHolder(ctx, lease.Holder{Lease: h.lease, User: h.user, Grant: h.grant, Value: now.encode()}) == nil {
+	record := lease.Holder{Lease: h.lease, User: h.user, Grant: h.grant, Value: now.encode()}
+	if hs.leases.WriteHolder(ctx, record) == nil {
 		hs.mu.Lock()
 		defer hs.mu.Unlock()
 		h.stored, h.storedIn = now, epoch

@@ -75,7 +75,9 @@ func waits(method string) bool {
 }
 
 // Unary is the interceptor that checks unary calls.
-func (s *Service) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
+func (s *Service) Unary(
+	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+) (resp any, err error) {
 	if public[info.FullMethod] {
 		return handler(ctx, req)
 	}

@@ -43,9 +43,12 @@ func TestHoldersWaitForNoMember(t *testing.T) {
 			onSite(t, func(t *testing.T, s *site) {
 				granting, other := s.start(), s.start()
 				root, ann, bob := granting.protect()
-				inbox := &pb.AuthRoleRevokePermissionRequest{Role: "ann", Key: []byte("/inbox/"), RangeEnd: []byte("/inbox0")}
-				require.NoError(t, errOf(granting.RoleRevokePermission(root, inbox)), "a list of leases needs read permission")
-				near, far, bobs := other.keyOn(s.near, "/ann/n"), other.keyOn(s.far, "/ann/f"), other.keyOn(s.near, "/bob/")
+				inbox := &pb.AuthRoleRevokePermissionRequest{
+					Role: "ann", Key: []byte("/inbox/"), RangeEnd: []byte("/inbox0"),
+				}
+				require.NoError(t, errOf(granting.RoleRevokePermission(root, inbox)), "a list needs read permission")
+				near, far := other.keyOn(s.near, "/ann/n"), other.keyOn(s.far, "/ann/f")
+				bobs := other.keyOn(s.near, "/bob/")
 				const onNear, onFar, empty = -1, -2, -3
 				ids := append(granting.grantMany(ann, 70), onNear, onFar, empty)
 				granting.grant(ann, onNear, near)
@@ -169,7 +172,8 @@ func TestCheckFindsEveryForeignKey(t *testing.T) {
 		p := s.start()
 		root, ann, _ := p.protect()
 		single := &authpb.Permission{PermType: authpb.Permission_READWRITE, Key: []byte("/single")}
-		require.NoError(t, errOf(p.RoleGrantPermission(root, &pb.AuthRoleGrantPermissionRequest{Name: "ann", Perm: single})))
+		permit := &pb.AuthRoleGrantPermissionRequest{Name: "ann", Perm: single}
+		require.NoError(t, errOf(p.RoleGrantPermission(root, permit)))
 		p.grant(root, 1, "/single")
 		for i := range 60 { // more than a first page on each member
 			require.NoError(t, p.attach(root, 1, fmt.Sprint("/ann/", i)))
@@ -193,7 +197,8 @@ func TestCheckFindsEveryForeignKey(t *testing.T) {
 		for i, key := range keys {
 			id := int64(3 + i)
 			p.grant(root, id)
-			txn := p.meta.Txn(t.Context()).Then(clientv3.OpPut(key, "", clientv3.WithLease(clientv3.LeaseID(id))), clientv3.OpPut(keys[1-i], ""))
+			attach := clientv3.OpPut(key, "", clientv3.WithLease(clientv3.LeaseID(id)))
+			txn := p.meta.Txn(t.Context()).Then(attach, clientv3.OpPut(keys[1-i], ""))
 			s.writeDelay(time.Second)
 			require.NoError(t, errOf(txn.Commit()))
 			require.ErrorIs(t, p.revoke(ann, id), errDenied)

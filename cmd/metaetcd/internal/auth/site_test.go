@@ -47,9 +47,12 @@ const paused = time.Hour
 
 func (c *cluster) setDelay(d time.Duration) { c.delay.Store(int64(d)) }
 
-func (c *cluster) pass(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+func (c *cluster) pass(
+	ctx context.Context, req proto.Message, do func() (proto.Message, error),
+) (proto.Message, error) {
 	c.requests.Add(1)
-	if txn, _ := req.(*pb.TxnRequest); len(txn.GetSuccess()) > 0 && string(txn.Success[0].GetRequestRange().GetKey()) == format.KeyAuth {
+	txn, _ := req.(*pb.TxnRequest)
+	if len(txn.GetSuccess()) > 0 && string(txn.Success[0].GetRequestRange().GetKey()) == format.KeyAuth {
 		c.authReads.Add(1)
 	}
 	d := time.Duration(c.delay.Load())
@@ -156,13 +159,15 @@ func (p *process) interceptors(c *cluster) []grpc.DialOption {
 		}
 	}
 	unary := func(
-		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
+		invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
 		await(ctx)
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
 	stream := func(
-		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+		open grpc.Streamer, opts ...grpc.CallOption,
 	) (grpc.ClientStream, error) {
 		s, err := open(ctx, desc, cc, method, opts...)
 		return heldStream{s, func() { await(ctx) }}, err
@@ -210,7 +215,8 @@ func (p *process) keyOn(member *cluster, prefix string) string {
 
 // send passes a request through the interceptor to a method of the library.
 func send[Q, A any](ctx context.Context, p *process, method func(context.Context, Q) (A, error), req Q) (A, error) {
-	resp, err := p.Unary(ctx, req, &grpc.UnaryServerInfo{}, func(ctx context.Context, _ any) (any, error) { return method(ctx, req) })
+	handler := func(ctx context.Context, _ any) (any, error) { return method(ctx, req) }
+	resp, err := p.Unary(ctx, req, &grpc.UnaryServerInfo{}, handler)
 	typed, _ := resp.(A)
 	return typed, err
 }

@@ -32,7 +32,8 @@ var waitingCalls = map[string]func(ctx context.Context, s server, meanwhile func
 
 func waitingCall(method string, req proto.Message) func(context.Context, server, func()) error {
 	return func(ctx context.Context, s server, meanwhile func()) error {
-		return errOf(s.Unary(ctx, req, &grpc.UnaryServerInfo{FullMethod: method}, func(context.Context, any) (any, error) {
+		info := &grpc.UnaryServerInfo{FullMethod: method}
+		return errOf(s.Unary(ctx, req, info, func(context.Context, any) (any, error) {
 			meanwhile()
 			return nil, nil
 		}))
@@ -51,11 +52,12 @@ func TestWaitingCallsEndWithTheirPermission(t *testing.T) {
 				}))
 				root := other.login("root")
 				require.ErrorIs(t, call(s.login("ann"), s, func() {
-					change := &pb.AuthUserChangePasswordRequest{Name: "ann", Password: "ann-password"} // with a new salt
+					change := &pb.AuthUserChangePasswordRequest{Name: "ann", Password: "ann-password"} // a new salt
 					require.NoError(t, errOf(other.UserChangePassword(root, change)))
 				}), rpctypes.ErrGRPCInvalidAuthToken)
 				require.ErrorIs(t, call(s.login("ann"), s, func() {
-					require.NoError(t, errOf(other.UserRevokeRole(root, &pb.AuthUserRevokeRoleRequest{Name: "ann", Role: "ann"})))
+					revoke := &pb.AuthUserRevokeRoleRequest{Name: "ann", Role: "ann"}
+					require.NoError(t, errOf(other.UserRevokeRole(root, revoke)))
 				}), errDenied)
 			})
 		})
