@@ -172,7 +172,7 @@ func (o *options) measureLeases(ctx context.Context, s *protected, row leaseRow,
 		return row.op(ctx, tenants[i])
 	})
 	if err == nil {
-		seconds := func(r *load.Result) float64 { return float64(row.workers) / r.Rate() }
+		seconds := func(r *load.Result) float64 { return r.Latency.Quantile(0.5).Seconds() }
 		printLeaseRow(row.name, median(results[0], seconds), median(results[1], seconds))
 	}
 	return err

@@ -110,7 +110,8 @@ func (o *options) flags(s server, behind rig.Target) []string {
 		flags = append(flags, "--member="+m.Name+"=http://"+m.Endpoint)
 	}
 	if s.auth {
-		flags = append(flags, "--auth-token="+o.authToken)
+		// etcd's client logs in for each stream, which must not hide the renewals.
+		flags = append(flags, "--auth-token="+o.authToken, "--bcrypt-cost=4")
 	}
 	return flags
 }
