@@ -11,6 +11,8 @@ const (
 	maxGrace = 2 * time.Second
 	// minHalfLife lets a quick member's peak last from one write to the next.
 	minHalfLife = 100 * time.Millisecond
+	// peakMarks is about how many quicker marks a peak outlasts.
+	peakMarks = 16
 )
 
 // leastGrace is the grace period of a quick member.
@@ -23,7 +25,8 @@ func FenceEagerly() { leastGrace = 0 }
 // grace is one member's grace period: the time after which a stamp that was
 // bound for that member would have arrived. It is a quarter above the peak
 // lateness of the member's marks. The peak decays, and a high one more slowly,
-// so that it lasts through a few commits of a slow member.
+// so that it lasts through a few commits of a slow member. Quicker marks lower it
+// too, or a member that has recovered would long wait for its neighbours.
 type grace struct {
 	peak time.Duration
 	at   time.Time // when peak was set
@@ -31,7 +34,8 @@ type grace struct {
 
 // observe records a mark that arrived late after its stamp was sighted.
 func (g *grace) observe(now time.Time, late time.Duration) {
-	g.peak, g.at = max(g.decayed(now), min(late, maxGrace)), now
+	peak, late := g.decayed(now), min(late, maxGrace)
+	g.peak, g.at = max(late, peak-(peak-late)/peakMarks), now
 }
 
 func (g *grace) decayed(now time.Time) time.Duration {

@@ -104,6 +104,20 @@ func TestGracePeriodGrowsWithCommitLatency(t *testing.T) {
 	})
 }
 
+// A member that has recovered from a stall soon closes another member's gaps as
+// quickly as before.
+func TestGraceRecoversWithQuickMarks(t *testing.T) {
+	var g grace
+	now := time.Now()
+	g.observe(now, time.Minute)
+	require.Equal(t, maxGrace, g.period(now, leastGrace))
+	for range 100 {
+		now = now.Add(5 * time.Millisecond)
+		g.observe(now, time.Millisecond)
+	}
+	require.Less(t, g.period(now, leastGrace), 2*leastGrace)
+}
+
 // Dead stamps say nothing about commit latency, so they do not extend the grace
 // period.
 func TestDeadStampsDoNotMakeTheGraceGrow(t *testing.T) {
