@@ -146,6 +146,9 @@ var waitingMethods = map[string]func(ctx context.Context, c *Client, lease clien
 	"RemoveMember": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
 		return c.RemoveMember(ctx, "old", Rebalance{})
 	},
+	"UpdateMembers": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
+		return c.UpdateMembers(ctx, c.MemberClients()...)
+	},
 	"Install": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
 		cli := clientv3.NewCtxClient(ctx)
 		defer func() { _ = cli.Close() }()

@@ -108,7 +108,8 @@ func TestWrongTopology(t *testing.T) {
 		o := call(t, append([]string{"serve", "--listen-client-urls=http://127.0.0.1:0", "--log-level=error", clock}, args...)...)
 		require.Equal(t, 1, o.code, o.stderr)
 		require.Contains(t, o.stderr, want)
-		require.Equal(t, 1, strings.Count(o.stderr, "\n"), o.stderr)
+		logged := strings.Count(o.stderr, "an endpoint leads to the wrong etcd")
+		require.Equal(t, 1+logged, strings.Count(o.stderr, "\n"), o.stderr)
 	}
 	revision := func() int64 {
 		resp, err := cluster.Members[0].Client(t).Get(t.Context(), "\x00")

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -124,6 +125,7 @@ func TestPrefetchedPageRespectsCompaction(t *testing.T) {
 		}
 		_, err := w.Open().Compact(t.Context(), &pb.CompactionRequest{Revision: w.Put("later", "v")})
 		require.NoError(t, err)
+		synctest.Wait() // The stream delivers the compacted revision.
 		_, err = w.page(req)
 		require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)
 	})

@@ -34,7 +34,7 @@ Running processes that do not list the member in their configuration connect to 
 				return err
 			}
 			if len(m.Endpoints) == 0 {
-				return cli.Usagef("give the new endpoints of %s, as NAME=URL[,URL…]", m.Name)
+				return cli.Usagef("%s has no endpoints; usage: metaetcd member update NAME=URL[,URL…]", m.Name)
 			}
 			given = append(given, m)
 		}
