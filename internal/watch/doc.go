@@ -36,8 +36,8 @@
 // burst of events in memory, within its limits, until the watchers have
 // received it.
 //
-// While a member is unavailable, watchers that do not need it advance in groups
-// (group.go).
+// While a member is slow or unavailable, watchers that do not need it advance in
+// groups (group.go).
 //
 // A log ends when the topology changes or compaction overtakes it. The hub then
 // continues on the next one, and its watchers replay the revisions in between

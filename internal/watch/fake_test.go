@@ -204,7 +204,7 @@ func (f *fakeSource) MembersOf(keys keyspace.Range) []int {
 	return nil
 }
 
-func (f *fakeSource) Stuck() bool {
+func (f *fakeSource) Uneven() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.ahead != nil

@@ -8,9 +8,9 @@ import (
 )
 
 // group holds the synced watchers that need the same subset of members. While
-// another member is unavailable and the closed revision stands still, the
+// another member is slow or unavailable and holds up the closed revision, the
 // dispatcher advances the group to the closed revision of its own members. The
-// group ends when the hub's position catches up with it.
+// group ends when the members are even again and the hub's position reaches it.
 type group struct {
 	members  memberSet
 	position int64 // like Hub.position, and at or above it
@@ -63,9 +63,9 @@ func (h *Hub) closedFor(w *watcher) int64 {
 }
 
 // formGroups moves the synced watchers that do not need all members into
-// groups, if the source is stuck.
+// groups, if the source is uneven.
 func (h *Hub) formGroups() {
-	if !h.source().Stuck() {
+	if !h.source().Uneven() {
 		return
 	}
 	h.mu.Lock()
@@ -88,10 +88,11 @@ func (h *Hub) formGroups() {
 }
 
 // mergeGroupsLocked ends the groups that the hub reaches when it advances to
-// rev, and returns their watchers to the hub's index.
-func (h *Hub) mergeGroupsLocked(rev int64) {
+// rev, and returns their watchers to the hub's index. If keep is set, it ends
+// only the empty ones: the others would form again at once.
+func (h *Hub) mergeGroupsLocked(rev int64, keep bool) {
 	for name, l := range h.groups {
-		if l.position > rev {
+		if l.position > rev || keep && l.synced.len() > 0 {
 			continue
 		}
 		ws := l.synced.all()
@@ -104,6 +105,17 @@ func (h *Hub) mergeGroupsLocked(rev int64) {
 		}
 	}
 	h.hasGroups.Store(len(h.groups) > 0)
+}
+
+// carryGroupsLocked moves the groups along that the hub passes when it
+// dispatches evs and advances to rev.
+func (h *Hub) carryGroupsLocked(evs []*mergedlog.Event, rev int64) {
+	for _, l := range h.groups {
+		if l.position < rev {
+			h.deliverLocked(l.synced, since(evs, l.position+1), rev)
+			l.position = rev
+		}
+	}
 }
 
 // stepGroups advances every group by one step and reports whether more events

@@ -77,12 +77,14 @@ func (h *Hub) Stats() (watchers, lagging int, events uint64) {
 	return len(h.watchers), len(h.watchers) - synced, h.events.Load()
 }
 
-// Wants reports whether a synced watcher watches any of the events.
-func (h *Hub) Wants(evs []*mergedlog.Event) bool {
+// Wants reports whether a synced watcher that waits for a member watches any of
+// the events.
+func (h *Hub) Wants(member int, evs []*mergedlog.Event) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, l := range h.groups {
-		if slices.ContainsFunc(evs, l.synced.wants) {
+		needs := l.members.version != h.source().Version || slices.Contains(l.members.indexes, member)
+		if needs && slices.ContainsFunc(evs, l.synced.wants) {
 			return true
 		}
 	}
@@ -93,7 +95,7 @@ func (h *Hub) Wants(evs []*mergedlog.Event) bool {
 func (h *Hub) header(rev int64) *pb.ResponseHeader { return h.source().HeaderAt(rev) }
 
 // Wake makes the dispatcher check its source again. Call it when the source
-// becomes stuck.
+// becomes uneven.
 func (h *Hub) Wake() { syncutil.Wake(h.wake) }
 
 // dispatch follows the sources until the hub stops.
@@ -132,7 +134,8 @@ func (h *Hub) step() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if next > from {
-		h.mergeGroupsLocked(next - 1)
+		h.mergeGroupsLocked(next-1, h.source().Uneven())
+		h.carryGroupsLocked(evs, next-1)
 	}
 	h.deliverLocked(h.synced, evs, next-1)
 	h.advanceLocked(next - 1)
@@ -169,14 +172,15 @@ func (h *Hub) deliverLocked(synced *index, evs []*mergedlog.Event, rev int64) {
 }
 
 // overrun handles events that were evicted before the dispatcher read them. The
-// synced watchers that need them fall behind.
+// synced watchers that need them fall behind. So do those of an earlier version
+// of the topology, which learn their new members when they rejoin.
 func (h *Hub) overrun(from int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	to := h.source().Closed()
-	h.mergeGroupsLocked(to)
+	h.mergeGroupsLocked(to, false)
 	for _, w := range h.synced.all() {
-		if w.next <= to {
+		if w.next <= to || w.members.version != h.source().Version {
 			h.fallBehindLocked(w, max(w.next, from))
 		}
 	}
@@ -281,7 +285,6 @@ func (h *Hub) follow(w *watcher) bool {
 		return false
 	}
 	h.watchers[w] = struct{}{}
-	h.route(w)
 	h.source().Follow(w.keys())
 	return true
 }
@@ -294,6 +297,7 @@ func (h *Hub) register(w *watcher, start, covered int64) bool {
 	if w.stream.ended {
 		return false
 	}
+	h.route(w)
 	w.floor, w.compacted = start, h.source().CompactedRevision()
 	returned := max(h.source().Returned(), covered) // at least w.compacted
 	created := item{kind: itemCreated, w: w, resp: &pb.WatchResponse{Header: h.header(returned), WatchId: w.id, Created: true}}
@@ -320,7 +324,7 @@ func (h *Hub) syncLocked(w *watcher, next int64) {
 	w.group = h.groups[w.groupKey]
 	h.indexOf(w.group).add(w)
 	if w.group == nil && w.groupKey != "" {
-		if h.groupable++; h.source().Stuck() {
+		if h.groupable++; h.source().Uneven() {
 			syncutil.Wake(h.wake)
 		}
 	}

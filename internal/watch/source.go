@@ -68,9 +68,9 @@ type Members interface {
 	// keys, and returns a revision above which it has them. It returns 0 if
 	// that does not happen in time.
 	Covered(ctx context.Context, keys keyspace.Range) int64
-	// Stuck reports whether some members hold up the closed revision, so that
+	// Uneven reports whether some members hold up the closed revision, so that
 	// the others may be ahead of it.
-	Stuck() bool
+	Uneven() bool
 	// Await signals that a stream is waiting for a revision to close.
 	Await(rev int64)
 	// Passed reports that the dispatcher no longer needs events up to rev.

@@ -30,7 +30,7 @@ func (f *Feed) lowestHeld(member int, epoch, from int64) int64 {
 
 func (f *Feed) wanted(member int, missing int64) bool {
 	sure, evs := f.Log.Waiting(member, missing, manyWaiting)
-	return sure || len(evs) > 0 && f.cfg.Watchers.Wants(evs)
+	return sure || len(evs) > 0 && f.cfg.Watchers.Wants(member, evs)
 }
 
 func (f *Feed) becameUneven() { f.cfg.Watchers.Wake() }

@@ -11,9 +11,10 @@ import (
 // Watchers is what a feed knows of the process's watchers. They call the methods
 // in this file, which watch.Members describes.
 type Watchers interface {
-	// Wants reports whether a watcher waits for any of the events.
-	Wants(evs []*mergedlog.Event) bool
-	// Wake reports that Feed.Stuck has become true.
+	// Wants reports whether a watcher that needs a member waits for any of the
+	// events.
+	Wants(member int, evs []*mergedlog.Event) bool
+	// Wake reports that Feed.Uneven has become true.
 	Wake()
 }
 
@@ -59,9 +60,9 @@ func (f *Feed) Covered(ctx context.Context, keys keyspace.Range) (above int64) {
 	return above
 }
 
-// Stuck reports whether some members may have closed more than W. There is no W
+// Uneven reports whether some members may have closed more than W. There is no W
 // while the feed is in degraded mode.
-func (f *Feed) Stuck() bool { return f.Log.Closed() == 0 || f.Fencer.Uneven() }
+func (f *Feed) Uneven() bool { return f.Log.Closed() == 0 || f.Fencer.Uneven() }
 
 // Await makes the fencer close a revision, as far as it is known to exist.
 func (f *Feed) Await(rev int64) {
