@@ -3,6 +3,7 @@ package clock
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -58,19 +59,31 @@ func (c *Clock) readHeld(ctx context.Context, in *epochState) (clock int64, done
 	requesting, stopRequesting := context.WithCancel(ctx)
 	defer stopRequesting()
 	members, read := syncutil.NewStragglers(), make(chan struct{})
+	var responses atomic.Int64
+	responded := func() {
+		responses.Add(1)
+		members.Responded()
+	}
 	var readErr error
 	go func() {
 		defer close(read)
-		if clock, readErr = c.readHighest(reading, in.rec.Epoch, members.Responded); readErr == nil {
+		if clock, readErr = c.readHighest(reading, in.rec.Epoch, responded); readErr == nil {
 			stopRequesting()
 		}
 	}()
 	select {
 	case <-read:
+	case <-members.Late():
+		if int(responses.Load()) == len(c.cfg.Members) {
+			<-read // No member is late. The first read of an epoch takes further requests.
+		}
+	}
+	select {
+	case <-read:
 		if errors.Is(readErr, errStartOver) {
 			return 0, false, c.verify(ctx, in)
 		}
-	case <-members.Late():
+	default:
 	}
 	if err = requesting.Err(); err == nil {
 		if err = c.awaitShared(requesting, in); err == nil {

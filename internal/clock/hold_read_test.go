@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -62,6 +63,24 @@ func TestSlowMemberDoesNotDelayReadsOfAHeldClock(t *testing.T) {
 			require.EqualValues(t, 1, a.released.Load())
 		})
 	}
+}
+
+// Members that respond promptly are not late, even if the reader then has to
+// correct their records from their history.
+func TestFurtherRequestsDoNotEndAHold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newClockHarness(t, 2)
+		var a, b holdCounts
+		cfg := w.holder(nil, &b)
+		cfg.Members[1].Highest = func(ctx context.Context, _ int64, rec format.ClockRecord) (int64, error) {
+			return rec.Highest, syncutil.Pause(ctx, 4*syncutil.MinStraggle)
+		}
+		holder, other := w.openConfig(w.holder(nil, &a)), w.openConfig(cfg)
+		takeUntil(t, holder, func() bool { return a.acquired.Load() == 1 })
+		timedRead(t, other)
+		synctest.Wait()
+		require.Zero(t, a.released.Load())
+	})
 }
 
 // A reader that has requested the clock must not depend on getting it.
