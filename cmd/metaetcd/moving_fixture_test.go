@@ -126,7 +126,12 @@ func commits(ops []*pb.RequestOp) bool {
 // purges matches a request of the mover that deletes user keys.
 func purges(ops []*pb.RequestOp) bool {
 	return len(ops) > 1 && string(ops[len(ops)-1].GetRequestPut().GetKey()) == format.KeyMove &&
-		slices.ContainsFunc(ops, func(op *pb.RequestOp) bool { return string(op.GetRequestDeleteRange().GetKey()) >= format.FirstUserKey })
+		slices.ContainsFunc(ops, deletesUserKey)
+}
+
+func deletesUserKey(op *pb.RequestOp) bool {
+	return string(op.GetRequestDeleteRange().GetKey()) >= format.FirstUserKey ||
+		slices.ContainsFunc(op.GetRequestTxn().GetSuccess(), deletesUserKey)
 }
 
 // with completes a command line with the members that the meta cluster began with.
