@@ -79,7 +79,10 @@ func (e *Engine) wrongEndpoints() (warnings []error) {
 // explain replaces the error of a request that has waited in vain for a member
 // whose address is wrong.
 func (e *Engine) explain(ctx context.Context, req proto.Message, err error) error {
-	if err == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()) && !wire.IsTransient(err) || errors.Is(err, commit.ErrUnknown) {
+	if err == nil || ctx.Err() == nil || errors.Is(err, commit.ErrUnknown) {
+		return err
+	}
+	if !errors.Is(err, ctx.Err()) && !wire.IsTransient(err) {
 		return err
 	}
 	members, _ := e.needs(req)

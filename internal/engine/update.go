@@ -83,7 +83,7 @@ func (e *Engine) checkNewAddress(ctx context.Context, m Member) error {
 			return &topology.Error{
 				Kind:   topology.ErrConfig,
 				Member: m.Name,
-				Got:    "the new endpoints lead to a copy of its data, and the member itself still runs at the recorded ones",
+				Got:    "the new endpoints lead to a copy of its data: it still runs at the recorded ones",
 			}
 		}
 	}

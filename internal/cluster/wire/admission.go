@@ -91,7 +91,8 @@ const maxPicks = 32
 
 // unary makes a unary call through a gate, which may be nil.
 func unary[Req, Resp any](
-	ctx context.Context, g *gate, method func(context.Context, Req, ...grpc.CallOption) (*Resp, error), in Req, opts ...grpc.CallOption,
+	ctx context.Context, g *gate, method func(context.Context, Req, ...grpc.CallOption) (*Resp, error),
+	in Req, opts ...grpc.CallOption,
 ) (resp *Resp, err error) {
 	if g == nil {
 		return method(ctx, in, opts...)

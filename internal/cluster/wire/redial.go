@@ -27,7 +27,8 @@ func redial(cli *clientv3.Client, endpoint string) {
 	endpoints := cli.Endpoints()
 	respelled := slices.Clone(endpoints)
 	for i, e := range endpoints {
-		if _, port, err := net.SplitHostPort(hostOf(e)); err == nil && withoutUser(e) == endpoint && !strings.HasPrefix(e, "unix") {
+		_, port, err := net.SplitHostPort(hostOf(e))
+		if err == nil && withoutUser(e) == endpoint && !strings.HasPrefix(e, "unix") {
 			at := strings.LastIndex(e, ":"+port) + 1
 			respelled[i] = e[:at] + "0" + e[at:]
 		}
