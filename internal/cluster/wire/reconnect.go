@@ -28,6 +28,8 @@ func reconnectOnFailure(cli *clientv3.Client) grpc.CallOption {
 		}
 		now, before := time.Now().UnixNano(), last.Load()
 		if now-before >= int64(reconnectInterval) && last.CompareAndSwap(before, now) {
+			endpointsMu.Lock()
+			defer endpointsMu.Unlock()
 			conn.ResetConnectBackoff()
 		}
 	})

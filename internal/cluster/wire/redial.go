@@ -10,8 +10,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// endpointsMu serializes redial with itself and with clientv3's Dial, which
-// reads the endpoints without their lock. Several processes may share a client.
+// endpointsMu serializes redial with itself, and with two calls that read what it
+// changes without a lock: clientv3's Dial and gRPC's ResetConnectBackoff. Several
+// processes may share a client.
 var endpointsMu sync.Mutex
 
 // redial makes cli replace its connection to an endpoint, and so resolve the
