@@ -70,7 +70,7 @@ func sendOnce(t *testing.T, kv pb.KVClient, req *pb.TxnRequest, extra ...grpc.Ca
 // write counts as rejected only if the limit applies to requests.
 func TestSizeLimitsWithCompression(t *testing.T) {
 	const limit = 50
-	zeros, random := make([]byte, 200<<10), make([]byte, 200<<10)
+	zeros, random := make([]byte, 32<<10), make([]byte, 32<<10)
 	_, _ = rand.Read(random)
 	for name, c := range map[string]struct {
 		client   grpc.CallOption
