@@ -179,8 +179,7 @@ func (p *process) waitReady() {
 	for ctx.Err() == nil {
 		p.cli.ActiveConnection().ResetConnectBackoff()
 		_, err := p.cli.Get(ctx, "\x00", clientv3.WithCountOnly())
-		isLearner := errors.Is(rpctypes.Error(err), rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner))
-		if err == nil || errors.Is(err, rpctypes.ErrUserEmpty) || isLearner {
+		if err == nil || errors.Is(err, rpctypes.ErrUserEmpty) || isLearner(err) {
 			close(p.serves)
 			return
 		}

@@ -120,6 +120,16 @@ func compactAsRoot(
 		case !errors.Is(rpctypes.Error(err), rpctypes.ErrAuthNotEnabled):
 			return err
 		}
+		// The login advances the round robin, so every compaction might go to a
+		// learner.
+		if err := invoke(ctx, method, req, reply, cc, opts...); !isLearner(err) {
+			return err
+		}
 	}
 	return invoke(ctx, method, req, reply, cc, opts...)
+}
+
+// isLearner reports whether a server has rejected a request as a learner.
+func isLearner(err error) bool {
+	return errors.Is(rpctypes.Error(err), rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner))
 }
