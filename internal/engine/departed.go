@@ -17,7 +17,7 @@ const departedInterval = 5 * time.Second
 func (p *Process) closeDeparted() {
 	for syncutil.Pause(p.stopper.Context(), departedInterval) == nil {
 		if e := p.Now(); p.superseded.Load() == 0 {
-			p.conns.closeDialed(e.departed)
+			p.conns.closeDialed(e.departed, e.clusters)
 		}
 	}
 }
@@ -35,20 +35,20 @@ func (e *Engine) departed(m format.TopologyMember) bool {
 }
 
 // closeDialed forgets the chosen members, and closes the clients that it dialed
-// for them or for endpoints that have changed. Config.Dial may have returned one
-// client for several members.
-func (c *connections) closeDialed(choose func(format.TopologyMember) bool) {
+// for them or for endpoints that have changed, except for those in use. Config.Dial
+// may have returned one client for several members.
+func (c *connections) closeDialed(choose func(format.TopologyMember) bool, inUse map[string]*connection) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.added, func(id memberID, a addedMember) bool {
 		return a.conn.dialed && choose(id.TopologyMember)
 	})
-	used := slices.Collect(maps.Values(c.configured))
+	used := slices.AppendSeq(slices.Collect(maps.Values(c.configured)), maps.Values(inUse))
 	for _, a := range c.added {
 		used = append(used, a.conn)
 	}
 	c.all = slices.DeleteFunc(c.all, func(conn *connection) bool {
-		if !conn.dialed || slices.Contains(used, conn) {
+		if !conn.dialed || slices.ContainsFunc(used, func(u *connection) bool { return u.client == conn.client }) {
 			return false
 		}
 		conn.Close()

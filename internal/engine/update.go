@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -26,6 +27,11 @@ const (
 // UpdateMembers records the endpoints of the members' clients, once each
 // endpoint has shown that it leads to its member.
 func (p *Process) UpdateMembers(ctx context.Context, members []Member) error {
+	ctx, done := syncutil.Until(ctx, p.stopper.Context())
+	return done(p.updateMembers(ctx, members))
+}
+
+func (p *Process) updateMembers(ctx context.Context, members []Member) error {
 	e, err := p.Now(), p.Err()
 	if err != nil {
 		return err
