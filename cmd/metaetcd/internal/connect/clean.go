@@ -11,8 +11,8 @@ import (
 )
 
 // Clean brings the parsed flags of any command into their clean form: it
-// expands ~ in paths, trims the items of lists, and takes an empty string for
-// the default. It rejects a password in a flag that takes none.
+// expands ~ in paths, trims the items of lists, and takes any other empty
+// string for the default. It rejects a password in a flag that takes none.
 func Clean(fs *pflag.FlagSet) (err error) {
 	fs.Visit(func(flag *pflag.Flag) {
 		if failed := clean(flag); failed != nil {
@@ -34,11 +34,11 @@ func clean(flag *pflag.Flag) error {
 	if isSlice && isList(flag) {
 		return list.Replace(configfile.SplitList(value))
 	}
-	if value == "" && flag.Value.Type() == "string" && flag.DefValue != "" {
-		return flag.Value.Set(flag.DefValue)
-	}
 	if isPath(flag) {
 		return flag.Value.Set(configfile.ExpandHome(value))
+	}
+	if value == "" && flag.Value.Type() == "string" && flag.DefValue != "" {
+		return flag.Value.Set(flag.DefValue)
 	}
 	return nil
 }
