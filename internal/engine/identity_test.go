@@ -10,7 +10,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/bridge"
@@ -230,6 +232,28 @@ func TestWrongEtcdAtMembersAddress(t *testing.T) {
 			})
 		})
 	}
+}
+
+// An etcd with other users does not even say who it is. The process leaves it
+// all the same, although the connection never breaks.
+func TestWrongEtcdThatRejectsTheUser(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		ours, wrong := s.newPair("ours", 1), s.start(1)
+		s.Intercept(wrong, func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
+			return nil, rpctypes.ErrGRPCPermissionDenied
+		})
+		cli := ours.open()
+		s.put(cli, "a/k", "1")
+		s.Replace("ours-a0:2379", wrong)
+		_, err := cli.Get(s.within(5*time.Second), "a/k")
+		require.Error(t, err)
+		require.ErrorIs(t, cli.Health(s.within(5*time.Second)), rpctypes.ErrPermissionDenied)
+
+		s.Point("ours-a0:2379", ours.a)
+		s.awaitHealthy(cli)
+		s.put(cli, "a/k", "2")
+		s.requireValue(cli, "a/k", "2")
+	})
 }
 
 // Behind a proxy that speaks gRPC, the server can change while the connection

@@ -77,6 +77,7 @@ type link struct {
 	authority string
 	verdict   atomic.Pointer[verdict] // nil while unchecked
 	checking  chan struct{}           // a semaphore for the caller that checks it
+	rejected  time.Time               // since when its server rejects probes; guarded by checking
 }
 
 // verdict is the result of checking a connection.
@@ -140,13 +141,23 @@ func (g *gate) verdictOn(ctx context.Context, via *grpc.ClientConn, l *link) (*v
 		return nil, ctx.Err()
 	}
 	// gRPC picks the connection of a probe too, and may pick a hung server.
-	return HedgedRequest[*verdict]{
+	v, err := HedgedRequest[*verdict]{
 		Timer:       &g.latency,
 		IsTransient: IsTransient,
 		Send: func(ctx context.Context) (*verdict, error) {
 			return g.check(ctx, via, l)
 		},
 	}.Do(ctx)
+	// A server that rejects the client's user gets no verdict, but may be wrong.
+	switch {
+	case err == nil || ctx.Err() != nil || IsTransient(err):
+	case l.rejected.IsZero():
+		l.rejected = time.Now()
+	case time.Since(l.rejected) >= refusalTime:
+		l.rejected = time.Time{}
+		g.replace(l)
+	}
+	return v, err
 }
 
 // errUnchecked means that no probe has got a response over a connection. It may
@@ -210,9 +221,7 @@ func (g *gate) refuse(l *link, err error) {
 	case v == nil || v.err == nil:
 		l.verdict.Store(&verdict{err: err, at: time.Now()})
 	case time.Since(v.at) >= refusalTime && l.verdict.CompareAndSwap(v, nil):
-		endpoint := endpointAt(g.cli, l.authority)
-		g.hangUp(endpoint)
-		redial(g.cli, endpoint)
+		g.replace(l)
 	}
 	if wrong, ok := errors.AsType[*RefusedError](err); ok {
 		g.mu.Lock()
@@ -223,6 +232,13 @@ func (g *gate) refuse(l *link, err error) {
 			g.onRefused(wrong)
 		}
 	}
+}
+
+// replace has the client connect anew to the endpoint of a connection.
+func (g *gate) replace(l *link) {
+	endpoint := endpointAt(g.cli, l.authority)
+	g.hangUp(endpoint)
+	redial(g.cli, endpoint)
 }
 
 // confirm rejects a response with another cluster ID than its connection had

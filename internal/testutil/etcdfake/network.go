@@ -18,6 +18,17 @@ type Network struct {
 	servers map[string]*Server  // by address
 	hangUps map[string][]func() // one for each connection
 	leases  map[*Server]*leaseServer
+	via     map[*Server]Interceptor
+}
+
+// Intercept passes the KV requests of new connections to s through via.
+func (n *Network) Intercept(s *Server, via Interceptor) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.via == nil {
+		n.via = map[*Server]Interceptor{}
+	}
+	n.via[s] = via
 }
 
 // Point makes new connections to an address, such as "ash:2379", reach s. With
@@ -76,7 +87,7 @@ func (n *Network) dial(ctx context.Context, address string) (net.Conn, error) {
 		n.mu.Unlock()
 		return nil, fmt.Errorf("etcdfake: nothing listens at %s", address)
 	}
-	dial, stop := s.listen(nil, n.leases[s])
+	dial, stop := s.listen(n.via[s], n.leases[s])
 	n.hangUps[address] = append(n.hangUps[address], stop)
 	n.mu.Unlock()
 	return dial(ctx, address)
