@@ -4,10 +4,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
@@ -72,7 +70,7 @@ func (l *Lessor) readHolders(ctx context.Context, guard []*pb.Compare, holders [
 }
 
 // WriteHolder stores a holder's record, or deletes it if the Value is empty.
-// It does nothing if the grant has ended.
+// It does nothing if the grant has ended, and fails if its timer has yet to start.
 func (l *Lessor) WriteHolder(ctx context.Context, h Holder) error {
 	write := putOp(h.key(), h.Value, h.Grant)
 	if len(h.Value) == 0 {
@@ -86,8 +84,5 @@ func (l *Lessor) WriteHolder(ctx context.Context, h Holder) error {
 		},
 		Success: []*pb.RequestOp{write},
 	})
-	if errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
-		return nil
-	}
 	return err
 }

@@ -66,6 +66,22 @@ func TestRequestsRestoreTheTimerOfTheirLease(t *testing.T) {
 	require.Equal(t, 1, w.sentinels())
 }
 
+// A server that took the record for stored would never write it again.
+func TestHolderIsNotRecordedBeforeTheTimerIsRestored(t *testing.T) {
+	w := newLeaseHarness(t, 1)
+	l := w.restored(1)
+	h := Holder{Lease: 0, User: "ann", Grant: 1000, Value: []byte("passed")}
+	require.Error(t, l.WriteHolder(t.Context(), h))
+
+	require.NoError(t, l.restoreTimer(t.Context(), 0))
+	require.NoError(t, l.WriteHolder(t.Context(), h))
+	require.Equal(t, h.Value, w.coordinator.Get(string(h.key())))
+
+	w.timers.expire(h.Grant)
+	require.NoError(t, l.WriteHolder(t.Context(), h), "the grant has ended")
+	require.Nil(t, w.coordinator.Get(string(h.key())))
+}
+
 // A timer that expires before its sentinel is attached does not end the lease.
 func TestRestoreStartsTimersAgain(t *testing.T) {
 	w := newLeaseHarness(t, 2)
