@@ -42,7 +42,7 @@ func TestPasswordBesideACertificate(t *testing.T) {
 	}
 	clusters, err := file.Connect(ctx, nil)
 	require.NoError(t, err)
-	defer clusters.Close()
+	defer func() { require.NoError(t, clusters.Close()) }()
 	meta, err := metaetcd.New(ctx, clusters.Config)
 	require.NoError(t, err)
 	_, err = meta.Put(ctx, "k", "v")

@@ -42,14 +42,14 @@ func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 			foreign = kv.Key
 		}
 	}
-	switch found, err := parseRecords(own); {
-	case err != nil: // the clock reports it
-	case found.check(id.ClusterID) != nil:
+	// The clock reports records that are malformed.
+	if found, err := parseRecords(own); err == nil && found.check(id.ClusterID) != nil {
 		return &wire.RefusedError{
 			Cause:   found.check(id.ClusterID),
 			Finding: fmt.Sprintf("is the coordinator of another meta cluster, %x", found.cluster()),
 		}
-	case len(own) == 0 && foreign != nil:
+	}
+	if len(own) == 0 && foreign != nil {
 		return &wire.RefusedError{
 			Cause:   &ForeignCoordinatorError{Key: foreign},
 			Finding: "has no clock, and holds keys that are not the coordinator's",

@@ -108,8 +108,9 @@ func (s *site) openWith(cfg metaetcd.Config) *metaetcd.Client {
 
 func (p *pair) open() *metaetcd.Client { return p.openWith(p.config()) }
 
-// idlePair returns a pair with some history, and no process.
-func (s *site) idlePair(name string) *pair {
+// idlePair returns the pair "theirs", with some history and no process.
+func (s *site) idlePair() *pair {
+	const name = "theirs"
 	p := s.newPair(name, 1)
 	c := p.open()
 	for range 20 {
@@ -179,7 +180,7 @@ func TestWrongEtcdAtMembersAddress(t *testing.T) {
 		finding string
 	}{
 		"the same member of another meta cluster": {
-			func(s *site, _ *pair) *etcdfake.Server { return s.idlePair("theirs").a },
+			func(s *site, _ *pair) *etcdfake.Server { return s.idlePair().a },
 			metaetcd.ErrForeignMember, `is the member "a" of another meta cluster`,
 		},
 		"another member": {
@@ -260,7 +261,7 @@ func TestWrongEtcdThatRejectsTheUser(t *testing.T) {
 // stays. The member's stream breaks then.
 func TestServerChangesWithinAConnection(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
-		ours, theirs := s.newPair("ours", 1), s.idlePair("theirs")
+		ours, theirs := s.newPair("ours", 1), s.idlePair()
 		cli := ours.open()
 		s.put(cli, "a/k", "ours")
 		ours.a.SetDown(true)
@@ -281,7 +282,7 @@ func TestServerChangesWithinAConnection(t *testing.T) {
 // and of a move.
 func TestOneWrongServerOfThree(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
-		ours, theirs := s.newPair("ours", 3), s.idlePair("theirs")
+		ours, theirs := s.newPair("ours", 3), s.idlePair()
 		cli := ours.open()
 		memberUntouched, coordinatorUntouched := s.untouched(theirs.a), s.untouched(theirs.coordinator)
 		events := s.watch(cli, "a/k", 1)
@@ -330,7 +331,7 @@ func TestOneWrongServerOfThree(t *testing.T) {
 // empty or has the same cluster ID.
 func TestWrongEtcdAtCoordinatorsAddress(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
-		ours, theirs, empty := s.newPair("ours", 1), s.idlePair("theirs"), s.start(7, "empty")
+		ours, theirs, empty := s.newPair("ours", 1), s.idlePair(), s.start(7, "empty")
 		cli := ours.open()
 		lease, err := cli.Grant(t.Context(), 60)
 		require.NoError(t, err)
@@ -361,7 +362,7 @@ func TestWrongEtcdAtCoordinatorsAddress(t *testing.T) {
 // that was down at the start, or all after a change of the topology.
 func TestWrongAddressStopsNoProcess(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
-		ours, theirs := s.newPair("ours", 1), s.idlePair("theirs")
+		ours, theirs := s.newPair("ours", 1), s.idlePair()
 		s.Point("direct-a:2379", ours.a)
 		direct := ours.config()
 		direct.Members[0].Client = s.client("direct-a")

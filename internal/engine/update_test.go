@@ -39,7 +39,7 @@ func TestUpdateMembers(t *testing.T) {
 				events := s.watch(dialer, "k", s.put(dialer, "k", "before")+1)
 				var successor *etcdfake.Server
 				if reused {
-					successor = s.idlePair("theirs").a
+					successor = s.idlePair().a
 				}
 				s.Replace("old:2379", successor)
 				s.Point("new:2379", d)
@@ -67,7 +67,7 @@ func TestUpdateMembers(t *testing.T) {
 
 func TestUpdateMembersWritesNothingUnlessAllIsRight(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
-		ours, _ := s.newPair("ours", 1), s.idlePair("theirs")
+		ours, _ := s.newPair("ours", 1), s.idlePair()
 		cli := ours.open()
 		version := func() uint64 {
 			top, err := cli.Topology(s.within(time.Minute))

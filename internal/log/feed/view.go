@@ -75,7 +75,7 @@ func (f *Feed) At(ctx context.Context, rev int64, read func(context.Context, *Vi
 	}
 	readable, release := f.cfg.Feeds.Compacted.until(rev)
 	defer release()
-	ctx, done := syncutil.Until(ctx, readable) //nolint:contextcheck // readable only ends ctx
+	ctx, done := syncutil.Until(ctx, readable)
 	return done(read(ctx, v))
 }
 

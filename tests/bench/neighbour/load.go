@@ -194,10 +194,11 @@ func (r *run) spawn(ctx context.Context, f func() error) {
 
 // watch watches events and leases, on a stream each, as an API server does.
 func (r *run) watch(ctx context.Context, p *process) {
-	requests := &progressRequests{ctx: metadata.AppendToOutgoingContext(ctx, "resource", "leases")}
+	leasesCtx := metadata.AppendToOutgoingContext(ctx, "resource", "leases")
+	requests := &progressRequests{ctx: leasesCtx}
 	r.progress[p] = requests
 	events := p.events.Watch(ctx, eventsPrefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
-	leases := p.leases.Watch(requests.ctx, nodePrefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
+	leases := p.leases.Watch(leasesCtx, nodePrefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
 	r.spawn(ctx, func() error {
 		for resp := range events {
 			if err := resp.Err(); err != nil {

@@ -194,6 +194,8 @@ func (p *Ports) urlsOf(r role) []string {
 }
 
 // Close releases ports that no server has taken over.
+//
+//nolint:contextcheck,nolintlint // it stops at once, whatever the caller's context; this hides it from their checks
 func (p *Ports) Close() error {
 	err := p.closeListeners()
 	if p.frontend != nil {

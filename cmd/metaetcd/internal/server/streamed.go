@@ -90,7 +90,7 @@ func (s *budgetedStream) SendMsg(m any) error {
 		if to.served == nil {
 			b.awaitDelivery(sending, nil, to.conn, size)
 		} else {
-			b.awaitDelivery(to.served, to.flushed, to.conn, size)
+			b.awaitDelivery(to.served, to.flushed, to.conn, size) //nolint:contextcheck // the delivery outlives the call
 		}
 	}()
 	err := s.ServerStream.SendMsg(&heldResponse{resp, sent})

@@ -91,10 +91,10 @@ func (r *run) renew(ctx context.Context, times *renewals, i int) error {
 		lease, err = leases.Update(ctx, lease, metav1.UpdateOptions{})
 		times.record(&times.responses, due)
 	}
-	if ctx.Err() != nil {
-		return nil
+	if ctx.Err() == nil {
+		return err
 	}
-	return err
+	return nil
 }
 
 // watchRenewals watches the leases on one server until ctx is done.
