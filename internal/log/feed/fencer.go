@@ -135,8 +135,7 @@ func (f *gapFencer) sightLocked(now time.Time, epoch, rev int64) bool {
 }
 
 // arrived adapts a member's grace period to marks that its stream has just
-// delivered, and returns the lateness of the oldest. A stamp that a fence has
-// rejected counts double, so that the writer's next attempt gets through.
+// delivered, and returns the lateness of the oldest.
 func (f *gapFencer) arrived(member int, marks mergedlog.Marks) time.Duration {
 	epoch, highest := f.host.epoch(), f.log.Highest()
 	f.mu.Lock()
@@ -145,7 +144,7 @@ func (f *gapFencer) arrived(member int, marks mergedlog.Marks) time.Duration {
 	f.sightLocked(now, epoch, highest)
 	late, _ := f.sighted.age(now, marks.Lowest)
 	fenced, _ := f.sighted.age(now, marks.LowestFenced)
-	f.graces[member].observe(now, max(late, 2*fenced))
+	f.graces[member].observe(now, late, fenced)
 	return late
 }
 

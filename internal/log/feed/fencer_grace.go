@@ -13,6 +13,8 @@ const (
 	minHalfLife = 100 * time.Millisecond
 	// peakMarks is about how many quicker marks a peak outlasts.
 	peakMarks = 16
+	// freeLateness is how high one mark can raise even the lowest peak.
+	freeLateness = 6 * time.Millisecond
 )
 
 // leastGrace is the grace period of a quick member.
@@ -32,9 +34,13 @@ type grace struct {
 	at   time.Time // when peak was set
 }
 
-// observe records a mark that arrived late after its stamp was sighted.
-func (g *grace) observe(now time.Time, late time.Duration) {
-	peak, late := g.decayed(now), min(late, maxGrace)
+// observe records marks that arrived late after their stamps were sighted. They
+// at most double the peak, because a single one may only show that this process
+// was paused. fenced is the lateness of a stamp that a fence has rejected, or 0.
+// It counts double and in full, so that the writer's next attempt gets through.
+func (g *grace) observe(now time.Time, late, fenced time.Duration) {
+	peak := g.decayed(now)
+	late = min(max(min(late, max(2*peak, freeLateness)), 2*fenced), maxGrace)
 	g.peak, g.at = max(late, peak-(peak-late)/peakMarks), now
 }
 

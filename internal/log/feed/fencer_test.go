@@ -109,11 +109,13 @@ func TestGracePeriodGrowsWithCommitLatency(t *testing.T) {
 func TestGraceRecoversWithQuickMarks(t *testing.T) {
 	var g grace
 	now := time.Now()
-	g.observe(now, time.Minute)
+	g.observe(now, time.Minute, 0)
+	require.Less(t, g.period(now, leastGrace), 2*freeLateness, "one late mark may be a pause of this process")
+	g.observe(now, time.Minute, time.Minute)
 	require.Equal(t, maxGrace, g.period(now, leastGrace))
 	for range 100 {
 		now = now.Add(5 * time.Millisecond)
-		g.observe(now, time.Millisecond)
+		g.observe(now, time.Millisecond, 0)
 	}
 	require.Less(t, g.period(now, leastGrace), 2*leastGrace)
 }
