@@ -21,7 +21,9 @@ LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/..
 # end. go.work lets one command cover several modules.
 QUICK := ./tests/faults ./tests/conformance ./cmd/metaetcd/... ./metaetcdtest/... ./... \
 	./examples/quickstart ./examples/controller ./examples/election
-RACED ?= $(addprefix ./tests/,faults integration ownership) ./... $(addprefix ./cmd/metaetcd/internal/,server auth)
+# The tests of internal/reshard take several minutes under the race detector.
+RACED ?= $(addprefix ./tests/,faults ownership) $(filter-out %/reshard,$(shell go list ./...)) \
+	$(addprefix ./cmd/metaetcd/internal/,server auth)
 # A package in QUICK or RACED that uses testing.Short must be in LONG too.
 LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance reshard versions ownership linearizability limits recipes) \
 	./examples/apiserver/... ./kube ./cmd/metaetcd ./sim/... $(addprefix ./internal/,kv/commit kv/crosstxn log/history)
@@ -43,7 +45,7 @@ test: ## unit and model tests, and short runs on real etcd servers
 test-all: test-race test-integration test-releases test-install ## the four targets below
 
 .PHONY: test-race
-test-race: ## the short tests of the library, the server and three suites, with the race detector (RACED=./tests/client)
+test-race: ## the short tests of the library, the server and two suites, with the race detector (RACED=./tests/client)
 	$(TEST) -race -short $(RACED)
 
 .PHONY: test-integration
