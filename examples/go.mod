@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/examples
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261226131615-d62f4efa118d
+	github.com/metaetcd/metaetcd v0.0.0-20261226190753-c88823ad02e4
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226131947-deca3b562aef
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
