@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261226190753-c88823ad02e4
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226131947-deca3b562aef
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226190757-f30db0392db7
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/pkg/v3 v3.7.3
