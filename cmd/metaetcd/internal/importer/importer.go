@@ -76,7 +76,16 @@ func (j *job) printf(format string, args ...any) { fmt.Fprintf(j.Out, format+"\n
 // Run imports the source. On success, the meta cluster has the same keys, and
 // its revision is the source's plus 1 plus Bump. No process can open the meta
 // cluster before the members have been compared with the source.
+// If ctx ends, the error wraps the context's.
 func Run(ctx context.Context, cfg Config) error {
+	err := runJob(ctx, cfg)
+	if err != nil && ctx.Err() != nil && !errors.Is(err, ctx.Err()) { // gRPC's errors do not wrap it
+		return fmt.Errorf("%w: %w", ctx.Err(), err)
+	}
+	return err
+}
+
+func runJob(ctx context.Context, cfg Config) error {
 	j := &job{Config: cfg}
 	if j.etcd, _ = cfg.Source.(*clientv3.Client); j.etcd == nil && cfg.CutOver != nil {
 		return errors.New("only a running etcd can be followed")
