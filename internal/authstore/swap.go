@@ -119,7 +119,7 @@ func (c *change) commitOnHome(ctx context.Context, v View) error {
 }
 
 // commitOnCopy makes one attempt to commit on the coordinator, after the home
-// member was found full. A rival on the home member has either committed before
+// member was found full. A competing change on the home member has either committed before
 // that, or finds space afterwards and changes the turn, which was read before.
 func (c *change) commitOnCopy(ctx context.Context, v View, turn int64) error {
 	home, err := v.read(ctx, v.Home, false)

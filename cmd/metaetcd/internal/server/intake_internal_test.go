@@ -111,7 +111,7 @@ func TestStalledRequestsDoNotStarveOthers(t *testing.T) {
 		require.EqualValues(t, 4, one.admitted.Load())
 		require.Zero(t, delay(t, in, connect(), mib))
 		time.Sleep(time.Hour)
-		require.Zero(t, one.interrupted.Load(), "they harm nobody")
+		require.Zero(t, one.interrupted.Load(), "other connections stay open")
 		one.stop()
 		synctest.Wait()
 

@@ -1,0 +1,87 @@
+package metaetcd
+
+import (
+	"context"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// Put stores a value at a key, and returns once the write has committed on the
+// key's member. The revision in the response is the key's new ModRevision.
+//
+// It accepts the options of [clientv3.OpPut]. It fails with [ErrReservedKey] or
+// with etcd's errors, including rpctypes.ErrEmptyKey, ErrKeyNotFound (with
+// WithIgnoreValue), ErrLeaseNotFound, ErrRequestTooLarge, and ErrNoSpace if the
+// key's member is full.
+//
+// If ctx ends or the client is closed before Put returns, the write may still
+// commit. See [ErrUnknownOutcome].
+func (c *Client) Put(ctx context.Context, key, val string, opts ...clientv3.OpOption) (*clientv3.PutResponse, error) {
+	return c.KV.Put(ctx, key, val, opts...)
+}
+
+// Get reads a key or, with [clientv3.WithRange], WithPrefix or WithFromKey, a
+// range of keys across all members. All keys are read at one revision: the one
+// in the response header, or the one given with [clientv3.WithRev].
+//
+// Get is linearizable: it reflects every write that was acknowledged before the
+// call. With [clientv3.WithSerializable] it skips the coordinator and reflects
+// the writes that this process knows of; see [Client.ClosedRevision].
+//
+// Limits, sorting, filters and errors are as in etcd, including
+// rpctypes.ErrCompacted and ErrFutureRev.
+func (c *Client) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	return c.KV.Get(ctx, key, opts...)
+}
+
+// GetStream is like Get, but delivers the result in chunks, all read at one
+// revision. Keys arrive in order, and the last chunk carries the header, More
+// and Count.
+//
+// Like etcd, it rejects revision filters and any order other than by key. If
+// the revision is compacted during the stream, the stream ends with
+// rpctypes.ErrCompacted.
+func (c *Client) GetStream(ctx context.Context, key string, opts ...clientv3.OpOption) (clientv3.GetStreamChan, error) {
+	return c.KV.GetStream(ctx, key, opts...)
+}
+
+// Delete deletes a key or, with [clientv3.WithRange], WithPrefix or
+// WithFromKey, a range of keys across all members, at one revision. A delete
+// that matches no key uses no revision.
+//
+// Options and errors are as in etcd. See [Client.Put] for what happens if ctx
+// ends.
+func (c *Client) Delete(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.DeleteResponse, error) {
+	return c.KV.Delete(ctx, key, opts...)
+}
+
+// Txn begins a transaction. Its compares, reads and writes may involve any
+// members, and it takes effect atomically, at one revision. Config.MaxTxnOps
+// limits its operations, by default to 128 as in etcd.
+//
+// If all compares and writes are on one member, the transaction costs the same
+// as a Put. Otherwise it locks the slots of its keys; see
+// docs/architecture/transactions.md.
+//
+// Errors are as in etcd. See [Client.Put] for what happens if ctx ends.
+func (c *Client) Txn(ctx context.Context) clientv3.Txn { return c.KV.Txn(ctx) }
+
+// Do runs a Get, Put, Delete or Txn operation like the method of that name.
+func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, error) {
+	return c.KV.Do(ctx, op)
+}
+
+// Compact discards the history before rev on all members. Afterwards, reads and
+// watches at older revisions fail with rpctypes.ErrCompacted in every process.
+// Compact itself fails with ErrCompacted if rev is already compacted, and with
+// ErrFutureRev if rev is in the future. Some process must call Compact
+// regularly, or set Config.AutoCompaction.
+//
+// Compact waits for all members. If ctx ends before a member responds, the next
+// compaction discards that member's history. With
+// [clientv3.WithCompactPhysical], Compact also waits until the space is free.
+func (c *Client) Compact(
+	ctx context.Context, rev int64, opts ...clientv3.CompactOption,
+) (*clientv3.CompactResponse, error) {
+	return c.KV.Compact(ctx, rev, opts...)
+}

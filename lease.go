@@ -1,0 +1,79 @@
+package metaetcd
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// firstKeepAliveTimeout limits the wait for the first keep-alive response of a
+// lease. clientv3 replaces this value with its default of 5 seconds.
+const firstKeepAliveTimeout = time.Second
+
+// Grant creates a lease that expires unless it is renewed within ttl seconds.
+// The response has the granted TTL, which is longer than ttl if ttl is below
+// etcd's minimum.
+//
+// Grant needs the coordinator and one member. Errors are as in etcd, including
+// rpctypes.ErrLeaseTTLTooLarge.
+func (c *Client) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
+	return c.lessor.Grant(ctx, ttl)
+}
+
+// Revoke revokes a lease, and returns once its keys are deleted on all members.
+// The keys are deleted at one revision, which the response carries. If the
+// lease has more than 4,096 keys (fewer with a low Config.MemberTxnOps), they
+// are deleted at several revisions, and the response carries the last.
+//
+// Revoke needs the coordinator and every member. It fails with
+// rpctypes.ErrLeaseNotFound if the lease does not exist.
+func (c *Client) Revoke(ctx context.Context, id clientv3.LeaseID) (*clientv3.LeaseRevokeResponse, error) {
+	return c.lessor.Revoke(ctx, id)
+}
+
+// TimeToLive returns the remaining and the granted TTL of a lease, in seconds.
+// For a live lease, this needs only the coordinator. If the lease does not
+// exist, the remaining TTL is -1. That answer needs every member, because a
+// lease has ended only once its keys are gone.
+//
+// With [clientv3.WithAttachedKeys], the response also lists the lease's keys in
+// sorted order. That needs every member.
+func (c *Client) TimeToLive(
+	ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption,
+) (*clientv3.LeaseTimeToLiveResponse, error) {
+	return c.lessor.TimeToLive(ctx, id, opts...)
+}
+
+// Leases returns all leases, ordered by expiry. It needs only the coordinator.
+func (c *Client) Leases(ctx context.Context) (*clientv3.LeaseLeasesResponse, error) {
+	return c.lessor.Leases(ctx)
+}
+
+// KeepAlive renews a lease until ctx ends or the client is closed. The caller
+// must drain the channel; responses are dropped while it is full.
+//
+// The channel is closed when ctx ends, the client is closed or the lease ends.
+// It is also closed if no response arrives within the TTL, or within 5 seconds
+// for the first one. The lease may then have expired.
+//
+// Renewals need only the coordinator, and are retried while it is unavailable.
+// If the coordinator loses its data, the lease continues with its full TTL.
+func (c *Client) KeepAlive(ctx context.Context, id clientv3.LeaseID) (<-chan *clientv3.LeaseKeepAliveResponse, error) {
+	return c.lessor.KeepAlive(ctx, id)
+}
+
+// KeepAliveOnce renews a lease once. It fails with rpctypes.ErrLeaseNotFound if
+// the lease has ended, and with a cluster's error if that cluster rejects the
+// renewal. It waits while a cluster that it needs is unavailable.
+func (c *Client) KeepAliveOnce(ctx context.Context, id clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
+	resp, err := c.lessor.KeepAliveOnce(ctx, id)
+	// If the client stops before clientv3 has sent the request, clientv3 returns
+	// the bare end of the stream and never reads the reason.
+	if errors.Is(err, io.EOF) && c.process.Err() != nil {
+		err = grpcError(c.process.Err())
+	}
+	return resp, err
+}

@@ -1,0 +1,183 @@
+package metaetcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/service"
+)
+
+// Client is a client of a meta cluster. It implements the KV, Watcher and Lease
+// interfaces of clientv3, and is safe for concurrent use.
+//
+// A request that needs an unavailable cluster waits until its context ends or
+// the client is closed. Errors are those of package rpctypes, as with clientv3,
+// plus those listed in the package documentation.
+type Client struct {
+	// KV is the client's KV interface, for code that takes or wraps one. Put,
+	// Get and the other KV methods of Client call it, so a wrapper assigned
+	// before the client is used applies to them too.
+	clientv3.KV
+
+	authHandle
+
+	process *engine.Process
+
+	// The services that return etcd's exact errors.
+	kvs     *service.KV
+	watches *service.Watch
+	leases  *service.Lease
+
+	// The adapters for the methods of Client, whose errors name their cluster.
+	watcher clientv3.Watcher
+	lessor  clientv3.Lease
+}
+
+// authHandle lets the command reach the users and roles. The alias keeps the
+// embedded field unexported.
+type authHandle = authstore.Handle
+
+// New opens a meta cluster, or creates it if its clusters are empty, and
+// returns once the client is ready. Several processes may create the same meta
+// cluster concurrently. ctx applies only to New; the client lives until
+// [Client.Close].
+//
+// New needs the coordinator and, to create a meta cluster, every member. It
+// waits for them until ctx ends, and the error then names the unavailable
+// cluster. An existing meta cluster is opened even if some members do not
+// respond within a few seconds. Requests that need those members wait, and all
+// others are served.
+//
+// New checks everything before it writes anything. It fails at once with a
+// [*TopologyError] for an invalid Config, a missing, swapped, renamed or
+// foreign member, a different sharding or coordinator, a server that is too
+// old, or a member behind `etcd grpc-proxy`. It also fails if the metrics cannot
+// be registered. After an error there is nothing to close.
+//
+// Afterwards the client checks each new connection before it sends a request
+// there. A member whose endpoints all lead to other etcds is unavailable until
+// one is right again; its [*MemberError] wraps [ErrForeignMember],
+// [ErrSwappedMember] or [ErrLostMember]. If the coordinator is replaced,
+// requests fail with a [*WrongCoordinatorError] or a [*ForeignCoordinatorError].
+// A member that was unavailable during New stops the client with a
+// [*TopologyError] if it turns out not to match in any other way.
+func New(ctx context.Context, cfg Config) (*Client, error) {
+	if err := cfg.withDefaults(); err != nil {
+		return nil, err
+	}
+	state := engine.NewGauges()
+	counters, err := engine.NewMetrics(cfg.Metrics, state)
+	if err != nil {
+		return nil, err
+	}
+	p, err := engine.Open(ctx, cfg.engine(counters))
+	if err != nil {
+		err = publicError(err)
+		if ended := ctx.Err(); ended != nil && !errors.Is(err, ended) {
+			// a gRPC status does not unwrap to the context's error
+			err = fmt.Errorf("%w (%w)", err, ended)
+		}
+		return nil, err
+	}
+	state.Observe(p)
+	cfg.AutoCompaction.start(p)    //nolint:contextcheck // it outlives the call
+	return newClient(p, &cfg), nil //nolint:contextcheck // its adapters outlive the call
+}
+
+// newClient wraps a running process in etcd's interfaces.
+func newClient(p *engine.Process, cfg *Config) *Client {
+	exact, named := serviceErrors{}, serviceErrors{nameClusters: true}
+	kvs := &service.KV{Process: p, Errors: named, MaxTxnOps: cfg.MaxTxnOps}
+	watches, leases := &service.Watch{Process: p, Errors: named}, &service.Lease{Process: p, Errors: named}
+	// clientv3's watcher and lessor log through their client.
+	carrier := clientv3.NewCtxClient(context.Background(), clientv3.WithZapLogger(cfg.Logger))
+	return &Client{
+		KV:         clientv3.NewKVFromKVClient(bridge.KVClient(kvs), carrier),
+		authHandle: authstore.NewHandle(p.NewAuthStore()),
+		process:    p,
+		kvs:        &service.KV{Process: p, Errors: exact, MaxTxnOps: cfg.MaxTxnOps},
+		watches:    &service.Watch{Process: p, Errors: exact},
+		leases:     &service.Lease{Process: p, Errors: exact},
+		watcher: watches.NewWatcher(func(s pb.WatchServer) clientv3.Watcher {
+			return clientv3.NewWatchFromWatchClient(bridge.WatchClient(s), carrier)
+		}),
+		lessor: clientv3.NewLeaseFromLeaseClient(bridge.LeaseClient(leases), carrier, firstKeepAliveTimeout),
+	}
+}
+
+// Install replaces the KV, Watcher and Lease of cli with those of the meta
+// cluster, for code that takes a *clientv3.Client. Other methods of cli, such
+// as Status and MemberList, still go to its own endpoints. Call Install before
+// cli is used, because it sets the fields without locking.
+//
+// The installed interfaces stop working when c is closed, or when cli is
+// closed, in which case they fail like a closed connection. Closing cli closes
+// neither c nor other clients. Errors are etcd's own and do not name a cluster,
+// because code written for etcd compares them with ==.
+func (c *Client) Install(cli *clientv3.Client) {
+	lifecycle := c.process.LifecycleOf(cli)
+	cli.KV = clientv3.NewKVFromKVClient(lifecycle.KVClient(c.kvs), cli)
+	cli.Watcher = c.watches.NewWatcher(func(s pb.WatchServer) clientv3.Watcher {
+		return clientv3.NewWatchFromWatchClient(lifecycle.WatchClient(s), cli)
+	})
+	cli.Lease = clientv3.NewLeaseFromLeaseClient(lifecycle.LeaseClient(c.leases), cli, firstKeepAliveTimeout)
+}
+
+// Register registers the meta cluster's KV, Watch and Lease services with a
+// gRPC server, for clients in other processes and languages. Errors are etcd's
+// own, as with [Client.Install]. Call Register before the server starts, and
+// close c after it has stopped. The services check no users or roles.
+func (c *Client) Register(s grpc.ServiceRegistrar) {
+	pb.RegisterKVServer(s, c.kvs)
+	pb.RegisterWatchServer(s, c.watches)
+	pb.RegisterLeaseServer(s, c.leases)
+}
+
+// Health checks all clusters and returns nil if they are healthy. Otherwise it
+// joins the problems that it found, each naming its cluster:
+//
+//   - A cluster does not respond before ctx ends: a [*MemberError]. Give ctx a
+//     deadline.
+//   - A cluster has an alarm: a [*MemberError] that wraps rpctypes.ErrNoSpace
+//     or rpctypes.ErrCorrupt. The etcd user needs permission to read alarms.
+//   - A member's address leads to another etcd, or to an empty one: a
+//     [*MemberError] that names the endpoint and what is there.
+//   - A member has been rolled back since New. This is reported until the
+//     client is closed.
+//   - A member holds a key that metaetcd did not write: a [*ForeignKeyError].
+//     Each call checks the next 1,000 keys of each member.
+//   - The warnings [ErrOutdatedServer] and [ErrWrongEndpoint], reported only if
+//     there is no other problem.
+//
+// Call it at most every few seconds.
+func (c *Client) Health(ctx context.Context) error {
+	return publicError(c.process.Route(ctx, func(ctx context.Context, e *engine.Engine) error { return e.Health(ctx) }))
+}
+
+// Close stops the client. It cancels watches, stops renewing leases, and fails
+// waiting requests with [ErrClosed]. It waits about a second for writes in
+// flight; those whose outcome is still unknown then fail with
+// [ErrUnknownOutcome].
+//
+// When Close returns, the client's goroutines have exited and its metrics are
+// unregistered. The etcd clients in its Config stay open. Close may be called
+// more than once.
+func (c *Client) Close() error {
+	err := errors.Join(c.watcher.Close(), c.lessor.Close())
+	c.process.Close()
+	return err
+}
+
+var (
+	_ clientv3.KV      = (*Client)(nil)
+	_ clientv3.Watcher = (*Client)(nil)
+	_ clientv3.Lease   = (*Client)(nil)
+)

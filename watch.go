@@ -1,0 +1,34 @@
+package metaetcd
+
+import (
+	"context"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// Watch watches a key or, with [clientv3.WithRange], WithPrefix or WithFromKey,
+// a range of keys across all members. It starts now, or at the past or future
+// revision given with [clientv3.WithRev]. Each event is delivered once, in
+// revision order. The events of one revision arrive in one response, unless
+// [clientv3.WithFragment] allows them to be split.
+//
+// The caller must drain the channel. It is closed when ctx ends, when the
+// client is closed, or when the watch is canceled, in which case Err of the
+// last response gives the reason. After rpctypes.ErrCompacted, which also
+// occurs if a compaction overtakes this process, list again and watch from
+// there.
+//
+// With [clientv3.WithRequireLeader], the watch ends with rpctypes.ErrNoLeader
+// once a member of its range has been unavailable for five seconds.
+//
+// Options are as in etcd. Config.ProgressInterval sets the interval of progress
+// notifications.
+func (c *Client) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
+	return c.watcher.Watch(ctx, key, opts...)
+}
+
+// RequestProgress requests a progress notification for the watches that were
+// started with ctx, or with a context that has the same outgoing metadata, as
+// in clientv3. The notification is a response without events. All events up to
+// the revision in its header have been delivered.
+func (c *Client) RequestProgress(ctx context.Context) error { return c.watcher.RequestProgress(ctx) }
