@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261226194648-e40238958743
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226190757-f30db0392db7
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226194652-ba807ce21b35
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/pkg/v3 v3.7.3
