@@ -111,7 +111,7 @@ func TestStalledRequestsDoNotStarveOthers(t *testing.T) {
 		require.EqualValues(t, 4, one.admitted.Load())
 		require.Zero(t, delay(t, in, connect(), mib))
 		time.Sleep(time.Hour)
-		require.Zero(t, one.interrupted.Load(), "other connections stay open")
+		require.Zero(t, one.interrupted.Load(), "they delay no other request")
 		one.stop()
 		synctest.Wait()
 
