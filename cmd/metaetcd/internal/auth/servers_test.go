@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -81,6 +82,7 @@ func TestSteadyRequestsDoNotWaitForTheStorage(t *testing.T) {
 		for range 1000 {
 			require.NoError(t, s.put(t.Context(), "k"))
 			time.Sleep(time.Millisecond)
+			synctest.Wait() // a request that races with the end of a read may start another
 		}
 		require.Equal(t, time.Second, time.Since(begin))
 		time.Sleep(time.Hour)
