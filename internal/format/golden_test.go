@@ -50,3 +50,24 @@ func requireTopology(t *testing.T, encoded string, want TopologyRecord) {
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 }
+
+// Member a, the home, was replaced, and member b has become the home.
+func TestCutTopologyGolden(t *testing.T) {
+	cut, err := twoMembers().AfterCut(CutSpec{
+		Members:   map[string]*Replacement{"a": {Number: 3, EtcdID: "ff", Run: "r", Endpoints: []string{"new:2379"}}},
+		Home:      "b",
+		Floor:     25,
+		Version:   3,
+		Endpoints: map[string][]string{"a": {"a:2379"}, "b": {"b:2379"}},
+	}, Boundary{Last: 20, Compacted: 15, Revisions: map[string]int64{"a": 9, "b": 50}})
+	require.NoError(t, err)
+	requireTopology(t, `{"format":6,"cluster_id":"7","member":"b",`+
+		`"members":[{"number":3,"name":"a"},{"number":2,"name":"b"}],`+
+		`"compacted":2,"slots":64,"segments":0,"separator":47,"coordinator_id":"1",`+
+		`"resharding":{"version":3,"first":1000000026,"start":{"2":50,"3":9},"layout_format":2,"compacted_revision":15,`+
+		`"past":[{"version":1,"first":0,"layout":{"format":2,`+
+		`"members":[{"number":1,"name":"a"},{"number":2,"name":"b"}],"slots":64,"segments":0,"separator":47},`+
+		`"last":1000000025,"end":{"2":50}}],`+
+		`"endpoints":{"a":["new:2379"],"b":["b:2379"]},"etcd_ids":{"a":"ff"},"last_number":3,`+
+		`"cuts":{"a":{"since":1000000026,"start":9,"run":"r"}}}}`, cut)
+}

@@ -99,7 +99,8 @@ type Resharding struct {
 
 	// Endpoints has the endpoints of every member that the record names.
 	Endpoints map[string][]string `json:"endpoints"`
-	// EtcdIDs has the etcd cluster ID, in hex, of each of those that a move has added.
+	// EtcdIDs has the etcd cluster ID, in hex, of each of those that a move
+	// has added or a cut has replaced.
 	EtcdIDs map[string]string `json:"etcd_ids,omitempty"`
 	// Removed has the names of all members that have left. They are not reused.
 	Removed []string `json:"removed,omitempty"`
@@ -107,6 +108,8 @@ type Resharding struct {
 	Digests []string `json:"digests,omitempty"`
 	// LastNumber is the highest number that a member has been given.
 	LastNumber int `json:"last_number"`
+	// Cuts has the latest cut of each member that the record names, by name.
+	Cuts map[string]Cut `json:"cuts,omitempty"`
 }
 
 // Layout returns the layout in force.
@@ -138,7 +141,7 @@ func (t TopologyRecord) State() Resharding {
 	return r
 }
 
-// Version returns the version of the topology. Every commit raises it by one.
+// Version returns the version of the topology. Every commit raises it.
 func (t TopologyRecord) Version() int64 { return t.State().Version }
 
 // Joining returns the names of the members that the move under way adds.
@@ -169,12 +172,19 @@ func (t TopologyRecord) Home() string {
 func (t TopologyRecord) checkResharding() error {
 	r, l := t.State(), t.Layout()
 	switch {
-	case (t.Format == TopologyFormatResharded) != (t.Resharding != nil), l.Format < TopologyFormat, l.Format > TopologyFormatRules:
+	case (t.Format >= TopologyFormatResharded) != (t.Resharding != nil),
+		l.Format < TopologyFormat, l.Format > TopologyFormatRules:
 		return fmt.Errorf("%w: topology of format %d with a layout of format %d", ErrMalformed, t.Format, l.Format)
 	case (l.Format == TopologyFormatRules) != (len(l.Placement) > 0):
 		return fmt.Errorf("%w: layout of format %d with %d placement rules", ErrMalformed, l.Format, len(l.Placement))
 	case (r.Stage == "") != (r.Other == nil), !slices.Contains([]Stage{"", StageCopying, StagePurging, StageAborting}, r.Stage):
 		return fmt.Errorf("%w: topology in the stage %q", ErrMalformed, r.Stage)
+	}
+	for name, cut := range r.Cuts {
+		if t.Format < TopologyFormatCut || cut.Since < 1 || cut.Since > r.First {
+			return fmt.Errorf("%w: topology of format %d with a cut of %q at %d",
+				ErrMalformed, t.Format, name, cut.Since)
+		}
 	}
 	return nil
 }

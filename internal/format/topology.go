@@ -21,6 +21,9 @@ const (
 	TopologyFormatRules = 4
 	// TopologyFormatResharded adds versions of the layout; see Resharding.
 	TopologyFormatResharded = 5
+	// TopologyFormatCut adds Resharding.Cuts. Only a cut writes it first, and
+	// all later versions keep it.
+	TopologyFormatCut = 6
 )
 
 // TopologyFormatFor returns the format for a new meta cluster: the oldest that
@@ -36,11 +39,11 @@ func TopologyFormatFor(segments, rules int) int {
 }
 
 // KnownFormats names the formats that this version can read.
-const KnownFormats = "2 to 5"
+const KnownFormats = "2 to 6"
 
 // KnowsFormat reports whether this version can read a format.
 func KnowsFormat(format int) bool {
-	return TopologyFormat <= format && format <= TopologyFormatResharded
+	return TopologyFormat <= format && format <= TopologyFormatCut
 }
 
 // ErrTopologyFormat reports a member that another version of metaetcd has

@@ -99,7 +99,7 @@ func (m *Mover) freezeAndCommit(
 	defer cancel()
 	b, err := finishPeriod(within, v, freeze, s, members)
 	if err == nil {
-		next = advanced(v.TopologyRecord, next, b)
+		next = v.Advance(next, b)
 		err = putTopology(within, members[v.Home()], freeze.Epoch, next)
 	}
 	freeze.Thaw(ctx)
@@ -120,7 +120,7 @@ func (m *Mover) freezeAndCommit(
 // the state in which it ends.
 func finishPeriod(
 	ctx context.Context, v *View, freeze *clock.Freeze, s step, members map[string]*Member,
-) (b boundary, err error) {
+) (b format.Boundary, err error) {
 	// A decided transaction has its stamp on its primary, so this is final already.
 	var last int64
 	var reading errgroup.Group
@@ -143,17 +143,17 @@ func finishPeriod(
 			return b, err
 		}
 	}
-	if b.last, err = start(); err != nil {
+	if b.Last, err = start(); err != nil {
 		return b, err
 	}
 	var mu sync.Mutex
 	all := slices.Collect(maps.Values(members))
-	b.revisions = map[int]int64{}
+	b.Revisions = map[string]int64{}
 	err = syncutil.FanOut(ctx, len(all), func(ctx context.Context, i int) error {
 		compacted, rev, err := all[i].compacted(ctx)
 		mu.Lock()
 		defer mu.Unlock()
-		b.revisions[v.NumberOf(all[i].Name)], b.compacted = rev, max(b.compacted, compacted)
+		b.Revisions[all[i].Name], b.Compacted = rev, max(b.Compacted, compacted)
 		return err
 	})
 	return b, err

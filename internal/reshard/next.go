@@ -11,27 +11,11 @@ import (
 // The functions of this file derive the next version of a topology. They do not
 // modify their arguments.
 
-// boundary is the state of the members in a freeze, between two periods.
-type boundary struct {
-	last      int64         // the last revision of the period that ends
-	compacted int64         // the compacted revision
-	revisions map[int]int64 // each member's own revision, by number
-}
-
-// of returns the revisions of a layout's members.
-func (b boundary) of(l format.Layout) map[int]int64 {
-	revisions := map[int]int64{}
-	for _, m := range l.Members {
-		revisions[m.Number] = b.revisions[m.Number]
-	}
-	return revisions
-}
-
 // staged returns a copy of t in another stage.
 func staged(t format.TopologyRecord, stage format.Stage, other *format.Layout) format.TopologyRecord {
 	state := t.State()
 	state.Stage, state.Other = stage, other
-	t.Format, t.Resharding = format.TopologyFormatResharded, &state
+	t.Format, t.Resharding = max(t.Format, format.TopologyFormatResharded), &state
 	return t
 }
 
@@ -87,26 +71,3 @@ func aborting(t format.TopologyRecord) format.TopologyRecord {
 
 // finished records that no stray is left.
 func finished(t format.TopologyRecord) format.TopologyRecord { return staged(t, "", nil) }
-
-// advanced makes next the version after t, which ends at a boundary. It drops
-// the periods that are compacted, and the members that only those name.
-func advanced(t, next format.TopologyRecord, b boundary) format.TopologyRecord {
-	old, state := t.State(), next.State()
-	past := append(slices.Clone(old.Past), format.PastPeriod{
-		Period: old.Period,
-		Layout: t.Layout(),
-		Last:   b.last,
-		End:    b.of(t.Layout()),
-	})
-	state.Past = slices.DeleteFunc(past, func(p format.PastPeriod) bool { return p.Last < b.compacted })
-	state.Version, state.First, state.Start, state.CompactedRevision = old.Version+1, b.last+1, b.of(next.Layout()), b.compacted
-	state.Endpoints, state.EtcdIDs = maps.Clone(state.Endpoints), maps.Clone(state.EtcdIDs)
-	for name := range state.Endpoints {
-		if next.NumberOf(name) == 0 && !slices.ContainsFunc(state.Past, func(p format.PastPeriod) bool { return p.Layout.Number(name) != 0 }) {
-			delete(state.Endpoints, name)
-			delete(state.EtcdIDs, name)
-		}
-	}
-	next.Resharding = &state
-	return next
-}

@@ -170,7 +170,7 @@ func checkSize(ctx context.Context, v *View, next format.TopologyRecord, home *M
 	if err != nil {
 		return err
 	}
-	if n := len(advanced(v.TopologyRecord, next, boundary{last: compacted, compacted: compacted}).Encode()); n > maxFirstRecord {
+	if n := len(v.Advance(next, format.Boundary{Last: compacted, Compacted: compacted}).Encode()); n > maxFirstRecord {
 		return invalid("", "the topology would take %d bytes, and the limit is %d: compact past the earlier moves, or use fewer or shorter rules", n, maxFirstRecord)
 	}
 	return nil
