@@ -32,7 +32,8 @@ const progressInterval = 100 * time.Millisecond
 // event then gives its state. A key without events has not changed since the
 // watch began, so its page is right.
 type capture struct {
-	revision int64 // up to which all events are recorded
+	revision    int64  // up to which all events are recorded
+	metaCluster uint64 // its ID
 
 	mu      sync.Mutex // guards records
 	records sorter     // by key, then by sequence number
@@ -64,7 +65,7 @@ func (c *capture) read(ctx context.Context, from Cluster) error {
 	if err := watchError(ctx, created, open); err != nil {
 		return err
 	}
-	c.revision = created.Header.Revision
+	c.revision, c.metaCluster = created.Header.Revision, created.Header.ClusterId
 	scanned := make(chan int64, 1)
 	g, gctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return c.follow(gctx, from, watch, scanned) })

@@ -36,6 +36,10 @@ type Restored struct {
 	Sum     string          // prefix of the database's checksum
 	Backend backend.Backend // has all of etcd's buckets; valid until Close
 
+	// MetaCluster is the ID of the meta cluster that was saved. It is 0 if an
+	// etcd, or a release up to 4716c5da, has written the snapshot.
+	MetaCluster uint64
+
 	Auth   authstate.State // with password hashes, and without a key for tokens
 	Alarms []*pb.AlarmMember
 
@@ -103,6 +107,7 @@ func (r *Restored) open(name string) (err error) {
 	used := &usedLeases{keys: map[clientv3.LeaseID]int{}}
 	r.store = mvcc.NewStore(lg, be, used, mvcc.StoreConfig{})
 	r.kv = clientv3.NewKVFromKVClient(storeClient{store: r.store, lg: lg}, nil)
+	r.MetaCluster = readOrigin(be, r.store.Rev())
 	for id, keys := range used.keys {
 		if _, ok := r.leases[id]; !ok {
 			r.leases[id] = Lease{ID: int64(id), TTL: lease.MaxLeaseTTL, Remaining: lease.MaxLeaseTTL}

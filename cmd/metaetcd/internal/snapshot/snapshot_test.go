@@ -3,7 +3,9 @@ package snapshot_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -85,6 +87,18 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 	ours, err := snapshot.Hash(ctx, cli, snap.Revision, t.TempDir())
 	require.NoError(t, err)
 	require.Equal(t, hash.Hash, ours)
+
+	// The file names its meta cluster. A snapshot of the etcd that has gone its
+	// own way does not.
+	require.NotZero(t, want.Header.ClusterId)
+	require.Equal(t, want.Header.ClusterId, restore(t, file, false).MetaCluster)
+	_, err = plain.Put(ctx, "/a/plain", "")
+	require.NoError(t, err)
+	stream, err := plain.Snapshot(ctx)
+	require.NoError(t, err)
+	later, err := io.ReadAll(stream)
+	require.NoError(t, errors.Join(err, stream.Close(), os.WriteFile(file, later, 0o600)))
+	require.Zero(t, restore(t, file, false).MetaCluster)
 }
 
 // startEtcd restores a snapshot with etcdutl, and starts an etcd on the result.

@@ -136,6 +136,9 @@ func (s *Snapshot) fill(ctx context.Context, from Cluster, users AuthStore, path
 	if err := w.revision(s.Revision); err != nil {
 		return err
 	}
+	if err := w.origin(keys.metaCluster, s.Revision); err != nil {
+		return err
+	}
 	for _, l := range leases {
 		delete(attached, l.ID)
 	}
