@@ -15,18 +15,16 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
 type command struct {
 	clusters *connect.Flags
 	from     *connect.Source
+	backup   *BackupFlags
 	follow   bool
 	dryRun   bool
 	bump     int64
-	tempDir  string
 
-	skipHashCheck bool
 	skipReserved  bool
 	skipPasswords bool
 	skipAuth      bool
@@ -57,22 +55,19 @@ source was written to after the cutover, it fails; run it without --follow to ig
 		Args: cobra.NoArgs,
 	}
 	c.clusters, c.from = connect.AddFlags(cmd.Flags()), connect.AddSourceFlags(cmd.Flags())
+	c.backup = AddBackupFlags(cmd.Flags())
 	cmd.Flags().BoolVar(&c.follow, "follow", false, "keep copying new writes until you cut over")
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "report what would be done, without writing")
 	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0,
 		"number of revisions to skip, so that clients of the snapshot's source never see revisions go back")
 	cmd.Flags().Bool("mark-compacted", false,
 		"has no effect, because older revisions always count as compacted; accepted as in etcdutl")
-	cmd.Flags().BoolVar(&c.skipHashCheck, "skip-hash-check", false,
-		"accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
 	cmd.Flags().BoolVar(&c.skipReserved, "skip-reserved-keys", false,
 		"omit keys that begin with byte 0, which a meta cluster cannot hold, instead of failing")
 	cmd.Flags().BoolVar(&c.skipPasswords, "skip-passwords", false,
 		"import the users of a running etcd without their passwords, except that of --from-user")
 	cmd.Flags().BoolVar(&c.skipAuth, "skip-auth", false,
 		"import no users and roles, so that the meta cluster asks for no login")
-	cmd.Flags().StringVar(&c.tempDir, "temp-dir", "",
-		"`directory` for temporary files, which are as large as the source (default: the system's)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.run(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
 	}
@@ -94,7 +89,7 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	if c.follow && c.from.File() != "" {
 		return cli.Usagef("--follow needs an etcd, but %s is a file", c.from.File())
 	}
-	if c.skipHashCheck && c.from.File() == "" {
+	if c.backup.skipHashCheck && c.from.File() == "" {
 		return cli.Usagef("--skip-hash-check is for a file, but --from names an etcd")
 	}
 	if c.skipPasswords && c.from.File() != "" {
@@ -114,22 +109,18 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	defer func() { err = errors.Join(err, clusters.Close()) }()
 	cfg := Config{
 		Bump: c.bump, SkipReserved: c.skipReserved, SkipPasswords: c.skipPasswords, SkipAuth: c.skipAuth,
-		DryRun: c.dryRun, Out: out, TempDir: c.tempDir, Timeout: c.clusters.Timeout(),
+		DryRun: c.dryRun, Out: out, TempDir: c.backup.tempDir, Timeout: c.clusters.Timeout(),
 	}
 	if cfg.Target, _, err = clusters.Config(ctx); err != nil {
 		return err
 	}
 	if file := c.from.File(); file != "" {
-		restored, err := snapshot.Restore(file, snapshot.RestoreOptions{
-			TempDir:       c.tempDir,
-			SkipHashCheck: c.skipHashCheck,
-		})
+		backup, err := c.backup.Open(ctx, file, out)
 		if err != nil {
 			return err
 		}
-		defer func() { _ = restored.Close() }()
-		warnAbout(out, restored)
-		cfg.Source, cfg.Name = restored, "snapshot "+restored.Sum
+		defer func() { _ = backup.Close() }()
+		cfg.Source, cfg.Name = backup.Source, backup.Name
 		return Run(ctx, cfg)
 	}
 	etcd, name, err := c.from.Dial(ctx, cfg.Timeout, zap.NewNop())
@@ -147,17 +138,6 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		cfg.CutOver = cut
 	}
 	return Run(ctx, cfg)
-}
-
-// warnAbout prints what an import does not carry over from a snapshot as it is.
-func warnAbout(out io.Writer, r *snapshot.Restored) {
-	for _, a := range r.Alarms {
-		fmt.Fprintf(out, "warning: the snapshot has the alarm %s of server %x, which is not imported\n",
-			a.Alarm, a.MemberID)
-	}
-	if r.Orphans > 0 {
-		fmt.Fprintf(out, "warning: %d keys have a lease that is missing from the snapshot; as in etcd, they will not expire\n", r.Orphans)
-	}
 }
 
 // cutOver returns a channel that is closed when in yields a line or the cutover

@@ -100,7 +100,7 @@ func runJob(ctx context.Context, cfg Config) error {
 		return err
 	}
 	if !j.filling.Done && j.filling.Sealed == 0 {
-		if err := j.checkSizes(ctx); err != nil {
+		if err := j.target.checkSizes(ctx, snapshot.Pairs(ctx, j.Source, 0), j.Timeout); err != nil {
 			return err
 		}
 	}
@@ -219,11 +219,7 @@ func (j *job) prepare(ctx context.Context, fill opener) (err error) {
 		return err
 	}
 	j.filling.NeedsAuth = j.authEnabled
-	j.target = &target{filling: j.filling, renewed: make([]int64, len(j.filling.Names))}
-	for i, name := range j.filling.Names {
-		j.target.members = append(j.target.members, j.filling.KV(i))
-		j.target.readers = append(j.target.readers, clientv3.NewKVFromKVClient(j.filling.KV(i), clients[name]))
-	}
+	j.target = newTarget(importClaim{j.filling}, j.filling.Ring, clients)
 	return nil
 }
 

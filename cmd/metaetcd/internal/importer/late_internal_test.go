@@ -27,7 +27,7 @@ func TestLateRequestsChangeNothing(t *testing.T) {
 	require.NoError(t, err)
 	var late []func() (proto.Message, error)
 	sent := 0
-	to := &target{filling: filling, renewed: make([]int64, 1), members: []pb.KVClient{
+	to := &target{claim: importClaim{filling}, names: filling.Names, renewed: make([]int64, 1), members: []pb.KVClient{
 		etcd.Client(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if sent++; sent%4 != 0 { // an attempt takes up to three requests
 				return do()

@@ -83,7 +83,7 @@ func (t *target) repeat(ctx context.Context, member int, ops []*pb.RequestOp) er
 			}
 			return t.repeat(ctx, member, ops[len(ops)/2:])
 		case !errors.Is(err, errRejected) && !wire.IsTransient(err), !retry.Wait(ctx):
-			return fmt.Errorf("member %s: %w", t.filling.Names[member], errors.Join(err, ctx.Err()))
+			return fmt.Errorf("member %s: %w", t.names[member], errors.Join(err, ctx.Err()))
 		}
 	}
 }

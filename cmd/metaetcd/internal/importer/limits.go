@@ -4,16 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -23,9 +24,11 @@ import (
 // checkSizes fails if a member would reject the largest pair that it is to get.
 // etcd does not report its limit, so each member is sent that pair in a
 // transaction that changes nothing.
-func (j *job) checkSizes(ctx context.Context) error {
-	largest, sizes := make([]change, len(j.target.members)), make([]int, len(j.target.members))
-	for kv, err := range snapshot.Pairs(ctx, j.Source, 0) {
+func (t *target) checkSizes(
+	ctx context.Context, pairs iter.Seq2[*mvccpb.KeyValue, error], timeout time.Duration,
+) error {
+	largest, sizes := make([]change, len(t.members)), make([]int, len(t.members))
+	for kv, err := range pairs {
 		if err != nil {
 			return fmt.Errorf("the source: %w", err)
 		}
@@ -33,7 +36,7 @@ func (j *job) checkSizes(ctx context.Context) error {
 		if kv.Lease != 0 {
 			size += len(kv.Key) // and so does the lease's entry
 		}
-		if i := j.filling.Ring.MemberOf(kv.Key); size > sizes[i] {
+		if i := t.ring.MemberOf(kv.Key); size > sizes[i] {
 			largest[i], sizes[i] = change{key: kv.Key, now: kv}, size
 		}
 	}
@@ -42,7 +45,7 @@ func (j *job) checkSizes(ctx context.Context) error {
 		if c.now == nil {
 			continue
 		}
-		if err := j.target.checkSize(ctx, i, c, j.Timeout); err != nil {
+		if err := t.checkSize(ctx, i, c, timeout); err != nil {
 			rejections = append(rejections, err.Error())
 		}
 	}
@@ -61,7 +64,7 @@ func (t *target) checkSize(ctx context.Context, member int, c change, timeout ti
 		defer cancel()
 	}
 	for retry := (syncutil.Backoff{}); ; {
-		_, err := t.members[member].Txn(ctx, t.probe(c))
+		_, err := t.members[member].Txn(ctx, t.probe(member, c))
 		switch {
 		case err == nil:
 			return nil
@@ -71,16 +74,17 @@ func (t *target) checkSize(ctx context.Context, member int, c change, timeout ti
 			return t.fullError(member)
 		case !wire.IsTransient(err) || !retry.Wait(ctx):
 			return fmt.Errorf("member %s: check that it accepts the key %.200q: %w",
-				t.filling.Names[member], c.key, err)
+				t.names[member], c.key, err)
 		}
 	}
 }
 
 // probe returns a transaction of the size that c takes, whose guard never
 // holds: etcd modifies no key at revision 1.
-func (t *target) probe(c change) *pb.TxnRequest {
+func (t *target) probe(member int, c change) *pb.TxnRequest {
 	req := &pb.TxnRequest{
-		Compare: append(t.filling.Guard(), request.ModIs([]byte(format.KeyImport), 1), request.Absent(c.key, nil)),
+		Compare: append(t.claim.Guard(member),
+			request.ModIs([]byte(format.KeyImport), 1), request.Absent(c.key, nil)),
 	}
 	if c.now != nil {
 		req.Success = putsOf(c.now)
@@ -92,13 +96,13 @@ func (t *target) probe(c change) *pb.TxnRequest {
 func (t *target) tooLargeError(member int, c change) error {
 	const margin = 64 << 10 // for etcd's own header, and the guards of later writes
 	return fmt.Errorf("member %s rejects the key %.200q with its %d-byte value: restart it with --max-request-bytes=%d or more",
-		t.filling.Names[member], c.key, len(c.now.GetValue()), proto.Size(t.probe(c))+margin)
+		t.names[member], c.key, len(c.now.GetValue()), proto.Size(t.probe(member, c))+margin)
 }
 
 // fullError says how to make room on a member.
 func (t *target) fullError(member int) error {
 	return fmt.Errorf("member %s is full: restart it with a larger --quota-backend-bytes, "+
-		"run `etcdctl alarm disarm` on it, and run the import again", t.filling.Names[member])
+		"run `etcdctl alarm disarm` on it, and run the command again", t.names[member])
 }
 
 // tooLarge reports whether a member rejected a request for its size. etcd's own

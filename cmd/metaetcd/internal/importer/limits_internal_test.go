@@ -27,7 +27,7 @@ func TestLimitsOfAMember(t *testing.T) {
 	filling, err := topology.BeginImport(t.Context(), etcdfake.New(1).Client(nil), members, topology.Spec{Slots: 8}, "an etcd")
 	require.NoError(t, err)
 	var rejection error
-	to := &target{filling: filling, renewed: make([]int64, 1), members: []pb.KVClient{
+	to := &target{claim: importClaim{filling}, names: filling.Names, renewed: make([]int64, 1), members: []pb.KVClient{
 		etcd.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if txn, ok := req.(*pb.TxnRequest); ok && len(txn.Success) > 40 {
 				return nil, rpctypes.ErrGRPCTooManyOps

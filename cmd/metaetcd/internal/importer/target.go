@@ -17,18 +17,49 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
+
+// Claim is one run's exclusive right to fill some members, which it has taken
+// with their `import` records. Members are indexed as in the ring. The methods
+// are those of topology.Import.
+type Claim interface {
+	KV(member int) pb.KVClient
+	Guard(member int) []*pb.Compare
+	Renew(member int) *pb.TxnRequest
+}
+
+// importClaim is the Claim of an import, whose members all have the same record.
+type importClaim struct{ *topology.Import }
+
+func (c importClaim) Guard(int) []*pb.Compare  { return c.Import.Guard() }
+func (c importClaim) Renew(int) *pb.TxnRequest { return c.Import.Renew() }
 
 // target writes to the members being filled. It puts a key only where the key
 // is absent, so the member's own version of each key is 1.
 type target struct {
-	filling *topology.Import
-	members []pb.KVClient // sorted by name
+	claim   Claim
+	ring    *keyspace.Ring
+	names   []string      // of the ring's members
+	members []pb.KVClient // nil for a member that is not being filled
 	readers []clientv3.KV // the same, but they wait for a member that restarts
 	// mod revision of each member's `import` record, which guards all writes; 0
 	// means that it must be put again first
 	renewed []int64
+}
+
+// newTarget returns a target for the members that clients has, by name.
+func newTarget(claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client) *target {
+	t := &target{claim: claim, ring: ring, names: ring.Names()}
+	n := len(t.names)
+	t.members, t.readers, t.renewed = make([]pb.KVClient, n), make([]clientv3.KV, n), make([]int64, n)
+	for i, name := range t.names {
+		if client := clients[name]; client != nil {
+			t.members[i], t.readers[i] = claim.KV(i), clientv3.NewKVFromKVClient(claim.KV(i), client)
+		}
+	}
+	return t
 }
 
 // change is a pending put or delete of a key.
@@ -88,7 +119,7 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 		if err != nil || gctx.Err() != nil {
 			break
 		}
-		i := t.filling.Ring.MemberOf(c.key)
+		i := t.ring.MemberOf(c.key)
 		ops, bytes := c.cost()
 		if p := &pending[i]; p.ops+ops > batchOps || p.bytes+bytes > batchBytes && p.ops > 0 {
 			send(i)
@@ -117,7 +148,7 @@ var errRejected = errors.New("an earlier request has arrived late")
 // its old revision, so the member rejects them however late they arrive.
 func (t *target) send(ctx context.Context, member int, ops []*pb.RequestOp, conditions ...*pb.Compare) error {
 	if t.renewed[member] == 0 {
-		resp, err := t.members[member].Txn(ctx, t.filling.Renew())
+		resp, err := t.members[member].Txn(ctx, t.claim.Renew(member))
 		if err != nil {
 			return err
 		}
@@ -126,7 +157,7 @@ func (t *target) send(ctx context.Context, member int, ops []*pb.RequestOp, cond
 		}
 		t.renewed[member] = resp.Header.Revision
 	}
-	guard := append(t.filling.Guard(), request.ModIs([]byte(format.KeyImport), t.renewed[member]))
+	guard := append(t.claim.Guard(member), request.ModIs([]byte(format.KeyImport), t.renewed[member]))
 	resp, err := t.members[member].Txn(ctx, &pb.TxnRequest{Compare: append(guard, conditions...), Success: ops})
 	if err == nil && !resp.Succeeded {
 		err = errRejected
@@ -143,7 +174,7 @@ func (t *target) write(ctx context.Context, member int, changes []change, again 
 	var last error
 	for retry := (syncutil.Backoff{}); ; again = true {
 		err := t.try(ctx, member, changes, again)
-		switch name := t.filling.Names[member]; {
+		switch name := t.names[member]; {
 		case err == nil, errors.Is(err, topology.ErrTakenOver):
 			return err
 		case exceedsLimits(err) && len(changes) > 1:
@@ -161,7 +192,7 @@ func (t *target) write(ctx context.Context, member int, changes []change, again 
 		}
 		last = syncutil.LastError(ctx, last, err)
 		if !retry.Wait(ctx) {
-			return fmt.Errorf("member %s: %w (last error: %w)", t.filling.Names[member], ctx.Err(), last)
+			return fmt.Errorf("member %s: %w (last error: %w)", t.names[member], ctx.Err(), last)
 		}
 	}
 }
@@ -211,7 +242,7 @@ func (t *target) pairs(ctx context.Context, member int) iter.Seq2[*mvccpb.KeyVal
 				err = format.ToUser(kv)
 			}
 			if err != nil {
-				err = fmt.Errorf("member %s: %w", t.filling.Names[member], err)
+				err = fmt.Errorf("member %s: %w", t.names[member], err)
 			}
 			if !yield(kv, err) {
 				return
@@ -223,7 +254,10 @@ func (t *target) pairs(ctx context.Context, member int) iter.Seq2[*mvccpb.KeyVal
 // all yields the pairs of each member in turn.
 func (t *target) all(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		for i := range t.members {
+		for i, m := range t.members {
+			if m == nil {
+				continue
+			}
 			for kv, err := range t.pairs(ctx, i) {
 				if !yield(kv, err) {
 					return
@@ -241,7 +275,7 @@ func (t *target) attached(ctx context.Context) (map[int64]bool, error) {
 		read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return m.Range(ctx, r) }
 		for page, err := range request.Pages(&pb.RangeRequest{Key: from, RangeEnd: end, KeysOnly: true, Limit: 10_000}, read) {
 			if err != nil {
-				return nil, fmt.Errorf("member %s: %w", t.filling.Names[i], err)
+				return nil, fmt.Errorf("member %s: %w", t.names[i], err)
 			}
 			for _, kv := range page.Kvs {
 				ids[format.LeaseOf(kv.Key)] = true

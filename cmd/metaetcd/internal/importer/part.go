@@ -1,0 +1,125 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+)
+
+// Part is the keys of a backup that belong to some of the members of a running
+// meta cluster. It is what `member replace` loads into their new etcds.
+type Part struct {
+	Revision int64            // of the backup
+	Keys     map[string]int64 // how many each member gets, by name
+
+	backup *Backup
+	target *target
+}
+
+// Part selects the keys that ring gives to the members that clients has, by
+// name. It checks that their etcds accept the largest pairs, each within
+// timeout, and writes nothing.
+func (b *Backup) Part(
+	ctx context.Context, claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client, timeout time.Duration,
+) (*Part, error) {
+	// A meta cluster has no such keys, so its backup has none.
+	reserved, err := b.Source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithCountOnly())
+	if err != nil {
+		return nil, fmt.Errorf("reading the backup: %w", err)
+	}
+	if reserved.Count > 0 {
+		return nil, ErrOwnSnapshot
+	}
+	p := &Part{
+		Revision: reserved.Header.Revision,
+		Keys:     map[string]int64{},
+		backup:   b,
+		target:   newTarget(claim, ring, clients),
+	}
+	counted := func(yield func(*mvccpb.KeyValue, error) bool) {
+		for kv, err := range p.pairs(ctx) {
+			if err == nil {
+				p.Keys[p.target.names[ring.MemberOf(kv.Key)]]++
+			}
+			if !yield(kv, err) {
+				return
+			}
+		}
+	}
+	return p, p.target.checkSizes(ctx, counted, timeout)
+}
+
+// ErrOwnSnapshot means that a backup has a member's or a coordinator's records,
+// or other keys that no meta cluster can hold.
+var ErrOwnSnapshot = errors.New("the file is a snapshot of one etcd, not a backup of the meta cluster")
+
+// pairs yields the pairs of the part, in key order.
+func (p *Part) pairs(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		for kv, err := range snapshot.Pairs(ctx, p.backup.Source, p.Revision) {
+			if err == nil && p.target.members[p.target.ring.MemberOf(kv.Key)] == nil {
+				continue
+			}
+			if !yield(kv, err) {
+				return
+			}
+		}
+	}
+}
+
+// Load writes the keys to the claimed members, which must have none, and
+// compares the two sides afterwards. Keys keep their revisions, versions and
+// leases. The leases' records are left to the caller. Progress goes to out.
+func (p *Part) Load(ctx context.Context, out io.Writer) error {
+	var total int64
+	for _, n := range p.Keys {
+		total += n
+	}
+	progress := cli.NewProgress(out, "keys loaded", total)
+	err := p.target.apply(ctx, func(yield func(change, error) bool) {
+		for kv, err := range p.pairs(ctx) {
+			if !yield(change{key: kv.GetKey(), now: kv}, err) {
+				return
+			}
+			progress.Add(1)
+		}
+	})
+	progress.Done()
+	if err != nil {
+		return err
+	}
+	return p.verify(ctx)
+}
+
+func (p *Part) verify(ctx context.Context) error {
+	var want, got uint32
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() (err error) {
+		want, err = snapshot.HashPairs(p.pairs(ctx), p.backup.tempDir)
+		return err
+	})
+	g.Go(func() (err error) {
+		got, err = snapshot.HashPairs(p.target.all(ctx), p.backup.tempDir)
+		return err
+	})
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	if want != got {
+		return fmt.Errorf("the loaded keys differ from the backup's, with the hash %08x against %08x: "+
+			"something else writes to the new etcd; stop that, and run the command again", got, want)
+	}
+	return nil
+}
