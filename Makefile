@@ -31,7 +31,7 @@ TOOLING := $(addprefix ./tests/,deploy bench/... internal/...)
 
 .PHONY: help
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: demo
 demo: ## a ten-second tour: a coordinator and three members in one process
@@ -83,6 +83,11 @@ test-kube: ## docs/kubernetes.md on real control planes, under faults (KUBE_BIN=
 	@$(MAKE) --no-print-directory kube-apiserver $(if $(KUBE),,test-kube-apiserver)
 	go build -o bin/metaetcd ./cmd/metaetcd
 	$(TEST) -v ./tests/kubernetes/controlplane $(KUBE) $(KUBE_FLAGS)
+
+.PHONY: test-kube-integration
+test-kube-integration: ## Kubernetes' own integration tests on `metaetcd dev` (KUBE='-packages job,quota -run Pods')
+	go build -o bin/metaetcd ./cmd/metaetcd
+	go run ./tests/kubernetes/integration $(KUBE)
 
 .PHONY: vet
 vet: ## type-check all modules with go vet

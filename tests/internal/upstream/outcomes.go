@@ -40,13 +40,13 @@ type event struct {
 }
 
 // GoTest runs a package's tests in dir, in the given workspace or in this
-// repository's. It returns an error if the tests cannot run, but not if they
-// fail.
-func GoTest(ctx context.Context, dir, workspace, run, pkg string) (*Outcomes, error) {
+// repository's, with additional environment variables. It returns an error if
+// the tests cannot run, but not if they fail.
+func GoTest(ctx context.Context, dir, workspace, run, pkg string, env ...string) (*Outcomes, error) {
 	cmd := exec.CommandContext(ctx, "go", "test", "-json", "-count=1", "-timeout=30m", "-run="+run, pkg)
-	cmd.Dir, cmd.Stderr = dir, os.Stderr
+	cmd.Dir, cmd.Stderr, cmd.Env = dir, os.Stderr, append(os.Environ(), env...)
 	if workspace != "" {
-		cmd.Env = append(os.Environ(), "GOWORK="+workspace)
+		cmd.Env = append(cmd.Env, "GOWORK="+workspace)
 	}
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
