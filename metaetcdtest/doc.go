@@ -22,7 +22,8 @@
 //	cluster.Coordinator.Start()                    // restart it empty
 //
 // A restarted server keeps its addresses and its etcd cluster ID, even if it
-// was wiped.
+// was wiped. [Node.Unmount] takes its data away until it is mounted again, and
+// [Node.Restore] gives it that of a snapshot.
 //
 // To run other versions of etcd, see [WithEtcdBinaries]. To kill or freeze
 // servers, see [WithProcesses]. For TLS and etcd's auth, see [WithSecurity].
