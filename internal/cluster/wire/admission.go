@@ -19,6 +19,7 @@ import (
 type admission struct {
 	gate *gate
 	via  *grpc.ClientConn // nil admits the call unchecked, as for a probe
+	only *link            // if set, an unchecked call is sent over no other connection
 
 	// These describe the call's latest attempt.
 	link      atomic.Pointer[link]
@@ -37,6 +38,9 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 	l, err := g.linkOf(ctx, uri)
 	a.link.Store(l)
 	a.refusal.Store(nil)
+	if err == nil && a.only != nil && l != a.only {
+		return nil, errNotSent
+	}
 	if err != nil || a.via == nil {
 		return nil, err
 	}

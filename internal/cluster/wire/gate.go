@@ -196,7 +196,13 @@ func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, serializable boo
 	if err != nil || l == nil {
 		return l, err
 	}
-	switch wrong := g.id.Check(resp); {
+	wrong := g.id.Check(resp)
+	if examiner, ok := g.id.(Examiner); ok && wrong == nil {
+		if wrong, err = examiner.Examine(ctx, g.readerOn(via, l, serializable)); err != nil {
+			return l, err
+		}
+	}
+	switch {
 	case wrong == nil:
 		g.accept(l, resp.Header.GetClusterId())
 	case !serializable:
@@ -204,6 +210,22 @@ func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, serializable boo
 		g.refuse(l, wrong)
 	}
 	return l, nil
+}
+
+// readerOn returns a ReadKey that uses only one of via's connections. A read-only
+// transaction would do instead, but some old servers panic if that is canceled.
+func (g *gate) readerOn(via *grpc.ClientConn, l *link, serializable bool) ReadKey {
+	return func(ctx context.Context, key []byte) (*pb.RangeResponse, error) {
+		req := &pb.RangeRequest{Key: key, Serializable: serializable}
+		for range maxPicks {
+			a := &admission{gate: g, only: l}
+			resp, err := pb.NewKVClient(via).Range(ctx, req, append(callOptions(), grpc.PerRPCCredentials(a))...)
+			if picked := a.link.Load(); picked == nil || picked == l {
+				return resp, err
+			}
+		}
+		return nil, status.Error(codes.Unavailable, errUnchecked.Error())
+	}
 }
 
 func (g *gate) accept(l *link, clusterID uint64) {

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -26,18 +27,30 @@ type Identity interface {
 	Check(resp *pb.RangeResponse) *RefusedError
 }
 
+// Examiner is an Identity that one read cannot establish.
+type Examiner interface {
+	Identity
+	// Examine continues Check for a server that has passed it. It fails only with
+	// an error of read.
+	Examine(ctx context.Context, read ReadKey) (*RefusedError, error)
+}
+
+// ReadKey reads a key from the server that is being examined. It is safe for
+// concurrent use.
+type ReadKey func(ctx context.Context, key []byte) (*pb.RangeResponse, error)
+
 // RefusedError reports that a request was not sent, because its cluster's
 // address leads to a server that must not be used. Its gRPC code is
 // Unavailable, so callers treat the cluster as one that is down.
 type RefusedError struct {
-	Endpoint string
+	Endpoint string // empty if all servers are refused alike
 	Finding  string // what is there, as in `is the member "ash"`
 	Cause    error  // for errors.Is and errors.As
 	// Final makes the code FailedPrecondition, because waiting cannot help.
 	Final bool
 }
 
-func (e *RefusedError) Error() string { return e.Endpoint + " " + e.Finding }
+func (e *RefusedError) Error() string { return cmp.Or(e.Endpoint, "it") + " " + e.Finding }
 
 // Unwrap returns the cause.
 func (e *RefusedError) Unwrap() error { return e.Cause }
