@@ -94,5 +94,6 @@ type ForeignKeyError struct {
 }
 
 func (e *ForeignKeyError) Error() string {
-	return fmt.Sprintf("metaetcd: member %s holds the key %q, which metaetcd did not write: stop all clients, delete it there, and allow only metaetcd to write to members", e.Member, e.Key)
+	return fmt.Sprintf("metaetcd: member %s holds the key %q, which metaetcd did not write: "+
+		"run `metaetcd repair`, and allow only metaetcd to write to members", e.Member, e.Key)
 }

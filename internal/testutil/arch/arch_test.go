@@ -51,6 +51,7 @@ var layers = []layer{
 	{name: "watch", imports: "log/history log/mergedlog"},
 
 	{name: "cluster/member", imports: "cluster/topology cluster/wire kv/translate log/history log/mergedlog"},
+	{name: "cluster/damage", imports: "clock cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
 	{name: "lease", imports: "clock cluster/member cluster/wire kv/translate"},
 	{name: "log/feed", imports: "clock cluster/member cluster/wire lease log/history log/mergedlog"},
 	{name: "kv/read", imports: "clock cluster/member kv/commit kv/translate lease log/feed log/mergedlog"},

@@ -1,0 +1,162 @@
+package damage
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// Kind is a cause of damage. Its values are stored in witnesses, and label a
+// metric.
+type Kind string
+
+// The kinds of damage.
+const (
+	Foreign    Kind = "foreign_write" // another client has put or deleted user keys
+	BadRecords Kind = "bad_records"   // records are missing or malformed, or another client has written them
+	GoneBack   Kind = "gone_back"     // the member has an earlier state than it had
+	Empty      Kind = "empty"         // the member has no topology record
+)
+
+// Kinds lists all kinds.
+var Kinds = []Kind{Foreign, BadRecords, GoneBack, Empty}
+
+// Error describes the damage of a member. It is immutable.
+type Error struct {
+	Member string `json:"-"`
+	Kind   Kind   `json:"kind"`
+	// Revision is the first member revision that another client wrote, or 0 if
+	// none is known.
+	Revision int64 `json:"revision"`
+	// Keys are the first few that the other client touched. More says that there
+	// are others.
+	Keys []format.QuotedKey `json:"keys,omitempty"`
+	More bool               `json:"more,omitempty"`
+
+	// Detail says what a server showed, and Endpoint which server that was. Both
+	// are empty for what the member's log showed.
+	Detail   string `json:"-"`
+	Endpoint string `json:"-"`
+}
+
+// Lasting reports whether only a cut ends the damage. Other damage ends when the
+// member's address leads to an intact server again. e may be nil.
+func (e *Error) Lasting() bool { return e != nil && e.Detail == "" }
+
+func (e *Error) Error() string {
+	return fmt.Sprintf("member %s is damaged: %s; %s", e.Member, e.Cause(), e.Remedy())
+}
+
+// Cause says what is wrong.
+func (e *Error) Cause() string {
+	switch {
+	case !e.Lasting() && e.Endpoint != "":
+		return e.Endpoint + " " + e.Detail
+	case !e.Lasting():
+		return "it " + e.Detail
+	}
+	quoted := make([]string, len(e.Keys))
+	for i, key := range e.Keys {
+		quoted[i] = fmt.Sprintf("%q", string(key))
+	}
+	keys := strings.Join(quoted, ", ")
+	if e.More {
+		keys += " and more"
+	}
+	switch {
+	case e.Kind == BadRecords:
+		return fmt.Sprintf("another client has changed metaetcd's records, from its revision %d on: %s", e.Revision, keys)
+	case e.Revision == 0:
+		return "it holds a key that metaetcd did not write: " + keys
+	}
+	return fmt.Sprintf("another client has written to it directly, from its revision %d on: %s", e.Revision, keys)
+}
+
+// Remedy names the command to run.
+func (e *Error) Remedy() string {
+	replace := "`metaetcd member replace " + e.Member + "`"
+	switch e.Kind {
+	case Foreign:
+		return "run `metaetcd repair`"
+	case Empty:
+		return "unless the endpoint is wrong, run " + replace + " with --empty or --from BACKUP"
+	}
+	return "run " + replace + " with --as-is, --from BACKUP or --empty"
+}
+
+// Unwrap returns the errors that callers match for each kind.
+func (e *Error) Unwrap() []error {
+	switch e.Kind {
+	case Foreign:
+		errs := []error{mergedlog.ErrForeignWrite, topology.ErrNotEmpty}
+		if len(e.Keys) > 0 {
+			errs = append(errs, &member.ForeignKeyError{Member: e.Member, Key: []byte(e.Keys[0])})
+		}
+		return errs
+	case BadRecords:
+		return []error{topology.ErrLostMember, format.ErrMalformed}
+	}
+	return []error{topology.ErrLostMember}
+}
+
+// Refusal returns the error of a request that was not sent because of the damage.
+// Callers treat it as that of an unavailable member, and add the member's name.
+func (e *Error) Refusal() *wire.RefusedError {
+	if e.Lasting() {
+		return &wire.RefusedError{Cause: e, Finding: "is damaged: " + e.Cause() + "; " + e.Remedy()}
+	}
+	return &wire.RefusedError{Cause: e, Endpoint: e.Endpoint, Finding: e.Detail + "; " + e.Remedy()}
+}
+
+const (
+	// maxKeys limits the keys of an Error, and maxKeyLength each of them.
+	maxKeys      = 5
+	maxKeyLength = format.MaxName
+)
+
+// withKey returns e with one more key.
+func (e Error) withKey(key []byte) Error {
+	switch quoted := format.QuotedKey(key[:min(len(key), maxKeyLength)]); {
+	case slices.Contains(e.Keys, quoted):
+	case len(e.Keys) == maxKeys:
+		e.More = true
+	default:
+		e.Keys = append(slices.Clip(e.Keys), quoted)
+	}
+	return e
+}
+
+// combine returns the damage of two sets of foreign writes together. Either may
+// be nil. It returns a itself if b adds nothing.
+func combine(a, b *Error) *Error {
+	switch {
+	case b == nil:
+		return a
+	case a == nil, a.Revision == 0 && b.Revision != 0:
+		return b
+	case b.Revision == 0:
+		return a
+	}
+	first, second := a, b
+	if b.Revision < a.Revision {
+		first, second = b, a
+	}
+	both := *first
+	for _, key := range second.Keys {
+		both = both.withKey([]byte(key))
+	}
+	both.More = both.More || second.More
+	if second.Kind == BadRecords {
+		both.Kind = BadRecords
+	}
+	if both.Revision == a.Revision && both.Kind == a.Kind && both.More == a.More && len(both.Keys) == len(a.Keys) {
+		return a
+	}
+	return &both
+}

@@ -1,0 +1,123 @@
+package damage
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// ForeignWrites calls fn with the events of each member revision in (after, to]
+// that metaetcd did not write. It skips revisions that are compacted, and returns
+// the last of those, or 0. m must not hide strays.
+func ForeignWrites(
+	ctx context.Context, m history.Member, after, to int64, fn func(rev int64, evs []*mvccpb.Event) error,
+) (compacted int64, err error) {
+	parser := mergedlog.NewParser(0)
+	for after < to {
+		// Some versions of etcd drop the deletes of the compacted revision itself.
+		// A watch that begins one revision early shows that the next is whole.
+		err := m.Watch(ctx, max(after, 1), false, func(r mergedlog.MemberRevision) (bool, error) {
+			if r.Rev <= after {
+				return true, nil
+			}
+			after = r.Rev
+			if r.Rev <= to && isForeign(parser, r) {
+				return after < to, fn(r.Rev, r.Events)
+			}
+			return after < to, nil
+		})
+		gone, ok := errors.AsType[*history.MemberCompactedError](err)
+		if !ok {
+			return compacted, err
+		}
+		compacted, after = gone.Rev, max(after, gone.Rev)
+	}
+	return compacted, nil
+}
+
+// isForeign judges a whole revision by its manifests, as a stream does. Values
+// prove nothing, because any may happen to parse as a header.
+func isForeign(parser *mergedlog.Parser, r mergedlog.MemberRevision) bool {
+	if BreaksRecords(r.Events) {
+		return true
+	}
+	if ByMover(r.Events) {
+		return false
+	}
+	// The parser converts the pairs in place.
+	events := make([]*mvccpb.Event, len(r.Events))
+	for i, ev := range r.Events {
+		events[i] = &mvccpb.Event{Type: ev.Type, Kv: &mvccpb.KeyValue{
+			Key:            ev.Kv.Key,
+			Value:          ev.Kv.Value,
+			CreateRevision: ev.Kv.CreateRevision,
+			ModRevision:    ev.Kv.ModRevision,
+			Version:        ev.Kv.Version,
+		}}
+	}
+	_, _, err := parser.Parse(&mergedlog.MemberRevision{Rev: r.Rev, Events: events})
+	return errors.Is(err, mergedlog.ErrForeignWrite)
+}
+
+// ByMover reports whether a move or a repair wrote a revision. Its user events
+// have no stamp of their own, and no manifest names them.
+func ByMover(evs []*mvccpb.Event) bool {
+	return slices.ContainsFunc(evs, func(ev *mvccpb.Event) bool {
+		return ev.Type == mvccpb.Event_PUT && string(ev.Kv.Key) == format.KeyMove
+	})
+}
+
+// BreaksRecords reports whether a revision deletes or garbles one of the records
+// that the merged log does not parse.
+func BreaksRecords(evs []*mvccpb.Event) bool {
+	return slices.ContainsFunc(evs, func(ev *mvccpb.Event) bool {
+		switch string(ev.Kv.Key) { // A delete has an empty value.
+		case format.KeyTopology:
+			return !json.Valid(ev.Kv.Value)
+		case format.KeyCompacted:
+			_, err := format.ParseNumber(ev.Kv.Value)
+			return err != nil
+		}
+		return false
+	})
+}
+
+// foreignWrite describes a member revision that is known to be foreign.
+func foreignWrite(member string, rev int64, evs []*mvccpb.Event) *Error {
+	users := Error{Member: member, Kind: Foreign, Revision: rev}
+	records := Error{Member: member, Kind: BadRecords, Revision: rev}
+	stamped := false
+	for _, ev := range evs {
+		switch kind := format.KindOf(ev.Kv.Key); {
+		case kind == format.KindUser:
+			users = users.withKey(ev.Kv.Key)
+		case ev.Type == mvccpb.Event_PUT && (kind == format.KindManifest || kind == format.KindNested):
+			stamped = true
+			fallthrough
+		default:
+			records = records.withKey(ev.Kv.Key)
+		}
+	}
+	// A write of metaetcd is refused too if it replaces a foreign value that nobody
+	// had noticed. Its records are right.
+	if len(users.Keys) > 0 && (stamped || len(records.Keys) == 0) {
+		return &users
+	}
+	return &records
+}
+
+// search returns the foreign writes in (after, to] as one Error, or nil.
+func search(ctx context.Context, m history.Member, member string, after, to int64) (found *Error, err error) {
+	_, err = ForeignWrites(ctx, m, after, to, func(rev int64, evs []*mvccpb.Event) error {
+		found = combine(found, foreignWrite(member, rev, evs))
+		return nil
+	})
+	return found, err
+}

@@ -1,0 +1,229 @@
+package damage
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// Guard is what one process knows of one member's past, and of its damage. It
+// outlives the versions of the topology. It is safe for concurrent use.
+type Guard struct {
+	name    string
+	number  int
+	monitor *Monitor
+
+	reached  syncutil.Watermark    // the highest member revision in any response
+	damage   atomic.Pointer[Error] // seen.Foreign, or else refused
+	verified chan struct{}         // closed once the member may be used; see Verify
+	admit    func()                // closes verified
+
+	mu      sync.Mutex
+	seen    Witness // the process's own memory, raised by the coordinator's witness
+	cut     int64   // foreign writes up to this member revision are undone
+	refused *Error  // why the member's servers are refused, or nil
+	next    context.Context
+	harm    context.CancelCauseFunc // ends next
+}
+
+func newGuard(monitor *Monitor, m format.TopologyMember) *Guard {
+	g := &Guard{name: m.Name, number: m.Number, monitor: monitor, verified: make(chan struct{})}
+	g.admit = sync.OnceFunc(func() { close(g.verified) })
+	g.next, g.harm = context.WithCancelCause(context.Background())
+	return g
+}
+
+// Damage returns the member's damage, or nil if none is known.
+func (g *Guard) Damage() *Error { return g.damage.Load() }
+
+// Err returns Damage as the error of a request, or nil.
+func (g *Guard) Err() error {
+	if d := g.Damage(); d != nil {
+		return wire.WithMember(g.name, d.Refusal())
+	}
+	return nil
+}
+
+// UntilHarmed returns a context that ends, with an *Error as its cause, when the
+// member is next found to have a kind of damage that it does not have now.
+func (g *Guard) UntilHarmed() context.Context {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.next
+}
+
+// update changes the guard's fields, and publishes the resulting damage.
+func (g *Guard) update(change func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	change()
+	now := g.seen.Foreign
+	if now == nil {
+		now = g.refused
+	}
+	switch was := g.damage.Swap(now); {
+	case now == nil && was != nil:
+		g.monitor.logger.Info("a member no longer counts as damaged", zap.String("member", g.name))
+	case now != nil && (was == nil || was.Kind != now.Kind || was.Lasting() != now.Lasting()):
+		g.monitor.logger.Error("a member is damaged, and counts as unavailable",
+			zap.String("member", g.name), zap.String("cause", now.Cause()), zap.String("remedy", now.Remedy()))
+		g.harm(now)
+		g.next, g.harm = context.WithCancelCause(context.Background())
+		syncutil.Wake(g.monitor.woken)
+	}
+}
+
+// Observe learns from the error of a request or a stream whether the member's
+// servers are refused because of damage.
+func (g *Guard) Observe(err error) {
+	if err == nil {
+		return
+	}
+	if d := refusedFor(err); d != nil {
+		g.update(func() { g.refused = d })
+	} else if errors.As(err, new(*wire.RefusedError)) && !errors.As(err, new(*Error)) {
+		g.update(func() { g.refused = nil }) // The address leads to another member now.
+	}
+}
+
+// Responded records that a stream has reached an intact server.
+func (g *Guard) Responded() {
+	if g.Damage() != nil {
+		g.update(func() { g.refused = nil })
+	}
+}
+
+// Reached records the member revision of a response.
+func (g *Guard) Reached(rev int64) { g.reached.Raise(rev) }
+
+// Newest returns the highest revision that was passed to Reached.
+func (g *Guard) Newest() int64 { return g.reached.Load() }
+
+// Followed records that a stream, which began after the member revision from, has
+// come to a position without finding a foreign write.
+func (g *Guard) Followed(from int64, at mergedlog.MemberState) {
+	g.reached.Raise(at.Rev)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	followed := Witness{Epoch: at.Epoch, Highest: max(at.Fence, at.Clock)}
+	if g.seen.Revision >= from { // otherwise Verify has yet to close the gap
+		followed.Revision = at.Rev
+	}
+	g.seen = g.seen.raise(followed)
+}
+
+// ForeignWrite records that a member revision is foreign.
+func (g *Guard) ForeignWrite(rev int64, evs []*mvccpb.Event) {
+	g.record(foreignWrite(g.name, rev, evs))
+}
+
+// ForeignKey records a key that metaetcd did not write, and whose revision nobody
+// has seen. It is not stored in the witness: each process finds it when it starts.
+func (g *Guard) ForeignKey(key []byte) {
+	if !g.monitor.repairing {
+		found := Error{Member: g.name, Kind: Foreign}.withKey(key)
+		g.record(&found)
+	}
+}
+
+// record adds foreign writes, unless d is nil or a cut has undone them.
+func (g *Guard) record(d *Error) {
+	g.update(func() {
+		if d != nil && (d.Revision == 0 || d.Revision > g.cut) {
+			g.seen.Foreign = combine(g.seen.Foreign, d)
+		}
+	})
+}
+
+// follow adopts the member's latest cut.
+func (g *Guard) follow(cut format.Cut) {
+	g.update(func() {
+		if cut.Start <= g.cut {
+			return
+		}
+		g.cut = cut.Start
+		g.seen = g.seen.raise(Witness{Revision: cut.Start})
+		if d := g.seen.Foreign; d != nil && d.Revision <= g.cut {
+			g.seen.Foreign = nil
+		}
+	})
+}
+
+// adopt learns what other processes have seen.
+func (g *Guard) adopt(w Witness) {
+	if w.Foreign != nil && !g.monitor.repairing {
+		d := *w.Foreign
+		d.Member = g.name
+		g.record(&d)
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.seen = g.seen.raise(w)
+}
+
+// memory returns what the process knows of the member.
+func (g *Guard) memory() Witness {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.seen
+}
+
+// least returns figures that the member had reached before the call.
+func (g *Guard) least(ctx context.Context) Witness {
+	g.monitor.refresh(ctx)
+	return g.memory().raise(Witness{Revision: g.reached.Load()})
+}
+
+// maxAwaited limits the revisions that a starting process judges before it uses a
+// member. More than a second's worth follow a witness only if processes of earlier
+// releases have run alone. Those stop at a foreign write, so the latest matter most.
+const maxAwaited = 10_000
+
+// Verify looks for foreign writes in the revisions that no stream has followed, up
+// to the one after which a new stream begins. A starting process waits for the
+// latest of them, and may use the member afterwards. The caller must run rest in the
+// background, unless that is nil.
+func (g *Guard) Verify(ctx context.Context, m history.Member, to int64) (rest func(context.Context) error, err error) {
+	from, unawaited := g.memory().Revision, to
+	if from == 0 || g.monitor.repairing { // Nothing says how old a foreign write would be.
+		from = to
+	}
+	if !isClosed(g.verified) && from < to {
+		unawaited = max(from, to-maxAwaited)
+		if err := g.verify(ctx, m, unawaited, to); err != nil {
+			return nil, err
+		}
+	}
+	g.admit()
+	rest = func(ctx context.Context) error {
+		err := g.verify(ctx, m, from, unawaited)
+		if err == nil {
+			g.update(func() {
+				if g.seen.Foreign == nil {
+					g.seen = g.seen.raise(Witness{Revision: to})
+				}
+			})
+		}
+		return err
+	}
+	if from >= unawaited {
+		return nil, rest(ctx)
+	}
+	return rest, nil
+}
+
+func (g *Guard) verify(ctx context.Context, m history.Member, after, to int64) error {
+	found, err := search(ctx, m, g.name, after, to)
+	g.record(found)
+	return wire.WithMember(g.name, err)
+}

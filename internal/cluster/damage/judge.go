@@ -1,0 +1,71 @@
+package damage
+
+import (
+	"context"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// scannedKeys is how many of a member's keys Judge checks for a header, as a
+// starting process does.
+const scannedKeys = 1000
+
+// Judge returns the damage of a member of t's layout, or nil if it is intact. It
+// writes nothing, and the meta cluster may be in use. It fails if a cluster does
+// not respond, and with a *wire.RefusedError if the client leads to another member.
+//
+// A member with foreign writes that has also gone back is reported as gone back.
+// Foreign writes are all those that are known or uncompacted since the witness.
+func Judge(ctx context.Context, coordinator, cli *clientv3.Client, t format.TopologyRecord, name string) (*Error, error) {
+	member := format.TopologyMember{Number: t.Layout().Number(name), Name: name}
+	if member.Number == 0 {
+		return nil, fmt.Errorf("metaetcd: %q is not a member", name)
+	}
+	monitor := NewMonitor(zap.NewNop(), false)
+	monitor.Follow(t, wire.KV(coordinator))
+	if err := monitor.Load(ctx); err != nil {
+		return nil, err
+	}
+	stopper := syncutil.NewStopper(ctx)
+	servers := wire.NewServers(stopper, cli, func(*wire.RefusedError) {})
+	defer servers.Close()
+	defer stopper.Wait()
+	defer stopper.Stop(nil)
+	d, err := monitor.Guard(member.Number).judge(ctx, servers.Only(monitor.Identity(t, member)))
+	if refused := refusedFor(err); refused != nil {
+		return refused, nil
+	}
+	return d, wire.WithMember(name, err)
+}
+
+func (g *Guard) judge(ctx context.Context, servers *wire.Servers) (*Error, error) {
+	kv, seen := servers.PlainKV(), g.memory()
+	resp, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
+	if err != nil {
+		return nil, err
+	}
+	if seen.Foreign != nil && (seen.Revision == 0 || seen.Foreign.Revision <= seen.Revision) {
+		seen.Revision = seen.Foreign.Revision - 1
+	}
+	if seen.Revision > 0 {
+		m := history.NewMember(kv, servers.Watches(), nil)
+		if err := g.verify(ctx, m, seen.Revision, resp.Header.GetRevision()); err != nil {
+			return nil, err
+		}
+	}
+	anywhere := func([]byte) bool { return true }
+	key, _, err := topology.FindForeignKey(ctx, kv, anywhere, []byte(format.FirstUserKey), scannedKeys)
+	if key != nil {
+		g.ForeignKey(key)
+	}
+	return g.Damage(), err
+}

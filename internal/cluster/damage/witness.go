@@ -1,0 +1,86 @@
+package damage
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strconv"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+)
+
+// Prefix begins the keys of all witnesses on the coordinator.
+const Prefix = clock.Prefix + "seen/"
+
+// Witness is what processes have seen of one member. The zero value says nothing.
+type Witness struct {
+	// Version is that of its writer's topology. A process with an earlier one
+	// leaves the witness alone, because it may not know of a cut.
+	Version int64 `json:"version"`
+	// Revision is the member revision up to which foreign writes were looked for.
+	Revision int64 `json:"revision"`
+	Epoch    int64 `json:"epoch"`
+	// Highest is the highest stamp or fence. Unlike the revision, it shows a
+	// snapshot that was restored with etcdutl's --bump-revision.
+	Highest int64  `json:"highest"`
+	Foreign *Error `json:"foreign,omitempty"`
+
+	modRevision int64 // on the coordinator; 0 if it has none
+}
+
+// raise returns w with the higher figures of o.
+func (w Witness) raise(o Witness) Witness {
+	w.Revision, w.Epoch, w.Highest = max(w.Revision, o.Revision), max(w.Epoch, o.Epoch), max(w.Highest, o.Highest)
+	return w
+}
+
+// prefixOf includes the meta cluster's ID, because a witness may be written to a
+// coordinator that has just been wiped for another meta cluster.
+func prefixOf(cluster uint64) string { return fmt.Sprintf("%s%x/", Prefix, cluster) }
+
+// ReadWitnesses returns the witnesses of a meta cluster, by member number. One
+// that is malformed says nothing, and will be overwritten.
+func ReadWitnesses(ctx context.Context, coordinator pb.KVClient, cluster uint64) (map[int]Witness, error) {
+	keys := keyspace.Prefix([]byte(prefixOf(cluster)))
+	resp, err := coordinator.Range(ctx, &pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End})
+	if err != nil {
+		return nil, wire.WithMember("", err)
+	}
+	all := map[int]Witness{}
+	for _, kv := range resp.Kvs {
+		number, err := strconv.Atoi(string(kv.Key[len(keys.Key):]))
+		if err != nil {
+			continue
+		}
+		var w Witness
+		if json.Unmarshal(kv.Value, &w) != nil {
+			w = Witness{}
+		}
+		w.modRevision = kv.ModRevision
+		all[number] = w
+	}
+	return all, nil
+}
+
+// swap returns an operation that stores w unless another process has replaced
+// the witness that w was derived from.
+func (w Witness) swap(cluster uint64, number int) *pb.RequestOp {
+	key := []byte(prefixOf(cluster) + strconv.Itoa(number))
+	value, _ := json.Marshal(w) // strings and integers can always be encoded
+	return request.Txn(&pb.TxnRequest{
+		Compare: []*pb.Compare{request.ModIs(key, w.modRevision)},
+		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: value})},
+	})
+}
+
+// tellsMoreThan reports whether w should replace a witness that it has adopted.
+func (w Witness) tellsMoreThan(o Witness) bool {
+	return w.Revision > o.Revision || w.Epoch > o.Epoch || w.Highest > o.Highest ||
+		(w.Foreign == nil) != (o.Foreign == nil) || combine(o.Foreign, w.Foreign) != o.Foreign ||
+		w.Foreign != nil && w.Foreign.Revision != o.Foreign.Revision // a cut has undone o's
+}
