@@ -3,6 +3,7 @@ package client
 import (
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -68,43 +69,53 @@ func TestSingleKeyHistory(t *testing.T) {
 		}
 	}
 
+	// Each replay waits up to 100 ms for etcd, so the keys are checked at once.
 	late := cluster.Client(t)
+	var checks sync.WaitGroup
 	for i := range keys {
 		key := fmt.Sprint("k", i)
-		all := byKey[key]
-		for rev := base; rev <= end; rev += 1 + rand.Int64N(3) {
-			resp, err := late.Get(within(t, waitTimeout), key, clientv3.WithRev(rev))
-			require.NoError(t, err)
-			want := ""
-			for _, ev := range all {
-				if ev.Kv.ModRevision <= rev {
-					want = ""
-					if ev.Type == clientv3.EventTypePut {
-						want = ev.Kv.String()
-					}
+		checks.Go(func() {
+			t.Run(key, func(t *testing.T) { checkKeyHistory(t, late, key, byKey[key], base, end) })
+		})
+	}
+	checks.Wait()
+}
+
+// checkKeyHistory compares reads and watches of the revisions from base to end
+// with all events of the key.
+func checkKeyHistory(t *testing.T, cli *metaetcd.Client, key string, all []*clientv3.Event, base, end int64) {
+	for rev := base; rev <= end; rev += 1 + rand.Int64N(3) {
+		resp, err := cli.Get(within(t, waitTimeout), key, clientv3.WithRev(rev))
+		require.NoError(t, err)
+		want := ""
+		for _, ev := range all {
+			if ev.Kv.ModRevision <= rev {
+				want = ""
+				if ev.Type == clientv3.EventTypePut {
+					want = ev.Kv.String()
 				}
 			}
-			got := ""
-			if len(resp.Kvs) > 0 {
-				got = resp.Kvs[0].String()
-			}
-			require.Equal(t, want, got, "%s at %d", key, rev)
 		}
-		for range 6 {
-			from := base + 1 + rand.Int64N(end-base)
-			var want []*clientv3.Event
-			for _, ev := range all {
-				if ev.Kv.ModRevision >= from {
-					want = append(want, ev)
-				}
+		got := ""
+		if len(resp.Kvs) > 0 {
+			got = resp.Kvs[0].String()
+		}
+		require.Equal(t, want, got, "%s at %d", key, rev)
+	}
+	for range 6 {
+		from := base + 1 + rand.Int64N(end-base)
+		var want []*clientv3.Event
+		for _, ev := range all {
+			if ev.Kv.ModRevision >= from {
+				want = append(want, ev)
 			}
-			if len(want) == 0 {
-				continue
-			}
-			w := late.Watch(t.Context(), key, clientv3.WithRev(from), clientv3.WithPrevKV())
-			for i, ev := range take(t, w, len(want)) {
-				require.Equal(t, want[i].String(), ev.String(), "%s from %d", key, from)
-			}
+		}
+		if len(want) == 0 {
+			continue
+		}
+		w := cli.Watch(t.Context(), key, clientv3.WithRev(from), clientv3.WithPrevKV())
+		for i, ev := range take(t, w, len(want)) {
+			require.Equal(t, want[i].String(), ev.String(), "%s from %d", key, from)
 		}
 	}
 }
