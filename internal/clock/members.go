@@ -185,11 +185,7 @@ func readFence(ctx context.Context, m Member) (fence, error) {
 // resulting record.
 func swapFence(ctx context.Context, m Member, from, to fence) (fence, error) {
 	to.raw = format.Pair(to.epoch, to.f)
-	resp, err := m.KV.Txn(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{valueIs(format.KeyFence, from.raw)},
-		Success: []*pb.RequestOp{put(format.KeyFence, to.raw)},
-		Failure: []*pb.RequestOp{readFenceOp},
-	})
+	resp, err := m.KV.Txn(ctx, swapRequest(from, to))
 	switch {
 	case err != nil:
 		return fence{}, err
@@ -197,6 +193,14 @@ func swapFence(ctx context.Context, m Member, from, to fence) (fence, error) {
 		return to, nil
 	}
 	return parseFence(resp.Responses[0].GetResponseRange())
+}
+
+func swapRequest(from, to fence) *pb.TxnRequest {
+	return &pb.TxnRequest{
+		Compare: []*pb.Compare{valueIs(format.KeyFence, from.raw)},
+		Success: []*pb.RequestOp{put(format.KeyFence, format.Pair(to.epoch, to.f))},
+		Failure: []*pb.RequestOp{readFenceOp},
+	}
 }
 
 var errMissing = fmt.Errorf("%w: a record of the member is missing", format.ErrMalformed)
