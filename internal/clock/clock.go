@@ -31,6 +31,8 @@
 //     can no longer commit.
 //   - Every epoch belongs to one version of the topology, and a Clock adopts
 //     only those of its own (freeze.go).
+//   - No read relies on a coordinator's clock once its successor has one
+//     (trust.go, handover.go).
 //
 // See docs/architecture/clock.md and held-clock.md.
 package clock
@@ -111,7 +113,7 @@ type Config struct {
 
 	// Watches is the coordinator's Watch service, through which the holder
 	// learns of requests for the clock. If it is nil, this process neither
-	// holds the clock nor monitors other holders.
+	// holds the clock nor monitors other holders, and must not call Confirm.
 	Watches pb.WatchClient
 
 	Layout Layout
@@ -158,6 +160,7 @@ type Clock struct {
 	wakeAlloc, wakeRead, wakeOwnership chan struct{}
 
 	silence silence // of the coordinator
+	trust   *trust
 
 	hedgeTimer wire.HedgeTimer    // for allocations
 	lateAllocs wire.LateResponses // hedged allocations that lost
@@ -191,12 +194,14 @@ func New(cfg Config) *Clock {
 		wakeAlloc: make(chan struct{}, 1), wakeRead: make(chan struct{}, 1),
 		wakeOwnership: make(chan struct{}, 1),
 		changed:       notify.NewNotifier(),
+		trust:         newTrust(),
 	}
 	c.stopper.Spawn(func() { c.serve(c.wakeAlloc, c.nextAlloc) })
 	c.stopper.Spawn(func() { c.serve(c.wakeRead, c.nextRead) })
 	if cfg.Watches != nil {
 		c.stopper.Spawn(c.runOwnership)
 		c.stopper.Spawn(c.monitor)
+		c.stopper.Spawn(c.renewTrust)
 	}
 	return c
 }

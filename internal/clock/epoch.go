@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -100,10 +101,12 @@ func (c *Clock) whileOpen(ctx context.Context, attempt func(context.Context) err
 // an older incarnation.
 func (c *Clock) verify(ctx context.Context, in *epochState) error {
 	return c.transition(ctx, in, func() error {
+		sent := time.Now()
 		highest, err := c.seenEpoch(ctx)
 		if err != nil {
 			return err
 		}
+		defer c.observeEpoch(highest, sent)
 		found, err := c.readRecords(ctx)
 		if err != nil {
 			return err

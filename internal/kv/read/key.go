@@ -62,6 +62,9 @@ func (r *Reader) readSpeculatively(
 	reading := r.cfg.Clock.StartRead(ctx)
 	resp, _ := r.rangeAt(ctx, f, req, readPoint{at: closed}) // readWhenClosed reports a persistent error
 	target, epoch, err := reading.Wait(ctx)
+	if err == nil {
+		err = r.confirm(ctx, ns)
+	}
 	switch {
 	case err != nil:
 		return nil, err

@@ -91,6 +91,9 @@ func (r *Reader) linearizeFrom(ctx context.Context, f *feed.Feed, ns readSet, re
 // waitClosed waits until target, a reading of the clock in epoch, is closed for
 // ns. It returns the revision to read at, and records it as returned.
 func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, ns readSet, target, epoch int64) (int64, error) {
+	if err := r.confirm(ctx, ns); err != nil {
+		return 0, err
+	}
 	for wait := minClockRecheck; ; wait = min(2*wait, maxClockRecheck) {
 		waiting, cancel := context.WithTimeout(ctx, wait)
 		err := r.await(waiting, f, ns, target, epoch)
@@ -119,6 +122,15 @@ func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, ns readSet, targe
 		}
 		cancel()
 	}
+}
+
+// confirm makes sure that the clock was not read on a coordinator that has been
+// replaced. A response without keys does not depend on that, and needs no member.
+func (r *Reader) confirm(ctx context.Context, ns readSet) error {
+	if len(ns) == 0 {
+		return nil
+	}
+	return r.cfg.Clock.Confirm(ctx)
 }
 
 // headerRevision returns the revision for a response's header. The revision may

@@ -1,0 +1,116 @@
+package clock
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/pkg/v3/notify"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// A coordinator that has been replaced may still have a clock, if the replacer
+// could not reach it. Members reject writes with its stamps, but a read would
+// trust it and miss later writes. So a process trusts its coordinator only for a
+// while after a member has shown that no later epoch has begun, and such a
+// replacer waits for longer than that in its freeze (handover.go).
+
+// trustPeriod counts from when the request to the member was sent.
+const trustPeriod = 3 * heartbeatInterval
+
+// trust is what the members have shown about this process's coordinator.
+type trust struct {
+	until   atomic.Pointer[time.Time] // nil before Open
+	highest syncutil.Watermark        // the highest epoch that a member has shown
+	wanted  chan struct{}             // signaled by callers that wait
+	checked *notify.Notifier          // fires after each check
+}
+
+func newTrust() *trust { return &trust{wanted: make(chan struct{}, 1), checked: notify.NewNotifier()} }
+
+// covers reports whether the coordinator was trusted at a time.
+func (t *trust) covers(at time.Time) bool {
+	until := t.until.Load()
+	return until != nil && at.Before(*until)
+}
+
+// observeEpoch records that a member was in an epoch at some time after sent.
+func (c *Clock) observeEpoch(epoch int64, sent time.Time) {
+	c.trust.highest.Raise(epoch)
+	if until := sent.Add(trustPeriod); epoch <= c.Epoch() && !c.trust.covers(until) {
+		c.trust.until.Store(&until)
+	}
+}
+
+// Confirm returns nil if no other coordinator had a clock when it was called.
+// A read must call it before it relies on a reading of the clock. It waits only
+// if no member has responded for some seconds.
+func (c *Clock) Confirm(ctx context.Context) error {
+	began := time.Now()
+	if c.trust.covers(began) {
+		return nil
+	}
+	for retry := (syncutil.Backoff{}); ; retry.Wait(ctx) {
+		checked := c.trust.checked.Receive()
+		syncutil.Wake(c.trust.wanted)
+		select {
+		case <-checked:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-c.stopper.Context().Done():
+			return ErrClosed
+		}
+		if c.trust.covers(began) {
+			return nil
+		}
+		if c.trust.highest.Load() > c.Epoch() {
+			if _, err := c.Sync(ctx); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// renewTrust checks the members' epoch until the clock is closed.
+func (c *Clock) renewTrust() {
+	ctx := c.stopper.Context()
+	tick := time.NewTicker(heartbeatInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-c.trust.wanted:
+		case <-ctx.Done():
+			return
+		}
+		if err := c.checkEpoch(ctx); err != nil {
+			c.log.Debug("could not check the members' epoch", zap.Error(err))
+		}
+		c.trust.checked.Notify()
+	}
+}
+
+// checkEpoch reads the epoch of one member. If that is a later one, it looks for
+// a later topology, which a coordinator that is gone cannot report.
+func (c *Clock) checkEpoch(ctx context.Context) error {
+	sent, members, first := time.Now(), c.cfg.Members, int(c.prover.Load())
+	epoch, failures := syncutil.Quickest(ctx, len(members), func(ctx context.Context, n int) (int64, error) {
+		ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+		defer cancel()
+		m := members[(first+n)%len(members)]
+		now, err := readFence(ctx, m)
+		return now.epoch, wire.WithMember(m.Name, err)
+	})
+	if len(failures) > 0 {
+		return failures[0]
+	}
+	if c.observeEpoch(epoch, sent); epoch <= c.Epoch() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, heartbeatInterval)
+	defer cancel()
+	return c.prepareLayout(ctx)
+}
