@@ -44,6 +44,10 @@ type Config struct {
 	// added since. Without it, a move that adds members waits for this process,
 	// and New fails with [ErrMissingMember] afterwards. Dial is called again after
 	// an error, and should not wait for the member. metaetcd closes the clients.
+	//
+	// After [ReplaceCoordinator], Dial is called with an empty name for the new
+	// coordinator, unless Coordinator has its endpoints. Without a client for it,
+	// requests fail with [ErrWrongCoordinator].
 	Dial func(ctx context.Context, m MemberInfo) (*clientv3.Client, error)
 
 	// Logger receives the start and end of each outage, changes in ownership of

@@ -201,7 +201,8 @@ func (e *ForeignKeyError) Error() string { return (*member.ForeignKeyError)(e).E
 // WrongCoordinatorError reports that the coordinator's endpoints now lead to a
 // different etcd cluster than the recorded one. Requests that need the
 // coordinator fail with it for as long as that is so. A coordinator that has
-// lost its data must therefore come back with the same etcd cluster ID.
+// lost its data must therefore come back with the same etcd cluster ID, or be
+// adopted with [ReplaceCoordinator].
 //
 // [New] reports the same condition as a [*TopologyError] of kind
 // [ErrWrongCoordinator].

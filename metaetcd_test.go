@@ -164,10 +164,11 @@ var waitingMethods = map[string]func(ctx context.Context, c *Client, lease clien
 
 // localMethods calls each exported method of Client that needs no cluster.
 var localMethods = map[string]func(ctx context.Context, c *Client){
-	"ClosedRevision":  func(_ context.Context, c *Client) { c.ClosedRevision() },
-	"RequestProgress": func(ctx context.Context, c *Client) { _ = c.RequestProgress(ctx) },
-	"MemberClients":   func(_ context.Context, c *Client) { c.MemberClients() },
-	"Close":           func(_ context.Context, c *Client) { _ = c.Close() },
+	"ClosedRevision":    func(_ context.Context, c *Client) { c.ClosedRevision() },
+	"RequestProgress":   func(ctx context.Context, c *Client) { _ = c.RequestProgress(ctx) },
+	"MemberClients":     func(_ context.Context, c *Client) { c.MemberClients() },
+	"Close":             func(_ context.Context, c *Client) { _ = c.Close() },
+	"CoordinatorClient": func(_ context.Context, c *Client) { c.CoordinatorClient() },
 }
 
 // Closing the client during a partition makes every exported method return,

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -168,6 +170,9 @@ func (c *Client) MemberClients() []Member {
 	return members
 }
 
+// CoordinatorClient is [Client.MemberClients] for the current coordinator.
+func (c *Client) CoordinatorClient() *clientv3.Client { return c.process.Now().CoordinatorClient() }
+
 // UpdateMembers records new endpoints for members: those of the given clients,
 // which it uses only during the call. Processes that got a member's client from
 // Config.Dial then dial it again. Those that list the member in Config.Members
@@ -192,4 +197,48 @@ func (c *Client) UpdateMembers(ctx context.Context, members ...Member) error {
 		updated = append(updated, engine.Member{Name: m.Name, Client: m.Client})
 	}
 	return publicError(c.process.UpdateMembers(ctx, updated))
+}
+
+// CoordinatorChange is the result of [ReplaceCoordinator].
+type CoordinatorChange struct {
+	// From and To are the etcd cluster IDs of the old and the new coordinator.
+	// They are equal if it was the coordinator already.
+	From, To uint64
+	// OldStopped is true if the old coordinator responded, and has neither a clock
+	// nor leases now. Otherwise switch it off: a process that reaches it but no
+	// member would keep acknowledging keep-alives there.
+	OldStopped bool
+	// MoveAborted is true if a move was given up. [Client.AbortReshard] removes
+	// its copies.
+	MoveAborted bool
+}
+
+// ErrCoordinatorInUse means that [ReplaceCoordinator] has changed nothing, because
+// processes keep using an old coordinator that it cannot reach.
+var ErrCoordinatorInUse error = engine.ErrCoordinatorInUse
+
+// ReplaceCoordinator makes an empty etcd the coordinator of the meta cluster that
+// cfg names. It needs every member. cfg.Coordinator may be gone, or lead to the new
+// etcd. The endpoints of next are recorded, and running processes connect to them;
+// see Config.Dial. Keys, revisions and watches are unaffected, and every lease
+// starts again with its full TTL.
+//
+// Callers notice one short pause if the old coordinator responds. Otherwise the
+// call takes some seconds. If it is interrupted, call it again.
+//
+// Nothing is written if next holds any data, is too old, or has the cluster ID of a
+// member or of the old coordinator. The error is then a [*TopologyError].
+func ReplaceCoordinator(ctx context.Context, cfg Config, next *clientv3.Client) (CoordinatorChange, error) {
+	if next == nil {
+		return CoordinatorChange{}, invalid("the new coordinator has no client")
+	}
+	if err := cfg.withDefaults(); err != nil {
+		return CoordinatorChange{}, err
+	}
+	counters, err := engine.NewMetrics(nil, engine.NewGauges())
+	if err != nil {
+		return CoordinatorChange{}, err
+	}
+	change, err := engine.ReplaceCoordinator(ctx, cfg.engine(counters), next)
+	return CoordinatorChange(change), publicError(err)
 }

@@ -26,8 +26,11 @@ type WrongCoordinatorError struct {
 }
 
 func (e *WrongCoordinatorError) Error() string {
-	return fmt.Sprintf("metaetcd: wrong coordinator: etcd cluster id %x, recorded is %x", e.Got, e.Want)
+	return fmt.Sprintf("metaetcd: wrong coordinator: etcd cluster id %x, recorded is %x (%s)", e.Got, e.Want, ReplaceHint)
 }
+
+// ReplaceHint is the advice in every error about a wrong coordinator.
+const ReplaceHint = "if the recorded one is gone, `metaetcd coordinator replace URL` adopts an empty etcd"
 
 // ForeignCoordinatorError means that the coordinator has another user: it holds
 // a key that is not metaetcd's, or the clock of another meta cluster.

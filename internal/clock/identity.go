@@ -28,8 +28,9 @@ func (Identity) Probe() *pb.RangeRequest {
 func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 	if got := resp.Header.GetClusterId(); got != id.CoordinatorID {
 		return &wire.RefusedError{
-			Cause:   &WrongCoordinatorError{Want: id.CoordinatorID, Got: got},
-			Finding: fmt.Sprintf("is the etcd cluster %x, and the recorded coordinator is %x", got, id.CoordinatorID),
+			Cause: &WrongCoordinatorError{Want: id.CoordinatorID, Got: got},
+			Finding: fmt.Sprintf("is the etcd cluster %x, and the recorded coordinator is %x (%s)",
+				got, id.CoordinatorID, ReplaceHint),
 		}
 	}
 	var own []*mvccpb.KeyValue

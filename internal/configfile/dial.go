@@ -84,18 +84,23 @@ func (d Dialer) Connect(ctx context.Context, f *File) (*Clusters, error) {
 	for i, m := range f.Members {
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name, Client: clients[i+1]})
 	}
-	cfg.Dial = d.addedMembers(f.Credentials)
+	cfg.Dial = d.addedMembers(f.Credentials, f.Coordinator.Credentials)
 	return &Clusters{cfg}, nil
 }
 
 // addedMembers returns a Config.Dial, which connects to members that a file does
-// not list with the file's default credentials.
+// not list with the file's default credentials, and to a new coordinator with
+// those of the old one.
 func (d Dialer) addedMembers(
-	defaults Credentials,
+	defaults, coordinator Credentials,
 ) func(context.Context, metaetcd.MemberInfo) (*clientv3.Client, error) {
 	return func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 		to := Cluster{Endpoints: m.Endpoints}
-		if err := to.Resolve(defaults); err != nil {
+		credentials := defaults
+		if m.Name == "" {
+			credentials = coordinator.Or(defaults)
+		}
+		if err := to.Resolve(credentials); err != nil {
 			return nil, err
 		}
 		return d.Dial(ctx, to)

@@ -39,5 +39,5 @@ func TestAlarmsWithoutPermissionForStatus(t *testing.T) {
 }
 
 func connectionOf(cli *clientv3.Client) *connection {
-	return newConnections(nil, Config{Coordinator: cli}).coordinator
+	return newConnections(nil, Config{Coordinator: cli}).configuredCoordinator
 }

@@ -36,17 +36,20 @@ func (c *connection) endpoints() []string { return wire.Endpoints(c.client) }
 // connections holds a process's connections for as long as it runs. It is safe
 // for concurrent use.
 type connections struct {
-	stopper     *syncutil.Stopper
-	logger      *zap.Logger
-	dial        func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
-	coordinator *connection
-	configured  map[string]*connection // by member name
+	stopper    *syncutil.Stopper
+	logger     *zap.Logger
+	dial       func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
+	configured map[string]*connection // by member name
+	// configuredCoordinator may have been replaced; see Engine.coordinator.
+	configuredCoordinator *connection
 
 	dialing sync.Mutex // serializes dial, so that it is called once for a member
 
 	mu    sync.Mutex
 	added map[memberID]addedMember // dialed or adopted; they take precedence
 	all   []*connection
+	// dialedCoordinator is written with both locks held.
+	dialedCoordinator addedMember
 }
 
 // addedMember is the connection for a member that the configuration need not list.
@@ -77,7 +80,7 @@ func newConnections(stopper *syncutil.Stopper, cfg Config) *connections {
 		configured: map[string]*connection{},
 		added:      map[memberID]addedMember{},
 	}
-	c.coordinator = c.of(cfg.Coordinator)
+	c.configuredCoordinator = c.of(cfg.Coordinator)
 	for _, m := range cfg.Members {
 		c.configured[m.Name] = c.of(m.Client)
 	}

@@ -47,6 +47,9 @@ func (c *connections) closeDialed(choose func(format.TopologyMember) bool, inUse
 	for _, a := range c.added {
 		used = append(used, a.conn)
 	}
+	if conn := c.dialedCoordinator.conn; conn != nil {
+		used = append(used, conn)
+	}
 	c.all = slices.DeleteFunc(c.all, func(conn *connection) bool {
 		if !conn.dialed || slices.ContainsFunc(used, func(u *connection) bool { return u.client == conn.client }) {
 			return false

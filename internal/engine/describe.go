@@ -39,7 +39,7 @@ func (p *Process) Describe(ctx context.Context) (d Description, err error) {
 			d.Move = e.latestMove(ctx)
 		}
 		d.Processes, err = member.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) {
-			return registry.List(ctx, e.Process.conns.coordinator.PlainKV())
+			return registry.List(ctx, e.coordinator().PlainKV())
 		})
 		return err
 	})

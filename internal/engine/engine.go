@@ -54,7 +54,7 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 	cfg := clock.Config{
 		Coordinator: coordinator, ClusterID: e.id.ClusterID, CoordinatorID: e.id.CoordinatorID,
 		Layout: e.clockLayout(), Highest: e.Feeds.Highest, Logger: e.Process.logger,
-		SingleServer: len(e.Process.cfg.Coordinator.Endpoints()) < 2,
+		SingleServer: len(e.coordinator().endpoints()) < 2,
 		Watches:      pb.NewWatchClient(e.clusters[coordinatorName].Conn()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
 		Restore: func(ctx context.Context, lifecycle []*pb.Compare) error {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
@@ -92,7 +91,7 @@ func (h host) Unready(ctx context.Context, version int64) (unready []string, err
 	if h.registration != nil && !h.registration.Settled() {
 		return []string{"processes to register again, as the coordinator has lost their records"}, nil
 	}
-	all, err := registry.List(ctx, h.conns.coordinator.PlainKV())
+	all, err := registry.List(ctx, h.Now().coordinator().PlainKV())
 	for _, p := range all {
 		switch {
 		case p.Version < version:
@@ -105,13 +104,10 @@ func (h host) Unready(ctx context.Context, version int64) (unready []string, err
 }
 
 func (p *Process) newRegistration() *registry.Registration {
-	return registry.New(registry.Config{
-		KV:    p.conns.coordinator.KV(),
-		Lease: p.conns.coordinator.Lease(),
-		Guard: func() []*pb.Compare {
-			_, guard := p.Now().Clock.EpochGuard()
-			return guard
-		},
+	return registry.New(func() registry.Coordinator {
+		e := p.Now()
+		_, guard := e.Clock.EpochGuard()
+		return registry.Coordinator{KV: e.coordinator().KV(), Lease: e.coordinator().Lease(), Guard: guard}
 	})
 }
 

@@ -10,7 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -47,13 +46,7 @@ func (e *Engine) identify(t format.TopologyRecord) {
 	for _, m := range t.Members {
 		e.clusters[m.Name] = e.clusters[m.Name].only(topology.IdentityOf(t, m))
 	}
-	if conns := e.Process.conns; e.Process.Now() == nil { // nothing else is running yet
-		conns.coordinator = conns.coordinator.only(clock.Identity{
-			ClusterID:     t.ClusterID,
-			CoordinatorID: t.CoordinatorID,
-		})
-		e.clusters[coordinatorName] = conns.coordinator
-	}
+	e.clusters[coordinatorName] = e.coordinator().only(topology.CoordinatorOf(t))
 }
 
 // refusals returns an error for each endpoint of a cluster that is known to be

@@ -53,25 +53,36 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 
 // connect sets e.clusters, and e.record if t is not nil.
 func (e *Engine) connect(ctx context.Context, t *format.TopologyRecord) (err error) {
-	e.clusters = map[string]*connection{}
 	if t == nil {
-		maps.Copy(e.clusters, e.Process.conns.configured)
-	} else {
-		e.record = *t
-		for _, m := range t.Members {
-			if e.clusters[m.Name], err = e.Process.conns.member(ctx, *t, m); err != nil {
-				return cmp.Or(e.laterOnCoordinator(ctx), err) // The member may have left since.
-			}
+		e.clusters = maps.Clone(e.Process.conns.configured)
+		e.clusters[coordinatorName] = e.Process.lastCoordinator()
+		return nil
+	}
+	if old := e.Process.Now(); old != nil && old.leavesCoordinator(*t) {
+		old.Leases.Stop() // Its keep-alives would renew timers that no longer count.
+	}
+	if err := e.connectMembers(ctx, *t); err != nil {
+		return err
+	}
+	e.clusters[coordinatorName], err = e.connectCoordinator(ctx)
+	return err
+}
+
+// connectMembers sets e.record, and its members in e.clusters.
+func (e *Engine) connectMembers(ctx context.Context, t format.TopologyRecord) (err error) {
+	e.record, e.clusters = t, map[string]*connection{}
+	for _, m := range t.Members {
+		if e.clusters[m.Name], err = e.Process.conns.member(ctx, t, m); err != nil {
+			return cmp.Or(e.laterOnCoordinator(ctx), err) // The member may have left since.
 		}
 	}
-	e.clusters[coordinatorName] = e.Process.conns.coordinator
 	return nil
 }
 
 // laterOnCoordinator returns a *topology.LaterVersionError if the coordinator
 // responds with a later version than the engine's, and otherwise nil.
 func (e *Engine) laterOnCoordinator(ctx context.Context) error {
-	stored, _ := clock.ReadLayout(ctx, e.Process.conns.coordinator.PlainKV())
+	stored, _ := clock.ReadLayout(ctx, e.Process.lastCoordinator().PlainKV())
 	if t, err := format.ParseTopology(stored); err == nil && t.ClusterID == e.record.ClusterID && t.Version() > e.record.Version() {
 		return &topology.LaterVersionError{Record: t}
 	}
@@ -103,7 +114,7 @@ func (e *Engine) topologyMembers() (members []topology.Member) {
 
 // topology creates or checks the topology.
 func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
-	spec, coordinator := e.Process.spec(), e.Process.conns.coordinator
+	spec, coordinator := e.Process.spec(), e.coordinator()
 	spec.MaxTxnOps, spec.CoordinatorVersion, spec.AllowMissing = e.maxTxnOps, coordinator.Version, true
 	if serving := e.Process.Now(); serving != nil {
 		spec.Serving = serving.id.ClusterID

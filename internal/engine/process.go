@@ -157,7 +157,8 @@ func (p *Process) reopenNewest(t *format.TopologyRecord) *Engine {
 			return e
 		case p.stopper.Stopped():
 			return nil
-		case errors.Is(err, topology.ErrMissingMember): // Dial may succeed later.
+		case errors.Is(err, topology.ErrMissingMember), errors.Is(err, topology.ErrWrongCoordinator):
+			// Dial may succeed later.
 			p.blocked.Store(&err)
 			p.replaced.Notify()
 		case errors.As(err,

@@ -39,7 +39,7 @@ func (p *Process) updateMembers(ctx context.Context, members []Member) error {
 	// The commit needs every member, and this process may have lost one with its
 	// old address. So a process of its own commits, and this one follows it.
 	cfg := p.cfg
-	cfg.Members, cfg.Register = e.MemberClients(), false
+	cfg.Coordinator, cfg.Members, cfg.Register = e.CoordinatorClient(), e.MemberClients(), false
 	cfg.Slots, cfg.Policy, cfg.Rules = 0, keyspace.Policy{}, nil
 	endpoints := map[string][]string{}
 	for _, m := range members {

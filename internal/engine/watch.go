@@ -65,7 +65,7 @@ func (e *Engine) waitAllSynced(ctx context.Context) {
 	e.waitSynced(ctx)
 	behind := func(p registry.Process) bool { return p.Version < e.record.Version() }
 	for retry := (syncutil.Backoff{}); ctx.Err() == nil; retry.Wait(ctx) {
-		all, err := registry.List(ctx, e.Process.conns.coordinator.PlainKV())
+		all, err := registry.List(ctx, e.coordinator().PlainKV())
 		if err == nil && !slices.ContainsFunc(all, behind) {
 			return
 		}

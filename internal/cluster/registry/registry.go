@@ -69,19 +69,19 @@ func List(ctx context.Context, coordinator pb.KVClient) ([]Process, error) {
 	return all, nil
 }
 
-// Config configures a Registration.
-type Config struct {
+// Coordinator is where a Registration is stored.
+type Coordinator struct {
 	KV    pb.KVClient
 	Lease pb.LeaseClient
-	// Guard returns compares that hold if the coordinator is this meta cluster's.
-	Guard func() []*pb.Compare
+	// Guard holds if the coordinator is this meta cluster's.
+	Guard []*pb.Compare
 }
 
 // Registration is this process's record. It is safe for concurrent use.
 type Registration struct {
-	cfg   Config
-	key   []byte
-	woken chan struct{}
+	coordinator func() Coordinator
+	key         []byte
+	woken       chan struct{}
 
 	mu     sync.Mutex
 	record Process
@@ -92,11 +92,12 @@ type Registration struct {
 	stored string // the value that the coordinator has
 }
 
-// New returns a Registration that has not been stored yet.
-func New(cfg Config) *Registration {
+// New returns a Registration that has not been stored yet. It calls coordinator for
+// each request, because that can be replaced.
+func New(coordinator func() Coordinator) *Registration {
 	host, _ := os.Hostname() // empty if unknown
 	return &Registration{
-		cfg: cfg, key: []byte(prefix + rand.Text()), woken: make(chan struct{}, 1),
+		coordinator: coordinator, key: []byte(prefix + rand.Text()), woken: make(chan struct{}, 1),
 		record: Process{Host: host, PID: os.Getpid(), Release: release(), ReadsAuthCopy: true},
 	}
 }
@@ -149,8 +150,9 @@ func (r *Registration) refresh(ctx context.Context) error {
 		return nil
 	}
 	r.stored = "" // unknown until the response arrives
-	resp, err := r.cfg.KV.Txn(ctx, &pb.TxnRequest{
-		Compare: r.cfg.Guard(),
+	on := r.coordinator()
+	resp, err := on.KV.Txn(ctx, &pb.TxnRequest{
+		Compare: on.Guard,
 		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: r.key, Value: value, Lease: r.lease})},
 	})
 	if resp.GetSucceeded() {
@@ -161,7 +163,7 @@ func (r *Registration) refresh(ctx context.Context) error {
 
 func (r *Registration) renew(ctx context.Context) error {
 	if r.lease != 0 {
-		stream, err := r.cfg.Lease.LeaseKeepAlive(ctx)
+		stream, err := r.coordinator().Lease.LeaseKeepAlive(ctx)
 		if err != nil {
 			return err
 		}
@@ -174,7 +176,7 @@ func (r *Registration) renew(ctx context.Context) error {
 		r.lease, r.stored, r.lostAt = 0, "", time.Now()
 		r.mu.Unlock()
 	}
-	resp, err := r.cfg.Lease.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(TTL / time.Second)})
+	resp, err := r.coordinator().Lease.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(TTL / time.Second)})
 	r.lease = resp.GetID()
 	return err
 }
@@ -186,7 +188,7 @@ func (r *Registration) leave(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
-	_, _ = r.cfg.Lease.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: r.lease})
+	_, _ = r.coordinator().Lease.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: r.lease})
 }
 
 // release returns the version of this module in the running program.

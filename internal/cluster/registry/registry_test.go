@@ -83,7 +83,7 @@ func (c *coordinator) guard() []*pb.Compare {
 
 // register runs a Registration at a version. stop returns once Run has.
 func (c *coordinator) register(version int64) (r *Registration, stop func()) {
-	r = New(Config{KV: c.Client(c.intercept), Lease: c, Guard: c.guard})
+	r = New(func() Coordinator { return Coordinator{KV: c.Client(c.intercept), Lease: c, Guard: c.guard()} })
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { r.Run(ctx) })

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
 )
 
 // The kinds of Error, for errors.Is.
@@ -53,6 +55,9 @@ func (e *Error) Error() string {
 	}
 	if e.Got != "" {
 		b.WriteString(": got " + e.Got)
+	}
+	if errors.Is(e.Kind, ErrWrongCoordinator) {
+		b.WriteString(" (" + clock.ReplaceHint + ")")
 	}
 	return b.String()
 }

@@ -51,14 +51,8 @@ const memberWait = 3 * time.Second
 // has all of those records.
 func (o *opener) inspect(ctx context.Context) (*view, error) {
 	v := &view{members: make([]memberView, len(o.members))}
-	err := requireVersion(ctx, "", o.version)
-	if err != nil {
-		return nil, err
-	}
-	if v.coordinator, err = clock.Inspect(ctx, o.coordinator, 0); err != nil {
-		if foreign, ok := errors.AsType[*clock.ForeignCoordinatorError](err); ok {
-			return nil, &Error{Kind: errCoordinatorNotEmpty, Got: fmt.Sprintf("the key %q", foreign.Key)}
-		}
+	var err error
+	if v.coordinator, err = o.inspectCoordinator(ctx); err != nil {
 		return nil, err
 	}
 	if err := o.checkCoordinatorCopy(ctx, v); err != nil {

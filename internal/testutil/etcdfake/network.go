@@ -73,10 +73,15 @@ func (n *Network) Close() {
 // Client returns a real client for endpoints such as "http://ash:2379"; see
 // Server.Dial.
 func (n *Network) Client(endpoints ...string) (*clientv3.Client, error) {
+	return n.ClientWith(nil, endpoints...)
+}
+
+// ClientWith is Client with further dial options.
+func (n *Network) ClientWith(opts []grpc.DialOption, endpoints ...string) (*clientv3.Client, error) {
 	return clientv3.New(clientv3.Config{
 		Endpoints:   endpoints,
 		Logger:      zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithContextDialer(n.dial)},
+		DialOptions: append([]grpc.DialOption{grpc.WithContextDialer(n.dial)}, opts...),
 	})
 }
 
