@@ -1,6 +1,7 @@
 package cli_test
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -15,21 +16,29 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
-// onTerminal returns what f writes to a pseudoterminal.
-func onTerminal(t *testing.T, f func(w io.Writer)) string {
+// openTerminal returns the two ends of a pseudoterminal.
+func openTerminal(t *testing.T) (screen, terminal *os.File) {
 	t.Helper()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
 		t.Skip("no pseudoterminals:", err)
 	}
-	defer func() { _ = screen.Close() }()
+	t.Cleanup(func() { _ = screen.Close() })
 	var locked, number uint32
 	for request, arg := range map[uintptr]*uint32{syscall.TIOCSPTLCK: &locked, syscall.TIOCGPTN: &number} {
 		_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, screen.Fd(), request, uintptr(unsafe.Pointer(arg)))
 		require.Zero(t, errno)
 	}
-	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|syscall.O_NOCTTY, 0)
+	terminal, err = os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|syscall.O_NOCTTY, 0)
 	require.NoError(t, err)
+	t.Cleanup(func() { _ = terminal.Close() })
+	return screen, terminal
+}
+
+// onTerminal returns what f writes to a pseudoterminal.
+func onTerminal(t *testing.T, f func(w io.Writer)) string {
+	t.Helper()
+	screen, terminal := openTerminal(t)
 	f(terminal)
 	require.NoError(t, terminal.Close())
 	text, _ := io.ReadAll(screen) // ends with EIO, as the terminal is closed
@@ -95,4 +104,30 @@ func TestStepsHaveABarEachOnATerminal(t *testing.T) {
 		steps.Complete()
 	})
 	require.Regexp(t, `\rcopying: 1 of 4 keys, \w+ left \[.*\] 25.00% *\n.*\rpurging: 4 of 4 keys \[.*\] 100.00% *\n$`, shown)
+}
+
+func TestOnlyTerminalsAreAsked(t *testing.T) {
+	const endOfInput = "\x04"
+	for typed, want := range map[string]error{
+		"y\n": nil, " Yes\n": nil, "\n": cli.ErrDeclined, "yesterday\n": cli.ErrDeclined, endOfInput: cli.ErrDeclined,
+	} {
+		keyboard, terminal := openTerminal(t)
+		_, err := keyboard.WriteString(typed)
+		require.NoError(t, err)
+		var out strings.Builder
+		require.Equal(t, want, cli.Confirm(t.Context(), terminal, &out, "Go on?"), "%q", typed)
+		require.Equal(t, "Go on? [y/N] ", out.String())
+	}
+
+	_, terminal := openTerminal(t)
+	interrupted, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.Equal(t, cli.ErrDeclined, cli.Confirm(interrupted, terminal, io.Discard, "Go on?"))
+
+	null, err := os.Open(os.DevNull) // what a supervisor gives its commands
+	require.NoError(t, err)
+	defer func() { _ = null.Close() }()
+	var out strings.Builder
+	require.NoError(t, cli.Confirm(t.Context(), null, &out, "Go on?"))
+	require.Empty(t, out.String())
 }

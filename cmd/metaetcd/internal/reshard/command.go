@@ -6,11 +6,9 @@ import (
 	"context"
 	"errors"
 	"io"
-	"os"
 
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
@@ -184,10 +182,7 @@ type session struct {
 
 // run opens the meta cluster, and calls do.
 func (c *command) run(ctx context.Context, do func(context.Context, *session) error) (err error) {
-	s := &session{command: c, out: c.cmd.OutOrStdout(), side: c.cmd.ErrOrStderr()}
-	if _, isFile := s.side.(*os.File); !isFile { // the log and the progress write concurrently
-		s.side = zapcore.Lock(zapcore.AddSync(s.side))
-	}
+	s := &session{command: c, out: c.cmd.OutOrStdout(), side: cli.Shared(c.cmd.ErrOrStderr())}
 	lg, err := c.log.Logger(s.side)
 	if err != nil {
 		return err
