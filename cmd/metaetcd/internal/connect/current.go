@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -49,36 +50,60 @@ func names(members []metaetcd.Member) (all []string) {
 }
 
 // MembersOf returns clients for members that t names, which may also be joining
-// or retired. See [Clusters.Client].
+// or retired. A member gets its configured client, unless it has none or was
+// replaced at another address. Then its recorded endpoints are dialed, once.
+// Close closes the clients. MembersOf is safe for concurrent use, and does not
+// wait for a member to come up.
 func (c *Clusters) MembersOf(ctx context.Context, t format.TopologyRecord, names []string) ([]metaetcd.Member, error) {
 	members := make([]metaetcd.Member, len(names))
 	for i, name := range names {
-		client, err := c.Client(ctx, metaetcd.MemberInfo{Name: name, Endpoints: t.State().Endpoints[name]})
-		if err != nil {
-			return nil, err
+		client := c.configured(name)
+		if client == nil || c.outdated(ctx, t, name) {
+			var err error
+			if client, err = c.DialRecorded(ctx, name, t.State().Endpoints[name]); err != nil {
+				return nil, err
+			}
 		}
 		members[i] = metaetcd.Member{Name: name, Client: client}
 	}
 	return members, nil
 }
 
-// Client returns the configured client of a member. If there is none, it dials
-// m.Endpoints with the default credentials, once. Close closes the client. It is
-// safe for concurrent use, and does not wait for the member to come up.
-func (c *Clusters) Client(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
-	if i := slices.Index(names(c.listed), m.Name); i >= 0 {
-		return c.listed[i].Client, nil
+// configured returns the configuration's client of a member, or nil.
+func (c *Clusters) configured(name string) *clientv3.Client {
+	if i := slices.Index(names(c.listed), name); i >= 0 {
+		return c.listed[i].Client
 	}
-	if len(m.Endpoints) == 0 {
-		return nil, &topology.Error{Kind: topology.ErrMissingMember, Member: m.Name}
+	return nil
+}
+
+// outdated reports whether a member was replaced, and its configured client does
+// not lead to the new etcd. Endpoints that differ from the recorded ones prove
+// nothing, because they may be those of a proxy.
+func (c *Clusters) outdated(ctx context.Context, t format.TopologyRecord, name string) bool {
+	client, id := c.configured(name), topology.IdentityByName(t, name)
+	if t.State().Cuts[name].Run == "" || slices.Equal(client.Endpoints(), t.State().Endpoints[name]) {
+		return false
 	}
-	key := m.Name + "=" + strings.Join(m.Endpoints, ",") // an abort frees the name for another etcd
+	ctx, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	_, err := wire.KVOf(client, id).Range(ctx, id.Probe())
+	return err != nil
+}
+
+// DialRecorded returns a client for the endpoints that the topology records for a
+// member. Close closes it.
+func (c *Clusters) DialRecorded(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error) {
+	if len(endpoints) == 0 {
+		return nil, &topology.Error{Kind: topology.ErrMissingMember, Member: name}
+	}
+	key := name + "=" + strings.Join(endpoints, ",") // an abort frees the name for another etcd
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.added[key] == nil {
-		client, err := c.dialed.Config.Dial(ctx, m)
+		client, err := c.dialed.Config.Dial(ctx, metaetcd.MemberInfo{Name: name, Endpoints: endpoints})
 		if err != nil {
-			return nil, fmt.Errorf("member %s, which the configuration does not list: %w", m.Name, err)
+			return nil, fmt.Errorf("member %s, at endpoints that the configuration does not list: %w", name, err)
 		}
 		c.added[key] = client
 	}
@@ -118,45 +143,53 @@ func (c *Clusters) fallback(ctx context.Context) <-chan format.TopologyRecord {
 
 // latest returns the version of t that is in force.
 func (c *Clusters) latest(ctx context.Context, t format.TopologyRecord) format.TopologyRecord {
-	for t.Resharding != nil {
+	for {
 		later, ok := c.later(ctx, t)
 		if !ok {
-			break
+			return t
 		}
 		t = later
 	}
-	return t
 }
 
-// later looks for a later version than t on its members and the coordinator. The
-// next version commits on the home member, so that one's response is final.
+// later looks for a later version than t on its members and the coordinator. No
+// single response is final: even the home may be an etcd that was replaced and
+// has returned.
 func (c *Clusters) later(ctx context.Context, t format.TopologyRecord) (later format.TopologyRecord, ok bool) {
+	var wg sync.WaitGroup
+	defer wg.Wait() // so that none dials after Close
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	found := make(chan format.TopologyRecord, len(t.Members)+1)
+	names := t.Layout().Names()
+	found := make(chan format.TopologyRecord, len(names)+1)
 	report := func(has format.TopologyRecord, err error) {
-		if err == nil && has.ClusterID == t.ClusterID {
-			found <- has
+		if err != nil || has.ClusterID != t.ClusterID {
+			has = format.TopologyRecord{}
 		}
+		found <- has
 	}
-	go func() {
+	wg.Go(func() {
 		has, err := c.coordinatorCopy(ctx)
 		has.Member = ""
 		report(has, err)
-	}()
-	for _, name := range t.Layout().Names() {
-		if members, err := c.MembersOf(ctx, t, []string{name}); err == nil {
-			go func() { report(topologyOf(ctx, members[0])) }()
-		}
+	})
+	for _, name := range names {
+		wg.Go(func() {
+			if members, err := c.MembersOf(ctx, t, []string{name}); err != nil {
+				report(t, err)
+			} else {
+				report(topologyOf(ctx, members[0]))
+			}
+		})
 	}
 	var enough <-chan time.Time
-	for {
+	for range cap(found) {
 		select {
 		case has := <-found:
-			if has.Version() > t.Version() || has.Member == t.Home() {
-				return has, has.Version() > t.Version()
+			if has.Version() > t.Version() {
+				return has, true
 			}
-			if enough == nil {
+			if enough == nil && has.ClusterID != 0 {
 				enough = time.After(grace)
 			}
 		case <-enough:
@@ -165,4 +198,5 @@ func (c *Clusters) later(ctx context.Context, t format.TopologyRecord) (later fo
 			return t, false
 		}
 	}
+	return t, false
 }
