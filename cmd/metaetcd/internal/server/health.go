@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,11 +22,12 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// checks backs etcd's health endpoints. Only /health depends on the members
-// being available: an unavailable member affects all servers alike, and must
-// not empty a load balancer.
+// checks backs etcd's health endpoints. Only /health depends on the members: a
+// member's outage or alarm affects all servers alike, and must not empty a load
+// balancer.
 type checks struct {
 	ctx         context.Context // ends when the server stops
 	alive       func(context.Context) error
@@ -89,17 +91,24 @@ func without(err, target error) error {
 	if !errors.Is(err, target) {
 		return err
 	}
-	var rest []error
+	return errors.Join(slices.DeleteFunc(split(err), func(problem error) bool { return errors.Is(problem, target) })...)
+}
+
+// split returns the problems that err joins.
+func split(err error) (problems []error) {
 	switch e := err.(type) { //nolint:errorlint // it walks the tree itself
 	case interface{ GRPCStatus() *status.Status }: // one problem, which may unwrap to several forms
 	case interface{ Unwrap() error }:
-		return without(e.Unwrap(), target)
+		if inner := split(e.Unwrap()); len(inner) > 1 {
+			return inner
+		}
 	case interface{ Unwrap() []error }:
 		for _, one := range e.Unwrap() {
-			rest = append(rest, without(one, target))
+			problems = append(problems, split(one)...)
 		}
+		return problems
 	}
-	return errors.Join(rest...)
+	return []error{err}
 }
 
 // checkClusters checks all clusters, at most once a second. If ctx ends first,
@@ -135,11 +144,11 @@ func (c *checks) refresh() {
 // while a member is unavailable.
 const alarmTimeout = 300 * time.Millisecond
 
-// Alarms implements etcdhttp.ServerHealth.
+// Alarms implements etcdhttp.ServerHealth. It reports only the coordinator's.
 func (c *checks) Alarms() []*pb.AlarmMember {
 	ctx, cancel := context.WithTimeout(c.ctx, alarmTimeout)
 	defer cancel()
-	problems := c.checkClusters(ctx)
+	problems := ofCoordinator(c.checkClusters(ctx))
 	var alarms []*pb.AlarmMember
 	for alarm, err := range alarmErrors {
 		if errors.Is(problems, err) {
@@ -147,6 +156,18 @@ func (c *checks) Alarms() []*pb.AlarmMember {
 		}
 	}
 	return alarms
+}
+
+// ofCoordinator returns the coordinator's problems among the joined errors in
+// err.
+func ofCoordinator(err error) error {
+	var own []error
+	for _, problem := range split(err) {
+		if e, ok := errors.AsType[*wire.Error](problem); ok && e.Member == "" {
+			own = append(own, problem)
+		}
+	}
+	return errors.Join(own...)
 }
 
 // Range implements etcdhttp.ServerHealth. It checks what every read of that

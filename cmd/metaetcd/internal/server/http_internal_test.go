@@ -81,7 +81,11 @@ func TestHealthEndpoints(t *testing.T) {
 		"shut down": {hangs, healthy, healthy, "/livez?exclude=serializable_read", "/livez /readyz /health?serializable=true"},
 		"full":      {healthy, healthy, reports(full), "/readyz /health?exclude=NOSPACE", "/health /health?exclude=CORRUPT"},
 		"full and corrupt": {
-			healthy, healthy, reports(full, corrupt), "/health?exclude=NOSPACE&exclude=CORRUPT /readyz?exclude=data_corruption", "/health?exclude=NOSPACE /readyz",
+			healthy, healthy, reports(full, corrupt), "/health?exclude=NOSPACE&exclude=CORRUPT /readyz", "/health?exclude=NOSPACE",
+		},
+		"coordinator corrupt": {
+			healthy, healthy, reports(full, wire.WithMember("", rpctypes.ErrGRPCCorrupt)),
+			"/livez /readyz?exclude=data_corruption", "/health /readyz",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
