@@ -1,18 +1,26 @@
 package kube
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"net/http"
+	"path"
 	"reflect"
 	"slices"
 	"sync"
+	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/apiserver/pkg/server"
 	"k8s.io/apiserver/pkg/server/healthz"
 	"k8s.io/klog/v2"
 )
+
+// retryInterval is how often a deferred hook tries its resources.
+const retryInterval = 500 * time.Millisecond
 
 // DeferPostStartHooks keeps a server alive that starts while a cluster is
 // unavailable. Such a server would otherwise fail /livez until its post-start
@@ -20,15 +28,16 @@ import (
 //
 // The hooks then run in the background, and the check metaetcd-bootstrap, in
 // /readyz, fails until they have finished. Those named in withTimeout begin
-// only once all clusters are healthy; names that the server lacks are ignored.
-// If the clusters are healthy now, the hooks run as usual.
+// later: one of [APIServerHooks] once its resources can be read, and any other
+// once all clusters are healthy. Names that the server lacks are ignored. If
+// the clusters are healthy now, the hooks run as usual.
 //
 // Call it with the last server of the delegation chain, before PrepareRun.
 func (s *Store) DeferPostStartHooks(srv *server.GenericAPIServer, withTimeout ...string) error {
 	if s == nil {
 		return nil
 	}
-	b := &bootstrap{readiness: s.readiness, pending: map[string]bool{}}
+	b := &bootstrap{store: s, pending: map[string]bool{}}
 	// A healthy start takes the same steps, so that an unsupported version of
 	// Kubernetes shows at once rather than during an outage.
 	entries := srv.PostStartHooks()
@@ -49,18 +58,18 @@ func (s *Store) DeferPostStartHooks(srv *server.GenericAPIServer, withTimeout ..
 
 // bootstrap tracks the post-start hooks that run in the background.
 type bootstrap struct {
-	readiness *readiness
+	store *Store
 
 	mu      sync.Mutex
 	pending map[string]bool // the names of unfinished hooks
 }
 
 // background returns a hook that starts hook and returns at once.
-func (b *bootstrap) background(name string, hook server.PostStartHookFunc, wait bool) server.PostStartHookFunc {
+func (b *bootstrap) background(name string, hook server.PostStartHookFunc, timed bool) server.PostStartHookFunc {
 	b.pending[name] = true
 	return func(ctx server.PostStartHookContext) error {
 		go func() {
-			if wait && b.readiness.wait(ctx) != nil {
+			if timed && b.await(ctx, name) != nil {
 				return
 			}
 			// As upstream, a hook that fails ends the process. One that the
@@ -76,6 +85,23 @@ func (b *bootstrap) background(name string, hook server.PostStartHookFunc, wait 
 	}
 }
 
+// await returns once a hook can finish, or with ctx's error.
+func (b *bootstrap) await(ctx context.Context, name string) error {
+	return wait.PollUntilContextCancel(ctx, retryInterval, true, func(ctx context.Context) (bool, error) {
+		resources, known := hookResources[name]
+		if !known {
+			return b.store.health.check() == nil, nil
+		}
+		for _, resource := range resources {
+			prefix := path.Join(b.store.prefix, resource) + "/"
+			if _, err := b.store.meta.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly()); err != nil {
+				return false, nil //nolint:nilerr // the monitor logs the cause
+			}
+		}
+		return true, nil
+	})
+}
+
 func (b *bootstrap) check(*http.Request) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -88,11 +114,15 @@ func (b *bootstrap) check(*http.Request) error {
 // APIServerHooks returns the names of kube-apiserver's post-start hooks
 // that end the process if they cannot reach their resources in time. Pass them
 // to [Store.DeferPostStartHooks].
-func APIServerHooks() []string {
-	return []string{
-		"rbac/bootstrap-roles",
-		"scheduling/bootstrap-system-priority-classes",
-		"start-service-ip-repair-controllers",
-		"priority-and-fairness-config-producer",
-	}
+func APIServerHooks() []string { return slices.Sorted(maps.Keys(hookResources)) }
+
+// hookResources has the key prefixes that each of those hooks reads. If a hook
+// waited for other members too, a server that restarts while the member of
+// events is full would not become ready, and would stay out of the Service
+// default/kubernetes.
+var hookResources = map[string][]string{
+	"rbac/bootstrap-roles":                         {"clusterroles", "clusterrolebindings", "roles", "rolebindings", "namespaces"},
+	"scheduling/bootstrap-system-priority-classes": {"priorityclasses"},
+	"start-service-ip-repair-controllers":          {"services/specs", "ranges", "ipaddresses", "servicecidrs"},
+	"priority-and-fairness-config-producer":        {"flowschemas", "prioritylevelconfigurations"},
 }

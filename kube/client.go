@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"path"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -13,6 +14,8 @@ import (
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd"
 )
@@ -48,11 +51,11 @@ type kv struct {
 	store *Store
 }
 
-// Get reports the readiness of all clusters for the health key, which the
-// server's checks read. Otherwise they would follow the key's member alone.
+// Get reports the store's readiness for the health key, which the server's
+// checks read. Otherwise they would fail with the key's member.
 func (k kv) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	if key == k.store.healthKey && len(opts) == 0 {
-		if err := k.store.readiness.check(ctx); err != nil {
+	if len(opts) == 0 && key == path.Join(k.store.prefix, "health") {
+		if err := k.store.ready(ctx); err != nil {
 			return nil, err
 		}
 		return &clientv3.GetResponse{Header: &pb.ResponseHeader{Revision: k.store.meta.ClosedRevision()}}, nil
@@ -61,42 +64,52 @@ func (k kv) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*cl
 	if errors.Is(err, rpctypes.ErrCompacted) {
 		return nil, rpctypes.ErrCompacted // the server compares it with ==
 	}
-	return resp, k.store.explain(ctx, err)
+	return resp, k.store.explain(err)
 }
 
 // Txn implements clientv3.KV. The server writes only through transactions.
-func (k kv) Txn(ctx context.Context) clientv3.Txn { return txn{ctx, k.KV.Txn(ctx), k.store} }
+func (k kv) Txn(ctx context.Context) clientv3.Txn { return txn{k.KV.Txn(ctx), k.store} }
 
 // txn is a transaction of the server.
 type txn struct {
-	ctx   context.Context
 	next  clientv3.Txn
 	store *Store
 }
 
 // If implements clientv3.Txn.
-func (t txn) If(cs ...clientv3.Cmp) clientv3.Txn { return txn{t.ctx, t.next.If(cs...), t.store} }
+func (t txn) If(cs ...clientv3.Cmp) clientv3.Txn { return txn{t.next.If(cs...), t.store} }
 
 // Then implements clientv3.Txn.
-func (t txn) Then(ops ...clientv3.Op) clientv3.Txn { return txn{t.ctx, t.next.Then(ops...), t.store} }
+func (t txn) Then(ops ...clientv3.Op) clientv3.Txn { return txn{t.next.Then(ops...), t.store} }
 
 // Else implements clientv3.Txn.
-func (t txn) Else(ops ...clientv3.Op) clientv3.Txn { return txn{t.ctx, t.next.Else(ops...), t.store} }
+func (t txn) Else(ops ...clientv3.Op) clientv3.Txn { return txn{t.next.Else(ops...), t.store} }
 
 // Commit implements clientv3.Txn.
 func (t txn) Commit() (*clientv3.TxnResponse, error) {
 	resp, err := t.next.Commit()
-	return resp, t.store.explain(t.ctx, err)
+	if exceedsTransport(err) {
+		// The server retries without managedFields, but only after this very
+		// value, or after the limit of its own etcd client.
+		return nil, rpctypes.ErrRequestTooLarge
+	}
+	return resp, t.store.explain(err)
+}
+
+// exceedsTransport reports whether gRPC or a proxy has rejected a write for its
+// size. etcd's own errors with that code, such as "no space", are EtcdErrors.
+func exceedsTransport(err error) bool {
+	return status.Code(err) == codes.ResourceExhausted && !errors.As(err, new(rpctypes.EtcdError))
 }
 
 // explain adds the problems of the clusters to a timeout that names none, as
 // that of a queued write. The server has already responded to its client by
 // then, so the check delays only the log entry.
-func (s *Store) explain(ctx context.Context, err error) error {
+func (s *Store) explain(err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) || errors.As(err, new(*metaetcd.MemberError)) {
 		return err
 	}
-	if problems := s.readiness.check(ctx); problems != nil {
+	if problems := s.health.check(); problems != nil {
 		return fmt.Errorf("%w (%s)", err, problems.Error())
 	}
 	return err
@@ -111,7 +124,7 @@ type lease struct {
 // Grant is the only method that the server calls.
 func (l lease) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
 	resp, err := l.store.meta.Grant(ctx, ttl)
-	return resp, l.store.explain(ctx, err)
+	return resp, l.store.explain(err)
 }
 
 // maintenance is the Maintenance interface of the server's clients.

@@ -18,9 +18,14 @@
 //
 // # Health
 //
-// The check etcd-readiness, in /readyz, fails while [metaetcd.Client.Health]
-// reports a problem other than an outdated etcd. /readyz/etcd-readiness and the
-// log name the cluster.
+// A server is ready if it can serve. The check etcd-readiness, in /readyz,
+// fails only while the coordinator does not respond. A member's outage or alarm
+// affects all servers alike, and must not empty a load balancer or the Service
+// default/kubernetes.
+//
+// /healthz/metaetcd fails while [metaetcd.Client.Health] reports a problem
+// other than a warning. It is not part of /healthz. It names the cluster, and
+// so does the log.
 //
 // The check etcd, in /livez, /healthz and /readyz, fails only once the metaetcd
 // client has stopped. A restart does not bring back an unavailable cluster, and

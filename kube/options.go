@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/pflag"
 	"k8s.io/apiserver/pkg/server/options"
@@ -32,6 +33,10 @@ func (o *Options) AddFlags(fs *pflag.FlagSet) {
 
 // Complete reads the file and points etcd to the meta cluster. It contacts no
 // cluster. Call it before etcd is validated, copied or applied.
+//
+// etcd must name no servers or certificates, unless its servers are among the
+// listen-client-urls of the file's serve section. Those lead to the same meta
+// cluster, and kubeadm cannot be made to omit them.
 func (o *Options) Complete(etcd *options.EtcdOptions) error {
 	if o.ConfigFile == "" {
 		return nil
@@ -40,11 +45,27 @@ func (o *Options) Complete(etcd *options.EtcdOptions) error {
 	if err != nil {
 		return fmt.Errorf("--metaetcd-config: %w", err)
 	}
+	if transport := &etcd.StorageConfig.Transport; servedBy(file, transport.ServerList) {
+		transport.ServerList, transport.TrustedCAFile, transport.CertFile, transport.KeyFile = nil, "", "", ""
+	}
 	if o.storage, err = redirect(etcd); err != nil {
 		return err
 	}
 	o.file = file
 	return nil
+}
+
+// servedBy reports whether there are servers, and the file's `metaetcd serve`
+// listens at all of them.
+func servedBy(file *configfile.File, servers []string) bool {
+	var urls []string
+	for _, flag := range file.Serve {
+		if flag.Name == "listen-client-urls" {
+			urls = configfile.SplitList(flag.Values...)
+		}
+	}
+	foreign := func(server string) bool { return !slices.Contains(urls, server) }
+	return len(servers) > 0 && !slices.ContainsFunc(servers, foreign)
 }
 
 // Open connects to the clusters of the file, and then works like the function

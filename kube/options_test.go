@@ -34,6 +34,24 @@ func TestRejectsEtcdFlags(t *testing.T) {
 	}
 }
 
+func TestSkipsTheServerOfItsOwnFile(t *testing.T) {
+	const own, other = "https://127.0.0.1:23790", "https://127.0.0.1:2379"
+	for servers, accepted := range map[string]bool{own: true, other: false, own + "," + other: false} {
+		etcd := newEtcdOptions()
+		flags := pflag.NewFlagSet("test", pflag.ContinueOnError)
+		etcd.AddFlags(flags)
+		require.NoError(t, flags.Parse([]string{"--etcd-servers", servers, "--etcd-cafile", "ca.crt"}))
+		meta := kube.Options{ConfigFile: writeFile(t, "serve: {listen-client-urls: ['"+own+"']}")}
+		err := meta.Complete(etcd)
+		if !accepted {
+			require.ErrorContains(t, err, "--etcd-servers cannot be used", servers)
+			continue
+		}
+		require.NoError(t, err)
+		require.NotContains(t, etcd.StorageConfig.Transport.ServerList, own)
+	}
+}
+
 func TestRejectsBadFiles(t *testing.T) {
 	missing := kube.Options{ConfigFile: filepath.Join(t.TempDir(), "missing.yaml")}
 	require.ErrorIs(t, missing.Complete(newEtcdOptions()), os.ErrNotExist)

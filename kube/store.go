@@ -28,6 +28,9 @@ const (
 	// awayTimeout is the default of Config.AwayTimeout. Without it, lists of an
 	// unavailable member would use up the server's request slots.
 	awayTimeout = 10 * time.Second
+	// healthPath reports the problems of all clusters. Kubernetes' role
+	// system:monitoring may read it.
+	healthPath = "/healthz/metaetcd"
 	// forever is a grace period that does not end.
 	forever = 100 * 365 * 24 * time.Hour
 )
@@ -39,8 +42,9 @@ type Store struct {
 	coordinator *clientv3.Client
 	clusters    io.Closer // nil if the caller owns the etcd clients
 	endpoint    string
-	healthKey   string // the key that the server's checks read
-	readiness   *readiness
+	prefix      string // of the server's keys
+	health      *clusterHealth
+	stopMonitor func()
 	removeRoute func()
 	// startedDegraded reports whether there was a problem while the server was
 	// being built. It is checked once, so that all parts of the server agree.
@@ -86,27 +90,35 @@ func open(ctx context.Context, cfg metaetcd.Config, storage storagebackend.Confi
 	if t, err := meta.Topology(opening); err == nil && len(t.Members) > 1 && len(t.Placement) == 0 && t.Sharding.Segments == 0 {
 		cfg.Logger.Warn("without placement rules or segments, each resource is spread over all members, and one unavailable member stalls all watches")
 	}
+	lasting, stop := context.WithCancel(context.WithoutCancel(ctx))
 	s := &Store{
 		meta:        meta,
 		coordinator: cfg.Coordinator,
 		endpoint:    storage.Transport.ServerList[0],
-		healthKey:   path.Join("/", storage.Prefix, "health"),
-		readiness: &readiness{
+		prefix:      path.Join("/", storage.Prefix),
+		health: &clusterHealth{
+			ctx:     lasting,
 			health:  meta.Health,
 			timeout: cmp.Or(storage.ReadycheckTimeout, storagebackend.DefaultReadinessTimeout),
 			logger:  cfg.Logger,
 		},
 	}
+	var monitoring sync.WaitGroup
+	monitoring.Go(s.health.monitor)
+	s.stopMonitor = func() {
+		stop()
+		monitoring.Wait()
+	}
 	s.removeRoute = addRoute(s.endpoint, s.newClient)
-	s.startedDegraded = sync.OnceValue(func() bool { return s.readiness.check(ctx) != nil })
+	s.startedDegraded = sync.OnceValue(func() bool { return s.health.check() != nil })
 	s.close = sync.OnceValue(s.shutDown)
 	return s, nil
 }
 
-// ApplyTo makes a server's liveness independent of the clusters, and reports
-// the size of each one in apiserver_storage_size_bytes. Call it after the last
-// ApplyTo of the EtcdOptions, with the configuration of every server in the
-// delegation chain.
+// ApplyTo makes a server's liveness independent of the clusters, adds
+// /healthz/metaetcd, and reports the size of each cluster in
+// apiserver_storage_size_bytes. Call it after the last ApplyTo of the
+// EtcdOptions, with the configuration of every server in the delegation chain.
 func (s *Store) ApplyTo(configs ...*server.Config) {
 	if s == nil {
 		return
@@ -119,12 +131,43 @@ func (s *Store) ApplyTo(configs ...*server.Config) {
 				(*checks)[i] = live
 			}
 		}
+		buildChain := c.BuildHandlerChainFunc
+		c.BuildHandlerChainFunc = func(api http.Handler, c *server.Config) http.Handler {
+			return buildChain(s.withHealth(api), c)
+		}
 		if s.startedDegraded() {
 			// The boot sequence may take as long as the outage.
 			c.LivezGracePeriod = forever
 		}
 	}
 	reportSizes(s)
+}
+
+// withHealth adds healthPath to a server's handler. Upstream would make a check
+// at that path a part of /healthz, for which kube-controller-manager waits.
+func (s *Store) withHealth(api http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != healthPath {
+			api.ServeHTTP(w, r)
+			return
+		}
+		if err := s.health.check(); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+			return
+		}
+		_, _ = io.WriteString(w, "ok")
+	})
+}
+
+// ready checks what every request needs, whichever member it goes to.
+func (s *Store) ready(ctx context.Context) error {
+	if err := s.stopped(ctx); err != nil {
+		return err
+	}
+	if _, err := s.coordinator.Get(ctx, "health", clientv3.WithCountOnly()); err != nil {
+		return &metaetcd.MemberError{Err: err}
+	}
+	return nil
 }
 
 // stopped returns the error that has stopped the metaetcd client, or nil.
@@ -150,6 +193,7 @@ func (s *Store) Close() error {
 
 func (s *Store) shutDown() error {
 	s.removeRoute()
+	s.stopMonitor()
 	sized.CompareAndSwap(s, nil)
 	err := s.meta.Close()
 	if s.clusters != nil {

@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"net/http"
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -35,6 +38,7 @@ func TestServer(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithPlacement(
 		metaetcd.Rule{Members: []string{"member-0"}},
 		metaetcd.Rule{Prefix: "/registry/pods/", Members: []string{"member-1"}},
+		metaetcd.Rule{Prefix: "/registry/priorityclasses/", Members: []string{"member-1"}},
 	))
 	other := cluster.Client(t) // another process
 	log := captureLog(t)
@@ -53,28 +57,35 @@ func TestServer(t *testing.T) {
 
 	srv := newAPIServer(t, store, etcd)
 	roles, pods := srv.resource(t, "roles"), srv.resource(t, "pods")
-	srv.AddPostStartHookOrDie("with-timeout", func(hook server.PostStartHookContext) error {
+	withTimeout := func(hook server.PostStartHookContext) error {
 		ctx, cancel := context.WithTimeout(hook, time.Second)
 		defer cancel()
 		if _, err := other.Get(ctx, "/registry/roles/"); err != nil {
 			t.Errorf("the hook began during the outage: %v", err)
 		}
 		return nil
+	}
+	srv.AddPostStartHookOrDie("with-timeout", withTimeout)
+	srv.AddPostStartHookOrDie("rbac/bootstrap-roles", withTimeout)
+	// The resource of this hook is available, so it must not wait.
+	srv.AddPostStartHookOrDie("scheduling/bootstrap-system-priority-classes", func(server.PostStartHookContext) error {
+		return nil
 	})
 	srv.AddPostStartHookOrDie("without-timeout", func(hook server.PostStartHookContext) error {
 		return create(hook, roles, "roles", "admin", 0)
 	})
-	require.NoError(t, store.DeferPostStartHooks(srv.GenericAPIServer, "with-timeout"))
+	require.NoError(t, store.DeferPostStartHooks(srv.GenericAPIServer, append(kube.APIServerHooks(), "with-timeout")...))
 	srv.PrepareRun()
 	srv.RunPostStartHooks(ctx)
 
 	t.Run("it is live, but not ready", func(t *testing.T) {
 		srv.await(t, "/healthz", http.StatusOK, "")
 		srv.requireLive(t)
-		srv.await(t, "/readyz", http.StatusInternalServerError, "[-]etcd-readiness")
-		srv.await(t, "/readyz/etcd-readiness", http.StatusInternalServerError, "member member-0")
-		srv.await(t, "/readyz/metaetcd-bootstrap", http.StatusInternalServerError, `["with-timeout" "without-timeout"]`)
-		require.Regexp(t, `readiness\.go:\d+\] "the meta cluster is not ready".*member member-0`, log.String())
+		srv.await(t, "/readyz/etcd-readiness", http.StatusOK, "")
+		srv.await(t, "/healthz/metaetcd", http.StatusInternalServerError, "member member-0")
+		srv.await(t, "/readyz/metaetcd-bootstrap", http.StatusInternalServerError,
+			`["rbac/bootstrap-roles" "with-timeout" "without-timeout"]`)
+		require.Regexp(t, `health\.go:\d+\] "the meta cluster is unhealthy".*member member-0`, log.String())
 	})
 	t.Run("consistent lists come from the cache", func(t *testing.T) {
 		require.Eventually(t, func() bool {
@@ -100,6 +111,7 @@ func TestServer(t *testing.T) {
 	t.Run("it becomes ready when the member recovers", func(t *testing.T) {
 		cluster.Members[0].Heal()
 		srv.await(t, "/readyz", http.StatusOK, "")
+		srv.await(t, "/healthz/metaetcd", http.StatusOK, "ok")
 		require.NoError(t, roles.Get(ctx, "/roles/admin", storage.GetOptions{}, &corev1.ConfigMap{}))
 		_, metrics := srv.get("/metrics")
 		require.Contains(t, metrics, "\nmetaetcd_up 1\n")
@@ -134,10 +146,32 @@ func TestServer(t *testing.T) {
 			require.True(t, apierrors.IsResourceExpired(err), "%v", err)
 		}
 	})
+	t.Run("a write of any excessive size fails with the error after which the server retries", func(t *testing.T) {
+		for _, size := range []int{1600 << 10, 2200 << 10, 8 << 20} { // the last two exceed the member's gRPC limit
+			large := &corev1.ConfigMap{Data: map[string]string{"key": strings.Repeat("x", size)}}
+			require.Equal(t, rpctypes.ErrRequestTooLarge, direct.Create(ctx, "/masterleases/large", large, nil, 0), size)
+		}
+	})
+	t.Run("it stays ready while a member is full", func(t *testing.T) {
+		alarms := pb.NewMaintenanceClient(cluster.Members[1].Client(t).ActiveConnection())
+		set := func(action pb.AlarmRequest_AlarmAction) {
+			_, err := alarms.Alarm(ctx, &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_NOSPACE, MemberID: 1})
+			require.NoError(t, err)
+		}
+		set(pb.AlarmRequest_ACTIVATE)
+		defer set(pb.AlarmRequest_DEACTIVATE)
+		require.ErrorIs(t, create(ctx, pods, "pods", "excess", 0), rpctypes.ErrNoSpace)
+		srv.await(t, "/healthz/metaetcd", http.StatusInternalServerError, "database space exceeded")
+		srv.await(t, "/readyz", http.StatusOK, "")
+	})
 	t.Run("errors name the unavailable member", func(t *testing.T) {
 		cluster.Members[1].Refuse()
 		defer cluster.Members[1].Heal()
-		srv.await(t, "/readyz/etcd-readiness", http.StatusInternalServerError, "member member-1")
+		require.Eventually(t, func() bool { // not the earlier alarm
+			_, body := srv.get("/healthz/metaetcd")
+			return strings.Contains(body, "member member-1") && !strings.Contains(body, "space")
+		}, waitTimeout, pause)
+		srv.await(t, "/readyz", http.StatusOK, "")
 		srv.requireLive(t)
 		for name, request := range map[string]func(context.Context) error{
 			"create": func(ctx context.Context) error { return create(ctx, pods, "pods", "late", 0) },

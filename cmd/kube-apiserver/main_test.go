@@ -92,7 +92,7 @@ func TestStartsWithoutAMember(t *testing.T) {
 	p = launch(t, configFlag(t, cluster))
 	p.await(t, "/livez")
 	p.await(t, "/api/v1/namespaces/kube-system/configmaps")
-	body, err := p.get("/readyz/etcd-readiness")
+	body, err := p.get("/healthz/metaetcd")
 	require.Error(t, err)
 	require.Contains(t, body, "member member-0")
 	select {

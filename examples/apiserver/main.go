@@ -126,7 +126,7 @@ func serveMeta(ctx context.Context, etcds etcdFlags, cfg serverConfig) (err erro
 	defer func() { err = errors.Join(err, cfg.backend.Close()) }()
 	cfg.health = func(ctx context.Context) error {
 		// An outdated etcd server or one wrong endpoint deserves a warning, which
-		// the library logs, but must not take the API server out of service.
+		// the library logs, but is no failure.
 		err := meta.Health(ctx)
 		if !errors.Is(err, metaetcd.ErrOutdatedServer) && !errors.Is(err, metaetcd.ErrWrongEndpoint) {
 			return err

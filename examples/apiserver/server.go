@@ -17,7 +17,6 @@ import (
 	"k8s.io/apiserver/pkg/authorization/authorizerfactory"
 	openapinamer "k8s.io/apiserver/pkg/endpoints/openapi"
 	genericapiserver "k8s.io/apiserver/pkg/server"
-	"k8s.io/apiserver/pkg/server/healthz"
 	genericoptions "k8s.io/apiserver/pkg/server/options"
 	"k8s.io/apiserver/pkg/storage/storagebackend"
 	"k8s.io/apiserver/pkg/util/openapi"
@@ -89,6 +88,15 @@ func newServer(cfg serverConfig) (*genericapiserver.GenericAPIServer, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The store's health has a path of its own. A member's outage affects all
+	// servers alike, so it must neither restart them nor empty a load balancer.
+	server.GenericAPIServer.Handler.NonGoRestfulMux.HandleFunc("/healthz/metaetcd", func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), healthTimeout)
+		defer cancel()
+		if err := cfg.health(ctx); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+		}
+	})
 	return server.GenericAPIServer, nil
 }
 
@@ -121,13 +129,5 @@ func store(cfg serverConfig, config *genericapiserver.Config) (*genericoptions.E
 		return nil, err
 	}
 	config.RESTOptionsGetter = cfg.backend.RESTOptions(config.RESTOptionsGetter)
-	// Avoid AddHealthChecks. A server that fails livez is killed, which does
-	// not recover a cluster. Even a check that is only in healthz ends up in
-	// the livez of a server that delegates to this one.
-	config.AddReadyzChecks(healthz.NamedGroupedCheck("metaetcd", "etcd-readiness", func(r *http.Request) error {
-		ctx, cancel := context.WithTimeout(r.Context(), healthTimeout)
-		defer cancel()
-		return cfg.health(ctx)
-	}))
 	return etcd, nil
 }

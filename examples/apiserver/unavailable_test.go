@@ -15,17 +15,18 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// While any cluster is unavailable, a server is not ready. It stays live,
-// because a replacement could do no better.
+// While any cluster is unavailable, a server reports it. It stays live and
+// ready, because another could do no better.
 func TestHealth(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	s := startServer(t, fixture{open: openMeta(cluster, prometheus.NewRegistry())})
 	for _, node := range cluster.Nodes() {
 		node.Refuse()
-		require.ErrorContains(t, s.get("/readyz"), "readyz check failed", node.Name())
+		require.Error(t, s.get("/healthz/metaetcd"), node.Name())
+		require.NoError(t, s.get("/readyz"), node.Name())
 		require.NoError(t, s.get("/livez"), node.Name())
 		node.Heal()
-		require.Eventually(t, func() bool { return s.get("/readyz") == nil }, waitTimeout, pause, node.Name())
+		require.Eventually(t, func() bool { return s.get("/healthz/metaetcd") == nil }, waitTimeout, pause, node.Name())
 	}
 }
 
@@ -47,7 +48,7 @@ func TestResourceOnOneMember(t *testing.T) {
 			m.Refuse()
 		}
 	}
-	require.Error(t, s.get("/readyz"), "all members are still available")
+	require.Error(t, s.get("/healthz/metaetcd"), "all members are still available")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	const several = 20
