@@ -41,7 +41,7 @@ func TestRecommendedPlacement(t *testing.T) {
 		rest, leases, events, custom string
 		pods                         []string
 	}{
-		{"3-members.yaml", 3, "ash", "ash", "birch", "cedar", []string{"birch", "cedar"}},
+		{"3-members.yaml", 3, "ash", "ash", "birch", "cedar", []string{"cedar"}},
 		{"5-members.yaml", 5, "ash", "birch", "cedar", "elm", []string{"ash", "dogwood"}},
 	} {
 		t.Run(c.file, func(t *testing.T) {
@@ -80,6 +80,7 @@ func TestRecommendedPlacement(t *testing.T) {
 			require.Equal(t, []string{c.rest}, listed("/registry/minions/"))
 			require.Equal(t, []string{c.leases}, listed("/registry/leases/"))
 			require.Equal(t, c.pods, listed("/registry/pods/"))
+			require.NotContains(t, c.pods, c.events, "an API server cannot become ready without the pods")
 			const namespaces = 200
 			held := map[string]int{}
 			for i := range namespaces {

@@ -23,9 +23,10 @@ placement:
   # Node heartbeats and leader elections. They share no disk with events or
   # pods, so a burst of those cannot delay them.
   - {prefix: /registry/leases/, members: [ash]}
-  # Events of both API groups, core and events.k8s.io.
+  # Events of both API groups, core and events.k8s.io. They are alone, so that
+  # API servers can start while a flood of events has filled their member.
   - {prefix: /registry/events/, members: [birch]}
-  # Pods by namespace: a list of one namespace reads one member.
-  - {prefix: /registry/pods/, members: [birch, cedar], segments: 4}
+  # Pods. With more members, a list of one namespace still reads only one.
+  - {prefix: /registry/pods/, members: [cedar], segments: 4}
   # Replace this with your busiest custom resource: /registry/GROUP/PLURAL/.
   - {prefix: /registry/example.com/widgets/, members: [cedar]}
