@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -24,6 +27,51 @@ func printed[T any](t *testing.T, code int, args ...string) (result T) {
 	require.Equal(t, code, o.code, o.stderr)
 	require.NoError(t, json.Unmarshal([]byte(o.stdout), &result))
 	return result
+}
+
+// keepWriting creates and deletes a key until stop is called. The key then does
+// not exist.
+func keepWriting(t *testing.T, kv clientv3.KV, key string) (stop func()) {
+	var stopped atomic.Bool
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for !stopped.Load() {
+			_, err := kv.Put(t.Context(), key, "")
+			assert.NoError(t, err)
+			_, err = kv.Delete(t.Context(), key)
+			assert.NoError(t, err)
+		}
+	})
+	return func() {
+		stopped.Store(true)
+		wg.Wait()
+	}
+}
+
+func TestPlacementOfAPlainEtcd(t *testing.T) {
+	t.Parallel()
+	node := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync())
+	client, from := node.Client(t), "--from=http://"+node.Endpoint()
+	for key, value := range map[string]string{"/r/pods/a/1": "123456789", "/r/pods/b/2": "123456789", "/r/\x1b/a": "", "x": ""} {
+		_, err := client.Put(t.Context(), key, value)
+		require.NoError(t, err)
+	}
+	require.Equal(t, `"/r/pods/", 2, 40 B`+"\n"+`"/r/\x1b/", 1, 6 B`+"\n"+`"", 1, 1 B`+"\nall keys, 4, 47 B\n",
+		succeed(t, "placement", from, "--watch=0"))
+
+	defer keepWriting(t, client, "/r/leases/a")()
+	var got placement.Plain
+	for got.Writes == 0 {
+		got = printed[placement.Plain](t, 0, "placement", from, "--watch=200ms", "--top=1")
+	}
+	require.Len(t, got.Prefixes, 2, "the largest and the busiest")
+	require.Equal(t, placement.Prefix{Prefix: "/r/pods/", Size: placement.Size{Keys: 2, Bytes: 40}}, got.Prefixes[0])
+	require.EqualValues(t, "/r/leases/", got.Prefixes[1].Prefix)
+	require.Equal(t, got.Rate, got.Prefixes[1].Rate)
+
+	for _, args := range [][]string{{from, "KEY"}, {from, "--dial-timeout=0"}, {"--from=snapshot.db"}} {
+		rejected(t, append([]string{"placement"}, args...)...)
+	}
 }
 
 func TestCommandsUnderRules(t *testing.T) {
@@ -70,7 +118,7 @@ func TestCommandsUnderRules(t *testing.T) {
 		}
 		require.Regexp(t, `^member-0, "/r/absent", prefix "/r/", \d+, http://`, succeed(t, with("placement", "/r/absent")...))
 		require.Contains(t, succeed(t, with("placement", "free")...), `, "free", no rule, `)
-		for _, args := range [][]string{{""}, {"\x00topology"}, {"--depth=0"}, {"--top=-1"}} {
+		for _, args := range [][]string{{""}, {"\x00topology"}, {"--depth=0"}, {"--top=-1"}, {"--watch=-1s"}, {"a", "--watch=1s"}} {
 			rejected(t, append(with("placement"), args...)...)
 		}
 	})
@@ -78,6 +126,19 @@ func TestCommandsUnderRules(t *testing.T) {
 		s := printed[status.Status](t, 0, with("status")...)
 		require.Equal(t, 4096+4*128, s.Meta.Slots)
 		require.Equal(t, s.Meta.Slots, s.Servers[1].Slots+s.Servers[2].Slots+s.Servers[3].Slots)
+	})
+	t.Run("writes", func(t *testing.T) {
+		defer keepWriting(t, cluster.Client(t), "/r/busy/a")()
+		var watched placement.Report
+		for watched.Rules == nil || watched.Rules[0].Writes == 0 {
+			watched = printed[placement.Report](t, 0, with("placement", "--watch=200ms", "--top=1")...)
+		}
+		rate := watched.Rules[0].Rate
+		require.Equal(t, []placement.Rate{rate, {}, {}}, []placement.Rate{watched.Members[0].Rate, watched.Members[1].Rate, watched.Rules[1].Rate})
+		require.Len(t, watched.Members[0].Prefixes, 2, "the largest and the busiest")
+		require.EqualValues(t, "/r/busy/", watched.Members[0].Prefixes[1].Prefix)
+		require.Equal(t, rate, watched.Members[0].Prefixes[1].Rate, "the member's own records are no writes")
+		require.Contains(t, succeed(t, with("placement", "--watch=1ms")...), "\nmember-0, \"/r/nodes/\", 2, 30 B, 0.0\n")
 	})
 	t.Run("a key on another member than its rule's", func(t *testing.T) {
 		require.Equal(t, "65, 0, everything is right\n", succeed(t, with("check")...))

@@ -1,6 +1,6 @@
 // Package placement implements `metaetcd placement`, which shows where keys
 // live. It reads the members directly, so it needs neither the coordinator nor
-// every member, and it writes nothing.
+// every member, and it writes nothing. It can also read a plain etcd.
 package placement
 
 import (
@@ -10,6 +10,7 @@ import (
 	"io"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
@@ -24,9 +25,17 @@ import (
 
 type command struct {
 	flags      *connect.Flags
+	source     *connect.Source
 	output     *cli.Output
 	depth, top int
+	watch      time.Duration
 }
+
+// The defaults with --from, whose one table is for writing rules.
+const (
+	plainTop   = 20
+	plainWatch = 10 * time.Second
+)
 
 // Command returns `metaetcd placement`.
 func Command() *cobra.Command {
@@ -37,24 +46,52 @@ func Command() *cobra.Command {
 and the largest prefixes on each member. Bytes are those of the current keys and values, without history.
 During a move, each key counts once, on its owner, and a last table shows the move.
 If a member cannot be read, the others are still shown, and the exit code is 1.
+With --watch, first count the puts and deletes for a while. Show them per second, and add the busiest prefixes.
+
+With --from, show the largest and the busiest prefixes of a plain etcd instead, to choose rules before you import it.
 
 With KEY, show the member and the rule of that key, whether or not it exists. Only one member needs to be available.`,
 		Example: `  metaetcd placement --config cluster.yaml
+  metaetcd placement --from https://old-etcd:2379 --watch 1m
   metaetcd placement /registry/pods/default/web-0 --config cluster.yaml`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	c := &command{flags: connect.AddFlags(cmd.Flags()), output: cli.AddOutputFlag(cmd.Flags())}
 	cmd.Flags().IntVar(&c.depth, "depth", 3,
 		"number of separators in a prefix: 3 gives /registry/pods/, and 4 its namespaces")
-	cmd.Flags().IntVar(&c.top, "top", 5, "number of prefixes to show for each member")
+	cmd.Flags().IntVar(&c.top, "top", 5,
+		fmt.Sprintf("number of largest prefixes, and of busiest, to show for each member; with --from, %d", plainTop))
+	cmd.Flags().DurationVar(&c.watch, "watch", 0,
+		fmt.Sprintf("how long to count writes (default: not at all, and %s with --from)", plainWatch))
+	c.source = connect.AddSourceFlags(cmd.Flags())
+	cmd.Flags().Lookup("from").Usage = "`URLs` of a plain etcd to read instead of a meta cluster, comma-separated"
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.run(cmd.Context(), args, cmd.OutOrStdout(), cmd.ErrOrStderr())
+		plain := cmd.Flags().Changed("from")
+		if err := c.check(args, plain); err != nil {
+			return err
+		}
+		if !plain {
+			return c.run(cmd.Context(), args, cmd.OutOrStdout(), cmd.ErrOrStderr())
+		}
+		if !cmd.Flags().Changed("top") {
+			c.top = plainTop
+		}
+		if !cmd.Flags().Changed("watch") {
+			c.watch = plainWatch
+		}
+		return c.runPlain(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
 
-func (c *command) run(ctx context.Context, args []string, out, side io.Writer) error {
+func (c *command) check(args []string, plain bool) error {
 	switch {
+	case c.watch < 0:
+		return cli.Usagef("--watch must not be negative")
+	case c.flags.Timeout() <= 0:
+		return cli.Usagef("--dial-timeout must be more than 0")
+	case len(args) == 1 && (plain || c.watch > 0):
+		return cli.Usagef("KEY cannot be used with --from or --watch")
 	case c.depth < 1:
 		return cli.Usagef("--depth must be more than 0")
 	case c.top < 0:
@@ -62,6 +99,10 @@ func (c *command) run(ctx context.Context, args []string, out, side io.Writer) e
 	case len(args) == 1 && args[0] < format.FirstUserKey:
 		return cli.Usagef("KEY must not be empty or begin with a zero byte")
 	}
+	return nil
+}
+
+func (c *command) run(ctx context.Context, args []string, out, side io.Writer) error {
 	clusters, err := c.flags.Dial(ctx, zap.NewNop())
 	if err != nil {
 		return err

@@ -32,9 +32,10 @@ type tally struct {
 	name   string // of the member
 
 	owned, strays Size
-	moving        Size         // the part of owned that has another member in the other layout
-	explained     Size         // the part of strays that the move has put or left here
-	byRule        map[int]Size // by the result of ring.RuleOf
+	moving        Size          // the part of owned that has another member in the other layout
+	explained     Size          // the part of strays that the move has put or left here
+	byRule        map[int]Size  // by the result of ring.RuleOf
+	writes        map[int]int64 // of owned keys, likewise
 	prefixes      ranking
 	err           error // if set, the counts are partial and are not reported
 }
@@ -63,11 +64,23 @@ func (t *tally) add(kv *mvccpb.KeyValue) {
 	t.prefixes.add(kv.Key, size)
 }
 
+// addWrite ignores the copies and deletes by which a move changes other members
+// than a key's owner.
+func (t *tally) addWrite(key []byte) {
+	if owner, _ := t.owners.Of(key); owner == t.name {
+		t.writes[t.owners.Ring.RuleOf(key)]++
+		t.prefixes.addWrite(key)
+	}
+}
+
 // count reads all members concurrently. The error names those that it could not
 // read; the report is valid for the others.
 func (c *command) count(
 	ctx context.Context, members []metaetcd.Member, recorded format.TopologyRecord, owners *survey.Owners, side io.Writer,
 ) (*Report, error) {
+	if c.watch > 0 {
+		fmt.Fprintf(side, "counting writes for %s\n", c.watch)
+	}
 	progress := cli.NewProgress(side, "keys read", 0)
 	names, separator := survey.InUse(recorded), cmp.Or(recorded.Separator, keyspace.DefaultSeparator)
 	tallies := make([]tally, len(names))
@@ -78,6 +91,7 @@ func (c *command) count(
 			owners:   owners,
 			name:     name,
 			byRule:   map[int]Size{},
+			writes:   map[int]int64{},
 			prefixes: ranking{separator: separator, depth: c.depth, top: c.top},
 		}
 		at := slices.IndexFunc(members, func(m metaetcd.Member) bool { return m.Name == name })
@@ -88,10 +102,15 @@ func (c *command) count(
 		wg.Go(func() {
 			client := members[at].Client
 			kv := survey.KV(ctx, client, topology.IdentityByName(recorded, name))
-			t.err = eachKey(ctx, kv, c.flags.Timeout(), func(kv *mvccpb.KeyValue) {
-				t.add(kv)
-				progress.Add(1)
-			})
+			if c.watch > 0 {
+				t.err = etcd{kv: kv, watcher: client, timeout: c.flags.Timeout()}.eachWrite(ctx, c.watch, t.addWrite)
+			}
+			if t.err == nil {
+				t.err = eachKey(ctx, kv, c.flags.Timeout(), func(kv *mvccpb.KeyValue) {
+					t.add(kv)
+					progress.Add(1)
+				})
+			}
 			if t.err != nil {
 				t.err = survey.Explain(ctx, []survey.Cluster{{Member: name, Client: client}}, t.err)
 			}
@@ -99,22 +118,26 @@ func (c *command) count(
 	}
 	wg.Wait()
 	progress.Done()
-	return summarize(owners.Ring, moveOf(recorded), tallies)
+	return summarize(owners.Ring, moveOf(recorded), Window{c.watch.Seconds()}, tallies)
 }
 
-func summarize(ring *keyspace.Ring, move *Move, tallies []tally) (*Report, error) {
+func summarize(ring *keyspace.Ring, move *Move, window Window, tallies []tally) (*Report, error) {
 	usage := func(index int, rule keyspace.Rule) RuleUsage {
 		u := RuleUsage{Rule: describe(ring, rule)}
+		var writes int64
 		for _, t := range tallies {
 			if t.err == nil {
 				u.add(t.byRule[index])
+				writes += t.writes[index]
 			} else if slices.Contains(u.Members, t.name) {
 				u.Incomplete = true
 			}
 		}
+		u.Rate = window.rate(writes)
 		return u
 	}
 	r := &Report{
+		Window: window,
 		Move:   move,
 		Rules:  []RuleUsage{},
 		NoRule: usage(keyspace.NoRule, keyspace.Rule{Segments: ring.Policy().Segments}),
@@ -124,7 +147,17 @@ func summarize(ring *keyspace.Ring, move *Move, tallies []tally) (*Report, error
 	}
 	var unread []error
 	for _, t := range tallies {
-		m := Member{Name: t.name, Size: t.owned, Strays: t.strays, Prefixes: t.prefixes.result()}
+		var writes int64
+		for _, n := range t.writes {
+			writes += n
+		}
+		m := Member{
+			Name:     t.name,
+			Size:     t.owned,
+			Rate:     window.rate(writes),
+			Strays:   t.strays,
+			Prefixes: t.prefixes.result(window),
+		}
 		if t.err != nil {
 			m = Member{Name: t.name, Prefixes: []Prefix{}, Error: t.err.Error()}
 			unread = append(unread, fmt.Errorf("member %s is unavailable: %w", m.Name, t.err))

@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -26,17 +27,34 @@ func TestRankingAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sizes := rapid.MapOf(rapid.StringMatching(`[.a/]{1,6}`), rapid.Int64Range(1, 9)).Draw(t, "sizes")
 		r := ranking{separator: '/', depth: rapid.IntRange(1, 4).Draw(t, "depth"), top: rapid.IntRange(0, 6).Draw(t, "top")}
-		model := map[string]Prefix{}
+		prefixOf := func(key string) format.QuotedKey {
+			segments := strings.SplitAfter(key, "/")
+			return format.QuotedKey(strings.Join(segments[:min(r.depth, len(segments)-1)], ""))
+		}
+		model := map[format.QuotedKey]Prefix{}
+		for _, key := range rapid.SliceOf(rapid.StringMatching(`[.a/]{1,6}`)).Draw(t, "writes") {
+			r.addWrite([]byte(key))
+			model[prefixOf(key)] = Prefix{Prefix: prefixOf(key), Rate: Rate{model[prefixOf(key)].Writes + 0.5}}
+		}
 		for _, key := range slices.Sorted(maps.Keys(sizes)) {
 			r.add([]byte(key), Size{1, sizes[key]})
 			require.LessOrEqual(t, len(r.open)+len(r.largest), r.depth+1+r.top)
 
-			segments := strings.SplitAfter(key, "/")
-			prefix := strings.Join(segments[:min(r.depth, len(segments)-1)], "")
-			model[prefix] = Prefix{format.QuotedKey(prefix), Size{model[prefix].Keys + 1, model[prefix].Bytes + sizes[key]}}
+			p := model[prefixOf(key)]
+			p.Prefix = prefixOf(key)
+			p.add(Size{1, sizes[key]})
+			model[p.Prefix] = p
 		}
-		want := append([]Prefix{}, slices.SortedFunc(maps.Values(model), largerFirst)...)
-		require.Equal(t, want[:min(len(want), r.top)], r.result())
+		bySize := slices.SortedFunc(maps.Values(model), largerFirst)
+		byWrites := slices.Clone(bySize)
+		slices.SortStableFunc(byWrites, func(a, b Prefix) int { return cmp.Compare(b.Writes, a.Writes) })
+		want := []Prefix{}
+		for i, p := range bySize {
+			if p.Keys > 0 && i < r.top || p.Writes > 0 && slices.Index(byWrites, p) < r.top {
+				want = append(want, p)
+			}
+		}
+		require.Equal(t, want, r.result(Window{Seconds: 2}))
 	})
 }
 

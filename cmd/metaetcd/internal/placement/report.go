@@ -2,6 +2,7 @@ package placement
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -18,6 +19,40 @@ type Report struct {
 	NoRule  RuleUsage   `json:"no_rule"` // the keys that Sharding places
 	Members []Member    `json:"members"` // sorted by name
 	Move    *Move       `json:"move,omitempty"`
+	Window
+}
+
+// Window is the time during which writes were counted.
+type Window struct {
+	Seconds float64 `json:"watched_seconds,omitempty"` // 0 if they were not
+}
+
+// Rate is a number of puts and deletes per second.
+type Rate struct {
+	Writes float64 `json:"writes_per_second,omitempty"`
+}
+
+func (w Window) rate(writes int64) Rate {
+	if w.Seconds == 0 {
+		return Rate{}
+	}
+	return Rate{float64(writes) / w.Seconds}
+}
+
+// header adds the column of writes to a table's header, if they were counted.
+func (w Window) header(cells ...string) []string {
+	if w.Seconds == 0 {
+		return cells
+	}
+	return append(cells, "WRITES/S")
+}
+
+// row is like header for a row.
+func (w Window) row(cells []string, r Rate) []string {
+	if w.Seconds == 0 {
+		return cells
+	}
+	return append(cells, fmt.Sprintf("%.1f", r.Writes))
 }
 
 // Move is a move under way.
@@ -112,12 +147,13 @@ const noRule = "no rule"
 type RuleUsage struct {
 	Rule
 	Size
+	Rate
 	// Incomplete is set if one of its members could not be read.
 	Incomplete bool `json:"incomplete,omitempty"`
 }
 
-func (u RuleUsage) row(name string) []string {
-	size := u.cells()
+func (u RuleUsage) row(name string, window Window) []string {
+	size := window.row(u.cells(), u.Rate)
 	if u.Incomplete {
 		size = atLeast(size)
 	}
@@ -128,10 +164,11 @@ func (u RuleUsage) row(name string) []string {
 type Member struct {
 	Name string `json:"name"`
 	Size
+	Rate
 	// Strays are the keys that it holds and another member owns. They count
 	// nowhere else.
 	Strays   Size     `json:"strays"`
-	Prefixes []Prefix `json:"prefixes"`        // the largest first
+	Prefixes []Prefix `json:"prefixes"`        // the largest and the busiest, by size
 	Error    string   `json:"error,omitempty"` // why it could not be read
 }
 
@@ -139,32 +176,34 @@ type Member struct {
 type Prefix struct {
 	Prefix format.QuotedKey `json:"prefix"`
 	Size
+	Rate
 }
 
 func (r *Report) tables() []cli.Table {
-	rules := cli.Table{Header: []string{"RULE", "MEMBERS", "SEGMENTS", "KEYS", "BYTES"}}
+	rules := cli.Table{Header: r.header("RULE", "MEMBERS", "SEGMENTS", "KEYS", "BYTES")}
 	for _, u := range r.Rules {
-		rules.Rows = append(rules.Rows, u.row(u.name()))
+		rules.Rows = append(rules.Rows, u.row(u.name(), r.Window))
 	}
-	rules.Rows = append(rules.Rows, r.NoRule.row(noRule))
+	rules.Rows = append(rules.Rows, r.NoRule.row(noRule, r.Window))
 
 	var total Size
 	for _, m := range r.Members {
 		total.add(m.Size)
 	}
-	members := cli.Table{Header: []string{"MEMBER", "KEYS", "BYTES", "SHARE", "STRAYS"}}
-	prefixes := cli.Table{Header: []string{"MEMBER", "PREFIX", "KEYS", "BYTES"}}
+	members := cli.Table{Header: r.header("MEMBER", "KEYS", "BYTES", "SHARE", "STRAYS")}
+	prefixes := cli.Table{Header: r.header("MEMBER", "PREFIX", "KEYS", "BYTES")}
 	for _, m := range r.Members {
 		if m.Error != "" {
-			members.Rows = append(members.Rows, []string{m.Name, "unavailable", "?", "?", "?"})
+			unknown := slices.Repeat([]string{"?"}, len(members.Header)-2)
+			members.Rows = append(members.Rows, append([]string{m.Name, "unavailable"}, unknown...))
 			continue
 		}
 		share := fmt.Sprintf("%.0f%%", 100*float64(m.Bytes)/float64(max(total.Bytes, 1)))
 		members.Rows = append(members.Rows,
-			append(append([]string{m.Name}, m.cells()...), share, fmt.Sprint(m.Strays.Keys)))
+			r.row(append(append([]string{m.Name}, m.cells()...), share, fmt.Sprint(m.Strays.Keys)), m.Rate))
 		for _, p := range m.Prefixes {
 			prefixes.Rows = append(prefixes.Rows,
-				append([]string{m.Name, strconv.Quote(string(p.Prefix))}, p.cells()...))
+				r.row(append([]string{m.Name, strconv.Quote(string(p.Prefix))}, p.cells()...), p.Rate))
 		}
 	}
 	tables := []cli.Table{rules, members}
