@@ -42,18 +42,26 @@ type Server struct {
 	log     string
 }
 
-// New prepares API servers, with their credentials in dir and their output in
-// the directory logs. It starts none.
-func New(dir, logs string, servers int) (*Plane, error) {
+// New prepares API servers on loopback, with their credentials in dir and their
+// output in the directory logs. It starts none.
+func New(dir, logs string, servers int) (_ *Plane, err error) {
+	addresses := make([]string, servers)
+	for i := range addresses {
+		if addresses[i], err = FreeAddress(); err != nil {
+			return nil, err
+		}
+	}
+	return NewAt(dir, logs, addresses...)
+}
+
+// NewAt is like New for servers at the given addresses, as IP:PORT. Those that
+// are not on loopback register in the Service default/kubernetes.
+func NewAt(dir, logs string, addresses ...string) (_ *Plane, err error) {
 	p := &Plane{dir: dir, logs: logs, token: rand.Text()}
 	if err := p.writeCredentials(); err != nil {
 		return nil, err
 	}
-	for i := range servers {
-		address, err := FreeAddress()
-		if err != nil {
-			return nil, err
-		}
+	for i, address := range addresses {
 		s := &Server{address: address, log: filepath.Join(logs, fmt.Sprintf("kube-apiserver-%d.log", i)), Config: p.clientConfig(address)}
 		if s.Client, err = kubernetes.NewForConfig(s.Config); err != nil {
 			return nil, err
@@ -86,7 +94,7 @@ func (p *Plane) clientConfig(address string) *rest.Config {
 	return &rest.Config{
 		Host:            "https://" + address,
 		BearerToken:     p.token,
-		TLSClientConfig: rest.TLSClientConfig{CAFile: p.file("serving.crt")},
+		TLSClientConfig: rest.TLSClientConfig{CAFile: p.file("serving.crt"), ServerName: loopback},
 		ContentConfig:   rest.ContentConfig{ContentType: runtime.ContentTypeProtobuf},
 		QPS:             -1, // no limit
 		WarningHandler:  rest.NoWarnings{},
@@ -96,13 +104,17 @@ func (p *Plane) clientConfig(address string) *rest.Config {
 // Launch starts a server without waiting for it. command is the binary with the
 // flags of its store; Launch adds the others.
 func (p *Plane) Launch(s *Server, command []string) error {
-	_, port, err := net.SplitHostPort(s.address)
+	host, port, err := net.SplitHostPort(s.address)
 	if err != nil {
 		return err
 	}
+	reconciler := "lease"
+	if host == loopback {
+		reconciler = "none" // the others reject that address
+	}
 	process, err := StartProcess(s.log, slices.Concat(command, []string{
-		"--bind-address=" + loopback, "--advertise-address=" + loopback, "--secure-port=" + port,
-		"--endpoint-reconciler-type=none", // the others reject a loopback address
+		"--bind-address=" + host, "--advertise-address=" + host, "--secure-port=" + port,
+		"--endpoint-reconciler-type=" + reconciler,
 		"--service-cluster-ip-range=10.0.0.0/24",
 		"--tls-cert-file=" + p.file("serving.crt"), "--tls-private-key-file=" + p.file("serving.key"),
 		"--token-auth-file=" + p.file("tokens.csv"), "--authorization-mode=RBAC",

@@ -30,6 +30,7 @@ func testProcedure(t *testing.T, p procedure) {
 		})
 	})
 	step(t, "consistent lists come from the watch cache", w.listFromCache)
+	step(t, "a large ConfigMap", w.writeLargeObject)
 	for _, fault := range []struct {
 		name string
 		run  func(*testing.T)
@@ -118,8 +119,8 @@ func (w *world) stopMemberOfEvents(t *testing.T) {
 	live, _ := probes(t, w.probes)
 	require.NoError(t, w.plane.Servers[last].AwaitProbe(t.Context(), live))
 	w.serveOthers(t)
-	member.Start()
 	require.NoError(t, w.plane.Servers[last].AwaitProbe(t.Context(), "/readyz"))
+	member.Start()
 }
 
 // serveOthers checks, while a member is stopped, that every server passes the

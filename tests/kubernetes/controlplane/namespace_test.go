@@ -1,0 +1,44 @@
+package controlplane_test
+
+import (
+	"os"
+	"os/exec"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// isolatedEnv is set in the process that isolate starts.
+const isolatedEnv = "METAETCD_TEST_ISOLATED"
+
+// isolate runs a test in a new process with namespaces of its own. The test is
+// root there, reaches no network but its own, and its mounts and processes end
+// with it. It has an empty /run.
+func isolate(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	if binaries.Metaetcd == "" {
+		t.Skip("needs binaries: run make test-kube")
+	}
+	if os.Getenv(isolatedEnv) != "" {
+		require.Equal(t, 1, os.Getpid(), "%s is set outside the namespaces", isolatedEnv)
+		execute(t, "ip", "link", "set", "lo", "up")
+		execute(t, "mount", "-t", "tmpfs", "tmpfs", "/run")
+		test(t)
+		return
+	}
+	cmd := exec.CommandContext(t.Context(), "unshare", slices.Concat(
+		[]string{"--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"},
+		os.Args, []string{"-test.run=^" + t.Name() + "$", "-test.count=1"},
+	)...)
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), isolatedEnv+"=1"), t.Output(), t.Output()
+	require.NoError(t, cmd.Run())
+}
+
+// execute runs a program to its successful end, and returns its output.
+func execute(t *testing.T, argv ...string) string {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), argv[0], argv[1:]...).CombinedOutput()
+	require.NoError(t, err, "%q:\n%s", argv, out)
+	return string(out)
+}
