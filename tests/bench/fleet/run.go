@@ -1,0 +1,199 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd/tests/internal/load"
+	"github.com/metaetcd/metaetcd/tests/internal/rig"
+)
+
+const (
+	starts = 5
+	// joinTime is the time for the watching processes to start under load.
+	joinTime = 3 * time.Second
+)
+
+// result is what one side has measured. Its marks 0 and 1 enclose the time
+// with only the writing processes, and 2 and 3 that with the watching ones too.
+type result struct {
+	startSmall, start, list time.Duration
+
+	window             time.Duration // between two marks
+	renewers           []report
+	watcher, bystander report          // with only the last two marks
+	store, coordinator []time.Duration // processor times at each mark; store has the leases
+	busy               float64         // processors, between the first two
+}
+
+// run is the measurement of one side.
+type run struct {
+	*options
+	result
+	side    string
+	cluster *rig.Cluster
+}
+
+func (o *options) run(ctx context.Context, side string) (_ *result, err error) {
+	r := &run{options: o, side: side}
+	if side == rig.Plain {
+		r.cluster, err = o.layout.Plain()
+	} else {
+		r.cluster, err = o.layout.Meta(3)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, r.cluster.Stop()) }()
+	r.cluster.LogBytes = o.logBytes
+
+	leases, objects := o.leases/10/txnKeys*txnKeys, o.objects/10/txnKeys*txnKeys
+	for _, step := range []struct {
+		name string
+		run  func() error
+	}{
+		{"create a tenth of the keys", func() error { return r.fill(ctx, 0, leases, 0, objects) }},
+		{"start processes", func() error { return r.measureStart(&r.startSmall) }},
+		{"create the other keys", func() error { return r.fill(ctx, leases, o.leases, objects, o.objects) }},
+		{"start processes", func() error { return r.measureStart(&r.start) }},
+		{"list", func() error { return r.measureList(ctx) }},
+		{"renew", func() error { return r.measureRenewals(ctx) }},
+	} {
+		began := time.Now()
+		if err := step.run(); err != nil {
+			return nil, fmt.Errorf("%s: %w", step.name, err)
+		}
+		fmt.Fprintf(os.Stderr, "%-5s %5.1f s  %s\n", side, time.Since(began).Seconds(), step.name)
+	}
+	return &r.result, nil
+}
+
+// with opens the store for one step, so that no further process takes part in
+// the others.
+func (r *run) with(ctx context.Context, use func(*rig.Side) error) error {
+	side, err := r.cluster.Open(ctx)
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(side), side.Close())
+}
+
+func (r *run) fill(ctx context.Context, firstLease, leases, firstObject, objects int) error {
+	return r.with(ctx, func(side *rig.Side) error {
+		if err := fill(ctx, side, leaseKey, leaseBytes, firstLease, leases); err != nil {
+			return err
+		}
+		return fill(ctx, side, objectKey, objectBytes, firstObject, objects)
+	})
+}
+
+// measureStart sets median to the time from a new process to its first write.
+func (r *run) measureStart(median *time.Duration) error {
+	var times []time.Duration
+	for range starts {
+		began := time.Now()
+		child, err := rig.Spawn(roleStarter, r.cluster.Target)
+		if err != nil {
+			return err
+		}
+		times = append(times, time.Since(began))
+		if err := child.Stop(); err != nil {
+			return err
+		}
+	}
+	slices.Sort(times)
+	*median = times[starts/2]
+	return nil
+}
+
+func (r *run) measureList(ctx context.Context) error {
+	if path := r.profile("list"); path != "" {
+		stop, err := startProfile(path)
+		if err != nil {
+			return err
+		}
+		defer stop()
+	}
+	return r.with(ctx, func(side *rig.Side) error {
+		began := time.Now()
+		defer func() { r.list = time.Since(began) }()
+		return list(ctx, side, r.objects)
+	})
+}
+
+// profile returns the file for a CPU profile, or "" for none.
+func (r *run) profile(name string) string {
+	if r.profiles == "" || r.side == rig.Plain {
+		return ""
+	}
+	return filepath.Join(r.profiles, name+".prof")
+}
+
+func (r *run) measureRenewals(ctx context.Context) error {
+	marks := []time.Time{time.Now().Add(r.warmup)}
+	for _, d := range []time.Duration{r.duration, joinTime, r.duration} {
+		marks = append(marks, marks[len(marks)-1].Add(d))
+	}
+	r.window, r.renewers = r.duration, make([]report, r.processes)
+	g, ctx := errgroup.WithContext(ctx)
+	spawn := func(name string, at time.Time, a assignment, to *report) {
+		a.Target, a.Profile = r.cluster.Target, r.profile(name)
+		g.Go(func() error {
+			if err := sleepUntil(ctx, at); err != nil {
+				return err
+			}
+			child, err := rig.Spawn(roleProcess, a)
+			if err != nil {
+				return err
+			}
+			return errors.Join(json.Unmarshal([]byte(child.Answer), to), child.Stop())
+		})
+	}
+	for i := range r.processes {
+		spawn(fmt.Sprint("writer-", i), time.Now(), assignment{
+			Watched: leasePrefix,
+			First:   i * r.leases / r.processes,
+			End:     (i + 1) * r.leases / r.processes,
+			Writers: r.writers,
+			Marks:   marks,
+		}, &r.renewers[i])
+	}
+	spawn("watcher", marks[1], assignment{Watched: leasePrefix, Marks: marks[2:]}, &r.watcher)
+	spawn("bystander", marks[1], assignment{Watched: objectPrefix, Marks: marks[2:]}, &r.bystander)
+	g.Go(func() error { return r.observeServers(ctx, marks) })
+	return g.Wait()
+}
+
+func (r *run) observeServers(ctx context.Context, marks []time.Time) error {
+	var machine load.CPU
+	for i, mark := range marks {
+		if err := sleepUntil(ctx, mark); err != nil {
+			return err
+		}
+		first, err := load.ProcessTime(r.cluster.Lessor().PID)
+		if err != nil {
+			return err
+		}
+		store, coordinator := first, time.Duration(0)
+		if r.side == rig.Meta {
+			coordinator = first
+			if store, err = load.ProcessTime(r.cluster.Member(0).PID); err != nil {
+				return err
+			}
+		}
+		r.store, r.coordinator = append(r.store, store), append(r.coordinator, coordinator)
+		if i == 1 {
+			r.busy = machine.Busy()
+		}
+		machine = load.StartCPU()
+	}
+	return nil
+}
