@@ -64,6 +64,18 @@ test-install: ## go install and go get of HEAD, the pins, and make dist (needs t
 kube-apiserver: ## bin/kube-apiserver: Kubernetes' API server with --metaetcd-config
 	@cmd/kube-apiserver/build.sh bin/kube-apiserver
 
+# The names of the images are those in deploy/kubeadm.
+DOCKER ?= docker
+
+.PHONY: image
+image: ## the image localhost/metaetcd (DOCKER=podman)
+	$(DOCKER) build --build-arg VERSION="$$(scripts/version.sh)" --tag localhost/metaetcd .
+
+.PHONY: image-kube-apiserver
+image-kube-apiserver: ## the image localhost/metaetcd-kube-apiserver, tagged with Kubernetes' version
+	$(DOCKER) build --file cmd/kube-apiserver/Dockerfile \
+		--tag "localhost/metaetcd-kube-apiserver:$$($(IN_KUBE_APISERVER) go list -m -f '{{.Version}}' k8s.io/kubernetes)" .
+
 .PHONY: test-kube-apiserver
 test-kube-apiserver: ## that server starts without a member and stops in order; the patch for forks compiles
 	$(IN_KUBE_APISERVER) $(TEST) -parallel $(P) ./...
@@ -78,11 +90,12 @@ need-stock = for name in $(1); do command -v "$(STOCK_DIR)$$name" >/dev/null || 
 KUBE_FLAGS = -metaetcd "$(CURDIR)/bin/metaetcd" -linked "$(CURDIR)/bin/kube-apiserver" -kube-bin "$(STOCK_DIR)"
 
 .PHONY: test-kube
-test-kube: ## docs/kubernetes.md on real control planes, under faults (KUBE_BIN=dir KUBE='-run Stock')
-	@$(call need-stock,kube-apiserver kube-controller-manager kube-scheduler)
+test-kube: ## docs/kubernetes.md and kubeadm.md on real control planes, under faults (KUBE_BIN=dir KUBE='-run Stock')
+	@$(call need-stock,kube-apiserver kube-controller-manager kube-scheduler kubeadm)
 	@$(MAKE) --no-print-directory kube-apiserver $(if $(KUBE),,test-kube-apiserver)
 	go build -o bin/metaetcd ./cmd/metaetcd
-	$(TEST) -v ./tests/kubernetes/controlplane $(KUBE) $(KUBE_FLAGS)
+	go build -o bin/etcd go.etcd.io/etcd/server/v3
+	$(TEST) -v ./tests/kubernetes/controlplane $(KUBE) $(KUBE_FLAGS) -etcd "$(CURDIR)/bin/etcd"
 
 .PHONY: test-kube-integration
 test-kube-integration: ## Kubernetes' own integration tests on `metaetcd dev` (KUBE='-packages job,quota -run Pods')
@@ -202,6 +215,10 @@ bench-kube: ## three kube-apiservers on one etcd, overrides and four members (as
 	@$(if $(filter -stock,$(BENCH)),$(call need-stock,kube-apiserver),$(MAKE) --no-print-directory kube-apiserver)
 	@go build -o bin/metaetcd ./cmd/metaetcd
 	@go run ./tests/kubernetes/controlplane/bench $(KUBE_FLAGS) $(BENCH)
+
+.PHONY: bench-fleet
+bench-fleet: ## the leases of 130,000 nodes beside a million objects (Linux; FLEET=-help)
+	@cd tests && go run ./bench/fleet $(FLEET)
 
 .PHONY: bench-processes
 bench-processes: ## one writer and up to 50 nearly idle processes (PROCESSES=-help)

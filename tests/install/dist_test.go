@@ -39,7 +39,7 @@ func TestDist(t *testing.T) {
 	dist.run("tar", "-xzf", files[0], "-C", elsewhere)
 	archive := here.in(filepath.Join(elsewhere, name))
 	requireWorks(t, filepath.Join(archive.dir, "metaetcd"), regexp.QuoteMeta(version))
-	for _, file := range []string{"LICENSE", "deploy/certificates.sh", "deploy/systemd/metaetcd.service", "deploy/prometheus/alerts.yaml"} {
+	for _, file := range []string{"LICENSE", "deploy/certificates.sh", "deploy/kubeadm/configure.sh", "deploy/systemd/metaetcd.service", "deploy/prometheus/alerts.yaml"} {
 		require.Equal(t, here.read(file), archive.read(file), file)
 	}
 	requireDependencies(t, archive)
@@ -117,4 +117,5 @@ func TestDockerfile(t *testing.T) {
 	require.Regexp(t, `(?m)^COPY --from=build /src/LICENSE /out/THIRD_PARTY_LICENSES `, dockerfile)
 	minor := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(here.read("go.work"))[1]
 	require.Contains(t, dockerfile, " golang:"+minor+" ")
+	require.Contains(t, here.read("cmd/kube-apiserver/Dockerfile"), " golang:"+minor+" ")
 }

@@ -21,13 +21,19 @@ var namedBlock = regexp.MustCompile("(?ms)^ *```\\w+ ([\\w-]+)\n(.*?)^ *```$")
 // page returns the named code blocks of docs/kubernetes.md.
 func page(t *testing.T) map[string]string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(top, "docs", "kubernetes.md"))
+	return blocks(t, "kubernetes.md")
+}
+
+// blocks returns the named code blocks of a file in docs.
+func blocks(t *testing.T, file string) map[string]string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(top, "docs", file))
 	require.NoError(t, err)
-	blocks := map[string]string{}
+	named := map[string]string{}
 	for _, m := range namedBlock.FindAllStringSubmatch(string(text), -1) {
-		blocks[m[1]] = strings.TrimSpace(m[2])
+		named[m[1]] = strings.TrimSpace(m[2])
 	}
-	return blocks
+	return named
 }
 
 // probes returns the paths of the probes that a block shows.
