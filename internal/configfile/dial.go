@@ -84,23 +84,22 @@ func (d Dialer) Connect(ctx context.Context, f *File) (*Clusters, error) {
 	for i, m := range f.Members {
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name, Client: clients[i+1]})
 	}
-	cfg.Dial = d.addedMembers(f.Credentials, f.Coordinator.Credentials)
+	cfg.Dial = d.recordedClusters(f)
 	return &Clusters{cfg}, nil
 }
 
-// addedMembers returns a Config.Dial, which connects to members that a file does
-// not list with the file's default credentials, and to a new coordinator with
-// those of the old one.
-func (d Dialer) addedMembers(
-	defaults, coordinator Credentials,
-) func(context.Context, metaetcd.MemberInfo) (*clientv3.Client, error) {
+// recordedClusters returns a Config.Dial, which connects to endpoints that f does
+// not list. A member or a coordinator that was replaced keeps the credentials that
+// f gives it. A member that was added has the default ones.
+func (d Dialer) recordedClusters(f *File) func(context.Context, metaetcd.MemberInfo) (*clientv3.Client, error) {
+	defaults, own := f.Credentials, map[string]Credentials{}
+	for _, m := range f.Members {
+		own[m.Name] = m.Credentials
+	}
+	own[""] = f.Coordinator.Credentials
 	return func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 		to := Cluster{Endpoints: m.Endpoints}
-		credentials := defaults
-		if m.Name == "" {
-			credentials = coordinator.Or(defaults)
-		}
-		if err := to.Resolve(credentials); err != nil {
+		if err := to.Resolve(own[m.Name].Or(defaults)); err != nil {
 			return nil, err
 		}
 		return d.Dial(ctx, to)

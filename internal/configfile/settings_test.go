@@ -96,3 +96,23 @@ func TestConnectDoesNotLogIn(t *testing.T) {
 	require.Len(t, connected.Config.Members, 2)
 	require.NoError(t, connected.Close())
 }
+
+// A cluster that was replaced at another address is dialed with its own
+// credentials, and one that the file does not list with the default ones.
+func TestDialKeepsAClustersCredentials(t *testing.T) {
+	connected, err := mustRead(t, `
+user: default:secret
+coordinator: {endpoints: ["http://127.0.0.1:1"], user: "clock:secret"}
+members:
+  - {name: ash, endpoints: ["http://127.0.0.1:2"], user: "ash:secret"}
+  - {name: birch, endpoints: ["http://127.0.0.1:3"]}
+`).Connect(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, connected.Close()) }()
+	for name, want := range map[string]string{"": "clock", "ash": "ash", "birch": "default", "cedar": "default"} {
+		cli, err := connected.Config.Dial(t.Context(), metaetcd.MemberInfo{Name: name, Endpoints: []string{"http://127.0.0.1:4"}})
+		require.NoError(t, err)
+		require.Equal(t, want, cli.Username)
+		require.NoError(t, cli.Close())
+	}
+}
